@@ -7,7 +7,11 @@ import sys
 
 
 class _WithoutPandas:
-    """Hides pandas from imports. pyarrow and DuckDB load it wherever it is installed, which takes a quarter of a second. No command needs it."""
+    """Hides pandas from imports.
+
+    pyarrow and DuckDB load it wherever it is installed, which takes a quarter of a second. No
+    command needs it.
+    """
 
     @staticmethod
     def find_spec(name: str, *_: object, **__: object) -> None:
@@ -18,11 +22,14 @@ class _WithoutPandas:
 def main() -> None:
     """Load and run the command line. Ctrl-C while it loads ends it without a traceback."""
     signal.signal(signal.SIGINT, lambda *_: os._exit(130))
-    if os.getpid() == 1:  # The first process of a container gets no signal for which it has no handler.
+    # The first process of a container gets no signal for which it has no handler.
+    if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
     if "sql" in sys.argv:
         sys.meta_path.insert(0, _WithoutPandas)
-    gc.disable()  # Until the command is loaded. Imports make little garbage, and searching for it slows the start.
+    # Until the command is loaded. Imports make little garbage, and searching for it slows the
+    # start.
+    gc.disable()
     from .main import main as run
     from .main import needed_commands
 

@@ -20,9 +20,29 @@ from .numbers import accept_plain_numbers
 from .terminal.output import StatusLine, print_text
 
 READING: Final = frozenset(  # Commands that change nothing.
-    ("list", "describe", "get", "status", "offsets", "find-hanging", "brokers", "apis", "log-dirs", "doctor", "consume", "sql")
+    (
+        "list",
+        "describe",
+        "get",
+        "status",
+        "offsets",
+        "find-hanging",
+        "brokers",
+        "apis",
+        "log-dirs",
+        "doctor",
+        "consume",
+        "sql",
+    )
 )
-VALUE_NAMES: Final = {"str": "TEXT", "int": "N", "int range": "N", "float": "NUMBER", "float range": "NUMBER", "path": "PATH"}
+VALUE_NAMES: Final = {
+    "str": "TEXT",
+    "int": "N",
+    "int range": "N",
+    "float": "NUMBER",
+    "float range": "NUMBER",
+    "path": "PATH",
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,7 +60,9 @@ class CommandSession(Session):
 class Command(TyperCommand):
     """Its help says what a value is, such as TEXT or N, where typer names the Python type."""
 
-    def __init__(self, name: str | None, *, params: list[Any] | None = None, **settings: Any) -> None:
+    def __init__(
+        self, name: str | None, *, params: list[Any] | None = None, **settings: Any
+    ) -> None:
         for parameter in params or ():
             if isinstance(parameter, TyperArgument):  # Its own name says it.
                 parameter.type = copy.copy(parameter.type)
@@ -55,10 +77,16 @@ class Command(TyperCommand):
         return [piece.strip("{}") for piece in super().collect_usage_pieces(ctx)]
 
 
-def command(app: typer.Typer, name: str, *examples: str, is_local: bool = False) -> Callable[[Callable[..., int | None]], Callable[..., int | None]]:
-    """Register a function as a command. Its first argument is the CommandSession, made from the common options; its result is the exit status.
+def command(
+    app: typer.Typer, name: str, *examples: str, is_local: bool = False
+) -> Callable[[Callable[..., int | None]], Callable[..., int | None]]:
+    """Register a function as a command.
 
-    The help ends with the examples, which are written without `raftlog`. A local command does not connect to a cluster.
+    Its first argument is the CommandSession, made from the common options; its result is the exit
+    status.
+
+    The help ends with the examples, which are written without `raftlog`. A local command does not
+    connect to a cluster.
     """
     shown = "".join(f"\n  raftlog {example}" for example in examples)
 
@@ -68,17 +96,29 @@ def command(app: typer.Typer, name: str, *examples: str, is_local: bool = False)
         def run(context: typer.Context, **options: Any) -> int | None:
             given = given_to(context)
             session = CommandSession("", as_json=given.as_json) if is_local else make_session(given)
-            if session.profile is not None and name not in READING:  # Users see it before they change the wrong cluster.
-                print_text(f"cluster {session.profile}: {session.bootstrap_servers}", file=sys.stderr)
+            # Users see it before they change the wrong cluster.
+            if session.profile is not None and name not in READING:
+                print_text(
+                    f"cluster {session.profile}: {session.bootstrap_servers}", file=sys.stderr
+                )
             return function(session, **options)
 
-        context = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
-        parameters = [context, *(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own)]
+        context = inspect.Parameter(
+            "context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context
+        )
+        parameters = [
+            context,
+            *(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own),
+        ]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
         run.__name__ = function.__name__
-        documentation = inspect.cleandoc(function.__doc__ or "") + (f"\n\n\b\nExamples:{shown}" if examples else "")
-        app.command(name, cls=Command, help=documentation)(needs_no_cluster(run) if is_local else run)
+        documentation = inspect.cleandoc(function.__doc__ or "") + (
+            f"\n\n\b\nExamples:{shown}" if examples else ""
+        )
+        app.command(name, cls=Command, help=documentation)(
+            needs_no_cluster(run) if is_local else run
+        )
         return function
 
     return register
@@ -88,4 +128,11 @@ def make_session(given: Given) -> CommandSession:
     """The session of a command. Raises ClientError."""
     servers, config, profile = choose_cluster(given.bootstrap_servers, given.config, given.profile)
     timeout_s = TIMEOUT_S_DEFAULT if given.timeout_s is None else given.timeout_s
-    return CommandSession(servers, as_json=given.as_json, timeout_s=timeout_s, config=config, shows_waiting=True, profile=profile)
+    return CommandSession(
+        servers,
+        as_json=given.as_json,
+        timeout_s=timeout_s,
+        config=config,
+        shows_waiting=True,
+        profile=profile,
+    )

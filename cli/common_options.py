@@ -1,6 +1,8 @@
-"""The options that all commands have, before and after the command's name: where the cluster is, how to print, how long to wait.
+"""The options that all commands have, before and after the command's name: where the cluster is,
+how to print, how long to wait.
 
-They are added to all commands at once, so that none can miss one. If a command has an option of the same name, its own counts.
+They are added to all commands at once, so that none can miss one. If a command has an option of the
+same name, its own counts.
 """
 
 from __future__ import annotations
@@ -25,20 +27,59 @@ UNUSED_HELP: Final = "Not used by this command, which needs no cluster."
 OPTIONS: Final[Mapping[str, tuple[tuple[str, ...], Mapping[str, Any]]]] = {
     "bootstrap_servers": (
         ("--bootstrap-server", "-b"),
-        {"metavar": "HOST:PORT,…", "help": f"The cluster's brokers, or some of them. Default: ${BOOTSTRAP_VARIABLE}, or else {BOOTSTRAP_DEFAULT}."},
+        {
+            "metavar": "HOST:PORT,…",
+            "help": (
+                f"The cluster's brokers, or some of them. Default: ${BOOTSTRAP_VARIABLE}, "
+                f"or else {BOOTSTRAP_DEFAULT}."
+            ),
+        },
     ),
-    "as_json": (("--json",), {"is_flag": True, "help": "Print JSON. Records and the results of `describe` are one per line."}),
+    "as_json": (
+        ("--json",),
+        {
+            "is_flag": True,
+            "help": "Print JSON. Records and the results of `describe` are one per line.",
+        },
+    ),
     "timeout_s": (
         ("--timeout",),
-        {"metavar": SECONDS, "type": float, "help": f"Give up after this time without an answer. Default, also for 0: {TIMEOUT_S_DEFAULT:g}."},
+        {
+            "metavar": SECONDS,
+            "type": float,
+            "help": (
+                "Give up after this time without an answer. Default, also for 0: "
+                f"{TIMEOUT_S_DEFAULT:g}."
+            ),
+        },
     ),
     "config": (
         ("--client-config", "--config"),
-        {"metavar": "FILE", "help": f"Kafka's client properties: how to connect and log in. Default: ${CONFIG_VARIABLE}."},
+        {
+            "metavar": "FILE",
+            "help": (
+                "Kafka's client properties: how to connect and log in. Default: "
+                f"${CONFIG_VARIABLE}."
+            ),
+        },
     ),
-    "profile": (("--profile",), {"metavar": "NAME", "help": "A cluster that `raftlog profile add` has named. Default: the one of `profile use`."}),
-    "version": (("--version",), {"is_flag": True, "is_eager": True, "help": "Print the version and exit."}),
-    "traceback": (("--traceback",), {"is_flag": True, "hidden": True, "help": "Print the traceback of an error."}),
+    "profile": (
+        ("--profile",),
+        {
+            "metavar": "NAME",
+            "help": (
+                "A cluster that `raftlog profile add` has named. Default: the one of `profile use`."
+            ),
+        },
+    ),
+    "version": (
+        ("--version",),
+        {"is_flag": True, "is_eager": True, "help": "Print the version and exit."},
+    ),
+    "traceback": (
+        ("--traceback",),
+        {"is_flag": True, "hidden": True, "help": "Print the traceback of an error."},
+    ),
 }
 OF_CLUSTERS: Final = ("bootstrap_servers", "timeout_s", "config", "profile")
 
@@ -57,14 +98,26 @@ class Given(NamedTuple):
 
 
 def add_common_options(command: Any) -> None:
-    """Add the options to a command of click, and to all commands below it. Let all their paths begin with `~`."""
-    taken = {flag for parameter in command.params for flag in (*parameter.opts, *parameter.secondary_opts)}
+    """Add the options to a command of click, and to all commands below it.
+
+    Let all their paths begin with `~`.
+    """
+    taken = {
+        flag
+        for parameter in command.params
+        for flag in (*parameter.opts, *parameter.secondary_opts)
+    }
     is_local = getattr(command.callback, NEEDS_NO_CLUSTER, False)
     for name, (flags, settings) in OPTIONS.items():
         free = [flag for flag in flags if flag not in taken]
         if free:
             unused = {"help": UNUSED_HELP} if is_local and name in OF_CLUSTERS else {}
-            option = TyperOption(param_decls=[f"common_{name}", *free], expose_value=False, callback=_note, **{**settings, **unused})
+            option = TyperOption(
+                param_decls=[f"common_{name}", *free],
+                expose_value=False,
+                callback=_note,
+                **{**settings, **unused},
+            )
             accept_plain_numbers(option)
             command.params.append(option)
     for parameter in command.params:

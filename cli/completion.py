@@ -1,4 +1,5 @@
-"""Tab completion of topics, groups, transactional ids, brokers and configs, with names from the cluster.
+"""Tab completion of topics, groups, transactional ids, brokers and configs, with names from the
+cluster.
 
 After any failure, nothing is offered.
 """
@@ -21,8 +22,13 @@ TIMEOUT_S: Final = 1.0  # The user has pressed Tab and is waiting.
 OFFERED_MAX: Final = 1000
 
 
-def names_from_cluster(context: typer.Context, incomplete: str, names: Callable[[Brokers], Iterable[str]]) -> list[str]:
-    """Return the names from the cluster that start with `incomplete`. Returns after TIMEOUT_S at the latest, and never raises."""
+def names_from_cluster(
+    context: typer.Context, incomplete: str, names: Callable[[Brokers], Iterable[str]]
+) -> list[str]:
+    """Return the names from the cluster that start with `incomplete`.
+
+    Returns after TIMEOUT_S at the latest, and never raises.
+    """
     found: list[str] = []
 
     def ask() -> None:
@@ -30,9 +36,14 @@ def names_from_cluster(context: typer.Context, incomplete: str, names: Callable[
             from raftlog.client.brokers import Brokers
 
             with Brokers(_session(context)) as brokers:
-                found.extend(sorted(name for name in names(brokers) if name.startswith(incomplete))[:OFFERED_MAX])
+                found.extend(
+                    sorted(name for name in names(brokers) if name.startswith(incomplete))[
+                        :OFFERED_MAX
+                    ]
+                )
 
-    asking = threading.Thread(target=ask, daemon=True)  # A socket's time-out limits one call, not all of them together.
+    # A socket's time-out limits one call, not all of them together.
+    asking = threading.Thread(target=ask, daemon=True)
     asking.start()
     asking.join(TIMEOUT_S)
     return list(found)
@@ -46,19 +57,27 @@ def _session(context: Any) -> Any:
 
 
 def complete_topic(context: typer.Context, incomplete: str) -> list[str]:
-    return names_from_cluster(context, incomplete, lambda brokers: (topic.name for topic in brokers.metadata().topics))
+    return names_from_cluster(
+        context, incomplete, lambda brokers: (topic.name for topic in brokers.metadata().topics)
+    )
 
 
 def complete_group(context: typer.Context, incomplete: str) -> list[str]:
     from raftlog.admin.queries.groups import list_groups
 
-    return names_from_cluster(context, incomplete, lambda brokers: (listed.name for listed in list_groups(brokers)))
+    return names_from_cluster(
+        context, incomplete, lambda brokers: (listed.name for listed in list_groups(brokers))
+    )
 
 
 def complete_transaction(context: typer.Context, incomplete: str) -> list[str]:
     from raftlog.admin.queries.transactions import list_transactions
 
-    return names_from_cluster(context, incomplete, lambda brokers: (listed.transactional_id for listed in list_transactions(brokers)))
+    return names_from_cluster(
+        context,
+        incomplete,
+        lambda brokers: (listed.transactional_id for listed in list_transactions(brokers)),
+    )
 
 
 def complete_broker(context: typer.Context, incomplete: str) -> list[str]:
@@ -73,13 +92,28 @@ def complete_resource_kind(incomplete: str) -> list[str]:
 
 def complete_resource_name(context: typer.Context, incomplete: str) -> list[str]:
     """Return the names of resources of the type that was typed before."""
-    from raftlog.admin.queries.configs import ALL_BROKERS, BROKER, RESOURCE_TYPES, TOPIC, list_resources
+    from raftlog.admin.queries.configs import (
+        ALL_BROKERS,
+        BROKER,
+        RESOURCE_TYPES,
+        TOPIC,
+        list_resources,
+    )
 
-    kind = next((kind for kind in RESOURCE_TYPES if context.params.get("kind") in (kind, f"{kind}s")), None)
+    kind = next(
+        (kind for kind in RESOURCE_TYPES if context.params.get("kind") in (kind, f"{kind}s")), None
+    )
     if kind == TOPIC:
         return complete_topic(context, incomplete)
     if kind == "group":  # The cluster lists only groups with configs as resources.
         return complete_group(context, incomplete)
     if kind == BROKER:
-        return [*complete_broker(context, incomplete), *(name for name in (ALL_BROKERS,) if name.startswith(incomplete))]
-    return names_from_cluster(context, incomplete, lambda brokers: (resource.name for resource in list_resources(brokers, kind)))
+        return [
+            *complete_broker(context, incomplete),
+            *(name for name in (ALL_BROKERS,) if name.startswith(incomplete)),
+        ]
+    return names_from_cluster(
+        context,
+        incomplete,
+        lambda brokers: (resource.name for resource in list_resources(brokers, kind)),
+    )

@@ -19,10 +19,18 @@ MAY_GIVE_UP: Final = ("archive.claim", "remote.storage.enable")
 OPERATION_NAMES: Final = ("set", "unset", "append", "subtract")
 
 
-def change(session: CommandSession, resources: Sequence[Resource], changes: Sequence[Change], *, validate_only: bool, yes: bool) -> int:
+def change(
+    session: CommandSession,
+    resources: Sequence[Resource],
+    changes: Sequence[Change],
+    *,
+    validate_only: bool,
+    yes: bool,
+) -> int:
     """Make the same changes to resources of one kind, and report the results."""
     given = {
-        operation: {each.name: each.value or "" for each in changes if each.operation == operation} for operation in (SET, DELETE, APPEND, SUBTRACT)
+        operation: {each.name: each.value or "" for each in changes if each.operation == operation}
+        for operation in (SET, DELETE, APPEND, SUBTRACT)
     }
     failed: dict[str, ClientError] = {}
     with Brokers(session) as brokers:
@@ -40,18 +48,28 @@ def change(session: CommandSession, resources: Sequence[Resource], changes: Sequ
         )
     for name in unknown:
         print_warning(f"raftlog: there is no config {name!r}; check its spelling")
-    made = [{"name": each.name, "operation": OPERATION_NAMES[each.operation], "value": each.value} for each in changes]
+    made = [
+        {"name": each.name, "operation": OPERATION_NAMES[each.operation], "value": each.value}
+        for each in changes
+    ]
     verb = "could alter" if validate_only else "altered"
     return report(
         session,
-        [Outcome(str(resource), resource.fields, failed.get(resource.fields["name"])) for resource in resources],
+        [
+            Outcome(str(resource), resource.fields, failed.get(resource.fields["name"]))
+            for resource in resources
+        ],
         done="altered",
-        line=lambda outcome: f"{verb} {outcome.subject}: {', '.join(each.name for each in changes)}",
+        line=lambda outcome: (
+            f"{verb} {outcome.subject}: {', '.join(each.name for each in changes)}"
+        ),
         summary={"changes": made, "validate_only": validate_only},
     )
 
 
-def _show_losses(brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]) -> bool:
+def _show_losses(
+    brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]
+) -> bool:
     """Print the archived data that the changes give up. Return False if there is none."""
     if not any(each.name in MAY_GIVE_UP for each in changes):
         return False

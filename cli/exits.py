@@ -12,9 +12,15 @@ EXIT_USAGE: Final = 2
 EXIT_UNREACHABLE: Final = 3
 EXIT_WARNINGS: Final = 4  # `raftlog doctor` has found only warnings.
 EXIT_INTERRUPTED: Final = 130
-STATUSES: Final = {InvalidArgument: EXIT_USAGE, Unreachable: EXIT_UNREACHABLE, Interrupted: EXIT_INTERRUPTED}
+STATUSES: Final = {
+    InvalidArgument: EXIT_USAGE,
+    Unreachable: EXIT_UNREACHABLE,
+    Interrupted: EXIT_INTERRUPTED,
+}
 
 
 def exit_status(error: ClientError) -> int:
     """Return the status of a command that ends with this error."""
-    return next((status for kind, status in STATUSES.items() if isinstance(error, kind)), EXIT_FAILED)
+    return next(
+        (status for kind, status in STATUSES.items() if isinstance(error, kind)), EXIT_FAILED
+    )

@@ -1,6 +1,8 @@
-"""Entry point of the `raftlog` command: loads the modules of a command, and prints every failure as one line.
+"""Entry point of the `raftlog` command: loads the modules of a command, and prints every failure as
+one line.
 
-Exit status: 0 done, 1 failed, 2 wrong usage, 3 cluster unreachable, 4 only warnings, 130 interrupted.
+Exit status: 0 done, 1 failed, 2 wrong usage, 3 cluster unreachable, 4 only warnings, 130
+interrupted.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ from .exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE, exit_status
 from .terminal.output import print_error
 from .terminal.signals import end_quietly_on_signals, raise_on_signals, was_interrupted
 
-# The commands by task, with their lines in the general help. That help is printed without loading any command.
+# The commands by task, with their lines in the general help. That help is printed without loading
+# any command.
 TASKS: Final[Mapping[str, Mapping[str, str]]] = {
     "Run a cluster on this machine": {
         "up": "Run a cluster until Ctrl-C, or in the background.",
@@ -84,7 +87,13 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "profile": ("profile",),
     "doctor": ("doctor",),
     "quorum": ("quorum.command", "quorum.status", "quorum.voters", "quorum.recovery"),
-    "topics": ("topics.command", "topics.changes", "topics.accept_loss", "topics.elections", "topics.reassign"),
+    "topics": (
+        "topics.command",
+        "topics.changes",
+        "topics.accept_loss",
+        "topics.elections",
+        "topics.reassign",
+    ),
     "produce": ("records.produce",),
     "consume": ("records.consume",),
     "sql": ("records.sql",),
@@ -120,7 +129,10 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
 
 
 class Group(TyperGroup):
-    """All its commands have the common options. Its help shows the whole first paragraph of each command's help, where click shows one line."""
+    """All its commands have the common options.
+
+    Its help shows the whole first paragraph of each command's help, where click shows one line.
+    """
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -143,19 +155,28 @@ class Program(Group):
 
 
 def make_app(names: Iterable[str] = COMMANDS) -> typer.Typer:
-    """The command line with only these commands. Importing all of them would double the time that a command takes to start."""
+    """The command line with only these commands.
+
+    Importing all of them would double the time that a command takes to start.
+    """
     app = typer.Typer(
         name="raftlog",
         cls=Program,
-        help="Start a Kafka cluster on this machine, and work with it or with any other Kafka cluster.",
+        help=(
+            "Start a Kafka cluster on this machine, "
+            "and work with it or with any other Kafka cluster."
+        ),
         no_args_is_help=True,
         pretty_exceptions_enable=False,
-        rich_markup_mode=None,  # The boxes of rich leave half of the width for the text, and cut off long names.
+        # The boxes of rich leave half of the width for the text, and cut off long names.
+        rich_markup_mode=None,
         context_settings={"help_option_names": ["--help", "-h"]},
     )
     app.callback()(all_commands)
     for name in names:
-        module, *_ = [import_module(f".commands.{module}", __package__) for module in COMMANDS[name]]
+        module, *_ = [
+            import_module(f".commands.{module}", __package__) for module in COMMANDS[name]
+        ]
         if hasattr(module, "register"):
             module.register(app)
         else:
@@ -164,12 +185,20 @@ def make_app(names: Iterable[str] = COMMANDS) -> typer.Typer:
 
 
 def needed_commands(arguments: list[str]) -> Iterable[str]:
-    """Return the commands that the arguments name, or all of them to suggest one. An option may have such a name as its value."""
-    if arguments in (["--help"], ["-h"]):  # Tab completion has no arguments, and needs all commands.
+    """Return the commands that the arguments name, or all of them to suggest one.
+
+    An option may have such a name as its value.
+    """
+    # Tab completion has no arguments, and needs all commands.
+    if arguments in (["--help"], ["-h"]):
         return ()
     named = [argument for argument in arguments if argument in COMMANDS]
     before = arguments[: arguments.index(named[0])] if named else arguments
-    return COMMANDS if {"--help", "-h"} & set(before) or not (named or "--version" in before) else named
+    return (
+        COMMANDS
+        if {"--help", "-h"} & set(before) or not (named or "--version" in before)
+        else named
+    )
 
 
 def all_commands() -> None:
@@ -180,7 +209,8 @@ def main() -> None:
     status = EXIT_INTERRUPTED
     try:
         prepare_output()
-        raise_on_signals()  # A consumer leaves its group also on SIGTERM. Nodes set their own handlers.
+        # A consumer leaves its group also on SIGTERM. Nodes set their own handlers.
+        raise_on_signals()
         status = run(sys.argv[1:], on_loaded=_collect_garbage_again)
     except KeyboardInterrupt:
         pass
@@ -190,7 +220,10 @@ def main() -> None:
 
 
 def run(arguments: list[str], *, on_loaded: Callable[[], None] = lambda: None) -> int:
-    """Run one command line and return its exit status. Errors are printed as one line, unless --traceback is given."""
+    """Run one command line and return its exit status.
+
+    Errors are printed as one line, unless --traceback is given.
+    """
     try:
         names = needed_commands(arguments)
         app = make_app(names)
@@ -214,13 +247,19 @@ def run(arguments: list[str], *, on_loaded: Callable[[], None] = lambda: None) -
 
 
 def _collect_garbage_again() -> None:
-    """Turn on the collector, which `__main__` has turned off. The loaded modules stay, so it need not look at them, not even at the exit."""
+    """Turn on the collector, which `__main__` has turned off.
+
+    The loaded modules stay, so it need not look at them, not even at the exit.
+    """
     gc.freeze()
     gc.enable()
 
 
 def _cleaning_up(names: Iterable[str]) -> AbstractContextManager[None]:
-    """Stop the schema registries that a command starts. A node starts none, and must not load the code."""
+    """Stop the schema registries that a command starts.
+
+    A node starts none, and must not load the code.
+    """
     if list(names) == ["start"]:
         return nullcontext()
     from raftlog.registry.embedded import stopping_registries
@@ -239,14 +278,18 @@ def _report(error: Exception) -> int:
     if isinstance(error, ClientError):
         print_error(str(error))
         return exit_status(error)
-    format_message = getattr(error, "format_message", None)  # A usage error of typer, or of the click that it uses.
+    # A usage error of typer, or of the click that it uses.
+    format_message = getattr(error, "format_message", None)
     if format_message is not None:
         context = getattr(error, "ctx", None)
         message = format_message()
         if type(error).__name__ == "NoArgsIsHelpError":
             print(message, file=sys.stderr)
         else:
-            print_error(message.rstrip(".") + (f" (see {context.command_path} --help)" if context is not None else ""))
+            print_error(
+                message.rstrip(".")
+                + (f" (see {context.command_path} --help)" if context is not None else "")
+            )
         return EXIT_USAGE
     if type(error).__name__ == "Abort":
         return EXIT_INTERRUPTED
@@ -259,5 +302,7 @@ def _report(error: Exception) -> int:
     elif was_interrupted():
         return EXIT_INTERRUPTED
     else:
-        print_error(f"unexpected {type(error).__name__}: {error} (raftlog --traceback … shows where)")
+        print_error(
+            f"unexpected {type(error).__name__}: {error} (raftlog --traceback … shows where)"
+        )
     return EXIT_FAILED

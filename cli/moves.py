@@ -1,4 +1,6 @@
-"""Options and output that the commands for moves share: `topics reassign`, and `cluster rebalance`, `decommission` and `replace`."""
+"""Options and output that the commands for moves share: `topics reassign`, and `cluster rebalance`,
+`decommission` and `replace`.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,10 @@ ThrottleOption = Annotated[
         "--throttle",
         min=0,
         metavar="BYTES",
-        help="Limit the moves to this number of bytes per second on each broker, besides new records. 0: no limit.",
+        help=(
+            "Limit the moves to this number of bytes per second on each broker, "
+            "besides new records. 0: no limit."
+        ),
     ),
 ]
 DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Only show the plan.")]
@@ -39,7 +44,10 @@ DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Only show the pla
 
 @contextmanager
 def showing_progress(session: CommandSession) -> Iterator[OnProgress]:
-    """Yield a callback that shows measurements as a bar and prints events. After Ctrl-C, the library's note becomes the error."""
+    """Yield a callback that shows measurements as a bar and prints events.
+
+    After Ctrl-C, the library's note becomes the error.
+    """
     with ExitStack() as bar:
         move_bar = None
 
@@ -66,35 +74,80 @@ def print_plan(session: CommandSession, plan: MovePlan, throttle_bytes: int) -> 
     """Print what each broker has now and after the plan. Prints nothing with --json."""
     if session.as_json:
         return
-    rows = [asdict(load) | {"size": size_text(load.size_bytes), "size_after": size_text(load.size_bytes_after)} for load in plan.brokers]
+    rows = [
+        asdict(load)
+        | {"size": size_text(load.size_bytes), "size_after": size_text(load.size_bytes_after)}
+        for load in plan.brokers
+    ]
     racks = ["rack"] if any(load.rack for load in plan.brokers) else []
-    print_rows(["broker", *racks, "leads", "replicas", "size", "leads_after", "replicas_after", "size_after"], rows)
+    print_rows(
+        [
+            "broker",
+            *racks,
+            "leads",
+            "replicas",
+            "size",
+            "leads_after",
+            "replicas_after",
+            "size_after",
+        ],
+        rows,
+    )
     print_text()
     if plan.ongoing:
         print_text(f"{counted(plan.ongoing, 'partition')} already moving")
     size = size_text(plan.copy_bytes)
     if plan.duration_s:
-        size += f", at least {timedelta(seconds=plan.duration_s)} with {size_text(throttle_bytes)}/s on each broker"
+        size += (
+            f", at least {timedelta(seconds=plan.duration_s)} with "
+            f"{size_text(throttle_bytes)}/s on each broker"
+        )
     copies = counted(sum(len(move.adding) for move in plan.moves), "replica")
-    print_text(f"{counted(len(plan.moves), 'partition')} to change, {copies} to copy ({size})" if plan.moves else "no partition has to move")
+    print_text(
+        f"{counted(len(plan.moves), 'partition')} to change, {copies} to copy ({size})"
+        if plan.moves
+        else "no partition has to move"
+    )
     for warning in plan.warnings:
         print_text(warning)
 
 
 def print_plan_json(plan: MovePlan, state: str) -> None:
-    moves = [{name: getattr(move, name) for name in ("topic", "partition", "replicas", "replicas_after")} for move in plan.moves]
-    print_json({"state": state, "moves": moves, "ongoing": plan.ongoing, "brokers": [asdict(load) for load in plan.brokers]})
+    moves = [
+        {name: getattr(move, name) for name in ("topic", "partition", "replicas", "replicas_after")}
+        for move in plan.moves
+    ]
+    print_json(
+        {
+            "state": state,
+            "moves": moves,
+            "ongoing": plan.ongoing,
+            "brokers": [asdict(load) for load in plan.brokers],
+        }
+    )
 
 
-def ask_and_cancel(session: CommandSession, admin: MoveAdmin, moves: Sequence[Move], *, yes: bool) -> int:
+def ask_and_cancel(
+    session: CommandSession, admin: MoveAdmin, moves: Sequence[Move], *, yes: bool
+) -> int:
     """Cancel these moves if the user agrees. Returns the exit status."""
     confirm(f"Cancel {counted(len(moves), 'move')}?", yes=yes)
     failed: dict[TopicPartition, ClientError] = {}
-    cancelled = admin.cancel_reassignments([key_of(move) for move in moves], on_error=failed.__setitem__)
-    outcomes = [*(of_partition(key_of(move), move, replicas=move.replicas) for move in cancelled), *failures(failed)]
+    cancelled = admin.cancel_reassignments(
+        [key_of(move) for move in moves], on_error=failed.__setitem__
+    )
+    outcomes = [
+        *(of_partition(key_of(move), move, replicas=move.replicas) for move in cancelled),
+        *failures(failed),
+    ]
     if not (outcomes or session.as_json):
         print_text(NO_MOVES)
-    return report(session, outcomes, done="cancelled", line=lambda each: f"cancelled {each.subject}: back to {listed(each.fields['replicas'])}")
+    return report(
+        session,
+        outcomes,
+        done="cancelled",
+        line=lambda each: f"cancelled {each.subject}: back to {listed(each.fields['replicas'])}",
+    )
 
 
 def failures(failed: dict[TopicPartition, ClientError]) -> list[Outcome]:

@@ -13,12 +13,20 @@ from raftlog.text.times import parse_duration
 
 SECONDS: Final = "SECONDS"  # The metavar of options that take seconds.
 NUMBER_TYPES: Final = ("int", "int range", "float", "float range")
-# The sizes of the numbers that do not have 32 bits, as most in Kafka's protocol do. Some are used by the command only.
-BITS: Final = {"replication_factor": 16, **dict.fromkeys(("to_offset", "start_offset", "from_offset", "shift_by", "throttle", "count", "seed"), 64)}
+# The sizes of the numbers that do not have 32 bits, as most in Kafka's protocol do. Some are used
+# by the command only.
+BITS: Final = {
+    "replication_factor": 16,
+    **dict.fromkeys(
+        ("to_offset", "start_offset", "from_offset", "shift_by", "throttle", "count", "seed"), 64
+    ),
+}
 
 
 def accept_plain_numbers(parameter: Any) -> None:
-    """Let a numeric option accept marks between thousands, and refuse a number that Kafka's protocol has no place for."""
+    """Let a numeric option accept marks between thousands, and refuse a number that Kafka's
+    protocol has no place for.
+    """
     if parameter.type.name not in NUMBER_TYPES:
         return
     parameter.type = copy.copy(parameter.type)
@@ -32,7 +40,9 @@ def accept_plain_numbers(parameter: Any) -> None:
         except ValueError as error:
             raise typer.BadParameter(str(error), context, param) from None
         if not -bound <= number < bound:
-            raise typer.BadParameter(f"{value!r} is out of range: the maximum is {bound - 1}", context, param)
+            raise typer.BadParameter(
+                f"{value!r} is out of range: the maximum is {bound - 1}", context, param
+            )
         return number
 
     parameter.type.convert = checked
@@ -42,7 +52,11 @@ def parse_seconds(text: str) -> float:
     """Parse seconds, which may also be written as `500ms` or `2m`. Raises typer.BadParameter."""
     number = text.strip()
     try:
-        seconds = parse_duration(number) / 1000 if number[:1].isdigit() and number[-1].isalpha() else float(plain_number(number))
+        seconds = (
+            parse_duration(number) / 1000
+            if number[:1].isdigit() and number[-1].isalpha()
+            else float(plain_number(number))
+        )
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
     if not 0 <= seconds < 2**31:  # This is also false for nan.

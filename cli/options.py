@@ -12,22 +12,41 @@ from raftlog.client.pairs import parse_pairs as parse_pairs
 from .completion import complete_group, complete_topic
 
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
-ValidateOption = Annotated[bool, typer.Option("--validate-only", help="Only check whether the cluster would accept the change.")]
+ValidateOption = Annotated[
+    bool,
+    typer.Option("--validate-only", help="Only check whether the cluster would accept the change."),
+]
 ArchiveOption = Annotated[
     str | None,
     typer.Option(
-        "--archive", metavar="URL", help="Back up the cluster and tier its topics to a directory, or to s3://BUCKET/PREFIX. It is remembered."
+        "--archive",
+        metavar="URL",
+        help=(
+            "Back up the cluster and tier its topics to a directory, or to s3://BUCKET/PREFIX. "
+            "It is remembered."
+        ),
     ),
 ]
 SetOption = Annotated[
-    list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="Override a setting of the .properties file. Can be repeated.")
+    list[str] | None,
+    typer.Option(
+        "--set",
+        metavar="NAME=VALUE",
+        help="Override a setting of the .properties file. Can be repeated.",
+    ),
 ]
 
 TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", autocompletion=complete_topic)]
-TopicArguments = Annotated[list[str], typer.Argument(metavar="TOPIC...", autocompletion=complete_topic)]
+TopicArguments = Annotated[
+    list[str], typer.Argument(metavar="TOPIC...", autocompletion=complete_topic)
+]
 PartitionArguments = Annotated[
     list[str] | None,
-    typer.Argument(metavar="TOPIC[:PARTITIONS]", help="Topics or partitions, such as orders, orders:0,2-4 or 'log*'.", autocompletion=complete_topic),
+    typer.Argument(
+        metavar="TOPIC[:PARTITIONS]",
+        help="Topics or partitions, such as orders, orders:0,2-4 or 'log*'.",
+        autocompletion=complete_topic,
+    ),
 ]
 PartitionsOption = Annotated[
     list[str] | None,
@@ -40,4 +59,6 @@ PartitionsOption = Annotated[
     ),
 ]
 GroupArgument = Annotated[str, typer.Argument(metavar="GROUP", autocompletion=complete_group)]
-GroupArguments = Annotated[list[str], typer.Argument(metavar="GROUP...", autocompletion=complete_group)]
+GroupArguments = Annotated[
+    list[str], typer.Argument(metavar="GROUP...", autocompletion=complete_group)
+]

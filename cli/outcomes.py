@@ -1,4 +1,6 @@
-"""The results of a command that does the same to several things: some may fail while the others are done."""
+"""The results of a command that does the same to several things: some may fail while the others are
+done.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +35,21 @@ def report(
 ) -> int:
     """Print what was done, and one error for each failure. Returns the exit status.
 
-    What was done is printed as a table with these `columns`, or line by line with the text of `line`. JSON has the `summary`, a list with
-    the name `done`, and a list `failed`, in which each item also has its `error`.
+    What was done is printed as a table with these `columns`, or line by line with the text of
+    `line`. JSON has the `summary`, a list with the name `done`, and a list `failed`, in which each
+    item also has its `error`.
     """
     succeeded = [outcome for outcome in outcomes if outcome.problem is None]
     failed = [outcome for outcome in outcomes if outcome.problem is not None]
     if session.as_json:
         problems = [dict(outcome.fields) | {"error": str(outcome.problem)} for outcome in failed]
-        print_json({**(summary or {}), done: [dict(outcome.fields) for outcome in succeeded], "failed": problems})
+        print_json(
+            {
+                **(summary or {}),
+                done: [dict(outcome.fields) for outcome in succeeded],
+                "failed": problems,
+            }
+        )
     elif columns is not None:
         if succeeded or not failed:
             print_rows(columns, [outcome.fields for outcome in succeeded])
@@ -54,11 +63,18 @@ def report(
 
 def of_topics(done: Iterable[str], failed: Mapping[str, ClientError]) -> list[Outcome]:
     """Return the outcomes of the topics that were changed, and of those that failed."""
-    return [Outcome(f"topic {name}", {"topic": name}, failed.get(name)) for name in (*done, *failed)]
+    return [
+        Outcome(f"topic {name}", {"topic": name}, failed.get(name)) for name in (*done, *failed)
+    ]
 
 
-def problem_of(change: Callable[[], object], kind: type[ClientError] = ClientError) -> ClientError | None:
-    """Make a change, and return its error of this kind, if any. The error is without the subject that `Admin` adds: an Outcome has its own."""
+def problem_of(
+    change: Callable[[], object], kind: type[ClientError] = ClientError
+) -> ClientError | None:
+    """Make a change, and return its error of this kind, if any.
+
+    The error is without the subject that `Admin` adds: an Outcome has its own.
+    """
     try:
         change()
     except kind as error:
@@ -66,9 +82,16 @@ def problem_of(change: Callable[[], object], kind: type[ClientError] = ClientErr
     return None
 
 
-def of_partitions(done: Mapping[TopicPartition, Mapping[str, Any]], failed: Mapping[TopicPartition, ClientError]) -> list[Outcome]:
-    """Return the outcomes of the partitions that succeeded, each with more fields for JSON, and of those that failed."""
-    return [*(of_partition(key, None, **fields) for key, fields in done.items()), *(of_partition(key, error) for key, error in failed.items())]
+def of_partitions(
+    done: Mapping[TopicPartition, Mapping[str, Any]], failed: Mapping[TopicPartition, ClientError]
+) -> list[Outcome]:
+    """Return the outcomes of the partitions that succeeded, each with more fields for JSON, and of
+    those that failed.
+    """
+    return [
+        *(of_partition(key, None, **fields) for key, fields in done.items()),
+        *(of_partition(key, error) for key, error in failed.items()),
+    ]
 
 
 def of_partition(partition: TopicPartition, result: ClientError | object, **fields: Any) -> Outcome:

@@ -1,4 +1,7 @@
-"""`raftlog.Admin`: all families of methods in one class. It stands above the doctor and the records, which use some of the families."""
+"""`raftlog.Admin`: all families of methods in one class.
+
+It stands above the doctor and the records, which use some of the families.
+"""
 
 from __future__ import annotations
 
@@ -51,27 +54,39 @@ class Admin(
     RecordAdmin,
     Connected,
 ):
-    """A client for the administration of any Kafka cluster. It has methods for what the commands do with a running cluster.
+    """A client for the administration of any Kafka cluster.
 
-    Methods return typed results and raise subclasses of `raftlog.ClientError`. They never print and never ask.
+    It has methods for what the commands do with a running cluster.
+
+    Methods return typed results and raise subclasses of `raftlog.ClientError`. They never print and
+    never ask.
     """
 
     def diagnose(self, *, ignore: Names = ()) -> Diagnosis:
-        """Find what is wrong with the cluster, or soon will be, as `raftlog doctor` does. Nothing is changed.
+        """Find what is wrong with the cluster, or soon will be, as `raftlog doctor` does.
 
-        Iterate over the result to get the findings. Its `skipped` has the checks that could not be made, so no findings alone do not prove
-        that all is well. `ignore` has the names of checks to leave out. Raises Unreachable if no broker answers.
+        Nothing is changed.
+
+        Iterate over the result to get the findings. Its `skipped` has the checks that could not be
+        made, so no findings alone do not prove that all is well. `ignore` has the names of checks
+        to leave out. Raises Unreachable if no broker answers.
         """
         from raftlog.doctor.diagnosis import diagnose_cluster
 
         return diagnose_cluster(self._brokers.live_session(), ignore=ignore)
 
     def watch_group(self, group: str, *, interval_s: float = 2.0) -> Iterator[GroupProgress]:
-        """Describe a group again and again, with its pace and the reasons for its lag. The iterator never ends, and pauses for `interval_s`.
+        """Describe a group again and again, with its pace and the reasons for its lag.
 
-        The pace needs at least two samples. A stuck or slow member is recognized after 15 seconds. Raises NotFound while iterating.
+        The iterator never ends, and pauses for `interval_s`.
+
+        The pace needs at least two samples. A stuck or slow member is recognized after 15 seconds.
+        Raises NotFound while iterating.
         """
-        return self._samples(one_name(group, "group"), seconds_of(interval_s, "interval_s", minimum=0, maximum=86_400))
+        return self._samples(
+            one_name(group, "group"),
+            seconds_of(interval_s, "interval_s", minimum=0, maximum=86_400),
+        )
 
     def _samples(self, group: str, interval_s: float) -> Iterator[GroupProgress]:
         from raftlog.doctor.group_progress import GroupWatch, stable_ends

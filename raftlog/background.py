@@ -1,8 +1,10 @@
 """Background tasks, and what follows an error in them.
 
-- Work that ends by itself, such as one exchange, is started with `BackgroundTasks.spawn`. An error is logged, and the others continue.
-- Work that a node needs for as long as it runs is wrapped in `lasting`. After an unexpected error it begins again. It ends only with an
-  error that means that the node can't go on: then its owner stops the node with the reason.
+- Work that ends by itself, such as one exchange, is started with `BackgroundTasks.spawn`. An error
+  is logged, and the others continue.
+- Work that a node needs for as long as it runs is wrapped in `lasting`. After an unexpected error
+  it begins again. It ends only with an error that means that the node can't go on: then its owner
+  stops the node with the reason.
 """
 
 from __future__ import annotations
@@ -17,8 +19,13 @@ RESTART_PAUSE_MS: Final = 1000  # Before work that has failed begins again.
 logger = logging.getLogger(__name__)
 
 
-async def lasting(work: Callable[[], Awaitable[None]], name: str, *, fatal: tuple[type[Exception], ...] = ()) -> None:
-    """Run `work` until it returns. After an unexpected error, log it and begin again. Errors of the types in `fatal` are raised."""
+async def lasting(
+    work: Callable[[], Awaitable[None]], name: str, *, fatal: tuple[type[Exception], ...] = ()
+) -> None:
+    """Run `work` until it returns.
+
+    After an unexpected error, log it and begin again. Errors of the types in `fatal` are raised.
+    """
     while True:
         try:
             await work()
@@ -74,7 +81,8 @@ class BackgroundTasks:
     """The background tasks of one object. An error in a task is logged, and the others continue."""
 
     def __init__(self) -> None:
-        # The event loop itself keeps no reference to a task. A dict keeps the order, so that simulations are repeatable.
+        # The event loop itself keeps no reference to a task. A dict keeps the order, so that
+        # simulations are repeatable.
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     def spawn(self, work: Coroutine[Any, Any, None], *, name: str | None = None) -> None:

@@ -1,4 +1,6 @@
-"""The numbers of Kafka's APIs and errors. This module does not import kio, so commands can use it and still start quickly.
+"""The numbers of Kafka's APIs and errors.
+
+This module does not import kio, so commands can use it and still start quickly.
 
 Source: https://kafka.apache.org/protocol#protocol_api_keys and #protocol_error_codes
 """
@@ -102,7 +104,8 @@ class ApiKey(enum.IntEnum):
     DELETE_SHARE_GROUP_OFFSETS = 92
     STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE = 93
     UNREGISTER_CONTROLLER = 94
-    RAFTLOG_RAFT = 32001  # Private. After this request, a connection between controllers carries Raft messages.
+    # Private. After this request, a connection between controllers carries Raft messages.
+    RAFTLOG_RAFT = 32001
     RAFTLOG_REPORT_LOG_ENDS = 32002  # Private: see protocol/log_ends.py.
     RAFTLOG_READ_REPLICA = 32003  # Private, like the next two: see protocol/repair_requests.py.
     RAFTLOG_HAND_OVER = 32004
@@ -112,7 +115,10 @@ class ApiKey(enum.IntEnum):
 
 
 class Code(enum.IntEnum):
-    """The error codes that the tools react to. Nodes use `raftlog.errors.ErrorCode`, which has all."""
+    """The error codes that the tools react to.
+
+    Nodes use `raftlog.errors.ErrorCode`, which has all.
+    """
 
     UNKNOWN_SERVER_ERROR = -1
     OFFSET_OUT_OF_RANGE = 1

@@ -1,4 +1,7 @@
-"""`python -m raftlog.compile`: compiles the modules on the path of a request with mypyc. See compiled.py for how a node finds them."""
+"""`python -m raftlog.compile`: compiles the modules on the path of a request with mypyc.
+
+See compiled.py for how a node finds them.
+"""
 
 from __future__ import annotations
 
@@ -33,19 +36,34 @@ from setuptools import setup
 modules = mypycify(sys.argv[1:], opt_level="1", debug_level="0", group_name="raftlog_compiled")
 setup(name="raftlog", packages=[], ext_modules=modules, script_args=["-q", "build_ext", "--build-lib", "built"])
 """
-_TRIAL: Final = "from raftlog import compiled; assert compiled.use(); import raftlog.server.run, raftlog.server.broker_role"
+_TRIAL: Final = (
+    "from raftlog import compiled; assert compiled.use(); import raftlog.server.run, "
+    "raftlog.server.broker_role"
+)
 
 
 def missing_tools() -> str | None:
-    """Return what this machine lacks for compiling, or None. On Windows, setuptools looks for the compiler itself."""
+    """Return what this machine lacks for compiling, or None.
+
+    On Windows, setuptools looks for the compiler itself.
+    """
     compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "").split()[:1]
-    if all(map(shutil.which, compiler)) and Path(sysconfig.get_path("include"), "Python.h").exists():
+    if (
+        all(map(shutil.which, compiler))
+        and Path(sysconfig.get_path("include"), "Python.h").exists()
+    ):
         return None
-    return "compiling needs a C compiler and Python's header files; on Debian and Ubuntu, install them with: apt install gcc python3-dev"
+    return (
+        "compiling needs a C compiler and Python's header files; on Debian and Ubuntu, "
+        "install them with: apt install gcc python3-dev"
+    )
 
 
 def build(home: Path) -> Path:
-    """Return the directory of the binaries in `home`. Build them if they are missing or damaged, and remove older ones. Raises RaftlogError."""
+    """Return the directory of the binaries in `home`.
+
+    Build them if they are missing or damaged, and remove older ones. Raises RaftlogError.
+    """
     if compiled.is_whole(present := home / compiled.build_name()):
         return present
     if problem := missing_tools():
@@ -57,12 +75,19 @@ def build(home: Path) -> Path:
         home.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="building-", dir=home) as directory:
             built = _build_copy(Path(directory))
-            killed = [work for work in _unfinished(home) if time.time() - work.stat().st_mtime > _BUILD_S_MAX]
+            killed = [
+                work
+                for work in _unfinished(home)
+                if time.time() - work.stat().st_mtime > _BUILD_S_MAX
+            ]
             for outdated in (*compiled.builds(home), *killed):
                 shutil.rmtree(outdated, ignore_errors=True)
             return built.rename(home / built.name)
     except OSError as error:
-        raise RaftlogError(f"can't write to {home}: {error.strerror or error}; set {compiled.VARIABLE} to another directory") from None
+        raise RaftlogError(
+            f"can't write to {home}: {error.strerror or error}; "
+            f"set {compiled.VARIABLE} to another directory"
+        ) from None
 
 
 def _unfinished(home: Path) -> list[Path]:
@@ -71,42 +96,78 @@ def _unfinished(home: Path) -> list[Path]:
 
 
 def _build_copy(work: Path) -> Path:
-    """Compile a copy of the source in `work`, and check that the result can be imported. Return its directory."""
-    copy = shutil.copytree(compiled.PACKAGE, work / "raftlog", ignore=shutil.ignore_patterns("__pycache__"))
+    """Compile a copy of the source in `work`, and check that the result can be imported.
+
+    Return its directory.
+    """
+    copy = shutil.copytree(
+        compiled.PACKAGE, work / "raftlog", ignore=shutil.ignore_patterns("__pycache__")
+    )
     built = work / compiled.build_name(copy)
     start = (copy / "__init__.py").read_bytes()
-    (copy / "__init__.py").write_bytes(b"")  # It names all tools, and mypy would need half a minute to read them.
+    # It names all tools, and mypy would need half a minute to read them.
+    (copy / "__init__.py").write_bytes(b"")
     (work / "mypy.ini").write_text(_MYPY_INI, encoding="utf-8")
-    _run(work, "compiling failed", _SETUP, *(f"{name.replace('.', '/')}.py" for name in compiled.MODULES))
+    _run(
+        work,
+        "compiling failed",
+        _SETUP,
+        *(f"{name.replace('.', '/')}.py" for name in compiled.MODULES),
+    )
     (copy / "__init__.py").write_bytes(start)
     (work / "built").rename(built)
     (built / compiled.CHECKSUMS).write_bytes(compiled.checksums(built))
-    _run(work, "the compiled modules can't be imported", f"import os; os.environ[{compiled.VARIABLE!r}] = os.getcwd(); {_TRIAL}")
+    _run(
+        work,
+        "the compiled modules can't be imported",
+        f"import os; os.environ[{compiled.VARIABLE!r}] = os.getcwd(); {_TRIAL}",
+    )
     return built
 
 
 def _run(work: Path, problem: str, program: str, *arguments: str) -> None:
-    done = subprocess.run([sys.executable, "-c", program, *arguments], cwd=work, capture_output=True, text=True, errors="replace", check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", program, *arguments],
+        cwd=work,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        check=False,
+    )
     if done.returncode:
         lines = (done.stdout + done.stderr).splitlines() or [f"exit status {done.returncode}"]
-        raise RaftlogError(f"{problem}, so nodes run the source: {next((line for line in lines if 'error:' in line), lines[-1])}")
+        raise RaftlogError(
+            f"{problem}, so nodes run the source: "
+            f"{next((line for line in lines if 'error:' in line), lines[-1])}"
+        )
 
 
 def main() -> int:
-    description = "Compile the modules on the path of a request, for nodes that start afterwards. Needs a C compiler, and takes a minute."
+    description = (
+        "Compile the modules on the path of a request, for nodes that start afterwards. "
+        "Needs a C compiler, and takes a minute."
+    )
     parser = argparse.ArgumentParser(prog="python -m raftlog.compile", description=description)
     parser.add_argument("--remove", action="store_true", help="remove the compiled modules instead")
     try:
         removes = parser.parse_args().remove
-        if __name__ == "__main__" and not sys.flags.safe_path and Path.cwd() == compiled.PACKAGE.parent:
-            # Python has found this package in the working directory. Nodes do not look there, so they may use another copy.
+        if (
+            __name__ == "__main__"
+            and not sys.flags.safe_path
+            and Path.cwd() == compiled.PACKAGE.parent
+        ):
+            # Python has found this package in the working directory. Nodes do not look there, so
+            # they may use another copy.
             return subprocess.call([sys.executable, "-P", "-m", "raftlog.compile", *sys.argv[1:]])
         if removes:
             for each in (*compiled.builds(compiled.home()), *_unfinished(compiled.home())):
                 shutil.rmtree(each)
             print("nodes that start from now on run the source")
         else:
-            print(f"nodes that start from now on use the compiled modules in {build(compiled.home()).parent}")
+            print(
+                "nodes that start from now on use the compiled modules in "
+                f"{build(compiled.home()).parent}"
+            )
     except (RaftlogError, OSError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 1

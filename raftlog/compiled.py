@@ -1,7 +1,10 @@
-"""Lets a node use compiled versions of the modules on the path of a request. They are optional; compile.py builds them.
+"""Lets a node use compiled versions of the modules on the path of a request.
 
-The binaries are outside the path of imports, in a directory that is named after the source that they were built from. So only the
-process of a node uses them, and never after the source or Python has changed. Tools and the test kit always run the source.
+They are optional; compile.py builds them.
+
+The binaries are outside the path of imports, in a directory that is named after the source that
+they were built from. So only the process of a node uses them, and never after the source or Python
+has changed. Tools and the test kit always run the source.
 """
 
 from __future__ import annotations
@@ -20,14 +23,19 @@ if TYPE_CHECKING:
 else:
 
     def mypyc_attr(**_):
-        """Return a decorator that does nothing. mypyc reads its arguments; a node does not need mypyc's package."""
+        """Return a decorator that does nothing.
+
+        mypyc reads its arguments; a node does not need mypyc's package.
+        """
         return lambda decorated: decorated
 
 
 PACKAGE: Final = Path(__file__).parent
-VARIABLE: Final = "COMPILED_RAFTLOG"  # Another place for the binaries. Nodes read the variables that begin with RAFTLOG_ as settings.
+# Another place for the binaries. Nodes read the variables that begin with RAFTLOG_ as settings.
+VARIABLE: Final = "COMPILED_RAFTLOG"
 CHECKSUMS: Final = "checksums"  # A file in each build.
-# A class of these needs `@mypyc_attr(allow_interpreted_subclasses=True)` if another module has a subclass of it.
+# A class of these needs `@mypyc_attr(allow_interpreted_subclasses=True)` if another module has a
+# subclass of it.
 MODULES: Final = (
     "raftlog.broker.replication.leader.fetch_requests",
     "raftlog.broker.replication.leader.fetch_service",
@@ -62,7 +70,10 @@ class _Finder:
 
     def __init__(self, directory: Path) -> None:
         suffix = EXTENSION_SUFFIXES[0]
-        self.paths = {".".join(path.relative_to(directory).parts).removesuffix(suffix): path for path in directory.rglob(f"*{suffix}")}
+        self.paths = {
+            ".".join(path.relative_to(directory).parts).removesuffix(suffix): path
+            for path in directory.rglob(f"*{suffix}")
+        }
 
     def find_spec(self, name: str, *_: object, **__: object) -> ModuleSpec | None:
         return spec_from_file_location(name, self.paths[name]) if name in self.paths else None
@@ -74,31 +85,56 @@ def home() -> Path:
 
 
 def build_name(package: Path = PACKAGE) -> str:
-    """Return the name of the build for this Python and this source. All modules count, because mypyc relies on their types and constants."""
+    """Return the name of the build for this Python and this source.
+
+    All modules count, because mypyc relies on their types and constants.
+    """
     digest = hashlib.sha256(f"{sys.version} {EXTENSION_SUFFIXES[0]}".encode())
     paths: list[Path] = []
     for directory, inner, names in os.walk(package):
-        inner[:] = [name for name in inner if name != "__pycache__"]  # A build that is running, or was killed, has a copy of the source there.
+        # A build that is running, or was killed, has a copy of the source there.
+        inner[:] = [name for name in inner if name != "__pycache__"]
         paths += [Path(directory, name) for name in names if name.endswith(".py")]
     for path in sorted(paths):
-        digest.update(path.relative_to(package).as_posix().encode() + b"\0" + path.read_bytes() + b"\0")
+        digest.update(
+            path.relative_to(package).as_posix().encode() + b"\0" + path.read_bytes() + b"\0"
+        )
     return f"raftlog-{digest.hexdigest()[:20]}"
 
 
 def builds(directory: Path) -> list[Path]:
-    """Return the builds in a directory, also the outdated ones. Raises OSError if it exists, but can't be read."""
-    return sorted(path for path in directory.iterdir() if path.match("raftlog-" + "[0-9a-f]" * 20)) if os.path.isdir(directory) else []
+    """Return the builds in a directory, also the outdated ones.
+
+    Raises OSError if it exists, but can't be read.
+    """
+    return (
+        sorted(path for path in directory.iterdir() if path.match("raftlog-" + "[0-9a-f]" * 20))
+        if os.path.isdir(directory)
+        else []
+    )
 
 
 def checksums(build: Path) -> bytes:
-    """Return what the file CHECKSUMS of a build has if its binaries are as they were built. Raises OSError."""
-    return b"".join(b"%08x %s\n" % (crc32(path.read_bytes()), name.encode()) for name, path in sorted(_Finder(build).paths.items()))
+    """Return what the file CHECKSUMS of a build has if its binaries are as they were built.
+
+    Raises OSError.
+    """
+    return b"".join(
+        b"%08x %s\n" % (crc32(path.read_bytes()), name.encode())
+        for name, path in sorted(_Finder(build).paths.items())
+    )
 
 
 def is_whole(build: Path) -> bool:
-    """True if this process can read all binaries of a build, and none is damaged. Loading a damaged one would crash the process."""
+    """True if this process can read all binaries of a build, and none is damaged.
+
+    Loading a damaged one would crash the process.
+    """
     try:
-        return (build / CHECKSUMS).read_bytes() == checksums(build) and _Finder(build).paths.keys() > set(MODULES)  # One more has the code of all.
+        # One more has the code of all.
+        return (build / CHECKSUMS).read_bytes() == checksums(build) and _Finder(
+            build
+        ).paths.keys() > set(MODULES)
     except OSError:
         return False
 
@@ -112,7 +148,10 @@ def is_expected() -> bool:
 
 
 def use() -> bool:
-    """Import the compiled modules from now on. Return False if there is no whole build of this source, or if it is too late."""
+    """Import the compiled modules from now on.
+
+    Return False if there is no whole build of this source, or if it is too late.
+    """
     if not is_expected() or any(name in sys.modules for name in MODULES):
         return False
     try:

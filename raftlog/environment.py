@@ -1,7 +1,8 @@
 """A node's environment: clock, random numbers, disk and network. A node gets them as arguments.
 
-The real ones are `SystemClock`, `storage.files.OsFiles` and `network.listener.OsNetwork`. A simulation has its own, and runs the
-same code under a virtual clock. It also replaces the event loop, which gives the time for pauses and timeouts.
+The real ones are `SystemClock`, `storage.files.OsFiles` and `network.listener.OsNetwork`. A
+simulation has its own, and runs the same code under a virtual clock. It also replaces the event
+loop, which gives the time for pauses and timeouts.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ class Timer(Protocol):
 
 
 class JumpDelay(NamedTuple):
-    """Follows a wall clock back at once, and ahead only when it has stayed there for a whole period.
+    """Follows a wall clock back at once, and ahead only when it has stayed there for a whole
+    period.
 
     A lead is how far the wall clock is ahead of a monotonic one. `lowest_ms` is the lowest lead
     since `since_ms`, and `former_ms` that of the period before.
@@ -38,7 +40,9 @@ class JumpDelay(NamedTuple):
     def trusted_lead_ms(self) -> int:
         return min(self.lowest_ms, self.former_ms)
 
-    def followed(self, *, now_ms: int, lead_ms: int, period_ms: int = TRUSTED_AFTER_MS) -> JumpDelay:
+    def followed(
+        self, *, now_ms: int, lead_ms: int, period_ms: int = TRUSTED_AFTER_MS
+    ) -> JumpDelay:
         """Return the state after one more reading of the clocks."""
         if now_ms - self.since_ms >= period_ms:
             return JumpDelay(now_ms, lead_ms, self.lowest_ms)
@@ -48,13 +52,16 @@ class JumpDelay(NamedTuple):
 class Clock(Protocol):
     """The time of a node.
 
-    The first two methods are enough for a clock. The others are for what expires: old records, sessions of clients, transactions.
-    They are apart from the time between nodes, so that a clock can let a day pass for data while all heartbeats are still in time.
+    The first two methods are enough for a clock. The others are for what expires: old records,
+    sessions of clients, transactions. They are apart from the time between nodes, so that a clock
+    can let a day pass for data while all heartbeats are still in time.
 
-    A node gets the clock of its machine, and gives its parts a `server.clock.cluster_clock.ClusterClock`.
+    A node gets the clock of its machine, and gives its parts a
+    `server.clock.cluster_clock.ClusterClock`.
     """
 
-    is_shared: bool = False  # True if all nodes read this one object. They have nothing to compare then.
+    # True if all nodes read this one object. They have nothing to compare then.
+    is_shared: bool = False
     is_corrected: bool = False  # True if the last `wall_ms` was not the time of the machine.
     _delay: JumpDelay | None = None
 
@@ -62,10 +69,16 @@ class Clock(Protocol):
         """Milliseconds since the Unix epoch, for timestamps. Do not use it for timeouts."""
 
     def monotonic_ms(self) -> int:
-        """Milliseconds since an arbitrary start, for heartbeats, lags and timeouts between nodes. They never go back."""
+        """Milliseconds since an arbitrary start, for heartbeats, lags and timeouts between nodes.
+
+        They never go back.
+        """
 
     def machine_ms(self) -> int:
-        """The machine's own wall time, even if it is wrong. Other programs on the machine see the same."""
+        """The machine's own wall time, even if it is wrong.
+
+        Other programs on the machine see the same.
+        """
         return self.wall_ms()
 
     def expiry_ms(self) -> int:
@@ -75,8 +88,9 @@ class Clock(Protocol):
     def trusted_wall_ms(self) -> int:
         """Return the wall time by which stored data is old enough to be deleted.
 
-        It never runs ahead of `wall_ms`. If the wall clock is set ahead, this time follows one to two hours later, so that data
-        outlives a wrong clock which is soon corrected. The time is also set ahead when a laptop wakes up.
+        It never runs ahead of `wall_ms`. If the wall clock is set ahead, this time follows one to
+        two hours later, so that data outlives a wrong clock which is soon corrected. The time is
+        also set ahead when a laptop wakes up.
         """
         now_ms = self.expiry_ms()
         lead_ms = self.wall_ms() - now_ms
@@ -94,7 +108,10 @@ class Clock(Protocol):
 
 
 class FileRange:
-    """Bytes that are still in their file, to be sent to a socket without a copy. The range loses the bytes that it has sent."""
+    """Bytes that are still in their file, to be sent to a socket without a copy.
+
+    The range loses the bytes that it has sent.
+    """
 
     __slots__ = ("head",)
 
@@ -104,7 +121,10 @@ class FileRange:
         raise NotImplementedError
 
     def send(self, socket_fd: int, size_bytes_max: int) -> int | None:
-        """Send the next bytes. Return how many, or None if that would wait for the disk. Raises OSError, StorageError."""
+        """Send the next bytes.
+
+        Return how many, or None if that would wait for the disk. Raises OSError, StorageError.
+        """
         raise NotImplementedError
 
     async def read(self) -> Buffer:
@@ -121,7 +141,9 @@ def head_of(records: Records) -> Buffer:
 
 
 def in_memory(records: Records) -> Buffer:
-    """Return records that can't be a range of a file, because they were received, or because no range was asked for."""
+    """Return records that can't be a range of a file, because they were received, or because no
+    range was asked for.
+    """
     assert not isinstance(records, FileRange)
     return records
 
@@ -132,15 +154,25 @@ def joined(parts: Sequence[Records]) -> bytes:
 
 
 class File(Protocol):
-    """An open file. Blocking calls use only the page cache, or happen during recovery. `async` ones may wait for the disk."""
+    """An open file.
+
+    Blocking calls use only the page cache, or happen during recovery. `async` ones may wait for the
+    disk.
+    """
 
     def size(self) -> int: ...
 
     def write_at(self, offset: int, buffers: Sequence[Buffer]) -> None:
-        """Write all of `buffers` at byte `offset` in one call. Raises StorageError (disk full, I/O error, short write)."""
+        """Write all of `buffers` at byte `offset` in one call.
+
+        Raises StorageError (disk full, I/O error, short write).
+        """
 
     def read_at(self, offset: int, size_bytes: int) -> bytes:
-        """Read `size_bytes` bytes at byte `offset`, fewer only at the end of the file. May wait for the disk."""
+        """Read `size_bytes` bytes at byte `offset`, fewer only at the end of the file.
+
+        May wait for the disk.
+        """
 
     def read_at_cached(self, offset: int, size_bytes: int) -> Buffer | None:
         """As `read_at`, but return None if it would have to wait for the disk (RWF_NOWAIT)."""
@@ -149,32 +181,51 @@ class File(Protocol):
         """As `read_at`, off the event loop."""
 
     async def read_at_uncached(self, offset: int, size_bytes: int) -> Buffer:
-        """As `read_at_cold`, but read the disk itself and leave the page cache as it is, where the system allows that."""
+        """As `read_at_cold`, but read the disk itself and leave the page cache as it is, where the
+        system allows that.
+        """
 
     def supports_zero_copy(self) -> bool:
-        """Return False if the system can't tell for this file whether a read would wait for the disk. Then `zero_copy_range` must not be called."""
+        """Return False if the system can't tell for this file whether a read would wait for the
+        disk.
+
+        Then `zero_copy_range` must not be called.
+        """
 
     def zero_copy_range(self, offset: int, size_bytes: int, head: Buffer) -> Records | None:
-        """Return bytes to be sent without a copy, or None if they are not all in the page cache. They begin with `head`.
+        """Return bytes to be sent without a copy, or None if they are not all in the page cache.
 
-        The result is empty if too many files have unsent ranges. A range can still be sent after `close`.
-        The bytes must not be changed or cut off until the file was closed once, and `is_in_flight` has returned False after that.
+        They begin with `head`.
+
+        The result is empty if too many files have unsent ranges. A range can still be sent after
+        `close`. The bytes must not be changed or cut off until the file was closed once, and
+        `is_in_flight` has returned False after that.
         """
 
     async def load(self, offset: int, size_bytes: int) -> None:
         """Bring bytes into the page cache, off the event loop."""
 
     async def is_in_flight(self, offset: int) -> bool:
-        """Return True if a socket may still refer to bytes at or after `offset`, whichever process has lent them. May sync the file."""
+        """Return True if a socket may still refer to bytes at or after `offset`, whichever process
+        has lent them.
+
+        May sync the file.
+        """
 
     def truncate(self, size_bytes: int) -> None:
         """Set the size. Reserved space after it is released."""
 
     def reserve(self, size_bytes: int) -> None:
-        """Reserve space on the disk for a file of this size, if possible. The file's size does not change."""
+        """Reserve space on the disk for a file of this size, if possible.
+
+        The file's size does not change.
+        """
 
     def sync(self) -> None:
-        """Flush to the disk and wait. For the Raft journal, which must not send anything before, and for recovery."""
+        """Flush to the disk and wait.
+
+        For the Raft journal, which must not send anything before, and for recovery.
+        """
 
     async def sync_later(self) -> None:
         """Flush to the disk, off the event loop."""
@@ -193,7 +244,10 @@ class FileSystem(Protocol):
         """Return True if `path` is surely on this file system."""
 
     async def sync_later(self) -> None:
-        """Flush all files and their names to the disk, off the event loop. Raises StorageError also if a write failed since this was opened."""
+        """Flush all files and their names to the disk, off the event loop.
+
+        Raises StorageError also if a write failed since this was opened.
+        """
 
     def close(self) -> None: ...
 
@@ -216,8 +270,9 @@ class DiskWait:
 class Files(Protocol):
     """The file system. Every failure is a StorageError that names the path.
 
-    On Windows, a file that is open somewhere is held: it can't be renamed, replaced or removed, and neither can its directory.
-    Methods that meet one wait for some seconds, and the blocking ones hold the event loop meanwhile. `is_held` and `try_rename` avoid that.
+    On Windows, a file that is open somewhere is held: it can't be renamed, replaced or removed, and
+    neither can its directory. Methods that meet one wait for some seconds, and the blocking ones
+    hold the event loop meanwhile. `is_held` and `try_rename` avoid that.
     """
 
     def open(self, path: str, *, create: bool = False) -> File:
@@ -238,7 +293,10 @@ class Files(Protocol):
         """As `rename`, but return False at once if a file is held."""
 
     def is_held(self, path: str) -> bool:
-        """Return whether renaming or removing a file would have to wait. Close it first. False if it does not exist."""
+        """Return whether renaming or removing a file would have to wait.
+
+        Close it first. False if it does not exist.
+        """
 
     def remove(self, path: str) -> None:
         """Remove a file, if it exists."""
@@ -281,7 +339,10 @@ class Files(Protocol):
         """Return the file system of a directory. Open it before the first write."""
 
     def lock(self, path: str) -> Callable[[], None]:
-        """Lock a file exclusively, and return the function that unlocks it. Raises StorageError if another process has it."""
+        """Lock a file exclusively, and return the function that unlocks it.
+
+        Raises StorageError if another process has it.
+        """
 
 
 class StoredObject(NamedTuple):
@@ -290,16 +351,21 @@ class StoredObject(NamedTuple):
 
 
 class ObjectStore(Protocol):
-    """The store of the archive: a bucket or a directory. Keys are paths with `/`. Every failure is a StoreError without credentials.
+    """The store of the archive: a bucket or a directory.
 
-    An object appears as a whole, and is durable when its write returns. After an error or a cancellation it may still appear.
+    Keys are paths with `/`. Every failure is a StoreError without credentials.
+
+    An object appears as a whole, and is durable when its write returns. After an error or a
+    cancellation it may still appear.
     """
 
     async def put(self, key: str, content: Buffer) -> None:
         """Write a small object. An existing one is replaced."""
 
     async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
-        """Write a large object with bounded memory. If `parts` raises an error, so does this, and no object appears.
+        """Write a large object with bounded memory.
+
+        If `parts` raises an error, so does this, and no object appears.
 
         The store may keep a part until it is written, so its buffer must not be used again.
         """
@@ -308,7 +374,10 @@ class ObjectStore(Protocol):
         """Write a small object, unless it exists. Of several callers at most one gets True."""
 
     async def get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
-        """Return the bytes from `start` to `end`, fewer at the end of the object. Raises ObjectMissing."""
+        """Return the bytes from `start` to `end`, fewer at the end of the object.
+
+        Raises ObjectMissing.
+        """
 
     async def size(self, key: str) -> int:
         """Raises ObjectMissing."""
@@ -325,9 +394,13 @@ class ObjectStore(Protocol):
 class Network(Protocol):
     """The part of asyncio's transports that raftlog uses."""
 
-    async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> ListeningSocket: ...
+    async def listen(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> ListeningSocket: ...
 
-    async def connect(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+    async def connect(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         """Raises OSError if the port is closed or the host can't be reached."""
 
 
@@ -340,12 +413,18 @@ class ListeningSocket(Protocol):
 
 
 class ConnectionSlots(Protocol):
-    """Limits the connections to all listeners of a node together. Some slots are reserved for other nodes."""
+    """Limits the connections to all listeners of a node together.
+
+    Some slots are reserved for other nodes.
+    """
 
     refused_count: int
 
     def take(self, connection: object, abort: Callable[[], None]) -> bool:
-        """Count a new connection. Return False if it is only a guest, which may be aborted at any time, also now."""
+        """Count a new connection.
+
+        Return False if it is only a guest, which may be aborted at any time, also now.
+        """
 
     def settle(self, connection: object, *, is_node: bool) -> bool:
         """Let a guest stay for good. Return False if there is no room for it."""
@@ -372,5 +451,6 @@ class Environment:
     random: random.Random
     files: Files
     network: Network
-    store: Callable[[str], ObjectStore] | None = None  # Opens the archive with a URL. None: those of `storage/stores`.
+    # Opens the archive with a URL. None: those of `storage/stores`.
+    store: Callable[[str], ObjectStore] | None = None
     connection_slots: ConnectionSlots | None = None  # None: no limit.

@@ -1,7 +1,8 @@
 """Exceptions. Those for clients have a Kafka error code each.
 
-`core` and `broker` raise an ApiError for a peer's mistake. The router and the handlers turn it into the error code and the
-message of the response. A problem that no client caused, such as a damaged file or a bad setting, is another RaftlogError.
+`core` and `broker` raise an ApiError for a peer's mistake. The router and the handlers turn it into
+the error code and the message of the response. A problem that no client caused, such as a damaged
+file or a bad setting, is another RaftlogError.
 Source: https://kafka.apache.org/protocol#protocol_error_codes
 """
 
@@ -12,7 +13,8 @@ import sys
 from collections.abc import Sequence
 from typing import ClassVar, Final
 
-# kio imports hypothesis if it is installed, which takes a third of a second: several times in each test that starts nodes.
+# kio imports hypothesis if it is installed, which takes a third of a second: several times in each
+# test that starts nodes.
 if "hypothesis" not in sys.modules:
     sys.modules["hypothesis"] = None  # type: ignore[assignment]
     import kio.static.primitive  # noqa: F401
@@ -24,7 +26,8 @@ from kio.schema.errors import ErrorCode
 __all__ = ["ApiError", "ConfigError", "ErrorCode", "RaftlogError", "StorageError", "error_for"]
 
 
-MESSAGE_CHARS_MAX: Final = 1000  # A message may quote what a peer sent. It must not fill the log, or exceed an int16 length.
+# A message may quote what a peer sent. It must not fill the log, or exceed an int16 length.
+MESSAGE_CHARS_MAX: Final = 1000
 
 
 class RaftlogError(Exception):
@@ -36,19 +39,32 @@ class RaftlogError(Exception):
 
 
 class ConfigError(RaftlogError):
-    """A setting is unknown, has an invalid value, or contradicts another one. The node does not start."""
+    """A setting is unknown, has an invalid value, or contradicts another one.
+
+    The node does not start.
+    """
 
 
 class StorageError(RaftlogError):
-    """A file or directory is missing, damaged or not raftlog's, or the disk failed. The message names the path."""
+    """A file or directory is missing, damaged or not raftlog's, or the disk failed.
+
+    The message names the path.
+    """
 
 
 class WrongDirectory(StorageError):
-    """A log directory belongs to another cluster or node, another node uses it, or it is given twice. The node does not start."""
+    """A log directory belongs to another cluster or node, another node uses it, or it is given
+    twice.
+
+    The node does not start.
+    """
 
 
 class StoreError(RaftlogError):
-    """The archive can't be used now. This is an outage: it says nothing about the records there, or about the local disks."""
+    """The archive can't be used now.
+
+    This is an outage: it says nothing about the records there, or about the local disks.
+    """
 
 
 class StoreFull(StoreError):
@@ -56,11 +72,18 @@ class StoreFull(StoreError):
 
 
 class ObjectMissing(StoreError):
-    """An object was not found. So is every object of a drive that is not mounted, if its empty directory is there."""
+    """An object was not found.
+
+    So is every object of a drive that is not mounted, if its empty directory is there.
+    """
 
 
 class ObjectUnreadable(StoreError):
-    """The store works, but can't read this object: it has a bad block, or is in a cold storage class. This may pass."""
+    """The store works, but can't read this object: it has a bad block, or is in a cold storage
+    class.
+
+    This may pass.
+    """
 
 
 class ObjectDamaged(StoreError):
@@ -68,14 +91,17 @@ class ObjectDamaged(StoreError):
 
 
 class FilesHeld(RaftlogError):
-    """Files can't be changed now, for example because they are open somewhere on Windows. Nothing was changed: try again later."""
+    """Files can't be changed now, for example because they are open somewhere on Windows.
+
+    Nothing was changed: try again later.
+    """
 
 
 class ApiError(RaftlogError):
     """A request, or one item of it, is refused with `code`. `str()` is the message for the client.
 
-    A subclass has the code with the same name. `record_errors` are the invalid records of a batch: the index of each, and what is
-    wrong with it (KIP-467).
+    A subclass has the code with the same name. `record_errors` are the invalid records of a batch:
+    the index of each, and what is wrong with it (KIP-467).
     """
 
     code: ClassVar[ErrorCode] = ErrorCode.unknown_server_error
@@ -194,7 +220,10 @@ class ShareSessionLimitReached(ApiError): ...
 
 
 class RecordsDamaged(CorruptMessage):
-    """This replica's copy of some records is damaged. The client retries, and gets them after the repair."""
+    """This replica's copy of some records is damaged.
+
+    The client retries, and gets them after the repair.
+    """
 
     code = ErrorCode.kafka_storage_error
 

@@ -1,4 +1,7 @@
-"""Aliases for integers and strings with a meaning, such as Offset. They make signatures readable and cost nothing at run time."""
+"""Aliases for integers and strings with a meaning, such as Offset.
+
+They make signatures readable and cost nothing at run time.
+"""
 
 from __future__ import annotations
 
@@ -30,24 +33,33 @@ METADATA_TOPIC_ID: Final = uuid.UUID(int=1)
 GROUP_METADATA_TOPIC: Final = "__consumer_offsets"
 TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
 SHARE_STATE_TOPIC: Final = "__share_group_state"
-REMOTE_METADATA_TOPIC: Final = "__remote_log_metadata"  # As in Kafka, the protocol treats it like a topic of clients.
-INTERNAL_TOPICS: Final = frozenset({GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC})
-BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}  # Only brokers write them, so the tools treat all as internal.
+# As in Kafka, the protocol treats it like a topic of clients.
+REMOTE_METADATA_TOPIC: Final = "__remote_log_metadata"
+INTERNAL_TOPICS: Final = frozenset(
+    {GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC}
+)
+# Only brokers write them, so the tools treat all as internal.
+BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}
 
 MACHINE_SETTING: Final = "broker.machine"
-# Set for the nodes of `raftlog up`. They place replicas as if each had a machine, but they have one clock.
-# Earlier releases would refuse a variable that begins with RAFTLOG_.
+# Set for the nodes of `raftlog up`. They place replicas as if each had a machine, but they have one
+# clock. Earlier releases would refuse a variable that begins with RAFTLOG_.
 LOCAL_CLUSTER_VARIABLE: Final = "STARTED_BY_RAFTLOG_UP"
-# With a broker's id after it, this is a config that DescribeConfigs returns only if it is asked for: the machine in that registration.
+# With a broker's id after it, this is a config that DescribeConfigs returns only if it is asked
+# for: the machine in that registration.
 MACHINE_CONFIG_PREFIX: Final = "raftlog.machine.of."
-CLAIM_CONFIG_PREFIX: Final = "archive.claim.token."  # Configs of all brokers that prove that the cluster owns its archive.
+# Configs of all brokers that prove that the cluster owns its archive.
+CLAIM_CONFIG_PREFIX: Final = "archive.claim.token."
 
 # Reserved directory ids (KIP-858).
 DIRECTORY_MIGRATING: Final = NO_UUID
 DIRECTORY_UNASSIGNED: Final = uuid.UUID(int=1)
 DIRECTORY_LOST: Final = uuid.UUID(int=2)
-CORDON_OF_LEAVING: Final = "*,*"  # `decommission` writes it to cordoned.log.dirs. It means the same as *, but ends with the registration.
-RESERVED_UUIDS_MAX: Final = 100  # Kafka reserves the first 100 UUIDs. Topics and directories have others.
+# `decommission` writes it to cordoned.log.dirs. It means the same as *, but ends with the
+# registration.
+CORDON_OF_LEAVING: Final = "*,*"
+# Kafka reserves the first 100 UUIDs. Topics and directories have others.
+RESERVED_UUIDS_MAX: Final = 100
 
 
 class TopicPartition(NamedTuple):

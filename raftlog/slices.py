@@ -1,7 +1,8 @@
-"""Long computations that let the event loop go on in between: generators that yield after each step.
+"""Long computations that let the event loop go on in between: generators that yield after each
+step.
 
-`in_slices` runs one whose steps take about a millisecond. `Slices` runs many with smaller steps, the shortest one first. `at_once` is
-for threads. `Turns` spreads the steps of many tasks.
+`in_slices` runs one whose steps take about a millisecond. `Slices` runs many with smaller steps,
+the shortest one first. `at_once` is for threads. `Turns` spreads the steps of many tasks.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from typing import Any, Final, TypeVar
 from raftlog.environment import Clock
 
 SLICE_MS: Final = 2
-STEPS_PER_SLICE_MAX: Final = 1000  # Under a virtual clock no time passes while something is computed.
+# Under a virtual clock no time passes while something is computed.
+STEPS_PER_SLICE_MAX: Final = 1000
 
 Result = TypeVar("Result")
 
@@ -23,12 +25,14 @@ Result = TypeVar("Result")
 class Slices:
     """Runs generators that yield after each small step, at most a fraction of a millisecond long.
 
-    However many there are, each turn of the event loop has one slice. The one with the smallest `size` goes first.
+    However many there are, each turn of the event loop has one slice. The one with the smallest
+    `size` goes first.
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._waiting: list[tuple[int, int, Generator[Any, None, Any], asyncio.Future[Any]]] = []  # A heap by size, then age.
+        # A heap by size, then age.
+        self._waiting: list[tuple[int, int, Generator[Any, None, Any], asyncio.Future[Any]]] = []
         self._ages = count()
         self._is_scheduled = False
 
@@ -77,7 +81,9 @@ class Slices:
 
 
 class Turns:
-    """Lets tasks that wake together continue in order, at most `count` in one turn of the event loop."""
+    """Lets tasks that wake together continue in order, at most `count` in one turn of the event
+    loop.
+    """
 
     def __init__(self, count: int = 1) -> None:
         self._places = asyncio.Semaphore(count)
@@ -91,7 +97,9 @@ async def others_run() -> None:
     await asyncio.sleep(0)
 
 
-async def in_slices(work: Generator[None, None, Result], pause: Callable[[], Awaitable[None]] = others_run) -> Result:
+async def in_slices(
+    work: Generator[None, None, Result], pause: Callable[[], Awaitable[None]] = others_run
+) -> Result:
     """Run `work` on the event loop, with a `pause` at each yield, and return its result."""
     try:
         while True:

@@ -1,4 +1,7 @@
-"""The types that `raftlog.Admin` takes and returns. Programs import them from here, because the modules that define them are internal."""
+"""The types that `raftlog.Admin` takes and returns.
+
+Programs import them from here, because the modules that define them are internal.
+"""
 
 from raftlog.admin.acls import Acl
 from raftlog.admin.arguments import ConfigValue, Duration, Names, OnError, Partitions
@@ -7,12 +10,24 @@ from raftlog.admin.cluster import Broker, BrokerDescription, ClusterDescription,
 from raftlog.admin.configs import Config, ConfigResource, ConfigSynonym
 from raftlog.admin.damage_results import BrokerScrub, Damage, Loss, Scrub
 from raftlog.admin.elections import Elections, LeaderlessPartition, ReplicaLog
-from raftlog.admin.group_results import GroupDescription, GroupPartition, GroupSummary, Member, OffsetChange, OffsetChanges
+from raftlog.admin.group_results import (
+    GroupDescription,
+    GroupPartition,
+    GroupSummary,
+    Member,
+    OffsetChange,
+    OffsetChanges,
+)
 from raftlog.admin.moves.results import BrokerLoad, Move, MovePlan, MoveStatus, PlanStatus
 from raftlog.admin.offsets import FoundOffset, Limit, OffsetRange
 from raftlog.admin.queries.features import Feature
 from raftlog.admin.queries.log_dirs import LogDirectory, StoredReplica
-from raftlog.admin.queries.transactions import OpenTransaction, ProducerState, TransactionDescription, TransactionSummary
+from raftlog.admin.queries.transactions import (
+    OpenTransaction,
+    ProducerState,
+    TransactionDescription,
+    TransactionSummary,
+)
 from raftlog.admin.quorum import QuorumDescription, QuorumReplica
 from raftlog.admin.quotas import Quota
 from raftlog.admin.tokens import Token

@@ -1,7 +1,9 @@
-"""A small stream processor with a public Kafka client: the mean departure delay per carrier and scheduled hour.
+"""A small stream processor with a public Kafka client: the mean departure delay per carrier and
+scheduled hour.
 
-It reads flights as JSON from one topic and writes each changed mean to another topic with the key `carrier-hour`, so that the
-last record of a key is its current value. It commits offsets only after the results are acknowledged.
+It reads flights as JSON from one topic and writes each changed mean to another topic with the key
+`carrier-hour`, so that the last record of a key is its current value. It commits offsets only after
+the results are acknowledged.
 Usage: python scripts/delays.py -b 127.0.0.1:9092 [--follow]
 """
 
@@ -14,7 +16,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Message,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, NewTopic
 
 SOURCE: Final = "flights"
@@ -62,13 +72,29 @@ class Delays:
         """Return key and JSON value of each mean that changed since the last call."""
         for carrier, hour in sorted(self.changed):
             delay = self.by_carrier_hour[carrier, hour]
-            fields = {"carrier": carrier, "hour": hour, "flights": delay.flights, "cancelled": delay.cancelled, "mean_delay_min": delay.mean_min}
+            fields = {
+                "carrier": carrier,
+                "hour": hour,
+                "flights": delay.flights,
+                "cancelled": delay.cancelled,
+                "mean_delay_min": delay.mean_min,
+            }
             yield f"{carrier}-{hour:02}", json.dumps(fields)
         self.changed.clear()
 
 
-def transform(servers: str, *, source: str = SOURCE, target: str = TARGET, group: str = GROUP, follow: bool = False) -> int:
-    """Process the source topic to its end, or forever with `follow`. Return the number of flights."""
+def transform(
+    servers: str,
+    *,
+    source: str = SOURCE,
+    target: str = TARGET,
+    group: str = GROUP,
+    follow: bool = False,
+) -> int:
+    """Process the source topic to its end, or forever with `follow`.
+
+    Return the number of flights.
+    """
     create_topic(servers, target)
     consumer = Consumer(
         {
@@ -79,7 +105,9 @@ def transform(servers: str, *, source: str = SOURCE, target: str = TARGET, group
             "enable.partition.eof": True,
         }
     )
-    producer = Producer({"bootstrap.servers": servers, "enable.idempotence": True, "acks": "all", "linger.ms": 20})
+    producer = Producer(
+        {"bootstrap.servers": servers, "enable.idempotence": True, "acks": "all", "linger.ms": 20}
+    )
     delays, ended, assigned = Delays(), set[int](), set[int]()
 
     def on_assign(_consumer: Consumer, partitions: list[Any]) -> None:
@@ -103,7 +131,11 @@ def transform(servers: str, *, source: str = SOURCE, target: str = TARGET, group
 
 
 def is_flight(message: Message, ended: set[int]) -> bool:
-    """True if the message is a record. Adds the partition to `ended` if it marks the partition's end. Raises KafkaException for an error."""
+    """True if the message is a record.
+
+    Adds the partition to `ended` if it marks the partition's end. Raises KafkaException for an
+    error.
+    """
     error = message.error()
     if error is None:
         ended.discard(message.partition())
@@ -118,7 +150,12 @@ def publish(producer: Producer, consumer: Consumer, target: str, delays: Delays)
     """Write the changed means, wait for the acknowledgements, then commit the offsets."""
     failed: list[KafkaError] = []
     for key, value in delays.take_changes():
-        producer.produce(target, key=key, value=value, on_delivery=lambda error, _message: failed.append(error) if error else None)
+        producer.produce(
+            target,
+            key=key,
+            value=value,
+            on_delivery=lambda error, _message: failed.append(error) if error else None,
+        )
     if producer.flush(FLUSH_TIMEOUT_S) or failed:
         raise KafkaException(failed[0] if failed else KafkaError(KafkaError._TIMED_OUT))
     try:
@@ -141,7 +178,14 @@ def create_topic(servers: str, name: str) -> None:
 
 def latest_values(servers: str, *, topic: str = TARGET) -> dict[str, dict[str, Any]]:
     """Read a whole topic and return the last value of each key."""
-    consumer = Consumer({"bootstrap.servers": servers, "group.id": "unused", "enable.auto.commit": False, "enable.partition.eof": True})
+    consumer = Consumer(
+        {
+            "bootstrap.servers": servers,
+            "group.id": "unused",
+            "enable.auto.commit": False,
+            "enable.partition.eof": True,
+        }
+    )
     partitions = consumer.list_topics(topic, timeout=30).topics[topic].partitions
     ended: set[int] = set()
     values: dict[str, dict[str, Any]] = {}
@@ -161,10 +205,17 @@ def main() -> None:
     parser.add_argument("-b", "--bootstrap-server", default="127.0.0.1:9092")
     parser.add_argument("--source", default=SOURCE)
     parser.add_argument("--target", default=TARGET)
-    parser.add_argument("--follow", action="store_true", help="keep reading at the end of the topic")
+    parser.add_argument(
+        "--follow", action="store_true", help="keep reading at the end of the topic"
+    )
     options = parser.parse_args()
     try:
-        count = transform(options.bootstrap_server, source=options.source, target=options.target, follow=options.follow)
+        count = transform(
+            options.bootstrap_server,
+            source=options.source,
+            target=options.target,
+            follow=options.follow,
+        )
     except KeyboardInterrupt:
         return
     print(f"{count} flights read; results are in {options.target}")

@@ -6,4 +6,7 @@ import pytest
 
 from raftlog import compiled
 
-needs_source = pytest.mark.skipif(compiled.is_used(), reason="compiled code does not see replaced constants and methods, and refuses mocks")
+needs_source = pytest.mark.skipif(
+    compiled.is_used(),
+    reason="compiled code does not see replaced constants and methods, and refuses mocks",
+)

@@ -1,4 +1,6 @@
-"""Settings for all tests: fixed input, time limits, patient clusters that end with their file, and the order for several workers."""
+"""Settings for all tests: fixed input, time limits, patient clusters that end with their file, and
+the order for several workers.
+"""
 
 from __future__ import annotations
 
@@ -26,18 +28,21 @@ from raftlog.testing.nodes import TEST_SETTINGS
 from tests.seeds import SEED
 from tests.waiting import PATIENCE, PATIENT
 
-# A shell ignores Ctrl-C for its background processes, and the tests inherit that. Their child processes could then not be
-# interrupted, and some tests would wait forever.
+# A shell ignores Ctrl-C for its background processes, and the tests inherit that. Their child
+# processes could then not be interrupted, and some tests would wait forever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # nohup does the same for the end of the terminal.
+# nohup does the same for the end of the terminal.
+if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda *_: None)  # Unlike SIG_IGN, a handler is not inherited.
 
 # Clients may outlive their test. What they log then would end up in the next one.
 for client in ("kafka", "aiokafka"):
     logging.getLogger(client).setLevel(logging.CRITICAL + 1)
 
-EXAMPLES_SHORT, EXAMPLES_LONG, EXAMPLES_SOAK = 25, 100, 500  # For each test with Hypothesis, in `scripts/test`, with --all and with --soak.
-OBJECTS_PER_COLLECTION = 10_000  # With the default of 700, the garbage collector slows all tests down.
+# For each test with Hypothesis, in `scripts/test`, with --all and with --soak.
+EXAMPLES_SHORT, EXAMPLES_LONG, EXAMPLES_SOAK = 25, 100, 500
+# With the default of 700, the garbage collector slows all tests down.
+OBJECTS_PER_COLLECTION = 10_000
 LIMIT_S = 600 * PATIENCE  # For one test with its fixtures. The longest need a fifth of it.
 
 
@@ -45,13 +50,26 @@ LIMIT_S = 600 * PATIENCE  # For one test with its fixtures. The longest need a f
 def pytest_configure(config: pytest.Config) -> None:
     if getattr(config.option, "timeout", 0) is None:
         config.option.timeout = LIMIT_S
-    # The duration of an example depends on the load of the machine. `print_blob` shows how to repeat a failure.
-    common: dict[str, Any] = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow], "print_blob": True, "database": None}
-    examples = EXAMPLES_SOAK if SEED else EXAMPLES_SHORT if "not long" in config.option.markexpr else EXAMPLES_LONG
+    # The duration of an example depends on the load of the machine. `print_blob` shows how to
+    # repeat a failure.
+    common: dict[str, Any] = {
+        "deadline": None,
+        "suppress_health_check": [HealthCheck.too_slow],
+        "print_blob": True,
+        "database": None,
+    }
+    examples = (
+        EXAMPLES_SOAK
+        if SEED
+        else EXAMPLES_SHORT
+        if "not long" in config.option.markexpr
+        else EXAMPLES_LONG
+    )
     settings.register_profile("raftlog", max_examples=examples, derandomize=not SEED, **common)
     settings.load_profile("raftlog")
     if not SEED:
-        # Hypothesis also draws from the constants of all imported modules, so its input would depend on the tests that ran before.
+        # Hypothesis also draws from the constants of all imported modules, so its input would
+        # depend on the tests that ran before.
         assert callable(providers._get_local_constants)
         providers._get_local_constants = lambda: providers._local_constants
 
@@ -62,7 +80,10 @@ def pytest_report_header() -> str:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Keep the garbage collector away from the modules and the tests. Looking at them would stop all nodes in this process for a while."""
+    """Keep the garbage collector away from the modules and the tests.
+
+    Looking at them would stop all nodes in this process for a while.
+    """
     gc.disable()
     try:
         return (yield)
@@ -74,12 +95,19 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    """Let each worker start at another place in each folder. In a new clone it then finds most files compiled by the others."""
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let each worker start at another place in each folder.
+
+    In a new clone it then finds most files compiled by the others.
+    """
     report = yield
     worker = getattr(collector.config, "workerinput", None)
     if worker and isinstance(collector, pytest.Directory):
-        first = len(report.result) * int(worker["workerid"].removeprefix("gw")) // worker["workercount"]
+        first = (
+            len(report.result) * int(worker["workerid"].removeprefix("gw")) // worker["workercount"]
+        )
         report.result = report.result[first:] + report.result[:first]
     return report
 
@@ -90,11 +118,15 @@ FAULTS = re.compile(r"kill|SIGSTOP|\.(pause|cut_off|fill_disk|fail_fsync)\(")
 
 @pytest.fixture(scope="module", autouse=True)
 def patient_clusters(request: pytest.FixtureRequest) -> Iterator[None]:
-    """In a file that never kills, pauses or cuts off a node, each `Cluster` waits long before it takes a node for dead.
+    """In a file that never kills, pauses or cuts off a node, each `Cluster` waits long before it
+    takes a node for dead.
 
-    Other files pass PATIENT to the clusters that they leave alone. The tests of the kit use the settings that its users get.
+    Other files pass PATIENT to the clusters that they leave alone. The tests of the kit use the
+    settings that its users get.
     """
-    needs_failover = KIT in request.path.parents or FAULTS.search(request.path.read_text(encoding="utf-8"))
+    needs_failover = KIT in request.path.parents or FAULTS.search(
+        request.path.read_text(encoding="utf-8")
+    )
     with mock.patch.dict(TEST_SETTINGS, {} if needs_failover else PATIENT):
         yield
 
@@ -103,7 +135,8 @@ def patient_clusters(request: pytest.FixtureRequest) -> Iterator[None]:
 def no_lasting_clusters() -> Iterator[None]:
     """Close the clusters that a file leaves behind.
 
-    A patch applies to the whole process. It would also reach the nodes of such a cluster, which keep running in their thread.
+    A patch applies to the whole process. It would also reach the nodes of such a cluster, which
+    keep running in their thread.
     """
     yield
     for cluster in running_clusters.copy():
@@ -111,26 +144,41 @@ def no_lasting_clusters() -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def raftlog_shared_cluster(raftlog_cluster_options: dict[str, Any], pytestconfig: pytest.Config) -> Iterator[Cluster]:
-    """The fixture of the test kit, for one file only. `scripts/wheel` runs the same tests with one cluster for the whole run."""
+def raftlog_shared_cluster(
+    raftlog_cluster_options: dict[str, Any], pytestconfig: pytest.Config
+) -> Iterator[Cluster]:
+    """The fixture of the test kit, for one file only.
+
+    `scripts/wheel` runs the same tests with one cluster for the whole run.
+    """
     yield from inspect.unwrap(plugin.raftlog_shared_cluster)(raftlog_cluster_options, pytestconfig)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> Generator[None, object, object]:
-    """Refuse a fixture that shares a cluster between files. It would be closed after the first one."""
+    """Refuse a fixture that shares a cluster between files.
+
+    It would be closed after the first one.
+    """
     before = running_clusters.copy()
     value = yield
-    if fixturedef.scope in ("session", "package") and any(cluster not in before for cluster in running_clusters):
-        pytest.fail(f'the fixture {fixturedef.argname} starts a cluster, so it needs scope="module" or less')
+    if fixturedef.scope in ("session", "package") and any(
+        cluster not in before for cluster in running_clusters
+    ):
+        pytest.fail(
+            f'the fixture {fixturedef.argname} starts a cluster, so it needs scope="module" or less'
+        )
     return value
 
 
 @pytest.fixture(scope="module", autouse=True)
 def no_lasting_clients(request: pytest.FixtureRequest) -> Iterator[None]:
-    """End the registries and the clients that a file leaves behind. They keep connecting to the ports of its clusters.
+    """End the registries and the clients that a file leaves behind.
 
-    They could create topics in the next cluster on such a port, also in that of another worker. A producer ends when it is collected.
+    They keep connecting to the ports of its clusters.
+
+    They could create topics in the next cluster on such a port, also in that of another worker. A
+    producer ends when it is collected.
     """
     with stopping_registries():
         yield
@@ -145,7 +193,9 @@ def stop_kafka_python() -> None:
     The clients' own `close` is of no use here: it gives up if records are still waiting.
     """
     for thread in threading.enumerate():
-        if thread.name.startswith("kafka-io-") and (run_forever := getattr(thread, "_target", None)):
+        if thread.name.startswith("kafka-io-") and (
+            run_forever := getattr(thread, "_target", None)
+        ):
             run_forever.__self__.stop(timeout_ms=1000)
         elif hasattr(thread, "force_close"):  # It is the sender of a producer.
             thread.force_close()
@@ -159,7 +209,8 @@ def own_configuration(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None
         yield
 
 
-# librdkafka writes to standard error from its own threads. The clients of raftlog's commands have another name.
+# librdkafka writes to standard error from its own threads. The clients of raftlog's commands have
+# another name.
 LOG_OF_OTHER_CLIENT = re.compile(r"%\d\|[\d.]+\|\w+\|(?!raftlog)[^\n]*\n")
 
 
@@ -177,25 +228,44 @@ def capfd(capfd: pytest.CaptureFixture[str]) -> Iterator[pytest.CaptureFixture[s
 
 
 # The files that take longest, in this order.
-LONGEST = ["test_matrix.py", "test_readme.py", "test_kafka_and_back.py", "test_streams.py", "test_cli.py", "test_chaos.py"]
+LONGEST = [
+    "test_matrix.py",
+    "test_readme.py",
+    "test_kafka_and_back.py",
+    "test_streams.py",
+    "test_cli.py",
+    "test_chaos.py",
+]
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Start with the longest files if there are several workers. Mix the others, so that some tests compute while others wait."""
+    """Start with the longest files if there are several workers.
+
+    Mix the others, so that some tests compute while others wait.
+    """
 
     def place(item: pytest.Item) -> tuple[int, int]:
         name = item.path.name
-        return LONGEST.index(name) if name in LONGEST else len(LONGEST), crc32(item.nodeid.partition("::")[0].encode())
+        return LONGEST.index(name) if name in LONGEST else len(LONGEST), crc32(
+            item.nodeid.partition("::")[0].encode()
+        )
 
     if hasattr(config, "workerinput"):
         items.sort(key=place)
 
 
 class Scheduling(LoadFileScheduling):
-    """Keep the tests of a file in one worker, because they may share a cluster. Simulations and chaos runs share nothing."""
+    """Keep the tests of a file in one worker, because they may share a cluster.
+
+    Simulations and chaos runs share nothing.
+    """
 
     def _split_scope(self, nodeid: str) -> str:
-        return nodeid if nodeid.startswith(("tests/simulation/", "tests/chaos/")) else super()._split_scope(nodeid)
+        return (
+            nodeid
+            if nodeid.startswith(("tests/simulation/", "tests/chaos/"))
+            else super()._split_scope(nodeid)
+        )
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduling:
@@ -203,7 +273,9 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduling:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_report_teststatus(report: pytest.TestReport) -> Generator[None, tuple[str, str, Any], tuple[str, str, Any]]:
+def pytest_report_teststatus(
+    report: pytest.TestReport,
+) -> Generator[None, tuple[str, str, Any], tuple[str, str, Any]]:
     """Name a failed test at once, not only at the end of a long run."""
     category, letter, word = yield
     return category, f"{letter} {report.nodeid}\n" if report.failed else letter, word

@@ -1,4 +1,7 @@
-"""Random Avro, Protobuf and JSON schemas, and values for them. Names and values repeat often, so that branches and messages look alike."""
+"""Random Avro, Protobuf and JSON schemas, and values for them.
+
+Names and values repeat often, so that branches and messages look alike.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,49 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 NAMES: Final = ("a", "b", "int", "string", "R1", "value")
-TEXTS: Final = ("", "a", "ab", "7", "A", "int", "map", "null", "R1", "NaN", "2026-01-31", "1.50", "é\0\n", "\U0001f600", "@unknown", "@type")
-DOUBLES: Final = (0.0, -0.0, 0.1, 7.0, 2.0**-44, 2.0**63, 1e23, 5e-324, 1.7976931348623157e308, math.inf, -math.inf, math.nan)
+TEXTS: Final = (
+    "",
+    "a",
+    "ab",
+    "7",
+    "A",
+    "int",
+    "map",
+    "null",
+    "R1",
+    "NaN",
+    "2026-01-31",
+    "1.50",
+    "é\0\n",
+    "\U0001f600",
+    "@unknown",
+    "@type",
+)
+DOUBLES: Final = (
+    0.0,
+    -0.0,
+    0.1,
+    7.0,
+    2.0**-44,
+    2.0**63,
+    1e23,
+    5e-324,
+    1.7976931348623157e308,
+    math.inf,
+    -math.inf,
+    math.nan,
+)
 PRIMITIVES: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 LOGICAL: Final = {
     "int": ("date", "time-millis"),
-    "long": ("time-micros", "timestamp-millis", "timestamp-micros", "timestamp-nanos", "local-timestamp-millis", "local-timestamp-micros"),
+    "long": (
+        "time-micros",
+        "timestamp-millis",
+        "timestamp-micros",
+        "timestamp-nanos",
+        "local-timestamp-millis",
+        "local-timestamp-micros",
+    ),
     "string": ("uuid", "unheard-of"),
     "bytes": ("decimal",),
 }
@@ -25,17 +65,34 @@ LOGICAL: Final = {
 
 def integer(rng: Random, bits: int, *, is_signed: bool = True) -> int:
     least, end = (-(2 ** (bits - 1)), 2 ** (bits - 1)) if is_signed else (0, 2**bits)
-    return rng.choice((0, 7, least, end - 1, rng.randrange(least, end), rng.randrange(least, end) >> rng.randrange(bits)))
+    return rng.choice(
+        (
+            0,
+            7,
+            least,
+            end - 1,
+            rng.randrange(least, end),
+            rng.randrange(least, end) >> rng.randrange(bits),
+        )
+    )
 
 
 def fraction(rng: Random, *, is_single: bool) -> float:
-    found = struct.unpack("<f", rng.randbytes(4))[0] if is_single else struct.unpack("<d", rng.randbytes(8))[0]
+    found = (
+        struct.unpack("<f", rng.randbytes(4))[0]
+        if is_single
+        else struct.unpack("<d", rng.randbytes(8))[0]
+    )
     usual = [each for each in DOUBLES if not is_single or not 1e38 < each < math.inf]
-    return rng.choice((math.nan if math.isnan(found) else found, rng.choice(usual), float(rng.randrange(2**40))))
+    return rng.choice(
+        (math.nan if math.isnan(found) else found, rng.choice(usual), float(rng.randrange(2**40)))
+    )
 
 
 class AvroSchema:
-    """Values are as fastavro takes them, with what is stored for logical types, and with the name of each branch."""
+    """Values are as fastavro takes them, with what is stored for logical types, and with the name
+    of each branch.
+    """
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
@@ -44,16 +101,36 @@ class AvroSchema:
         self.text = json.dumps(self.schema)
 
     def _type(self, depth: int) -> Any:
-        kind = self._rng.choice(("simple", "simple", "enum", "fixed", *(("record", "record", "array", "map", "union", "union") * (depth < 4))))
+        kind = self._rng.choice(
+            (
+                "simple",
+                "simple",
+                "enum",
+                "fixed",
+                *(("record", "record", "array", "map", "union", "union") * (depth < 4)),
+            )
+        )
         if kind in ("record", "union"):
             return self._record(depth) if kind == "record" else self._union(depth)
         if kind in ("array", "map"):
             return {"type": kind, "items" if kind == "array" else "values": self._type(depth + 1)}
         if kind == "enum":
-            return self._define({"type": kind, "symbols": self._rng.sample(("A", "a", "ab", "int", "NaN"), 2)})
+            return self._define(
+                {"type": kind, "symbols": self._rng.sample(("A", "a", "ab", "int", "NaN"), 2)}
+            )
         if kind == "fixed":
-            decimal = {"size": 17, "logicalType": "decimal", "precision": 38, "scale": self._rng.choice((0, 2, 38))}
-            return self._define({"type": kind} | self._rng.choice(({"size": 2}, {"size": 0}, {"size": 12, "logicalType": "duration"}, decimal)))
+            decimal = {
+                "size": 17,
+                "logicalType": "decimal",
+                "precision": 38,
+                "scale": self._rng.choice((0, 2, 38)),
+            }
+            return self._define(
+                {"type": kind}
+                | self._rng.choice(
+                    ({"size": 2}, {"size": 0}, {"size": 12, "logicalType": "duration"}, decimal)
+                )
+            )
         kind = self._rng.choice(PRIMITIVES)
         if kind not in LOGICAL or self._rng.random() < 0.5:
             return kind
@@ -67,8 +144,20 @@ class AvroSchema:
 
     def _record(self, depth: int) -> dict[str, Any]:
         record = self._define({"type": "record"})
-        names = NAMES[:1] if self._rng.random() < 0.4 else self._rng.sample(NAMES, self._rng.randrange(5))
-        record["fields"] = [{"name": name, "type": ["null", record["name"]] if self._rng.random() < 0.1 else self._type(depth + 1)} for name in names]
+        names = (
+            NAMES[:1]
+            if self._rng.random() < 0.4
+            else self._rng.sample(NAMES, self._rng.randrange(5))
+        )
+        record["fields"] = [
+            {
+                "name": name,
+                "type": ["null", record["name"]]
+                if self._rng.random() < 0.1
+                else self._type(depth + 1),
+            }
+            for name in names
+        ]
         return record
 
     def _union(self, depth: int) -> list[Any]:
@@ -93,28 +182,62 @@ class AvroSchema:
         schema = self._named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
         if schema.get("logicalType") == "decimal":
             number = rng.choice((0, -128, 150, 10**38 - 1, 1 - 10**38, integer(rng, 120)))
-            return number.to_bytes(schema.get("size") or (number if number >= 0 else ~number).bit_length() // 8 + 1, signed=True)
+            return number.to_bytes(
+                schema.get("size") or (number if number >= 0 else ~number).bit_length() // 8 + 1,
+                signed=True,
+            )
         match schema["type"]:
             case "record":
-                return {field["name"]: self.value(field["type"], depth + 1) for field in schema["fields"]}
+                return {
+                    field["name"]: self.value(field["type"], depth + 1)
+                    for field in schema["fields"]
+                }
             case "array":
                 return [self.value(schema["items"], depth + 1) for _ in range(rng.randrange(3))]
             case "map":
-                return {rng.choice(NAMES + TEXTS): self.value(schema["values"], depth + 1) for _ in range(rng.randrange(3))}
+                return {
+                    rng.choice(NAMES + TEXTS): self.value(schema["values"], depth + 1)
+                    for _ in range(rng.randrange(3))
+                }
             case "enum":
                 return rng.choice(schema["symbols"])
             case "fixed":
-                return b"ab" if schema["size"] == 2 and rng.random() < 0.5 else rng.randbytes(schema["size"])
+                return (
+                    b"ab"
+                    if schema["size"] == 2 and rng.random() < 0.5
+                    else rng.randbytes(schema["size"])
+                )
             case "int" | "long":
                 return integer(rng, 32 if schema["type"] == "int" else 64)
             case "float" | "double":
                 return fraction(rng, is_single=schema["type"] == "float")
         text = rng.choice(TEXTS)
-        return {"null": None, "boolean": rng.random() < 0.5, "string": text, "bytes": text.encode()}[schema["type"]]
+        return {
+            "null": None,
+            "boolean": rng.random() < 0.5,
+            "string": text,
+            "bytes": text.encode(),
+        }[schema["type"]]
 
 
-SCALARS: Final = ("bool", "string", *(f"{kind}{bits}" for kind in ("int", "uint", "sint", "fixed", "sfixed") for bits in (32, 64)))
-WELL_KNOWN: Final = ("Timestamp", "Duration", "FieldMask", "Struct", "Value", "ListValue", "Any", "Empty", "NullValue", "Int64Value", "FloatValue")
+SCALARS: Final = (
+    "bool",
+    "string",
+    *(f"{kind}{bits}" for kind in ("int", "uint", "sint", "fixed", "sfixed") for bits in (32, 64)),
+)
+WELL_KNOWN: Final = (
+    "Timestamp",
+    "Duration",
+    "FieldMask",
+    "Struct",
+    "Value",
+    "ListValue",
+    "Any",
+    "Empty",
+    "NullValue",
+    "Int64Value",
+    "FloatValue",
+)
 IMPORTS: Final = ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers")
 
 
@@ -122,11 +245,20 @@ def protobuf_schema(rng: Random) -> str:
     """Three messages with one in each, which may stand before or after the maps."""
     syntax = rng.choice(("proto2", "proto3"))
     plain = "optional " if syntax == "proto2" else ""
-    types = (*SCALARS, "float", "double", "bytes", *("Color", "M0", "M1.Inner", "M2") * 2, *(f"google.protobuf.{name}" for name in WELL_KNOWN))
+    types = (
+        *SCALARS,
+        "float",
+        "double",
+        "bytes",
+        *("Color", "M0", "M1.Inner", "M2") * 2,
+        *(f"google.protobuf.{name}" for name in WELL_KNOWN),
+    )
 
     def message(name: str, *more: str) -> str:
         parts = list(more)
-        for number, field in enumerate(rng.sample(("a", "b", "snake_case", "value", "c", "d"), rng.randrange(6)), 1):
+        for number, field in enumerate(
+            rng.sample(("a", "b", "snake_case", "value", "c", "d"), rng.randrange(6)), 1
+        ):
             kind, number = rng.choice(types), number * rng.choice((1, 1001))
             usual = f"{kind} {field} = {number};"
             forms = [
@@ -137,23 +269,34 @@ def protobuf_schema(rng: Random) -> str:
                 f"map<{rng.choice(SCALARS)}, {kind}> {field} = {number};",
             ]
             forms.append(f"oneof one_{field} {{ {usual} string other_{field} = {number + 100}; }}")
-            forms += [f"repeated group G{field} = {number} {{ optional {usual} }}"] * (syntax == "proto2")
+            forms += [f"repeated group G{field} = {number} {{ optional {usual} }}"] * (
+                syntax == "proto2"
+            )
             parts.append(rng.choice(forms))
         rng.shuffle(parts)
         return f"message {name} {{ {' '.join(parts)} }}"
 
     imports = "".join(f'import "google/protobuf/{name}.proto"; ' for name in IMPORTS)
     messages = "\n".join(message(f"M{index}", message("Inner")) for index in range(3))
-    return f'syntax = "{syntax}"; package shop; {imports}\nenum Color {{ RED = 0; BLUE = 1; DARK = -1; }}\n{messages}'
+    return (
+        f'syntax = "{syntax}"; package shop; {imports}\n'
+        f"enum Color {{ RED = 0; BLUE = 1; DARK = -1; }}\n{messages}"
+    )
 
 
 def fill(rng: Random, message: Any, depth: int = 0) -> Any:
     """Give a Protobuf message random values."""
     descriptor = message.DESCRIPTOR
     if descriptor.full_name == "google.protobuf.Any":
-        inner = descriptor.file.pool.FindMessageTypeByName(rng.choice(("shop.M2", "google.protobuf.Duration", "google.protobuf.Value")))
-        message.type_url = f"type.googleapis.com/{rng.choice((inner.full_name, inner.full_name, 'other.Type'))}"
-        message.value = fill(rng, GetMessageClass(inner)(), 3).SerializeToString() if depth < 3 else b""
+        inner = descriptor.file.pool.FindMessageTypeByName(
+            rng.choice(("shop.M2", "google.protobuf.Duration", "google.protobuf.Value"))
+        )
+        message.type_url = (
+            f"type.googleapis.com/{rng.choice((inner.full_name, inner.full_name, 'other.Type'))}"
+        )
+        message.value = (
+            fill(rng, GetMessageClass(inner)(), 3).SerializeToString() if depth < 3 else b""
+        )
         return message
     for field in descriptor.fields:
         if rng.random() < 0.3 or (field.message_type is not None and depth > 3):
@@ -161,14 +304,18 @@ def fill(rng: Random, message: Any, depth: int = 0) -> Any:
         held = getattr(message, field.name)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
             key, value = field.message_type.fields
-            for each in {_scalar(rng, key): None for _ in range(rng.randrange(2 if depth > 2 else 3))}:
+            for each in {
+                _scalar(rng, key): None for _ in range(rng.randrange(2 if depth > 2 else 3))
+            }:
                 if value.message_type is None:
                     held[each] = _scalar(rng, value)
                 else:
                     fill(rng, held[each], depth + 1)
         elif field.is_repeated:
             for _ in range(rng.randrange(3)):
-                held.append(_scalar(rng, field)) if field.message_type is None else fill(rng, held.add(), depth + 1)
+                held.append(_scalar(rng, field)) if field.message_type is None else fill(
+                    rng, held.add(), depth + 1
+                )
         elif field.message_type is None:
             setattr(message, field.name, _scalar(rng, field))
         else:
@@ -180,7 +327,11 @@ def fill(rng: Random, message: Any, depth: int = 0) -> Any:
 def _scalar(rng: Random, field: Any) -> Any:
     match field.cpp_type:
         case FieldDescriptor.CPPTYPE_STRING:
-            return rng.choice(TEXTS).encode() if field.type == FieldDescriptor.TYPE_BYTES else rng.choice(TEXTS)
+            return (
+                rng.choice(TEXTS).encode()
+                if field.type == FieldDescriptor.TYPE_BYTES
+                else rng.choice(TEXTS)
+            )
         case FieldDescriptor.CPPTYPE_BOOL:
             return rng.random() < 0.5
         case FieldDescriptor.CPPTYPE_ENUM:
@@ -194,13 +345,29 @@ def _scalar(rng: Random, field: Any) -> Any:
 
 
 def json_schema(rng: Random, depth: int = 0) -> dict[str, Any]:
-    kind = rng.choice(("null", "boolean", "integer", "number", "string", *(("object", "object", "array", "anyOf") * (depth < 3))))
+    kind = rng.choice(
+        (
+            "null",
+            "boolean",
+            "integer",
+            "number",
+            "string",
+            *(("object", "object", "array", "anyOf") * (depth < 3)),
+        )
+    )
     if kind == "anyOf":
         return {kind: [json_schema(rng, depth + 1) for _ in range(3)]}
     if kind == "object":
         properties = {name: json_schema(rng, depth + 1) for name in rng.sample(NAMES, 3)}
-        return {"type": kind, "properties": properties, "required": list(properties), "additionalProperties": False}
-    return {"type": kind, "items": json_schema(rng, depth + 1)} if kind == "array" else {"type": kind}
+        return {
+            "type": kind,
+            "properties": properties,
+            "required": list(properties),
+            "additionalProperties": False,
+        }
+    return (
+        {"type": kind, "items": json_schema(rng, depth + 1)} if kind == "array" else {"type": kind}
+    )
 
 
 def json_value(rng: Random, schema: dict[str, Any]) -> Any:
@@ -213,4 +380,9 @@ def json_value(rng: Random, schema: dict[str, Any]) -> Any:
             return [json_value(rng, schema["items"]) for _ in range(rng.randrange(3))]
         case "number":
             return found if math.isfinite(found := fraction(rng, is_single=False)) else 1.5
-    return {"null": None, "boolean": rng.random() < 0.5, "integer": integer(rng, 64), "string": rng.choice(TEXTS)}[schema["type"]]
+    return {
+        "null": None,
+        "boolean": rng.random() < 0.5,
+        "integer": integer(rng, 64),
+        "string": rng.choice(TEXTS),
+    }[schema["type"]]

@@ -1,4 +1,7 @@
-"""Runs a command in the process of the test. A new process would take a quarter of a second of CPU time."""
+"""Runs a command in the process of the test.
+
+A new process would take a quarter of a second of CPU time.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,14 @@ from raftlog_cli.main import run
 
 
 def run_here(*arguments: str, stdin: str = "", status: int = 0) -> tuple[str, str]:
-    """Run a command, and check its exit status. Return its standard output and error, without what librdkafka logs."""
+    """Run a command, and check its exit status.
+
+    Return its standard output and error, without what librdkafka logs.
+    """
     with contextlib.ExitStack() as stack:
-        given, out, err = (stack.enter_context(tempfile.TemporaryFile("w+", encoding="utf-8")) for _ in range(3))
+        given, out, err = (
+            stack.enter_context(tempfile.TemporaryFile("w+", encoding="utf-8")) for _ in range(3)
+        )
         given.write(stdin)
         given.seek(0)
         with mock.patch.multiple(sys, stdin=given, stdout=out, stderr=err):

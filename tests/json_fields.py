@@ -1,4 +1,7 @@
-"""Compares the JSON of commands with the fields that were released. To add new ones, run the failing test with RECORD=1."""
+"""Compares the JSON of commands with the fields that were released.
+
+To add new ones, run the failing test with RECORD=1.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +27,16 @@ def fields(value: Any, path: str) -> Iterator[str]:
 
 
 def compare(commands: Collection[str], found: set[str]) -> tuple[set[str], set[str]]:
-    """Return the released fields of these commands that were not found, and the found ones that are not recorded."""
+    """Return the released fields of these commands that were not found, and the found ones that are
+    not recorded.
+    """
     released = set(FIELDS.read_text(encoding="utf-8").splitlines())
     if "RECORD" in os.environ:
         released |= found
         FIELDS.write_text("".join(f"{field}\n" for field in sorted(released)), encoding="utf-8")
-    return {field for field in released - found if field.partition(".")[0] in commands}, found - released
+    return {
+        field for field in released - found if field.partition(".")[0] in commands
+    }, found - released
 
 
 def check_fields(command: str, document: Any) -> None:

@@ -6,20 +6,37 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-PAGES = [ROOT / "README.md", *sorted(path for folder in ("raftlog", "cli", "scripts", "tests") for path in (ROOT / folder).rglob("*.md"))]
+PAGES = [
+    ROOT / "README.md",
+    *sorted(
+        path
+        for folder in ("raftlog", "cli", "scripts", "tests")
+        for path in (ROOT / folder).rglob("*.md")
+    ),
+]
 FENCE = re.compile(r"^( *)```(\w*)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 
 
 def blocks(page: str) -> list[tuple[str, str]]:
     """Return the language and the text of each block of code."""
-    return [(language, re.sub(f"(?m)^{indent}", "", text)) for indent, language, text in FENCE.findall(page)]
+    return [
+        (language, re.sub(f"(?m)^{indent}", "", text))
+        for indent, language, text in FENCE.findall(page)
+    ]
 
 
 def steps(console: str) -> list[tuple[str, list[str]]]:
     """Return each command of a block with `$` prompts, and the lines of its output."""
-    return [(command, shown.splitlines()) for command, shown in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", console, re.MULTILINE)]
+    return [
+        (command, shown.splitlines())
+        for command, shown in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", console, re.MULTILINE)
+    ]
 
 
 def typed_lines(page: str) -> list[str]:
     """Return the lines that a reader types into a shell."""
-    return [line for language, text in blocks(page) for line in (text.splitlines() if language == "sh" else (line for line, _ in steps(text)))]
+    return [
+        line
+        for language, text in blocks(page)
+        for line in (text.splitlines() if language == "sh" else (line for line, _ in steps(text)))
+    ]

@@ -1,4 +1,6 @@
-"""Runs the directories that `raftlog restore` has written in the test kit, which is cheaper than `raftlog up`."""
+"""Runs the directories that `raftlog restore` has written in the test kit, which is cheaper than
+`raftlog up`.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +17,19 @@ from tests.waiting import PATIENT
 
 @contextlib.contextmanager
 def in_kit(directory: Path) -> Iterator[Cluster]:
-    homes, settings = sorted(directory.glob("node-*")), read_properties(directory / "node-1" / "server.properties")
+    homes, settings = (
+        sorted(directory.glob("node-*")),
+        read_properties(directory / "node-1" / "server.properties"),
+    )
     cluster_id = read_properties(homes[0] / "data" / "meta.properties")["cluster.id"]
     (directory / "kit").mkdir()
     for home in homes:
         (home / "data").rename(directory / "kit" / home.name)
-    own = {name: value for name, value in settings.items() if name.startswith(("archive.", "log.retention."))}
+    own = {
+        name: value
+        for name, value in settings.items()
+        if name.startswith(("archive.", "log.retention."))
+    }
     with mock.patch("raftlog.testing.cluster.uuid", uuid4=lambda: parse_uuid(cluster_id)):
         cluster = Cluster(len(homes), PATIENT | own, directory=str(directory / "kit"))
     with cluster:

@@ -1,4 +1,7 @@
-"""The seeds of random tests. They are the same in each run, unless the variable TEST_SEED is set, as `scripts/test --soak` does."""
+"""The seeds of random tests.
+
+They are the same in each run, unless the variable TEST_SEED is set, as `scripts/test --soak` does.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,17 @@ SEED: Final = int(os.environ.get("TEST_SEED", "0"))
 def seeds(*numbers: int, short: int, long: int | None = None) -> list[object]:
     """Return parameters for `range(*numbers)`, to which SEED is added.
 
-    `scripts/test` uses the first `short` of them, `--all` the first `long` (by default all), and `--soak` all.
+    `scripts/test` uses the first `short` of them, `--all` the first `long` (by default all), and
+    `--soak` all.
     """
 
     def marks(place: int) -> list[pytest.MarkDecorator]:
-        return [] if place < short else [pytest.mark.long if long is None or place < long else pytest.mark.soak]
+        return (
+            []
+            if place < short
+            else [pytest.mark.long if long is None or place < long else pytest.mark.soak]
+        )
 
-    return [pytest.param(SEED + seed, marks=marks(place)) for place, seed in enumerate(range(*numbers))]
+    return [
+        pytest.param(SEED + seed, marks=marks(place)) for place, seed in enumerate(range(*numbers))
+    ]

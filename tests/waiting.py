@@ -1,4 +1,7 @@
-"""How tests wait. They wait for a condition and not for a time, and they give up only long after a busy machine would be done.
+"""How tests wait.
+
+They wait for a condition and not for a time, and they give up only long after a busy machine would
+be done.
 
 The variable TEST_PATIENCE is a factor for all these limits, for example 3 on a very slow machine.
 """
@@ -21,7 +24,10 @@ CATCH_UP_S: Final = 10.0 * PATIENCE
 PAUSE_S_MIN, PAUSE_S_MAX = 0.005, 0.2
 
 # Settings with which a node that gets no processor for a while is not taken for dead.
-PATIENT: Final = {"broker.session.timeout.ms": str(round(60_000 * PATIENCE)), "controller.quorum.election.timeout.ms": str(round(3000 * PATIENCE))}
+PATIENT: Final = {
+    "broker.session.timeout.ms": str(round(60_000 * PATIENCE)),
+    "controller.quorum.election.timeout.ms": str(round(3000 * PATIENCE)),
+}
 
 Found = TypeVar("Found")
 
@@ -37,7 +43,10 @@ def eventually(
     ignoring: type[Exception] | tuple[type[Exception], ...] = (),
     timeout_s: float = WAIT_S,
 ) -> Found:
-    """Call `condition` until it returns a true value, and return that. The errors in `ignoring` count as false. Raises GaveUp."""
+    """Call `condition` until it returns a true value, and return that.
+
+    The errors in `ignoring` count as false. Raises GaveUp.
+    """
     deadline_s, pause_s = time.monotonic() + timeout_s, PAUSE_S_MIN
     while True:
         problem = None
@@ -53,7 +62,10 @@ def eventually(
 
 
 async def until(condition: Callable[[], Found]) -> Found:
-    """Do what `eventually` does, in a coroutine. It uses the clock of the event loop, which may be virtual."""
+    """Do what `eventually` does, in a coroutine.
+
+    It uses the clock of the event loop, which may be virtual.
+    """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + WAIT_S
     while not (found := condition()):
@@ -64,9 +76,11 @@ async def until(condition: Callable[[], Found]) -> Found:
 
 
 def catch_up(cluster: Cluster) -> None:
-    """Wait until every broker knows all changes that one of them knows now, such as a new topic, and has created its replicas.
+    """Wait until every broker knows all changes that one of them knows now, such as a new topic,
+    and has created its replicas.
 
-    It does nothing while a node is down, and it gives up silently: the test may have broken the cluster on purpose.
+    It does nothing while a node is down, and it gives up silently: the test may have broken the
+    cluster on purpose.
     """
 
     async def all_know() -> None:

@@ -31,7 +31,10 @@ ANOMALIES_PRINTED_MAX: Final = 20
 SECONDS_PER_MINUTE: Final = 60.0
 NETWORKS: Final = ("proxies", "namespaces")
 
-app = typer.Typer(help="Test a cluster with real clients and faults, and check recorded histories.", no_args_is_help=True)
+app = typer.Typer(
+    help="Test a cluster with real clients and faults, and check recorded histories.",
+    no_args_is_help=True,
+)
 
 
 @app.command("list")
@@ -43,10 +46,21 @@ def list_scenarios(context: typer.Context) -> int:
     found = load_all()
     if given_to(context).as_json:
         fields = ("name", "title", "about", "needs_namespaces")
-        print_json([{**{field: getattr(item, field) for field in fields}, "limit_s": item.writes_resume_within_s} for item in found.values()])
+        print_json(
+            [
+                {
+                    **{field: getattr(item, field) for field in fields},
+                    "limit_s": item.writes_resume_within_s,
+                }
+                for item in found.values()
+            ]
+        )
     else:
         after = {"cure": " after the repair", "fault": ""}
-        rows = [[item.name, item.title, f"{item.writes_resume_within_s:g} s{after[item.measure]}"] for item in found.values()]
+        rows = [
+            [item.name, item.title, f"{item.writes_resume_within_s:g} s{after[item.measure]}"]
+            for item in found.values()
+        ]
         print_table(["scenario", "faults", "writes must resume within"], rows)
     return EXIT_OK
 
@@ -55,9 +69,15 @@ def list_scenarios(context: typer.Context) -> int:
 @needs_no_cluster
 def check(
     context: typer.Context,
-    history: Annotated[Path, typer.Argument(metavar="HISTORY", help="A file of JSON lines. See `raftlog chaos format`.")],
+    history: Annotated[
+        Path,
+        typer.Argument(metavar="HISTORY", help="A file of JSON lines. See `raftlog chaos format`."),
+    ],
 ) -> int:
-    """Check a recorded history of client operations for lost, duplicated or reordered records. The exit status is 1 if there are any."""
+    """Check a recorded history of client operations for lost, duplicated or reordered records.
+
+    The exit status is 1 if there are any.
+    """
     from raftlog.chaos.history_file import check_history
 
     verdict = check_history(history)
@@ -84,34 +104,97 @@ def describe_format() -> int:
 def run(
     context: typer.Context,
     scenario: Annotated[
-        str | None, typer.Option("--scenario", "-s", metavar="NAME", help="The name of a scenario in `raftlog chaos list`, or a .toml file.")
+        str | None,
+        typer.Option(
+            "--scenario",
+            "-s",
+            metavar="NAME",
+            help="The name of a scenario in `raftlog chaos list`, or a .toml file.",
+        ),
     ] = None,
-    at_random: Annotated[bool, typer.Option("--random", help="Choose a random scenario for each round.")] = False,
-    minutes: Annotated[float, typer.Option("--minutes", "-m", min=0, help="Start new rounds for this time. The last round is completed.")] = 1.0,
-    seed: Annotated[int | None, typer.Option("--seed", help="The seed of all random choices. Default: a new one.")] = None,
+    at_random: Annotated[
+        bool, typer.Option("--random", help="Choose a random scenario for each round.")
+    ] = False,
+    minutes: Annotated[
+        float,
+        typer.Option(
+            "--minutes",
+            "-m",
+            min=0,
+            help="Start new rounds for this time. The last round is completed.",
+        ),
+    ] = 1.0,
+    seed: Annotated[
+        int | None,
+        typer.Option("--seed", help="The seed of all random choices. Default: a new one."),
+    ] = None,
     nodes: Annotated[int, typer.Option("--nodes", "-n", help="Number of nodes: 3 or 5.")] = 3,
-    rate: Annotated[float, typer.Option("--rate", min=1, max=5000, help="Writes per second, by all producers together.")] = 200.0,
-    report: Annotated[Path | None, typer.Option("--report", metavar="FILE.html", help="Write a report with a timeline to this file.")] = None,
+    rate: Annotated[
+        float,
+        typer.Option(
+            "--rate", min=1, max=5000, help="Writes per second, by all producers together."
+        ),
+    ] = 200.0,
+    report: Annotated[
+        Path | None,
+        typer.Option(
+            "--report", metavar="FILE.html", help="Write a report with a timeline to this file."
+        ),
+    ] = None,
     network: Annotated[
         str,
         typer.Option(
-            "--network", metavar="proxies|namespaces", help="How links are cut and slowed. Namespaces need root, and include the links of clients."
+            "--network",
+            metavar="proxies|namespaces",
+            help=(
+                "How links are cut and slowed. Namespaces need root, "
+                "and include the links of clients."
+            ),
         ),
     ] = NETWORKS[0],
-    history: Annotated[Path | None, typer.Option("--history", metavar="FILE", help="Record the operations of the clients in this file.")] = None,
-    directory: Annotated[Path | None, typer.Option("--dir", help="Keep the data and logs of the nodes in this directory.")] = None,
+    history: Annotated[
+        Path | None,
+        typer.Option(
+            "--history", metavar="FILE", help="Record the operations of the clients in this file."
+        ),
+    ] = None,
+    directory: Annotated[
+        Path | None,
+        typer.Option("--dir", help="Keep the data and logs of the nodes in this directory."),
+    ] = None,
     bootstrap: Annotated[
-        str | None, typer.Option("--bootstrap", "--bootstrap-server", "-b", metavar="HOST:PORT,…", help="Use an existing cluster, without faults.")
+        str | None,
+        typer.Option(
+            "--bootstrap",
+            "--bootstrap-server",
+            "-b",
+            metavar="HOST:PORT,…",
+            help="Use an existing cluster, without faults.",
+        ),
     ] = None,
     copies: Annotated[
-        bool, typer.Option("--copies", help="Also copy the topic in transactions. With --bootstrap, all clients are killed from time to time.")
+        bool,
+        typer.Option(
+            "--copies",
+            help=(
+                "Also copy the topic in transactions. With --bootstrap, "
+                "all clients are killed from time to time."
+            ),
+        ),
     ] = False,
     upgrade_from: Annotated[
         Path | None,
-        typer.Option("--upgrade-from", metavar="PYTHON", help="Start the nodes with the raftlog of this Python, and upgrade them in the scenario."),
+        typer.Option(
+            "--upgrade-from",
+            metavar="PYTHON",
+            help=(
+                "Start the nodes with the raftlog of this Python, and upgrade them in the scenario."
+            ),
+        ),
     ] = None,
 ) -> int:
-    """Start a cluster and clients, inject faults, and check that no acknowledged record is lost and that writes resume in time.
+    """Start a cluster and clients, inject faults, and check that no acknowledged record is lost and
+    that writes resume in time.
 
     The exit status is 0 only if all checks pass.
     """
@@ -185,10 +268,21 @@ def show(outcome: Outcome, options: Options, *, as_json: bool) -> None:
     """Print the result of a run."""
     if as_json:
         resumptions = [
-            {"scenario": one.scenario, "at_s": round(one.at_s, 2), "took_s": one.took_s, "limit_s": one.limit_s}
+            {
+                "scenario": one.scenario,
+                "at_s": round(one.at_s, 2),
+                "took_s": one.took_s,
+                "limit_s": one.limit_s,
+            }
             for one in outcome.timeline.resumptions
         ]
-        fields = {"event": "verdict", "passed": outcome.passed, "seed": options.seed, "problems": outcome.problems, "resumptions": resumptions}
+        fields = {
+            "event": "verdict",
+            "passed": outcome.passed,
+            "seed": options.seed,
+            "problems": outcome.problems,
+            "resumptions": resumptions,
+        }
         if outcome.from_followers is not None:
             fields["records_from_followers"] = outcome.from_followers
         print_json({**fields, **verdict_fields(outcome.verdict)})
@@ -200,7 +294,13 @@ def show(outcome: Outcome, options: Options, *, as_json: bool) -> None:
         print_table(
             ["scenario", "at s", "without writes s", "limit s", "in sync after s"],
             [
-                [one.scenario, f"{one.at_s:.0f}", _seconds(one.took_s), f"{one.limit_s:.0f}", _seconds(one.in_sync_s)]
+                [
+                    one.scenario,
+                    f"{one.at_s:.0f}",
+                    _seconds(one.took_s),
+                    f"{one.limit_s:.0f}",
+                    _seconds(one.in_sync_s),
+                ]
                 for one in outcome.timeline.resumptions
             ],
         )
@@ -220,14 +320,21 @@ def verdict_fields(verdict: Verdict) -> dict[str, Any]:
         "sends_acknowledged": verdict.sends_acknowledged,
         "records_read": verdict.records_read,
         "anomalies": [
-            {"kind": anomaly.kind, "message": anomaly.message, "proof": [operation.describe() for operation in anomaly.proof]}
+            {
+                "kind": anomaly.kind,
+                "message": anomaly.message,
+                "proof": [operation.describe() for operation in anomaly.proof],
+            }
             for anomaly in verdict.anomalies
         ],
     }
 
 
 def print_verdict(verdict: Verdict, *, unsure: int | None = None) -> None:
-    counts = f"{verdict.operations:,} operations, {verdict.sends_acknowledged:,} writes acknowledged, {verdict.records_read:,} records read"
+    counts = (
+        f"{verdict.operations:,} operations, {verdict.sends_acknowledged:,} writes acknowledged, "
+        f"{verdict.records_read:,} records read"
+    )
     print_text(counts if unsure is None else f"{counts}, {unsure:,} writes unsure")
     if verdict.is_clean:
         print_text("no anomalies")
@@ -241,4 +348,8 @@ def print_verdict(verdict: Verdict, *, unsure: int | None = None) -> None:
 
 
 def _anomaly_row(anomaly: Anomaly) -> list[str]:
-    return [anomaly.kind, anomaly.message, "; ".join(operation.describe() for operation in anomaly.proof)]
+    return [
+        anomaly.kind,
+        anomaly.message,
+        "; ".join(operation.describe() for operation in anomaly.proof),
+    ]

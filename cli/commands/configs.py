@@ -24,16 +24,29 @@ from ..config_changes import change
 from ..options import ValidateOption, YesOption
 from ..terminal.output import print_json, print_list, print_rows, print_text
 
-app = typer.Typer(help="Show and change the configs of topics, brokers, groups and client metrics.", no_args_is_help=True)
+app = typer.Typer(
+    help="Show and change the configs of topics, brokers, groups and client metrics.",
+    no_args_is_help=True,
+)
 
 DOCUMENTATION_WIDTH: Final = 100
 
-KindArgument = Annotated[str, typer.Argument(metavar="TYPE", help=f"One of {', '.join(RESOURCE_TYPES)}.", autocompletion=complete_resource_kind)]
+KindArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="TYPE",
+        help=f"One of {', '.join(RESOURCE_TYPES)}.",
+        autocompletion=complete_resource_kind,
+    ),
+]
 NameArgument = Annotated[
     str,
     typer.Argument(
         metavar="NAME",
-        help=f"The name of the topic, group or subscription, the id of a broker, or {ALL_BROKERS} for all brokers.",
+        help=(
+            "The name of the topic, group or subscription, the id of a broker, "
+            f"or {ALL_BROKERS} for all brokers."
+        ),
         autocompletion=complete_resource_name,
     ),
 ]
@@ -44,14 +57,22 @@ def get(
     session: CommandSession,
     kind: KindArgument,
     name: NameArgument,
-    keys: Annotated[list[str] | None, typer.Argument(metavar="CONFIG", help="Show only these configs.")] = None,
-    everything: Annotated[bool, typer.Option("--all", "-a", help="Include configs that have their default value.")] = False,
-    docs: Annotated[bool, typer.Option("--docs", help="Include the description of each config.")] = False,
+    keys: Annotated[
+        list[str] | None, typer.Argument(metavar="CONFIG", help="Show only these configs.")
+    ] = None,
+    everything: Annotated[
+        bool, typer.Option("--all", "-a", help="Include configs that have their default value.")
+    ] = False,
+    docs: Annotated[
+        bool, typer.Option("--docs", help="Include the description of each config.")
+    ] = False,
 ) -> None:
     """Show the configs that are set, and where each value comes from."""
     resource = parse_resource(kind, name)
     with connect(ConfigAdmin, session) as admin:
-        found = admin.describe_configs(kind, name, keys=keys or None, with_documentation=docs).values()
+        found = admin.describe_configs(
+            kind, name, keys=keys or None, with_documentation=docs
+        ).values()
     configs = [config for config in found if everything or keys or config.source != DEFAULT_SOURCE]
     if session.as_json:
         print_json({"resource": resource.fields, "configs": [asdict(config) for config in configs]})
@@ -69,12 +90,24 @@ def set_configs(
     session: CommandSession,
     kind: KindArgument,
     name: NameArgument,
-    settings: Annotated[list[str], typer.Argument(metavar="CONFIG=VALUE", help="NAME=VALUE sets a config; NAME+=ITEM and NAME-=ITEM change a list.")],
+    settings: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="CONFIG=VALUE",
+            help="NAME=VALUE sets a config; NAME+=ITEM and NAME-=ITEM change a list.",
+        ),
+    ],
     validate_only: ValidateOption = False,
     yes: YesOption = False,
 ) -> int:
     """Set configs, or add items to a list and remove them."""
-    return change(session, [parse_resource(kind, name)], parse_changes(settings), validate_only=validate_only, yes=yes)
+    return change(
+        session,
+        [parse_resource(kind, name)],
+        parse_changes(settings),
+        validate_only=validate_only,
+        yes=yes,
+    )
 
 
 @command(app, "unset")
@@ -87,19 +120,35 @@ def unset(
     yes: YesOption = False,
 ) -> int:
     """Return configs to their default values."""
-    return change(session, [parse_resource(kind, name)], parse_changes((), keys), validate_only=validate_only, yes=yes)
+    return change(
+        session,
+        [parse_resource(kind, name)],
+        parse_changes((), keys),
+        validate_only=validate_only,
+        yes=yes,
+    )
 
 
 @command(app, "list")
 def list_all(
     session: CommandSession,
     kind: Annotated[
-        str | None, typer.Argument(metavar="TYPE", help=f"One of {', '.join(RESOURCE_TYPES)}.", autocompletion=complete_resource_kind)
+        str | None,
+        typer.Argument(
+            metavar="TYPE",
+            help=f"One of {', '.join(RESOURCE_TYPES)}.",
+            autocompletion=complete_resource_kind,
+        ),
     ] = None,
 ) -> None:
-    """List all topics and brokers, and the groups and client metrics subscriptions that have configs."""
+    """List all topics and brokers, and the groups and client metrics subscriptions that have
+    configs.
+    """
     with connect(ConfigAdmin, session) as admin:
-        rows = [{"type": resource.kind, "name": resource.name} for resource in admin.list_config_resources(kind)]
+        rows = [
+            {"type": resource.kind, "name": resource.name}
+            for resource in admin.list_config_resources(kind)
+        ]
     print_list(["type", "name"], rows, as_json=session.as_json)
 
 
@@ -111,4 +160,9 @@ def documentation_text(documentation: str | None) -> str:
 
 def shown(config: Config) -> dict[str, str | None]:
     source = f"{config.source}, read-only" if config.read_only else config.source
-    return {"name": config.name, "value": "(hidden)" if config.sensitive else config.value, "source": source, "type": config.type}
+    return {
+        "name": config.name,
+        "value": "(hidden)" if config.sensitive else config.value,
+        "source": source,
+        "type": config.type,
+    }

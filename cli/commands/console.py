@@ -25,28 +25,69 @@ ALL_ADDRESSES: Final = ("0.0.0.0", "::")
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "console", "console", "console -b kafka.example.com:9092", "console --client-config admin.properties")(console)
+    command(
+        app,
+        "console",
+        "console",
+        "console -b kafka.example.com:9092",
+        "console --client-config admin.properties",
+    )(console)
 
 
 def console(
     session: CommandSession,
-    port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="The port of the page; 0: any free one.")] = PORT_DEFAULT,
-    listen: Annotated[str, typer.Option("--listen", metavar="ADDRESS", help="The address to listen on; 0.0.0.0: all.")] = "127.0.0.1",
+    port: Annotated[
+        int,
+        typer.Option(
+            "--port", "-p", min=0, max=65535, help="The port of the page; 0: any free one."
+        ),
+    ] = PORT_DEFAULT,
+    listen: Annotated[
+        str,
+        typer.Option("--listen", metavar="ADDRESS", help="The address to listen on; 0.0.0.0: all."),
+    ] = "127.0.0.1",
     hosts: Annotated[
         list[str] | None,
-        typer.Option("--allow-host", metavar="NAME", help="A name by which people reach the page, besides localhost. Can be repeated."),
+        typer.Option(
+            "--allow-host",
+            metavar="NAME",
+            help="A name by which people reach the page, besides localhost. Can be repeated.",
+        ),
     ] = None,
     path: Annotated[
-        str, typer.Option("--path", metavar="PATH", help="The path below which a proxy shows the page, such as /kafka. Default: X-Forwarded-Prefix.")
+        str,
+        typer.Option(
+            "--path",
+            metavar="PATH",
+            help=(
+                "The path below which a proxy shows the page, such as /kafka. Default: "
+                "X-Forwarded-Prefix."
+            ),
+        ),
     ] = "",
     registry: RegistryOption = None,
-    opens: Annotated[bool, typer.Option("--open/--no-open", help="Open the page in the browser.")] = True,
-    socket_number: Annotated[int | None, typer.Option("--socket", hidden=True, help="Serve on this open socket. See `local.lazy_console`.")] = None,
-    idle_s: Annotated[float | None, typer.Option("--idle", hidden=True, help="End after this time without a request, or if the parent ends.")] = None,
+    opens: Annotated[
+        bool, typer.Option("--open/--no-open", help="Open the page in the browser.")
+    ] = True,
+    socket_number: Annotated[
+        int | None,
+        typer.Option(
+            "--socket", hidden=True, help="Serve on this open socket. See `local.lazy_console`."
+        ),
+    ] = None,
+    idle_s: Annotated[
+        float | None,
+        typer.Option(
+            "--idle",
+            hidden=True,
+            help="End after this time without a request, or if the parent ends.",
+        ),
+    ] = None,
 ) -> None:
     """Show a cluster in the browser: topics, records, groups and access.
 
-    With a cluster that needs a login, people sign in with their own user, and its ACLs decide what they see.
+    With a cluster that needs a login, people sign in with their own user, and its ACLs decide what
+    they see.
     """
     with needed_for("raftlog console", extra="console"):
         from raftlog.console.server import make_app
@@ -58,14 +99,24 @@ def console(
     if registry is not None:
         require("--registry", extra="registry")
     session = replace(session, shows_waiting=False)
-    key = os.environ.get(KEY_VARIABLE) or (secrets.token_urlsafe(16) if needs_key(session, is_local=listen in LOOPBACK) else None)
-    app = make_app(session, key=key, hosts=hosts or (), registry=registry, path=path, warn=print_error)
-    with listening(listen, port) if socket_number is None else sockets.passed(socket_number) as listener:
+    key = os.environ.get(KEY_VARIABLE) or (
+        secrets.token_urlsafe(16) if needs_key(session, is_local=listen in LOOPBACK) else None
+    )
+    app = make_app(
+        session, key=key, hosts=hosts or (), registry=registry, path=path, warn=print_error
+    )
+    with (
+        listening(listen, port)
+        if socket_number is None
+        else sockets.passed(socket_number) as listener
+    ):
         address = address_of(listen, listener.getsockname()[1], key=key, path=path)
         if session.as_json:
             print_json({"address": address})
         else:
-            print_text(f"The console of {session.bootstrap_servers} is at {address}\nCtrl-C ends it.")
+            print_text(
+                f"The console of {session.bootstrap_servers} is at {address}\nCtrl-C ends it."
+            )
         sys.stdout.flush()
         serve(app, listener, opens=address if opens else None, idle_s=idle_s)
 
@@ -83,5 +134,13 @@ def listening(host: str, port: int) -> socket.socket:
 
 def address_of(listen: str, port: int, *, key: str | None, path: str = "") -> str:
     """The address for a browser on this machine."""
-    host = "localhost" if listen in (*LOOPBACK, *ALL_ADDRESSES) else f"[{listen}]" if ":" in listen else listen
-    return f"http://{host}:{port}{path.removesuffix('/')}/" + ("" if key is None else f"?{KEY_PARAMETER}={key}")
+    host = (
+        "localhost"
+        if listen in (*LOOPBACK, *ALL_ADDRESSES)
+        else f"[{listen}]"
+        if ":" in listen
+        else listen
+    )
+    return f"http://{host}:{port}{path.removesuffix('/')}/" + (
+        "" if key is None else f"?{KEY_PARAMETER}={key}"
+    )

@@ -21,14 +21,26 @@ WIDTH_MAX: Final = 120  # Longer lines are hard to read.
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "docs", "docs tutorial", "docs configuration | grep retention", is_local=True)(docs)
+    command(app, "docs", "docs tutorial", "docs configuration | grep retention", is_local=True)(
+        docs
+    )
 
 
-def docs(session: CommandSession, page: Annotated[str | None, typer.Argument(help="The name of a page. Default: list the pages.")] = None) -> None:
-    """Show the manual: a tutorial, guides, and references of commands, settings, metrics and Python names."""
+def docs(
+    session: CommandSession,
+    page: Annotated[
+        str | None, typer.Argument(help="The name of a page. Default: list the pages.")
+    ] = None,
+) -> None:
+    """Show the manual: a tutorial, guides, and references of commands, settings, metrics and Python
+    names.
+    """
     pages = {path.stem: path for path in MANUAL.rglob("*.md")}
     if page is None:
-        rows = [{"page": name, "title": _title(pages[name].read_text(encoding="utf-8"))} for name in sorted(pages)]
+        rows = [
+            {"page": name, "title": _title(pages[name].read_text(encoding="utf-8"))}
+            for name in sorted(pages)
+        ]
         print_list(("page", "title"), rows, as_json=session.as_json)
         return
     if page.removesuffix(".md") not in pages:
@@ -39,7 +51,8 @@ def docs(session: CommandSession, page: Annotated[str | None, typer.Argument(hel
         return
     from ..terminal.markdown import show_markdown
 
-    os.environ["LESS"] = f"-R {os.environ.get('LESS', '')}"  # Otherwise `less` prints the codes of the colours.
+    # Otherwise `less` prints the codes of the colours.
+    os.environ["LESS"] = f"-R {os.environ.get('LESS', '')}"
     show_markdown(text, width=min(terminal_width(), WIDTH_MAX))
 
 

@@ -1,4 +1,6 @@
-"""`raftlog doctor`: says what is wrong with a cluster or a data directory, what it means, and which command fixes it."""
+"""`raftlog doctor`: says what is wrong with a cluster or a data directory, what it means, and which
+command fixes it.
+"""
 
 from __future__ import annotations
 
@@ -25,41 +27,78 @@ INDENT: Final = "  "
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "doctor", "doctor", "doctor /srv/raftlog", "doctor /srv/raftlog --scrub", "doctor --ignore single-replicas --json")(doctor)
+    command(
+        app,
+        "doctor",
+        "doctor",
+        "doctor /srv/raftlog",
+        "doctor /srv/raftlog --scrub",
+        "doctor --ignore single-replicas --json",
+    )(doctor)
 
 
 def doctor(
     session: CommandSession,
     directory: Annotated[
-        Path | None, typer.Argument(metavar="DIR", help="Examine the files of the node in this directory, not a cluster. The node may be running.")
+        Path | None,
+        typer.Argument(
+            metavar="DIR",
+            help=(
+                "Examine the files of the node in this directory, not a cluster. "
+                "The node may be running."
+            ),
+        ),
     ] = None,
-    ignored: Annotated[list[str] | None, typer.Option("--ignore", metavar="CHECK", help="Leave out a check, by its name. Can be repeated.")] = None,
-    scrub: Annotated[bool, typer.Option("--scrub", help="Check all segments in DIR. Default: up to 256 MiB of them.")] = False,
+    ignored: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--ignore", metavar="CHECK", help="Leave out a check, by its name. Can be repeated."
+        ),
+    ] = None,
+    scrub: Annotated[
+        bool,
+        typer.Option("--scrub", help="Check all segments in DIR. Default: up to 256 MiB of them."),
+    ] = False,
 ) -> int:
-    """Say what is wrong with a cluster or soon will be, what it means, and which command fixes it. Changes nothing.
+    """Say what is wrong with a cluster or soon will be, what it means, and which command fixes it.
 
-    The exit status is 0 if nothing was found, 1 if there are problems, and 4 if there are only warnings, or if checks could not be made.
+    Changes nothing.
+
+    The exit status is 0 if nothing was found, 1 if there are problems, and 4 if there are only
+    warnings, or if checks could not be made.
     """
     ignore = check_names(ignored or (), "--ignore")
     if directory is not None:
         with showing_progress(session) as progress:
-            found = diagnose_directory(directory, ignore=ignore, scrub=scrub, progress=progress if scrub else None)
+            found = diagnose_directory(
+                directory, ignore=ignore, scrub=scrub, progress=progress if scrub else None
+            )
     elif scrub:
         raise InvalidArgument("--scrub needs DIR; `raftlog cluster scrub` checks a running cluster")
     else:
         found = diagnose_cluster(session, ignore=ignore)
     if session.as_json:
         skipped = [{"check": each.check, "reason": each.reason} for each in found.skipped]
-        print_json({"findings": list(map(finding_row, found)), "skipped": skipped} | ({"notes": list(found.notes)} if found.notes else {}))
+        print_json(
+            {"findings": list(map(finding_row, found)), "skipped": skipped}
+            | ({"notes": list(found.notes)} if found.notes else {})
+        )
     else:
         for finding in found:
             show(finding)
         for note in found.notes:
             print_text(note)
         levels = Counter(finding.level for finding in found)
-        print_text(", ".join(counted(levels[level], level) for level in Level if levels[level]) or "nothing is wrong")
+        print_text(
+            ", ".join(counted(levels[level], level) for level in Level if levels[level])
+            or "nothing is wrong"
+        )
         for reason in dict.fromkeys(each.reason for each in found.skipped):
-            print_text(f"not checked: {', '.join(each.check for each in found.skipped if each.reason == reason)} ({reason})")
+            print_text(
+                "not checked: "
+                f"{', '.join(each.check for each in found.skipped if each.reason == reason)} "
+                f"({reason})"
+            )
     return exit_status([finding.level for finding in found], is_complete=not found.skipped)
 
 
@@ -90,8 +129,18 @@ def show(finding: Finding) -> None:
 
 
 def wrapped(text: str, indent: str) -> str:
-    """Return the text in lines that fit on the terminal. It stays one line elsewhere, so that `grep` finds it."""
+    """Return the text in lines that fit on the terminal.
+
+    It stays one line elsewhere, so that `grep` finds it.
+    """
     if not sys.stdout.isatty():
         return indent + text
     width = min(terminal_width(), WIDTH_MAX)
-    return textwrap.fill(text, width, initial_indent=indent, subsequent_indent=INDENT, break_long_words=False, break_on_hyphens=False)
+    return textwrap.fill(
+        text,
+        width,
+        initial_indent=indent,
+        subsequent_indent=INDENT,
+        break_long_words=False,
+        break_on_hyphens=False,
+    )

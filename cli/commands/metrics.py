@@ -20,12 +20,18 @@ app = typer.Typer(help="Watch the cluster with Prometheus and Grafana.", no_args
 @app.command("dashboard")
 @needs_no_cluster
 def dashboard(
-    output: Annotated[Path | None, typer.Option("--output", "-o", metavar="FILE", help="Write to this file instead of standard output.")] = None,
+    output: Annotated[
+        Path | None,
+        typer.Option(
+            "--output", "-o", metavar="FILE", help="Write to this file instead of standard output."
+        ),
+    ] = None,
 ) -> None:
     """Write a dashboard that Grafana can import (Dashboards, New, Import).
 
-    Prometheus must read the metrics of all nodes. `raftlog up` and `raftlog quorum init` write its configuration, with alerts, to the
-    file prometheus.yml: in the folder `security` if there is one, else in the directory of the cluster or node.
+    Prometheus must read the metrics of all nodes. `raftlog up` and `raftlog quorum init` write its
+    configuration, with alerts, to the file prometheus.yml: in the folder `security` if there is
+    one, else in the directory of the cluster or node.
     """
     text = json.dumps(dashboard_json(), indent=2)
     if output is None:

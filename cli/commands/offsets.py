@@ -29,22 +29,50 @@ def offsets(
     chosen: PartitionArguments = None,
     at: Annotated[
         str | None,
-        typer.Option("--at", "-t", metavar="WHEN", help=f"A time like 2026-01-31T12:00, -10m or yesterday, or one of {', '.join(SPECIAL_TIMES)}."),
+        typer.Option(
+            "--at",
+            "-t",
+            metavar="WHEN",
+            help=(
+                "A time like 2026-01-31T12:00, -10m or yesterday, "
+                f"or one of {', '.join(SPECIAL_TIMES)}."
+            ),
+        ),
     ] = None,
-    internal: Annotated[bool, typer.Option("--internal", help="Include internal topics, such as __consumer_offsets.")] = False,
+    internal: Annotated[
+        bool,
+        typer.Option("--internal", help="Include internal topics, such as __consumer_offsets."),
+    ] = False,
 ) -> int:
-    """Show the start and end offset of partitions, or with --at the first offset at or after a time."""
+    """Show the start and end offset of partitions, or with --at the first offset at or after a
+    time.
+    """
     if at is not None and at not in SPECIAL_TIMES:
         parse_timestamp(at, "--at")  # So that an error names the option.
     failed: dict[TopicPartition, ClientError] = {}
     with connect(OffsetAdmin, session) as admin:
         if at is None:
-            ranges = admin.describe_offsets(chosen or None, internal=internal, on_error=failed.__setitem__)
-            rows, columns = {key: range_row(each) for key, each in ranges.items()}, ["earliest", "latest", "records_max"]
+            ranges = admin.describe_offsets(
+                chosen or None, internal=internal, on_error=failed.__setitem__
+            )
+            rows, columns = (
+                {key: range_row(each) for key, each in ranges.items()},
+                ["earliest", "latest", "records_max"],
+            )
         else:
-            found = admin.find_offsets(chosen or None, at=at, internal=internal, on_error=failed.__setitem__)
-            rows, columns = {key: time_row(each, as_json=session.as_json) for key, each in found.items()}, ["offset", "timestamp"]
-    return report(session, of_partitions(rows, failed), done="offsets", columns=["topic", "partition", *columns])
+            found = admin.find_offsets(
+                chosen or None, at=at, internal=internal, on_error=failed.__setitem__
+            )
+            rows, columns = (
+                {key: time_row(each, as_json=session.as_json) for key, each in found.items()},
+                ["offset", "timestamp"],
+            )
+    return report(
+        session,
+        of_partitions(rows, failed),
+        done="offsets",
+        columns=["topic", "partition", *columns],
+    )
 
 
 def range_row(offsets: OffsetRange) -> dict[str, Any]:
@@ -53,4 +81,9 @@ def range_row(offsets: OffsetRange) -> dict[str, Any]:
 
 
 def time_row(found: FoundOffset, *, as_json: bool) -> dict[str, Any]:
-    return {"offset": found.offset, "timestamp": found.timestamp_ms if as_json or found.timestamp_ms is None else iso_time(found.timestamp_ms)}
+    return {
+        "offset": found.offset,
+        "timestamp": found.timestamp_ms
+        if as_json or found.timestamp_ms is None
+        else iso_time(found.timestamp_ms),
+    }

@@ -22,9 +22,16 @@ def complete_profile(incomplete: str) -> list[str]:
 ProfileArgument = Annotated[str, typer.Argument(metavar="NAME", autocompletion=complete_profile)]
 
 
-@command(app, "add", "-b kafka.example.com:9092 profile add shop", "--client-config raftlog-data/security/admin.properties profile add mine")
+@command(
+    app,
+    "add",
+    "-b kafka.example.com:9092 profile add shop",
+    "--client-config raftlog-data/security/admin.properties profile add mine",
+)
 def add(session: CommandSession, name: Annotated[str, typer.Argument(metavar="NAME")]) -> None:
-    """Name the cluster that --bootstrap-server and --client-config describe, or change what a name stands for."""
+    """Name the cluster that --bootstrap-server and --client-config describe, or change what a name
+    stands for.
+    """
     if not name or name.startswith("-") or not name.isprintable():
         raise InvalidArgument(f"{name!r} can't be the name of a profile")
     _ = session.servers  # Raises InvalidArgument for a wrong address.
@@ -36,22 +43,42 @@ def add(session: CommandSession, name: Annotated[str, typer.Argument(metavar="NA
 
 
 @command(app, "use", "profile use shop", is_local=True)
-def use(session: CommandSession, name: Annotated[str | None, typer.Argument(metavar="[NAME]", autocompletion=complete_profile)] = None) -> None:
-    """Let all commands use this cluster, unless an option or a variable names another one. Without a name, use no profile."""
+def use(
+    session: CommandSession,
+    name: Annotated[
+        str | None, typer.Argument(metavar="[NAME]", autocompletion=complete_profile)
+    ] = None,
+) -> None:
+    """Let all commands use this cluster, unless an option or a variable names another one.
+
+    Without a name, use no profile.
+    """
     found = read_profiles()
     profile = None if name is None else found.find(name)
     write_profiles(found._replace(current=name))
-    report(session, name, profile, "commands use no profile" if profile is None else f"commands use {name}: {profile.bootstrap_servers}")
+    report(
+        session,
+        name,
+        profile,
+        "commands use no profile"
+        if profile is None
+        else f"commands use {name}: {profile.bootstrap_servers}",
+    )
 
 
 @command(app, "list", is_local=True)
 def list_profiles(session: CommandSession) -> None:
     """List the profiles."""
     found = read_profiles()
-    rows: list[dict[str, Any]] = [{"profile": name, **profile._asdict(), "current": name == found.current} for name, profile in found.by_name.items()]
+    rows: list[dict[str, Any]] = [
+        {"profile": name, **profile._asdict(), "current": name == found.current}
+        for name, profile in found.by_name.items()
+    ]
     if not session.as_json:
         rows = [row | {"current": "*" if row["current"] else ""} for row in rows]
-    print_list(["profile", "bootstrap_servers", "client_config", "current"], rows, as_json=session.as_json)
+    print_list(
+        ["profile", "bootstrap_servers", "client_config", "current"], rows, as_json=session.as_json
+    )
 
 
 @command(app, "remove", is_local=True)

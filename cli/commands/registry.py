@@ -16,25 +16,51 @@ from ..terminal.output import print_json, print_text
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "registry", "registry", "registry -b broker:9092 --port 8082", "registry --listen 0.0.0.0 --certificate registry.pem")(registry)
+    command(
+        app,
+        "registry",
+        "registry",
+        "registry -b broker:9092 --port 8082",
+        "registry --listen 0.0.0.0 --certificate registry.pem",
+    )(registry)
 
 
 def registry(
     session: CommandSession,
-    port: Annotated[int, typer.Option("--port", min=0, max=65535, help="The port for clients. 0: any free one.")] = PORT_DEFAULT,
-    listen: Annotated[str, typer.Option("--listen", metavar="ADDRESS", help="The address for clients; 0.0.0.0: all.")] = HOST,
+    port: Annotated[
+        int, typer.Option("--port", min=0, max=65535, help="The port for clients. 0: any free one.")
+    ] = PORT_DEFAULT,
+    listen: Annotated[
+        str,
+        typer.Option("--listen", metavar="ADDRESS", help="The address for clients; 0.0.0.0: all."),
+    ] = HOST,
     certificate: Annotated[
-        Path | None, typer.Option("--certificate", metavar="FILE", help="Use HTTPS, with the key and the certificate in this PEM file.")
+        Path | None,
+        typer.Option(
+            "--certificate",
+            metavar="FILE",
+            help="Use HTTPS, with the key and the certificate in this PEM file.",
+        ),
     ] = None,
-    insecure: Annotated[bool, typer.Option("--insecure", help="Allow --listen without logins or without HTTPS.")] = False,
+    insecure: Annotated[
+        bool, typer.Option("--insecure", help="Allow --listen without logins or without HTTPS.")
+    ] = False,
     acls: Annotated[
-        bool, typer.Option("--acls", help="Let subjects follow the ACLs of their topics, even without the cluster's schema.registry.acls.enable.")
+        bool,
+        typer.Option(
+            "--acls",
+            help=(
+                "Let subjects follow the ACLs of their topics, "
+                "even without the cluster's schema.registry.acls.enable."
+            ),
+        ),
     ] = False,
 ) -> int:
     """Run a schema registry for a cluster until Ctrl-C.
 
-    Clients of Confluent's registry work with it. It keeps its schemas in the topic _schemas, and any number of registries can run for
-    a cluster. If the cluster has logins, clients of the registry need the same names and passwords.
+    Clients of Confluent's registry work with it. It keeps its schemas in the topic _schemas, and
+    any number of registries can run for a cluster. If the cluster has logins, clients of the
+    registry need the same names and passwords.
     """
     import asyncio
 
@@ -47,15 +73,32 @@ def registry(
         from raftlog.registry.logins import needs_login
         from raftlog.registry.web import is_loopback
     properties = session.properties
-    if not is_loopback(listen) and not insecure and (certificate is None or not needs_login(properties)):
-        problem = "everybody who reaches this machine could change schemas" if not needs_login(properties) else "passwords could be read on the way"
-        other = "" if certificate is not None or not needs_login(properties) else "add --certificate, or "
-        raise InvalidArgument(f"{problem} with --listen {listen}; {other}{'--insecure to allow that' if other else 'add --insecure to allow that'}")
+    if (
+        not is_loopback(listen)
+        and not insecure
+        and (certificate is None or not needs_login(properties))
+    ):
+        problem = (
+            "everybody who reaches this machine could change schemas"
+            if not needs_login(properties)
+            else "passwords could be read on the way"
+        )
+        other = (
+            ""
+            if certificate is not None or not needs_login(properties)
+            else "add --certificate, or "
+        )
+        raise InvalidArgument(
+            f"{problem} with --listen {listen}; "
+            f"{other}{'--insecure to allow that' if other else 'add --insecure to allow that'}"
+        )
 
     async def run() -> None:
         stopped = asyncio.Event()
         on_stop_signals(lambda _: stopped.set())
-        async with serving_for(session, host=listen, port=port, certificate=certificate, acls=acls) as url:
+        async with serving_for(
+            session, host=listen, port=port, certificate=certificate, acls=acls
+        ) as url:
             if session.as_json:
                 print_json({"url": url})
             else:

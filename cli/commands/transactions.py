@@ -25,31 +25,54 @@ from ..options import PartitionsOption, YesOption
 from ..outcomes import Outcome, about, problem_of, report
 from ..terminal.output import confirm, print_error, print_json, print_list, print_pairs, print_text
 
-app = typer.Typer(help="List, describe and abort transactions, and find hanging ones.", no_args_is_help=True)
+app = typer.Typer(
+    help="List, describe and abort transactions, and find hanging ones.", no_args_is_help=True
+)
 
-IdArguments = Annotated[list[str], typer.Argument(metavar="TRANSACTIONAL_ID", autocompletion=complete_transaction)]
+IdArguments = Annotated[
+    list[str], typer.Argument(metavar="TRANSACTIONAL_ID", autocompletion=complete_transaction)
+]
 
 
 @command(app, "list", "transactions list --state ongoing --longer-than 1m")
 def list_all(
     session: CommandSession,
-    state: Annotated[list[str] | None, typer.Option("--state", help="Only in this state, such as ongoing. Can be repeated.")] = None,
+    state: Annotated[
+        list[str] | None,
+        typer.Option("--state", help="Only in this state, such as ongoing. Can be repeated."),
+    ] = None,
     longer_than: Annotated[
-        str | None, typer.Option("--longer-than", metavar="DURATION", help="Only transactions that are open for longer, such as 30s or 5m.")
+        str | None,
+        typer.Option(
+            "--longer-than",
+            metavar="DURATION",
+            help="Only transactions that are open for longer, such as 30s or 5m.",
+        ),
     ] = None,
 ) -> None:
-    """List transactional ids with the state of their last transaction, and the broker that coordinates them."""
+    """List transactional ids with the state of their last transaction, and the broker that
+    coordinates them.
+    """
     states = kafka_names(state, STATES, "--state")
     duration_ms = None if longer_than is None else parse_duration(longer_than, "--longer-than")
     with connect(TransactionAdmin, session) as admin:
         found = admin.list_transactions(states=states or None, longer_than_ms=duration_ms)
-    rows = [{"transaction": one.transactional_id, "state": one.state, "producer": one.producer_id, "coordinator": one.coordinator} for one in found]
+    rows = [
+        {
+            "transaction": one.transactional_id,
+            "state": one.state,
+            "producer": one.producer_id,
+            "coordinator": one.coordinator,
+        }
+        for one in found
+    ]
     print_list(["transaction", "state", "producer", "coordinator"], rows, as_json=session.as_json)
 
 
 @command(app, "describe")
 def describe(session: CommandSession, names: IdArguments) -> int:
-    """Show the last transaction of transactional ids: its state, its producer, its age and its partitions.
+    """Show the last transaction of transactional ids: its state, its producer, its age and its
+    partitions.
 
     With --json, each transactional id is one line.
     """
@@ -78,11 +101,28 @@ def show(session: CommandSession, transaction: TransactionDescription) -> None:
     }
     if session.as_json:
         partitions = grouped(transaction.partitions)
-        print_json(fields | {"timeout_ms": transaction.timeout_ms, "started_ms": started_ms, "age_ms": age_ms, "partitions": partitions})
+        print_json(
+            fields
+            | {
+                "timeout_ms": transaction.timeout_ms,
+                "started_ms": started_ms,
+                "age_ms": age_ms,
+                "partitions": partitions,
+            }
+        )
         return
-    age = None if age_ms is None or started_ms is None else f"{duration_text(age_ms / 1000)} (since {iso_time(started_ms)})"
+    age = (
+        None
+        if age_ms is None or started_ms is None
+        else f"{duration_text(age_ms / 1000)} (since {iso_time(started_ms)})"
+    )
     print_pairs(
-        fields | {"timeout": duration_text(transaction.timeout_ms / 1000), "age": age, "partitions": partitions_text(transaction.partitions) or None}
+        fields
+        | {
+            "timeout": duration_text(transaction.timeout_ms / 1000),
+            "age": age,
+            "partitions": partitions_text(transaction.partitions) or None,
+        }
     )
 
 
@@ -91,20 +131,32 @@ def find_hanging(
     session: CommandSession,
     partitions: PartitionsOption = None,
     older_than: Annotated[
-        str, typer.Option("--older-than", metavar="DURATION", help="Only transactions without a new record for this time.")
+        str,
+        typer.Option(
+            "--older-than",
+            metavar="DURATION",
+            help="Only transactions without a new record for this time.",
+        ),
     ] = HANGING_AFTER,
 ) -> int:
     """Find transactions that are open in a partition, but that their coordinator does not know.
 
-    They stay open until you abort them, and consumers with isolation level read-committed can't read past them. Abort them with
-    `raftlog transactions abort --topic TOPIC:PARTITION --start-offset OFFSET`.
+    They stay open until you abort them, and consumers with isolation level read-committed can't
+    read past them. Abort them with `raftlog transactions abort --topic TOPIC:PARTITION
+    --start-offset OFFSET`.
     """
     age_ms = parse_duration(older_than, "--older-than")
     problems: dict[TopicPartition, ClientError] = {}
     with connect(TransactionAdmin, session) as admin:
-        hanging = admin.find_hanging_transactions(partitions or None, older_than_ms=age_ms, on_error=problems.__setitem__)
+        hanging = admin.find_hanging_transactions(
+            partitions or None, older_than_ms=age_ms, on_error=problems.__setitem__
+        )
     rows = [row_of(one) for one in hanging]
-    print_list(["topic", "partition", "start_offset", "producer", "epoch", "last_record"], rows, as_json=session.as_json)
+    print_list(
+        ["topic", "partition", "start_offset", "producer", "epoch", "last_record"],
+        rows,
+        as_json=session.as_json,
+    )
     for partition, problem in problems.items():
         print_error(f"{partition}: {problem}")
     return EXIT_FAILED if problems else 0
@@ -121,14 +173,31 @@ def row_of(transaction: OpenTransaction) -> dict[str, Any]:
     }
 
 
-@command(app, "abort", "transactions abort order-service-1", "transactions abort --topic orders:3 --start-offset 1234")
+@command(
+    app,
+    "abort",
+    "transactions abort order-service-1",
+    "transactions abort --topic orders:3 --start-offset 1234",
+)
 def abort(
     session: CommandSession,
-    names: Annotated[list[str] | None, typer.Argument(metavar="TRANSACTIONAL_ID", autocompletion=complete_transaction)] = None,
-    topic: Annotated[
-        str | None, typer.Option("--topic", "-t", metavar="TOPIC:PARTITION", help="The partition with a hanging transaction, see find-hanging.")
+    names: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="TRANSACTIONAL_ID", autocompletion=complete_transaction),
     ] = None,
-    start_offset: Annotated[int | None, typer.Option("--start-offset", min=0, help="The first offset of the hanging transaction.")] = None,
+    topic: Annotated[
+        str | None,
+        typer.Option(
+            "--topic",
+            "-t",
+            metavar="TOPIC:PARTITION",
+            help="The partition with a hanging transaction, see find-hanging.",
+        ),
+    ] = None,
+    start_offset: Annotated[
+        int | None,
+        typer.Option("--start-offset", min=0, help="The first offset of the hanging transaction."),
+    ] = None,
     yes: YesOption = False,
 ) -> int:
     """Abort the open transactions of transactional ids, or one hanging transaction in a partition.
@@ -137,16 +206,33 @@ def abort(
     """
     if bool(names) == (topic is not None) or (topic is None) != (start_offset is None):
         raise InvalidArgument("give either transactional ids, or --topic and --start-offset")
-    hanging = None if topic is None or start_offset is None else (parse_partition(topic, "--topic"), start_offset)
-    subject = ", ".join(names or ()) if hanging is None else f"the transaction at offset {start_offset} of {hanging[0]}"
+    hanging = (
+        None
+        if topic is None or start_offset is None
+        else (parse_partition(topic, "--topic"), start_offset)
+    )
+    subject = (
+        ", ".join(names or ())
+        if hanging is None
+        else f"the transaction at offset {start_offset} of {hanging[0]}"
+    )
     confirm(f"Abort {subject}?", yes=yes)
     with connect(TransactionAdmin, session) as admin:
         if hanging is not None:
             partition, offset = hanging
             admin.abort_hanging_transaction(partition, start_offset=offset)
-            fields = {"topic": partition.topic, "partition": partition.partition, "start_offset": offset}
+            fields = {
+                "topic": partition.topic,
+                "partition": partition.partition,
+                "start_offset": offset,
+            }
             return report(session, [Outcome(subject, fields)], done="aborted")
         outcomes = [
-            Outcome(f"transaction of {name}", {"transaction": name}, problem_of(partial(admin.abort_transaction, name))) for name in names or ()
+            Outcome(
+                f"transaction of {name}",
+                {"transaction": name},
+                problem_of(partial(admin.abort_transaction, name)),
+            )
+            for name in names or ()
         ]
     return report(session, outcomes, done="aborted")

@@ -14,10 +14,11 @@ from raftlog.system.background import detach
 
 
 def go_to_background(log_path: Path) -> Callable[[], LogFile]:
-    """Continue in a new process that outlives this one, and return the function to call there when the cluster is ready.
+    """Continue in a new process that outlives this one, and return the function to call there when
+    the cluster is ready.
 
-    This process then ends. Until then the new one writes to our terminal, so that people see what happens, and why it failed. Afterwards it
-    writes to the log, which the function returns.
+    This process then ends. Until then the new one writes to our terminal, so that people see what
+    happens, and why it failed. Afterwards it writes to the log, which the function returns.
     """
     release = detach(raftlog_command(*sys.argv[1:]))
     if isinstance(release, int):

@@ -21,12 +21,22 @@ EVENTS_SHOWN: Final = 6
 WIDTH_MIN: Final = 40
 LABEL_WIDTH: Final = 12
 BLOCKS: Final = " ▁▂▃▄▅▆▇█"
-STYLES: Final = {"down": "on red", "died": "on magenta", "paused": "on yellow", "cut": "on blue", "slow": "on cyan", "disk full": "on dark_orange"}
+STYLES: Final = {
+    "down": "on red",
+    "died": "on magenta",
+    "paused": "on yellow",
+    "cut": "on blue",
+    "slow": "on cyan",
+    "disk full": "on dark_orange",
+}
 NODE_COLOURS: Final = ("cyan", "green", "yellow", "magenta", "blue")
 
 
 class View:
-    """Prints one line for each event, and the state every few seconds. Used as a context manager."""
+    """Prints one line for each event, and the state every few seconds.
+
+    Used as a context manager.
+    """
 
     def __init__(self) -> None:
         self.timeline = Timeline()
@@ -49,8 +59,15 @@ class View:
         self.state(state(self.timeline))
 
     def state(self, now: dict[str, Any]) -> None:
-        leaders = " ".join(f"{leader}{'' if full else '*'}" for leader, full in zip(now["leaders"], now["in_sync"], strict=True))
-        print(f"{now['at_s']:7.1f}    {now['writes_per_s']} writes/s, controller {now['controller']}, leaders {leaders}", flush=True)
+        leaders = " ".join(
+            f"{leader}{'' if full else '*'}"
+            for leader, full in zip(now["leaders"], now["in_sync"], strict=True)
+        )
+        print(
+            f"{now['at_s']:7.1f}    {now['writes_per_s']} writes/s, "
+            f"controller {now['controller']}, leaders {leaders}",
+            flush=True,
+        )
 
 
 class JsonView(View):
@@ -78,7 +95,9 @@ def state(timeline: Timeline) -> dict[str, Any]:
 
 
 class LiveView(View):
-    """Draws the timeline of the last minutes: faults, acknowledged writes per second, and the leaders and ISRs."""
+    """Draws the timeline of the last minutes: faults, acknowledged writes per second, and the
+    leaders and ISRs.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -101,14 +120,27 @@ class LiveView(View):
         timeline = self.timeline
         now_s = int(timeline.now_s())
         first = max(0, now_s - width)
-        lanes = {lane: [band for band in timeline.bands if band.lane == lane] for lane in sorted({band.lane for band in timeline.bands})}
+        lanes = {
+            lane: [band for band in timeline.bands if band.lane == lane]
+            for lane in sorted({band.lane for band in timeline.bands})
+        }
         rows: list[RenderableType] = [Text(f"seconds {first} to {now_s}", "dim")]
         rows += [_labelled(lane, band_row(bands, first, now_s)) for lane, bands in lanes.items()]
         rates = timeline.rates()
         shown = rates[first:]
-        rows.append(_labelled("writes/s", Text(sparkline(shown), "green")).append(f" {rates[-1] if rates else 0}", "bold"))
-        rows += [_labelled(f"partition {i}", row) for i, row in enumerate(leader_rows(timeline, first, now_s))]
-        rows += [Text(f"{event.at_s:7.1f}  {event.text}", "dim") for event in timeline.events[-EVENTS_SHOWN:]]
+        rows.append(
+            _labelled("writes/s", Text(sparkline(shown), "green")).append(
+                f" {rates[-1] if rates else 0}", "bold"
+            )
+        )
+        rows += [
+            _labelled(f"partition {i}", row)
+            for i, row in enumerate(leader_rows(timeline, first, now_s))
+        ]
+        rows += [
+            Text(f"{event.at_s:7.1f}  {event.text}", "dim")
+            for event in timeline.events[-EVENTS_SHOWN:]
+        ]
         return Group(*rows)
 
 
@@ -124,7 +156,11 @@ def band_row(bands: list[Band], first_s: int, end_s: int) -> Text:
 
     row = Text()
     for second in range(first_s, end_s):
-        held = [band for band in bands if band.start_s < second + 1 and (band.end_s is None or band.end_s > second)]
+        held = [
+            band
+            for band in bands
+            if band.start_s < second + 1 and (band.end_s is None or band.end_s > second)
+        ]
         row.append(" ", STYLES.get(held[-1].kind, "on white") if held else "")
     return row
 
@@ -132,11 +168,16 @@ def band_row(bands: list[Band], first_s: int, end_s: int) -> Text:
 def sparkline(values: list[int]) -> str:
     """A bar chart with one character for each value."""
     top = max(values, default=0) or 1
-    return "".join(BLOCKS[0 if value == 0 else 1 + value * (len(BLOCKS) - 2) // top] for value in values)
+    return "".join(
+        BLOCKS[0 if value == 0 else 1 + value * (len(BLOCKS) - 2) // top] for value in values
+    )
 
 
 def leader_rows(timeline: Timeline, first_s: int, end_s: int) -> list[Text]:
-    """One row for each partition, with the leader in each second. It is in reverse colours while a replica is not in sync."""
+    """One row for each partition, with the leader in each second.
+
+    It is in reverse colours while a replica is not in sync.
+    """
     from rich.text import Text
 
     samples = timeline.samples
@@ -152,7 +193,14 @@ def leader_rows(timeline: Timeline, first_s: int, end_s: int) -> list[Text]:
                 row.append(" ")
                 continue
             partition = partitions[number]
-            colour = NODE_COLOURS[(partition.leader - 1) % len(NODE_COLOURS)] if partition.leader >= 0 else "red"
+            colour = (
+                NODE_COLOURS[(partition.leader - 1) % len(NODE_COLOURS)]
+                if partition.leader >= 0
+                else "red"
+            )
             whole = len(partition.isr) == partition.replicas
-            row.append(str(partition.leader) if partition.leader >= 0 else "-", colour if whole else f"reverse {colour}")
+            row.append(
+                str(partition.leader) if partition.leader >= 0 else "-",
+                colour if whole else f"reverse {colour}",
+            )
     return rows

@@ -11,7 +11,10 @@ from .output import print_table
 
 
 def print_damage(damage: Sequence[Damage]) -> None:
-    rows = [[found.broker, _place(found), _offsets(found), found.state, found.reason] for found in damage]
+    rows = [
+        [found.broker, _place(found), _offsets(found), found.state, found.reason]
+        for found in damage
+    ]
     print_table(["broker", "where", "offsets", "state", "reason"], rows)
 
 

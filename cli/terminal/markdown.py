@@ -26,11 +26,15 @@ def show_markdown(text: str, *, width: int) -> None:
 class _Table(TableElement):
     """A table, or a list of its rows if the words of the columns do not fit side by side."""
 
-    def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterator[RenderableType]:
+    def __rich_console__(
+        self, console: Console, options: ConsoleOptions
+    ) -> Iterator[RenderableType]:
         for table in super().__rich_console__(console, options):
             assert isinstance(table, Table)
             table.show_header = any(str(column.header) for column in table.columns)
-            narrowest = Measurement.get(console, options.update(width=10 * options.max_width), table).minimum
+            narrowest = Measurement.get(
+                console, options.update(width=10 * options.max_width), table
+            ).minimum
             if narrowest <= options.max_width:
                 yield table
             else:
@@ -44,10 +48,16 @@ class Page(Markdown):
 
 
 def _list_rows(table: Table) -> Iterator[RenderableType]:
-    """Each row as its first cell, and below it the names and values of the others that are not empty."""
+    """Each row as its first cell, and below it the names and values of the others that are not
+    empty.
+    """
     _, *headers = (column.header for column in table.columns)
     for first, *others in zip(*(column.cells for column in table.columns), strict=True):
         yield ""
         yield first
-        facts = [Text.assemble(f"{header}: ", value) for header, value in zip(headers, others, strict=True) if str(value)]
+        facts = [
+            Text.assemble(f"{header}: ", value)
+            for header, value in zip(headers, others, strict=True)
+            if str(value)
+        ]
         yield Padding(Text(" · ").join(facts), (0, 0, 0, 4))

@@ -23,7 +23,11 @@ if TYPE_CHECKING:
 
 NUMBER: Final = re.compile(r"-?(\d+|\d{1,3}(,\d{3})+)(\.\d+)?( ([KMGT]i)?B|\+)?")
 NO_VALUE: Final = "-"
-FORMER_NAMES: Final[Mapping[str, str]] = {"under_replicated": "under-replicated", "in_sync": "in-sync", "records_max": "records"}
+FORMER_NAMES: Final[Mapping[str, str]] = {
+    "under_replicated": "under-replicated",
+    "in_sync": "in-sync",
+    "records_max": "records",
+}
 COLUMN_GAP: Final = 3  # The width that a table needs between two columns.
 COLUMNS_SHOWN_MIN: Final = 2
 PADDED_WIDTH_MAX: Final = 300  # A longer value does not widen its column in the other rows.
@@ -31,12 +35,18 @@ STATUS_AFTER_S: Final = 1.0
 
 
 def print_text(text: str = "", *, file: TextIO | None = None) -> None:
-    """Print to standard output or to `file`. Control characters are escaped, also in a pipe: it often ends at a terminal."""
+    """Print to standard output or to `file`.
+
+    Control characters are escaped, also in a pipe: it often ends at a terminal.
+    """
     print(printable(text), file=file or sys.stdout)
 
 
 def print_error(message: str) -> None:
-    """Print one line on standard error. Spaces within a line stay as they are: they may be part of a path or a command."""
+    """Print one line on standard error.
+
+    Spaces within a line stay as they are: they may be part of a path or a command.
+    """
     lines = (line.strip() for line in message.replace("\r\n", "\n").split("\n"))
     print_text("raftlog: " + " ".join(filter(None, lines)), file=sys.stderr)
 
@@ -61,8 +71,12 @@ def print_json(data: Any) -> None:
     print_text(json.dumps(data, ensure_ascii=False, separators=(", ", ": ")))
 
 
-def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, title: str | None = None) -> None:
-    """Print a table on a terminal, aligned columns elsewhere. Columns of numbers are aligned to the right.
+def print_table(
+    columns: Sequence[str], rows: Sequence[Sequence[object]], *, title: str | None = None
+) -> None:
+    """Print a table on a terminal, aligned columns elsewhere.
+
+    Columns of numbers are aligned to the right.
 
     On a narrow terminal, the last columns are left out, and named below the table.
     """
@@ -80,7 +94,9 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, tit
     count = len(columns)
     while count > COLUMNS_SHOWN_MIN and sum(widths[:count]) > console.width:
         count -= 1
-    table = Table(title=title, title_justify="left", box=SIMPLE_HEAD, show_edge=False, pad_edge=False)
+    table = Table(
+        title=title, title_justify="left", box=SIMPLE_HEAD, show_edge=False, pad_edge=False
+    )
     for column, is_numeric in zip(columns[:count], numeric, strict=False):
         table.add_column(column, justify="right" if is_numeric else "left", overflow="fold")
     for row in cells:
@@ -92,7 +108,10 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, tit
 
 def print_rows(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> None:
     """Print a table of mappings. Each column is a key; its underscores are printed as spaces."""
-    print_table([column.replace("_", " ") for column in columns], [[row[column] for column in columns] for row in rows])
+    print_table(
+        [column.replace("_", " ") for column in columns],
+        [[row[column] for column in columns] for row in rows],
+    )
 
 
 def print_list(columns: Sequence[str], rows: Sequence[Mapping[str, Any]], *, as_json: bool) -> None:
@@ -111,7 +130,13 @@ def print_pairs(pairs: Mapping[str, object]) -> None:
         if sys.stdout.isatty():
             import textwrap
 
-            line = textwrap.fill(line, terminal_width(), subsequent_indent=" " * width, break_long_words=False, break_on_hyphens=False)
+            line = textwrap.fill(
+                line,
+                terminal_width(),
+                subsequent_indent=" " * width,
+                break_long_words=False,
+                break_on_hyphens=False,
+            )
         print_text(line)
 
 
@@ -127,39 +152,56 @@ def is_at_terminal() -> bool:
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Ask the user at the terminal. Scripts are not asked, but `n` or `no` on their input counts. Raises ClientError if the answer is no."""
+    """Ask the user at the terminal.
+
+    Scripts are not asked, but `n` or `no` on their input counts. Raises ClientError if the answer
+    is no.
+    """
     if yes:
         return
     if is_at_terminal():
         if not typer.confirm(printable(question), err=True):
             raise ClientError("nothing was done")
     elif is_refused():
-        raise ClientError("nothing was done, because the answer on standard input is no; --yes ignores it")
+        raise ClientError(
+            "nothing was done, because the answer on standard input is no; --yes ignores it"
+        )
 
 
 @contextmanager
 def progress_bar(*, total: float | None) -> Iterator[Callable[[float, str], None]]:
     """Show a progress bar and the time that is left, if standard error is a terminal.
 
-    Yields a function that sets the completed part and the text. Without a total, the bar only shows that the command is working.
+    Yields a function that sets the completed part and the text. Without a total, the bar only shows
+    that the command is working.
     """
     if not sys.stderr.isatty():
         yield lambda _completed, _text: None
         return
     from rich.console import Console
-    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
+    from rich.progress import (
+        BarColumn,
+        Progress,
+        TextColumn,
+        TimeElapsedColumn,
+        TimeRemainingColumn,
+    )
 
     times = (TimeElapsedColumn(),) if total is None else (TimeRemainingColumn(), TextColumn("left"))
     columns = (TextColumn("{task.fields[text]}"), BarColumn(), *times)
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
         task = bar.add_task("", total=total, text="")
         if total is not None:
-            bar.update(task, completed=total * 1e-9)  # The time that is left is estimated from the first progress on, which may come late.
+            # The time that is left is estimated from the first progress on, which may come late.
+            bar.update(task, completed=total * 1e-9)
         yield lambda completed, text: bar.update(task, completed=completed, text=text)
 
 
 class StatusLine(Status):
-    """Says on the terminal what a command waits for, if that takes long. `clear` it before other output."""
+    """Says on the terminal what a command waits for, if that takes long.
+
+    `clear` it before other output.
+    """
 
     def __init__(self, *, enabled: bool = True) -> None:
         self._is_enabled = enabled and sys.stderr.isatty()
@@ -211,7 +253,11 @@ def _cell(value: object) -> str:
     """A value in one line, so that a name can't pretend to be another row."""
     if isinstance(value, (list, tuple)):
         value = ",".join(map(str, value)) or None
-    return NO_VALUE if value is None else printable(str(value)).replace("\n", "\\u000a").replace("\t", "\\u0009")
+    return (
+        NO_VALUE
+        if value is None
+        else printable(str(value)).replace("\n", "\\u000a").replace("\t", "\\u0009")
+    )
 
 
 def _is_numeric(cells: Sequence[str]) -> bool:
@@ -220,6 +266,15 @@ def _is_numeric(cells: Sequence[str]) -> bool:
 
 
 def _aligned(lines: Sequence[Sequence[str]], numeric: Sequence[bool]) -> str:
-    widths = [max((len(cell) for cell in column if len(cell) <= PADDED_WIDTH_MAX), default=0) for column in zip(*lines, strict=True)]
-    padded = ([cell.rjust(width) if right else cell.ljust(width) for cell, width, right in zip(line, widths, numeric, strict=True)] for line in lines)
+    widths = [
+        max((len(cell) for cell in column if len(cell) <= PADDED_WIDTH_MAX), default=0)
+        for column in zip(*lines, strict=True)
+    ]
+    padded = (
+        [
+            cell.rjust(width) if right else cell.ljust(width)
+            for cell, width, right in zip(line, widths, numeric, strict=True)
+        ]
+        for line in lines
+    )
     return "\n".join("  ".join(line).rstrip() for line in padded)

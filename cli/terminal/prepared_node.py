@@ -20,25 +20,48 @@ def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
     for warning in filter(None, (node.warning, node.archive_problem)):
         print_warning(warning)
     if as_json:
-        print_json({"cluster_id": node.cluster_id, "node_id": node.node_id, "config": str(node.config), "data": node.data_directory})
+        print_json(
+            {
+                "cluster_id": node.cluster_id,
+                "node_id": node.node_id,
+                "config": str(node.config),
+                "data": node.data_directory,
+            }
+        )
         return
-    print_text(f"node {node.node_id} of cluster {node.cluster_id} is prepared in {node.config.parent}")
+    print_text(
+        f"node {node.node_id} of cluster {node.cluster_id} is prepared in {node.config.parent}"
+    )
     for note in node.archive_notes:
         print_text(note)
     if node.further_ids:
-        print_text(f"its machine has the brokers {', '.join(map(str, (node.node_id, *node.further_ids)))}")
+        print_text(
+            f"its machine has the brokers {', '.join(map(str, (node.node_id, *node.further_ids)))}"
+        )
     if node.is_first and node.other_commands:
         _print_other_nodes(node)
     what = (
-        "them all" if node.further_ids else "or restart the service of its machine, which runs it," if machine_directory(node.config) else "this node"
+        "them all"
+        if node.further_ids
+        else "or restart the service of its machine, which runs it,"
+        if machine_directory(node.config)
+        else "this node"
     )
     print_text(f"start {what} with: {start_command(node.config, insecure=node.is_exposed)}")
     if node.awaits_vote:
-        print_text(f"when it runs, make it a voter with: {shell_command('raftlog', 'quorum', 'add-voter', node.node_id)}")
+        print_text(
+            "when it runs, make it a voter with: "
+            f"{shell_command('raftlog', 'quorum', 'add-voter', node.node_id)}"
+        )
     if node.new_target is not None:
-        print_text(f"if Prometheus watches the cluster, it needs the target {node.new_target}; {node.prometheus_config} has all targets")
+        print_text(
+            f"if Prometheus watches the cluster, it needs the target {node.new_target}; "
+            f"{node.prometheus_config} has all targets"
+        )
     if node.is_exposed:
-        print_text("everybody who can reach it will have access; with --secure, only those with a login")
+        print_text(
+            "everybody who can reach it will have access; with --secure, only those with a login"
+        )
     if node.is_first:
         print_text("" if node.protection is None else f"\n{node.protection.how_to_connect()}")
         print_text(how_to_watch(node.prometheus_config))
@@ -47,9 +70,16 @@ def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
 def _print_other_nodes(node: PreparedNode) -> None:
     commands = node.other_commands
     if node.protection is not None:
-        print_text(f"copy the folder {node.protection.folder} to the directory of each other node ({', '.join(map(str, commands))})")
-    print_text(f"prepare the other {'node' if len(commands) == 1 else 'nodes'}, each on its machine:")
+        print_text(
+            f"copy the folder {node.protection.folder} to the directory of each other node "
+            f"({', '.join(map(str, commands))})"
+        )
+    print_text(
+        f"prepare the other {'node' if len(commands) == 1 else 'nodes'}, each on its machine:"
+    )
     for line in commands.values():
         print_text(f"  {line}")
     if node.unshared:
-        print_text(f"add to each its own value of these settings, with --set: {', '.join(node.unshared)}")
+        print_text(
+            f"add to each its own value of these settings, with --set: {', '.join(node.unshared)}"
+        )

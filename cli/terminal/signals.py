@@ -34,7 +34,10 @@ def raise_on_signals() -> None:
 
 @contextmanager
 def raising_on_hangup() -> Iterator[None]:
-    """Have a closed terminal interrupt a command that has temporary files to remove. Under `nohup`, the command continues."""
+    """Have a closed terminal interrupt a command that has temporary files to remove.
+
+    Under `nohup`, the command continues.
+    """
     numbers = [number for number in HANGUP_SIGNALS if signal.getsignal(number) == signal.SIG_DFL]
     for number in numbers:
         signal.signal(number, _interrupt)
@@ -47,7 +50,10 @@ def raising_on_hangup() -> Iterator[None]:
 
 @contextmanager
 def noting_signals() -> Iterator[Callable[[], bool]]:
-    """Yield a function that tells whether Ctrl-C or SIGTERM has arrived, so that the command can finish its work. A second one interrupts it.
+    """Yield a function that tells whether Ctrl-C or SIGTERM has arrived, so that the command can
+    finish its work.
+
+    A second one interrupts it.
 
     An earlier signal counts, too, because its KeyboardInterrupt may have been dropped.
     """
@@ -72,22 +78,33 @@ def noting_signals() -> Iterator[Callable[[], bool]]:
 
 
 def was_interrupted() -> bool:
-    """True if a signal has raised KeyboardInterrupt. A library in C may have turned it into another error, and a finalizer drops it."""
+    """True if a signal has raised KeyboardInterrupt.
+
+    A library in C may have turned it into another error, and a finalizer drops it.
+    """
     return _Memory.is_interrupted
 
 
 def check_interrupted() -> None:
-    """Raise KeyboardInterrupt again if a signal has raised it before. Long work calls this regularly, because the first one may have been dropped."""
+    """Raise KeyboardInterrupt again if a signal has raised it before.
+
+    Long work calls this regularly, because the first one may have been dropped.
+    """
     if was_interrupted():
         raise KeyboardInterrupt from None
 
 
 def forget_ctrl_c() -> bool:
-    """Let a shell continue after Ctrl-C. Return False if another signal has asked the process to end."""
+    """Let a shell continue after Ctrl-C.
+
+    Return False if another signal has asked the process to end.
+    """
     _Memory.is_interrupted = _Memory.must_end
     return not _Memory.must_end
 
 
 def end_quietly_on_signals() -> None:
-    """End the process at once on Ctrl-C, while it has nothing to finish: KeyboardInterrupt would print a traceback."""
+    """End the process at once on Ctrl-C, while it has nothing to finish: KeyboardInterrupt would
+    print a traceback.
+    """
     signal.signal(signal.SIGINT, lambda *_: os._exit(EXIT_INTERRUPTED))

@@ -9,7 +9,14 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey
-from raftlog.protocol.acls import CLUSTER_NAME, WILDCARD, Operation, PatternType, Permission, ResourceType
+from raftlog.protocol.acls import (
+    CLUSTER_NAME,
+    WILDCARD,
+    Operation,
+    PatternType,
+    Permission,
+    ResourceType,
+)
 
 from .arguments import Names, OnError, names_of, one_name, successes
 from .connected import Connected
@@ -30,10 +37,13 @@ PERMISSIONS: Final = {_text(each): each for each in (Permission.ALLOW, Permissio
 
 @dataclass(frozen=True, kw_only=True)
 class Acl:
-    """A rule that allows or denies one operation, such as `read` or `describe-configs`. `permission` is `allow` or `deny`.
+    """A rule that allows or denies one operation, such as `read` or `describe-configs`.
 
-    `resource_type` is `topic`, `group`, `transactional-id`, `cluster`, `delegation-token` or `user`. A `resource_name` that ends with `*`
-    is a prefix. `*` as the user, the resource name or the host means all.
+    `permission` is `allow` or `deny`.
+
+    `resource_type` is `topic`, `group`, `transactional-id`, `cluster`, `delegation-token` or
+    `user`. A `resource_name` that ends with `*` is a prefix. `*` as the user, the resource name or
+    the host means all.
     """
 
     user: str
@@ -44,7 +54,10 @@ class Acl:
     host: str
 
     def __str__(self) -> str:
-        return f"{self.permission} {self.user} to {self.operation} {resource_text(self.resource_type, self.resource_name)}"
+        return (
+            f"{self.permission} {self.user} to {self.operation} "
+            f"{resource_text(self.resource_type, self.resource_name)}"
+        )
 
 
 class Resource(NamedTuple):
@@ -77,12 +90,16 @@ class AclAdmin(Connected):
     ) -> list[Acl]:
         """Return the ACLs, sorted. With `user`, return only those that name this user.
 
-        With resources, return only those that apply to one of them, also by a prefix or by `*`. See `create_acls` for their names.
-        Raises Refused if the cluster has no authorizer.
+        With resources, return only those that apply to one of them, also by a prefix or by `*`. See
+        `create_acls` for their names. Raises Refused if the cluster has no authorizer.
         """
         found: set[Acl] = set()
-        has_resources = cluster or any(names is not None for names in (topics, groups, transactional_ids))
-        for resource in resources_of(topics, groups, transactional_ids, cluster) if has_resources else (None,):
+        has_resources = cluster or any(
+            names is not None for names in (topics, groups, transactional_ids)
+        )
+        for resource in (
+            resources_of(topics, groups, transactional_ids, cluster) if has_resources else (None,)
+        ):
             wanted = _filter(user, resource, finds_patterns=True)
             answer = self._brokers.retry(lambda: self._brokers.ask(ApiKey.DESCRIBE_ACLS, wanted))  # noqa: B023  # It is called at once.
             check(answer.error_code, answer.error_message)
@@ -102,17 +119,28 @@ class AclAdmin(Connected):
         host: str | None = None,
         on_error: OnError[Acl] | None = None,
     ) -> list[Acl]:
-        """Allow or deny a user each of these operations on each of these resources, and return the ACLs. `deny` overrides `allow`.
+        """Allow or deny a user each of these operations on each of these resources, and return the
+        ACLs.
 
-        `user` is a name, a principal such as `"User:alice"`, or `"*"` for everybody. A resource is a name, a prefix such as `"orders-*"`, or
-        `"*"` for all. With `host`, the ACLs apply only to connections from this IP address. An ACL that exists already is no error.
-        All ACLs are tried. Then the first failure is raised, or each one is passed to `on_error` with the ACL.
+        `deny` overrides `allow`.
+
+        `user` is a name, a principal such as `"User:alice"`, or `"*"` for everybody. A resource is
+        a name, a prefix such as `"orders-*"`, or `"*"` for all. With `host`, the ACLs apply only to
+        connections from this IP address. An ACL that exists already is no error. All ACLs are
+        tried. Then the first failure is raised, or each one is passed to `on_error` with the ACL.
         """
         resources = resources_of(topics, groups, transactional_ids, cluster)
         wanted = list(product(resources, map(parse_operation, names_of(operations, "operation"))))
         if not wanted:
-            raise InvalidArgument("name at least one operation, and a resource with topics, groups, transactional_ids or cluster")
-        principal, kind, address = _principal_of(user), _parse_permission(permission), WILDCARD if host is None else one_name(host, "host")
+            raise InvalidArgument(
+                "name at least one operation, and a resource with topics, groups, "
+                "transactional_ids or cluster"
+            )
+        principal, kind, address = (
+            _principal_of(user),
+            _parse_permission(permission),
+            WILDCARD if host is None else one_name(host, "host"),
+        )
         if principal.endswith(":") and principal.count(":") == 1:
             raise InvalidArgument("the name of the user is empty; '*' means all users")
         if not address:
@@ -129,9 +157,13 @@ class AclAdmin(Connected):
             }
             for resource, operation in wanted
         ]
-        answer = self._brokers.ask_controller(ApiKey.CREATE_ACLS, {"creations": creations}, at_bootstrap=True)
+        answer = self._brokers.ask_controller(
+            ApiKey.CREATE_ACLS, {"creations": creations}, at_bootstrap=True
+        )
         outcomes: dict[Acl, ClientError | None] = {
-            _acl(principal, kind, operation, resource, address): error_of(result.error_code, result.error_message)
+            _acl(principal, kind, operation, resource, address): error_of(
+                result.error_code, result.error_message
+            )
             for (resource, operation), result in zip(wanted, answer.results, strict=True)
         }
         return list(successes(outcomes, on_error))
@@ -148,23 +180,42 @@ class AclAdmin(Connected):
         permission: Literal["allow", "deny"] | None = None,
         host: str | None = None,
     ) -> list[Acl]:
-        """Delete the ACLs that match all given arguments, and return them. Name a user, resources, or both. An empty list matches nothing.
+        """Delete the ACLs that match all given arguments, and return them.
 
-        Names must match exactly: `topics="orders"` does not delete an ACL for `"*"`, and `operations="read"` does not delete one for `all`.
+        Name a user, resources, or both. An empty list matches nothing.
+
+        Names must match exactly: `topics="orders"` does not delete an ACL for `"*"`, and
+        `operations="read"` does not delete one for `all`.
         """
-        has_resources = cluster or any(names is not None for names in (topics, groups, transactional_ids))
+        has_resources = cluster or any(
+            names is not None for names in (topics, groups, transactional_ids)
+        )
         if user is None and not has_resources:
             raise InvalidArgument("name a user, a resource, or both")
-        resources = resources_of(topics, groups, transactional_ids, cluster) if has_resources else (None,)
-        chosen = [Operation.ANY] if operations is None else [parse_operation(name) for name in names_of(operations, "operation")]
+        resources = (
+            resources_of(topics, groups, transactional_ids, cluster) if has_resources else (None,)
+        )
+        chosen = (
+            [Operation.ANY]
+            if operations is None
+            else [parse_operation(name) for name in names_of(operations, "operation")]
+        )
         common = {
             "host_filter": None if host is None else one_name(host, "host"),
-            "permission_type": Permission.ANY if permission is None else _parse_permission(permission),
+            "permission_type": Permission.ANY
+            if permission is None
+            else _parse_permission(permission),
         }
-        filters = [_filter(user, resource) | common | {"operation": operation} for resource in resources for operation in chosen]
+        filters = [
+            _filter(user, resource) | common | {"operation": operation}
+            for resource in resources
+            for operation in chosen
+        ]
         if not filters:
             return []
-        results = self._brokers.ask_controller(ApiKey.DELETE_ACLS, {"filters": filters}, repeatable=False, at_bootstrap=True).filter_results
+        results = self._brokers.ask_controller(
+            ApiKey.DELETE_ACLS, {"filters": filters}, repeatable=False, at_bootstrap=True
+        ).filter_results
         for result in results:
             for each in (result, *result.matching_acls):
                 check(each.error_code, each.error_message)
@@ -176,12 +227,26 @@ def resource_text(resource_type: str, resource_name: str) -> str:
 
 
 def resources_of(
-    topics: Names | None = None, groups: Names | None = None, transactional_ids: Names | None = None, cluster: bool = False
+    topics: Names | None = None,
+    groups: Names | None = None,
+    transactional_ids: Names | None = None,
+    cluster: bool = False,
 ) -> list[Resource]:
     """Parse names, prefixes that end with `*`, and `*` for all. Raises InvalidArgument."""
-    given = ((ResourceType.TOPIC, topics), (ResourceType.GROUP, groups), (ResourceType.TRANSACTIONAL_ID, transactional_ids))
-    found = [_parse_resource(kind, name) for kind, names in given if names is not None for name in names_of(names, _text(kind))]
-    return found + ([Resource(ResourceType.CLUSTER, PatternType.LITERAL, CLUSTER_NAME)] if cluster else [])
+    given = (
+        (ResourceType.TOPIC, topics),
+        (ResourceType.GROUP, groups),
+        (ResourceType.TRANSACTIONAL_ID, transactional_ids),
+    )
+    found = [
+        _parse_resource(kind, name)
+        for kind, names in given
+        if names is not None
+        for name in names_of(names, _text(kind))
+    ]
+    return found + (
+        [Resource(ResourceType.CLUSTER, PatternType.LITERAL, CLUSTER_NAME)] if cluster else []
+    )
 
 
 def _parse_resource(kind: ResourceType, text: str) -> Resource:
@@ -208,10 +273,20 @@ def _principal_of(user: str) -> str:
     return user if ":" in one_name(user, "user") else f"User:{user}"
 
 
-def _filter(user: str | None, resource: Resource | None, *, finds_patterns: bool = False) -> dict[str, Any]:
-    """Return a filter for ACLs. With `finds_patterns`, it also finds the ACLs that apply to the resource by a prefix or by `*`."""
+def _filter(
+    user: str | None, resource: Resource | None, *, finds_patterns: bool = False
+) -> dict[str, Any]:
+    """Return a filter for ACLs.
+
+    With `finds_patterns`, it also finds the ACLs that apply to the resource by a prefix or by `*`.
+    """
     pattern = PatternType.ANY if resource is None else resource.pattern
-    if finds_patterns and resource is not None and resource.pattern is PatternType.LITERAL and resource.name != WILDCARD:
+    if (
+        finds_patterns
+        and resource is not None
+        and resource.pattern is PatternType.LITERAL
+        and resource.name != WILDCARD
+    ):
         pattern = PatternType.MATCH
     return {
         "resource_type_filter": ResourceType.ANY if resource is None else resource.kind,
@@ -225,14 +300,23 @@ def _filter(user: str | None, resource: Resource | None, *, finds_patterns: bool
 
 
 def _found(resource: Fields, acl: Fields) -> Acl:
-    named = Resource(ResourceType(resource.resource_type), PatternType(resource.pattern_type), resource.resource_name)
-    return _acl(acl.principal, Permission(acl.permission_type), Operation(acl.operation), named, acl.host)
+    named = Resource(
+        ResourceType(resource.resource_type),
+        PatternType(resource.pattern_type),
+        resource.resource_name,
+    )
+    return _acl(
+        acl.principal, Permission(acl.permission_type), Operation(acl.operation), named, acl.host
+    )
 
 
-def _acl(principal: str, permission: Permission, operation: Operation, resource: Resource, host: str) -> Acl:
+def _acl(
+    principal: str, permission: Permission, operation: Operation, resource: Resource, host: str
+) -> Acl:
     name = principal.removeprefix("User:")
     return Acl(
-        user=principal if ":" in name else name,  # Without `User:`, such a name would be taken for a principal of another type.
+        # Without `User:`, such a name would be taken for a principal of another type.
+        user=principal if ":" in name else name,
         permission=_text(permission),
         operation=_text(operation),
         resource_type=_text(resource.kind),

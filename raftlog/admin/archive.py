@@ -27,7 +27,9 @@ WAIT_S_MAX: Final = 7 * 86_400
 class ArchiveAdmin(Connected):
     """Works with the archive. Only raftlog's brokers have one."""
 
-    def archive_now(self, *, wait_s: float = WAIT_S_DEFAULT, on_progress: OnProgress | None = None) -> None:
+    def archive_now(
+        self, *, wait_s: float = WAIT_S_DEFAULT, on_progress: OnProgress | None = None
+    ) -> None:
         """Archive all that was committed before this call, and wait for that.
 
         Raises ClientError if the cluster has no archive or may not write to it, if the store is
@@ -44,16 +46,22 @@ class ArchiveAdmin(Connected):
         on_progress: OnProgress | None = None,
         on_plan: Callable[[list[str]], object] | None = None,
     ) -> list[str]:
-        """Make room in the archive, also if its store is full. Return a line for each thing that is given up.
+        """Make room in the archive, also if its store is full.
 
-        That is the old moments, the deleted topics, and the deleted records. None of them can be restored afterwards.
-        Before and after that, this does what `archive_now` does. On a full store it begins with
-        what the newest moment does not need, so that there is room for another moment.
+        Return a line for each thing that is given up.
+
+        That is the old moments, the deleted topics, and the deleted records. None of them can be
+        restored afterwards. Before and after that, this does what `archive_now` does. On a full
+        store it begins with what the newest moment does not need, so that there is room for another
+        moment.
         `on_plan` gets the lines first, and can raise an exception to stop. What the cluster deletes
         after that is not given up. With `dry_run`, it only returns the lines. Raises ClientError.
         """
         wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
-        previews = {node: self._answer(node, archive_questions.FREEABLE, wait_s) for node in self._writable_archive()}
+        previews = {
+            node: self._answer(node, archive_questions.FREEABLE, wait_s)
+            for node in self._writable_archive()
+        }
         # Each broker names the moments.
         plan = list(dict.fromkeys(line for preview in previews.values() for line in preview.lines))
         if on_plan is not None:
@@ -64,7 +72,9 @@ class ArchiveAdmin(Connected):
             self._archive_now(wait_s, on_progress, room_wait_s=0)
             return []
         lines: list[str] = []
-        if _is_full(self._writable_archive()) or not self._has_archived(wait_s, on_progress, given_up=lines):
+        if _is_full(self._writable_archive()) or not self._has_archived(
+            wait_s, on_progress, given_up=lines
+        ):
             lines += self._free_unneeded(previews, wait_s)
             if lines:
                 self._has_archived(wait_s, on_progress, given_up=lines)
@@ -74,7 +84,9 @@ class ArchiveAdmin(Connected):
         self._order_all(previews, archive_questions.FREE_MOMENTS, wait_s)
         return lines
 
-    def _has_archived(self, wait_s: float, on_progress: OnProgress | None, *, given_up: Sequence[str]) -> bool:
+    def _has_archived(
+        self, wait_s: float, on_progress: OnProgress | None, *, given_up: Sequence[str]
+    ) -> bool:
         """Record a moment before the deletions, and return False if the store is too full for it.
 
         The present moment may need purged input whose output it lacks. Raises ClientError.
@@ -84,7 +96,11 @@ class ArchiveAdmin(Connected):
         except ClientError as error:
             if _is_full(self._writable_archive()):
                 return False
-            done = f"Only this was given up: {'; '.join(given_up)}" if given_up else "Nothing was given up"
+            done = (
+                f"Only this was given up: {'; '.join(given_up)}"
+                if given_up
+                else "Nothing was given up"
+            )
             raise ClientError(f"{error}. {done}") from None
         return True
 
@@ -94,7 +110,8 @@ class ArchiveAdmin(Connected):
             try:
                 lines += self._order_all({node: preview}, archive_questions.FREE_UNNEEDED, wait_s)
             except ClientError as error:
-                if archive_questions.UNKNOWN_ORDER not in str(error):  # Earlier releases lack this step.
+                # Earlier releases lack this step.
+                if archive_questions.UNKNOWN_ORDER not in str(error):
                     raise
         return lines
 
@@ -116,7 +133,9 @@ class ArchiveAdmin(Connected):
             raise ClientError(f"broker {node}: {answer.error}")
         return answer
 
-    def _archive_now(self, wait_s: float, on_progress: OnProgress | None, *, room_wait_s: float) -> None:
+    def _archive_now(
+        self, wait_s: float, on_progress: OnProgress | None, *, room_wait_s: float
+    ) -> None:
         """A full store is an error only after `room_wait_s`."""
         reports = self._writable_archive()
         start_s = time.monotonic()
@@ -179,7 +198,9 @@ def _check_problems(reports: Mapping[int, ArchiveReport], fatal_kinds: Sequence[
     for node, report in reports.items():
         for problem in report.problems:
             if problem.kind in fatal_kinds:
-                advice = ". `raftlog cluster archive --free` makes room" if problem.kind == FULL else ""
+                advice = (
+                    ". `raftlog cluster archive --free` makes room" if problem.kind == FULL else ""
+                )
                 raise ClientError(f"broker {node} can't archive: {problem.error}{advice}")
 
 

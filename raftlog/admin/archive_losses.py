@@ -16,7 +16,9 @@ CLAIM: Final = "archive.claim"
 TAKE_WAIT_S: Final = 600.0  # The broker lists the whole archive.
 
 
-def archive_losses(brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]) -> list[str]:
+def archive_losses(
+    brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]
+) -> list[str]:
     """Return a line for each thing that these changes would give up. Nothing is changed.
 
     Raises ClientError if they may give up something, and the cluster can't tell what.

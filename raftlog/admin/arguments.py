@@ -1,4 +1,7 @@
-"""The kinds of arguments that `Admin`'s methods share, and their checks. Each check raises InvalidArgument."""
+"""The kinds of arguments that `Admin`'s methods share, and their checks.
+
+Each check raises InvalidArgument.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +24,11 @@ Key = TypeVar("Key")
 Result = TypeVar("Result")
 
 Names: TypeAlias = str | Iterable[str]  # One name, or several.
-Partitions: TypeAlias = str | tuple[str, int] | Iterable[str | tuple[str, int]]  # Such as "orders", "orders:0,2-4", "log*" or ("orders", 0).
+# Such as "orders", "orders:0,2-4", "log*" or ("orders", 0).
+Partitions: TypeAlias = str | tuple[str, int] | Iterable[str | tuple[str, int]]
 ConfigValue: TypeAlias = str | float | timedelta | list[str] | tuple[str, ...]
-Duration: TypeAlias = int | str | timedelta  # A number is in milliseconds. A string has its unit, such as "30s".
+# A number is in milliseconds. A string has its unit, such as "30s".
+Duration: TypeAlias = int | str | timedelta
 OnError: TypeAlias = Callable[[Key, ClientError], object]
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -36,7 +41,10 @@ def one_name(name: object, what: str) -> str:
     if not isinstance(name, str):
         raise InvalidArgument(f"the {what} must be a string, not {name!r}")
     if not is_sendable(name):
-        raise InvalidArgument(f"the {what} {name[:40]!r} is not valid Unicode, or is longer than {STRING_BYTES_MAX:,} bytes")
+        raise InvalidArgument(
+            f"the {what} {name[:40]!r} is not valid Unicode, "
+            f"or is longer than {STRING_BYTES_MAX:,} bytes"
+        )
     return name
 
 
@@ -61,11 +69,18 @@ def partition_of(value: object) -> TopicPartition:
     """Return the partition of a pair of a topic and a number."""
     if not (isinstance(value, tuple) and len(value) == 2):
         raise InvalidArgument(f"{value!r} is not a partition such as ('orders', 0)")
-    return TopicPartition(one_name(value[0], "topic"), whole_number(value[1], "the number of a partition", minimum=0))
+    return TopicPartition(
+        one_name(value[0], "topic"), whole_number(value[1], "the number of a partition", minimum=0)
+    )
 
 
-def choose(brokers: Brokers, partitions: Partitions | None, *, internal: bool = False) -> list[TopicPartition]:
-    """Look up the partitions in the cluster, and return them sorted. None is all partitions, and an empty list is none. Raises NotFound."""
+def choose(
+    brokers: Brokers, partitions: Partitions | None, *, internal: bool = False
+) -> list[TopicPartition]:
+    """Look up the partitions in the cluster, and return them sorted.
+
+    None is all partitions, and an empty list is none. Raises NotFound.
+    """
     if partitions is None:
         return find_partitions(brokers, (), internal=internal)
     choices = choices_of(partitions)
@@ -74,10 +89,22 @@ def choose(brokers: Brokers, partitions: Partitions | None, *, internal: bool = 
 
 def choices_of(partitions: Partitions) -> list[Choice]:
     """Return the choices for one topic, pattern or partition, or for several."""
-    if isinstance(partitions, Mapping) and any(isinstance(key, str) for key in partitions):  # {"orders": [0]} would choose the whole topic.
-        raise InvalidArgument("give partitions as a list such as ['orders:0,2', ('audit', 0)], not as a mapping of topics")
-    is_pair = isinstance(partitions, tuple) and len(partitions) == 2 and isinstance(plain_integer(partitions[1]), int)
-    items = [partitions] if is_pair or isinstance(partitions, str | bytes) or not isinstance(partitions, Iterable) else partitions
+    # {"orders": [0]} would choose the whole topic.
+    if isinstance(partitions, Mapping) and any(isinstance(key, str) for key in partitions):
+        raise InvalidArgument(
+            "give partitions as a list such as ['orders:0,2', ('audit', 0)], "
+            "not as a mapping of topics"
+        )
+    is_pair = (
+        isinstance(partitions, tuple)
+        and len(partitions) == 2
+        and isinstance(plain_integer(partitions[1]), int)
+    )
+    items = (
+        [partitions]
+        if is_pair or isinstance(partitions, str | bytes) or not isinstance(partitions, Iterable)
+        else partitions
+    )
     choices = []
     numbers: dict[str, list[int]] = {}
     for item in items:
@@ -86,19 +113,31 @@ def choices_of(partitions: Partitions) -> list[Choice]:
         else:
             topic, number = partition_of(item)
             if not PATTERN_CHARACTERS.isdisjoint(topic):
-                raise InvalidArgument(f"{item!r} is not one partition; write a pattern as a string, such as 'log*:0'")
+                raise InvalidArgument(
+                    f"{item!r} is not one partition; write a pattern as a string, such as 'log*:0'"
+                )
             numbers.setdefault(topic, []).append(number)
     return choices + [Choice(topic, tuple(chosen)) for topic, chosen in numbers.items()]
 
 
 def config_texts(configs: Mapping[str, ConfigValue] | None) -> dict[str, str]:
-    """Return the values of configs as Kafka expects them: `7d` becomes milliseconds, True becomes `true`, and a list gets commas."""
+    """Return the values of configs as Kafka expects them: `7d` becomes milliseconds, True becomes
+    `true`, and a list gets commas.
+    """
     if not isinstance(configs, Mapping | None):
-        raise InvalidArgument(f"configs must be a mapping of names to values, not {type(configs).__name__}")
-    texts = {one_name(name, "name of a config"): _config_text(name, plain_integer(value)) for name, value in (configs or {}).items()}
+        raise InvalidArgument(
+            f"configs must be a mapping of names to values, not {type(configs).__name__}"
+        )
+    texts = {
+        one_name(name, "name of a config"): _config_text(name, plain_integer(value))
+        for name, value in (configs or {}).items()
+    }
     for name, text in texts.items():
         if not is_sendable(text):  # The message must not show the value, which may be a password.
-            raise InvalidArgument(f"{name}: the value is not valid Unicode, or is longer than {STRING_BYTES_MAX:,} bytes")
+            raise InvalidArgument(
+                f"{name}: the value is not valid Unicode, "
+                f"or is longer than {STRING_BYTES_MAX:,} bytes"
+            )
     return texts
 
 
@@ -118,23 +157,33 @@ def _config_text(name: str, value: object) -> str:
             return value_of(name, value)
         case timedelta() if value >= timedelta(0):
             return value_of(name, f"{value // MILLISECOND}ms")
-        case list() | tuple() if all(isinstance(plain_integer(item), str | int | float) for item in value):
+        case list() | tuple() if all(
+            isinstance(plain_integer(item), str | int | float) for item in value
+        ):
             return ",".join(str(plain_integer(item)) for item in value)
-    raise InvalidArgument(f"{name}: {value!r} is not a string, a number, a boolean, a duration or a list")
+    raise InvalidArgument(
+        f"{name}: {value!r} is not a string, a number, a boolean, a duration or a list"
+    )
 
 
 def milliseconds_of(duration: Duration, what: str, *, minimum: int = 0) -> int:
     """Return the milliseconds of a duration."""
     if isinstance(duration, str):
         duration = parse_duration(duration, what)
-    duration_ms = whole_number(duration // MILLISECOND if isinstance(duration, timedelta) else duration, what, minimum=minimum)
+    duration_ms = whole_number(
+        duration // MILLISECOND if isinstance(duration, timedelta) else duration,
+        what,
+        minimum=minimum,
+    )
     if duration_ms >= 2**63:
         raise InvalidArgument(f"{what} is too long: {duration_ms}")
     return duration_ms
 
 
 def timestamp_of(when: datetime | str | int, what: str) -> int:
-    """Return the milliseconds of a datetime with a time zone, of a string such as `-10m`, or of a number of milliseconds."""
+    """Return the milliseconds of a datetime with a time zone, of a string such as `-10m`, or of a
+    number of milliseconds.
+    """
     if not isinstance(when, datetime):
         if not isinstance(when, str):
             whole_number(when, f"{what} in milliseconds", minimum=0)
@@ -145,25 +194,43 @@ def timestamp_of(when: datetime | str | int, what: str) -> int:
 
 
 def past_timestamp(when: datetime | str | int, what: str, *, instead: str) -> int:
-    """Like `timestamp_of`, for a deletion. Refuses a number in the future: it would delete all records, and may be in another unit."""
+    """Like `timestamp_of`, for a deletion.
+
+    Refuses a number in the future: it would delete all records, and may be in another unit.
+    """
     time_ms = timestamp_of(when, what)
     if str(when).isdecimal() and time_ms > time.time_ns() // 1_000_000:
-        raise InvalidArgument(f"{what} {when} is in the future ({iso_time(time_ms)}), so it would delete all records; {instead} does that")
+        raise InvalidArgument(
+            f"{what} {when} is in the future ({iso_time(time_ms)}), "
+            f"so it would delete all records; {instead} does that"
+        )
     return time_ms
 
 
-def successes(outcomes: Mapping[Key, Result | ClientError], on_error: OnError[Key] | None, *, subject: str = "{}") -> dict[Key, Result]:
+def successes(
+    outcomes: Mapping[Key, Result | ClientError],
+    on_error: OnError[Key] | None,
+    *,
+    subject: str = "{}",
+) -> dict[Key, Result]:
     """Return the outcomes that are not errors, and pass the errors to `on_error`.
 
-    Without `on_error`, raise the first error. Its message then begins with `subject`, in which `{}` stands for the key.
+    Without `on_error`, raise the first error. Its message then begins with `subject`, in which `{}`
+    stands for the key.
     """
     for key, outcome in outcomes.items():
         if isinstance(outcome, ClientError):
             if on_error is None:
                 message = about(subject.format(key), outcome)
-                raise Refused(outcome.code, message) if isinstance(outcome, Refused) else type(outcome)(message)
+                raise (
+                    Refused(outcome.code, message)
+                    if isinstance(outcome, Refused)
+                    else type(outcome)(message)
+                )
             on_error(key, outcome)
-    return {key: outcome for key, outcome in outcomes.items() if not isinstance(outcome, ClientError)}
+    return {
+        key: outcome for key, outcome in outcomes.items() if not isinstance(outcome, ClientError)
+    }
 
 
 def about(subject: str, problem: object) -> str:

@@ -1,4 +1,7 @@
-"""The checks that all public methods of `Admin` make before they do anything. They follow from each method's annotations."""
+"""The checks that all public methods of `Admin` make before they do anything.
+
+They follow from each method's annotations.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +18,18 @@ INTEGER_BITS_MAX: Final = 10_000  # Python refuses to print much larger numbers,
 
 
 def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a method that raises InvalidArgument for a flag that is not a bool, and for a callback that can't be called.
+    """Return a method that raises InvalidArgument for a flag that is not a bool, and for a callback
+    that can't be called.
 
-    Otherwise `unclean="false"` would mean yes, and a wrong callback would fail only after the change.
+    Otherwise `unclean="false"` would mean yes, and a wrong callback would fail only after the
+    change.
     """
     flags = {name for name, annotation in method.__annotations__.items() if annotation == "bool"}
-    callbacks = {name for name, annotation in method.__annotations__.items() if annotation.startswith(CALLBACKS)}
+    callbacks = {
+        name
+        for name, annotation in method.__annotations__.items()
+        if annotation.startswith(CALLBACKS)
+    }
 
     @functools.wraps(method)
     def call(*args: Any, **keywords: Any) -> Any:
@@ -29,13 +38,19 @@ def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
                 raise InvalidArgument(f"{name} must be True or False, not {type(value).__name__}")
             if name in callbacks and not (value is None or callable(value)):
                 raise InvalidArgument(f"{name} must be a function, not {type(value).__name__}")
-        return method(*map(plain_integer, args), **{name: plain_integer(value) for name, value in keywords.items()})
+        return method(
+            *map(plain_integer, args),
+            **{name: plain_integer(value) for name, value in keywords.items()},
+        )
 
     return call
 
 
 def plain_integer(value: object) -> object:
-    """Return an integer of another type, such as numpy's, as an int. Any other value stays as it is."""
+    """Return an integer of another type, such as numpy's, as an int.
+
+    Any other value stays as it is.
+    """
     if not isinstance(value, int) and hasattr(value, "__index__"):
         with contextlib.suppress(TypeError):  # An array has this method, too.
             value = operator.index(value)
@@ -47,6 +62,12 @@ def plain_integer(value: object) -> object:
 def seconds_of(value: object, what: str, *, minimum: float, maximum: float) -> float:
     """Return a number of seconds if it is within the limits."""
     value = plain_integer(value)
-    if isinstance(value, bool) or not isinstance(value, int | float) or not minimum <= value <= maximum:
-        raise InvalidArgument(f"{what} must be a number of seconds from {minimum:,} to {maximum:,}, not {value!r}")
+    if (
+        isinstance(value, bool)
+        or not isinstance(value, int | float)
+        or not minimum <= value <= maximum
+    ):
+        raise InvalidArgument(
+            f"{what} must be a number of seconds from {minimum:,} to {maximum:,}, not {value!r}"
+        )
     return value

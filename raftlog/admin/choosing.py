@@ -1,4 +1,7 @@
-"""Checks the nodes, plans and throttles that a caller of `Admin` names. Each check raises InvalidArgument."""
+"""Checks the nodes, plans and throttles that a caller of `Admin` names.
+
+Each check raises InvalidArgument.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,8 @@ from raftlog.text.numbers import parse_size
 
 from .arguments import one_name, partition_of, whole_number
 
-Plan: TypeAlias = Mapping[TopicPartition, Sequence[int]] | Mapping[tuple[str, int], Sequence[int]]  # The brokers of each partition.
+# The brokers of each partition.
+Plan: TypeAlias = Mapping[TopicPartition, Sequence[int]] | Mapping[tuple[str, int], Sequence[int]]
 
 RATE_MAX: Final = 2**63 - 1
 
@@ -31,29 +35,45 @@ def broker_ids(values: Iterable[int]) -> tuple[int, ...]:
 def assignment_from(plan: Plan) -> dict[TopicPartition, tuple[int, ...]]:
     """Return a plan with partitions as keys and tuples as values."""
     if not isinstance(plan, Mapping):
-        raise InvalidArgument(f"a plan must map partitions to brokers, such as {{('orders', 0): [1, 2]}}, not {plan!r}")
+        raise InvalidArgument(
+            f"a plan must map partitions to brokers, such as {{('orders', 0): [1, 2]}}, "
+            f"not {plan!r}"
+        )
     assignment = {partition_of(key): broker_ids(replicas) for key, replicas in plan.items()}
     for key, replicas in assignment.items():
         if not replicas or len(set(replicas)) != len(replicas):
-            raise InvalidArgument(f"the replicas of {key} must be different brokers, not {list(replicas)}")
+            raise InvalidArgument(
+                f"the replicas of {key} must be different brokers, not {list(replicas)}"
+            )
     return assignment
 
 
-def directories_from(log_dirs: Mapping[int, Mapping[str, Sequence[tuple[str, int]]]] | None) -> dict[int, dict[str, list[TopicPartition]]]:
+def directories_from(
+    log_dirs: Mapping[int, Mapping[str, Sequence[tuple[str, int]]]] | None,
+) -> dict[int, dict[str, list[TopicPartition]]]:
     """Return the partitions for each log directory of each broker."""
     try:
         return {
-            node_id_of(broker): {one_name(path, "directory"): [*map(partition_of, keys)] for path, keys in paths.items()}
+            node_id_of(broker): {
+                one_name(path, "directory"): [*map(partition_of, keys)]
+                for path, keys in paths.items()
+            }
             for broker, paths in (log_dirs or {}).items()
         }
     except (AttributeError, TypeError):
-        raise InvalidArgument(f"log_dirs must be like {{2: {{'/disk/a': [('orders', 0)]}}}}, not {log_dirs!r}") from None
+        raise InvalidArgument(
+            f"log_dirs must be like {{2: {{'/disk/a': [('orders', 0)]}}}}, not {log_dirs!r}"
+        ) from None
 
 
 def rate_of(throttle: int | str | None) -> int:
     """Return a throttle in bytes per second. 0 means no limit."""
     try:
-        rate = parse_size(throttle.strip().removesuffix("/s")) if isinstance(throttle, str) else throttle
+        rate = (
+            parse_size(throttle.strip().removesuffix("/s"))
+            if isinstance(throttle, str)
+            else throttle
+        )
     except ValueError as error:
         raise InvalidArgument(f"throttle {error}") from None
     return 0 if rate is None else min(whole_number(rate, "throttle", minimum=0), RATE_MAX)

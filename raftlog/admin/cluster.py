@@ -1,4 +1,6 @@
-"""`Admin`'s methods for the cluster as a whole: its brokers, their APIs and disks, and its features."""
+"""`Admin`'s methods for the cluster as a whole: its brokers, their APIs and disks, and its
+features.
+"""
 
 from __future__ import annotations
 
@@ -36,9 +38,11 @@ class Broker:
 
 @dataclass(frozen=True, slots=True)
 class BrokerDescription(Broker):
-    """A broker with the number of partitions that it leads, that it has a replica of, and that it is in sync for.
+    """A broker with the number of partitions that it leads, that it has a replica of, and that it
+    is in sync for.
 
-    `failed_directories` are its log directories that are offline. `machine` is its `broker.machine`, if it has one and is running.
+    `failed_directories` are its log directories that are offline. `machine` is its
+    `broker.machine`, if it has one and is running.
     """
 
     leads: int
@@ -50,7 +54,11 @@ class BrokerDescription(Broker):
 
 @dataclass(frozen=True, slots=True)
 class ClusterDescription:
-    """A cluster. `controller` is the active controller, or None if the cluster does not report it. The counts include internal topics."""
+    """A cluster.
+
+    `controller` is the active controller, or None if the cluster does not report it. The counts
+    include internal topics.
+    """
 
     id: str
     controller: int | None
@@ -75,7 +83,9 @@ class ClusterAdmin(Connected):
     """Describes the cluster and its brokers, and changes its features."""
 
     def describe_cluster(self) -> ClusterDescription:
-        """Return the cluster's id, its active controller, the health of its partitions, and the load of each broker."""
+        """Return the cluster's id, its active controller, the health of its partitions, and the
+        load of each broker.
+        """
         metadata = self._brokers.retry(self._brokers.metadata)
         partitions = [partition for topic in metadata.topics for partition in topic.partitions]
         leads = Counter(partition.leader_id for partition in partitions)
@@ -101,13 +111,22 @@ class ClusterAdmin(Connected):
         )
 
     def list_brokers(self) -> list[Broker]:
-        """Return all registered brokers, sorted by id. Clusters before Kafka 4.0 leave out the brokers that are down."""
+        """Return all registered brokers, sorted by id.
+
+        Clusters before Kafka 4.0 leave out the brokers that are down.
+        """
         registered = sorted(registered_brokers(self._brokers), key=lambda broker: broker.broker_id)
-        self._brokers.retry(lambda: self._brokers.metadata(()))  # It notes their addresses, in case the bootstrap servers fail.
-        return [Broker(broker.broker_id, broker.host, broker.port, broker.rack, bool(broker.is_fenced)) for broker in registered]
+        # It notes their addresses, in case the bootstrap servers fail.
+        self._brokers.retry(lambda: self._brokers.metadata(()))
+        return [
+            Broker(broker.broker_id, broker.host, broker.port, broker.rack, bool(broker.is_fenced))
+            for broker in registered
+        ]
 
     def unregister_broker(self, broker: int) -> None:
-        """Remove the registration of a broker that will not come back. Its replicas stay assigned to it; `decommission_broker` moves them.
+        """Remove the registration of a broker that will not come back.
+
+        Its replicas stay assigned to it; `decommission_broker` moves them.
 
         Raises NotFound if it is not registered, and ClientError if it is running.
         """
@@ -123,16 +142,25 @@ class ClusterAdmin(Connected):
         return [SupportedApi(key, api_name(key), *supported[key]) for key in sorted(supported)]
 
     def describe_log_dirs(
-        self, brokers: Iterable[int] | None = None, *, partitions: Partitions | None = None, on_error: OnError[int] | None = None
+        self,
+        brokers: Iterable[int] | None = None,
+        *,
+        partitions: Partitions | None = None,
+        on_error: OnError[int] | None = None,
     ) -> dict[int, tuple[LogDirectory, ...]]:
         """Return the log directories of these brokers, or of all that are running.
 
-        `partitions` limits the replicas that are listed, such as `["orders", ("audit", 0)]`. Raises NotFound if one does not exist.
-        If a broker does not answer, its error is raised, or passed to `on_error` with its id.
+        `partitions` limits the replicas that are listed, such as `["orders", ("audit", 0)]`. Raises
+        NotFound if one does not exist. If a broker does not answer, its error is raised, or passed
+        to `on_error` with its id.
         """
         topics = None if partitions is None else grouped(choose(self._brokers, partitions))
         found: dict[int, tuple[LogDirectory, ...] | ClientError] = {}
-        for node_id in self._brokers.retry(self._brokers.node_ids) if brokers is None else sorted(set(broker_ids(brokers))):
+        for node_id in (
+            self._brokers.retry(self._brokers.node_ids)
+            if brokers is None
+            else sorted(set(broker_ids(brokers)))
+        ):
             try:
                 found[node_id] = tuple(directories_of(self._brokers, node_id, topics))
             except ClientError as problem:
@@ -143,42 +171,72 @@ class ClusterAdmin(Connected):
         """Return the cluster's features with their levels, sorted by name."""
         return list(features.list_features(self._brokers))
 
-    def upgrade_features(self, levels: Mapping[str, int] | None = None, *, validate_only: bool = False) -> dict[str, int]:
-        """Raise features to these levels, all or none, and return the levels. By default, raise all to the highest level that is supported.
+    def upgrade_features(
+        self, levels: Mapping[str, int] | None = None, *, validate_only: bool = False
+    ) -> dict[str, int]:
+        """Raise features to these levels, all or none, and return the levels.
 
-        Afterwards, nodes that do not support a level can't join the cluster. Raises Refused if the controller rejects a level.
+        By default, raise all to the highest level that is supported.
+
+        Afterwards, nodes that do not support a level can't join the cluster. Raises Refused if the
+        controller rejects a level.
         """
         wanted = features.highest_levels(self._brokers) if levels is None else levels
         return self._update_features(wanted, features.UPGRADE, validate_only=validate_only)
 
-    def downgrade_features(self, levels: Mapping[str, int], *, unsafe: bool = False, validate_only: bool = False) -> dict[str, int]:
-        """Lower features to these levels, all or none, and return the levels. `unsafe` allows the loss of metadata.
+    def downgrade_features(
+        self, levels: Mapping[str, int], *, unsafe: bool = False, validate_only: bool = False
+    ) -> dict[str, int]:
+        """Lower features to these levels, all or none, and return the levels.
+
+        `unsafe` allows the loss of metadata.
 
         Raises Refused if the controller rejects a level.
         """
-        return self._update_features(levels, features.UNSAFE_DOWNGRADE if unsafe else features.SAFE_DOWNGRADE, validate_only=validate_only)
+        return self._update_features(
+            levels,
+            features.UNSAFE_DOWNGRADE if unsafe else features.SAFE_DOWNGRADE,
+            validate_only=validate_only,
+        )
 
-    def _update_features(self, levels: Mapping[str, int], upgrade_type: int, *, validate_only: bool) -> dict[str, int]:
+    def _update_features(
+        self, levels: Mapping[str, int], upgrade_type: int, *, validate_only: bool
+    ) -> dict[str, int]:
         if not isinstance(levels, Mapping) or not all(isinstance(name, str) for name in levels):
-            raise InvalidArgument(f"{levels!r} does not map features to levels, as {{'group.version': 1}} does")
-        wanted = {name: whole_number(level, f"the level of {name}", minimum=0) for name, level in levels.items()}
-        for problem in features.update_features(self._brokers, wanted, upgrade_type, validate_only=validate_only).values():
+            raise InvalidArgument(
+                f"{levels!r} does not map features to levels, as {{'group.version': 1}} does"
+            )
+        wanted = {
+            name: whole_number(level, f"the level of {name}", minimum=0)
+            for name, level in levels.items()
+        }
+        for problem in features.update_features(
+            self._brokers, wanted, upgrade_type, validate_only=validate_only
+        ).values():
             if problem is not None:
                 raise problem
         return wanted
 
     def _own_facts(self, broker: Broker) -> dict[str, Any]:
-        """Return the fields that only the broker itself can tell. One that does not answer at once is not asked again."""
+        """Return the fields that only the broker itself can tell.
+
+        One that does not answer at once is not asked again.
+        """
         found: dict[str, Any] = {"failed_directories": ()}
         if not broker.is_fenced:
             with contextlib.suppress(ClientError):
                 directories = directories_of(self._brokers, broker.id, {}, is_patient=False)
-                found["failed_directories"] = tuple(each.directory for each in directories if each.error)
+                found["failed_directories"] = tuple(
+                    each.directory for each in directories if each.error
+                )
                 found["machine"] = machines_of(self._brokers, [broker.id]).get(broker.id)
         return found
 
     def _active_controller(self) -> int | None:
-        """Return the leader of the metadata quorum, and wait for it during an election. Clusters with ZooKeeper do not report it."""
+        """Return the leader of the metadata quorum, and wait for it during an election.
+
+        Clusters with ZooKeeper do not report it.
+        """
 
         def ask() -> int:
             leader: int = describe_quorum(self._brokers.client()).leader_id

@@ -14,7 +14,18 @@ from .arguments import ConfigValue, Names, OnError, config_texts, names_of, one_
 from .checked_calls import plain_integer
 from .connected import Connected
 from .queries import configs as requests
-from .queries.configs import APPEND, DELETE, SET, SOURCES, SUBTRACT, VALUE_TYPES, Change, Resource, parse_kind, parse_resource
+from .queries.configs import (
+    APPEND,
+    DELETE,
+    SET,
+    SOURCES,
+    SUBTRACT,
+    VALUE_TYPES,
+    Change,
+    Resource,
+    parse_kind,
+    parse_resource,
+)
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -24,7 +35,9 @@ MARKUP: Final = r"(?i)</?[a-z][^<>]*>"
 
 @dataclass(frozen=True, kw_only=True)
 class ConfigSynonym:
-    """A value that could apply to a config, such as the broker's `log.retention.ms` for a topic's `retention.ms`."""
+    """A value that could apply to a config, such as the broker's `log.retention.ms` for a topic's
+    `retention.ms`.
+    """
 
     name: str
     value: str | None
@@ -33,10 +46,14 @@ class ConfigSynonym:
 
 @dataclass(frozen=True, kw_only=True)
 class Config:
-    """One config. `value` is None if it has none, or if it is `sensitive`. The first of `synonyms` is the one that applies.
+    """One config.
 
-    `source` is `topic`, `broker`, `all brokers`, `file`, `default`, `broker logger`, `client metrics` or `group`.
-    `type` is `boolean`, `string`, `int`, `short`, `long`, `double`, `list`, `class` or `password`. Both may be `unknown`.
+    `value` is None if it has none, or if it is `sensitive`. The first of `synonyms` is the one that
+    applies.
+
+    `source` is `topic`, `broker`, `all brokers`, `file`, `default`, `broker logger`,
+    `client metrics` or `group`. `type` is `boolean`, `string`, `int`, `short`, `long`, `double`,
+    `list`, `class` or `password`. Both may be `unknown`.
     """
 
     name: str
@@ -51,7 +68,10 @@ class Config:
 
 @dataclass(frozen=True)
 class ConfigResource:
-    """Something that has configs. `kind` and `name` are the first two arguments of `describe_configs`."""
+    """Something that has configs.
+
+    `kind` and `name` are the first two arguments of `describe_configs`.
+    """
 
     kind: str
     name: str
@@ -61,18 +81,40 @@ class ConfigAdmin(Connected):
     """Shows and changes configs."""
 
     def list_config_resources(self, kind: str | None = None) -> list[ConfigResource]:
-        """Return all topics and brokers, and the groups and client metrics subscriptions that have configs, or only those of one kind."""
-        found = requests.list_resources(self._brokers, None if kind is None else parse_kind(one_name(kind, "kind")))
+        """Return all topics and brokers, and the groups and client metrics subscriptions that have
+        configs, or only those of one kind.
+        """
+        found = requests.list_resources(
+            self._brokers, None if kind is None else parse_kind(one_name(kind, "kind"))
+        )
         return [ConfigResource(resource.kind, resource.fields["name"]) for resource in found]
 
-    def describe_configs(self, kind: str, name: str | int, *, keys: Names | None = None, with_documentation: bool = False) -> dict[str, Config]:
-        """Return all configs of a resource, or those in `keys`, sorted by name. Raises NotFound if a topic or a key does not exist.
+    def describe_configs(
+        self,
+        kind: str,
+        name: str | int,
+        *,
+        keys: Names | None = None,
+        with_documentation: bool = False,
+    ) -> dict[str, Config]:
+        """Return all configs of a resource, or those in `keys`, sorted by name.
 
-        `kind` is `"topic"`, `"broker"`, `"broker-logger"`, `"group"` or `"client-metrics"`. A broker's name is its id, or `"default"` for
-        the configs that all brokers share. The documentation is the cluster's own, and may contain HTML.
+        Raises NotFound if a topic or a key does not exist.
+
+        `kind` is `"topic"`, `"broker"`, `"broker-logger"`, `"group"` or `"client-metrics"`. A
+        broker's name is its id, or `"default"` for the configs that all brokers share. The
+        documentation is the cluster's own, and may contain HTML.
         """
-        resource, wanted = _resource_of(kind, name), None if keys is None else names_of(keys, "name of a config")
-        found = {each.name: _config_of(each) for each in requests.describe_configs(self._brokers, resource, wanted, with_docs=with_documentation)}
+        resource, wanted = (
+            _resource_of(kind, name),
+            None if keys is None else names_of(keys, "name of a config"),
+        )
+        found = {
+            each.name: _config_of(each)
+            for each in requests.describe_configs(
+                self._brokers, resource, wanted, with_docs=with_documentation
+            )
+        }
         for key in wanted or ():
             if key not in found:
                 raise NotFound(Code.RESOURCE_NOT_FOUND, f"{resource} has no config {key!r}")
@@ -90,22 +132,44 @@ class ConfigAdmin(Connected):
         validate_only: bool = False,
         on_error: OnError[str] | None = None,
     ) -> list[str]:
-        """Change some configs of one resource or of several, see `describe_configs`. All other configs stay as they are.
+        """Change some configs of one resource or of several, see `describe_configs`.
 
-        `configs` are set, and their values may have units, such as `"7d"` or `"1GiB"`. Those in `unset` return to their defaults.
-        `append` and `subtract` add items to lists and remove them. A resource gets all changes or none. All resources are tried. Then
-        the first failure is raised, or each one is passed to `on_error` with the resource's name.
+        All other configs stay as they are.
 
-        A name in `unset` need not be set. The result lists those that are no config of a topic, group or subscription, and so may be misspelt.
+        `configs` are set, and their values may have units, such as `"7d"` or `"1GiB"`. Those in
+        `unset` return to their defaults. `append` and `subtract` add items to lists and remove
+        them. A resource gets all changes or none. All resources are tried. Then the first failure
+        is raised, or each one is passed to `on_error` with the resource's name.
+
+        A name in `unset` need not be set. The result lists those that are no config of a topic,
+        group or subscription, and so may be misspelt.
         """
-        resources = [_resource_of(kind, each) for each in (name if isinstance(name, Iterable) and not isinstance(name, str | bytes) else [name])]
+        resources = [
+            _resource_of(kind, each)
+            for each in (
+                name if isinstance(name, Iterable) and not isinstance(name, str | bytes) else [name]
+            )
+        ]
         values = ((SET, configs), (APPEND, append), (SUBTRACT, subtract))
-        changes = [Change(key, operation, text) for operation, given in values for key, text in config_texts(given).items()]
-        changes = requests.checked([*changes, *(Change(key, DELETE, None) for key in names_of(unset, "name of a config"))])
+        changes = [
+            Change(key, operation, text)
+            for operation, given in values
+            for key, text in config_texts(given).items()
+        ]
+        changes = requests.checked(
+            [*changes, *(Change(key, DELETE, None) for key in names_of(unset, "name of a config"))]
+        )
         removed = [change.name for change in changes if change.operation == DELETE]
         unknown = requests.unknown_names(self._brokers, resources[0], removed) if resources else []
-        outcomes = requests.alter_configs(self._brokers, dict.fromkeys(resources, changes), validate_only=validate_only)
-        successes(outcomes, None if on_error is None else lambda resource, error: on_error(resource.fields["name"], error))
+        outcomes = requests.alter_configs(
+            self._brokers, dict.fromkeys(resources, changes), validate_only=validate_only
+        )
+        successes(
+            outcomes,
+            None
+            if on_error is None
+            else lambda resource, error: on_error(resource.fields["name"], error),
+        )
         return unknown
 
 
@@ -119,7 +183,9 @@ def plain_documentation(documentation: str) -> str:
 def _resource_of(kind: str, name: object) -> Resource:
     name = plain_integer(name)
     if isinstance(name, bool) or not isinstance(name, str | int):
-        raise InvalidArgument(f"the name of a resource must be a string or the id of a broker, not {name!r}")
+        raise InvalidArgument(
+            f"the name of a resource must be a string or the id of a broker, not {name!r}"
+        )
     return parse_resource(one_name(kind, "kind"), one_name(str(name), "name of a resource"))
 
 
@@ -131,6 +197,11 @@ def _config_of(config: Fields) -> Config:
         type=VALUE_TYPES.get(config.config_type, "unknown"),
         read_only=config.read_only,
         sensitive=config.is_sensitive,
-        synonyms=tuple(ConfigSynonym(name=each.name, value=each.value, source=SOURCES.get(each.source, "unknown")) for each in config.synonyms),
+        synonyms=tuple(
+            ConfigSynonym(
+                name=each.name, value=each.value, source=SOURCES.get(each.source, "unknown")
+            )
+            for each in config.synonyms
+        ),
         documentation=config.documentation or None,
     )

@@ -18,7 +18,10 @@ TIMEOUT_S_MAX: Final = 1_000_000  # Requests have it in milliseconds, in 32 bits
 
 
 class Connected:
-    """Connects when a method first needs it, and keeps its connections until `close`. Threads may share it, and take turns."""
+    """Connects when a method first needs it, and keeps its connections until `close`.
+
+    Threads may share it, and take turns.
+    """
 
     def __init__(
         self,
@@ -27,18 +30,24 @@ class Connected:
         client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
     ) -> None:
-        """`client_config` has Kafka's client properties for TLS and the login: the path of a file, or a mapping.
+        """`client_config` has Kafka's client properties for TLS and the login: the path of a file,
+        or a mapping.
 
         Java's and librdkafka's names are understood. `timeout_s` limits each wait for the cluster.
         Raises InvalidArgument, also if the file can't be read.
         """
         if not isinstance(client_config, str | os.PathLike | Mapping | None):
-            raise InvalidArgument(f"client_config must be the path of a file or a mapping, not {type(client_config).__name__}")
+            raise InvalidArgument(
+                "client_config must be the path of a file or a mapping, "
+                f"not {type(client_config).__name__}"
+            )
         session = Session(
             _servers_of(bootstrap_servers),
             timeout_s=seconds_of(timeout_s, "timeout_s", minimum=0.001, maximum=TIMEOUT_S_MAX),
             config=None if isinstance(client_config, Mapping | None) else Path(client_config),
-            inline_config=_properties_of(client_config) if isinstance(client_config, Mapping) else None,
+            inline_config=_properties_of(client_config)
+            if isinstance(client_config, Mapping)
+            else None,
             config_argument=INLINE,
         )
         try:
@@ -50,7 +59,11 @@ class Connected:
     def __init_subclass__(cls) -> None:
         """Add the common checks to the public methods of a family."""
         for name, member in list(vars(cls).items()):
-            if isinstance(member, FunctionType) and not name.startswith("_") and cls.__module__.startswith("raftlog."):
+            if (
+                isinstance(member, FunctionType)
+                and not name.startswith("_")
+                and cls.__module__.startswith("raftlog.")
+            ):
                 setattr(cls, name, with_checks(member))
 
     def _use(self, session: Session, brokers: Brokers | None = None) -> None:
@@ -72,7 +85,10 @@ def _servers_of(given: str | Iterable[str]) -> str:
     """Return the addresses, separated by commas. Raises InvalidArgument."""
     servers = [given] if isinstance(given, str) or not isinstance(given, Iterable) else list(given)
     if not all(isinstance(server, str) for server in servers):
-        raise InvalidArgument(f"bootstrap_servers must be a string such as 'host:9092,other:9092', or a list of strings, not {given!r}")
+        raise InvalidArgument(
+            "bootstrap_servers must be a string such as 'host:9092,other:9092', "
+            f"or a list of strings, not {given!r}"
+        )
     text = ",".join(servers)
     parse_servers(text)
     return text
@@ -84,10 +100,17 @@ def _properties_of(given: Mapping[str, str | int | bool]) -> dict[str, str]:
 
     for name, value in given.items():
         if not isinstance(name, str) or not isinstance(value, (str, int, os.PathLike)):
-            raise InvalidArgument(f"{INLINE}: {name!r} must be a string with a string, a number or a bool as its value, not {type(value).__name__}")
+            raise InvalidArgument(
+                f"{INLINE}: {name!r} must be a string with a string, "
+                f"a number or a bool as its value, not {type(value).__name__}"
+            )
     try:
         return checked_properties(
-            {name: str(value).lower() if isinstance(value, bool) else str(value) for name, value in given.items()}, source=INLINE
+            {
+                name: str(value).lower() if isinstance(value, bool) else str(value)
+                for name, value in given.items()
+            },
+            source=INLINE,
         )
     except ClientError as error:
         raise InvalidArgument(str(error)) from None
@@ -97,7 +120,10 @@ Family = TypeVar("Family", bound=Connected)
 
 
 def connect(family: type[Family], to: Session | Brokers) -> Family:
-    """Return a family of methods for a session, or on connections that are open already. A tool imports only the families that it needs."""
+    """Return a family of methods for a session, or on connections that are open already.
+
+    A tool imports only the families that it needs.
+    """
     admin = family.__new__(family)
     if isinstance(to, Brokers):
         admin._use(to.session, to)

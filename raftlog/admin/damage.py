@@ -23,7 +23,9 @@ class DamageAdmin(Connected):
         name = None if topic is None else one_name(topic, "topic")
         return scrub(self._brokers, name, progress)
 
-    def accept_loss(self, partitions: Partitions, *, force: bool = False, dry_run: bool = False) -> Loss:
+    def accept_loss(
+        self, partitions: Partitions, *, force: bool = False, dry_run: bool = False
+    ) -> Loss:
         """Let readers pass the damaged offsets of which no intact copy is left, and return them.
 
         In a compacted topic, an older value or a deleted key may come back. Raises ClientError if a

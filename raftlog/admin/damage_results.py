@@ -20,9 +20,10 @@ COMPACTED_LOSS: Final = (
 class Damage:
     """Damage on one broker. Fields that do not apply are None. `end_offset` is exclusive.
 
-    `state` is `repaired` (the records are intact again), `rebuilt` (a file was derived from the others),
-    `lost` (the loss was accepted), `repairing` or `no copy`. `obstacle` says why a repair has not ended.
-    `needs_whole_copy` is True if only a replica without any damage can repair the log, as in a compacted topic.
+    `state` is `repaired` (the records are intact again), `rebuilt` (a file was derived from the
+    others), `lost` (the loss was accepted), `repairing` or `no copy`. `obstacle` says why a repair
+    has not ended. `needs_whole_copy` is True if only a replica without any damage can repair the
+    log, as in a compacted topic.
     """
 
     broker: int
@@ -76,7 +77,10 @@ class Scrub:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """The damaged offsets that `accept_loss` gives up. `doubts` are the reasons why a copy may still exist."""
+    """The damaged offsets that `accept_loss` gives up.
+
+    `doubts` are the reasons why a copy may still exist.
+    """
 
     damage: tuple[Damage, ...]
     doubts: tuple[str, ...]

@@ -1,4 +1,6 @@
-"""`Admin`'s methods for the leaders of partitions: elect them, and see what an unclean election would lose."""
+"""`Admin`'s methods for the leaders of partitions: elect them, and see what an unclean election
+would lose.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,10 @@ from .queries.topics import PREFERRED, UNCLEAN, elect_leaders
 
 @dataclass(frozen=True, kw_only=True)
 class Elections:
-    """The partitions that got a new leader, and those that needed no election. `unchanged` is empty if no partitions were named."""
+    """The partitions that got a new leader, and those that needed no election.
+
+    `unchanged` is empty if no partitions were named.
+    """
 
     elected: tuple[TopicPartition, ...]
     unchanged: tuple[TopicPartition, ...]
@@ -32,7 +37,10 @@ class Elections:
 
 @dataclass(frozen=True, kw_only=True)
 class ReplicaLog:
-    """Where the log of one replica ends. `last_epoch` is the leader epoch of its last record, or None if it has no records."""
+    """Where the log of one replica ends.
+
+    `last_epoch` is the leader epoch of its last record, or None if it has no records.
+    """
 
     broker: int
     last_epoch: int | None
@@ -62,64 +70,124 @@ class ElectionAdmin(Connected):
     """Elects the leaders of partitions."""
 
     def elect_leaders(
-        self, partitions: Partitions | None = None, *, unclean: bool = False, on_error: OnError[TopicPartition] | None = None
+        self,
+        partitions: Partitions | None = None,
+        *,
+        unclean: bool = False,
+        on_error: OnError[TopicPartition] | None = None,
     ) -> Elections:
-        """Elect the preferred leader, which is the first replica, of these partitions or of all. See `list_partitions`. Raises NotFound.
+        """Elect the preferred leader, which is the first replica, of these partitions or of all.
 
-        With `unclean`, partitions without a leader get one that is not in sync. This may lose records: see `list_leaderless_partitions`.
-        All partitions are tried. Then the first failure is raised, or each one is passed to `on_error` with the partition.
+        See `list_partitions`. Raises NotFound.
+
+        With `unclean`, partitions without a leader get one that is not in sync. This may lose
+        records: see `list_leaderless_partitions`. All partitions are tried. Then the first failure
+        is raised, or each one is passed to `on_error` with the partition.
         """
         chosen = None if partitions is None else choose(self._brokers, partitions)
         outcomes = elect_leaders(self._brokers, chosen, UNCLEAN if unclean else PREFERRED)
-        unchanged = {key for key, problem in outcomes.items() if isinstance(problem, Refused) and problem.code == Code.ELECTION_NOT_NEEDED}
-        elected = successes({key: outcomes[key] for key in sorted(outcomes.keys() - unchanged)}, on_error)
+        unchanged = {
+            key
+            for key, problem in outcomes.items()
+            if isinstance(problem, Refused) and problem.code == Code.ELECTION_NOT_NEEDED
+        }
+        elected = successes(
+            {key: outcomes[key] for key in sorted(outcomes.keys() - unchanged)}, on_error
+        )
         return Elections(elected=tuple(elected), unchanged=tuple(sorted(unchanged)))
 
-    def list_leaderless_partitions(self, partitions: Partitions | None = None) -> list[LeaderlessPartition]:
-        """Return those of these partitions, or of all, that have no leader, and what an unclean election may lose. Raises NotFound."""
+    def list_leaderless_partitions(
+        self, partitions: Partitions | None = None
+    ) -> list[LeaderlessPartition]:
+        """Return those of these partitions, or of all, that have no leader, and what an unclean
+        election may lose.
+
+        Raises NotFound.
+        """
         wanted = None if partitions is None else set(choose(self._brokers, partitions))
-        metadata = self._brokers.retry(lambda: self._brokers.metadata(None if wanted is None else {key.topic for key in wanted}))
+        metadata = self._brokers.retry(
+            lambda: self._brokers.metadata(
+                None if wanted is None else {key.topic for key in wanted}
+            )
+        )
         replicas = {
-            key: item.replica_nodes for key, item in partitions_in(metadata.topics) if item.leader_id == NO_NODE and (wanted is None or key in wanted)
+            key: item.replica_nodes
+            for key, item in partitions_in(metadata.topics)
+            if item.leader_id == NO_NODE and (wanted is None or key in wanted)
         }
         ends: dict[TopicPartition, dict[int, LogEnd]] = defaultdict(dict)
         for broker in metadata.brokers:
-            for key, end in _log_ends(self._brokers, broker.node_id, [key for key, nodes in replicas.items() if broker.node_id in nodes]).items():
+            for key, end in _log_ends(
+                self._brokers,
+                broker.node_id,
+                [key for key, nodes in replicas.items() if broker.node_id in nodes],
+            ).items():
                 ends[key][broker.node_id] = end
         winners = _winners(self._brokers, list(replicas)) if replicas else {}
-        return [_leaderless(key, nodes, ends[key], winners.get(key)) for key, nodes in sorted(replicas.items())]
+        return [
+            _leaderless(key, nodes, ends[key], winners.get(key))
+            for key, nodes in sorted(replicas.items())
+        ]
 
 
 def _winners(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
-    """Return the brokers that the controller would elect. The result is empty if it can't be asked."""
-    topics = [{"topic": topic, "partitions": numbers} for topic, numbers in grouped(partitions).items()]
+    """Return the brokers that the controller would elect.
+
+    The result is empty if it can't be asked.
+    """
+    topics = [
+        {"topic": topic, "partitions": numbers} for topic, numbers in grouped(partitions).items()
+    ]
     with contextlib.suppress(ClientError):
         for node_id in sorted(running_brokers(brokers)):
             if scrub_report(brokers, node_id) is None:
                 continue  # Such a broker would close the connection at the private request.
-            answer = brokers.client(node_id).request_unadvertised(ApiKey.RAFTLOG_PREVIEW_ELECTIONS, VERSION, {"topic_partitions": topics})
-            return {TopicPartition(each.topic, each.partition_index): each.broker_id for each in answer.winners}
+            answer = brokers.client(node_id).request_unadvertised(
+                ApiKey.RAFTLOG_PREVIEW_ELECTIONS, VERSION, {"topic_partitions": topics}
+            )
+            return {
+                TopicPartition(each.topic, each.partition_index): each.broker_id
+                for each in answer.winners
+            }
     return {}
 
 
-def _log_ends(brokers: Brokers, node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, LogEnd]:
+def _log_ends(
+    brokers: Brokers, node_id: int, partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, LogEnd]:
     """Return where the logs on one broker end. Logs for which it does not answer are left out."""
     if partitions:
-        topics = topics_with(partitions, lambda _: {"current_leader_epoch": -1, "timestamp": LATEST})
-        fields = {"replica_id": DEBUGGING_REPLICA, "isolation_level": 0, "topics": topics, "timeout": brokers.timeout_ms}
+        topics = topics_with(
+            partitions, lambda _: {"current_leader_epoch": -1, "timestamp": LATEST}
+        )
+        fields = {
+            "replica_id": DEBUGGING_REPLICA,
+            "isolation_level": 0,
+            "topics": topics,
+            "timeout": brokers.timeout_ms,
+        }
         with contextlib.suppress(ClientError):
             answer = brokers.ask(ApiKey.LIST_OFFSETS, fields, node_id=node_id)
-            return {key: LogEnd(item.leader_epoch, item.offset) for key, item in partitions_in(answer.topics) if not item.error_code}
+            return {
+                key: LogEnd(item.leader_epoch, item.offset)
+                for key, item in partitions_in(answer.topics)
+                if not item.error_code
+            }
     return {}
 
 
-def _leaderless(key: TopicPartition, replicas: Sequence[int], answers: Mapping[int, LogEnd], winner: int | None) -> LeaderlessPartition:
+def _leaderless(
+    key: TopicPartition, replicas: Sequence[int], answers: Mapping[int, LogEnd], winner: int | None
+) -> LeaderlessPartition:
     ends = {node: answers[node] for node in replicas if node in answers}
     best = most_complete(ends) if winner is None else winner
     return LeaderlessPartition(
         topic=key.topic,
         partition=key.partition,
-        logs=tuple(ReplicaLog(broker=node, last_epoch=None if epoch < 0 else epoch, end_offset=end) for node, (epoch, end) in ends.items()),
+        logs=tuple(
+            ReplicaLog(broker=node, last_epoch=None if epoch < 0 else epoch, end_offset=end)
+            for node, (epoch, end) in ends.items()
+        ),
         unreachable=tuple(node for node in replicas if node not in ends),
         most_complete=None if best == NO_NODE else best,
         lost_from_offset=_lost_from_offset(ends, best),

@@ -16,7 +16,9 @@ from .queries.shares import ShareOffset, share_offsets
 
 def summaries_with_lag(brokers: Brokers, groups: Sequence[GroupSummary]) -> list[GroupSummary]:
     """Return the same groups with their lag. Raises ClientError."""
-    committed = committed_by_group(brokers, {group.name: group.coordinator for group in groups if group.type != SHARE})
+    committed = committed_by_group(
+        brokers, {group.name: group.coordinator for group in groups if group.type != SHARE}
+    )
     shared = share_offsets(brokers, [group.name for group in groups if group.type == SHARE])
     bounds = Bounds(brokers, committed.values())
     found = []
@@ -27,46 +29,82 @@ def summaries_with_lag(brokers: Brokers, groups: Sequence[GroupSummary]) -> list
         known = [lag for lag, _ in pairs if lag is not None]
         lag_max = sum(most or 0 for _, most in pairs)
         found.append(
-            replace(group, lag=sum(known) if known else None, lag_max=lag_max if known or lag_max else None, is_lag_complete=len(known) == len(pairs))
+            replace(
+                group,
+                lag=sum(known) if known else None,
+                lag_max=lag_max if known or lag_max else None,
+                is_lag_complete=len(known) == len(pairs),
+            )
         )
     return found
 
 
 def with_partitions(
-    brokers: Brokers, groups: Iterable[GroupDescription], committed: Mapping[str, Mapping[TopicPartition, int]]
+    brokers: Brokers,
+    groups: Iterable[GroupDescription],
+    committed: Mapping[str, Mapping[TopicPartition, int]],
 ) -> dict[str, GroupDescription]:
-    """Return groups other than share groups with their position in all partitions of the topics that they read. Raises ClientError.
+    """Return groups other than share groups with their position in all partitions of the topics
+    that they read.
 
-    A group reads a topic if it has committed an offset there, or if a member has one of its partitions.
+    Raises ClientError.
+
+    A group reads a topic if it has committed an offset there, or if a member has one of its
+    partitions.
     """
     owners = [(group, _members_by_partition(group)) for group in groups]
-    read = {group.name: {**dict.fromkeys(owned), **committed[group.name]} for group, owned in owners}
+    read = {
+        group.name: {**dict.fromkeys(owned), **committed[group.name]} for group, owned in owners
+    }
     bounds = Bounds(brokers, read.values())
     found = {}
     for group, owned in owners:
         offsets = read[group.name]
         partitions = (
-            GroupPartition(*key, offsets.get(key), bounds.ends.get(key), *bounds.lags(key, offsets.get(key)), owned.get(key, ())[-1:])
+            GroupPartition(
+                *key,
+                offsets.get(key),
+                bounds.ends.get(key),
+                *bounds.lags(key, offsets.get(key)),
+                owned.get(key, ())[-1:],
+            )
             for key in bounds.partitions_of(offsets)
         )
         found[group.name] = replace(group, partitions=tuple(partitions))
     return found
 
 
-def with_share_partitions(brokers: Brokers, groups: Sequence[GroupDescription]) -> dict[str, GroupDescription]:
-    """Return share groups with their position in each partition that they read, or will read. Raises ClientError."""
+def with_share_partitions(
+    brokers: Brokers, groups: Sequence[GroupDescription]
+) -> dict[str, GroupDescription]:
+    """Return share groups with their position in each partition that they read, or will read.
+
+    Raises ClientError.
+    """
     offsets = share_offsets(brokers, [group.name for group in groups])
-    readers = {group.name: {**dict.fromkeys(offsets[group.name], ()), **_members_by_partition(group)} for group in groups}
+    readers = {
+        group.name: {**dict.fromkeys(offsets[group.name], ()), **_members_by_partition(group)}
+        for group in groups
+    }
     keys = sorted({key for each in readers.values() for key in each})
     firsts, ends = (known_offsets(brokers, keys, when) for when in (EARLIEST, LATEST))
 
     def position(name: str, key: TopicPartition) -> GroupPartition:
-        committed, lag = offsets[name].get(key, ShareOffset(None, None))  # Brokers before Kafka 4.2 do not report the lag.
+        # Brokers before Kafka 4.2 do not report the lag.
+        committed, lag = offsets[name].get(key, ShareOffset(None, None))
         start, end = firsts.get(key) if committed is None else committed, ends.get(key)
         unfinished_max = None if end is None or start is None else max(0, end - start)
-        return GroupPartition(*key, committed, end, lag, unfinished_max if lag is None else lag, readers[name][key])
+        return GroupPartition(
+            *key, committed, end, lag, unfinished_max if lag is None else lag, readers[name][key]
+        )
 
-    return {group.name: replace(group, partitions=tuple(position(group.name, key) for key in sorted(readers[group.name]))) for group in groups}
+    return {
+        group.name: replace(
+            group,
+            partitions=tuple(position(group.name, key) for key in sorted(readers[group.name])),
+        )
+        for group in groups
+    }
 
 
 def _members_by_partition(group: GroupDescription) -> dict[TopicPartition, tuple[Member, ...]]:
@@ -78,9 +116,14 @@ def _members_by_partition(group: GroupDescription) -> dict[TopicPartition, tuple
 
 
 class Bounds:
-    """The start and the end of each partition of the topics that some groups read. A topic may have been deleted."""
+    """The start and the end of each partition of the topics that some groups read.
 
-    def __init__(self, brokers: Brokers, committed: Iterable[Mapping[TopicPartition, int | None]]) -> None:
+    A topic may have been deleted.
+    """
+
+    def __init__(
+        self, brokers: Brokers, committed: Iterable[Mapping[TopicPartition, int | None]]
+    ) -> None:
         """Ask the cluster. `committed` has the offsets of each group. Raises ClientError."""
         offsets = list(committed)
         known = {key for each in offsets for key in each}
@@ -91,12 +134,16 @@ class Bounds:
             self._by_topic.setdefault(key.topic, []).append(key)
         self.ends = known_offsets(brokers, keys, LATEST, leaders=leaders)
         # The lag depends on the start only where a group has committed nothing.
-        unread = {key for each in offsets for key in self.partitions_of(each) if each.get(key) is None}
+        unread = {
+            key for each in offsets for key in self.partitions_of(each) if each.get(key) is None
+        }
         self._starts = known_offsets(brokers, sorted(unread), EARLIEST, leaders=leaders)
 
     def partitions_of(self, some: Iterable[TopicPartition]) -> list[TopicPartition]:
         """Return all partitions of the topics of some partitions, sorted."""
-        return [key for topic in sorted({each.topic for each in some}) for key in self._by_topic[topic]]
+        return [
+            key for topic in sorted({each.topic for each in some}) for key in self._by_topic[topic]
+        ]
 
     def lags(self, key: TopicPartition, committed: int | None) -> tuple[int | None, int | None]:
         """Return the lag, and the largest possible lag. Each is None if it is not known."""

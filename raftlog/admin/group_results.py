@@ -9,10 +9,13 @@ from raftlog.ids import TopicPartition
 
 @dataclass(frozen=True, slots=True)
 class GroupSummary:
-    """A group in the list of all groups. `coordinator` is a broker id. Old brokers do not report `state` and `type`, which are then None.
+    """A group in the list of all groups.
 
-    `lag` is the number of unread records in the partitions whose lag is known, or None if there are none. `lag_max` also counts all records
-    of the partitions without a committed offset. `is_lag_complete` is True if the lag of every partition is known.
+    `coordinator` is a broker id. Old brokers do not report `state` and `type`, which are then None.
+
+    `lag` is the number of unread records in the partitions whose lag is known, or None if there are
+    none. `lag_max` also counts all records of the partitions without a committed offset.
+    `is_lag_complete` is True if the lag of every partition is known.
     """
 
     name: str
@@ -27,10 +30,12 @@ class GroupSummary:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member of a group. It reads the partitions in `assigned`, and the coordinator wants it to read those in `target`.
+    """A member of a group.
 
-    Members of classic groups have no epoch, target or subscription. Members of share groups have no target.
-    The partitions of a Kafka Streams instance are those that its active tasks read.
+    It reads the partitions in `assigned`, and the coordinator wants it to read those in `target`.
+
+    Members of classic groups have no epoch, target or subscription. Members of share groups have no
+    target. The partitions of a Kafka Streams instance are those that its active tasks read.
     """
 
     member_id: str
@@ -49,8 +54,9 @@ class Member:
 class GroupPartition:
     """The position of a group in one partition. A value that is not known is None.
 
-    `committed` is the offset at which the group continues. For a share group, it is the first record that the group has not finished.
-    Without it, `lag` depends on where the group will start, and `lag_max` counts all records. Only a share group has several `members` here.
+    `committed` is the offset at which the group continues. For a share group, it is the first
+    record that the group has not finished. Without it, `lag` depends on where the group will start,
+    and `lag_max` counts all records. Only a share group has several `members` here.
     """
 
     topic: str
@@ -66,8 +72,9 @@ class GroupPartition:
 class GroupDescription:
     """A group with its members, and its position in each partition of the topics that it reads.
 
-    `type` is `classic`, `consumer`, `share` or `streams`. Classic groups have no epochs. `coordinator` is a broker id.
-    If an old broker knows only the offsets of a group, `type` and the coordinator are None.
+    `type` is `classic`, `consumer`, `share` or `streams`. Classic groups have no epochs.
+    `coordinator` is a broker id. If an old broker knows only the offsets of a group, `type` and the
+    coordinator are None.
     """
 
     name: str
@@ -83,18 +90,25 @@ class GroupDescription:
 
     @property
     def lag(self) -> int:
-        """The number of records that the group has not read yet, in the partitions whose lag is known."""
+        """The number of records that the group has not read yet, in the partitions whose lag is
+        known.
+        """
         return sum(partition.lag or 0 for partition in self.partitions)
 
     @property
     def lag_max(self) -> int:
-        """The lag if the group starts at the first record in each partition without a committed offset."""
+        """The lag if the group starts at the first record in each partition without a committed
+        offset.
+        """
         return sum(partition.lag_max or 0 for partition in self.partitions)
 
 
 @dataclass(frozen=True, slots=True)
 class OffsetChange:
-    """The change of a group's offset in one partition. `old` is None if there was no offset, and `new` is None if the offset is deleted."""
+    """The change of a group's offset in one partition.
+
+    `old` is None if there was no offset, and `new` is None if the offset is deleted.
+    """
 
     partition: TopicPartition
     old: int | None
@@ -103,9 +117,12 @@ class OffsetChange:
 
 @dataclass(frozen=True, slots=True)
 class OffsetChanges:
-    """The offsets that were changed or, after a dry run, would be. `group_type` is None for a new group.
+    """The offsets that were changed or, after a dry run, would be.
 
-    After a dry run of `reset_offsets`, `warning` is set if the group has members, which would make the real call fail.
+    `group_type` is None for a new group.
+
+    After a dry run of `reset_offsets`, `warning` is set if the group has members, which would make
+    the real call fail.
     """
 
     group_type: str | None

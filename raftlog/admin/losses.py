@@ -27,7 +27,11 @@ def find_loss(brokers: Brokers, partitions: Sequence[TopicPartition]) -> Loss:
     """Return the open damage of these partitions. Raises ClientError."""
     chosen = set(partitions)
     metadata = brokers.retry(lambda: brokers.metadata(sorted({name.topic for name in chosen})))
-    replicas = {name: state.replica_nodes for name, state in partitions_in(metadata.topics) if name in chosen}
+    replicas = {
+        name: state.replica_nodes
+        for name, state in partitions_in(metadata.topics)
+        if name in chosen
+    }
     live = running_brokers(brokers)
 
     damage: list[Damage] = []
@@ -53,7 +57,11 @@ def find_loss(brokers: Brokers, partitions: Sequence[TopicPartition]) -> Loss:
     return Loss(tuple(damage), tuple(dict.fromkeys(doubts)))
 
 
-def _doubts(damage: Sequence[Damage], replicas: Mapping[TopicPartition, Sequence[int]], silences: Mapping[int, str]) -> Iterator[str]:
+def _doubts(
+    damage: Sequence[Damage],
+    replicas: Mapping[TopicPartition, Sequence[int]],
+    silences: Mapping[int, str],
+) -> Iterator[str]:
     for found in damage:
         name = _name_of(found)
         silent = [node_id for node_id in replicas[name] if node_id in silences]
@@ -79,7 +87,10 @@ def accept(brokers: Brokers, loss: Loss, *, force: bool) -> None:
     # This comes first, because a registry gives out ids as soon as it can pass the damage.
     problem = _skip_schema_ids(brokers) if has_schemas else None
     if problem is not None and not force:
-        raise ClientError(f"nothing was given up: {IDS_AT_RISK}: {problem}. To give the records up anyway, force it")
+        raise ClientError(
+            f"nothing was given up: {IDS_AT_RISK}: {problem}. To give the records up anyway, "
+            "force it"
+        )
     _open_replicas(brokers, loss)
     # The write may have failed because followers were stuck at the damage.
     if problem is not None and (problem := _skip_schema_ids(brokers)) is not None:
@@ -87,7 +98,10 @@ def accept(brokers: Brokers, loss: Loss, *, force: bool) -> None:
 
 
 def _skip_schema_ids(brokers: Brokers) -> ClientError | None:
-    """Tell the registries not to give out the lost ids again. Return why that has failed, or None."""
+    """Tell the registries not to give out the lost ids again.
+
+    Return why that has failed, or None.
+    """
     record = loss_record(now_ms=time.time_ns() // 1_000_000)
     try:
         PartitionClient(brokers, SCHEMAS).write([record], Compression.NONE)
@@ -103,18 +117,32 @@ def _open_replicas(brokers: Brokers, loss: Loss) -> None:
         # A broker of an earlier release ignores the offsets in the request.
         _refuse_unshown(_damage_of(brokers, node_id, name), shown)
         try:
-            send_scrub(brokers, node_id, ScrubAction.ACCEPT_LOSS, topic=name.topic, partition=name.partition, shown=shown)
+            send_scrub(
+                brokers,
+                node_id,
+                ScrubAction.ACCEPT_LOSS,
+                topic=name.topic,
+                partition=name.partition,
+                shown=shown,
+            )
         except Unreachable as error:
-            raise ClientError(f"{error}; broker {node_id} may still be rewriting {name}: try again") from None
+            raise ClientError(
+                f"{error}; broker {node_id} may still be rewriting {name}: try again"
+            ) from None
         if left := _damage_of(brokers, node_id, name):
             _refuse_unshown(left, shown)
-            raise ClientError(f"{name} is still damaged on broker {node_id}: {left[0].obstacle or left[0].reason}")
+            raise ClientError(
+                f"{name} is still damaged on broker {node_id}: {left[0].obstacle or left[0].reason}"
+            )
 
 
 def _refuse_unshown(damage: Sequence[Damage], shown: Sequence[range]) -> None:
     for found in damage:
         if not is_covered(_offsets_of(found), shown):
-            raise ClientError(f"broker {found.broker} has found more damage in {_name_of(found)} meanwhile: try again")
+            raise ClientError(
+                f"broker {found.broker} has found more damage in {_name_of(found)} meanwhile: "
+                "try again"
+            )
 
 
 def _damage_of(brokers: Brokers, node_id: int, name: TopicPartition) -> list[Damage]:

@@ -1,4 +1,6 @@
-"""`Admin`'s methods for the offsets of partitions: look them up, and delete the records before them."""
+"""`Admin`'s methods for the offsets of partitions: look them up, and delete the records before
+them.
+"""
 
 from __future__ import annotations
 
@@ -13,20 +15,40 @@ from raftlog.client.progress import OnProgress, Progress
 from raftlog.ids import TopicPartition
 from raftlog.text.display import counted
 
-from .arguments import OnError, Partitions, choose, partition_of, past_timestamp, successes, timestamp_of
+from .arguments import (
+    OnError,
+    Partitions,
+    choose,
+    partition_of,
+    past_timestamp,
+    successes,
+    timestamp_of,
+)
 from .connected import Connected
-from .queries.offsets import EARLIEST, LATEST, SPECIAL_TIMES, OffsetAt, delete_records, known_offsets, list_offsets, offsets_at
+from .queries.offsets import (
+    EARLIEST,
+    LATEST,
+    SPECIAL_TIMES,
+    OffsetAt,
+    delete_records,
+    known_offsets,
+    list_offsets,
+    offsets_at,
+)
 
-PARTITIONS_PER_REQUEST_MAX: Final = 100  # With small requests, progress is steady and one slow replica delays few partitions.
+# With small requests, progress is steady and one slow replica delays few partitions.
+PARTITIONS_PER_REQUEST_MAX: Final = 100
 
 Limit = int | Literal["latest"]  # The offset before which records are deleted.
 
 
 @dataclass(frozen=True)
 class OffsetRange:
-    """The first offset of a partition, and the offset after its last record that consumers can read.
+    """The first offset of a partition, and the offset after its last record that consumers can
+    read.
 
-    The difference is only an upper limit for the number of records: compacted records and transaction markers have offsets, too.
+    The difference is only an upper limit for the number of records: compacted records and
+    transaction markers have offsets, too.
     """
 
     start_offset: int
@@ -35,7 +57,10 @@ class OffsetRange:
 
 @dataclass(frozen=True)
 class FoundOffset:
-    """An offset and the timestamp of its record. Both are None if all records are older. `earliest` and `latest` have no timestamp."""
+    """An offset and the timestamp of its record.
+
+    Both are None if all records are older. `earliest` and `latest` have no timestamp.
+    """
 
     offset: int | None
     timestamp_ms: int | None
@@ -45,7 +70,8 @@ class FoundOffset:
 class Deletion:
     """What would be deleted. `limits` has the offset before which to delete in each partition.
 
-    `record_count` is an upper limit, see `OffsetRange`. It lacks `uncounted` partitions, whose leaders did not answer.
+    `record_count` is an upper limit, see `OffsetRange`. It lacks `uncounted` partitions, whose
+    leaders did not answer.
     """
 
     limits: Mapping[TopicPartition, int]
@@ -53,36 +79,57 @@ class Deletion:
     uncounted: int
 
     def __str__(self) -> str:
-        records = f"up to {counted(self.record_count, 'record')}" if self.record_count else "0 records"
+        records = (
+            f"up to {counted(self.record_count, 'record')}" if self.record_count else "0 records"
+        )
         text = f"{records} of {counted(len(self.limits) - self.uncounted, 'partition')}"
         if self.uncounted:
-            text += f", and an unknown number of {counted(self.uncounted, 'partition')} whose leader does not answer"
+            text += (
+                f", and an unknown number of {counted(self.uncounted, 'partition')} whose leader "
+                "does not answer"
+            )
         return text
 
 
 class OffsetAdmin(Connected):
     """Looks up offsets and deletes records.
 
-    `partitions` is one of these, or a list of them: a topic, `"orders:0,2-4"`, a pattern such as `"log*"`, or `("orders", 0)`.
+    `partitions` is one of these, or a list of them: a topic, `"orders:0,2-4"`, a pattern such as
+    `"log*"`, or `("orders", 0)`.
     """
 
-    def list_partitions(self, partitions: Partitions | None = None, *, internal: bool = False) -> list[TopicPartition]:
-        """Return the partitions that an argument of other methods stands for, sorted. None stands for all partitions.
+    def list_partitions(
+        self, partitions: Partitions | None = None, *, internal: bool = False
+    ) -> list[TopicPartition]:
+        """Return the partitions that an argument of other methods stands for, sorted.
 
-        The argument is one of these, or a list of them: a topic, `"orders:0,2-4"`, a pattern such as `"log*"`, or `("orders", 0)`.
-        None and patterns include internal topics only if `internal` is True. Raises NotFound.
+        None stands for all partitions.
+
+        The argument is one of these, or a list of them: a topic, `"orders:0,2-4"`, a pattern such
+        as `"log*"`, or `("orders", 0)`. None and patterns include internal topics only if
+        `internal` is True. Raises NotFound.
         """
         return choose(self._brokers, partitions, internal=internal)
 
     def describe_offsets(
-        self, partitions: Partitions | None = None, *, internal: bool = False, on_error: OnError[TopicPartition] | None = None
+        self,
+        partitions: Partitions | None = None,
+        *,
+        internal: bool = False,
+        on_error: OnError[TopicPartition] | None = None,
     ) -> dict[TopicPartition, OffsetRange]:
         """Return the start and end of partitions, see `list_partitions`. Raises NotFound.
 
-        If a leader does not answer, its error is raised, or passed to `on_error` with the partition.
+        If a leader does not answer, its error is raised, or passed to `on_error` with the
+        partition.
         """
-        found = offsets_at(self._brokers, choose(self._brokers, partitions, internal=internal), (EARLIEST, LATEST))
-        return {key: OffsetRange(start.offset, end.offset) for key, (start, end) in successes(found, on_error).items()}
+        found = offsets_at(
+            self._brokers, choose(self._brokers, partitions, internal=internal), (EARLIEST, LATEST)
+        )
+        return {
+            key: OffsetRange(start.offset, end.offset)
+            for key, (start, end) in successes(found, on_error).items()
+        }
 
     def find_offsets(
         self,
@@ -92,14 +139,26 @@ class OffsetAdmin(Connected):
         internal: bool = False,
         on_error: OnError[TopicPartition] | None = None,
     ) -> dict[TopicPartition, FoundOffset]:
-        """Return the first offset at or after a time in each partition. The other arguments and the errors are those of `describe_offsets`.
+        """Return the first offset at or after a time in each partition.
 
-        `at` is a datetime with a time zone, milliseconds since 1970, a string such as `"-10m"` or `"yesterday"`, or one of `"earliest"`,
-        `"latest"`, `"max-timestamp"`, `"earliest-local"`, `"latest-tiered"` and `"earliest-pending-upload"`.
+        The other arguments and the errors are those of `describe_offsets`.
+
+        `at` is a datetime with a time zone, milliseconds since 1970, a string such as `"-10m"` or
+        `"yesterday"`, or one of `"earliest"`, `"latest"`, `"max-timestamp"`, `"earliest-local"`,
+        `"latest-tiered"` and `"earliest-pending-upload"`.
         """
-        time_ms = SPECIAL_TIMES[at] if isinstance(at, str) and at in SPECIAL_TIMES else timestamp_of(at, "at")
-        found = offsets_at(self._brokers, choose(self._brokers, partitions, internal=internal), (time_ms,))
-        return {key: FoundOffset(*(None if number < 0 else number for number in answer)) for key, (answer,) in successes(found, on_error).items()}
+        time_ms = (
+            SPECIAL_TIMES[at]
+            if isinstance(at, str) and at in SPECIAL_TIMES
+            else timestamp_of(at, "at")
+        )
+        found = offsets_at(
+            self._brokers, choose(self._brokers, partitions, internal=internal), (time_ms,)
+        )
+        return {
+            key: FoundOffset(*(None if number < 0 else number for number in answer))
+            for key, (answer,) in successes(found, on_error).items()
+        }
 
     def delete_records(
         self,
@@ -110,14 +169,29 @@ class OffsetAdmin(Connected):
         progress: OnProgress | None = None,
         on_error: OnError[TopicPartition] | None = None,
     ) -> dict[TopicPartition, int]:
-        """Delete the oldest records of partitions, see `list_partitions`. Returns the new start offset of each partition.
+        """Delete the oldest records of partitions, see `list_partitions`.
 
-        Give exactly one of: `before_offset`, where `"latest"` deletes all records; `before_time`, which deletes up to the first record with
-        this timestamp or a later one; or a mapping of partitions to offsets as `partitions`.
-        All partitions are tried. Then the first failure is raised, or each one is passed to `on_error` with the partition.
+        Returns the new start offset of each partition.
+
+        Give exactly one of: `before_offset`, where `"latest"` deletes all records; `before_time`,
+        which deletes up to the first record with this timestamp or a later one; or a mapping of
+        partitions to offsets as `partitions`. All partitions are tried. Then the first failure is
+        raised, or each one is passed to `on_error` with the partition.
         """
-        if sum((isinstance(partitions, Mapping), before_offset is not None, before_time is not None)) != 1:
-            raise InvalidArgument("give exactly one of before_offset, before_time and a mapping of partitions to offsets")
+        if (
+            sum(
+                (
+                    isinstance(partitions, Mapping),
+                    before_offset is not None,
+                    before_time is not None,
+                )
+            )
+            != 1
+        ):
+            raise InvalidArgument(
+                "give exactly one of before_offset, "
+                "before_time and a mapping of partitions to offsets"
+            )
         if partitions is None:
             raise InvalidArgument("name the partitions whose records are to be deleted")
         outcomes: dict[TopicPartition, int | ClientError]
@@ -129,17 +203,28 @@ class OffsetAdmin(Connected):
         else:
             offset = _offset_of(before_offset)
             outcomes = dict.fromkeys(choose(self._brokers, partitions), offset)
-        wanted = [(key, limit) for key, limit in outcomes.items() if not isinstance(limit, ClientError)]
+        wanted = [
+            (key, limit) for key, limit in outcomes.items() if not isinstance(limit, ClientError)
+        ]
         for first in range(0, len(wanted), PARTITIONS_PER_REQUEST_MAX):
             some = dict(wanted[first : first + PARTITIONS_PER_REQUEST_MAX])
             outcomes |= delete_records(self._brokers, some)
             if progress is not None:
-                progress(Progress(f"{first + len(some):,} of {len(wanted):,} partitions", first + len(some), len(wanted)))
+                progress(
+                    Progress(
+                        f"{first + len(some):,} of {len(wanted):,} partitions",
+                        first + len(some),
+                        len(wanted),
+                    )
+                )
         return successes(dict(sorted(outcomes.items())), on_error)
 
 
 def _offset_of(limit: object) -> int:
-    """Return the offset for the request. Kafka takes -1 for the end, so a calculation that happens to give -1 would delete all records."""
+    """Return the offset for the request.
+
+    Kafka takes -1 for the end, so a calculation that happens to give -1 would delete all records.
+    """
     if limit == "latest":
         return LATEST
     if isinstance(limit, bool) or not isinstance(limit, int) or limit == LATEST:
@@ -148,17 +233,31 @@ def _offset_of(limit: object) -> int:
 
 
 def count_deletion(brokers: Brokers, limits: Mapping[TopicPartition, int]) -> Deletion:
-    """Count the records before these offsets. LATEST becomes the present end, so that no more are deleted than were counted."""
+    """Count the records before these offsets.
+
+    LATEST becomes the present end, so that no more are deleted than were counted.
+    """
     starts = known_offsets(brokers, list(limits), EARLIEST)
     ends = known_offsets(brokers, list(starts), LATEST)
-    fixed = {key: ends.get(key, LATEST) if limit == LATEST else limit for key, limit in limits.items()}
+    fixed = {
+        key: ends.get(key, LATEST) if limit == LATEST else limit for key, limit in limits.items()
+    }
     record_count = sum(max(0, min(fixed[key], end) - starts[key]) for key, end in ends.items())
     return Deletion(fixed, record_count, uncounted=len(limits) - len(ends))
 
 
-def offsets_before(brokers: Brokers, partitions: Sequence[TopicPartition], time_ms: int) -> dict[TopicPartition, int | ClientError]:
-    """Return the offset of the first record at or after `time_ms` in each partition, or the partition's end if all records are older."""
-    ends = list_offsets(brokers, dict.fromkeys(partitions, LATEST))  # First, so that records that arrive during the search are kept.
-    found = list_offsets(brokers, {key: time_ms for key, end in ends.items() if isinstance(end, OffsetAt)})
-    chosen = ends | {key: at for key, at in found.items() if isinstance(at, ClientError) or at.offset >= 0}
+def offsets_before(
+    brokers: Brokers, partitions: Sequence[TopicPartition], time_ms: int
+) -> dict[TopicPartition, int | ClientError]:
+    """Return the offset of the first record at or after `time_ms` in each partition, or the
+    partition's end if all records are older.
+    """
+    # First, so that records that arrive during the search are kept.
+    ends = list_offsets(brokers, dict.fromkeys(partitions, LATEST))
+    found = list_offsets(
+        brokers, {key: time_ms for key, end in ends.items() if isinstance(end, OffsetAt)}
+    )
+    chosen = ends | {
+        key: at for key, at in found.items() if isinstance(at, ClientError) or at.offset >= 0
+    }
     return {key: at.offset if isinstance(at, OffsetAt) else at for key, at in chosen.items()}

@@ -16,9 +16,12 @@ from .queries.cluster import machines_of
 
 @dataclass(frozen=True, slots=True)
 class QuorumReplica:
-    """A node that replicates the metadata log. `lag` is its distance from the high watermark, in offsets.
+    """A node that replicates the metadata log.
 
-    The times say how long ago it last fetched, and last had all records. A value is None if the leader does not know it, as after an election.
+    `lag` is its distance from the high watermark, in offsets.
+
+    The times say how long ago it last fetched, and last had all records. A value is None if the
+    leader does not know it, as after an election.
     """
 
     node: int
@@ -31,7 +34,10 @@ class QuorumReplica:
 
 @dataclass(frozen=True, slots=True)
 class QuorumDescription:
-    """The metadata quorum. Its `leader` is the active controller. `replicas` has the voters first, then the observers."""
+    """The metadata quorum.
+
+    Its `leader` is the active controller. `replicas` has the voters first, then the observers.
+    """
 
     leader: int | None
     epoch: int
@@ -44,7 +50,8 @@ class QuorumAdmin(Connected):
     """Describes the metadata quorum and changes its voters."""
 
     def describe_quorum(self) -> QuorumDescription:
-        """Return the leader of the metadata quorum, and how far each node has replicated the metadata log.
+        """Return the leader of the metadata quorum, and how far each node has replicated the
+        metadata log.
 
         Raises Unreachable if there is no active controller.
         """
@@ -53,7 +60,9 @@ class QuorumAdmin(Connected):
         try:
             quorum = brokers.retry(lambda: requests.describe_quorum(brokers.client()))
         except Unreachable as error:  # The broker waits for a controller.
-            raise Unreachable(f"{error}; it seems that there is no active controller. `raftlog doctor` says why") from None
+            raise Unreachable(
+                f"{error}; it seems that there is no active controller. `raftlog doctor` says why"
+            ) from None
         now_ms = time.time_ns() // 1_000_000
         return QuorumDescription(
             leader=quorum.leader_id if quorum.leader_id >= 0 else None,
@@ -61,17 +70,26 @@ class QuorumAdmin(Connected):
             high_watermark=quorum.high_watermark,
             voters=tuple(sorted(voter.replica_id for voter in quorum.current_voters)),
             replicas=(
-                *(_replica(replica, "voter", quorum, now_ms=now_ms) for replica in quorum.current_voters),
-                *(_replica(replica, "observer", quorum, now_ms=now_ms) for replica in quorum.observers),
+                *(
+                    _replica(replica, "voter", quorum, now_ms=now_ms)
+                    for replica in quorum.current_voters
+                ),
+                *(
+                    _replica(replica, "observer", quorum, now_ms=now_ms)
+                    for replica in quorum.observers
+                ),
             ),
         )
 
     def add_voter(self, node: int, *, address: str | None = None) -> tuple[int, ...]:
-        """Make a running controller a voter, and return the ids of all voters. Nothing changes if it is a voter already.
+        """Make a running controller a voter, and return the ids of all voters.
 
-        `address` is the controller's `HOST:PORT` for the other controllers. Only Apache Kafka needs it.
-        Raises Refused if the controller is not running, or has not copied the metadata log within the time-out.
-        Raises InvalidArgument if its broker has the same `broker.machine` as that of a voter.
+        Nothing changes if it is a voter already.
+
+        `address` is the controller's `HOST:PORT` for the other controllers. Only Apache Kafka needs
+        it. Raises Refused if the controller is not running, or has not copied the metadata log
+        within the time-out. Raises InvalidArgument if its broker has the same `broker.machine` as
+        that of a voter.
         """
         if not isinstance(address, str | None):
             raise InvalidArgument(f"address {address!r} is not HOST:PORT")
@@ -79,7 +97,9 @@ class QuorumAdmin(Connected):
         return requests.add_voter(self._brokers, node_id_of(node), address)
 
     def remove_voter(self, node: int) -> tuple[int, ...]:
-        """Remove a controller from the voters, and return the ids of the remaining voters. The controller may be down.
+        """Remove a controller from the voters, and return the ids of the remaining voters.
+
+        The controller may be down.
 
         Nothing changes if the node is not a voter, so the call can be repeated.
         Raises Refused for the last voter, and for one without which the others have no majority.
@@ -87,17 +107,27 @@ class QuorumAdmin(Connected):
         return requests.remove_voter(self._brokers, node_id_of(node))
 
     def _check_machine(self, node_id: int) -> None:
-        """Raise InvalidArgument if a node that is no voter yet is on the machine of one. Only running brokers tell their machine."""
+        """Raise InvalidArgument if a node that is no voter yet is on the machine of one.
+
+        Only running brokers tell their machine.
+        """
         brokers = self._brokers
         running = set(brokers.retry(brokers.node_ids))
         if machine := machines_of(brokers, running & {node_id}).get(node_id):
             voters = set(self.describe_quorum().voters)
-            for voter, other in machines_of(brokers, () if node_id in voters else sorted(running & voters)).items():
+            for voter, other in machines_of(
+                brokers, () if node_id in voters else sorted(running & voters)
+            ).items():
                 if other == machine:
-                    raise InvalidArgument(f"a machine has at most one voter, and {machine} has node {voter}: remove that voter first")
+                    raise InvalidArgument(
+                        f"a machine has at most one voter, and {machine} has node {voter}: "
+                        "remove that voter first"
+                    )
 
 
-def _replica(replica: Any, role: Literal["voter", "observer"], quorum: Any, *, now_ms: int) -> QuorumReplica:
+def _replica(
+    replica: Any, role: Literal["voter", "observer"], quorum: Any, *, now_ms: int
+) -> QuorumReplica:
     def since(field: str) -> int | None:
         timestamp_ms: int | None = getattr(replica, field, None)
         return None if timestamp_ms is None or timestamp_ms < 0 else max(0, now_ms - timestamp_ms)

@@ -15,13 +15,17 @@ from raftlog.protocol.quotas import CLIENT_ID, IP, USER, QuotaKey
 from .arguments import Names, config_texts, names_of, one_name
 from .connected import Connected
 
-ALL_OTHERS: Final = "*"  # Stands for each one without a quota of its own. In the protocol, that is null.
+# Stands for each one without a quota of its own. In the protocol, that is null.
+ALL_OTHERS: Final = "*"
 EXACT, DEFAULT = 0, 1  # How a filter matches a name.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Quota:
-    """One limit for a user, a client id, a client id of a user, or an address. `*` means each one without a quota of its own."""
+    """One limit for a user, a client id, a client id of a user, or an address.
+
+    `*` means each one without a quota of its own.
+    """
 
     user: str | None
     client_id: str | None
@@ -33,19 +37,38 @@ class Quota:
 class QuotaAdmin(Connected):
     """Shows and changes quotas."""
 
-    def list_quotas(self, *, user: str | None = None, client_id: str | None = None, ip: str | None = None) -> list[Quota]:
+    def list_quotas(
+        self, *, user: str | None = None, client_id: str | None = None, ip: str | None = None
+    ) -> list[Quota]:
         """Return all quotas, or those whose owner has the given names, sorted."""
         components = [
-            {"entity_type": kind, "match_type": DEFAULT if name == ALL_OTHERS else EXACT, "match": None if name == ALL_OTHERS else name}
+            {
+                "entity_type": kind,
+                "match_type": DEFAULT if name == ALL_OTHERS else EXACT,
+                "match": None if name == ALL_OTHERS else name,
+            }
             for kind, name in owner_of(user, client_id, ip).items()
         ]
-        answer = self._brokers.retry(lambda: self._brokers.ask(ApiKey.DESCRIBE_CLIENT_QUOTAS, {"components": components, "strict": False}))
+        answer = self._brokers.retry(
+            lambda: self._brokers.ask(
+                ApiKey.DESCRIBE_CLIENT_QUOTAS, {"components": components, "strict": False}
+            )
+        )
         check(answer.error_code, answer.error_message)
         quotas: list[Quota] = []
         for entry in answer.entries or ():
-            owner = {part.entity_type: ALL_OTHERS if part.entity_name is None else part.entity_name for part in entry.entity}
-            names = {"user": owner.get(USER), "client_id": owner.get(CLIENT_ID), "ip": owner.get(IP)}
-            quotas += (Quota(**names, name=each.key, value=_plain(each.value)) for each in entry.values)
+            owner = {
+                part.entity_type: ALL_OTHERS if part.entity_name is None else part.entity_name
+                for part in entry.entity
+            }
+            names = {
+                "user": owner.get(USER),
+                "client_id": owner.get(CLIENT_ID),
+                "ip": owner.get(IP),
+            }
+            quotas += (
+                Quota(**names, name=each.key, value=_plain(each.value)) for each in entry.values
+            )
         return sorted(quotas, key=lambda quota: tuple(map(str, astuple(quota))))
 
     def alter_quotas(
@@ -58,21 +81,39 @@ class QuotaAdmin(Connected):
         unset: Names = (),
         validate_only: bool = False,
     ) -> list[str]:
-        """Set `quotas` and remove those in `unset`, for a user, a client id, both, or an address. All changes are made, or none.
+        """Set `quotas` and remove those in `unset`, for a user, a client id, both, or an address.
 
-        `"*"` as a name means each one without a quota of its own. The quotas are `producer_byte_rate`, `consumer_byte_rate`,
-        `request_percentage`, `controller_mutation_rate` and, for addresses, `connection_creation_rate`. Rates are per second and broker.
-        Byte rates may have units, such as `"10MiB"`. The result lists the names in `unset` that are none of these quotas, and so may be misspelt.
+        All changes are made, or none.
+
+        `"*"` as a name means each one without a quota of its own. The quotas are
+        `producer_byte_rate`, `consumer_byte_rate`, `request_percentage`, `controller_mutation_rate`
+        and, for addresses, `connection_creation_rate`. Rates are per second and broker. Byte rates
+        may have units, such as `"10MiB"`. The result lists the names in `unset` that are none of
+        these quotas, and so may be misspelt.
         """
-        entity = [{"entity_type": kind, "entity_name": None if name == ALL_OTHERS else name} for kind, name in owner_of(user, client_id, ip).items()]
-        operations = [{"key": name, "value": float(quota_value(name, text)), "remove": False} for name, text in config_texts(quotas).items()]
-        operations += [{"key": name, "value": 0.0, "remove": True} for name in names_of(unset, "name of a quota")]
+        entity = [
+            {"entity_type": kind, "entity_name": None if name == ALL_OTHERS else name}
+            for kind, name in owner_of(user, client_id, ip).items()
+        ]
+        operations = [
+            {"key": name, "value": float(quota_value(name, text)), "remove": False}
+            for name, text in config_texts(quotas).items()
+        ]
+        operations += [
+            {"key": name, "value": 0.0, "remove": True}
+            for name in names_of(unset, "name of a quota")
+        ]
         if not entity:
             raise InvalidArgument("name the owner with user, client_id or ip")
         if not operations:
             raise InvalidArgument("no changes are given")
-        request = {"entries": [{"entity": entity, "ops": operations}], "validate_only": validate_only}
-        (result,) = self._brokers.ask_controller(ApiKey.ALTER_CLIENT_QUOTAS, request, at_bootstrap=True).entries
+        request = {
+            "entries": [{"entity": entity, "ops": operations}],
+            "validate_only": validate_only,
+        }
+        (result,) = self._brokers.ask_controller(
+            ApiKey.ALTER_CLIENT_QUOTAS, request, at_bootstrap=True
+        ).entries
         check(result.error_code, result.error_message)
         return sorted({str(each["key"]) for each in operations if each["remove"]} - set(QuotaKey))
 
@@ -81,7 +122,11 @@ def owner_of(user: str | None, client_id: str | None, ip: str | None) -> dict[st
     """Return the given names by Kafka's entity type. Raises InvalidArgument."""
     if ip is not None and (user is not None or client_id is not None):
         raise InvalidArgument("a quota is for an address, or for a user and client")
-    return {kind: one_name(name, kind) for kind, name in ((USER, user), (CLIENT_ID, client_id), (IP, ip)) if name is not None}
+    return {
+        kind: one_name(name, kind)
+        for kind, name in ((USER, user), (CLIENT_ID, client_id), (IP, ip))
+        if name is not None
+    }
 
 
 def quota_value(name: str, text: str) -> float:

@@ -113,7 +113,12 @@ def _brokers_with(brokers: Brokers, topic: str | None) -> list[int]:
     chosen = [each for each in topics if topic in (None, each.name)]
     if topic is not None and not chosen:
         raise no_such_topic(topic)
-    node_ids = {node_id for each in chosen for partition in each.partitions for node_id in partition.replica_nodes}
+    node_ids = {
+        node_id
+        for each in chosen
+        for partition in each.partitions
+        for node_id in partition.replica_nodes
+    }
     if topic is None:
         node_ids |= {broker.broker_id for broker in registered_brokers(brokers)}
     return sorted(node_ids)
@@ -133,7 +138,9 @@ def _start(brokers: Brokers, node_id: int, topic: str | None) -> _Running:
     )
 
 
-def _wait(brokers: Brokers, scrubs: Sequence[_Running], progress: OnProgress | None) -> dict[int, BrokerScrub]:
+def _wait(
+    brokers: Brokers, scrubs: Sequence[_Running], progress: OnProgress | None
+) -> dict[int, BrokerScrub]:
     results: dict[int, BrokerScrub] = {}
     total_bytes = sum(each.size_bytes for each in scrubs)
     pause_s = POLL_S_MIN

@@ -24,9 +24,13 @@ AT_ONCE: Final = -1
 
 @dataclass(frozen=True, kw_only=True)
 class Token:
-    """A delegation token. `owner` and `renewers` are principals, such as `User:alice`. It can be renewed until `max_timestamp_ms`.
+    """A delegation token.
 
-    A client logs in by SCRAM with `token_id` as its user, `secret` as its password, and `tokenauth=true`. `repr()` leaves out the secret.
+    `owner` and `renewers` are principals, such as `User:alice`. It can be renewed until
+    `max_timestamp_ms`.
+
+    A client logs in by SCRAM with `token_id` as its user, `secret` as its password, and
+    `tokenauth=true`. `repr()` leaves out the secret.
     """
 
     token_id: str
@@ -41,40 +45,88 @@ class TokenAdmin(Connected):
     """Creates, renews and deletes delegation tokens."""
 
     def list_tokens(self) -> list[Token]:
-        """Return the tokens that the caller may see. Raises Refused if the cluster has no tokens, or if the caller has not logged in."""
-        answer = self._brokers.retry(lambda: self._brokers.ask(ApiKey.DESCRIBE_DELEGATION_TOKEN, {"owners": None}))
+        """Return the tokens that the caller may see.
+
+        Raises Refused if the cluster has no tokens, or if the caller has not logged in.
+        """
+        answer = self._brokers.retry(
+            lambda: self._brokers.ask(ApiKey.DESCRIBE_DELEGATION_TOKEN, {"owners": None})
+        )
         check(answer.error_code)
-        return [_token_of(token, (f"{each.principal_type}:{each.principal_name}" for each in token.renewers)) for token in answer.tokens]
+        return [
+            _token_of(
+                token, (f"{each.principal_type}:{each.principal_name}" for each in token.renewers)
+            )
+            for token in answer.tokens
+        ]
 
     def create_token(self, *, renewers: Names = (), lifetime_ms: Duration | None = None) -> Token:
         """Create a token for the caller. `renewers` are other users that may renew it.
 
-        It can't be renewed after `lifetime_ms`, such as `"12h"`. None is the longest that the cluster allows.
+        It can't be renewed after `lifetime_ms`, such as `"12h"`. None is the longest that the
+        cluster allows.
         """
         names = [name.removeprefix("User:") for name in names_of(renewers, "renewer")]
-        lifetime = LONGEST if lifetime_ms is None else milliseconds_of(lifetime_ms, "lifetime_ms", minimum=1)  # Kafka takes 0 for LONGEST.
-        request = {"renewers": [{"principal_type": "User", "principal_name": name} for name in names], "max_lifetime": lifetime}
-        answer = self._brokers.ask_controller(ApiKey.CREATE_DELEGATION_TOKEN, request, repeatable=False, at_bootstrap=True)
+        # Kafka takes 0 for LONGEST.
+        lifetime = (
+            LONGEST
+            if lifetime_ms is None
+            else milliseconds_of(lifetime_ms, "lifetime_ms", minimum=1)
+        )
+        request = {
+            "renewers": [{"principal_type": "User", "principal_name": name} for name in names],
+            "max_lifetime": lifetime,
+        }
+        answer = self._brokers.ask_controller(
+            ApiKey.CREATE_DELEGATION_TOKEN, request, repeatable=False, at_bootstrap=True
+        )
         check(answer.error_code)
         return _token_of(answer, (f"User:{name}" for name in names))
 
     def renew_token(self, token_id: str) -> Token:
-        """Extend a token by the cluster's renewal period, and return it with its new expiry. Raises NotFound."""
-        return _change(self._brokers, self.list_tokens(), one_name(token_id, "token id"), ApiKey.RENEW_DELEGATION_TOKEN, {"renew_period": LONGEST})
+        """Extend a token by the cluster's renewal period, and return it with its new expiry.
+
+        Raises NotFound.
+        """
+        return _change(
+            self._brokers,
+            self.list_tokens(),
+            one_name(token_id, "token id"),
+            ApiKey.RENEW_DELEGATION_TOKEN,
+            {"renew_period": LONGEST},
+        )
 
     def delete_token(self, token_id: str) -> Token:
-        """Delete a token, so that nobody can log in with it. Returns it with the time of its deletion as its expiry. Raises NotFound."""
+        """Delete a token, so that nobody can log in with it.
+
+        Returns it with the time of its deletion as its expiry. Raises NotFound.
+        """
         return _change(
-            self._brokers, self.list_tokens(), one_name(token_id, "token id"), ApiKey.EXPIRE_DELEGATION_TOKEN, {"expiry_time_period": AT_ONCE}
+            self._brokers,
+            self.list_tokens(),
+            one_name(token_id, "token id"),
+            ApiKey.EXPIRE_DELEGATION_TOKEN,
+            {"expiry_time_period": AT_ONCE},
         )
 
 
-def _change(brokers: Brokers, tokens: Iterable[Token], token_id: str, api_key: int, fields: Mapping[str, int]) -> Token:
+def _change(
+    brokers: Brokers,
+    tokens: Iterable[Token],
+    token_id: str,
+    api_key: int,
+    fields: Mapping[str, int],
+) -> Token:
     token = next((token for token in tokens if token.token_id == token_id), None)
     if token is None:
-        raise NotFound(Code.DELEGATION_TOKEN_NOT_FOUND, f"there is no token {token_id}, or you may not see it")
+        raise NotFound(
+            Code.DELEGATION_TOKEN_NOT_FOUND, f"there is no token {token_id}, or you may not see it"
+        )
     answer = brokers.ask_controller(
-        api_key, {"hmac": base64.b64decode(token.secret), **fields}, repeatable=api_key == ApiKey.RENEW_DELEGATION_TOKEN, at_bootstrap=True
+        api_key,
+        {"hmac": base64.b64decode(token.secret), **fields},
+        repeatable=api_key == ApiKey.RENEW_DELEGATION_TOKEN,
+        at_bootstrap=True,
     )
     check(answer.error_code)
     return replace(token, expiry_timestamp_ms=answer.expiry_timestamp)

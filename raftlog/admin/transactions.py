@@ -9,49 +9,108 @@ from raftlog.client.errors import ClientError, Refused, errors_about
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 
-from .arguments import Duration, Names, OnError, Partitions, choose, milliseconds_of, names_of, one_name, partition_of, successes, whole_number
+from .arguments import (
+    Duration,
+    Names,
+    OnError,
+    Partitions,
+    choose,
+    milliseconds_of,
+    names_of,
+    one_name,
+    partition_of,
+    successes,
+    whole_number,
+)
 from .connected import Connected
 from .queries import transactions as queries
 from .queries.names import kafka_names
-from .queries.transactions import OpenTransaction, ProducerState, TransactionDescription, TransactionSummary
+from .queries.transactions import (
+    OpenTransaction,
+    ProducerState,
+    TransactionDescription,
+    TransactionSummary,
+)
 
-STATES: Final = ("Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "PrepareEpochFence", "Dead")
+STATES: Final = (
+    "Empty",
+    "Ongoing",
+    "PrepareCommit",
+    "PrepareAbort",
+    "CompleteCommit",
+    "CompleteAbort",
+    "PrepareEpochFence",
+    "Dead",
+)
 ONGOING: Final = "ongoing"
-HANGING_AFTER: Final = "15m"  # Kafka's transaction.max.timeout.ms. After this time, the coordinator has ended every transaction that it knows.
+# Kafka's transaction.max.timeout.ms. After this time, the coordinator has ended every transaction
+# that it knows.
+HANGING_AFTER: Final = "15m"
 
 
 class TransactionAdmin(Connected):
     """Transactions, as their coordinators and the partitions know them."""
 
-    def list_transactions(self, *, states: Names | None = None, longer_than_ms: Duration | None = None) -> list[TransactionSummary]:
+    def list_transactions(
+        self, *, states: Names | None = None, longer_than_ms: Duration | None = None
+    ) -> list[TransactionSummary]:
         """Return all transactional ids, sorted, with the state of their last transaction.
 
-        `states`, such as `ongoing`, and `longer_than_ms`, such as `"30s"`, keep only the transactions in these states or open for that long.
+        `states`, such as `ongoing`, and `longer_than_ms`, such as `"30s"`, keep only the
+        transactions in these states or open for that long.
         """
-        wanted = None if states is None else kafka_names(names_of(states, "state"), STATES, "the state")
-        duration_ms = -1 if longer_than_ms is None else milliseconds_of(longer_than_ms, "longer_than_ms")
-        return [] if wanted == [] else queries.list_transactions(self._brokers, states=wanted or (), duration_ms=duration_ms)
+        wanted = (
+            None if states is None else kafka_names(names_of(states, "state"), STATES, "the state")
+        )
+        duration_ms = (
+            -1 if longer_than_ms is None else milliseconds_of(longer_than_ms, "longer_than_ms")
+        )
+        return (
+            []
+            if wanted == []
+            else queries.list_transactions(
+                self._brokers, states=wanted or (), duration_ms=duration_ms
+            )
+        )
 
     def describe_transaction(self, transactional_id: str) -> TransactionDescription:
-        """Return the last transaction of a transactional id, which may have ended. Raises NotFound."""
+        """Return the last transaction of a transactional id, which may have ended.
+
+        Raises NotFound.
+        """
         with errors_about(f"transactional id {transactional_id}"):
-            return queries.describe_transaction(self._brokers, one_name(transactional_id, "transactional id"))
+            return queries.describe_transaction(
+                self._brokers, one_name(transactional_id, "transactional id")
+            )
 
     def abort_transaction(self, transactional_id: str) -> None:
-        """Abort the open transaction of a transactional id. Its producer can't continue, and must be started again.
+        """Abort the open transaction of a transactional id.
+
+        Its producer can't continue, and must be started again.
 
         Raises NotFound, and Refused if no transaction is open.
         """
         with errors_about(f"transactional id {transactional_id}"):
-            transaction = queries.describe_transaction(self._brokers, one_name(transactional_id, "transactional id"))
+            transaction = queries.describe_transaction(
+                self._brokers, one_name(transactional_id, "transactional id")
+            )
             if transaction.state != ONGOING:
-                raise Refused(Code.INVALID_TXN_STATE, f"no transaction is open (state: {transaction.state})")
+                raise Refused(
+                    Code.INVALID_TXN_STATE, f"no transaction is open (state: {transaction.state})"
+                )
             queries.fence_producer(self._brokers, transaction)
 
     def list_producers(self, partition: tuple[str, int]) -> list[ProducerState]:
-        """Return the idempotent and transactional producers that the leader of a partition remembers, sorted by id. Raises NotFound."""
+        """Return the idempotent and transactional producers that the leader of a partition
+        remembers, sorted by id.
+
+        Raises NotFound.
+        """
         key = partition_of(partition)
-        return sorted(successes(queries.producers_of(self._brokers, [key]), None)[key], key=lambda producer: producer.producer_id)
+        return sorted(
+            successes(queries.producers_of(self._brokers, [key]), None)[key],
+            key=lambda producer: producer.producer_id,
+        )
 
     def find_hanging_transactions(
         self,
@@ -60,13 +119,22 @@ class TransactionAdmin(Connected):
         older_than_ms: Duration = HANGING_AFTER,
         on_error: OnError[TopicPartition] | None = None,
     ) -> list[OpenTransaction]:
-        """Return the transactions that are open in a partition, but that their coordinator does not know. They stay open until they are aborted.
+        """Return the transactions that are open in a partition, but that their coordinator does not
+        know.
 
-        Only transactions without a new record for `older_than_ms` count. `partitions` limits the search, see `list_partitions`.
-        If a partition can't be searched, its error is raised, or passed to `on_error` with the partition.
+        They stay open until they are aborted.
+
+        Only transactions without a new record for `older_than_ms` count. `partitions` limits the
+        search, see `list_partitions`. If a partition can't be searched, its error is raised, or
+        passed to `on_error` with the partition.
         """
         before_ms = time.time_ns() // 1_000_000 - milliseconds_of(older_than_ms, "older_than_ms")
-        found = successes(queries.open_transactions(self._brokers, choose(self._brokers, partitions, internal=True)), on_error)
+        found = successes(
+            queries.open_transactions(
+                self._brokers, choose(self._brokers, partitions, internal=True)
+            ),
+            on_error,
+        )
         old = [one for each in found.values() for one in each if one.last_timestamp_ms <= before_ms]
         owned = queries.owners_of(self._brokers, old)
         return [one for one in old if one not in owned]
@@ -74,7 +142,8 @@ class TransactionAdmin(Connected):
     def abort_hanging_transaction(self, partition: tuple[str, int], *, start_offset: int) -> None:
         """Abort the hanging transaction that starts at an offset of a partition.
 
-        Raises ClientError if no open transaction starts there, or if its coordinator knows it: use `abort_transaction` in that case.
+        Raises ClientError if no open transaction starts there, or if its coordinator knows it: use
+        `abort_transaction` in that case.
         """
         key, offset = partition_of(partition), whole_number(start_offset, "start_offset", minimum=0)
         found = queries.open_transactions(self._brokers, [key])[key]
@@ -85,5 +154,8 @@ class TransactionAdmin(Connected):
             raise ClientError(f"{key} has no open transaction that starts at offset {offset}")
         owner = queries.owners_of(self._brokers, [transaction]).get(transaction)
         if owner is not None:
-            raise ClientError(f"this transaction is not hanging: it belongs to the transactional id {owner}; abort it by this id")
+            raise ClientError(
+                f"this transaction is not hanging: it belongs to the transactional id {owner}; "
+                "abort it by this id"
+            )
         queries.write_abort_marker(self._brokers, transaction)

@@ -19,10 +19,13 @@ from .connected import Connected
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
 
-MECHANISMS: Final = {"SCRAM-SHA-256": (1, "sha256"), "SCRAM-SHA-512": (2, "sha512")}  # The number in the protocol, and the hash function.
+# The number in the protocol, and the hash function.
+MECHANISMS: Final = {"SCRAM-SHA-256": (1, "sha256"), "SCRAM-SHA-512": (2, "sha512")}
 MECHANISM_DEFAULT: Final = "SCRAM-SHA-512"
 ITERATIONS_DEFAULT: Final = 4096
-ITERATIONS_MAX: Final = 1_000_000  # Far more than a cluster accepts. The password is hashed here first, which would take hours for 2**31.
+# Far more than a cluster accepts. The password is hashed here first, which would take hours for
+# 2**31.
+ITERATIONS_MAX: Final = 1_000_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,39 +57,74 @@ class UserAdmin(Connected):
         check(found.error_code, found.error_message)
         return _user_of(found)
 
-    def set_password(self, user: str, *, password: str, mechanism: str = MECHANISM_DEFAULT, iterations: int = ITERATIONS_DEFAULT) -> None:
-        """Create a user, or change its password for one mechanism: `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.
+    def set_password(
+        self,
+        user: str,
+        *,
+        password: str,
+        mechanism: str = MECHANISM_DEFAULT,
+        iterations: int = ITERATIONS_DEFAULT,
+    ) -> None:
+        """Create a user, or change its password for one mechanism: `"SCRAM-SHA-256"` or
+        `"SCRAM-SHA-512"`.
 
-        A password for the other mechanism stays valid. Only a salted hash is sent. More `iterations` make a stolen hash harder to use.
+        A password for the other mechanism stays valid. Only a salted hash is sent. More
+        `iterations` make a stolen hash harder to use.
         """
         if one_name(mechanism, "mechanism") not in MECHANISMS:
             raise InvalidArgument(f"mechanism {mechanism!r} is not one of {', '.join(MECHANISMS)}")
         if not isinstance(password, str) or not password:  # The message must not show the value.
-            raise InvalidArgument("the password is empty" if password == "" else "the password must be a string")
+            raise InvalidArgument(
+                "the password is empty" if password == "" else "the password must be a string"
+            )
         if not is_sendable(password):
             raise InvalidArgument("the password is not valid Unicode, or is too long")
         if whole_number(iterations, "iterations", minimum=1) > ITERATIONS_MAX:
-            raise InvalidArgument(f"{iterations} iterations are too many; Kafka accepts 4096 to 16384")
+            raise InvalidArgument(
+                f"{iterations} iterations are too many; Kafka accepts 4096 to 16384"
+            )
         (number, algorithm), salt = MECHANISMS[mechanism], secrets.token_bytes()
         salted = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt, iterations)
-        upsertion = {"name": one_name(user, "user"), "mechanism": number, "iterations": iterations, "salt": salt, "salted_password": salted}
+        upsertion = {
+            "name": one_name(user, "user"),
+            "mechanism": number,
+            "iterations": iterations,
+            "salt": salt,
+            "salted_password": salted,
+        }
         _alter(self._brokers, {"deletions": [], "upsertions": [upsertion]})
 
     def delete_user(self, user: str) -> None:
-        """Delete all passwords of a user. Its ACLs and quotas stay, and its connections stay open until their session ends. Raises NotFound."""
-        for credential in self.describe_user(user).credentials:  # Kafka allows one change for each user in a request.
-            _alter(self._brokers, {"deletions": [{"name": user, "mechanism": MECHANISMS[credential.mechanism][0]}], "upsertions": []})
+        """Delete all passwords of a user.
+
+        Its ACLs and quotas stay, and its connections stay open until their session ends. Raises
+        NotFound.
+        """
+        # Kafka allows one change for each user in a request.
+        for credential in self.describe_user(user).credentials:
+            _alter(
+                self._brokers,
+                {
+                    "deletions": [{"name": user, "mechanism": MECHANISMS[credential.mechanism][0]}],
+                    "upsertions": [],
+                },
+            )
 
 
 def _describe(brokers: Brokers, users: list[dict[str, str]] | None) -> list[Fields]:
-    answer = brokers.retry(lambda: brokers.ask(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": users}))
+    answer = brokers.retry(
+        lambda: brokers.ask(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": users})
+    )
     check(answer.error_code, answer.error_message)
     return list(answer.results)
 
 
 def _alter(brokers: Brokers, changes: Mapping[str, Any]) -> None:
     for result in brokers.ask_controller(
-        ApiKey.ALTER_USER_SCRAM_CREDENTIALS, changes, repeatable=not changes["deletions"], at_bootstrap=True
+        ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
+        changes,
+        repeatable=not changes["deletions"],
+        at_bootstrap=True,
     ).results:
         check(result.error_code, result.error_message)
 
@@ -94,6 +132,9 @@ def _alter(brokers: Brokers, changes: Mapping[str, Any]) -> None:
 def _user_of(found: Fields) -> User:
     names = {number: name for name, (number, _) in MECHANISMS.items()}
     credentials = (
-        Credential(mechanism=names.get(each.mechanism, str(each.mechanism)), iterations=each.iterations) for each in found.credential_infos
+        Credential(
+            mechanism=names.get(each.mechanism, str(each.mechanism)), iterations=each.iterations
+        )
+        for each in found.credential_infos
     )
     return User(name=found.user, credentials=tuple(credentials))

@@ -1,4 +1,7 @@
-"""What a broker does. These modules carry bytes and time into `core`, and its decisions out. Each folder uses only those below it.
+"""What a broker does.
+
+These modules carry bytes and time into `core`, and its decisions out. Each folder uses only those
+below it.
 
 tiering/        uploads to the archive, and reads from it
 sharing/        hands records to the members of share groups

@@ -1,4 +1,6 @@
-"""Chaos runs: real clients use a real cluster with faults, and their history is checked. Start with run.py, one run from start to verdict.
+"""Chaos runs: real clients use a real cluster with faults, and their history is checked.
+
+Start with run.py, one run from start to verdict.
 
 options.py                 the options of a run                 scenario.py, scenarios/     its steps, as data
 faults.py, moves.py        carry out the steps                  watch.py                    asks for the state of the cluster

@@ -33,13 +33,16 @@ def run(spec: Spec, stop: Stop) -> int:
 async def _produce(spec: Spec, stop: Stop) -> int:
     """Send unique values to all partitions in turn. The producer is replaced after a failed write.
 
-    After a failed batch, aiokafka skips its sequence numbers, so the cluster would refuse all later batches.
+    After a failed batch, aiokafka skips its sequence numbers, so the cluster would refuse all later
+    batches.
     """
     values = iter(range(spec.number * IDS_PER_PROCESS, (spec.number + 1) * IDS_PER_PROCESS))
     generation = 0
     while not stop:
         generation += 1
-        recorder = Recorder(spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1)
+        recorder = Recorder(
+            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
+        )
         try:
             producer = await started_producer(spec)
         except Exception as error:
@@ -97,10 +100,17 @@ class _Producing:
     async def _send(self, partition: int, value: int) -> None:
         spec = self.spec
         identity = self.recorder.invoke(
-            "send", partition=spec.partition_name(partition), value=value, acks=spec.acks, ordered=spec.idempotent, idempotent=spec.idempotent
+            "send",
+            partition=spec.partition_name(partition),
+            value=value,
+            acks=spec.acks,
+            ordered=spec.idempotent,
+            idempotent=spec.idempotent,
         )
         try:
-            delivery = await self.producer.send(spec.topic, str(value).encode(), partition=partition)
+            delivery = await self.producer.send(
+                spec.topic, str(value).encode(), partition=partition
+            )
         except Exception as error:
             self._failed(identity, error)
             return
@@ -114,7 +124,15 @@ class _Producing:
         except Exception as error:
             self._failed(identity, error)
         else:
-            self.recorder.end(identity, "ok", **({"offset": metadata.offset} if metadata.offset is not None and metadata.offset >= 0 else {}))
+            self.recorder.end(
+                identity,
+                "ok",
+                **(
+                    {"offset": metadata.offset}
+                    if metadata.offset is not None and metadata.offset >= 0
+                    else {}
+                ),
+            )
 
     def _failed(self, identity: int, error: Exception) -> None:
         self.recorder.end(identity, "info", error=type(error).__name__)
@@ -124,8 +142,8 @@ class _Producing:
 def new_consumer(spec: Spec, **more: Any) -> Any:
     """A consumer that does not return to the beginning if its offset is out of range.
 
-    aiokafka sends no leader epochs, so it may fetch from a previous leader that does not have the offset. librdkafka compares epochs,
-    and can use "earliest".
+    aiokafka sends no leader epochs, so it may fetch from a previous leader that does not have the
+    offset. librdkafka compares epochs, and can use "earliest".
     """
     from aiokafka import AIOKafkaConsumer
 
@@ -171,17 +189,25 @@ async def _poll_until(stop: Stop, spec: Spec, recorder: Recorder, consumer: Any)
             got = await consumer.getmany(timeout_ms=POLL_TIMEOUT_MS, max_records=POLL_RECORDS_MAX)
         except OffsetOutOfRangeError as error:
             note(spec, f"poll: {error!r}")
-            for place, offset in error.args[0].items():  # Repeat the fetch: the records before this offset were read, so they must exist.
+            # Repeat the fetch: the records before this offset were read, so they must exist.
+            for place, offset in error.args[0].items():
                 consumer.seek(place, offset)
             await asyncio.sleep(RESTART_PAUSE_S)
             continue
-        records = [[spec.partition_name(item.partition), item.offset, int(item.value)] for items in got.values() for item in items]
+        records = [
+            [spec.partition_name(item.partition), item.offset, int(item.value)]
+            for items in got.values()
+            for item in items
+        ]
         if records:
             recorder.whole("poll", began_ns=began_ns, records=records)
 
 
 async def _read_finally(spec: Spec, stop: Stop) -> int:
-    """After all faults, read all partitions. Returns EXIT_INCOMPLETE if that does not succeed in time."""
+    """After all faults, read all partitions.
+
+    Returns EXIT_INCOMPLETE if that does not succeed in time.
+    """
     recorder = Recorder(spec.history, process=spec.name, number=spec.number)
     deadline_s = time.monotonic() + FINAL_TIMEOUT_S
     left = set(range(spec.partitions))
@@ -191,8 +217,15 @@ async def _read_finally(spec: Spec, stop: Stop) -> int:
             await consumer.start()
             for partition in sorted(left):
                 began_ns = time.monotonic_ns()
-                records = await asyncio.wait_for(_read_whole(spec, consumer, partition), max(1.0, deadline_s - time.monotonic()))
-                recorder.whole("final_read", began_ns=began_ns, fields={"partition": spec.partition_name(partition)}, records=records)
+                records = await asyncio.wait_for(
+                    _read_whole(spec, consumer, partition), max(1.0, deadline_s - time.monotonic())
+                )
+                recorder.whole(
+                    "final_read",
+                    began_ns=began_ns,
+                    fields={"partition": spec.partition_name(partition)},
+                    records=records,
+                )
                 left.discard(partition)
         except Exception as error:
             note(spec, f"final read: {error!r}")
@@ -212,5 +245,9 @@ async def _read_whole(spec: Spec, consumer: Any, partition: int) -> list[list[An
     records: list[list[Any]] = []
     while await consumer.position(place) < end:
         got = await consumer.getmany(place, timeout_ms=POLL_TIMEOUT_MS)
-        records += [[spec.partition_name(partition), item.offset, int(item.value)] for items in got.values() for item in items]
+        records += [
+            [spec.partition_name(partition), item.offset, int(item.value)]
+            for items in got.values()
+            for item in items
+        ]
     return records

@@ -1,7 +1,9 @@
-"""The aiokafka client of a chaos run that copies the topic in transactions, together with the offsets of its group.
+"""The aiokafka client of a chaos run that copies the topic in transactions, together with the
+offsets of its group.
 
-aiokafka does not send the generation of a member with these offsets, so this client has all partitions for itself. Its transactional id
-protects the copy from former clients. After any error, it continues with a new consumer and a new producer.
+aiokafka does not send the generation of a member with these offsets, so this client has all
+partitions for itself. Its transactional id protects the copy from former clients. After any error,
+it continues with a new consumer and a new producer.
 """
 
 from __future__ import annotations
@@ -40,12 +42,18 @@ async def _copy(spec: Spec, stop: Stop) -> None:
     is_complete = False
     while not stop and not is_complete:
         generation += 1
-        recorder = Recorder(spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1)
+        recorder = Recorder(
+            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
+        )
         async with contextlib.AsyncExitStack() as clients:
             try:
-                # The order matters: the new producer ends the transaction of the last one, and then the offsets are read.
+                # The order matters: the new producer ends the transaction of the last one, and then
+                # the offsets are read.
                 producer = await started_producer(
-                    spec, timeout_s=COPY_TIMEOUT_S, transactional_id=spec.transactional_id, transaction_timeout_ms=TRANSACTION_TIMEOUT_MS
+                    spec,
+                    timeout_s=COPY_TIMEOUT_S,
+                    transactional_id=spec.transactional_id,
+                    transaction_timeout_ms=TRANSACTION_TIMEOUT_MS,
                 )
                 clients.push_async_callback(_stop, producer)
                 consumer = new_consumer(spec, group_id=spec.group, isolation_level="read_committed")
@@ -72,12 +80,16 @@ class _Copier:
         """Return True if everything is copied."""
         from aiokafka import TopicPartition
 
-        places = [TopicPartition(self.spec.topic, partition) for partition in range(self.spec.partitions)]
+        places = [
+            TopicPartition(self.spec.topic, partition) for partition in range(self.spec.partitions)
+        ]
         self.consumer.assign(places)
         for place in places:
             self.consumer.seek(place, await self.consumer.committed(place) or 0)
         while not stop:
-            found = await self.consumer.getmany(timeout_ms=POLL_TIMEOUT_MS, max_records=POLL_RECORDS_MAX)
+            found = await self.consumer.getmany(
+                timeout_ms=POLL_TIMEOUT_MS, max_records=POLL_RECORDS_MAX
+            )
             if found:
                 await asyncio.wait_for(self._copy(found, values), COPY_TIMEOUT_S)
             elif self.spec.role == LAST_COPIER:
@@ -87,14 +99,24 @@ class _Copier:
         return False
 
     async def _copy(self, found: Mapping[Any, Sequence[Any]], values: Iterator[int]) -> None:
-        """Copy the messages in one transaction. Give up some transactions, and go back to the first message."""
+        """Copy the messages in one transaction.
+
+        Give up some transactions, and go back to the first message.
+        """
         producer = self.producer
         transaction, outcome = self.recorder.invoke("transaction"), "fail"
         try:
             await producer.begin_transaction()
-            copies = [await self._send(message, transaction, next(values)) for messages in found.values() for message in messages]
+            copies = [
+                await self._send(message, transaction, next(values))
+                for messages in found.values()
+                for message in messages
+            ]
             await asyncio.gather(*copies)
-            await producer.send_offsets_to_transaction({place: messages[-1].offset + 1 for place, messages in found.items()}, self.spec.group)
+            await producer.send_offsets_to_transaction(
+                {place: messages[-1].offset + 1 for place, messages in found.items()},
+                self.spec.group,
+            )
             if random.random() < GIVEN_UP_SHARE:
                 await producer.abort_transaction()
                 for place, messages in found.items():
@@ -108,9 +130,13 @@ class _Copier:
 
     async def _send(self, message: Any, transaction: int, value: int) -> Awaitable[None]:
         """Return what is done when the copy is acknowledged."""
-        fields = copy_fields(self.spec, message.partition, message.offset, value=value, transaction=transaction)
+        fields = copy_fields(
+            self.spec, message.partition, message.offset, value=value, transaction=transaction
+        )
         identity = self.recorder.invoke("send", **fields)
-        delivery = await self.producer.send(self.spec.copy_topic, str(value).encode(), partition=message.partition)
+        delivery = await self.producer.send(
+            self.spec.copy_topic, str(value).encode(), partition=message.partition
+        )
 
         async def end() -> None:
             self.recorder.end(identity, "ok", offset=(await delivery).offset)

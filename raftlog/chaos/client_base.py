@@ -1,4 +1,7 @@
-"""What all clients of a chaos run share. Each runs in a process of its own, with its Spec as JSON: `raftlog chaos client SPEC`."""
+"""What all clients of a chaos run share.
+
+Each runs in a process of its own, with its Spec as JSON: `raftlog chaos client SPEC`.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,10 @@ GIVEN_UP_SHARE: Final = 0.1  # Share of the transactions that a copier aborts on
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """The role and settings of one client. `number` is unique in a run; the client derives its operation ids and values from it."""
+    """The role and settings of one client.
+
+    `number` is unique in a run; the client derives its operation ids and values from it.
+    """
 
     role: str  # producer, poller, follower-reader, member, observer, copier, last-copier, final
     library: str  # librdkafka, aiokafka
@@ -65,8 +71,13 @@ def copy_topic(topic: str, library: str) -> str:
     return f"{topic}-by-{library}"
 
 
-def copy_fields(spec: Spec, partition: int, offset: int, *, value: int, transaction: int) -> dict[str, Any]:
-    """Return the history's fields for the copy of a record. Each copy has a value of its own, because a record may be copied again after an abort."""
+def copy_fields(
+    spec: Spec, partition: int, offset: int, *, value: int, transaction: int
+) -> dict[str, Any]:
+    """Return the history's fields for the copy of a record.
+
+    Each copy has a value of its own, because a record may be copied again after an abort.
+    """
     return {
         "partition": f"{spec.copy_topic}-{partition}",
         "value": value,
@@ -95,7 +106,9 @@ class Stop:
             time.sleep(min(left_s, STOP_POLL_S))
 
     def _set(self, *_: object) -> None:
-        self._is_set = True  # Not a threading.Event: if its `wait` is interrupted at the wrong moment, `set` waits forever.
+        # Not a threading.Event: if its `wait` is interrupted at the wrong moment, `set` waits
+        # forever.
+        self._is_set = True
 
 
 def note(spec: Spec, text: str) -> None:

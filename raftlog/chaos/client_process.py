@@ -9,7 +9,10 @@ from .client_base import COPIER, LAST_COPIER, Spec, Stop
 
 
 def run_client(spec: str) -> int:
-    """Run the client that a Spec in JSON describes, until SIGTERM or the end of its work. Return the status for its process."""
+    """Run the client that a Spec in JSON describes, until SIGTERM or the end of its work.
+
+    Return the status for its process.
+    """
     parsed = Spec(**json.loads(spec))
     if parsed.role in (COPIER, LAST_COPIER):
         copy = aiokafka_copier.copy if parsed.library == "aiokafka" else librdkafka_copier.copy

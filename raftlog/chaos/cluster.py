@@ -1,6 +1,8 @@
-"""The cluster of a chaos run: node processes that can be killed and paused, and whose disks can be filled and damaged.
+"""The cluster of a chaos run: node processes that can be killed and paused, and whose disks can be
+filled and damaged.
 
-Every node is a broker and a controller. It reaches the other nodes through proxies (links.py) or network namespaces (namespaces.py).
+Every node is a broker and a controller. It reaches the other nodes through proxies (links.py) or
+network namespaces (namespaces.py).
 """
 
 from __future__ import annotations
@@ -16,9 +18,22 @@ from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError
 from raftlog.ids import new_kafka_id
-from raftlog.local.files.node_files import CONFIG_FILE, DATA_DIRECTORY, cluster_settings, node_settings, prepare_data_directory, write_properties
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    DATA_DIRECTORY,
+    cluster_settings,
+    node_settings,
+    prepare_data_directory,
+    write_properties,
+)
 from raftlog.local.ports import free_ports
-from raftlog.local.processes import is_running, kill_processes, stop_processes, tell_running, wait_for_end
+from raftlog.local.processes import (
+    is_running,
+    kill_processes,
+    stop_processes,
+    tell_running,
+    wait_for_end,
+)
 from raftlog.local.up.supervisor import NodeProcess
 from raftlog.system.processes import Process, limit_files, set_paused, terminate
 from raftlog.text.lists import join_list
@@ -29,7 +44,8 @@ from .namespaces import Namespaces, address_of
 STOP_TIMEOUT_S: Final = 40.0
 LOST: Final = ".lost"
 RACK_AWARE: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
-NAMESPACE_PORTS: Final = (9092, 9094, 9093)  # For clients, brokers and controllers. With namespaces, each node has its own address.
+# For clients, brokers and controllers. With namespaces, each node has its own address.
+NAMESPACE_PORTS: Final = (9092, 9094, 9093)
 
 # Shorter than Kafka's defaults, so that sessions time out during a run of one minute.
 SETTINGS: Final[Mapping[str, str]] = {
@@ -51,7 +67,10 @@ class Listeners(NamedTuple):
 
 
 class ChaosCluster:
-    """Nodes 1 to `count` in a directory, and `spare` brokers that can join later. `close` stops them all."""
+    """Nodes 1 to `count` in a directory, and `spare` brokers that can join later.
+
+    `close` stops them all.
+    """
 
     def __init__(
         self,
@@ -65,9 +84,11 @@ class ChaosCluster:
         former_python: str | None = None,
         spare: int = 0,
     ) -> None:
-        """With `in_racks`, each node is in a rack of its own, and consumers read from the replica in their rack.
+        """With `in_racks`, each node is in a rack of its own, and consumers read from the replica
+        in their rack.
 
-        `former_python` is the Python of another release's environment. The nodes start with it until `set_release`. Raises ClientError.
+        `former_python` is the Python of another release's environment. The nodes start with it
+        until `set_release`. Raises ClientError.
         """
         self.directory = directory
         self.rng = random.Random(seed)
@@ -100,7 +121,11 @@ class ChaosCluster:
         shutil.rmtree(self.data(node_id))
 
     def renew(self, node_id: int) -> None:
-        """Delete the data of a stopped node, prepare it as on a new machine, and accept the loss of its logs. It now has a second disk."""
+        """Delete the data of a stopped node, prepare it as on a new machine, and accept the loss of
+        its logs.
+
+        It now has a second disk.
+        """
         from raftlog.datadir import disks
 
         shutil.rmtree(self.data(node_id))
@@ -116,47 +141,85 @@ class ChaosCluster:
         self.second_disk(node_id).rename(self.second_disk(node_id).with_suffix(LOST))
 
     def bring_disks_back(self) -> list[int]:
-        """Put removed log directories back. Returns their nodes, which use them after the next start."""
-        lost = [node_id for node_id in sorted(self._with_second_disk) if self.second_disk(node_id).with_suffix(LOST).exists()]
+        """Put removed log directories back.
+
+        Returns their nodes, which use them after the next start.
+        """
+        lost = [
+            node_id
+            for node_id in sorted(self._with_second_disk)
+            if self.second_disk(node_id).with_suffix(LOST).exists()
+        ]
         for node_id in lost:
             self.second_disk(node_id).with_suffix(LOST).rename(self.second_disk(node_id))
         return lost
 
     def _make_proxies(self, numbers: Sequence[int], seed: int) -> Links:
-        """Give each node its own ports on the loopback interface, and a proxy for each link between nodes."""
+        """Give each node its own ports on the loopback interface, and a proxy for each link between
+        nodes.
+        """
         links = Links(seed=seed)
         count = len(numbers)
         ports = iter(free_ports(4 * count + len(self._controllers) * (count - 1)))
         self._own = {i: Listeners(HOST, next(ports), next(ports), next(ports)) for i in numbers}
         self._advertised = {i: f"{HOST}:{next(ports)}" for i in numbers}
-        self._voters = {(i, j): f"{HOST}:{next(ports) if i != j else self._own[i].controller}" for i in numbers for j in self._controllers}
+        self._voters = {
+            (i, j): f"{HOST}:{next(ports) if i != j else self._own[i].controller}"
+            for i in numbers
+            for j in self._controllers
+        }
         for i, address in self._advertised.items():
-            links.listen(port=port_of(address), target_port=self._own[i].internal, target=i, kind=REPLICATION, source=None)
+            links.listen(
+                port=port_of(address),
+                target_port=self._own[i].internal,
+                target=i,
+                kind=REPLICATION,
+                source=None,
+            )
         for (i, j), address in self._voters.items():
             if i != j:
-                links.listen(port=port_of(address), target_port=self._own[j].controller, target=j, kind=CONTROLLER, source=i)
+                links.listen(
+                    port=port_of(address),
+                    target_port=self._own[j].controller,
+                    target=j,
+                    kind=CONTROLLER,
+                    source=i,
+                )
         return links
 
     def _make_namespaces(self, numbers: Sequence[int], seed: int) -> Namespaces:
         """Give each node its own address."""
         self._own = {i: Listeners(address_of(i), *NAMESPACE_PORTS) for i in numbers}
         self._advertised = {i: f"{own.host}:{own.internal}" for i, own in self._own.items()}
-        self._voters = {(i, j): f"{own.host}:{own.controller}" for i in numbers for j, own in self._own.items() if j in self._controllers}
+        self._voters = {
+            (i, j): f"{own.host}:{own.controller}"
+            for i in numbers
+            for j, own in self._own.items()
+            if j in self._controllers
+        }
         return Namespaces(numbers, controller_port=NAMESPACE_PORTS[-1], seed=seed)
 
     def _prepare(self, node_id: int) -> NodeProcess:
         node = self.directory / f"node-{node_id}"
         own = self._own[node_id]
         client = f"{own.host}:{own.client}"
-        controller = f",CONTROLLER://{own.host}:{own.controller}" if node_id in self._controllers else ""
+        controller = (
+            f",CONTROLLER://{own.host}:{own.controller}" if node_id in self._controllers else ""
+        )
         more = {
             **SETTINGS,
             **cluster_settings(len(self._controllers)),
             **self._settings,
-            **({"broker.rack": rack_of(node_id), "replica.selector.class": RACK_AWARE} if self._in_racks else {}),
+            **(
+                {"broker.rack": rack_of(node_id), "replica.selector.class": RACK_AWARE}
+                if self._in_racks
+                else {}
+            ),
             "listeners": f"PLAINTEXT://{client},INTERNAL://{own.host}:{own.internal}{controller}",
             "advertised.listeners": f"PLAINTEXT://{client},INTERNAL://{self._advertised[node_id]}",
-            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "listener.security.protocol.map": (
+                "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT"
+            ),
             "inter.broker.listener.name": "INTERNAL",
             "allow.insecure.listeners": "true",  # Network namespaces have addresses of their own.
         }
@@ -171,7 +234,9 @@ class ChaosCluster:
         )
         write_properties(node / CONFIG_FILE, pairs, heading=f"Node {node_id} of a chaos run.")
         prepare_data_directory(self.data(node_id), cluster_id=self._cluster_id, node_id=node_id)
-        return NodeProcess(node_id, client, ["start", "-c", str(node / CONFIG_FILE)], node / "node.log")
+        return NodeProcess(
+            node_id, client, ["start", "-c", str(node / CONFIG_FILE)], node / "node.log"
+        )
 
     def data(self, node_id: int) -> Path:
         return self.directory / f"node-{node_id}" / DATA_DIRECTORY
@@ -185,7 +250,11 @@ class ChaosCluster:
 
     @property
     def bootstrap_servers(self) -> str:
-        return ",".join(f"{host}:{port}" for node_id, (host, port) in self.addresses.items() if node_id in self._controllers)
+        return ",".join(
+            f"{host}:{port}"
+            for node_id, (host, port) in self.addresses.items()
+            if node_id in self._controllers
+        )
 
     def is_running(self, node_id: int) -> bool:
         return is_running(self.nodes[node_id].process)
@@ -197,7 +266,11 @@ class ChaosCluster:
     def start(self, node_ids: Iterable[int]) -> None:
         for node_id in node_ids:
             if not self.is_running(node_id):
-                with self.links.inside(node_id) if isinstance(self.links, Namespaces) else contextlib.nullcontext():
+                with (
+                    self.links.inside(node_id)
+                    if isinstance(self.links, Namespaces)
+                    else contextlib.nullcontext()
+                ):
                     self.nodes[node_id].start(now_s=time.monotonic())
 
     @property
@@ -205,7 +278,10 @@ class ChaosCluster:
         return self._former_python is not None
 
     def set_release(self, node_id: int, *, is_former: bool) -> None:
-        """Choose the release with which a node starts next. Raises ClientError if the run has no former one."""
+        """Choose the release with which a node starts next.
+
+        Raises ClientError if the run has no former one.
+        """
         if self._former_python is None:
             raise ClientError("no other release was given with --upgrade-from")
         self.nodes[node_id].python = self._former_python if is_former else sys.executable
@@ -217,7 +293,10 @@ class ChaosCluster:
 
     def stop(self, node_ids: Iterable[int]) -> None:
         """Send SIGTERM, then wait. Raises ClientError if one does not end."""
-        wait_for_end(tell_running(self._processes(node_ids := list(node_ids)), terminate), timeout_s=STOP_TIMEOUT_S)
+        wait_for_end(
+            tell_running(self._processes(node_ids := list(node_ids)), terminate),
+            timeout_s=STOP_TIMEOUT_S,
+        )
         self.paused -= set(node_ids) & self.down
         if left := [node_id for node_id in node_ids if self.is_running(node_id)]:
             raise ClientError(f"node {left[0]} did not end within {STOP_TIMEOUT_S:.0f} s")
@@ -227,27 +306,43 @@ class ChaosCluster:
         tell_running(self._processes(node_ids), lambda process: set_paused(process, True))
 
     def resume(self, node_ids: Iterable[int]) -> None:
-        tell_running(self._processes(node_ids := list(node_ids)), lambda process: set_paused(process, False))
+        tell_running(
+            self._processes(node_ids := list(node_ids)), lambda process: set_paused(process, False)
+        )
         self.paused -= set(node_ids)
 
     def fill_disk(self, node_id: int, *, spare_bytes: int) -> int:
-        """Limit the size of the node's files to the size of the largest log plus `spare_bytes`, until it restarts. Returns the limit."""
+        """Limit the size of the node's files to the size of the largest log plus `spare_bytes`,
+        until it restarts.
+
+        Returns the limit.
+        """
         process = self.nodes[node_id].process
         if not is_running(process):
             raise ClientError(f"node {node_id} is not running")
         # Index files have their full size from the start.
-        limit = max((path.stat().st_size for path in self.data(node_id).rglob("*.log")), default=0) + spare_bytes
+        limit = (
+            max((path.stat().st_size for path in self.data(node_id).rglob("*.log")), default=0)
+            + spare_bytes
+        )
         limit_files(process, limit)
         return limit
 
     def tear_writes(self, node_id: int) -> None:
-        """Add a part of an unfinished write to each log of a stopped node, as a power cut does if all finished writes are flushed."""
-        for directory in sorted((*self.data(node_id).glob("*-*/"), *self.second_disk(node_id).glob("*-*/"))):
+        """Add a part of an unfinished write to each log of a stopped node, as a power cut does if
+        all finished writes are flushed.
+        """
+        for directory in sorted(
+            (*self.data(node_id).glob("*-*/"), *self.second_disk(node_id).glob("*-*/"))
+        ):
             if segments := sorted(directory.glob("*.log")):
                 _append_garbage(segments[-1], self.rng)
 
     def damage(self, node_id: int) -> list[str]:
-        """Damage files of a stopped node as a power loss could: only data that was not fsynced. Returns a line for each file."""
+        """Damage files of a stopped node as a power loss could: only data that was not fsynced.
+
+        Returns a line for each file.
+        """
         if self.is_running(node_id):
             raise ClientError(f"node {node_id} is running")
         synced = recovery_points(self.data(node_id))
@@ -258,7 +353,8 @@ class ChaosCluster:
                 continue
             newest = segments[-1]
             if directory.name.startswith("__cluster_metadata"):
-                _append_garbage(newest, self.rng)  # All its entries were fsynced, so only a partial entry at the end is possible.
+                # All its entries were fsynced, so only a partial entry at the end is possible.
+                _append_garbage(newest, self.rng)
                 done.append(f"{directory.name}: garbage after the end")
             elif synced.get(directory.name, 0) <= int(newest.stem):
                 done.append(f"{directory.name}: {_damage_end(newest, self.rng)}")
@@ -279,7 +375,9 @@ def rack_of(node_id: int) -> str:
 
 
 def recovery_points(data: Path) -> dict[str, int]:
-    """The offset up to which each log was fsynced, by partition directory, from the node's checkpoint."""
+    """The offset up to which each log was fsynced, by partition directory, from the node's
+    checkpoint.
+    """
     return stored_offsets(data / "recovery-point-offset-checkpoint")
 
 

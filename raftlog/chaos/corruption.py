@@ -1,4 +1,7 @@
-"""Damages committed batches in the files of one node, as a bad disk would. The node may be running."""
+"""Damages committed batches in the files of one node, as a bad disk would.
+
+The node may be running.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,11 @@ def _target(path: Path, high_watermark: int, *, is_closed: bool) -> Target:
         headers = list(iterate_headers(path.read_bytes()))
     except (OSError, RaftlogError):  # The node is changing the file.
         headers = []
-    batches = [range(position, position + header.size_bytes) for position, header in headers if header.end_offset <= high_watermark]
+    batches = [
+        range(position, position + header.size_bytes)
+        for position, header in headers
+        if header.end_offset <= high_watermark
+    ]
     return Target(path, batches, is_whole_segment=is_closed and len(batches) == len(headers))
 
 
@@ -97,4 +104,9 @@ def _flip(file: BinaryIO, position: int, rng: random.Random) -> None:
     file.write(bytes([byte ^ (1 << rng.randrange(8))]))
 
 
-KINDS: Final[tuple[Callable[[BinaryIO, Target, random.Random], str], ...]] = (_flip_in_records, _flip_in_header, _zero_block, _cut)
+KINDS: Final[tuple[Callable[[BinaryIO, Target, random.Random], str], ...]] = (
+    _flip_in_records,
+    _flip_in_header,
+    _zero_block,
+    _cut,
+)

@@ -1,4 +1,6 @@
-"""Carries out the steps of a scenario on the cluster of a chaos run, and records them in the timeline."""
+"""Carries out the steps of a scenario on the cluster of a chaos run, and records them in the
+timeline.
+"""
 
 from __future__ import annotations
 
@@ -23,15 +25,19 @@ IN_SYNC_TIMEOUT_S: Final = 60.0
 MOVED_TIMEOUT_S: Final = 90.0
 REPLACED_AFTER_S: Final = 3.0
 COMMAND_TIMEOUT_S: Final = 30.0  # Nodes may be down, the active controller too.
-KNOWN_TIMEOUT_S: Final = 20.0  # How long to wait until the cluster has the leader or controller that a step names.
+# How long to wait until the cluster has the leader or controller that a step names.
+KNOWN_TIMEOUT_S: Final = 20.0
 NETWORK_LANE: Final = "network"
 MOVES_LANE: Final = "partitions"
 
 
 class Faults:
-    """`sleep` waits while the run continues. `replace_clients` kills all clients and starts new ones.
+    """`sleep` waits while the run continues.
 
-    `read_followers` returns the nodes from which consumers read as followers, with the number of partitions of each.
+    `replace_clients` kills all clients and starts new ones.
+
+    `read_followers` returns the nodes from which consumers read as followers, with the number of
+    partitions of each.
     """
 
     def __init__(
@@ -64,11 +70,18 @@ class Faults:
         self.timeline.finish()
 
     def check_nodes(self) -> list[str]:
-        """Record nodes that ended by themselves. Returns a problem for each, unless its disk was full."""
+        """Record nodes that ended by themselves.
+
+        Returns a problem for each, unless its disk was full.
+        """
         unexpected = []
         for node_id in sorted(self.cluster.down):
             lane = f"node {node_id}"
-            open_kinds = {band.kind for band in self.timeline.bands if band.lane == lane and band.end_s is None}
+            open_kinds = {
+                band.kind
+                for band in self.timeline.bands
+                if band.lane == lane and band.end_s is None
+            }
             if open_kinds & {"down", "died"}:
                 continue
             node = self.cluster.nodes[node_id]
@@ -98,7 +111,11 @@ class Faults:
         return found
 
     def _choose(self, wanted: str | int, view: TopicView) -> list[int]:
-        running = [node_id for node_id in self.cluster.nodes if self.cluster.is_running(node_id) and node_id not in self.cluster.paused]
+        running = [
+            node_id
+            for node_id in self.cluster.nodes
+            if self.cluster.is_running(node_id) and node_id not in self.cluster.paused
+        ]
         majority = len(self.cluster.nodes) // 2 + 1
         known_controller = [view.controller] if view.controller in running else []
         match wanted:
@@ -120,15 +137,25 @@ class Faults:
                 others = [node_id for node_id in running if node_id != view.controller]
                 return [min(others, key=view.leads)] if others else []
             case "read-follower":
-                read = {node_id: count for node_id, count in self._read_followers().items() if node_id in running}
+                read = {
+                    node_id: count
+                    for node_id, count in self._read_followers().items()
+                    if node_id in running
+                }
                 return [max(sorted(read), key=lambda node_id: read[node_id])] if read else []
             case "random":
                 return [self._rng.choice(running)] if running else []
             case "majority":
-                return sorted(self._rng.sample(running, majority)) if len(running) >= majority else []
+                return (
+                    sorted(self._rng.sample(running, majority)) if len(running) >= majority else []
+                )
             case "majority-with-controller":
                 others = [node_id for node_id in running if node_id not in known_controller]
-                return sorted(known_controller + self._rng.sample(others, majority - 1)) if known_controller and len(others) >= majority - 1 else []
+                return (
+                    sorted(known_controller + self._rng.sample(others, majority - 1))
+                    if known_controller and len(others) >= majority - 1
+                    else []
+                )
         kind, _, number = str(wanted).partition(":")
         if kind == "leader" and number.isdigit() and int(number) < len(view.partitions):
             leader = view.partitions[int(number)].leader
@@ -191,7 +218,10 @@ class Faults:
         self._change_release(nodes, is_former=False)
 
     def do_renew(self) -> None:
-        """Upgrade all nodes and then the features if the run has a former release. Otherwise, only restart the nodes one after the other."""
+        """Upgrade all nodes and then the features if the run has a former release.
+
+        Otherwise, only restart the nodes one after the other.
+        """
         if self.cluster.has_former_release:
             self.do_upgrade()
             self._command("cluster", "features", "upgrade")
@@ -214,7 +244,9 @@ class Faults:
         """Put new nodes without data in the place of killed ones."""
         chosen = self.choose(nodes)
         self.cluster.kill(chosen)
-        self._went_down(chosen, "replaced", f"killed {named(chosen)} ({nodes}) and deleted its data")
+        self._went_down(
+            chosen, "replaced", f"killed {named(chosen)} ({nodes}) and deleted its data"
+        )
         for node_id in chosen:
             self.cluster.renew(node_id)
         self._sleep(REPLACED_AFTER_S)
@@ -222,17 +254,24 @@ class Faults:
         self.do_wait()
 
     def do_fail_disk(self, nodes: str | int) -> None:
-        """Remove the second log directory of replaced nodes. They notice it when they open a file there, at the next checkpoint at the latest."""
+        """Remove the second log directory of replaced nodes.
+
+        They notice it when they open a file there, at the next checkpoint at the latest.
+        """
         for node_id in self.choose(nodes):
             self.cluster.lose_second_disk(node_id)
-            self.timeline.begin(f"node {node_id}", "disk failed", "one of two log directories is gone")
+            self.timeline.begin(
+                f"node {node_id}", "disk failed", "one of two log directories is gone"
+            )
             self._log(f"removed the second log directory of node {node_id}")
 
     def do_repair_disks(self) -> None:
         """Put the log directories back, and restart their nodes."""
         for node_id in self.cluster.bring_disks_back():
             self.cluster.stop([node_id])
-            self._went_down([node_id], "restarted", f"put the second log directory of node {node_id} back")
+            self._went_down(
+                [node_id], "restarted", f"put the second log directory of node {node_id} back"
+            )
             self.do_start()
 
     def do_grow(self) -> None:
@@ -258,9 +297,20 @@ class Faults:
     def _command(self, *arguments: str) -> str:
         """Run a command of raftlog on the cluster, and return its last line. Raises ClientError."""
         self._log(f"raftlog {' '.join(arguments)}")
-        line = raftlog_command("-b", self.cluster.bootstrap_servers, "--timeout", f"{COMMAND_TIMEOUT_S:.0f}", *arguments)
+        line = raftlog_command(
+            "-b",
+            self.cluster.bootstrap_servers,
+            "--timeout",
+            f"{COMMAND_TIMEOUT_S:.0f}",
+            *arguments,
+        )
         with subprocess.Popen(
-            line, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8", errors="replace"
+            line,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding="utf-8",
+            errors="replace",
         ) as process:
             while process.poll() is None:
                 self._sleep(0.1)
@@ -271,12 +321,21 @@ class Faults:
         return last_line
 
     def do_cut_power(self) -> None:
-        """Kill all nodes at once in the middle of their writes. Needs log.flush.interval.messages=1: what was written is on the disks."""
+        """Kill all nodes at once in the middle of their writes.
+
+        Needs log.flush.interval.messages=1: what was written is on the disks.
+        """
         self.do_kill("all")
         for node_id in self.cluster.nodes:
             self.cluster.tear_writes(node_id)
 
-    def do_cut(self, nodes: str | int, to: str | int | None = None, links: str = "all", direction: str = "both") -> None:
+    def do_cut(
+        self,
+        nodes: str | int,
+        to: str | int | None = None,
+        links: str = "all",
+        direction: str = "both",
+    ) -> None:
         chosen = self.choose(nodes)
         others = [node_id for node_id in self.cluster.nodes if node_id not in chosen]
         if to is not None:
@@ -286,21 +345,53 @@ class Faults:
             others = [self._clients_node()]
         outward = [(source, target) for source in chosen for target in others]
         inward = [(target, source) for source, target in outward]
-        kinds = {"all": KINDS, "controller": (CONTROLLER,), "replication": (REPLICATION,), CLIENTS: (CLIENTS,)}[links]
-        self.cluster.links.cut({"both": outward + inward, "out": outward, "in": inward}[direction], kinds=kinds)
-        ways = {"both": "in both directions", "out": "for outgoing data", "in": "for incoming data"}[direction]
+        kinds = {
+            "all": KINDS,
+            "controller": (CONTROLLER,),
+            "replication": (REPLICATION,),
+            CLIENTS: (CLIENTS,),
+        }[links]
+        self.cluster.links.cut(
+            {"both": outward + inward, "out": outward, "in": inward}[direction], kinds=kinds
+        )
+        ways = {
+            "both": "in both directions",
+            "out": "for outgoing data",
+            "in": "for incoming data",
+        }[direction]
         peers = "all clients" if links == CLIENTS else named(others)
-        self._on_network("cut", f"cut {'client' if links == CLIENTS else links} links between {named(chosen)} and {peers} {ways}")
+        self._on_network(
+            "cut",
+            (
+                f"cut {'client' if links == CLIENTS else links} links between {named(chosen)} "
+                f"and {peers} {ways}"
+            ),
+        )
 
     def do_slow(
-        self, nodes: str | int = "all", delay_ms: float = 0.0, jitter_ms: float = 0.0, loss_percent: float = 0.0, clients: bool = False
+        self,
+        nodes: str | int = "all",
+        delay_ms: float = 0.0,
+        jitter_ms: float = 0.0,
+        loss_percent: float = 0.0,
+        clients: bool = False,
     ) -> None:
         chosen = self.choose(nodes)
         ends = [*self.cluster.nodes, *([self._clients_node()] if clients else [])]
         pairs = [(i, j) for i in ends for j in ends if i != j and (i in chosen or j in chosen)]
-        self.cluster.links.slow(pairs, Slowness(delay_ms / 1000, jitter_ms / 1000, loss_percent / 100), kinds=(*KINDS, CLIENTS))
+        self.cluster.links.slow(
+            pairs,
+            Slowness(delay_ms / 1000, jitter_ms / 1000, loss_percent / 100),
+            kinds=(*KINDS, CLIENTS),
+        )
         links = f"the links of {named(chosen)}{' and clients' if clients else ''}"
-        self._on_network("slow", f"slowed {links} by {delay_ms:.0f} ms +- {jitter_ms:.0f} ms, with {loss_percent:.0f} % loss")
+        self._on_network(
+            "slow",
+            (
+                f"slowed {links} by {delay_ms:.0f} ms +- {jitter_ms:.0f} ms, "
+                f"with {loss_percent:.0f} % loss"
+            ),
+        )
 
     def _on_network(self, kind: str, text: str) -> None:
         self.timeline.begin(NETWORK_LANE, kind, text)
@@ -330,7 +421,10 @@ class Faults:
                 self._log(f"damaged node {node_id}: {line}")
 
     def do_corrupt(self, nodes: str | int) -> None:
-        """Damage committed records on one node. Another node can follow only after a scrub, so that a copy is left."""
+        """Damage committed records on one node.
+
+        Another node can follow only after a scrub, so that a copy is left.
+        """
         chosen = self.choose(nodes)
         if len(self._corrupted | set(chosen)) > 1:
             raise ClientError("only one node may be corrupted between two scrubs")
@@ -357,8 +451,13 @@ class Faults:
         targets = self._moves.begin(throttle_bytes_per_s=throttle_bytes_per_s)
         self.timeline.finish(lane=MOVES_LANE)
         self.timeline.begin(MOVES_LANE, "reassign", "partitions move")
-        limit = "" if throttle_bytes_per_s is None else f", limited to {throttle_bytes_per_s} bytes/s"
-        self._log(f"moving all partitions{limit}: " + ", ".join(f"{key} to {','.join(map(str, nodes))}" for key, nodes in targets.items()))
+        limit = (
+            "" if throttle_bytes_per_s is None else f", limited to {throttle_bytes_per_s} bytes/s"
+        )
+        self._log(
+            f"moving all partitions{limit}: "
+            + ", ".join(f"{key} to {','.join(map(str, nodes))}" for key, nodes in targets.items())
+        )
 
     def do_remove_voter(self, nodes: str | int) -> None:
         for node_id in self.choose(nodes):

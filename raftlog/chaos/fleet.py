@@ -17,11 +17,13 @@ from .client_base import COPIER, FINAL_TIMEOUT_S, FLUSH_TIMEOUT_S, LAST_COPIER, 
 
 LIBRDKAFKA: Final = "librdkafka"
 AIOKAFKA: Final = "aiokafka"
-NUMBERS_PER_CLIENT: Final = 1000  # A process that replaces its producer uses the next of its numbers.
+# A process that replaces its producer uses the next of its numbers.
+NUMBERS_PER_CLIENT: Final = 1000
 CONSUMER_GROUP: Final = "chaos-readers-consumer"  # Its members use the consumer protocol.
 STOP_TIMEOUT_S: Final = FLUSH_TIMEOUT_S + 15.0
 FINAL_GRACE_S: Final = 20.0
-KILLED_WAIT_S: Final = 1.0  # A killed process may hang in the kernel. The run does not wait longer for it.
+# A killed process may hang in the kernel. The run does not wait longer for it.
+KILLED_WAIT_S: Final = 1.0
 
 
 # The rates are shares of the rate of the run.
@@ -59,7 +61,8 @@ def has_aiokafka() -> bool:
 class Fleet:
     """All clients of a run.
 
-    `observes` has committed offsets read during the faults too. Each of the `racks` gets a consumer.
+    `observes` has committed offsets read during the faults too. Each of the `racks` gets a
+    consumer.
 
     With `copies` there are clients that copy the topic in transactions.
     """
@@ -86,10 +89,17 @@ class Fleet:
         }
         self._log = log
         self._copies = copies
-        kinds = [kind for kind in (*KINDS, *(COPIERS if copies else ())) if kind.library in self.libraries and (observes or kind.role != "observer")]
+        kinds = [
+            kind
+            for kind in (*KINDS, *(COPIERS if copies else ()))
+            if kind.library in self.libraries and (observes or kind.role != "observer")
+        ]
         kinds += (Spec("follower-reader", LIBRDKAFKA, f"rd-{rack}", rack=rack) for rack in racks)
         shares = sum(kind.rate_per_s for kind in kinds)
-        self._kinds = [dataclasses.replace(kind, rate_per_s=rate_per_s * kind.rate_per_s / shares) for kind in kinds]
+        self._kinds = [
+            dataclasses.replace(kind, rate_per_s=rate_per_s * kind.rate_per_s / shares)
+            for kind in kinds
+        ]
         self._running: dict[Spec, NodeProcess] = {}
         self._count = 0
 
@@ -103,33 +113,57 @@ class Fleet:
         self.start()
 
     def restart_ended(self) -> list[str]:
-        """Restart clients that ended by themselves. Returns a problem for each, because none should."""
+        """Restart clients that ended by themselves.
+
+        Returns a problem for each, because none should.
+        """
         lines = []
         for kind, client in list(self._running.items()):
             if client.process is not None and (code := client.process.poll()) is not None:
-                lines.append(f"client {client.address} ended unexpectedly with status {code}: {client.last_log_line()}")
+                lines.append(
+                    f"client {client.address} ended unexpectedly with status {code}: "
+                    f"{client.last_log_line()}"
+                )
                 self._running[kind] = self._start(kind)
         return lines
 
     def stop(self, sleep: Callable[[float], None]) -> list[str]:
-        """Stop all clients, and kill those that do not end in time. Returns a problem for each of these."""
+        """Stop all clients, and kill those that do not end in time.
+
+        Returns a problem for each of these.
+        """
         clients, self._running = list(self._running.values()), {}
         tell_running((client.process for client in clients), terminate)
         return self._wait(clients, timeout_s=STOP_TIMEOUT_S, sleep=sleep)
 
     def read_finally(self, sleep: Callable[[float], None]) -> list[str]:
-        """Read all partitions with each library, after the rest is copied. Returns a problem for each client that could not."""
+        """Read all partitions with each library, after the rest is copied.
+
+        Returns a problem for each client that could not.
+        """
         lines: list[str] = []
         finals = [kind for kind in FINAL_KINDS if kind.library in self.libraries]
         if self._copies:
             copiers = [kind for kind in LAST_COPIERS if kind.library in self.libraries]
             lines = self._run(copiers, sleep)
-            finals += [Spec("final", kind.library, f"{kind.name}-final", topic=copy_topic(self._common["topic"], kind.library)) for kind in copiers]
+            finals += [
+                Spec(
+                    "final",
+                    kind.library,
+                    f"{kind.name}-final",
+                    topic=copy_topic(self._common["topic"], kind.library),
+                )
+                for kind in copiers
+            ]
         return lines + self._run(finals, sleep)
 
     def _run(self, kinds: Sequence[Spec], sleep: Callable[[float], None]) -> list[str]:
         """Run clients until they end. Returns a problem for each that failed."""
-        return self._wait([self._start(kind) for kind in kinds], timeout_s=FINAL_TIMEOUT_S + FINAL_GRACE_S, sleep=sleep)
+        return self._wait(
+            [self._start(kind) for kind in kinds],
+            timeout_s=FINAL_TIMEOUT_S + FINAL_GRACE_S,
+            sleep=sleep,
+        )
 
     def kill(self) -> None:
         kill_processes(client.process for client in self._running.values())
@@ -139,12 +173,16 @@ class Fleet:
         self._count += 1
         name = f"{kind.name}.{self._count}"
         common = self._common | ({"topic": kind.topic} if kind.topic else {})
-        spec = dataclasses.replace(kind, name=name, number=self._count * NUMBERS_PER_CLIENT, **common)
+        spec = dataclasses.replace(
+            kind, name=name, number=self._count * NUMBERS_PER_CLIENT, **common
+        )
         client = NodeProcess(self._count, name, ["chaos", "client", spec.to_json()], self._log)
         client.start(now_s=time.monotonic())
         return client
 
-    def _wait(self, clients: Sequence[NodeProcess], *, timeout_s: float, sleep: Callable[[float], None]) -> list[str]:
+    def _wait(
+        self, clients: Sequence[NodeProcess], *, timeout_s: float, sleep: Callable[[float], None]
+    ) -> list[str]:
         processes = [client.process for client in clients]
         try:
             wait_for_end(processes, timeout_s=timeout_s, sleep=sleep)
@@ -154,7 +192,12 @@ class Fleet:
         lines = []
         for client in clients:
             if client.process in killed:
-                lines.append(f"client {client.address} did not end in {timeout_s:.0f} s and was killed")
+                lines.append(
+                    f"client {client.address} did not end in {timeout_s:.0f} s and was killed"
+                )
             elif client.process is not None and client.process.returncode:
-                lines.append(f"client {client.address} ended with status {client.process.returncode}; its log is {self._log}")
+                lines.append(
+                    f"client {client.address} ended with status {client.process.returncode}; "
+                    f"its log is {self._log}"
+                )
         return lines

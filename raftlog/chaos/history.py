@@ -1,7 +1,7 @@
 """Writing the history of a chaos run, and reading it while it grows.
 
-raftlog.chaos.checking.histories describes the format. Many processes append to the same file, each line with one write, so that lines are
-never mixed. All of them use the machine's monotonic clock.
+raftlog.chaos.checking.histories describes the format. Many processes append to the same file, each
+line with one write, so that lines are never mixed. All of them use the machine's monotonic clock.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from typing import Any, Final
 
 from raftlog.system.terminal import append_whole, open_appending
 
-IDS_PER_PROCESS: Final = 10**9  # The operations and values of process N start at N times this number.
+# The operations and values of process N start at N times this number.
+IDS_PER_PROCESS: Final = 10**9
 READ_BYTES_MAX: Final = 1 << 20
 
 
@@ -35,10 +36,20 @@ class Recorder:
         return identity
 
     def end(self, identity: int, kind: str, **fields: Any) -> None:
-        """Record the end of an operation: ok, fail (it did not happen) or info (it may have happened)."""
+        """Record the end of an operation: ok, fail (it did not happen) or info (it may have
+        happened).
+        """
         self._write([{"id": identity, "type": kind, "time_ns": time.monotonic_ns(), **fields}])
 
-    def whole(self, f: str, *, began_ns: int, kind: str = "ok", fields: dict[str, Any] | None = None, **result: Any) -> None:
+    def whole(
+        self,
+        f: str,
+        *,
+        began_ns: int,
+        kind: str = "ok",
+        fields: dict[str, Any] | None = None,
+        **result: Any,
+    ) -> None:
         """Record an operation that has already ended."""
         identity = self._take_id()
         ended = {"id": identity, "type": kind, "time_ns": time.monotonic_ns(), **result}
@@ -51,20 +62,37 @@ class Recorder:
         identity, self._next_id = self._next_id, self._next_id + 1
         return identity
 
-    def _invocation(self, identity: int, f: str, time_ns: int, fields: dict[str, Any]) -> dict[str, Any]:
-        return {"id": identity, "type": "invoke", "f": f, "process": self.process, "time_ns": time_ns, **fields}
+    def _invocation(
+        self, identity: int, f: str, time_ns: int, fields: dict[str, Any]
+    ) -> dict[str, Any]:
+        return {
+            "id": identity,
+            "type": "invoke",
+            "f": f,
+            "process": self.process,
+            "time_ns": time_ns,
+            **fields,
+        }
 
     def _write(self, events: Sequence[dict[str, Any]]) -> None:
-        append_whole(self._file, "".join(json.dumps(event, separators=(",", ":")) + "\n" for event in events).encode())
+        append_whole(
+            self._file,
+            "".join(json.dumps(event, separators=(",", ":")) + "\n" for event in events).encode(),
+        )
 
 
 class RackReads:
-    """What the consumers in racks have read, and from which followers. Times are in ns, as in the history."""
+    """What the consumers in racks have read, and from which followers.
+
+    Times are in ns, as in the history.
+    """
 
     def __init__(self) -> None:
         self.from_followers = 0  # Records.
-        self._read_ns: dict[tuple[str, str], list[int]] = defaultdict(list)  # By rack and partition: the times of polls with records.
-        self._followed: dict[tuple[str, str], tuple[int, int]] = {}  # By rack and partition: the last follower and the time.
+        # By rack and partition: the times of polls with records.
+        self._read_ns: dict[tuple[str, str], list[int]] = defaultdict(list)
+        # By rack and partition: the last follower and the time.
+        self._followed: dict[tuple[str, str], tuple[int, int]] = {}
 
     def take(self, event: dict[str, Any]) -> None:
         """Take in the end of a poll."""
@@ -76,21 +104,39 @@ class RackReads:
             self._followed[rack, partition] = (node_id, time_ns)
 
     def followers(self, *, since_ns: int) -> Counter[int]:
-        """The nodes from which consumers have read as followers, with the number of partitions of each."""
-        return Counter(node_id for node_id, time_ns in self._followed.values() if time_ns >= since_ns)
+        """The nodes from which consumers have read as followers, with the number of partitions of
+        each.
+        """
+        return Counter(
+            node_id for node_id, time_ns in self._followed.values() if time_ns >= since_ns
+        )
 
-    def have_all_read(self, racks: Sequence[str], partitions: Sequence[str], *, since_ns: int) -> bool:
+    def have_all_read(
+        self, racks: Sequence[str], partitions: Sequence[str], *, since_ns: int
+    ) -> bool:
         """True if each rack has read from each partition since this time."""
-        return all(max(self._read_ns[rack, partition], default=0) >= since_ns for rack in racks for partition in partitions)
+        return all(
+            max(self._read_ns[rack, partition], default=0) >= since_ns
+            for rack in racks
+            for partition in partitions
+        )
 
-    def longest_silence_s(self, racks: Sequence[str], partitions: Sequence[str], *, since_ns: int) -> float:
+    def longest_silence_s(
+        self, racks: Sequence[str], partitions: Sequence[str], *, since_ns: int
+    ) -> float:
         """The longest time in which a rack read nothing from a partition."""
         end_ns = time.monotonic_ns()
-        return max(_longest_gap_s(self._read_ns[rack, partition], since_ns=since_ns, end_ns=end_ns) for rack in racks for partition in partitions)
+        return max(
+            _longest_gap_s(self._read_ns[rack, partition], since_ns=since_ns, end_ns=end_ns)
+            for rack in racks
+            for partition in partitions
+        )
 
 
 class HistoryReader:
-    """Reads the growing history: acknowledged writes per second, and the times of writes to each partition."""
+    """Reads the growing history: acknowledged writes per second, and the times of writes to each
+    partition.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -99,14 +145,20 @@ class HistoryReader:
         self._sends: dict[int, tuple[str, int, bool]] = {}
         self.unsure = 0
         self.rack_reads = RackReads()
-        self.per_second: dict[int, int] = defaultdict(int)  # Acknowledged writes in each second of the monotonic clock.
-        self._of_all: dict[str, list[tuple[int, int]]] = defaultdict(list)  # By partition: start and end (ns) of each write with acks=all.
+        # Acknowledged writes in each second of the monotonic clock.
+        self.per_second: dict[int, int] = defaultdict(int)
+        # By partition: start and end (ns) of each write with acks=all.
+        self._of_all: dict[str, list[tuple[int, int]]] = defaultdict(list)
 
     def read_new(self) -> None:
         for event in self._events():
             kind, f = event["type"], event.get("f")
             if kind == "invoke" and f == "send":
-                self._sends[event["id"]] = (event["partition"], event["time_ns"], event.get("acks", "all") == "all")
+                self._sends[event["id"]] = (
+                    event["partition"],
+                    event["time_ns"],
+                    event.get("acks", "all") == "all",
+                )
             elif kind != "invoke" and (send := self._sends.pop(event["id"], None)) is not None:
                 if kind == "ok":
                     self.per_second[event["time_ns"] // 10**9] += 1
@@ -118,15 +170,25 @@ class HistoryReader:
                 self.rack_reads.take(event)
 
     def resumed_ns(self, partition: str, *, after_ns: int) -> int | None:
-        """When the first write with acks=all that began after this time was acknowledged. None if there is none yet."""
+        """When the first write with acks=all that began after this time was acknowledged.
+
+        None if there is none yet.
+        """
         # The list is almost in the order of time, so its last part is enough.
-        times = [ended for began, ended in reversed(self._of_all[partition][-5000:]) if began >= after_ns]
+        times = [
+            ended for began, ended in reversed(self._of_all[partition][-5000:]) if began >= after_ns
+        ]
         return min(times, default=None)
 
     def longest_silence_s(self, partitions: Sequence[str], *, since_ns: int) -> float:
         """The longest time in which a partition acknowledged no write with acks=all."""
         end_ns = time.monotonic_ns()
-        return max(_longest_gap_s((ended for _, ended in self._of_all[partition]), since_ns=since_ns, end_ns=end_ns) for partition in partitions)
+        return max(
+            _longest_gap_s(
+                (ended for _, ended in self._of_all[partition]), since_ns=since_ns, end_ns=end_ns
+            )
+            for partition in partitions
+        )
 
     def _events(self) -> Iterator[dict[str, Any]]:
         try:
@@ -142,5 +204,9 @@ class HistoryReader:
 
 
 def _longest_gap_s(times_ns: Iterable[int], *, since_ns: int, end_ns: int) -> float:
-    times = [since_ns, *sorted(time_ns for time_ns in times_ns if since_ns <= time_ns <= end_ns), end_ns]
+    times = [
+        since_ns,
+        *sorted(time_ns for time_ns in times_ns if since_ns <= time_ns <= end_ns),
+        end_ns,
+    ]
     return max(after - before for before, after in pairwise(times)) / 10**9

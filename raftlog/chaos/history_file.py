@@ -12,10 +12,16 @@ from .checking import histories
 
 
 def check_history(path: Path) -> histories.Verdict:
-    """Read a file of JSON lines, which may be compressed, and look for anomalies. Raises ClientError, RaftlogError."""
+    """Read a file of JSON lines, which may be compressed, and look for anomalies.
+
+    Raises ClientError, RaftlogError.
+    """
     try:
         with path.open("rb") as file:
-            operations = histories.parse(decode_line(line, f"{path}, line {number}") for number, line in enumerate(lines_in(file, str(path)), 1))
+            operations = histories.parse(
+                decode_line(line, f"{path}, line {number}")
+                for number, line in enumerate(lines_in(file, str(path)), 1)
+            )
     except (OSError, NotText) as error:
         raise file_error(path, error) from None
     return histories.check(operations)

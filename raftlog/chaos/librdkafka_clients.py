@@ -1,6 +1,8 @@
-"""The librdkafka clients of a chaos run: producers, consumers with and without a group, and readers of followers.
+"""The librdkafka clients of a chaos run: producers, consumers with and without a group, and readers
+of followers.
 
-They record each operation in the history and repeat none themselves. librdkafka may repeat requests.
+They record each operation in the history and repeat none themselves. librdkafka may repeat
+requests.
 """
 
 from __future__ import annotations
@@ -25,14 +27,16 @@ from .client_base import (
 )
 from .history import IDS_PER_PROCESS, Recorder
 
-# If a write times out that may have been stored, librdkafka sends the following ones again under a new producer epoch, which may
-# duplicate them. So the time-out of its idempotent producer is longer than any fault.
+# If a write times out that may have been stored, librdkafka sends the following ones again under a
+# new producer epoch, which may duplicate them. So the time-out of its idempotent producer is longer
+# than any fault.
 IDEMPOTENT_DELIVERY_TIMEOUT_MS: Final = 120_000
-# The same happens if librdkafka gives up a request: a later write may reach the new leader first, which refuses the earlier one as
-# out of order (raftlog/docs/reference/clients.md).
+# The same happens if librdkafka gives up a request: a later write may reach the new leader first,
+# which refuses the earlier one as out of order (raftlog/docs/reference/clients.md).
 IDEMPOTENT_REQUEST_TIMEOUT_MS: Final = 60_000
 REQUEST_TIMEOUT_MS: Final = 4000
-# A machine that hangs keeps its connections open. This producer gives up soon, and asks another node who the new leader is.
+# A machine that hangs keeps its connections open. This producer gives up soon, and asks another
+# node who the new leader is.
 IMPATIENT_REQUEST_TIMEOUT_MS: Final = 500
 POLL_TIMEOUT_S: Final = 0.2
 COMMIT_PAUSE_S: Final = 0.5
@@ -73,7 +77,9 @@ def produce(spec: Spec, stop: Stop) -> int:
     while not stop:
         generation += 1
         # The order of writes is checked per process, and a new producer id has an order of its own.
-        recorder = Recorder(spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1)
+        recorder = Recorder(
+            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
+        )
         _Producing(spec, recorder).run(stop, lambda: next(values))
     return 0
 
@@ -85,7 +91,9 @@ class _Producing:
         self.spec, self.recorder = spec, recorder
         self.outstanding = 0
         self.is_fatal = False
-        request_timeout_ms = IDEMPOTENT_REQUEST_TIMEOUT_MS if spec.idempotent else IMPATIENT_REQUEST_TIMEOUT_MS
+        request_timeout_ms = (
+            IDEMPOTENT_REQUEST_TIMEOUT_MS if spec.idempotent else IMPATIENT_REQUEST_TIMEOUT_MS
+        )
         own: dict[str, Any] = {} if spec.idempotent else {"retries": 0}
         self.producer = Producer(
             client_settings(spec, error_cb=self._on_error)
@@ -93,7 +101,9 @@ class _Producing:
                 "enable.idempotence": spec.idempotent,
                 "acks": spec.acks,
                 "linger.ms": 5,
-                "message.timeout.ms": IDEMPOTENT_DELIVERY_TIMEOUT_MS if spec.idempotent else DELIVERY_TIMEOUT_MS,
+                "message.timeout.ms": IDEMPOTENT_DELIVERY_TIMEOUT_MS
+                if spec.idempotent
+                else DELIVERY_TIMEOUT_MS,
                 "request.timeout.ms": request_timeout_ms,
                 "socket.timeout.ms": request_timeout_ms + 100,  # Also for questions about leaders.
                 **own,
@@ -110,7 +120,8 @@ class _Producing:
             due_s = max(due_s + 1 / self.spec.rate_per_s, time.monotonic() - 1.0)
             self._send(turn % self.spec.partitions, next_value())
             turn += 1
-        self.producer.flush(FLUSH_TIMEOUT_S)  # Writes without an answer stay open in the history, because they may still be stored.
+        # Writes without an answer stay open in the history, because they may still be stored.
+        self.producer.flush(FLUSH_TIMEOUT_S)
 
     def _send(self, partition: int, value: int) -> None:
         spec = self.spec
@@ -125,7 +136,10 @@ class _Producing:
         )
         try:
             self.producer.produce(
-                spec.topic, str(value).encode(), partition=partition, on_delivery=lambda error, message: self._end(identity, error, message)
+                spec.topic,
+                str(value).encode(),
+                partition=partition,
+                on_delivery=lambda error, message: self._end(identity, error, message),
             )
         except BufferError as error:
             self.recorder.end(identity, "fail", error=str(error))
@@ -136,7 +150,9 @@ class _Producing:
         self.outstanding -= 1
         if error is None:
             offset = message.offset()
-            self.recorder.end(identity, "ok", **({"offset": offset} if offset is not None and offset >= 0 else {}))
+            self.recorder.end(
+                identity, "ok", **({"offset": offset} if offset is not None and offset >= 0 else {})
+            )
         else:
             self.recorder.end(identity, "info", error=error.name())
 
@@ -145,22 +161,45 @@ class _Producing:
         self.is_fatal = self.is_fatal or error.fatal()
 
 
-def poll(spec: Spec, stop: Stop, own: Mapping[str, Any] = {}, *, details: Callable[[], dict[str, Any]] = dict) -> int:
-    """Read all partitions from the beginning, without a group. `own` are more settings of the consumer."""
+def poll(
+    spec: Spec,
+    stop: Stop,
+    own: Mapping[str, Any] = {},
+    *,
+    details: Callable[[], dict[str, Any]] = dict,
+) -> int:
+    """Read all partitions from the beginning, without a group.
+
+    `own` are more settings of the consumer.
+    """
     from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
     recorder = Recorder(spec.history, process=spec.name, number=spec.number)
-    group = {"group.id": f"{spec.group}-unused", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+    group = {
+        "group.id": f"{spec.group}-unused",
+        "enable.auto.commit": False,
+        "auto.offset.reset": "earliest",
+    }
     consumer = Consumer({**client_settings(spec), **group, **own})
-    consumer.assign([TopicPartition(spec.topic, partition, OFFSET_BEGINNING) for partition in range(spec.partitions)])
+    consumer.assign(
+        [
+            TopicPartition(spec.topic, partition, OFFSET_BEGINNING)
+            for partition in range(spec.partitions)
+        ]
+    )
     while not stop:
         record_poll(spec, recorder, consumer, details=details)
     consumer.close()
     return 0
 
 
-def record_poll(spec: Spec, recorder: Recorder, consumer: Any, *, details: Callable[[], dict[str, Any]] = dict) -> list[Any]:
-    """Poll once, and record the messages in the history, with the `details`. Returns the messages."""
+def record_poll(
+    spec: Spec, recorder: Recorder, consumer: Any, *, details: Callable[[], dict[str, Any]] = dict
+) -> list[Any]:
+    """Poll once, and record the messages in the history, with the `details`.
+
+    Returns the messages.
+    """
     began_ns = time.monotonic_ns()
     messages = []
     for message in consumer.consume(POLL_RECORDS_MAX, POLL_TIMEOUT_S):
@@ -169,7 +208,10 @@ def record_poll(spec: Spec, recorder: Recorder, consumer: Any, *, details: Calla
         else:
             note(spec, f"poll: {message.error()}")
     if messages:
-        records = [[spec.partition_name(message.partition()), message.offset(), int(message.value())] for message in messages]
+        records = [
+            [spec.partition_name(message.partition()), message.offset(), int(message.value())]
+            for message in messages
+        ]
         recorder.whole("poll", began_ns=began_ns, records=records, **details())
     return messages
 
@@ -185,8 +227,16 @@ def join(spec: Spec, stop: Stop) -> int:
         positions.clear()
         recorder.reposition()
 
-    own: dict[str, Any] = {"group.protocol": "consumer"} if spec.protocol == "consumer" else {"session.timeout.ms": 6000}
-    consumer = Consumer(client_settings(spec) | {"group.id": spec.group, "enable.auto.commit": False, "auto.offset.reset": "earliest"} | own)
+    own: dict[str, Any] = (
+        {"group.protocol": "consumer"}
+        if spec.protocol == "consumer"
+        else {"session.timeout.ms": 6000}
+    )
+    consumer = Consumer(
+        client_settings(spec)
+        | {"group.id": spec.group, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+        | own
+    )
     consumer.subscribe([spec.topic], on_assign=moved, on_revoke=moved, on_lost=moved)
     due_s = time.monotonic()
     while not stop:
@@ -201,12 +251,19 @@ def join(spec: Spec, stop: Stop) -> int:
 
 
 def commit(spec: Spec, recorder: Recorder, consumer: Any, positions: Mapping[int, int]) -> None:
-    """Commit and wait for the answer. The result of a failed commit is unsure, because librdkafka may have sent it more than once."""
+    """Commit and wait for the answer.
+
+    The result of a failed commit is unsure, because librdkafka may have sent it more than once.
+    """
     from confluent_kafka import KafkaException, TopicPartition
 
-    offsets = [TopicPartition(spec.topic, partition, offset) for partition, offset in positions.items()]
+    offsets = [
+        TopicPartition(spec.topic, partition, offset) for partition, offset in positions.items()
+    ]
     identity = recorder.invoke(
-        "commit", group=spec.group, offsets={spec.partition_name(partition): offset for partition, offset in positions.items()}
+        "commit",
+        group=spec.group,
+        offsets={spec.partition_name(partition): offset for partition, offset in positions.items()},
     )
     try:
         answers = consumer.commit(offsets=offsets, asynchronous=False)
@@ -225,7 +282,9 @@ def observe(spec: Spec, stop: Stop) -> int:
     from confluent_kafka import Consumer
 
     recorder = Recorder(spec.history, process=spec.name, number=spec.number)
-    consumer = Consumer(client_settings(spec) | {"group.id": spec.group, "enable.auto.commit": False})
+    consumer = Consumer(
+        client_settings(spec) | {"group.id": spec.group, "enable.auto.commit": False}
+    )
     while not stop:
         read_committed_offsets(spec, recorder, consumer)
         stop.sleep(OBSERVE_PAUSE_S)
@@ -244,17 +303,29 @@ def read_committed_offsets(spec: Spec, recorder: Recorder, consumer: Any) -> boo
     except KafkaException as error:
         note(spec, f"committed: {error}")
         return False
-    offsets = {spec.partition_name(answer.partition): max(-1, answer.offset) for answer in answers if answer.error is None}
+    offsets = {
+        spec.partition_name(answer.partition): max(-1, answer.offset)
+        for answer in answers
+        if answer.error is None
+    }
     recorder.whole("committed", began_ns=began_ns, group=spec.group, offsets=offsets)
     return len(offsets) == spec.partitions
 
 
 def read_finally(spec: Spec, stop: Stop) -> int:
-    """After all faults, read all partitions and the committed offsets. Returns EXIT_INCOMPLETE if that does not succeed in time."""
+    """After all faults, read all partitions and the committed offsets.
+
+    Returns EXIT_INCOMPLETE if that does not succeed in time.
+    """
     from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, TopicPartition
 
     recorder = Recorder(spec.history, process=spec.name, number=spec.number)
-    own: dict[str, Any] = {"group.id": spec.group, "enable.auto.commit": False, "auto.offset.reset": "earliest", "enable.partition.eof": True}
+    own: dict[str, Any] = {
+        "group.id": spec.group,
+        "enable.auto.commit": False,
+        "auto.offset.reset": "earliest",
+        "enable.partition.eof": True,
+    }
     consumer = Consumer(client_settings(spec) | own)
     deadline_s = time.monotonic() + FINAL_TIMEOUT_S
     left = set(range(spec.partitions))
@@ -265,7 +336,9 @@ def read_finally(spec: Spec, stop: Stop) -> int:
         for partition in sorted(left):
             began_ns = time.monotonic_ns()
             try:
-                _, end = consumer.get_watermark_offsets(TopicPartition(spec.topic, partition), timeout=ADMIN_TIMEOUT_S)
+                _, end = consumer.get_watermark_offsets(
+                    TopicPartition(spec.topic, partition), timeout=ADMIN_TIMEOUT_S
+                )
                 consumer.assign([TopicPartition(spec.topic, partition, OFFSET_BEGINNING)])
             except KafkaException as error:
                 note(spec, f"final read: {error}")
@@ -274,14 +347,19 @@ def read_finally(spec: Spec, stop: Stop) -> int:
             messages, position = _read_all(consumer, deadline_s)
             records = [[name, message.offset(), int(message.value())] for message in messages]
             if position >= end:
-                recorder.whole("final_read", began_ns=began_ns, fields={"partition": name}, records=records)
+                recorder.whole(
+                    "final_read", began_ns=began_ns, fields={"partition": name}, records=records
+                )
                 left.discard(partition)
     consumer.close()
     return EXIT_INCOMPLETE if left or commits_left else 0
 
 
 def _read_all(consumer: Any, deadline_s: float) -> tuple[list[Any], int]:
-    """Read the assigned partition to its end. Return the messages and the next offset, or -1 if that took too long."""
+    """Read the assigned partition to its end.
+
+    Return the messages and the next offset, or -1 if that took too long.
+    """
     from confluent_kafka import KafkaError
 
     found: list[Any] = []
@@ -312,19 +390,38 @@ class FollowerReads:
         self._from_followers: dict[str, tuple[int, int]] = {}
 
     def update(self, statistics: str) -> None:
-        """librdkafka's callback. Records count as read from a follower if two statistics in a row name that follower."""
-        partitions: dict[str, Any] = json.loads(statistics).get("topics", {}).get(self._topic, {}).get("partitions", {})
+        """librdkafka's callback.
+
+        Records count as read from a follower if two statistics in a row name that follower.
+        """
+        partitions: dict[str, Any] = (
+            json.loads(statistics).get("topics", {}).get(self._topic, {}).get("partitions", {})
+        )
         for number, found in partitions.items():
-            now = _Source(found["broker"], found["broker"] >= 0 and found["broker"] != found["leader"], found["rxmsgs"])
+            now = _Source(
+                found["broker"],
+                found["broker"] >= 0 and found["broker"] != found["leader"],
+                found["rxmsgs"],
+            )
             before, self._sources[number] = self._sources.get(number), now
-            if before is None or not (now.is_follower and before.is_follower) or before.node_id != now.node_id or now.records == before.records:
+            if (
+                before is None
+                or not (now.is_follower and before.is_follower)
+                or before.node_id != now.node_id
+                or now.records == before.records
+            ):
                 continue
             name = f"{self._topic}-{number}"
             node_id, count = self._from_followers.get(name, (now.node_id, 0))
-            self._from_followers[name] = (now.node_id, now.records - before.records + (count if node_id == now.node_id else 0))
+            self._from_followers[name] = (
+                now.node_id,
+                now.records - before.records + (count if node_id == now.node_id else 0),
+            )
 
     def take(self) -> dict[str, Any]:
-        """The follower of each partition and the number of records from it since the last call, for the history."""
+        """The follower of each partition and the number of records from it since the last call, for
+        the history.
+        """
         taken, self._from_followers = self._from_followers, {}
         return {"rack": self._rack, "from_followers": taken}
 
@@ -332,5 +429,9 @@ class FollowerReads:
 def read_followers(spec: Spec, stop: Stop) -> int:
     """Read all partitions from the beginning, each from the replica in the client's rack (KIP-392)."""
     reads = FollowerReads(spec.topic, spec.rack)
-    own = {"client.rack": spec.rack, "statistics.interval.ms": STATISTICS_MS, "stats_cb": reads.update}
+    own = {
+        "client.rack": spec.rack,
+        "statistics.interval.ms": STATISTICS_MS,
+        "stats_cb": reads.update,
+    }
     return poll(spec, stop, own, details=reads.take)

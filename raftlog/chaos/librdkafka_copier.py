@@ -1,7 +1,8 @@
-"""The librdkafka client of a chaos run that copies the topic in transactions, together with the offsets of its group.
+"""The librdkafka client of a chaos run that copies the topic in transactions, together with the
+offsets of its group.
 
-The group's generation protects the copy from former members (KIP-447). After any error, the client continues with a new consumer and a
-new producer.
+The group's generation protects the copy from former members (KIP-447). After any error, the client
+continues with a new consumer and a new producer.
 """
 
 from __future__ import annotations
@@ -10,7 +11,17 @@ import random
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from .client_base import COPY_PAUSE_S, COPY_TIMEOUT_S, GIVEN_UP_SHARE, LAST_COPIER, TRANSACTION_TIMEOUT_MS, Spec, Stop, copy_fields, note
+from .client_base import (
+    COPY_PAUSE_S,
+    COPY_TIMEOUT_S,
+    GIVEN_UP_SHARE,
+    LAST_COPIER,
+    TRANSACTION_TIMEOUT_MS,
+    Spec,
+    Stop,
+    copy_fields,
+    note,
+)
 from .history import IDS_PER_PROCESS, Recorder
 from .librdkafka_clients import ADMIN_TIMEOUT_S, client_settings, record_poll
 
@@ -26,7 +37,9 @@ def copy(spec: Spec, stop: Stop) -> int:
     is_complete = False
     while not stop and not is_complete:
         generation += 1
-        recorder = Recorder(spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1)
+        recorder = Recorder(
+            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
+        )
         copier = _Copier(spec, recorder)
         try:
             is_complete = copier.run(stop, values)
@@ -45,9 +58,21 @@ class _Copier:
 
         self.spec, self.recorder = spec, recorder
         common = client_settings(spec)
-        reads = {"isolation.level": "read_committed", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
-        self.consumer = Consumer(common | reads | {"group.id": spec.group, "session.timeout.ms": SESSION_TIMEOUT_MS})
-        self.producer = Producer(common | {"transactional.id": spec.transactional_id, "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS})
+        reads = {
+            "isolation.level": "read_committed",
+            "enable.auto.commit": False,
+            "auto.offset.reset": "earliest",
+        }
+        self.consumer = Consumer(
+            common | reads | {"group.id": spec.group, "session.timeout.ms": SESSION_TIMEOUT_MS}
+        )
+        self.producer = Producer(
+            common
+            | {
+                "transactional.id": spec.transactional_id,
+                "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS,
+            }
+        )
 
     def run(self, stop: Stop, values: Iterator[int]) -> bool:
         """Return True if everything is copied. Raises KafkaException."""
@@ -65,7 +90,10 @@ class _Copier:
         return False
 
     def _copy(self, messages: Sequence[Any], values: Iterator[int]) -> None:
-        """Copy the messages in one transaction. Give up some transactions, and go back to the first message."""
+        """Copy the messages in one transaction.
+
+        Give up some transactions, and go back to the first message.
+        """
         from confluent_kafka import TopicPartition
 
         spec, producer = self.spec, self.producer
@@ -76,8 +104,12 @@ class _Copier:
             producer.begin_transaction()
             for message in messages:
                 self._send(message, transaction, next(values))
-            offsets = [TopicPartition(spec.topic, partition, offset) for partition, offset in nexts.items()]
-            producer.send_offsets_to_transaction(offsets, self.consumer.consumer_group_metadata(), COPY_TIMEOUT_S)
+            offsets = [
+                TopicPartition(spec.topic, partition, offset) for partition, offset in nexts.items()
+            ]
+            producer.send_offsets_to_transaction(
+                offsets, self.consumer.consumer_group_metadata(), COPY_TIMEOUT_S
+            )
             if random.random() < GIVEN_UP_SHARE:
                 producer.abort_transaction(COPY_TIMEOUT_S)
                 for partition, offset in firsts.items():
@@ -92,18 +124,31 @@ class _Copier:
 
     def _send(self, message: Any, transaction: int, value: int) -> None:
         partition = message.partition()
-        identity = self.recorder.invoke("send", **copy_fields(self.spec, partition, message.offset(), value=value, transaction=transaction))
+        identity = self.recorder.invoke(
+            "send",
+            **copy_fields(
+                self.spec, partition, message.offset(), value=value, transaction=transaction
+            ),
+        )
 
         def end(error: Any, copied: Any) -> None:
             if error is None:
                 self.recorder.end(identity, "ok", offset=copied.offset())
 
-        self.producer.produce(self.spec.copy_topic, str(value).encode(), partition=partition, on_delivery=end)
+        self.producer.produce(
+            self.spec.copy_topic, str(value).encode(), partition=partition, on_delivery=end
+        )
 
     def _is_complete(self) -> bool:
         """True if the group has copied all partitions to their end. Raises KafkaException."""
         from confluent_kafka import TopicPartition
 
-        places = [TopicPartition(self.spec.topic, partition) for partition in range(self.spec.partitions)]
+        places = [
+            TopicPartition(self.spec.topic, partition) for partition in range(self.spec.partitions)
+        ]
         found = self.consumer.committed(places, timeout=ADMIN_TIMEOUT_S)
-        return all(max(place.offset, 0) >= self.consumer.get_watermark_offsets(place, timeout=ADMIN_TIMEOUT_S)[1] for place in found)
+        return all(
+            max(place.offset, 0)
+            >= self.consumer.get_watermark_offsets(place, timeout=ADMIN_TIMEOUT_S)[1]
+            for place in found
+        )

@@ -1,14 +1,18 @@
-"""The links between the nodes of a chaos run: TCP proxies that cut and delay connections. They do not need root.
+"""The links between the nodes of a chaos run: TCP proxies that cut and delay connections.
+
+They do not need root.
 
 How a proxy knows the two nodes of a connection:
 
-- To a controller: the configuration of each node has its own proxies as the addresses of the other voters.
-- Between brokers: all brokers use the same address of a broker, so the proxy reads the client id in the first request
-  (`broker-N-fetcher`).
+- To a controller: the configuration of each node has its own proxies as the addresses of the other
+  voters.
+- Between brokers: all brokers use the same address of a broker, so the proxy reads the client id in
+  the first request (`broker-N-fetcher`).
 - Clients connect to the brokers directly, so their links have no faults.
 
-While a direction is cut, the proxy keeps all data, and also the opening and closing of connections. It delivers them after the link
-is healed, as TCP does with retransmissions. Packet loss is simulated as the delay that it causes in TCP.
+While a direction is cut, the proxy keeps all data, and also the opening and closing of connections.
+It delivers them after the link is healed, as TCP does with retransmissions. Packet loss is
+simulated as the delay that it causes in TCP.
 """
 
 from __future__ import annotations
@@ -30,13 +34,15 @@ REPLICATION: Final = "replication"
 KINDS: Final = (CONTROLLER, REPLICATION)
 HOST: Final = "127.0.0.1"
 CHUNK_BYTES: Final = 65536
-CHUNKS_UNDER_WAY_MAX: Final = 64  # Per direction of a connection. Then the proxy stops reading, and TCP slows down the sender.
+# Per direction of a connection. Then the proxy stops reading, and TCP slows down the sender.
+CHUNKS_UNDER_WAY_MAX: Final = 64
 FIRST_FRAME_BYTES_MAX: Final = 65536
 LOSS_DELAY_S: Final = 0.2  # The shortest retransmission time-out of TCP on Linux.
 CALL_TIMEOUT_S: Final = 30.0
 UNKNOWN: Final = 0  # The node of a connection without a broker's client id. It has no faults.
 
-_REQUEST_HEADER: Final = struct.Struct(">ihhih")  # Length, API key, version, correlation id, length of the client id.
+# Length, API key, version, correlation id, length of the client id.
+_REQUEST_HEADER: Final = struct.Struct(">ihhih")
 _FETCHER: Final = re.compile(r"broker-(\d+)-")
 
 T = TypeVar("T")
@@ -65,7 +71,10 @@ class Direction:
 
 
 class Network:
-    """The faults on the links between nodes, applied by an event loop in a thread of its own. The methods are thread-safe."""
+    """The faults on the links between nodes, applied by an event loop in a thread of its own.
+
+    The methods are thread-safe.
+    """
 
     def __init__(self, *, seed: int) -> None:
         self._rng = random.Random(seed)
@@ -82,11 +91,18 @@ class Network:
         """Cut the direction from the first node of each pair to the second."""
         self._change(pairs, kinds, lambda direction: direction.open.clear())
 
-    def slow(self, pairs: Iterable[tuple[int, int]], slowness: Slowness, *, kinds: Sequence[str] = KINDS) -> None:
+    def slow(
+        self, pairs: Iterable[tuple[int, int]], slowness: Slowness, *, kinds: Sequence[str] = KINDS
+    ) -> None:
         """Slow the direction from the first node of each pair to the second."""
         self._change(pairs, kinds, lambda direction: setattr(direction, "slowness", slowness))
 
-    def _change(self, pairs: Iterable[tuple[int, int]], kinds: Sequence[str], change: Callable[[Direction], object]) -> None:
+    def _change(
+        self,
+        pairs: Iterable[tuple[int, int]],
+        kinds: Sequence[str],
+        change: Callable[[Direction], object],
+    ) -> None:
         async def change_all() -> None:
             for source, target in pairs:
                 for kind in kinds:
@@ -122,12 +138,19 @@ class Links(Network):
         self._call(self._close())
         super().close()
 
-    def listen(self, *, port: int, target_port: int, target: int, kind: str, source: int | None) -> None:
-        """Forward connections at `port` to `target_port` of node `target`. If `source` is None, the first request tells the node."""
+    def listen(
+        self, *, port: int, target_port: int, target: int, kind: str, source: int | None
+    ) -> None:
+        """Forward connections at `port` to `target_port` of node `target`.
+
+        If `source` is None, the first request tells the node.
+        """
 
         async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with contextlib.suppress(OSError, asyncio.IncompleteReadError):
-                await self._serve(reader, writer, target_port=target_port, target=target, kind=kind, source=source)
+                await self._serve(
+                    reader, writer, target_port=target_port, target=target, kind=kind, source=source
+                )
             writer.transport.abort()
 
         async def start() -> None:
@@ -166,7 +189,10 @@ class Links(Network):
             return
         if first:
             far_writer.write(first)
-        pipes = [asyncio.create_task(self._pipe(reader, far_writer, there, back)), asyncio.create_task(self._pipe(far_reader, writer, back, there))]
+        pipes = [
+            asyncio.create_task(self._pipe(reader, far_writer, there, back)),
+            asyncio.create_task(self._pipe(far_reader, writer, back, there)),
+        ]
         try:
             await asyncio.wait(pipes, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -175,8 +201,17 @@ class Links(Network):
             await asyncio.gather(*pipes, return_exceptions=True)
             far_writer.transport.abort()
 
-    async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: Direction, reverse: Direction) -> None:
-        """Forward data in one direction until the end of the connection. If the receiver is gone, wait until the sender can notice it."""
+    async def _pipe(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        direction: Direction,
+        reverse: Direction,
+    ) -> None:
+        """Forward data in one direction until the end of the connection.
+
+        If the receiver is gone, wait until the sender can notice it.
+        """
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(CHUNKS_UNDER_WAY_MAX)
         loop = asyncio.get_running_loop()
 
@@ -187,7 +222,8 @@ class Links(Network):
                     chunk = await reader.read(CHUNK_BYTES)
                 except OSError:
                     chunk = b""
-                due_s = max(due_s, loop.time() + direction.slowness.sample_s(self._rng))  # TCP keeps the order.
+                # TCP keeps the order.
+                due_s = max(due_s, loop.time() + direction.slowness.sample_s(self._rng))
                 await queue.put((due_s, chunk))
                 if not chunk:
                     return
@@ -210,7 +246,10 @@ class Links(Network):
 
 
 async def _read_source(reader: asyncio.StreamReader) -> tuple[bytes, int]:
-    """Read the start of the first request. Returns it with the broker in its client id, or with UNKNOWN."""
+    """Read the start of the first request.
+
+    Returns it with the broker in its client id, or with UNKNOWN.
+    """
     head = await reader.readexactly(_REQUEST_HEADER.size)
     size, _, _, _, length = _REQUEST_HEADER.unpack(head)
     if not 0 <= length <= min(size, FIRST_FRAME_BYTES_MAX):

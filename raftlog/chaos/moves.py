@@ -8,7 +8,12 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftlog.admin.arguments import successes
-from raftlog.admin.queries.reassignments import alter_reassignments, assignment_of, cancel_ongoing, list_ongoing
+from raftlog.admin.queries.reassignments import (
+    alter_reassignments,
+    assignment_of,
+    cancel_ongoing,
+    list_ongoing,
+)
 from raftlog.admin.queries.throttles import Throttles
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -20,7 +25,15 @@ PAUSE_S: Final = 0.2
 class Moves:
     """The moves of one topic. `sleep` waits while the run continues."""
 
-    def __init__(self, topic: str, *, nodes: Sequence[int], brokers: Brokers, sleep: Callable[[float], None], rng: random.Random) -> None:
+    def __init__(
+        self,
+        topic: str,
+        *,
+        nodes: Sequence[int],
+        brokers: Brokers,
+        sleep: Callable[[float], None],
+        rng: random.Random,
+    ) -> None:
         self._topic = topic
         self._nodes = nodes
         self._brokers = brokers
@@ -30,11 +43,19 @@ class Moves:
         self._throttled = False
 
     def begin(self, *, throttle_bytes_per_s: int | None) -> dict[TopicPartition, tuple[int, ...]]:
-        """Start to move every partition to random nodes, as many as it has replicas. Returns the new replicas."""
+        """Start to move every partition to random nodes, as many as it has replicas.
+
+        Returns the new replicas.
+        """
         before = self._replicas()
-        targets = {key: tuple(self._rng.sample(self._nodes, len(replicas))) for key, replicas in before.items()}
+        targets = {
+            key: tuple(self._rng.sample(self._nodes, len(replicas)))
+            for key, replicas in before.items()
+        }
         if throttle_bytes_per_s is not None:
-            Throttles(self._brokers).limit({key: (before[key], targets[key]) for key in targets}, throttle_bytes_per_s)
+            Throttles(self._brokers).limit(
+                {key: (before[key], targets[key]) for key in targets}, throttle_bytes_per_s
+            )
             self._throttled = True
         successes(alter_reassignments(self._brokers, targets), None)
         self._targets = targets
@@ -45,11 +66,15 @@ class Moves:
         ongoing = list(list_ongoing(self._brokers))
         successes(cancel_ongoing(self._brokers, ongoing), None)
         for key in ongoing:
-            self._targets.pop(key, None)  # It may have ended before it was cancelled: both results are correct.
+            # It may have ended before it was cancelled: both results are correct.
+            self._targets.pop(key, None)
         return len(ongoing)
 
     def wait_until_done(self, *, timeout_s: float) -> None:
-        """Wait for the end of all moves. Raises ClientError after the time-out, or if the replicas are not on the right nodes."""
+        """Wait for the end of all moves.
+
+        Raises ClientError after the time-out, or if the replicas are not on the right nodes.
+        """
         deadline_s = time.monotonic() + timeout_s
         while list_ongoing(self._brokers):
             if time.monotonic() > deadline_s:
@@ -57,7 +82,9 @@ class Moves:
             self._sleep(PAUSE_S)
         while wrong := self._misplaced():
             if time.monotonic() > deadline_s:  # The node that answered may have old metadata.
-                raise ClientError(f"all moves have ended, but replicas are on the wrong nodes: {wrong}")
+                raise ClientError(
+                    f"all moves have ended, but replicas are on the wrong nodes: {wrong}"
+                )
             self._sleep(PAUSE_S)
         if self._throttled:
             Throttles(self._brokers).remove([self._topic])
@@ -65,7 +92,11 @@ class Moves:
 
     def _misplaced(self) -> str:
         found = self._replicas()
-        return ", ".join(f"{key} on {found.get(key)}, not {target}" for key, target in self._targets.items() if found.get(key) != target)
+        return ", ".join(
+            f"{key} on {found.get(key)}, not {target}"
+            for key, target in self._targets.items()
+            if found.get(key) != target
+        )
 
     def _replicas(self) -> dict[TopicPartition, tuple[int, ...]]:
         return assignment_of(self._brokers.retry(lambda: self._brokers.metadata([self._topic])))

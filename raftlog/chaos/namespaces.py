@@ -1,9 +1,12 @@
-"""Network namespaces for the nodes of a chaos run. They need root on Linux, and allow real packet loss, also for clients.
+"""Network namespaces for the nodes of a chaos run.
 
-Each node has its own namespace, and all clients share the one of the run. Each namespace has one interface, a TUN device. This module
-reads and writes the other ends of these devices, like a switch: it drops, delays or forwards each packet by its source, its target and
-the listener of its connection. Nothing is installed in the system, and the namespaces disappear with the last process that uses them.
-(netem, which could do the same, is missing in many kernels.)
+They need root on Linux, and allow real packet loss, also for clients.
+
+Each node has its own namespace, and all clients share the one of the run. Each namespace has one
+interface, a TUN device. This module reads and writes the other ends of these devices, like a
+switch: it drops, delays or forwards each packet by its source, its target and the listener of its
+connection. Nothing is installed in the system, and the namespaces disappear with the last process
+that uses them. (netem, which could do the same, is missing in many kernels.)
 """
 
 from __future__ import annotations
@@ -50,8 +53,9 @@ class _Port:
 class Namespaces(Network):
     """The namespaces of a run, and the switch between them.
 
-    All nodes use `controller_port` for their controller listener. The main thread must create and close this object. Until it is closed,
-    the main thread and all its new threads and processes are in the clients' namespace.
+    All nodes use `controller_port` for their controller listener. The main thread must create and
+    close this object. Until it is closed, the main thread and all its new threads and processes are
+    in the clients' namespace.
     """
 
     def __init__(self, node_ids: Iterable[int], *, controller_port: int, seed: int) -> None:
@@ -60,7 +64,8 @@ class Namespaces(Network):
             raise ClientError(missing)
         super().__init__(seed=seed)
         self._controller_port = controller_port
-        self._due_s: dict[tuple[int, int, str], float] = {}  # When the last delayed packet is delivered. Packets keep their order.
+        # When the last delayed packet is delivered. Packets keep their order.
+        self._due_s: dict[tuple[int, int, str], float] = {}
         self._ports: dict[int, _Port] = {}
         self._home = namespaces.open_current()
         try:
@@ -70,7 +75,9 @@ class Namespaces(Network):
             super().close()
             self._close_files()
             raise ClientError(f"can't create network namespaces: {error}") from None
-        self._by_address = {bytes(map(int, address_of(node_id).split("."))): node_id for node_id in self._ports}
+        self._by_address = {
+            bytes(map(int, address_of(node_id).split("."))): node_id for node_id in self._ports
+        }
         self._call(self._start())
         namespaces.enter(self._ports[CLIENTS_NODE].namespace)
 
@@ -79,7 +86,10 @@ class Namespaces(Network):
             self._loop.add_reader(port.device, self._read_packets, node_id, port.device)
 
     def close(self) -> None:
-        """Return to the original namespace. Processes that still run in the others have no network afterwards."""
+        """Return to the original namespace.
+
+        Processes that still run in the others have no network afterwards.
+        """
         namespaces.enter(self._home)
         super().close()
         self._loop.close()
@@ -135,16 +145,24 @@ class Namespaces(Network):
         return CONTROLLER if self._controller_port in ports else REPLICATION
 
     def _deliver(self, target: int, packet: bytes) -> None:
-        with contextlib.suppress(OSError):  # If the device is full, the packet is lost, as in a real network.
+        # If the device is full, the packet is lost, as in a real network.
+        with contextlib.suppress(OSError):
             os.write(self._ports[target].device, packet)
 
 
 def _make_port(node_id: int) -> _Port:
-    """Create a namespace with one interface, and move the calling thread there. Raises OSError, CalledProcessError."""
+    """Create a namespace with one interface, and move the calling thread there.
+
+    Raises OSError, CalledProcessError.
+    """
     namespaces.enter_new()
     namespace = namespaces.open_current()
     device = namespaces.open_device(INTERFACE)
-    for command in (f"addr add {address_of(node_id)}/24 dev {INTERFACE}", f"link set {INTERFACE} up", "link set lo up"):
+    for command in (
+        f"addr add {address_of(node_id)}/24 dev {INTERFACE}",
+        f"link set {INTERFACE} up",
+        "link set lo up",
+    ):
         subprocess.run(["ip", *command.split()], check=True, capture_output=True)
     return _Port(namespace, device)
 

@@ -23,7 +23,10 @@ RATE_PER_S: Final = 200.0
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The options of a run. With `bootstrap_servers`, it uses an existing cluster, without faults."""
+    """The options of a run.
+
+    With `bootstrap_servers`, it uses an existing cluster, without faults.
+    """
 
     title: str
     rounds: Iterator[Scenario]
@@ -58,22 +61,46 @@ def make_options(
     history: Path | None = None,
     keep: Path | None = None,
 ) -> Options:
-    """Return the options for the scenario with this name or path, for random scenarios, or for an existing cluster. Raises InvalidArgument."""
+    """Return the options for the scenario with this name or path, for random scenarios, or for an
+    existing cluster.
+
+    Raises InvalidArgument.
+    """
     if nodes not in NODE_COUNTS:
         raise InvalidArgument(f"--nodes is 3 or 5, not {nodes}")
     seed = secrets.randbelow(10**6) if seed is None else seed
-    common = Options("", iter(()), seconds, seed, nodes, rate_per_s, in_namespaces=in_namespaces, history=history, keep=keep, copies=copies)
+    common = Options(
+        "",
+        iter(()),
+        seconds,
+        seed,
+        nodes,
+        rate_per_s,
+        in_namespaces=in_namespaces,
+        history=history,
+        keep=keep,
+        copies=copies,
+    )
     if upgrade_from is not None and name is None:
-        raise InvalidArgument("--upgrade-from needs a --scenario that upgrades nodes, such as upgrade")
+        raise InvalidArgument(
+            "--upgrade-from needs a --scenario that upgrades nodes, such as upgrade"
+        )
     if bootstrap is not None:
         if name is not None or at_random or in_namespaces:
-            raise InvalidArgument("--bootstrap excludes --scenario, --random and --network, because an existing cluster gets no faults")
+            raise InvalidArgument(
+                "--bootstrap excludes --scenario, --random and --network, "
+                "because an existing cluster gets no faults"
+            )
         servers = servers_text(parse_servers(bootstrap))
         return replace(common, title=f"{servers}, no faults", bootstrap_servers=servers)
     if at_random == (name is not None):
-        raise InvalidArgument("give either --scenario or --random; `raftlog chaos list` lists the scenarios")
+        raise InvalidArgument(
+            "give either --scenario or --random; `raftlog chaos list` lists the scenarios"
+        )
     if name is None:
-        rounds = random_rounds(list(load_all().values()), random.Random(seed), nodes=nodes, in_namespaces=in_namespaces)
+        rounds = random_rounds(
+            list(load_all().values()), random.Random(seed), nodes=nodes, in_namespaces=in_namespaces
+        )
         return replace(common, title=f"Random faults, {nodes} nodes", rounds=rounds)
     scenario = load(name)
     if nodes < scenario.nodes_min:
@@ -82,10 +109,17 @@ def make_options(
         raise InvalidArgument(f"scenario {scenario.name} {scenario.why_impossible}")
     if scenario.needs_namespaces and not in_namespaces:
         raise InvalidArgument(f"scenario {scenario.name} needs --network namespaces")
-    if (scenario.changes_release and upgrade_from is None) or (upgrade_from is not None and not scenario.may_change_release):
+    if (scenario.changes_release and upgrade_from is None) or (
+        upgrade_from is not None and not scenario.may_change_release
+    ):
         if upgrade_from is None:
-            raise InvalidArgument(f"scenario {scenario.name} needs --upgrade-from, the Python of another release's environment")
-        raise InvalidArgument(f"scenario {scenario.name} does not upgrade nodes, so it can't have --upgrade-from")
+            raise InvalidArgument(
+                f"scenario {scenario.name} needs --upgrade-from, "
+                "the Python of another release's environment"
+            )
+        raise InvalidArgument(
+            f"scenario {scenario.name} does not upgrade nodes, so it can't have --upgrade-from"
+        )
     if upgrade_from is not None and not os.access(upgrade_from, os.X_OK):
         raise InvalidArgument(f"--upgrade-from {upgrade_from} is not a program")
     return replace(

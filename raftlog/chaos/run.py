@@ -1,4 +1,5 @@
-"""A chaos run: start a cluster and clients, repeat rounds of faults, read everything at the end, and check the history.
+"""A chaos run: start a cluster and clients, repeat rounds of faults, read everything at the end,
+and check the history.
 
 run = ChaosRun(make_options("kill-leader", seconds=60), on_event=print)
 if run.run().passed:
@@ -44,10 +45,12 @@ REPLICATION_MAX: Final = 3
 TICK_S: Final = 0.05
 READY_TIMEOUT_S: Final = 90.0
 WARM_UP_TIMEOUT_S: Final = 60.0
-PATIENCE_S: Final = 30.0  # Wait this long beyond the limit of a scenario, to report how long it really took.
+# Wait this long beyond the limit of a scenario, to report how long it really took.
+PATIENCE_S: Final = 30.0
 IN_SYNC_WITHIN_S: Final = 60.0
 CALM_S: Final = 2.0
-CLIENTS_KILLED_EVERY_S: Final = 15.0  # If they copy the topic of an existing cluster, which has no other faults.
+# If they copy the topic of an existing cluster, which has no other faults.
+CLIENTS_KILLED_EVERY_S: Final = 15.0
 READ_LATELY_S: Final = 2.0
 ADMIN_TIMEOUT_S: Final = 30.0  # Nodes may be down, the active controller too.
 
@@ -60,7 +63,8 @@ class Outcome:
     libraries: tuple[str, ...]
     history: Path
     unsure: int
-    from_followers: int | None = None  # Records that were read from followers. None if no client is in a rack.
+    # Records that were read from followers. None if no client is in a rack.
+    from_followers: int | None = None
 
     @property
     def passed(self) -> bool:
@@ -71,13 +75,22 @@ class ChaosRun:
     """One run. Call `run` once."""
 
     def __init__(
-        self, options: Options, *, on_event: Callable[[Event], object] = lambda _: None, on_tick: Callable[[], object] = lambda: None
+        self,
+        options: Options,
+        *,
+        on_event: Callable[[Event], object] = lambda _: None,
+        on_tick: Callable[[], object] = lambda: None,
     ) -> None:
-        """`on_event` gets each fault and problem at once. `on_tick` is called many times a second, and may read `timeline`."""
+        """`on_event` gets each fault and problem at once.
+
+        `on_tick` is called many times a second, and may read `timeline`.
+        """
         self.options, self._on_event, self._on_tick = options, on_event, on_tick
         self.timeline = Timeline()
         self.problems: list[str] = []
-        self.topic = TOPIC if options.bootstrap_servers is None else f"{TOPIC}-{time.time_ns() // 10**6}"
+        self.topic = (
+            TOPIC if options.bootstrap_servers is None else f"{TOPIC}-{time.time_ns() // 10**6}"
+        )
         self.partitions = [f"{self.topic}-{number}" for number in range(PARTITIONS)]
         self.directory = options.keep or Path(tempfile.mkdtemp(prefix="raftlog-chaos-"))
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -91,7 +104,10 @@ class ChaosRun:
         self.faults: Faults | None = None
 
     def run(self) -> Outcome:
-        """Raises ClientError if the run is not possible. Errors of the cluster are in the outcome."""
+        """Raises ClientError if the run is not possible.
+
+        Errors of the cluster are in the outcome.
+        """
         try:
             self._set_up()
             self._rounds()
@@ -129,14 +145,19 @@ class ChaosRun:
             servers, addresses = self.cluster.bootstrap_servers, self.cluster.addresses
         else:
             servers = options.bootstrap_servers
-            addresses = {number: (server.host, server.port) for number, server in enumerate(parse_servers(servers), 1)}
+            addresses = {
+                number: (server.host, server.port)
+                for number, server in enumerate(parse_servers(servers), 1)
+            }
             self.log(f"using the cluster at {servers}, without faults")
         self.watch = TopicWatch(addresses, self.topic)
         if self.cluster is not None:
             self.watch.members = set(self.cluster.nodes)
         self.watch.start()
         if self.cluster is not None:
-            self._until(self._all_brokers_known, what="all nodes to be ready", timeout_s=READY_TIMEOUT_S)
+            self._until(
+                self._all_brokers_known, what="all nodes to be ready", timeout_s=READY_TIMEOUT_S
+            )
         self._create_topics(servers)
         self.fleet = Fleet(
             bootstrap_servers=servers,
@@ -150,10 +171,17 @@ class ChaosRun:
             copies=options.copies,
         )
         missing = "" if len(self.fleet.libraries) > 1 else " (aiokafka is not installed)"
-        self.log(f"starting clients of {' and '.join(self.fleet.libraries)}{missing}: {options.rate_per_s:.0f} writes/s")
+        self.log(
+            f"starting clients of {' and '.join(self.fleet.libraries)}{missing}: "
+            f"{options.rate_per_s:.0f} writes/s"
+        )
         self.fleet.start()
         began_ns = time.monotonic_ns()
-        self._until(lambda: self._resumed_s(began_ns) is not None, what="a first write to each partition", timeout_s=WARM_UP_TIMEOUT_S)
+        self._until(
+            lambda: self._resumed_s(began_ns) is not None,
+            what="a first write to each partition",
+            timeout_s=WARM_UP_TIMEOUT_S,
+        )
         if self.cluster is not None:
             brokers = Brokers(Session(servers, timeout_s=ADMIN_TIMEOUT_S))
             self.faults = Faults(
@@ -164,13 +192,28 @@ class ChaosRun:
                 log=self.log,
                 sleep=self.sleep,
                 replace_clients=self.fleet.replace_all,
-                elect=lambda: connect(ElectionAdmin, brokers).elect_leaders(on_error=lambda *_: None),  # A preferred leader may be down.
-                read_followers=lambda: self.reader.rack_reads.followers(since_ns=time.monotonic_ns() - int(READ_LATELY_S * NS_PER_S)),
-                moves=Moves(self.topic, nodes=list(self.cluster.nodes), brokers=brokers, sleep=self.sleep, rng=random.Random(options.seed)),
+                # A preferred leader may be down.
+                elect=lambda: connect(ElectionAdmin, brokers).elect_leaders(
+                    on_error=lambda *_: None
+                ),
+                read_followers=lambda: self.reader.rack_reads.followers(
+                    since_ns=time.monotonic_ns() - int(READ_LATELY_S * NS_PER_S)
+                ),
+                moves=Moves(
+                    self.topic,
+                    nodes=list(self.cluster.nodes),
+                    brokers=brokers,
+                    sleep=self.sleep,
+                    rng=random.Random(options.seed),
+                ),
             )
 
     def _racks(self) -> list[str]:
-        return [rack_of(node_id) for node_id in self.cluster.nodes] if self.cluster is not None and self.options.in_racks else []
+        return (
+            [rack_of(node_id) for node_id in self.cluster.nodes]
+            if self.cluster is not None and self.options.in_racks
+            else []
+        )
 
     def _all_brokers_known(self) -> bool:
         assert self.watch is not None and self.cluster is not None
@@ -180,8 +223,17 @@ class ChaosRun:
         with Brokers(Session(servers, timeout_s=READY_TIMEOUT_S)) as brokers:
             replicas = min(REPLICATION_MAX, len(brokers.node_ids()))
             configs = {"min.insync.replicas": max(1, replicas - 1)}
-            names = [self.topic, *(copy_topic(self.topic, library) for library in (LIBRDKAFKA, AIOKAFKA) if self.options.copies)]
-            connect(TopicAdmin, brokers).create_topics(names, partitions=PARTITIONS, replication_factor=replicas, configs=configs)
+            names = [
+                self.topic,
+                *(
+                    copy_topic(self.topic, library)
+                    for library in (LIBRDKAFKA, AIOKAFKA)
+                    if self.options.copies
+                ),
+            ]
+            connect(TopicAdmin, brokers).create_topics(
+                names, partitions=PARTITIONS, replication_factor=replicas, configs=configs
+            )
 
     # --- during ---
 
@@ -189,7 +241,9 @@ class ChaosRun:
         self._on_event(self.timeline.event(text))
 
     def sleep(self, seconds: float) -> None:
-        """Wait, and meanwhile read the history and the state of the cluster, call `on_tick`, and report processes that ended unexpectedly."""
+        """Wait, and meanwhile read the history and the state of the cluster, call `on_tick`, and
+        report processes that ended unexpectedly.
+        """
         until_s = time.monotonic() + seconds
         while True:
             self.reader.read_new()
@@ -215,7 +269,10 @@ class ChaosRun:
         deadline_s = time.monotonic() + timeout_s
         while not condition():
             if time.monotonic() > deadline_s:
-                raise ClientError(f"timed out after {timeout_s:.0f} s while waiting for {what}; the logs are in {self.directory}")
+                raise ClientError(
+                    f"timed out after {timeout_s:.0f} s while waiting for {what}; "
+                    f"the logs are in {self.directory}"
+                )
             self.sleep(TICK_S)
 
     def _rounds(self) -> None:
@@ -260,18 +317,36 @@ class ChaosRun:
             took_s = self.reader.longest_silence_s(self.partitions, since_ns=measured_ns)
         self._note_resumption(scenario, measured_ns, took_s, in_sync_s)
         if scenario.reads_resume_within_s is not None:
-            self._check_reads(scenario.name, measured_ns=measured_ns, healed_ns=int(healed_s * NS_PER_S), limit_s=scenario.reads_resume_within_s)
+            self._check_reads(
+                scenario.name,
+                measured_ns=measured_ns,
+                healed_ns=int(healed_s * NS_PER_S),
+                limit_s=scenario.reads_resume_within_s,
+            )
 
     def _check_reads(self, name: str, *, measured_ns: int, healed_ns: int, limit_s: float) -> None:
-        """Check at the end of a round that consumers read from all followers, and how long they could not read. See Scenario."""
+        """Check at the end of a round that consumers read from all followers, and how long they
+        could not read.
+
+        See Scenario.
+        """
         reads, racks, in_sync_ns = self.reader.rack_reads, self._racks(), time.monotonic_ns()
         deadline_s = time.monotonic() + limit_s
-        while (unread := self._unread(in_sync_ns)) or not reads.have_all_read(racks, self.partitions, since_ns=healed_ns):
+        while (unread := self._unread(in_sync_ns)) or not reads.have_all_read(
+            racks, self.partitions, since_ns=healed_ns
+        ):
             if time.monotonic() > deadline_s:
                 break
             self.sleep(TICK_S)
         if unread:
-            self._add_problems([f"{name}: {limit_s:.0f} s after all replicas were in sync, no consumer reads from {named(unread)}"])
+            self._add_problems(
+                [
+                    (
+                        f"{name}: {limit_s:.0f} s after all replicas were in sync, "
+                        f"no consumer reads from {named(unread)}"
+                    )
+                ]
+            )
         silence_s = reads.longest_silence_s(racks, self.partitions, since_ns=measured_ns)
         text = f"longest time in which a rack read nothing from a partition: {silence_s:.1f} s"
         self.log(f"{text} (limit {limit_s:.0f} s)")
@@ -282,12 +357,21 @@ class ChaosRun:
         """The followers from which no consumer has read since this time."""
         assert self.watch is not None
         partitions = self.watch.newest().partitions
-        following = {node_id for partition in partitions for node_id in partition.isr if node_id != partition.leader}
+        following = {
+            node_id
+            for partition in partitions
+            for node_id in partition.isr
+            if node_id != partition.leader
+        }
         return sorted(following - self.reader.rack_reads.followers(since_ns=since_ns).keys())
 
-    def _note_resumption(self, scenario: Scenario, measured_ns: int, took_s: float | None, in_sync_s: float | None) -> None:
+    def _note_resumption(
+        self, scenario: Scenario, measured_ns: int, took_s: float | None, in_sync_s: float | None
+    ) -> None:
         at_s = measured_ns / NS_PER_S - self.timeline.began_s
-        resumption = Resumption(scenario.name, at_s, scenario.writes_resume_within_s, took_s, in_sync_s)
+        resumption = Resumption(
+            scenario.name, at_s, scenario.writes_resume_within_s, took_s, in_sync_s
+        )
         self.timeline.resumptions.append(resumption)
         what = (
             "longest time in which a partition accepted no write"
@@ -297,12 +381,20 @@ class ChaosRun:
         taken = "not in time" if took_s is None else f"{took_s:.1f} s"
         self.log(f"{what}: {taken} (limit {scenario.writes_resume_within_s:.0f} s)")
         if not resumption.in_time:
-            self.problems.append(f"{scenario.name} at {at_s:.0f} s: {what}: {taken}, limit {scenario.writes_resume_within_s:.0f} s")
+            self.problems.append(
+                f"{scenario.name} at {at_s:.0f} s: {what}: {taken}, "
+                f"limit {scenario.writes_resume_within_s:.0f} s"
+            )
         if in_sync_s is None:
-            self.problems.append(f"{scenario.name} at {at_s:.0f} s: not all replicas were in sync {IN_SYNC_WITHIN_S:.0f} s after the repair")
+            self.problems.append(
+                f"{scenario.name} at {at_s:.0f} s: "
+                f"not all replicas were in sync {IN_SYNC_WITHIN_S:.0f} s after the repair"
+            )
 
     def _resumed_s(self, after_ns: int) -> float | None:
-        times = [self.reader.resumed_ns(partition, after_ns=after_ns) for partition in self.partitions]
+        times = [
+            self.reader.resumed_ns(partition, after_ns=after_ns) for partition in self.partitions
+        ]
         known = [time_ns for time_ns in times if time_ns is not None]
         return (max(known) - after_ns) / NS_PER_S if len(known) == len(times) else None
 
@@ -328,11 +420,23 @@ class ChaosRun:
         self.log("stopping the clients")
         self._add_problems(self.fleet.stop(self.sleep))
         self.log("reading all partitions from the beginning")
-        self._add_problems([f"final reads are incomplete: {line}" for line in self.fleet.read_finally(self.sleep)])
+        self._add_problems(
+            [f"final reads are incomplete: {line}" for line in self.fleet.read_finally(self.sleep)]
+        )
         self.log("checking the history")
         verdict = check_history(self.history)
         self.reader.read_new()
         from_followers = self.reader.rack_reads.from_followers if self.options.in_racks else None
         if from_followers == 0:
-            self._add_problems(["no record was read from a follower, so such reads were not tested"])
-        return Outcome(verdict, self.timeline, self.problems, self.fleet.libraries, self.history, self.reader.unsure, from_followers)
+            self._add_problems(
+                ["no record was read from a follower, so such reads were not tested"]
+            )
+        return Outcome(
+            verdict,
+            self.timeline,
+            self.problems,
+            self.fleet.libraries,
+            self.history,
+            self.reader.unsure,
+            from_followers,
+        )

@@ -1,12 +1,13 @@
 """The scenarios of chaos runs, which are .toml files, and the random choice of scenarios.
 
-A scenario is a list of steps, and is repeated until the end of the run. Each step waits, and then does one action. `nodes` names the nodes
-by their role at that moment, or by number:
+A scenario is a list of steps, and is repeated until the end of the run. Each step waits, and then
+does one action. `nodes` names the nodes by their role at that moment, or by number:
 
 leader              leads most partitions              controller                 the active controller
 leader:N            leads partition N                  follower                   leads few partitions, and is not the controller
 random              any node                           read-follower              consumers read most partitions from it as a follower
-coordinator                coordinates most transactions (leads most partitions of __transaction_state)
+coordinator                coordinates most transactions (leads most partitions of
+                           __transaction_state)
 all                 all nodes                          majority                   as many nodes as a majority of voters
 chosen              the nodes of the previous step     majority-with-controller   the same, including the active controller
 """
@@ -35,7 +36,9 @@ DIRECTIONS: Final = ("both", "out", "in")
 MEASURES: Final = ("fault", "cure")
 
 ACTIONS: Final = tuple(name.removeprefix("do_") for name in vars(Faults) if name.startswith("do_"))
-REPAIRS: Final = frozenset({"start", "resume", "heal", "elect", "wait", "wait_moved", "repair_disks"})
+REPAIRS: Final = frozenset(
+    {"start", "resume", "heal", "elect", "wait", "wait_moved", "repair_disks"}
+)
 RELEASE_CHANGES: Final = frozenset({"upgrade", "downgrade"})
 # The actions that some systems can't do: whether this one can, and what they need.
 OF_SOME_SYSTEMS: Final = {
@@ -62,17 +65,21 @@ class Step:
 class Scenario:
     """One scenario file.
 
-    `writes_resume_within_s` limits the time without writes. With the `measure` "fault", that is the longest time during the round in
-    which a partition acknowledged no write. With "cure", for faults that no cluster can survive, it is the time from the last repair
-    until all partitions have acknowledged a new write.
+    `writes_resume_within_s` limits the time without writes. With the `measure` "fault", that is the
+    longest time during the round in which a partition acknowledged no write. With "cure", for
+    faults that no cluster can survive, it is the time from the last repair until all partitions
+    have acknowledged a new write.
 
-    With `reads_resume_within_s`, each node is in a rack of its own, with a consumer that reads from the replica there. It limits the
-    longest time in which such a consumer read nothing from a partition, and the time until consumers read from all followers again
-    after all replicas are in sync.
+    With `reads_resume_within_s`, each node is in a rack of its own, with a consumer that reads from
+    the replica there. It limits the longest time in which such a consumer read nothing from a
+    partition, and the time until consumers read from all followers again after all replicas are in
+    sync.
 
-    With `copies`, clients also copy the topic in transactions, and the copies must equal the original.
+    With `copies`, clients also copy the topic in transactions, and the copies must equal the
+    original.
 
-    `spare_nodes` are brokers that the step `grow` adds. A long scenario has `parts` instead of steps. Each is measured for itself.
+    `spare_nodes` are brokers that the step `grow` adds. A long scenario has `parts` instead of
+    steps. Each is measured for itself.
     """
 
     name: str
@@ -101,13 +108,23 @@ class Scenario:
     @property
     def needs_namespaces(self) -> bool:
         """True if the scenario has faults on the links of clients, which proxies can't have."""
-        return any(step.arguments.get("clients") or step.arguments.get("links") == "clients" for step in self.steps)
+        return any(
+            step.arguments.get("clients") or step.arguments.get("links") == "clients"
+            for step in self.steps
+        )
 
     @property
     def why_impossible(self) -> str | None:
         """The part of the scenario that this system can't run, or None."""
         done = {step.do for part in self.rounds for step in part.steps}
-        return next((why for action, (is_possible, why) in OF_SOME_SYSTEMS.items() if action in done and not is_possible), None)
+        return next(
+            (
+                why
+                for action, (is_possible, why) in OF_SOME_SYSTEMS.items()
+                if action in done and not is_possible
+            ),
+            None,
+        )
 
     @property
     def changes_release(self) -> bool:
@@ -115,11 +132,16 @@ class Scenario:
 
     @property
     def may_change_release(self) -> bool:
-        return self.changes_release or any(step.do == "renew" for part in self.parts for step in part.steps)
+        return self.changes_release or any(
+            step.do == "renew" for part in self.parts for step in part.steps
+        )
 
     @property
     def corrupts(self) -> bool:
-        """True if records are damaged. Fetches are not checked, so a consumer that lags after another fault could get them."""
+        """True if records are damaged.
+
+        Fetches are not checked, so a consumer that lags after another fault could get them.
+        """
         return any(step.do == "corrupt" for step in self.steps)
 
     @property
@@ -131,8 +153,14 @@ class Scenario:
 def load_all() -> dict[str, Scenario]:
     """The built-in scenarios by name."""
     folder = resources.files(__package__) / "scenarios"
-    found = sorted((item for item in folder.iterdir() if item.name.endswith(SCENARIO_SUFFIX)), key=lambda item: item.name)
-    return {item.name.removesuffix(SCENARIO_SUFFIX): parse(item.read_text(encoding="utf-8"), item.name) for item in found}
+    found = sorted(
+        (item for item in folder.iterdir() if item.name.endswith(SCENARIO_SUFFIX)),
+        key=lambda item: item.name,
+    )
+    return {
+        item.name.removesuffix(SCENARIO_SUFFIX): parse(item.read_text(encoding="utf-8"), item.name)
+        for item in found
+    }
 
 
 def load(name: str) -> Scenario:
@@ -144,7 +172,9 @@ def load(name: str) -> Scenario:
             raise file_error(name, error) from None
     scenarios = load_all()
     if name not in scenarios:
-        raise InvalidArgument(f"no such scenario: {name!r}; the scenarios are {', '.join(scenarios)}")
+        raise InvalidArgument(
+            f"no such scenario: {name!r}; the scenarios are {', '.join(scenarios)}"
+        )
     return scenarios[name]
 
 
@@ -153,8 +183,16 @@ def parse(text: str, file_name: str) -> Scenario:
     try:
         raw = tomllib.loads(text)
         settings = {name: str(value) for name, value in raw.pop("settings", {}).items()}
-        parts = [{"about": "", "writes_resume_within_s": raw["writes_resume_within_s"], **part} for part in raw.pop("parts", ())]
-        scenario = _scenario(raw, name=file_name.removesuffix(SCENARIO_SUFFIX), settings=settings, parts=tuple(map(_scenario, parts)))
+        parts = [
+            {"about": "", "writes_resume_within_s": raw["writes_resume_within_s"], **part}
+            for part in raw.pop("parts", ())
+        ]
+        scenario = _scenario(
+            raw,
+            name=file_name.removesuffix(SCENARIO_SUFFIX),
+            settings=settings,
+            parts=tuple(map(_scenario, parts)),
+        )
     except (ValueError, TypeError, KeyError) as error:
         raise ClientError(f"scenario {file_name}: {error}") from None
     return scenario
@@ -164,7 +202,11 @@ def _scenario(raw: dict[str, Any], **more: Any) -> Scenario:
     steps = tuple(_step(dict(item)) for item in raw.pop("steps", ()))
     scenario = Scenario(steps=steps, **raw, **more)
     if bool(steps) == bool(scenario.parts):
-        raise ValueError(f"{scenario.name} has no steps" if not steps else f"{scenario.name} has both steps and parts")
+        raise ValueError(
+            f"{scenario.name} has no steps"
+            if not steps
+            else f"{scenario.name} has both steps and parts"
+        )
     if scenario.measure not in MEASURES:
         raise ValueError(f"measure is one of {', '.join(MEASURES)}, not {scenario.measure!r}")
     return scenario
@@ -179,27 +221,57 @@ def _step(raw: dict[str, Any]) -> Step:
     except TypeError as error:
         raise ValueError(f"action {do!r}: {error}") from None
     if raw.get("links", "all") not in LINK_KINDS or raw.get("direction", "both") not in DIRECTIONS:
-        raise ValueError(f"links are {', '.join(LINK_KINDS)} and direction {', '.join(DIRECTIONS)}, not {raw}")
+        raise ValueError(
+            f"links are {', '.join(LINK_KINDS)} and direction {', '.join(DIRECTIONS)}, not {raw}"
+        )
     return Step(after_s, do, raw)
 
 
-def random_rounds(scenarios: Sequence[Scenario], rng: random.Random, *, nodes: int, in_namespaces: bool = False) -> Iterator[Scenario]:
-    """Choose random scenarios that fit the number of nodes, the network and the system, without racks, upgrades and corruption.
+def random_rounds(
+    scenarios: Sequence[Scenario], rng: random.Random, *, nodes: int, in_namespaces: bool = False
+) -> Iterator[Scenario]:
+    """Choose random scenarios that fit the number of nodes, the network and the system, without
+    racks, upgrades and corruption.
 
     The result is endless. Pauses are made longer or shorter, and some rounds also have slow links.
     """
     able = (
         scenario
         for scenario in scenarios
-        if scenario.nodes_min <= nodes and not scenario.in_racks and not scenario.changes_release and not scenario.parts and not scenario.corrupts
+        if scenario.nodes_min <= nodes
+        and not scenario.in_racks
+        and not scenario.changes_release
+        and not scenario.parts
+        and not scenario.corrupts
     )
-    suitable = [scenario for scenario in able if (in_namespaces or not scenario.needs_namespaces) and scenario.why_impossible is None]
+    suitable = [
+        scenario
+        for scenario in able
+        if (in_namespaces or not scenario.needs_namespaces) and scenario.why_impossible is None
+    ]
     while True:
         scenario = rng.choice(suitable)
-        steps = [Step(round(step.after_s * rng.uniform(0.5, 1.5), 2), step.do, step.arguments) for step in scenario.steps]
+        steps = [
+            Step(round(step.after_s * rng.uniform(0.5, 1.5), 2), step.do, step.arguments)
+            for step in scenario.steps
+        ]
         limit_s = scenario.writes_resume_within_s
         if rng.random() < SLOW_ROUNDS_SHARE:
-            steps.insert(0, Step(0.0, "slow", {"delay_ms": rng.randint(5, 60), "jitter_ms": rng.randint(0, 40)}))
+            steps.insert(
+                0,
+                Step(
+                    0.0, "slow", {"delay_ms": rng.randint(5, 60), "jitter_ms": rng.randint(0, 40)}
+                ),
+            )
             steps.append(Step(1.0, "heal"))
             limit_s *= 2
-        yield Scenario(scenario.name, scenario.title, scenario.about, tuple(steps), limit_s, scenario.measure, scenario.nodes_min, scenario.minutes)
+        yield Scenario(
+            scenario.name,
+            scenario.title,
+            scenario.about,
+            tuple(steps),
+            limit_s,
+            scenario.measure,
+            scenario.nodes_min,
+            scenario.minutes,
+        )

@@ -1,4 +1,7 @@
-"""The timeline of a chaos run: faults, acknowledged writes per second, leaders and ISRs. The view and the report draw it."""
+"""The timeline of a chaos run: faults, acknowledged writes per second, leaders and ISRs.
+
+The view and the report draw it.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,10 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class Resumption:
-    """How long a round was without writes, as its scenario measures it. `took_s` is None if writes did not resume in time."""
+    """How long a round was without writes, as its scenario measures it.
+
+    `took_s` is None if writes did not resume in time.
+    """
 
     scenario: str
     at_s: float
@@ -58,7 +64,8 @@ class Timeline:
     events: list[Event] = field(default_factory=list)
     samples: list[Sample] = field(default_factory=list)
     resumptions: list[Resumption] = field(default_factory=list)
-    acknowledged: dict[int, int] = field(default_factory=dict)  # In each second of the monotonic clock.
+    # In each second of the monotonic clock.
+    acknowledged: dict[int, int] = field(default_factory=dict)
 
     def now_s(self) -> float:
         return time.monotonic() - self.began_s
@@ -89,4 +96,8 @@ class Timeline:
 
 
 def _shown(view: TopicView) -> object:
-    return (view.controller, view.brokers, [(partition.leader, partition.isr) for partition in view.partitions])
+    return (
+        view.controller,
+        view.brokers,
+        [(partition.leader, partition.isr) for partition in view.partitions],
+    )

@@ -1,6 +1,7 @@
 """The leaders and ISRs of the topic of a chaos run. One thread for each node requests them.
 
-Nodes that were cut off or paused have old data. So the newest answer is the one with the highest leader epochs.
+Nodes that were cut off or paused have old data. So the newest answer is the one with the highest
+leader epochs.
 """
 
 from __future__ import annotations
@@ -45,12 +46,19 @@ class TopicView:
 
     @property
     def age_key(self) -> tuple[int, int, float]:
-        return (self.quorum_epoch, sum(partition.leader_epoch for partition in self.partitions), self.seen_s)
+        return (
+            self.quorum_epoch,
+            sum(partition.leader_epoch for partition in self.partitions),
+            self.seen_s,
+        )
 
     @property
     def all_in_sync(self) -> bool:
         """True if all partitions have a leader and all their replicas are in sync, in all topics."""
-        whole = all(len(partition.isr) == partition.replicas and partition.leader >= 0 for partition in self.partitions)
+        whole = all(
+            len(partition.isr) == partition.replicas and partition.leader >= 0
+            for partition in self.partitions
+        )
         return bool(self.partitions) and whole and self.other_in_sync
 
     def leads(self, node_id: int) -> int:
@@ -64,12 +72,15 @@ class TopicWatch:
         self._addresses = addresses
         self.topic = topic
         self._views: dict[int, TopicView] = {}
-        self.members = set(addresses)  # The nodes that should run. Others are asked too, but need not answer.
+        # The nodes that should run. Others are asked too, but need not answer.
+        self.members = set(addresses)
         self._stop = threading.Event()
 
     def start(self) -> None:
         for node_id in self._addresses:
-            threading.Thread(target=self._run, args=(node_id,), name=f"watch {node_id}", daemon=True).start()
+            threading.Thread(
+                target=self._run, args=(node_id,), name=f"watch {node_id}", daemon=True
+            ).start()
 
     def close(self) -> None:
         self._stop.set()
@@ -81,9 +92,14 @@ class TopicWatch:
         return max(fresh, key=lambda view: view.age_key, default=TopicView())
 
     def agree_since(self, moment_s: float) -> bool:
-        """True if all nodes have answered since this time, and agree that all nodes are live and all replicas in sync."""
+        """True if all nodes have answered since this time, and agree that all nodes are live and
+        all replicas in sync.
+        """
         views = [self._views.get(node_id, TopicView()) for node_id in sorted(self.members)]
-        return all(view.seen_s >= moment_s and view.all_in_sync and view.brokers >= self.members for view in views)
+        return all(
+            view.seen_s >= moment_s and view.all_in_sync and view.brokers >= self.members
+            for view in views
+        )
 
     def _run(self, node_id: int) -> None:
         client: WireClient | None = None
@@ -101,13 +117,17 @@ class TopicWatch:
     def _look(self, client: WireClient) -> TopicView:
         # The time of the request: a paused node answers later, with old data.
         asked_s = time.monotonic()
-        metadata = client.request(ApiKey.METADATA, {"topics": None, "allow_auto_topic_creation": False})
+        metadata = client.request(
+            ApiKey.METADATA, {"topics": None, "allow_auto_topic_creation": False}
+        )
         controller, epoch = int(metadata.controller_id), -1
         with contextlib.suppress(ClientError):
             quorum = describe_quorum(client)
             controller, epoch = quorum.leader_id, quorum.leader_epoch
         found = {topic.name: topic.partitions for topic in metadata.topics}
-        partitions = sorted(found.pop(self.topic, ()), key=lambda partition: partition.partition_index)
+        partitions = sorted(
+            found.pop(self.topic, ()), key=lambda partition: partition.partition_index
+        )
         coordinators = tuple(partition.leader_id for partition in found.get(TRANSACTION_TOPIC, ()))
         others = [partition for topic in found.values() for partition in topic]
         return TopicView(
@@ -117,9 +137,16 @@ class TopicWatch:
             brokers=frozenset(broker.node_id for broker in metadata.brokers),
             partitions=tuple(map(_partition, partitions)),
             coordinators=coordinators,
-            other_in_sync=all(len(partition.isr_nodes) == len(partition.replica_nodes) for partition in others),
+            other_in_sync=all(
+                len(partition.isr_nodes) == len(partition.replica_nodes) for partition in others
+            ),
         )
 
 
 def _partition(found: Any) -> PartitionView:
-    return PartitionView(found.leader_id, found.leader_epoch, tuple(sorted(found.isr_nodes)), len(found.replica_nodes))
+    return PartitionView(
+        found.leader_id,
+        found.leader_epoch,
+        tuple(sorted(found.isr_nodes)),
+        len(found.replica_nodes),
+    )

@@ -8,5 +8,6 @@ interrupts.py     delays Ctrl-C until a step is complete                  files.
 pairs.py, time_arguments.py    parse NAME=VALUE, times and durations
 default_cluster.py    which cluster is meant if none is named
 
-The blocking client takes its numbers from `raftlog.codes`, and imports `raftlog.protocol` only for the first request: that import is slow.
+The blocking client takes its numbers from `raftlog.codes`, and imports `raftlog.protocol` only for
+the first request: that import is slow.
 """

@@ -1,4 +1,7 @@
-"""The client for programs with an event loop: the schema registry and the test kit. `brokers.py` is the blocking one."""
+"""The client for programs with an event loop: the schema registry and the test kit.
+
+`brokers.py` is the blocking one.
+"""
 
 from __future__ import annotations
 
@@ -35,25 +38,41 @@ VERSIONS_MAX: Final[Mapping[int, int]] = {
 class AsyncBrokers:
     """Opens a connection when it is first needed, and keeps it until `close`.
 
-    It repeats no request, but looks for the leader again after an error. Methods raise PeerUnreachable if the cluster does not answer, and
-    ApiError if it refuses. A broker answers the requests of one connection in order, so each `lane` has its own connections.
+    It repeats no request, but looks for the leader again after an error. Methods raise
+    PeerUnreachable if the cluster does not answer, and ApiError if it refuses. A broker answers the
+    requests of one connection in order, so each `lane` has its own connections.
     """
 
-    def __init__(self, servers: str, *, client_id: str, timeout_ms: int, login: Login | None) -> None:
+    def __init__(
+        self, servers: str, *, client_id: str, timeout_ms: int, login: Login | None
+    ) -> None:
         self.cluster_id = ""  # Known after the first `metadata`, like the addresses.
         self.addresses: dict[NodeId, tuple[str, int]] = {}
-        self._servers, self._client_id, self._timeout_ms, self._login = servers, client_id, timeout_ms, login
+        self._servers, self._client_id, self._timeout_ms, self._login = (
+            servers,
+            client_id,
+            timeout_ms,
+            login,
+        )
         self._leaders: dict[TopicPartition, NodeId] = {}
-        self._connections: dict[tuple[NodeId | None, Hashable], PeerConnection] = {}  # None is the bootstrap server that answered.
-        self._opening: defaultdict[tuple[NodeId | None, Hashable], asyncio.Lock] = defaultdict(asyncio.Lock)
+        # None is the bootstrap server that answered.
+        self._connections: dict[tuple[NodeId | None, Hashable], PeerConnection] = {}
+        self._opening: defaultdict[tuple[NodeId | None, Hashable], asyncio.Lock] = defaultdict(
+            asyncio.Lock
+        )
 
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
         while self._connections:
             self._connections.popitem()[1].close()
 
-    async def connection(self, node_id: NodeId | None = None, *, lane: Hashable = None, client_id: str | None = None) -> PeerConnection:
-        """Return the connection to a broker of `addresses`, or to any broker if `node_id` is None. `client_id` overrides the usual one."""
+    async def connection(
+        self, node_id: NodeId | None = None, *, lane: Hashable = None, client_id: str | None = None
+    ) -> PeerConnection:
+        """Return the connection to a broker of `addresses`, or to any broker if `node_id` is None.
+
+        `client_id` overrides the usual one.
+        """
         key = node_id, lane
         async with self._opening[key]:
             if not self._is_open(node_id, lane):
@@ -62,7 +81,9 @@ class AsyncBrokers:
                 if node_id is None:
                     self._connections[key] = await connect(self._servers, **options)
                 elif node_id in self.addresses:
-                    self._connections[key] = await PeerConnection.open(OsNetwork(), *self.addresses[node_id], **options)
+                    self._connections[key] = await PeerConnection.open(
+                        OsNetwork(), *self.addresses[node_id], **options
+                    )
                 else:
                     raise PeerUnreachable(f"broker {node_id} is not available")
             return self._connections[key]
@@ -71,18 +92,32 @@ class AsyncBrokers:
         known = self._connections.get((node_id, lane))
         return known is not None and not known.closed
 
-    async def ask(self, api_key: int, fields: Mapping[str, Any], *, node_id: NodeId | None = None, lane: Hashable = None) -> Fields:
+    async def ask(
+        self,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        node_id: NodeId | None = None,
+        lane: Hashable = None,
+    ) -> Fields:
         """Send a request to one broker, or to any broker if `node_id` is None."""
         try:
             opened = await self.connection(node_id, lane=lane)
             version = opened.version_of(api_key)
-            return await opened.request(api_key, fields, version=min(version, VERSIONS_MAX.get(api_key, version)), timeout_ms=self._timeout_ms)
+            return await opened.request(
+                api_key,
+                fields,
+                version=min(version, VERSIONS_MAX.get(api_key, version)),
+                timeout_ms=self._timeout_ms,
+            )
         except PeerUnreachable:
             self._forget_leaders()
             raise
 
     def _forget_leaders(self) -> None:
-        """Leave the bootstrap server, too: it may be the broker that has failed, or its metadata may be out of date."""
+        """Leave the bootstrap server, too: it may be the broker that has failed, or its metadata
+        may be out of date.
+        """
         self._leaders.clear()
         first = self._connections.pop((None, None), None)
         if first is not None:
@@ -96,17 +131,26 @@ class AsyncBrokers:
         return answer
 
     async def leader(self, partition: TopicPartition, *, lane: Hashable = None) -> NodeId:
-        """Return the leader of a partition. It is looked up again unless the lane has a connection to it."""
+        """Return the leader of a partition.
+
+        It is looked up again unless the lane has a connection to it.
+        """
         if not self._is_open(self._leaders.get(partition, NO_NODE), lane):
             answer = await self.metadata([partition.topic])
             self.check(answer.topics[0].error_code, about=f"topic {partition.topic}")
         if self._leaders.get(partition, NO_NODE) == NO_NODE:
-            self.check(ErrorCode.leader_not_available, "it has no leader at the moment", about=partition)
+            self.check(
+                ErrorCode.leader_not_available, "it has no leader at the moment", about=partition
+            )
         return self._leaders[partition]
 
     async def coordinator(self, key: str, key_type: int = lookups.GROUP) -> NodeId:
-        """Return the coordinator of a group or a transactional id, or NO_NODE if the cluster names none."""
-        found = lookups.coordinator_in(await self.ask(ApiKey.FIND_COORDINATOR, lookups.coordinator_request(key, key_type)))
+        """Return the coordinator of a group or a transactional id, or NO_NODE if the cluster names
+        none.
+        """
+        found = lookups.coordinator_in(
+            await self.ask(ApiKey.FIND_COORDINATOR, lookups.coordinator_request(key, key_type))
+        )
         return NO_NODE if found.error_code else int(found.node_id)
 
     def check(self, code: int, message: str | None = None, *, about: object) -> None:
@@ -117,24 +161,70 @@ class AsyncBrokers:
                 self._forget_leaders()
             raise type(error)(f"{about}: {message or error}")
 
-    async def configs(self, kind: int, names: Sequence[str], keys: Sequence[str] | None = None, **route: Any) -> Sequence[Fields]:
-        """Return a result with an error code and the configs for each resource. `route` has the options of `ask`."""
-        resources = [{"resource_type": kind, "resource_name": name, "configuration_keys": keys} for name in names]
-        request = {"resources": resources, "include_synonyms": False, "include_documentation": False}
+    async def configs(
+        self, kind: int, names: Sequence[str], keys: Sequence[str] | None = None, **route: Any
+    ) -> Sequence[Fields]:
+        """Return a result with an error code and the configs for each resource.
+
+        `route` has the options of `ask`.
+        """
+        resources = [
+            {"resource_type": kind, "resource_name": name, "configuration_keys": keys}
+            for name in names
+        ]
+        request = {
+            "resources": resources,
+            "include_synonyms": False,
+            "include_documentation": False,
+        }
         return tuple((await self.ask(ApiKey.DESCRIBE_CONFIGS, request, **route)).results)
 
-    async def offset(self, partition: TopicPartition, time_ms: int, *, is_committed: bool = False) -> Offset:
-        """Return the offset at a time, or at EARLIEST or LATEST. If `is_committed`, a partition ends before its first open transaction."""
-        wanted = {"partition_index": partition.partition, "current_leader_epoch": -1, "timestamp": time_ms}
-        request = {"replica_id": NO_NODE, "isolation_level": int(is_committed), "topics": [{"name": partition.topic, "partitions": [wanted]}]}
-        found = (await self.ask(ApiKey.LIST_OFFSETS, request, node_id=await self.leader(partition))).topics[0].partitions[0]
+    async def offset(
+        self, partition: TopicPartition, time_ms: int, *, is_committed: bool = False
+    ) -> Offset:
+        """Return the offset at a time, or at EARLIEST or LATEST.
+
+        If `is_committed`, a partition ends before its first open transaction.
+        """
+        wanted = {
+            "partition_index": partition.partition,
+            "current_leader_epoch": -1,
+            "timestamp": time_ms,
+        }
+        request = {
+            "replica_id": NO_NODE,
+            "isolation_level": int(is_committed),
+            "topics": [{"name": partition.topic, "partitions": [wanted]}],
+        }
+        found = (
+            (await self.ask(ApiKey.LIST_OFFSETS, request, node_id=await self.leader(partition)))
+            .topics[0]
+            .partitions[0]
+        )
         self.check(found.error_code, about=partition)
         return int(found.offset)
 
-    async def fetch(self, partition: TopicPartition, offset: Offset, *, size_bytes: int, is_committed: bool = False) -> memoryview:
-        """Return batches from an offset on. If there are none, it waits a moment, in a lane of its own."""
-        request = lookups.fetch_request(partition, offset, size_bytes=size_bytes, is_committed=is_committed)
-        answer = await self.ask(ApiKey.FETCH, request, node_id=await self.leader(partition, lane=ApiKey.FETCH), lane=ApiKey.FETCH)
+    async def fetch(
+        self,
+        partition: TopicPartition,
+        offset: Offset,
+        *,
+        size_bytes: int,
+        is_committed: bool = False,
+    ) -> memoryview:
+        """Return batches from an offset on.
+
+        If there are none, it waits a moment, in a lane of its own.
+        """
+        request = lookups.fetch_request(
+            partition, offset, size_bytes=size_bytes, is_committed=is_committed
+        )
+        answer = await self.ask(
+            ApiKey.FETCH,
+            request,
+            node_id=await self.leader(partition, lane=ApiKey.FETCH),
+            lane=ApiKey.FETCH,
+        )
         self.check(answer.error_code, about=partition)
         found = answer.responses[0].partitions[0]
         self.check(found.error_code, about=partition)
@@ -143,6 +233,10 @@ class AsyncBrokers:
     async def produce(self, partition: TopicPartition, batch: bytes) -> Offset:
         """Append a batch, and return its offset when all in-sync replicas have it."""
         request = lookups.produce_request(partition, batch, timeout_ms=self._timeout_ms)
-        done = (await self.ask(ApiKey.PRODUCE, request, node_id=await self.leader(partition))).responses[0].partition_responses[0]
+        done = (
+            (await self.ask(ApiKey.PRODUCE, request, node_id=await self.leader(partition)))
+            .responses[0]
+            .partition_responses[0]
+        )
         self.check(done.error_code, done.error_message, about=partition)
         return int(done.base_offset)

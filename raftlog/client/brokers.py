@@ -1,6 +1,9 @@
-"""Connections to the brokers of a cluster. Each request goes to the broker that can answer it, and is repeated if that one has just changed.
+"""Connections to the brokers of a cluster.
 
-Used instead of confluent-kafka's AdminClient, which lacks many requests. Works with any Kafka cluster, because versions are negotiated.
+Each request goes to the broker that can answer it, and is repeated if that one has just changed.
+
+Used instead of confluent-kafka's AdminClient, which lacks many requests. Works with any Kafka
+cluster, because versions are negotiated.
 """
 
 from __future__ import annotations
@@ -18,7 +21,14 @@ from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.text.addresses import Server
 
 from .errors import ClientError, Refused, Unreachable
-from .lookups import GROUP, addresses_in, coordinator_in, coordinator_request, leaders_in, metadata_request
+from .lookups import (
+    GROUP,
+    addresses_in,
+    coordinator_in,
+    coordinator_request,
+    leaders_in,
+    metadata_request,
+)
 from .session import CONNECT_TIMEOUT_S_MAX, RETRY_PAUSE_S, Session
 from .wire import WireClient, check, error_of
 
@@ -26,7 +36,8 @@ if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
 
 SEVERAL_COORDINATORS_VERSION: Final = 4
-SERVER_SHARE: Final = 0.8  # The part of our time-out that the server may use: its answer must arrive before ours ends.
+# The part of our time-out that the server may use: its answer must arrive before ours ends.
+SERVER_SHARE: Final = 0.8
 
 RETRIABLE_CODES: Final = frozenset(
     {
@@ -47,19 +58,25 @@ NO_PARTITION: Final = Refused(Code.UNKNOWN_TOPIC_OR_PARTITION, "no such partitio
 NO_LEADER: Final = Refused(Code.LEADER_NOT_AVAILABLE, "no leader at the moment")
 
 T = TypeVar("T")
-Leaders: TypeAlias = Mapping[TopicPartition, int | ClientError]  # The id of a node, or why there is none.
+# The id of a node, or why there is none.
+Leaders: TypeAlias = Mapping[TopicPartition, int | ClientError]
 
 
 class Brokers:
-    """Opens a connection when it is first needed and keeps it until `close`. Threads share the connections; other processes open their own."""
+    """Opens a connection when it is first needed and keeps it until `close`.
+
+    Threads share the connections; other processes open their own.
+    """
 
     def __init__(self, session: Session) -> None:
         self.timeout_s = self.retry_s = session.timeout_s
         self.session = session
-        self._clients: dict[int | None, WireClient] = {}  # By node id; None is the server that answers for all: see `_connect_to_any`.
+        # By node id; None is the server that answers for all: see `_connect_to_any`.
+        self._clients: dict[int | None, WireClient] = {}
         self._addresses: dict[int, tuple[str, int]] = {}
         self._cluster_id: str | None = None  # The cluster to which the addresses belong.
-        self._silent: list[tuple[str, int]] = []  # The servers that have failed to answer, the latest last.
+        # The servers that have failed to answer, the latest last.
+        self._silent: list[tuple[str, int]] = []
         self._lock = threading.RLock()
         self._process_id = os.getpid()
 
@@ -92,9 +109,12 @@ class Brokers:
         version_max: int | None = None,
         repeatable: bool = True,
     ) -> Fields:
-        """Send a request to one broker, or to any broker if `node_id` is None. Raises Unreachable, ClientError.
+        """Send a request to one broker, or to any broker if `node_id` is None.
 
-        If a request is not `repeatable`, a lost response is no reason for `retry` to send it again, because it may have been carried out.
+        Raises Unreachable, ClientError.
+
+        If a request is not `repeatable`, a lost response is no reason for `retry` to send it again,
+        because it may have been carried out.
         """
         client = self.client(node_id)
         client.supported_versions()
@@ -105,8 +125,13 @@ class Brokers:
                 raise
             raise ClientError(f"{error}; the request may have been carried out") from None
 
-    def ask_all(self, api_key: int, fields: Mapping[str, Any], *, version_min: int = 0) -> dict[int, Fields]:
-        """Return the answer of each live broker. One that fails is asked again until it is no longer live. Raises ClientError."""
+    def ask_all(
+        self, api_key: int, fields: Mapping[str, Any], *, version_min: int = 0
+    ) -> dict[int, Fields]:
+        """Return the answer of each live broker.
+
+        One that fails is asked again until it is no longer live. Raises ClientError.
+        """
 
         def ask(node_id: int) -> Fields:
             answer = self.ask(api_key, fields, node_id=node_id, version_min=version_min)
@@ -116,8 +141,12 @@ class Brokers:
         return self.retry(lambda: {node_id: ask(node_id) for node_id in self.node_ids()})
 
     def client(self, node_id: int | None = None) -> WireClient:
-        """The connection to one broker, or to any broker if `node_id` is None. Raises Unreachable, ClientError."""
-        if self._process_id != os.getpid():  # After a fork, the parent would get some of our responses.
+        """The connection to one broker, or to any broker if `node_id` is None.
+
+        Raises Unreachable, ClientError.
+        """
+        # After a fork, the parent would get some of our responses.
+        if self._process_id != os.getpid():
             self._lock, self._process_id = threading.RLock(), os.getpid()
             self.close()
         with self._lock:
@@ -126,44 +155,78 @@ class Brokers:
                 if node_id is None and client is not None and client.has_timed_out:
                     self._note_silent(client.server)
                 self._forget(node_id)
-                client = self._clients[node_id] = self._connect_to_any() if node_id is None else self._connect_to(node_id)
+                client = self._clients[node_id] = (
+                    self._connect_to_any() if node_id is None else self._connect_to(node_id)
+                )
             return client
 
     def _open(self, address: tuple[str, int], *, timeout_s: float) -> WireClient:
-        return WireClient(*address, timeout_s=timeout_s, login=self.session.login, config_argument=self.session.config_argument)
+        return WireClient(
+            *address,
+            timeout_s=timeout_s,
+            login=self.session.login,
+            config_argument=self.session.config_argument,
+        )
 
     def _connect_to(self, node_id: int) -> WireClient:
         address = self._address(node_id)
         try:
             return self._open(address, timeout_s=self.timeout_s)
         except Unreachable as error:
-            raise Unreachable(f"broker {node_id} can't be reached at the address that it advertises, {error}") from None
+            raise Unreachable(
+                f"broker {node_id} can't be reached at the address that it advertises, {error}"
+            ) from None
 
     def _connect_to_any(self) -> WireClient:
-        """Connect to a bootstrap server. If none answers, a known broker replaces them, as in Kafka's clients.
+        """Connect to a bootstrap server.
 
-        A frozen server still accepts connections. So each server gets a short trial first, if there are others.
+        If none answers, a known broker replaces them, as in Kafka's clients.
+
+        A frozen server still accepts connections. So each server gets a short trial first, if there
+        are others.
         """
         given = self._bootstrap_servers()
-        known = [address for address in self._addresses.values() if address not in given] if self._cluster_id else []
+        known = (
+            [address for address in self._addresses.values() if address not in given]
+            if self._cluster_id
+            else []
+        )
         trial_s = min(self.timeout_s / (len(given) + len(known)), CONNECT_TIMEOUT_S_MAX)
         if known:
             deadline_s = time.monotonic() + self.timeout_s
-            for server in sorted(given + known, key=lambda server: self._silent.index(server) if server in self._silent else -1):
-                if time.monotonic() < deadline_s and (client := self._trial(server, trial_s, is_given=server in given)):
+            for server in sorted(
+                given + known,
+                key=lambda server: self._silent.index(server) if server in self._silent else -1,
+            ):
+                if time.monotonic() < deadline_s and (
+                    client := self._trial(server, trial_s, is_given=server in given)
+                ):
                     return client
-        while (server := self.session.reach(last=[each for each in self._silent if each in given])) not in self._silent and len(given) > 1:
+        while (
+            server := self.session.reach(last=[each for each in self._silent if each in given])
+        ) not in self._silent and len(given) > 1:
             if client := self._trial(server, trial_s, is_given=True):
                 return client
         return self._open(server, timeout_s=self.timeout_s)
 
-    def _trial(self, server: tuple[str, int], timeout_s: float, *, is_given: bool) -> WireClient | None:
-        """Return a connection if the server answers in time. Unless the user gave its address, it must still belong to the same cluster."""
+    def _trial(
+        self, server: tuple[str, int], timeout_s: float, *, is_given: bool
+    ) -> WireClient | None:
+        """Return a connection if the server answers in time.
+
+        Unless the user gave its address, it must still belong to the same cluster.
+        """
         try:
             with ExitStack() as unless_used:
                 client = unless_used.enter_context(self._open(server, timeout_s=timeout_s))
                 client.supported_versions()
-                if is_given or getattr(client.request(ApiKey.METADATA, metadata_request(())), "cluster_id", None) == self._cluster_id:
+                if (
+                    is_given
+                    or getattr(
+                        client.request(ApiKey.METADATA, metadata_request(())), "cluster_id", None
+                    )
+                    == self._cluster_id
+                ):
                     unless_used.pop_all()
                     client.timeout_s = self.timeout_s
                     return client
@@ -180,19 +243,30 @@ class Brokers:
         return [(server.host, server.port) for server in self.session.servers]
 
     def live_session(self) -> Session:
-        """Return the session for clients with their own connections. If a known broker replaces the bootstrap servers, it has that broker.
+        """Return the session for clients with their own connections.
+
+        If a known broker replaces the bootstrap servers, it has that broker.
 
         The bootstrap servers are left out then: another cluster may have taken their addresses.
         """
         with suppress(Unreachable):
-            if self._cluster_id and (server := self.client().server) not in self._bootstrap_servers():
+            if (
+                self._cluster_id
+                and (server := self.client().server) not in self._bootstrap_servers()
+            ):
                 return replace(self.session, bootstrap_servers=str(Server(*server)))
         return self.session
 
     def metadata(self, topics: Iterable[str] | None = None, *, may_create: bool = False) -> Fields:
-        """The metadata of these topics, or of all if None. `may_create` creates missing topics if auto.create.topics.enable allows it."""
+        """The metadata of these topics, or of all if None.
+
+        `may_create` creates missing topics if auto.create.topics.enable allows it.
+        """
         answer = self.ask(ApiKey.METADATA, metadata_request(topics, may_create=may_create))
-        self._addresses, self._cluster_id = addresses_in(answer), getattr(answer, "cluster_id", None)
+        self._addresses, self._cluster_id = (
+            addresses_in(answer),
+            getattr(answer, "cluster_id", None),
+        )
         return answer
 
     def node_ids(self) -> list[int]:
@@ -200,19 +274,33 @@ class Brokers:
         return sorted(broker.node_id for broker in self.metadata(()).brokers)
 
     def ask_controller(
-        self, api_key: int, fields: Mapping[str, Any], *, version_min: int = 0, repeatable: bool = True, at_bootstrap: bool = False
+        self,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        version_min: int = 0,
+        repeatable: bool = True,
+        at_bootstrap: bool = False,
     ) -> Fields:
-        """Send a request to the broker that metadata names as the controller. In KRaft, that is any broker, which forwards the request.
+        """Send a request to the broker that metadata names as the controller.
+
+        In KRaft, that is any broker, which forwards the request.
 
         See `ask` for `repeatable`.
-        With `at_bootstrap`, the broker that answers our other requests forwards it, so those requests see the change.
+        With `at_bootstrap`, the broker that answers our other requests forwards it, so those
+        requests see the change.
         """
 
         def ask() -> Fields:
             controller = self.metadata(()).controller_id
-            can_forward = at_bootstrap and ApiKey.DESCRIBE_QUORUM in self.client().supported_versions()  # Brokers with ZooKeeper do not.
+            # Brokers with ZooKeeper do not.
+            can_forward = (
+                at_bootstrap and ApiKey.DESCRIBE_QUORUM in self.client().supported_versions()
+            )
             node_id = controller if controller >= 0 and not can_forward else None
-            answer = self.ask(api_key, fields, node_id=node_id, version_min=version_min, repeatable=repeatable)
+            answer = self.ask(
+                api_key, fields, node_id=node_id, version_min=version_min, repeatable=repeatable
+            )
             if getattr(answer, "error_code", 0) in RETRIABLE_CODES:
                 check(answer.error_code, getattr(answer, "error_message", None))
             return answer
@@ -220,28 +308,63 @@ class Brokers:
         return self.retry(ask)
 
     def coordinator(self, key: str, key_type: int = GROUP) -> tuple[int, str, int]:
-        """The id, host and port of the coordinator of a group or a transactional id. Raises Refused, Unreachable."""
-        found = coordinator_in(self.ask(ApiKey.FIND_COORDINATOR, coordinator_request(key, key_type)))
-        check(found.error_code, found.error_message, about=f"{'group' if key_type == GROUP else 'transactional id'} {key}")
+        """The id, host and port of the coordinator of a group or a transactional id.
+
+        Raises Refused, Unreachable.
+        """
+        found = coordinator_in(
+            self.ask(ApiKey.FIND_COORDINATOR, coordinator_request(key, key_type))
+        )
+        check(
+            found.error_code,
+            found.error_message,
+            about=f"{'group' if key_type == GROUP else 'transactional id'} {key}",
+        )
         self._addresses[found.node_id] = (found.host, found.port)
         return found.node_id, found.host, found.port
 
     def coordinators(self, groups: Sequence[str]) -> dict[str, int]:
-        """The id of each group's coordinator, with one request if the cluster allows that. Raises Refused, Unreachable."""
-        if len(groups) < 2 or self.client().supported_versions()[ApiKey.FIND_COORDINATOR][1] < SEVERAL_COORDINATORS_VERSION:
+        """The id of each group's coordinator, with one request if the cluster allows that.
+
+        Raises Refused, Unreachable.
+        """
+        if (
+            len(groups) < 2
+            or self.client().supported_versions()[ApiKey.FIND_COORDINATOR][1]
+            < SEVERAL_COORDINATORS_VERSION
+        ):
             return {group: self.coordinator(group)[0] for group in groups}
-        answer = self.ask(ApiKey.FIND_COORDINATOR, {"key_type": GROUP, "coordinator_keys": groups}, version_min=SEVERAL_COORDINATORS_VERSION)
+        answer = self.ask(
+            ApiKey.FIND_COORDINATOR,
+            {"key_type": GROUP, "coordinator_keys": groups},
+            version_min=SEVERAL_COORDINATORS_VERSION,
+        )
         for found in answer.coordinators:
             check(found.error_code, found.error_message, about=f"group {found.key}")
             self._addresses[found.node_id] = (found.host, found.port)
         return {found.key: found.node_id for found in answer.coordinators}
 
-    def ask_coordinator(self, key: str, api_key: int, fields: Mapping[str, Any], *, key_type: int = GROUP, version_max: int | None = None) -> Fields:
-        """Send a request to the coordinator of a key. `check` the answer inside `retry`: the coordinator may be moving."""
-        return self.ask(api_key, fields, node_id=self.coordinator(key, key_type)[0], version_max=version_max)
+    def ask_coordinator(
+        self,
+        key: str,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        key_type: int = GROUP,
+        version_max: int | None = None,
+    ) -> Fields:
+        """Send a request to the coordinator of a key.
+
+        `check` the answer inside `retry`: the coordinator may be moving.
+        """
+        return self.ask(
+            api_key, fields, node_id=self.coordinator(key, key_type)[0], version_max=version_max
+        )
 
     def retry(self, ask: Callable[[], T]) -> T:
-        """Call `ask`, and call it again for `retry_s` while a leader, coordinator or connection is changing."""
+        """Call `ask`, and call it again for `retry_s` while a leader, coordinator or connection is
+        changing.
+        """
         deadline_s = time.monotonic() + self.retry_s
         while True:
             try:
@@ -259,17 +382,29 @@ class Brokers:
         leaders: Leaders | None = None,
         retry_s: float | None = None,
     ) -> dict[TopicPartition, T | ClientError]:
-        """Ask the leader of each partition. `ask` sends one request to one node, about the partitions that it leads.
+        """Ask the leader of each partition.
 
-        `leaders` are those that were just looked up, so that several questions about many partitions need one look.
+        `ask` sends one request to one node, about the partitions that it leads.
 
-        Partitions whose leader is changing are asked for again for `retry_s`, or for that of this object if it is None.
+        `leaders` are those that were just looked up, so that several questions about many
+        partitions need one look.
+
+        Partitions whose leader is changing are asked for again for `retry_s`, or for that of this
+        object if it is None.
         """
-        deadline_s = time.monotonic() + (self.retry_s if retry_s is None else min(retry_s, self.retry_s))
+        deadline_s = time.monotonic() + (
+            self.retry_s if retry_s is None else min(retry_s, self.retry_s)
+        )
         outcomes: dict[TopicPartition, T | ClientError] = {}
         pending = list(partitions)
         while pending:
-            outcomes.update(self._ask_leaders_once(pending, ask, leaders or self.leaders({partition.topic for partition in pending})))
+            outcomes.update(
+                self._ask_leaders_once(
+                    pending,
+                    ask,
+                    leaders or self.leaders({partition.topic for partition in pending}),
+                )
+            )
             leaders = None  # They may have changed.
             pending = [partition for partition in pending if is_retriable(outcomes[partition])]
             if pending and time.monotonic() + RETRY_PAUSE_S >= deadline_s:
@@ -279,7 +414,10 @@ class Brokers:
         return outcomes
 
     def _ask_leaders_once(
-        self, partitions: Sequence[TopicPartition], ask: Callable[[int, Sequence[TopicPartition]], Mapping[TopicPartition, T]], leaders: Leaders
+        self,
+        partitions: Sequence[TopicPartition],
+        ask: Callable[[int, Sequence[TopicPartition]], Mapping[TopicPartition, T]],
+        leaders: Leaders,
     ) -> dict[TopicPartition, T | ClientError]:
         outcomes: dict[TopicPartition, T | ClientError] = {}
         led: dict[int, list[TopicPartition]] = {}
@@ -289,7 +427,9 @@ class Brokers:
                 outcomes[partition] = leader
             else:
                 led.setdefault(leader, []).append(partition)
-        outcomes |= self._forbidden([partition for partition, outcome in outcomes.items() if outcome is NO_PARTITION])
+        outcomes |= self._forbidden(
+            [partition for partition, outcome in outcomes.items() if outcome is NO_PARTITION]
+        )
         for node_id, items in led.items():
             try:
                 outcomes.update(ask(node_id, items))
@@ -298,22 +438,38 @@ class Brokers:
         return outcomes
 
     def _forbidden(self, missing: Sequence[TopicPartition]) -> dict[TopicPartition, ClientError]:
-        """Return the errors of the partitions that only look missing, because the caller may not see their topics."""
-        topics = self.retry(lambda: self.metadata(sorted({key.topic for key in missing}))).topics if missing else ()
-        errors = {topic.name: error_of(topic.error_code) for topic in topics if topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED}
+        """Return the errors of the partitions that only look missing, because the caller may not
+        see their topics.
+        """
+        topics = (
+            self.retry(lambda: self.metadata(sorted({key.topic for key in missing}))).topics
+            if missing
+            else ()
+        )
+        errors = {
+            topic.name: error_of(topic.error_code)
+            for topic in topics
+            if topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED
+        }
         return {key: error for key in missing if (error := errors.get(key.topic)) is not None}
 
     def leaders(self, topics: Iterable[str] | None = None) -> Leaders:
         """The leader of each partition of these topics, or of all if None. Raises ClientError."""
         answer = self.retry(lambda: self.metadata(None if topics is None else sorted(topics)))
-        return {partition: NO_LEADER if leader == NO_NODE else leader for partition, leader in leaders_in(answer).items()}
+        return {
+            partition: NO_LEADER if leader == NO_NODE else leader
+            for partition, leader in leaders_in(answer).items()
+        }
 
     def _address(self, node_id: int) -> tuple[str, int]:
         known = self._addresses
         if node_id not in known:
             known = addresses_in(self.metadata(()))
         if node_id not in known:
-            raise ClientError(f"broker {node_id} is not available; available are {', '.join(map(str, sorted(known)))}")
+            raise ClientError(
+                f"broker {node_id} is not available; "
+                f"available are {', '.join(map(str, sorted(known)))}"
+            )
         return known[node_id]
 
     def _forget(self, node_id: int | None) -> None:
@@ -324,4 +480,6 @@ class Brokers:
 
 def is_retriable(outcome: object) -> bool:
     """True for an error that may go away by itself."""
-    return isinstance(outcome, Unreachable) or (isinstance(outcome, Refused) and outcome.code in RETRIABLE_CODES)
+    return isinstance(outcome, Unreachable) or (
+        isinstance(outcome, Refused) and outcome.code in RETRIABLE_CODES
+    )

@@ -12,13 +12,20 @@ CONFIG_VARIABLE: Final = "RAFTLOG_CLIENT_CONFIG"
 BOOTSTRAP_VARIABLE: Final = "KAFKA_BOOTSTRAP_SERVERS"
 
 
-def choose_cluster(servers: str | None, config: Path | None, profile: str | None) -> tuple[str, Path | None, str | None]:
-    """Return the bootstrap servers, the file of client properties, and the name of the profile if one chose them. Raises ClientError.
+def choose_cluster(
+    servers: str | None, config: Path | None, profile: str | None
+) -> tuple[str, Path | None, str | None]:
+    """Return the bootstrap servers, the file of client properties, and the name of the profile if
+    one chose them.
 
-    An argument overrides a variable, and a variable overrides the profile that is in use. The client properties also say where the cluster
-    is, unless an argument does.
+    Raises ClientError.
+
+    An argument overrides a variable, and a variable overrides the profile that is in use. The
+    client properties also say where the cluster is, unless an argument does.
     """
-    if profile is not None or not (servers or config or os.environ.get(CONFIG_VARIABLE) or os.environ.get(BOOTSTRAP_VARIABLE)):
+    if profile is not None or not (
+        servers or config or os.environ.get(CONFIG_VARIABLE) or os.environ.get(BOOTSTRAP_VARIABLE)
+    ):
         from .profiles import read_profiles
 
         profiles = read_profiles()
@@ -33,4 +40,8 @@ def choose_cluster(servers: str | None, config: Path | None, profile: str | None
         from .properties import read_client_properties
 
         servers = read_client_properties(config).get("bootstrap.servers")
-    return os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT) if servers is None else servers, config, profile
+    return (
+        os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT) if servers is None else servers,
+        config,
+        profile,
+    )

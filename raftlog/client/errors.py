@@ -1,4 +1,7 @@
-"""The errors of clients and tools. `raftlog.errors` has those of nodes, and takes too long to import for a command."""
+"""The errors of clients and tools.
+
+`raftlog.errors` has those of nodes, and takes too long to import for a command.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ from raftlog.text.decoding import NotText
 
 
 class ClientError(Exception):
-    """The base of all errors of `Admin` and the other tools. `str()` is one line that says what failed."""
+    """The base of all errors of `Admin` and the other tools.
+
+    `str()` is one line that says what failed.
+    """
 
     def __str__(self) -> str:
         """Control characters are escaped: a name in the message could send commands to a terminal."""
@@ -34,7 +40,10 @@ class Unreachable(ClientError):
 
 
 class Refused(ClientError):
-    """A server answered a request, or one item of it, with an error. `code` is Kafka's error code."""
+    """A server answered a request, or one item of it, with an error.
+
+    `code` is Kafka's error code.
+    """
 
     def __new__(cls, code: int, message: str) -> Refused:
         """Return the subclass for the code if there is one, as OSError does."""
@@ -91,7 +100,10 @@ KINDS: Final[Mapping[int, type[Refused]]] = {
 
 @contextlib.contextmanager
 def errors_about(subject: str) -> Iterator[None]:
-    """Begin the message of a Refused with the name of what failed, unless it does already. The original error becomes the `__cause__`."""
+    """Begin the message of a Refused with the name of what failed, unless it does already.
+
+    The original error becomes the `__cause__`.
+    """
     try:
         yield
     except Refused as error:
@@ -106,5 +118,8 @@ def reason_of(error: Exception) -> str:
 
 
 def file_error(path: Path | str, error: Exception) -> ClientError:
-    """The error for a file or directory that can't be read or written. NotText names the file itself."""
+    """The error for a file or directory that can't be read or written.
+
+    NotText names the file itself.
+    """
     return ClientError(str(error) if isinstance(error, NotText) else f"{path}: {reason_of(error)}")

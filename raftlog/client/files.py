@@ -16,14 +16,16 @@ from .errors import file_error
 def replace_file(path: Path, text: str, *, keeps_access: bool = False) -> None:
     """Replace a file atomically. Only its owner may read the new one. Raises ClientError.
 
-    With `keeps_access`, it has the owner and the permissions of the old one instead, and a symbolic link to it stays.
+    With `keeps_access`, it has the owner and the permissions of the old one instead, and a symbolic
+    link to it stays.
     """
     target = Path(os.path.realpath(path)) if keeps_access else path
     temporary = target.with_name(f"{target.name}.{os.getpid()}.tmp")
     try:
         target.parent.mkdir(parents=True, exist_ok=True)
         temporary.unlink(missing_ok=True)
-        with open(temporary, "x", encoding="utf-8", newline="", opener=open_file) as file:  # It may have passwords.
+        # It may have passwords.
+        with open(temporary, "x", encoding="utf-8", newline="", opener=open_file) as file:
             file.write(text)
             file.flush()
             sync_file(file.fileno())
@@ -38,7 +40,8 @@ def replace_file(path: Path, text: str, *, keeps_access: bool = False) -> None:
 
 @contextlib.contextmanager
 def keeping_owner(paths: Iterable[Path], *, owner_of: Path | None = None) -> Iterator[None]:
-    """Give what root writes at or below these paths to the owner of the directory above it, or to the `owner_of` another one.
+    """Give what root writes at or below these paths to the owner of the directory above it, or to
+    the `owner_of` another one.
 
     A node of that user could not use it otherwise.
     """

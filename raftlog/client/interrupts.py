@@ -1,7 +1,7 @@
 """Ctrl-C and SIGTERM for commands that must finish a step before they end.
 
-Python raises KeyboardInterrupt anywhere, also in a function that librdkafka calls for an acknowledgement. Its result would be lost, and the
-command would end with a SystemError.
+Python raises KeyboardInterrupt anywhere, also in a function that librdkafka calls for an
+acknowledgement. Its result would be lost, and the command would end with a SystemError.
 """
 
 from __future__ import annotations
@@ -17,12 +17,16 @@ T = TypeVar("T")
 
 
 class Interrupts:
-    """While this context is open, a signal raises KeyboardInterrupt only in `check`, in `awaited`, and at the end of the context."""
+    """While this context is open, a signal raises KeyboardInterrupt only in `check`, in `awaited`,
+    and at the end of the context.
+    """
 
     def __init__(self, *, is_impatient: bool = False, is_library: bool = False) -> None:
-        """`is_impatient`: a second signal raises KeyboardInterrupt at once, for steps that may never end.
+        """`is_impatient`: a second signal raises KeyboardInterrupt at once, for steps that may
+        never end.
 
-        `is_library`: only delay the KeyboardInterrupt that Python would raise anyway. SIGTERM and the program's own handlers stay as they are.
+        `is_library`: only delay the KeyboardInterrupt that Python would raise anyway. SIGTERM and
+        the program's own handlers stay as they are.
         """
         self._is_library = is_library
         self.count = 0  # Signals since the last KeyboardInterrupt.
@@ -31,8 +35,13 @@ class Interrupts:
         self._before: dict[int, Any] = {}
 
     def __enter__(self) -> Self:
-        if threading.current_thread() is threading.main_thread():  # Others can't set handlers, and get no signals.
-            numbers = [number for number in STOP_SIGNALS if not self._is_library or signal.getsignal(number) is signal.default_int_handler]
+        # Others can't set handlers, and get no signals.
+        if threading.current_thread() is threading.main_thread():
+            numbers = [
+                number
+                for number in STOP_SIGNALS
+                if not self._is_library or signal.getsignal(number) is signal.default_int_handler
+            ]
             self._before = {number: signal.signal(number, self._received) for number in numbers}
         return self
 
@@ -47,7 +56,9 @@ class Interrupts:
         if self._is_impatient and self.count > 1:
             self.check()
         if self._is_awaiting:
-            raise KeyboardInterrupt  # Python drops it if a finalizer is running, so the count stays until `awaited` has seen it.
+            # Python drops it if a finalizer is running, so the count stays until `awaited` has seen
+            # it.
+            raise KeyboardInterrupt
 
     def check(self) -> None:
         """Raise KeyboardInterrupt if there was a signal."""
@@ -56,7 +67,10 @@ class Interrupts:
             raise KeyboardInterrupt
 
     def awaited(self, items: Iterable[T]) -> Iterator[T]:
-        """The same items. A signal takes effect while the next one is awaited, because that may take for ever."""
+        """The same items.
+
+        A signal takes effect while the next one is awaited, because that may take for ever.
+        """
         iterator = iter(items)
         while True:
             try:

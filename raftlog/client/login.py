@@ -1,6 +1,9 @@
-"""How a client connects to a cluster that is protected, by Kafka's client properties. The command line uses this.
+"""How a client connects to a cluster that is protected, by Kafka's client properties.
 
-The properties of librdkafka for the same, such as `sasl.username` and `ssl.ca.location`, are understood as well.
+The command line uses this.
+
+The properties of librdkafka for the same, such as `sasl.username` and `ssl.ca.location`, are
+understood as well.
 """
 
 from __future__ import annotations
@@ -29,7 +32,10 @@ NAMES_OF_LIBRDKAFKA: Final = {
     "ssl.key.pem": "ssl.keystore.key",
     "ssl.certificate.pem": "ssl.keystore.certificate.chain",
 }
-FILES_OF_LIBRDKAFKA: Final = {"ssl.key.location": "ssl.keystore.key", "ssl.certificate.location": "ssl.keystore.certificate.chain"}
+FILES_OF_LIBRDKAFKA: Final = {
+    "ssl.key.location": "ssl.keystore.key",
+    "ssl.certificate.location": "ssl.keystore.certificate.chain",
+}
 
 __all__ = ["ClientLogin", "LoginFailed", "tls_problem"]
 
@@ -41,45 +47,80 @@ class ClientLogin:
         """Other properties are ignored. Raises ConfigError if a value or a file is wrong."""
         protocol = properties.get("security.protocol", SecurityProtocol.PLAINTEXT.name).upper()
         if protocol not in SecurityProtocol.__members__:
-            raise ConfigError(f"security.protocol {protocol!r} is not one of {', '.join(SecurityProtocol.__members__)}")
+            raise ConfigError(
+                f"security.protocol {protocol!r} is not one of "
+                f"{', '.join(SecurityProtocol.__members__)}"
+            )
         self.protocol = SecurityProtocol[protocol]
         given = {**_of_librdkafka(properties), **properties}
-        keys = {KEYS[name]: text for name, text in given.items() if name.startswith(("ssl.", "sasl.oauthbearer.")) and name in KEYS}
-        self._settings = SecuritySettings(**{key.field: key.parse(text) for key, text in keys.items()})
-        self.context: ssl.SSLContext | None = tls_context(self._settings, is_server=False) if self.protocol.has_tls else None
+        keys = {
+            KEYS[name]: text
+            for name, text in given.items()
+            if name.startswith(("ssl.", "sasl.oauthbearer.")) and name in KEYS
+        }
+        self._settings = SecuritySettings(
+            **{key.field: key.parse(text) for key, text in keys.items()}
+        )
+        self.context: ssl.SSLContext | None = (
+            tls_context(self._settings, is_server=False) if self.protocol.has_tls else None
+        )
         self._sasl = _sasl_client(self._settings, properties) if self.protocol.has_sasl else None
 
     async def log_in(self, ask: Ask) -> int:
-        """Log in with requests that `ask` sends. Return the lifetime of the session in ms, or 0. Raises LoginFailed."""
+        """Log in with requests that `ask` sends.
+
+        Return the lifetime of the session in ms, or 0. Raises LoginFailed.
+        """
         return 0 if self._sasl is None else await self._sasl.log_in(ask)
 
     def for_peers(self) -> Login:
         """Return the same login for a `PeerConnection`."""
-        return Login(self._sasl, TlsContext(self._settings, is_server=False) if self.protocol.has_tls else None)
+        return Login(
+            self._sasl,
+            TlsContext(self._settings, is_server=False) if self.protocol.has_tls else None,
+        )
 
     def librdkafka(self) -> dict[str, Any]:
-        """Return the same settings with librdkafka's names. Raises ConfigError if it lacks something."""
+        """Return the same settings with librdkafka's names.
+
+        Raises ConfigError if it lacks something.
+        """
         settings: dict[str, Any] = {"security.protocol": self.protocol.name}
         if isinstance(self._sasl, SaslClient):
             if self._sasl.is_token:
                 raise ConfigError("librdkafka can't log in with delegation tokens")
-            settings |= {"sasl.mechanism": self._sasl.mechanism, "sasl.username": self._sasl.user, "sasl.password": self._sasl.password}
+            settings |= {
+                "sasl.mechanism": self._sasl.mechanism,
+                "sasl.username": self._sasl.user,
+                "sasl.password": self._sasl.password,
+            }
         elif self._sasl is not None:
             tokens = self._sasl
             settings |= {"sasl.mechanism": OAUTHBEARER, "oauth_cb": lambda _: tokens.fetch()}
         if self.protocol.has_tls:
-            settings["ssl.endpoint.identification.algorithm"] = self._settings.ssl_endpoint_identification_algorithm or "none"
+            settings["ssl.endpoint.identification.algorithm"] = (
+                self._settings.ssl_endpoint_identification_algorithm or "none"
+            )
             own, trusted = read_stores(self._settings)
             if trusted:
                 settings["ssl.ca.pem"] = trusted
             if own:
-                settings |= {"ssl.key.pem": own, "ssl.certificate.pem": own, "ssl.key.password": self._settings.ssl_key_password or ""}
+                settings |= {
+                    "ssl.key.pem": own,
+                    "ssl.certificate.pem": own,
+                    "ssl.key.password": self._settings.ssl_key_password or "",
+                }
         return settings
 
 
 def _of_librdkafka(properties: Mapping[str, str]) -> dict[str, str]:
-    """Return the certificates that librdkafka's properties name, with Kafka's names. Raises ConfigError if a file can't be read."""
-    found = {java: properties[name] for name, java in NAMES_OF_LIBRDKAFKA.items() if name in properties}
+    """Return the certificates that librdkafka's properties name, with Kafka's names.
+
+    Raises ConfigError if a file can't be read.
+    """
+    found = {
+        java: properties[name] for name, java in NAMES_OF_LIBRDKAFKA.items() if name in properties
+    }
     for name, java in FILES_OF_LIBRDKAFKA.items():
         if properties.get(name):
             try:
@@ -89,22 +130,29 @@ def _of_librdkafka(properties: Mapping[str, str]) -> dict[str, str]:
     return found
 
 
-def _sasl_client(settings: SecuritySettings, properties: Mapping[str, str]) -> SaslClient | TokenClient:
+def _sasl_client(
+    settings: SecuritySettings, properties: Mapping[str, str]
+) -> SaslClient | TokenClient:
     """Raises ConfigError."""
     mechanism = properties.get("sasl.mechanism") or properties.get("sasl.mechanisms") or "GSSAPI"
     if mechanism not in SASL_MECHANISMS:
-        raise ConfigError(f"sasl.mechanism {mechanism!r} is not one of {', '.join(SASL_MECHANISMS)}")
+        raise ConfigError(
+            f"sasl.mechanism {mechanism!r} is not one of {', '.join(SASL_MECHANISMS)}"
+        )
     jaas = properties.get("sasl.jaas.config", "")
     problem = jaas_problem(jaas) if jaas else None
     if problem is not None:
         raise ConfigError(f"sasl.jaas.config is wrong. {problem}")
     options = parse_jaas(jaas) or {}
     if mechanism == OAUTHBEARER:
-        from raftlog.network.security.token_login import TokenClient  # Its imports take time, and few clients need it.
+        # Its imports take time, and few clients need it.
+        from raftlog.network.security.token_login import TokenClient
 
         return TokenClient(settings, options)
     user = options.get("username") or properties.get("sasl.username")
     password = options.get("password") or properties.get("sasl.password")
     if not (user and password):
         raise ConfigError("sasl.jaas.config has no username and password")
-    return SaslClient(mechanism, user, password, is_token=options.get("tokenauth", "").lower() == "true")
+    return SaslClient(
+        mechanism, user, password, is_token=options.get("tokenauth", "").lower() == "true"
+    )

@@ -1,4 +1,7 @@
-"""The requests that find leaders and coordinators, and those about one partition. The blocking and the asynchronous client share them."""
+"""The requests that find leaders and coordinators, and those about one partition.
+
+The blocking and the asynchronous client share them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ ALL_IN_SYNC: Final = -1
 
 def metadata_request(topics: Iterable[str] | None, *, may_create: bool = False) -> dict[str, Any]:
     """Return the request for these topics, or for all if None."""
-    return {"topics": None if topics is None else [{"name": name} for name in topics], "allow_auto_topic_creation": may_create}
+    return {
+        "topics": None if topics is None else [{"name": name} for name in topics],
+        "allow_auto_topic_creation": may_create,
+    }
 
 
 def addresses_in(metadata: Fields) -> dict[NodeId, tuple[str, int]]:
@@ -33,7 +39,9 @@ def leaders_in(metadata: Fields) -> dict[TopicPartition, NodeId]:
     """Return the leader of each partition, or NO_NODE if that is not a live broker."""
     live = addresses_in(metadata)
     return {
-        TopicPartition(topic.name, partition.partition_index): partition.leader_id if partition.leader_id in live else NO_NODE
+        TopicPartition(topic.name, partition.partition_index): partition.leader_id
+        if partition.leader_id in live
+        else NO_NODE
         for topic in metadata.topics
         for partition in topic.partitions
     }
@@ -50,14 +58,40 @@ def coordinator_in(answer: Fields) -> Fields:
     return found
 
 
-def fetch_request(partition: TopicPartition, offset: Offset, *, size_bytes: int, is_committed: bool = False) -> dict[str, Any]:
-    """Return a consumer's request for the batches from an offset on. The leader waits a moment if there are none."""
-    wanted = {"partition": partition.partition, "fetch_offset": offset, "partition_max_bytes": size_bytes}
-    limits = {"max_wait": FETCH_WAIT_MS, "min_bytes": 1, "max_bytes": size_bytes, "isolation_level": int(is_committed)}
-    return {"replica_id": NO_NODE, **limits, "topics": [{"topic": partition.topic, "partitions": [wanted]}]}
+def fetch_request(
+    partition: TopicPartition, offset: Offset, *, size_bytes: int, is_committed: bool = False
+) -> dict[str, Any]:
+    """Return a consumer's request for the batches from an offset on.
+
+    The leader waits a moment if there are none.
+    """
+    wanted = {
+        "partition": partition.partition,
+        "fetch_offset": offset,
+        "partition_max_bytes": size_bytes,
+    }
+    limits = {
+        "max_wait": FETCH_WAIT_MS,
+        "min_bytes": 1,
+        "max_bytes": size_bytes,
+        "isolation_level": int(is_committed),
+    }
+    return {
+        "replica_id": NO_NODE,
+        **limits,
+        "topics": [{"topic": partition.topic, "partitions": [wanted]}],
+    }
 
 
 def produce_request(partition: TopicPartition, batch: bytes, *, timeout_ms: int) -> dict[str, Any]:
     """Return the request to append a batch to all in-sync replicas."""
-    topic = {"name": partition.topic, "partition_data": [{"index": partition.partition, "records": batch}]}
-    return {"transactional_id": None, "acks": ALL_IN_SYNC, "timeout": timeout_ms, "topic_data": [topic]}
+    topic = {
+        "name": partition.topic,
+        "partition_data": [{"index": partition.partition, "records": batch}],
+    }
+    return {
+        "transactional_id": None,
+        "acks": ALL_IN_SYNC,
+        "timeout": timeout_ms,
+        "topic_data": [topic],
+    }

@@ -16,7 +16,10 @@ def parse_pair(text: str, option: str) -> tuple[str, str]:
 
 
 def parse_pairs(texts: Sequence[str] | None, option: str) -> dict[str, str]:
-    """Return the values of several `name=value` by name, without spaces around them. Raises InvalidArgument."""
+    """Return the values of several `name=value` by name, without spaces around them.
+
+    Raises InvalidArgument.
+    """
     pairs: dict[str, str] = {}
     for text in texts or ():
         name, value = (part.strip() for part in parse_pair(text, option))

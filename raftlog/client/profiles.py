@@ -1,4 +1,7 @@
-"""Profiles: names for clusters, in a file of the user. A profile has bootstrap servers and the path of client properties."""
+"""Profiles: names for clusters, in a file of the user.
+
+A profile has bootstrap servers and the path of client properties.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,9 @@ def profiles_file() -> Path:
     try:
         return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / FILE
     except RuntimeError:
-        raise NoHome("this user has no home directory for profiles: set HOME or XDG_CONFIG_HOME") from None
+        raise NoHome(
+            "this user has no home directory for profiles: set HOME or XDG_CONFIG_HOME"
+        ) from None
 
 
 def read_profiles() -> Profiles:
@@ -54,17 +59,24 @@ def read_profiles() -> Profiles:
     try:
         path = profiles_file()
         found = json.loads(path.read_text(encoding="utf-8"))
-        by_name = {name: Profile(fields["bootstrap_servers"], fields["client_config"]) for name, fields in found[PROFILES].items()}
+        by_name = {
+            name: Profile(fields["bootstrap_servers"], fields["client_config"])
+            for name, fields in found[PROFILES].items()
+        }
         return Profiles(by_name, found[CURRENT])
     except (FileNotFoundError, NoHome):
         return Profiles({})
     except OSError as error:
         raise file_error(path, error) from None
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise ClientError(f"{path} is damaged: correct it, or delete it and add the profiles again") from None
+        raise ClientError(
+            f"{path} is damaged: correct it, or delete it and add the profiles again"
+        ) from None
 
 
 def write_profiles(profiles: Profiles) -> None:
     """Raises ClientError."""
     fields = {name: profile._asdict() for name, profile in sorted(profiles.by_name.items())}
-    replace_file(profiles_file(), json.dumps({CURRENT: profiles.current, PROFILES: fields}, indent=2) + "\n")
+    replace_file(
+        profiles_file(), json.dumps({CURRENT: profiles.current, PROFILES: fields}, indent=2) + "\n"
+    )

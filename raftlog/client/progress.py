@@ -11,7 +11,8 @@ from typing import TypeAlias
 class Progress:
     """One report of a long operation. `str()` is its text, so `print` works as a callback.
 
-    A report with `completed` is a measurement, which the next one replaces; `total` is None if it is unknown. Any other report is an event.
+    A report with `completed` is a measurement, which the next one replaces; `total` is None if it
+    is unknown. Any other report is an event.
     """
 
     text: str

@@ -1,6 +1,7 @@
 """Where a cluster is and how to log in, and the librdkafka clients built from that.
 
-confluent-kafka is imported only when a client is created, so that programs without one start faster.
+confluent-kafka is imported only when a client is created, so that programs without one start
+faster.
 """
 
 from __future__ import annotations
@@ -30,9 +31,12 @@ if TYPE_CHECKING:
 
 BOOTSTRAP_DEFAULT: Final = f"127.0.0.1:{PORT_DEFAULT}"
 TIMEOUT_S_DEFAULT: Final = 5.0
-CONNECT_TIMEOUT_S_MAX: Final = 2.0  # So that one server that does not answer leaves time for the others.
+# So that one server that does not answer leaves time for the others.
+CONNECT_TIMEOUT_S_MAX: Final = 2.0
 RETRY_PAUSE_S: Final = 0.1
-RECONNECT_MS: Final = 20  # librdkafka waits half of this between its first connections. Its default of 100 makes each command 40 ms slower.
+# librdkafka waits half of this between its first connections. Its default of 100 makes each command
+# 40 ms slower.
+RECONNECT_MS: Final = 20
 CLIENT_ID: Final = "raftlog-cli"
 INLINE: Final = "client_config"  # What errors call client properties that are not in a file.
 CONFIG_OPTION: Final = "--config"
@@ -40,16 +44,24 @@ CONFIG_OPTION: Final = "--config"
 
 @dataclass(frozen=True)
 class Session:
-    """Where the cluster is, how long to wait for it, and the client properties: in the file `config`, or else in `inline_config`."""
+    """Where the cluster is, how long to wait for it, and the client properties: in the file
+    `config`, or else in `inline_config`.
+    """
 
     bootstrap_servers: str
     timeout_s: float = field(default=TIMEOUT_S_DEFAULT, kw_only=True)
     config: Path | None = field(default=None, kw_only=True)
-    inline_config: Mapping[str, str] | None = field(default=None, kw_only=True, repr=False, hash=False)
-    config_argument: str = field(default=CONFIG_OPTION, kw_only=True)  # How the user gives client properties, for advice in errors.
+    inline_config: Mapping[str, str] | None = field(
+        default=None, kw_only=True, repr=False, hash=False
+    )
+    # How the user gives client properties, for advice in errors.
+    config_argument: str = field(default=CONFIG_OPTION, kw_only=True)
 
     def status(self) -> Status:
-        """Return the place to say what the caller is waiting for. The command line shows that on the terminal."""
+        """Return the place to say what the caller is waiting for.
+
+        The command line shows that on the terminal.
+        """
         return Status()
 
     @property
@@ -63,7 +75,10 @@ class Session:
 
     @cached_property
     def login(self) -> ClientLogin | None:
-        """How to connect to a cluster that is protected. None if there are no client properties. Raises ClientError."""
+        """How to connect to a cluster that is protected.
+
+        None if there are no client properties. Raises ClientError.
+        """
         if self.config is None and not self.inline_config:
             return None
         from raftlog.errors import ConfigError
@@ -77,10 +92,16 @@ class Session:
 
     @cached_property
     def servers(self) -> list[Server]:
-        """The bootstrap servers. Raises InvalidArgument if one is wrong, or names another security protocol than the client properties."""
+        """The bootstrap servers.
+
+        Raises InvalidArgument if one is wrong, or names another security protocol than the client
+        properties.
+        """
         servers = parse_servers(self.bootstrap_servers)
         protocol = PROTOCOLS[0] if self.login is None else self.login.protocol.name
-        other = next((server for server in servers if server.protocol not in (None, protocol)), None)
+        other = next(
+            (server for server in servers if server.protocol not in (None, protocol)), None
+        )
         if other is not None:
             fix = (
                 f"with {self.config_argument}, give a file that has it"
@@ -88,16 +109,23 @@ class Session:
                 else f"change it in {self.config or INLINE}, or leave out the {other.protocol}://"
             )
             raise InvalidArgument(
-                f"bootstrap server {other.protocol}://{other} needs security.protocol={other.protocol}, but it is {protocol}: {fix}"
+                f"bootstrap server {other.protocol}://{other} needs "
+                f"security.protocol={other.protocol}, but it is {protocol}: {fix}"
             )
         return servers
 
     def reach(self, *, last: Sequence[tuple[str, int]] = ()) -> tuple[str, int]:
-        """Return the first bootstrap server that accepts a connection. Those in `last` are tried after the others.
+        """Return the first bootstrap server that accepts a connection.
+
+        Those in `last` are tried after the others.
 
         Raises Unreachable after `timeout_s`, InvalidArgument.
         """
-        servers = [(server.host, server.port) for server in self.servers if (server.host, server.port) not in last] + list(last)
+        servers = [
+            (server.host, server.port)
+            for server in self.servers
+            if (server.host, server.port) not in last
+        ] + list(last)
         started = time.monotonic()
         reasons: dict[tuple[str, int], str] = {}
         status = self.status()
@@ -105,21 +133,30 @@ class Session:
             for server in servers:
                 left_s = started + self.timeout_s - time.monotonic()
                 try:
-                    sockets.connect(*server, timeout_s=max(0.05, min(left_s, CONNECT_TIMEOUT_S_MAX))).close()
+                    sockets.connect(
+                        *server, timeout_s=max(0.05, min(left_s, CONNECT_TIMEOUT_S_MAX))
+                    ).close()
                     status.clear()
                     return server
                 except OSError as error:
                     reasons[server] = _connection_reason(error)
             elapsed_s = time.monotonic() - started
-            tried = ", ".join(f"{host}:{port} ({reason})" for (host, port), reason in reasons.items())
+            tried = ", ".join(
+                f"{host}:{port} ({reason})" for (host, port), reason in reasons.items()
+            )
             if elapsed_s + RETRY_PAUSE_S >= self.timeout_s:
                 status.clear()
                 hint = (
-                    "; `raftlog up` starts a cluster there, and `raftlog status` says where the one of this directory listens"
+                    (
+                        "; `raftlog up` starts a cluster there, "
+                        "and `raftlog status` says where the one of this directory listens"
+                    )
                     if self.bootstrap_servers == BOOTSTRAP_DEFAULT
                     else ""
                 )
-                raise Unreachable(f"cluster unreachable after {elapsed_s:.1f} s; tried {tried}{hint}")
+                raise Unreachable(
+                    f"cluster unreachable after {elapsed_s:.1f} s; tried {tried}{hint}"
+                )
             status.show(f"trying for {self.timeout_s:g} s to reach {tried} …")
             time.sleep(RETRY_PAUSE_S)
 
@@ -138,7 +175,8 @@ class Session:
         return Consumer(self._client_settings() | settings, logger=_silent_logger())
 
     def _client_settings(self) -> dict[str, Any]:
-        # Without a callback, librdkafka prints each lost connection on standard error. Commands report errors themselves.
+        # Without a callback, librdkafka prints each lost connection on standard error. Commands
+        # report errors themselves.
         protection = {} if self.login is None else self.login.librdkafka()
         return {
             "bootstrap.servers": servers_text(self.servers),

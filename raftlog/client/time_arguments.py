@@ -8,7 +8,10 @@ from .errors import InvalidArgument
 
 
 def parse_timestamp(text: str, option: str) -> int:
-    """Parse a time, see `raftlog.text.times.parse_time`. Returns milliseconds. Raises InvalidArgument."""
+    """Parse a time, see `raftlog.text.times.parse_time`.
+
+    Returns milliseconds. Raises InvalidArgument.
+    """
     try:
         return times.parse_time(text)
     except ValueError as error:
@@ -16,7 +19,10 @@ def parse_timestamp(text: str, option: str) -> int:
 
 
 def parse_duration(text: str, option: str) -> int:
-    """Parse `90s`, `1h30m`, `2d` or ISO 8601's `P1DT2H`. Returns milliseconds. Raises InvalidArgument."""
+    """Parse `90s`, `1h30m`, `2d` or ISO 8601's `P1DT2H`.
+
+    Returns milliseconds. Raises InvalidArgument.
+    """
     try:
         return times.parse_duration(text)
     except ValueError as error:

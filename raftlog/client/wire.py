@@ -1,4 +1,7 @@
-"""A small blocking Kafka client. It can send any request, also those that confluent-kafka does not offer, such as DescribeQuorum."""
+"""A small blocking Kafka client.
+
+It can send any request, also those that confluent-kafka does not offer, such as DescribeQuorum.
+"""
 
 from __future__ import annotations
 
@@ -25,37 +28,66 @@ if TYPE_CHECKING:
     from .login import ClientLogin
 
 API_VERSIONS_VERSION: Final = 3
-RENEWAL_SHARE: Final = 0.7  # A login is renewed after this share of its lifetime, so that the last request still ends in time.
+# A login is renewed after this share of its lifetime, so that the last request still ends in time.
+RENEWAL_SHARE: Final = 0.7
 RESPONSE_BYTES_MAX: Final = 100 * 1024 * 1024
 ALLOW: Final = "an administrator can allow it with `raftlog acls allow`"
 MEANINGS: Final[Mapping[int, str]] = {  # Where Kafka's name of an error does not help.
-    Code.INVALID_TOPIC_EXCEPTION: "the name of a topic must have 1 to 249 letters, digits, '.', '_' and '-', and must not be '.' or '..'",
+    Code.INVALID_TOPIC_EXCEPTION: (
+        "the name of a topic must have 1 to 249 letters, digits, '.', '_' and '-', "
+        "and must not be '.' or '..'"
+    ),
 }
 FIXES: Final[Mapping[int, str]] = {
     Code.TOPIC_AUTHORIZATION_FAILED: ALLOW,
     Code.GROUP_AUTHORIZATION_FAILED: ALLOW,
     Code.CLUSTER_AUTHORIZATION_FAILED: ALLOW,
     Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: ALLOW,
-    Code.SECURITY_DISABLED: "a cluster has ACLs if its nodes have the setting authorizer.class.name, as with `raftlog up --secure`",
-    Code.DELEGATION_TOKEN_AUTH_DISABLED: (
-        "a cluster has tokens if its nodes have the setting delegation.token.secret.key, as with `raftlog up --secure`"
+    Code.SECURITY_DISABLED: (
+        "a cluster has ACLs if its nodes have the setting authorizer.class.name, "
+        "as with `raftlog up --secure`"
     ),
-    Code.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED: "log in with a password or certificate, not with a token; the client properties choose the login",
+    Code.DELEGATION_TOKEN_AUTH_DISABLED: (
+        "a cluster has tokens if its nodes have the setting delegation.token.secret.key, "
+        "as with `raftlog up --secure`"
+    ),
+    Code.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED: (
+        "log in with a password or certificate, not with a token; "
+        "the client properties choose the login"
+    ),
 }
 CLIENT_ID: Final = "raftlog-cli"
-CLIENT_SOFTWARE: Final[Mapping[str, str]] = {"client_software_name": CLIENT_ID, "client_software_version": "0"}
+CLIENT_SOFTWARE: Final[Mapping[str, str]] = {
+    "client_software_name": CLIENT_ID,
+    "client_software_version": "0",
+}
 
 
 class WireClient:
-    """One connection, with one request at a time: threads take turns. Raises Unreachable if the server closes it or does not answer in time."""
+    """One connection, with one request at a time: threads take turns.
 
-    def __init__(self, host: str, port: int, *, timeout_s: float, login: ClientLogin | None = None, config_argument: str = CONFIG_OPTION) -> None:
-        """Connect, and log in if the cluster needs that. Errors name `config_argument` as the way to give a login."""
+    Raises Unreachable if the server closes it or does not answer in time.
+    """
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        *,
+        timeout_s: float,
+        login: ClientLogin | None = None,
+        config_argument: str = CONFIG_OPTION,
+    ) -> None:
+        """Connect, and log in if the cluster needs that.
+
+        Errors name `config_argument` as the way to give a login.
+        """
         self.server = host, port
         self.address = f"{host}:{port}"
         self.timeout_s = timeout_s
         self.has_timed_out = False
-        self._is_broken = False  # True after a failed or interrupted request, whose response may still arrive.
+        # True after a failed or interrupted request, whose response may still arrive.
+        self._is_broken = False
         self._lock = threading.Lock()
         self._correlation_ids = itertools.count(1)
         self._login = login
@@ -71,7 +103,10 @@ class WireClient:
             raise self._gone(error) from None
 
     def renew_login(self) -> None:
-        """Log in again if the session ends soon (KIP-368). No other thread may use the connection meanwhile."""
+        """Log in again if the session ends soon (KIP-368).
+
+        No other thread may use the connection meanwhile.
+        """
         if self._login is not None and time.monotonic() >= self._renewal_s:
             self._log_in(self._login, self.server[0])
 
@@ -87,17 +122,25 @@ class WireClient:
         try:
             if login.context is not None and not isinstance(self._socket, ssl.SSLSocket):
                 self._socket = login.context.wrap_socket(self._socket, server_hostname=host)
-            with ThreadPoolExecutor(1) as thread:  # The caller's thread may have an event loop, as in a notebook.
+            # The caller's thread may have an event loop, as in a notebook.
+            with ThreadPoolExecutor(1) as thread:
                 try:
                     lifetime_ms = thread.submit(lambda: asyncio.run(login.log_in(ask))).result()
-                    self._renewal_s = time.monotonic() + RENEWAL_SHARE * lifetime_ms / 1000 if lifetime_ms else math.inf
+                    self._renewal_s = (
+                        time.monotonic() + RENEWAL_SHARE * lifetime_ms / 1000
+                        if lifetime_ms
+                        else math.inf
+                    )
                 except BaseException:
                     with contextlib.suppress(OSError):
-                        self._socket.shutdown(socket.SHUT_RDWR)  # After Ctrl-C, the thread must stop waiting.
+                        # After Ctrl-C, the thread must stop waiting.
+                        self._socket.shutdown(socket.SHUT_RDWR)
                     self.close()
                     raise
         except ssl.SSLError as error:
-            raise ClientError(f"{self.address}: the TLS handshake failed: {tls_problem(error)}") from None
+            raise ClientError(
+                f"{self.address}: the TLS handshake failed: {tls_problem(error)}"
+            ) from None
         except LoginFailed as error:
             raise ClientError(f"{self.address}: {error}") from None
 
@@ -111,7 +154,9 @@ class WireClient:
         self._socket.close()
 
     def is_usable(self) -> bool:
-        """False after a failed request, and if the server has closed the connection since the last one."""
+        """False after a failed request, and if the server has closed the connection since the last
+        one.
+        """
         with self._lock:
             if not self._is_broken:
                 try:
@@ -129,14 +174,26 @@ class WireClient:
         """The address of this machine in the network of the server."""
         return str(self._socket.getsockname()[0])
 
-    def request(self, api_key: int, fields: Mapping[str, Any], *, version_min: int = 0, version_max: int | None = None) -> Fields:
-        """Send a request in the highest version that both sides support. Raises ClientError if the server does not support one that is needed."""
+    def request(
+        self,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        version_min: int = 0,
+        version_max: int | None = None,
+    ) -> Fields:
+        """Send a request in the highest version that both sides support.
+
+        Raises ClientError if the server does not support one that is needed.
+        """
         from raftlog.protocol.messages import API_VERSIONS, api_name
 
         supported = self.supported_versions()
         if api_key not in supported:
             hint = ": it is a controller, not a broker" if api_key == ApiKey.METADATA else ""
-            raise ClientError(f"{self.address} does not support {api_name(api_key)} (API key {api_key}){hint}")
+            raise ClientError(
+                f"{self.address} does not support {api_name(api_key)} (API key {api_key}){hint}"
+            )
         lowest, highest = supported[api_key]
         known_lowest, known_highest = API_VERSIONS[api_key]
         needed_lowest = max(known_lowest, version_min)
@@ -144,18 +201,26 @@ class WireClient:
         version = min(highest, needed_highest)
         if version < max(lowest, needed_lowest):
             needed = f"{needed_lowest} to {needed_highest}"
-            raise ClientError(f"{self.address} supports versions {lowest} to {highest} of {api_name(api_key)}; versions {needed} are needed")
+            raise ClientError(
+                f"{self.address} supports versions {lowest} to {highest} of {api_name(api_key)}; "
+                f"versions {needed} are needed"
+            )
         return self._ask(api_key, version, fields)
 
     def request_unadvertised(self, api_key: int, version: int, fields: Mapping[str, Any]) -> Fields:
-        """Send a private request that ApiVersions does not list. The caller knows that the server has it."""
+        """Send a private request that ApiVersions does not list.
+
+        The caller knows that the server has it.
+        """
         return self._ask(api_key, version, fields)
 
     def supported_versions(self) -> Mapping[int, tuple[int, int]]:
         """The lowest and highest version of each API that the server supports, by API key."""
         if not self._versions:
             answer = self._ask(ApiKey.API_VERSIONS, API_VERSIONS_VERSION, CLIENT_SOFTWARE)
-            self._versions = {item.api_key: (item.min_version, item.max_version) for item in answer.api_keys}
+            self._versions = {
+                item.api_key: (item.min_version, item.max_version) for item in answer.api_keys
+            }
         return self._versions
 
     def _ask(self, api_key: int, version: int, fields: Mapping[str, Any]) -> Fields:
@@ -163,8 +228,11 @@ class WireClient:
 
         try:
             frame = encode_request(api_key, version, next(self._correlation_ids), CLIENT_ID, fields)
-        except (struct.error, OverflowError):  # Options have limits. Offsets and ids inside a text, or in a file, get here.
-            raise InvalidArgument("a number is too large for Kafka's protocol: ids have 32 bits, offsets and times 64") from None
+        except (struct.error, OverflowError):
+            # Options have limits. Offsets and ids inside a text, or in a file, get here.
+            raise InvalidArgument(
+                "a number is too large for Kafka's protocol: ids have 32 bits, offsets and times 64"
+            ) from None
         answer = self._exchange(frame)
         try:
             _, decoded = decode_response(api_key, version, answer)
@@ -204,9 +272,17 @@ class WireClient:
         return b"".join(parts)
 
     def _gone(self, error: OSError) -> Unreachable:
-        reason = f"no answer in {self.timeout_s:.1f} s" if isinstance(error, TimeoutError) else reason_of(error)
+        reason = (
+            f"no answer in {self.timeout_s:.1f} s"
+            if isinstance(error, TimeoutError)
+            else reason_of(error)
+        )
         if isinstance(error, ConnectionResetError) and self._login is None:
-            how = f"{CONFIG_OPTION} FILE" if self._config_argument == CONFIG_OPTION else self._config_argument
+            how = (
+                f"{CONFIG_OPTION} FILE"
+                if self._config_argument == CONFIG_OPTION
+                else self._config_argument
+            )
             reason += f" (if the cluster needs a login, give {how})"
         return Unreachable(f"{self.address}: {reason}")
 
@@ -223,7 +299,10 @@ def error_of(code: int, message: str | None = None) -> Refused | None:
 
 
 def check(code: int, message: str | None = None, *, about: object = None) -> None:
-    """Raise Refused if a response has an error code. The error names what the request was `about`, unless the caller does that."""
+    """Raise Refused if a response has an error code.
+
+    The error names what the request was `about`, unless the caller does that.
+    """
     problem = error_of(code, message)
     if problem is not None:
         raise problem if about is None else Refused(problem.code, f"{about}: {problem}")

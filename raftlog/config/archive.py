@@ -1,4 +1,7 @@
-"""The settings of the archive: tiered storage (KIP-405) and the backup. Those that begin with `archive.` are raftlog's own."""
+"""The settings of the archive: tiered storage (KIP-405) and the backup.
+
+Those that begin with `archive.` are raftlog's own.
+"""
 
 # ruff: noqa: RUF009 - `setting` makes a field of a dataclass.
 
@@ -19,84 +22,172 @@ _CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False)
 class ArchiveSettings(StreamsSettings):
-    """The part of `Settings` about the archive. It extends that about streams groups, since slots allow one base only."""
+    """The part of `Settings` about the archive.
 
-    archive_url: str = setting("", "Where the cluster keeps its archive: a directory, or s3://BUCKET/PREFIX. Default: it has none.")
-    archive_interval_ms: Long = setting(300000, "The longest time until a record is in the archive.", _CLUSTER_WIDE, minimum=100)
+    It extends that about streams groups, since slots allow one base only.
+    """
+
+    archive_url: str = setting(
+        "",
+        (
+            "Where the cluster keeps its archive: a directory, or s3://BUCKET/PREFIX. Default: "
+            "it has none."
+        ),
+    )
+    archive_interval_ms: Long = setting(
+        300000, "The longest time until a record is in the archive.", _CLUSTER_WIDE, minimum=100
+    )
     archive_history_ms: Long = setting(
         86400000,
-        "How far back a restore can return. Deleted records stay in the archive for so long. 0: only to the newest moment.",
+        (
+            "How far back a restore can return. Deleted records stay in the archive for so long. "
+            "0: only to the newest moment."
+        ),
         _CLUSTER_WIDE,
         minimum=0,
     )
-    archive_read_only: bool = setting(False, "Read the archive, but never write to it or delete from it.")
+    archive_read_only: bool = setting(
+        False, "Read the archive, but never write to it or delete from it."
+    )
     archive_claim: str = setting(
         "",
-        "A request that counts at once or never, and only if set for all brokers. new: begin an empty archive. take: take the one that is there.",
+        (
+            "A request that counts at once or never, and only if set for all brokers. new: "
+            "begin an empty archive. take: take the one that is there."
+        ),
         _CLUSTER_WIDE,
         one_of=("", "new", "take"),
     )
-    archive_cache_bytes: Long = setting(64 * 2**20, "The memory for what was read from the archive.", minimum=16 * 2**20)
+    archive_cache_bytes: Long = setting(
+        64 * 2**20, "The memory for what was read from the archive.", minimum=16 * 2**20
+    )
     archive_exclude_topics: tuple[str, ...] = setting(
-        (), "Topics whose records are not archived unless they are tiered: names or patterns like tmp-*, comma-separated.", _CLUSTER_WIDE
+        (),
+        (
+            "Topics whose records are not archived unless they are tiered: "
+            "names or patterns like tmp-*, comma-separated."
+        ),
+        _CLUSTER_WIDE,
     )
     archive_schemas_topics: tuple[str, ...] = setting(
-        ("_schemas",), "The topics of schema registries, comma-separated. They are archived at once, and before all other records.", _CLUSTER_WIDE
+        ("_schemas",),
+        (
+            "The topics of schema registries, comma-separated. They are archived at once, "
+            "and before all other records."
+        ),
+        _CLUSTER_WIDE,
     )
     archive_deleted_topics_retention_ms: Long = setting(
-        604800000, "How long a deleted topic stays in the archive. -1: for ever.", _CLUSTER_WIDE, minimum=-1
+        604800000,
+        "How long a deleted topic stays in the archive. -1: for ever.",
+        _CLUSTER_WIDE,
+        minimum=-1,
     )
 
-    log_remote_storage_enable: bool = setting(False, "New topics that are not compacted are tiered. They stay so if this is turned off.")
-    archive_s3_endpoint: str | None = setting(None, "The server of the bucket, such as https://s3.example.com:9000. Default: Amazon S3.")
+    log_remote_storage_enable: bool = setting(
+        False, "New topics that are not compacted are tiered. They stay so if this is turned off."
+    )
+    archive_s3_endpoint: str | None = setting(
+        None, "The server of the bucket, such as https://s3.example.com:9000. Default: Amazon S3."
+    )
     archive_s3_region: str | None = setting(None, "The region of the bucket. Default: us-east-1.")
-    archive_s3_bucket_in_host: bool = setting(False, "Name the bucket in the host name of each request, not in the path. Some servers need that.")
+    archive_s3_bucket_in_host: bool = setting(
+        False,
+        (
+            "Name the bucket in the host name of each request, not in the path. "
+            "Some servers need that."
+        ),
+    )
     archive_s3_credentials: str | None = setting(
         None,
-        "Where the credentials for the bucket come from. Default: keys, if archive.s3.access.key.id is set.",
+        (
+            "Where the credentials for the bucket come from. Default: keys, "
+            "if archive.s3.access.key.id is set."
+        ),
         one_of=("keys", "environment", "instance", "anonymous"),
     )
-    archive_s3_access_key_id: str | None = setting(None, "The id of the access key for the bucket.", type=ConfigType.PASSWORD)
-    archive_s3_secret_access_key: str | None = setting(None, "The secret of that key.", type=ConfigType.PASSWORD)
-    archive_s3_ca_location: str | None = setting(None, "A PEM file with more certificate authorities to trust for the server of the bucket.")
+    archive_s3_access_key_id: str | None = setting(
+        None, "The id of the access key for the bucket.", type=ConfigType.PASSWORD
+    )
+    archive_s3_secret_access_key: str | None = setting(
+        None, "The secret of that key.", type=ConfigType.PASSWORD
+    )
+    archive_s3_ca_location: str | None = setting(
+        None, "A PEM file with more certificate authorities to trust for the server of the bucket."
+    )
 
     log_local_retention_ms: Long = setting(
         LIKE_RETENTION,
-        "A tiered segment leaves the broker's disk when its newest record has this age. -1: never. -2: as retention.ms.",
+        (
+            "A tiered segment leaves the broker's disk when its newest record has this age. -1: "
+            "never. -2: as retention.ms."
+        ),
         _CLUSTER_WIDE,
         minimum=LIKE_RETENTION,
     )
     log_local_retention_bytes: Long = setting(
         LIKE_RETENTION,
-        "Tiered segments leave the broker's disk while a partition has more than this there. -1: never. -2: as retention.bytes.",
+        (
+            "Tiered segments leave the broker's disk while a partition has more than this there. "
+            "-1: never. -2: as retention.bytes."
+        ),
         _CLUSTER_WIDE,
         minimum=LIKE_RETENTION,
     )
     log_remote_copy_lag_ms: Long = setting(
-        0, "Segments are uploaded only when their newest record has this age. 0: at once. -1: the local retention.", _CLUSTER_WIDE, minimum=-1
+        0,
+        (
+            "Segments are uploaded only when their newest record has this age. 0: at once. -1: "
+            "the local retention."
+        ),
+        _CLUSTER_WIDE,
+        minimum=-1,
     )
     log_remote_copy_lag_bytes: Long = setting(
-        -1, "Segments are uploaded earlier if so many bytes follow them. 0: at once. -1: the local retention.", _CLUSTER_WIDE, minimum=-1
+        -1,
+        (
+            "Segments are uploaded earlier if so many bytes follow them. 0: at once. -1: "
+            "the local retention."
+        ),
+        _CLUSTER_WIDE,
+        minimum=-1,
     )
-    remote_fetch_max_wait_ms: int = setting(500, "The longest time that a fetch waits for the archive.", _CLUSTER_WIDE, minimum=1)
+    remote_fetch_max_wait_ms: int = setting(
+        500, "The longest time that a fetch waits for the archive.", _CLUSTER_WIDE, minimum=1
+    )
     remote_list_offsets_request_timeout_ms: Long = setting(
-        30000, "The longest time that a search by time waits for the archive.", _CLUSTER_WIDE, minimum=1
+        30000,
+        "The longest time that a search by time waits for the archive.",
+        _CLUSTER_WIDE,
+        minimum=1,
     )
     remote_log_manager_task_interval_ms: Long = setting(
-        2000, "The time between two looks for segments to upload or to delete. At most a tenth of archive.interval.ms is used.", minimum=1
+        2000,
+        (
+            "The time between two looks for segments to upload or to delete. "
+            "At most a tenth of archive.interval.ms is used."
+        ),
+        minimum=1,
     )
-    remote_log_manager_copy_max_bytes_per_second: Long = setting(_NO_LIMIT, "The limit of a broker's uploads.", _CLUSTER_WIDE, minimum=1)
+    remote_log_manager_copy_max_bytes_per_second: Long = setting(
+        _NO_LIMIT, "The limit of a broker's uploads.", _CLUSTER_WIDE, minimum=1
+    )
     remote_log_manager_fetch_max_bytes_per_second: Long = setting(
         _NO_LIMIT, "The limit of a broker's reads from the archive.", _CLUSTER_WIDE, minimum=1
     )
-    rlmm_config_remote_log_metadata_topic_num_partitions: int = setting(1, "The partitions of __remote_log_metadata.", minimum=1, maximum=10_000)
+    rlmm_config_remote_log_metadata_topic_num_partitions: int = setting(
+        1, "The partitions of __remote_log_metadata.", minimum=1, maximum=10_000
+    )
     rlmm_config_remote_log_metadata_topic_replication_factor: Short = setting(
         3, "The replicas of __remote_log_metadata, if there are so many machines.", minimum=1
     )
 
 
 def check_addresses(settings: ArchiveSettings) -> None:
-    """Raises ConfigError. The check of a single setting can't do this, because its error repeats the value."""
+    """Raises ConfigError.
+
+    The check of a single setting can't do this, because its error repeats the value.
+    """
     if settings.archive_url:
         parse_url(settings.archive_url)
     if settings.archive_s3_endpoint is not None:

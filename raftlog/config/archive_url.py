@@ -1,4 +1,7 @@
-"""Reads the addresses of the archive. An error never repeats one, because it may contain a password."""
+"""Reads the addresses of the archive.
+
+An error never repeats one, because it may contain a password.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +12,20 @@ from urllib.parse import unquote
 from raftlog.errors import ConfigError
 from raftlog.system.files import absolute_path
 
-_SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+):(//)?")  # A single letter is a drive of Windows.
+# A single letter is a drive of Windows.
+_SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+):(//)?")
 _ABSOLUTE: Final = re.compile(r"/|\\\\|[A-Za-z]:[/\\]")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 _BUCKET: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,254}")
 _FOLDER: Final = re.compile(r"(?!\.\.?$)[A-Za-z0-9._=-]+")
-_ENDPOINT: Final = re.compile(r"https?://(?:[A-Za-z0-9][\w.-]*|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?(?:/[\w./-]*)?", re.ASCII)
+_ENDPOINT: Final = re.compile(
+    r"https?://(?:[A-Za-z0-9][\w.-]*|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?(?:/[\w./-]*)?", re.ASCII
+)
 _FORMS: Final = "an absolute directory or s3://BUCKET/PREFIX"
-_NO_SECRETS: Final = "must have no user, password or query: give the keys as archive.s3.access.key.id and archive.s3.secret.access.key"
+_NO_SECRETS: Final = (
+    "must have no user, password or query: "
+    "give the keys as archive.s3.access.key.id and archive.s3.secret.access.key"
+)
 
 
 class Bucket(NamedTuple):
@@ -28,7 +37,10 @@ class Bucket(NamedTuple):
 
 
 def parse_url(text: str) -> Bucket | str:
-    """Return the bucket or the absolute directory that a value of archive.url names. Raises ConfigError."""
+    """Return the bucket or the absolute directory that a value of archive.url names.
+
+    Raises ConfigError.
+    """
     scheme = _SCHEME.match(text)
     if scheme is None:
         return _directory(text)
@@ -36,36 +48,63 @@ def parse_url(text: str) -> Bucket | str:
     if not scheme[2]:
         raise ConfigError(f"archive.url must be {_FORMS}")
     if kind not in ("s3", "file"):
-        raise ConfigError(f"archive.url must be {_FORMS}, not {kind}://. For another store with the API of S3, also set archive.s3.endpoint")
+        raise ConfigError(
+            f"archive.url must be {_FORMS}, not {kind}://. For another store with the API of S3, "
+            "also set archive.s3.endpoint"
+        )
     if re.search("[?#]", rest) or "@" in (rest if kind == "s3" else rest.partition("/")[0]):
         raise ConfigError(f"archive.url {_NO_SECRETS}")
     host, _, path = rest.partition("/")
     if kind == "file":
         if host not in ("", "localhost") or not path:
-            raise ConfigError("archive.url must have three slashes before a directory, as in file:///mnt/archive")
+            raise ConfigError(
+                "archive.url must have three slashes before a directory, as in file:///mnt/archive"
+            )
         try:
-            return _directory(unquote(path if re.match("[A-Za-z]:/", path) else f"/{path}", errors="strict"))
+            return _directory(
+                unquote(path if re.match("[A-Za-z]:/", path) else f"/{path}", errors="strict")
+            )
         except UnicodeDecodeError:
             raise ConfigError("the %-escapes in archive.url must be UTF-8") from None
     prefix = path.removesuffix("/")
     if not _BUCKET.fullmatch(host):
-        raise ConfigError("archive.url must have the name of a bucket after s3://. The server belongs in archive.s3.endpoint")
+        raise ConfigError(
+            "archive.url must have the name of a bucket after s3://. "
+            "The server belongs in archive.s3.endpoint"
+        )
     if prefix and not all(_FOLDER.fullmatch(folder) for folder in prefix.split("/")):
-        raise ConfigError("the prefix in archive.url must be names of letters, digits and . _ = -, with one / between them")
+        raise ConfigError(
+            "the prefix in archive.url must be names of letters, digits and . _ = -, "
+            "with one / between them"
+        )
     return Bucket(host, prefix)
 
 
 def _directory(path: str) -> str:
     if not _ABSOLUTE.match(path) or _CONTROL.search(path):
-        raise ConfigError(f"archive.url must be {_FORMS}. In a .properties file, write / or \\\\ for each backslash")
+        raise ConfigError(
+            f"archive.url must be {_FORMS}. In a .properties file, "
+            "write / or \\\\ for each backslash"
+        )
     if path.rstrip("/\\")[-1:].isspace():
-        raise ConfigError("the directory of the archive must not end with a space, because a setting loses that")
+        raise ConfigError(
+            "the directory of the archive must not end with a space, because a setting loses that"
+        )
     return path
 
 
 def absolute_url(text: str) -> str:
-    """Return the value of archive.url for what a user has typed, which may be a relative directory. Raises ConfigError."""
-    return str(parse_url(absolute_path(text) if text and not _SCHEME.match(text) and not _ABSOLUTE.match(text) else text))
+    """Return the value of archive.url for what a user has typed, which may be a relative directory.
+
+    Raises ConfigError.
+    """
+    return str(
+        parse_url(
+            absolute_path(text)
+            if text and not _SCHEME.match(text) and not _ABSOLUTE.match(text)
+            else text
+        )
+    )
 
 
 def check_endpoint(text: str, *, name: str = "archive.s3.endpoint") -> None:

@@ -1,7 +1,8 @@
-"""The configs of a subscription to client metrics (KIP-714): which metrics, how often, and from which clients.
+"""The configs of a subscription to client metrics (KIP-714): which metrics, how often, and from
+which clients.
 
-The error messages are Kafka's. Patterns are regular expressions of RE2, which match in linear time. Java's syntax is nearly the
-same.
+The error messages are Kafka's. Patterns are regular expressions of RE2, which match in linear time.
+Java's syntax is nearly the same.
 """
 
 from __future__ import annotations
@@ -22,26 +23,49 @@ INTERVAL_MS_MAX: Final = 3_600_000
 PATTERN_CHARACTERS_MAX: Final = 1024
 
 MATCHED_ATTRIBUTES: Final = frozenset(
-    {"client_instance_id", "client_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"}
+    {
+        "client_instance_id",
+        "client_id",
+        "client_software_name",
+        "client_software_version",
+        "client_source_address",
+        "client_source_port",
+    }
 )
 
 KEYS: Final[Mapping[str, ConfigKey]] = {
     key.name: key
     for key in (
-        ConfigKey(name="metrics", type=ConfigType.LIST, default=(), doc="The prefixes of the metrics that clients push. *: all."),
-        ConfigKey(name="interval.ms", type=ConfigType.INT, default=INTERVAL_MS_DEFAULT, doc="The time between two pushes of a client."),
+        ConfigKey(
+            name="metrics",
+            type=ConfigType.LIST,
+            default=(),
+            doc="The prefixes of the metrics that clients push. *: all.",
+        ),
+        ConfigKey(
+            name="interval.ms",
+            type=ConfigType.INT,
+            default=INTERVAL_MS_DEFAULT,
+            doc="The time between two pushes of a client.",
+        ),
         ConfigKey(
             name="match",
             type=ConfigType.LIST,
             default=(),
-            doc="Only clients that match all of these push metrics: attribute=pattern, comma-separated.",
+            doc=(
+                "Only clients that match all of these push metrics: attribute=pattern, "
+                "comma-separated."
+            ),
         ),
     )
 }
 
 
 class ClientMetricsConfig(Struct, frozen=True):
-    """One subscription. `metrics` are prefixes. `patterns` are attributes of clients and their compiled patterns."""
+    """One subscription.
+
+    `metrics` are prefixes. `patterns` are attributes of clients and their compiled patterns.
+    """
 
     metrics: tuple[str, ...]
     interval_ms: int
@@ -49,26 +73,43 @@ class ClientMetricsConfig(Struct, frozen=True):
 
     @classmethod
     def parse(cls, values: Mapping[str, str]) -> ClientMetricsConfig:
-        """Raises InvalidRequest for an unknown name or an interval out of range, InvalidConfig for any other bad value."""
+        """Raises InvalidRequest for an unknown name or an interval out of range, InvalidConfig for
+        any other bad value.
+        """
         for name in values:
             if name not in KEYS:
                 raise InvalidRequest(f"Unknown client metrics configuration: {name}")
-        parsed = {name: key.parse(values[name]) if name in values else key.default for name, key in KEYS.items()}
+        parsed = {
+            name: key.parse(values[name]) if name in values else key.default
+            for name, key in KEYS.items()
+        }
         interval_ms = parsed["interval.ms"]
         if not INTERVAL_MS_MIN <= interval_ms <= INTERVAL_MS_MAX:
             limits = f"between {INTERVAL_MS_MIN} and {INTERVAL_MS_MAX} (1 hour)"
-            raise InvalidRequest(f"Invalid value {interval_ms} for interval.ms, interval must be {limits}")
-        return cls(parsed["metrics"], interval_ms, tuple(dict(map(_pattern, parsed["match"])).items()))
+            raise InvalidRequest(
+                f"Invalid value {interval_ms} for interval.ms, interval must be {limits}"
+            )
+        return cls(
+            parsed["metrics"], interval_ms, tuple(dict(map(_pattern, parsed["match"])).items())
+        )
 
     def matches(self, attributes: Mapping[str, str]) -> bool:
         """True if the subscription applies to a client with these attributes."""
-        return all(name in attributes and is_match(attributes[name]) for name, is_match in self.patterns)
+        return all(
+            name in attributes and is_match(attributes[name]) for name, is_match in self.patterns
+        )
 
 
 def _pattern(text: str) -> tuple[str, Callable[[str], bool]]:
     name, separator, expression = text.partition("=")
     name, expression = name.strip(), expression.strip()
-    if not separator or not expression or "=" in expression or name not in MATCHED_ATTRIBUTES or len(text) > PATTERN_CHARACTERS_MAX:
+    if (
+        not separator
+        or not expression
+        or "=" in expression
+        or name not in MATCHED_ATTRIBUTES
+        or len(text) > PATTERN_CHARACTERS_MAX
+    ):
         raise InvalidConfig(f"Illegal client matching pattern: {text}")
     try:
         return name, name_matcher(expression)

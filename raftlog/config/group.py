@@ -1,4 +1,6 @@
-"""The configs of consumer, share and streams groups, with Kafka's names. Broker settings give the default, the minimum and the maximum of most.
+"""The configs of consumer, share and streams groups, with Kafka's names.
+
+Broker settings give the default, the minimum and the maximum of most.
 
 The error messages are Kafka's.
 Source: KIP-848, KIP-932, KIP-1071, KIP-1092, KIP-1191.
@@ -18,7 +20,10 @@ from raftlog.errors import InvalidConfig
 
 
 class GroupKey(ConfigKey, frozen=True, kw_only=True):
-    """A group config, and the broker settings for it. Without `setting`, it has the same default for all groups."""
+    """A group config, and the broker settings for it.
+
+    Without `setting`, it has the same default for all groups.
+    """
 
     setting: str | None = None
     minimum_setting: str | None = None
@@ -32,7 +37,10 @@ class GroupConfig(NamedTuple):
     heartbeat_interval_ms: int
 
     def overridden(self, overrides: Mapping[str, str]) -> GroupConfig:
-        """Return the configs of a group with these overrides. Unknown and invalid ones are ignored."""
+        """Return the configs of a group with these overrides.
+
+        Unknown and invalid ones are ignored.
+        """
         return GroupConfig(*_overridden(CONSUMER_KEYS, self, overrides))
 
 
@@ -52,8 +60,15 @@ class ShareGroupConfig(NamedTuple):
 
     @classmethod
     def of(cls, settings: Settings, overrides: Mapping[str, str]) -> ShareGroupConfig:
-        """Return the configs of a group with these overrides. Unknown and invalid ones are ignored."""
-        return cls(*_overridden(SHARE_KEYS, [_default(key, settings) for key in SHARE_KEYS.values()], overrides))
+        """Return the configs of a group with these overrides.
+
+        Unknown and invalid ones are ignored.
+        """
+        return cls(
+            *_overridden(
+                SHARE_KEYS, [_default(key, settings) for key in SHARE_KEYS.values()], overrides
+            )
+        )
 
 
 class StreamsGroupConfig(NamedTuple):
@@ -72,11 +87,20 @@ class StreamsGroupConfig(NamedTuple):
 
     @classmethod
     def of(cls, settings: Settings, overrides: Mapping[str, str]) -> StreamsGroupConfig:
-        """Return the configs of a group with these overrides. Unknown and invalid ones are ignored."""
-        return cls(*_overridden(STREAMS_KEYS, [_default(key, settings) for key in STREAMS_KEYS.values()], overrides))
+        """Return the configs of a group with these overrides.
+
+        Unknown and invalid ones are ignored.
+        """
+        return cls(
+            *_overridden(
+                STREAMS_KEYS, [_default(key, settings) for key in STREAMS_KEYS.values()], overrides
+            )
+        )
 
 
-def _overridden(keys: Mapping[str, GroupKey], defaults: Iterable[Any], overrides: Mapping[str, str]) -> Iterable[Any]:
+def _overridden(
+    keys: Mapping[str, GroupKey], defaults: Iterable[Any], overrides: Mapping[str, str]
+) -> Iterable[Any]:
     values = dict(zip(keys, defaults, strict=True))
     for name, text in overrides.items():
         if name in keys:
@@ -106,28 +130,62 @@ def _limit(name: str) -> str | None:
     return name if name in SETTING_KEYS else None
 
 
-SESSION_TIMEOUT: Final = _key("consumer", "session.timeout.ms", "A member of the group is removed after this time without a heartbeat.")
-HEARTBEAT_INTERVAL: Final = _key("consumer", "heartbeat.interval.ms", "The time between two heartbeats of a member of the group.")
-SHARE_SESSION_TIMEOUT: Final = _key("share", "session.timeout.ms", "A member of the group is removed after this time without a heartbeat.")
-SHARE_HEARTBEAT_INTERVAL: Final = _key("share", "heartbeat.interval.ms", "The time between two heartbeats of a member of the group.")
-STREAMS_SESSION_TIMEOUT: Final = _key("streams", "session.timeout.ms", "A member of the group is removed after this time without a heartbeat.")
-STREAMS_HEARTBEAT_INTERVAL: Final = _key("streams", "heartbeat.interval.ms", "The time between two heartbeats of a member of the group.")
+SESSION_TIMEOUT: Final = _key(
+    "consumer",
+    "session.timeout.ms",
+    "A member of the group is removed after this time without a heartbeat.",
+)
+HEARTBEAT_INTERVAL: Final = _key(
+    "consumer", "heartbeat.interval.ms", "The time between two heartbeats of a member of the group."
+)
+SHARE_SESSION_TIMEOUT: Final = _key(
+    "share",
+    "session.timeout.ms",
+    "A member of the group is removed after this time without a heartbeat.",
+)
+SHARE_HEARTBEAT_INTERVAL: Final = _key(
+    "share", "heartbeat.interval.ms", "The time between two heartbeats of a member of the group."
+)
+STREAMS_SESSION_TIMEOUT: Final = _key(
+    "streams",
+    "session.timeout.ms",
+    "A member of the group is removed after this time without a heartbeat.",
+)
+STREAMS_HEARTBEAT_INTERVAL: Final = _key(
+    "streams", "heartbeat.interval.ms", "The time between two heartbeats of a member of the group."
+)
 
 # In the order of the fields of GroupConfig, ShareGroupConfig and StreamsGroupConfig.
-CONSUMER_KEYS: Final[Mapping[str, GroupKey]] = {key.name: key for key in (SESSION_TIMEOUT, HEARTBEAT_INTERVAL)}
+CONSUMER_KEYS: Final[Mapping[str, GroupKey]] = {
+    key.name: key for key in (SESSION_TIMEOUT, HEARTBEAT_INTERVAL)
+}
 SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
     key.name: key
     for key in (
         SHARE_SESSION_TIMEOUT,
         SHARE_HEARTBEAT_INTERVAL,
-        _key("share", "record.lock.duration.ms", "A record that a member has got is free again after this time."),
+        _key(
+            "share",
+            "record.lock.duration.ms",
+            "A record that a member has got is free again after this time.",
+        ),
         _key("share", "delivery.count.limit", "The group gets a record this many times at most."),
-        _key("share", "partition.max.record.locks", "The maximum number of records of one partition that the group can have at the same time."),
+        _key(
+            "share",
+            "partition.max.record.locks",
+            (
+                "The maximum number of records of one partition that the group can have "
+                "at the same time."
+            ),
+        ),
         GroupKey(
             name="share.auto.offset.reset",
             type=ConfigType.STRING,
             default="latest",
-            doc="Where the group begins to read a partition: earliest, latest, or by_duration:PnDTnHnMn.nS before now.",
+            doc=(
+                "Where the group begins to read a partition: earliest, latest, "
+                "or by_duration:PnDTnHnMn.nS before now."
+            ),
             check=offset_reset_problem,
         ),
         GroupKey(
@@ -148,13 +206,18 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
             type=ConfigType.STRING,
             default="",
             doc="The topic for records that the group has given up. Default: none.",
-            check=lambda name: "DLQ topic name must not start with '__'" if name.startswith("__") else None,
+            check=lambda name: (
+                "DLQ topic name must not start with '__'" if name.startswith("__") else None
+            ),
         ),
         GroupKey(
             name="errors.deadletterqueue.copy.record.enable",
             type=ConfigType.BOOLEAN,
             default=False,
-            doc="Whether that topic gets the records themselves, or only headers that say where they are.",
+            doc=(
+                "Whether that topic gets the records themselves, "
+                "or only headers that say where they are."
+            ),
         ),
     )
 }
@@ -166,26 +229,47 @@ STREAMS_KEYS: Final[Mapping[str, GroupKey]] = {
         _key(
             "streams",
             "initial.rebalance.delay.ms",
-            "The first tasks of the empty group are assigned after this time, so that more members can join.",
+            (
+                "The first tasks of the empty group are assigned after this time, "
+                "so that more members can join."
+            ),
         ),
-        _key("streams", "assignment.interval.ms", "The group's tasks are assigned again after this time at the earliest."),
+        _key(
+            "streams",
+            "assignment.interval.ms",
+            "The group's tasks are assigned again after this time at the earliest.",
+        ),
         _key(
             "streams",
             "num.standby.replicas",
             "How many other instances keep a copy of a task's state.",
         ),
-        _key("streams", "rack.aware.assignment.tags", "The client.tag.* that the members should have."),
+        _key(
+            "streams",
+            "rack.aware.assignment.tags",
+            "The client.tag.* that the members should have.",
+        ),
         _key(
             "streams",
             "num.warmup.replicas",
-            "How many tasks restore their state on another instance at the same time, before they move there.",
+            (
+                "How many tasks restore their state on another instance at the same time, "
+                "before they move there."
+            ),
         ),
         _key(
             "streams",
             "acceptable.recovery.lag",
-            "A task may move to an instance whose copy of its state lacks no more records than this.",
+            (
+                "A task may move to an instance whose copy of its state lacks no more "
+                "records than this."
+            ),
         ),
-        _key("streams", "task.offset.interval.ms", "The time after which a member says again how much state of its tasks it has."),
+        _key(
+            "streams",
+            "task.offset.interval.ms",
+            "The time after which a member says again how much state of its tasks it has.",
+        ),
         GroupKey(
             name="streams.assignor.name",
             type=ConfigType.STRING,
@@ -212,13 +296,23 @@ def check_group_config(overrides: Mapping[str, str], settings: Settings) -> None
             continue
         values = {}
         for name, key in keys.items():
-            value = values[name] = key.parse(overrides[name]) if name in overrides else _default(key, settings)
-            if key.minimum_setting is not None and value < _of_setting(key.minimum_setting, settings):
-                raise InvalidConfig(f"{name} must be greater than or equal to {key.minimum_setting}")
-            if key.maximum_setting is not None and value > _of_setting(key.maximum_setting, settings):
+            value = values[name] = (
+                key.parse(overrides[name]) if name in overrides else _default(key, settings)
+            )
+            if key.minimum_setting is not None and value < _of_setting(
+                key.minimum_setting, settings
+            ):
+                raise InvalidConfig(
+                    f"{name} must be greater than or equal to {key.minimum_setting}"
+                )
+            if key.maximum_setting is not None and value > _of_setting(
+                key.maximum_setting, settings
+            ):
                 raise InvalidConfig(f"{name} must be less than or equal to {key.maximum_setting}")
         if values[session_timeout.name] <= values[heartbeat_interval.name]:
-            raise InvalidConfig(f"{session_timeout.name} must be greater than {heartbeat_interval.name}")
+            raise InvalidConfig(
+                f"{session_timeout.name} must be greater than {heartbeat_interval.name}"
+            )
 
 
 def _default(key: GroupKey, settings: Settings) -> Any:

@@ -1,7 +1,10 @@
-"""Kafka's settings that have no effect in raftlog. They are accepted, stored and returned, so that Kafka's files and tools work.
+"""Kafka's settings that have no effect in raftlog.
 
-The names are those of Kafka 4.4's brokers, and of its topics, which a broker accepts as well. Source: the ConfigDef of KafkaConfig.
-FORMER has the settings of older releases, which Kafka 4.4 ignores as well. Source: the documentation of Kafka 2.0 to 3.9.
+They are accepted, stored and returned, so that Kafka's files and tools work.
+
+The names are those of Kafka 4.4's brokers, and of its topics, which a broker accepts as well.
+Source: the ConfigDef of KafkaConfig. FORMER has the settings of older releases, which Kafka 4.4
+ignores as well. Source: the documentation of Kafka 2.0 to 3.9.
 """
 
 from __future__ import annotations
@@ -117,7 +120,10 @@ _LISTENER: Final = re.compile(r"listener\.name\.[^.]+\.([^.]+\.(?=sasl\.))?")
 
 def ignored_key(name: str) -> SettingKey | None:
     """The key of one of these settings, also with a listener's prefix. None for any other name."""
-    word = "!" if name in FORMER or name.startswith(_ZOOKEEPER) else NAMES.get(_LISTENER.sub("", name))  # Kafka hides values that it does not know.
+    # Kafka hides values that it does not know.
+    word = (
+        "!" if name in FORMER or name.startswith(_ZOOKEEPER) else NAMES.get(_LISTENER.sub("", name))
+    )
     if word is None:
         return None
     return SettingKey(

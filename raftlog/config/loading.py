@@ -1,7 +1,8 @@
 """Loads a node's settings, and checks them together.
 
-They come from the defaults, the .properties file, the environment (`RAFTLOG_LOG_DIRS` sets `log.dirs`) and `--set`. Later ones
-override earlier ones. Configs in the metadata log override them all, unless the setting is READ_ONLY (KIP-226).
+They come from the defaults, the .properties file, the environment (`RAFTLOG_LOG_DIRS` sets
+`log.dirs`) and `--set`. Later ones override earlier ones. Configs in the metadata log override them
+all, unless the setting is READ_ONLY (KIP-226).
 """
 
 from __future__ import annotations
@@ -12,7 +13,16 @@ from typing import Any, Final
 
 from raftlog.config import ignored
 from raftlog.config.archive import check_addresses
-from raftlog.config.node import ALL_DIRECTORIES, ASSIGNOR_NAMES, KEYS, ONLY_OVERRIDES, Settings, connection_overrides, key_of, listener_key
+from raftlog.config.node import (
+    ALL_DIRECTORIES,
+    ASSIGNOR_NAMES,
+    KEYS,
+    ONLY_OVERRIDES,
+    Settings,
+    connection_overrides,
+    key_of,
+    listener_key,
+)
 from raftlog.config.security import check_mechanisms
 from raftlog.config.types import REQUIRED
 from raftlog.config.variables import ENVIRONMENT_PREFIX, defaults_of_container, settings_in
@@ -25,7 +35,8 @@ from raftlog.text.properties import parse_properties
 PROVIDERS: Final = "config.providers"
 OF_DIRECTORIES: Final = ("log.dirs", "log.dir", "metadata.log.dir")
 
-_BACKSLASH: Final = re.compile(r"\\\\|\\(?=[\w$])(?!u[0-9a-fA-F]{4})")  # It is escaped, or stands before the name of a folder.
+# It is escaped, or stands before the name of a folder.
+_BACKSLASH: Final = re.compile(r"\\\\|\\(?=[\w$])(?!u[0-9a-fA-F]{4})")
 
 
 def load(
@@ -35,10 +46,12 @@ def load(
     overrides: Mapping[str, str] | None = None,
     host_name: str | None = None,
 ) -> Settings:
-    """Return the settings from the text of a .properties file, the environment and the pairs of `--set`.
+    """Return the settings from the text of a .properties file, the environment and the pairs of
+    `--set`.
 
     With a `host_name`, the node has no file, and its id and roles have the defaults for containers.
-    Raises ConfigError for a setting that is unknown, missing or invalid, or contradicts another one.
+    Raises ConfigError for a setting that is unknown, missing or invalid, or contradicts another
+    one.
     """
     try:
         texts = parse_properties(file_text)
@@ -51,11 +64,20 @@ def load(
     if host_name is not None:
         texts = defaults_of_container(texts, host_name) | texts
     if any(name.startswith(f"{PROVIDERS}.") for name in texts):
-        raise ConfigError(f"config providers are not supported: give such values in variables, such as {ENVIRONMENT_PREFIX}SSL_KEY_PASSWORD")
-    unknown = [quoted_with_hint(name, (*KEYS, *ignored.NAMES)) for name in texts if key_of(name) is None]
+        raise ConfigError(
+            "config providers are not supported: give such values in variables, "
+            f"such as {ENVIRONMENT_PREFIX}SSL_KEY_PASSWORD"
+        )
+    unknown = [
+        quoted_with_hint(name, (*KEYS, *ignored.NAMES)) for name in texts if key_of(name) is None
+    ]
     if unknown:
         raise ConfigError(f"unknown setting{'s' if len(unknown) > 1 else ''} {', '.join(unknown)}")
-    values: dict[str, Any] = {"of_listeners": {name: text for name, text in texts.items() if listener_key(name) is not None}}
+    values: dict[str, Any] = {
+        "of_listeners": {
+            name: text for name, text in texts.items() if listener_key(name) is not None
+        }
+    }
     for name in texts.keys() & (KEYS.keys() | values["of_listeners"].keys()):
         key = key_of(name)
         assert key is not None
@@ -74,14 +96,24 @@ def load(
     for name, key in KEYS.items():
         if key.default is REQUIRED and key.field not in values:
             raise ConfigError(f"setting {name!r} is missing")
-    without_effect = {name: text for name, text in texts.items() if name not in KEYS and name not in values["of_listeners"]}
-    settings = Settings(given=frozenset(texts), has_file=host_name is None, ignored=without_effect, **values)
+    without_effect = {
+        name: text
+        for name, text in texts.items()
+        if name not in KEYS and name not in values["of_listeners"]
+    }
+    settings = Settings(
+        given=frozenset(texts), has_file=host_name is None, ignored=without_effect, **values
+    )
     _check_together(settings)
     return settings
 
 
 def backslash_problem(file_text: str, *, without: Collection[str] = ()) -> str | None:
-    """Return the error for a path of Windows whose backslashes a .properties file takes for escapes, or None. Raises ValueError."""
+    """Return the error for a path of Windows whose backslashes a .properties file takes for
+    escapes, or None.
+
+    Raises ValueError.
+    """
     read, meant = parse_properties(file_text), parse_properties(_BACKSLASH.sub(r"\\\\", file_text))
     unused = {*without, "log.dir"} if "log.dirs" in (*read, *without) else without
     for name in (name for name in OF_DIRECTORIES if name not in unused):
@@ -92,7 +124,10 @@ def backslash_problem(file_text: str, *, without: Collection[str] = ()) -> str |
 
 
 def _lost_backslashes(path: str) -> str:
-    return f"the directory {path!r} seems to have lost its backslashes: in a .properties file, write / or \\\\ for each"
+    return (
+        f"the directory {path!r} seems to have lost its backslashes: in a .properties file, "
+        "write / or \\\\ for each"
+    )
 
 
 def _check_paths(settings: Settings) -> None:
@@ -100,36 +135,61 @@ def _check_paths(settings: Settings) -> None:
         if re.match(r"[A-Za-z]:([^/\\]|.*[\t\r\f])", path):
             raise ConfigError(_lost_backslashes(path))
         if path.startswith(('"', "~/")):
-            raise ConfigError(f"the directory {path!r} begins with a quote or ~, which only a shell replaces: write the whole path, or ./ before it")
+            raise ConfigError(
+                f"the directory {path!r} begins with a quote or ~, which only a shell replaces: "
+                "write the whole path, or ./ before it"
+            )
 
 
 def _check_together(settings: Settings) -> None:
     _check_groups(settings)
     check_addresses(settings)
-    if settings.max_connections_per_ip == 0 and not connection_overrides(settings.max_connections_per_ip_overrides):
+    if settings.max_connections_per_ip == 0 and not connection_overrides(
+        settings.max_connections_per_ip_overrides
+    ):
         raise ConfigError(f"setting {ONLY_OVERRIDES}")
     roles = set(settings.process_roles)
     if not roles or not roles <= {"broker", "controller"}:
-        raise ConfigError(f"setting 'process.roles' must be broker, controller or both, not {','.join(settings.process_roles)!r}")
+        raise ConfigError(
+            "setting 'process.roles' must be broker, controller or both, "
+            f"not {','.join(settings.process_roles)!r}"
+        )
     voters = settings.voters
     if not settings.controller_bootstrap_addresses and not voters:
-        raise ConfigError("one of the settings 'controller.quorum.voters' and 'controller.quorum.bootstrap.servers' must name the controllers")
+        raise ConfigError(
+            "one of the settings 'controller.quorum.voters' and "
+            "'controller.quorum.bootstrap.servers' must name the controllers"
+        )
     if len({voter.node_id for voter in voters}) != len(voters):
         raise ConfigError("setting 'controller.quorum.voters' has a node id twice")
-    if voters and settings.is_controller != any(voter.node_id == settings.node_id for voter in voters):
-        raise ConfigError(f"node {settings.node_id} must be in 'controller.quorum.voters' if it is a controller, and only then")
+    if voters and settings.is_controller != any(
+        voter.node_id == settings.node_id for voter in voters
+    ):
+        raise ConfigError(
+            f"node {settings.node_id} must be in 'controller.quorum.voters' if it is a "
+            "controller, and only then"
+        )
     names = [endpoint.listener for endpoint in settings.endpoints]
-    if settings.is_controller and not voters and set(names) & set(settings.controller_listener_names):
+    if (
+        settings.is_controller
+        and not voters
+        and set(names) & set(settings.controller_listener_names)
+    ):
         _ = settings.controller_endpoint
     if len(set(names)) != len(names):
         raise ConfigError("setting 'listeners' has a listener twice")
     if settings.is_controller and not set(names) & set(settings.controller_listener_names):
         raise ConfigError("a controller needs one of 'controller.listener.names' in 'listeners'")
     if settings.is_broker and settings.inter_broker_listener_name not in names:
-        raise ConfigError(f"'inter.broker.listener.name' {settings.inter_broker_listener_name!r} is not in 'listeners'")
+        raise ConfigError(
+            f"'inter.broker.listener.name' {settings.inter_broker_listener_name!r} is "
+            "not in 'listeners'"
+        )
     for endpoint in settings.advertised_endpoints if settings.is_broker else ():
         if endpoint.host in ("0.0.0.0", "::"):
-            raise ConfigError(f"clients cannot connect to {endpoint.host}: set 'advertised.listeners'")
+            raise ConfigError(
+                f"clients cannot connect to {endpoint.host}: set 'advertised.listeners'"
+            )
     for name in names:
         if settings.protocol_of(name).has_sasl:
             check_mechanisms(name, settings.for_listener(name).sasl_enabled_mechanisms)
@@ -146,7 +206,11 @@ def cordon_problem(settings: Settings, cordoned_log_dirs: Collection[str]) -> st
     unknown = sorted(cordoned - {*settings.log_dirs, ALL_DIRECTORIES})
     if unknown:
         return f"'cordoned.log.dirs' must name directories of log.dirs, not {unknown[0]!r}"
-    return "'cordoned.log.dirs' must be * or a list of directories, not both" if ALL_DIRECTORIES in cordoned and len(cordoned) > 1 else None
+    return (
+        "'cordoned.log.dirs' must be * or a list of directories, not both"
+        if ALL_DIRECTORIES in cordoned and len(cordoned) > 1
+        else None
+    )
 
 
 def _check_groups(settings: Settings) -> None:
@@ -154,13 +218,26 @@ def _check_groups(settings: Settings) -> None:
     records = ("record_lock_duration_ms", "delivery_count_limit", "partition_max_record_locks")
     for group_type, names in (("consumer", members), ("share", (*members, *records))):
         for name in names:
-            low, value, high = (getattr(settings, f"group_{group_type}_{kind}{name}") for kind in ("min_", "", "max_"))
+            low, value, high = (
+                getattr(settings, f"group_{group_type}_{kind}{name}")
+                for kind in ("min_", "", "max_")
+            )
             if not low <= value <= high:
                 setting = f"group.{group_type}.{name.replace('_', '.')}"
-                raise ConfigError(f"setting {setting!r} must be between {low} and {high} (its minimum and maximum settings), not {value}")
-        session_ms, interval_ms = (getattr(settings, f"group_{group_type}_{name}") for name in members)
+                raise ConfigError(
+                    f"setting {setting!r} must be between {low} and {high} (its minimum and "
+                    f"maximum settings), not {value}"
+                )
+        session_ms, interval_ms = (
+            getattr(settings, f"group_{group_type}_{name}") for name in members
+        )
         if interval_ms >= session_ms:
-            raise ConfigError(f"setting 'group.{group_type}.heartbeat.interval.ms' must be below 'group.{group_type}.session.timeout.ms'")
+            raise ConfigError(
+                f"setting 'group.{group_type}.heartbeat.interval.ms' must be below "
+                f"'group.{group_type}.session.timeout.ms'"
+            )
     unknown = set(settings.group_consumer_assignors) - set(ASSIGNOR_NAMES)
     if unknown or not settings.group_consumer_assignors:
-        raise ConfigError(f"setting 'group.consumer.assignors' must name some of {', '.join(ASSIGNOR_NAMES)}")
+        raise ConfigError(
+            f"setting 'group.consumer.assignors' must name some of {', '.join(ASSIGNOR_NAMES)}"
+        )

@@ -1,6 +1,9 @@
-"""A topic's configs, with Kafka's names. Most have a broker setting that gives the default, the type and the valid values.
+"""A topic's configs, with Kafka's names.
 
-The name of a field is the config's name with `_` instead of `.`. Configs that have no effect here are left out.
+Most have a broker setting that gives the default, the type and the valid values.
+
+The name of a field is the config's name with `_` instead of `.`. Configs that have no effect here
+are left out.
 Source: https://kafka.apache.org/documentation/#topicconfigs
 """
 
@@ -34,27 +37,42 @@ class Synonym(NamedTuple):
 def of(setting: str, *more: Synonym, **own: Any) -> Any:
     """A config whose default is the value of `setting`, or of the first one of `more` that is set.
 
-    It also has the type, the valid values and the description of `setting`, unless `own` has others.
+    It also has the type, the valid values and the description of `setting`, unless `own` has
+    others.
     """
     return dataclasses.field(metadata={"synonyms": (Synonym(setting), *more), **own})
 
 
 def _switch(doc: str) -> Any:
     """A config that is off unless the topic turns it on. There is no broker setting for it."""
-    return dataclasses.field(metadata={"doc": doc, "synonyms": (), "type": ConfigType.BOOLEAN, "default": False})
+    return dataclasses.field(
+        metadata={"doc": doc, "synonyms": (), "type": ConfigType.BOOLEAN, "default": False}
+    )
 
 
 def _throttled(rate: str) -> Any:
-    """The replicas that a throttle of replication applies to. There is no broker setting for them."""
+    """The replicas that a throttle of replication applies to.
+
+    There is no broker setting for them.
+    """
     doc = f"The replicas that {rate} applies to: partition:broker, comma-separated, or * for all."
-    metadata = {"doc": doc, "synonyms": (), "type": ConfigType.LIST, "default": (), "check": _throttled_replicas_problem}
+    metadata = {
+        "doc": doc,
+        "synonyms": (),
+        "type": ConfigType.LIST,
+        "default": (),
+        "check": _throttled_replicas_problem,
+    }
     return dataclasses.field(metadata=metadata)
 
 
 def _throttled_replicas_problem(replicas: tuple[str, ...]) -> str | None:
     if replicas == ("*",) or all(map(_REPLICA.fullmatch, replicas)):
         return None
-    return "must be the literal '*' or a list of replicas in the following format: [partitionId]:[brokerId],[partitionId]:[brokerId],..."
+    return (
+        "must be the literal '*' or a list of replicas in the following format: "
+        "[partitionId]:[brokerId],[partitionId]:[brokerId],..."
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,9 +80,13 @@ class TopicConfig:
     """The configs of one topic: its own ones, and the broker's settings for the rest."""
 
     segment_bytes: int = of("log.segment.bytes")
-    preallocate: bool = of("log.preallocate", doc="Reserve segment.bytes on the disk for each new segment (Linux).")
+    preallocate: bool = of(
+        "log.preallocate", doc="Reserve segment.bytes on the disk for each new segment (Linux)."
+    )
     segment_ms: int = of(
-        "log.roll.ms", Synonym("log.roll.hours", MS_PER_HOUR), doc="A new segment begins when the first record of the last one has this age."
+        "log.roll.ms",
+        Synonym("log.roll.hours", MS_PER_HOUR),
+        doc="A new segment begins when the first record of the last one has this age.",
     )
     segment_jitter_ms: int = of(
         "log.roll.jitter.ms",
@@ -74,7 +96,11 @@ class TopicConfig:
     index_interval_bytes: int = of("log.index.interval.bytes")
     segment_index_bytes: int = of("log.index.size.max.bytes")
     flush_messages: int = of("log.flush.interval.messages")
-    flush_ms: int = of("log.flush.interval.ms", Synonym("log.flush.scheduler.interval.ms"), doc="Records are flushed to the disk within this time.")
+    flush_ms: int = of(
+        "log.flush.interval.ms",
+        Synonym("log.flush.scheduler.interval.ms"),
+        doc="Records are flushed to the disk within this time.",
+    )
     retention_ms: int = of(
         "log.retention.ms",
         Synonym("log.retention.minutes", MS_PER_MINUTE),
@@ -83,13 +109,25 @@ class TopicConfig:
         minimum=-1,  # 0 is valid here, and deletes everything.
         check=None,
     )
-    retention_bytes: int = of("log.retention.bytes", doc="The oldest segments of a partition are deleted when it is larger than this. -1: never.")
+    retention_bytes: int = of(
+        "log.retention.bytes",
+        doc=(
+            "The oldest segments of a partition are deleted when it is larger than this. -1: never."
+        ),
+    )
     cleanup_policy: tuple[str, ...] = of("log.cleanup.policy")
-    min_cleanable_dirty_ratio: float = of("log.cleaner.min.cleanable.ratio", doc="Share of the log that must be dirty before it is compacted.")
+    min_cleanable_dirty_ratio: float = of(
+        "log.cleaner.min.cleanable.ratio",
+        doc="Share of the log that must be dirty before it is compacted.",
+    )
     delete_retention_ms: int = of("log.cleaner.delete.retention.ms")
     min_compaction_lag_ms: int = of("log.cleaner.min.compaction.lag.ms")
     max_compaction_lag_ms: int = of(
-        "log.cleaner.max.compaction.lag.ms", doc="The log is compacted at the latest when a record that was never compacted has this age."
+        "log.cleaner.max.compaction.lag.ms",
+        doc=(
+            "The log is compacted at the latest when a record that was never "
+            "compacted has this age."
+        ),
     )
     message_timestamp_type: str = of("log.message.timestamp.type")
     message_timestamp_before_max_ms: int = of("log.message.timestamp.before.max.ms")
@@ -103,17 +141,30 @@ class TopicConfig:
     min_insync_replicas: int = of("min.insync.replicas")
     unclean_leader_election_enable: bool = of("unclean.leader.election.enable")
     errors_deadletterqueue_group_enable: bool = of(
-        "errors.deadletterqueue.group.enable", doc="Whether share groups may write records to this topic that they have given up."
+        "errors.deadletterqueue.group.enable",
+        doc="Whether share groups may write records to this topic that they have given up.",
     )
-    remote_storage_enable: bool = _switch("Upload the segments to the archive, and read them there when they have left the brokers' disks.")
-    remote_log_copy_disable: bool = of("archive.read.only", doc="Upload no more segments. Those in the archive can still be read.")
+    remote_storage_enable: bool = _switch(
+        "Upload the segments to the archive, "
+        "and read them there when they have left the brokers' disks."
+    )
+    remote_log_copy_disable: bool = of(
+        "archive.read.only", doc="Upload no more segments. Those in the archive can still be read."
+    )
     local_retention_ms: int = of("log.local.retention.ms")
     local_retention_bytes: int = of("log.local.retention.bytes")
     remote_copy_lag_ms: int = of("log.remote.copy.lag.ms")
     remote_copy_lag_bytes: int = of("log.remote.copy.lag.bytes")
-    remote_log_delete_on_disable: bool = _switch("Allow turning off remote.storage.enable, which deletes the records that only the archive has.")
-    leader_replication_throttled_replicas: tuple[str, ...] = _throttled("leader.replication.throttled.rate")
-    follower_replication_throttled_replicas: tuple[str, ...] = _throttled("follower.replication.throttled.rate")
+    remote_log_delete_on_disable: bool = _switch(
+        "Allow turning off remote.storage.enable, "
+        "which deletes the records that only the archive has."
+    )
+    leader_replication_throttled_replicas: tuple[str, ...] = _throttled(
+        "leader.replication.throttled.rate"
+    )
+    follower_replication_throttled_replicas: tuple[str, ...] = _throttled(
+        "follower.replication.throttled.rate"
+    )
 
     @property
     def deletes(self) -> bool:
@@ -122,27 +173,52 @@ class TopicConfig:
 
     @property
     def compacts(self) -> bool:
-        """True if only the last record of each key is kept. A change of the brokers' default does not compact a tiered topic."""
+        """True if only the last record of each key is kept.
+
+        A change of the brokers' default does not compact a tiered topic.
+        """
         return "compact" in self.cleanup_policy and not self.remote_storage_enable
 
     @property
     def segment_ms_max(self) -> int:
-        """The maximum age of the active segment. It is not compacted, so it must end before its records have to be."""
-        return min(self.segment_ms, self.max_compaction_lag_ms) if "compact" in self.cleanup_policy else self.segment_ms
+        """The maximum age of the active segment.
+
+        It is not compacted, so it must end before its records have to be.
+        """
+        return (
+            min(self.segment_ms, self.max_compaction_lag_ms)
+            if "compact" in self.cleanup_policy
+            else self.segment_ms
+        )
 
     @property
     def local_ms_max(self) -> int:
         """The age at which a tiered segment leaves the disk, or -1."""
-        return self.local_retention_ms if self.local_retention_ms != LIKE_RETENTION else self.retention_ms if self.deletes else -1
+        return (
+            self.local_retention_ms
+            if self.local_retention_ms != LIKE_RETENTION
+            else self.retention_ms
+            if self.deletes
+            else -1
+        )
 
     @property
     def local_bytes_max(self) -> int:
         """The size of a partition on the disk above which tiered segments leave it, or -1."""
-        return self.local_retention_bytes if self.local_retention_bytes != LIKE_RETENTION else self.retention_bytes if self.deletes else -1
+        return (
+            self.local_retention_bytes
+            if self.local_retention_bytes != LIKE_RETENTION
+            else self.retention_bytes
+            if self.deletes
+            else -1
+        )
 
     @classmethod
     def resolve(cls, settings: Settings, overrides: Mapping[str, str]) -> TopicConfig:
-        """Return the configs of a topic with these overrides. Unknown and invalid ones are ignored."""
+        """Return the configs of a topic with these overrides.
+
+        Unknown and invalid ones are ignored.
+        """
         values = {key.field: key.default_by(settings) for key in KEYS.values()}
         for name, text in overrides.items():
             key = KEYS.get(name)
@@ -166,7 +242,8 @@ class TopicKey(ConfigKey, frozen=True, kw_only=True):
         for setting, factor in self.synonyms:
             value = getattr(settings, SETTING_KEYS[setting].field)
             if value is not None:
-                return value if factor == 1 or value < 0 else value * factor  # -1 means unlimited in any unit.
+                # -1 means unlimited in any unit.
+                return value if factor == 1 or value < 0 else value * factor
         return self.default
 
 
@@ -176,7 +253,10 @@ def _keys() -> dict[str, TopicKey]:
         properties = dict(field.metadata)
         if properties["synonyms"]:
             source = SETTING_KEYS[properties["synonyms"][0].setting]
-            properties = {name: getattr(source, name) for name in ("doc", "type", "default", "minimum", "maximum", "one_of", "check")} | properties
+            properties = {
+                name: getattr(source, name)
+                for name in ("doc", "type", "default", "minimum", "maximum", "one_of", "check")
+            } | properties
         name = field.name.replace("_", ".")
         keys[name] = TopicKey(name=name, field=field.name, **properties)
     return keys
@@ -195,6 +275,11 @@ def check(name: str) -> Callable[[str], Any]:
 def check_together(overrides: Mapping[str, str]) -> None:
     """Check that valid values do not contradict each other. Raises InvalidConfig."""
     names = "min.compaction.lag.ms", "max.compaction.lag.ms"
-    least, most = (KEYS[name].parse(overrides[name]) if name in overrides else KEYS[name].default for name in names)
+    least, most = (
+        KEYS[name].parse(overrides[name]) if name in overrides else KEYS[name].default
+        for name in names
+    )
     if least > most:
-        raise InvalidConfig(f"conflict topic config setting {names[0]} ({least}) > {names[1]} ({most})")
+        raise InvalidConfig(
+            f"conflict topic config setting {names[0]} ({least}) > {names[1]} ({most})"
+        )

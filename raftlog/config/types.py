@@ -44,7 +44,11 @@ BITS: Final = {ConfigType.SHORT: 16, ConfigType.INT: 32, ConfigType.LONG: 64}
 
 
 class UpdateMode(enum.Enum):
-    """Whether a setting can be changed at run time: not at all, for single brokers, or also for all brokers. Source: KIP-226."""
+    """Whether a setting can be changed at run time: not at all, for single brokers, or also for all
+    brokers.
+
+    Source: KIP-226.
+    """
 
     READ_ONLY = "read-only"
     PER_BROKER = "per-broker"
@@ -52,10 +56,12 @@ class UpdateMode(enum.Enum):
 
 
 class ConfigKey(Struct, frozen=True, kw_only=True):
-    """One config. `minimum` and `maximum` are inclusive. `check` returns what is wrong with a value, or None.
+    """One config.
 
-    `one_of` has the valid values of a STRING, or of the elements of a LIST, which must then be unique. With `any_case`, a STRING may be
-    written in upper case.
+    `minimum` and `maximum` are inclusive. `check` returns what is wrong with a value, or None.
+
+    `one_of` has the valid values of a STRING, or of the elements of a LIST, which must then be
+    unique. With `any_case`, a STRING may be written in upper case.
     """
 
     name: str
@@ -73,7 +79,9 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
         return self.type is ConfigType.PASSWORD
 
     def parse(self, text: str) -> Any:
-        """Return the value as bool, str, int, float or tuple of str. None for an empty text if the default is None.
+        """Return the value as bool, str, int, float or tuple of str.
+
+        None for an empty text if the default is None.
 
         Raises InvalidConfig.
         """
@@ -107,7 +115,11 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
     def _whole(self, text: str, trimmed: str) -> int:
         bound = 2 ** (BITS[self.type] - 1)
         # Bounded before it is converted: the digits of a hostile text cost quadratic time.
-        if not _WHOLE.fullmatch(trimmed) or len(trimmed) > len(str(2**64)) or not -bound <= int(trimmed) < bound:
+        if (
+            not _WHOLE.fullmatch(trimmed)
+            or len(trimmed) > len(str(2**64))
+            or not -bound <= int(trimmed) < bound
+        ):
             raise self._invalid(text, f"Not a number of type {self.type.name}")
         return int(trimmed)
 
@@ -163,5 +175,15 @@ def setting(
 
     If `mode` is not READ_ONLY, all code that uses the setting must follow its changes.
     """
-    validation = {"minimum": minimum, "maximum": maximum, "one_of": one_of, "any_case": any_case, "check": check}
-    return dataclasses.field(default=default, repr=type is not ConfigType.PASSWORD, metadata={"doc": doc, "type": type, "mode": mode, **validation})
+    validation = {
+        "minimum": minimum,
+        "maximum": maximum,
+        "one_of": one_of,
+        "any_case": any_case,
+        "check": check,
+    }
+    return dataclasses.field(
+        default=default,
+        repr=type is not ConfigType.PASSWORD,
+        metadata={"doc": doc, "type": type, "mode": mode, **validation},
+    )

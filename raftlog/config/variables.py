@@ -1,4 +1,6 @@
-"""The settings of a node in environment variables, and those that follow from the host name of a container."""
+"""The settings of a node in environment variables, and those that follow from the host name of a
+container.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +18,11 @@ ENVIRONMENT_PREFIX: Final = "RAFTLOG_"
 CLIENT_CONFIG: Final = "RAFTLOG_CLIENT_CONFIG"
 HEALTH_LISTENER: Final = "RAFTLOG_HEALTH_LISTENER"
 NEW_CLUSTER_AT: Final = "RAFTLOG_NEW_CLUSTER_AT"
-OF_COMMANDS: Final = (CLIENT_CONFIG, HEALTH_LISTENER, NEW_CLUSTER_AT)  # They stand for options of the command line, not for settings.
+# They stand for options of the command line, not for settings.
+OF_COMMANDS: Final = (CLIENT_CONFIG, HEALTH_LISTENER, NEW_CLUSTER_AT)
 
-# Kubernetes gives each pod such variables for each service in its namespace, such as `raftlog` and `raftlog-headless`. The value is
-# part of the pattern, because RAFTLOG_PORT=9092 is a mistake.
+# Kubernetes gives each pod such variables for each service in its namespace, such as `raftlog` and
+# `raftlog-headless`. The value is part of the pattern, because RAFTLOG_PORT=9092 is a mistake.
 _OF_KUBERNETES: Final = re.compile(
     r"\w+_(?:SERVICE_HOST=.*|SERVICE_PORT(?:_\w+)?=\d+|PORT=(?:tcp|udp|sctp)://.*|PORT_\d+_(?:TCP|UDP|SCTP)(?:_PROTO|_PORT|_ADDR)?=.*)"
 )
@@ -33,16 +36,28 @@ def variable_of(name: str) -> str:
 
 
 def settings_in(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings in the variables, by their names. Raises ConfigError for a RAFTLOG_… variable that has no meaning."""
+    """Return the settings in the variables, by their names.
+
+    Raises ConfigError for a RAFTLOG_… variable that has no meaning.
+    """
     by_variable = {variable_of(name): name for name in (*ignored.NAMES, *KEYS)}
     found = {}
     for variable, text in environ.items():
-        if not variable.startswith(ENVIRONMENT_PREFIX) or variable in OF_COMMANDS or _OF_KUBERNETES.fullmatch(f"{variable}={text}"):
+        if (
+            not variable.startswith(ENVIRONMENT_PREFIX)
+            or variable in OF_COMMANDS
+            or _OF_KUBERNETES.fullmatch(f"{variable}={text}")
+        ):
             continue
         name = by_variable.get(variable) or _setting_of_listener(variable)
         if name is None:
-            options = (option.removeprefix(ENVIRONMENT_PREFIX).replace("_", ".").lower() for option in OF_COMMANDS)
-            meant = nearest(variable.removeprefix(ENVIRONMENT_PREFIX), (*KEYS, *ignored.NAMES, *options))
+            options = (
+                option.removeprefix(ENVIRONMENT_PREFIX).replace("_", ".").lower()
+                for option in OF_COMMANDS
+            )
+            meant = nearest(
+                variable.removeprefix(ENVIRONMENT_PREFIX), (*KEYS, *ignored.NAMES, *options)
+            )
             hint = "" if meant is None else f" (did you mean {variable_of(meant)}?)"
             raise ConfigError(f"environment variable {variable} is not a setting{hint}")
         found[name] = text
@@ -50,7 +65,10 @@ def settings_in(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def _setting_of_listener(variable: str) -> str | None:
-    """Return the setting `listener.name.LISTENER.[MECHANISM.]NAME` of a variable, or None. The name of a listener may contain `_`."""
+    """Return the setting `listener.name.LISTENER.[MECHANISM.]NAME` of a variable, or None.
+
+    The name of a listener may contain `_`.
+    """
     if not variable.startswith(_OF_LISTENER):
         return None
     words = variable.removeprefix(_OF_LISTENER).lower().split("_")
@@ -64,13 +82,27 @@ def _setting_of_listener(variable: str) -> str | None:
 
 
 def defaults_of_container(texts: Mapping[str, str], host_name: str) -> dict[str, str]:
-    """Return the settings in which nodes with the same variables differ: the id from a host name such as raftlog-2, and the roles.
+    """Return the settings in which nodes with the same variables differ: the id from a host name
+    such as raftlog-2, and the roles.
 
     Raises ConfigError if there is no id.
     """
     numbered = _NUMBERED_HOST.fullmatch(host_name)
     if "node.id" not in texts and numbered is None:
-        raise ConfigError(f"the node has no id: set {variable_of('node.id')}, or give it a host name such as raftlog-2 instead of {host_name!r}")
-    node_id = texts["node.id"].strip() if numbered is None or "node.id" in texts else str(int(numbered[1]))
-    voters = [voter.partition("@")[0].strip() for voter in texts.get("controller.quorum.voters", "").split(",") if voter.strip()]
-    return {"node.id": node_id} | ({"process.roles": "broker"} if voters and node_id not in voters else {})
+        raise ConfigError(
+            f"the node has no id: set {variable_of('node.id')}, "
+            f"or give it a host name such as raftlog-2 instead of {host_name!r}"
+        )
+    node_id = (
+        texts["node.id"].strip()
+        if numbered is None or "node.id" in texts
+        else str(int(numbered[1]))
+    )
+    voters = [
+        voter.partition("@")[0].strip()
+        for voter in texts.get("controller.quorum.voters", "").split(",")
+        if voter.strip()
+    ]
+    return {"node.id": node_id} | (
+        {"process.roles": "broker"} if voters and node_id not in voters else {}
+    )

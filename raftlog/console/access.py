@@ -1,4 +1,6 @@
-"""What the pages about access share: a cluster may have no authorizer, and people may not be allowed to see who may do what."""
+"""What the pages about access share: a cluster may have no authorizer, and people may not be
+allowed to see who may do what.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +26,17 @@ class Hidden(NamedTuple):
     fix: str
 
 
-async def seen(request: Request, name: Hashable, function: Callable[..., T], *arguments: Any, operation: str = "describe") -> T | Hidden:
-    """The answer of the cluster, or why this user may not see it. `operation` on the cluster is what that needs. Raises ClientError."""
+async def seen(
+    request: Request,
+    name: Hashable,
+    function: Callable[..., T],
+    *arguments: Any,
+    operation: str = "describe",
+) -> T | Hidden:
+    """The answer of the cluster, or why this user may not see it.
+
+    `operation` on the cluster is what that needs. Raises ClientError.
+    """
     try:
         return await cluster_of(request).known(name, function, *arguments)
     except Refused as error:
@@ -36,7 +47,10 @@ async def seen(request: Request, name: Hashable, function: Callable[..., T], *ar
             )
         if error.code in AUTHORIZATION_FAILED:
             user = request.state.account.user
-            return Hidden(f"{user or 'You'} may not see this. An administrator can allow it:", allow_command(user or "USER", operation))
+            return Hidden(
+                f"{user or 'You'} may not see this. An administrator can allow it:",
+                allow_command(user or "USER", operation),
+            )
         raise
 
 
@@ -46,8 +60,18 @@ def allow_command(user: str, operation: str) -> str:
     return shell_command("raftlog", "acls", "allow", user, operation, "--cluster")
 
 
-async def changed(request: Request, path: str, notice: str, function: Callable[..., ClientError | None], *arguments: Any, **options: Any) -> Response:
-    """Change something, and show the page at `path` with what was done, or why not. `function(brokers, …)` may also return its error."""
+async def changed(
+    request: Request,
+    path: str,
+    notice: str,
+    function: Callable[..., ClientError | None],
+    *arguments: Any,
+    **options: Any,
+) -> Response:
+    """Change something, and show the page at `path` with what was done, or why not.
+
+    `function(brokers, …)` may also return its error.
+    """
     try:
         problem = await cluster_of(request).do(function, *arguments, **options)
     except ClientError as error:

@@ -1,7 +1,11 @@
-"""Who uses the console. With a cluster that needs a login, people sign in with their own user, and the cluster's ACLs decide what they see.
+"""Who uses the console.
 
-The owner of the console has another way in: the address that `raftlog console` prints has a key, which stands for the login in the client
-properties. If browsers need not sign in, they share one account, and there is no key.
+With a cluster that needs a login, people sign in with their own user, and the cluster's ACLs decide
+what they see.
+
+The owner of the console has another way in: the address that `raftlog console` prints has a key,
+which stands for the login in the client properties. If browsers need not sign in, they share one
+account, and there is no key.
 """
 
 from __future__ import annotations
@@ -45,7 +49,9 @@ class UserSession(Session):
 
         shared = {name: value for name, value in self.properties.items() if name not in OWN_LOGIN}
         try:
-            return ClientLogin(shared | {"sasl.username": self.user, "sasl.password": self.password})
+            return ClientLogin(
+                shared | {"sasl.username": self.user, "sasl.password": self.password}
+            )
         except ConfigError as error:
             raise ClientError(f"{self.config}: {error}") from None
 
@@ -69,7 +75,8 @@ class Accounts:
         self._key = key
         self._properties = session.properties
         self.owner = Account(user_in(self._properties), Cluster(session, workers))
-        self._accounts: OrderedDict[str, Account] = OrderedDict()  # By the token in the browser's cookie, the latest last.
+        # By the token in the browser's cookie, the latest last.
+        self._accounts: OrderedDict[str, Account] = OrderedDict()
 
     @property
     def is_open(self) -> bool:
@@ -79,7 +86,10 @@ class Accounts:
     @property
     def has_passwords(self) -> bool:
         """True if people can sign in with a name and a password."""
-        mechanism = self._properties.get("sasl.mechanism") or self._properties.get("sasl.mechanisms", "")  # As Java and as librdkafka call it.
+        # As Java and as librdkafka call it.
+        mechanism = self._properties.get("sasl.mechanism") or self._properties.get(
+            "sasl.mechanisms", ""
+        )
         return has_logins(self._properties) and mechanism in WITH_PASSWORDS
 
     def account_of(self, token: str | None) -> Account | None:
@@ -96,13 +106,20 @@ class Accounts:
 
     def open_with_key(self, key: str) -> str | None:
         """Sign the owner in. Returns the token, None if the key is wrong."""
-        is_right = self._key is not None and secrets.compare_digest(key.encode(), self._key.encode())
+        is_right = self._key is not None and secrets.compare_digest(
+            key.encode(), self._key.encode()
+        )
         return self._add(self.owner) if is_right else None
 
     async def open(self, user: str, password: str) -> str:
-        """Sign in with a user of the cluster. Returns the token. Raises ClientError if the cluster refuses the login."""
+        """Sign in with a user of the cluster.
+
+        Returns the token. Raises ClientError if the cluster refuses the login.
+        """
         shared = {each.name: getattr(self.session, each.name) for each in fields(Session)}
-        session = UserSession(**shared, user=user, password=password, profile=getattr(self.session, "profile", None))
+        session = UserSession(
+            **shared, user=user, password=password, profile=getattr(self.session, "profile", None)
+        )
         cluster = Cluster(session, self._workers)
         await cluster.ask(connect)
         return self._add(Account(user, cluster))
@@ -122,19 +139,27 @@ class Accounts:
 
 
 def needs_key(session: Session, *, is_local: bool) -> bool:
-    """True if not everybody who reaches the console may use it with this session. Raises ClientError."""
+    """True if not everybody who reaches the console may use it with this session.
+
+    Raises ClientError.
+    """
     return not is_local or has_logins(session.properties)
 
 
 def user_in(properties: Mapping[str, str]) -> str | None:
-    """The user of client properties. None if they have none, or if a certificate or a token says who it is."""
+    """The user of client properties.
+
+    None if they have none, or if a certificate or a token says who it is.
+    """
     options = parse_jaas(properties.get("sasl.jaas.config", "")) or {}
     return options.get("username") or properties.get("sasl.username")
 
 
 def has_logins(properties: Mapping[str, str]) -> bool:
     """True if the cluster asks its clients for a name, a token or a certificate."""
-    return properties.get("security.protocol", "").upper().startswith("SASL_") or any(name.startswith("ssl.keystore.") for name in properties)
+    return properties.get("security.protocol", "").upper().startswith("SASL_") or any(
+        name.startswith("ssl.keystore.") for name in properties
+    )
 
 
 def connect(brokers: Brokers) -> None:

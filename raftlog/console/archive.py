@@ -33,7 +33,10 @@ def backup_of(brokers: Brokers) -> Backup | None:
     if not reports:
         return None
     is_known = len(reports) == len(answers) and all(report.is_age_known for report in reports)
-    age_ms = max(max(report.unarchived_ms, report.state_behind_ms, report.moment_behind_ms) for report in reports)
+    age_ms = max(
+        max(report.unarchived_ms, report.state_behind_ms, report.moment_behind_ms)
+        for report in reports
+    )
     return Backup(
         url=reports[0].url,
         age_ms=age_ms if is_known else None,

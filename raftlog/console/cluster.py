@@ -1,4 +1,7 @@
-"""A cluster with the rights of one user. The functions of the command line block, so they run in threads, with connections that are kept."""
+"""A cluster with the rights of one user.
+
+The functions of the command line block, so they run in threads, with connections that are kept.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,17 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 
 THREADS_MAX: Final = 8
-WAITING_MAX: Final = 64  # Questions, of all users together. More are refused, so that a cluster that hangs does not fill the memory.
+# Questions, of all users together. More are refused, so that a cluster that hangs does not fill the
+# memory.
+WAITING_MAX: Final = 64
 CONNECTIONS_KEPT_MAX: Final = 4  # Per user.
 CONNECTION_KEPT_S: Final = 60.0
 ANSWERS_KEPT_MAX: Final = 64  # Per user.
 FRESH_S: Final = 1.0
 SOON_S: Final = 0.1
-PAUSE_FACTOR: Final = 10  # An answer is fresh for so many times the time that it took: questions about a large cluster cost a lot there, too.
+# An answer is fresh for so many times the time that it took: questions about a large cluster cost a
+# lot there, too.
+PAUSE_FACTOR: Final = 10
 STALE_FACTOR: Final = 15  # An answer is shown for so much longer, while a new one is on the way.
 
 T = TypeVar("T")
@@ -61,7 +68,10 @@ class Answer(NamedTuple):
 
 
 class Cluster:
-    """Asks the cluster of a session. Questions and changes are functions whose first argument is a `Brokers`."""
+    """Asks the cluster of a session.
+
+    Questions and changes are functions whose first argument is a `Brokers`.
+    """
 
     def __init__(self, session: Session, workers: Workers) -> None:
         self.session = session
@@ -77,20 +87,31 @@ class Cluster:
         return await self._workers.run(lambda: self._call(function, *arguments, **options))
 
     async def run(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-        """Call `function(session, …)` in a thread, for what needs clients of its own. Raises ClientError."""
+        """Call `function(session, …)` in a thread, for what needs clients of its own.
+
+        Raises ClientError.
+        """
         return await self._workers.run(lambda: function(self.session, *arguments, **options))
 
     async def do(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-        """Like `ask`, for something that changes the cluster: answers from before are forgotten. Raises ClientError."""
+        """Like `ask`, for something that changes the cluster: answers from before are forgotten.
+
+        Raises ClientError.
+        """
         try:
             return await self.ask(function, *arguments, **options)
         finally:
             self.forget()
 
-    async def known(self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S) -> T:
-        """The answer of `function(brokers, …)`, which may be `fresh_s` old. `name` stands for the function and its arguments.
+    async def known(
+        self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S
+    ) -> T:
+        """The answer of `function(brokers, …)`, which may be `fresh_s` old.
 
-        An older one is returned too while a new one is on the way, so that few people ever wait for a slow answer. Raises ClientError.
+        `name` stands for the function and its arguments.
+
+        An older one is returned too while a new one is on the way, so that few people ever wait for
+        a slow answer. Raises ClientError.
         """
         found = self._answers.get(name)
         if found is not None:
@@ -101,14 +122,20 @@ class Cluster:
                 return found.value  # type: ignore[no-any-return]
         return (await asyncio.shield(self._ask_once(name, function, *arguments))).value  # type: ignore[no-any-return]
 
-    async def known_soon(self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S) -> T | None:
-        """Like `known`, for something that a page can do without: None if there is no answer in a moment, or if it is an error."""
+    async def known_soon(
+        self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S
+    ) -> T | None:
+        """Like `known`, for something that a page can do without: None if there is no answer in a
+        moment, or if it is an error.
+        """
         asked = asyncio.ensure_future(self.known(name, function, *arguments, fresh_s=fresh_s))
         done, _ = await asyncio.wait([asked], timeout=SOON_S)
         asked.add_done_callback(lambda task: task.cancelled() or task.exception())
         return asked.result() if done and asked.exception() is None else None
 
-    def _ask_once(self, name: Hashable, function: Callable[..., Any], *arguments: Any) -> asyncio.Task[Answer]:
+    def _ask_once(
+        self, name: Hashable, function: Callable[..., Any], *arguments: Any
+    ) -> asyncio.Task[Answer]:
         """Send the question, unless the same one is already waiting for its answer."""
         asked = self._asked.get(name)
         if asked is None:
@@ -117,7 +144,10 @@ class Cluster:
         return asked
 
     def kept(self, name: str, make: Callable[[], T]) -> T:
-        """Something that a page keeps between requests, such as the history of a plot. `make` creates it."""
+        """Something that a page keeps between requests, such as the history of a plot.
+
+        `make` creates it.
+        """
         return self._kept.setdefault(name, make())  # type: ignore[no-any-return]
 
     def forget(self) -> None:
@@ -150,7 +180,9 @@ class Cluster:
             self._answers.popitem(last=False)
 
     def _call(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-        """Call a function with connections of its own, because a connection can have only one request at a time."""
+        """Call a function with connections of its own, because a connection can have only one
+        request at a time.
+        """
         brokers = self._taken()
         try:
             result = function(brokers, *arguments, **options)
@@ -169,7 +201,9 @@ class Cluster:
     def _taken(self) -> Brokers:
         with self._lock:
             now_s = time.monotonic()
-            old = [brokers for since_s, brokers in self._idle if now_s - since_s > CONNECTION_KEPT_S]
+            old = [
+                brokers for since_s, brokers in self._idle if now_s - since_s > CONNECTION_KEPT_S
+            ]
             self._idle = [entry for entry in self._idle if now_s - entry[0] <= CONNECTION_KEPT_S]
             found = self._idle.pop()[1] if self._idle else None
         for brokers in old:

@@ -1,4 +1,7 @@
-"""Records whose schemas are in a schema registry, as JSON. The same as `raftlog consume --registry` does."""
+"""Records whose schemas are in a schema registry, as JSON.
+
+The same as `raftlog consume --registry` does.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,10 @@ KINDS: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
 
 
 class Mark(NamedTuple):
-    """The format of some values. `subject` and `version` say where the registry has their schema, if that is known."""
+    """The format of some values.
+
+    `subject` and `version` say where the registry has their schema, if that is known.
+    """
 
     name: str
     subject: str | None = None
@@ -33,7 +39,10 @@ class Mark(NamedTuple):
 
 
 async def decoder_of(request: Request, topic: str) -> Decoder | None:
-    """The function that decodes the records of a topic, None if the console knows no registry. Raises ClientError."""
+    """The function that decodes the records of a topic, None if the console knows no registry.
+
+    Raises ClientError.
+    """
     url: str | None = request.app.state.registry
     if url is None:
         return None
@@ -46,7 +55,10 @@ async def decoder_of(request: Request, topic: str) -> Decoder | None:
 
 
 async def has_schema(request: Request, topic: str) -> bool:
-    """True if the registry that the console knows has a schema for the values of a topic. Raises ClientError."""
+    """True if the registry that the console knows has a schema for the values of a topic.
+
+    Raises ClientError.
+    """
     url: str | None = request.app.state.registry
     cluster = cluster_of(request)
 
@@ -62,10 +74,17 @@ async def marks_of(request: Request, topic: str, formats: Iterable[SchemaId | st
 
     def ask(_brokers: Brokers, schema_id: SchemaId) -> Mark:
         try:
-            kind, subject, version = open_registry(cluster.session, request.app.state.registry).place_of(schema_id, f"{topic}-value")
+            kind, subject, version = open_registry(
+                cluster.session, request.app.state.registry
+            ).place_of(schema_id, f"{topic}-value")
         except ClientError:  # The user may read the records, but not the subject.
             return Mark(f"schema {schema_id}")
         return Mark(KINDS.get(kind, kind), subject, version)
 
     common = [each for each, _ in Counter(formats).most_common(MARKS_MAX)]
-    return [Mark(each) if isinstance(each, str) else await cluster.known(("mark", topic, each), ask, each, fresh_s=FRESH_S) for each in common]
+    return [
+        Mark(each)
+        if isinstance(each, str)
+        else await cluster.known(("mark", topic, each), ask, each, fresh_s=FRESH_S)
+        for each in common
+    ]

@@ -9,11 +9,15 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.records.text.lines import indented_json
 
 CONTEXT_LINES: Final = 5
-CHANGED_LINES_MAX: Final = 2000  # From the first change to the last one. The time of the comparison grows faster than this number.
+# From the first change to the last one. The time of the comparison grows faster than this number.
+CHANGED_LINES_MAX: Final = 2000
 
 
 class Line(NamedTuple):
-    """A line with its numbers in the old and the new text. It is None in the text that lacks the line."""
+    """A line with its numbers in the old and the new text.
+
+    It is None in the text that lacks the line.
+    """
 
     old: int | None
     new: int | None
@@ -21,7 +25,10 @@ class Line(NamedTuple):
 
 
 def differences(*, old: str, new: str) -> list[list[Line]]:
-    """Return each change with the lines around it. JSON is indented first, so its layout makes no difference. Raises InvalidArgument."""
+    """Return each change with the lines around it.
+
+    JSON is indented first, so its layout makes no difference. Raises InvalidArgument.
+    """
     before, after = (indented_json(text.encode()).decode().splitlines() for text in (old, new))
     if before == after:
         return []
@@ -30,7 +37,10 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
     end = max(0, _common(before[::-1], after[::-1]) - 2 * CONTEXT_LINES)
     before, after = before[: len(before) - end], after[: len(after) - end]
     if max(len(before), len(after)) > CHANGED_LINES_MAX:
-        raise InvalidArgument(f"these versions can't be compared here: their changes are spread over more than {CHANGED_LINES_MAX:,} lines")
+        raise InvalidArgument(
+            "these versions can't be compared here: "
+            f"their changes are spread over more than {CHANGED_LINES_MAX:,} lines"
+        )
     parts: list[list[Line]] = []
     for group in SequenceMatcher(None, before, after).get_grouped_opcodes(CONTEXT_LINES):
         lines: list[Line] = []
@@ -38,7 +48,10 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
         for kind, old_start, old_end, new_start, new_end in group:
             olds, news = range(old_start, old_end), range(new_start, new_end)
             if kind == "equal":
-                lines += (Line(start + one + 1, start + other + 1, before[one]) for one, other in zip(olds, news, strict=True))
+                lines += (
+                    Line(start + one + 1, start + other + 1, before[one])
+                    for one, other in zip(olds, news, strict=True)
+                )
             else:
                 lines += (Line(start + place + 1, None, before[place]) for place in olds)
                 lines += (Line(None, start + place + 1, after[place]) for place in news)
@@ -47,4 +60,11 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
 
 def _common(first: list[str], second: list[str]) -> int:
     """Return the number of equal lines at the start."""
-    return next((place for place, (one, other) in enumerate(zip(first, second, strict=False)) if one != other), min(len(first), len(second)))
+    return next(
+        (
+            place
+            for place, (one, other) in enumerate(zip(first, second, strict=False))
+            if one != other
+        ),
+        min(len(first), len(second)),
+    )

@@ -1,4 +1,7 @@
-"""The fields of records as columns: of a page, and of a CSV file. A field in an object has a path such as `customer.id`, as in filters."""
+"""The fields of records as columns: of a page, and of a CSV file.
+
+A field in an object has a path such as `customer.id`, as in filters.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +43,15 @@ def cells_of(value: bytes | None, chosen: Sequence[str]) -> Cells | None:
         return None
     try:
         document = _object_of(value)
-        fields = {path: field_of(document, path) for path in (*islice(_paths_in(document), FIELDS_MAX), *chosen)}
-        return {path: Cell(cut(exact_json.text_of(field), CHARS_MAX), _kind_of(field)) for path, field in fields.items() if field is not MISSING}
+        fields = {
+            path: field_of(document, path)
+            for path in (*islice(_paths_in(document), FIELDS_MAX), *chosen)
+        }
+        return {
+            path: Cell(cut(exact_json.text_of(field), CHARS_MAX), _kind_of(field))
+            for path, field in fields.items()
+            if field is not MISSING
+        }
     except (ValueError, RecursionError):
         return None
 
@@ -72,16 +82,26 @@ def _kind_of(field: Any) -> str:
 
 
 def offered(rows: Sequence[Cells]) -> list[str]:
-    """Return the fields of these rows, the most common first. An object that is sometimes null is offered only by its fields."""
+    """Return the fields of these rows, the most common first.
+
+    An object that is sometimes null is offered only by its fields.
+    """
     counts = Counter(path for cells in rows for path in cells)
     filled = {path for cells in rows for path, each in cells.items() if each.kind != "null"}
-    parents = {path[:place] for path in counts for place, letter in enumerate(path) if letter == "."}
-    return [path for path, _ in counts.most_common() if path in filled or path not in parents][:FIELDS_MAX]
+    parents = {
+        path[:place] for path in counts for place, letter in enumerate(path) if letter == "."
+    }
+    return [path for path, _ in counts.most_common() if path in filled or path not in parents][
+        :FIELDS_MAX
+    ]
 
 
 def numeric(rows: Sequence[Cells], columns: Sequence[str]) -> set[str]:
     """Return the columns that mostly have numbers."""
-    kinds = {path: [cells[path].kind for cells in rows if path in cells and cells[path].kind != "null"] for path in columns}
+    kinds = {
+        path: [cells[path].kind for cells in rows if path in cells and cells[path].kind != "null"]
+        for path in columns
+    }
     return {path for path, found in kinds.items() if 2 * found.count("number") > len(found)}
 
 
@@ -90,13 +110,29 @@ def csv_header(columns: Sequence[str]) -> bytes:
 
 
 def csv_fields(record: Consumed, columns: Sequence[str]) -> bytes:
-    """Return a line with whole fields. A value that is no JSON object goes into the last column, so that it is not lost."""
+    """Return a line with whole fields.
+
+    A value that is no JSON object goes into the last column, so that it is not lost.
+    """
     try:
         document = _object_of(record.value or b"")
         fields = [field_of(document, path) for path in columns]
-        texts = [*("" if field is MISSING or field is None else exact_json.text_of(field) for field in fields), ""]
+        texts = [
+            *(
+                "" if field is MISSING or field is None else exact_json.text_of(field)
+                for field in fields
+            ),
+            "",
+        ]
     except (ValueError, RecursionError):
         texts = [*[""] * len(columns), (record.value or b"").decode(errors="backslashreplace")]
     when = "" if record.timestamp_ms is None else iso_time(record.timestamp_ms)
     key = (record.key or b"").decode(errors="backslashreplace")
-    return csv_line([str(record.partition), str(record.offset), when, *(cell(cut(text)) for text in (key, *texts))])
+    return csv_line(
+        [
+            str(record.partition),
+            str(record.offset),
+            when,
+            *(cell(cut(text)) for text in (key, *texts)),
+        ]
+    )

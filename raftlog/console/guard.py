@@ -1,7 +1,8 @@
 """Refuses what does not come from the console's own pages, before any page sees it.
 
-It checks the origin and the host as the registry does, and also the header Sec-Fetch-Site. Behind a proxy, the origin may also be
-the host in X-Forwarded-Host: a page of another site can't make a browser send that header.
+It checks the origin and the host as the registry does, and also the header Sec-Fetch-Site. Behind a
+proxy, the origin may also be the host in X-Forwarded-Host: a page of another site can't make a
+browser send that header.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from raftlog.registry.web import foreign_origin, host_name, is_address
 from raftlog.text.shell import shell_command
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD"})
-OWN_SITES: Final = frozenset({"same-origin", "none"})  # `none`: the user typed the address, or opened a bookmark.
+# `none`: the user typed the address, or opened a bookmark.
+OWN_SITES: Final = frozenset({"same-origin", "none"})
 POLICY: Final = "; ".join(
     (
         "default-src 'none'",
@@ -40,7 +42,10 @@ PROTECTION: Final = {
 
 
 class Guard:
-    """ASGI middleware. `hosts` are the names by which people reach the console, besides localhost and addresses."""
+    """ASGI middleware.
+
+    `hosts` are the names by which people reach the console, besides localhost and addresses.
+    """
 
     def __init__(self, app: ASGIApp, *, hosts: Collection[str] = ()) -> None:
         self._app = app
@@ -60,7 +65,11 @@ class Guard:
             await send(message)
 
         problem = self.problem_of(scope["method"], Headers(scope=scope))
-        app = self._app if problem is None else PlainTextResponse(f"raftlog console: {problem}\n", status_code=403)
+        app = (
+            self._app
+            if problem is None
+            else PlainTextResponse(f"raftlog console: {problem}\n", status_code=403)
+        )
         await app(scope, receive, send_protected)
 
     def problem_of(self, method: str, headers: Headers) -> str | None:
@@ -69,20 +78,36 @@ class Guard:
         if not self._is_known(name):
             return _unknown(name)
         if foreign_origin(headers) is not None:
-            proxied = {"origin": headers["origin"], "host": headers.get("x-forwarded-host", "").partition(",")[0]}
+            proxied = {
+                "origin": headers["origin"],
+                "host": headers.get("x-forwarded-host", "").partition(",")[0],
+            }
             if foreign_origin(proxied) is not None:
-                return "this request came from a page of another site, or a proxy does not pass on the host name and port in Host"
+                return (
+                    "this request came from a page of another site, "
+                    "or a proxy does not pass on the host name and port in Host"
+                )
             if not self._is_known(name := host_name(proxied)):
                 return _unknown(name)
         site = headers.get("sec-fetch-site", "none")
         if site in OWN_SITES:
             return None
-        is_link = headers.get("sec-fetch-mode") == "navigate" and headers.get("sec-fetch-dest") == "document"
-        return None if method in SAFE_METHODS and is_link else "this request came from a page of another site"
+        is_link = (
+            headers.get("sec-fetch-mode") == "navigate"
+            and headers.get("sec-fetch-dest") == "document"
+        )
+        return (
+            None
+            if method in SAFE_METHODS and is_link
+            else "this request came from a page of another site"
+        )
 
     def _is_known(self, name: str) -> bool:
         return name in self._hosts or name == "localhost" or is_address(name)
 
 
 def _unknown(name: str) -> str:
-    return f"the host name {name!r} is not known here; if it is right, start the console with --allow-host {shell_command(name)}"
+    return (
+        f"the host name {name!r} is not known here; if it is right, "
+        f"start the console with --allow-host {shell_command(name)}"
+    )

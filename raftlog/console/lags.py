@@ -31,14 +31,19 @@ class History:
     def sample(self, brokers: Brokers) -> GroupProgress:
         """Ask the cluster for the group, and add a sample. Raises ClientError."""
         with self._lock:
-            progress = self._watch.sample(described(brokers, self._name), partial(stable_ends, brokers))
+            progress = self._watch.sample(
+                described(brokers, self._name), partial(stable_ends, brokers)
+            )
             self._samples.append((time.time(), progress.group.lag_max))
             return progress
 
     def columns(self) -> dict[str, list[float]]:
         """Return the samples as the plot needs them."""
         samples = list(self._samples)
-        return {"time": [round(time_s, 1) for time_s, _ in samples], "lag": [lag for _, lag in samples]}
+        return {
+            "time": [round(time_s, 1) for time_s, _ in samples],
+            "lag": [lag for _, lag in samples],
+        }
 
 
 class Histories:
@@ -56,12 +61,17 @@ class Histories:
 
 
 def described(brokers: Brokers, name: str) -> GroupDescription:
-    """Return a group. One that is listed but can't be described has no members and no partitions. Raises ClientError."""
+    """Return a group.
+
+    One that is listed but can't be described has no members and no partitions. Raises ClientError.
+    """
     admin = connect(GroupAdmin, brokers)
     try:
         return admin.describe_group(name)
     except Refused:
-        listed = next((group for group in admin.list_groups(with_lag=False) if group.name == name), None)
+        listed = next(
+            (group for group in admin.list_groups(with_lag=False) if group.name == name), None
+        )
     if listed is None:
         raise ClientError(f"no such group: {name}")
     return GroupDescription(name, listed.state or "unknown", listed.type)

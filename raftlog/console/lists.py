@@ -1,4 +1,7 @@
-"""Long lists: the server searches and sorts them, and sends one page. The address has the choices: `?search=log&sort=-size&page=2`."""
+"""Long lists: the server searches and sorts them, and sends one page.
+
+The address has the choices: `?search=log&sort=-size&page=2`.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,13 @@ class Listing(NamedTuple):
 
     def direction_of(self, column: str) -> str:
         """The value of `aria-sort`."""
-        return "ascending" if self.sort == column else "descending" if self.sort == f"-{column}" else "none"
+        return (
+            "ascending"
+            if self.sort == column
+            else "descending"
+            if self.sort == f"-{column}"
+            else "none"
+        )
 
 
 def listed(
@@ -50,21 +59,38 @@ def listed(
     sort: str = "name",
     size: int = ROWS_PER_PAGE,
 ) -> Listing:
-    """The page of a list that the address of a request chooses. `name` is the text of a row that the search is about.
+    """The page of a list that the address of a request chooses.
+
+    `name` is the text of a row that the search is about.
 
     The words of the search may stand in any order. Rows without a value come last.
     """
     everything = list(rows)
     search = request.query_params.get("search", "").strip()
     words = search.lower().split()
-    found = [row for row in everything if all(word in name(row).lower() for word in words)] if words else everything
+    found = (
+        [row for row in everything if all(word in name(row).lower() for word in words)]
+        if words
+        else everything
+    )
     chosen = request.query_params.get("sort", sort)
     if chosen.removeprefix("-") not in columns:
         chosen = sort
     value = columns[chosen.removeprefix("-")].value
-    known = sorted((row for row in found if value(row) is not None), key=value, reverse=chosen.startswith("-"))
+    known = sorted(
+        (row for row in found if value(row) is not None), key=value, reverse=chosen.startswith("-")
+    )
     found = known + [row for row in found if value(row) is None]
     pages = max(1, -(-len(found) // size))
     wanted = request.query_params.get("page", "1")
     page = min(max(int(wanted), 1), pages) if wanted.isdecimal() and len(wanted) < 10 else 1
-    return Listing(found[(page - 1) * size : page * size], columns, search, chosen, page, pages, len(found), len(everything))
+    return Listing(
+        found[(page - 1) * size : page * size],
+        columns,
+        search,
+        chosen,
+        page,
+        pages,
+        len(found),
+        len(everything),
+    )

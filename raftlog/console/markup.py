@@ -16,10 +16,13 @@ COLOURED_LENGTH_MAX: Final = 200_000
 SHOWN_BYTES_MAX: Final = 2_000_000
 INDENTED_BYTES_MAX: Final = 6_000_000
 ESCAPED: Final = re.compile(
-    r"(?<!\\)\\u((?!d[89a-f])(?:[1-9a-f][0-9a-f]{3}|0[1-9a-f][0-9a-f]{2}|00[a-f][0-9a-f]))", re.IGNORECASE
+    r"(?<!\\)\\u((?!d[89a-f])(?:[1-9a-f][0-9a-f]{3}|0[1-9a-f][0-9a-f]{2}|00[a-f][0-9a-f]))",
+    re.IGNORECASE,
 )  # Letters in JSON that are not ASCII.
-TOKEN: Final = re.compile(  # A string that is cut off ends with its line. No character is read twice.
-    r'(?P<text>"(?:[^"\\\n]++|\\.?)*+"?)(?P<name>(?=\s*+:))?|(?P<number>-?\d[\d.eE+-]*+)|(?P<word>\b(?:true|false|null)\b)'
+# A string that is cut off ends with its line. No character is read twice.
+TOKEN: Final = re.compile(
+    r'(?P<text>"(?:[^"\\\n'
+    r']++|\\.?)*+"?)(?P<name>(?=\s*+:))?|(?P<number>-?\d[\d.eE+-]*+)|(?P<word>\b(?:true|false|null)\b)'
 )
 
 
@@ -29,14 +32,21 @@ def shortened(content: bytes | None) -> bytes | None:
 
 
 def cut(text: str, length_max: int | None = None) -> str:
-    """Return the beginning of a text. Half of a surrogate pair, which JSON can have and UTF-8 can't, becomes its escape."""
+    """Return the beginning of a text.
+
+    Half of a surrogate pair, which JSON can have and UTF-8 can't, becomes its escape.
+    """
     kept = text[:length_max]
     return kept.encode(errors="backslashreplace").decode() + ("…" if len(kept) < len(text) else "")
 
 
 def preview(content: bytes) -> str:
     """The beginning of a key or value, on one line."""
-    text = " ".join(content[: BYTES_PER_CHARACTER_MAX * PREVIEW_LENGTH].decode(errors="backslashreplace").split())
+    text = " ".join(
+        content[: BYTES_PER_CHARACTER_MAX * PREVIEW_LENGTH]
+        .decode(errors="backslashreplace")
+        .split()
+    )
     if text[:1] in ("{", "["):
         text = ESCAPED.sub(letter_of, text)
     is_cut = len(text) > PREVIEW_LENGTH or len(content) > BYTES_PER_CHARACTER_MAX * PREVIEW_LENGTH
@@ -50,16 +60,27 @@ def letter_of(escape_in_json: re.Match[str]) -> str:
 
 
 def readable(content: bytes, *, is_small: bool = False) -> Markup:
-    """A whole key or value. JSON is indented, with all its digits, and in colour. Bytes that are not UTF-8 are shown as `\\xff`.
+    """A whole key or value.
+
+    JSON is indented, with all its digits, and in colour. Bytes that are not UTF-8 are shown as
+    `\\xff`.
 
     What `is_small`, as each of very many headers, is shown as it is.
     """
-    note = f"\n… {size_text(len(content) - SHOWN_BYTES_MAX)} more: the export has all" if len(content) > SHOWN_BYTES_MAX else ""
+    note = (
+        f"\n… {size_text(len(content) - SHOWN_BYTES_MAX)} more: the export has all"
+        if len(content) > SHOWN_BYTES_MAX
+        else ""
+    )
     shown = content[:SHOWN_BYTES_MAX]
     if not is_small and len(laid_out := indented_json(shown)) <= INDENTED_BYTES_MAX:
         shown = laid_out
     text = printable(shown.decode(errors="backslashreplace")) + note
-    return coloured(text) if text[:1] in ("{", "[") and len(text) < COLOURED_LENGTH_MAX and not is_small else escape(text)
+    return (
+        coloured(text)
+        if text[:1] in ("{", "[") and len(text) < COLOURED_LENGTH_MAX and not is_small
+        else escape(text)
+    )
 
 
 def coloured(text: str) -> Markup:
@@ -67,6 +88,9 @@ def coloured(text: str) -> Markup:
     parts: list[str] = []
     place = 0
     for found in TOKEN.finditer(text):
-        parts += escape(text[place : found.start()]), f'<span class="json-{found.lastgroup}">{escape(found[0])}</span>'
+        parts += (
+            escape(text[place : found.start()]),
+            f'<span class="json-{found.lastgroup}">{escape(found[0])}</span>',
+        )
         place = found.end()
     return Markup("".join([*parts, escape(text[place:])]))

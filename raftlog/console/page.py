@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
 FORM_BYTES_MAX: Final = 20_000_000
 FORM_FIELDS_MAX: Final = 2_000
-MESSAGES: Final = ("notice", "problem")  # Cookies with the message of a change that was made, for the page after it.
+# Cookies with the message of a change that was made, for the page after it.
+MESSAGES: Final = ("notice", "problem")
 MESSAGE_LENGTH_MAX: Final = 800
 REFRESH_HEADER: Final = "x-refresh"  # It marks requests that only update parts of a page.
 SPECIAL: Final = re.compile("[/%~]")
@@ -44,7 +45,9 @@ def cluster_of(request: Request) -> Cluster:
 
 
 def render(request: Request, template: str, *, status: int = 200, **values: Any) -> Response:
-    """The page of a template, which gets these values, `account`, `request`, `root`, `theme` and the `messages` of the last change."""
+    """The page of a template, which gets these values, `account`, `request`, `root`, `theme` and
+    the `messages` of the last change.
+    """
     cookies = {} if REFRESH_HEADER in request.headers else request.cookies
     messages = {name: unquote(cookies.get(name, "")) for name in MESSAGES}
     shared = {
@@ -55,14 +58,19 @@ def render(request: Request, template: str, *, status: int = 200, **values: Any)
         "tabs": request.app.state.tabs,
         "theme": request.cookies.get("theme", ""),
     }
-    response = HTMLResponse(environment().get_template(template).render(shared | values), status_code=status)
+    response = HTMLResponse(
+        environment().get_template(template).render(shared | values), status_code=status
+    )
     for name in cookies.keys() & set(MESSAGES):
         response.delete_cookie(name, samesite="lax")
     return response
 
 
 async def render_aside(request: Request, template: str, **values: Any) -> Response:
-    """`render` in a thread, for a page that grows with a record. Other pages are served meanwhile. Raises Busy."""
+    """`render` in a thread, for a page that grows with a record.
+
+    Other pages are served meanwhile. Raises Busy.
+    """
     return await cluster_of(request).run(lambda _session: render(request, template, **values))
 
 
@@ -79,12 +87,18 @@ def done(path: str, notice: str = "", *, problem: str = "") -> Response:
     response = RedirectResponse(path, status_code=303)
     for name, text in zip(MESSAGES, (notice, problem), strict=True):
         if text:
-            response.set_cookie(name, quote(text[:MESSAGE_LENGTH_MAX]), max_age=60, httponly=True, samesite="lax")
+            response.set_cookie(
+                name, quote(text[:MESSAGE_LENGTH_MAX]), max_age=60, httponly=True, samesite="lax"
+            )
     return response
 
 
 async def form_of(request: Request) -> dict[str, str]:
-    """The fields of a form. Raises InvalidArgument if there are too many or if they are too large. Of equal names, the last one counts."""
+    """The fields of a form.
+
+    Raises InvalidArgument if there are too many or if they are too large. Of equal names, the last
+    one counts.
+    """
     return dict(await fields_of(request))
 
 
@@ -102,23 +116,38 @@ async def fields_of(request: Request) -> list[tuple[str, str]]:
         if len(body) > FORM_BYTES_MAX:
             raise InvalidArgument(f"the form has more than {size_text(FORM_BYTES_MAX)}")
     try:
-        found = parse_qsl(bytes(body).decode("ascii"), keep_blank_values=True, errors="strict", max_num_fields=FORM_FIELDS_MAX)
+        found = parse_qsl(
+            bytes(body).decode("ascii"),
+            keep_blank_values=True,
+            errors="strict",
+            max_num_fields=FORM_FIELDS_MAX,
+        )
     except ValueError as error:
         raise InvalidArgument(f"the form can't be read: {error}") from None
-    return [(name, value.replace("\r\n", "\n")) for name, value in found]  # Browsers send all line ends like this.
+    # Browsers send all line ends like this.
+    return [(name, value.replace("\r\n", "\n")) for name, value in found]
 
 
 def linked(request: Request, **changes: object) -> str:
-    """The address of the same page with other parameters. None removes one, and a list repeats it."""
-    given = {name: [value for value in request.query_params.getlist(name) if value] for name in request.query_params}
-    return "?" + urlencode({name: value for name, value in (given | changes).items() if value not in (None, "")}, doseq=True)
+    """The address of the same page with other parameters.
+
+    None removes one, and a list repeats it.
+    """
+    given = {
+        name: [value for value in request.query_params.getlist(name) if value]
+        for name in request.query_params
+    }
+    return "?" + urlencode(
+        {name: value for name, value in (given | changes).items() if value not in (None, "")},
+        doseq=True,
+    )
 
 
 def path_part(name: str) -> str:
     """A name as one part of an address.
 
-    Browsers, proxies and servers treat some names specially even if they are encoded, such as `a/b`, `..` and an empty one. In these, `~2F`
-    stands for `/`.
+    Browsers, proxies and servers treat some names specially even if they are encoded, such as
+    `a/b`, `..` and an empty one. In these, `~2F` stands for `/`.
     """
     marked = SPECIAL.sub(lambda found: f"~{ord(found[0]):02X}", name)
     return quote(marked.replace(".", "~2E") if marked in (".", "..") else marked, safe="~") or "~"
@@ -133,7 +162,13 @@ def name_of(request: Request, parameter: str) -> str:
 @cache
 def environment() -> Environment:
     folder = Path(__file__).parent
-    found = Environment(loader=FileSystemLoader(folder), autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True)
+    found = Environment(
+        loader=FileSystemLoader(folder),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
     found.filters |= {
         "counted": counted,
         "data": printable,

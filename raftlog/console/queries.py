@@ -1,7 +1,9 @@
-"""Runs each SQL query in a process of its own, and ends that process at the limits. query_process.py has the child's side.
+"""Runs each SQL query in a process of its own, and ends that process at the limits.
 
-The job goes through the child's standard input, because it has the user's password. This module needs no package of the extra `tables`
-until a query runs.
+query_process.py has the child's side.
+
+The job goes through the child's standard input, because it has the user's password. This module
+needs no package of the extra `tables` until a query runs.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ WATCH_S: Final = 0.02  # A process can't fill much memory in this time.
 DISCONNECT_POLL_S: Final = 0.1
 TURN_WAIT_S: Final = 2.0  # A user who replaces a running query waits for the end of its process.
 ADVICE: Final = "narrow it with a condition on _timestamp, or run it with `raftlog sql`"
-# The child gets only the variables that Python, the system, TLS, Kerberos and the way to a schema registry need.
+# The child gets only the variables that Python, the system, TLS, Kerberos and the way to a schema
+# registry need.
 INHERITED: Final = re.compile(
     r"(PYTHON|LD_|DYLD_|LC_|XDG_|SSL_|OPENSSL_|KRB5|GSS|PROCESSOR_).*|.*_PROXY"
     r"|PATH|HOME|LANG|TZ|TZDIR|TMPDIR|TE?MP|USER|USERNAME|USERPROFILE|(LOCAL)?APPDATA|PROGRAMDATA|SYSTEMROOT|SYSTEMDRIVE|WINDIR",
@@ -52,7 +55,10 @@ class Limits(NamedTuple):
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
-    """A query, and the session in which it runs. `login` has the name and password of a user who has signed in."""
+    """A query, and the session in which it runs.
+
+    `login` has the name and password of a user who has signed in.
+    """
 
     text: str
     limits: Limits
@@ -67,8 +73,19 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     def session(self) -> Session:
         config = None if self.config is None else Path(self.config)
         if self.login is None:
-            return Session(self.servers, timeout_s=self.timeout_s, config=config, inline_config=self.inline_config)
-        return UserSession(self.servers, *self.login, timeout_s=self.timeout_s, config=config, inline_config=self.inline_config)
+            return Session(
+                self.servers,
+                timeout_s=self.timeout_s,
+                config=config,
+                inline_config=self.inline_config,
+            )
+        return UserSession(
+            self.servers,
+            *self.login,
+            timeout_s=self.timeout_s,
+            config=config,
+            inline_config=self.inline_config,
+        )
 
 
 class ResultColumn(NamedTuple):
@@ -78,7 +95,10 @@ class ResultColumn(NamedTuple):
 
 
 class Result(msgspec.Struct):
-    """The first rows of a query as text, or the problem that has ended it. `is_cut` is True if there are more rows."""
+    """The first rows of a query as text, or the problem that has ended it.
+
+    `is_cut` is True if there are more rows.
+    """
 
     columns: list[ResultColumn] = []
     rows: list[list[str | None]] = []
@@ -88,7 +108,14 @@ class Result(msgspec.Struct):
     status: int = 400  # The HTTP status of the problem.
 
 
-def job_of(session: Session, text: str, limits: Limits, *, registry: str | None, local_registry_url: str = "") -> Job:
+def job_of(
+    session: Session,
+    text: str,
+    limits: Limits,
+    *,
+    registry: str | None,
+    local_registry_url: str = "",
+) -> Job:
     """Raises InvalidArgument."""
     if len(text) > QUERY_CHARS_MAX:
         raise InvalidArgument(f"the query has more than {QUERY_CHARS_MAX:,} characters")
@@ -106,14 +133,21 @@ def job_of(session: Session, text: str, limits: Limits, *, registry: str | None,
 
 
 class Queries:
-    """The queries of all users. They have threads of their own, so other pages never wait for them."""
+    """The queries of all users.
+
+    They have threads of their own, so other pages never wait for them.
+    """
 
     def __init__(self) -> None:
         self.limits = Limits()
-        self.running: list[str | None] = []  # The user of each query. None stands for all who have no login of their own.
+        # The user of each query. None stands for all who have no login of their own.
+        self.running: list[str | None] = []
 
     async def run(self, job: Job, *, is_gone: Callable[[], Awaitable[bool]]) -> Result:
-        """Run a query until it ends, or until `is_gone` says that the browser has left. Raises Busy, ClientError."""
+        """Run a query until it ends, or until `is_gone` says that the browser has left.
+
+        Raises Busy, ClientError.
+        """
         user = None if job.login is None else job.login[0]
         deadline_s = time.monotonic() + TURN_WAIT_S
         while (obstacle := self._obstacle(user)) is not None:
@@ -141,15 +175,26 @@ class Queries:
         """Return why a query of this user can't start now."""
         if user is not None and user in self.running:
             return "another query of yours is running; wait for it, or close its page"
-        return f"{RUNNING_MAX} queries are running, which is the limit; try again in a moment" if len(self.running) >= RUNNING_MAX else None
+        return (
+            f"{RUNNING_MAX} queries are running, which is the limit; try again in a moment"
+            if len(self.running) >= RUNNING_MAX
+            else None
+        )
 
 
 def _run(job: Job, abandoned: threading.Event) -> Result:
     """Return when the child has ended. Raises ClientError."""
-    command = [sys.executable, "-P", "-m", f"{__package__}.query_process"]  # With -P, it imports nothing from the working directory.
+    # With -P, it imports nothing from the working directory.
+    command = [sys.executable, "-P", "-m", f"{__package__}.query_process"]
     environment = {name: value for name, value in os.environ.items() if INHERITED.fullmatch(name)}
     try:
-        process = start_child(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        process = start_child(
+            command,
+            env=environment,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
     except OSError as error:
         raise Busy(f"the process for the query could not be started: {reason_of(error)}") from None
     with process:
@@ -164,12 +209,18 @@ def _run(job: Job, abandoned: threading.Event) -> Result:
     try:
         return msgspec.json.decode(output, type=Result)
     except msgspec.DecodeError:
-        reason = errors.decode(errors="replace").strip().rpartition("\n")[2][:REASON_CHARS_MAX] or f"status {process.returncode}"
+        reason = (
+            errors.decode(errors="replace").strip().rpartition("\n")[2][:REASON_CHARS_MAX]
+            or f"status {process.returncode}"
+        )
         raise ClientError(f"the process of the query ended without a result: {reason}") from None
 
 
 def _watch(process: Process, limits: Limits, abandoned: threading.Event) -> tuple[bytes, bytes]:
-    """Return the output and the standard error of the child. Raises ClientError as soon as it passes a limit."""
+    """Return the output and the standard error of the child.
+
+    Raises ClientError as soon as it passes a limit.
+    """
     import psutil
 
     deadline_s = time.monotonic() + limits.time_s
@@ -185,4 +236,7 @@ def _watch(process: Process, limits: Limits, abandoned: threading.Event) -> tupl
 
 
 def too_large(limits: Limits) -> ClientError:
-    return ClientError(f"the query needs more memory than its limit of {size_text(limits.memory_bytes)} allows; {ADVICE}")
+    return ClientError(
+        f"the query needs more memory than its limit of {size_text(limits.memory_bytes)} allows; "
+        f"{ADVICE}"
+    )

@@ -1,4 +1,8 @@
-"""The process of one SQL query. It reads a job from its standard input, and writes the result to its standard output: see queries.py."""
+"""The process of one SQL query.
+
+It reads a job from its standard input, and writes the result to its standard output: see
+queries.py.
+"""
 
 from __future__ import annotations
 
@@ -33,17 +37,26 @@ CELLS_MAX: Final = 30_000
 TEXT_CHARS_MAX: Final = 2000
 RESULT_CHARS_MAX: Final = 2_000_000
 WARNINGS_MAX: Final = 10
-ORPHAN_S: Final = 5.0  # This long after its time limit, the process ends by itself, because the console may have been killed.
+# This long after its time limit, the process ends by itself, because the console may have been
+# killed.
+ORPHAN_S: Final = 5.0
 NUMBERS: Final = (types.is_integer, types.is_floating, types.is_decimal)
 
 
 class ConsoleClient(TableClient):
-    """Uses only the registry that the console knows. It starts none, because that would have the rights of the console's owner."""
+    """Uses only the registry that the console knows.
+
+    It starts none, because that would have the rights of the console's owner.
+    """
 
     local_registry_url = ""
 
     def registry(self, url: str | None) -> SchemaRegistry | None:
-        return None if url is None else open_registry(self._session, url, start=lambda _session: self.local_registry_url)
+        return (
+            None
+            if url is None
+            else open_registry(self._session, url, start=lambda _session: self.local_registry_url)
+        )
 
 
 def result_of(job: Job) -> Result:
@@ -51,7 +64,13 @@ def result_of(job: Job) -> Result:
     warnings: list[str] = []
     with connect(ConsoleClient, job.session()) as client:
         client.local_registry_url = job.local_registry_url
-        with query(client, job.text, warn=warnings.append, registry=job.registry, confined_bytes=job.limits.memory_bytes // 2) as rows:
+        with query(
+            client,
+            job.text,
+            warn=warnings.append,
+            registry=job.registry,
+            confined_bytes=job.limits.memory_bytes // 2,
+        ) as rows:
             result = first_rows(rows, job.limits.rows)
     result.warnings = [cut(warning, TEXT_CHARS_MAX) for warning in warnings[:WARNINGS_MAX]]
     return result
@@ -60,15 +79,29 @@ def result_of(job: Job) -> Result:
 def first_rows(reader: pa.RecordBatchReader, rows_max: int) -> Result:
     """Return as many rows as a page can show. Raises ClientError."""
     if len(reader.schema) > COLUMNS_MAX:
-        raise ClientError(f"the result has {len(reader.schema):,} columns, and this page shows at most {COLUMNS_MAX}")
-    result = Result([ResultColumn(cut(each.name, 200), cut(str(each.type), 200), is_one_of(each.type, NUMBERS)) for each in reader.schema])
+        raise ClientError(
+            f"the result has {len(reader.schema):,} columns, "
+            f"and this page shows at most {COLUMNS_MAX}"
+        )
+    result = Result(
+        [
+            ResultColumn(
+                cut(each.name, 200), cut(str(each.type), 200), is_one_of(each.type, NUMBERS)
+            )
+            for each in reader.schema
+        ]
+    )
     rows_max, chars = min(rows_max, CELLS_MAX // len(result.columns)), 0
     for batch in reader:
-        for row in zip(*map(texts_of, batch.slice(0, rows_max + 1 - len(result.rows)).columns), strict=True):
+        for row in zip(
+            *map(texts_of, batch.slice(0, rows_max + 1 - len(result.rows)).columns), strict=True
+        ):
             if len(result.rows) == rows_max or chars > RESULT_CHARS_MAX:
                 result.is_cut = True
                 return result
-            result.rows.append([None if text is None else cut(text, TEXT_CHARS_MAX) for text in row])
+            result.rows.append(
+                [None if text is None else cut(text, TEXT_CHARS_MAX) for text in row]
+            )
             chars += sum(len(text or "") for text in result.rows[-1])
     return result
 
@@ -76,13 +109,17 @@ def first_rows(reader: pa.RecordBatchReader, rows_max: int) -> Result:
 def main() -> None:
     listen_for_stop()
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=Job)
-    faulthandler.dump_traceback_later(job.limits.time_s + ORPHAN_S, exit=True)  # Its thread works also while a library holds Python's lock.
+    # Its thread works also while a library holds Python's lock.
+    faulthandler.dump_traceback_later(job.limits.time_s + ORPHAN_S, exit=True)
     lower_own_priority()
     try:
         result = result_of(job)
     except ClientError as error:
         problem = too_large(job.limits) if str(error).startswith("Out of Memory") else error
-        result = Result(problem=cut(str(problem), TEXT_CHARS_MAX), status=403 if isinstance(error, NotAuthorized) else 400)
+        result = Result(
+            problem=cut(str(problem), TEXT_CHARS_MAX),
+            status=403 if isinstance(error, NotAuthorized) else 400,
+        )
     except RaftlogError as error:
         result = Result(problem=cut(str(error), TEXT_CHARS_MAX))
     except MemoryError:

@@ -1,4 +1,7 @@
-"""How much is written, by the growth of all partitions between two samples. A sample is taken only while a browser shows the rates."""
+"""How much is written, by the growth of all partitions between two samples.
+
+A sample is taken only while a browser shows the rates.
+"""
 
 from __future__ import annotations
 
@@ -47,14 +50,24 @@ class Rates:
         with self._lock:
             started_s = time.time()
             leaders = brokers.leaders()
-            partitions = [key for key in leaders if not key.topic.startswith("__")]  # Commits of groups are no records of users.
-            ends, sizes = known_offsets(brokers, partitions, LATEST, leaders=leaders), sizes_of(brokers)
+            # Commits of groups are no records of users.
+            partitions = [key for key in leaders if not key.topic.startswith("__")]
+            ends, sizes = (
+                known_offsets(brokers, partitions, LATEST, leaders=leaders),
+                sizes_of(brokers),
+            )
             if not self._samples and len(partitions) <= PAST_PARTITIONS_MAX:
                 self._samples.extend(past(brokers, ends, sizes, now_s=started_s))
             now_s = time.time()
             seconds = now_s - self._looked_s
             if 0 < seconds < max(GAP_S, 2 * self.pause_s):
-                self._samples.append(Sample(now_s, growth(self._ends, ends) / seconds, growth(self._sizes, sizes) / seconds if sizes else None))
+                self._samples.append(
+                    Sample(
+                        now_s,
+                        growth(self._ends, ends) / seconds,
+                        growth(self._sizes, sizes) / seconds if sizes else None,
+                    )
+                )
             elif self._looked_s:
                 self._samples.append(Sample(now_s, None, None))
             self._looked_s, self._ends, self._sizes = now_s, ends, sizes
@@ -65,14 +78,31 @@ class Rates:
         samples = list(self._samples)
         return {
             "time": [round(sample.time_s, 1) for sample in samples],
-            "records": [None if sample.records_per_s is None else round(sample.records_per_s, 1) for sample in samples],
-            "bytes": [None if sample.bytes_per_s is None else round(sample.bytes_per_s) for sample in samples],
+            "records": [
+                None if sample.records_per_s is None else round(sample.records_per_s, 1)
+                for sample in samples
+            ],
+            "bytes": [
+                None if sample.bytes_per_s is None else round(sample.bytes_per_s)
+                for sample in samples
+            ],
         }
 
 
-def growth(before: Mapping[TopicPartition, int], after: Mapping[TopicPartition, int], weights: Mapping[TopicPartition, float] | None = None) -> float:
-    """What was added to partitions that are in both, each with its weight. What was deleted does not count."""
-    return sum(max(0, value - before[key]) * (1 if weights is None else weights.get(key, 0)) for key, value in after.items() if key in before)
+def growth(
+    before: Mapping[TopicPartition, int],
+    after: Mapping[TopicPartition, int],
+    weights: Mapping[TopicPartition, float] | None = None,
+) -> float:
+    """What was added to partitions that are in both, each with its weight.
+
+    What was deleted does not count.
+    """
+    return sum(
+        max(0, value - before[key]) * (1 if weights is None else weights.get(key, 0))
+        for key, value in after.items()
+        if key in before
+    )
 
 
 def sizes_of(brokers: Brokers) -> dict[TopicPartition, int]:
@@ -89,15 +119,31 @@ def sizes_of(brokers: Brokers) -> dict[TopicPartition, int]:
     return found
 
 
-def past(brokers: Brokers, ends: Mapping[TopicPartition, int], sizes: Mapping[TopicPartition, int], *, now_s: float) -> list[Sample]:
-    """The last minutes, by the timestamps of the records. For the bytes, all records of a partition count as equally large."""
+def past(
+    brokers: Brokers,
+    ends: Mapping[TopicPartition, int],
+    sizes: Mapping[TopicPartition, int],
+    *,
+    now_s: float,
+) -> list[Sample]:
+    """The last minutes, by the timestamps of the records.
+
+    For the bytes, all records of a partition count as equally large.
+    """
     step_s = PAST_S / PAST_STEPS
     times_s = [now_s - PAST_S + step_s * number for number in range(PAST_STEPS + 1)]
     starts = local_starts(brokers, list(ends))
     weights = {key: sizes.get(key, 0) / max(1, ends[key] - start) for key, start in starts.items()}
     found = [known_offsets(brokers, list(ends), int(time_s * 1000)) for time_s in times_s]
-    offsets = [{key: offset if offset >= 0 else ends[key] for key, offset in each.items()} for each in found]
+    offsets = [
+        {key: offset if offset >= 0 else ends[key] for key, offset in each.items()}
+        for each in found
+    ]
     return [
-        Sample(time_s, growth(before, after) / step_s, growth(before, after, weights) / step_s if sizes else None)
+        Sample(
+            time_s,
+            growth(before, after) / step_s,
+            growth(before, after, weights) / step_s if sizes else None,
+        )
         for time_s, before, after in zip(times_s[1:], offsets, offsets[1:], strict=False)
     ]

@@ -1,7 +1,8 @@
-"""Reads one page of records: the newest or the oldest ones of some partitions that match a filter, in the order of their times.
+"""Reads one page of records: the newest or the oldest ones of some partitions that match a filter,
+in the order of their times.
 
-What is left on both sides of a page is told by offsets, so the next page neither repeats a record nor leaves one out, also if the records of
-a partition are not in the order of their times.
+What is left on both sides of a page is told by offsets, so the next page neither repeats a record
+nor leaves one out, also if the records of a partition are not in the order of their times.
 """
 
 from __future__ import annotations
@@ -20,18 +21,25 @@ from raftlog.records.reading.ranges import Bounds
 from raftlog.records.reading.windows import STEP_GROWTH, Unread
 from raftlog.records.text.lines import Consumed
 
-STEP_MIN: Final = 20  # Offsets that are read at once from each partition. One more step costs more than a few records.
+# Offsets that are read at once from each partition. One more step costs more than a few records.
+STEP_MIN: Final = 20
 STEP_MAX: Final = 50_000
 STEP_OF_SEARCH: Final = 1000
 STEP_S: Final = 0.2
-STEP_BYTES_MAX: Final = 32_000_000  # A step that reads more is given up, and repeated with fewer offsets.
+# A step that reads more is given up, and repeated with fewer offsets.
+STEP_BYTES_MAX: Final = 32_000_000
 PAGE_BYTES_MAX: Final = 16_000_000  # A page of whole records ends when it has so many.
-DECODING_S_MAX: Final = 2.0  # CPU time that a list without a filter may spend on decoding. Later records are decoded when the user opens them.
+# CPU time that a list without a filter may spend on decoding. Later records are decoded when the
+# user opens them.
+DECODING_S_MAX: Final = 2.0
 NOT_DECODED: Final = "open it to decode it: the records of this page take too long"
 
 
 class Found(NamedTuple):
-    """The records of a page, and the offsets between which nothing was read or shown yet. `searched` counts all records that were read."""
+    """The records of a page, and the offsets between which nothing was read or shown yet.
+
+    `searched` counts all records that were read.
+    """
 
     records: list[Consumed]
     rest: dict[TopicPartition, tuple[int, int]]
@@ -57,13 +65,21 @@ class Lane(Unread):
     def order(self) -> tuple[int, int]:
         """The greater comes first."""
         time_ms = self.found[0].timestamp_ms or 0
-        return (time_ms, self.found[0].partition) if self.is_newest_first else (-time_ms, -self.found[0].partition)
+        return (
+            (time_ms, self.found[0].partition)
+            if self.is_newest_first
+            else (-time_ms, -self.found[0].partition)
+        )
 
     def rest(self) -> tuple[int, int]:
         """The offsets that are left, with those of records that were read and not taken."""
         if not self.found:
             return self.start, self.end
-        return (self.start, self.found[0].offset + 1) if self.is_newest_first else (self.found[0].offset, self.end)
+        return (
+            (self.start, self.found[0].offset + 1)
+            if self.is_newest_first
+            else (self.found[0].offset, self.end)
+        )
 
 
 def read_page(
@@ -79,14 +95,20 @@ def read_page(
     on_skipped: Callable[[Skipped], object] | None = None,
     seconds: float,
 ) -> Found:
-    """Read the first `count` wanted records between these offsets. Stops after some seconds with what was found. Raises ClientError.
+    """Read the first `count` wanted records between these offsets.
 
-    `decode` converts a record before it is looked at, and `shorten` before it is kept, because large records would fill the memory.
-    With `on_skipped`, damaged records are reported to it and left out.
+    Stops after some seconds with what was found. Raises ClientError.
+
+    `decode` converts a record before it is looked at, and `shorten` before it is kept, because
+    large records would fill the memory. With `on_skipped`, damaged records are reported to it and
+    left out.
     """
     deadline_s = time.monotonic() + seconds
     step = max(STEP_MIN, 2 * count // max(len(bounds), 1)) if is_wanted is None else STEP_OF_SEARCH
-    lanes = {key: Lane(start, end, is_newest_first=is_newest_first) for key, (start, end) in bounds.items()}
+    lanes = {
+        key: Lane(start, end, is_newest_first=is_newest_first)
+        for key, (start, end) in bounds.items()
+    }
     records: list[Consumed] = []
     searched = page_bytes = 0
     decoding_s = 0.0
@@ -109,7 +131,9 @@ def read_page(
             waiting = {key: lane for key, lane in lanes.items() if lane.is_waiting}
             started_s = time.monotonic()
             if waiting and (started_s < deadline_s or (step_max < STEP_MAX and not searched)):
-                read = read_step(brokers, waiting, step, kept, is_committed=is_committed, on_skipped=on_skipped)
+                read = read_step(
+                    brokers, waiting, step, kept, is_committed=is_committed, on_skipped=on_skipped
+                )
                 if read is None:
                     step = step_max = max(1, step // STEP_GROWTH**2)
                 else:
@@ -133,7 +157,10 @@ def read_step(
     is_committed: bool,
     on_skipped: Callable[[Skipped], object] | None,
 ) -> int | None:
-    """Read the next offsets of some lanes. Return the number of records, or None if they are too large and nothing has changed."""
+    """Read the next offsets of some lanes.
+
+    Return the number of records, or None if they are too large and nothing has changed.
+    """
     before = {key: (lane.start, lane.end) for key, lane in lanes.items()}
     count = size_bytes = 0
     windows = {key: lane.next_window(step) for key, lane in lanes.items()}
@@ -160,7 +187,11 @@ def next_step(step: int, *, seconds: float) -> int:
 
 def size_of(record: Consumed) -> int:
     size_bytes = len(record.key or b"") + len(record.value or b"")
-    return size_bytes + sum(len(name) + len(value or b"") for name, value in record.headers) if record.headers else size_bytes
+    return (
+        size_bytes + sum(len(name) + len(value or b"") for name, value in record.headers)
+        if record.headers
+        else size_bytes
+    )
 
 
 def encode_offsets(offsets: Mapping[TopicPartition, int]) -> str:

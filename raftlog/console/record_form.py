@@ -1,4 +1,7 @@
-"""A record as the fields of a form, and back. Fields that are not changed keep their bytes, apart from the spaces in JSON."""
+"""A record as the fields of a form, and back.
+
+Fields that are not changed keep their bytes, apart from the spaces in JSON.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ INDENTS: Final = {COMPACT: -1, ONE_LINE: 0}
 
 
 def fields_of_record(record: Consumed) -> dict[str, str]:
-    """The fields for a record like this one. JSON in one line is indented, so that people can read it."""
+    """The fields for a record like this one.
+
+    JSON in one line is indented, so that people can read it.
+    """
     fields = {"headers": "\n".join(line_of_header(name, value) for name, value in record.headers)}
     for name, content in (("key", record.key), ("value", record.value)):
         text = None if content is None or getattr(record, f"{name}_problem") else text_of(content)
@@ -32,7 +38,9 @@ def fields_of_record(record: Consumed) -> dict[str, str]:
         else:
             fields[name] = text
     layout = "" if "value_base64" in fields else layout_of(record.value or b"")
-    return fields | ({"value": indented_json(record.value or b"").decode(), "layout": layout} if layout else {})
+    return fields | (
+        {"value": indented_json(record.value or b"").decode(), "layout": layout} if layout else {}
+    )
 
 
 def record_of_fields(fields: Mapping[str, str]) -> Record:
@@ -43,8 +51,12 @@ def record_of_fields(fields: Mapping[str, str]) -> Record:
     value = content_of(fields, "value")
     if value is not None and fields.get("layout") in INDENTS and "as_typed" not in fields:
         value = laid_out(value, INDENTS[fields["layout"]])
-    headers = [header_of_line(line) for line in fields.get("headers", "").split("\n") if line.strip()]
-    return Record(content_of(fields, "key"), value, headers, int(partition) if partition else ANY_PARTITION)
+    headers = [
+        header_of_line(line) for line in fields.get("headers", "").split("\n") if line.strip()
+    ]
+    return Record(
+        content_of(fields, "key"), value, headers, int(partition) if partition else ANY_PARTITION
+    )
 
 
 def content_of(fields: Mapping[str, str], name: str) -> bytes | None:
@@ -68,7 +80,12 @@ def line_of_header(name: str, value: bytes | None) -> str:
     if value is None:
         return name
     text = text_of(value)
-    is_plain = text is not None and text == text.strip() and "\n" not in text and not text.startswith(BASE64)
+    is_plain = (
+        text is not None
+        and text == text.strip()
+        and "\n" not in text
+        and not text.startswith(BASE64)
+    )
     return f"{name}: {text if is_plain else BASE64 + base64.b64encode(value).decode()}"
 
 
@@ -79,7 +96,9 @@ def header_of_line(line: str) -> tuple[str, bytes | None]:
         raise InvalidArgument(f"the header {line!r} is not like name: value")
     if not separator:
         return name, None
-    return name, bytes_of(value.removeprefix(BASE64), f"the header {name}") if value.startswith(BASE64) else value.encode()
+    return name, bytes_of(value.removeprefix(BASE64), f"the header {name}") if value.startswith(
+        BASE64
+    ) else value.encode()
 
 
 def text_of(content: bytes) -> str | None:
@@ -107,4 +126,6 @@ def laid_out(value: bytes, indent: int) -> bytes:
         json.loads(value)  # Its errors say where.
         return msgspec.json.format(value, indent=indent)
     except (ValueError, RecursionError) as error:
-        raise InvalidArgument(f"the value is not JSON any more: {error}; change it, or send it exactly as typed") from None
+        raise InvalidArgument(
+            f"the value is not JSON any more: {error}; change it, or send it exactly as typed"
+        ) from None

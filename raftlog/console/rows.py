@@ -1,4 +1,6 @@
-"""The parts of records that a list keeps while it reads them: their beginnings, their fields and their formats."""
+"""The parts of records that a list keeps while it reads them: their beginnings, their fields and
+their formats.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +18,14 @@ if TYPE_CHECKING:
 
 
 class Rows:
-    """`decode` and `shorten` are for `read_page`, which shortens a record directly after it has decoded it."""
+    """`decode` and `shorten` are for `read_page`, which shortens a record directly after it has
+    decoded it.
+    """
 
     def __init__(self, decoder: Decoder | None, chosen: Sequence[str]) -> None:
         self._decoder, self._chosen = decoder, chosen
-        self._decoded: tuple[Consumed, Consumed] | None = None  # The latest record, before and after decoding.
+        # The latest record, before and after decoding.
+        self._decoded: tuple[Consumed, Consumed] | None = None
         self._cells: dict[tuple[int, int], Cells | None] = {}
         self._schemas: dict[tuple[int, int], SchemaId] = {}
 
@@ -31,7 +36,12 @@ class Rows:
     def shorten(self, record: Consumed) -> Consumed:
         place, value = (record.partition, record.offset), shortened(record.value)
         is_decoded = self._decoded is not None and self._decoded[1] is record
-        if is_decoded and self._decoder and self._decoded and (schema := self._decoder.schemas_of(*self._decoded).get("value")) is not None:
+        if (
+            is_decoded
+            and self._decoder
+            and self._decoded
+            and (schema := self._decoder.schemas_of(*self._decoded).get("value")) is not None
+        ):
             self._schemas[place] = schema
         if value != record.value:  # Short values are parsed later, and only if they are shown.
             self._cells[place] = cells_of(record.value, self._chosen)
@@ -51,4 +61,6 @@ class Rows:
         value = record.value or b""
         if self.cells(record) is not None or value.startswith((b'{"', b"[{", b'["')):
             return "JSON"
-        return "bytes" if b"\0" in value or "\ufffd" in value.decode(errors="replace")[:-1] else "text"
+        return (
+            "bytes" if b"\0" in value or "\ufffd" in value.decode(errors="replace")[:-1] else "text"
+        )

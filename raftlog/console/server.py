@@ -51,11 +51,14 @@ def make_app(
     path: str = "",
     warn: Callable[[str], None] = _log.error,
 ) -> Starlette:
-    """The console for the cluster of a session. Raises ClientError if the client properties are wrong.
+    """The console for the cluster of a session.
 
-    With a `key`, people need it or a login of the cluster: see `accounts`. `hosts` are the names by which they reach the console.
-    `registry` is the address of the schema registry, see `raftlog consume --registry`. `warn` gets one line for each unexpected error.
-    `path` is where a proxy shows the console, such as /kafka.
+    Raises ClientError if the client properties are wrong.
+
+    With a `key`, people need it or a login of the cluster: see `accounts`. `hosts` are the names by
+    which they reach the console. `registry` is the address of the schema registry, see
+    `raftlog consume --registry`. `warn` gets one line for each unexpected error. `path` is where a
+    proxy shows the console, such as /kafka.
     """
     root = root_of(path, "--path")
     workers = Workers()
@@ -76,8 +79,17 @@ def make_app(
             Route("/theme", choose_theme, methods=["POST"]),
             *(route for page in PAGES for route in page.ROUTES),
         ],
-        middleware=[Middleware(Guard, hosts=hosts), Middleware(Proxied, root=root), Middleware(SignedIn, accounts=accounts)],
-        exception_handlers={ClientError: show_problem, RaftlogError: show_problem, HTTPException: show_status, Exception: show_unexpected},
+        middleware=[
+            Middleware(Guard, hosts=hosts),
+            Middleware(Proxied, root=root),
+            Middleware(SignedIn, accounts=accounts),
+        ],
+        exception_handlers={
+            ClientError: show_problem,
+            RaftlogError: show_problem,
+            HTTPException: show_status,
+            Exception: show_unexpected,
+        },
         lifespan=lifespan,
     )
     app.state.accounts = accounts
@@ -89,18 +101,24 @@ def make_app(
 
 
 async def warm_up(accounts: Accounts, registry: str | None) -> None:
-    """Ask for what the first pages need, while the browser starts. With thousands of topics, that takes longer than a page should."""
+    """Ask for what the first pages need, while the browser starts.
+
+    With thousands of topics, that takes longer than a page should.
+    """
     if accounts.is_open:
         with suppress(ClientError, RaftlogError):
             await overview.survey_of(accounts.owner.cluster)
             await topics.rows_of(accounts.owner.cluster)
             await topics.sizes_of_topics(accounts.owner.cluster)
             if registry is not None:
-                await accounts.owner.cluster.run(open_registry, registry)  # Its packages take longest.
+                # Its packages take longest.
+                await accounts.owner.cluster.run(open_registry, registry)
 
 
 class SignedIn:
-    """ASGI middleware that finds the account of a request, and sends people without one to the sign-in page."""
+    """ASGI middleware that finds the account of a request, and sends people without one to the
+    sign-in page.
+    """
 
     def __init__(self, app: ASGIApp, *, accounts: Accounts) -> None:
         self._app, self._accounts = app, accounts
@@ -113,7 +131,9 @@ class SignedIn:
         key = request.query_params.get(KEY_PARAMETER) if request.method == "GET" else None
         token = None if key is None else self._accounts.open_with_key(key)
         if token is not None:
-            await signed_in(request, token, request.url.path + linked(request, **{KEY_PARAMETER: None}))(scope, receive, send)
+            await signed_in(
+                request, token, request.url.path + linked(request, **{KEY_PARAMETER: None})
+            )(scope, receive, send)
             return
         request.state.account = self._accounts.account_of(request.cookies.get(cookie_name(request)))
         if request.state.account is None and scope["path"] != SIGN_IN:
@@ -143,7 +163,14 @@ async def sign_in(request: Request) -> Response:
             return signed_in(request, await accounts.open(user, fields.get("password", "")), "/")
         except ClientError as error:
             problem = str(error)
-    return render(request, "layout/sign_in.html", accounts=accounts, user=user, problem=problem, status=403 if problem else 200)
+    return render(
+        request,
+        "layout/sign_in.html",
+        accounts=accounts,
+        user=user,
+        problem=problem,
+        status=403 if problem else 200,
+    )
 
 
 async def sign_out(request: Request) -> Response:
@@ -162,24 +189,47 @@ async def choose_theme(request: Request) -> Response:
 
 
 def own_path(path: str) -> str:
-    """The path if it is one of this console, or else the first page: `//example.com` would lead elsewhere."""
+    """The path if it is one of this console, or else the first page: `//example.com` would lead
+    elsewhere.
+    """
     return path if path.startswith("/") and not path.startswith(("//", "/\\")) else "/"
 
 
 async def show_problem(request: Request, error: Exception) -> Response:
     """A page that can't be shown, because of the cluster or of what the user gave."""
     status = status_of(error) if isinstance(error, ClientError) else 400
-    return render(request, "layout/problem.html", status=status, problem=str(error), is_temporary=status == 503)
+    return render(
+        request,
+        "layout/problem.html",
+        status=status,
+        problem=str(error),
+        is_temporary=status == 503,
+    )
 
 
 async def show_status(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
     problem = "there is no such page" if error.status_code == 404 else error.detail
-    return render(request, "layout/problem.html", status=error.status_code, problem=problem, is_temporary=False)
+    return render(
+        request,
+        "layout/problem.html",
+        status=error.status_code,
+        problem=problem,
+        is_temporary=False,
+    )
 
 
 async def show_unexpected(request: Request, error: Exception) -> Response:
     """A fault of the console. The warning says where in the code it happened."""
     last = traceback.extract_tb(error.__traceback__)[-1]
-    request.app.state.warn(f"{request.url.path}: unexpected {type(error).__name__}: {error} ({Path(last.filename).name}:{last.lineno})")
-    return render(request, "layout/problem.html", status=500, problem=f"unexpected {type(error).__name__}: {error}", is_temporary=False)
+    request.app.state.warn(
+        f"{request.url.path}: unexpected {type(error).__name__}: "
+        f"{error} ({Path(last.filename).name}:{last.lineno})"
+    )
+    return render(
+        request,
+        "layout/problem.html",
+        status=500,
+        problem=f"unexpected {type(error).__name__}: {error}",
+        is_temporary=False,
+    )

@@ -19,7 +19,9 @@ from raftlog.system.loops import new_fast_loop
 
 CONNECTIONS_MAX: Final = 200
 CLOSING_S_MAX: Final = 2
-GC_THRESHOLDS: Final = (20_000, 20, 50)  # The answer about 10,000 topics has so many objects that Python's own ones take a fifth of its time.
+# The answer about 10,000 topics has so many objects that Python's own ones take a fifth of its
+# time.
+GC_THRESHOLDS: Final = (20_000, 20, 50)
 
 
 class Server(uvicorn.Server):
@@ -43,16 +45,31 @@ class Server(uvicorn.Server):
         """Called ten times a second. Returns True to end."""
         if self.server_state.total_requests != self._requests:
             self._requests, self._used_s = self.server_state.total_requests, time.monotonic()
-        is_unused = self.idle_s is not None and (time.monotonic() - self._used_s > self.idle_s or os.getppid() != self._parent)
+        is_unused = self.idle_s is not None and (
+            time.monotonic() - self._used_s > self.idle_s or os.getppid() != self._parent
+        )
         return await super().on_tick(counter) or is_unused
 
 
 def make_server(app: Starlette) -> Server:
-    return Server(server_config(app, closing_s=CLOSING_S_MAX, log_level="critical", limit_concurrency=CONNECTIONS_MAX))
+    return Server(
+        server_config(
+            app, closing_s=CLOSING_S_MAX, log_level="critical", limit_concurrency=CONNECTIONS_MAX
+        )
+    )
 
 
-def serve(app: Starlette, listener: socket.socket, *, opens: str | None = None, idle_s: float | None = None) -> None:
-    """Serve until SIGINT or SIGTERM, or until there was no request for `idle_s`. `opens` is the address to open in the browser."""
+def serve(
+    app: Starlette,
+    listener: socket.socket,
+    *,
+    opens: str | None = None,
+    idle_s: float | None = None,
+) -> None:
+    """Serve until SIGINT or SIGTERM, or until there was no request for `idle_s`.
+
+    `opens` is the address to open in the browser.
+    """
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     server = make_server(app)

@@ -1,4 +1,7 @@
-"""The state machine of the quorum. Every voter applies the committed records; the active controller also decides requests."""
+"""The state machine of the quorum.
+
+Every voter applies the committed records; the active controller also decides requests.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,10 @@ class Log(Proposals, Voters, Protocol):
 
 
 class Controller:
-    """Pass it to the Quorum, then call `attach` with that Quorum. The methods below `close` are called by the quorum."""
+    """Pass it to the Quorum, then call `attach` with that Quorum.
+
+    The methods below `close` are called by the quorum.
+    """
 
     def __init__(
         self,
@@ -55,7 +61,8 @@ class Controller:
     ) -> None:
         self.image = MetadataImage()
         self.leadership = Leadership()
-        self.bootstrap: Sequence[r.MetadataRecord] = bootstrap_records()  # The first records of an empty log.
+        # The first records of an empty log.
+        self.bootstrap: Sequence[r.MetadataRecord] = bootstrap_records()
         self._on_leadership = on_leadership
         self._settings = settings
         self._clock = environment.clock
@@ -64,9 +71,19 @@ class Controller:
         self._registration_offsets: dict[NodeId, Offset] = {}
         self._timers = Timers()  # They run while this controller is active.
         self._decisions = Decisions(settings, environment.clock, deactivate=self._deactivate)
-        self._fencing = Fencing(settings, self._clock, cluster_id=cluster_id, decisions=self._decisions, timers=self._timers)
-        self._leaders = PreferredLeaders(settings, self._clock, decisions=self._decisions, timers=self._timers)
-        self._recovery = Recovery(settings, self._clock, decisions=self._decisions, timers=self._timers)
+        self._fencing = Fencing(
+            settings,
+            self._clock,
+            cluster_id=cluster_id,
+            decisions=self._decisions,
+            timers=self._timers,
+        )
+        self._leaders = PreferredLeaders(
+            settings, self._clock, decisions=self._decisions, timers=self._timers
+        )
+        self._recovery = Recovery(
+            settings, self._clock, decisions=self._decisions, timers=self._timers
+        )
 
     def attach(self, log: Log) -> None:
         """Set the quorum. Must be called before it is started."""
@@ -92,36 +109,52 @@ class Controller:
         return self.submit(lambda image: self._fencing.decide_register(image, request))
 
     def heartbeat(self, request: Any, connection: Connection | None) -> asyncio.Future[Reply]:
-        """Take the heartbeat of a broker. `connection` is None if it comes from this process. Raises as `Decisions.submit`."""
+        """Take the heartbeat of a broker.
+
+        `connection` is None if it comes from this process. Raises as `Decisions.submit`.
+        """
         offset = self._registration_offsets.get(request.broker_id, request.broker_epoch)
         working = self._decisions.image
         self._fencing.note_heartbeat(request.broker_id, request.broker_epoch)
         future = self._decisions.submit(
-            lambda image: self._fencing.decide_heartbeat(image, request, registration_offset=offset),
-            is_settled=working is not None and working.brokers.get(request.broker_id) == self.image.brokers.get(request.broker_id),
+            lambda image: self._fencing.decide_heartbeat(
+                image, request, registration_offset=offset
+            ),
+            is_settled=working is not None
+            and working.brokers.get(request.broker_id) == self.image.brokers.get(request.broker_id),
         )
         if connection is not None:
             self._fencing.track(connection, request.broker_id, request.broker_epoch, future)
         broker = None if working is None else working.brokers.get(request.broker_id)
         if broker is not None and broker.fenced and not request.want_fence:
-            self._recovery.check()  # In the same entry, so that a broker leads as soon as it serves.
+            # In the same entry, so that a broker leads as soon as it serves.
+            self._recovery.check()
         return future
 
     def report_log_ends(self, request: Any) -> asyncio.Future[Reply]:
-        """Take a broker's report about partitions without a leader. Raises as `Decisions.submit`."""
+        """Take a broker's report about partitions without a leader.
+
+        Raises as `Decisions.submit`.
+        """
         return self.submit(lambda image: self._recovery.decide_report(image, request))
 
     async def elect_leaders(self, request: Any) -> Reply:
         """Answer ElectLeaders. Raises as `Decisions.submit`."""
         if request.election_type == UNCLEAN:
             await self._recovery.wait_for_reports(request)
-        reply: Reply = await self.submit(lambda image: decide_elect_leaders(image, request, settings=self._settings, reports=self._recovery.reports))
+        reply: Reply = await self.submit(
+            lambda image: decide_elect_leaders(
+                image, request, settings=self._settings, reports=self._recovery.reports
+            )
+        )
         return reply
 
     async def preview_elections(self, request: Any) -> Reply:
         """Say whom an unclean election would elect. Raises as `Decisions.submit`."""
         await self._recovery.wait_for_reports(request)
-        reply: Reply = await self.submit(lambda image: preview_elections(image, request, reports=self._recovery.reports))
+        reply: Reply = await self.submit(
+            lambda image: preview_elections(image, request, reports=self._recovery.reports)
+        )
         return reply
 
     async def close(self) -> None:
@@ -129,9 +162,11 @@ class Controller:
         self._deactivate("the node is shutting down")
 
     def apply(self, batch: CommittedBatch) -> Iterator[None] | None:
-        """Apply the next committed batch: at once if it is short, otherwise in the slices that are returned.
+        """Apply the next committed batch: at once if it is short, otherwise in the slices that are
+        returned.
 
-        `image` has all of it or nothing. Raises MetadataRecordError if this release can't read it; the voter must stop then.
+        `image` has all of it or nothing. Raises MetadataRecordError if this release can't read it;
+        the voter must stop then.
         """
         slices = self._apply(batch)
         return None if next(slices, _LAST) is _LAST else slices
@@ -145,7 +180,9 @@ class Controller:
                 yield record
 
         before = self.image
-        image, delta = yield from apply_in_slices(before, records(), offset=batch.end_offset, epoch=batch.epoch)
+        image, delta = yield from apply_in_slices(
+            before, records(), offset=batch.end_offset, epoch=batch.epoch
+        )
         self.image = image
         if self.is_active and batch.records:
             self._decisions.applied(self.image, record_count=len(batch.records), epoch=batch.epoch)
@@ -155,21 +192,30 @@ class Controller:
                 logger.info("%s", line)
         self._publish(delta)
 
-    def load_snapshot(self, records: Iterable[bytes], *, end_offset: Offset, epoch: int) -> Iterator[None]:
+    def load_snapshot(
+        self, records: Iterable[bytes], *, end_offset: Offset, epoch: int
+    ) -> Iterator[None]:
         """Replace the image by that of a snapshot, in slices."""
-        image, _ = yield from apply_in_slices(MetadataImage(), map(r.decode, records), offset=end_offset, epoch=epoch)
+        image, _ = yield from apply_in_slices(
+            MetadataImage(), map(r.decode, records), offset=end_offset, epoch=epoch
+        )
         yield
         before, self.image = self.image, image
         self._registration_offsets = dict.fromkeys(self.image.brokers, end_offset - 1)
         self._publish(difference(before, self.image))
 
     def take_snapshot(self) -> Iterable[bytes] | None:
-        """Return the records of the present image, or None inside a metadata transaction: Kafka refuses a snapshot with a part of one."""
+        """Return the records of the present image, or None inside a metadata transaction: Kafka
+        refuses a snapshot with a part of one.
+        """
         image = self.image  # Immutable, so later batches do not change the snapshot.
         if image.transaction is not None:
             return None
         version = image.metadata_version
-        return (r.encode(record, metadata_version=version) for record in image.snapshot_records(with_history=True))
+        return (
+            r.encode(record, metadata_version=version)
+            for record in image.snapshot_records(with_history=True)
+        )
 
     def leadership_changed(self, leadership: Leadership) -> None:
         before, self.leadership = self.leadership, leadership
@@ -192,11 +238,16 @@ class Controller:
         if not self.image.features:
             # Before the records. The next controller would find them, and not try again.
             asyncio.get_running_loop().call_soon(self._log.write_voters)
-            self._decisions.submit_own(lambda image: decide_first_records(image, self.bootstrap, settings=self._settings), at_once=False)
+            self._decisions.submit_own(
+                lambda image: decide_first_records(image, self.bootstrap, settings=self._settings),
+                at_once=False,
+            )
         self._fencing.begin(self.image)
         self._leaders.begin()
         self._recovery.begin(self.image)
-        self._timers.every(self._settings.delegation_token_expiry_check_interval_ms, self._remove_expired_tokens)
+        self._timers.every(
+            self._settings.delegation_token_expiry_check_interval_ms, self._remove_expired_tokens
+        )
 
     def _deactivate(self, reason: str) -> None:
         self._timers.cancel()
@@ -204,4 +255,6 @@ class Controller:
         self._decisions.end(reason)
 
     def _remove_expired_tokens(self) -> None:
-        self._decisions.submit_own(lambda image: tokens.decide_remove_expired(image, now_ms=self._clock.trusted_wall_ms()))
+        self._decisions.submit_own(
+            lambda image: tokens.decide_remove_expired(image, now_ms=self._clock.trusted_wall_ms())
+        )

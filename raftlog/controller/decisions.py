@@ -1,11 +1,13 @@
 """Turns decisions into entries of the metadata log, and sends their replies after the commit.
 
-A request is decided at once, on the working image: the committed image plus everything proposed in this epoch. The decisions of a short time
-share one entry of the log. The reply is sent when that entry is applied on this node. If the controller loses leadership, the working image
-is dropped, and open requests get NOT_CONTROLLER.
+A request is decided at once, on the working image: the committed image plus everything proposed in
+this epoch. The decisions of a short time share one entry of the log. The reply is sent when that
+entry is applied on this node. If the controller loses leadership, the working image is dropped, and
+open requests get NOT_CONTROLLER.
 
-A decision about thousands of partitions takes many turns of the event loop. The working image has all of it or nothing. Later requests wait
-until it is made, except heartbeats that change nothing: without them, brokers would look for another controller.
+A decision about thousands of partitions takes many turns of the event loop. The working image has
+all of it or nothing. Later requests wait until it is made, except heartbeats that change nothing:
+without them, brokers would look for another controller.
 """
 
 from __future__ import annotations
@@ -29,14 +31,19 @@ from raftlog.errors import ApiError, NotController, RecordListTooLarge, RequestT
 from raftlog.ids import ControllerEpoch, Offset
 from raftlog.slices import Slices
 
-ENTRY_RECORDS_MAX: Final = 1000  # Per entry of the log; they take 5 ms. A larger decision becomes a metadata transaction over several entries.
+# Per entry of the log; they take 5 ms. A larger decision becomes a metadata transaction over
+# several entries.
+ENTRY_RECORDS_MAX: Final = 1000
 ENTRY_BYTES_MAX: Final = 2 * 1024 * 1024
 RECORD_BYTES_MAX: Final = 1024 * 1024
-REPLIES_WAITING_MAX: Final = 20_000  # Requests that wait for their commit. Further ones get an error and must be repeated.
+# Requests that wait for their commit. Further ones get an error and must be repeated.
+REPLIES_WAITING_MAX: Final = 20_000
 STEPS_AT_ONCE_MAX: Final = 8  # A decision of more steps is made in later turns of the event loop.
 ENCODED_PER_STEP: Final = 50  # Records. They take 0.5 ms.
 
-Decide: TypeAlias = Callable[[MetadataImage], Decision[r.MetadataRecord, Any] | Deciding[r.MetadataRecord, Any]]
+Decide: TypeAlias = Callable[
+    [MetadataImage], Decision[r.MetadataRecord, Any] | Deciding[r.MetadataRecord, Any]
+]
 
 _LAST: Final = object()
 
@@ -46,7 +53,9 @@ logger = logging.getLogger(__name__)
 class Proposals(Protocol):
     """The part of `quorum.Quorum` that takes entries."""
 
-    def propose(self, records: Sequence[bytes], *, epoch: ControllerEpoch) -> asyncio.Future[Offset]: ...
+    def propose(
+        self, records: Sequence[bytes], *, epoch: ControllerEpoch
+    ) -> asyncio.Future[Offset]: ...
 
     def resign(self, epoch: ControllerEpoch) -> None: ...
 
@@ -59,7 +68,9 @@ class _Asked(Struct):
 
 
 class _Waiting(Struct):
-    """A decision that waits for its commit, or a reply without records that must not be sent before earlier ones."""
+    """A decision that waits for its commit, or a reply without records that must not be sent before
+    earlier ones.
+    """
 
     records: Sequence[bytes]
     reply: Any
@@ -74,10 +85,17 @@ class _Entry(Struct, eq=False):
 
 
 class Decisions:
-    """The open decisions of the active controller. `image` is the working image, None while this controller is not active."""
+    """The open decisions of the active controller.
 
-    def __init__(self, settings: Settings, clock: Clock, *, deactivate: Callable[[str], None]) -> None:
-        """`deactivate` stops this controller if an entry can't be written, because later decisions depend on that entry."""
+    `image` is the working image, None while this controller is not active.
+    """
+
+    def __init__(
+        self, settings: Settings, clock: Clock, *, deactivate: Callable[[str], None]
+    ) -> None:
+        """`deactivate` stops this controller if an entry can't be written, because later decisions
+        depend on that entry.
+        """
         self.image: MetadataImage | None = None
         self._settings = settings
         self._deactivate = deactivate
@@ -88,7 +106,8 @@ class Decisions:
         self._deciding: asyncio.Future[None] | None = None
         self._pending: deque[_Waiting] = deque()
         self._pending_records = 0
-        self._in_flight: deque[_Entry] = deque()  # Proposed in this epoch and not applied yet, in log order.
+        # Proposed in this epoch and not applied yet, in log order.
+        self._in_flight: deque[_Entry] = deque()
         self._linger: asyncio.TimerHandle | None = None
 
     def attach(self, log: Proposals) -> None:
@@ -119,16 +138,26 @@ class Decisions:
             if not future.done():
                 future.set_exception(NotController(reason))
 
-    def submit(self, decide: Decide, *, at_once: bool = False, is_settled: bool = False) -> asyncio.Future[Any]:
-        """Decide now, or after the decisions that are being made. The future gets the reply when the decision is committed and applied here.
+    def submit(
+        self, decide: Decide, *, at_once: bool = False, is_settled: bool = False
+    ) -> asyncio.Future[Any]:
+        """Decide now, or after the decisions that are being made.
 
-        `at_once` proposes the result without waiting for other decisions. `is_settled` says that no open decision concerns this one: if it
-        changes nothing, it need not wait for them. Raises, at once or by the future, NotController (the decision may still take effect),
+        The future gets the reply when the decision is committed and applied here.
+
+        `at_once` proposes the result without waiting for other decisions. `is_settled` says that no
+        open decision concerns this one: if it changes nothing, it need not wait for them. Raises,
+        at once or by the future, NotController (the decision may still take effect),
         RequestTimedOut, RecordListTooLarge, and what the decider raises.
         """
         if self.image is None:
             raise NotController(f"node {self._settings.node_id} is not the active controller")
-        if len(self._asked) + len(self._pending) + sum(len(entry.replies) for entry in self._in_flight) >= REPLIES_WAITING_MAX:
+        if (
+            len(self._asked)
+            + len(self._pending)
+            + sum(len(entry.replies) for entry in self._in_flight)
+            >= REPLIES_WAITING_MAX
+        ):
             raise RequestTimedOut("too many requests are waiting for the metadata log")
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         if is_settled and self._answer_early(decide, self.image, future):
@@ -143,7 +172,9 @@ class Decisions:
             self._deciding = self._slices.run(self._work_off())
         return future
 
-    def _answer_early(self, decide: Decide, image: MetadataImage, future: asyncio.Future[Any]) -> bool:
+    def _answer_early(
+        self, decide: Decide, image: MetadataImage, future: asyncio.Future[Any]
+    ) -> bool:
         """Answer if the decision takes a single step and changes nothing."""
         decided = decide(image)
         if not isinstance(decided, Decision):
@@ -174,7 +205,9 @@ class Decisions:
             yield
         self._deciding = None
 
-    def _decide(self, decide: Decide, future: asyncio.Future[Any], *, at_once: bool) -> Generator[None]:
+    def _decide(
+        self, decide: Decide, future: asyncio.Future[Any], *, at_once: bool
+    ) -> Generator[None]:
         """Make a decision in small steps. Others see it as a whole at the end."""
         image = self.image
         assert image is not None
@@ -185,14 +218,18 @@ class Decisions:
             self._reply_in_order(_Waiting((), decision.reply, future))
             return
         encoded = yield from _encode(decision.records, metadata_version=image.metadata_version)
-        self.image, _ = yield from apply_in_slices(image, decision.records, offset=image.offset + len(encoded), epoch=self._epoch)
+        self.image, _ = yield from apply_in_slices(
+            image, decision.records, offset=image.offset + len(encoded), epoch=self._epoch
+        )
         self._pending.append(_Waiting(encoded, decision.reply, future))
         self._pending_records += len(encoded)
         if at_once or self._pending_records >= ENTRY_RECORDS_MAX:
             yield from self._propose_pending()
         elif self._linger is None:
             delay_s = self._settings.controller_quorum_append_linger_ms / 1000
-            self._linger = asyncio.get_running_loop().call_later(delay_s, lambda: deque(self._propose_pending(), maxlen=0))
+            self._linger = asyncio.get_running_loop().call_later(
+                delay_s, lambda: deque(self._propose_pending(), maxlen=0)
+            )
 
     def submit_own(self, decide: Decide, *, at_once: bool = True) -> asyncio.Future[Any]:
         """Submit a decision that no client asked for, and ignore errors.
@@ -205,7 +242,8 @@ class Decisions:
 
     def applied(self, image: MetadataImage, *, record_count: int, epoch: ControllerEpoch) -> None:
         """Note that the oldest open entry is committed. `image` is the result."""
-        entry = self._in_flight.popleft()  # In its epoch only the active controller proposes entries.
+        # In its epoch only the active controller proposes entries.
+        entry = self._in_flight.popleft()
         assert epoch == self._epoch and len(entry.records) == record_count
         if not self._pending and not self._in_flight:
             self.image = image  # They are equal now. This saves memory.
@@ -219,22 +257,32 @@ class Decisions:
             self._in_flight[-1].replies.append(waiting)
 
     def _propose_pending(self) -> Generator[None]:
-        """Propose all pending decisions, in order, with as many as fit in each entry. Yield after each entry."""
+        """Propose all pending decisions, in order, with as many as fit in each entry.
+
+        Yield after each entry.
+        """
         if self._linger is not None:
             self._linger.cancel()
             self._linger = None
         self._pending_records = 0
         entry, size_bytes = _Entry(), 0
         while self._pending:
-            waiting = self._pending[0]  # It stays there until its last record is in an entry, because `end` must find it.
+            # It stays there until its last record is in an entry, because `end` must find it.
+            waiting = self._pending[0]
             decision_bytes = sum(map(len, waiting.records))
-            full = len(entry.records) + len(waiting.records) > ENTRY_RECORDS_MAX or size_bytes + decision_bytes > ENTRY_BYTES_MAX
+            full = (
+                len(entry.records) + len(waiting.records) > ENTRY_RECORDS_MAX
+                or size_bytes + decision_bytes > ENTRY_BYTES_MAX
+            )
             if entry.records and full:
                 self._propose(entry)
                 yield
                 entry, size_bytes = _Entry(), 0
             for record in waiting.records:
-                if len(entry.records) >= ENTRY_RECORDS_MAX or size_bytes + len(record) > ENTRY_BYTES_MAX:
+                if (
+                    len(entry.records) >= ENTRY_RECORDS_MAX
+                    or size_bytes + len(record) > ENTRY_BYTES_MAX
+                ):
                     self._propose(entry)
                     yield
                     entry, size_bytes = _Entry(), 0
@@ -247,10 +295,15 @@ class Decisions:
 
     def _propose(self, entry: _Entry) -> None:
         self._in_flight.append(entry)
-        self._log.propose(entry.records, epoch=self._epoch).add_done_callback(lambda done: self._proposed(entry, done.exception()))
+        self._log.propose(entry.records, epoch=self._epoch).add_done_callback(
+            lambda done: self._proposed(entry, done.exception())
+        )
 
     def _proposed(self, entry: _Entry, error: BaseException | None) -> None:
-        """Send the replies of an entry that was applied or has failed. After a failure another election gives the cluster a new controller."""
+        """Send the replies of an entry that was applied or has failed.
+
+        After a failure another election gives the cluster a new controller.
+        """
         for waiting in entry.replies:
             if waiting.future.done():
                 continue
@@ -258,29 +311,52 @@ class Decisions:
                 waiting.future.set_result(waiting.reply)
             else:
                 waiting.future.set_exception(error)
-        if error is not None and entry in self._in_flight:  # Otherwise this controller has lost its leadership already.
-            logger.warning("could not write to the metadata log: %s; this node gives up being the active controller", error)
+        # Otherwise this controller has lost its leadership already.
+        if error is not None and entry in self._in_flight:
+            logger.warning(
+                "could not write to the metadata log: %s; "
+                "this node gives up being the active controller",
+                error,
+            )
             self._deactivate("the metadata log could not be written")
             self._log.resign(self._epoch)
 
 
 def confirmed(decide: Decide, image: MetadataImage) -> Deciding[r.MetadataRecord, Any]:
-    """Commit a record even if nothing changes. A controller that is cut off, and was replaced, then can't report success from its old image."""
+    """Commit a record even if nothing changes.
+
+    A controller that is cut off, and was replaced, then can't report success from its old image.
+    """
     decided = decide(image)
     decision = decided if isinstance(decided, Decision) else (yield from decided)
     return decision if decision.records else Decision([r.NoOpRecord()], decision.reply)
 
 
-def _encode(records: Sequence[r.MetadataRecord], *, metadata_version: int) -> Generator[None, None, list[bytes]]:
-    """Encode records, as a metadata transaction if they do not fit into one entry. Raises RecordListTooLarge."""
+def _encode(
+    records: Sequence[r.MetadataRecord], *, metadata_version: int
+) -> Generator[None, None, list[bytes]]:
+    """Encode records, as a metadata transaction if they do not fit into one entry.
+
+    Raises RecordListTooLarge.
+    """
     encoded: list[bytes] = []
     waiting = iter(records)
-    while part := [r.encode(record, metadata_version=metadata_version) for record in islice(waiting, ENCODED_PER_STEP)]:
+    while part := [
+        r.encode(record, metadata_version=metadata_version)
+        for record in islice(waiting, ENCODED_PER_STEP)
+    ]:
         encoded += part
         yield
     if max(map(len, encoded)) > RECORD_BYTES_MAX:
         raise RecordListTooLarge(f"a metadata record would have more than {RECORD_BYTES_MAX} bytes")
-    is_transaction = isinstance(records[0], r.BeginTransactionRecord)  # As the first records of a log are.
-    if not is_transaction and (len(encoded) > ENTRY_RECORDS_MAX or sum(map(len, encoded)) > ENTRY_BYTES_MAX):
-        encoded = [r.encode(r.BeginTransactionRecord()), *encoded, r.encode(r.EndTransactionRecord())]
+    # As the first records of a log are.
+    is_transaction = isinstance(records[0], r.BeginTransactionRecord)
+    if not is_transaction and (
+        len(encoded) > ENTRY_RECORDS_MAX or sum(map(len, encoded)) > ENTRY_BYTES_MAX
+    ):
+        encoded = [
+            r.encode(r.BeginTransactionRecord()),
+            *encoded,
+            r.encode(r.EndTransactionRecord()),
+        ]
     return encoded

@@ -14,24 +14,34 @@ from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.environment import Clock
 from raftlog.ids import NodeId
 
-STABLE_MS: Final = 5_000  # Leadership returns to the preferred leaders after this time without a change of a broker or a partition.
+# Leadership returns to the preferred leaders after this time without a change of a broker or a
+# partition.
+STABLE_MS: Final = 5_000
 
 
 class PreferredLeaders:
-    """Returns leadership once the cluster is stable, and in a regular check. `begin` starts it when this controller becomes active."""
+    """Returns leadership once the cluster is stable, and in a regular check.
 
-    def __init__(self, settings: Settings, clock: Clock, *, decisions: Decisions, timers: Timers) -> None:
+    `begin` starts it when this controller becomes active.
+    """
+
+    def __init__(
+        self, settings: Settings, clock: Clock, *, decisions: Decisions, timers: Timers
+    ) -> None:
         self._settings = settings
         self._clock = clock
         self._decisions = decisions
         self._timers = timers
-        self._changed_ms: int | None = None  # When a broker or a partition last changed; None once leadership was returned after that.
+        # When a broker or a partition last changed; None once leadership was returned after that.
+        self._changed_ms: int | None = None
         self._fencings: Counter[NodeId] = Counter()  # Since the last regular check.
 
     def begin(self) -> None:
         self._fencings.clear()
         self._changed_ms = self._clock.monotonic_ms()
-        self._timers.every(self._settings.leader_imbalance_check_interval_seconds * 1000, self._check)
+        self._timers.every(
+            self._settings.leader_imbalance_check_interval_seconds * 1000, self._check
+        )
         self._timers.after(STABLE_MS, self._return_if_stable)
 
     def follow(self, before: MetadataImage, now: MetadataImage, delta: MetadataDelta) -> None:
@@ -51,7 +61,9 @@ class PreferredLeaders:
         self._return()
 
     def _return_if_stable(self) -> None:
-        """A broker that was fenced more than once has to wait for the regular check, so that leadership does not move back and forth."""
+        """A broker that was fenced more than once has to wait for the regular check, so that
+        leadership does not move back and forth.
+        """
         assert self._changed_ms is not None
         left_ms = self._changed_ms + STABLE_MS - self._clock.monotonic_ms()
         if left_ms > 0:
@@ -62,4 +74,6 @@ class PreferredLeaders:
 
     def _return(self, *, unstable: Container[NodeId] = ()) -> None:
         if self._settings.auto_leader_rebalance_enable:
-            self._decisions.submit_own(lambda image: elections.decide_return_leadership(image, unstable=unstable))
+            self._decisions.submit_own(
+                lambda image: elections.decide_return_leadership(image, unstable=unstable)
+            )

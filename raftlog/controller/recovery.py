@@ -1,4 +1,8 @@
-"""Collects the brokers' reports about partitions without a leader, and decides when to compare them. See core/controller/recovery.py."""
+"""Collects the brokers' reports about partitions without a leader, and decides when to compare
+them.
+
+See core/controller/recovery.py.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,14 @@ from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decisions
 from raftlog.controller.timers import Timers
 from raftlog.core.controller.brokers import check_broker_epoch
-from raftlog.core.controller.recovery import Candidates, Report, asked_partitions, decide_recoveries, is_restored, leaderless
+from raftlog.core.controller.recovery import (
+    Candidates,
+    Report,
+    asked_partitions,
+    decide_recoveries,
+    is_restored,
+    leaderless,
+)
 from raftlog.core.decision import ITEMS_PER_STEP, Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
@@ -21,23 +32,31 @@ from raftlog.errors import ErrorCode
 from raftlog.ids import NO_NODE, LeaderEpoch, NodeId, TopicId, TopicPartition
 from raftlog.protocol.log_ends import LogEnd
 
-REPORTS_WAIT_MS_MAX: Final = 5_000  # An unclean ElectLeaders waits so long for the reports of running brokers.
+# An unclean ElectLeaders waits so long for the reports of running brokers.
+REPORTS_WAIT_MS_MAX: Final = 5_000
 REPORTS_POLL_MS: Final = 50
 
 logger = logging.getLogger(__name__)
 
 
 class Recovery:
-    """The partitions without a leader. `begin` starts it when this controller becomes active. Brokers report again to each new one."""
+    """The partitions without a leader.
 
-    def __init__(self, settings: Settings, clock: Clock, *, decisions: Decisions, timers: Timers) -> None:
+    `begin` starts it when this controller becomes active. Brokers report again to each new one.
+    """
+
+    def __init__(
+        self, settings: Settings, clock: Clock, *, decisions: Decisions, timers: Timers
+    ) -> None:
         self.reports: dict[tuple[TopicId, int], dict[NodeId, Report]] = {}
         self._settings = settings
         self._clock = clock
         self._decisions = decisions
         self._timers = timers
-        self._changed: list[tuple[str, Iterable[int]]] = []  # Partitions that may have lost their leader.
-        # Since when each has a replica that could lead, and in which leader epoch. None while it has none.
+        # Partitions that may have lost their leader.
+        self._changed: list[tuple[str, Iterable[int]]] = []
+        # Since when each has a replica that could lead, and in which leader epoch. None while it
+        # has none.
         self._leaderless: dict[TopicPartition, tuple[LeaderEpoch, int] | None] = {}
         self._is_submitted = False  # A decision is waiting for its turn.
         self._due_ms: int | None = None
@@ -50,17 +69,31 @@ class Recovery:
     def follow(self, delta: MetadataDelta) -> None:
         """Note what a committed entry has changed."""
         self._changed += delta.changed_partitions.items()
-        if delta.changed_partitions or delta.changed_brokers or delta.changed_configs or delta.deleted_topics:
+        if (
+            delta.changed_partitions
+            or delta.changed_brokers
+            or delta.changed_configs
+            or delta.deleted_topics
+        ):
             self.check()
 
     def check(self) -> None:
         """Elect leaders where that is possible now."""
-        if (self._changed or self._leaderless) and not self._is_submitted and self._decisions.image is not None:
+        if (
+            (self._changed or self._leaderless)
+            and not self._is_submitted
+            and self._decisions.image is not None
+        ):
             self._is_submitted = True
             self._decisions.submit_own(self._decide, at_once=False)
 
-    def decide_report(self, image: MetadataImage, request: Any) -> Deciding[r.MetadataRecord, dict[str, Any]]:
-        """Take a broker's report, and elect leaders if it was the last one missing. Raises StaleBrokerEpoch."""
+    def decide_report(
+        self, image: MetadataImage, request: Any
+    ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+        """Take a broker's report, and elect leaders if it was the last one missing.
+
+        Raises StaleBrokerEpoch.
+        """
         check_broker_epoch(image, request.broker_id, request.broker_epoch)
         names = []
         for number, log in enumerate(request.logs, 1):
@@ -68,8 +101,18 @@ class Recovery:
             if leaderless(image, name):
                 end = LogEnd(log.last_epoch, log.end_offset)
                 epochs = tuple((each.epoch, each.start_offset) for each in log.last_epochs)
-                report = Report(request.broker_epoch, log.leader_epoch, end, log.was_durable, log.is_doubtful, epochs, log.high_watermark)
-                self.reports.setdefault((log.topic_id, name.partition), {})[request.broker_id] = report
+                report = Report(
+                    request.broker_epoch,
+                    log.leader_epoch,
+                    end,
+                    log.was_durable,
+                    log.is_doubtful,
+                    epochs,
+                    log.high_watermark,
+                )
+                self.reports.setdefault((log.topic_id, name.partition), {})[request.broker_id] = (
+                    report
+                )
                 self._leaderless.setdefault(name, None)
                 names.append(name)
             if number % ITEMS_PER_STEP == 0:
@@ -78,13 +121,19 @@ class Recovery:
         return Decision(decision.records, {"error_code": ErrorCode.none})
 
     async def wait_for_reports(self, request: Any) -> None:
-        """Give running brokers the time to report on the partitions of an unclean election, or of its preview."""
+        """Give running brokers the time to report on the partitions of an unclean election, or of
+        its preview.
+        """
         image = self._decisions.image
         if image is None:
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REPORTS_WAIT_MS_MAX / 1000):
-                asked = (TopicPartition(topic, index) for topic, indexes in asked_partitions(image, request) for index in indexes)
+                asked = (
+                    TopicPartition(topic, index)
+                    for topic, indexes in asked_partitions(image, request)
+                    for index in indexes
+                )
                 for number, name in enumerate(asked, 1):
                     while self._awaits_reports(name):  # noqa: ASYNC110
                         await asyncio.sleep(REPORTS_POLL_MS / 1000)
@@ -93,7 +142,11 @@ class Recovery:
 
     def _awaits_reports(self, name: TopicPartition) -> bool:
         image = self._decisions.image
-        return image is not None and leaderless(image, name) and Candidates(image, name, self.reports).awaits_reports
+        return (
+            image is not None
+            and leaderless(image, name)
+            and Candidates(image, name, self.reports).awaits_reports
+        )
 
     def _decide(self, image: MetadataImage) -> Deciding[r.MetadataRecord, None]:
         self._is_submitted = False
@@ -112,19 +165,38 @@ class Recovery:
             self.reports.clear()
         return decision
 
-    def _elect(self, image: MetadataImage, names: Iterable[TopicPartition]) -> Deciding[r.MetadataRecord, None]:
+    def _elect(
+        self, image: MetadataImage, names: Iterable[TopicPartition]
+    ) -> Deciding[r.MetadataRecord, None]:
         waited = yield from self._waited(image, names)
-        decision = yield from decide_recoveries(image, self._settings, reports=self.reports, waited=waited)
-        changes = [record for record in decision.records if isinstance(record, r.PartitionChangeRecord)]
-        restored_count = sum(is_restored(image.topics[image.topic_names[each.topic_id]].partitions[each.partition_id]) for each in changes)
+        decision = yield from decide_recoveries(
+            image, self._settings, reports=self.reports, waited=waited
+        )
+        changes = [
+            record for record in decision.records if isinstance(record, r.PartitionChangeRecord)
+        ]
+        restored_count = sum(
+            is_restored(
+                image.topics[image.topic_names[each.topic_id]].partitions[each.partition_id]
+            )
+            for each in changes
+        )
         if restored_count:
             logger.info("elected the first leaders of %d restored partitions", restored_count)
         if count := len(changes) - restored_count:
-            logger.warning("no in-sync or eligible replica could lead %d partitions: elected the most complete logs", count)
+            logger.warning(
+                "no in-sync or eligible replica could lead %d partitions: "
+                "elected the most complete logs",
+                count,
+            )
         return decision
 
-    def _waited(self, image: MetadataImage, names: Iterable[TopicPartition]) -> Generator[None, None, dict[TopicPartition, bool]]:
-        """Return the partitions with a replica that could lead, and whether their time to wait for the other replicas is over."""
+    def _waited(
+        self, image: MetadataImage, names: Iterable[TopicPartition]
+    ) -> Generator[None, None, dict[TopicPartition, bool]]:
+        """Return the partitions with a replica that could lead, and whether their time to wait for
+        the other replicas is over.
+        """
         now_ms, waited = self._clock.monotonic_ms(), {}
         for number, name in enumerate(names, 1):
             if number % ITEMS_PER_STEP == 0:

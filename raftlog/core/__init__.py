@@ -1,4 +1,6 @@
-"""The decisions of a node, without clock, socket, file or task. Time and random numbers are arguments.
+"""The decisions of a node, without clock, socket, file or task.
+
+Time and random numbers are arguments.
 
 metadata/       the records of the metadata log, and the image that they build: start here
 controller/     what the active controller decides; decision.py is the result of each decider

@@ -63,7 +63,9 @@ class ClockVotes:
 
     def _add(self, request: CompareClocksRequest, *, now_ms: int) -> None:
         oldest_ms = now_ms - VOTE_LIFETIME_MS
-        self._votes = {node: vote for node, vote in self._votes.items() if vote.received_ms >= oldest_ms}
+        self._votes = {
+            node: vote for node, vote in self._votes.items() if vote.received_ms >= oldest_ms
+        }
         self._votes.pop(request.node_id, None)
         is_confirmed = request.confirmed_ms != UNKNOWN_MS
         self._votes[request.node_id] = Vote(
@@ -83,7 +85,9 @@ class ClockVotes:
 
 
 def _with_casting_vote(votes: Sequence[Vote]) -> list[int]:
-    """Return the sorted leads. If their number is even, add the time that a majority confirmed earlier.
+    """Return the sorted leads.
+
+    If their number is even, add the time that a majority confirmed earlier.
 
     So two machines still know which of them is wrong while the third one is down.
     """

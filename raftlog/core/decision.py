@@ -15,14 +15,20 @@ ITEMS_PER_STEP: Final = 10  # Take 0.2 ms at most.
 
 
 class Decision(Struct, Generic[Record, Reply], frozen=True):
-    """The records to commit, and the reply to send after they are committed. Only valid for the image that it was made from."""
+    """The records to commit, and the reply to send after they are committed.
+
+    Only valid for the image that it was made from.
+    """
 
     records: Sequence[Record]
     reply: Reply
 
 
 Deciding: TypeAlias = Generator[None, None, Decision[Record, Reply]]
-"""A decision that may take long, such as one about thousands of partitions. It yields after each small step."""
+"""A decision that may take long, such as one about thousands of partitions.
+
+It yields after each small step.
+"""
 
 
 def gathered(items: Iterable[Item]) -> Generator[None, None, list[Item]]:

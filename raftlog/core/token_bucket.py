@@ -6,11 +6,16 @@ import math
 
 
 class TokenBucket:
-    """Fills with `rate` tokens per second, up to those of `burst_s` seconds, and is full at first. Times are monotonic."""
+    """Fills with `rate` tokens per second, up to those of `burst_s` seconds, and is full at first.
+
+    Times are monotonic.
+    """
 
     __slots__ = ("_balance", "_debt_max", "_filled_ms", "burst", "rate")
 
-    def __init__(self, rate: float, *, burst_s: float, now_ms: int, debt_s: float = math.inf) -> None:
+    def __init__(
+        self, rate: float, *, burst_s: float, now_ms: int, debt_s: float = math.inf
+    ) -> None:
         """`debt_s` is the longest time to wait. A larger debt is forgotten."""
         self.rate = rate
         self.burst = rate * burst_s

@@ -1,4 +1,7 @@
-"""Examines and accepts the log directories of a node on this machine, for the commands. The node may be running."""
+"""Examines and accepts the log directories of a node on this machine, for the commands.
+
+The node may be running.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,8 @@ from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.system.permissions import let_others_read
 from raftlog.text.shell import shell_command
 
-RUNNING_WAIT_S: Final = 3.0  # A running node that lacks logs looks for the acceptance twice a second.
+# A running node that lacks logs looks for the acceptance twice a second.
+RUNNING_WAIT_S: Final = 3.0
 POLL_S: Final = 0.05
 
 
@@ -31,46 +35,101 @@ class Loss(NamedTuple):
 
 
 def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Loss]:
-    """Yield the disks and logs that are gone from a node with these log directories. `settings` is None if they are not known."""
+    """Yield the disks and logs that are gone from a node with these log directories.
+
+    `settings` is None if they are not known.
+    """
     files = OsFiles()
-    blanks = inventory.unexpected_blanks(files, list(directories), now_ms=time.time_ns() // 1_000_000)
+    blanks = inventory.unexpected_blanks(
+        files, list(directories), now_ms=time.time_ns() // 1_000_000
+    )
     for path in blanks:
         text = f"the log directory {path} is {'empty' if files.exists(path) else 'missing'}"
-        yield Loss(text, "The node does not start without it. Mount its disk.", inventory.accept_command(path), path)
-    if settings is not None and settings.is_controller and (other := inventory.misplaced_metadata_log(files, settings)) is not None:
+        yield Loss(
+            text,
+            "The node does not start without it. Mount its disk.",
+            inventory.accept_command(path),
+            path,
+        )
+    if (
+        settings is not None
+        and settings.is_controller
+        and (other := inventory.misplaced_metadata_log(files, settings)) is not None
+    ):
         text = f"the metadata log is in {other}, not in {settings.metadata_directory}"
-        yield Loss(text, "The node does not start. Put that directory first in log.dirs, or name it in metadata.log.dir.", "", other)
-    elif settings is not None and settings.is_controller and inventory.lacks_metadata_log(files, settings):
+        yield Loss(
+            text,
+            (
+                "The node does not start. Put that directory first in log.dirs, "
+                "or name it in metadata.log.dir."
+            ),
+            "",
+            other,
+        )
+    elif (
+        settings is not None
+        and settings.is_controller
+        and inventory.lacks_metadata_log(files, settings)
+    ):
         path = settings.metadata_directory
         text = f"the metadata log in {path} is missing"
         remedy = "The node does not start without it. Mount its disk, or put it back."
         if [voter.node_id for voter in settings.voters] == [settings.node_id]:
             recover = shell_command("raftlog", "quorum", "recover", settings.data_directory)
-            yield Loss(text, remedy, recover, path, "only if the log is lost: it rebuilds the topics from their directories")
+            yield Loss(
+                text,
+                remedy,
+                recover,
+                path,
+                "only if the log is lost: it rebuilds the topics from their directories",
+            )
         else:
             yield Loss(text, remedy, inventory.accept_command(path), path)
     for path in directories:
         try:
             listed = f"{path}/{checkpoints.RECOVERY_POINTS}"
-            names = checkpoints.read(files, listed, checkpoints.parse_offsets) if files.exists(listed) else {}
-            gone = [str(name) for name in names if not any(files.exists(f"{other}/{name}") for other in directories)]
+            names = (
+                checkpoints.read(files, listed, checkpoints.parse_offsets)
+                if files.exists(listed)
+                else {}
+            )
+            gone = [
+                str(name)
+                for name in names
+                if not any(files.exists(f"{other}/{name}") for other in directories)
+            ]
         except StorageError:
             continue
         if gone:
-            text = f"{len(gone)} logs have vanished from {path}, such as {gone[0]}" if gone[1:] else f"the log {gone[0]} has vanished from {path}"
-            yield Loss(text, "Their replicas are offline. Stop the node, and put them back.", inventory.accept_command(path), path)
+            text = (
+                f"{len(gone)} logs have vanished from {path}, such as {gone[0]}"
+                if gone[1:]
+                else f"the log {gone[0]} has vanished from {path}"
+            )
+            yield Loss(
+                text,
+                "Their replicas are offline. Stop the node, and put them back.",
+                inventory.accept_command(path),
+                path,
+            )
 
 
 def accept(directory: str, *, cluster_id: str = "") -> bool | None:
     """Accept a new disk, or the loss of logs. Raises StorageError.
 
-    Return None if no node uses the directory: it acts at its next start. Otherwise return whether the running node lacked anything.
+    Return None if no node uses the directory: it acts at its next start. Otherwise return whether
+    the running node lacked anything.
     """
     files = OsFiles()
-    if os.path.exists(f"{directory}/server.properties") and not os.path.exists(f"{directory}/{checkpoints.META_PROPERTIES}"):
+    if os.path.exists(f"{directory}/server.properties") and not os.path.exists(
+        f"{directory}/{checkpoints.META_PROPERTIES}"
+    ):
         raise StorageError(f"{directory} is the directory of a node: name one of its log.dirs")
     if os.path.isdir(directory) and not os.access(directory, os.W_OK):
-        raise StorageError(f"this user can't write to {directory}: give it to the node's user with chown, and repeat the command as that user")
+        raise StorageError(
+            f"this user can't write to {directory}: give it to the node's user with chown, "
+            "and repeat the command as that user"
+        )
     inventory.accept(files, directory, cluster_id=cluster_id)
     with contextlib.suppress(FileNotFoundError):
         let_others_read(Path(directory, inventory.ACCEPTANCE))  # The node may run as another user.
@@ -79,7 +138,8 @@ def accept(directory: str, *, cluster_id: str = "") -> bool | None:
     deadline = time.monotonic() + RUNNING_WAIT_S
     while inventory.is_accepted(files, directory):
         if time.monotonic() >= deadline:
-            files.remove(f"{directory}/{inventory.ACCEPTANCE}")  # It must not count for a later loss.
+            # It must not count for a later loss.
+            files.remove(f"{directory}/{inventory.ACCEPTANCE}")
             return False
         time.sleep(POLL_S)
     return True

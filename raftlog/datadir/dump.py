@@ -1,4 +1,5 @@
-"""Reads the files of a data directory for `raftlog log dump`: segments, indexes, snapshots and checkpoints.
+"""Reads the files of a data directory for `raftlog log dump`: segments, indexes, snapshots and
+checkpoints.
 
 The node may be running, and may be one of Kafka's. Large files are read in pieces.
 """
@@ -24,8 +25,19 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.core.metadata import records as metadata_records
 from raftlog.datadir.unpacking import UNPACKED_MIB_MAX, unpack
-from raftlog.errors import CorruptMessage, MessageTooLarge, RaftlogError, UnsupportedForMessageFormat
-from raftlog.ids import GROUP_METADATA_TOPIC, METADATA_TOPIC, REMOTE_METADATA_TOPIC, TopicName, format_uuid
+from raftlog.errors import (
+    CorruptMessage,
+    MessageTooLarge,
+    RaftlogError,
+    UnsupportedForMessageFormat,
+)
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    METADATA_TOPIC,
+    REMOTE_METADATA_TOPIC,
+    TopicName,
+    format_uuid,
+)
 from raftlog.protocol.batches import BatchHeader, Compression, Record, verify
 from raftlog.protocol.control_records import ControlType, control_type_of, coordinator_epoch_of
 from raftlog.slices import at_once
@@ -49,12 +61,17 @@ from raftlog.storage.side_files.checkpoints import SEGMENT_COUNTS, TOPIC_IDS
 from raftlog.system.files import absolute_path, native_path, open_file
 
 Entry: TypeAlias = dict[str, Any]
-"""One entry of a file. Its `type` is batch, record, index, timeindex, aborted (transaction), producer, checkpoint, property or damage.
+"""One entry of a file.
 
-A batch that is too large to unpack is followed by an entry of type `skipped`, with the fields of a damage.
+Its `type` is batch, record, index, timeindex, aborted (transaction), producer, checkpoint, property
+or damage.
+
+A batch that is too large to unpack is followed by an entry of type `skipped`, with the fields of a
+damage.
 """
 
-UNREAD: Final = {"damage": "damaged", "skipped": "skipped"}  # The types of entries that are errors, and the word for each.
+# The types of entries that are errors, and the word for each.
+UNREAD: Final = {"damage": "damaged", "skipped": "skipped"}
 ENTRIES_BYTES: Final = 1 << 16  # The part of an index that is read at a time.
 CHECKPOINT_SUFFIX: Final = ".checkpoint"
 _TEXT_OFFSETS: Final = "-offset-checkpoint"
@@ -91,12 +108,25 @@ class _AnyObject(Struct):
 
 
 def files_at(paths: Iterable[str]) -> list[str]:
-    """Return the files that these paths mean: a directory stands for its segments. Raises StorageError."""
-    return [file for path in paths for file in (os.path.isdir(native_path(path)) and set_aside_logs.segments_in(OsFiles(), path)) or [path]]
+    """Return the files that these paths mean: a directory stands for its segments.
+
+    Raises StorageError.
+    """
+    return [
+        file
+        for path in paths
+        for file in (
+            os.path.isdir(native_path(path)) and set_aside_logs.segments_in(OsFiles(), path)
+        )
+        or [path]
+    ]
 
 
 def dump(path: str, choice: Choice) -> Iterator[Entry]:
-    """Yield the entries of a file. A damaged part is an entry of type `damage`. Raises UnknownFile, OSError."""
+    """Yield the entries of a file.
+
+    A damaged part is an entry of type `damage`. Raises UnknownFile, OSError.
+    """
     entries = _entries(path, choice)
     return entries if choice.count_max is None else _limited(entries, choice.count_max)
 
@@ -116,17 +146,38 @@ def _entries(path: str, choice: Choice) -> Iterator[Entry]:
         name = name.removesuffix(stage)
     base, suffix = os.path.splitext(name)
     if suffix in (LOG_SUFFIX, CHECKPOINT_SUFFIX):
-        return _dump_log(path, choice, _topic_of(path, choice.decoder, is_snapshot=suffix == CHECKPOINT_SUFFIX))
+        return _dump_log(
+            path, choice, _topic_of(path, choice.decoder, is_snapshot=suffix == CHECKPOINT_SUFFIX)
+        )
     if base.isdigit() and suffix == INDEX_SUFFIX:
-        return _dump_fixed(path, struct.Struct(">ii"), lambda entry: {"type": "index", "offset": int(base) + entry[0], "position": entry[1]})
+        return _dump_fixed(
+            path,
+            struct.Struct(">ii"),
+            lambda entry: {"type": "index", "offset": int(base) + entry[0], "position": entry[1]},
+        )
     if base.isdigit() and suffix == TIME_INDEX_SUFFIX:
-        return _dump_fixed(path, struct.Struct(">qi"), lambda entry: {"type": "timeindex", "timestamp": entry[0], "offset": int(base) + entry[1]})
+        return _dump_fixed(
+            path,
+            struct.Struct(">qi"),
+            lambda entry: {
+                "type": "timeindex",
+                "timestamp": entry[0],
+                "offset": int(base) + entry[1],
+            },
+        )
     if base.isdigit() and suffix == ABORTED_INDEX_SUFFIX:
-        return _dump_fixed(path, struct.Struct(">hqqqq"), lambda entry: {"type": "aborted"} | AbortedTransaction(*entry[1:])._asdict())
+        return _dump_fixed(
+            path,
+            struct.Struct(">hqqqq"),
+            lambda entry: {"type": "aborted"} | AbortedTransaction(*entry[1:])._asdict(),
+        )
     if base.isdigit() and suffix == SNAPSHOT_SUFFIX:
         return _dump_producers(path)
     if name.endswith(_TEXT_OFFSETS) or name == _TEXT_EPOCHS:
-        return _dump_checkpoint(path, ("epoch", "start_offset") if name == _TEXT_EPOCHS else ("topic", "partition", "offset"))
+        return _dump_checkpoint(
+            path,
+            ("epoch", "start_offset") if name == _TEXT_EPOCHS else ("topic", "partition", "offset"),
+        )
     if name in (SEGMENT_COUNTS, TOPIC_IDS):
         return _dump_checkpoint(path, ("topic", "partition", "value"))
     if name in _CHECKED_JSON or suffix == CHECKSUMS_SUFFIX:
@@ -147,7 +198,7 @@ def _topic_of(path: str, decoder: Decoder, *, is_snapshot: bool) -> TopicName:
     return METADATA_TOPIC if is_snapshot else directory.rpartition("-")[0]
 
 
-# --- batches ----------------------------------------------------------------------------------------------------------
+# --- batches --------------------------------------------------------------------------------------
 
 
 def _dump_log(path: str, choice: Choice, topic: TopicName) -> Iterator[Entry]:
@@ -161,11 +212,21 @@ def _dump_log(path: str, choice: Choice, topic: TopicName) -> Iterator[Entry]:
                 problem = _problem_of(batch)
                 yield _batch_entry(position, header, problem)
                 if problem is not None:
-                    yield {"type": "damage", "position": position, "size": len(batch), "problem": problem}
+                    yield {
+                        "type": "damage",
+                        "position": position,
+                        "size": len(batch),
+                        "problem": problem,
+                    }
                 elif choice.records:
                     yield from _record_entries(header, batch, choice, topic, position)
         if scan.problem is not None:
-            yield {"type": "damage", "position": scan.position, "size": size_bytes - scan.position, "problem": scan.problem}
+            yield {
+                "type": "damage",
+                "position": scan.position,
+                "size": size_bytes - scan.position,
+                "problem": scan.problem,
+            }
 
 
 def _read_at(file: BinaryIO, position: int, size_bytes: int) -> bytes:
@@ -192,7 +253,9 @@ def _batch_entry(position: int, header: BatchHeader, problem: str | None) -> Ent
         "leader_epoch": header.leader_epoch,
         "timestamp_type": "LogAppendTime" if header.is_log_append_time else "CreateTime",
         "max_timestamp": header.max_timestamp_ms,
-        "compression": Compression(header.compression).name.lower() if header.compression in list(Compression) else header.compression,
+        "compression": Compression(header.compression).name.lower()
+        if header.compression in list(Compression)
+        else header.compression,
         "crc": header.crc,
         "valid": problem is None,
     }
@@ -207,13 +270,20 @@ def _batch_entry(position: int, header: BatchHeader, problem: str | None) -> Ent
     return entry | {name: True for name, is_set in flags.items() if is_set}
 
 
-def _record_entries(header: BatchHeader, batch: memoryview, choice: Choice, topic: TopicName, position: int) -> Iterator[Entry]:
+def _record_entries(
+    header: BatchHeader, batch: memoryview, choice: Choice, topic: TopicName, position: int
+) -> Iterator[Entry]:
     try:
         for record in unpack(header, batch, mib_max=choice.batch_mib_max):
             if record.offset >= choice.from_offset:
                 yield _record_entry(header, record, topic)
     except (CorruptMessage, MessageTooLarge) as error:
-        yield {"type": "damage" if isinstance(error, CorruptMessage) else "skipped", "position": position, "size": len(batch), "problem": str(error)}
+        yield {
+            "type": "damage" if isinstance(error, CorruptMessage) else "skipped",
+            "position": position,
+            "size": len(batch),
+            "problem": str(error),
+        }
 
 
 def _record_entry(header: BatchHeader, record: Record, topic: TopicName) -> Entry:
@@ -228,14 +298,24 @@ def _control(record: Record) -> Entry:
     try:
         number = control_type_of(record)
         if number in (ControlType.ABORT, ControlType.COMMIT):
-            return {"control": ControlType(number).name.lower(), "coordinator_epoch": coordinator_epoch_of(record)}
+            return {
+                "control": ControlType(number).name.lower(),
+                "coordinator_epoch": coordinator_epoch_of(record),
+            }
     except CorruptMessage as error:
         return {"control": str(error)}
-    return {"control": ControlType(number).name.lower().replace("_", " ") if number in list(ControlType) else f"type {number}"}
+    return {
+        "control": ControlType(number).name.lower().replace("_", " ")
+        if number in list(ControlType)
+        else f"type {number}"
+    }
 
 
 def _content(record: Record, topic: TopicName) -> Entry:
-    """Return key and value, decoded if possible. Otherwise they are plain, and `undecoded` has the reason."""
+    """Return key and value, decoded if possible.
+
+    Otherwise they are plain, and `undecoded` has the reason.
+    """
     undecoded = {"key": plain(record.key), "value": plain(record.value)}
     try:
         if topic == METADATA_TOPIC and record.value is not None:
@@ -243,20 +323,32 @@ def _content(record: Record, topic: TopicName) -> Entry:
             return {"value": {"record": type(decoded).__name__} | plain(decoded)}
         if topic == REMOTE_METADATA_TOPIC and record.value is not None:
             remote = remote_records.decode(record.value)
-            state = remote.state if isinstance(remote, remote_records.PartitionDeleted) else SegmentState(remote.state).name
+            state = (
+                remote.state
+                if isinstance(remote, remote_records.PartitionDeleted)
+                else SegmentState(remote.state).name
+            )
             return {"value": {"record": type(remote).__name__} | plain(remote) | {"state": state}}
         if topic in TENANTS and record.key is not None:
             found = TENANTS[topic].decode(record.key, record.value)
             if found is not None:
                 key, value = found
-                return {"key": key if isinstance(key, str) else {"record": type(key).__name__} | plain(key), "value": plain(value)}
+                return {
+                    "key": key
+                    if isinstance(key, str)
+                    else {"record": type(key).__name__} | plain(key),
+                    "value": plain(value),
+                }
     except (RaftlogError, ValueError, IndexError, struct.error) as error:
         return {**undecoded, "undecoded": str(error) or type(error).__name__}
     return undecoded
 
 
 def plain(value: Any) -> Any:
-    """Convert a value for JSON. Bytes are text or, if they are not printable, `0x…`. Ids are written as in Kafka."""
+    """Convert a value for JSON.
+
+    Bytes are text or, if they are not printable, `0x…`. Ids are written as in Kafka.
+    """
     if isinstance(value, bytes):
         try:
             text = value.decode()
@@ -278,10 +370,12 @@ def plain(value: Any) -> Any:
     return value
 
 
-# --- the other files --------------------------------------------------------------------------------------------------
+# --- the other files ------------------------------------------------------------------------------
 
 
-def _dump_fixed(path: str, layout: struct.Struct, entry_of: Callable[[tuple[Any, ...]], Entry]) -> Iterator[Entry]:
+def _dump_fixed(
+    path: str, layout: struct.Struct, entry_of: Callable[[tuple[Any, ...]], Entry]
+) -> Iterator[Entry]:
     """Yield entries of a fixed size, up to the zeros that Kafka reserves at the end of an index."""
     size_bytes_max = ENTRIES_BYTES // layout.size * layout.size
     with open(path, "rb", opener=open_file) as file:
@@ -294,7 +388,12 @@ def _dump_fixed(path: str, layout: struct.Struct, entry_of: Callable[[tuple[Any,
                 yield entry_of(fields)
             position += whole
             if whole < len(data):
-                yield {"type": "damage", "position": position, "size": len(data) - whole, "problem": "an entry is cut off"}
+                yield {
+                    "type": "damage",
+                    "position": position,
+                    "size": len(data) - whole,
+                    "problem": "an entry is cut off",
+                }
 
 
 def _dump_producers(path: str) -> Iterator[Entry]:
@@ -315,7 +414,9 @@ def _dump_producers(path: str) -> Iterator[Entry]:
             "last_timestamp": state.last_timestamp_ms,
             "last_sequence": state.last_sequence,
             "last_offset": last.last_offset if last else -1,
-            "transaction_start_offset": -1 if state.transaction_start is None else state.transaction_start,
+            "transaction_start_offset": -1
+            if state.transaction_start is None
+            else state.transaction_start,
         }
 
 
@@ -323,16 +424,34 @@ def _dump_checkpoint(path: str, names: tuple[str, ...]) -> Iterator[Entry]:
     content = _small(path)
     lines = content.decode(errors="replace").splitlines()
     if len(lines) < 2 or lines[0] != "0" or not lines[1].isdigit():
-        yield {"type": "damage", "position": 0, "size": len(content), "problem": "not a checkpoint of version 0"}
+        yield {
+            "type": "damage",
+            "position": 0,
+            "size": len(content),
+            "problem": "not a checkpoint of version 0",
+        }
         return
     for line in lines[2:]:
         parts = line.split()
         if len(parts) != len(names):
-            yield {"type": "damage", "position": content.find(line.encode()), "size": len(line), "problem": f"not {len(names)} fields: {line!r}"}
+            yield {
+                "type": "damage",
+                "position": content.find(line.encode()),
+                "size": len(line),
+                "problem": f"not {len(names)} fields: {line!r}",
+            }
             continue
-        yield {"type": "checkpoint"} | {name: int(part) if part.lstrip("-").isdigit() else part for name, part in zip(names, parts, strict=True)}
+        yield {"type": "checkpoint"} | {
+            name: int(part) if part.lstrip("-").isdigit() else part
+            for name, part in zip(names, parts, strict=True)
+        }
     if len(lines) - 2 != int(lines[1]):
-        yield {"type": "damage", "position": len(content), "size": 0, "problem": f"there are {len(lines) - 2} lines, but the header says {lines[1]}"}
+        yield {
+            "type": "damage",
+            "position": len(content),
+            "size": 0,
+            "problem": f"there are {len(lines) - 2} lines, but the header says {lines[1]}",
+        }
         return
     try:
         parse_checkpoint(content.decode())
@@ -354,7 +473,12 @@ def _dump_json(path: str) -> Iterator[Entry]:
         if not isinstance(found, dict):
             raise ValueError("an object is expected")
     except (ValueError, RecursionError) as error:
-        yield {"type": "damage", "position": 0, "size": len(content), "problem": f"not JSON: {error}"}
+        yield {
+            "type": "damage",
+            "position": 0,
+            "size": len(content),
+            "problem": f"not JSON: {error}",
+        }
         return
     yield from ({"type": "property", "name": name, "value": value} for name, value in found.items())
 

@@ -20,7 +20,13 @@ from raftlog.core.archive.objects import key_of
 from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside, partitions_in, read_metadata
+from raftlog.datadir.stored import (
+    PartitionFiles,
+    Segment,
+    begins_inside,
+    partitions_in,
+    read_metadata,
+)
 from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.datadir.uploads import Upload, unconfirmed_uploads
 from raftlog.environment import ObjectStore
@@ -103,7 +109,8 @@ def free_space(
     execute: bool,
     on_plan: Callable[[FreeingPlan], object],
 ) -> FreeingPlan:
-    """Choose the oldest segments of `topics` that make up `size_bytes`, and with `execute` delete them.
+    """Choose the oldest segments of `topics` that make up `size_bytes`, and with `execute` delete
+    them.
 
     `on_plan` is called before anything changes. `metadata_directories` are further places where the
     node may have its metadata log. `default_policy` is its `log.cleanup.policy`.
@@ -111,11 +118,15 @@ def free_space(
     Raises ClientError, StorageError.
     """
     if not (directory / checkpoints.META_PROPERTIES).is_file():
-        raise InvalidArgument(f"{directory} is not a log directory: name one of the node's log.dirs")
+        raise InvalidArgument(
+            f"{directory} is not a log directory: name one of the node's log.dirs"
+        )
     try:
         unlock = OsFiles().lock(str(directory / checkpoints.LOCK))
     except WrongDirectory:
-        raise InvalidArgument(f"a node is using {directory}: stop it, or use `raftlog topics delete-records`") from None
+        raise InvalidArgument(
+            f"a node is using {directory}: stop it, or use `raftlog topics delete-records`"
+        ) from None
     try:
         images = (read_metadata(place).image for place in (directory, *metadata_directories))
         image = max(images, key=lambda image: image.offset)
@@ -211,14 +222,18 @@ def _is_tiered(topic: str, image: MetadataImage, catalog: Catalog) -> bool:
     return any(name.topic == topic and found.finished for name, found in catalog.partitions.items())
 
 
-def _uploaded(log: PartitionFiles, candidates: list[_Candidate], catalog: Catalog) -> Iterator[_Candidate]:
+def _uploaded(
+    log: PartitionFiles, candidates: list[_Candidate], catalog: Catalog
+) -> Iterator[_Candidate]:
     """Yield the first candidates that were uploaded. Any other would leave a gap in the topic."""
     if not candidates:
         return
     files = OsFiles()
     id_path = f"{log.path}/{checkpoints.PARTITION_METADATA}"
     topic_id = checkpoints.read(files, id_path, checkpoints.parse_partition_metadata)
-    epochs = checkpoints.read(files, f"{log.path}/{checkpoints.LEADER_EPOCHS}", EpochCache.from_text)
+    epochs = checkpoints.read(
+        files, f"{log.path}/{checkpoints.LEADER_EPOCHS}", EpochCache.from_text
+    )
     remote = catalog.of(ArchiveName(log.topic, topic_id, _name_of(log).partition))
     log_start = _read_offsets(Path(log.path).parent, checkpoints.LOG_STARTS).get(_name_of(log), 0)
     for candidate in candidates:
@@ -233,7 +248,9 @@ def _uploaded(log: PartitionFiles, candidates: list[_Candidate], catalog: Catalo
         yield candidate._replace(uploads=tuple(uploads))
 
 
-def _require_expendable(directory: Path, topics: Collection[str], image: MetadataImage, default_policy: str) -> None:
+def _require_expendable(
+    directory: Path, topics: Collection[str], image: MetadataImage, default_policy: str
+) -> None:
     """Raise InvalidArgument unless retention could delete the oldest records of the topics, too."""
     cleaned = {name.topic for name in _read_offsets(directory, checkpoints.CLEANED_OFFSETS)}
     meta_path = str(directory / checkpoints.META_PROPERTIES)
@@ -241,14 +258,20 @@ def _require_expendable(directory: Path, topics: Collection[str], image: Metadat
     default_policy = image.broker_configs(node_id).get("log.cleanup.policy", default_policy)
     for topic in topics:
         if topic in (*BROKERS_TOPICS, METADATA_TOPIC, SCHEMAS_TOPIC):
-            raise InvalidArgument(f"{topic} is an internal topic, whose oldest records are still in use")
+            raise InvalidArgument(
+                f"{topic} is an internal topic, whose oldest records are still in use"
+            )
         configs = image.topic_configs(topic)
         policy = configs.get("cleanup.policy", "compact" if topic in cleaned else default_policy)
         if "delete" not in policy:
-            raise InvalidArgument(f"{topic} is compacted: its oldest records may be the only values of their keys")
+            raise InvalidArgument(
+                f"{topic} is compacted: its oldest records may be the only values of their keys"
+            )
 
 
-def _candidates(log: PartitionFiles, image: MetadataImage, high_watermark: Offset) -> Iterator[_Candidate]:
+def _candidates(
+    log: PartitionFiles, image: MetadataImage, high_watermark: Offset
+) -> Iterator[_Candidate]:
     """Yield the segments with only committed records, oldest first.
 
     Other records may have been replaced under the next leader. A log that started after them would

@@ -52,8 +52,13 @@ class Rebuilt(NamedTuple):
     tiered: list[TopicName]  # They have remote segments, and the log had them as not tiered.
 
 
-def stored_replicas(files: Files, directories: Iterable[str], node_id: NodeId) -> Iterator[StoredReplica]:
-    """Yield the partitions in the log directories of a node. After a crash, some may lack their topic id."""
+def stored_replicas(
+    files: Files, directories: Iterable[str], node_id: NodeId
+) -> Iterator[StoredReplica]:
+    """Yield the partitions in the log directories of a node.
+
+    After a crash, some may lack their topic id.
+    """
     for directory in directories:
         for match in filter(None, map(_PARTITION.fullmatch, files.list(directory))):
             path = f"{directory}/{match[0]}"
@@ -68,7 +73,10 @@ def stored_replicas(files: Files, directories: Iterable[str], node_id: NodeId) -
 
 
 def with_remote_segments(files: Files, directories: Sequence[str]) -> set[TopicId]:
-    """Return the topics that have segments in the archive, by a node's files. Raises StorageError."""
+    """Return the topics that have segments in the archive, by a node's files.
+
+    Raises StorageError.
+    """
     partitions = stored_catalog(files, directories).partitions
     return {name.topic_id for name, remote in partitions.items() if remote.finished}
 
@@ -88,7 +96,9 @@ def rebuild_topics(
     has_lost_snapshot: bool,
     archived: Collection[TopicId],
 ) -> Rebuilt:
-    """Add the topics and partitions that only the disks have. `seen` are the nodes whose disks were read.
+    """Add the topics and partitions that only the disks have.
+
+    `seen` are the nodes whose disks were read.
 
     `archived` are the topics that have remote segments.
     """
@@ -115,7 +125,9 @@ def rebuild_topics(
             records += partitions
             rebuilt.add(name)
     image = with_records(image, records)
-    configs = list(_protecting(image, without_policy=image.topics.keys() if has_lost_snapshot else created))
+    configs = list(
+        _protecting(image, without_policy=image.topics.keys() if has_lost_snapshot else created)
+    )
     unlimited = {record.resource_name for record in configs} - set(_COMPACTED)
     image = with_records(image, [*configs, *_without_orphans(image)])
     tiered = [name for name in sorted(image.topics) if _has_lost_tiering(image, name, archived)]
@@ -144,10 +156,14 @@ def _tiering_on(image: MetadataImage, name: TopicName) -> Iterator[r.ConfigRecor
     if _is_only_compacted(image, name):
         wanted |= _NO_RETENTION  # Its own retention had no effect, and must not get one now.
     for key, value in wanted.items():
-        yield r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=name, name=key, value=value)
+        yield r.ConfigRecord(
+            resource_type=r.RESOURCE_TOPIC, resource_name=name, name=key, value=value
+        )
 
 
-def _lost_partitions(found: list[StoredReplica], known: Collection[int], elsewhere: list[NodeId]) -> Iterator[r.PartitionRecord]:
+def _lost_partitions(
+    found: list[StoredReplica], known: Collection[int], elsewhere: list[NodeId]
+) -> Iterator[r.PartitionRecord]:
     by_index: dict[int, list[StoredReplica]] = defaultdict(list)
     for replica in found:
         by_index[replica.name.partition].append(replica)
@@ -168,7 +184,9 @@ def _lost_partitions(found: list[StoredReplica], known: Collection[int], elsewhe
         )
 
 
-def _protecting(image: MetadataImage, *, without_policy: Collection[TopicName]) -> Iterator[r.ConfigRecord]:
+def _protecting(
+    image: MetadataImage, *, without_policy: Collection[TopicName]
+) -> Iterator[r.ConfigRecord]:
     """Yield the settings that keep all records of a topic, unless it has its own."""
     for name in image.topics:
         wanted = dict(_NO_RETENTION)
@@ -178,7 +196,9 @@ def _protecting(image: MetadataImage, *, without_policy: Collection[TopicName]) 
             wanted["cleanup.policy"] = "delete"
         for key, value in wanted.items():
             if key not in image.topic_configs(name):
-                yield r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=name, name=key, value=value)
+                yield r.ConfigRecord(
+                    resource_type=r.RESOURCE_TOPIC, resource_name=name, name=key, value=value
+                )
 
 
 def _without_orphans(image: MetadataImage) -> Iterator[r.ConfigRecord]:

@@ -1,4 +1,7 @@
-"""Checks the metadata log and the identity files of a log directory, as a start would. Nothing is changed."""
+"""Checks the metadata log and the identity files of a log directory, as a start would.
+
+Nothing is changed.
+"""
 
 from __future__ import annotations
 

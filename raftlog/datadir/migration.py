@@ -1,7 +1,8 @@
-"""Examines the directory of a stopped node before another system takes it over: Apache Kafka after raftlog, or the reverse.
+"""Examines the directory of a stopped node before another system takes it over: Apache Kafka after
+raftlog, or the reverse.
 
-Both have the same files, so nothing is converted: the result is what stands in the way, and the settings for the other system. Nothing on the
-disk is changed.
+Both have the same files, so nothing is converted: the result is what stands in the way, and the
+settings for the other system. Nothing on the disk is changed.
 """
 
 from __future__ import annotations
@@ -38,7 +39,13 @@ from raftlog.storage.disk.files import OsFiles, is_locked
 from raftlog.storage.side_files import checkpoints
 from raftlog.text.lists import join_list
 from raftlog.text.numbers import config_value
-from raftlog.text.properties import PLACEHOLDER, edit_properties, in_ascii, parse_properties, read_text
+from raftlog.text.properties import (
+    PLACEHOLDER,
+    edit_properties,
+    in_ascii,
+    parse_properties,
+    read_text,
+)
 from raftlog.text.shell import shell_command
 
 KAFKAS_SEGMENT_BYTES_MIN: Final = 1024 * 1024  # Kafka 4 does not start with a topic below it.
@@ -52,7 +59,9 @@ OWN_SETTINGS: Final = (
 )
 # What is lost with the settings that bring code of their own into Kafka. raftlog runs none.
 PLUGINS: Final[Mapping[str, str]] = {
-    "principal.builder.class": "users may get other names, so that their ACLs and quotas no longer apply",
+    "principal.builder.class": (
+        "users may get other names, so that their ACLs and quotas no longer apply"
+    ),
     "create.topic.policy.class.name": "new topics are no longer checked",
     "alter.config.policy.class.name": "changes of configs are no longer checked",
     "client.quota.callback.class": "only the quotas of users, clients and addresses apply",
@@ -79,7 +88,10 @@ class CannotMigrate(RaftlogError):
 
 
 class Examined(Struct, frozen=True, kw_only=True):
-    """A directory, and what the other system needs. With `obstacles` it would not start, or would lose something."""
+    """A directory, and what the other system needs.
+
+    With `obstacles` it would not start, or would lose something.
+    """
 
     cluster_id: str
     node_id: int
@@ -87,21 +99,43 @@ class Examined(Struct, frozen=True, kw_only=True):
     obstacles: tuple[str, ...]
     notes: tuple[str, ...]
     settings: Mapping[str, str]
-    text: str  # The .properties file with these settings, and with the comments and the order of the present one.
+    # The .properties file with these settings, and with the comments and the order of the present
+    # one.
+    text: str
 
 
 def to_kafka(config: Path) -> Examined:
-    """Examine a node of raftlog that Apache Kafka 4.4 will run. Raises CannotMigrate, ConfigError."""
+    """Examine a node of raftlog that Apache Kafka 4.4 will run.
+
+    Raises CannotMigrate, ConfigError.
+    """
     texts = _read(config)
     settings = load(_text(config))
     identity, image = _examine(settings)
     translation = plugin_settings.for_kafka(_settings_of_kafka(texts, settings), settings, image)
     converted = translation.settings
-    own = sorted(name for name in texts if name.startswith(OWN_SETTINGS) and name not in plugin_settings.TRANSLATED)
-    left_out = [f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}"] if own else []
-    in_files = (*_commas(settings), *_small_segments(settings, image), *_outdated_vote(settings, image), *_open_transaction(settings))
+    own = sorted(
+        name
+        for name in texts
+        if name.startswith(OWN_SETTINGS) and name not in plugin_settings.TRANSLATED
+    )
+    left_out = (
+        [f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}"]
+        if own
+        else []
+    )
+    in_files = (
+        *_commas(settings),
+        *_small_segments(settings, image),
+        *_outdated_vote(settings, image),
+        *_open_transaction(settings),
+    )
     try:
-        gaps, later_gaps = tiered_gaps(_directories(settings), settings, image) if settings.archive_url else ([], [])
+        gaps, later_gaps = (
+            tiered_gaps(_directories(settings), settings, image)
+            if settings.archive_url
+            else ([], [])
+        )
     except OSError as error:
         raise CannotMigrate(f"{error.filename} can't be read: {error.strerror}") from None
     return Examined(
@@ -122,12 +156,27 @@ def from_kafka(config: Path) -> Examined:
     texts, notes = translation.settings, translation.notes
     unknown = sorted(name for name in texts if key_of(name) is None or name == PROVIDERS)
     if unknown:
-        notes.append(f"these settings have no meaning in raftlog, so they are left out: {', '.join(unknown)}")
+        notes.append(
+            f"these settings have no meaning in raftlog, so they are left out: {', '.join(unknown)}"
+        )
     kept = {name: text for name, text in texts.items() if name not in unknown}
     provided = _provided(kept, providers=texts.get(PROVIDERS, ""))
-    variables = {name: os.environ[variable_of(name)] for name in provided if name in KEYS and variable_of(name) in os.environ}
-    notes += [f"{name} is left out: start the node with the variable {variable_of(name)}, as it is set now" for name in variables]
-    obstacles = [*translation.obstacles, *(_needs_value(name, kept[name]) for name in provided if name not in variables)]
+    variables = {
+        name: os.environ[variable_of(name)]
+        for name in provided
+        if name in KEYS and variable_of(name) in os.environ
+    }
+    notes += [
+        (
+            f"{name} is left out: start the node with the variable {variable_of(name)}, "
+            "as it is set now"
+        )
+        for name in variables
+    ]
+    obstacles = [
+        *translation.obstacles,
+        *(_needs_value(name, kept[name]) for name in provided if name not in variables),
+    ]
     kept = {name: text for name, text in kept.items() if name not in variables}
     try:
         settings = load(overrides=kept | variables)
@@ -137,14 +186,30 @@ def from_kafka(config: Path) -> Examined:
             raise CannotMigrate("; ".join(obstacles)) from None
         raise
     if exposed_addresses(settings):
-        notes.append("as in Kafka, everybody who reaches the node has access: allow.insecure.listeners=true permits that")
+        notes.append(
+            "as in Kafka, everybody who reaches the node has access: "
+            "allow.insecure.listeners=true permits that"
+        )
         kept["allow.insecure.listeners"] = "true"
-    stored = (name for key in ("", str(settings.node_id)) for name in image.configs.get((r.RESOURCE_BROKER, key), ()))
+    stored = (
+        name
+        for key in ("", str(settings.node_id))
+        for name in image.configs.get((r.RESOURCE_BROKER, key), ())
+    )
     stored = (name for name in stored if not name.startswith(CLAIM_CONFIG_PREFIX))
-    notes += _without_effect({*settings.ignored, *(name for name in stored if name not in KEYS and listener_key(name) is None)})
+    notes += _without_effect(
+        {
+            *settings.ignored,
+            *(name for name in stored if name not in KEYS and listener_key(name) is None),
+        }
+    )
     if "log.dirs" not in variables:
         kept["log.dirs"] = join_list(_directories(settings))
-    completed = plugin_settings.Translation(kept) if translation.obstacles else plugin_settings.with_metadata(kept, settings, image)
+    completed = (
+        plugin_settings.Translation(kept)
+        if translation.obstacles
+        else plugin_settings.with_metadata(kept, settings, image)
+    )
     try:
         old = old_messages_in(_directories(settings))
     except OSError as error:
@@ -161,25 +226,52 @@ def from_kafka(config: Path) -> Examined:
 
 
 def _provided(texts: Mapping[str, str], *, providers: str) -> list[str]:
-    """Return the settings with an effect whose values Kafka gets from a config provider. `providers` are the names of those."""
-    beginnings = [f"${{{provider.strip()}:" for provider in providers.split(",") if provider.strip()]
+    """Return the settings with an effect whose values Kafka gets from a config provider.
+
+    `providers` are the names of those.
+    """
+    beginnings = [
+        f"${{{provider.strip()}:" for provider in providers.split(",") if provider.strip()
+    ]
     used = (name for name in texts if name in KEYS or listener_key(name) is not None)
-    return [name for name in used if beginnings and (PLACEHOLDER.search(texts[name]) or any(each in texts[name] for each in beginnings))]
+    return [
+        name
+        for name in used
+        if beginnings
+        and (PLACEHOLDER.search(texts[name]) or any(each in texts[name] for each in beginnings))
+    ]
 
 
 def _needs_value(name: str, text: str) -> str:
     """The rest of the value is not shown, because it may have secrets."""
     placeholder = text[text.index("${") :].partition("}")[0] + "}"
-    variable = f", or set the variable {variable_of(name)} for this command and for the node" if name in KEYS else ""
-    return f"{name} has {placeholder}, and raftlog has no config providers: write the value into the file{variable}"
+    variable = (
+        f", or set the variable {variable_of(name)} for this command and for the node"
+        if name in KEYS
+        else ""
+    )
+    return (
+        f"{name} has {placeholder}, and raftlog has no config providers: "
+        f"write the value into the file{variable}"
+    )
 
 
 def _without_effect(names: Collection[str]) -> list[str]:
-    """Return notes about settings that raftlog accepts and does not use. They may have the prefix of a listener."""
-    losses = {name: loss for name in sorted(names) for plugin, loss in PLUGINS.items() if f".{name}".endswith(f".{plugin}")}
+    """Return notes about settings that raftlog accepts and does not use.
+
+    They may have the prefix of a listener.
+    """
+    losses = {
+        name: loss
+        for name in sorted(names)
+        for plugin, loss in PLUGINS.items()
+        if f".{name}".endswith(f".{plugin}")
+    }
     others = sorted(set(names) - losses.keys())
     notes = [f"{name} has no effect in raftlog: {loss}" for name, loss in losses.items()]
-    return notes + ([f"these settings have no effect in raftlog: {', '.join(others)}"] if others else [])
+    return notes + (
+        [f"these settings have no effect in raftlog: {', '.join(others)}"] if others else []
+    )
 
 
 def _text(config: Path) -> str:
@@ -199,99 +291,177 @@ def _read(config: Path) -> dict[str, str]:
 
 
 def _commas(settings: Settings) -> list[str]:
-    return [f"Kafka can't use the log directory {path}: move it to a path without a comma" for path in _directories(settings) if "," in path]
+    return [
+        f"Kafka can't use the log directory {path}: move it to a path without a comma"
+        for path in _directories(settings)
+        if "," in path
+    ]
 
 
 def _directories(settings: Settings) -> tuple[str, ...]:
     return tuple(os.path.abspath(path) for path in settings.log_dirs)
 
 
-# --- the files --------------------------------------------------------------------------------------------------------
+# --- the files ------------------------------------------------------------------------------------
 
 
 def _examine(settings: Settings) -> tuple[checkpoints.MetaProperties, MetadataImage]:
-    """Return whose directory it is, and the metadata in it, which is empty on a broker of raftlog. Raises CannotMigrate."""
+    """Return whose directory it is, and the metadata in it, which is empty on a broker of raftlog.
+
+    Raises CannotMigrate.
+    """
     files, found = OsFiles(), []
     for directory in _directories(settings):
         if not files.exists(f"{directory}/{checkpoints.META_PROPERTIES}"):
-            raise CannotMigrate(f"{directory} is not the data directory of a node: it has no {checkpoints.META_PROPERTIES}")
+            raise CannotMigrate(
+                f"{directory} is not the data directory of a node: "
+                f"it has no {checkpoints.META_PROPERTIES}"
+            )
         if is_locked(f"{directory}/{checkpoints.LOCK}"):
             raise CannotMigrate(f"{directory} is in use: stop the node first")
-        found.append(checkpoints.read(files, f"{directory}/{checkpoints.META_PROPERTIES}", checkpoints.MetaProperties.parse))
-    if len({(identity.cluster_id, identity.node_id) for identity in found}) > 1 or found[0].node_id != settings.node_id:
-        owners = ", ".join(f"node {identity.node_id} of cluster {identity.cluster_id}" for identity in found)
-        raise CannotMigrate(f"log.dirs has the directories of other nodes: {owners}, not only of node {settings.node_id}")
-    return found[0], _image_in(files, f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0", settings)
+        found.append(
+            checkpoints.read(
+                files,
+                f"{directory}/{checkpoints.META_PROPERTIES}",
+                checkpoints.MetaProperties.parse,
+            )
+        )
+    if (
+        len({(identity.cluster_id, identity.node_id) for identity in found}) > 1
+        or found[0].node_id != settings.node_id
+    ):
+        owners = ", ".join(
+            f"node {identity.node_id} of cluster {identity.cluster_id}" for identity in found
+        )
+        raise CannotMigrate(
+            f"log.dirs has the directories of other nodes: {owners}, "
+            f"not only of node {settings.node_id}"
+        )
+    return found[0], _image_in(
+        files, f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0", settings
+    )
 
 
 def _image_in(files: OsFiles, directory: str, settings: Settings) -> MetadataImage:
     """Return the metadata as of the end of the log. Raises CannotMigrate."""
     if not files.exists(directory):
         if settings.is_controller:
-            raise CannotMigrate(f"{directory} is missing: this controller has lost its metadata log, or has never started")
+            raise CannotMigrate(
+                f"{directory} is missing: this controller has lost its metadata log, "
+                "or has never started"
+            )
         return MetadataImage()
     image, snapshot = MetadataImage(), latest_snapshot_file(files, directory)
     batches = at_once(read_log(files, directory))
-    if batches is None or (batches and batches[0].header.base_offset > (0 if snapshot is None else snapshot.id.end_offset)):
+    if batches is None or (
+        batches
+        and batches[0].header.base_offset > (0 if snapshot is None else snapshot.id.end_offset)
+    ):
         raise CannotMigrate(f"{directory} is not whole: its log is damaged or lacks entries")
     if settings.is_controller and not files.exists(f"{directory}/{STATE_FILE}"):
-        raise CannotMigrate(f"{directory} is not whole: {STATE_FILE} is missing, and with it this node's votes")
+        raise CannotMigrate(
+            f"{directory} is not whole: {STATE_FILE} is missing, and with it this node's votes"
+        )
     try:
         if snapshot is not None:
             values = decode_snapshot(files.read(snapshot.path), path=snapshot.path)[1]
-            image, _ = apply_batch(image, map(r.decode, values), offset=snapshot.id.end_offset, epoch=snapshot.id.epoch)
+            image, _ = apply_batch(
+                image, map(r.decode, values), offset=snapshot.id.end_offset, epoch=snapshot.id.epoch
+            )
         for batch in batches:
             if not batch.header.is_control and batch.header.base_offset >= image.offset:
                 values = [record.value or b"" for record in decode_batch(batch.content)]
-                image, _ = apply_batch(image, map(r.decode, values), offset=batch.header.end_offset, epoch=batch.header.leader_epoch)
+                image, _ = apply_batch(
+                    image,
+                    map(r.decode, values),
+                    offset=batch.header.end_offset,
+                    epoch=batch.header.leader_epoch,
+                )
     except (ApiError, RaftlogError) as error:
         raise CannotMigrate(f"{directory} can't be read by this release: {error}") from None
-    return replace(image, epoch=max(image.epoch, batches[-1].header.leader_epoch)) if batches else image  # The last may be a control batch.
+    # The last may be a control batch.
+    return (
+        replace(image, epoch=max(image.epoch, batches[-1].header.leader_epoch))
+        if batches
+        else image
+    )
 
 
-# --- obstacles --------------------------------------------------------------------------------------------------------
+# --- obstacles ------------------------------------------------------------------------------------
 
 
 def _small_segments(settings: Settings, image: MetadataImage) -> Iterator[str]:
     too_small = f"and Apache Kafka does not start with less than {KAFKAS_SEGMENT_BYTES_MIN}"
     if settings.log_segment_bytes < KAFKAS_SEGMENT_BYTES_MIN:
-        yield f"the node has log.segment.bytes={settings.log_segment_bytes}, {too_small}: raise it in its .properties file"
+        yield (
+            f"the node has log.segment.bytes={settings.log_segment_bytes}, {too_small}: "
+            "raise it in its .properties file"
+        )
     for (kind, name), configs in sorted(image.configs.items()):
-        config = {r.RESOURCE_TOPIC: "segment.bytes", r.RESOURCE_BROKER: "log.segment.bytes"}.get(kind, "")
+        config = {r.RESOURCE_TOPIC: "segment.bytes", r.RESOURCE_BROKER: "log.segment.bytes"}.get(
+            kind, ""
+        )
         if config in configs and int(configs[config]) < KAFKAS_SEGMENT_BYTES_MIN:
-            resource = f"topic {name}" if kind == r.RESOURCE_TOPIC else f"broker {name or 'default'}"
-            command = shell_command("raftlog", "configs", "set", names=[*resource.split(" ", 1), f"{config}={KAFKAS_SEGMENT_BYTES_MIN}"])
-            yield f"{resource} has {config}={configs[config]}, {too_small}: start the node again, run `{command}`, and stop it"
+            resource = (
+                f"topic {name}" if kind == r.RESOURCE_TOPIC else f"broker {name or 'default'}"
+            )
+            command = shell_command(
+                "raftlog",
+                "configs",
+                "set",
+                names=[*resource.split(" ", 1), f"{config}={KAFKAS_SEGMENT_BYTES_MIN}"],
+            )
+            yield (
+                f"{resource} has {config}={configs[config]}, {too_small}: start the node again, "
+                f"run `{command}`, and stop it"
+            )
 
 
 def _outdated_vote(settings: Settings, image: MetadataImage) -> Iterator[str]:
-    """Earlier releases kept a controller's vote for itself after the election. See `Journal._encode_state`."""
+    """Earlier releases kept a controller's vote for itself after the election.
+
+    See `Journal._encode_state`.
+    """
     if not settings.is_controller:
         return
     path = f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0/{STATE_FILE}"
     try:
         state = json.loads(OsFiles().read(path))
-        is_open = state["votedId"] == settings.node_id != state["leaderId"] and state["currentVoters"] != [{"voterId": settings.node_id}]
+        is_open = state["votedId"] == settings.node_id != state["leaderId"] and state[
+            "currentVoters"
+        ] != [{"voterId": settings.node_id}]
         is_outdated = is_open and state["leaderEpoch"] == image.epoch
     except (ValueError, KeyError, TypeError):  # Only Kafka writes other fields.
         return
     if is_outdated:
-        yield f"{path} has a vote of an earlier release, with which Apache Kafka may exit: start the cluster once with this release, and stop it"
+        yield (
+            f"{path} has a vote of an earlier release, with which Apache Kafka may exit: "
+            "start the cluster once with this release, and stop it"
+        )
 
 
 def _open_transaction(settings: Settings) -> Iterator[str]:
     """Earlier releases could write a snapshot in the middle of a metadata transaction."""
-    files, directory = OsFiles(), f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0"
+    files, directory = (
+        OsFiles(),
+        f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0",
+    )
     snapshot = latest_snapshot_file(files, directory) if files.exists(directory) else None
     if snapshot is None:
         return
     values = decode_snapshot(files.read(snapshot.path), path=snapshot.path).records
     if any(isinstance(r.decode(value), r.BeginTransactionRecord) for value in values):
-        remedy = "start the cluster once, this node with `--set metadata.log.max.record.bytes.between.snapshots=100`, and stop it"
-        yield f"{snapshot.path} has a part of a metadata transaction, and Apache Kafka does not start with it: {remedy}"
+        remedy = (
+            "start the cluster once, this node with `--set "
+            "metadata.log.max.record.bytes.between.snapshots=100`, and stop it"
+        )
+        yield (
+            f"{snapshot.path} has a part of a metadata transaction, "
+            f"and Apache Kafka does not start with it: {remedy}"
+        )
 
 
-# --- settings ---------------------------------------------------------------------------------------------------------
+# --- settings -------------------------------------------------------------------------------------
 
 
 def _settings_of_kafka(texts: Mapping[str, str], settings: Settings) -> dict[str, str]:
@@ -302,21 +472,42 @@ def _settings_of_kafka(texts: Mapping[str, str], settings: Settings) -> dict[str
         if name.startswith(OWN_SETTINGS):
             continue
         converted[name] = (
-            (text_of(key.parse(config_value(name, text))) or "") if key is not None and name in KEYS and name not in ignored.NAMES else text
+            (text_of(key.parse(config_value(name, text))) or "")
+            if key is not None and name in KEYS and name not in ignored.NAMES
+            else text
         )
     names = ",".join(settings.controller_listener_names)
-    listeners = dict.fromkeys((*settings.controller_listener_names, *(end.listener for end in settings.endpoints)))
+    listeners = dict.fromkeys(
+        (*settings.controller_listener_names, *(end.listener for end in settings.endpoints))
+    )
     protocols = ",".join(f"{name}:{settings.protocol_of(name).name}" for name in listeners)
-    converted |= {"controller.listener.names": names, _PROTOCOLS: protocols, "log.dirs": join_list(_directories(settings))}
+    converted |= {
+        "controller.listener.names": names,
+        _PROTOCOLS: protocols,
+        "log.dirs": join_list(_directories(settings)),
+    }
     return _logins(settings, converted.pop(_JAAS, None)) | converted
 
 
 def _logins(settings: Settings, own_login: str | None) -> dict[str, str]:
-    """Return a login module for each mechanism of each listener, without which Kafka does not start. `own_login` is that of the brokers."""
+    """Return a login module for each mechanism of each listener, without which Kafka does not
+    start.
+
+    `own_login` is that of the brokers.
+    """
     found = {}
-    for listener in (end.listener for end in settings.endpoints if settings.protocol_of(end.listener).has_sasl):
+    for listener in (
+        end.listener for end in settings.endpoints if settings.protocol_of(end.listener).has_sasl
+    ):
         for mechanism in settings.for_listener(listener).sasl_enabled_mechanisms:
-            is_own = listener == settings.inter_broker_listener_name and mechanism == settings.sasl_mechanism_inter_broker_protocol
-            login = own_login if is_own and own_login is not None else f"{_MODULES[mechanism]} required;"
+            is_own = (
+                listener == settings.inter_broker_listener_name
+                and mechanism == settings.sasl_mechanism_inter_broker_protocol
+            )
+            login = (
+                own_login
+                if is_own and own_login is not None
+                else f"{_MODULES[mechanism]} required;"
+            )
             found[f"listener.name.{listener}.{mechanism}.".lower() + _JAAS] = login
     return found

@@ -14,7 +14,10 @@ from raftlog.storage.segments.old_formats import file_has_old_format
 from raftlog.system.files import native_path, open_file
 
 NAMES_MAX: Final = 10
-REMEDY: Final = "While Apache Kafka runs, copy the records that you need to a new topic, and delete the old records or their topic"
+REMEDY: Final = (
+    "While Apache Kafka runs, copy the records that you need to a new topic, "
+    "and delete the old records or their topic"
+)
 
 
 class OldMessages(NamedTuple):
@@ -41,7 +44,8 @@ def old_messages_in(directories: Sequence[str]) -> OldMessages:
     found = OldMessages([], [])
     if in_newest:
         found.obstacles.append(
-            f"the newest segment of {_listed(in_newest)} has the message format v0 or v1, so raftlog can't open its log directory. {REMEDY}"
+            f"the newest segment of {_listed(in_newest)} has the message format v0 or v1, "
+            f"so raftlog can't open its log directory. {REMEDY}"
         )
     if in_older:
         found.notes.append(

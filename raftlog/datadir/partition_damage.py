@@ -18,14 +18,28 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.slices import at_once
-from raftlog.storage.damage.inspection import MISSING_REASON, ExpectedSegment, Inspection, Pace, SegmentIndexes, inspect
+from raftlog.storage.damage.inspection import (
+    MISSING_REASON,
+    ExpectedSegment,
+    Inspection,
+    Pace,
+    SegmentIndexes,
+    inspect,
+)
 from raftlog.storage.damage.ranges import DAMAGE_FILE, DamagedRange, StoredDamage
 from raftlog.storage.damage.salvage import salvage
 from raftlog.storage.disk.files import OsFile
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
 from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
 from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums
-from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, INDEX_SUFFIX, LOG_SUFFIX, SWAP, TIME_INDEX_SUFFIX
+from raftlog.storage.segments.segment_files import (
+    ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
+    INDEX_SUFFIX,
+    LOG_SUFFIX,
+    SWAP,
+    TIME_INDEX_SUFFIX,
+)
 from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.storage.side_files import checked_json, checkpoints
 from raftlog.system.files import native_path, open_file
@@ -62,15 +76,25 @@ class DirectoryCheck:
     def read_checkpoints(self) -> None:
         self.is_stopped_cleanly = (self.path / checkpoints.CLEAN_SHUTDOWN).exists()
         for name in DIRECTORY_CHECKPOINTS:
-            found = self.parse(self.path / name, lambda content: checkpoints.TaggedOffsets.parse(content.decode()))
+            found = self.parse(
+                self.path / name, lambda content: checkpoints.TaggedOffsets.parse(content.decode())
+            )
             self.stored[name] = found or checkpoints.TaggedOffsets({}, {})
 
     def offset_in(self, checkpoint: str, log: TopicPartition, topic_id: TopicId) -> Offset | None:
-        """Return None if the checkpoint lacks the log, or was written for another topic of its name."""
+        """Return None if the checkpoint lacks the log, or was written for another topic of its
+        name.
+        """
         stored = self.stored[checkpoint]
-        return None if checkpoints.is_other_topic(stored.tags.get(log, ""), topic_id) else stored.offsets.get(log)
+        return (
+            None
+            if checkpoints.is_other_topic(stored.tags.get(log, ""), topic_id)
+            else stored.offsets.get(log)
+        )
 
-    def parse(self, path: Path, parse: Callable[[bytes], Content], *, is_synced: bool = True) -> Content | None:
+    def parse(
+        self, path: Path, parse: Callable[[bytes], Content], *, is_synced: bool = True
+    ) -> Content | None:
         """Return the content of a small file, or None if it is missing or damaged."""
         try:
             with open(native_path(path), "rb", opener=open_file) as file:
@@ -84,25 +108,44 @@ class DirectoryCheck:
 
 
 class LogCheck:
-    """Checks one log. Creating it reads the log's small files. Each method raises OSError and StorageError."""
+    """Checks one log.
 
-    def __init__(self, directory: DirectoryCheck, files: PartitionFiles, *, may_be_compacted: bool) -> None:
+    Creating it reads the log's small files. Each method raises OSError and StorageError.
+    """
+
+    def __init__(
+        self, directory: DirectoryCheck, files: PartitionFiles, *, may_be_compacted: bool
+    ) -> None:
         self.name = TopicPartition(files.topic, int(files.name.rpartition("-")[2]))
         self._directory = directory
         self._path = Path(files.path)
         # Another check reports a damaged partition.metadata.
-        topic_id = directory.parse(self._path / checkpoints.PARTITION_METADATA, _parse_topic_id, is_synced=False) or NO_UUID
-        self._recovery_point = directory.offset_in(checkpoints.RECOVERY_POINTS, self.name, topic_id) or 0
+        topic_id = (
+            directory.parse(
+                self._path / checkpoints.PARTITION_METADATA, _parse_topic_id, is_synced=False
+            )
+            or NO_UUID
+        )
+        self._recovery_point = (
+            directory.offset_in(checkpoints.RECOVERY_POINTS, self.name, topic_id) or 0
+        )
         self._log_start = directory.offset_in(checkpoints.LOG_STARTS, self.name, topic_id) or 0
-        was_compacted = directory.offset_in(checkpoints.CLEANED_OFFSETS, self.name, topic_id) is not None
+        was_compacted = (
+            directory.offset_in(checkpoints.CLEANED_OFFSETS, self.name, topic_id) is not None
+        )
         self._may_be_compacted = may_be_compacted or was_compacted
         named = [segment for segment in files.segments if Path(segment.path).stem.isdecimal()]
         self.strays = self._strays_among(named)
         self.segments = [segment for segment in named if segment not in self.strays]
 
-        epochs = directory.parse(self._path / checkpoints.LEADER_EPOCHS, lambda content: EpochCache.from_text(content.decode()))
+        epochs = directory.parse(
+            self._path / checkpoints.LEADER_EPOCHS,
+            lambda content: EpochCache.from_text(content.decode()),
+        )
         self._epochs = EpochCache() if epochs is None else epochs
-        stored = directory.parse(self._path / DAMAGE_FILE, lambda content: checked_json.decode(content, StoredDamage))
+        stored = directory.parse(
+            self._path / DAMAGE_FILE, lambda content: checked_json.decode(content, StoredDamage)
+        )
         self.known_damage: tuple[DamagedRange, ...] = () if stored is None else stored.ranges
 
     def _strays_among(self, segments: list[Segment]) -> list[Segment]:
@@ -124,7 +167,11 @@ class LogCheck:
         is_synced = self._is_synced(place)
         expected = self._expected(place)
         indexes = self._indexes(path, is_synced=is_synced)
-        self._directory.parse(path.with_suffix(SNAPSHOT_SUFFIX), _parse_producers, is_synced=self._directory.is_stopped_cleanly)
+        self._directory.parse(
+            path.with_suffix(SNAPSHOT_SUFFIX),
+            _parse_producers,
+            is_synced=self._directory.is_stopped_cleanly,
+        )
         with suppress(FileNotFoundError, PermissionError):  # A running node has deleted it.
             with closing(_reader_of(path)) as reader:
                 found = await inspect(reader, expected, indexes, pace)
@@ -139,19 +186,25 @@ class LogCheck:
         """True if the segment, its indexes and its leader epochs were all written."""
         if self._directory.is_stopped_cleanly:
             return True
-        return place + 1 < len(self.segments) and _base_of(self.segments[place + 1]) < self._recovery_point
+        return (
+            place + 1 < len(self.segments)
+            and _base_of(self.segments[place + 1]) < self._recovery_point
+        )
 
     def _expected(self, place: int) -> ExpectedSegment:
         segment = self.segments[place]
         is_last = place == len(self.segments) - 1
         is_synced = self._is_synced(place)
-        checksums = self._directory.parse(Path(segment.path).with_suffix(CHECKSUMS_SUFFIX), _parse_checksums, is_synced=is_synced)
+        checksums = self._directory.parse(
+            Path(segment.path).with_suffix(CHECKSUMS_SUFFIX), _parse_checksums, is_synced=is_synced
+        )
         return ExpectedSegment(
             base_offset=_base_of(segment),
             end_offset=self._recovery_point if is_last else _base_of(self.segments[place + 1]),
             size_bytes=segment.size_bytes,
             epochs=self._epochs if is_synced else EpochCache(),
-            is_closed=is_synced or not is_last,  # After a clean stop, the log ends at its recovery point.
+            # After a clean stop, the log ends at its recovery point.
+            is_closed=is_synced or not is_last,
             is_end_known=not is_last,
             layout=None if is_last else (checksums or NO_CHECKSUMS).layout,
             may_be_compacted=self._may_be_compacted and not is_last,
@@ -162,8 +215,13 @@ class LogCheck:
             return None
         base_offset = int(path.stem)
         parse = self._directory.parse
-        offsets = parse(path.with_suffix(INDEX_SUFFIX), lambda content: OffsetIndex.parse(base_offset, content))
-        times = parse(path.with_suffix(TIME_INDEX_SUFFIX), lambda content: TimeIndex.parse(base_offset, content))
+        offsets = parse(
+            path.with_suffix(INDEX_SUFFIX), lambda content: OffsetIndex.parse(base_offset, content)
+        )
+        times = parse(
+            path.with_suffix(TIME_INDEX_SUFFIX),
+            lambda content: TimeIndex.parse(base_offset, content),
+        )
         aborted = parse(path.with_suffix(ABORTED_INDEX_SUFFIX), AbortedIndex.parse)
         return SegmentIndexes(
             offsets=OffsetIndex(base_offset) if offsets is None else offsets,
@@ -182,12 +240,18 @@ class LogCheck:
         if found.are_epochs_wrong:
             yield str(self._path / checkpoints.LEADER_EPOCHS)
 
-    async def _damage_in(self, path: Path, expected: ExpectedSegment, found: Inspection) -> DamagedSegment | None:
+    async def _damage_in(
+        self, path: Path, expected: ExpectedSegment, found: Inspection
+    ) -> DamagedSegment | None:
         if found.problem is None:
-            missing = tuple(offsets for offsets in self._undeleted(found.missing) if not self._is_known(offsets))
+            missing = tuple(
+                offsets for offsets in self._undeleted(found.missing) if not self._is_known(offsets)
+            )
             return DamagedSegment(str(path), MISSING_REASON, missing) if missing else None
         if found.is_layout_wrong:  # Some batch has a wrong offset, and nothing says which.
-            return DamagedSegment(str(path), found.problem, (range(expected.base_offset, expected.end_offset),))
+            return DamagedSegment(
+                str(path), found.problem, (range(expected.base_offset, expected.end_offset),)
+            )
 
         lost: list[range] = []
         is_corrected = False

@@ -1,6 +1,8 @@
-"""Translates between the settings of the archive and those of Apache Kafka with Aiven's tiered storage plugin, for `migration.py`.
+"""Translates between the settings of the archive and those of Apache Kafka with Aiven's tiered
+storage plugin, for `migration.py`.
 
-Source: the plugin's `docs/configs.rst`; Kafka's RemoteLogManagerConfig and TopicBasedRemoteLogMetadataManagerConfig.
+Source: the plugin's `docs/configs.rst`; Kafka's RemoteLogManagerConfig and
+TopicBasedRemoteLogMetadataManagerConfig.
 """
 
 from __future__ import annotations
@@ -22,7 +24,9 @@ _AIVEN: Final = "io.aiven.kafka.tieredstorage"
 PLUGIN: Final = f"{_AIVEN}.RemoteStorageManager"
 DIRECTORY_BACKEND: Final = f"{_AIVEN}.storage.filesystem.FileSystemStorage"
 S3_BACKEND: Final = f"{_AIVEN}.storage.s3.S3Storage"
-METADATA_MANAGER: Final = "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager"
+METADATA_MANAGER: Final = (
+    "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager"
+)
 PARTITION_COUNT: Final = "rlmm.config.remote.log.metadata.topic.num.partitions"
 KAFKAS_PARTITION_COUNT: Final = 50
 
@@ -50,11 +54,19 @@ _PROVIDERS: Final[Mapping[str, str]] = {
     "environment": "software.amazon.awssdk.auth.credentials.EnvironmentVariableCredentialsProvider",
     "anonymous": "software.amazon.awssdk.auth.credentials.AnonymousCredentialsProvider",
 }
-TRANSLATED: Final = frozenset({_URL, "archive.cache.bytes", _CREDENTIALS, _BUCKET_IN_HOST, *_S3_NAMES})
-_UNREADABLE: Final[Mapping[str, str]] = {"compression.enabled": "compresses", "encryption.enabled": "encrypts"}
+TRANSLATED: Final = frozenset(
+    {_URL, "archive.cache.bytes", _CREDENTIALS, _BUCKET_IN_HOST, *_S3_NAMES}
+)
+_UNREADABLE: Final[Mapping[str, str]] = {
+    "compression.enabled": "compresses",
+    "encryption.enabled": "encrypts",
+}
 _KEEPING: Final = ("cleanup.policy=delete", "retention.ms=-1", "retention.bytes=-1")
 _TOPIC_CHARACTERS_MAX: Final = 232  # With its id, it fills the 255 bytes of a folder's name.
-_COPY_FIRST: Final = "copy the tiered topics to topics without remote.storage.enable, and turn off tiered storage in Kafka"
+_COPY_FIRST: Final = (
+    "copy the tiered topics to topics without remote.storage.enable, "
+    "and turn off tiered storage in Kafka"
+)
 
 
 @dataclass(slots=True)
@@ -66,35 +78,64 @@ class Translation:
     obstacles: list[str] = field(default_factory=list)
 
 
-def for_kafka(converted: Mapping[str, str], settings: Settings, image: MetadataImage) -> Translation:
+def for_kafka(
+    converted: Mapping[str, str], settings: Settings, image: MetadataImage
+) -> Translation:
     """Add the plugin to `converted`, which are Kafka's other settings for this node."""
     if not settings.archive_url:
-        return Translation(dict(converted), obstacles=_without_archive(settings, image, lacking=_URL))
+        return Translation(
+            dict(converted), obstacles=_without_archive(settings, image, lacking=_URL)
+        )
     backend = _backend(settings)
     plugin = backend.settings | {
         "chunk.size": str(PLUGIN_CHUNK_BYTES),
-        "fetch.chunk.cache.class": f"{_AIVEN}.fetch.cache.MemoryChunkCache",  # Without a cache, each fetch loads a whole chunk.
+        # Without a cache, each fetch loads a whole chunk.
+        "fetch.chunk.cache.class": f"{_AIVEN}.fetch.cache.MemoryChunkCache",
         "fetch.chunk.cache.size": str(settings.archive_cache_bytes),
         "fetch.chunk.cache.prefetch.max.size": str(settings.archive_cache_bytes // 4),
     }
     count = _partition_count(image) or settings.rlmm_config_remote_log_metadata_topic_num_partitions
-    added = {_ENABLE: "true", _PLUGIN_CLASS: PLUGIN, _MANAGER_CLASS: METADATA_MANAGER, PARTITION_COUNT: str(count)}
+    added = {
+        _ENABLE: "true",
+        _PLUGIN_CLASS: PLUGIN,
+        _MANAGER_CLASS: METADATA_MANAGER,
+        PARTITION_COUNT: str(count),
+    }
     added |= {_OF_PLUGIN + name: value for name, value in plugin.items()}
-    result = Translation({**converted, **added, **(_client(converted, settings) if settings.is_broker else {})})
+    result = Translation(
+        {**converted, **added, **(_client(converted, settings) if settings.is_broker else {})}
+    )
     result.notes += [
         *backend.notes,
-        "Kafka needs Aiven's tiered storage plugin on its class path: see `raftlog docs archive-reference`",
-        "Kafka continues the tiered topics, but makes no backup: `raftlog restore` must not be used until raftlog runs this cluster again",
+        (
+            "Kafka needs Aiven's tiered storage plugin on its class path: "
+            "see `raftlog docs archive-reference`"
+        ),
+        (
+            "Kafka continues the tiered topics, but makes no backup: "
+            "`raftlog restore` must not be used until raftlog runs this cluster again"
+        ),
     ]
     if _partition_count(image) is None and not settings.is_controller:
-        result.notes.append(f"this node does not know {REMOTE_METADATA_TOPIC}: check that {PARTITION_COUNT}={count} is what the controllers get")
+        result.notes.append(
+            f"this node does not know {REMOTE_METADATA_TOPIC}: "
+            f"check that {PARTITION_COUNT}={count} is what the controllers get"
+        )
     if settings.archive_read_only:
-        result.obstacles.append("the node has archive.read.only=true, but Kafka would write to the archive and delete from it")
+        result.obstacles.append(
+            "the node has archive.read.only=true, "
+            "but Kafka would write to the archive and delete from it"
+        )
     if backend.settings["storage.backend.class"] == DIRECTORY_BACKEND:
         for name in _tiered_topics(image):
             if len(name) > _TOPIC_CHARACTERS_MAX:
-                problem = f"in a directory, the plugin can't read a tiered topic whose name has more than {_TOPIC_CHARACTERS_MAX} characters"
-                result.obstacles.append(f"{problem}: copy {name} to a topic with a shorter name, and delete it")
+                problem = (
+                    "in a directory, the plugin can't read a tiered topic whose name has more "
+                    f"than {_TOPIC_CHARACTERS_MAX} characters"
+                )
+                result.obstacles.append(
+                    f"{problem}: copy {name} to a topic with a shorter name, and delete it"
+                )
     return result
 
 
@@ -108,28 +149,55 @@ def _backend(settings: Settings) -> Translation:
         "key.prefix": place.prefix and f"{place.prefix}/",
         **{theirs: getattr(settings, KEYS[ours].field) for ours, theirs in _S3_NAMES.items()},
         "storage.s3.region": settings.archive_s3_region or "us-east-1",
-        "storage.s3.path.style.access.enabled": "false" if settings.archive_s3_bucket_in_host else settings.archive_s3_endpoint and "true",
+        "storage.s3.path.style.access.enabled": "false"
+        if settings.archive_s3_bucket_in_host
+        else settings.archive_s3_endpoint and "true",
         _PROVIDER: _PROVIDERS.get(settings.archive_s3_credentials or ""),
     }
     result = Translation({name: value for name, value in found.items() if value})
     if not (settings.archive_s3_access_key_id or _PROVIDER in result.settings):
-        result.notes.append("the plugin will look for credentials in the environment, in the user's files, and at the cloud's metadata address")
-    if settings.archive_s3_credentials == "environment" and not (settings.archive_s3_endpoint and settings.archive_s3_region):
-        result.notes.append("if the server or the region of the bucket comes from a variable, set archive.s3.endpoint and .region, and repeat this")
+        result.notes.append(
+            "the plugin will look for credentials in the environment, in the user's files, "
+            "and at the cloud's metadata address"
+        )
+    if settings.archive_s3_credentials == "environment" and not (
+        settings.archive_s3_endpoint and settings.archive_s3_region
+    ):
+        result.notes.append(
+            "if the server or the region of the bucket comes from a variable, "
+            "set archive.s3.endpoint and .region, and repeat this"
+        )
     if settings.archive_s3_ca_location:
-        result.notes.append(f"the plugin trusts what Java trusts: add {settings.archive_s3_ca_location} to the truststore of the JVM")
+        result.notes.append(
+            "the plugin trusts what Java trusts: "
+            f"add {settings.archive_s3_ca_location} to the truststore of the JVM"
+        )
     return result
 
 
 def _client(converted: Mapping[str, str], settings: Settings) -> dict[str, str]:
-    """Kafka reads and writes `__remote_log_metadata` with ordinary clients, which inherit no login from the broker."""
-    listener, mechanism = settings.inter_broker_listener_name, settings.sasl_mechanism_inter_broker_protocol
+    """Kafka reads and writes `__remote_log_metadata` with ordinary clients, which inherit no login
+    from the broker.
+    """
+    listener, mechanism = (
+        settings.inter_broker_listener_name,
+        settings.sasl_mechanism_inter_broker_protocol,
+    )
     protocol, client = settings.protocol_of(listener), {}
     for endpoint in settings.advertised_endpoints:
-        if endpoint.listener == listener and endpoint.host:  # Kafka would use the listener's own address, which the certificate may lack.
+        # Kafka would use the listener's own address, which the certificate may lack.
+        if endpoint.listener == listener and endpoint.host:
             client["bootstrap.servers"] = str(endpoint).partition("://")[2]
-    for prefix in ("", f"listener.name.{listener}.".lower(), f"listener.name.{listener}.{mechanism}.".lower()):
-        for name, value in ((name.removeprefix(prefix), value) for name, value in converted.items() if name.startswith(prefix)):
+    for prefix in (
+        "",
+        f"listener.name.{listener}.".lower(),
+        f"listener.name.{listener}.{mechanism}.".lower(),
+    ):
+        for name, value in (
+            (name.removeprefix(prefix), value)
+            for name, value in converted.items()
+            if name.startswith(prefix)
+        ):
             is_used = protocol.has_tls if name.startswith("ssl.") else protocol.has_sasl
             if is_used and name.startswith(_CLIENTS_HAVE) and name not in _ONLY_SERVERS_HAVE:
                 client[name] = value
@@ -139,7 +207,10 @@ def _client(converted: Mapping[str, str], settings: Settings) -> dict[str, str]:
 
 
 def for_raftlog(texts: Mapping[str, str]) -> Translation:
-    """Replace the plugin in Kafka's settings by the archive. Its settings that raftlog has no use for stay."""
+    """Replace the plugin in Kafka's settings by the archive.
+
+    Its settings that raftlog has no use for stay.
+    """
     if texts.get(_ENABLE, "").strip().lower() != "true":
         return Translation(dict(texts))
     rest = dict(texts)
@@ -157,14 +228,27 @@ def for_raftlog(texts: Mapping[str, str]) -> Translation:
         return rest.pop(of_plugin + name, "").strip()
 
     if (manager := rest.pop(_MANAGER_CLASS, METADATA_MANAGER).strip()) != METADATA_MANAGER:
-        result.obstacles.append(f"{_MANAGER_CLASS} is {manager}, but raftlog finds remote segments only in {REMOTE_METADATA_TOPIC}: {_COPY_FIRST}")
-    plugin, backend, prefix = rest.pop(_PLUGIN_CLASS, "").strip(), take("storage.backend.class"), take("key.prefix")
+        result.obstacles.append(
+            f"{_MANAGER_CLASS} is {manager}, "
+            f"but raftlog finds remote segments only in {REMOTE_METADATA_TOPIC}: {_COPY_FIRST}"
+        )
+    plugin, backend, prefix = (
+        rest.pop(_PLUGIN_CLASS, "").strip(),
+        take("storage.backend.class"),
+        take("key.prefix"),
+    )
     if plugin in ("", PLUGIN) and not backend and "broker" not in texts.get("process.roles", ""):
         return result  # A controller needs no archive.
     if plugin != PLUGIN:
-        result.obstacles.append(f"{_PLUGIN_CLASS} is {plugin or 'missing'}, but raftlog reads only the objects of {PLUGIN}: {_COPY_FIRST}")
+        result.obstacles.append(
+            f"{_PLUGIN_CLASS} is {plugin or 'missing'}, "
+            f"but raftlog reads only the objects of {PLUGIN}: {_COPY_FIRST}"
+        )
     elif prefix and not prefix.endswith("/"):
-        result.obstacles.append(f"{of_plugin}key.prefix={prefix} does not end with /, but an archive is a folder: move the objects, and change it")
+        result.obstacles.append(
+            f"{of_plugin}key.prefix={prefix} does not end with /, but an archive is a folder: "
+            "move the objects, and change it"
+        )
     elif backend == DIRECTORY_BACKEND:
         rest[_URL] = os.path.normpath(os.path.join(take("storage.root"), prefix))
     elif backend == S3_BACKEND:
@@ -172,32 +256,51 @@ def for_raftlog(texts: Mapping[str, str]) -> Translation:
         result.obstacles += _take_s3(rest, take)
     else:
         result.obstacles.append(
-            f"{of_plugin}storage.backend.class is {backend or 'missing'}, but an archive is a directory or in S3: move the objects"
+            f"{of_plugin}storage.backend.class is {backend or 'missing'}, "
+            "but an archive is a directory or in S3: move the objects"
         )
     for name, verb in _UNREADABLE.items():
         if take(name).lower() not in ("", "false"):
-            result.obstacles.append(f"the plugin {verb} segments ({of_plugin}{name}), which raftlog can't read: {_COPY_FIRST}")
+            result.obstacles.append(
+                f"the plugin {verb} segments ({of_plugin}{name}), which raftlog can't read: "
+                f"{_COPY_FIRST}"
+            )
     if take("segment.format").lower() not in ("", "kafka"):
-        result.obstacles.append(f"the plugin converts segments ({of_plugin}segment.format), which raftlog can't read: {_COPY_FIRST}")
+        result.obstacles.append(
+            f"the plugin converts segments ({of_plugin}segment.format), which raftlog can't read: "
+            f"{_COPY_FIRST}"
+        )
     take("chunk.size")  # raftlog reads segments whatever their chunks are.
     return result
 
 
 def _take_s3(rest: dict[str, str], take: Callable[[str], str]) -> list[str]:
-    """Translate the server and the credentials. Return obstacles. Kafka ignores raftlog's settings, so its file may have them already."""
+    """Translate the server and the credentials.
+
+    Return obstacles. Kafka ignores raftlog's settings, so its file may have them already.
+    """
     found = {ours: value for ours, theirs in _S3_NAMES.items() if (value := take(theirs))}
     provider, is_temporary = take(_PROVIDER), bool(take("storage.aws.session.token"))
     if take("storage.s3.path.style.access.enabled").lower() == "false":
         found[_BUCKET_IN_HOST] = "true"
     if is_temporary or _CREDENTIALS in rest:
-        found = {name: value for name, value in found.items() if not name.startswith(("archive.s3.access", "archive.s3.secret"))}
+        found = {
+            name: value
+            for name, value in found.items()
+            if not name.startswith(("archive.s3.access", "archive.s3.secret"))
+        }
     for source, name in _PROVIDERS.items():
         if name == provider and _KEY_ID not in found and _KEY_ID not in rest:
             found[_CREDENTIALS] = source
     rest |= {name: value for name, value in found.items() if name not in rest}
     if _CREDENTIALS in rest or _KEY_ID in rest:
         return []
-    return [f"raftlog does not search for the credentials of the bucket: add {_CREDENTIALS}=instance or =environment to the file, or its keys"]
+    return [
+        (
+            "raftlog does not search for the credentials of the bucket: "
+            f"add {_CREDENTIALS}=instance or =environment to the file, or its keys"
+        )
+    ]
 
 
 def with_metadata(kept: Mapping[str, str], settings: Settings, image: MetadataImage) -> Translation:
@@ -206,19 +309,27 @@ def with_metadata(kept: Mapping[str, str], settings: Settings, image: MetadataIm
     if not settings.archive_url:
         result.obstacles += _without_archive(settings, image, lacking=f"{_ENABLE}=true")
         return result
-    result.notes.append(f"raftlog also keeps a backup of the whole cluster in {settings.archive_url}: see `raftlog docs archive`")
+    result.notes.append(
+        f"raftlog also keeps a backup of the whole cluster in {settings.archive_url}: "
+        "see `raftlog docs archive`"
+    )
     if (count := _partition_count(image)) is None:
         return result
     result.settings[PARTITION_COUNT] = str(count)
     config = TopicConfig.resolve(settings, image.topic_configs(REMOTE_METADATA_TOPIC))
     if "compact" in config.cleanup_policy or max(config.retention_ms, config.retention_bytes) >= 0:
         problem = f"{REMOTE_METADATA_TOPIC} deletes old records, but raftlog needs all of them"
-        result.obstacles.append(f"{problem}. If it still begins at offset 0, start Kafka again, run `{_change(*_KEEPING)}`, and stop it")
+        result.obstacles.append(
+            f"{problem}. If it still begins at offset 0, start Kafka again, "
+            f"run `{_change(*_KEEPING)}`, and stop it"
+        )
     return result
 
 
 def _change(*configs: str) -> str:
-    return shell_command("raftlog", "configs", "set", names=["topic", REMOTE_METADATA_TOPIC, *configs])
+    return shell_command(
+        "raftlog", "configs", "set", names=["topic", REMOTE_METADATA_TOPIC, *configs]
+    )
 
 
 def _partition_count(image: MetadataImage) -> int | None:
@@ -227,10 +338,16 @@ def _partition_count(image: MetadataImage) -> int | None:
 
 
 def _tiered_topics(image: MetadataImage) -> list[str]:
-    return [name for name in sorted(image.topics) if image.topic_configs(name).get("remote.storage.enable", "").lower() == "true"]
+    return [
+        name
+        for name in sorted(image.topics)
+        if image.topic_configs(name).get("remote.storage.enable", "").lower() == "true"
+    ]
 
 
 def _without_archive(settings: Settings, image: MetadataImage, *, lacking: str) -> list[str]:
     return [
-        f"topic {name} has records in remote storage, but the node's file lacks {lacking}" for name in _tiered_topics(image) if settings.is_broker
+        f"topic {name} has records in remote storage, but the node's file lacks {lacking}"
+        for name in _tiered_topics(image)
+        if settings.is_broker
     ]

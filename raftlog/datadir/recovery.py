@@ -1,7 +1,9 @@
-"""Decides whether and where a lost metadata quorum is recovered. `quorum/recovery.py` writes the new log.
+"""Decides whether and where a lost metadata quorum is recovered.
 
-It compares the logs of the nodes whose files it gets with those of the controllers that run, on any machine. Call `plan_recovery`, show the
-plan, then call `recover`.
+`quorum/recovery.py` writes the new log.
+
+It compares the logs of the nodes whose files it gets with those of the controllers that run, on any
+machine. Call `plan_recovery`, show the plan, then call `recover`.
 """
 
 from __future__ import annotations
@@ -16,7 +18,12 @@ from msgspec.structs import replace
 from raftlog.config.node import Settings
 from raftlog.core.metadata.features import ARCHIVE_FEATURE
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.datadir.lost_topics import StoredReplica, rebuild_topics, stored_replicas, with_remote_segments
+from raftlog.datadir.lost_topics import (
+    StoredReplica,
+    rebuild_topics,
+    stored_replicas,
+    with_remote_segments,
+)
 from raftlog.environment import Files, Network
 from raftlog.errors import StorageError, WrongDirectory
 from raftlog.ids import METADATA_TOPIC, NO_NODE, NodeId, Offset, TopicId
@@ -29,11 +36,26 @@ from raftlog.quorum.repair.recovered import Recovery, RecoveryRefused, ask_all
 from raftlog.quorum.repair.recovery import remove_former_log, undo_recovery, write_recovered_log
 from raftlog.quorum.repair.stored_log import StoredLog, read_stored_log, wholly_lost_log
 from raftlog.quorum.states import MetadataLogStatus
-from raftlog.quorum.voter_set import Address, VoterSet, addresses_of_settings, member_of_settings, voters_of_settings
+from raftlog.quorum.voter_set import (
+    Address,
+    VoterSet,
+    addresses_of_settings,
+    member_of_settings,
+    voters_of_settings,
+)
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files import checkpoints, inventory
 
-__all__ = ["Plan", "RecoveryRefused", "StoredNode", "StoredQuorum", "plan_recovery", "recover", "stored_quorum", "undo"]
+__all__ = [
+    "Plan",
+    "RecoveryRefused",
+    "StoredNode",
+    "StoredQuorum",
+    "plan_recovery",
+    "recover",
+    "stored_quorum",
+    "undo",
+]
 
 
 class StoredNode(NamedTuple):
@@ -55,7 +77,10 @@ class StoredNode(NamedTuple):
 
 
 class Found(NamedTuple):
-    """The metadata log of one controller. `end_offset` is None if it is not known, and `problem` then says why."""
+    """The metadata log of one controller.
+
+    `end_offset` is None if it is not known, and `problem` then says why.
+    """
 
     node_id: NodeId
     place: str  # Its directory, or the address at which it was asked.
@@ -75,75 +100,148 @@ class Plan(NamedTuple):
     log: StoredLog = StoredLog()
     voters: VoterSet = VoterSet()
     is_repeated: bool = False  # The node was recovered already, and was not started since.
-    unknown_topics: Sequence[str] = ()  # They have logs on these disks, and are not in the metadata log.
+    # They have logs on these disks, and are not in the metadata log.
+    unknown_topics: Sequence[str] = ()
     newer_partitions: Sequence[str] = ()  # They have had a leader that is not in the metadata log.
-    rebuilt_topics: Sequence[str] = ()  # A damaged log has lost them, or partitions of them. The disks have them.
+    # A damaged log has lost them, or partitions of them. The disks have them.
+    rebuilt_topics: Sequence[str] = ()
     unlimited_topics: Sequence[str] = ()  # Their settings may be lost, so they keep all records.
-    tiered_topics: Sequence[str] = ()  # They have remote segments, so their tiering is switched on again.
+    # They have remote segments, so their tiering is switched on again.
+    tiered_topics: Sequence[str] = ()
 
     @property
     def lost(self) -> list[NodeId]:
-        """The voters whose logs are empty or unknown. A voter with a damaged log still has its disk."""
+        """The voters whose logs are empty or unknown.
+
+        A voter with a damaged log still has its disk.
+        """
         return [each.node_id for each in self.found if not each.end_offset and not each.is_damaged]
 
 
 class StoredQuorum(NamedTuple):
-    """The voters in a metadata log. `controllers` has their addresses, and those of the nodes that get their votes again after a recovery."""
+    """The voters in a metadata log.
+
+    `controllers` has their addresses, and those of the nodes that get their votes again after a
+    recovery.
+    """
 
     voters: frozenset[NodeId]
     controllers: Mapping[NodeId, Address]
 
 
 def stored_quorum(directories: Sequence[str]) -> StoredQuorum | None:
-    """Read the most complete metadata log in these log directories. Return None if only the settings have the voters. Raises StorageError."""
+    """Read the most complete metadata log in these log directories.
+
+    Return None if only the settings have the voters. Raises StorageError.
+    """
     files = OsFiles()
-    logs = {path: read_stored_log(files, path) for path in (f"{each}/{METADATA_TOPIC}-0" for each in directories) if files.exists(path)}
+    logs = {
+        path: read_stored_log(files, path)
+        for path in (f"{each}/{METADATA_TOPIC}-0" for each in directories)
+        if files.exists(path)
+    }
     newest = max(logs.values(), key=lambda log: log.rank, default=StoredLog())
     if newest.voters is None:
         return None
-    awaited = [member for path in logs if (recovery := _recovery_in(files, path)) for member in recovery.awaited]
-    return StoredQuorum(newest.voters.ids, {member.node_id: member.addresses[0] for member in (*awaited, *newest.voters.members)})
+    awaited = [
+        member
+        for path in logs
+        if (recovery := _recovery_in(files, path))
+        for member in recovery.awaited
+    ]
+    return StoredQuorum(
+        newest.voters.ids,
+        {member.node_id: member.addresses[0] for member in (*awaited, *newest.voters.members)},
+    )
 
 
 async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = None) -> Plan:
-    """Find the most complete metadata log. Changes nothing. Raises RecoveryRefused if it is not one of `nodes`; StorageError, ConfigError."""
+    """Find the most complete metadata log.
+
+    Changes nothing. Raises RecoveryRefused if it is not one of `nodes`; StorageError, ConfigError.
+    """
     cluster_id = _cluster_id(nodes)
     logs = [(node, _log_of(node)) for node in nodes]
-    node, log = max(logs, key=lambda each: (each[1].rank, each[0].settings.is_controller, -each[0].settings.node_id))
+    node, log = max(
+        logs,
+        key=lambda each: (each[1].rank, each[0].settings.is_controller, -each[0].settings.node_id),
+    )
     settings = node.settings
     recovery = _recovery_in(node.files, node.directory)
     if recovery is not None and recovery.is_unused(node.files, node.directory) and not log.gaps:
-        return Plan([_found_in(node, log)], node=node, log=log, voters=VoterSet(recovery.awaited), is_repeated=True)
-    voters = log.voters or voters_of_settings(settings.voters, settings.controller_listener_names[0])
-    addresses = [*(voter.addresses[0] for voter in voters.members), *addresses_of_settings(settings)]
+        return Plan(
+            [_found_in(node, log)],
+            node=node,
+            log=log,
+            voters=VoterSet(recovery.awaited),
+            is_repeated=True,
+        )
+    voters = log.voters or voters_of_settings(
+        settings.voters, settings.controller_listener_names[0]
+    )
+    addresses = [
+        *(voter.addresses[0] for voter in voters.members),
+        *addresses_of_settings(settings),
+    ]
     answers = await _ask(settings, network or OsNetwork(), addresses, cluster_id=cluster_id)
-    found = _merged(voters, answers, [_found_in(*each) for each in logs if each[0].settings.is_controller])
+    found = _merged(
+        voters, answers, [_found_in(*each) for each in logs if each[0].settings.is_controller]
+    )
     for answer in answers.values():
         if isinstance(answer, MetadataLogStatus) and answer.leader_id != NO_NODE:
-            return Plan(found, f"the quorum is not lost: node {answer.leader_id} is the active controller")
+            return Plan(
+                found, f"the quorum is not lost: node {answer.leader_id} is the active controller"
+            )
     able = sorted(each.node_id for each in found if each.may_vote)
     if voters.is_majority(able):
-        return Plan(found, f"the quorum is not lost: a majority of the voters has its metadata log ({', '.join(map(str, able))}). Start these nodes")
+        return Plan(
+            found,
+            (
+                "the quorum is not lost: a majority of the voters has its metadata log "
+                f"({', '.join(map(str, able))}). Start these nodes"
+            ),
+        )
     _check_is_most_complete(node, log, found, answers)
-    replicas = [replica for each in nodes for replica in stored_replicas(each.files, each.settings.log_dirs, each.settings.node_id)]
+    replicas = [
+        replica
+        for each in nodes
+        for replica in stored_replicas(each.files, each.settings.log_dirs, each.settings.node_id)
+    ]
     plan = Plan(found, node=node, log=log, voters=voters)
     if log.gaps:
         seen = {each.settings.node_id for each in nodes}
         archived = _archived_topics(nodes, log.image)
-        rebuilt = rebuild_topics(log.image, replicas, seen=seen, has_lost_snapshot=log.has_lost_snapshot, archived=archived)
+        rebuilt = rebuild_topics(
+            log.image,
+            replicas,
+            seen=seen,
+            has_lost_snapshot=log.has_lost_snapshot,
+            archived=archived,
+        )
         log = replace(log, image=rebuilt.image)
-        plan = plan._replace(log=log, rebuilt_topics=rebuilt.topics, unlimited_topics=rebuilt.unlimited, tiered_topics=rebuilt.tiered)
+        plan = plan._replace(
+            log=log,
+            rebuilt_topics=rebuilt.topics,
+            unlimited_topics=rebuilt.unlimited,
+            tiered_topics=rebuilt.tiered,
+        )
     unknown, newer = _traces(replicas, log.image)
     return plan._replace(unknown_topics=unknown, newer_partitions=newer)
 
 
 def recover(plan: Plan, *, now_ms: int) -> str:
-    """Carry out a plan, and return where the former log is kept. It can be repeated after any failure. Raises RecoveryRefused, StorageError."""
+    """Carry out a plan, and return where the former log is kept.
+
+    It can be repeated after any failure. Raises RecoveryRefused, StorageError.
+    """
     node = plan.node
     assert node is not None
     with stopped(node):
         if read_stored_log(node.files, node.directory).rank != plan.log.rank:
-            raise RecoveryRefused(f"the metadata log of node {node.settings.node_id} has changed meanwhile; repeat the command")
+            raise RecoveryRefused(
+                f"the metadata log of node {node.settings.node_id} has changed meanwhile; "
+                "repeat the command"
+            )
         if plan.is_repeated:
             recovery = Recovery.read(node.files, node.directory)
             assert recovery is not None
@@ -152,11 +250,22 @@ def recover(plan: Plan, *, now_ms: int) -> str:
         identity = node.identity()
         assert identity is not None
         own = member_of_settings(node.settings, identity.directory_id)
-        return write_recovered_log(node.files, node.directory, plan.log, own=own, former=plan.voters, lost=plan.lost, now_ms=now_ms)
+        return write_recovered_log(
+            node.files,
+            node.directory,
+            plan.log,
+            own=own,
+            former=plan.voters,
+            lost=plan.lost,
+            now_ms=now_ms,
+        )
 
 
 def undo(node: StoredNode) -> bool:
-    """Give a node its former log again. Return False if it was not recovered. Raises RecoveryRefused if it has led since; StorageError."""
+    """Give a node its former log again.
+
+    Return False if it was not recovered. Raises RecoveryRefused if it has led since; StorageError.
+    """
     recovery = Recovery.read(node.files, node.directory)
     if recovery is None:
         return False
@@ -166,7 +275,10 @@ def undo(node: StoredNode) -> bool:
             return True
         if read_stored_log(node.files, node.directory).image.offset < recovery.start_offset:
             return False
-    raise RecoveryRefused(f"node {node.settings.node_id} has led the recovered quorum, so the recovery can't be undone")
+    raise RecoveryRefused(
+        f"node {node.settings.node_id} has led the recovered quorum, "
+        "so the recovery can't be undone"
+    )
 
 
 @contextlib.contextmanager
@@ -177,7 +289,9 @@ def stopped(node: StoredNode) -> Iterator[None]:
             try:
                 locks.callback(node.files.lock(f"{directory}/{checkpoints.LOCK}"))
             except WrongDirectory:
-                raise RecoveryRefused(f"node {node.settings.node_id} is running: stop it, and repeat the command") from None
+                raise RecoveryRefused(
+                    f"node {node.settings.node_id} is running: stop it, and repeat the command"
+                ) from None
         yield
 
 
@@ -185,8 +299,9 @@ def _archived_topics(nodes: Sequence[StoredNode], image: MetadataImage) -> set[T
     """Return the topics that have remote segments. Raises StorageError."""
     found: set[TopicId] = set()
     for node in nodes:
-        # A broker that has given its archive up would not start with a tiered topic. Its registration
-        # shows an archive that was named in a variable or an option, and not in its file.
+        # A broker that has given its archive up would not start with a tiered topic. Its
+        # registration shows an archive that was named in a variable or an option, and not in its
+        # file.
         broker = image.brokers.get(node.settings.node_id)
         if node.settings.archive_url or broker is None or ARCHIVE_FEATURE in broker.features:
             found |= with_remote_segments(node.files, node.settings.log_dirs)
@@ -199,22 +314,39 @@ def _cluster_id(nodes: Sequence[StoredNode]) -> str:
     for node in nodes:
         if (identity := node.identity()) is not None:
             if identity.node_id != node.settings.node_id:
-                raise RecoveryRefused(f"{node.settings.data_directory} belongs to node {identity.node_id}, not {node.settings.node_id}")
+                raise RecoveryRefused(
+                    f"{node.settings.data_directory} belongs to node {identity.node_id}, "
+                    f"not {node.settings.node_id}"
+                )
             clusters.add(identity.cluster_id)
     if len(clusters) > 1:
-        raise RecoveryRefused(f"these nodes belong to several clusters: {', '.join(sorted(clusters))}")
+        raise RecoveryRefused(
+            f"these nodes belong to several clusters: {', '.join(sorted(clusters))}"
+        )
     if not clusters:
-        raise RecoveryRefused(f"{nodes[0].settings.data_directory} is empty: run the command on a controller that still has its disk")
+        raise RecoveryRefused(
+            f"{nodes[0].settings.data_directory} is empty: "
+            "run the command on a controller that still has its disk"
+        )
     return clusters.pop()
 
 
-async def _ask(settings: Settings, network: Network, addresses: Sequence[Address], *, cluster_id: str) -> dict[Address, MetadataLogStatus | str]:
+async def _ask(
+    settings: Settings, network: Network, addresses: Sequence[Address], *, cluster_id: str
+) -> dict[Address, MetadataLogStatus | str]:
     """Ask the controllers, with the login that this node has for them."""
     login = PeerLogin(settings, settings.controller_listener_names[0])
 
     async def ask(address: Address) -> MetadataLogStatus:
         host, port = address.host, address.port
-        connection = await PeerConnection.open(network, host, port, client_id="raftlog-recovery", timeout_ms=QUESTION_TIMEOUT_MS, login=login)
+        connection = await PeerConnection.open(
+            network,
+            host,
+            port,
+            client_id="raftlog-recovery",
+            timeout_ms=QUESTION_TIMEOUT_MS,
+            login=login,
+        )
         return await ask_log_status(connection, cluster_id=cluster_id, node_id=settings.node_id)
 
     answers = await ask_all(ask, addresses)
@@ -227,10 +359,16 @@ def _log_of(node: StoredNode) -> StoredLog:
     settings = node.settings
     log = read_stored_log(node.files, node.directory)
     is_alone = [voter.node_id for voter in settings.voters] == [settings.node_id]
-    if log != StoredLog() or not is_alone or not any(stored_replicas(node.files, settings.log_dirs, settings.node_id)):
+    if (
+        log != StoredLog()
+        or not is_alone
+        or not any(stored_replicas(node.files, settings.log_dirs, settings.node_id))
+    ):
         return log
     # A broker's epoch is the offset of its registration.
-    inventories = filter(None, (inventory.read(node.files, directory) for directory in settings.log_dirs))
+    inventories = filter(
+        None, (inventory.read(node.files, directory) for directory in settings.log_dirs)
+    )
     last_offset = max([0, *(each.broker_epoch for each in inventories)])
     return wholly_lost_log(node.files, node.directory, end_offset=last_offset + 1)
 
@@ -244,41 +382,84 @@ def _recovery_in(files: Files, directory: str) -> Recovery | None:
 
 
 def _found_in(node: StoredNode, log: StoredLog) -> Found:
-    return Found(node.settings.node_id, node.directory, *log.whole, log.may_vote, log.problem, is_damaged=bool(log.gaps))
+    return Found(
+        node.settings.node_id,
+        node.directory,
+        *log.whole,
+        log.may_vote,
+        log.problem,
+        is_damaged=bool(log.gaps),
+    )
 
 
-def _merged(voters: VoterSet, answers: Mapping[Address, MetadataLogStatus | str], stored: Sequence[Found]) -> list[Found]:
+def _merged(
+    voters: VoterSet, answers: Mapping[Address, MetadataLogStatus | str], stored: Sequence[Found]
+) -> list[Found]:
     """Return what is known of each controller. Its files override its answer."""
     found = {}
     for voter in voters.members:
         address, answer = voter.addresses[0], answers[voter.addresses[0]]
         problem = answer if isinstance(answer, str) else f"node {answer.node_id} is at its address"
-        found[voter.node_id] = Found(voter.node_id, f"{address.host}:{address.port}", problem=problem)
+        found[voter.node_id] = Found(
+            voter.node_id, f"{address.host}:{address.port}", problem=problem
+        )
     for address, answer in answers.items():
         if isinstance(answer, MetadataLogStatus):
-            place, may_vote = f"{address.host}:{address.port}", answer.end_offset > 0 and not answer.has_lost_log
-            found[answer.node_id] = Found(answer.node_id, place, answer.epoch, answer.end_offset if answer.end_offset >= 0 else None, may_vote)
-    found |= {each.node_id: each for each in sorted(stored, key=lambda each: (each.epoch, each.end_offset))}
+            place, may_vote = (
+                f"{address.host}:{address.port}",
+                answer.end_offset > 0 and not answer.has_lost_log,
+            )
+            found[answer.node_id] = Found(
+                answer.node_id,
+                place,
+                answer.epoch,
+                answer.end_offset if answer.end_offset >= 0 else None,
+                may_vote,
+            )
+    found |= {
+        each.node_id: each
+        for each in sorted(stored, key=lambda each: (each.epoch, each.end_offset))
+    }
     return [found[node_id] for node_id in sorted(found)]
 
 
-def _check_is_most_complete(node: StoredNode, log: StoredLog, found: Sequence[Found], answers: Mapping[Address, MetadataLogStatus | str]) -> None:
+def _check_is_most_complete(
+    node: StoredNode,
+    log: StoredLog,
+    found: Sequence[Found],
+    answers: Mapping[Address, MetadataLogStatus | str],
+) -> None:
     """Raises RecoveryRefused."""
     node_id = node.settings.node_id
     for answer in answers.values():
         if isinstance(answer, MetadataLogStatus) and answer.end_offset < 0:
-            raise RecoveryRefused(f"node {answer.node_id} runs an older release, which does not tell how far its log goes: upgrade it or stop it")
-    best = max((each for each in found if each.end_offset), key=lambda each: (each.epoch, each.end_offset), default=None)
+            raise RecoveryRefused(
+                f"node {answer.node_id} runs an older release, "
+                "which does not tell how far its log goes: upgrade it or stop it"
+            )
+    best = max(
+        (each for each in found if each.end_offset),
+        key=lambda each: (each.epoch, each.end_offset),
+        default=None,
+    )
     if best is not None and (best.epoch, best.end_offset or 0) > log.whole:
         raise RecoveryRefused(
-            f"node {best.node_id} ({best.place}) has the most complete metadata log, up to offset {best.end_offset} in epoch {best.epoch}; "
-            f"that of node {node_id} ends at offset {log.whole.end_offset} in epoch {log.whole.epoch}. Stop node {best.node_id}, and run this there"
+            f"node {best.node_id} ({best.place}) has the most complete metadata log, "
+            f"up to offset {best.end_offset} in epoch {best.epoch}; "
+            f"that of node {node_id} ends at offset {log.whole.end_offset} in epoch "
+            f"{log.whole.epoch}. Stop node {best.node_id}, and run this there"
         )
     if not log.image.features:
         problem = "" if log.problem is None else f" that can be read ({log.problem})"
-        raise RecoveryRefused(f"node {node_id} has no metadata log{problem}: run the command on a controller that still has its disk")
+        raise RecoveryRefused(
+            f"node {node_id} has no metadata log{problem}: "
+            "run the command on a controller that still has its disk"
+        )
     if not node.settings.is_controller:
-        raise RecoveryRefused(f"node {node_id} has a metadata log, but is not a controller: add controller to its process.roles")
+        raise RecoveryRefused(
+            f"node {node_id} has a metadata log, but is not a controller: "
+            "add controller to its process.roles"
+        )
 
 
 def _traces(replicas: Sequence[StoredReplica], image: MetadataImage) -> tuple[list[str], list[str]]:

@@ -1,6 +1,9 @@
-"""Reads records that a replica has set aside, and finds out which of them a partition still lacks. For `raftlog log restore` and `doctor`.
+"""Reads records that a replica has set aside, and finds out which of them a partition still lacks.
 
-The node may be running. Records are recognised by timestamp, key, value and headers, so that it does not matter who has written them
+For `raftlog log restore` and `doctor`.
+
+The node may be running. Records are recognised by timestamp, key, value and headers, so that it
+does not matter who has written them
 again: an earlier run, a run with the copy of another replica, or the producer itself.
 """
 
@@ -47,10 +50,22 @@ class StoredSetAside(NamedTuple):
         """Raises StorageError if it is no such directory."""
         path, files = absolute_path(path), OsFiles()
         if not os.path.isdir(native_path(path)):
-            raise StorageError(f"{path}: no such directory; run the command on the machine of the broker that has set the records aside")
-        if not set_aside_logs.is_aside(path) and not files.exists(f"{path}/{set_aside_logs.DESCRIPTION}"):
-            raise StorageError(f"{path} has no records that were set aside; `raftlog doctor` names the directories that have")
-        return cls(path, set_aside_logs.read(files, path, now_ms=time.time_ns() // 1_000_000), set_aside_logs.is_restored(files, path))
+            raise StorageError(
+                f"{path}: no such directory; run the command on the machine of the broker that "
+                "has set the records aside"
+            )
+        if not set_aside_logs.is_aside(path) and not files.exists(
+            f"{path}/{set_aside_logs.DESCRIPTION}"
+        ):
+            raise StorageError(
+                f"{path} has no records that were set aside; "
+                "`raftlog doctor` names the directories that have"
+            )
+        return cls(
+            path,
+            set_aside_logs.read(files, path, now_ms=time.time_ns() // 1_000_000),
+            set_aside_logs.is_restored(files, path),
+        )
 
     def siblings(self) -> list[StoredSetAside]:
         """Return all directories of this partition in the same place that can be read."""
@@ -62,18 +77,26 @@ class StoredSetAside(NamedTuple):
         return [each for each in found if each.about.name == self.about.name]
 
     def batches(self, damages: dict[str, str]) -> Batches:
-        """Yield the batches that can be read. `damages` gets the files whose rest can't be. Raises OSError, StorageError."""
+        """Yield the batches that can be read.
+
+        `damages` gets the files whose rest can't be. Raises OSError, StorageError.
+        """
         for path in segments_in(self.path):
             with open(path, "rb", opener=open_file) as file:
                 scan = Scan(0, os.fstat(file.fileno()).st_size, crc=True)
                 while (wanted := scan.wanted()) is not None:
                     file.seek(wanted[0])
-                    yield from ((header, batch) for _, header, batch in scan.feed(file.read(wanted[1])))
+                    yield from (
+                        (header, batch) for _, header, batch in scan.feed(file.read(wanted[1]))
+                    )
             if scan.problem is not None:
                 damages[path] = f"damaged at byte {scan.position}: {scan.problem}"
 
     def shortage(self) -> str | None:
-        """Say what is missing if the segments are smaller than they were. Gaps alone prove nothing: compaction leaves some."""
+        """Say what is missing if the segments are smaller than they were.
+
+        Gaps alone prove nothing: compaction leaves some.
+        """
         about, size_bytes = self.about, set_aside_logs.size_of(OsFiles(), self.path)
         if size_bytes >= about.size_bytes:
             return None
@@ -84,9 +107,15 @@ class StoredSetAside(NamedTuple):
                 gaps.append(f"{offset} to {header.base_offset - 1}")
             offset = max(offset, header.end_offset)
         if offset < about.end_offset or not gaps:
-            gaps.append(f"{offset} to {about.end_offset - 1 if offset < about.end_offset else 'the end'}")
-        shown = ", ".join(gaps[:GAPS_SHOWN_MAX]) + (" and more" if len(gaps) > GAPS_SHOWN_MAX else "")
-        return f"has only {size_bytes:,} of its {about.size_bytes:,} bytes, and lacks offsets {shown}"
+            gaps.append(
+                f"{offset} to {about.end_offset - 1 if offset < about.end_offset else 'the end'}"
+            )
+        shown = ", ".join(gaps[:GAPS_SHOWN_MAX]) + (
+            " and more" if len(gaps) > GAPS_SHOWN_MAX else ""
+        )
+        return (
+            f"has only {size_bytes:,} of its {about.size_bytes:,} bytes, and lacks offsets {shown}"
+        )
 
     def fingerprints(self, *, batch_mib_max: int) -> Iterator[bytes]:
         """Yield the fingerprint of each record that can be read. Raises OSError, StorageError."""
@@ -96,8 +125,14 @@ class StoredSetAside(NamedTuple):
 
     def mark_restored(self, target: TopicPartition) -> None:
         """End the alarm. Raises StorageError."""
-        mark = {"topic": target.topic, "partition": target.partition, "time_ms": time.time_ns() // 1_000_000}
-        OsFiles().replace(f"{self.path}/{set_aside_logs.RESTORED}", msgspec.json.encode(mark) + b"\n")
+        mark = {
+            "topic": target.topic,
+            "partition": target.partition,
+            "time_ms": time.time_ns() // 1_000_000,
+        }
+        OsFiles().replace(
+            f"{self.path}/{set_aside_logs.RESTORED}", msgspec.json.encode(mark) + b"\n"
+        )
 
     def remove(self) -> None:
         """Raises StorageError."""
@@ -105,11 +140,17 @@ class StoredSetAside(NamedTuple):
 
 
 def discard_records(
-    directories: Iterable[str], *, confirm: Callable[[str], object], on_deleted: Callable[[StoredSetAside], object] | None = None
+    directories: Iterable[str],
+    *,
+    confirm: Callable[[str], object],
+    on_deleted: Callable[[StoredSetAside], object] | None = None,
 ) -> None:
-    """Delete directories with records that were set aside. Raises StorageError before it deletes anything if one is another directory.
+    """Delete directories with records that were set aside.
 
-    If some records were not restored, `confirm` gets a question first, and must raise an error to refuse.
+    Raises StorageError before it deletes anything if one is another directory.
+
+    If some records were not restored, `confirm` gets a question first, and must raise an error to
+    refuse.
     """
     found = list({stored.path: stored for stored in map(StoredSetAside.at, directories)}.values())
     if unrestored := [stored for stored in found if not stored.is_restored]:
@@ -127,7 +168,10 @@ def paths_in(log_directory: str) -> list[str]:
 
 
 def segments_in(directory: str) -> list[str]:
-    """Return the paths of the segments in the directory of a log, oldest first. Raises StorageError."""
+    """Return the paths of the segments in the directory of a log, oldest first.
+
+    Raises StorageError.
+    """
     return set_aside_logs.segments_in(OsFiles(), directory)
 
 
@@ -143,7 +187,10 @@ class Counts:
 
 
 class _Seen(NamedTuple):
-    """A record of the target, without its value. `place` is None if it says nothing about the record's age."""
+    """A record of the target, without its value.
+
+    `place` is None if it says nothing about the record's age.
+    """
 
     fingerprint: bytes
     key: bytes | None
@@ -152,7 +199,10 @@ class _Seen(NamedTuple):
 
 
 class Restoration:
-    """Call `see` with the batches of the target, then write what `missing` yields. Keeps about 200 bytes for each record in memory."""
+    """Call `see` with the batches of the target, then write what `missing` yields.
+
+    Keeps about 200 bytes for each record in memory.
+    """
 
     def __init__(self, stored: StoredSetAside, *, is_compacted: bool, batch_mib_max: int) -> None:
         """Read the files once. Raises OSError, CorruptMessage, MessageTooLarge."""
@@ -163,11 +213,15 @@ class Restoration:
         self._is_compacted = is_compacted
         self._offsets: dict[bytes, Offset] = {}  # The last offset of each fingerprint.
         self._present = Counter[bytes]()
-        self._newest_ms: dict[bytes | None, int] = {}  # The newest timestamp of each key in the target.
-        self._newest_place: dict[bytes | None, tuple[LeaderEpoch, Offset]] = {}  # The same, if the target is the records' own partition.
-        self._last_present: dict[bytes | None, Offset] = {}  # For each key, the last record of the files that the target has.
+        # The newest timestamp of each key in the target.
+        self._newest_ms: dict[bytes | None, int] = {}
+        # The same, if the target is the records' own partition.
+        self._newest_place: dict[bytes | None, tuple[LeaderEpoch, Offset]] = {}
+        # For each key, the last record of the files that the target has.
+        self._last_present: dict[bytes | None, Offset] = {}
         self._keys: set[bytes | None] = set()
-        self._markers: dict[ProducerId, list[tuple[Offset, bool]]] = defaultdict(list)  # The last first. True: committed.
+        # The last first. True: committed.
+        self._markers: dict[ProducerId, list[tuple[Offset, bool]]] = defaultdict(list)
         for header, batch in self._stored.batches(self.damages):
             if header.is_control:
                 if (is_committed := self._outcome(header, batch)) is not None:
@@ -183,8 +237,9 @@ class Restoration:
     def see(self, batches: Batches, *, is_own: bool, set_aside_too: Container[bytes] = ()) -> None:
         """Note the committed records of the target. Raises CorruptMessage, MessageTooLarge.
 
-        In the records' own partition, the place of a record tells that it is newer, whatever its timestamp. This does not hold for
-        those that came back from other directories: `set_aside_too` has their fingerprints.
+        In the records' own partition, the place of a record tells that it is newer, whatever its
+        timestamp. This does not hold for those that came back from other directories:
+        `set_aside_too` has their fingerprints.
         """
         ongoing: dict[ProducerId, list[_Seen]] = defaultdict(list)
         for header, batch in batches:
@@ -193,7 +248,14 @@ class Restoration:
                 self._note(records if self._outcome(header, batch) else ())
                 continue
             seen = (
-                _Seen(mark, each.key, each.timestamp_ms, (header.leader_epoch, each.offset) if is_own and mark not in set_aside_too else None)
+                _Seen(
+                    mark,
+                    each.key,
+                    each.timestamp_ms,
+                    (header.leader_epoch, each.offset)
+                    if is_own and mark not in set_aside_too
+                    else None,
+                )
                 for each in unpack(header, batch, mib_max=self._batch_mib_max)
                 if (mark := fingerprint(each)) in self._offsets or each.key in self._keys
             )
@@ -210,18 +272,25 @@ class Restoration:
             if record.key not in self._keys:
                 continue
             if offset is None:
-                self._newest_ms[record.key] = max(record.timestamp_ms, self._newest_ms.get(record.key, -1))
+                self._newest_ms[record.key] = max(
+                    record.timestamp_ms, self._newest_ms.get(record.key, -1)
+                )
                 if record.place is not None:
                     self._newest_place[record.key] = record.place
             else:
                 self._last_present[record.key] = max(offset, self._last_present.get(record.key, -1))
 
     def see_written(self, fingerprints: Counter[bytes]) -> None:
-        """Note records that were written, but that `see` can't recognise because the topic has given them new timestamps."""
+        """Note records that were written, but that `see` can't recognise because the topic has
+        given them new timestamps.
+        """
         self._present |= fingerprints
 
     def missing(self, *, with_undecided: bool) -> Iterator[tuple[BatchHeader, Record]]:
-        """Yield the records to write, in their order, each with the header of its batch. Raises OSError, CorruptMessage."""
+        """Yield the records to write, in their order, each with the header of its batch.
+
+        Raises OSError, CorruptMessage.
+        """
         counts = self.counts
         for header, batch in self._stored.batches(self.damages):
             if header.is_control:
@@ -247,7 +316,10 @@ class Restoration:
         place = self._newest_place.get(record.key)
         if place is not None and (place[0] > header.leader_epoch or place[1] >= record.offset):
             return True
-        return self._newest_ms.get(record.key, -2) >= record.timestamp_ms or self._last_present.get(record.key, -1) > record.offset
+        return (
+            self._newest_ms.get(record.key, -2) >= record.timestamp_ms
+            or self._last_present.get(record.key, -1) > record.offset
+        )
 
     def _is_committed(self, header: BatchHeader) -> bool | None:
         """None if the files do not have the end of the batch's transaction."""
@@ -259,13 +331,27 @@ class Restoration:
         return markers[-1][1] if markers else None
 
     def _records(self, header: BatchHeader, batch: memoryview) -> Iterator[Record]:
-        return (record for record in unpack(header, batch, mib_max=self._batch_mib_max) if record.offset >= self._stored.about.start_offset)
+        return (
+            record
+            for record in unpack(header, batch, mib_max=self._batch_mib_max)
+            if record.offset >= self._stored.about.start_offset
+        )
 
     def _outcome(self, header: BatchHeader, control_batch: memoryview) -> bool | None:
-        """True for the marker of a commit, False for that of an abort, None for others. Compaction may have emptied the batch."""
-        kind = next(map(control_type_of, unpack(header, control_batch, mib_max=self._batch_mib_max)), None)
-        return kind == ControlType.COMMIT if kind in (ControlType.ABORT, ControlType.COMMIT) else None
+        """True for the marker of a commit, False for that of an abort, None for others.
+
+        Compaction may have emptied the batch.
+        """
+        kind = next(
+            map(control_type_of, unpack(header, control_batch, mib_max=self._batch_mib_max)), None
+        )
+        return (
+            kind == ControlType.COMMIT if kind in (ControlType.ABORT, ControlType.COMMIT) else None
+        )
 
 
 def fingerprint(record: Record) -> bytes:
-    return hashlib.blake2b(msgspec.msgpack.encode((record.timestamp_ms, record.key, record.value, record.headers)), digest_size=16).digest()
+    return hashlib.blake2b(
+        msgspec.msgpack.encode((record.timestamp_ms, record.key, record.value, record.headers)),
+        digest_size=16,
+    ).digest()

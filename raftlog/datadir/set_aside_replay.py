@@ -1,4 +1,7 @@
-"""Writes records that a replica has set aside to a topic again. `raftlog.datadir.set_aside_records` decides which ones."""
+"""Writes records that a replica has set aside to a topic again.
+
+`raftlog.datadir.set_aside_records` decides which ones.
+"""
 
 from __future__ import annotations
 
@@ -51,30 +54,51 @@ def restore_records(
     on_restored: Callable[[Restored], object] | None = None,
     warn: Callable[[str], object] = warnings.warn,
 ) -> list[Restored]:
-    """Write the records in these directories that their partitions lack, the oldest directory first. Raises ClientError, RaftlogError.
+    """Write the records in these directories that their partitions lack, the oldest directory
+    first.
 
-    Records of transactions without a known end are a problem, unless `write_open_transactions` is True or False.
-    `on_restored` gets each result at once. `warn` is told of created topics and skipped directories.
+    Raises ClientError, RaftlogError.
+
+    Records of transactions without a known end are a problem, unless `write_open_transactions` is
+    True or False. `on_restored` gets each result at once. `warn` is told of created topics and
+    skipped directories.
     """
-    given = sorted(map(StoredSetAside.at, directories), key=lambda each: each.about.time_ms)  # Names have no order.
+    # Names have no order.
+    given = sorted(map(StoredSetAside.at, directories), key=lambda each: each.about.time_ms)
     restorer = Restorer(brokers, given, warn, batch_mib_max=batch_mib_max or UNPACKED_MIB_MAX)
     results = []
     for stored in given:
         target = target_of(stored, topic, partition)
-        if stored.is_restored and topic is None and partition is None and not write_open_transactions:
-            warn(f"{stored.path} was restored before; to compare it with a topic again, give --topic")
+        if (
+            stored.is_restored
+            and topic is None
+            and partition is None
+            and not write_open_transactions
+        ):
+            warn(
+                f"{stored.path} was restored before; to compare it with a topic again, give --topic"
+            )
             continue
         try:
-            counts, damages = restorer.restore(stored, target, with_undecided=bool(write_open_transactions))
+            counts, damages = restorer.restore(
+                stored, target, with_undecided=bool(write_open_transactions)
+            )
             shortage = stored.shortage()
         except OSError as error:
             raise file_error(error.filename or stored.path, error) from None
-        problems = [f"{path} is {damage}; the rest of it was not restored" for path, damage in damages.items()]
+        problems = [
+            f"{path} is {damage}; the rest of it was not restored"
+            for path, damage in damages.items()
+        ]
         if shortage is not None:
-            problems.append(f"{stored.path} {shortage}; if there is a whole copy, also on another replica, restore that one too")
+            problems.append(
+                f"{stored.path} {shortage}; if there is a whole copy, also on another replica, "
+                "restore that one too"
+            )
         if counts.undecided and write_open_transactions is None:
             problems.append(
-                f"{stored.path}: it is not known whether the transactions of {counted(counts.undecided, 'record')} were committed; "
+                f"{stored.path}: it is not known whether the transactions of "
+                f"{counted(counts.undecided, 'record')} were committed; "
                 "repeat the command with --open-transactions write or --open-transactions skip"
             )
         results.append(Restored(stored.path, target, counts, tuple(problems)))
@@ -94,70 +118,132 @@ def target_of(stored: StoredSetAside, topic: str | None, partition: int | None) 
 
 
 class Restorer:
-    """Restores the `given` directories one after the other. `tell` gets a line for each topic that is created or extended."""
+    """Restores the `given` directories one after the other.
 
-    def __init__(self, brokers: Brokers, given: Sequence[StoredSetAside], tell: Callable[[str], object], *, batch_mib_max: int) -> None:
+    `tell` gets a line for each topic that is created or extended.
+    """
+
+    def __init__(
+        self,
+        brokers: Brokers,
+        given: Sequence[StoredSetAside],
+        tell: Callable[[str], object],
+        *,
+        batch_mib_max: int,
+    ) -> None:
         self._given = given
         self._batch_mib_max = batch_mib_max
         self._brokers = brokers
         self._tell = tell
-        self._restamped: dict[TopicPartition, Counter[bytes]] = defaultdict(Counter)  # Written to topics with LogAppendTime.
+        # Written to topics with LogAppendTime.
+        self._restamped: dict[TopicPartition, Counter[bytes]] = defaultdict(Counter)
 
-    def restore(self, stored: StoredSetAside, target: TopicPartition, *, with_undecided: bool) -> tuple[Counts, dict[str, str]]:
-        """Write the records that the target lacks. Return their counts, and the damage of files. Raises ClientError, CorruptMessage, OSError."""
+    def restore(
+        self, stored: StoredSetAside, target: TopicPartition, *, with_undecided: bool
+    ) -> tuple[Counts, dict[str, str]]:
+        """Write the records that the target lacks.
+
+        Return their counts, and the damage of files. Raises ClientError, CorruptMessage, OSError.
+        """
         topic_id = self._prepare(target, may_extend=target == stored.about.name)
-        configs = {each.name: each.value for each in describe_configs(self._brokers, Resource(TOPIC, target.topic), CONFIGS)}
+        configs = {
+            each.name: each.value
+            for each in describe_configs(self._brokers, Resource(TOPIC, target.topic), CONFIGS)
+        }
         is_compacted, is_own = "compact" in configs["cleanup.policy"], target == stored.about.name
         try:
-            restoration = Restoration(stored, is_compacted=is_compacted, batch_mib_max=self._batch_mib_max)
+            restoration = Restoration(
+                stored, is_compacted=is_compacted, batch_mib_max=self._batch_mib_max
+            )
         except MessageTooLarge as error:
             raise ClientError(f"{stored.path} was not restored: {error}") from None
         client = PartitionClient(self._brokers, target)
         offsets = client.offsets()
-        if topic_id == stored.about.topic_id and is_own and stored.about.start_offset <= offsets.stop:
-            offsets = range(max(offsets.start, stored.about.start_offset), offsets.stop)  # Equal records before it are other records.
+        if (
+            topic_id == stored.about.topic_id
+            and is_own
+            and stored.about.start_offset <= offsets.stop
+        ):
+            # Equal records before it are other records.
+            offsets = range(max(offsets.start, stored.about.start_offset), offsets.stop)
         try:
-            restoration.see(client.batches(offsets), is_own=is_own, set_aside_too=self._others(stored) if is_compacted and is_own else ())
+            restoration.see(
+                client.batches(offsets),
+                is_own=is_own,
+                set_aside_too=self._others(stored) if is_compacted and is_own else (),
+            )
         except MessageTooLarge as error:
             raise ClientError(f"{stored.path} can't be compared with {target}: {error}") from None
         restoration.see_written(self._restamped[target])
         size_bytes_max = min(BATCH_BYTES_MAX, int(configs["max.message.bytes"]) // 2)
-        for compression, records in _batched(restoration.missing(with_undecided=with_undecided), size_bytes_max):
+        for compression, records in _batched(
+            restoration.missing(with_undecided=with_undecided), size_bytes_max
+        ):
             client.write(records, compression)
             if configs["message.timestamp.type"] == "LogAppendTime":
                 self._restamped[target].update(map(fingerprint, records))
         return restoration.counts, restoration.damages
 
     def _others(self, stored: StoredSetAside) -> set[bytes]:
-        """Return the fingerprints of the records in the other known directories of the same partition."""
-        others = {each.path: each for each in (*self._given, *stored.siblings()) if each.about.name == stored.about.name and each.path != stored.path}
-        return {mark for each in others.values() for mark in each.fingerprints(batch_mib_max=self._batch_mib_max)}
+        """Return the fingerprints of the records in the other known directories of the same
+        partition.
+        """
+        others = {
+            each.path: each
+            for each in (*self._given, *stored.siblings())
+            if each.about.name == stored.about.name and each.path != stored.path
+        }
+        return {
+            mark
+            for each in others.values()
+            for mark in each.fingerprints(batch_mib_max=self._batch_mib_max)
+        }
 
     def _prepare(self, target: TopicPartition, *, may_extend: bool) -> str:
-        """Create the topic or the partition if it is missing, as after a loss of metadata. Return the topic's id."""
+        """Create the topic or the partition if it is missing, as after a loss of metadata.
+
+        Return the topic's id.
+        """
         brokers, name, count = self._brokers, target.topic, target.partition + 1
         (topic,) = brokers.retry(lambda: brokers.metadata([name])).topics
         if topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
-            connect(TopicAdmin, brokers).create_topic(name, partitions=count, configs={"retention.ms": -1})
-            self._tell(f"created topic {name} with {counted(count, 'partition')} and retention.ms=-1; check its configs")
+            connect(TopicAdmin, brokers).create_topic(
+                name, partitions=count, configs={"retention.ms": -1}
+            )
+            self._tell(
+                f"created topic {name} with {counted(count, 'partition')} and retention.ms=-1; "
+                "check its configs"
+            )
             return ""
         check(topic.error_code, about=f"topic {name}")
         if len(topic.partitions) < count:
             if not may_extend:
-                raise ClientError(f"topic {name} has no partition {target.partition}; choose one with --partition")
+                raise ClientError(
+                    f"topic {name} has no partition {target.partition}; choose one with --partition"
+                )
             connect(TopicAdmin, brokers).add_partitions(name, total=count)
             self._tell(f"topic {name} now has {count} partitions")
         return format_uuid(topic.topic_id)
 
 
-def _batched(records: Iterable[tuple[BatchHeader, Record]], size_bytes_max: int) -> Iterator[tuple[Compression, list[Record]]]:
+def _batched(
+    records: Iterable[tuple[BatchHeader, Record]], size_bytes_max: int
+) -> Iterator[tuple[Compression, list[Record]]]:
     """Gather records into batches, with the compression that they had."""
     batch: list[Record] = []
     compression, size_bytes = 0, 0
     for header, record in records:
-        parts = (record.key, record.value, *(part for name, value in record.headers for part in (name.encode(), value)))
-        record_bytes = sum(len(part or b"") for part in parts) + RECORD_OVERHEAD_BYTES * (1 + len(record.headers))
-        if batch and (header.compression != compression or size_bytes + record_bytes > size_bytes_max):
+        parts = (
+            record.key,
+            record.value,
+            *(part for name, value in record.headers for part in (name.encode(), value)),
+        )
+        record_bytes = sum(len(part or b"") for part in parts) + RECORD_OVERHEAD_BYTES * (
+            1 + len(record.headers)
+        )
+        if batch and (
+            header.compression != compression or size_bytes + record_bytes > size_bytes_max
+        ):
             yield Compression(compression), batch
             batch, size_bytes = [], 0
         batch.append(record)

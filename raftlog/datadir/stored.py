@@ -1,4 +1,7 @@
-"""Reads what a node has stored, for `raftlog doctor`. The node may be running, and may be one of Kafka's. Nothing is changed."""
+"""Reads what a node has stored, for `raftlog doctor`.
+
+The node may be running, and may be one of Kafka's. Nothing is changed.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,13 @@ from typing import Final, NamedTuple
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.streams.records import TargetEpochValue
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.records import METADATA_VERSION, METADATA_VERSION_FEATURE, FeatureLevelRecord, MetadataRecord, decode
+from raftlog.core.metadata.records import (
+    METADATA_VERSION,
+    METADATA_VERSION_FEATURE,
+    FeatureLevelRecord,
+    MetadataRecord,
+    decode,
+)
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, RaftlogError
@@ -37,8 +46,10 @@ PARTITION: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")
 SNAPSHOT: Final = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
 IDENTITY: Final = "partition.metadata"
 INDEX_ENTRY_BYTES: Final = 8
-TAIL_BYTES_MAX: Final = 1 << 20  # Only this much of the newest segment is read. The rest was checked when it was written.
-GENERATION_KEYS: Final = (b"\0\2", b"\0\3", b"\0\x14")  # How the keys of the records begin that a coordinator writes after a rebalance.
+# Only this much of the newest segment is read. The rest was checked when it was written.
+TAIL_BYTES_MAX: Final = 1 << 20
+# How the keys of the records begin that a coordinator writes after a rebalance.
+GENERATION_KEYS: Final = (b"\0\2", b"\0\3", b"\0\x14")
 
 
 class Segment(NamedTuple):
@@ -50,7 +61,10 @@ class Segment(NamedTuple):
 
 
 class PartitionFiles(NamedTuple):
-    """The files of one partition. `began_s` is when it came to this directory: its identity was written then."""
+    """The files of one partition.
+
+    `began_s` is when it came to this directory: its identity was written then.
+    """
 
     path: str
     topic: TopicName
@@ -73,7 +87,10 @@ class PartitionFiles(NamedTuple):
 
 
 class StoredMetadata(NamedTuple):
-    """What the metadata log says. `problem` is why the rest of it can't be read, `newest_ms` the latest time in it."""
+    """What the metadata log says.
+
+    `problem` is why the rest of it can't be read, `newest_ms` the latest time in it.
+    """
 
     image: MetadataImage = MetadataImage()
     newest_ms: int = 0
@@ -82,7 +99,10 @@ class StoredMetadata(NamedTuple):
 
 
 def identity_of(directory: Path) -> MetaProperties | None:
-    """Return whose log directory it is, None if it is new. Raises ValueError if its file is damaged, OSError."""
+    """Return whose log directory it is, None if it is new.
+
+    Raises ValueError if its file is damaged, OSError.
+    """
     try:
         return MetaProperties.parse((directory / META_PROPERTIES).read_text(encoding="utf-8"))
     except FileNotFoundError:
@@ -96,7 +116,9 @@ def identity_of(directory: Path) -> MetaProperties | None:
 
 
 def is_log_directory(directory: Path) -> bool:
-    return (directory / META_PROPERTIES).exists() or any(PARTITION.fullmatch(name) for name in os.listdir(directory))
+    return (directory / META_PROPERTIES).exists() or any(
+        PARTITION.fullmatch(name) for name in os.listdir(directory)
+    )
 
 
 def is_of_raftlog(directory: Path) -> bool:
@@ -105,7 +127,11 @@ def is_of_raftlog(directory: Path) -> bool:
 
 
 def missing_voters(directory: Path) -> Missing | None:
-    """Return what the controller with this log directory has noted while it had no majority, if that was its last state. Raises OSError."""
+    """Return what the controller with this log directory has noted while it had no majority, if
+    that was its last state.
+
+    Raises OSError.
+    """
     try:
         return Missing.parse((directory / f"{METADATA_TOPIC}-0" / MISSING_FILE).read_bytes())
     except FileNotFoundError:
@@ -113,21 +139,32 @@ def missing_voters(directory: Path) -> Missing | None:
 
 
 def stored_voters(directory: Path) -> frozenset[NodeId]:
-    """Return the voters in the metadata log of a log directory, none if only the settings have them."""
+    """Return the voters in the metadata log of a log directory, none if only the settings have
+    them.
+    """
     voters = read_stored_log(OsFiles(), str(directory / f"{METADATA_TOPIC}-0")).voters
     return frozenset() if voters is None else voters.ids
 
 
 def read_metadata(directory: Path) -> StoredMetadata:
-    """Replay the metadata log in a log directory, up to its end or to what can't be read. Raises OSError."""
+    """Replay the metadata log in a log directory, up to its end or to what can't be read.
+
+    Raises OSError.
+    """
     path = directory / f"{METADATA_TOPIC}-0"
     if not path.is_dir():
         return StoredMetadata()
     image, newest_ms, level = MetadataImage(), 0, 0
-    latest = max((match for match in map(SNAPSHOT.fullmatch, os.listdir(path)) if match), key=lambda match: match[0], default=None)
+    latest = max(
+        (match for match in map(SNAPSHOT.fullmatch, os.listdir(path)) if match),
+        key=lambda match: match[0],
+        default=None,
+    )
 
     def readable(values: Iterable[bytes | None]) -> Iterator[MetadataRecord]:
-        """Without the features' levels: a log of a newer release can be read as long as its records are known."""
+        """Without the features' levels: a log of a newer release can be read as long as its records
+        are known.
+        """
         nonlocal level
         for record in (decode(value) for value in values if value is not None):
             if not isinstance(record, FeatureLevelRecord):
@@ -137,17 +174,25 @@ def read_metadata(directory: Path) -> StoredMetadata:
 
     try:
         if latest is not None:
-            values = decode_snapshot((path / latest[0]).read_bytes(), path=str(path / latest[0])).records
-            image, _ = apply_batch(image, readable(values), offset=int(latest[1]), epoch=int(latest[2]))
+            values = decode_snapshot(
+                (path / latest[0]).read_bytes(), path=str(path / latest[0])
+            ).records
+            image, _ = apply_batch(
+                image, readable(values), offset=int(latest[1]), epoch=int(latest[2])
+            )
         for segment in sorted(path.glob(f"*{LOG_SUFFIX}")):
             scan = Scan(0, segment.stat().st_size, crc=True)
             for _, header, batch in _batches(segment, scan):
                 newest_ms = max(newest_ms, header.largest_known_ms)
                 if not header.is_control and header.base_offset >= image.offset:
                     records = readable(record.value for record in decode_batch(batch))
-                    image, _ = apply_batch(image, records, offset=header.end_offset, epoch=header.leader_epoch)
+                    image, _ = apply_batch(
+                        image, records, offset=header.end_offset, epoch=header.leader_epoch
+                    )
             if scan.problem is not None and not _is_unfinished(segment, scan):
-                return StoredMetadata(image, newest_ms, f"{segment.name} at byte {scan.position}: {scan.problem}")
+                return StoredMetadata(
+                    image, newest_ms, f"{segment.name} at byte {scan.position}: {scan.problem}"
+                )
     except RaftlogError as error:
         return StoredMetadata(image, newest_ms, str(error), is_newer=level > METADATA_VERSION)
     except OSError as error:
@@ -158,14 +203,26 @@ def read_metadata(directory: Path) -> StoredMetadata:
 
 
 def partitions_in(directory: Path) -> list[PartitionFiles]:
-    """Return the partitions in a log directory, with those that are no longer the node's. A running node may delete some meanwhile."""
+    """Return the partitions in a log directory, with those that are no longer the node's.
+
+    A running node may delete some meanwhile.
+    """
     found = []
     with os.scandir(native_path(directory)) as entries:
         for entry in entries:
             match = PARTITION.fullmatch(entry.name.removesuffix(STRAY_SUFFIX))
-            if match and match[1] != METADATA_TOPIC and entry.is_dir() and not is_trash(OsFiles(), str(directory), entry.name):
+            if (
+                match
+                and match[1] != METADATA_TOPIC
+                and entry.is_dir()
+                and not is_trash(OsFiles(), str(directory), entry.name)
+            ):
                 with contextlib.suppress(FileNotFoundError):
-                    found.append(_files_of(os.path.join(directory, entry.name), match[1], entry.stat().st_uid))
+                    found.append(
+                        _files_of(
+                            os.path.join(directory, entry.name), match[1], entry.stat().st_uid
+                        )
+                    )
     return sorted(found)
 
 
@@ -174,15 +231,21 @@ def _files_of(path: str, topic: TopicName, owner: int) -> PartitionFiles:
     with os.scandir(native_path(path)) as entries:
         for entry in entries:
             if entry.name.endswith(LOG_SUFFIX):
-                state = os.stat(entry.path)  # On Windows, the entry may have an old size of a file that is open.
-                segments.append(Segment(os.path.join(path, entry.name), state.st_size, state.st_mtime))
+                # On Windows, the entry may have an old size of a file that is open.
+                state = os.stat(entry.path)
+                segments.append(
+                    Segment(os.path.join(path, entry.name), state.st_size, state.st_mtime)
+                )
             elif entry.name == IDENTITY:
                 began_s = entry.stat().st_mtime
     return PartitionFiles(path, topic, owner, tuple(sorted(segments)), began_s)
 
 
 def is_damaged(segment: Segment) -> bool:
-    """True if the end of a segment can't be read, other than because of an unfinished write. Raises OSError."""
+    """True if the end of a segment can't be read, other than because of an unfinished write.
+
+    Raises OSError.
+    """
     path = Path(native_path(segment.path))
     try:
         start = _indexed_position(path.with_suffix(INDEX_SUFFIX), segment.size_bytes)
@@ -218,7 +281,10 @@ def begins_inside(segment: Segment, previous: Segment) -> bool:
 
 
 def _indexed_position(index: Path, size_bytes: int) -> int:
-    """The last position in an offset index that is in the segment. The file may have millions of zeros after its entries."""
+    """The last position in an offset index that is in the segment.
+
+    The file may have millions of zeros after its entries.
+    """
     try:
         with open(index, "rb", opener=open_file) as file:
 
@@ -227,7 +293,9 @@ def _indexed_position(index: Path, size_bytes: int) -> int:
                 return int.from_bytes(file.read(4), "big")
 
             entries = range(index.stat().st_size // INDEX_ENTRY_BYTES)
-            used = bisect_left(entries, True, key=lambda entry: not 0 < position(entry) < size_bytes)
+            used = bisect_left(
+                entries, True, key=lambda entry: not 0 < position(entry) < size_bytes
+            )
             return position(used - 1) if used else 0
     except FileNotFoundError:
         return 0
@@ -243,7 +311,10 @@ def _batches(path: Path, scan: Scan) -> Iterator[Found]:
 
 
 def _is_unfinished(path: Path, scan: Scan) -> bool:
-    """True if a scan has ended at a batch that is not whole. It is being written, or the node died meanwhile and will cut it off."""
+    """True if a scan has ended at a batch that is not whole.
+
+    It is being written, or the node died meanwhile and will cut it off.
+    """
     left_bytes = path.stat().st_size - scan.position
     with open(path, "rb", opener=open_file) as file:
         file.seek(scan.position)
@@ -255,10 +326,11 @@ def _is_unfinished(path: Path, scan: Scan) -> bool:
 
 
 def generations_in(batch: Buffer) -> Iterator[tuple[str, int, int]]:
-    """Yield (group, generation, time in ms) for each rebalance that a batch of `__consumer_offsets` records.
+    """Yield (group, generation, time in ms) for each rebalance that a batch of `__consumer_offsets`
+    records.
 
-    The members of share groups never stop for one. The generation of a streams group is the time of the assignment: its epoch also rises
-    when one task moves to where its state was restored.
+    The members of share groups never stop for one. The generation of a streams group is the time of
+    the assignment: its epoch also rises when one task moves to where its state was restored.
     """
     for record in decode_batch(batch):
         if record.key is None or record.value is None or record.key[:2] not in GENERATION_KEYS:

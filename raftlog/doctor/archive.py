@@ -17,19 +17,42 @@ if TYPE_CHECKING:
 
 
 def damages_of_archive(brokers: Sequence[Settings], image: MetadataImage) -> Iterator[Damage]:
-    """Report brokers of one directory that disagree about their archive, and a directory that is missing or empty. No bucket is asked."""
+    """Report brokers of one directory that disagree about their archive, and a directory that is
+    missing or empty.
+
+    No bucket is asked.
+    """
     from raftlog.core.archive.owners import has_claimed, link_key, tokens_of
 
-    urls = {url: [each.node_id for each in brokers if each.archive_url == url] for url in sorted({each.archive_url for each in brokers})}
+    urls = {
+        url: [each.node_id for each in brokers if each.archive_url == url]
+        for url in sorted({each.archive_url for each in brokers})
+    }
     if len(urls) > 1:
-        places = "; ".join(f"{url or 'not set'} on {listed(nodes, 'broker')}" for url, nodes in urls.items())
-        yield Damage(f"archive.url is {places}", "All brokers need the same archive. If a topic is tiered, one without it is refused.")
+        places = "; ".join(
+            f"{url or 'not set'} on {listed(nodes, 'broker')}" for url, nodes in urls.items()
+        )
+        yield Damage(
+            f"archive.url is {places}",
+            "All brokers need the same archive. If a topic is tiered, one without it is refused.",
+        )
     for place in map(parse_url, filter(None, urls)):
-        meaning = "The nodes start, but nothing is archived, and records that have left the disks can't be read. Mount its drive."
+        meaning = (
+            "The nodes start, but nothing is archived, "
+            "and records that have left the disks can't be read. Mount its drive."
+        )
         if isinstance(place, str) and not os.path.isdir(place):
             yield Damage(f"the archive {place} is missing", meaning, path=place)
-        elif isinstance(place, str) and has_claimed(tokens_of(image)) and _is_missing(os.path.join(place, link_key(0))):
-            yield Damage(f"{place} has no archive, although the cluster has claimed one there", meaning, path=place)
+        elif (
+            isinstance(place, str)
+            and has_claimed(tokens_of(image))
+            and _is_missing(os.path.join(place, link_key(0)))
+        ):
+            yield Damage(
+                f"{place} has no archive, although the cluster has claimed one there",
+                meaning,
+                path=place,
+            )
 
 
 def _is_missing(path: str) -> bool:

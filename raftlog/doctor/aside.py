@@ -27,9 +27,19 @@ def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> li
         for config in describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME]):
             try:
                 if config.name == CONFIG_NAME:
-                    found.append(SetAside(node, (facts.brokers or {})[node].host, AsideReport.parse(config.value or ""), options))
+                    found.append(
+                        SetAside(
+                            node,
+                            (facts.brokers or {})[node].host,
+                            AsideReport.parse(config.value or ""),
+                            options,
+                        )
+                    )
             except ValueError as error:
-                raise ClientError(f"the report of broker {node} on records that it has set aside can't be read: {error}") from None
+                raise ClientError(
+                    f"the report of broker {node} on records that it has set aside can't be read: "
+                    f"{error}"
+                ) from None
     return found
 
 
@@ -43,18 +53,44 @@ def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> Se
         try:
             stored = StoredSetAside.at(path)
         except StorageError as error:
-            damages.append(Damage(str(error), "The directory has records that were set aside. The node leaves it alone.", path=path))
+            damages.append(
+                Damage(
+                    str(error),
+                    "The directory has records that were set aside. The node leaves it alone.",
+                    path=path,
+                )
+            )
             continue
         if not stored.is_restored:
-            kept.append(Kept(stored.path, stored.about.topic, stored.about.partition, stored.about.size_bytes, stored.about.reason))
+            kept.append(
+                Kept(
+                    stored.path,
+                    stored.about.topic,
+                    stored.about.partition,
+                    stored.about.size_bytes,
+                    stored.about.reason,
+                )
+            )
     identity = None
     with contextlib.suppress(ValueError):  # Another check reports it.
         identity = identity_of(place)
-    return SetAside(-1 if identity is None else identity.node_id, "", AsideReport(tuple(kept)), _options_in(image))
+    return SetAside(
+        -1 if identity is None else identity.node_id,
+        "",
+        AsideReport(tuple(kept)),
+        _options_in(image),
+    )
 
 
 def _options_in(image: Any) -> tuple[str, ...]:
     """Return the brokers' addresses as an option. A broker-only node does not store them."""
-    endpoints = [next(iter(broker.endpoints.values())) for broker in image.brokers.values() if broker.endpoints]
-    servers = [f"[{each.host}]:{each.port}" if ":" in each.host else f"{each.host}:{each.port}" for each in endpoints]
+    endpoints = [
+        next(iter(broker.endpoints.values()))
+        for broker in image.brokers.values()
+        if broker.endpoints
+    ]
+    servers = [
+        f"[{each.host}]:{each.port}" if ":" in each.host else f"{each.host}:{each.port}"
+        for each in endpoints
+    ]
     return ("--bootstrap-server", ",".join(servers)) if servers else ()

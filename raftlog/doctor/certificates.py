@@ -1,4 +1,6 @@
-"""The check of certificates and addresses: in the files of a node, and by what its listener answered."""
+"""The check of certificates and addresses: in the files of a node, and by what its listener
+answered.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,8 @@ from .findings import Finding, Fix, Level
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
 
-REFUSED: Final = "its certificate is not valid: "  # In the reason that a WireClient gives for a failed handshake.
+# In the reason that a WireClient gives for a failed handshake.
+REFUSED: Final = "its certificate is not valid: "
 
 
 def damages_of_addresses(config: Path, settings: Settings) -> Iterator[Damage]:
@@ -24,8 +27,14 @@ def damages_of_addresses(config: Path, settings: Settings) -> Iterator[Damage]:
 
     for host in dict.fromkeys(endpoint.host for endpoint in settings.endpoints):
         if _is_foreign(host):
-            text = f"node {settings.node_id} listens on {host}, which is not an address of this machine"
-            meaning = f"The node can't start here. If the machine has a new address, write it into {config}."
+            text = (
+                f"node {settings.node_id} listens on {host}, "
+                "which is not an address of this machine"
+            )
+            meaning = (
+                "The node can't start here. If the machine has a new address, "
+                f"write it into {config}."
+            )
             yield Damage(text, meaning, path=str(config))
     for flaw in flaws_of(settings, config, now_s=time.time()):
         effect = "Clients that check it can't connect" + ("" if flaw.is_urgent else " after that")
@@ -36,7 +45,9 @@ def damages_of_addresses(config: Path, settings: Settings) -> Iterator[Damage]:
 def _is_foreign(host: str) -> bool:
     """True for an IP address that this machine does not have. Names are not looked up."""
     try:
-        family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+        family, kind, _, _, address = socket.getaddrinfo(
+            host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
+        )[0]
         with socket.socket(family, kind) as probe:
             probe.bind(address)
     except (OSError, UnicodeError) as error:
@@ -48,14 +59,29 @@ def check_certificates(facts: Facts) -> Iterator[Finding]:
     """PURE. Nodes that can't be reached because of their certificates or addresses."""
     for damage in facts.address_damages:
         fixes = (Fix(damage.command),) if damage.command else ()
-        yield Finding(Level.PROBLEM if damage.is_problem else Level.WARNING, damage.text, damage.meaning, fixes, (damage.path,))
+        yield Finding(
+            Level.PROBLEM if damage.is_problem else Level.WARNING,
+            damage.text,
+            damage.meaning,
+            fixes,
+            (damage.path,),
+        )
     for node, broker in sorted((facts.brokers or {}).items()):
         if REFUSED in (broker.silence or ""):
-            fix = Fix("raftlog certificates issue -c FILE", f"on the machine of node {node}, if the cluster was created with --secure")
+            fix = Fix(
+                "raftlog certificates issue -c FILE",
+                f"on the machine of node {node}, if the cluster was created with --secure",
+            )
             yield Finding(
                 Level.PROBLEM,
-                f"the certificate of {broker} is refused: {(broker.silence or '').partition(REFUSED)[2].rstrip('.')}",
-                "Clients can't use the partitions that it leads. It needs a certificate that is valid for this address.",
+                (
+                    f"the certificate of {broker} is refused: "
+                    f"{(broker.silence or '').partition(REFUSED)[2].rstrip('.')}"
+                ),
+                (
+                    "Clients can't use the partitions that it leads. "
+                    "It needs a certificate that is valid for this address."
+                ),
                 (fix,) if facts.is_raftlog else (),
                 (f"broker {node}",),
             )

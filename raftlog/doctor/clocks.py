@@ -12,7 +12,9 @@ from raftlog.protocol.clocks import CONFIG_NAME, ClockReport
 from .facts import Clock, Facts
 
 
-def clock_reports(brokers: Brokers, facts: Facts, *, now_ms: Callable[[], int]) -> dict[int, ClockReport]:
+def clock_reports(
+    brokers: Brokers, facts: Facts, *, now_ms: Callable[[], int]
+) -> dict[int, ClockReport]:
     """Return the reports by broker. Kafka and earlier releases have none. Raises ClientError.
 
     The time of a broker that no majority has confirmed is added to `facts.clocks`.

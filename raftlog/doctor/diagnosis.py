@@ -26,11 +26,20 @@ def diagnose_cluster(session: Session, *, ignore: Names = ()) -> Diagnosis:
     return _diagnosis(gather(session), ignored)
 
 
-def diagnose_directory(path: str | os.PathLike[str], *, ignore: Names = (), scrub: bool = False, progress: OnProgress | None = None) -> Diagnosis:
-    """Find what is wrong with the files of a node, or of all nodes of `raftlog up`. The nodes may be running. Nothing is changed.
+def diagnose_directory(
+    path: str | os.PathLike[str],
+    *,
+    ignore: Names = (),
+    scrub: bool = False,
+    progress: OnProgress | None = None,
+) -> Diagnosis:
+    """Find what is wrong with the files of a node, or of all nodes of `raftlog up`.
+
+    The nodes may be running. Nothing is changed.
 
     `scrub` reads all segments, and not only the first 256 MiB.
-    `ignore` has the names of checks to leave out. Raises ClientError if `path` is not such a directory, or can't be read.
+    `ignore` has the names of checks to leave out. Raises ClientError if `path` is not such a
+    directory, or can't be read.
     """
     from .directory import read_directory  # It imports large parts of the node.
     from .partition_files import add_partition_damage
@@ -52,7 +61,9 @@ def check_names(given: Names, what: str) -> list[str]:
 
 
 def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
-    skipped = tuple(SkippedCheck(name, reason) for name, reason in left_out(facts, ignored=ignored).items())
+    skipped = tuple(
+        SkippedCheck(name, reason) for name, reason in left_out(facts, ignored=ignored).items()
+    )
     notes = list(facts.notes)
     if "archive" not in ignored:
         notes += archive_notes(facts)

@@ -1,6 +1,7 @@
 """Reads the facts from the files of a node, which may be running. Nothing is changed.
 
-What only a running cluster knows, such as who is in sync, is left out: brokers and replicas count as working.
+What only a running cluster knows, such as who is in sync, is left out: brokers and replicas count
+as working.
 """
 
 from __future__ import annotations
@@ -31,7 +32,14 @@ from raftlog.datadir.stored import (
 from raftlog.errors import ConfigError, StorageError
 from raftlog.ids import TopicPartition
 from raftlog.local.files.machine_files import configs_in, why_not_all_start
-from raftlog.local.files.node_files import CONFIG_FILE, DATA_DIRECTORY, META_PROPERTIES, log_directories, read_properties, remembered_cluster_id
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    DATA_DIRECTORY,
+    META_PROPERTIES,
+    log_directories,
+    read_properties,
+    remembered_cluster_id,
+)
 from raftlog.local.up.running import RESTORE_FOLDER
 from raftlog.system.file_systems import is_read_only, space_of
 from raftlog.text.display import size_text
@@ -51,10 +59,14 @@ from .stored_quorum import StoredController, quorum_damages
 from .topic_ids import damaged_topic_ids
 
 # The settings of a node without a usable .properties file. Only the defaults of topics are used.
-UNKNOWN_NODE: Final = "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
+UNKNOWN_NODE: Final = (
+    "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\n"
+    "listeners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
+)
 
 WITHOUT_IDENTITY: Final = (
-    "The node can't use the directory without it. Keep the logs, and write the file again: version=1, node.id, the cluster.id "
+    "The node can't use the directory without it. Keep the logs, and write the file again: "
+    "version=1, node.id, the cluster.id "
     "of the other nodes, and the directory.id that the node's registration in the metadata log has."
 )
 
@@ -67,12 +79,23 @@ class NodeFiles(NamedTuple):
 
 
 def read_directory(path: Path) -> Facts:
-    """Read the facts about the node in a directory, or about all nodes of a machine or of `raftlog up`. Raises ClientError."""
+    """Read the facts about the node in a directory, or about all nodes of a machine or of
+    `raftlog up`.
+
+    Raises ClientError.
+    """
     facts = Facts()
     try:
         if (path / RESTORE_FOLDER).exists():
-            meaning = "The cluster does not start. Unless `raftlog restore` is still running, repeat that command."
-            return Facts(damages=[Damage(f"the restore into {path} has not finished", meaning, path=str(path))])
+            meaning = (
+                "The cluster does not start. Unless `raftlog restore` is still running, "
+                "repeat that command."
+            )
+            return Facts(
+                damages=[
+                    Damage(f"the restore into {path} has not finished", meaning, path=str(path))
+                ]
+            )
         nodes = nodes_in(path)
         facts.is_raftlog = any(is_of_raftlog(place) for node in nodes for place in node.directories)
         damages: list[Damage] = []
@@ -80,23 +103,49 @@ def read_directory(path: Path) -> Facts:
         for node in nodes:
             settings = settings_of(node, facts, damages)
             if not _has_wrong_paths(node):  # Otherwise no disk is to blame.
-                damages += conflicts(node, settings if node.config is not None and settings.log_dirs == tuple(map(str, node.directories)) else None)
+                damages += conflicts(
+                    node,
+                    settings
+                    if node.config is not None
+                    and settings.log_dirs == tuple(map(str, node.directories))
+                    else None,
+                )
             stored = [(place, read_metadata(place)) for place in node.directories if place.is_dir()]
-            newest = max((found for _, found in stored), key=lambda found: found.image.offset, default=StoredMetadata())
+            newest = max(
+                (found for _, found in stored),
+                key=lambda found: found.image.offset,
+                default=StoredMetadata(),
+            )
             metadata.append((newest, settings))
             facts.stored_archive_url = facts.stored_archive_url or settings.archive_url
             controllers += controller_of(node, settings, stored)
             for place, _ in stored:
                 files = partitions_in(place)
                 directories.append(directory_of(place, files, settings, newest))
-                damages += [*damages_in(place, files), *damaged_topic_ids(place, files, newest.image)]
-                facts.set_aside = [*(facts.set_aside or ()), set_aside_in_directory(place, newest.image, damages)]
+                damages += [
+                    *damages_in(place, files),
+                    *damaged_topic_ids(place, files, newest.image),
+                ]
+                facts.set_aside = [
+                    *(facts.set_aside or ()),
+                    set_aside_in_directory(place, newest.image, damages),
+                ]
         unfit = why_not_all_start(path) if (path / CONFIG_FILE).exists() else []
-        damages += [Damage(text, "Not all brokers of this machine can start.", path=str(path)) for text in unfit]
+        damages += [
+            Damage(text, "Not all brokers of this machine can start.", path=str(path))
+            for text in unfit
+        ]
         unknown = load(UNKNOWN_NODE)
         latest = max(metadata, key=lambda found: found[0].image.offset)
-        damages += damages_of_archive([settings for _, settings in metadata if settings.is_broker and settings != unknown], latest[0].image)
-        of_controllers = [damage for controller in controllers for damage in damages_of_controller(path, controller)]
+        damages += damages_of_archive(
+            [settings for _, settings in metadata if settings.is_broker and settings != unknown],
+            latest[0].image,
+        )
+        of_controllers = [
+            damage
+            for controller in controllers
+            for damage in damages_of_controller(path, controller)
+        ]
         damages[:0] = [*mixed_clusters(nodes), *quorum_damages(path, controllers), *of_controllers]
     except OSError as error:
         raise file_error(error.filename or path, error) from None
@@ -108,22 +157,38 @@ def read_directory(path: Path) -> Facts:
 
 
 def nodes_in(path: Path) -> list[NodeFiles]:
-    """The nodes whose files are in a directory: of `raftlog up`, of one node or machine, or only its data. Raises ClientError, OSError."""
+    """The nodes whose files are in a directory: of `raftlog up`, of one node or machine, or only
+    its data.
+
+    Raises ClientError, OSError.
+    """
     if not path.is_dir():
-        raise ClientError(f"{path} is a file, not the directory of a node" if path.exists() else f"{path}: no such directory")
-    configs = configs_in(path) if (path / CONFIG_FILE).exists() else sorted(path.glob(f"node-*/{CONFIG_FILE}"))
+        raise ClientError(
+            f"{path} is a file, not the directory of a node"
+            if path.exists()
+            else f"{path}: no such directory"
+        )
+    configs = (
+        configs_in(path)
+        if (path / CONFIG_FILE).exists()
+        else sorted(path.glob(f"node-*/{CONFIG_FILE}"))
+    )
     if configs:
         return [NodeFiles(config, _log_directories(config)) for config in configs]
     if is_log_directory(path):
         return [NodeFiles(None, (path,))]
-    raise ClientError(f"{path} is not the directory of a node: it has neither {CONFIG_FILE} nor {META_PROPERTIES}")
+    raise ClientError(
+        f"{path} is not the directory of a node: it has neither {CONFIG_FILE} nor {META_PROPERTIES}"
+    )
 
 
 def _log_directories(config: Path) -> tuple[Path, ...]:
     """The directories that the settings name, or the usual one if the node was moved."""
     named = log_directories(read_properties(config))
     usual = config.parent / DATA_DIRECTORY
-    return tuple(named) if any(place.exists() for place in named) or not usual.exists() else (usual,)
+    return (
+        tuple(named) if any(place.exists() for place in named) or not usual.exists() else (usual,)
+    )
 
 
 def _has_wrong_paths(node: NodeFiles) -> bool:
@@ -135,24 +200,49 @@ def settings_of(node: NodeFiles, facts: Facts, damages: list[Damage]) -> Setting
     if node.config is not None:
         try:
             settings = load(read_text(node.config))
-            facts.address_damages = [*facts.address_damages, *damages_of_addresses(node.config, settings)]
+            facts.address_damages = [
+                *facts.address_damages,
+                *damages_of_addresses(node.config, settings),
+            ]
             return settings
         except ConfigError as error:
             if facts.is_raftlog or _has_wrong_paths(node):
                 text = f"the node can't start: {error}"
-                damages.append(Damage(text, "Correct the file.", "raftlog docs configuration", "lists all settings", str(node.config)))
+                damages.append(
+                    Damage(
+                        text,
+                        "Correct the file.",
+                        "raftlog docs configuration",
+                        "lists all settings",
+                        str(node.config),
+                    )
+                )
     return load(UNKNOWN_NODE)
 
 
-def controller_of(node: NodeFiles, settings: Settings, stored: Sequence[tuple[Path, StoredMetadata]]) -> list[StoredController]:
+def controller_of(
+    node: NodeFiles, settings: Settings, stored: Sequence[tuple[Path, StoredMetadata]]
+) -> list[StoredController]:
     """The node, if it is a controller or may be one."""
     is_known = settings != load(UNKNOWN_NODE)
     if is_known and not settings.is_controller:
         return []
     if is_known and settings.metadata_log_dir:
         stored = [(place := Path(settings.metadata_log_dir), read_metadata(place))]
-    place, metadata = max(stored, key=lambda found: found[1].image.offset, default=(Path(settings.metadata_directory), StoredMetadata()))
-    return [StoredController(_owner_of(place, settings), place, metadata, settings if is_known else None)] if is_known or stored else []
+    place, metadata = max(
+        stored,
+        key=lambda found: found[1].image.offset,
+        default=(Path(settings.metadata_directory), StoredMetadata()),
+    )
+    return (
+        [
+            StoredController(
+                _owner_of(place, settings), place, metadata, settings if is_known else None
+            )
+        ]
+        if is_known or stored
+        else []
+    )
 
 
 def mixed_clusters(nodes: Sequence[NodeFiles]) -> Iterator[Damage]:
@@ -163,42 +253,77 @@ def mixed_clusters(nodes: Sequence[NodeFiles]) -> Iterator[Damage]:
             if (identity := identity_of(place)) is not None:
                 clusters.setdefault(identity.cluster_id, []).append(identity.node_id)
     if len(clusters) > 1:
-        text = "wrong cluster id: " + ", ".join(f"{listed(ids, 'node')} in cluster {cluster}" for cluster, ids in clusters.items())
-        yield Damage(text, "These nodes refuse each other. Move the data of those that belong to another cluster away.", is_cause=True)
+        text = "wrong cluster id: " + ", ".join(
+            f"{listed(ids, 'node')} in cluster {cluster}" for cluster, ids in clusters.items()
+        )
+        yield Damage(
+            text,
+            (
+                "These nodes refuse each other. "
+                "Move the data of those that belong to another cluster away."
+            ),
+            is_cause=True,
+        )
 
 
-# --- metadata ---------------------------------------------------------------------------------------------------------
+# --- metadata -------------------------------------------------------------------------------------
 
 
 def add_metadata(facts: Facts, stored: StoredMetadata, settings: Settings) -> None:
     """Add what the cluster has agreed on: its brokers, its topics and their settings."""
     image, now_ms = stored.image, time.time_ns() // 1_000_000
-    facts.clocks = [Clock("the controller that wrote the metadata log", stored.newest_ms - now_ms)] if stored.newest_ms > now_ms else []
+    facts.clocks = (
+        [Clock("the controller that wrote the metadata log", stored.newest_ms - now_ms)]
+        if stored.newest_ms > now_ms
+        else []
+    )
     if stored.is_newer:
         reason = "a later release has written the metadata log"
         facts.unknown |= dict.fromkeys(("brokers", "partitions", "topic_settings"), reason)
         return
     if not image.brokers:
         return
-    endpoints = {node: next(iter(broker.endpoints.values()), None) for node, broker in image.brokers.items()}
-    facts.brokers = {node: Broker(node, endpoint.host if endpoint else "", endpoint.port if endpoint else 0) for node, endpoint in endpoints.items()}
-    facts.machines = {node: broker.machine for node, broker in image.brokers.items() if isinstance(broker.machine, str)}
+    endpoints = {
+        node: next(iter(broker.endpoints.values()), None) for node, broker in image.brokers.items()
+    }
+    facts.brokers = {
+        node: Broker(node, endpoint.host if endpoint else "", endpoint.port if endpoint else 0)
+        for node, endpoint in endpoints.items()
+    }
+    facts.machines = {
+        node: broker.machine
+        for node, broker in image.brokers.items()
+        if isinstance(broker.machine, str)
+    }
     facts.partitions = [
-        Partition(TopicPartition(name, number), partition.replicas[0], partition.replicas, partition.replicas)
+        Partition(
+            TopicPartition(name, number),
+            partition.replicas[0],
+            partition.replicas,
+            partition.replicas,
+        )
         for name, topic in image.topics.items()
         for number, partition in topic.partitions.items()
         if set(partition.replicas) <= image.brokers.keys()
     ]
     usual = topic_settings(settings, {})
-    facts.topic_settings = {name: topic_settings(settings, own) if (own := image.topic_configs(name)) else usual for name in image.topics}
+    facts.topic_settings = {
+        name: topic_settings(settings, own) if (own := image.topic_configs(name)) else usual
+        for name in image.topics
+    }
 
 
 def topic_settings(settings: Settings, own: Mapping[str, str]) -> dict[str, Setting]:
     config = TopicConfig.resolve(settings, own)
-    return {name: Setting(text_of(getattr(config, KEYS[name].field)) or "", "topic" if name in own else "default") for name in TOPIC_SETTINGS}
+    return {
+        name: Setting(
+            text_of(getattr(config, KEYS[name].field)) or "", "topic" if name in own else "default"
+        )
+        for name in TOPIC_SETTINGS
+    }
 
 
-# --- log directories --------------------------------------------------------------------------------------------------
+# --- log directories ------------------------------------------------------------------------------
 
 
 def conflicts(node: NodeFiles, settings: Settings | None) -> Iterator[Damage]:
@@ -206,54 +331,102 @@ def conflicts(node: NodeFiles, settings: Settings | None) -> Iterator[Damage]:
     expected = None if node.config is None else read_properties(node.config).get("node.id")
     clusters = set()
     node_id = int(expected) if expected is not None and expected.isdecimal() else None
-    damaged = [damage for place in node.directories for damage in damaged_identity_files(place, node_id)]
+    damaged = [
+        damage for place in node.directories for damage in damaged_identity_files(place, node_id)
+    ]
     yield from map(repairable, damaged)
-    rebuilt = {Path(damage.path).parent for damage in damaged if Path(damage.path).name == META_PROPERTIES}
-    lost = [loss for loss in losses([str(place) for place in node.directories], settings) if Path(loss.path) not in rebuilt]
+    rebuilt = {
+        Path(damage.path).parent for damage in damaged if Path(damage.path).name == META_PROPERTIES
+    }
+    lost = [
+        loss
+        for loss in losses([str(place) for place in node.directories], settings)
+        if Path(loss.path) not in rebuilt
+    ]
     for loss in lost:
         yield Damage(loss.text, loss.remedy, loss.command, loss.when, loss.path)
-    if node.config is not None and node.directories and not rebuilt and not any((place / META_PROPERTIES).exists() for place in node.directories):
+    if (
+        node.config is not None
+        and node.directories
+        and not rebuilt
+        and not any((place / META_PROPERTIES).exists() for place in node.directories)
+    ):
         first = node.directories[0]
-        command = shell_command("raftlog", "disk", "accept", *node.directories, "--cluster-id", remembered_cluster_id(node.config) or "CLUSTER_ID")
+        command = shell_command(
+            "raftlog",
+            "disk",
+            "accept",
+            *node.directories,
+            "--cluster-id",
+            remembered_cluster_id(node.config) or "CLUSTER_ID",
+        )
         text = f"the log directory {first} is {'empty' if first.is_dir() else 'missing'}"
         when = "only if the records are lost: the node copies them from other brokers"
-        if settings is not None and [voter.node_id for voter in settings.voters] == [settings.node_id]:
-            when = "only if the disk is lost: this is the only controller, so the cluster starts without topics, and other brokers set theirs aside"
+        if settings is not None and [voter.node_id for voter in settings.voters] == [
+            settings.node_id
+        ]:
+            when = (
+                "only if the disk is lost: this is the only controller, "
+                "so the cluster starts without topics, and other brokers set theirs aside"
+            )
         if first.is_dir() and is_log_directory(first):
             text = f"{first / META_PROPERTIES} is missing, but the directory has logs"
             yield Damage(text, WITHOUT_IDENTITY, path=str(first))
             return
         others = "".join(f" The same holds for {place}." for place in node.directories[1:])
-        yield Damage(text, f"The node does not start without it. Mount its disk.{others}", command, when, str(first))
+        yield Damage(
+            text,
+            f"The node does not start without it. Mount its disk.{others}",
+            command,
+            when,
+            str(first),
+        )
         return
     for place in node.directories:
         if place in rebuilt:
             continue
         if not place.is_dir():
             if all(loss.path != str(place) for loss in lost):
-                yield Damage(f"the log directory {place} is missing", "A disk may not be mounted.", path=str(place))
+                yield Damage(
+                    f"the log directory {place} is missing",
+                    "A disk may not be mounted.",
+                    path=str(place),
+                )
             continue
         try:
             identity = identity_of(place)
         except ValueError as error:
-            yield Damage(f"{place / META_PROPERTIES} is damaged: {error}", WITHOUT_IDENTITY, path=str(place))
+            yield Damage(
+                f"{place / META_PROPERTIES} is damaged: {error}", WITHOUT_IDENTITY, path=str(place)
+            )
             continue
         if identity is not None:
             clusters.add(identity.cluster_id)
             if expected is not None and str(identity.node_id) != expected:
-                text = f"{place} belongs to node {identity.node_id}, and the settings are those of node {expected}"
+                text = (
+                    f"{place} belongs to node {identity.node_id}, "
+                    f"and the settings are those of node {expected}"
+                )
                 yield Damage(text, "The node can't start.", path=str(place))
     if len(clusters) > 1:
-        yield Damage(f"the log directories belong to several clusters: {', '.join(sorted(clusters))}", "The node can't start.", path=str(node.config))
+        yield Damage(
+            f"the log directories belong to several clusters: {', '.join(sorted(clusters))}",
+            "The node can't start.",
+            path=str(node.config),
+        )
 
 
-def directory_of(place: Path, files: Iterable[PartitionFiles], settings: Settings, metadata: StoredMetadata) -> Directory:
+def directory_of(
+    place: Path, files: Iterable[PartitionFiles], settings: Settings, metadata: StoredMetadata
+) -> Directory:
     """The space on the disk of a log directory, and how fast its partitions grow."""
     usual, growth = topic_settings(settings, {}), []
     for each in files:
         if each.size_bytes:
             own = metadata.image.topic_configs(each.topic)
-            growth += growth_of(each, topic_settings(settings, own) if own else usual, now_s=time.time())
+            growth += growth_of(
+                each, topic_settings(settings, own) if own else usual, now_s=time.time()
+            )
     return Directory(
         _owner_of(place, settings),
         "",
@@ -273,8 +446,14 @@ def _owner_of(place: Path, settings: Settings) -> int:
     return settings.node_id if identity is None else identity.node_id
 
 
-def growth_of(files: PartitionFiles, config: Mapping[str, Setting], *, now_s: float) -> list[Growth]:
-    """PURE. The growth of a partition: a segment was written between the last change of the one before and its own."""
+def growth_of(
+    files: PartitionFiles, config: Mapping[str, Setting], *, now_s: float
+) -> list[Growth]:
+    """PURE.
+
+    The growth of a partition: a segment was written between the last change of the one before and
+    its own.
+    """
     written = dict.fromkeys((window_s for window_s, _ in HORIZONS_S), 0.0)
     if not files.segments or "delete" not in config["cleanup.policy"].value:
         return []
@@ -283,41 +462,81 @@ def growth_of(files: PartitionFiles, config: Mapping[str, Setting], *, now_s: fl
         for window_s in written:
             since_s = max(began_s, now_s - window_s)
             if segment.modified_s > since_s:
-                written[window_s] += segment.size_bytes * (segment.modified_s - since_s) / (segment.modified_s - began_s)
+                written[window_s] += (
+                    segment.size_bytes
+                    * (segment.modified_s - since_s)
+                    / (segment.modified_s - began_s)
+                )
         began_s = segment.modified_s
     kept_ms, kept_bytes = kept_on_disk(config)
-    by_time = max(0.0, files.segments[0].modified_s + kept_ms / 1000 - now_s) if kept_ms >= 0 else float("inf")
+    by_time = (
+        max(0.0, files.segments[0].modified_s + kept_ms / 1000 - now_s)
+        if kept_ms >= 0
+        else float("inf")
+    )
     growth = []
     for window_s, size_bytes in written.items():
         pace = size_bytes / window_s
-        by_size = max(0.0, (kept_bytes - files.size_bytes) / pace) if kept_bytes >= 0 and pace else float("inf")
+        by_size = (
+            max(0.0, (kept_bytes - files.size_bytes) / pace)
+            if kept_bytes >= 0 and pace
+            else float("inf")
+        )
         growth.append(Growth(window_s, pace, min(by_time, by_size)))
     return growth
 
 
 def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]:
-    """Report files that belong to another user, are damaged at the end, or belong to partitions that the node no longer has."""
+    """Report files that belong to another user, are damaged at the end, or belong to partitions
+    that the node no longer has.
+    """
     owner, group = (found := place.stat()).st_uid, found.st_gid
-    if owner == 0:  # A mount point, such as a volume in Kubernetes, can belong to root and be writable for the node's group.
+    # A mount point, such as a volume in Kubernetes, can belong to root and be writable for the
+    # node's group.
+    if owner == 0:
         with contextlib.suppress(OSError):
             owner = (place / META_PROPERTIES).stat().st_uid
     stray = [each for each in files if each.is_stray]
     foreign = [each.name for each in files if each.owner != owner]
-    damaged = [each for each in files if not each.is_stray and each.segments and is_damaged(each.segments[-1])]
+    damaged = [
+        each
+        for each in files
+        if not each.is_stray and each.segments and is_damaged(each.segments[-1])
+    ]
     if foreign:
-        text = f"{some(foreign, 'partition')} in {place} {verb(len(foreign), 'belongs', 'belong')} to another user than the directory"
-        meaning = "The node was started once as another user. It may not be able to open these files as its own."
-        yield Damage(text, meaning, shell_command("chown", "-R", f"{owner}:{group}", names=[place]), path=str(place))
+        text = (
+            f"{some(foreign, 'partition')} in {place} {verb(len(foreign), 'belongs', 'belong')} "
+            "to another user than the directory"
+        )
+        meaning = (
+            "The node was started once as another user. "
+            "It may not be able to open these files as its own."
+        )
+        yield Damage(
+            text,
+            meaning,
+            shell_command("chown", "-R", f"{owner}:{group}", names=[place]),
+            path=str(place),
+        )
     if damaged:
-        text = f"the end of {some([each.name for each in damaged], 'partition')} in {place} is damaged"
-        meaning = "A start cuts off a write that a crash has torn. Other damage is repaired from an intact copy, if there is one. Keep the files."
+        text = (
+            f"the end of {some([each.name for each in damaged], 'partition')} in {place} is damaged"
+        )
+        meaning = (
+            "A start cuts off a write that a crash has torn. "
+            "Other damage is repaired from an intact copy, if there is one. Keep the files."
+        )
         command = shell_command("raftlog", "log", "dump", names=[damaged[0].segments[-1].path])
         yield Damage(text, meaning, command, "shows where", str(place), is_problem=False)
     if stray:
         size = size_text(sum(each.size_bytes for each in stray))
         text = (
-            f"{some([each.name for each in stray], 'partition')} in {place} with {size} no longer {verb(len(stray), 'belongs', 'belong')} to the node"
+            f"{some([each.name for each in stray], 'partition')} in {place} with {size} no longer "
+            f"{verb(len(stray), 'belongs', 'belong')} to the node"
         )
-        meaning = "The cluster does not use these files. They may be the only copy of a lost topic: move them to another disk if you need the space."
+        meaning = (
+            "The cluster does not use these files. They may be the only copy of a lost topic: "
+            "move them to another disk if you need the space."
+        )
         command = shell_command("raftlog", "log", "dump", names=[stray[0].path])
         yield Damage(text, meaning, command, "shows the records", str(place), is_problem=False)

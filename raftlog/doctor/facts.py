@@ -1,6 +1,9 @@
-"""What is known about a cluster. The checks get nothing else, so they can be tried with values of any kind.
+"""What is known about a cluster.
 
-A part that could not be found out is None. Times are in ms, by the clock of this machine unless they say otherwise.
+The checks get nothing else, so they can be tried with values of any kind.
+
+A part that could not be found out is None. Times are in ms, by the clock of this machine unless
+they say otherwise.
 """
 
 from __future__ import annotations
@@ -35,7 +38,10 @@ class Broker(NamedTuple):
 
 
 class Partition(NamedTuple):
-    """One partition. `offline` are the replicas that can't work, `adding` those that a move has not filled yet."""
+    """One partition.
+
+    `offline` are the replicas that can't work, `adding` those that a move has not filled yet.
+    """
 
     name: TopicPartition
     leader: int
@@ -49,7 +55,9 @@ class Partition(NamedTuple):
     @property
     def missing(self) -> tuple[int, ...]:
         """The replicas that should be in sync, but are not."""
-        return tuple(node for node in self.replicas if node not in self.isr and node not in self.adding)
+        return tuple(
+            node for node in self.replicas if node not in self.isr and node not in self.adding
+        )
 
 
 class Setting(NamedTuple):
@@ -61,7 +69,10 @@ class Setting(NamedTuple):
 
 
 class Voter(NamedTuple):
-    """A controller, as the active one sees it. None if it has not heard of it since it was elected."""
+    """A controller, as the active one sees it.
+
+    None if it has not heard of it since it was elected.
+    """
 
     node_id: int
     silent_ms: int | None = 0
@@ -76,7 +87,9 @@ class Quorum(NamedTuple):
 
 
 class Growth(NamedTuple):
-    """How fast some files grow, on average over `window_s`, and for how long they will: then retention deletes as much as is written."""
+    """How fast some files grow, on average over `window_s`, and for how long they will: then
+    retention deletes as much as is written.
+    """
 
     window_s: float
     bytes_per_s: float
@@ -84,7 +97,11 @@ class Growth(NamedTuple):
 
 
 class Directory(NamedTuple):
-    """A log directory. `host` is the name of its machine if the broker has one. Sizes are None if the broker does not tell them."""
+    """A log directory.
+
+    `host` is the name of its machine if the broker has one. Sizes are None if the broker does not
+    tell them.
+    """
 
     broker: int
     host: str
@@ -97,10 +114,12 @@ class Directory(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """What a group with members has read of one partition. The last two are the first offsets of records younger than FAR_BEHIND_MS, and
-    younger than the part of the retention after which records are in danger. None: not known, or nothing is deleted.
+    """What a group with members has read of one partition. The last two are the first offsets of
+    records younger than FAR_BEHIND_MS, and younger than the part of the retention after which
+    records are in danger. None: not known, or nothing is deleted.
 
-    For a share group, `committed` is the first record that it has not finished, and `finished` counts those after it that it has.
+    For a share group, `committed` is the first record that it has not finished, and `finished`
+    counts those after it that it has.
     """
 
     group: str
@@ -154,7 +173,10 @@ class Scrubs(NamedTuple):
 
 
 class SetAside(NamedTuple):
-    """What a broker has set aside. `host` is empty for this machine. `options` tell a command where the cluster is."""
+    """What a broker has set aside.
+
+    `host` is empty for this machine. `options` tell a command where the cluster is.
+    """
 
     broker: int
     host: str
@@ -169,7 +191,8 @@ class Facts:
     is_raftlog: bool = True
     asked: Sequence[str] = ()
     brokers: Mapping[int, Broker] | None = None
-    machines: Mapping[int, str] = field(default_factory=dict)  # The machine of each broker that names one.
+    # The machine of each broker that names one.
+    machines: Mapping[int, str] = field(default_factory=dict)
     partitions: Sequence[Partition] | None = None
     quorum: Quorum | None = None
     broker_settings: Mapping[int, Mapping[str, Setting]] | None = None
@@ -177,18 +200,23 @@ class Facts:
     directories: Sequence[Directory] | None = None
     health: Mapping[int, HealthReport] | None = None  # By the brokers that report it.
     readings: Sequence[Reading] | None = None
-    rebalances: Mapping[str, Sequence[int]] | None = None  # When each group has rebalanced lately, oldest first.
+    # When each group has rebalanced lately, oldest first.
+    rebalances: Mapping[str, Sequence[int]] | None = None
     clocks: Sequence[Clock] | None = None
-    clock_reports: Mapping[int, ClockReport] | None = None  # By the brokers that compare their clocks.
+    # By the brokers that compare their clocks.
+    clock_reports: Mapping[int, ClockReport] | None = None
     transactions: Sequence[OpenTransaction] | None = None
     damages: Sequence[Damage] | None = None
     scrubs: Scrubs | None = None
     notes: list[str] = field(default_factory=list)  # How much of a node's files was read.
     set_aside: Sequence[SetAside] | None = None
-    archives: Mapping[int, ArchiveReport | None] | None = None  # By the brokers that answer. None for one without an archive.
-    failed_stores: Mapping[int, Answer] | None = None  # These brokers could not confirm the archive just now.
+    # By the brokers that answer. None for one without an archive.
+    archives: Mapping[int, ArchiveReport | None] | None = None
+    # These brokers could not confirm the archive just now.
+    failed_stores: Mapping[int, Answer] | None = None
     stored_archive_url: str = ""  # From the files of a node.
-    schema_acls: Sequence[Acl] | None = None  # Those that apply to the registry's topic. Empty if it is missing, or the cluster has no ACLs.
+    # Those that apply to the registry's topic. Empty if it is missing, or the cluster has no ACLs.
+    schema_acls: Sequence[Acl] | None = None
     address_damages: Sequence[Damage] = ()  # Faults in the addresses and certificates of nodes.
     unknown: dict[str, str] = field(default_factory=dict)  # Why a part is None.
 
@@ -197,11 +225,17 @@ class Facts:
         return {node for node, broker in (self.brokers or {}).items() if not broker.is_fenced}
 
     def machine_of(self, node: int) -> str | int:
-        """The name of a broker's machine. A broker that names none counts as a machine of its own: this is its id."""
+        """The name of a broker's machine.
+
+        A broker that names none counts as a machine of its own: this is its id.
+        """
         return self.machines.get(node, node)
 
     def machine_count(self, nodes: Iterable[int]) -> int:
-        """The number of machines of these brokers. A partition can have that many replicas on them."""
+        """The number of machines of these brokers.
+
+        A partition can have that many replicas on them.
+        """
         return len(set(map(self.machine_of, nodes)))
 
     def topic_setting(self, topic: str, name: str) -> str | None:

@@ -13,7 +13,10 @@ NAMED_MAX: Final = 3  # More names do not help a reader. JSON has all of them.
 
 
 class Level(enum.StrEnum):
-    """A problem does harm now, or will after one more failure. A warning will do harm later, or only in some cases."""
+    """A problem does harm now, or will after one more failure.
+
+    A warning will do harm later, or only in some cases.
+    """
 
     PROBLEM = "problem"
     WARNING = "warning"
@@ -21,7 +24,10 @@ class Level(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Fix:
-    """A shell command that fixes a finding, or shows more. `when` says in which case or where to run it. Replace the words in capitals."""
+    """A shell command that fixes a finding, or shows more.
+
+    `when` says in which case or where to run it. Replace the words in capitals.
+    """
 
     command: str
     when: str = ""
@@ -29,9 +35,13 @@ class Fix:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that is wrong. `text` says what, `meaning` says why it matters, and `check` is the name of the check that found it.
+    """Something that is wrong.
 
-    `subjects` names all that is affected, such as `orders-0` or `broker 2`. `is_cause` is True if it explains other findings.
+    `text` says what, `meaning` says why it matters, and `check` is the name of the check that found
+    it.
+
+    `subjects` names all that is affected, such as `orders-0` or `broker 2`. `is_cause` is True if
+    it explains other findings.
     """
 
     level: Level
@@ -56,9 +66,12 @@ class SkippedCheck:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The findings, with problems first, and the checks that could not be made. Iteration, `len` and `bool` refer to the findings.
+    """The findings, with problems first, and the checks that could not be made.
 
-    `notes` are figures that are worth knowing even if nothing is wrong, such as how much the archive lacks.
+    Iteration, `len` and `bool` refer to the findings.
+
+    `notes` are figures that are worth knowing even if nothing is wrong, such as how much the
+    archive lacks.
     """
 
     findings: tuple[Finding, ...]
@@ -73,7 +86,10 @@ class Diagnosis:
 
 
 def listed(names: Iterable[object], noun: str = "") -> str:
-    """Return `a`, `a and b` or `a, b, c and 12 more`. The noun comes first, in the plural if there are several."""
+    """Return `a`, `a and b` or `a, b, c and 12 more`.
+
+    The noun comes first, in the plural if there are several.
+    """
     found = list(map(str, names))
     if len(found) > NAMED_MAX + 1:
         found = [*found[:NAMED_MAX], f"{len(found) - NAMED_MAX:,} more"]
@@ -83,7 +99,11 @@ def listed(names: Iterable[object], noun: str = "") -> str:
 
 def some(names: Sequence[object], noun: str) -> str:
     """Return `topic a`, or `12 topics (a, b, c and 9 more)`."""
-    return f"{noun} {names[0]}" if len(names) == 1 else f"{counted(len(names), noun)} ({listed(names)})"
+    return (
+        f"{noun} {names[0]}"
+        if len(names) == 1
+        else f"{counted(len(names), noun)} ({listed(names)})"
+    )
 
 
 def verb(count: int, one: str, several: str) -> str:

@@ -1,4 +1,7 @@
-"""Asks a cluster for what the checks need, with few requests. One that fails costs only the checks that need it."""
+"""Asks a cluster for what the checks need, with few requests.
+
+One that fails costs only the checks that need it.
+"""
 
 from __future__ import annotations
 
@@ -14,20 +17,37 @@ from raftlog.admin.acls import Acl, AclAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.archive import archive_reports, failed_stores
 from raftlog.admin.queries.cluster import machines_of, registered_brokers
-from raftlog.admin.queries.configs import BROKER, SOURCES, TOPIC, Resource, describe_configs, describe_several
+from raftlog.admin.queries.configs import (
+    BROKER,
+    SOURCES,
+    TOPIC,
+    Resource,
+    describe_configs,
+    describe_several,
+)
 from raftlog.admin.queries.log_dirs import directories_of
 from raftlog.admin.queries.partitions import partitions_in
 from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.admin.queries.reassignments import list_ongoing
 from raftlog.admin.queries.scrubs import scrub_reports
 from raftlog.admin.queries.topics import describe_topics
-from raftlog.admin.queries.transactions import describe_transaction, list_transactions, open_transactions, owners_of
+from raftlog.admin.queries.transactions import (
+    describe_transaction,
+    list_transactions,
+    open_transactions,
+    owners_of,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.client.wire import WireClient
 from raftlog.errors import RaftlogError
-from raftlog.ids import GROUP_METADATA_TOPIC, MACHINE_SETTING, TRANSACTION_STATE_TOPIC, TopicPartition
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    MACHINE_SETTING,
+    TRANSACTION_STATE_TOPIC,
+    TopicPartition,
+)
 
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
@@ -36,22 +56,37 @@ from .checks.schemas import TOPIC as SCHEMAS_TOPIC
 from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
 from .clocks import clock_reports
-from .facts import Broker, Clock, Directory, Facts, OpenTransaction, Partition, Quorum, Scrubs, Setting, Voter
+from .facts import (
+    Broker,
+    Clock,
+    Directory,
+    Facts,
+    OpenTransaction,
+    Partition,
+    Quorum,
+    Scrubs,
+    Setting,
+    Voter,
+)
 from .growth import growth_of_replicas, largest_topic
 from .health import health_reports
 from .reading import active_groups, readings_of, rebalances_of
 
-PROBE_SHARE: Final = 0.4  # The share of the time-out to wait for a broker that hangs. It is then left out, so that it costs this only once.
+# The share of the time-out to wait for a broker that hangs. It is then left out, so that it costs
+# this only once.
+PROBE_SHARE: Final = 0.4
 PROBES_MAX: Final = 32
 CONTROLLER_SHARE: Final = 0.6  # The same for the active controller. Longer than an election.
 RETRY_S: Final = 0.5  # What has no leader now is a finding, and not worth a longer wait.
 TOPICS_PER_REQUEST_MAX: Final = 1000
-NEW_LEADER_S: Final = 1.0  # After this time, the active controller has heard of all voters that work.
+# After this time, the active controller has heard of all voters that work.
+NEW_LEADER_S: Final = 1.0
 HANGING_MS_MIN: Final = 900_000  # As in `raftlog transactions find-hanging`.
 PARTITIONS_SEARCHED_MAX: Final = 20_000  # For hanging transactions.
 DESCRIBED_MAX: Final = 50
 RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
-NO_CONTROLLER_CODES: Final = frozenset({5, 6, 7, 15, 41})  # No leader, not the leader, timed out, no coordinator, not the controller.
+# No leader, not the leader, timed out, no coordinator, not the controller.
+NO_CONTROLLER_CODES: Final = frozenset({5, 6, 7, 15, 41})
 NO_QUORUM: Final = Quorum(-1, ())
 THROTTLE: Final = "follower.replication.throttled.rate"
 
@@ -82,17 +117,27 @@ class Look(NamedTuple):
 
 
 def gather(session: Session) -> Facts:
-    """Ask a cluster for all facts. Raises Unreachable, and ClientError if it does not even tell its brokers."""
+    """Ask a cluster for all facts.
+
+    Raises Unreachable, and ClientError if it does not even tell its brokers.
+    """
     servers = [(server.host, server.port) for server in session.servers]
     silences = probe(session, servers) if len(servers) > 1 else {}
-    answering = next((f"{host}:{port}" for (host, port), silence in silences.items() if silence is None), session.bootstrap_servers)
+    answering = next(
+        (f"{host}:{port}" for (host, port), silence in silences.items() if silence is None),
+        session.bootstrap_servers,
+    )
     session = replace(session, bootstrap_servers=answering)
     facts = Facts(asked=[address_of(host) for host, _ in servers])
     brokers = AnsweringBrokers(session)
     with brokers:
         look = Look(session, brokers, facts, brokers.retry(brokers.metadata))
         facts.brokers = brokers_of(look, silences)
-        brokers.silent = {node for node, broker in facts.brokers.items() if broker.is_fenced or broker.silence is not None}
+        brokers.silent = {
+            node
+            for node, broker in facts.brokers.items()
+            if broker.is_fenced or broker.silence is not None
+        }
         brokers.retry_s = RETRY_S
         for part, ask in PARTS.items():
             try:
@@ -112,7 +157,9 @@ def address_of(host: str) -> str:
         return host
 
 
-def probe(session: Session, servers: Sequence[tuple[str, int]]) -> dict[tuple[str, int], str | None]:
+def probe(
+    session: Session, servers: Sequence[tuple[str, int]]
+) -> dict[tuple[str, int], str | None]:
     """Return why each server does not answer this machine, None if it does."""
 
     def ask(server: tuple[str, int]) -> str | None:
@@ -133,18 +180,29 @@ def probe(session: Session, servers: Sequence[tuple[str, int]]) -> dict[tuple[st
 
 
 def brokers_of(look: Look, silences: Mapping[tuple[str, int], str | None]) -> dict[int, Broker]:
-    """All registered brokers. Clusters that do not tell those that are down have only the others. `silences` are those of servers that
-    were already probed.
+    """All registered brokers. Clusters that do not tell those that are down have only the others.
+    `silences` are those of servers that were already probed.
     """
     try:
-        found = [Broker(one.broker_id, one.host, one.port, getattr(one, "is_fenced", False)) for one in registered_brokers(look.brokers)]
+        found = [
+            Broker(one.broker_id, one.host, one.port, getattr(one, "is_fenced", False))
+            for one in registered_brokers(look.brokers)
+        ]
     except ClientError:
         found = [Broker(one.node_id, one.host, one.port) for one in look.metadata.brokers]
     live = {one.node_id for one in look.metadata.brokers}
-    found = [broker._replace(is_fenced=broker.is_fenced or broker.node_id not in live) for broker in found]
+    found = [
+        broker._replace(is_fenced=broker.is_fenced or broker.node_id not in live)
+        for broker in found
+    ]
     new = {(broker.host, broker.port) for broker in found if not broker.is_fenced} - silences.keys()
     known = {**silences, **probe(look.session, sorted(new))}
-    return {broker.node_id: broker if broker.is_fenced else broker._replace(silence=known[broker.host, broker.port]) for broker in found}
+    return {
+        broker.node_id: broker
+        if broker.is_fenced
+        else broker._replace(silence=known[broker.host, broker.port])
+        for broker in found
+    }
 
 
 def with_eligible(look: Look, partitions: list[Partition]) -> list[Partition]:
@@ -154,8 +212,15 @@ def with_eligible(look: Look, partitions: list[Partition]) -> list[Partition]:
         topics = describe_topics(look.brokers, names) if names else {}
     except ClientError:
         return partitions
-    items = dict(partitions_in(topic for topic in topics.values() if not isinstance(topic, ClientError)))
-    return [each._replace(elr=tuple(getattr(items.get(each.name), "eligible_leader_replicas", None) or ())) for each in partitions]
+    items = dict(
+        partitions_in(topic for topic in topics.values() if not isinstance(topic, ClientError))
+    )
+    return [
+        each._replace(
+            elr=tuple(getattr(items.get(each.name), "eligible_leader_replicas", None) or ())
+        )
+        for each in partitions
+    ]
 
 
 def partitions_of(look: Look) -> list[Partition]:
@@ -172,17 +237,28 @@ def partitions_of(look: Look) -> list[Partition]:
         for item in topic.partitions
     )
     found = with_eligible(look, found)
-    if all(len(partition.isr) == len(partition.replicas) for partition in found) or (look.facts.quorum or NO_QUORUM).leader < 0:
+    if (
+        all(len(partition.isr) == len(partition.replicas) for partition in found)
+        or (look.facts.quorum or NO_QUORUM).leader < 0
+    ):
         return found
     try:
         moves = list_ongoing(look.brokers)
     except ClientError:
         return found
-    return [partition._replace(adding=moves[partition.name].adding) if partition.name in moves else partition for partition in found]
+    return [
+        partition._replace(adding=moves[partition.name].adding)
+        if partition.name in moves
+        else partition
+        for partition in found
+    ]
 
 
 def quorum_of(look: Look) -> Quorum:
-    """The state of the metadata quorum, and the clock of its leader. Looks again if a voter seems to be missing: the leader may be new."""
+    """The state of the metadata quorum, and the clock of its leader.
+
+    Looks again if a voter seems to be missing: the leader may be new.
+    """
     quorum = _ask_quorum(look)
     if any(voter.silent_ms is None or voter.silent_ms > SILENT_MS_MAX for voter in quorum.voters):
         time.sleep(NEW_LEADER_S)
@@ -193,7 +269,11 @@ def quorum_of(look: Look) -> Quorum:
 def _ask_quorum(look: Look) -> Quorum:
     asked_ms = now_ms()
     try:
-        with WireClient(*look.session.reach(), timeout_s=look.session.timeout_s * CONTROLLER_SHARE, login=look.session.login) as client:
+        with WireClient(
+            *look.session.reach(),
+            timeout_s=look.session.timeout_s * CONTROLLER_SHARE,
+            login=look.session.login,
+        ) as client:
             answer = describe_quorum(client)
     except Refused as problem:
         if problem.code in NO_CONTROLLER_CODES:
@@ -208,39 +288,75 @@ def _ask_quorum(look: Look) -> Quorum:
 
 
 def read_quorum(answer: Any, *, asked_ms: int, answered_ms: int) -> tuple[Quorum, int | None]:
-    """PURE. Return what DescribeQuorum says, and how far the leader's clock is ahead of this machine's, by which the other times are given.
+    """PURE.
 
-    The clock is known because the leader's own entry has its present time. Before Kafka 3.3, there are no times.
+    Return what DescribeQuorum says, and how far the leader's clock is ahead of this machine's, by
+    which the other times are given.
+
+    The clock is known because the leader's own entry has its present time. Before Kafka 3.3, there
+    are no times.
     """
-    leader_ms: int = next((getattr(voter, "last_fetch_timestamp", -1) for voter in answer.current_voters if voter.replica_id == answer.leader_id), -1)
+    leader_ms: int = next(
+        (
+            getattr(voter, "last_fetch_timestamp", -1)
+            for voter in answer.current_voters
+            if voter.replica_id == answer.leader_id
+        ),
+        -1,
+    )
     if leader_ms < 0:
-        return Quorum(answer.leader_id, tuple(Voter(voter.replica_id) for voter in answer.current_voters)), None
+        return Quorum(
+            answer.leader_id, tuple(Voter(voter.replica_id) for voter in answer.current_voters)
+        ), None
 
     def ago(timestamp_ms: int) -> int | None:
         return max(0, leader_ms - timestamp_ms) if timestamp_ms >= 0 else None
 
-    voters = (Voter(voter.replica_id, ago(voter.last_fetch_timestamp), ago(voter.last_caught_up_timestamp)) for voter in answer.current_voters)
-    return Quorum(answer.leader_id, tuple(voters)), max(0, leader_ms - answered_ms) or min(0, leader_ms - asked_ms)
+    voters = (
+        Voter(
+            voter.replica_id, ago(voter.last_fetch_timestamp), ago(voter.last_caught_up_timestamp)
+        )
+        for voter in answer.current_voters
+    )
+    return Quorum(answer.leader_id, tuple(voters)), max(0, leader_ms - answered_ms) or min(
+        0, leader_ms - asked_ms
+    )
 
 
 def broker_settings_of(look: Look) -> dict[int, dict[str, Setting]]:
     names = (*SHARED_SETTINGS, THROTTLE, MACHINE_SETTING, RAFTLOG_ONLY)
-    found = {node: settings_of(describe_configs(look.brokers, Resource(BROKER, str(node)), names)) for node in look.brokers.node_ids()}
-    look.facts.is_raftlog = not found or any(RAFTLOG_ONLY in settings for settings in found.values())
-    named = {node: settings[MACHINE_SETTING].value for node, settings in found.items() if MACHINE_SETTING in settings}
+    found = {
+        node: settings_of(describe_configs(look.brokers, Resource(BROKER, str(node)), names))
+        for node in look.brokers.node_ids()
+    }
+    look.facts.is_raftlog = not found or any(
+        RAFTLOG_ONLY in settings for settings in found.values()
+    )
+    named = {
+        node: settings[MACHINE_SETTING].value
+        for node, settings in found.items()
+        if MACHINE_SETTING in settings
+    }
     down = machines_of(look.brokers, (look.facts.brokers or {}).keys() - found.keys(), asked=found)
     look.facts.machines = down | {node: name for node, name in named.items() if name}
     return found
 
 
 def topic_settings_of(look: Look) -> dict[str, dict[str, Setting]]:
-    """The settings of all topics, without those that this user may not see. Raises ClientError if it may not see any."""
+    """The settings of all topics, without those that this user may not see.
+
+    Raises ClientError if it may not see any.
+    """
     names = [topic.name for topic in look.metadata.topics]
     found: dict[str, dict[str, Setting]] = {}
     problem: ClientError | None = None
     for first in range(0, len(names), TOPICS_PER_REQUEST_MAX):
-        resources = [Resource(TOPIC, name) for name in names[first : first + TOPICS_PER_REQUEST_MAX]]
-        for resource, configs in describe_several(look.brokers, resources, TOPIC_SETTINGS, with_synonyms=False).items():
+        resources = [
+            Resource(TOPIC, name) for name in names[first : first + TOPICS_PER_REQUEST_MAX]
+        ]
+        for resource, configs in describe_several(
+            look.brokers, resources, TOPIC_SETTINGS, with_synonyms=False
+        ).items():
             if isinstance(configs, ClientError):
                 problem = configs
             else:
@@ -251,12 +367,21 @@ def topic_settings_of(look: Look) -> dict[str, dict[str, Setting]]:
 
 
 def settings_of(configs: Iterable[Any]) -> dict[str, Setting]:
-    return {config.name: Setting(config.value or "", SOURCES.get(config.config_source, ""), config.read_only) for config in configs}
+    return {
+        config.name: Setting(
+            config.value or "", SOURCES.get(config.config_source, ""), config.read_only
+        )
+        for config in configs
+    }
 
 
 def log_directories_of(look: Look) -> list[Directory]:
-    """The log directories of all brokers that answer, with the growth of the largest partitions in them."""
-    rows = [row for node in look.brokers.node_ids() for row in directories_of(look.brokers, node, None)]
+    """The log directories of all brokers that answer, with the growth of the largest partitions in
+    them.
+    """
+    rows = [
+        row for node in look.brokers.node_ids() for row in directories_of(look.brokers, node, None)
+    ]
     growth = growth_of_replicas(look.brokers, rows, look.facts, now_ms=now_ms())
     return [
         Directory(
@@ -266,7 +391,11 @@ def log_directories_of(look: Look) -> list[Directory]:
             row.error,
             row.total_bytes,
             row.free_bytes,
-            tuple(each for item in row.replicas for each in growth.get((row.broker, item.topic, item.partition), ())),
+            tuple(
+                each
+                for item in row.replicas
+                for each in growth.get((row.broker, item.topic, item.partition), ())
+            ),
             largest_topic((item.topic, item.size_bytes) for item in row.replicas),
         )
         for row in rows
@@ -288,16 +417,36 @@ def transactions_of(look: Look) -> list[OpenTransaction]:
     for listed in ongoing[:DESCRIBED_MAX]:
         with contextlib.suppress(Refused):  # It has ended.
             started_ms = describe_transaction(brokers, listed.transactional_id).started_ms
-            found.append(OpenTransaction(listed.transactional_id, 0 if started_ms is None else now_ms() - started_ms))
-    partitions = [partition.name for partition in look.facts.partitions or () if partition.leader >= 0 and partition.leader not in brokers.silent]
+            found.append(
+                OpenTransaction(
+                    listed.transactional_id, 0 if started_ms is None else now_ms() - started_ms
+                )
+            )
+    partitions = [
+        partition.name
+        for partition in look.facts.partitions or ()
+        if partition.leader >= 0 and partition.leader not in brokers.silent
+    ]
     if len(partitions) > PARTITIONS_SEARCHED_MAX:
-        look.facts.unknown["transactions"] = f"{len(partitions):,} partitions take long to search: raftlog transactions find-hanging does it"
+        look.facts.unknown["transactions"] = (
+            f"{len(partitions):,} partitions take long to search: "
+            "raftlog transactions find-hanging does it"
+        )
         return found
-    opened = [one for each in open_transactions(brokers, partitions).values() if not isinstance(each, ClientError) for one in each]
+    opened = [
+        one
+        for each in open_transactions(brokers, partitions).values()
+        if not isinstance(each, ClientError)
+        for one in each
+    ]
     old = [one for one in opened if now_ms() - one.last_timestamp_ms > HANGING_MS_MIN]
     known = owners_of(brokers, old)
     return found + [
-        OpenTransaction(str(one.partition), now_ms() - one.last_timestamp_ms, one.start_offset, is_known=False) for one in old if one not in known
+        OpenTransaction(
+            str(one.partition), now_ms() - one.last_timestamp_ms, one.start_offset, is_known=False
+        )
+        for one in old
+        if one not in known
     ]
 
 
@@ -322,13 +471,21 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "archives": lambda look: archive_reports(look.brokers) if look.facts.is_raftlog else {},
     "failed_stores": lambda look: failed_stores(look.brokers, look.facts.archives or {}),
     "health": lambda look: health_reports(look.brokers) if look.facts.is_raftlog else {},
-    "clock_reports": lambda look: clock_reports(look.brokers, look.facts, now_ms=now_ms) if look.facts.is_raftlog else {},
-    "scrubs": lambda look: Scrubs(scrub_reports(look.brokers) if look.facts.is_raftlog else {}, now_ms()),
+    "clock_reports": lambda look: (
+        clock_reports(look.brokers, look.facts, now_ms=now_ms) if look.facts.is_raftlog else {}
+    ),
+    "scrubs": lambda look: Scrubs(
+        scrub_reports(look.brokers) if look.facts.is_raftlog else {}, now_ms()
+    ),
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,
-    "readings": lambda look: readings_of(look.brokers, groups_of(look), look.facts, now_ms=now_ms()),
-    "rebalances": lambda look: rebalances_of(look.brokers, groups_of(look), look.facts, now_ms=now_ms()),
+    "readings": lambda look: readings_of(
+        look.brokers, groups_of(look), look.facts, now_ms=now_ms()
+    ),
+    "rebalances": lambda look: rebalances_of(
+        look.brokers, groups_of(look), look.facts, now_ms=now_ms()
+    ),
 }
 
 

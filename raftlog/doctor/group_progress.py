@@ -19,7 +19,9 @@ from .findings import listed, some
 from .pace import Pace, PaceMeter
 
 STUCK_S: Final = 15.0  # Longer than consumers need between two commits.
-REBALANCING: Final = frozenset({"preparing rebalance", "completing rebalance", "assigning", "reconciling"})
+REBALANCING: Final = frozenset(
+    {"preparing rebalance", "completing rebalance", "assigning", "reconciling"}
+)
 NAMES_SHOWN_MAX: Final = 5
 RESTARTS_MIN: Final = 2  # One may be a new version of the program.
 RESTARTS_KEPT_MAX: Final = 100
@@ -33,7 +35,8 @@ StableEnds: TypeAlias = Callable[[Sequence[TopicPartition]], Mapping[TopicPartit
 class LagReason:
     """Why a group lags, and what helps.
 
-    `next_records` has the partitions and offsets at which the group is stuck. `is_transaction` is True if an open transaction stops it.
+    `next_records` has the partitions and offsets at which the group is stuck. `is_transaction` is
+    True if an open transaction stops it.
     """
 
     text: str
@@ -44,7 +47,10 @@ class LagReason:
 
 @dataclass(frozen=True)
 class GroupProgress:
-    """A group, how fast it reads, and why it lags. `reasons` is empty if it has no lag, is catching up, or was not watched long enough."""
+    """A group, how fast it reads, and why it lags.
+
+    `reasons` is empty if it has no lag, is catching up, or was not watched long enough.
+    """
 
     group: GroupDescription
     pace: Pace
@@ -52,20 +58,29 @@ class GroupProgress:
 
 
 class Still(NamedTuple):
-    """For how long a group has committed nothing in a partition, and how many of its members were replaced in that time."""
+    """For how long a group has committed nothing in a partition, and how many of its members were
+    replaced in that time.
+    """
 
     seconds: float
     restarts: int
 
 
-def stable_ends(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
+def stable_ends(
+    brokers: Brokers, partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, int]:
     """Return the ends of partitions before their first open transaction. Raises ClientError."""
     return known_offsets(brokers, partitions, LATEST, is_committed=True)
 
 
 def reader_of(partition: GroupPartition) -> str | None:
-    """Return the client ids of the members that read a partition, or a member id if they have none. None means that nobody reads it."""
-    return ", ".join(member.client_id for member in partition.members) or next((member.member_id for member in partition.members), None)
+    """Return the client ids of the members that read a partition, or a member id if they have none.
+
+    None means that nobody reads it.
+    """
+    return ", ".join(member.client_id for member in partition.members) or next(
+        (member.member_id for member in partition.members), None
+    )
 
 
 class GroupWatch:
@@ -74,29 +89,46 @@ class GroupWatch:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._pace = PaceMeter(clock)
-        self._since: dict[TopicPartition, tuple[int | None, float]] = {}  # The committed offset, and since when it has not changed.
+        # The committed offset, and since when it has not changed.
+        self._since: dict[TopicPartition, tuple[int | None, float]] = {}
         self._started_s = clock()
         self._members: frozenset[str] | None = None
         self._ended = 0  # Members that were not replaced yet.
         self._restarts_s: deque[float] = deque(maxlen=RESTARTS_KEPT_MAX)
 
     def sample(self, group: GroupDescription, ends_of: StableEnds) -> GroupProgress:
-        """Add a description of the group. `ends_of` works like `stable_ends`, and is called only for partitions in which a member is stuck."""
+        """Add a description of the group.
+
+        `ends_of` works like `stable_ends`, and is called only for partitions in which a member is
+        stuck.
+        """
         now_s = self._clock()
-        since = {TopicPartition(each.topic, each.partition): each.committed for each in group.partitions}
+        since = {
+            TopicPartition(each.topic, each.partition): each.committed for each in group.partitions
+        }
         self._since = {
-            key: self._since[key] if key in self._since and self._since[key][0] == committed else (committed, now_s)
+            key: self._since[key]
+            if key in self._since and self._since[key][0] == committed
+            else (committed, now_s)
             for key, committed in since.items()
         }
         pace = self._pace.sample(group.partitions)
         self._count_restarts(group, now_s)
-        still = {key: Still(now_s - since_s, sum(at_s > since_s for at_s in self._restarts_s)) for key, (_, since_s) in self._since.items()}
+        still = {
+            key: Still(now_s - since_s, sum(at_s > since_s for at_s in self._restarts_s))
+            for key, (_, since_s) in self._since.items()
+        }
         is_certain = now_s - self._started_s >= STUCK_S
-        found = reasons(group, pace if is_certain else Pace(), still, ends_of) if group.lag_max else ()
+        found = (
+            reasons(group, pace if is_certain else Pace(), still, ends_of) if group.lag_max else ()
+        )
         return GroupProgress(group, pace, tuple(found))
 
     def _count_restarts(self, group: GroupDescription, now_s: float) -> None:
-        """A program that starts again is a new member. The old one may leave later, when its session ends."""
+        """A program that starts again is a new member.
+
+        The old one may leave later, when its session ends.
+        """
         members = frozenset(member.member_id for member in group.members)
         before = members if self._members is None else self._members
         self._ended += len(before - members)
@@ -106,16 +138,25 @@ class GroupWatch:
         self._members = members
 
 
-def reasons(group: GroupDescription, pace: Pace, still: Mapping[TopicPartition, Still], ends_of: StableEnds) -> Iterator[LagReason]:
-    """Yield why a group lags. `still` says for how long the committed offset of each partition has not changed."""
-    behind = {TopicPartition(row.topic, row.partition): row for row in group.partitions if row.lag_max}
+def reasons(
+    group: GroupDescription, pace: Pace, still: Mapping[TopicPartition, Still], ends_of: StableEnds
+) -> Iterator[LagReason]:
+    """Yield why a group lags.
+
+    `still` says for how long the committed offset of each partition has not changed.
+    """
+    behind = {
+        TopicPartition(row.topic, row.partition): row for row in group.partitions if row.lag_max
+    }
     times = max((still[key].restarts for key in behind), default=0)
     if times >= RESTARTS_MIN:
-        failing = [key for key in behind if still[key].restarts == times]  # In the others, it has committed since then.
+        # In the others, it has committed since then.
+        failing = [key for key in behind if still[key].restarts == times]
         clients = {member.client_id for member in group.members}
         for_s = max(still[key].seconds for key in failing)
         yield LagReason(
-            f"{clients.pop() if len(clients) == 1 else 'A member'} crashes again and again: {counted(times, 'restart')} in {duration_text(for_s)}, "
+            f"{clients.pop() if len(clients) == 1 else 'A member'} crashes again and again: "
+            f"{counted(times, 'restart')} in {duration_text(for_s)}, "
             "and nothing was committed.",
             "It probably fails at one of its next records. Its own log says why.",
             tuple((key, next_offset(behind[key])) for key in failing[:NAMES_SHOWN_MAX]),
@@ -127,35 +168,61 @@ def reasons(group: GroupDescription, pace: Pace, still: Mapping[TopicPartition, 
     if group.state in REBALANCING:
         yield LagReason(
             f"Its members are sharing out the partitions (state: {group.state}).",
-            "This takes seconds after a member has joined or left, and up to its session time-out (45 s by default) after one was killed. "
+            "This takes seconds after a member has joined or left, "
+            "and up to its session time-out (45 s by default) after one was killed. "
             "If it continues, a member crashes again and again.",
         )
         return
     ownerless = [key for key, row in behind.items() if not row.members]
     if ownerless:
-        yield LagReason(f"No member reads {some(ownerless, 'partition')}.", "The members that run now have subscribed to other topics.")
-    stuck = {key: row for key, row in behind.items() if row.members and still[key].seconds >= STUCK_S}
+        yield LagReason(
+            f"No member reads {some(ownerless, 'partition')}.",
+            "The members that run now have subscribed to other topics.",
+        )
+    stuck = {
+        key: row for key, row in behind.items() if row.members and still[key].seconds >= STUCK_S
+    }
     ends = ends_of(list(stuck)) if stuck else {}
     yield from standing_still(stuck, still, ends)
-    moving = {key: row.lag_max or 0 for key, row in behind.items() if key not in stuck and row.members}
+    moving = {
+        key: row.lag_max or 0 for key, row in behind.items() if key not in stuck and row.members
+    }
     read, written = pace.read_per_s, pace.written_per_s
     is_minor = 2 * sum(moving.values()) < sum(row.lag_max or 0 for row in behind.values())
     if is_minor or read is None or written is None or pace.catch_up_s is not None:
         return
     most = max(moving, key=moving.__getitem__)
-    if len(group.partitions) > 1 and moving[most] >= max(SKEWED_LAG_MIN, SKEWED_SHARE * sum(moving.values())):
-        yield LagReason(f"Most of the lag is in {most}.", "Records with the same key are in one partition, and only one member reads it.")
+    if len(group.partitions) > 1 and moving[most] >= max(
+        SKEWED_LAG_MIN, SKEWED_SHARE * sum(moving.values())
+    ):
+        yield LagReason(
+            f"Most of the lag is in {most}.",
+            "Records with the same key are in one partition, and only one member reads it.",
+        )
     free = sum(bool(row.members) for row in group.partitions) - len(group.members)
-    more = f"Up to {counted(free, 'more member')} can share the work." if free > 0 else "Each member has one partition: only faster members help."
+    more = (
+        f"Up to {counted(free, 'more member')} can share the work."
+        if free > 0
+        else "Each member has one partition: only faster members help."
+    )
     if group.type == SHARE:
         more = "More members can share the work."
-    yield LagReason(f"It reads {counted(max(round(read), 0), 'record')} a second, but {written:,.0f} are written.", more)
+    yield LagReason(
+        f"It reads {counted(max(round(read), 0), 'record')} a second, "
+        f"but {written:,.0f} are written.",
+        more,
+    )
 
 
 def standing_still(
-    stuck: Mapping[TopicPartition, GroupPartition], still: Mapping[TopicPartition, Still], ends: Mapping[TopicPartition, int]
+    stuck: Mapping[TopicPartition, GroupPartition],
+    still: Mapping[TopicPartition, Still],
+    ends: Mapping[TopicPartition, int],
 ) -> Iterator[LagReason]:
-    """Yield one reason for each member that commits nothing. `ends` are the ends before the first open transaction."""
+    """Yield one reason for each member that commits nothing.
+
+    `ends` are the ends before the first open transaction.
+    """
     by_client: dict[tuple[str, bool], list[TopicPartition]] = {}
     for key, row in stuck.items():
         is_transaction = row.committed is not None and ends.get(key, row.end or 0) <= row.committed
@@ -164,18 +231,28 @@ def standing_still(
         if is_transaction:
             yield LagReason(
                 f"An open transaction stops {client} in {listed(keys)}.",
-                "Consumers read only what is committed, unless they have isolation.level=read_uncommitted.",
+                (
+                    "Consumers read only what is committed, "
+                    "unless they have isolation.level=read_uncommitted."
+                ),
                 is_transaction=True,
             )
             continue
         for_s = min(still[key].seconds for key in keys)
         yield LagReason(
-            f"{client} stands still in {listed(keys)}: it has committed nothing for {duration_text(for_s)}.",
-            f"It hangs, or it fails at {'its next record' if len(keys) == 1 else 'one of its next records'}.",
+            f"{client} stands still in {listed(keys)}: "
+            f"it has committed nothing for {duration_text(for_s)}.",
+            (
+                "It hangs, or it fails at "
+                f"{'its next record' if len(keys) == 1 else 'one of its next records'}."
+            ),
             tuple((key, next_offset(stuck[key])) for key in keys[:NAMES_SHOWN_MAX]),
         )
 
 
 def next_offset(row: GroupPartition) -> int:
-    """Return where the group continues in a partition in which it lags. Without a committed offset, that is probably the start."""
+    """Return where the group continues in a partition in which it lags.
+
+    Without a committed offset, that is probably the start.
+    """
     return (row.end or 0) - (row.lag_max or 0)

@@ -1,4 +1,7 @@
-"""How fast partitions grow. The times of their records show it, so the disk is measured only once."""
+"""How fast partitions grow.
+
+The times of their records show it, so the disk is measured only once.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from raftlog.admin.queries.log_dirs import LogDirectory
-from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offsets, list_offsets, local_starts
+from raftlog.admin.queries.offsets import (
+    EARLIEST,
+    LATEST,
+    OffsetAt,
+    known_offsets,
+    list_offsets,
+    local_starts,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.config.archive import LIKE_RETENTION
 from raftlog.ids import TopicPartition
@@ -23,17 +33,34 @@ OLDEST: Final = 0  # The time of the first record, which the offset EARLIEST doe
 def growth_of_replicas(
     brokers: Brokers, directories: Sequence[LogDirectory], facts: Facts, *, now_ms: int
 ) -> dict[tuple[int, str, int], tuple[Growth, ...]]:
-    """The growth of the largest replicas by (broker, topic, partition), once for each period. Raises ClientError."""
+    """The growth of the largest replicas by (broker, topic, partition), once for each period.
+
+    Raises ClientError.
+    """
     sizes: dict[tuple[int, str, int], int] = {}
     for row in directories:
         largest = sorted(row.replicas, key=lambda item: -item.size_bytes)[:PARTITIONS_MAX]
-        sizes |= {(row.broker, item.topic, item.partition): item.size_bytes for item in largest if item.size_bytes >= SIZE_BYTES_MIN}
-    trimmed = _trimmed(brokers, sorted({TopicPartition(topic, number) for _, topic, number in sizes if facts.is_tiered(topic)}))
+        sizes |= {
+            (row.broker, item.topic, item.partition): item.size_bytes
+            for item in largest
+            if item.size_bytes >= SIZE_BYTES_MIN
+        }
+    trimmed = _trimmed(
+        brokers,
+        sorted(
+            {TopicPartition(topic, number) for _, topic, number in sizes if facts.is_tiered(topic)}
+        ),
+    )
     sizes = {key: size_bytes for key, size_bytes in sizes.items() if key[1:] not in trimmed}
     partitions = sorted({TopicPartition(topic, number) for _, topic, number in sizes})
     if not partitions:
         return {}
-    times = (EARLIEST, LATEST, OLDEST, *(now_ms - int(window_s * 1000) for window_s, _ in HORIZONS_S))
+    times = (
+        EARLIEST,
+        LATEST,
+        OLDEST,
+        *(now_ms - int(window_s * 1000) for window_s, _ in HORIZONS_S),
+    )
     found = [list_offsets(brokers, dict.fromkeys(partitions, when), retry_s=0) for when in times]
     growth = {}
     for (node, topic, number), size_bytes in sizes.items():
@@ -45,24 +72,48 @@ def growth_of_replicas(
 
 
 def _trimmed(brokers: Brokers, tiered: Sequence[TopicPartition]) -> set[TopicPartition]:
-    """Return the partitions whose local retention deletes already. They grow only while uploads are behind, which the check `archive` covers."""
-    starts, local = (known_offsets(brokers, tiered, EARLIEST), local_starts(brokers, tiered)) if tiered else ({}, {})
-    return {partition for partition in starts.keys() & local.keys() if starts[partition] < local[partition]}
+    """Return the partitions whose local retention deletes already.
+
+    They grow only while uploads are behind, which the check `archive` covers.
+    """
+    starts, local = (
+        (known_offsets(brokers, tiered, EARLIEST), local_starts(brokers, tiered))
+        if tiered
+        else ({}, {})
+    )
+    return {
+        partition
+        for partition in starts.keys() & local.keys()
+        if starts[partition] < local[partition]
+    }
 
 
 def kept_on_disk(config: Mapping[str, Setting]) -> tuple[int, int]:
-    """PURE. Return the limits of a topic's records on a broker's disk: their age in ms, and their size. -1 is no limit."""
+    """PURE.
+
+    Return the limits of a topic's records on a broker's disk: their age in ms, and their size. -1
+    is no limit.
+    """
     values = {name: setting.value for name, setting in config.items()}
 
     def limit(name: str) -> int:
         local = int(values.get(f"local.{name}") or LIKE_RETENTION)
-        return local if values.get("remote.storage.enable") == "true" and local != LIKE_RETENTION else int(values.get(name) or -1)
+        return (
+            local
+            if values.get("remote.storage.enable") == "true" and local != LIKE_RETENTION
+            else int(values.get(name) or -1)
+        )
 
     return limit("retention.ms"), limit("retention.bytes")
 
 
-def growth_of(offsets: Sequence[OffsetAt], size_bytes: int, facts: Facts, topic: str, *, now_ms: int) -> tuple[Growth, ...]:
-    """PURE. The growth of one partition from its offsets at EARLIEST, LATEST, OLDEST and the start of each period.
+def growth_of(
+    offsets: Sequence[OffsetAt], size_bytes: int, facts: Facts, topic: str, *, now_ms: int
+) -> tuple[Growth, ...]:
+    """PURE.
+
+    The growth of one partition from its offsets at EARLIEST, LATEST, OLDEST and the start of each
+    period.
 
     Nothing grows beyond its retention. Compacted topics are taken to have all their keys.
     """
@@ -75,8 +126,16 @@ def growth_of(offsets: Sequence[OffsetAt], size_bytes: int, facts: Facts, topic:
     for (window_s, _), begin in zip(HORIZONS_S, begins, strict=True):
         written = end.offset - max(begin.offset, start.offset) if begin.offset >= 0 else 0
         pace = written * record_bytes / window_s
-        by_time = max(0.0, (oldest.timestamp_ms + kept_ms - now_ms) / 1000) if kept_ms >= 0 and oldest.offset >= 0 else float("inf")
-        by_size = max(0.0, (kept_bytes - size_bytes) / pace) if kept_bytes >= 0 and pace > 0 else float("inf")
+        by_time = (
+            max(0.0, (oldest.timestamp_ms + kept_ms - now_ms) / 1000)
+            if kept_ms >= 0 and oldest.offset >= 0
+            else float("inf")
+        )
+        by_size = (
+            max(0.0, (kept_bytes - size_bytes) / pace)
+            if kept_bytes >= 0 and pace > 0
+            else float("inf")
+        )
         found.append(Growth(window_s, pace, min(by_time, by_size)))
     return tuple(found)
 

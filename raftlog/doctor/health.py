@@ -23,5 +23,7 @@ def health_reports(brokers: Brokers) -> dict[int, HealthReport]:
         try:
             reports[node] = HealthReport.parse(text)
         except ValueError as error:
-            raise ClientError(f"the report of broker {node} on its health can't be read: {error}") from None
+            raise ClientError(
+                f"the report of broker {node} on its health can't be read: {error}"
+            ) from None
     return reports

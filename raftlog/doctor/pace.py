@@ -12,12 +12,17 @@ from raftlog.admin.group_results import GroupPartition
 from raftlog.text.display import duration_text
 
 SAMPLES_MAX: Final = 10  # The rates are averages over this many samples.
-COMMIT_S: Final = 5.0  # Most consumers commit this often. Before that, a group that reads looks like one that does not.
+# Most consumers commit this often. Before that, a group that reads looks like one that does not.
+COMMIT_S: Final = 5.0
 
 
 @dataclass(frozen=True)
 class Pace:
-    """The records that a group reads and that are written each second, and the seconds until it has caught up. None means not known."""
+    """The records that a group reads and that are written each second, and the seconds until it has
+    caught up.
+
+    None means not known.
+    """
 
     read_per_s: float | None = None
     written_per_s: float | None = None
@@ -30,7 +35,11 @@ class Pace:
         if self.catch_up_s is None:
             end = "the lag does not shrink"
         else:
-            end = f"will have caught up in {duration_text(self.catch_up_s)}" if self.catch_up_s else "has caught up"
+            end = (
+                f"will have caught up in {duration_text(self.catch_up_s)}"
+                if self.catch_up_s
+                else "has caught up"
+            )
         return f"reads {self.read_per_s:,.0f}/s, written {self.written_per_s:,.0f}/s, {end}"
 
 
@@ -51,10 +60,19 @@ class PaceMeter:
         self._samples: deque[Sample] = deque(maxlen=SAMPLES_MAX)
 
     def sample(self, partitions: Sequence[GroupPartition]) -> Pace:
-        """Add a sample, and return the pace. A partition without a committed offset counts as unread."""
+        """Add a sample, and return the pace.
+
+        A partition without a committed offset counts as unread.
+        """
         known = [each for each in partitions if each.lag_max is not None]
-        now = Sample(self._clock(), len(known), sum(each.end or 0 for each in known), sum(each.lag_max or 0 for each in known))
-        if self._samples and self._samples[-1].partitions != now.partitions:  # A partition has lost its leader, or there are new ones.
+        now = Sample(
+            self._clock(),
+            len(known),
+            sum(each.end or 0 for each in known),
+            sum(each.lag_max or 0 for each in known),
+        )
+        # A partition has lost its leader, or there are new ones.
+        if self._samples and self._samples[-1].partitions != now.partitions:
             self._samples.clear()
         self._samples.append(now)
         first = self._samples[0]
@@ -66,4 +84,6 @@ class PaceMeter:
         if now.lag and not read and seconds <= COMMIT_S:
             return Pace()
         catch_up_s = 0.0 if now.lag == 0 else now.lag / closer if closer > 0 else None
-        return Pace(round(read, 1), round(written, 1), None if catch_up_s is None else round(catch_up_s, 1))
+        return Pace(
+            round(read, 1), round(written, 1), None if catch_up_s is None else round(catch_up_s, 1)
+        )

@@ -26,11 +26,19 @@ from .facts import Damage, Facts, Scrubs
 from .findings import Fix, listed, verb
 
 READ_BYTES_MAX: Final = 256 * 1024 * 1024  # Without a scrub. It takes about a second.
-SEGMENT_COST_BYTES: Final = 64 * 1024  # A small segment counts as this much, because its files must be opened.
+# A small segment counts as this much, because its files must be opened.
+SEGMENT_COST_BYTES: Final = 64 * 1024
 
-REBUILT: Final = "No record is lost. raftlog builds such a file again when it starts, or at its next scrub."
-REPAIRED: Final = "The running node copies these records from another replica, if one has them. Keep the files."
-NOT_REPAIRED: Final = "The partition has no other replica. Unless the archive has these records, readers stop there. Keep the files."
+REBUILT: Final = (
+    "No record is lost. raftlog builds such a file again when it starts, or at its next scrub."
+)
+REPAIRED: Final = (
+    "The running node copies these records from another replica, if one has them. Keep the files."
+)
+NOT_REPAIRED: Final = (
+    "The partition has no other replica. Unless the archive has these records, "
+    "readers stop there. Keep the files."
+)
 CORRECTED: Final = "No record is lost: the running node corrects the segment from its own bytes."
 STRAY: Final = "No record is lost. The next start removes the file."
 
@@ -62,8 +70,13 @@ class _Reading:
         return f"{size_text(self.read_bytes)} of {size_text(self.total_bytes)}"
 
 
-def add_partition_damage(facts: Facts, path: Path, *, scrub: bool, progress: OnProgress | None) -> None:
-    """Check the logs in `facts.directories`: all segments, or READ_BYTES_MAX of them. Raises ClientError."""
+def add_partition_damage(
+    facts: Facts, path: Path, *, scrub: bool, progress: OnProgress | None
+) -> None:
+    """Check the logs in `facts.directories`: all segments, or READ_BYTES_MAX of them.
+
+    Raises ClientError.
+    """
     try:
         # With a factory, the runner leaves the thread's current event loop as it is.
         with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
@@ -81,10 +94,14 @@ def add_partition_damage(facts: Facts, path: Path, *, scrub: bool, progress: OnP
 
 
 async def _check_all(facts: Facts, *, scrub: bool, progress: OnProgress | None) -> _Reading:
-    partitions = {directory: _partitions_in(Path(directory.path)) for directory in facts.directories or ()}
+    partitions = {
+        directory: _partitions_in(Path(directory.path)) for directory in facts.directories or ()
+    }
     total_bytes = sum(files.size_bytes for several in partitions.values() for files in several)
     reading = _Reading(total_bytes, float("inf") if scrub else READ_BYTES_MAX, progress)
-    single = {partition.name for partition in facts.partitions or () if len(partition.replicas) == 1}
+    single = {
+        partition.name for partition in facts.partitions or () if len(partition.replicas) == 1
+    }
 
     damages = list(facts.damages or ())
     disks: dict[int, list[DiskScrub]] = {}
@@ -112,7 +129,9 @@ def _partitions_in(directory: Path) -> list[PartitionFiles]:
 
 
 def _history_of(check: DirectoryCheck) -> DiskScrub:
-    stored = check.parse(check.path / SCRUB_FILE, lambda content: checked_json.decode(content, StoredHistory))
+    stored = check.parse(
+        check.path / SCRUB_FILE, lambda content: checked_json.decode(content, StoredHistory)
+    )
     history = stored or StoredHistory()
     return DiskScrub(path=str(check.path), checked_ms=history.checked_ms, repairs=history.repairs)
 
@@ -120,17 +139,31 @@ def _history_of(check: DirectoryCheck) -> DiskScrub:
 async def _damaged_segments(log: LogCheck, reading: _Reading) -> list[DamagedSegment]:
     damaged = []
     for place, segment in enumerate(log.segments):
-        if reading.takes(segment.size_bytes) and (found := await log.check_segment(place, Pace(reading.count))):
+        if reading.takes(segment.size_bytes) and (
+            found := await log.check_segment(place, Pace(reading.count))
+        ):
             damaged.append(found)
     return damaged
 
 
-def _damages_of(log: LogCheck, files: PartitionFiles, segments: Sequence[DamagedSegment], *, is_only_replica: bool) -> Iterator[Damage]:
+def _damages_of(
+    log: LogCheck,
+    files: PartitionFiles,
+    segments: Sequence[DamagedSegment],
+    *,
+    is_only_replica: bool,
+) -> Iterator[Damage]:
     meaning = NOT_REPAIRED if is_only_replica else REPAIRED
-    accept = shell_command("raftlog", "topics", "accept-loss", names=[f"{log.name.topic}:{log.name.partition}"])
-    give_up = Fix(accept, "when the node runs, and only if it finds no copy: lets readers pass these offsets")
+    accept = shell_command(
+        "raftlog", "topics", "accept-loss", names=[f"{log.name.topic}:{log.name.partition}"]
+    )
+    give_up = Fix(
+        accept, "when the node runs, and only if it finds no copy: lets readers pass these offsets"
+    )
     if log.known_damage:
-        offsets = listed(offsets_text(found.start_offset, found.end_offset) for found in log.known_damage)
+        offsets = listed(
+            offsets_text(found.start_offset, found.end_offset) for found in log.known_damage
+        )
         text = f"offsets {offsets} of {files.path} wait for a repair: {log.known_damage[0].reason}"
         yield Damage(text, meaning, path=files.path, is_problem=is_only_replica, others=(give_up,))
 
@@ -138,10 +171,18 @@ def _damages_of(log: LogCheck, files: PartitionFiles, segments: Sequence[Damaged
         text = f"{stray.path} is a stray file: it is empty, and begins inside an earlier segment"
         yield Damage(text, STRAY, path=stray.path, is_problem=False)
 
-    scrub = Fix(shell_command("raftlog", "cluster", "scrub", names=[log.name.topic]), "when the node runs: repairs it now")
+    scrub = Fix(
+        shell_command("raftlog", "cluster", "scrub", names=[log.name.topic]),
+        "when the node runs: repairs it now",
+    )
     for segment in segments:
         if not segment.lost:
-            yield Damage(f"{segment.path} is damaged: {segment.problem}", CORRECTED, path=segment.path, others=(scrub,))
+            yield Damage(
+                f"{segment.path} is damaged: {segment.problem}",
+                CORRECTED,
+                path=segment.path,
+                others=(scrub,),
+            )
             continue
         offsets = listed(offsets_text(lost.start, lost.stop) for lost in segment.lost)
         text = f"offsets {offsets} in {segment.path} are damaged: {segment.problem}"

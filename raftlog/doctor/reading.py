@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from raftlog.admin.queries.groups import GROUPS_PER_REQUEST_MAX, SHARE, WITHOUT_MEMBERS, committed_by_group, describe_groups, list_groups
+from raftlog.admin.queries.groups import (
+    GROUPS_PER_REQUEST_MAX,
+    SHARE,
+    WITHOUT_MEMBERS,
+    committed_by_group,
+    describe_groups,
+    list_groups,
+)
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offsets, list_offsets
 from raftlog.admin.queries.partitions import grouped
 from raftlog.admin.queries.shares import share_offsets
@@ -21,7 +28,8 @@ from .facts import Clock, Facts, Reading
 
 BY_NAME_VERSION_MAX: Final = 12  # Later versions of Fetch have topic ids instead of names.
 LATELY_MS: Final = 600_000
-PARTITION_BYTES_MAX: Final = 256 * 1024  # Limits for reading the recent records of coordinators: per partition, and per response.
+# Limits for reading the recent records of coordinators: per partition, and per response.
+PARTITION_BYTES_MAX: Final = 256 * 1024
 ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
@@ -30,32 +38,87 @@ def active_groups(brokers: Brokers) -> list[str]:
     return [group.name for group in list_groups(brokers) if group.state not in WITHOUT_MEMBERS]
 
 
-def readings_of(brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int) -> list[Reading]:
+def readings_of(
+    brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int
+) -> list[Reading]:
     """What the groups have read of the topics that their members have now. Raises ClientError."""
     committed: dict[tuple[str, TopicPartition], int] = {}
     lags: dict[tuple[str, TopicPartition], int | None] = {}  # Only share groups have an entry.
     for first in range(0, len(groups), GROUPS_PER_REQUEST_MAX):
         names = groups[first : first + GROUPS_PER_REQUEST_MAX]
         described = describe_groups(brokers, names)
-        read: dict[str, Mapping[TopicPartition, int]] = dict(committed_by_group(brokers, brokers.coordinators(names)))
-        for group, shared in share_offsets(brokers, [name for name in names if name in described and described[name].type == SHARE]).items():
-            read[group] = {partition: offset.start for partition, offset in shared.items() if offset.start is not None}
+        read: dict[str, Mapping[TopicPartition, int]] = dict(
+            committed_by_group(brokers, brokers.coordinators(names))
+        )
+        for group, shared in share_offsets(
+            brokers, [name for name in names if name in described and described[name].type == SHARE]
+        ).items():
+            read[group] = {
+                partition: offset.start
+                for partition, offset in shared.items()
+                if offset.start is not None
+            }
             lags |= {(group, partition): offset.lag for partition, offset in shared.items()}
         for group, offsets in read.items():
-            topics = {partition.topic for member in described[group].members for partition in member.assigned} if group in described else set()
-            committed |= {(group, partition): offset for partition, offset in offsets.items() if not topics or partition.topic in topics}
+            topics = (
+                {
+                    partition.topic
+                    for member in described[group].members
+                    for partition in member.assigned
+                }
+                if group in described
+                else set()
+            )
+            committed |= {
+                (group, partition): offset
+                for partition, offset in offsets.items()
+                if not topics or partition.topic in topics
+            }
     partitions = sorted({partition for _, partition in committed})
-    starts, ends = (known_offsets(brokers, partitions, when) if partitions else {} for when in (EARLIEST, LATEST))
-    late = sorted({partition for (_, partition), offset in committed.items() if offset < ends.get(partition, 0)})
+    starts, ends = (
+        known_offsets(brokers, partitions, when) if partitions else {}
+        for when in (EARLIEST, LATEST)
+    )
+    late = sorted(
+        {
+            partition
+            for (_, partition), offset in committed.items()
+            if offset < ends.get(partition, 0)
+        }
+    )
     recent = first_since(brokers, dict.fromkeys(late, now_ms - FAR_BEHIND_MS), ends)
-    kept_ms = {partition: int(facts.topic_setting(partition.topic, "retention.ms") or -1) for partition in late if _deletes(facts, partition)}
-    safe = first_since(brokers, {partition: now_ms - int(DANGER_SHARE * kept) for partition, kept in kept_ms.items() if kept > 0}, ends)
+    kept_ms = {
+        partition: int(facts.topic_setting(partition.topic, "retention.ms") or -1)
+        for partition in late
+        if _deletes(facts, partition)
+    }
+    safe = first_since(
+        brokers,
+        {
+            partition: now_ms - int(DANGER_SHARE * kept)
+            for partition, kept in kept_ms.items()
+            if kept > 0
+        },
+        ends,
+    )
     found = [
-        Reading(group, partition, offset, starts[partition], ends[partition], recent.get(partition), safe.get(partition))
+        Reading(
+            group,
+            partition,
+            offset,
+            starts[partition],
+            ends[partition],
+            recent.get(partition),
+            safe.get(partition),
+        )
         for (group, partition), offset in committed.items()
         if partition in starts and partition in ends
     ]
-    finished = {one: max(0, one.lag - lag) for one in found if (lag := lags.get((one.group, one.partition))) is not None}
+    finished = {
+        one: max(0, one.lag - lag)
+        for one in found
+        if (lag := lags.get((one.group, one.partition))) is not None
+    }
     return [one._replace(finished=finished.get(one, 0)) for one in found]
 
 
@@ -63,20 +126,42 @@ def _deletes(facts: Facts, partition: TopicPartition) -> bool:
     return "delete" in (facts.topic_setting(partition.topic, "cleanup.policy") or "")
 
 
-def first_since(brokers: Brokers, times: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
-    """The first offset at or after a time in each partition, or its end if all records are older. Raises ClientError."""
-    found = list_offsets(brokers, times, retry_s=0) if times else {}
-    return {partition: at.offset if at.offset >= 0 else ends[partition] for partition, at in found.items() if isinstance(at, OffsetAt)}
+def first_since(
+    brokers: Brokers, times: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, int]:
+    """The first offset at or after a time in each partition, or its end if all records are older.
 
-
-def rebalances_of(brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int) -> dict[str, list[int]]:
-    """When each group has rebalanced in the last minutes, as the coordinators have written it down. Raises ClientError.
-
-    The coordinators stamp these records with their own clocks. Those that are ahead are added to `facts.clocks`.
+    Raises ClientError.
     """
-    led = {partition.name: partition for partition in facts.partitions or () if partition.name.topic == GROUP_METADATA_TOPIC and groups}
+    found = list_offsets(brokers, times, retry_s=0) if times else {}
+    return {
+        partition: at.offset if at.offset >= 0 else ends[partition]
+        for partition, at in found.items()
+        if isinstance(at, OffsetAt)
+    }
+
+
+def rebalances_of(
+    brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int
+) -> dict[str, list[int]]:
+    """When each group has rebalanced in the last minutes, as the coordinators have written it down.
+
+    Raises ClientError.
+
+    The coordinators stamp these records with their own clocks. Those that are ahead are added to
+    `facts.clocks`.
+    """
+    led = {
+        partition.name: partition
+        for partition in facts.partitions or ()
+        if partition.name.topic == GROUP_METADATA_TOPIC and groups
+    }
     begins = list_offsets(brokers, dict.fromkeys(led, now_ms - LATELY_MS), retry_s=0) if led else {}
-    offsets = {partition: at.offset for partition, at in begins.items() if isinstance(at, OffsetAt) and at.offset >= 0}
+    offsets = {
+        partition: at.offset
+        for partition, at in begins.items()
+        if isinstance(at, OffsetAt) and at.offset >= 0
+    }
     times: dict[str, dict[int, int]] = {group: {} for group in groups}  # By group and generation.
     clocks: dict[str, int] = {}
     if offsets:
@@ -89,23 +174,37 @@ def rebalances_of(brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_
             for group, generation, timestamp_ms in generations_in(batch):
                 if group in times:
                     times[group].setdefault(generation, timestamp_ms)
-    facts.clocks = [*(facts.clocks or ()), *(Clock(node, ahead_ms) for node, ahead_ms in clocks.items())]
+    facts.clocks = [
+        *(facts.clocks or ()),
+        *(Clock(node, ahead_ms) for node, ahead_ms in clocks.items()),
+    ]
     return {group: sorted(found.values()) for group, found in times.items()}
 
 
 def fetch(brokers: Brokers, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, bytes]:
-    """Some batches of each partition from an offset on. Raises ClientError if none could be read."""
+    """Some batches of each partition from an offset on.
 
-    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, bytes | ClientError]:
+    Raises ClientError if none could be read.
+    """
+
+    def ask(
+        node_id: int, partitions: Sequence[TopicPartition]
+    ) -> dict[TopicPartition, bytes | ClientError]:
         topics = [
-            {"topic": topic, "partitions": [_wanted(TopicPartition(topic, number), offsets) for number in numbers]}
+            {
+                "topic": topic,
+                "partitions": [
+                    _wanted(TopicPartition(topic, number), offsets) for number in numbers
+                ],
+            }
             for topic, numbers in grouped(partitions).items()
         ]
         fields = {"max_wait": 0, "min_bytes": 0, "max_bytes": ANSWER_BYTES_MAX, "topics": topics}
         answer = brokers.ask(ApiKey.FETCH, fields, node_id=node_id, version_max=BY_NAME_VERSION_MAX)
         check(answer.error_code)
         return {
-            TopicPartition(topic.topic, item.partition_index): error_of(item.error_code) or bytes(item.records or b"")
+            TopicPartition(topic.topic, item.partition_index): error_of(item.error_code)
+            or bytes(item.records or b"")
             for topic in answer.responses
             for item in topic.partitions
         }
@@ -114,8 +213,14 @@ def fetch(brokers: Brokers, offsets: Mapping[TopicPartition, int]) -> dict[Topic
     problem = next((each for each in found.values() if isinstance(each, ClientError)), None)
     if problem is not None and all(isinstance(each, ClientError) for each in found.values()):
         raise problem
-    return {partition: data for partition, data in found.items() if not isinstance(data, ClientError)}
+    return {
+        partition: data for partition, data in found.items() if not isinstance(data, ClientError)
+    }
 
 
 def _wanted(partition: TopicPartition, offsets: Mapping[TopicPartition, int]) -> dict[str, int]:
-    return {"partition": partition.partition, "fetch_offset": offsets[partition], "partition_max_bytes": PARTITION_BYTES_MAX}
+    return {
+        "partition": partition.partition,
+        "fetch_offset": offsets[partition],
+        "partition_max_bytes": PARTITION_BYTES_MAX,
+    }

@@ -1,4 +1,7 @@
-"""What the files of controllers say about their quorum. A controller without a leader notes there which voters it misses, and why."""
+"""What the files of controllers say about their quorum.
+
+A controller without a leader notes there which voters it misses, and why.
+"""
 
 from __future__ import annotations
 
@@ -32,22 +35,35 @@ class StoredController(NamedTuple):
 
 
 def quorum_damages(path: Path, nodes: Sequence[StoredController]) -> Iterator[Damage]:
-    """At most one damage: the most likely reason why these controllers have no leader. `path` is the directory that was given."""
+    """At most one damage: the most likely reason why these controllers have no leader.
+
+    `path` is the directory that was given.
+    """
     now_ms = time.time_ns() // 1_000_000
     notes = [(node, note) for node in nodes if (note := missing_voters(node.directory)) is not None]
     for node, note in notes:
         if clusters := other_clusters(note):
             yield wrong_cluster(node, note, clusters)
             return
-    whole = [node for node in nodes if node.metadata.image.offset > 0 or node.metadata.problem is not None]
-    newest = max(whole, key=lambda node: (node.metadata.image.epoch, node.metadata.image.offset), default=None)
+    whole = [
+        node
+        for node in nodes
+        if node.metadata.image.offset > 0 or node.metadata.problem is not None
+    ]
+    newest = max(
+        whole,
+        key=lambda node: (node.metadata.image.epoch, node.metadata.image.offset),
+        default=None,
+    )
     empty = {node.node_id for node in nodes} - {node.node_id for node in whole}
     if empty and newest is not None:
         voters = stored_voters(newest.directory) or {node.node_id for node in nodes}
         if 2 * len(empty & voters) >= len(voters) > 2:
             yield lost(path, sorted(empty & voters), is_here=True)
             return
-    for _, note in sorted(notes, key=lambda each: (each[1].is_lost, each[1].seen_ms), reverse=True)[:1]:
+    for _, note in sorted(notes, key=lambda each: (each[1].is_lost, each[1].seen_ms), reverse=True)[
+        :1
+    ]:
         if note.is_lost:
             yield lost(path, note.empty, is_here=newest is not None)
         elif len(nodes) == 1 or now_ms - note.seen_ms < FRESH_MS:
@@ -57,40 +73,95 @@ def quorum_damages(path: Path, nodes: Sequence[StoredController]) -> Iterator[Da
 def lost(path: Path, empty: Sequence[int], *, is_here: bool) -> Damage:
     """`is_here` is True if a metadata log in `path` has survived."""
     text = (
-        f"the quorum is lost: {listed(empty, 'controller')} {verb(len(empty), 'has', 'have')} lost the metadata log, and the others are no majority"
+        f"the quorum is lost: {listed(empty, 'controller')} {verb(len(empty), 'has', 'have')} "
+        "lost the metadata log, and the others are no majority"
     )
-    when = "when the node is stopped; it says what may be lost" if is_here else "on a controller that still has its disk, when it is stopped"
+    when = (
+        "when the node is stopped; it says what may be lost"
+        if is_here
+        else "on a controller that still has its disk, when it is stopped"
+    )
     command = shell_command("raftlog", "quorum", "recover", path if is_here else "DIR")
-    return Damage(text, f"{WITHOUT_CONTROLLER} If a disk is only not mounted, mount it instead.", command, when, str(path), is_cause=True)
+    return Damage(
+        text,
+        f"{WITHOUT_CONTROLLER} If a disk is only not mounted, mount it instead.",
+        command,
+        when,
+        str(path),
+        is_cause=True,
+    )
 
 
 def without_majority(path: Path, note: Missing, *, age_ms: int) -> Damage:
     absent = sorted({*note.silent, *note.empty})
     is_now = age_ms < FRESH_MS
     state = (
-        "there is no active controller" if is_now else f"there was no active controller when the node last ran, {duration_text(age_ms / 1000)} ago"
+        "there is no active controller"
+        if is_now
+        else (
+            "there was no active controller when the node last ran, "
+            f"{duration_text(age_ms / 1000)} ago"
+        )
     )
     text = f"{state}: the majority is missing without {listed(absent, 'controller')}"
     reasons = " ".join(f"Node {node_id}: {reason}." for node_id, reason in note.silent.items())
-    recover = Fix(shell_command("raftlog", "quorum", "recover", path), "instead, if their disks are lost; stop this node first")
-    start = shell_command("raftlog", "start", "-c", "DIR" if machine_directory(path / CONFIG_FILE) else "FILE")
+    recover = Fix(
+        shell_command("raftlog", "quorum", "recover", path),
+        "instead, if their disks are lost; stop this node first",
+    )
+    start = shell_command(
+        "raftlog", "start", "-c", "DIR" if machine_directory(path / CONFIG_FILE) else "FILE"
+    )
     when = "on the machines of the missing controllers"
-    return Damage(text, f"{WITHOUT_CONTROLLER} {reasons}", start, when, str(path), is_problem=is_now, is_cause=True, others=(recover,))
+    return Damage(
+        text,
+        f"{WITHOUT_CONTROLLER} {reasons}",
+        start,
+        when,
+        str(path),
+        is_problem=is_now,
+        is_cause=True,
+        others=(recover,),
+    )
 
 
 def other_clusters(note: Missing) -> dict[int, str]:
     """The cluster ids of the voters that belong to another cluster."""
-    found = {node_id: match for node_id, reason in note.silent.items() if (match := _CLUSTERS.search(reason))}
-    return {node_id: match[3] if int(match[1]) == note.node_id else match[2] for node_id, match in found.items()}
+    found = {
+        node_id: match
+        for node_id, reason in note.silent.items()
+        if (match := _CLUSTERS.search(reason))
+    }
+    return {
+        node_id: match[3] if int(match[1]) == note.node_id else match[2]
+        for node_id, match in found.items()
+    }
 
 
 def wrong_cluster(node: StoredController, note: Missing, clusters: Mapping[int, str]) -> Damage:
     ids = sorted(set(clusters.values()))
-    others = f"{listed(sorted(clusters), 'controller')} {verb(len(clusters), 'belongs', 'belong')} to {listed(ids, 'cluster')}"
-    text = f"wrong cluster id: node {note.node_id} does not belong to the same cluster as the other controllers; {others}"
-    meaning = "The controllers refuse each other. A node that is prepared without --cluster-id gets a new cluster of its own."
-    if len(ids) > 1 or node.metadata.image.offset > 0 or clusters.keys() != set(note.voters) - {note.node_id} or node.settings is None:
-        command, when = shell_command("raftlog", "doctor", "DIR"), f"on the machines of {listed(sorted(clusters), 'controller')}"
+    others = (
+        f"{listed(sorted(clusters), 'controller')} {verb(len(clusters), 'belongs', 'belong')} to "
+        f"{listed(ids, 'cluster')}"
+    )
+    text = (
+        f"wrong cluster id: node {note.node_id} does not belong to the same cluster as the other "
+        f"controllers; {others}"
+    )
+    meaning = (
+        "The controllers refuse each other. "
+        "A node that is prepared without --cluster-id gets a new cluster of its own."
+    )
+    if (
+        len(ids) > 1
+        or node.metadata.image.offset > 0
+        or clusters.keys() != set(note.voters) - {note.node_id}
+        or node.settings is None
+    ):
+        command, when = (
+            shell_command("raftlog", "doctor", "DIR"),
+            f"on the machines of {listed(sorted(clusters), 'controller')}",
+        )
     else:
         files = [Path(directory) / META_PROPERTIES for directory in node.settings.log_dirs]
         command = SHELL.set_property("cluster.id", ids[0], *files)

@@ -16,25 +16,42 @@ from .facts import Damage
 from .findings import NAMED_MAX, Fix, listed, verb
 
 MEANING = (
-    "The file has the id of the topic. The node writes it again if another file has a copy of the id. "
+    "The file has the id of the topic. "
+    "The node writes it again if another file has a copy of the id. "
     "Otherwise it sets the records of the partition aside."
 )
 
 
-def damaged_topic_ids(place: Path, files: Iterable[PartitionFiles], image: MetadataImage) -> Iterator[Damage]:
-    """Yield one damage for the empty files in a log directory, and one for those with other content. Raises OSError."""
+def damaged_topic_ids(
+    place: Path, files: Iterable[PartitionFiles], image: MetadataImage
+) -> Iterator[Damage]:
+    """Yield one damage for the empty files in a log directory, and one for those with other
+    content.
+
+    Raises OSError.
+    """
     found: dict[str, dict[Path, str]] = {}
     for each in files:
         path = Path(each.path, PARTITION_METADATA)
         if not each.is_stray and (state := _state_of(path)) is not None:
             found.setdefault(state, {})[path] = each.topic
     for state, topics in found.items():
-        fixes = tuple(_fix(path, topic, image) for path, topic in list(topics.items())[: NAMED_MAX + 1])
-        yield Damage(f"{listed(topics)} {verb(len(topics), 'is', 'are')} {state}", MEANING, path=str(place), others=fixes)
+        fixes = tuple(
+            _fix(path, topic, image) for path, topic in list(topics.items())[: NAMED_MAX + 1]
+        )
+        yield Damage(
+            f"{listed(topics)} {verb(len(topics), 'is', 'are')} {state}",
+            MEANING,
+            path=str(place),
+            others=fixes,
+        )
 
 
 def _state_of(path: Path) -> str | None:
-    """Return `empty` or `damaged`, or None if the file is fine. A missing file is normal for a partition that is being created."""
+    """Return `empty` or `damaged`, or None if the file is fine.
+
+    A missing file is normal for a partition that is being created.
+    """
     try:
         content = path.read_bytes()
     except (FileNotFoundError, PermissionError):  # Another check reports files of another user.
@@ -51,5 +68,8 @@ def _fix(path: Path, topic: str, image: MetadataImage) -> Fix:
     if topic in image.topics:
         topic_id = format_uuid(image.topics[topic].topic_id)
     else:
-        topic_id, when = "TOPIC_ID", f"{when}; {shell_command('raftlog', 'topics', 'describe', names=[topic])} shows the id"
+        topic_id, when = (
+            "TOPIC_ID",
+            f"{when}; {shell_command('raftlog', 'topics', 'describe', names=[topic])} shows the id",
+        )
     return Fix(SHELL.write_lines(path, "version: 0", f"topic_id: {topic_id}"), when)

@@ -1,4 +1,6 @@
-"""Prepares, runs and repairs nodes on this machine. Start with up.py (a whole cluster) or new_node.py (one node of several machines).
+"""Prepares, runs and repairs nodes on this machine.
+
+Start with up.py (a whole cluster) or new_node.py (one node of several machines).
 
 A whole cluster, for `raftlog up`, `status` and `down`:
   up.py             opens and runs it                      up_options.py    its options

@@ -11,14 +11,18 @@ from raftlog.client.errors import ClientError
 from raftlog.system.sockets import BOUND_PORT_REFUSES, allow_restart, check_unshared
 
 HOST: Final = "127.0.0.1"
-PORTS: Final = range(10_000, 32_000)  # Below those of outgoing connections, which could take a port while its node is down.
+# Below those of outgoing connections, which could take a port while its node is down.
+PORTS: Final = range(10_000, 32_000)
 TRIES_MAX: Final = 1000
 
 _reserved: Final[list[contextlib.ExitStack]] = []
 
 
 def free_ports(count: int) -> list[int]:
-    """Return consecutive ports that are free. On Linux no other process is given them while this one runs. Raises ClientError."""
+    """Return consecutive ports that are free.
+
+    On Linux no other process is given them while this one runs. Raises ClientError.
+    """
     for _ in range(TRIES_MAX):
         first = random.randrange(PORTS.start, PORTS.stop - count)
         with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
@@ -27,7 +31,8 @@ def free_ports(count: int) -> list[int]:
                 check_unshared(HOST, port)
                 probe.bind((HOST, port))
             if BOUND_PORT_REFUSES:
-                for probe in probes:  # Now a node can listen on the port, but it does not look free.
+                # Now a node can listen on the port, but it does not look free.
+                for probe in probes:
                     allow_restart(probe)
                 _reserved.append(stack.pop_all())
             return list(range(first, first + count))

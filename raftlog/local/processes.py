@@ -1,4 +1,7 @@
-"""Starts and stops the processes of nodes and clients. `raftlog up`, chaos runs and the benchmarks all use these functions."""
+"""Starts and stops the processes of nodes and clients.
+
+`raftlog up`, chaos runs and the benchmarks all use these functions.
+"""
 
 from __future__ import annotations
 
@@ -21,17 +24,26 @@ def raftlog_command(*arguments: str, python: str = sys.executable) -> list[str]:
     return [python, "-P", "-m", "raftlog_cli", *arguments]
 
 
-def start_process(command: Sequence[str], log_path: Path, *, variables: Mapping[str, str] | None = None) -> Process:
-    """Start a process that ends with this one, and append its output to a file. See `start_child`."""
+def start_process(
+    command: Sequence[str], log_path: Path, *, variables: Mapping[str, str] | None = None
+) -> Process:
+    """Start a process that ends with this one, and append its output to a file.
+
+    See `start_child`.
+    """
     with open_appending(log_path) as log:
-        return start_child(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, variables=variables)
+        return start_child(
+            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, variables=variables
+        )
 
 
 def is_running(process: Process | None) -> TypeGuard[Process]:
     return process is not None and process.poll() is None
 
 
-def tell_running(processes: Iterable[Process | None], tell: Callable[[Process], object]) -> list[Process]:
+def tell_running(
+    processes: Iterable[Process | None], tell: Callable[[Process], object]
+) -> list[Process]:
     """Call `tell` with each process that is running, and return those."""
     running = [process for process in processes if is_running(process)]
     for process in running:
@@ -46,15 +58,25 @@ def wait_for_end(
     impatient: Callable[[], bool] = lambda: False,
     sleep: Callable[[float], None] = time.sleep,
 ) -> list[Process]:
-    """Wait until all processes have ended, the time is over, or `impatient()` is true. Return those that are still running."""
+    """Wait until all processes have ended, the time is over, or `impatient()` is true.
+
+    Return those that are still running.
+    """
     deadline_s, left = time.monotonic() + timeout_s, list(processes)
-    while (running := [process for process in left if is_running(process)]) and time.monotonic() < deadline_s and not impatient():
+    while (
+        (running := [process for process in left if is_running(process)])
+        and time.monotonic() < deadline_s
+        and not impatient()
+    ):
         sleep(POLL_S)
     return running
 
 
 def kill_processes(processes: Iterable[Process | None]) -> list[Process]:
-    """Send SIGKILL to all of them, then wait until they have ended. Return those that were running."""
+    """Send SIGKILL to all of them, then wait until they have ended.
+
+    Return those that were running.
+    """
     killed = tell_running(processes, subprocess.Popen.kill)
     for process in killed:
         process.wait()
@@ -62,7 +84,15 @@ def kill_processes(processes: Iterable[Process | None]) -> list[Process]:
 
 
 def stop_processes(
-    processes: Iterable[Process | None], *, timeout_s: float = STOP_TIMEOUT_S, impatient: Callable[[], bool] = lambda: False
+    processes: Iterable[Process | None],
+    *,
+    timeout_s: float = STOP_TIMEOUT_S,
+    impatient: Callable[[], bool] = lambda: False,
 ) -> list[Process]:
-    """Send SIGTERM to all of them. Kill and return those that have not ended in time, or when `impatient()` becomes true."""
-    return kill_processes(wait_for_end(tell_running(processes, terminate), timeout_s=timeout_s, impatient=impatient))
+    """Send SIGTERM to all of them.
+
+    Kill and return those that have not ended in time, or when `impatient()` becomes true.
+    """
+    return kill_processes(
+        wait_for_end(tell_running(processes, terminate), timeout_s=timeout_s, impatient=impatient)
+    )

@@ -13,7 +13,10 @@ logger: Final = logging.getLogger(__name__)
 
 
 class AddressLimits:
-    """The limits of one listener. Overrides for host names count once `resolve` has found their addresses."""
+    """The limits of one listener.
+
+    Overrides for host names count once `resolve` has found their addresses.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self.default = settings.max_connections_per_ip
@@ -27,16 +30,27 @@ class AddressLimits:
 
     def of(self, peer: str) -> int:
         """Return the limit for the address in `ip:port`."""
-        return self._by_address.get(host_of(peer), self.default) if self._by_address else self.default
+        return (
+            self._by_address.get(host_of(peer), self.default) if self._by_address else self.default
+        )
 
     def resolve(self) -> None:
         """Look up the host names. This may wait for the network, so it runs in a thread."""
         found = {}
         for name, limit in self.names.items():
             try:
-                found.update({_written_as_peers(str(entry[4][0])): limit for entry in socket.getaddrinfo(name, None)})
+                found.update(
+                    {
+                        _written_as_peers(str(entry[4][0])): limit
+                        for entry in socket.getaddrinfo(name, None)
+                    }
+                )
             except OSError as error:
-                logger.warning("max.connections.per.ip.overrides: can't find the address of %s: %s", name, error)
+                logger.warning(
+                    "max.connections.per.ip.overrides: can't find the address of %s: %s",
+                    name,
+                    error,
+                )
         self._by_address = {**found, **self._by_address}
 
 

@@ -14,7 +14,10 @@ HOSTS_MAX: Final = 10_000  # Addresses of clients that are kept in the form of `
 
 @functools.lru_cache(HOSTS_MAX)
 def host_of(peer: str) -> str:
-    """Return the address in `ip:port`. IPv6 has all eight parts, except for a client with IPv4 on a listener for both."""
+    """Return the address in `ip:port`.
+
+    IPv6 has all eight parts, except for a client with IPv4 on a listener for both.
+    """
     host = peer.rpartition(":")[0].strip("[]").partition("%")[0]
     return kafka_address(host) if ":" in host else host
 
@@ -40,7 +43,10 @@ def format_address(address: Any) -> str:
 
 
 def socket_problem(error: OSError) -> str:
-    """Say why a socket can't listen or connect. asyncio and uvloop have longer texts, which repeat the address."""
+    """Say why a socket can't listen or connect.
+
+    asyncio and uvloop have longer texts, which repeat the address.
+    """
     if isinstance(error, socket.gaierror):
         return "this name can't be resolved"
     if error.errno == errno.EADDRNOTAVAIL:

@@ -23,8 +23,11 @@ WARNING_EVERY_S: Final = 60.0
 
 # The client ids of raftlog's nodes and of Apache Kafka's. A client that poses as a node can take
 # the place of one, but never a descriptor that the files need.
-NODE_CLIENT_ID: Final = re.compile(r"raftlog-.+-\d+|broker-\d+(-.+)?|raft-(client-)?\d+|\d+|raftlog-volume")
-TOOL_CLIENT_IDS: Final = frozenset({"raftlog-cli", "raftlog-recovery"})  # They are served as guests.
+NODE_CLIENT_ID: Final = re.compile(
+    r"raftlog-.+-\d+|broker-\d+(-.+)?|raft-(client-)?\d+|\d+|raftlog-volume"
+)
+# They are served as guests.
+TOOL_CLIENT_IDS: Final = frozenset({"raftlog-cli", "raftlog-recovery"})
 
 logger = logging.getLogger(__name__)
 
@@ -37,7 +40,8 @@ class ConnectionBudget:
         self._connections_max = connections_max
         self._clients_max = connections_max - min(connections_max // NODES_SHARE, NODES_MAX)
         self._settled: set[object] = set()
-        self._guests: dict[object, Callable[[], None]] = {}  # Oldest first, each with what closes it.
+        # Oldest first, each with what closes it.
+        self._guests: dict[object, Callable[[], None]] = {}
         self._warned_s: float | None = None
 
     def take(self, connection: object, abort: Callable[[], None]) -> bool:

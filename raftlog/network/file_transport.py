@@ -1,7 +1,9 @@
-"""Sends responses whose records are still in their files, so that the node does not copy them (sendfile).
+"""Sends responses whose records are still in their files, so that the node does not copy them
+(sendfile).
 
-The event loops can't do this: uvloop has no `sendfile`, and asyncio's waits for the disk. So `FileTransport` writes such a
-response to the socket itself, when the loop's transport has sent all that it had.
+The event loops can't do this: uvloop has no `sendfile`, and asyncio's waits for the disk. So
+`FileTransport` writes such a response to the socket itself, when the loop's transport has sent all
+that it had.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ from raftlog.network import full_sockets
 
 BYTES_PER_TURN_MAX: Final = 2 * 1024 * 1024  # Per connection. Then other connections come first.
 JOINED_BYTES_MAX: Final = 16 * 1024
-RETRY_S: Final = 0.02  # A full socket is tried this often if the process has no descriptor left to wait with.
+# A full socket is tried this often if the process has no descriptor left to wait with.
+RETRY_S: Final = 0.02
 
 _log = logging.getLogger(__name__)
 
@@ -32,20 +35,27 @@ def has_range(parts: Sequence[Records]) -> bool:
 
 
 class FileTransport:
-    """A transport in front of that of a plain TCP socket. Its `writelines` also takes ranges of files.
+    """A transport in front of that of a plain TCP socket.
 
-    The connection is paused while a part is unsent. If a range can't be read, the frame stays incomplete, so the connection is aborted.
+    Its `writelines` also takes ranges of files.
+
+    The connection is paused while a part is unsent. If a range can't be read, the frame stays
+    incomplete, so the connection is aborted.
     """
 
-    def __init__(self, transport: asyncio.Transport, connection: asyncio.BaseProtocol, peer: str) -> None:
+    def __init__(
+        self, transport: asyncio.Transport, connection: asyncio.BaseProtocol, peer: str
+    ) -> None:
         self._transport = transport
         self._connection = connection
         self._peer = peer
         self._loop = asyncio.get_running_loop()
         self._unsent: deque[Records] = deque()
-        self._fd: int = transport.get_extra_info("socket").fileno()  # It is only valid until the loop's transport is closing.
+        # It is only valid until the loop's transport is closing.
+        self._fd: int = transport.get_extra_info("socket").fileno()
         self._on_writable: Callable[[], None] | None = None  # It is set while the socket is full.
-        self._later: asyncio.Task[None] | asyncio.TimerHandle | None = None  # Continues to send, for example after it has read a cold range.
+        # Continues to send, for example after it has read a cold range.
+        self._later: asyncio.Task[None] | asyncio.TimerHandle | None = None
         self._is_paused = False
         self._is_closing = False
         self.pause_reading = transport.pause_reading
@@ -71,7 +81,8 @@ class FileTransport:
         if not is_sending and not has_range(parts):
             self._transport.writelines(cast("Sequence[Buffer]", parts))
             return
-        small: list[Buffer] = []  # Adjacent small parts are sent as one, because each costs a system call.
+        # Adjacent small parts are sent as one, because each costs a system call.
+        small: list[Buffer] = []
         for part in parts:
             if not isinstance(part, FileRange) and len(part) <= JOINED_BYTES_MAX:
                 small.append(part)
@@ -86,7 +97,8 @@ class FileTransport:
             self._send()
         if self._unsent:
             self._is_paused = True
-            self._connection.pause_writing()  # Each time: the loop's transport resumes the connection when its own buffer is empty.
+            # Each time: the loop's transport resumes the connection when its own buffer is empty.
+            self._connection.pause_writing()
 
     def close(self) -> None:
         """Close the connection after everything is sent."""
@@ -125,7 +137,10 @@ class FileTransport:
             self._wait()
 
     def _send_parts(self) -> FileRange | None:
-        """Send until the socket is full or the turn is over. Return the next part if it is no longer in the page cache."""
+        """Send until the socket is full or the turn is over.
+
+        Return the next part if it is no longer in the page cache.
+        """
         unsent, left_bytes = self._unsent, BYTES_PER_TURN_MAX
         while unsent and left_bytes > 0:
             part = unsent[0]
@@ -136,7 +151,10 @@ class FileTransport:
                     if sent_bytes is None:
                         return part
                 else:
-                    sent_bytes = os.write(self._fd, part if size_bytes <= left_bytes else memoryview(part)[:left_bytes])
+                    sent_bytes = os.write(
+                        self._fd,
+                        part if size_bytes <= left_bytes else memoryview(part)[:left_bytes],
+                    )
                     if sent_bytes < size_bytes:
                         unsent[0] = memoryview(part)[sent_bytes:]
             except BlockingIOError:
@@ -179,5 +197,7 @@ class FileTransport:
 
     def _fail(self, error: OSError | StorageError) -> None:
         if not isinstance(error, ConnectionError):
-            _log.warning("closing the connection of %s in the middle of a response: %s", self._peer, error)
+            _log.warning(
+                "closing the connection of %s in the middle of a response: %s", self._peer, error
+            )
         self.abort()

@@ -1,4 +1,6 @@
-"""What both ends of a connection have in common: receiving frames, back-pressure, close callbacks, and the upgrade to raw frames."""
+"""What both ends of a connection have in common: receiving frames, back-pressure, close callbacks,
+and the upgrade to raw frames.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +19,13 @@ from raftlog.network.security.tls import TlsTransport
 from raftlog.protocol.frames import FrameBuffer, MalformedFrame, frame_prefix
 from raftlog.system.sockets import forget_unsent
 
-REQUESTS_PER_TURN_MAX: Final = 64  # Per connection. Then other connections come first: a receive buffer can have thousands of small requests.
-WRITE_BUFFER_BYTES_MAX: Final = 256 * 1024  # A connection with more unsent bytes takes no further requests.
-RAW_SEND_BUFFER_BYTES_MAX: Final = 64 * 1024 * 1024  # An upgraded connection with more unsent bytes is closed.
+# Per connection. Then other connections come first: a receive buffer can have thousands of small
+# requests.
+REQUESTS_PER_TURN_MAX: Final = 64
+# A connection with more unsent bytes takes no further requests.
+WRITE_BUFFER_BYTES_MAX: Final = 256 * 1024
+# An upgraded connection with more unsent bytes is closed.
+RAW_SEND_BUFFER_BYTES_MAX: Final = 64 * 1024 * 1024
 
 OnFrame: TypeAlias = Callable[[bytes], None]
 OnClose: TypeAlias = Callable[[], None]
@@ -44,9 +50,11 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._is_waiting = False  # Other connections come first.
         self._outgoing: list[Records] = []  # `_handle_frame` collects these for `_flush`.
         self._is_half_closed = False  # The peer has ended its side, but still gets its responses.
-        self.active_at = self._loop.time()  # When something was received last, in seconds of the loop's clock.
+        # When something was received last, in seconds of the loop's clock.
+        self.active_at = self._loop.time()
         self.peer = "unknown"
-        self.turns: LoginTurns | None = None  # Set until the client has logged in: what it sends is handled in turns with others.
+        # Set until the client has logged in: what it sends is handled in turns with others.
+        self.turns: LoginTurns | None = None
 
     @property
     def is_closed(self) -> bool:
@@ -57,7 +65,10 @@ class FrameConnection(asyncio.BufferedProtocol):
         return self._on_frame is not None
 
     def set_buffer_sizes(self, *, send_bytes: int, receive_bytes: int) -> None:
-        """Set SO_SNDBUF and SO_RCVBUF, except those that are -1. Does nothing if the transport has no socket."""
+        """Set SO_SNDBUF and SO_RCVBUF, except those that are -1.
+
+        Does nothing if the transport has no socket.
+        """
         sock = self._transport.get_extra_info("socket") if self._transport is not None else None
         if sock is not None and send_bytes > 0:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, send_bytes)
@@ -73,7 +84,9 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._frames.size_bytes_max = size_bytes_max
 
     def on_close(self, callback: OnClose) -> None:
-        """Call `callback` once when the peer closes its side, or when the connection is lost or closed."""
+        """Call `callback` once when the peer closes its side, or when the connection is lost or
+        closed.
+        """
         if self._on_close is None:
             self._loop.call_soon(callback)
         else:
@@ -85,10 +98,12 @@ class FrameConnection(asyncio.BufferedProtocol):
             self._on_close.remove(callback)
 
     def upgrade(self, on_frame: OnFrame, on_close: OnClose) -> Send:
-        """Use the connection for raw frames from now on. `on_frame` gets each frame, and the returned function sends one.
+        """Use the connection for raw frames from now on.
 
-        All earlier requests must be answered, except the one that is being handled. Sending on a closed connection does nothing.
-        More than RAW_SEND_BUFFER_BYTES_MAX unsent bytes close it.
+        `on_frame` gets each frame, and the returned function sends one.
+
+        All earlier requests must be answered, except the one that is being handled. Sending on a
+        closed connection does nothing. More than RAW_SEND_BUFFER_BYTES_MAX unsent bytes close it.
         """
         self._on_frame = on_frame
         self.on_close(on_close)
@@ -103,7 +118,10 @@ class FrameConnection(asyncio.BufferedProtocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """Close the connection immediately. What the other end has not received yet never arrives, also after a network failure."""
+        """Close the connection immediately.
+
+        What the other end has not received yet never arrives, also after a network failure.
+        """
         if self._transport is not None:
             sock = self._transport.get_extra_info("socket")
             if sock is not None:
@@ -111,7 +129,10 @@ class FrameConnection(asyncio.BufferedProtocol):
             self._transport.abort()
 
     def start_tls(self, turns: LoginTurns) -> TlsTransport:
-        """Encrypt the connection, before anything was received. The caller makes the handshake, and then calls `proceed`."""
+        """Encrypt the connection, before anything was received.
+
+        The caller makes the handshake, and then calls `proceed`.
+        """
         assert self._transport is not None
         self._is_draining = True
         tls = TlsTransport(self._transport, self, turns)
@@ -125,7 +146,9 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     def peer_certificate(self) -> bytes | None:
         """Return the other end's certificate in DER, or None."""
-        tls: ssl.SSLObject | None = None if self._transport is None else self._transport.get_extra_info("ssl_object")
+        tls: ssl.SSLObject | None = (
+            None if self._transport is None else self._transport.get_extra_info("ssl_object")
+        )
         return None if tls is None else tls.getpeercert(binary_form=True)
 
     # Called by asyncio.
@@ -172,11 +195,16 @@ class FrameConnection(asyncio.BufferedProtocol):
     # For subclasses.
 
     def _handle_frame(self, frame: memoryview) -> None:
-        """Handle one frame, which is only valid during the call. Raises MalformedFrame to close the connection."""
+        """Handle one frame, which is only valid during the call.
+
+        Raises MalformedFrame to close the connection.
+        """
         raise NotImplementedError
 
     def _may_take_frames(self) -> bool:
-        """Return False to leave frames in the buffer until `_update_reading` and `_drain` are called."""
+        """Return False to leave frames in the buffer until `_update_reading` and `_drain` are
+        called.
+        """
         return self._on_frame is not None or not self._is_write_paused
 
     def _flush(self) -> None:
@@ -214,7 +242,8 @@ class FrameConnection(asyncio.BufferedProtocol):
             self.close(str(error))
         finally:
             self._is_draining = False
-        if self._is_read_paused or not may_take:  # Otherwise, reading goes on until the next frames find that they have to wait.
+        # Otherwise, reading goes on until the next frames find that they have to wait.
+        if self._is_read_paused or not may_take:
             self._update_reading()
 
     def _drain_later(self, schedule: Callable[[Callable[[], None]], object]) -> None:
@@ -250,8 +279,13 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     def _send_raw(self, buffers: Sequence[Buffer]) -> None:
         self._write([frame_prefix(buffers), *buffers])
-        if self._transport is not None and self._transport.get_write_buffer_size() > RAW_SEND_BUFFER_BYTES_MAX:
-            _log.warning("closing the connection of %s: it is not reading what it is sent", self.peer)
+        if (
+            self._transport is not None
+            and self._transport.get_write_buffer_size() > RAW_SEND_BUFFER_BYTES_MAX
+        ):
+            _log.warning(
+                "closing the connection of %s: it is not reading what it is sent", self.peer
+            )
             self._transport.abort()
 
     def _call_on_close(self) -> None:

@@ -1,6 +1,9 @@
-"""Waits until full sockets take bytes again. The event loop lets nobody wait for the descriptor of one of its transports.
+"""Waits until full sockets take bytes again.
 
-A duplicate of each would take the descriptors that the logs need. So all full sockets of a loop share one selector, and the loop waits for that.
+The event loop lets nobody wait for the descriptor of one of its transports.
+
+A duplicate of each would take the descriptors that the logs need. So all full sockets of a loop
+share one selector, and the loop waits for that.
 """
 
 from __future__ import annotations
@@ -10,16 +13,21 @@ import selectors
 from collections.abc import Callable
 from typing import Any, Final
 
-_selectors: Final[dict[asyncio.AbstractEventLoop, Any]] = {}  # A loop has one only while a socket is full.
+# A loop has one only while a socket is full.
+_selectors: Final[dict[asyncio.AbstractEventLoop, Any]] = {}
 
 
 def watch(loop: asyncio.AbstractEventLoop, fd: int, callback: Callable[[], None]) -> None:
-    """Call `callback` whenever the socket can be written, until `unwatch`. Raises OSError; call `unwatch` then, too."""
+    """Call `callback` whenever the socket can be written, until `unwatch`.
+
+    Raises OSError; call `unwatch` then, too.
+    """
     if loop not in _selectors:
         _selectors[loop] = selectors.DefaultSelector()
         loop.add_reader(_selectors[loop].fileno(), _call_ready, _selectors[loop])
     selector = _selectors[loop]
-    if fd in selector.get_map():  # The loop has closed a socket with this number, whose connection does not know that yet.
+    # The loop has closed a socket with this number, whose connection does not know that yet.
+    if fd in selector.get_map():
         selector.unregister(fd)
     selector.register(fd, selectors.EVENT_WRITE, callback)
 

@@ -1,4 +1,6 @@
-"""What a new connection to a listener has to pass before its requests are handled: the TLS handshake and the login."""
+"""What a new connection to a listener has to pass before its requests are handled: the TLS
+handshake and the login.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,14 @@ _log = logging.getLogger(__name__)
 class Gate:
     """The checks of one listener."""
 
-    def __init__(self, settings: Settings, listener: str, metadata: Metadata, on_refused: OnRefused, wall_ms: WallTime) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        listener: str,
+        metadata: Metadata,
+        on_refused: OnRefused,
+        wall_ms: WallTime,
+    ) -> None:
         """`on_refused` gets the address of each client that is refused, and the reason.
 
         Raises ConfigError if the settings or their files are wrong.
@@ -39,13 +48,18 @@ class Gate:
             with needed_for("a login by client certificate"):
                 import cryptography  # noqa: F401
         self._names = CertificateNames(own.ssl_principal_mapping_rules)
-        self._logins = Logins(settings, listener, metadata, on_refused, wall_ms) if protocol.has_sasl else None
+        self._logins = (
+            Logins(settings, listener, metadata, on_refused, wall_ms) if protocol.has_sasl else None
+        )
         self._on_refused = on_refused
         self._turns = LoginTurns()
         self._handshakes = BackgroundTasks()
 
     def reconfigure(self, settings: Settings) -> None:
-        """Apply changed certificates and users to new connections. Raises ConfigError if the settings of logins are wrong."""
+        """Apply changed certificates and users to new connections.
+
+        Raises ConfigError if the settings of logins are wrong.
+        """
         if self._tls is not None:
             self._tls.reconfigure(settings.for_listener(self._listener))
         if self._logins is not None:
@@ -57,9 +71,13 @@ class Gate:
             self._logins.begin(connection, self._turns)
         if self._tls is not None:
             tls, encryption = self._tls, connection.start_tls(self._turns)
-            self._turns.take(lambda: self._handshakes.spawn(self._encrypt(connection, encryption, tls)))
+            self._turns.take(
+                lambda: self._handshakes.spawn(self._encrypt(connection, encryption, tls))
+            )
 
-    async def _encrypt(self, connection: ServerConnection, encryption: TlsTransport, tls: TlsContext) -> None:
+    async def _encrypt(
+        self, connection: ServerConnection, encryption: TlsTransport, tls: TlsContext
+    ) -> None:
         try:
             async with asyncio.timeout(HANDSHAKE_MS_MAX / 1000):
                 await encryption.shake_hands(await tls.current(), None)
@@ -79,11 +97,15 @@ class Gate:
             connection.close()
 
     def _set_user(self, connection: ServerConnection) -> str | None:
-        """Take the user from the client's certificate, if it has one. Return what is wrong with it, or None."""
+        """Take the user from the client's certificate, if it has one.
+
+        Return what is wrong with it, or None.
+        """
         certificate = connection.peer_certificate()
         if certificate is None:
             return None
-        from cryptography import x509  # Its import takes 50 ms, and only client certificates need it.
+        # Its import takes 50 ms, and only client certificates need it.
+        from cryptography import x509
 
         name = x509.load_der_x509_certificate(certificate).subject.rfc4514_string()
         user = self._names.user(name)

@@ -5,11 +5,28 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
-BUCKETS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+BUCKETS_S: Final = (
+    0.0005,
+    0.001,
+    0.0025,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+)
 
 
 class Latency:
-    """The requests of one API: how many took up to each of BUCKETS_S (the last count is for longer ones), and the sum of their times."""
+    """The requests of one API: how many took up to each of BUCKETS_S (the last count is for longer
+    ones), and the sum of their times.
+    """
 
     __slots__ = ("counts", "total_s")
 

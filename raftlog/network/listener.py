@@ -1,4 +1,7 @@
-"""Accepts connections, limits their number, and closes idle ones. Also has the real network, `OsNetwork`."""
+"""Accepts connections, limits their number, and closes idle ones.
+
+Also has the real network, `OsNetwork`.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +28,11 @@ from raftlog.network.security.sasl import MACHINE_TIME, Metadata, WallTime
 from raftlog.system.sockets import CONNECT_OPTIONS, check_unshared
 
 IDLE_CHECKS_PER_LIMIT: Final = 10  # Checks for idle connections within connections.max.idle.ms.
-QUIET_MS: Final = 60_000  # Without that setting, the buffers of connections are freed after this time.
-ACCEPT_BACKLOG: Final = 1024  # After a restart all clients connect at the same time, and the kernel keeps up to this many waiting.
+# Without that setting, the buffers of connections are freed after this time.
+QUIET_MS: Final = 60_000
+# After a restart all clients connect at the same time, and the kernel keeps up to this many
+# waiting.
+ACCEPT_BACKLOG: Final = 1024
 CLOSE_WAIT_MS_MAX: Final = 1000  # Longest that `close` waits for responses to be sent.
 
 _log = logging.getLogger(__name__)
@@ -50,9 +56,12 @@ class Listener:
         fast_path: FastPath | None = None,
         slots: ConnectionSlots | None = None,
     ) -> None:
-        """`metadata` returns the newest image, which has the users. Their delegation tokens expire by `wall_ms`.
+        """`metadata` returns the newest image, which has the users.
 
-        `pause_ms_of` gets the address of each new client, and returns for how long it must wait because of its quota.
+        Their delegation tokens expire by `wall_ms`.
+
+        `pause_ms_of` gets the address of each new client, and returns for how long it must wait
+        because of its quota.
         """
         self._network = network
         self._host = host
@@ -68,7 +77,8 @@ class Listener:
         self._gate: Gate | None = None  # None for PLAINTEXT.
         self._refusals = Refusals(listener_name)
         self._socket: ListeningSocket | None = None
-        self._connections: dict[ServerConnection, None] = {}  # A dict keeps the order, so that simulations are repeatable.
+        # A dict keeps the order, so that simulations are repeatable.
+        self._connections: dict[ServerConnection, None] = {}
         self._per_address: dict[str, int] = {}
         self._limits = AddressLimits(self._settings)
         self.latencies = Latencies()
@@ -86,14 +96,23 @@ class Listener:
         return len(self._connections)
 
     def reconfigure(self, settings: Settings) -> None:
-        """Apply new limits, certificates and users to new connections. Raises ConfigError if the settings of logins are wrong."""
+        """Apply new limits, certificates and users to new connections.
+
+        Raises ConfigError if the settings of logins are wrong.
+        """
         before, self._settings = self._settings, settings.for_listener(self._name)
-        if self._settings.max_connections_per_ip_overrides != before.max_connections_per_ip_overrides:
+        if (
+            self._settings.max_connections_per_ip_overrides
+            != before.max_connections_per_ip_overrides
+        ):
             self._limits = AddressLimits(self._settings)
             if self._limits.names:
                 asyncio.get_running_loop().run_in_executor(None, self._limits.resolve)
         self._limits.default = self._settings.max_connections_per_ip
-        if (before.max_connections, before.max_connections_per_ip) != (self._settings.max_connections, self._settings.max_connections_per_ip):
+        if (before.max_connections, before.max_connections_per_ip) != (
+            self._settings.max_connections,
+            self._settings.max_connections_per_ip,
+        ):
             self._is_full = False
         if self._gate is not None:
             try:
@@ -102,22 +121,32 @@ class Listener:
                 raise ConfigError(f"listener {self._name}: {error}") from None
 
     async def start(self) -> None:
-        """Accept connections. Raises RaftlogError if the address or the certificates can't be used."""
+        """Accept connections.
+
+        Raises RaftlogError if the address or the certificates can't be used.
+        """
         if self._settings.protocol_of(self._name) is not SecurityProtocol.PLAINTEXT:
             try:
-                self._gate = Gate(self._settings, self._name, self._metadata, self._refusals.log, self._wall_ms)
+                self._gate = Gate(
+                    self._settings, self._name, self._metadata, self._refusals.log, self._wall_ms
+                )
             except ConfigError as error:
                 raise ConfigError(f"listener {self._name}: {error}") from None
         try:
             self._socket = await self._network.listen(self._accept, self._host, self._port)
         except OSError as error:
-            raise RaftlogError(f"listener {self._name}: can't listen on {self._host}:{self._port}: {socket_problem(error)}") from error
+            raise RaftlogError(
+                f"listener {self._name}: can't listen on {self._host}:{self._port}: "
+                f"{socket_problem(error)}"
+            ) from error
         if self._limits.names:
             await asyncio.get_running_loop().run_in_executor(None, self._limits.resolve)
         self._schedule_idle_check()
 
     async def close(self) -> None:
-        """Stop accepting, cancel all handlers, and close every connection after its responses are sent."""
+        """Stop accepting, cancel all handlers, and close every connection after its responses are
+        sent.
+        """
         if self._idle_timer is not None:
             self._idle_timer.cancel()
         if self._socket is not None:
@@ -164,11 +193,15 @@ class Listener:
             self._refuse(connection, f"max.connections.per.ip={limit}")
             return
         pause_ms = self._pause_ms_of(host_of(connection.peer))
-        if pause_ms:  # Closed later, so that the client does not come back at once. Source: KIP-612.
+        # Closed later, so that the client does not come back at once. Source: KIP-612.
+        if pause_ms:
             connection.close_after(pause_ms)
             return
         self._is_full = False
-        connection.set_buffer_sizes(send_bytes=self._settings.socket_send_buffer_bytes, receive_bytes=self._settings.socket_receive_buffer_bytes)
+        connection.set_buffer_sizes(
+            send_bytes=self._settings.socket_send_buffer_bytes,
+            receive_bytes=self._settings.socket_receive_buffer_bytes,
+        )
         if self._gate is not None:
             self._gate.admit(connection)
         if is_guest and self._slots is not None:
@@ -176,7 +209,12 @@ class Listener:
 
     def _refuse(self, connection: ServerConnection, limit: str) -> None:
         if not self._is_full:
-            _log.warning("listener %s has reached %s and refuses the connection of %s", self._name, limit, connection.peer)
+            _log.warning(
+                "listener %s has reached %s and refuses the connection of %s",
+                self._name,
+                limit,
+                connection.peer,
+            )
         self._is_full = True
         connection.close()
 
@@ -201,7 +239,9 @@ class Listener:
         return (limit_ms / IDLE_CHECKS_PER_LIMIT if limit_ms > 0 else QUIET_MS) / 1000
 
     def _check_idle(self) -> None:
-        """Close connections that were idle for too long, and free the buffers of those that were idle for a while."""
+        """Close connections that were idle for too long, and free the buffers of those that were
+        idle for a while.
+        """
         self._schedule_idle_check()  # First: an error must not end the checks.
         now_s = asyncio.get_running_loop().time()
         limit_ms = self._settings.connections_max_idle_ms
@@ -210,7 +250,9 @@ class Listener:
         for connection in tuple(self._connections):
             if connection.idle_s(now_s=now_s) > limit_s and not connection.is_upgraded:
                 _log.debug("closing the idle connection of %s", connection.peer)
-                if connection.is_closed:  # The client has not read its last response since the last check. That may keep a removed file.
+                # The client has not read its last response since the last check. That may keep a
+                # removed file.
+                if connection.is_closed:
                     connection.abort()
                 else:
                     connection.close()
@@ -221,16 +263,22 @@ class Listener:
 class OsNetwork:
     """TCP of the operating system."""
 
-    async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> ListeningSocket:
+    async def listen(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> ListeningSocket:
         """Raises OSError if the address can't be used."""
         check_unshared(host, port)
         loop = asyncio.get_running_loop()
         server = await loop.create_server(factory, host or None, port, backlog=ACCEPT_BACKLOG)
         return _OsListeningSocket(server)
 
-    async def connect(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+    async def connect(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         """Raises OSError if the connection fails."""
-        return await asyncio.get_running_loop().create_connection(factory, host, port, **CONNECT_OPTIONS)
+        return await asyncio.get_running_loop().create_connection(
+            factory, host, port, **CONNECT_OPTIONS
+        )
 
 
 class _OsListeningSocket:

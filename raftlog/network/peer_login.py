@@ -1,4 +1,6 @@
-"""What this node does to be admitted by the listener of another node: the TLS handshake and the login."""
+"""What this node does to be admitted by the listener of another node: the TLS handshake and the
+login.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +25,18 @@ if TYPE_CHECKING:
 class Login:
     """How to be admitted by a listener: by TLS, by SASL, by both or by neither."""
 
-    def __init__(self, sasl: SaslClient | TokenClient | None = None, tls: TlsContext | None = None) -> None:
+    def __init__(
+        self, sasl: SaslClient | TokenClient | None = None, tls: TlsContext | None = None
+    ) -> None:
         self._sasl = sasl
         self._tls = tls
         self._turns = LoginTurns()
 
     async def encrypt(self, connection: FrameConnection, host: str) -> None:
-        """Make the TLS handshake, if the listener has TLS. Raises LoginFailed, and OSError if the connection is lost."""
+        """Make the TLS handshake, if the listener has TLS.
+
+        Raises LoginFailed, and OSError if the connection is lost.
+        """
         if self._tls is None:
             return
         try:
@@ -39,12 +46,18 @@ class Login:
         connection.proceed()
 
     async def log_in(self, ask: Ask) -> int:
-        """Log in with requests that `ask` sends. Return the time until this must be repeated, in ms, or 0. Raises LoginFailed."""
+        """Log in with requests that `ask` sends.
+
+        Return the time until this must be repeated, in ms, or 0. Raises LoginFailed.
+        """
         return 0 if self._sasl is None else await self._sasl.log_in(ask)
 
 
 class PeerLogin(Login):
-    """The login of this node to one listener of other nodes. Its own settings for that listener apply."""
+    """The login of this node to one listener of other nodes.
+
+    Its own settings for that listener apply.
+    """
 
     def __init__(self, settings: Settings, listener: str) -> None:
         """Raises ConfigError if the settings or their files are wrong."""
@@ -52,11 +65,16 @@ class PeerLogin(Login):
         protocol = settings.protocol_of(listener)
         super().__init__(
             _own_login(settings, listener) if protocol.has_sasl else None,
-            TlsContext(settings.for_listener(listener), is_server=False) if protocol.has_tls else None,
+            TlsContext(settings.for_listener(listener), is_server=False)
+            if protocol.has_tls
+            else None,
         )
 
     def reconfigure(self, settings: Settings) -> None:
-        """Use changed certificates and passwords for the next connections. Raises ConfigError if there is no password any more."""
+        """Use changed certificates and passwords for the next connections.
+
+        Raises ConfigError if there is no password any more.
+        """
         if self._tls is not None:
             self._tls.reconfigure(settings.for_listener(self._listener))
         if isinstance(self._sasl, SaslClient):  # The settings of tokens can't change at run time.
@@ -64,21 +82,37 @@ class PeerLogin(Login):
 
 
 def _own_login(settings: Settings, listener: str) -> SaslClient | TokenClient:
-    """Return this node's login to a listener of other nodes. Raises ConfigError if its settings are missing."""
+    """Return this node's login to a listener of other nodes.
+
+    Raises ConfigError if its settings are missing.
+    """
     is_controller = listener in settings.controller_listener_names
-    setting = "sasl.mechanism.controller.protocol" if is_controller else "sasl.mechanism.inter.broker.protocol"
-    mechanism = settings.sasl_mechanism_controller_protocol if is_controller else settings.sasl_mechanism_inter_broker_protocol
+    setting = (
+        "sasl.mechanism.controller.protocol"
+        if is_controller
+        else "sasl.mechanism.inter.broker.protocol"
+    )
+    mechanism = (
+        settings.sasl_mechanism_controller_protocol
+        if is_controller
+        else settings.sasl_mechanism_inter_broker_protocol
+    )
     if mechanism not in SASL_MECHANISMS:
-        raise ConfigError(f"listener {listener}: {setting!r} must be one of {', '.join(SASL_MECHANISMS)}, not {mechanism}")
+        raise ConfigError(
+            f"listener {listener}: {setting!r} must be one of {', '.join(SASL_MECHANISMS)}, "
+            f"not {mechanism}"
+        )
     if is_controller and settings.is_controller and mechanism in SCRAM:
         raise ConfigError(
-            f"listener {listener}: controllers can't use {mechanism} with each other, because its users are in the metadata log, "
+            f"listener {listener}: controllers can't use {mechanism} with each other, "
+            "because its users are in the metadata log, "
             "which they can read only together. Use PLAIN, or SSL with 'ssl.client.auth=required'"
         )
     own = settings.for_listener(listener, mechanism)
     options = parse_jaas(own.sasl_jaas_config or "") or {}
     if mechanism == OAUTHBEARER:
-        from raftlog.network.security.token_login import TokenClient  # Its imports take time, and only these listeners need it.
+        # Its imports take time, and only these listeners need it.
+        from raftlog.network.security.token_login import TokenClient
 
         return TokenClient(own, options)
     if not options.get("username") or not options.get("password"):

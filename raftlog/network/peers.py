@@ -1,4 +1,7 @@
-"""The client's end of a connection to another node. Requests are pipelined, and responses matched by correlation id."""
+"""The client's end of a connection to another node.
+
+Requests are pipelined, and responses matched by correlation id.
+"""
 
 from __future__ import annotations
 
@@ -27,18 +30,26 @@ from raftlog.protocol.messages import (
     response_body_offset,
 )
 
-PEER_REQUESTS_IN_FLIGHT_MAX: Final = 1024  # Requests without a response per connection. More are a mistake of the caller.
-RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024  # Largest response. Fetches of many partitions can be large.
-RESPONSE_BYTES_EXPECTED: Final = 16 * 1024 * 1024  # This node has asked for it, so its memory may be reserved.
-LOGIN_AGAIN_AFTER: Final = 0.85  # The part of a session's lifetime after which the client logs in again. Source: KIP-368.
-VERSIONS_BYTES_KEPT_MAX: Final = 4096  # A larger ApiVersions response is not cached. Real ones have less than 1 KiB.
+# Requests without a response per connection. More are a mistake of the caller.
+PEER_REQUESTS_IN_FLIGHT_MAX: Final = 1024
+# Largest response. Fetches of many partitions can be large.
+RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
+# This node has asked for it, so its memory may be reserved.
+RESPONSE_BYTES_EXPECTED: Final = 16 * 1024 * 1024
+# The part of a session's lifetime after which the client logs in again. Source: KIP-368.
+LOGIN_AGAIN_AFTER: Final = 0.85
+# A larger ApiVersions response is not cached. Real ones have less than 1 KiB.
+VERSIONS_BYTES_KEPT_MAX: Final = 4096
 CLIENT_SOFTWARE: Final = {"client_software_name": "raftlog", "client_software_version": "0.1"}
 
 _log = logging.getLogger(__name__)
 
 
 class PeerUnreachable(RaftlogError):
-    """The connection to a node failed, was lost, or timed out before the response. The request may have taken effect."""
+    """The connection to a node failed, was lost, or timed out before the response.
+
+    The request may have taken effect.
+    """
 
 
 class PeerRefused(PeerUnreachable):
@@ -48,7 +59,13 @@ class PeerRefused(PeerUnreachable):
 class _Request:
     __slots__ = ("api_key", "api_version", "future", "timer")
 
-    def __init__(self, api_key: int, api_version: int, future: asyncio.Future[memoryview], timer: asyncio.TimerHandle) -> None:
+    def __init__(
+        self,
+        api_key: int,
+        api_version: int,
+        future: asyncio.Future[memoryview],
+        timer: asyncio.TimerHandle,
+    ) -> None:
         self.api_key = api_key
         self.api_version = api_version
         self.future = future
@@ -66,9 +83,18 @@ class PeerConnection:
 
     @classmethod
     async def open(
-        cls, network: Network, host: str, port: int, *, client_id: str | None, timeout_ms: int, login: Login | None = None
+        cls,
+        network: Network,
+        host: str,
+        port: int,
+        *,
+        client_id: str | None,
+        timeout_ms: int,
+        login: Login | None = None,
     ) -> PeerConnection:
-        """Connect, log in, and ask the node for its API versions. Raises PeerUnreachable, PeerRefused.
+        """Connect, log in, and ask the node for its API versions.
+
+        Raises PeerUnreachable, PeerRefused.
 
         Without a `login` the listener must be PLAINTEXT.
         """
@@ -116,10 +142,19 @@ class PeerConnection:
         """Return the highest version that both nodes have. Raises UnsupportedVersion."""
         ours, theirs = API_VERSIONS.get(api_key), self._versions.get(api_key)
         if ours is None or theirs is None or min(ours[1], theirs[1]) < max(ours[0], theirs[0]):
-            raise UnsupportedVersion(f"{self.peer} and this node have no version of {api_name(api_key)} in common")
+            raise UnsupportedVersion(
+                f"{self.peer} and this node have no version of {api_name(api_key)} in common"
+            )
         return min(ours[1], theirs[1])
 
-    async def request(self, api_key: int, fields: Mapping[str, Any] | Fields, *, version: int | None = None, timeout_ms: int) -> Fields:
+    async def request(
+        self,
+        api_key: int,
+        fields: Mapping[str, Any] | Fields,
+        *,
+        version: int | None = None,
+        timeout_ms: int,
+    ) -> Fields:
         """Send a request and return the response. Raises PeerUnreachable, UnsupportedVersion.
 
         A timeout closes the connection, because later responses would have to wait behind this one.
@@ -133,9 +168,16 @@ class PeerConnection:
             self.close()
             raise PeerUnreachable(f"{self.peer}: {error}") from error
 
-    async def request_raw(self, api_key: int, api_version: int, body: Sequence[Buffer], *, timeout_ms: int) -> memoryview:
-        """Like `request`, with an encoded body. Return the body of the response. Raises PeerUnreachable."""
-        return await self._protocol.ask(api_key, api_version, body, client_id=self._client_id, timeout_ms=timeout_ms)
+    async def request_raw(
+        self, api_key: int, api_version: int, body: Sequence[Buffer], *, timeout_ms: int
+    ) -> memoryview:
+        """Like `request`, with an encoded body.
+
+        Return the body of the response. Raises PeerUnreachable.
+        """
+        return await self._protocol.ask(
+            api_key, api_version, body, client_id=self._client_id, timeout_ms=timeout_ms
+        )
 
     def on_close(self, callback: OnClose) -> None:
         """Call `callback` once when the connection is closed by either side or lost."""
@@ -146,18 +188,28 @@ class PeerConnection:
         self._protocol.close()
 
     def upgrade(self, on_frame: OnFrame, on_close: OnClose) -> Send:
-        """Use the connection for raw frames, after the response to a request of the private API. See `FrameConnection.upgrade`.
+        """Use the connection for raw frames, after the response to a request of the private API.
+
+        See `FrameConnection.upgrade`.
 
         Frames that arrive after that response are kept until this is called.
         """
         return self._protocol.upgrade(on_frame, on_close)
 
     async def _log_in(self, login: Login, *, timeout_ms: int) -> None:
-        """Log in, and again before the other node ends the session. Raises LoginFailed, PeerUnreachable."""
-        lifetime_ms = await login.log_in(lambda api_key, fields: self.request(api_key, fields, timeout_ms=timeout_ms))
+        """Log in, and again before the other node ends the session.
+
+        Raises LoginFailed, PeerUnreachable.
+        """
+        lifetime_ms = await login.log_in(
+            lambda api_key, fields: self.request(api_key, fields, timeout_ms=timeout_ms)
+        )
         if lifetime_ms:
             loop = asyncio.get_running_loop()
-            timer = loop.call_later(lifetime_ms * LOGIN_AGAIN_AFTER / 1000, lambda: self._background.spawn(self._log_in_again(login, timeout_ms)))
+            timer = loop.call_later(
+                lifetime_ms * LOGIN_AGAIN_AFTER / 1000,
+                lambda: self._background.spawn(self._log_in_again(login, timeout_ms)),
+            )
             self.on_close(timer.cancel)
 
     async def _log_in_again(self, login: Login, timeout_ms: int) -> None:
@@ -170,14 +222,22 @@ class PeerConnection:
             self.close()
 
     async def _ask_versions(self, *, timeout_ms: int) -> None:
-        """Send ApiVersions. A node without our version of it answers in version 0, with the versions that it has (KIP-511)."""
+        """Send ApiVersions.
+
+        A node without our version of it answers in version 0, with the versions that it has
+        (KIP-511).
+        """
         version = API_VERSIONS[ApiKey.API_VERSIONS][1]
         for _ in range(2):
             body = encode_request_body(ApiKey.API_VERSIONS, version, CLIENT_SOFTWARE)
-            response = await self.request_raw(ApiKey.API_VERSIONS, version, [body], timeout_ms=timeout_ms)
+            response = await self.request_raw(
+                ApiKey.API_VERSIONS, version, [body], timeout_ms=timeout_ms
+            )
             refused = int.from_bytes(response[:2], "big") == ErrorCode.unsupported_version
             try:
-                read = _known_versions if len(response) <= VERSIONS_BYTES_KEPT_MAX else _read_versions
+                read = (
+                    _known_versions if len(response) <= VERSIONS_BYTES_KEPT_MAX else _read_versions
+                )
                 code, versions = read(0 if refused else version, bytes(response))
             except MalformedFrame as error:
                 raise PeerUnreachable(f"{self.peer}: {error}") from error
@@ -190,27 +250,48 @@ class PeerConnection:
         raise PeerUnreachable(f"{self.peer} has no version of ApiVersions in common with this node")
 
 
-def _read_versions(version: int, response: bytes) -> tuple[ErrorCode, Mapping[int, tuple[int, int]]]:
-    """Return the error code of an ApiVersions response, and the lowest and highest version of each API. Raises MalformedFrame."""
+def _read_versions(
+    version: int, response: bytes
+) -> tuple[ErrorCode, Mapping[int, tuple[int, int]]]:
+    """Return the error code of an ApiVersions response, and the lowest and highest version of each
+    API.
+
+    Raises MalformedFrame.
+    """
     answer = decode_response_body(ApiKey.API_VERSIONS, version, response)
-    return answer.error_code, {api.api_key: (api.min_version, api.max_version) for api in answer.api_keys}
+    return answer.error_code, {
+        api.api_key: (api.min_version, api.max_version) for api in answer.api_keys
+    }
 
 
-_known_versions: Final = lru_cache(maxsize=16)(_read_versions)  # Most connections get the same response.
+# Most connections get the same response.
+_known_versions: Final = lru_cache(maxsize=16)(_read_versions)
 
 
 class _PeerProtocol(FrameConnection):
     def __init__(self) -> None:
-        super().__init__(size_bytes_max=RESPONSE_BYTES_MAX, expected_bytes_max=RESPONSE_BYTES_EXPECTED)
+        super().__init__(
+            size_bytes_max=RESPONSE_BYTES_MAX, expected_bytes_max=RESPONSE_BYTES_EXPECTED
+        )
         self._requests: dict[int, _Request] = {}
         self._next_correlation_id = 0
         self._awaits_upgrade = False
 
-    async def ask(self, api_key: int, api_version: int, body: Sequence[Buffer], *, client_id: str | None, timeout_ms: int) -> memoryview:
+    async def ask(
+        self,
+        api_key: int,
+        api_version: int,
+        body: Sequence[Buffer],
+        *,
+        client_id: str | None,
+        timeout_ms: int,
+    ) -> memoryview:
         if self.is_closed:
             raise PeerUnreachable(f"the connection to {self.peer} is closed")
         if len(self._requests) >= PEER_REQUESTS_IN_FLIGHT_MAX:
-            raise PeerUnreachable(f"{len(self._requests)} requests to {self.peer} have no response yet")
+            raise PeerUnreachable(
+                f"{len(self._requests)} requests to {self.peer} have no response yet"
+            )
         correlation_id = self._next_correlation_id
         self._next_correlation_id = (correlation_id + 1) & 0x7FFFFFFF
         future: asyncio.Future[memoryview] = self._loop.create_future()
@@ -229,7 +310,9 @@ class _PeerProtocol(FrameConnection):
         if isinstance(exc, ssl.SSLError):
             self._fail_all(f"{self.peer} closed the connection: {tls_problem(exc)}", PeerRefused)
         else:
-            self._fail_all(f"the connection to {self.peer} was lost" + (f": {exc}" if exc is not None else ""))
+            self._fail_all(
+                f"the connection to {self.peer} was lost" + (f": {exc}" if exc is not None else "")
+            )
 
     def eof_received(self) -> bool | None:
         self._fail_all(f"{self.peer} closed the connection")
@@ -237,12 +320,14 @@ class _PeerProtocol(FrameConnection):
 
     def close(self, reason: str | None = None) -> None:
         super().close(reason)
-        if self._requests:  # They may be sent again. A first copy that arrives late could undo a newer change.
+        # They may be sent again. A first copy that arrives late could undo a newer change.
+        if self._requests:
             self.abort()
         self._fail_all(reason or f"the connection to {self.peer} was closed")
 
     def _may_take_frames(self) -> bool:
-        # Responses are read even while requests wait to be sent. Otherwise two nodes could wait for each other.
+        # Responses are read even while requests wait to be sent. Otherwise two nodes could wait for
+        # each other.
         return not self._awaits_upgrade
 
     def _handle_frame(self, frame: memoryview) -> None:
@@ -251,7 +336,9 @@ class _PeerProtocol(FrameConnection):
         correlation_id: int = FRAME_LENGTH.unpack_from(frame, 0)[0]
         request = self._requests.pop(correlation_id, None)
         if request is None:
-            raise MalformedFrame(f"a response has correlation id {correlation_id}, which no request has")
+            raise MalformedFrame(
+                f"a response has correlation id {correlation_id}, which no request has"
+            )
         request.timer.cancel()
         content = self._frames.kept(frame)
         body = content[response_body_offset(request.api_key, request.api_version, content) :]

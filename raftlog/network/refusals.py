@@ -15,16 +15,22 @@ _log = logging.getLogger(__name__)
 
 
 class Refusals:
-    """Logs a few reasons for each address and period, each once, so that a client that tries again and again does not fill the log."""
+    """Logs a few reasons for each address and period, each once, so that a client that tries again
+    and again does not fill the log.
+    """
 
     def __init__(self, listener: str) -> None:
         self._listener = listener
-        self._logged: dict[str, tuple[float, set[str]]] = {}  # By address: when its period began, and the reasons since then.
+        # By address: when its period began, and the reasons since then.
+        self._logged: dict[str, tuple[float, set[str]]] = {}
 
     def log(self, peer: str, reason: str) -> None:
         """`peer` is the client's `ip:port`."""
         now_s, address = asyncio.get_running_loop().time(), peer.rpartition(":")[0]
-        reason = "".join(each if each.isprintable() else "?" for each in reason[:REASON_CHARACTERS_MAX])  # Or it could add lines to the log.
+        # Or it could add lines to the log.
+        reason = "".join(
+            each if each.isprintable() else "?" for each in reason[:REASON_CHARACTERS_MAX]
+        )
         began_s, reasons = self._logged.get(address, (0.0, None))
         if reasons is None or now_s - began_s >= PERIOD_MS / 1000:
             if len(self._logged) >= ADDRESSES_MAX:
@@ -33,4 +39,6 @@ class Refusals:
             self._logged[address] = (now_s, reasons)
         if reason not in reasons and len(reasons) < LINES_MAX:
             reasons.add(reason)
-            _log.warning("listener %s refuses the connection of %s: %s", self._listener, peer, reason)
+            _log.warning(
+                "listener %s refuses the connection of %s: %s", self._listener, peer, reason
+            )

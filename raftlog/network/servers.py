@@ -9,10 +9,13 @@ from raftlog.network.peers import PeerConnection, PeerRefused, PeerUnreachable
 from raftlog.text.addresses import parse_servers
 
 
-async def connect(servers: str, *, client_id: str, timeout_ms: int, login: Login | None) -> PeerConnection:
+async def connect(
+    servers: str, *, client_id: str, timeout_ms: int, login: Login | None
+) -> PeerConnection:
     """Connect to the first server that answers.
 
-    Raises PeerUnreachable, one line, PeerRefused if the servers refuse the login, and RaftlogError for wrong `servers`.
+    Raises PeerUnreachable, one line, PeerRefused if the servers refuse the login, and RaftlogError
+    for wrong `servers`.
     """
     problems: list[PeerUnreachable] = []
     try:
@@ -21,7 +24,14 @@ async def connect(servers: str, *, client_id: str, timeout_ms: int, login: Login
         raise RaftlogError(str(error)) from None
     for server in found:
         try:
-            return await PeerConnection.open(OsNetwork(), server.host, server.port, client_id=client_id, timeout_ms=timeout_ms, login=login)
+            return await PeerConnection.open(
+                OsNetwork(),
+                server.host,
+                server.port,
+                client_id=client_id,
+                timeout_ms=timeout_ms,
+                login=login,
+            )
         except PeerUnreachable as error:
             problems.append(error)
     is_refused = all(isinstance(problem, PeerRefused) for problem in problems)

@@ -1,4 +1,6 @@
-"""The session of a client that has to log in. It handles the requests of its connection until then, and when the client logs in again.
+"""The session of a client that has to log in.
+
+It handles the requests of its connection until then, and when the client logs in again.
 
 Source: KIP-43, KIP-152, KIP-368.
 """
@@ -18,13 +20,23 @@ from raftlog.errors import ErrorCode
 from raftlog.extras import needed_for
 from raftlog.network.connection import Dispatcher, RequestContext, Response, ServerConnection
 from raftlog.network.security.login_turns import LoginTurns
-from raftlog.network.security.sasl import Exchange, LoginRefused, Metadata, Plain, Scram, Step, WallTime, plain_users
+from raftlog.network.security.sasl import (
+    Exchange,
+    LoginRefused,
+    Metadata,
+    Plain,
+    Scram,
+    Step,
+    WallTime,
+    plain_users,
+)
 from raftlog.protocol.apis import API_VERSIONS, ApiKey, api_name
 from raftlog.protocol.frames import MalformedFrame
 from raftlog.protocol.messages import Fields, decode_request, encode_response
 
 LOGIN_APIS: Final = (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
-LOGIN_MS_MAX: Final = 30_000  # A client must be logged in after this time, unless this node has not answered it yet.
+# A client must be logged in after this time, unless this node has not answered it yet.
+LOGIN_MS_MAX: Final = 30_000
 
 OnRefused: TypeAlias = Callable[[str, str], None]
 
@@ -32,8 +44,18 @@ OnRefused: TypeAlias = Callable[[str, str], None]
 class Logins:
     """How clients log in to one listener."""
 
-    def __init__(self, settings: Settings, listener: str, metadata: Metadata, on_refused: OnRefused, wall_ms: WallTime) -> None:
-        """`on_refused` gets the address of each client that is refused, and the reason. Raises ConfigError."""
+    def __init__(
+        self,
+        settings: Settings,
+        listener: str,
+        metadata: Metadata,
+        on_refused: OnRefused,
+        wall_ms: WallTime,
+    ) -> None:
+        """`on_refused` gets the address of each client that is refused, and the reason.
+
+        Raises ConfigError.
+        """
         self._listener = listener
         self._metadata = metadata
         self._wall_ms = wall_ms
@@ -42,10 +64,18 @@ class Logins:
         self.reconfigure(settings)
 
     def reconfigure(self, settings: Settings) -> None:
-        """Use these mechanisms and users for the next logins. If they are wrong, raise ConfigError and keep the old ones."""
-        self.mechanisms = _mechanisms(settings, self._listener, self._metadata, self._wall_ms, self.mechanisms)
+        """Use these mechanisms and users for the next logins.
+
+        If they are wrong, raise ConfigError and keep the old ones.
+        """
+        self.mechanisms = _mechanisms(
+            settings, self._listener, self._metadata, self._wall_ms, self.mechanisms
+        )
         self.settings = settings.for_listener(self._listener)
-        self.lifetimes_ms = {name: settings.for_listener(self._listener, name).connections_max_reauth_ms for name in self.mechanisms}
+        self.lifetimes_ms = {
+            name: settings.for_listener(self._listener, name).connections_max_reauth_ms
+            for name in self.mechanisms
+        }
 
     def begin(self, connection: ServerConnection, turns: LoginTurns) -> None:
         """Make a client log in before its other requests are handled."""
@@ -54,13 +84,17 @@ class Logins:
 
 
 class Session:
-    """The logins on one connection. After the first one, the user and the mechanism can't change."""
+    """The logins on one connection.
+
+    After the first one, the user and the mechanism can't change.
+    """
 
     def __init__(self, logins: Logins, connection: ServerConnection) -> None:
         self._logins = logins
         self._connection = connection
         self._loop = asyncio.get_running_loop()
-        self._serve: Dispatcher = connection.dispatcher  # Handles the requests of a client that is logged in.
+        # Handles the requests of a client that is logged in.
+        self._serve: Dispatcher = connection.dispatcher
         self._failure_delay_s = logins.settings.connection_failed_authentication_delay_ms / 1000
         self._mechanism = ""
         self._exchange: Exchange | None = None
@@ -72,7 +106,10 @@ class Session:
         connection.limit_requests(logins.settings.sasl_server_max_receive_size)
 
     def _dispatch(self, context: RequestContext, body: memoryview) -> Any:
-        """Handle a request of a client that is not logged in. The connection is closed if it does not belong to a login."""
+        """Handle a request of a client that is not logged in.
+
+        The connection is closed if it does not belong to a login.
+        """
         if self._is_refused:
             return None
         if context.api_key in LOGIN_APIS:
@@ -88,21 +125,35 @@ class Session:
         """Answer SaslHandshake v0-v1 (key 17) and SaslAuthenticate v0-v2 (key 36)."""
         low, high = API_VERSIONS[context.api_key]
         if not low <= context.api_version <= high:
-            raise MalformedFrame(f"{api_name(context.api_key)} v{context.api_version} is not supported")
+            raise MalformedFrame(
+                f"{api_name(context.api_key)} v{context.api_version} is not supported"
+            )
         request = decode_request(context.api_key, context.api_version, body)
         wait = None
         if self._exchange is not None and context.api_key == ApiKey.SASL_AUTHENTICATE:
             wait = self._exchange.ready(bytes(request.auth_bytes))
-        return self._answer(context, request) if wait is None else self._answer_after(wait, context, request)
+        return (
+            self._answer(context, request)
+            if wait is None
+            else self._answer_after(wait, context, request)
+        )
 
-    async def _answer_after(self, wait: Awaitable[None], context: RequestContext, request: Fields) -> Response:
+    async def _answer_after(
+        self, wait: Awaitable[None], context: RequestContext, request: Fields
+    ) -> Response:
         await wait
         response = self._answer(context, request)
         return await response if inspect.isawaitable(response) else response
 
     def _answer(self, context: RequestContext, request: Fields) -> Response | Awaitable[Response]:
-        answer = self._choose(context, request) if context.api_key == ApiKey.SASL_HANDSHAKE else self._authenticate(request)
-        response = [encode_response(context.api_key, context.api_version, context.correlation_id, answer)]
+        answer = (
+            self._choose(context, request)
+            if context.api_key == ApiKey.SASL_HANDSHAKE
+            else self._authenticate(request)
+        )
+        response = [
+            encode_response(context.api_key, context.api_version, context.correlation_id, answer)
+        ]
         return response if answer["error_code"] == ErrorCode.none else self._end_with(response)
 
     async def _end_with(self, response: Response) -> Response:
@@ -123,14 +174,27 @@ class Session:
     def _authenticate(self, request: Fields) -> Mapping[str, Any]:
         if self._exchange is None:
             self._refuse("it sent SaslAuthenticate without SaslHandshake")
-            return {"error_code": ErrorCode.illegal_sasl_state, "error_message": "SaslAuthenticate needs a SaslHandshake before", "auth_bytes": b""}
+            return {
+                "error_code": ErrorCode.illegal_sasl_state,
+                "error_message": "SaslAuthenticate needs a SaslHandshake before",
+                "auth_bytes": b"",
+            }
         try:
             step = self._exchange.step(bytes(request.auth_bytes))
             lifetime_ms = 0 if step.principal is None else self._complete(step)
         except LoginRefused as refusal:
             self._refuse(f"the login failed: {refusal.why}")
-            return {"error_code": ErrorCode.sasl_authentication_failed, "error_message": str(refusal), "auth_bytes": b""}
-        return {"error_code": ErrorCode.none, "error_message": None, "auth_bytes": step.answer, "session_lifetime": lifetime_ms}
+            return {
+                "error_code": ErrorCode.sasl_authentication_failed,
+                "error_message": str(refusal),
+                "auth_bytes": b"",
+            }
+        return {
+            "error_code": ErrorCode.none,
+            "error_message": None,
+            "auth_bytes": step.answer,
+            "session_lifetime": lifetime_ms,
+        }
 
     def _authenticate_raw(self, message: bytes) -> None:
         """Answer a message of a client that used SaslHandshake v0."""
@@ -144,15 +208,30 @@ class Session:
             self._refuse(f"the login failed: {refusal.why}")
             self._loop.call_later(self._failure_delay_s, self._connection.close)
         else:
-            self._connection.take_raw(self._authenticate_raw if step.principal is None else None)([step.answer])
+            self._connection.take_raw(self._authenticate_raw if step.principal is None else None)(
+                [step.answer]
+            )
 
     def _complete(self, step: Step) -> int:
-        """Let the client's requests pass. Return the time until it must log in again, in ms, or 0. Raises LoginRefused."""
+        """Let the client's requests pass.
+
+        Return the time until it must log in again, in ms, or 0. Raises LoginRefused.
+        """
         assert step.principal is not None
         connection = self._connection
         if self._is_logged_in and step.principal != connection.principal:
-            raise LoginRefused(f"Cannot change principals during re-authentication from {connection.principal}: {step.principal}")
-        lifetime_ms = min((limit for limit in (self._logins.lifetimes_ms.get(self._mechanism, 0), step.lifetime_ms) if limit), default=0)
+            raise LoginRefused(
+                f"Cannot change principals during re-authentication from {connection.principal}: "
+                f"{step.principal}"
+            )
+        lifetime_ms = min(
+            (
+                limit
+                for limit in (self._logins.lifetimes_ms.get(self._mechanism, 0), step.lifetime_ms)
+                if limit
+            ),
+            default=0,
+        )
         connection.principal, connection.dispatcher = step.principal, self._serve
         connection.limit_requests(self._logins.settings.socket_request_max_bytes)
         self._exchange, self._is_logged_in, connection.turns = None, True, None
@@ -178,9 +257,15 @@ class Session:
 
 
 def _mechanisms(
-    settings: Settings, listener: str, metadata: Metadata, wall_ms: WallTime, present: Mapping[str, Callable[[], Exchange]]
+    settings: Settings,
+    listener: str,
+    metadata: Metadata,
+    wall_ms: WallTime,
+    present: Mapping[str, Callable[[], Exchange]],
 ) -> Mapping[str, Callable[[], Exchange]]:
-    """Return the mechanisms that a listener offers. Each is a function that begins a login. Raises ConfigError.
+    """Return the mechanisms that a listener offers.
+
+    Each is a function that begins a login. Raises ConfigError.
 
     `present` are those that it has offered so far.
     """
@@ -189,9 +274,12 @@ def _mechanisms(
     check_mechanisms(listener, names)
     for name in names:
         if name in MECHANISMS:
-            offered[name] = partial(Scram, name, metadata, settings.delegation_token_secret_key, wall_ms)
+            offered[name] = partial(
+                Scram, name, metadata, settings.delegation_token_secret_key, wall_ms
+            )
         elif name in present and name == OAUTHBEARER:
-            offered[name] = present[name]  # Its settings can't change at run time, and it has the keys of the identity provider.
+            # Its settings can't change at run time, and it has the keys of the identity provider.
+            offered[name] = present[name]
         elif name == OAUTHBEARER:
             with needed_for("OAUTHBEARER"):
                 from raftlog.network.security.tokens import (

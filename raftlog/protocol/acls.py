@@ -1,4 +1,7 @@
-"""The values of the fields of an ACL. Source: Kafka's `org.apache.kafka.common.acl` and `org.apache.kafka.common.resource`."""
+"""The values of the fields of an ACL.
+
+Source: Kafka's `org.apache.kafka.common.acl` and `org.apache.kafka.common.resource`.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ class ResourceType(enum.IntEnum):
 
 
 class PatternType(enum.IntEnum):
-    """ANY and MATCH are only valid in filters. MATCH finds all patterns that apply to the resource with this name."""
+    """ANY and MATCH are only valid in filters.
+
+    MATCH finds all patterns that apply to the resource with this name.
+    """
 
     UNKNOWN = 0
     ANY = 1

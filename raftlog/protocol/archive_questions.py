@@ -1,8 +1,9 @@
 """What the commands ask a broker about its archive, and what they order it to do.
 
-A question is a hidden config of the broker in DescribeConfigs, and its value is the answer. An order is a hidden config in
-IncrementalAlterConfigs, which the broker carries out and does not store. So both need the usual rights on the cluster.
-A broker without an archive leaves a question out, as Kafka and earlier releases do.
+A question is a hidden config of the broker in DescribeConfigs, and its value is the answer. An
+order is a hidden config in IncrementalAlterConfigs, which the broker carries out and does not
+store. So both need the usual rights on the cluster. A broker without an archive leaves a question
+out, as Kafka and earlier releases do.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ import msgspec
 
 from raftlog.protocol.aside_report import BYTES_MAX
 
-OWNER: Final = "raftlog.archive.owner"  # The answer has an error unless the archive is this cluster's.
+# The answer has an error unless the archive is this cluster's.
+OWNER: Final = "raftlog.archive.owner"
 TAKE_LOSSES: Final = "raftlog.archive.take.losses"  # What `archive.claim=take` would give up.
 FREEABLE: Final = "raftlog.archive.freeable"  # What the order FREE would give up.
 FREED: Final = "raftlog.archive.freed"  # The result of the last order that frees.

@@ -1,4 +1,6 @@
-"""How a broker tells `raftlog doctor` the state of its archive. It travels as the report in aside_report.py does.
+"""How a broker tells `raftlog doctor` the state of its archive.
+
+It travels as the report in aside_report.py does.
 
 A broker without an archive leaves the config out, as Kafka and earlier releases do.
 """
@@ -12,7 +14,8 @@ import msgspec
 from raftlog.protocol.aside_report import BYTES_MAX
 
 CONFIG_NAME: Final = "raftlog.archive"
-MOMENT_CONFIG_PREFIX: Final = "raftlog.moment."  # Only between brokers. See core/archive/moment_steps.py.
+# Only between brokers. See core/archive/moment_steps.py.
+MOMENT_CONFIG_PREFIX: Final = "raftlog.moment."
 ITEMS_MAX: Final = 20  # In each list.
 CHARACTERS_MAX: Final = 1000  # In the URL, and in each error.
 
@@ -40,7 +43,10 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 class Late(msgspec.Struct, frozen=True):
-    """A partition whose records have waited for longer than the interval. `is_held` is True if only an open transaction keeps them back."""
+    """A partition whose records have waited for longer than the interval.
+
+    `is_held` is True if only an open transaction keeps them back.
+    """
 
     partition: str
     unarchived_ms: int
@@ -49,7 +55,10 @@ class Late(msgspec.Struct, frozen=True):
 
 
 class Stray(msgspec.Struct, frozen=True):
-    """The remote segments of a partition that have records which its log lacks. `key` is that of the first one."""
+    """The remote segments of a partition that have records which its log lacks.
+
+    `key` is that of the first one.
+    """
 
     partition: str
     count: int
@@ -64,7 +73,10 @@ class Filling(msgspec.Struct, frozen=True):
 
 
 class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
-    """`unarchived_ms`, `late` and `strays` are about the partitions that the broker leads. The worst come first."""
+    """`unarchived_ms`, `late` and `strays` are about the partitions that the broker leads.
+
+    The worst come first.
+    """
 
     url: str
     interval_ms: int
@@ -73,7 +85,8 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     state_behind_ms: int = 0  # For how long changes of topics, configs, ACLs and users have waited.
     moment_behind_ms: int = 0  # For how long changes have waited for a moment.
     moment_holder: str = ""  # From the keeper: what holds that moment back.
-    is_claimed: bool = True  # False before the store has confirmed the claim, and while it refuses it.
+    # False before the store has confirmed the claim, and while it refuses it.
+    is_claimed: bool = True
     is_age_known: bool = True  # Otherwise the two times are estimates, and a restore may lack more.
     slowest: Late | None = None  # The partition that has waited longest, even if it is not late.
     late: tuple[Late, ...] = ()
@@ -84,10 +97,19 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     def format(self) -> str:
         """Return the report, with lists that are cut so that it fits."""
         count = ITEMS_MAX
-        problems = tuple(Problem(each.kind, each.work, each.error[:CHARACTERS_MAX]) for each in self.problems)
+        problems = tuple(
+            Problem(each.kind, each.work, each.error[:CHARACTERS_MAX]) for each in self.problems
+        )
         while True:
-            lists = {"late": self.late[:count], "problems": problems[:count], "strays": self.strays[:count], "filling": self.filling[:count]}
-            text = msgspec.json.encode(msgspec.structs.replace(self, url=self.url[:CHARACTERS_MAX], **lists))
+            lists = {
+                "late": self.late[:count],
+                "problems": problems[:count],
+                "strays": self.strays[:count],
+                "filling": self.filling[:count],
+            }
+            text = msgspec.json.encode(
+                msgspec.structs.replace(self, url=self.url[:CHARACTERS_MAX], **lists)
+            )
             if len(text) <= BYTES_MAX:
                 return text.decode()
             count //= 2

@@ -1,6 +1,8 @@
-"""How a broker tells `raftlog doctor` what it has set aside: as JSON in a read-only broker config of DescribeConfigs.
+"""How a broker tells `raftlog doctor` what it has set aside: as JSON in a read-only broker config
+of DescribeConfigs.
 
-It is answered only to a request that names it. Kafka and earlier releases leave unknown names out of their response.
+It is answered only to a request that names it. Kafka and earlier releases leave unknown names out
+of their response.
 """
 
 from __future__ import annotations
@@ -42,7 +44,9 @@ class AsideReport(msgspec.Struct, frozen=True):
         report = self
         while len(text := msgspec.json.encode(report)) > BYTES_MAX:
             kept = report.kept[: (len(report.kept) + 1) // 2]
-            report = AsideReport(kept, report.waiting[: (len(report.waiting) + 1) // 2], len(self.kept) - len(kept))
+            report = AsideReport(
+                kept, report.waiting[: (len(report.waiting) + 1) // 2], len(self.kept) - len(kept)
+            )
             if len(kept) <= 1 and len(report.waiting) <= 1:
                 return msgspec.json.encode(report).decode()
         return text.decode()

@@ -1,6 +1,7 @@
 """Record batches, version 2: reading, checking and writing them.
 
-Producing and fetching look only at the 61 bytes of the header. Coordinators and tools decode the records.
+Producing and fetching look only at the 61 bytes of the header. Coordinators and tools decode the
+records.
 Source: https://kafka.apache.org/documentation/#recordbatch
 """
 
@@ -11,7 +12,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, InvalidRecord, MessageTooLarge, UnsupportedForMessageFormat
+from raftlog.errors import (
+    CorruptMessage,
+    InvalidRecord,
+    MessageTooLarge,
+    UnsupportedForMessageFormat,
+)
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from raftlog.protocol.checksum import crc32c, extend
 from raftlog.protocol.compression import Compression, compress, decompress, decompress_bounded
@@ -26,14 +32,16 @@ MAGIC_POSITION: Final = 16
 ATTRIBUTES_POSITION: Final = 22  # The position of the low byte. The high byte is unused.
 CRC_START: Final = 21  # The CRC covers attributes and everything after them.
 BATCH_BYTES_MIN: Final = HEADER_BYTES - PREFIX_BYTES  # The minimum of the length field.
-COMPRESSED_RECORDS_PER_BYTE_MAX: Final = 64  # No codec comes near: each record has another offset delta.
+# No codec comes near: each record has another offset delta.
+COMPRESSED_RECORDS_PER_BYTE_MAX: Final = 64
 
 COMPRESSION_MASK: Final = 0x07
 COMPRESSION_MAX: Final = max(Compression).value
 LOG_APPEND_TIME: Final = 0x08
 TRANSACTIONAL: Final = 0x10
 CONTROL: Final = 0x20
-DELETE_HORIZON: Final = 0x40  # The base timestamp is when the batch's tombstones may be deleted (KIP-534).
+# The base timestamp is when the batch's tombstones may be deleted (KIP-534).
+DELETE_HORIZON: Final = 0x40
 
 NO_PRODUCER_ID: Final = -1
 NO_PRODUCER_EPOCH: Final = -1
@@ -46,12 +54,16 @@ _AFTER_CRC: Final = struct.Struct(">hiqqqhii")
 _SIZE: Final = struct.Struct(">i")
 _PEEK: Final = struct.Struct(">h4xqq")  # Attributes, the base timestamp and the largest timestamp.
 _BEFORE_CRC: Final = struct.Struct(">qiibI")  # Base offset, length, leader epoch, magic, CRC.
-READING_HEADER: Final = struct.Struct(">qi9xhi30xi")  # Base offset, length, attributes, last offset delta, record count.
+# Base offset, length, attributes, last offset delta, record count.
+READING_HEADER: Final = struct.Struct(">qi9xhi30xi")
 _unpack_header: Final = _HEADER.unpack_from
 pack_before_crc_start: Final = _BEFORE_CRC.pack
 
 HeaderFields: TypeAlias = tuple[int, ...]
-"""The fields of `BatchHeader`, perhaps as a plain tuple. That is 0.2 µs cheaper to make, and Python reads its items faster."""
+"""The fields of `BatchHeader`, perhaps as a plain tuple.
+
+That is 0.2 µs cheaper to make, and Python reads its items faster.
+"""
 CheckedBatch: TypeAlias = tuple[HeaderFields, bytes]
 """A client's batch: its header, and its bytes from CRC_START on."""
 
@@ -118,7 +130,8 @@ class BatchHeader(NamedTuple):
         """
         if self.max_timestamp_ms >= self.base_timestamp_ms:
             return False
-        has_all_records = self.record_count > self.last_offset_delta  # Compaction may remove the first.
+        # Compaction may remove the first.
+        has_all_records = self.record_count > self.last_offset_delta
         return has_all_records and not self.attributes & (LOG_APPEND_TIME | DELETE_HORIZON)
 
     @property
@@ -128,7 +141,10 @@ class BatchHeader(NamedTuple):
 
     @property
     def delete_horizon_ms(self) -> int | None:
-        """When the tombstones of the batch may be deleted. None until they are compacted for the first time."""
+        """When the tombstones of the batch may be deleted.
+
+        None until they are compacted for the first time.
+        """
         return self.base_timestamp_ms if self.attributes & DELETE_HORIZON else None
 
 
@@ -144,15 +160,23 @@ class Record(NamedTuple):
 
 
 def parse_header(buffer: Buffer, position: int = 0) -> BatchHeader:
-    """Return the header at `position` without checking it. Raises CorruptMessage if there are fewer than 61 bytes."""
+    """Return the header at `position` without checking it.
+
+    Raises CorruptMessage if there are fewer than 61 bytes.
+    """
     try:
         return tuple.__new__(BatchHeader, _unpack_header(buffer, position))
     except struct.error:
-        raise CorruptMessage(f"{len(buffer) - position} bytes are too few for a record batch") from None
+        raise CorruptMessage(
+            f"{len(buffer) - position} bytes are too few for a record batch"
+        ) from None
 
 
 def peek(buffer: Buffer) -> tuple[int, int, int]:
-    """Return the attributes, base timestamp and largest timestamp of the first batch, unchecked. Raises CorruptMessage."""
+    """Return the attributes, base timestamp and largest timestamp of the first batch, unchecked.
+
+    Raises CorruptMessage.
+    """
     try:
         return _PEEK.unpack_from(buffer, CRC_START)
     except struct.error:
@@ -160,7 +184,10 @@ def peek(buffer: Buffer) -> tuple[int, int, int]:
 
 
 def size_at(buffer: Buffer, position: int = 0) -> int:
-    """Return the size in bytes of the batch at `position`. At least PREFIX_BYTES of it must be there. Raises CorruptMessage."""
+    """Return the size in bytes of the batch at `position`.
+
+    At least PREFIX_BYTES of it must be there. Raises CorruptMessage.
+    """
     length: int = _SIZE.unpack_from(buffer, position + 8)[0]
     if length < BATCH_BYTES_MIN:
         raise CorruptMessage(f"a record batch of length {length} is too small")
@@ -185,13 +212,17 @@ def iterate_batches(buffer: Buffer) -> Iterator[tuple[BatchHeader, memoryview]]:
         yield header, view[position : position + header.size_bytes]
 
 
-def validate(records: Buffer, *, batch_bytes_max: int, from_client: bool = True) -> list[BatchHeader]:
+def validate(
+    records: Buffer, *, batch_bytes_max: int, from_client: bool = True
+) -> list[BatchHeader]:
     """Check the batches that are to be appended, and return their headers.
 
-    Batches of this broker itself (`from_client` False) may be control batches, and need no sequence.
+    Batches of this broker itself (`from_client` False) may be control batches, and need no
+    sequence.
 
-    Raises UnsupportedForMessageFormat for magic 0 and 1, CorruptMessage for a wrong length or CRC and for no batch at all,
-    MessageTooLarge for a batch of more than `batch_bytes_max`, and InvalidRecord for other contradictions in a header.
+    Raises UnsupportedForMessageFormat for magic 0 and 1, CorruptMessage for a wrong length or CRC
+    and for no batch at all, MessageTooLarge for a batch of more than `batch_bytes_max`, and
+    InvalidRecord for other contradictions in a header.
     """
     view = records if type(records) is memoryview else memoryview(records)
     end = len(view)
@@ -201,7 +232,10 @@ def validate(records: Buffer, *, batch_bytes_max: int, from_client: bool = True)
         header = _check_frame(view, position, end)
         size_bytes = header.length + PREFIX_BYTES
         if size_bytes > batch_bytes_max:
-            raise MessageTooLarge(f"the record batch of {size_bytes} bytes is larger than max.message.bytes {batch_bytes_max}")
+            raise MessageTooLarge(
+                f"the record batch of {size_bytes} bytes is larger than max.message.bytes "
+                f"{batch_bytes_max}"
+            )
         if crc32c(view[position + CRC_START : position + size_bytes]) != header.crc:
             raise CorruptMessage("the record batch's CRC does not match its content")
         _check_new_header(header, from_client=from_client)
@@ -213,23 +247,41 @@ def validate(records: Buffer, *, batch_bytes_max: int, from_client: bool = True)
 
 
 def sole_batch(frame: bytes, start: int, end: int) -> CheckedBatch | None:
-    """Return `frame[start:end]` if it is one batch that `validate` accepts from a client, else None.
+    """Return `frame[start:end]` if it is one batch that `validate` accepts from a client, else
+    None.
 
-    This takes half of the time of `validate`, which finds out what is wrong. It also returns None for more records than bytes, so the
-    offsets of batches that are appended together always fit one segment.
+    This takes half of the time of `validate`, which finds out what is wrong. It also returns None
+    for more records than bytes, so the offsets of batches that are appended together always fit one
+    segment.
     """
     size_bytes = end - start
     if size_bytes < HEADER_BYTES:
         return None
     header, covered = _unpack_header(frame, start), frame[start + CRC_START : end]
-    base_offset, length, _, magic, crc, attributes, last_delta, _, _, producer_id, epoch, sequence, count = header
+    (
+        base_offset,
+        length,
+        _,
+        magic,
+        crc,
+        attributes,
+        last_delta,
+        _,
+        _,
+        producer_id,
+        epoch,
+        sequence,
+        count,
+    ) = header
     if (
         length != size_bytes - PREFIX_BYTES
         or magic != MAGIC
         or base_offset != 0
         or not 0 < count <= size_bytes
         or count != last_delta + 1
-        or (attributes and (attributes & CONTROL or attributes & COMPRESSION_MASK > COMPRESSION_MAX))
+        or (
+            attributes and (attributes & CONTROL or attributes & COMPRESSION_MASK > COMPRESSION_MAX)
+        )
         or (producer_id >= 0 and (sequence < 0 or epoch < 0))
         or extend(0, covered) != crc
     ):
@@ -238,16 +290,21 @@ def sole_batch(frame: bytes, start: int, end: int) -> CheckedBatch | None:
 
 
 def verify(records: Buffer, position: int = 0) -> BatchHeader:
-    """Check the size and the CRC of the batch at `position`, which a replica or the disk has, and return its header.
+    """Check the size and the CRC of the batch at `position`, which a replica or the disk has, and
+    return its header.
 
     Raises CorruptMessage, UnsupportedForMessageFormat.
     """
     view = memoryview(records)
     header = _check_frame(view, position, len(view))
     if crc32c(view[position + CRC_START : position + header.length + PREFIX_BYTES]) != header.crc:
-        raise CorruptMessage(f"the CRC of the record batch at offset {header.base_offset} does not match its content")
+        raise CorruptMessage(
+            f"the CRC of the record batch at offset {header.base_offset} does not match its content"
+        )
     if header.last_offset_delta < 0 or header.record_count < 0:
-        raise CorruptMessage(f"the record batch at offset {header.base_offset} has a negative count or offset delta")
+        raise CorruptMessage(
+            f"the record batch at offset {header.base_offset} has a negative count or offset delta"
+        )
     return header
 
 
@@ -257,13 +314,18 @@ def _check_frame(view: memoryview, position: int, end: int) -> BatchHeader:
     magic = view[position + MAGIC_POSITION]
     if magic != MAGIC:
         if magic < MAGIC:
-            raise UnsupportedForMessageFormat(f"message format v{magic} is not supported; v2 is needed")
+            raise UnsupportedForMessageFormat(
+                f"message format v{magic} is not supported; v2 is needed"
+            )
         raise CorruptMessage(f"unknown message format v{magic}")
     if end - position < HEADER_BYTES:
         raise CorruptMessage(f"{end - position} bytes are too few for a record batch")
     header: BatchHeader = tuple.__new__(BatchHeader, _unpack_header(view, position))
     if header.length < BATCH_BYTES_MIN or position + header.length + PREFIX_BYTES > end:
-        raise CorruptMessage(f"a record batch of length {header.length} does not fit the {end - position} bytes there")
+        raise CorruptMessage(
+            f"a record batch of length {header.length} does not fit the "
+            f"{end - position} bytes there"
+        )
     return header
 
 
@@ -271,8 +333,12 @@ def _check_new_header(header: BatchHeader, *, from_client: bool) -> None:
     attributes, last_delta, _, _, producer_id, epoch, sequence, count = header[5:]
     if count <= 0 or count != last_delta + 1:
         raise InvalidRecord(f"{count} records do not match the last offset delta {last_delta}")
-    if count > header[1] and count > header.size_bytes * (COMPRESSED_RECORDS_PER_BYTE_MAX if attributes & COMPRESSION_MASK else 1):
-        raise InvalidRecord(f"a record batch of {header.size_bytes} bytes can't have {count} records")
+    if count > header[1] and count > header.size_bytes * (
+        COMPRESSED_RECORDS_PER_BYTE_MAX if attributes & COMPRESSION_MASK else 1
+    ):
+        raise InvalidRecord(
+            f"a record batch of {header.size_bytes} bytes can't have {count} records"
+        )
     if header[0] != 0:
         raise InvalidRecord(f"the base offset of a produced batch must be 0, not {header[0]}")
     if attributes & COMPRESSION_MASK > COMPRESSION_MAX:
@@ -288,12 +354,20 @@ def _check_new_header(header: BatchHeader, *, from_client: bool) -> None:
 def patch(length: int, *, base_offset: Offset, leader_epoch: LeaderEpoch) -> bytes:
     """Return the first 16 bytes of a batch as the leader writes them. The CRC does not cover them.
 
-    `length` is the header's. The rest of the batch, from EPOCH_END on, is written as it was received, without a copy.
+    `length` is the header's. The rest of the batch, from EPOCH_END on, is written as it was
+    received, without a copy.
     """
     return _PATCH.pack(base_offset, length, leader_epoch)
 
 
-def stamp(batch: memoryview, header: BatchHeader, *, base_offset: Offset, leader_epoch: LeaderEpoch, log_append_time_ms: int) -> bytes:
+def stamp(
+    batch: memoryview,
+    header: BatchHeader,
+    *,
+    base_offset: Offset,
+    leader_epoch: LeaderEpoch,
+    log_append_time_ms: int,
+) -> bytes:
     """Return the header of `batch` with LogAppendTime, and with a new CRC."""
     after_crc = _AFTER_CRC.pack(
         header.attributes | LOG_APPEND_TIME,
@@ -307,12 +381,26 @@ def stamp(batch: memoryview, header: BatchHeader, *, base_offset: Offset, leader
 
 
 def build_batch(header: BatchHeader, content: bytes, *, compression: Compression) -> bytes:
-    """Return a batch with `content`, which is compressed already. Length, magic and CRC are computed. The rest is from `header`."""
-    covered = _AFTER_CRC.pack(header.attributes & ~COMPRESSION_MASK | compression, *header[6:]) + content
-    return _BEFORE_CRC.pack(header.base_offset, len(covered) + CRC_START - PREFIX_BYTES, header.leader_epoch, MAGIC, crc32c(covered)) + covered
+    """Return a batch with `content`, which is compressed already.
+
+    Length, magic and CRC are computed. The rest is from `header`.
+    """
+    covered = (
+        _AFTER_CRC.pack(header.attributes & ~COMPRESSION_MASK | compression, *header[6:]) + content
+    )
+    return (
+        _BEFORE_CRC.pack(
+            header.base_offset,
+            len(covered) + CRC_START - PREFIX_BYTES,
+            header.leader_epoch,
+            MAGIC,
+            crc32c(covered),
+        )
+        + covered
+    )
 
 
-# --- encoding ---------------------------------------------------------------------------------------------------------
+# --- encoding -------------------------------------------------------------------------------------
 
 # Nearly all lengths and deltas of records are varints of one byte.
 _SMALL_VARINTS: Final = tuple(bytes((number << 1,)) for number in range(64))
@@ -359,19 +447,30 @@ def encode_batch(
     transactional: bool = False,
     log_append_time_ms: int | None = None,
 ) -> bytes:
-    """Encode one batch of at least one record. The offsets count from `base_offset`; those of the records are ignored.
+    """Encode one batch of at least one record.
 
-    With `log_append_time_ms`, the batch has the timestamp type LogAppendTime, and all its records have this time.
+    The offsets count from `base_offset`; those of the records are ignored.
+
+    With `log_append_time_ms`, the batch has the timestamp type LogAppendTime, and all its records
+    have this time.
     """
     assert records, "a batch has at least one record"
     base_timestamp_ms = records[0].timestamp_ms
     content = b"".join(
         [
-            _encode_record(record, offset_delta=delta, timestamp_delta_ms=record.timestamp_ms - base_timestamp_ms)
+            _encode_record(
+                record,
+                offset_delta=delta,
+                timestamp_delta_ms=record.timestamp_ms - base_timestamp_ms,
+            )
             for delta, record in enumerate(records)
         ]
     )
-    attributes = (CONTROL if control else 0) | (TRANSACTIONAL if transactional else 0) | (0 if log_append_time_ms is None else LOG_APPEND_TIME)
+    attributes = (
+        (CONTROL if control else 0)
+        | (TRANSACTIONAL if transactional else 0)
+        | (0 if log_append_time_ms is None else LOG_APPEND_TIME)
+    )
     header = BatchHeader(
         base_offset=base_offset,
         length=0,
@@ -381,20 +480,29 @@ def encode_batch(
         attributes=attributes,
         last_offset_delta=len(records) - 1,
         base_timestamp_ms=base_timestamp_ms,
-        max_timestamp_ms=max(record.timestamp_ms for record in records) if log_append_time_ms is None else log_append_time_ms,
+        max_timestamp_ms=max(record.timestamp_ms for record in records)
+        if log_append_time_ms is None
+        else log_append_time_ms,
         producer_id=producer_id,
         producer_epoch=producer_epoch,
         base_sequence=base_sequence,
         record_count=len(records),
     )
-    return build_batch(header, content if compression is Compression.NONE else compress(content, compression), compression=compression)
+    return build_batch(
+        header,
+        content if compression is Compression.NONE else compress(content, compression),
+        compression=compression,
+    )
 
 
-# --- decoding ---------------------------------------------------------------------------------------------------------
+# --- decoding -------------------------------------------------------------------------------------
 
 
 def decode_records(buffer: Buffer) -> list[Record]:
-    """Return the records of all complete batches, without control records. Raises CorruptMessage."""
+    """Return the records of all complete batches, without control records.
+
+    Raises CorruptMessage.
+    """
     records: list[Record] = []
     for header, batch in iterate_batches(buffer):
         if not header.is_control:
@@ -403,28 +511,41 @@ def decode_records(buffer: Buffer) -> list[Record]:
 
 
 def decode_batch(batch: Buffer) -> list[Record]:
-    """Return the records of the first batch in `batch`. The CRC is not checked. Raises CorruptMessage."""
+    """Return the records of the first batch in `batch`.
+
+    The CRC is not checked. Raises CorruptMessage.
+    """
     return list(iterate_records(batch))
 
 
 def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iterator[Record]:
     """Yield the records of the first batch in `batch` one by one. The CRC is not checked.
 
-    Raises CorruptMessage, and MessageTooLarge if compressed records have more than `size_bytes_max` when they are decompressed.
+    Raises CorruptMessage, and MessageTooLarge if compressed records have more than `size_bytes_max`
+    when they are decompressed.
     """
     header = parse_header(batch)
     payload = memoryview(batch)[HEADER_BYTES : header.size_bytes]
     position, whole = 0, payload.obj
-    if not header.compression and isinstance(whole, bytes) and len(whole) == len(batch) == header.size_bytes:
-        content, position = whole, HEADER_BYTES  # A large batch comes alone. Copying it would hold the event loop.
+    if (
+        not header.compression
+        and isinstance(whole, bytes)
+        and len(whole) == len(batch) == header.size_bytes
+    ):
+        # A large batch comes alone. Copying it would hold the event loop.
+        content, position = whole, HEADER_BYTES
     elif size_bytes_max is None or not header.compression:
         content = decompress(payload, header.compression)
     else:
-        content = bytes(decompress_bounded(payload, header.compression, size_bytes_max=size_bytes_max))
+        content = bytes(
+            decompress_bounded(payload, header.compression, size_bytes_max=size_bytes_max)
+        )
     try:
         yield from _decode(content, position, header)
     except (IndexError, UnicodeDecodeError):
-        raise CorruptMessage(f"a record of the batch at offset {header.base_offset} is malformed") from None
+        raise CorruptMessage(
+            f"a record of the batch at offset {header.base_offset} is malformed"
+        ) from None
 
 
 def _decode(content: bytes, position: int, header: BatchHeader) -> Iterable[Record]:
@@ -435,7 +556,8 @@ def _decode(content: bytes, position: int, header: BatchHeader) -> Iterable[Reco
         end = position + size_bytes
         if size_bytes < 0 or end > len(content):
             raise IndexError
-        timestamp_delta_ms, position = read_varint(content, position + 1)  # After the attributes, which are unused.
+        # After the attributes, which are unused.
+        timestamp_delta_ms, position = read_varint(content, position + 1)
         offset_delta, position = read_varint(content, position)
         key, position = _read_bytes(content, position)
         value, position = _read_bytes(content, position)
@@ -445,7 +567,11 @@ def _decode(content: bytes, position: int, header: BatchHeader) -> Iterable[Reco
             headers, position = _read_headers(content, position, count)
         if position != end:
             raise IndexError
-        timestamp_ms = fixed_timestamp_ms if fixed_timestamp_ms is not None else base_timestamp_ms + timestamp_delta_ms
+        timestamp_ms = (
+            fixed_timestamp_ms
+            if fixed_timestamp_ms is not None
+            else base_timestamp_ms + timestamp_delta_ms
+        )
         yield Record(base_offset + offset_delta, timestamp_ms, key, value, headers)
 
 
@@ -475,7 +601,10 @@ def _read_bytes(content: bytes, position: int) -> tuple[bytes | None, int]:
 
 
 def read_varint(content: bytes, position: int) -> tuple[int, int]:
-    """Read a signed varint (zigzag). Return it and the position after it. Raises IndexError if it is cut off or too long."""
+    """Read a signed varint (zigzag).
+
+    Return it and the position after it. Raises IndexError if it is cut off or too long.
+    """
     try:
         byte = content[position]
     except ValueError:  # Compiled code raises it for a position that does not fit into 64 bits.

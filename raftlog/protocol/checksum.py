@@ -1,7 +1,8 @@
 """CRC-32C (Castagnoli), the checksum of record batches and producer snapshots.
 
-google-crc32c uses an instruction of the CPU: 15 GiB/s on one core. Where it has no build, as on Alpine, the package crc32c does the
-same, with a slower call. kio brings it. crcmod works everywhere: 0.23 GiB/s if it was compiled.
+google-crc32c uses an instruction of the CPU: 15 GiB/s on one core. Where it has no build, as on
+Alpine, the package crc32c does the same, with a slower call. kio brings it. crcmod works
+everywhere: 0.23 GiB/s if it was compiled.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ def _second_fastest() -> Extend:
 
 def _fastest() -> Extend:
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # It warns of its own fallback, which is slower than crcmod.
+        # It warns of its own fallback, which is slower than crcmod.
+        warnings.simplefilter("ignore")
         try:
             from google_crc32c.cext import extend as accelerated
         except ImportError:
@@ -44,7 +46,10 @@ def _fastest() -> Extend:
 
 
 extend: Final[Extend] = _fastest()
-"""`extend(value, data)` returns the checksum of `data` after other data, whose checksum is `value`. It is 0 if there is none."""
+"""`extend(value, data)` returns the checksum of `data` after other data, whose checksum is `value`.
+
+It is 0 if there is none.
+"""
 
 
 def crc32c(data: Buffer) -> int:

@@ -1,7 +1,7 @@
 """Compresses and decompresses the records of a batch: gzip, snappy, lz4 and zstd.
 
-Snappy blocks are in the framing of snappy-java (xerial), as Java clients write them. librdkafka may send a single block without
-framing, which is read as well. LZ4 has its standard frame format.
+Snappy blocks are in the framing of snappy-java (xerial), as Java clients write them. librdkafka may
+send a single block without framing, which is read as well. LZ4 has its standard frame format.
 """
 
 from __future__ import annotations
@@ -17,16 +17,20 @@ import cramjam
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, MessageTooLarge
 
-OUTPUT_BYTES_MIN: Final = 1 << 16  # The first guess of the decompressed size, if the data does not give it.
+# The first guess of the decompressed size, if the data does not give it.
+OUTPUT_BYTES_MIN: Final = 1 << 16
 OUTPUT_GROWTH: Final = 4  # Each further guess is larger by this factor.
-MAPPED_BYTES_MIN: Final = 1 << 23  # A larger output is mapped. A bytearray is filled with zeros first, while no other thread runs.
+# A larger output is mapped. A bytearray is filled with zeros first, while no other thread runs.
+MAPPED_BYTES_MIN: Final = 1 << 23
 MAPPED_GROWTH: Final = 2  # Larger steps would waste address space, which may be limited.
 
 XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
-_XERIAL_HEADER: Final = XERIAL_MAGIC + struct.pack(">ii", 1, 1)  # Version, oldest compatible version.
+# Version, oldest compatible version.
+_XERIAL_HEADER: Final = XERIAL_MAGIC + struct.pack(">ii", 1, 1)
 _XERIAL_BLOCK_BYTES: Final = 32 * 1024
 _INT32: Final = struct.Struct(">i")
-_OUTPUT_IS_FULL: Final = "failed to write whole buffer"  # Only this text distinguishes it from damaged data. A test checks it.
+# Only this text distinguishes it from damaged data. A test checks it.
+_OUTPUT_IS_FULL: Final = "failed to write whole buffer"
 
 
 class Compression(enum.IntEnum):
@@ -56,8 +60,11 @@ def compress(data: Buffer, compression: Compression, *, level: int | None = None
         case Compression.SNAPPY:
             return _compress_xerial(data)
         case Compression.LZ4:
-            # Kafka's Java reader refuses blocks that depend on earlier ones. A checksum is not needed: the batch has a CRC.
-            encoder = cramjam.lz4.Compressor(level=level, content_checksum=False, block_linked=False)
+            # Kafka's Java reader refuses blocks that depend on earlier ones. A checksum is not
+            # needed: the batch has a CRC.
+            encoder = cramjam.lz4.Compressor(
+                level=level, content_checksum=False, block_linked=False
+            )
             encoder.compress(data if isinstance(data, bytes) else bytes(data))
             return bytes(encoder.finish())
         case Compression.ZSTD:
@@ -108,19 +115,28 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
             if size_bytes >= size_bytes_max:
                 raise _too_large(size_bytes_max) from None
             del output  # Before the larger one is allocated.
-            size_bytes = min(size_bytes * (OUTPUT_GROWTH if size_bytes < MAPPED_BYTES_MIN else MAPPED_GROWTH), size_bytes_max)
+            size_bytes = min(
+                size_bytes * (OUTPUT_GROWTH if size_bytes < MAPPED_BYTES_MIN else MAPPED_GROWTH),
+                size_bytes_max,
+            )
 
 
 def _allocate(size_bytes: int) -> Buffer:
     """Return a buffer to write into. Raises MemoryError."""
     try:
-        return bytearray(size_bytes) if size_bytes < MAPPED_BYTES_MIN else memoryview(mmap.mmap(-1, size_bytes))
+        return (
+            bytearray(size_bytes)
+            if size_bytes < MAPPED_BYTES_MIN
+            else memoryview(mmap.mmap(-1, size_bytes))
+        )
     except OSError:  # Callers would blame a file or a connection.
         raise MemoryError from None
 
 
 def _too_large(size_bytes_max: int) -> MessageTooLarge:
-    return MessageTooLarge(f"the records of the batch have more than {size_bytes_max} bytes when decompressed")
+    return MessageTooLarge(
+        f"the records of the batch have more than {size_bytes_max} bytes when decompressed"
+    )
 
 
 def _compress_xerial(data: Buffer) -> bytes:

@@ -1,4 +1,6 @@
-"""Subscriptions and assignments of consumers in classic groups. Clients exchange them through the coordinator as bytes.
+"""Subscriptions and assignments of consumers in classic groups.
+
+Clients exchange them through the coordinator as bytes.
 
 Both are an int16 version from 0 to 3 and a structure. A later version only adds fields at the end.
 Source: clients/src/main/resources/common/message/ConsumerProtocol{Subscription,Assignment}.json
@@ -10,9 +12,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftlog.protocol.primitives import INT16, UNREADABLE
-from raftlog.protocol.schemas import ITEM_LIMIT, ITEMS_PER_REQUEST_MAX, Fields, Message, data_message
+from raftlog.protocol.schemas import (
+    ITEM_LIMIT,
+    ITEMS_PER_REQUEST_MAX,
+    Fields,
+    Message,
+    data_message,
+)
 
-CONSUMER_PROTOCOL_TYPE: Final = "consumer"  # In JoinGroup. Groups of other types have data of other forms.
+# In JoinGroup. Groups of other types have data of other forms.
+CONSUMER_PROTOCOL_TYPE: Final = "consumer"
 VERSION_MAX: Final = 3
 
 
@@ -26,37 +35,59 @@ class ConsumerSubscription(NamedTuple):
 def read_subscription(metadata: bytes) -> ConsumerSubscription:
     """Raises ValueError for malformed bytes."""
     version, fields = _read(data_message("consumer_protocol_subscription"), metadata)
-    return ConsumerSubscription(version, fields.topics, _by_topic(fields.owned_partitions), fields.rack_id)
+    return ConsumerSubscription(
+        version, fields.topics, _by_topic(fields.owned_partitions), fields.rack_id
+    )
 
 
 def read_subscribed_topics(metadata: bytes) -> tuple[str, ...]:
-    """Return the topics of a subscription. Like Kafka, read only the part that all versions have: some clients write no more.
+    """Return the topics of a subscription.
+
+    Like Kafka, read only the part that all versions have: some clients write no more.
 
     Raises ValueError if that part is malformed.
     """
-    topics: tuple[str, ...] = _read(data_message("consumer_protocol_subscription"), metadata, version_max=0)[1].topics
+    topics: tuple[str, ...] = _read(
+        data_message("consumer_protocol_subscription"), metadata, version_max=0
+    )[1].topics
     return topics
 
 
 def read_assignment(data: bytes) -> Mapping[str, frozenset[int]]:
-    """Return the assigned partitions by topic; none for no bytes. Raises ValueError for malformed bytes."""
-    return _by_topic(_read(data_message("consumer_protocol_assignment"), data)[1].assigned_partitions) if data else {}
+    """Return the assigned partitions by topic; none for no bytes.
+
+    Raises ValueError for malformed bytes.
+    """
+    return (
+        _by_topic(_read(data_message("consumer_protocol_assignment"), data)[1].assigned_partitions)
+        if data
+        else {}
+    )
 
 
 def encode_assignment(partitions: Mapping[str, Sequence[int]], *, version: int) -> bytes:
     """Encode an assignment for a member whose subscription had `version`."""
     written = min(version, VERSION_MAX)
     out = bytearray(INT16.pack(written))
-    assigned = [{"topic": topic, "partitions": sorted(numbers)} for topic, numbers in sorted(partitions.items())]
-    data_message("consumer_protocol_assignment").version(written).write(out, {"assigned_partitions": assigned})
+    assigned = [
+        {"topic": topic, "partitions": sorted(numbers)}
+        for topic, numbers in sorted(partitions.items())
+    ]
+    data_message("consumer_protocol_assignment").version(written).write(
+        out, {"assigned_partitions": assigned}
+    )
     return bytes(out)
 
 
-def _read(api_message: Message, data: bytes, *, version_max: int = VERSION_MAX) -> tuple[int, Fields]:
+def _read(
+    api_message: Message, data: bytes, *, version_max: int = VERSION_MAX
+) -> tuple[int, Fields]:
     ITEM_LIMIT.reset(ITEMS_PER_REQUEST_MAX)
     try:
         version: int = INT16.unpack_from(data)[0]
-        return version, api_message.version(min(max(version, 0), version_max)).read(data, INT16.size)[0]
+        return version, api_message.version(min(max(version, 0), version_max)).read(
+            data, INT16.size
+        )[0]
     except UNREADABLE as error:
         raise ValueError(f"malformed data of the consumer protocol: {error}") from error
 

@@ -1,6 +1,7 @@
 """Control records: what brokers and controllers write into a log that clients do not read.
 
-The key is an int16 version, 0, and an int16 type. Kafka's own readers skip tagged fields that they do not know.
+The key is an int16 version, 0, and an int16 type. Kafka's own readers skip tagged fields that they
+do not know.
 Source: https://kafka.apache.org/documentation/#controlbatch, KIP-595, KIP-630.
 """
 
@@ -72,7 +73,10 @@ def control_record_key(kind: int) -> bytes:
 
 
 def control_type_of(record: Record) -> int:
-    """Return the type of a control record, which may be one that ControlType lacks. Raises CorruptMessage."""
+    """Return the type of a control record, which may be one that ControlType lacks.
+
+    Raises CorruptMessage.
+    """
     try:
         kind: int = _KEY.unpack_from(record.key or b"")[1]
     except struct.error:
@@ -80,41 +84,79 @@ def control_type_of(record: Record) -> int:
     return kind
 
 
-def encode_control_batch(kind: ControlType, value: bytes, *, base_offset: Offset, epoch: LeaderEpoch, timestamp_ms: int) -> bytes:
-    return encode_control_records([(kind, value)], base_offset=base_offset, epoch=epoch, timestamp_ms=timestamp_ms)
+def encode_control_batch(
+    kind: ControlType, value: bytes, *, base_offset: Offset, epoch: LeaderEpoch, timestamp_ms: int
+) -> bytes:
+    return encode_control_records(
+        [(kind, value)], base_offset=base_offset, epoch=epoch, timestamp_ms=timestamp_ms
+    )
 
 
-def encode_control_records(records: Iterable[tuple[ControlType, bytes]], *, base_offset: Offset, epoch: LeaderEpoch, timestamp_ms: int) -> bytes:
+def encode_control_records(
+    records: Iterable[tuple[ControlType, bytes]],
+    *,
+    base_offset: Offset,
+    epoch: LeaderEpoch,
+    timestamp_ms: int,
+) -> bytes:
     """Return one control batch with several records."""
-    numbered = [Record(base_offset + delta, timestamp_ms, control_record_key(kind), value) for delta, (kind, value) in enumerate(records)]
+    numbered = [
+        Record(base_offset + delta, timestamp_ms, control_record_key(kind), value)
+        for delta, (kind, value) in enumerate(records)
+    ]
     return encode_batch(numbered, base_offset=base_offset, leader_epoch=epoch, control=True)
 
 
 def coordinator_epoch_of(record: Record) -> int:
-    """Return the epoch of the transaction coordinator that wrote an end marker. Raises CorruptMessage."""
+    """Return the epoch of the transaction coordinator that wrote an end marker.
+
+    Raises CorruptMessage.
+    """
     try:
         epoch: int = _END_MARKER.unpack_from(record.value or b"")[1]
     except struct.error:
-        raise CorruptMessage(f"the end marker at offset {record.offset} has no coordinator epoch") from None
+        raise CorruptMessage(
+            f"the end marker at offset {record.offset} has no coordinator epoch"
+        ) from None
     return epoch
 
 
-def encode_end_marker(producer_id: ProducerId, epoch: ProducerEpoch, *, committed: bool, coordinator_epoch: int, timestamp_ms: int) -> bytes:
+def encode_end_marker(
+    producer_id: ProducerId,
+    epoch: ProducerEpoch,
+    *,
+    committed: bool,
+    coordinator_epoch: int,
+    timestamp_ms: int,
+) -> bytes:
     """Return the control batch that commits or aborts a producer's transaction."""
     key = control_record_key(ControlType.COMMIT if committed else ControlType.ABORT)
     record = Record(0, timestamp_ms, key, _END_MARKER.pack(0, coordinator_epoch))
-    return encode_batch([record], producer_id=producer_id, producer_epoch=epoch, control=True, transactional=True)
+    return encode_batch(
+        [record], producer_id=producer_id, producer_epoch=epoch, control=True, transactional=True
+    )
 
 
 def encode_skip(last_offset: Offset, *, epoch: LeaderEpoch) -> bytes:
-    """Return a control batch that is in no log. A consumer that gets it continues after `last_offset`.
+    """Return a control batch that is in no log.
 
-    It commits a transaction without a producer: all clients know this type, and none has such a transaction.
+    A consumer that gets it continues after `last_offset`.
+
+    It commits a transaction without a producer: all clients know this type, and none has such a
+    transaction.
     """
-    return encode_control_batch(ControlType.COMMIT, _END_MARKER.pack(0, 0), base_offset=last_offset, epoch=epoch, timestamp_ms=NO_TIMESTAMP)
+    return encode_control_batch(
+        ControlType.COMMIT,
+        _END_MARKER.pack(0, 0),
+        base_offset=last_offset,
+        epoch=epoch,
+        timestamp_ms=NO_TIMESTAMP,
+    )
 
 
-def encode_leader_change(leader_id: NodeId, voters: Iterable[NodeId], *, epoch: LeaderEpoch | None = None) -> bytes:
+def encode_leader_change(
+    leader_id: NodeId, voters: Iterable[NodeId], *, epoch: LeaderEpoch | None = None
+) -> bytes:
     out = bytearray()
     change = LeaderChange(leader_id=leader_id, voters=tuple(map(ChangeVoter, voters)), epoch=epoch)
     _LEADER_CHANGE.write(out, change)
@@ -122,7 +164,10 @@ def encode_leader_change(leader_id: NodeId, voters: Iterable[NodeId], *, epoch: 
 
 
 def read_leader_change(value: bytes) -> LeaderChange:
-    """As `decode_leader_change`, but with the field that Kafka does not have. Raises CorruptMessage."""
+    """As `decode_leader_change`, but with the field that Kafka does not have.
+
+    Raises CorruptMessage.
+    """
     try:
         return _LEADER_CHANGE.read(value, 0)[0]
     except UNREADABLE as error:

@@ -1,12 +1,14 @@
-"""Records that kio has no schemas for, declared as classes whose annotations say the types of their fields.
+"""Records that kio has no schemas for, declared as classes whose annotations say the types of their
+fields.
 
     class OffsetKey(NamedTuple):
         group_id: String
         topic: String
         partition: Int32
 
-`X | None` may be null, `tuple[X, ...]` is an array, and another declared class is a structure. Fields that only some versions
-have, and tagged ones, are `Annotated[X, Versions(...)]`. Named tuples can't have such fields, msgspec's structs can.
+`X | None` may be null, `tuple[X, ...]` is an array, and another declared class is a structure.
+Fields that only some versions have, and tagged ones, are `Annotated[X, Versions(...)]`. Named
+tuples can't have such fields, msgspec's structs can.
 Source: KIP-482; Kafka's `metadata/src/main/resources/common/metadata/*.json` and the like.
 """
 
@@ -21,7 +23,17 @@ from typing import Annotated, Any, Final, Generic, NamedTuple, TypeAlias, TypeVa
 from msgspec import NODEFAULT, Struct
 
 from raftlog.environment import Buffer
-from raftlog.protocol.structures import Codec, Field, Structure, array, converted, nullable_structure, primitive, required, without_none
+from raftlog.protocol.structures import (
+    Codec,
+    Field,
+    Structure,
+    array,
+    converted,
+    nullable_structure,
+    primitive,
+    required,
+    without_none,
+)
 
 Bool: TypeAlias = Annotated[bool, "bool"]
 Int8: TypeAlias = Annotated[int, "int8"]
@@ -39,7 +51,9 @@ T = TypeVar("T")
 
 
 class Stored(NamedTuple):
-    """An annotation for values that are stored as another type, `kind`: `load` and `dump` convert from it and to it."""
+    """An annotation for values that are stored as another type, `kind`: `load` and `dump` convert
+    from it and to it.
+    """
 
     kind: Any
     load: Callable[[Any], Any]
@@ -47,7 +61,10 @@ class Stored(NamedTuple):
 
 
 class Versions(NamedTuple):
-    """An annotation for a field that only these versions have. In others it is read as `absent`, by default the field's default."""
+    """An annotation for a field that only these versions have.
+
+    In others it is read as `absent`, by default the field's default.
+    """
 
     since: int = 0
     until: int = VERSION_MAX
@@ -67,14 +84,24 @@ class Layout(Structure, Generic[T]):
         self._is_flexible = flexible
 
     def __getattr__(self, name: str) -> Any:
-        """Prepare the layout when an attribute is missing, which is when it is first used. Most versions never are."""
+        """Prepare the layout when an attribute is missing, which is when it is first used.
+
+        Most versions never are.
+        """
         if name not in ("_absent", "_steps", "_writers"):
             raise AttributeError(name)
         self._absent: dict[str, Any] = {}
         fields = []
         for field, hint, default, versions in declared_fields(self.cls):
             if versions.since <= self._version <= versions.until:
-                fields.append(Field(field, _codec(hint, self._version, flexible=self._is_flexible), default, versions.tag))
+                fields.append(
+                    Field(
+                        field,
+                        _codec(hint, self._version, flexible=self._is_flexible),
+                        default,
+                        versions.tag,
+                    )
+                )
             else:
                 self._absent[field] = default if versions.absent is NODEFAULT else versions.absent
         super().__init__(fields, flexible=self._is_flexible)
@@ -97,8 +124,14 @@ class Layout(Structure, Generic[T]):
 def declared_fields(cls: type[Any]) -> Iterator[tuple[str, Any, Any, Versions]]:
     """Name, type, default and versions of each field of a declared class."""
     hints = typing.get_type_hints(cls, include_extras=True)
-    names, defaults = (cls.__struct_fields__, cls.__struct_defaults__) if issubclass(cls, Struct) else (cls._fields, ())
-    for name, default in zip(names, (NODEFAULT,) * (len(names) - len(defaults)) + defaults, strict=True):
+    names, defaults = (
+        (cls.__struct_fields__, cls.__struct_defaults__)
+        if issubclass(cls, Struct)
+        else (cls._fields, ())
+    )
+    for name, default in zip(
+        names, (NODEFAULT,) * (len(names) - len(defaults)) + defaults, strict=True
+    ):
         hint, versions = hints[name], ALL_VERSIONS
         if typing.get_origin(hint) is Annotated and isinstance(hint.__metadata__[-1], Versions):
             *others, versions = hint.__metadata__
@@ -111,12 +144,18 @@ def _codec(hint: Any, version: int, *, flexible: bool) -> Codec:
     if typing.get_origin(kind) is Annotated:
         stored = typing.get_args(kind)[1]
         if isinstance(stored, Stored):
-            return converted(_codec(stored.kind, version, flexible=flexible), load=stored.load, dump=stored.dump)
+            return converted(
+                _codec(stored.kind, version, flexible=flexible), load=stored.load, dump=stored.dump
+            )
         codec = primitive(stored, flexible=flexible)
         if codec.format or stored == "uuid":
             return codec
     elif typing.get_origin(kind) is tuple:
-        return array(_codec(typing.get_args(kind)[0], version, flexible=flexible), flexible=flexible, nullable=is_nullable)
+        return array(
+            _codec(typing.get_args(kind)[0], version, flexible=flexible),
+            flexible=flexible,
+            nullable=is_nullable,
+        )
     else:
         layout = Layout(kind, version, flexible=flexible)
         codec = Codec(layout.read, layout.write)

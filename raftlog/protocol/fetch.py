@@ -1,7 +1,10 @@
-"""Fetch v4-v18 (key 1): requests are parsed and responses encoded by hand, because this is faster. Records are not copied.
+"""Fetch v4-v18 (key 1): requests are parsed and responses encoded by hand, because this is faster.
+
+Records are not copied.
 
 With 300 partitions, parsing a request takes 0.13 ms and encoding a response 0.22 ms.
-Source: https://kafka.apache.org/protocol#The_Messages_Fetch, KIP-74, KIP-227, KIP-320, KIP-516, KIP-595, KIP-903, KIP-951.
+Source: https://kafka.apache.org/protocol#The_Messages_Fetch, KIP-74, KIP-227, KIP-320, KIP-516,
+KIP-595, KIP-903, KIP-951.
 """
 
 from __future__ import annotations
@@ -35,11 +38,15 @@ from raftlog.protocol.produce import NodeEndpoint, encode_pair
 Topic: TypeAlias = str | uuid.UUID
 
 FLEXIBLE_FROM: Final = 12
-PARTITIONS_PER_REQUEST_MAX: Final = 1_000_000  # A topic without partitions counts as one. Parsing one takes 0.4 µs.
-RACKS_FROM: Final = 11  # A request has the consumer's rack, a response the replica to read from (KIP-392).
+# A topic without partitions counts as one. Parsing one takes 0.4 µs.
+PARTITIONS_PER_REQUEST_MAX: Final = 1_000_000
+# A request has the consumer's rack, a response the replica to read from (KIP-392).
+RACKS_FROM: Final = 11
 TOPIC_IDS_FROM: Final = 13
-HIGH_WATERMARK_UNKNOWN: Final = (1 << 63) - 1  # In a request: the follower does not tell the one that it knows (KIP-1166).
-RECORDS_COPIED_BYTES_MAX: Final = 1024  # Smaller records are copied into the response. This is cheaper than one more buffer.
+# In a request: the follower does not tell the one that it knows (KIP-1166).
+HIGH_WATERMARK_UNKNOWN: Final = (1 << 63) - 1
+# Smaller records are copied into the response. This is cheaper than one more buffer.
+RECORDS_COPIED_BYTES_MAX: Final = 1024
 _SESSIONS_FROM: Final = 7
 _REPLICA_STATE_FROM: Final = 15
 _ENDPOINTS_FROM: Final = 16
@@ -91,9 +98,12 @@ class FetchRequest(NamedTuple):
 
 
 class FetchedPartition(NamedTuple):
-    """One partition of a response. `aborted` has the producer id and first offset of each aborted transaction.
+    """One partition of a response.
 
-    From v12 on, there are `diverging` (epoch, end offset), `leader` (id, epoch) and `snapshot` (end offset, epoch).
+    `aborted` has the producer id and first offset of each aborted transaction.
+
+    From v12 on, there are `diverging` (epoch, end offset), `leader` (id, epoch) and `snapshot` (end
+    offset, epoch).
     """
 
     partition: int
@@ -133,7 +143,9 @@ def _parse_request(body: memoryview, version: int) -> FetchRequest:
     offset, replica_id, replica_epoch = 0, -1, -1
     if version < _REPLICA_STATE_FROM:
         replica_id, offset = INT32.unpack_from(body, 0)[0], 4
-    wait_ms_max, size_bytes_min, size_bytes_max, isolation_level = _REQUEST.unpack_from(body, offset)
+    wait_ms_max, size_bytes_min, size_bytes_max, isolation_level = _REQUEST.unpack_from(
+        body, offset
+    )
     offset += _REQUEST.size
     session_id, session_epoch = 0, -1
     if version >= _SESSIONS_FROM:
@@ -178,14 +190,19 @@ def _parse_request(body: memoryview, version: int) -> FetchRequest:
 
 
 def _fewer(left: int, count: int) -> int:
-    """Return how many partitions a request may still have after a topic with `count` of them. Raises MalformedFrame."""
+    """Return how many partitions a request may still have after a topic with `count` of them.
+
+    Raises MalformedFrame.
+    """
     left -= max(count, 1)
     if left < 0:
         raise MalformedFrame(f"a fetch may name {PARTITIONS_PER_REQUEST_MAX} partitions at most")
     return left
 
 
-def _parse_partitions_flexible(body: memoryview, offset: int, _version: int) -> tuple[list[FetchPartition], int]:
+def _parse_partitions_flexible(
+    body: memoryview, offset: int, _version: int
+) -> tuple[list[FetchPartition], int]:
     count, offset = read_size(body, offset, flexible=True)
     _fewer(PARTITIONS_PER_REQUEST_MAX, count)
     partitions = []
@@ -205,26 +222,38 @@ def _parse_partitions_flexible(body: memoryview, offset: int, _version: int) -> 
     return partitions, end
 
 
-def _parse_partitions_legacy(body: memoryview, offset: int, version: int) -> tuple[list[FetchPartition], int]:
+def _parse_partitions_legacy(
+    body: memoryview, offset: int, version: int
+) -> tuple[list[FetchPartition], int]:
     count, offset = read_size(body, offset, flexible=False)
     _fewer(PARTITIONS_PER_REQUEST_MAX, count)
     partitions = []
     for _ in range(count):
         leader_epoch = log_start_offset = -1
         if version >= 9:
-            partition, leader_epoch, fetch_offset, log_start_offset, size_bytes_max = _REQUESTED_V9.unpack_from(body, offset)
+            partition, leader_epoch, fetch_offset, log_start_offset, size_bytes_max = (
+                _REQUESTED_V9.unpack_from(body, offset)
+            )
             offset += _REQUESTED_V9.size
         elif version >= 5:
-            partition, fetch_offset, log_start_offset, size_bytes_max = _REQUESTED_V5.unpack_from(body, offset)
+            partition, fetch_offset, log_start_offset, size_bytes_max = _REQUESTED_V5.unpack_from(
+                body, offset
+            )
             offset += _REQUESTED_V5.size
         else:
             partition, fetch_offset, size_bytes_max = _REQUESTED_V4.unpack_from(body, offset)
             offset += _REQUESTED_V4.size
-        partitions.append(FetchPartition(partition, leader_epoch, fetch_offset, -1, log_start_offset, size_bytes_max))
+        partitions.append(
+            FetchPartition(
+                partition, leader_epoch, fetch_offset, -1, log_start_offset, size_bytes_max
+            )
+        )
     return partitions, offset
 
 
-def _parse_forgotten(body: memoryview, offset: int, version: int) -> tuple[list[tuple[Topic, tuple[int, ...]]], int]:
+def _parse_forgotten(
+    body: memoryview, offset: int, version: int
+) -> tuple[list[tuple[Topic, tuple[int, ...]]], int]:
     flexible = version >= FLEXIBLE_FROM
     count, offset = read_size(body, offset, flexible=flexible)
     forgotten = []
@@ -253,7 +282,10 @@ def encode_fetch_response(
     session_id: int = 0,
     node_endpoints: Sequence[NodeEndpoint] = (),
 ) -> list[Records]:
-    """Encode a response frame without its length, as a list of buffers. Larger records are not copied."""
+    """Encode a response frame without its length, as a list of buffers.
+
+    Larger records are not copied.
+    """
     flexible = version >= FLEXIBLE_FROM
     out = bytearray(INT32.pack(correlation_id))
     buffers: list[Records] = []
@@ -305,7 +337,9 @@ def _encode_fetched(out: bytearray, version: int, fetched: FetchedPartition) -> 
     write_size(out, len(fetched.records), flexible=flexible)
 
 
-def _encode_aborted(out: bytearray, aborted: Sequence[tuple[int, int]] | None, flexible: bool) -> None:
+def _encode_aborted(
+    out: bytearray, aborted: Sequence[tuple[int, int]] | None, flexible: bool
+) -> None:
     if aborted is None:
         out += b"\0" if flexible else b"\xff\xff\xff\xff"
     else:
@@ -328,48 +362,74 @@ def _response_tags(fetched: FetchedPartition) -> dict[int, Buffer]:
 
 
 class FetchTemplate:
-    """A request for one partition, from v11 on. It recognizes requests with another offset and session epoch, and encodes their responses."""
+    """A request for one partition, from v11 on.
+
+    It recognizes requests with another offset and session epoch, and encodes their responses.
+    """
 
     __slots__ = ("_constants", "_flexible", "_head", "_names_aborted", "_request", "_response")
 
-    def __init__(self, body: memoryview, version: int, request: FetchRequest, *, names_aborted: bool) -> None:
+    def __init__(
+        self, body: memoryview, version: int, request: FetchRequest, *, names_aborted: bool
+    ) -> None:
         flexible = self._flexible = version >= FLEXIBLE_FROM
         self._names_aborted = names_aborted
         topics_at = (4 if version < _REPLICA_STATE_FROM else 0) + _REQUEST.size + _SESSION.size
         _, at = read_size(body, topics_at, flexible=flexible)
         topic, at = read_topic(body, at, by_id=version >= TOPIC_IDS_FROM, flexible=flexible)
-        offset_at = read_size(body, at, flexible=flexible)[1] + _PAIR.size  # The partition and its leader epoch come first.
-        self._request = Struct(f">{topics_at - 4}si{offset_at - topics_at}sq{len(body) - offset_at - 8}s")
+        # The partition and its leader epoch come first.
+        offset_at = read_size(body, at, flexible=flexible)[1] + _PAIR.size
+        self._request = Struct(
+            f">{topics_at - 4}si{offset_at - topics_at}sq{len(body) - offset_at - 8}s"
+        )
         self._constants = self._request.unpack(body)[::2]
-        head = bytearray(5 if flexible else 4)  # The header has no tagged fields, and the throttle time is 0.
+        # The header has no tagged fields, and the throttle time is 0.
+        head = bytearray(5 if flexible else 4)
         head += _RESPONSE.pack(0, request.session_id)
         write_size(head, 1, flexible=flexible)
         write_topic(head, topic, flexible=flexible)
         write_size(head, 1, flexible=flexible)
-        self._head = bytes(head) + INT32.pack(request.topics[0][1][0].partition) + bytes(2)  # There is no error.
+        # There is no error.
+        self._head = bytes(head) + INT32.pack(request.topics[0][1][0].partition) + bytes(2)
         self._response = Struct(f">i{len(self._head)}sqqq")
 
     def match(self, body: memoryview) -> tuple[int, int] | None:
-        """Return the session epoch and the fetch offset of a request, or None if anything else differs."""
+        """Return the session epoch and the fetch offset of a request, or None if anything else
+        differs.
+        """
         if len(body) != self._request.size:
             return None
         fields = self._request.unpack(body)
         return (fields[1], fields[3]) if fields[::2] == self._constants else None
 
     def respond(
-        self, correlation_id: int, high_watermark: int, stable_offset: int, start_offset: int, aborted: Sequence[tuple[int, int]], records: Records
+        self,
+        correlation_id: int,
+        high_watermark: int,
+        stable_offset: int,
+        start_offset: int,
+        aborted: Sequence[tuple[int, int]],
+        records: Records,
     ) -> list[Records]:
         """Return what `encode_fetch_response` does for large records."""
         flexible = self._flexible
-        out = bytearray(self._response.pack(correlation_id, self._head, high_watermark, stable_offset, start_offset))
+        out = bytearray(
+            self._response.pack(
+                correlation_id, self._head, high_watermark, stable_offset, start_offset
+            )
+        )
         _encode_aborted(out, aborted if self._names_aborted else None, flexible)
         out += b"\xff\xff\xff\xff"  # No other replica is preferred.
         write_size(out, len(records), flexible=flexible)
-        return [bytes(out), records, b"\0\0\0"] if flexible else [bytes(out), records]  # Partition, topic and response have no tagged fields.
+        # Partition, topic and response have no tagged fields.
+        return [bytes(out), records, b"\0\0\0"] if flexible else [bytes(out), records]
 
 
 def parse_fetch_response(body: memoryview) -> FetchResponse:
-    """Parse a response to a follower, without its header: v13 and later. Its records are views of `body`. Raises MalformedFrame."""
+    """Parse a response to a follower, without its header: v13 and later.
+
+    Its records are views of `body`. Raises MalformedFrame.
+    """
     try:
         response, end = _parse_response(body)
     except UNREADABLE as error:
@@ -396,7 +456,9 @@ def _parse_response(body: memoryview) -> tuple[FetchResponse, int]:
 
 
 def _parse_fetched(body: memoryview, offset: int) -> tuple[FetchedPartition, int]:
-    partition, error_code, high_watermark, last_stable_offset, log_start_offset = _FETCHED_V5.unpack_from(body, offset)
+    partition, error_code, high_watermark, last_stable_offset, log_start_offset = (
+        _FETCHED_V5.unpack_from(body, offset)
+    )
     aborted: list[tuple[int, int]] | None = None
     count, offset = read_size(body, offset + _FETCHED_V5.size, flexible=True)
     if count >= 0:
@@ -409,7 +471,16 @@ def _parse_fetched(body: memoryview, offset: int) -> tuple[FetchedPartition, int
     end = offset + max(size, 0)
     if end > len(body):
         raise IndexError
-    fetched = FetchedPartition(partition, error_code, high_watermark, last_stable_offset, log_start_offset, body[offset:end], aborted, preferred)
+    fetched = FetchedPartition(
+        partition,
+        error_code,
+        high_watermark,
+        last_stable_offset,
+        log_start_offset,
+        body[offset:end],
+        aborted,
+        preferred,
+    )
     if body[end] == 0:
         return fetched, end + 1
     tagged, end = read_tagged_fields(body, end)

@@ -1,6 +1,9 @@
-"""Frames: a message after its length, 4 bytes. They are parsed in the buffer into which they were received.
+"""Frames: a message after its length, 4 bytes.
 
-The owner of the socket receives into `space()`, reports the size to `received`, and calls `next_frame()` until it returns None.
+They are parsed in the buffer into which they were received.
+
+The owner of the socket receives into `space()`, reports the size to `received`, and calls
+`next_frame()` until it returns None.
 Source: https://kafka.apache.org/protocol#protocol_common
 """
 
@@ -15,9 +18,11 @@ from raftlog.environment import Buffer
 from raftlog.errors import RaftlogError
 
 FRAME_LENGTH: Final = Struct(">i")
-TLS_HANDSHAKE: Final = 0x1603  # The first bytes of a TLS connection. Read as a length, they are far too large.
+# The first bytes of a TLS connection. Read as a length, they are far too large.
+TLS_HANDSHAKE: Final = 0x1603
 RECEIVE_BUFFER_BYTES: Final = 64 * 1024  # Enough for many small requests, or one batch.
-RECEIVE_BUFFER_KEPT_BYTES_MAX: Final = 1024 * 1024  # A larger buffer is released after its frame was handled.
+# A larger buffer is released after its frame was handled.
+RECEIVE_BUFFER_KEPT_BYTES_MAX: Final = 1024 * 1024
 RECEIVE_SPACE_BYTES_MIN: Final = 16 * 1024  # Less space is not worth a system call.
 
 
@@ -39,8 +44,8 @@ def frame_prefix(buffers: Sequence[Buffer]) -> bytes:
 class FrameBuffer:
     """The receive buffer of a connection.
 
-    It grows with the bytes that arrive for a large frame, up to `size_bytes_max`. A frame is a view of the buffer, and is valid
-    until the next call of `space()`.
+    It grows with the bytes that arrive for a large frame, up to `size_bytes_max`. A frame is a view
+    of the buffer, and is valid until the next call of `space()`.
     """
 
     __slots__ = ("_buffer", "_expected_bytes_max", "_view", "end", "size_bytes_max", "start")
@@ -60,7 +65,10 @@ class FrameBuffer:
         return self.end - self.start
 
     def space(self) -> memoryview:
-        """Return the space to receive into, at least one byte. Frames returned before become invalid."""
+        """Return the space to receive into, at least one byte.
+
+        Frames returned before become invalid.
+        """
         start, end = self.start, self.end
         if start == end:
             if not RECEIVE_BUFFER_BYTES <= len(self._buffer) <= RECEIVE_BUFFER_KEPT_BYTES_MAX:
@@ -71,7 +79,9 @@ class FrameBuffer:
         missing = max(self._frame_end() - end, 1)
         if len(self._buffer) - end < min(missing, RECEIVE_SPACE_BYTES_MIN):
             size = pending + missing
-            if size > self._expected_bytes_max:  # It grows with what has arrived. A peer that only announces a large frame costs no memory.
+            # It grows with what has arrived. A peer that only announces a large frame costs no
+            # memory.
+            if size > self._expected_bytes_max:
                 size = min(size, 4 * pending)
             self._replace(max(RECEIVE_BUFFER_BYTES, size))
         return self._view[self.end :]
@@ -82,7 +92,10 @@ class FrameBuffer:
         assert self.end <= len(self._buffer)
 
     def next_frame(self) -> memoryview | None:
-        """Return the next complete frame without its length, or None. Raises MalformedFrame for an invalid length."""
+        """Return the next complete frame without its length, or None.
+
+        Raises MalformedFrame for an invalid length.
+        """
         start, end = self.start, self.end
         if end - start < 4:
             return None
@@ -96,7 +109,10 @@ class FrameBuffer:
         return self._view[start + 4 : frame_end]
 
     def kept(self, frame: memoryview) -> memoryview:
-        """Return the last frame so that it stays valid. A large one is not copied, but takes the buffer with it."""
+        """Return the last frame so that it stays valid.
+
+        A large one is not copied, but takes the buffer with it.
+        """
         if 2 * len(frame) < len(self._buffer):
             return memoryview(bytes(frame))
         self._replace(self.pending_bytes)
@@ -119,13 +135,23 @@ class FrameBuffer:
     def _refusal(self, size_bytes: int) -> MalformedFrame:
         if size_bytes >> 16 == TLS_HANDSHAKE:
             return MalformedFrame("it uses TLS, but this listener does not")
-        return MalformedFrame(f"a frame of {size_bytes} bytes; at most {self.size_bytes_max} are allowed")
+        return MalformedFrame(
+            f"a frame of {size_bytes} bytes; at most {self.size_bytes_max} are allowed"
+        )
 
     def _replace(self, size_bytes: int) -> None:
-        """Move the pending bytes to a new buffer. Views of the old one may be in use, so it must not change."""
+        """Move the pending bytes to a new buffer.
+
+        Views of the old one may be in use, so it must not change.
+        """
         pending = bytes(self._view[self.start : self.end])
-        # Mapped memory only counts where it was used, and is returned at once: with 1,000 connections, that saves up to 64 MB.
-        self._buffer = mmap(-1, size_bytes, access=ACCESS_COPY) if size_bytes == RECEIVE_BUFFER_BYTES else bytearray(size_bytes)
+        # Mapped memory only counts where it was used, and is returned at once: with 1,000
+        # connections, that saves up to 64 MB.
+        self._buffer = (
+            mmap(-1, size_bytes, access=ACCESS_COPY)
+            if size_bytes == RECEIVE_BUFFER_BYTES
+            else bytearray(size_bytes)
+        )
         self._view = memoryview(self._buffer)
         self._buffer[: len(pending)] = pending
         self.start, self.end = 0, len(pending)

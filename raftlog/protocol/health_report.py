@@ -1,4 +1,5 @@
-"""How a broker tells `raftlog doctor` what keeps it from working: as JSON in a read-only broker config.
+"""How a broker tells `raftlog doctor` what keeps it from working: as JSON in a read-only broker
+config.
 
 It is answered only to a request that names it. Kafka and earlier releases leave unknown names out.
 """
@@ -10,7 +11,8 @@ from typing import Final
 import msgspec
 
 CONFIG_NAME: Final = "raftlog.health"
-LEADERS_MAX: Final = 50  # With errors of this length, the report fits into a string of the protocol.
+# With errors of this length, the report fits into a string of the protocol.
+LEADERS_MAX: Final = 50
 ERROR_CHARACTERS_MAX: Final = 100
 UNCLEANABLE_MAX: Final = 50
 
@@ -33,7 +35,9 @@ class HealthReport(msgspec.Struct, frozen=True):
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]
         errors = {node_id: error[:ERROR_CHARACTERS_MAX] for node_id, error in leaders}
-        short = msgspec.structs.replace(self, unreachable_leaders=errors, uncleanable=self.uncleanable[:UNCLEANABLE_MAX])
+        short = msgspec.structs.replace(
+            self, unreachable_leaders=errors, uncleanable=self.uncleanable[:UNCLEANABLE_MAX]
+        )
         return msgspec.json.encode(short).decode()
 
     @classmethod

@@ -1,7 +1,9 @@
-"""Where the logs of replicas end, how they compare, and the private request with which a broker tells the controller.
+"""Where the logs of replicas end, how they compare, and the private request with which a broker
+tells the controller.
 
-The request takes the place of KIP-966's GetReplicaLogInfo, which Kafka 4.4 lacks. It goes from the broker to the controller, because a controller
-may have no login for the listeners of brokers. Only controllers advertise it.
+The request takes the place of KIP-966's GetReplicaLogInfo, which Kafka 4.4 lacks. It goes from the
+broker to the controller, because a controller may have no login for the listeners of brokers. Only
+controllers advertise it.
 """
 
 # Without `from __future__ import annotations`: the types of the fields are read.
@@ -27,9 +29,11 @@ class LogEnd(NamedTuple):
 
 
 def most_complete(ends: Mapping[NodeId, LogEnd]) -> NodeId:
-    """Return the first of the replicas with the newest last epoch and then the highest end, or NO_NODE if there are none.
+    """Return the first of the replicas with the newest last epoch and then the highest end, or
+    NO_NODE if there are none.
 
-    A log whose records were all deleted has no epoch. Only committed records are deleted, so it wins over every log that ends earlier.
+    A log whose records were all deleted has no epoch. Only committed records are deleted, so it
+    wins over every log that ends earlier.
     """
     best = max(ends, key=ends.__getitem__, default=NO_NODE)
     for node_id, end in ends.items():

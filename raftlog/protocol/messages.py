@@ -1,8 +1,11 @@
-"""Messages of all APIs. (Produce and Fetch have faster functions of their own.) Handlers need not know the version.
+"""Messages of all APIs.
 
-A decoded message is a `Fields`. It has the fields of all versions by kio's names, as plain values: durations and timestamps are
-int ms (-1: none), a missing UUID is NO_UUID, arrays are tuples. To encode a message, pass `Fields` or nested mappings. Fields
-that the version lacks are left out. Fields that are not given get the schema's default, else null, 0 or empty.
+(Produce and Fetch have faster functions of their own.) Handlers need not know the version.
+
+A decoded message is a `Fields`. It has the fields of all versions by kio's names, as plain values:
+durations and timestamps are int ms (-1: none), a missing UUID is NO_UUID, arrays are tuples. To
+encode a message, pass `Fields` or nested mappings. Fields that the version lacks are left out.
+Fields that are not given get the schema's default, else null, 0 or empty.
 Source: https://kafka.apache.org/protocol, KIP-482, KIP-511.
 """
 
@@ -13,10 +16,23 @@ from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from raftlog.environment import Buffer
-from raftlog.protocol.apis import API_VERSIONS, FLEXIBLE_HEADER_FROM, NEVER_FLEXIBLE, ApiKey, api_name
+from raftlog.protocol.apis import (
+    API_VERSIONS,
+    FLEXIBLE_HEADER_FROM,
+    NEVER_FLEXIBLE,
+    ApiKey,
+    api_name,
+)
 from raftlog.protocol.frames import MalformedFrame, malformed
 from raftlog.protocol.primitives import UNREADABLE, skip_tagged_fields
-from raftlog.protocol.schemas import ITEM_LIMIT, ITEMS_PER_REQUEST_MAX, ITEMS_PER_RESPONSE_MAX, Encoded, Fields, api_message
+from raftlog.protocol.schemas import (
+    ITEM_LIMIT,
+    ITEMS_PER_REQUEST_MAX,
+    ITEMS_PER_RESPONSE_MAX,
+    Encoded,
+    Fields,
+    api_message,
+)
 
 __all__ = ["API_VERSIONS", "ApiKey", "Encoded", "Fields", "MalformedFrame", "api_name"]
 
@@ -35,7 +51,8 @@ class RequestHeader(NamedTuple):
 
 
 def parse_request_header(frame: Buffer) -> RequestHeader:
-    """Parse the header of a request: version 2, with tagged fields, where the request's version is flexible, else version 1.
+    """Parse the header of a request: version 2, with tagged fields, where the request's version is
+    flexible, else version 1.
 
     Raises MalformedFrame.
     """
@@ -56,19 +73,32 @@ def parse_request_header(frame: Buffer) -> RequestHeader:
     return RequestHeader(api_key, api_version, correlation_id, client_id, offset)
 
 
-def encode_request_header(api_key: int, api_version: int, correlation_id: int, client_id: str | None) -> bytes:
+def encode_request_header(
+    api_key: int, api_version: int, correlation_id: int, client_id: str | None
+) -> bytes:
     encoded = b"" if client_id is None else client_id.encode()
-    header = _HEADER.pack(api_key, api_version, correlation_id, -1 if client_id is None else len(encoded)) + encoded
+    header = (
+        _HEADER.pack(
+            api_key, api_version, correlation_id, -1 if client_id is None else len(encoded)
+        )
+        + encoded
+    )
     return header + b"\0" if has_flexible_header(api_key, api_version) else header
 
 
 def has_flexible_header(api_key: int, api_version: int) -> bool:
-    """True if this version has compact lengths and tagged fields (KIP-482). raftlog's private API has none."""
+    """True if this version has compact lengths and tagged fields (KIP-482).
+
+    raftlog's private API has none.
+    """
     return api_version >= FLEXIBLE_HEADER_FROM.get(api_key, NEVER_FLEXIBLE)
 
 
 def encode_response_header(api_key: int, api_version: int, correlation_id: int) -> bytes:
-    """Encode a response header. For ApiVersions it is always version 0, so that any client can read it (KIP-511)."""
+    """Encode a response header.
+
+    For ApiVersions it is always version 0, so that any client can read it (KIP-511).
+    """
     header = _CORRELATION_ID.pack(correlation_id)
     if api_key != ApiKey.API_VERSIONS and has_flexible_header(api_key, api_version):
         return header + b"\0"
@@ -76,7 +106,8 @@ def encode_response_header(api_key: int, api_version: int, correlation_id: int) 
 
 
 def response_body_offset(api_key: int, api_version: int, frame: Buffer) -> int:
-    """Return where the body of a response frame begins: after the correlation id and, if it has them, tagged fields.
+    """Return where the body of a response frame begins: after the correlation id and, if it has
+    them, tagged fields.
 
     Raises MalformedFrame.
     """
@@ -103,9 +134,18 @@ def decode_response(api_key: int, api_version: int, frame: Buffer) -> tuple[int,
     return correlation_id, _decode(api_key, api_version, body, is_request=False)
 
 
-def decode_response_in_steps(api_key: int, api_version: int, frame: Buffer) -> Generator[None, None, Fields]:
-    """Return the fields of a response frame. Yield after each small step: thousands of topics take long. Raises MalformedFrame."""
-    steps = api_message(api_key, False).version(api_version).read_in_steps(memoryview(frame), response_body_offset(api_key, api_version, frame))
+def decode_response_in_steps(
+    api_key: int, api_version: int, frame: Buffer
+) -> Generator[None, None, Fields]:
+    """Return the fields of a response frame.
+
+    Yield after each small step: thousands of topics take long. Raises MalformedFrame.
+    """
+    steps = (
+        api_message(api_key, False)
+        .version(api_version)
+        .read_in_steps(memoryview(frame), response_body_offset(api_key, api_version, frame))
+    )
     while True:
         ITEM_LIMIT.reset(ITEMS_PER_RESPONSE_MAX)  # Others have read messages since the last step.
         try:
@@ -123,8 +163,13 @@ def decode_response_body(api_key: int, api_version: int, body: Buffer) -> Fields
     return _decode(api_key, api_version, body, is_request=False)
 
 
-def encode_response(api_key: int, api_version: int, correlation_id: int, fields: Mapping[str, Any] | Fields) -> bytes:
-    """Encode a response frame without its length. Raises AttributeError for a name that no version has."""
+def encode_response(
+    api_key: int, api_version: int, correlation_id: int, fields: Mapping[str, Any] | Fields
+) -> bytes:
+    """Encode a response frame without its length.
+
+    Raises AttributeError for a name that no version has.
+    """
     out = bytearray(encode_response_header(api_key, api_version, correlation_id))
     api_message(api_key, False).version(api_version).write(out, fields)
     return bytes(out)
@@ -139,19 +184,33 @@ def encode_item(api_key: int, api_version: int, array: str, fields: Mapping[str,
     return bytes(out)
 
 
-def encode_request(api_key: int, api_version: int, correlation_id: int, client_id: str | None, fields: Mapping[str, Any] | Fields) -> bytes:
-    """Encode a request frame without its length. Raises AttributeError for a name that no version has."""
-    return encode_request_header(api_key, api_version, correlation_id, client_id) + encode_request_body(api_key, api_version, fields)
+def encode_request(
+    api_key: int,
+    api_version: int,
+    correlation_id: int,
+    client_id: str | None,
+    fields: Mapping[str, Any] | Fields,
+) -> bytes:
+    """Encode a request frame without its length.
+
+    Raises AttributeError for a name that no version has.
+    """
+    return encode_request_header(
+        api_key, api_version, correlation_id, client_id
+    ) + encode_request_body(api_key, api_version, fields)
 
 
-def encode_request_body(api_key: int, api_version: int, fields: Mapping[str, Any] | Fields) -> bytes:
+def encode_request_body(
+    api_key: int, api_version: int, fields: Mapping[str, Any] | Fields
+) -> bytes:
     out = bytearray()
     api_message(api_key, True).version(api_version).write(out, fields)
     return bytes(out)
 
 
 def _decode(api_key: int, api_version: int, body: Buffer, *, is_request: bool) -> Fields:
-    # Bytes after the message are ignored: librdkafka sends three too many when it asks for the metadata of all topics.
+    # Bytes after the message are ignored: librdkafka sends three too many when it asks for the
+    # metadata of all topics.
     ITEM_LIMIT.reset(ITEMS_PER_REQUEST_MAX if is_request else ITEMS_PER_RESPONSE_MAX)
     try:
         fields, _ = api_message(api_key, is_request).version(api_version).read(memoryview(body), 0)

@@ -50,13 +50,18 @@ _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
     "raftlog_compare_clocks": (CompareClocksRequest, CompareClocksResponse),
     "raftlog_report_log_ends": (ReportLogEndsRequest, ReportLogEndsResponse),
     "raftlog_preview_elections": (PreviewElectionsRequest, PreviewElectionsResponse),
-    "raftlog_read_replica": (repair_requests.ReadReplicaRequest, repair_requests.ReadReplicaResponse),
+    "raftlog_read_replica": (
+        repair_requests.ReadReplicaRequest,
+        repair_requests.ReadReplicaResponse,
+    ),
     "raftlog_hand_over": (repair_requests.HandOverRequest, repair_requests.HandOverResponse),
     "raftlog_scrub": (repair_requests.ScrubRequest, repair_requests.ScrubResponse),
 }
 API_NAMES: Final[Mapping[int, str]] = {
     **api_key_map,
-    int(ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE): "streams_group_topology_description_update",
+    int(
+        ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE
+    ): "streams_group_topology_description_update",
     int(ApiKey.UNREGISTER_CONTROLLER): "unregister_controller",
     int(ApiKey.RAFTLOG_COMPARE_CLOCKS): "raftlog_compare_clocks",
     REPORT_LOG_ENDS: "raftlog_report_log_ends",
@@ -80,6 +85,8 @@ def load_schema(name: str, version: int, kind: LoadableEntityType) -> type[Any]:
         module, _, class_name = schema_name_map[name][version][kind].partition(":")
         schema = getattr(schema_module(module), class_name)
     else:
-        request, response = _SCHEMAS.get(name) or schema_module("raftlog.protocol.newer_schemas").SCHEMAS[name]
+        request, response = (
+            _SCHEMAS.get(name) or schema_module("raftlog.protocol.newer_schemas").SCHEMAS[name]
+        )
         schema = request if kind is EntityType.request else response
     return schema

@@ -1,4 +1,6 @@
-"""Messages of Kafka 4.4 that kio has no schemas for yet, in the form of its schemas. newer.py lists them.
+"""Messages of Kafka 4.4 that kio has no schemas for yet, in the form of its schemas.
+
+newer.py lists them.
 
 A version that only adds fields extends kio's newest one. Delete what kio has.
 """
@@ -12,11 +14,20 @@ from uuid import UUID
 from kio.schema.delete_groups.v2.request import DeleteGroupsRequest
 from kio.schema.delete_groups.v2.response import DeletableGroupResult, DeleteGroupsResponse
 from kio.schema.streams_group_describe.v0.request import StreamsGroupDescribeRequest
-from kio.schema.streams_group_describe.v0.response import DescribedGroup, StreamsGroupDescribeResponse
+from kio.schema.streams_group_describe.v0.response import (
+    DescribedGroup,
+    StreamsGroupDescribeResponse,
+)
 from kio.schema.streams_group_heartbeat.v0.request import StreamsGroupHeartbeatRequest
 from kio.schema.streams_group_heartbeat.v0.response import EndpointToPartitions, Status, TaskIds
-from kio.schema.txn_offset_commit.v5.request import TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition
-from kio.schema.txn_offset_commit.v5.response import TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition
+from kio.schema.txn_offset_commit.v5.request import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+)
+from kio.schema.txn_offset_commit.v5.response import (
+    TxnOffsetCommitResponse,
+    TxnOffsetCommitResponsePartition,
+)
 
 _BOOL: Final = {"kafka_type": "bool"}
 _INT8: Final = {"kafka_type": "int8"}
@@ -106,7 +117,8 @@ class StreamsGroupTopologyDescriptionUpdateRequest:
 class StreamsGroupTopologyDescriptionUpdateResponse:
     __flexible__: ClassVar[bool] = True
     throttle_time: int = field(metadata=_INT32)
-    error_code: int = field(metadata=_INT16)  # kio's ErrorCode lacks STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED.
+    # kio's ErrorCode lacks STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED.
+    error_code: int = field(metadata=_INT16)
     error_message: str | None = field(metadata=_STRING, default=None)
 
 
@@ -171,7 +183,10 @@ SCHEMAS: Final[dict[str, tuple[type, type]]] = {  # The request and the response
     "delete_groups": (DeleteGroupsRequest, DeleteGroupsResponse3),
     "streams_group_describe": (StreamsGroupDescribeRequest1, StreamsGroupDescribeResponse1),
     "streams_group_heartbeat": (StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse1),
-    "streams_group_topology_description_update": (StreamsGroupTopologyDescriptionUpdateRequest, StreamsGroupTopologyDescriptionUpdateResponse),
+    "streams_group_topology_description_update": (
+        StreamsGroupTopologyDescriptionUpdateRequest,
+        StreamsGroupTopologyDescriptionUpdateResponse,
+    ),
     "txn_offset_commit": (TxnOffsetCommitRequest6, TxnOffsetCommitResponse6),
     "unregister_controller": (UnregisterControllerRequest, UnregisterControllerResponse),
 }

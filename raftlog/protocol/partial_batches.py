@@ -1,7 +1,8 @@
 """Checks and compacts batches without decoding their records.
 
-Compaction copies the remaining records as they are. The batch keeps its offsets, producer and sequences, so a producer's last
-sequence stays known. Source: https://kafka.apache.org/documentation/#recordbatch, KIP-534 (delete horizon).
+Compaction copies the remaining records as they are. The batch keeps its offsets, producer and
+sequences, so a producer's last sequence stays known. Source:
+https://kafka.apache.org/documentation/#recordbatch, KIP-534 (delete horizon).
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ COPY_BYTES: Final = 1 << 20  # One copy holds the GIL.
 
 
 class PlacedRecord(NamedTuple):
-    """Where a record is in its batch's content: from `start` to `end`, exclusive. Its timestamp delta is at `body`."""
+    """Where a record is in its batch's content: from `start` to `end`, exclusive.
+
+    Its timestamp delta is at `body`.
+    """
 
     start: int
     body: int
@@ -45,30 +49,56 @@ class PlacedRecord(NamedTuple):
 
 
 def content_of(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
-    """Return the decompressed records of a batch. Raises CorruptMessage, or MessageTooLarge beyond `size_bytes_max`."""
-    return bytes(decompress_bounded(memoryview(batch)[HEADER_BYTES : header.size_bytes], header.compression, size_bytes_max=size_bytes_max))
+    """Return the decompressed records of a batch.
+
+    Raises CorruptMessage, or MessageTooLarge beyond `size_bytes_max`.
+    """
+    return bytes(
+        decompress_bounded(
+            memoryview(batch)[HEADER_BYTES : header.size_bytes],
+            header.compression,
+            size_bytes_max=size_bytes_max,
+        )
+    )
 
 
 def uncompressed(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
-    """Return the batch without compression, for a reader that checks no CRC. Other threads run meanwhile. Raises as `content_of`."""
-    content = decompress_bounded(memoryview(batch)[HEADER_BYTES : header.size_bytes], header.compression, size_bytes_max=size_bytes_max)
+    """Return the batch without compression, for a reader that checks no CRC.
+
+    Other threads run meanwhile. Raises as `content_of`.
+    """
+    content = decompress_bounded(
+        memoryview(batch)[HEADER_BYTES : header.size_bytes],
+        header.compression,
+        size_bytes_max=size_bytes_max,
+    )
     head = bytearray(batch[:HEADER_BYTES])
     head[ATTRIBUTES_POSITION] &= ~COMPRESSION_MASK
     head[PREFIX_BYTES - 4 : PREFIX_BYTES] = (BATCH_BYTES_MIN + len(content)).to_bytes(4)
-    parts = [bytes(head), *(bytes(content[start : start + COPY_BYTES]) for start in range(0, len(content), COPY_BYTES))]
+    parts = [
+        bytes(head),
+        *(
+            bytes(content[start : start + COPY_BYTES])
+            for start in range(0, len(content), COPY_BYTES)
+        ),
+    ]
     del content
     return b"".join(parts)  # This releases the GIL if all parts are bytes.
 
 
 def place_records(header: BatchHeader, content: bytes) -> Iterator[PlacedRecord]:
-    """Yield the place of each record. Raises CorruptMessage if the records contradict the header."""
+    """Yield the place of each record.
+
+    Raises CorruptMessage if the records contradict the header.
+    """
     base_offset, last_delta, previous_delta = header.base_offset, header.last_offset_delta, -1
     position = 0
     try:
         for _ in range(header.record_count):
             start = position
             size_bytes, position = read_varint(content, position)
-            end, body = position + size_bytes, position + 1  # One byte of attributes, which are unused.
+            # One byte of attributes, which are unused.
+            end, body = position + size_bytes, position + 1
             timestamp_delta_ms, position = read_varint(content, body)
             offset_delta, position = read_varint(content, position)
             key_bytes, position = read_varint(content, position)
@@ -77,13 +107,26 @@ def place_records(header: BatchHeader, content: bytes) -> Iterator[PlacedRecord]
                 key = content[position : position + key_bytes]
                 position += key_bytes
             value_bytes, position = read_varint(content, position)
-            if not (previous_delta < offset_delta <= last_delta and position + max(value_bytes, 0) <= end <= len(content)):
+            if not (
+                previous_delta < offset_delta <= last_delta
+                and position + max(value_bytes, 0) <= end <= len(content)
+            ):
                 raise IndexError
             previous_delta = offset_delta
-            yield PlacedRecord(start, body, end, base_offset + offset_delta, timestamp_delta_ms, key, value_bytes >= 0)
+            yield PlacedRecord(
+                start,
+                body,
+                end,
+                base_offset + offset_delta,
+                timestamp_delta_ms,
+                key,
+                value_bytes >= 0,
+            )
             position = end
     except IndexError:
-        raise CorruptMessage(f"a record of the batch at offset {base_offset} is malformed") from None
+        raise CorruptMessage(
+            f"a record of the batch at offset {base_offset} is malformed"
+        ) from None
 
 
 def key_and_value(content: bytes, body: int) -> tuple[bytes | None, bytes | None]:
@@ -96,7 +139,13 @@ def key_and_value(content: bytes, body: int) -> tuple[bytes | None, bytes | None
     return key, content[position : position + value_bytes] if value_bytes >= 0 else None
 
 
-def with_records(header: BatchHeader, content: bytes, kept: Sequence[PlacedRecord], *, delete_horizon_ms: int | None = None) -> bytes:
+def with_records(
+    header: BatchHeader,
+    content: bytes,
+    kept: Sequence[PlacedRecord],
+    *,
+    delete_horizon_ms: int | None = None,
+) -> bytes:
     """Return the batch with only the records of `kept`, at least one. It is compressed as before.
 
     `delete_horizon_ms` is the new delete horizon, if there is one.
@@ -108,9 +157,14 @@ def with_records(header: BatchHeader, content: bytes, kept: Sequence[PlacedRecor
         # The horizon replaces the base timestamp, from which the timestamps of the records count.
         shift_ms = header.base_timestamp_ms - delete_horizon_ms
         payload = b"".join([_shifted(content, record, shift_ms) for record in kept])
-        changed = changed._replace(attributes=header.attributes | DELETE_HORIZON, base_timestamp_ms=delete_horizon_ms)
+        changed = changed._replace(
+            attributes=header.attributes | DELETE_HORIZON, base_timestamp_ms=delete_horizon_ms
+        )
     if not header.is_log_append_time:
-        changed = changed._replace(max_timestamp_ms=header.base_timestamp_ms + max(record.timestamp_delta_ms for record in kept))
+        changed = changed._replace(
+            max_timestamp_ms=header.base_timestamp_ms
+            + max(record.timestamp_delta_ms for record in kept)
+        )
     codec = Compression(header.compression)
     return build_batch(changed, compress(payload, codec), compression=codec)
 
@@ -118,22 +172,36 @@ def with_records(header: BatchHeader, content: bytes, kept: Sequence[PlacedRecor
 def without_records(header: BatchHeader) -> bytes:
     """Return the batch without records. It still has its offsets, epoch, producer and sequences.
 
-    An end marker only keeps its offset and epoch, as an ordinary batch: aiokafka fails at a control batch without records.
+    An end marker only keeps its offset and epoch, as an ordinary batch: aiokafka fails at a control
+    batch without records.
     """
-    changed = header._replace(attributes=header.attributes & ~DELETE_HORIZON, base_timestamp_ms=NO_TIMESTAMP, record_count=0)
+    changed = header._replace(
+        attributes=header.attributes & ~DELETE_HORIZON,
+        base_timestamp_ms=NO_TIMESTAMP,
+        record_count=0,
+    )
     if header.is_control:
-        changed = changed._replace(attributes=0, producer_id=NO_PRODUCER_ID, producer_epoch=NO_PRODUCER_EPOCH, base_sequence=NO_SEQUENCE)
+        changed = changed._replace(
+            attributes=0,
+            producer_id=NO_PRODUCER_ID,
+            producer_epoch=NO_PRODUCER_EPOCH,
+            base_sequence=NO_SEQUENCE,
+        )
     return build_batch(changed, b"", compression=Compression.NONE)
 
 
 def _shifted(content: bytes, record: PlacedRecord, shift_ms: int) -> bytes:
     """Return the record with `shift_ms` added to its timestamp delta."""
     _, rest = read_varint(content, record.body)
-    body = content[record.body - 1 : record.body] + varint(record.timestamp_delta_ms + shift_ms) + content[rest : record.end]
+    body = (
+        content[record.body - 1 : record.body]
+        + varint(record.timestamp_delta_ms + shift_ms)
+        + content[rest : record.end]
+    )
     return varint(len(body)) + body
 
 
-# --- checking records of clients --------------------------------------------------------------------------------------
+# --- checking records of clients ------------------------------------------------------------------
 
 
 class RecordSummary(NamedTuple):
@@ -146,7 +214,8 @@ class RecordSummary(NamedTuple):
 def summarize_records(content: Buffer, header: BatchHeader) -> list[RecordSummary]:
     """Summarize the records of a batch with this decompressed content.
 
-    Raises CorruptMessage for a wrong size or number of records, and for offset deltas that do not count from 0.
+    Raises CorruptMessage for a wrong size or number of records, and for offset deltas that do not
+    count from 0.
     """
     data = content if type(content) is bytes else bytes(content)
     summaries = []
@@ -159,19 +228,29 @@ def summarize_records(content: Buffer, header: BatchHeader) -> list[RecordSummar
             timestamp_delta_ms, position = read_varint(data, position + 1)
             offset_delta, position = read_varint(data, position)
             key_bytes, position = read_varint(data, position)
-            if offset_delta != index or not position <= end <= len(data) or position + max(key_bytes, 0) > end:
+            if (
+                offset_delta != index
+                or not position <= end <= len(data)
+                or position + max(key_bytes, 0) > end
+            ):
                 raise _malformed(header, index)
             summaries.append(RecordSummary(base_timestamp_ms + timestamp_delta_ms, key_bytes >= 0))
             position = end
     except IndexError:
         raise _malformed(header, len(summaries)) from None
     if position != len(data):
-        raise CorruptMessage(f"the record batch has {len(data) - position} bytes after its {header.record_count} records")
+        raise CorruptMessage(
+            f"the record batch has {len(data) - position} bytes after its "
+            f"{header.record_count} records"
+        )
     return summaries
 
 
 def without_key(records: Sequence[RecordSummary]) -> list[int]:
-    """Return the index of each record without a key. Like `out_of_range`, it is here because a compiled loop would hold up all other threads."""
+    """Return the index of each record without a key.
+
+    Like `out_of_range`, it is here because a compiled loop would hold up all other threads.
+    """
     return [index for index, record in enumerate(records) if not record.has_key]
 
 
@@ -179,7 +258,9 @@ def largest_timestamp_ms(records: Sequence[RecordSummary]) -> int:
     return max(record.timestamp_ms for record in records)
 
 
-def out_of_range(records: Sequence[RecordSummary], *, oldest_ms: int, newest_ms: int) -> list[tuple[int, int]]:
+def out_of_range(
+    records: Sequence[RecordSummary], *, oldest_ms: int, newest_ms: int
+) -> list[tuple[int, int]]:
     """Return the index and the timestamp of each record whose timestamp is outside these bounds."""
     return [
         (index, record.timestamp_ms)

@@ -1,7 +1,8 @@
 """Kafka's primitive types: varints, strings, sizes, tagged fields, UUIDs.
 
-A reading function takes a buffer and an offset. It returns the value and the offset after it. For bytes that are not of its
-type it raises one of UNREADABLE, which the caller turns into an error that names the message or record.
+A reading function takes a buffer and an offset. It returns the value and the offset after it. For
+bytes that are not of its type it raises one of UNREADABLE, which the caller turns into an error
+that names the message or record.
 Source: https://kafka.apache.org/protocol#protocol_types, KIP-482.
 """
 
@@ -21,9 +22,12 @@ UNREADABLE: Final = (IndexError, ValueError, struct.error)  # UnicodeDecodeError
 INT16: Final = Struct(">h")
 INT32: Final = Struct(">i")
 INT64: Final = Struct(">q")
-STRING_BYTES_MAX: Final = 0x7FFF  # A compact string could be longer, but older versions and most records can't contain it.
-TAGGED_FIELDS_MAX: Final = 32  # In one structure. Kafka's have fewer than ten; reading more would only cost time.
-UUIDS_CACHED_MAX: Final = 4096  # Creating a UUID costs 1.1 µs, finding it 0.1 µs; few topics and directories are in use.
+# A compact string could be longer, but older versions and most records can't contain it.
+STRING_BYTES_MAX: Final = 0x7FFF
+# In one structure. Kafka's have fewer than ten; reading more would only cost time.
+TAGGED_FIELDS_MAX: Final = 32
+# Creating a UUID costs 1.1 µs, finding it 0.1 µs; few topics and directories are in use.
+UUIDS_CACHED_MAX: Final = 4096
 
 
 def read_uvarint(buffer: Buffer, offset: int) -> tuple[int, int]:
@@ -160,7 +164,9 @@ def write_uuid(out: bytearray, value: uuid.UUID | None) -> None:
     out += NO_UUID.bytes if value is None else value.bytes
 
 
-def read_topic(buffer: Buffer, offset: int, *, by_id: bool, flexible: bool) -> tuple[str | uuid.UUID, int]:
+def read_topic(
+    buffer: Buffer, offset: int, *, by_id: bool, flexible: bool
+) -> tuple[str | uuid.UUID, int]:
     """Read a topic of a Produce or Fetch message: its id from version 13 on, its name before."""
     if by_id:  # As `read_uuid`, without the call: each request to produce or fetch passes here.
         return uuid_of(bytes(buffer[offset : offset + 16])), offset + 16
@@ -178,7 +184,9 @@ def write_topic(out: bytearray, topic: str | uuid.UUID, *, flexible: bool) -> No
 
 
 def encode_node_endpoints(endpoints: list[tuple[int, str, int, str | None]]) -> bytes:
-    """Encode the tagged NodeEndpoints of Produce and Fetch responses (KIP-951): id, host, port and rack of each node."""
+    """Encode the tagged NodeEndpoints of Produce and Fetch responses (KIP-951): id, host, port and
+    rack of each node.
+    """
     out = bytearray()
     write_uvarint(out, len(endpoints) + 1)
     for node_id, host, port, rack in endpoints:

@@ -1,4 +1,6 @@
-"""The principal of a request, and its binary form in requests that a broker forwards to the controller."""
+"""The principal of a request, and its binary form in requests that a broker forwards to the
+controller.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,14 @@ def _schema() -> MessageSchema:
 def encode_principal(principal: Principal) -> bytes:
     """Return the principal as a version and DefaultPrincipalData. Source: KIP-590."""
     out = bytearray(_VERSION)
-    _schema().write(out, {"type_": principal.kind, "name": principal.name, "token_authenticated": principal.is_token})
+    _schema().write(
+        out,
+        {
+            "type_": principal.kind,
+            "name": principal.name,
+            "token_authenticated": principal.is_token,
+        },
+    )
     return bytes(out)
 
 

@@ -1,6 +1,10 @@
-"""Produce v3-v13 (key 0): requests are parsed and responses encoded by hand, because this is faster. Records are not copied.
+"""Produce v3-v13 (key 0): requests are parsed and responses encoded by hand, because this is
+faster.
 
-With one partition, parsing takes 1.8 µs and encoding 2.0 µs. By the schemas it would be 5.3 µs and 3.3 µs.
+Records are not copied.
+
+With one partition, parsing takes 1.8 µs and encoding 2.0 µs. By the schemas it would be 5.3 µs and
+3.3 µs.
 Source: https://kafka.apache.org/protocol#The_Messages_Produce, KIP-467, KIP-951, KIP-516.
 """
 
@@ -35,7 +39,8 @@ from raftlog.protocol.primitives import (
 Topic: TypeAlias = str | uuid.UUID
 NodeEndpoint: TypeAlias = tuple[int, str, int, str | None]  # node id, host, port, rack
 
-PARTITIONS_PER_REQUEST_MAX: Final = 200_000  # A topic without partitions counts as one. Each takes microseconds on the event loop.
+# A topic without partitions counts as one. Each takes microseconds on the event loop.
+PARTITIONS_PER_REQUEST_MAX: Final = 200_000
 FLEXIBLE_FROM: Final = 9
 TOPIC_IDS_FROM: Final = 13
 _RECORD_ERRORS_FROM: Final = 8
@@ -46,13 +51,16 @@ _FLEXIBLE_HEADER: Final = Struct(">ib")  # Correlation id, no tagged fields.
 _ACKS_TIMEOUT: Final = Struct(">hi")
 _PARTITION_V5: Final = Struct(">ihqqq")
 _PARTITION_V3: Final = Struct(">ihqq")
-_MARK: Final = -0x0102030405060708  # Stands for an offset. Its bytes are in no topic's name, nor by chance in an id.
-_HEADER_START: Final = Struct(">ii")  # A request begins with its API key, version and correlation id.
+# Stands for an offset. Its bytes are in no topic's name, nor by chance in an id.
+_MARK: Final = -0x0102030405060708
+# A request begins with its API key, version and correlation id.
+_HEADER_START: Final = Struct(">ii")
 _NOTHING_MORE: Final = b"\x01\x00\x00"  # No record errors, no message, no tagged fields.
 
 
 class ProduceRequest(NamedTuple):
-    """`topics` has each topic (its id from v13 on) with its partitions: index and records, which are views of the request.
+    """`topics` has each topic (its id from v13 on) with its partitions: index and records, which
+    are views of the request.
 
     `records_at` has the position of each partition's records in the body.
     """
@@ -72,7 +80,10 @@ class RecordError(NamedTuple):
 
 
 class ProducedPartition(NamedTuple):
-    """One partition of the response. After an error its offsets are -1. `leader` has the id and epoch of the right leader."""
+    """One partition of the response.
+
+    After an error its offsets are -1. `leader` has the id and epoch of the right leader.
+    """
 
     partition: int
     error_code: int
@@ -96,7 +107,8 @@ def parse_produce_request(body: memoryview, version: int) -> ProduceRequest:
 
 
 def _parse_flexible(body: memoryview, version: int) -> ProduceRequest:
-    # Nearly all lengths are one byte. To read it here instead of in read_uvarint saves 0.7 µs per request.
+    # Nearly all lengths are one byte. To read it here instead of in read_uvarint saves 0.7 µs per
+    # request.
     by_id = version >= TOPIC_IDS_FROM
     transactional_id, offset = (None, 1) if body[0] == 0 else read_compact_string(body, 0)
     acks, timeout_ms = _ACKS_TIMEOUT.unpack_from(body, offset)
@@ -113,7 +125,9 @@ def _parse_flexible(body: memoryview, version: int) -> ProduceRequest:
             partition_count, offset = read_uvarint(body, offset - 1)
         partitions_left -= max(partition_count, 1)
         if partitions_left < 0:
-            raise MalformedFrame(f"a produce request may have {PARTITIONS_PER_REQUEST_MAX} partitions at most")
+            raise MalformedFrame(
+                f"a produce request may have {PARTITIONS_PER_REQUEST_MAX} partitions at most"
+            )
         partitions: list[tuple[int, memoryview | None]] = []
         for _ in range(partition_count - 1):
             partition = INT32.unpack_from(body, offset)[0]
@@ -146,7 +160,9 @@ def _parse_legacy(body: memoryview, _version: int) -> ProduceRequest:
         partition_count, offset = read_size(body, offset, flexible=False)
         partitions_left -= max(partition_count, 1)
         if partitions_left < 0:
-            raise MalformedFrame(f"a produce request may have {PARTITIONS_PER_REQUEST_MAX} partitions at most")
+            raise MalformedFrame(
+                f"a produce request may have {PARTITIONS_PER_REQUEST_MAX} partitions at most"
+            )
         partitions: list[tuple[int, memoryview | None]] = []
         for _ in range(partition_count):
             partition = INT32.unpack_from(body, offset)[0]
@@ -165,28 +181,46 @@ FoundRecords: TypeAlias = tuple[int, int, int]
 
 
 class RepeatedRequest:
-    """The constant bytes of a produce request: all but its correlation id, its partitions' indexes and their records.
+    """The constant bytes of a produce request: all but its correlation id, its partitions' indexes
+    and their records.
 
-    A client's next request often has the same. To find the records in this way takes a fifth of the instructions that it takes to
-    parse the header and the request.
+    A client's next request often has the same. To find the records in this way takes a fifth of the
+    instructions that it takes to parse the header and the request.
     """
 
-    __slots__ = ("_between", "_end", "_first_at", "_is_flexible", "_kind", "_start", "_unpack_start")
+    __slots__ = (
+        "_between",
+        "_end",
+        "_first_at",
+        "_is_flexible",
+        "_kind",
+        "_start",
+        "_unpack_start",
+    )
 
-    def __init__(self, frame: memoryview, body_offset: int, version: int, request: ProduceRequest) -> None:
+    def __init__(
+        self, frame: memoryview, body_offset: int, version: int, request: ProduceRequest
+    ) -> None:
         """`frame` is the request with its header. Each partition must have records."""
         self._is_flexible = version >= FLEXIBLE_FROM
         self._kind = INT32.unpack_from(frame)[0]  # The API key and the version.
         between = []
         position = _HEADER_START.size
-        for (_, records), records_at in zip((item for _, partitions in request.topics for item in partitions), request.records_at, strict=True):
+        for (_, records), records_at in zip(
+            (item for _, partitions in request.topics for item in partitions),
+            request.records_at,
+            strict=True,
+        ):
             assert records is not None
             start = body_offset + records_at
-            between.append(bytes(frame[position : start - self._size_bytes(len(records)) - INT32.size]))
+            between.append(
+                bytes(frame[position : start - self._size_bytes(len(records)) - INT32.size])
+            )
             position = start + len(records)
         self._start, *self._between = between  # The bytes before each partition's index.
         self._end = bytes(frame[position:])
-        self._first_at = _HEADER_START.size + len(self._start) + INT32.size  # The position of the size of the first records.
+        # The position of the size of the first records.
+        self._first_at = _HEADER_START.size + len(self._start) + INT32.size
         self._unpack_start = Struct(f">ii{len(self._start)}si").unpack_from
 
     def _size_bytes(self, size: int) -> int:
@@ -198,7 +232,10 @@ class RepeatedRequest:
         return len(encoded)
 
     def find_records(self, frame: bytes) -> tuple[int, list[FoundRecords]] | None:
-        """Return the correlation id and the partitions of a request like this one. Return None if another byte differs."""
+        """Return the correlation id and the partitions of a request like this one.
+
+        Return None if another byte differs.
+        """
         try:
             kind, correlation_id, constant, index = self._unpack_start(frame)
             if kind != self._kind or constant != self._start:
@@ -209,7 +246,9 @@ class RepeatedRequest:
                 if self._is_flexible:
                     size, start = frame[position] - 1, position + 1
                     if size >= 0x7F:
-                        size += frame[start] - 1 << 7  # Most sizes take two bytes. To read them here saves 4 % of the instructions.
+                        # Most sizes take two bytes. To read them here saves 4 % of the
+                        # instructions.
+                        size += frame[start] - 1 << 7
                         start += 1
                         if frame[start - 1] >= 0x80:
                             size, start = read_uvarint(frame, position)
@@ -221,7 +260,11 @@ class RepeatedRequest:
                 position = start + size
                 found.append((index, start, position))
                 if len(found) > len(between):
-                    return (correlation_id, found) if frame[position:] == self._end and position <= len(frame) else None
+                    return (
+                        (correlation_id, found)
+                        if frame[position:] == self._end and position <= len(frame)
+                        else None
+                    )
                 constant = between[len(found) - 1]
                 if not frame.startswith(constant, position):
                     return None
@@ -232,7 +275,9 @@ class RepeatedRequest:
 
 
 class RepeatedResponse:
-    """The response to a produce request without errors. Only the correlation id, the indexes and the offsets differ from one to the next.
+    """The response to a produce request without errors.
+
+    Only the correlation id, the indexes and the offsets differ from one to the next.
 
     To pack it in one call takes 0.5 µs, and to encode a response takes 2.0 µs.
     """
@@ -240,25 +285,48 @@ class RepeatedResponse:
     __slots__ = ("_constant", "_end", "_pack", "_size_bytes")
 
     def __init__(self, version: int, topics: Sequence[tuple[Topic, int]]) -> None:
-        """`topics` has the number of each topic's partitions. `version` must be one that has the log's start."""
+        """`topics` has the number of each topic's partitions.
+
+        `version` must be one that has the log's start.
+        """
         assert version >= _LOG_START_FROM
         marked = ProducedPartition(0, 0, _MARK, _MARK, _MARK)
-        content = encode_produce_response(version, 0, [(topic, [marked] * count) for topic, count in topics])
+        content = encode_produce_response(
+            version, 0, [(topic, [marked] * count) for topic, count in topics]
+        )
         self._size_bytes = len(content)
         # The bytes before each partition's index, and after the last offsets.
         *self._constant, self._end = content[INT32.size :].split(_PARTITION_V5.pack(*marked[:5]))
-        self._pack = Struct(">ii" + "".join(f"{len(part)}si2xqqq" for part in self._constant) + f"{len(self._end)}s").pack
+        self._pack = Struct(
+            ">ii" + "".join(f"{len(part)}si2xqqq" for part in self._constant) + f"{len(self._end)}s"
+        ).pack
 
     def encode(self, correlation_id: int, partitions: Sequence[tuple[int, int, int]]) -> bytes:
-        """Return a frame with its length. `partitions` has the index, the first offset and the log's start of each one."""
+        """Return a frame with its length.
+
+        `partitions` has the index, the first offset and the log's start of each one.
+        """
         values: list[int | bytes] = [self._size_bytes, correlation_id]
-        for constant, (index, base_offset, log_start_offset) in zip(self._constant, partitions, strict=True):
+        for constant, (index, base_offset, log_start_offset) in zip(
+            self._constant, partitions, strict=True
+        ):
             values += (constant, index, base_offset, -1, log_start_offset)
         return self._pack(*values, self._end)
 
-    def encode_one(self, correlation_id: int, index: int, base_offset: int, log_start_offset: int) -> bytes:
+    def encode_one(
+        self, correlation_id: int, index: int, base_offset: int, log_start_offset: int
+    ) -> bytes:
         """As `encode`, for a request with one partition."""
-        return self._pack(self._size_bytes, correlation_id, self._constant[0], index, base_offset, -1, log_start_offset, self._end)
+        return self._pack(
+            self._size_bytes,
+            correlation_id,
+            self._constant[0],
+            index,
+            base_offset,
+            -1,
+            log_start_offset,
+            self._end,
+        )
 
 
 def encode_produce_response(
@@ -288,7 +356,13 @@ def encode_produce_response(
     return bytes(out)
 
 
-def _encode_legacy(version: int, correlation_id: int, topics: Sequence[tuple[Topic, Sequence[ProducedPartition]]], *, throttle_ms: int) -> bytes:
+def _encode_legacy(
+    version: int,
+    correlation_id: int,
+    topics: Sequence[tuple[Topic, Sequence[ProducedPartition]]],
+    *,
+    throttle_ms: int,
+) -> bytes:
     out = bytearray(encode_response_header(ApiKey.PRODUCE, version, correlation_id))
     write_size(out, len(topics), flexible=False)
     for topic, partitions in topics:
@@ -301,8 +375,19 @@ def _encode_legacy(version: int, correlation_id: int, topics: Sequence[tuple[Top
 
 
 def _encode_partition_flexible(out: bytearray, version: int, produced: ProducedPartition) -> None:
-    partition, error_code, base_offset, log_append_time_ms, log_start_offset, message, record_errors, leader = produced
-    out += _PARTITION_V5.pack(partition, error_code, base_offset, log_append_time_ms, log_start_offset)
+    (
+        partition,
+        error_code,
+        base_offset,
+        log_append_time_ms,
+        log_start_offset,
+        message,
+        record_errors,
+        leader,
+    ) = produced
+    out += _PARTITION_V5.pack(
+        partition, error_code, base_offset, log_append_time_ms, log_start_offset
+    )
     if message is None and leader is None and not record_errors:
         out += _NOTHING_MORE
         return

@@ -35,13 +35,18 @@ class ReadReplicaRequest:
 
 @fields_only
 class ReadReplicaResponse:
-    """Without an error, the offsets up to `next_offset` are intact. With one, the replica lacks them."""
+    """Without an error, the offsets up to `next_offset` are intact.
+
+    With one, the replica lacks them.
+    """
 
     __flexible__: ClassVar[bool] = True
     error_code: int = field(metadata={"kafka_type": "error_code"})
     next_offset: int = field(metadata={"kafka_type": "int64"})
-    last_epoch: int = field(metadata={"kafka_type": "int32"})  # The leader epoch of the offset before it.
-    purge_count: int = field(metadata={"kafka_type": "int64"})  # It changes when compaction removes tombstones.
+    # The leader epoch of the offset before it.
+    last_epoch: int = field(metadata={"kafka_type": "int32"})
+    # It changes when compaction removes tombstones.
+    purge_count: int = field(metadata={"kafka_type": "int64"})
     is_whole: bool = field(metadata={"kafka_type": "bool"})  # The replica knows of no damage.
     records: bytes = field(metadata={"kafka_type": "bytes"})
 
@@ -83,7 +88,8 @@ class ScrubRequest:
 
     __flexible__: ClassVar[bool] = True
     action: int = field(metadata={"kafka_type": "int8"})
-    topic: str = field(metadata={"kafka_type": "string"})  # Empty: all topics, and the files of the node.
+    # Empty: all topics, and the files of the node.
+    topic: str = field(metadata={"kafka_type": "string"})
     partition_index: int = field(metadata={"kafka_type": "int32"})  # -1: all partitions.
     # ACCEPT_LOSS applies only to these offsets. Earlier releases neither send nor read them, and
     # give up all that is damaged when the request arrives.

@@ -1,6 +1,9 @@
-"""The Fetch v17 request of a follower. It has many partitions, and few of them change from one request to the next.
+"""The Fetch v17 request of a follower.
 
-So the follower keeps the encoded partitions: to join 333 of them takes 20 µs, to encode them 250 µs.
+It has many partitions, and few of them change from one request to the next.
+
+So the follower keeps the encoded partitions: to join 333 of them takes 20 µs, to encode them
+250 µs.
 Source: https://kafka.apache.org/protocol#The_Messages_Fetch, KIP-516, KIP-595, KIP-903.
 """
 
@@ -19,7 +22,8 @@ NO_SESSION: Final = (0, -1)  # Session id and epoch of a request without a sessi
 
 # max wait, min bytes, max bytes, isolation level, session id, session epoch
 _HEAD: Final = Struct(">iiibii")
-# partition, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes, no tags
+# partition, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes, no
+# tags
 _PARTITION: Final = Struct(">iiqiqib")
 # one tag: number 1, 13 bytes: replica id, broker epoch, no tags
 _REPLICA_STATE: Final = Struct(">BBBiqB")
@@ -35,7 +39,15 @@ def encode_partition(
     log_start_offset: Offset,
     size_bytes_max: int,
 ) -> bytes:
-    return _PARTITION.pack(partition, leader_epoch, fetch_offset, last_fetched_epoch, log_start_offset, size_bytes_max, 0)
+    return _PARTITION.pack(
+        partition,
+        leader_epoch,
+        fetch_offset,
+        last_fetched_epoch,
+        log_start_offset,
+        size_bytes_max,
+        0,
+    )
 
 
 def encode_replica_fetch(
@@ -49,9 +61,12 @@ def encode_replica_fetch(
     session: tuple[int, int] = NO_SESSION,
     forgotten: Mapping[TopicId, Sequence[int]] = MappingProxyType({}),
 ) -> bytes:
-    """Encode a request without its header. `topics` has each topic's id and its partitions, encoded by `encode_partition`.
+    """Encode a request without its header.
 
-    `session` is the session's id and epoch. The partitions in `forgotten` are removed from the session.
+    `topics` has each topic's id and its partitions, encoded by `encode_partition`.
+
+    `session` is the session's id and epoch. The partitions in `forgotten` are removed from the
+    session.
     """
     out = bytearray()
     count = 0
@@ -69,4 +84,9 @@ def encode_replica_fetch(
         write_size(out, len(partitions_left), flexible=True)
         out += b"".join(INT32.pack(partition) for partition in partitions_left)
         out.append(0)
-    return bytes(head) + out + _EMPTY_RACK + _REPLICA_STATE.pack(1, 1, 13, replica_id, replica_epoch, 0)
+    return (
+        bytes(head)
+        + out
+        + _EMPTY_RACK
+        + _REPLICA_STATE.pack(1, 1, 13, replica_id, replica_epoch, 0)
+    )

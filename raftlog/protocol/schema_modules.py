@@ -1,8 +1,9 @@
 """Runs kio's modules of schemas for their fields alone.
 
-Importing one version of an API takes up to 10 ms, which the event loop can't spare. Nearly all of it goes into the methods that `dataclass`
-generates, and no instance ever needs them. So the modules get a `dataclass` that only collects the fields. They stay out of `sys.modules`:
-a program that uses kio itself gets the whole classes.
+Importing one version of an API takes up to 10 ms, which the event loop can't spare. Nearly all of
+it goes into the methods that `dataclass` generates, and no instance ever needs them. So the modules
+get a `dataclass` that only collects the fields. They stay out of `sys.modules`: a program that uses
+kio itself gets the whole classes.
 """
 
 from __future__ import annotations
@@ -23,9 +24,14 @@ _KIO_SCHEMA: Final = re.compile(r"kio\.schema\.\w+\.v\d+\.(request|response|data
 
 @functools.cache
 def schema_module(name: str) -> ModuleType:
-    """Return a module whose dataclasses have fields and defaults, but no methods. The `__init__.py` of its package is not run."""
+    """Return a module whose dataclasses have fields and defaults, but no methods.
+
+    The `__init__.py` of its package is not run.
+    """
     package = find_spec(name.rpartition(".")[0])
-    spec = None if package is None else PathFinder.find_spec(name, package.submodule_search_locations)
+    spec = (
+        None if package is None else PathFinder.find_spec(name, package.submodule_search_locations)
+    )
     if spec is None or spec.loader is None:
         raise ModuleNotFoundError(f"No module named {name!r}", name=name)
     module = ModuleType(name)

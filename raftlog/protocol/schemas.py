@@ -1,10 +1,10 @@
 """Reads and writes API messages by kio's schemas.
 
-Only the schemas are kio's. Its native reader trusts the lengths that it reads: 20 random bytes can make it allocate so much
-memory that the process aborts. (The tests compare the two.)
+Only the schemas are kio's. Its native reader trusts the lengths that it reads: 20 random bytes can
+make it allocate so much memory that the process aborts. (The tests compare the two.)
 
-Loading a schema takes up to 1 ms, and an API has up to 15 versions. So a version is loaded when it is first used. Others are
-loaded only to find the default of a field that the first one lacks.
+Loading a schema takes up to 1 ms, and an API has up to 15 versions. So a version is loaded when it
+is first used. Others are loaded only to find the default of a field that the first one lacks.
 """
 
 from __future__ import annotations
@@ -25,20 +25,43 @@ from raftlog.environment import Buffer
 from raftlog.errors import MESSAGE_CHARS_MAX
 from raftlog.ids import NO_UUID
 from raftlog.protocol.newer import API_NAMES, load_schema, versions_of
-from raftlog.protocol.structures import Codec, Field, ItemLimit, Structure, array, converted, nullable_structure, primitive, required, without_none
+from raftlog.protocol.structures import (
+    Codec,
+    Field,
+    ItemLimit,
+    Structure,
+    array,
+    converted,
+    nullable_structure,
+    primitive,
+    required,
+    without_none,
+)
 
 Path: TypeAlias = tuple[str, ...]
 
 ITEMS_PER_REQUEST_MAX: Final = 200_000
 """In all arrays of a request together. An item takes microseconds on the event loop."""
 ITEMS_PER_RESPONSE_MAX: Final = 2**63  # No limit: this process has asked for them.
-ITEM_LIMIT: Final = ItemLimit()  # One for all messages: they are read one at a time, without waiting.
+# One for all messages: they are read one at a time, without waiting.
+ITEM_LIMIT: Final = ItemLimit()
 
 _MILLISECOND: Final = datetime.timedelta(milliseconds=1)
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
-_IMPLICIT_DEFAULTS: Final[Mapping[str, Any]] = {"string": "", "bytes": b"", "records": b"", "bool": False, "uuid": NO_UUID}
+_IMPLICIT_DEFAULTS: Final[Mapping[str, Any]] = {
+    "string": "",
+    "bytes": b"",
+    "records": b"",
+    "bool": False,
+    "uuid": NO_UUID,
+}
 # kio's own types, and Kafka's types that they are read from.
-_KIO_TYPES: Final[Mapping[str, str]] = {"error_code": "int16", "timedelta_i32": "int32", "timedelta_i64": "int64", "datetime_i64": "int64"}
+_KIO_TYPES: Final[Mapping[str, str]] = {
+    "error_code": "int16",
+    "timedelta_i32": "int32",
+    "timedelta_i64": "int64",
+    "datetime_i64": "int64",
+}
 _ERROR_CODES: Final[Mapping[int, ErrorCode]] = {int(code): code for code in ErrorCode}
 
 
@@ -59,7 +82,9 @@ class Fields(SimpleNamespace):
 
 
 class Encoded(dict[str, Any]):
-    """A structure for several messages of one version: its bytes, and as a mapping the fields by which others find it."""
+    """A structure for several messages of one version: its bytes, and as a mapping the fields by
+    which others find it.
+    """
 
     __slots__ = ("content",)
 
@@ -81,11 +106,16 @@ class Message:
     def version(self, version: int) -> MessageSchema:
         schema = self._schemas.get(version)
         if schema is None:
-            schema = self._schemas[version] = MessageSchema(load_schema(self._name, version, self._kind), self, ())
+            schema = self._schemas[version] = MessageSchema(
+                load_schema(self._name, version, self._kind), self, ()
+            )
         return schema
 
     def default_of(self, path: Path, name: str) -> Any:
-        """Return the default of a field in the newest version that has it. Raises AttributeError if none has it."""
+        """Return the default of a field in the newest version that has it.
+
+        Raises AttributeError if none has it.
+        """
         key = (path, name)
         if key in self._defaults:
             return self._defaults[key]
@@ -111,14 +141,22 @@ def data_message(name: str) -> Message:
 
 
 class MessageSchema(Structure):
-    """One version of a message, or of a structure in it. It is read as `Fields`, and written from `Fields` or a mapping."""
+    """One version of a message, or of a structure in it.
+
+    It is read as `Fields`, and written from `Fields` or a mapping.
+    """
 
     def __init__(self, entity: type[Any], owner: Message, path: Path) -> None:
         self.entity = entity
         self._owner = owner
         self._path = path
-        self.specs = {field.name: FieldSpec(field, owner, path, flexible=entity.__flexible__) for field in dataclasses.fields(entity)}
-        self._fields_type: type[Fields] = type("Fields", (Fields,), {"_message": owner, "_path": path})
+        self.specs = {
+            field.name: FieldSpec(field, owner, path, flexible=entity.__flexible__)
+            for field in dataclasses.fields(entity)
+        }
+        self._fields_type: type[Fields] = type(
+            "Fields", (Fields,), {"_message": owner, "_path": path}
+        )
         super().__init__([spec.field for spec in self.specs.values()], flexible=entity.__flexible__)
 
     def descend(self, path: Path) -> MessageSchema | None:
@@ -140,7 +178,9 @@ class MessageSchema(Structure):
 
     def fields_of(self, entity: Any) -> Fields:
         """Convert a structure of kio's."""
-        return self._fields_type(**{name: spec.plain(getattr(entity, name)) for name, spec in self.specs.items()})
+        return self._fields_type(
+            **{name: spec.plain(getattr(entity, name)) for name, spec in self.specs.items()}
+        )
 
     def default_fields(self) -> Fields:
         return self._fields_type(**{name: spec.default for name, spec in self.specs.items()})
@@ -150,7 +190,9 @@ class MessageSchema(Structure):
         if type(values) is Encoded:
             out += values.content
             return
-        given: Mapping[str, Any] = values.__dict__ if isinstance(values, SimpleNamespace) else values
+        given: Mapping[str, Any] = (
+            values.__dict__ if isinstance(values, SimpleNamespace) else values
+        )
         if not given.keys() <= self.specs.keys():
             self._check_known(given.keys() - self.specs.keys())
         self.write_fields(out, given.get)
@@ -163,7 +205,9 @@ class MessageSchema(Structure):
 class FieldSpec:
     """One field of a structure, by kio's description."""
 
-    def __init__(self, field: dataclasses.Field[Any], owner: Message, path: Path, *, flexible: bool) -> None:
+    def __init__(
+        self, field: dataclasses.Field[Any], owner: Message, path: Path, *, flexible: bool
+    ) -> None:
         self.name = field.name
         self.tag: int | None = field.metadata.get("tag")
         kind, self.is_nullable = without_none(field.type)
@@ -175,8 +219,17 @@ class FieldSpec:
         if dataclasses.is_dataclass(kind):
             self.struct = MessageSchema(typing.cast(type[Any], kind), owner, (*path, field.name))
         self.default = self._default(field.default)
-        to_write = None if field.default is dataclasses.MISSING and self.is_nullable and not self.is_array else self.default
-        self.field = Field(self.name, self._codec(flexible=flexible), to_write if self.tag is None else self.default, self.tag)
+        to_write = (
+            None
+            if field.default is dataclasses.MISSING and self.is_nullable and not self.is_array
+            else self.default
+        )
+        self.field = Field(
+            self.name,
+            self._codec(flexible=flexible),
+            to_write if self.tag is None else self.default,
+            self.tag,
+        )
 
     def _codec(self, *, flexible: bool) -> Codec:
         if self.struct is not None:
@@ -187,7 +240,9 @@ class FieldSpec:
             codec = _primitive(self.kafka_type, flexible=flexible)
             if self.name == "error_message":
                 codec = converted(codec, dump=_shortened)
-            if self.kafka_type in ("string", "bytes", "records") and (self.is_array or not self.is_nullable):
+            if self.kafka_type in ("string", "bytes", "records") and (
+                self.is_array or not self.is_nullable
+            ):
                 codec = required(codec)
         if self.is_array:
             return array(codec, flexible=flexible, nullable=self.is_nullable, limit=ITEM_LIMIT)
@@ -203,23 +258,33 @@ class FieldSpec:
             return (value - _EPOCH) // _MILLISECOND
         if value is None and self.kafka_type in ("uuid", "datetime_i64"):
             return NO_UUID if self.kafka_type == "uuid" else -1
-        return self.struct.fields_of(value) if self.struct is not None and value is not None else value
+        return (
+            self.struct.fields_of(value) if self.struct is not None and value is not None else value
+        )
 
     def _default(self, given: Any) -> Any:
-        """Return the value for messages without this field: the schema's default, else Kafka's implicit one."""
+        """Return the value for messages without this field: the schema's default, else Kafka's
+        implicit one.
+        """
         if given is not dataclasses.MISSING:
             return None if given is None and self.is_array else self.plain(given)
         if self.is_array:
             return ()
         if self.struct is not None:
             return self.struct.default_fields()
-        return ErrorCode.none if self.kafka_type == "error_code" else _IMPLICIT_DEFAULTS.get(self.kafka_type, 0)
+        return (
+            ErrorCode.none
+            if self.kafka_type == "error_code"
+            else _IMPLICIT_DEFAULTS.get(self.kafka_type, 0)
+        )
 
 
 def _primitive(kafka_type: str, *, flexible: bool) -> Codec:
     codec = primitive(_KIO_TYPES.get(kafka_type, kafka_type), flexible=flexible)
     if kafka_type == "error_code":  # A newer node may have codes that kio does not know.
-        return converted(codec, load=lambda code: _ERROR_CODES.get(code, ErrorCode.unknown_server_error))
+        return converted(
+            codec, load=lambda code: _ERROR_CODES.get(code, ErrorCode.unknown_server_error)
+        )
     if kafka_type == "datetime_i64":
         return converted(codec, dump=lambda time_ms: -1 if time_ms is None else time_ms)
     return codec

@@ -1,6 +1,8 @@
-"""How a broker tells the tools what it has checked, found and repaired: as JSON in a read-only broker config.
+"""How a broker tells the tools what it has checked, found and repaired: as JSON in a read-only
+broker config.
 
-It is answered only to a request that names it. Kafka and earlier releases leave unknown names out of their response.
+It is answered only to a request that names it. Kafka and earlier releases leave unknown names out
+of their response.
 """
 
 from __future__ import annotations
@@ -13,7 +15,9 @@ CONFIG_NAME: Final = "raftlog.scrub"
 BYTES_MAX: Final = 32_767  # The longest string in Kafka's protocol.
 
 Outcome = Literal["repaired", "rebuilt", "lost"]
-"""Records were restored; a derived file was built again; the operator has accepted a loss, or removed segments."""
+"""Records were restored; a derived file was built again; the operator has accepted a loss, or
+removed segments.
+"""
 
 
 class Repair(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,7 +42,8 @@ class OpenDamage(msgspec.Struct, frozen=True, kw_only=True):
     end_offset: int  # Exclusive.
     reason: str
     has_no_copy: bool  # All other replicas have answered, and none can repair it.
-    needs_whole_copy: bool  # The log is compacted, so only a replica without any damage can repair it.
+    # The log is compacted, so only a replica without any damage can repair it.
+    needs_whole_copy: bool
     obstacle: str = ""  # Why the last attempt has not repaired it. Empty during the first one.
 
 
@@ -72,7 +77,10 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
     unrepaired_files: dict[str, str] = {}  # Of the metadata log, by path, with the reason.
 
     def format(self) -> str:
-        """Return the JSON. If it is too long, old repairs are left out first, and then open damage."""
+        """Return the JSON.
+
+        If it is too long, old repairs are left out first, and then open damage.
+        """
         report = self
         listed_count = len(self.damage)
         while len(text := msgspec.json.encode(report)) > BYTES_MAX:
@@ -81,7 +89,9 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
                 report = msgspec.structs.replace(report, disks=disks)
             elif report.damage:
                 listed_count //= 2
-                report = msgspec.structs.replace(report, damage=_shortened(self.damage, listed_count))
+                report = msgspec.structs.replace(
+                    report, damage=_shortened(self.damage, listed_count)
+                )
             else:
                 report = msgspec.structs.replace(report, disks=report.disks[:-1])
         return text.decode()
@@ -107,7 +117,11 @@ def _shortened(damage: tuple[OpenDamage, ...], count: int) -> tuple[OpenDamage, 
     if not count:
         return ()
     last = damage[count - 1]
-    others = [found for found in damage[count:] if (found.topic, found.partition) == (last.topic, last.partition)]
+    others = [
+        found
+        for found in damage[count:]
+        if (found.topic, found.partition) == (last.topic, last.partition)
+    ]
     if others:
         end_offset = max(found.end_offset for found in (last, *others))
         reason = f"{len(others) + 1} damaged ranges lie among these offsets"

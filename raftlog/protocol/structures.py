@@ -1,8 +1,8 @@
 """Reads and writes structures, given the names and types of their fields.
 
-`schemas` gets the fields of API messages from kio. `declarations` gets those of records from classes in this project.
-Readers raise one of `primitives.UNREADABLE`. Writers raise TypeError, ValueError, AttributeError or struct.error for a value
-that does not fit its field.
+`schemas` gets the fields of API messages from kio. `declarations` gets those of records from
+classes in this project. Readers raise one of `primitives.UNREADABLE`. Writers raise TypeError,
+ValueError, AttributeError or struct.error for a value that does not fit its field.
 """
 
 from __future__ import annotations
@@ -53,20 +53,28 @@ FORMATS: Final[Mapping[str, str]] = {
 NULL: Final = "null where the schema allows none"
 ITEMS_PER_STEP: Final = 10  # For a long array of structures. This many take up to 1 ms.
 ITEMS_OF_SMALL_ARRAYS: Final = 8  # Their layouts are prepared: most arrays are replicas and ISRs.
-_NULL_STRUCTURE: Final = 0xFF  # KIP-893: a nullable structure begins with -1 if it is null, else with 1.
+# KIP-893: a nullable structure begins with -1 if it is null, else with 1.
+_NULL_STRUCTURE: Final = 0xFF
 
 
 class Codec(NamedTuple):
-    """How one type is read and written. `format` is set where a value is what `struct` reads by it."""
+    """How one type is read and written.
+
+    `format` is set where a value is what `struct` reads by it.
+    """
 
     read: Reader
     write: Writer
     format: str = ""
-    read_in_steps: Callable[[Buffer, int], Generator[None, None, tuple[Any, int]]] | None = None  # Only arrays of structures have it.
+    # Only arrays of structures have it.
+    read_in_steps: Callable[[Buffer, int], Generator[None, None, tuple[Any, int]]] | None = None
 
 
 class Field(NamedTuple):
-    """One field of a structure. `default` is written if no value is given, and read if a tagged field is missing."""
+    """One field of a structure.
+
+    `default` is written if no value is given, and read if a tagged field is missing.
+    """
 
     name: str
     codec: Codec
@@ -90,30 +98,54 @@ class ItemLimit:
 
 
 class Structure:
-    """One version of a structure: its plain fields in order, then, if it is flexible, the tagged ones."""
+    """One version of a structure: its plain fields in order, then, if it is flexible, the tagged
+    ones.
+    """
 
     def __init__(self, fields: Sequence[Field], *, flexible: bool) -> None:
         plain = [field for field in fields if field.tag is None]
         tagged = sorted((field.tag, field) for field in fields if field.tag is not None)
         self._flexible = flexible
         self._steps = tuple(_steps(plain))
-        self._arrays = {field.name: field.codec.read_in_steps for field in plain if field.codec.read_in_steps is not None}
+        self._arrays = {
+            field.name: field.codec.read_in_steps
+            for field in plain
+            if field.codec.read_in_steps is not None
+        }
         self._writers = tuple((field.name, field.codec.write, field.default) for field in plain)
         self._tagged = {tag: (field.name, field.codec.read) for tag, field in tagged}
-        self._tagged_writers = tuple((tag, field.name, field.codec.write, field.default, _encoded_default(field)) for tag, field in tagged)
+        self._tagged_writers = tuple(
+            (tag, field.name, field.codec.write, field.default, _encoded_default(field))
+            for tag, field in tagged
+        )
         self._tagged_defaults = {field.name: field.default for _, field in tagged}
 
-    def read_fields_in_steps(self, values: dict[str, Any], buffer: Buffer, offset: int) -> Generator[None, None, int]:
+    def read_fields_in_steps(
+        self, values: dict[str, Any], buffer: Buffer, offset: int
+    ) -> Generator[None, None, int]:
         """Do as `read_fields`, and yield after each few items of an array."""
         for names, read in self._steps:
             if type(names) is str and names in self._arrays:
                 values[names], offset = yield from self._arrays[names](buffer, offset)
             else:
-                offset = self.read_fields(values, buffer, offset, steps=((names, read),), is_end=False)
+                offset = self.read_fields(
+                    values, buffer, offset, steps=((names, read),), is_end=False
+                )
         return self.read_fields(values, buffer, offset, steps=())
 
-    def read_fields(self, values: dict[str, Any], buffer: Buffer, offset: int, *, steps: _Steps | None = None, is_end: bool = True) -> int:
-        """Add the fields at `offset` to `values` by name, and return the offset after them. `steps` are some of the fields."""
+    def read_fields(
+        self,
+        values: dict[str, Any],
+        buffer: Buffer,
+        offset: int,
+        *,
+        steps: _Steps | None = None,
+        is_end: bool = True,
+    ) -> int:
+        """Add the fields at `offset` to `values` by name, and return the offset after them.
+
+        `steps` are some of the fields.
+        """
         for names, read in self._steps if steps is None else steps:
             if type(names) is str:
                 values[names], offset = read(buffer, offset)
@@ -134,14 +166,19 @@ class Structure:
                 name, read = self._tagged[tag]
                 values[name], offset = read(buffer, offset)
                 if offset != end:
-                    raise ValueError(f"tagged field {name} does not have the {size} bytes that it should have")
+                    raise ValueError(
+                        f"tagged field {name} does not have the {size} bytes that it should have"
+                    )
             offset = end
         if offset > len(buffer):
             raise IndexError
         return offset
 
     def write_fields(self, out: bytearray, get: Callable[[str, Any], Any]) -> None:
-        """Write all fields. `get(name, default)` returns their values. A tagged field that has its default is left out."""
+        """Write all fields.
+
+        `get(name, default)` returns their values. A tagged field that has its default is left out.
+        """
         for name, write, default in self._writers:
             value = get(name, default)
             try:
@@ -159,7 +196,8 @@ class Structure:
             if value is not None and value != default:
                 encoded = bytearray()
                 write(encoded, value)
-                if encoded != encoded_default:  # The value may be a list where the default is a tuple.
+                # The value may be a list where the default is a tuple.
+                if encoded != encoded_default:
                     tagged[tag] = encoded
         write_tagged_fields(out, tagged)
 
@@ -197,13 +235,17 @@ def without_none(kind: Any) -> tuple[Any, bool]:
     return kind, False
 
 
-# --- codecs -----------------------------------------------------------------------------------------------------------
+# --- codecs ---------------------------------------------------------------------------------------
 
 
 def primitive(kafka_type: str, *, flexible: bool) -> Codec:
     """The codec of a type by Kafka's name for it. Strings and bytes may be null."""
     if kafka_type == "string":
-        return Codec(read_compact_string, write_compact_string) if flexible else Codec(read_string, write_string)
+        return (
+            Codec(read_compact_string, write_compact_string)
+            if flexible
+            else Codec(read_string, write_string)
+        )
     if kafka_type in ("bytes", "records"):
         return _bytes(flexible=flexible)
     if kafka_type == "uuid":
@@ -220,8 +262,15 @@ def primitive(kafka_type: str, *, flexible: bool) -> Codec:
     return Codec(read, write, FORMATS[kafka_type])
 
 
-def converted(codec: Codec, *, load: Callable[[Any], Any] | None = None, dump: Callable[[Any], Any] | None = None) -> Codec:
-    """The codec of values in another form than `codec` has: `load` converts what was read, `dump` what is to be written."""
+def converted(
+    codec: Codec,
+    *,
+    load: Callable[[Any], Any] | None = None,
+    dump: Callable[[Any], Any] | None = None,
+) -> Codec:
+    """The codec of values in another form than `codec` has: `load` converts what was read, `dump`
+    what is to be written.
+    """
     read, write = codec.read, codec.write
 
     def read_converted(buffer: Buffer, offset: int) -> tuple[Any, int]:
@@ -231,7 +280,9 @@ def converted(codec: Codec, *, load: Callable[[Any], Any] | None = None, dump: C
     def write_converted(out: bytearray, value: Any) -> None:
         write(out, dump(value) if dump is not None else value)
 
-    return Codec(read if load is None else read_converted, write if dump is None else write_converted)
+    return Codec(
+        read if load is None else read_converted, write if dump is None else write_converted
+    )
 
 
 def required(codec: Codec) -> Codec:
@@ -254,7 +305,11 @@ def required(codec: Codec) -> Codec:
 
 def nullable_structure(codec: Codec) -> Codec:
     def read(buffer: Buffer, offset: int) -> tuple[Any, int]:
-        return (None, offset + 1) if buffer[offset] == _NULL_STRUCTURE else codec.read(buffer, offset + 1)
+        return (
+            (None, offset + 1)
+            if buffer[offset] == _NULL_STRUCTURE
+            else codec.read(buffer, offset + 1)
+        )
 
     def write(out: bytearray, value: Any) -> None:
         if value is None:
@@ -287,10 +342,15 @@ def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | Non
     """The codec of a tuple."""
     size_of_item = struct.calcsize(">" + item.format) or 1  # Other items take at least one byte.
     read_item, write_item = item.read, item.write
-    layouts = [Struct(f">{count}{item.format}") for count in range(ITEMS_OF_SMALL_ARRAYS)] if item.format else []
+    layouts = (
+        [Struct(f">{count}{item.format}") for count in range(ITEMS_OF_SMALL_ARRAYS)]
+        if item.format
+        else []
+    )
 
     def read(buffer: Buffer, offset: int) -> tuple[tuple[Any, ...] | None, int]:
-        if flexible and buffer[offset] < 0x80:  # Nearly always. A call of read_size would take half the time of a small array.
+        # Nearly always. A call of read_size would take half the time of a small array.
+        if flexible and buffer[offset] < 0x80:
             count, offset = buffer[offset] - 1, offset + 1
         else:
             count, offset = read_size(buffer, offset, flexible=flexible)
@@ -303,7 +363,11 @@ def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | Non
         if limit is not None:
             limit.take(count)
         if item.format:
-            layout = layouts[count] if count < ITEMS_OF_SMALL_ARRAYS else Struct(f">{count}{item.format}")
+            layout = (
+                layouts[count]
+                if count < ITEMS_OF_SMALL_ARRAYS
+                else Struct(f">{count}{item.format}")
+            )
             return layout.unpack_from(buffer, offset), offset + layout.size
         items = []
         for _ in range(count):

@@ -1,4 +1,5 @@
-"""The metadata quorum: a Raft log of controllers' decisions, which is the Kafka log `__cluster_metadata-0`.
+"""The metadata quorum: a Raft log of controllers' decisions, which is the Kafka log
+`__cluster_metadata-0`.
 
 quorum.py      the interface for the rest of the node: start here
 voter.py       one voter without sockets: the order in which entries are written, sent and applied

@@ -1,6 +1,8 @@
-"""Shows the state machine what the quorum has decided, in the order of the log: entries, snapshots, and who leads.
+"""Shows the state machine what the quorum has decided, in the order of the log: entries, snapshots,
+and who leads.
 
-Proposals are answered in the same order, so the state machine knows an entry before its proposer does.
+Proposals are answered in the same order, so the state machine knows an entry before its proposer
+does.
 """
 
 from __future__ import annotations
@@ -47,12 +49,15 @@ class _Slices(Struct):
 class Applier:
     """What this node has applied, and what it must still apply."""
 
-    def __init__(self, raft: RaftState, state_machine: StateMachine, *, records_per_turn: int) -> None:
+    def __init__(
+        self, raft: RaftState, state_machine: StateMachine, *, records_per_turn: int
+    ) -> None:
         self._raft = raft
         self._state_machine = state_machine
         self._records_per_turn = records_per_turn
         self._open_proposals: dict[int, _Proposal] = {}
-        self.ready: deque[Entry | _Answered | _Slices] = deque()  # Committed. They are applied after the journal is synced.
+        # Committed. They are applied after the journal is synced.
+        self.ready: deque[Entry | _Answered | _Slices] = deque()
         self.leadership = Leadership()
         self.high_watermark: Offset = 0
         self.index = 0  # This and the next two describe the last entry.
@@ -61,21 +66,34 @@ class Applier:
         self.size_bytes = 0  # The size of the entries since the latest snapshot.
 
     def expect(self, epoch: ControllerEpoch, answer: Answer) -> Callable[[object, int], None]:
-        """Return what the engine calls when a proposal is applied. `answer` then gets the end offset, or an error."""
+        """Return what the engine calls when a proposal is applied.
+
+        `answer` then gets the end offset, or an error.
+        """
         proposal = _Proposal(epoch, answer)
         self._open_proposals[id(proposal)] = proposal
 
         def answered(result: object, reason: int) -> None:
-            end_offset = self._raft.journal.bounds(result)[1] if reason == 0 and isinstance(result, int) else None
+            end_offset = (
+                self._raft.journal.bounds(result)[1]
+                if reason == 0 and isinstance(result, int)
+                else None
+            )
             self.ready.append(_Answered(proposal, end_offset))
 
         return answered
 
     def load(self, snapshot: Snapshot, records: list[bytes]) -> Iterator[None]:
         """Replace the state by that of a snapshot, in slices."""
-        self.index, self.epoch, self.high_watermark = snapshot.index, snapshot.id.epoch, snapshot.id.end_offset
+        self.index, self.epoch, self.high_watermark = (
+            snapshot.index,
+            snapshot.id.epoch,
+            snapshot.id.end_offset,
+        )
         self.size_bytes = 0
-        yield from self._state_machine.load_snapshot(records, end_offset=snapshot.id.end_offset, epoch=snapshot.id.epoch)
+        yield from self._state_machine.load_snapshot(
+            records, end_offset=snapshot.id.end_offset, epoch=snapshot.id.epoch
+        )
 
     def load_later(self, snapshot: Snapshot, records: list[bytes]) -> None:
         """The same, after what is ready."""
@@ -85,7 +103,8 @@ class Applier:
         """Apply as much as one turn may take."""
         raft = self._raft
         if self.leadership.active and not (raft.is_active and raft.term == self.leadership.epoch):
-            # First, because the entries may be another leader's, and an active controller would take them for its own.
+            # First, because the entries may be another leader's, and an active controller would
+            # take them for its own.
             self._show_leadership(Leadership(raft.leader_id, raft.term, False))
         shown = 0
         while self.ready:
@@ -111,7 +130,10 @@ class Applier:
         self._state_machine.leadership_changed(leadership)
 
     def _show_entry(self, entry: Entry) -> int:
-        """Apply an entry, or begin to apply a long one. Return its number of records, at least 1."""
+        """Apply an entry, or begin to apply a long one.
+
+        Return its number of records, at least 1.
+        """
         slices = self._slices_of(entry)
         if next(slices, _LAST) is not _LAST:
             self.ready.appendleft(_Slices(slices, is_entry=True))
@@ -126,7 +148,9 @@ class Applier:
             records.append(record.value or b"")
             if len(records) % DECODED_PER_SLICE == 0:
                 yield
-        batch = CommittedBatch(header.base_offset, header.end_offset, term, header.max_timestamp_ms, records)
+        batch = CommittedBatch(
+            header.base_offset, header.end_offset, term, header.max_timestamp_ms, records
+        )
         yield from self._state_machine.apply(batch) or ()
         self.index, self.epoch, self.timestamp_ms = index, term, header.max_timestamp_ms
         self.size_bytes += len(command)
@@ -135,10 +159,19 @@ class Applier:
     def _answer(self, answered: _Answered) -> None:
         proposal = self._open_proposals.pop(id(answered.proposal), None)
         if proposal is not None:
-            proposal.answer(NotController("leadership was lost") if answered.end_offset is None else answered.end_offset)
+            proposal.answer(
+                NotController("leadership was lost")
+                if answered.end_offset is None
+                else answered.end_offset
+            )
 
     def fail_proposals(self, *, keep_epoch: ControllerEpoch | None) -> None:
-        """Answer the proposals of other epochs with an error. The next leader may still commit them."""
-        lost = [key for key, proposal in self._open_proposals.items() if proposal.epoch != keep_epoch]
+        """Answer the proposals of other epochs with an error.
+
+        The next leader may still commit them.
+        """
+        lost = [
+            key for key, proposal in self._open_proposals.items() if proposal.epoch != keep_epoch
+        ]
         for key in lost:
             self._open_proposals.pop(key).answer(NotController("leadership was lost"))

@@ -1,10 +1,10 @@
 """The messages between voters as bytes, with fixed layouts and limited sizes.
 
-A frame has the generation of the connection, a sequence number, the kind of the message and its fields. `FrameReceiver` uses the
-numbers to notice lost, repeated and reordered frames.
+A frame has the generation of the connection, a sequence number, the kind of the message and its
+fields. `FrameReceiver` uses the numbers to notice lost, repeated and reordered frames.
 
-Voters of different releases work together. Each connection has a version, the lower one of its two ends, and carries only what
-this version has:
+Voters of different releases work together. Each connection has a version, the lower one of its two
+ends, and carries only what this version has:
 
 0  all messages up to `confirmed`
 1  also `pre_vote`, `pre_vote_answer`, `entry_part` and `part_received`
@@ -48,7 +48,10 @@ _KIND_APPEND: Final = 3
 
 
 class _Layout:
-    """The fields of a message: numbers, then maybe `rest`, which is bytes. `size_bytes` is the size of `rest`."""
+    """The fields of a message: numbers, then maybe `rest`, which is bytes.
+
+    `size_bytes` is the size of `rest`.
+    """
 
     def __init__(self, kind: int, numbers: str, fields: str, rest: str = "") -> None:
         self.kind = kind
@@ -60,23 +63,38 @@ class _Layout:
 _LAYOUTS: Final = {
     "request_vote": _Layout(1, "qqq", "term last_log_index last_log_term"),
     "response_vote": _Layout(2, "q", "term"),
-    "heartbeat": _Layout(4, "qq", "term commit_index"),  # An append without entries, for a voter that needs a snapshot.
+    # An append without entries, for a voter that needs a snapshot.
+    "heartbeat": _Layout(4, "qq", "term commit_index"),
     "next_node_idx": _Layout(5, "qq??", "term next_node_idx reset success"),
-    "snapshot_chunk": _Layout(6, "qqqqqqi", "term end_offset epoch index position total_bytes size_bytes", "data"),
+    "snapshot_chunk": _Layout(
+        6, "qqqqqqi", "term end_offset epoch index position total_bytes size_bytes", "data"
+    ),
     "snapshot_progress": _Layout(7, "qqq", "term end_offset position"),
     "keepalive": _Layout(8, "", ""),
-    "confirm": _Layout(9, "q", "term"),  # A voter that has lost its log asks the others for their term. See returning.py.
+    # A voter that has lost its log asks the others for their term. See returning.py.
+    "confirm": _Layout(9, "q", "term"),
     "confirmed": _Layout(10, "qq", "term last_index"),
-    "version": _Layout(11, "i", "version"),  # The first frame of the voter that connects, if the other one has told its version. See handshake.py.
-    "pre_vote": _Layout(12, "qqq", "term last_log_index last_log_term"),  # "Would you vote for me?" Changes nothing.
+    # The first frame of the voter that connects, if the other one has told its version. See
+    # handshake.py.
+    "version": _Layout(11, "i", "version"),
+    # "Would you vote for me?" Changes nothing.
+    "pre_vote": _Layout(12, "qqq", "term last_log_index last_log_term"),
     "pre_vote_answer": _Layout(13, "q?", "term granted"),
     # A part of an entry that is too large for the link. See pacing.py.
-    "entry_part": _Layout(14, "qqqqqiii", "term commit_index index entry_term previous_term position total_bytes size_bytes", "data"),
+    "entry_part": _Layout(
+        14,
+        "qqqqqiii",
+        "term commit_index index entry_term previous_term position total_bytes size_bytes",
+        "data",
+    ),
     "part_received": _Layout(15, "qqi", "term index position"),
-    # Who the sender is, and which voters it knows. The first message in both directions, repeated when the voters change.
+    # Who the sender is, and which voters it knows. The first message in both directions, repeated
+    # when the voters change.
     "member": _Layout(16, "h??", "kraft_version is_pair is_returning", "members"),
-    "recovered": _Layout(17, "q", "end_offset"),  # The sender's log comes from a recovery. See outdated.py.
-    "replaced": _Layout(18, "", "", "log_ids"),  # The ids of directories that were replaced, 16 bytes each. See identity.py.
+    # The sender's log comes from a recovery. See outdated.py.
+    "recovered": _Layout(17, "q", "end_offset"),
+    # The ids of directories that were replaced, 16 bytes each. See identity.py.
+    "replaced": _Layout(18, "", "", "log_ids"),
 }
 _NAMES: Final = {layout.kind: name for name, layout in _LAYOUTS.items()}
 
@@ -88,7 +106,8 @@ class Sizes(Struct, frozen=True):
     segment_bytes: int  # A new segment of the log begins after this size.
     append_bytes: int = APPEND_BYTES_MAX
     chunk_bytes: int = SNAPSHOT_CHUNK_BYTES_MAX
-    records_per_turn: int = RECORDS_PER_TURN  # Applied before the event loop goes on. A restart may have a million to apply.
+    # Applied before the event loop goes on. A restart may have a million to apply.
+    records_per_turn: int = RECORDS_PER_TURN
 
 
 class MalformedMessage(RaftlogError):
@@ -121,7 +140,10 @@ class FrameReceiver:
         self._in_order = in_order
 
     def decode(self, frame: Buffer) -> Message | None:
-        """Return the message, or None for a repeated frame. Raises MalformedMessage, also if a frame is missing."""
+        """Return the message, or None for a repeated frame.
+
+        Raises MalformedMessage, also if a frame is missing.
+        """
         try:
             generation, sequence, kind = _FRAME.unpack_from(frame)
         except struct.error:
@@ -154,7 +176,11 @@ def _encode_append(message: Message) -> bytes:
     previous_term = message["prevLogTerm"]
     if previous is None:
         previous = previous_term = NO_INDEX
-    parts = [_APPEND.pack(message["term"], message["commit_index"], previous, previous_term, len(entries))]
+    parts = [
+        _APPEND.pack(
+            message["term"], message["commit_index"], previous, previous_term, len(entries)
+        )
+    ]
     for command, _, term in entries:
         parts += (_ENTRY.pack(term, len(command)), command)
     return b"".join(parts)
@@ -165,7 +191,9 @@ def decode_message(kind: int, body: memoryview) -> Message:
     try:
         return _decode(kind, body)
     except struct.error:
-        raise MalformedMessage(f"a message of kind {kind} is cut off after {len(body)} bytes") from None
+        raise MalformedMessage(
+            f"a message of kind {kind} is cut off after {len(body)} bytes"
+        ) from None
 
 
 def _decode(kind: int, body: memoryview) -> Message:
@@ -176,7 +204,10 @@ def _decode(kind: int, body: memoryview) -> Message:
     name = _NAMES[kind]
     layout = _LAYOUTS[name]
     size_bytes = layout.numbers.size if layout.rest else len(body)
-    message: Message = {"type": name, **dict(zip(layout.fields, layout.numbers.unpack(body[:size_bytes]), strict=True))}
+    message: Message = {
+        "type": name,
+        **dict(zip(layout.fields, layout.numbers.unpack(body[:size_bytes]), strict=True)),
+    }
     if layout.rest:
         message[layout.rest] = bytes(body[size_bytes:])
     if name == "heartbeat":
@@ -188,12 +219,32 @@ def _decode(kind: int, body: memoryview) -> Message:
 
 def _check_part(message: Message) -> None:
     """Check a part of a snapshot or an entry."""
-    kind, size_bytes, position, total_bytes = message["type"], message.pop("size_bytes"), message["position"], message["total_bytes"]
-    is_small = size_bytes <= SNAPSHOT_CHUNK_BYTES_MAX if kind == "snapshot_chunk" else total_bytes <= ENTRY_BYTES_MAX
-    if len(message["data"]) != size_bytes or size_bytes <= 0 or not 0 <= position <= total_bytes - size_bytes or not is_small:
+    kind, size_bytes, position, total_bytes = (
+        message["type"],
+        message.pop("size_bytes"),
+        message["position"],
+        message["total_bytes"],
+    )
+    is_small = (
+        size_bytes <= SNAPSHOT_CHUNK_BYTES_MAX
+        if kind == "snapshot_chunk"
+        else total_bytes <= ENTRY_BYTES_MAX
+    )
+    if (
+        len(message["data"]) != size_bytes
+        or size_bytes <= 0
+        or not 0 <= position <= total_bytes - size_bytes
+        or not is_small
+    ):
         raise MalformedMessage(f"a {kind} of {size_bytes} bytes at {position} of {total_bytes}")
-    if kind == "entry_part" and (message["index"] <= 0 or not message["previous_term"] <= message["entry_term"] <= message["term"]):
-        raise MalformedMessage(f"a part of entry {message['index']} of term {message['entry_term']}, in term {message['term']}")
+    if kind == "entry_part" and (
+        message["index"] <= 0
+        or not message["previous_term"] <= message["entry_term"] <= message["term"]
+    ):
+        raise MalformedMessage(
+            f"a part of entry {message['index']} of term {message['entry_term']}, "
+            f"in term {message['term']}"
+        )
 
 
 def _decode_append(body: memoryview) -> Message:
@@ -208,8 +259,15 @@ def _decode_append(body: memoryview) -> Message:
         position += _ENTRY.size
         command = bytes(body[position : position + size_bytes])
         position += size_bytes
-        if not 0 < size_bytes <= ENTRY_BYTES_MAX or len(command) != size_bytes or not entry_term_before <= entry_term <= term:
-            raise MalformedMessage(f"entry {index} of term {entry_term} and {size_bytes} bytes, in an append of term {term}")
+        if (
+            not 0 < size_bytes <= ENTRY_BYTES_MAX
+            or len(command) != size_bytes
+            or not entry_term_before <= entry_term <= term
+        ):
+            raise MalformedMessage(
+                f"entry {index} of term {entry_term} and {size_bytes} bytes, "
+                f"in an append of term {term}"
+            )
         entry_term_before = entry_term
         entries.append((command, index, entry_term))
     if position != len(body):

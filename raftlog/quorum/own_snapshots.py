@@ -2,9 +2,10 @@
 
 A large snapshot is written in steps, so that heartbeats are not delayed.
 
-A start replays the log after the latest snapshot, and the 20 MiB that the setting allows would take seconds. So a snapshot is also written
-early, as soon as that is much less work than the replay. The log stays until it has the size of the setting: a controller that was away
-for a short time then needs no snapshot.
+A start replays the log after the latest snapshot, and the 20 MiB that the setting allows would take
+seconds. So a snapshot is also written early, as soon as that is much less work than the replay. The
+log stays until it has the size of the setting: a controller that was away for a short time then
+needs no snapshot.
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ from raftlog.quorum.engine.raft_state import RaftState
 from raftlog.quorum.states import SnapshotId, StateMachine
 
 BATCHES_PER_TURN: Final = 4
-LARGE_BATCH_BYTES: Final = 16 * 1024  # Such a batch takes milliseconds, so it is the last one of its turn.
+# Such a batch takes milliseconds, so it is the last one of its turn.
+LARGE_BATCH_BYTES: Final = 16 * 1024
 EARLY_BYTES_MIN: Final = 2**20  # About 25,000 changes of partitions.
-EARLY_FACTOR: Final = 2  # The entries since the latest snapshot must also be this many times as large as that snapshot.
+# The entries since the latest snapshot must also be this many times as large as that snapshot.
+EARLY_FACTOR: Final = 2
 
 _log = logging.getLogger(__name__)
 
@@ -30,7 +33,14 @@ class OwnSnapshots:
     """The snapshot that is being written, if there is one."""
 
     def __init__(
-        self, raft: RaftState, applier: Applier, state_machine: StateMachine, store: SnapshotStore, *, bytes_between: int, wall_ms: Callable[[], int]
+        self,
+        raft: RaftState,
+        applier: Applier,
+        state_machine: StateMachine,
+        store: SnapshotStore,
+        *,
+        bytes_between: int,
+        wall_ms: Callable[[], int],
     ) -> None:
         self._raft = raft
         self._applier = applier
@@ -41,7 +51,8 @@ class OwnSnapshots:
         self._writing: tuple[SnapshotWriter, Iterator[bytes]] | None = None
         self._is_early = False
         self._written_bytes = 0  # The size of the last snapshot that this process has written.
-        self._is_held = False  # The snapshot is written, but can't get its name yet. Later turns try again.
+        # The snapshot is written, but can't get its name yet. Later turns try again.
+        self._is_held = False
 
     @property
     def is_writing(self) -> bool:
@@ -66,14 +77,21 @@ class OwnSnapshots:
         return self._applier.size_bytes >= min(self._bytes_between, early_bytes)
 
     def write_some(self, *, in_use: Collection[SnapshotId]) -> None:
-        """Begin a snapshot if one is due, or go on with it. Those `in_use` are being sent to other nodes."""
+        """Begin a snapshot if one is due, or go on with it.
+
+        Those `in_use` are being sent to other nodes.
+        """
         if self._writing is None:
             if not self._is_due or self._applier.ready:
-                return  # What is ready may be a newer snapshot, received from the leader, and the log begins there already.
+                # What is ready may be a newer snapshot, received from the leader, and the log
+                # begins there already.
+                return
             records = self._state_machine.take_snapshot()
             if records is None:
                 return
-            self._is_early = max(self._applier.size_bytes, self._raft.journal.size_bytes) < self._bytes_between
+            self._is_early = (
+                max(self._applier.size_bytes, self._raft.journal.size_bytes) < self._bytes_between
+            )
             self._writing = self._begin(records)
         writer, batches = self._writing
         for _ in range(BATCHES_PER_TURN):
@@ -109,7 +127,8 @@ class OwnSnapshots:
         return self._store.begin(snapshot), batches
 
     def _finish(self, writer: SnapshotWriter, in_use: Collection[SnapshotId]) -> None:
-        # A node that is receiving an older snapshot needs the entries after it. Otherwise it would never catch up.
+        # A node that is receiving an older snapshot needs the entries after it. Otherwise it would
+        # never catch up.
         cut = 0 if self._is_early else min((writer.snapshot.id, *in_use)).end_offset
         is_durable = self._raft.guards.snapshot_durable_first
         if not is_durable:

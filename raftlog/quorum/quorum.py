@@ -1,4 +1,6 @@
-"""The interface of the metadata quorum: propose records, get committed records, ask who leads, read the log."""
+"""The interface of the metadata quorum: propose records, get committed records, ask who leads, read
+the log.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +12,24 @@ from typing import Final
 
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
-from raftlog.errors import ApiError, NotController, OffsetOutOfRange, RaftlogError, RequestTimedOut, StorageError
-from raftlog.ids import METADATA_TOPIC, METADATA_TOPIC_ID, NO_NODE, NO_UUID, ControllerEpoch, LeaderEpoch, NodeId, Offset
+from raftlog.errors import (
+    ApiError,
+    NotController,
+    OffsetOutOfRange,
+    RaftlogError,
+    RequestTimedOut,
+    StorageError,
+)
+from raftlog.ids import (
+    METADATA_TOPIC,
+    METADATA_TOPIC_ID,
+    NO_NODE,
+    NO_UUID,
+    ControllerEpoch,
+    LeaderEpoch,
+    NodeId,
+    Offset,
+)
 from raftlog.network.connection import RequestContext, Response
 from raftlog.network.peer_login import PeerLogin
 from raftlog.quorum.disk.adoption import adopt_log, is_interrupted
@@ -32,24 +50,47 @@ from raftlog.quorum.repair.recovered import RecoveredNode
 from raftlog.quorum.repair.stored_log import read_stored_log
 from raftlog.quorum.repeating import repeat
 from raftlog.quorum.scrubbing import Scrub
-from raftlog.quorum.states import CommittedBatch, Leadership, MetadataLogStatus, SnapshotId, StateMachine, VoterProgress
+from raftlog.quorum.states import (
+    CommittedBatch,
+    Leadership,
+    MetadataLogStatus,
+    SnapshotId,
+    StateMachine,
+    VoterProgress,
+)
 from raftlog.quorum.voter import Voter
-from raftlog.quorum.voter_set import Address, Member, VoterSet, member_of_settings, voters_of_settings
+from raftlog.quorum.voter_set import (
+    Address,
+    Member,
+    VoterSet,
+    member_of_settings,
+    voters_of_settings,
+)
 from raftlog.slices import in_slices
 from raftlog.storage.side_files import inventory
 from raftlog.storage.side_files.checkpoints import PARTITION_METADATA, format_partition_metadata
 from raftlog.storage.side_files.file_damage import DamagedFile
 
-__all__ = ["RAFT_API_KEY", "CommittedBatch", "Leadership", "Quorum", "SnapshotId", "StateMachine", "VoterProgress"]
+__all__ = [
+    "RAFT_API_KEY",
+    "CommittedBatch",
+    "Leadership",
+    "Quorum",
+    "SnapshotId",
+    "StateMachine",
+    "VoterProgress",
+]
 
-# If the connection to the leader closes, its process is probably dead. A follower then starts an election after a random part
-# of the election timeout, between these two. A voter does the same if it has connected to all others and there is no leader.
+# If the connection to the leader closes, its process is probably dead. A follower then starts an
+# election after a random part of the election timeout, between these two. A voter does the same if
+# it has connected to all others and there is no leader.
 HASTENED_PART_MIN: Final = 0.05
 HASTENED_PART_MAX: Final = 0.25
 NOT_READY_PAUSE_MS: Final = 50  # Until a new voter is tried again that has not copied the log yet.
 FIND_PAUSE_MS: Final = 500  # Between two attempts to find the voters.
 TIMER_SLACK_S: Final = 0.001  # The engine acts only after its deadline, not exactly at it.
-SNAPSHOT_POLL_MS: Final = 50  # A scrub looks this often whether a damaged snapshot has been replaced.
+# A scrub looks this often whether a damaged snapshot has been replaced.
+SNAPSHOT_POLL_MS: Final = 50
 SNAPSHOT_POLLS_MAX: Final = 200
 COMMIT_WAITERS_MAX: Final = 10_000
 REPORT_MS: Final = 2_000  # How often this voter looks for missing ones while there is no leader.
@@ -72,8 +113,8 @@ def _answer_to(future: asyncio.Future[Offset]) -> Callable[[Offset | ApiError], 
 class Quorum:
     """One voter of the metadata log.
 
-    Entries are on disk before other voters, the state machine or the proposer see them. After an error of the disk or the
-    state machine the voter sends nothing more and calls `on_fatal`.
+    Entries are on disk before other voters, the state machine or the proposer see them. After an
+    error of the disk or the state machine the voter sends nothing more and calls `on_fatal`.
     """
 
     def __init__(
@@ -86,7 +127,9 @@ class Quorum:
         on_fatal: Callable[[BaseException], None] | None = None,
         directory_id: uuid.UUID = NO_UUID,
     ) -> None:
-        """`directory_id` is that of the node's meta.properties, by which Kafka's tools name a voter."""
+        """`directory_id` is that of the node's meta.properties, by which Kafka's tools name a
+        voter.
+        """
         self._settings = settings
         self._environment = environment
         self._on_fatal = on_fatal
@@ -123,7 +166,9 @@ class Quorum:
             wall_ms=environment.clock.wall_ms,
             rng=environment.random,
             timing=Timing.of(settings.controller_quorum_election_timeout_ms),
-            sizes=Sizes(snapshot_bytes=snapshot_bytes, segment_bytes=min(SEGMENT_BYTES, snapshot_bytes // 2)),
+            sizes=Sizes(
+                snapshot_bytes=snapshot_bytes, segment_bytes=min(SEGMENT_BYTES, snapshot_bytes // 2)
+            ),
             on_returned=self._identity.returned,
             on_joining=self._identity.joins,
         )
@@ -152,28 +197,40 @@ class Quorum:
         self._commit_waiters: dict[asyncio.Future[None], Offset] = {}
 
     async def start(self) -> None:
-        """Load the log and the snapshot, and connect to the other voters. A single voter leads when this returns.
+        """Load the log and the snapshot, and connect to the other voters.
 
-        Raises StorageError if the directory is damaged beyond repair, RecoveryRefused if this node was recovered although another quorum exists.
+        A single voter leads when this returns.
+
+        Raises StorageError if the directory is damaged beyond repair, RecoveryRefused if this node
+        was recovered although another quorum exists.
         """
         self._loop = asyncio.get_running_loop()
         self._environment.files.make_directory(self._directory)
         await self._heal()
         self._write_partition_metadata()
         self._identity.open(self._environment.random)
-        self._is_accepted = inventory.is_accepted(self._environment.files, self._settings.metadata_directory)
+        self._is_accepted = inventory.is_accepted(
+            self._environment.files, self._settings.metadata_directory
+        )
         await in_slices(self._voter.open())
         self._is_loaded = True
-        if await self._recovered.open(self._settings, self._links.ask, end_offset=self._voter.journal.end_offset):
+        if await self._recovered.open(
+            self._settings, self._links.ask, end_offset=self._voter.journal.end_offset
+        ):
             self._identity.recovered()
-        if self._identity.has_lost_log or (self._voter.journal.end_offset == 0 and not self._has_met_all):
-            # An empty log is new or lost. The other voters know which, so this one does not vote before it has met all of them.
+        if self._identity.has_lost_log or (
+            self._voter.journal.end_offset == 0 and not self._has_met_all
+        ):
+            # An empty log is new or lost. The other voters know which, so this one does not vote
+            # before it has met all of them.
             self._voter.engine.returning.begin()
         self._is_open = True
         self._links.start()
         if not self.voters.members:
             self._finding = self._loop.create_task(self._find_voters(), name="find voters")
-        report = repeat(self._look_after_voters, interval_ms=REPORT_MS, what="looking for missing controllers")
+        report = repeat(
+            self._look_after_voters, interval_ms=REPORT_MS, what="looking for missing controllers"
+        )
         self._reporting = self._loop.create_task(report, name="report missing voters")
         self._turn()
 
@@ -188,7 +245,10 @@ class Quorum:
             await in_slices(adopt_log(files, self._directory))
 
     def heal_bootstrap(self) -> None:
-        """Repair `bootstrap.checkpoint`. Raises StorageError if that is impossible, and the log does not have its records."""
+        """Repair `bootstrap.checkpoint`.
+
+        Raises StorageError if that is impossible, and the log does not have its records.
+        """
         files = self._environment.files
 
         def is_needed() -> bool:
@@ -196,21 +256,31 @@ class Quorum:
                 return self.high_watermark <= 1  # The first entry only names the leader.
             return not read_stored_log(files, self._directory).image.features
 
-        self._unreported += heal_bootstrap(files, self._settings.metadata_directory, is_needed=is_needed)
+        self._unreported += heal_bootstrap(
+            files, self._settings.metadata_directory, is_needed=is_needed
+        )
 
     async def scrub(self) -> list[DamagedFile]:
-        """Read all files of the metadata log again, and repair them. The node continues to vote and to lead.
+        """Read all files of the metadata log again, and repair them.
 
-        Return the damage, also what the start or a transfer of a snapshot has found since the last call.
+        The node continues to vote and to lead.
+
+        Return the damage, also what the start or a transfer of a snapshot has found since the last
+        call.
         """
         async with self._scrubbing:
             if not self._is_open:
                 return []
             files, now_ms = self._environment.files, self._environment.clock.wall_ms()
-            side_files = {identity.FILE: lambda: self._identity.content, recovered.FILE: lambda: self._recovered.content}
+            side_files = {
+                identity.FILE: lambda: self._identity.content,
+                recovered.FILE: lambda: self._recovered.content,
+            }
             found = []
             try:
-                found += await Scrub(files, self._directory, self._voter, side_files=side_files, now_ms=now_ms).run()
+                found += await Scrub(
+                    files, self._directory, self._voter, side_files=side_files, now_ms=now_ms
+                ).run()
                 found += await self._replace_damaged_snapshots()
                 if self._is_open:
                     self.heal_bootstrap()
@@ -221,7 +291,10 @@ class Quorum:
                 found.append(DamagedFile(self._directory, str(error)))
             earlier, self._unreported = self._unreported, []
             has_log = not self._identity.has_lost_log
-            return [*(damage._replace(is_repaired=damage.is_repaired or has_log) for damage in earlier), *found]
+            return [
+                *(damage._replace(is_repaired=damage.is_repaired or has_log) for damage in earlier),
+                *found,
+            ]
 
     async def _replace_damaged_snapshots(self) -> list[DamagedFile]:
         store = self._voter.snapshots
@@ -252,23 +325,47 @@ class Quorum:
         await self._links.close()
 
     async def _look_after_voters(self) -> None:
-        """Search for missing voters and report them. The leader writes to the log what has changed about the voters."""
+        """Search for missing voters and report them.
+
+        The leader writes to the log what has changed about the voters.
+        """
         await self._voter.journal.mark.sync_later()
         await self._refresh_voters()
         if self.leadership.leader_id == NO_NODE:
             listener = self._settings.controller_listener_names[0]
-            await self._links.search(Address(listener, *place) for place in self._settings.controller_bootstrap_addresses)
-        silent = {} if self.leadership.leader_id != NO_NODE and not self._identity.has_lost_log else await self._links.missing()
+            await self._links.search(
+                Address(listener, *place) for place in self._settings.controller_bootstrap_addresses
+            )
+        silent = (
+            {}
+            if self.leadership.leader_id != NO_NODE and not self._identity.has_lost_log
+            else await self._links.missing()
+        )
         node_id, voters = self._settings.node_id, self.voters.ids
-        is_new = self._voter.journal.end_offset == 0 and not self._identity.has_lost_log  # In a new cluster all voters wait for each other.
-        empty = set() if is_new else self._voter.members.returning | ({node_id} if self._identity.has_lost_log else set())
+        # In a new cluster all voters wait for each other.
+        is_new = self._voter.journal.end_offset == 0 and not self._identity.has_lost_log
+        empty = (
+            set()
+            if is_new
+            else self._voter.members.returning
+            | ({node_id} if self._identity.has_lost_log else set())
+        )
         now_ms = self._environment.clock.machine_ms()  # A tool on this machine reads the report.
-        missing = Missing(node_id=node_id, seen_ms=now_ms, voters=tuple(sorted(voters)), silent=silent, empty=tuple(sorted(empty & voters)))
+        missing = Missing(
+            node_id=node_id,
+            seen_ms=now_ms,
+            voters=tuple(sorted(voters)),
+            silent=silent,
+            empty=tuple(sorted(empty & voters)),
+        )
         self._reports.report(missing, is_led=self.leadership.leader_id != NO_NODE, is_new=is_new)
 
     @property
     def leadership(self) -> Leadership:
-        """The current leader, as the state machine knows it. There is none after this voter has stopped."""
+        """The current leader, as the state machine knows it.
+
+        There is none after this voter has stopped.
+        """
         known = self._voter.applier.leadership
         return Leadership(NO_NODE, known.epoch, False) if self._is_stopped else known
 
@@ -278,8 +375,16 @@ class Quorum:
         if not self._is_loaded:
             return None
         journal = self._voter.journal
-        may_lack_log = self._identity.has_lost_log or (journal.end_offset == 0 and (self._is_accepted or self._has_met_all))
-        return MetadataLogStatus(self._settings.node_id, self.leadership.leader_id, journal.entries[-1][2], journal.end_offset, may_lack_log)
+        may_lack_log = self._identity.has_lost_log or (
+            journal.end_offset == 0 and (self._is_accepted or self._has_met_all)
+        )
+        return MetadataLogStatus(
+            self._settings.node_id,
+            self.leadership.leader_id,
+            journal.entries[-1][2],
+            journal.end_offset,
+            may_lack_log,
+        )
 
     @property
     def high_watermark(self) -> Offset:
@@ -290,11 +395,16 @@ class Quorum:
     def log_start_offset(self) -> Offset:
         return self._voter.journal.start_offset
 
-    def propose(self, records: Sequence[bytes], *, epoch: ControllerEpoch) -> asyncio.Future[Offset]:
-        """Append records as one batch. When it is applied on this node, the future gets its end offset.
+    def propose(
+        self, records: Sequence[bytes], *, epoch: ControllerEpoch
+    ) -> asyncio.Future[Offset]:
+        """Append records as one batch.
 
-        Fails with RecordListTooLarge, or with NotController if this node does not lead in `epoch` or loses leadership. The
-        records may still be committed then. A leader without a majority steps down, so the future is always done at some time.
+        When it is applied on this node, the future gets its end offset.
+
+        Fails with RecordListTooLarge, or with NotController if this node does not lead in `epoch`
+        or loses leadership. The records may still be committed then. A leader without a majority
+        steps down, so the future is always done at some time.
         """
         future: asyncio.Future[Offset] = asyncio.get_running_loop().create_future()
 
@@ -311,7 +421,10 @@ class Quorum:
         return future
 
     def resign(self, epoch: ControllerEpoch) -> None:
-        """Give up leadership if this node leads in `epoch`. The next leader is elected within the election timeout."""
+        """Give up leadership if this node leads in `epoch`.
+
+        The next leader is elected within the election timeout.
+        """
 
         def resign() -> None:
             self._voter.resign(epoch)
@@ -320,26 +433,40 @@ class Quorum:
         self._use_voter(resign)
 
     def read(self, offset: Offset, *, size_bytes_max: int) -> bytes:
-        """Return committed batches, beginning with the one that contains `offset`; at least one if there is any.
+        """Return committed batches, beginning with the one that contains `offset`; at least one if
+        there is any.
 
         Raises OffsetOutOfRange below the log start or above the high watermark.
         """
         if not self.log_start_offset <= offset <= self.high_watermark:
-            raise OffsetOutOfRange(f"offset {offset} is not between {self.log_start_offset} and {self.high_watermark}")
-        return self._voter.journal.read(offset, end_offset=self.high_watermark, size_bytes_max=size_bytes_max)
+            raise OffsetOutOfRange(
+                f"offset {offset} is not between {self.log_start_offset} and {self.high_watermark}"
+            )
+        return self._voter.journal.read(
+            offset, end_offset=self.high_watermark, size_bytes_max=size_bytes_max
+        )
 
     def end_offset_for_epoch(self, epoch: LeaderEpoch) -> tuple[LeaderEpoch, Offset]:
-        """Return the largest epoch up to `epoch` and the offset after its last record, (-1, -1) if there is none."""
+        """Return the largest epoch up to `epoch` and the offset after its last record, (-1, -1) if
+        there is none.
+        """
         return self._voter.journal.end_offset_for_epoch(epoch)
 
     def latest_snapshot(self) -> SnapshotId | None:
         latest = self._voter.snapshots.latest
         return None if latest is None else latest.id
 
-    def read_snapshot(self, snapshot_id: SnapshotId, *, position: int, size_bytes_max: int) -> tuple[bytes, int]:
-        """Return a part of a snapshot, and the size of the whole. Raises SnapshotNotFound, PositionOutOfRange."""
+    def read_snapshot(
+        self, snapshot_id: SnapshotId, *, position: int, size_bytes_max: int
+    ) -> tuple[bytes, int]:
+        """Return a part of a snapshot, and the size of the whole.
+
+        Raises SnapshotNotFound, PositionOutOfRange.
+        """
         try:
-            return self._voter.snapshots.read(snapshot_id, position=position, size_bytes_max=size_bytes_max)
+            return self._voter.snapshots.read(
+                snapshot_id, position=position, size_bytes_max=size_bytes_max
+            )
         finally:
             if self._voter.snapshots.is_latest_damaged:
                 self._turn_soon()
@@ -350,9 +477,11 @@ class Quorum:
 
     def describe_others(self) -> Sequence[VoterProgress]:
         """Return the progress of the connected controllers that are no voters."""
-        return self._voter.describe(self._voter.raft.connected.keys() - self._voter.journal.voters.in_force.ids)
+        return self._voter.describe(
+            self._voter.raft.connected.keys() - self._voter.journal.voters.in_force.ids
+        )
 
-    # --- voters -------------------------------------------------------------------------------------------------------
+    # --- voters -----------------------------------------------------------------------------------
 
     @property
     def voters(self) -> VoterSet:
@@ -365,7 +494,10 @@ class Quorum:
 
     @property
     def awaited(self) -> tuple[Member, ...]:
-        """The voters before a recovery that have no vote yet. Only the recovered node knows them."""
+        """The voters before a recovery that have no vote yet.
+
+        Only the recovered node knows them.
+        """
         return self._voter.members.awaited
 
     def member(self, node_id: NodeId) -> Member | None:
@@ -376,10 +508,19 @@ class Quorum:
         """Call `callback` each time the voters have changed."""
         self._voters_changed.append(callback)
 
-    async def change_voters(self, decide: Callable[[VoterChanges], VoterSet], *, what: str, timeout_ms: int, is_awaited: bool = True) -> None:
-        """Propose the voters that `decide` returns, as soon as it does not raise NotReady any more, and wait until they are committed.
+    async def change_voters(
+        self,
+        decide: Callable[[VoterChanges], VoterSet],
+        *,
+        what: str,
+        timeout_ms: int,
+        is_awaited: bool = True,
+    ) -> None:
+        """Propose the voters that `decide` returns, as soon as it does not raise NotReady any more,
+        and wait until they are committed.
 
-        Raises NotController, RequestTimedOut, and what `decide` raises. `what` describes the change, for those who ask for another one.
+        Raises NotController, RequestTimedOut, and what `decide` raises. `what` describes the
+        change, for those who ask for another one.
         """
         if self._changing:
             raise RequestTimedOut(f"another change of the voters is under way: {self._changing}")
@@ -390,20 +531,30 @@ class Quorum:
                 if is_awaited:
                     await asyncio.shield(committed)
         except TimeoutError:
-            raise RequestTimedOut(f"{what} was not committed within {timeout_ms} ms. It may still be") from None
+            raise RequestTimedOut(
+                f"{what} was not committed within {timeout_ms} ms. It may still be"
+            ) from None
         finally:
             self._changing = ""
         _log.info("%s: the voters are %s", what, self.voters)
 
     async def convert(self, *, validate_only: bool, timeout_ms: int) -> None:
-        """Write the voters of the settings to the log (`kraft.version` 1). Raises InvalidUpdateVersion if a controller can't read them."""
+        """Write the voters of the settings to the log (`kraft.version` 1).
+
+        Raises InvalidUpdateVersion if a controller can't read them.
+        """
         if validate_only:
             self._voter.changes.converted()
         else:
-            await self.change_voters(VoterChanges.converted, what="writing the voters to the log", timeout_ms=timeout_ms)
+            await self.change_voters(
+                VoterChanges.converted, what="writing the voters to the log", timeout_ms=timeout_ms
+            )
 
     def write_voters(self) -> None:
-        """Write the voters of the settings to a new log. They stay in the settings if one of the controllers has an older release."""
+        """Write the voters of the settings to a new log.
+
+        They stay in the settings if one of the controllers has an older release.
+        """
 
         def write() -> None:
             try:
@@ -414,11 +565,14 @@ class Quorum:
 
         self._use_voter(write)
 
-    async def _propose_voters(self, decide: Callable[[VoterChanges], VoterSet], limit: asyncio.Timeout) -> asyncio.Future[Offset]:
+    async def _propose_voters(
+        self, decide: Callable[[VoterChanges], VoterSet], limit: asyncio.Timeout
+    ) -> asyncio.Future[Offset]:
         """Return a future that is done when the voters are committed."""
         while True:
             future: asyncio.Future[Offset] = self._loop.create_future()
-            future.add_done_callback(lambda done: done.cancelled() or done.exception())  # Marks an error as seen.
+            # Marks an error as seen.
+            future.add_done_callback(lambda done: done.cancelled() or done.exception())
             if not self._is_open:
                 raise NotController("this node is stopping")
             try:
@@ -433,14 +587,20 @@ class Quorum:
             return future
 
     async def _refresh_voters(self) -> None:
-        """Write the new address or directory of one voter to the log, or a voter from before a recovery."""
+        """Write the new address or directory of one voter to the log, or a voter from before a
+        recovery.
+        """
         self._recovered.follow(self._voter.journal)
         if not self.leadership.active:
             return
         known = dict(self._voter.members.known)
-        unreachable = await self.addresses.unreachable(known, self._voter.journal.voters.in_force, awaited=self._voter.members.awaited)
+        unreachable = await self.addresses.unreachable(
+            known, self._voter.journal.voters.in_force, awaited=self._voter.members.awaited
+        )
         if self._is_open and not self._changing and known == self._voter.members.known:
-            voters = self._voter.changes.refreshed(unreachable=unreachable) or self._voter.changes.restored(unreachable=unreachable)
+            voters = self._voter.changes.refreshed(
+                unreachable=unreachable
+            ) or self._voter.changes.restored(unreachable=unreachable)
             if voters is not None:
                 self._voter.change_voters(lambda changes: voters, answer=lambda result: None)
                 self._turn_soon()
@@ -450,20 +610,40 @@ class Quorum:
         return self._identity.has_met(self.voters, self._settings.node_id)
 
     async def _find_voters(self) -> None:
-        """Ask the controllers in `controller.quorum.bootstrap.servers` for the leader, until this node knows the voters."""
+        """Ask the controllers in `controller.quorum.bootstrap.servers` for the leader, until this
+        node knows the voters.
+        """
         listener, turn = self._settings.controller_listener_names[0], 0
         while not self.voters.members:
-            host, port = self._settings.controller_bootstrap_addresses[turn % len(self._settings.controller_bootstrap_addresses)]
+            host, port = self._settings.controller_bootstrap_addresses[
+                turn % len(self._settings.controller_bootstrap_addresses)
+            ]
             turn += 1
             try:
-                leader = await find_leader(await self._links.connect(Address(listener, host, port)), self._cluster_id)
+                leader = await find_leader(
+                    await self._links.connect(Address(listener, host, port)), self._cluster_id
+                )
             except (RaftlogError, ApiError) as error:
                 if str(error) != self._reported:
                     self._reported = str(error)
-                    _log.warning("can't find the voters of the metadata quorum at %s:%d: %s", host, port, error)
+                    _log.warning(
+                        "can't find the voters of the metadata quorum at %s:%d: %s",
+                        host,
+                        port,
+                        error,
+                    )
             else:
                 if leader is not None:
-                    self._voter.members.heard_of(VoterSet((Member(leader[0], NO_UUID, (Address(listener, leader[1], leader[2]),)),), 1))
+                    self._voter.members.heard_of(
+                        VoterSet(
+                            (
+                                Member(
+                                    leader[0], NO_UUID, (Address(listener, leader[1], leader[2]),)
+                                ),
+                            ),
+                            1,
+                        )
+                    )
                     self._follow_voters()
                     return
             await asyncio.sleep(FIND_PAUSE_MS / 1000)
@@ -476,8 +656,15 @@ class Quorum:
             callback(voters)
 
     async def committed_beyond(self, offset: Offset, *, timeout_ms: int) -> None:
-        """Return when the high watermark is above `offset`, or after `timeout_ms`. Does not wait if too many others do."""
-        if self.high_watermark > offset or not self._is_open or len(self._commit_waiters) >= COMMIT_WAITERS_MAX:
+        """Return when the high watermark is above `offset`, or after `timeout_ms`.
+
+        Does not wait if too many others do.
+        """
+        if (
+            self.high_watermark > offset
+            or not self._is_open
+            or len(self._commit_waiters) >= COMMIT_WAITERS_MAX
+        ):
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._commit_waiters[waiter] = offset
@@ -490,22 +677,32 @@ class Quorum:
             self._commit_waiters.pop(waiter, None)
 
     def on_peer_closed(self, callback: Callable[[NodeId], None]) -> None:
-        """Call `callback` each time the connection to another voter is lost, for example because its process died."""
+        """Call `callback` each time the connection to another voter is lost, for example because
+        its process died.
+        """
         self._peer_closed.append(callback)
 
     def raft_handler(self, context: RequestContext, body: memoryview) -> Response:
         """Handle RAFT_API_KEY on the controller listener."""
         return self._links.handle(context, body)
 
-    # --- called by the links ------------------------------------------------------------------------------------------
+    # --- called by the links ----------------------------------------------------------------------
 
     def log_lost(self) -> None:
         self._use_voter(self._voter.engine.returning.begin)
 
     def replaced(self, sign: str) -> None:
         if self._is_open:
-            remedy = f"If no other process runs as this node, move {self._settings.metadata_directory}/{METADATA_TOPIC}-0 away and start it again"
-            self._fail(Replaced(f"{sign}, so this one is out of date. {remedy}: it copies the log from the others"))
+            remedy = (
+                "If no other process runs as this node, move "
+                f"{self._settings.metadata_directory}/{METADATA_TOPIC}-0 away and start it again"
+            )
+            self._fail(
+                Replaced(
+                    f"{sign}, so this one is out of date. {remedy}: "
+                    "it copies the log from the others"
+                )
+            )
 
     def link_opened(self, peer: NodeId, *, version: int) -> None:
         def opened() -> None:
@@ -532,10 +729,13 @@ class Quorum:
 
         self._use_voter(received)
 
-    # --- turns --------------------------------------------------------------------------------------------------------
+    # --- turns ------------------------------------------------------------------------------------
 
     def _use_voter(self, action: Callable[[], None]) -> None:
-        """Run `action`, unless this voter has stopped. After an error the voter's state may be wrong, so it stops. Raises MalformedMessage."""
+        """Run `action`, unless this voter has stopped.
+
+        After an error the voter's state may be wrong, so it stops. Raises MalformedMessage.
+        """
         if not self._is_open:
             return
         try:
@@ -546,7 +746,9 @@ class Quorum:
             self._fail(error)
 
     def _turn_soon(self) -> None:
-        """Run one turn, with one fsync, for everything that arrives in this iteration of the event loop."""
+        """Run one turn, with one fsync, for everything that arrives in this iteration of the event
+        loop.
+        """
         if self._turn_handle is None:
             self._turn_handle = self._loop.call_soon(self._turn)
 
@@ -568,7 +770,9 @@ class Quorum:
             self._turn_soon()
         due_s = self._voter.engine.next_tick_s()
         if due_s is not None:
-            self._timer = self._loop.call_at(max(due_s, self._loop.time()) + TIMER_SLACK_S, self._turn)
+            self._timer = self._loop.call_at(
+                max(due_s, self._loop.time()) + TIMER_SLACK_S, self._turn
+            )
 
     def _wake_waiters(self) -> None:
         high_watermark = self.high_watermark
@@ -587,7 +791,9 @@ class Quorum:
                 handle.cancel()
         if self.leadership.active:
             try:
-                self._state_machine.leadership_changed(Leadership(NO_NODE, self.leadership.epoch, False))
+                self._state_machine.leadership_changed(
+                    Leadership(NO_NODE, self.leadership.epoch, False)
+                )
             except Exception:
                 _log.exception("the controller failed while it gave up leadership")
         self._voter.close()

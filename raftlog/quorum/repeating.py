@@ -12,7 +12,10 @@ _log = logging.getLogger(__name__)
 
 
 async def repeat(work: Callable[[], Awaitable[None]], *, interval_ms: float, what: str) -> None:
-    """Do some work after each interval, until the task is cancelled. An error is logged once, and the work goes on."""
+    """Do some work after each interval, until the task is cancelled.
+
+    An error is logged once, and the work goes on.
+    """
     logged = ""
     while True:
         await asyncio.sleep(interval_ms / 1000)
@@ -20,12 +23,20 @@ async def repeat(work: Callable[[], Awaitable[None]], *, interval_ms: float, wha
             await work()
         except Exception as error:
             if problem(error) != logged:
-                _log.error("%s failed, and is tried again: %s", what, problem(error), exc_info=traceback_of(error))
+                _log.error(
+                    "%s failed, and is tried again: %s",
+                    what,
+                    problem(error),
+                    exc_info=traceback_of(error),
+                )
             logged = problem(error)
 
 
 def problem(error: Exception) -> str:
-    """Return the text of an error for the log. The text of an unexpected error says little without its type."""
+    """Return the text of an error for the log.
+
+    The text of an unexpected error says little without its type.
+    """
     return str(error) if isinstance(error, RaftlogError) else f"{type(error).__name__}: {error}"
 
 

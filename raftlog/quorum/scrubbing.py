@@ -25,7 +25,15 @@ from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter import Voter
 from raftlog.slices import in_slices
 from raftlog.storage.side_files.checkpoints import PARTITION_METADATA, format_partition_metadata
-from raftlog.storage.side_files.file_damage import CHANGED, MISSING, Content, DamagedFile, compare_later, read_content_later, repaired
+from raftlog.storage.side_files.file_damage import (
+    CHANGED,
+    MISSING,
+    Content,
+    DamagedFile,
+    compare_later,
+    read_content_later,
+    repaired,
+)
 
 BATCHES_PER_SLICE: Final = 4000  # About 2 ms.
 ATTEMPTS_MAX: Final = 3  # A segment is read again if entries were deleted meanwhile.
@@ -63,7 +71,10 @@ class Scrub:
         self._found: list[DamagedFile] = []
 
     async def run(self) -> list[DamagedFile]:
-        """Return the damage. That of snapshots is in the voter's store, which replaces them in its next turns."""
+        """Return the damage.
+
+        That of snapshots is in the voter's store, which replaces them in its next turns.
+        """
         for name, written in self._small_files.items():
             path = f"{self._directory}/{name}"
             await self._attempt(path, partial(self._check_small_file, path, written))
@@ -71,7 +82,10 @@ class Scrub:
         for segment in tuple(self._journal.segments):
             await self._attempt(segment.path, partial(self._check_segment, segment))
         latest = self._voter.snapshots.latest
-        known = {*snapshot_ids(self._files, self._directory), *([] if latest is None else [latest.id])}
+        known = {
+            *snapshot_ids(self._files, self._directory),
+            *([] if latest is None else [latest.id]),
+        }
         for snapshot_id in sorted(known):
             path = self._voter.snapshots.path_of(snapshot_id)
             await self._attempt(path, partial(self._check_snapshot, snapshot_id))
@@ -132,7 +146,11 @@ class Scrub:
         size_bytes = segment.size_bytes
         found = await read_content_later(self._files, segment.path)
         written = await self._written_to(segment, deletions)
-        if found.problem is None and len(found.data) >= size_bytes and written.startswith(found.data):
+        if (
+            found.problem is None
+            and len(found.data) >= size_bytes
+            and written.startswith(found.data)
+        ):
             return None
         await self._keep(segment.path, found)
         draft_path = segment.path + DRAFT_SUFFIX

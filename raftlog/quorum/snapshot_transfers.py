@@ -1,4 +1,5 @@
-"""Sends the latest snapshot to nodes that need entries from before the log start, and receives the leader's.
+"""Sends the latest snapshot to nodes that need entries from before the log start, and receives the
+leader's.
 
 A snapshot is sent in chunks. The next one is sent when the node has confirmed the one before.
 """
@@ -19,7 +20,8 @@ from raftlog.quorum.engine.raft_state import RaftState
 from raftlog.quorum.messages import Message
 from raftlog.quorum.states import SnapshotId
 
-CHUNK_RETRY_HEARTBEATS: Final = 10  # A chunk without a response is sent again after this many heartbeats.
+# A chunk without a response is sent again after this many heartbeats.
+CHUNK_RETRY_HEARTBEATS: Final = 10
 
 _log = logging.getLogger(__name__)
 
@@ -35,7 +37,9 @@ class _Transfer(Struct):
 class SnapshotTransfers:
     """The snapshots that are under way. Messages wait in `outgoing` until the voter sends them."""
 
-    def __init__(self, raft: RaftState, engine: RaftEngine, store: SnapshotStore, *, chunk_bytes: int) -> None:
+    def __init__(
+        self, raft: RaftState, engine: RaftEngine, store: SnapshotStore, *, chunk_bytes: int
+    ) -> None:
         self._raft = raft
         self._engine = engine
         self._store = store
@@ -43,7 +47,8 @@ class SnapshotTransfers:
         self._sent: dict[NodeId, _Transfer] = {}
         self._received: SnapshotWriter | None = None
         self._received_term = 0  # The term of the leader that sends `_received`.
-        self._refused: Snapshot | None = None  # The last one that arrived damaged. It is logged once.
+        # The last one that arrived damaged. It is logged once.
+        self._refused: Snapshot | None = None
         self.outgoing: list[tuple[NodeId, Message]] = []
         engine.sending.on_snapshot_wanted = self._wanted
 
@@ -57,13 +62,16 @@ class SnapshotTransfers:
         self._sent.pop(peer, None)
 
     def end_outdated(self) -> None:
-        """End the transfers of earlier leaders. The next leader sends its own snapshot, and these would keep the log from being deleted."""
+        """End the transfers of earlier leaders.
+
+        The next leader sends its own snapshot, and these would keep the log from being deleted.
+        """
         if not self._raft.is_leader:
             self._sent.clear()
         if self._received_term != self._raft.term:
             self._drop_received()
 
-    # --- the leader ---------------------------------------------------------------------------------------------------
+    # --- the leader -------------------------------------------------------------------------------
 
     def _wanted(self, peer: NodeId) -> None:
         transfer = self._sent.get(peer)
@@ -71,16 +79,22 @@ class SnapshotTransfers:
         if transfer is None:
             assert latest is not None, "the log begins after offset 0 without a snapshot"
             transfer = self._sent[peer] = _Transfer(latest)
-        if self._raft.now_s() - transfer.sent_s >= CHUNK_RETRY_HEARTBEATS * self._raft.timing.heartbeat_s:
+        if (
+            self._raft.now_s() - transfer.sent_s
+            >= CHUNK_RETRY_HEARTBEATS * self._raft.timing.heartbeat_s
+        ):
             self._send_chunk(peer, transfer)
 
     def _send_chunk(self, peer: NodeId, transfer: _Transfer) -> None:
         snapshot = transfer.snapshot
         size_bytes_max = min(self._chunk_bytes, self._engine.sending.part_bytes(peer))
         try:
-            data, total_bytes = self._store.read(snapshot.id, position=transfer.position, size_bytes_max=size_bytes_max)
+            data, total_bytes = self._store.read(
+                snapshot.id, position=transfer.position, size_bytes_max=size_bytes_max
+            )
         except SnapshotNotFound:
-            del self._sent[peer]  # It was deleted, or is damaged. The next heartbeat starts with the latest snapshot.
+            # It was deleted, or is damaged. The next heartbeat starts with the latest snapshot.
+            del self._sent[peer]
             return
         transfer.sent_s = self._raft.now_s()
         chunk = {
@@ -99,7 +113,11 @@ class SnapshotTransfers:
     def receive_progress(self, peer: NodeId, message: Message) -> None:
         """A node has received a chunk. Send the next one."""
         transfer = self._sent.get(peer)
-        if transfer is None or message["term"] != self._raft.term or message["end_offset"] != transfer.snapshot.id.end_offset:
+        if (
+            transfer is None
+            or message["term"] != self._raft.term
+            or message["end_offset"] != transfer.snapshot.id.end_offset
+        ):
             return
         self._engine.sending.part_received(peer, transfer.snapshot.index)
         if message["position"] == transfer.position:
@@ -110,7 +128,7 @@ class SnapshotTransfers:
         else:
             self._send_chunk(peer, transfer)
 
-    # --- the receiver -------------------------------------------------------------------------------------------------
+    # --- the receiver -----------------------------------------------------------------------------
 
     def receive_chunk(self, peer: NodeId, message: Message) -> None:
         """Write a chunk. Install the snapshot if it is complete."""
@@ -127,11 +145,26 @@ class SnapshotTransfers:
             position = -1
         else:
             position = self._write_chunk(snapshot, message)
-        progress = {"type": "snapshot_progress", "term": term, "end_offset": message["end_offset"], "position": position}
+        progress = {
+            "type": "snapshot_progress",
+            "term": term,
+            "end_offset": message["end_offset"],
+            "position": position,
+        }
         self.outgoing.append((peer, progress))
         if position < 0:
-            commit_index = snapshot.index if guards.snapshot_commit_clamped else self._raft.journal.last_index
-            self._engine.receive(peer, {"type": "append_entries", "term": term, "commit_index": commit_index, "serialized": snapshot})
+            commit_index = (
+                snapshot.index if guards.snapshot_commit_clamped else self._raft.journal.last_index
+            )
+            self._engine.receive(
+                peer,
+                {
+                    "type": "append_entries",
+                    "term": term,
+                    "commit_index": commit_index,
+                    "serialized": snapshot,
+                },
+            )
 
     def _write_chunk(self, snapshot: Snapshot, message: Message) -> int:
         """Return the position of the next chunk, -1 if this was the last one."""
@@ -143,9 +176,14 @@ class SnapshotTransfers:
             writer.write(message["data"])
         if writer.position < message["total_bytes"]:
             return writer.position
-        if (problem := writer.problem()) is not None:  # Leaders of earlier releases send their files unchecked.
+        # Leaders of earlier releases send their files unchecked.
+        if (problem := writer.problem()) is not None:
             if snapshot != self._refused:
-                _log.error("the leader has sent a damaged snapshot %s (%s); asking for it again", snapshot.id, problem)
+                _log.error(
+                    "the leader has sent a damaged snapshot %s (%s); asking for it again",
+                    snapshot.id,
+                    problem,
+                )
             self._refused = snapshot
             self._drop_received()
             return 0

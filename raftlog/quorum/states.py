@@ -21,7 +21,10 @@ class SnapshotId(NamedTuple):
 
 
 class CommittedBatch(Struct, frozen=True):
-    """One committed entry of the metadata log. `records` is empty for a control batch, a leader's first entry."""
+    """One committed entry of the metadata log.
+
+    `records` is empty for a control batch, a leader's first entry.
+    """
 
     base_offset: Offset
     end_offset: Offset  # Exclusive: the offset after the batch's last record.
@@ -31,7 +34,10 @@ class CommittedBatch(Struct, frozen=True):
 
 
 class Leadership(Struct, frozen=True):
-    """The leader that this voter knows. `active` is True if it is this voter and the first entry of its epoch is applied."""
+    """The leader that this voter knows.
+
+    `active` is True if it is this voter and the first entry of its epoch is applied.
+    """
 
     leader_id: NodeId = NO_NODE
     epoch: ControllerEpoch = 0
@@ -39,7 +45,10 @@ class Leadership(Struct, frozen=True):
 
 
 class VoterProgress(Struct, frozen=True):
-    """The progress of a voter, for DescribeQuorum. Times are in ms since the Unix epoch, -1 if unknown."""
+    """The progress of a voter, for DescribeQuorum.
+
+    Times are in ms since the Unix epoch, -1 if unknown.
+    """
 
     node_id: NodeId
     log_end_offset: Offset
@@ -48,13 +57,17 @@ class VoterProgress(Struct, frozen=True):
 
 
 class MetadataLogStatus(Struct, frozen=True):
-    """What a controller says about its metadata log. `end_offset` is -1 if its release does not tell."""
+    """What a controller says about its metadata log.
+
+    `end_offset` is -1 if its release does not tell.
+    """
 
     node_id: NodeId
     leader_id: NodeId = NO_NODE
     epoch: LeaderEpoch = 0  # The epoch of the last entry.
     end_offset: Offset = -1
-    has_lost_log: bool = False  # This is also true for an empty log, unless its cluster has certainly never worked.
+    # This is also true for an empty log, unless its cluster has certainly never worked.
+    has_lost_log: bool = False
 
 
 class StateMachine(Protocol):
@@ -64,12 +77,20 @@ class StateMachine(Protocol):
     """
 
     def apply(self, batch: CommittedBatch) -> Iterator[None] | None:
-        """Apply the next entry. A long one may be applied in slices: then nothing else is called before the last of them."""
+        """Apply the next entry.
 
-    def load_snapshot(self, records: Iterable[bytes], *, end_offset: Offset, epoch: LeaderEpoch) -> Iterator[None]:
+        A long one may be applied in slices: then nothing else is called before the last of them.
+        """
+
+    def load_snapshot(
+        self, records: Iterable[bytes], *, end_offset: Offset, epoch: LeaderEpoch
+    ) -> Iterator[None]:
         """Replace the state by that of a snapshot, in slices. `apply` continues at `end_offset`."""
 
     def take_snapshot(self) -> Iterable[bytes] | None:
-        """Return the current state as records, or None if a snapshot must wait for more entries. They are read while later entries are applied."""
+        """Return the current state as records, or None if a snapshot must wait for more entries.
+
+        They are read while later entries are applied.
+        """
 
     def leadership_changed(self, leadership: Leadership) -> None: ...

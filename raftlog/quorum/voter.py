@@ -1,6 +1,9 @@
-"""One voter without sockets or tasks. It writes to disk, sends messages and applies entries in a safe order.
+"""One voter without sockets or tasks.
 
-The owner passes in connections, messages and proposals, and then calls `turn`. The owner is `quorum.py` or a simulation.
+It writes to disk, sends messages and applies entries in a safe order.
+
+The owner passes in connections, messages and proposals, and then calls `turn`. The owner is
+`quorum.py` or a simulation.
 """
 
 from __future__ import annotations
@@ -35,7 +38,10 @@ _log = logging.getLogger(__name__)
 
 
 class Voter:
-    """One voter and its directory `__cluster_metadata-0`. It must not be used any more after an exception."""
+    """One voter and its directory `__cluster_metadata-0`.
+
+    It must not be used any more after an exception.
+    """
 
     def __init__(
         self,
@@ -57,7 +63,8 @@ class Voter:
     ) -> None:
         """`voters` are those of the settings, which are in force until there are some in the log.
 
-        `on_returned` is called when this voter has its lost log again and may vote. `on_joining`: see members.py.
+        `on_returned` is called when this voter has its lost log again and may vote. `on_joining`:
+        see members.py.
         """
         node_id = own.node_id
         guards = guards or Guards()
@@ -65,21 +72,50 @@ class Voter:
         self._wall_ms = wall_ms
         self._on_returned = on_returned
         self._guards = guards
-        self.journal = Journal(files, directory, node_id=node_id, voters=voters, wall_ms=wall_ms, segment_bytes=sizes.segment_bytes)
+        self.journal = Journal(
+            files,
+            directory,
+            node_id=node_id,
+            voters=voters,
+            wall_ms=wall_ms,
+            segment_bytes=sizes.segment_bytes,
+        )
         self.journal.own_epoch_only = guards.own_epoch_only
         self.snapshots = SnapshotStore(files, directory)
-        self.raft = raft = RaftState(node_id=node_id, journal=self.journal, now_s=now_s, rng=rng, timing=timing, guards=guards)
+        self.raft = raft = RaftState(
+            node_id=node_id,
+            journal=self.journal,
+            now_s=now_s,
+            rng=rng,
+            timing=timing,
+            guards=guards,
+        )
         self.applier = Applier(raft, state_machine, records_per_turn=sizes.records_per_turn)
         self.engine = RaftEngine(
-            raft, append_bytes=sizes.append_bytes, entry_committed=self.applier.ready.append, install_snapshot=self._install_snapshot
+            raft,
+            append_bytes=sizes.append_bytes,
+            entry_committed=self.applier.ready.append,
+            install_snapshot=self._install_snapshot,
         )
         self.members = Members(own, raft, self.engine.returning, on_joining=on_joining)
         self.changes = VoterChanges(raft, self.members)
         self._outdated = Outdated(
-            raft, self.engine.returning, keep_copy=lambda: keep_copy(files, directory, self.journal.end_offset), on_lost=on_joining
+            raft,
+            self.engine.returning,
+            keep_copy=lambda: keep_copy(files, directory, self.journal.end_offset),
+            on_lost=on_joining,
         )
-        self._transfers = SnapshotTransfers(raft, self.engine, self.snapshots, chunk_bytes=sizes.chunk_bytes)
-        self._own_snapshots = OwnSnapshots(raft, self.applier, state_machine, self.snapshots, bytes_between=sizes.snapshot_bytes, wall_ms=wall_ms)
+        self._transfers = SnapshotTransfers(
+            raft, self.engine, self.snapshots, chunk_bytes=sizes.chunk_bytes
+        )
+        self._own_snapshots = OwnSnapshots(
+            raft,
+            self.applier,
+            state_machine,
+            self.snapshots,
+            bytes_between=sizes.snapshot_bytes,
+            wall_ms=wall_ms,
+        )
         self._left_s: float | None = None  # When this leader noticed that it is no voter any more.
         self._has_open_change = False  # A proposal enters the log in the next turn only.
         self._caught_up_ms: dict[NodeId, int] = {}
@@ -88,7 +124,9 @@ class Voter:
         """Load the snapshot and the log in slices, make them consistent, and start the engine."""
         content = self.snapshots.open()
         snapshot = self.snapshots.latest
-        yield from self.journal.open(snapshot, content.voters if content else None, reconciled=self._guards.reconciled_first)
+        yield from self.journal.open(
+            snapshot, content.voters if content else None, reconciled=self._guards.reconciled_first
+        )
         self.engine.start(snapshot)
         if snapshot is not None:
             assert content is not None
@@ -101,7 +139,9 @@ class Voter:
 
     @property
     def has_more_to_do(self) -> bool:
-        """True if another turn should follow soon: entries are to be applied, or a snapshot is being written."""
+        """True if another turn should follow soon: entries are to be applied, or a snapshot is
+        being written.
+        """
         return self._own_snapshots.is_writing or bool(self.applier.ready)
 
     def describe(self, nodes: Iterable[NodeId]) -> list[VoterProgress]:
@@ -115,12 +155,20 @@ class Voter:
                 progress.append(VoterProgress(node_id, -1, NO_TIMESTAMP, NO_TIMESTAMP))
             else:
                 index, heard_s = self.raft.match_index(node_id), self.raft.last_heard_s.get(node_id)
-                end_offset = self.journal.bounds(index)[1] if index >= self.journal.first_index else -1
-                heard_ms = NO_TIMESTAMP if heard_s is None else now_ms - int((now_s - heard_s) * 1000)
-                progress.append(VoterProgress(node_id, end_offset, heard_ms, self._caught_up_ms.get(node_id, NO_TIMESTAMP)))
+                end_offset = (
+                    self.journal.bounds(index)[1] if index >= self.journal.first_index else -1
+                )
+                heard_ms = (
+                    NO_TIMESTAMP if heard_s is None else now_ms - int((now_s - heard_s) * 1000)
+                )
+                progress.append(
+                    VoterProgress(
+                        node_id, end_offset, heard_ms, self._caught_up_ms.get(node_id, NO_TIMESTAMP)
+                    )
+                )
         return progress
 
-    # --- connections and messages -------------------------------------------------------------------------------------
+    # --- connections and messages -----------------------------------------------------------------
 
     def connected(self, peer: NodeId, *, hasten_s: float | None, version: int = VERSION) -> None:
         """A connection was opened. `version` is that of its messages.
@@ -136,7 +184,10 @@ class Voter:
             self.raft.hasten_election(delay_s=hasten_s)
 
     def disconnected(self, peer: NodeId, *, hasten_s: float | None) -> None:
-        """A connection was closed. If it was the leader's, an election starts within `hasten_s` (None: at the normal time)."""
+        """A connection was closed.
+
+        If it was the leader's, an election starts within `hasten_s` (None: at the normal time).
+        """
         self._transfers.forget(peer)
         was_leader = self.raft.leader_id == peer
         self.engine.disconnect(peer)
@@ -165,23 +216,31 @@ class Voter:
                 if self.raft.match_index(peer) == self.journal.last_index:
                     self._caught_up_ms[peer] = self._wall_ms()
 
-    # --- the leader's owner -------------------------------------------------------------------------------------------
+    # --- the leader's owner -----------------------------------------------------------------------
 
     def propose(self, records: Sequence[bytes], *, epoch: ControllerEpoch, answer: Answer) -> None:
-        """Propose records in the next turn. `answer` gets their end offset when they are applied on this node, or an error.
+        """Propose records in the next turn.
+
+        `answer` gets their end offset when they are applied on this node, or an error.
 
         Raises NotController, RecordListTooLarge.
         """
         assert records, "a proposal has at least one record"
         if not self.raft.is_leader or epoch != self.raft.term:
-            raise NotController(f"node {self.raft.node_id} is not the active controller of epoch {epoch}")
+            raise NotController(
+                f"node {self.raft.node_id} is not the active controller of epoch {epoch}"
+            )
         command = propose_command(records, epoch=epoch, now_ms=self._wall_ms())
         if len(command) > ENTRY_BYTES_MAX or len(records) > RECORDS_PER_PROPOSAL_MAX:
-            raise RecordListTooLarge(f"{len(records)} records of {len(command)} bytes are too many for one batch")
+            raise RecordListTooLarge(
+                f"{len(records)} records of {len(command)} bytes are too many for one batch"
+            )
         self.engine.propose(command, self.applier.expect(epoch, answer))
 
     def change_voters(self, decide: Callable[[VoterChanges], VoterSet], *, answer: Answer) -> None:
-        """Propose the voters that `decide` returns. `answer` is called when they are committed, or with an error.
+        """Propose the voters that `decide` returns.
+
+        `answer` is called when they are committed, or with an error.
 
         Raises NotController, and what `decide` raises.
         """
@@ -200,17 +259,23 @@ class Voter:
             self._has_open_change = False
             answer(result)
 
-        self.engine.propose(voters_command(voters, epoch=epoch, now_ms=self._wall_ms()), self.applier.expect(epoch, answered))
+        self.engine.propose(
+            voters_command(voters, epoch=epoch, now_ms=self._wall_ms()),
+            self.applier.expect(epoch, answered),
+        )
 
     def resign(self, epoch: ControllerEpoch) -> None:
         """Give up leadership if this voter leads in `epoch`."""
         if self.raft.is_leader and self.raft.term == epoch:
             self.raft.step_down()
 
-    # --- the turn -----------------------------------------------------------------------------------------------------
+    # --- the turn ---------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Let the engine decide, write to disk, send messages, then apply entries. This order must not change."""
+        """Let the engine decide, write to disk, send messages, then apply entries.
+
+        This order must not change.
+        """
         self._leave_if_removed()
         self._outdated.tell_changes()
         self.members.tell_changes()
@@ -233,12 +298,18 @@ class Voter:
         self._own_snapshots.write_some(in_use=self._transfers.in_use)
 
     def _leave_if_removed(self) -> None:
-        """Resign one heartbeat after the removal of this leader was committed. Until then, answers to its last requests can be sent."""
+        """Resign one heartbeat after the removal of this leader was committed.
+
+        Until then, answers to its last requests can be sent.
+        """
         if not self.raft.has_left:
             self._left_s = None
         elif self._left_s is None:
             self._left_s = self.raft.now_s()
-        elif self.raft.now_s() - self._left_s >= self.raft.timing.heartbeat_s and not self.applier.ready:
+        elif (
+            self.raft.now_s() - self._left_s >= self.raft.timing.heartbeat_s
+            and not self.applier.ready
+        ):
             self.raft.step_down()
             _log.info("this node is no voter any more, and gives up leadership")
 

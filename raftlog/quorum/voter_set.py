@@ -1,10 +1,12 @@
 """The voters of the quorum, and how the metadata log says who they are.
 
-With `kraft.version` 0 the voters are those of `controller.quorum.voters`. With version 1 they are in the log, as Kafka's control records
-KRaftVersion and Voters. A voter set is in force on a node as soon as its entry is in the node's log, committed or not. If the entry is
-truncated, the set before it is in force again.
+With `kraft.version` 0 the voters are those of `controller.quorum.voters`. With version 1 they are
+in the log, as Kafka's control records KRaftVersion and Voters. A voter set is in force on a node as
+soon as its entry is in the node's log, committed or not. If the entry is truncated, the set before
+it is in force again.
 
-Two sets in a row differ by one voter, so each majority of one shares a voter with each majority of the other. Source: KIP-853.
+Two sets in a row differ by one voter, so each majority of one shares a voter with each majority of
+the other. Source: KIP-853.
 """
 
 from __future__ import annotations
@@ -43,7 +45,10 @@ class KraftVersions(Struct, frozen=True):
 
 
 class Member(Struct, frozen=True):
-    """One voter, or a node that may become one. `directory_id` is that of its meta.properties, the zero UUID with `kraft.version` 0."""
+    """One voter, or a node that may become one.
+
+    `directory_id` is that of its meta.properties, the zero UUID with `kraft.version` 0.
+    """
 
     node_id: Int32
     directory_id: Uuid
@@ -86,10 +91,15 @@ class VoterSet(Struct, frozen=True):
     def with_member(self, member: Member) -> VoterSet:
         """Return the set with this voter, added or changed."""
         others = (other for other in self.members if other.node_id != member.node_id)
-        return VoterSet(tuple(sorted((*others, member), key=lambda each: each.node_id)), self.kraft_version)
+        return VoterSet(
+            tuple(sorted((*others, member), key=lambda each: each.node_id)), self.kraft_version
+        )
 
     def without(self, node_id: NodeId) -> VoterSet:
-        return VoterSet(tuple(member for member in self.members if member.node_id != node_id), self.kraft_version)
+        return VoterSet(
+            tuple(member for member in self.members if member.node_id != node_id),
+            self.kraft_version,
+        )
 
     def is_majority(self, nodes: Iterable[NodeId]) -> bool:
         """True if these nodes are more than half of the voters. Others do not count."""
@@ -121,7 +131,10 @@ class VoterHistory:
 
     @property
     def is_first(self) -> bool:
-        """True if the set in force is that of the settings or of a snapshot. It can't be truncated."""
+        """True if the set in force is that of the settings or of a snapshot.
+
+        It can't be truncated.
+        """
         return len(self._sets) == 1
 
     @property
@@ -131,7 +144,11 @@ class VoterHistory:
 
     def at(self, index: int) -> VoterSet:
         """Return the set that is in force up to the entry `index`."""
-        return next(voters for since, voters in reversed(self._sets) if since <= index or since == self._sets[0][0])
+        return next(
+            voters
+            for since, voters in reversed(self._sets)
+            if since <= index or since == self._sets[0][0]
+        )
 
     def add(self, index: int, voters: VoterSet) -> None:
         self._sets.append((index, voters))
@@ -156,19 +173,31 @@ class VoterHistory:
 
 def voters_of_settings(voters: Iterable[Voter], listener: str) -> VoterSet:
     """Return the voters of `controller.quorum.voters`."""
-    members = (Member(voter.node_id, NO_UUID, (Address(listener, voter.host, voter.port),)) for voter in voters)
+    members = (
+        Member(voter.node_id, NO_UUID, (Address(listener, voter.host, voter.port),))
+        for voter in voters
+    )
     return VoterSet(tuple(sorted(members, key=lambda member: member.node_id)))
 
 
 def member_of_settings(settings: Settings, directory_id: uuid.UUID) -> Member:
     """Return a controller as it describes itself. Raises ConfigError."""
-    listed = voters_of_settings(settings.voters, settings.controller_listener_names[0]).get(settings.node_id)
-    return Member(settings.node_id, directory_id, listed.addresses if listed else (Address(*settings.controller_endpoint),))
+    listed = voters_of_settings(settings.voters, settings.controller_listener_names[0]).get(
+        settings.node_id
+    )
+    return Member(
+        settings.node_id,
+        directory_id,
+        listed.addresses if listed else (Address(*settings.controller_endpoint),),
+    )
 
 
 def addresses_of_settings(settings: Settings) -> list[Address]:
     """Return all addresses of controllers in the settings."""
-    places = [*((voter.host, voter.port) for voter in settings.voters), *settings.controller_bootstrap_addresses]
+    places = [
+        *((voter.host, voter.port) for voter in settings.voters),
+        *settings.controller_bootstrap_addresses,
+    ]
     return [Address(settings.controller_listener_names[0], *place) for place in places]
 
 
@@ -194,8 +223,13 @@ def decode_members(content: bytes) -> tuple[Member, ...]:
 
 
 def voters_in(batch: Buffer) -> VoterSet | None:
-    """Return the voters in a control batch, None if it is about something else. Raises CorruptMessage."""
-    return voters_of((control_type_of(record), record.value or b"") for record in decode_batch(batch))
+    """Return the voters in a control batch, None if it is about something else.
+
+    Raises CorruptMessage.
+    """
+    return voters_of(
+        (control_type_of(record), record.value or b"") for record in decode_batch(batch)
+    )
 
 
 def voters_of(records: Iterable[tuple[int, bytes]]) -> VoterSet | None:

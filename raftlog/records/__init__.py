@@ -1,4 +1,6 @@
-"""Reading and sending records, for `Admin`, the commands and the console. Nothing here prints: problems go to callbacks.
+"""Reading and sending records, for `Admin`, the commands and the console.
+
+Nothing here prints: problems go to callbacks.
 
 admin.py        start here: `Admin.produce` and `Admin.consume`          record.py       their public `Record`
 
@@ -30,5 +32,6 @@ registry_access.py    finds a schema registry                            registr
 conversion.py         converts whole records                             round_trip_checks.py  finds what a copy would change
 codec.py              the one codec for Avro, Protobuf and JSON Schema   formats/        each format
 
-The codec's rule: a valid record that is decoded and encoded again is the same value of the same type. Any other record is refused with the reason.
+The codec's rule: a valid record that is decoded and encoded again is the same value of the same
+type. Any other record is refused with the reason.
 """

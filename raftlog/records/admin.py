@@ -52,7 +52,8 @@ PROGRESS_EVERY_S: Final = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class Produced:
-    """What `produce` has written: the number of records, and by partition the offset after the last one.
+    """What `produce` has written: the number of records, and by partition the offset after the last
+    one.
 
     `rejected` counts the lines that went to the `rejects` of a RecordFile.
     """
@@ -63,7 +64,10 @@ class Produced:
 
 
 class RecordAdmin(Connected):
-    """Writes and reads records. Writing, and reading in a consumer group, need the package confluent-kafka."""
+    """Writes and reads records.
+
+    Writing, and reading in a consumer group, need the package confluent-kafka.
+    """
 
     _embedded: EmbeddedRegistry | None = None
 
@@ -83,27 +87,39 @@ class RecordAdmin(Connected):
         delivery_timeout_s: float = DELIVERY_TIMEOUT_S_DEFAULT,
         progress: OnProgress | None = None,
     ) -> Produced:
-        """Write records to a topic, and return when all in-sync replicas have them. Bytes or a string are the value of a record without a key.
+        """Write records to a topic, and return when all in-sync replicas have them.
 
-        `records` may be a generator of any length, or a RecordFile. The producer is idempotent, so it writes no record twice and keeps their
-        order in each partition. Keys choose partitions as in other programs that use librdkafka. With `partitioner="java"`, they do so as
-        in Java's clients, kafka-python and aiokafka. The default is `partitioner` of the client properties, if they have it.
-        `rate` limits the records per second. `acks=1` waits only for the leader, and `acks=0` for nothing. Both may lose records, or write
-        them twice.
+        Bytes or a string are the value of a record without a key.
 
-        `registry` is the URL of a schema registry, `local` for the schemas in the cluster itself, or `config` for schema.registry.url of
-        the client properties. With it, values are JSON, and are encoded with the newest schema of the topic. So are keys if they have a
-        schema. `schema` is a .avsc, .json or .proto file, which is registered for the values first.
+        `records` may be a generator of any length, or a RecordFile. The producer is idempotent, so
+        it writes no record twice and keeps their order in each partition. Keys choose partitions as
+        in other programs that use librdkafka. With `partitioner="java"`, they do so as in Java's
+        clients, kafka-python and aiokafka. The default is `partitioner` of the client properties,
+        if they have it. `rate` limits the records per second. `acks=1` waits only for the leader,
+        and `acks=0` for nothing. Both may lose records, or write them twice.
 
-        Raises NotFound if the topic does not exist. At the first failure, it takes no more records, waits for those that are on the way,
-        and raises: the error of the cluster, Unreachable after `delivery_timeout_s`, or whatever `records` has raised. Records that were
-        written by then stay. With a `transactional_id`, all records are one transaction instead, which a failure aborts.
-        With `transaction_size`, a transaction is committed after each so many records.
+        `registry` is the URL of a schema registry, `local` for the schemas in the cluster itself,
+        or `config` for schema.registry.url of the client properties. With it, values are JSON, and
+        are encoded with the newest schema of the topic. So are keys if they have a schema. `schema`
+        is a .avsc, .json or .proto file, which is registered for the values first.
+
+        Raises NotFound if the topic does not exist. At the first failure, it takes no more records,
+        waits for those that are on the way, and raises: the error of the cluster, Unreachable after
+        `delivery_timeout_s`, or whatever `records` has raised. Records that were written by then
+        stay. With a `transactional_id`, all records are one transaction instead, which a failure
+        aborts. With `transaction_size`, a transaction is committed after each so many records.
         """
-        if isinstance(records, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(records, Iterable | RecordFile):
-            raise InvalidArgument(f"records must be a list, another iterable of records or a RecordFile, not {type(records).__name__}")
+        if isinstance(records, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(
+            records, Iterable | RecordFile
+        ):
+            raise InvalidArgument(
+                "records must be a list, another iterable of records or a RecordFile, "
+                f"not {type(records).__name__}"
+            )
         if compression not in COMPRESSIONS:
-            raise InvalidArgument(f"compression must be one of {', '.join(COMPRESSIONS)}, not {compression!r}")
+            raise InvalidArgument(
+                f"compression must be one of {', '.join(COMPRESSIONS)}, not {compression!r}"
+            )
         if schema is not None and registry is None:
             raise InvalidArgument("a schema needs a registry")
         seconds_of(delivery_timeout_s, "delivery_timeout_s", minimum=1, maximum=1_000_000)
@@ -111,8 +127,15 @@ class RecordAdmin(Connected):
             raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
         _check_delivery(acks, rate, transactional_id, transaction_size)
         partitioner = choose_partitioner(partitioner, self._session.properties)
-        if transactional_id is not None and isinstance(records, RecordFile) and records.rejects is not None:
-            raise InvalidArgument("rejects and transactional_id exclude each other: a transaction is sent as a whole, or not at all")
+        if (
+            transactional_id is not None
+            and isinstance(records, RecordFile)
+            and records.rejects is not None
+        ):
+            raise InvalidArgument(
+                "rejects and transactional_id exclude each other: "
+                "a transaction is sent as a whole, or not at all"
+            )
         self._partitions_of([one_name(topic, "topic")], None)
         session = self._brokers.live_session()
         report: OnProgress = progress or (lambda _: None)
@@ -120,16 +143,35 @@ class RecordAdmin(Connected):
         def warn(line: str) -> None:
             report(Progress(line))
 
-        with reading(records, warn) if isinstance(records, RecordFile) else nullcontext((_all_outgoing(records), None)) as (given, rejects):
-            first = list(islice(given, 1)) if registry is not None and isinstance(records, RecordFile) else []  # It may name its topic.
+        with (
+            reading(records, warn)
+            if isinstance(records, RecordFile)
+            else nullcontext((_all_outgoing(records), None)) as (given, rejects)
+        ):
+            # It may name its topic.
+            first = (
+                list(islice(given, 1))
+                if registry is not None and isinstance(records, RecordFile)
+                else []
+            )
             source = _Source(chain(first, given))
             outgoing: Iterable[lines.Record] = source
             with as_client_errors():
                 if registry is not None:
-                    path, refuse = None if schema is None else Path(schema), None if rejects is None else rejects.add
+                    path, refuse = (
+                        None if schema is None else Path(schema),
+                        None if rejects is None else rejects.add,
+                    )
                     original = first[0].source if first else ""
                     outgoing = self._open_registry(registry).encode(
-                        source, topic, path, refuse, argument="schema=", original=original, note=warn, warn=warn
+                        source,
+                        topic,
+                        path,
+                        refuse,
+                        argument="schema=",
+                        original=original,
+                        note=warn,
+                        warn=warn,
                     )
                 producer = open_producer(
                     session,
@@ -140,16 +182,30 @@ class RecordAdmin(Connected):
                     partitioner=partitioner,
                     warn=Events().warn,
                 )
-            has_topic(producer, topic, timeout_s=session.timeout_s)  # It makes the producer ready half a second sooner.
+            # It makes the producer ready half a second sooner.
+            has_topic(producer, topic, timeout_s=session.timeout_s)
             if isinstance(records, Placement):  # The rows of a table arrive in this form.
                 outgoing = records.placed(outgoing, session, producer, topic)
             if transactional_id is None:
-                sender = Sender(session, producer, topic, acks=str(acks), rejects=rejects, warn=warn)
+                sender = Sender(
+                    session, producer, topic, acks=str(acks), rejects=rejects, warn=warn
+                )
             else:
-                sender = TransactionalSender(session, producer, topic, size=transaction_size, timeout_s=delivery_timeout_s, warn=warn)
+                sender = TransactionalSender(
+                    session,
+                    producer,
+                    topic,
+                    size=transaction_size,
+                    timeout_s=delivery_timeout_s,
+                    warn=warn,
+                )
             source.send_with(sender, outgoing, report, rate=rate, has_rejects=rejects is not None)
         end_offsets = {} if acks == 0 else dict(sorted(sender.end_offsets.items()))
-        return Produced(count=sender.acknowledged, end_offsets=end_offsets, rejected=0 if rejects is None else rejects.count)
+        return Produced(
+            count=sender.acknowledged,
+            end_offsets=end_offsets,
+            rejected=0 if rejects is None else rejects.count,
+        )
 
     def consume(
         self,
@@ -171,35 +227,57 @@ class RecordAdmin(Connected):
         read_committed: bool = False,
         registry: str | None = None,
     ) -> Generator[Record, None, None]:
-        """Return an iterator over the records of topics, in the order of each partition. A pattern such as `"log*"` stands for its topics.
+        """Return an iterator over the records of topics, in the order of each partition.
 
-        It starts at the first record, at the time `since`, or at `offset` in each partition; -5 means the last five records. An offset
-        outside a partition means its start or its end. It ends where the partitions ended when this method was called, before the time
-        `until`, or after `count` records. With `follow` it waits for new records instead, also while the cluster can't be reached.
-        `tail` selects the newest records of all partitions together, sorted by time.
+        A pattern such as `"log*"` stands for its topics.
 
-        `key`, the regular expression `grep` for the value, and conditions for fields of JSON values such as `where="amount>400"` select
-        records. `count` and `tail` count only the selected ones.
+        It starts at the first record, at the time `since`, or at `offset` in each partition; -5
+        means the last five records. An offset outside a partition means its start or its end. It
+        ends where the partitions ended when this method was called, before the time `until`, or
+        after `count` records. With `follow` it waits for new records instead, also while the
+        cluster can't be reached. `tail` selects the newest records of all partitions together,
+        sorted by time.
 
-        With `group`, it joins this consumer group, starts at its offsets or else at the first record, and ends when it has caught up.
-        A record is committed only after the caller has asked for the next one, so the record at which a loop fails or breaks is delivered
-        again. Records that the filters leave out are committed, too. With `share_group`, records get the answer `acknowledge` in the same
-        way, and the iterator ends when none has come for `timeout_s`, or for 15 s at first. After a crash, more records may come again.
-        A release uses up one of a record's deliveries. Without `follow`, it then ends after one fetch, which may not have all records. It raises
-        ClientError if the loop is so slow that the locks of a fetch run out. A RuntimeWarning reports an acknowledgement that fails otherwise,
-        and a group whose offset is no longer in its partition.
+        `key`, the regular expression `grep` for the value, and conditions for fields of JSON values
+        such as `where="amount>400"` select records. `count` and `tail` count only the selected
+        ones.
 
-        The memory that it needs does not grow with the topic. To free its connections and leave its group before the end, call its `close`.
-        `read_committed` leaves out the records of open and aborted transactions. With a `registry` (see `produce`), keys and values that
-        have a schema are converted to JSON.
+        With `group`, it joins this consumer group, starts at its offsets or else at the first
+        record, and ends when it has caught up. A record is committed only after the caller has
+        asked for the next one, so the record at which a loop fails or breaks is delivered again.
+        Records that the filters leave out are committed, too. With `share_group`, records get the
+        answer `acknowledge` in the same way, and the iterator ends when none has come for
+        `timeout_s`, or for 15 s at first. After a crash, more records may come again. A release
+        uses up one of a record's deliveries. Without `follow`, it then ends after one fetch, which
+        may not have all records. It raises ClientError if the loop is so slow that the locks of a
+        fetch run out. A RuntimeWarning reports an acknowledgement that fails otherwise, and a group
+        whose offset is no longer in its partition.
 
-        Raises NotFound at once. The iterator raises ClientError if records can't be decoded, and Unreachable if none arrives for 30 s before
-        the end. Without a group, it also raises ClientError if records are deleted before it has read them, or their topic is
-        created again. A compressed batch may have 100 MB when it is unpacked; a larger one raises ClientError.
+        The memory that it needs does not grow with the topic. To free its connections and leave its
+        group before the end, call its `close`. `read_committed` leaves out the records of open and
+        aborted transactions. With a `registry` (see `produce`), keys and values that have a schema
+        are converted to JSON.
+
+        Raises NotFound at once. The iterator raises ClientError if records can't be decoded, and
+        Unreachable if none arrives for 30 s before the end. Without a group, it also raises
+        ClientError if records are deleted before it has read them, or their topic is created again.
+        A compressed batch may have 100 MB when it is unpacked; a larger one raises ClientError.
         """
-        places = {"partitions": partitions, "offset": offset, "since": since, "until": until, "tail": tail}
+        places = {
+            "partitions": partitions,
+            "offset": offset,
+            "since": since,
+            "until": until,
+            "tail": tail,
+        }
         conditions = names_of(where, "condition")
-        choices = {"key": key, "grep": grep, "where": conditions or None, "read_committed": read_committed or None, "group": group}
+        choices = {
+            "key": key,
+            "grep": grep,
+            "where": conditions or None,
+            "read_committed": read_committed or None,
+            "group": group,
+        }
         _exclude("offset", offset, since=since, tail=tail)
         _exclude("tail", tail, since=since, count=count)
         _exclude("until", until, follow=follow or None)
@@ -207,12 +285,21 @@ class RecordAdmin(Connected):
         _exclude("share_group", share_group, **places, **choices)
         if any(name is not None and not one_name(name, "group") for name in (group, share_group)):
             raise InvalidArgument("the name of the group must not be empty")
-        if acknowledge not in (ACCEPT, RELEASE, REJECT) or (acknowledge != ACCEPT and share_group is None):
-            raise InvalidArgument(f"acknowledge needs share_group, and must be accept, release or reject, not {acknowledge!r}")
+        if acknowledge not in (ACCEPT, RELEASE, REJECT) or (
+            acknowledge != ACCEPT and share_group is None
+        ):
+            raise InvalidArgument(
+                "acknowledge needs share_group, and must be accept, release or reject, "
+                f"not {acknowledge!r}"
+            )
         if not (isinstance(key, str | bytes | None) and isinstance(grep, str | None)):
             raise InvalidArgument("key must be a string or bytes, and grep must be a string")
         first = 0 if offset is None else whole_number(offset, "offset", minimum=-(2**63))
-        start = OffsetChoice(to_offset=first) if since is None else OffsetChoice(time_ms=timestamp_of(since, "since"))
+        start = (
+            OffsetChoice(to_offset=first)
+            if since is None
+            else OffsetChoice(time_ms=timestamp_of(since, "since"))
+        )
         until_ms = None if until is None else timestamp_of(until, "until")
         last = max(0, -first) if tail is None else whole_number(tail, "tail", minimum=1)
         selection = Selection(
@@ -227,11 +314,23 @@ class RecordAdmin(Connected):
         session = self._brokers.live_session()
         warn_for_reader(session.properties, Events().warn)
         with as_client_errors():
-            decode: Decode = self._open_registry(registry).decoder(topics) if registry is not None else _without_schema if conditions else None
-        if decode is not None and registry is not None and (key is not None or grep is not None or conditions):
+            decode: Decode = (
+                self._open_registry(registry).decoder(topics)
+                if registry is not None
+                else _without_schema
+                if conditions
+                else None
+            )
+        if (
+            decode is not None
+            and registry is not None
+            and (key is not None or grep is not None or conditions)
+        ):
             decode = _strict(decode)
         if share_group is not None:
-            return closed_at_exit(_read_shared(session, topics, share_group, selection, acknowledge, decode))
+            return closed_at_exit(
+                _read_shared(session, topics, share_group, selection, acknowledge, decode)
+            )
         is_alone = group is None
         wanted = find_range(
             self._brokers,
@@ -243,7 +342,18 @@ class RecordAdmin(Connected):
             ends_now=is_alone and not follow,
         )
         isolation = READ_COMMITTED if read_committed else READ_UNCOMMITTED
-        return closed_at_exit(_read(session, topics, wanted, selection, isolation, decode, group=group, is_tail=tail is not None))
+        return closed_at_exit(
+            _read(
+                session,
+                topics,
+                wanted,
+                selection,
+                isolation,
+                decode,
+                group=group,
+                is_tail=tail is not None,
+            )
+        )
 
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
@@ -252,10 +362,19 @@ class RecordAdmin(Connected):
             embedded.close()
         super().close()
 
-    def _partitions_of(self, topics: Sequence[str], numbers: int | Iterable[int] | None) -> list[TopicPartition]:
+    def _partitions_of(
+        self, topics: Sequence[str], numbers: int | Iterable[int] | None
+    ) -> list[TopicPartition]:
         given = numbers if isinstance(numbers, Iterable) else [numbers]
-        chosen = None if numbers is None else tuple(whole_number(number, "a partition", minimum=0) for number in given)
-        return choose_partitions(self._brokers.retry(lambda: self._brokers.metadata(topics)), [Choice(topic, chosen) for topic in topics])
+        chosen = (
+            None
+            if numbers is None
+            else tuple(whole_number(number, "a partition", minimum=0) for number in given)
+        )
+        return choose_partitions(
+            self._brokers.retry(lambda: self._brokers.metadata(topics)),
+            [Choice(topic, chosen) for topic in topics],
+        )
 
     def _open_registry(self, url: str) -> SchemaRegistry:
         def start(session: Session) -> str:
@@ -272,12 +391,18 @@ def _exclude(name: str, value: object, **others: object) -> None:
             raise InvalidArgument(f"{name} and {other} exclude each other")
 
 
-def _check_delivery(acks: object, rate: object, transactional_id: str | None, transaction_size: int | None) -> None:
+def _check_delivery(
+    acks: object, rate: object, transactional_id: str | None, transaction_size: int | None
+) -> None:
     """Raises InvalidArgument."""
     if repr(acks) not in ("'all'", "1", "0"):
         raise InvalidArgument(f'acks must be "all", 1 or 0, not {acks!r}')
-    if rate is not None and (isinstance(rate, bool) or not isinstance(rate, int | float) or not 0.001 <= rate <= 1e12):
-        raise InvalidArgument(f"rate must be a number of records per second from 0.001 to 1e12, not {rate!r}")
+    if rate is not None and (
+        isinstance(rate, bool) or not isinstance(rate, int | float) or not 0.001 <= rate <= 1e12
+    ):
+        raise InvalidArgument(
+            f"rate must be a number of records per second from 0.001 to 1e12, not {rate!r}"
+        )
     if transaction_size is not None:
         whole_number(transaction_size, "transaction_size", minimum=1)
     if transactional_id is None:
@@ -290,7 +415,11 @@ def _check_delivery(acks: object, rate: object, transactional_id: str | None, tr
 
 
 class _Source:
-    """The caller's records. It keeps the exception that ends them, so that the sender can finish first and the caller gets it unchanged."""
+    """The caller's records.
+
+    It keeps the exception that ends them, so that the sender can finish first and the caller gets
+    it unchanged.
+    """
 
     def __init__(self, records: Iterable[lines.Record]) -> None:
         self._records = records
@@ -303,8 +432,19 @@ class _Source:
             self._raised = error
             raise ClientError(str(error)) from None
 
-    def send_with(self, sender: Sender, records: Iterable[lines.Record], report: OnProgress, *, rate: float | None, has_rejects: bool) -> None:
-        """Send `records`, which are made from this source, until the first failure. Then raise it. A rejected record is no failure."""
+    def send_with(
+        self,
+        sender: Sender,
+        records: Iterable[lines.Record],
+        report: OnProgress,
+        *,
+        rate: float | None,
+        has_rejects: bool,
+    ) -> None:
+        """Send `records`, which are made from this source, until the first failure.
+
+        Then raise it. A rejected record is no failure.
+        """
         reported_s = time.monotonic()
 
         def refresh() -> None:
@@ -323,9 +463,12 @@ class _Source:
                 if sender.first_error is not None and failure() is not None:
                     raise ClientError("a record was refused")
 
-        sender.interrupts = Interrupts(is_library=True)  # A KeyboardInterrupt inside librdkafka's callbacks would become a SystemError.
+        # A KeyboardInterrupt inside librdkafka's callbacks would become a SystemError.
+        sender.interrupts = Interrupts(is_library=True)
         with sender.interrupts:
-            problem = sender.send_all(until_refused(), rate=rate, poll_every=POLL_EVERY, refresh=refresh)
+            problem = sender.send_all(
+                until_refused(), rate=rate, poll_every=POLL_EVERY, refresh=refresh
+            )
         if isinstance(problem, Interrupted):
             raise KeyboardInterrupt
         outcome = sender.counts if sender.committed is None else sender.outcome
@@ -350,20 +493,38 @@ def _outgoing(record: object, number: int) -> lines.Record:
     if isinstance(record, (bytes, bytearray, memoryview, str)):
         record = Record(record)
     if not isinstance(record, Record):
-        raise InvalidArgument(f"record {number} must be a Record, bytes or a string, not {type(record).__name__}")
+        raise InvalidArgument(
+            f"record {number} must be a Record, bytes or a string, not {type(record).__name__}"
+        )
     if record.timestamp_ms is not None and record.timestamp_ms <= lines.NOW:
-        raise InvalidArgument(f"record {number}: librdkafka can't send the timestamp {record.timestamp_ms}")
+        raise InvalidArgument(
+            f"record {number}: librdkafka can't send the timestamp {record.timestamp_ms}"
+        )
     if any("\0" in name for name, _ in record.headers):
-        raise InvalidArgument(f"record {number}: librdkafka can't send a header with a zero byte in its name")
+        raise InvalidArgument(
+            f"record {number}: librdkafka can't send a header with a zero byte in its name"
+        )
     partition = lines.ANY_PARTITION if record.partition is None else record.partition
-    return lines.Record(record.key, record.value, list(record.headers), partition, record.timestamp_ms or lines.NOW)
+    return lines.Record(
+        record.key, record.value, list(record.headers), partition, record.timestamp_ms or lines.NOW
+    )
 
 
 def _read(
-    session: Session, topics: Sequence[str], wanted: Range, selection: Selection, isolation: str, decode: Decode, *, group: str | None, is_tail: bool
+    session: Session,
+    topics: Sequence[str],
+    wanted: Range,
+    selection: Selection,
+    isolation: str,
+    decode: Decode,
+    *,
+    group: str | None,
+    is_tail: bool,
 ) -> Generator[Record, None, None]:
     with as_client_errors():
-        reader = Reader(session, topics, events=Events(), group=group, isolation=isolation, decode=decode)
+        reader = Reader(
+            session, topics, events=Events(), group=group, isolation=isolation, decode=decode
+        )
     with closing(reader):
         if group is not None:
             yield from _read_as_member(reader, group, selection)
@@ -375,7 +536,10 @@ def _read(
 
 
 def _read_as_member(reader: Reader, group: str, selection: Selection) -> Iterator[Record]:
-    """Take one record at a time. A slow caller would be removed from the group before the end of a batch, and would never commit."""
+    """Take one record at a time.
+
+    A slow caller would be removed from the group before the end of a batch, and would never commit.
+    """
     from confluent_kafka import KafkaException
 
     try:
@@ -386,12 +550,24 @@ def _read_as_member(reader: Reader, group: str, selection: Selection) -> Iterato
 
 
 def _read_shared(
-    session: Session, topics: Sequence[str], group: str, selection: Selection, answer: str, decode: Decode
+    session: Session,
+    topics: Sequence[str],
+    group: str,
+    selection: Selection,
+    answer: str,
+    decode: Decode,
 ) -> Generator[Record, None, None]:
     with as_client_errors():
         reader = ShareReader(session, topics, group, events=Events(), decode=decode)
     with closing(reader):
-        yield from _decoded(reader.records(answer=answer, count=selection.count, follow=selection.follow, may_repeat=selection.follow))
+        yield from _decoded(
+            reader.records(
+                answer=answer,
+                count=selection.count,
+                follow=selection.follow,
+                may_repeat=selection.follow,
+            )
+        )
 
 
 def _decoded(records: Generator[lines.Consumed]) -> Iterator[Record]:
@@ -403,20 +579,32 @@ def _decoded(records: Generator[lines.Consumed]) -> Iterator[Record]:
 def _checked(found: lines.Consumed) -> lines.Consumed:
     """Raise ClientError for a record that its schema could not decode."""
     if found.key_problem or found.value_problem or found.plain:
-        problem = found.key_problem or found.value_problem or f"the {found.plain[0]} was not written with a schema registry"
+        problem = (
+            found.key_problem
+            or found.value_problem
+            or f"the {found.plain[0]} was not written with a schema registry"
+        )
         raise ClientError(f"{found.topic}-{found.partition}, offset {found.offset}: {problem}")
     return found
 
 
 def _strict(decode: Callable[[lines.Consumed], lines.Consumed]) -> Decode:
-    """Check records before a filter. It would otherwise leave out those that can't be decoded, and a group would commit them."""
+    """Check records before a filter.
+
+    It would otherwise leave out those that can't be decoded, and a group would commit them.
+    """
     return lambda record: _checked(decode(record))
 
 
 def _without_schema(record: lines.Consumed) -> lines.Consumed:
-    """Raise ClientError for a value that begins with the id of a schema: no condition would ever match it."""
+    """Raise ClientError for a value that begins with the id of a schema: no condition would ever
+    match it.
+    """
     if record.value is not None and len(record.value) > 5 and record.value[0] == 0:
-        raise ClientError(f"{record.topic}-{record.partition}, offset {record.offset}: the value seems to have a schema, so where needs registry")
+        raise ClientError(
+            f"{record.topic}-{record.partition}, offset {record.offset}: "
+            "the value seems to have a schema, so where needs registry"
+        )
     return record
 
 

@@ -1,4 +1,7 @@
-"""Says why records are not delivered. librdkafka only knows that the time is up, or that a broker refused a record."""
+"""Says why records are not delivered.
+
+librdkafka only knows that the time is up, or that a broker refused a record.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> str:
     """Return the error of a record, with its cause and what to do if that can be found out."""
     from confluent_kafka import KafkaError
 
-    if error.code() in (KafkaError.TOPIC_AUTHORIZATION_FAILED, KafkaError.CLUSTER_AUTHORIZATION_FAILED):
+    if error.code() in (
+        KafkaError.TOPIC_AUTHORIZATION_FAILED,
+        KafkaError.CLUSTER_AUTHORIZATION_FAILED,
+    ):
         allow = shell_command("raftlog", "acls", "allow", "USER", "write", "--topic", topic)
         return f"{error.str()}: an administrator can change that with: {allow}"
     if error.code() == KafkaError.INVALID_RECORD:
@@ -32,16 +38,25 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> str:
     cause = None
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         if error.code() == KafkaError._UNKNOWN_PARTITION:
-            return f"no such partition in {topic!r}: it has 0 to {len(brokers.metadata([topic]).topics[0].partitions) - 1}"
+            return (
+                f"no such partition in {topic!r}: "
+                f"it has 0 to {len(brokers.metadata([topic]).topics[0].partitions) - 1}"
+            )
         elif error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
-            return f"the record is larger than {SIZE_MAX}={_config(brokers, topic, SIZE_MAX)} of topic {topic}"
+            return (
+                f"the record is larger than {SIZE_MAX}={_config(brokers, topic, SIZE_MAX)} "
+                f"of topic {topic}"
+            )
         elif is_timeout(error):
             cause = why_silent(brokers, topic)
     return error.str() if cause is None else f"{error.str()}: {cause}"
 
 
 def why_key_needed(session: Session, topic: str) -> str | None:
-    """Return why the topic refuses records without a key. None if it takes them, or if that can't be found out."""
+    """Return why the topic refuses records without a key.
+
+    None if it takes them, or if that can't be found out.
+    """
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         if "compact" in _config(brokers, topic, COMPACTED):
             return f"topic {topic} is compacted, so {NEEDS_KEY}"
@@ -49,14 +64,20 @@ def why_key_needed(session: Session, topic: str) -> str | None:
 
 
 def may_be_compacted(session: Session, topic: str) -> bool:
-    """Return False only if the cluster says that the topic is not compacted. The user may lack the right to ask."""
+    """Return False only if the cluster says that the topic is not compacted.
+
+    The user may lack the right to ask.
+    """
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         return _config(brokers, topic, COMPACTED) != "delete"
     return True
 
 
 def error_of_kind(error: KafkaError, text: str) -> ClientError:
-    """Return the error of this library for one of librdkafka, with another text. librdkafka's own codes are negative."""
+    """Return the error of this library for one of librdkafka, with another text.
+
+    librdkafka's own codes are negative.
+    """
     from confluent_kafka import KafkaError
 
     if is_timeout(error):
@@ -88,7 +109,10 @@ def why_no_answer(session: Session, topic: str) -> str | None:
 
 
 def why_silent(brokers: Brokers, topic: str) -> str | None:
-    """Return why a topic can't be written or read at the moment, None if nothing is found. Raises ClientError."""
+    """Return why a topic can't be written or read at the moment, None if nothing is found.
+
+    Raises ClientError.
+    """
     metadata = brokers.metadata([topic])
     for broker in metadata.brokers:
         try:
@@ -102,15 +126,32 @@ def why_silent(brokers: Brokers, topic: str) -> str | None:
             replicas = ", ".join(map(str, partition.replica_nodes))
             return f"{name} has no leader, because none of its brokers is available: {replicas}"
         if len(partition.isr_nodes) < replicas_min:
-            return f"{name} has only {len(partition.isr_nodes)} in-sync replicas, and {REPLICAS_MIN} is {replicas_min}"
+            return (
+                f"{name} has only {len(partition.isr_nodes)} in-sync replicas, "
+                f"and {REPLICAS_MIN} is {replicas_min}"
+            )
     return None
 
 
 def why_unread(brokers: Brokers, topic: str) -> str | None:
-    """Return why a topic whose leaders answer may deliver no records, or None. Raises ClientError."""
+    """Return why a topic whose leaders answer may deliver no records, or None.
+
+    Raises ClientError.
+    """
     is_tiered = _config(brokers, topic, "remote.storage.enable") == "true"
-    return f"{topic} is tiered, and the archive may not be answering (see `raftlog doctor`)" if is_tiered else None
+    return (
+        f"{topic} is tiered, and the archive may not be answering (see `raftlog doctor`)"
+        if is_tiered
+        else None
+    )
 
 
 def _config(brokers: Brokers, topic: str, name: str) -> str:
-    return next((str(config.value) for config in describe_configs(brokers, Resource(TOPIC, topic), [name]) if config.name == name), "")
+    return next(
+        (
+            str(config.value)
+            for config in describe_configs(brokers, Resource(TOPIC, topic), [name])
+            if config.name == name
+        ),
+        "",
+    )

@@ -20,9 +20,12 @@ TIMESTAMP_MS_MAX: Final = 2**63 - 1
 
 @dataclass(frozen=True, init=False)
 class Record:
-    """One record of a topic. A value of None is a tombstone: it deletes its key from a compacted topic.
+    """One record of a topic.
 
-    `topic` and `offset` say where a record was read. They are None in a record that a program has created.
+    A value of None is a tombstone: it deletes its key from a compacted topic.
+
+    `topic` and `offset` say where a record was read. They are None in a record that a program has
+    created.
     """
 
     value: bytes | None
@@ -44,9 +47,12 @@ class Record:
         partition: int | None = None,
         offset: int | None = None,
     ) -> None:
-        """Strings are encoded as UTF-8. `timestamp_ms` may also be a datetime with a time zone. Raises InvalidArgument.
+        """Strings are encoded as UTF-8.
 
-        Without a timestamp, a record gets the time at which it is sent. Without a partition, its key chooses one.
+        `timestamp_ms` may also be a datetime with a time zone. Raises InvalidArgument.
+
+        Without a timestamp, a record gets the time at which it is sent. Without a partition, its
+        key chooses one.
         """
         if isinstance(timestamp_ms, datetime):
             timestamp_ms = timestamp_of(timestamp_ms, "the timestamp")
@@ -67,7 +73,10 @@ class Record:
 
 
 def record_of(found: Consumed) -> Record:
-    """Return a record that was read. It skips the checks of arguments: whatever a topic has must be readable."""
+    """Return a record that was read.
+
+    It skips the checks of arguments: whatever a topic has must be readable.
+    """
     record = Record.__new__(Record)
     vars(record).update(
         value=found.value,
@@ -87,19 +96,36 @@ def _bytes_of(content: object, what: str) -> bytes | None:
     if isinstance(content, (bytes, bytearray, memoryview)):
         return bytes(content)
     if not isinstance(content, str):
-        raise InvalidArgument(f"the {what} of a record must be bytes, a string or None, not {type(content).__name__}; json.dumps makes a string")
+        raise InvalidArgument(
+            f"the {what} of a record must be bytes, a string or None, "
+            f"not {type(content).__name__}; json.dumps makes a string"
+        )
     try:
         return content.encode()
     except UnicodeEncodeError as error:
-        raise InvalidArgument(f"the {what} of a record can't be encoded as UTF-8: {error.reason}") from None
+        raise InvalidArgument(
+            f"the {what} of a record can't be encoded as UTF-8: {error.reason}"
+        ) from None
 
 
 def _headers_of(given: object) -> tuple[tuple[str, bytes | None], ...]:
     if given == ():
         return ()
-    pairs: list[Any] = list(given.items()) if isinstance(given, Mapping) else list(given) if isinstance(given, Iterable) else [given]
-    if not all(isinstance(pair, (tuple, list)) and len(pair) == 2 and isinstance(pair[0], str) for pair in pairs):
-        raise InvalidArgument("the headers of a record must be a mapping of names to values, or pairs of a name and a value")
+    pairs: list[Any] = (
+        list(given.items())
+        if isinstance(given, Mapping)
+        else list(given)
+        if isinstance(given, Iterable)
+        else [given]
+    )
+    if not all(
+        isinstance(pair, (tuple, list)) and len(pair) == 2 and isinstance(pair[0], str)
+        for pair in pairs
+    ):
+        raise InvalidArgument(
+            "the headers of a record must be a mapping of names to values, "
+            "or pairs of a name and a value"
+        )
     return tuple((name, _bytes_of(value, f"header {name!r}")) for name, value in pairs)
 
 

@@ -23,13 +23,17 @@ OPTIONS: Final = r"(?<![\w'-])--(csv|json-lines|encoding|key-separator|key-field
 
 @dataclass(frozen=True)
 class RecordFile:
-    """A file of records for `produce`, which may be compressed. The fields are the options of `raftlog produce` with the same names.
+    """A file of records for `produce`, which may be compressed.
 
-    `format` is `lines` for one value in each line, `csv` for a table whose rows become JSON objects, or `json-lines` for the output of
-    `raftlog consume --json`. `key_field` is the column or the field of a JSON value that is the key.
+    The fields are the options of `raftlog produce` with the same names.
 
-    `rejects` is a new file for the lines that are refused. With it, `produce` continues after such a line, and counts it in `rejected`.
-    If a broker refuses a batch, as for a record's size or time, its records are sent again at the end, and `progress` gets a warning.
+    `format` is `lines` for one value in each line, `csv` for a table whose rows become JSON
+    objects, or `json-lines` for the output of `raftlog consume --json`. `key_field` is the column
+    or the field of a JSON value that is the key.
+
+    `rejects` is a new file for the lines that are refused. With it, `produce` continues after such
+    a line, and counts it in `rejected`. If a broker refuses a batch, as for a record's size or
+    time, its records are sent again at the end, and `progress` gets a warning.
     """
 
     path: str | os.PathLike[str]
@@ -50,8 +54,13 @@ class RecordFile:
 
 
 @contextmanager
-def reading(file: RecordFile, note: Callable[[str], None]) -> Iterator[tuple[Iterable[text.Record], Rejects | None]]:
-    """Open the file, and return its records and its rejects. `note` gets warnings. Raises ClientError, and so do the records."""
+def reading(
+    file: RecordFile, note: Callable[[str], None]
+) -> Iterator[tuple[Iterable[text.Record], Rejects | None]]:
+    """Open the file, and return its records and its rejects.
+
+    `note` gets warnings. Raises ClientError, and so do the records.
+    """
 
     def warn(line: str) -> None:
         note(_with_fields(line))
@@ -62,7 +71,12 @@ def reading(file: RecordFile, note: Callable[[str], None]) -> Iterator[tuple[Ite
 
     with _naming_fields():
         layout = _layout_of(file)
-    with opened(Path(file.path)) as source, nullcontext() if file.rejects is None else Rejects(Path(file.rejects), warn=warn) as rejects:
+    with (
+        opened(Path(file.path)) as source,
+        nullcontext()
+        if file.rejects is None
+        else Rejects(Path(file.rejects), warn=warn) as rejects,
+    ):
         with _naming_fields():
             lines = lines_from(source, file.encoding)
         yield records(lines, rejects), rejects
@@ -70,7 +84,10 @@ def reading(file: RecordFile, note: Callable[[str], None]) -> Iterator[tuple[Ite
 
 def _layout_of(file: RecordFile) -> Layout:
     """Raises InvalidArgument."""
-    if not (isinstance(file.path, str | os.PathLike) and isinstance(file.rejects, str | os.PathLike | None)):
+    if not (
+        isinstance(file.path, str | os.PathLike)
+        and isinstance(file.rejects, str | os.PathLike | None)
+    ):
         raise InvalidArgument("path and rejects must be paths of files")
     if file.format not in FORMATS:
         raise InvalidArgument(f"format must be one of {', '.join(FORMATS)}, not {file.format!r}")
@@ -81,10 +98,20 @@ def _layout_of(file: RecordFile) -> Layout:
             one_name(getattr(file, name), name)
     if isinstance(file.columns, str) or not isinstance(file.columns, Sequence | None):
         raise InvalidArgument(f"columns must be a list of names, not {file.columns!r}")
-    names = None if file.columns is None else [one_name(name, "name of a column") for name in file.columns]
-    line = None if file.header_line is None else whole_number(file.header_line, "header_line", minimum=1)
+    names = (
+        None
+        if file.columns is None
+        else [one_name(name, "name of a column") for name in file.columns]
+    )
+    line = (
+        None
+        if file.header_line is None
+        else whole_number(file.header_line, "header_line", minimum=1)
+    )
     by_key = isinstance(file.partition, int) and file.partition == text.ANY_PARTITION
-    common = Record(None, key=file.key, headers=file.headers, partition=None if by_key else file.partition)
+    common = Record(
+        None, key=file.key, headers=file.headers, partition=None if by_key else file.partition
+    )
     if any("\0" in name for name, _ in common.headers):
         raise InvalidArgument("librdkafka can't send a header with a zero byte in its name")
     return Layout(
@@ -96,13 +123,19 @@ def _layout_of(file: RecordFile) -> Layout:
         headers=list(common.headers),
         partition=text.ANY_PARTITION if by_key else common.partition,
         tombstones=file.tombstones,
-        table=table_options(file.delimiter, names, line, short_rows=file.short_rows, csv=file.format == CSV),
+        table=table_options(
+            file.delimiter, names, line, short_rows=file.short_rows, csv=file.format == CSV
+        ),
     )
 
 
 def _with_fields(message: str) -> str:
     """Replace the command's options in a message with the fields of RecordFile."""
-    return re.sub(OPTIONS, lambda found: f'format="{found[1]}"' if found[1] in FORMATS else found[1].replace("-", "_"), message)
+    return re.sub(
+        OPTIONS,
+        lambda found: f'format="{found[1]}"' if found[1] in FORMATS else found[1].replace("-", "_"),
+        message,
+    )
 
 
 @contextmanager
@@ -110,4 +143,6 @@ def _naming_fields() -> Iterator[None]:
     try:
         yield
     except ClientError as error:
-        raise (InvalidArgument if isinstance(error, InvalidArgument) else ClientError)(_with_fields(str(error))) from None
+        raise (InvalidArgument if isinstance(error, InvalidArgument) else ClientError)(
+            _with_fields(str(error))
+        ) from None

@@ -1,4 +1,5 @@
-"""The schema registry: Confluent's REST API for Avro, JSON Schema and Protobuf, with its schemas in the topic `_schemas`.
+"""The schema registry: Confluent's REST API for Avro, JSON Schema and Protobuf, with its schemas in
+the topic `_schemas`.
 
 serving.py      starts it                          app.py          HTTP; request.py reads a request, answers.py lists all
 logins.py       checks users                       permissions.py  what a user may do with a subject

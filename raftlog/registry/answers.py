@@ -1,4 +1,7 @@
-"""The REST API of the registry, as Confluent's clients use it. `Answer.answer` lists all requests, with the right that each needs."""
+"""The REST API of the registry, as Confluent's clients use it.
+
+`Answer.answer` lists all requests, with the right that each needs.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,33 @@ import msgspec
 
 from raftlog.registry import errors
 from raftlog.registry.candidate import NewSchema, contract_of
-from raftlog.registry.contexts import ALL_CONTEXTS, DEFAULT_CONTEXT, GLOBAL, closed, context_of, has_prefix, is_valid, qualified, unqualified
+from raftlog.registry.contexts import (
+    ALL_CONTEXTS,
+    DEFAULT_CONTEXT,
+    GLOBAL,
+    closed,
+    context_of,
+    has_prefix,
+    is_valid,
+    qualified,
+    unqualified,
+)
 from raftlog.registry.errors import RegistryError
 from raftlog.registry.formats import KINDS
 from raftlog.registry.permissions import Permissions, Right
 from raftlog.registry.records import CONFIG, MODE, StoredSchema
 from raftlog.registry.registry import SchemaRegistry
 from raftlog.registry.request import RegistryRequest, context_named, number_of, version_of
-from raftlog.registry.settings import IMPORT, LEVEL, MODES, behind_alias, checked_changes, config_of, mode_of, unknown_settings
+from raftlog.registry.settings import (
+    IMPORT,
+    LEVEL,
+    MODES,
+    behind_alias,
+    checked_changes,
+    config_of,
+    mode_of,
+    unknown_settings,
+)
 from raftlog.registry.state import State, referred
 from raftlog.slices import in_slices
 
@@ -33,7 +55,9 @@ _log = logging.getLogger(__name__)
 class Answer:
     """The answer to one request."""
 
-    def __init__(self, registry: SchemaRegistry, request: RegistryRequest, permissions: Permissions) -> None:
+    def __init__(
+        self, registry: SchemaRegistry, request: RegistryRequest, permissions: Permissions
+    ) -> None:
         self._registry = registry
         self._request = request
         self._permissions = permissions
@@ -49,28 +73,48 @@ class Answer:
             case ["POST", "subjects", subject]:
                 return await self._look_up(await self._subject(subject, Right.READ))
             case ["DELETE", "subjects", subject]:
-                return await registry.delete_subject(await self._subject(subject, Right.DELETE), permanent=request.flag("permanent"))
+                return await registry.delete_subject(
+                    await self._subject(subject, Right.DELETE), permanent=request.flag("permanent")
+                )
             case ["GET", "subjects", subject, "metadata"]:
                 return await self._with_metadata(await self._subject(subject, Right.READ))
             case ["GET", "subjects", subject, "versions"]:
                 return self._versions(await self._subject(subject, Right.READ))
             case ["POST", "subjects", subject, "versions"]:
                 return await self._register(await self._subject(subject, Right.READ))
-            case ["GET", "subjects", subject, "versions", version, *part] if part in ([], ["schema"], ["referencedby"]):
-                return await self._version(await self._subject(subject, Right.READ), version_of(version), "".join(part))
+            case ["GET", "subjects", subject, "versions", version, *part] if part in (
+                [],
+                ["schema"],
+                ["referencedby"],
+            ):
+                return await self._version(
+                    await self._subject(subject, Right.READ), version_of(version), "".join(part)
+                )
             case ["DELETE", "subjects", subject, "versions", version]:
                 subject = await self._subject(subject, Right.DELETE)
-                return await registry.delete_version(subject, version_of(version), permanent=request.flag("permanent"))
+                return await registry.delete_version(
+                    subject, version_of(version), permanent=request.flag("permanent")
+                )
             case ["GET", "schemas"]:
                 return await self._schemas()
             case ["GET", "schemas", "types"]:
                 return list(KINDS)
-            case ["GET", "schemas", "ids", schema_id, *part] if part in ([], ["schema"], ["subjects"], ["versions"]):
+            case ["GET", "schemas", "ids", schema_id, *part] if part in (
+                [],
+                ["schema"],
+                ["subjects"],
+                ["versions"],
+            ):
                 return await self._schema(schema_id, "".join(part))
             case ["GET", "schemas", "guids", guid, *part] if part in ([], ["ids"]):
                 return await self._schema_by_guid(guid, "".join(part))
-            case ["POST", "compatibility", "subjects", subject, "versions", *version] if len(version) < 2:
-                return await self._check(await self._subject(subject, Right.READ), version_of(version[0]) if version else None)
+            case ["POST", "compatibility", "subjects", subject, "versions", *version] if (
+                len(version) < 2
+            ):
+                return await self._check(
+                    await self._subject(subject, Right.READ),
+                    version_of(version[0]) if version else None,
+                )
             case ["GET", ("config" | "mode") as kind, *subject] if len(subject) < 2:
                 return await self._settings(kind.upper(), await self._scope(subject, Right.READ))
             case ["PUT", "config", *subject] if len(subject) < 2:
@@ -79,7 +123,9 @@ class Answer:
                 return await self._set_mode(await self._scope(subject, Right.CONFIGURE))
             case ["DELETE", ("config" | "mode") as kind, *subject] if len(subject) < 2:
                 recursive = kind == "mode" and request.flag("recursive")
-                return await registry.delete_settings(kind.upper(), await self._scope(subject, Right.CONFIGURE), recursive=recursive)
+                return await registry.delete_settings(
+                    kind.upper(), await self._scope(subject, Right.CONFIGURE), recursive=recursive
+                )
             case ["GET", "contexts"]:
                 return await self._contexts()
             case ["DELETE", "contexts", context]:
@@ -87,67 +133,108 @@ class Answer:
                 await registry.delete_context(context_named(context))
                 return None
             case ["GET", "v1", "metadata", "id"]:
-                return {"scope": {"path": [], "clusters": {"kafka-cluster": registry.cluster_id, "schema-registry-cluster": "schema-registry"}}}
+                return {
+                    "scope": {
+                        "path": [],
+                        "clusters": {
+                            "kafka-cluster": registry.cluster_id,
+                            "schema-registry-cluster": "schema-registry",
+                        },
+                    }
+                }
             case ["GET", "v1", "metadata", "deployment"]:
                 return {"attributes": []}
             case ["GET", "v1", "metadata", "version"]:
                 return {"version": API_VERSION, "commitId": "raftlog"}
-        is_known = any(part in ("subjects", "schemas", "compatibility", "contexts", "config", "mode") for part in request.path[:1])
+        is_known = any(
+            part in ("subjects", "schemas", "compatibility", "contexts", "config", "mode")
+            for part in request.path[:1]
+        )
         code = errors.NOT_ALLOWED if is_known and request.method != "GET" else errors.NOT_FOUND
         raise RegistryError(code, f"there is no {request.method} /{'/'.join(request.path)}")
 
     async def _subject(self, text: str, right: Right) -> str:
-        """Return the subject that a path means, if the user has a right to it. The state is the newest afterwards."""
+        """Return the subject that a path means, if the user has a right to it.
+
+        The state is the newest afterwards.
+        """
         state = await self._registry.newest()
         subject = behind_alias(state, self._request.subject(text) or "")
         await self._permissions.require(state, right, subject)
         return subject
 
     async def _scope(self, path: Sequence[str], right: Right) -> str | None:
-        """Return the subject or context whose settings a path means, if the user has a right to them."""
+        """Return the subject or context whose settings a path means, if the user has a right to
+        them.
+        """
         scope = self._request.subject(closed("".join(path)))
         await self._permissions.require(await self._registry.newest(), right, scope, is_scope=True)
         return scope
 
     async def _new(self, subject: str) -> NewSchema:
-        """Return the schema in the request. The user must be able to read what it refers to, because its readers may then do so."""
+        """Return the schema in the request.
+
+        The user must be able to read what it refers to, because its readers may then do so.
+        """
         new = await self._request.schema()
-        await self._permissions.require(self._registry.state, Right.READ, *(referred(subject, one)[0] for one in new.references))
+        await self._permissions.require(
+            self._registry.state, Right.READ, *(referred(subject, one)[0] for one in new.references)
+        )
         return new
 
     async def _readable(self, schemas: Iterable[StoredSchema]) -> list[StoredSchema]:
         found = list(schemas)
-        subjects = set(await self._permissions.readable(self._registry.state, {one.subject for one in found}))
+        subjects = set(
+            await self._permissions.readable(self._registry.state, {one.subject for one in found})
+        )
         return [one for one in found if one.subject in subjects]
 
-    # --- Subjects -----------------------------------------------------------------------------------------------------
+    # --- Subjects ---------------------------------------------------------------------------------
 
     async def _with_prefix(self, default: str, *, deleted: bool) -> list[str]:
-        """Return the subjects that the parameter `subjectPrefix` asks for, and that the user may read."""
+        """Return the subjects that the parameter `subjectPrefix` asks for, and that the user may
+        read.
+        """
         state, request = await self._registry.newest(), self._request
         prefix = request.text("subjectPrefix", default if request.context is None else "")
         if not prefix.startswith(ALL_CONTEXTS):
             prefix = request.subject(prefix) or ""
         found = [one for one in state.subjects(deleted=deleted) if has_prefix(one, prefix)]
         if request.flag("aliases"):
-            behind = (behind_alias(state, one) for one in state.with_settings(CONFIG) if one is not None and has_prefix(one, prefix))
-            found = sorted({*found, *(one for one in behind if state.versions(one, deleted=deleted))})
+            behind = (
+                behind_alias(state, one)
+                for one in state.with_settings(CONFIG)
+                if one is not None and has_prefix(one, prefix)
+            )
+            found = sorted(
+                {*found, *(one for one in behind if state.versions(one, deleted=deleted))}
+            )
         return await self._permissions.readable(state, found)
 
     async def _subjects(self) -> list[str]:
         request = self._request
-        found = await self._with_prefix(ALL_CONTEXTS, deleted=request.flag("deleted") or request.flag("deletedOnly"))
-        return request.page([one for one in found if self._registry.state.latest(one) is None] if request.flag("deletedOnly") else found)
+        found = await self._with_prefix(
+            ALL_CONTEXTS, deleted=request.flag("deleted") or request.flag("deletedOnly")
+        )
+        return request.page(
+            [one for one in found if self._registry.state.latest(one) is None]
+            if request.flag("deletedOnly")
+            else found
+        )
 
     async def _contexts(self) -> list[str]:
         state = await self._registry.newest()
         found = await self._permissions.contexts(state)
-        return self._request.page(sorted(one for one in found if one.startswith(self._request.text("contextPrefix"))))
+        return self._request.page(
+            sorted(one for one in found if one.startswith(self._request.text("contextPrefix")))
+        )
 
     def _versions(self, subject: str) -> list[int]:
         request = self._request
         is_negative, is_only = request.flag("deletedAsNegative"), request.flag("deletedOnly")
-        versions = self._registry.state.versions(subject, deleted=is_negative or is_only or request.flag("deleted"))
+        versions = self._registry.state.versions(
+            subject, deleted=is_negative or is_only or request.flag("deleted")
+        )
         if not versions:
             raise errors.subject_not_found(subject)
         if is_negative:
@@ -156,10 +243,17 @@ class Answer:
 
     async def _version(self, subject: str, version: int, part: str) -> Any:
         state, deleted = self._registry.state, self._request.flag("deleted")
-        found = self._registry.version(state, subject, version, deleted=deleted or part == "referencedby")
-        await self._permissions.require(state, Right.READ, found.subject)  # It may be in another context.
+        found = self._registry.version(
+            state, subject, version, deleted=deleted or part == "referencedby"
+        )
+        # It may be in another context.
+        await self._permissions.require(state, Right.READ, found.subject)
         if part == "referencedby":
-            users = await self._readable(one for one in state.users(found.subject, found.version) if deleted or not one.deleted)
+            users = await self._readable(
+                one
+                for one in state.users(found.subject, found.version)
+                if deleted or not one.deleted
+            )
             return self._request.page(sorted({one.id for one in users}))
         shown = await self._shown(found)
         return shown["schema"].encode() if part else shown
@@ -168,7 +262,14 @@ class Answer:
         request = self._request
         wanted = dict(zip(request.texts("key"), request.texts("value"), strict=False))
         versions = self._registry.state.versions(subject, deleted=request.flag("deleted"))
-        found = next((one for one in reversed(versions) if one.metadata and wanted.items() <= contract_of(one).properties.items()), None)
+        found = next(
+            (
+                one
+                for one in reversed(versions)
+                if one.metadata and wanted.items() <= contract_of(one).properties.items()
+            ),
+            None,
+        )
         if found is None:
             raise errors.schema_not_found() if versions else errors.subject_not_found(subject)
         return await self._shown(found)
@@ -177,36 +278,61 @@ class Answer:
         """A user who may only read gets the id of a schema that is registered already."""
         if not subject or not is_valid(subject) or context_of(subject) == context_of(GLOBAL):
             raise errors.invalid_subject(subject)
-        new = (await self._new(subject))._replace(may_add=await self._permissions.has(Right.WRITE, subject))
-        return await self._shown(await self._registry.register(subject, new, normalize=self._request.flag("normalize")), without=("subject",))
+        new = (await self._new(subject))._replace(
+            may_add=await self._permissions.has(Right.WRITE, subject)
+        )
+        return await self._shown(
+            await self._registry.register(subject, new, normalize=self._request.flag("normalize")),
+            without=("subject",),
+        )
 
     async def _look_up(self, subject: str) -> dict[str, Any]:
         request = self._request
-        found = await self._registry.look_up(subject, await self._new(subject), normalize=request.flag("normalize"), deleted=request.flag("deleted"))
-        await self._permissions.require(self._registry.state, Right.READ, found.subject)  # It may be in another context.
+        found = await self._registry.look_up(
+            subject,
+            await self._new(subject),
+            normalize=request.flag("normalize"),
+            deleted=request.flag("deleted"),
+        )
+        # It may be in another context.
+        await self._permissions.require(self._registry.state, Right.READ, found.subject)
         return await self._shown(found)
 
     async def _check(self, subject: str, version: int | None) -> dict[str, Any]:
         new, is_verbose = await self._new(subject), self._request.flag("verbose")
         try:
-            found = await self._registry.check(subject, new, version, normalize=self._request.flag("normalize"))
+            found = await self._registry.check(
+                subject, new, version, normalize=self._request.flag("normalize")
+            )
         except RegistryError as error:
             if error.code != errors.INVALID_SCHEMA or not is_verbose:
                 raise
             found = [str(error)]
-        return {"is_compatible": not found} | ({"messages": [errors.short(one) for one in found]} if is_verbose else {})
+        return {"is_compatible": not found} | (
+            {"messages": [errors.short(one) for one in found]} if is_verbose else {}
+        )
 
-    # --- Schemas ------------------------------------------------------------------------------------------------------
+    # --- Schemas ----------------------------------------------------------------------------------
 
     async def _schemas(self) -> bytes:
         request, deleted = self._request, self._request.flag("deleted")
         subjects, state = await self._with_prefix("", deleted=deleted), self._registry.state
         versions = (state.versions(one, deleted=deleted) for one in subjects)
-        found = [one for many in versions for one in (many[-1:] if request.flag("latestOnly") else many)]
+        found = [
+            one for many in versions for one in (many[-1:] if request.flag("latestOnly") else many)
+        ]
         if kind := request.text("ruleType"):
             found = [one for one in found if contract_of(one).has_rule(kind)]
         aliases = defaultdict(list)
-        names = [name for name in state.with_settings(CONFIG) if name and behind_alias(state, name) != name] if request.flag("aliases") else []
+        names = (
+            [
+                name
+                for name in state.with_settings(CONFIG)
+                if name and behind_alias(state, name) != name
+            ]
+            if request.flag("aliases")
+            else []
+        )
         for name in await self._permissions.readable(state, names):
             aliases[behind_alias(state, name)].append(name)
         return await in_slices(_all_described(state, request.page(found), aliases))
@@ -218,7 +344,12 @@ class Answer:
         subject = request.subject(request.text("subject")) or ""
         if part in ("subjects", "versions"):
             await registry.newest()
-        found = await self._allowed(await registry.find(lambda state: _places(state, behind_alias(state, subject), schema_id) or None), text)
+        found = await self._allowed(
+            await registry.find(
+                lambda state: _places(state, behind_alias(state, subject), schema_id) or None
+            ),
+            text,
+        )
         if part in ("subjects", "versions"):
             shown = [one for one in found if request.flag("deleted") or not one.deleted]
             if part == "subjects":
@@ -239,36 +370,71 @@ class Answer:
 
         def search(state: State) -> list[StoredSchema] | None:
             ids = ((context, state.id_of(context, guid)) for context in sorted(state.contexts))
-            return [one for context, number in ids if number is not None for one in state.places(context, number)] or None
+            return [
+                one
+                for context, number in ids
+                if number is not None
+                for one in state.places(context, number)
+            ] or None
 
         found = await self._allowed(await self._registry.find(search), text)
         if part:
-            return [{"context": context, "id": number} for context, number in dict.fromkeys((context_of(one.subject), one.id) for one in found)]
+            return [
+                {"context": context, "id": number}
+                for context, number in dict.fromkeys(
+                    (context_of(one.subject), one.id) for one in found
+                )
+            ]
         return await self._shown(found[0], without=("subject", "version", "id", "deleted"))
 
-    async def _allowed(self, places: Sequence[StoredSchema] | None, name: str) -> list[StoredSchema]:
+    async def _allowed(
+        self, places: Sequence[StoredSchema] | None, name: str
+    ) -> list[StoredSchema]:
         """Return the versions with a schema that the user may read. There is at least one."""
         if not places:
             raise errors.schema_not_found(name)
         found = await self._readable(places)
         if not found:
-            raise RegistryError(errors.FORBIDDEN, f"{errors.MAY_NOT} read the schema {name}: that needs the ACL READ on a topic that uses it")
+            raise RegistryError(
+                errors.FORBIDDEN,
+                (
+                    f"{errors.MAY_NOT} read the schema {name}: "
+                    "that needs the ACL READ on a topic that uses it"
+                ),
+            )
         return found
 
     async def _shown(self, schema: StoredSchema, *, without: Sequence[str] = ()) -> dict[str, Any]:
         """Return a version in the format that the request asks for."""
-        shown = _described(self._registry.state, schema) | {"schema": await self._registry.formatted(schema, self._request.text("format"))}
+        shown = _described(self._registry.state, schema) | {
+            "schema": await self._registry.formatted(schema, self._request.text("format"))
+        }
         if schema.needs and self._request.text("referenceFormat") == "qualified":
-            shown["references"] = [msgspec.structs.replace(one, subject=qualified(context_of(schema.subject), one.subject)) for one in schema.needs]
+            shown["references"] = [
+                msgspec.structs.replace(
+                    one, subject=qualified(context_of(schema.subject), one.subject)
+                )
+                for one in schema.needs
+            ]
         return {name: value for name, value in shown.items() if name not in without}
 
-    # --- Settings -----------------------------------------------------------------------------------------------------
+    # --- Settings ---------------------------------------------------------------------------------
 
     async def _settings(self, kind: str, scope: str | None) -> dict[str, Any]:
         state = self._registry.state
-        if state.settings(kind, scope) is None and scope not in (None, GLOBAL) and not self._request.flag("defaultToGlobal"):
-            code, what = (errors.NO_SUBJECT_CONFIG, "compatibility") if kind == CONFIG else (errors.NO_SUBJECT_MODE, "mode")
-            raise RegistryError(code, f"Subject '{scope}' does not have subject-level {what} configured")
+        if (
+            state.settings(kind, scope) is None
+            and scope not in (None, GLOBAL)
+            and not self._request.flag("defaultToGlobal")
+        ):
+            code, what = (
+                (errors.NO_SUBJECT_CONFIG, "compatibility")
+                if kind == CONFIG
+                else (errors.NO_SUBJECT_MODE, "mode")
+            )
+            raise RegistryError(
+                code, f"Subject '{scope}' does not have subject-level {what} configured"
+            )
         return config_of(state, scope) if kind == CONFIG else {"mode": mode_of(state, scope)}
 
     async def _set_config(self, scope: str | None) -> dict[str, Any]:
@@ -277,7 +443,11 @@ class Answer:
         given = await self._request.settings()
         changes = checked_changes(given)
         if unknown := unknown_settings(given):
-            _log.warning("ignored the unknown setting %r in the config of %r", unknown[0][:100], scope or DEFAULT_CONTEXT)
+            _log.warning(
+                "ignored the unknown setting %r in the config of %r",
+                unknown[0][:100],
+                scope or DEFAULT_CONTEXT,
+            )
         changed = dict(await self._registry.set_config(scope, changes))
         return {"compatibility": changed.pop(LEVEL), **changed} if LEVEL in changes else changed
 
@@ -291,15 +461,22 @@ class Answer:
                 await self._registry.delete_settings(MODE, scope)
             return {}
         if not isinstance(mode, str) or mode.upper() not in MODES:
-            raise RegistryError(errors.INVALID_MODE, f"Invalid mode {mode!r}. Valid values are {', '.join(MODES)}")
+            raise RegistryError(
+                errors.INVALID_MODE, f"Invalid mode {mode!r}. Valid values are {', '.join(MODES)}"
+            )
         if mode.upper() == IMPORT:  # It removes deleted versions, and lets others be replaced.
-            await self._permissions.require(self._registry.state, Right.DELETE, scope, is_scope=True)
+            await self._permissions.require(
+                self._registry.state, Right.DELETE, scope, is_scope=True
+            )
         await self._registry.set_mode(scope, mode.upper(), force=self._request.flag("force"))
         return {"mode": mode.upper()}
 
 
 def _places(state: State, subject: str, schema_id: int) -> list[StoredSchema]:
-    """Return the versions with an id. A subject without a context means the first context in which this subject has the id."""
+    """Return the versions with an id.
+
+    A subject without a context means the first context in which this subject has the id.
+    """
     if subject and context_of(subject) == DEFAULT_CONTEXT:
         for context in sorted(state.contexts):
             found = state.places(context, schema_id)
@@ -310,16 +487,38 @@ def _places(state: State, subject: str, schema_id: int) -> list[StoredSchema]:
 
 def _described(state: State, schema: StoredSchema) -> dict[str, Any]:
     """Return a version as clients see it."""
-    place = {"subject": schema.subject, "version": schema.version, "id": schema.id, "guid": str(state.guid(schema)), "schemaType": schema.kind}
-    more = {"references": schema.needs, "metadata": schema.metadata, "ruleSet": schema.rule_set, "ts": state.timestamp_ms(schema)}
-    return place | {name: value for name, value in more.items() if value} | {"schema": schema.schema, "deleted": schema.deleted}
+    place = {
+        "subject": schema.subject,
+        "version": schema.version,
+        "id": schema.id,
+        "guid": str(state.guid(schema)),
+        "schemaType": schema.kind,
+    }
+    more = {
+        "references": schema.needs,
+        "metadata": schema.metadata,
+        "ruleSet": schema.rule_set,
+        "ts": state.timestamp_ms(schema),
+    }
+    return (
+        place
+        | {name: value for name, value in more.items() if value}
+        | {"schema": schema.schema, "deleted": schema.deleted}
+    )
 
 
-def _all_described(state: State, schemas: Sequence[StoredSchema], aliases: Mapping[str, list[str]]) -> Generator[None, None, bytes]:
+def _all_described(
+    state: State, schemas: Sequence[StoredSchema], aliases: Mapping[str, list[str]]
+) -> Generator[None, None, bytes]:
     found, paused_bytes = bytearray(b"["), 0
     for count, one in enumerate(schemas):
         found += b"," if count else b""
-        msgspec.json.Encoder().encode_into(_described(state, one) | ({"aliases": aliases[one.subject]} if one.subject in aliases else {}), found, -1)
+        msgspec.json.Encoder().encode_into(
+            _described(state, one)
+            | ({"aliases": aliases[one.subject]} if one.subject in aliases else {}),
+            found,
+            -1,
+        )
         if count % SLICE_SCHEMAS == 0 or len(found) > paused_bytes + SLICE_BYTES:
             paused_bytes = len(found)
             yield

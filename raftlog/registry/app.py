@@ -27,8 +27,17 @@ _log = logging.getLogger(__name__)
 
 
 class App:
-    def __init__(self, registry: SchemaRegistry, admit: Callable[[Request], Awaitable[Permissions]] | None = None, *, is_local: bool = True) -> None:
-        """`admit` checks the login of a request, and returns what its user may do. `is_local`: only this machine reaches the registry."""
+    def __init__(
+        self,
+        registry: SchemaRegistry,
+        admit: Callable[[Request], Awaitable[Permissions]] | None = None,
+        *,
+        is_local: bool = True,
+    ) -> None:
+        """`admit` checks the login of a request, and returns what its user may do.
+
+        `is_local`: only this machine reaches the registry.
+        """
         self._registry = registry
         self._admit = admit
         self._is_local = is_local
@@ -51,14 +60,26 @@ class App:
         except RegistryError as error:
             return _error_response(error)
         except Exception as error:
-            _log.error("%s %r failed: %s: %s", request.method, request.scope["path"], type(error).__name__, error)
+            _log.error(
+                "%s %r failed: %s: %s",
+                request.method,
+                request.scope["path"],
+                type(error).__name__,
+                error,
+            )
             _log.debug("traceback:", exc_info=error)
-            return _error_response(RegistryError(errors.FAILED, f"unexpected {type(error).__name__}: {error}"))
+            return _error_response(
+                RegistryError(errors.FAILED, f"unexpected {type(error).__name__}: {error}")
+            )
 
 
 def _error_response(error: RegistryError) -> Response:
     content = msgspec.json.encode({"error_code": error.code, "message": errors.short(str(error))})
-    headers = {"WWW-Authenticate": 'Basic realm="schema registry"'} if error.code == errors.UNAUTHORIZED else None
+    headers = (
+        {"WWW-Authenticate": 'Basic realm="schema registry"'}
+        if error.code == errors.UNAUTHORIZED
+        else None
+    )
     return Response(content, error.status, headers, CONTENT_TYPE)
 
 
@@ -68,8 +89,18 @@ def _content_type(accepted: str) -> str:
 
 
 def _check_origin(request: Request, *, is_local: bool) -> None:
-    """Refuse what a web page from elsewhere sends through the browser of somebody who reaches the registry. Raises RegistryError."""
+    """Refuse what a web page from elsewhere sends through the browser of somebody who reaches the
+    registry.
+
+    Raises RegistryError.
+    """
     if (origin := foreign_origin(request.headers)) is not None:
         raise RegistryError(errors.DENIED, f"requests of the web page {origin} are refused")
     if is_local and not is_loopback(name := host_name(request.headers)):
-        raise RegistryError(errors.DENIED, f"only this machine reaches this registry, as localhost, not as {name}; see `raftlog registry --listen`")
+        raise RegistryError(
+            errors.DENIED,
+            (
+                f"only this machine reaches this registry, as localhost, not as {name}; "
+                "see `raftlog registry --listen`"
+            ),
+        )

@@ -1,6 +1,8 @@
-"""A schema that a client has sent, beside the versions of a subject: which of them it is, whether it may follow them, and how it is stored.
+"""A schema that a client has sent, beside the versions of a subject: which of them it is, whether
+it may follow them, and how it is stored.
 
-The methods parse, so they are called in threads. Source: Confluent's `KafkaSchemaRegistry.register` and `lookUpSchemaUnderSubject`.
+The methods parse, so they are called in threads. Source: Confluent's `KafkaSchemaRegistry.register`
+and `lookUpSchemaUnderSubject`.
 """
 
 from __future__ import annotations
@@ -27,7 +29,10 @@ PROTOBUF: Final = "PROTOBUF"
 
 
 class NewSchema(NamedTuple):
-    """A schema as a client sends it. `id` is only for the mode IMPORT. With the `version` -1, it must be the newest version."""
+    """A schema as a client sends it.
+
+    `id` is only for the mode IMPORT. With the `version` -1, it must be the newest version.
+    """
 
     text: str
     kind: str = AVRO
@@ -40,9 +45,14 @@ class NewSchema(NamedTuple):
 
 
 class Candidate:
-    """Create it in the event loop: it keeps the subject as it is at that time. The methods raise RegistryError."""
+    """Create it in the event loop: it keeps the subject as it is at that time.
 
-    def __init__(self, parser: Parser, state: State, subject: str, new: NewSchema, *, normalize: bool) -> None:
+    The methods raise RegistryError.
+    """
+
+    def __init__(
+        self, parser: Parser, state: State, subject: str, new: NewSchema, *, normalize: bool
+    ) -> None:
         self._parser, self._state, self._subject = parser, state, subject
         self.config, self.mode = config_of(state, subject), mode_of(state, subject)
         self.everything = state.versions(subject, deleted=True)
@@ -51,82 +61,159 @@ class Candidate:
         self._normalize = (normalize or self.config.get("normalize", False)) and self.mode != IMPORT
         self._given = Contract(new.metadata, new.rule_set)
         self._has_text = bool(new.text) and not new.text.isspace()
-        if not self._has_text and self.living and (new.metadata is not None or new.rule_set is not None):  # Only the contract changes.
-            new = new._replace(text=self.living[-1].schema, kind=self.living[-1].kind, references=self.living[-1].needs)
+        # Only the contract changes.
+        if (
+            not self._has_text
+            and self.living
+            and (new.metadata is not None or new.rule_set is not None)
+        ):
+            new = new._replace(
+                text=self.living[-1].schema,
+                kind=self.living[-1].kind,
+                references=self.living[-1].needs,
+            )
         elif not self._has_text:
             raise RegistryError(errors.INVALID_SCHEMA, "Empty schema")
         self.new = new
-        # Java's serializer writes the entries of maps out. If it asks for normalization, its records do not count them among the messages.
-        self._folds_maps = normalize and self._normalize and new.kind == PROTOBUF and MAP_ENTRY in new.text
+        # Java's serializer writes the entries of maps out. If it asks for normalization, its
+        # records do not count them among the messages.
+        self._folds_maps = (
+            normalize and self._normalize and new.kind == PROTOBUF and MAP_ENTRY in new.text
+        )
         self._needed = [referred_schema(state, subject, one) for one in new.references]
 
     @property
     def size_chars(self) -> int:
-        """The length of the schema, of those that it names as references, and of the largest version."""
-        return len(self.new.text) + sum(len(one.schema) for one in self._needed) + max((len(one.schema) for one in self.everything), default=0)
+        """The length of the schema, of those that it names as references, and of the largest
+        version.
+        """
+        return (
+            len(self.new.text)
+            + sum(len(one.schema) for one in self._needed)
+            + max((len(one.schema) for one in self.everything), default=0)
+        )
 
     def is_like(self, other: Candidate) -> bool:
         """True if nothing has changed between the two that an answer depends on."""
-        return (self.config, self.mode, self.everything, self._needed) == (other.config, other.mode, other.everything, other._needed)
+        return (self.config, self.mode, self.everything, self._needed) == (
+            other.config,
+            other.mode,
+            other.everything,
+            other._needed,
+        )
 
     @cached_property
     def sent(self) -> StoredSchema:
-        """The schema with the text that was sent, and with the numbers of the versions that it refers to."""
-        references = tuple(structs.replace(one, version=needed.version) for one, needed in zip(self.new.references, self._needed, strict=True))
+        """The schema with the text that was sent, and with the numbers of the versions that it
+        refers to.
+        """
+        references = tuple(
+            structs.replace(one, version=needed.version)
+            for one, needed in zip(self.new.references, self._needed, strict=True)
+        )
         if self._normalize:
             references = tuple(sorted(set(references), key=structs.astuple))
-        return StoredSchema(self._subject, 0, 0, schema_type=self.new.kind, references=references or UNSET, schema=self.new.text)
+        return StoredSchema(
+            self._subject,
+            0,
+            0,
+            schema_type=self.new.kind,
+            references=references or UNSET,
+            schema=self.new.text,
+        )
 
     @cached_property
     def _source(self) -> Source:
-        source = self._parser.source(self._state, structs.replace(self.sent, references=self.new.references))
+        source = self._parser.source(
+            self._state, structs.replace(self.sent, references=self.new.references)
+        )
         return self._parser.folded(source) if self._folds_maps else source
 
     @property
     def other_texts(self) -> list[str]:
-        """The texts that the same schema may be stored with. Other registries and earlier releases store some schemas as they are sent."""
+        """The texts that the same schema may be stored with.
+
+        Other registries and earlier releases store some schemas as they are sent.
+        """
         return [] if self._folds_maps else [self.new.text]
 
     @cached_property
     def _inherited(self) -> Contract:
         if self.mode == IMPORT:
             return self._given.canonical()
-        inherited = self._given.inherited(contract_of(self.living[-1]) if self.living else Contract(), self.config)
-        return inherited if VERSION_PROPERTY in self._given.properties else inherited.without_version()
+        inherited = self._given.inherited(
+            contract_of(self.living[-1]) if self.living else Contract(), self.config
+        )
+        return (
+            inherited if VERSION_PROPERTY in self._given.properties else inherited.without_version()
+        )
 
-    # --- Finding ------------------------------------------------------------------------------------------------------
+    # --- Finding ----------------------------------------------------------------------------------
 
     def looked_up(self, *, deleted: bool) -> StoredSchema | None:
         """Return the version that has the schema."""
-        return self._found(self.everything if deleted else self.living, [self._given.canonical(), self._inherited], may_fold=True)
+        return self._found(
+            self.everything if deleted else self.living,
+            [self._given.canonical(), self._inherited],
+            may_fold=True,
+        )
 
     def registered(self) -> StoredSchema | None:
         """Return the version that makes a new one needless."""
         new = self.new
         if new.id is None and new.version not in (None, LATEST):
-            return None  # The client asks for a new version with this number. Only an import may be repeated.
+            # The client asks for a new version with this number. Only an import may be repeated.
+            return None
         versions = self.living[-1:] if new.version == LATEST or not self._has_text else self.living
-        versions = [one for one in versions if new.id in (None, one.id) and new.version in (None, LATEST, one.version)]
+        versions = [
+            one
+            for one in versions
+            if new.id in (None, one.id) and new.version in (None, LATEST, one.version)
+        ]
         is_as_given = self._has_text and not any(self.config.get(name) for name in DEFAULTS)
         contracts = [self._given.canonical(), self._inherited] if is_as_given else [self._inherited]
-        if self.mode != IMPORT and self._given.properties.get(VERSION_PROPERTY) != str(self.next_version):
-            contracts.append(self._inherited.without_version())  # A wrong number is corrected, so each repetition would add a version.
-        return self._found(versions, contracts, may_fold=self._normalize or not new.may_add or self.mode.startswith("READONLY"))
+        if self.mode != IMPORT and self._given.properties.get(VERSION_PROPERTY) != str(
+            self.next_version
+        ):
+            # A wrong number is corrected, so each repetition would add a version.
+            contracts.append(self._inherited.without_version())
+        return self._found(
+            versions,
+            contracts,
+            may_fold=self._normalize or not new.may_add or self.mode.startswith("READONLY"),
+        )
 
-    def _found(self, versions: Sequence[StoredSchema], contracts: Sequence[Contract], *, may_fold: bool) -> StoredSchema | None:
-        """`may_fold`: at last, a Protobuf schema also finds a version that has its maps as `map<…>` at other places among the messages."""
-        may_fold = may_fold and self.new.kind == PROTOBUF and (self._folds_maps or MAP_ENTRY not in self.new.text)
+    def _found(
+        self, versions: Sequence[StoredSchema], contracts: Sequence[Contract], *, may_fold: bool
+    ) -> StoredSchema | None:
+        """`may_fold`: at last, a Protobuf schema also finds a version that has its maps as `map<…>`
+        at other places among the messages.
+        """
+        may_fold = (
+            may_fold
+            and self.new.kind == PROTOBUF
+            and (self._folds_maps or MAP_ENTRY not in self.new.text)
+        )
         places = self._places(self.sent)
-        fitting = [one for one in reversed(versions) if one.kind == self.new.kind and (not places or self._places(one) == places)]
+        fitting = [
+            one
+            for one in reversed(versions)
+            if one.kind == self.new.kind and (not places or self._places(one) == places)
+        ]
         for alike in self._by_preference(fitting, contracts):
             found = self._same(alike)
             if found is None and may_fold:
-                found = self._same([one for one in alike if "map<" in one.schema and MAP_ENTRY not in one.schema], folded=True)
+                found = self._same(
+                    [one for one in alike if "map<" in one.schema and MAP_ENTRY not in one.schema],
+                    folded=True,
+                )
             if found is not None:
                 return found
         return None
 
-    def _by_preference(self, versions: Sequence[StoredSchema], contracts: Sequence[Contract]) -> Iterator[list[StoredSchema]]:
+    def _by_preference(
+        self, versions: Sequence[StoredSchema], contracts: Sequence[Contract]
+    ) -> Iterator[list[StoredSchema]]:
         """Yield the versions that have one of the contracts in groups, the best matches first."""
         last_resort: list[StoredSchema] = []
         for number, contract in enumerate(contracts):
@@ -134,7 +221,8 @@ class Candidate:
                 continue
             alike = [one for one in versions if contract.finds(contract_of(one), one.version)]
             if self.new.rule_set is None and contract != self._inherited:
-                # An empty rule set is not the same as none. The client gets the inherited rules first.
+                # An empty rule set is not the same as none. The client gets the inherited rules
+                # first.
                 last_resort += [one for one in alike if _has_empty_rules(one)]
                 alike = [one for one in alike if not _has_empty_rules(one)]
             is_numbered = VERSION_PROPERTY in contract.properties
@@ -145,8 +233,13 @@ class Candidate:
     def _places(self, schema: StoredSchema) -> set[tuple[str, tuple[str, int]]]:
         return {(one.name, referred(self._subject, one)) for one in schema.needs}
 
-    def _same(self, versions: Sequence[StoredSchema], *, folded: bool = False) -> StoredSchema | None:
-        """Prefer the version with the very same text. Others may have another layout, or refer to what this schema writes out."""
+    def _same(
+        self, versions: Sequence[StoredSchema], *, folded: bool = False
+    ) -> StoredSchema | None:
+        """Prefer the version with the very same text.
+
+        Others may have another layout, or refer to what this schema writes out.
+        """
         if not versions:
             return None
         source = self._parser.folded(self._source) if folded else self._source
@@ -156,33 +249,55 @@ class Candidate:
         for normalize in (False, True) if self._normalize else (False,):
             if found is None:
                 digest = self._parser.digest(source, normalize=normalize)
-                alike = (one for one in versions if not normalize or self._places(one) == self._places(self.sent))
-                found = next((one for one in alike if self._digest(one, normalize=normalize, folded=folded) == digest), None)
+                alike = (
+                    one
+                    for one in versions
+                    if not normalize or self._places(one) == self._places(self.sent)
+                )
+                found = next(
+                    (
+                        one
+                        for one in alike
+                        if self._digest(one, normalize=normalize, folded=folded) == digest
+                    ),
+                    None,
+                )
         return found
 
     def _digest(self, stored: StoredSchema, *, normalize: bool, folded: bool) -> bytes | None:
         try:
             source = self._parser.source(self._state, stored)
-            return self._parser.digest(self._parser.folded(source) if folded else source, normalize=normalize)
+            return self._parser.digest(
+                self._parser.folded(source) if folded else source, normalize=normalize
+            )
         except RegistryError:  # Another registry has stored what this one can't read.
             return None
 
-    # --- Following ----------------------------------------------------------------------------------------------------
+    # --- Following --------------------------------------------------------------------------------
 
     @property
     def _is_validated(self) -> bool:
-        return self.mode != IMPORT and self._has_text and bool(self.config.get("validateNewSchemas", True))
+        return (
+            self.mode != IMPORT
+            and self._has_text
+            and bool(self.config.get("validateNewSchemas", True))
+        )
 
     def stored(self, version: int) -> StoredSchema:
         """Return the schema as a new version, without its id."""
         contract = self._inherited
-        has_version = any(VERSION_PROPERTY in one.properties for one in (self._given, *map(contract_of, self._parents)))
+        has_version = any(
+            VERSION_PROPERTY in one.properties
+            for one in (self._given, *map(contract_of, self._parents))
+        )
         if self.mode != IMPORT and (self.new.version is not None or has_version):
             contract = contract.with_version(version)
         text = self._parser.text(self._source, normalize=self._normalize, is_new=self._is_validated)
         no_rules: Any = UNSET if self.new.rule_set is None else {}
         metadata, rule_set = contract.metadata or UNSET, contract.rule_set or no_rules
-        return structs.replace(self.sent, version=version, schema=text, metadata=metadata, rule_set=rule_set)
+        return structs.replace(
+            self.sent, version=version, schema=text, metadata=metadata, rule_set=rule_set
+        )
 
     @property
     def _parents(self) -> list[StoredSchema]:
@@ -193,7 +308,10 @@ class Candidate:
         """Return why the schema may not follow these versions."""
         for needed in self._needed if self._is_validated else ():
             if needed.deleted:
-                message = f"Invalid schema, details: the reference to subject {needed.subject!r} and version {needed.version} is deleted"
+                message = (
+                    f"Invalid schema, details: the reference to subject {needed.subject!r} and "
+                    f"version {needed.version} is deleted"
+                )
                 raise RegistryError(errors.INVALID_SCHEMA, message)
         parsed = self._parser.parse(self._source, is_new=self._is_validated)
         found = self._reserved_fields(parsed, versions) if self.config.get("validateFields") else []
@@ -202,20 +320,35 @@ class Candidate:
             own = self._inherited.properties.get(group)
             versions = [one for one in versions if contract_of(one).properties.get(group) == own]
         older = [(one.version, partial(self._parsed, one)) for one in versions]
-        return found + guarded("The schemas can't be compared", problems, Level(self.config[LEVEL]), parsed, older)
+        return found + guarded(
+            "The schemas can't be compared", problems, Level(self.config[LEVEL]), parsed, older
+        )
 
     def _parsed(self, stored: StoredSchema) -> ParsedSchema:
         try:
             return self._parser.parse(self._parser.source(self._state, stored))
         except RegistryError as error:
-            raise RegistryError(error.code, f"The schemas can't be compared, because version {stored.version} can't be read: {error}") from None
+            raise RegistryError(
+                error.code,
+                (
+                    "The schemas can't be compared, "
+                    f"because version {stored.version} can't be read: {error}"
+                ),
+            ) from None
 
     def _reserved_fields(self, parsed: ParsedSchema, versions: Sequence[StoredSchema]) -> list[str]:
         reserved = self._inherited.reserved_fields
         removed = contract_of(versions[-1]).reserved_fields - reserved if versions else set()
-        used = reserved & guarded("The fields can't be read", _field_names, self.new.kind, parsed) if reserved else set()
+        used = (
+            reserved & guarded("The fields can't be read", _field_names, self.new.kind, parsed)
+            if reserved
+            else set()
+        )
         return [
-            *(f"the field {name} was reserved, and is missing in the new metadata" for name in sorted(removed)),
+            *(
+                f"the field {name} was reserved, and is missing in the new metadata"
+                for name in sorted(removed)
+            ),
             *(f"the field {name} is reserved" for name in sorted(used)),
         ]
 
@@ -243,4 +376,8 @@ def _field_names(kind: str, parsed: ParsedSchema) -> set[str]:
     root = json.loads(parsed.text)
     if not isinstance(root, dict):
         return set()
-    return {field["name"] for field in root.get("fields", ())} if kind == AVRO else set(root.get("properties", ()))
+    return (
+        {field["name"] for field in root.get("fields", ())}
+        if kind == AVRO
+        else set(root.get("properties", ()))
+    )

@@ -1,4 +1,8 @@
-"""PURE. Contexts: registries within the registry. The subject `:.shop:orders-value` is the subject `orders-value` of the context `.shop`."""
+"""PURE.
+
+Contexts: registries within the registry. The subject `:.shop:orders-value` is the subject
+`orders-value` of the context `.shop`.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,8 @@ PREFIX: Final = ":."
 GLOBAL: Final = ":.__GLOBAL:"  # Has no subjects, but settings for all contexts.
 NAME_CHARS_MAX: Final = 255  # The longest name of a topic, and "-value".
 RESERVED: Final = ("__GLOBAL", "__EMPTY")
-ENDS: Final = ("-value", "-key")  # The suffixes of the subjects that serializers create for a topic.
+# The suffixes of the subjects that serializers create for a topic.
+ENDS: Final = ("-value", "-key")
 
 
 def context_of(subject: str | None) -> str:
@@ -22,7 +27,11 @@ def context_of(subject: str | None) -> str:
 
 def qualified(context: str, subject: str) -> str:
     """Return the subject with its context. A subject that names one keeps it."""
-    return subject if context == DEFAULT_CONTEXT or subject.startswith(PREFIX) else f":{context}:{subject}"
+    return (
+        subject
+        if context == DEFAULT_CONTEXT or subject.startswith(PREFIX)
+        else f":{context}:{subject}"
+    )
 
 
 def normal(subject: str) -> str | None:
@@ -32,7 +41,10 @@ def normal(subject: str) -> str | None:
 
 
 def closed(scope: str) -> str:
-    """Return the name of a context with its last colon, which clients may leave out. A subject stays as it is."""
+    """Return the name of a context with its last colon, which clients may leave out.
+
+    A subject stays as it is.
+    """
     return f"{scope}:" if scope.startswith(PREFIX) and ":" not in scope[1:] else scope
 
 
@@ -48,7 +60,9 @@ def is_context(scope: str | None) -> bool:
 
 def is_valid(subject: str) -> bool:
     return (
-        subject.isprintable() and unqualified(subject) not in RESERVED and max(len(context_of(subject)), len(unqualified(subject))) <= NAME_CHARS_MAX
+        subject.isprintable()
+        and unqualified(subject) not in RESERVED
+        and max(len(context_of(subject)), len(unqualified(subject))) <= NAME_CHARS_MAX
     )
 
 
@@ -60,13 +74,21 @@ def has_prefix(subject: str, prefix: str) -> bool:
 
 
 def topic_of(subject: str) -> str:
-    """Return the topic whose ACLs count for a subject. If the subject is not named after a topic, that is its own name."""
+    """Return the topic whose ACLs count for a subject.
+
+    If the subject is not named after a topic, that is its own name.
+    """
     name = unqualified(subject)
-    return next((name.removesuffix(end) for end in ENDS if name.endswith(end) and name != end), name)
+    return next(
+        (name.removesuffix(end) for end in ENDS if name.endswith(end) and name != end), name
+    )
 
 
 def scopes(subject: str | None) -> tuple[str | None, ...]:
-    """Return where the settings of a subject are looked for, in this order. The default context, None, counts for the others at last."""
+    """Return where the settings of a subject are looked for, in this order.
+
+    The default context, None, counts for the others at last.
+    """
     context = context_of(subject)
     outer = (None, GLOBAL) if context == DEFAULT_CONTEXT else (f":{context}:", GLOBAL, None)
     return tuple(dict.fromkeys((subject, *outer)))

@@ -1,6 +1,10 @@
-"""PURE. The metadata and the rules of a version, which Confluent calls its data contract. A new version inherits them from the one before.
+"""PURE.
 
-The registry stores rules for serializers, and does not run them. Other registries may have stored any JSON here, so only `check_…` is strict.
+The metadata and the rules of a version, which Confluent calls its data contract. A new version
+inherits them from the one before.
+
+The registry stores rules for serializers, and does not run them. Other registries may have stored
+any JSON here, so only `check_…` is strict.
 """
 
 from __future__ import annotations
@@ -36,11 +40,15 @@ class Contract(NamedTuple):
     rule_set: Any = None
 
     def inherited(self, before: Contract, config: Mapping[str, Any]) -> Contract:
-        """Return the contract with what the version before has, and with the defaults and overrides of the subject."""
+        """Return the contract with what the version before has, and with the defaults and overrides
+        of the subject.
+        """
         metadata = before.metadata if self.metadata is None else self.metadata
         rule_set = before.rule_set if self.rule_set is None else self.rule_set
         return Contract(
-            _merged_metadata(config.get("defaultMetadata"), metadata, config.get("overrideMetadata")),
+            _merged_metadata(
+                config.get("defaultMetadata"), metadata, config.get("overrideMetadata")
+            ),
             _merged_rules(config.get("defaultRuleSet"), rule_set, config.get("overrideRuleSet")),
         )
 
@@ -50,28 +58,49 @@ class Contract(NamedTuple):
 
     @property
     def properties(self) -> Mapping[str, str]:
-        return {name: _text(value) for name, value in _object(_object(self.metadata).get("properties")).items()}
+        return {
+            name: _text(value)
+            for name, value in _object(_object(self.metadata).get("properties")).items()
+        }
 
     @property
     def reserved_fields(self) -> set[str]:
-        return {name.strip() for name in self.properties.get(RESERVED_PROPERTY, "").split(",")} - {""}
+        return {name.strip() for name in self.properties.get(RESERVED_PROPERTY, "").split(",")} - {
+            ""
+        }
 
     def with_version(self, version: int) -> Contract:
-        return Contract(_merged_metadata(self.metadata, {"properties": {VERSION_PROPERTY: version}}), self.rule_set)
+        return Contract(
+            _merged_metadata(self.metadata, {"properties": {VERSION_PROPERTY: version}}),
+            self.rule_set,
+        )
 
     def without_version(self) -> Contract:
-        properties = {name: value for name, value in self.properties.items() if name != VERSION_PROPERTY}
-        return Contract(_merged_metadata({**_object(self.metadata), "properties": properties}), self.rule_set)
+        properties = {
+            name: value for name, value in self.properties.items() if name != VERSION_PROPERTY
+        }
+        return Contract(
+            _merged_metadata({**_object(self.metadata), "properties": properties}), self.rule_set
+        )
 
     def finds(self, stored: Contract, version: int) -> bool:
-        """True if this canonical contract means that of a stored version. It need not name the version."""
+        """True if this canonical contract means that of a stored version.
+
+        It need not name the version.
+        """
         named = self.properties.get(VERSION_PROPERTY)
         if named is not None and named != stored.properties.get(VERSION_PROPERTY, str(version)):
             return False
-        return (self if named is None else self.without_version()) == stored.canonical().without_version()
+        return (
+            self if named is None else self.without_version()
+        ) == stored.canonical().without_version()
 
     def has_rule(self, kind: str) -> bool:
-        return any(_object(rule).get("type") == kind for name in RULE_LISTS for rule in _list(_object(self.rule_set).get(name)))
+        return any(
+            _object(rule).get("type") == kind
+            for name in RULE_LISTS
+            for rule in _list(_object(self.rule_set).get(name))
+        )
 
 
 def check_metadata(value: Any) -> None:
@@ -85,14 +114,20 @@ def check_rules(value: Any) -> None:
     _check_depth(value)
     for rules in msgspec.structs.astuple(msgspec.convert(value, _RuleSet)):
         names = [rule.get("name") for rule in rules or ()]
-        if not all(name and isinstance(name, str) for name in names) or len(set(names)) < len(names):
+        if not all(name and isinstance(name, str) for name in names) or len(set(names)) < len(
+            names
+        ):
             raise ValueError("each rule needs a name of its own")
 
 
 def _check_depth(value: Any) -> None:
     level = [value]
     for _ in range(DEPTH_MAX):
-        level = [inner for one in level for inner in (one.values() if isinstance(one, dict) else _list(one))]
+        level = [
+            inner
+            for one in level
+            for inner in (one.values() if isinstance(one, dict) else _list(one))
+        ]
     if level:
         raise ValueError(f"it is nested more than {DEPTH_MAX} deep")
 
@@ -102,10 +137,22 @@ def _merged_metadata(*layers: Any) -> dict[str, Any] | None:
     parts = [_object(layer) for layer in layers if layer]
     if not parts:
         return None
-    tags = {path: sorted(set(map(_text, _list(names)))) for part in parts for path, names in _object(part.get("tags")).items()}
-    properties = {name: _text(value) for part in parts for name, value in _object(part.get("properties")).items()}
+    tags = {
+        path: sorted(set(map(_text, _list(names))))
+        for part in parts
+        for path, names in _object(part.get("tags")).items()
+    }
+    properties = {
+        name: _text(value)
+        for part in parts
+        for name, value in _object(part.get("properties")).items()
+    }
     sensitive = {_text(name) for part in parts for name in _list(part.get("sensitive"))}
-    known = {"tags": dict(sorted(tags.items())), "properties": dict(sorted(properties.items())), "sensitive": sorted(sensitive)}
+    known = {
+        "tags": dict(sorted(tags.items())),
+        "properties": dict(sorted(properties.items())),
+        "sensitive": sorted(sensitive),
+    }
     others = {name: value for part in parts for name, value in part.items() if name not in known}
     return {name: value for name, value in (known | others).items() if value} or None
 
@@ -116,9 +163,14 @@ def _merged_rules(*layers: Any) -> dict[str, Any] | None:
     for layer in layers:
         for name, value in _object(layer).items():
             if name in RULE_LISTS:
-                rules = [{field: given for field, given in _object(rule).items() if given is not None} for rule in _list(value)]
+                rules = [
+                    {field: given for field, given in _object(rule).items() if given is not None}
+                    for rule in _list(value)
+                ]
                 replaced = {_text(rule.get("name")) for rule in rules}
-                value = [rule for rule in merged.get(name, ()) if _text(rule.get("name")) not in replaced] + rules
+                value = [
+                    rule for rule in merged.get(name, ()) if _text(rule.get("name")) not in replaced
+                ] + rules
             if value:
                 merged[name] = value
     return merged or None

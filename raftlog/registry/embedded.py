@@ -1,4 +1,7 @@
-"""A registry in a thread of this process, for programs that need one while they run. Importing this module loads none of its packages."""
+"""A registry in a thread of this process, for programs that need one while they run.
+
+Importing this module loads none of its packages.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ STOP_S_MAX: Final = 3.0
 
 
 def serving_for(session: Session, **options: Any) -> AbstractAsyncContextManager[str]:
-    """Return `serving` for the cluster and the login of a session. Raises ClientError, RaftlogError."""
+    """Return `serving` for the cluster and the login of a session.
+
+    Raises ClientError, RaftlogError.
+    """
     require("a schema registry", extra="registry")
     with needed_for("a schema registry", extra="registry"):
         from .serving import serving
@@ -62,12 +68,15 @@ class EmbeddedRegistry:
         self._thread.join(STOP_S_MAX)
 
 
-_shared: Final[dict[tuple[str, Path | None], EmbeddedRegistry]] = {}  # By bootstrap servers and file of client properties.
+# By bootstrap servers and file of client properties.
+_shared: Final[dict[tuple[str, Path | None], EmbeddedRegistry]] = {}
 _lock: Final = threading.Lock()
 
 
 def start_registry(session: Session, *, port: int = 0) -> str:
-    """Return the URL of this process's registry for a cluster, and start it if there is none. Raises ClientError, RaftlogError.
+    """Return the URL of this process's registry for a cluster, and start it if there is none.
+
+    Raises ClientError, RaftlogError.
 
     It runs until the end of the enclosing `stopping_registries`, or of the process.
     """

@@ -1,4 +1,7 @@
-"""The errors of the registry's REST API, with Confluent's codes. Their first three digits are the HTTP status."""
+"""The errors of the registry's REST API, with Confluent's codes.
+
+Their first three digits are the HTTP status.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,9 @@ def version_not_found(version: int) -> RegistryError:
 
 
 def schema_not_found(name: object = None) -> RegistryError:
-    return RegistryError(SCHEMA_NOT_FOUND, "Schema not found" if name is None else f"Schema {name} not found")
+    return RegistryError(
+        SCHEMA_NOT_FOUND, "Schema not found" if name is None else f"Schema {name} not found"
+    )
 
 
 def invalid_subject(subject: str) -> RegistryError:
@@ -72,11 +77,20 @@ def invalid_subject(subject: str) -> RegistryError:
 
 
 def forbidden(action: str, subject: str, operation: str) -> RegistryError:
-    return RegistryError(FORBIDDEN, f"{MAY_NOT} {action} the subject '{subject}': that needs the ACL {operation} on the topic {topic_of(subject)}")
+    return RegistryError(
+        FORBIDDEN,
+        (
+            f"{MAY_NOT} {action} the subject '{subject}': "
+            f"that needs the ACL {operation} on the topic {topic_of(subject)}"
+        ),
+    )
 
 
 def short(message: str) -> str:
-    """Return a message that can be sent, although it may quote any part of a request. Of a long one, the middle is left out."""
+    """Return a message that can be sent, although it may quote any part of a request.
+
+    Of a long one, the middle is left out.
+    """
     if len(message) > MESSAGE_CHARS_MAX:
         message = f"{message[: MESSAGE_CHARS_MAX - 500]} … {message[-500:]}"
     return message.encode(errors="backslashreplace").decode()

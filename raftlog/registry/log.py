@@ -1,11 +1,14 @@
 """The log of the registry, the topic `_schemas`, which all instances read and any may write to.
 
-Instances agree by a compare-and-set. All write as the same idempotent producer, with a number that no cluster gives to others. A batch
-has the sequence that follows the last one in the log. The broker appends it only if no other instance has written since this one read,
-because then the sequence is taken. So a decision is made on the newest state or not at all, and ids are unique, without a leader among
-the instances. The records of a decision are one batch: an instance that dies has written all of them or none, and nobody waits for it.
+Instances agree by a compare-and-set. All write as the same idempotent producer, with a number that
+no cluster gives to others. A batch has the sequence that follows the last one in the log. The
+broker appends it only if no other instance has written since this one read, because then the
+sequence is taken. So a decision is made on the newest state or not at all, and ids are unique,
+without a leader among the instances. The records of a decision are one batch: an instance that dies
+has written all of them or none, and nobody waits for it.
 
-The broker answers a batch as a repeated one if its sequence was written lately. So the instance looks into the log whose batch it was.
+The broker answers a batch as a repeated one if its sequence was written lately. So the instance
+looks into the log whose batch it was.
 """
 
 from __future__ import annotations
@@ -29,7 +32,14 @@ from raftlog.errors import (
 )
 from raftlog.ids import Offset
 from raftlog.network.peers import PeerRefused, PeerUnreachable
-from raftlog.protocol.batches import HEADER_BYTES, SEQUENCE_END, BatchHeader, Record, iterate_batches, iterate_records
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    SEQUENCE_END,
+    BatchHeader,
+    Record,
+    iterate_batches,
+    iterate_records,
+)
 from raftlog.protocol.compression import decompress_bounded
 from raftlog.registry.records import NOOP, Key, encode_key
 from raftlog.registry.state import State
@@ -38,7 +48,8 @@ from raftlog.slices import in_slices
 
 PRODUCER_ID: Final = int.from_bytes(b"REGISTRY", "big")  # Clusters count up from 0.
 RECENT_MAX: Final = 64  # Batches whose digests are kept to compare them.
-UNPACKED_BYTES_MAX: Final = 32 * 1024 * 1024  # Per compressed batch. No registry writes that much at once.
+# Per compressed batch. No registry writes that much at once.
+UNPACKED_BYTES_MAX: Final = 32 * 1024 * 1024
 TIMEOUT_S: Final = 30.0
 RETRY_PAUSE_S: Final = 0.05
 OTHERS_WAIT_S: Final = 5.0  # For the batch of another instance to be committed.
@@ -82,7 +93,9 @@ class SchemaLog:
         self.topic.close()
 
     async def catch_up(self) -> Turn:
-        """Wait until everything is read that any instance has written before this call. Return the turn of the next write.
+        """Wait until everything is read that any instance has written before this call.
+
+        Return the turn of the next write.
 
         Raises RaftlogError.
         """
@@ -95,27 +108,42 @@ class SchemaLog:
             await self._wait(lambda before=beginnings: self._beginnings > before, TIMEOUT_S)  # type: ignore[misc]
 
     async def append(self, records: Records, turn: Turn) -> bool:
-        """Append the records of a decision, and wait until they are read back. `turn` is from before the decision.
+        """Append the records of a decision, and wait until they are read back.
 
-        Return False if another instance was faster. Then nothing is written, and the decision must be made again. Raises RaftlogError.
+        `turn` is from before the decision.
+
+        Return False if another instance was faster. Then nothing is written, and the decision must
+        be made again. Raises RaftlogError.
         """
         with contextlib.suppress(OutOfOrderSequenceNumber, InvalidProducerEpoch):
-            await self._retried(lambda: self.topic.write(records, producer_id=PRODUCER_ID, epoch=turn.epoch, sequence=turn.sequence))
+            await self._retried(
+                lambda: self.topic.write(
+                    records, producer_id=PRODUCER_ID, epoch=turn.epoch, sequence=turn.sequence
+                )
+            )
         try:
             await self._wait(lambda: self._next > turn, OTHERS_WAIT_S)
         except RaftlogError:
             await self._begin_epoch(turn.epoch + 1)
             return False
-        return self._recent.get(turn) == hashlib.sha256(b"".join(_digest(key, value) for key, value in records)).digest()
+        return (
+            self._recent.get(turn)
+            == hashlib.sha256(b"".join(_digest(key, value) for key, value in records)).digest()
+        )
 
     async def _begin_epoch(self, epoch: int) -> None:
-        """Count the sequences anew, because the broker has forgotten the last one, for example with the end of the log.
+        """Count the sequences anew, because the broker has forgotten the last one, for example with
+        the end of the log.
 
         The first record says nothing. What was written before it is read before the next decision.
         """
-        _log.warning("topic %s: the broker expects another sequence; epoch %d begins", self.topic.name, epoch)
+        _log.warning(
+            "topic %s: the broker expects another sequence; epoch %d begins", self.topic.name, epoch
+        )
         noop = [(encode_key(Key(NOOP)), None)]
-        await self._retried(lambda: self.topic.write(noop, producer_id=PRODUCER_ID, epoch=epoch, sequence=0))
+        await self._retried(
+            lambda: self.topic.write(noop, producer_id=PRODUCER_ID, epoch=epoch, sequence=0)
+        )
         await self._wait(lambda: self._next.epoch >= epoch, TIMEOUT_S)
 
     async def _wait(self, condition: Callable[[], bool], timeout_s: float) -> None:
@@ -125,10 +153,15 @@ class SchemaLog:
                 while not condition():
                     await self._advanced.wait()
         except TimeoutError:
-            raise RaftlogError(f"topic {self.topic.name} could not be read to its end in {timeout_s:g} s") from None
+            raise RaftlogError(
+                f"topic {self.topic.name} could not be read to its end in {timeout_s:g} s"
+            ) from None
 
     async def _retried(self, request: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        """Repeat a request while there is no leader, or no connection to it. Raises RaftlogError."""
+        """Repeat a request while there is no leader, or no connection to it.
+
+        Raises RaftlogError.
+        """
         problem: RaftlogError | None = None
         try:
             async with asyncio.timeout(TIMEOUT_S):
@@ -143,7 +176,9 @@ class SchemaLog:
                         problem = error
                     await asyncio.sleep(RETRY_PAUSE_S)
         except TimeoutError:
-            raise RaftlogError(f"the cluster did not answer in {TIMEOUT_S:g} s: {problem or self.topic.name}") from None
+            raise RaftlogError(
+                f"the cluster did not answer in {TIMEOUT_S:g} s: {problem or self.topic.name}"
+            ) from None
 
     async def _read(self) -> None:
         """Follow the log. Begin anew if it was deleted, or cut off behind this instance."""
@@ -193,9 +228,16 @@ class SchemaLog:
             return
         try:
             if header.compression:
-                decompress_bounded(batch[HEADER_BYTES:], header.compression, size_bytes_max=UNPACKED_BYTES_MAX)
+                decompress_bounded(
+                    batch[HEADER_BYTES:], header.compression, size_bytes_max=UNPACKED_BYTES_MAX
+                )
         except MessageTooLarge as error:
-            _log.warning("topic %s, offset %d is not a batch of a schema registry, and is left out: %s", self.topic.name, header.base_offset, error)
+            _log.warning(
+                "topic %s, offset %d is not a batch of a schema registry, and is left out: %s",
+                self.topic.name,
+                header.base_offset,
+                error,
+            )
             return
         yield from iterate_records(batch)
 
@@ -203,7 +245,12 @@ class SchemaLog:
         try:
             self.state.replay(key, value, timestamp_ms)
         except (ValueError, RecursionError) as error:
-            _log.warning("topic %s, offset %d is not a record of a schema registry: %s", self.topic.name, offset, error)
+            _log.warning(
+                "topic %s, offset %d is not a record of a schema registry: %s",
+                self.topic.name,
+                offset,
+                error,
+            )
 
     def _note(self, header: BatchHeader, digest: bytes) -> None:
         self._recent[Turn(header.producer_epoch, header.base_sequence)] = digest
@@ -213,4 +260,6 @@ class SchemaLog:
 
 
 def _digest(key: bytes | None, value: bytes | None) -> bytes:
-    return b"".join(bytes(32) if part is None else hashlib.sha256(part).digest() for part in (key, value))
+    return b"".join(
+        bytes(32) if part is None else hashlib.sha256(part).digest() for part in (key, value)
+    )

@@ -1,4 +1,7 @@
-"""HTTP logins: clients have the names and passwords of the cluster's users. The cluster checks them, and tells what a user may do."""
+"""HTTP logins: clients have the names and passwords of the cluster's users.
+
+The cluster checks them, and tells what a user may do.
+"""
 
 from __future__ import annotations
 
@@ -27,18 +30,27 @@ REMEMBERED_MAX: Final = 1000
 CONNECTIONS_MAX: Final = 100  # The connections with which users' permissions are checked.
 AT_ONCE_MAX: Final = 4  # Each check costs the cluster some milliseconds.
 SETTING_S: Final = 1.0  # A change of the cluster's setting counts after this time.
-UNTOLD_S: Final = 30.0  # The same if the cluster does not tell it, because the cluster may log each refusal.
-OWN: Final = ("sasl.jaas.config", "sasl.username", "sasl.password")  # The login of the registry itself.
+# The same if the cluster does not tell it, because the cluster may log each refusal.
+UNTOLD_S: Final = 30.0
+# The login of the registry itself.
+OWN: Final = ("sasl.jaas.config", "sasl.username", "sasl.password")
 
 
 class Logins:
-    def __init__(self, servers: str, properties: Mapping[str, str], topic: Topic, *, acls: bool = False) -> None:
-        """`properties` are those with which the registry connects. With `acls`, the ACLs count whatever the cluster's setting is.
+    def __init__(
+        self, servers: str, properties: Mapping[str, str], topic: Topic, *, acls: bool = False
+    ) -> None:
+        """`properties` are those with which the registry connects.
+
+        With `acls`, the ACLs count whatever the cluster's setting is.
 
         Raises ConfigError if users can't log in like this.
         """
         if (properties.get("sasl.mechanism") or properties.get("sasl.mechanisms")) == OAUTHBEARER:
-            raise ConfigError("the registry checks names and passwords: let it log in with SCRAM or PLAIN, not OAUTHBEARER")
+            raise ConfigError(
+                "the registry checks names and passwords: let it log in with SCRAM or PLAIN, "
+                "not OAUTHBEARER"
+            )
         self._servers = servers
         self._properties = {name: value for name, value in properties.items() if name not in OWN}
         self._topic = topic
@@ -54,7 +66,10 @@ class Logins:
             self._connections.popitem()[1].close()
 
     async def admit(self, request: Request) -> Permissions:
-        """Return what the user of a request may do. Raises RegistryError for a wrong login, and if the cluster does not answer."""
+        """Return what the user of a request may do.
+
+        Raises RegistryError for a wrong login, and if the cluster does not answer.
+        """
         kind, _, encoded = request.headers.get("authorization", "").partition(" ")
         try:
             user, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
@@ -66,7 +81,10 @@ class Logins:
         if self._known.get(digest, 0.0) <= asyncio.get_running_loop().time():
             await self._log_in(digest, user, password)
         await self._read_setting()
-        return Permissions(partial(self._operations, digest, user, password) if self._uses_acls else None, own_topic=self._topic.name)
+        return Permissions(
+            partial(self._operations, digest, user, password) if self._uses_acls else None,
+            own_topic=self._topic.name,
+        )
 
     async def _read_setting(self) -> None:
         """While the cluster does not answer, the last value counts."""
@@ -79,18 +97,27 @@ class Logins:
         except (RaftlogError, TimeoutError):
             self._setting_ends_s = now_s() + SETTING_S
         else:
-            self._uses_acls, self._setting_ends_s = (value or "").lower() == "true", now_s() + (UNTOLD_S if value is None else SETTING_S)
+            self._uses_acls, self._setting_ends_s = (
+                (value or "").lower() == "true",
+                now_s() + (UNTOLD_S if value is None else SETTING_S),
+            )
 
     async def _log_in(self, digest: bytes, user: str, password: str) -> PeerConnection:
         async with self._turns:
             try:
-                login = ClientLogin({**self._properties, "sasl.username": user, "sasl.password": password}).for_peers()
-                opened = await connect(self._servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login)
+                login = ClientLogin(
+                    {**self._properties, "sasl.username": user, "sasl.password": password}
+                ).for_peers()
+                opened = await connect(
+                    self._servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login
+                )
             except (PeerRefused, ConfigError):
                 self._known.pop(digest, None)
                 raise RegistryError(errors.UNAUTHORIZED, "Unauthorized") from None
             except RaftlogError as error:
-                raise RegistryError(errors.STORE_FAILED, f"The login can't be checked: {error}") from None
+                raise RegistryError(
+                    errors.STORE_FAILED, f"The login can't be checked: {error}"
+                ) from None
         self._known[digest] = asyncio.get_running_loop().time() + REMEMBERED_S
         while len(self._known) > REMEMBERED_MAX:
             del self._known[next(iter(self._known))]
@@ -104,8 +131,12 @@ class Logins:
             self._connections.pop(next(iter(self._connections))).close()
         return kept
 
-    async def _operations(self, digest: bytes, user: str, password: str, topics: Sequence[str]) -> Mapping[str, int]:
-        """Ask with the user's own login, for each request anew: a change of the ACLs counts at once."""
+    async def _operations(
+        self, digest: bytes, user: str, password: str, topics: Sequence[str]
+    ) -> Mapping[str, int]:
+        """Ask with the user's own login, for each request anew: a change of the ACLs counts at
+        once.
+        """
         try:
             known = self._connections.get(digest)
             if known is not None and not known.closed:
@@ -117,7 +148,9 @@ class Logins:
         except RegistryError:
             raise
         except RaftlogError as error:
-            raise RegistryError(errors.STORE_FAILED, f"The user's rights can't be checked: {error}") from None
+            raise RegistryError(
+                errors.STORE_FAILED, f"The user's rights can't be checked: {error}"
+            ) from None
 
 
 def needs_login(properties: Mapping[str, str]) -> bool:

@@ -1,4 +1,6 @@
-"""Parses and compares schemas in threads, so that other requests are served meanwhile, and keeps the results within a limit of memory."""
+"""Parses and compares schemas in threads, so that other requests are served meanwhile, and keeps
+the results within a limit of memory.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,9 @@ class Cache(Generic[Result]):
         self._entries: OrderedDict[bytes, tuple[Result, int]] = OrderedDict()
         self._lock = threading.Lock()
 
-    def get(self, key: bytes, make: Callable[[], Result], size_of: Callable[[Result], int]) -> Result:
+    def get(
+        self, key: bytes, make: Callable[[], Result], size_of: Callable[[Result], int]
+    ) -> Result:
         with self._lock:
             if key in self._entries:
                 self._entries.move_to_end(key)
@@ -67,7 +71,8 @@ class Source(NamedTuple):
     text: str
     references: dict[str, str]
     key: bytes
-    parsed: dict[bool, ParsedSchema]  # By `is_new`. A request keeps its own schema even if the cache has no room.
+    # By `is_new`. A request keeps its own schema even if the cache has no room.
+    parsed: dict[bool, ParsedSchema]
 
     @property
     def size_chars(self) -> int:
@@ -75,7 +80,10 @@ class Source(NamedTuple):
 
 
 class Parser:
-    """All methods but `run` are for the functions that `run` calls. These read the state while the event loop may change it."""
+    """All methods but `run` are for the functions that `run` calls.
+
+    These read the state while the event loop may change it.
+    """
 
     def __init__(self) -> None:
         self._parsed: Cache[ParsedSchema] = Cache(PARSED_BYTES_MAX)
@@ -84,43 +92,83 @@ class Parser:
         self._large = asyncio.Lock()
 
     async def run(self, work: Callable[[], Result], *, size_chars: int) -> Result:
-        """Call a function in a thread. `size_chars` is about the length of the schemas that it has in memory at once."""
+        """Call a function in a thread.
+
+        `size_chars` is about the length of the schemas that it has in memory at once.
+        """
         async with self._large if size_chars > SMALL_CHARS_MAX else nullcontext(), self._threads:
             return await asyncio.to_thread(work)
 
     def source(self, state: State, schema: StoredSchema) -> Source:
         """Raises RegistryError."""
         if schema.kind not in KINDS:
-            raise RegistryError(errors.INVALID_SCHEMA, f"Invalid schema type {schema.kind}; known are {', '.join(KINDS)}")
+            raise RegistryError(
+                errors.INVALID_SCHEMA,
+                f"Invalid schema type {schema.kind}; known are {', '.join(KINDS)}",
+            )
         needed = needed_by(state, schema.subject, schema.needs)
-        digest = hashlib.sha256(repr((schema.kind, [(name, state.guid(one).int) for name, one in needed.items()])).encode())
+        digest = hashlib.sha256(
+            repr(
+                (schema.kind, [(name, state.guid(one).int) for name, one in needed.items()])
+            ).encode()
+        )
         digest.update(schema.schema.encode())
-        return Source(schema.kind, schema.schema, {name: one.schema for name, one in needed.items()}, digest.digest(), {})
+        return Source(
+            schema.kind,
+            schema.schema,
+            {name: one.schema for name, one in needed.items()},
+            digest.digest(),
+            {},
+        )
 
     def parse(self, source: Source, *, is_new: bool = False) -> ParsedSchema:
         """Raises RegistryError."""
-        work = partial(guarded, f"Invalid schema of type {source.kind}, details", parse, source.kind, source.text, source.references, is_new=is_new)
+        work = partial(
+            guarded,
+            f"Invalid schema of type {source.kind}, details",
+            parse,
+            source.kind,
+            source.text,
+            source.references,
+            is_new=is_new,
+        )
         if is_new not in source.parsed:
             size_bytes = PARSED_BYTES_MIN + source.size_chars * PARSED_BYTES_PER_CHAR
-            source.parsed[is_new] = self._parsed.get(source.key + bytes([is_new]), work, lambda parsed: size_bytes + parsed.extra_bytes)
+            source.parsed[is_new] = self._parsed.get(
+                source.key + bytes([is_new]), work, lambda parsed: size_bytes + parsed.extra_bytes
+            )
         return source.parsed[is_new]
 
     def folded(self, source: Source) -> Source:
-        """Return a Protobuf schema with all maps as `map<…>`, before the nested messages. Raises RegistryError."""
+        """Return a Protobuf schema with all maps as `map<…>`, before the nested messages.
+
+        Raises RegistryError.
+        """
         parsed = self.parse(source)
         if MAP_ENTRY not in parsed.text and "map<" not in parsed.text:
             return source
-        return source._replace(text=guarded("The schema can't be normalized", parsed.formatted, FOLDED), key=source.key + FOLDED.encode(), parsed={})
+        return source._replace(
+            text=guarded("The schema can't be normalized", parsed.formatted, FOLDED),
+            key=source.key + FOLDED.encode(),
+            parsed={},
+        )
 
     def text(self, source: Source, *, normalize: bool, is_new: bool = False) -> str:
         """Return the text to store. Raises RegistryError."""
         parsed = self.parse(source, is_new=is_new)
-        text = guarded("The schema can't be normalized", parsed.normalized) if normalize else parsed.text
+        text = (
+            guarded("The schema can't be normalized", parsed.normalized)
+            if normalize
+            else parsed.text
+        )
         guarded("The schema is not valid Unicode", text.encode)
         return text
 
     def digest(self, source: Source, *, normalize: bool) -> bytes:
-        """Return what is equal for the same schema in any layout. It is kept longer than the parsed schema. Raises RegistryError."""
+        """Return what is equal for the same schema in any layout.
+
+        It is kept longer than the parsed schema. Raises RegistryError.
+        """
 
         def make() -> bytes:
             if normalize:
@@ -131,7 +179,10 @@ class Parser:
 
 
 def guarded(what: str, work: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
-    """Call a function of a format. Whatever it fails with, the schema is refused with a RegistryError that begins with `what`."""
+    """Call a function of a format.
+
+    Whatever it fails with, the schema is refused with a RegistryError that begins with `what`.
+    """
     try:
         return work(*arguments, **options)
     except RegistryError:
@@ -139,16 +190,24 @@ def guarded(what: str, work: Callable[..., Result], *arguments: Any, **options: 
     except Exception as error:
         if not isinstance(error, ValueError):
             _log.warning("%s: unexpected %s: %.200s", what, type(error).__name__, error)
-        raise RegistryError(errors.SCHEMA_TOO_LARGE if isinstance(error, TooLarge) else errors.INVALID_SCHEMA, f"{what}: {error}") from None
+        raise RegistryError(
+            errors.SCHEMA_TOO_LARGE if isinstance(error, TooLarge) else errors.INVALID_SCHEMA,
+            f"{what}: {error}",
+        ) from None
 
 
-def needed_by(state: State, subject: str, references: Sequence[Reference]) -> dict[str, StoredSchema]:
-    """Return the schemas that a schema needs, by their names. Each comes after those that it needs itself. Raises RegistryError.
+def needed_by(
+    state: State, subject: str, references: Sequence[Reference]
+) -> dict[str, StoredSchema]:
+    """Return the schemas that a schema needs, by their names.
+
+    Each comes after those that it needs itself. Raises RegistryError.
 
     If references give one name to several schemas, the first counts, as in Confluent's registry.
     """
     found: dict[str, StoredSchema] = {}
-    depths: dict[str, int] = {}  # The longest chain of references that begins at a name. Each name is visited once.
+    # The longest chain of references that begins at a name. Each name is visited once.
+    depths: dict[str, int] = {}
 
     def visit(subject: str, references: Iterable[Reference], depth: int) -> int:
         longest = 0
@@ -160,9 +219,15 @@ def needed_by(state: State, subject: str, references: Sequence[Reference]) -> di
                 found[reference.name] = needed
             longest = max(longest, depths.get(reference.name, 0) + 1)
             if depth + longest > REFERENCES_DEPTH_MAX:
-                raise RegistryError(errors.INVALID_SCHEMA, f"The references are nested more than {REFERENCES_DEPTH_MAX} deep")
+                raise RegistryError(
+                    errors.INVALID_SCHEMA,
+                    f"The references are nested more than {REFERENCES_DEPTH_MAX} deep",
+                )
             if len(depths) > REFERENCES_MAX:
-                raise RegistryError(errors.INVALID_SCHEMA, f"The schema needs more than {REFERENCES_MAX} other schemas")
+                raise RegistryError(
+                    errors.INVALID_SCHEMA,
+                    f"The schema needs more than {REFERENCES_MAX} other schemas",
+                )
         return longest
 
     visit(subject, references, 0)
@@ -174,6 +239,9 @@ def referred_schema(state: State, subject: str, reference: Reference) -> StoredS
     name, version = referred(subject, reference)
     found = state.latest(name) if version == LATEST else state.version(name, version)
     if found is None:
-        message = f"Invalid schema, details: no schema reference found for subject {reference.subject!r} and version {reference.version}"
+        message = (
+            "Invalid schema, details: no schema reference found for subject "
+            f"{reference.subject!r} and version {reference.version}"
+        )
         raise RegistryError(errors.INVALID_SCHEMA, message)
     return found

@@ -1,4 +1,7 @@
-"""What a user may do with a subject: the same as with its topic. The cluster's ACLs decide, so the registry keeps none of its own."""
+"""What a user may do with a subject: the same as with its topic.
+
+The cluster's ACLs decide, so the registry keeps none of its own.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +26,16 @@ class Right(enum.Enum):
 class Permissions:
     """The rights of the user of one request. Without `ask`, the user has all."""
 
-    def __init__(self, ask: Callable[[Sequence[str]], Awaitable[Mapping[str, int]]] | None = None, *, own_topic: str = "") -> None:
-        """`ask` returns the operations that the user may do on topics, a bit for each. `own_topic` is the topic of the schemas."""
+    def __init__(
+        self,
+        ask: Callable[[Sequence[str]], Awaitable[Mapping[str, int]]] | None = None,
+        *,
+        own_topic: str = "",
+    ) -> None:
+        """`ask` returns the operations that the user may do on topics, a bit for each.
+
+        `own_topic` is the topic of the schemas.
+        """
         self._ask = ask
         self._own_topic = own_topic
         self._operations: dict[str, int] = {}
@@ -32,10 +43,13 @@ class Permissions:
     async def has(self, right: Right, subject: str) -> bool:
         return bool(await self._with(right, [subject]))
 
-    async def require(self, state: State, right: Right, *subjects: str | None, is_scope: bool = False) -> None:
+    async def require(
+        self, state: State, right: Right, *subjects: str | None, is_scope: bool = False
+    ) -> None:
         """Raise RegistryError unless the user has a right to all subjects.
 
-        With `is_scope`, they may be contexts. Everybody may read their settings, and changes need the right on the topic of the schemas.
+        With `is_scope`, they may be contexts. Everybody may read their settings, and changes need
+        the right on the topic of the schemas.
         """
         if self._ask is None:
             return
@@ -43,15 +57,24 @@ class Permissions:
         if is_scope and all(map(is_context, subjects)):
             if right is not Right.READ and not await self.has(right, self._own_topic):
                 needed = f"the ACL {operations[0].name} on the topic {self._own_topic}"
-                raise errors.RegistryError(errors.FORBIDDEN, f"{errors.MAY_NOT} change a context, or all subjects: that needs {needed}")
+                raise errors.RegistryError(
+                    errors.FORBIDDEN,
+                    f"{errors.MAY_NOT} change a context, or all subjects: that needs {needed}",
+                )
             return
         names = {subject or "" for subject in subjects}
-        allowed = await self.readable(state, names) if right is Right.READ else await self._with(right, names)
+        allowed = (
+            await self.readable(state, names)
+            if right is Right.READ
+            else await self._with(right, names)
+        )
         for subject in sorted(names.difference(allowed)):
             raise errors.forbidden(what, subject, operations[0].name)
 
     async def readable(self, state: State, subjects: Iterable[str]) -> list[str]:
-        """Return the subjects that the user may read: by their own topics, or because such a subject refers to them."""
+        """Return the subjects that the user may read: by their own topics, or because such a
+        subject refers to them.
+        """
         names = list(subjects)
         if self._ask is None:
             return names
@@ -61,7 +84,11 @@ class Permissions:
         found.update(waiting)
         while waiting:
             subject = waiting.pop()
-            needed = {referred(subject, reference)[0] for one in state.versions(subject, deleted=True) for reference in one.needs}
+            needed = {
+                referred(subject, reference)[0]
+                for one in state.versions(subject, deleted=True)
+                for reference in one.needs
+            }
             waiting += (needed & users) - found
             found |= needed & users
         return [name for name in names if name in found]
@@ -70,7 +97,11 @@ class Permissions:
         """Return the contexts that the user may know of."""
         if await self.has(Right.READ, self._own_topic):
             return set(state.contexts)
-        inner = [subject for subject in state.subjects(deleted=True) if context_of(subject) != DEFAULT_CONTEXT]
+        inner = [
+            subject
+            for subject in state.subjects(deleted=True)
+            if context_of(subject) != DEFAULT_CONTEXT
+        ]
         return {DEFAULT_CONTEXT, *map(context_of, await self.readable(state, inner))}
 
     async def _with(self, right: Right, subjects: Iterable[str]) -> list[str]:
@@ -90,7 +121,11 @@ def _with_users(state: State, subjects: Iterable[str]) -> set[str]:
     waiting = list(found)
     while waiting:
         subject = waiting.pop()
-        users = {user.subject for one in state.versions(subject, deleted=True) for user in state.users(subject, one.version)} - found
+        users = {
+            user.subject
+            for one in state.versions(subject, deleted=True)
+            for user in state.users(subject, one.version)
+        } - found
         found |= users
         waiting += users
     return found

@@ -1,4 +1,7 @@
-"""PURE. The records of the topic `_schemas`, in Confluent's format: keys and values are JSON in one line, with their fields in a fixed order.
+"""PURE.
+
+The records of the topic `_schemas`, in Confluent's format: keys and values are JSON in one line,
+with their fields in a fixed order.
 
 A record with the key of an older one replaces it. Without a value, it deletes it.
 """
@@ -14,12 +17,14 @@ from msgspec import UNSET, Struct, UnsetType
 SCHEMA: Final = "SCHEMA"
 CONFIG: Final = "CONFIG"
 MODE: Final = "MODE"
-DELETE_SUBJECT: Final = "DELETE_SUBJECT"  # Soft: the versions up to the one in the value are deleted.
+# Soft: the versions up to the one in the value are deleted.
+DELETE_SUBJECT: Final = "DELETE_SUBJECT"
 CLEAR_SUBJECT: Final = "CLEAR_SUBJECT"  # All versions are gone.
 CONTEXT: Final = "CONTEXT"
 NOOP: Final = "NOOP"
 
-MAGIC: Final[Mapping[str, int]] = {SCHEMA: 1}  # The magic byte of keys. It is 0 for all other types.
+# The magic byte of keys. It is 0 for all other types.
+MAGIC: Final[Mapping[str, int]] = {SCHEMA: 1}
 AVRO: Final = "AVRO"
 NUMBER_MAX: Final = 2**31 - 1  # The highest id and version.
 
@@ -80,7 +85,9 @@ _SCHEMA_DECODER: Final = msgspec.json.Decoder(StoredSchema)
 
 
 def encode_key(key: Key) -> bytes:
-    fields = _KeyFields(key.kind, key.subject or UNSET, key.version or UNSET, magic=MAGIC.get(key.kind, 0))
+    fields = _KeyFields(
+        key.kind, key.subject or UNSET, key.version or UNSET, magic=MAGIC.get(key.kind, 0)
+    )
     if key.kind == CONTEXT:
         fields.tenant, fields.context = "default", key.context
     return msgspec.json.encode(fields)
@@ -93,7 +100,9 @@ def encode_value(value: Value) -> bytes | None:
 def decode_key(data: bytes) -> Key:
     """Raises ValueError if it is no key of a registry."""
     fields = _KEY_DECODER.decode(data)
-    return Key(fields.keytype, fields.subject or None, fields.version or None, fields.context or None)
+    return Key(
+        fields.keytype, fields.subject or None, fields.version or None, fields.context or None
+    )
 
 
 def decode_value(key: Key, data: bytes | None) -> Value:

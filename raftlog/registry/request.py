@@ -21,8 +21,10 @@ from raftlog.registry.records import AVRO, NUMBER_MAX, Reference
 from raftlog.registry.state import LATEST
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024  # Topics take 1 MB by default.
-PART_BYTES_MAX: Final = 512 * 1024  # For settings, and for each of metadata, rules and references. Decoded, they take 30 times as much.
-DRAINED_BYTES_MAX: Final = 1024 * 1024 * 1024  # Clients send all of a body that is too large before they read the answer.
+# For settings, and for each of metadata, rules and references. Decoded, they take 30 times as much.
+PART_BYTES_MAX: Final = 512 * 1024
+# Clients send all of a body that is too large before they read the answer.
+DRAINED_BYTES_MAX: Final = 1024 * 1024 * 1024
 TRUE: Final = ("true", "1", "")
 NULL: Final = Raw(b"null")
 
@@ -46,13 +48,19 @@ class SchemaRequest(Struct, rename="camel"):
 
 
 class RegistryRequest:
-    """`/contexts/.shop/subjects` has the `path` ["subjects"] and the `context` ".shop". The methods raise RegistryError."""
+    """`/contexts/.shop/subjects` has the `path` ["subjects"] and the `context` ".shop".
+
+    The methods raise RegistryError.
+    """
 
     def __init__(self, request: Request) -> None:
         self._request = request
         self.method = "GET" if request.method == "HEAD" else request.method
         raw: bytes = request.scope.get("raw_path") or request.url.path.encode()
-        self.path = [unquote(part) for part in raw.decode("latin-1").partition("?")[0].split("/") if part]  # Subjects may have slashes.
+        # Subjects may have slashes.
+        self.path = [
+            unquote(part) for part in raw.decode("latin-1").partition("?")[0].split("/") if part
+        ]
         self.context: str | None = None
         if len(self.path) > 2 and self.path[0] == "contexts":
             self.context, self.path = context_named(self.path[1]), self.path[2:]
@@ -77,7 +85,9 @@ class RegistryRequest:
         try:
             start, count = max(0, int(offset)), int(limit)
         except ValueError:
-            raise RegistryError(errors.NOT_FOUND, f"offset={offset} and limit={limit} must be numbers") from None
+            raise RegistryError(
+                errors.NOT_FOUND, f"offset={offset} and limit={limit} must be numbers"
+            ) from None
         return list(found[start:] if count <= 0 else found[start : start + count])
 
     async def settings(self) -> dict[str, Any]:
@@ -86,12 +96,24 @@ class RegistryRequest:
 
     async def schema(self) -> NewSchema:
         given: SchemaRequest = _decoded(await self._body(BODY_BYTES_MAX), SchemaRequest)
-        if _part(given.schema_tags_to_add, Any, "tags") or _part(given.schema_tags_to_remove, Any, "tags") or given.propagate_schema_tags:
-            raise RegistryError(errors.INVALID_SCHEMA, "This registry can't change the tags in a schema. Send the schema with its tags")
+        if (
+            _part(given.schema_tags_to_add, Any, "tags")
+            or _part(given.schema_tags_to_remove, Any, "tags")
+            or given.propagate_schema_tags
+        ):
+            raise RegistryError(
+                errors.INVALID_SCHEMA,
+                "This registry can't change the tags in a schema. Send the schema with its tags",
+            )
         references = _part(given.references, tuple[Reference, ...], "references") or ()
         if len(references) > REFERENCES_MAX:
-            raise RegistryError(errors.INVALID_SCHEMA, f"The schema needs more than {REFERENCES_MAX} other schemas")
-        metadata, rule_set = _part(given.metadata, dict[str, Any], "metadata"), _part(given.rule_set, dict[str, Any], "ruleSet")
+            raise RegistryError(
+                errors.INVALID_SCHEMA, f"The schema needs more than {REFERENCES_MAX} other schemas"
+            )
+        metadata, rule_set = (
+            _part(given.metadata, dict[str, Any], "metadata"),
+            _part(given.rule_set, dict[str, Any], "ruleSet"),
+        )
         for name, value, check, code in (
             ("metadata", metadata, check_metadata, errors.INVALID_ENTITY),
             ("ruleSet", rule_set, check_rules, errors.INVALID_RULES),
@@ -101,8 +123,20 @@ class RegistryRequest:
             except ValueError as error:
                 raise RegistryError(code, f"Invalid {name}: {error}") from None
         schema_id = given.id if given.id is not None and given.id > 0 else None
-        version = given.version if given.version is not None and (given.version > 0 or given.version == LATEST) else None
-        return NewSchema(given.schema or "", given.schema_type or AVRO, references, metadata, rule_set, schema_id, version)
+        version = (
+            given.version
+            if given.version is not None and (given.version > 0 or given.version == LATEST)
+            else None
+        )
+        return NewSchema(
+            given.schema or "",
+            given.schema_type or AVRO,
+            references,
+            metadata,
+            rule_set,
+            schema_id,
+            version,
+        )
 
     async def _body(self, size_bytes_max: int) -> bytearray:
         """A body that is too large is read to its end, and forgotten."""
@@ -119,12 +153,18 @@ class RegistryRequest:
         except ClientDisconnect:
             raise RegistryError(errors.BAD_REQUEST, "The request ended before its body") from None
         if size_bytes > size_bytes_max:
-            raise RegistryError(errors.SCHEMA_TOO_LARGE, f"The request has more than {size_bytes_max / 1024**2:g} MB")
+            raise RegistryError(
+                errors.SCHEMA_TOO_LARGE,
+                f"The request has more than {size_bytes_max / 1024**2:g} MB",
+            )
         return _in_utf_8(content)
 
 
 def _in_utf_8(content: bytearray) -> bytearray:
-    """JSON may also be in UTF-16 or UTF-32. Its first bytes tell, whatever the header Content-Type says."""
+    """JSON may also be in UTF-16 or UTF-32.
+
+    Its first bytes tell, whatever the header Content-Type says.
+    """
     encoding = json.detect_encoding(bytes(content[:4]))
     if encoding == "utf-8":
         return content
@@ -136,7 +176,10 @@ def _in_utf_8(content: bytearray) -> bytearray:
 
 def _part(raw: Raw, kind: Any, name: str) -> Any:
     if len(raw) > PART_BYTES_MAX:
-        raise RegistryError(errors.SCHEMA_TOO_LARGE, f"The request has more than {PART_BYTES_MAX / 1024**2:g} MB of {name}")
+        raise RegistryError(
+            errors.SCHEMA_TOO_LARGE,
+            f"The request has more than {PART_BYTES_MAX / 1024**2:g} MB of {name}",
+        )
     return _decoded(raw, kind | None, f" in {name}")
 
 
@@ -144,7 +187,9 @@ def _decoded(content: bytearray | Raw, kind: Any, where: str = "") -> Any:
     try:
         return msgspec.json.decode(content, type=kind)
     except ValidationError as error:
-        raise RegistryError(errors.INVALID_ENTITY, f"The JSON{where} does not fit: {error}") from None
+        raise RegistryError(
+            errors.INVALID_ENTITY, f"The JSON{where} does not fit: {error}"
+        ) from None
     except (ValueError, RecursionError) as error:
         raise RegistryError(errors.BAD_REQUEST, f"The request is not valid JSON: {error}") from None
 
@@ -166,6 +211,9 @@ def number_of(text: str) -> int | None:
 def version_of(text: str) -> int:
     number = LATEST if text.strip().lower() in ("latest", str(LATEST)) else number_of(text)
     if not number:
-        message = f"The specified version '{text}' is not a valid version id. Allowed values are between [1, 2^31-1] and the string \"latest\""
+        message = (
+            f"The specified version '{text}' is not a valid version id. "
+            'Allowed values are between [1, 2^31-1] and the string "latest"'
+        )
         raise RegistryError(errors.INVALID_VERSION, message)
     return number

@@ -1,4 +1,7 @@
-"""Runs a registry as an HTTP server in the event loop. The command line and the test kit start it here."""
+"""Runs a registry as an HTTP server in the event loop.
+
+The command line and the test kit start it here.
+"""
 
 from __future__ import annotations
 
@@ -46,20 +49,29 @@ async def serving(
 ) -> AsyncIterator[str]:
     """Run a registry on the cluster of these `servers`, and yield its URL. 0 chooses a free port.
 
-    `properties` are Kafka's client properties. If they have a login, clients of the registry need one, too. `certificate` is a PEM file
-    with a key and its certificate, for HTTPS. With `acls`, subjects follow the ACLs of their topics even if the cluster does not ask for it.
-    Raises RaftlogError, one line.
+    `properties` are Kafka's client properties. If they have a login, clients of the registry need
+    one, too. `certificate` is a PEM file with a key and its certificate, for HTTPS. With `acls`,
+    subjects follow the ACLs of their topics even if the cluster does not ask for it. Raises
+    RaftlogError, one line.
     """
     if acls and not needs_login(properties):
-        raise ConfigError("ACLs need users with passwords, but the client properties have no SASL login")
+        raise ConfigError(
+            "ACLs need users with passwords, but the client properties have no SASL login"
+        )
     logins = None
     listening = listen(host, port)
-    log = SchemaLog(Topic(servers, topic, ClientLogin(properties).for_peers() if properties else None))
+    log = SchemaLog(
+        Topic(servers, topic, ClientLogin(properties).for_peers() if properties else None)
+    )
     try:
         await log.start()
-        logins = Logins(servers, properties, log.topic, acls=acls) if needs_login(properties) else None
+        logins = (
+            Logins(servers, properties, log.topic, acls=acls) if needs_login(properties) else None
+        )
         admit = None if logins is None else logins.admit
-        server = _Server(_config(App(SchemaRegistry(log), admit, is_local=is_loopback(host)), certificate))
+        server = _Server(
+            _config(App(SchemaRegistry(log), admit, is_local=is_loopback(host)), certificate)
+        )
         task = asyncio.create_task(server.serve([listening]))
         try:
             shown = f"[{host}]" if ":" in host else host

@@ -1,4 +1,8 @@
-"""PURE. The settings (`/config`) and modes (`/mode`) of subjects and contexts: which are accepted, and which apply."""
+"""PURE.
+
+The settings (`/config`) and modes (`/mode`) of subjects and contexts: which are accepted, and which
+apply.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,8 @@ MODES: Final = ("READWRITE", "READONLY", OVERRIDE, IMPORT)
 POLICIES: Final = ("STRICT",)  # Confluent also has LENIENT and LOGICAL.
 DEFAULTS: Final = ("defaultMetadata", "overrideMetadata", "defaultRuleSet", "overrideRuleSet")
 
-# The type of each setting, and what else is checked. All of them have an effect, but `alias` only for a subject.
+# The type of each setting, and what else is checked. All of them have an effect, but `alias` only
+# for a subject.
 SETTINGS: Final[Mapping[str, tuple[type, Callable[[Any], None] | None]]] = {
     LEVEL: (str, None),
     "compatibilityPolicy": (str, None),
@@ -36,33 +41,47 @@ SETTINGS: Final[Mapping[str, tuple[type, Callable[[Any], None] | None]]] = {
     "defaultRuleSet": (dict, check_rules),
     "overrideRuleSet": (dict, check_rules),
 }
-CHOICES: Final[Mapping[str, tuple[str, ...]]] = {LEVEL: tuple(Level.__members__), "compatibilityPolicy": POLICIES}
+CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
+    LEVEL: tuple(Level.__members__),
+    "compatibilityPolicy": POLICIES,
+}
 TYPES: Final = {str: "a string", bool: "true or false", dict: "an object"}
-MISSING: Final = {"validateRules": "this registry stores rules, and does not check them", "aliasForDeks": "this registry has no encryption keys"}
+MISSING: Final = {
+    "validateRules": "this registry stores rules, and does not check them",
+    "aliasForDeks": "this registry has no encryption keys",
+}
 
 
 def unknown_settings(given: Mapping[str, Any]) -> list[str]:
     """Return the settings of a request that ask for something that this registry does not have."""
     others = (name for name in given if name not in SETTINGS and name != "compatibility")
-    return [name for name in others if given[name] is not None and (name not in MISSING or given[name])]
+    return [
+        name for name in others if given[name] is not None and (name not in MISSING or given[name])
+    ]
 
 
 def checked_changes(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the changes of a request as they are stored. None removes a setting. Raises RegistryError.
+    """Return the changes of a request as they are stored.
 
-    Unknown settings are left out, as in Confluent's registry. A request that has only such settings is refused.
+    None removes a setting. Raises RegistryError.
+
+    Unknown settings are left out, as in Confluent's registry. A request that has only such settings
+    is refused.
     """
     unknown = unknown_settings(given)
     if unknown and len(unknown) == sum(value is not None for value in given.values()):
         reason = MISSING.get(unknown[0], f"known are compatibility, {', '.join(SETTINGS)}")
-        raise RegistryError(errors.INVALID_ENTITY, f"The setting {unknown[0]!r} would have no effect: {reason}")
+        raise RegistryError(
+            errors.INVALID_ENTITY, f"The setting {unknown[0]!r} would have no effect: {reason}"
+        )
     changes: dict[str, Any] = {}
     for name, value in given.items():
         if name not in SETTINGS and name != "compatibility":
             changes[name] = None  # Earlier releases stored any name.
         elif name not in ("compatibility", LEVEL):
             changes[name] = None if value is None else _checked(name, value)
-        elif value is not None and (name == "compatibility" or LEVEL not in changes):  # Some clients send null for "unchanged".
+        elif value is not None and (name == "compatibility" or LEVEL not in changes):
+            # Some clients send null for "unchanged".
             changes[LEVEL] = _checked(LEVEL, value)
     return changes
 
@@ -71,8 +90,15 @@ def _checked(name: str, value: Any) -> Any:
     kind, check = SETTINGS[name]
     if name in CHOICES:
         if not isinstance(value, str) or value.upper() not in CHOICES[name]:
-            what = "Invalid compatibility level" if name == LEVEL else "This registry does not have the compatibility policy"
-            raise RegistryError(errors.INVALID_LEVEL, f"{what} {value!r}. Valid values are {', '.join(CHOICES[name]).lower()}")
+            what = (
+                "Invalid compatibility level"
+                if name == LEVEL
+                else "This registry does not have the compatibility policy"
+            )
+            raise RegistryError(
+                errors.INVALID_LEVEL,
+                f"{what} {value!r}. Valid values are {', '.join(CHOICES[name]).lower()}",
+            )
         return value.upper()
     if kind is bool and value in ("true", "false"):
         return value == "true"
@@ -82,16 +108,24 @@ def _checked(name: str, value: Any) -> Any:
         if check is not None:
             check(value)
     except ValueError as error:
-        raise RegistryError(errors.INVALID_RULES if check is check_rules else errors.INVALID_ENTITY, f"Invalid {name}: {error}") from None
+        raise RegistryError(
+            errors.INVALID_RULES if check is check_rules else errors.INVALID_ENTITY,
+            f"Invalid {name}: {error}",
+        ) from None
     return value
 
 
 def config_of(state: State, subject: str | None) -> dict[str, Any]:
-    """Return the settings that apply to a subject or context. Stored values that are not valid are left out."""
+    """Return the settings that apply to a subject or context.
+
+    Stored values that are not valid are left out.
+    """
     found: dict[str, Any] = dict(LEVEL_DEFAULT)
     for scope in reversed(scopes(subject)):
         for name, value in (state.settings(CONFIG, scope) or {}).items():
-            is_valid = name not in SETTINGS or (isinstance(value, SETTINGS[name][0]) and value in CHOICES.get(name, (value,)))
+            is_valid = name not in SETTINGS or (
+                isinstance(value, SETTINGS[name][0]) and value in CHOICES.get(name, (value,))
+            )
             if is_valid and name != "subject" and (name != "alias" or scope == subject):
                 found[name] = value
     return found
@@ -107,10 +141,17 @@ def mode_of(state: State, subject: str | None) -> str:
 def check_writable(state: State, subject: str | None) -> None:
     """Raises RegistryError."""
     if mode_of(state, subject) in ("READONLY", OVERRIDE):
-        raise RegistryError(errors.NOT_PERMITTED, f"Subject {subject} in context {context_of(subject)} is in read-only mode")
+        raise RegistryError(
+            errors.NOT_PERMITTED,
+            f"Subject {subject} in context {context_of(subject)} is in read-only mode",
+        )
 
 
 def behind_alias(state: State, subject: str) -> str:
     """Return the subject that a name stands for: itself, unless it is an alias."""
     alias = None if is_context(subject) else (state.settings(CONFIG, subject) or {}).get("alias")
-    return normal(qualified(context_of(subject), alias)) or subject if alias and isinstance(alias, str) else subject
+    return (
+        normal(qualified(context_of(subject), alias)) or subject
+        if alias and isinstance(alias, str)
+        else subject
+    )

@@ -1,4 +1,8 @@
-"""PURE. The subjects, schemas and settings of the registry: what the records of `_schemas` add up to. `replay` is the only writer."""
+"""PURE.
+
+The subjects, schemas and settings of the registry: what the records of `_schemas` add up to.
+`replay` is the only writer.
+"""
 
 from __future__ import annotations
 
@@ -41,20 +45,28 @@ class State:
     def __init__(self) -> None:
         self.contexts = {DEFAULT_CONTEXT}
         self._subjects: dict[str, dict[int, StoredSchema]] = {}
-        self._places: dict[tuple[str, int], dict[Place, None]] = defaultdict(dict)  # By context and id. The order is that of the records.
-        self._ids: dict[tuple[str, UUID], dict[str, int]] = {}  # By context and content, then by format: the GUID does not include it.
-        self._users: dict[Place, set[Place]] = defaultdict(set)  # The schemas that refer to a schema.
+        # By context and id. The order is that of the records.
+        self._places: dict[tuple[str, int], dict[Place, None]] = defaultdict(dict)
+        # By context and content, then by format: the GUID does not include it.
+        self._ids: dict[tuple[str, UUID], dict[str, int]] = {}
+        # The schemas that refer to a schema.
+        self._users: dict[Place, set[Place]] = defaultdict(set)
         self._last_ids: dict[str, int] = {}
         self._skipped_count = 0  # The ids that a new context skips: its records may have been lost.
-        self._used_ids: dict[str, set[int]] = defaultdict(set)  # With those of schemas that are gone.
+        # With those of schemas that are gone.
+        self._used_ids: dict[str, set[int]] = defaultdict(set)
         self._settings: dict[Key, dict[str, Any]] = {}
-        self._notes: dict[Place, tuple[StoredSchema, UUID, int | None]] = {}  # With the GUID, and the time of the record.
-        self._keys: dict[Key, list[bytes]] = {}  # All ways in which a key is written in the topic, unless there is only ours.
+        # With the GUID, and the time of the record.
+        self._notes: dict[Place, tuple[StoredSchema, UUID, int | None]] = {}
+        # All ways in which a key is written in the topic, unless there is only ours.
+        self._keys: dict[Key, list[bytes]] = {}
 
-    # --- Reading ------------------------------------------------------------------------------------------------------
+    # --- Reading ----------------------------------------------------------------------------------
 
     def subjects(self, *, deleted: bool = False) -> Iterator[str]:
-        """Yield the subjects that have a version, with those that have only deleted ones if `deleted`."""
+        """Yield the subjects that have a version, with those that have only deleted ones if
+        `deleted`.
+        """
         for subject in sorted(self._subjects):
             if deleted or not all(version.deleted for version in self._subjects[subject].values()):
                 yield subject
@@ -62,7 +74,9 @@ class State:
     def versions(self, subject: str, *, deleted: bool = False) -> list[StoredSchema]:
         """Return the versions of a subject in their order."""
         found = self._subjects.get(subject, {}).copy()  # Threads call this, too.
-        return [found[version] for version in sorted(found) if deleted or not found[version].deleted]
+        return [
+            found[version] for version in sorted(found) if deleted or not found[version].deleted
+        ]
 
     def latest(self, subject: str) -> StoredSchema | None:
         """Return the newest version that is not deleted."""
@@ -83,7 +97,10 @@ class State:
 
     def places(self, context: str, schema_id: int) -> list[StoredSchema]:
         """Return the versions that have a schema."""
-        return [self._subjects[subject][version] for subject, version in self._places.get((context, schema_id), ())]
+        return [
+            self._subjects[subject][version]
+            for subject, version in self._places.get((context, schema_id), ())
+        ]
 
     def id_of(self, context: str, content: UUID, kind: str | None = None) -> int | None:
         """Return the id of a schema, None if the context does not have it."""
@@ -91,16 +108,28 @@ class State:
         return next(iter(ids.values()), None) if kind is None else ids.get(kind)
 
     def next_id(self, context: str) -> int:
-        """Return the id after the highest. If an import has taken the last one, return the first of the longest run of unused ids."""
+        """Return the id after the highest.
+
+        If an import has taken the last one, return the first of the longest run of unused ids.
+        """
         last = self._last_ids.get(context, FIRST_ID - 1 + self._skipped_count)
         if last >= NUMBER_MAX:
-            used = sorted({FIRST_ID - 1, NUMBER_MAX, *(one for one in self._used_ids[context] if FIRST_ID <= one < NUMBER_MAX)})
+            used = sorted(
+                {
+                    FIRST_ID - 1,
+                    NUMBER_MAX,
+                    *(one for one in self._used_ids[context] if FIRST_ID <= one < NUMBER_MAX),
+                }
+            )
             last, _ = max(pairwise(used), key=lambda pair: pair[1] - pair[0])
         return last + 1
 
     def users(self, subject: str, version: int) -> list[StoredSchema]:
         """Return the schemas that refer to a version."""
-        return [self._subjects[name][number] for name, number in sorted(self._users.get((subject, version), ()))]
+        return [
+            self._subjects[name][number]
+            for name, number in sorted(self._users.get((subject, version), ()))
+        ]
 
     def settings(self, kind: str, subject: str | None) -> Mapping[str, Any] | None:
         """Return the CONFIG or MODE of a subject, or of all if it is None."""
@@ -113,24 +142,35 @@ class State:
     def encoded(self, key: Key, *, deletes: bool = False) -> list[bytes]:
         """Return the keys of the records that change or delete something.
 
-        Compaction compares bytes, and registries have written keys in several ways. A deletion needs all of them: otherwise an old record
-        stays, and counts again when the deletion itself is compacted away.
+        Compaction compares bytes, and registries have written keys in several ways. A deletion
+        needs all of them: otherwise an old record stays, and counts again when the deletion itself
+        is compacted away.
         """
         known = self._keys.get(key)
         if known is None:
             return [encode_key(key)]
         return list(dict.fromkeys((*known, encode_key(key)))) if deletes else known[-1:]
 
-    # --- Writing ------------------------------------------------------------------------------------------------------
+    # --- Writing ----------------------------------------------------------------------------------
 
-    def replay(self, key_data: bytes, value_data: bytes | None, timestamp_ms: int | None = None) -> None:
+    def replay(
+        self, key_data: bytes, value_data: bytes | None, timestamp_ms: int | None = None
+    ) -> None:
         """Apply one record. Raises ValueError if it is not of a registry."""
         key = decode_key(key_data)
         value = decode_value(key, value_data)
         if key_data != encode_key(key):
-            self._keys[key] = [*(one for one in self._keys.get(key, ()) if one != key_data), key_data]
+            self._keys[key] = [
+                *(one for one in self._keys.get(key, ()) if one != key_data),
+                key_data,
+            ]
         if key.kind == SCHEMA and key.subject is not None and key.version is not None:
-            self._replace(key.subject, key.version, value if isinstance(value, StoredSchema) else None, timestamp_ms)
+            self._replace(
+                key.subject,
+                key.version,
+                value if isinstance(value, StoredSchema) else None,
+                timestamp_ms,
+            )
         elif key.kind in (CONFIG, MODE):
             self._set(key, value)
         elif key.kind == CONTEXT and key.context not in (None, DEFAULT_CONTEXT):
@@ -145,7 +185,12 @@ class State:
                 if key.kind == CLEAR_SUBJECT:
                     self._replace(key.subject, schema.version, None)
                 elif key.kind == DELETE_SUBJECT and schema.version <= last:
-                    self._replace(key.subject, schema.version, msgspec.structs.replace(schema, deleted=True), self.timestamp_ms(schema))
+                    self._replace(
+                        key.subject,
+                        schema.version,
+                        msgspec.structs.replace(schema, deleted=True),
+                        self.timestamp_ms(schema),
+                    )
 
     def _skip_ids(self) -> None:
         self._skipped_count += SKIPPED_IDS
@@ -157,7 +202,13 @@ class State:
         else:
             self._settings.pop(key, None)
 
-    def _replace(self, subject: str, version: int, schema: StoredSchema | None, timestamp_ms: int | None = None) -> None:
+    def _replace(
+        self,
+        subject: str,
+        version: int,
+        schema: StoredSchema | None,
+        timestamp_ms: int | None = None,
+    ) -> None:
         if schema is not None and (schema.subject, schema.version) != (subject, version):
             schema = msgspec.structs.replace(schema, subject=subject, version=version)
         context, place = context_of(subject), (subject, version)
@@ -192,15 +243,24 @@ class State:
 
 
 def referred(subject: str, reference: Reference) -> Place:
-    """Return the place of the schema that a schema of `subject` refers to. It is in the same context unless the reference names another."""
+    """Return the place of the schema that a schema of `subject` refers to.
+
+    It is in the same context unless the reference names another.
+    """
     return normal(qualified(context_of(subject), reference.subject)) or "", reference.version
 
 
 def content_of(schema: StoredSchema) -> UUID:
-    """Return what is the same for equal schemas: Confluent's GUID, the MD5 of the text and the references."""
+    """Return what is the same for equal schemas: Confluent's GUID, the MD5 of the text and the
+    references.
+    """
     digest = hashlib.md5(schema.schema.encode(errors="surrogatepass"), usedforsecurity=False)
     for reference in schema.needs:
-        digest.update(reference.name.encode() + reference.subject.encode() + (reference.version % 2**32).to_bytes(4, "big"))
+        digest.update(
+            reference.name.encode()
+            + reference.subject.encode()
+            + (reference.version % 2**32).to_bytes(4, "big")
+        )
     for more in (schema.metadata, schema.rule_set):
         if more:
             digest.update(b"\x01" + msgspec.json.encode(more, order="sorted"))

@@ -1,4 +1,6 @@
-"""The requests to the cluster about one topic with one partition: to make it, to read it and to write to its leader."""
+"""The requests to the cluster about one topic with one partition: to make it, to read it and to
+write to its leader.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +34,12 @@ class Topic:
 
     def __init__(self, servers: str, name: str, login: Login | None) -> None:
         self.name = name
-        self.batch_bytes_max: int | None = None  # None if the login may not read the configs of the topic.
+        # None if the login may not read the configs of the topic.
+        self.batch_bytes_max: int | None = None
         self._partition = TopicPartition(name, 0)
-        self._brokers = AsyncBrokers(servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login)
+        self._brokers = AsyncBrokers(
+            servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login
+        )
 
     @property
     def cluster_id(self) -> str:
@@ -44,7 +49,10 @@ class Topic:
         self._brokers.close()
 
     async def prepare(self) -> None:
-        """Create the topic if it is missing. Raises RaftlogError if it has more than one partition."""
+        """Create the topic if it is missing.
+
+        Raises RaftlogError if it has more than one partition.
+        """
         metadata = await self._brokers.metadata([self.name])
         (found,) = metadata.topics
         if found.error_code == ErrorCode.unknown_topic_or_partition:
@@ -52,15 +60,29 @@ class Topic:
             return
         self._brokers.check(found.error_code, about=f"topic {self.name}")
         if len(found.partitions) != 1:
-            raise RaftlogError(f"topic {self.name} has {len(found.partitions)} partitions; a registry needs exactly one")
+            raise RaftlogError(
+                f"topic {self.name} has {len(found.partitions)} partitions; "
+                "a registry needs exactly one"
+            )
 
     async def _create(self, replicas: int) -> None:
         configs = [{"name": "cleanup.policy", "value": COMPACT}]
-        topic = {"name": self.name, "num_partitions": 1, "replication_factor": replicas, "assignments": [], "configs": configs}
+        topic = {
+            "name": self.name,
+            "num_partitions": 1,
+            "replication_factor": replicas,
+            "assignments": [],
+            "configs": configs,
+        }
         request = {"topics": [topic], "timeout": TIMEOUT_MS, "validate_only": False}
         (made,) = (await self._brokers.ask(ApiKey.CREATE_TOPICS, request)).topics
-        # Only if brokers share machines. With other causes, such as a cordon, the topic would keep too few replicas for good.
-        if made.error_code == ErrorCode.invalid_replication_factor and "machine(s)" in (made.error_message or "") and replicas > 1:
+        # Only if brokers share machines. With other causes, such as a cordon, the topic would keep
+        # too few replicas for good.
+        if (
+            made.error_code == ErrorCode.invalid_replication_factor
+            and "machine(s)" in (made.error_message or "")
+            and replicas > 1
+        ):
             await self._create(replicas - 1)
         elif made.error_code != ErrorCode.topic_already_exists:  # Another instance was faster.
             self._brokers.check(made.error_code, made.error_message, about=f"topic {self.name}")
@@ -69,23 +91,44 @@ class Topic:
         """Raise RaftlogError if the cluster would delete old schemas."""
         policy = (await self.read_configs()).get("cleanup.policy", COMPACT)
         if policy != COMPACT:
-            fix = shell_command("raftlog", "configs", "set", "topic", names=(self.name, f"cleanup.policy={COMPACT}"))
-            raise RaftlogError(f"topic {self.name} has cleanup.policy={policy}, so the cluster would delete old schemas; set it with `{fix}`")
+            fix = shell_command(
+                "raftlog", "configs", "set", "topic", names=(self.name, f"cleanup.policy={COMPACT}")
+            )
+            raise RaftlogError(
+                f"topic {self.name} has cleanup.policy={policy}, "
+                f"so the cluster would delete old schemas; set it with `{fix}`"
+            )
 
     async def read_configs(self) -> dict[str, str]:
-        """Return the configs that matter here, and note `batch_bytes_max`. Without the right to read them, there are none."""
+        """Return the configs that matter here, and note `batch_bytes_max`.
+
+        Without the right to read them, there are none.
+        """
         found = await self._configs(TOPIC_RESOURCE, ["cleanup.policy", "max.message.bytes"])
-        self.batch_bytes_max = int(found["max.message.bytes"]) if "max.message.bytes" in found else None
+        self.batch_bytes_max = (
+            int(found["max.message.bytes"]) if "max.message.bytes" in found else None
+        )
         return found
 
     async def broker_setting(self, name: str) -> str | None:
-        """Return a setting of the topic's leader, None if it has none of this name or does not tell it."""
+        """Return a setting of the topic's leader, None if it has none of this name or does not tell
+        it.
+        """
         return (await self._configs(BROKER_RESOURCE, [name])).get(name)
 
     async def _configs(self, kind: int, keys: Sequence[str]) -> dict[str, str]:
         leader = await self._brokers.leader(self._partition, lane=CONFIGS)
-        (found,) = await self._brokers.configs(kind, [self.name if kind == TOPIC_RESOURCE else str(leader)], keys, node_id=leader, lane=CONFIGS)
-        if found.error_code not in (ErrorCode.topic_authorization_failed, ErrorCode.cluster_authorization_failed):
+        (found,) = await self._brokers.configs(
+            kind,
+            [self.name if kind == TOPIC_RESOURCE else str(leader)],
+            keys,
+            node_id=leader,
+            lane=CONFIGS,
+        )
+        if found.error_code not in (
+            ErrorCode.topic_authorization_failed,
+            ErrorCode.cluster_authorization_failed,
+        ):
             self._brokers.check(found.error_code, found.error_message, about=f"topic {self.name}")
         return {config.name: config.value for config in found.configs if config.value is not None}
 
@@ -101,22 +144,39 @@ class Topic:
         """Return batches from an offset on. Wait a little if there are none."""
         return await self._brokers.fetch(self._partition, offset, size_bytes=FETCH_BYTES)
 
-    async def write(self, records: Sequence[tuple[bytes, bytes | None]], *, producer_id: int, epoch: int, sequence: int) -> Offset:
+    async def write(
+        self,
+        records: Sequence[tuple[bytes, bytes | None]],
+        *,
+        producer_id: int,
+        epoch: int,
+        sequence: int,
+    ) -> Offset:
         """Append one batch, and return its offset when all in-sync replicas have it."""
         now_ms = int(time.time() * 1000)
         batch = encode_batch(
-            [Record(0, now_ms, key, value) for key, value in records], producer_id=producer_id, producer_epoch=epoch, base_sequence=sequence
+            [Record(0, now_ms, key, value) for key, value in records],
+            producer_id=producer_id,
+            producer_epoch=epoch,
+            base_sequence=sequence,
         )
         return await self._brokers.produce(self._partition, batch)
 
 
 async def operations_on(broker: PeerConnection, topics: Sequence[str]) -> dict[str, int]:
-    """Return the operations that the user of a connection may do on topics, a bit for each. The topics need not exist."""
+    """Return the operations that the user of a connection may do on topics, a bit for each.
+
+    The topics need not exist.
+    """
     names = [name for name in topics if 0 < len(name) <= NAME_CHARS_MAX]
     found: dict[str, int] = {}
     for first in range(0, len(names), TOPICS_PER_REQUEST):
-        request = metadata_request(names[first : first + TOPICS_PER_REQUEST]) | {"include_topic_authorized_operations": True}
+        request = metadata_request(names[first : first + TOPICS_PER_REQUEST]) | {
+            "include_topic_authorized_operations": True
+        }
         version = min(broker.version_of(ApiKey.METADATA), OPERATIONS_VERSION_MAX)
-        answer = await broker.request(ApiKey.METADATA, request, version=version, timeout_ms=TIMEOUT_MS)
+        answer = await broker.request(
+            ApiKey.METADATA, request, version=version, timeout_ms=TIMEOUT_MS
+        )
         found |= {topic.name: max(0, topic.topic_authorized_operations) for topic in answer.topics}
     return found

@@ -1,7 +1,8 @@
-"""What the HTTP servers of the registry and the console share: the socket, uvicorn's settings, and the check of a request's origin.
+"""What the HTTP servers of the registry and the console share: the socket, uvicorn's settings, and
+the check of a request's origin.
 
-A page of another site can make a browser send requests to 127.0.0.1, and by DNS rebinding even read the answers. The header Origin shows
-the first, and the name in Host shows the second.
+A page of another site can make a browser send requests to 127.0.0.1, and by DNS rebinding even read
+the answers. The header Origin shows the first, and the name in Host shows the second.
 """
 
 from __future__ import annotations
@@ -35,10 +36,21 @@ def listen(host: str, port: int) -> socket.socket:
 
 
 def server_config(app: Any, *, closing_s: int, **options: Any) -> uvicorn.Config:
-    """Return the settings of a server that leaves logging to the program. At its end, open requests get `closing_s`."""
+    """Return the settings of a server that leaves logging to the program.
+
+    At its end, open requests get `closing_s`.
+    """
     import uvicorn
 
-    return uvicorn.Config(app, log_config=None, access_log=False, server_header=False, ws="none", timeout_graceful_shutdown=closing_s, **options)
+    return uvicorn.Config(
+        app,
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        ws="none",
+        timeout_graceful_shutdown=closing_s,
+        **options,
+    )
 
 
 def foreign_origin(headers: Mapping[str, str]) -> str | None:

@@ -1,6 +1,9 @@
-"""Builds the data of a new cluster from an archive. Start with `restore/procedure.py`, which has the order of the steps.
+"""Builds the data of a new cluster from an archive.
 
-docs/reference/archive-reference.md explains the terms: moment, cut, copy, piece, head, state, generation.
+Start with `restore/procedure.py`, which has the order of the steps.
+
+docs/reference/archive-reference.md explains the terms: moment, cut, copy, piece, head, state,
+generation.
 
 survey.py        reads the archive
 moments.py       chooses the moment, and its metadata

@@ -1,6 +1,9 @@
-"""Who may use a restored cluster. One that was closed comes back as with `--secure`, and keeps its users and ACLs.
+"""Who may use a restored cluster.
 
-The archive has neither keys nor passwords. So the nodes and the administrator get new ones, and the former credentials of these names end.
+One that was closed comes back as with `--secure`, and keeps its users and ACLs.
+
+The archive has neither keys nor passwords. So the nodes and the administrator get new ones, and the
+former credentials of these names end.
 """
 
 from __future__ import annotations
@@ -23,7 +26,16 @@ from raftlog.core.metadata.replay import apply_batch
 from raftlog.core.security.scram import MECHANISMS
 from raftlog.local.files.node_files import AUTHORITY_FILE, edit_properties, read_properties
 from raftlog.local.security.authority import Authority
-from raftlog.local.security.protection import ADMIN, AUTHORITY_KEY_FILE, MECHANISM, NODE, PASSWORDS_FILE, PROGRAM, TOKENS, Protection
+from raftlog.local.security.protection import (
+    ADMIN,
+    AUTHORITY_KEY_FILE,
+    MECHANISM,
+    NODE,
+    PASSWORDS_FILE,
+    PROGRAM,
+    TOKENS,
+    Protection,
+)
 from raftlog.server.first_users import FirstUser, user_records
 
 AUTHORIZER: Final = "authorizer.class.name"
@@ -34,51 +46,105 @@ PLAINTEXT: Final = 0  # A security protocol in the registration of a broker.
 
 def was_closed(state: State) -> bool:
     """Return True if the lost cluster had an authorizer, or a listener with TLS or a login."""
-    endpoints = (endpoint for broker in state.image.brokers.values() for endpoint in broker.endpoints.values())
-    return bool(state.head.settings.get(AUTHORIZER)) or any(endpoint.security_protocol != PLAINTEXT for endpoint in endpoints)
+    endpoints = (
+        endpoint
+        for broker in state.image.brokers.values()
+        for endpoint in broker.endpoints.values()
+    )
+    return bool(state.head.settings.get(AUTHORIZER)) or any(
+        endpoint.security_protocol != PLAINTEXT for endpoint in endpoints
+    )
 
 
 @dataclass(frozen=True)
 class Access:
-    """The protection of a restored cluster. `former` is a copy of the folder `security` of the lost one."""
+    """The protection of a restored cluster.
+
+    `former` is a copy of the folder `security` of the lost one.
+    """
 
     protection: Protection
     former: Path | None
 
     @classmethod
     def create(cls, folder: Path, *, former: Path | None) -> Access:
-        """Create the folder `security`, with the authority of the former one and the secrets that clients have. Raises ClientError."""
+        """Create the folder `security`, with the authority of the former one and the secrets that
+        clients have.
+
+        Raises ClientError.
+        """
         Protection(folder)
         if former is not None:
             passwords = read_properties(former / PASSWORDS_FILE)
             try:
                 for name in (AUTHORITY_FILE, AUTHORITY_KEY_FILE):
-                    replace_file(folder / name, (former / name).read_text(encoding="ascii", errors="replace"))
+                    replace_file(
+                        folder / name, (former / name).read_text(encoding="ascii", errors="replace")
+                    )
             except OSError as error:
                 raise file_error(error.filename or former, error) from None
             Authority.load(former / AUTHORITY_KEY_FILE)
             if PROGRAM not in passwords:
-                raise ClientError(f"{former / PASSWORDS_FILE} is missing, or lacks the user {PROGRAM}: --security needs the whole folder")
-            edit_properties(folder / PASSWORDS_FILE, {name: passwords[name] for name in (PROGRAM, TOKENS) if name in passwords})
+                raise ClientError(
+                    f"{former / PASSWORDS_FILE} is missing, or lacks the user {PROGRAM}: "
+                    "--security needs the whole folder"
+                )
+            edit_properties(
+                folder / PASSWORDS_FILE,
+                {name: passwords[name] for name in (PROGRAM, TOKENS) if name in passwords},
+            )
         return cls(Protection(folder), former)
 
     def settings(self, state: State) -> dict[str, str]:
         """Return the settings with which the users can do what they could before."""
         former = state.head.settings
-        used = {MECHANISM, *(name for name, number in MECHANISMS.items() if any(number == each for _, each in state.image.scram))}
-        supers = dict.fromkeys((f"User:{NODE}", f"User:{ADMIN}", *super_users_of(former.get(SUPER_USERS, ""))))
-        settings = {"sasl.enabled.mechanisms": ",".join(sorted(used)), SUPER_USERS: ";".join(supers)}
+        used = {
+            MECHANISM,
+            *(
+                name
+                for name, number in MECHANISMS.items()
+                if any(number == each for _, each in state.image.scram)
+            ),
+        }
+        supers = dict.fromkeys(
+            (f"User:{NODE}", f"User:{ADMIN}", *super_users_of(former.get(SUPER_USERS, "")))
+        )
+        settings = {
+            "sasl.enabled.mechanisms": ",".join(sorted(used)),
+            SUPER_USERS: ";".join(supers),
+        }
         if former.get(AUTHORIZER):
-            return settings | {name: former[name] for name in (ALLOW_EVERYONE, REGISTRY_ACLS) if name in former}
-        return settings | ({ALLOW_EVERYONE: "true"} if was_closed(state) else {REGISTRY_ACLS: "true"})
+            return settings | {
+                name: former[name] for name in (ALLOW_EVERYONE, REGISTRY_ACLS) if name in former
+            }
+        return settings | (
+            {ALLOW_EVERYONE: "true"} if was_closed(state) else {REGISTRY_ACLS: "true"}
+        )
 
     def image(self, state: State) -> MetadataImage:
-        """Return the archived metadata with the new credentials. A user `app` that was deleted does not return."""
+        """Return the archived metadata with the new credentials.
+
+        A user `app` that was deleted does not return.
+        """
         image, is_new = state.image, not was_closed(state)
         has_program = any(user == PROGRAM for user, _ in image.scram)
-        renewed = (NODE, ADMIN, *([PROGRAM] if is_new or (has_program and self.former is None) else []))
-        users = [FirstUser(name, self.protection.passwords[name], MECHANISM, is_program=is_new and name == PROGRAM) for name in renewed]
-        scram = {key: credential for key, credential in image.scram.items() if key[0] not in renewed}
+        renewed = (
+            NODE,
+            ADMIN,
+            *([PROGRAM] if is_new or (has_program and self.former is None) else []),
+        )
+        users = [
+            FirstUser(
+                name,
+                self.protection.passwords[name],
+                MECHANISM,
+                is_program=is_new and name == PROGRAM,
+            )
+            for name in renewed
+        ]
+        scram = {
+            key: credential for key, credential in image.scram.items() if key[0] not in renewed
+        }
         image = replace(image, scram=scram, tokens=EMPTY if self.former is None else image.tokens)
         records = user_records(users)
         return apply_batch(image, records, offset=image.offset + len(records), epoch=image.epoch)[0]
@@ -86,11 +152,21 @@ class Access:
     def notice(self, folder: Path) -> str:
         closed = "the cluster accepts only TLS with a login"
         if self.former is not None:
-            return f"{closed}. Clients keep their certificate and passwords, but {ADMIN} has a new password, in {folder}"
-        changed = f"{ADMIN} and {PROGRAM} have new passwords there, other users keep theirs, and delegation tokens have ended"
+            return (
+                f"{closed}. Clients keep their certificate and passwords, "
+                f"but {ADMIN} has a new password, in {folder}"
+            )
+        changed = (
+            f"{ADMIN} and {PROGRAM} have new passwords there, other users keep theirs, "
+            "and delegation tokens have ended"
+        )
         return f"{closed}. All clients need the new {AUTHORITY_FILE} in {folder}; {changed}"
 
 
 def without_access(settings: Mapping[str, str]) -> dict[str, str]:
     """Return archived settings without those that `Access.settings` decides."""
-    return {name: value for name, value in settings.items() if name not in (AUTHORIZER, SUPER_USERS, ALLOW_EVERYONE, REGISTRY_ACLS)}
+    return {
+        name: value
+        for name, value in settings.items()
+        if name not in (AUTHORIZER, SUPER_USERS, ALLOW_EVERYONE, REGISTRY_ACLS)
+    }

@@ -66,7 +66,9 @@ def corrected(content: bytes, headers: Sequence[BatchHeader], manifest: Manifest
     """
     _, segment = manifest.described()
     spans = spans_of(headers, manifest)
-    overlaps = {place for place, (first, second) in enumerate(pairwise(spans)) if first.stop > second.start}
+    overlaps = {
+        place for place, (first, second) in enumerate(pairwise(spans)) if first.stop > second.start
+    }
 
     def is_possible(correction: _Correction) -> bool:
         header = parse_header(correction.header)
@@ -88,7 +90,9 @@ def corrected(content: bytes, headers: Sequence[BatchHeader], manifest: Manifest
     return bytes(result)
 
 
-def _corrections(content: bytes, headers: Sequence[BatchHeader], block: Block) -> Iterator[_Correction]:
+def _corrections(
+    content: bytes, headers: Sequence[BatchHeader], block: Block
+) -> Iterator[_Correction]:
     """Yield each change of one field that gives the block its checksum, from the last field on.
 
     A CRC is linear. So the difference of two checksums, computed backwards to a position, is the

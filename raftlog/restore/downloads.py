@@ -1,6 +1,9 @@
-"""Downloads a range of a log into a folder. So it is checked before the archive is taken over, and is read from the store once.
+"""Downloads a range of a log into a folder.
 
-Each offset comes from the first source that has it whole. Where none has, the log gets a hole, and continues after it.
+So it is checked before the archive is taken over, and is read from the store once.
+
+Each offset comes from the first source that has it whole. Where none has, the log gets a hole, and
+continues after it.
 """
 
 from __future__ import annotations
@@ -21,7 +24,14 @@ from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.protocol.batches import EPOCH_END, BatchHeader, parse_header, patch
 from raftlog.restore.segments import Lineage
-from raftlog.restore.sources import Batch, Source, WrongChecksum, read_whole, salvage, salvage_changed
+from raftlog.restore.sources import (
+    Batch,
+    Source,
+    WrongChecksum,
+    read_whole,
+    salvage,
+    salvage_changed,
+)
 from raftlog.restore.transactions import abort_markers
 from raftlog.storage.segments.markers import end_marker
 
@@ -32,7 +42,10 @@ _LENGTH: Final = struct.Struct(">I")
 
 
 class Age(NamedTuple):
-    """A range of a log. Each of its batches or segments counts with its newest timestamp, as it does for the retention."""
+    """A range of a log.
+
+    Each of its batches or segments counts with its newest timestamp, as it does for the retention.
+    """
 
     end_offset: Offset
     oldest_ms: int
@@ -40,7 +53,10 @@ class Age(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """A range of a log, and where it may be found. `spares` returns more sources, which are needed only after damage."""
+    """A range of a log, and where it may be found.
+
+    `spares` returns more sources, which are needed only after damage.
+    """
 
     start_offset: Offset
     end_offset: Offset
@@ -52,7 +68,11 @@ class Wanted(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class Download:
-    """The batches of a range. Each iteration yields them from the first on, several at a time. `producers` are as of their end."""
+    """The batches of a range.
+
+    Each iteration yields them from the first on, several at a time. `producers` are as of their
+    end.
+    """
 
     path: Path
     first_offset: Offset  # Where the local log must begin.
@@ -79,13 +99,18 @@ class Downloads:
         self._whole: set[str] = set()  # These objects were read without damage.
 
     async def get(self, name: ArchiveName, wanted: Wanted, *, is_kept: bool) -> Download:
-        """Return the batches of a range. Unless it `is_kept`, they are only checked. Raises StoreError, OSError."""
+        """Return the batches of a range.
+
+        Unless it `is_kept`, they are only checked. Raises StoreError, OSError.
+        """
         request = (wanted.start_offset, wanted.end_offset, tuple(wanted.sources))
         former_request, download = self._done.pop(name, (None, None))
         if download is None or download.problems or former_request != request:
             path = self._folder / f"{name.topic_id.hex}-{name.partition}"
             with path.open("wb") as file:
-                download = await _Downloader(self._store, wanted, path, file if is_kept else None).run()
+                download = await _Downloader(
+                    self._store, wanted, path, file if is_kept else None
+                ).run()
         self._done[name] = (request, download)
         self._whole |= download.whole_keys
         return download
@@ -99,17 +124,33 @@ class Downloads:
 
 
 class _Downloader:
-    def __init__(self, store: ObjectStore, wanted: Wanted, path: Path, file: BinaryIO | None, *, skipped: Container[str] = ()) -> None:
+    def __init__(
+        self,
+        store: ObjectStore,
+        wanted: Wanted,
+        path: Path,
+        file: BinaryIO | None,
+        *,
+        skipped: Container[str] = (),
+    ) -> None:
         producers = ProducerStates() if wanted.after is None else wanted.after.producers()
-        self._result = Download(path=path, first_offset=wanted.start_offset, end_offset=wanted.start_offset, producers=producers)
+        self._result = Download(
+            path=path,
+            first_offset=wanted.start_offset,
+            end_offset=wanted.start_offset,
+            producers=producers,
+        )
         self._store = store
         self._wanted = wanted
         self._file = file
         self._skipped = skipped  # These objects count as whole without a read.
         self._offset = wanted.start_offset  # All before it is written, or is a hole.
         self._ages: dict[int, Age] = {}
-        self._last_epoch = NO_LEADER_EPOCH if wanted.after is None else wanted.after.epochs.latest_epoch
-        self._ahead: list[tuple[int, Source]] = []  # Sources that begin later, each with its rank. The next one comes last.
+        self._last_epoch = (
+            NO_LEADER_EPOCH if wanted.after is None else wanted.after.epochs.latest_epoch
+        )
+        # Sources that begin later, each with its rank. The next one comes last.
+        self._ahead: list[tuple[int, Source]] = []
         self._begun: list[tuple[int, Source]] = []
         self._source_count = 0
         self._failed: set[Source] = set()
@@ -132,7 +173,9 @@ class _Downloader:
         """Return the sources that may have the next offset, the best first."""
         while self._ahead and self._ahead[-1][1].start_offset <= self._offset:
             self._begun.append(self._ahead.pop())
-        self._begun = [(rank, source) for rank, source in self._begun if source.end_offset > self._offset]
+        self._begun = [
+            (rank, source) for rank, source in self._begun if source.end_offset > self._offset
+        ]
         return [source for _, source in sorted(self._begun, key=lambda ranked: ranked[0])]
 
     async def _advance(self) -> None:
@@ -142,7 +185,11 @@ class _Downloader:
         If none has the offset, a hole reaches to the next source. Each call uses one way up.
         """
         holding = self._holding()
-        whole = [source for source in holding if source not in self._failed and source.size_bytes is not None]
+        whole = [
+            source
+            for source in holding
+            if source not in self._failed and source.size_bytes is not None
+        ]
         if whole:
             await self._read(whole[0])
         elif not self._has_spares:
@@ -152,16 +199,28 @@ class _Downloader:
             self._begun = [(rank, source) for rank, source in self._begun if source != holding[0]]
             await self._salvage(holding[0])
         else:
-            next_offset = self._ahead[-1][1].start_offset if self._ahead else self._wanted.end_offset
+            next_offset = (
+                self._ahead[-1][1].start_offset if self._ahead else self._wanted.end_offset
+            )
             self._skip_to(min(next_offset, self._wanted.end_offset))
 
     async def _read(self, source: Source) -> None:
         end_offset = min(source.end_offset, self._wanted.end_offset)
-        if source.key is not None and source.size_bytes is not None and source.key not in self._skipped:
+        if (
+            source.key is not None
+            and source.size_bytes is not None
+            and source.key not in self._skipped
+        ):
             try:
-                async with aclosing(read_whole(self._store, source.key, source.size_bytes)) as parts:  # type: ignore[type-var]
+                async with aclosing(
+                    read_whole(self._store, source.key, source.size_bytes)
+                ) as parts:  # type: ignore[type-var]
                     async for batches in parts:
-                        self._write(batch for batch in batches if self._offset < batch.header.end_offset <= end_offset)
+                        self._write(
+                            batch
+                            for batch in batches
+                            if self._offset < batch.header.end_offset <= end_offset
+                        )
             except (ObjectMissing, ObjectDamaged) as error:
                 self._failed.add(source)
                 if isinstance(error, WrongChecksum):
@@ -173,15 +232,24 @@ class _Downloader:
         self._reach(end_offset)
 
     async def _salvage(self, source: Source) -> None:
-        """Take the whole batches of a damaged source. Damage at its end is left to the other sources."""
+        """Take the whole batches of a damaged source.
+
+        Damage at its end is left to the other sources.
+        """
         end_offset = min(source.end_offset, self._wanted.end_offset)
         try:
-            content = bytes(await self._store.get(f"{source.key}{LOG}", start=0, end=source.size_bytes or OBJECT_BYTES_MAX))
+            content = bytes(
+                await self._store.get(
+                    f"{source.key}{LOG}", start=0, end=source.size_bytes or OBJECT_BYTES_MAX
+                )
+            )
         except (ObjectMissing, ObjectDamaged):
             return
         is_after_damage, first_offset = False, self._offset
         manifest = self._changed.get(source)
-        batches = salvage_changed(content, manifest) if manifest else salvage(content, source.size_bytes)
+        batches = (
+            salvage_changed(content, manifest) if manifest else salvage(content, source.size_bytes)
+        )
         for batch in batches:
             if batch is None or not self._is_of_log(batch.header, source):
                 is_after_damage = True
@@ -200,7 +268,9 @@ class _Downloader:
             self._result.used.append(source)
 
     def _is_of_log(self, header: BatchHeader, source: Source) -> bool:
-        """No checksum covers the offset and the leader epoch of a batch, and a segment may be from another history."""
+        """No checksum covers the offset and the leader epoch of a batch, and a segment may be from
+        another history.
+        """
         epochs = self._wanted.epochs
         if header.end_offset <= source.start_offset:
             return False
@@ -215,7 +285,9 @@ class _Downloader:
     def _skip_to(self, offset: Offset) -> None:
         holes = self._result.holes
         if offset > self._offset:
-            start_offset = holes.pop().start if holes and holes[-1].stop == self._offset else self._offset
+            start_offset = (
+                holes.pop().start if holes and holes[-1].stop == self._offset else self._offset
+            )
             holes.append(range(start_offset, offset))
             self._offset = offset
 
@@ -230,12 +302,22 @@ class _Downloader:
             self._file.writelines((_LENGTH.pack(sum(map(len, contents))), *contents))
 
     def _abort_in(self, hole: range, *, before: BatchHeader) -> list[bytes]:
-        """Return markers for the transactions that are open at a hole. It may have had theirs, and a later commit must not count for them."""
-        markers = abort_markers(self._result.producers, now_ms=before.max_timestamp_ms, fences=False)
+        """Return markers for the transactions that are open at a hole.
+
+        It may have had theirs, and a later commit must not count for them.
+        """
+        markers = abort_markers(
+            self._result.producers, now_ms=before.max_timestamp_ms, fences=False
+        )
         epoch: LeaderEpoch = max(self._last_epoch, 0)
         numbered = []
-        for offset, marker in zip(range(hole.start, min(hole.stop, before.base_offset)), markers, strict=False):
-            content = patch(parse_header(marker).length, base_offset=offset, leader_epoch=epoch) + marker[EPOCH_END:]
+        for offset, marker in zip(
+            range(hole.start, min(hole.stop, before.base_offset)), markers, strict=False
+        ):
+            content = (
+                patch(parse_header(marker).length, base_offset=offset, leader_epoch=epoch)
+                + marker[EPOCH_END:]
+            )
             self._note(Batch(parse_header(content), memoryview(content)))
             numbered.append(content)
         self._result.aborted_count += len(numbered)
@@ -249,6 +331,13 @@ class _Downloader:
         number = header.end_offset // (1 + (wanted.end_offset - wanted.start_offset) // AGES_MAX)
         time_ms = header.max_timestamp_ms
         former = self._ages.get(number, Age(0, time_ms, time_ms))
-        self._ages[number] = Age(header.end_offset, min(former.oldest_ms, time_ms), max(former.newest_ms, time_ms))
+        self._ages[number] = Age(
+            header.end_offset, min(former.oldest_ms, time_ms), max(former.newest_ms, time_ms)
+        )
         if header.is_transactional:
-            result.producers.update(header, base_offset=header.base_offset, now_ms=0, marker=end_marker(header, batch.content))
+            result.producers.update(
+                header,
+                base_offset=header.base_offset,
+                now_ms=0,
+                marker=end_marker(header, batch.content),
+            )

@@ -1,7 +1,11 @@
-"""PURE. Finds the records that have passed `retention.ms` since the loss. The new cluster would delete them, also from the archive.
+"""PURE.
 
-A prompt restore has a few of those, and they get a note. A late one may lose all records, so there the user must choose.
-Only the newest timestamp of a batch or segment is known, and any of its records may be older. So to keep them, all topics lose their retention.
+Finds the records that have passed `retention.ms` since the loss. The new cluster would delete them,
+also from the archive.
+
+A prompt restore has a few of those, and they get a note. A late one may lose all records, so there
+the user must choose. Only the newest timestamp of a batch or segment is known, and any of its
+records may be older. So to keep them, all topics lose their retention.
 """
 
 from __future__ import annotations
@@ -21,14 +25,17 @@ from raftlog.restore.survey import Survey
 from raftlog.text.display import counted
 
 LATE_MS: Final = 3_600_000  # A restore within this time is prompt, whatever expires.
-LONG_RETENTION_MS: Final = 86_400_000  # A topic with a shorter retention is not meant to outlast a loss.
+# A topic with a shorter retention is not meant to outlast a loss.
+LONG_RETENTION_MS: Final = 86_400_000
 LARGE_SHARE: Final = 0.1
 TOPICS_NAMED_MAX: Final = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExpiredTopic:
-    """Of the `total` offsets that were within the retention at the brokers' last reports, `expired` are now older than `retention_ms`."""
+    """Of the `total` offsets that were within the retention at the brokers' last reports, `expired`
+    are now older than `retention_ms`.
+    """
 
     topic: TopicName
     retention_ms: int
@@ -44,34 +51,61 @@ def expired_topics(survey: Survey, *, now_ms: int, keeps: bool = False) -> list[
     """
     found, noted_ms = [], {note.topic.topic_id: note.head.written_ms for note in survey.deleted}
     for name, topic in survey.chosen.topics.items():
-        former, config = TopicConfig.resolve(survey.former, topic.configs), TopicConfig.resolve(survey.settings, topic.configs)
+        former, config = (
+            TopicConfig.resolve(survey.former, topic.configs),
+            TopicConfig.resolve(survey.settings, topic.configs),
+        )
         if name in INTERNAL_TOPICS or not config.deletes or config.retention_ms < 0:
             continue
         is_undeleted, expired, total, is_late = name in survey.chosen.undeleted, 0, 0, False
         known_ms = noted_ms[topic.topic_id] if is_undeleted else survey.state.head.written_ms
         for each in survey.partitions[name]:
             last_ms = known_ms if each.position is None else each.position.written_ms
-            start_then = _start_at(each, last_ms - former.retention_ms if former.deletes and former.retention_ms >= 0 else 0, rounds_up=False)
-            start_now = _start_at(each, now_ms + survey.settings.log_retention_check_interval_ms - config.retention_ms, rounds_up=True)
+            start_then = _start_at(
+                each,
+                last_ms - former.retention_ms if former.deletes and former.retention_ms >= 0 else 0,
+                rounds_up=False,
+            )
+            start_now = _start_at(
+                each,
+                now_ms + survey.settings.log_retention_check_interval_ms - config.retention_ms,
+                rounds_up=True,
+            )
             total += each.end_offset - start_then
             if start_now > start_then:
                 expired += start_now - start_then
                 is_late |= now_ms - last_ms > LATE_MS
-        if expired or (keeps and any(each.start_offset < each.end_offset for each in survey.partitions[name])):
+        if expired or (
+            keeps and any(each.start_offset < each.end_offset for each in survey.partitions[name])
+        ):
             matters = is_undeleted or (is_late and config.retention_ms >= LONG_RETENTION_MS)
             needs_choice = matters and expired >= max(1, total * LARGE_SHARE)
-            found.append(ExpiredTopic(topic=name, retention_ms=config.retention_ms, expired=expired, total=total, needs_choice=needs_choice))
+            found.append(
+                ExpiredTopic(
+                    topic=name,
+                    retention_ms=config.retention_ms,
+                    expired=expired,
+                    total=total,
+                    needs_choice=needs_choice,
+                )
+            )
     return found
 
 
 def _start_at(partition: RestoredPartition, time_ms: int, *, rounds_up: bool) -> Offset:
-    """Return where a log begins without its first records that are older than a time. With `rounds_up`, a range that has some of them goes, too."""
+    """Return where a log begins without its first records that are older than a time.
+
+    With `rounds_up`, a range that has some of them goes, too.
+    """
     start_offset = partition.start_offset
-    for number, age in enumerate(age for age in _ages(partition) if age.end_offset > partition.start_offset):
+    for number, age in enumerate(
+        age for age in _ages(partition) if age.end_offset > partition.start_offset
+    ):
         if (age.oldest_ms if rounds_up else age.newest_ms) >= time_ms:
             break
         start_offset = age.end_offset
-        if number and age.newest_ms >= time_ms:  # The young batches of the first range may lie below the start.
+        # The young batches of the first range may lie below the start.
+        if number and age.newest_ms >= time_ms:
             break
     return start_offset
 
@@ -80,10 +114,18 @@ def _ages(partition: RestoredPartition) -> Iterator[Age]:
     """Yield adjacent ranges of a log."""
     if (lineage := partition.lineage) is not None:
         remote = RemotePartition(partition.name)
-        for segment in sorted((each.segment for each in partition.handed_over), key=lambda each: each.start_offset):
+        for segment in sorted(
+            (each.segment for each in partition.handed_over), key=lambda each: each.start_offset
+        ):
             remote.add(segment, SegmentState.COPY_FINISHED)
-        for part in remote.parts_from(partition.start_offset, lineage.epochs, end_offset=lineage.last.end_offset):
-            newest_ms = part.segment.max_timestamp_ms if part.segment.max_timestamp_ms >= 0 else part.segment.started_ms
+        for part in remote.parts_from(
+            partition.start_offset, lineage.epochs, end_offset=lineage.last.end_offset
+        ):
+            newest_ms = (
+                part.segment.max_timestamp_ms
+                if part.segment.max_timestamp_ms >= 0
+                else part.segment.started_ms
+            )
             yield Age(part.end_offset, newest_ms, newest_ms)
     if partition.download is not None:
         yield from partition.download.ages
@@ -91,31 +133,68 @@ def _ages(partition: RestoredPartition) -> Iterator[Age]:
 
 def keeping_all(topic: NewTopic, survey: Survey) -> NewTopic:
     """Return a topic without a retention by time. Its tiered records leave the disks as before."""
-    config, configs = TopicConfig.resolve(survey.settings, topic.configs), {**topic.configs, "retention.ms": "-1"}
+    config, configs = (
+        TopicConfig.resolve(survey.settings, topic.configs),
+        {**topic.configs, "retention.ms": "-1"},
+    )
     if config.remote_storage_enable:
-        configs["local.retention.ms"] = str(LIKE_RETENTION if config.remote_log_copy_disable else config.local_ms_max)
+        configs["local.retention.ms"] = str(
+            LIKE_RETENTION if config.remote_log_copy_disable else config.local_ms_max
+        )
     return topic._replace(configs=configs)
 
 
 def expired_text(topics: list[ExpiredTopic]) -> str:
-    named = _some({each.topic: f" ({each.expired:,} of {counted(each.total, 'offset')})" for each in topics})
-    return f"records of {named} have passed their retention.ms since the former cluster last reported"
+    named = _some(
+        {each.topic: f" ({each.expired:,} of {counted(each.total, 'offset')})" for each in topics}
+    )
+    return (
+        f"records of {named} have passed their retention.ms since the former cluster last reported"
+    )
 
 
-def expiry_notices(survey: Survey, topics: list[ExpiredTopic], *, keeps: bool, read_only: bool, now_ms: int) -> Iterator[str]:
+def expiry_notices(
+    survey: Survey, topics: list[ExpiredTopic], *, keeps: bool, read_only: bool, now_ms: int
+) -> Iterator[str]:
     """Say what the new cluster deletes at once, or keeps."""
     if topics and keeps:
         named = _some({each.topic: "" for each in topics})
-        yield f"--keep-expired sets retention.ms=-1 for {named}. Set a retention again when you no longer need the old records, or the disks fill"
+        yield (
+            f"--keep-expired sets retention.ms=-1 for {named}. "
+            "Set a retention again when you no longer need the old records, or the disks fill"
+        )
     elif topics:
         where = "but not from the archive" if read_only else "also from the archive"
-        yield f"{expired_text(topics)}. The new cluster deletes them soon after its start, {where}; --keep-expired keeps them"
-    retention_ms, restored_ids = survey.settings.archive_deleted_topics_retention_ms, {each.topic_id for each in survey.chosen.topics.values()}
-    notes = (note for note in survey.deleted if note.head.is_deleted and note.topic.topic_id not in restored_ids)
-    if not read_only and (ended := {note.topic.name: "" for note in notes if 0 <= retention_ms <= now_ms - note.head.written_ms}):
-        yield f"archive.deleted.topics.retention.ms has ended for {_some(ended)}: only this restore can still bring them back, with --deleted"
+        yield (
+            f"{expired_text(topics)}. The new cluster deletes them soon after its start, {where}; "
+            "--keep-expired keeps them"
+        )
+    retention_ms, restored_ids = (
+        survey.settings.archive_deleted_topics_retention_ms,
+        {each.topic_id for each in survey.chosen.topics.values()},
+    )
+    notes = (
+        note
+        for note in survey.deleted
+        if note.head.is_deleted and note.topic.topic_id not in restored_ids
+    )
+    if not read_only and (
+        ended := {
+            note.topic.name: ""
+            for note in notes
+            if 0 <= retention_ms <= now_ms - note.head.written_ms
+        }
+    ):
+        yield (
+            f"archive.deleted.topics.retention.ms has ended for {_some(ended)}: "
+            "only this restore can still bring them back, with --deleted"
+        )
 
 
 def _some(details: Mapping[TopicName, str]) -> str:
     named = ", ".join(name + detail for name, detail in list(details.items())[:TOPICS_NAMED_MAX])
-    return named + (f" and {counted(len(details) - TOPICS_NAMED_MAX, 'other topic')}" if len(details) > TOPICS_NAMED_MAX else "")
+    return named + (
+        f" and {counted(len(details) - TOPICS_NAMED_MAX, 'other topic')}"
+        if len(details) > TOPICS_NAMED_MAX
+        else ""
+    )

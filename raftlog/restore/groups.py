@@ -1,8 +1,12 @@
-"""PURE. The groups of a restored cluster: fresh logs of `__consumer_offsets` and `__share_group_state`, made from their copies.
+"""PURE.
 
-Groups keep their type, their epochs and their offsets as of the moment, and lose their members. Each offset lies within its restored partition.
-Past the end, the group would skip the records that are written there next. Below the start, or without an offset, clients jump to the end.
-So a group that has committed only after the moment begins at the start.
+The groups of a restored cluster: fresh logs of `__consumer_offsets` and `__share_group_state`, made
+from their copies.
+
+Groups keep their type, their epochs and their offsets as of the moment, and lose their members.
+Each offset lies within its restored partition. Past the end, the group would skip the records that
+are written there next. Below the start, or without an offset, clients jump to the end. So a group
+that has committed only after the moment begins at the start.
 """
 
 from __future__ import annotations
@@ -18,8 +22,21 @@ from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupValue
 from raftlog.core.coordinators.groups.consumer.records import RegexKey
-from raftlog.core.coordinators.groups.records import NO_TIMESTAMP_MS, ByMember, CoordinatorRecord, Key, OffsetKey, OffsetValue
-from raftlog.core.coordinators.groups.share.records import ShareGroupKey, ShareGroupValue, ShareStates, ShareStatesKey, TopicStates
+from raftlog.core.coordinators.groups.records import (
+    NO_TIMESTAMP_MS,
+    ByMember,
+    CoordinatorRecord,
+    Key,
+    OffsetKey,
+    OffsetValue,
+)
+from raftlog.core.coordinators.groups.share.records import (
+    ShareGroupKey,
+    ShareGroupValue,
+    ShareStates,
+    ShareStatesKey,
+    TopicStates,
+)
 from raftlog.core.coordinators.keys import partition_of
 from raftlog.core.coordinators.shard import KeyValue
 from raftlog.core.coordinators.share import records as share
@@ -32,7 +49,8 @@ from raftlog.slices import at_once
 
 BATCH_BYTES: Final = 64 * 1024  # A batch is closed at this size.
 
-BackupBatches: TypeAlias = Iterable[bytes]  # Whole batches in the order of the log. It may be read several times.
+# Whole batches in the order of the log. It may be read several times.
+BackupBatches: TypeAlias = Iterable[bytes]
 ValueKey: TypeAlias = tuple[type, Key]  # Keys are tuples, so those of different kinds can be equal.
 _Reason: TypeAlias = Literal["start", "end", "moment", "recreated", "transaction"]
 
@@ -41,9 +59,10 @@ _Reason: TypeAlias = Literal["start", "end", "moment", "recreated", "transaction
 class MovedGroup:
     """A group that continues at `offset` and not at `former_offset`.
 
-    The reason is "moment" if it has committed after the moment, and "start" or "end" if its offset lay outside the partition.
-    It is "recreated" if the offset may belong to a deleted topic of the same name. Without a moment,
-    it is "transaction" if the records that it wrote together with its offset may be lost.
+    The reason is "moment" if it has committed after the moment, and "start" or "end" if its offset
+    lay outside the partition. It is "recreated" if the offset may belong to a deleted topic of the
+    same name. Without a moment, it is "transaction" if the records that it wrote together with its
+    offset may be lost.
     """
 
     group: GroupId
@@ -62,7 +81,10 @@ class EarlierOffset(NamedTuple):
 
 
 class GroupLog(NamedTuple):
-    """A partition of one of the two topics, and where it ended at the moment. None: all its batches count."""
+    """A partition of one of the two topics, and where it ended at the moment.
+
+    None: all its batches count.
+    """
 
     batches: BackupBatches
     moment_end: Offset | None = None
@@ -71,11 +93,18 @@ class GroupLog(NamedTuple):
     def at_moment(self) -> Iterator[bytes]:
         for part in self.batches:
             batches = iterate_batches(part)
-            yield b"".join(batch for header, batch in batches if self.moment_end is None or header.end_offset <= self.moment_end)
+            yield b"".join(
+                batch
+                for header, batch in batches
+                if self.moment_end is None or header.end_offset <= self.moment_end
+            )
 
 
 class RestoredGroups(NamedTuple):
-    """`offsets` and `share_states` have the batches of each partition of the two topics. They get their offsets when they are appended."""
+    """`offsets` and `share_states` have the batches of each partition of the two topics.
+
+    They get their offsets when they are appended.
+    """
 
     offsets: list[list[bytes]]
     share_states: list[list[bytes]]
@@ -97,8 +126,15 @@ def restore_groups(
     `earlier` replaces archived offsets. `unwritten` are the partitions that got their first record
     after the moment. Raises CorruptMessage, InvalidRecord.
     """
-    archived: dict[ValueKey, Struct | None] = {key: value for backup in offsets for key, value in newest_values(backup.at_moment).items()}
-    last = {key: value for backup in offsets for key, value in newest_values(backup.batches).items() if isinstance(value, OffsetValue)}
+    archived: dict[ValueKey, Struct | None] = {
+        key: value for backup in offsets for key, value in newest_values(backup.at_moment).items()
+    }
+    last = {
+        key: value
+        for backup in offsets
+        for key, value in newest_values(backup.batches).items()
+        if isinstance(value, OffsetValue)
+    }
     archived |= dict.fromkeys(key for key in last if key not in archived)
     by_name = {(name.topic, name.partition): log for name, log in logs.items()}
     values: dict[ValueKey, Struct] = {}
@@ -111,16 +147,25 @@ def restore_groups(
             if value is not None and value.offset > 0 and (key.topic, key.partition) in unwritten:
                 # The coordinator had not yet removed the offsets of a deleted topic with this name.
                 chosen = EarlierOffset(None, "recreated")
-            values[kind, key], move = _offset(key, chosen, last.get((kind, key)), log, now_ms=now_ms)
+            values[kind, key], move = _offset(
+                key, chosen, last.get((kind, key)), log, now_ms=now_ms
+            )
             moved += [move] if move.offset != move.former_offset else []
         elif isinstance(value, GroupValue):
-            values[kind, key] = GroupValue(value.protocol_type, value.generation + 1, None, None, now_ms, ())
+            values[kind, key] = GroupValue(
+                value.protocol_type, value.generation + 1, None, None, now_ms, ()
+            )
         elif value is not None and not isinstance(key, ByMember | RegexKey):
             values[kind, key] = value
     snapshots = _share_snapshots(share_states, values, logs, moved, now_ms=now_ms)
     _note_share_states(values, snapshots, {name.topic_id: name.topic for name in logs})
-    group_records = ((key.group_id, codec.encode(CoordinatorRecord(key, value))) for (_, key), value in values.items())
-    share_records = ((str(key), share.encode(share.StateRecord(key, value))) for key, value in snapshots.items())
+    group_records = (
+        (key.group_id, codec.encode(CoordinatorRecord(key, value)))
+        for (_, key), value in values.items()
+    )
+    share_records = (
+        (str(key), share.encode(share.StateRecord(key, value))) for key, value in snapshots.items()
+    )
     return RestoredGroups(
         _logs(group_records, len(offsets), now_ms=now_ms),
         _logs(share_records, len(share_states), now_ms=now_ms),
@@ -136,12 +181,19 @@ def newest_values(backup: BackupBatches) -> dict[ValueKey, Struct]:
         at_once(newest.read(part))
     at_once(newest.finish())
     records = (codec.decode(record.key, record.value) for record in newest.survivors())
-    values = {(type(record.key), record.key): record.value for record in records if record is not None}  # An offset has two kinds of keys.
+    # An offset has two kinds of keys.
+    values = {
+        (type(record.key), record.key): record.value for record in records if record is not None
+    }
     return {key: value for key, value in values.items() if value is not None}
 
 
-def _offset(key: OffsetKey, chosen: EarlierOffset, last: Struct | None, log: range, *, now_ms: int) -> tuple[OffsetValue, MovedGroup]:
-    """Return a committed offset whose retention begins now. `last` is the newest that the archive has.
+def _offset(
+    key: OffsetKey, chosen: EarlierOffset, last: Struct | None, log: range, *, now_ms: int
+) -> tuple[OffsetValue, MovedGroup]:
+    """Return a committed offset whose retention begins now.
+
+    `last` is the newest that the archive has.
 
     If it is moved, it has no leader epoch: that belonged to another record.
     """
@@ -153,46 +205,100 @@ def _offset(key: OffsetKey, chosen: EarlierOffset, last: Struct | None, log: ran
     elif 0 <= value.offset < log.start:  # A negative offset means that the group has none.
         value, reason = replace(value, offset=log.start, leader_epoch=NO_LEADER_EPOCH), "start"
     if value.expire_timestamp_ms != NO_TIMESTAMP_MS:
-        value = replace(value, expire_timestamp_ms=min(value.expire_timestamp_ms - value.commit_timestamp_ms + now_ms, 2**63 - 1))
-    return replace(value, commit_timestamp_ms=now_ms), MovedGroup(*key, former_offset, value.offset, reason)
+        value = replace(
+            value,
+            expire_timestamp_ms=min(
+                value.expire_timestamp_ms - value.commit_timestamp_ms + now_ms, 2**63 - 1
+            ),
+        )
+    return replace(value, commit_timestamp_ms=now_ms), MovedGroup(
+        *key, former_offset, value.offset, reason
+    )
 
 
 def _share_shard(backups: Iterable[BackupBatches]) -> ShareShard:
     shard = ShareShard()
-    for record in (record for backup in backups for part in backup for _, batch in iterate_batches(part) for record in iterate_records(batch)):
+    for record in (
+        record
+        for backup in backups
+        for part in backup
+        for _, batch in iterate_batches(part)
+        for record in iterate_records(batch)
+    ):
         if (decoded := share.decode(record.key or b"", record.value)) is not None:
             shard.replay(decoded, record.offset)
     return shard
 
 
 def _share_snapshots(
-    backups: Sequence[GroupLog], values: Mapping[ValueKey, Struct], logs: Mapping[ArchiveName, range], moved: list[MovedGroup], *, now_ms: int
+    backups: Sequence[GroupLog],
+    values: Mapping[ValueKey, Struct],
+    logs: Mapping[ArchiveName, range],
+    moved: list[MovedGroup],
+    *,
+    now_ms: int,
 ) -> dict[share.SharePartition, share.Snapshot]:
-    """Return the state of each share partition, cut at the partition's end. Those whose start was moved are added to `moved`."""
+    """Return the state of each share partition, cut at the partition's end.
+
+    Those whose start was moved are added to `moved`.
+    """
     states = _share_shard(backup.at_moment for backup in backups).states
     last_states = _share_shard(backup.batches for backup in backups).states
     names = {(name.topic_id, name.partition): name for name in logs}
-    other_groups = {key.group_id for _, key in values} - {key.group_id for kind, key in values if kind is ShareGroupKey}
+    other_groups = {key.group_id for _, key in values} - {
+        key.group_id for kind, key in values if kind is ShareGroupKey
+    }
     snapshots = {}
     for key, last in {**states, **last_states}.items():
-        name, known = names.get((key.topic_id, key.partition)), values.get((ShareStatesKey, ShareStatesKey(key.group_id)))
-        if name is None or key.group_id in other_groups or (isinstance(known, ShareStates) and key.topic_id in known.deleting):
+        name, known = (
+            names.get((key.topic_id, key.partition)),
+            values.get((ShareStatesKey, ShareStatesKey(key.group_id))),
+        )
+        if (
+            name is None
+            or key.group_id in other_groups
+            or (isinstance(known, ShareStates) and key.topic_id in known.deleting)
+        ):
             continue
         state, end_offset = states.get(key, last), logs[name].stop
         start_offset = min(state.start_offset, end_offset)
-        batches = [one._replace(last_offset=min(one.last_offset, end_offset - 1)) for one in state.combine() if one.first_offset < end_offset]
-        if last.start_offset != share.NO_OFFSET and (key not in states or state.start_offset == share.NO_OFFSET):
-            start_offset, batches = logs[name].start, []  # It began after the moment, and would begin at the end again.
+        batches = [
+            one._replace(last_offset=min(one.last_offset, end_offset - 1))
+            for one in state.combine()
+            if one.first_offset < end_offset
+        ]
+        if last.start_offset != share.NO_OFFSET and (
+            key not in states or state.start_offset == share.NO_OFFSET
+        ):
+            # It began after the moment, and would begin at the end again.
+            start_offset, batches = logs[name].start, []
         if start_offset != last.start_offset:
-            reason: _Reason = "end" if key in states and state.start_offset > end_offset else "moment"
-            moved.append(MovedGroup(key.group_id, name.topic, name.partition, last.start_offset, start_offset, reason))
-        finished_count = sum(one.last_offset - one.first_offset + 1 for one in batches if one.delivery_state in FINISHED)
+            reason: _Reason = (
+                "end" if key in states and state.start_offset > end_offset else "moment"
+            )
+            moved.append(
+                MovedGroup(
+                    key.group_id,
+                    name.topic,
+                    name.partition,
+                    last.start_offset,
+                    start_offset,
+                    reason,
+                )
+            )
+        finished_count = sum(
+            one.last_offset - one.first_offset + 1
+            for one in batches
+            if one.delivery_state in FINISHED
+        )
         snapshots[key] = share.Snapshot(
             snapshot_epoch=0,
             state_epoch=state.state_epoch,
             leader_epoch=state.leader_epoch,
             start_offset=start_offset,
-            delivery_complete_count=share.NO_COUNT if start_offset == share.NO_OFFSET else finished_count,
+            delivery_complete_count=share.NO_COUNT
+            if start_offset == share.NO_OFFSET
+            else finished_count,
             create_timestamp_ms=state.created_ms,
             write_timestamp_ms=now_ms,
             batches=tuple(batches),
@@ -201,22 +307,40 @@ def _share_snapshots(
 
 
 def _note_share_states(
-    values: dict[ValueKey, Struct], snapshots: Mapping[share.SharePartition, share.Snapshot], names: Mapping[TopicId, str]
+    values: dict[ValueKey, Struct],
+    snapshots: Mapping[share.SharePartition, share.Snapshot],
+    names: Mapping[TopicId, str],
 ) -> None:
-    """Make each share group know exactly the states that are restored. The two topics were copied at different times."""
-    states: dict[GroupId, dict[TopicId, set[int]]] = {key.group_id: {} for kind, key in values if kind is ShareGroupKey}
+    """Make each share group know exactly the states that are restored.
+
+    The two topics were copied at different times.
+    """
+    states: dict[GroupId, dict[TopicId, set[int]]] = {
+        key.group_id: {} for kind, key in values if kind is ShareGroupKey
+    }
     for key, snapshot in snapshots.items():
         states.setdefault(key.group_id, {}).setdefault(key.topic_id, set()).add(key.partition)
         group = values.get((ShareGroupKey, ShareGroupKey(key.group_id)))
-        if not isinstance(group, ShareGroupValue) or group.epoch < snapshot.state_epoch:  # A lower epoch could not change the state.
-            values[ShareGroupKey, ShareGroupKey(key.group_id)] = ShareGroupValue(snapshot.state_epoch)
+        # A lower epoch could not change the state.
+        if not isinstance(group, ShareGroupValue) or group.epoch < snapshot.state_epoch:
+            values[ShareGroupKey, ShareGroupKey(key.group_id)] = ShareGroupValue(
+                snapshot.state_epoch
+            )
     for group_id, topics in states.items():
-        initialized = {topic_id: TopicStates(names[topic_id], frozenset(numbers)) for topic_id, numbers in topics.items()}
+        initialized = {
+            topic_id: TopicStates(names[topic_id], frozenset(numbers))
+            for topic_id, numbers in topics.items()
+        }
         values[ShareStatesKey, ShareStatesKey(group_id)] = ShareStates(initialized=initialized)
 
 
-def _logs(records: Iterable[tuple[str, KeyValue]], partition_count: int, *, now_ms: int) -> list[list[bytes]]:
-    """Return the batches of each partition. Each record comes with the text that chooses its partition."""
+def _logs(
+    records: Iterable[tuple[str, KeyValue]], partition_count: int, *, now_ms: int
+) -> list[list[bytes]]:
+    """Return the batches of each partition.
+
+    Each record comes with the text that chooses its partition.
+    """
     logs: list[list[list[Record]]] = [[] for _ in range(partition_count)]
     room_bytes = [0] * partition_count
     for text, (key, value) in records:

@@ -1,4 +1,6 @@
-"""Reads the heads of a copy. A head only lists pieces, so one that is missing or damaged is rebuilt from their manifests.
+"""Reads the heads of a copy.
+
+A head only lists pieces, so one that is missing or damaged is rebuilt from their manifests.
 
 Each coroutine raises StoreError.
 """
@@ -20,14 +22,27 @@ from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
 
 class Heads:
-    """The heads of one copy. `stamps` has those of the listing, the oldest first. `notice` gets a line for each one that is rebuilt."""
+    """The heads of one copy.
 
-    def __init__(self, store: ObjectStore, name: ArchiveName, listing: Listing, *, notice: Callable[[str], None]) -> None:
+    `stamps` has those of the listing, the oldest first. `notice` gets a line for each one that is
+    rebuilt.
+    """
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        name: ArchiveName,
+        listing: Listing,
+        *,
+        notice: Callable[[str], None],
+    ) -> None:
         self.stamps = head_stamps(listing)[::-1]
         self._store = store
         self._name = name
         self._notice = notice
-        self._pieces = sorted((stamp for stamp, suffix in listing if suffix == MANIFEST), reverse=True)
+        self._pieces = sorted(
+            (stamp for stamp, suffix in listing if suffix == MANIFEST), reverse=True
+        )
 
     async def get(self, stamp: Stamp) -> Head | None:
         try:
@@ -37,7 +52,10 @@ class Heads:
             return await self._rebuild(stamp)
 
     async def after_last(self) -> Head | None:
-        """Return a head for the pieces that are newer than all heads, or None. Only a broker's report proves that they had one."""
+        """Return a head for the pieces that are newer than all heads, or None.
+
+        Only a broker's report proves that they had one.
+        """
         if not self._pieces or (self.stamps and self.stamps[-1] > self._pieces[0]):
             return None
         self._notice("the newest head of its copy is missing")
@@ -54,10 +72,15 @@ class Heads:
         return found
 
     async def _rebuild(self, stamp: Stamp) -> Head | None:
-        """Go back from the last piece before a head. Each piece replaces the older ones that it overlaps."""
+        """Go back from the last piece before a head.
+
+        Each piece replaces the older ones that it overlaps.
+        """
         found: list[tuple[Stamp, RemoteSegment]] = []
         start_offset = None
-        for piece in (each for each in self._pieces if each < stamp and each.generation == stamp.generation):
+        for piece in (
+            each for each in self._pieces if each < stamp and each.generation == stamp.generation
+        ):
             segment = await self._described(piece)
             if segment is not None and start_offset in (None, segment.end_offset):
                 found.append((piece, segment))
@@ -74,7 +97,10 @@ class Heads:
             start_offset=first.start_offset,
             end_offset=last.end_offset,
             epochs=tuple(epochs.entries()),
-            pieces=tuple(Piece(piece, segment.start_offset, segment.end_offset, segment.size_bytes) for piece, segment in found),
+            pieces=tuple(
+                Piece(piece, segment.start_offset, segment.end_offset, segment.size_bytes)
+                for piece, segment in found
+            ),
             complete_ms=0,
             cut_ms=last.started_ms,
             renewed_ms=first.started_ms,
@@ -82,19 +108,32 @@ class Heads:
 
     async def _described(self, piece: Stamp) -> RemoteSegment | None:
         with suppress(ObjectMissing, ObjectDamaged, ValueError):
-            content = await get_limited(self._store, backup_key(self._name, piece) + MANIFEST, MANIFEST_BYTES_MAX)
+            content = await get_limited(
+                self._store, backup_key(self._name, piece) + MANIFEST, MANIFEST_BYTES_MAX
+            )
             _, segment = Manifest.parse(content).described()
             return segment
         return None
 
 
 def sources_of(name: ArchiveName, head: Head, epochs: EpochCache) -> Iterator[Source]:
-    """Yield the pieces of a head, as far as they agree with a log. They are adjacent, because the gaps between them are compacted."""
+    """Yield the pieces of a head, as far as they agree with a log.
+
+    They are adjacent, because the gaps between them are compacted.
+    """
     as_segment = RemoteSegment(b"", head.start_offset, head.end_offset, 0, 0, 0, head.epochs)
-    end_offset = as_segment.agreed_end(epochs, head.start_offset) if head.epochs else head.end_offset
+    end_offset = (
+        as_segment.agreed_end(epochs, head.start_offset) if head.epochs else head.end_offset
+    )
     start_offset = head.start_offset
     for piece in head.pieces:
-        yield Source(backup_key(name, piece.stamp), min(start_offset, piece.start_offset), min(piece.end_offset, end_offset), piece.size_bytes, True)
+        yield Source(
+            backup_key(name, piece.stamp),
+            min(start_offset, piece.start_offset),
+            min(piece.end_offset, end_offset),
+            piece.size_bytes,
+            True,
+        )
         start_offset = piece.end_offset
     if start_offset < end_offset:
         yield Source(None, start_offset, end_offset, 0, True)

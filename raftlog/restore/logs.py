@@ -1,4 +1,7 @@
-"""Writes the logs of a plan into the log directories of nodes that have never run. All replicas get the same bytes."""
+"""Writes the logs of a plan into the log directories of nodes that have never run.
+
+All replicas get the same bytes.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,15 @@ from raftlog.config.topic import TopicConfig
 from raftlog.core.archive.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.environment import Environment, SystemClock
 from raftlog.errors import StorageError
-from raftlog.ids import METADATA_TOPIC, NO_UUID, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, TopicName, TopicPartition
+from raftlog.ids import (
+    METADATA_TOPIC,
+    NO_UUID,
+    REMOTE_METADATA_TOPIC,
+    LeaderEpoch,
+    NodeId,
+    TopicName,
+    TopicPartition,
+)
 from raftlog.network.listener import OsNetwork
 from raftlog.protocol.batches import EPOCH_END, parse_header, patch
 from raftlog.restore.metadata import NewTopic
@@ -40,19 +51,33 @@ async def write_logs(
     leader_epoch: LeaderEpoch,
     on_progress: OnProgress,
 ) -> None:
-    """Return when all is on disk. Appended batches get `leader_epoch`. Raises StorageError, KafkaStorageError, OSError."""
+    """Return when all is on disk.
+
+    Appended batches get `leader_epoch`. Raises StorageError, KafkaStorageError, OSError.
+    """
     managers = {settings.node_id: LogManager(environment, settings) for settings in nodes}
     configs = {name: TopicConfig.resolve(nodes[0], topic.configs) for name, topic in topics.items()}
     remote_metadata = topics.get(REMOTE_METADATA_TOPIC)
-    catalog = Catalog(NO_UUID if remote_metadata is None else remote_metadata.topic_id)  # Its snapshot saves each broker reading that topic.
+    # Its snapshot saves each broker reading that topic.
+    catalog = Catalog(NO_UUID if remote_metadata is None else remote_metadata.topic_id)
 
     async def write(new: NewLog) -> None:
         name = TopicPartition(new.name.topic, new.name.partition)
-        replicas = [managers[node_id].create(name, new.name.topic_id, configs[name.topic]) for node_id in placed[name.topic][name.partition]]
+        replicas = [
+            managers[node_id].create(name, new.name.topic_id, configs[name.topic])
+            for node_id in placed[name.topic][name.partition]
+        ]
         if new.archived is not None:
             await _fill(replicas, new.archived)
         for batch in new.appended:
-            numbered = patch(parse_header(batch).length, base_offset=replicas[0].log_end_offset, leader_epoch=leader_epoch) + batch[EPOCH_END:]
+            numbered = (
+                patch(
+                    parse_header(batch).length,
+                    base_offset=replicas[0].log_end_offset,
+                    leader_epoch=leader_epoch,
+                )
+                + batch[EPOCH_END:]
+            )
             for log in replicas:
                 log.append_as_follower(numbered)
             if name.topic == REMOTE_METADATA_TOPIC:
@@ -61,9 +86,17 @@ async def write_logs(
     try:
         for node_id, manager in managers.items():
             await manager.open(cluster_id, node_id)
-        await for_each(logs, write, at_once=PARTITIONS_AT_ONCE, text="writing partitions", on_progress=on_progress)
+        await for_each(
+            logs,
+            write,
+            at_once=PARTITIONS_AT_ONCE,
+            text="writing partitions",
+            on_progress=on_progress,
+        )
         for manager in managers.values():
-            await manager.checkpoint_high_watermarks({name: log.log_end_offset for name, log in manager.logs.items()})
+            await manager.checkpoint_high_watermarks(
+                {name: log.log_end_offset for name, log in manager.logs.items()}
+            )
             await manager.close()
     except BaseException:
         for manager in managers.values():
@@ -76,20 +109,31 @@ async def write_logs(
         for path in settings.log_dirs:
             if not environment.files.exists(f"{path}/{checkpoints.CLEAN_SHUTDOWN}"):
                 raise StorageError(f"the logs in {path} could not be written to the disk")
-        environment.files.make_directory(f"{settings.metadata_directory}/{METADATA_TOPIC}-0")  # Otherwise the node takes its log for lost.
+        # Otherwise the node takes its log for lost.
+        environment.files.make_directory(f"{settings.metadata_directory}/{METADATA_TOPIC}-0")
         environment.files.sync_directory(settings.metadata_directory)
 
 
 async def _fill(replicas: Sequence[Log], archived: RestoredPartition) -> None:
     lineage, download = archived.lineage, archived.download
-    first_offset = archived.start_offset if download is None else min(archived.start_offset, download.first_offset)
+    first_offset = (
+        archived.start_offset
+        if download is None
+        else min(archived.start_offset, download.first_offset)
+    )
     for log in replicas:
         if first_offset:
             log.truncate_fully_and_start_at(first_offset)
         if lineage is not None and not await log.continue_at(
-            lineage.last.end_offset, lineage.epochs.entries(), lineage.snapshot, is_wanted=lambda: True
+            lineage.last.end_offset,
+            lineage.epochs.entries(),
+            lineage.snapshot,
+            is_wanted=lambda: True,
         ):
-            raise StorageError(f"{log.directory} could not be written, because another program has one of its files open")
+            raise StorageError(
+                f"{log.directory} could not be written, "
+                "because another program has one of its files open"
+            )
     for batches in archived.batches:
         for log in replicas:
             log.append_as_follower(batches)

@@ -1,7 +1,8 @@
 """PURE. The first metadata of a restored cluster: that of the archive, for other brokers.
 
-The archive lacks the last decisions of the lost cluster, and clients may know them. So all leader epochs and producer ids that they can
-have used are skipped. No partition has a leader at first. The controller elects one when all its replicas have reported their equal logs.
+The archive lacks the last decisions of the lost cluster, and clients may know them. So all leader
+epochs and producer ids that they can have used are skipped. No partition has a leader at first. The
+controller elects one when all its replicas have reported their equal logs.
 """
 
 from __future__ import annotations
@@ -18,13 +19,23 @@ from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.features import ELR_FEATURE, MIN_ISR_CONFIG
 from raftlog.core.metadata.image import NOTHING, MetadataImage
 from raftlog.errors import StoreError
-from raftlog.ids import DIRECTORY_UNASSIGNED, NO_BROKER_EPOCH, NO_NODE, LeaderEpoch, NodeId, ProducerId, TopicId, TopicName
+from raftlog.ids import (
+    DIRECTORY_UNASSIGNED,
+    NO_BROKER_EPOCH,
+    NO_NODE,
+    LeaderEpoch,
+    NodeId,
+    ProducerId,
+    TopicId,
+    TopicName,
+)
 from raftlog.quorum.repair.recovery import PRODUCER_IDS_SKIPPED
 from raftlog.text.display import counted
 
 EPOCH_MAX: Final = 2**31 - 1
 PRODUCER_ID_MAX: Final = 2**62
-GAPS_PER_GENERATION: Final = 2  # The lost cluster may itself have skipped one, in the recovery of its quorum.
+# The lost cluster may itself have skipped one, in the recovery of its quorum.
+GAPS_PER_GENERATION: Final = 2
 DROPPED_CONFIGS: Final = frozenset(  # They are about the former brokers.
     {
         *("leader.replication.throttled.replicas", "follower.replication.throttled.replicas"),
@@ -50,26 +61,44 @@ class Numbers(NamedTuple):
     producer_id: ProducerId
 
 
-def numbers_after(epoch_max: LeaderEpoch, next_producer_id: ProducerId, *, generations: int) -> Numbers:
-    """Skip a gap for each owner since the state was written: an earlier restore from it may have run, and archived nothing."""
+def numbers_after(
+    epoch_max: LeaderEpoch, next_producer_id: ProducerId, *, generations: int
+) -> Numbers:
+    """Skip a gap for each owner since the state was written: an earlier restore from it may have
+    run, and archived nothing.
+    """
     gaps = GAPS_PER_GENERATION * generations
     leader_epoch = (round(epoch_max / EPOCHS_SKIPPED) + gaps) * EPOCHS_SKIPPED
     if leader_epoch + EPOCHS_SKIPPED > EPOCH_MAX:
-        raise StoreError(f"the archive has the leader epoch {epoch_max}, so a restored cluster would run out of epochs")
+        raise StoreError(
+            f"the archive has the leader epoch {epoch_max}, "
+            "so a restored cluster would run out of epochs"
+        )
     if next_producer_id > PRODUCER_ID_MAX:
-        raise StoreError(f"the archive has the producer id {next_producer_id}, so a restored cluster would run out of ids")
+        raise StoreError(
+            f"the archive has the producer id {next_producer_id}, "
+            "so a restored cluster would run out of ids"
+        )
     return Numbers(leader_epoch, next_producer_id + gaps * PRODUCER_IDS_SKIPPED)
 
 
-def place(topics: Iterable[NewTopic], nodes: Sequence[NodeId]) -> dict[TopicName, list[tuple[NodeId, ...]]]:
-    """Return the replicas of each partition. The nodes lead in turn, and the followers of a leader change with each round."""
+def place(
+    topics: Iterable[NewTopic], nodes: Sequence[NodeId]
+) -> dict[TopicName, list[tuple[NodeId, ...]]]:
+    """Return the replicas of each partition.
+
+    The nodes lead in turn, and the followers of a leader change with each round.
+    """
     placed: dict[TopicName, list[tuple[NodeId, ...]]] = {}
     count = 0
     for topic in topics:
         for factor in topic.factors:
             round_number, turn = divmod(count, len(nodes))
             others = [*nodes[turn + 1 :], *nodes[:turn]]
-            followers = (others[(round_number + number) % len(others)] for number in range(min(factor, len(nodes)) - 1))
+            followers = (
+                others[(round_number + number) % len(others)]
+                for number in range(min(factor, len(nodes)) - 1)
+            )
             placed.setdefault(topic.name, []).append((nodes[turn], *followers))
             count += 1
     return placed
@@ -78,13 +107,33 @@ def place(topics: Iterable[NewTopic], nodes: Sequence[NodeId]) -> dict[TopicName
 def notices_of(image: MetadataImage, topics: Sequence[NewTopic], node_count: int) -> Iterator[str]:
     """Say what the new cluster does not take over as it was."""
     if fewer := sum(max(topic.factors) > node_count for topic in topics):
-        yield f"the replication factor of {counted(fewer, 'topic')} is lowered to {node_count}, the number of nodes; internal topics count, too"
+        yield (
+            f"the replication factor of {counted(fewer, 'topic')} is lowered to {node_count}, "
+            "the number of nodes; internal topics count, too"
+        )
     common = image.configs.get((r.RESOURCE_BROKER, ""), EMPTY)
-    if any(_fitted(configs, node_count).get(MIN_ISR_CONFIG) != configs.get(MIN_ISR_CONFIG) for configs in (common, *(each[3] for each in topics))):
+    if any(
+        _fitted(configs, node_count).get(MIN_ISR_CONFIG) != configs.get(MIN_ISR_CONFIG)
+        for configs in (common, *(each[3] for each in topics))
+    ):
         yield f"{MIN_ISR_CONFIG} is lowered to {node_count} where it was higher"
-    if node_count > 1 and (single := sum(min(topic.factors) == 1 and not topic.name.startswith("__") for topic in topics)):
-        yield f"the replication factor of {counted(single, 'topic')} stays 1; `raftlog topics reassign` changes it"
-    if dropped := sorted({name for (kind, node), configs in image.configs.items() if kind == r.RESOURCE_BROKER and node for name in configs}):
+    if node_count > 1 and (
+        single := sum(
+            min(topic.factors) == 1 and not topic.name.startswith("__") for topic in topics
+        )
+    ):
+        yield (
+            f"the replication factor of {counted(single, 'topic')} stays 1; "
+            "`raftlog topics reassign` changes it"
+        )
+    if dropped := sorted(
+        {
+            name
+            for (kind, node), configs in image.configs.items()
+            if kind == r.RESOURCE_BROKER and node
+            for name in configs
+        }
+    ):
         yield f"configs of single brokers are dropped: {', '.join(dropped)}"
 
 
@@ -96,14 +145,36 @@ def _fitted(configs: Mapping[str, str], node_count: int) -> dict[str, str]:
 
 
 def first_records(
-    image: MetadataImage, topics: Iterable[NewTopic], placed: Mapping[TopicName, Sequence[tuple[NodeId, ...]]], numbers: Numbers, *, node_count: int
+    image: MetadataImage,
+    topics: Iterable[NewTopic],
+    placed: Mapping[TopicName, Sequence[tuple[NodeId, ...]]],
+    numbers: Numbers,
+    *,
+    node_count: int,
 ) -> Iterator[r.MetadataRecord]:
-    """Yield the features, users, ACLs, quotas, tokens and other configs of `image`, and `topics` in place of its own."""
-    yield from replace(image, brokers=EMPTY, controllers=EMPTY, topics=NOTHING, configs=EMPTY, producer_ids=None, transaction=None).snapshot_records()
-    yield r.ProducerIdsRecord(broker_id=NO_NODE, broker_epoch=NO_BROKER_EPOCH, next_producer_id=numbers.producer_id)
+    """Yield the features, users, ACLs, quotas, tokens and other configs of `image`, and `topics` in
+    place of its own.
+    """
+    yield from replace(
+        image,
+        brokers=EMPTY,
+        controllers=EMPTY,
+        topics=NOTHING,
+        configs=EMPTY,
+        producer_ids=None,
+        transaction=None,
+    ).snapshot_records()
+    yield r.ProducerIdsRecord(
+        broker_id=NO_NODE, broker_epoch=NO_BROKER_EPOCH, next_producer_id=numbers.producer_id
+    )
     for (kind, resource), configs in image.configs.items():
         if kind != r.RESOURCE_TOPIC and not (kind == r.RESOURCE_BROKER and resource):
-            kept = {name: value for name, value in configs.items() if kind != r.RESOURCE_BROKER or is_archived(name)}  # No state should have others.
+            # No state should have others.
+            kept = {
+                name: value
+                for name, value in configs.items()
+                if kind != r.RESOURCE_BROKER or is_archived(name)
+            }
             yield from _config_records(kind, resource, _fitted(kept, node_count))
     has_elr = bool(image.features.get(ELR_FEATURE))
     for topic in topics:
@@ -123,5 +194,10 @@ def first_records(
             )
 
 
-def _config_records(kind: int, resource: str, configs: Mapping[str, str]) -> Iterator[r.ConfigRecord]:
-    return (r.ConfigRecord(resource_type=kind, resource_name=resource, name=name, value=value) for name, value in configs.items())
+def _config_records(
+    kind: int, resource: str, configs: Mapping[str, str]
+) -> Iterator[r.ConfigRecord]:
+    return (
+        r.ConfigRecord(resource_type=kind, resource_name=resource, name=name, value=value)
+        for name, value in configs.items()
+    )

@@ -1,4 +1,7 @@
-"""Chooses the moment of a restore, and the metadata that goes with it. Each coroutine raises StoreError."""
+"""Chooses the moment of a restore, and the metadata that goes with it.
+
+Each coroutine raises StoreError.
+"""
 
 from __future__ import annotations
 
@@ -19,17 +22,25 @@ from raftlog.text.display import iso_time
 
 LATEST: Final = "latest"
 NO_MOMENT: Final = (
-    "the archive has no moment: it is new, or a broker of an earlier release or of Apache Kafka was in its cluster. Groups may be ahead of "
-    "their programs' output, and purged input may have no output. Reset the groups to before `complete until`"
+    "the archive has no moment: it is new, or a broker of an earlier release or of Apache Kafka "
+    "was in its cluster. Groups may be ahead of "
+    "their programs' output, and purged input may have no output. "
+    "Reset the groups to before `complete until`"
 )
 
 At: TypeAlias = int | Literal["latest"] | None
-"""A time in milliseconds, or the newest moment, at which all partitions are cut. None: the newest moment, and all later records."""
+"""A time in milliseconds, or the newest moment, at which all partitions are cut.
+
+None: the newest moment, and all later records.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class Basis:
-    """`state` is the metadata of the new cluster, and `earlier` that of the moment. `losses` are about objects that could not be used."""
+    """`state` is the metadata of the new cluster, and `earlier` that of the moment.
+
+    `losses` are about objects that could not be used.
+    """
 
     state: State
     moment: Moment | None = None
@@ -39,7 +50,10 @@ class Basis:
 
 
 async def restorable_moments(store: ObjectStore) -> list[MomentId]:
-    """Return the moments, the oldest first. Those from before `archive.claim=take` may be of another copy of the cluster."""
+    """Return the moments, the oldest first.
+
+    Those from before `archive.claim=take` may be of another copy of the cluster.
+    """
     owner = await read_last_whole_link(store, notice=lambda _: None)
     taken_generation = 0 if owner is None else owner.taken_generation
     return [each for each in await list_moments(store) if each.generation >= taken_generation]
@@ -66,11 +80,19 @@ def _passed_over(moments: Sequence[MomentId], at: At) -> list[str]:
     if not by_clock or by_clock[-1] in moments_up_to(moments, at):
         return []
     time = iso_time(by_clock[-1].time_ms)
-    return [f"the moment {time} was passed over: an earlier moment has a later time, so a clock was wrong. To restore it anyway, give --at {time}"]
+    return [
+        (
+            f"the moment {time} was passed over: an earlier moment has a later time, "
+            f"so a clock was wrong. To restore it anyway, give --at {time}"
+        )
+    ]
 
 
 async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] = ()) -> Basis:
-    """`reports` were read before this call. Raises InvalidArgument if the archive has no such moment."""
+    """`reports` were read before this call.
+
+    Raises InvalidArgument if the archive has no such moment.
+    """
     moments = await restorable_moments(store)
     wanted = _up_to(moments, at)
     losses = [] if isinstance(at, int) else _missing(moments, reports)
@@ -84,7 +106,9 @@ async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] =
     else:
         raise InvalidArgument(_no_such_moment(moments, at))
     if basis.moment is not None or basis.state.head.has_moments:
-        basis.losses += (f"{loss}. The groups and deletions of that moment are lost" for loss in losses)
+        basis.losses += (
+            f"{loss}. The groups and deletions of that moment are lost" for loss in losses
+        )
     basis.notices += _passed_over(moments, at)
     return basis
 
@@ -92,11 +116,24 @@ async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] =
 def _missing(moments: Sequence[MomentId], reports: Sequence[Progress]) -> list[str]:
     """Name the newest moment that a broker has known, if it is gone."""
     generation = max((report.generation for report in reports), default=0)
-    known = max((report.moment for report in reports if report.moment is not None and report.moment.generation == generation), default=None)
-    return [f"{known.key} is missing"] if known is not None and (not moments or moments[-1] < known) else []
+    known = max(
+        (
+            report.moment
+            for report in reports
+            if report.moment is not None and report.moment.generation == generation
+        ),
+        default=None,
+    )
+    return (
+        [f"{known.key} is missing"]
+        if known is not None and (not moments or moments[-1] < known)
+        else []
+    )
 
 
-async def _newest_whole(store: ObjectStore, moments: Sequence[MomentId], losses: list[str]) -> Basis | None:
+async def _newest_whole(
+    store: ObjectStore, moments: Sequence[MomentId], losses: list[str]
+) -> Basis | None:
     for moment_id in reversed(moments):
         try:
             moment = await read_moment(store, moment_id)
@@ -126,7 +163,8 @@ async def _with_later_metadata(store: ObjectStore, found: Basis | None) -> Basis
         return found
     if (state.head.stamp.generation, state.head.stamp.offset) <= (own.generation, own.offset):
         return found
-    if not state.head.has_moments:  # An earlier release has run since, and has deleted what the moment needs.
+    # An earlier release has run since, and has deleted what the moment needs.
+    if not state.head.has_moments:
         return Basis(state=state, losses=found.losses, notices=[NO_MOMENT])
     found.state = state
     return found
@@ -134,7 +172,10 @@ async def _with_later_metadata(store: ObjectStore, found: Basis | None) -> Basis
 
 def _no_such_moment(moments: Sequence[MomentId], at: At) -> str:
     if not moments or not isinstance(at, int):
-        return "the archive has no moment: it is new, or not all brokers of its cluster were upgraded. Restore without --at"
+        return (
+            "the archive has no moment: it is new, "
+            "or not all brokers of its cluster were upgraded. Restore without --at"
+        )
     oldest = f"The oldest is {iso_time(moments[0].time_ms)}; see --list"
     text = f"the archive has no moment before {iso_time(at)}. {oldest}"
     return ". Note that ".join([text, *_passed_over(moments, at)])
@@ -144,7 +185,16 @@ def holder_notices(basis: Basis, reports: Sequence[Progress]) -> list[str]:
     """Say what has kept the cluster from recording a later moment."""
     moment_id = None if basis.moment is None else basis.moment.id
     generation = basis.state.head.stamp.generation
-    held = [report for report in reports if report.moment_holder and report.moment == moment_id and report.generation == generation]
+    held = [
+        report
+        for report in reports
+        if report.moment_holder and report.moment == moment_id and report.generation == generation
+    ]
     if not held:
         return []
-    return [f"the next moment was held back, because {max(held, key=lambda report: report.written_ms).moment_holder}"]
+    return [
+        (
+            "the next moment was held back, "
+            f"because {max(held, key=lambda report: report.written_ms).moment_holder}"
+        )
+    ]

@@ -1,11 +1,13 @@
 """Decides what one restored partition has.
 
-It begins where it began at the moment, and has all records of the moment. Later records follow, if they are wanted. Remote segments stay
-in the archive as long as they follow each other whole. All other records are downloaded, from any object that has them.
+It begins where it began at the moment, and has all records of the moment. Later records follow, if
+they are wanted. Remote segments stay in the archive as long as they follow each other whole. All
+other records are downloaded, from any object that has them.
 
 `_Chooser.run` has the steps. It first decides which offsets the log must have, from the cut, the
-heads, the manifests and the brokers' reports. Only then does it look for their records. So a missing
-object shows as a hole in that range, and can't be taken for records that the retention has removed.
+heads, the manifests and the brokers' reports. Only then does it look for their records. So a
+missing object shows as a hole in that range, and can't be taken for records that the retention has
+removed.
 """
 
 from __future__ import annotations
@@ -67,11 +69,13 @@ class RestoredPartition:
     lineage: Lineage | None = None  # The first part of the log, which stays in the archive.
     download: Download | None = None  # The rest, which goes to the disks.
     head: Head | None = None  # The newest one that is used.
-    handed_over: list[Described] = field(default_factory=list)  # The segments that the new cluster knows, and deletes in time.
+    # The segments that the new cluster knows, and deletes in time.
+    handed_over: list[Described] = field(default_factory=list)
     start_offset: Offset = 0
     end_offset: Offset = 0
     complete_ms: int = 0  # It has all that was committed at this time. 0: unknown.
-    epoch_max: LeaderEpoch = NO_LEADER_EPOCH  # The highest one that the archive shows, also in records that are left out.
+    # The highest one that the archive shows, also in records that are left out.
+    epoch_max: LeaderEpoch = NO_LEADER_EPOCH
     losses: list[str] = field(default_factory=list)  # Why it lacks records that were archived.
     notices: list[str] = field(default_factory=list)
 
@@ -91,16 +95,29 @@ class RestoredPartition:
 
     @property
     def lost_count(self) -> int | None:
-        """The offsets after its end that are known to have been committed. None if no broker has reported on it."""
-        return None if self.position is None or self.is_excluded else max(0, self.position.high_watermark - self.end_offset)
+        """The offsets after its end that are known to have been committed.
+
+        None if no broker has reported on it.
+        """
+        return (
+            None
+            if self.position is None or self.is_excluded
+            else max(0, self.position.high_watermark - self.end_offset)
+        )
 
     @property
     def unused_keys(self) -> list[str]:
         """The keys of the segments that are not handed over, without their suffixes."""
-        return sorted(self.segments.keys - {key_of(self.name, each.segment) for each in self.handed_over})
+        return sorted(
+            self.segments.keys - {key_of(self.name, each.segment) for each in self.handed_over}
+        )
 
     def archived_end(self) -> ArchivedEnd:
-        uploads_ms = [each.segment.started_ms for each in self.segments.whole if each.segment.start_offset < self.end_offset]
+        uploads_ms = [
+            each.segment.started_ms
+            for each in self.segments.whole
+            if each.segment.start_offset < self.end_offset
+        ]
         cut_ms = max([*uploads_ms, 0 if self.head is None else self.head.cut_ms])
         if self.download is not None:
             return ArchivedEnd(self.download.producers, self.complete_ms, cut_ms)
@@ -112,7 +129,14 @@ class RestoredPartition:
         self.start_offset = self.end_offset = offset
 
 
-async def choose(store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, kind: Kind, goal: Goal) -> RestoredPartition:
+async def choose(
+    store: ObjectStore,
+    downloads: Downloads,
+    segments: Segments,
+    listing: Listing,
+    kind: Kind,
+    goal: Goal,
+) -> RestoredPartition:
     """Return a partition whose local records are downloaded. Raises StoreError."""
     return await _Chooser(store, downloads, segments, listing, kind, goal).run()
 
@@ -120,9 +144,18 @@ async def choose(store: ObjectStore, downloads: Downloads, segments: Segments, l
 class _Chooser:
     """Fills in one RestoredPartition."""
 
-    def __init__(self, store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, kind: Kind, goal: Goal) -> None:
+    def __init__(
+        self,
+        store: ObjectStore,
+        downloads: Downloads,
+        segments: Segments,
+        listing: Listing,
+        kind: Kind,
+        goal: Goal,
+    ) -> None:
         self._found = RestoredPartition(segments.name, segments, goal.position, kind.is_excluded)
-        self._problems: list[str] = []  # About objects. They count as losses only if records are lost.
+        # About objects. They count as losses only if records are lost.
+        self._problems: list[str] = []
         self._heads = Heads(store, segments.name, listing, notice=self._problems.append)
         self._downloads = downloads
         self._segments = segments
@@ -130,18 +163,28 @@ class _Chooser:
         self._kind = kind
         self._goal = goal
         self._has_diverged = False  # A leader after the moment has lost records of the moment.
-        self._deleted_end: Offset = 0  # The former cluster has deleted the records below it, perhaps after the moment.
+        # The former cluster has deleted the records below it, perhaps after the moment.
+        self._deleted_end: Offset = 0
 
     async def run(self) -> RestoredPartition:
         found, position = self._found, self._goal.position
         stamp_epochs = (stamp.leader_epoch for stamp, _ in self._listing)
-        found.epoch_max = max(self._segments.epoch_max, *stamp_epochs, NO_LEADER_EPOCH if position is None else position.leader_epoch)
+        found.epoch_max = max(
+            self._segments.epoch_max,
+            *stamp_epochs,
+            NO_LEADER_EPOCH if position is None else position.leader_epoch,
+        )
         # 1. Choose the history of the log, which is its leader epochs and its end.
         heads = await self._read_heads()
         history = await self._choose_history(heads)
         found.epoch_max = max(found.epoch_max, history.last_epoch)
-        if position is not None and position.leader_epoch // EPOCHS_SKIPPED < history.last_epoch // EPOCHS_SKIPPED:
-            found.position = None  # It is from before an earlier restore, which has given the same offsets to other records.
+        if (
+            position is not None
+            and position.leader_epoch // EPOCHS_SKIPPED < history.last_epoch // EPOCHS_SKIPPED
+        ):
+            # It is from before an earlier restore, which has given the same offsets to other
+            # records.
+            found.position = None
         if found.is_excluded:
             self._leave_empty(history)
             return found
@@ -168,25 +211,50 @@ class _Chooser:
     def _leave_empty(self, history: History) -> None:
         """Let an excluded partition begin at its highest known offset, so that none is used again."""
         position, cut = self._found.position, self._goal.cut
-        ends = (history.end_offset, 0 if position is None else position.high_watermark, 0 if cut is None else cut.end_offset)
+        ends = (
+            history.end_offset,
+            0 if position is None else position.high_watermark,
+            0 if cut is None else cut.end_offset,
+        )
         self._found.empty_at(max(ends))
 
     # --- Which log ---
 
     async def _read_heads(self) -> list[Head]:
-        """Return the heads that are used, the oldest first: that of the moment and the later ones, or else the newest."""
+        """Return the heads that are used, the oldest first: that of the moment and the later ones,
+        or else the newest.
+        """
         goal = self._goal
-        heads = [head for stamp in self._wanted_heads() if (head := await self._heads.get(stamp)) is not None]
-        known_end = max([0 if goal.cut is None else goal.cut.end_offset, *(head.end_offset for head in heads)])
+        heads = [
+            head
+            for stamp in self._wanted_heads()
+            if (head := await self._heads.get(stamp)) is not None
+        ]
+        known_end = max(
+            [0 if goal.cut is None else goal.cut.end_offset, *(head.end_offset for head in heads)]
+        )
         # If the leader has reported more records than all objects show, the newest head is lost.
-        if goal.keeps_later and goal.position is not None and goal.position.archived_end > max(known_end, self._segments.end_offset):
+        if (
+            goal.keeps_later
+            and goal.position is not None
+            and goal.position.archived_end > max(known_end, self._segments.end_offset)
+        ):
             rebuilt = await self._heads.after_last()
             heads += [] if rebuilt is None else [rebuilt]
-        # A head from before a take may be the other cluster's. Segments are safer, if there are any.
-        if goal.cut is None and heads and goal.take is not None and heads[-1].stamp.generation < goal.take.generation:
+        # A head from before a take may be the other cluster's. Segments are safer, if there are
+        # any.
+        if (
+            goal.cut is None
+            and heads
+            and goal.take is not None
+            and heads[-1].stamp.generation < goal.take.generation
+        ):
             if self._segments.whole:
                 return []
-            self._found.losses.append("its copy is from before archive.claim=take, and may have the records of the other cluster")
+            self._found.losses.append(
+                "its copy is from before archive.claim=take, "
+                "and may have the records of the other cluster"
+            )
         return heads
 
     def _wanted_heads(self) -> list[Stamp]:
@@ -220,18 +288,26 @@ class _Chooser:
         fitting = [each for each in candidates if each.continues(at_moment)]
         later = max(fitting, key=lambda each: each.rank, default=at_moment)
         self._deleted_end = later.start_offset if later is not at_moment else 0
-        # A damaged segment tells only its own epochs. It still extends the log, or its loss would not show.
-        for last in sorted(self._segments.damaged_ranges(generation=generation), key=lambda each: each.rank):
+        # A damaged segment tells only its own epochs. It still extends the log, or its loss would
+        # not show.
+        for last in sorted(
+            self._segments.damaged_ranges(generation=generation), key=lambda each: each.rank
+        ):
             if last.rank > later.rank and last.continues(at_moment):
                 later = overlaid(later, last)
         segments = self._segments.described(generation=generation)
         known = [*candidates, *(History(each.epochs, each.end_offset) for each in segments)]
         rejected = (each for each in known if not each.continues(at_moment))
-        self._has_diverged = bool(at_moment.entries) and any(each.last_epoch > later.last_epoch for each in rejected)
+        self._has_diverged = bool(at_moment.entries) and any(
+            each.last_epoch > later.last_epoch for each in rejected
+        )
         return joined(at_moment, later, [each.entries for each in known])
 
     def _set_range(self, history: History, heads: Sequence[Head]) -> None:
-        """Begin at the cut's start, or else at the last known start. End at the last archived record."""
+        """Begin at the cut's start, or else at the last known start.
+
+        End at the last archived record.
+        """
         found, cut, position = self._found, self._goal.cut, self._found.position
         if cut is None and heads and not (self._kind.is_tiered and self._segments.whole):
             self._deleted_end = max(self._deleted_end, heads[-1].start_offset)
@@ -241,16 +317,28 @@ class _Chooser:
         if position is not None:
             self._deleted_end = max(self._deleted_end, position.start_offset)
             # The report may know an end whose objects are all gone. They must show as a loss.
-            if self._goal.keeps_later and position.leader_epoch >= history.last_epoch and not self._has_diverged:
+            if (
+                self._goal.keeps_later
+                and position.leader_epoch >= history.last_epoch
+                and not self._has_diverged
+            ):
                 found.end_offset = max(found.end_offset, position.archived_end)
         found.start_offset = self._deleted_end if cut is None else cut.start_offset
         found.end_offset = max(found.end_offset, found.start_offset)
         found.moment_end = None if cut is None else cut.end_offset
         if self._has_diverged:
-            found.notices.append("after the moment, a leader has lost records of it. They are restored, and that leader's later records are left out")
-        elif cut is None and (others := self._segments.disagreeing(history.epochs(), found.start_offset)):
+            found.notices.append(
+                "after the moment, a leader has lost records of it. They are restored, "
+                "and that leader's later records are left out"
+            )
+        elif cut is None and (
+            others := self._segments.disagreeing(history.epochs(), found.start_offset)
+        ):
             offsets = f"{others.start} to {others.stop - 1}"
-            found.notices.append(f"the archive also has other records at the offsets {offsets}, which a later leader did not have. They are left out")
+            found.notices.append(
+                f"the archive also has other records at the offsets {offsets}, "
+                "which a later leader did not have. They are left out"
+            )
 
     # --- Its records ---
 
@@ -259,7 +347,8 @@ class _Chooser:
         found, kind, segments = self._found, self._kind, self._segments
         await segments.verify(start_offset=found.start_offset, end_offset=found.end_offset)
         heads = _without_outdated(heads, kind.tombstones_ms)
-        # The first source of an offset wins. So the moment's head comes before later, compacted ones.
+        # The first source of an offset wins. So the moment's head comes before later, compacted
+        # ones.
         sources = [source for head in heads for source in sources_of(found.name, head, epochs)]
         sources += segments.sources(epochs, end_offset=found.end_offset)
         holes = []
@@ -269,17 +358,29 @@ class _Chooser:
             if hole := self._missing_start(sources):  # Then the segments after it need no download.
                 holes.append(hole)
                 found.start_offset = hole.stop
-            found.lineage = await segments.lineage(epochs, start_offset=found.start_offset, end_offset=found.end_offset)
-        local_offset = found.start_offset if found.lineage is None else found.lineage.last.end_offset
+            found.lineage = await segments.lineage(
+                epochs, start_offset=found.start_offset, end_offset=found.end_offset
+            )
+        local_offset = (
+            found.start_offset if found.lineage is None else found.lineage.last.end_offset
+        )
         if local_offset < found.end_offset:
             holes += await self._download(local_offset, epochs, heads, sources)
         found.losses += self._losses(holes)
         if self._goal.keeps_later:
             found.losses += segments.unknown_ends(found.end_offset)
         if kind.is_tiered:
-            found.handed_over = [each for each in segments.whole if self._is_handed_over(each.segment, local_offset)]
+            found.handed_over = [
+                each for each in segments.whole if self._is_handed_over(each.segment, local_offset)
+            ]
 
-    async def _download(self, start_offset: Offset, epochs: EpochCache, heads: Sequence[Head], sources: Sequence[Source]) -> list[range]:
+    async def _download(
+        self,
+        start_offset: Offset,
+        epochs: EpochCache,
+        heads: Sequence[Head],
+        sources: Sequence[Source],
+    ) -> list[range]:
         """Download the log from an offset to its end, and return its holes."""
         found, kind = self._found, self._kind
         needed = [source for source in sources if source.end_offset > start_offset]
@@ -300,31 +401,54 @@ class _Chooser:
         self._fit_to(download)
         has_used_spares = not set(needed).issuperset(download.used)
         if kind.tombstones_ms is not None and has_used_spares:
-            found.losses.append("some of its records come from an older copy, so keys that were deleted since then may be back")
+            found.losses.append(
+                "some of its records come from an older copy, "
+                "so keys that were deleted since then may be back"
+            )
         return download.holes
 
     def _missing_start(self, sources: Sequence[Source]) -> range:
         """Return the offsets before the first source."""
         found = self._found
-        starts = [source.start_offset for source in sources if source.end_offset > found.start_offset]
-        return range(found.start_offset, min((start for start in starts if start < found.end_offset), default=found.start_offset))
+        starts = [
+            source.start_offset for source in sources if source.end_offset > found.start_offset
+        ]
+        return range(
+            found.start_offset,
+            min(
+                (start for start in starts if start < found.end_offset), default=found.start_offset
+            ),
+        )
 
     async def _spares(self, heads: Sequence[Head], epochs: EpochCache) -> list[Source]:
-        """Return the pieces of the other heads. They may have been merged since, or replaced by segments."""
+        """Return the pieces of the other heads.
+
+        They may have been merged since, or replaced by segments.
+        """
         take = self._goal.take
         older = await self._heads.before(heads[0].stamp if heads else None)
         own = (head for head in older if take is None or head.stamp.generation >= take.generation)
-        return list(dict.fromkeys(source for head in own for source in sources_of(self._found.name, head, epochs)))
+        return list(
+            dict.fromkeys(
+                source for head in own for source in sources_of(self._found.name, head, epochs)
+            )
+        )
 
     def _fit_to(self, download: Download) -> None:
         """Let the log begin after a hole at its start, and end before one at its end."""
         found = self._found
         found.end_offset = download.end_offset
-        if found.lineage is None and download.holes and download.holes[0].start == found.start_offset < found.end_offset:
+        if (
+            found.lineage is None
+            and download.holes
+            and download.holes[0].start == found.start_offset < found.end_offset
+        ):
             found.start_offset = download.holes[0].stop
         if not download.ages and not download.used:
             found.download = None
-            found.end_offset = found.start_offset if found.lineage is None else found.lineage.last.end_offset
+            found.end_offset = (
+                found.start_offset if found.lineage is None else found.lineage.last.end_offset
+            )
 
     def _losses(self, holes: Iterable[range]) -> Iterator[str]:
         """Name the holes. Records that were written and deleted after the moment are no loss."""
@@ -335,7 +459,10 @@ class _Chooser:
             if start_offset < hole.stop:
                 yield f"the archive lacks the offsets {start_offset} to {hole.stop - 1}"
         if found.download is not None and found.download.aborted_count:
-            found.notices.append(f"{counted(found.download.aborted_count, 'transaction')} reached into a gap, and are aborted there")
+            found.notices.append(
+                f"{counted(found.download.aborted_count, 'transaction')} reached into a gap, "
+                "and are aborted there"
+            )
 
     def _is_handed_over(self, segment: RemoteSegment, local_offset: Offset) -> bool:
         """Return True if the new cluster may rely on a remote segment.
@@ -351,22 +478,40 @@ class _Chooser:
         """Return the latest time up to which the log is known to have all committed records, or 0."""
         found, moment = self._found, self._goal.moment
         times_ms = [0]
-        if moment is not None and found.moment_end is not None and found.moment_end <= found.end_offset:
+        if (
+            moment is not None
+            and found.moment_end is not None
+            and found.moment_end <= found.end_offset
+        ):
             times_ms.append(moment.time_ms)
-        if found.position is not None and found.position.archived_end <= found.end_offset and self._goal.keeps_later:
+        if (
+            found.position is not None
+            and found.position.archived_end <= found.end_offset
+            and self._goal.keeps_later
+        ):
             times_ms.append(found.position.complete_ms)
-        if found.head is not None and found.head.end_offset <= found.end_offset and self._goal.keeps_later:
+        if (
+            found.head is not None
+            and found.head.end_offset <= found.end_offset
+            and self._goal.keeps_later
+        ):
             times_ms.append(found.head.complete_ms)
         return max(times_ms)
 
 
 def _without_outdated(heads: Sequence[Head], tombstones_ms: int | None) -> Sequence[Head]:
-    """Drop the heads before an upload that may lack tombstones for their records. Otherwise deleted keys would come back.
+    """Drop the heads before an upload that may lack tombstones for their records.
+
+    Otherwise deleted keys would come back.
 
     That is an upload of the whole log, at least `delete.retention.ms` after the head before it.
     """
     first = 0
     for place, (before, head) in enumerate(pairwise(heads), 1):
-        if tombstones_ms is not None and head.renewed_ms != before.renewed_ms and head.cut_ms - before.cut_ms >= tombstones_ms:
+        if (
+            tombstones_ms is not None
+            and head.renewed_ms != before.renewed_ms
+            and head.cut_ms - before.cut_ms >= tombstones_ms
+        ):
             first = place
     return heads[first:]

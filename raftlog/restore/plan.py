@@ -43,11 +43,17 @@ from raftlog.restore.transactions import (
 )
 
 RECORDS_PER_BATCH: Final = 500
-TOMBSTONES_MS_MAX: Final = 30_000  # After the deletion of a topic, coordinators are taken to have removed its offsets within this time.
+# After the deletion of a topic, coordinators are taken to have removed its offsets within this
+# time.
+TOMBSTONES_MS_MAX: Final = 30_000
 
 
 class NewLog(NamedTuple):
-    """One log: what the archive has of it, if that is used, and then batches that get the next offsets. They are iterated once."""
+    """One log: what the archive has of it, if that is used, and then batches that get the next
+    offsets.
+
+    They are iterated once.
+    """
 
     name: ArchiveName
     archived: RestoredPartition | None
@@ -62,15 +68,24 @@ class Plan:
     torn: list[TornTransactions]
 
 
-def make_plan(survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int) -> Plan:
-    """`generation` is that of the new cluster. Raises ObjectDamaged if the records of an internal topic make no sense."""
+def make_plan(
+    survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int
+) -> Plan:
+    """`generation` is that of the new cluster.
+
+    Raises ObjectDamaged if the records of an internal topic make no sense.
+    """
     try:
         return _make_plan(survey, remote_metadata, generation=generation, now_ms=now_ms)
     except (CorruptMessage, InvalidRecord) as error:
-        raise ObjectDamaged(f"the archived records of groups, transactions or schemas can't be read: {error}") from None
+        raise ObjectDamaged(
+            f"the archived records of groups, transactions or schemas can't be read: {error}"
+        ) from None
 
 
-def _make_plan(survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int) -> Plan:
+def _make_plan(
+    survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int
+) -> Plan:
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
     ends = {_short(each.name): each.archived_end() for each in own if not each.is_excluded}
     last = _last_transactions(survey, ends)
@@ -104,7 +119,9 @@ def _rewound(survey: Survey, last: LastTransactions | None) -> Rewound:
     return rewind_groups(backups, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets))
 
 
-def _restored_groups(survey: Survey, own: Sequence[RestoredPartition], rewound: Rewound, *, now_ms: int) -> RestoredGroups:
+def _restored_groups(
+    survey: Survey, own: Sequence[RestoredPartition], rewound: Rewound, *, now_ms: int
+) -> RestoredGroups:
     offsets = survey.partitions.get(GROUP_METADATA_TOPIC, [])
     share_states = survey.partitions.get(SHARE_STATE_TOPIC, []) if offsets else []
     # A topic of --deleted gets no offsets, because they may be for a later topic with its name.
@@ -114,12 +131,16 @@ def _restored_groups(survey: Survey, own: Sequence[RestoredPartition], rewound: 
         _group_logs(share_states),
         {each.name: range(each.start_offset, each.end_offset) for each in read},
         earlier=rewound.offsets,
-        unwritten={_short(each.name) for each in read if each.moment_end == 0 and each.end_offset > 0},
+        unwritten={
+            _short(each.name) for each in read if each.moment_end == 0 and each.end_offset > 0
+        },
         now_ms=now_ms,
     )
 
 
-def _restored_schemas(partition: RestoredPartition, *, generation: int, now_ms: int) -> RestoredSchemas:
+def _restored_schemas(
+    partition: RestoredPartition, *, generation: int, now_ms: int
+) -> RestoredSchemas:
     """Skip schema ids once for each owner since the last upload, because each may have used some."""
     uploaded_generation = 1 if partition.head is None else partition.head.stamp.generation
     generations = max(1, generation - uploaded_generation)
@@ -137,11 +158,19 @@ def _coordinator_logs(survey: Survey, groups: RestoredGroups) -> Iterator[NewLog
             yield NewLog(name, None, fresh.get(name.topic, {}).get(name.partition, ()))
 
 
-def _remote_metadata_logs(topic: NewTopic, partitions: Sequence[RestoredPartition], *, now_ms: int) -> Iterator[NewLog]:
+def _remote_metadata_logs(
+    topic: NewTopic, partitions: Sequence[RestoredPartition], *, now_ms: int
+) -> Iterator[NewLog]:
     count = len(topic.factors)
     for index in range(count):
-        described = [each for each in partitions if records.metadata_partition(each.name, count) == index]
-        yield NewLog(ArchiveName(topic.name, topic.topic_id, index), None, _remote_batches(described, now_ms=now_ms))
+        described = [
+            each for each in partitions if records.metadata_partition(each.name, count) == index
+        ]
+        yield NewLog(
+            ArchiveName(topic.name, topic.topic_id, index),
+            None,
+            _remote_batches(described, now_ms=now_ms),
+        )
 
 
 def _short(name: ArchiveName) -> TopicPartition:
@@ -152,39 +181,60 @@ def _group_logs(partitions: Sequence[RestoredPartition]) -> list[GroupLog]:
     return [GroupLog(each.batches, each.moment_end) for each in partitions]
 
 
-def _recent_deletions(survey: Survey, offsets: Sequence[RestoredPartition]) -> dict[tuple[TopicName, int], int]:
-    """Return the deletions whose tombstones a copy of `__consumer_offsets` may lack. Its offsets know a topic only by its name."""
+def _recent_deletions(
+    survey: Survey, offsets: Sequence[RestoredPartition]
+) -> dict[tuple[TopicName, int], int]:
+    """Return the deletions whose tombstones a copy of `__consumer_offsets` may lack.
+
+    Its offsets know a topic only by its name.
+    """
     restored_ids = {topic.topic_id for topic in survey.chosen.topics.values()}
     return {
         (note.topic.name, each.name.partition): note.head.written_ms + SKEW_MS_MAX
         for note in reversed(survey.deleted)
         for each in offsets
-        if note.topic.topic_id not in restored_ids and each.complete_ms <= note.head.written_ms + TOMBSTONES_MS_MAX
+        if note.topic.topic_id not in restored_ids
+        and each.complete_ms <= note.head.written_ms + TOMBSTONES_MS_MAX
     }
 
 
-def _last_transactions(survey: Survey, ends: Mapping[TopicPartition, ArchivedEnd]) -> LastTransactions | None:
+def _last_transactions(
+    survey: Survey, ends: Mapping[TopicPartition, ArchivedEnd]
+) -> LastTransactions | None:
     """Return None if all partitions are cut at a moment, where no transaction is torn."""
     if not survey.keeps_later:
         return None
-    current = {name: end for name, end in ends.items() if name.topic not in survey.chosen.undeleted}  # A coordinator may mean a later topic.
+    # A coordinator may mean a later topic.
+    current = {name: end for name, end in ends.items() if name.topic not in survey.chosen.undeleted}
     for each in survey.partitions.get(GROUP_METADATA_TOPIC, ()):
         end = each.archived_end()
-        if survey.moment is not None and each.moment_end is not None and each.moment_end < each.end_offset:
+        if (
+            survey.moment is not None
+            and each.moment_end is not None
+            and each.moment_end < each.end_offset
+        ):
             at_moment = GroupLog(each.batches, each.moment_end).at_moment
             end = ArchivedEnd(producers_of(at_moment), survey.moment.time_ms, end.cut_ms)
         if not each.is_excluded:
             current[_short(each.name)] = end
-    coordinators = (CoordinatorBackup(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ()))
+    coordinators = (
+        CoordinatorBackup(each.batches, each.complete_ms)
+        for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ())
+    )
     return LastTransactions(coordinators, current)
 
 
 def _continue_after_groups(partitions: Sequence[RestoredPartition], groups: RestoredGroups) -> bool:
-    """Let the empty logs of excluded topics begin where their groups are. Return True if one has moved."""
+    """Let the empty logs of excluded topics begin where their groups are.
+
+    Return True if one has moved.
+    """
     excluded = {_short(each.name): each for each in partitions if each.is_excluded}
     moved: dict[TopicPartition, Offset] = {}
     for each in groups.moved_groups:
-        if (name := TopicPartition(each.topic, each.partition)) in excluded and each.reason == "end":
+        if (
+            name := TopicPartition(each.topic, each.partition)
+        ) in excluded and each.reason == "end":
             moved[name] = max(moved.get(name, 0), excluded[name].end_offset, each.former_offset)
     for name, offset in moved.items():
         excluded[name].empty_at(offset)
@@ -192,7 +242,9 @@ def _continue_after_groups(partitions: Sequence[RestoredPartition], groups: Rest
 
 
 def _remote_batches(partitions: Iterable[RestoredPartition], *, now_ms: int) -> Iterator[bytes]:
-    found = (record for partition in partitions for record in _remote_records(partition, now_ms=now_ms))
+    found = (
+        record for partition in partitions for record in _remote_records(partition, now_ms=now_ms)
+    )
     while some := list(islice(found, RECORDS_PER_BATCH)):
         yield encode_batch([Record(0, now_ms, None, records.encode(record)) for record in some])
 
@@ -200,5 +252,9 @@ def _remote_batches(partitions: Iterable[RestoredPartition], *, now_ms: int) -> 
 def _remote_records(partition: RestoredPartition, *, now_ms: int) -> Iterator[records.RemoteRecord]:
     for described in sorted(partition.handed_over, key=lambda each: each.segment.start_offset):
         segment = described.segment
-        yield records.added(partition.name, segment, broker_id=NO_NODE, has_aborted=described.has_aborted)
-        yield records.updated(partition.name, segment, SegmentState.COPY_FINISHED, broker_id=NO_NODE, now_ms=now_ms)
+        yield records.added(
+            partition.name, segment, broker_id=NO_NODE, has_aborted=described.has_aborted
+        )
+        yield records.updated(
+            partition.name, segment, SegmentState.COPY_FINISHED, broker_id=NO_NODE, now_ms=now_ms
+        )

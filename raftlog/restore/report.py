@@ -17,12 +17,15 @@ from raftlog.restore.transactions import TornTransactions
 from raftlog.restore.verification import DamagedMoment
 from raftlog.text.display import counted, duration_text, iso_time
 
-BEHIND_MS_MIN: Final = 60_000  # Records that have waited for this time and for two intervals are overdue.
+# Records that have waited for this time and for two intervals are overdue.
+BEHIND_MS_MIN: Final = 60_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionReport:
-    """`lost` counts the offsets from `end` on that a broker is known to have had. All that was committed at `complete_ms` is there.
+    """`lost` counts the offsets from `end` on that a broker is known to have had.
+
+    All that was committed at `complete_ms` is there.
 
     Both are None if the archive does not tell.
     """
@@ -38,7 +41,9 @@ class PartitionReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestorableTopic:
-    """A topic that was deleted, or left out by an earlier restore, and that this restore does not bring back."""
+    """A topic that was deleted, or left out by an earlier restore, and that this restore does not
+    bring back.
+    """
 
     topic: TopicName
     topic_id: str
@@ -50,7 +55,8 @@ class Findings:
     """What the archive has. `losses` are about objects that are missing, damaged or outdated."""
 
     former_cluster_id: str
-    moment_ms: int | None  # Groups, start offsets and deletions are as of this time. None if the archive has no moment.
+    # Groups, start offsets and deletions are as of this time. None if the archive has no moment.
+    moment_ms: int | None
     metadata_ms: int  # When its metadata was written.
     complete_ms: int | None  # All partitions have what was committed at this time.
     counts: dict[str, int]
@@ -59,44 +65,93 @@ class Findings:
     expired_topics: list[ExpiredTopic]
     moved_groups: list[MovedGroup]
     torn_transactions: list[TornTransactions]
-    unused_segments: list[str]  # Their keys, without a suffix. The new cluster neither reads nor deletes them.
+    # Their keys, without a suffix. The new cluster neither reads nor deletes them.
+    unused_segments: list[str]
     losses: list[str]
     damaged_moments: list[DamagedMoment]  # Only `--verify` finds them.
     notices: list[str]
 
 
 def findings_of(
-    survey: Survey, plan: Plan, image: MetadataImage, notices: Sequence[str], expired: Sequence[ExpiredTopic] = (), *, takes_over: bool = True
+    survey: Survey,
+    plan: Plan,
+    image: MetadataImage,
+    notices: Sequence[str],
+    expired: Sequence[ExpiredTopic] = (),
+    *,
+    takes_over: bool = True,
 ) -> Findings:
-    """`image` has the users, ACLs and quotas of the new cluster. Unless it `takes_over` the archive, no segment becomes unused."""
+    """`image` has the users, ACLs and quotas of the new cluster.
+
+    Unless it `takes_over` the archive, no segment becomes unused.
+    """
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
-    head, restored_ids = survey.state.head, {topic.topic_id for topic in survey.chosen.topics.values()}
-    times_ms = {each.name: each.complete_ms for each in own if not each.is_excluded and each.name.topic not in survey.chosen.undeleted}
-    notices = [*notices, *survey.notices, *(f"{each.name}: {notice}" for each in survey.all() for notice in each.notices)]
+    head, restored_ids = (
+        survey.state.head,
+        {topic.topic_id for topic in survey.chosen.topics.values()},
+    )
+    times_ms = {
+        each.name: each.complete_ms
+        for each in own
+        if not each.is_excluded and each.name.topic not in survey.chosen.undeleted
+    }
+    notices = [
+        *notices,
+        *survey.notices,
+        *(f"{each.name}: {notice}" for each in survey.all() for notice in each.notices),
+    ]
     if excluded := sorted({each.name.topic for each in own if each.is_excluded}):
-        notices.append(f"these topics were excluded from the archive, and are empty: {', '.join(excluded)}")
-    if (unknown := [name for name, time_ms in times_ms.items() if not time_ms]) and (known_ms := min(filter(None, times_ms.values()), default=0)):
+        notices.append(
+            f"these topics were excluded from the archive, and are empty: {', '.join(excluded)}"
+        )
+    if (unknown := [name for name, time_ms in times_ms.items() if not time_ms]) and (
+        known_ms := min(filter(None, times_ms.values()), default=0)
+    ):
         some = f"{counted(len(unknown), 'partition')}, such as {unknown[0]}"
-        notices.append(f"the archive does not tell how recent it is for {some}. The others are complete until {iso_time(known_ms)}")
-    undeleted = (each for each in own if each.name.topic in survey.chosen.undeleted and each.start_offset < each.end_offset)
+        notices.append(
+            f"the archive does not tell how recent it is for {some}. "
+            f"The others are complete until {iso_time(known_ms)}"
+        )
+    undeleted = (
+        each
+        for each in own
+        if each.name.topic in survey.chosen.undeleted and each.start_offset < each.end_offset
+    )
     if unreported := [each.name for each in undeleted if each.position is None]:
         some = f"{counted(len(unreported), 'partition')} of deleted topics, such as {unreported[0]}"
-        notices.append(f"the archive does not tell the last start of {some}. Records that DeleteRecords had removed may come back")
+        notices.append(
+            f"the archive does not tell the last start of {some}. "
+            "Records that DeleteRecords had removed may come back"
+        )
     if survey.keeps_later:
-        notices += _overdue(own, wait_ms_max=max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms))
+        notices += _overdue(
+            own, wait_ms_max=max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms)
+        )
     else:
         notices += _left_out(own, takes_over=takes_over)
-    if later := [each.name for each in own if each.moment_end is not None and each.moment_end < each.end_offset]:
+    if later := [
+        each.name
+        for each in own
+        if each.moment_end is not None and each.moment_end < each.end_offset
+    ]:
         notices.append(
-            f"records from after the moment are kept in {counted(len(later), 'partition')}, such as {later[0]}. State that a program keeps in a "
-            "topic, like a changelog or Connect's offsets, may be ahead of its output. --at latest leaves them out"
+            f"records from after the moment are kept in {counted(len(later), 'partition')}, "
+            f"such as {later[0]}. State that a program keeps in a "
+            "topic, like a changelog or Connect's offsets, may be ahead of its output. "
+            "--at latest leaves them out"
         )
     unused = [key for each in own for key in each.unused_keys] if takes_over else []
     if unused:
         some = f"{counted(len(unused), 'segment')}, such as {unused[0]}"
-        notices.append(f"the new cluster neither reads nor deletes {some}: incomplete, or no part of a restored log. --json lists all")
+        notices.append(
+            f"the new cluster neither reads nor deletes {some}: incomplete, "
+            "or no part of a restored log. --json lists all"
+        )
     if head.left_out:
-        notices.append(f"the archive has no secret configs of brokers. Set them again: {', '.join(head.left_out)}")
+        notices.append(
+            "the archive has no secret configs of brokers. Set them again: "
+            f"{', '.join(head.left_out)}"
+        )
     return Findings(
         former_cluster_id=head.cluster_id,
         moment_ms=None if survey.moment is None else survey.moment.time_ms,
@@ -126,7 +181,11 @@ def findings_of(
             for each in own
         ],
         deleted_topics=[
-            RestorableTopic(topic=note.topic.name, topic_id=format_uuid(note.topic.topic_id), deleted_ms=note.head.written_ms)
+            RestorableTopic(
+                topic=note.topic.name,
+                topic_id=format_uuid(note.topic.topic_id),
+                deleted_ms=note.head.written_ms,
+            )
             for note in survey.deleted
             if note.topic.topic_id not in restored_ids
         ],
@@ -153,18 +212,38 @@ def _left_out(partitions: Sequence[RestoredPartition], *, takes_over: bool) -> I
     some = f"{counted(sum(counts.values()), 'offset')} in {counted(len(counts), 'partition')}"
     text = f"--at leaves out {some}, such as {largest}, which the archive has and `lost` includes"
     if takes_over:
-        text += ". The new cluster gives them up. To keep them, do not start it, and restore without --at"
+        text += (
+            ". The new cluster gives them up. To keep them, do not start it, "
+            "and restore without --at"
+        )
     yield text
 
 
 def _overdue(partitions: Sequence[RestoredPartition], *, wait_ms_max: int) -> Iterator[str]:
     """Name the partitions that lack more than the last moments before the loss."""
-    lacking = [(each, each.position.written_ms - each.complete_ms) for each in partitions if each.position is not None and each.lost_count]
+    lacking = [
+        (each, each.position.written_ms - each.complete_ms)
+        for each in partitions
+        if each.position is not None and each.lost_count
+    ]
     if never := [each for each, _ in lacking if each.source == "empty" and not each.complete_ms]:
         some = f"{counted(len(never), 'partition')}, such as {never[0].name}"
-        yield f"the archive has none of the records that the brokers reported for {some}. See the column `lost`"
-    if late := [(each, waited_ms) for each, waited_ms in lacking if each.complete_ms and waited_ms > wait_ms_max]:
+        yield (
+            f"the archive has none of the records that the brokers reported for {some}. "
+            "See the column `lost`"
+        )
+    if late := [
+        (each, waited_ms)
+        for each, waited_ms in lacking
+        if each.complete_ms and waited_ms > wait_ms_max
+    ]:
         worst, waited_ms = max(late, key=lambda pair: pair[1])
-        lacks = f"{worst.name} lacks {counted(worst.lost_count or 0, 'offset')} of the last {duration_text(waited_ms / 1000)}"
+        lacks = (
+            f"{worst.name} lacks {counted(worst.lost_count or 0, 'offset')} of the last "
+            f"{duration_text(waited_ms / 1000)}"
+        )
         causes = "Uploads failed, or waited for an open transaction or for remote.copy.lag.ms"
-        yield f"the archive of {counted(len(late), 'partition')} had stopped long before the loss: {lacks}. {causes}"
+        yield (
+            f"the archive of {counted(len(late), 'partition')} had stopped long before the loss: "
+            f"{lacks}. {causes}"
+        )

@@ -1,4 +1,7 @@
-"""Finds the segments of tiered partitions in an archive, and says which of them are whole. Records are read only to verify them."""
+"""Finds the segments of tiered partitions in an archive, and says which of them are whole.
+
+Records are read only to verify them.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,9 @@ from raftlog.restore.sources import Source, read_whole
 from raftlog.slices import at_once
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
-_KEY: Final = re.compile(r"[^/]+/(0|[1-9][0-9]{0,8})/([0-9]{20})-([A-Za-z0-9_-]{22})(\.log|\.indexes|\.rsm-manifest)")
+_KEY: Final = re.compile(
+    r"[^/]+/(0|[1-9][0-9]{0,8})/([0-9]{20})-([A-Za-z0-9_-]{22})(\.log|\.indexes|\.rsm-manifest)"
+)
 
 
 @dataclass(slots=True)
@@ -48,7 +53,10 @@ class Described(NamedTuple):
 
 
 class Damage(NamedTuple):
-    """A segment that no broker can serve. Its `.log` may still have records. `described` is None if its manifest can't be read."""
+    """A segment that no broker can serve.
+
+    Its `.log` may still have records. `described` is None if its manifest can't be read.
+    """
 
     key: str
     start_offset: Offset
@@ -60,7 +68,8 @@ class Damage(NamedTuple):
 class Lineage(NamedTuple):
     """Remote segments that form one log without a gap, up to `last`.
 
-    `epochs` and `snapshot`, the state of the producers, are as of its end. A local log continues there.
+    `epochs` and `snapshot`, the state of the producers, are as of its end. A local log continues
+    there.
     """
 
     last: RemoteSegment
@@ -69,13 +78,18 @@ class Lineage(NamedTuple):
 
     def producers(self) -> ProducerStates:
         """Raises ValueError if the snapshot is damaged."""
-        return at_once(ProducerStates.from_snapshot(self.snapshot, end_offset=self.last.end_offset, now_ms=0))
+        return at_once(
+            ProducerStates.from_snapshot(self.snapshot, end_offset=self.last.end_offset, now_ms=0)
+        )
 
 
 class Segments:
-    """All segments of one partition. `whole` is ordered by rank. Each coroutine raises StoreError, and may find more damage.
+    """All segments of one partition.
 
-    With `verified`, the contents of segments are checked, too. It has the keys of those that need no check any more.
+    `whole` is ordered by rank. Each coroutine raises StoreError, and may find more damage.
+
+    With `verified`, the contents of segments are checked, too. It has the keys of those that need
+    no check any more.
     """
 
     def __init__(self, store: ObjectStore, name: ArchiveName, verified: set[str] | None) -> None:
@@ -83,18 +97,26 @@ class Segments:
         self.keys: set[str] = set()
         self.whole: list[Described] = []
         self.damaged: list[Damage] = []
-        self.known_start: Offset = 0  # Where the log began when the segment of `newest_history` was uploaded.
+        # Where the log began when the segment of `newest_history` was uploaded.
+        self.known_start: Offset = 0
         self._store = store
         self._verified = verified
 
     def described(self, *, generation: int = 0) -> list[RemoteSegment]:
         """Return the segments that have a manifest, from this owner of the archive on."""
-        found = (*self.whole, *(damage.described for damage in self.damaged if damage.described is not None))
+        found = (
+            *self.whole,
+            *(damage.described for damage in self.damaged if damage.described is not None),
+        )
         return [each.segment for each in found if each.is_since(generation)]
 
     def damaged_ranges(self, *, generation: int) -> list[History]:
         found = (damage.described for damage in self.damaged if damage.described is not None)
-        return [History(each.segment.epochs, each.segment.end_offset) for each in found if each.is_since(generation)]
+        return [
+            History(each.segment.epochs, each.segment.end_offset)
+            for each in found
+            if each.is_since(generation)
+        ]
 
     @property
     def epoch_max(self) -> LeaderEpoch:
@@ -106,21 +128,46 @@ class Segments:
 
     def problems_from(self, offset: Offset) -> list[str]:
         """Return the damage of the segments that may reach beyond an offset."""
-        relevant = (each for each in self.damaged if each.described is None or each.described.segment.end_offset > offset)
+        relevant = (
+            each
+            for each in self.damaged
+            if each.described is None or each.described.segment.end_offset > offset
+        )
         return [damage.problem for damage in relevant if damage.problem]
 
     def unknown_ends(self, end_offset: Offset) -> list[str]:
-        """Name the unreadable manifests after the end of a log. Nothing tells whose records their segments have."""
-        later = (each for each in self.damaged if each.described is None and each.problem and each.start_offset >= end_offset)
-        return [f"{each.key} may have later records. If an earlier restore has accepted their loss, delete its manifest" for each in later]
+        """Name the unreadable manifests after the end of a log.
+
+        Nothing tells whose records their segments have.
+        """
+        later = (
+            each
+            for each in self.damaged
+            if each.described is None and each.problem and each.start_offset >= end_offset
+        )
+        return [
+            (
+                f"{each.key} may have later records. "
+                "If an earlier restore has accepted their loss, delete its manifest"
+            )
+            for each in later
+        ]
 
     def disagreeing(self, epochs: EpochCache, start_offset: Offset) -> range:
         """Return the offsets at which segments have other records than a log."""
         ranges = [
-            range(each.segment.agreed_end(epochs, max(each.segment.start_offset, start_offset)), each.segment.end_offset) for each in self.whole
+            range(
+                each.segment.agreed_end(epochs, max(each.segment.start_offset, start_offset)),
+                each.segment.end_offset,
+            )
+            for each in self.whole
         ]
         ranges = [each for each in ranges if each]
-        return range(min(each.start for each in ranges), max(each.stop for each in ranges)) if ranges else range(0)
+        return (
+            range(min(each.start for each in ranges), max(each.stop for each in ranges))
+            if ranges
+            else range(0)
+        )
 
     def sources(self, epochs: EpochCache, *, end_offset: Offset) -> list[Source]:
         """Return the segments as far as they agree with a log. The whole ones come first."""
@@ -129,26 +176,46 @@ class Segments:
             if damage.has_log and damage.described is not None:
                 found.append(self._source(damage.described.segment, epochs))
             elif damage.has_log:
-                later = (each.segment.start_offset for each in self.whole if each.segment.start_offset > damage.start_offset)
-                found.append(Source(damage.key, damage.start_offset, min(later, default=end_offset), None, False))
-        return [source for source in found if source.start_offset < min(source.end_offset, end_offset)]
+                later = (
+                    each.segment.start_offset
+                    for each in self.whole
+                    if each.segment.start_offset > damage.start_offset
+                )
+                found.append(
+                    Source(
+                        damage.key, damage.start_offset, min(later, default=end_offset), None, False
+                    )
+                )
+        return [
+            source for source in found if source.start_offset < min(source.end_offset, end_offset)
+        ]
 
     def _source(self, segment: RemoteSegment, epochs: EpochCache) -> Source:
         end_offset = segment.agreed_end(epochs, segment.start_offset)
-        return Source(key_of(self.name, segment), segment.start_offset, end_offset, segment.size_bytes, False)
+        return Source(
+            key_of(self.name, segment), segment.start_offset, end_offset, segment.size_bytes, False
+        )
 
     async def newest_history(self, *, generation: int, base: History) -> History | None:
-        """Return the log of the best segment that continues `base`, from this owner of the archive on."""
+        """Return the log of the best segment that continues `base`, from this owner of the archive
+        on.
+        """
         for described in reversed(list(self.whole)):
             if described.is_since(generation) and described.segment.end_offset > base.end_offset:
                 lineage = await self._ending_with(described)
-                history = None if lineage is None else History(lineage.epochs.entries(), lineage.last.end_offset)
+                history = (
+                    None
+                    if lineage is None
+                    else History(lineage.epochs.entries(), lineage.last.end_offset)
+                )
                 if history is not None and history.continues(base):
                     self.known_start = history.start_offset
                     return history
         return None
 
-    async def lineage(self, epochs: EpochCache, *, start_offset: Offset, end_offset: Offset) -> Lineage | None:
+    async def lineage(
+        self, epochs: EpochCache, *, start_offset: Offset, end_offset: Offset
+    ) -> Lineage | None:
         """Return the whole segments of a log that follow each other from its start on, or None.
 
         If the indexes of the last one are damaged, it leaves `whole`, and the search begins again.
@@ -165,13 +232,22 @@ class Segments:
             if (lineage := await self._ending_with(last)) is not None:
                 # Its own epochs lack those of the records that were deleted before its upload.
                 known = [entry for entry in epochs.entries() if entry[1] < lineage.last.end_offset]
-                return lineage._replace(epochs=History(known, lineage.last.end_offset).epochs()) if known else lineage
+                return (
+                    lineage._replace(epochs=History(known, lineage.last.end_offset).epochs())
+                    if known
+                    else lineage
+                )
 
     async def verify(self, *, start_offset: Offset, end_offset: Offset) -> None:
         """Read all objects of the segments in a range, if that was asked for."""
         for described in list(self.whole):
             segment, key = described.segment, key_of(self.name, described.segment)
-            if self._verified is None or key in self._verified or segment.end_offset <= start_offset or segment.start_offset >= end_offset:
+            if (
+                self._verified is None
+                or key in self._verified
+                or segment.end_offset <= start_offset
+                or segment.start_offset >= end_offset
+            ):
                 continue
             if await self._ending_with(described) is None:
                 continue
@@ -187,8 +263,12 @@ class Segments:
         """Return what the indexes of a segment say about its log, or None if they are damaged."""
         last, key = described.segment, key_of(self.name, described.segment)
         try:
-            manifest = Manifest.parse(await get_limited(self._store, key + MANIFEST, MANIFEST_BYTES_MAX))
-            indexes = Indexes.parse(manifest, await get_limited(self._store, key + INDEXES, manifest.indexes_bytes))
+            manifest = Manifest.parse(
+                await get_limited(self._store, key + MANIFEST, MANIFEST_BYTES_MAX)
+            )
+            indexes = Indexes.parse(
+                manifest, await get_limited(self._store, key + INDEXES, manifest.indexes_bytes)
+            )
             epochs = EpochCache.from_text(bytes(indexes.epochs).decode())
             epochs.truncate_from_end(last.end_offset)
             if not epochs or epochs.latest_epoch != last.epochs[-1][0]:
@@ -202,15 +282,27 @@ class Segments:
 
     def _found_damaged(self, described: Described, problem: str) -> None:
         self.whole.remove(described)
-        self.damaged.append(Damage(key_of(self.name, described.segment), described.segment.start_offset, described, True, problem))
+        self.damaged.append(
+            Damage(
+                key_of(self.name, described.segment),
+                described.segment.start_offset,
+                described,
+                True,
+                problem,
+            )
+        )
 
 
 class SegmentReader:
-    """Reads each whole manifest once, however often the archive is listed. Each coroutine raises StoreError."""
+    """Reads each whole manifest once, however often the archive is listed.
+
+    Each coroutine raises StoreError.
+    """
 
     def __init__(self, store: ObjectStore, *, verifies: bool = False) -> None:
         self.listed: dict[ArchiveName, dict[str, Listed]] = {}
-        self.kafka_ms = 0  # When Apache Kafka began to upload the newest of its segments that were read.
+        # When Apache Kafka began to upload the newest of its segments that were read.
+        self.kafka_ms = 0
         self._store = store
         self._manifests: dict[str, Described | str] = {}  # A string says why one can't be read.
         self._verified: set[str] | None = set() if verifies else None
@@ -220,7 +312,10 @@ class SegmentReader:
         match, topic = _KEY.fullmatch(stored.key), topic_of(stored.key)
         if match is None or topic is None:
             return
-        key, of_partition = stored.key.removesuffix(match[4]), self.listed.setdefault(ArchiveName(*topic, int(match[1])), {})
+        key, of_partition = (
+            stored.key.removesuffix(match[4]),
+            self.listed.setdefault(ArchiveName(*topic, int(match[1])), {}),
+        )
         listed = of_partition.get(key) or of_partition.setdefault(key, Listed(key, int(match[2])))
         if match[4] == LOG:
             listed.log_bytes = stored.size_bytes
@@ -232,13 +327,24 @@ class SegmentReader:
     def unread(self, names: Iterable[ArchiveName]) -> list[tuple[ArchiveName, Listed]]:
         """Return the segments of these partitions that need `read_manifest`."""
         found = ((name, listed) for name in names for listed in self.listed.get(name, {}).values())
-        return [(name, listed) for name, listed in found if listed.has_manifest and not isinstance(self._manifests.get(listed.key), Described)]
+        return [
+            (name, listed)
+            for name, listed in found
+            if listed.has_manifest and not isinstance(self._manifests.get(listed.key), Described)
+        ]
 
     async def read_manifest(self, name: ArchiveName, listed: Listed) -> None:
         try:
-            manifest = Manifest.parse(await get_limited(self._store, listed.key + MANIFEST, MANIFEST_BYTES_MAX))
+            manifest = Manifest.parse(
+                await get_limited(self._store, listed.key + MANIFEST, MANIFEST_BYTES_MAX)
+            )
             own_name, segment = manifest.described()
-            if own_name != name or key_of(name, segment) != listed.key or segment.end_offset <= segment.start_offset or not segment.epochs:
+            if (
+                own_name != name
+                or key_of(name, segment) != listed.key
+                or segment.end_offset <= segment.start_offset
+                or not segment.epochs
+            ):
                 raise ValueError("it describes another segment")
         except ObjectMissing:  # A running cluster has just deleted it.
             listed.has_manifest = False
@@ -249,7 +355,9 @@ class SegmentReader:
         else:
             has_aborted = manifest.segment_indexes.transaction is not None
             generation = manifest.remote_log_segment_metadata.raftlog_generation
-            self._manifests[listed.key] = Described(segment, manifest.indexes_bytes, has_aborted, generation)
+            self._manifests[listed.key] = Described(
+                segment, manifest.indexes_bytes, has_aborted, generation
+            )
             if manifest.checksums is None:
                 self.kafka_ms = max(self.kafka_ms, segment.started_ms)
 
@@ -261,25 +369,40 @@ class SegmentReader:
             has_log = listed.log_bytes is not None
             described = self._manifests[key] if listed.has_manifest else ""
             if isinstance(described, str):
-                if described or take is None:  # After a take, only a manifest tells whose segment it is.
-                    found.damaged.append(Damage(key, listed.start_offset, None, has_log and take is None, described))
-            elif take is not None and take.disowns(name.topic_id, described.segment.id, described.generation):
+                # After a take, only a manifest tells whose segment it is.
+                if described or take is None:
+                    found.damaged.append(
+                        Damage(key, listed.start_offset, None, has_log and take is None, described)
+                    )
+            elif take is not None and take.disowns(
+                name.topic_id, described.segment.id, described.generation
+            ):
                 continue
             elif problem := await self._incomplete(listed, described):
                 found.damaged.append(Damage(key, listed.start_offset, described, has_log, problem))
             else:
                 found.whole.append(described)
-        found.whole.sort(key=lambda each: (History(each.segment.epochs, each.segment.end_offset).rank, each.segment.started_ms))
+        found.whole.sort(
+            key=lambda each: (
+                History(each.segment.epochs, each.segment.end_offset).rank,
+                each.segment.started_ms,
+            )
+        )
         return found
 
     async def _incomplete(self, listed: Listed, described: Described) -> str | None:
-        """A listing may lack objects that were written during it, so the store is asked again before a segment counts as damaged."""
+        """A listing may lack objects that were written during it, so the store is asked again
+        before a segment counts as damaged.
+        """
         for suffix, size_bytes, expected in (
             (LOG, listed.log_bytes, described.segment.size_bytes),
             (INDEXES, listed.indexes_bytes, described.indexes_bytes),
         ):
             try:
-                if size_bytes != expected and (size_bytes := await self._store.size(listed.key + suffix)) != expected:
+                if (
+                    size_bytes != expected
+                    and (size_bytes := await self._store.size(listed.key + suffix)) != expected
+                ):
                     return f"{listed.key}{suffix} has {size_bytes} bytes, not {expected}"
             except ObjectMissing:
                 return f"{listed.key}{suffix} is missing"

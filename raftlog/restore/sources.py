@@ -1,7 +1,7 @@
 """Reads the batches of a remote segment, or of a piece of a copy. Both have the same three objects.
 
-A whole one is read against the checksums in its manifest. A damaged one is salvaged: each batch has a checksum of its own.
-Each coroutine raises StoreError.
+A whole one is read against the checksums in its manifest. A damaged one is salvaged: each batch has
+a checksum of its own. Each coroutine raises StoreError.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ MAGIC: Final = b"\x02"
 
 
 class Source(NamedTuple):
-    """An object with all records that a log has in a range of offsets. `end_offset` is exclusive."""
+    """An object with all records that a log has in a range of offsets.
+
+    `end_offset` is exclusive.
+    """
 
     key: str | None  # Without a suffix. None if compaction has left no record in the range.
     start_offset: Offset
@@ -48,7 +51,10 @@ class WrongChecksum(ObjectDamaged):
 
 
 async def read_whole(store: ObjectStore, key: str, size_bytes: int) -> AsyncIterator[list[Batch]]:
-    """Yield all batches, several at a time. Raises ObjectMissing, and ObjectDamaged before it would yield a damaged one."""
+    """Yield all batches, several at a time.
+
+    Raises ObjectMissing, and ObjectDamaged before it would yield a damaged one.
+    """
     try:
         manifest = Manifest.parse(await get_limited(store, key + MANIFEST, MANIFEST_BYTES_MAX))
     except ValueError as error:
@@ -58,7 +64,9 @@ async def read_whole(store: ObjectStore, key: str, size_bytes: int) -> AsyncIter
         end = min(start + READ_BYTES, size_bytes)
         content = memoryview(await store.get(key + LOG, start=start, end=end))
         if len(content) != end - start or not _matches(content, start, manifest):
-            raise WrongChecksum(f"{key}{LOG} is damaged between its bytes {start} and {end - 1}", manifest)
+            raise WrongChecksum(
+                f"{key}{LOG} is damaged between its bytes {start} and {end - 1}", manifest
+            )
         try:
             batches, rest = _split(rest + content)
         except (CorruptMessage, UnsupportedForMessageFormat) as error:
@@ -72,13 +80,19 @@ def _matches(content: memoryview, position: int, manifest: Manifest) -> bool:
     """Return True if blocks have their checksums. The manifests of Apache Kafka have none."""
     if manifest.checksums is None:
         return True
-    found = tuple(crc32c(content[start : start + BLOCK_BYTES]) for start in range(0, len(content), BLOCK_BYTES))
+    found = tuple(
+        crc32c(content[start : start + BLOCK_BYTES])
+        for start in range(0, len(content), BLOCK_BYTES)
+    )
     first = position // BLOCK_BYTES
     return found == manifest.checksums.blocks[first : first + len(found)]
 
 
 def _split(content: bytes) -> tuple[list[Batch], bytes]:
-    """Return the whole batches, and the rest. Raises CorruptMessage, UnsupportedForMessageFormat."""
+    """Return the whole batches, and the rest.
+
+    Raises CorruptMessage, UnsupportedForMessageFormat.
+    """
     view, position, batches = memoryview(content), 0, []
     while position + HEADER_BYTES <= len(view) and position + size_at(view, position) <= len(view):
         header = verify(view, position)
@@ -112,7 +126,9 @@ def salvage_changed(content: bytes, manifest: Manifest) -> Iterator[Batch | None
         yield batch if _is_confirmed(spans, place) else None
 
 
-def _without_movable(batches: Sequence[Batch], spans: Sequence[range], blocks: Sequence[range]) -> Iterator[Batch | None]:
+def _without_movable(
+    batches: Sequence[Batch], spans: Sequence[range], blocks: Sequence[range]
+) -> Iterator[Batch | None]:
     """Yield None for each batch of a damaged block that has a gap beside it. It may have moved."""
     position = 0
     for place, batch in enumerate(batches):
@@ -125,7 +141,9 @@ def _without_movable(batches: Sequence[Batch], spans: Sequence[range], blocks: S
 
 
 def _is_confirmed(spans: Sequence[range], place: int) -> bool:
-    """True if a batch adjoins a neighbour, is in order, or is out of order only by a neighbour's fault."""
+    """True if a batch adjoins a neighbour, is in order, or is out of order only by a neighbour's
+    fault.
+    """
     before, own, after = spans[place - 1 : place + 2]
     if before.stop == own.start or own.stop == after.start or _are_in_order(before, own, after):
         return True
@@ -141,7 +159,10 @@ def _are_in_order(*spans: range) -> bool:
 
 
 def salvage(content: bytes, size_bytes: int | None) -> Iterator[Batch | None]:
-    """Yield the batches that are whole, and None where others are not. `size_bytes` is the size that the object should have."""
+    """Yield the batches that are whole, and None where others are not.
+
+    `size_bytes` is the size that the object should have.
+    """
     view, position, end_offset = memoryview(content), 0, 0
     while 0 <= position < len(view):
         header = _whole_at(view, position, end_offset)
@@ -156,7 +177,10 @@ def salvage(content: bytes, size_bytes: int | None) -> Iterator[Batch | None]:
 
 
 def _whole_at(view: memoryview, position: int, end_offset: Offset) -> BatchHeader | None:
-    """Return the header of a batch that is whole, or None. Its checksum does not cover its offset, so its neighbours must confirm that."""
+    """Return the header of a batch that is whole, or None.
+
+    Its checksum does not cover its offset, so its neighbours must confirm that.
+    """
     if position + HEADER_BYTES > len(view):
         return None
     try:
@@ -164,7 +188,11 @@ def _whole_at(view: memoryview, position: int, end_offset: Offset) -> BatchHeade
     except (CorruptMessage, UnsupportedForMessageFormat):
         return None
     after = position + header.size_bytes
-    if header.base_offset > end_offset and after + HEADER_BYTES <= len(view) and parse_header(view, after).base_offset < header.end_offset:
+    if (
+        header.base_offset > end_offset
+        and after + HEADER_BYTES <= len(view)
+        and parse_header(view, after).base_offset < header.end_offset
+    ):
         return None
     return header if header.base_offset >= end_offset else None
 
@@ -172,7 +200,8 @@ def _whole_at(view: memoryview, position: int, end_offset: Offset) -> BatchHeade
 def _next_whole(content: bytes, position: int, end_offset: Offset) -> int:
     """Return the position of the next whole batch after a damaged one, or -1."""
     view = memoryview(content)
-    if position + HEADER_BYTES <= len(view):  # Its length may be right. A search could find a batch within the value of a record.
+    # Its length may be right. A search could find a batch within the value of a record.
+    if position + HEADER_BYTES <= len(view):
         after = position + parse_header(view, position).size_bytes
         if after == len(view):
             return -1

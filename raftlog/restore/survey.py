@@ -1,4 +1,7 @@
-"""Reads what an archive has. It changes nothing in the store, and can be repeated: then only new objects are read."""
+"""Reads what an archive has.
+
+It changes nothing in the store, and can be repeated: then only new objects are read.
+"""
 
 from __future__ import annotations
 
@@ -41,16 +44,28 @@ from raftlog.text.display import counted, iso_time
 OBJECTS_PER_REPORT: Final = 1000
 FORMER_SETTINGS: Final = (  # They count as the lost cluster had them.
     *("archive.exclude.topics", "archive.schemas.topics", "archive.interval.ms"),
-    *("log.cleanup.policy", "log.retention.ms", "log.retention.minutes", "log.retention.hours", "log.retention.bytes"),
+    *(
+        "log.cleanup.policy",
+        "log.retention.ms",
+        "log.retention.minutes",
+        "log.retention.hours",
+        "log.retention.bytes",
+    ),
 )
-NEW_SETTINGS: Final = ("log.cleanup.policy", "log.retention.ms", "log.local.retention.ms", "archive.deleted.topics.retention.ms")
+NEW_SETTINGS: Final = (
+    "log.cleanup.policy",
+    "log.retention.ms",
+    "log.local.retention.ms",
+    "archive.deleted.topics.retention.ms",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
     """What a restore brings back. `general_losses` concern no single partition.
 
-    `former` has the FORMER_SETTINGS of the lost cluster. `settings` are those of the new one, with the dynamic values of NEW_SETTINGS.
+    `former` has the FORMER_SETTINGS of the lost cluster. `settings` are those of the new one, with
+    the dynamic values of NEW_SETTINGS.
     """
 
     state: State
@@ -75,14 +90,28 @@ class Survey:
 
     @property
     def losses(self) -> list[str]:
-        return [*self.general_losses, *(f"{partition.name}: {loss}" for partition in self.all() for loss in partition.losses)]
+        return [
+            *self.general_losses,
+            *(f"{partition.name}: {loss}" for partition in self.all() for loss in partition.losses),
+        ]
 
 
 class Surveyor:
-    """Records are downloaded into `folder`. Without `keeps_all`, only those stay there that the report needs."""
+    """Records are downloaded into `folder`.
+
+    Without `keeps_all`, only those stay there that the report needs.
+    """
 
     def __init__(
-        self, store: ObjectStore, folder: Path, selection: Selection, settings: Settings, *, node_count: int, keeps_all: bool, on_progress: OnProgress
+        self,
+        store: ObjectStore,
+        folder: Path,
+        selection: Selection,
+        settings: Settings,
+        *,
+        node_count: int,
+        keeps_all: bool,
+        on_progress: OnProgress,
     ) -> None:
         self._store = store
         self._selection = selection
@@ -92,7 +121,9 @@ class Surveyor:
         self._on_progress = on_progress
         self._segments = SegmentReader(store, verifies=selection.verifies)
         self._downloads = Downloads(store, folder)
-        self._verifier = MomentVerifier(store, self._segments, self._downloads, self._kinds_at, on_progress=on_progress)
+        self._verifier = MomentVerifier(
+            store, self._segments, self._downloads, self._kinds_at, on_progress=on_progress
+        )
 
     async def survey(self) -> Survey:
         """Raises StoreError, InvalidArgument, OSError."""
@@ -115,7 +146,11 @@ class Surveyor:
             if damaged_notes and self._selection.deleted:
                 raise InvalidArgument(f"{error}; {damaged_notes[0]}") from None
             raise
-        names = [ArchiveName(topic.name, topic.topic_id, index) for topic in chosen.topics.values() for index in range(len(topic.factors))]
+        names = [
+            ArchiveName(topic.name, topic.topic_id, index)
+            for topic in chosen.topics.values()
+            for index in range(len(topic.factors))
+        ]
         await for_each(
             reader.unread(names),
             lambda item: reader.read_manifest(*item),
@@ -125,11 +160,17 @@ class Surveyor:
         )
         if reader.kafka_ms > state.head.written_ms and not isinstance(at, int):
             basis.losses.append(
-                f"Apache Kafka ran this cluster at {iso_time(reader.kafka_ms)}, and may still do so. It makes no backup, so all but the tiered "
+                f"Apache Kafka ran this cluster at {iso_time(reader.kafka_ms)}, "
+                "and may still do so. It makes no backup, so all but the tiered "
                 f"records are as of {iso_time(state.head.written_ms)}"
             )
-        goals = _Goals(basis, reports, deleted, takes, undeleted=chosen.undeleted, keeps_later=at is None)
-        kinds = {name: self._kind_of(name, topic.configs, former) for name, topic in chosen.topics.items()}
+        goals = _Goals(
+            basis, reports, deleted, takes, undeleted=chosen.undeleted, keeps_later=at is None
+        )
+        kinds = {
+            name: self._kind_of(name, topic.configs, former)
+            for name, topic in chosen.topics.items()
+        }
         partitions = await self._read_partitions(names, listings, kinds, goals)
         if self._selection.downloads_all:
             chosen.topics.update({name: untiered(topic) for name, topic in chosen.topics.items()})
@@ -145,11 +186,24 @@ class Surveyor:
             chosen=chosen,
             partitions=partitions,
             deleted=deleted,
-            notices=[*notices, *basis.notices, *holder_notices(basis, reports), *chosen.notices, *verdict.notices],
+            notices=[
+                *notices,
+                *basis.notices,
+                *holder_notices(basis, reports),
+                *chosen.notices,
+                *verdict.notices,
+            ],
             general_losses=basis.losses,
             damaged_moments=verdict.damaged,
             former=former,
-            settings=replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in NEW_SETTINGS if name in dynamic}),
+            settings=replace(
+                self._settings,
+                **{
+                    KEYS[name].field: _former_value(state, name)
+                    for name in NEW_SETTINGS
+                    if name in dynamic
+                },
+            ),
         )
 
     async def _read_partitions(
@@ -173,28 +227,52 @@ class Surveyor:
             listing = listings.get(name, {})
             found[name] = await choose(self._store, self._downloads, segments, listing, kind, goal)
 
-        await for_each(names, read, at_once=PARTITIONS_AT_ONCE, text="reading partitions", on_progress=self._on_progress)
+        await for_each(
+            names,
+            read,
+            at_once=PARTITIONS_AT_ONCE,
+            text="reading partitions",
+            on_progress=self._on_progress,
+        )
         partitions: dict[TopicName, list[RestoredPartition]] = {}
         for name in names:
             partitions.setdefault(name.topic, []).append(found[name])
         return partitions
 
     def _former_settings(self, state: State) -> Settings:
-        return replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS})
+        return replace(
+            self._settings,
+            **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS},
+        )
 
     async def _choose_topics(
-        self, basis: Basis, deleted: Sequence[DeletedTopic], takes: Mapping[TopicId, Take], copied: Iterable[ArchiveName], former: Settings
+        self,
+        basis: Basis,
+        deleted: Sequence[DeletedTopic],
+        takes: Mapping[TopicId, Take],
+        copied: Iterable[ArchiveName],
+        former: Settings,
     ) -> Chosen:
         """Choose the topics, also those that are too new for the archived metadata.
 
-        Only their objects show these. Objects that a take or a note of a deletion explains do not count.
+        Only their objects show these. Objects that a take or a note of a deletion explains do not
+        count.
         """
         state, earlier = basis.state, basis.earlier
-        taken = {topic_id for topic_id, take in takes.items() if take.generation <= state.head.stamp.generation}
+        taken = {
+            topic_id
+            for topic_id, take in takes.items()
+            if take.generation <= state.head.stamp.generation
+        }
         if len(taken) < len(takes):
-            basis.losses.append("the newest state is from before archive.claim=take, and may have the topics, configs and ACLs of the other cluster")
+            basis.losses.append(
+                "the newest state is from before archive.claim=take, and may have the topics, "
+                "configs and ACLs of the other cluster"
+            )
         explained = taken | ((await note_keys(self._store)).keys() - state.image.topic_names.keys())
-        unnoted = [name for name in (*self._segments.listed, *copied) if name.topic_id not in explained]
+        unnoted = [
+            name for name in (*self._segments.listed, *copied) if name.topic_id not in explained
+        ]
         chosen = choose_topics(
             state.image,
             deleted,
@@ -220,7 +298,9 @@ class Surveyor:
             else:
                 self._segments.note(stored)
             if (count := count + 1) % OBJECTS_PER_REPORT == 0:
-                self._on_progress(Progress(f"listing the archive: {counted(count, 'object')}", count))
+                self._on_progress(
+                    Progress(f"listing the archive: {counted(count, 'object')}", count)
+                )
         return listings
 
     def _kinds_at(self, state: State) -> dict[TopicName, Kind]:
@@ -237,11 +317,15 @@ class Surveyor:
         config = TopicConfig.resolve(former, configs)
         is_internal, has_schemas = name in INTERNAL_TOPICS, name in former.archive_schemas_topics
         return Kind(
-            is_tiered=config.remote_storage_enable and not has_schemas and not self._selection.downloads_all,
+            is_tiered=config.remote_storage_enable
+            and not has_schemas
+            and not self._selection.downloads_all,
             is_excluded=is_excluded(name, former) and not config.remote_storage_enable,
             is_kept=self._keeps_all or is_internal or has_schemas,
             # The groups are read as of the moment, so they always need its head.
-            tombstones_ms=config.delete_retention_ms if config.compacts and name not in OF_GROUPS else None,
+            tombstones_ms=config.delete_retention_ms
+            if config.compacts and name not in OF_GROUPS
+            else None,
         )
 
 
@@ -266,7 +350,9 @@ class _Goals:
         all_reports = [*reports, *(report for note in deleted for report in note.head.progress)]
         generation = 0 if self._moment is None else self._moment.generation
         self._positions = positions_of(all_reports)
-        self._recent_positions = positions_of(report for report in all_reports if report.generation >= generation)
+        self._recent_positions = positions_of(
+            report for report in all_reports if report.generation >= generation
+        )
 
     def of(self, name: ArchiveName) -> Goal:
         """Return a goal without a cut if the moment does not apply to the partition.
@@ -278,13 +364,24 @@ class _Goals:
             return Goal(position=self._positions.get(key), take=take)
         cut = self._cuts.get(key)
         if cut is None:  # It was created after the moment, or was excluded and had no leader.
-            cut = Cut(name.topic_id, name.partition, 0, 0, epochs=(), head=None, is_copied=False, is_tiered=False)
+            cut = Cut(
+                name.topic_id,
+                name.partition,
+                0,
+                0,
+                epochs=(),
+                head=None,
+                is_copied=False,
+                is_tiered=False,
+            )
         elif not cut.is_archived and self._keeps_later:
             return Goal(position=self._positions.get(key), take=take)
         return Goal(self._moment, cut, self._keeps_later, self._recent_positions.get(key), take)
 
 
-def _undo_lowered_retentions(chosen: Chosen, settings: Settings, earlier: MetadataImage, earlier_settings: Settings) -> None:
+def _undo_lowered_retentions(
+    chosen: Chosen, settings: Settings, earlier: MetadataImage, earlier_settings: Settings
+) -> None:
     """Give topics the retention and the cleanup policy of the moment if they remove more now.
 
     Otherwise the new cluster would delete what the moment has.
@@ -294,16 +391,30 @@ def _undo_lowered_retentions(chosen: Chosen, settings: Settings, earlier: Metada
             continue
         now = TopicConfig.resolve(settings, topic.configs)
         before = TopicConfig.resolve(earlier_settings, earlier.topic_configs(name))
-        limits = (("retention.ms", now.retention_ms, before.retention_ms), ("retention.bytes", now.retention_bytes, before.retention_bytes))
-        lowered = {config: str(former) for config, limit, former in limits if limit >= 0 and not 0 <= former <= limit}
+        limits = (
+            ("retention.ms", now.retention_ms, before.retention_ms),
+            ("retention.bytes", now.retention_bytes, before.retention_bytes),
+        )
+        lowered = {
+            config: str(former)
+            for config, limit, former in limits
+            if limit >= 0 and not 0 <= former <= limit
+        }
         may_return = not (now.remote_storage_enable and "compact" in before.cleanup_policy)
         if may_return and not set(now.cleanup_policy) <= set(before.cleanup_policy):
-            topic = topic._replace(configs={**topic.configs, "cleanup.policy": ",".join(before.cleanup_policy)})
+            topic = topic._replace(
+                configs={**topic.configs, "cleanup.policy": ",".join(before.cleanup_policy)}
+            )
             chosen.topics[name] = topic
-            chosen.notices.append(f"cleanup.policy of {name} was changed after the moment, so it has its former value")
+            chosen.notices.append(
+                f"cleanup.policy of {name} was changed after the moment, so it has its former value"
+            )
         if lowered:
             chosen.topics[name] = topic._replace(configs={**topic.configs, **lowered})
-            chosen.notices.append(f"{' and '.join(lowered)} of {name} was lowered after the moment, so it has its former value")
+            chosen.notices.append(
+                f"{' and '.join(lowered)} of {name} was lowered after the moment, "
+                "so it has its former value"
+            )
 
 
 async def _damaged_states(store: ObjectStore) -> list[str]:

@@ -1,7 +1,8 @@
 """The options of a restore, and the directory that it fills.
 
-The folder `.restore` stays in the directory until all is written, and `raftlog up` refuses to start meanwhile. The settings of the nodes
-have another name until then, so that `raftlog start` finds none.
+The folder `.restore` stays in the directory until all is written, and `raftlog up` refuses to start
+meanwhile. The settings of the nodes have another name until then, so that `raftlog start` finds
+none.
 """
 
 from __future__ import annotations
@@ -30,7 +31,12 @@ from raftlog.local.files.node_files import (
 )
 from raftlog.local.monitoring.prometheus import ALERTS_FILE
 from raftlog.local.monitoring.prometheus import CONFIG_FILE as PROMETHEUS_FILE
-from raftlog.local.nodes.new_node import CLIENT_PORT, METRICS_PORT, addresses_of_voters, prepare_node
+from raftlog.local.nodes.new_node import (
+    CLIENT_PORT,
+    METRICS_PORT,
+    addresses_of_voters,
+    prepare_node,
+)
 from raftlog.local.up.cluster_files import NODES_DEFAULT, prepare_cluster
 from raftlog.local.up.first_start import MARK, FirstStart
 from raftlog.local.up.last_start import FILE as LAST_START_FILE
@@ -42,7 +48,8 @@ from raftlog.text.shell import shell_command
 
 HELD_CONFIG: Final = f"{CONFIG_FILE}.restoring"
 READ_ONLY: Final = "archive.read.only"
-HARMLESS: Final = frozenset({LOCK_FILE, RUNNING_FILE, "lost+found"})  # A directory with nothing else counts as empty.
+# A directory with nothing else counts as empty.
+HARMLESS: Final = frozenset({LOCK_FILE, RUNNING_FILE, "lost+found"})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,7 +66,8 @@ class RestoreOptions:
     secure: bool = False
     insecure: bool = False
     security: Path | None = None  # A copy of the folder `security` of the lost cluster.
-    settings: Mapping[str, str] = field(default_factory=dict)  # They are written into the files of all nodes.
+    # They are written into the files of all nodes.
+    settings: Mapping[str, str] = field(default_factory=dict)
     topics: Sequence[str] = ()
     deleted: Sequence[str] = ()
     at: At = None  # A time in milliseconds, or "latest": all partitions are cut at that moment.
@@ -81,14 +89,36 @@ class RestoreOptions:
             raise InvalidArgument("--insecure excludes --secure and --security")
         if self.keep_expired and self.drop_expired:
             raise InvalidArgument("--keep-expired excludes --drop-expired")
-        if self.voters is not None and (self.nodes, self.host, self.advertise) != (None, None, None):
-            raise InvalidArgument("--voters names the nodes and their machines, so it excludes --nodes, --host and --advertise")
+        if self.voters is not None and (self.nodes, self.host, self.advertise) != (
+            None,
+            None,
+            None,
+        ):
+            raise InvalidArgument(
+                "--voters names the nodes and their machines, so it excludes --nodes, "
+                "--host and --advertise"
+            )
         if self.voters is not None and len(self.node_ids) != len(self.voters.split(",")):
-            raise InvalidArgument(f"--voters {self.voters} is not ID@HOST:PORT,… with a different id for each node")
-        if wrong := next((name for name in self.settings if name in OF_ONE_NODE or name == "controller.quorum.voters"), None):
-            raise InvalidArgument(f"--set {wrong} would be the same for all nodes; see --nodes, --voters, --host and --base-port")
+            raise InvalidArgument(
+                f"--voters {self.voters} is not ID@HOST:PORT,… with a different id for each node"
+            )
+        if wrong := next(
+            (
+                name
+                for name in self.settings
+                if name in OF_ONE_NODE or name == "controller.quorum.voters"
+            ),
+            None,
+        ):
+            raise InvalidArgument(
+                f"--set {wrong} would be the same for all nodes; see --nodes, --voters, "
+                "--host and --base-port"
+            )
         if isinstance(self.at, int) and self.takes_over and not self.dry_run:
-            raise InvalidArgument("--at TIME needs --read-only or --download, so that the archive keeps the later records. --at latest does not")
+            raise InvalidArgument(
+                "--at TIME needs --read-only or --download, "
+                "so that the archive keeps the later records. --at latest does not"
+            )
         if READ_ONLY in self.settings:
             raise InvalidArgument(f"use --read-only instead of --set {READ_ONLY}")
 
@@ -105,26 +135,37 @@ class RestoreOptions:
 
 
 class Prepared(NamedTuple):
-    """The settings of each node, under the name that they have until the end, and the commands that start the cluster."""
+    """The settings of each node, under the name that they have until the end, and the commands that
+    start the cluster.
+    """
 
     configs: list[Path]
     start_commands: list[str]
 
 
 def check_is_empty(directory: Path) -> None:
-    """Raise ClientError unless the directory is missing, empty, or has only what an interrupted restore has left. Raises OSError."""
+    """Raise ClientError unless the directory is missing, empty, or has only what an interrupted
+    restore has left.
+
+    Raises OSError.
+    """
     names = {path.name for path in directory.iterdir()} - HARMLESS if directory.exists() else set()
     has_run = any(directory.glob(f"node-*/{DATA_DIRECTORY}/{METADATA_TOPIC}-0/*"))
     if RESTORE_FOLDER in names and not has_run:
         names -= {path.name for path in _written(directory)}
     if names:
-        raise ClientError(f"{directory} is not empty: it has {min(names)}. A restore makes a new cluster, so choose another --dir")
+        raise ClientError(
+            f"{directory} is not empty: it has {min(names)}. A restore makes a new cluster, "
+            "so choose another --dir"
+        )
 
 
 def _written(directory: Path) -> list[Path]:
     """Return all that a restore may have written. The mark comes last."""
     nodes = (config_of(directory, number).parent for number in node_numbers(directory))
-    files = (directory / name for name in (FOLDER, PROMETHEUS_FILE, ALERTS_FILE, LAST_START_FILE, MARK))
+    files = (
+        directory / name for name in (FOLDER, PROMETHEUS_FILE, ALERTS_FILE, LAST_START_FILE, MARK)
+    )
     return [*nodes, *files, *directory.glob("*.tmp"), directory / RESTORE_FOLDER]
 
 
@@ -138,7 +179,10 @@ def _remove(paths: Sequence[Path]) -> None:
 
 @contextlib.contextmanager
 def filling(directory: Path) -> Iterator[Path]:
-    """Lock the directory, and yield a folder for downloads. After an error, the directory is empty again. Raises ClientError, OSError."""
+    """Lock the directory, and yield a folder for downloads.
+
+    After an error, the directory is empty again. Raises ClientError, OSError.
+    """
     check_is_empty(directory)
     with locked(directory):
         check_is_empty(directory)
@@ -164,11 +208,18 @@ def ignores_case(folder: Path) -> bool:
     return (folder / "CASE").exists()
 
 
-def prepare_nodes(options: RestoreOptions, directory: Path, settings: Mapping[str, str], *, is_secure: bool) -> Prepared:
-    """Write the files of nodes without data. A secure cluster has its folder `security` already. Raises ClientError, ConfigError, OSError."""
+def prepare_nodes(
+    options: RestoreOptions, directory: Path, settings: Mapping[str, str], *, is_secure: bool
+) -> Prepared:
+    """Write the files of nodes without data.
+
+    A secure cluster has its folder `security` already. Raises ClientError, ConfigError, OSError.
+    """
     configs = [config_of(directory, number) for number in options.node_ids]
     if options.voters is not None:
-        commands = _prepare_for_machines(options, options.voters, directory, settings, is_secure=is_secure)
+        commands = _prepare_for_machines(
+            options, options.voters, directory, settings, is_secure=is_secure
+        )
     else:
         prepare_cluster(_up_options(options, directory, is_secure=is_secure), warn=lambda _: None)
         FirstStart(directory).done()
@@ -193,11 +244,20 @@ def _up_options(options: RestoreOptions, directory: Path, *, is_secure: bool) ->
     )
 
 
-def _prepare_for_machines(options: RestoreOptions, voters: str, directory: Path, settings: Mapping[str, str], *, is_secure: bool) -> list[str]:
+def _prepare_for_machines(
+    options: RestoreOptions,
+    voters: str,
+    directory: Path,
+    settings: Mapping[str, str],
+    *,
+    is_secure: bool,
+) -> list[str]:
     """Give each node a directory that is complete in itself, as `raftlog quorum init` does."""
     cluster_id, commands, port = new_kafka_id(), [], options.base_port
     clients = addresses_of_voters(voters, port or CLIENT_PORT, 1)
-    metrics = addresses_of_voters(voters, METRICS_PORT if port is None else port + 2 * len(clients), 1)
+    metrics = addresses_of_voters(
+        voters, METRICS_PORT if port is None else port + 2 * len(clients), 1
+    )
     for node_id in options.node_ids:
         home = config_of(directory, node_id).parent
         if is_secure:
@@ -205,10 +265,19 @@ def _prepare_for_machines(options: RestoreOptions, voters: str, directory: Path,
             shutil.copytree(directory / FOLDER, home / FOLDER)
         overrides = {"metrics.listener": metrics[node_id], **settings}
         node = prepare_node(
-            home, node_id=node_id, voters=voters, cluster_id=cluster_id, listener=clients[node_id], secure=is_secure, overrides=overrides
+            home,
+            node_id=node_id,
+            voters=voters,
+            cluster_id=cluster_id,
+            listener=clients[node_id],
+            secure=is_secure,
+            overrides=overrides,
         )
         if node.is_exposed and not options.insecure:
-            raise InvalidArgument("everybody who reaches these machines would have access; add --secure, or --insecure to allow that")
+            raise InvalidArgument(
+                "everybody who reaches these machines would have access; add --secure, "
+                "or --insecure to allow that"
+            )
         commands.append(start_command(node.config, insecure=node.is_exposed))
     _remove([directory / FOLDER])
     return commands

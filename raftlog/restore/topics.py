@@ -1,4 +1,8 @@
-"""PURE. Chooses the topics of a restore: those of the moment, those that were created after it, and deleted ones on request."""
+"""PURE.
+
+Chooses the topics of a restore: those of the moment, those that were created after it, and deleted
+ones on request.
+"""
 
 from __future__ import annotations
 
@@ -27,13 +31,17 @@ PARTITIONS_MAX: Final = 100_000  # A folder with a higher number is not that of 
 
 @dataclass(frozen=True, kw_only=True)
 class Selection:
-    """What a restore is asked for. `topics` are names or patterns; without any, all topics are restored."""
+    """What a restore is asked for.
+
+    `topics` are names or patterns; without any, all topics are restored.
+    """
 
     topics: Sequence[str] = ()
     deleted: Sequence[str] = ()  # The names or ids of deleted topics.
     at: At = None
     downloads_all: bool = False  # Also the records of tiered topics.
-    verifies: bool = False  # The contents of remote segments are checked, too, and so are all moments.
+    # The contents of remote segments are checked, too, and so are all moments.
+    verifies: bool = False
 
     def has(self, name: TopicName) -> bool:
         return not self.topics or any(fnmatchcase(name, pattern) for pattern in self.topics)
@@ -49,22 +57,42 @@ class Chosen:
     notices: list[str] = field(default_factory=list)
 
     def twins(self) -> tuple[TopicName, TopicName] | None:
-        """Return two topics whose names differ only in case. On a disk that ignores case, their logs would have one directory."""
+        """Return two topics whose names differ only in case.
+
+        On a disk that ignores case, their logs would have one directory.
+        """
         first: dict[str, TopicName] = {}
-        return next(((other, name) for name in self.topics if (other := first.setdefault(name.lower(), name)) != name), None)
+        return next(
+            (
+                (other, name)
+                for name in self.topics
+                if (other := first.setdefault(name.lower(), name)) != name
+            ),
+            None,
+        )
 
     def add(self, topic: Topic, configs: Mapping[str, str]) -> None:
         partitions = [topic.partitions[index] for index in sorted(topic.partitions)]
-        self.topics[topic.name] = NewTopic(topic.name, topic.topic_id, tuple(len(each.target_replicas) for each in partitions), configs)
+        self.topics[topic.name] = NewTopic(
+            topic.name,
+            topic.topic_id,
+            tuple(len(each.target_replicas) for each in partitions),
+            configs,
+        )
         self.epoch_max = max(self.epoch_max, *(each.leader_epoch for each in partitions))
 
 
-def own_topic(name: TopicName, topic_id: TopicId, settings: Settings, *, node_count: int) -> NewTopic:
+def own_topic(
+    name: TopicName, topic_id: TopicId, settings: Settings, *, node_count: int
+) -> NewTopic:
     """Return an internal topic as a broker creates it."""
     wanted = OWN_TOPICS[name](settings)
     factor, configs = min(wanted.replication_factor, node_count), dict(wanted.configs)
     if wanted.min_isr is not None:
-        configs |= {MIN_ISR_CONFIG: str(min(wanted.min_isr, factor)), "unclean.leader.election.enable": "false"}
+        configs |= {
+            MIN_ISR_CONFIG: str(min(wanted.min_isr, factor)),
+            "unclean.leader.election.enable": "false",
+        }
     return NewTopic(name, topic_id, (factor,) * wanted.partition_count, configs)
 
 
@@ -79,7 +107,9 @@ def choose_topics(
     node_count: int,
     earlier: MetadataImage | None = None,
 ) -> Chosen:
-    """`unnoted` are the partitions that have objects, and no note of a deletion. `earlier` is the metadata of the moment.
+    """`unnoted` are the partitions that have objects, and no note of a deletion.
+
+    `earlier` is the metadata of the moment.
 
     Raises InvalidArgument for a topic that the archive lacks.
     """
@@ -92,61 +122,129 @@ def choose_topics(
     _add_unknown(chosen, unnoted, settings, schemas=schemas, node_count=node_count)
     chosen.topics.pop(REMOTE_METADATA_TOPIC, None)
     for text in selection.deleted:
-        note = next((each for each in deleted if text in (each.topic.name, format_uuid(each.topic.topic_id))), None)
+        note = next(
+            (
+                each
+                for each in deleted
+                if text in (each.topic.name, format_uuid(each.topic.topic_id))
+            ),
+            None,
+        )
         if note is None:
-            raise InvalidArgument(f"the archive has no deleted topic {quoted_with_hint(text, [each.topic.name for each in deleted])}")
+            raise InvalidArgument(
+                "the archive has no deleted topic "
+                f"{quoted_with_hint(text, [each.topic.name for each in deleted])}"
+            )
         name = note.topic.name
         if name in chosen.topics and chosen.topics[name].topic_id != note.topic.topic_id:
-            chosen.notices.append(f"the deleted topic {name} takes the place of the later one with that name, which stays in the archive")
-        if earlier is None or note.topic.topic_id not in earlier.topic_names:  # Otherwise the moment has it.
+            chosen.notices.append(
+                f"the deleted topic {name} takes the place of the later one with that name, "
+                "which stays in the archive"
+            )
+        # Otherwise the moment has it.
+        if earlier is None or note.topic.topic_id not in earlier.topic_names:
             chosen.add(note.topic, note.configs)
             chosen.undeleted.add(name)
     for pattern in selection.topics:
         if not any(fnmatchcase(name, pattern) for name in chosen.topics):
-            hint = f"; add --deleted {pattern} for the deleted one" if any(each.topic.name == pattern for each in deleted) else ""
-            raise InvalidArgument(f"the archive has no topic {quoted_with_hint(pattern, list(chosen.topics))}{hint}")
+            hint = (
+                f"; add --deleted {pattern} for the deleted one"
+                if any(each.topic.name == pattern for each in deleted)
+                else ""
+            )
+            raise InvalidArgument(
+                f"the archive has no topic {quoted_with_hint(pattern, list(chosen.topics))}{hint}"
+            )
     always = {*INTERNAL_TOPICS, *schemas, *chosen.undeleted}
-    if left_out := [name for name in chosen.topics if name not in always and not selection.has(name)]:
-        chosen.notices.append(f"--topic leaves out {counted(len(left_out), 'topic')}. Their records stay in the archive")
+    if left_out := [
+        name for name in chosen.topics if name not in always and not selection.has(name)
+    ]:
+        chosen.notices.append(
+            f"--topic leaves out {counted(len(left_out), 'topic')}. "
+            "Their records stay in the archive"
+        )
     for name in left_out:
         del chosen.topics[name]
     if twins := chosen.twins():
-        chosen.notices.append(f"the topics {' and '.join(twins)} need disks that tell upper from lower case, unlike most on Windows and macOS")
+        chosen.notices.append(
+            f"the topics {' and '.join(twins)} need disks that tell upper from lower case, "
+            "unlike most on Windows and macOS"
+        )
     return chosen
 
 
 def _undo_deletions(chosen: Chosen, earlier: MetadataImage, image: MetadataImage) -> None:
-    """Add the topics that were deleted after the moment. The groups of the moment may still have to read them."""
+    """Add the topics that were deleted after the moment.
+
+    The groups of the moment may still have to read them.
+    """
     for name, topic in sorted(earlier.topics.items()):
-        if topic.partitions and topic.topic_id not in image.topic_names and name != REMOTE_METADATA_TOPIC:
+        if (
+            topic.partitions
+            and topic.topic_id not in image.topic_names
+            and name != REMOTE_METADATA_TOPIC
+        ):
             replaced = ", in place of the later one with that name" if name in chosen.topics else ""
-            chosen.notices.append(f"{name} was deleted after the moment, so it is restored{replaced}")
+            chosen.notices.append(
+                f"{name} was deleted after the moment, so it is restored{replaced}"
+            )
             chosen.add(topic, earlier.topic_configs(name))
 
 
 def untiered(topic: NewTopic) -> NewTopic:
     """Return a topic for a cluster that has no archive."""
-    configs = {name: value for name, value in topic.configs.items() if not name.startswith(("remote.", "local.retention."))}
+    configs = {
+        name: value
+        for name, value in topic.configs.items()
+        if not name.startswith(("remote.", "local.retention."))
+    }
     return topic._replace(configs=configs)
 
 
-def _add_unknown(chosen: Chosen, names: Iterable[ArchiveName], settings: Settings, *, schemas: Collection[TopicName], node_count: int) -> None:
+def _add_unknown(
+    chosen: Chosen,
+    names: Iterable[ArchiveName],
+    settings: Settings,
+    *,
+    schemas: Collection[TopicName],
+    node_count: int,
+) -> None:
     """Add the topics and partitions that were created just before the loss."""
     counts: dict[tuple[TopicName, TopicId], int] = {}
     for name in names:
-        if name.partition < PARTITIONS_MAX and name.topic != REMOTE_METADATA_TOPIC and is_topic_name(name.topic):
+        if (
+            name.partition < PARTITIONS_MAX
+            and name.topic != REMOTE_METADATA_TOPIC
+            and is_topic_name(name.topic)
+        ):
             counts[name[:2]] = max(counts.get(name[:2], 0), name.partition + 1)
     for (topic, topic_id), count in sorted(counts.items()):
         known = chosen.topics.get(topic)
         if known is not None and known.topic_id != topic_id:
-            chosen.notices.append(f"the archive has records of another topic {topic}, with the id {format_uuid(topic_id)}. They are left out")
+            chosen.notices.append(
+                f"the archive has records of another topic {topic}, "
+                f"with the id {format_uuid(topic_id)}. They are left out"
+            )
             continue
         if known is None and topic in OWN_TOPICS:
             known = own_topic(topic, topic_id, settings, node_count=node_count)
         elif known is None:
             configs = {"cleanup.policy": "compact"} if topic in schemas else FOR_EVER
-            known = NewTopic(topic, topic_id, (min(settings.default_replication_factor, node_count),) * count, configs)
-            chosen.notices.append(f"{topic} is newer than the archived metadata: check its partitions and configs. It keeps its records for ever")
+            known = NewTopic(
+                topic,
+                topic_id,
+                (min(settings.default_replication_factor, node_count),) * count,
+                configs,
+            )
+            chosen.notices.append(
+                f"{topic} is newer than the archived metadata: check its partitions and configs. "
+                "It keeps its records for ever"
+            )
         elif count > len(known.factors):
-            chosen.notices.append(f"{topic} got partitions after the archived metadata. It has {count} now, and may have had more")
-        chosen.topics[topic] = known._replace(factors=known.factors + known.factors[:1] * (count - len(known.factors)))
+            chosen.notices.append(
+                f"{topic} got partitions after the archived metadata. It has {count} now, "
+                "and may have had more"
+            )
+        chosen.topics[topic] = known._replace(
+            factors=known.factors + known.factors[:1] * (count - len(known.factors))
+        )

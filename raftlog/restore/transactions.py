@@ -1,13 +1,19 @@
-"""PURE. What a restore does about transactions: it ends the open ones, and finds the later ones that only some partitions have.
+"""PURE.
 
-At a moment, each transaction is whole or open. The records after it end at different times in each partition.
+What a restore does about transactions: it ends the open ones, and finds the later ones that only
+some partitions have.
 
-A restored partition has a transaction if it has the marker. Without the marker, nothing proves that all records are there, so the
-transaction is aborted. The copy of `__transaction_state` says which transactions committed, when, and in which partitions. The producers
-at the end of a partition say how far it has their markers, so no segment is read.
+At a moment, each transaction is whole or open. The records after it end at different times in each
+partition.
 
-From transaction version 2 on, the epoch of a marker names its transaction. Before, only the time does. Times come from the clocks of
-several brokers. Where their difference could change an answer, the answer is "unknown", and the transaction is listed as possibly torn.
+A restored partition has a transaction if it has the marker. Without the marker, nothing proves that
+all records are there, so the transaction is aborted. The copy of `__transaction_state` says which
+transactions committed, when, and in which partitions. The producers at the end of a partition say
+how far it has their markers, so no segment is read.
+
+From transaction version 2 on, the epoch of a marker names its transaction. Before, only the time
+does. Times come from the clocks of several brokers. Where their difference could change an answer,
+the answer is "unknown", and the transaction is listed as possibly torn.
 """
 
 from __future__ import annotations
@@ -19,7 +25,12 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from raftlog.core.coordinators.transactions import records
-from raftlog.core.coordinators.transactions.transaction import BUMPING_VERSION, EPOCH_MAX, State, Transaction
+from raftlog.core.coordinators.transactions.transaction import (
+    BUMPING_VERSION,
+    EPOCH_MAX,
+    State,
+    Transaction,
+)
 from raftlog.core.log.producers import NO_COORDINATOR_EPOCH, ProducerStates
 from raftlog.ids import GROUP_METADATA_TOPIC, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches, iterate_records
@@ -39,14 +50,19 @@ class ArchivedEnd(NamedTuple):
 
 
 class CoordinatorBackup(NamedTuple):
-    """The copy of one partition of `__transaction_state`: whole batches in order, and `complete_ms` as in `ArchivedEnd`."""
+    """The copy of one partition of `__transaction_state`: whole batches in order, and `complete_ms`
+    as in `ArchivedEnd`.
+    """
 
     batches: Iterable[bytes]
     complete_ms: int
 
 
 class Rewind(NamedTuple):
-    """The group offsets that a producer committed with this marker or a later one do not count. Markers are ordered like this tuple."""
+    """The group offsets that a producer committed with this marker or a later one do not count.
+
+    Markers are ordered like this tuple.
+    """
 
     epoch: ProducerEpoch
     timestamp_ms: int
@@ -54,10 +70,12 @@ class Rewind(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TornTransactions:
-    """Consecutive transactions of one producer that were committed from `first_ms` to `last_ms`, and are torn in the same way or may be.
+    """Consecutive transactions of one producer that were committed from `first_ms` to `last_ms`,
+    and are torn in the same way or may be.
 
-    The restored cluster has their records in the partitions `present` and not in `missing`. About `unknown`, the archive can't tell.
-    `count` is None if the archive lacks the coordinator's records. Then they may also have had other partitions.
+    The restored cluster has their records in the partitions `present` and not in `missing`. About
+    `unknown`, the archive can't tell. `count` is None if the archive lacks the coordinator's
+    records. Then they may also have had other partitions.
     """
 
     transactional_id: str | None
@@ -83,7 +101,8 @@ class _Has(enum.Enum):
 
 class _Commit(NamedTuple):
     transactional_id: str
-    prepared: Transaction  # Its epoch is that of the markers, which were all written after `updated_ms`.
+    # Its epoch is that of the markers, which were all written after `updated_ms`.
+    prepared: Transaction
     marked_ms: int  # All markers were written by then.
 
 
@@ -101,15 +120,27 @@ def producers_of(batches: Iterable[bytes]) -> ProducerStates:
     for part in batches:
         for header, batch in iterate_batches(part):
             if header.is_transactional:
-                producers.update(header, base_offset=header.base_offset, now_ms=0, marker=end_marker(header, batch))
+                producers.update(
+                    header,
+                    base_offset=header.base_offset,
+                    now_ms=0,
+                    marker=end_marker(header, batch),
+                )
     return producers
 
 
 def abort_markers(producers: ProducerStates, *, now_ms: int, fences: bool = True) -> list[bytes]:
-    """Return the batches that abort a partition's open transactions. With `fences`, their higher epoch stops a producer that is still running."""
+    """Return the batches that abort a partition's open transactions.
+
+    With `fences`, their higher epoch stops a producer that is still running.
+    """
     return [
         encode_end_marker(
-            producer_id, min(state.epoch + fences, EPOCH_MAX), committed=False, coordinator_epoch=max(state.coordinator_epoch, 0), timestamp_ms=now_ms
+            producer_id,
+            min(state.epoch + fences, EPOCH_MAX),
+            committed=False,
+            coordinator_epoch=max(state.coordinator_epoch, 0),
+            timestamp_ms=now_ms,
         )
         for producer_id, state in producers.all()
         if state.transaction_start is not None
@@ -117,25 +148,35 @@ def abort_markers(producers: ProducerStates, *, now_ms: int, fences: bool = True
 
 
 class LastTransactions:
-    """The transactions that committed around the ends of the restored partitions. Other partitions are not looked at."""
+    """The transactions that committed around the ends of the restored partitions.
 
-    def __init__(self, coordinators: Iterable[CoordinatorBackup], ends: Mapping[TopicPartition, ArchivedEnd]) -> None:
+    Other partitions are not looked at.
+    """
+
+    def __init__(
+        self, coordinators: Iterable[CoordinatorBackup], ends: Mapping[TopicPartition, ArchivedEnd]
+    ) -> None:
         """Raises CorruptMessage, InvalidRecord."""
         self._ends = ends
         self._complete_ms = min((end.complete_ms for end in ends.values()), default=NEVER_MS)
         self._commits: list[_Commit] = []
-        self._compacted: list[TornTransactions] = []  # Times in which an id may have had transactions whose records are gone.
+        # Times in which an id may have had transactions whose records are gone.
+        self._compacted: list[TornTransactions] = []
         self._owners: dict[ProducerId, _Owner] = {}
         backups = list(coordinators)
         known_ms = min((backup.complete_ms for backup in backups), default=0)
         for backup in backups:
-            self._read(backup, whole_ms=min(self._complete_ms, known_ms))  # A rewind spreads to the producers of other coordinators.
+            # A rewind spreads to the producers of other coordinators.
+            self._read(backup, whole_ms=min(self._complete_ms, known_ms))
         self._no_owner = _Owner(None, known_ms, Rewind(0, known_ms - SKEW_MS_MAX))
-        self._marked: dict[ProducerId, dict[TopicPartition, int]] = {}  # The latest time that the producer's last marker may have.
+        # The latest time that the producer's last marker may have.
+        self._marked: dict[ProducerId, dict[TopicPartition, int]] = {}
         for partition, end in ends.items():
             for producer_id, state in end.producers.all():
                 if state.coordinator_epoch != NO_COORDINATOR_EPOCH:
-                    self._marked.setdefault(producer_id, {})[partition] = state.last_timestamp_ms if state.transaction_start is None else end.cut_ms
+                    self._marked.setdefault(producer_id, {})[partition] = (
+                        state.last_timestamp_ms if state.transaction_start is None else end.cut_ms
+                    )
 
     def _read(self, backup: CoordinatorBackup, *, whole_ms: int) -> None:
         last: dict[str, tuple[Transaction, int]] = {}
@@ -151,94 +192,176 @@ class LastTransactions:
                 recent = commits.setdefault(transactional_id, deque())
                 recent.append(_Commit(transactional_id, before, state.updated_ms))
                 is_whole = state.updated_ms + SKEW_MS_MAX < whole_ms
-                while is_whole and len(recent) > 1 and recent[0].marked_ms + 3 * SKEW_MS_MAX < before.updated_ms:  # No rewind reaches so far.
+                # No rewind reaches so far.
+                while (
+                    is_whole
+                    and len(recent) > 1
+                    and recent[0].marked_ms + 3 * SKEW_MS_MAX < before.updated_ms
+                ):
                     recent.popleft()
-            is_new = state.state is State.EMPTY and state.epoch == 0 and state.previous_producer_id == NO_PRODUCER_ID
+            is_new = (
+                state.state is State.EMPTY
+                and state.epoch == 0
+                and state.previous_producer_id == NO_PRODUCER_ID
+            )
             if gap_count > gaps_before and not is_new:
                 first_ms = 0 if before is None else before.updated_ms
                 self._compacted.append(
                     TornTransactions(
-                        transactional_id=transactional_id, producer_id=state.producer_id, count=None, first_ms=first_ms, last_ms=state.updated_ms
+                        transactional_id=transactional_id,
+                        producer_id=state.producer_id,
+                        count=None,
+                        first_ms=first_ms,
+                        last_ms=state.updated_ms,
                     )
                 )
         self._commits += (commit for recent in commits.values() for commit in recent)
-        self._commits += (_Commit(name, state, NEVER_MS) for name, (state, _) in last.items() if state.state is State.PREPARE_COMMIT)
+        self._commits += (
+            _Commit(name, state, NEVER_MS)
+            for name, (state, _) in last.items()
+            if state.state is State.PREPARE_COMMIT
+        )
 
     def rewinds(self) -> dict[ProducerId, Rewind]:
-        """Return for each producer its first commit of group offsets whose records may be lost. Its groups must read that input again."""
+        """Return for each producer its first commit of group offsets whose records may be lost.
+
+        Its groups must read that input again.
+        """
         found: dict[ProducerId, Rewind] = {}
         for commit in self._commits:
             prepared = commit.prepared
             of_records = [one for one in prepared.partitions if one.topic != GROUP_METADATA_TOPIC]
             if prepared.producer_id in found or len(of_records) == len(prepared.partitions):
                 continue
-            if any(_has(self._ends[one], commit) is not _Has.YES for one in of_records if one in self._ends):
-                found[prepared.producer_id] = Rewind(prepared.epoch, prepared.updated_ms - SKEW_MS_MAX)
+            if any(
+                _has(self._ends[one], commit) is not _Has.YES
+                for one in of_records
+                if one in self._ends
+            ):
+                found[prepared.producer_id] = Rewind(
+                    prepared.epoch, prepared.updated_ms - SKEW_MS_MAX
+                )
         for producer_id, markers_ms in self._marked.items():
             owner = self._owners.get(producer_id, self._no_owner)
-            is_later = any(one.topic == GROUP_METADATA_TOPIC and ms + SKEW_MS_MAX >= owner.known_ms for one, ms in markers_ms.items())
-            if is_later and (owner.known_ms or owner.transactional_id):  # If nothing is known, its groups would lose all their offsets.
+            is_later = any(
+                one.topic == GROUP_METADATA_TOPIC and ms + SKEW_MS_MAX >= owner.known_ms
+                for one, ms in markers_ms.items()
+            )
+            # If nothing is known, its groups would lose all their offsets.
+            if is_later and (owner.known_ms or owner.transactional_id):
                 found[producer_id] = min(found.get(producer_id, owner.unknown), owner.unknown)
         return found
 
     def torn(self, rewinds: Mapping[ProducerId, Rewind]) -> list[TornTransactions]:
-        """Return all that may be torn, the oldest first. `rewinds` are those that were applied to the groups."""
+        """Return all that may be torn, the oldest first.
+
+        `rewinds` are those that were applied to the groups.
+        """
         found = [*self._torn_commits(rewinds), *self._torn_unknown(rewinds)]
         return sorted(found, key=lambda one: (one.first_ms, one.producer_id))
 
     def _torn_commits(self, rewinds: Mapping[ProducerId, Rewind]) -> list[TornTransactions]:
         found: list[TornTransactions] = []
-        places: dict[ProducerId, int] = {}  # Where the producer's previous transaction is in `found`, if it is.
+        # Where the producer's previous transaction is in `found`, if it is.
+        places: dict[ProducerId, int] = {}
         for commit in self._commits:
             producer_id, time_ms = commit.prepared.producer_id, commit.prepared.updated_ms
             answers: dict[_Has, list[TopicPartition]] = {has: [] for has in _Has}
             for one in sorted(one for one in commit.prepared.partitions if one in self._ends):
-                answers[_has(self._ends[one], commit, rewinds.get(producer_id) if one.topic == GROUP_METADATA_TOPIC else None)].append(one)
+                answers[
+                    _has(
+                        self._ends[one],
+                        commit,
+                        rewinds.get(producer_id) if one.topic == GROUP_METADATA_TOPIC else None,
+                    )
+                ].append(one)
             present, missing, unknown = map(tuple, answers.values())
             place = places.pop(producer_id, None)
             if not (present and missing) and not (unknown and len(present + missing + unknown) > 1):
                 continue
-            if place is not None and (found[place].present, found[place].missing, found[place].unknown) == (present, missing, unknown):
+            if place is not None and (
+                found[place].present,
+                found[place].missing,
+                found[place].unknown,
+            ) == (present, missing, unknown):
                 run = found[place]
-                found[place] = replace(run, count=(run.count or 0) + 1, first_ms=min(run.first_ms, time_ms), last_ms=max(run.last_ms, time_ms))
+                found[place] = replace(
+                    run,
+                    count=(run.count or 0) + 1,
+                    first_ms=min(run.first_ms, time_ms),
+                    last_ms=max(run.last_ms, time_ms),
+                )
             else:
                 place = len(found)
-                run = TornTransactions(transactional_id=commit.transactional_id, producer_id=producer_id, count=1, first_ms=time_ms, last_ms=time_ms)
+                run = TornTransactions(
+                    transactional_id=commit.transactional_id,
+                    producer_id=producer_id,
+                    count=1,
+                    first_ms=time_ms,
+                    last_ms=time_ms,
+                )
                 found.append(replace(run, present=present, missing=missing, unknown=unknown))
             places[producer_id] = place
         return found
 
     def _torn_unknown(self, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[TornTransactions]:
-        """Yield the times for which the coordinator's records are missing: they were compacted, or written after its last copy."""
+        """Yield the times for which the coordinator's records are missing: they were compacted, or
+        written after its last copy.
+        """
         for times in self._compacted:
-            whole_ms = min(self._complete_ms, rewinds.get(times.producer_id, Rewind(0, NEVER_MS)).timestamp_ms)
+            whole_ms = min(
+                self._complete_ms, rewinds.get(times.producer_id, Rewind(0, NEVER_MS)).timestamp_ms
+            )
             if times.last_ms + SKEW_MS_MAX >= whole_ms:
                 yield replace(times, unknown=tuple(sorted(self._marked.get(times.producer_id, ()))))
         for producer_id, markers_ms in self._marked.items():
             name, known_ms, _ = self._owners.get(producer_id, self._no_owner)
-            first_ms, last_ms = max(known_ms - SKEW_MS_MAX, 0), max(markers_ms.values()) + SKEW_MS_MAX
-            if later := tuple(sorted(one for one, time_ms in markers_ms.items() if time_ms >= first_ms)):
-                yield TornTransactions(transactional_id=name, producer_id=producer_id, count=None, first_ms=first_ms, last_ms=last_ms, unknown=later)
+            first_ms, last_ms = (
+                max(known_ms - SKEW_MS_MAX, 0),
+                max(markers_ms.values()) + SKEW_MS_MAX,
+            )
+            if later := tuple(
+                sorted(one for one, time_ms in markers_ms.items() if time_ms >= first_ms)
+            ):
+                yield TornTransactions(
+                    transactional_id=name,
+                    producer_id=producer_id,
+                    count=None,
+                    first_ms=first_ms,
+                    last_ms=last_ms,
+                    unknown=later,
+                )
 
 
 def _states(batches: Iterable[bytes]) -> Iterator[tuple[str, Transaction | None, int]]:
-    """Yield each record of a coordinator's log, with the number of gaps that compaction has left before it."""
+    """Yield each record of a coordinator's log, with the number of gaps that compaction has left
+    before it.
+    """
     next_offset = gap_count = 0
     for part in batches:
         for header, batch in iterate_batches(part):
             for record in iterate_records(batch):
                 gap_count += record.offset > next_offset
                 next_offset = record.offset + 1
-                if not header.is_control and (decoded := records.decode(record.key or b"", record.value)) is not None:
+                if (
+                    not header.is_control
+                    and (decoded := records.decode(record.key or b"", record.value)) is not None
+                ):
                     yield decoded.transactional_id, decoded.value, gap_count
 
 
 def _has(end: ArchivedEnd, commit: _Commit, rewind: Rewind | None = None) -> _Has:
     """Return whether a restored partition has a transaction."""
     has, prepared = _has_marker(end, commit), commit.prepared
-    if rewind is None or has is _Has.NO or (prepared.epoch, commit.marked_ms + SKEW_MS_MAX) < rewind:
+    if (
+        rewind is None
+        or has is _Has.NO
+        or (prepared.epoch, commit.marked_ms + SKEW_MS_MAX) < rewind
+    ):
         return has
-    return _Has.NO if (prepared.epoch, prepared.updated_ms - SKEW_MS_MAX) >= rewind else _Has.UNKNOWN
+    return (
+        _Has.NO if (prepared.epoch, prepared.updated_ms - SKEW_MS_MAX) >= rewind else _Has.UNKNOWN
+    )
 
 
 def _has_marker(end: ArchivedEnd, commit: _Commit) -> _Has:
@@ -253,6 +376,7 @@ def _has_marker(end: ArchivedEnd, commit: _Commit) -> _Has:
         return _Has.YES if state.epoch >= prepared.epoch else _Has.NO
     if state.transaction_start is not None:
         return _Has.UNKNOWN
-    if state.last_timestamp_ms - SKEW_MS_MAX > prepared.started_ms:  # The markers of earlier transactions were written before it started.
+    # The markers of earlier transactions were written before it started.
+    if state.last_timestamp_ms - SKEW_MS_MAX > prepared.started_ms:
         return _Has.YES
     return _Has.NO if state.last_timestamp_ms + SKEW_MS_MAX < prepared.updated_ms else _Has.UNKNOWN

@@ -83,7 +83,10 @@ class MomentVerifier:
         listings: Mapping[ArchiveName, Listing],
         takes: Mapping[TopicId, Take],
     ) -> Verdict:
-        """Check moments that were listed before the objects. Those found whole are not read again."""
+        """Check moments that were listed before the objects.
+
+        Those found whole are not read again.
+        """
         this_pass = _Pass(listings=listings, takes=takes)
         losses: dict[MomentId, list[str]] = {}
         for count, moment_id in enumerate(moments):
@@ -96,7 +99,11 @@ class MomentVerifier:
                 self._whole.add(moment_id)
         # A running cluster may have given a moment up meanwhile, and then deleted its objects.
         kept = await list_moments(self._store) if losses else []
-        damaged = [DamagedMoment(moment_ms=each.time_ms, losses=losses[each]) for each in kept if each in losses]
+        damaged = [
+            DamagedMoment(moment_ms=each.time_ms, losses=losses[each])
+            for each in kept
+            if each in losses
+        ]
         return Verdict(damaged, sorted(self._notices))
 
     async def _losses_of(self, moment_id: MomentId, this_pass: _Pass) -> list[str]:
@@ -117,7 +124,9 @@ class MomentVerifier:
         async def check(name: ArchiveName) -> None:
             take = this_pass.takes.get(name.topic_id)
             goal = Goal(moment_id, cuts[name], keeps_later=False, take=take)
-            kind = kinds[name.topic]._replace(is_excluded=False, is_kept=False, is_only_checked=True)
+            kind = kinds[name.topic]._replace(
+                is_excluded=False, is_kept=False, is_only_checked=True
+            )
             segments = await self._segments.segments_of(name, take)
             listing = this_pass.listings.get(name, {})
             found = await choose(self._store, self._downloads, segments, listing, kind, goal)
@@ -126,6 +135,8 @@ class MomentVerifier:
                 self._notices.update(f"{name}: {notice}" for notice in found.notices)
 
         unread = self._segments.unread(changed)
-        await for_each(unread, lambda item: self._segments.read_manifest(*item), at_once=MANIFESTS_AT_ONCE)
+        await for_each(
+            unread, lambda item: self._segments.read_manifest(*item), at_once=MANIFESTS_AT_ONCE
+        )
         await for_each(changed, check, at_once=PARTITIONS_AT_ONCE)
         return [loss for name in sorted(cuts) for loss in last[name].losses]

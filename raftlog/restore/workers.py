@@ -16,7 +16,12 @@ _Item = TypeVar("_Item")
 
 
 async def for_each(
-    items: Sequence[_Item], work: Callable[[_Item], Awaitable[None]], *, at_once: int, text: str = "", on_progress: OnProgress = lambda _: None
+    items: Sequence[_Item],
+    work: Callable[[_Item], Awaitable[None]],
+    *,
+    at_once: int,
+    text: str = "",
+    on_progress: OnProgress = lambda _: None,
 ) -> None:
     """Do the work for several items at a time. The first error ends all, and is raised."""
     waiting, done_count = iter(items), 0

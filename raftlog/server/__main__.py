@@ -1,4 +1,6 @@
-"""`python -m raftlog.server -c FILE [--set NAME=VALUE]…`: runs a node without loading the command line."""
+"""`python -m raftlog.server -c FILE [--set NAME=VALUE]…`: runs a node without loading the command
+line.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +11,22 @@ from raftlog import compiled
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m raftlog.server", description="Run one node until SIGTERM or SIGINT.")
-    parser.add_argument("-c", "--config", required=True, metavar="FILE", help="the node's .properties file")
-    parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="override a setting; repeatable")
-    parser.add_argument("--cluster-id", metavar="ID", help="prepare an empty data directory for this cluster")
+    parser = argparse.ArgumentParser(
+        prog="python -m raftlog.server", description="Run one node until SIGTERM or SIGINT."
+    )
+    parser.add_argument(
+        "-c", "--config", required=True, metavar="FILE", help="the node's .properties file"
+    )
+    parser.add_argument(
+        "--set",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="override a setting; repeatable",
+    )
+    parser.add_argument(
+        "--cluster-id", metavar="ID", help="prepare an empty data directory for this cluster"
+    )
     arguments = parser.parse_args()
     overrides = dict(pair.split("=", 1) for pair in arguments.set if "=" in pair)
     if len(overrides) != len(arguments.set):

@@ -1,4 +1,5 @@
-"""The broker of a node: its replicas, coordinators and client listeners, and its registration with the controller.
+"""The broker of a node: its replicas, coordinators and client listeners, and its registration with
+the controller.
 
 `open` starts what needs no other node. `join` registers the broker and lets it serve.
 """
@@ -30,7 +31,11 @@ from raftlog.broker.sharing.share_groups import ShareGroups
 from raftlog.broker.transactions.marker_writer import MarkerWriter
 from raftlog.broker.transactions.markers import WRITE_TXN_MARKERS, MarkerSender
 from raftlog.broker.transactions.shared_requests import GatheredRequests, PartitionErrors
-from raftlog.broker.transactions.verification import ADD_PARTITIONS_TO_TXN, AddPartitions, TransactionVerifier
+from raftlog.broker.transactions.verification import (
+    ADD_PARTITIONS_TO_TXN,
+    AddPartitions,
+    TransactionVerifier,
+)
 from raftlog.config.node import Endpoint, Settings
 from raftlog.core.metadata.features import (
     ARCHIVE_FEATURE,
@@ -74,7 +79,11 @@ from raftlog.server.apis.share_states import ShareStateHandlers
 from raftlog.server.apis.streams_groups import StreamsGroupHandlers
 from raftlog.server.apis.telemetry import TelemetryHandlers
 from raftlog.server.apis.tokens import TokenHandlers
-from raftlog.server.apis.transactions import ProducerIdHandlers, TransactionHandlers, TransactionMarkerHandlers
+from raftlog.server.apis.transactions import (
+    ProducerIdHandlers,
+    TransactionHandlers,
+    TransactionMarkerHandlers,
+)
 from raftlog.server.apis.users import UserHandlers
 from raftlog.server.authorization.access import Access
 from raftlog.server.clock.comparison import ClockComparison
@@ -91,7 +100,8 @@ from raftlog.storage.manager import LogManager
 if TYPE_CHECKING:
     from raftlog.broker.archive.manager import ArchiveManager
 
-LEAVE_TIMEOUT_MS: Final = 5_000  # Longest that a clean stop waits for the controller to move leadership away.
+# Longest that a clean stop waits for the controller to move leadership away.
+LEAVE_TIMEOUT_MS: Final = 5_000
 METADATA_TIMEOUT_MS: Final = 2**31  # Without a quorum a broker waits.
 
 logger = logging.getLogger(__name__)
@@ -100,7 +110,8 @@ logger = logging.getLogger(__name__)
 class BrokerRole:
     """All parts of a node that serve clients.
 
-    `metadata` is kept up to date by the node. Parts that use settings which change at run time subscribe to `dynamic`.
+    `metadata` is kept up to date by the node. Parts that use settings which change at run time
+    subscribe to `dynamic`.
     """
 
     def __init__(
@@ -129,15 +140,39 @@ class BrokerRole:
         self.metadata = metadata
         node_id = settings.node_id
         self._controllers = controllers
-        self.channel = ControllerChannel(settings, environment, client_id=f"raftlog-broker-{node_id}", controllers=controllers)
-        self._lifecycle_channel = ControllerChannel(settings, environment, client_id=f"raftlog-lifecycle-{node_id}", controllers=controllers)
+        self.channel = ControllerChannel(
+            settings, environment, client_id=f"raftlog-broker-{node_id}", controllers=controllers
+        )
+        self._lifecycle_channel = ControllerChannel(
+            settings, environment, client_id=f"raftlog-lifecycle-{node_id}", controllers=controllers
+        )
         self.lifecycle: BrokerLifecycle | None = None
-        self.replicas = ReplicaManager(environment, settings, logs, self.channel, node_id, on_disk_failure=on_fatal)
-        self.repairs = RepairService(environment, lambda: dynamic.current, logs=logs, replicas=self.replicas, controller=self.channel)
-        self.auto_topics = AutoTopics(settings, metadata=metadata, channel=self.channel, clock=environment.clock)
-        self._internal_replicas = InternalReplicas(settings, metadata=metadata, channel=self.channel, clock=environment.clock)
-        self.share_coordinators = ShareCoordinators(environment, settings, replicas=self.replicas, metadata=metadata, auto_topics=self.auto_topics)
-        self.share_states = ShareStateClient(self.share_coordinators, environment, settings, metadata)
+        self.replicas = ReplicaManager(
+            environment, settings, logs, self.channel, node_id, on_disk_failure=on_fatal
+        )
+        self.repairs = RepairService(
+            environment,
+            lambda: dynamic.current,
+            logs=logs,
+            replicas=self.replicas,
+            controller=self.channel,
+        )
+        self.auto_topics = AutoTopics(
+            settings, metadata=metadata, channel=self.channel, clock=environment.clock
+        )
+        self._internal_replicas = InternalReplicas(
+            settings, metadata=metadata, channel=self.channel, clock=environment.clock
+        )
+        self.share_coordinators = ShareCoordinators(
+            environment,
+            settings,
+            replicas=self.replicas,
+            metadata=metadata,
+            auto_topics=self.auto_topics,
+        )
+        self.share_states = ShareStateClient(
+            self.share_coordinators, environment, settings, metadata
+        )
         self.coordinators = group_coordinators(
             environment,
             settings,
@@ -147,7 +182,13 @@ class BrokerRole:
             share_states=self.share_states,
         )
         self._share_configs = ShareConfigs(settings, metadata)
-        self.dead_letters = DeadLetterWriter(environment, settings, replicas=self.replicas, metadata=metadata, controller=self.channel)
+        self.dead_letters = DeadLetterWriter(
+            environment,
+            settings,
+            replicas=self.replicas,
+            metadata=metadata,
+            controller=self.channel,
+        )
         self.share_groups = ShareGroups(
             environment.clock,
             replicas=self.replicas,
@@ -156,11 +197,15 @@ class BrokerRole:
             config=self._share_configs.of,
             on_dead_letters=self.dead_letters.put_aside,
         )
-        self._producer_ids = ProducerIds(node_id=node_id, channel=self.channel, broker_epoch=lambda: logs.log_trust.broker_epoch)
+        self._producer_ids = ProducerIds(
+            node_id=node_id, channel=self.channel, broker_epoch=lambda: logs.log_trust.broker_epoch
+        )
         self._connect_transactions()
         self.archive_manager = self._new_archive_manager() if settings.archive_url else None
         self.router = self._router(access, quotas)
-        quotas.attach(self.router, [api for api in APIS if api.is_served_on(Listeners.BROKER)], metadata)
+        quotas.attach(
+            self.router, [api for api in APIS if api.is_served_on(Listeners.BROKER)], metadata
+        )
         self.listeners = make_listeners(
             Listeners.BROKER,
             settings,
@@ -168,7 +213,9 @@ class BrokerRole:
             router=self.router,
             metadata=metadata,
             pause_ms_of=quotas.new_connection_pause_ms,
-            fast_path=ProduceFastPath(self.replicas, environment.clock, self._produce, self.router, quotas, access),
+            fast_path=ProduceFastPath(
+                self.replicas, environment.clock, self._produce, self.router, quotas, access
+            ),
         )
         for reconfigure in (
             logs.reconfigure,
@@ -194,7 +241,9 @@ class BrokerRole:
         """Coordinators send markers to partitions; partitions ask coordinators about transactions."""
         environment, settings, metadata = self._environment, self._settings, self.metadata
         self.marker_writer = MarkerWriter(self.replicas, self.coordinators)
-        self._marker_requests = GatheredRequests(WRITE_TXN_MARKERS, environment, settings, metadata, handle=self.marker_writer.write)
+        self._marker_requests = GatheredRequests(
+            WRITE_TXN_MARKERS, environment, settings, metadata, handle=self.marker_writer.write
+        )
         self.transactions = TransactionCoordinators(
             environment,
             settings,
@@ -207,11 +256,20 @@ class BrokerRole:
 
         def add_partitions(item: AddPartitions) -> Awaitable[PartitionErrors]:
             return self.transactions.add_partitions(
-                item.transactional_id, item.producer, item.partitions, client_version=TRANSACTION_VERSION, verify_only=item.verify_only, waits=True
+                item.transactional_id,
+                item.producer,
+                item.partitions,
+                client_version=TRANSACTION_VERSION,
+                verify_only=item.verify_only,
+                waits=True,
             )
 
-        self._verifications = GatheredRequests(ADD_PARTITIONS_TO_TXN, environment, settings, metadata, handle=add_partitions)
-        self.verifier = TransactionVerifier(settings, metadata, environment.clock, self._verifications)
+        self._verifications = GatheredRequests(
+            ADD_PARTITIONS_TO_TXN, environment, settings, metadata, handle=add_partitions
+        )
+        self.verifier = TransactionVerifier(
+            settings, metadata, environment.clock, self._verifications
+        )
 
     async def _archive_report(self) -> ArchiveReport:
         from raftlog.broker.archive.report import report
@@ -219,7 +277,9 @@ class BrokerRole:
         assert self.archive_manager is not None
         return await in_slices(report(self.archive_manager))
 
-    async def _moment_step(self, access: Access | None, context: RequestContext, name: str) -> list[str]:
+    async def _moment_step(
+        self, access: Access | None, context: RequestContext, name: str
+    ) -> list[str]:
         """Answer the broker that records a moment. Raises ApiError."""
         from raftlog.core.archive.moment_steps import Question
 
@@ -233,7 +293,8 @@ class BrokerRole:
         return (await self.archive_manager.recorder.answer(question)).encode()
 
     def _new_archive_manager(self) -> ArchiveManager:
-        from raftlog.broker.archive.manager import ArchiveManager  # A broker without an archive saves the time and the memory.
+        # A broker without an archive saves the time and the memory.
+        from raftlog.broker.archive.manager import ArchiveManager
 
         archive_manager = ArchiveManager(
             self._environment,
@@ -253,14 +314,34 @@ class BrokerRole:
 
     def _router(self, access: Access | None, quotas: QuotaMeter) -> Router:
         settings, environment, metadata = self._settings, self._environment, self.metadata
-        self.fetches = FetchHandlers(settings, replicas=self.replicas, metadata=metadata, quotas=quotas, access=access)
+        self.fetches = FetchHandlers(
+            settings, replicas=self.replicas, metadata=metadata, quotas=quotas, access=access
+        )
         self._produce = ProduceHandler(self.replicas, metadata, self.verifier, access)
         self.cluster = ClusterHandlers(
-            settings, cluster_id=self._cluster_id, metadata=metadata, auto_topics=self.auto_topics, rng=environment.random, clock=environment.clock
+            settings,
+            cluster_id=self._cluster_id,
+            metadata=metadata,
+            auto_topics=self.auto_topics,
+            rng=environment.random,
+            clock=environment.clock,
         )
-        self.telemetry = TelemetryHandlers(settings, metadata=metadata, clock=environment.clock, rng=environment.random)
-        forwarding = Forwarding(settings, {api.key: api for api in APIS if api.is_forwarded}, channel=self.channel, metadata=metadata)
-        share_offsets = ShareOffsets(self.coordinators, self.share_states, node_id=settings.node_id, metadata=metadata, replicas=self.replicas)
+        self.telemetry = TelemetryHandlers(
+            settings, metadata=metadata, clock=environment.clock, rng=environment.random
+        )
+        forwarding = Forwarding(
+            settings,
+            {api.key: api for api in APIS if api.is_forwarded},
+            channel=self.channel,
+            metadata=metadata,
+        )
+        share_offsets = ShareOffsets(
+            self.coordinators,
+            self.share_states,
+            node_id=settings.node_id,
+            metadata=metadata,
+            replicas=self.replicas,
+        )
         families = (
             AclHandlers(settings, metadata),
             AlterConfigHandlers(
@@ -282,26 +363,49 @@ class BrokerRole:
                 ask_archive=self.archive_manager.requests.answer if self.archive_manager else None,
                 moment_step=partial(self._moment_step, access) if self.archive_manager else None,
             ),
-            ConsumerGroupHandlers(settings, coordinators=self.coordinators, metadata=metadata, access=access),
-            FindCoordinatorHandler(self.coordinators, self.transactions.runtime, self.share_coordinators.runtime),
+            ConsumerGroupHandlers(
+                settings, coordinators=self.coordinators, metadata=metadata, access=access
+            ),
+            FindCoordinatorHandler(
+                self.coordinators, self.transactions.runtime, self.share_coordinators.runtime
+            ),
             GroupHandlers(settings, coordinators=self.coordinators, share_offsets=share_offsets),
             LogAdminHandlers(
                 replicas=self.replicas,
                 logs=self._logs,
                 files=environment.files,
-                before_deletion=self.archive_manager.cuts.before_deletion if self.archive_manager else None,
+                before_deletion=self.archive_manager.cuts.before_deletion
+                if self.archive_manager
+                else None,
             ),
             LogQueryHandlers(replicas=self.replicas),
-            OffsetHandlers(self.coordinators, metadata=metadata, replicas=self.replicas, verifier=self.verifier),
+            OffsetHandlers(
+                self.coordinators, metadata=metadata, replicas=self.replicas, verifier=self.verifier
+            ),
             self._produce,
             ProducerIdHandlers(self._producer_ids, self.transactions),
             RepairHandlers(self.replicas, self.repairs),
-            ShareConsumerHandlers(settings, self.share_groups, replicas=self.replicas, metadata=metadata, quotas=quotas, access=access),
+            ShareConsumerHandlers(
+                settings,
+                self.share_groups,
+                replicas=self.replicas,
+                metadata=metadata,
+                quotas=quotas,
+                access=access,
+            ),
             ShareGroupHandlers(self.coordinators, share_offsets, metadata),
             ShareStateHandlers(self.share_coordinators),
-            StreamsGroupHandlers(settings, coordinators=self.coordinators, metadata=metadata, auto_topics=self.auto_topics, access=access),
+            StreamsGroupHandlers(
+                settings,
+                coordinators=self.coordinators,
+                metadata=metadata,
+                auto_topics=self.auto_topics,
+                access=access,
+            ),
             TokenHandlers(settings, metadata=metadata, clock=environment.clock),
-            TransactionHandlers(self.transactions, auto_topics=self.auto_topics, clock=environment.clock),
+            TransactionHandlers(
+                self.transactions, auto_topics=self.auto_topics, clock=environment.clock
+            ),
             TransactionMarkerHandlers(self.marker_writer),
             UserHandlers(metadata),
             self.cluster,
@@ -348,7 +452,9 @@ class BrokerRole:
             wants_to_resign=self.replicas.resignation.is_wanted,
             on_fatal=self._must_stop,
         )
-        self.replicas.missing.are_logs_compared = lambda: ApiKey.RAFTLOG_REPORT_LOG_ENDS in self._lifecycle_channel.versions
+        self.replicas.missing.are_logs_compared = lambda: (
+            ApiKey.RAFTLOG_REPORT_LOG_ENDS in self._lifecycle_channel.versions
+        )
         self.replicas.set_isolation_check(self.lifecycle.is_cut_off)
         self.replicas.on_directory_failure = self.lifecycle.directory_failed
         self._dynamic.subscribe(self.lifecycle.reconfigure)
@@ -373,12 +479,16 @@ class BrokerRole:
         self._on_fatal(reason)
 
     async def join(self, *, waits_for_quorum: bool = False) -> None:
-        """Wait for metadata, register, create the replicas, wait until the controller unfences this broker, then serve.
+        """Wait for metadata, register, create the replicas, wait until the controller unfences this
+        broker, then serve.
 
-        Raises RegistrationRefused, and RequestTimedOut if no controller registers this broker in time.
+        Raises RegistrationRefused, and RequestTimedOut if no controller registers this broker in
+        time.
         """
         lifecycle = self._started_lifecycle()
-        await self.metadata.wait_for(lambda image: image.offset > 0 and bool(image.features), timeout_ms=METADATA_TIMEOUT_MS)
+        await self.metadata.wait_for(
+            lambda image: image.offset > 0 and bool(image.features), timeout_ms=METADATA_TIMEOUT_MS
+        )
         await self._logs.log_trust.save()
         lifecycle.start()
         await lifecycle.wait_until_registered(waits_for_quorum=waits_for_quorum)
@@ -387,7 +497,8 @@ class BrokerRole:
             await self._clocks.wait_for_majority()  # From here on, the broker writes timestamps.
         await self.replicas.missing.take_stock(self.metadata.image, self._settings)
         await self.replicas.aside.check_futures(self.metadata.image)
-        self.replicas.apply_metadata(self.metadata.image, None)  # This image may be newer than the one it waited for.
+        # This image may be newer than the one it waited for.
+        self.replicas.apply_metadata(self.metadata.image, None)
         self.metadata.subscribe(self.replicas.apply_metadata)
         await self.replicas.wait_until_created()
         self.replicas.start()
@@ -398,14 +509,20 @@ class BrokerRole:
         self.transactions.runtime.start()
         self.share_coordinators.start()
         self.share_groups.start()
-        await self.replicas.reports.update()  # Partitions that wait for this broker's logs get their leaders when it is unfenced.
+        # Partitions that wait for this broker's logs get their leaders when it is unfenced.
+        await self.replicas.reports.update()
         lifecycle.ready_to_serve()
         await lifecycle.wait_until_unfenced()
-        await self.replicas.wait_until_created()  # The controller has just given it the leadership of many partitions.
+        # The controller has just given it the leadership of many partitions.
+        await self.replicas.wait_until_created()
         self.router.open()
         if self.archive_manager is not None:
             self.archive_manager.start()
-        logger.info("broker %d accepts requests on %s", self._settings.node_id, ", ".join(map(str, self._advertised())))
+        logger.info(
+            "broker %d accepts requests on %s",
+            self._settings.node_id,
+            ", ".join(map(str, self._advertised())),
+        )
 
     def controller_is(self, node_id: NodeId) -> None:
         """The quorum has a new leader, or none (NO_NODE)."""
@@ -418,15 +535,26 @@ class BrokerRole:
         return self.router.is_open
 
     async def leave(self) -> None:
-        """Hand over leadership before a stop, if controlled.shutdown.enable is set. Takes up to LEAVE_TIMEOUT_MS."""
-        if self.lifecycle is not None and self.is_serving and self._settings.controlled_shutdown_enable:
+        """Hand over leadership before a stop, if controlled.shutdown.enable is set.
+
+        Takes up to LEAVE_TIMEOUT_MS.
+        """
+        if (
+            self.lifecycle is not None
+            and self.is_serving
+            and self._settings.controlled_shutdown_enable
+        ):
             await self.lifecycle.leave(timeout_ms=LEAVE_TIMEOUT_MS)
 
     async def close(self, closing: Closing) -> None:
         """Stop all parts. The node closes the logs."""
         steps: list[tuple[str, Callable[[], Awaitable[object]]]] = [
             *((f"listener {name}", listener.close) for name, listener in self.listeners.items()),
-            *([] if self.archive_manager is None else [("tiered storage", self.archive_manager.close)]),
+            *(
+                []
+                if self.archive_manager is None
+                else [("tiered storage", self.archive_manager.close)]
+            ),
             ("topics on demand", self.auto_topics.close),
             ("replicas of internal topics", self._internal_replicas.close),
             ("share groups", self.share_groups.close),

@@ -15,8 +15,9 @@ logger = logging.getLogger(__name__)
 class Closing:
     """Runs steps in order. An error or a timeout of one step is logged, and the next one runs.
 
-    All steps together have `timeout_ms`. After that, each remaining step has STEP_TIMEOUT_MS_MIN, and the same time again to end
-    after it was cancelled. With `quietly`, this is only logged at DEBUG: it is expected when a node is killed.
+    All steps together have `timeout_ms`. After that, each remaining step has STEP_TIMEOUT_MS_MIN,
+    and the same time again to end after it was cancelled. With `quietly`, this is only logged at
+    DEBUG: it is expected when a node is killed.
     """
 
     def __init__(self, *, timeout_ms: int, quietly: bool = False) -> None:
@@ -25,7 +26,9 @@ class Closing:
 
     async def take(self, *steps: tuple[str, Callable[[], Awaitable[object]]]) -> None:
         for name, step in steps:
-            left_s = max(self._deadline_s - asyncio.get_running_loop().time(), STEP_TIMEOUT_MS_MIN / 1000)
+            left_s = max(
+                self._deadline_s - asyncio.get_running_loop().time(), STEP_TIMEOUT_MS_MIN / 1000
+            )
             task = asyncio.ensure_future(_awaited(step))
             try:
                 await asyncio.wait([task], timeout=left_s)
@@ -34,9 +37,12 @@ class Closing:
             if not task.done():
                 logger.log(self._level, "stopping: %s took more than %d ms", name, left_s * 1000)
                 task.add_done_callback(_retrieve)
-                await asyncio.wait([task], timeout=STEP_TIMEOUT_MS_MIN / 1000)  # A step that ignores its cancellation is abandoned.
+                # A step that ignores its cancellation is abandoned.
+                await asyncio.wait([task], timeout=STEP_TIMEOUT_MS_MIN / 1000)
             elif not task.cancelled() and (error := task.exception()) is not None:
-                logger.log(self._level, "stopping: %s failed: %s: %s", name, type(error).__name__, error)
+                logger.log(
+                    self._level, "stopping: %s failed: %s: %s", name, type(error).__name__, error
+                )
                 logger.debug("traceback", exc_info=error)
 
 

@@ -1,4 +1,8 @@
-"""Registers a controller with the active one, which raises features only to levels that all controllers support. Source: KIP-919."""
+"""Registers a controller with the active one, which raises features only to levels that all
+controllers support.
+
+Source: KIP-919.
+"""
 
 from __future__ import annotations
 
@@ -29,17 +33,29 @@ REQUEST_TIMEOUT_MS: Final = 10_000
 class Registrar:
     """Keeps the registration of this controller up to date.
 
-    A controller that is a broker, too, is known by that registration. It registers only in place of another program on this node, such as
-    Apache Kafka, which has registered it.
+    A controller that is a broker, too, is known by that registration. It registers only in place of
+    another program on this node, such as Apache Kafka, which has registered it.
     """
 
-    def __init__(self, settings: Settings, environment: Environment, *, image: Callable[[], MetadataImage], controllers: Controllers) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        environment: Environment,
+        *,
+        image: Callable[[], MetadataImage],
+        controllers: Controllers,
+    ) -> None:
         self._settings = settings
         self._image = image
         self._features = dict(FEATURES)
         if settings.broker_machine:
             self._features[MACHINE_FEATURE_PREFIX + settings.broker_machine] = (0, 1)
-        self._channel = ControllerChannel(settings, environment, client_id=f"raftlog-controller-{settings.node_id}", controllers=controllers)
+        self._channel = ControllerChannel(
+            settings,
+            environment,
+            client_id=f"raftlog-controller-{settings.node_id}",
+            controllers=controllers,
+        )
         self.reconfigure_login = self._channel.login.reconfigure
         self._incarnation_id = uuid.UUID(int=environment.random.getrandbits(128), version=4)
         self._endpoints: Mapping[str, BrokerEndpoint] = {}
@@ -47,8 +63,17 @@ class Registrar:
 
     def start(self, endpoints: Sequence[Endpoint]) -> None:
         """`endpoints` are those on which other nodes reach this controller."""
-        self._endpoints = {end.listener: BrokerEndpoint(end.host, end.port, self._settings.protocol_of(end.listener)) for end in endpoints}
-        work = repeat(self._register_if_changed, interval_ms=CHECK_INTERVAL_MS, what="the registration of this controller")
+        self._endpoints = {
+            end.listener: BrokerEndpoint(
+                end.host, end.port, self._settings.protocol_of(end.listener)
+            )
+            for end in endpoints
+        }
+        work = repeat(
+            self._register_if_changed,
+            interval_ms=CHECK_INTERVAL_MS,
+            what="the registration of this controller",
+        )
         self._task = asyncio.get_running_loop().create_task(work, name="controller registration")
 
     def leader_is(self, node_id: NodeId) -> None:
@@ -76,8 +101,13 @@ class Registrar:
             "incarnation_id": self._incarnation_id,
             "zk_migration_ready": False,
             "listeners": [{"name": name, **end._asdict()} for name, end in self._endpoints.items()],
-            "features": [{"name": name, "min_supported_version": low, "max_supported_version": high} for name, (low, high) in self._features.items()],
+            "features": [
+                {"name": name, "min_supported_version": low, "max_supported_version": high}
+                for name, (low, high) in self._features.items()
+            ],
         }
-        answer = await self._channel.request(ApiKey.CONTROLLER_REGISTRATION, fields, timeout_ms=REQUEST_TIMEOUT_MS)
+        answer = await self._channel.request(
+            ApiKey.CONTROLLER_REGISTRATION, fields, timeout_ms=REQUEST_TIMEOUT_MS
+        )
         if answer.error_code != ErrorCode.none:
             raise error_for(answer.error_code)

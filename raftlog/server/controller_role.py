@@ -1,4 +1,6 @@
-"""The controller of a node: its part in the metadata quorum, the controller that decides, and its listener."""
+"""The controller of a node: its part in the metadata quorum, the controller that decides, and its
+listener.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,11 @@ from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
 from raftlog.ids import NodeId
-from raftlog.quorum.disk.snapshots import BOOTSTRAP_FILE, read_bootstrap_checkpoint, write_bootstrap_checkpoint
+from raftlog.quorum.disk.snapshots import (
+    BOOTSTRAP_FILE,
+    read_bootstrap_checkpoint,
+    write_bootstrap_checkpoint,
+)
 from raftlog.quorum.membership.controllers import Controllers
 from raftlog.quorum.peers.handshake import Replaced
 from raftlog.quorum.quorum import Leadership, Quorum
@@ -38,7 +44,11 @@ from raftlog.server.dispatch.api import Listeners
 from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.serving import decide_by, make_listeners, make_router, reachable
 
-KEPT_AFTER_RESTORE: Final = (r.FeatureLevelRecord, r.UserScramCredentialRecord, r.AccessControlEntryRecord)
+KEPT_AFTER_RESTORE: Final = (
+    r.FeatureLevelRecord,
+    r.UserScramCredentialRecord,
+    r.AccessControlEntryRecord,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -67,7 +77,9 @@ class ControllerRole:
         self._on_fatal = on_fatal
         self.is_refused = False  # The other voters know a newer metadata log of this node.
         self._is_restore_done = False
-        self.controller = Controller(settings, environment, cluster_id=cluster_id, on_leadership=self._leadership_changed)
+        self.controller = Controller(
+            settings, environment, cluster_id=cluster_id, on_leadership=self._leadership_changed
+        )
         self.quorum = Quorum(
             settings=settings,
             environment=environment,
@@ -78,10 +90,14 @@ class ControllerRole:
         )
         self.controller.attach(self.quorum)
         self.quorum.on_voters(controllers.use)
-        self._log_handlers = MetadataLogHandlers(settings, quorum=self.quorum, cluster_id=cluster_id, clock=environment.clock)
+        self._log_handlers = MetadataLogHandlers(
+            settings, quorum=self.quorum, cluster_id=cluster_id, clock=environment.clock
+        )
         self.clocks = ClockHandlers(environment.clock)
         forwarded = {api.key for api in APIS if api.is_forwarded}
-        envelopes = ControllerHandlers(self.controller, controllers=controllers, cluster_id=cluster_id, forwarded=forwarded)
+        envelopes = ControllerHandlers(
+            self.controller, controllers=controllers, cluster_id=cluster_id, forwarded=forwarded
+        )
         families = (
             AclHandlers(settings, self.controller),
             BrokerHandlers(self.controller),
@@ -106,8 +122,16 @@ class ControllerRole:
             identity=(cluster_id, settings.node_id),
         )
         envelopes.route(self.router)
-        self.listeners = make_listeners(Listeners.CONTROLLER, settings, environment, router=self.router, metadata=self.controller)
-        self._registrar = Registrar(settings, environment, image=lambda: self.controller.image, controllers=controllers)
+        self.listeners = make_listeners(
+            Listeners.CONTROLLER,
+            settings,
+            environment,
+            router=self.router,
+            metadata=self.controller,
+        )
+        self._registrar = Registrar(
+            settings, environment, image=lambda: self.controller.image, controllers=controllers
+        )
         dynamic.subscribe(self._registrar.reconfigure_login)
         for listener in self.listeners.values():
             dynamic.subscribe(listener.reconfigure)
@@ -125,7 +149,9 @@ class ControllerRole:
         for listener in self.listeners.values():
             await listener.start()
         await self.quorum.start()
-        own = [endpoint for endpoint in self._settings.endpoints if endpoint.listener in self.listeners]
+        own = [
+            endpoint for endpoint in self._settings.endpoints if endpoint.listener in self.listeners
+        ]
         self._registrar.start(reachable(own, self.listeners))
 
     async def close(self, closing: Closing) -> None:
@@ -138,7 +164,10 @@ class ControllerRole:
         )
 
     def _forget_restored(self, image: MetadataImage, _: MetadataDelta) -> None:
-        """Take the topics of a restore out of `bootstrap.checkpoint` once the log has them. After a loss of the log, they would be outdated."""
+        """Take the topics of a restore out of `bootstrap.checkpoint` once the log has them.
+
+        After a loss of the log, they would be outdated.
+        """
         if self._is_restore_done or not image.features:
             return
         self._is_restore_done = True
@@ -146,9 +175,15 @@ class ControllerRole:
         kept = [record for record in records if isinstance(record, KEPT_AFTER_RESTORE)]
         self.controller.bootstrap = [begin, *kept, end]
         try:
-            write_bootstrap_checkpoint(self._environment.files, self._settings.metadata_directory, [r.encode(record) for record in kept])
+            write_bootstrap_checkpoint(
+                self._environment.files,
+                self._settings.metadata_directory,
+                [r.encode(record) for record in kept],
+            )
         except StorageError as error:
-            logger.warning("%s keeps the restored topics until the next start: %s", BOOTSTRAP_FILE, error)
+            logger.warning(
+                "%s keeps the restored topics until the next start: %s", BOOTSTRAP_FILE, error
+            )
 
     def _quorum_stopped(self, error: BaseException) -> None:
         self.is_refused = isinstance(error, Replaced)
@@ -161,15 +196,22 @@ class ControllerRole:
 
 
 def _bootstrap(settings: Settings, environment: Environment) -> list[r.MetadataRecord]:
-    """Return the first records of a new metadata log: those of `bootstrap.checkpoint`, which is created if it is missing.
+    """Return the first records of a new metadata log: those of `bootstrap.checkpoint`, which is
+    created if it is missing.
 
-    Raises StorageError if the file is damaged, or if this release does not support its metadata.version.
+    Raises StorageError if the file is damaged, or if this release does not support its
+    metadata.version.
     """
     files, directory = environment.files, settings.metadata_directory
     values = read_bootstrap_checkpoint(files, directory)
     if not values:
         begin, *records, end = bootstrap_records()
-        write_bootstrap_checkpoint(files, directory, [r.encode(record) for record in records], now_ms=environment.clock.wall_ms())
+        write_bootstrap_checkpoint(
+            files,
+            directory,
+            [r.encode(record) for record in records],
+            now_ms=environment.clock.wall_ms(),
+        )
         return [begin, *records, end]
     begin, *_, end = bootstrap_records()
     return [begin, *filter(_is_supported, map(r.decode, values)), end]
@@ -181,7 +223,10 @@ def _is_supported(record: r.MetadataRecord) -> bool:
     low, high = SUPPORTED_FEATURES.get(record.name, (0, 0))
     if low <= record.feature_level <= high:
         return True
-    problem = f"{BOOTSTRAP_FILE} sets {record.name} to {record.feature_level}, but this release supports {low} to {high}"
+    problem = (
+        f"{BOOTSTRAP_FILE} sets {record.name} to {record.feature_level}, "
+        f"but this release supports {low} to {high}"
+    )
     if record.name == r.METADATA_VERSION_FEATURE:
         raise StorageError(problem)
     logger.warning("%s; ignoring it", problem)

@@ -1,4 +1,6 @@
-"""The features in the response to ApiVersions: those that this node supports, and the levels that the cluster uses."""
+"""The features in the response to ApiVersions: those that this node supports, and the levels that
+the cluster uses.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +10,30 @@ from typing import Any, Final
 from raftlog.core.metadata.features import KRAFT_VERSION_FEATURE, SUPPORTED_FEATURES
 from raftlog.core.metadata.image import MetadataImage
 
-# Nodes also register with them. The quorum decides on kraft.version: a node only reports the range that it supports.
-NODE_FEATURES: Final[Mapping[str, tuple[int, int]]] = {**SUPPORTED_FEATURES, KRAFT_VERSION_FEATURE: (0, 1)}
+# Nodes also register with them. The quorum decides on kraft.version: a node only reports the range
+# that it supports.
+NODE_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
+    **SUPPORTED_FEATURES,
+    KRAFT_VERSION_FEATURE: (0, 1),
+}
 
 
 def describe_features(image: MetadataImage, *, kraft_version: int) -> Mapping[str, Any]:
-    """Return the fields of the ApiVersions response. The epoch of the finalized features is the metadata offset."""
+    """Return the fields of the ApiVersions response.
+
+    The epoch of the finalized features is the metadata offset.
+    """
     levels = {**image.features, KRAFT_VERSION_FEATURE: kraft_version}
     return {
-        "supported_features": [{"name": name, "min_version": low, "max_version": high} for name, (low, high) in NODE_FEATURES.items()],
+        "supported_features": [
+            {"name": name, "min_version": low, "max_version": high}
+            for name, (low, high) in NODE_FEATURES.items()
+        ],
         "finalized_features_epoch": image.offset - 1,
-        "finalized_features": [{"name": name, "max_version_level": level, "min_version_level": level} for name, level in levels.items() if level > 0],
+        "finalized_features": [
+            {"name": name, "max_version_level": level, "min_version_level": level}
+            for name, level in levels.items()
+            if level > 0
+        ],
         "zk_migration_ready": False,
     }

@@ -1,6 +1,8 @@
-"""The users that a new cluster has from the start, as `kafka-storage format --add-scram` creates them.
+"""The users that a new cluster has from the start, as `kafka-storage format --add-scram` creates
+them.
 
-They are in `bootstrap.checkpoint`, which the first active controller copies to the metadata log. Every controller needs the same ones.
+They are in `bootstrap.checkpoint`, which the first active controller copies to the metadata log.
+Every controller needs the same ones.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ RIGHTS_OF_PROGRAMS: Final = (
     (ResourceType.GROUP, Operation.READ),
     (ResourceType.TRANSACTIONAL_ID, Operation.WRITE),
 )
-SCHEMAS_TOPIC: Final = "_schemas"  # Programs may not write to it: they could delete all schemas, whatever the registry allows them.
+# Programs may not write to it: they could delete all schemas, whatever the registry allows them.
+SCHEMAS_TOPIC: Final = "_schemas"
 
 
 class FirstUser(NamedTuple):
@@ -36,32 +39,61 @@ class FirstUser(NamedTuple):
     password: str
     mechanism: str = "SCRAM-SHA-512"
     iterations: int = scram.ITERATIONS_MIN
-    is_program: bool = False  # May create, write and read topics, and use all groups and transactions.
+    # May create, write and read topics, and use all groups and transactions.
+    is_program: bool = False
 
 
-def write_first_users(metadata_directory: str, users: Iterable[FirstUser], settings: Iterable[tuple[str, str]] = ()) -> None:
-    """Write `bootstrap.checkpoint` of a controller that has not been started yet. `settings` are for all brokers. Raises StorageError."""
+def write_first_users(
+    metadata_directory: str, users: Iterable[FirstUser], settings: Iterable[tuple[str, str]] = ()
+) -> None:
+    """Write `bootstrap.checkpoint` of a controller that has not been started yet.
+
+    `settings` are for all brokers. Raises StorageError.
+    """
     first: list[r.MetadataRecord] = [*bootstrap_records()[1:-1], *user_records(users)]
-    first += [r.ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=name, value=value) for name, value in settings]
-    write_bootstrap_checkpoint(OsFiles(), metadata_directory, [r.encode(record) for record in first], now_ms=time.time_ns() // 1_000_000)
+    first += [
+        r.ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=name, value=value)
+        for name, value in settings
+    ]
+    write_bootstrap_checkpoint(
+        OsFiles(),
+        metadata_directory,
+        [r.encode(record) for record in first],
+        now_ms=time.time_ns() // 1_000_000,
+    )
 
 
 def user_records(users: Iterable[FirstUser]) -> list[r.MetadataRecord]:
     """Return the credentials of the users, and the ACLs of the programs among them."""
     users = tuple(users)
-    acls = (_acl(user.name, resource_type, operation) for user in users if user.is_program for resource_type, operation in RIGHTS_OF_PROGRAMS)
-    denials = (_acl(user.name, ResourceType.TOPIC, Operation.WRITE, SCHEMAS_TOPIC, Permission.DENY) for user in users if user.is_program)
+    acls = (
+        _acl(user.name, resource_type, operation)
+        for user in users
+        if user.is_program
+        for resource_type, operation in RIGHTS_OF_PROGRAMS
+    )
+    denials = (
+        _acl(user.name, ResourceType.TOPIC, Operation.WRITE, SCHEMAS_TOPIC, Permission.DENY)
+        for user in users
+        if user.is_program
+    )
     return [*map(_credential, users), *acls, *denials]
 
 
 def _credential(user: FirstUser) -> r.MetadataRecord:
     kind, salt = scram.MECHANISMS[user.mechanism], secrets.token_bytes()
     salted = scram.salted_password(user.password, kind, salt=salt, iterations=user.iterations)
-    return scram.credential(user.name, kind, salt=salt, iterations=user.iterations, salted_password=salted)
+    return scram.credential(
+        user.name, kind, salt=salt, iterations=user.iterations, salted_password=salted
+    )
 
 
 def _acl(
-    user: str, resource_type: ResourceType, operation: Operation, name: str = WILDCARD, permission: Permission = Permission.ALLOW
+    user: str,
+    resource_type: ResourceType,
+    operation: Operation,
+    name: str = WILDCARD,
+    permission: Permission = Permission.ALLOW,
 ) -> r.MetadataRecord:
     return r.AccessControlEntryRecord(
         id=uuid.uuid4(),

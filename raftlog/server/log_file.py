@@ -15,7 +15,9 @@ _STANDARD_ERROR: Final = 2
 
 
 class LogFile:
-    """Standard output and standard error of this process, so that it also has tracebacks and the last line of a failed start."""
+    """Standard output and standard error of this process, so that it also has tracebacks and the
+    last line of a failed start.
+    """
 
     def __init__(self, path: Path, *, size_bytes_max: int = SIZE_BYTES_MAX) -> None:
         """Append all further output to the file. Raises OSError."""
@@ -24,13 +26,20 @@ class LogFile:
         redirect_output(self._path)
 
     def rotate_if_full(self) -> None:
-        """Begin a new file if this one is full, and delete the oldest. If that fails, the output continues in the present file."""
+        """Begin a new file if this one is full, and delete the oldest.
+
+        If that fails, the output continues in the present file.
+        """
         with contextlib.suppress(OSError):
             present = os.fstat(_STANDARD_ERROR)
             if present.st_size < self._size_bytes_max:
                 return
-            if self._path.exists() and os.path.samestat(present, self._path.stat()):  # Otherwise it was renamed already.
-                names = [str(self._path), *(f"{self._path}.{number}" for number in range(1, OLD_FILES_MAX + 1))]
+            # Otherwise it was renamed already.
+            if self._path.exists() and os.path.samestat(present, self._path.stat()):
+                names = [
+                    str(self._path),
+                    *(f"{self._path}.{number}" for number in range(1, OLD_FILES_MAX + 1)),
+                ]
                 for number in reversed(range(OLD_FILES_MAX)):
                     with contextlib.suppress(FileNotFoundError):
                         os.replace(names[number], names[number + 1])

@@ -1,4 +1,5 @@
-"""The log levels of this process, which clients see as configs of the resource type BROKER_LOGGER (KIP-412).
+"""The log levels of this process, which clients see as configs of the resource type BROKER_LOGGER
+(KIP-412).
 
 They are lost when the process ends. Kafka's names stand for Python's levels; TRACE is below DEBUG.
 """
@@ -32,19 +33,28 @@ def check_node(name: str, node_id: NodeId) -> None:
 
 def described() -> dict[str, str]:
     """Return the level of each logger by name, the root logger first."""
-    return {ROOT: _name_of(logging.root), **{name: _name_of(logging.getLogger(name)) for name in sorted(logging.root.manager.loggerDict)}}
+    return {
+        ROOT: _name_of(logging.root),
+        **{
+            name: _name_of(logging.getLogger(name))
+            for name in sorted(logging.root.manager.loggerDict)
+        },
+    }
 
 
 def _name_of(each: logging.Logger) -> str:
     """Return the name of the highest of LEVELS that is not above the logger's level."""
     level = each.getEffectiveLevel()
-    return max((value, name) for name, value in LEVELS.items() if value <= max(level, LEVELS["TRACE"]))[1]
+    return max(
+        (value, name) for name, value in LEVELS.items() if value <= max(level, LEVELS["TRACE"])
+    )[1]
 
 
 def alter(changes: Sequence[Any], *, validate_only: bool) -> None:
     """Set or delete levels, all or none. A logger without a level has that of its parent.
 
-    Raises InvalidConfig for an unknown logger or level, and InvalidRequest for an operation that loggers do not have.
+    Raises InvalidConfig for an unknown logger or level, and InvalidRequest for an operation that
+    loggers do not have.
     """
     known = described()
     for change in changes:
@@ -56,7 +66,9 @@ def alter(changes: Sequence[Any], *, validate_only: bool) -> None:
 
 def _check(change: Any, known: Mapping[str, str]) -> None:
     if change.config_operation not in (Operation.SET, Operation.DELETE):
-        raise InvalidRequest(f"{_operation(change.config_operation)} is not allowed for the BROKER_LOGGER resource")
+        raise InvalidRequest(
+            f"{_operation(change.config_operation)} is not allowed for the BROKER_LOGGER resource"
+        )
     if change.name not in known:
         raise InvalidConfig(f"Logger {change.name} does not exist!")
     if change.config_operation == Operation.DELETE:
@@ -64,7 +76,8 @@ def _check(change: Any, known: Mapping[str, str]) -> None:
             raise InvalidRequest("Removing the log level of the root logger is not allowed")
     elif change.value not in LEVELS:
         raise InvalidConfig(
-            f"Cannot set the log level of {change.name} to {change.value} as it is not a supported log level. "
+            f"Cannot set the log level of {change.name} to {change.value} as it is not a "
+            "supported log level. "
             f"Valid log levels are {', '.join(sorted(LEVELS))}"
         )
 

@@ -38,15 +38,22 @@ from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.storage.side_files.file_damage import DamagedFile
 from raftlog.storage.side_files.identity_files import heal_identity
 
-UPLOADS_TIMEOUT_MS: Final = 2_500  # For the last uploads to the archive, which give up by themselves before that.
-SAVE_TIME_TIMEOUT_MS: Final = 1_000  # Without the file, the next start may only delay deletion by age.
-PARTS_CLOSE_TIMEOUT_MS: Final = 3_000  # The limit for all parts except the logs. Before that, handing over leadership takes up to LEAVE_TIMEOUT_MS.
+# For the last uploads to the archive, which give up by themselves before that.
+UPLOADS_TIMEOUT_MS: Final = 2_500
+# Without the file, the next start may only delay deletion by age.
+SAVE_TIME_TIMEOUT_MS: Final = 1_000
+# The limit for all parts except the logs. Before that, handing over leadership takes up to
+# LEAVE_TIMEOUT_MS.
+PARTS_CLOSE_TIMEOUT_MS: Final = 3_000
 LOGS_CLOSE_TIMEOUT_MS: Final = (
-    600_000  # Flushing thousands of logs to a slow disk takes time. If it is cut short, the next start has to check them all.
+    # Flushing thousands of logs to a slow disk takes time. If it is cut short, the next start has
+    # to check them all.
+    600_000
 )
 
 logger = logging.getLogger(__name__)
-schema_module("raftlog.protocol.newer_schemas")  # Loading it for a request would hold the event loop too long.
+# Loading it for a request would hold the event loop too long.
+schema_module("raftlog.protocol.newer_schemas")
 
 
 class NodeFailed(RaftlogError):
@@ -54,10 +61,12 @@ class NodeFailed(RaftlogError):
 
 
 class Node:
-    """One node on the running event loop. Call `start`, `wait_until_ready`, then `stop` or `kill`, once each.
+    """One node on the running event loop.
 
-    A data directory belongs to one cluster and one node id. With a `cluster_id`, an empty directory is prepared for that cluster;
-    without it, the directory must be prepared already.
+    Call `start`, `wait_until_ready`, then `stop` or `kill`, once each.
+
+    A data directory belongs to one cluster and one node id. With a `cluster_id`, an empty directory
+    is prepared for that cluster; without it, the directory must be prepared already.
     """
 
     def __init__(
@@ -69,7 +78,10 @@ class Node:
         loop_watch: LoopWatch | None = None,
         is_local: bool = False,
     ) -> None:
-        """`loop_watch` measures the event loop of this node, for the metrics. `is_local`: the whole cluster runs on this machine."""
+        """`loop_watch` measures the event loop of this node, for the metrics.
+
+        `is_local`: the whole cluster runs on this machine.
+        """
         self.settings = settings
         self.loop_watch = loop_watch
         self.connection_slots = environment.connection_slots
@@ -84,12 +96,20 @@ class Node:
         self.metadata = MetadataFollower(MetadataImage())
         self.metadata.may_follow = self._may_follow
         self.dynamic = DynamicSettings(settings)
-        self.metadata.subscribe(self.dynamic.apply_metadata)  # Subscribed first, so that the other subscribers see the new settings.
+        # Subscribed first, so that the other subscribers see the new settings.
+        self.metadata.subscribe(self.dynamic.apply_metadata)
         self.clocks: ClockComparison | None = None
         if not environment.clock.is_shared:
             clock = ClusterClock(environment.clock)
             environment = replace(environment, clock=clock)
-            self.clocks = ClockComparison(clock, settings, environment, controllers=self.controllers, image=lambda: self.image, is_local=is_local)
+            self.clocks = ClockComparison(
+                clock,
+                settings,
+                environment,
+                controllers=self.controllers,
+                image=lambda: self.image,
+                is_local=is_local,
+            )
             self.dynamic.subscribe(self.clocks.reconfigure_login)
         self._environment = environment
         self.access = Access(settings) if settings.authorizer_class_name else None
@@ -126,12 +146,20 @@ class Node:
 
     @property
     def is_ready(self) -> bool:
-        return self._ready.done() and not self._ready.cancelled() and self._ready.exception() is None
+        return (
+            self._ready.done() and not self._ready.cancelled() and self._ready.exception() is None
+        )
 
     @property
     def is_refused(self) -> bool:
-        """True if the node has failed because the cluster does not accept it, for example after it was replaced. A restart does not help."""
-        return self._is_refused or any(role is not None and role.is_refused for role in (self.controller, self.broker))
+        """True if the node has failed because the cluster does not accept it, for example after it
+        was replaced.
+
+        A restart does not help.
+        """
+        return self._is_refused or any(
+            role is not None and role.is_refused for role in (self.controller, self.broker)
+        )
 
     @property
     def ports(self) -> Mapping[str, int]:
@@ -140,11 +168,15 @@ class Node:
         return {name: listener.port for role in roles for name, listener in role.listeners.items()}
 
     async def start(self, *, cluster_id: str | None = None, waits_for_quorum: bool = False) -> None:
-        """Open the data directory and the ports, and join the quorum. The broker registers in the background.
+        """Open the data directory and the ports, and join the quorum.
 
-        `cluster_id` is for a caller that learns it only after it has created the node. With `waits_for_quorum`, the node does not
-        fail if no controller is active within initial.broker.registration.timeout.ms.
-        Raises RaftlogError if the directory or a port can't be used. Nothing of the node is running then.
+        The broker registers in the background.
+
+        `cluster_id` is for a caller that learns it only after it has created the node. With
+        `waits_for_quorum`, the node does not fail if no controller is active within
+        initial.broker.registration.timeout.ms.
+        Raises RaftlogError if the directory or a port can't be used. Nothing of the node is running
+        then.
         """
         self._wanted_cluster_id = cluster_id or self._wanted_cluster_id
         try:
@@ -160,10 +192,19 @@ class Node:
         settings, environment = self.settings, self._environment
         for directory in settings.log_dirs:
             with contextlib.suppress(StorageError):  # Opening the directory reports it.
-                self._healed += heal_identity(environment.files, directory, node_id=settings.node_id)
+                self._healed += heal_identity(
+                    environment.files, directory, node_id=settings.node_id
+                )
         self.cluster_id = self._identify()
-        logger.info("node %d of cluster %s starts, with its data in %s", settings.node_id, self.cluster_id, ", ".join(settings.log_dirs))
-        is_accepted = settings.is_controller and inventory.check_metadata_log(environment.files, settings, now_ms=environment.clock.wall_ms())
+        logger.info(
+            "node %d of cluster %s starts, with its data in %s",
+            settings.node_id,
+            self.cluster_id,
+            ", ".join(settings.log_dirs),
+        )
+        is_accepted = settings.is_controller and inventory.check_metadata_log(
+            environment.files, settings, now_ms=environment.clock.wall_ms()
+        )
         if self.clocks is not None:
             self.clocks.resume()
         self.logs = LogManager(environment, settings)
@@ -227,7 +268,10 @@ class Node:
             logger.info("metrics for Prometheus are at %s", settings.metrics_listener)
 
     async def wait_until_ready(self) -> None:
-        """Wait until the broker is unfenced, or until a node without a broker has metadata. Raises NodeFailed."""
+        """Wait until the broker is unfenced, or until a node without a broker has metadata.
+
+        Raises NodeFailed.
+        """
         waiting: set[asyncio.Future[Any]] = {self._ready, self.failed}
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         if self.failed.done() and not self.failed.cancelled():
@@ -235,7 +279,8 @@ class Node:
         await self._ready
 
     async def scrub_metadata(self) -> list[DamagedFile]:
-        """Check and repair the identity files of the log directories, and the metadata log of a controller.
+        """Check and repair the identity files of the log directories, and the metadata log of a
+        controller.
 
         Return the damage that was found since the last call, also by the start.
         """
@@ -247,7 +292,10 @@ class Node:
         return found
 
     async def _scrub_regularly(self) -> None:
-        """For a node without a broker. Its files are small, so it keeps no history, and also checks them after each start."""
+        """For a node without a broker.
+
+        Its files are small, so it keeps no history, and also checks them after each start.
+        """
         pause_ms = LOOK_INTERVAL_MS
         while interval_ms := self.settings.log_scrub_interval_ms:
             await asyncio.sleep(min(pause_ms, interval_ms) / 1000)
@@ -255,13 +303,18 @@ class Node:
             pause_ms = interval_ms
 
     def fail(self, reason: str) -> None:
-        """Report that this node can't continue. The caller of `start` must stop it. Only the first reason is kept."""
+        """Report that this node can't continue.
+
+        The caller of `start` must stop it. Only the first reason is kept.
+        """
         if not self._stopping and not self.failed.done():
             logger.error("%s", reason)
             self.failed.set_result(reason)
 
     async def stop(self) -> None:
-        """Shut down cleanly: hand over leadership, flush the logs and mark them clean. The time for this is limited.
+        """Shut down cleanly: hand over leadership, flush the logs and mark them clean.
+
+        The time for this is limited.
 
         A second call only waits for the first. It must not write to directories that the first has
         unlocked, because the next process may be using them.
@@ -275,13 +328,21 @@ class Node:
         self._stopping = True
         if self.broker is not None and not self.failed.done():
             if self.broker.archive_manager is not None:
-                await Closing(timeout_ms=UPLOADS_TIMEOUT_MS).take(("last uploads to the archive", self.broker.archive_manager.finish))
-            await Closing(timeout_ms=LEAVE_TIMEOUT_MS).take(("handing leadership over", self.broker.leave))
+                await Closing(timeout_ms=UPLOADS_TIMEOUT_MS).take(
+                    ("last uploads to the archive", self.broker.archive_manager.finish)
+                )
+            await Closing(timeout_ms=LEAVE_TIMEOUT_MS).take(
+                ("handing leadership over", self.broker.leave)
+            )
         if self.clocks is not None:
-            await Closing(timeout_ms=SAVE_TIME_TIMEOUT_MS).take(("saving the time", self.clocks.save))
+            await Closing(timeout_ms=SAVE_TIME_TIMEOUT_MS).take(
+                ("saving the time", self.clocks.save)
+            )
         await self._close_parts(Closing(timeout_ms=PARTS_CLOSE_TIMEOUT_MS))
         if self.logs is not None:
-            await Closing(timeout_ms=LOGS_CLOSE_TIMEOUT_MS).take(("logs", partial(self.logs.close, broker_epoch=self._broker_epoch())))
+            await Closing(timeout_ms=LOGS_CLOSE_TIMEOUT_MS).take(
+                ("logs", partial(self.logs.close, broker_epoch=self._broker_epoch()))
+            )
             self.logs.abandon()  # The logs that could not be closed.
 
     async def kill(self) -> None:
@@ -326,48 +387,87 @@ class Node:
             self._ready.set_result(None)
 
     def _identify(self) -> str:
-        """Return the cluster id in meta.properties. Raises WrongDirectory if it is missing or not the expected one.
+        """Return the cluster id in meta.properties.
 
-        `LogManager.open` decides about empty directories beside a prepared one. But a controller without its metadata log would have forgotten
-        its votes, so that directory must be accepted even if the node has never run.
+        Raises WrongDirectory if it is missing or not the expected one.
+
+        `LogManager.open` decides about empty directories beside a prepared one. But a controller
+        without its metadata log would have forgotten its votes, so that directory must be accepted
+        even if the node has never run.
         """
-        settings, wanted, now_ms = self.settings, self._wanted_cluster_id, self._environment.clock.wall_ms()
-        found = {directory: cluster_id for directory in settings.log_dirs if (cluster_id := self._cluster_id_in(directory)) is not None}
+        settings, wanted, now_ms = (
+            self.settings,
+            self._wanted_cluster_id,
+            self._environment.clock.wall_ms(),
+        )
+        found = {
+            directory: cluster_id
+            for directory in settings.log_dirs
+            if (cluster_id := self._cluster_id_in(directory)) is not None
+        }
         needed = settings.metadata_directory
         if not found and wanted is None:
-            wanted = inventory.accepted_cluster_id(self._environment.files, settings.data_directory, now_ms=now_ms)
+            wanted = inventory.accepted_cluster_id(
+                self._environment.files, settings.data_directory, now_ms=now_ms
+            )
         if not found and wanted is None:
             accept = inventory.accept_command(settings.data_directory, "--cluster-id", "CLUSTER_ID")
             raise WrongDirectory(
-                f"{settings.data_directory} is not prepared: run `raftlog quorum init` first if the node is new. Otherwise mount its disk. "
-                f"If the disk is lost, run this with the id that `raftlog cluster describe` shows: {accept}"
+                f"{settings.data_directory} is not prepared: "
+                "run `raftlog quorum init` first if the node is new. Otherwise mount its disk. "
+                "If the disk is lost, run this with the id that `raftlog cluster describe` "
+                f"shows: {accept}"
             )
-        is_blank = found and settings.is_controller and needed in settings.log_dirs and needed not in found
-        if is_blank and not inventory.may_format(self._environment.files, needed, settings.log_dirs, now_ms=now_ms):
+        is_blank = (
+            found and settings.is_controller and needed in settings.log_dirs and needed not in found
+        )
+        if is_blank and not inventory.may_format(
+            self._environment.files, needed, settings.log_dirs, now_ms=now_ms
+        ):
             raise WrongDirectory(inventory.blank_problem(needed))
         for directory, cluster_id in found.items():
             if wanted is not None and cluster_id != wanted:
-                raise WrongDirectory(f"wrong cluster id: {directory} belongs to cluster {cluster_id}, not {wanted}")
+                raise WrongDirectory(
+                    f"wrong cluster id: {directory} belongs to cluster {cluster_id}, not {wanted}"
+                )
         return wanted or next(iter(found.values()))
 
     def _cluster_id_in(self, directory: str) -> str | None:
-        """Return None if the directory is not prepared, or if it can't be read and the node can start without it."""
+        """Return None if the directory is not prepared, or if it can't be read and the node can
+        start without it.
+        """
         files, path = self._environment.files, f"{directory}/{checkpoints.META_PROPERTIES}"
         try:
-            return checkpoints.read(files, path, checkpoints.MetaProperties.parse).cluster_id if files.exists(path) else None
+            return (
+                checkpoints.read(files, path, checkpoints.MetaProperties.parse).cluster_id
+                if files.exists(path)
+                else None
+            )
         except StorageError:
-            if len(self.settings.log_dirs) == 1 or (self.settings.is_controller and directory == self.settings.metadata_directory):
+            if len(self.settings.log_dirs) == 1 or (
+                self.settings.is_controller and directory == self.settings.metadata_directory
+            ):
                 raise
             return None
 
     def _may_follow(self, image: MetadataImage) -> bool:
-        """Fail if the quorum was recovered while this broker had its replicas. It would delete those that the recovered metadata lacks."""
-        if lineage_of(image.offset) == lineage_of(self.image.offset) or self.broker is None or self.broker.lifecycle is None:
+        """Fail if the quorum was recovered while this broker had its replicas.
+
+        It would delete those that the recovered metadata lacks.
+        """
+        if (
+            lineage_of(image.offset) == lineage_of(self.image.offset)
+            or self.broker is None
+            or self.broker.lifecycle is None
+        ):
             return True
         registered = self.image.brokers.get(self.node_id)
         if registered is None or registered.incarnation_id != self.broker.lifecycle.incarnation_id:
             return True
-        self.fail("the metadata quorum was recovered, and may lack changes that this broker has seen: start this node again")
+        self.fail(
+            "the metadata quorum was recovered, and may lack changes that this broker has seen: "
+            "start this node again"
+        )
         return False
 
     def _online_directories(self) -> list[str]:
@@ -399,5 +499,9 @@ class Node:
         error = task.exception()
         if error is not None:
             self._is_refused |= isinstance(error, (RegistrationRefused, WrongCluster))
-            self.fail(str(error) if isinstance(error, RaftlogError) else f"{type(error).__name__}: {error}")
+            self.fail(
+                str(error)
+                if isinstance(error, RaftlogError)
+                else f"{type(error).__name__}: {error}"
+            )
             logger.debug("traceback", exc_info=error)

@@ -10,7 +10,8 @@ from raftlog.storage.disk.handles import open_files_max
 from raftlog.storage.disk.spare_descriptors import SPARE
 from raftlog.system import descriptors
 
-# For the metadata log, syncs in threads, the spare descriptors, and connections that the node opens.
+# For the metadata log, syncs in threads, the spare descriptors, and connections that the node
+# opens.
 OTHERS_SHARE: Final = 8
 OTHERS_MIN: Final = 64
 CONNECTIONS_MIN: Final = 16

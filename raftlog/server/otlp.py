@@ -1,4 +1,5 @@
-"""Reads the metrics that clients push (KIP-714): gauges, sums and histograms in OpenTelemetry's format, MetricsData v1.
+"""Reads the metrics that clients push (KIP-714): gauges, sums and histograms in OpenTelemetry's
+format, MetricsData v1.
 
 Everything has a limit, so that a client can't fill the memory of the broker or of Prometheus.
 """
@@ -25,12 +26,18 @@ def is_installed() -> bool:
 
 
 def load() -> None:
-    """Import protobuf's classes. This takes 50 ms and 5 MiB, so only brokers that get metrics do it."""
+    """Import protobuf's classes.
+
+    This takes 50 ms and 5 MiB, so only brokers that get metrics do it.
+    """
     from opentelemetry.proto.metrics.v1 import metrics_pb2  # noqa: F401
 
 
 def decode(data: Buffer) -> tuple[Point, ...]:
-    """Return the first POINTS_PER_PUSH_MAX points of a push. Raises InvalidRecord if it can't be read."""
+    """Return the first POINTS_PER_PUSH_MAX points of a push.
+
+    Raises InvalidRecord if it can't be read.
+    """
     from google.protobuf.message import DecodeError
     from opentelemetry.proto.metrics.v1.metrics_pb2 import MetricsData
 
@@ -66,7 +73,10 @@ def _of_metric(metric: Any) -> Iterator[Point]:
 
 
 def _attributes(pairs: Iterable[Any]) -> tuple[tuple[str, str], ...]:
-    return tuple((pair.key[:TEXT_CHARACTERS_MAX], _text(pair.value)) for pair in islice(pairs, ATTRIBUTES_MAX))
+    return tuple(
+        (pair.key[:TEXT_CHARACTERS_MAX], _text(pair.value))
+        for pair in islice(pairs, ATTRIBUTES_MAX)
+    )
 
 
 def _text(value: Any) -> str:

@@ -39,16 +39,21 @@ if TYPE_CHECKING:
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1  # The node could not start, or it failed.
-EXIT_USAGE: Final = 2  # The configuration is wrong. Under systemd, this is the status of all failures that a restart can't fix.
+# The configuration is wrong. Under systemd, this is the status of all failures that a restart can't
+# fix.
+EXIT_USAGE: Final = 2
 
-# Garbage collection holds the event loop for 1 to 4 ms per 10,000 objects. These thresholds keep the first two generations small, and
-# collections of the third, which looks at all objects, rare. Reference counts free nearly everything anyway.
+# Garbage collection holds the event loop for 1 to 4 ms per 10,000 objects. These thresholds keep
+# the first two generations small, and collections of the third, which looks at all objects, rare.
+# Reference counts free nearly everything anyway.
 GC_THRESHOLDS: Final = (4_000, 1, 12_000)
 
-# When `raftlog up` is killed, its nodes get the same signal several times. Repeats within this time do not count as a second signal.
+# When `raftlog up` is killed, its nodes get the same signal several times. Repeats within this time
+# do not count as a second signal.
 SIGNAL_ECHO_S: Final = 0.5
 
-# Time for threads to end after the node has stopped. A thread may still wait, for example for a DNS lookup.
+# Time for threads to end after the node has stopped. A thread may still wait, for example for a DNS
+# lookup.
 ENDING_TIMEOUT_S: Final = 3.0
 
 NO_SERVICE: Final = ServiceOptions()
@@ -68,9 +73,12 @@ def main(
     log_path: Path | None = None,
     service: ServiceOptions = NO_SERVICE,
 ) -> int:
-    """Run a node by the settings of a .properties file, RAFTLOG_… variables and `overrides`. Return the exit status.
+    """Run a node by the settings of a .properties file, RAFTLOG_… variables and `overrides`.
 
-    If it can't run, stderr gets one line that says why. Once its settings are accepted, all output goes to `log_path` if that is given.
+    Return the exit status.
+
+    If it can't run, stderr gets one line that says why. Once its settings are accepted, all output
+    goes to `log_path` if that is given.
     """
     try:
         text = "" if config is None else read_text(config)
@@ -85,11 +93,17 @@ def main(
     try:
         settings = load(text, environ=os.environ, overrides=overrides, host_name=host_name)
     except ConfigError as error:
-        return _complain(str(error) if host_name is not None else f"{_source(str(error), config, text, overrides)}: {error}", EXIT_USAGE)
+        return _complain(
+            str(error)
+            if host_name is not None
+            else f"{_source(str(error), config, text, overrides)}: {error}",
+            EXIT_USAGE,
+        )
     exposed = [] if settings.allow_insecure_listeners else exposed_addresses(settings)
     if exposed:
         return _complain(
-            f"{config}: everybody who can reach {' and '.join(exposed)} would have access. Protect it (see `raftlog quorum init --secure`), "
+            f"{config}: everybody who can reach {' and '.join(exposed)} would have access. "
+            "Protect it (see `raftlog quorum init --secure`), "
             "listen on 127.0.0.1, or allow it with --insecure or allow.insecure.listeners=true",
             EXIT_USAGE,
         )
@@ -108,12 +122,19 @@ def main(
     return run(settings, cluster_id, service)
 
 
-def _source(problem: str, config: Path | str, text: str, overrides: Mapping[str, str] | None) -> str:
-    """Return where a mistake in the settings is: in the file, in a variable, or in an option of the command line."""
+def _source(
+    problem: str, config: Path | str, text: str, overrides: Mapping[str, str] | None
+) -> str:
+    """Return where a mistake in the settings is: in the file, in a variable, or in an option of the
+    command line.
+    """
     from raftlog.config.loading import load
     from raftlog.errors import ConfigError
 
-    others: dict[str, dict[str, Any]] = {"--set": {"environ": os.environ}, "a RAFTLOG_… variable": {"overrides": overrides}}
+    others: dict[str, dict[str, Any]] = {
+        "--set": {"environ": os.environ},
+        "a RAFTLOG_… variable": {"overrides": overrides},
+    }
     for source, settings in others.items():
         try:
             load(text, **settings)
@@ -133,8 +154,12 @@ def _flaws_of_certificates(settings: Settings, config: Path) -> list[Flaw]:
 
 
 def _import_logins() -> None:
-    """Import what logins and certificates may need. Later, that would hold the event loop for 100 ms."""
-    with suppress(ModuleNotFoundError):  # The extra `all` brings them. A listener that needs them says so.
+    """Import what logins and certificates may need.
+
+    Later, that would hold the event loop for 100 ms.
+    """
+    # The extra `all` brings them. A listener that needs them says so.
+    with suppress(ModuleNotFoundError):
         import raftlog.network.security.tokens  # noqa: F401
 
 
@@ -142,33 +167,64 @@ def exposed_addresses(settings: Settings) -> list[str]:
     """Return the addresses that other machines can reach and that need no login, metrics included."""
     from raftlog.config.node import METRICS_LISTENER
 
-    open_ends = [(str(end), end.host) for end in settings.endpoints if not settings.for_listener(end.listener).needs_login(end.listener)]
-    if settings.metrics_listener and not settings.for_listener(METRICS_LISTENER).needs_login(METRICS_LISTENER):
-        open_ends.append((f"the metrics at {settings.metrics_listener}", settings.metrics_listener.rpartition(":")[0]))
+    open_ends = [
+        (str(end), end.host)
+        for end in settings.endpoints
+        if not settings.for_listener(end.listener).needs_login(end.listener)
+    ]
+    if settings.metrics_listener and not settings.for_listener(METRICS_LISTENER).needs_login(
+        METRICS_LISTENER
+    ):
+        open_ends.append(
+            (
+                f"the metrics at {settings.metrics_listener}",
+                settings.metrics_listener.rpartition(":")[0],
+            )
+        )
     return [name for name, host in open_ends if not _is_loopback(host.strip("[]"))]
 
 
 def _is_loopback(host: str) -> bool:
-    """True if all addresses of a host are loopback addresses. An empty host stands for all addresses of this machine."""
+    """True if all addresses of a host are loopback addresses.
+
+    An empty host stands for all addresses of this machine.
+    """
     try:
         found = socket.getaddrinfo(host, None) if host else []
     except OSError:
         return False
-    return bool(found) and all(ipaddress.ip_address(str(address[0]).partition("%")[0]).is_loopback for *_, address in found)
+    return bool(found) and all(
+        ipaddress.ip_address(str(address[0]).partition("%")[0]).is_loopback for *_, address in found
+    )
 
 
-def run(settings: Settings, cluster_id: str | None = None, service: ServiceOptions = NO_SERVICE) -> int:
-    """Run a node until SIGTERM or SIGINT, which stop it cleanly. A second signal ends it at once. Return the exit status."""
+def run(
+    settings: Settings, cluster_id: str | None = None, service: ServiceOptions = NO_SERVICE
+) -> int:
+    """Run a node until SIGTERM or SIGINT, which stop it cleanly.
+
+    A second signal ends it at once. Return the exit status.
+    """
     from raftlog.errors import ConfigError, RaftlogError, WrongDirectory
 
     for name, placeholder in settings.placeholders():
-        logger.warning("the value of %s has %s, which is not replaced: use a RAFTLOG_… variable for this setting", name, placeholder)
+        logger.warning(
+            "the value of %s has %s, which is not replaced: "
+            "use a RAFTLOG_… variable for this setting",
+            name,
+            placeholder,
+        )
     log_denials(Path(settings.data_directory) / DENIALS_FILE)
     if compiled.is_used():
         logger.info("using the compiled modules in %s", compiled.home())
     elif compiled.is_expected():
         problem = "are missing, outdated, damaged, or not readable for this user"
-        logger.warning("the compiled modules in %s %s, so this node runs the source; run `python -m raftlog.compile`", compiled.home(), problem)
+        logger.warning(
+            "the compiled modules in %s %s, so this node runs the source; "
+            "run `python -m raftlog.compile`",
+            compiled.home(),
+            problem,
+        )
     leave_out_cipher()
     descriptors.raise_limit()  # Every partition and connection needs some.
     gc.set_threshold(*GC_THRESHOLDS)
@@ -176,7 +232,12 @@ def run(settings: Settings, cluster_id: str | None = None, service: ServiceOptio
         with asyncio.Runner(loop_factory=new_fast_loop) as runner:
             return runner.run(_serve(settings, cluster_id, service))
     except RaftlogError as error:
-        return _complain(str(error), EXIT_USAGE if service.notifies and isinstance(error, (ConfigError, WrongDirectory)) else EXIT_FAILED)
+        return _complain(
+            str(error),
+            EXIT_USAGE
+            if service.notifies and isinstance(error, (ConfigError, WrongDirectory))
+            else EXIT_FAILED,
+        )
     except KeyboardInterrupt:
         return EXIT_OK
     except Exception as error:
@@ -196,7 +257,11 @@ async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOpt
     gc.freeze()
     gc.enable()
     environment = Environment(
-        clock=SystemClock(), random=random.Random(), files=OsFiles(), network=OsNetwork(), connection_slots=reserve_descriptors()
+        clock=SystemClock(),
+        random=random.Random(),
+        files=OsFiles(),
+        network=OsNetwork(),
+        connection_slots=reserve_descriptors(),
     )
     with LoopWatch(asyncio.get_running_loop()) as loop_watch:
         node = Node(
@@ -232,14 +297,25 @@ async def _run_node(node: Node, managed: ManagedNode) -> int:
     with TurnWatch(loop) as turns:
         await node.stop()
     if node.failed.done():
-        return _end_soon(_complain(node.failed.result(), EXIT_USAGE if managed.options.notifies and node.is_refused else EXIT_FAILED))
-    logger.info("the longest hold of the event loop during the stop was %.1f ms", 1000 * turns.longest_s)
+        return _end_soon(
+            _complain(
+                node.failed.result(),
+                EXIT_USAGE if managed.options.notifies and node.is_refused else EXIT_FAILED,
+            )
+        )
+    logger.info(
+        "the longest hold of the event loop during the stop was %.1f ms", 1000 * turns.longest_s
+    )
     logger.info("stopped")
     return _end_soon(EXIT_OK)
 
 
 async def _start(managed: ManagedNode, asked_to_stop: asyncio.Future[signal.Signals]) -> bool:
-    """Start the node. Return False if a signal came before it was started; nothing of it is running then. Raises RaftlogError."""
+    """Start the node.
+
+    Return False if a signal came before it was started; nothing of it is running then. Raises
+    RaftlogError.
+    """
     starting = asyncio.ensure_future(managed.start())
     first: set[asyncio.Future[Any]] = {starting, asked_to_stop}
     await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
@@ -266,7 +342,9 @@ def _end_soon(status: int) -> int:
     return status
 
 
-def _on_signal(asked_to_stop: asyncio.Future[signal.Signals], number: signal.Signals, asked_s: list[float]) -> None:
+def _on_signal(
+    asked_to_stop: asyncio.Future[signal.Signals], number: signal.Signals, asked_s: list[float]
+) -> None:
     now_s = time.monotonic()
     if asked_to_stop.done():
         if now_s - asked_s[0] < SIGNAL_ECHO_S:
@@ -292,7 +370,13 @@ class JsonLines(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
-        event = {"time": time, "level": record.levelname, "node": self._node_id, "logger": record.name, "message": record.getMessage()}
+        event = {
+            "time": time,
+            "level": record.levelname,
+            "node": self._node_id,
+            "logger": record.name,
+            "message": record.getMessage(),
+        }
         if record.exc_info:
             event["traceback"] = self.formatException(record.exc_info)
         return one_line(json.dumps(event, ensure_ascii=False))
@@ -312,11 +396,16 @@ class _Output(logging.StreamHandler):  # type: ignore[type-arg]
 
 
 def set_up_logging(node_id: int, log_file: LogFile | None = None) -> None:
-    """Log to stderr, one line per event. The variable LOG_LEVEL sets the level, and LOG_FORMAT=json makes each line a JSON object."""
+    """Log to stderr, one line per event.
+
+    The variable LOG_LEVEL sets the level, and LOG_FORMAT=json makes each line a JSON object.
+    """
     handler = _Output(log_file)
     pattern = f"%(asctime)s.%(msecs)03d %(levelname)-7s [{node_id}] %(name)s: %(message)s"
     is_json = os.environ.get("LOG_FORMAT", "").lower() == "json"
-    handler.setFormatter(JsonLines(node_id) if is_json else EscapingFormatter(pattern, "%Y-%m-%d %H:%M:%S"))
+    handler.setFormatter(
+        JsonLines(node_id) if is_json else EscapingFormatter(pattern, "%Y-%m-%d %H:%M:%S")
+    )
     name = os.environ.get("LOG_LEVEL", "").strip().upper() or "INFO"
     level = logging.getLevelNamesMapping().get(name)
     logging.basicConfig(level=logging.INFO if level is None else level, handlers=[handler])
@@ -325,10 +414,15 @@ def set_up_logging(node_id: int, log_file: LogFile | None = None) -> None:
 
 
 def log_denials(path: Path) -> None:
-    """Write requests that the authorizer denies to a file of their own. It is created with the first one."""
+    """Write requests that the authorizer denies to a file of their own.
+
+    It is created with the first one.
+    """
     from logging.handlers import RotatingFileHandler
 
-    handler = RotatingFileHandler(path, maxBytes=DENIALS_BYTES_MAX, backupCount=1, encoding="utf-8", delay=True)
+    handler = RotatingFileHandler(
+        path, maxBytes=DENIALS_BYTES_MAX, backupCount=1, encoding="utf-8", delay=True
+    )
     handler.setFormatter(EscapingFormatter("%(asctime)s %(message)s"))
     handler.handleError = lambda record: None  # type: ignore[method-assign]  # On a full disk, clients must not fill stderr instead.
     denials = logging.getLogger("raftlog.authorizer")

@@ -1,6 +1,9 @@
-"""The process of a node that `raftlog start` runs as one of several on a machine. Its command line is internal.
+"""The process of a node that `raftlog start` runs as one of several on a machine.
 
-The parent is its service manager. The node writes to standard output what it would tell systemd, as one JSON object on each line.
+Its command line is internal.
+
+The parent is its service manager. The node writes to standard output what it would tell systemd, as
+one JSON object on each line.
 """
 
 from __future__ import annotations
@@ -19,7 +22,15 @@ from raftlog.system.terminal import prepare_output, take_output
 
 def node_command(config: Path, *, overrides: Mapping[str, str], log_path: Path | None) -> list[str]:
     """Return the command line that runs a node."""
-    return [sys.executable, "-P", "-m", __name__, str(config), str(log_path or ""), *(f"{name}={value}" for name, value in overrides.items())]
+    return [
+        sys.executable,
+        "-P",
+        "-m",
+        __name__,
+        str(config),
+        str(log_path or ""),
+        *(f"{name}={value}" for name, value in overrides.items()),
+    ]
 
 
 def main(config: str, log_path: str, *pairs: str) -> int:
@@ -35,7 +46,12 @@ def main(config: str, log_path: str, *pairs: str) -> int:
             os.write(parent, json.dumps(fields).encode() + b"\n")
 
     overrides = dict(pair.split("=", 1) for pair in pairs)
-    return run.main(config, overrides=overrides, log_path=Path(log_path) if log_path else None, service=ServiceOptions(notifies=True, notify=notify))
+    return run.main(
+        config,
+        overrides=overrides,
+        log_path=Path(log_path) if log_path else None,
+        service=ServiceOptions(notifies=True, notify=notify),
+    )
 
 
 if __name__ == "__main__":

@@ -1,4 +1,7 @@
-"""All partition logs of one node, except the metadata log, which belongs to the quorum. Start reading in directory.py."""
+"""All partition logs of one node, except the metadata log, which belongs to the quorum.
+
+Start reading in directory.py.
+"""
 
 from __future__ import annotations
 
@@ -35,20 +38,34 @@ logger = logging.getLogger(__name__)
 
 
 class LogManager:
-    """The log directories of one node. Each partition's log is in one of them; a new one goes where the fewest are, but not to a cordoned one.
+    """The log directories of one node.
+
+    Each partition's log is in one of them; a new one goes where the fewest are, but not to a
+    cordoned one.
 
     A directory that fails goes offline with its logs. The others continue.
     """
 
     def __init__(self, environment: Environment, settings: Settings) -> None:
-        self.on_failure: Callable[[LogDirectory], object] = lambda _directory: None  # Gets a directory that has just gone offline.
-        self.preferred: dict[TopicPartition, LogDirectory] = {}  # Where logs go that are still to be created.
+        # Gets a directory that has just gone offline.
+        self.on_failure: Callable[[LogDirectory], object] = lambda _directory: None
+        # Where logs go that are still to be created.
+        self.preferred: dict[TopicPartition, LogDirectory] = {}
         self._metadata_directory = settings.metadata_directory if settings.is_controller else None
         handles = OpenFiles(environment.files)
-        self.directories = [LogDirectory(path, environment, settings, handles=handles, on_failure=self._failed) for path in settings.log_dirs]
-        self.logs: Mapping[TopicPartition, Log] = ChainMap(*(directory.logs for directory in self.directories))
-        self.high_watermarks: Mapping[TopicPartition, Offset] = ChainMap(*(directory.high_watermarks for directory in self.directories))
-        self.cleaned_offsets: Mapping[TopicPartition, Offset] = ChainMap(*(directory.cleaned_offsets for directory in self.directories))
+        self.directories = [
+            LogDirectory(path, environment, settings, handles=handles, on_failure=self._failed)
+            for path in settings.log_dirs
+        ]
+        self.logs: Mapping[TopicPartition, Log] = ChainMap(
+            *(directory.logs for directory in self.directories)
+        )
+        self.high_watermarks: Mapping[TopicPartition, Offset] = ChainMap(
+            *(directory.high_watermarks for directory in self.directories)
+        )
+        self.cleaned_offsets: Mapping[TopicPartition, Offset] = ChainMap(
+            *(directory.cleaned_offsets for directory in self.directories)
+        )
         self.environment = environment
         self.log_trust = LogTrust(environment, self.directories)
         self._files, self._clock = environment.files, environment.clock
@@ -64,7 +81,9 @@ class LogManager:
     @property
     def can_continue(self) -> bool:
         """False if no directory is left, or if that of the metadata log of this controller failed."""
-        return bool(self.online) and all(directory.path != self._metadata_directory for directory in self.offline)
+        return bool(self.online) and all(
+            directory.path != self._metadata_directory for directory in self.offline
+        )
 
     def get(self, name: TopicPartition) -> Log | None:
         for directory in self.directories:  # Several times faster than ChainMap.get.
@@ -73,17 +92,22 @@ class LogManager:
         return None
 
     def reconfigure(self, settings: Settings) -> None:
-        """Apply new settings. Those that are defaults of topics reach the logs through `Log.reconfigure`."""
+        """Apply new settings.
+
+        Those that are defaults of topics reach the logs through `Log.reconfigure`.
+        """
         for directory in self.directories:
             directory.reconfigure(settings)
 
-    # --- opening and failing ------------------------------------------------------------------------------------------
+    # --- opening and failing ----------------------------------------------------------------------
 
     async def open(self, cluster_id: str, node_id: NodeId) -> None:
-        """Open all directories and their logs. One that can't be read or written is offline; the others open.
+        """Open all directories and their logs.
 
-        Raises WrongDirectory before anything changes, and StorageError if the node can't start without a directory, each with one line.
-        Nothing stays open then.
+        One that can't be read or written is offline; the others open.
+
+        Raises WrongDirectory before anything changes, and StorageError if the node can't start
+        without a directory, each with one line. Nothing stays open then.
         """
         self._refuse_twins()
         paths = [directory.path for directory in self.directories]
@@ -95,7 +119,8 @@ class LogManager:
                 with self._failing(directory):
                     directory.check(cluster_id, node_id)
             self._refuse_clones()
-            for directory in sorted(self.online, key=lambda directory: directory.id == NO_UUID):  # New ones last: they are created.
+            # New ones last: they are created.
+            for directory in sorted(self.online, key=lambda directory: directory.id == NO_UUID):
                 with self._failing(directory):
                     directory.lock()
             for directory in self.online:
@@ -120,20 +145,29 @@ class LogManager:
         for directory in self.directories:
             path = os.path.realpath(directory.path)
             if path in paths:
-                raise WrongDirectory(f"log.dirs has the same directory twice: {paths[path]} and {directory.path}")
+                raise WrongDirectory(
+                    f"log.dirs has the same directory twice: {paths[path]} and {directory.path}"
+                )
             paths[path] = directory.path
 
     def _refuse_clones(self) -> None:
         paths: dict[DirectoryId, str] = {}
         for directory in self.online:
-            if directory.id != NO_UUID and paths.setdefault(directory.id, directory.path) != directory.path:
+            if (
+                directory.id != NO_UUID
+                and paths.setdefault(directory.id, directory.path) != directory.path
+            ):
                 raise WrongDirectory(
-                    f"{paths[directory.id]} and {directory.path} are copies of one log directory: keep only the newer one in log.dirs"
+                    f"{paths[directory.id]} and {directory.path} are copies of one log directory: "
+                    "keep only the newer one in log.dirs"
                 )
 
     @contextlib.contextmanager
     def _failing(self, directory: LogDirectory) -> Iterator[None]:
-        """Take the directory offline after a disk error. Raise the error if the node can't start without it."""
+        """Take the directory offline after a disk error.
+
+        Raise the error if the node can't start without it.
+        """
         try:
             yield
         except WrongDirectory:
@@ -145,37 +179,66 @@ class LogManager:
 
     def _failed(self, directory: LogDirectory) -> None:
         count = len(directory.logs)
-        logger.error("log directory %s failed (%s); %s", directory.path, directory.failure, _consequence(count, are_others=self.can_continue))
+        logger.error(
+            "log directory %s failed (%s); %s",
+            directory.path,
+            directory.failure,
+            _consequence(count, are_others=self.can_continue),
+        )
         self.on_failure(directory)
 
     def log_failed(self, log: Log, error: Exception) -> None:
-        """Take the directory of a log offline after a disk error. Nothing happens if the log was deleted or has moved."""
+        """Take the directory of a log offline after a disk error.
+
+        Nothing happens if the log was deleted or has moved.
+        """
         directory = self.directory_of(log.topic_partition)
         if directory is not None and directory.logs[log.topic_partition] is log:
             directory.fail(error)
 
-    # --- creating and deleting logs -----------------------------------------------------------------------------------
+    # --- creating and deleting logs ---------------------------------------------------------------
 
     def is_offline(self, directory_id: DirectoryId) -> bool:
-        """True if a log in this directory can't be reached now. False for an id that no directory has, if all are known."""
-        if directory_id.int < RESERVED_UUIDS_MAX or any(directory.id == directory_id for directory in self.online):
+        """True if a log in this directory can't be reached now.
+
+        False for an id that no directory has, if all are known.
+        """
+        if directory_id.int < RESERVED_UUIDS_MAX or any(
+            directory.id == directory_id for directory in self.online
+        ):
             return False
         return any(directory.id in (directory_id, NO_UUID) for directory in self.offline)
 
-    def create(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig, *, directory_id: DirectoryId = DIRECTORY_UNASSIGNED) -> Log:
-        """Return a new log, or the one that this topic has already, reconfigured. One of another topic is deleted first.
+    def create(
+        self,
+        name: TopicPartition,
+        topic_id: TopicId,
+        config: TopicConfig,
+        *,
+        directory_id: DirectoryId = DIRECTORY_UNASSIGNED,
+    ) -> Log:
+        """Return a new log, or the one that this topic has already, reconfigured.
 
-        A new log goes to the directory that `preferred` names, or to that with this id, if it is online. Raises KafkaStorageError if
-        no directory is left, and FilesHeld if a former log is still in the way.
+        One of another topic is deleted first.
+
+        A new log goes to the directory that `preferred` names, or to that with this id, if it is
+        online. Raises KafkaStorageError if no directory is left, and FilesHeld if a former log is
+        still in the way.
         """
         log = self.logs.get(name)
         if log is not None and log.topic_id not in (topic_id, NO_UUID):
             self.delete(name)
         while usable := self.online:
-            assigned = next((directory for directory in usable if directory.id == directory_id), None)
+            assigned = next(
+                (directory for directory in usable if directory.id == directory_id), None
+            )
             preferred = self.preferred.pop(name, None)
             assigned = preferred if preferred in usable else assigned
-            directory = self.directory_of(name) or assigned or min(usable, key=lambda directory: (directory.is_cordoned, len(directory.logs)))
+            directory = (
+                self.directory_of(name)
+                or assigned
+                or min(usable, key=lambda directory: (directory.is_cordoned, len(directory.logs)))
+            )
             try:
                 return directory.create(name, topic_id, config)
             except StorageError as error:
@@ -183,41 +246,69 @@ class LogManager:
         raise KafkaStorageError("all log directories failed")
 
     def is_vacant(self, name: TopicPartition) -> bool:
-        """False while the directory of a former log with this name waits to be renamed. See deferred_renames.py."""
-        return not any(directory.deferred_renames.is_in_the_way(name) for directory in self.directories)
+        """False while the directory of a former log with this name waits to be renamed.
+
+        See deferred_renames.py.
+        """
+        return not any(
+            directory.deferred_renames.is_in_the_way(name) for directory in self.directories
+        )
 
     def rival_of(self, name: TopicPartition) -> TopicPartition | None:
         """Return a log that may be in the way of a new one, on a disk that ignores case."""
-        return next((rival for directory in self.online if (rival := directory.rival_of(name)) is not None), None)
+        return next(
+            (rival for directory in self.online if (rival := directory.rival_of(name)) is not None),
+            None,
+        )
 
     def delete(self, name: TopicPartition) -> None:
-        """Take a log out of use at once, by renaming its directory, and remove its files in the background.
+        """Take a log out of use at once, by renaming its directory, and remove its files in the
+        background.
 
         A missing log is fine. If the disk refuses the new name, the log directory goes offline.
         """
         self._take_out(name, LogDirectory.delete)
 
     def set_aside(self, name: TopicPartition, directory: LogDirectory | None = None) -> None:
-        """Take a log out of use, but keep its files: as in Kafka, its directory gets the suffix `-stray`.
+        """Take a log out of use, but keep its files: as in Kafka, its directory gets the suffix
+        `-stray`.
 
-        This is for a log that the metadata does not know: if the metadata was lost, the records are not.
+        This is for a log that the metadata does not know: if the metadata was lost, the records are
+        not.
         """
         self._take_out(name, LogDirectory.set_aside, directory)
 
     def directory_at(self, path: str) -> LogDirectory | None:
         """Return the directory with this absolute path."""
-        return next((directory for directory in self.directories if os.path.abspath(directory.path) == os.path.abspath(path)), None)
+        return next(
+            (
+                directory
+                for directory in self.directories
+                if os.path.abspath(directory.path) == os.path.abspath(path)
+            ),
+            None,
+        )
 
     def keep_one(self, name: TopicPartition, directory_id: DirectoryId) -> None:
-        """If several directories have a log, set aside all but one, if possible that in the directory with this id.
+        """If several directories have a log, set aside all but one, if possible that in the
+        directory with this id.
 
-        This happens after a crash at the end of a move, or if a disk comes back after its replicas were replaced.
+        This happens after a crash at the end of a move, or if a disk comes back after its replicas
+        were replaced.
         """
-        found = sorted((directory for directory in self.online if name in directory.logs), key=lambda directory: directory.id != directory_id)
+        found = sorted(
+            (directory for directory in self.online if name in directory.logs),
+            key=lambda directory: directory.id != directory_id,
+        )
         for directory in found[1:]:
             self._take_out(name, LogDirectory.set_aside, directory)
 
-    def _take_out(self, name: TopicPartition, how: Callable[[LogDirectory, TopicPartition], None], directory: LogDirectory | None = None) -> None:
+    def _take_out(
+        self,
+        name: TopicPartition,
+        how: Callable[[LogDirectory, TopicPartition], None],
+        directory: LogDirectory | None = None,
+    ) -> None:
         directory = directory or self.directory_of(name)
         if directory is not None:
             try:
@@ -228,7 +319,7 @@ class LogManager:
     def directory_of(self, name: TopicPartition) -> LogDirectory | None:
         return next((directory for directory in self.directories if name in directory.logs), None)
 
-    # --- checkpoints and closing --------------------------------------------------------------------------------------
+    # --- checkpoints and closing ------------------------------------------------------------------
 
     async def checkpoint_cleaned(self, name: TopicPartition, offset: Offset) -> None:
         """Write that the log is compacted below `offset`."""
@@ -242,7 +333,10 @@ class LogManager:
         await self._checkpoint(LogDirectory.checkpoint_recovery_points, self.online)
 
     async def flush(self, names: Collection[TopicPartition], *, within_ms: int) -> None:
-        """Flush those of these logs whose turn comes in time. An error takes a directory offline."""
+        """Flush those of these logs whose turn comes in time.
+
+        An error takes a directory offline.
+        """
         flushes = (directory.flush(names, within_ms=within_ms) for directory in self.online)
         await asyncio.gather(*flushes)
 
@@ -250,11 +344,17 @@ class LogManager:
         """Write where the logs begin."""
         await self._checkpoint(LogDirectory.checkpoint_log_starts, self.online)
 
-    async def checkpoint_high_watermarks(self, high_watermarks: Mapping[TopicPartition, Offset]) -> None:
+    async def checkpoint_high_watermarks(
+        self, high_watermarks: Mapping[TopicPartition, Offset]
+    ) -> None:
         """Write the high watermarks. Logs that are not named keep their last checkpoint."""
-        await self._checkpoint(lambda directory: directory.checkpoint_high_watermarks(high_watermarks), self.online)
+        await self._checkpoint(
+            lambda directory: directory.checkpoint_high_watermarks(high_watermarks), self.online
+        )
 
-    async def _checkpoint(self, write: Callable[[LogDirectory], Awaitable[None]], directories: Iterable[LogDirectory]) -> None:
+    async def _checkpoint(
+        self, write: Callable[[LogDirectory], Awaitable[None]], directories: Iterable[LogDirectory]
+    ) -> None:
         for directory in directories:
             try:
                 await write(directory)
@@ -263,13 +363,18 @@ class LogManager:
 
     @property
     def closed_in(self) -> BrokerEpoch:
-        """The epoch of the broker that closed all logs cleanly before this start. -1 if some may have lost records."""
+        """The epoch of the broker that closed all logs cleanly before this start.
+
+        -1 if some may have lost records.
+        """
         epochs = {directory.closed_in for directory in self.directories}
         return epochs.pop() if len(epochs) == 1 else NO_BROKER_EPOCH
 
     async def close(self, *, broker_epoch: BrokerEpoch = NO_BROKER_EPOCH) -> None:
         """Close all logs cleanly. `broker_epoch` is that of this broker's registration."""
-        await asyncio.gather(*(directory.close(broker_epoch=broker_epoch) for directory in self.directories))
+        await asyncio.gather(
+            *(directory.close(broker_epoch=broker_epoch) for directory in self.directories)
+        )
 
     def abandon(self) -> None:
         """Release everything without writing, as a crash does."""
@@ -278,4 +383,6 @@ class LogManager:
 
 
 def _consequence(partitions: int, *, are_others: bool) -> str:
-    return f"{partitions} partition{'s are' if partitions != 1 else ' is'} offline" + (", the others continue" if are_others else "")
+    return f"{partitions} partition{'s are' if partitions != 1 else ' is'} offline" + (
+        ", the others continue" if are_others else ""
+    )

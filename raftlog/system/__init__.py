@@ -1,4 +1,6 @@
-"""What differs between Linux, macOS and Windows. No other package knows which system it runs on. Failures are OSErrors.
+"""What differs between Linux, macOS and Windows.
+
+No other package knows which system it runs on. Failures are OSErrors.
 
 files.py            opens, reads, writes and syncs files; paths of any length
 posix_files.py, windows_files.py    the two implementations of files.py

@@ -27,12 +27,15 @@ class Release(Protocol):
 
 
 def detach(command: Sequence[str]) -> int | Release:
-    """Continue in a new process that outlives this one. Until it is ready, its output appears here, and Ctrl-C stops it.
+    """Continue in a new process that outlives this one.
+
+    Until it is ready, its output appears here, and Ctrl-C stops it.
 
     In the new process, this returns the function to call when it is ready.
     In this process, it then returns 0, or the exit status of the new one if that ends before.
 
-    Only Linux forks: Apple's libraries may crash after a fork, and Windows has none. They run `command`, which must get here again.
+    Only Linux forks: Apple's libraries may crash after a fork, and Windows has none. They run
+    `command`, which must get here again.
     """
     sys.stdout.flush()
     if sys.platform == "linux":
@@ -69,23 +72,35 @@ if sys.platform == "linux":
 
 def _start_again(command: Sequence[str]) -> int | Release:
     def release(redirect: Callable[[], Log]) -> Log:
-        with open(os.dup(sys.stdout.fileno()), "wb") as output, open(os.dup(sys.stderr.fileno()), "wb") as errors:
+        with (
+            open(os.dup(sys.stdout.fileno()), "wb") as output,
+            open(os.dup(sys.stderr.fileno()), "wb") as errors,
+        ):
             log = redirect()
-            for pipe in (output, errors):  # A library may have a copy of a pipe, so its end is no sign.
+            # A library may have a copy of a pipe, so its end is no sign.
+            for pipe in (output, errors):
                 pipe.write(_READY)
         return log
 
     if os.environ.pop(_VARIABLE, None):
         return release
-    process = start_detached(command, variables={_VARIABLE: "1"}, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    process = start_detached(
+        command,
+        variables={_VARIABLE: "1"},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+    )
     ready = threading.Event()
     relays = [
-        threading.Thread(target=_relay, args=(*ends, ready), daemon=True) for ends in ((process.stdout, sys.stdout), (process.stderr, sys.stderr))
+        threading.Thread(target=_relay, args=(*ends, ready), daemon=True)
+        for ends in ((process.stdout, sys.stdout), (process.stderr, sys.stderr))
     ]
     for relay in relays:
         relay.start()
     try:
-        while any(relay.is_alive() for relay in relays):  # On Windows, Ctrl-C interrupts a sleep, but neither a read nor a join.
+        # On Windows, Ctrl-C interrupts a sleep, but neither a read nor a join.
+        while any(relay.is_alive() for relay in relays):
             time.sleep(_POLL_S)
         if ready.is_set():
             return 0

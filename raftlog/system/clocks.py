@@ -1,4 +1,6 @@
-"""The machine's clocks, also while a test has replaced `time.time` and `time.monotonic`, and its time zone."""
+"""The machine's clocks, also while a test has replaced `time.time` and `time.monotonic`, and its
+time zone.
+"""
 
 from __future__ import annotations
 
@@ -43,9 +45,16 @@ def monotonic_s() -> float:
 def with_local_zone(moment: datetime) -> datetime:
     """Return a time without a zone as one in the machine's zone.
 
-    Python can't ask for the zone on its first and last days, and Windows only between 1970 and 3000. A similar day answers for those.
+    Python can't ask for the zone on its first and last days, and Windows only between 1970 and
+    3000. A similar day answers for those.
     """
-    near = moment.replace(day=15) if moment.year in (datetime.min.year, datetime.max.year) else moment
+    near = (
+        moment.replace(day=15) if moment.year in (datetime.min.year, datetime.max.year) else moment
+    )
     if sys.platform == "win32" and not 1970 < moment.year < 3000:
         near = moment.replace(year=1972)  # It has the 29th of February.
-    return moment.replace(tzinfo=near.astimezone().tzinfo) if near is not moment else moment.astimezone()
+    return (
+        moment.replace(tzinfo=near.astimezone().tzinfo)
+        if near is not moment
+        else moment.astimezone()
+    )

@@ -13,7 +13,10 @@ _PATH_BYTES_MAX: Final = 1024
 
 
 def raise_limit(wanted: int | None = None) -> None:
-    """Raise the limit of open files, by default as far as possible. It is 256 on macOS and often 1,024 on Linux. Windows has none to raise."""
+    """Raise the limit of open files, by default as far as possible.
+
+    It is 256 on macOS and often 1,024 on Linux. Windows has none to raise.
+    """
     if sys.platform != "win32":
         import resource
 
@@ -43,17 +46,25 @@ def after_fork(work: Callable[[], object]) -> None:
 
 
 def open_descriptors() -> Iterator[int]:
-    """Yield the descriptors of this process, as far as the system tells them. Some may be closed already."""
+    """Yield the descriptors of this process, as far as the system tells them.
+
+    Some may be closed already.
+    """
     with contextlib.suppress(OSError):
         yield from map(int, os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd"))
 
 
 def path_of(fd: int) -> str:
-    """Return the path of an open file or directory, without symbolic links. This works on Linux and macOS."""
+    """Return the path of an open file or directory, without symbolic links.
+
+    This works on Linux and macOS.
+    """
     if sys.platform == "darwin":
         import fcntl
 
-        return os.fsdecode(fcntl.fcntl(fd, fcntl.F_GETPATH, bytes(_PATH_BYTES_MAX)).partition(b"\0")[0])
+        return os.fsdecode(
+            fcntl.fcntl(fd, fcntl.F_GETPATH, bytes(_PATH_BYTES_MAX)).partition(b"\0")[0]
+        )
     return os.readlink(f"/proc/self/fd/{fd}")
 
 

@@ -1,4 +1,8 @@
-"""Operations on a whole file system. Only Linux can reserve room or sync all files at once. Few nodes need that, so ctypes is imported late."""
+"""Operations on a whole file system.
+
+Only Linux can reserve room or sync all files at once. Few nodes need that, so ctypes is imported
+late.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +19,17 @@ from raftlog.system.files import native_path
 NO_DESCRIPTOR: Final = -1
 
 _KEEP_SIZE: Final = 1  # Linux's FALLOC_FL_KEEP_SIZE.
-# ext4, XFS and btrfs. The syncfs of others may not report failed writes (overlayfs), or do nothing (FUSE).
+# ext4, XFS and btrfs. The syncfs of others may not report failed writes (overlayfs), or do nothing
+# (FUSE).
 _RELIABLE_TYPES: Final = frozenset({0xEF53, 0x58465342, 0x9123683E})
 _REPORTING_KERNEL: Final = (5, 8)  # The first Linux whose syncfs reports failed writes.
 _STATFS_BYTES: Final = 256  # More than any system's `struct statfs`, which begins with the type.
 
 
 def space_of(directory: str | os.PathLike[str]) -> tuple[int, int]:
-    """Return the size of a directory's file system, and how many bytes of it are free for this user."""
+    """Return the size of a directory's file system, and how many bytes of it are free for this
+    user.
+    """
     usage = shutil.disk_usage(native_path(directory))
     return usage.total, usage.free
 
@@ -36,7 +43,8 @@ def is_read_only(directory: str | os.PathLike[str]) -> bool:
 
 @functools.cache
 def reserver() -> Callable[[int, int], int] | None:
-    """Return a function of a descriptor and a size that reserves room and returns an errno or 0, or None if there is none.
+    """Return a function of a descriptor and a size that reserves room and returns an errno or 0, or
+    None if there is none.
 
     os.posix_fallocate would change the file's size.
     """
@@ -48,7 +56,9 @@ def reserver() -> Callable[[int, int], int] | None:
     if fallocate is None:
         return None
     fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
-    return lambda fd, size_bytes: ctypes.get_errno() if fallocate(fd, _KEEP_SIZE, 0, size_bytes) else 0
+    return lambda fd, size_bytes: (
+        ctypes.get_errno() if fallocate(fd, _KEEP_SIZE, 0, size_bytes) else 0
+    )
 
 
 def open_file_system(directory: str) -> int:

@@ -1,16 +1,24 @@
-"""Files as every system offers them. On Linux, the functions of the data path are those of `os` themselves.
+"""Files as every system offers them.
 
-open_file(path, flags)          As `os.open`, for bytes; also an `opener` for `open`. Only the owner can read a file that it
-                                creates, so every secret is written through it. It needs no `native_path`, and holds no file.
-native_path(path)               The spelling for `os` and `shutil`. Windows needs it for long paths and for names like `aux.events-0`.
+On Linux, the functions of the data path are those of `os` themselves.
+
+open_file(path, flags)          As `os.open`, for bytes; also an `opener` for `open`. Only the owner
+                                can read a file that it creates, so every secret is written through
+                                it. It needs no `native_path`, and holds no file.
+native_path(path)               The spelling for `os` and `shutil`. Windows needs it for long paths
+                                and for names like `aux.events-0`.
 absolute_path(path)             As `os.path.abspath`, also for such names.
 pread, pwritev, truncate        As in `os`. They do not use the file's position.
-pread_cached                    Reads into buffers without waiting for the disk: `os.preadv` with READ_CACHED. None if the system can't.
+pread_cached                    Reads into buffers without waiting for the disk: `os.preadv` with
+                                READ_CACHED. None if the system can't.
 duplicate(fd)                   A descriptor of the same file, for a thread.
-sync_data(fd), sync_file(fd)    Bring a file to the disk itself, past the drive's cache. `sync_data` may leave out its times.
+sync_data(fd), sync_file(fd)    Bring a file to the disk itself, past the drive's cache. `sync_data`
+                                may leave out its times.
 sync_directory(path)            Brings the names in a directory to the disk.
-is_busy(error)                  True if the error may pass, because the file is open somewhere. Only Windows has such errors.
-is_held(path)                   True if another program has a file open so that it can't be renamed or removed now.
+is_busy(error)                  True if the error may pass, because the file is open somewhere. Only
+                                Windows has such errors.
+is_held(path)                   True if another program has a file open so that it can't be renamed
+                                or removed now.
 """
 
 from __future__ import annotations
@@ -50,7 +58,11 @@ _Result = TypeVar("_Result")
 
 
 def patiently(action: Callable[..., _Result], *arguments: object) -> _Result:
-    """Call `action`, and repeat that for up to BUSY_S_MAX while its file is busy, for instance because of a virus scanner. Blocks."""
+    """Call `action`, and repeat that for up to BUSY_S_MAX while its file is busy, for instance
+    because of a virus scanner.
+
+    Blocks.
+    """
     waited_s = 0.0
     while True:
         try:
@@ -64,5 +76,10 @@ def patiently(action: Callable[..., _Result], *arguments: object) -> _Result:
 
 
 def can_seek(stream: BinaryIO) -> bool:
-    """True if the stream has a size and a position. On Windows, `seekable` is also true for a pipe, whose seeks do nothing."""
-    return stream.seekable() and (sys.platform != "win32" or stat.S_ISREG(os.fstat(stream.fileno()).st_mode))
+    """True if the stream has a size and a position.
+
+    On Windows, `seekable` is also true for a pipe, whose seeks do nothing.
+    """
+    return stream.seekable() and (
+        sys.platform != "win32" or stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
+    )

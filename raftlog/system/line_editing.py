@@ -1,4 +1,6 @@
-"""Editing, history and completion for `input`. They come from GNU readline, from libedit on macOS, and from pyreadline3 on Windows.
+"""Editing, history and completion for `input`.
+
+They come from GNU readline, from libedit on macOS, and from pyreadline3 on Windows.
 
 Without one of these, lines are read as the terminal gives them.
 """
@@ -13,12 +15,16 @@ from typing import Any, Final, TypeAlias
 
 HISTORY_LINES_MAX: Final = 1000
 
-Complete: TypeAlias = Callable[[str, str, str], Sequence[str]]  # It takes a word, and the parts of the line before and after it.
+# It takes a word, and the parts of the line before and after it.
+Complete: TypeAlias = Callable[[str, str, str], Sequence[str]]
 
 
 @contextmanager
 def editing_lines(history: Path | None, complete: Complete, *, word_breaks: str) -> Iterator[None]:
-    """Let Tab complete words, and keep the lines in a file that only its owner may read. A file that can't be used is no error."""
+    """Let Tab complete words, and keep the lines in a file that only its owner may read.
+
+    A file that can't be used is no error.
+    """
     try:
         readline: Any = import_module("readline")
     except ImportError:
@@ -29,10 +35,14 @@ def editing_lines(history: Path | None, complete: Complete, *, word_breaks: str)
     def match(word: str, number: int) -> str | None:
         if number == 0:
             line = readline.get_line_buffer()
-            matches[:] = complete(word, line[: readline.get_begidx()], line[readline.get_endidx() :])
+            matches[:] = complete(
+                word, line[: readline.get_begidx()], line[readline.get_endidx() :]
+            )
         return matches[number] if number < len(matches) else None
 
-    readline.parse_and_bind("bind ^I rl_complete" if "libedit" in (readline.__doc__ or "") else "tab: complete")
+    readline.parse_and_bind(
+        "bind ^I rl_complete" if "libedit" in (readline.__doc__ or "") else "tab: complete"
+    )
     readline.set_completer_delims(word_breaks)
     readline.set_completer(match)
     readline.set_history_length(HISTORY_LINES_MAX)

@@ -1,7 +1,9 @@
-"""Finds out whether standard input has the answer `n` for a question, without reading anything of it.
+"""Finds out whether standard input has the answer `n` for a question, without reading anything of
+it.
 
-Scripts run commands with all kinds of input. In `while read`, it is the list of the loop: the next item may be called `no`, and must stay
-there for the loop. So an answer counts only if no other process can read the same input.
+Scripts run commands with all kinds of input. In `while read`, it is the list of the loop: the next
+item may be called `no`, and must stay there for the loop. So an answer counts only if no other
+process can read the same input.
 """
 
 from __future__ import annotations
@@ -23,11 +25,14 @@ LOOK_BYTES: Final = 16
 ANSWER_S_MAX: Final = 0.5  # `echo n |` may start later than this process.
 SPLICE_F_NONBLOCK: Final = 2
 PROCESSES: Final = Path("/proc")
-NEVER_READING: Final = ("timeout", "time", "uv")  # Programs that leave their input to the command that they run.
+# Programs that leave their input to the command that they run.
+NEVER_READING: Final = ("timeout", "time", "uv")
 
 
 def is_refused() -> bool:
-    """True if the first line of a pipe or file on standard input is `n` or `no`, and only this process can read it."""
+    """True if the first line of a pipe or file on standard input is `n` or `no`, and only this
+    process can read it.
+    """
     try:
         start = _first_bytes(wait_s=0)
         if start is None:
@@ -38,7 +43,10 @@ def is_refused() -> bool:
 
 
 def _first_bytes(*, wait_s: float) -> bytes | None:
-    """The first bytes of standard input, which stay there. None if there are none yet. Raises OSError."""
+    """The first bytes of standard input, which stay there.
+
+    None if there are none yet. Raises OSError.
+    """
     kind = os.fstat(INPUT).st_mode
     if stat.S_ISREG(kind):
         return os.pread(INPUT, LOOK_BYTES, os.lseek(INPUT, 0, os.SEEK_CUR))
@@ -60,7 +68,9 @@ def _peek_pipe() -> bytes:
 
     reader, writer = os.pipe()
     try:
-        copied = ctypes.CDLL(None, use_errno=True).tee(INPUT, writer, ctypes.c_size_t(LOOK_BYTES), SPLICE_F_NONBLOCK)
+        copied = ctypes.CDLL(None, use_errno=True).tee(
+            INPUT, writer, ctypes.c_size_t(LOOK_BYTES), SPLICE_F_NONBLOCK
+        )
         return os.read(reader, LOOK_BYTES) if copied > 0 else b""
     finally:
         os.close(reader)
@@ -68,20 +78,33 @@ def _peek_pipe() -> bytes:
 
 
 def _is_own_input() -> bool:
-    """True if no other process has standard input open for reading, as far as that can be seen. Raises OSError."""
+    """True if no other process has standard input open for reading, as far as that can be seen.
+
+    Raises OSError.
+    """
     own = os.readlink(PROCESSES / "self/fd/0")
     parent = os.getppid()
     if parent:  # It is 0 if the parent is outside of this container.
-        os.listdir(PROCESSES / str(parent) / "fd")  # The loop is most likely there. If it belongs to another user, that can't be seen.
-    others = (entry for entry in PROCESSES.iterdir() if entry.name.isdigit() and int(entry.name) != os.getpid())
+        # The loop is most likely there. If it belongs to another user, that can't be seen.
+        os.listdir(PROCESSES / str(parent) / "fd")
+    others = (
+        entry
+        for entry in PROCESSES.iterdir()
+        if entry.name.isdigit() and int(entry.name) != os.getpid()
+    )
     return not any(_can_read(process, own) for process in others)
 
 
 def _can_read(process: Path, name: str) -> bool:
-    """True if a process has this pipe, socket or file open for reading. Processes of other users can't be looked at."""
+    """True if a process has this pipe, socket or file open for reading.
+
+    Processes of other users can't be looked at.
+    """
     with suppress(OSError):
         for file in (process / "fd").iterdir():
             with suppress(OSError):  # It may have been closed in the meantime.
                 if os.readlink(file) == name and os.lstat(file).st_mode & stat.S_IRUSR:
-                    return (process / "comm").read_text("utf-8", "replace").strip() not in NEVER_READING
+                    return (process / "comm").read_text(
+                        "utf-8", "replace"
+                    ).strip() not in NEVER_READING
     return False

@@ -1,4 +1,8 @@
-"""Exclusive locks. One lasts until its descriptor is closed or its process ends, and also excludes other descriptors of the same process."""
+"""Exclusive locks.
+
+One lasts until its descriptor is closed or its process ends, and also excludes other descriptors of
+the same process.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +24,13 @@ _LOCK_OF_DIRECTORY: Final = ".directory.lock"  # Windows can only lock files.
 
 
 def try_lock(fd: int, *, excludes_java: bool = False) -> bool:
-    """Lock an open file. Return False if it is locked already. Others can still read and write its content.
+    """Lock an open file.
 
-    `excludes_java` needs a file that is open for writing. It only matters on Linux, where Java's kind of lock is a separate one.
-    macOS keeps both kinds in one table, so there the first lock would refuse the second.
+    Return False if it is locked already. Others can still read and write its content.
+
+    `excludes_java` needs a file that is open for writing. It only matters on Linux, where Java's
+    kind of lock is a separate one. macOS keeps both kinds in one table, so there the first lock
+    would refuse the second.
     """
     if sys.platform == "win32":
         return windows_files.try_lock(fd)
@@ -40,9 +47,13 @@ def try_lock(fd: int, *, excludes_java: bool = False) -> bool:
 if sys.platform == "linux":
 
     def _exclude_java(fd: int) -> None:
-        """NFS turns `flock` into a lock of the open file, which `lockf` would conflict with. So this lock has the same owner."""
+        """NFS turns `flock` into a lock of the open file, which `lockf` would conflict with.
+
+        So this lock has the same owner.
+        """
         try:
-            fcntl.fcntl(fd, _F_OFD_SETLK, struct.pack("h62x", fcntl.F_WRLCK))  # The zeros mean the whole file.
+            # The zeros mean the whole file.
+            fcntl.fcntl(fd, _F_OFD_SETLK, struct.pack("h62x", fcntl.F_WRLCK))
         except OSError as error:
             if error.errno != errno.EINVAL:  # Some sandboxes lack this kind.
                 raise
@@ -50,8 +61,15 @@ if sys.platform == "linux":
 
 
 def try_lock_directory(path: str) -> int | None:
-    """Lock a directory and return the descriptor, or None if it is locked already. On Windows, this creates a file in it."""
-    fd = open_file(f"{path}/{_LOCK_OF_DIRECTORY}", os.O_RDWR | os.O_CREAT) if sys.platform == "win32" else os.open(path, os.O_RDONLY)
+    """Lock a directory and return the descriptor, or None if it is locked already.
+
+    On Windows, this creates a file in it.
+    """
+    fd = (
+        open_file(f"{path}/{_LOCK_OF_DIRECTORY}", os.O_RDWR | os.O_CREAT)
+        if sys.platform == "win32"
+        else os.open(path, os.O_RDONLY)
+    )
     is_locked = False
     try:
         is_locked = try_lock(fd)

@@ -27,18 +27,29 @@ def new_fast_loop() -> asyncio.AbstractEventLoop:
 
 
 def new_loop(original: Callable[[str, str], Any] | None = None) -> asyncio.AbstractEventLoop:
-    """Return a loop of Python's own for any number of sockets. `original` returns what a module had under a name before gevent replaced it."""
+    """Return a loop of Python's own for any number of sockets.
+
+    `original` returns what a module had under a name before gevent replaced it.
+    """
     if sys.platform == "win32":
         return windows_loop.Loop()
     if original is None:
         return asyncio.SelectorEventLoop()
-    if sys.platform != "linux" and not hasattr(select, "kqueue"):  # gevent has removed it, and replaced the poll of PollSelector.
-        return asyncio.SelectorEventLoop(type("Selector", (selectors.PollSelector,), {"_selector_cls": original("select", "poll")})())
+    # gevent has removed it, and replaced the poll of PollSelector.
+    if sys.platform != "linux" and not hasattr(select, "kqueue"):
+        return asyncio.SelectorEventLoop(
+            type(
+                "Selector", (selectors.PollSelector,), {"_selector_cls": original("select", "poll")}
+            )()
+        )
     return asyncio.SelectorEventLoop(original("selectors", "DefaultSelector")())
 
 
 def on_stop_signals(callback: Callable[[signal.Signals], object]) -> None:
-    """Call `callback` on the running loop at each Ctrl-C and SIGTERM. The loop is one of this module, and runs in the main thread."""
+    """Call `callback` on the running loop at each Ctrl-C and SIGTERM.
+
+    The loop is one of this module, and runs in the main thread.
+    """
     loop = asyncio.get_running_loop()
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, callback, number)

@@ -1,4 +1,7 @@
-"""Network namespaces and their devices. Only Linux has them: ask `what_is_missing` before anything else."""
+"""Network namespaces and their devices.
+
+Only Linux has them: ask `what_is_missing` before anything else.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ def what_is_missing() -> str | None:
     if sys.platform != "linux":
         return _NEEDS_LINUX
     if os.geteuid() != 0:
-        return "network namespaces need root; without --network, proxies are used, which can't drop packets"
+        return (
+            "network namespaces need root; without --network, proxies are used, "
+            "which can't drop packets"
+        )
     if shutil.which("ip") is None:
         return "network namespaces need the command ip (package iproute2)"
     if not os.path.exists("/dev/net/tun"):
@@ -44,7 +50,10 @@ def enter_new() -> None:
 
 
 def open_device(interface: str) -> int:
-    """Create an interface in the current namespace. Return the descriptor that reads and writes its IP packets without waiting."""
+    """Create an interface in the current namespace.
+
+    Return the descriptor that reads and writes its IP packets without waiting.
+    """
     if sys.platform != "linux":
         raise OSError(_NEEDS_LINUX)
     import fcntl

@@ -1,6 +1,9 @@
-"""Asks Linux what its page cache has of a file, and moves parts of a file into it and out of it. On other systems, nothing counts as cached.
+"""Asks Linux what its page cache has of a file, and moves parts of a file into it and out of it.
 
-`mincore` is used, not `cachestat`, which also counts pages that the disk is still reading. It takes some µs for a MiB.
+On other systems, nothing counts as cached.
+
+`mincore` is used, not `cachestat`, which also counts pages that the disk is still reading. It takes
+some µs for a MiB.
 """
 
 from __future__ import annotations
@@ -15,11 +18,14 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 _PAGE_BYTES: Final = mmap.PAGESIZE
-_LOWEST_BIT: Final = bytes(value & 1 for value in range(256))  # Only this bit of a page's byte has a meaning.
-_MAPPED_BYTES: Final = 64 * 1024 * 1024  # A mapping begins and ends at multiples of this. It takes addresses, but no memory.
+# Only this bit of a page's byte has a meaning.
+_LOWEST_BIT: Final = bytes(value & 1 for value in range(256))
+# A mapping begins and ends at multiples of this. It takes addresses, but no memory.
+_MAPPED_BYTES: Final = 64 * 1024 * 1024
 _NO_ACCESS: Final = 0  # PROT_NONE
 _PRIVATE: Final = 2  # MAP_PRIVATE
-_FOLIO_BYTES_MAX: Final = 512 * 1024 * 1024  # The cache drops pages in aligned groups. They are this large with pages of 64 KiB.
+# The cache drops pages in aligned groups. They are this large with pages of 64 KiB.
+_FOLIO_BYTES_MAX: Final = 512 * 1024 * 1024
 
 
 class _Calls(NamedTuple):
@@ -42,7 +48,14 @@ def _calls() -> _Calls | None:
     except (ImportError, OSError, AttributeError):
         return None
     map_file.restype = ctypes.c_ssize_t
-    map_file.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
+    map_file.argtypes = (
+        ctypes.c_void_p,
+        ctypes.c_size_t,
+        ctypes.c_int,
+        ctypes.c_int,
+        ctypes.c_int,
+        ctypes.c_int64,
+    )
     mincore.argtypes = (ctypes.c_ssize_t, ctypes.c_size_t, ctypes.POINTER(ctypes.c_ubyte))
     unmap.argtypes = (ctypes.c_ssize_t, ctypes.c_size_t)
     return _Calls(map_file, mincore, unmap, ctypes.c_ubyte.from_buffer)
@@ -62,10 +75,13 @@ def _are_addresses_limited() -> bool:
 
 
 class Pages:
-    """The pages of an open file. It must be open for writing: otherwise Linux may call all of them cached.
+    """The pages of an open file.
 
-    `mincore` needs a mapping. The last one is kept until `close`, because to make and remove it costs more than the question.
-    Under `ulimit -v` none is kept: the mappings of all open files would leave no addresses for memory.
+    It must be open for writing: otherwise Linux may call all of them cached.
+
+    `mincore` needs a mapping. The last one is kept until `close`, because to make and remove it
+    costs more than the question. Under `ulimit -v` none is kept: the mappings of all open files
+    would leave no addresses for memory.
     """
 
     __slots__ = ("_address", "_end", "_fd", "_is_kept", "_start")
@@ -81,12 +97,18 @@ class Pages:
         return states is not None and 0 not in states
 
     def states(self, position: int, size_bytes: int) -> bytearray | None:
-        """Return 1 for each page of a range that is cached and 0 for the others, or None if that is not known."""
+        """Return 1 for each page of a range that is cached and 0 for the others, or None if that is
+        not known.
+        """
         calls, start, end = _calls(), position - position % _PAGE_BYTES, position + size_bytes
-        if calls is None or not (self._start <= start < end <= self._end or self._map(calls, start, end)):
+        if calls is None or not (
+            self._start <= start < end <= self._end or self._map(calls, start, end)
+        ):
             return None
         found = bytearray(-((start - end) // _PAGE_BYTES))
-        has_failed = calls.mincore(self._address + start - self._start, end - start, calls.first_byte(found))
+        has_failed = calls.mincore(
+            self._address + start - self._start, end - start, calls.first_byte(found)
+        )
         if not self._is_kept:
             self.close()
         return None if has_failed else found.translate(_LOWEST_BIT)
@@ -111,12 +133,17 @@ def load(fd: int, position: int, size_bytes: int) -> None:
     """Bring a range into the page cache without copying it, and wait for that."""
     if sys.platform == "linux":
         with open(os.devnull, "wb", buffering=0) as nowhere:
-            while size_bytes > 0 and (loaded_bytes := os.sendfile(nowhere.fileno(), fd, position, size_bytes)):
+            while size_bytes > 0 and (
+                loaded_bytes := os.sendfile(nowhere.fileno(), fd, position, size_bytes)
+            ):
                 position, size_bytes = position + loaded_bytes, size_bytes - loaded_bytes
 
 
 def read_around(fd: int, position: int, size_bytes: int) -> memoryview | None:
-    """Read a range from the disk, without the page cache. Return None if the system or the file system can't."""
+    """Read a range from the disk, without the page cache.
+
+    Return None if the system or the file system can't.
+    """
     if sys.platform != "linux":
         return None
     # Direct reads begin and end at whole pages, in the file and in memory.
@@ -140,16 +167,22 @@ def read_around(fd: int, position: int, size_bytes: int) -> memoryview | None:
 
 
 def send(fd: int, socket_fd: int, position: int, size_bytes: int) -> int:
-    """Give a socket references to the pages of a range, and return how many bytes it took. The peer sees later changes of these pages."""
+    """Give a socket references to the pages of a range, and return how many bytes it took.
+
+    The peer sees later changes of these pages.
+    """
     if sys.platform != "linux":
         raise NotImplementedError
     return os.sendfile(socket_fd, fd, position, size_bytes)
 
 
 def evict(fd: int, position: int) -> bool:
-    """Drop a synced file's pages from `position` on. Return True if none is left, so that no change of the file can reach a socket.
+    """Drop a synced file's pages from `position` on.
 
-    Linux does not drop a page while a socket refers to it, also if the process that has sent it has ended.
+    Return True if none is left, so that no change of the file can reach a socket.
+
+    Linux does not drop a page while a socket refers to it, also if the process that has sent it has
+    ended.
     """
     size_bytes = os.fstat(fd).st_size - position
     if sys.platform != "linux" or size_bytes <= 0:

@@ -1,4 +1,7 @@
-"""Owners and permissions of files that exist. `files.open_file` creates those that only their owner can read."""
+"""Owners and permissions of files that exist.
+
+`files.open_file` creates those that only their owner can read.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,9 @@ def let_others_read(path: Path) -> None:
 
 
 def inherit_owner(path: Path, owner_of: Path | None = None) -> None:
-    """If this is root, give its files at or below `path` to the owner of the directory above them, or to the `owner_of` another one."""
+    """If this is root, give its files at or below `path` to the owner of the directory above them,
+    or to the `owner_of` another one.
+    """
     if sys.platform != "win32" and os.geteuid() == 0:
         with contextlib.suppress(FileNotFoundError):  # A running node may remove it.
             own, above = path.lstat(), (owner_of or path.parent).stat()

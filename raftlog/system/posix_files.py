@@ -17,14 +17,19 @@ truncate = os.ftruncate
 duplicate = os.dup
 
 READ_CACHED: Final[int] = getattr(os, "RWF_NOWAIT", 0)
-pread_cached: Final[Callable[[int, Sequence[bytearray], int, int], int] | None] = os.preadv if READ_CACHED else None
+pread_cached: Final[Callable[[int, Sequence[bytearray], int, int], int] | None] = (
+    os.preadv if READ_CACHED else None
+)
 
 
-def _write_joined(fd: int, buffers: Sequence[bytes | bytearray | memoryview], offset: int, /) -> int:
+def _write_joined(
+    fd: int, buffers: Sequence[bytes | bytearray | memoryview], offset: int, /
+) -> int:
     return os.pwrite(fd, b"".join(buffers), offset)
 
 
-pwritev = os.pwritev if hasattr(os, "pwritev") else _write_joined  # A Python that was built for macOS 10 lacks it.
+# A Python that was built for macOS 10 lacks it.
+pwritev = os.pwritev if hasattr(os, "pwritev") else _write_joined
 
 
 def open_file(path: str | os.PathLike[str], flags: int) -> int:
@@ -49,7 +54,8 @@ if sys.platform == "darwin":
         try:
             fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
         except OSError as error:
-            if error.errno not in _UNSUPPORTED:  # After an error of the disk, an fsync could succeed without the data.
+            # After an error of the disk, an fsync could succeed without the data.
+            if error.errno not in _UNSUPPORTED:
                 raise
             os.fsync(fd)  # Some network drives offer nothing better.
 

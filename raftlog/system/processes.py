@@ -21,57 +21,85 @@ Process: TypeAlias = "subprocess.Popen[bytes]"
 
 CAN_PAUSE: Final = sys.platform != "win32"
 CAN_LIMIT_FILES: Final = sys.platform == "linux"
-KILLED_STATUS: Final = 0xFFFFFFFF if sys.platform == "win32" else -9  # After PowerShell's Stop-Process, or after `kill -9`.
+# After PowerShell's Stop-Process, or after `kill -9`.
+KILLED_STATUS: Final = 0xFFFFFFFF if sys.platform == "win32" else -9
 FORCED_STATUS: Final = 128 + 9  # `terminate` has killed the process. That happens only on Windows.
 
 _PR_SET_PDEATHSIG: Final = 1
 _NICENESS: Final = 5
 
 
-def start_apart(command: Sequence[str], *, variables: Mapping[str, str] | None = None, **options: Any) -> Process:
-    """Start a process that Ctrl-C and the end of the terminal do not reach. `options` are those of `Popen`; `variables` are added to its `env`."""
+def start_apart(
+    command: Sequence[str], *, variables: Mapping[str, str] | None = None, **options: Any
+) -> Process:
+    """Start a process that Ctrl-C and the end of the terminal do not reach.
+
+    `options` are those of `Popen`; `variables` are added to its `env`.
+    """
     environment = {**options.pop("env", os.environ), **(variables or {})}
     if sys.platform == "win32":
         python = getattr(sys, "_base_executable", sys.executable)
         if command[0] == sys.executable != python:
-            # The python.exe of a virtual environment only starts the real one. Like `multiprocessing`, skip it to get the real process id.
+            # The python.exe of a virtual environment only starts the real one. Like
+            # `multiprocessing`, skip it to get the real process id.
             command, environment["__PYVENV_LAUNCHER__"] = [python, *command[1:]], sys.executable
-        options["creationflags"] = options.get("creationflags", 0) | subprocess.CREATE_NEW_PROCESS_GROUP | subprocess.CREATE_NO_WINDOW
+        options["creationflags"] = (
+            options.get("creationflags", 0)
+            | subprocess.CREATE_NEW_PROCESS_GROUP
+            | subprocess.CREATE_NO_WINDOW
+        )
     else:
         options["start_new_session"] = True
     return subprocess.Popen(command, env=environment, **options)
 
 
 def start_detached(command: Sequence[str], **options: Any) -> Process:
-    """Do what `start_apart` does. On Windows the process also leaves this one's job, all of whose processes OpenSSH kills at the logout."""
+    """Do what `start_apart` does.
+
+    On Windows the process also leaves this one's job, all of whose processes OpenSSH kills at the
+    logout.
+    """
     if sys.platform == "win32":
         with contextlib.suppress(PermissionError):  # The job may forbid that.
-            return start_apart(command, creationflags=subprocess.CREATE_BREAKAWAY_FROM_JOB, **options)
+            return start_apart(
+                command, creationflags=subprocess.CREATE_BREAKAWAY_FROM_JOB, **options
+            )
     return start_apart(command, **options)
 
 
-def start_child(command: Sequence[str], *, variables: Mapping[str, str] | None = None, **options: Any) -> Process:
-    """Do what `start_apart` does. The process gets SIGTERM when this one ends, even if this one is killed.
+def start_child(
+    command: Sequence[str], *, variables: Mapping[str, str] | None = None, **options: Any
+) -> Process:
+    """Do what `start_apart` does.
 
-    On Linux, that needs a call from the main thread. Elsewhere, the process must call `signals.listen_for_stop`, as every command does.
+    The process gets SIGTERM when this one ends, even if this one is killed.
+
+    On Linux, that needs a call from the main thread. Elsewhere, the process must call
+    `signals.listen_for_stop`, as every command does.
     """
     if sys.platform != "linux":
         variables = {**(variables or {}), PARENT_VARIABLE: str(os.getpid())}
-    elif threading.current_thread() is threading.main_thread():  # Linux sends the signal when the starting thread ends.
+    elif threading.current_thread() is threading.main_thread():
+        # Linux sends the signal when the starting thread ends.
         options["preexec_fn"] = functools.partial(_prctl(), _PR_SET_PDEATHSIG, signal.SIGTERM)
     return start_apart(command, variables=variables, **options)
 
 
 @functools.cache
 def _prctl() -> Callable[..., int]:
-    """Load the function before the fork, because loading a library between fork and exec could deadlock."""
+    """Load the function before the fork, because loading a library between fork and exec could
+    deadlock.
+    """
     import ctypes
 
     return ctypes.CDLL(None, use_errno=True).prctl
 
 
 def terminate(process: Process) -> None:
-    """Send SIGTERM to a child that has not ended. On Windows, a child that can't get it, as while it is loading, ends with FORCED_STATUS."""
+    """Send SIGTERM to a child that has not ended.
+
+    On Windows, a child that can't get it, as while it is loading, ends with FORCED_STATUS.
+    """
     if sys.platform == "win32":
         import _winapi
 
@@ -90,18 +118,26 @@ def set_paused(process: Process, is_paused: bool) -> None:
 
 
 def lower_own_priority() -> None:
-    """Let other processes compute first. On Linux, this applies to the calling thread and to those that it starts later."""
+    """Let other processes compute first.
+
+    On Linux, this applies to the calling thread and to those that it starts later.
+    """
     if sys.platform == "win32":
         import ctypes
 
         this_process = ctypes.c_void_p(-1)
-        ctypes.WinDLL("kernel32").SetPriorityClass(this_process, subprocess.BELOW_NORMAL_PRIORITY_CLASS)
+        ctypes.WinDLL("kernel32").SetPriorityClass(
+            this_process, subprocess.BELOW_NORMAL_PRIORITY_CLASS
+        )
     else:
         os.nice(_NICENESS)
 
 
 def limit_files(process: Process, size_bytes_max: int) -> None:
-    """Let the writes of a child fail beyond this size of a file, as on a full disk. This needs CAN_LIMIT_FILES."""
+    """Let the writes of a child fail beyond this size of a file, as on a full disk.
+
+    This needs CAN_LIMIT_FILES.
+    """
     assert CAN_LIMIT_FILES
     if sys.platform == "linux":
         import resource

@@ -1,4 +1,7 @@
-"""Tells systemd the state of this process. Other systems have no such protocol. Source: sd_notify(3)."""
+"""Tells systemd the state of this process.
+
+Other systems have no such protocol. Source: sd_notify(3).
+"""
 
 from __future__ import annotations
 
@@ -21,19 +24,27 @@ def is_listening() -> bool:
 
 
 def watchdog_timeout_s() -> float:
-    """Return the time after which the service manager ends a process that has not sent WATCHDOG=1. It is infinite without a watchdog."""
+    """Return the time after which the service manager ends a process that has not sent WATCHDOG=1.
+
+    It is infinite without a watchdog.
+    """
     text = os.environ.get("WATCHDOG_USEC", "")
     return int(text) / 1e6 if text.isdecimal() and int(text) else math.inf
 
 
 def notify(fields: Mapping[str, str]) -> None:
-    """Send a notification, if a service manager is listening. A failure is ignored: the process works without.
+    """Send a notification, if a service manager is listening.
+
+    A failure is ignored: the process works without.
 
     One for the watchdog is repeated anyway, so it does not wait for a manager that is busy.
     """
     if sys.platform != "win32" and is_listening():
         address = os.environ[SOCKET_VARIABLE]
-        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+        with (
+            contextlib.suppress(OSError),
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender,
+        ):
             sender.settimeout(0 if "WATCHDOG" in fields else SEND_TIMEOUT_S)
             sender.connect("\0" + address[1:] if address.startswith("@") else address)
             sender.send("".join(f"{name}={value}\n" for name, value in fields.items()).encode())

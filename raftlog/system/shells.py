@@ -1,4 +1,6 @@
-"""The user's shell, for commands that are printed to be copied: PowerShell on Windows, and a POSIX shell elsewhere."""
+"""The user's shell, for commands that are printed to be copied: PowerShell on Windows, and a POSIX
+shell elsewhere.
+"""
 
 from __future__ import annotations
 
@@ -20,8 +22,10 @@ class PosixShell:
     def quote(self, word: str) -> str:
         if word.isprintable():
             quoted = shlex.quote(word)
-            return f"'{word}'" if quoted.startswith("=") else quoted  # zsh replaces =ls with the path of that program.
-        # Line breaks and escape codes must not reach the terminal. bash, zsh and POSIX 2024 read this form.
+            # zsh replaces =ls with the path of that program.
+            return f"'{word}'" if quoted.startswith("=") else quoted
+        # Line breaks and escape codes must not reach the terminal. bash, zsh and POSIX 2024 read
+        # this form.
         return "$'" + "".join(map(self._escaped, word)) + "'"
 
     def _escaped(self, character: str) -> str:
@@ -48,16 +52,23 @@ class PosixShell:
         return self.command("rm", *(["-r"] if with_content else []), *separator, *paths)
 
     def write_lines(self, path: AnyPath, *lines: str) -> str:
-        """Return a command that replaces a file. The lines have neither `%` nor backslashes, and the last one gets no line break."""
+        """Return a command that replaces a file.
+
+        The lines have neither `%` nor backslashes, and the last one gets no line break.
+        """
         return self.command("printf", r"\n".join(lines)) + f" > {self.command(path)}"
 
     def set_property(self, name: str, value: str, *paths: AnyPath) -> str:
-        """Return a command that changes a line of .properties files. Name and value have only letters, digits, `.`, `-` and `_`."""
+        """Return a command that changes a line of .properties files.
+
+        Name and value have only letters, digits, `.`, `-` and `_`.
+        """
         return self.command("sed", "-i.old", f"s/^{name}=.*/{name}={value}/", *paths)
 
 
 class PowerShell(PosixShell):
-    """Before version 7.3, it drops empty words and the double quotes in a word when it runs a program, however they are quoted.
+    """Before version 7.3, it drops empty words and the double quotes in a word when it runs a
+    program, however they are quoted.
 
     All versions drop the word `--%`.
     """
@@ -65,8 +76,10 @@ class PowerShell(PosixShell):
     SCRIPT_SUFFIX = ".bat"
     KAFKA_SCRIPTS = "bin\\windows\\"
 
-    _PLAIN: Final = re.compile(r"(?:--|[\w./\\])[\w./\\:=+-]*|-[\w-]*", re.ASCII)  # It splits a word such as -a.b in two.
-    _SINGLE_QUOTES: Final = re.compile("['\u2018-\u201b]")  # It takes typographic quotes for plain ones.
+    # It splits a word such as -a.b in two.
+    _PLAIN: Final = re.compile(r"(?:--|[\w./\\])[\w./\\:=+-]*|-[\w-]*", re.ASCII)
+    # It takes typographic quotes for plain ones.
+    _SINGLE_QUOTES: Final = re.compile("['\u2018-\u201b]")
     _SPECIAL: Final = '`$"\u201c\u201d\u201e'
 
     def quote(self, word: str) -> str:
@@ -86,7 +99,8 @@ class PowerShell(PosixShell):
 
     def command(self, *words: AnyPath) -> str:
         line = super().command(*words)
-        return f"& {line}" if len(words) > 1 and line.startswith(("'", '"')) else line  # A string alone is not run.
+        # A string alone is not run.
+        return f"& {line}" if len(words) > 1 and line.startswith(("'", '"')) else line
 
     def set_variable(self, name: str, value: AnyPath) -> str:
         return f"$env:{name} = {self._string(value)}"
@@ -95,14 +109,20 @@ class PowerShell(PosixShell):
         return f"$env:{name} = $null"
 
     def remove(self, *paths: AnyPath, with_content: bool = False) -> str:
-        return f"Remove-Item {'-Recurse ' if with_content else ''}-LiteralPath {', '.join(map(self._string, paths))}"
+        return (
+            f"Remove-Item {'-Recurse ' if with_content else ''}-LiteralPath "
+            f"{', '.join(map(self._string, paths))}"
+        )
 
     def write_lines(self, path: AnyPath, *lines: str) -> str:
         content = self._string("\n".join(lines))
         return f"Set-Content -NoNewline -LiteralPath {self._string(path)} -Value {content}"
 
     def set_property(self, name: str, value: str, *paths: AnyPath) -> str:
-        change = f"(Get-Content -LiteralPath $_) -replace '^{name}=.*', '{name}={value}' | Set-Content -LiteralPath $_"
+        change = (
+            f"(Get-Content -LiteralPath $_) -replace '^{name}=.*', "
+            f"'{name}={value}' | Set-Content -LiteralPath $_"
+        )
         return f"{', '.join(map(self._string, paths))} | ForEach-Object {{ {change} }}"
 
 

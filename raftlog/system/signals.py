@@ -1,6 +1,7 @@
 """How a process is asked to stop, and the timer of its processor time.
 
-SIGTERM means the same on every system. Windows has no such signal between processes, so there a thread of the process raises it.
+SIGTERM means the same on every system. Windows has no such signal between processes, so there a
+thread of the process raises it.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Final
 
-PARENT_VARIABLE: Final = "PARENT_OF_RAFTLOG"  # Its name does not start with RAFTLOG_, because nodes read such variables as settings.
+# Its name does not start with RAFTLOG_, because nodes read such variables as settings.
+PARENT_VARIABLE: Final = "PARENT_OF_RAFTLOG"
 HAS_CPU_TIMER: Final = sys.platform != "win32"
 
 _PARENT_POLL_S: Final = 0.25
@@ -31,7 +33,11 @@ else:
 
 
 def ask_to_stop(process_id: int) -> None:
-    """Send SIGTERM. Raises ProcessLookupError if the process has ended. On Windows, it must have called `listen_for_stop`, or this raises OSError."""
+    """Send SIGTERM.
+
+    Raises ProcessLookupError if the process has ended. On Windows, it must have called
+    `listen_for_stop`, or this raises OSError.
+    """
     if sys.platform == "win32":
         windows_processes.request_stop(process_id)
     else:
@@ -40,13 +46,21 @@ def ask_to_stop(process_id: int) -> None:
 
 @functools.cache
 def listen_for_stop() -> None:
-    """Get SIGTERM from `ask_to_stop`, and when the process ends that has called `processes.start_child`. Linux does both by itself."""
+    """Get SIGTERM from `ask_to_stop`, and when the process ends that has called
+    `processes.start_child`.
+
+    Linux does both by itself.
+    """
     named = os.environ.pop(PARENT_VARIABLE, "")
     parent = int(named) if named.isdecimal() else None
     if sys.platform == "win32":
-        threading.Thread(target=windows_processes.stop_listener(parent), name="raftlog-stop", daemon=True).start()
+        threading.Thread(
+            target=windows_processes.stop_listener(parent), name="raftlog-stop", daemon=True
+        ).start()
     elif parent is not None:
-        threading.Thread(target=_stop_after, args=(parent,), name="raftlog-stop", daemon=True).start()
+        threading.Thread(
+            target=_stop_after, args=(parent,), name="raftlog-stop", daemon=True
+        ).start()
 
 
 def _stop_after(parent: int) -> None:
@@ -56,7 +70,10 @@ def _stop_after(parent: int) -> None:
 
 
 def start_cpu_timer(handler: Callable[[int, FrameType | None], None], interval_s: float) -> None:
-    """Call `handler` in the main thread whenever the process has computed for this long. This does nothing without HAS_CPU_TIMER."""
+    """Call `handler` in the main thread whenever the process has computed for this long.
+
+    This does nothing without HAS_CPU_TIMER.
+    """
     if sys.platform != "win32":
         signal.signal(signal.SIGPROF, handler)
         signal.siginterrupt(signal.SIGPROF, False)  # System calls continue.
@@ -66,11 +83,15 @@ def start_cpu_timer(handler: Callable[[int, FrameType | None], None], interval_s
 def stop_cpu_timer() -> None:
     if sys.platform != "win32":
         signal.setitimer(signal.ITIMER_PROF, 0)
-        signal.signal(signal.SIGPROF, signal.SIG_IGN)  # One may be on its way, and would end the process.
+        # One may be on its way, and would end the process.
+        signal.signal(signal.SIGPROF, signal.SIG_IGN)
 
 
 def set_cpu_alarm(handler: Callable[[int, FrameType | None], None], after_s: float) -> None:
-    """Call `handler` once, after the process has computed for this long. 0 cancels that. This does nothing on Windows or in another thread."""
+    """Call `handler` once, after the process has computed for this long.
+
+    0 cancels that. This does nothing on Windows or in another thread.
+    """
     if sys.platform != "win32" and threading.current_thread() is threading.main_thread():
         if signal.getsignal(signal.SIGVTALRM) is not handler:
             signal.signal(signal.SIGVTALRM, handler)

@@ -14,35 +14,50 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     import subprocess
 
-# A port that is bound, but on which nobody listens, refuses connections at once only on Linux. On macOS they time out, and Windows
-# tries for two seconds. Only Linux also lets a second socket listen on such a port.
+# A port that is bound, but on which nobody listens, refuses connections at once only on Linux. On
+# macOS they time out, and Windows tries for two seconds. Only Linux also lets a second socket
+# listen on such a port.
 BOUND_PORT_REFUSES: Final = sys.platform == "linux"
-# These are options for `loop.create_connection`. Windows tries ::1 first for `localhost`, and needs two seconds to find that nobody
-# listens there. So the next address is tried meanwhile (RFC 8305).
-CONNECT_OPTIONS: Final[dict[str, Any]] = {"happy_eyeballs_delay": 0.1} if sys.platform == "win32" else {}
-# Only on Linux can a node both send from a file and find out cheaply whether that would wait for the disk.
+# These are options for `loop.create_connection`. Windows tries ::1 first for `localhost`, and needs
+# two seconds to find that nobody listens there. So the next address is tried meanwhile (RFC 8305).
+CONNECT_OPTIONS: Final[dict[str, Any]] = (
+    {"happy_eyeballs_delay": 0.1} if sys.platform == "win32" else {}
+)
+# Only on Linux can a node both send from a file and find out cheaply whether that would wait for
+# the disk.
 CAN_SEND_FILES: Final = sys.platform == "linux"
 
 _WILDCARDS: Final = ("0.0.0.0", "::")
 _LOOPBACKS: Final = ("127.0.0.1", "::1")
 _NO_LINGERING: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 _FIRST_SOCKET_ERROR: Final = 10_000
-_USUAL_TEXTS: Final = {errno.EADDRINUSE: "Address already in use", errno.ECONNREFUSED: "Connection refused"}  # Windows' own texts are long.
+# Windows' own texts are long.
+_USUAL_TEXTS: Final = {
+    errno.EADDRINUSE: "Address already in use",
+    errno.ECONNREFUSED: "Connection refused",
+}
 
 
 def allow_restart(listener: socket.socket) -> None:
-    """Let a socket take a port whose connections are still closing. Windows does so anyway, and its option would take a port that is in use."""
+    """Let a socket take a port whose connections are still closing.
+
+    Windows does so anyway, and its option would take a port that is in use.
+    """
     if sys.platform != "win32":
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 
 def check_unshared(host: str, port: int) -> None:
-    """Raise OSError if another socket has this port on an address that overlaps with `host`. Call this before binding.
+    """Raise OSError if another socket has this port on an address that overlaps with `host`.
 
-    macOS and Windows let 0.0.0.0 and 127.0.0.1 have the same port, and give the connections to the latter. They refuse only the very same
-    address, so each one is tried. Both families count, because `localhost` has both. Linux refuses an overlap by itself.
+    Call this before binding.
 
-    The probes do not listen, so no firewall asks the user. They do not set SO_EXCLUSIVEADDRUSE, with which closing connections would count.
+    macOS and Windows let 0.0.0.0 and 127.0.0.1 have the same port, and give the connections to the
+    latter. They refuse only the very same address, so each one is tried. Both families count,
+    because `localhost` has both. Linux refuses an overlap by itself.
+
+    The probes do not listen, so no firewall asks the user. They do not set SO_EXCLUSIVEADDRUSE,
+    with which closing connections would count.
     """
     if sys.platform == "linux" or not port:
         return
@@ -55,21 +70,32 @@ def check_unshared(host: str, port: int) -> None:
                     probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
                 probe.bind((address, port))
         except OSError as error:
-            if error.errno == errno.EADDRINUSE:  # Other errors mean, for example, that the machine has no IPv6.
+            # Other errors mean, for example, that the machine has no IPv6.
+            if error.errno == errno.EADDRINUSE:
                 raise OSError(errno.EADDRINUSE, _USUAL_TEXTS[errno.EADDRINUSE]) from None
 
 
 def bind_unshared(listener: socket.socket, host: str, port: int) -> None:
-    """Bind a socket to a port that no other server has, even if connections of an earlier one are still closing. Raises OSError."""
+    """Bind a socket to a port that no other server has, even if connections of an earlier one are
+    still closing.
+
+    Raises OSError.
+    """
     check_unshared(host, port)
     allow_restart(listener)
     listener.bind((host, port))
 
 
 def connect(host: str, port: int, *, timeout_s: float) -> socket.socket:
-    """Do what `socket.create_connection` does. On Windows, IPv4 is tried first: see CONNECT_OPTIONS."""
+    """Do what `socket.create_connection` does.
+
+    On Windows, IPv4 is tried first: see CONNECT_OPTIONS.
+    """
     if sys.platform == "win32":
-        found = sorted(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM), key=lambda entry: entry[0] != socket.AF_INET)
+        found = sorted(
+            socket.getaddrinfo(host, port, type=socket.SOCK_STREAM),
+            key=lambda entry: entry[0] != socket.AF_INET,
+        )
         addresses = [str(entry[4][0]) for entry in found]
         if len(addresses) > 1:
             host = addresses[-1]  # Its error is the one that is raised.
@@ -81,7 +107,8 @@ def connect(host: str, port: int, *, timeout_s: float) -> socket.socket:
 
 def forget_unsent(connection: socket.socket) -> None:
     """Let the close of a socket reset its connection, and drop what the other end has not received."""
-    with contextlib.suppress(OSError):  # macOS refuses it if the other end has closed the connection.
+    # macOS refuses it if the other end has closed the connection.
+    with contextlib.suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
 
 
@@ -94,8 +121,13 @@ def error_text(number: int) -> str:
     return os.strerror(number)
 
 
-def start_with(listener: socket.socket, start: Callable[..., subprocess.Popen[bytes]]) -> subprocess.Popen[bytes]:
-    """Call `start` with the options of `Popen` that pass a socket. The child calls `passed(listener.fileno())`."""
+def start_with(
+    listener: socket.socket, start: Callable[..., subprocess.Popen[bytes]]
+) -> subprocess.Popen[bytes]:
+    """Call `start` with the options of `Popen` that pass a socket.
+
+    The child calls `passed(listener.fileno())`.
+    """
     import subprocess  # Nodes use this module, and do not need that one.
 
     if sys.platform == "win32":

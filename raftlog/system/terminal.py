@@ -14,14 +14,18 @@ if sys.platform == "win32":
     from raftlog.system import windows_processes
     from raftlog.system.files import native_path
 
-HAS_PAGER: Final = sys.platform != "win32"  # Python would call `more` there, which shows neither colours nor all characters.
+# Python would call `more` there, which shows neither colours nor all characters.
+HAS_PAGER: Final = sys.platform != "win32"
 END_OF_INPUT_KEYS: Final = "Ctrl-Z and Enter" if sys.platform == "win32" else "Ctrl-D"
 
 _OUTPUTS: Final = {"stdout": 1, "stderr": 2}
 
 
 def prepare_output() -> None:
-    """Let the output take all characters. Windows gets UTF-8 in pipes and files instead of the code page, and escape codes in consoles."""
+    """Let the output take all characters.
+
+    Windows gets UTF-8 in pipes and files instead of the code page, and escape codes in consoles.
+    """
     if sys.platform == "win32":
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper):
@@ -33,7 +37,10 @@ def prepare_output() -> None:
 
 
 def _escape(error: UnicodeError) -> tuple[bytes, int]:
-    """Write a character that the locale lacks as JSON does. A byte of an argument or a file name stays as it is."""
+    """Write a character that the locale lacks as JSON does.
+
+    A byte of an argument or a file name stays as it is.
+    """
     assert isinstance(error, UnicodeEncodeError)
     character = error.object[error.start]
     if "\udc80" <= character <= "\udcff":
@@ -50,7 +57,10 @@ def open_appending(path: str | os.PathLike[str]) -> io.FileIO:
 
 
 def append_whole(file: io.FileIO, data: bytes) -> None:
-    """Write to a file of `open_appending` so that no write of another process overlaps. Wine and network drives do not ensure that."""
+    """Write to a file of `open_appending` so that no write of another process overlaps.
+
+    Wine and network drives do not ensure that.
+    """
     if sys.platform == "win32":
         with windows_processes.turn_to_append():
             file.write(data)
@@ -66,11 +76,24 @@ def redirect_output(path: str | os.PathLike[str]) -> None:
             is_console = sys.platform == "win32" and os.isatty(fd)
             os.dup2(file.fileno(), fd)
             if is_console:  # Python's stream for a console of Windows can't write to a file.
-                setattr(sys, name, open(fd, "w", buffering=1, encoding="utf-8", errors="backslashreplace", closefd=False))  # noqa: SIM115
+                setattr(
+                    sys,
+                    name,
+                    open(
+                        fd,
+                        "w",
+                        buffering=1,
+                        encoding="utf-8",
+                        errors="backslashreplace",
+                        closefd=False,
+                    ),
+                )  # noqa: SIM115
 
 
 def take_output() -> int:
-    """Return a descriptor for the pipe that is standard output. All other output goes to standard error from now on.
+    """Return a descriptor for the pipe that is standard output.
+
+    All other output goes to standard error from now on.
 
     A write to a full pipe fails instead of waiting, except on Windows.
     """
@@ -82,14 +105,25 @@ def take_output() -> int:
 
 
 def is_reader_gone(error: BaseException | None) -> bool:
-    """True if a write has failed because the reader of the pipe has ended. Windows reports that as an invalid argument."""
-    if sys.platform == "win32" and isinstance(error, OSError) and error.errno == errno.EINVAL and not (error.filename or error.winerror):
+    """True if a write has failed because the reader of the pipe has ended.
+
+    Windows reports that as an invalid argument.
+    """
+    if (
+        sys.platform == "win32"
+        and isinstance(error, OSError)
+        and error.errno == errno.EINVAL
+        and not (error.filename or error.winerror)
+    ):
         return stat.S_ISFIFO(os.fstat(_OUTPUTS["stdout"]).st_mode)
     return isinstance(error, BrokenPipeError)
 
 
 def is_refused() -> bool:
-    """True if standard input has the answer `n` for this process. Only Linux can find that out without taking input from others."""
+    """True if standard input has the answer `n` for this process.
+
+    Only Linux can find that out without taking input from others.
+    """
     if sys.platform == "linux" and sys.stdin is not None:
         from raftlog.system import linux_answers
 

@@ -1,7 +1,8 @@
 """The event loop on Windows.
 
-Python's default loop there closes a listening socket if a client resets its connection before it is accepted, and can't listen on a
-socket that an earlier process has used. Its other loop takes only 512 sockets. That limit is Python's: this loop calls Windows itself.
+Python's default loop there closes a listening socket if a client resets its connection before it is
+accepted, and can't listen on a socket that an earlier process has used. Its other loop takes only
+512 sockets. That limit is Python's: this loop calls Windows itself.
 """
 
 from __future__ import annotations
@@ -16,23 +17,37 @@ from typing import Any, Final
 
 assert sys.platform == "win32"
 
-_CLOCK_RESOLUTION_S: Final = 1e-6  # Timers are due this much early. Python's own value may be 16 ms.
+# Timers are due this much early. Python's own value may be 16 ms.
+_CLOCK_RESOLUTION_S: Final = 1e-6
 _WAIT_S_MAX: Final = 24 * 3600
 
 _sockets: Final = ctypes.WinDLL("ws2_32", use_last_error=True)
 
 
 def _socket_set(sockets: Collection[int]) -> ctypes.Array[ctypes.c_size_t]:
-    """Return an fd_set, which is a count and then the sockets. Its size is rounded up, because ctypes keeps a type for each size."""
+    """Return an fd_set, which is a count and then the sockets.
+
+    Its size is rounded up, because ctypes keeps a type for each size.
+    """
     made = (ctypes.c_size_t * (1 << len(sockets).bit_length()))()
     made[: len(sockets) + 1] = [len(sockets), *sockets]
     return made
 
 
 class _Selector(selectors.SelectSelector):
-    def _select(self, readers: Collection[int], writers: Collection[int], _: object, timeout: float | None = None) -> tuple[list[int], ...]:
-        """Do what `select.select` does. There is always a reader, because the loop has a socket that wakes it."""
-        sets = _socket_set(readers), _socket_set(writers), _socket_set(writers)  # The third gets the connections that have failed.
+    def _select(
+        self,
+        readers: Collection[int],
+        writers: Collection[int],
+        _: object,
+        timeout: float | None = None,
+    ) -> tuple[list[int], ...]:
+        """Do what `select.select` does.
+
+        There is always a reader, because the loop has a socket that wakes it.
+        """
+        # The third gets the connections that have failed.
+        sets = _socket_set(readers), _socket_set(writers), _socket_set(writers)
         wait_us = round(1e6 * (_WAIT_S_MAX if timeout is None else min(timeout, _WAIT_S_MAX)))
         if _sockets.select(0, *sets, (ctypes.c_long * 2)(*divmod(wait_us, 1_000_000))) < 0:
             raise ctypes.WinError(ctypes.get_last_error())
@@ -47,9 +62,13 @@ class Loop(asyncio.SelectorEventLoop):
         self._handlers_before: dict[int, Any] = {}
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
-        """Python runs a handler only when the main thread has woken up, so the signal also writes to the socket that wakes this loop."""
+        """Python runs a handler only when the main thread has woken up, so the signal also writes
+        to the socket that wakes this loop.
+        """
         signal.set_wakeup_fd(self._csock.fileno(), warn_on_full_buffer=False)  # type: ignore[attr-defined]
-        self._handlers_before.setdefault(sig, signal.signal(sig, lambda *_: self.call_soon_threadsafe(callback, *args)))
+        self._handlers_before.setdefault(
+            sig, signal.signal(sig, lambda *_: self.call_soon_threadsafe(callback, *args))
+        )
 
     def close(self) -> None:
         while self._handlers_before:

@@ -1,6 +1,9 @@
-r"""Spells paths so that Windows takes them literally, with the prefix `\\?\`. This module can be imported on every system.
+r"""Spells paths so that Windows takes them literally, with the prefix `\\?\`.
 
-Without the prefix, a path has at most 259 characters, and a name like `aux.events-0` means the device AUX.
+This module can be imported on every system.
+
+Without the prefix, a path has at most 259 characters, and a name like `aux.events-0` means the
+device AUX.
 """
 
 from __future__ import annotations
@@ -15,11 +18,17 @@ _DEVICE: Final = "\\\\.\\"
 
 
 def absolute_path(path: str | os.PathLike[str]) -> str:
-    """As `ntpath.abspath`, which only gets the drive here, because it would turn `aux.events-0` into the device."""
+    """As `ntpath.abspath`, which only gets the drive here, because it would turn `aux.events-0`
+    into the device.
+    """
     path = os.fspath(path).replace("/", "\\")
     path = path.replace(_LITERAL_SHARE, "\\\\", 1)
     if path.startswith(LITERAL):  # A volume without a letter can only be named with a prefix.
-        path = path.removeprefix(LITERAL) if ntpath.splitdrive(path)[0].endswith(":") else _DEVICE + path.removeprefix(LITERAL)
+        path = (
+            path.removeprefix(LITERAL)
+            if ntpath.splitdrive(path)[0].endswith(":")
+            else _DEVICE + path.removeprefix(LITERAL)
+        )
     drive, rest = ntpath.splitdrive(path)
     if not drive or not rest.startswith("\\"):
         drive = ntpath.abspath(drive or ".")

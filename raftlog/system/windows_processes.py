@@ -1,7 +1,8 @@
 """The Windows implementation for signals.py, processes.py and terminal.py.
 
-A process can't send a signal to another one there, and `terminate` is like `kill -9`. So each process of raftlog waits for an event
-that has its process id in the name. Only its own user and administrators may set that event.
+A process can't send a signal to another one there, and `terminate` is like `kill -9`. So each
+process of raftlog waits for an event that has its process id in the name. Only its own user and
+administrators may set that event.
 """
 
 from __future__ import annotations
@@ -19,23 +20,33 @@ from typing import Final
 
 assert sys.platform == "win32"
 
-_STOP_EVENTS: Final = ("Global\\raftlog-stop-{}", "Local\\raftlog-stop-{}")  # Other sessions of the user find only the first.
+# Other sessions of the user find only the first.
+_STOP_EVENTS: Final = ("Global\\raftlog-stop-{}", "Local\\raftlog-stop-{}")
 _APPENDING_MUTEX: Final = "Local\\raftlog-appending"
 _EVENT_MODIFY_STATE: Final = 2
 _ENDING_MS_MAX: Final = 2000  # A process that ends loses its event a moment earlier.
 _ALREADY_EXISTS: Final = 183
 _NO_SUCH_PROCESS: Final = 87
-_APPEND_ONLY: Final = 0x00120084  # FILE_APPEND_DATA, FILE_READ_ATTRIBUTES, READ_CONTROL and SYNCHRONIZE.
+# FILE_APPEND_DATA, FILE_READ_ATTRIBUTES, READ_CONTROL and SYNCHRONIZE.
+_APPEND_ONLY: Final = 0x00120084
 _SHARE_ALL: Final = 7
 _OPEN_ALWAYS: Final = 4
 _ESCAPE_CODES: Final = 4  # ENABLE_VIRTUAL_TERMINAL_PROCESSING.
 
-_kernel: Final = ctypes.WinDLL("kernel32", use_last_error=True)  # Handles of these kinds fit into the int that ctypes assumes.
+# Handles of these kinds fit into the int that ctypes assumes.
+_kernel: Final = ctypes.WinDLL("kernel32", use_last_error=True)
 
 
 def set_stop_event(process_id: int) -> bool:
-    """Set the event of a process under both names, because it may have either. Return False if there is none that this user may set."""
-    events = [event for name in _STOP_EVENTS if (event := _kernel.OpenEventW(_EVENT_MODIFY_STATE, False, name.format(process_id)))]
+    """Set the event of a process under both names, because it may have either.
+
+    Return False if there is none that this user may set.
+    """
+    events = [
+        event
+        for name in _STOP_EVENTS
+        if (event := _kernel.OpenEventW(_EVENT_MODIFY_STATE, False, name.format(process_id)))
+    ]
     for event in events:
         _kernel.SetEvent(HANDLE(event))
         _winapi.CloseHandle(event)
@@ -49,14 +60,23 @@ def request_stop(process_id: int) -> None:
     try:
         process = _winapi.OpenProcess(_winapi.SYNCHRONIZE, False, process_id)
     except OSError as error:
-        raise ProcessLookupError(process_id) if error.winerror == _NO_SUCH_PROCESS else error from None
+        raise (
+            ProcessLookupError(process_id) if error.winerror == _NO_SUCH_PROCESS else error
+        ) from None
     has_ended = _winapi.WaitForSingleObject(process, _ENDING_MS_MAX) == _winapi.WAIT_OBJECT_0
     _winapi.CloseHandle(process)
-    raise ProcessLookupError(process_id) if has_ended else OSError(f"it can't be asked from here; run `Stop-Process -Id {process_id}`")
+    raise (
+        ProcessLookupError(process_id)
+        if has_ended
+        else OSError(f"it can't be asked from here; run `Stop-Process -Id {process_id}`")
+    )
 
 
 def _new_stop_event() -> int:
-    """Create an event with the first name that is free. An event that exists belongs to somebody else, who could set it."""
+    """Create an event with the first name that is free.
+
+    An event that exists belongs to somebody else, who could set it.
+    """
     for name in _STOP_EVENTS:
         ctypes.set_last_error(0)
         event: int = _kernel.CreateEventW(None, False, False, name.format(os.getpid()))
@@ -64,22 +84,31 @@ def _new_stop_event() -> int:
             return event
         if event:
             _winapi.CloseHandle(event)
-    return int(_kernel.CreateEventW(None, False, False, None))  # A sandbox may refuse both names. Ctrl-C and the end of the parent still work.
+    # A sandbox may refuse both names. Ctrl-C and the end of the parent still work.
+    return int(_kernel.CreateEventW(None, False, False, None))
 
 
 def stop_listener(parent: int | None) -> Callable[[], None]:
-    """Create the event of this process. Return the work of a thread that raises SIGTERM at each request, and at the end of `parent`."""
+    """Create the event of this process.
+
+    Return the work of a thread that raises SIGTERM at each request, and at the end of `parent`.
+    """
     event = _new_stop_event()
     handles = [event]
     try:
-        handles += [] if parent is None else [_winapi.OpenProcess(_winapi.SYNCHRONIZE, False, parent)]
+        handles += (
+            [] if parent is None else [_winapi.OpenProcess(_winapi.SYNCHRONIZE, False, parent)]
+        )
     except OSError as error:
         if error.winerror == _NO_SUCH_PROCESS:
             _kernel.SetEvent(HANDLE(event))
 
     def listen() -> None:
         while True:
-            if _winapi.WaitForMultipleObjects(handles, False, _winapi.INFINITE) != _winapi.WAIT_OBJECT_0:
+            if (
+                _winapi.WaitForMultipleObjects(handles, False, _winapi.INFINITE)
+                != _winapi.WAIT_OBJECT_0
+            ):
                 handles.pop()  # The parent ends only once.
             signal.raise_signal(signal.SIGTERM)
 
@@ -87,7 +116,10 @@ def stop_listener(parent: int | None) -> Callable[[], None]:
 
 
 def open_appending(path: str) -> int:
-    """Open a file so that Windows itself appends each write. With `os.O_APPEND`, two processes would overwrite each other's lines."""
+    """Open a file so that Windows itself appends each write.
+
+    With `os.O_APPEND`, two processes would overwrite each other's lines.
+    """
     handle = _kernel.CreateFileW(path, _APPEND_ONLY, _SHARE_ALL, None, _OPEN_ALWAYS, 0, None)
     if handle == -1:
         raise ctypes.WinError(ctypes.get_last_error())
@@ -96,7 +128,10 @@ def open_appending(path: str) -> int:
 
 @contextlib.contextmanager
 def turn_to_append() -> Iterator[None]:
-    """Let the other processes of this session wait. Windows ends the turn of a process that is killed."""
+    """Let the other processes of this session wait.
+
+    Windows ends the turn of a process that is killed.
+    """
     mutex = _kernel.CreateMutexW(None, False, _APPENDING_MUTEX)
     _winapi.WaitForSingleObject(mutex, _winapi.INFINITE)
     try:
@@ -107,7 +142,10 @@ def turn_to_append() -> Iterator[None]:
 
 
 def allow_escape_codes(fd: int) -> None:
-    """Let a console move the cursor and show colours. The old console of Windows prints the codes otherwise."""
+    """Let a console move the cursor and show colours.
+
+    The old console of Windows prints the codes otherwise.
+    """
     handle, mode = HANDLE(msvcrt.get_osfhandle(fd)), DWORD()
     if _kernel.GetConsoleMode(handle, ctypes.byref(mode)):
         _kernel.SetConsoleMode(handle, mode.value | _ESCAPE_CODES)

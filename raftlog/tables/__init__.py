@@ -1,4 +1,6 @@
-"""Topics as Arrow tables. All modules except api.py need the packages of the extra `tables`. Nothing here prints.
+"""Topics as Arrow tables.
+
+All modules except api.py need the packages of the extra `tables`. Nothing here prints.
 
 api.py          start here: `raftlog.read` and `raftlog.write`           client.py       finds a topic and its registry
 
@@ -29,10 +31,12 @@ frame_schema.py derives an Avro schema from a frame                      frame_v
 frame_table.py  gives a topic the types of its frames again              avro_numbers.py infinity and long decimals in Avro files
 sinks/          copies a topic into Delta Lake or Iceberg
 
-The reader's rule: a value is never rounded, moved to another row or silently made null. A record that does not fit keeps its bytes and the reason.
+The reader's rule: a value is never rounded, moved to another row or silently made null. A record
+that does not fit keeps its bytes and the reason.
 """
 
 from typing import Final
 
 SAMPLE_DEFAULT: Final = 10_000  # The number of records from which columns are inferred.
-DERIVE: Final = "derive"  # In place of the file of a schema, it asks for one that is derived from the table.
+# In place of the file of a schema, it asks for one that is derived from the table.
+DERIVE: Final = "derive"

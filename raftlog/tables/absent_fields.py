@@ -1,7 +1,10 @@
-"""A table has null where a record had no field. These functions leave such nulls out again, so that the row fits a schema.
+"""A table has null where a record had no field.
 
-Only the fields of structs can be absent. A null in a list, in a map or in a column of JSON is a value, and stays.
-In Avro, a record that is older than a field has the field's default in place of null.
+These functions leave such nulls out again, so that the row fits a schema.
+
+Only the fields of structs can be absent. A null in a list, in a map or in a column of JSON is a
+value, and stays. In Avro, a record that is older than a field has the field's default in place of
+null.
 """
 
 from __future__ import annotations
@@ -24,7 +27,8 @@ from .formats.types import Type
 from .rows import LISTS, is_one_of
 
 Place: TypeAlias = tuple[str | int, ...]  # The names and indexes that lead to a field.
-IsAbsent: TypeAlias = Callable[[Place, dict[str, Any]], bool]  # It takes the place of a field, and the object that has it.
+# It takes the place of a field, and the object that has it.
+IsAbsent: TypeAlias = Callable[[Place, dict[str, Any]], bool]
 
 SCHEMAS_KEPT_MAX: Final = 16
 
@@ -37,14 +41,19 @@ class Cell(NamedTuple):
 
     def without(self, is_absent: IsAbsent) -> bytes:
         """Leave out some of the nulls."""
-        return self.without_fields(lambda place, fields: fields[str(place[-1])] is None and is_absent(place, fields))
+        return self.without_fields(
+            lambda place, fields: fields[str(place[-1])] is None and is_absent(place, fields)
+        )
 
     def without_fields(self, is_absent: IsAbsent) -> bytes:
         return exact_json.dumps(_without(parsed(self.text), self.type, is_absent, ()))
 
 
 def as_absent(cell: Cell, schema: Any) -> Iterator[bytes]:
-    """Yield the forms of a cell that lack the nulls for which a schema has no room. Those that keep the most come first."""
+    """Yield the forms of a cell that lack the nulls for which a schema has no room.
+
+    Those that keep the most come first.
+    """
     if kind_of(schema) == "Avro":
         yield cell.without(lambda place, _: _avro_field(schema.root, place) is None)
         return
@@ -52,7 +61,8 @@ def as_absent(cell: Cell, schema: Any) -> Iterator[bytes]:
         with suppress(ValueError):  # The codec has said why.
             refused = schema.places_of_problems(cell.text)
             yield cell.without(lambda place, _: place in refused)
-        # A problem with `oneOf` or `additionalProperties` has the place of the object, and not of the field.
+        # A problem with `oneOf` or `additionalProperties` has the place of the object, and not of
+        # the field.
         required = _required_names(schema)
         yield cell.without(lambda place, _: not any(place[-1] in names for names in required))
         yield cell.without(lambda place, fields: place[-1] not in _most_filled(required, fields))
@@ -60,17 +70,25 @@ def as_absent(cell: Cell, schema: Any) -> Iterator[bytes]:
 
 
 def with_defaults(cell: Cell, schema: Any) -> bytes:
-    """Return the form in which an Avro schema gives its default to each null that it can't keep, as it does for older records."""
+    """Return the form in which an Avro schema gives its default to each null that it can't keep, as
+    it does for older records.
+    """
 
     def is_absent(place: Place, _: object) -> bool:
         field = _avro_field(schema.root, place)
-        return field is None or (field.has_default and all(kind.kind != "null" for kind in (field.type, *field.type.branches)))
+        return field is None or (
+            field.has_default
+            and all(kind.kind != "null" for kind in (field.type, *field.type.branches))
+        )
 
     return cell.without(is_absent)
 
 
 def without_later_fields(cell: Cell, older: Any, newest: Any) -> bytes:
-    """Return the form for an older Avro schema. It lacks the later fields that have only their defaults."""
+    """Return the form for an older Avro schema.
+
+    It lacks the later fields that have only their defaults.
+    """
 
     def is_absent(place: Place, fields: dict[str, Any]) -> bool:
         if _avro_field(older.root, place) is not None:
@@ -97,11 +115,20 @@ def _is_default(value: Any, field: AvroField | None, schema: Any) -> bool:
 def _without(value: Any, kind: Type, is_absent: IsAbsent, place: Place) -> Any:
     if isinstance(value, dict) and types.is_struct(kind):
         kept = (name for name in value if not is_absent((*place, name), value))
-        return {name: _without(value[name], kind.field(name).type, is_absent, (*place, name)) for name in kept}
+        return {
+            name: _without(value[name], kind.field(name).type, is_absent, (*place, name))
+            for name in kept
+        }
     if isinstance(value, dict) and types.is_map(kind):
-        return {name: _without(item, kind.item_type, is_absent, (*place, name)) for name, item in value.items()}
+        return {
+            name: _without(item, kind.item_type, is_absent, (*place, name))
+            for name, item in value.items()
+        }
     if isinstance(value, list) and is_one_of(kind, LISTS):
-        return [_without(item, kind.value_type, is_absent, (*place, index)) for index, item in enumerate(value)]
+        return [
+            _without(item, kind.value_type, is_absent, (*place, index))
+            for index, item in enumerate(value)
+        ]
     return value
 
 

@@ -1,4 +1,7 @@
-"""`raftlog.read` and `raftlog.write`. This module can be imported without the packages of the extra `tables`."""
+"""`raftlog.read` and `raftlog.write`.
+
+This module can be imported without the packages of the extra `tables`.
+"""
 
 from __future__ import annotations
 
@@ -48,29 +51,42 @@ def read(
     client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> pyarrow.RecordBatchReader:
-    """Return the committed records of a topic as Arrow batches, up to where the partitions end now. It needs the extra `tables`.
+    """Return the committed records of a topic as Arrow batches, up to where the partitions end now.
 
-    The fields of the values are columns, with the types of all versions of their schema. The types of plain JSON are inferred from about
-    `sample` records. `_partition`, `_offset`, `_timestamp`, `_key`, `_headers` and `_tombstone` follow. A field that does not fit its
-    column is null; its row then has the reason in `_error` and the bytes in `_raw_key` or `_raw_value`, and a RuntimeWarning counts such rows.
+    It needs the extra `tables`.
 
-    `types` declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a `pyarrow.Schema`, or what `--types` takes, such as
-    `"order.avsc"` or `"subject:orders-value"`. A list combines these. A declared schema also decodes values without the registry's prefix.
+    The fields of the values are columns, with the types of all versions of their schema. The types
+    of plain JSON are inferred from about `sample` records. `_partition`, `_offset`, `_timestamp`,
+    `_key`, `_headers` and `_tombstone` follow. A field that does not fit its column is null; its
+    row then has the reason in `_error` and the bytes in `_raw_key` or `_raw_value`, and a
+    RuntimeWarning counts such rows.
 
-    `since` and `until` select records by their time; `until` is exclusive. `latest` keeps only the last of them for each key in its
-    partition, unless that is a tombstone. It holds all keys in memory. Otherwise, the memory does not grow with the topic.
+    `types` declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a `pyarrow.Schema`,
+    or what `--types` takes, such as `"order.avsc"` or `"subject:orders-value"`. A list combines
+    these. A declared schema also decodes values without the registry's prefix.
 
-    `registry` is as for `Admin.produce`, or `none`. The default is schema.registry.url of the client properties, or else the schemas in the
-    cluster. The last three arguments are those of `Admin`. Without `bootstrap_servers`, it finds the cluster as the commands do.
+    `since` and `until` select records by their time; `until` is exclusive. `latest` keeps only the
+    last of them for each key in its partition, unless that is a tombstone. It holds all keys in
+    memory. Otherwise, the memory does not grow with the topic.
 
-    Raises NotFound at once. The reader can be read once, and raises ClientError if records are deleted before it has read them.
+    `registry` is as for `Admin.produce`, or `none`. The default is schema.registry.url of the
+    client properties, or else the schemas in the cluster. The last three arguments are those of
+    `Admin`. Without `bootstrap_servers`, it finds the cluster as the commands do.
+
+    Raises NotFound at once. The reader can be read once, and raises ClientError if records are
+    deleted before it has read them.
     """
-    since_ms, until_ms = (None if when is None else timestamp_of(when, name) for name, when in (("since", since), ("until", until)))
+    since_ms, until_ms = (
+        None if when is None else timestamp_of(when, name)
+        for name, when in (("since", since), ("until", until))
+    )
     count, events = whole_number(plain_integer(sample), "sample", minimum=1), Events()
     if not isinstance(latest, bool):
         raise InvalidArgument(f"latest must be True or False, not {type(latest).__name__}")
     with ExitStack() as stack:
-        client = stack.enter_context(_connect("raftlog.read", bootstrap_servers, client_config, timeout_s))
+        client = stack.enter_context(
+            _connect("raftlog.read", bootstrap_servers, client_config, timeout_s)
+        )
         import pyarrow
 
         from .declared import wanted_in_python
@@ -80,7 +96,14 @@ def read(
 
         found = client.find(one_name(topic, "topic"), partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
-        table = client.open(found, events, registry=registry, sample=count, within=offsets, wanted=wanted_in_python(types))
+        table = client.open(
+            found,
+            events,
+            registry=registry,
+            sample=count,
+            within=offsets,
+            wanted=wanted_in_python(types),
+        )
         table = as_frame(table)
         warn_for_reader(client.session().properties, events.warn)
         stack.pop_all()
@@ -93,9 +116,14 @@ def read(
     failures: list[str] = []
 
     def pull() -> pyarrow.RecordBatch | None:
-        """Return the next batch, or repeat an earlier failure. A generator that has raised would seem to have no more rows."""
+        """Return the next batch, or repeat an earlier failure.
+
+        A generator that has raised would seem to have no more rows.
+        """
         if failures:
-            raise ClientError(f"the reader of {topic} has failed before ({failures[0]}); call raftlog.read again")
+            raise ClientError(
+                f"the reader of {topic} has failed before ({failures[0]}); call raftlog.read again"
+            )
         try:
             return next(source, None)
         except BaseException as error:
@@ -121,39 +149,59 @@ def write(
     client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> Produced:
-    """Write one record for each row of a table of pyarrow, Polars, pandas or DuckDB, or of any other Arrow stream. It needs the extra `tables`.
+    """Write one record for each row of a table of pyarrow, Polars, pandas or DuckDB, or of any
+    other Arrow stream.
 
-    The columns are the fields of the value. `key` names the column that is also the key, or several. Values are encoded with the newest
-    schema of the topic, or with the file `schema`, which is registered first. Without either, they are JSON. `schema="derive"` registers an
-    Avro schema with which `read` returns the frame's own types. With `create`, a missing topic is created, as by `raftlog produce`.
+    It needs the extra `tables`.
 
-    The columns that `read` adds are no fields: they give a record its key, time, headers and partition, or make it a tombstone.
+    The columns are the fields of the value. `key` names the column that is also the key, or
+    several. Values are encoded with the newest schema of the topic, or with the file `schema`,
+    which is registered first. Without either, they are JSON. `schema="derive"` registers an Avro
+    schema with which `read` returns the frame's own types. With `create`, a missing topic is
+    created, as by `raftlog produce`.
 
-    The other arguments and the errors are those of `read` and `Admin.produce`. It raises ClientError at a row that does not fit the schema.
-    The rows before it stay in the topic, unless `transactional_id` makes all rows one transaction.
+    The columns that `read` adds are no fields: they give a record its key, time, headers and
+    partition, or make it a tombstone.
+
+    The other arguments and the errors are those of `read` and `Admin.produce`. It raises
+    ClientError at a row that does not fit the schema. The rows before it stay in the topic, unless
+    `transactional_id` makes all rows one transaction.
     """
     if not isinstance(schema, str | os.PathLike | None):
-        raise InvalidArgument(f'schema must be the path of a file or "{DERIVE}", not {type(schema).__name__}')
+        raise InvalidArgument(
+            f'schema must be the path of a file or "{DERIVE}", not {type(schema).__name__}'
+        )
     if not isinstance(create, bool):
         raise InvalidArgument(f"create must be True or False, not {type(create).__name__}")
     key_columns = _key_columns(key)
-    with _connect("raftlog.write", bootstrap_servers, client_config, timeout_s) as client, ExitStack() as stack:
+    with (
+        _connect("raftlog.write", bootstrap_servers, client_config, timeout_s) as client,
+        ExitStack() as stack,
+    ):
         from .frames import stream_of
         from .sinks.written_back import as_topic_rows
         from .writing import Rows
 
         rows = Rows(as_topic_rows(stack.enter_context(stream_of(frame))), key_columns)
-        exists = _check_topic(client, one_name(topic, "topic"), may_be_missing=create)  # No schema is registered for a wrong name.
+        # No schema is registered for a wrong name.
+        exists = _check_topic(client, one_name(topic, "topic"), may_be_missing=create)
         named = named_partitioner(partitioner, client.session().properties)
         partitioner = choose_partitioner(partitioner, client.session().properties)
         records: Iterable[Any] = _records_of(rows, client, topic, schema, registry)
         is_topic_new = False
         if not exists:
-            records = chain(list(islice(records, 1)), records)  # Create no topic for a table that is not valid.
+            # Create no topic for a table that is not valid.
+            records = chain(list(islice(records, 1)), records)
             is_topic_new = client.create_topic(topic)
         if rows.has_partitions:
             records = Placement(records, is_topic_new, rows.warn, partitioner=named)
-        return client.produce(topic, records, compression=compression, partitioner=partitioner, transactional_id=transactional_id)
+        return client.produce(
+            topic,
+            records,
+            compression=compression,
+            partitioner=partitioner,
+            transactional_id=transactional_id,
+        )
 
 
 def _key_columns(key: object) -> list[str] | None:
@@ -172,20 +220,39 @@ def _check_topic(client: TableClient, topic: str, *, may_be_missing: bool) -> bo
         if may_be_missing:
             return False
         command = shell_command("raftlog", "topics", "create", names=[topic])
-        raise NotFound(error.code, f"{error}; give create=True, or create it with: {command}") from None
+        raise NotFound(
+            error.code, f"{error}; give create=True, or create it with: {command}"
+        ) from None
     return True
 
 
-def _records_of(rows: Rows, client: TableClient, topic: str, schema: str | os.PathLike[str] | None, url: str | None) -> Iterator[Any]:
-    """Return the records of the rows, in the schema that the arguments of `write` choose. Raises ClientError."""
+def _records_of(
+    rows: Rows,
+    client: TableClient,
+    topic: str,
+    schema: str | os.PathLike[str] | None,
+    url: str | None,
+) -> Iterator[Any]:
+    """Return the records of the rows, in the schema that the arguments of `write` choose.
+
+    Raises ClientError.
+    """
     if schema is None:
-        registry = client.registry_of_values(topic, rows.warn) if url is None else client.registry(url)
-        return rows.records() if registry is None else rows.encoded(registry, topic, None, argument="schema=")
+        registry = (
+            client.registry_of_values(topic, rows.warn) if url is None else client.registry(url)
+        )
+        return (
+            rows.records()
+            if registry is None
+            else rows.encoded(registry, topic, None, argument="schema=")
+        )
     registry = client.registry(url)
     if registry is None and url is None and schema == DERIVE:
         registry = client.registry(LOCAL)
     if registry is None:
-        raise InvalidArgument('a schema needs a registry; registry="local" keeps it in the cluster itself')
+        raise InvalidArgument(
+            'a schema needs a registry; registry="local" keeps it in the cluster itself'
+        )
     if schema != DERIVE:
         return rows.encoded(registry, topic, Path(schema), argument="schema=")
     rows, derived = rows.with_derived_schema()
@@ -199,7 +266,9 @@ def _connect(feature: str, servers: Any, config: Any, timeout_s: float) -> Table
     from .client import TableClient
 
     if servers is None and isinstance(config, Mapping):
-        servers = config.get("bootstrap.servers", os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT))
+        servers = config.get(
+            "bootstrap.servers", os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT)
+        )
     elif servers is None and isinstance(config, str | os.PathLike | None):
         servers, config, _ = choose_cluster(None, None if config is None else Path(config), None)
     return TableClient(servers, client_config=config, timeout_s=timeout_s)

@@ -23,7 +23,9 @@ def is_beyond_arrow(avro: AvroType, known: Types) -> bool:
     return is_decimal and avro.properties["precision"] > WIDE_DECIMAL_DIGITS_MAX
 
 
-def with_json_numbers(avro: AvroType, value: Any, known: Types, *, is_in_union: bool = False) -> Any:
+def with_json_numbers(
+    avro: AvroType, value: Any, known: Types, *, is_in_union: bool = False
+) -> Any:
     """Return the codec's JSON with names for NaN and infinity, and with long decimals as numbers.
 
     In a union of several types, a decimal stays the string by which the codec finds its branch.

@@ -8,10 +8,24 @@ from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.queries.groups import commit_offsets, committed_metadata
-from raftlog.admin.queries.offsets import EpochEnd, OffsetChoice, bounds_of, choose_offsets, epoch_ends, require
+from raftlog.admin.queries.offsets import (
+    EpochEnd,
+    OffsetChoice,
+    bounds_of,
+    choose_offsets,
+    epoch_ends,
+    require,
+)
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
 from raftlog.admin.queries.topics import ensure_topic
-from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, NotFound, Refused, Unreachable
+from raftlog.client.errors import (
+    ClientError,
+    InvalidArgument,
+    NotAuthorized,
+    NotFound,
+    Refused,
+    Unreachable,
+)
 from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
@@ -33,11 +47,15 @@ if TYPE_CHECKING:
 SCHEMAS_TOPIC: Final = "_schemas"
 NO_REGISTRY: Final = "none"
 MAY_READ: Final = 1 << 3  # The bit of the operation READ in the authorized operations of a topic.
-WRITE_SAMPLE: Final = 100  # So many records show whether a topic has a schema, if the registry can't be asked.
+# So many records show whether a topic has a schema, if the registry can't be asked.
+WRITE_SAMPLE: Final = 100
 
 
 class TableClient(RecordAdmin):
-    """The connections to one cluster. Its tables can be read until `close`. All methods raise ClientError."""
+    """The connections to one cluster.
+
+    Its tables can be read until `close`. All methods raise ClientError.
+    """
 
     def session(self) -> Session:
         return self._brokers.live_session()
@@ -49,21 +67,36 @@ class TableClient(RecordAdmin):
         """Return a topic as it is now. Each partition ends before its first open transaction."""
         if not PATTERN_CHARACTERS.isdisjoint(name):
             raise InvalidArgument(f"a table is one topic, so {name!r} can't be a pattern")
-        # The id comes before the offsets, so that the reader notices a topic that is created again in between.
-        described = topics_of(self._brokers.retry(lambda: self._brokers.metadata([name])), internal=True)
+        # The id comes before the offsets, so that the reader notices a topic that is created again
+        # in between.
+        described = topics_of(
+            self._brokers.retry(lambda: self._brokers.metadata([name])), internal=True
+        )
         chosen = self._partitions_of([name], partitions)
         if name not in described:
             raise no_such_topic(name)
         bounds = bounds_of(self._brokers, chosen, is_committed=True)
-        return Topic(name, described[name].topic_id or NO_UUID, {key.partition: range(*bounds[key]) for key in chosen})
+        return Topic(
+            name,
+            described[name].topic_id or NO_UUID,
+            {key.partition: range(*bounds[key]) for key in chosen},
+        )
 
     def create_topic(self, name: str) -> bool:
-        """Create a topic as producing to it would, unless it exists. Return True if it was created."""
+        """Create a topic as producing to it would, unless it exists.
+
+        Return True if it was created.
+        """
         return ensure_topic(self._brokers, name)
 
     def epoch_ends(self, topic: str, epochs: Mapping[int, int]) -> dict[int, EpochEnd]:
-        """Return where a leader epoch ends in each of these partitions. It is empty if the cluster can't tell."""
-        if not epochs or ApiKey.OFFSET_FOR_LEADER_EPOCH not in self._brokers.retry(lambda: self._brokers.client().supported_versions()):
+        """Return where a leader epoch ends in each of these partitions.
+
+        It is empty if the cluster can't tell.
+        """
+        if not epochs or ApiKey.OFFSET_FOR_LEADER_EPOCH not in self._brokers.retry(
+            lambda: self._brokers.client().supported_versions()
+        ):
             return {}
         keyed = {TopicPartition(topic, partition): epoch for partition, epoch in epochs.items()}
         found = {}
@@ -78,13 +111,24 @@ class TableClient(RecordAdmin):
         if since_ms is None or since_ms <= 0:
             return offsets
         keys = [TopicPartition(topic.name, partition) for partition in offsets]
-        starts = require(choose_offsets(self._brokers, keys, OffsetChoice(time_ms=since_ms), committed={}))
-        return {key.partition: range(max(start, offsets[key.partition].start), offsets[key.partition].stop) for key, start in starts.items()}
+        starts = require(
+            choose_offsets(self._brokers, keys, OffsetChoice(time_ms=since_ms), committed={})
+        )
+        return {
+            key.partition: range(
+                max(start, offsets[key.partition].start), offsets[key.partition].stop
+            )
+            for key, start in starts.items()
+        }
 
     def registry(self, url: str | None) -> SchemaRegistry | None:
-        """Open a registry. The default is that of the client properties, or else the schemas in the cluster, if there are any.
+        """Open a registry.
 
-        Raises HiddenRegistry if the default would be the schemas in the cluster, and the user may not read them.
+        The default is that of the client properties, or else the schemas in the cluster, if there
+        are any.
+
+        Raises HiddenRegistry if the default would be the schemas in the cluster, and the user may
+        not read them.
         """
         if url is None and f"{PREFIX}url" in self._session.properties:
             url = FROM_PROPERTIES
@@ -93,31 +137,49 @@ class TableClient(RecordAdmin):
             if code == Code.TOPIC_AUTHORIZATION_FAILED:
                 problem = f"you may not read the schemas in the topic {SCHEMAS_TOPIC}; {ALLOW}"
                 if url is None:
-                    raise HiddenRegistry(code, f"{problem}, or name a registry, or use the registry `{NO_REGISTRY}` to do without schemas")
+                    raise HiddenRegistry(
+                        code,
+                        (
+                            f"{problem}, or name a registry, "
+                            f"or use the registry `{NO_REGISTRY}` to do without schemas"
+                        ),
+                    )
                 raise NotAuthorized(code, problem)
             url = url if code == Code.UNKNOWN_TOPIC_OR_PARTITION else LOCAL
         with as_client_errors():
             return None if url is None or url == NO_REGISTRY else self._open_registry(url)
 
     def _schemas_error(self) -> int:
-        """Return the error code that reading the schemas would get. A user without rights is refused even if the topic does not exist."""
+        """Return the error code that reading the schemas would get.
+
+        A user without rights is refused even if the topic does not exist.
+        """
         request = metadata_request([SCHEMAS_TOPIC]) | {"include_topic_authorized_operations": True}
         (topic,) = self._brokers.retry(lambda: self._brokers.ask(ApiKey.METADATA, request)).topics
-        operations = getattr(topic, "topic_authorized_operations", -1)  # It is negative if the broker does not tell.
-        return int(topic.error_code) or (Code.TOPIC_AUTHORIZATION_FAILED if operations >= 0 and not operations & MAY_READ else 0)
+        # It is negative if the broker does not tell.
+        operations = getattr(topic, "topic_authorized_operations", -1)
+        return int(topic.error_code) or (
+            Code.TOPIC_AUTHORIZATION_FAILED if operations >= 0 and not operations & MAY_READ else 0
+        )
 
     def registry_of_values(self, name: str, warn: Callable[[str], None]) -> SchemaRegistry | None:
         """Return the default registry if it has a schema for the values of a topic.
 
-        If that is hidden, the topic's values decide. It raises HiddenRegistry if they seem to have a schema, and warns if it can read none.
+        If that is hidden, the topic's values decide. It raises HiddenRegistry if they seem to have
+        a schema, and warns if it can read none.
         """
         try:
             found = self.registry(None)
         except HiddenRegistry as hidden:
             if (has_schemas := self._seems_to_have_schemas(name)) is None:
-                warn(f"{name}: the rows are sent without a schema, though the topic may have one: {hidden}")
+                warn(
+                    f"{name}: the rows are sent without a schema, though the topic may have one: "
+                    f"{hidden}"
+                )
             elif has_schemas:
-                raise HiddenRegistry(hidden.code, f"{name}: its values seem to have a schema, but {hidden}") from None
+                raise HiddenRegistry(
+                    hidden.code, f"{name}: its values seem to have a schema, but {hidden}"
+                ) from None
             return None
         if found is None or found.has_schema(name):
             return found
@@ -125,11 +187,17 @@ class TableClient(RecordAdmin):
         self._sample(name, values)
         if values.has_schemas:
             problem = f"its values have schemas of other subjects than {name}-value"
-            warn(f"{name}: the rows are sent without a schema, though {problem}; name the schema for them")
+            warn(
+                f"{name}: the rows are sent without a schema, though {problem}; "
+                "name the schema for them"
+            )
         return None
 
     def _seems_to_have_schemas(self, name: str) -> bool | None:
-        """Return None if the topic has no values that the user may read. A survey asks for the registry only if a value names a schema."""
+        """Return None if the topic has no values that the user may read.
+
+        A survey asks for the registry only if a value names a schema.
+        """
         asked: list[bool] = []
         values = Survey(name, "value", lambda: asked.append(True))
         self._sample(name, values)
@@ -143,17 +211,34 @@ class TableClient(RecordAdmin):
                 for raw in sample_of(scanner, topic.offsets, WRITE_SAMPLE):
                     values.add(raw)
 
-    def surveys(self, topic: Topic, find_registry: Callable[[], SchemaRegistry | None], *, is_named: bool) -> tuple[Survey, Survey]:
-        """Return empty surveys of the keys and the values. `is_named` means that the user has named a registry."""
-        values = Survey(topic.name, "value", find_registry)
-        # Keys alone are no reason to look for a registry, because numbers and missing keys are too common.
-        return Survey(topic.name, "key", lambda: find_registry() if is_named or values.has_schemas else None), values
+    def surveys(
+        self, topic: Topic, find_registry: Callable[[], SchemaRegistry | None], *, is_named: bool
+    ) -> tuple[Survey, Survey]:
+        """Return empty surveys of the keys and the values.
 
-    def commit_offsets(self, group: str, topic: Topic, offsets: Mapping[int, int], *, mark: str) -> None:
-        """Set the offsets of a group without members, with `mark` as their metadata. Refuse a group that has any offset without it."""
+        `is_named` means that the user has named a registry.
+        """
+        values = Survey(topic.name, "value", find_registry)
+        # Keys alone are no reason to look for a registry, because numbers and missing keys are too
+        # common.
+        return Survey(
+            topic.name, "key", lambda: find_registry() if is_named or values.has_schemas else None
+        ), values
+
+    def commit_offsets(
+        self, group: str, topic: Topic, offsets: Mapping[int, int], *, mark: str
+    ) -> None:
+        """Set the offsets of a group without members, with `mark` as their metadata.
+
+        Refuse a group that has any offset without it.
+        """
         if committed_metadata(self._brokers, group) - {mark}:
-            raise InvalidArgument("it has offsets of another program, which stay as they are; choose another group")
-        keyed = {TopicPartition(topic.name, partition): offset for partition, offset in offsets.items()}
+            raise InvalidArgument(
+                "it has offsets of another program, which stay as they are; choose another group"
+            )
+        keyed = {
+            TopicPartition(topic.name, partition): offset for partition, offset in offsets.items()
+        }
         for error in filter(None, commit_offsets(self._brokers, group, keyed, mark).values()):
             raise error
 
@@ -168,7 +253,10 @@ class TableClient(RecordAdmin):
         wanted: Wanted | None = None,
         is_for_sql: bool = False,
     ) -> TopicTable:
-        """Choose the columns of a topic. The sample comes from the offsets `within`, unless these are empty."""
+        """Choose the columns of a topic.
+
+        The sample comes from the offsets `within`, unless these are empty.
+        """
         hidden: list[HiddenRegistry] = []
 
         @cache
@@ -187,13 +275,21 @@ class TableClient(RecordAdmin):
         with as_client_errors():
             scanner = Scanner(self.session(), topic, events)
         with closing(scanner):
-            for raw in sample_of(scanner, within if within and any(within.values()) else topic.offsets, sample):
+            for raw in sample_of(
+                scanner, within if within and any(within.values()) else topic.offsets, sample
+            ):
                 values.add(raw)
                 keys.add(raw)
         if hidden:
-            events.warn(f"{topic.name}: values that seem to have a schema stay bytes, because {hidden[0]}")
+            events.warn(
+                f"{topic.name}: values that seem to have a schema stay bytes, because {hidden[0]}"
+            )
         elif values.lacks_schemas and registry != NO_REGISTRY:
-            fix = "name their registry" if find_registry() is None else "the registry does not have it"
+            fix = (
+                "name their registry"
+                if find_registry() is None
+                else "the registry does not have it"
+            )
             events.warn(f"{topic.name}: the values seem to have a schema, and stay bytes; {fix}")
         of_values = values.decoder(option=wanted.option, is_for_sql=is_for_sql, warn=events.warn)
         of_keys = keys.decoder(option=option_for_keys(wanted.option), is_for_sql=is_for_sql)

@@ -16,12 +16,33 @@ TOMBSTONE: Final = "_tombstone"
 ERROR: Final = "_error"
 RAW_KEY: Final = "_raw_key"
 RAW_VALUE: Final = "_raw_value"
-TOPIC_PARTITION: Final = "_topic_partition"  # The name of PARTITION in Iceberg, which has a column `_partition` of its own.
+# The name of PARTITION in Iceberg, which has a column `_partition` of its own.
+TOPIC_PARTITION: Final = "_topic_partition"
 
-TIMESTAMP_TYPE: Final = pa.timestamp("us", "UTC")  # Records have milliseconds, but SQL, Delta and Iceberg have this type.
-HEADERS_TYPE: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))  # It is no map, because a key may occur twice.
-UNDECODED: Final = pa.schema({PARTITION: pa.int32(), OFFSET: pa.int64(), TIMESTAMP: TIMESTAMP_TYPE, HEADERS: HEADERS_TYPE, TOMBSTONE: pa.bool_()})
-OF_RECORD: Final = (PARTITION, OFFSET, TIMESTAMP, KEY, HEADERS, TOMBSTONE, ERROR, RAW_KEY, RAW_VALUE)
+# Records have milliseconds, but SQL, Delta and Iceberg have this type.
+TIMESTAMP_TYPE: Final = pa.timestamp("us", "UTC")
+# It is no map, because a key may occur twice.
+HEADERS_TYPE: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
+UNDECODED: Final = pa.schema(
+    {
+        PARTITION: pa.int32(),
+        OFFSET: pa.int64(),
+        TIMESTAMP: TIMESTAMP_TYPE,
+        HEADERS: HEADERS_TYPE,
+        TOMBSTONE: pa.bool_(),
+    }
+)
+OF_RECORD: Final = (
+    PARTITION,
+    OFFSET,
+    TIMESTAMP,
+    KEY,
+    HEADERS,
+    TOMBSTONE,
+    ERROR,
+    RAW_KEY,
+    RAW_VALUE,
+)
 
 # The reader puts these into the metadata of a column, so that the writer can make a true copy.
 ORIGINAL_NAME: Final = b"raftlog.name"  # The column is the field with this name.

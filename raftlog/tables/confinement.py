@@ -1,4 +1,7 @@
-"""Confines a query of somebody who has no rights on this machine. It reaches no file and no address, and changes no setting."""
+"""Confines a query of somebody who has no rights on this machine.
+
+It reaches no file and no address, and changes no setting.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +9,27 @@ from typing import Any, Final
 
 from raftlog.client.errors import InvalidArgument
 
-# Other table functions read files, describe the machine, run text as SQL, or change settings despite the lock, as enable_logging does.
+# Other table functions read files, describe the machine, run text as SQL, or change settings
+# despite the lock, as enable_logging does.
 TABLE_FUNCTIONS: Final = ("generate_series", "json_each", "json_tree", "range", "unnest")
-# A query can read every setting. DuckDB fills these from the environment, or with paths of this machine.
-BLANKED: Final = ("http_proxy", "http_proxy_username", "http_proxy_password", "secret_directory", "home_directory", "temp_directory")
+# A query can read every setting. DuckDB fills these from the environment, or with paths of this
+# machine.
+BLANKED: Final = (
+    "http_proxy",
+    "http_proxy_username",
+    "http_proxy_password",
+    "secret_directory",
+    "home_directory",
+    "temp_directory",
+)
 
 
 def confine(database: Any, *, memory_bytes_max: int) -> None:
-    """Lock a new database. DuckDB's limit of memory does not count single large values, so the caller must also watch the process."""
+    """Lock a new database.
+
+    DuckDB's limit of memory does not count single large values, so the caller must also watch the
+    process.
+    """
     for setting in (
         f"memory_limit = '{memory_bytes_max:d}B'",
         "threads = 1",
@@ -28,6 +44,14 @@ def confine(database: Any, *, memory_bytes_max: int) -> None:
 
 
 def check_node(node: dict[str, Any]) -> None:
-    """Raise InvalidArgument if a node of a parsed query calls a table function that is not known to be harmless."""
-    if node.get("type") == "TABLE_FUNCTION" and (name := str(node["function"].get("function_name")).lower()) not in TABLE_FUNCTIONS:
-        raise InvalidArgument(f"a query here reads only topics, so it can't use {name}; the table functions are {', '.join(TABLE_FUNCTIONS)}")
+    """Raise InvalidArgument if a node of a parsed query calls a table function that is not known to
+    be harmless.
+    """
+    if (
+        node.get("type") == "TABLE_FUNCTION"
+        and (name := str(node["function"].get("function_name")).lower()) not in TABLE_FUNCTIONS
+    ):
+        raise InvalidArgument(
+            f"a query here reads only topics, so it can't use {name}; "
+            f"the table functions are {', '.join(TABLE_FUNCTIONS)}"
+        )

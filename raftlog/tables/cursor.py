@@ -1,4 +1,7 @@
-"""Reads from many byte strings at once, with numpy. A string that is not as expected is marked, and its results are meaningless."""
+"""Reads from many byte strings at once, with numpy.
+
+A string that is not as expected is marked, and its results are meaningless.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ T = TypeVar("T")
 
 
 class Cursor:
-    """A position in each of several parts of `data`. The parts are in order, and do not overlap. `data` must not be empty."""
+    """A position in each of several parts of `data`.
+
+    The parts are in order, and do not overlap. `data` must not be empty.
+    """
 
     def __init__(self, data: np.ndarray, starts: np.ndarray, ends: np.ndarray) -> None:
         self.data, self.at, self.ends = data, starts.astype(np.int64), ends
@@ -25,7 +31,9 @@ class Cursor:
     def over(cls, strings: pa.BinaryArray) -> Cursor:
         """Return a cursor at the start of each string. A null has no bytes."""
         _, offsets, data = strings.buffers()
-        bounds = np.frombuffer(offsets, np.int32, len(strings) + 1, 4 * strings.offset).astype(np.int64)
+        bounds = np.frombuffer(offsets, np.int32, len(strings) + 1, 4 * strings.offset).astype(
+            np.int64
+        )
         return cls(np.frombuffer(data or b"\0", np.uint8), bounds[:-1], bounds[1:])
 
     def __len__(self) -> int:
@@ -74,11 +82,17 @@ class Cursor:
         return starts, sizes
 
     def take(self, sizes: np.ndarray, is_null: np.ndarray | None = None) -> pa.BinaryArray:
-        """Read so many bytes. An array with the wanted bytes and the gaps between them lies over the data, and every other item is copied."""
+        """Read so many bytes.
+
+        An array with the wanted bytes and the gaps between them lies over the data, and every other
+        item is copied.
+        """
         starts, sizes = self.skip(sizes)
         bounds = np.full(2 * len(self) + 1, len(self.data), np.int32)
         bounds[:-1:2], bounds[1::2] = starts, starts + sizes
-        with_gaps = pa.Array.from_buffers(pa.binary(), 2 * len(self), [None, pa.py_buffer(bounds), pa.py_buffer(self.data)])
+        with_gaps = pa.Array.from_buffers(
+            pa.binary(), 2 * len(self), [None, pa.py_buffer(bounds), pa.py_buffer(self.data)]
+        )
         return with_gaps.take(pa.array(np.arange(0, 2 * len(self), 2), mask=is_null))
 
     def strings(self) -> pa.StringArray:
@@ -98,7 +112,11 @@ def as_text(strings: pa.BinaryArray) -> tuple[pa.StringArray, list[int]]:
         return strings.cast(pa.string()), []
     except pa.ArrowInvalid:
         found = strings.to_pylist()
-    wrong = [index for index, data in enumerate(found) if data is not None and data.decode(errors="replace").encode() != data]
+    wrong = [
+        index
+        for index, data in enumerate(found)
+        if data is not None and data.decode(errors="replace").encode() != data
+    ]
     for index in wrong:
         found[index] = None
     return pa.array(found, pa.string()), wrong

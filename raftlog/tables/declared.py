@@ -13,7 +13,16 @@ from pyarrow import types
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.schemas.codec import Schema, format_of
-from raftlog.records.schemas.declared_types import FORMS, SUBJECT, ColumnType, Declaration, Place, parse_declaration, parse_place, parse_type
+from raftlog.records.schemas.declared_types import (
+    FORMS,
+    SUBJECT,
+    ColumnType,
+    Declaration,
+    Place,
+    parse_declaration,
+    parse_place,
+    parse_type,
+)
 from raftlog.text.shell import shell_command
 
 from .columns import KEY, OF_RECORD
@@ -34,7 +43,13 @@ SIMPLE: Final = {
     "date": pa.date32(),
     "json": JSON,
 }
-AS_GIVEN: Final = (types.is_integer, types.is_timestamp, types.is_time, types.is_duration, types.is_float32)
+AS_GIVEN: Final = (
+    types.is_integer,
+    types.is_timestamp,
+    types.is_time,
+    types.is_duration,
+    types.is_float32,
+)
 
 
 def as_option(declaration: str) -> str:
@@ -56,7 +71,10 @@ def option_for_keys(option: Callable[[str], str]) -> Callable[[str], str]:
 
 @dataclass(frozen=True)
 class Wanted:
-    """What the user has declared, before a file or a registry was read. `option` spells a declaration in advice."""
+    """What the user has declared, before a file or a registry was read.
+
+    `option` spells a declaration in advice.
+    """
 
     declaration: Declaration = field(default_factory=Declaration)
     option: Callable[[str], str] = as_option_of_sql
@@ -70,7 +88,10 @@ class Wanted:
         columns |= self.arrow_columns
         for place in columns:
             if place[0] in OF_RECORD and place[0] != KEY:
-                raise InvalidArgument(f"{place[0]} is a column of every topic; only {KEY} and the fields of values have declared types")
+                raise InvalidArgument(
+                    f"{place[0]} is a column of every topic; "
+                    f"only {KEY} and the fields of values have declared types"
+                )
         schema = self.declaration.schema(find_registry)
         fields = NO_FIELDS if schema is None else _fields_of(schema)
         return Declared(columns, schema, fields, self.json_names, self.uses)
@@ -87,10 +108,14 @@ class Declared:
     uses: TableUses = field(default_factory=TableUses)
 
     def of_values(self) -> Declared:
-        return replace(self, columns={place: kind for place, kind in self.columns.items() if place[0] != KEY})
+        return replace(
+            self, columns={place: kind for place, kind in self.columns.items() if place[0] != KEY}
+        )
 
     def of_keys(self) -> Declared:
-        return Declared({(VALUE, *place[1:]): kind for place, kind in self.columns.items() if place[0] == KEY})
+        return Declared(
+            {(VALUE, *place[1:]): kind for place, kind in self.columns.items() if place[0] == KEY}
+        )
 
     @property
     def places(self) -> Places:
@@ -151,11 +176,17 @@ def wanted_in_python(given: Any) -> Wanted:
         if isinstance(each, str | os.PathLike):
             texts.append(each)
         elif isinstance(each, pa.Schema):
-            columns |= {(column.name,): _supported(column.type) for column in each if column.name not in OF_RECORD}
+            columns |= {
+                (column.name,): _supported(column.type)
+                for column in each
+                if column.name not in OF_RECORD
+            }
         elif isinstance(each, Mapping) and all(isinstance(name, str) for name in each):
             columns |= {parse_place(name): _type_in_python(kind) for name, kind in each.items()}
         elif each is not None:
-            raise InvalidArgument(f"types must be a dict of types by column, a pyarrow.Schema, or {FORMS}")
+            raise InvalidArgument(
+                f"types must be a dict of types by column, a pyarrow.Schema, or {FORMS}"
+            )
     return Wanted(parse_declaration(texts), as_argument, columns)
 
 
@@ -182,8 +213,13 @@ def _supported(kind: Type) -> Type:
     raise InvalidArgument(f"a column can't be declared with the type {kind}")
 
 
-def wanted_by_topic(texts: Sequence[str], *, read: Sequence[str], topics: Sequence[str]) -> dict[str, Wanted]:
-    """Sort the values of --types by the topics that a query reads. `TOPIC:` before one names its topic. Raises InvalidArgument."""
+def wanted_by_topic(
+    texts: Sequence[str], *, read: Sequence[str], topics: Sequence[str]
+) -> dict[str, Wanted]:
+    """Sort the values of --types by the topics that a query reads.
+
+    `TOPIC:` before one names its topic. Raises InvalidArgument.
+    """
     by_topic: dict[str, list[str]] = {topic: [] for topic in read}
     for text in texts:
         topic, colon, rest = text.partition(":")
@@ -193,11 +229,15 @@ def wanted_by_topic(texts: Sequence[str], *, read: Sequence[str], topics: Sequen
         elif colon and "=" in rest and not {'"', "="} & set(topic):
             raise InvalidArgument(f"types are declared for the topic {topic}, which does not exist")
         elif len(read) > 1:
-            raise InvalidArgument(f"the query reads several topics, so name one: {as_option(f'{read[0]}:{text}')}")
+            raise InvalidArgument(
+                f"the query reads several topics, so name one: {as_option(f'{read[0]}:{text}')}"
+            )
         elif read:
             by_topic[read[0]].append(text)
 
     def option_for(topic: str) -> Callable[[str], str]:
-        return as_option if len(read) == 1 else lambda declaration: as_option(f"{topic}:{declaration}")
+        return (
+            as_option if len(read) == 1 else lambda declaration: as_option(f"{topic}:{declaration}")
+        )
 
     return {topic: Wanted(parse_declaration(by_topic[topic]), option_for(topic)) for topic in read}

@@ -1,4 +1,7 @@
-"""Turns the keys or the values of records into columns whose types are fixed. Records are grouped by their schemas for that."""
+"""Turns the keys or the values of records into columns whose types are fixed.
+
+Records are grouped by their schemas for that.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +31,17 @@ from .sql_times import YEARS_MAX, has_times, rows_beyond_sql
 
 SCHEMAS_KEPT_MAX: Final = 100
 
-Reasons: TypeAlias = dict[int, str]  # Why records do not fit, by their row. Each completes "the value …", and may be a Misfit.
-FastPath: TypeAlias = Callable[[pa.BinaryArray], tuple[np.ndarray, pa.StructArray, Problems]]  # It returns first which payloads it has read.
+# Why records do not fit, by their row. Each completes "the value …", and may be a Misfit.
+Reasons: TypeAlias = dict[int, str]
+# It returns first which payloads it has read.
+FastPath: TypeAlias = Callable[[pa.BinaryArray], tuple[np.ndarray, pa.StructArray, Problems]]
 
 
 class Piece(NamedTuple):
-    """The columns of some records, whose places in their batch are `rows`. The problems are by index in `rows`."""
+    """The columns of some records, whose places in their batch are `rows`.
+
+    The problems are by index in `rows`.
+    """
 
     rows: np.ndarray
     columns: pa.StructArray
@@ -64,12 +72,18 @@ class Decoder:
         option: Callable[[str], str] | None = None,
         is_for_sql: bool = False,
     ) -> None:
-        """`is_whole` means that records without a schema are not JSON. `option` spells the declaration that a misfit needs."""
-        self.has_fields = has_fields and not is_whole  # False if the one column is the whole value, also with a schema.
+        """`is_whole` means that records without a schema are not JSON.
+
+        `option` spells the declaration that a misfit needs.
+        """
+        # False if the one column is the whole value, also with a schema.
+        self.has_fields = has_fields and not is_whole
         self.type = with_simple_types(kind, lambda each: pa.string() if each == MIXED else each)
         self._kind, self._origin, self._is_whole = kind, origin, is_whole
         self._declared, self._option = declared, option
-        self._time_columns = [index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)]
+        self._time_columns = [
+            index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)
+        ]
         self._json = Columns(json_shape(kind), kind, declared)
         self._objects: FastPath | None = None
         with suppress(ValueError):
@@ -78,18 +92,33 @@ class Decoder:
         self._plan = lru_cache(SCHEMAS_KEPT_MAX)(self._make_plan)
 
     def decode(self, raw: pa.RecordBatch) -> tuple[list[pa.Array], Reasons]:
-        """Return the columns, and why records do not fit them. Raises ClientError if the registry does not answer."""
+        """Return the columns, and why records do not fit them.
+
+        Raises ClientError if the registry does not answer.
+        """
         reasons: Reasons = {}
-        pieces = [piece for group in self._origin.groups(raw) for piece in self._pieces(*group, reasons) if len(piece.rows)]
+        pieces = [
+            piece
+            for group in self._origin.groups(raw)
+            for piece in self._pieces(*group, reasons)
+            if len(piece.rows)
+        ]
         places, start = np.full(len(raw), -1), 0
         for rows, _, problems, schema_fields in pieces:
             places[rows], start = np.arange(start, start + len(rows)), start + len(rows)
             for index, problem in problems.items():
-                reasons[int(rows[index])] = explained(problem, columns=self._kind, schema=schema_fields, option=self._option)
-        found = pa.concat_arrays([piece.columns for piece in pieces] or [pa.array([], stored(self.type))])
+                reasons[int(rows[index])] = explained(
+                    problem, columns=self._kind, schema=schema_fields, option=self._option
+                )
+        found = pa.concat_arrays(
+            [piece.columns for piece in pieces] or [pa.array([], stored(self.type))]
+        )
         if len(pieces) != 1 or start < len(raw):
             found = found.take(pa.array(places, mask=places < 0))
-        columns = [column.cast(field.type) for column, field in zip(found.flatten(), self.type, strict=True)]
+        columns = [
+            column.cast(field.type)
+            for column, field in zip(found.flatten(), self.type, strict=True)
+        ]
         for index in self._time_columns:
             columns[index] = self._within_sql(columns[index], self.type[index].name, reasons)
         return columns, reasons
@@ -97,7 +126,10 @@ class Decoder:
     def first_with_schema(self, raw: pa.RecordBatch) -> int | None:
         """Return the index of a record that names a schema, if there is one."""
         groups = self._origin.groups(raw)
-        return next((int(rows[0]) for schema_id, rows, _ in groups if schema_id not in (None, DECLARED)), None)
+        return next(
+            (int(rows[0]) for schema_id, rows, _ in groups if schema_id not in (None, DECLARED)),
+            None,
+        )
 
     def _within_sql(self, column: pa.Array, name: str, reasons: Reasons) -> pa.Array:
         rows = rows_beyond_sql(column)
@@ -105,14 +137,25 @@ class Decoder:
             return column
         problem = Mismatch(f"SQL has no times that are more than {YEARS_MAX:,} years from 1970")
         unfit = UnfitValue(problem, name, {} if pa.types.is_nested(column.type) else "")
-        reason = explained(unfit, columns=pa.struct({name: pa.string()}), schema=NO_FIELDS, option=self._option)
+        reason = explained(
+            unfit, columns=pa.struct({name: pa.string()}), schema=NO_FIELDS, option=self._option
+        )
         for row in rows.tolist():
             reasons.setdefault(row, reason)
         indexes = np.arange(len(column))
         return column.take(pa.array(indexes, mask=np.isin(indexes, rows)))
 
-    def _pieces(self, schema_id: SchemaId | None, rows: np.ndarray, payloads: pa.BinaryArray, reasons: Reasons) -> Iterator[Piece]:
-        """Yield the columns of records with one schema. Records that can't be decoded at all only get a reason."""
+    def _pieces(
+        self,
+        schema_id: SchemaId | None,
+        rows: np.ndarray,
+        payloads: pa.BinaryArray,
+        reasons: Reasons,
+    ) -> Iterator[Piece]:
+        """Yield the columns of records with one schema.
+
+        Records that can't be decoded at all only get a reason.
+        """
         if schema_id is None and self._is_whole:
             yield self._whole(rows, payloads)
             return
@@ -135,19 +178,38 @@ class Decoder:
         kind = self.type[0].type
         column, wrong = (payloads, []) if kind == pa.binary() else as_text(payloads)
         not_text = Mismatch("it is not UTF-8")
-        problems: Problems = {row: UnfitValue(not_text, VALUE, payloads[row].as_py()) for row in wrong}
+        problems: Problems = {
+            row: UnfitValue(not_text, VALUE, payloads[row].as_py()) for row in wrong
+        }
         if kind in (pa.binary(), pa.string()):
             return Piece(rows, struct_of([column], self.type, len(rows)), problems)
-        columns, unfit = self._json.of([{VALUE: _json_or_text(text)} for text in column.to_pylist()])  # The type is declared.
+        # The type is declared.
+        columns, unfit = self._json.of(
+            [{VALUE: _json_or_text(text)} for text in column.to_pylist()]
+        )
         return Piece(rows, columns, problems | unfit)
 
-    def _one_by_one(self, schema_id: SchemaId | None, rows: Sequence[int], payloads: Sequence[bytes], reasons: Reasons) -> Iterator[Piece]:
+    def _one_by_one(
+        self,
+        schema_id: SchemaId | None,
+        rows: Sequence[int],
+        payloads: Sequence[bytes],
+        reasons: Reasons,
+    ) -> Iterator[Piece]:
         schema = None if schema_id is None else self._origin.format(schema_id)
         by_message: dict[Any, dict[int, Any]] = defaultdict(dict)
         for row, payload in zip(rows, payloads, strict=True):
             try:
-                value = parsed(payload) if schema_id is None else self._origin.value_of(schema_id, payload)
-                message, value = schema.typed(value) if schema is not None and kind_of(schema) == "Protobuf" else (None, value)
+                value = (
+                    parsed(payload)
+                    if schema_id is None
+                    else self._origin.value_of(schema_id, payload)
+                )
+                message, value = (
+                    schema.typed(value)
+                    if schema is not None and kind_of(schema) == "Protobuf"
+                    else (None, value)
+                )
                 fields = {} if value is None else self._plan(schema_id, message).fields_of(value)
                 if type(fields) is not dict:
                     raise is_not(value, "object")
@@ -158,7 +220,9 @@ class Decoder:
                 reasons[row] = f"does not fit the columns: {problem}"
         for message, by_row in by_message.items():
             plan = self._plan(schema_id, message)
-            yield Piece(np.array(list(by_row)), *plan.columns.of(list(by_row.values())), plan.schema_fields)
+            yield Piece(
+                np.array(list(by_row)), *plan.columns.of(list(by_row.values())), plan.schema_fields
+            )
 
     def _make_plan(self, schema_id: SchemaId | None, message: Any) -> Plan:
         """Raises Unconvertible."""
@@ -169,29 +233,40 @@ class Decoder:
         try:
             shape = self._origin.shape(schema_id, message)
         except Mismatch as problem:
-            raise Unconvertible(f"can't be converted with its schema {schema_id}: {problem}") from None
+            raise Unconvertible(
+                f"can't be converted with its schema {schema_id}: {problem}"
+            ) from None
         is_spread = self._origin.is_spread(shape.type)
         fields_of = shape.parse if is_spread else lambda value: {VALUE: value}
         fields = shape if is_spread else struct_shape({VALUE: shape})
         if kind_of(schema) == "JsonSchema":
             return Plan(fields_of, self._json, self._objects if is_spread else None, fields.type)
-        fast = self._avro_path(schema_id, is_spread=is_spread) if kind_of(schema) == "Avro" else None
+        fast = (
+            self._avro_path(schema_id, is_spread=is_spread) if kind_of(schema) == "Avro" else None
+        )
         return Plan(fields_of, Columns(fields, self._kind, self._declared), fast, fields.type)
 
     def _avro_path(self, schema_id: SchemaId, *, is_spread: bool) -> FastPath | None:
         from .formats.avro_columns import Unsupported, reader_of
 
         root = self._origin.format(schema_id).root
-        if root.kind == "bytes" or not (is_spread or self.type.names == [VALUE]):  # Such bytes come without their length.
+        # Such bytes come without their length.
+        if root.kind == "bytes" or not (is_spread or self.type.names == [VALUE]):
             return None
         try:
-            reader = reader_of(root, self._kind if is_spread else self._kind[0].type, self._origin.avro_shapes(schema_id))
+            reader = reader_of(
+                root,
+                self._kind if is_spread else self._kind[0].type,
+                self._origin.avro_shapes(schema_id),
+            )
         except Unsupported:
             return None
 
         def read(payloads: pa.BinaryArray) -> tuple[np.ndarray, pa.StructArray, Problems]:
             cursor = Cursor.over(payloads)
-            columns = reader(cursor) if is_spread else struct_of([reader(cursor)], self.type, len(cursor))
+            columns = (
+                reader(cursor) if is_spread else struct_of([reader(cursor)], self.type, len(cursor))
+            )
             is_read = cursor.is_complete()
             return is_read, columns if is_read.all() else columns.filter(is_read), {}
 

@@ -11,25 +11,39 @@ from raftlog.client.errors import InvalidArgument
 
 from .formats.types import JSON, Type
 
-LOST_IN_ARROW: Final = re.compile(r"\b(?:UHUGEINT|BIGNUM|BIT|VARIANT|TIME WITH TIME ZONE)(?:[,)\[]|$)|\bUNION\(")
+LOST_IN_ARROW: Final = re.compile(
+    r"\b(?:UHUGEINT|BIGNUM|BIT|VARIANT|TIME WITH TIME ZONE)(?:[,)\[]|$)|\bUNION\("
+)
 
 
 def check_exportable(relation: Any) -> None:
     """Raise InvalidArgument if Arrow would get other values than a column has."""
     for name, kind in zip(relation.columns, relation.types, strict=True):
         if LOST_IN_ARROW.search(str(kind)):
-            raise InvalidArgument(f"the column {name} has the type {kind}, which the output can't keep; cast it to varchar")
+            raise InvalidArgument(
+                f"the column {name} has the type {kind}, which the output can't keep; "
+                "cast it to varchar"
+            )
 
 
 def with_json(kind: Type, sql_type: Any) -> Type:
-    """Return Arrow's type with JSON wherever DuckDB's type has it, because DuckDB exports JSON as strings. The keys of a map stay strings."""
+    """Return Arrow's type with JSON wherever DuckDB's type has it, because DuckDB exports JSON as
+    strings.
+
+    The keys of a map stay strings.
+    """
     if str(sql_type) == "JSON":
         return JSON
     if not pa.types.is_nested(kind) or "JSON" not in str(sql_type):
         return kind
     inner = [child for _, child in sql_type.children]
     if pa.types.is_struct(kind):
-        return pa.struct([field.with_type(with_json(field.type, child)) for field, child in zip(kind, inner, strict=True)])
+        return pa.struct(
+            [
+                field.with_type(with_json(field.type, child))
+                for field, child in zip(kind, inner, strict=True)
+            ]
+        )
     if pa.types.is_map(kind):
         return pa.map_(kind.key_type, with_json(kind.item_type, inner[1]))
     return pa.list_(with_json(kind.value_type, inner[0]))

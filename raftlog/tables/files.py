@@ -1,4 +1,7 @@
-"""Tables from and to Parquet and CSV files. A file gets its name only when it is complete, and never replaces another."""
+"""Tables from and to Parquet and CSV files.
+
+A file gets its name only when it is complete, and never replaces another.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,9 @@ def save(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> in
     check_new(path)
     try:
         with _new_file(path) as file:
-            return (write_csv if path.suffix.lower() == ".csv" else _write_parquet)(file, schema, batches)
+            return (write_csv if path.suffix.lower() == ".csv" else _write_parquet)(
+                file, schema, batches
+            )
     except (OSError, pa.ArrowException) as error:
         raise file_error(path, error) from None
 
@@ -51,7 +56,8 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
             file.flush()
             os.fsync(file.fileno())
         try:
-            os.link(unfinished, path)  # Unlike renaming, this fails if the name was taken meanwhile.
+            # Unlike renaming, this fails if the name was taken meanwhile.
+            os.link(unfinished, path)
         except OSError:  # Some file systems have no links.
             check_new(path)
             unfinished.rename(path)
@@ -62,7 +68,9 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
 def _write_parquet(file: BinaryIO, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> int:
     import pyarrow.parquet as pq
 
-    schema = _for_parquet(pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)).schema
+    schema = _for_parquet(
+        pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)
+    ).schema
     group, size_bytes, count = [], 0, 0
     with pq.ParquetWriter(file, schema, compression="zstd") as writer:
         for batch in batches:
@@ -77,7 +85,10 @@ def _write_parquet(file: BinaryIO, schema: pa.Schema, batches: Iterable[pa.Recor
 
 
 def _for_parquet(batch: pa.RecordBatch) -> pa.RecordBatch:
-    """Replace intervals with durations, because Arrow writes no intervals to Parquet. Raises InvalidArgument."""
+    """Replace intervals with durations, because Arrow writes no intervals to Parquet.
+
+    Raises InvalidArgument.
+    """
     for place, (name, column) in enumerate(zip(batch.schema.names, batch.columns, strict=True)):
         try:
             if (changed := with_durations(column)) is not column:
@@ -87,16 +98,34 @@ def _for_parquet(batch: pa.RecordBatch) -> pa.RecordBatch:
     return batch
 
 
-def write_csv(file: BinaryIO, schema: pa.Schema, batches: Iterable[pa.RecordBatch], *, has_header: bool = True) -> int:
-    """Write a header and the rows, and return their number. Texts have quotes, so that only null is empty. Raises InvalidArgument."""
+def write_csv(
+    file: BinaryIO, schema: pa.Schema, batches: Iterable[pa.RecordBatch], *, has_header: bool = True
+) -> int:
+    """Write a header and the rows, and return their number.
+
+    Texts have quotes, so that only null is empty. Raises InvalidArgument.
+    """
     import pyarrow.csv as csv
 
-    as_is = [is_one_of(kind, (types.is_integer, types.is_floating, types.is_boolean, types.is_string)) for kind in schema.types]
-    shown = pa.schema([(field.name, field.type if is_kept else pa.string()) for field, is_kept in zip(schema, as_is, strict=True)])
+    as_is = [
+        is_one_of(kind, (types.is_integer, types.is_floating, types.is_boolean, types.is_string))
+        for kind in schema.types
+    ]
+    shown = pa.schema(
+        [
+            (field.name, field.type if is_kept else pa.string())
+            for field, is_kept in zip(schema, as_is, strict=True)
+        ]
+    )
     count = 0
-    with csv.CSVWriter(file, shown, write_options=csv.WriteOptions(include_header=has_header)) as writer:
+    with csv.CSVWriter(
+        file, shown, write_options=csv.WriteOptions(include_header=has_header)
+    ) as writer:
         for batch in batches:
-            columns = [column if is_kept else pa.array(texts_of(column), pa.string()) for column, is_kept in zip(batch.columns, as_is, strict=True)]
+            columns = [
+                column if is_kept else pa.array(texts_of(column), pa.string())
+                for column, is_kept in zip(batch.columns, as_is, strict=True)
+            ]
             writer.write_batch(pa.record_batch(columns, schema=shown))
             count += len(batch)
     return count
@@ -112,34 +141,59 @@ def read_parquet(file: BinaryIO) -> pa.RecordBatchReader:
 
     def opened(unit: str) -> Any:
         return pq.ParquetFile(
-            file, buffer_size=READ_BUFFER_BYTES, pre_buffer=False, page_checksum_verification=True, coerce_int96_timestamp_unit=unit
+            file,
+            buffer_size=READ_BUFFER_BYTES,
+            pre_buffer=False,
+            page_checksum_verification=True,
+            coerce_int96_timestamp_unit=unit,
         )
 
     with _reading(file):
         parquet = opened("us")
-        if intervals := [column.path for column in parquet.schema if column.converted_type == "INTERVAL"]:
-            raise InvalidArgument(f"column {intervals[0]}: Parquet's type INTERVAL is not supported; convert the file with `raftlog sql --output`")
+        if intervals := [
+            column.path for column in parquet.schema if column.converted_type == "INTERVAL"
+        ]:
+            raise InvalidArgument(
+                f"column {intervals[0]}: Parquet's type INTERVAL is not supported; "
+                "convert the file with `raftlog sql --output`"
+            )
         if times := [column.path for column in parquet.schema if column.physical_type == "INT96"]:
             parquet = _with_exact_times(parquet, opened("ns"), times)
-        return with_index(pa.RecordBatchReader.from_batches(parquet.schema_arrow, batches()), parquet.metadata.num_rows)
+        return with_index(
+            pa.RecordBatchReader.from_batches(parquet.schema_arrow, batches()),
+            parquet.metadata.num_rows,
+        )
 
 
 def _with_exact_times(in_us: Any, in_ns: Any, columns: list[str]) -> Any:
-    """Return the reading of a file that keeps its INT96 times, as Spark writes them. Raises InvalidArgument.
+    """Return the reading of a file that keeps its INT96 times, as Spark writes them.
 
-    Arrow silently cuts them to microseconds, or lets nanoseconds overflow outside the years 1677 to 2262.
+    Raises InvalidArgument.
+
+    Arrow silently cuts them to microseconds, or lets nanoseconds overflow outside the years 1677 to
+    2262.
     """
     too_fine = too_far = ""
     for column in columns:
-        for coarse, fine in zip(*(each.iter_batches(READ_ROWS, columns=[column], use_threads=False) for each in (in_us, in_ns)), strict=True):
-            if not coarse.cast(fine.schema, safe=False).equals(fine):  # This cast overflows in the same way.
+        for coarse, fine in zip(
+            *(
+                each.iter_batches(READ_ROWS, columns=[column], use_threads=False)
+                for each in (in_us, in_ns)
+            ),
+            strict=True,
+        ):
+            # This cast overflows in the same way.
+            if not coarse.cast(fine.schema, safe=False).equals(fine):
                 too_fine = column
             try:
                 coarse.cast(fine.schema)
             except pa.ArrowInvalid:
                 too_far = column
     if too_fine and too_far:
-        raise InvalidArgument(f"column {too_far}: its INT96 times outside the years 1677 to 2262 can't be read with the nanoseconds of {too_fine}")
+        raise InvalidArgument(
+            f"column {too_far}: its INT96 times outside the years 1677 to 2262 can't be read with "
+            f"the nanoseconds of {too_fine}"
+        )
     return in_ns if too_fine else in_us
 
 

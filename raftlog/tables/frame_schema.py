@@ -1,7 +1,9 @@
-"""Derives an Avro schema from a frame. Any program can read it, and its property `raftlog.frame` has the frame's own types.
+"""Derives an Avro schema from a frame.
 
-That property is `{"version": 1, "arrow": BASE64}`, with an IPC stream of Arrow. The stream has no rows, but the names, types and
-categories of the columns, in the order of the fields.
+Any program can read it, and its property `raftlog.frame` has the frame's own types.
+
+That property is `{"version": 1, "arrow": BASE64}`, with an IPC stream of Arrow. The stream has no
+rows, but the names, types and categories of the columns, in the order of the fields.
 """
 
 from __future__ import annotations
@@ -25,7 +27,8 @@ PROPERTY: Final = "raftlog.frame"
 VERSION: Final = 1
 NAMESPACE: Final = "raftlog"
 CATEGORIES_BYTES_MAX: Final = 16_384  # More categories are kept only if their order matters.
-KEPT_METADATA: Final = (b"ARROW:extension:", b"_PL_")  # With the second, Polars marks its Categorical and Enum.
+# With the second, Polars marks its Categorical and Enum.
+KEPT_METADATA: Final = (b"ARROW:extension:", b"_PL_")
 CONVERSION_ERRORS: Final = (ValueError, ArithmeticError, pa.ArrowException)
 
 SIMPLE: Final[dict[Type, Any]] = {
@@ -44,26 +47,42 @@ UNITS: Final = {"ms": "millis", "us": "micros", "ns": "nanos"}
 
 
 def derive_schema(schema: pa.Schema, first: pa.RecordBatch | None) -> Schema:
-    """Return the schema for the fields of a table. Its first batch has the categories. Raises InvalidArgument."""
+    """Return the schema for the fields of a table.
+
+    Its first batch has the categories. Raises InvalidArgument.
+    """
     fields = [_kept_field(field) for field in schema if field.name not in OF_RECORD]
     columns = [_without_rows(field, first) for field in fields]
     template = pa.record_batch(columns, schema=pa.schema(fields, _pandas_metadata(schema, fields)))
     stored = stored_batch(template).schema
     for field, own in zip(stored, fields, strict=True):
         if _depth_of(field.type) > DEPTH_MAX:
-            raise InvalidArgument(f"column {own.name}: a derived schema can't have more than {DEPTH_MAX} nested types")
-    if any(types.is_nested(field.type) for field in stored) and _field_count(pa.struct(stored)) > FIELDS_MAX:
-        raise InvalidArgument(f"a derived schema with nested types can't have more than {FIELDS_MAX:,} fields")
+            raise InvalidArgument(
+                f"column {own.name}: a derived schema can't have more than {DEPTH_MAX} nested types"
+            )
+    if (
+        any(types.is_nested(field.type) for field in stored)
+        and _field_count(pa.struct(stored)) > FIELDS_MAX
+    ):
+        raise InvalidArgument(
+            f"a derived schema with nested types can't have more than {FIELDS_MAX:,} fields"
+        )
     with pa.ipc.new_stream(sink := pa.BufferOutputStream(), template.schema) as writer:
         writer.write_batch(template)
     mark = {"version": VERSION, "arrow": base64.b64encode(sink.getvalue()).decode()}
     if _template_in(mark) is None:
-        raise InvalidArgument("Arrow can't store the types of this table in a schema; convert its columns of extension types")
+        raise InvalidArgument(
+            "Arrow can't store the types of this table in a schema; "
+            "convert its columns of extension types"
+        )
     return Schema("AVRO", json.dumps(_record(pa.struct(stored), NAMESPACE) | {PROPERTY: mark}), {})
 
 
 def template_of(schema: Any) -> pa.RecordBatch | None:
-    """Return the frame of a derived schema, without rows. Return None for other schemas, and if the property is damaged or newer."""
+    """Return the frame of a derived schema, without rows.
+
+    Return None for other schemas, and if the property is damaged or newer.
+    """
     mark = schema.root.properties.get(PROPERTY) if kind_of(schema) == "Avro" else None
     if not isinstance(mark, dict) or mark.get("version") != VERSION:
         return None
@@ -80,18 +99,27 @@ def _template_in(mark: dict[str, Any]) -> pa.RecordBatch | None:
 
 
 def stored_batch(batch: pa.RecordBatch, *, keeps_times: bool = False) -> pa.RecordBatch:
-    """Return columns with the names and types that they have in a derived schema, see `to_stored`. Raises InvalidArgument."""
+    """Return columns with the names and types that they have in a derived schema, see `to_stored`.
+
+    Raises InvalidArgument.
+    """
     columns = []
     for name, column in zip(batch.schema.names, batch.columns, strict=True):
         try:
             columns.append(to_stored(column, keeps_times=keeps_times))
         except CONVERSION_ERRORS as error:
             raise InvalidArgument(f"column {name}: {error}") from None
-    return pa.record_batch(columns, names=avro_names(batch.schema.names, reserved=OF_RECORD)) if columns else batch
+    return (
+        pa.record_batch(columns, names=avro_names(batch.schema.names, reserved=OF_RECORD))
+        if columns
+        else batch
+    )
 
 
 def check_fits(batch: pa.RecordBatch, frame: pa.Schema) -> None:
-    """Raise InvalidArgument if Avro would take a value that could not be read with the type of the schema's frame."""
+    """Raise InvalidArgument if Avro would take a value that could not be read with the type of the
+    schema's frame.
+    """
     kinds = dict(zip(frame.names, frame.types, strict=True))
     for name, column in zip(batch.schema.names, batch.columns, strict=True):
         if kinds.get(name, column.type) == column.type:
@@ -103,20 +131,38 @@ def check_fits(batch: pa.RecordBatch, frame: pa.Schema) -> None:
         try:
             from_stored(stored, kinds[name])
         except CONVERSION_ERRORS as error:
-            raise InvalidArgument(f"column {name}: the schema was derived for the type {kinds[name]} ({error}); derive it again") from None
+            raise InvalidArgument(
+                f"column {name}: the schema was derived for the type {kinds[name]} ({error}); "
+                "derive it again"
+            ) from None
 
 
 def _kept_field(field: pa.Field) -> pa.Field:
-    """Arrow's IPC can't keep categories of an extension type, such as the intervals of `pandas.cut`, so these become plain values."""
+    """Arrow's IPC can't keep categories of an extension type, such as the intervals of
+    `pandas.cut`, so these become plain values.
+    """
     if types.is_dictionary(field.type) and isinstance(field.type.value_type, pa.BaseExtensionType):
         return pa.field(field.name, field.type.value_type)
-    return field.with_metadata({key: value for key, value in (field.metadata or {}).items() if key.startswith(KEPT_METADATA)})
+    return field.with_metadata(
+        {
+            key: value
+            for key, value in (field.metadata or {}).items()
+            if key.startswith(KEPT_METADATA)
+        }
+    )
 
 
 def _pandas_metadata(schema: pa.Schema, fields: list[pa.Field]) -> dict[str, str] | None:
-    """Keep what tells pandas its types, such as Int64. The rest changes from frame to frame, and would add versions."""
+    """Keep what tells pandas its types, such as Int64.
+
+    The rest changes from frame to frame, and would add versions.
+    """
     names = {field.name for field in fields if field.type == schema.field(field.name).type}
-    columns = [column for column in (schema.pandas_metadata or {}).get("columns", ()) if column.get("field_name") in names]
+    columns = [
+        column
+        for column in (schema.pandas_metadata or {}).get("columns", ())
+        if column.get("field_name") in names
+    ]
     kept = [column | {"name": column["field_name"]} for column in columns]
     return {"pandas": json.dumps({"index_columns": [], "columns": kept})} if kept else None
 
@@ -130,12 +176,24 @@ def _without_rows(field: pa.Field, first: pa.RecordBatch | None) -> pa.Array:
     if categories.nbytes > CATEGORIES_BYTES_MAX and not kind.ordered:
         return pa.nulls(0, kind)
     copied = from_stored(pa.concat_arrays([categories]), kind.value_type)
-    return pa.DictionaryArray.from_arrays(pa.nulls(0, kind.index_type), copied, ordered=kind.ordered)
+    return pa.DictionaryArray.from_arrays(
+        pa.nulls(0, kind.index_type), copied, ordered=kind.ordered
+    )
 
 
 def _record(struct: Type, namespace: str) -> dict[str, Any]:
-    """All fields are optional, so that later frames may have more or fewer columns. A record's name depends only on its place."""
-    fields = [{"name": field.name, "type": _optional(field.type, f"{namespace}.{field.name}"), "default": None} for field in struct]
+    """All fields are optional, so that later frames may have more or fewer columns.
+
+    A record's name depends only on its place.
+    """
+    fields = [
+        {
+            "name": field.name,
+            "type": _optional(field.type, f"{namespace}.{field.name}"),
+            "default": None,
+        }
+        for field in struct
+    ]
     return {"type": "record", "name": "Row", "namespace": namespace, "fields": fields}
 
 
@@ -151,14 +209,26 @@ def _avro_type(kind: Type, namespace: str) -> Any:
     if types.is_list(kind):
         return {"type": "array", "items": _optional(kind.value_type, namespace)}
     if types.is_decimal(kind):
-        return {"type": "bytes", "logicalType": "decimal", "precision": kind.precision, "scale": kind.scale}
+        return {
+            "type": "bytes",
+            "logicalType": "decimal",
+            "precision": kind.precision,
+            "scale": kind.scale,
+        }
     if types.is_timestamp(kind):
-        return {"type": "long", "logicalType": f"{'' if kind.tz else 'local-'}timestamp-{UNITS[kind.unit]}"}
+        return {
+            "type": "long",
+            "logicalType": f"{'' if kind.tz else 'local-'}timestamp-{UNITS[kind.unit]}",
+        }
     return SIMPLE[kind]
 
 
 def _inner_types(kind: Type) -> list[Type]:
-    return [kind.item_type] if types.is_map(kind) else [kind.field(index).type for index in range(kind.num_fields)]
+    return (
+        [kind.item_type]
+        if types.is_map(kind)
+        else [kind.field(index).type for index in range(kind.num_fields)]
+    )
 
 
 def _depth_of(kind: Type) -> int:

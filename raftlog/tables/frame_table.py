@@ -1,4 +1,6 @@
-"""Gives the columns of a topic the names and types of the frames from which its schemas were derived, for `raftlog.read`."""
+"""Gives the columns of a topic the names and types of the frames from which its schemas were
+derived, for `raftlog.read`.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +22,16 @@ from .frame_schema import CONVERSION_ERRORS, template_of
 from .frame_values import avro_names, from_stored, to_stored, with_categories
 from .table import TopicTable
 
-POLARS_ENUM: Final = b"_PL_ENUM"  # The start of the key in the metadata. Such a column can't get more categories.
+# The start of the key in the metadata. Such a column can't get more categories.
+POLARS_ENUM: Final = b"_PL_ENUM"
 
 
 class FrameColumn(NamedTuple):
-    """A column of a frame. `categories` are stored values, if it is a dictionary. `for_pandas` is its entry in the metadata of pandas."""
+    """A column of a frame.
+
+    `categories` are stored values, if it is a dictionary. `for_pandas` is its entry in the metadata
+    of pandas.
+    """
 
     field: pa.Field
     categories: pa.Array | None
@@ -64,7 +71,9 @@ def as_frame(table: TopicTable) -> TopicTable:
     names = set(table.schema.names)
     for field in table.schema:
         column = _agreed(versions[field.name], field) if field.name in versions else None
-        if column is not None and (column.field.name == field.name or column.field.name not in names):
+        if column is not None and (
+            column.field.name == field.name or column.field.name not in names
+        ):
             names.add(column.field.name)
             columns[field.name] = column
     return FrameTable(table, columns) if columns else table
@@ -79,9 +88,19 @@ class FrameTable(TopicTable):
         fields = []
         for field in table.schema:
             own = columns[field.name].field if field.name in columns else field
-            fields.append(own.with_nullable(True).with_metadata((field.metadata or {}) | (own.metadata or {})))  # A tombstone has only nulls.
-        for_pandas = [column.for_pandas for column in columns.values() if column.for_pandas is not None]
-        self.schema = pa.schema(fields, {"pandas": json.dumps({"index_columns": [], "columns": for_pandas})} if for_pandas else None)
+            # A tombstone has only nulls.
+            fields.append(
+                own.with_nullable(True).with_metadata((field.metadata or {}) | (own.metadata or {}))
+            )
+        for_pandas = [
+            column.for_pandas for column in columns.values() if column.for_pandas is not None
+        ]
+        self.schema = pa.schema(
+            fields,
+            {"pandas": json.dumps({"index_columns": [], "columns": for_pandas})}
+            if for_pandas
+            else None,
+        )
 
     def decoded(self, raw: pa.RecordBatch) -> pa.RecordBatch:
         batch = self._table.decoded(raw)
@@ -89,18 +108,27 @@ class FrameTable(TopicTable):
         for name, column in self._frame_columns.items():
             arrays[name] = column.restored(batch[name])
             is_lost = pc.and_(arrays[name].is_null(), batch[name].is_valid())
-            if is_lost.true_count:  # Another program has written a value that Avro's wider type allows.
-                reason = f"the value does not fit the columns: {name}: it is not of type {column.field.type}, which its frame had"
+            # Another program has written a value that Avro's wider type allows.
+            if is_lost.true_count:
+                reason = (
+                    f"the value does not fit the columns: {name}: "
+                    f"it is not of type {column.field.type}, which its frame had"
+                )
                 arrays[ERROR] = pc.coalesce(arrays[ERROR], pc.if_else(is_lost, reason, None))
                 arrays[RAW_VALUE] = pc.if_else(is_lost, raw["value"], arrays[RAW_VALUE])
         return pa.record_batch(list(arrays.values()), schema=self.schema)
 
 
 def _versions_by_field(schemas: Sequence[Any]) -> dict[str, list[FrameColumn | None]]:
-    """Return for each field what each schema that has it says about its column. None means that it says nothing."""
+    """Return for each field what each schema that has it says about its column.
+
+    None means that it says nothing.
+    """
     found: dict[str, list[FrameColumn | None]] = defaultdict(list)
     templates = [template_of(schema) for schema in schemas]
-    if all(template is None for template in templates) or any(kind_of(schema) != "Avro" for schema in schemas):
+    if all(template is None for template in templates) or any(
+        kind_of(schema) != "Avro" for schema in schemas
+    ):
         return {}
     for schema, template in zip(schemas, templates, strict=True):
         columns = {} if template is None else _columns_of(template)
@@ -113,7 +141,10 @@ def _columns_of(template: pa.RecordBatch) -> dict[str, FrameColumn]:
     """Return the columns by the names of their fields, or none if the template is damaged."""
     found = {}
     try:
-        for_pandas = {column["field_name"]: column for column in (template.schema.pandas_metadata or {}).get("columns", ())}
+        for_pandas = {
+            column["field_name"]: column
+            for column in (template.schema.pandas_metadata or {}).get("columns", ())
+        }
         names = avro_names(template.schema.names, reserved=OF_RECORD)
         for name, field, array in zip(names, template.schema, template.columns, strict=True):
             categories = to_stored(array.dictionary) if types.is_dictionary(field.type) else None
@@ -124,13 +155,18 @@ def _columns_of(template: pa.RecordBatch) -> dict[str, FrameColumn]:
 
 
 def _agreed(versions: Sequence[FrameColumn | None], read: pa.Field) -> FrameColumn | None:
-    """Return the column that holds the values of all versions. If they had different types, it keeps the type that it was `read` with."""
+    """Return the column that holds the values of all versions.
+
+    If they had different types, it keeps the type that it was `read` with.
+    """
     known = [column for column in versions if column is not None]
     if len(known) < len(versions):
         return None
     newest = known[0]
     with suppress(*CONVERSION_ERRORS):
-        if all(_is_same(column, newest) for column in known) and _is_stored_as(to_stored(pa.nulls(0, newest.field.type)).type, read.type):
+        if all(_is_same(column, newest) for column in known) and _is_stored_as(
+            to_stored(pa.nulls(0, newest.field.type)).type, read.type
+        ):
             column = newest if newest.categories is None else _with_all_categories(known)
             column.converted(pa.nulls(0, read.type))  # Arrow can't build every type.
             return column
@@ -139,9 +175,15 @@ def _agreed(versions: Sequence[FrameColumn | None], read: pa.Field) -> FrameColu
 
 def _is_same(column: FrameColumn, other: FrameColumn) -> bool:
     if column.categories is None or other.categories is None:
-        return bool(column.field.type == other.field.type and column.field.metadata == other.field.metadata)
+        return bool(
+            column.field.type == other.field.type and column.field.metadata == other.field.metadata
+        )
     kind, other_kind = column.field.type, other.field.type
-    if (kind.value_type, kind.ordered, column.field.metadata) != (other_kind.value_type, other_kind.ordered, other.field.metadata):
+    if (kind.value_type, kind.ordered, column.field.metadata) != (
+        other_kind.value_type,
+        other_kind.ordered,
+        other.field.metadata,
+    ):
         return False
     return not kind.ordered or bool(column.categories.equals(other.categories))
 
@@ -157,12 +199,17 @@ def _with_all_categories(versions: Sequence[FrameColumn]) -> FrameColumn:
 
 
 def _is_stored_as(stored: Type, read: Type) -> bool:
-    """False if the column was read with another type than its frame gave it, such as a declared one."""
+    """False if the column was read with another type than its frame gave it, such as a declared
+    one.
+    """
     if not types.is_nested(stored):
         return bool(types.is_null(stored) or stored == read)
     if stored.id != read.id or stored.num_fields != read.num_fields:
         return False
-    return all(_is_stored_as(stored.field(index).type, read.field(index).type) for index in range(stored.num_fields))
+    return all(
+        _is_stored_as(stored.field(index).type, read.field(index).type)
+        for index in range(stored.num_fields)
+    )
 
 
 def _united(arrays: Sequence[pa.Array]) -> pa.Array:

@@ -1,7 +1,10 @@
-"""Converts any column of Arrow to one of the few types that Avro has, and back. No value changes on the way.
+"""Converts any column of Arrow to one of the few types that Avro has, and back.
 
-The stored types are those that the reader gives to Avro, so that SQL and the sink, which do not convert back, get sensible columns.
-The functions raise ValueError, OverflowError and ArrowException.
+No value changes on the way.
+
+The stored types are those that the reader gives to Avro, so that SQL and the sink, which do not
+convert back, get sensible columns. The functions raise ValueError, OverflowError and
+ArrowException.
 """
 
 from __future__ import annotations
@@ -38,17 +41,23 @@ NOT_IN_NAMES: Final = re.compile(r"^[0-9]|[^A-Za-z0-9_]")
 
 def avro_names(names: Iterable[str], *, reserved: Iterable[str] = ()) -> list[str]:
     """Return names that Avro and SQL accept: `unit price` becomes `unit_x20price`, as in Iceberg."""
-    return distinct((NOT_IN_NAMES.sub(lambda found: f"_x{ord(found[0]):X}", name) for name in names), reserved=reserved)
+    return distinct(
+        (NOT_IN_NAMES.sub(lambda found: f"_x{ord(found[0]):X}", name) for name in names),
+        reserved=reserved,
+    )
 
 
 def to_stored(array: pa.Array, *, keeps_times: bool = False) -> pa.Array:
     """Return the values in a type that Avro has. A column that has such a type stays as it is.
 
-    With `keeps_times`, so do durations and times of day. The schema that they are written with then decides whether they become SECONDS.
+    With `keeps_times`, so do durations and times of day. The schema that they are written with then
+    decides whether they become SECONDS.
     """
     kind, inner = array.type, partial(to_stored, keeps_times=keeps_times)
     if kind == pa.uuid():
-        return pa.array([None if value is None else str(value) for value in array.to_pylist()], pa.string())
+        return pa.array(
+            [None if value is None else str(value) for value in array.to_pylist()], pa.string()
+        )
     if isinstance(kind, pa.BaseExtensionType):
         return inner(array.storage)
     if types.is_dictionary(kind):
@@ -58,17 +67,32 @@ def to_stored(array: pa.Array, *, keeps_times: bool = False) -> pa.Array:
     if types.is_struct(kind) and not kind.num_fields:  # Tables have no empty structs.
         return pc.if_else(array.is_valid(), True, None)
     if types.is_struct(kind):
-        return pa.StructArray.from_arrays(list(map(inner, array.flatten())), avro_names(kind.names), mask=array.is_null())
+        return pa.StructArray.from_arrays(
+            list(map(inner, array.flatten())), avro_names(kind.names), mask=array.is_null()
+        )
     if types.is_map(kind):
         entries = inner(_as_list(array))
         keys, items = entries.values.flatten()
-        return pa.MapArray.from_arrays(entries.offsets, keys, items, mask=array.is_null()) if keys.type == pa.string() else entries
+        return (
+            pa.MapArray.from_arrays(entries.offsets, keys, items, mask=array.is_null())
+            if keys.type == pa.string()
+            else entries
+        )
     if is_one_of(kind, LISTS):
-        return pa.ListArray.from_arrays(_offsets(array), inner(array.flatten()), mask=array.is_null())
+        return pa.ListArray.from_arrays(
+            _offsets(array), inner(array.flatten()), mask=array.is_null()
+        )
     if types.is_interval(kind):
-        return pa.array([None if span is None else tuple(span) for span in array.to_pylist()], INTERVAL)
+        return pa.array(
+            [None if span is None else tuple(span) for span in array.to_pylist()], INTERVAL
+        )
     if _is_in_seconds(kind) and not keeps_times:
-        return array.view(pa.int64()).cast(pa.decimal128(INT64_DIGITS)).view(_in_unit(kind)).cast(SECONDS)
+        return (
+            array.view(pa.int64())
+            .cast(pa.decimal128(INT64_DIGITS))
+            .view(_in_unit(kind))
+            .cast(SECONDS)
+        )
     if types.is_decimal(kind):
         return _stored_decimals(array)
     return array.cast(_stored_type(kind))
@@ -87,11 +111,16 @@ def _stored_type(kind: Type) -> Type:
 
 
 def _stored_decimals(array: pa.Array) -> pa.Array:
-    """Avro has no negative scale. Tables have no decimals with more than 38 digits, so these are strings."""
+    """Avro has no negative scale.
+
+    Tables have no decimals with more than 38 digits, so these are strings.
+    """
     scale = max(0, array.type.scale)
     precision = max(0, array.type.precision - array.type.scale) + scale
     if precision > DECIMAL_DIGITS_MAX:
-        return pa.array([None if number is None else f"{number:f}" for number in array.to_pylist()], pa.string())
+        return pa.array(
+            [None if number is None else f"{number:f}" for number in array.to_pylist()], pa.string()
+        )
     return array.cast(pa.decimal128(precision, scale))
 
 
@@ -102,40 +131,63 @@ def from_stored(array: pa.Array, kind: Type) -> pa.Array:
             raise ValueError("it is not null")
         return pa.nulls(len(array))
     if kind == pa.uuid():
-        return pa.array([None if text is None else UUID(text).bytes for text in array.to_pylist()], kind.storage_type).cast(kind)
+        return pa.array(
+            [None if text is None else UUID(text).bytes for text in array.to_pylist()],
+            kind.storage_type,
+        ).cast(kind)
     if isinstance(kind, pa.BaseExtensionType):
         return pa.ExtensionArray.from_storage(kind, from_stored(array, kind.storage_type))
     if types.is_dictionary(kind):
         return with_categories(array, kind, pc.unique(array.drop_null()))
     if types.is_run_end_encoded(kind):
-        return pc.run_end_encode(from_stored(array, kind.value_type), run_end_type=kind.run_end_type)
+        return pc.run_end_encode(
+            from_stored(array, kind.value_type), run_end_type=kind.run_end_type
+        )
     if types.is_struct(kind) and not kind.num_fields:
         return pa.array([{} if is_valid else None for is_valid in array.to_pylist()], kind)
     if types.is_struct(kind):
-        fields = [from_stored(column, field.type) for column, field in zip(array.flatten(), kind, strict=True)]
+        fields = [
+            from_stored(column, field.type)
+            for column, field in zip(array.flatten(), kind, strict=True)
+        ]
         return pa.StructArray.from_arrays(fields, fields=list(kind), mask=array.is_null())
     if types.is_map(kind):
         entries = _as_list(array) if types.is_map(array.type) else array
         keys, items = map(from_stored, entries.flatten().flatten(), (kind.key_type, kind.item_type))
-        return pa.MapArray.from_arrays(_offsets(entries), keys, items, type=kind, mask=array.is_null())
+        return pa.MapArray.from_arrays(
+            _offsets(entries), keys, items, type=kind, mask=array.is_null()
+        )
     if is_one_of(kind, LISTS):
         return _lists_from_stored(array, kind)
     if types.is_interval(kind):
-        return pa.array([None if span is None else tuple(span.values()) for span in array.to_pylist()], kind)
+        return pa.array(
+            [None if span is None else tuple(span.values()) for span in array.to_pylist()], kind
+        )
     if _is_in_seconds(kind):
-        return array.cast(_in_unit(kind)).view(pa.decimal128(INT64_DIGITS)).cast(pa.int64()).view(kind)
+        return (
+            array.cast(_in_unit(kind)).view(pa.decimal128(INT64_DIGITS)).cast(pa.int64()).view(kind)
+        )
     if types.is_decimal(kind) and array.type == pa.string():
-        return pa.array([None if text is None else Decimal(text) for text in array.to_pylist()], kind)
+        return pa.array(
+            [None if text is None else Decimal(text) for text in array.to_pylist()], kind
+        )
     found = array.cast(kind)
-    if kind == pa.float16() and not np.array_equal(found.to_numpy(False), array.to_numpy(False), equal_nan=True):
+    if kind == pa.float16() and not np.array_equal(
+        found.to_numpy(False), array.to_numpy(False), equal_nan=True
+    ):
         raise ValueError("it would be rounded")
     return found
 
 
 def with_categories(array: pa.Array, kind: Type, categories: pa.Array) -> pa.Array:
-    """Return stored values as a dictionary type. Those that are not among the stored `categories` become null."""
+    """Return stored values as a dictionary type.
+
+    Those that are not among the stored `categories` become null.
+    """
     indices = pc.index_in(array, categories).cast(kind.index_type)
-    return pa.DictionaryArray.from_arrays(indices, from_stored(categories, kind.value_type), ordered=kind.ordered)
+    return pa.DictionaryArray.from_arrays(
+        indices, from_stored(categories, kind.value_type), ordered=kind.ordered
+    )
 
 
 def _lists_from_stored(array: pa.Array, kind: Type) -> pa.Array:
@@ -143,9 +195,15 @@ def _lists_from_stored(array: pa.Array, kind: Type) -> pa.Array:
     if types.is_fixed_size_list(kind):
         if pc.not_equal(pc.list_value_length(array), kind.list_size).true_count:
             raise ValueError(f"a list does not have {kind.list_size} items")
-        is_missing = np.repeat(mask.to_numpy(zero_copy_only=False), kind.list_size)  # A null takes the room of a list.
+        # A null takes the room of a list.
+        is_missing = np.repeat(mask.to_numpy(zero_copy_only=False), kind.list_size)
         items = items.take(pa.array(np.cumsum(~is_missing) - 1, mask=is_missing))
-        return pa.Array.from_buffers(kind, len(array), array.is_valid().buffers()[1:], children=[from_stored(items, kind.value_type)])
+        return pa.Array.from_buffers(
+            kind,
+            len(array),
+            array.is_valid().buffers()[1:],
+            children=[from_stored(items, kind.value_type)],
+        )
     items = from_stored(items, kind.value_type)
     if types.is_list(kind) or types.is_large_list(kind):
         lists = pa.ListArray if types.is_list(kind) else pa.LargeListArray
@@ -156,7 +214,11 @@ def _lists_from_stored(array: pa.Array, kind: Type) -> pa.Array:
 
 def _as_list(maps: pa.Array) -> pa.Array:
     kind = maps.type
-    return maps.cast(pa.list_(pa.struct([pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)])))
+    return maps.cast(
+        pa.list_(
+            pa.struct([pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)])
+        )
+    )
 
 
 def _offsets(lists: pa.Array) -> pa.Array:
@@ -170,5 +232,7 @@ def _is_in_seconds(kind: Type) -> bool:
 
 
 def _in_unit(kind: Type) -> Type:
-    """Return the decimal type for seconds whose digits are the number that a duration or a time stores."""
+    """Return the decimal type for seconds whose digits are the number that a duration or a time
+    stores.
+    """
     return pa.decimal128(INT64_DIGITS, UNIT_DIGITS[kind.unit])

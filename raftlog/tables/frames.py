@@ -1,4 +1,6 @@
-"""Takes the rows of a frame as Arrow batches, and refuses the columns that its library would change on the way."""
+"""Takes the rows of a frame as Arrow batches, and refuses the columns that its library would change
+on the way.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +30,18 @@ COMPARED_ROWS: Final = 4096
 
 
 def marked_for_pandas(schema: pa.Schema) -> pa.Schema:
-    """Add metadata from which a pandas frame gets the names of the JSON columns. By default, pandas makes them plain strings."""
-    names = {field.name: field.type == JSON for field in schema if stored(field.type) != field.type}  # False if the JSON is nested.
+    """Add metadata from which a pandas frame gets the names of the JSON columns.
+
+    By default, pandas makes them plain strings.
+    """
+    # False if the JSON is nested.
+    names = {field.name: field.type == JSON for field in schema if stored(field.type) != field.type}
     if not names:
         return schema
     described = schema.pandas_metadata or {"index_columns": [], "columns": []}
-    return schema.with_metadata({"pandas": json.dumps(described | {"attributes": {JSON_COLUMNS: names}})})
+    return schema.with_metadata(
+        {"pandas": json.dumps(described | {"attributes": {JSON_COLUMNS: names}})}
+    )
 
 
 @contextmanager
@@ -43,8 +51,14 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
     It is closed at the end, because DuckDB runs no other query while a result is open.
     """
     if not hasattr(frame, "__arrow_c_stream__") and not _is_a(frame, "polars", "LazyFrame"):
-        raise InvalidArgument(f"frame must be a table of pyarrow, Polars, pandas or DuckDB, or another Arrow stream, not {type(frame).__name__}")
-    is_relation, is_pandas = _is_a(frame, "duckdb", "DuckDBPyRelation"), _is_a(frame, "pandas", "DataFrame")
+        raise InvalidArgument(
+            "frame must be a table of pyarrow, Polars, pandas or DuckDB, "
+            f"or another Arrow stream, not {type(frame).__name__}"
+        )
+    is_relation, is_pandas = (
+        _is_a(frame, "duckdb", "DuckDBPyRelation"),
+        _is_a(frame, "pandas", "DataFrame"),
+    )
     with ExitStack() as stack:
         try:
             if is_relation:
@@ -54,14 +68,20 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
                 _check_objects(frame)
             elif _is_a(frame, "polars", "DataFrame") or _is_a(frame, "polars", "LazyFrame"):
                 frame = _exportable_polars(frame)
-            stream = frame if isinstance(frame, pa.RecordBatchReader) else stack.enter_context(pa.RecordBatchReader.from_stream(frame))
+            stream = (
+                frame
+                if isinstance(frame, pa.RecordBatchReader)
+                else stack.enter_context(pa.RecordBatchReader.from_stream(frame))
+            )
         except ClientError:
             raise
         except Exception as error:  # Each library has its own types of errors.
             raise InvalidArgument(f"the frame can't be read as an Arrow table: {error}") from None
         schema = stream.schema
         if is_relation:
-            schema = pa.schema(zip(schema.names, map(with_json, schema.types, frame.types), strict=True))
+            schema = pa.schema(
+                zip(schema.names, map(with_json, schema.types, frame.types), strict=True)
+            )
         elif is_pandas:
             _check_json(frame, schema)
 
@@ -72,7 +92,11 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
             except (OSError, pa.ArrowException) as error:
                 raise ClientError(f"the frame can't be read: {error}") from None
 
-        row_count = len(frame) if isinstance(frame, Sized) and b"pandas" in (schema.metadata or ()) else None
+        row_count = (
+            len(frame)
+            if isinstance(frame, Sized) and b"pandas" in (schema.metadata or ())
+            else None
+        )
         yield with_index(pa.RecordBatchReader.from_batches(schema, batches()), row_count)
 
 
@@ -82,51 +106,94 @@ def _is_a(frame: Any, package: str, name: str) -> bool:
 
 
 def _exportable_polars(frame: Any) -> Any:
-    """Compute a LazyFrame, and make decimals of the integers that Arrow does not have. Raises InvalidArgument, and errors of Polars."""
+    """Compute a LazyFrame, and make decimals of the integers that Arrow does not have.
+
+    Raises InvalidArgument, and errors of Polars.
+    """
     polars = sys.modules["polars"]
     frame = frame.collect() if isinstance(frame, polars.LazyFrame) else frame
     for name, kind in frame.schema.items():
         if kind.is_object():
-            raise InvalidArgument(f"column {name}: Polars can't export the type Object; convert it, for example to text")
+            raise InvalidArgument(
+                f"column {name}: Polars can't export the type Object; convert it, "
+                "for example to text"
+            )
         if str(kind) in ("Int128", "UInt128"):
             decimals = frame[name].cast(polars.Decimal(DECIMAL_DIGITS_MAX, 0), strict=False)
             if decimals.null_count() > frame[name].null_count():
-                raise InvalidArgument(f"column {name}: a number has more than {DECIMAL_DIGITS_MAX} digits; convert the column to text")
+                raise InvalidArgument(
+                    f"column {name}: a number has more than {DECIMAL_DIGITS_MAX} digits; "
+                    "convert the column to text"
+                )
             frame = frame.with_columns(decimals)
         elif "Int128" in str(kind):
-            raise InvalidArgument(f"column {name}: Arrow has no type for the Int128 in {kind}; cast it to Decimal(38, 0)")
+            raise InvalidArgument(
+                f"column {name}: Arrow has no type for the Int128 in {kind}; "
+                "cast it to Decimal(38, 0)"
+            )
     return frame
 
 
 def _with_plain_headers(frame: Any) -> Any:
-    """Give the headers of a pandas frame one form. Arrow would merge the names of dicts, and make bytes of names beside bytes."""
+    """Give the headers of a pandas frame one form.
+
+    Arrow would merge the names of dicts, and make bytes of names beside bytes.
+    """
     if list(frame.columns).count(HEADERS) != 1 or frame[HEADERS].dtype.name != "object":
         return frame
-    given = [None if is_null else row for row, is_null in zip(frame[HEADERS], frame[HEADERS].isna(), strict=True)]
+    given = [
+        None if is_null else row
+        for row, is_null in zip(frame[HEADERS], frame[HEADERS].isna(), strict=True)
+    ]
     rows = [[{"key": name, "value": value} for name, value in headers_of(row)] for row in given]
-    return frame.assign(**{HEADERS: sys.modules["pandas"].arrays.ArrowExtensionArray(pa.array(rows, HEADERS_TYPE))})
+    return frame.assign(
+        **{HEADERS: sys.modules["pandas"].arrays.ArrowExtensionArray(pa.array(rows, HEADERS_TYPE))}
+    )
 
 
 def _check_json(frame: Any, schema: pa.Schema) -> None:
-    """Raise InvalidArgument if a column was JSON when it was read, and is text now. Only warn if pandas may have dropped that mark."""
+    """Raise InvalidArgument if a column was JSON when it was read, and is text now.
+
+    Only warn if pandas may have dropped that mark.
+    """
     marked = frame.attrs.get(JSON_COLUMNS, {})
     for field in schema:
         is_parsed = marked.get(field.name) and pa.types.is_nested(field.type)
-        if field.name in marked and not is_parsed and "string" in str(field.type) and JSON.extension_name not in str(field.type):
+        if (
+            field.name in marked
+            and not is_parsed
+            and "string" in str(field.type)
+            and JSON.extension_name not in str(field.type)
+        ):
             raise InvalidArgument(
-                f"column {field.name}: pandas has made strings of its JSON; read it with read_pandas(types_mapper=pandas.ArrowDtype), "
+                f"column {field.name}: pandas has made strings of its JSON; "
+                "read it with read_pandas(types_mapper=pandas.ArrowDtype), "
                 "or call frame.attrs.clear() to send strings"
             )
-        if TOMBSTONE in schema.names and field.name in frame and is_one_of(field.type, TEXTS) and _seems_json(frame[field.name].dropna()):
-            Events().warn(f"column {field.name} is sent as strings; if it was JSON, read it with read_pandas(types_mapper=pandas.ArrowDtype)")
+        if (
+            TOMBSTONE in schema.names
+            and field.name in frame
+            and is_one_of(field.type, TEXTS)
+            and _seems_json(frame[field.name].dropna())
+        ):
+            Events().warn(
+                f"column {field.name} is sent as strings; if it was JSON, "
+                "read it with read_pandas(types_mapper=pandas.ArrowDtype)"
+            )
 
 
 def _seems_json(texts: Any) -> bool:
-    return any(str(text).startswith(("{", "[", '"')) and str(text).endswith(("}", "]", '"')) for text in texts.head(COMPARED_ROWS))
+    return any(
+        str(text).startswith(("{", "[", '"')) and str(text).endswith(("}", "]", '"'))
+        for text in texts.head(COMPARED_ROWS)
+    )
 
 
 def _check_objects(frame: Any) -> None:
-    """Raise InvalidArgument unless Arrow keeps all Python objects of a pandas frame. It forces them into one type for each column."""
+    """Raise InvalidArgument unless Arrow keeps all Python objects of a pandas frame.
+
+    It forces them into one type for each column.
+    """
     levels = [frame.index.get_level_values(level) for level in range(frame.index.nlevels)]
     for column in (*(column for _, column in frame.items()), *levels):
         values = column.dtype.categories if column.dtype.name == "category" else column
@@ -141,21 +208,29 @@ def _check_objects(frame: Any) -> None:
             for given, sent in zip(values.array[rows], converted[rows].to_pylist(), strict=True):
                 if _differs(given, sent):
                     change = " ".join(f"{given!r:.100} would become {sent!r:.100}".split())
-                    raise InvalidArgument(f"column {column.name}: {change}; convert the column, for example to text")
+                    raise InvalidArgument(
+                        f"column {column.name}: {change}; convert the column, for example to text"
+                    )
 
 
 def _differs(given: Any, sent: Any) -> bool:
     if sent is None:  # pandas has several values that mean null.
         return False
     if isinstance(sent, dict):
-        return not isinstance(given, dict) or any(_differs(each, sent.get(name)) for name, each in given.items())
+        return not isinstance(given, dict) or any(
+            _differs(each, sent.get(name)) for name, each in given.items()
+        )
     if isinstance(sent, list):
-        if type(given) is np.ndarray and given.dtype.kind == "f":  # Embeddings are long, and Arrow keeps or widens their floats.
+        # Embeddings are long, and Arrow keeps or widens their floats.
+        if type(given) is np.ndarray and given.dtype.kind == "f":
             return not np.array_equal(given, np.array(sent, np.float64), equal_nan=True)
         return any(map(_differs, given, sent))
     if given is np.ma.masked:
         return True
     if isinstance(given, datetime) and isinstance(sent, datetime) and given.tzinfo and sent.tzinfo:
-        return given.astimezone(UTC) != sent.astimezone(UTC)  # A time in a repeated hour equals none of another zone.
+        # A time in a repeated hour equals none of another zone.
+        return given.astimezone(UTC) != sent.astimezone(UTC)
     is_nan = isinstance(sent, float) and math.isnan(sent)
-    return not is_nan and bool(given != sent or isinstance(given, bool | np.bool_) != isinstance(sent, bool))
+    return not is_nan and bool(
+        given != sent or isinstance(given, bool | np.bool_) != isinstance(sent, bool)
+    )

@@ -1,4 +1,7 @@
-"""Turns the intervals of SQL into durations, for Parquet and Protobuf. A day has 24 hours, as in SQL's difference of two times."""
+"""Turns the intervals of SQL into durations, for Parquet and Protobuf.
+
+A day has 24 hours, as in SQL's difference of two times.
+"""
 
 from __future__ import annotations
 
@@ -18,16 +21,31 @@ def length_ns(span: pa.MonthDayNano) -> int:
 
 
 def with_durations(array: pa.Array) -> pa.Array:
-    """Replace the intervals of DuckDB, which have whole microseconds, also in nested values. Raises ValueError, OverflowError."""
+    """Replace the intervals of DuckDB, which have whole microseconds, also in nested values.
+
+    Raises ValueError, OverflowError.
+    """
     kind = array.type
     if types.is_interval(kind):
-        return pa.array([None if span is None else length_ns(span) // 1000 for span in array.to_pylist()], pa.duration("us"))
+        return pa.array(
+            [None if span is None else length_ns(span) // 1000 for span in array.to_pylist()],
+            pa.duration("us"),
+        )
     if not types.is_nested(kind) or str(pa.month_day_nano_interval()) not in str(kind):
         return array
     if types.is_struct(kind):
-        return pa.StructArray.from_arrays(list(map(with_durations, array.flatten())), kind.names, mask=array.is_null())
+        return pa.StructArray.from_arrays(
+            list(map(with_durations, array.flatten())), kind.names, mask=array.is_null()
+        )
     whole = pa.concat_arrays([array])  # Arrow can't build a list with nulls from a slice.
     if types.is_map(kind):
-        return pa.MapArray.from_arrays(whole.offsets, with_durations(whole.keys), with_durations(whole.items), mask=whole.is_null())
+        return pa.MapArray.from_arrays(
+            whole.offsets,
+            with_durations(whole.keys),
+            with_durations(whole.items),
+            mask=whole.is_null(),
+        )
     whole = whole.cast(pa.list_(kind.value_type))
-    return pa.ListArray.from_arrays(whole.offsets, with_durations(whole.values), mask=whole.is_null())
+    return pa.ListArray.from_arrays(
+        whole.offsets, with_durations(whole.values), mask=whole.is_null()
+    )

@@ -27,7 +27,9 @@ class Misspelling(NamedTuple):
 
 
 def misspellings(declared: Collection[Place], fields: Type) -> Iterator[Misspelling]:
-    """Yield the declared fields that are missing, if a field beside them has a similar name and is not declared."""
+    """Yield the declared fields that are missing, if a field beside them has a similar name and is
+    not declared.
+    """
     with_outer = {place[:end] for place in declared for end in range(1, len(place) + 1)}
     for place in sorted(with_outer):
         *outer, name = place

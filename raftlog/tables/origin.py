@@ -43,7 +43,10 @@ FIRST_MESSAGE: Final = b"\0"  # In Confluent's format, this follows the id of a 
 
 
 class Origin(NamedTuple):
-    """Where the schemas of keys or values come from. Without a codec, none of them names a schema."""
+    """Where the schemas of keys or values come from.
+
+    Without a codec, none of them names a schema.
+    """
 
     part: Part
     subject: str
@@ -51,8 +54,13 @@ class Origin(NamedTuple):
     versions: tuple[SchemaId, ...] = ()  # Those of the subject, the newest first.
     declared: Format | None = None  # It decodes the values that have no prefix and are not JSON.
 
-    def groups(self, raw: pa.RecordBatch) -> Iterator[tuple[SchemaId | None, np.ndarray, pa.BinaryArray]]:
-        """Yield each schema, the rows that have it, and their bytes without its id. None stands for no schema. Nulls are left out."""
+    def groups(
+        self, raw: pa.RecordBatch
+    ) -> Iterator[tuple[SchemaId | None, np.ndarray, pa.BinaryArray]]:
+        """Yield each schema, the rows that have it, and their bytes without its id.
+
+        None stands for no schema. Nulls are left out.
+        """
         data = raw[self.part]
         is_left = data.is_valid().to_numpy(zero_copy_only=False)
         if self.declared is not None and (is_bare := self._bare(raw, is_left)).any():
@@ -67,7 +75,11 @@ class Origin(NamedTuple):
             numbers = np.ascontiguousarray(first[:, 1:]).view(">u4").ravel()
             for number in np.unique(numbers[is_usual]).tolist():
                 rows = np.flatnonzero(is_usual & (numbers == number))
-                yield IdInSubject(number, self.subject), rows, cursor.among(rows, lambda rest: rest.take(rest.ends - rest.at))
+                yield (
+                    IdInSubject(number, self.subject),
+                    rows,
+                    cursor.among(rows, lambda rest: rest.take(rest.ends - rest.at)),
+                )
             is_left = is_left & ~is_usual
             for schema_id, payloads in self._rare_groups(raw, np.flatnonzero(is_rare)).items():
                 is_left[list(payloads)] = False
@@ -75,11 +87,25 @@ class Origin(NamedTuple):
         if is_left.any():
             yield None, np.flatnonzero(is_left), data if is_left.all() else data.filter(is_left)
 
-    def _rare_groups(self, raw: pa.RecordBatch, rows: np.ndarray) -> dict[SchemaId, dict[int, bytes]]:
+    def _rare_groups(
+        self, raw: pa.RecordBatch, rows: np.ndarray
+    ) -> dict[SchemaId, dict[int, bytes]]:
         """Find the schemas that a header or a UUID names."""
         found: dict[SchemaId, dict[int, bytes]] = defaultdict(dict)
-        for row, data, headers in zip(rows.tolist(), raw[self.part].take(rows).to_pylist(), raw["headers"].take(rows).to_pylist(), strict=True):
-            if (frame := frame_of(data, self.part, [(each["key"], each["value"]) for each in headers], self.subject)) is not None:
+        for row, data, headers in zip(
+            rows.tolist(),
+            raw[self.part].take(rows).to_pylist(),
+            raw["headers"].take(rows).to_pylist(),
+            strict=True,
+        ):
+            if (
+                frame := frame_of(
+                    data,
+                    self.part,
+                    [(each["key"], each["value"]) for each in headers],
+                    self.subject,
+                )
+            ) is not None:
                 found[frame.schema_id][row] = frame.payload
         return found
 
@@ -88,7 +114,9 @@ class Origin(NamedTuple):
         data = raw[self.part]
         is_bare = is_valid & ~has_header(raw, self.part)
         rows = np.flatnonzero(pc.match_substring_regex(data, r"^\s*\{").fill_null(False))
-        is_bare[rows[np.array([_is_json(text) for text in data.take(rows).to_pylist()], bool)]] = False
+        is_bare[rows[np.array([_is_json(text) for text in data.take(rows).to_pylist()], bool)]] = (
+            False
+        )
         if self.codec is None:
             return is_bare
         # Avro may begin with zeros by chance. A registry counts its ids from 1, so they are small.
@@ -123,7 +151,9 @@ class Origin(NamedTuple):
         schema = self.format(schema_id)
         if schema_id == DECLARED:
             try:
-                text = schema.to_json(FIRST_MESSAGE + payload if kind_of(schema) == "Protobuf" else payload)
+                text = schema.to_json(
+                    FIRST_MESSAGE + payload if kind_of(schema) == "Protobuf" else payload
+                )
             except (Mismatch, BeyondLimit, RecursionError) as problem:
                 raise Unconvertible(f"does not fit the declared schema: {problem}") from None
         else:
@@ -132,7 +162,10 @@ class Origin(NamedTuple):
         return text.decode() if getattr(schema, "is_text", False) else parsed(text)
 
     def shape(self, schema_id: SchemaId, message: Any = None) -> Shape:
-        """Return the shape of a schema, with the names and defaults of its later versions. Raises Mismatch."""
+        """Return the shape of a schema, with the names and defaults of its later versions.
+
+        Raises Mismatch.
+        """
         schema = self.format(schema_id)
         if kind_of(schema) == "Avro":
             return self.avro_shapes(schema_id).root
@@ -141,7 +174,11 @@ class Origin(NamedTuple):
         from .formats.protobuf import protobuf_shape
 
         message = message or schema.typed({})[0]
-        later = [each.types.named(message.name) for each in self._later(schema_id) if each.has_message(message.name)]
+        later = [
+            each.types.named(message.name)
+            for each in self._later(schema_id)
+            if each.has_message(message.name)
+        ]
         return protobuf_shape(message, schema.types, later)
 
     def avro_shapes(self, schema_id: SchemaId) -> AvroShapes:
@@ -159,24 +196,37 @@ class Origin(NamedTuple):
         return [schema for schema in later if kind_of(schema) == kind]
 
     def is_spread(self, kind: Type) -> bool:
-        """True if the fields of such a value are columns. A key, and a value without fields, is one column."""
+        """True if the fields of such a value are columns.
+
+        A key, and a value without fields, is one column.
+        """
         return self.part == "value" and types.is_struct(kind)
 
 
 def has_header(raw: pa.RecordBatch, part: Part) -> np.ndarray:
     """Return for each record whether a header names the schema of its key or value."""
     found = np.zeros(len(raw), bool)
-    found[pc.list_parent_indices(raw["headers"]).filter(pc.equal(raw["headers"].flatten().field("key"), header_of(part))).to_numpy()] = True
+    found[
+        pc.list_parent_indices(raw["headers"])
+        .filter(pc.equal(raw["headers"].flatten().field("key"), header_of(part)))
+        .to_numpy()
+    ] = True
     return found
 
 
 def kind_of(schema: Format) -> str:
-    """Return `Avro`, `Protobuf` or `JsonSchema`. Importing these classes would load the packages of all three."""
+    """Return `Avro`, `Protobuf` or `JsonSchema`.
+
+    Importing these classes would load the packages of all three.
+    """
     return type(schema).__name__
 
 
 def shape_of(schema: Any, message: Any = None) -> Shape:
-    """Return the type of a schema's values, or of one of its Protobuf messages. For a JSON Schema, this is only what it declares."""
+    """Return the type of a schema's values, or of one of its Protobuf messages.
+
+    For a JSON Schema, this is only what it declares.
+    """
     if kind_of(schema) == "Avro":
         from .formats.avro import AvroShapes
 

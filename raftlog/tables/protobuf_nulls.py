@@ -1,4 +1,7 @@
-"""Finds nulls that Protobuf can't keep. A field without presence is always read as a value, such as 0 or an empty list."""
+"""Finds nulls that Protobuf can't keep.
+
+A field without presence is always read as a value, such as 0 or an empty list.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,13 @@ def _lost_null(known: Types, message: Message, value: Any) -> str | None:
         if each is None and not field.has_presence and (field.is_repeated or not field.takes_null):
             return str(name)
         inner = known.of(field.message).by_number[2].message if field.is_map else field.message
-        items = each.values() if field.is_map and isinstance(each, dict) else each if isinstance(each, list) else [each]
+        items = (
+            each.values()
+            if field.is_map and isinstance(each, dict)
+            else each
+            if isinstance(each, list)
+            else [each]
+        )
         for item in () if inner is None else items:
             if found := _lost_null(known, known.of(inner), item):
                 return f"{name}.{found}"

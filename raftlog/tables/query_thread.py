@@ -1,7 +1,9 @@
-"""The thread that waits for DuckDB, because Python handles a signal only while the main thread runs Python.
+"""The thread that waits for DuckDB, because Python handles a signal only while the main thread runs
+Python.
 
-KeyboardInterrupt can come between any two steps of the main thread. In `concurrent.futures`, it can leave a lock held for ever. So the
-threads share only `SimpleQueue`s, whose methods are single steps.
+KeyboardInterrupt can come between any two steps of the main thread. In `concurrent.futures`, it can
+leave a lock held for ever. So the threads share only `SimpleQueue`s, whose methods are single
+steps.
 """
 
 from __future__ import annotations
@@ -19,16 +21,24 @@ Outcome: TypeAlias = tuple[Any, BaseException | None]
 
 
 class QueryThread:
-    """Runs calls in order, until `close`. `cancel` must make the running call end. `check` may raise to end the wait for a call."""
+    """Runs calls in order, until `close`.
+
+    `cancel` must make the running call end. `check` may raise to end the wait for a call.
+    """
 
     def __init__(self, *, cancel: Callable[[], None], check: Callable[[], None]) -> None:
         self._cancel, self._check = cancel, check
-        self._calls: SimpleQueue[tuple[Callable[[], Any], SimpleQueue[Outcome]] | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[Callable[[], Any], SimpleQueue[Outcome]] | None] = (
+            SimpleQueue()
+        )
         self._thread = Thread(target=self._work, name="raftlog-sql", daemon=True)
         self._thread.start()
 
     def compute(self, call: Callable[[], T]) -> T:
-        """Return the result of a call, or raise its error. If the wait is interrupted, the call continues until `halt` or `close`."""
+        """Return the result of a call, or raise its error.
+
+        If the wait is interrupted, the call continues until `halt` or `close`.
+        """
         result: T
         result, error = self._run(call, self._check)
         if error is not None:
@@ -37,7 +47,9 @@ class QueryThread:
 
     def halt(self) -> None:
         """End the running call, and the work that DuckDB's own threads do between two calls."""
-        self._run(lambda: None, self._cancel)  # It cancels repeatedly, because DuckDB forgets an interrupt that comes before the query has begun.
+        # It cancels repeatedly, because DuckDB forgets an interrupt that comes before the query has
+        # begun.
+        self._run(lambda: None, self._cancel)
         self._cancel()
 
     def close(self) -> None:

@@ -1,4 +1,8 @@
-"""The columns that give a record its time, headers and partition, in the forms that people have them. The functions raise InvalidArgument."""
+"""The columns that give a record its time, headers and partition, in the forms that people have
+them.
+
+The functions raise InvalidArgument.
+"""
 
 from __future__ import annotations
 
@@ -38,11 +42,22 @@ def parts_of(batch: pa.RecordBatch, warn: Callable[[str], None]) -> Iterator[Rec
     def column(name: str) -> pa.Array:
         if name not in batch.schema.names:
             return pa.nulls(len(batch))
-        return batch[name].dictionary_decode() if types.is_dictionary(batch[name].type) else batch[name]
+        return (
+            batch[name].dictionary_decode()
+            if types.is_dictionary(batch[name].type)
+            else batch[name]
+        )
 
-    simple = {PARTITION: pa.int32(), TOMBSTONE: pa.bool_(), RAW_KEY: pa.binary(), RAW_VALUE: pa.binary()}
+    simple = {
+        PARTITION: pa.int32(),
+        TOMBSTONE: pa.bool_(),
+        RAW_KEY: pa.binary(),
+        RAW_VALUE: pa.binary(),
+    }
     others = [_cast(column(name), name, kind).to_pylist() for name, kind in simple.items()]
-    return map(RecordParts, _times_ms(column(TIMESTAMP), warn), _all_headers(column(HEADERS)), *others)
+    return map(
+        RecordParts, _times_ms(column(TIMESTAMP), warn), _all_headers(column(HEADERS)), *others
+    )
 
 
 def _cast(column: pa.Array, name: str, kind: Type) -> pa.Array:
@@ -62,7 +77,10 @@ def _times_ms(column: pa.Array, warn: Callable[[str], None]) -> list[int | None]
     if not types.is_timestamp(column.type):
         column = _cast(column, TIMESTAMP, pa.timestamp("ms", "UTC"))
     per_second = PER_SECOND[column.type.unit]
-    return [None if number is None else number * 1000 // per_second for number in column.view(pa.int64()).to_pylist()]
+    return [
+        None if number is None else number * 1000 // per_second
+        for number in column.view(pa.int64()).to_pylist()
+    ]
 
 
 def _warn_of_unit(numbers: pa.Array, warn: Callable[[str], None]) -> None:
@@ -70,19 +88,29 @@ def _warn_of_unit(numbers: pa.Array, warn: Callable[[str], None]) -> None:
     for number in numbers.drop_null().to_pylist():
         if number in SECONDS or number >= FINER_UNITS_MIN:
             unit = "seconds" if number in SECONDS else "microseconds or nanoseconds"
-            warn(f"column {TIMESTAMP}: numbers are sent as milliseconds, but some seem to be {unit}; cast the column to a timestamp")
+            warn(
+                f"column {TIMESTAMP}: numbers are sent as milliseconds, "
+                f"but some seem to be {unit}; cast the column to a timestamp"
+            )
             return
 
 
 def _all_headers(column: pa.Array) -> list[Headers]:
     rows = column.to_pylist()
-    if types.is_struct(column.type):  # It has a field for each name of any row, so null means that this row lacks the header.
-        rows = [row and {name: value for name, value in row.items() if value is not None} for row in rows]
+    # It has a field for each name of any row, so null means that this row lacks the header.
+    if types.is_struct(column.type):
+        rows = [
+            row and {name: value for name, value in row.items() if value is not None}
+            for row in rows
+        ]
     return [headers_of(row) for row in rows]
 
 
 def headers_of(given: Any) -> Headers:
-    """Return the headers of one row. They are a mapping, or a list of pairs or of objects with `key` and `value`."""
+    """Return the headers of one row.
+
+    They are a mapping, or a list of pairs or of objects with `key` and `value`.
+    """
     if given is None:
         return []
     if isinstance(given, Mapping):
@@ -106,12 +134,20 @@ def _header(entry: Any) -> tuple[str, bytes | None]:
     except UnicodeError:
         raise _no_headers(entry) from None
     if not isinstance(name, str) or "\0" in name:
-        raise InvalidArgument(f"column {HEADERS}: librdkafka can't send a header without a name, or with a zero byte in its name")
+        raise InvalidArgument(
+            f"column {HEADERS}: librdkafka can't send a header without a name, "
+            "or with a zero byte in its name"
+        )
     if not isinstance(value, bytes | None):
-        raise InvalidArgument(f"column {HEADERS}: the header {name!r} must be text, bytes, a number or null, not {type(value).__name__}")
+        raise InvalidArgument(
+            f"column {HEADERS}: the header {name!r} must be text, bytes, a number or null, "
+            f"not {type(value).__name__}"
+        )
     return name, value
 
 
 def _no_headers(given: Any) -> InvalidArgument:
     forms = "a dict, a list of pairs, or a list of structs with the fields key and value"
-    return InvalidArgument(f"column {HEADERS}: each row must have {forms}, but one has {given!r:.100}")
+    return InvalidArgument(
+        f"column {HEADERS}: each row must have {forms}, but one has {given!r:.100}"
+    )

@@ -50,7 +50,9 @@ def _read_arrow(file: BinaryIO) -> pa.RecordBatchReader:
         if is_stream:
             return pa.ipc.open_stream(file)
         reader = pa.ipc.open_file(file)
-        return pa.RecordBatchReader.from_batches(reader.schema, map(reader.get_batch, range(reader.num_record_batches)))
+        return pa.RecordBatchReader.from_batches(
+            reader.schema, map(reader.get_batch, range(reader.num_record_batches))
+        )
 
     def batches() -> Iterator[pa.RecordBatch]:
         with _reading(file, "Arrow"):
@@ -91,7 +93,9 @@ def _read_avro(file: BinaryIO) -> RowFile:
             values = map(json_value, container.values())
             while chunk := list(islice(values, READ_ROWS)):
                 if has_fields and None in chunk:
-                    raise ValueError(f"row {count + chunk.index(None) + 1} is null, and not a record")
+                    raise ValueError(
+                        f"row {count + chunk.index(None) + 1} is null, and not a record"
+                    )
                 rows = [shape.parse(value) if has_fields else {VALUE: value} for value in chunk]
                 found, problems = columns.of(rows)
                 if problems:
@@ -99,7 +103,10 @@ def _read_avro(file: BinaryIO) -> RowFile:
                 count += len(rows)
                 yield pa.RecordBatch.from_struct_array(found).cast(schema)
 
-    return RowFile(pa.RecordBatchReader.from_batches(schema, batches()), Schema("AVRO", container.schema_text, {}))
+    return RowFile(
+        pa.RecordBatchReader.from_batches(schema, batches()),
+        Schema("AVRO", container.schema_text, {}),
+    )
 
 
 def _exact_type(avro: AvroType, kind: Type, known: Types) -> Type:
@@ -110,7 +117,12 @@ def _exact_type(avro: AvroType, kind: Type, known: Types) -> Type:
     if branches:
         return _exact_type(branches[0], kind, known)
     if types.is_struct(kind):
-        return pa.struct({field.name: _exact_type(field.type, kind.field(field.name).type, known) for field in avro.fields})
+        return pa.struct(
+            {
+                field.name: _exact_type(field.type, kind.field(field.name).type, known)
+                for field in avro.fields
+            }
+        )
     if types.is_map(kind):
         return pa.map_(kind.key_type, _exact_type(avro.items, kind.item_type, known))
     if types.is_list(kind):

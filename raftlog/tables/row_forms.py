@@ -1,4 +1,6 @@
-"""What to send if a row does not fit its schema as it is: the row without its absent fields, or in an older version of the schema."""
+"""What to send if a row does not fit its schema as it is: the row without its absent fields, or in
+an older version of the schema.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +31,9 @@ class Version(NamedTuple):
 class Versions:
     """The schemas for the keys or the values of a topic.
 
-    In a table that `is_from_topic`, a null may be a field that the version of its record did not have. Other tables mean their nulls, so
-    only JSON Schema, which has optional fields without null, may leave them out.
+    In a table that `is_from_topic`, a null may be a field that the version of its record did not
+    have. Other tables mean their nulls, so only JSON Schema, which has optional fields without
+    null, may leave them out.
     """
 
     registry: SchemaRegistry
@@ -48,7 +51,11 @@ class Versions:
     def older(self) -> list[Version]:
         """The newest comes first. Raises ClientError."""
         found = []
-        for schema_id in self.registry.versions(self.topic, self.part) if self.is_from_topic and self.may_be_older else ():
+        for schema_id in (
+            self.registry.versions(self.topic, self.part)
+            if self.is_from_topic and self.may_be_older
+            else ()
+        ):
             if schema_id != self.chosen_id:
                 with suppress(Unconvertible):
                     found.append(self._version(schema_id))
@@ -64,7 +71,10 @@ class Versions:
 
 
 class RowForms:
-    """The keys or the values of one batch. They are converted for another version only when a row needs it."""
+    """The keys or the values of one batch.
+
+    They are converted for another version only when a row needs it.
+    """
 
     def __init__(self, versions: Versions | None, convert: Callable[[Target], Texts]) -> None:
         """Raises InvalidArgument."""
@@ -75,8 +85,8 @@ class RowForms:
     def others(self, row: int) -> Iterator[tuple[SchemaId, bytes]]:
         """Yield other forms of a row with their schemas. The first one that fits is sent.
 
-        Each means the same as the row, except the last, which has Avro's defaults in place of nulls.
-        Raises ClientError.
+        Each means the same as the row, except the last, which has Avro's defaults in place of
+        nulls. Raises ClientError.
         """
         versions = self._versions
         if versions is None or not versions.has_other_forms:
@@ -90,7 +100,10 @@ class RowForms:
             yield from _forms(version, texts, row)
             text = texts.rows[row]
             if _has_avro_fields(chosen) and _has_avro_fields(version) and text is not None:
-                yield version.id, without_later_fields(Cell(text, texts.type), version.schema, chosen.schema)
+                yield (
+                    version.id,
+                    without_later_fields(Cell(text, texts.type), version.schema, chosen.schema),
+                )
         # This comes last, because the row would be read with the default in place of its null.
         text = self.texts.rows[row]
         if _has_avro_fields(chosen) and text is not None:
@@ -113,5 +126,7 @@ def _forms(version: Version, texts: Texts, row: int) -> Iterator[tuple[SchemaId,
     text = texts.rows[row]
     if text is None:
         return
-    for form in [text] if version.target.is_bare else as_absent(Cell(text, texts.type), version.schema):
+    for form in (
+        [text] if version.target.is_bare else as_absent(Cell(text, texts.type), version.schema)
+    ):
         yield version.id, form

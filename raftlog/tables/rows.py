@@ -23,53 +23,105 @@ from .intervals import length_ns
 
 MICROSECONDS: Final = Timestamp("local-timestamp-micros")
 DAY_MS: Final = 86_400_000
-# A derived schema has this type for durations, and for times of day in nanoseconds. With one unit for all, its versions can't disagree.
+# A derived schema has this type for durations, and for times of day in nanoseconds. With one unit
+# for all, its versions can't disagree.
 SECONDS: Final = pa.decimal128(28, 9)
 TEXTS: Final = (types.is_string, types.is_large_string, types.is_string_view)
-BYTES: Final = (types.is_binary, types.is_large_binary, types.is_binary_view, types.is_fixed_size_binary)
-LISTS: Final = (types.is_list, types.is_large_list, types.is_fixed_size_list, types.is_list_view, types.is_large_list_view)
+BYTES: Final = (
+    types.is_binary,
+    types.is_large_binary,
+    types.is_binary_view,
+    types.is_fixed_size_binary,
+)
+LISTS: Final = (
+    types.is_list,
+    types.is_large_list,
+    types.is_fixed_size_list,
+    types.is_list_view,
+    types.is_large_list_view,
+)
 
 
 def is_one_of(kind: Type, tests: tuple[Callable[[Type], bool], ...]) -> bool:
     return any(test(kind) for test in tests)
 
 
-def json_rows(batch: pa.RecordBatch, wanted: Type = UNKNOWN, *, is_avro: bool = False) -> Iterator[dict[str, Any]]:
-    """Yield each row by the names of its columns. The arguments are those of `json_values`. Raises InvalidArgument."""
-    fields, names, columns = fields_of(wanted) if types.is_struct(wanted) else {}, batch.schema.names, []
+def json_rows(
+    batch: pa.RecordBatch, wanted: Type = UNKNOWN, *, is_avro: bool = False
+) -> Iterator[dict[str, Any]]:
+    """Yield each row by the names of its columns.
+
+    The arguments are those of `json_values`. Raises InvalidArgument.
+    """
+    fields, names, columns = (
+        fields_of(wanted) if types.is_struct(wanted) else {},
+        batch.schema.names,
+        [],
+    )
     for name, column in zip(names, batch.columns, strict=True):
         try:
             columns.append(json_values(column, fields.get(name, UNKNOWN), is_avro=is_avro))
         except (ValueError, pa.ArrowException) as error:
             raise InvalidArgument(f"column {name}: {error}") from None
-    return (dict(zip(names, row, strict=True)) for row in (zip(*columns, strict=True) if columns else [()] * len(batch)))
+    return (
+        dict(zip(names, row, strict=True))
+        for row in (zip(*columns, strict=True) if columns else [()] * len(batch))
+    )
 
 
 def json_values(array: pa.Array, wanted: Type = UNKNOWN, *, is_avro: bool = False) -> list[Any]:
     """Return values for `exact_json.dumps`. Bytes are base64, unless they are for Avro.
 
-    `wanted` is the type that a schema has for them. Raises ValueError if JSON has no form for a value, or if a time lacks the zone that it needs.
+    `wanted` is the type that a schema has for them. Raises ValueError if JSON has no form for a
+    value, or if a time lacks the zone that it needs.
     """
     kind = array.type
     if isinstance(kind, pa.BaseExtensionType):
         if kind.extension_name == JSON.extension_name:
             return _each(array.storage, exact_json.loads_strictly)
-        return _each(array, str) if kind == pa.uuid() else json_values(array.storage, wanted, is_avro=is_avro)
+        return (
+            _each(array, str)
+            if kind == pa.uuid()
+            else json_values(array.storage, wanted, is_avro=is_avro)
+        )
     if types.is_dictionary(kind):
         values = json_values(array.dictionary, wanted, is_avro=is_avro)
         return _each(array.indices, values.__getitem__)
     if types.is_struct(kind):
-        rows = json_rows(pa.RecordBatch.from_arrays(array.flatten(), kind.names), wanted, is_avro=is_avro) if kind.num_fields else [{}] * len(array)
-        return [row if is_valid else None for row, is_valid in zip(rows, array.is_valid().to_pylist(), strict=True)]
+        rows = (
+            json_rows(
+                pa.RecordBatch.from_arrays(array.flatten(), kind.names), wanted, is_avro=is_avro
+            )
+            if kind.num_fields
+            else [{}] * len(array)
+        )
+        return [
+            row if is_valid else None
+            for row, is_valid in zip(rows, array.is_valid().to_pylist(), strict=True)
+        ]
     if types.is_map(kind):
-        entry = pa.struct([pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)])
-        inner = pa.list_(pa.struct({"value": wanted.item_type})) if types.is_map(wanted) else UNKNOWN
+        entry = pa.struct(
+            [pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)]
+        )
+        inner = (
+            pa.list_(pa.struct({"value": wanted.item_type})) if types.is_map(wanted) else UNKNOWN
+        )
         found = json_values(array.cast(pa.list_(entry)), inner, is_avro=is_avro)
         return [None if entries is None else _object_of(entries) for entries in found]
     if is_one_of(kind, LISTS):
-        items = iter(json_values(array.flatten(), wanted.value_type if types.is_list(wanted) else UNKNOWN, is_avro=is_avro))
+        items = iter(
+            json_values(
+                array.flatten(),
+                wanted.value_type if types.is_list(wanted) else UNKNOWN,
+                is_avro=is_avro,
+            )
+        )
         return _each(pc.list_value_length(array), lambda count: list(islice(items, count)))
-    return _times(array, wanted, is_avro=is_avro) if types.is_temporal(kind) else _simple(array, wanted, is_avro=is_avro)
+    return (
+        _times(array, wanted, is_avro=is_avro)
+        if types.is_temporal(kind)
+        else _simple(array, wanted, is_avro=is_avro)
+    )
 
 
 def _each(array: pa.Array, convert: Callable[[Any], Any]) -> list[Any]:
@@ -96,7 +148,14 @@ def _simple(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
     if types.is_decimal(kind):
         return _each(array, lambda number: Raw(f"{number:f}".encode()))
     if is_one_of(kind, BYTES):
-        return _each(array, bytes.decode if wanted == pa.string() else _as_latin_1 if is_avro else lambda data: base64.b64encode(data).decode())
+        return _each(
+            array,
+            bytes.decode
+            if wanted == pa.string()
+            else _as_latin_1
+            if is_avro
+            else lambda data: base64.b64encode(data).decode(),
+        )
     raise ValueError(f"the type {kind} is not supported")
 
 
@@ -110,14 +169,25 @@ def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
     if types.is_interval(kind) and types.is_duration(wanted):
         return _each(array, lambda span: f"{_seconds(length_ns(span))}s")
     if types.is_interval(kind):
-        return _each(array, lambda span: f"P{span.months}M{span.days}DT{_seconds(span.nanoseconds)}S")
+        return _each(
+            array, lambda span: f"P{span.months}M{span.days}DT{_seconds(span.nanoseconds)}S"
+        )
     numbers = array.view(pa.int32() if kind.bit_width == 32 else pa.int64())
     largest = 2 ** (kind.bit_width - 1) - 1
-    # These numbers are DuckDB's infinite times. In nanoseconds they are real times, such as the largest one of pandas.
-    may_be_infinite = wanted in (UNKNOWN, pa.string()) and (types.is_date(kind) or (types.is_timestamp(kind) and kind.unit != "ns"))
+    # These numbers are DuckDB's infinite times. In nanoseconds they are real times, such as the
+    # largest one of pandas.
+    may_be_infinite = wanted in (UNKNOWN, pa.string()) and (
+        types.is_date(kind) or (types.is_timestamp(kind) and kind.unit != "ns")
+    )
     infinite = {largest: "infinity", -largest: "-infinity"} if may_be_infinite else {}
     if types.is_date(kind):
-        return _each(numbers, lambda number: infinite.get(number) or Date().shown(number if kind == pa.date32() else number // DAY_MS))
+        return _each(
+            numbers,
+            lambda number: (
+                infinite.get(number)
+                or Date().shown(number if kind == pa.date32() else number // DAY_MS)
+            ),
+        )
     unit_ns = 10**9 // PER_SECOND[kind.unit]
     if wanted == SECONDS and not types.is_timestamp(kind):
         return _each(numbers, lambda number: Raw(_seconds(number * unit_ns).encode()))
@@ -133,8 +203,13 @@ def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
             return f"{_seconds(since_ns)}s"
         seconds, fraction = divmod(since_ns, 10**9)
         digits = next(count for count in (0, 3, 6, 9) if not fraction % 10 ** (9 - count))
-        text = MICROSECONDS.shown(seconds * 10**6) + (f".{fraction:09}"[: digits + 1] if digits else "") + zone
-        text = f"{seconds // 3600:02}{text[text.index(':') :]}" if types.is_time(kind) else text  # SQL has 24:00:00.
+        text = (
+            MICROSECONDS.shown(seconds * 10**6)
+            + (f".{fraction:09}"[: digits + 1] if digits else "")
+            + zone
+        )
+        # SQL has 24:00:00.
+        text = f"{seconds // 3600:02}{text[text.index(':') :]}" if types.is_time(kind) else text
         return since_ns if is_avro and types.is_timestamp(wanted) and wanted.unit == "ns" else text
 
     return _each(numbers, lambda number: infinite.get(number) or shown(number))
@@ -145,10 +220,15 @@ def _seconds(nanoseconds: int) -> str:
 
 
 def texts_of(array: pa.Array) -> list[str | None]:
-    """Return values as people write them: a string without quotes, anything else as JSON. Raises InvalidArgument."""
+    """Return values as people write them: a string without quotes, anything else as JSON.
+
+    Raises InvalidArgument.
+    """
     if array.type == JSON:
         return list(array.storage.to_pylist())
     try:
-        return [None if value is None else exact_json.text_of(value) for value in json_values(array)]
+        return [
+            None if value is None else exact_json.text_of(value) for value in json_values(array)
+        ]
     except ValueError as error:
         raise InvalidArgument(f"a column can't be written as text: {error}") from None

@@ -1,4 +1,6 @@
-"""Chooses the columns of a topic before it is read: from all versions of its schemas, and from a sample of its records."""
+"""Chooses the columns of a topic before it is read: from all versions of its schemas, and from a
+sample of its records.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,17 @@ from .formats.inference import Guess
 from .formats.misfits import ROOMY_DECIMAL, declaration_of
 from .formats.places import covers, simple_types, type_at, with_type_at
 from .formats.times import TIME, Times
-from .formats.types import JSON, MIXED, NO_FIELDS, UNKNOWN, VALUE, Type, common_type, finished, is_number
+from .formats.types import (
+    JSON,
+    MIXED,
+    NO_FIELDS,
+    UNKNOWN,
+    VALUE,
+    Type,
+    common_type,
+    finished,
+    is_number,
+)
 from .misspellings import misspellings
 from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
 from .scan import ROWS_MAX, Offsets, Scanner, count_of
@@ -37,23 +49,37 @@ from .sql_uses import name_in_query
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry
 
-PARTITIONS_MAX: Final = 16  # A sample that does not cover the topic comes from the largest partitions.
+# A sample that does not cover the topic comes from the largest partitions.
+PARTITIONS_MAX: Final = 16
 BYTES_PER_RECORD: Final = 10_000  # A sample of larger records has fewer of them.
-UNKNOWN_IDS_MAX: Final = 20  # Other bytes may look like the id of a schema. After so many, the registry is not asked again.
-PROBES_MAX: Final = 20  # So many records of each batch are decoded to try a schema of another subject.
+# Other bytes may look like the id of a schema. After so many, the registry is not asked again.
+UNKNOWN_IDS_MAX: Final = 20
+# So many records of each batch are decoded to try a schema of another subject.
+PROBES_MAX: Final = 20
 
 
 def sample_of(scanner: Scanner, offsets: Offsets, count: int) -> Iterator[pa.RecordBatch]:
-    """Yield about `count` records, half from the starts of partitions and half from their ends. The same records give the same sample."""
+    """Yield about `count` records, half from the starts of partitions and half from their ends.
+
+    The same records give the same sample.
+    """
     filled = {partition: each for partition, each in sorted(offsets.items()) if each}
     is_all = count_of(filled) <= count
-    chosen = list(filled) if is_all else sorted(sorted(filled, key=lambda partition: -len(filled[partition]))[:PARTITIONS_MAX])
+    chosen = (
+        list(filled)
+        if is_all
+        else sorted(sorted(filled, key=lambda partition: -len(filled[partition]))[:PARTITIONS_MAX])
+    )
     for partition in chosen:
         rest = filled[partition]
         share = len(rest) if is_all else max(1, count // (2 * len(chosen)))
         for is_end in (False, True):
             rows_left, bytes_left = share, (count if is_all else share) * BYTES_PER_RECORD
-            with closing(scanner.chunks({partition: rest[-share:] if is_end else rest}, rows_max=min(share, ROWS_MAX))) as chunks:
+            with closing(
+                scanner.chunks(
+                    {partition: rest[-share:] if is_end else rest}, rows_max=min(share, ROWS_MAX)
+                )
+            ) as chunks:
                 for batch, covered in chunks:
                     yield batch
                     rest = range(covered[partition].stop, rest.stop)
@@ -65,22 +91,28 @@ def sample_of(scanner: Scanner, offsets: Offsets, count: int) -> Iterator[pa.Rec
 class Survey:
     """The formats of a topic's keys or values, according to a sample and the registry."""
 
-    def __init__(self, topic: str, part: Part, find_registry: Callable[[], SchemaRegistry | None]) -> None:
+    def __init__(
+        self, topic: str, part: Part, find_registry: Callable[[], SchemaRegistry | None]
+    ) -> None:
         """`find_registry` is called only if records seem to have a schema, or there are none."""
         self._topic, self._find_registry = topic, find_registry
         self._origin = Origin(part, subject_of(topic, part), None)
         self._found: dict[SchemaId, Any] = {}  # The newest version comes first.
         self._versions: set[SchemaId] = set()
         self._fitting: Counter[SchemaId] = Counter()  # The number of records that have each schema.
-        self._unfitting: Counter[SchemaId] = Counter()  # The number of records that only seem to have it.
+        # The number of records that only seem to have it.
+        self._unfitting: Counter[SchemaId] = Counter()
         self._unknown_ids: set[SchemaId] = set()
         self._messages: dict[str, None] = {}  # The Protobuf messages that the sample has.
         self._json, self._times = Guess(), Times()
         self._plain_numbers = Guess()  # The values that are only a number.
         self._count = self._objects = self._numbers = self._framed = 0
         self._is_text, self._has_asked = True, False
-        self.is_structured = False  # Set it before `add` if the records are known not to be text or bytes. Then no majority is needed.
-        self.has_text_times = False  # Set it before `add` if each Timestamp of Protobuf is to be a string, which holds them all.
+        # Set it before `add` if the records are known not to be text or bytes. Then no majority is
+        # needed.
+        self.is_structured = False
+        # Set it before `add` if each Timestamp of Protobuf is to be a string, which holds them all.
+        self.has_text_times = False
         self._declared = Declared()
 
     def declare(self, declared: Declared) -> None:
@@ -91,15 +123,24 @@ class Survey:
 
     @property
     def versions(self) -> tuple[SchemaId, ...]:
-        """The versions of the subject, the newest first. There are none before a record has named a schema."""
+        """The versions of the subject, the newest first.
+
+        There are none before a record has named a schema.
+        """
         return self._origin.versions
 
     @property
     def _schemas(self) -> dict[SchemaId, Any]:
-        """Other bytes may look like an id. So a schema of another subject must fit its records, and most of the sample must have fields."""
+        """Other bytes may look like an id.
+
+        So a schema of another subject must fit its records, and most of the sample must have
+        fields.
+        """
         is_usual = self.is_structured or self.has_mostly_fields
         return {
-            key: schema for key, schema in self._found.items() if key in self._versions or (is_usual and self._fitting[key] > self._unfitting[key])
+            key: schema
+            for key, schema in self._found.items()
+            if key in self._versions or (is_usual and self._fitting[key] > self._unfitting[key])
         }
 
     @property
@@ -122,17 +163,31 @@ class Survey:
 
     @property
     def lacks_schemas(self) -> bool:
-        """True if at least half of the records of the sample seem to name a schema, and no registry was found for them."""
-        return 0 < self._count <= 2 * self._framed and not self._schemas and self._origin.declared is None
+        """True if at least half of the records of the sample seem to name a schema, and no registry
+        was found for them.
+        """
+        return (
+            0 < self._count <= 2 * self._framed
+            and not self._schemas
+            and self._origin.declared is None
+        )
 
     def add(self, raw: pa.RecordBatch) -> None:
         """Raises ClientError."""
         part = self._origin.part
         data = raw[part].drop_null()
         is_named = bool(has_header(raw, part).any())
-        is_framed = pc.and_(pc.is_in(pc.binary_slice(data, 0, 1), pa.array([b"\0", b"\1"])), pc.greater_equal(pc.binary_length(data), ID_BYTES))
-        self._count, self._framed = self._count + len(data), self._framed + (len(data) if is_named else is_framed.true_count)
-        self._is_text = self._is_text and not pc.match_substring(data, "\0").true_count and not as_text(data)[1]
+        is_framed = pc.and_(
+            pc.is_in(pc.binary_slice(data, 0, 1), pa.array([b"\0", b"\1"])),
+            pc.greater_equal(pc.binary_length(data), ID_BYTES),
+        )
+        self._count, self._framed = (
+            self._count + len(data),
+            self._framed + (len(data) if is_named else is_framed.true_count),
+        )
+        self._is_text = (
+            self._is_text and not pc.match_substring(data, "\0").true_count and not as_text(data)[1]
+        )
         if is_named or is_framed.true_count:
             self._ask_registry(is_named=is_named)
         for schema_id, _, payloads in self._origin.groups(raw):
@@ -150,16 +205,30 @@ class Survey:
                 self._json.add(objects)
 
     def of_part(self, raw: pa.RecordBatch) -> Survey:
-        """Return the survey of some of these records, which are not text or bytes. It keeps the answers of the registry."""
+        """Return the survey of some of these records, which are not text or bytes.
+
+        It keeps the answers of the registry.
+        """
         part = Survey(self._topic, self._origin.part, self._find_registry)
-        part._origin, part._found, part._versions, part._has_asked = self._origin, self._found, self._versions, self._has_asked
+        part._origin, part._found, part._versions, part._has_asked = (
+            self._origin,
+            self._found,
+            self._versions,
+            self._has_asked,
+        )
         part.is_structured, part.has_text_times = True, self.has_text_times
         part.add(raw)
         return part
 
     def _ask_registry(self, *, is_named: bool) -> None:
-        """Keys have schemas only if their subject exists, or a header says so: most keys that are numbers begin with 0, too."""
-        if self._origin.codec is None and (is_named or not self._has_asked) and (registry := self._find_registry()) is not None:
+        """Keys have schemas only if their subject exists, or a header says so: most keys that are
+        numbers begin with 0, too.
+        """
+        if (
+            self._origin.codec is None
+            and (is_named or not self._has_asked)
+            and (registry := self._find_registry()) is not None
+        ):
             versions = registry.versions(self._topic, self._origin.part)
             if versions or is_named or self._origin.part == "value":
                 self._origin = self._origin._replace(codec=registry.codec)
@@ -167,11 +236,15 @@ class Survey:
                 with suppress(Unconvertible):
                     self._found[schema_id] = registry.codec.format(schema_id)
             self._versions, self._has_asked = set(versions), True
-            self._origin = self._origin._replace(versions=tuple(each for each in versions if each in self._found))
+            self._origin = self._origin._replace(
+                versions=tuple(each for each in versions if each in self._found)
+            )
 
     def _add_with_schema(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> None:
         assert self._origin.codec is not None
-        if schema_id not in self._found and (self.is_structured or len(self._unknown_ids) < UNKNOWN_IDS_MAX):
+        if schema_id not in self._found and (
+            self.is_structured or len(self._unknown_ids) < UNKNOWN_IDS_MAX
+        ):
             try:
                 self._found[schema_id] = self._origin.codec.format(schema_id)
             except Unconvertible:
@@ -179,22 +252,34 @@ class Survey:
         schema: Any = self._found.get(schema_id)
         if schema is None:
             return
-        (self._fitting if self._fits(schema_id, payloads) else self._unfitting)[schema_id] += len(payloads)
+        (self._fitting if self._fits(schema_id, payloads) else self._unfitting)[schema_id] += len(
+            payloads
+        )
         if kind_of(schema) == "Protobuf":
-            self._messages |= {name: None for names in _decoded(schema.names_in, payloads) for name in names}
+            self._messages |= {
+                name: None for names in _decoded(schema.names_in, payloads) for name in names
+            }
             self._add_times(schema_id, payloads)
         elif kind_of(schema) == "JsonSchema":
             values = _decoded(partial(self._origin.value_of, schema_id), payloads)
             is_spread = self._origin.is_spread(shape_of(schema).type)
-            self._json.add([value for value in values if type(value) is dict] if is_spread else [{VALUE: value} for value in values])
+            self._json.add(
+                [value for value in values if type(value) is dict]
+                if is_spread
+                else [{VALUE: value} for value in values]
+            )
 
     def _add_times(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> None:
         """Decoding Protobuf is slow, so it is done only for a schema with a Timestamp."""
         schema = self._found[schema_id]
-        if self.has_text_times or not any(str(TIME) in str(kind) for kind in self._messages_of(schema_id)):
+        if self.has_text_times or not any(
+            str(TIME) in str(kind) for kind in self._messages_of(schema_id)
+        ):
             return
         by_message = defaultdict(list)
-        for message, value in _decoded(lambda payload: schema.typed(self._origin.value_of(schema_id, payload)), payloads):
+        for message, value in _decoded(
+            lambda payload: schema.typed(self._origin.value_of(schema_id, payload)), payloads
+        ):
             by_message[message].append(value)
         for message, values in by_message.items():
             self._times.add(self._origin.shape(schema_id, message), values)
@@ -204,16 +289,28 @@ class Survey:
             return True
         decode = partial(self._origin.value_of, schema_id)
         if self.is_structured:
-            return any(_decoded(decode, payloads[start : start + PROBES_MAX]) for start in range(0, len(payloads), PROBES_MAX))
+            return any(
+                _decoded(decode, payloads[start : start + PROBES_MAX])
+                for start in range(0, len(payloads), PROBES_MAX)
+            )
         return 2 * len(_decoded(decode, payloads[:PROBES_MAX])) >= min(len(payloads), PROBES_MAX)
 
     def decoder(
-        self, *, option: Callable[[str], str] | None = None, is_for_sql: bool = False, warn: Callable[[str], None] = lambda text: None
+        self,
+        *,
+        option: Callable[[str], str] | None = None,
+        is_for_sql: bool = False,
+        warn: Callable[[str], None] = lambda text: None,
     ) -> Decoder:
-        """Return the decoder for the columns that hold the sample. `option` spells a declaration. Raises ClientError."""
+        """Return the decoder for the columns that hold the sample.
+
+        `option` spells a declaration. Raises ClientError.
+        """
         found, whole = self.fields(), self.whole()
         origin = self._origin if self._schemas else self._origin._replace(codec=None)
-        decoder = partial(Decoder, origin, declared=self._declared.places, option=option, is_for_sql=is_for_sql)
+        decoder = partial(
+            Decoder, origin, declared=self._declared.places, option=option, is_for_sql=is_for_sql
+        )
         if whole is not None:
             if is_for_sql and option is not None and not self._declared.columns:
                 whole = self._with_plain_numbers(whole, option, warn)
@@ -221,38 +318,74 @@ class Survey:
         self._warn_of_misspelt(found, warn)
         found = self._with_json_for_query(found, warn)
         kinds = [kind for schema_id in self._schemas for kind in self._types_of(schema_id)]
-        has_fields = self._objects > 0 or any(map(origin.is_spread, kinds)) or self._declared.over(NO_FIELDS).names not in ([], [VALUE])
+        has_fields = (
+            self._objects > 0
+            or any(map(origin.is_spread, kinds))
+            or self._declared.over(NO_FIELDS).names not in ([], [VALUE])
+        )
         # Most fields that are nearly always null have text, and JSON would put it in quotes.
-        kind = pa.struct({field.name: finished(field.type, unknown=pa.string()) for field in self._declared.over(found)})
+        kind = pa.struct(
+            {
+                field.name: finished(field.type, unknown=pa.string())
+                for field in self._declared.over(found)
+            }
+        )
         kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
         if is_for_sql and option is not None:
             self._warn_of_decimals(kind, option, warn)
             self._warn_of_numbers_in_strings(kind, option, warn)
         return decoder(kind, is_whole=False, has_fields=has_fields)
 
-    def _with_plain_numbers(self, whole: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> Type:
-        """Values that are mostly numbers are numbers for a query that uses them so. Other queries get their text."""
+    def _with_plain_numbers(
+        self, whole: Type, option: Callable[[str], str], warn: Callable[[str], None]
+    ) -> Type:
+        """Values that are mostly numbers are numbers for a query that uses them so.
+
+        Other queries get their text.
+        """
         if 2 * self._numbers <= self._count:
             return whole
         if VALUE in self._declared.uses.numbers:
             return pa.struct({VALUE: self._plain_numbers.type()})
         fix = option(declaration_of((VALUE,), pa.float64()))
-        warn(f"{self._topic}: {VALUE} is text, so its numbers are compared as text; {fix} makes numbers")
+        warn(
+            f"{self._topic}: {VALUE} is text, so its numbers are compared as text; "
+            f"{fix} makes numbers"
+        )
         return whole
 
-    def _warn_of_numbers_in_strings(self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
-        """Strings stay strings, because they may be codes. `produce --csv` sends all numbers so, unless they are declared."""
+    def _warn_of_numbers_in_strings(
+        self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]
+    ) -> None:
+        """Strings stay strings, because they may be codes.
+
+        `produce --csv` sends all numbers so, unless they are declared.
+        """
         for place, each in simple_types(kind):
-            is_compared = each == pa.string() and self._declared.uses.may_compare(name_in_query(place))
-            if is_compared and self._json.has_numbers_in_strings(place) and not covers(self._declared.places, place):
+            is_compared = each == pa.string() and self._declared.uses.may_compare(
+                name_in_query(place)
+            )
+            if (
+                is_compared
+                and self._json.has_numbers_in_strings(place)
+                and not covers(self._declared.places, place)
+            ):
                 fix = option(declaration_of(place, pa.float64()))
-                warn(f"{self._topic}: {text_of_place(place)} has numbers in strings, which are compared as text; {fix} makes numbers")
+                warn(
+                    f"{self._topic}: {text_of_place(place)} has numbers in strings, "
+                    f"which are compared as text; {fix} makes numbers"
+                )
 
     def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
         for name, similar in misspellings(self._declared.columns, found):
-            warn(f"{self._topic}: a type is declared for {name}, which the sample does not have; it has {similar}")
+            warn(
+                f"{self._topic}: a type is declared for {name}, which the sample does not have; "
+                f"it has {similar}"
+            )
 
-    def _warn_of_decimals(self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
+    def _warn_of_decimals(
+        self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]
+    ) -> None:
         """SQL would compare the bytes of these decimals without an error."""
         places: set[Place] = set()
         for schema_id in self._schemas:
@@ -260,40 +393,68 @@ class Survey:
                 places.update(places_of_decimals(self._origin.shape(schema_id)))
         for place in sorted(places - self._declared.places, key=text_of_place):
             if place and type_at(kind, place) != UNKNOWN:
-                problem = f"{text_of_place(place)} is a decimal of Kafka Connect, and is compared as bytes"
-                warn(f"{self._topic}: {problem}; {option(declaration_of(place, ROOMY_DECIMAL))} makes it a number")
+                problem = (
+                    f"{text_of_place(place)} is a decimal of Kafka Connect, "
+                    "and is compared as bytes"
+                )
+                warn(
+                    f"{self._topic}: {problem}; {option(declaration_of(place, ROOMY_DECIMAL))} "
+                    "makes it a number"
+                )
 
     def _with_json_for_query(self, found: Type, warn: Callable[[str], None]) -> Type:
         """A query that takes a field of no single type for JSON gets all its values as JSON."""
         for place, kind in list(simple_types(found)) if self._declared.json_names else ():
-            is_open = kind in (UNKNOWN, MIXED) or (kind != JSON and self._json.has_several_types(place))
+            is_open = kind in (UNKNOWN, MIXED) or (
+                kind != JSON and self._json.has_several_types(place)
+            )
             if is_open and self._declared.is_used_as_json(place):
                 found = with_type_at(found, place, JSON)
-                warn(f"{self._topic}: {text_of_place(place)} is JSON, in which text has quotes, because the query uses it as JSON")
+                warn(
+                    f"{self._topic}: {text_of_place(place)} is JSON, in which text has quotes, "
+                    "because the query uses it as JSON"
+                )
         return found
 
-    def _with_mixed_resolved(self, kind: Type, option: Callable[[str], str] | None, warn: Callable[[str], None], *, is_for_sql: bool) -> Type:
-        """SQL gets text where there are also other values. `read` must keep their types, so that `write` can restore them."""
+    def _with_mixed_resolved(
+        self,
+        kind: Type,
+        option: Callable[[str], str] | None,
+        warn: Callable[[str], None],
+        *,
+        is_for_sql: bool,
+    ) -> Type:
+        """SQL gets text where there are also other values.
+
+        `read` must keep their types, so that `write` can restore them.
+        """
         places = [place for place, each in simple_types(kind) if each == MIXED]
         of_schemas = self._declared.over(self.declared()) if places else NO_FIELDS
         for place in places:
             if is_for_sql:
                 effect, other = "its numbers are compared as text", pa.float64()
             elif type_at(of_schemas, place) == UNKNOWN:
-                kind = with_type_at(kind, place, pa.string())  # The others are misfits, and keep their bytes.
+                # The others are misfits, and keep their bytes.
+                kind = with_type_at(kind, place, pa.string())
                 continue
             else:
                 kind = with_type_at(kind, place, JSON)
                 effect, other = "it is JSON, in which text has quotes", pa.string()
             if option is not None:
                 fix = option(declaration_of(place, other))
-                warn(f"{self._topic}: {text_of_place(place)} has values of several types, so {effect}; choose one, as with {fix}")
+                warn(
+                    f"{self._topic}: {text_of_place(place)} has values of several types, "
+                    f"so {effect}; choose one, as with {fix}"
+                )
         return kind
 
     def fields(self, known: Type = NO_FIELDS) -> Type:
-        """Return the fields of the schemas and of the JSON objects. Their types are not `finished`. Raises ClientError.
+        """Return the fields of the schemas and of the JSON objects.
 
-        A `known` object or list gains the fields of the sample, even if some records have another type in its place.
+        Their types are not `finished`. Raises ClientError.
+
+        A `known` object or list gains the fields of the sample, even if some records have another
+        type in its place.
         """
         if not self._count:
             with suppress(HiddenRegistry):  # No record needs a schema yet.
@@ -306,7 +467,9 @@ class Survey:
         for place, kind in simple_types(self._evolved()):
             is_lost = is_number(kind) and type_at(fields, place) in (MIXED, JSON)
             if is_lost and self._fitting.total() + self._json.surplus_of_numbers(place) >= 0:
-                fields = with_type_at(fields, place, common_type(kind, self._json.type_of_numbers(place)))
+                fields = with_type_at(
+                    fields, place, common_type(kind, self._json.type_of_numbers(place))
+                )
         return fields
 
     def declared(self) -> Type:
@@ -319,38 +482,73 @@ class Survey:
         for schema_id in self.versions[1:]:
             with suppress(Mismatch):  # A Protobuf schema has no message.
                 own = shape_of(self._found[schema_id]).type
-                found += renamings_between(own, self._origin.shape(schema_id).type) if self._origin.is_spread(own) else ()
+                found += (
+                    renamings_between(own, self._origin.shape(schema_id).type)
+                    if self._origin.is_spread(own)
+                    else ()
+                )
         return list(dict.fromkeys(found))
 
     def _evolved(self) -> Type:
         is_protobuf = all(kind_of(schema) == "Protobuf" for schema in self._schemas.values())
-        return reduce(partial(evolved_type, may_repeat=is_protobuf), self._schema_types(is_json=False), NO_FIELDS)
+        return reduce(
+            partial(evolved_type, may_repeat=is_protobuf),
+            self._schema_types(is_json=False),
+            NO_FIELDS,
+        )
 
     def inferred(self) -> Type:
-        """Return only the fields of the JSON objects. An object with too many names, or beside other values, is JSON."""
+        """Return only the fields of the JSON objects.
+
+        An object with too many names, or beside other values, is JSON.
+        """
         return self._json.type(NO_FIELDS)
 
     def _schema_types(self, *, is_json: bool) -> list[Type]:
-        chosen = [schema_id for schema_id, schema in self._schemas.items() if (kind_of(schema) == "JsonSchema") == is_json]
+        chosen = [
+            schema_id
+            for schema_id, schema in self._schemas.items()
+            if (kind_of(schema) == "JsonSchema") == is_json
+        ]
         kinds = (kind for schema_id in chosen for kind in self._types_of(schema_id))
-        return [kind if self._origin.is_spread(kind) else pa.struct({VALUE: kind}) for kind in kinds]
+        return [
+            kind if self._origin.is_spread(kind) else pa.struct({VALUE: kind}) for kind in kinds
+        ]
 
     def whole(self) -> Type | None:
-        """Return the only field if the sample is text or bytes, and otherwise None. Call `fields` first."""
-        if self.is_structured or self._schemas or (self._origin.part == "value" and 2 * self._objects >= self._count):
+        """Return the only field if the sample is text or bytes, and otherwise None.
+
+        Call `fields` first.
+        """
+        if (
+            self.is_structured
+            or self._schemas
+            or (self._origin.part == "value" and 2 * self._objects >= self._count)
+        ):
             return None
         return pa.struct({VALUE: pa.string() if self._is_text else pa.binary()})
 
     def _types_of(self, schema_id: SchemaId) -> list[Type]:
         schema, kinds = self._found[schema_id], self._messages_of(schema_id)
-        return [self._times.type(kind, is_text=self.has_text_times) for kind in kinds] if kind_of(schema) == "Protobuf" else kinds
+        return (
+            [self._times.type(kind, is_text=self.has_text_times) for kind in kinds]
+            if kind_of(schema) == "Protobuf"
+            else kinds
+        )
 
     def _messages_of(self, schema_id: SchemaId) -> list[Type]:
-        """Return the type of a schema. Protobuf has one for each message in the sample, or else that of its first message."""
+        """Return the type of a schema.
+
+        Protobuf has one for each message in the sample, or else that of its first message.
+        """
         schema = self._found[schema_id]
         try:
             if kind_of(schema) == "Protobuf" and self._messages:
-                return [self._origin.shape(schema_id, schema.types.named(name)).type for name in self._messages if schema.has_message(name)]
+                return [
+                    self._origin.shape(schema_id, schema.types.named(name)).type
+                    for name in self._messages
+                    if schema.has_message(name)
+                ]
             return [self._origin.shape(schema_id).type]
         except Mismatch:  # It has no message.
             return [UNKNOWN]

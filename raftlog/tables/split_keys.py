@@ -1,4 +1,7 @@
-"""Finds keys that are in more than one partition. Compaction and `latest` look at each partition alone, so such a key keeps an old row."""
+"""Finds keys that are in more than one partition.
+
+Compaction and `latest` look at each partition alone, so such a key keeps an old row.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,9 @@ class SplitKeys:
         if self._hashes is None:
             self._hashes = self._sorted_hashes()
         tombstones = raw.select(["partition", "key"]).filter(raw["value"].is_null())
-        for partition, key in zip(tombstones["partition"].to_pylist(), tombstones["key"].to_pylist(), strict=True):
+        for partition, key in zip(
+            tombstones["partition"].to_pylist(), tombstones["key"].to_pylist(), strict=True
+        ):
             if key is None or key in self._live_keys.get(partition, ()):
                 continue
             place = self._hashes.searchsorted(hash(key))
@@ -50,7 +55,8 @@ class SplitKeys:
             return None
         keys = "a key is" if self._count == 1 else f"up to {self._count:,} keys are"
         return (
-            f"{topic}: {keys} in more than one partition, so the latest rows may have old or deleted values, such as {self._example}; "
+            f"{topic}: {keys} in more than one partition, "
+            f"so the latest rows may have old or deleted values, such as {self._example}; "
             "the producers use different partitioners, or partitions were added"
         )
 
@@ -58,14 +64,24 @@ class SplitKeys:
         """Keep a key as the example, if there is none yet and it really is in several partitions."""
         if self._example:
             return
-        partitions = sorted({*more_partitions, *(partition for partition, keys in self._live_keys.items() if key in keys)})
+        partitions = sorted(
+            {
+                *more_partitions,
+                *(partition for partition, keys in self._live_keys.items() if key in keys),
+            }
+        )
         if len(partitions) > 1:
-            self._example = f"{key[:100].decode(errors='backslashreplace')!r} in the partitions {', '.join(map(str, partitions))}"
+            self._example = (
+                f"{key[:100].decode(errors='backslashreplace')!r} in the partitions "
+                f"{', '.join(map(str, partitions))}"
+            )
 
     def _all_keys(self) -> Iterable[bytes]:
         return chain.from_iterable(self._live_keys.values())
 
     def _sorted_hashes(self) -> np.ndarray:
-        hashes = np.fromiter(map(hash, self._all_keys()), np.int64, sum(map(len, self._live_keys.values())))
+        hashes = np.fromiter(
+            map(hash, self._all_keys()), np.int64, sum(map(len, self._live_keys.values()))
+        )
         hashes.sort()
         return hashes

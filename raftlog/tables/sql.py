@@ -34,17 +34,33 @@ from .duckdb_types import check_exportable, with_json
 from .query_thread import QueryThread
 from .scan import count_of
 from .sql_csv import csv_views, with_bignums_as_text
-from .sql_overflow import HELD_BYTES_MAX, OVERFLOW, Operand, Operands, Overflow, held, spooled, warning_of
+from .sql_overflow import (
+    HELD_BYTES_MAX,
+    OVERFLOW,
+    Operand,
+    Operands,
+    Overflow,
+    held,
+    spooled,
+    warning_of,
+)
 from .sql_uses import ColumnUses
 from .table import Cut, Misfits, TopicTable, progress_of
 
-OFFLINE: Final = {"autoinstall_known_extensions": False, "autoload_known_extensions": False, "python_enable_replacements": False}
+OFFLINE: Final = {
+    "autoinstall_known_extensions": False,
+    "autoload_known_extensions": False,
+    "python_enable_replacements": False,
+}
 RESULT_ROWS: Final = 8192  # The size of a batch of the result.
 ATTEMPTS_MAX: Final = 5  # Each attempt after an overflow widens one more column.
 ANY_TOPIC: Final = ""  # It takes the declarations that name no topic.
 WRONG_QUERY: Final = (duckdb.ParserException, duckdb.BinderException, duckdb.CatalogException)
 NO_TABLE: Final = re.compile(r"Catalog Error: Table with name (.+) does not exist!")
-NO_COLUMN: Final = re.compile(r"Binder Error: (Referenced column .* not found|.* does not have a column named|Could not find key)")
+NO_COLUMN: Final = re.compile(
+    r"Binder Error: (Referenced column .* not found|.* does not have a column "
+    r"named|Could not find key)"
+)
 NO_EXTENSION: Final = re.compile(r"(.* exists in the \w+ extension)\.\n")
 
 
@@ -75,11 +91,15 @@ def query(
     is_one_of_several: bool = False,
     confined_bytes: int | None = None,
 ) -> Iterator[pa.RecordBatchReader]:
-    """Run one SELECT, and return its rows while they are computed. The topics in `latest` have only the last record of each key.
+    """Run one SELECT, and return its rows while they are computed.
 
-    The ends of all topics are fixed first, so a topic has the same rows wherever the query names it. Raises ClientError, and so do the rows.
-    With `confined_bytes`, the query reads only topics, and DuckDB has that much memory. `check` is called for each batch, and several
-    times a second while DuckDB computes. It may raise to end the query. A query that `is_one_of_several` need not read the topics in `latest`.
+    The topics in `latest` have only the last record of each key.
+
+    The ends of all topics are fixed first, so a topic has the same rows wherever the query names
+    it. Raises ClientError, and so do the rows. With `confined_bytes`, the query reads only topics,
+    and DuckDB has that much memory. `check` is called for each batch, and several times a second
+    while DuckDB computes. It may raise to end the query. A query that `is_one_of_several` need not
+    read the topics in `latest`.
     """
     warn = cache(warn)  # Each attempt has the same warnings.
     request = Request(text, registry, sample, latest, types, is_one_of_several, confined_bytes)
@@ -88,12 +108,19 @@ def query(
     with ExitStack() as stack:
         while True:
             try:
-                rows = stack.enter_context(_attempt(client, request, widened, Scans(client, warn, progress), check))
+                rows = stack.enter_context(
+                    _attempt(client, request, widened, Scans(client, warn, progress), check)
+                )
                 break
             except Overflow as overflow:
                 overflows.append(overflow)
                 operand = overflow.operand
-                if operand is None or not operand.may_widen or len(overflows) == ATTEMPTS_MAX or _reads_pipe(request):
+                if (
+                    operand is None
+                    or not operand.may_widen
+                    or len(overflows) == ATTEMPTS_MAX
+                    or _reads_pipe(request)
+                ):
                     raise overflows[0] from None
                 widened.append(operand)
             except InvalidArgument:
@@ -105,12 +132,16 @@ def query(
         yield rows
 
 
-def check_options(client: TableClient, *, latest: Sequence[str], types: Sequence[str], registry: str | None) -> None:
+def check_options(
+    client: TableClient, *, latest: Sequence[str], types: Sequence[str], registry: str | None
+) -> None:
     """Raise ClientError if these arguments of `query` are wrong whatever the query is."""
     topics = client.topic_names()
     for name in latest:
         if not _topics_among([[name]], topics):
-            raise InvalidArgument(f"the latest records of {name!r} are wanted, but there is no such topic")
+            raise InvalidArgument(
+                f"the latest records of {name!r} are wanted, but there is no such topic"
+            )
     named = {text.partition(":")[0] for text in types}.intersection(topics)
     for topic in sorted(named) or [ANY_TOPIC]:
         wanted = wanted_by_topic(types, read=[topic], topics=topics)
@@ -126,14 +157,22 @@ def _reads_pipe(request: Request) -> bool:
 
 @contextmanager
 def _attempt(
-    client: TableClient, request: Request, widened: Sequence[Operand], scans: Scans, check: Callable[[], None]
+    client: TableClient,
+    request: Request,
+    widened: Sequence[Operand],
+    scans: Scans,
+    check: Callable[[], None],
 ) -> Iterator[pa.RecordBatchReader]:
     """Run a query, which computes with wider types for the `widened` fields. Raises Overflow."""
     text = request.text
     confined_bytes = request.confined_bytes
     warn = scans.warn
     with ExitStack() as stack:
-        spill = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-")) if confined_bytes is None else ""
+        spill = (
+            stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-"))
+            if confined_bytes is None
+            else ""
+        )
         stack.callback(scans.warn_of_misfits)
         database = stack.enter_context(duckdb.connect(config={**OFFLINE, "temp_directory": spill}))
 
@@ -149,22 +188,42 @@ def _attempt(
                 confine(database, memory_bytes_max=confined_bytes)
             topics = scans.topic_names = client.topic_names()
             if sql_text.is_show_tables(text):
-                text = sql_text.select_of_names(sorted(topic for topic in topics if not topic.startswith("__")))
+                text = sql_text.select_of_names(
+                    sorted(topic for topic in topics if not topic.startswith("__"))
+                )
             tables = _tables_in(database, text, topics, is_confined=confined_bytes is not None)
             names = _topics_among(tables.names, topics)
-            views = _views_of_files(database, text, tables, topics, Path(spill), warn) if spill else {}
+            views = (
+                _views_of_files(database, text, tables, topics, Path(spill), warn) if spill else {}
+            )
             for file, view in views.items():
-                _add_operands(database.sql(f"from {view}"), file, tables.uses, widened, scans.operands)
+                _add_operands(
+                    database.sql(f"from {view}"), file, tables.uses, widened, scans.operands
+                )
             text = _rewritten(database, text, tables, widened, views)
             latest = [(_topics_among([[name]], topics) or [name])[0] for name in request.latest]
             if unused := set(latest) - set(topics if request.is_one_of_several else names):
-                raise InvalidArgument(f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic")
+                raise InvalidArgument(
+                    f"the latest records of {min(unused)!r} are wanted, "
+                    "but the query reads no such topic"
+                )
             wanted = wanted_by_topic(request.types, read=names, topics=topics)
             json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
             for topic in [client.find(name) for name in names]:
-                of_topic = replace(wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name))
-                table = client.open(topic, scans, registry=request.registry, sample=request.sample, wanted=of_topic, is_for_sql=True)
-                database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
+                of_topic = replace(
+                    wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name)
+                )
+                table = client.open(
+                    topic,
+                    scans,
+                    registry=request.registry,
+                    sample=request.sample,
+                    wanted=of_topic,
+                    is_for_sql=True,
+                )
+                database.register(
+                    topic.name, TopicDataset(table, scans, is_latest=topic.name in latest)
+                )
                 scans.is_sampled |= count_of(topic.offsets) > request.sample
                 scans.operands.choose(topic.name, table.schema, tables.uses, widened)
             result = thread.compute(lambda: with_bignums_as_text(database.sql(text)))
@@ -174,11 +233,14 @@ def _attempt(
 
         @stack.callback
         def close_rows() -> None:
-            thread.halt()  # DuckDB waits for its threads when it closes a query, but does not interrupt them.
+            # DuckDB waits for its threads when it closes a query, but does not interrupt them.
+            thread.halt()
             rows.close()
 
         kinds = map(with_json, rows.schema.types, sql_types)
-        schema = pa.schema(zip(distinct(map(sql_text.as_written, rows.schema.names)), kinds, strict=True))
+        schema = pa.schema(
+            zip(distinct(map(sql_text.as_written, rows.schema.names)), kinds, strict=True)
+        )
 
         def computed() -> Iterator[pa.RecordBatch]:
             with scans.own_errors():
@@ -189,7 +251,9 @@ def _attempt(
         batches = computed()
         if spill and scans.operands.has_wide_decimals:
             with scans.own_errors():
-                batches = stack.enter_context(spooled(schema, batches, Path(spill, "result.arrows")))
+                batches = stack.enter_context(
+                    spooled(schema, batches, Path(spill, "result.arrows"))
+                )
         elif scans.operands:
             holds_many = bool(spill) and scans.operands.may_widen
             batches = held(batches, size_bytes_max=HELD_BYTES_MAX if holds_many else 0)
@@ -197,16 +261,25 @@ def _attempt(
 
 
 def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
-    """DuckDB knows zones only by their names. It takes UTC if the variable TZ has a rule, such as JST-9, or a path."""
+    """DuckDB knows zones only by their names.
+
+    It takes UTC if the variable TZ has a rule, such as JST-9, or a path.
+    """
     days = [datetime(datetime.now().year, month, 15) for month in (1, 7)]
     seconds = ", ".join(f"epoch(timestamptz '{day}')" for day in days)
     zone, *found = database.execute(f"select current_setting('TimeZone'), {seconds}").fetchall()[0]
     if found != [day.timestamp() for day in days]:
-        warn(f"times without a zone are in {zone}, because DuckDB does not know the local zone; set TZ to a name such as Europe/Berlin")
+        warn(
+            f"times without a zone are in {zone}, because DuckDB does not know the local zone; "
+            "set TZ to a name such as Europe/Berlin"
+        )
 
 
 class Tables(NamedTuple):
-    """The tables and files of a query. Their names are split at the dots that are not in quotes. `starts` are their places in the text."""
+    """The tables and files of a query.
+
+    Their names are split at the dots that are not in quotes. `starts` are their places in the text.
+    """
 
     names: list[list[str]]
     starts: set[int]
@@ -222,11 +295,22 @@ def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: 
             check_node(node)
         found.uses.add(node)
         if node.get("show_type") == "SHOW_SPECIAL":
-            raise InvalidArgument("only SHOW TABLES knows the topics, and only as a statement of its own")
+            raise InvalidArgument(
+                "only SHOW TABLES knows the topics, and only as a statement of its own"
+            )
         if node.get("type") == "BASE_TABLE":
-            found.names.append([part for part in (node["catalog_name"], node["schema_name"], node["table_name"]) if part])
+            found.names.append(
+                [
+                    part
+                    for part in (node["catalog_name"], node["schema_name"], node["table_name"])
+                    if part
+                ]
+            )
             found.starts.add(node.get("query_location", -1))
-        if node.get("type") == "TABLE_FUNCTION" and str(node["function"].get("function_name")).lower() == "query_table":
+        if (
+            node.get("type") == "TABLE_FUNCTION"
+            and str(node["function"].get("function_name")).lower() == "query_table"
+        ):
             found.names.extend([name.strip('"')] for name in _words_in(node["function"]))
         return node
 
@@ -234,15 +318,26 @@ def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: 
         count = len(database.extract_statements(text))
     except duckdb.ParserException:
         for topic in topics:
-            if "-" in topic and re.search(rf"(?i)(?:from|join|describe|summarize|,)\s*{re.escape(topic)}(?![\w.-])", text):
-                raise InvalidArgument(f'the name of the topic {topic} has a hyphen, so it needs double quotes: "{topic}"') from None
+            if "-" in topic and re.search(
+                rf"(?i)(?:from|join|describe|summarize|,)\s*{re.escape(topic)}(?![\w.-])", text
+            ):
+                raise InvalidArgument(
+                    f"the name of the topic {topic} has a hyphen, so it needs double quotes: "
+                    f'"{topic}"'
+                ) from None
         raise
     try:
-        parsed = json.loads(database.execute("select json_serialize_sql(?)", [text]).fetchall()[0][0], object_hook=note)
+        parsed = json.loads(
+            database.execute("select json_serialize_sql(?)", [text]).fetchall()[0][0],
+            object_hook=note,
+        )
     except RecursionError:
         raise InvalidArgument("the query is nested too deeply") from None
     if count != 1 or parsed["error"]:
-        raise InvalidArgument("the query must be one SELECT, DESCRIBE or SUMMARIZE; a PIVOT must list its values with IN")
+        raise InvalidArgument(
+            "the query must be one SELECT, DESCRIBE or SUMMARIZE; "
+            "a PIVOT must list its values with IN"
+        )
     return found
 
 
@@ -257,25 +352,45 @@ def _words_in(node: Any) -> Iterator[str]:
         yield from _words_in(inner)
 
 
-def _views_of_files(database: Any, text: str, tables: Tables, topics: Sequence[str], folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
-    """Return a view for each local CSV file of the query. `folder` gets copies. Raises ClientError."""
+def _views_of_files(
+    database: Any,
+    text: str,
+    tables: Tables,
+    topics: Sequence[str],
+    folder: Path,
+    warn: Callable[[str], None],
+) -> dict[str, str]:
+    """Return a view for each local CSV file of the query.
+
+    `folder` gets copies. Raises ClientError.
+    """
     files = [".".join(parts) for parts in tables.names if not _topics_among([parts], topics)]
     tokens = sql_text.tokens_of(text)
-    words = {token.name.lower() for token in tokens if not token.is_string and not token.text[0].isdecimal()}
+    words = {
+        token.name.lower()
+        for token in tokens
+        if not token.is_string and not token.text[0].isdecimal()
+    }
     return csv_views(database, files, words, tables.uses, folder, warn)
 
 
-def _add_operands(rows: Any, file: str, uses: ColumnUses, widened: Sequence[Operand], operands: Operands) -> None:
+def _add_operands(
+    rows: Any, file: str, uses: ColumnUses, widened: Sequence[Operand], operands: Operands
+) -> None:
     """Find the columns of a file that may overflow, and their largest values."""
     columns = zip(rows.columns, map(str, rows.types), strict=True)
     schema = pa.schema([(name, pa.int64()) for name, kind in columns if kind == "BIGINT"])
     operands.choose(file, schema, uses, widened)
     if names := operands.columns_of(file):
-        for batch in rows.project(", ".join(map(sql_text.quoted_name, names))).to_arrow_reader(RESULT_ROWS):
+        for batch in rows.project(", ".join(map(sql_text.quoted_name, names))).to_arrow_reader(
+            RESULT_ROWS
+        ):
             operands.add(file, batch)
 
 
-def _rewritten(database: Any, text: str, tables: Tables, widened: Sequence[Operand], views: Mapping[str, str]) -> str:
+def _rewritten(
+    database: Any, text: str, tables: Tables, widened: Sequence[Operand], views: Mapping[str, str]
+) -> str:
     """Return the query that DuckDB runs, and create the macros that it uses."""
     tokens = sql_text.tokens_of(text)
     edits = sql_text.header_edits(tokens)
@@ -296,17 +411,31 @@ def _topics_among(tables: Sequence[Sequence[str]], topics: Sequence[str]) -> lis
     for parts in tables:
         table = ".".join(parts)
         if len(parts) > 1 and table in topics:
-            raise InvalidArgument(f'the name of the topic {table} has a dot, so it needs double quotes: "{table}"')
-        for topic in [table] if table in topics else [topic for topic in topics if topic.lower() == table.lower()]:
+            raise InvalidArgument(
+                f'the name of the topic {table} has a dot, so it needs double quotes: "{table}"'
+            )
+        for topic in (
+            [table]
+            if table in topics
+            else [topic for topic in topics if topic.lower() == table.lower()]
+        ):
             if found.setdefault(topic.lower(), topic) != topic:
-                raise InvalidArgument(f"SQL ignores case, so one query can't tell the topics {found[topic.lower()]} and {topic} apart")
+                raise InvalidArgument(
+                    f"SQL ignores case, so one query can't tell the topics {found[topic.lower()]} "
+                    f"and {topic} apart"
+                )
     return list(found.values())
 
 
 class Scans(Events):
-    """All readings of one query. DuckDB runs them in its own threads, and keeps only the text of their errors."""
+    """All readings of one query.
 
-    def __init__(self, client: TableClient, warn: Callable[[str], None], progress: OnProgress) -> None:
+    DuckDB runs them in its own threads, and keeps only the text of their errors.
+    """
+
+    def __init__(
+        self, client: TableClient, warn: Callable[[str], None], progress: OnProgress
+    ) -> None:
         self._client, self._warn, self._progress = client, warn, progress
         self.topic_names: Sequence[str] = ()  # These two are for the advice in errors.
         self.is_sampled = False  # A topic has more records than its sample.
@@ -326,7 +455,10 @@ class Scans(Events):
         self._warn(problem)
 
     def stop(self) -> None:
-        """End all readings. DuckDB may still be in one, which then stops waiting for the cluster."""
+        """End all readings.
+
+        DuckDB may still be in one, which then stops waiting for the cluster.
+        """
         self._is_stopped = True
         with self._lock:
             while self._open:
@@ -350,16 +482,36 @@ class Scans(Events):
                 raise Overflow(reason, self.operands.most_extreme(reason)) from None
             missing = NO_TABLE.match(reason)
             if missing and missing[1] in self.topic_names:
-                reason = f"the topic {missing[1]} must be named in the query itself, and not in a string"
+                reason = (
+                    f"the topic {missing[1]} must be named in the query itself, and not in a string"
+                )
             elif missing:  # DuckDB would suggest one of its own tables.
-                reason = f"the topic {missing[1]} does not exist, or you may not see it; `raftlog topics list` shows the topics"
+                reason = (
+                    f"the topic {missing[1]} does not exist, or you may not see it; "
+                    "`raftlog topics list` shows the topics"
+                )
             elif missing := NO_EXTENSION.match(reason):  # DuckDB would advise INSTALL and LOAD.
-                reason = f"{missing[1]}; `raftlog sql` loads no extensions, so use DuckDB itself with raftlog.read"
+                reason = (
+                    f"{missing[1]}; `raftlog sql` loads no extensions, "
+                    "so use DuckDB itself with raftlog.read"
+                )
             elif NO_COLUMN.match(reason) and self.is_sampled:
-                reason += "\nIf only few records have this field, the sample may have missed it: raise --sample."
-            raise (InvalidArgument if isinstance(error, WRONG_QUERY) else ClientError)(reason) from None
+                reason += (
+                    "\nIf only few records have this field, the sample may have missed it: "
+                    "raise --sample."
+                )
+            raise (InvalidArgument if isinstance(error, WRONG_QUERY) else ClientError)(
+                reason
+            ) from None
 
-    def start(self, table: TopicTable, columns: Sequence[str], condition: pc.Expression | None, *, is_latest: bool) -> pa.RecordBatchReader:
+    def start(
+        self,
+        table: TopicTable,
+        columns: Sequence[str],
+        condition: pc.Expression | None,
+        *,
+        is_latest: bool,
+    ) -> pa.RecordBatchReader:
         self._open.append(batches := self._batches(table, columns, condition, is_latest=is_latest))
 
         def pull() -> pa.RecordBatch | None:
@@ -371,21 +523,43 @@ class Scans(Events):
                 self._failure = self._failure or error
                 raise
 
-        return pa.RecordBatchReader.from_batches(pa.schema(map(table.schema.field, columns)), iter(pull, None))
+        return pa.RecordBatchReader.from_batches(
+            pa.schema(map(table.schema.field, columns)), iter(pull, None)
+        )
 
-    def _batches(self, table: TopicTable, columns: Sequence[str], condition: pc.Expression | None, *, is_latest: bool) -> Generator[pa.RecordBatch]:
+    def _batches(
+        self,
+        table: TopicTable,
+        columns: Sequence[str],
+        condition: pc.Expression | None,
+        *,
+        is_latest: bool,
+    ) -> Generator[pa.RecordBatch]:
         self._misfits.append(misfits := Misfits(table.topic.name))
-        # The last record of a key must be found among all records. The condition applies after that.
-        cut = Cut(table.topic.offsets, is_latest=True) if is_latest else cut_for(condition, table.schema, table.topic.offsets)
-        cut = replace(cut, offsets=self._client.offsets_since(table.topic, cut.offsets, cut.since_ms))
+        # The last record of a key must be found among all records. The condition applies after
+        # that.
+        cut = (
+            Cut(table.topic.offsets, is_latest=True)
+            if is_latest
+            else cut_for(condition, table.schema, table.topic.offsets)
+        )
+        cut = replace(
+            cut, offsets=self._client.offsets_since(table.topic, cut.offsets, cut.since_ms)
+        )
         self._total += count_of(cut.offsets)
-        with closing(table.chunks(cut, self, is_decoded=_needs_values(columns, condition))) as chunks:
+        with closing(
+            table.chunks(cut, self, is_decoded=_needs_values(columns, condition))
+        ) as chunks:
             for batch, offsets in chunks:
-                misfits.add(batch)  # A field that does not fit is null, so the condition may leave out its row by mistake.
+                # A field that does not fit is null, so the condition may leave out its row by
+                # mistake.
+                misfits.add(batch)
                 self.operands.add(table.topic.name, batch)
                 self._completed += count_of(offsets)
                 self._progress(progress_of(table.topic, self._completed, self._total))
-                if len(batch) and len(found := batch if condition is None else batch.filter(condition)):
+                if len(batch) and len(
+                    found := batch if condition is None else batch.filter(condition)
+                ):
                     yield found.select(columns)
 
 
@@ -399,13 +573,20 @@ def _needs_values(columns: Sequence[str], condition: pc.Expression | None) -> bo
 
 
 class Scan(NamedTuple):
-    """The part of Arrow's scanner that DuckDB uses. The real one reads ahead, so `limit` would not shorten it."""
+    """The part of Arrow's scanner that DuckDB uses.
+
+    The real one reads ahead, so `limit` would not shorten it.
+    """
 
     to_reader: Callable[[], pa.RecordBatchReader]
 
 
 class TopicDataset(ds.Dataset):  # type: ignore[misc]
-    """A topic for DuckDB. It asks a data set for a new scanner at each place in the query, with the columns and the condition of that place."""
+    """A topic for DuckDB.
+
+    It asks a data set for a new scanner at each place in the query, with the columns and the
+    condition of that place.
+    """
 
     def __init__(self, table: TopicTable, scans: Scans, *, is_latest: bool) -> None:
         self._table, self._scans, self._is_latest = table, scans, is_latest
@@ -414,5 +595,11 @@ class TopicDataset(ds.Dataset):  # type: ignore[misc]
     def schema(self) -> pa.Schema:
         return self._table.schema
 
-    def scanner(self, columns: Sequence[str] | None = None, filter: pc.Expression | None = None) -> Scan:
-        return Scan(lambda: self._scans.start(self._table, columns or self.schema.names, filter, is_latest=self._is_latest))
+    def scanner(
+        self, columns: Sequence[str] | None = None, filter: pc.Expression | None = None
+    ) -> Scan:
+        return Scan(
+            lambda: self._scans.start(
+                self._table, columns or self.schema.names, filter, is_latest=self._is_latest
+            )
+        )

@@ -1,4 +1,6 @@
-"""Completes the names of topics and columns, and the usual words of SQL, for the shell of `raftlog sql`."""
+"""Completes the names of topics and columns, and the usual words of SQL, for the shell of
+`raftlog sql`.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,20 @@ from .sql_text import quoted_name, tokens_of
 WORD_BREAKS: Final = " \t\n,;()[]=<>+*/|:'"  # A quoted name may have dots and hyphens.
 BEFORE_TOPIC: Final = ("from", "join", "describe", "summarize")
 KEYWORDS: Final = (
-    *("select", "from", "where", "group", "order", "having", "limit", "join", "using", "distinct", "between", "interval"),
+    *(
+        "select",
+        "from",
+        "where",
+        "group",
+        "order",
+        "having",
+        "limit",
+        "join",
+        "using",
+        "distinct",
+        "between",
+        "interval",
+    ),
     *("describe", "summarize", "show", "tables"),
 )
 PLAIN_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -22,9 +37,14 @@ RECENT_TOPICS_MAX: Final = 5
 
 
 class Completer:
-    """`topics` and `columns` ask the cluster, and may raise ClientError. Their answers are kept until the next statement."""
+    """`topics` and `columns` ask the cluster, and may raise ClientError.
 
-    def __init__(self, topics: Callable[[], Sequence[str]], columns: Callable[[str], Sequence[str]]) -> None:
+    Their answers are kept until the next statement.
+    """
+
+    def __init__(
+        self, topics: Callable[[], Sequence[str]], columns: Callable[[str], Sequence[str]]
+    ) -> None:
         self._ask_topics, self._ask_columns = topics, columns
         self._topics: Sequence[str] | None = None
         self._columns: dict[str, Sequence[str]] = {}
@@ -47,11 +67,20 @@ class Completer:
             if earlier and earlier[-1] in BEFORE_TOPIC:
                 return _starting_with(word, self._topic_names())
             table, dot, start = word.rpartition(".")
-            topics = self._topics_in([f"{before} {after}"]) or self._topics_in(self._recent_statements)
-            columns = [*OF_RECORD, *(column for topic in topics for column in self._columns_of(topic))]
+            topics = self._topics_in([f"{before} {after}"]) or self._topics_in(
+                self._recent_statements
+            )
+            columns = [
+                *OF_RECORD,
+                *(column for topic in topics for column in self._columns_of(topic)),
+            ]
             if dot:
                 return [f"{table}.{column}" for column in _starting_with(start, columns)]
-            keywords = [keyword.upper() if word.isupper() else keyword for keyword in KEYWORDS if keyword.startswith(word.lower())]
+            keywords = [
+                keyword.upper() if word.isupper() else keyword
+                for keyword in KEYWORDS
+                if keyword.startswith(word.lower())
+            ]
             return _starting_with(word, [*columns, *self._topic_names()]) + keywords
         except ClientError:  # The statement will report it.
             return []
@@ -64,7 +93,9 @@ class Completer:
     def _topics_in(self, statements: Iterable[str]) -> list[str]:
         by_name = {topic.lower(): topic for topic in self._topic_names()}
         words = (token.name.lower() for statement in statements for token in tokens_of(statement))
-        return list(dict.fromkeys(by_name[word] for word in words if word in by_name))[:RECENT_TOPICS_MAX]
+        return list(dict.fromkeys(by_name[word] for word in words if word in by_name))[
+            :RECENT_TOPICS_MAX
+        ]
 
     def _columns_of(self, topic: str) -> Sequence[str]:
         if topic not in self._columns:
@@ -73,10 +104,18 @@ class Completer:
 
 
 def _starting_with(word: str, names: Iterable[str]) -> list[str]:
-    """Names get quotes if they need them, or if the word has begun with one. Those with control characters are not for a terminal."""
+    """Names get quotes if they need them, or if the word has begun with one.
+
+    Those with control characters are not for a terminal.
+    """
     start = word.removeprefix('"').lower()
-    found = sorted({name for name in names if name.lower().startswith(start) and name.isprintable()})
-    is_quoted = word.startswith('"') or not all(PLAIN_NAME.fullmatch(name) and name.lower() not in KEYWORDS for name in found)
-    if is_quoted and word:  # The terminal inserts what all matches begin with, so they must all have quotes or none.
+    found = sorted(
+        {name for name in names if name.lower().startswith(start) and name.isprintable()}
+    )
+    is_quoted = word.startswith('"') or not all(
+        PLAIN_NAME.fullmatch(name) and name.lower() not in KEYWORDS for name in found
+    )
+    # The terminal inserts what all matches begin with, so they must all have quotes or none.
+    if is_quoted and word:
         return list(map(quoted_name, found))
     return [name if PLAIN_NAME.fullmatch(name) else quoted_name(name) for name in found]

@@ -1,4 +1,7 @@
-"""The local CSV files of a query. They are parsed as by `raftlog produce --csv`, and DuckDB only chooses the types of their columns."""
+"""The local CSV files of a query.
+
+They are parsed as by `raftlog produce --csv`, and DuckDB only chooses the types of their columns.
+"""
 
 from __future__ import annotations
 
@@ -24,26 +27,39 @@ from .sql_text import quoted_name, quoted_string
 from .sql_uses import ColumnUses, TableUses
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
-UNNAMED: Final = "column0"  # DuckDB's name for a first column without one, such as the index of pandas.
+# DuckDB's name for a first column without one, such as the index of pandas.
+UNNAMED: Final = "column0"
 PLAIN_CSV: Final = """header = false, delim = ',', quote = '"', escape = '"', comment = '', skip = 0, sample_size = -1"""
 # A number as people write it, also with a currency or a decimal comma. Leading zeros mean a code.
 NUMBER: Final = re.compile(
     r" *([+-]?[$€£]|[$€£]?[+-])? ?"
     r"((0|[1-9][0-9]*)([.,' ][0-9]{3})*([.,][0-9]+)?|[.][0-9]+)([eE][+-]?[0-9]+)? ?[$€£%]? *"
 )
-CODE: Final = "^(0[0-9]|[+][0-9]+$)"  # A number would lose the zero of a zip code, and the plus of a phone number.
+# A number would lose the zero of a zip code, and the plus of a phone number.
+CODE: Final = "^(0[0-9]|[+][0-9]+$)"
 VOTES_MAX: Final = 1000  # So many values decide whether a column is meant to have numbers.
 
 
 class Copy(NamedTuple):
-    """The query that reads the copy of a file, and the columns in which at least half of the values look like numbers."""
+    """The query that reads the copy of a file, and the columns in which at least half of the values
+    look like numbers.
+    """
 
     query: str
     number_columns: set[str]
 
 
-def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: ColumnUses, folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
-    """Create a view for each name that is a CSV file, and return the views by these names. Raises ClientError.
+def csv_views(
+    database: Any,
+    names: Iterable[str],
+    words: Set[str],
+    uses: ColumnUses,
+    folder: Path,
+    warn: Callable[[str], None],
+) -> dict[str, str]:
+    """Create a view for each name that is a CSV file, and return the views by these names.
+
+    Raises ClientError.
 
     `words` are those of the query, in lower case. `folder` gets copies of the files.
     """
@@ -51,18 +67,23 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: Column
     _keep_casts_from_reader(database)
     for number, name in enumerate(dict.fromkeys(filter(CSV_NAME.fullmatch, names))):
         path = Path(os.path.expanduser(name))
-        has_partition_columns = "=" in str(path.parent)  # DuckDB takes `year=2026/a.csv` for a part of a larger table.
+        # DuckDB takes `year=2026/a.csv` for a part of a larger table.
+        has_partition_columns = "=" in str(path.parent)
         if not os.path.isfile(path) or has_partition_columns:
             continue
         try:
             copy = _copied(path, folder / f"{number}.csv", words, warn)
         except (TableProblem, NotText) as problem:
-            warn(f"{name} is parsed by DuckDB, because `produce --csv` would refuse it: {problem}; read_csv() takes DuckDB's options")
+            warn(
+                f"{name} is parsed by DuckDB, because `produce --csv` would refuse it: {problem}; "
+                "read_csv() takes DuckDB's options"
+            )
             continue
         except OSError as error:
             raise file_error(path, error) from None
         if copy is not None:
-            # The view has the name that DuckDB gives to a file, so that `cities.land` is a column of 'cities.csv'.
+            # The view has the name that DuckDB gives to a file, so that `cities.land` is a column
+            # of 'cities.csv'.
             schema, alias = f"raftlog_csv_{number}", path.name.strip(".").partition(".")[0]
             views[name] = f"{schema}.{quoted_name(alias)}"
             database.execute(f"create schema {schema}").fetchall()
@@ -78,7 +99,9 @@ def with_bignums_as_text(relation: Any) -> Any:
     if not any(casts):
         return relation
     columns = enumerate(zip(relation.columns, casts, strict=True), 1)
-    return relation.project(", ".join(f"#{place}{cast} as {quoted_name(name)}" for place, (name, cast) in columns))
+    return relation.project(
+        ", ".join(f"#{place}{cast} as {quoted_name(name)}" for place, (name, cast) in columns)
+    )
 
 
 def _warn_of_bignums(rows: Any, file: str, uses: ColumnUses, warn: Callable[[str], None]) -> None:
@@ -86,12 +109,20 @@ def _warn_of_bignums(rows: Any, file: str, uses: ColumnUses, warn: Callable[[str
     for column, kind in zip(rows.columns, map(str, rows.types), strict=True):
         if kind == "BIGNUM" and uses.starts_in_expressions(column.lower(), file):
             warn(
-                f"{file}: {column} has more than 38 digits, so only comparisons, sums and differences "
+                f"{file}: {column} has more than 38 digits, so only comparisons, "
+                "sums and differences "
                 "are exact; other arithmetic takes it as a double, which keeps 15"
             )
 
 
-def _with_numbers(database: Any, copy: Copy, file: str, words: Set[str], uses: TableUses, warn: Callable[[str], None]) -> str:
+def _with_numbers(
+    database: Any,
+    copy: Copy,
+    file: str,
+    words: Set[str],
+    uses: TableUses,
+    warn: Callable[[str], None],
+) -> str:
     """Return a query that converts the text columns that are used as numbers. Warn of others."""
     rows = database.sql(copy.query)
     casts = []
@@ -106,20 +137,29 @@ def _with_numbers(database: Any, copy: Copy, file: str, words: Set[str], uses: T
             casts.append(f"try_cast({name} as {kind}) as {name}")
         elif column.lower() in words or uses.has_unnamed:
             fix = f"try_cast({name} as double) converts the plain ones"
-            warn(f"{file}: {column} has cells that are not plain numbers, so its numbers are compared as text; {fix}")
+            warn(
+                f"{file}: {column} has cells that are not plain numbers, "
+                f"so its numbers are compared as text; {fix}"
+            )
     if not casts:
         return copy.query
     return f"select * replace ({', '.join(casts)}) from ({copy.query})"
 
 
 def _keep_casts_from_reader(database: Any) -> None:
-    """DuckDB 2.0.1 moves `try_cast` into its reader of CSV, which then fails at a cell that it can't convert."""
+    """DuckDB 2.0.1 moves `try_cast` into its reader of CSV, which then fails at a cell that it
+    can't convert.
+    """
     if database.execute("from duckdb_optimizers() where name = 'type_pushdown'").fetchall():
         database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
 
 
-def _number_type(database: Any, rows: str, file: str, column: str, warn: Callable[[str], None]) -> str | None:
-    """Return the type for the numbers in a column of text, or None if they are codes. Warn of the other cells, which become null.
+def _number_type(
+    database: Any, rows: str, file: str, column: str, warn: Callable[[str], None]
+) -> str | None:
+    """Return the type for the numbers in a column of text, or None if they are codes.
+
+    Warn of the other cells, which become null.
 
     Raises InvalidArgument if one of those is a number, too.
     """
@@ -138,14 +178,25 @@ def _number_type(database: Any, rows: str, file: str, column: str, warn: Callabl
         from (select row_number() over () as place, {name} as cell, try_cast({name} as double) is null as is_odd from ({rows}))
         where cell is not null
     """
-    ((has_codes, is_whole, is_bigint, is_hugeint, has_other_text, odd_number, odd_count, first_row, first_cell),) = database.execute(
-        query, [sorted(NULL_WORDS), NUMBER.pattern]
-    ).fetchall()
+    (
+        (
+            has_codes,
+            is_whole,
+            is_bigint,
+            is_hugeint,
+            has_other_text,
+            odd_number,
+            odd_count,
+            first_row,
+            first_cell,
+        ),
+    ) = database.execute(query, [sorted(NULL_WORDS), NUMBER.pattern]).fetchall()
     if has_codes:
         return None
     if odd_number is not None:
         raise InvalidArgument(
-            f"{file}: {column} has numbers such as {quoted(odd_number)}, which would be compared as text; "
+            f"{file}: {column} has numbers such as {quoted(odd_number)}, "
+            "which would be compared as text; "
             f"convert them, as with replace({name}, ',', '.')::double, or write {name}::varchar"
         )
     if has_other_text:  # A cell such as `12a` or `XL` is a value, and not a word for a missing one.
@@ -153,13 +204,17 @@ def _number_type(database: Any, rows: str, file: str, column: str, warn: Callabl
     if odd_count:
         warn(
             f"{file}: {column} is null in {counted(odd_count, 'row')} without a number. "
-            f"The first is row {first_row}, with {quoted(first_cell)}; {name}::varchar keeps the text"
+            f"The first is row {first_row}, with {quoted(first_cell)}; "
+            f"{name}::varchar keeps the text"
         )
     if not is_whole:
         return "double"
     if is_hugeint:
         return "bigint" if is_bigint else "hugeint"
-    warn(f"{file}: {column} has more than 38 digits, so it is a double, which keeps 15; {name}::varchar keeps all")
+    warn(
+        f"{file}: {column} has more than 38 digits, so it is a double, which keeps 15; "
+        f"{name}::varchar keeps all"
+    )
     return "double"
 
 
@@ -197,9 +252,14 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
     row_count = 0
     has_unnamed = False
     with opened(path) as source, copy.open("w", encoding="utf-8", newline="") as output:
-        table = Table(lines_from(source, None), Options(), note=notes.append, fix="save the file as UTF-8")
+        table = Table(
+            lines_from(source, None), Options(), note=notes.append, fix="save the file as UTF-8"
+        )
         if table.may_lack_names and words.isdisjoint(name.lower() for name in table.names):
-            warn(f"{path} is parsed by DuckDB, because line 1 may be a record, and the query uses none of its cells as a column")
+            warn(
+                f"{path} is parsed by DuckDB, because line 1 may be a record, "
+                "and the query uses none of its cells as a column"
+            )
             return None
         votes = Votes(table.names)
         writer = csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="\n")
@@ -215,7 +275,12 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
     names = distinct([*table.names, UNNAMED])
     *columns, unnamed = map(quoted_name, names)
     if not row_count:
-        return Copy(f"select {', '.join(f'null::varchar as {column}' for column in columns)} limit 0", set())
+        return Copy(
+            f"select {', '.join(f'null::varchar as {column}' for column in columns)} limit 0", set()
+        )
     selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
-    query = f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, names = [{', '.join(map(quoted_string, names))}])"
+    query = (
+        f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, "
+        f"names = [{', '.join(map(quoted_string, names))}])"
+    )
     return Copy(query, votes.number_columns())

@@ -31,7 +31,8 @@ OVERFLOW: Final = re.compile(
     r"|Conversion Error: (Could not cast|Casting) value .* DECIMAL\("
 )
 OF_INTEGERS: Final = re.compile(r"\bU?INT[0-9]+\b|Overflow on abs")
-HELD_BYTES_MAX: Final = 2 * 2**20  # So much of a result waits in memory, in case a later row overflows.
+# So much of a result waits in memory, in case a later row overflows.
+HELD_BYTES_MAX: Final = 2 * 2**20
 # DuckDB stores a decimal with more digits in its widest type, and has none to compare it in.
 NARROW_DIGITS_MAX: Final = 18
 
@@ -83,12 +84,18 @@ class Operand:
                 self.record = f"partition {batch[PARTITION][row]}, offset {batch[OFFSET][row]}"
 
     def __str__(self) -> str:
-        text = f"{self.topic}: the query overflows with {text_of_place(self.place)}, of type {self.type}"
+        text = (
+            f"{self.topic}: the query overflows with {text_of_place(self.place)}, "
+            f"of type {self.type}"
+        )
         return f"{text}, whose largest value is in {self.record}" if self.record else text
 
 
 class Overflow(ClientError):
-    """DuckDB's error. `operand` is the likely cause, if the query has one that is not yet widened."""
+    """DuckDB's error.
+
+    `operand` is the likely cause, if the query has one that is not yet widened.
+    """
 
     def __init__(self, reason: str, operand: Operand | None) -> None:
         if operand is not None:
@@ -118,7 +125,9 @@ class Operands:
     def __bool__(self) -> bool:
         return bool(self._all)
 
-    def choose(self, topic: str, schema: pa.Schema, uses: ColumnUses, widened: Sequence[Operand]) -> None:
+    def choose(
+        self, topic: str, schema: pa.Schema, uses: ColumnUses, widened: Sequence[Operand]
+    ) -> None:
         """Take the columns of one topic."""
         done = {(operand.topic, operand.name) for operand in widened}
         fields = [field for field in schema if field.name == KEY or field.name not in OF_RECORD]
@@ -156,7 +165,10 @@ def warning_of(operand: Operand) -> str:
 
 
 def held(batches: Iterator[pa.RecordBatch], *, size_bytes_max: int) -> Iterator[pa.RecordBatch]:
-    """Compute at least one batch now, and more until they have this size. Return them, and then the rest."""
+    """Compute at least one batch now, and more until they have this size.
+
+    Return them, and then the rest.
+    """
     first = []
     size_bytes = 0
     for batch in batches:
@@ -168,7 +180,9 @@ def held(batches: Iterator[pa.RecordBatch], *, size_bytes_max: int) -> Iterator[
 
 
 @contextmanager
-def spooled(schema: pa.Schema, batches: Iterator[pa.RecordBatch], path: Path) -> Iterator[Iterator[pa.RecordBatch]]:
+def spooled(
+    schema: pa.Schema, batches: Iterator[pa.RecordBatch], path: Path
+) -> Iterator[Iterator[pa.RecordBatch]]:
     """Compute all batches now, and return them from a file."""
     with pa.OSFile(str(path), "wb") as file, pa.ipc.new_stream(file, schema) as writer:
         for batch in batches:

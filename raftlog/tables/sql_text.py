@@ -1,4 +1,7 @@
-"""The text of SQL: splits it into statements, and rewrites what DuckDB does not know. DuckDB's own tokenizer finds strings and comments."""
+"""The text of SQL: splits it into statements, and rewrites what DuckDB does not know.
+
+DuckDB's own tokenizer finds strings and comments.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,8 @@ from raftlog.client.errors import InvalidArgument
 from .columns import HEADERS
 
 HEADER_FUNCTION: Final = "raftlog_header"
-# The last header with a name counts, as in Kafka's `lastHeader`. A map or a struct that is named `_headers` keeps DuckDB's meaning.
+# The last header with a name counts, as in Kafka's `lastHeader`. A map or a struct that is named
+# `_headers` keeps DuckDB's meaning.
 HEADER_MACRO: Final = f"""
     create macro {HEADER_FUNCTION}(headers struct(key varchar, value blob)[], name) as list_transform(
         list_filter(headers, lambda header: header.key = name),
@@ -22,7 +26,9 @@ HEADER_MACRO: Final = f"""
     )[-1], (headers, name) as headers[name]
 """
 HEADER_CALL: Final = re.compile(rf"{HEADER_FUNCTION}\(([^,]+), ('(?:[^']|'')*')\)")
-INTEGERS: Final = [sign + size for sign in ("", "u") for size in ("tinyint", "smallint", "integer", "bigint")]
+INTEGERS: Final = [
+    sign + size for sign in ("", "u") for size in ("tinyint", "smallint", "integer", "bigint")
+]
 TO_HUGEINT: Final = ", ".join(f"(number {kind}) as number::hugeint" for kind in INTEGERS)
 # These casts are macros, so that the names of a result's columns can be restored.
 # Only integers become hugeint, because another column with the same name may have fractions.
@@ -31,9 +37,13 @@ CAST_MACROS: Final = f"""
     create macro raftlog_hugeint{TO_HUGEINT}, (number) as number
 """
 CAST_CALL: Final = re.compile(r"""raftlog_(?:double|hugeint)\(((?:"[^"]*"|[^()"])*)\)""")
-INDEX: Final = re.compile(r"'\s*[+-]?[0-9]+(\.[0-9]*)?\s*'")  # DuckDB takes such a string for a place in the list.
-JSON_FUNCTION: Final = re.compile(r"json_(extract\w*|value|type|keys|exists|contains|structure|array_length|transform\w*|each|tree)|from_json\w*")
-BEFORE_TABLE: Final = ("describe", "desc", "summarize", "show", "table")  # DuckDB's parser does not say where the name after these is.
+# DuckDB takes such a string for a place in the list.
+INDEX: Final = re.compile(r"'\s*[+-]?[0-9]+(\.[0-9]*)?\s*'")
+JSON_FUNCTION: Final = re.compile(
+    r"json_(extract\w*|value|type|keys|exists|contains|structure|array_length|transform\w*|each|tree)|from_json\w*"
+)
+# DuckDB's parser does not say where the name after these is.
+BEFORE_TABLE: Final = ("describe", "desc", "summarize", "show", "table")
 
 
 class Token(NamedTuple):
@@ -67,12 +77,22 @@ def tokens_of(text: str) -> list[Token]:
     for (start, kind), (next_start, _) in pairwise([*duckdb.tokenize(text), (len(data), None)]):
         word = data[start:next_start].rstrip()
         if word and kind != duckdb.token_type.comment:
-            found.append(Token(start, start + len(word), word.decode(errors="replace"), kind == duckdb.token_type.string_const))
+            found.append(
+                Token(
+                    start,
+                    start + len(word),
+                    word.decode(errors="replace"),
+                    kind == duckdb.token_type.string_const,
+                )
+            )
     return found
 
 
 def split_statements(text: str) -> tuple[list[str], str]:
-    """Return the statements that end with a semicolon, and the rest. The rest is empty if it has only comments. Raises InvalidArgument."""
+    """Return the statements that end with a semicolon, and the rest.
+
+    The rest is empty if it has only comments. Raises InvalidArgument.
+    """
     tokens, data = tokens_of(text), text.encode()
     statements = []
     start = 0
@@ -112,11 +132,16 @@ def header_edits(tokens: Sequence[Token]) -> list[Edit]:
     edits = []
     for place in range(len(tokens) - 3):
         column, opening, name, closing = tokens[place : place + 4]
-        is_look_up = (opening.text, closing.text) == ("[", "]") and name.is_string and not INDEX.fullmatch(name.text)
+        is_look_up = (
+            (opening.text, closing.text) == ("[", "]")
+            and name.is_string
+            and not INDEX.fullmatch(name.text)
+        )
         if not is_look_up or column.is_string or column.name.lower() != HEADERS:
             continue
         first = place
-        while first >= 2 and tokens[first - 1].text == ".":  # The column may have the name of its table.
+        # The column may have the name of its table.
+        while first >= 2 and tokens[first - 1].text == ".":
             first -= 2
         if tokens[first].text not in (")", "]"):
             edits.append(Edit(tokens[first].start, tokens[first].start, f" {HEADER_FUNCTION}("))
@@ -163,8 +188,13 @@ def _end_of_name(tokens: Sequence[Token], first: int) -> int:
     return last
 
 
-def table_edits(tokens: Sequence[Token], starts: Collection[int], replacements: Mapping[str, str]) -> list[Edit]:
-    """Return the edits that replace the names of tables. `starts` are the places at which DuckDB's parser has found tables."""
+def table_edits(
+    tokens: Sequence[Token], starts: Collection[int], replacements: Mapping[str, str]
+) -> list[Edit]:
+    """Return the edits that replace the names of tables.
+
+    `starts` are the places at which DuckDB's parser has found tables.
+    """
     edits = []
     for place, token in enumerate(tokens):
         if token.start in starts or (place > 0 and tokens[place - 1].text.lower() in BEFORE_TABLE):

@@ -32,7 +32,9 @@ def rows_beyond_sql(array: pa.Array) -> np.ndarray:
         return np.unique(np.searchsorted(array.offsets, rows_beyond_sql(array.values), "right") - 1)
     counts = array.view(pa.int32() if types.is_date(kind) else pa.int64()).fill_null(0).to_numpy()
     infinite = 2 ** (kind.bit_width - 1) - 1
-    limit = DAYS_MAX if types.is_date(kind) else min(DAYS_MAX * DAY_S * PER_SECOND[kind.unit], infinite)
+    limit = (
+        DAYS_MAX if types.is_date(kind) else min(DAYS_MAX * DAY_S * PER_SECOND[kind.unit], infinite)
+    )
     is_beyond = (counts > limit) | (counts < -limit)
     if types.is_date(kind) or kind.unit == "us":  # DuckDB has these as infinity.
         is_beyond &= np.abs(counts) != infinite

@@ -1,4 +1,7 @@
-"""Finds the columns that a query compares by size or computes with. Text that holds numbers would give it wrong answers."""
+"""Finds the columns that a query compares by size or computes with.
+
+Text that holds numbers would give it wrong answers.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,17 @@ NUMBER_FUNCTION: Final = re.compile(
 ARITHMETIC: Final = re.compile(r"[-+*]|abs|stddev\w*|var_\w+|variance")  # These may overflow.
 SAME_VALUE: Final = ("nullif", "ifnull", "trim")
 BY_SECOND_ARGUMENT: Final = ("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by")
-ANY_TYPE_FUNCTIONS: Final = ("count", "typeof", "first", "last", "any_value", "list", "lag", "lead", *BY_SECOND_ARGUMENT)
+ANY_TYPE_FUNCTIONS: Final = (
+    "count",
+    "typeof",
+    "first",
+    "last",
+    "any_value",
+    "list",
+    "lag",
+    "lead",
+    *BY_SECOND_ARGUMENT,
+)
 BY_SIZE: Final = re.compile(r"COMPARE_(LESSTHAN|GREATERTHAN|BETWEEN|NOT_BETWEEN)\w*")
 
 
@@ -59,8 +72,10 @@ class ColumnUses:
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
         self._originals: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
-        self._choices: defaultdict[str, set[str]] = defaultdict(set)  # By aliases that may have their values.
-        self._inputs: defaultdict[str, set[str]] = defaultdict(set)  # By the aliases of their results.
+        # By aliases that may have their values.
+        self._choices: defaultdict[str, set[str]] = defaultdict(set)
+        # By the aliases of their results.
+        self._inputs: defaultdict[str, set[str]] = defaultdict(set)
         self._tables: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
         self._references: dict[int, Reference] = {}  # By their starts in the text.
         self._bare_starts: set[int] = set()
@@ -76,12 +91,19 @@ class ColumnUses:
 
     def starts_in_expressions(self, name: str, table: str) -> list[int]:
         """Return where the text has a column, unless it only selects, groups, sorts or casts it."""
-        return [start for start, reference in self._references.items() if start not in self._bare_starts and name in self._names([reference], table)]
+        return [
+            start
+            for start, reference in self._references.items()
+            if start not in self._bare_starts and name in self._names([reference], table)
+        ]
 
     def _names(self, references: Iterable[Reference], table: str) -> frozenset[str]:
         """Leave out the columns that the query takes from other topics and files."""
         own = {table.lower()}
-        return _followed({each.name for each in references if own <= self._tables.get(each.table, own)}, self._originals)
+        return _followed(
+            {each.name for each in references if own <= self._tables.get(each.table, own)},
+            self._originals,
+        )
 
     def add(self, node: Node) -> None:
         """Take each node of the query, in any order."""
@@ -118,13 +140,19 @@ class ColumnUses:
         elif alias:
             if node.get("class") == "COLUMN_REF":
                 self._originals[alias].add(_reference_of(node).name)
-            self._choices[alias].update(each.name for each in _references_of([node], through_case=True))
+            self._choices[alias].update(
+                each.name for each in _references_of([node], through_case=True)
+            )
             self._inputs[alias].update(_names_within([node]))
 
     def _add_starts(self, node: Node) -> None:
         if node.get("class") == "COLUMN_REF" and "query_location" in node:
             self._references[node["query_location"]] = _reference_of(node)
-        bare = [*(node.get("select_list") or ()), *(node.get("group_expressions") or ()), *_sorted_by(node)]
+        bare = [
+            *(node.get("select_list") or ()),
+            *(node.get("group_expressions") or ()),
+            *_sorted_by(node),
+        ]
         if node.get("class") == "CAST" or _function_of(node) in ANY_TYPE_FUNCTIONS:
             bare += _operands_of(node)
         columns = [each for each in bare if each.get("class") == "COLUMN_REF"]

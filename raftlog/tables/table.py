@@ -36,17 +36,22 @@ from .formats.types import VALUE, item_width_max
 from .scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic, count_of
 from .split_keys import SplitKeys
 
-TIMES_MS: Final = range(-62_135_596_800_000, 253_402_300_800_000)  # From the year 1 to 9999. Python and many databases have no others.
+# From the year 1 to 9999. Python and many databases have no others.
+TIMES_MS: Final = range(-62_135_596_800_000, 253_402_300_800_000)
 NO_TIME: Final = -1
 CELLS_MAX: Final = 2**21  # A batch of a table with very many columns has fewer rows.
-BYTE_CELLS_MAX: Final = 2**25  # The limit for the bytes of a batch times the fields of a list's item, because each byte may be an item.
+# The limit for the bytes of a batch times the fields of a list's item, because each byte may be an
+# item.
+BYTE_CELLS_MAX: Final = 2**25
 
 
 @dataclass(frozen=True)
 class Cut:
-    """Which records to read: those at these offsets whose time is from `since_ms` and before `until_ms`.
+    """Which records to read: those at these offsets whose time is from `since_ms` and before
+    `until_ms`.
 
-    With `is_latest`, only the last of them with each key in its partition is read, unless it is a tombstone.
+    With `is_latest`, only the last of them with each key in its partition is read, unless it is a
+    tombstone.
     """
 
     offsets: Offsets
@@ -67,24 +72,51 @@ class TopicTable:
         fields = []
         for name, field in zip(self._fields, values.type, strict=True):
             marks = {ORIGINAL_NAME: field.name} if values.has_fields else {WHOLE_VALUE: "true"}
-            fields.append(pa.field(name, field.type, metadata=marks if name == VALUE or name != field.name else None))
+            fields.append(
+                pa.field(
+                    name,
+                    field.type,
+                    metadata=marks if name == VALUE or name != field.name else None,
+                )
+            )
         own = dict(zip(UNDECODED.names, UNDECODED.types, strict=True))
-        own |= {KEY: keys.type[0].type, ERROR: pa.string(), RAW_KEY: pa.binary(), RAW_VALUE: pa.binary()}
+        own |= {
+            KEY: keys.type[0].type,
+            ERROR: pa.string(),
+            RAW_KEY: pa.binary(),
+            RAW_VALUE: pa.binary(),
+        }
         self.schema = pa.schema([*fields, *((name, own[name]) for name in OF_RECORD)])
         width = max(item_width_max(keys.type), item_width_max(values.type))
-        self.rows_max = min(ROWS_MAX, CELLS_MAX // len(self.schema))  # These two limit the memory of a decoded chunk.
+        # These two limit the memory of a decoded chunk.
+        self.rows_max = min(ROWS_MAX, CELLS_MAX // len(self.schema))
         self.part_bytes = BYTE_CELLS_MAX // width if width > 1 else None
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
-        """Yield the rows in the order of each partition. If not `is_decoded`, they have only the columns UNDECODED. Raises ClientError."""
+        """Yield the rows in the order of each partition.
+
+        If not `is_decoded`, they have only the columns UNDECODED. Raises ClientError.
+        """
         rows_max, part_bytes = self.rows_max, self.part_bytes if is_decoded else None
         with closing(Scanner(self._session, self.topic, events)) as scanner:
 
             def selected() -> Iterator[Chunk]:
-                return (Chunk(_within(raw, cut), offsets) for raw, offsets in scanner.chunks(cut.offsets, rows_max=rows_max, part_bytes=part_bytes))
+                return (
+                    Chunk(_within(raw, cut), offsets)
+                    for raw, offsets in scanner.chunks(
+                        cut.offsets, rows_max=rows_max, part_bytes=part_bytes
+                    )
+                )
 
-            for raw, offsets in _latest(selected, self.topic.name, events) if cut.is_latest else selected():
-                yield Chunk(self.decoded(raw) if is_decoded else pa.record_batch(_undecoded(raw), schema=UNDECODED), offsets)
+            for raw, offsets in (
+                _latest(selected, self.topic.name, events) if cut.is_latest else selected()
+            ):
+                yield Chunk(
+                    self.decoded(raw)
+                    if is_decoded
+                    else pa.record_batch(_undecoded(raw), schema=UNDECODED),
+                    offsets,
+                )
 
     def decoded(self, raw: pa.RecordBatch) -> pa.RecordBatch:
         """Return one row for each record of a Scanner. Raises ClientError."""
@@ -92,22 +124,43 @@ class TopicTable:
         values, value_problems = self._values.decode(raw)
         times_ms = raw["timestamp_ms"].to_numpy()
         odd_times = np.flatnonzero(~_has_time(times_ms) & (times_ms != NO_TIME)).tolist()
-        time_problems = {row: f"{times_ms[row]} is not within the years 1 to 9999" for row in odd_times}
+        time_problems = {
+            row: f"{times_ms[row]} is not within the years 1 to 9999" for row in odd_times
+        }
         reasons: dict[int, list[str]] = {}
-        for part, problems in (("key", key_problems), ("value", value_problems), ("timestamp", time_problems)):
+        for part, problems in (
+            ("key", key_problems),
+            ("value", value_problems),
+            ("timestamp", time_problems),
+        ):
             for row, problem in problems.items():
                 reasons.setdefault(row, []).append(f"the {part} {problem}")
-        texts = ["; ".join(reasons[row]).encode(errors="backslashreplace") if row in reasons else None for row in range(len(raw) if reasons else 0)]
+        texts = [
+            "; ".join(reasons[row]).encode(errors="backslashreplace") if row in reasons else None
+            for row in range(len(raw) if reasons else 0)
+        ]
         columns = dict(zip(self._fields, values, strict=True)) | _undecoded(raw)
-        columns |= {KEY: keys, ERROR: pa.array(texts, pa.string()) if reasons else pa.nulls(len(raw), pa.string())}
-        columns |= {RAW_KEY: _only(raw["key"], key_problems), RAW_VALUE: _only(raw["value"], value_problems)}
+        columns |= {
+            KEY: keys,
+            ERROR: pa.array(texts, pa.string()) if reasons else pa.nulls(len(raw), pa.string()),
+        }
+        columns |= {
+            RAW_KEY: _only(raw["key"], key_problems),
+            RAW_VALUE: _only(raw["value"], value_problems),
+        }
         return pa.record_batch([columns[name] for name in self.schema.names], schema=self.schema)
 
 
 def _undecoded(raw: pa.RecordBatch) -> dict[str, pa.Array]:
     times_ms = raw["timestamp_ms"].to_numpy()
     times = pa.array(times_ms * 1000, mask=~_has_time(times_ms)).view(TIMESTAMP_TYPE)
-    return {PARTITION: raw["partition"], OFFSET: raw["offset"], TIMESTAMP: times, HEADERS: raw["headers"], TOMBSTONE: raw["value"].is_null()}
+    return {
+        PARTITION: raw["partition"],
+        OFFSET: raw["offset"],
+        TIMESTAMP: times,
+        HEADERS: raw["headers"],
+        TOMBSTONE: raw["value"].is_null(),
+    }
 
 
 def _only(data: pa.BinaryArray, problems: Reasons) -> pa.BinaryArray:
@@ -125,7 +178,10 @@ def _within(raw: pa.RecordBatch, cut: Cut) -> pa.RecordBatch:
     if cut.since_ms is None and cut.until_ms is None:
         return raw
     times_ms = raw["timestamp_ms"].to_numpy()
-    since_ms, until_ms = TIMES_MS.start if cut.since_ms is None else cut.since_ms, TIMES_MS.stop if cut.until_ms is None else cut.until_ms
+    since_ms, until_ms = (
+        TIMES_MS.start if cut.since_ms is None else cut.since_ms,
+        TIMES_MS.stop if cut.until_ms is None else cut.until_ms,
+    )
     return raw.filter(_has_time(times_ms) & (times_ms >= since_ms) & (times_ms < until_ms))
 
 
@@ -143,18 +199,27 @@ def _latest(selected: Callable[[], Iterator[Chunk]], topic: str, events: Events)
     for raw, offsets in selected():
         split_keys.add_tombstones(raw)
         rows = zip(*_lists(raw), strict=True)
-        is_last = [key is None or last.get(partition, {}).get(key) == offset for partition, key, offset, _ in rows]
+        is_last = [
+            key is None or last.get(partition, {}).get(key) == offset
+            for partition, key, offset, _ in rows
+        ]
         found = raw.filter(pa.array(is_last, pa.bool_()))
         missing -= len(found) - found["key"].null_count
         yield Chunk(found, offsets)
     if warning := split_keys.warning(topic):
         events.warn(warning)
     if missing:
-        events.warn(f"{topic}: {missing:,} keys are missing, because compaction has replaced their records with newer ones meanwhile; read again")
+        events.warn(
+            f"{topic}: {missing:,} keys are missing, "
+            "because compaction has replaced their records with newer ones meanwhile; read again"
+        )
 
 
 def _lists(raw: pa.RecordBatch) -> Sequence[list[Any]]:
-    return [column.to_pylist() for column in (raw["partition"], raw["key"], raw["offset"], raw["value"].is_null())]
+    return [
+        column.to_pylist()
+        for column in (raw["partition"], raw["key"], raw["offset"], raw["value"].is_null())
+    ]
 
 
 class Misfits:
@@ -166,20 +231,31 @@ class Misfits:
 
     def add(self, batch: pa.RecordBatch) -> None:
         if ERROR in batch.schema.names and (count := len(batch) - batch[ERROR].null_count):
-            row = batch.select([PARTITION, OFFSET, ERROR]).filter(batch[ERROR].is_valid())[:1].to_pylist()[0]
-            self._first = self._first or f"partition {row[PARTITION]}, offset {row[OFFSET]}: {row[ERROR]}"
+            row = (
+                batch.select([PARTITION, OFFSET, ERROR])
+                .filter(batch[ERROR].is_valid())[:1]
+                .to_pylist()[0]
+            )
+            self._first = (
+                self._first or f"partition {row[PARTITION]}, offset {row[OFFSET]}: {row[ERROR]}"
+            )
             self.count += count
 
     def __str__(self) -> str:
         records = "1 record does" if self.count == 1 else f"{self.count:,} records do"
-        return f"{self._topic}: {records} not fit the columns; see {ERROR}, {RAW_KEY} and {RAW_VALUE}. The first is in {self._first}"
+        return (
+            f"{self._topic}: {records} not fit the columns; see {ERROR}, "
+            f"{RAW_KEY} and {RAW_VALUE}. The first is in {self._first}"
+        )
 
 
 def progress_of(topic: Topic, completed: int, total: int) -> Progress:
     return Progress(f"reading {topic.name}: {completed:,} of {total:,} offsets …", completed, total)
 
 
-def batches_of(table: TopicTable, cut: Cut, events: Events, progress: OnProgress = lambda report: None) -> Generator[pa.RecordBatch]:
+def batches_of(
+    table: TopicTable, cut: Cut, events: Events, progress: OnProgress = lambda report: None
+) -> Generator[pa.RecordBatch]:
     """Yield the rows, and warn at the end if some do not fit. Raises ClientError."""
     misfits, completed, total = Misfits(table.topic.name), 0, count_of(cut.offsets)
     try:

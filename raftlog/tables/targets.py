@@ -20,7 +20,8 @@ from .formats.types import JSON, UNKNOWN, VALUE, Type
 from .frame_schema import check_fits, stored_batch, template_of
 from .rows import BYTES, TEXTS, is_one_of, json_rows, json_values
 
-EXACT_BITS: Final = {16: 11, 32: 24, 64: 53}  # A float of each width keeps integers of so many bits.
+# A float of each width keeps integers of so many bits.
+EXACT_BITS: Final = {16: 11, 32: 24, 64: 53}
 
 
 class Texts(NamedTuple):
@@ -32,11 +33,15 @@ class Texts(NamedTuple):
 
 @dataclass(frozen=True)
 class Target:
-    """The type that a schema gives to keys or values. It is UNKNOWN without a schema. The methods raise InvalidArgument."""
+    """The type that a schema gives to keys or values.
+
+    It is UNKNOWN without a schema. The methods raise InvalidArgument.
+    """
 
     type: Type = UNKNOWN
     is_avro: bool = False
-    is_bare: bool = True  # True without a schema, and for a schema of strings. Text and bytes then stay as they are.
+    # True without a schema, and for a schema of strings. Text and bytes then stay as they are.
+    is_bare: bool = True
     frame: pa.Schema | None = None  # The columns of the frame from which the schema was derived.
 
     @classmethod
@@ -46,20 +51,33 @@ class Target:
         template = template_of(schema)
         frame = None if template is None else template.schema
         try:
-            return cls(shape_of(schema).type, kind_of(schema) == "Avro", getattr(schema, "is_text", False), frame)
+            return cls(
+                shape_of(schema).type,
+                kind_of(schema) == "Avro",
+                getattr(schema, "is_text", False),
+                frame,
+            )
         except Mismatch:  # A Protobuf schema has no message. The codec will say so.
             return cls()
 
     def values(self, batch: pa.RecordBatch, schema: pa.Schema) -> Texts:
         """`schema` is that of the whole table, which has the metadata of the columns."""
         fields = [name for name in batch.schema.names if name not in OF_RECORD]
-        if fields == [VALUE] and not types.is_struct(self.type) and (self.type != UNKNOWN or not self.is_bare or _is_whole(schema)):
+        if (
+            fields == [VALUE]
+            and not types.is_struct(self.type)
+            and (self.type != UNKNOWN or not self.is_bare or _is_whole(schema))
+        ):
             texts = self._texts(batch, VALUE)
-            return Texts([b"null" if text is None and not self.is_bare else text for text in texts], batch[VALUE].type)
+            return Texts(
+                [b"null" if text is None and not self.is_bare else text for text in texts],
+                batch[VALUE].type,
+            )
         selected = batch.select(fields)
         names = [_original_name(schema.field(name)) for name in fields]
         if self.frame is not None:
-            if TOMBSTONE not in schema.names:  # The rows of a topic may come from versions with wider types.
+            # The rows of a topic may come from versions with wider types.
+            if TOMBSTONE not in schema.names:
                 check_fits(selected, self.frame)
             selected = stored_batch(selected, keeps_times=True)
         elif len(set(names)) == len(names):
@@ -68,15 +86,22 @@ class Target:
         return Texts(list(map(exact_json.dumps, rows)), pa.struct(selected.schema))
 
     def keys(self, batch: pa.RecordBatch, columns: Sequence[str]) -> Texts:
-        """Several columns are the fields of the key. So is one column, if the schema of the keys has one field."""
+        """Several columns are the fields of the key.
+
+        So is one column, if the schema of the keys has one field.
+        """
         first, *others = columns
         if others and self.is_bare:
             fields = zip(*(self._key_fields(batch, name) for name in columns), strict=True)
-            return Texts([exact_json.dumps(dict(zip(columns, row, strict=True))) for row in fields], UNKNOWN)
+            return Texts(
+                [exact_json.dumps(dict(zip(columns, row, strict=True))) for row in fields], UNKNOWN
+            )
         if others:
             keys = batch.select(columns).to_struct_array()
         elif self._is_only_field(batch[first].type):
-            keys = pa.StructArray.from_arrays([batch[first]], self.type.names, mask=batch[first].is_null())
+            keys = pa.StructArray.from_arrays(
+                [batch[first]], self.type.names, mask=batch[first].is_null()
+            )
         else:
             return Texts(self._simple_keys(batch, first), batch[first].type)
         return Texts(self._texts(pa.record_batch({first: keys}), first), keys.type)
@@ -88,52 +113,89 @@ class Target:
     def _texts(self, batch: pa.RecordBatch, column: str) -> list[bytes | None]:
         if self.is_bare and is_one_of(batch[column].type, BYTES):
             return list(batch[column].to_pylist())
-        values = [row[column] for row in json_rows(batch.select([column]), pa.struct({column: self.type}), is_avro=self.is_avro)]
+        values = [
+            row[column]
+            for row in json_rows(
+                batch.select([column]), pa.struct({column: self.type}), is_avro=self.is_avro
+            )
+        ]
         if self.is_bare:
-            return [None if value is None else exact_json.text_of(value).encode() for value in values]
+            return [
+                None if value is None else exact_json.text_of(value).encode() for value in values
+            ]
         return [None if value is None else exact_json.dumps(value) for value in values]
 
     def _simple_keys(self, batch: pa.RecordBatch, column: str) -> list[bytes | None]:
-        """Equal numbers are the same key, because the other rows of a frame decide whether 1 is 1.0 or 1.00."""
+        """Equal numbers are the same key, because the other rows of a frame decide whether 1 is 1.0
+        or 1.00.
+        """
         texts, array = self._texts(batch, column), _decoded(batch[column])
         kind = array.type
         if self.is_bare and types.is_decimal(kind):
-            return [text.rstrip(b"0").removesuffix(b".") if text and b"." in text else text for text in texts]
-        for row, number in enumerate(array.cast(pa.float64()).to_pylist() if self.is_bare and types.is_floating(kind) else ()):
+            return [
+                text.rstrip(b"0").removesuffix(b".") if text and b"." in text else text
+                for text in texts
+            ]
+        for row, number in enumerate(
+            array.cast(pa.float64()).to_pylist() if self.is_bare and types.is_floating(kind) else ()
+        ):
             if number is not None and number.is_integer():
                 if abs(number) >= 2 ** EXACT_BITS[kind.bit_width]:
-                    raise InvalidArgument(f"column {column}: the key {number} is a float that may be rounded; use a column of integers or text")
+                    raise InvalidArgument(
+                        f"column {column}: the key {number} is a float that may be rounded; "
+                        "use a column of integers or text"
+                    )
                 texts[row] = b"%d" % number
         return texts
 
     def _key_fields(self, batch: pa.RecordBatch, column: str) -> list[Any]:
-        """Return one of several key columns as values of JSON. Its numbers are written as those of a simple key."""
+        """Return one of several key columns as values of JSON.
+
+        Its numbers are written as those of a simple key.
+        """
         texts, array = self._simple_keys(batch, column), _decoded(batch[column])
         values = json_values(array)
         if not (types.is_floating(array.type) or types.is_decimal(array.type)):
             return values
-        return [value if text is None or isinstance(value, str) else Raw(text) for text, value in zip(texts, values, strict=True)]
+        return [
+            value if text is None or isinstance(value, str) else Raw(text)
+            for text, value in zip(texts, values, strict=True)
+        ]
 
 
 def _decoded(array: pa.Array) -> pa.Array:
-    is_number = types.is_dictionary(array.type) and not is_one_of(array.type.value_type, (*TEXTS, *BYTES))
+    is_number = types.is_dictionary(array.type) and not is_one_of(
+        array.type.value_type, (*TEXTS, *BYTES)
+    )
     return array.dictionary_decode() if is_number else array
 
 
 def _original_name(field: pa.Field) -> str:
-    """Return the name without the underscores that the reader has added. A column that the user has renamed keeps its new name."""
-    original: str = (field.metadata or {}).get(ORIGINAL_NAME, field.name.encode()).decode(errors="replace")
+    """Return the name without the underscores that the reader has added.
+
+    A column that the user has renamed keeps its new name.
+    """
+    original: str = (
+        (field.metadata or {}).get(ORIGINAL_NAME, field.name.encode()).decode(errors="replace")
+    )
     return original if original.rstrip("_") == field.name.rstrip("_") else str(field.name)
 
 
 def _is_whole(schema: pa.Schema) -> bool:
-    """True if the only field, `value`, is sent as it is, and not in a JSON object. Raises InvalidArgument."""
+    """True if the only field, `value`, is sent as it is, and not in a JSON object.
+
+    Raises InvalidArgument.
+    """
     marks = schema.field(VALUE).metadata or {}
-    if marks.get(ORIGINAL_NAME) == VALUE.encode() or not is_one_of(schema.field(VALUE).type, (*TEXTS, *BYTES)):
+    if marks.get(ORIGINAL_NAME) == VALUE.encode() or not is_one_of(
+        schema.field(VALUE).type, (*TEXTS, *BYTES)
+    ):
         return False
     if WHOLE_VALUE not in marks and TOMBSTONE in schema.names:
         raise InvalidArgument(
-            f"the table no longer says whether the column {VALUE} is a field or the whole value; keep what was read in pyarrow, "
-            f"or drop the column {TOMBSTONE} to send it as the whole value, with null as a tombstone"
+            f"the table no longer says whether the column {VALUE} is a field or the whole value; "
+            "keep what was read in pyarrow, "
+            f"or drop the column {TOMBSTONE} to send it as the whole value, "
+            "with null as a tombstone"
         )
     return True

@@ -1,4 +1,7 @@
-"""Turns the records of many batches into Arrow arrays at once. `records.unpacking` takes over if anything in them is unusual."""
+"""Turns the records of many batches into Arrow arrays at once.
+
+`records.unpacking` takes over if anything in them is unusual.
+"""
 
 from __future__ import annotations
 
@@ -17,19 +20,30 @@ from .columns import HEADERS_TYPE
 from .cursor import Cursor
 
 RAW: Final = pa.schema(
-    {"partition": pa.int32(), "offset": pa.int64(), "timestamp_ms": pa.int64(), "key": pa.binary(), "value": pa.binary(), "headers": HEADERS_TYPE}
+    {
+        "partition": pa.int32(),
+        "offset": pa.int64(),
+        "timestamp_ms": pa.int64(),
+        "key": pa.binary(),
+        "value": pa.binary(),
+        "headers": HEADERS_TYPE,
+    }
 )
 
 
 def _steps_after(byte: int) -> tuple[int, ...]:
-    """Return the size of a record with this first byte, for each second byte. It is 0 if the length is negative or has more bytes."""
+    """Return the size of a record with this first byte, for each second byte.
+
+    It is 0 if the length is negative or has more bytes.
+    """
     if byte & 1 or byte < 0x80:
         return (0 if byte & 1 else 1 + byte // 2,) * 256
     least = 2 + (byte - 0x80) // 2
     return (*range(least, least + 64 * 0x80, 64), *(0,) * 0x80)
 
 
-STEPS: Final = tuple(map(_steps_after, range(256)))  # Looking up the sizes takes half the time of computing them.
+# Looking up the sizes takes half the time of computing them.
+STEPS: Final = tuple(map(_steps_after, range(256)))
 
 
 def unpack(parts: Sequence[Packed | Consumed]) -> pa.RecordBatch:
@@ -40,8 +54,22 @@ def unpack(parts: Sequence[Packed | Consumed]) -> pa.RecordBatch:
             return found
     except (IndexError, RaftlogError):
         pass
-    records = [record for part in parts for record in (part.records() if isinstance(part, Packed) else (part,))]
-    rows = [(each.partition, each.offset, _wrapped(each.timestamp_ms), each.key, each.value, each.headers) for each in records]
+    records = [
+        record
+        for part in parts
+        for record in (part.records() if isinstance(part, Packed) else (part,))
+    ]
+    rows = [
+        (
+            each.partition,
+            each.offset,
+            _wrapped(each.timestamp_ms),
+            each.key,
+            each.value,
+            each.headers,
+        )
+        for each in records
+    ]
     return pa.RecordBatch.from_struct_array(pa.array(rows, pa.struct(RAW)))
 
 
@@ -57,11 +85,22 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
         return None
     cursor = Cursor(np.frombuffer(content, np.uint8), bounds[:-1], bounds[1:])
     facts = [
-        (key.partition, start, end, header.base_offset, header.end_offset, header.base_timestamp_ms, header.max_timestamp_ms, header.attributes)
+        (
+            key.partition,
+            start,
+            end,
+            header.base_offset,
+            header.end_offset,
+            header.base_timestamp_ms,
+            header.max_timestamp_ms,
+            header.attributes,
+        )
         for _, header, key, start, end, _ in batches
     ]
     counts = [batch.header.record_count for batch in batches]
-    partitions, starts, ends, base_offsets, end_offsets, base_ms, max_ms, attributes = np.repeat(np.array(facts, np.int64).T, counts, axis=1)
+    partitions, starts, ends, base_offsets, end_offsets, base_ms, max_ms, attributes = np.repeat(
+        np.array(facts, np.int64).T, counts, axis=1
+    )
     cursor.numbers()
     cursor.at += 1  # The attributes of a record are unused.
     times_ms = np.where(attributes & LOG_APPEND_TIME, max_ms, base_ms + cursor.numbers())
@@ -70,13 +109,26 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
     headers = _headers(content, cursor)
     if not (cursor.is_complete() & (base_offsets <= offsets) & (offsets < end_offsets)).all():
         return None
-    found = pa.record_batch([pa.array(partitions.astype(np.int32)), pa.array(offsets), pa.array(times_ms), keys, values, headers], schema=RAW)
+    found = pa.record_batch(
+        [
+            pa.array(partitions.astype(np.int32)),
+            pa.array(offsets),
+            pa.array(times_ms),
+            keys,
+            values,
+            headers,
+        ],
+        schema=RAW,
+    )
     is_wanted = (starts <= offsets) & (offsets < ends)
     return found if is_wanted.all() else found.filter(is_wanted)
 
 
 def _bounds(content: bytes, batches: Sequence[Packed]) -> np.ndarray | None:
-    """Return where each record begins, and where the last one ends. Only this needs a step for each record. Raises IndexError."""
+    """Return where each record begins, and where the last one ends.
+
+    Only this needs a step for each record. Raises IndexError.
+    """
     bounds, at, end = [0], 0, 0
     for batch in batches:
         for _ in range(batch.header.record_count):
@@ -109,5 +161,7 @@ def _headers(content: bytes, cursor: Cursor) -> pa.ListArray:
     cursor.at[rows] = [at for _, at in found]
     counts = np.zeros(len(cursor) + 1, np.int32)
     counts[rows + 1] = [len(headers) for headers, _ in found]
-    items = pa.array([header for headers, _ in found for header in headers], HEADERS_TYPE.value_type)
+    items = pa.array(
+        [header for headers, _ in found for header in headers], HEADERS_TYPE.value_type
+    )
     return pa.ListArray.from_arrays(pa.array(np.cumsum(counts, dtype=np.int32)), items)

@@ -1,4 +1,7 @@
-"""Turns the rows of a table into records. The columns that the reader adds give a record its key, time, headers and partition."""
+"""Turns the rows of a table into records.
+
+The columns that the reader adds give a record its key, time, headers and partition.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +33,11 @@ if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry
 
 ROWS_PER_STEP: Final = 4096  # Only so many rows are Python objects at a time.
-EXTENSIONS: Final = ("arrow.json", "arrow.uuid")  # The stored values of other extension types may mean anything.
+# The stored values of other extension types may mean anything.
+EXTENSIONS: Final = ("arrow.json", "arrow.uuid")
 RAW_VALUE_WINS: Final = (
-    f"rows with a {RAW_VALUE} are sent with these bytes, and changes to their fields are lost; set it to null in a row that you correct"
+    f"rows with a {RAW_VALUE} are sent with these bytes, and changes to their fields are lost; "
+    "set it to null in a row that you correct"
 )
 
 
@@ -53,7 +58,9 @@ class Rows:
             raise InvalidArgument(f"the table has the column {max(names, key=names.count)!r} twice")
         for name in self._key_columns:
             if name not in names:
-                raise InvalidArgument(f"the table has no column {name!r} for the key; it has: {', '.join(names)}")
+                raise InvalidArgument(
+                    f"the table has no column {name!r} for the key; it has: {', '.join(names)}"
+                )
         if len(set(self._key_columns)) < len(self._key_columns):
             raise InvalidArgument("the key has a column twice")
         self._check_types(has_extensions=True)
@@ -72,23 +79,45 @@ class Rows:
         return self.key_column or ()
 
     def with_derived_schema(self) -> tuple[Rows, Schema]:
-        """Return the same rows, and an Avro schema that keeps their types. This reads the first batch. Raises ClientError."""
+        """Return the same rows, and an Avro schema that keeps their types.
+
+        This reads the first batch. Raises ClientError.
+        """
         first = list(islice(filter(len, self.stream), 1))
         stream = pa.RecordBatchReader.from_batches(self.stream.schema, chain(first, self.stream))
-        return replace(self, stream=stream), derive_schema(stream.schema, first[0] if first else None)
+        return replace(self, stream=stream), derive_schema(
+            stream.schema, first[0] if first else None
+        )
 
     def encoded(
-        self, registry: SchemaRegistry, topic: str, schema: Path | Schema | None, refuse: Refuse | None = None, *, argument: str
+        self,
+        registry: SchemaRegistry,
+        topic: str,
+        schema: Path | Schema | None,
+        refuse: Refuse | None = None,
+        *,
+        argument: str,
     ) -> Iterator[Record]:
-        """Return the records in the schemas of a topic, see `SchemaRegistry.encode`. Raises ClientError, and so does the iterator."""
+        """Return the records in the schemas of a topic, see `SchemaRegistry.encode`.
 
-        def versions(part: Part, schema_id: SchemaId | None, *, may_be_older: bool) -> Versions | None:
+        Raises ClientError, and so does the iterator.
+        """
+
+        def versions(
+            part: Part, schema_id: SchemaId | None, *, may_be_older: bool
+        ) -> Versions | None:
             is_from_topic = TOMBSTONE in self.stream.schema.names
-            return None if schema_id is None else Versions(registry, topic, part, schema_id, is_from_topic, may_be_older)
+            return (
+                None
+                if schema_id is None
+                else Versions(registry, topic, part, schema_id, is_from_topic, may_be_older)
+            )
 
         if isinstance(schema, Path):  # Register nothing for a table that is refused.
             self._check_types(has_extensions=False)
-        values = versions("value", registry.id_for(topic, schema, argument=argument), may_be_older=schema is None)
+        values = versions(
+            "value", registry.id_for(topic, schema, argument=argument), may_be_older=schema is None
+        )
         keys = versions("key", next(iter(registry.newest(topic, "key")), None), may_be_older=True)
         records = self.records(keys, values)
         if values is not None and kind_of(values.chosen.schema) == "Protobuf":
@@ -96,44 +125,85 @@ class Rows:
         return registry.encode(records, topic, schema, refuse, argument=argument, is_exact=True)
 
     def _with_checked_nulls(self, records: Iterator[Record], schema: Any) -> Iterator[Record]:
-        """The rows of a topic get only a warning, because there null also means that an older version of the schema lacks the field."""
+        """The rows of a topic get only a warning, because there null also means that an older
+        version of the schema lacks the field.
+        """
         warned: set[str] = set()
         for record in records:
-            if record.value is not None and "value" not in record.as_bytes and (path := lost_null(schema, record.value)) and path not in warned:
-                problem = f"column {path}: Protobuf reads null as 0, false or empty, because this field has no presence"
+            if (
+                record.value is not None
+                and "value" not in record.as_bytes
+                and (path := lost_null(schema, record.value))
+                and path not in warned
+            ):
+                problem = (
+                    f"column {path}: Protobuf reads null as 0, false or empty, "
+                    "because this field has no presence"
+                )
                 if TOMBSTONE not in self.stream.schema.names:
                     raise ClientError(f"{problem}; fill the nulls, or make the field optional")
                 self.warn(problem)
                 warned.add(path)
             yield record
 
-    def records(self, keys: Versions | None = None, values: Versions | None = None) -> Iterator[Record]:
-        """Return records whose values are JSON. Raises InvalidArgument, and the iterator raises ClientError."""
-        self._check_types(has_extensions=values is not None and values.chosen.target.frame is not None)
-        steps = (batch.slice(start, ROWS_PER_STEP) for batch in self.stream for start in range(0, len(batch), ROWS_PER_STEP))
+    def records(
+        self, keys: Versions | None = None, values: Versions | None = None
+    ) -> Iterator[Record]:
+        """Return records whose values are JSON.
+
+        Raises InvalidArgument, and the iterator raises ClientError.
+        """
+        self._check_types(
+            has_extensions=values is not None and values.chosen.target.frame is not None
+        )
+        steps = (
+            batch.slice(start, ROWS_PER_STEP)
+            for batch in self.stream
+            for start in range(0, len(batch), ROWS_PER_STEP)
+        )
         warn_once = cache(self.warn)
-        return (record for batch in steps for record in self._records_of(batch, keys, values, warn_once))
+        return (
+            record for batch in steps for record in self._records_of(batch, keys, values, warn_once)
+        )
 
     def _records_of(
-        self, batch: pa.RecordBatch, key_versions: Versions | None, versions: Versions | None, warn: Callable[[str], None]
+        self,
+        batch: pa.RecordBatch,
+        key_versions: Versions | None,
+        versions: Versions | None,
+        warn: Callable[[str], None],
     ) -> Iterator[Record]:
         values = RowForms(versions, lambda target: target.values(batch, self.stream.schema))
         keys = RowForms(key_versions, partial(self._keys, batch))
         own_keys = self._own_keys(batch, keys, key_versions)
-        has_other_forms = any(each is not None and each.has_other_forms for each in (key_versions, versions))
+        has_other_forms = any(
+            each is not None and each.has_other_forms for each in (key_versions, versions)
+        )
         forms = {"key": keys, "value": values}
         has_fields = not set(batch.schema.names).issubset(OF_RECORD)
         for row, parts in enumerate(parts_of(batch, warn)):
             if has_fields and parts.raw_value is not None:
                 warn(RAW_VALUE_WINS)
             key = keys.texts.rows[row]
-            record = self._record_of(key, values.texts.rows[row], parts, is_own_key=key == own_keys[row])
-            yield record._replace(other_forms=partial(_other_forms, forms, row)) if has_other_forms else record
+            record = self._record_of(
+                key, values.texts.rows[row], parts, is_own_key=key == own_keys[row]
+            )
+            yield (
+                record._replace(other_forms=partial(_other_forms, forms, row))
+                if has_other_forms
+                else record
+            )
 
     def _keys(self, batch: pa.RecordBatch, target: Target) -> Texts:
-        return target.keys(batch, self._key_columns) if self._key_columns else Texts([self.key] * len(batch), UNKNOWN)
+        return (
+            target.keys(batch, self._key_columns)
+            if self._key_columns
+            else Texts([self.key] * len(batch), UNKNOWN)
+        )
 
-    def _own_keys(self, batch: pa.RecordBatch, keys: RowForms, versions: Versions | None) -> Sequence[bytes | None]:
+    def _own_keys(
+        self, batch: pa.RecordBatch, keys: RowForms, versions: Versions | None
+    ) -> Sequence[bytes | None]:
         """Return the keys that the rows were read with."""
         if self._key_columns == [KEY]:
             return keys.texts.rows
@@ -141,9 +211,13 @@ class Rows:
             return [None] * len(batch)
         return RowForms(versions, lambda target: target.keys(batch, [KEY])).texts.rows
 
-    def _record_of(self, key: bytes | None, value: bytes | None, parts: RecordParts, *, is_own_key: bool) -> Record:
+    def _record_of(
+        self, key: bytes | None, value: bytes | None, parts: RecordParts, *, is_own_key: bool
+    ) -> Record:
         if parts.time_ms is not None and parts.time_ms <= NOW:
-            raise ClientError(f"column {TIMESTAMP}: librdkafka can't send the timestamp {parts.time_ms}")
+            raise ClientError(
+                f"column {TIMESTAMP}: librdkafka can't send the timestamp {parts.time_ms}"
+            )
         headers = [*parts.headers, *self.headers]
         if any("\0" in name for name, _ in self.headers):
             raise ClientError("librdkafka can't send a header with a zero byte in its name")
@@ -153,31 +227,55 @@ class Rows:
         if parts.raw_value is not None:
             value, as_bytes = parts.raw_value, (*as_bytes, "value")
         if value is None and parts.is_tombstone is False:
-            raise ClientError(f"column {VALUE}: null would be sent as a tombstone, but {TOMBSTONE} is false in its row")
+            raise ClientError(
+                f"column {VALUE}: null would be sent as a tombstone, "
+                f"but {TOMBSTONE} is false in its row"
+            )
         partition = self.partition
         if partition is None and is_own_key:
             partition = parts.partition
         if partition is None or partition < 0:
             partition = ANY_PARTITION
         line = value or b""
-        return Record(key, None if parts.is_tombstone else value, headers, partition, parts.time_ms or NOW, line, as_bytes=as_bytes)
+        return Record(
+            key,
+            None if parts.is_tombstone else value,
+            headers,
+            partition,
+            parts.time_ms or NOW,
+            line,
+            as_bytes=as_bytes,
+        )
 
     def _check_types(self, *, has_extensions: bool) -> None:
         for field in self.stream.schema:
             _check_type(field, field.name, has_extensions=has_extensions)
 
 
-def _other_forms(forms: Mapping[str, RowForms], row: int, part: str) -> Iterator[tuple[SchemaId, bytes]]:
+def _other_forms(
+    forms: Mapping[str, RowForms], row: int, part: str
+) -> Iterator[tuple[SchemaId, bytes]]:
     return forms[part].others(row)
 
 
 def _check_type(field: pa.Field, column: str, *, has_extensions: bool) -> None:
-    """Raises InvalidArgument. An extension type whose package is not imported has its name only in the metadata."""
+    """Raises InvalidArgument.
+
+    An extension type whose package is not imported has its name only in the metadata.
+    """
     kind = field.type.value_type if types.is_dictionary(field.type) else field.type
-    extension = getattr(kind, "extension_name", None) or (field.metadata or {}).get(b"ARROW:extension:name", b"").decode(errors="replace")
+    extension = getattr(kind, "extension_name", None) or (field.metadata or {}).get(
+        b"ARROW:extension:name", b""
+    ).decode(errors="replace")
     if extension and extension not in EXTENSIONS and not has_extensions:
-        raise InvalidArgument(f"column {column}: the type {extension} is not supported without a derived schema; convert it, for example to text")
+        raise InvalidArgument(
+            f"column {column}: the type {extension} is not supported without a derived schema; "
+            "convert it, for example to text"
+        )
     if types.is_struct(kind) and len(set(kind.names)) < kind.num_fields:
-        raise InvalidArgument(f"column {column}: a struct has the field {max(kind.names, key=kind.names.count)!r} twice")
+        raise InvalidArgument(
+            f"column {column}: a struct has the field "
+            f"{max(kind.names, key=kind.names.count)!r} twice"
+        )
     for index in range(kind.num_fields):
         _check_type(kind.field(index), column, has_extensions=has_extensions)

@@ -1,4 +1,5 @@
-"""For tests of your own: a real cluster in your process, by `Cluster` or by the pytest fixtures of `raftlog.testing.plugin`.
+"""For tests of your own: a real cluster in your process, by `Cluster` or by the pytest fixtures of
+`raftlog.testing.plugin`.
 
 from raftlog.testing import Cluster
 
@@ -64,7 +65,9 @@ _MODULES: Final = {
 if not TYPE_CHECKING:  # Type checkers report unknown names themselves.
 
     def __getattr__(name: str) -> Any:
-        """Import a name when it is used: pytest loads the plugin of this package in runs that never use it."""
+        """Import a name when it is used: pytest loads the plugin of this package in runs that never
+        use it.
+        """
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)

@@ -1,4 +1,6 @@
-"""The cluster for asyncio tests: the methods of `Cluster`, to be awaited. They never block the test's event loop.
+"""The cluster for asyncio tests: the methods of `Cluster`, to be awaited.
+
+They never block the test's event loop.
 
 async with AsyncCluster() as cluster:
     await cluster.create_topic("orders")
@@ -28,10 +30,14 @@ Result = TypeVar("Result")
 def _awaited(
     method: Callable[Concatenate[Cluster, Arguments], Result],
 ) -> Callable[Concatenate[AsyncCluster, Arguments], Coroutine[Any, Any, Result]]:
-    """Return a method of AsyncCluster that does what `method` does, with the same arguments and documentation."""
+    """Return a method of AsyncCluster that does what `method` does, with the same arguments and
+    documentation.
+    """
 
     @functools.wraps(method)
-    async def call(self: AsyncCluster, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
+    async def call(
+        self: AsyncCluster, /, *args: Arguments.args, **kwargs: Arguments.kwargs
+    ) -> Result:
         return await in_thread(functools.partial(method, self.blocking, *args, **kwargs))
 
     return call
@@ -46,20 +52,45 @@ class AsyncClock:
         return self._clock.now()
 
     async def advance(
-        self, *, days: float = 0, hours: float = 0, minutes: float = 0, seconds: float = 0, milliseconds: float = 0
+        self,
+        *,
+        days: float = 0,
+        hours: float = 0,
+        minutes: float = 0,
+        seconds: float = 0,
+        milliseconds: float = 0,
     ) -> AbstractContextManager[object]:
-        """Let time pass, and return when everything that has become due is done. See `ClusterClock.advance`."""
-        passed = {"days": days, "hours": hours, "minutes": minutes, "seconds": seconds, "milliseconds": milliseconds}
+        """Let time pass, and return when everything that has become due is done.
+
+        See `ClusterClock.advance`.
+        """
+        passed = {
+            "days": days,
+            "hours": hours,
+            "minutes": minutes,
+            "seconds": seconds,
+            "milliseconds": milliseconds,
+        }
         return await in_thread(lambda: self._clock.advance(**passed))
 
 
 class AsyncCluster:
-    """A cluster for asyncio tests. `blocking` is the same cluster for code that runs in other threads."""
+    """A cluster for asyncio tests.
+
+    `blocking` is the same cluster for code that runs in other threads.
+    """
 
     def __init__(
-        self, nodes: int = 3, settings: Mapping[str, Any] | None = None, *, of: Cluster | None = None, **options: Unpack[ClusterOptions]
+        self,
+        nodes: int = 3,
+        settings: Mapping[str, Any] | None = None,
+        *,
+        of: Cluster | None = None,
+        **options: Unpack[ClusterOptions],
     ) -> None:
-        """Takes the arguments of `Cluster`, or a cluster that runs already: `AsyncCluster(of=raftlog_shared_cluster)`."""
+        """Takes the arguments of `Cluster`, or a cluster that runs already:
+        `AsyncCluster(of=raftlog_shared_cluster)`.
+        """
         self.blocking = of or Cluster(nodes, settings, **options)
         self.clock = AsyncClock(self.blocking.clock)
         self._is_own = of is None  # Otherwise it goes on when a `with` block ends.
@@ -69,11 +100,21 @@ class AsyncCluster:
             await in_thread(self.blocking.__enter__)
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         if self._is_own:
             await in_thread(lambda: self.blocking.__exit__(kind, error, trace))
 
-    async def wait_until(self, condition: Callable[[], Awaitable[object]], *, timeout: float = READY_TIMEOUT_MS / 1000) -> None:
+    async def wait_until(
+        self,
+        condition: Callable[[], Awaitable[object]],
+        *,
+        timeout: float = READY_TIMEOUT_MS / 1000,
+    ) -> None:
         """Wait until `await condition()` is true. Raises TimeoutError."""
         try:
             async with asyncio.timeout(timeout):
@@ -95,7 +136,10 @@ class AsyncCluster:
         return self.blocking.running
 
     async def schema_registry_url(self) -> str:
-        """Return the value for a client's `schema.registry.url`. The registry starts with the first call."""
+        """Return the value for a client's `schema.registry.url`.
+
+        The registry starts with the first call.
+        """
         return await in_thread(lambda: self.blocking.schema_registry_url)
 
     start = _awaited(Cluster.start)

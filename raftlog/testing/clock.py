@@ -3,9 +3,10 @@
 cluster.clock.advance(days=8)
 assert cluster.records("orders") == []  # retention.ms is seven days.
 
-Two things stay as they are: the timeouts between nodes, so that no broker is fenced, and the clients' own clocks. Clients stay
-connected. For a consumer whose session has timed out, it is as after a long pause of its process: with its next heartbeat it joins
-its group again, and continues from the committed offsets. Until then its commits fail.
+Two things stay as they are: the timeouts between nodes, so that no broker is fenced, and the
+clients' own clocks. Clients stay connected. For a consumer whose session has timed out, it is as
+after a long pause of its process: with its next heartbeat it joins its group again, and continues
+from the committed offsets. Until then its commits fail.
 """
 
 from __future__ import annotations
@@ -21,7 +22,13 @@ from raftlog.core.controller import tokens
 from raftlog.core.coordinators.shard import Outcome, Shard
 from raftlog.core.coordinators.transactions.shard import TransactionShard
 from raftlog.environment import Buffer, Clock, Timer
-from raftlog.errors import CoordinatorLoadInProgress, CoordinatorNotAvailable, CorruptMessage, NotCoordinator, UnsupportedForMessageFormat
+from raftlog.errors import (
+    CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
+    CorruptMessage,
+    NotCoordinator,
+    UnsupportedForMessageFormat,
+)
 from raftlog.protocol.batches import HEADER_BYTES, build_batch, verify
 from raftlog.protocol.compression import Compression
 from raftlog.system import clocks
@@ -33,17 +40,25 @@ if TYPE_CHECKING:
 
 ADVANCE_TIMEOUT_MS: Final = 60_000
 POLL_MS: Final = 1
-NEW_RECORD_MS: Final = 300_000  # A record with a timestamp this close to the client's clock was created now. Clients retry for two minutes.
+# A record with a timestamp this close to the client's clock was created now. Clients retry for two
+# minutes.
+NEW_RECORD_MS: Final = 300_000
 
 
 class ClusterClock:
     """The clock of a running cluster. It can only be advanced."""
 
     def __init__(self, cluster: RunningCluster, start_time: datetime | None = None) -> None:
-        if start_time is not None and not isinstance(start_time, datetime):  # A number does not say its unit.
-            raise TypeError(f"start_time must be a datetime, such as datetime(2026, 1, 31, tzinfo=UTC), not {start_time!r}")
+        # A number does not say its unit.
+        if start_time is not None and not isinstance(start_time, datetime):
+            raise TypeError(
+                "start_time must be a datetime, such as datetime(2026, 1, 31, tzinfo=UTC), "
+                f"not {start_time!r}"
+            )
         self._cluster = cluster
-        self._start_ms = 0 if start_time is None else round(start_time.timestamp() * 1000) - machine_ms()
+        self._start_ms = (
+            0 if start_time is None else round(start_time.timestamp() * 1000) - machine_ms()
+        )
         self.of_nodes = AdvancedClock(ahead_ms=self._start_ms)
 
     def now(self) -> datetime:
@@ -51,28 +66,45 @@ class ClusterClock:
         return datetime.fromtimestamp(self.of_nodes.wall_ms() / 1000, UTC)
 
     def advance(
-        self, *, days: float = 0, hours: float = 0, minutes: float = 0, seconds: float = 0, milliseconds: float = 0
+        self,
+        *,
+        days: float = 0,
+        hours: float = 0,
+        minutes: float = 0,
+        seconds: float = 0,
+        milliseconds: float = 0,
     ) -> contextlib.AbstractContextManager[object]:
         """Let time pass, and return when everything that has become due is done, on all nodes.
 
-        Old records and expired offsets are deleted, members without a heartbeat are removed from their groups, transactions that
-        took too long are aborted, and delegation tokens expire. Logs are compacted, as in Kafka without their newest segment.
+        Old records and expired offsets are deleted, members without a heartbeat are removed from
+        their groups, transactions that took too long are aborted, and delegation tokens expire.
+        Logs are compacted, as in Kafka without their newest segment.
 
-        New records get the advanced time. Other timestamps that a client sets stay: those that are not within five minutes of the
-        machine's clock. `Cluster.reset` sets the clock back. As a context manager, the result does that at the end of its block.
+        New records get the advanced time. Other timestamps that a client sets stay: those that are
+        not within five minutes of the machine's clock. `Cluster.reset` sets the clock back. As a
+        context manager, the result does that at the end of its block.
         """
         try:
-            passed = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds, milliseconds=milliseconds)
+            passed = timedelta(
+                days=days, hours=hours, minutes=minutes, seconds=seconds, milliseconds=milliseconds
+            )
             self.now() + passed
         except OverflowError:
             raise ValueError(
-                "the clock would be after the year 9999: was this a time in another unit? Arguments are days, … and milliseconds"
+                "the clock would be after the year 9999: "
+                "was this a time in another unit? Arguments are days, … and milliseconds"
             ) from None
         if passed < timedelta(0):
-            raise ValueError(f"the clock can only be advanced, not by {passed.total_seconds():g} seconds")
+            raise ValueError(
+                f"the clock can only be advanced, not by {passed.total_seconds():g} seconds"
+            )
         before_ms = self.of_nodes.ahead_ms
         self._cluster.on_reset(lambda: self._set_back(self._start_ms))
-        self._cluster.call(_advance(self.of_nodes, passed // timedelta(milliseconds=1), self._cluster.running_nodes))
+        self._cluster.call(
+            _advance(
+                self.of_nodes, passed // timedelta(milliseconds=1), self._cluster.running_nodes
+            )
+        )
         end = contextlib.ExitStack()
         end.callback(self._set_back, before_ms)
         return end
@@ -82,7 +114,9 @@ class ClusterClock:
 
 
 class AdvancedClock(Clock):
-    """The machine's clock, but `ahead_ms` ahead. All nodes of a cluster share it. `monotonic_ms` is not changed.
+    """The machine's clock, but `ahead_ms` ahead.
+
+    All nodes of a cluster share it. `monotonic_ms` is not changed.
 
     It also works while a test has stopped `time.time` and `time.monotonic`, as freezegun does.
     """
@@ -91,9 +125,11 @@ class AdvancedClock(Clock):
 
     def __init__(self, *, ahead_ms: int = 0) -> None:
         self.ahead_ms = ahead_ms
-        self._expired_ms = 0  # All the time that was skipped. It stays when the wall clock is set back.
+        # All the time that was skipped. It stays when the wall clock is set back.
+        self._expired_ms = 0
         self._timers: set[_Timer] = set()
-        self._awake: set[asyncio.Task[Any]] = set()  # The tasks that have slept here, and are doing their regular work now.
+        # The tasks that have slept here, and are doing their regular work now.
+        self._awake: set[asyncio.Task[Any]] = set()
 
     def wall_ms(self) -> int:
         return machine_ms() + self.ahead_ms
@@ -139,7 +175,9 @@ class AdvancedClock(Clock):
             self._awake = {task for task in self._awake if not task.done()}
 
     def date(self, records: Buffer) -> Buffer:
-        """Return a client's batch with the time of this clock, if its newest record was created now."""
+        """Return a client's batch with the time of this clock, if its newest record was created
+        now.
+        """
         if not self.ahead_ms:
             return records
         view = memoryview(records)
@@ -147,19 +185,26 @@ class AdvancedClock(Clock):
             header = verify(view, 0)
         except (CorruptMessage, UnsupportedForMessageFormat):
             return records  # The broker refuses it.
-        if header.size_bytes != len(view) or abs(header.max_timestamp_ms - machine_ms()) > NEW_RECORD_MS:
+        if (
+            header.size_bytes != len(view)
+            or abs(header.max_timestamp_ms - machine_ms()) > NEW_RECORD_MS
+        ):
             return records
         dated = header._replace(
             base_timestamp_ms=header.base_timestamp_ms + self.ahead_ms,
             max_timestamp_ms=header.max_timestamp_ms + self.ahead_ms,
         )
-        return build_batch(dated, bytes(view[HEADER_BYTES:]), compression=Compression(header.compression))
+        return build_batch(
+            dated, bytes(view[HEADER_BYTES:]), compression=Compression(header.compression)
+        )
 
 
 class _Timer:
     """`environment.Timer`, which can be called before its time."""
 
-    def __init__(self, timers: set[_Timer], due_ms: float, delay_ms: float, callback: Callable[[], object]) -> None:
+    def __init__(
+        self, timers: set[_Timer], due_ms: float, delay_ms: float, callback: Callable[[], object]
+    ) -> None:
         self.due_ms = due_ms
         self._timers = timers
         self._callback = callback
@@ -195,17 +240,29 @@ async def _advance(clock: AdvancedClock, passed_ms: int, nodes: list[Node]) -> N
         async with asyncio.timeout(ADVANCE_TIMEOUT_MS / 1000):
             await clock.wait_until_asleep()  # What works by the old time now may miss something.
             clock.skip(passed_ms)
-            due = [(runtime, key) for node in nodes for runtime in _coordinators(node) for key in _due_keys(runtime, clock.expiry_ms())]
+            due = [
+                (runtime, key)
+                for node in nodes
+                for runtime in _coordinators(node)
+                for key in _due_keys(runtime, clock.expiry_ms())
+            ]
             await clock.wait_until_asleep()
             for runtime, key in due:
                 await _wait_until_expired(runtime, key, clock.expiry_ms())
-            await resetting.change_metadata(nodes, lambda image: tokens.decide_remove_expired(image, now_ms=clock.wall_ms()))
+            await resetting.change_metadata(
+                nodes, lambda image: tokens.decide_remove_expired(image, now_ms=clock.wall_ms())
+            )
     except TimeoutError:
-        raise TimeoutError(f"not everything that is due was done within {ADVANCE_TIMEOUT_MS} ms: are enough nodes running?") from None
+        raise TimeoutError(
+            f"not everything that is due was done within {ADVANCE_TIMEOUT_MS} ms: "
+            "are enough nodes running?"
+        ) from None
 
 
 def _coordinators(node: Node) -> tuple[CoordinatorRuntime[Any], ...]:
-    return () if node.broker is None else (node.broker.coordinators, node.broker.transactions.runtime)
+    return (
+        () if node.broker is None else (node.broker.coordinators, node.broker.transactions.runtime)
+    )
 
 
 def _due_keys(runtime: CoordinatorRuntime[Any], now_ms: int) -> Iterator[str]:
@@ -217,7 +274,11 @@ def _due_keys(runtime: CoordinatorRuntime[Any], now_ms: int) -> Iterator[str]:
 
 
 def _is_due(shard: Shard[Any], key: str, now_ms: int) -> bool:
-    if isinstance(shard, TransactionShard) and key in shard.transactions and shard.transactions[key].state.is_prepared:
+    if (
+        isinstance(shard, TransactionShard)
+        and key in shard.transactions
+        and shard.transactions[key].state.is_prepared
+    ):
         return True  # Its markers are being written.
     deadline_ms = shard.next_deadline_ms(key)
     return deadline_ms is not None and deadline_ms <= now_ms
@@ -230,7 +291,8 @@ async def _wait_until_expired(runtime: CoordinatorRuntime[Any], key: str, now_ms
         await asyncio.sleep(POLL_MS / 1000)
         try:
             is_due = _is_due(runtime.shard(key), key, now_ms)
-            await runtime.decide(key, lambda shard, context: Outcome(None))  # Its turn comes when the last one is committed.
+            # Its turn comes when the last one is committed.
+            await runtime.decide(key, lambda shard, context: Outcome(None))
         except (CoordinatorLoadInProgress, CoordinatorNotAvailable):
             is_due = True
         except NotCoordinator:

@@ -1,4 +1,5 @@
-"""A whole cluster inside the process of a test, with real files, and real sockets on free loopback ports.
+"""A whole cluster inside the process of a test, with real files, and real sockets on free loopback
+ports.
 
 All nodes run on one event loop in a separate thread, so the test can use blocking clients.
 """
@@ -39,11 +40,15 @@ if TYPE_CHECKING:
     from raftlog.testing.snapshots.snapshot import Snapshot
     from raftlog.testing.transcripts.transcript import Transcript
 
-CALL_TIMEOUT_MS: Final = 180_000  # For each call into the cluster's thread, so that a test can't hang forever.
+# For each call into the cluster's thread, so that a test can't hang forever.
+CALL_TIMEOUT_MS: Final = 180_000
 DESCRIBE_TIMEOUT_S: Final = 5
 POLL_MS: Final = 5
-OPEN_FILES_WANTED: Final = 10_240  # All nodes and clients share the limit of this process, which is 256 on macOS.
-NOT_STARTED: Final = "the cluster is not started: write `with Cluster() as cluster:`, or call `start`"
+# All nodes and clients share the limit of this process, which is 256 on macOS.
+OPEN_FILES_WANTED: Final = 10_240
+NOT_STARTED: Final = (
+    "the cluster is not started: write `with Cluster() as cluster:`, or call `start`"
+)
 
 Result = TypeVar("Result")
 
@@ -57,14 +62,15 @@ class ClusterOptions(TypedDict, total=False):
     start_time: datetime | None
 
 
-running_clusters: Final[list[Cluster]] = []  # The clusters of this process, the newest last. Reports of failed tests describe them.
+# The clusters of this process, the newest last. Reports of failed tests describe them.
+running_clusters: Final[list[Cluster]] = []
 
 
 class Cluster:
     """A cluster of `nodes` brokers. Use it as a context manager, or call `start` and `close`.
 
-    Each method returns when its work is done. `start` raises RaftlogError if the cluster is not ready in time. Any method
-    raises TimeoutError if it takes too long.
+    Each method returns when its work is done. `start` raises RaftlogError if the cluster is not
+    ready in time. Any method raises TimeoutError if it takes too long.
     """
 
     def __init__(
@@ -89,8 +95,13 @@ class Cluster:
         self.cluster_id = format_uuid(uuid.uuid4())
         self._first_port = port
         self._network = ReservedPorts()
-        self.directory, self._delete_data = scratch.new_directory() if directory is None else (os.path.abspath(directory), lambda: None)
-        self._thread: threading.Thread | threads.RealThread = threading.Thread()  # `start` makes the one that runs, perhaps after a fork.
+        self.directory, self._delete_data = (
+            scratch.new_directory()
+            if directory is None
+            else (os.path.abspath(directory), lambda: None)
+        )
+        # `start` makes the one that runs, perhaps after a fork.
+        self._thread: threading.Thread | threads.RealThread = threading.Thread()
         self._undo: list[Callable[[], object]] = []
         self.clock = ClusterClock(self, start_time)
         self._faults = Faults(self, self.clock.of_nodes)
@@ -113,10 +124,19 @@ class Cluster:
         atexit.register(self.close)
 
     @classmethod
-    def restore(cls, snapshot: Snapshot, nodes: int = 3, settings: Mapping[str, Any] | None = None, **options: Unpack[ClusterOptions]) -> Self:
-        """Start a cluster with the topics of a snapshot. The other arguments are those of `Cluster`.
+    def restore(
+        cls,
+        snapshot: Snapshot,
+        nodes: int = 3,
+        settings: Mapping[str, Any] | None = None,
+        **options: Unpack[ClusterOptions],
+    ) -> Self:
+        """Start a cluster with the topics of a snapshot.
 
-        As in Kafka, records older than the topic's `retention.ms` are soon deleted; with `start_time=snapshot.time` they are not.
+        The other arguments are those of `Cluster`.
+
+        As in Kafka, records older than the topic's `retention.ms` are soon deleted; with
+        `start_time=snapshot.time` they are not.
         """
         cluster = cls(nodes, settings, **options)
         cluster.start()
@@ -132,7 +152,12 @@ class Cluster:
             self.start()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         if isinstance(error, Exception):
             error.add_note(self.describe())
         self.close()
@@ -150,7 +175,9 @@ class Cluster:
 
     @property
     def schema_registry_url(self) -> str:
-        """The value for a client's `schema.registry.url`. The registry starts when this is read for the first time.
+        """The value for a client's `schema.registry.url`.
+
+        The registry starts when this is read for the first time.
 
         It needs the packages of the extra `registry`.
         """
@@ -163,7 +190,10 @@ class Cluster:
         descriptors.raise_limit(OPEN_FILES_WANTED)
         try:
             for node_id in self.node_ids:
-                self._ports[node_id] = self._network.hold(self._first_port if node_id == 1 else 0), self._network.hold(0)
+                self._ports[node_id] = (
+                    self._network.hold(self._first_port if node_id == 1 else 0),
+                    self._network.hold(0),
+                )
             self._process_id = os.getpid()
             self._loop = new_event_loop()
             self._thread = threads.new_thread(self._loop.run_forever, "raftlog-cluster")
@@ -176,7 +206,8 @@ class Cluster:
 
     def close(self) -> None:
         """Stop all nodes at once and delete the data."""
-        if self._closed or self._process_id != os.getpid():  # A forked child must not stop the nodes of its parent.
+        # A forked child must not stop the nodes of its parent.
+        if self._closed or self._process_id != os.getpid():
             return
         self._closed = True
         atexit.unregister(self.close)
@@ -198,13 +229,16 @@ class Cluster:
             self._delete_data()
 
     def reset(self) -> None:
-        """Make the cluster as good as new for the next test, in milliseconds. Connections stay open.
+        """Make the cluster as good as new for the next test, in milliseconds.
 
-        Faults end, and nodes that are down start again. Open transactions are aborted. Then topics, groups, changed configs, ACLs and
-        quotas are removed. Users stay, and so do transactional ids, so that connected producers can go on.
+        Connections stay open.
 
-        Let each test close its consumers or `unsubscribe` them. One that stays subscribed goes on at its old offset, and may miss
-        records of the next test.
+        Faults end, and nodes that are down start again. Open transactions are aborted. Then topics,
+        groups, changed configs, ACLs and quotas are removed. Users stay, and so do transactional
+        ids, so that connected producers can go on.
+
+        Let each test close its consumers or `unsubscribe` them. One that stays subscribed goes on
+        at its old offset, and may miss records of the next test.
         """
         self._end_faults()
         self.restart(*(node_id for node_id in self.node_ids if node_id not in self._nodes))
@@ -212,19 +246,28 @@ class Cluster:
         self.run(self._faults.requests.recorder.clear)
 
     def snapshot(self, *topics: str) -> Snapshot:
-        """Copy topics with their records, configs and committed offsets. `topics` are names or patterns like `audit-*`; all by default."""
+        """Copy topics with their records, configs and committed offsets.
+
+        `topics` are names or patterns like `audit-*`; all by default.
+        """
         from raftlog.testing.snapshots.snapshot import Snapshot
 
         return Snapshot.of_running(self, topics or ("*",), self.clock.now())
 
     def load(self, snapshot: Snapshot) -> None:
-        """Add the topics of a snapshot to this cluster, for example after `reset`. Raises ApiError if one exists already."""
+        """Add the topics of a snapshot to this cluster, for example after `reset`.
+
+        Raises ApiError if one exists already.
+        """
         from raftlog.testing.snapshots.restoring import restore
 
         self.call(restore(self.running_nodes, snapshot.content))
 
     def on_reset(self, undo: Callable[[], object]) -> None:
-        """Call `undo` at the next `reset` or `close`, the newest first. It must do no harm if there is nothing left to undo."""
+        """Call `undo` at the next `reset` or `close`, the newest first.
+
+        It must do no harm if there is nothing left to undo.
+        """
         self._undo.append(undo)
 
     def _end_faults(self) -> None:
@@ -232,7 +275,10 @@ class Cluster:
             self._undo.pop()()
 
     def kill(self, node_id: NodeId) -> Fault:
-        """Kill a node, as `kill -9` does. The end of this fault starts it again. Raises ValueError if it is not running."""
+        """Kill a node, as `kill -9` does.
+
+        The end of this fault starts it again. Raises ValueError if it is not running.
+        """
         self.call(self._starter.kill(node_id))
         return Fault(lambda: self.restart(*{node_id}.difference(self._nodes)))
 
@@ -241,10 +287,13 @@ class Cluster:
         self.call(self._starter.stop(node_id))
 
     def restart(self, *node_ids: NodeId) -> None:
-        """Start nodes that were killed or stopped, with their old data and ports, and wait until they are ready."""
+        """Start nodes that were killed or stopped, with their old data and ports, and wait until
+        they are ready.
+        """
         self.call(self._starter.start(node_ids))
 
-    # Faults. Each lasts until the end of its `with` block, a call of its `end`, or the end of the test.
+    # Faults. Each lasts until the end of its `with` block, a call of its `end`, or the end of the
+    # test.
 
     def fail(self, api: str, *, error: str | int, **selection: Unpack[Selection]) -> Fault:
         """Answer requests with an error. They do not take effect.
@@ -266,9 +315,11 @@ class Cluster:
         return self._faults.disconnect(api, selection)
 
     def pause(self, *node_ids: NodeId) -> Fault:
-        """Suspend nodes, as `kill -STOP` does: their connections stay open, but clients and other nodes hear nothing from them.
+        """Suspend nodes, as `kill -STOP` does: their connections stay open, but clients and other
+        nodes hear nothing from them.
 
-        Other nodes take over after `broker.session.timeout.ms`, and clients notice after their own timeout for requests.
+        Other nodes take over after `broker.session.timeout.ms`, and clients notice after their own
+        timeout for requests.
         """
         return self._faults.pause(node_ids)
 
@@ -277,18 +328,27 @@ class Cluster:
         return self._faults.cut_off(node_ids)
 
     def fill_disk(self, node_id: NodeId) -> Fault:
-        """Let all writes of a node fail, as on a full disk. It stops when it writes, as Kafka's brokers do after their last disk has failed.
+        """Let all writes of a node fail, as on a full disk.
+
+        It stops when it writes, as Kafka's brokers do after their last disk has failed.
 
         You can `restart` it when the fault has ended.
         """
         return self._faults.break_disk(node_id, FULL)
 
     def fail_fsync(self, node_id: NodeId) -> Fault:
-        """Let a node's disk fail when it has to flush data. The node stops then; see `fill_disk`."""
+        """Let a node's disk fail when it has to flush data.
+
+        The node stops then; see `fill_disk`.
+        """
         return self._faults.break_disk(node_id, FAILING_SYNC)
 
     def rebalance(self, group: str) -> None:
-        """Begin a rebalance of a consumer group. Its members learn of it with their next heartbeat: set `heartbeat.interval.ms` to a small value."""
+        """Begin a rebalance of a consumer group.
+
+        Its members learn of it with their next heartbeat: set `heartbeat.interval.ms` to a small
+        value.
+        """
         self._faults.rebalance(group)
 
     def transcript(self) -> Transcript:
@@ -320,12 +380,23 @@ class Cluster:
         """Return the active controller, NO_NODE if there is none."""
 
         def find() -> NodeId:
-            return next((node_id for node_id, node in self._nodes.items() if node.is_active_controller), NO_NODE)
+            return next(
+                (node_id for node_id, node in self._nodes.items() if node.is_active_controller),
+                NO_NODE,
+            )
 
         return self.run(find)
 
-    def wait_until(self, condition: Callable[[], object], *, timeout: float = READY_TIMEOUT_MS / 1000, timeout_ms: float | None = None) -> None:
-        """Wait until `condition()` is true. It may call any method of this cluster. Raises TimeoutError after `timeout` seconds.
+    def wait_until(
+        self,
+        condition: Callable[[], object],
+        *,
+        timeout: float = READY_TIMEOUT_MS / 1000,
+        timeout_ms: float | None = None,
+    ) -> None:
+        """Wait until `condition()` is true.
+
+        It may call any method of this cluster. Raises TimeoutError after `timeout` seconds.
 
         `timeout_ms` is the former name, in milliseconds.
         """
@@ -340,43 +411,64 @@ class Cluster:
         finally:
             timer.cancel()
 
-    def records(self, topic: str, *, count: int = 0, timeout: float = 30, uncommitted: bool = False) -> list[Record]:
-        """Return the records of a topic, by partition and offset, as consumers with `read_committed` see them.
+    def records(
+        self, topic: str, *, count: int = 0, timeout: float = 30, uncommitted: bool = False
+    ) -> list[Record]:
+        """Return the records of a topic, by partition and offset, as consumers with
+        `read_committed` see them.
 
-        `count`: wait until there are at least this many, because your program still writes them. Raises TimeoutError after `timeout`
-        seconds. `uncommitted`: also those of open and aborted transactions. Raises UnknownTopicOrPartition.
+        `count`: wait until there are at least this many, because your program still writes them.
+        Raises TimeoutError after `timeout` seconds. `uncommitted`: also those of open and aborted
+        transactions. Raises UnknownTopicOrPartition.
 
             assert [record.value for record in cluster.records("orders", count=2)] == [b"1", b"2"]
         """
         if not count:
             return self.call(self._inspector.records(topic, uncommitted=uncommitted))
-        waiting = self._inspector.wait_for_records(topic, count, timeout=timeout, uncommitted=uncommitted)
+        waiting = self._inspector.wait_for_records(
+            topic, count, timeout=timeout, uncommitted=uncommitted
+        )
         return self.call(waiting, timeout=timeout + CALL_TIMEOUT_MS / 1000)
 
     def committed(self, group: str) -> dict[tuple[str, int], Offset]:
-        """Return the offsets that a group has committed, such as `{("orders", 0): 5}`. Raises GroupIdNotFound."""
+        """Return the offsets that a group has committed, such as `{("orders", 0): 5}`.
+
+        Raises GroupIdNotFound.
+        """
         return dict(self.call(self._inspector.committed(group)).items())
 
     def records_in_flight(self, topic: str, *, group: str | None = None) -> list[Record]:
-        """Return the records that workers have got from a topic and not acknowledged yet, by partition and offset.
+        """Return the records that workers have got from a topic and not acknowledged yet, by
+        partition and offset.
 
         `group`: only the workers of this share group. Raises UnknownTopicOrPartition.
         """
         return self.call(self._inspector.records_in_flight(topic, group))
 
     def lag(self, group: str) -> int:
-        """Return how many records of its topics a group has not consumed yet. Raises GroupIdNotFound."""
+        """Return how many records of its topics a group has not consumed yet.
+
+        Raises GroupIdNotFound.
+        """
         return sum(self.call(self._inspector.lags(group)).values())
 
     def wait_until_consumed(self, group: str, *, timeout: float = 30) -> None:
-        """Wait until a group has committed the offsets of all records in its topics. Raises TimeoutError after `timeout` seconds.
+        """Wait until a group has committed the offsets of all records in its topics.
+
+        Raises TimeoutError after `timeout` seconds.
 
         The group need not exist yet: your program may still be starting.
         """
-        self.call(self._inspector.wait_until_consumed(group, timeout=timeout), timeout=timeout + CALL_TIMEOUT_MS / 1000)
+        self.call(
+            self._inspector.wait_until_consumed(group, timeout=timeout),
+            timeout=timeout + CALL_TIMEOUT_MS / 1000,
+        )
 
     def describe(self) -> str:
-        """Return the last records of the topics and the state of the groups. Reports of failed tests include this."""
+        """Return the last records of the topics and the state of the groups.
+
+        Reports of failed tests include this.
+        """
         try:
             return self.call(report.describe(self._nodes), timeout=DESCRIBE_TIMEOUT_S)
         except Exception as error:  # The test has failed for another reason, which must be shown.
@@ -389,14 +481,23 @@ class Cluster:
         except Exception as error:  # As above.
             return f"the last requests are not known: {type(error).__name__} {error}"
 
-    def create_topic(self, name: str, *, partitions: int = 1, replicas: int | None = None, config: Mapping[str, Any] | None = None) -> None:
+    def create_topic(
+        self,
+        name: str,
+        *,
+        partitions: int = 1,
+        replicas: int | None = None,
+        config: Mapping[str, Any] | None = None,
+    ) -> None:
         """Create a topic and wait until every running node knows it. Raises ApiError."""
         topic = {
             "name": name,
             "num_partitions": partitions,
             "replication_factor": replicas or min(3, len(self.node_ids)),
             "assignments": [],
-            "configs": [{"name": key, "value": text_of(value)} for key, value in (config or {}).items()],
+            "configs": [
+                {"name": key, "value": text_of(value)} for key, value in (config or {}).items()
+            ],
         }
         self.call(create_topic(topic, self._faults.reachable_nodes, self._faults.requests.recorder))
 
@@ -406,7 +507,10 @@ class Cluster:
         return list(self._nodes.values())
 
     def node(self, node_id: NodeId) -> Node:
-        """Return the object of a running node. Use it only in a function that is passed to `run`."""
+        """Return the object of a running node.
+
+        Use it only in a function that is passed to `run`.
+        """
         return self._nodes[node_id]
 
     def run(self, function: Callable[[], Result]) -> Result:
@@ -417,8 +521,13 @@ class Cluster:
 
         return self.call(call())
 
-    def call(self, work: Coroutine[Any, Any, Result], *, timeout: float = CALL_TIMEOUT_MS / 1000) -> Result:
-        """Run a coroutine in the cluster's thread, and return its result. Raises TimeoutError after `timeout` seconds."""
+    def call(
+        self, work: Coroutine[Any, Any, Result], *, timeout: float = CALL_TIMEOUT_MS / 1000
+    ) -> Result:
+        """Run a coroutine in the cluster's thread, and return its result.
+
+        Raises TimeoutError after `timeout` seconds.
+        """
         if self._process_id != os.getpid():
             work.close()
             raise RuntimeError(forks.IN_PARENT)

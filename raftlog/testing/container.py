@@ -1,4 +1,6 @@
-"""`KafkaContainer` with the interface of testcontainers' class of the same name. It starts a raftlog node in this process, not a container.
+"""`KafkaContainer` with the interface of testcontainers' class of the same name.
+
+It starts a raftlog node in this process, not a container.
 
 from raftlog.testing import KafkaContainer
 
@@ -38,10 +40,13 @@ _CHOSEN_SETTINGS: Final = frozenset(
 
 
 class KafkaContainer:
-    """A Kafka cluster of one node. `cluster` is the `Cluster` behind it, with its faults and its view of records and groups.
+    """A Kafka cluster of one node.
 
-    Settings in `KAFKA_…` variables have an effect if raftlog has them. The name, the network and the like are accepted and have none.
-    What needs a real container, such as `exec`, raises AttributeError.
+    `cluster` is the `Cluster` behind it, with its faults and its view of records and groups.
+
+    Settings in `KAFKA_…` variables have an effect if raftlog has them. The name, the network and
+    the like are accepted and have none. What needs a real container, such as `exec`, raises
+    AttributeError.
     """
 
     def __init__(
@@ -56,7 +61,9 @@ class KafkaContainer:
         **kwargs: Any,
     ) -> None:
         if security_protocol != "PLAINTEXT":
-            raise ValueError(f"this container has no listener with {security_protocol}: only PLAINTEXT")
+            raise ValueError(
+                f"this container has no listener with {security_protocol}: only PLAINTEXT"
+            )
         self.image = image
         self.port = port
         self.listener_name = listener_name
@@ -95,7 +102,9 @@ class KafkaContainer:
         """This is accepted, but means nothing without a real container."""
         return self
 
-    with_exposed_ports = with_kwargs = with_name = with_network = with_network_aliases = with_tmpfs_mount = _without_effect
+    with_exposed_ports = with_kwargs = with_name = with_network = with_network_aliases = (
+        with_tmpfs_mount
+    ) = _without_effect
     maybe_emulate_amd64 = waiting_for = _without_effect
 
     def start(self, timeout: int = 30) -> Self:
@@ -114,7 +123,12 @@ class KafkaContainer:
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self.stop()
 
     @property
@@ -142,13 +156,16 @@ class KafkaContainer:
 
     def _check_port(self, port: str | int) -> None:
         if _number(port) not in (self.port, BROKER_PORT):
-            raise ValueError(f"Kafka does not listen on port {port} in this container, but on {self.port}")
+            raise ValueError(
+                f"Kafka does not listen on port {port} in this container, but on {self.port}"
+            )
 
     if not TYPE_CHECKING:  # Type checkers report unknown names themselves.
 
         def __getattr__(self, name: str) -> NoReturn:
             raise AttributeError(
-                f"KafkaContainer.{name} needs a real container, but this one is a raftlog node in your process. "
+                f"KafkaContainer.{name} needs a real container, "
+                "but this one is a raftlog node in your process. "
                 "See KafkaContainer.cluster for what a test can do with it, such as create_topic"
             )
 
@@ -159,5 +176,13 @@ def _number(port: str | int) -> int:
 
 def _settings(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the settings in the variables, as Kafka's images name them: `_` for a dot."""
-    named = {name.removeprefix("KAFKA_").lower().replace("_", "."): value for name, value in variables.items() if name.startswith("KAFKA_")}
-    return {name: str(value) for name, value in named.items() if key_of(name) is not None and name not in _CHOSEN_SETTINGS}
+    named = {
+        name.removeprefix("KAFKA_").lower().replace("_", "."): value
+        for name, value in variables.items()
+        if name.startswith("KAFKA_")
+    }
+    return {
+        name: str(value)
+        for name, value in named.items()
+        if key_of(name) is not None and name not in _CHOSEN_SETTINGS
+    }

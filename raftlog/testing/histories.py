@@ -1,5 +1,26 @@
-"""Checks a recorded history of client operations. `raftlog.chaos.checking.histories` describes the format and the anomalies."""
+"""Checks a recorded history of client operations.
 
-from raftlog.chaos.checking.histories import ANOMALIES, OPERATIONS, Anomaly, MalformedHistory, Operation, Verdict, check, parse
+`raftlog.chaos.checking.histories` describes the format and the anomalies.
+"""
 
-__all__ = ["ANOMALIES", "OPERATIONS", "Anomaly", "MalformedHistory", "Operation", "Verdict", "check", "parse"]
+from raftlog.chaos.checking.histories import (
+    ANOMALIES,
+    OPERATIONS,
+    Anomaly,
+    MalformedHistory,
+    Operation,
+    Verdict,
+    check,
+    parse,
+)
+
+__all__ = [
+    "ANOMALIES",
+    "OPERATIONS",
+    "Anomaly",
+    "MalformedHistory",
+    "Operation",
+    "Verdict",
+    "check",
+    "parse",
+]

@@ -1,6 +1,7 @@
 """Reads records, offsets and groups without a client, from the logs and the state of the nodes.
 
-Records are visible as to consumers with `isolation.level=read_committed`. Everything here runs in the cluster's thread.
+Records are visible as to consumers with `isolation.level=read_committed`. Everything here runs in
+the cluster's thread.
 """
 
 from __future__ import annotations
@@ -8,7 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+)
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.broker.replication.partitions.reads import (
@@ -33,7 +42,15 @@ from raftlog.errors import (
     UnknownTopicOrPartition,
     error_for,
 )
-from raftlog.ids import BROKERS_TOPICS, GROUP_METADATA_TOPIC, GroupId, NodeId, Offset, TopicName, TopicPartition
+from raftlog.ids import (
+    BROKERS_TOPICS,
+    GROUP_METADATA_TOPIC,
+    GroupId,
+    NodeId,
+    Offset,
+    TopicName,
+    TopicPartition,
+)
 from raftlog.protocol.batches import BatchHeader, decode_batch, iterate_batches
 
 if TYPE_CHECKING:
@@ -53,7 +70,13 @@ NAMES_SHOWN_MAX: Final = 10
 SHARE: Final = "share"  # The type of share groups.
 
 # A client would look for the leader again.
-_MOVED: Final = (CoordinatorLoadInProgress, NotCoordinator, NotLeaderOrFollower, OffsetNotAvailable, UnknownTopicOrPartition)
+_MOVED: Final = (
+    CoordinatorLoadInProgress,
+    NotCoordinator,
+    NotLeaderOrFollower,
+    OffsetNotAvailable,
+    UnknownTopicOrPartition,
+)
 
 
 class Record(NamedTuple):
@@ -87,7 +110,9 @@ def transactions(nodes: Iterable[Node]) -> Iterator[OwnedTransaction]:
 class Inspector:
     """Reads from the running nodes of a cluster."""
 
-    def __init__(self, nodes: Mapping[NodeId, Node], *, leader_wait_ms: int = LEADER_WAIT_MS) -> None:
+    def __init__(
+        self, nodes: Mapping[NodeId, Node], *, leader_wait_ms: int = LEADER_WAIT_MS
+    ) -> None:
         self._nodes = nodes
         self._leader_wait_ms = leader_wait_ms
 
@@ -99,33 +124,48 @@ class Inspector:
         return max((node.image for node in self._nodes.values()), key=lambda image: image.offset)
 
     async def records(self, topic: TopicName, *, uncommitted: bool = False) -> list[Record]:
-        """Return the records of a topic, by partition and offset. Raises UnknownTopicOrPartition."""
+        """Return the records of a topic, by partition and offset.
+
+        Raises UnknownTopicOrPartition.
+        """
         found = self._topic(topic)
         await self._wait_for_markers()
         partitions = [TopicPartition(topic, number) for number in sorted(found.partitions)]
-        return [record for partition in partitions async for record in self.partition_records(partition, uncommitted=uncommitted)]
+        return [
+            record
+            for partition in partitions
+            async for record in self.partition_records(partition, uncommitted=uncommitted)
+        ]
 
     def _topic(self, name: TopicName) -> Topic:
         """Raises UnknownTopicOrPartition."""
         found: Topic | None = self.image.topics.get(name)
         if found is None:
-            raise UnknownTopicOrPartition(_unknown("topic", name, self.image.topics.keys() - BROKERS_TOPICS))
+            raise UnknownTopicOrPartition(
+                _unknown("topic", name, self.image.topics.keys() - BROKERS_TOPICS)
+            )
         return found
 
     def _brokers(self) -> list[BrokerRole]:
         return [node.broker for node in self._nodes.values() if node.broker is not None]
 
-    async def partition_records(self, partition: TopicPartition, start: Offset = 0, *, uncommitted: bool = False) -> AsyncIterator[Record]:
+    async def partition_records(
+        self, partition: TopicPartition, start: Offset = 0, *, uncommitted: bool = False
+    ) -> AsyncIterator[Record]:
         """Yield the records of a partition from an offset on."""
         broker, _ = await self._leader(partition)
-        start = max(start, (await broker.replicas.list_offset(partition, EARLIEST_TIMESTAMP_MS)).offset)  # The first batch may have deleted records.
+        # The first batch may have deleted records.
+        start = max(
+            start, (await broker.replicas.list_offset(partition, EARLIEST_TIMESTAMP_MS)).offset
+        )
         async for _, batch in self._batches(partition, start, uncommitted=uncommitted):
             for offset, timestamp_ms, key, value, headers in decode_batch(batch):
                 if offset >= start:
                     yield Record(key, value, headers, timestamp_ms, partition.partition, offset)
 
     async def records_in_flight(self, topic: TopicName, group: GroupId | None) -> list[Record]:
-        """Return the records of a topic that workers have got and not acknowledged yet, by partition and offset.
+        """Return the records of a topic that workers have got and not acknowledged yet, by
+        partition and offset.
 
         Raises UnknownTopicOrPartition.
         """
@@ -134,7 +174,9 @@ class Inspector:
             (leader.partition.name, first, end)
             for broker in self._brokers()
             for leader in broker.share_groups.partitions()
-            if leader.records is not None and leader.partition.name.topic == topic and group in (None, leader.key.group_id)
+            if leader.records is not None
+            and leader.partition.name.topic == topic
+            and group in (None, leader.key.group_id)
             for first, end, delivery in leader.records
             if delivery.state is State.ACQUIRED
         }
@@ -150,7 +192,9 @@ class Inspector:
         _, end = await self._leader(partition)
         span = count
         while True:
-            records = [record async for record in self.partition_records(partition, max(end - span, 0))]
+            records = [
+                record async for record in self.partition_records(partition, max(end - span, 0))
+            ]
             if len(records) >= count or span >= end:
                 return records[-count:]
             span *= 10  # There are markers, aborted transactions or compacted records between them.
@@ -159,15 +203,20 @@ class Inspector:
         """Return the committed offsets of a group. Raises GroupIdNotFound."""
         await self._wait_for_markers()
         shard = await self._shard(group)
-        return {TopicPartition(*place): value.offset for place, value in sorted(shard.offsets.of_group(group).items())}
+        return {
+            TopicPartition(*place): value.offset
+            for place, value in sorted(shard.offsets.of_group(group).items())
+        }
 
     async def lags(self, group: GroupId) -> dict[TopicPartition, int]:
-        """Return how many records a group has not consumed, for each partition that it subscribes to or has an offset of.
+        """Return how many records a group has not consumed, for each partition that it subscribes
+        to or has an offset of.
 
         Raises GroupIdNotFound.
         """
         members = (await self._shard(group)).require(group)
-        finished: Counter[TopicPartition] = Counter()  # Records of a share group after its first unfinished one.
+        # Records of a share group after its first unfinished one.
+        finished: Counter[TopicPartition] = Counter()
         if members.TYPE == SHARE:
             states = {
                 TopicPartition(self.image.topic_names[key.topic_id], key.partition): state
@@ -177,27 +226,52 @@ class Inspector:
                 if key.group_id == group and key.topic_id in self.image.topic_names
             }
             offsets = {place: max(state.start_offset, 0) for place, state in states.items()}
-            finished.update({place: max(state.delivery_complete_count, 0) for place, state in states.items()})
+            finished.update(
+                {place: max(state.delivery_complete_count, 0) for place, state in states.items()}
+            )
         else:
             offsets = await self.committed(group)
-        subscribed = [topic for topic in self.image.topics.values() if topic.name not in BROKERS_TOPICS and members.is_subscribed(topic.name)]
-        places = offsets.keys() | {TopicPartition(topic.name, number) for topic in subscribed for number in topic.partitions}
+        subscribed = [
+            topic
+            for topic in self.image.topics.values()
+            if topic.name not in BROKERS_TOPICS and members.is_subscribed(topic.name)
+        ]
+        places = offsets.keys() | {
+            TopicPartition(topic.name, number)
+            for topic in subscribed
+            for number in topic.partitions
+        }
         known = [place for place in sorted(places) if self.image.partition(place) is not None]
-        return {place: max(await self._count(place, offsets.get(place, 0)) - finished[place], 0) for place in known}
+        return {
+            place: max(await self._count(place, offsets.get(place, 0)) - finished[place], 0)
+            for place in known
+        }
 
-    async def wait_for_records(self, topic: TopicName, count: int, *, timeout: float, uncommitted: bool) -> list[Record]:
-        """Return the records of a topic when there are at least `count`. The topic may still have to be made. Raises TimeoutError."""
+    async def wait_for_records(
+        self, topic: TopicName, count: int, *, timeout: float, uncommitted: bool
+    ) -> list[Record]:
+        """Return the records of a topic when there are at least `count`.
+
+        The topic may still have to be made. Raises TimeoutError.
+        """
         records: list[Record] = []
 
         async def find_problem() -> str:
             records[:] = await self.records(topic, uncommitted=uncommitted)
-            return "" if len(records) >= count else f"topic {topic!r} has {len(records)} of {count} records"
+            return (
+                ""
+                if len(records) >= count
+                else f"topic {topic!r} has {len(records)} of {count} records"
+            )
 
         await _wait_until_solved(find_problem, timeout=timeout)
         return records
 
     async def wait_until_consumed(self, group: GroupId, *, timeout: float) -> None:
-        """Wait until a group has committed all records that there are. The group may still have to be made. Raises TimeoutError."""
+        """Wait until a group has committed all records that there are.
+
+        The group may still have to be made. Raises TimeoutError.
+        """
 
         async def find_problem() -> str:
             lags = await self.lags(group)
@@ -209,7 +283,9 @@ class Inspector:
         await _wait_until_solved(find_problem, timeout=timeout)
 
     async def _wait_for_markers(self) -> None:
-        """Wait until committed transactions are visible: producers get their answer a little earlier."""
+        """Wait until committed transactions are visible: producers get their answer a little
+        earlier.
+        """
         deadline_s = asyncio.get_running_loop().time() + MARKERS_WAIT_MS / 1000
         while any(one.transaction.state.is_prepared for one in transactions(self._nodes.values())):
             if asyncio.get_running_loop().time() >= deadline_s:
@@ -218,13 +294,20 @@ class Inspector:
 
     def group_ids(self) -> list[GroupId]:
         """Return all groups, sorted."""
-        return sorted(group_id for broker in self._brokers() for shard in broker.coordinators.loaded_shards() for group_id in shard.group_ids)
+        return sorted(
+            group_id
+            for broker in self._brokers()
+            for shard in broker.coordinators.loaded_shards()
+            for group_id in shard.group_ids
+        )
 
     async def _shard(self, group: GroupId) -> GroupShard:
         """Return the coordinator's state that has a group. Raises GroupIdNotFound."""
         topic = self.image.topics.get(GROUP_METADATA_TOPIC)
         while topic is not None:
-            broker, _ = await self._leader(TopicPartition(GROUP_METADATA_TOPIC, partition_of(group, len(topic.partitions))))
+            broker, _ = await self._leader(
+                TopicPartition(GROUP_METADATA_TOPIC, partition_of(group, len(topic.partitions)))
+            )
             try:
                 shard = broker.coordinators.shard(group)
             except _MOVED:
@@ -236,20 +319,37 @@ class Inspector:
         raise GroupIdNotFound(_unknown("group", group, self.group_ids()))
 
     async def _count(self, partition: TopicPartition, start: Offset) -> int:
-        """Return the number of records from an offset on. Only a batch that begins before it must be decoded."""
+        """Return the number of records from an offset on.
+
+        Only a batch that begins before it must be decoded.
+        """
         count = 0
         async for header, batch in self._batches(partition, start):
-            count += header.record_count if header.base_offset >= start else sum(record.offset >= start for record in decode_batch(batch))
+            count += (
+                header.record_count
+                if header.base_offset >= start
+                else sum(record.offset >= start for record in decode_batch(batch))
+            )
         return count
 
-    async def _batches(self, partition: TopicPartition, start: Offset, *, uncommitted: bool = False) -> AsyncIterator[tuple[BatchHeader, memoryview]]:
-        """Yield the batches of a partition that have records for consumers, from that with the offset `start` on."""
+    async def _batches(
+        self, partition: TopicPartition, start: Offset, *, uncommitted: bool = False
+    ) -> AsyncIterator[tuple[BatchHeader, memoryview]]:
+        """Yield the batches of a partition that have records for consumers, from that with the
+        offset `start` on.
+        """
         isolation = Isolation.READ_UNCOMMITTED if uncommitted else Isolation.READ_COMMITTED
-        limits = FetchLimits(wait_ms_max=0, size_bytes_min=0, size_bytes_max=READ_BYTES, isolation=isolation)
+        limits = FetchLimits(
+            wait_ms_max=0, size_bytes_min=0, size_bytes_max=READ_BYTES, isolation=isolation
+        )
         broker, end = await self._leader(partition)
-        offset = max(start, (await broker.replicas.list_offset(partition, EARLIEST_TIMESTAMP_MS)).offset)
+        offset = max(
+            start, (await broker.replicas.list_offset(partition, EARLIEST_TIMESTAMP_MS)).offset
+        )
         while offset < end:
-            results = broker.replicas.read(limits, (FetchTarget(partition.topic, partition.partition, offset, READ_BYTES),))
+            results = broker.replicas.read(
+                limits, (FetchTarget(partition.topic, partition.partition, offset, READ_BYTES),)
+            )
             fetched = (results if isinstance(results, list) else await results)[0]
             if fetched.error_code:
                 error = error_for(fetched.error_code)
@@ -258,17 +358,28 @@ class Inspector:
                 broker, end = await self._leader(partition)
                 continue
             if not len(fetched.records):
-                stable = await broker.replicas.list_offset(partition, LATEST_TIMESTAMP_MS, isolation=isolation)
-                if offset < min(stable.offset, (await broker.replicas.list_offset(partition, EARLIEST_LOCAL_TIMESTAMP_MS)).offset):
+                stable = await broker.replicas.list_offset(
+                    partition, LATEST_TIMESTAMP_MS, isolation=isolation
+                )
+                if offset < min(
+                    stable.offset,
+                    (
+                        await broker.replicas.list_offset(partition, EARLIEST_LOCAL_TIMESTAMP_MS)
+                    ).offset,
+                ):
                     continue  # The archive has not answered yet.
                 return  # The next records belong to an open transaction.
             for header, batch in _visible(fetched):
                 yield header, batch
-            offset = max(header.end_offset for header, _ in iterate_batches(in_memory(fetched.records)))
+            offset = max(
+                header.end_offset for header, _ in iterate_batches(in_memory(fetched.records))
+            )
             await asyncio.sleep(0)
 
     async def _leader(self, partition: TopicPartition) -> tuple[BrokerRole, Offset]:
-        """Return the broker that leads a partition, and the end of the committed records. Wait while it is elected.
+        """Return the broker that leads a partition, and the end of the committed records.
+
+        Wait while it is elected.
 
         Raises UnknownTopicOrPartition, TimeoutError.
         """
@@ -277,8 +388,13 @@ class Inspector:
                 while (found := self.image.partition(partition)) is not None:
                     leader = self._nodes.get(found.leader)
                     if leader is not None and leader.broker is not None:
-                        with contextlib.suppress(*_MOVED):  # It does not know of its election yet, or not how much is committed.
-                            return leader.broker, (await leader.broker.replicas.list_offset(partition, LATEST_TIMESTAMP_MS)).offset
+                        # It does not know of its election yet, or not how much is committed.
+                        with contextlib.suppress(*_MOVED):
+                            return leader.broker, (
+                                await leader.broker.replicas.list_offset(
+                                    partition, LATEST_TIMESTAMP_MS
+                                )
+                            ).offset
                     await asyncio.sleep(POLL_MS / 1000)
         except TimeoutError:
             raise TimeoutError(f"{partition} has no leader") from None
@@ -286,7 +402,10 @@ class Inspector:
 
 
 async def _wait_until_solved(find_problem: Callable[[], Awaitable[str]], *, timeout: float) -> None:
-    """Call `find_problem` until it returns an empty text. Topics and groups that do not exist are a problem, too. Raises TimeoutError."""
+    """Call `find_problem` until it returns an empty text.
+
+    Topics and groups that do not exist are a problem, too. Raises TimeoutError.
+    """
     problem = "the cluster did not answer"
     try:
         async with asyncio.timeout(timeout):
@@ -316,5 +435,7 @@ def _visible(fetched: Fetched) -> Iterator[tuple[BatchHeader, memoryview]]:
 
 
 def _unknown(kind: str, name: str, known: Collection[str]) -> str:
-    shown = ", ".join(sorted(known)[:NAMES_SHOWN_MAX]) + (", …" if len(known) > NAMES_SHOWN_MAX else "")
+    shown = ", ".join(sorted(known)[:NAMES_SHOWN_MAX]) + (
+        ", …" if len(known) > NAMES_SHOWN_MAX else ""
+    )
     return f"there is no {kind} {name!r}; " + (f"there are: {shown}" if known else "there are none")

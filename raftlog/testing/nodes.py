@@ -57,7 +57,8 @@ class NodeStarter:
         network: ReservedPorts,
         faults: Faults,
     ) -> None:
-        self.ports: dict[NodeId, tuple[int, int]] = {}  # The ports of the broker's and the controller's listener. The cluster reserves them.
+        # The ports of the broker's and the controller's listener. The cluster reserves them.
+        self.ports: dict[NodeId, tuple[int, int]] = {}
         self.running: dict[NodeId, Node] = {}
         self._node_ids = node_ids
         self._settings = {name: text_of(value) or "" for name, value in settings.items()}
@@ -78,14 +79,20 @@ class NodeStarter:
             async with asyncio.timeout(READY_TIMEOUT_MS / 1000):
                 await asyncio.gather(*started)
         except TimeoutError:
-            raise RaftlogError(f"nodes {list(node_ids)} were not ready within {READY_TIMEOUT_MS} ms") from None
+            raise RaftlogError(
+                f"nodes {list(node_ids)} were not ready within {READY_TIMEOUT_MS} ms"
+            ) from None
 
     async def _start(self, node_id: NodeId) -> None:
         if node_id not in self.ports:
-            raise ValueError(f"no node {node_id}: the cluster has {', '.join(map(str, self._node_ids))}")
+            raise ValueError(
+                f"no node {node_id}: the cluster has {', '.join(map(str, self._node_ids))}"
+            )
         if node_id in self.running:
             raise ValueError(f"node {node_id} runs already")
-        environment = Environment(clock=self._clock, random=random.Random(), files=self._files, network=self._network)
+        environment = Environment(
+            clock=self._clock, random=random.Random(), files=self._files, network=self._network
+        )
         life = self._faults.environment_of(node_id, environment)
         node = Node(self._settings_of(node_id), life.environment, cluster_id=self._cluster_id)
         self.running[node_id], self._lives[node_id] = node, life
@@ -109,13 +116,16 @@ class NodeStarter:
         """End a node at once, and reserve its ports. Raises ValueError if it is not running."""
         node, life = self._remove(node_id)
         if node.logs is not None:
-            node.logs.abandon()  # Otherwise tasks that are writing would log that the disk is out of reach.
+            # Otherwise tasks that are writing would log that the disk is out of reach.
+            node.logs.abandon()
         life.die()
         await node.kill()
         self._reserve_ports(node_id)
 
     async def kill_all(self) -> None:
-        """Kill all nodes, and cancel all other tasks: these wait for responses that no node will send any more."""
+        """Kill all nodes, and cancel all other tasks: these wait for responses that no node will
+        send any more.
+        """
         for node_id in list(self.running):
             with contextlib.suppress(Exception):
                 await self.kill(node_id)
@@ -127,7 +137,10 @@ class NodeStarter:
 
     def _remove(self, node_id: NodeId) -> tuple[Node, CrashableEnvironment]:
         if node_id not in self.running:
-            raise ValueError(f"node {node_id} is not running; these are: {', '.join(map(str, sorted(self.running))) or 'none'}")
+            raise ValueError(
+                f"node {node_id} is not running; these are: "
+                f"{', '.join(map(str, sorted(self.running))) or 'none'}"
+            )
         return self.running.pop(node_id), self._lives.pop(node_id)
 
     def _reserve_ports(self, node_id: NodeId) -> None:
@@ -142,8 +155,11 @@ class NodeStarter:
         own = {
             "node.id": str(node_id),
             "process.roles": "broker,controller" if is_voter else "broker",
-            "listeners": f"PLAINTEXT://{HOST}:{broker_port}" + (f",CONTROLLER://{HOST}:{controller_port}" if is_voter else ""),
-            "controller.quorum.voters": ",".join(f"{voter}@{HOST}:{self.ports[voter][1]}" for voter in voters),
+            "listeners": f"PLAINTEXT://{HOST}:{broker_port}"
+            + (f",CONTROLLER://{HOST}:{controller_port}" if is_voter else ""),
+            "controller.quorum.voters": ",".join(
+                f"{voter}@{HOST}:{self.ports[voter][1]}" for voter in voters
+            ),
             "log.dirs": join_list([f"{self._directory}/node-{node_id}"]),
             "default.replication.factor": copies,
             "offsets.topic.replication.factor": copies,

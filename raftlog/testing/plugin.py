@@ -1,12 +1,13 @@
 """The pytest fixtures, and the state of the clusters in the report of a failed test.
 
 raftlog_cluster           a new cluster for each test
-raftlog_shared_cluster    one cluster for the whole run, which is reset before each test that uses it
+raftlog_shared_cluster    one cluster for the whole run, which is reset before each test that uses
+                          it
 raftlog_cluster_factory   clusters of any size, closed after the test
 raftlog_cluster_options   override it to choose the size and the settings of the first two
 
-With pytest-xdist, each worker has its own clusters. pytest loads this module in every project where raftlog is installed, so it
-imports the rest only when a fixture is used.
+With pytest-xdist, each worker has its own clusters. pytest loads this module in every project where
+raftlog is installed, so it imports the rest only when a fixture is used.
 """
 
 from __future__ import annotations
@@ -29,11 +30,18 @@ _shared: pytest.StashKey[Cluster] = pytest.StashKey()
 class _PlainImports(MetaPathFinder):
     """Imports the modules of raftlog as they are.
 
-    pytest rewrites the assertions in all modules of a plugin's package. For a node, that took 1 s in the first run and 0.1 s in each later one.
+    pytest rewrites the assertions in all modules of a plugin's package. For a node, that took 1 s
+    in the first run and 0.1 s in each later one.
     """
 
-    def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        return PathFinder.find_spec(fullname, path, target) if fullname.startswith("raftlog.") else None
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        return (
+            PathFinder.find_spec(fullname, path, target)
+            if fullname.startswith("raftlog.")
+            else None
+        )
 
 
 sys.meta_path.insert(0, _PlainImports())
@@ -41,7 +49,10 @@ sys.meta_path.insert(0, _PlainImports())
 
 @pytest.fixture(scope="session")
 def raftlog_cluster_options() -> dict[str, Any]:
-    """Arguments of `Cluster`. Override this fixture in your `conftest.py`, for example to return `{"nodes": 1}`."""
+    """Arguments of `Cluster`.
+
+    Override this fixture in your `conftest.py`, for example to return `{"nodes": 1}`.
+    """
     return {}
 
 
@@ -55,8 +66,12 @@ def raftlog_cluster(raftlog_cluster_options: dict[str, Any]) -> Iterator[Cluster
 
 
 @pytest.fixture(scope="session")
-def raftlog_shared_cluster(raftlog_cluster_options: dict[str, Any], pytestconfig: pytest.Config) -> Iterator[Cluster]:
-    """A cluster for the whole run. Before each test that uses it, `Cluster.reset` removes what the tests before have left.
+def raftlog_shared_cluster(
+    raftlog_cluster_options: dict[str, Any], pytestconfig: pytest.Config
+) -> Iterator[Cluster]:
+    """A cluster for the whole run.
+
+    Before each test that uses it, `Cluster.reset` removes what the tests before have left.
 
     Clients may live as long: make them in fixtures of your own with `scope="session"`.
     """
@@ -70,7 +85,11 @@ def raftlog_shared_cluster(raftlog_cluster_options: dict[str, Any], pytestconfig
 
 @pytest.fixture
 def raftlog_cluster_factory() -> Iterator[Callable[..., Cluster]]:
-    """Starts clusters, for example `raftlog_cluster_factory(nodes=1, settings={"num.partitions": 6})`. They are closed after the test."""
+    """Starts clusters, for example `raftlog_cluster_factory(nodes=1, settings={"num.partitions":
+    6})`.
+
+    They are closed after the test.
+    """
     from raftlog.testing.cluster import Cluster
 
     clusters: list[Cluster] = []
@@ -108,6 +127,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         for cluster in clusters.running_clusters:
             if cluster is unused:
                 continue
-            for title, text in (("Kafka", cluster.describe()), ("Kafka: the last requests", cluster.last_requests())):
+            for title, text in (
+                ("Kafka", cluster.describe()),
+                ("Kafka: the last requests", cluster.last_requests()),
+            ):
                 if text:
                     report.sections.append((title, text))

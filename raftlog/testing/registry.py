@@ -1,4 +1,7 @@
-"""The schema registry of a test's cluster. It runs in the cluster's thread, from its first use to the end of the cluster."""
+"""The schema registry of a test's cluster.
+
+It runs in the cluster's thread, from its first use to the end of the cluster.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,18 @@ class ClusterRegistry:
         self._turn = threading.Lock()
 
     def url(self) -> str:
-        """Start the registry if it does not run yet, and return its address. Raises RaftlogError."""
+        """Start the registry if it does not run yet, and return its address.
+
+        Raises RaftlogError.
+        """
         require("the schema registry", extra="registry")
         with needed_for("the schema registry", extra="registry"):
             from raftlog.registry.serving import serving
         with self._turn:
             if not self._url:
-                self._url = self._cluster.call(self._stack.enter_async_context(serving(self._cluster.bootstrap_servers)))
+                self._url = self._cluster.call(
+                    self._stack.enter_async_context(serving(self._cluster.bootstrap_servers))
+                )
             return self._url
 
     def close(self) -> None:

@@ -36,9 +36,15 @@ async def describe(nodes: Mapping[NodeId, Node]) -> str:
 
 
 async def _topic(inspector: Inspector, name: str) -> list[str]:
-    partitions = [TopicPartition(name, number) for number in inspector.image.topics[name].partitions]
+    partitions = [
+        TopicPartition(name, number) for number in inspector.image.topics[name].partitions
+    ]
     try:
-        records = [record for partition in partitions for record in await inspector.last_records(partition, RECORDS_MAX)]
+        records = [
+            record
+            for partition in partitions
+            for record in await inspector.last_records(partition, RECORDS_MAX)
+        ]
     except (ApiError, TimeoutError) as error:
         return [f"topic {name}: {error}"]
     last = sorted(records, key=lambda record: (record.timestamp, record.offset))[-RECORDS_MAX:]
@@ -48,7 +54,10 @@ async def _topic(inspector: Inspector, name: str) -> list[str]:
 
 def _line(record: Record) -> str:
     headers = f"  headers {_text(str(dict(record.headers)))}" if record.headers else ""
-    return f"  {record.partition}@{record.offset}  {_shown(record.key)}: {_shown(record.value)}{headers}"
+    return (
+        f"  {record.partition}@{record.offset}  {_shown(record.key)}: "
+        f"{_shown(record.value)}{headers}"
+    )
 
 
 async def _group(inspector: Inspector, group: str) -> list[str]:
@@ -56,7 +65,14 @@ async def _group(inspector: Inspector, group: str) -> list[str]:
         committed, lags = await inspector.committed(group), await inspector.lags(group)
     except (ApiError, TimeoutError) as error:
         return [f"group {group}: {error}"]
-    behind = [f"  {place}: {lag} record{'s' * (lag > 1)} after offset {committed.get(place, 0)} not consumed" for place, lag in lags.items() if lag]
+    behind = [
+        (
+            f"  {place}: {lag} record{'s' * (lag > 1)} after offset "
+            f"{committed.get(place, 0)} not consumed"
+        )
+        for place, lag in lags.items()
+        if lag
+    ]
     title = f"group {group}: " + ("is behind:" if behind else "has consumed all records")
     return [title, *behind[:PARTITIONS_MAX], *_more(len(behind) - PARTITIONS_MAX, "partitions")]
 
@@ -71,7 +87,10 @@ def _shown(data: bytes | None) -> str:
         return "null"
     start = data[: 4 * TEXT_CHARACTERS_MAX]
     text = start.decode(errors="ignore")
-    return _text(text if text.isprintable() and len(text.encode()) >= len(start) - 3 else repr(start), size_bytes=len(data))
+    return _text(
+        text if text.isprintable() and len(text.encode()) >= len(start) - 3 else repr(start),
+        size_bytes=len(data),
+    )
 
 
 def _text(text: str, *, size_bytes: int = 0) -> str:

@@ -15,8 +15,13 @@ CREATE_TIMEOUT_MS: Final = 90_000
 PAUSE_MS: Final = 5
 
 
-async def create_topic(topic: Mapping[str, Any], reachable_nodes: Callable[[], Sequence[Node]], recorder: Recorder) -> None:
-    """Create a topic, with the fields of CreateTopics, and wait until these nodes know it. Raises ApiError."""
+async def create_topic(
+    topic: Mapping[str, Any], reachable_nodes: Callable[[], Sequence[Node]], recorder: Recorder
+) -> None:
+    """Create a topic, with the fields of CreateTopics, and wait until these nodes know it.
+
+    Raises ApiError.
+    """
     name = topic["name"]
     is_new = not any(name in node.image.topics for node in reachable_nodes())
     request = {"topics": [topic], "timeout": CREATE_TIMEOUT_MS, "validate_only": False}
@@ -24,7 +29,11 @@ async def create_topic(topic: Mapping[str, Any], reachable_nodes: Callable[[], S
         node = reachable_nodes()[0]
         assert node.broker is not None
         try:
-            result = (await node.broker.channel.request(ApiKey.CREATE_TOPICS, request, timeout_ms=CREATE_TIMEOUT_MS)).topics[0]
+            result = (
+                await node.broker.channel.request(
+                    ApiKey.CREATE_TOPICS, request, timeout_ms=CREATE_TIMEOUT_MS
+                )
+            ).topics[0]
         except RequestTimedOut:
             if node in reachable_nodes():
                 raise
@@ -36,7 +45,9 @@ async def create_topic(topic: Mapping[str, Any], reachable_nodes: Callable[[], S
     # The broker repeats a request whose response was lost, so the topic may exist by now.
     if result.error_code and not (is_new and result.error_code == ErrorCode.topic_already_exists):
         raise error_for(result.error_code, result.error_message)
-    await asyncio.gather(*(_unless_failed(node, _until_created(node, name)) for node in reachable_nodes()))
+    await asyncio.gather(
+        *(_unless_failed(node, _until_created(node, name)) for node in reachable_nodes())
+    )
 
 
 async def _until_created(node: Node, topic: str) -> None:

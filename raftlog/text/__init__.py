@@ -1,6 +1,8 @@
-"""The door for text: what people type or bring in a file is decoded, recognised or refused here, with the line and the reason.
+"""The door for text: what people type or bring in a file is decoded, recognised or refused here,
+with the line and the reason.
 
-decoding.py        bytes to text: whole files (`read_text`, `decode`) and endless streams (`lines_of`)
+decoding.py        bytes to text: whole files (`read_text`, `decode`) and endless streams
+                   (`lines_of`)
 compression.py     the same for streams that may be compressed (`lines_in`)
 file_kinds.py      files that are not text, such as archives and spreadsheets
 tables.py          the rows of a CSV; table_layout.py finds out how it is written

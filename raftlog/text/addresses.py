@@ -27,11 +27,15 @@ class Server(NamedTuple):
 
 
 def parse_servers(text: str) -> list[Server]:
-    """Parse `host:port,host:port`. Each may begin with the name of a listener or protocol, such as `PLAINTEXT://`, as in Java.
+    """Parse `host:port,host:port`.
+
+    Each may begin with the name of a listener or protocol, such as `PLAINTEXT://`, as in Java.
 
     IPv6 hosts are in brackets. The default port is Kafka's. Raises ValueError.
     """
-    servers = [_parse_server(part) for part in filter(None, (part.strip() for part in text.split(",")))]
+    servers = [
+        _parse_server(part) for part in filter(None, (part.strip() for part in text.split(",")))
+    ]
     if not servers:
         raise ValueError("no bootstrap server is given")
     return servers
@@ -46,7 +50,9 @@ def _parse_server(text: str) -> Server:
     prefix = _PREFIX.fullmatch(text)
     name, address = ("", text) if prefix is None else (prefix[1].upper(), prefix[2])
     if name in ("HTTP", "HTTPS"):
-        raise ValueError(f"bootstrap server {text!r} is the address of a web page: write HOST:PORT of a broker")
+        raise ValueError(
+            f"bootstrap server {text!r} is the address of a web page: write HOST:PORT of a broker"
+        )
     protocol = name if name in PROTOCOLS else None
     if _BEFORE_IPV6.fullmatch(address):
         return Server(*_parse_ipv6(text, address), protocol)
@@ -57,7 +63,9 @@ def _parse_server(text: str) -> Server:
 
 
 def _parse_ipv6(text: str, address: str) -> tuple[str, int]:
-    """Parse an IPv6 address without brackets: `::1` or `::1:9092`, in which the last part is the port if it is one."""
+    """Parse an IPv6 address without brackets: `::1` or `::1:9092`, in which the last part is the
+    port if it is one.
+    """
     from ipaddress import IPv6Address  # Its import takes time.
 
     host, _, port = address.rpartition(":")
@@ -67,7 +75,10 @@ def _parse_ipv6(text: str, address: str) -> tuple[str, int]:
                 return str(IPv6Address(candidate)), int(number)
         except ValueError:
             continue
-    raise ValueError(f"bootstrap server {text!r} is not HOST:PORT: write an IPv6 address in brackets, such as [::1]:{PORT_DEFAULT}")
+    raise ValueError(
+        f"bootstrap server {text!r} is not HOST:PORT: write an IPv6 address in brackets, "
+        f"such as [::1]:{PORT_DEFAULT}"
+    )
 
 
 def _hint(address: str) -> str:
@@ -80,4 +91,8 @@ def _hint(address: str) -> str:
     if re.search(r"[\s;]", address):
         return ": separate several servers with commas"
     port = address.rpartition(":")[2]
-    return f": {port} is no port, which is 1 to 65535" if port.isdigit() and not 0 < int(port[:9]) < 65536 else ""
+    return (
+        f": {port} is no port, which is 1 to 65535"
+        if port.isdigit() and not 0 < int(port[:9]) < 65536
+        else ""
+    )

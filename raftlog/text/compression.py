@@ -17,14 +17,24 @@ START_BYTES: Final = 512  # Longer than each signature.
 
 
 def lines_in(source: BinaryIO, name: str, *, encoding: str | None = None) -> Iterator[bytes]:
-    """The lines of a stream that may be compressed, like `lines_of`. The iterator raises NotText, also for files of other kinds."""
+    """The lines of a stream that may be compressed, like `lines_of`.
+
+    The iterator raises NotText, also for files of other kinds.
+    """
     kind = kind_of(source.peek(START_BYTES)) if isinstance(source, io.BufferedReader) else None
-    return lines_of(source, encoding=encoding) if kind is None else _decompressed(source, name, kind, encoding)
+    return (
+        lines_of(source, encoding=encoding)
+        if kind is None
+        else _decompressed(source, name, kind, encoding)
+    )
 
 
 def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) -> Iterator[bytes]:
     if kind in (PARQUET, AVRO, ARROW):
-        raise NotText(f"{name} is {kind}, not text; `raftlog produce --file` reads it from a file, but not from a pipe")
+        raise NotText(
+            f"{name} is {kind}, not text; `raftlog produce --file` reads it from a file, "
+            "but not from a pipe"
+        )
     if kind not in KINDS:
         raise NotText(f"{name} is {kind}, not text; compressed text may be {READABLE}")
     import lzma
@@ -37,9 +47,18 @@ def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) 
         with _content(source, kind, name) as content, io.BufferedReader(content) as text:
             inner = kind_of(text.peek(START_BYTES))
             if inner is not None:
-                raise NotText(f"{name} is {kind}, and its content is {inner}, not text: unpack it first")
+                raise NotText(
+                    f"{name} is {kind}, and its content is {inner}, not text: unpack it first"
+                )
             yield from lines_of(text, encoding=encoding)
-    except (EOFError, OSError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, cramjam.DecompressionError) as error:
+    except (
+        EOFError,
+        OSError,
+        zlib.error,
+        lzma.LZMAError,
+        zipfile.BadZipFile,
+        cramjam.DecompressionError,
+    ) as error:
         raise NotText(f"{name} can't be decompressed: {error}") from None
 
 
@@ -61,16 +80,25 @@ def _content(source: BinaryIO, kind: str, name: str) -> Any:
 
 
 def _only_member(source: BinaryIO, name: str) -> Any:
-    """The file in a ZIP archive. Raises NotText if there are several, or if the archive is a document."""
+    """The file in a ZIP archive.
+
+    Raises NotText if there are several, or if the archive is a document.
+    """
     import zipfile
 
     archive = zipfile.ZipFile(source if can_seek(source) else _copied(source))
-    files = [member for member in archive.infolist() if not (member.is_dir() or member.filename.startswith("__MACOSX/"))]
+    files = [
+        member
+        for member in archive.infolist()
+        if not (member.is_dir() or member.filename.startswith("__MACOSX/"))
+    ]
     names = [member.filename for member in files]
     if "[Content_Types].xml" in names or "mimetype" in names:
         raise NotText(f"{name} is an Excel, Word or OpenDocument file: save the table as CSV")
     if len(files) != 1:
-        raise NotText(f"{name} is a ZIP archive with {len(files)} files: unpack it, and give one file")
+        raise NotText(
+            f"{name} is a ZIP archive with {len(files)} files: unpack it, and give one file"
+        )
     if files[0].flag_bits & 1:
         raise NotText(f"{name} is a ZIP archive with a password: unpack it first")
     return archive.open(files[0])

@@ -1,6 +1,9 @@
-"""Bytes to text: UTF-8 and UTF-16, with and without a byte order mark. Other bytes are refused, with the line and the reason.
+"""Bytes to text: UTF-8 and UTF-16, with and without a byte order mark.
 
-`read_text` and `decode` return a whole file. `lines_of` reads a stream of any length, line by line as they come.
+Other bytes are refused, with the line and the reason.
+
+`read_text` and `decode` return a whole file. `lines_of` reads a stream of any length, line by line
+as they come.
 """
 
 from __future__ import annotations
@@ -20,7 +23,10 @@ UNITS_MIN: Final = 8  # UTF-16 without a mark and without line ends is recognise
 
 
 class NotText(ValueError):
-    """A file or a line is not text. `str()` names the file, the line, the reason and how to fix it."""
+    """A file or a line is not text.
+
+    `str()` names the file, the line, the reason and how to fix it.
+    """
 
 
 class Encoding(NamedTuple):
@@ -49,8 +55,8 @@ def read_text(path: str | PathLike[str], *, fallback: str | None = None, fix: st
 def decode(data: bytes, name: str, *, fallback: str | None = None, fix: str = FIX) -> str:
     r"""Return the text, without a byte order mark. All line ends become \n.
 
-    What is neither UTF-8 nor UTF-16 is decoded with `fallback` if there is one, such as "latin-1". Raises NotText, which begins with
-    `name` and the line, and ends with `fix`.
+    What is neither UTF-8 nor UTF-16 is decoded with `fallback` if there is one, such as "latin-1".
+    Raises NotText, which begins with `name` and the line, and ends with `fix`.
     """
     kind = kind_of(data)
     if kind is not None:
@@ -61,22 +67,34 @@ def decode(data: bytes, name: str, *, fallback: str | None = None, fix: str = FI
     except UnicodeDecodeError as error:
         if fallback is None or encoding != UTF_8:
             before = error.object[: error.start].decode(encoding.name, errors="replace")
-            raise NotText(f"{name}, line {_with_newlines(before).count(chr(10)) + 1}: {reason_of(error)}; {fix}") from None
+            raise NotText(
+                f"{name}, line {_with_newlines(before).count(chr(10)) + 1}: {reason_of(error)}; "
+                f"{fix}"
+            ) from None
         text = data.decode(fallback)
     text = _with_newlines(text)
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise NotText(f"{name}, line {line}: it has a zero byte, so it is not text, or it is in another encoding; {fix}")
+        raise NotText(
+            f"{name}, line {line}: it has a zero byte, so it is not text, "
+            f"or it is in another encoding; {fix}"
+        )
     return text
 
 
 def encode_argument(text: str) -> bytes:
-    """Return the bytes of an argument of the command line. Python keeps those that are not UTF-8 as surrogates."""
+    """Return the bytes of an argument of the command line.
+
+    Python keeps those that are not UTF-8 as surrogates.
+    """
     return text.encode(errors="surrogateescape")
 
 
 def encoding_of(start: bytes) -> Encoding:
-    """Return the encoding of a text that begins like this. Without a mark, `start` needs the first line and one more byte."""
+    """Return the encoding of a text that begins like this.
+
+    Without a mark, `start` needs the first line and one more byte.
+    """
     for mark, name in MARKS.items():
         if start.startswith(mark):
             return Encoding(name, len(mark))
@@ -89,7 +107,9 @@ def encoding_of(start: bytes) -> Encoding:
 
 
 def _is_certainly(units: bytes, name: str, *, is_line: bool) -> bool:
-    """True if bytes without a mark are text in this UTF-16: a line that ends right, most of it in Latin letters, digits and signs."""
+    """True if bytes without a mark are text in this UTF-16: a line that ends right, most of it in
+    Latin letters, digits and signs.
+    """
     try:
         text = units.decode(name)
     except UnicodeDecodeError:
@@ -114,14 +134,18 @@ def _with_newlines(text: str) -> str:
 
 
 def lines_of(source: BinaryIO, *, encoding: str | None = None) -> Iterator[bytes]:
-    r"""The lines of a stream in UTF-8, with their line ends, as they come. Waits for the first line.
+    r"""The lines of a stream in UTF-8, with their line ends, as they come.
 
-    `encoding` is the one that the user gave; None recognises it. UTF-16 is converted, and a byte order mark is left out. Bytes that are
-    no text in either encoding are passed on unchanged: use `decode_line` where text is needed. If \r is the only line end, as on old Macs,
-    it becomes \n. The iterator raises NotText.
+    Waits for the first line.
+
+    `encoding` is the one that the user gave; None recognises it. UTF-16 is converted, and a byte
+    order mark is left out. Bytes that are no text in either encoding are passed on unchanged: use
+    `decode_line` where text is needed. If \r is the only line end, as on old Macs, it becomes \n.
+    The iterator raises NotText.
     """
     start = source.readline()
-    if start.endswith(b"\n") and start[1::2].count(0) * 4 > len(start):  # In UTF-16, another byte may belong to the line end.
+    # In UTF-16, another byte may belong to the line end.
+    if start.endswith(b"\n") and start[1::2].count(0) * 4 > len(start):
         start += source.read(1)
     found = encoding_of(start)
     if encoding is not None and codecs.lookup(encoding).name != found.name:
@@ -173,7 +197,11 @@ def _converted(start: bytes, source: BinaryIO, encoding: str) -> Iterator[bytes]
         parts.append(rest)
         if not chunk:
             break
-        chunk = source.read1(CHUNK_BYTES) if isinstance(source, BufferedReader) else source.read(CHUNK_BYTES)
+        chunk = (
+            source.read1(CHUNK_BYTES)
+            if isinstance(source, BufferedReader)
+            else source.read(CHUNK_BYTES)
+        )
     last = "".join(parts).encode()
     if last:
         yield from _lines_of_mac(last) if number == 1 else (last,)

@@ -1,4 +1,6 @@
-"""JSON that keeps the digits of its numbers: `10.00`, `12345678901234567.5` and `1e400` are read and written as they are."""
+"""JSON that keeps the digits of its numbers: `10.00`, `12345678901234567.5` and `1e400` are read
+and written as they are.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +21,16 @@ WHOLE_MAX: Final = 2**63
 SINGLE_WHOLE_MAX: Final = 2**24
 DOUBLE_WHOLE_MAX: Final = 2**53
 SINGLE_DIGITS: Final = range(6, 10)  # Nine digits tell all numbers of 32 bits apart.
-BLANKS_FREE: Final = 4096  # Indenting may add so many bytes, and BLANKS_PER_BYTE for each byte of the text.
+# Indenting may add so many bytes, and BLANKS_PER_BYTE for each byte of the text.
+BLANKS_FREE: Final = 4096
 BLANKS_PER_BYTE: Final = 16
 _SINGLE: Final = struct.Struct("<f")
 _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"')
 _STEPS: Final = dict(zip(b"[{,]}", (1, 1, 0, -1, -1), strict=True))
 _NO_SIGNS: Final = bytes(byte for byte in range(256) if byte not in _STEPS)
-_ESCAPE: Final = re.compile(r"\\(?:u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|.)")
+_ESCAPE: Final = re.compile(
+    r"\\(?:u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|.)"
+)
 _FRACTION: Final = re.compile(r"(-?)(\d+)(?:\.(\d+))?(?:[eE]([+-]?\d+))?")
 
 
@@ -41,10 +46,13 @@ _DECODER: Final = msgspec.json.Decoder(float_hook=_as_written)
 
 
 def loads(text: bytes | str) -> Any:
-    """Parse JSON. Numbers with a fraction or an exponent become `msgspec.Raw`, which `text_of` and `dumps` write as they were.
+    """Parse JSON.
 
-    NaN and Infinity, which many programs write, are accepted. Of fields with the same name, the last one counts. Raises ValueError,
-    RecursionError.
+    Numbers with a fraction or an exponent become `msgspec.Raw`, which `text_of` and `dumps` write
+    as they were.
+
+    NaN and Infinity, which many programs write, are accepted. Of fields with the same name, the
+    last one counts. Raises ValueError, RecursionError.
     """
     try:
         return _DECODER.decode(text)
@@ -53,8 +61,15 @@ def loads(text: bytes | str) -> Any:
 
 
 def loads_strictly(text: bytes | str) -> Any:
-    """Parse like `loads`, but refuse what JSON does not have, and an object that has two fields with the same name."""
-    return json.loads(text, object_pairs_hook=_unique_fields, parse_float=_as_written, parse_constant=_refuse_constant)
+    """Parse like `loads`, but refuse what JSON does not have, and an object that has two fields
+    with the same name.
+    """
+    return json.loads(
+        text,
+        object_pairs_hook=_unique_fields,
+        parse_float=_as_written,
+        parse_constant=_refuse_constant,
+    )
 
 
 def dumps(value: Any) -> bytes:
@@ -63,7 +78,10 @@ def dumps(value: Any) -> bytes:
 
 
 def in_one_line(text: bytes) -> bytes:
-    """Lay out JSON in one line, with a space after each comma and colon. Raises ValueError, RecursionError."""
+    """Lay out JSON in one line, with a space after each comma and colon.
+
+    Raises ValueError, RecursionError.
+    """
     return msgspec.json.format(text, indent=0)
 
 
@@ -75,7 +93,10 @@ def text_of(value: Any) -> str:
 
 
 def is_equal(value: Any, text: str) -> bool:
-    """True if a value of `loads` is what the user wrote. `10`, `10.0` and `1e1` are the same number."""
+    """True if a value of `loads` is what the user wrote.
+
+    `10`, `10.0` and `1e1` are the same number.
+    """
     if text_of(value) == text:
         return True
     if not isinstance(value, (int, msgspec.Raw)) or isinstance(value, bool):
@@ -87,9 +108,11 @@ def is_equal(value: Any, text: str) -> bool:
 
 
 def order(value: Any, text: str) -> int | None:
-    """Compare a value of `loads` with what the user wrote: -1 if it is less, 0, 1, or None if they can't be compared.
+    """Compare a value of `loads` with what the user wrote: -1 if it is less, 0, 1, or None if they
+    can't be compared.
 
-    Numbers are compared as such, also in texts, as in rows of CSV. Other texts are compared by their characters, which is right for dates.
+    Numbers are compared as such, also in texts, as in rows of CSV. Other texts are compared by
+    their characters, which is right for dates.
     """
     if isinstance(value, bool) or not isinstance(value, (str, int, msgspec.Raw)):
         return None
@@ -110,25 +133,47 @@ def _number(text: str) -> Decimal | None:
 
 
 def whole(value: Any) -> Any:
-    """Return a number like 2.0 as an integer, because programs write whole numbers like this, and anything else as it is."""
-    found = Decimal(text_of(value)) if isinstance(value, msgspec.Raw) and len(bytes(value)) < DIGITS_MAX else None
-    return int(found) if found is not None and abs(found) < WHOLE_MAX and found == int(found) else value
+    """Return a number like 2.0 as an integer, because programs write whole numbers like this, and
+    anything else as it is.
+    """
+    found = (
+        Decimal(text_of(value))
+        if isinstance(value, msgspec.Raw) and len(bytes(value)) < DIGITS_MAX
+        else None
+    )
+    return (
+        int(found)
+        if found is not None and abs(found) < WHOLE_MAX and found == int(found)
+        else value
+    )
 
 
 def nearest(digits: str, *, is_single: bool = False) -> float:
-    """Return the nearest floating-point number, of 32 bits if `is_single`. Raises LostDigits if it is another number for people.
+    """Return the nearest floating-point number, of 32 bits if `is_single`.
+
+    Raises LostDigits if it is another number for people.
 
     A fraction may be rounded. The digits before the point may not: they are often ids.
     """
     found = _single(float(digits)) if is_single else float(digits)
-    if abs(found) < (SINGLE_WHOLE_MAX if is_single else DOUBLE_WHOLE_MAX) and not found.is_integer():
+    if (
+        abs(found) < (SINGLE_WHOLE_MAX if is_single else DOUBLE_WHOLE_MAX)
+        and not found.is_integer()
+    ):
         return found
     exact = Decimal(digits)
     if not math.isinf(found):
         is_shown_so = Decimal(repr(shortest_single(found) if is_single else found)) == exact
-        if is_shown_so or int(found) == int(exact) or Decimal(f"{found:.{len(exact.as_tuple().digits) - 1}e}") == exact:
+        if (
+            is_shown_so
+            or int(found) == int(exact)
+            or Decimal(f"{found:.{len(exact.as_tuple().digits) - 1}e}") == exact
+        ):
             return found
-    raise LostDigits(f"a floating-point number of {32 if is_single else 64} bits can't keep the digits of {digits}")
+    raise LostDigits(
+        f"a floating-point number of {32 if is_single else 64} bits can't keep the "
+        f"digits of {digits}"
+    )
 
 
 def shortest_single(value: float) -> float:
@@ -149,25 +194,40 @@ def _single(value: float) -> float:
 
 
 def indented(text: bytes) -> bytes:
-    r"""Lay out JSON on several lines. Numbers, the order of fields and repeated fields stay, and `\u00e9` becomes `é`.
+    r"""Lay out JSON on several lines.
 
-    JSON that is so deep that most of the result would be blanks is laid out in one line. Raises ValueError, RecursionError.
+    Numbers, the order of fields and repeated fields stay, and `\u00e9` becomes `é`.
+
+    JSON that is so deep that most of the result would be blanks is laid out in one line. Raises
+    ValueError, RecursionError.
     """
     found: bytes = msgspec.json.format(text, indent=0)
     signs = _STRING.sub(b"", found).translate(None, _NO_SIGNS)  # A line begins at each of them.
-    if 2 * sum(accumulate(map(_STEPS.__getitem__, signs))) <= BLANKS_FREE + BLANKS_PER_BYTE * len(text):
+    if 2 * sum(accumulate(map(_STEPS.__getitem__, signs))) <= BLANKS_FREE + BLANKS_PER_BYTE * len(
+        text
+    ):
         found = msgspec.json.format(text, indent=2)
-    return _ESCAPE.sub(_unescaped, found.decode()).encode() if b"\\u" in found or b"\\/" in found else found
+    return (
+        _ESCAPE.sub(_unescaped, found.decode()).encode()
+        if b"\\u" in found or b"\\/" in found
+        else found
+    )
 
 
 def canonical(text: bytes | str) -> bytes:
-    """Return a text that is the same for equal JSON. The order of fields and the spelling of numbers do not matter. Raises ValueError."""
+    """Return a text that is the same for equal JSON.
+
+    The order of fields and the spelling of numbers do not matter. Raises ValueError.
+    """
     value = json.loads(text, parse_float=_shortest, parse_constant=_as_written)
     return in_one_line(msgspec.json.encode(value, order="sorted"))
 
 
 def _shortest(digits: str) -> msgspec.Raw:
-    """One spelling for all that mean the same number, such as 1.50 and 15e-1. It differs from an integer, as in Python."""
+    """One spelling for all that mean the same number, such as 1.50 and 15e-1.
+
+    It differs from an integer, as in Python.
+    """
     found = _FRACTION.fullmatch(digits)
     assert found is not None, digits
     sign, whole, fraction, exponent = found.groups(default="")
@@ -187,7 +247,11 @@ def _unescaped(found: re.Match[str]) -> str:
     if found[0][1] not in "u/":
         return found[0]
     character = json.loads(f'"{found[0]}"')
-    return found[0] if "\ud800" <= character <= "\udfff" else json.dumps(character, ensure_ascii=False)[1:-1]
+    return (
+        found[0]
+        if "\ud800" <= character <= "\udfff"
+        else json.dumps(character, ensure_ascii=False)[1:-1]
+    )
 
 
 def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

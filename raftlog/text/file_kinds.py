@@ -20,7 +20,11 @@ SIGNATURES: Final = {  # Each is long enough that no text begins with it.
     b"\xfd7zXZ\x00": XZ,
     b"]\x00\x00\x80\x00": XZ,  # The older format of xz, .lzma.
     b"]\x00\x00\x00\x04": XZ,
-    **{b"BZh%d%s" % (level, start): BZIP2 for level in range(1, 10) for start in (b"1AY&SY", b"\x17rE8P\x90")},
+    **{
+        b"BZh%d%s" % (level, start): BZIP2
+        for level in range(1, 10)
+        for start in (b"1AY&SY", b"\x17rE8P\x90")
+    },
     b"\x04\x22\x4d\x18": LZ4,
     b"PK\x03\x04": ZIP,
     b"PK\x05\x06": ZIP,
@@ -46,7 +50,12 @@ TAR_PLACE: Final = slice(257, 262)
 
 
 def kind_of(start: bytes) -> str | None:
-    """Complete the sentence "The file is …" for a file with these first bytes. None if it may be text."""
+    """Complete the sentence "The file is …" for a file with these first bytes.
+
+    None if it may be text.
+    """
     if start[TAR_PLACE] == TAR_SIGNATURE and b"\0" in start[: TAR_PLACE.start]:
         return "a tar archive"
-    return next((kind for signature, kind in SIGNATURES.items() if start.startswith(signature)), None)
+    return next(
+        (kind for signature, kind in SIGNATURES.items() if start.startswith(signature)), None
+    )

@@ -6,7 +6,10 @@ import re
 from typing import Final
 
 # Java's StreamTokenizer: texts are in double or single quotes, with the escapes of C.
-_OPTION: Final = re.compile(r"""\s*([^\s="';]+)\s*=\s*(?:"((?:\\.|[^"\\])*)"|'((?:\\.|[^'\\])*)'|([^\s;"'][^\s;"]*))""", re.DOTALL)
+_OPTION: Final = re.compile(
+    r"""\s*([^\s="';]+)\s*=\s*(?:"((?:\\.|[^"\\])*)"|'((?:\\.|[^'\\])*)'|([^\s;"'][^\s;"]*))""",
+    re.DOTALL,
+)
 _HEAD: Final = re.compile(r"\s*\S+\s+(?:required|requisite|sufficient|optional)\b", re.IGNORECASE)
 _ESCAPE: Final = re.compile(r"\\([0-3][0-7]{0,2}|[4-7][0-7]?|.)", re.DOTALL)
 _CONTROLS: Final = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
@@ -42,7 +45,11 @@ def _options(text: str) -> tuple[dict[str, str], str]:
     position = head.end()
     while (found := _OPTION.match(text, position)) is not None:
         name, double, single, word = found.groups()
-        options[name] = _ESCAPE.sub(_character, double if double is not None else single) if word is None else word
+        options[name] = (
+            _ESCAPE.sub(_character, double if double is not None else single)
+            if word is None
+            else word
+        )
         position = found.end()
     return options, text[position:]
 

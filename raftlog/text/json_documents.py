@@ -10,15 +10,17 @@ from typing import Final
 
 from . import exact_json
 
-_STRUCTURE: Final = re.compile(rb'"(?:[^"\\]++|\\.?)*+"?|[][{},]')  # A string has no line break, so it ends with its line at the latest.
+# A string has no line break, so it ends with its line at the latest.
+_STRUCTURE: Final = re.compile(rb'"(?:[^"\\]++|\\.?)*+"?|[][{},]')
 LINES_AHEAD: Final = 50  # So many tell a broken first line from the beginning of a document.
 
 
 def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     """The documents with the numbers of their first lines, as they come. Blank lines are left out.
 
-    If the first line is a document, or a broken one before whole ones, each line is one. Otherwise, documents end where their brackets
-    close, and an array has a document in each element. Text that is not JSON is passed on, so that its parser names the mistake.
+    If the first line is a document, or a broken one before whole ones, each line is one. Otherwise,
+    documents end where their brackets close, and an array has a document in each element. Text that
+    is not JSON is passed on, so that its parser names the mistake.
     """
     numbered = numbered_lines(lines)
     first = next(numbered, None)
@@ -33,9 +35,12 @@ def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
 
 
 def _begins_broken(ahead: list[tuple[int, bytes]], numbered: Iterator[tuple[int, bytes]]) -> bool:
-    """True if each line is a document, and the first one is broken. Adds the lines that it reads to `ahead`.
+    """True if each line is a document, and the first one is broken.
 
-    Within a larger document, a line with a whole object or array is followed by a comma or a closing bracket.
+    Adds the lines that it reads to `ahead`.
+
+    Within a larger document, a line with a whole object or array is followed by a comma or a
+    closing bracket.
     """
     if ahead[0][1].strip() == b"[":
         return False
@@ -53,14 +58,20 @@ def _begins_broken(ahead: list[tuple[int, bytes]], numbered: Iterator[tuple[int,
     deque(reading, maxlen=0)
     starts = [line.lstrip()[:1] for _, line in ahead] + [b"," if len(ahead) > LINES_AHEAD else b""]
     return any(
-        starts[index] in (b"{", b"[") and starts[index + 1] not in (b",", b"]", b"}") and _is_document(ahead[index][1])
+        starts[index] in (b"{", b"[")
+        and starts[index + 1] not in (b",", b"]", b"}")
+        and _is_document(ahead[index][1])
         for index in range(1, len(ahead))
     )
 
 
 def numbered_lines(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     """The lines with their numbers, but without their line ends. Blank lines are left out."""
-    return ((number, line.rstrip(b"\r\n")) for number, line in enumerate(lines, 1) if line and not line.isspace())
+    return (
+        (number, line.rstrip(b"\r\n"))
+        for number, line in enumerate(lines, 1)
+        if line and not line.isspace()
+    )
 
 
 def _is_document(line: bytes) -> bool:

@@ -1,4 +1,7 @@
-"""Regular expressions in the syntax of RE2, which Kafka uses. Matching takes linear time, so they are safe to take from clients."""
+"""Regular expressions in the syntax of RE2, which Kafka uses.
+
+Matching takes linear time, so they are safe to take from clients.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +18,25 @@ CACHED_MAX: Final = 16 if re2 is None else 256  # The other engine may take seve
 
 
 def name_matcher(source: str, *, is_whole: bool = True) -> Callable[[str], bool]:
-    """Return a function that is true for the strings that match, by default as a whole. Raises ValueError with the reason."""
+    """Return a function that is true for the strings that match, by default as a whole.
+
+    Raises ValueError with the reason.
+    """
     if re2 is None:
-        from .portable_regex import compile_portable  # It takes 9 MiB, and most nodes never need it.
+        # It takes 9 MiB, and most nodes never need it.
+        from .portable_regex import compile_portable
 
         return compile_portable(source, is_whole=is_whole)
     options = re2.Options()
-    options.max_mem, options.log_errors, options.never_capture = MEMORY_BYTES_MAX, False, True  # Capturing makes it much slower.
+    # Capturing makes it much slower.
+    options.max_mem, options.log_errors, options.never_capture = MEMORY_BYTES_MAX, False, True
     try:
         compiled = re2.compile(source, options)
     except re2.error as error:
         reason = error.args[0] if error.args else "malformed"
-        raise ValueError(reason.decode(errors="replace") if isinstance(reason, bytes) else reason) from None
+        raise ValueError(
+            reason.decode(errors="replace") if isinstance(reason, bytes) else reason
+        ) from None
     find = compiled.fullmatch if is_whole else compiled.search
     return lambda name: find(name) is not None
 
@@ -39,7 +49,11 @@ def bytes_searcher(source: bytes) -> Callable[[bytes], bool]:
         is_in = compile_portable(source.decode("latin-1"), is_whole=False)
         return lambda data: is_in(data.decode("latin-1"))
     options = re2.Options()
-    options.encoding, options.log_errors, options.never_capture = re2.Options.Encoding.LATIN1, False, True
+    options.encoding, options.log_errors, options.never_capture = (
+        re2.Options.Encoding.LATIN1,
+        False,
+        True,
+    )
     try:
         compiled = re2.compile(source, options)
     except re2.error as error:

@@ -1,4 +1,7 @@
-"""Formats the events of a log. Their text may come from clients, so it can neither begin a line nor send commands to a terminal."""
+"""Formats the events of a log.
+
+Their text may come from clients, so it can neither begin a line nor send commands to a terminal.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +9,25 @@ import logging
 import re
 from typing import Any, Final
 
-# Control characters besides the tab, Unicode's line breaks, and the marks that reverse the direction of text.
+# Control characters besides the tab, Unicode's line breaks, and the marks that reverse the
+# direction of text.
 _UNSAFE: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 TRACEBACK_INDENT: Final = "    "
 
 
 def one_line(text: str) -> str:
-    """Return the text with control characters and line breaks as `\\u001b`. Inside a JSON string, that means the same."""
+    """Return the text with control characters and line breaks as `\\u001b`.
+
+    Inside a JSON string, that means the same.
+    """
     return _UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 class EscapingFormatter(logging.Formatter):
-    """Writes each event on one line. Only a traceback follows it, and all its lines are indented."""
+    """Writes each event on one line.
+
+    Only a traceback follows it, and all its lines are indented.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         record.exc_text = None  # Another formatter may have left its own text there.

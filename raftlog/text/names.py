@@ -9,10 +9,15 @@ LIKENESS_MIN: Final = 0.8  # From 0 to 1. With less, names of other settings are
 
 
 def nearest(name: str, known: Iterable[str], *, likeness_min: float = LIKENESS_MIN) -> str | None:
-    """Return the known name that `name` is most like, None if it is like no other. `security_protocol` is like `security.protocol`."""
+    """Return the known name that `name` is most like, None if it is like no other.
+
+    `security_protocol` is like `security.protocol`.
+    """
     from difflib import get_close_matches  # Its import takes time, and most names are right.
 
-    found = get_close_matches(name.strip().lower().replace("_", ".").replace("-", "."), list(known), 1, likeness_min)
+    found = get_close_matches(
+        name.strip().lower().replace("_", ".").replace("-", "."), list(known), 1, likeness_min
+    )
     return found[0] if found else None
 
 

@@ -1,7 +1,8 @@
 """Numbers, and configs whose names say their unit, such as `retention.ms=7d`.
 
-What is certain is accepted. `1,000` may be 1 in some countries, and `10MB` has two meanings, so these are refused with advice.
-Each function raises ValueError, whose message goes on after the name of the value.
+What is certain is accepted. `1,000` may be 1 in some countries, and `10MB` has two meanings, so
+these are refused with advice. Each function raises ValueError, whose message goes on after the name
+of the value.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ _TIME_UNITS: Final = {"ms": "ms", "seconds": "s", "minutes": "m", "hours": "h"}
 
 
 def plain_number(text: str) -> str:
-    """Return a number without blanks around it and without marks between the thousands. Any other text stays as it is."""
+    """Return a number without blanks around it and without marks between the thousands.
+
+    Any other text stays as it is.
+    """
     trimmed = text.strip()
     if re.fullmatch(_GROUPS, trimmed):
         return trimmed.replace(",", "").replace("_", "")
@@ -39,12 +43,19 @@ def parse_size(text: str) -> int:
     amount, power, binary = float(found[1]), _POWERS[found[2].upper()], bool(found[3])
     if power and not binary:
         unit = found[2].upper()
-        raise ValueError(f"{text!r} may be {amount * 1000**power:.0f} or {amount * 1024**power:.0f} bytes: write the number, or {found[1]}{unit}iB")
+        raise ValueError(
+            f"{text!r} may be {amount * 1000**power:.0f} or {amount * 1024**power:.0f} bytes: "
+            f"write the number, or {found[1]}{unit}iB"
+        )
     return round(amount * 1024**power) if power else int(found[1].partition(".")[0])
 
 
 def config_value(name: str, text: str) -> str:
-    """Return the value of a config as Kafka expects it, in the unit that the config's name ends with. Values without a unit stay as they are."""
+    """Return the value of a config as Kafka expects it, in the unit that the config's name ends
+    with.
+
+    Values without a unit stay as they are.
+    """
     unit = _TIME_UNITS.get(name.rpartition(".")[2])
     is_size = ".bytes" in name or "byte_rate" in name
     if unit is None and not is_size:

@@ -1,7 +1,9 @@
-"""Regular expressions in the syntax of RE2, for installations without google-re2. It has no wheels for Alpine.
+"""Regular expressions in the syntax of RE2, for installations without google-re2.
 
-An expression is translated for Rust's `regex`, which also matches in linear time, and comes with pydantic-core for every system.
-The tests compare the two engines.
+It has no wheels for Alpine.
+
+An expression is translated for Rust's `regex`, which also matches in linear time, and comes with
+pydantic-core for every system. The tests compare the two engines.
 """
 
 from __future__ import annotations
@@ -12,17 +14,31 @@ from typing import Final
 
 from pydantic_core import SchemaError, SchemaValidator
 
-SIZE_MAX: Final = 15_000  # About the number of states of an expression. It limits the memory and the time for compiling.
+# About the number of states of an expression. It limits the memory and the time for compiling.
+SIZE_MAX: Final = 15_000
 PROPERTY_SIZE: Final = 700  # A class such as \p{L} counts as this much.
-FOLDED_MAX: Final = 2_500_000  # To ignore case, Rust visits each character of each range. This many take 10 ms.
+# To ignore case, Rust visits each character of each range. This many take 10 ms.
+FOLDED_MAX: Final = 2_500_000
 REPEATS_MAX: Final = 1000
 DEPTH_MAX: Final = 40  # Rust's parser allows 250 levels, and a group takes up to five.
 CODE_MAX: Final = 0x10FFFF
 
-CLASSES: Final = {"d": "0-9", "s": r"\t\n\f\r ", "w": "0-9A-Za-z_"}  # Rust's own classes are not limited to ASCII.
+# Rust's own classes are not limited to ASCII.
+CLASSES: Final = {"d": "0-9", "s": r"\t\n\f\r ", "w": "0-9A-Za-z_"}
 CONTROLS: Final = {"a": 7, "t": 9, "n": 10, "v": 11, "f": 12, "r": 13}
-SPECIALS: Final = {"^": "^", "$": "$", ".": ".", r"\A": r"\A", r"\z": r"\z", r"\b": r"(?-u:\b)", r"\B": r"(?-u:\B)", r"\C": "(?s:.)"}
-POSIX_NAMES: Final = "alnum|alpha|ascii|blank|cntrl|digit|graph|lower|print|punct|space|upper|word|xdigit"
+SPECIALS: Final = {
+    "^": "^",
+    "$": "$",
+    ".": ".",
+    r"\A": r"\A",
+    r"\z": r"\z",
+    r"\b": r"(?-u:\b)",
+    r"\B": r"(?-u:\B)",
+    r"\C": "(?s:.)",
+}
+POSIX_NAMES: Final = (
+    "alnum|alpha|ascii|blank|cntrl|digit|graph|lower|print|punct|space|upper|word|xdigit"
+)
 
 SPECIAL: Final = re.compile(r"[$^.]|\\[AzbBC]")
 REPEAT: Final = re.compile(r"(?:[*+?]|\{(0|[1-9][0-9]{0,8})(?:,(0|[1-9][0-9]{0,8})?)?\})\??")
@@ -31,21 +47,38 @@ QUOTATION: Final = re.compile(r"\\Q(.*?)(?:\\E|\Z)", re.DOTALL)
 CLASS: Final = re.compile(r"\\(?:([dsw])|([DSW])|([pP])(?:\{(\^?)([A-Za-z_]+)\}|([A-Z])))")
 POSIX: Final = re.compile(rf"\[:\^?(?:{POSIX_NAMES}):\]|(\[:.*?:\])", re.DOTALL)
 RANGE: Final = re.compile(r"-(?=[^\]])")
-ESCAPE: Final = re.compile(r"\\(?:(0[0-7]{0,2}|[1-7][0-7]{1,2})|x\{([0-9a-fA-F]+)\}|x([0-9a-fA-F]{2})|([afnrtv])|([\0-/:-@\[-`{-\x7f]))")
+ESCAPE: Final = re.compile(
+    r"\\(?:(0[0-7]{0,2}|[1-7][0-7]{1,2})|x\{([0-9a-fA-F]+)\}|x([0-9a-fA-F]{2})|([afnrtv])|([\0-/:-@\[-`{-\x7f]))"
+)
 
 
 def compile_portable(source: str, *, is_whole: bool) -> Callable[[str], bool]:
-    """Return a function that is true if the expression matches a whole string, or else a part of it. Raises ValueError with the reason."""
+    """Return a function that is true if the expression matches a whole string, or else a part of
+    it.
+
+    Raises ValueError with the reason.
+    """
     text = _Translator(source).translate()
     try:
-        validator = SchemaValidator({"type": "str", "pattern": rf"\A{text}\z" if is_whole else text, "regex_engine": "rust-regex"})
+        validator = SchemaValidator(
+            {
+                "type": "str",
+                "pattern": rf"\A{text}\z" if is_whole else text,
+                "regex_engine": "rust-regex",
+            }
+        )
     except SchemaError as error:
-        raise ValueError("unknown Unicode class" if "Unicode" in str(error) else "expression too large") from None
+        raise ValueError(
+            "unknown Unicode class" if "Unicode" in str(error) else "expression too large"
+        ) from None
     return validator.isinstance_python
 
 
 class _Translator:
-    """Writes each character as a number, and with the flags that apply to it. The reasons of errors are those of Kafka's RE2/J."""
+    """Writes each character as a number, and with the flags that apply to it.
+
+    The reasons of errors are those of Kafka's RE2/J.
+    """
 
     def __init__(self, source: str) -> None:
         self._source, self._at = source, 0
@@ -99,7 +132,14 @@ class _Translator:
                 parts.append(_atom(SPECIALS[found[0]], flags))
             else:
                 self._span = 0
-                parts.append(_atom(self._brackets() if self._skip("[") else self._class() or _written(self._character()), flags))
+                parts.append(
+                    _atom(
+                        self._brackets()
+                        if self._skip("[")
+                        else self._class() or _written(self._character()),
+                        flags,
+                    )
+                )
                 self._folded += self._span * ("i" in flags)
         text = "|".join("".join(text for text, _ in parts) for parts in choices)
         return f"(?:{text})", len(choices) + sum(size for parts in choices for _, size in parts)
@@ -148,7 +188,15 @@ class _Translator:
             return ord(self._source[self._at - 1])
         if found := self._take(ESCAPE):
             octal, long, short, control, sign = found.groups()
-            code = int(octal, 8) if octal else CONTROLS[control] if control else ord(sign) if sign else int(long or short, 16)
+            code = (
+                int(octal, 8)
+                if octal
+                else CONTROLS[control]
+                if control
+                else ord(sign)
+                if sign
+                else int(long or short, 16)
+            )
             if code <= CODE_MAX:
                 return code
         raise ValueError("invalid escape sequence")
@@ -161,9 +209,13 @@ def _atom(text: str, flags: frozenset[str]) -> tuple[str, int]:
 
 
 def _written(code: int) -> str:
-    return "[a&&b]" if 0xD800 <= code <= 0xDFFF else f"\\x{{{code:x}}}"  # Rust has no surrogates, so they match nothing.
+    # Rust has no surrogates, so they match nothing.
+    return "[a&&b]" if 0xD800 <= code <= 0xDFFF else f"\\x{{{code:x}}}"
 
 
 def _range(first: int, last: int) -> str:
-    start, end = 0xE000 if 0xD800 <= first <= 0xDFFF else first, 0xD7FF if 0xD800 <= last <= 0xDFFF else last
+    start, end = (
+        0xE000 if 0xD800 <= first <= 0xDFFF else first,
+        0xD7FF if 0xD800 <= last <= 0xDFFF else last,
+    )
     return _written(first) if first == last or end < start else f"{_written(start)}-{_written(end)}"

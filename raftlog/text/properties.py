@@ -17,12 +17,15 @@ from .decoding import decode, encoding_of
 CONF_SUFFIX: Final = ".conf"
 JAVA_ONLY: Final = "sasl.jaas.config"  # A .conf file with this setting is for Java after all.
 
-PLACEHOLDER: Final = re.compile(r"\$\{(?:env|file|dir|directory):[^}]*\}")  # Kafka replaces these only with a config provider.
+# Kafka replaces these only with a config provider.
+PLACEHOLDER: Final = re.compile(r"\$\{(?:env|file|dir|directory):[^}]*\}")
 
 _LINE_END: Final = re.compile(r"\r\n|\r|\n")
 _LINE: Final = re.compile(r"[^\r\n]*(?:\r\n|\r|\n)|[^\r\n]+")
 _BLANKS: Final = " \t\f"
-_PAIR: Final = re.compile(r"((?:\\.|[^\\=: \t\f])*)(?:[ \t\f]*[=:][ \t\f]*|[ \t\f]*)(.*)", re.DOTALL)
+_PAIR: Final = re.compile(
+    r"((?:\\.|[^\\=: \t\f])*)(?:[ \t\f]*[=:][ \t\f]*|[ \t\f]*)(.*)", re.DOTALL
+)
 _ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
 _CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 _ESCAPED: Final = {"\\": r"\\", "\t": r"\t", "\n": r"\n", "\r": r"\r", "\f": r"\f"}
@@ -39,7 +42,10 @@ def read_text(path: str | PathLike[str]) -> str:
 
 
 def read_properties(path: str | PathLike[str]) -> dict[str, str]:
-    """Return the values in a file by name. A .conf file is read as librdkafka's programs do. Raises OSError, ValueError with the path."""
+    """Return the values in a file by name.
+
+    A .conf file is read as librdkafka's programs do. Raises OSError, ValueError with the path.
+    """
     text = read_text(path)
     parse = parse_conf if is_conf(path, text) else parse_properties
     try:
@@ -54,10 +60,13 @@ def is_conf(path: str | PathLike[str], text: str) -> bool:
 
 
 def parse_properties(text: str) -> dict[str, str]:
-    r"""Return the values by name, as Java does. If a name comes twice, the last value counts. Raises ValueError, which names the line.
+    r"""Return the values by name, as Java does.
 
-    A line is `name=value`, `name: value`, `name value`, or only a name, whose value is empty. `#` and `!` begin a comment. `\` at the
-    end continues the line, and before any other character it is an escape. Unlike in Java, blanks at the end of a value are left out.
+    If a name comes twice, the last value counts. Raises ValueError, which names the line.
+
+    A line is `name=value`, `name: value`, `name value`, or only a name, whose value is empty. `#`
+    and `!` begin a comment. `\` at the end continues the line, and before any other character it is
+    an escape. Unlike in Java, blanks at the end of a value are left out.
     """
     pairs: dict[str, str] = {}
     for number, _, line in _logical_lines(text):
@@ -71,14 +80,16 @@ def parse_properties(text: str) -> dict[str, str]:
 
 
 def parse_conf(text: str) -> dict[str, str]:
-    r"""Return the values in a file for Python or kcat by name: a line is `name=value`, `\` is no escape, and `#` begins a comment.
+    r"""Return the values in a file for Python or kcat by name: a line is `name=value`, `\` is no
+    escape, and `#` begins a comment.
 
     Raises ValueError, which names the line.
     """
     pairs: dict[str, str] = {}
     for number, line in enumerate(map(str.strip, _LINE_END.split(text)), 1):
         if line and line[0] != "#":
-            name, separator, value = line.replace(r"\=", "=").replace(r"\:", ":").partition("=")  # kcat accepts these two.
+            # kcat accepts these two.
+            name, separator, value = line.replace(r"\=", "=").replace(r"\:", ":").partition("=")
             if not (separator and name.strip()):
                 raise ValueError(f"line {number}: it is not name=value")
             pairs[name.strip()] = value.strip()
@@ -86,20 +97,37 @@ def parse_conf(text: str) -> dict[str, str]:
 
 
 def format_properties(pairs: Mapping[str, str]) -> str:
-    r"""Return lines that `parse_properties` reads. Only what needs it is escaped: a `\`, a line end, and blanks at the start."""
-    return "".join(f"{name}={''.join(_ESCAPED.get(character, character) for character in value)}\n" for name, value in pairs.items())
+    r"""Return lines that `parse_properties` reads.
+
+    Only what needs it is escaped: a `\`, a line end, and blanks at the start.
+    """
+    return "".join(
+        f"{name}={''.join(_ESCAPED.get(character, character) for character in value)}\n"
+        for name, value in pairs.items()
+    )
 
 
 def in_ascii(text: str) -> str:
-    """Return the text of a file with escapes for all characters beyond ASCII, except in comments. Java reads such a file as Latin-1."""
+    """Return the text of a file with escapes for all characters beyond ASCII, except in comments.
+
+    Java reads such a file as Latin-1.
+    """
     lines = _LINE.findall(text)
-    return "".join(line if line.lstrip()[:1] in "#!" else re.sub(r"[^\x00-\x7f]", lambda found: json.dumps(found[0])[1:-1], line) for line in lines)
+    return "".join(
+        line
+        if line.lstrip()[:1] in "#!"
+        else re.sub(r"[^\x00-\x7f]", lambda found: json.dumps(found[0])[1:-1], line)
+        for line in lines
+    )
 
 
 def edit_properties(text: str, changes: Mapping[str, str | None]) -> str:
-    """Return the text with these values; None removes a setting. Raises ValueError as `parse_properties` does.
+    """Return the text with these values; None removes a setting.
 
-    All other lines stay as they are. A new value takes the place of the one that counted, and new names come at the end.
+    Raises ValueError as `parse_properties` does.
+
+    All other lines stay as they are. A new value takes the place of the one that counted, and new
+    names come at the end.
     """
     present = parse_properties(text)
     wanted = {name: value for name, value in changes.items() if present.get(name) != value}
@@ -115,14 +143,22 @@ def edit_properties(text: str, changes: Mapping[str, str | None]) -> str:
     edited = "".join(lines)
     if unwritten and edited:
         edited += "" if edited.endswith(("\r", "\n")) else end
-        edited += end if edited.rstrip("\r\n").endswith("\\") else ""  # Otherwise the last line would continue.
+        # Otherwise the last line would continue.
+        edited += end if edited.rstrip("\r\n").endswith("\\") else ""
     return edited + format_properties(unwritten).replace("\n", end)
 
 
 def edit_conf(text: str, changes: Mapping[str, str | None]) -> str:
-    """Return the text of a .conf file with other values for settings that it has; None removes one. All other lines stay as they are."""
+    """Return the text of a .conf file with other values for settings that it has; None removes one.
+
+    All other lines stay as they are.
+    """
     lines = [(line.partition("=")[0].strip(), line) for line in _LINE.findall(text)]
-    return "".join(f"{name}={changes[name]}\n" if name in changes else line for name, line in lines if changes.get(name, "") is not None)
+    return "".join(
+        f"{name}={changes[name]}\n" if name in changes else line
+        for name, line in lines
+        if changes.get(name, "") is not None
+    )
 
 
 def _in_utf_8(line: bytes) -> bytes:
@@ -135,7 +171,10 @@ def _in_utf_8(line: bytes) -> bytes:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, int, str]]:
-    r"""The lines without comments, and with those that follow a `\`. Each has the numbers of its first and its last line."""
+    r"""The lines without comments, and with those that follow a `\`.
+
+    Each has the numbers of its first and its last line.
+    """
     begun: str | None = None
     first = number = 0
     for number, raw in enumerate(_LINE_END.split(text), 1):
@@ -159,7 +198,8 @@ def _unescaped(text: str) -> str:
         return text
     found = _ESCAPE.sub(_character, text)
     try:
-        return found.encode("utf-16-le", "surrogatepass").decode("utf-16-le")  # Two escapes may be one character.
+        # Two escapes may be one character.
+        return found.encode("utf-16-le", "surrogatepass").decode("utf-16-le")
     except UnicodeDecodeError:
         raise ValueError(r"a \u escape is half of a character") from None
 

@@ -16,8 +16,9 @@ KAFKA_START: Final = SHELL.kafka_script("kafka-server-start")
 def shell_command(*words: Word, names: Iterable[Word] = ()) -> str:
     """Return a command line from which the user's shell reads exactly these words.
 
-    `names` are the last positional arguments, such as topics and groups. If one of them looks like an option, they follow after `--`.
-    Write an option with such a value as one word: f"--group={group}".
+    `names` are the last positional arguments, such as topics and groups. If one of them looks like
+    an option, they follow after `--`. Write an option with such a value as one word:
+    f"--group={group}".
     """
     last = [str(name) for name in names]
     separator = ["--"] if any(name.startswith("-") for name in last) else []
@@ -25,6 +26,12 @@ def shell_command(*words: Word, names: Iterable[Word] = ()) -> str:
 
 
 def with_options(names: Iterable[Word], *options: Word) -> list[Word]:
-    """Return positional arguments and options as words for `shell_command`: the names first, unless one looks like an option."""
+    """Return positional arguments and options as words for `shell_command`: the names first, unless
+    one looks like an option.
+    """
     words = list(names)
-    return [*options, "--", *words] if any(str(word).startswith("-") for word in words) else [*words, *options]
+    return (
+        [*options, "--", *words]
+        if any(str(word).startswith("-") for word in words)
+        else [*words, *options]
+    )

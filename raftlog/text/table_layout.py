@@ -1,7 +1,7 @@
 """Finds out how a CSV is written: which character separates its columns, and which line names them.
 
-What is certain is recognised. If a table could mean two things, a TableProblem names the line and the option of `raftlog produce` that
-decides.
+What is certain is recognised. If a table could mean two things, a TableProblem names the line and
+the option of `raftlog produce` that decides.
 """
 
 from __future__ import annotations
@@ -22,12 +22,16 @@ REASONS: Final = {  # By the beginning of the error of `csv`.
     "field larger than": "a field is too long; is a quotation mark missing?",
     "new-line character": "a single carriage return is in a field without quotation marks",
 }
-_SEPARATOR_LINE: Final = re.compile(r'"?sep=(.|\\t)"?[;,\t]*[\r\n]*', re.IGNORECASE)  # Excel reads and removes it.
+# Excel reads and removes it.
+_SEPARATOR_LINE: Final = re.compile(r'"?sep=(.|\\t)"?[;,\t]*[\r\n]*', re.IGNORECASE)
 _NUMBER: Final = re.compile(r"[-+]?[\d.,:/' -]*\d[\d.,:/' TZ-]*%?")  # Also matches dates and times.
 
 
 class TableProblem(ValueError):
-    """A table can't be read, or not with certainty. `str()` names the line, the reason and how to fix it."""
+    """A table can't be read, or not with certainty.
+
+    `str()` names the line, the reason and how to fix it.
+    """
 
 
 class Options(NamedTuple):
@@ -65,7 +69,10 @@ class Row(NamedTuple):
 
 
 class Ahead:
-    """The first lines of a table. They are read when they are needed, because a stream may have no more of them yet."""
+    """The first lines of a table.
+
+    They are read when they are needed, because a stream may have no more of them yet.
+    """
 
     def __init__(self, text: Iterator[str]) -> None:
         self.lines: list[str] = []
@@ -82,7 +89,9 @@ class Ahead:
 
     def rows(self, separator: str, line: int, *, skips_spaces: bool = False) -> Iterator[Row]:
         """The rows from a line on, without empty ones. Raises TableProblem."""
-        reader = csv.reader(self.lines_from(line - 1), delimiter=separator, skipinitialspace=skips_spaces)
+        reader = csv.reader(
+            self.lines_from(line - 1), delimiter=separator, skipinitialspace=skips_spaces
+        )
         first = line
         try:
             for fields in reader:
@@ -107,39 +116,69 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
     if row is None:
         return Layout(separator, options.names or (), len(ahead.lines))
     if options.names is not None:
-        return Layout(separator, options.names, row.last_line if options.names_line else row.line - 1)
+        return Layout(
+            separator, options.names, row.last_line if options.names_line else row.line - 1
+        )
     note = None
     if row.is_title and options.names_line is None:
         title, (separator, row) = row, _below_title(ahead, row, separator, separators)
         if row.line != title.line:
-            note = f"line {row.line} names the columns: {listed(row.fields)}; the text above it is left out"
+            note = (
+                f"line {row.line} names the columns: {listed(row.fields)}; "
+                "the text above it is left out"
+            )
     skips_spaces = len(row.fields) > 1 and all(name.startswith(" ") for name in row.fields[1:])
     if skips_spaces:
         row = next(ahead.rows(separator, row.line, skips_spaces=True))
     names = [name.strip() for name in row.fields]
     _check(names, row)
-    may_lack_names = note is None and options.names_line is None and any(map(_NUMBER.fullmatch, names))
+    may_lack_names = (
+        note is None and options.names_line is None and any(map(_NUMBER.fullmatch, names))
+    )
     if may_lack_names:
-        note = f"{place_of(row.line, row.last_line)} names the columns: {listed(names)}; if it is a record, name them with --columns"
+        note = (
+            f"{place_of(row.line, row.last_line)} names the columns: {listed(names)}; "
+            "if it is a record, name them with --columns"
+        )
     return Layout(separator, names, row.last_line, skips_spaces, note, may_lack_names)
 
 
 def _first_row(ahead: Ahead, line: int, separators: Sequence[str]) -> tuple[str, Row | None]:
     """Return the separator of the first row from this line on, and the row. Raises TableProblem."""
     firsts = {separator: next(ahead.rows(separator, line), None) for separator in separators}
-    found = {separator: row for separator, row in firsts.items() if row is not None and len(row.fields) > 1}
+    found = {
+        separator: row
+        for separator, row in firsts.items()
+        if row is not None and len(row.fields) > 1
+    }
     if len(found) > 1:  # A name may contain one of the separators.
-        tables = {separator: list(islice(ahead.rows(separator, line), ROWS_COMPARED)) for separator in found}
-        even = [separator for separator, rows in tables.items() if len({len(row.fields) for row in rows}) == 1]
+        tables = {
+            separator: list(islice(ahead.rows(separator, line), ROWS_COMPARED))
+            for separator in found
+        }
+        even = [
+            separator
+            for separator, rows in tables.items()
+            if len({len(row.fields) for row in rows}) == 1
+        ]
         if len(even) != 1:
             place = place_of(*next(iter(found.values()))[:2])
-            raise TableProblem(f"{place}: {' or '.join(SEPARATORS[each] for each in found)} may separate the columns; choose with --delimiter")
+            raise TableProblem(
+                f"{place}: {' or '.join(SEPARATORS[each] for each in found)} may separate the "
+                "columns; choose with --delimiter"
+            )
         return even[0], found[even[0]]
     return next(iter(found.items()), (separators[0], firsts[separators[0]]))
 
 
-def _below_title(ahead: Ahead, title: Row, separator: str, separators: Sequence[str]) -> tuple[str, Row]:
-    """Return the row that names the columns, and its separator: one below a title, or the first one. Raises TableProblem."""
+def _below_title(
+    ahead: Ahead, title: Row, separator: str, separators: Sequence[str]
+) -> tuple[str, Row]:
+    """Return the row that names the columns, and its separator: one below a title, or the first
+    one.
+
+    Raises TableProblem.
+    """
     below = title
     for _ in range(ROWS_COMPARED):
         found, row = _first_row(ahead, below.last_line + 1, separators)
@@ -152,14 +191,19 @@ def _below_title(ahead: Ahead, title: Row, separator: str, separators: Sequence[
         return separator, title
     following = next(ahead.rows(found, row.last_line + 1), None)
     has_values = following is not None and any(map(_NUMBER.fullmatch, following.fields))
-    has_names = "" not in row.fields and not any(map(_NUMBER.fullmatch, row.fields)) and len(set(row.fields)) == len(row.fields)
+    has_names = (
+        "" not in row.fields
+        and not any(map(_NUMBER.fullmatch, row.fields))
+        and len(set(row.fields)) == len(row.fields)
+    )
     is_even = following is None or len(following.fields) == len(row.fields)
     if has_names and is_even and (len(title.fields) != 2 or has_values):
         return found, row
     if len(title.fields) == 2:  # The other column may have no name.
         return separator, title
     raise TableProblem(
-        f"{place_of(title.line, title.last_line)} has one text, {title.fields[0]!r}, and line {row.line} has {len(row.fields)} fields: "
+        f"{place_of(title.line, title.last_line)} has one text, {title.fields[0]!r}, "
+        f"and line {row.line} has {len(row.fields)} fields: "
         "give the line that names the columns with --header-line, or the names with --columns"
     )
 
@@ -170,22 +214,37 @@ def _check(names: Sequence[str], row: Row) -> None:
     if names[0].startswith(("{", "[")):
         raise TableProblem(f"{place} is JSON, not the names of the columns")
     if names[0].startswith("<"):
-        raise TableProblem(f"{place} is HTML or XML, not the names of the columns; save the table as CSV")
+        raise TableProblem(
+            f"{place} is HTML or XML, not the names of the columns; save the table as CSV"
+        )
     if any("\0" in name for name in names):
-        raise TableProblem(f"{place} has a zero byte: the file is not text, or has another encoding; give it with --encoding")
-    repeated = next((name for index, name in enumerate(names) if name and name in names[:index]), None)
+        raise TableProblem(
+            f"{place} has a zero byte: the file is not text, or has another encoding; "
+            "give it with --encoding"
+        )
+    repeated = next(
+        (name for index, name in enumerate(names) if name and name in names[:index]), None
+    )
     if repeated is not None:
-        raise TableProblem(f"{place}: two columns are called {repeated!r}; rename them, or add --header-line {row.line} --columns with other names")
+        raise TableProblem(
+            f"{place}: two columns are called {repeated!r}; rename them, "
+            f"or add --header-line {row.line} --columns with other names"
+        )
 
 
 def problem_of(error: csv.Error, place: str) -> TableProblem:
     reason = next((reason for start, reason in REASONS.items() if str(error).startswith(start)), "")
-    return TableProblem(f"{place}: {reason or 'text follows the closing quotation mark of a field; double the quotation marks in fields'}")
+    return TableProblem(
+        f"{place}: "
+        f"{reason or 'text follows the closing quotation mark of a field; double the quotation marks in fields'}"
+    )
 
 
 def listed(names: Sequence[str]) -> str:
     """The names for a message. There may be line breaks in them."""
-    return ", ".join(" ".join(name.split()) for name in names[:NAMES_SHOWN]) + (", …" if len(names) > NAMES_SHOWN else "")
+    return ", ".join(" ".join(name.split()) for name in names[:NAMES_SHOWN]) + (
+        ", …" if len(names) > NAMES_SHOWN else ""
+    )
 
 
 def place_of(first: int, last: int) -> str:

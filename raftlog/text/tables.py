@@ -1,4 +1,7 @@
-"""The rows of a CSV, as spreadsheets, databases and people write it. `table_layout` finds out which line names the columns, and so on."""
+"""The rows of a CSV, as spreadsheets, databases and people write it.
+
+`table_layout` finds out which line names the columns, and so on.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,17 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 
 from .decoding import FIX, decode_line
-from .table_layout import FIELD_CHARS_MAX, SEPARATORS, Ahead, Options, TableProblem, listed, place_of, problem_of, recognise
+from .table_layout import (
+    FIELD_CHARS_MAX,
+    SEPARATORS,
+    Ahead,
+    Options,
+    TableProblem,
+    listed,
+    place_of,
+    problem_of,
+    recognise,
+)
 
 
 class Table:
@@ -23,8 +36,9 @@ class Table:
         fix: str = FIX,
         refuse: Callable[[list[str], TableProblem], None] | None = None,
     ) -> None:
-        """`lines` are in UTF-8. `note` gets what the user should know about the table. `refuse` gets the rows that do not fit the columns;
-        without it, the first one ends the table. Raises TableProblem, NotText.
+        """`lines` are in UTF-8. `note` gets what the user should know about the table. `refuse`
+        gets the rows that do not fit the columns; without it, the first one ends the table. Raises
+        TableProblem, NotText.
         """
         self._refuse, self._note = refuse, note
         csv.field_size_limit(FIELD_CHARS_MAX)
@@ -44,9 +58,15 @@ class Table:
         layout = self._layout
         names, width, before = layout.names, len(layout.names), layout.lines_before
         is_plain = all(names)
-        rows = csv.reader(self._text, delimiter=layout.separator, skipinitialspace=layout.skips_spaces, strict=True)
+        rows = csv.reader(
+            self._text,
+            delimiter=layout.separator,
+            skipinitialspace=layout.skips_spaces,
+            strict=True,
+        )
         line = 1  # The first one of the row.
-        blanks = 0  # With one column, an empty line is a row whose cell is empty, unless no other row follows.
+        # With one column, an empty line is a row whose cell is empty, unless no other row follows.
+        blanks = 0
         try:
             for row in rows:
                 if row and blanks:
@@ -58,7 +78,8 @@ class Table:
                     blanks += width == 1
                 elif len(row) == width and is_plain and row[0].strip():
                     yield dict(zip(names, row, strict=True))
-                elif any(map(str.strip, row)) or width == 1:  # Spreadsheets write an empty row as separators only.
+                elif any(map(str.strip, row)) or width == 1:
+                    # Spreadsheets write an empty row as separators only.
                     try:
                         fields = self._fitted(row, place_of(before + line, before + rows.line_num))
                     except TableProblem as problem:
@@ -71,30 +92,45 @@ class Table:
         except csv.Error as error:
             raise problem_of(error, place_of(before + line, before + rows.line_num)) from None
         if blanks:
-            self._note(f'the empty lines from line {before + line - blanks} to the end are left out; write "" for a row whose only cell is empty')
+            self._note(
+                f"the empty lines from line {before + line - blanks} to the end are left out; "
+                'write "" for a row whose only cell is empty'
+            )
 
     def _fitted(self, row: list[str], place: str) -> dict[str, str]:
-        """The texts of a row that is not plain, by column. A column without a name is left out where it is empty. Raises TableProblem."""
+        """The texts of a row that is not plain, by column.
+
+        A column without a name is left out where it is empty. Raises TableProblem.
+        """
         names = self._layout.names
         width = len(names)
         if any(row[width:]):
             raise TableProblem(f"{place}: {self._mismatch(row)}")
         if len(row) < width and any(names[len(row) :]) and not self._may_be_short:
-            raise TableProblem(f"{place}: {self._mismatch(row)}; if the last ones are empty, add --short-rows")
+            raise TableProblem(
+                f"{place}: {self._mismatch(row)}; if the last ones are empty, add --short-rows"
+            )
         row = row[:width] + [""] * (width - len(row))
         fields = [(name, text) for name, text in zip(names, row, strict=True) if name or text]
         unnamed = [text for name, text in fields if not name]
         if len(unnamed) > 1:
             raise TableProblem(
-                f"{place}: {unnamed[0]!r} and {unnamed[1]!r} are in columns without a name; say which line names them with --header-line"
+                f"{place}: {unnamed[0]!r} and {unnamed[1]!r} are in columns without a name; "
+                "say which line names them with --header-line"
             )
         return dict(fields)
 
     def _mismatch(self, row: Sequence[str]) -> str:
         """Say that a row has another number of fields than there are columns."""
-        names, separator = self._layout.names, SEPARATORS.get(self._layout.separator, repr(self._layout.separator))
+        names, separator = (
+            self._layout.names,
+            SEPARATORS.get(self._layout.separator, repr(self._layout.separator)),
+        )
         count = f"{len(row)} field{'s' if len(row) > 1 else ''}"
-        return f"it has {count}, separated by {separator}, for {len(names)} column{'s' if len(names) > 1 else ''} ({listed(names)})"
+        return (
+            f"it has {count}, separated by {separator}, "
+            f"for {len(names)} column{'s' if len(names) > 1 else ''} ({listed(names)})"
+        )
 
 
 def _decoded(lines: Iterable[bytes], fix: str) -> Iterator[str]:
@@ -103,13 +139,16 @@ def _decoded(lines: Iterable[bytes], fix: str) -> Iterator[str]:
     try:
         for line in lines:
             number += 1
-            yield line.decode() if line[-3:] != b"\r\r\n" else line[:-3].decode() + "\n"  # Python's `csv` writes these on Windows.
+            # Python's `csv` writes these on Windows.
+            yield line.decode() if line[-3:] != b"\r\r\n" else line[:-3].decode() + "\n"
     except UnicodeDecodeError:
         decode_line(line, f"line {number}", fix=fix)
 
 
 def _lines_with_newlines(text: Iterator[str]) -> Iterator[str]:
-    r"""The same lines, also if rows end with \r and only line breaks in fields are \n, as Excel writes them on a Mac."""
+    r"""The same lines, also if rows end with \r and only line breaks in fields are \n, as Excel
+    writes them on a Mac.
+    """
     first = next(text, None)
     if first is None:
         return text
@@ -117,4 +156,6 @@ def _lines_with_newlines(text: Iterator[str]) -> Iterator[str]:
     text = chain([first], text)
     if not end or names.count('"') % 2:  # A \r in quotation marks belongs to a name.
         return text
-    return (each for line in text for each in re.findall(r"[^\n]*\n|[^\n]+", line.replace("\r", "\n")))
+    return (
+        each for line in text for each in re.findall(r"[^\n]*\n|[^\n]+", line.replace("\r", "\n"))
+    )

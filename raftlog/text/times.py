@@ -1,7 +1,8 @@
 """Times and durations that people type, and times in the fields of their files.
 
-A number is a time in milliseconds. A number in another unit is refused, because it would be a valid time thousands of years away, or
-in 1970. So is a date that can be read in two ways. Each function raises ValueError, whose message goes on after the name of the value.
+A number is a time in milliseconds. A number in another unit is refused, because it would be a valid
+time thousands of years away, or in 1970. So is a date that can be read in two ways. Each function
+raises ValueError, whose message goes on after the name of the value.
 """
 
 from __future__ import annotations
@@ -13,32 +14,46 @@ from typing import Final
 
 from raftlog.system.clocks import with_local_zone
 
-UNIT_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
+UNIT_MS: Final = {
+    "ms": 1,
+    "s": 1000,
+    "m": 60_000,
+    "h": 3_600_000,
+    "d": 86_400_000,
+    "w": 604_800_000,
+}
 DAYS_AGO: Final = {"today": 0, "yesterday": 1}
 TIMESTAMP_MS_MAX: Final = 253_402_300_800_000  # The year 10000.
 MILLISECONDS: Final = "milliseconds"
 LIKELY_S_MAX: Final = 4_102_444_800  # The year 2100.
-YEAR_9999_S: Final = range(253_370_764_800, TIMESTAMP_MS_MAX // 1000)  # Databases mean "never" by it.
-UNITS_OF_NUMBERS: Final = {  # Units per second, and the smallest number taken for a time: March 1973. Smaller ones are counters.
+# Databases mean "never" by it.
+YEAR_9999_S: Final = range(253_370_764_800, TIMESTAMP_MS_MAX // 1000)
+# Units per second, and the smallest number taken for a time: March 1973. Smaller ones are counters.
+UNITS_OF_NUMBERS: Final = {
     "seconds": (1, 10**8),
     MILLISECONDS: (10**3, 10**11),
     "microseconds": (10**6, 10**14),
     "nanoseconds": (10**9, 10**17),
 }
-NUMBER_LENGTH_MAX: Final = 200  # With its unit. Longer ones overflow a float, and take quadratic time.
+# With its unit. Longer ones overflow a float, and take quadratic time.
+NUMBER_LENGTH_MAX: Final = 200
 EXAMPLES: Final = "2026-01-31T12:00:00, 12:30, -10m, yesterday or 1769860800000"
 
 # Patterns are texts: each is compiled when it is first used, so that this module is imported fast.
-_TIME: Final = r"(?P<hour>[0-9]{1,2})(?::?(?P<minute>[0-9]{2})(?::?(?P<second>[0-9]{2}(?:[.,][0-9]+)?))?)?"
+_TIME: Final = (
+    r"(?P<hour>[0-9]{1,2})(?::?(?P<minute>[0-9]{2})(?::?(?P<second>[0-9]{2}(?:[.,][0-9]+)?))?)?"
+)
 _ABSOLUTE: Final = (
     r"(?i)(?P<date>[0-9]{8}|[0-9]{4}(?P<mark>[-/.])[0-9]{1,2}(?P=mark)[0-9]{1,2}|[0-9]{4}-?W[0-9]{2}(?:-?[1-7])?)"
     rf"(?:[T_ ]\s*{_TIME}\s*(?P<zone>Z|UTC|GMT|[+-][0-9]{{2}}(?::?[0-9]{{2}})?)?)?"
 )
 MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _MONTH: Final = rf"(?:{'|'.join(MONTHS)})[a-z]*"
-_WITH_MONTH_NAME: Final = (  # As in mails and logs, and as `date` prints it: with the year after the time.
+# As in mails and logs, and as `date` prints it: with the year after the time.
+_WITH_MONTH_NAME: Final = (
     r"(?i)(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? +)?"
-    rf"(?:(?P<day>[0-9]{{1,2}})[ /-](?P<month>{_MONTH})[ /-]|(?P<month_first>{_MONTH}) +(?P<day_second>[0-9]{{1,2}}),? +)"
+    rf"(?:(?P<day>[0-9]{{1,2}})[ /-](?P<month>{_MONTH})[ /-]|(?P<month_first>{_MONTH}) "
+    rf"+(?P<day_second>[0-9]{{1,2}}),? +)"
     r"(?P<time>[0-9]{1,2}:[0-9:]+(?: +[a-z]+)? +)?(?P<year>[0-9]{4})(?:[ :](?P<rest>.*))?"
 )
 _TIME_OF_DAY: Final = r"[0-9]{1,2}:[0-9]{2}(?::[0-9]{2})?"
@@ -57,17 +72,18 @@ _UNIT_NAMES: Final = {
     "w": ("w", "weeks", "week"),
 }
 _UNITS: Final = {name: unit for unit, names in _UNIT_NAMES.items() for name in names}
-_PART: Final = rf"(?i)([0-9]+(?:\.[0-9]+)?) *({'|'.join(sorted(_UNITS, key=len, reverse=True))})(?![a-z]) *"
-_ISO_DURATION: Final = (
-    r"(?i)P(?=.)(?:(?P<w>[0-9]+)W)?(?:(?P<d>[0-9]+)D)?(?:T(?=.)(?:(?P<h>[0-9]+)H)?(?:(?P<m>[0-9]+)M)?(?:(?P<s>[0-9]+(?:\.[0-9]+)?)S)?)?"
+_PART: Final = (
+    rf"(?i)([0-9]+(?:\.[0-9]+)?) *({'|'.join(sorted(_UNITS, key=len, reverse=True))})(?![a-z]) *"
 )
+_ISO_DURATION: Final = r"(?i)P(?=.)(?:(?P<w>[0-9]+)W)?(?:(?P<d>[0-9]+)D)?(?:T(?=.)(?:(?P<h>[0-9]+)H)?(?:(?P<m>[0-9]+)M)?(?:(?P<s>[0-9]+(?:\.[0-9]+)?)S)?)?"
 
 
 def parse_time(text: str) -> int:
     """Return a time in milliseconds since 1970.
 
-    It may be in milliseconds, a date with or without a time (local time if it has no time zone), a time of today (`12:30`), before now
-    (`-10m`), or `now`, `today` or `yesterday`, which begin at midnight, local time.
+    It may be in milliseconds, a date with or without a time (local time if it has no time zone), a
+    time of today (`12:30`), before now (`-10m`), or `now`, `today` or `yesterday`, which begin at
+    midnight, local time.
     """
     trimmed = text.strip()
     word = trimmed.lower()
@@ -81,7 +97,9 @@ def parse_time(text: str) -> int:
         return max(0, time.time_ns() // 1_000_000 - parse_duration(before_now[1] or before_now[2]))
     if re.fullmatch(_DIGITS, trimmed) and not _is_day(trimmed):
         return _of_number(trimmed)
-    moment = parse_moment(f"{datetime.now():%Y-%m-%d} {trimmed}" if re.fullmatch(_TIME_OF_DAY, trimmed) else text)
+    moment = parse_moment(
+        f"{datetime.now():%Y-%m-%d} {trimmed}" if re.fullmatch(_TIME_OF_DAY, trimmed) else text
+    )
     try:
         return _ms_of(moment)
     except (ValueError, OverflowError, OSError):
@@ -101,7 +119,9 @@ def parse_moment(text: str) -> datetime:
 
 
 def timestamp_of(value: object) -> int:
-    """Return the timestamp in a field of a file, which is a number of milliseconds or a text like those of `parse_time`."""
+    """Return the timestamp in a field of a file, which is a number of milliseconds or a text like
+    those of `parse_time`.
+    """
     if isinstance(value, str):
         return parse_time(value)
     if type(value) is not int:  # A bool is an int too.
@@ -111,29 +131,48 @@ def timestamp_of(value: object) -> int:
 
 
 def moment_or_number(value: str | int, unit: str) -> datetime | int:
-    """Return the value of a field for a time: a date as text, or a number in `unit`, which may be text as well, as in CSV."""
-    if isinstance(value, str) and (not re.fullmatch(_DIGITS, value.strip()) or _is_day(value.strip())):
+    """Return the value of a field for a time: a date as text, or a number in `unit`, which may be
+    text as well, as in CSV.
+    """
+    if isinstance(value, str) and (
+        not re.fullmatch(_DIGITS, value.strip()) or _is_day(value.strip())
+    ):
         return parse_moment(value)
     number, digits = int(value), str(value).strip()
     if re.fullmatch(_DATE_AND_TIME_DIGITS, digits) and (isinstance(value, str) or len(digits) > 12):
-        raise ValueError(f"{digits} may be a date or a number: write {digits[:8]}T{digits[8:14]}, or a time like 2026-01-31T12:00:00Z")
-    seconds, other = number // UNITS_OF_NUMBERS[unit][0], UNITS_OF_NUMBERS[_unit_of(number) or unit][0]
-    is_likelier = seconds < YEAR_9999_S.start and number // other > LIKELY_S_MAX  # Than in the other unit.
+        raise ValueError(
+            f"{digits} may be a date or a number: write {digits[:8]}T{digits[8:14]}, "
+            "or a time like 2026-01-31T12:00:00Z"
+        )
+    seconds, other = (
+        number // UNITS_OF_NUMBERS[unit][0],
+        UNITS_OF_NUMBERS[_unit_of(number) or unit][0],
+    )
+    # Than in the other unit.
+    is_likelier = seconds < YEAR_9999_S.start and number // other > LIKELY_S_MAX
     if not (is_likelier or seconds in YEAR_9999_S or number == 2**63 - 1):
         check_unit(number, unit)
     return number
 
 
 def fraction_of(text: str) -> str:
-    """Return the digits after the point of the seconds in a time, without zeros at the end. A `datetime` keeps only six."""
+    """Return the digits after the point of the seconds in a time, without zeros at the end.
+
+    A `datetime` keeps only six.
+    """
     found = re.search(_FRACTION, text)
     return "" if found is None else found[1].rstrip("0")
 
 
 def check_unit(number: int, wanted: str = MILLISECONDS) -> None:
-    """Raise ValueError if a time since 1970 is in another unit than it should be. Numbers that are small in any unit are accepted."""
+    """Raise ValueError if a time since 1970 is in another unit than it should be.
+
+    Numbers that are small in any unit are accepted.
+    """
     found = _unit_of(number)
-    if found in (None, wanted) or (wanted == MILLISECONDS and found == "microseconds" and number < TIMESTAMP_MS_MAX):
+    if found in (None, wanted) or (
+        wanted == MILLISECONDS and found == "microseconds" and number < TIMESTAMP_MS_MAX
+    ):
         return
     assert found is not None
     per_second = UNITS_OF_NUMBERS[found][0]
@@ -142,7 +181,9 @@ def check_unit(number: int, wanted: str = MILLISECONDS) -> None:
     except (ValueError, OverflowError, OSError):
         raise ValueError(f"{number} is not a time in {wanted}: it is after the year 9999") from None
     converted = number * UNITS_OF_NUMBERS[wanted][0] // per_second
-    raise ValueError(f"{number} is in {found} ({moment:%Y-%m-%dT%H:%M:%SZ}): give {wanted}, {converted}")
+    raise ValueError(
+        f"{number} is in {found} ({moment:%Y-%m-%dT%H:%M:%SZ}): give {wanted}, {converted}"
+    )
 
 
 def parse_duration(text: str) -> int:
@@ -155,9 +196,14 @@ def parse_duration(text: str) -> int:
         parts = [(number, unit) for unit, number in iso.groupdict().items() if number is not None]
     else:
         parts = [(number, _UNITS[unit.lower()]) for number, unit in re.findall(_PART, trimmed)]
-        if not parts or re.sub(_PART, "", trimmed) or re.search("[0-9] *M(?![a-zA-Z])", trimmed):  # 1M may be a month.
+        # 1M may be a month.
+        if not parts or re.sub(_PART, "", trimmed) or re.search("[0-9] *M(?![a-zA-Z])", trimmed):
             unit_missing = re.fullmatch("[0-9.]+", trimmed)
-            raise ValueError(f"{text!r} has no unit: write {trimmed}ms, {trimmed}s or {trimmed}m" if unit_missing else _not_a_duration(text))
+            raise ValueError(
+                f"{text!r} has no unit: write {trimmed}ms, {trimmed}s or {trimmed}m"
+                if unit_missing
+                else _not_a_duration(text)
+            )
     total_ms = sum(round(float(number) * UNIT_MS[unit]) for number, unit in parts)
     if total_ms >= TIMESTAMP_MS_MAX:
         raise ValueError(f"{text!r} is longer than 8000 years")
@@ -169,17 +215,25 @@ def _not_a_duration(text: str) -> str:
 
 
 def _ms_of(moment: datetime) -> int:
-    """No record is older than 1970. Kafka's protocol gives negative numbers other meanings: -1 is the end of a partition."""
+    """No record is older than 1970.
+
+    Kafka's protocol gives negative numbers other meanings: -1 is the end of a partition.
+    """
     return max(0, round((moment if moment.tzinfo else with_local_zone(moment)).timestamp() * 1000))
 
 
 def _with_month_number(found: re.Match[str]) -> str:
     month = MONTHS.index((found["month"] or found["month_first"])[:3].lower()) + 1
-    return f"{found['year']}-{month}-{found['day'] or found['day_second']} {found['time'] or ''}{found['rest'] or ''}".strip()
+    return (
+        f"{found['year']}-{month}-{found['day'] or found['day_second']} "
+        f"{found['time'] or ''}{found['rest'] or ''}"
+    ).strip()
 
 
 def _in_iso(found: re.Match[str]) -> str:
-    """The text for `datetime.fromisoformat`, which accepts less, or in older Pythons something else."""
+    """The text for `datetime.fromisoformat`, which accepts less, or in older Pythons something
+    else.
+    """
     date, zone = found["date"].upper(), (found["zone"] or "").upper()
     if found["mark"]:
         year, month, day = date.split(found["mark"])
@@ -194,13 +248,18 @@ def _is_day(digits: str) -> bool:
 
 def _unit_of(number: int) -> str | None:
     """The unit in which a number is a time between 1973 and 5138. None for smaller ones."""
-    return next((name for name, (_, least) in reversed(UNITS_OF_NUMBERS.items()) if number >= least), None)
+    return next(
+        (name for name, (_, least) in reversed(UNITS_OF_NUMBERS.items()) if number >= least), None
+    )
 
 
 def _of_number(digits: str) -> int:
     number = int(digits[:30])  # Bounded: the digits of a hostile text cost quadratic time.
     if re.fullmatch(_DATE_AND_TIME_DIGITS, digits):
-        raise ValueError(f"{digits} may be a date or a number: write {digits[:8]}T{digits[8:14]}, or a time like {EXAMPLES}")
+        raise ValueError(
+            f"{digits} may be a date or a number: write {digits[:8]}T{digits[8:14]}, "
+            f"or a time like {EXAMPLES}"
+        )
     check_unit(number)
     if 0 < number < UNITS_OF_NUMBERS["seconds"][1]:
         raise ValueError(f"{digits} would be in 1970: write a time like {EXAMPLES}")
@@ -213,8 +272,15 @@ def _problem(text: str) -> str:
     if found is not None:
         first, second, year = found.groups()
         year = year if len(year) == 4 else f"20{year}"
-        readings = [f"{year}-{month:0>2}-{day:0>2}" for day, month in ((first, second), (second, first)) if 1 <= int(month) <= 12]
-        return f"{text!r} may have the day or the month first: write {' or '.join(dict.fromkeys(readings)) or '2026-01-31'}"
+        readings = [
+            f"{year}-{month:0>2}-{day:0>2}"
+            for day, month in ((first, second), (second, first))
+            if 1 <= int(month) <= 12
+        ]
+        return (
+            f"{text!r} may have the day or the month first: "
+            f"write {' or '.join(dict.fromkeys(readings)) or '2026-01-31'}"
+        )
     if re.fullmatch(r"[0-9]{9,11}[.,][0-9]+", trimmed):
         return f"{text!r} is in seconds: give whole milliseconds, or a time like {EXAMPLES}"
     if re.match(_PART, trimmed) and not re.sub(_PART, "", trimmed):

@@ -1,7 +1,11 @@
-"""The measurements of `scripts/bench`. Start in cluster.py; client.py has the clients that they share.
+"""The measurements of `scripts/bench`.
 
-beside_kafka.py lists the workloads that are compared with Apache Kafka. They get their clusters from shared.py, and their steps from
-comparing.py and warming.py. results.py saves their samples and writes them into the manual.
+Start in cluster.py; client.py has the clients that they share.
 
-archive.py lists the measurements of the archive. They are in archive_traffic.py and archive_starts.py, and share archive_clusters.py.
+beside_kafka.py lists the workloads that are compared with Apache Kafka. They get their clusters
+from shared.py, and their steps from comparing.py and warming.py. results.py saves their samples and
+writes them into the manual.
+
+archive.py lists the measurements of the archive. They are in archive_traffic.py and
+archive_starts.py, and share archive_clusters.py.
 """

@@ -1,4 +1,6 @@
-"""Measure three nodes on data that looks like a year of use: start, kill -9, leader election and stop."""
+"""Measure three nodes on data that looks like a year of use: start, kill -9, leader election and
+stop.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,14 @@ from clusters.kafka_cluster import KAFKA, KafkaCluster, Skipped
 from clusters.local_cluster import LocalCluster, cpu_s, memory_bytes
 from raftlog_cli.terminal.output import print_table
 
-from benchmarks.aged_data import TOPIC, Amounts, copy_data, fill, groups_by_partition, transactional_ids_by_partition
+from benchmarks.aged_data import (
+    TOPIC,
+    Amounts,
+    copy_data,
+    fill,
+    groups_by_partition,
+    transactional_ids_by_partition,
+)
 from benchmarks.aged_probes import TIMEOUT_S, Probe
 from benchmarks.cluster import MEBIBYTE, Measure, print_measures
 from benchmarks.holds import Holds, WatchedCluster
@@ -32,14 +41,18 @@ PREFERRED: Final = 0
 TOPICS: Final = (GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TOPIC)
 UNLOADED: Final = "kafka_server_coordinator_unloaded_partitions"
 LONGEST_HOLD: Final = "  longest hold of an event loop"
-OTHER_FILES_MAX: Final = 3000  # Apache Kafka needs these besides the segments of the topic `events`.
+# Apache Kafka needs these besides the segments of the topic `events`.
+OTHER_FILES_MAX: Final = 3000
 
 Stages: TypeAlias = Mapping[str, Callable[[Probe], bool]]
 Measures: TypeAlias = dict[tuple[str, str], Measure]  # By phase and name.
 
 
 class AgedCluster:
-    """Three nodes with a year's data, and the measurements of each phase. Only a WatchedCluster has holds, and needs metrics."""
+    """Three nodes with a year's data, and the measurements of each phase.
+
+    Only a WatchedCluster has holds, and needs metrics.
+    """
 
     def __init__(self, cluster: LocalCluster, amounts: Amounts) -> None:
         self.cluster = cluster
@@ -49,21 +62,37 @@ class AgedCluster:
             topic: {number: keys[0] for number, keys in enumerate(by_partition) if keys}
             for topic, by_partition in (
                 (GROUP_METADATA_TOPIC, groups_by_partition(amounts.groups)),
-                (TRANSACTION_STATE_TOPIC, transactional_ids_by_partition(amounts.transactional_ids)),
+                (
+                    TRANSACTION_STATE_TOPIC,
+                    transactional_ids_by_partition(amounts.transactional_ids),
+                ),
             )
         }
 
     def _pids(self) -> list[int]:
-        return [node.process.pid for node in self.cluster.nodes.values() if node.running and node.process is not None]
+        return [
+            node.process.pid
+            for node in self.cluster.nodes.values()
+            if node.running and node.process is not None
+        ]
 
     @contextmanager
     def phase(self, name: str) -> Iterator[Callable[[Stages], None]]:
-        """Measure the commands in the context. The yielded function waits for stages, each in a thread, and notes when they are reached."""
+        """Measure the commands in the context.
+
+        The yielded function waits for stages, each in a thread, and notes when they are reached.
+        """
         print(f"{name} …", file=sys.stderr, flush=True)
-        holds, used_s, started_s = Holds(self.cluster), {pid: cpu_s(pid) for pid in self._pids()}, time.monotonic()
+        holds, used_s, started_s = (
+            Holds(self.cluster),
+            {pid: cpu_s(pid) for pid in self._pids()},
+            time.monotonic(),
+        )
 
         def add(what: str, unit: str, samples: Sequence[float] = ()) -> Measure:
-            return self.measures.setdefault((name, what), Measure(what, unit, samples=list(samples)))
+            return self.measures.setdefault(
+                (name, what), Measure(what, unit, samples=list(samples))
+            )
 
         def wait(measure: Measure, condition: Callable[[Probe], bool]) -> None:
             Probe(self.cluster).wait(condition, measure.what)
@@ -72,14 +101,29 @@ class AgedCluster:
         def reach(stages: Stages) -> None:
             threads = ThreadPoolExecutor(len(stages))
             try:
-                list(threads.map(wait, [add(f"aged, {name}: {stage}", "s") for stage in stages], stages.values()))
+                list(
+                    threads.map(
+                        wait,
+                        [add(f"aged, {name}: {stage}", "s") for stage in stages],
+                        stages.values(),
+                    )
+                )
             finally:
-                threads.shutdown(wait=False)  # After an error, the others end when the nodes are stopped.
+                # After an error, the others end when the nodes are stopped.
+                threads.shutdown(wait=False)
 
         yield reach
         if pids := self._pids():
-            add("  CPU time of all nodes", "s", [sum(cpu_s(pid) - used_s.get(pid, 0.0) for pid in pids)])
-            add("  memory (RSS) of the largest node", "MiB", [max(map(memory_bytes, pids)) / MEBIBYTE])
+            add(
+                "  CPU time of all nodes",
+                "s",
+                [sum(cpu_s(pid) - used_s.get(pid, 0.0) for pid in pids)],
+            )
+            add(
+                "  memory (RSS) of the largest node",
+                "MiB",
+                [max(map(memory_bytes, pids)) / MEBIBYTE],
+            )
         else:
             add(f"aged, {name}: all nodes stopped", "s", [time.monotonic() - started_s])
         if self._is_watched:
@@ -87,8 +131,13 @@ class AgedCluster:
 
     def _available(self, *, is_preferred: bool = False) -> Stages:
         return {
-            f"all {what} available": partial(Probe.is_available, topic=topic, keys=self._keys[topic], is_preferred=is_preferred)
-            for what, topic in (("groups", GROUP_METADATA_TOPIC), ("transactions", TRANSACTION_STATE_TOPIC))
+            f"all {what} available": partial(
+                Probe.is_available, topic=topic, keys=self._keys[topic], is_preferred=is_preferred
+            )
+            for what, topic in (
+                ("groups", GROUP_METADATA_TOPIC),
+                ("transactions", TRANSACTION_STATE_TOPIC),
+            )
         }
 
     def _is_warm(self, _: Probe) -> bool:
@@ -98,13 +147,21 @@ class AgedCluster:
     def _elect_preferred_leaders(self) -> None:
         with self.cluster.client() as client:
             client.timeout_s = TIMEOUT_S
-            client.request(ApiKey.ELECT_LEADERS, {"election_type": PREFERRED, "topic_partitions": None, "timeout": 60_000})
+            client.request(
+                ApiKey.ELECT_LEADERS,
+                {"election_type": PREFERRED, "topic_partitions": None, "timeout": 60_000},
+            )
 
     def _settle(self) -> None:
-        """Wait, without measuring, until each node is the coordinator of a third of all keys, and has loaded the others."""
+        """Wait, without measuring, until each node is the coordinator of a third of all keys, and
+        has loaded the others.
+        """
         Probe(self.cluster).wait(_is_in_sync, "all replicas in sync")
         self._elect_preferred_leaders()
-        for what, condition in {**self._available(is_preferred=True), **({"loaded": self._is_warm} if self._is_watched else {})}.items():
+        for what, condition in {
+            **self._available(is_preferred=True),
+            **({"loaded": self._is_warm} if self._is_watched else {}),
+        }.items():
             Probe(self.cluster).wait(condition, what)
 
     def _fail_over(self, victim: int, *, again: str = "") -> None:
@@ -126,7 +183,9 @@ class AgedCluster:
             reach(self._available(is_preferred=True))
 
     def run(self, *, repeats_failover: bool) -> None:
-        """A second failover shows the return of leadership after as long a time as raftlog's controller waits."""
+        """A second failover shows the return of leadership after as long a time as raftlog's
+        controller waits.
+        """
         cluster = self.cluster
         with self.phase("start") as reach:
             cluster.start()
@@ -146,7 +205,10 @@ class AgedCluster:
         with self.phase("clean stop"):
             stop_processes((node.process for node in cluster.nodes.values()), timeout_s=TIMEOUT_S)
         if self._is_watched:
-            fencings = sum(node.log.read_text(encoding="utf-8").count("fencing broker") for node in cluster.nodes.values())
+            fencings = sum(
+                node.log.read_text(encoding="utf-8").count("fencing broker")
+                for node in cluster.nodes.values()
+            )
             self.measures["", "fenced"] = Measure(
                 "  running brokers that were fenced", "", "0", [fencings - 1.0 - repeats_failover]
             )  # Less the kills.
@@ -159,21 +221,43 @@ def _is_in_sync(probe: Probe) -> bool:
 def _segments_of_kafka(amounts: Amounts) -> int:
     """Return how many segments each partition may have. Apache Kafka keeps all of them open."""
     descriptors.raise_limit()
-    segments = max(1, min(amounts.segments, (descriptors.limit() - OTHER_FILES_MAX) // amounts.partitions))
+    segments = max(
+        1, min(amounts.segments, (descriptors.limit() - OTHER_FILES_MAX) // amounts.partitions)
+    )
     if segments < amounts.segments:
-        print(f"Apache Kafka gets {segments} of {amounts.segments} segments per partition: it may open {descriptors.limit()} files", file=sys.stderr)
+        print(
+            f"Apache Kafka gets {segments} of {amounts.segments} segments per partition: "
+            f"it may open {descriptors.limit()} files",
+            file=sys.stderr,
+        )
     return segments
 
 
-def measure_all(kinds: Sequence[type[LocalCluster]], amounts: Amounts) -> tuple[list[list[Measure]], list[str]]:
-    """Run each kind on its own copy of the same data. Return the same rows for each, and the errors that have ended a run early."""
+def measure_all(
+    kinds: Sequence[type[LocalCluster]], amounts: Amounts
+) -> tuple[list[list[Measure]], list[str]]:
+    """Run each kind on its own copy of the same data.
+
+    Return the same rows for each, and the errors that have ended a run early.
+    """
     results, problems = [], []
     with ExitStack() as stack:
-        clusters = [stack.enter_context(WatchedCluster(3, metrics=True) if kind is LocalCluster else kind(3)) for kind in kinds]
+        clusters = [
+            stack.enter_context(
+                WatchedCluster(3, metrics=True) if kind is LocalCluster else kind(3)
+            )
+            for kind in kinds
+        ]
         print("writing the data …", file=sys.stderr, flush=True)
         fill(clusters[0], amounts)
         for other in clusters[1:]:
-            copy_data(clusters[0], other, segments_max=_segments_of_kafka(amounts) if isinstance(other, KafkaCluster) else amounts.segments)
+            copy_data(
+                clusters[0],
+                other,
+                segments_max=_segments_of_kafka(amounts)
+                if isinstance(other, KafkaCluster)
+                else amounts.segments,
+            )
         for cluster in clusters:
             measured = AgedCluster(cluster, amounts)
             results.append(measured.measures)
@@ -184,7 +268,10 @@ def measure_all(kinds: Sequence[type[LocalCluster]], amounts: Amounts) -> tuple[
                 cluster.temporary = False
             cluster.stop()
     rows = {key: measure for measures in results for key, measure in measures.items()}
-    return [[measures.get(key, Measure(row.what, row.unit)) for key, row in rows.items()] for measures in results], problems
+    return [
+        [measures.get(key, Measure(row.what, row.unit)) for key, row in rows.items()]
+        for measures in results
+    ], problems
 
 
 def aged(runs: int, kinds: Sequence[type[LocalCluster]]) -> list[list[Measure]]:
@@ -197,9 +284,20 @@ def aged(runs: int, kinds: Sequence[type[LocalCluster]]) -> list[list[Measure]]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench aged", description=__doc__)
-    parser.add_argument("--scale", type=float, default=1.0, help="size of the data: 1 is a year of use, 0.01 takes seconds (default 1)")
-    parser.add_argument("--kafka", action="store_true", help="also measure Apache Kafka on a copy of the data; needs java and mvn")
-    parser.add_argument("--json", action="store_true", help="print the samples as JSON, one line for each system")
+    parser.add_argument(
+        "--scale",
+        type=float,
+        default=1.0,
+        help="size of the data: 1 is a year of use, 0.01 takes seconds (default 1)",
+    )
+    parser.add_argument(
+        "--kafka",
+        action="store_true",
+        help="also measure Apache Kafka on a copy of the data; needs java and mvn",
+    )
+    parser.add_argument(
+        "--json", action="store_true", help="print the samples as JSON, one line for each system"
+    )
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="raftlog-kafka-") as directory:
         try:
@@ -208,9 +306,15 @@ def main() -> int:
         except Skipped as reason:
             print(f"skipped: {reason}")
             return 0
-        results, problems = measure_all([LocalCluster, KafkaCluster] if options.kafka else [LocalCluster], Amounts().scaled(options.scale))
+        results, problems = measure_all(
+            [LocalCluster, KafkaCluster] if options.kafka else [LocalCluster],
+            Amounts().scaled(options.scale),
+        )
     if options.kafka and not options.json:
-        print_table(["what", "raftlog", f"Apache Kafka {KAFKA}"], [[*ours.row()[:2], theirs.row()[1]] for ours, theirs in zip(*results, strict=True)])
+        print_table(
+            ["what", "raftlog", f"Apache Kafka {KAFKA}"],
+            [[*ours.row()[:2], theirs.row()[1]] for ours, theirs in zip(*results, strict=True)],
+        )
     else:
         for measures in results:
             print_measures(measures, as_json=options.json)

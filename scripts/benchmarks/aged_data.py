@@ -1,7 +1,8 @@
 """Writes data directories that look like a year of use, in Kafka's format.
 
-`fill` writes the same data for every node of a cluster that was never started: a topic with many segments and many idempotent
-producers, `__consumer_offsets` with the commits of many groups, `__transaction_state` with many transactions, and a long metadata log.
+`fill` writes the same data for every node of a cluster that was never started: a topic with many
+segments and many idempotent producers, `__consumer_offsets` with the commits of many groups,
+`__transaction_state` with many transactions, and a long metadata log.
 """
 
 from __future__ import annotations
@@ -32,9 +33,21 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import SUPPORTED_FEATURES, bootstrap_records
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
-from raftlog.ids import GROUP_METADATA_TOPIC, METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TopicId, TopicPartition
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    METADATA_TOPIC,
+    TRANSACTION_STATE_TOPIC,
+    TopicId,
+    TopicPartition,
+)
 from raftlog.local.files.node_files import DATA_DIRECTORY
-from raftlog.protocol.batches import Record, encode_batch, iterate_headers, iterate_records, parse_header
+from raftlog.protocol.batches import (
+    Record,
+    encode_batch,
+    iterate_headers,
+    iterate_records,
+    parse_header,
+)
 from raftlog.quorum.disk.journal import KIND_NO_OP, Journal, propose_command
 from raftlog.quorum.disk.snapshots import SUFFIX, encode_snapshot
 from raftlog.quorum.own_snapshots import EARLY_BYTES_MIN
@@ -44,13 +57,23 @@ from raftlog.slices import at_once
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
 from raftlog.storage.segments.indexes import OffsetIndex, TimeIndex
-from raftlog.storage.segments.segment_files import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, file_name
+from raftlog.storage.segments.segment_files import (
+    INDEX_SUFFIX,
+    LOG_SUFFIX,
+    TIME_INDEX_SUFFIX,
+    file_name,
+)
 from raftlog.storage.side_files import checkpoints
 
 TOPIC: Final = "events"
-TOPIC_IDS: Final = {TOPIC: TopicId(int=2**96 + 1), GROUP_METADATA_TOPIC: TopicId(int=2**96 + 2), TRANSACTION_STATE_TOPIC: TopicId(int=2**96 + 3)}
+TOPIC_IDS: Final = {
+    TOPIC: TopicId(int=2**96 + 1),
+    GROUP_METADATA_TOPIC: TopicId(int=2**96 + 2),
+    TRANSACTION_STATE_TOPIC: TopicId(int=2**96 + 3),
+}
 OFFSETS_PARTITIONS: Final = 50  # `__transaction_state` has as many.
-OFFSETS_CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(100 * 1024 * 1024)}  # Kafka's configs for both topics.
+# Kafka's configs for both topics.
+OFFSETS_CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(100 * 1024 * 1024)}
 LARGE_PARTITIONS: Final = 3  # Partitions of `__consumer_offsets` with `commit_bytes_large`.
 INDEX_INTERVAL_BYTES: Final = 4096
 METADATA_BATCH_RECORDS: Final = 100
@@ -64,7 +87,8 @@ _BASE_OFFSET: Final = struct.Struct(">q")
 class Amounts:
     """How much data to write. The defaults look like a year of use."""
 
-    commit_bytes: int = 10 * 1024 * 1024  # In each partition of `__consumer_offsets`, except the large ones.
+    # In each partition of `__consumer_offsets`, except the large ones.
+    commit_bytes: int = 10 * 1024 * 1024
     commit_bytes_large: int = 100 * 1024 * 1024 - 1024  # Just before the first segment is full.
     groups: int = 100_000
     transaction_bytes: int = 2 * 1024 * 1024  # In each partition of `__transaction_state`.
@@ -76,12 +100,17 @@ class Amounts:
 
     def scaled(self, scale: float) -> Amounts:
         """Return all amounts multiplied by `scale`."""
-        return replace(self, **{name: max(1, round(getattr(self, name) * scale)) for name in self.__slots__})
+        return replace(
+            self, **{name: max(1, round(getattr(self, name) * scale)) for name in self.__slots__}
+        )
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """An encoded record batch. It can be written at any offset, because its CRC does not cover the base offset."""
+    """An encoded record batch.
+
+    It can be written at any offset, because its CRC does not cover the base offset.
+    """
 
     content: bytes
     record_count: int
@@ -101,7 +130,10 @@ def encode(records: Sequence[tuple[bytes | None, bytes | None]], *, producer_id:
 
 
 def fill(cluster: LocalCluster, amounts: Amounts) -> None:
-    """Write the data of all nodes, as if each had been stopped cleanly. The nodes must never have been started."""
+    """Write the data of all nodes, as if each had been stopped cleanly.
+
+    The nodes must never have been started.
+    """
     history = History([node.directory / DATA_DIRECTORY for node in cluster.nodes.values()])
     history.write_events(amounts)
     history.write_commits(amounts)
@@ -111,19 +143,29 @@ def fill(cluster: LocalCluster, amounts: Amounts) -> None:
 
 
 def copy_data(source: LocalCluster, target: LocalCluster, *, segments_max: int) -> None:
-    """Give the nodes of another cluster the same data, with the newest segments of each partition. Closed segments are hard links."""
+    """Give the nodes of another cluster the same data, with the newest segments of each partition.
+
+    Closed segments are hard links.
+    """
     for node in source.nodes.values():
-        data, copy = node.directory / DATA_DIRECTORY, target.nodes[node.node_id].directory / DATA_DIRECTORY
+        data, copy = (
+            node.directory / DATA_DIRECTORY,
+            target.nodes[node.node_id].directory / DATA_DIRECTORY,
+        )
         shutil.rmtree(copy)
         shutil.copytree(data, copy, ignore=shutil.ignore_patterns(f"{TOPIC}-*"))
         for partition in data.glob(f"{TOPIC}-*"):
             (copy / partition.name).mkdir()
             names = os.listdir(partition)
-            segments = sorted(name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX))
+            segments = sorted(
+                name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX)
+            )
             closed, left_out = set(segments[:-1]), set(segments[:-segments_max])
             for name in names:
                 if (stem := name.partition(".")[0]) not in left_out:
-                    (os.link if stem in closed else shutil.copyfile)(f"{partition}/{name}", f"{copy}/{partition.name}/{name}")
+                    (os.link if stem in closed else shutil.copyfile)(
+                        f"{partition}/{name}", f"{copy}/{partition.name}/{name}"
+                    )
 
 
 class History:
@@ -134,33 +176,61 @@ class History:
         self._end_offsets: dict[TopicPartition, int] = {}
 
     def write_events(self, amounts: Amounts) -> None:
-        """Write the topic `events`: small segments, and in partition 0 one record from each producer."""
-        producers = [encode([(None, b"v" * 100)], producer_id=producer_id) for producer_id in range(amounts.producer_ids)]
+        """Write the topic `events`: small segments, and in partition 0 one record from each
+        producer.
+        """
+        producers = [
+            encode([(None, b"v" * 100)], producer_id=producer_id)
+            for producer_id in range(amounts.producer_ids)
+        ]
         per_segment = math.ceil(len(producers) / amounts.segments)
-        self.write(TopicPartition(TOPIC, 0), (producers[start : start + per_segment] for start in range(0, len(producers), per_segment)))
+        self.write(
+            TopicPartition(TOPIC, 0),
+            (
+                producers[start : start + per_segment]
+                for start in range(0, len(producers), per_segment)
+            ),
+        )
         anonymous = [encode([(None, b"v" * 100)] * 10)]
         for partition in range(1, amounts.partitions):
             self.write(TopicPartition(TOPIC, partition), [anonymous] * amounts.segments)
 
     def write_commits(self, amounts: Amounts) -> None:
-        """Write `__consumer_offsets`: each group once, then its commits repeatedly, one per batch, until the size is reached."""
+        """Write `__consumer_offsets`: each group once, then its commits repeatedly, one per batch,
+        until the size is reached.
+        """
         for partition, group_ids in enumerate(groups_by_partition(amounts.groups)):
-            size_bytes = amounts.commit_bytes_large if partition < LARGE_PARTITIONS else amounts.commit_bytes
-            self.write(TopicPartition(GROUP_METADATA_TOPIC, partition), [commits(group_ids, partitions=amounts.partitions, size_bytes=size_bytes)])
+            size_bytes = (
+                amounts.commit_bytes_large if partition < LARGE_PARTITIONS else amounts.commit_bytes
+            )
+            self.write(
+                TopicPartition(GROUP_METADATA_TOPIC, partition),
+                [commits(group_ids, partitions=amounts.partitions, size_bytes=size_bytes)],
+            )
 
     def write_transactions(self, amounts: Amounts) -> None:
-        """Write `__transaction_state`: each id commits one transaction after the other, until the size is reached."""
+        """Write `__transaction_state`: each id commits one transaction after the other, until the
+        size is reached.
+        """
         first_producer_id = amounts.producer_ids
         for partition, ids in enumerate(transactional_ids_by_partition(amounts.transactional_ids)):
-            batches = [batch for producer_id, name in enumerate(ids, first_producer_id) for batch in transaction(name, producer_id)]
-            rounds = max(1, amounts.transaction_bytes // max(1, sum(len(batch.content) for batch in batches)))
+            batches = [
+                batch
+                for producer_id, name in enumerate(ids, first_producer_id)
+                for batch in transaction(name, producer_id)
+            ]
+            rounds = max(
+                1, amounts.transaction_bytes // max(1, sum(len(batch.content) for batch in batches))
+            )
             self.write(TopicPartition(TRANSACTION_STATE_TOPIC, partition), [batches * rounds])
             first_producer_id += len(ids)
 
     def write(self, name: TopicPartition, segments: Iterable[Iterable[Batch]]) -> None:
         """Write one partition. Each item of `segments` has the batches of one segment."""
         files: dict[str, bytes] = {
-            checkpoints.PARTITION_METADATA: checkpoints.format_partition_metadata(TOPIC_IDS[name.topic]),
+            checkpoints.PARTITION_METADATA: checkpoints.format_partition_metadata(
+                TOPIC_IDS[name.topic]
+            ),
             checkpoints.LEADER_EPOCHS: _first_epoch().to_text().encode(),
         }
         producers = ProducerStates()
@@ -168,7 +238,8 @@ class History:
         listed = list(segments)
         for number, batches in enumerate(listed, 1):
             end_offset = _add_segment(files, batches, base_offset=end_offset, producers=producers)
-            if number >= len(listed) - 1:  # A stop and each roll leave a snapshot. Only the last two are ever read.
+            # A stop and each roll leave a snapshot. Only the last two are ever read.
+            if number >= len(listed) - 1:
                 snapshot = at_once(producers.to_snapshot())
                 assert snapshot is not None
                 files[file_name(end_offset, SNAPSHOT_SUFFIX)] = bytes(snapshot)
@@ -194,7 +265,13 @@ def _first_epoch() -> EpochCache:
     return epochs
 
 
-def _add_segment(files: dict[str, bytes], batches: Iterable[Batch], *, base_offset: int, producers: ProducerStates) -> int:
+def _add_segment(
+    files: dict[str, bytes],
+    batches: Iterable[Batch],
+    *,
+    base_offset: int,
+    producers: ProducerStates,
+) -> int:
     """Add the three files of one segment. Return the offset after its last record."""
     content = bytearray()
     index, time_index = OffsetIndex(base_offset), TimeIndex(base_offset)
@@ -207,10 +284,16 @@ def _add_segment(files: dict[str, bytes], batches: Iterable[Batch], *, base_offs
         if position - indexed > INDEX_INTERVAL_BYTES:
             index.append(offset - 1, position)
             indexed = position
-        if batch.content[43] < 0x80:  # The first byte of the producer id: not negative, so the batch has a producer id.
-            producers.update(parse_header(batch.content), base_offset=offset - batch.record_count, now_ms=0)
+        # The first byte of the producer id: not negative, so the batch has a producer id.
+        if batch.content[43] < 0x80:
+            producers.update(
+                parse_header(batch.content), base_offset=offset - batch.record_count, now_ms=0
+            )
     if content:
-        header = max((header for _, header in iterate_headers(content)), key=lambda header: header.max_timestamp_ms)
+        header = max(
+            (header for _, header in iterate_headers(content)),
+            key=lambda header: header.max_timestamp_ms,
+        )
         time_index.append(header.max_timestamp_ms, header.last_offset)
     files[file_name(base_offset, LOG_SUFFIX)] = bytes(content)
     files[file_name(base_offset, INDEX_SUFFIX)] = index.unwritten()
@@ -237,32 +320,57 @@ def _by_partition(keys: Iterable[str]) -> list[list[str]]:
 def transaction(transactional_id: str, producer_id: int) -> Iterator[Batch]:
     """Return the three records of a committed transaction."""
     now_ms, written = time.time_ns() // 1_000_000, frozenset({TopicPartition(TOPIC, 0)})
-    for state, partitions in ((State.ONGOING, written), (State.PREPARE_COMMIT, written), (State.COMPLETE_COMMIT, frozenset())):
+    for state, partitions in (
+        (State.ONGOING, written),
+        (State.PREPARE_COMMIT, written),
+        (State.COMPLETE_COMMIT, frozenset()),
+    ):
         value = Transaction(
-            producer_id=producer_id, epoch=0, timeout_ms=60_000, state=state, partitions=partitions, updated_ms=now_ms, started_ms=now_ms
+            producer_id=producer_id,
+            epoch=0,
+            timeout_ms=60_000,
+            state=state,
+            partitions=partitions,
+            updated_ms=now_ms,
+            started_ms=now_ms,
         )
-        yield encode([transaction_records.encode(transaction_records.TransactionRecord(transactional_id, value))])
+        yield encode(
+            [
+                transaction_records.encode(
+                    transaction_records.TransactionRecord(transactional_id, value)
+                )
+            ]
+        )
 
 
 def commits(group_ids: Sequence[str], *, partitions: int, size_bytes: int) -> Iterator[Batch]:
-    """Return the records of these groups for one partition of `__consumer_offsets`: each group once or more, about `size_bytes` in all."""
+    """Return the records of these groups for one partition of `__consumer_offsets`: each group once
+    or more, about `size_bytes` in all.
+    """
     now_ms = time.time_ns() // 1_000_000
     group = encode_value(GroupValue("consumer", 1, None, None, now_ms, ()))
     offset = encode_value(OffsetValue(10, 0, "", now_ms))
     created = [encode([(encode_key(GroupKey(group_id)), group)]) for group_id in group_ids]
-    committed = [encode([(encode_key(OffsetKey(group_id, TOPIC, number % partitions)), offset)]) for number, group_id in enumerate(group_ids)]
+    committed = [
+        encode([(encode_key(OffsetKey(group_id, TOPIC, number % partitions)), offset)])
+        for number, group_id in enumerate(group_ids)
+    ]
     yield from created
     if committed:
         count = size_bytes // len(committed[0].content) - len(created)
         yield from islice(cycle(committed), max(count, len(committed)))
 
 
-# --- the metadata log -------------------------------------------------------------------------------------------------
+# --- the metadata log -----------------------------------------------------------------------------
 
 
 def write_metadata(cluster: LocalCluster, amounts: Amounts) -> None:
-    """Write `__cluster_metadata-0` of every node: the creation of the cluster, then broker restarts up to the wanted number of records."""
-    directories = [node.directory / DATA_DIRECTORY / f"{METADATA_TOPIC}-0" for node in cluster.nodes.values()]
+    """Write `__cluster_metadata-0` of every node: the creation of the cluster, then broker restarts
+    up to the wanted number of records.
+    """
+    directories = [
+        node.directory / DATA_DIRECTORY / f"{METADATA_TOPIC}-0" for node in cluster.nodes.values()
+    ]
     now_ms = time.time_ns() // 1_000_000
     journal = Journal(
         OsFiles(),
@@ -275,9 +383,15 @@ def write_metadata(cluster: LocalCluster, amounts: Amounts) -> None:
     at_once(journal.open(None))
     journal.set_term(TERM, None)
     journal.add(KIND_NO_OP, journal.last_index + 1, TERM)
-    partitions = {GROUP_METADATA_TOPIC: OFFSETS_PARTITIONS, TRANSACTION_STATE_TOPIC: OFFSETS_PARTITIONS, TOPIC: amounts.partitions}
+    partitions = {
+        GROUP_METADATA_TOPIC: OFFSETS_PARTITIONS,
+        TRANSACTION_STATE_TOPIC: OFFSETS_PARTITIONS,
+        TOPIC: amounts.partitions,
+    }
     restarts = _commands(_restarts(partitions, list(cluster.nodes)), now_ms)
-    for command in chain(_commands(_creation(cluster, partitions, amounts), now_ms), cycle(restarts)):
+    for command in chain(
+        _commands(_creation(cluster, partitions, amounts), now_ms), cycle(restarts)
+    ):
         journal.add(command, journal.last_index + 1, TERM)
         if journal.last_index % METADATA_SYNC_ENTRIES == 0:
             journal.sync()
@@ -291,7 +405,9 @@ def write_metadata(cluster: LocalCluster, amounts: Amounts) -> None:
 
 
 def _add_snapshot(journal: Journal, directory: Path, now_ms: int) -> None:
-    """Leave what a running node leaves at the worst moment: the next snapshot is nearly due, and most of the log before the latest is still there."""
+    """Leave what a running node leaves at the worst moment: the next snapshot is nearly due, and
+    most of the log before the latest is still there.
+    """
     entries = journal.entries[1:]
     sizes = list(accumulate(len(command) for command, _, _ in reversed(entries)))
     contained = entries[: len(entries) - bisect_left(sizes, EARLY_BYTES_MIN)]
@@ -299,10 +415,16 @@ def _add_snapshot(journal: Journal, directory: Path, now_ms: int) -> None:
         return
     index = contained[-1][1]
     end_offset = journal.bounds(index)[1]
-    values = (record.value or b"" for command, _, _ in contained[1:] for record in iterate_records(command[1:]))
+    values = (
+        record.value or b""
+        for command, _, _ in contained[1:]
+        for record in iterate_records(command[1:])
+    )
     image, _ = apply_batch(MetadataImage(), map(r.decode, values), offset=end_offset, epoch=TERM)
     records = map(r.encode, image.snapshot_records(with_history=True))
-    batches = encode_snapshot(records, epoch=TERM, index=index, last_contained_ms=now_ms, now_ms=now_ms)
+    batches = encode_snapshot(
+        records, epoch=TERM, index=index, last_contained_ms=now_ms, now_ms=now_ms
+    )
     (directory / f"{SnapshotId(end_offset, TERM)}{SUFFIX}").write_bytes(b"".join(batches))
     kept = bisect_left(sizes, METADATA_SEGMENT_BYTES + EARLY_BYTES_MIN)
     journal.cut_before(journal.bounds(journal.last_index - kept)[0])
@@ -311,10 +433,15 @@ def _add_snapshot(journal: Journal, directory: Path, now_ms: int) -> None:
 def _commands(records: Sequence[r.MetadataRecord], now_ms: int) -> list[bytes]:
     values = [r.encode(record) for record in records]
     starts = range(0, len(values), METADATA_BATCH_RECORDS)
-    return [propose_command(values[start : start + METADATA_BATCH_RECORDS], epoch=TERM, now_ms=now_ms) for start in starts]
+    return [
+        propose_command(values[start : start + METADATA_BATCH_RECORDS], epoch=TERM, now_ms=now_ms)
+        for start in starts
+    ]
 
 
-def _creation(cluster: LocalCluster, partitions: dict[str, int], amounts: Amounts) -> list[r.MetadataRecord]:
+def _creation(
+    cluster: LocalCluster, partitions: dict[str, int], amounts: Amounts
+) -> list[r.MetadataRecord]:
     """Return the records that create the features, brokers and topics."""
     records = bootstrap_records()
     directory_ids = {}
@@ -327,9 +454,15 @@ def _creation(cluster: LocalCluster, partitions: dict[str, int], amounts: Amount
                 broker_id=node.node_id,
                 incarnation_id=TopicId(int=node.node_id),
                 broker_epoch=len(records) + 1,
-                end_points=(r.RecordEndpoint(name="PLAINTEXT", host=host, port=int(port), security_protocol=0),),
+                end_points=(
+                    r.RecordEndpoint(
+                        name="PLAINTEXT", host=host, port=int(port), security_protocol=0
+                    ),
+                ),
                 features=tuple(
-                    r.RecordFeature(name=name, min_supported_version=low, max_supported_version=high)
+                    r.RecordFeature(
+                        name=name, min_supported_version=low, max_supported_version=high
+                    )
                     for name, (low, high) in SUPPORTED_FEATURES.items()
                 ),
                 rack=None,
@@ -337,7 +470,13 @@ def _creation(cluster: LocalCluster, partitions: dict[str, int], amounts: Amount
                 log_dirs=(directory_ids[node.node_id],),
             )
         )
-    records.append(r.ProducerIdsRecord(broker_id=1, broker_epoch=1, next_producer_id=amounts.producer_ids + amounts.transactional_ids))
+    records.append(
+        r.ProducerIdsRecord(
+            broker_id=1,
+            broker_epoch=1,
+            next_producer_id=amounts.producer_ids + amounts.transactional_ids,
+        )
+    )
     for topic, count in partitions.items():
         records.append(r.TopicRecord(name=topic, topic_id=TOPIC_IDS[topic]))
         for partition in range(count):
@@ -356,7 +495,11 @@ def _creation(cluster: LocalCluster, partitions: dict[str, int], amounts: Amount
             )
     for topic in (GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC):
         for name, value in OFFSETS_CONFIGS.items():
-            records.append(r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=topic, name=name, value=value))
+            records.append(
+                r.ConfigRecord(
+                    resource_type=r.RESOURCE_TOPIC, resource_name=topic, name=name, value=value
+                )
+            )
     return records
 
 
@@ -366,17 +509,33 @@ def _replicas(partition: int, node_ids: Sequence[int]) -> tuple[int, ...]:
 
 
 def _restarts(partitions: dict[str, int], node_ids: Sequence[int]) -> list[r.MetadataRecord]:
-    """Return the records of one restart of each broker: it leaves all ISRs, rejoins them, and becomes preferred leader again."""
+    """Return the records of one restart of each broker: it leaves all ISRs, rejoins them, and
+    becomes preferred leader again.
+    """
     records: list[r.MetadataRecord] = []
-    names = [(TOPIC_IDS[topic], partition) for topic, count in partitions.items() for partition in range(count)]
+    names = [
+        (TOPIC_IDS[topic], partition)
+        for topic, count in partitions.items()
+        for partition in range(count)
+    ]
     for node_id in node_ids:
         led = [name for name in names if _replicas(name[1], node_ids)[0] == node_id]
         for topic_id, partition in names:
             isr = tuple(replica for replica in _replicas(partition, node_ids) if replica != node_id)
             leader = {"leader": isr[0]} if (topic_id, partition) in led else {}
-            records.append(r.PartitionChangeRecord(topic_id=topic_id, partition_id=partition, isr=isr, **leader))
+            records.append(
+                r.PartitionChangeRecord(
+                    topic_id=topic_id, partition_id=partition, isr=isr, **leader
+                )
+            )
         records += [
-            r.PartitionChangeRecord(topic_id=topic_id, partition_id=partition, isr=_replicas(partition, node_ids)) for topic_id, partition in names
+            r.PartitionChangeRecord(
+                topic_id=topic_id, partition_id=partition, isr=_replicas(partition, node_ids)
+            )
+            for topic_id, partition in names
         ]
-        records += [r.PartitionChangeRecord(topic_id=topic_id, partition_id=partition, leader=node_id) for topic_id, partition in led]
+        records += [
+            r.PartitionChangeRecord(topic_id=topic_id, partition_id=partition, leader=node_id)
+            for topic_id, partition in led
+        ]
     return records

@@ -1,4 +1,6 @@
-"""Finds out when an aged cluster has reached a state, without taking much processor time from its nodes."""
+"""Finds out when an aged cluster has reached a state, without taking much processor time from its
+nodes.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +16,15 @@ from raftlog.ids import GROUP_METADATA_TOPIC
 from raftlog.protocol.apis import ApiKey
 
 TIMEOUT_S: Final = 300.0
-PAUSE_FACTOR: Final = 20  # A pause is this many times as long as the CPU time of the question before it.
+# A pause is this many times as long as the CPU time of the question before it.
+PAUSE_FACTOR: Final = 20
 
 
 class Probe:
-    """The questions of one thread. It keeps its connections, and asks for no key again that was available."""
+    """The questions of one thread.
+
+    It keeps its connections, and asks for no key again that was available.
+    """
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
@@ -26,14 +32,24 @@ class Probe:
         self._available: set[tuple[str, int]] = set()
 
     def wait(self, condition: Callable[[Probe], bool], what: str) -> None:
-        """Return as soon as the condition is true. Raises ClientError after TIMEOUT_S, and if a node has ended."""
+        """Return as soon as the condition is true.
+
+        Raises ClientError after TIMEOUT_S, and if a node has ended.
+        """
         deadline_s, problem = time.monotonic() + TIMEOUT_S, ""
         try:
             while time.monotonic() < deadline_s:
                 used_s = time.thread_time()
                 for node in self._cluster.nodes.values():
-                    if node.process is not None and (status := node.process.poll()) is not None and status >= 0:
-                        raise NodeEnded(f"node {node.node_id} exited with status {status}; its log is {node.log}")
+                    if (
+                        node.process is not None
+                        and (status := node.process.poll()) is not None
+                        and status >= 0
+                    ):
+                        raise NodeEnded(
+                            f"node {node.node_id} exited with status {status}; "
+                            f"its log is {node.log}"
+                        )
                 try:
                     if condition(self):
                         return
@@ -52,43 +68,72 @@ class Probe:
     def _client(self, node: Node) -> WireClient:
         if node.node_id not in self._clients:
             self._clients[node.node_id] = self._cluster.client(node)
-            self._clients[node.node_id].timeout_s = 30.0  # A coordinator that is loading answers after up to 5 s.
+            # A coordinator that is loading answers after up to 5 s.
+            self._clients[node.node_id].timeout_s = 30.0
         return self._clients[node.node_id]
 
     def _running(self) -> dict[int, Node]:
         return {node.node_id: node for node in self._cluster.nodes.values() if node.running}
 
     def _metadata(self, node: Node, *topics: str) -> Any:
-        return self._client(node).request(METADATA, {"topics": [{"name": topic} for topic in topics], "allow_auto_topic_creation": False})
+        return self._client(node).request(
+            METADATA,
+            {"topics": [{"name": topic} for topic in topics], "allow_auto_topic_creation": False},
+        )
 
     def is_ready(self) -> bool:
         """True if every node knows all brokers as unfenced."""
-        return all(len(self._metadata(node).brokers) == len(self._cluster.nodes) for node in self._cluster.nodes.values())
+        return all(
+            len(self._metadata(node).brokers) == len(self._cluster.nodes)
+            for node in self._cluster.nodes.values()
+        )
 
     def _partitions(self, topic: str) -> list[Any]:
-        return list(self._metadata(next(iter(self._running().values())), topic).topics[0].partitions)
+        return list(
+            self._metadata(next(iter(self._running().values())), topic).topics[0].partitions
+        )
 
     def all_partitions(self, topics: tuple[str, ...], condition: Callable[[Any], bool]) -> bool:
         """True if all partitions meet a condition. The largest topic should be the last one."""
-        return all((partitions := self._partitions(topic)) and all(map(condition, partitions)) for topic in topics)
+        return all(
+            (partitions := self._partitions(topic)) and all(map(condition, partitions))
+            for topic in topics
+        )
 
     def is_available(self, topic: str, keys: Mapping[int, str], *, is_preferred: bool) -> bool:
-        """True if the coordinators have answered for these groups or transactional ids, which are given by their partition.
+        """True if the coordinators have answered for these groups or transactional ids, which are
+        given by their partition.
 
         With `is_preferred`, only the answers of preferred leaders count.
         """
-        leaders = {one.partition_index: one.leader_id for one in self._partitions(topic) if not is_preferred or one.leader_id == one.replica_nodes[0]}
+        leaders = {
+            one.partition_index: one.leader_id
+            for one in self._partitions(topic)
+            if not is_preferred or one.leader_id == one.replica_nodes[0]
+        }
         for node in self._running().values():
-            missing = {key: number for number, key in keys.items() if leaders.get(number) == node.node_id and (topic, number) not in self._available}
+            missing = {
+                key: number
+                for number, key in keys.items()
+                if leaders.get(number) == node.node_id and (topic, number) not in self._available
+            }
             if missing:
-                self._available.update((topic, missing[key]) for key in self._known(node, topic, list(missing)))
+                self._available.update(
+                    (topic, missing[key]) for key in self._known(node, topic, list(missing))
+                )
         return all((topic, number) in self._available for number in keys)
 
     def _known(self, node: Node, topic: str, keys: list[str]) -> list[str]:
         """Return the keys whose state the node has."""
         if topic == GROUP_METADATA_TOPIC:
             groups = [{"group_id": key, "topics": None} for key in keys]
-            answer = self._client(node).request(ApiKey.OFFSET_FETCH, {"groups": groups}, version_min=8, version_max=9)
-            return [group.group_id for group in answer.groups if group.error_code == 0 and group.topics]
-        answer = self._client(node).request(ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": keys})
+            answer = self._client(node).request(
+                ApiKey.OFFSET_FETCH, {"groups": groups}, version_min=8, version_max=9
+            )
+            return [
+                group.group_id for group in answer.groups if group.error_code == 0 and group.topics
+            ]
+        answer = self._client(node).request(
+            ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": keys}
+        )
         return [one.transactional_id for one in answer.transaction_states if one.error_code == 0]

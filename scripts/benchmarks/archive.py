@@ -1,4 +1,6 @@
-"""Measure what the archive costs: uploads, reads, the producers' latency, memory and start, and replacing a broker."""
+"""Measure what the archive costs: uploads, reads, the producers' latency, memory and start, and
+replacing a broker.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +43,23 @@ def positive(kind: Callable[[str], float]) -> Callable[[str], float]:
 
 
 def measure(plan: Plan) -> bool:
-    """Run the chosen parts. One that fails gets a line, and the others continue. Return True if all have succeeded."""
+    """Run the chosen parts.
+
+    One that fails gets a line, and the others continue. Return True if all have succeeded.
+    """
     has_failed = False
     for part in dict.fromkeys(PARTS[name] for name in plan.parts):
-        name, began_s = " and ".join(name for name in plan.parts if PARTS[name] is part), time.monotonic()
+        name, began_s = (
+            " and ".join(name for name in plan.parts if PARTS[name] is part),
+            time.monotonic(),
+        )
         try:
             part(plan)
-            print(f"measured {name} in {time.monotonic() - began_s:.0f} s", file=sys.stderr, flush=True)
+            print(
+                f"measured {name} in {time.monotonic() - began_s:.0f} s",
+                file=sys.stderr,
+                flush=True,
+            )
         except (ClientError, KafkaException, OSError, RuntimeError) as error:
             print(f"bench: {name}: {error}", file=sys.stderr, flush=True)
             has_failed = True
@@ -57,21 +69,54 @@ def measure(plan: Plan) -> bool:
 def print_markdown(measures: Sequence[Measure]) -> None:
     print("| what | median | range | target |\n|---|--:|--:|---|")
     for what, median, least, most, _, target in (each.row() for each in measures):
-        print(f"| {'… ' * what.startswith(' ')}{what.strip()} | {median} | {'' if least == most else f'{least} to {most}'} | {target} |")
+        print(
+            f"| {'… ' * what.startswith(' ')}{what.strip()} | {median} | "
+            f"{'' if least == most else f'{least} to {most}'} | {target} |"
+        )
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench archive", description=__doc__)
-    parser.add_argument("--only", action="append", choices=PARTS, help="run only this part (can be repeated)")
     parser.add_argument(
-        "--runs", type=positive(int), default=3, help="samples of each row; latency takes twice as many and one more, replace one (default 3)"
+        "--only", action="append", choices=PARTS, help="run only this part (can be repeated)"
     )
-    parser.add_argument("--mebibytes", type=positive(int), default=512, help="the size of each upload and read (default 512)")
-    parser.add_argument("--segments", type=positive(int), default=100_000, help="the remote segments of start (default 100000)")
-    parser.add_argument("--gigabytes", type=positive(float), default=5.0, help="the size of the partition of replace (default 5)")
-    parser.add_argument("--kafka", action="store_true", help="also measure upload and read of Apache Kafka with Aiven's plugin; needs java and mvn")
+    parser.add_argument(
+        "--runs",
+        type=positive(int),
+        default=3,
+        help=(
+            "samples of each row; latency takes twice as many and one more, replace one (default 3)"
+        ),
+    )
+    parser.add_argument(
+        "--mebibytes",
+        type=positive(int),
+        default=512,
+        help="the size of each upload and read (default 512)",
+    )
+    parser.add_argument(
+        "--segments",
+        type=positive(int),
+        default=100_000,
+        help="the remote segments of start (default 100000)",
+    )
+    parser.add_argument(
+        "--gigabytes",
+        type=positive(float),
+        default=5.0,
+        help="the size of the partition of replace (default 5)",
+    )
+    parser.add_argument(
+        "--kafka",
+        action="store_true",
+        help="also measure upload and read of Apache Kafka with Aiven's plugin; needs java and mvn",
+    )
     form = parser.add_mutually_exclusive_group()
-    form.add_argument("--markdown", action="store_true", help="print the table for raftlog/docs/reference/benchmarks.md")
+    form.add_argument(
+        "--markdown",
+        action="store_true",
+        help="print the table for raftlog/docs/reference/benchmarks.md",
+    )
     form.add_argument("--json", action="store_true", help="print all samples as JSON")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # As Ctrl-C: the servers are stopped.

@@ -1,4 +1,6 @@
-"""What the parts of `scripts/bench archive` share: their plan, clusters with an archive, and topics that are filled and then tiered."""
+"""What the parts of `scripts/bench archive` share: their plan, clusters with an archive, and topics
+that are filled and then tiered.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +33,13 @@ SPARE_BYTES: Final = 2 * 10**9  # This much of the disk stays free.
 POLL_S: Final = 0.05  # Each question costs the node CPU time.
 TIMEOUT_S: Final = 5 * SAMPLE_TIMEOUT_S
 HOLD_MS_MAX: Final = 10
-HOLD: Final = (f"  longest hold of the event loop, {LOGGED_MS_MIN} for any shorter one", "ms", f"< {HOLD_MS_MAX} ms")
-QUICK_CLAIM: Final = {"archive.interval.ms": "5000"}  # After a start, a node may write to the archive within two seconds.
+HOLD: Final = (
+    f"  longest hold of the event loop, {LOGGED_MS_MIN} for any shorter one",
+    "ms",
+    f"< {HOLD_MS_MAX} ms",
+)
+# After a start, a node may write to the archive within two seconds.
+QUICK_CLAIM: Final = {"archive.interval.ms": "5000"}
 SETTINGS: Final = {
     "archive.exclude.topics": "*",  # Only tiered topics are archived.
     "archive.deleted.topics.retention.ms": "0",
@@ -64,9 +71,15 @@ class Plan:
 
     @contextmanager
     def place(self, size_bytes: int = 0) -> Iterator[Path]:
-        """Yield a directory with room for so many bytes, and remove it afterwards. Raises ClientError."""
+        """Yield a directory with room for so many bytes, and remove it afterwards.
+
+        Raises ClientError.
+        """
         if (free_bytes := shutil.disk_usage(self.directory).free) < size_bytes + SPARE_BYTES:
-            raise ClientError(f"it needs {(size_bytes + SPARE_BYTES) // 10**6} MB, and the disk has {free_bytes // 10**6}")
+            raise ClientError(
+                f"it needs {(size_bytes + SPARE_BYTES) // 10**6} MB, "
+                f"and the disk has {free_bytes // 10**6}"
+            )
         with tempfile.TemporaryDirectory(dir=self.directory) as path:
             yield Path(path)
 
@@ -78,20 +91,36 @@ def in_directory(place: Path) -> dict[str, str]:
 
 
 @contextmanager
-def archiving(place: Path, store: Mapping[str, str], kind: type[LocalCluster] = LocalCluster, count: int = 1) -> Iterator[LocalCluster]:
-    """Yield a running cluster. If the block fails, the end of a node's log is added to its error, because `place` will be removed."""
-    with running_cluster(count, kind, directory=place / "nodes", settings={**SETTINGS, **store}) as cluster:
+def archiving(
+    place: Path, store: Mapping[str, str], kind: type[LocalCluster] = LocalCluster, count: int = 1
+) -> Iterator[LocalCluster]:
+    """Yield a running cluster.
+
+    If the block fails, the end of a node's log is added to its error, because `place` will be
+    removed.
+    """
+    with running_cluster(
+        count, kind, directory=place / "nodes", settings={**SETTINGS, **store}
+    ) as cluster:
         try:
             yield cluster
         except ClientError as error:
-            problems = [line for line in cluster.nodes[1].log.read_text(errors="replace").splitlines() if "ERROR" in line]
+            problems = [
+                line
+                for line in cluster.nodes[1].log.read_text(errors="replace").splitlines()
+                if "ERROR" in line
+            ]
             raise ClientError("; node 1 has logged: ".join([str(error), *problems[-1:]])) from None
 
 
 def longest_ms(holds: Holds) -> float:
     hold_ms, where = holds.longest()
     if hold_ms >= HOLD_MS_MAX:
-        print(f"  the event loop was held for {hold_ms:.0f} ms, mostly by {where}", file=sys.stderr, flush=True)
+        print(
+            f"  the event loop was held for {hold_ms:.0f} ms, mostly by {where}",
+            file=sys.stderr,
+            flush=True,
+        )
     return hold_ms
 
 
@@ -102,18 +131,33 @@ def restart(cluster: LocalCluster) -> None:
 
 
 def batch_of(record_count: int) -> bytes:
-    return bytes(encode_batch([Record(number, time.time_ns() // 1_000_000, None, os.urandom(RECORD_BYTES)) for number in range(record_count)]))
+    return bytes(
+        encode_batch(
+            [
+                Record(number, time.time_ns() // 1_000_000, None, os.urandom(RECORD_BYTES))
+                for number in range(record_count)
+            ]
+        )
+    )
 
 
 def create(cluster: LocalCluster, topic: str, configs: Mapping[str, str | int]) -> None:
-    """Create a topic whose only partition is on node 1, and wait for its leader. Raises ClientError."""
+    """Create a topic whose only partition is on node 1, and wait for its leader.
+
+    Raises ClientError.
+    """
     with admin_of(cluster) as admin:
         admin.create_topic(topic, assignment=[[1]], configs=configs)
         admin.describe_offsets(topic)
 
 
-def fill(cluster: LocalCluster, topic: str, batch: bytes, *, size_bytes: int, segment_bytes: int) -> None:
-    """Create a topic that is not tiered, and write one batch again and again. Raises ClientError."""
+def fill(
+    cluster: LocalCluster, topic: str, batch: bytes, *, size_bytes: int, segment_bytes: int
+) -> None:
+    """Create a topic that is not tiered, and write one batch again and again.
+
+    Raises ClientError.
+    """
     create(cluster, topic, {"segment.bytes": max(2**20, segment_bytes)})
     frame = bytearray(produce_frame(topic, 0, batch, acks=1, client_id="archive"))
 
@@ -121,7 +165,9 @@ def fill(cluster: LocalCluster, topic: str, batch: bytes, *, size_bytes: int, se
         struct.pack_into(">i", frame, 4 + CORRELATION_ID_AT, correlation_id)
         return frame
 
-    if refused := pipelined(cluster.nodes[1], numbered, max(size_bytes, 2**21) // len(batch), error_at=error_at(topic)):
+    if refused := pipelined(
+        cluster.nodes[1], numbered, max(size_bytes, 2**21) // len(batch), error_at=error_at(topic)
+    ):
         raise ClientError(f"{len(refused)} writes to {topic} were refused")
 
 
@@ -131,7 +177,10 @@ def segments_of(cluster: LocalCluster, topic: str) -> list[Path]:
 
 
 def tier(cluster: LocalCluster, topic: str) -> int:
-    """Turn on tiering, and wait until the closed segments are in the archive. Return their size. Raises ClientError."""
+    """Turn on tiering, and wait until the closed segments are in the archive.
+
+    Return their size. Raises ClientError.
+    """
     *closed, active = segments_of(cluster, topic)
     size_bytes = sum(path.stat().st_size for path in closed)
     with admin_of(cluster) as admin:
@@ -141,10 +190,17 @@ def tier(cluster: LocalCluster, topic: str) -> int:
 
 
 def trim(cluster: LocalCluster, topic: str, *, kept_count: int = 1) -> int:
-    """Let all but the last segments leave the disk. Return the first local offset. Raises ClientError."""
+    """Let all but the last segments leave the disk.
+
+    Return the first local offset. Raises ClientError.
+    """
     kept = segments_of(cluster, topic)[-kept_count:]
     with admin_of(cluster) as admin:
-        admin.alter_configs("topic", topic, configs={"local.retention.bytes": sum(path.stat().st_size for path in kept)})
+        admin.alter_configs(
+            "topic",
+            topic,
+            configs={"local.retention.bytes": sum(path.stat().st_size for path in kept)},
+        )
     wait_for_offset(cluster, topic, "earliest-local", int(kept[0].stem))
     return int(kept[0].stem)
 
@@ -155,5 +211,7 @@ def wait_for_offset(cluster: LocalCluster, topic: str, at: str, offset: int) -> 
     with admin_of(cluster) as admin:
         while (found := admin.find_offsets(topic, at=at).popitem()[1].offset or 0) < offset:
             if time.monotonic() > deadline_s:
-                raise ClientError(f"the {at} offset of {topic} is {found} after {TIMEOUT_S:.0f} s, not {offset}")
+                raise ClientError(
+                    f"the {at} offset of {topic} is {found} after {TIMEOUT_S:.0f} s, not {offset}"
+                )
             time.sleep(POLL_S)

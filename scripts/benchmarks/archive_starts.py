@@ -1,4 +1,6 @@
-"""Measure how an archive changes the start and the memory of a node, and the time that a new replica needs."""
+"""Measure how an archive changes the start and the memory of a node, and the time that a new
+replica needs.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,8 @@ TOPIC: Final = "orders"
 PARTITIONS: Final = 100
 SEGMENT_RECORDS: Final = 60_000
 REST_S: Final = 0.5  # Between a start and the look at the memory.
-LARGE_BATCH_RECORDS: Final = 255  # They fill the partition quickly, and are the cheapest to copy between brokers.
+# They fill the partition quickly, and are the cheapest to copy between brokers.
+LARGE_BATCH_RECORDS: Final = 255
 REPLACED_SEGMENTS: Final = 100  # Two of them stay on the disk.
 
 
@@ -37,21 +40,50 @@ def start_and_memory(plan: Plan) -> None:
         with admin_of(cluster) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS)
         _starts(plan, cluster, "without an archive", runs=plan.runs)
-    with plan.place() as place, steps.archiving(place, steps.in_directory(place) | steps.QUICK_CLAIM, WatchedCluster) as cluster:
+    with (
+        plan.place() as place,
+        steps.archiving(
+            place, steps.in_directory(place) | steps.QUICK_CLAIM, WatchedCluster
+        ) as cluster,
+    ):
         with admin_of(cluster) as admin:
-            admin.create_topic(TOPIC, partitions=PARTITIONS, configs={"remote.storage.enable": "true", "retention.ms": -1})
+            admin.create_topic(
+                TOPIC,
+                partitions=PARTITIONS,
+                configs={"remote.storage.enable": "true", "retention.ms": -1},
+            )
             admin.find_offsets(TOPIC, at="latest-tiered")
         _starts(plan, cluster, "with an empty archive", runs=plan.runs)
         _add_segments(cluster, plan.segment_count)
         name = f"with {plan.segment_count:,} remote segments"
-        own, shared = cluster.nodes[1].directory / DATA_DIRECTORY / SNAPSHOT_FILE, place / "archive" / SNAPSHOT_KEY
-        _starts(plan, cluster, f"{name}, if all their snapshots are lost", runs=1, lost=(own, shared))
+        own, shared = (
+            cluster.nodes[1].directory / DATA_DIRECTORY / SNAPSHOT_FILE,
+            place / "archive" / SNAPSHOT_KEY,
+        )
+        _starts(
+            plan, cluster, f"{name}, if all their snapshots are lost", runs=1, lost=(own, shared)
+        )
         wait_until(shared.exists, what="the snapshot in the archive", timeout_s=steps.TIMEOUT_S)
-        _starts(plan, cluster, f"{name} that it has never seen", runs=plan.runs, lost=(own,), has_targets=True)
+        _starts(
+            plan,
+            cluster,
+            f"{name} that it has never seen",
+            runs=plan.runs,
+            lost=(own,),
+            has_targets=True,
+        )
         _starts(plan, cluster, name, runs=plan.runs, has_targets=True)
 
 
-def _starts(plan: Plan, cluster: LocalCluster, name: str, *, runs: int, lost: Sequence[Path] = (), has_targets: bool = False) -> None:
+def _starts(
+    plan: Plan,
+    cluster: LocalCluster,
+    name: str,
+    *,
+    runs: int,
+    lost: Sequence[Path] = (),
+    has_targets: bool = False,
+) -> None:
     """A node answers a question about the archive only when it knows all remote segments."""
     ready = plan.row(f"start of a node {name}", "s")
     knows = plan.row("  until it answers about the archive", "s", "< 2 s more" * has_targets)
@@ -75,7 +107,11 @@ def _starts(plan: Plan, cluster: LocalCluster, name: str, *, runs: int, lost: Se
 
 
 def _add_segments(cluster: LocalCluster, count: int) -> None:
-    """Write the records of remote segments into the files of `__remote_log_metadata`, which clients can't write. They have no objects."""
+    """Write the records of remote segments into the files of `__remote_log_metadata`, which clients
+    can't write.
+
+    They have no objects.
+    """
     with admin_of(cluster) as admin:
         topic_id = parse_uuid(admin.describe_topic(TOPIC).topic_id or "")
         epoch = cluster.metadata(topic=REMOTE_METADATA_TOPIC).topics[0].partitions[0].leader_epoch
@@ -83,28 +119,62 @@ def _add_segments(cluster: LocalCluster, count: int) -> None:
 
     def values() -> Iterator[bytes]:
         for number in range(count):
-            name, start_offset = ArchiveName(TOPIC, topic_id, number % PARTITIONS), number // PARTITIONS * SEGMENT_RECORDS
-            segment = RemoteSegment(os.urandom(16), start_offset, start_offset + SEGMENT_RECORDS, SEGMENT_BYTES, now_ms, now_ms, ((0, start_offset),))
+            name, start_offset = (
+                ArchiveName(TOPIC, topic_id, number % PARTITIONS),
+                number // PARTITIONS * SEGMENT_RECORDS,
+            )
+            segment = RemoteSegment(
+                os.urandom(16),
+                start_offset,
+                start_offset + SEGMENT_RECORDS,
+                SEGMENT_BYTES,
+                now_ms,
+                now_ms,
+                ((0, start_offset),),
+            )
             yield records.encode(records.added(name, segment, broker_id=1, has_aborted=False))
-            yield records.encode(records.updated(name, segment, SegmentState.COPY_FINISHED, broker_id=1, now_ms=now_ms))
+            yield records.encode(
+                records.updated(
+                    name, segment, SegmentState.COPY_FINISHED, broker_id=1, now_ms=now_ms
+                )
+            )
 
     cluster.kill(1)  # So the next start checks the file, and builds its indexes.
     with steps.segments_of(cluster, REMOTE_METADATA_TOPIC)[-1].open("ab") as file:
         for offset, value in enumerate(values()):
-            file.write(encode_batch([Record(offset, now_ms, None, value)], base_offset=offset, leader_epoch=epoch))
+            file.write(
+                encode_batch(
+                    [Record(offset, now_ms, None, value)], base_offset=offset, leader_epoch=epoch
+                )
+            )
     cluster.start()
     cluster.wait_ready()
     with admin_of(cluster) as admin:
-        if (found := admin.describe_offsets(REMOTE_METADATA_TOPIC).popitem()[1].end_offset) != 2 * count:
+        if (
+            found := admin.describe_offsets(REMOTE_METADATA_TOPIC).popitem()[1].end_offset
+        ) != 2 * count:
             raise ClientError(f"{REMOTE_METADATA_TOPIC} has {found} records, not {2 * count}")
 
 
 def replace_broker(plan: Plan) -> None:
     size_bytes = plan.replaced_bytes
-    with plan.place(3 * size_bytes) as place, steps.archiving(place, steps.in_directory(place), count=2) as cluster:
-        steps.fill(cluster, TOPIC, steps.batch_of(LARGE_BATCH_RECORDS), size_bytes=size_bytes, segment_bytes=size_bytes // REPLACED_SEGMENTS)
+    with (
+        plan.place(3 * size_bytes) as place,
+        steps.archiving(place, steps.in_directory(place), count=2) as cluster,
+    ):
+        steps.fill(
+            cluster,
+            TOPIC,
+            steps.batch_of(LARGE_BATCH_RECORDS),
+            size_bytes=size_bytes,
+            segment_bytes=size_bytes // REPLACED_SEGMENTS,
+        )
         plain_s = _new_replica_s(cluster)
-        plan.row(f"an empty broker takes over a partition of {size_bytes / 10**9:g} GB that is not tiered", "s").append(plain_s)
+        plan.row(
+            f"an empty broker takes over a partition of {size_bytes / 10**9:g} GB "
+            "that is not tiered",
+            "s",
+        ).append(plain_s)
         steps.tier(cluster, TOPIC)
         steps.trim(cluster, TOPIC, kept_count=2)
         tiered_s = _new_replica_s(cluster)
@@ -113,7 +183,10 @@ def replace_broker(plan: Plan) -> None:
 
 
 def _new_replica_s(cluster: LocalCluster) -> float:
-    """Return the time until a new replica on node 2 is in sync, and remove it again. Raises ClientError."""
+    """Return the time until a new replica on node 2 is in sync, and remove it again.
+
+    Raises ClientError.
+    """
 
     def is_in_sync() -> bool:
         return 2 in cluster.metadata(topic=TOPIC).topics[0].partitions[0].isr_nodes
@@ -125,5 +198,9 @@ def _new_replica_s(cluster: LocalCluster) -> float:
         seconds = time.monotonic() - began_s
         admin.reassign({(TOPIC, 0): [1]})
     data = cluster.nodes[2].directory / DATA_DIRECTORY
-    wait_until(lambda: not any(data.glob(f"{TOPIC}-*")), what="the replica to be deleted", timeout_s=steps.TIMEOUT_S)
+    wait_until(
+        lambda: not any(data.glob(f"{TOPIC}-*")),
+        what="the replica to be deleted",
+        timeout_s=steps.TIMEOUT_S,
+    )
     return seconds

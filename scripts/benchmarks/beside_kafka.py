@@ -1,4 +1,8 @@
-"""Run the same workloads on raftlog and on Apache Kafka, warm and alternately, and print the medians. Needs java and mvn."""
+"""Run the same workloads on raftlog and on Apache Kafka, warm and alternately, and print the
+medians.
+
+Needs java and mvn.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,15 @@ from confluent_kafka import KafkaException
 from raftlog_cli.terminal.output import print_table
 
 from benchmarks.aged import aged
-from benchmarks.cluster import authorization, failover, latency, produce_cpu, start_one, three_nodes, throughput
+from benchmarks.cluster import (
+    authorization,
+    failover,
+    latency,
+    produce_cpu,
+    start_one,
+    three_nodes,
+    throughput,
+)
 from benchmarks.cold_reading import cold_reading
 from benchmarks.comparing import Comparison, Kinds
 from benchmarks.growth import emptied_broker
@@ -60,13 +72,19 @@ WORKLOADS: Final[dict[str, Callable[[int, Kinds], Comparison]]] = {
 
 
 def compare(names: Sequence[str], kinds: Kinds, *, runs: int, path: Path | None) -> list[str]:
-    """Print and save the result of each workload as soon as it has ended. Return the names of those that failed."""
+    """Print and save the result of each workload as soon as it has ended.
+
+    Return the names of those that failed.
+    """
     failed = []
     for name in names:
         print(f"measuring {name} …", file=sys.stderr, flush=True)
         began_s = time.monotonic()
         try:
-            result = Result(this_machine(), dict(zip((kind.name for kind in kinds), WORKLOADS[name](runs, kinds), strict=True)))
+            result = Result(
+                this_machine(),
+                dict(zip((kind.name for kind in kinds), WORKLOADS[name](runs, kinds), strict=True)),
+            )
             if not result.rows(LocalCluster.name):
                 raise ClientError("nothing was measured")
             for other in kinds[1:]:
@@ -75,7 +93,10 @@ def compare(names: Sequence[str], kinds: Kinds, *, runs: int, path: Path | None)
                 save(path, {name: result})
         except Exception as error:  # The other workloads must still run.
             is_expected = isinstance(error, ClientError | KafkaException | OSError)
-            print(f"bench: {name}: {error if is_expected else traceback.format_exc()}", file=sys.stderr)
+            print(
+                f"bench: {name}: {error if is_expected else traceback.format_exc()}",
+                file=sys.stderr,
+            )
             failed.append(name)
         sys.stdout.flush()
         print(f"{name} took {time.monotonic() - began_s:.0f} s\n", file=sys.stderr, flush=True)
@@ -85,11 +106,26 @@ def compare(names: Sequence[str], kinds: Kinds, *, runs: int, path: Path | None)
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench kafka", description=__doc__)
     parser.add_argument(
-        "--only", action="append", choices=WORKLOADS, metavar="NAME", help=f"run only this workload (can be repeated): {', '.join(WORKLOADS)}"
+        "--only",
+        action="append",
+        choices=WORKLOADS,
+        metavar="NAME",
+        help=f"run only this workload (can be repeated): {', '.join(WORKLOADS)}",
     )
     parser.add_argument("--runs", type=int, default=5, help="samples per workload (default 5)")
-    parser.add_argument("--save", type=Path, metavar="FILE", help="add all samples to this JSON file, for `scripts/bench page`")
-    parser.add_argument("--commit", help="also measure this commit of raftlog, and mark the rows that have fallen back by more than 5 %%")
+    parser.add_argument(
+        "--save",
+        type=Path,
+        metavar="FILE",
+        help="add all samples to this JSON file, for `scripts/bench page`",
+    )
+    parser.add_argument(
+        "--commit",
+        help=(
+            "also measure this commit of raftlog, "
+            "and mark the rows that have fallen back by more than 5 %%"
+        ),
+    )
     parser.add_argument("--no-kafka", action="store_true", help="compare only with --commit")
     options = parser.parse_args()
     if options.no_kafka and not options.commit:
@@ -100,7 +136,8 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="raftlog-kafka-") as directory:
         try:
             if options.save:
-                save(options.save, {})  # A file that can't be written must not cost the first workload.
+                # A file that can't be written must not cost the first workload.
+                save(options.save, {})
             if options.commit:
                 CommitCluster.check_out(options.commit, Path(directory, "commit"))
                 kinds.append(CommitCluster)

@@ -1,4 +1,6 @@
-"""Clients for the benchmarks: single writes, many pipelined ones on one connection, and a librdkafka producer and consumer."""
+"""Clients for the benchmarks: single writes, many pipelined ones on one connection, and a
+librdkafka producer and consumer.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,8 @@ from raftlog.protocol.messages import encode_request
 PRODUCE: Final = 0
 PRODUCE_VERSION: Final = 9  # Versions up to 12 name topics; later ones use ids.
 CLIENT_ID: Final = "bench"
-WINDOW: Final = 50  # Requests in flight. Fewer than a broker reads from one connection before it pauses.
+# Requests in flight. Fewer than a broker reads from one connection before it pauses.
+WINDOW: Final = 50
 TIMEOUT_MS: Final = 30_000
 CORRELATION_ID_AT: Final = 4  # The position in a request header, after key and version.
 SAMPLE_TIMEOUT_S: Final = 60.0
@@ -39,14 +42,23 @@ def one_record(value: bytes = b"x") -> bytes:
 def write(client: WireClient, topic: str, *, partition: int = 0, acks: int = -1) -> None:
     """Write one record and wait for the acknowledgement. Raises ClientError."""
     data = [{"name": topic, "partition_data": [{"index": partition, "records": one_record()}]}]
-    answer = client.request(PRODUCE, {"transactional_id": None, "acks": acks, "timeout": TIMEOUT_MS, "topic_data": data}, version_max=PRODUCE_VERSION)
+    answer = client.request(
+        PRODUCE,
+        {"transactional_id": None, "acks": acks, "timeout": TIMEOUT_MS, "topic_data": data},
+        version_max=PRODUCE_VERSION,
+    )
     for response in answer.responses:
         for item in response.partition_responses:
             check(item.error_code, getattr(item, "error_message", None))
 
 
-def write_to_leader(cluster: LocalCluster, topic: str, *, partition: int = 0, acks: int = -1) -> None:
-    """Write one record to the partition's leader and wait for the acknowledgement. Raises ClientError."""
+def write_to_leader(
+    cluster: LocalCluster, topic: str, *, partition: int = 0, acks: int = -1
+) -> None:
+    """Write one record to the partition's leader and wait for the acknowledgement.
+
+    Raises ClientError.
+    """
     leader = cluster.leaders(topic).get(partition, -1)
     if leader not in cluster.nodes:
         raise ClientError(f"{topic}-{partition} has no leader")
@@ -55,7 +67,10 @@ def write_to_leader(cluster: LocalCluster, topic: str, *, partition: int = 0, ac
 
 
 def first_write(cluster: LocalCluster, topic: str, *, acks: int) -> None:
-    """Create a topic as soon as the cluster accepts it, and write one record. Raises ClientError after a minute."""
+    """Create a topic as soon as the cluster accepts it, and write one record.
+
+    Raises ClientError after a minute.
+    """
     replicas = len(cluster.nodes) if acks == -1 else 1
 
     def create() -> bool:
@@ -64,11 +79,19 @@ def first_write(cluster: LocalCluster, topic: str, *, acks: int) -> None:
         return True
 
     wait_until(create, what="a topic to be created", timeout_s=SAMPLE_TIMEOUT_S)
-    wait_until(lambda: write_to_leader(cluster, topic, acks=acks) is None, what="a write to be acknowledged", timeout_s=SAMPLE_TIMEOUT_S)
+    wait_until(
+        lambda: write_to_leader(cluster, topic, acks=acks) is None,
+        what="a write to be acknowledged",
+        timeout_s=SAMPLE_TIMEOUT_S,
+    )
 
 
 def pipelined_writes(node: Node, topic: str, count: int) -> None:
-    """Send `count` produce requests with one small record each to partition 0, acks=1, WINDOW in flight. Raises ClientError."""
+    """Send `count` produce requests with one small record each to partition 0, acks=1, WINDOW in
+    flight.
+
+    Raises ClientError.
+    """
     data = [{"name": topic, "partition_data": [{"index": 0, "records": one_record(b"v" * 100)}]}]
     fields = {"transactional_id": None, "acks": 1, "timeout": TIMEOUT_MS, "topic_data": data}
     frame = bytearray(encode_request(PRODUCE, PRODUCE_VERSION, 0, CLIENT_ID, fields))
@@ -81,10 +104,19 @@ def pipelined_writes(node: Node, topic: str, count: int) -> None:
     pipelined(node, numbered, count)
 
 
-def pipelined(node: Node, frame_of: Callable[[int], bytes | bytearray], count: int, *, error_at: int | None = None) -> list[int]:
-    """Send the frames for the correlation ids from 0 to `count` to a node, WINDOW in flight. Raises ClientError.
+def pipelined(
+    node: Node,
+    frame_of: Callable[[int], bytes | bytearray],
+    count: int,
+    *,
+    error_at: int | None = None,
+) -> list[int]:
+    """Send the frames for the correlation ids from 0 to `count` to a node, WINDOW in flight.
 
-    With the position of the error code in a response, return the correlation ids of the requests that were refused.
+    Raises ClientError.
+
+    With the position of the error code in a response, return the correlation ids of the requests
+    that were refused.
     """
     sent = received = 0
     refused = []
@@ -99,9 +131,14 @@ def pipelined(node: Node, frame_of: Callable[[int], bytes | bytearray], count: i
             connection.sendall(outgoing)
             part = connection.recv(1 << 16)
             if not part:
-                raise ClientError(f"{node.address} closed the connection after {received} responses; its log is {node.log}")
+                raise ClientError(
+                    f"{node.address} closed the connection after {received} responses; "
+                    f"its log is {node.log}"
+                )
             pending += part
-            while len(pending) >= 8 and len(pending) >= 4 + (size := struct.unpack_from(">i", pending)[0]):
+            while len(pending) >= 8 and len(pending) >= 4 + (
+                size := struct.unpack_from(">i", pending)[0]
+            ):
                 if struct.unpack_from(">i", pending, 4)[0] != received:
                     raise ClientError(f"response {received} is out of order")
                 if error_at is not None and struct.unpack_from(">h", pending, error_at)[0]:
@@ -111,9 +148,17 @@ def pipelined(node: Node, frame_of: Callable[[int], bytes | bytearray], count: i
     return refused
 
 
-def produce_records(client: Mapping[str, Any], topic: str, count: int, *, record_bytes: int = RECORD_BYTES) -> None:
+def produce_records(
+    client: Mapping[str, Any], topic: str, count: int, *, record_bytes: int = RECORD_BYTES
+) -> None:
     """Write records to partition 0 with one librdkafka producer, acks=1. Raises ClientError."""
-    own = {"acks": 1, "batch.size": BATCH_BYTES, "linger.ms": 5, "queue.buffering.max.messages": 200_000, "log_level": 2}
+    own = {
+        "acks": 1,
+        "batch.size": BATCH_BYTES,
+        "linger.ms": 5,
+        "queue.buffering.max.messages": 200_000,
+        "log_level": 2,
+    }
     producer = Producer({**own, **client})
     producer.list_topics(topic, timeout=SAMPLE_TIMEOUT_S)
     value = b"v" * record_bytes
@@ -131,7 +176,15 @@ def produce_records(client: Mapping[str, Any], topic: str, count: int, *, record
 def consume_records(client: Mapping[str, Any], topic: str, count: int) -> None:
     """Read the first records of partition 0 with one librdkafka consumer. Raises ClientError."""
     # Without the last setting, librdkafka pauses for a second whenever its queue is full.
-    consumer = Consumer({"group.id": "none", "enable.auto.commit": False, "log_level": 2, "fetch.queue.backoff.ms": 1, **client})
+    consumer = Consumer(
+        {
+            "group.id": "none",
+            "enable.auto.commit": False,
+            "log_level": 2,
+            "fetch.queue.backoff.ms": 1,
+            **client,
+        }
+    )
     consumer.assign([TopicPartition(topic, 0, 0)])
     started_s = time.monotonic()
     found = 0

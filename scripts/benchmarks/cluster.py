@@ -23,7 +23,15 @@ from clusters.local_cluster import LocalCluster, cpu_s, memory_bytes, running_cl
 from confluent_kafka import KafkaException, Message, Producer
 from raftlog_cli.terminal.output import print_table
 
-from benchmarks.client import RECORD_BYTES, admin_of, first_write, pipelined_writes, produce_records, write, write_to_leader
+from benchmarks.client import (
+    RECORD_BYTES,
+    admin_of,
+    first_write,
+    pipelined_writes,
+    produce_records,
+    write,
+    write_to_leader,
+)
 from benchmarks.comparing import Comparison, Kinds, in_turns, joined, repeated, timed, warm
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.partitions import many_partitions, more_partitions
@@ -57,12 +65,23 @@ def start_one(runs: int, kinds: Kinds) -> Comparison:
             cluster.kill(1)
         return [seconds]
 
-    return in_turns(runs, kinds, sample, Measure("one fresh node: process start to first acknowledged write", "s", "< 1 s"))
+    return in_turns(
+        runs,
+        kinds,
+        sample,
+        Measure("one fresh node: process start to first acknowledged write", "s", "< 1 s"),
+    )
 
 
 def three_nodes(runs: int, kinds: Kinds) -> Comparison:
     """Start three fresh nodes. The first run also measures the idle memory and CPU of each."""
-    idle = {kind: [Measure("three fresh nodes: idle memory (RSS) per node", "MiB"), Measure("  idle CPU per node", "% core")] for kind in kinds}
+    idle = {
+        kind: [
+            Measure("three fresh nodes: idle memory (RSS) per node", "MiB"),
+            Measure("  idle CPU per node", "% core"),
+        ]
+        for kind in kinds
+    }
 
     def sample(kind: type[LocalCluster]) -> list[float]:
         with kind(3) as cluster:
@@ -75,7 +94,12 @@ def three_nodes(runs: int, kinds: Kinds) -> Comparison:
             kill_processes(node.process for node in cluster.nodes.values())
         return [seconds]
 
-    return joined(in_turns(runs, kinds, sample, Measure("three fresh nodes: process start to all ready", "s")), list(idle.values()))
+    return joined(
+        in_turns(
+            runs, kinds, sample, Measure("three fresh nodes: process start to all ready", "s")
+        ),
+        list(idle.values()),
+    )
 
 
 def up_three(runs: int) -> Iterator[Measure]:
@@ -106,16 +130,25 @@ def measure_idle(pids: Collection[int], memory: Measure, cpu: Measure) -> None:
     time.sleep(IDLE_S)
     before = [cpu_s(pid) for pid in pids]
     time.sleep(IDLE_S)
-    cpu.samples += [100 * (cpu_s(pid) - used) / IDLE_S for pid, used in zip(pids, before, strict=True)]
+    cpu.samples += [
+        100 * (cpu_s(pid) - used) / IDLE_S for pid, used in zip(pids, before, strict=True)
+    ]
     memory.samples += [memory_bytes(pid) / MEBIBYTE for pid in pids]
 
 
 @contextmanager
-def raftlog_up(arguments: list[str]) -> Iterator[tuple[subprocess.Popen[str], dict[str, Any], float]]:
-    """Run `raftlog up --json`. Yield its process, its ready event, and the seconds until that event."""
+def raftlog_up(
+    arguments: list[str],
+) -> Iterator[tuple[subprocess.Popen[str], dict[str, Any], float]]:
+    """Run `raftlog up --json`.
+
+    Yield its process, its ready event, and the seconds until that event.
+    """
     command = [sys.executable, "-P", "-m", "raftlog_cli", "up", "--json", *arguments]
     started_s = time.monotonic()
-    process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    process = subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    )
     try:
         assert process.stdout is not None and process.stderr is not None
         for line in process.stdout:
@@ -131,11 +164,15 @@ def raftlog_up(arguments: list[str]) -> Iterator[tuple[subprocess.Popen[str], di
 
 def small_writes(cluster: LocalCluster) -> int:
     """Send pipelined writes to the topic `small` for one round, and return their number."""
-    return PIPELINED_REQUESTS * len(repeated(lambda: pipelined_writes(cluster.nodes[1], "small", PIPELINED_REQUESTS)))
+    return PIPELINED_REQUESTS * len(
+        repeated(lambda: pipelined_writes(cluster.nodes[1], "small", PIPELINED_REQUESTS))
+    )
 
 
 def produce_cpu(runs: int, kinds: Kinds) -> Comparison:
-    """Broker CPU per produce request: one partition, acks=1, one record of 100 bytes, pipelined on one connection."""
+    """Broker CPU per produce request: one partition, acks=1, one record of 100 bytes, pipelined on
+    one connection.
+    """
 
     def sample(cluster: LocalCluster) -> list[float]:
         work = timed(cluster, small_writes)
@@ -146,44 +183,82 @@ def produce_cpu(runs: int, kinds: Kinds) -> Comparison:
         for cluster in clusters:
             first_write(cluster, "small", acks=1)
         warm(clusters, small_writes)
-        return in_turns(runs, clusters, sample, cost, Measure("  requests per second, one connection", "/s"))
+        return in_turns(
+            runs, clusters, sample, cost, Measure("  requests per second, one connection", "/s")
+        )
 
 
 def authorization(runs: int, kinds: Kinds) -> Comparison:
-    """Broker CPU per produce request for 1,000 ACLs: a node with them and one without an authorizer, in turns."""
-    acl = {"resource_type": 2, "resource_pattern_type": 3, "principal": "User:anna", "host": "*", "operation": 4, "permission_type": 3}
+    """Broker CPU per produce request for 1,000 ACLs: a node with them and one without an
+    authorizer, in turns.
+    """
+    acl = {
+        "resource_type": 2,
+        "resource_pattern_type": 3,
+        "principal": "User:anna",
+        "host": "*",
+        "operation": 4,
+        "permission_type": 3,
+    }
 
     def sample(pair: Sequence[LocalCluster]) -> list[float]:
         plain_us, protected_us = (timed(cluster, small_writes).cost_us for cluster in pair)
         return [protected_us - plain_us]
 
     with shared_clusters(kinds) as plain, ExitStack() as stack:
-        protected = [stack.enter_context(running_cluster(1, kind, settings=AUTHORIZER)) for kind in kinds]
+        protected = [
+            stack.enter_context(running_cluster(1, kind, settings=AUTHORIZER)) for kind in kinds
+        ]
         for cluster in protected:
             with cluster.client() as client:
-                client.request(CREATE_ACLS, {"creations": [acl | {"resource_name": f"topic-{number}"} for number in range(1000)]})
+                client.request(
+                    CREATE_ACLS,
+                    {
+                        "creations": [
+                            acl | {"resource_name": f"topic-{number}"} for number in range(1000)
+                        ]
+                    },
+                )
         for cluster in plain + protected:
             first_write(cluster, "small", acks=1)
         warm(plain + protected, small_writes)
         pairs = list(zip(plain, protected, strict=True))
-        return in_turns(runs, pairs, sample, Measure("authorization of a produce request with 1,000 ACLs", "µs", "< 2 µs"))
+        return in_turns(
+            runs,
+            pairs,
+            sample,
+            Measure("authorization of a produce request with 1,000 ACLs", "µs", "< 2 µs"),
+        )
 
 
 def throughput(runs: int, kinds: Kinds) -> Comparison:
-    """One librdkafka producer, 16 KiB batches of 100-byte records, one partition, one replica: rate, and CPU of client and broker."""
+    """One librdkafka producer, 16 KiB batches of 100-byte records, one partition, one replica:
+    rate, and CPU of client and broker.
+    """
 
     def load(cluster: LocalCluster) -> int:
-        produce_records({"bootstrap.servers": cluster.bootstrap_servers}, "bulk", THROUGHPUT_RECORDS)
+        produce_records(
+            {"bootstrap.servers": cluster.bootstrap_servers}, "bulk", THROUGHPUT_RECORDS
+        )
         return THROUGHPUT_RECORDS
 
     def sample(cluster: LocalCluster) -> list[float]:
         before_s = time.process_time()
         work = timed(cluster, load)
-        shares = [100 * used_s / work.seconds for used_s in (time.process_time() - before_s, work.cpu_s)]
-        return [work.rate_per_s, work.rate_per_s * RECORD_BYTES / MEBIBYTE, *shares, memory_bytes(*pids_of(cluster)) / MEBIBYTE]
+        shares = [
+            100 * used_s / work.seconds for used_s in (time.process_time() - before_s, work.cpu_s)
+        ]
+        return [
+            work.rate_per_s,
+            work.rate_per_s * RECORD_BYTES / MEBIBYTE,
+            *shares,
+            memory_bytes(*pids_of(cluster)) / MEBIBYTE,
+        ]
 
     rows = (
-        Measure("one librdkafka producer, 16 KiB batches, 100-byte records", "records/s", "client-bound"),
+        Measure(
+            "one librdkafka producer, 16 KiB batches, 100-byte records", "records/s", "client-bound"
+        ),
         Measure("  payload", "MiB/s"),
         Measure("  CPU of the producing client", "% core"),
         Measure("  CPU of the broker", "% core", "below the client's"),
@@ -197,7 +272,10 @@ def throughput(runs: int, kinds: Kinds) -> Comparison:
 
 
 def single_writes(cluster: LocalCluster) -> list[float]:
-    """Write to the topic `single` for one round, each record after the last acknowledgement. Return the milliseconds of each write."""
+    """Write to the topic `single` for one round, each record after the last acknowledgement.
+
+    Return the milliseconds of each write.
+    """
 
     def one() -> float:
         started_s = time.monotonic()
@@ -215,15 +293,21 @@ def warm_with_single_writes(clusters: Sequence[LocalCluster]) -> None:
 
 
 def latency(runs: int, kinds: Kinds) -> Comparison:
-    """Write single records to three replicas with acks=all, each after the previous acknowledgement."""
+    """Write single records to three replicas with acks=all, each after the previous
+    acknowledgement.
+    """
     row = Measure("one record, acks=all, three replicas: time to its acknowledgement", "ms")
     with shared_clusters(kinds, nodes=3) as clusters:
         warm_with_single_writes(clusters)
-        return in_turns(runs, clusters, lambda cluster: [statistics.median(single_writes(cluster))], row)
+        return in_turns(
+            runs, clusters, lambda cluster: [statistics.median(single_writes(cluster))], row
+        )
 
 
 class SteadyWriter(threading.Thread):
-    """Writes single records to partition 0 of a topic with acks=all, and notes when each was sent and acknowledged."""
+    """Writes single records to partition 0 of a topic with acks=all, and notes when each was sent
+    and acknowledged.
+    """
 
     def __init__(self, servers: str, topic: str) -> None:
         super().__init__(daemon=True)
@@ -231,7 +315,15 @@ class SteadyWriter(threading.Thread):
         self.failed: list[str] = []
         self._stop_writing = threading.Event()
         self._topic = topic
-        self._producer = Producer({"bootstrap.servers": servers, "acks": "all", "enable.idempotence": True, "linger.ms": 0, "log_level": 2})
+        self._producer = Producer(
+            {
+                "bootstrap.servers": servers,
+                "acks": "all",
+                "enable.idempotence": True,
+                "linger.ms": 0,
+                "log_level": 2,
+            }
+        )
 
     def run(self) -> None:
         while not self._stop_writing.is_set():
@@ -264,49 +356,91 @@ class SteadyWriter(threading.Thread):
 
 
 def failover(runs: int, kinds: Kinds) -> Comparison:
-    """Kill the leader of a partition: time to the next acknowledged write (acks=all, 3 replicas, min.insync.replicas=2)."""
+    """Kill the leader of a partition: time to the next acknowledged write (acks=all, 3 replicas,
+    min.insync.replicas=2).
+    """
     topics = (f"failover-{number}" for number in itertools.count())
 
     def sample(cluster: LocalCluster, *, is_controller: bool) -> Sequence[float]:
         controller = cluster.controller()
-        victim = controller if is_controller else next(node_id for node_id in cluster.nodes if node_id != controller)
+        victim = (
+            controller
+            if is_controller
+            else next(node_id for node_id in cluster.nodes if node_id != controller)
+        )
         seconds = one_failover(cluster, next(topics), victim)
         cluster.start(victim)
         cluster.wait_ready()
-        wait_until(lambda: is_in_sync(cluster), what="all replicas to be in sync", timeout_s=FAILOVER_TIMEOUT_S)
+        wait_until(
+            lambda: is_in_sync(cluster),
+            what="all replicas to be in sync",
+            timeout_s=FAILOVER_TIMEOUT_S,
+        )
         return seconds
 
     parts = []
     with shared_clusters(kinds, nodes=3) as clusters:
         warm_with_single_writes(clusters)
-        # The first case comes first because it always kills the same node, so the other two stay warm.
-        for is_controller, case in ((False, "not the active controller"), (True, "also the active controller")):
-            by_librdkafka = Measure(f"kill -9 of a leader to its next acked write: {case}", "s", "< 1.5 s")
+        # The first case comes first because it always kills the same node, so the other two stay
+        # warm.
+        for is_controller, case in (
+            (False, "not the active controller"),
+            (True, "also the active controller"),
+        ):
+            by_librdkafka = Measure(
+                f"kill -9 of a leader to its next acked write: {case}", "s", "< 1.5 s"
+            )
             by_plain_client = Measure("  for a client that polls for the leader", "s")
-            parts.append(in_turns(runs, clusters, partial(sample, is_controller=is_controller), by_librdkafka, by_plain_client))
+            parts.append(
+                in_turns(
+                    runs,
+                    clusters,
+                    partial(sample, is_controller=is_controller),
+                    by_librdkafka,
+                    by_plain_client,
+                )
+            )
     return joined(*parts)
 
 
 def is_in_sync(cluster: LocalCluster) -> bool:
-    return all(len(item.isr_nodes) == len(item.replica_nodes) for topic in cluster.metadata().topics for item in topic.partitions)
+    return all(
+        len(item.isr_nodes) == len(item.replica_nodes)
+        for topic in cluster.metadata().topics
+        for item in topic.partitions
+    )
 
 
 def one_failover(cluster: LocalCluster, topic: str, victim: int) -> tuple[float, float]:
     """Kill the leader of a topic during steady writes.
 
-    Return the seconds until the next acknowledged write: for librdkafka with its own retry timers, and for a plain client that polls for
-    the new leader. Raises ClientError.
+    Return the seconds until the next acknowledged write: for librdkafka with its own retry timers,
+    and for a plain client that polls for the new leader. Raises ClientError.
     """
     followers = [node_id for node_id in cluster.nodes if node_id != victim]
     with admin_of(cluster) as admin:
-        admin.create_topic(topic, assignment=[[victim, *followers]], configs={"min.insync.replicas": 2})
-    wait_until(lambda: write_to_leader(cluster, topic) is None, what="a write to be acknowledged", timeout_s=FAILOVER_TIMEOUT_S)
+        admin.create_topic(
+            topic, assignment=[[victim, *followers]], configs={"min.insync.replicas": 2}
+        )
+    wait_until(
+        lambda: write_to_leader(cluster, topic) is None,
+        what="a write to be acknowledged",
+        timeout_s=FAILOVER_TIMEOUT_S,
+    )
     with SteadyWriter(cluster.bootstrap_servers, topic) as writer:
         time.sleep(BEFORE_KILL_S)
         killed_s = cluster.kill(victim)
-        wait_until(lambda: write_to_leader(cluster, topic) is None, what="a write to be acknowledged again", timeout_s=FAILOVER_TIMEOUT_S)
+        wait_until(
+            lambda: write_to_leader(cluster, topic) is None,
+            what="a write to be acknowledged again",
+            timeout_s=FAILOVER_TIMEOUT_S,
+        )
         plain_s = time.monotonic() - killed_s
-        acked_s = wait_until(lambda: writer.first_after(killed_s), what="a write to be acknowledged again", timeout_s=FAILOVER_TIMEOUT_S)
+        acked_s = wait_until(
+            lambda: writer.first_after(killed_s),
+            what="a write to be acknowledged again",
+            timeout_s=FAILOVER_TIMEOUT_S,
+        )
     return acked_s - killed_s, plain_s
 
 
@@ -337,18 +471,41 @@ BENCHMARKS: Final[dict[str, Callable[[int], Iterable[Measure]]]] = {
 
 def print_measures(measures: Sequence[Measure], *, as_json: bool) -> None:
     if as_json:
-        print(json.dumps([{"what": item.what.strip(), "unit": item.unit, "target": item.target, "samples": item.samples} for item in measures]))
+        print(
+            json.dumps(
+                [
+                    {
+                        "what": item.what.strip(),
+                        "unit": item.unit,
+                        "target": item.target,
+                        "samples": item.samples,
+                    }
+                    for item in measures
+                ]
+            )
+        )
     else:
-        print_table(["what", "median", "min", "max", "samples", "target"], [item.row() for item in measures])
+        print_table(
+            ["what", "median", "min", "max", "samples", "target"], [item.row() for item in measures]
+        )
 
 
-def measure_and_print(name: str, measure: Callable[[list[Measure]], object], *errors: type[Exception], as_json: bool) -> int:
-    """Let `measure` fill a list, print the list even after an error, and return the exit status. ClientError and `errors` get one line."""
+def measure_and_print(
+    name: str, measure: Callable[[list[Measure]], object], *errors: type[Exception], as_json: bool
+) -> int:
+    """Let `measure` fill a list, print the list even after an error, and return the exit status.
+
+    ClientError and `errors` get one line.
+    """
     measures: list[Measure] = []
     try:
         measure(measures)
     except (ClientError, *errors) as error:
-        print(f"bench: {name}: {str(error) or ('a step took too long' if isinstance(error, TimeoutError) else repr(error))}", file=sys.stderr)
+        print(
+            f"bench: {name}: "
+            f"{str(error) or ('a step took too long' if isinstance(error, TimeoutError) else repr(error))}",
+            file=sys.stderr,
+        )
         return 1
     finally:
         print_measures(measures, as_json=as_json)
@@ -358,10 +515,24 @@ def measure_and_print(name: str, measure: Callable[[list[Measure]], object], *er
 def main() -> int:
     names = "\n".join(f"  {name:16} {function.__doc__}" for name, function in BENCHMARKS.items())
     parser = argparse.ArgumentParser(
-        prog="scripts/bench", description=__doc__, epilog=f"benchmarks:\n{names}", formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench",
+        description=__doc__,
+        epilog=f"benchmarks:\n{names}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--only", action="append", choices=BENCHMARKS, metavar="NAME", help="run only this benchmark (can be repeated)")
-    parser.add_argument("--runs", type=int, default=5, help="samples per benchmark (default 5; failover always takes at least 5 of each kind)")
+    parser.add_argument(
+        "--only",
+        action="append",
+        choices=BENCHMARKS,
+        metavar="NAME",
+        help="run only this benchmark (can be repeated)",
+    )
+    parser.add_argument(
+        "--runs",
+        type=int,
+        default=5,
+        help="samples per benchmark (default 5; failover always takes at least 5 of each kind)",
+    )
     parser.add_argument("--json", action="store_true", help="print all samples as JSON")
     options = parser.parse_args()
     measures: list[Measure] = []

@@ -1,4 +1,6 @@
-"""Measure the latency of producers while a consumer reads old records from the disk as fast as it can, and without that consumer."""
+"""Measure the latency of producers while a consumer reads old records from the disk as fast as it
+can, and without that consumer.
+"""
 
 from __future__ import annotations
 
@@ -50,14 +52,27 @@ WARM_UP_BATCHES: Final = 4000
 
 
 def old_batch() -> bytes:
-    return bytes(encode_batch([Record(0, time.time_ns() // 1_000_000, None, os.urandom(1000)) for _ in range(RECORDS_PER_BATCH)]))
+    return bytes(
+        encode_batch(
+            [
+                Record(0, time.time_ns() // 1_000_000, None, os.urandom(1000))
+                for _ in range(RECORDS_PER_BATCH)
+            ]
+        )
+    )
 
 
 def fill(cluster: LocalCluster, batch: bytes, count: int) -> None:
     """Write the same batch many times, from offset 1 on. Raises ClientError."""
     first_write(cluster, OLD, acks=1)
     data = [{"name": OLD, "partition_data": [{"index": 0, "records": batch}]}]
-    request = encode_request(PRODUCE, PRODUCE_VERSION, 0, CLIENT_ID, {"transactional_id": None, "acks": 1, "timeout": TIMEOUT_MS, "topic_data": data})
+    request = encode_request(
+        PRODUCE,
+        PRODUCE_VERSION,
+        0,
+        CLIENT_ID,
+        {"transactional_id": None, "acks": 1, "timeout": TIMEOUT_MS, "topic_data": data},
+    )
     frame = bytearray(struct.pack(">i", len(request)) + request)
 
     def numbered(correlation_id: int) -> bytearray:
@@ -78,11 +93,17 @@ def evict(cluster: LocalCluster) -> None:
 
 
 def read_old(port: int, *, count: int, batch_bytes: int) -> float:
-    """Fetch the first `count` batches without opening them, which leaves the cores to the node. Return the bytes per second."""
+    """Fetch the first `count` batches without opening them, which leaves the cores to the node.
+
+    Return the bytes per second.
+    """
     buffer, found, began_s = memoryview(bytearray(2 * FETCH_BYTES)), 0, time.monotonic()
     with connect(port) as connection:
         while found < count:
-            more = fetch(connection, fetch_frame(OLD, 1 + found * RECORDS_PER_BATCH), buffer) // batch_bytes
+            more = (
+                fetch(connection, fetch_frame(OLD, 1 + found * RECORDS_PER_BATCH), buffer)
+                // batch_bytes
+            )
             if not more:
                 raise ClientError(f"only {found} of {count} batches of {OLD} were read")
             found += more
@@ -90,7 +111,10 @@ def read_old(port: int, *, count: int, batch_bytes: int) -> float:
 
 
 def p99_ms(producer: Producer, is_over: Callable[[], bool]) -> float:
-    """Write small records at a steady rate until `is_over`. Return the 99th percentile of the time until their acknowledgement."""
+    """Write small records at a steady rate until `is_over`.
+
+    Return the 99th percentile of the time until their acknowledgement.
+    """
     latencies_s: list[float] = []
     errors: list[object] = []
 
@@ -100,12 +124,17 @@ def p99_ms(producer: Producer, is_over: Callable[[], bool]) -> float:
 
     due_s = time.monotonic()
     while not is_over():
-        producer.produce(NEW, bytes(RECORD_BYTES), partition=0, on_delivery=partial(delivered, time.monotonic()))
+        producer.produce(
+            NEW, bytes(RECORD_BYTES), partition=0, on_delivery=partial(delivered, time.monotonic())
+        )
         due_s += PAUSE_S
         while time.monotonic() < due_s:
             producer.poll(PAUSE_S)  # It returns at once when a record is acknowledged.
     if producer.flush(SAMPLE_TIMEOUT_S) or errors or len(latencies_s) < 2:
-        raise ClientError(f"{len(latencies_s) - len(errors)} records were acknowledged, and these errors came: {errors[:1]}")
+        raise ClientError(
+            f"{len(latencies_s) - len(errors)} records were acknowledged, and these errors came: "
+            f"{errors[:1]}"
+        )
     return 1000 * statistics.quantiles(latencies_s, n=100, method="inclusive")[-1]
 
 
@@ -114,9 +143,27 @@ def _latencies(producers: Sequence[Producer], is_over: Callable[[], bool]) -> li
         return list(threads.map(partial(p99_ms, is_over=is_over), producers))
 
 
-def _sample(written: LocalCluster, cluster: LocalCluster, pool: ProcessPoolExecutor, read: Callable[[int], float]) -> list[float]:
-    """Write to one cluster and read from `cluster`, which may be the same. Return three values for each producer, and the consumer's rate."""
-    producers = [Producer({"bootstrap.servers": written.bootstrap_servers, "acks": 1, "linger.ms": ms, "log_level": 2}) for ms in LINGERS_MS]
+def _sample(
+    written: LocalCluster,
+    cluster: LocalCluster,
+    pool: ProcessPoolExecutor,
+    read: Callable[[int], float],
+) -> list[float]:
+    """Write to one cluster and read from `cluster`, which may be the same.
+
+    Return three values for each producer, and the consumer's rate.
+    """
+    producers = [
+        Producer(
+            {
+                "bootstrap.servers": written.bootstrap_servers,
+                "acks": 1,
+                "linger.ms": ms,
+                "log_level": 2,
+            }
+        )
+        for ms in LINGERS_MS
+    ]
     for producer in producers:  # It connects.
         producer.produce(NEW, b"", partition=0)
         producer.flush(SAMPLE_TIMEOUT_S)
@@ -125,15 +172,36 @@ def _sample(written: LocalCluster, cluster: LocalCluster, pool: ProcessPoolExecu
     alone = _latencies(producers, lambda: time.monotonic() > end_s)
     reader = pool.submit(read, cluster.nodes[1].port)
     beside = _latencies(producers, reader.done)
-    return [*(value for pair in zip(beside, alone, strict=True) for value in (*pair, pair[0] / pair[1])), reader.result() / 1e6]
+    return [
+        *(
+            value
+            for pair in zip(beside, alone, strict=True)
+            for value in (*pair, pair[0] / pair[1])
+        ),
+        reader.result() / 1e6,
+    ]
 
 
 def _rows(size_mb: int) -> list[Measure]:
     rows = []
-    for what in (f"producer's p99 while a consumer reads {size_mb / 1000:g} GB from the disk", "  the same with linger.ms=0"):
-        rows += [Measure(what, "ms"), Measure("    without that consumer", "ms"), Measure("    with it, divided by without", "times", "< 1.5")]
-    control = Measure("  control: linger.ms=0 on a second node, which that consumer does not use", "ms")
-    return [*rows, Measure("  the consumer", "MB/s"), control, Measure("    with that consumer, divided by without", "times")]
+    for what in (
+        f"producer's p99 while a consumer reads {size_mb / 1000:g} GB from the disk",
+        "  the same with linger.ms=0",
+    ):
+        rows += [
+            Measure(what, "ms"),
+            Measure("    without that consumer", "ms"),
+            Measure("    with it, divided by without", "times", "< 1.5"),
+        ]
+    control = Measure(
+        "  control: linger.ms=0 on a second node, which that consumer does not use", "ms"
+    )
+    return [
+        *rows,
+        Measure("  the consumer", "MB/s"),
+        control,
+        Measure("    with that consumer, divided by without", "times"),
+    ]
 
 
 def _write(cluster: LocalCluster) -> int:
@@ -147,21 +215,33 @@ def _warm_up_load(cluster: LocalCluster, *, count: int, batch_bytes: int) -> int
 
 
 def cold_reading(runs: int, kinds: Sequence[type[LocalCluster]]) -> list[list[Measure]]:
-    """The clusters of all kinds are measured alternately. After a failure, return the samples so far."""
+    """The clusters of all kinds are measured alternately.
+
+    After a failure, return the samples so far.
+    """
     size_mb, batch = int(os.environ.get(SIZE_VARIABLE) or COLD_MB), old_batch()
     count = max(size_mb * 10**6 // len(batch), 1)
     measures = [_rows(size_mb) for _ in kinds]
     try:
         with shared_clusters(kinds) as clusters, ExitStack() as stack, worker_pool(1) as pool:
             pool.submit(int).result()  # Its process is forked before librdkafka has threads.
-            needed_bytes, free_bytes = len(clusters) * count * len(batch) + SPARE_BYTES, shutil.disk_usage(clusters[0].directory).free
+            needed_bytes, free_bytes = (
+                len(clusters) * count * len(batch) + SPARE_BYTES,
+                shutil.disk_usage(clusters[0].directory).free,
+            )
             if free_bytes < needed_bytes:
-                raise ClientError(f"it needs {needed_bytes // 10**6} MB, and the disk has {free_bytes // 10**6}; set {SIZE_VARIABLE} to read less")
+                raise ClientError(
+                    f"it needs {needed_bytes // 10**6} MB, "
+                    f"and the disk has {free_bytes // 10**6}; set {SIZE_VARIABLE} to read less"
+                )
             for cluster in clusters:
                 first_write(cluster, NEW, acks=1)
                 fill(cluster, batch, count)
                 evict(cluster)
-                warm_up(partial(_warm_up_load, cluster, count=count, batch_bytes=len(batch)), pids_of(cluster))
+                warm_up(
+                    partial(_warm_up_load, cluster, count=count, batch_bytes=len(batch)),
+                    pids_of(cluster),
+                )
             controls = [stack.enter_context(running_cluster(1, kind)) for kind in kinds]
             for control in controls:
                 first_write(control, NEW, acks=1)

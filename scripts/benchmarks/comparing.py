@@ -1,4 +1,6 @@
-"""The steps of a fair comparison: warm each system with the same load, then measure the systems alternately."""
+"""The steps of a fair comparison: warm each system with the same load, then measure the systems
+alternately.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,9 @@ T = TypeVar("T")
 
 
 class Work(NamedTuple):
-    """How many requests or records a cluster has served, in which time, and with how much CPU time of all its nodes."""
+    """How many requests or records a cluster has served, in which time, and with how much CPU time
+    of all its nodes.
+    """
 
     units: int
     seconds: float
@@ -56,13 +60,17 @@ def repeated(step: Callable[[], T]) -> list[T]:
 
 
 def warm(clusters: Sequence[LocalCluster], load: Callable[[LocalCluster], int]) -> None:
-    """Warm one cluster after the other with a load, which returns the number of its requests or records."""
+    """Warm one cluster after the other with a load, which returns the number of its requests or
+    records.
+    """
     for cluster in clusters:
         print(f"  {cluster.name}:", end="", file=sys.stderr, flush=True)
         warm_up(partial(load, cluster), pids_of(cluster))
 
 
-def in_turns(runs: int, systems: Sequence[T], sample: Callable[[T], Sequence[float]], *rows: Measure) -> Comparison:
+def in_turns(
+    runs: int, systems: Sequence[T], sample: Callable[[T], Sequence[float]], *rows: Measure
+) -> Comparison:
     """Take `runs` samples of each system, alternately. `sample` returns one value for each row."""
     measures = [[replace(row, samples=[]) for row in rows] for _ in systems]
     for _ in range(runs):

@@ -1,4 +1,6 @@
-"""Measure real controllers under hundreds of simulated brokers: memory, creating partitions, failover and start."""
+"""Measure real controllers under hundreds of simulated brokers: memory, creating partitions,
+failover and start.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,12 @@ from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.simulated_brokers import Fleet, until
 from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
-from raftlog.local.files.node_files import DATA_DIRECTORY, found_cluster_id, node_settings, read_properties
+from raftlog.local.files.node_files import (
+    DATA_DIRECTORY,
+    found_cluster_id,
+    node_settings,
+    read_properties,
+)
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import kill_processes, start_process
 from raftlog.server.run import GC_THRESHOLDS
@@ -40,7 +47,11 @@ class Controllers(LocalCluster):
     """Nodes that are only controllers."""
 
     def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
-        own = {"process.roles": "controller", "listeners": settings["listeners"].partition(",")[2]} if node.node_id in self.nodes else {}
+        own = (
+            {"process.roles": "controller", "listeners": settings["listeners"].partition(",")[2]}
+            if node.node_id in self.nodes
+            else {}
+        )
         super().prepare(node, {**settings, **own}, cluster_id=cluster_id)
 
 
@@ -54,33 +65,56 @@ class Trial:
         self._voters = read_properties(first.config)["controller.quorum.voters"]
         cluster_id = found_cluster_id(first.directory / DATA_DIRECTORY) or ""
         self._per_machine = min(PER_MACHINE, brokers // MACHINES_MIN)
-        self._fleet = Fleet(voters=self._voters, cluster_id=cluster_id, brokers=brokers, per_machine=self._per_machine)
+        self._fleet = Fleet(
+            voters=self._voters,
+            cluster_id=cluster_id,
+            brokers=brokers,
+            per_machine=self._per_machine,
+        )
         self._probes = (f"probe-{number}" for number in itertools.count())
 
     def _add(self, what: str, unit: str, *samples: float, target: str = "") -> None:
         self._measures.append(Measure(what, unit, target, list(samples)))
 
     def _pids(self) -> dict[int, int]:
-        return {node.node_id: node.process.pid for node in self._cluster.nodes.values() if node.process is not None and node.running}
+        return {
+            node.node_id: node.process.pid
+            for node in self._cluster.nodes.values()
+            if node.process is not None and node.running
+        }
 
     @contextlib.asynccontextmanager
     async def _step(self, what: str) -> AsyncIterator[None]:
-        """Measure the time of the context, and the CPU time of the controller that is active at its end."""
+        """Measure the time of the context, and the CPU time of the controller that is active at its
+        end.
+        """
         print(f"{what} …", file=sys.stderr, flush=True)
         before_s, started_s = {pid: cpu_s(pid) for pid in self._pids().values()}, time.monotonic()
         yield
         self._add(what, "s", time.monotonic() - started_s)
         active = self._pids()[self._fleet.controller]
-        self._add("  CPU time of the active controller", "s", cpu_s(active) - before_s.get(active, 0.0))
+        self._add(
+            "  CPU time of the active controller", "s", cpu_s(active) - before_s.get(active, 0.0)
+        )
         if self._fleet.problems:
             raise ClientError(self._fleet.problems[0])
 
     async def _look(self) -> None:
-        """Add the memory of the controllers, their longest hold, and the wrong fencings since the last look."""
+        """Add the memory of the controllers, their longest hold, and the wrong fencings since the
+        last look.
+        """
         pids, fleet = self._pids(), self._fleet
-        holds_ms = [1000 * await asyncio.to_thread(self._cluster.figure, node_id, HOLD) for node_id in pids]
-        self._add("  memory (RSS) per controller", "MiB", *(memory_bytes(pid) / MEBIBYTE for pid in pids.values()))
-        self._add("  longest hold of the event loop since its start, per controller", "ms", *holds_ms)
+        holds_ms = [
+            1000 * await asyncio.to_thread(self._cluster.figure, node_id, HOLD) for node_id in pids
+        ]
+        self._add(
+            "  memory (RSS) per controller",
+            "MiB",
+            *(memory_bytes(pid) / MEBIBYTE for pid in pids.values()),
+        )
+        self._add(
+            "  longest hold of the event loop since its start, per controller", "ms", *holds_ms
+        )
         self._add("  running brokers that were fenced", "", fleet.wrongly_fenced, target="0")
         fleet.wrongly_fenced = 0
 
@@ -99,12 +133,19 @@ class Trial:
     async def _fill(self, partitions: int) -> None:
         fleet = self._fleet
         await until(lambda: bool(fleet.metadata.image.features), "an active controller")
-        async with self._step(f"{len(fleet.node_ids)} brokers start at once: until all are unfenced"):
+        async with self._step(
+            f"{len(fleet.node_ids)} brokers start at once: until all are unfenced"
+        ):
             await fleet.start(fleet.node_ids)
         names = [f"topic-{number}" for number in range(partitions // TOPIC_PARTITIONS)]
-        async with self._step(f"creating {len(names) * TOPIC_PARTITIONS:,} partitions of 3 replicas, in {len(names):,} topics"):
+        async with self._step(
+            f"creating {len(names) * TOPIC_PARTITIONS:,} partitions of 3 replicas, "
+            f"in {len(names):,} topics"
+        ):
             for first in range(0, len(names), TOPICS_PER_REQUEST):
-                await fleet.create_topics(names[first : first + TOPICS_PER_REQUEST], partitions=TOPIC_PARTITIONS)
+                await fleet.create_topics(
+                    names[first : first + TOPICS_PER_REQUEST], partitions=TOPIC_PARTITIONS
+                )
         await self._look()
 
     async def _lose_brokers(self) -> None:
@@ -114,7 +155,9 @@ class Trial:
             await fleet.kill(victims[:1])
         await fleet.start(victims[:1])
         await fleet.fill_isrs()
-        async with self._step(f"a machine of {len(victims)} brokers dies: until its partitions have other leaders"):
+        async with self._step(
+            f"a machine of {len(victims)} brokers dies: until its partitions have other leaders"
+        ):
             await fleet.kill(victims)
         async with self._step("it starts again: until all ISRs are full, with nothing to copy"):
             await fleet.start(victims)
@@ -123,15 +166,27 @@ class Trial:
 
     async def _start_real_broker(self) -> None:
         """Start a broker that has no replicas, so that it only needs the metadata."""
-        fleet, node = self._fleet, Node(BROKER_ID, free_ports(1)[0], self._cluster.directory / "broker")
-        settings = node_settings(node_id=BROKER_ID, voters=self._voters, listener=node.address, data=node.directory / DATA_DIRECTORY, more={})
+        fleet, node = (
+            self._fleet,
+            Node(BROKER_ID, free_ports(1)[0], self._cluster.directory / "broker"),
+        )
+        settings = node_settings(
+            node_id=BROKER_ID,
+            voters=self._voters,
+            listener=node.address,
+            data=node.directory / DATA_DIRECTORY,
+            more={},
+        )
         self._cluster.prepare(node, settings, cluster_id=fleet.cluster_id)
         process = node.process = start_process(self._cluster.command(node), node.log)
 
         def is_unfenced() -> bool:
             if not node.running:
                 raise ClientError(f"the real broker has stopped; its log is {node.log}")
-            return BROKER_ID in fleet.metadata.image.brokers and not fleet.metadata.image.brokers[BROKER_ID].fenced
+            return (
+                BROKER_ID in fleet.metadata.image.brokers
+                and not fleet.metadata.image.brokers[BROKER_ID].fenced
+            )
 
         try:
             async with self._step("a real broker without replicas starts: until it is unfenced"):
@@ -158,29 +213,60 @@ class Trial:
         before_s = cpu_s(active)
         await asyncio.sleep(IDLE_S)
         await self._look()
-        self._add("idle, with heartbeats and fetches: CPU of the active controller", "% core", 100 * (cpu_s(active) - before_s) / IDLE_S)
+        self._add(
+            "idle, with heartbeats and fetches: CPU of the active controller",
+            "% core",
+            100 * (cpu_s(active) - before_s) / IDLE_S,
+        )
 
 
-async def measure(cluster: Controllers, measures: list[Measure], *, brokers: int, partitions: int) -> None:
+async def measure(
+    cluster: Controllers, measures: list[Measure], *, brokers: int, partitions: int
+) -> None:
     cluster.start()
     await Trial(cluster, measures, brokers=brokers).run(partitions)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench controller", description=__doc__)
-    parser.add_argument("--brokers", type=int, default=300, help=f"simulated brokers, up to {PER_MACHINE} on a machine (default 300)")
-    parser.add_argument("--partitions", type=int, default=200_000, help=f"in topics of {TOPIC_PARTITIONS} (default 200000)")
-    parser.add_argument("--controllers", type=int, default=3, choices=(1, 3, 5), help="the size of the quorum (default 3)")
+    parser.add_argument(
+        "--brokers",
+        type=int,
+        default=300,
+        help=f"simulated brokers, up to {PER_MACHINE} on a machine (default 300)",
+    )
+    parser.add_argument(
+        "--partitions",
+        type=int,
+        default=200_000,
+        help=f"in topics of {TOPIC_PARTITIONS} (default 200000)",
+    )
+    parser.add_argument(
+        "--controllers",
+        type=int,
+        default=3,
+        choices=(1, 3, 5),
+        help="the size of the quorum (default 3)",
+    )
     parser.add_argument("--json", action="store_true", help="print the samples as JSON")
     options = parser.parse_args()
     if options.brokers < MACHINES_MIN or options.partitions < TOPIC_PARTITIONS:
-        parser.error(f"--brokers must be at least {MACHINES_MIN}, and --partitions at least {TOPIC_PARTITIONS}")
+        parser.error(
+            f"--brokers must be at least {MACHINES_MIN}, "
+            f"and --partitions at least {TOPIC_PARTITIONS}"
+        )
     logging.disable(logging.WARNING)  # Each simulated broker would report each lost connection.
-    gc.set_threshold(*GC_THRESHOLDS)  # As in a node. A full collection would delay the heartbeats of all simulated brokers.
+    # As in a node. A full collection would delay the heartbeats of all simulated brokers.
+    gc.set_threshold(*GC_THRESHOLDS)
 
     def run(measures: list[Measure]) -> None:
-        with Controllers(options.controllers, metrics=True) as cluster, asyncio.Runner(loop_factory=new_fast_loop) as runner:
-            runner.run(measure(cluster, measures, brokers=options.brokers, partitions=options.partitions))
+        with (
+            Controllers(options.controllers, metrics=True) as cluster,
+            asyncio.Runner(loop_factory=new_fast_loop) as runner,
+        ):
+            runner.run(
+                measure(cluster, measures, brokers=options.brokers, partitions=options.partitions)
+            )
 
     return measure_and_print("controller", run, RaftlogError, OSError, as_json=options.json)
 

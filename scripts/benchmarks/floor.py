@@ -1,9 +1,10 @@
 """The least that a server in Python can do for a request. It parses nothing and keeps no state.
 
-- Produce: receive the request, append it to a file, and send a constant response. No broker on the same event loop can be faster, unless it
-  appends for several connections at once.
-- Fetch: ask whether a range of a file is cached, read its first header, send a constant head, and then the range with one `sendfile`.
-  A broker with one thread must ask, or a cold page would stop it.
+- Produce: receive the request, append it to a file, and send a constant response. No broker on the
+  same event loop can be faster, unless it appends for several connections at once.
+- Fetch: ask whether a range of a file is cached, read its first header, send a constant head, and
+  then the range with one `sendfile`. A broker with one thread must ask, or a cold page would stop
+  it.
 """
 
 from __future__ import annotations
@@ -52,19 +53,30 @@ class Appender(asyncio.BufferedProtocol):
         if end == size:
             self._write(self._length + buffer[8:12] + self._rest)
         else:
-            self._write(b"".join([self._length + buffer[at : at + 4] + self._rest for at in range(8, end - pending, size)]))
+            self._write(
+                b"".join(
+                    [
+                        self._length + buffer[at : at + 4] + self._rest
+                        for at in range(8, end - pending, size)
+                    ]
+                )
+            )
             buffer[:pending] = buffer[end - pending : end]
 
 
 class Sender(asyncio.Protocol):
-    """One connection with one fetch at a time. Its socket blocks, so that no response needs a second turn of the loop."""
+    """One connection with one fetch at a time.
+
+    Its socket blocks, so that no response needs a second turn of the loop.
+    """
 
     def __init__(self, descriptor: int, *, file_bytes: int, fetch_bytes: int) -> None:
         self._descriptor = descriptor
         self._pages = page_cache.Pages(descriptor)
         self._fetch_bytes = fetch_bytes
         self._head = (HEAD_BYTES + fetch_bytes).to_bytes(4, "big") + bytes(HEAD_BYTES)
-        self._positions = itertools.cycle(range(0, file_bytes // 2, fetch_bytes))  # The client reads as much from a broker.
+        # The client reads as much from a broker.
+        self._positions = itertools.cycle(range(0, file_bytes // 2, fetch_bytes))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         own = transport.get_extra_info("socket")
@@ -87,8 +99,11 @@ def _appenders(descriptor: int, topic: str) -> Callable[[], asyncio.BaseProtocol
     return lambda: Appender(descriptor, response)
 
 
-def _senders(descriptor: int, file_bytes: int, batch_bytes: int, fetch_bytes: int) -> Callable[[], asyncio.BaseProtocol]:
-    for _ in range(file_bytes // batch_bytes):  # The size of the writes decides how the page cache groups its pages.
+def _senders(
+    descriptor: int, file_bytes: int, batch_bytes: int, fetch_bytes: int
+) -> Callable[[], asyncio.BaseProtocol]:
+    # The size of the writes decides how the page cache groups its pages.
+    for _ in range(file_bytes // batch_bytes):
         os.write(descriptor, b"v" * batch_bytes)
     return lambda: Sender(descriptor, file_bytes=file_bytes, fetch_bytes=fetch_bytes)
 
@@ -97,13 +112,22 @@ def _senders(descriptor: int, file_bytes: int, batch_bytes: int, fetch_bytes: in
 def running_floor(*arguments: object) -> Iterator[tuple[int, int]]:
     """Run the server in a process of its own. Yield its port and its process id.
 
-    The arguments are "produce" and a topic, or "fetch" and the bytes of the file, of a batch and of a fetch.
+    The arguments are "produce" and a topic, or "fetch" and the bytes of the file, of a batch and of
+    a fetch.
     """
     (port,) = free_ports(1)
     with (
         tempfile.TemporaryDirectory(prefix="raftlog-floor-") as directory,
         subprocess.Popen(
-            [sys.executable, "-P", __file__, str(port), Path(directory, "log"), *map(str, arguments)], stdout=subprocess.PIPE
+            [
+                sys.executable,
+                "-P",
+                __file__,
+                str(port),
+                Path(directory, "log"),
+                *map(str, arguments),
+            ],
+            stdout=subprocess.PIPE,
         ) as process,
     ):
         try:
@@ -116,7 +140,11 @@ def running_floor(*arguments: object) -> Iterator[tuple[int, int]]:
 
 def main(port: str, path: str, api: str, *arguments: str) -> None:
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND)
-    protocols = _appenders(descriptor, *arguments) if api == "produce" else _senders(descriptor, *map(int, arguments))
+    protocols = (
+        _appenders(descriptor, *arguments)
+        if api == "produce"
+        else _senders(descriptor, *map(int, arguments))
+    )
     loop = new_fast_loop()
     loop.run_until_complete(loop.create_server(protocols, HOST, int(port), backlog=1000))
     print("ready", flush=True)

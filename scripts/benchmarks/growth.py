@@ -1,7 +1,7 @@
 """Measure what growing costs the clients of a cluster that works at half of its maximal rate.
 
-Each run gives a node another disk and a controller its vote, adds a fourth broker with partitions, and empties it. The clients are measured
-before and during each of these.
+Each run gives a node another disk and a controller its vote, adds a fourth broker with partitions,
+and empties it. The clients are measured before and during each of these.
 """
 
 from __future__ import annotations
@@ -53,18 +53,30 @@ MANY_PARTITIONS: Final = 10_000
 PACE_S: Final = 0.01
 OLD_RECORDS: Final = 300  # In each partition.
 OLD_VALUE: Final = b"o" * 50_000
-RETENTION: Final = {"retention.bytes": 16 * 2**20, "segment.bytes": 4 * 2**20}  # Each run moves as much.
+# Each run moves as much.
+RETENTION: Final = {"retention.bytes": 16 * 2**20, "segment.bytes": 4 * 2**20}
 SETTINGS: Final = {"log.retention.check.interval.ms": "1000"}
 MAXIMUM_S: Final = 5.0
 CALM_S: Final = 10.0
-BEFORE_S: Final = 3.0  # The calm time before a broker is emptied, in the comparison with other systems.
+# The calm time before a broker is emptied, in the comparison with other systems.
+BEFORE_S: Final = 3.0
 AFTERWARDS_S: Final = 5.0  # A new vote may have effects later.
 TIMEOUT_S: Final = 60.0
 
 
 def load(servers: str, rate_per_s: float, acknowledged: Synchronized[int]) -> None:
-    """Write records with acks=all at this rate, or as fast as possible if it is 0, and count what is acknowledged."""
-    producer = Producer({"bootstrap.servers": servers, "acks": "all", "linger.ms": 5, "queue.buffering.max.messages": 50_000, "log_level": 2})
+    """Write records with acks=all at this rate, or as fast as possible if it is 0, and count what
+    is acknowledged.
+    """
+    producer = Producer(
+        {
+            "bootstrap.servers": servers,
+            "acks": "all",
+            "linger.ms": 5,
+            "queue.buffering.max.messages": 50_000,
+            "log_level": 2,
+        }
+    )
     value = b"v" * RECORD_BYTES
     count = 0
 
@@ -90,9 +102,13 @@ class Load:
 
     def __init__(self, servers: str, rate_per_s: float = 0.0) -> None:
         self._acknowledged: Synchronized[int] = multiprocessing.Value("q", 0)
-        self._process = multiprocessing.Process(target=load, args=(servers, rate_per_s, self._acknowledged), daemon=True)
+        self._process = multiprocessing.Process(
+            target=load, args=(servers, rate_per_s, self._acknowledged), daemon=True
+        )
         self._process.start()
-        wait_until(lambda: self._acknowledged.value > 0, what="the first writes", timeout_s=TIMEOUT_S)
+        wait_until(
+            lambda: self._acknowledged.value > 0, what="the first writes", timeout_s=TIMEOUT_S
+        )
 
     def close(self) -> None:
         self._process.kill()
@@ -112,7 +128,9 @@ class Client:
         self._load, self._writer = load, writer
 
     def during(self, action: Callable[[], object]) -> tuple[float, float]:
-        """Acknowledged records per second during the action, and the 99th percentile of the time to an acknowledgement in ms."""
+        """Acknowledged records per second during the action, and the 99th percentile of the time to
+        an acknowledgement in ms.
+        """
         first = len(self._writer.acknowledged)
         rate = self._load.rate_during(action)
         times = [1000 * (acked - sent) for sent, acked in self._writer.acknowledged[first:]]
@@ -123,7 +141,9 @@ def fill(cluster: LocalCluster) -> None:
     """Create the topic and write old data, so that the moves take a while. Raises ClientError."""
     with admin_of(cluster) as admin:
         admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=3, configs=RETENTION)
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "acks": "all", "log_level": 2})
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "acks": "all", "log_level": 2}
+    )
     for number in range(PARTITIONS * OLD_RECORDS):
         producer.produce(TOPIC, OLD_VALUE, partition=number % PARTITIONS)
         if number % PARTITIONS == 0:
@@ -142,18 +162,39 @@ def add_node(cluster: LocalCluster) -> None:
     """Prepare another broker as `raftlog cluster add` does."""
     port, metrics_port = free_ports(2)
     node = Node(ADDED, port, cluster.directory / f"node-{ADDED}")
-    options = ["--dir", str(node.directory), "--listener", node.address, "--set", f"metrics.listener=127.0.0.1:{metrics_port}"]
-    command = [sys.executable, "-m", "raftlog_cli", "-b", cluster.bootstrap_servers, "cluster", "add", *options]
+    options = [
+        "--dir",
+        str(node.directory),
+        "--listener",
+        node.address,
+        "--set",
+        f"metrics.listener=127.0.0.1:{metrics_port}",
+    ]
+    command = [
+        sys.executable,
+        "-m",
+        "raftlog_cli",
+        "-b",
+        cluster.bootstrap_servers,
+        "cluster",
+        "add",
+        *options,
+    ]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     cluster.nodes[ADDED] = node
 
 
 def plan_once(seed: int) -> tuple[float, float]:
-    """Plan for 10,000 partitions on 30 brokers in five racks, and for five new ones. Return the seconds, and the memory of the process in MiB."""
+    """Plan for 10,000 partitions on 30 brokers in five racks, and for five new ones.
+
+    Return the seconds, and the memory of the process in MiB.
+    """
     rng = random.Random(seed)
     racks: dict[int, str | None] = {node: f"rack {node % 5}" for node in range(35)}
     current = {
-        TopicPartition(f"t{number % 100}", number // 100): tuple(rack + 5 * rng.randrange(6) for rack in rng.sample(range(5), 3))
+        TopicPartition(f"t{number % 100}", number // 100): tuple(
+            rack + 5 * rng.randrange(6) for rack in rng.sample(range(5), 3)
+        )
         for number in range(MANY_PARTITIONS)
     }
     sizes = {key: int(rng.paretovariate(1.1) * 50_000_000) for key in current}
@@ -184,7 +225,10 @@ def decommission(servers: str) -> None:
 
 
 def in_a_process(action: Callable[[str], None], servers: str) -> None:
-    """Do this as an operator would: the measured clients must not wait for the same interpreter. Raises ClientError."""
+    """Do this as an operator would: the measured clients must not wait for the same interpreter.
+
+    Raises ClientError.
+    """
     process = multiprocessing.Process(target=action, args=(servers,))
     process.start()
     process.join()
@@ -201,12 +245,18 @@ class Growing:
     def move_to_disk(self, name: str, count: int = PARTITIONS) -> None:
         """Have the first partitions of a node in one of its directories."""
         directory = str(self._cluster.nodes[MOVED].directory / name)
-        move_to_directories(self._brokers, MOVED, {directory: [TopicPartition(TOPIC, number) for number in range(count)]})
+        move_to_directories(
+            self._brokers,
+            MOVED,
+            {directory: [TopicPartition(TOPIC, number) for number in range(count)]},
+        )
 
         def are_there() -> bool:
             rows = directories_of(self._brokers, MOVED, {TOPIC: list(range(PARTITIONS))})
             is_done = not any(item.is_future for row in rows for item in row.replicas)
-            return is_done and any(row.directory == directory and len(row.replicas) >= count for row in rows)
+            return is_done and any(
+                row.directory == directory and len(row.replicas) >= count for row in rows
+            )
 
         wait_until(are_there, what=f"the replicas in {directory}", timeout_s=TIMEOUT_S)
 
@@ -237,12 +287,22 @@ def growth(runs: int) -> list[Measure]:
     """Run all, with the calm times and the changes in turns."""
     disk, voter, broker = (
         Measure(f"{what}: change of the clients' throughput", "%", "> -5 %")
-        for what in ("replicas move to another disk", "a controller gets a vote", "a broker is added and gets partitions")
+        for what in (
+            "replicas move to another disk",
+            "a controller gets a vote",
+            "a broker is added and gets partitions",
+        )
     )
     latency = Measure("a broker is emptied: change of the producers' p99", "%", "< 20 %")
-    rate, p99 = Measure("  throughput before: half of the maximum", "records/s"), Measure("  p99 of an acknowledgement before", "ms")
+    rate, p99 = (
+        Measure("  throughput before: half of the maximum", "records/s"),
+        Measure("  p99 of an acknowledgement before", "ms"),
+    )
     with tempfile.TemporaryDirectory(prefix="raftlog-growth-") as place:
-        settings = {**SETTINGS, "log.dirs": ",".join(f"{place}/node-{{node}}/{name}" for name in DISKS)}
+        settings = {
+            **SETTINGS,
+            "log.dirs": ",".join(f"{place}/node-{{node}}/{name}" for name in DISKS),
+        }
         with (
             running_cluster(3, directory=Path(place), settings=settings) as cluster,
             Brokers(Session(cluster.bootstrap_servers, timeout_s=TIMEOUT_S)) as brokers,
@@ -252,13 +312,20 @@ def growth(runs: int) -> list[Measure]:
             with closing(Load(servers)) as unlimited:
                 maximum = unlimited.rate_during(lambda: time.sleep(MAXIMUM_S))
             add_node(cluster)
-            with SteadyWriter(servers, TOPIC) as writer, closing(Load(servers, maximum / 2)) as half:
+            with (
+                SteadyWriter(servers, TOPIC) as writer,
+                closing(Load(servers, maximum / 2)) as half,
+            ):
                 clients = Client(half, writer)
                 calm()
                 for _ in range(runs):
                     growing.move_to_disk(DISKS[0])
                     remove_voter(brokers, MOVED)
-                    for change, action in ((disk, growing.use_another_disk), (voter, growing.give_vote), (broker, growing.add_broker)):
+                    for change, action in (
+                        (disk, growing.use_another_disk),
+                        (voter, growing.give_vote),
+                        (broker, growing.add_broker),
+                    ):
                         before, _ = clients.during(calm)
                         during, _ = clients.during(action)
                         rate.samples.append(before)
@@ -274,10 +341,23 @@ def growth(runs: int) -> list[Measure]:
 @contextmanager
 def fourth_broker(cluster: LocalCluster) -> Iterator[None]:
     """Add a broker to three nodes of any kind, and remove it at the end of the block."""
-    first, node = cluster.nodes[1], Node(ADDED, free_ports(1)[0], cluster.directory / f"node-{ADDED}")
-    own = {"node.id": str(ADDED), "process.roles": "broker", "listeners": f"PLAINTEXT://{node.address}"}
-    settings = {**read_properties(first.config), **own, "log.dirs": str(node.directory / DATA_DIRECTORY)}
-    cluster.prepare(node, settings, cluster_id=found_cluster_id(first.directory / DATA_DIRECTORY) or "")
+    first, node = (
+        cluster.nodes[1],
+        Node(ADDED, free_ports(1)[0], cluster.directory / f"node-{ADDED}"),
+    )
+    own = {
+        "node.id": str(ADDED),
+        "process.roles": "broker",
+        "listeners": f"PLAINTEXT://{node.address}",
+    }
+    settings = {
+        **read_properties(first.config),
+        **own,
+        "log.dirs": str(node.directory / DATA_DIRECTORY),
+    }
+    cluster.prepare(
+        node, settings, cluster_id=found_cluster_id(first.directory / DATA_DIRECTORY) or ""
+    )
     cluster.nodes[ADDED] = node
     cluster.start(ADDED)
     cluster.wait_ready()
@@ -288,7 +368,9 @@ def fourth_broker(cluster: LocalCluster) -> Iterator[None]:
 
 
 def emptied_broker(runs: int, kinds: Kinds) -> Comparison:
-    """Empty one of four brokers, and fill it again, while clients write at half of the maximal rate."""
+    """Empty one of four brokers, and fill it again, while clients write at half of the maximal
+    rate.
+    """
 
     def warm_to_maximum(cluster: LocalCluster) -> float:
         def load(_: LocalCluster) -> int:
@@ -305,11 +387,17 @@ def emptied_broker(runs: int, kinds: Kinds) -> Comparison:
         servers = cluster.bootstrap_servers
         with MoveAdmin(servers, timeout_s=TIMEOUT_S) as admin:
             admin.rebalance(throttle=None)
-        with SteadyWriter(servers, TOPIC) as writer, closing(Load(servers, maxima[cluster] / 2)) as half:
+        with (
+            SteadyWriter(servers, TOPIC) as writer,
+            closing(Load(servers, maxima[cluster] / 2)) as half,
+        ):
             wait_until(lambda: writer.acknowledged, what="the first writes", timeout_s=TIMEOUT_S)
             time.sleep(ROUND_S)
             clients = Client(half, writer)
-            return [*clients.during(lambda: time.sleep(BEFORE_S)), clients.during(lambda: in_a_process(decommission, servers))[1]]
+            return [
+                *clients.during(lambda: time.sleep(BEFORE_S)),
+                clients.during(lambda: in_a_process(decommission, servers))[1],
+            ]
 
     rows = (
         Measure("half of the maximal rate: one librdkafka producer, three replicas", "records/s"),
@@ -325,14 +413,30 @@ def emptied_broker(runs: int, kinds: Kinds) -> Comparison:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench growth", description=__doc__)
-    parser.add_argument("--runs", type=int, default=5, help="how often the broker is added and emptied (default 5)")
+    parser.add_argument(
+        "--runs", type=int, default=5, help="how often the broker is added and emptied (default 5)"
+    )
     parser.add_argument("--json", action="store_true", help="print all samples as JSON")
     options = parser.parse_args()
     measures = planning(options.runs) + growth(options.runs)
     if options.json:
-        print(json.dumps([{"what": item.what.strip(), "unit": item.unit, "target": item.target, "samples": item.samples} for item in measures]))
+        print(
+            json.dumps(
+                [
+                    {
+                        "what": item.what.strip(),
+                        "unit": item.unit,
+                        "target": item.target,
+                        "samples": item.samples,
+                    }
+                    for item in measures
+                ]
+            )
+        )
     else:
-        print_table(["what", "median", "min", "max", "samples", "target"], [item.row() for item in measures])
+        print_table(
+            ["what", "median", "min", "max", "samples", "target"], [item.row() for item in measures]
+        )
     return 0
 
 

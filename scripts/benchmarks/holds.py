@@ -1,4 +1,7 @@
-"""Nodes that log each hold of their event loop from 5 ms on. A node's own measurement misses up to 10 ms, and its metrics have only buckets."""
+"""Nodes that log each hold of their event loop from 5 ms on.
+
+A node's own measurement misses up to 10 ms, and its metrics have only buckets.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,13 @@ from typing import Final
 
 from clusters.local_cluster import LocalCluster, Node
 
-TICK_MS: Final = 4  # A measurement begins at a tick, so it misses up to this much. Many kernels have no finer timer.
+# A measurement begins at a tick, so it misses up to this much. Many kernels have no finer timer.
+TICK_MS: Final = 4
 LOGGED_MS_MIN: Final = 5
 TARGET: Final = "< 20 ms"
-# The kernel sends no tick to a process that computes only between its own ticks. A LoopWatch takes three missing ticks for one long call of
-# C code, although the loop may have turned hundreds of times. So a timer, which can't run during a hold, tells it that the loop turns.
+# The kernel sends no tick to a process that computes only between its own ticks. A LoopWatch takes
+# three missing ticks for one long call of C code, although the loop may have turned hundreds of
+# times. So a timer, which can't run during a hold, tells it that the loop turns.
 _PROGRAM: Final = f"""
 import runpy, time
 from raftlog.server.metrics import loop_watch
@@ -44,12 +49,20 @@ class Holds:
     """The holds that the nodes of a WatchedCluster log from now on. They are CPU time."""
 
     def __init__(self, cluster: LocalCluster) -> None:
-        self._starts: dict[Path, int] = {node.log: node.log.stat().st_size if node.log.exists() else 0 for node in cluster.nodes.values()}
+        self._starts: dict[Path, int] = {
+            node.log: node.log.stat().st_size if node.log.exists() else 0
+            for node in cluster.nodes.values()
+        }
 
     def longest(self) -> tuple[float, str]:
-        """Return the longest hold of any node in ms, or LOGGED_MS_MIN if all were shorter, and the function that had most of it."""
+        """Return the longest hold of any node in ms, or LOGGED_MS_MIN if all were shorter, and the
+        function that had most of it.
+        """
         texts = [log.read_bytes()[start:] for log, start in self._starts.items() if log.exists()]
-        return max(((float(ms), where.decode()) for text in texts for ms, where in _HELD.findall(text)), default=(LOGGED_MS_MIN, ""))
+        return max(
+            ((float(ms), where.decode()) for text in texts for ms, where in _HELD.findall(text)),
+            default=(LOGGED_MS_MIN, ""),
+        )
 
     def longest_ms(self) -> float:
         return self.longest()[0]

@@ -1,4 +1,6 @@
-"""Let 1,000 consumers join one group at the same moment, each on its own connection, and measure how long that holds the event loop."""
+"""Let 1,000 consumers join one group at the same moment, each on its own connection, and measure
+how long that holds the event loop.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +26,13 @@ from raftlog.system import descriptors
 TOPIC: Final = "joined"
 CONSUMERS: Final = 1000  # The topic has as many partitions.
 TIMEOUT_MS: Final = 300_000
-SUBSCRIPTION: Final = struct.pack(f">hih{len(TOPIC)}si", 0, 1, len(TOPIC), TOPIC.encode(), -1)  # Version 0, one topic, no user data.
-SETTINGS: Final = {"offsets.topic.num.partitions": "1", "group.initial.rebalance.delay.ms": "1000", "group.consumer.session.timeout.ms": "60000"}
+# Version 0, one topic, no user data.
+SUBSCRIPTION: Final = struct.pack(f">hih{len(TOPIC)}si", 0, 1, len(TOPIC), TOPIC.encode(), -1)
+SETTINGS: Final = {
+    "offsets.topic.num.partitions": "1",
+    "group.initial.rebalance.delay.ms": "1000",
+    "group.consumer.session.timeout.ms": "60000",
+}
 
 
 class Connection:
@@ -52,8 +59,17 @@ async def classic(connections: Sequence[Connection], group_id: str) -> None:
     async def member(connection: Connection) -> None:
         member_id = ""
         while True:
-            who = {"group_id": group_id, "member_id": member_id, "group_instance_id": None, "protocol_type": "consumer"}
-            join = {"session_timeout": 60_000, "rebalance_timeout": TIMEOUT_MS, "protocols": [{"name": "range", "metadata": SUBSCRIPTION}]}
+            who = {
+                "group_id": group_id,
+                "member_id": member_id,
+                "group_instance_id": None,
+                "protocol_type": "consumer",
+            }
+            join = {
+                "session_timeout": 60_000,
+                "rebalance_timeout": TIMEOUT_MS,
+                "protocols": [{"name": "range", "metadata": SUBSCRIPTION}],
+            }
             joined = await connection.ask(ApiKey.JOIN_GROUP, 9, who | join)
             member_id = joined.member_id
             if joined.error_code == ErrorCode.member_id_required:
@@ -62,10 +78,17 @@ async def classic(connections: Sequence[Connection], group_id: str) -> None:
             if 0 < len(joined.members) < len(connections):
                 continue  # The leader joins again, which ends this generation.
             assignments = [
-                {"member_id": one.member_id, "assignment": encode_assignment({TOPIC: [number]}, version=0)}
+                {
+                    "member_id": one.member_id,
+                    "assignment": encode_assignment({TOPIC: [number]}, version=0),
+                }
                 for number, one in enumerate(joined.members)
             ]
-            sync = {"generation_id": joined.generation_id, "protocol_name": "range", "assignments": assignments}
+            sync = {
+                "generation_id": joined.generation_id,
+                "protocol_name": "range",
+                "assignments": assignments,
+            }
             synced = await connection.ask(ApiKey.SYNC_GROUP, 5, who | sync)
             if synced.error_code != ErrorCode.rebalance_in_progress:
                 return check(synced.error_code)
@@ -79,13 +102,25 @@ async def consumer(connections: Sequence[Connection], group_id: str) -> None:
     owned: list[list[dict[str, Any]]] = [[] for _ in connections]
 
     async def heartbeat(number: int) -> None:
-        fields = {"group_id": group_id, "member_id": f"member-{number}", "member_epoch": epochs[number], "topic_partitions": owned[number]}
-        first = {} if epochs[number] else {"rebalance_timeout": TIMEOUT_MS, "subscribed_topic_names": [TOPIC]}
+        fields = {
+            "group_id": group_id,
+            "member_id": f"member-{number}",
+            "member_epoch": epochs[number],
+            "topic_partitions": owned[number],
+        }
+        first = (
+            {}
+            if epochs[number]
+            else {"rebalance_timeout": TIMEOUT_MS, "subscribed_topic_names": [TOPIC]}
+        )
         answer = await connections[number].ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, fields | first)
         check(answer.error_code, answer.error_message)
         epochs[number] = answer.member_epoch
         if answer.assignment is not None:
-            owned[number] = [{"topic_id": one.topic_id, "partitions": one.partitions} for one in answer.assignment.topic_partitions]
+            owned[number] = [
+                {"topic_id": one.topic_id, "partitions": one.partitions}
+                for one in answer.assignment.topic_partitions
+            ]
 
     while any(sum(len(topic["partitions"]) for topic in topics) != 1 for topics in owned):
         await asyncio.gather(*map(heartbeat, range(len(connections))))
@@ -94,8 +129,15 @@ async def consumer(connections: Sequence[Connection], group_id: str) -> None:
 PROTOCOLS: Final = {"classic": classic, "consumer": consumer}
 
 
-async def join_all(node: Node, count: int, protocol: Callable[[Sequence[Connection], str], Awaitable[None]], group_id: str) -> None:
-    connections = [Connection(*await asyncio.open_connection(HOST, node.port)) for _ in range(count)]
+async def join_all(
+    node: Node,
+    count: int,
+    protocol: Callable[[Sequence[Connection], str], Awaitable[None]],
+    group_id: str,
+) -> None:
+    connections = [
+        Connection(*await asyncio.open_connection(HOST, node.port)) for _ in range(count)
+    ]
     try:
         await asyncio.wait_for(protocol(connections, group_id), TIMEOUT_MS / 1000)
     finally:
@@ -112,17 +154,37 @@ def _is_idle(pid: int) -> bool:
 
 def joins(runs: int, count: int = CONSUMERS) -> Iterator[Measure]:
     descriptors.raise_limit()
-    with running_cluster(1, WatchedCluster, settings=SETTINGS) as cluster, cluster.client() as client:
+    with (
+        running_cluster(1, WatchedCluster, settings=SETTINGS) as cluster,
+        cluster.client() as client,
+    ):
         node, client.timeout_s = cluster.nodes[1], TIMEOUT_MS / 1000
         assert node.process is not None
         topic = {"name": TOPIC, "num_partitions": count, "replication_factor": 1}
-        check(client.request(ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": TIMEOUT_MS}).topics[0].error_code)
-        wait_until(lambda: not client.request(ApiKey.FIND_COORDINATOR, {"key": "g"}, version_max=3).error_code, what="a coordinator", timeout_s=60)
+        check(
+            client.request(ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": TIMEOUT_MS})
+            .topics[0]
+            .error_code
+        )
+        wait_until(
+            lambda: (
+                not client.request(ApiKey.FIND_COORDINATOR, {"key": "g"}, version_max=3).error_code
+            ),
+            what="a coordinator",
+            timeout_s=60,
+        )
         pid = node.process.pid
         wait_until(lambda: _is_idle(pid), what="the node to create its partitions", timeout_s=60)
         for name, protocol in PROTOCOLS.items():
-            held = Measure(f"{count:,} consumers join, {name} protocol: longest hold of the event loop", "ms", TARGET)
-            took, cpu = Measure("  until all have their partition", "s"), Measure("  CPU time of the node", "s")
+            held = Measure(
+                f"{count:,} consumers join, {name} protocol: longest hold of the event loop",
+                "ms",
+                TARGET,
+            )
+            took, cpu = (
+                Measure("  until all have their partition", "s"),
+                Measure("  CPU time of the node", "s"),
+            )
             for run in range(runs):
                 holds, started_s, used_s = Holds(cluster), time.monotonic(), cpu_s(pid)
                 asyncio.run(join_all(node, count, protocol, f"{name}-{run}"))
@@ -137,7 +199,13 @@ def main() -> int:
     parser.add_argument("--runs", type=int, default=3, help="groups for each protocol (default 3)")
     parser.add_argument("--json", action="store_true", help="print the samples as JSON")
     options = parser.parse_args()
-    return measure_and_print("joins", lambda measures: measures.extend(joins(max(1, options.runs))), OSError, EOFError, as_json=options.json)
+    return measure_and_print(
+        "joins",
+        lambda measures: measures.extend(joins(max(1, options.runs))),
+        OSError,
+        EOFError,
+        as_json=options.json,
+    )
 
 
 if __name__ == "__main__":

@@ -1,4 +1,8 @@
-"""Drive nodes with produce requests from a client in C (load.c), which leaves nearly all CPU time to them. Needs Linux and a compiler."""
+"""Drive nodes with produce requests from a client in C (load.c), which leaves nearly all CPU time
+to them.
+
+Needs Linux and a compiler.
+"""
 
 from __future__ import annotations
 
@@ -50,9 +54,16 @@ def program() -> Path:
         raise NoCompiler(f"the client in C needs a compiler, and {compiler} is not on the PATH")
     path = Path(tempfile.mkdtemp(prefix="raftlog-load-"), "load")
     atexit.register(shutil.rmtree, path.parent, ignore_errors=True)
-    done = subprocess.run([compiler, "-O2", "-o", path, Path(__file__).with_suffix(".c")], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [compiler, "-O2", "-o", path, Path(__file__).with_suffix(".c")],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if done.returncode:
-        problem = next((line for line in done.stderr.splitlines() if "error" in line), f"{compiler} failed")
+        problem = next(
+            (line for line in done.stderr.splitlines() if "error" in line), f"{compiler} failed"
+        )
         raise NoCompiler(f"the client in C needs Linux, and can't be compiled here: {problem}")
     return path
 
@@ -60,12 +71,21 @@ def program() -> Path:
 def produce_frame(topic: str, partition: int, batch: bytes, *, acks: int, client_id: str) -> bytes:
     """Return a request with its length. Its correlation id is 0."""
     data = [{"name": topic, "partition_data": [{"index": partition, "records": batch}]}]
-    frame = encode_request(PRODUCE, VERSION, 0, client_id, {"transactional_id": None, "acks": acks, "timeout": TIMEOUT_MS, "topic_data": data})
+    frame = encode_request(
+        PRODUCE,
+        VERSION,
+        0,
+        client_id,
+        {"transactional_id": None, "acks": acks, "timeout": TIMEOUT_MS, "topic_data": data},
+    )
     return struct.pack(">i", len(frame)) + frame
 
 
 def error_at(topic: str) -> int:
-    """Return where the error code is in a response with its length. The topic's name has at most 126 characters."""
+    """Return where the error code is in a response with its length.
+
+    The topic's name has at most 126 characters.
+    """
     return 4 + 4 + 1 + 1 + 1 + len(topic) + 1 + 4
 
 
@@ -79,19 +99,30 @@ def drive(
     acks: int = 1,
     requests_per_s: float = 0.0,
 ) -> Driven:
-    """Write to each target on a connection of its own, without idempotence. Each request has one batch of `records`.
+    """Write to each target on a connection of its own, without idempotence.
 
-    `requests_per_s` limits all connections together; 0 is no limit. `acks` is 1 or -1. Before the time begins, each connection sends
-    one request that is not counted. Raises NoCompiler, and ClientError for a response with an error or a wrong correlation id.
+    Each request has one batch of `records`.
+
+    `requests_per_s` limits all connections together; 0 is no limit. `acks` is 1 or -1. Before the
+    time begins, each connection sends one request that is not counted. Raises NoCompiler, and
+    ClientError for a response with an error or a wrong correlation id.
     """
     now_ms, value = time.time_ns() // 1_000_000, b"v" * record_bytes
     batch = bytes(encode_batch([Record(offset, now_ms, None, value) for offset in range(records)]))
     described = b"".join(
-        struct.pack(">ii", port, error_at(topic)) + produce_frame(topic, partition, batch, acks=acks, client_id="load")
+        struct.pack(">ii", port, error_at(topic))
+        + produce_frame(topic, partition, batch, acks=acks, client_id="load")
         for port, topic, partition in targets
     )
-    done = subprocess.run([program(), str(in_flight), str(seconds), str(requests_per_s)], input=described, capture_output=True, check=False)
+    done = subprocess.run(
+        [program(), str(in_flight), str(seconds), str(requests_per_s)],
+        input=described,
+        capture_output=True,
+        check=False,
+    )
     if done.returncode:
-        raise ClientError(done.stderr.decode() or f"the client in C ended with status {done.returncode}")
+        raise ClientError(
+            done.stderr.decode() or f"the client in C ended with status {done.returncode}"
+        )
     requests, passed_s = done.stdout.split()
     return Driven(int(requests), float(passed_s))

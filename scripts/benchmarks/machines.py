@@ -1,4 +1,6 @@
-"""Measure three machines with real processes: the CPU time with one and with two brokers on each, and the loss of a whole machine."""
+"""Measure three machines with real processes: the CPU time with one and with two brokers on each,
+and the loss of a whole machine.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,14 @@ from typing import Any, Final
 
 import psutil
 from clusters.local_cluster import HOST, cpu_s, wait_until
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaException,
+    Message,
+    Producer,
+    TopicPartition,
+)
 
 from benchmarks.cluster import measure_and_print
 from benchmarks.measures import Measure
@@ -37,18 +46,31 @@ TIMEOUT_S: Final = 60.0
 
 
 class Machines:
-    """Three machines, each prepared like `raftlog quorum init --brokers` and started as one service."""
+    """Three machines, each prepared like `raftlog quorum init --brokers` and started as one
+    service.
+    """
 
     def __init__(self, home: Path, brokers: int) -> None:
         ports = free_ports(len(MACHINES) * (brokers + 1))
-        controllers, clients = ports[:: brokers + 1], [f"{HOST}:{port}" for port in ports[1 :: brokers + 1]]
-        voters = ",".join(f"{number}@{HOST}:{port}" for number, port in zip(MACHINES, controllers, strict=True))
+        controllers, clients = (
+            ports[:: brokers + 1],
+            [f"{HOST}:{port}" for port in ports[1 :: brokers + 1]],
+        )
+        voters = ",".join(
+            f"{number}@{HOST}:{port}" for number, port in zip(MACHINES, controllers, strict=True)
+        )
         self.home, self.brokers, self.servers = home, brokers, ",".join(clients)
         self.services: dict[int, Process] = {}
-        common: dict[str, Any] = {"voters": voters, "cluster_id": new_kafka_id(), "brokers": brokers}
+        common: dict[str, Any] = {
+            "voters": voters,
+            "cluster_id": new_kafka_id(),
+            "brokers": brokers,
+        }
         for number, listener in zip(MACHINES, clients, strict=True):
             own = {"metrics.listener": "", "broker.machine": f"machine-{number}"}
-            prepare_node(home / str(number), node_id=number, listener=listener, overrides=own, **common)
+            prepare_node(
+                home / str(number), node_id=number, listener=listener, overrides=own, **common
+            )
 
     def admin(self) -> Admin:
         return Admin(self.servers, timeout_s=TIMEOUT_S)
@@ -56,20 +78,32 @@ class Machines:
     def start(self, *numbers: int) -> None:
         """Start machines, and wait until all brokers run."""
         for number in numbers:
-            self.services[number] = start_process(raftlog_command("start", "-c", str(self.home / str(number))), self.home / f"{number}.log")
+            self.services[number] = start_process(
+                raftlog_command("start", "-c", str(self.home / str(number))),
+                self.home / f"{number}.log",
+            )
         with self.admin() as admin:
             count = len(MACHINES) * self.brokers
-            wait_until(lambda: sum(not broker.is_fenced for broker in admin.list_brokers()) == count, what="all brokers", timeout_s=TIMEOUT_S)
+            wait_until(
+                lambda: sum(not broker.is_fenced for broker in admin.list_brokers()) == count,
+                what="all brokers",
+                timeout_s=TIMEOUT_S,
+            )
 
     def processes(self, number: int) -> list[psutil.Process]:
         service = psutil.Process(self.services[number].pid)
         return [*service.children(), service]
 
     def cpu_s(self) -> float:
-        return sum(cpu_s(process.pid) for number in self.services for process in self.processes(number))
+        return sum(
+            cpu_s(process.pid) for number in self.services for process in self.processes(number)
+        )
 
     def kill(self, number: int) -> float:
-        """Kill all processes of a machine (kill -9). Return the monotonic time in seconds just before."""
+        """Kill all processes of a machine (kill -9).
+
+        Return the monotonic time in seconds just before.
+        """
         processes, killed_s = self.processes(number), time.monotonic()
         for process in processes:
             process.kill()
@@ -89,10 +123,22 @@ def running_machines(brokers: int) -> Iterator[Machines]:
 
 
 def cpu_us_per_record(machines: Machines, topic: str) -> float:
-    """Write records to all partitions with acks=all. Return the CPU time of all machines for one record. Raises ClientError."""
+    """Write records to all partitions with acks=all.
+
+    Return the CPU time of all machines for one record. Raises ClientError.
+    """
     failed: list[Any] = []
-    settings = {"acks": "all", "batch.size": 16 * 1024, "linger.ms": 5, "queue.buffering.max.messages": RECORDS, "log_level": 0}
-    reports = {"delivery.report.only.error": True, "on_delivery": lambda error, _: failed.append(error)}
+    settings = {
+        "acks": "all",
+        "batch.size": 16 * 1024,
+        "linger.ms": 5,
+        "queue.buffering.max.messages": RECORDS,
+        "log_level": 0,
+    }
+    reports = {
+        "delivery.report.only.error": True,
+        "on_delivery": lambda error, _: failed.append(error),
+    }
     producer = Producer({"bootstrap.servers": machines.servers, **settings, **reports})
     producer.list_topics(topic, timeout=TIMEOUT_S)
     before_s = machines.cpu_s()
@@ -109,9 +155,18 @@ def compare_cpu(clusters: list[Machines], measures: list[Measure], *, runs: int)
         topic, rows = f"replicas-{replicas}", []
         for machines in clusters:
             with machines.admin() as admin:
-                admin.create_topic(topic, partitions=PARTITIONS, replication_factor=replicas, configs={"min.insync.replicas": "1"})
+                admin.create_topic(
+                    topic,
+                    partitions=PARTITIONS,
+                    replication_factor=replicas,
+                    configs={"min.insync.replicas": "1"},
+                )
             rows.append(
-                Measure(f"CPU per record of 100 bytes, {counted(replicas, 'replica')}: {counted(machines.brokers, 'broker')} on each machine", "µs")
+                Measure(
+                    f"CPU per record of 100 bytes, {counted(replicas, 'replica')}: "
+                    f"{counted(machines.brokers, 'broker')} on each machine",
+                    "µs",
+                )
             )
         measures += rows
         for _ in range(runs):
@@ -120,19 +175,30 @@ def compare_cpu(clusters: list[Machines], measures: list[Measure], *, runs: int)
 
 
 class Writer(threading.Thread):
-    """Writes numbers to all partitions with acks=all, and notes for each partition when a write was sent and acknowledged."""
+    """Writes numbers to all partitions with acks=all, and notes for each partition when a write was
+    sent and acknowledged.
+    """
 
     def __init__(self, servers: str, topic: str) -> None:
         super().__init__(daemon=True)
         self.acknowledged: dict[int, tuple[int, float, float]] = {}
         self.is_done = False
         self._topic = topic
-        self._producer = Producer({"bootstrap.servers": servers, "enable.idempotence": True, "linger.ms": 0, "log_level": 0})
+        self._producer = Producer(
+            {
+                "bootstrap.servers": servers,
+                "enable.idempotence": True,
+                "linger.ms": 0,
+                "log_level": 0,
+            }
+        )
 
     def run(self) -> None:
         number = 0
         while not self.is_done:
-            self._producer.produce(self._topic, str(number), partition=number % PARTITIONS, on_delivery=self._delivered)
+            self._producer.produce(
+                self._topic, str(number), partition=number % PARTITIONS, on_delivery=self._delivered
+            )
             self._producer.poll(0)
             time.sleep(WRITE_PAUSE_S / PARTITIONS)
             number += 1
@@ -141,18 +207,38 @@ class Writer(threading.Thread):
     def _delivered(self, error: Any, message: Message) -> None:
         if error is None:
             now_s = time.monotonic()
-            self.acknowledged[int(message.value())] = (message.partition(), now_s - (message.latency() or 0.0), now_s)
+            self.acknowledged[int(message.value())] = (
+                message.partition(),
+                now_s - (message.latency() or 0.0),
+                now_s,
+            )
 
     def all_after(self, moment_s: float) -> float | None:
-        """Return when each partition had acknowledged a write that was sent after this moment, or None."""
-        first = {partition: acked_s for partition, sent_s, acked_s in reversed(list(self.acknowledged.values())) if sent_s > moment_s}
+        """Return when each partition had acknowledged a write that was sent after this moment, or
+        None.
+        """
+        first = {
+            partition: acked_s
+            for partition, sent_s, acked_s in reversed(list(self.acknowledged.values()))
+            if sent_s > moment_s
+        }
         return max(first.values()) if len(first) == PARTITIONS else None
 
 
 def read_numbers(servers: str, topic: str) -> set[int]:
     """Read a topic to its end. Raises ClientError."""
-    consumer = Consumer({"bootstrap.servers": servers, "group.id": "none", "enable.auto.commit": False, "enable.partition.eof": True, "log_level": 0})
-    consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)])
+    consumer = Consumer(
+        {
+            "bootstrap.servers": servers,
+            "group.id": "none",
+            "enable.auto.commit": False,
+            "enable.partition.eof": True,
+            "log_level": 0,
+        }
+    )
+    consumer.assign(
+        [TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)]
+    )
     found, ended = set(), set()
 
     def has_all() -> bool:
@@ -169,16 +255,26 @@ def read_numbers(servers: str, topic: str) -> set[int]:
 
 
 def lose_machine(machines: Machines, topic: str, *, has_controller: bool) -> tuple[float, int]:
-    """Kill a machine during writes, and start it again. Return the seconds until all partitions take writes, and the records lost."""
+    """Kill a machine during writes, and start it again.
+
+    Return the seconds until all partitions take writes, and the records lost.
+    """
     with machines.admin() as admin:
         admin.create_topic(topic, partitions=PARTITIONS, replication_factor=3)
         active = admin.describe_quorum().leader or 0
-    victim, writer = active if has_controller else active % len(MACHINES) + 1, Writer(machines.servers, topic)
+    victim, writer = (
+        active if has_controller else active % len(MACHINES) + 1,
+        Writer(machines.servers, topic),
+    )
     writer.start()
     try:
         wait_until(lambda: writer.all_after(0), what="the first writes", timeout_s=TIMEOUT_S)
         killed_s = machines.kill(victim)
-        written_s = wait_until(lambda: writer.all_after(killed_s), what="writes to be acknowledged again", timeout_s=TIMEOUT_S)
+        written_s = wait_until(
+            lambda: writer.all_after(killed_s),
+            what="writes to be acknowledged again",
+            timeout_s=TIMEOUT_S,
+        )
     finally:
         writer.is_done = True
         writer.join()
@@ -189,14 +285,23 @@ def lose_machine(machines: Machines, topic: str, *, has_controller: bool) -> tup
 
 def measure_losses(machines: Machines, measures: list[Measure], *, runs: int) -> None:
     for has_controller in (False, True):
-        name = f"kill -9 of a machine of {machines.brokers} brokers, {'with' if has_controller else 'without'} the active controller"
+        name = (
+            f"kill -9 of a machine of {machines.brokers} brokers, "
+            f"{'with' if has_controller else 'without'} the active controller"
+        )
         rows = [
             Measure(f"{name}: acked writes to all partitions", "s", "< 1 s"),
             Measure("  acknowledged records that were lost", "", "0"),
         ]
         measures += rows
         for run in range(runs):
-            for row, sample in zip(rows, lose_machine(machines, f"loss-{has_controller}-{run}", has_controller=has_controller), strict=True):
+            for row, sample in zip(
+                rows,
+                lose_machine(
+                    machines, f"loss-{has_controller}-{run}", has_controller=has_controller
+                ),
+                strict=True,
+            ):
                 row.samples.append(sample)
             if rows[-1].samples[-1]:
                 raise ClientError("acknowledged records were lost")
@@ -207,7 +312,8 @@ def main() -> int:
     parser.add_argument("--runs", type=int, default=3, help="samples of each row (default 3)")
     parser.add_argument("--json", action="store_true", help="print the samples as JSON")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # As Ctrl-C: the machines are stopped.
+    # As Ctrl-C: the machines are stopped.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     def run(measures: list[Measure]) -> None:
         with running_machines(2) as double:

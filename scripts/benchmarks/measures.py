@@ -21,9 +21,24 @@ class Measure:
     def row(self) -> list[str]:
         if not self.samples:
             return [self.what, "-", "-", "-", "0", self.target]
-        shown = [number(value) for value in (statistics.median(self.samples), min(self.samples), max(self.samples))]
-        return [self.what, f"{shown[0]} {self.unit}", *shown[1:], str(len(self.samples)), self.target]
+        shown = [
+            number(value)
+            for value in (statistics.median(self.samples), min(self.samples), max(self.samples))
+        ]
+        return [
+            self.what,
+            f"{shown[0]} {self.unit}",
+            *shown[1:],
+            str(len(self.samples)),
+            self.target,
+        ]
 
 
 def number(value: float) -> str:
-    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.1f}" if abs(value) >= 10 else f"{value:.2f}"
+    return (
+        f"{value:,.0f}"
+        if abs(value) >= 100
+        else f"{value:.1f}"
+        if abs(value) >= 10
+        else f"{value:.2f}"
+    )

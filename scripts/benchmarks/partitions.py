@@ -1,6 +1,8 @@
-"""Three nodes with thousands of partitions: creation, stop, start, kill -9 and the return of a node.
+"""Three nodes with thousands of partitions: creation, stop, start, kill -9 and the return of a
+node.
 
-The benchmark shares the processors with the nodes. Metadata of 10,000 partitions costs both sides 0.2 s, so it asks for pages instead.
+The benchmark shares the processors with the nodes. Metadata of 10,000 partitions costs both sides
+0.2 s, so it asks for pages instead.
 """
 
 from __future__ import annotations
@@ -44,7 +46,10 @@ ROWS: Final = (
 
 def many_partitions(runs: int, *, count: int = MANY_PARTITIONS) -> Iterator[Measure]:
     """A topic with 1,000 partitions on three nodes: create it, restart the cluster, kill one node."""
-    measures = {key: Measure(f"{count:,} partitions of 3 replicas: {text}", unit, target) for key, text, unit, target in ROWS}
+    measures = {
+        key: Measure(f"{count:,} partitions of 3 replicas: {text}", unit, target)
+        for key, text, unit, target in ROWS
+    }
     try:
         for _ in range(max(1, runs // 3)):
             with LocalCluster(3) as cluster:
@@ -63,13 +68,21 @@ def more_partitions(runs: int) -> Iterator[Measure]:
 
 
 def stop_holds_ms(cluster: LocalCluster) -> list[float]:
-    """Return the longest hold of the event loop during the last clean stop, for each node that has logged one."""
-    found = (STOP_HOLD.findall(node.log.read_text(encoding="utf-8")) for node in cluster.nodes.values())
+    """Return the longest hold of the event loop during the last clean stop, for each node that has
+    logged one.
+    """
+    found = (
+        STOP_HOLD.findall(node.log.read_text(encoding="utf-8")) for node in cluster.nodes.values()
+    )
     return [float(holds[-1]) for holds in found if holds]
 
 
 def is_in_sync(partition: Any) -> bool:
-    return partition.leader_id >= 0 and len(partition.isr_nodes) == len(partition.replica_nodes) and not partition.offline_replicas
+    return (
+        partition.leader_id >= 0
+        and len(partition.isr_nodes) == len(partition.replica_nodes)
+        and not partition.offline_replicas
+    )
 
 
 class ManyPartitions:
@@ -83,7 +96,10 @@ class ManyPartitions:
 
     @contextmanager
     def phase(self, name: str) -> Iterator[Callable[[str], None]]:
-        """Measure the commands in the context. Call the yielded function with the key of a row each time a stage is reached."""
+        """Measure the commands in the context.
+
+        Call the yielded function with the key of a row each time a stage is reached.
+        """
         print(f"  {name} …", file=sys.stderr, flush=True)
         started_s = time.monotonic()
         yield lambda key: self._measures[key].samples.append(time.monotonic() - started_s)
@@ -93,9 +109,14 @@ class ManyPartitions:
         with self.phase("creation") as reached:
             self._create()
             self.wait_for_all(is_in_sync, "all replicas to be in sync")
-            self.write(everything)  # The metadata exists at once, but the brokers create the logs later.
+            # The metadata exists at once, but the brokers create the logs later.
+            self.write(everything)
             reached("create")
-        self._measures["memory"].samples += [memory_bytes(node.process.pid) / MEBIBYTE for node in cluster.nodes.values() if node.process]
+        self._measures["memory"].samples += [
+            memory_bytes(node.process.pid) / MEBIBYTE
+            for node in cluster.nodes.values()
+            if node.process
+        ]
         with self.phase("clean stop") as reached:
             cluster.stop()
             reached("stop")
@@ -112,7 +133,10 @@ class ManyPartitions:
             cluster.kill(victim)
             self.write([first])
             reached("write")
-            self.wait_for_all(lambda partition: partition.leader_id >= 0 and victim not in partition.isr_nodes, "other leaders")
+            self.wait_for_all(
+                lambda partition: partition.leader_id >= 0 and victim not in partition.isr_nodes,
+                "other leaders",
+            )
             reached("failover")
         with self.phase("restart") as reached:
             cluster.start(victim)
@@ -123,16 +147,26 @@ class ManyPartitions:
 
     def _create(self) -> None:
         with admin_of(self.cluster, timeout_s=MANY_TIMEOUT_S) as admin:
-            admin.create_topic(TOPIC, partitions=min(self._count, CREATED_MAX), replication_factor=3)
+            admin.create_topic(
+                TOPIC, partitions=min(self._count, CREATED_MAX), replication_factor=3
+            )
             for total in range(2 * CREATED_MAX, self._count + 1, CREATED_MAX):
                 admin.add_partitions(TOPIC, total=total)
 
     def _describe(self, first: int, count: int) -> Sequence[Any]:
         """Return `count` partitions from `first` on, and note their leaders. Raises ClientError."""
-        request = {"topics": [{"name": TOPIC}], "response_partition_limit": count, "cursor": {"topic_name": TOPIC, "partition_index": first}}
+        request = {
+            "topics": [{"name": TOPIC}],
+            "response_partition_limit": count,
+            "cursor": {"topic_name": TOPIC, "partition_index": first},
+        }
         with self.cluster.client() as client:
-            partitions: Sequence[Any] = client.request(DESCRIBE_TOPIC_PARTITIONS, request).topics[0].partitions
-        self._leaders.update((partition.partition_index, partition.leader_id) for partition in partitions)
+            partitions: Sequence[Any] = (
+                client.request(DESCRIBE_TOPIC_PARTITIONS, request).topics[0].partitions
+            )
+        self._leaders.update(
+            (partition.partition_index, partition.leader_id) for partition in partitions
+        )
         return partitions
 
     def wait_for_all(self, condition: Callable[[Any], bool], what: str) -> None:
@@ -144,7 +178,10 @@ class ManyPartitions:
             count = PAGE_MIN
             while met < self._count:
                 page = self._describe(met, count)
-                good = next((place for place, partition in enumerate(page) if not condition(partition)), len(page))
+                good = next(
+                    (place for place, partition in enumerate(page) if not condition(partition)),
+                    len(page),
+                )
                 met += good
                 if not page or good < len(page):
                     return False
@@ -154,7 +191,10 @@ class ManyPartitions:
         wait_until(have_all_met, what=what, timeout_s=MANY_TIMEOUT_S)
 
     def write(self, partitions: Sequence[int]) -> None:
-        """Write a record to each of these partitions with acks=all, and repeat it where that fails. Raises ClientError."""
+        """Write a record to each of these partitions with acks=all, and repeat it where that fails.
+
+        Raises ClientError.
+        """
         left = set(partitions)
 
         def are_all_acknowledged() -> bool:
@@ -168,10 +208,17 @@ class ManyPartitions:
                 self._describe(page * PAGE_MAX, PAGE_MAX)
             return not left
 
-        wait_until(are_all_acknowledged, what="each partition to acknowledge a write", timeout_s=MANY_TIMEOUT_S)
+        wait_until(
+            are_all_acknowledged,
+            what="each partition to acknowledge a write",
+            timeout_s=MANY_TIMEOUT_S,
+        )
 
     def _write_to(self, leader: int, partitions: Sequence[int]) -> list[int]:
-        """Return the partitions that have acknowledged their record. As with the Java client, one request names many partitions."""
+        """Return the partitions that have acknowledged their record.
+
+        As with the Java client, one request names many partitions.
+        """
         acknowledged: list[int] = []
         if leader not in self.cluster.nodes or not self.cluster.nodes[leader].running:
             return acknowledged
@@ -179,8 +226,25 @@ class ManyPartitions:
         with self.cluster.client(self.cluster.nodes[leader]) as client:
             client.timeout_s = MANY_TIMEOUT_S
             for start in range(0, len(partitions), PAGE_MAX):
-                data = [{"name": TOPIC, "partition_data": [{"index": number, "records": records} for number in partitions[start : start + PAGE_MAX]]}]
-                request = {"transactional_id": None, "acks": -1, "timeout": TIMEOUT_MS, "topic_data": data}
+                data = [
+                    {
+                        "name": TOPIC,
+                        "partition_data": [
+                            {"index": number, "records": records}
+                            for number in partitions[start : start + PAGE_MAX]
+                        ],
+                    }
+                ]
+                request = {
+                    "transactional_id": None,
+                    "acks": -1,
+                    "timeout": TIMEOUT_MS,
+                    "topic_data": data,
+                }
                 answer = client.request(PRODUCE, request, version_max=PRODUCE_VERSION)
-                acknowledged += [item.index for item in answer.responses[0].partition_responses if not item.error_code]
+                acknowledged += [
+                    item.index
+                    for item in answer.responses[0].partition_responses
+                    if not item.error_code
+                ]
         return acknowledged

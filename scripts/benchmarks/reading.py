@@ -1,4 +1,6 @@
-"""Measure reading on several clusters in turns: large fetches over one connection, and librdkafka consumers that read old records."""
+"""Measure reading on several clusters in turns: large fetches over one connection, and librdkafka
+consumers that read old records.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,13 @@ from typing import Final
 
 from clusters.local_cluster import HOST, LocalCluster, cpu_s, running_cluster
 
-from benchmarks.client import BATCH_BYTES, SAMPLE_TIMEOUT_S, consume_records, first_write, produce_records
+from benchmarks.client import (
+    BATCH_BYTES,
+    SAMPLE_TIMEOUT_S,
+    consume_records,
+    first_write,
+    produce_records,
+)
 from benchmarks.cluster import Measure
 from benchmarks.floor import running_floor
 from benchmarks.requests import add_rows, compiled_kinds
@@ -34,11 +42,13 @@ VERSION: Final = 11  # The last one that is not flexible.
 FETCH_BYTES: Final = 2**20
 OLD_BYTES: Final = 100_000_000  # In each topic. The page cache has it.
 SIZES: Final = (100, 1000)  # Of a record's value.
-READERS: Final = ((1, 100), (3, 100), (1, 1000))  # How many consumers read at the same time, and the size of the records.
+# How many consumers read at the same time, and the size of the records.
+READERS: Final = ((1, 100), (3, 100), (1, 1000))
 FLOOR_BATCH_BYTES: Final = BATCH_BYTES - 50  # A real batch does not end where a page does.
 SECONDS: Final = 1.0
 WARM_UP_S: Final = 2.0  # Each round sends large fetches for this long.
-RECORDS_MIN: Final = 500_000  # For each consumer in a sample. A shorter topic is read several times.
+# For each consumer in a sample. A shorter topic is read several times.
+RECORDS_MIN: Final = 500_000
 
 
 def worker_pool(count: int) -> ProcessPoolExecutor:
@@ -52,10 +62,22 @@ def _end_at_signals() -> None:
 
 
 def fetch_frame(topic: str, offset: int) -> bytes:
-    partition = {"partition": 0, "current_leader_epoch": -1, "fetch_offset": offset, "log_start_offset": -1, "partition_max_bytes": FETCH_BYTES}
+    partition = {
+        "partition": 0,
+        "current_leader_epoch": -1,
+        "fetch_offset": offset,
+        "log_start_offset": -1,
+        "partition_max_bytes": FETCH_BYTES,
+    }
     limits = {"max_wait": 500, "min_bytes": 1, "max_bytes": FETCH_BYTES, "isolation_level": 0}
     session = {"session_id": 0, "session_epoch": -1, "forgotten_topics_data": []}
-    fields = {"replica_id": -1, **limits, **session, "topics": [{"topic": topic, "partitions": [partition]}], "rack_id": ""}
+    fields = {
+        "replica_id": -1,
+        **limits,
+        **session,
+        "topics": [{"topic": topic, "partitions": [partition]}],
+        "rack_id": "",
+    }
     frame = encode_request(ApiKey.FETCH, VERSION, 1, "reader", fields)
     return struct.pack(">i", len(frame)) + frame
 
@@ -67,7 +89,10 @@ def connect(port: int) -> socket.socket:
 
 
 def fetch(connection: socket.socket, frame: bytes, buffer: memoryview) -> int:
-    """Send a request, receive its response into `buffer`, and return the size of that. Raises ClientError."""
+    """Send a request, receive its response into `buffer`, and return the size of that.
+
+    Raises ClientError.
+    """
     connection.sendall(frame)
     received, size = 0, 4
     while received < size:
@@ -81,13 +106,21 @@ def fetch(connection: socket.socket, frame: bytes, buffer: memoryview) -> int:
 
 
 def catching_up(port: int, topic: str, *, count: int) -> list[bytes]:
-    """Return the fetches with which a consumer reads the first `count` records. Each begins where the last response has ended."""
+    """Return the fetches with which a consumer reads the first `count` records.
+
+    Each begins where the last response has ended.
+    """
     frames, offset, buffer = [], 0, memoryview(bytearray(2 * FETCH_BYTES))
     with connect(port) as connection:
         while offset < count:
             frames.append(fetch_frame(topic, offset))
-            _, response = decode_response(ApiKey.FETCH, VERSION, bytes(buffer[4 : fetch(connection, frames[-1], buffer)]))
-            ends = [header.end_offset for _, header in iterate_headers(response.responses[0].partitions[0].records or b"")]
+            _, response = decode_response(
+                ApiKey.FETCH, VERSION, bytes(buffer[4 : fetch(connection, frames[-1], buffer)])
+            )
+            ends = [
+                header.end_offset
+                for _, header in iterate_headers(response.responses[0].partitions[0].records or b"")
+            ]
             if not ends:
                 raise ClientError(f"a fetch of {topic} at offset {offset} has no records")
             offset = ends[-1]
@@ -95,7 +128,10 @@ def catching_up(port: int, topic: str, *, count: int) -> list[bytes]:
 
 
 def large_fetches(port: int, requests: Sequence[bytes], *, seconds: float) -> int:
-    """Send these fetches one after the other, again and again. Return the number of bytes. Raises ClientError."""
+    """Send these fetches one after the other, again and again.
+
+    Return the number of bytes. Raises ClientError.
+    """
     frames, buffer = itertools.cycle(requests), memoryview(bytearray(2 * FETCH_BYTES))
     with connect(port) as connection:
         end_s, total = time.monotonic() + seconds, 0
@@ -112,7 +148,10 @@ def _requests(port: int, size: int) -> list[bytes]:
 
 
 def _consume(bootstrap_servers: str, size: int) -> tuple[int, float]:
-    """Read a topic with a librdkafka consumer. Return the number of records, and the CPU time of this process."""
+    """Read a topic with a librdkafka consumer.
+
+    Return the number of records, and the CPU time of this process.
+    """
     count, began_s = OLD_BYTES // size, time.process_time()
     passes = -(-RECORDS_MIN // count)
     for _ in range(passes):
@@ -124,18 +163,34 @@ def _warm_up_load(cluster: LocalCluster, pool: ProcessPoolExecutor) -> int:
     """Fetch with both clients, which use different versions of the request. Return the MiB."""
     count, _ = pool.submit(_consume, cluster.bootstrap_servers, SIZES[-1]).result()
     port = cluster.nodes[1].port
-    return (large_fetches(port, _requests(port, SIZES[0]), seconds=WARM_UP_S) + count * SIZES[-1]) // FETCH_BYTES
+    return (
+        large_fetches(port, _requests(port, SIZES[0]), seconds=WARM_UP_S) + count * SIZES[-1]
+    ) // FETCH_BYTES
 
 
 def _fill(cluster: LocalCluster) -> None:
     for size in SIZES:
         first_write(cluster, f"old-{size}", acks=1)
-        produce_records({"bootstrap.servers": cluster.bootstrap_servers}, f"old-{size}", OLD_BYTES // size, record_bytes=size)
+        produce_records(
+            {"bootstrap.servers": cluster.bootstrap_servers},
+            f"old-{size}",
+            OLD_BYTES // size,
+            record_bytes=size,
+        )
 
 
-def _alternate(runs: int, servers: Sequence[tuple[int, Sequence[int]]], requests: Sequence[Sequence[bytes]], what: str) -> list[list[Measure]]:
-    """Return two rows for each server, which is given by its port and its processes: its rate, and its CPU time."""
-    rows = [[Measure(what, "MB/s"), Measure("  the node's CPU time for a MiB", "µs")] for _ in servers]
+def _alternate(
+    runs: int,
+    servers: Sequence[tuple[int, Sequence[int]]],
+    requests: Sequence[Sequence[bytes]],
+    what: str,
+) -> list[list[Measure]]:
+    """Return two rows for each server, which is given by its port and its processes: its rate, and
+    its CPU time.
+    """
+    rows = [
+        [Measure(what, "MB/s"), Measure("  the node's CPU time for a MiB", "µs")] for _ in servers
+    ]
     for _ in range(runs):
         for (port, pids), own, (rate, cost) in zip(servers, requests, rows, strict=True):
             began_s, used_s = time.monotonic(), sum(map(cpu_s, pids))
@@ -145,8 +200,15 @@ def _alternate(runs: int, servers: Sequence[tuple[int, Sequence[int]]], requests
     return rows
 
 
-def _measure_fetches(runs: int, clusters: Sequence[LocalCluster], measures: list[list[Measure]], compiled: Sequence[type[LocalCluster]]) -> None:
-    """In the rows for compiled nodes and for the floor, these replace the first kind, and the other kinds repeat their samples."""
+def _measure_fetches(
+    runs: int,
+    clusters: Sequence[LocalCluster],
+    measures: list[list[Measure]],
+    compiled: Sequence[type[LocalCluster]],
+) -> None:
+    """In the rows for compiled nodes and for the floor, these replace the first kind, and the other
+    kinds repeat their samples.
+    """
     with ExitStack() as stack:
         further = [stack.enter_context(running_cluster(1, kind)) for kind in compiled]
         for cluster in further:
@@ -154,40 +216,72 @@ def _measure_fetches(runs: int, clusters: Sequence[LocalCluster], measures: list
         servers = [(cluster.nodes[1].port, pids_of(cluster)) for cluster in (*clusters, *further)]
         count = len(servers)
         if CAN_SEND_FILES:
-            port, pid = stack.enter_context(running_floor("fetch", OLD_BYTES, FLOOR_BATCH_BYTES, FETCH_BYTES))
+            port, pid = stack.enter_context(
+                running_floor("fetch", OLD_BYTES, FLOOR_BATCH_BYTES, FETCH_BYTES)
+            )
             servers.append((port, [pid]))
         for size in SIZES:
             what = f"fetches of 1 MiB, one connection, records of {size:,} bytes"
-            requests = [_requests(port, size) for port, _ in servers[:count]]  # This also warms the compiled nodes.
+            # This also warms the compiled nodes.
+            requests = [_requests(port, size) for port, _ in servers[:count]]
             requests += requests[: len(servers) - count]  # The floor does not read its requests.
             rows = _alternate(runs, servers, requests, what)
             add_rows(measures, rows[:count], compiled_what=f"{what}, compiled")
             for floor in rows[count:]:
                 for found, (rate, _) in zip(measures, (floor, *rows[1:]), strict=False):
-                    found.append(replace(rate, what="  floor: a server in Python that only checks the cache and sends"))
+                    found.append(
+                        replace(
+                            rate,
+                            what="  floor: a server in Python that only checks the cache and sends",
+                        )
+                    )
 
 
-def _measure_consumers(runs: int, clusters: Sequence[LocalCluster], measures: list[list[Measure]], pool: ProcessPoolExecutor) -> None:
+def _measure_consumers(
+    runs: int,
+    clusters: Sequence[LocalCluster],
+    measures: list[list[Measure]],
+    pool: ProcessPoolExecutor,
+) -> None:
     """The consumers themselves limit these rates, so their CPU time is shown beside the node's."""
     for readers, size in READERS:
         for found in measures:
-            found.append(Measure(f"{counted(readers, 'librdkafka consumer')}, records of {size:,} bytes", "records/s"))
-            found += [Measure(f"  the {whose} CPU time for a record", "ns") for whose in ("client's", "node's")]
+            found.append(
+                Measure(
+                    f"{counted(readers, 'librdkafka consumer')}, records of {size:,} bytes",
+                    "records/s",
+                )
+            )
+            found += [
+                Measure(f"  the {whose} CPU time for a record", "ns")
+                for whose in ("client's", "node's")
+            ]
         for _ in range(runs):
             for cluster, found in zip(clusters, measures, strict=True):
                 began_s, used_s = time.monotonic(), sum(map(cpu_s, pids_of(cluster)))
-                counts, times_s = zip(*pool.map(_consume, [cluster.bootstrap_servers] * readers, [size] * readers), strict=True)
+                counts, times_s = zip(
+                    *pool.map(_consume, [cluster.bootstrap_servers] * readers, [size] * readers),
+                    strict=True,
+                )
                 found[-3].samples.append(sum(counts) / (time.monotonic() - began_s))
                 found[-2].samples.append(1e9 * sum(times_s) / sum(counts))
-                found[-1].samples.append(1e9 * (sum(map(cpu_s, pids_of(cluster))) - used_s) / sum(counts))
+                found[-1].samples.append(
+                    1e9 * (sum(map(cpu_s, pids_of(cluster))) - used_s) / sum(counts)
+                )
 
 
 def reading(runs: int, kinds: Sequence[type[LocalCluster]]) -> list[list[Measure]]:
-    """Large fetches, then consumers. The clusters of all kinds are measured alternately. After a failure, return the rows so far."""
+    """Large fetches, then consumers.
+
+    The clusters of all kinds are measured alternately. After a failure, return the rows so far.
+    """
     measures: list[list[Measure]] = [[] for _ in kinds]
     compiled = compiled_kinds()
     try:
-        with shared_clusters(kinds) as clusters, worker_pool(max(count for count, _ in READERS)) as pool:
+        with (
+            shared_clusters(kinds) as clusters,
+            worker_pool(max(count for count, _ in READERS)) as pool,
+        ):
             for cluster in clusters:
                 _fill(cluster)
                 warm_up(partial(_warm_up_load, cluster, pool), pids_of(cluster))

@@ -1,6 +1,8 @@
-"""Measure small produce requests from many connections at the same time: one 100-byte record a request.
+"""Measure small produce requests from many connections at the same time: one 100-byte record a
+request.
 
-A client in Python writes to one partition, with acks=all and idempotence. A client in C writes to six, with acks=1 and without it.
+A client in Python writes to one partition, with acks=all and idempotence. A client in C writes to
+six, with acks=1 and without it.
 """
 
 from __future__ import annotations
@@ -20,7 +22,14 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 from clusters.compiled_cluster import CompiledCluster
 from clusters.local_cluster import HOST, LocalCluster, Node, cpu_s, running_cluster, wait_until
 
-from benchmarks.client import BATCH_BYTES, RECORD_BYTES, SAMPLE_TIMEOUT_S, admin_of, first_write, write_to_leader
+from benchmarks.client import (
+    BATCH_BYTES,
+    RECORD_BYTES,
+    SAMPLE_TIMEOUT_S,
+    admin_of,
+    first_write,
+    write_to_leader,
+)
 from benchmarks.cluster import Measure
 from benchmarks.floor import running_floor
 from benchmarks.load import Driven, NoCompiler, Target, drive, error_at, produce_frame, program
@@ -34,18 +43,25 @@ from raftlog.text.display import counted
 TOPIC: Final = "small"
 SPREAD_TOPIC: Final = "spread"
 SPREAD_PARTITIONS: Final = 6
-SHAPES: Final = ((1, 1), (1, 5), (10, 1), (10, 5), (100, 1), (100, 5))  # Connections, and requests in flight on each.
+# Connections, and requests in flight on each.
+SHAPES: Final = ((1, 1), (1, 5), (10, 1), (10, 5), (100, 1), (100, 5))
 SECONDS: Final = 1.0
-WARM_UP_SHAPES: Final = ((1, 1), (10, 1), (100, 1), (100, 5))  # A JVM compiles what runs often, and each shape has its own branches.
+# A JVM compiles what runs often, and each shape has its own branches.
+WARM_UP_SHAPES: Final = ((1, 1), (10, 1), (100, 1), (100, 5))
 WARM_UP_SHAPE_S: Final = 0.5
 JVM_WARM_UP_S_MIN: Final = 45.0
 SEQUENCE_AT: Final = 53  # In a batch.
 
 
 class Requests:
-    """Produce requests of one idempotent producer, as bytes. Only the correlation id, the sequence and the CRC change."""
+    """Produce requests of one idempotent producer, as bytes.
 
-    def __init__(self, producer_id: int, *, records: int = 1, acks: int = -1, topic: str = TOPIC) -> None:
+    Only the correlation id, the sequence and the CRC change.
+    """
+
+    def __init__(
+        self, producer_id: int, *, records: int = 1, acks: int = -1, topic: str = TOPIC
+    ) -> None:
         """`producer_id` -1 stands for a producer without idempotence."""
         now_ms = time.time_ns() // 1_000_000
         has_sequence = producer_id >= 0
@@ -55,7 +71,9 @@ class Requests:
             producer_epoch=0 if has_sequence else -1,
             base_sequence=0 if has_sequence else -1,
         )
-        self._frame = bytearray(produce_frame(topic, 0, bytes(batch), acks=acks, client_id=f"producer-{producer_id}"))
+        self._frame = bytearray(
+            produce_frame(topic, 0, bytes(batch), acks=acks, client_id=f"producer-{producer_id}")
+        )
         self._batch_at = self._frame.index(batch)
         self._batch_end = self._batch_at + len(batch)
         self._records = records if has_sequence else 0
@@ -69,7 +87,12 @@ class Requests:
         self._sent += 1
         if self._records:
             struct.pack_into(">i", frame, at + SEQUENCE_AT, self._sequence)
-            struct.pack_into(">I", frame, at + CRC_START - 4, crc32c(memoryview(frame)[at + CRC_START : self._batch_end]))
+            struct.pack_into(
+                ">I",
+                frame,
+                at + CRC_START - 4,
+                crc32c(memoryview(frame)[at + CRC_START : self._batch_end]),
+            )
             self._sequence += self._records
         return bytes(frame)
 
@@ -78,7 +101,10 @@ class Requests:
         correlation_id = struct.unpack_from(">i", response, 4)[0]
         code = struct.unpack_from(">h", response, self._error_at)[0]
         if correlation_id != number or code:
-            raise ClientError(f"the response to request {number} has the correlation id {correlation_id} and the error code {code}")
+            raise ClientError(
+                f"the response to request {number} has the correlation id {correlation_id} and "
+                f"the error code {code}"
+            )
 
 
 class Frames(Protocol):
@@ -103,7 +129,11 @@ class Client(Generic[T]):
         self._pending = b""
 
     def send(self, count: int) -> None:
-        self.socket.sendall(self.requests.next() if count == 1 else b"".join([self.requests.next() for _ in range(count)]))
+        self.socket.sendall(
+            self.requests.next()
+            if count == 1
+            else b"".join([self.requests.next() for _ in range(count)])
+        )
 
     def receive(self) -> int:
         """Return how many responses have arrived. Raises ClientError for an error."""
@@ -112,7 +142,9 @@ class Client(Generic[T]):
             raise ClientError(f"the node closed a connection after {self.received} responses")
         data = self._pending + part if self._pending else part
         at = count = 0
-        while len(data) - at >= 4 and len(data) - at >= (size := 4 + int.from_bytes(data[at : at + 4], "big")):
+        while len(data) - at >= 4 and len(data) - at >= (
+            size := 4 + int.from_bytes(data[at : at + 4], "big")
+        ):
             self.requests.check(data[at : at + size], self.received)
             self.received += 1
             count += 1
@@ -121,8 +153,14 @@ class Client(Generic[T]):
         return count
 
 
-def exchange(clients: Sequence[Client[Any]], *, in_flight: int, count: int = 0, seconds: float = 0.0) -> int:
-    """Keep `in_flight` requests open on each connection, until `count` are answered or the time is over. Return the number of responses."""
+def exchange(
+    clients: Sequence[Client[Any]], *, in_flight: int, count: int = 0, seconds: float = 0.0
+) -> int:
+    """Keep `in_flight` requests open on each connection, until `count` are answered or the time is
+    over.
+
+    Return the number of responses.
+    """
     selector = selectors.DefaultSelector()
     for client in clients:
         selector.register(client.socket, selectors.EVENT_READ, client)
@@ -155,32 +193,53 @@ Shape: TypeAlias = tuple[int, int]
 
 
 class Loaded(NamedTuple):
-    """A server under one workload. `run` takes a shape and the seconds. The first of `pids` is the leader."""
+    """A server under one workload.
+
+    `run` takes a shape and the seconds. The first of `pids` is the leader.
+    """
 
     run: Callable[[Shape, float], Driven]
     pids: Sequence[int]
 
     def warm(self, *, seconds_min: float = 0.0) -> None:
-        warm_up(lambda: sum(self.run(shape, WARM_UP_SHAPE_S).requests for shape in WARM_UP_SHAPES), self.pids, seconds_min=seconds_min)
+        warm_up(
+            lambda: sum(self.run(shape, WARM_UP_SHAPE_S).requests for shape in WARM_UP_SHAPES),
+            self.pids,
+            seconds_min=seconds_min,
+        )
 
 
-def small_requests(runs: int, kinds: Sequence[type[LocalCluster]], *, nodes: int = 1) -> list[list[Measure]]:
-    """Small produce requests from 1, 10 and 100 connections with 1 and 5 requests in flight each. The kinds are measured alternately.
+def small_requests(
+    runs: int, kinds: Sequence[type[LocalCluster]], *, nodes: int = 1
+) -> list[list[Measure]]:
+    """Small produce requests from 1, 10 and 100 connections with 1 and 5 requests in flight each.
 
-    Single nodes also get the requests of the client in C. In the rows for compiled nodes and for the floor, these replace the first
-    kind, and the other kinds repeat their samples. After an error, the result has the rows that are complete.
+    The kinds are measured alternately.
+
+    Single nodes also get the requests of the client in C. In the rows for compiled nodes and for
+    the floor, these replace the first kind, and the other kinds repeat their samples. After an
+    error, the result has the rows that are complete.
     """
     measures: list[list[Measure]] = [[] for _ in kinds]
     with ExitStack() as stack:
-        clusters = [stack.enter_context(running_cluster(nodes, kind)) for kind in (*kinds, *compiled_kinds())]
+        clusters = [
+            stack.enter_context(running_cluster(nodes, kind))
+            for kind in (*kinds, *compiled_kinds())
+        ]
         try:
             is_warm = nodes == 1 and _measure_spread(runs, clusters, measures)
             servers = [_idempotent(cluster) for cluster in clusters]
             for cluster, server in zip(clusters, servers, strict=True):
                 server.warm(seconds_min=0.0 if is_warm else _warm_up_s_min(cluster))
             for shape in SHAPES:
-                what = f"one small record a request, {_described(shape)}, {counted(nodes, 'replica')}"
-                add_rows(measures, _alternate(runs, servers, shape, what), compiled_what="  with compiled modules")
+                what = (
+                    f"one small record a request, {_described(shape)}, {counted(nodes, 'replica')}"
+                )
+                add_rows(
+                    measures,
+                    _alternate(runs, servers, shape, what),
+                    compiled_what="  with compiled modules",
+                )
         except ClientError as error:
             if not measures[0]:
                 raise
@@ -198,7 +257,9 @@ def compiled_kinds() -> list[type[LocalCluster]]:
     return [CompiledCluster]
 
 
-def _measure_spread(runs: int, clusters: Sequence[LocalCluster], measures: Sequence[list[Measure]]) -> bool:
+def _measure_spread(
+    runs: int, clusters: Sequence[LocalCluster], measures: Sequence[list[Measure]]
+) -> bool:
     """Add the rows of the client in C, and return True if it could run."""
     try:
         program()
@@ -215,22 +276,36 @@ def _measure_spread(runs: int, clusters: Sequence[LocalCluster], measures: Seque
             *of_clusters, floor = _alternate(runs, servers, shape, what)
             add_rows(measures, of_clusters, compiled_what=f"{what}, compiled")
             for found, (rate, _) in zip(measures, (floor, *of_clusters[1:]), strict=False):
-                found.append(replace(rate, what="  floor: a server in Python that only appends and answers"))
+                found.append(
+                    replace(rate, what="  floor: a server in Python that only appends and answers")
+                )
     return True
 
 
-def add_rows(measures: Sequence[list[Measure]], rows: Sequence[list[Measure]], *, compiled_what: str) -> None:
-    """Add the rows of each kind. If there is one more item in `rows`, it is that of the compiled nodes."""
+def add_rows(
+    measures: Sequence[list[Measure]], rows: Sequence[list[Measure]], *, compiled_what: str
+) -> None:
+    """Add the rows of each kind.
+
+    If there is one more item in `rows`, it is that of the compiled nodes.
+    """
     for place, found in enumerate(measures):
         found += rows[place]
         if len(rows) > len(measures):
             rate, cost = rows[place or -1]
-            found += [replace(rate, what=compiled_what), replace(cost, what=f"{cost.what}, compiled")]
+            found += [
+                replace(rate, what=compiled_what),
+                replace(cost, what=f"{cost.what}, compiled"),
+            ]
 
 
-def _alternate(runs: int, servers: Sequence[Loaded], shape: Shape, what: str) -> list[list[Measure]]:
+def _alternate(
+    runs: int, servers: Sequence[Loaded], shape: Shape, what: str
+) -> list[list[Measure]]:
     """Return two rows for each server: its requests per second, and its CPU time for each."""
-    measures = [[Measure(what, "/s"), Measure("  CPU of the leader per request", "µs")] for _ in servers]
+    measures = [
+        [Measure(what, "/s"), Measure("  CPU of the leader per request", "µs")] for _ in servers
+    ]
     for _ in range(runs):
         for server, (rate, cost) in zip(servers, measures, strict=True):
             used_s = cpu_s(server.pids[0])
@@ -249,7 +324,11 @@ def _warm_up_s_min(cluster: LocalCluster) -> float:
 
 
 def _pids(leader: Node, cluster: LocalCluster) -> list[int]:
-    return [node.process.pid for node in sorted(cluster.nodes.values(), key=lambda node: node is not leader) if node.process is not None]
+    return [
+        node.process.pid
+        for node in sorted(cluster.nodes.values(), key=lambda node: node is not leader)
+        if node.process is not None
+    ]
 
 
 def _idempotent(cluster: LocalCluster) -> Loaded:
@@ -262,9 +341,12 @@ def _idempotent(cluster: LocalCluster) -> Loaded:
         count, in_flight = shape
         clients = connect(leader, count, first_id=next(producer_ids))
         try:
-            exchange(clients, in_flight=1, count=count)  # The first request of a producer takes longer.
+            # The first request of a producer takes longer.
+            exchange(clients, in_flight=1, count=count)
             began_s = time.monotonic()
-            return Driven(exchange(clients, in_flight=in_flight, seconds=seconds), time.monotonic() - began_s)
+            return Driven(
+                exchange(clients, in_flight=in_flight, seconds=seconds), time.monotonic() - began_s
+            )
         finally:
             for client in clients:
                 client.socket.close()
@@ -291,7 +373,11 @@ def _spread(cluster: LocalCluster) -> Loaded:
 def _drive_spread(port: int, shape: Shape, seconds: float) -> Driven:
     """Each connection writes to one of the partitions."""
     count, in_flight = shape
-    return drive([Target(port, SPREAD_TOPIC, number % SPREAD_PARTITIONS) for number in range(count)], in_flight=in_flight, seconds=seconds)
+    return drive(
+        [Target(port, SPREAD_TOPIC, number % SPREAD_PARTITIONS) for number in range(count)],
+        in_flight=in_flight,
+        seconds=seconds,
+    )
 
 
 def batch_records() -> int:

@@ -1,4 +1,7 @@
-"""The results of comparisons, as a table and as a JSON file. `scripts/bench page` writes such files into the page of benchmarks."""
+"""The results of comparisons, as a table and as a JSON file.
+
+`scripts/bench page` writes such files into the page of benchmarks.
+"""
 
 from __future__ import annotations
 
@@ -30,35 +33,51 @@ RATIO_MIN: Final = 0.95  # Compared with another commit, a row below this has fa
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The samples of one workload for each system, raftlog first, and the machine that they are from."""
+    """The samples of one workload for each system, raftlog first, and the machine that they are
+    from.
+    """
 
     machine: str
     systems: Mapping[str, Sequence[Measure]]
 
     def rows(self, other: str) -> list[Row]:
-        """Return the medians of raftlog and of another system. Rows for which raftlog has no samples are left out."""
+        """Return the medians of raftlog and of another system.
+
+        Rows for which raftlog has no samples are left out.
+        """
         pairs = zip(self.systems[LocalCluster.name], self.systems[other], strict=True)
-        return [Row(ours.what, _median(ours), _median(theirs)) for ours, theirs in pairs if ours.samples]
+        return [
+            Row(ours.what, _median(ours), _median(theirs)) for ours, theirs in pairs if ours.samples
+        ]
 
     def table(self, other: str) -> tuple[list[str], list[list[str]]]:
         """Return the columns and the cells that compare raftlog with another system."""
         cells = []
         for row in self.rows(other):
-            has_fallen = other != KafkaCluster.name and row.ratio is not None and row.ratio < RATIO_MIN
+            has_fallen = (
+                other != KafkaCluster.name and row.ratio is not None and row.ratio < RATIO_MIN
+            )
             cells.append([*row, row.ratio_text + " FELL BACK" * has_fallen])
         return ["what", LocalCluster.name, other, "times as good"], cells
 
 
 def _median(measure: Measure) -> str:
-    return f"{number(statistics.median(measure.samples))} {measure.unit}".strip() if measure.samples else comparison_table.MISSING
+    return (
+        f"{number(statistics.median(measure.samples))} {measure.unit}".strip()
+        if measure.samples
+        else comparison_table.MISSING
+    )
 
 
 def this_machine() -> str:
     """Return the system, the number of cores and the processor's model."""
     model = platform.processor() or platform.machine()
     with suppress(OSError):
-        facts = dict(re.findall(r"^(.+?)\s*: (.*)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE))
-        if {"model name", "cpu family", "model"} <= facts.keys():  # In a virtual machine, the name alone often says little.
+        facts = dict(
+            re.findall(r"^(.+?)\s*: (.*)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+        )
+        # In a virtual machine, the name alone often says little.
+        if {"model name", "cpu family", "model"} <= facts.keys():
             model = f"{facts['model name']}, family {facts['cpu family']}, model {facts['model']}"
     return f"{platform.system()}, {os.cpu_count()} cores of {model}"
 
@@ -67,7 +86,13 @@ def load(path: Path) -> dict[str, Result]:
     """Return the results in a file by the name of their workload. Raises ClientError."""
     try:
         results = {
-            name: Result(result["machine"], {system: [Measure(**row) for row in rows] for system, rows in result["systems"].items()})
+            name: Result(
+                result["machine"],
+                {
+                    system: [Measure(**row) for row in rows]
+                    for system, rows in result["systems"].items()
+                },
+            )
             for name, result in json.loads(path.read_text(encoding="utf-8")).items()
         }
         for name, result in results.items():
@@ -80,10 +105,15 @@ def load(path: Path) -> dict[str, Result]:
 
 
 def _check(name: str, result: Result) -> None:
-    """Raise ValueError, TypeError, LookupError or AttributeError unless a table can have this result, and can be read again."""
+    """Raise ValueError, TypeError, LookupError or AttributeError unless a table can have this
+    result, and can be read again.
+    """
     measures = [measure for rows in result.systems.values() for measure in rows]
     texts = (name, *(text for measure in measures for text in (measure.what, measure.unit)))
-    if not (result.machine.isprintable() and all(text.isprintable() and "|" not in text for text in texts)):
+    if not (
+        result.machine.isprintable()
+        and all(text.isprintable() and "|" not in text for text in texts)
+    ):
         raise ValueError
     if not all(math.isfinite(sample) for measure in measures for sample in measure.samples):
         raise ValueError
@@ -94,12 +124,25 @@ def _check(name: str, result: Result) -> None:
 def save(path: Path, results: Mapping[str, Result]) -> None:
     """Add results to a file. Those of other workloads stay in it. Raises ClientError."""
     before = load(path) if path.exists() else {}
-    replace_file(path, json.dumps({name: asdict(result) for name, result in {**before, **results}.items()}, indent=1))
+    replace_file(
+        path,
+        json.dumps(
+            {name: asdict(result) for name, result in {**before, **results}.items()}, indent=1
+        ),
+    )
 
 
 def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]:
-    """Write the results into the table, and draw the plot. Return the workloads that keep their figures. Raises ClientError."""
-    results = {name: result for path in paths for name, result in load(path).items() if KafkaCluster.name in result.systems}
+    """Write the results into the table, and draw the plot.
+
+    Return the workloads that keep their figures. Raises ClientError.
+    """
+    results = {
+        name: result
+        for path in paths
+        for name, result in load(path).items()
+        if KafkaCluster.name in result.systems
+    }
     machines = {result.machine for result in results.values()}
     if not machines:
         raise ClientError(f"the files have no results of {KafkaCluster.name}")
@@ -107,16 +150,29 @@ def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]
         raise ClientError(f"the results are from different machines: {'; '.join(sorted(machines))}")
     page = directory / "reference" / "benchmarks.md"
     text = page.read_text(encoding="utf-8")
-    workloads = comparison_table.read(text) | {name: result.rows(KafkaCluster.name) for name, result in results.items()}
-    text = comparison_table.written(text, workloads, other=KafkaCluster.name, machine=machines.pop())
+    workloads = comparison_table.read(text) | {
+        name: result.rows(KafkaCluster.name) for name, result in results.items()
+    }
+    text = comparison_table.written(
+        text, workloads, other=KafkaCluster.name, machine=machines.pop()
+    )
     for path, content in ((page, text), (directory / pages.PLOT, comparison_plot.plot(text))):
         replace_file(path, content, keeps_access=True)
     return [name for name in workloads if name not in results]
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/bench page", description="Write saved results into the table and the plot of benchmarks.md.")
-    parser.add_argument("files", nargs="+", type=Path, metavar="FILE", help="from `scripts/bench kafka --save`; later files override earlier ones")
+    parser = argparse.ArgumentParser(
+        prog="scripts/bench page",
+        description="Write saved results into the table and the plot of benchmarks.md.",
+    )
+    parser.add_argument(
+        "files",
+        nargs="+",
+        type=Path,
+        metavar="FILE",
+        help="from `scripts/bench kafka --save`; later files override earlier ones",
+    )
     try:
         kept = write_page(parser.parse_args().files)
     except ClientError as error:

@@ -35,8 +35,15 @@ REPAIR_TIMEOUT_S: Final = 300
 def fill(cluster: LocalCluster, *, segment_bytes: int, size_bytes: int) -> None:
     """Write random records to a topic that has a replica on each node. Raises ClientError."""
     with Admin(cluster.bootstrap_servers) as admin:
-        admin.create_topic(TOPIC, partitions=1, replication_factor=len(cluster.nodes), configs={"segment.bytes": segment_bytes})
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "batch.size": BATCH_BYTES, "log_level": 2})
+        admin.create_topic(
+            TOPIC,
+            partitions=1,
+            replication_factor=len(cluster.nodes),
+            configs={"segment.bytes": segment_bytes},
+        )
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "batch.size": BATCH_BYTES, "log_level": 2}
+    )
     value = os.urandom(RECORD_BYTES)
     for _ in range(size_bytes // RECORD_BYTES):
         while len(producer) > 20_000:
@@ -61,8 +68,11 @@ def rate_of_scrub(cluster: LocalCluster, admin: Admin) -> float:
 def latency_ms(cluster: LocalCluster, admin: Admin, *, seconds: float, is_scrubbing: bool) -> float:
     """Return a producer's p99, while one regular scrub follows the other or while there is none."""
     admin.alter_configs("broker", "default", configs={INTERVAL: int(is_scrubbing)})
-    admin.scrub(NEW)  # After a requested scrub, the broker looks at once whether a regular one is due.
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "acks": 1, "linger.ms": 0, "log_level": 2})
+    # After a requested scrub, the broker looks at once whether a regular one is due.
+    admin.scrub(NEW)
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "acks": 1, "linger.ms": 0, "log_level": 2}
+    )
     producer.produce(NEW, b"", partition=0)
     producer.flush(SAMPLE_TIMEOUT_S)
 
@@ -83,7 +93,8 @@ def costs(runs: int, *, segment_bytes: int, seconds: float) -> Iterator[Measure]
     with running_cluster(1, metrics=True) as cluster, Admin(cluster.bootstrap_servers) as admin:
         first_write(cluster, NEW, acks=1)
         fill(cluster, segment_bytes=segment_bytes, size_bytes=SCRUBBED_SEGMENTS * segment_bytes)
-        latency_ms(cluster, admin, seconds=seconds, is_scrubbing=False)  # The node flushes meanwhile.
+        # The node flushes meanwhile.
+        latency_ms(cluster, admin, seconds=seconds, is_scrubbing=False)
         for _ in range(runs):
             rate.samples.append(rate_of_scrub(cluster, admin))
             beside.samples.append(latency_ms(cluster, admin, seconds=seconds, is_scrubbing=True))
@@ -106,7 +117,10 @@ def zero_all(path: Path) -> None:
 
 
 def repair_s(cluster: LocalCluster, damage: Callable[[Path], None]) -> float:
-    """Damage the leader's first segment. Return the time from the start of its scrub until it is repaired."""
+    """Damage the leader's first segment.
+
+    Return the time from the start of its scrub until it is repaired.
+    """
     leader = cluster.leaders(TOPIC)[0]
     with Brokers(Session(cluster.bootstrap_servers)) as brokers:
         (disk,) = required_report(brokers, leader).disks
@@ -128,7 +142,9 @@ def repair_s(cluster: LocalCluster, damage: Callable[[Path], None]) -> float:
 
 
 def repairs(runs: int, *, segment_bytes: int) -> Iterator[Measure]:
-    flipped = Measure(f"repair of a segment of {segment_bytes // MEBIBYTE} MiB with a flipped bit", "s", "< 10")
+    flipped = Measure(
+        f"repair of a segment of {segment_bytes // MEBIBYTE} MiB with a flipped bit", "s", "< 10"
+    )
     zeroed = Measure("  with only zeros", "s", "< 10")
     yield from (flipped, zeroed)
     with running_cluster(3) as cluster:
@@ -141,8 +157,18 @@ def repairs(runs: int, *, segment_bytes: int) -> Iterator[Measure]:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench scrub", description=__doc__)
     parser.add_argument("--runs", type=int, default=3, help="samples of each figure (default 3)")
-    parser.add_argument("--segment-mib", type=int, default=128, help="the size of a segment (default 128); a scrub reads four")
-    parser.add_argument("--seconds", type=float, default=10, help="the length of each sample of the latency (default 10)")
+    parser.add_argument(
+        "--segment-mib",
+        type=int,
+        default=128,
+        help="the size of a segment (default 128); a scrub reads four",
+    )
+    parser.add_argument(
+        "--seconds",
+        type=float,
+        default=10,
+        help="the length of each sample of the latency (default 10)",
+    )
     parser.add_argument("--json", action="store_true", help="print the samples as JSON")
     options = parser.parse_args()
     runs = max(1, options.runs)

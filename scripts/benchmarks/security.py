@@ -1,4 +1,6 @@
-"""Measure TLS and logins: a producer and a consumer over TLS, and 1,000 clients that log in at the same time."""
+"""Measure TLS and logins: a producer and a consumer over TLS, and 1,000 clients that log in at the
+same time.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +12,21 @@ from multiprocessing import get_context
 from typing import Final
 
 from clusters.local_cluster import LocalCluster, cpu_s, wait_until
-from confluent_kafka.admin import AdminClient, ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
+from confluent_kafka.admin import (
+    AdminClient,
+    ScramCredentialInfo,
+    ScramMechanism,
+    UserScramCredentialUpsertion,
+)
 
-from benchmarks.client import RECORD_BYTES, SAMPLE_TIMEOUT_S, consume_records, first_write, produce_records, write
+from benchmarks.client import (
+    RECORD_BYTES,
+    SAMPLE_TIMEOUT_S,
+    consume_records,
+    first_write,
+    produce_records,
+    write,
+)
 from benchmarks.cluster import THROUGHPUT_RECORDS
 from benchmarks.comparing import Comparison, Kinds, in_turns, joined, timed, warm
 from benchmarks.measures import MEBIBYTE, Measure
@@ -28,19 +42,35 @@ PASSWORD: Final = "secret"
 LOGINS: Final = 1000
 ROUND_LOGINS: Final = 200  # In one round of the warm-up.
 PROCESSES: Final = 2  # Of the clients that log in.
-NICENESS: Final = 10  # Theirs. In reality, they are on other machines, and the broker does not compete with them for the processor.
+# Theirs. In reality, they are on other machines, and the broker does not compete with them for the
+# processor.
+NICENESS: Final = 10
 PAUSE_S: Final = 0.005  # Between two writes of the client that is already connected.
 
 
 def prepare(cluster: LocalCluster) -> dict[str, str]:
-    """Create the topic and the user on a shared node. Return librdkafka's settings for its listener with TLS and logins."""
+    """Create the topic and the user on a shared node.
+
+    Return librdkafka's settings for its listener with TLS and logins.
+    """
     first_write(cluster, TOPIC, acks=1)
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 2})
-    change = UserScramCredentialUpsertion(USER, ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096), PASSWORD.encode())
+    change = UserScramCredentialUpsertion(
+        USER, ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096), PASSWORD.encode()
+    )
     admin.alter_user_scram_credentials([change])[USER].result(SAMPLE_TIMEOUT_S)
-    address = next(listener.address for listener in listeners_of(cluster.nodes[1].config) if listener.name == SECURE_LISTENER)
+    address = next(
+        listener.address
+        for listener in listeners_of(cluster.nodes[1].config)
+        if listener.name == SECURE_LISTENER
+    )
     login = {"sasl.mechanism": MECHANISM, "sasl.username": USER, "sasl.password": PASSWORD}
-    client = {"bootstrap.servers": address, "security.protocol": "SASL_SSL", "ssl.ca.location": str(cluster.directory / AUTHORITY_FILE), **login}
+    client = {
+        "bootstrap.servers": address,
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": str(cluster.directory / AUTHORITY_FILE),
+        **login,
+    }
     wait_until(lambda: log_in(client, 1), what="the first login", timeout_s=SAMPLE_TIMEOUT_S)
     return client
 
@@ -59,7 +89,9 @@ def tls(runs: int, kinds: Kinds) -> Comparison:
 
         warm(clusters, load)
         rate = Measure(f"one librdkafka {role} over TLS, 100-byte records", "records/s")
-        return in_turns(runs, clusters, sample, rate, Measure("  CPU time of the broker per MiB", "ms"))
+        return in_turns(
+            runs, clusters, sample, rate, Measure("  CPU time of the broker per MiB", "ms")
+        )
 
     with shared_clusters(kinds) as clusters:
         clients = {cluster: prepare(cluster) for cluster in clusters}
@@ -67,29 +99,44 @@ def tls(runs: int, kinds: Kinds) -> Comparison:
 
 
 def logins(runs: int, kinds: Kinds) -> Comparison:
-    """1,000 clients log in at the same time, with TLS and SCRAM. Another client writes one record after the other meanwhile."""
+    """1,000 clients log in at the same time, with TLS and SCRAM.
+
+    Another client writes one record after the other meanwhile.
+    """
 
     def sample(cluster: LocalCluster, count: int = LOGINS) -> list[float]:
         (pid,) = pids_of(cluster)
         with cluster.client(cluster.nodes[1]) as writer:
             before_s, started_s = cpu_s(pid), time.monotonic()
-            crowds = [pool.submit(log_in, clients[cluster], count // PROCESSES) for _ in range(PROCESSES)]
+            crowds = [
+                pool.submit(log_in, clients[cluster], count // PROCESSES) for _ in range(PROCESSES)
+            ]
             longest_s = 0.0
             while not all(map(Future.done, crowds)):
                 sent_s = time.monotonic()
                 write(writer, TOPIC, acks=1)
                 longest_s = max(longest_s, time.monotonic() - sent_s)
                 time.sleep(PAUSE_S)
-        return [max(each.result() for each in crowds) - started_s, 1000 * (cpu_s(pid) - before_s) / count, 1000 * longest_s]
+        return [
+            max(each.result() for each in crowds) - started_s,
+            1000 * (cpu_s(pid) - before_s) / count,
+            1000 * longest_s,
+        ]
 
     def load(cluster: LocalCluster) -> int:
         sample(cluster, ROUND_LOGINS)
         return ROUND_LOGINS
 
-    done = Measure(f"{LOGINS:,} clients log in at the same time (TLS, {MECHANISM}): all are served", "s", "< 10 s")
+    done = Measure(
+        f"{LOGINS:,} clients log in at the same time (TLS, {MECHANISM}): all are served",
+        "s",
+        "< 10 s",
+    )
     cost = Measure("  CPU time of the broker per login", "ms")
     delay = Measure("  longest wait of a connected client for an acknowledgement", "ms", "< 50 ms")
-    pool = ProcessPoolExecutor(PROCESSES, get_context("spawn"), initializer=os.nice, initargs=(NICENESS,))
+    pool = ProcessPoolExecutor(
+        PROCESSES, get_context("spawn"), initializer=os.nice, initargs=(NICENESS,)
+    )
     with pool, shared_clusters(kinds) as clusters:
         clients = {cluster: prepare(cluster) for cluster in clusters}
         warm(clusters, load)
@@ -97,11 +144,19 @@ def logins(runs: int, kinds: Kinds) -> Comparison:
 
 
 def log_in(client: Mapping[str, str], count: int) -> float:
-    """Let clients connect and log in, each in its own thread. Return the monotonic time when the last one was served."""
+    """Let clients connect and log in, each in its own thread.
+
+    Return the monotonic time when the last one was served.
+    """
     login = ClientLogin(client)
     host, _, port = client["bootstrap.servers"].rpartition(":")
     with ThreadPoolExecutor(count) as pool:
-        connected = list(pool.map(lambda _: WireClient(host, int(port), timeout_s=SAMPLE_TIMEOUT_S, login=login), range(count)))
+        connected = list(
+            pool.map(
+                lambda _: WireClient(host, int(port), timeout_s=SAMPLE_TIMEOUT_S, login=login),
+                range(count),
+            )
+        )
     ended_s = time.monotonic()
     for each in connected:
         each.close()

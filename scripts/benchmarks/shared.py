@@ -1,4 +1,7 @@
-"""Running clusters that workloads share, one of each kind. A JVM needs many seconds to start, and a minute to get warm."""
+"""Running clusters that workloads share, one of each kind.
+
+A JVM needs many seconds to start, and a minute to get warm.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +12,20 @@ from typing import Final
 from clusters.local_cluster import HOST, LocalCluster, wait_until
 
 from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
-from raftlog.local.files.node_files import AUTHORITY_FILE, CERTIFICATE_FILE, edit_properties, read_properties
+from raftlog.local.files.node_files import (
+    AUTHORITY_FILE,
+    CERTIFICATE_FILE,
+    edit_properties,
+    read_properties,
+)
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import kill_processes
 from raftlog.local.security.authority import Authority
 from raftlog.local.security.protection import JAAS, MECHANISM
 
 SETTINGS: Final = {
-    "log.segment.delete.delay.ms": "2000",  # By default, the records of a workload would be written to the disk during the next ones.
+    # By default, the records of a workload would be written to the disk during the next ones.
+    "log.segment.delete.delay.ms": "2000",
     "log.retention.check.interval.ms": "1000",
 }
 ONE_NODE: Final = {
@@ -32,14 +41,19 @@ _stack: Final = ExitStack()
 
 
 @contextmanager
-def shared_clusters(kinds: Sequence[type[LocalCluster]], *, nodes: int = 1) -> Iterator[list[LocalCluster]]:
+def shared_clusters(
+    kinds: Sequence[type[LocalCluster]], *, nodes: int = 1
+) -> Iterator[list[LocalCluster]]:
     """Yield a running cluster of each kind, and delete its topics afterwards.
 
-    The clusters continue to run for the next workload, unless this one fails. They end with `stop_shared`, or when a workload asks for
-    other clusters. A single node has a second listener, with TLS and logins.
+    The clusters continue to run for the next workload, unless this one fails. They end with
+    `stop_shared`, or when a workload asks for other clusters. A single node has a second listener,
+    with TLS and logins.
     """
     try:
-        if [(type(cluster), len(cluster.nodes)) for cluster in _running] != [(kind, nodes) for kind in kinds]:
+        if [(type(cluster), len(cluster.nodes)) for cluster in _running] != [
+            (kind, nodes) for kind in kinds
+        ]:
             stop_shared()
             _start(kinds, nodes)
         yield list(_running)
@@ -51,7 +65,10 @@ def shared_clusters(kinds: Sequence[type[LocalCluster]], *, nodes: int = 1) -> I
 
 
 def stop_shared() -> None:
-    """End the shared clusters, and remove their data. A program that uses `shared_clusters` calls this at its end."""
+    """End the shared clusters, and remove their data.
+
+    A program that uses `shared_clusters` calls this at its end.
+    """
     kill_processes(node.process for cluster in _running for node in cluster.nodes.values())
     _running.clear()
     _stack.close()
@@ -59,14 +76,27 @@ def stop_shared() -> None:
 
 def pids_of(cluster: LocalCluster) -> list[int]:
     """Return the process ids of the running nodes."""
-    return [node.process.pid for node in cluster.nodes.values() if node.process is not None and node.running]
+    return [
+        node.process.pid
+        for node in cluster.nodes.values()
+        if node.process is not None and node.running
+    ]
 
 
 def delete_topics(cluster: LocalCluster) -> None:
-    """Delete all topics but the internal ones, and wait until no node knows them. Raises ClientError."""
+    """Delete all topics but the internal ones, and wait until no node knows them.
+
+    Raises ClientError.
+    """
 
     def names() -> set[str]:
-        return {topic.name for node in cluster.nodes.values() if node.running for topic in cluster.metadata(node).topics if not topic.is_internal}
+        return {
+            topic.name
+            for node in cluster.nodes.values()
+            if node.running
+            for topic in cluster.metadata(node).topics
+            if not topic.is_internal
+        }
 
     if found := names():
         with admin_of(cluster) as admin:
@@ -76,7 +106,9 @@ def delete_topics(cluster: LocalCluster) -> None:
 
 def _start(kinds: Sequence[type[LocalCluster]], nodes: int) -> None:
     for kind in kinds:
-        cluster = _stack.enter_context(kind(nodes, settings=SETTINGS | (ONE_NODE if nodes == 1 else {})))
+        cluster = _stack.enter_context(
+            kind(nodes, settings=SETTINGS | (ONE_NODE if nodes == 1 else {}))
+        )
         _running.append(cluster)
         if nodes == 1:
             _add_secure_listener(cluster)
@@ -91,11 +123,17 @@ def _add_secure_listener(cluster: LocalCluster) -> None:
     (node.directory / CERTIFICATE_FILE).write_text(authority.issue("node", (HOST,)))
     prefix = f"listener.name.{SECURE_LISTENER.lower()}"
     settings = {
-        "listeners": f"{read_properties(node.config)['listeners']},{SECURE_LISTENER}://{HOST}:{free_ports(1)[0]}",
-        "listener.security.protocol.map": f"PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,{SECURE_LISTENER}:SASL_SSL",
+        "listeners": (
+            f"{read_properties(node.config)['listeners']},{SECURE_LISTENER}://{HOST}:{free_ports(1)[0]}"
+        ),
+        "listener.security.protocol.map": (
+            f"PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,{SECURE_LISTENER}:SASL_SSL"
+        ),
         f"{prefix}.ssl.keystore.type": "PEM",
         f"{prefix}.ssl.keystore.location": str(node.directory / CERTIFICATE_FILE),
         f"{prefix}.sasl.enabled.mechanisms": MECHANISM,
-        f"{prefix}.{MECHANISM.lower()}.sasl.jaas.config": JAAS.format(user="node", password="unused", options=""),
+        f"{prefix}.{MECHANISM.lower()}.sasl.jaas.config": JAAS.format(
+            user="node", password="unused", options=""
+        ),
     }
     edit_properties(node.config, settings)

@@ -1,4 +1,6 @@
-"""Measure share groups: how fast workers finish records, and how long a record takes from the producer until it is accepted."""
+"""Measure share groups: how fast workers finish records, and how long a record takes from the
+producer until it is accepted.
+"""
 
 from __future__ import annotations
 
@@ -36,14 +38,16 @@ PACED: Final = 2 * PACE_PER_S  # The records of one sample.
 JOIN_S_MAX: Final = 60.0
 VERSION: Final = 2
 FETCH: Final = {
-    "max_wait": 500, "min_bytes": 1, "max_bytes": 50 * 2**20, "max_records": 500, "batch_size": 500,  # As Java's client.
+    # As Java's client.
+    "max_wait": 500, "min_bytes": 1, "max_bytes": 50 * 2**20, "max_records": 500, "batch_size": 500,
     "share_acquire_mode": 0, "is_renew_ack": False, "forgotten_topics_data": [],
 }  # fmt: skip
 ACCEPT: Final = 1
 
 
 class Fetches:
-    """The requests of a worker that does nothing with its records but accept them with its next fetch.
+    """The requests of a worker that does nothing with its records but accept them with its next
+    fetch.
 
     A worker costs far less CPU here than in any client library, so that the broker is the limit.
     """
@@ -51,12 +55,18 @@ class Fetches:
     def __init__(self, group: str, topic_id: uuid.UUID, partitions: int) -> None:
         self._fields = {**FETCH, "group_id": group, "member_id": str(uuid.uuid4())}
         self._topic_id = topic_id
-        self._partitions: Sequence[Mapping[str, Any]] = [{"partition_index": index, "acknowledgement_batches": []} for index in range(partitions)]
+        self._partitions: Sequence[Mapping[str, Any]] = [
+            {"partition_index": index, "acknowledgement_batches": []} for index in range(partitions)
+        ]
         self._epoch = 0
         self.taken = 0  # The records of the last response.
 
     def next(self) -> bytes:
-        topics = [{"topic_id": self._topic_id, "partitions": self._partitions}] if self._partitions else []
+        topics = (
+            [{"topic_id": self._topic_id, "partitions": self._partitions}]
+            if self._partitions
+            else []
+        )
         fields = {**self._fields, "share_session_epoch": self._epoch, "topics": topics}
         frame = encode_request(ApiKey.SHARE_FETCH, VERSION, self._epoch, "worker", fields)
         self._epoch += 1
@@ -66,15 +76,28 @@ class Fetches:
         """Raises ClientError if this is not the good response to the request with this number."""
         correlation_id, fields = decode_response(ApiKey.SHARE_FETCH, VERSION, response[4:])
         found = [one for topic in fields.responses for one in topic.partitions]
-        codes = {fields.error_code, *(code for one in found for code in (one.error_code, one.acknowledge_error_code))}
+        codes = {
+            fields.error_code,
+            *(code for one in found for code in (one.error_code, one.acknowledge_error_code)),
+        }
         if correlation_id != number or codes != {0}:
-            raise ClientError(f"the response to fetch {number} has the correlation id {correlation_id} and the error codes {codes}")
-        self.taken = sum(run.last_offset - run.first_offset + 1 for one in found for run in one.acquired_records)
+            raise ClientError(
+                f"the response to fetch {number} has the correlation id {correlation_id} and the "
+                f"error codes {codes}"
+            )
+        self.taken = sum(
+            run.last_offset - run.first_offset + 1 for one in found for run in one.acquired_records
+        )
         self._partitions = [
             {
                 "partition_index": one.partition_index,
                 "acknowledgement_batches": [
-                    {"first_offset": run.first_offset, "last_offset": run.last_offset, "acknowledge_types": [ACCEPT]} for run in one.acquired_records
+                    {
+                        "first_offset": run.first_offset,
+                        "last_offset": run.last_offset,
+                        "acknowledge_types": [ACCEPT],
+                    }
+                    for run in one.acquired_records
                 ],
             }
             for one in found
@@ -83,9 +106,12 @@ class Fetches:
 
 
 def finish(workers: Sequence[Client[Fetches]], count: int) -> float:
-    """Let the workers accept this many records. Return the seconds until the last was taken. Raises ClientError.
+    """Let the workers accept this many records.
 
-    The time does not include the fetches that accept the last records, because these wait in vain for more.
+    Return the seconds until the last was taken. Raises ClientError.
+
+    The time does not include the fetches that accept the last records, because these wait in vain
+    for more.
     """
     began_s = ended_s = time.monotonic()
     with selectors.DefaultSelector() as selector:
@@ -94,7 +120,9 @@ def finish(workers: Sequence[Client[Fetches]], count: int) -> float:
             worker.send(1)
         while selector.get_map():
             if time.monotonic() - began_s > SAMPLE_TIMEOUT_S:
-                raise ClientError(f"{count} records were not accepted within {SAMPLE_TIMEOUT_S:.0f} s")
+                raise ClientError(
+                    f"{count} records were not accepted within {SAMPLE_TIMEOUT_S:.0f} s"
+                )
             for key, _ in selector.select(SAMPLE_TIMEOUT_S):
                 if not key.data.receive():
                     continue
@@ -114,7 +142,14 @@ class Worker(threading.Thread):
         super().__init__(daemon=True)
         self.times_ms: list[float] = []  # From the producer's timestamp.
         self.is_over = False
-        self._consumer = ShareConsumer({"bootstrap.servers": servers, "group.id": group, "share.acknowledgement.mode": "explicit", "log_level": 3})
+        self._consumer = ShareConsumer(
+            {
+                "bootstrap.servers": servers,
+                "group.id": group,
+                "share.acknowledgement.mode": "explicit",
+                "log_level": 3,
+            }
+        )
         self._topic = topic
 
     def run(self) -> None:
@@ -131,7 +166,9 @@ class Worker(threading.Thread):
         self._consumer.close()
 
 
-def produce(servers: str, topic: str, *, partitions: int, count: int, rate_per_s: float = 0.0) -> None:
+def produce(
+    servers: str, topic: str, *, partitions: int, count: int, rate_per_s: float = 0.0
+) -> None:
     """Write records to all partitions in turn, as fast as possible if the rate is 0."""
     producer = Producer(
         {
@@ -162,44 +199,85 @@ class Queue:
             admin.create_topic(self.topic, partitions=partitions, replication_factor=1)
             self._topic_id = parse_uuid(admin.describe_topic(self.topic).topic_id or "")
         with Brokers(Session(cluster.bootstrap_servers)) as brokers:
-            alter_configs(brokers, {Resource("group", self.topic): parse_changes(["share.auto.offset.reset=earliest"])})
-        with working(cluster.bootstrap_servers, self.topic, 1) as team:  # Raw fetches work only after a member has joined.
+            alter_configs(
+                brokers,
+                {
+                    Resource("group", self.topic): parse_changes(
+                        ["share.auto.offset.reset=earliest"]
+                    )
+                },
+            )
+        # Raw fetches work only after a member has joined.
+        with working(cluster.bootstrap_servers, self.topic, 1) as team:
             self.paced(team, partitions)
 
     def backlog(self) -> list[float]:
-        """Fill the topic, and let raw workers empty it. Return the records per second, and the broker's CPU time for each in µs."""
+        """Fill the topic, and let raw workers empty it.
+
+        Return the records per second, and the broker's CPU time for each in µs.
+        """
         seconds = 0.0
 
         def load(cluster: LocalCluster) -> int:
             nonlocal seconds
-            clients = [Client(cluster.nodes[1], Fetches(self.topic, self._topic_id, self._partitions)) for _ in range(self._workers)]
+            clients = [
+                Client(cluster.nodes[1], Fetches(self.topic, self._topic_id, self._partitions))
+                for _ in range(self._workers)
+            ]
             seconds = finish(clients, BACKLOG)
             for client in clients:
                 client.socket.close()
             return BACKLOG
 
-        produce(self._cluster.bootstrap_servers, self.topic, partitions=self._partitions, count=BACKLOG)
+        produce(
+            self._cluster.bootstrap_servers, self.topic, partitions=self._partitions, count=BACKLOG
+        )
         cost_us = timed(self._cluster, load).cost_us
         return [BACKLOG / seconds, cost_us]
 
     def paced(self, team: Sequence[Worker], count: int) -> list[float]:
-        """Write records steadily. Return the milliseconds until the team had accepted each. Raises ClientError."""
+        """Write records steadily.
+
+        Return the milliseconds until the team had accepted each. Raises ClientError.
+        """
         for worker in team:
             worker.times_ms.clear()
-        produce(self._cluster.bootstrap_servers, self.topic, partitions=self._partitions, count=count, rate_per_s=PACE_PER_S)
-        wait_until(lambda: sum(len(worker.times_ms) for worker in team) >= count, what="the records to be accepted", timeout_s=JOIN_S_MAX)
+        produce(
+            self._cluster.bootstrap_servers,
+            self.topic,
+            partitions=self._partitions,
+            count=count,
+            rate_per_s=PACE_PER_S,
+        )
+        wait_until(
+            lambda: sum(len(worker.times_ms) for worker in team) >= count,
+            what="the records to be accepted",
+            timeout_s=JOIN_S_MAX,
+        )
         return [each for worker in team for each in worker.times_ms]
 
 
 def sharing(runs: int, kinds: Kinds) -> Comparison:
-    """Workers of a share group with a full topic, and then with one that gets records steadily. The latter are confluent-kafka's."""
+    """Workers of a share group with a full topic, and then with one that gets records steadily.
+
+    The latter are confluent-kafka's.
+    """
     with shared_clusters(kinds) as clusters:
-        return joined(*(one_shape(runs, clusters, workers=workers, partitions=partitions) for workers, partitions in SHAPES))
+        return joined(
+            *(
+                one_shape(runs, clusters, workers=workers, partitions=partitions)
+                for workers, partitions in SHAPES
+            )
+        )
 
 
-def one_shape(runs: int, clusters: Sequence[LocalCluster], *, workers: int, partitions: int) -> Comparison:
+def one_shape(
+    runs: int, clusters: Sequence[LocalCluster], *, workers: int, partitions: int
+) -> Comparison:
     what = f"share group: {workers} workers, {counted(partitions, 'partition')}"
-    queues = {cluster: Queue(cluster, workers=workers, partitions=partitions) for cluster in clusters}
+    queues = {
+        cluster: Queue(cluster, workers=workers, partitions=partitions) for cluster in clusters
+    }
 
     def load(cluster: LocalCluster) -> int:
         queues[cluster].backlog()
@@ -209,17 +287,37 @@ def one_shape(runs: int, clusters: Sequence[LocalCluster], *, workers: int, part
         return statistics.quantiles(queues[cluster].paced(teams[cluster], PACED), n=100)[-1:]
 
     warm(clusters, load)
-    rows = Measure(f"{what}, records accepted", "/s"), Measure("  CPU of the broker per record", "µs")
+    rows = (
+        Measure(f"{what}, records accepted", "/s"),
+        Measure("  CPU of the broker per record", "µs"),
+    )
     rates = in_turns(runs, list(queues.values()), Queue.backlog, *rows)
     with ExitStack() as stack:
-        teams = {cluster: stack.enter_context(working(cluster.bootstrap_servers, queue.topic, workers)) for cluster, queue in queues.items()}
-        warm(clusters, lambda cluster: len(queues[cluster].paced(teams[cluster], int(ROUND_S * PACE_PER_S))))
-        return joined(rates, in_turns(runs, clusters, p99, Measure(f"{what}, {PACE_PER_S} records/s: p99 until accepted", "ms")))
+        teams = {
+            cluster: stack.enter_context(working(cluster.bootstrap_servers, queue.topic, workers))
+            for cluster, queue in queues.items()
+        }
+        warm(
+            clusters,
+            lambda cluster: len(queues[cluster].paced(teams[cluster], int(ROUND_S * PACE_PER_S))),
+        )
+        return joined(
+            rates,
+            in_turns(
+                runs,
+                clusters,
+                p99,
+                Measure(f"{what}, {PACE_PER_S} records/s: p99 until accepted", "ms"),
+            ),
+        )
 
 
 @contextmanager
 def working(servers: str, topic: str, count: int) -> Iterator[list[Worker]]:
-    """Run workers of confluent-kafka until the end of the block. The group is called like the topic."""
+    """Run workers of confluent-kafka until the end of the block.
+
+    The group is called like the topic.
+    """
     team = [Worker(servers, topic, topic) for _ in range(count)]
     for worker in team:
         worker.start()

@@ -1,7 +1,9 @@
-"""Hundreds of brokers in one process, as the controller sees them. They have no logs and serve no clients.
+"""Hundreds of brokers in one process, as the controller sees them.
 
-Each one has its own connections, and registers, sends heartbeats and fetches metadata with the code of a real broker. Only one reader
-decodes the metadata, and all brokers share its image.
+They have no logs and serve no clients.
+
+Each one has its own connections, and registers, sends heartbeats and fetches metadata with the code
+of a real broker. Only one reader decodes the metadata, and all brokers share its image.
 """
 
 from __future__ import annotations
@@ -69,7 +71,10 @@ class SimulatedBroker:
     def __init__(self, fleet: Fleet, node_id: int) -> None:
         settings = dataclasses.replace(fleet.settings, node_id=node_id)
         controllers = Controllers(settings)
-        heartbeats, self.channel = (ControllerChannel(settings, fleet.environment, client_id=name, controllers=controllers) for name in "hr")
+        heartbeats, self.channel = (
+            ControllerChannel(settings, fleet.environment, client_id=name, controllers=controllers)
+            for name in "hr"
+        )
         self.lifecycle = BrokerLifecycle(
             settings,
             fleet.environment,
@@ -78,7 +83,11 @@ class SimulatedBroker:
             cluster_id=fleet.cluster_id,
             directories=[Directory(uuid.UUID(int=node_id << 64))],
             endpoints=[fleet.endpoint],
-            features={**NODE_FEATURES, LOG_REPORTS_FEATURE: (0, 1), f"{MACHINE_FEATURE_PREFIX}{node_id // IDS_PER_MACHINE}": (0, 1)},
+            features={
+                **NODE_FEATURES,
+                LOG_REPORTS_FEATURE: (0, 1),
+                f"{MACHINE_FEATURE_PREFIX}{node_id // IDS_PER_MACHINE}": (0, 1),
+            },
             incarnation_id=uuid.uuid4(),
             on_fatal=fleet.problems.append,
         )
@@ -114,10 +123,19 @@ class Fleet:
     """All simulated brokers. Those of machine 2 have the ids 2000, 2001 and so on."""
 
     def __init__(self, *, voters: str, cluster_id: str, brokers: int, per_machine: int) -> None:
-        self.node_ids = [(1 + number // per_machine) * IDS_PER_MACHINE + number % per_machine for number in range(brokers)]
+        self.node_ids = [
+            (1 + number // per_machine) * IDS_PER_MACHINE + number % per_machine
+            for number in range(brokers)
+        ]
         self.cluster_id = cluster_id
-        self.settings = Settings(node_id=READER_ID, process_roles=("broker",), controller_quorum_voters=tuple(voters.split(",")))
-        self.environment = Environment(clock=SystemClock(), random=random.Random(), files=OsFiles(), network=OsNetwork())
+        self.settings = Settings(
+            node_id=READER_ID,
+            process_roles=("broker",),
+            controller_quorum_voters=tuple(voters.split(",")),
+        )
+        self.environment = Environment(
+            clock=SystemClock(), random=random.Random(), files=OsFiles(), network=OsNetwork()
+        )
         self.endpoint = Endpoint("PLAINTEXT", HOST, free_ports(1)[0])  # Nothing listens there.
         self.metadata = MetadataFollower(MetadataImage())
         self.running: dict[int, SimulatedBroker] = {}
@@ -166,45 +184,96 @@ class Fleet:
         await until(lambda: self._unfenced.isdisjoint(node_ids), "the brokers to be fenced")
 
     async def create_topics(self, names: Collection[str], *, partitions: int) -> None:
-        """Create topics with three replicas, and return when the metadata shows them. Raises ClientError."""
-        topics = [{"name": name, "num_partitions": partitions, "replication_factor": 3, "assignments": [], "configs": []} for name in names]
-        await self.channel.request(ApiKey.CREATE_TOPICS, {"topics": topics, "timeout": TIMEOUT_MS, "validate_only": False}, timeout_ms=TIMEOUT_MS)
-        await until(lambda: all(name in self.metadata.image.topics for name in names), "the new topics")
+        """Create topics with three replicas, and return when the metadata shows them.
+
+        Raises ClientError.
+        """
+        topics = [
+            {
+                "name": name,
+                "num_partitions": partitions,
+                "replication_factor": 3,
+                "assignments": [],
+                "configs": [],
+            }
+            for name in names
+        ]
+        await self.channel.request(
+            ApiKey.CREATE_TOPICS,
+            {"topics": topics, "timeout": TIMEOUT_MS, "validate_only": False},
+            timeout_ms=TIMEOUT_MS,
+        )
+        await until(
+            lambda: all(name in self.metadata.image.topics for name in names), "the new topics"
+        )
 
     async def fill_isrs(self) -> None:
-        """Let the leaders take all replicas back into the ISRs with AlterPartition. Return when the metadata shows that."""
+        """Let the leaders take all replicas back into the ISRs with AlterPartition.
+
+        Return when the metadata shows that.
+        """
         while changes := await self._isr_changes():
-            await asyncio.gather(*(self._alter_partitions(leader, topics) for leader, topics in changes.items()))
+            await asyncio.gather(
+                *(self._alter_partitions(leader, topics) for leader, topics in changes.items())
+            )
             end_offset = await self._committed_offset()
-            await self.metadata.wait_for(lambda image, end_offset=end_offset: image.offset >= end_offset, timeout_ms=TIMEOUT_MS)
+            await self.metadata.wait_for(
+                lambda image, end_offset=end_offset: image.offset >= end_offset,
+                timeout_ms=TIMEOUT_MS,
+            )
 
     async def _committed_offset(self) -> int:
-        answer = await self.channel.request(ApiKey.DESCRIBE_QUORUM, METADATA_LOG, timeout_ms=TIMEOUT_MS)
+        answer = await self.channel.request(
+            ApiKey.DESCRIBE_QUORUM, METADATA_LOG, timeout_ms=TIMEOUT_MS
+        )
         return int(answer.topics[0].partitions[0].high_watermark)
 
     async def _isr_changes(self) -> dict[int, dict[TopicId, list[dict[str, Any]]]]:
         image = self.metadata.image
-        members = {node_id: {"broker_id": node_id, "broker_epoch": broker.epoch} for node_id, broker in image.brokers.items()}
-        changes: dict[int, dict[TopicId, list[dict[str, Any]]]] = defaultdict(lambda: defaultdict(list))
+        members = {
+            node_id: {"broker_id": node_id, "broker_epoch": broker.epoch}
+            for node_id, broker in image.brokers.items()
+        }
+        changes: dict[int, dict[TopicId, list[dict[str, Any]]]] = defaultdict(
+            lambda: defaultdict(list)
+        )
         for topic in image.topics.values():
             for index, partition in topic.partitions.items():
                 if len(partition.isr) < len(partition.replicas):
-                    epochs = {"leader_epoch": partition.leader_epoch, "partition_epoch": partition.partition_epoch}
+                    epochs = {
+                        "leader_epoch": partition.leader_epoch,
+                        "partition_epoch": partition.partition_epoch,
+                    }
                     isr = [members[node_id] for node_id in partition.replicas]
-                    changes[partition.leader][topic.topic_id].append({"partition_index": index, "new_isr_with_epochs": isr, **epochs})
+                    changes[partition.leader][topic.topic_id].append(
+                        {"partition_index": index, "new_isr_with_epochs": isr, **epochs}
+                    )
             await asyncio.sleep(0)  # The heartbeats must go on.
         return changes
 
-    async def _alter_partitions(self, leader: int, changes: dict[TopicId, list[dict[str, Any]]]) -> None:
+    async def _alter_partitions(
+        self, leader: int, changes: dict[TopicId, list[dict[str, Any]]]
+    ) -> None:
         if leader not in self.running:
             raise ClientError("a partition has no leader")
         broker = self.running[leader]
-        topics = [{"topic_id": topic_id, "partitions": partitions} for topic_id, partitions in changes.items()]
-        fields = {"broker_id": leader, "broker_epoch": broker.lifecycle.broker_epoch, "topics": topics}
+        topics = [
+            {"topic_id": topic_id, "partitions": partitions}
+            for topic_id, partitions in changes.items()
+        ]
+        fields = {
+            "broker_id": leader,
+            "broker_epoch": broker.lifecycle.broker_epoch,
+            "topics": topics,
+        }
         await broker.channel.request(ApiKey.ALTER_PARTITION, fields, timeout_ms=TIMEOUT_MS)
 
     async def close(self) -> None:
-        await asyncio.gather(self._reader.close(), self.channel.close(), *(broker.kill() for broker in self.running.values()))
+        await asyncio.gather(
+            self._reader.close(),
+            self.channel.close(),
+            *(broker.kill() for broker in self.running.values()),
+        )
 
 
 async def until(condition: Callable[[], bool], what: str) -> None:

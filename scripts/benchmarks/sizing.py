@@ -1,6 +1,8 @@
-"""`scripts/bench sizing`: fit the costs of the sizing formula, and test it on workloads that the fit has not seen.
+"""`scripts/bench sizing`: fit the costs of the sizing formula, and test it on workloads that the
+fit has not seen.
 
-sizing_formula.py has the formula, sizing_load.py measures a workload, sizing_fit.py fits, and sizing_page.py makes the tables of the manual.
+sizing_formula.py has the formula, sizing_load.py measures a workload, sizing_fit.py fits, and
+sizing_page.py makes the tables of the manual.
 """
 
 from __future__ import annotations
@@ -19,7 +21,9 @@ from benchmarks.sizing_load import SizingCluster, compressed_share, measure
 from raftlog.client.errors import ClientError
 
 SAMPLE_S: Final = 2.5
-ROUNDS: Final = 3  # The samples of each predicted workload. One long sample is worse, because a virtual machine's speed changes for many seconds.
+# The samples of each predicted workload. One long sample is worse, because a virtual machine's
+# speed changes for many seconds.
+ROUNDS: Final = 3
 VALUE_MAX: Final = 1_000_000_000
 
 SMALL: Final = Workload(2500, 100)
@@ -30,7 +34,8 @@ JOINT: Final = Workload(6000, 100, batches_per_request=12, partitions=12)
 THREE: Final = Workload(200, 100, replicas=3, brokers=3)
 
 FITTED: Final = (
-    # Producing. Each workload with an extra follows its twin, so that the machine has little time to change between them.
+    # Producing. Each workload with an extra follows its twin, so that the machine has little time
+    # to change between them.
     Workload(500, 100),
     SMALL,
     replace(SMALL, tls=True),
@@ -68,16 +73,40 @@ FITTED: Final = (
 
 
 def predicted() -> tuple[Workload, ...]:
-    """Return the workloads that test the formula. A new formula or a new set of fitted workloads needs three new ones."""
+    """Return the workloads that test the formula.
+
+    A new formula or a new set of fitted workloads needs three new ones.
+    """
     return (
         # These were chosen before their first measurement.
-        Workload(40_000, 800, linger_ms=100, compressed_to=compressed_share(800), partitions=4, groups=2),
+        Workload(
+            40_000, 800, linger_ms=100, compressed_to=compressed_share(800), partitions=4, groups=2
+        ),
         Workload(6000, 2000, linger_ms=15, partitions=3, replicas=3, brokers=3, groups=2),
         Workload(3000, 300, linger_ms=5, producers=4, partitions=8, groups=2, members=2, tls=True),
         # The results of these were known when the formula and the fitted workloads were chosen.
         Workload(1500, 200, producers=4, replicas=3, brokers=3, groups=1),
-        Workload(10_000, 1000, linger_ms=25, producers=1, partitions=12, replicas=3, brokers=3, groups=3, members=2),
-        Workload(100_000, 500, linger_ms=100, batch_bytes=256_000, compressed_to=compressed_share(500), producers=1, partitions=4, groups=1),
+        Workload(
+            10_000,
+            1000,
+            linger_ms=25,
+            producers=1,
+            partitions=12,
+            replicas=3,
+            brokers=3,
+            groups=3,
+            members=2,
+        ),
+        Workload(
+            100_000,
+            500,
+            linger_ms=100,
+            batch_bytes=256_000,
+            compressed_to=compressed_share(500),
+            producers=1,
+            partitions=4,
+            groups=1,
+        ),
     )
 
 
@@ -85,13 +114,21 @@ def sample(cluster: SizingCluster, load: Workload) -> Measured:
     """Measure a workload once, and print a line about it."""
     found = measure(cluster, load, seconds=SAMPLE_S)
     share = found.load.records_per_s / load.records_per_s
-    line = f"{found.used.cores:6.4f} cores at {share:4.0%} of the rate, other programs {found.foreign_cores:4.2f}: {sizing_page.described(load)}"
+    line = (
+        f"{found.used.cores:6.4f} cores at {share:4.0%} of the rate, "
+        f"other programs {found.foreign_cores:4.2f}: {sizing_page.described(load)}"
+    )
     print(line, file=sys.stderr, flush=True)
     return found
 
 
-def measure_all(cluster: SizingCluster) -> tuple[dict[Workload, Measured], dict[Workload, list[Measured]]]:
-    """Return a sample of each fitted workload, and several of each predicted one. They alternate, so that both meet the same machine."""
+def measure_all(
+    cluster: SizingCluster,
+) -> tuple[dict[Workload, Measured], dict[Workload, list[Measured]]]:
+    """Return a sample of each fitted workload, and several of each predicted one.
+
+    They alternate, so that both meet the same machine.
+    """
     fitted: dict[Workload, Measured] = {}
     tests: dict[Workload, list[Measured]] = {load: [] for load in predicted()}
     for number in range(ROUNDS):
@@ -111,13 +148,20 @@ def parse_workload(pairs: Sequence[str]) -> Workload:
         if name not in kinds:
             raise ClientError(f"{name!r} is not one of {', '.join(kinds)}")
         try:
-            values[name] = {"true": True, "false": False}[text.lower()] if kinds[name] is bool else kinds[name](text)
+            values[name] = (
+                {"true": True, "false": False}[text.lower()]
+                if kinds[name] is bool
+                else kinds[name](text)
+            )
         except (KeyError, ValueError):
             wanted = {bool: "true or false", int: "a whole number", float: "a number"}[kinds[name]]
             raise ClientError(f"{name} must be {wanted}, not {text!r}") from None
         may_be_zero = getattr(Workload, name, None) == 0
         if not (0 < values[name] <= VALUE_MAX or (may_be_zero and values[name] == 0)):
-            raise ClientError(f"{name} must be {'0 or more' if may_be_zero else 'above 0'}, and at most {VALUE_MAX:,}")
+            raise ClientError(
+                f"{name} must be {'0 or more' if may_be_zero else 'above 0'}, "
+                f"and at most {VALUE_MAX:,}"
+            )
     if not {"records_per_s", "record_bytes"} <= values.keys():
         raise ClientError("a workload needs records_per_s and record_bytes")
     load = Workload(**values)
@@ -129,15 +173,26 @@ def parse_workload(pairs: Sequence[str]) -> Workload:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/bench sizing", description="Fit and test the formula of raftlog/docs/concepts/sizing.md.")
+    parser = argparse.ArgumentParser(
+        prog="scripts/bench sizing",
+        description="Fit and test the formula of raftlog/docs/concepts/sizing.md.",
+    )
     parser.add_argument("--write", action="store_true", help="also write the tables into that page")
-    parser.add_argument("--for", dest="wanted", nargs="+", metavar="NAME=VALUE", help="measure nothing, and work the formula out for this workload")
+    parser.add_argument(
+        "--for",
+        dest="wanted",
+        nargs="+",
+        metavar="NAME=VALUE",
+        help="measure nothing, and work the formula out for this workload",
+    )
     options = parser.parse_args()
     if options.wanted:
         print(sizing_page.answer(parse_workload(options.wanted)))
         return 0
     if shutil.which("ss") is None:
-        parser.error("this benchmark needs Linux and `ss` of iproute2, which counts the bytes of connections")
+        parser.error(
+            "this benchmark needs Linux and `ss` of iproute2, which counts the bytes of connections"
+        )
     with SizingCluster() as cluster:
         cluster.start()
         cluster.wait_ready()

@@ -1,4 +1,7 @@
-"""The formula of raftlog/docs/concepts/sizing.md, from a workload to what its brokers use. The page quotes `Workload` and `counts`."""
+"""The formula of raftlog/docs/concepts/sizing.md, from a workload to what its brokers use.
+
+The page quotes `Workload` and `counts`.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-BUSY_MAX: Final = 0.7  # The usable share of a broker's core, a network link and a disk. The rest is for a failed machine and for moves.
+# The usable share of a broker's core, a network link and a disk. The rest is for a failed machine
+# and for moves.
+BUSY_MAX: Final = 0.7
 BROKERS_MAX: Final = 100_000
 
 
@@ -20,7 +25,8 @@ class Workload:
     compressed_to: float = 1  # The share that is left after the producer's compression.
     producers: int = 2
     spread: int = 0  # The partitions that a producer writes to at a time. 0: all, as with keys.
-    batches_per_request: float = 1  # librdkafka sends 1, Java up to one for each partition of the broker.
+    # librdkafka sends 1, Java up to one for each partition of the broker.
+    batches_per_request: float = 1
     partitions: int = 6
     replicas: int = 1
     brokers: int = 1
@@ -34,11 +40,15 @@ class Workload:
 def counts(w: Workload, turn_s: float) -> dict[str, float]:
     """Return how much of each unit the whole cluster handles in a second."""
 
-    def gathered(per_s: float, places: int) -> float:  # What arrives at one place during a turn is handled together.
+    # What arrives at one place during a turn is handled together.
+    def gathered(per_s: float, places: int) -> float:
         return per_s / (1 + turn_s * per_s / max(places, 1))
 
     open_batches = w.producers * (w.spread or w.partitions)
-    per_batch = min(1 + w.records_per_s / open_batches * w.linger_ms / 1000, max(1, w.batch_bytes / (w.record_bytes + 9)))
+    per_batch = min(
+        1 + w.records_per_s / open_batches * w.linger_ms / 1000,
+        max(1, w.batch_bytes / (w.record_bytes + 9)),
+    )
     batches = w.records_per_s / per_batch
     requests = batches / w.batches_per_request
     kb = (w.records_per_s * (w.record_bytes + 9) * w.compressed_to + batches * 61) / 1000
@@ -74,7 +84,8 @@ class Needs(NamedTuple):
     """The resources that all brokers of a workload use in a second."""
 
     cores: float
-    network_bytes: float  # Each byte counts once, also between two brokers. The headers of TCP and IP do not count.
+    # Each byte counts once, also between two brokers. The headers of TCP and IP do not count.
+    network_bytes: float
     disk_bytes: float
 
 
@@ -83,7 +94,9 @@ class Measured(NamedTuple):
 
     load: Workload  # With the rate that the producers have reached.
     used: Needs
-    foreign_cores: float  # Used by other programs meanwhile. Brokers that wait for a core gather more, and so seem cheaper.
+    # Used by other programs meanwhile. Brokers that wait for a core gather more, and so seem
+    # cheaper.
+    foreign_cores: float
 
 
 class Costs(NamedTuple):
@@ -104,12 +117,26 @@ def needs(load: Workload, costs: Costs) -> Needs:
 
 
 def errors(load: Workload, costs: Costs, used: Needs) -> list[float]:
-    """Return the relative error of the formula for each of the needs. A light workload may fill no new block of the disk."""
-    return [ours / real - 1 if real else math.inf for ours, real in zip(needs(load, costs), used, strict=True)]
+    """Return the relative error of the formula for each of the needs.
+
+    A light workload may fill no new block of the disk.
+    """
+    return [
+        ours / real - 1 if real else math.inf
+        for ours, real in zip(needs(load, costs), used, strict=True)
+    ]
 
 
 def with_enough_brokers(load: Workload, costs: Costs) -> Workload | None:
-    """Add brokers to the workload until they are at most BUSY_MAX busy. Return None if that takes more brokers than partitions."""
+    """Add brokers to the workload until they are at most BUSY_MAX busy.
+
+    Return None if that takes more brokers than partitions.
+    """
     fewest = max(load.brokers, load.replicas)
-    tried = (replace(load, brokers=brokers) for brokers in range(fewest, max(fewest, min(load.partitions, BROKERS_MAX)) + 1))
-    return next((each for each in tried if needs(each, costs).cores <= BUSY_MAX * each.brokers), None)
+    tried = (
+        replace(load, brokers=brokers)
+        for brokers in range(fewest, max(fewest, min(load.partitions, BROKERS_MAX)) + 1)
+    )
+    return next(
+        (each for each in tried if needs(each, costs).cores <= BUSY_MAX * each.brokers), None
+    )

@@ -1,4 +1,7 @@
-"""Runs a workload at its fixed rate on three real nodes, and measures what the brokers use. Needs Linux and `ss`."""
+"""Runs a workload at its fixed rate on three real nodes, and measures what the brokers use.
+
+Needs Linux and `ss`.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,15 @@ import zstandard
 from clusters.local_cluster import HOST, REQUEST_TIMEOUT_S, LocalCluster, Node, cpu_s, wait_until
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from benchmarks.client import CLIENT_ID, PRODUCE, PRODUCE_VERSION, SAMPLE_TIMEOUT_S, TIMEOUT_MS, admin_of, one_record
+from benchmarks.client import (
+    CLIENT_ID,
+    PRODUCE,
+    PRODUCE_VERSION,
+    SAMPLE_TIMEOUT_S,
+    TIMEOUT_MS,
+    admin_of,
+    one_record,
+)
 from benchmarks.sizing_formula import Measured, Needs, Workload
 from raftlog.client.errors import ClientError
 from raftlog.local.ports import free_ports
@@ -33,7 +44,9 @@ from raftlog.protocol.messages import encode_request
 
 SETTLE_S: Final = 0.5  # Between the first records and the measurement.
 TICK_S: Final = 0.001  # A producer that lingers gets its records this often.
-EVENTS: Final = 60_000  # The values are cut from so many. That is far more than a batch, so compression seldom finds a value twice.
+# The values are cut from so many. That is far more than a batch, so compression seldom finds a
+# value twice.
+EVENTS: Final = 60_000
 
 
 class SizingCluster(LocalCluster):
@@ -43,18 +56,34 @@ class SizingCluster(LocalCluster):
         self.authority = Authority.create("benchmark")
         self.tls_ports = dict(enumerate(free_ports(3), 1))
         self.topics = (f"load-{number}" for number in itertools.count())
-        super().__init__(3, settings={"log.segment.delete.delay.ms": "0", "offsets.topic.num.partitions": "3"}, metrics=True)
+        super().__init__(
+            3,
+            settings={"log.segment.delete.delay.ms": "0", "offsets.topic.num.partitions": "3"},
+            metrics=True,
+        )
 
     def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
         keystore = self.directory / f"node-{node.node_id}.pem"
         keystore.write_text(self.authority.issue("node", (HOST,)))
         listeners = f"{settings['listeners']},SSL://{HOST}:{self.tls_ports[node.node_id]}"
-        own = {"listeners": listeners, "ssl.keystore.type": "PEM", "ssl.keystore.location": str(keystore)}
+        own = {
+            "listeners": listeners,
+            "ssl.keystore.type": "PEM",
+            "ssl.keystore.location": str(keystore),
+        }
         super().prepare(node, {**settings, **own}, cluster_id=cluster_id)
 
     def client_settings(self, *, tls: bool) -> dict[str, Any]:
-        safe = {"bootstrap.servers": f"{HOST}:{self.tls_ports[1]}", "security.protocol": "SSL", "ssl.ca.pem": self.authority.certificate}
-        return {"bootstrap.servers": self.bootstrap_servers, "log_level": 2, **(safe if tls else {})}
+        safe = {
+            "bootstrap.servers": f"{HOST}:{self.tls_ports[1]}",
+            "security.protocol": "SSL",
+            "ssl.ca.pem": self.authority.certificate,
+        }
+        return {
+            "bootstrap.servers": self.bootstrap_servers,
+            "log_level": 2,
+            **(safe if tls else {}),
+        }
 
 
 # --- The clients. Each runs until its process is killed. ---
@@ -64,16 +93,28 @@ class SizingCluster(LocalCluster):
 def text() -> bytes:
     """Return events in JSON."""
     rng = random.Random(0)
-    events = ({"user": rng.randrange(10**6), "action": rng.choice(("view", "add", "pay")), "session": rng.randbytes(6).hex()} for _ in range(EVENTS))
+    events = (
+        {
+            "user": rng.randrange(10**6),
+            "action": rng.choice(("view", "add", "pay")),
+            "session": rng.randbytes(6).hex(),
+        }
+        for _ in range(EVENTS)
+    )
     return "".join(map(json.dumps, events)).encode()
 
 
 def values(size_bytes: int) -> list[bytes]:
-    return [text()[start : start + size_bytes] for start in range(0, len(text()) - size_bytes, size_bytes)]
+    return [
+        text()[start : start + size_bytes]
+        for start in range(0, len(text()) - size_bytes, size_bytes)
+    ]
 
 
 def compressed_share(size_bytes: int) -> float:
-    """Return the share that is left of a sample of values after zstd, as a user would find it out beforehand."""
+    """Return the share that is left of a sample of values after zstd, as a user would find it out
+    beforehand.
+    """
     sample = b"".join(values(size_bytes)[:200])
     return round(len(zstandard.compress(sample)) / len(sample), 2)
 
@@ -91,18 +132,27 @@ def arrivals(per_s: float, *, tick_s: float = 0.0) -> Iterator[None]:
 
 
 def produce(load: Workload, client: Mapping[str, Any], topic: str) -> None:
-    """Give each record to a random producer and partition, as keys do. The producers are idempotent, with acks=all."""
+    """Give each record to a random producer and partition, as keys do.
+
+    The producers are idempotent, with acks=all.
+    """
     own = {"enable.idempotence": True, "linger.ms": load.linger_ms, "batch.size": load.batch_bytes}
-    own |= {"batch.num.messages": 100_000 if load.linger_ms else 1, "compression.type": "zstd" if load.compressed_to < 1 else "none"}
+    own |= {
+        "batch.num.messages": 100_000 if load.linger_ms else 1,
+        "compression.type": "zstd" if load.compressed_to < 1 else "none",
+    }
     producers = [Producer({**client, **own}) for _ in range(load.producers)]
     key = b"k" if load.compacted else None
-    for producer in producers:  # The first record waits for the producer's id. No others may pile up meanwhile.
+    # The first record waits for the producer's id. No others may pile up meanwhile.
+    for producer in producers:
         producer.produce(topic, b"", key, 0)
     for producer in producers:
         producer.flush(SAMPLE_TIMEOUT_S)
     events = arrivals(load.records_per_s, tick_s=TICK_S if load.linger_ms else 0.0)
     for count, (_, value) in enumerate(zip(events, itertools.cycle(values(load.record_bytes)))):
-        number, partition = divmod(int(random.random() * load.producers * load.partitions), load.partitions)
+        number, partition = divmod(
+            int(random.random() * load.producers * load.partitions), load.partitions
+        )
         with suppress(BufferError):  # The record is left out, and the measured rate shows it.
             producers[number].produce(topic, value, key, partition)
         if count % 100 == 0:
@@ -110,12 +160,22 @@ def produce(load: Workload, client: Mapping[str, Any], topic: str) -> None:
 
 
 def produce_jointly(load: Workload, client: Mapping[str, Any], topic: str) -> None:
-    """Send requests with a batch for each partition of a broker, as the Java client does and librdkafka does not."""
+    """Send requests with a batch for each partition of a broker, as the Java client does and
+    librdkafka does not.
+    """
     assert load.batches_per_request * load.brokers == load.partitions
     leaders = []
     for first, address in enumerate(client["bootstrap.servers"].split(",")[: load.brokers]):
-        batches = [{"index": index, "records": one_record(b"v" * load.record_bytes)} for index in range(first, load.partitions, load.brokers)]
-        fields = {"transactional_id": None, "acks": -1, "timeout": TIMEOUT_MS, "topic_data": [{"name": topic, "partition_data": batches}]}
+        batches = [
+            {"index": index, "records": one_record(b"v" * load.record_bytes)}
+            for index in range(first, load.partitions, load.brokers)
+        ]
+        fields = {
+            "transactional_id": None,
+            "acks": -1,
+            "timeout": TIMEOUT_MS,
+            "topic_data": [{"name": topic, "partition_data": batches}],
+        }
         frame = encode_request(PRODUCE, PRODUCE_VERSION, 0, CLIENT_ID, fields)
         connection = socket.create_connection((HOST, int(address.rpartition(":")[2])))
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -123,17 +183,27 @@ def produce_jointly(load: Workload, client: Mapping[str, Any], topic: str) -> No
     for _ in arrivals(load.records_per_s / load.batches_per_request):
         connection, request = random.choice(leaders)
         connection.sendall(request)
-        with suppress(BlockingIOError):  # The responses are dropped. The measured rate shows whether the records were appended.
+        # The responses are dropped. The measured rate shows whether the records were appended.
+        with suppress(BlockingIOError):
             connection.recv(1 << 20, socket.MSG_DONTWAIT)
 
 
 def consume(load: Workload, client: Mapping[str, Any], topic: str) -> None:
-    """Run the members of all groups. They commit offsets, but have fixed partitions, so that no rebalance delays the measurement."""
+    """Run the members of all groups.
+
+    They commit offsets, but have fixed partitions, so that no rebalance delays the measurement.
+    """
 
     def member(number: int) -> None:
         group, place = divmod(number, load.members)
         consumer = Consumer({**client, "group.id": f"{topic}-{group}", "fetch.queue.backoff.ms": 1})
-        consumer.assign([TopicPartition(topic, index, 0) for index in range(load.partitions) if index * load.members // load.partitions == place])
+        consumer.assign(
+            [
+                TopicPartition(topic, index, 0)
+                for index in range(load.partitions)
+                if index * load.members // load.partitions == place
+            ]
+        )
         while True:
             time.sleep(0.02)
             consumer.consume(100_000, 0)
@@ -144,14 +214,28 @@ def consume(load: Workload, client: Mapping[str, Any], topic: str) -> None:
 
 @contextmanager
 def running(cluster: SizingCluster, load: Workload) -> Iterator[str]:
-    """Create a topic on the first `load.brokers` nodes, run the clients in processes of their own, and yield the topic's name."""
+    """Create a topic on the first `load.brokers` nodes, run the clients in processes of their own,
+    and yield the topic's name.
+    """
     topic = next(cluster.topics)
-    assignment = [[(index + place) % load.brokers + 1 for place in range(load.replicas)] for index in range(load.partitions)]
-    configs = {"cleanup.policy": "compact" if load.compacted else "delete", "compression.type": "zstd" if load.recompressed else "producer"}
-    clients: list[Callable[..., None]] = [produce if load.batches_per_request == 1 else produce_jointly, *[consume] * bool(load.groups)]
+    assignment = [
+        [(index + place) % load.brokers + 1 for place in range(load.replicas)]
+        for index in range(load.partitions)
+    ]
+    configs = {
+        "cleanup.policy": "compact" if load.compacted else "delete",
+        "compression.type": "zstd" if load.recompressed else "producer",
+    }
+    clients: list[Callable[..., None]] = [
+        produce if load.batches_per_request == 1 else produce_jointly,
+        *[consume] * bool(load.groups),
+    ]
     text()  # The clients inherit it.
     context = get_context("fork")
-    processes = [context.Process(target=client, args=(load, cluster.client_settings(tls=load.tls), topic)) for client in clients]
+    processes = [
+        context.Process(target=client, args=(load, cluster.client_settings(tls=load.tls), topic))
+        for client in clients
+    ]
     with admin_of(cluster) as admin:
         admin.create_topic(topic, assignment=assignment, configs=configs)
         try:
@@ -175,32 +259,60 @@ def served(nodes: list[Node], topic: str) -> list[float]:
     """Return the produced records and the consumed bytes that the nodes have counted so far."""
     lines = []
     for node in nodes:
-        with urllib.request.urlopen(f"http://{HOST}:{node.metrics_port}/metrics", timeout=REQUEST_TIMEOUT_S) as answer:
+        with urllib.request.urlopen(
+            f"http://{HOST}:{node.metrics_port}/metrics", timeout=REQUEST_TIMEOUT_S
+        ) as answer:
             lines += answer.read().decode().splitlines()
-    series = (f'kafka_server_messages_in_total{{topic="{topic}"}}', f'kafka_server_bytes_out_total{{topic="{topic}"}}')
-    return [sum(float(line.split()[-1]) for line in lines if line.startswith(name)) for name in series]
+    series = (
+        f'kafka_server_messages_in_total{{topic="{topic}"}}',
+        f'kafka_server_bytes_out_total{{topic="{topic}"}}',
+    )
+    return [
+        sum(float(line.split()[-1]) for line in lines if line.startswith(name)) for name in series
+    ]
 
 
 def network_bytes(ports: list[int]) -> int:
-    """Return the bytes that the open connections to these ports have carried, as the kernel counts them."""
+    """Return the bytes that the open connections to these ports have carried, as the kernel counts
+    them.
+    """
     chosen = " or ".join(f"sport = :{port}" for port in ports)
-    sockets = subprocess.run(["ss", "-tinH", "state", "established", f"( {chosen} )"], capture_output=True, text=True, check=True).stdout
+    sockets = subprocess.run(
+        ["ss", "-tinH", "state", "established", f"( {chosen} )"],
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout
     return sum(map(int, re.findall(r"bytes_(?:acked|received):(\d+)", sockets)))
 
 
 def disk_bytes(nodes: list[Node], topic: str) -> int:
-    return sum(512 * file.stat().st_blocks for node in nodes for file in node.directory.glob(f"*/{topic}-*/*"))
+    return sum(
+        512 * file.stat().st_blocks
+        for node in nodes
+        for file in node.directory.glob(f"*/{topic}-*/*")
+    )
 
 
 def exact_cpu_s(pid: int) -> float:
-    """Read the CPU clock of a process, as with clock_getcpuclockid(3). `cpu_s` has steps of 10 ms, which is a sixth of a light workload."""
+    """Read the CPU clock of a process, as with clock_getcpuclockid(3).
+
+    `cpu_s` has steps of 10 ms, which is a sixth of a light workload.
+    """
     return time.clock_gettime(~pid << 3 | 2)
 
 
 def foreign_cpu_s() -> float:
-    """Return the CPU time that the machine has spent on other programs than this one and its nodes and clients, plus a constant."""
+    """Return the CPU time that the machine has spent on other programs than this one and its nodes
+    and clients, plus a constant.
+    """
     own, spent = psutil.Process(), psutil.cpu_times()
-    return float(spent.user + spent.nice + spent.system - sum(cpu_s(process.pid) for process in (own, *own.children())))
+    return float(
+        spent.user
+        + spent.nice
+        + spent.system
+        - sum(cpu_s(process.pid) for process in (own, *own.children()))
+    )
 
 
 def measure(cluster: SizingCluster, load: Workload, *, seconds: float) -> Measured:
@@ -219,13 +331,19 @@ def measure(cluster: SizingCluster, load: Workload, *, seconds: float) -> Measur
             lambda: served(nodes, topic),
             lambda: [disk_bytes(nodes, topic)],
             lambda: [network_bytes(ports)],
-            lambda: [sum(exact_cpu_s(node.process.pid) for node in nodes if node.process), foreign_cpu_s()],
+            lambda: [
+                sum(exact_cpu_s(node.process.pid) for node in nodes if node.process),
+                foreign_cpu_s(),
+            ],
         ]
         before = [(meter(), time.monotonic()) for meter in meters]
         time.sleep(seconds)
-        after = [(meter(), time.monotonic()) for meter in reversed(meters)][::-1]  # The CPU time excludes the work of the other meters.
+        # The CPU time excludes the work of the other meters.
+        after = [(meter(), time.monotonic()) for meter in reversed(meters)][::-1]
     (records, _), (disk,), (network,), (cores, foreign) = (
         [(last - first) / (ended_s - began_s) for first, last in zip(firsts, lasts, strict=True)]
         for (firsts, began_s), (lasts, ended_s) in zip(before, after, strict=True)
     )
-    return Measured(replace(load, records_per_s=records), Needs(cores, network, disk), max(0.0, foreign))
+    return Measured(
+        replace(load, records_per_s=records), Needs(cores, network, disk), max(0.0, foreign)
+    )

@@ -1,7 +1,8 @@
-"""Run the 50 small tests in tests/kit/fifty on raftlog's test kit, on Apache Kafka, and on the mock cluster of librdkafka, and compare.
+"""Run the 50 small tests in tests/kit/fifty on raftlog's test kit, on Apache Kafka, and on the mock
+cluster of librdkafka, and compare.
 
-Each run of a system is one pytest process. Apache Kafka is one process for all tests, and has the settings of the test kit.
-Without java or mvn it is skipped.
+Each run of a system is one pytest process. Apache Kafka is one process for all tests, and has the
+settings of the test kit. Without java or mvn it is skipped.
 """
 
 from __future__ import annotations
@@ -30,7 +31,18 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "kit" / "
 import kafka_clients
 
 SUITE: Final = Path(kafka_clients.__file__).parent
-PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", os.devnull, f"--rootdir={SUITE}", f"--confcutdir={SUITE}")
+PYTEST: Final = (
+    sys.executable,
+    "-m",
+    "pytest",
+    "-q",
+    "-p",
+    "no:cacheprovider",
+    "-c",
+    os.devnull,
+    f"--rootdir={SUITE}",
+    f"--confcutdir={SUITE}",
+)
 KAFKA_SETTINGS: Final = {
     **TEST_SETTINGS,
     **kafka_clients.SETTINGS,
@@ -39,13 +51,17 @@ KAFKA_SETTINGS: Final = {
     "transaction.state.log.min.isr": "1",
 }
 WAIT_S: Final = 60
-MOCK_WAIT_S: Final = 12  # What the mock cluster can't do often ends with a timeout. A cooperative rebalance takes 10 s there.
+# What the mock cluster can't do often ends with a timeout. A cooperative rebalance takes 10 s
+# there.
+MOCK_WAIT_S: Final = 12
 MEMORY_PERIOD_S: Final = 0.1
 
 
 @dataclass(slots=True)
 class Run:
-    """One run of the tests: how long each took, which of them failed, and the memory, time and CPU time of all processes together."""
+    """One run of the tests: how long each took, which of them failed, and the memory, time and CPU
+    time of all processes together.
+    """
 
     durations_s: dict[str, float]
     failed: set[str]
@@ -59,14 +75,29 @@ class Run:
         return self.total_s - sum(self.durations_s[name] for name in self.failed)
 
 
-def run_tests(skipped: Collection[str], servers: str = "", *, wait_s: int = WAIT_S, others: Sequence[int] = ()) -> Run:
+def run_tests(
+    skipped: Collection[str], servers: str = "", *, wait_s: int = WAIT_S, others: Sequence[int] = ()
+) -> Run:
     """Run the suite. `others` are processes that it needs."""
-    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "KAFKA_SERVERS": servers, "KAFKA_WAIT_S": str(wait_s)}
+    environment = {
+        **os.environ,
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+        "KAFKA_SERVERS": servers,
+        "KAFKA_WAIT_S": str(wait_s),
+    }
     memory = 0
     with tempfile.TemporaryDirectory(prefix="raftlog-tests-") as directory:
         report = Path(directory) / "report.xml"
-        command = [*PYTEST, f"--junitxml={report}", "-k", " and ".join(f"not {name}" for name in skipped), str(SUITE)]
-        with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        command = [
+            *PYTEST,
+            f"--junitxml={report}",
+            "-k",
+            " and ".join(f"not {name}" for name in skipped),
+            str(SUITE),
+        ]
+        with subprocess.Popen(
+            command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        ) as process:
             while process.poll() is None:
                 memory = max(memory, sum(map(memory_bytes, (process.pid, *others))))
                 time.sleep(MEMORY_PERIOD_S)
@@ -99,12 +130,16 @@ def measured(system: str, skipped: Collection[str]) -> Run:
     run = SYSTEMS[system](skipped)
     after = os.times()
     run.total_s = after.elapsed - before.elapsed
-    run.cpu_s = after.children_user + after.children_system - before.children_user - before.children_system
+    run.cpu_s = (
+        after.children_user + after.children_system - before.children_user - before.children_system
+    )
     return run
 
 
 def rows(runs: dict[str, list[Run]], failed: dict[str, list[str]]) -> list[list[str]]:
-    """Return the lines of the table, with the best run of each system: other programs on the machine can only make a run worse."""
+    """Return the lines of the table, with the best run of each system: other programs on the
+    machine can only make a run worse.
+    """
     every = set(next(iter(runs.values()))[0].durations_s)
     everywhere = every.difference(*failed.values())
 
@@ -112,18 +147,39 @@ def rows(runs: dict[str, list[Run]], failed: dict[str, list[str]]) -> list[list[
         return [what, *(f"{number(min(map(figure, found)))} {unit}" for found in runs.values())]
 
     return [
-        ["correct tests", *(f"{len(every) - len(failed[system])} of {len(every)}" for system in runs)],
+        [
+            "correct tests",
+            *(f"{len(every) - len(failed[system])} of {len(every)}" for system in runs),
+        ],
         line("start of the cluster and all correct tests", "s", lambda run: run.seconds),
-        line(f"  only the {len(everywhere)} tests that are correct everywhere", "s", lambda run: sum(run.durations_s[name] for name in everywhere)),
+        line(
+            f"  only the {len(everywhere)} tests that are correct everywhere",
+            "s",
+            lambda run: sum(run.durations_s[name] for name in everywhere),
+        ),
         line("CPU time of all processes, with the tests", "s", lambda run: run.cpu_s),
-        line("memory (RSS) of all processes, with the tests", "MiB", lambda run: run.memory_bytes / MEBIBYTE),
+        line(
+            "memory (RSS) of all processes, with the tests",
+            "MiB",
+            lambda run: run.memory_bytes / MEBIBYTE,
+        ),
     ]
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/bench tests", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="scripts/bench tests",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument(
-        "--runs", type=int, default=3, help="runs on each system, in turns (default 3); the best counts, and failed tests are not repeated"
+        "--runs",
+        type=int,
+        default=3,
+        help=(
+            "runs on each system, in turns (default 3); the best counts, "
+            "and failed tests are not repeated"
+        ),
     )
     options = parser.parse_args()
     runs: dict[str, list[Run]] = {system: [] for system in SYSTEMS}

@@ -1,4 +1,6 @@
-"""Measure transactions: what they cost a producer, how fast they are committed, and how fast a coordinator with many ids is ready."""
+"""Measure transactions: what they cost a producer, how fast they are committed, and how fast a
+coordinator with many ids is ready.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +24,17 @@ from raftlog.protocol.messages import encode_request
 TOPIC: Final = "transactions"
 TRANSACTION_S: Final = 0.1
 IDS: Final = 100_000
-INIT_ERROR_AT: Final = 13  # The response to InitProducerId has its length, its header and the throttle time before the error code.
+# The response to InitProducerId has its length, its header and the throttle time before the error
+# code.
+INIT_ERROR_AT: Final = 13
 
-FIND_COORDINATOR, INIT_PRODUCER_ID, ADD_PARTITIONS, END_TXN, DESCRIBE_TRANSACTIONS = 10, 22, 24, 26, 65
+FIND_COORDINATOR, INIT_PRODUCER_ID, ADD_PARTITIONS, END_TXN, DESCRIBE_TRANSACTIONS = (
+    10,
+    22,
+    24,
+    26,
+    65,
+)
 TRANSACTION_KEY: Final = 1
 CONCURRENT_TRANSACTIONS: Final = 51
 
@@ -38,16 +48,26 @@ def transactions(runs: int, kinds: Kinds) -> Comparison:
 
 
 class Producers:
-    """Three librdkafka producers of a cluster: one never waits, one waits for its acknowledgements every 100 ms, and one commits then."""
+    """Three librdkafka producers of a cluster: one never waits, one waits for its acknowledgements
+    every 100 ms, and one commits then.
+    """
 
     def __init__(self, cluster: LocalCluster) -> None:
-        settings = {"bootstrap.servers": cluster.bootstrap_servers, "enable.idempotence": True, "linger.ms": 5, "log_level": 2}
+        settings = {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "enable.idempotence": True,
+            "linger.ms": 5,
+            "log_level": 2,
+        }
         self._free, self._flushing = Producer(settings), Producer(settings)
         self._committing = Producer({**settings, "transactional.id": "waiting"})
         self._committing.init_transactions(SAMPLE_TIMEOUT_S)
 
     def run(self, seconds: float) -> list[tuple[int, float]]:
-        """Let one after the other write for this long. Return the acknowledged records and the seconds of each."""
+        """Let one after the other write for this long.
+
+        Return the acknowledged records and the seconds of each.
+        """
         ways = (lambda: write_for_a_while(self._free), self._write_and_wait, self._write_and_commit)
         return [self._timed(way, seconds) for way in ways]
 
@@ -91,8 +111,16 @@ def waiting(runs: int, clusters: Sequence[LocalCluster]) -> Comparison:
         Measure("one librdkafka producer, three replicas, transactions of 100 ms", "records/s"),
     )
     producers = {cluster: Producers(cluster) for cluster in clusters}
-    warm(clusters, lambda cluster: sum(count for count, _ in producers[cluster].run(ROUND_S / len(rows))))
-    return in_turns(runs, clusters, lambda cluster: [count / seconds for count, seconds in producers[cluster].run(ROUND_S)], *rows)
+    warm(
+        clusters,
+        lambda cluster: sum(count for count, _ in producers[cluster].run(ROUND_S / len(rows))),
+    )
+    return in_turns(
+        runs,
+        clusters,
+        lambda cluster: [count / seconds for count, seconds in producers[cluster].run(ROUND_S)],
+        *rows,
+    )
 
 
 def commits(runs: int, clusters: Sequence[LocalCluster]) -> Comparison:
@@ -100,14 +128,27 @@ def commits(runs: int, clusters: Sequence[LocalCluster]) -> Comparison:
     answered = Measure("commit of an empty transaction, three nodes: to the answer", "ms")
     completed = Measure("  until the producer can begin the next one", "ms")
     warm(clusters, lambda cluster: len(commit_many(cluster)))
-    return in_turns(runs, clusters, lambda cluster: list(map(statistics.median, zip(*commit_many(cluster), strict=True))), answered, completed)
+    return in_turns(
+        runs,
+        clusters,
+        lambda cluster: list(map(statistics.median, zip(*commit_many(cluster), strict=True))),
+        answered,
+        completed,
+    )
 
 
 def commit_many(cluster: LocalCluster) -> list[tuple[float, float]]:
-    """Commit transactions with a partition but no records for one round. Return the milliseconds to each answer and to the next begin."""
+    """Commit transactions with a partition but no records for one round.
+
+    Return the milliseconds to each answer and to the next begin.
+    """
 
     def commit() -> None:
-        check(client.request(END_TXN, {**producer, "transactional_id": "empty", "committed": True}, version_max=4).error_code)
+        check(
+            client.request(
+                END_TXN, {**producer, "transactional_id": "empty", "committed": True}, version_max=4
+            ).error_code
+        )
 
     def one() -> tuple[float, float]:
         started_s = time.monotonic()
@@ -117,7 +158,9 @@ def commit_many(cluster: LocalCluster) -> list[tuple[float, float]]:
         return 1000 * (answered_s - started_s), 1000 * (time.monotonic() - started_s)
 
     with coordinator(cluster, "empty") as client:
-        producer = wait_until(lambda: init_producer(client, "empty"), what="a producer id", timeout_s=SAMPLE_TIMEOUT_S)
+        producer = wait_until(
+            lambda: init_producer(client, "empty"), what="a producer id", timeout_s=SAMPLE_TIMEOUT_S
+        )
         add_partition(client, producer)
         times = repeated(one)
         commit()
@@ -125,38 +168,75 @@ def commit_many(cluster: LocalCluster) -> list[tuple[float, float]]:
 
 
 def many_ids(runs: int, kinds: Kinds) -> Comparison:
-    """One node with 100,000 transactional ids in one partition: its start, until the coordinator answers."""
+    """One node with 100,000 transactional ids in one partition: its start, until the coordinator
+    answers.
+    """
 
     def create_missing(cluster: LocalCluster, missing: list[int]) -> bool:
-        """Return True if no id is left. Apache Kafka refuses some while it waits for its next block of producer ids."""
+        """Return True if no id is left.
+
+        Apache Kafka refuses some while it waits for its next block of producer ids.
+        """
 
         def frame_of(place: int) -> bytes:
-            frame = encode_request(INIT_PRODUCER_ID, 4, place, "bench", {"transactional_id": f"id-{missing[place]}", "transaction_timeout": 60_000})
+            frame = encode_request(
+                INIT_PRODUCER_ID,
+                4,
+                place,
+                "bench",
+                {"transactional_id": f"id-{missing[place]}", "transaction_timeout": 60_000},
+            )
             return struct.pack(">i", len(frame)) + frame
 
-        missing[:] = [missing[place] for place in pipelined(cluster.nodes[1], frame_of, len(missing), error_at=INIT_ERROR_AT)]
+        missing[:] = [
+            missing[place]
+            for place in pipelined(cluster.nodes[1], frame_of, len(missing), error_at=INIT_ERROR_AT)
+        ]
         return not missing
 
     def fill(cluster: LocalCluster) -> LocalCluster:
         with coordinator(cluster, "id-0") as client:
-            wait_until(lambda: init_producer(client, "id-0"), what="a producer id", timeout_s=SAMPLE_TIMEOUT_S)
+            wait_until(
+                lambda: init_producer(client, "id-0"),
+                what="a producer id",
+                timeout_s=SAMPLE_TIMEOUT_S,
+            )
         missing = list(range(IDS))
-        wait_until(lambda: create_missing(cluster, missing), what="all transactional ids", timeout_s=SAMPLE_TIMEOUT_S)
+        wait_until(
+            lambda: create_missing(cluster, missing),
+            what="all transactional ids",
+            timeout_s=SAMPLE_TIMEOUT_S,
+        )
         cluster.stop()
         return cluster
 
     def sample(cluster: LocalCluster) -> list[float]:
         started_s = time.monotonic()
         cluster.start()
-        wait_until(lambda: describe(cluster, f"id-{IDS - 1}"), what="the coordinator", timeout_s=SAMPLE_TIMEOUT_S)
+        wait_until(
+            lambda: describe(cluster, f"id-{IDS - 1}"),
+            what="the coordinator",
+            timeout_s=SAMPLE_TIMEOUT_S,
+        )
         seconds = time.monotonic() - started_s
         cluster.stop()
         return [seconds]
 
     settings = {**ONE_NODE, "transaction.state.log.num.partitions": "1"}
     with ExitStack() as stack:
-        clusters = [fill(stack.enter_context(running_cluster(1, kind, settings=settings))) for kind in kinds]
-        return in_turns(runs, clusters, sample, Measure(f"start with {IDS:,} transactional ids: to the coordinator's first answer", "s", "< 5 s"))
+        clusters = [
+            fill(stack.enter_context(running_cluster(1, kind, settings=settings))) for kind in kinds
+        ]
+        return in_turns(
+            runs,
+            clusters,
+            sample,
+            Measure(
+                f"start with {IDS:,} transactional ids: to the coordinator's first answer",
+                "s",
+                "< 5 s",
+            ),
+        )
 
 
 def describe(cluster: LocalCluster, transactional_id: str) -> bool:
@@ -172,22 +252,36 @@ def coordinator(cluster: LocalCluster, transactional_id: str) -> WireClient:
 
     def find() -> int:
         with cluster.client() as client:
-            answer = client.request(FIND_COORDINATOR, {"key_type": TRANSACTION_KEY, "coordinator_keys": [transactional_id]}, version_min=4)
+            answer = client.request(
+                FIND_COORDINATOR,
+                {"key_type": TRANSACTION_KEY, "coordinator_keys": [transactional_id]},
+                version_min=4,
+            )
             check(answer.coordinators[0].error_code)
             return int(answer.coordinators[0].node_id)
 
-    return cluster.client(cluster.nodes[wait_until(find, what="a transaction coordinator", timeout_s=SAMPLE_TIMEOUT_S)])
+    return cluster.client(
+        cluster.nodes[
+            wait_until(find, what="a transaction coordinator", timeout_s=SAMPLE_TIMEOUT_S)
+        ]
+    )
 
 
 def init_producer(client: WireClient, transactional_id: str) -> dict[str, int]:
-    answer = client.request(INIT_PRODUCER_ID, {"transactional_id": transactional_id, "transaction_timeout": 60_000})
+    answer = client.request(
+        INIT_PRODUCER_ID, {"transactional_id": transactional_id, "transaction_timeout": 60_000}
+    )
     check(answer.error_code)
     return {"producer_id": answer.producer_id, "producer_epoch": answer.producer_epoch}
 
 
 def add_partition(client: WireClient, producer: dict[str, int]) -> None:
     """Begin a transaction, as soon as the last one has ended completely."""
-    own: dict[str, Any] = {"transactional_id": "empty", **producer, "topics": [{"name": TOPIC, "partitions": [0]}]}
+    own: dict[str, Any] = {
+        "transactional_id": "empty",
+        **producer,
+        "topics": [{"name": TOPIC, "partitions": [0]}],
+    }
     fields = {f"v3_and_below_{name}": value for name, value in own.items()}
     while True:
         answer = client.request(ADD_PARTITIONS, fields, version_max=3)

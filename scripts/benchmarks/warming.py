@@ -1,4 +1,7 @@
-"""Warm a system up with a workload until its CPU time per request stops falling. A JVM needs that to show its real speed."""
+"""Warm a system up with a workload until its CPU time per request stops falling.
+
+A JVM needs that to show its real speed.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +16,18 @@ from typing import Final, NamedTuple
 
 from clusters.local_cluster import cpu_s
 
-LIMIT_VARIABLE: Final = "BENCH_WARM_UP_S"  # Replaces SECONDS_MAX. With 0, the load runs once, which is enough to try a benchmark.
+# Replaces SECONDS_MAX. With 0, the load runs once, which is enough to try a benchmark.
+LIMIT_VARIABLE: Final = "BENCH_WARM_UP_S"
 SECONDS_MAX: Final = 90.0
 ROUNDS_MIN: Final = 3
-WINDOW: Final = 4  # Rounds. The median of the last window is compared with the median of the window before it.
+# Rounds. The median of the last window is compared with the median of the window before it.
+WINDOW: Final = 4
 FALL_MAX: Final = 0.05  # A smaller fall between two windows is noise.
-FIRST_FALL_MAX: Final = 0.2  # After a larger fall since the first round, only two whole windows can end the warm-up.
-COMPILING_MAX: Final = 0.1  # The share of the CPU time. The cost can stay level for many seconds while a JVM's compiler is still busy.
+# After a larger fall since the first round, only two whole windows can end the warm-up.
+FIRST_FALL_MAX: Final = 0.2
+# The share of the CPU time. The cost can stay level for many seconds while a JVM's compiler is
+# still busy.
+COMPILING_MAX: Final = 0.1
 
 
 class Round(NamedTuple):
@@ -30,9 +38,12 @@ class Round(NamedTuple):
 
 
 def warm_up(load: Callable[[], int], pids: Sequence[int], *, seconds_min: float = 0.0) -> float:
-    """Call `load` until the CPU time of these processes per unit stops falling. Print and return the seconds that this took.
+    """Call `load` until the CPU time of these processes per unit stops falling.
 
-    `load` runs the workload for about two seconds, and returns the number of its requests or records.
+    Print and return the seconds that this took.
+
+    `load` runs the workload for about two seconds, and returns the number of its requests or
+    records.
     """
     seconds_max = float(os.environ.get(LIMIT_VARIABLE) or max(SECONDS_MAX, seconds_min))
     rounds: list[Round] = []
@@ -41,14 +52,22 @@ def warm_up(load: Callable[[], int], pids: Sequence[int], *, seconds_min: float 
         before_s, compiled_s = sum(map(cpu_s, pids)), sum(map(compiler_cpu_s, pids))
         units = load()
         used_s = max(sum(map(cpu_s, pids)) - before_s, 1e-9)
-        rounds.append(Round(used_s / max(units, 1), (sum(map(compiler_cpu_s, pids)) - compiled_s) / used_s))
+        rounds.append(
+            Round(used_s / max(units, 1), (sum(map(compiler_cpu_s, pids)) - compiled_s) / used_s)
+        )
         seconds = time.monotonic() - began_s
         is_done = seconds >= seconds_min and is_warm(rounds)
         if is_done or seconds >= seconds_max:
             break
     outcome = "warm after" if is_done else "NOT WARM at the limit, after"
-    costs = f"CPU time per unit from {1e6 * rounds[0].cost_s:,.2f} to {1e6 * rounds[-1].cost_s:,.2f} µs"
-    print(f"  {outcome} {seconds:.0f} s: {costs}, {rounds[-1].compiling:.0%} of it for compiling", file=sys.stderr, flush=True)
+    costs = (
+        f"CPU time per unit from {1e6 * rounds[0].cost_s:,.2f} to {1e6 * rounds[-1].cost_s:,.2f} µs"
+    )
+    print(
+        f"  {outcome} {seconds:.0f} s: {costs}, {rounds[-1].compiling:.0%} of it for compiling",
+        file=sys.stderr,
+        flush=True,
+    )
     return seconds
 
 
@@ -58,14 +77,22 @@ def is_warm(rounds: Sequence[Round]) -> bool:
         return False
     size = min(WINDOW, (len(rounds) + 1) // 2)
     older, newer = rounds[:-size][-size:], rounds[-size:]
-    before_s, now_s = (statistics.median(each.cost_s for each in window) for window in (older, newer))
+    before_s, now_s = (
+        statistics.median(each.cost_s for each in window) for window in (older, newer)
+    )
     if len(rounds) < 2 * WINDOW and now_s < (1 - FIRST_FALL_MAX) * rounds[0].cost_s:
         return False
-    return now_s >= (1 - FALL_MAX) * before_s and statistics.mean(each.compiling for each in newer) <= COMPILING_MAX
+    return (
+        now_s >= (1 - FALL_MAX) * before_s
+        and statistics.mean(each.compiling for each in newer) <= COMPILING_MAX
+    )
 
 
 def compiler_cpu_s(pid: int) -> float:
-    """Return the CPU time of a JVM's compiler threads. It is 0 for other programs, and on systems other than Linux."""
+    """Return the CPU time of a JVM's compiler threads.
+
+    It is 0 for other programs, and on systems other than Linux.
+    """
     ticks = 0
     for path in Path(f"/proc/{pid}/task").glob("*/stat"):
         with suppress(OSError):  # The thread has ended.

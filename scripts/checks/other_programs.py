@@ -1,7 +1,9 @@
-"""Download the programs of other projects that some tests need: kcat, Prometheus, Apache Kafka and SeaweedFS.
+"""Download the programs of other projects that some tests need: kcat, Prometheus, Apache Kafka and
+SeaweedFS.
 
-Usage: python -m checks.other_programs DIRECTORY. It prints shell commands that make them available to the tests, and it says on
-standard error which it could not get. It needs no root, and it installs nothing outside DIRECTORY.
+Usage: python -m checks.other_programs DIRECTORY. It prints shell commands that make them available
+to the tests, and it says on standard error which it could not get. It needs no root, and it
+installs nothing outside DIRECTORY.
 """
 
 from __future__ import annotations
@@ -26,14 +28,29 @@ def on_the_path(program: Path) -> str:
 
 
 def kafka(place: Path) -> str:
-    return f"export KAFKA_CLASSPATH={shlex.quote(programs.built_with_maven(place, programs.KAFKA_JARS))}"
+    return (
+        "export "
+        f"KAFKA_CLASSPATH={shlex.quote(programs.built_with_maven(place, programs.KAFKA_JARS))}"
+    )
 
 
 def seaweedfs(place: Path) -> str:
     if shutil.which("micromamba") is None:
         raise Skipped("micromamba is not installed")
     place.parent.mkdir(parents=True, exist_ok=True)
-    programs.run(["micromamba", "create", "--yes", "-p", str(place), "-c", "conda-forge", f"seaweedfs={seaweed.VERSION}"], place.parent)
+    programs.run(
+        [
+            "micromamba",
+            "create",
+            "--yes",
+            "-p",
+            str(place),
+            "-c",
+            "conda-forge",
+            f"seaweedfs={seaweed.VERSION}",
+        ],
+        place.parent,
+    )
     return on_the_path(place / "bin" / "weed")
 
 
@@ -57,7 +74,10 @@ def main(directory: Path) -> None:
             print(download(directory / name), flush=True)
             print(f"{name} is available", file=sys.stderr)
         except Skipped as reason:
-            print(f"NOT TESTED: {name} could not be installed, so its tests are skipped: {reason}", file=sys.stderr)
+            print(
+                f"NOT TESTED: {name} could not be installed, so its tests are skipped: {reason}",
+                file=sys.stderr,
+            )
 
 
 if __name__ == "__main__":

@@ -51,50 +51,96 @@ class Totals:
         elapsed_s = max(time.monotonic() - self.started_s, 1e-9)
         faults = ", ".join(f"{kind} {count}" for kind, count in self.kinds.most_common())
         return (
-            f"{self.runs} runs, {len(self.failed)} failed{''.join(f', {name}' for name in self.failed)}; "
-            f"{self.virtual_s / 3600:.2f} virtual hours in {elapsed_s:.0f} s, {self.virtual_s / 3600 / elapsed_s:.4f} virtual hours per second; "
-            f"{self.acknowledged} records acknowledged, {self.records_read} read\nfaults: {sum(self.kinds.values())}: {faults}"
+            f"{self.runs} runs, {len(self.failed)} "
+            f"failed{''.join(f', {name}' for name in self.failed)}; "
+            f"{self.virtual_s / 3600:.2f} virtual hours in {elapsed_s:.0f} s, "
+            f"{self.virtual_s / 3600 / elapsed_s:.4f} virtual hours per second; "
+            f"{self.acknowledged} records acknowledged, {self.records_read} read\n"
+            f"faults: {sum(self.kinds.values())}: {faults}"
         )
 
 
 def name_of(outcome: Outcome) -> str:
     plan = outcome.plan
-    options = {"--operator": isinstance(plan, OperatorPlan), "--tiered": plan.local_bytes is not None, "--windows": plan.windows}
+    options = {
+        "--operator": isinstance(plan, OperatorPlan),
+        "--tiered": plan.local_bytes is not None,
+        "--windows": plan.windows,
+    }
     options["--damage"] = plan.damage
-    return " ".join([f"seed {plan.seed}", *(option for option, is_set in options.items() if is_set)])
+    return " ".join(
+        [f"seed {plan.seed}", *(option for option, is_set in options.items() if is_set)]
+    )
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/simulate",
-        description="Simulate whole clusters under a virtual clock: real nodes with simulated clock, random source, network and disk, "
-        "with clients, faults and checks. Each seed has two runs: one with all kinds of clients, and one with an operator who swaps disks, "
-        "replaces machines and repeats commands. Exit status 1 if a check failed. The same seed repeats the failure.",
+        description="Simulate whole clusters under a virtual clock: real nodes with simulated clock, "
+        "random source, network and disk, "
+        "with clients, faults and checks. Each seed has two runs: one with all kinds of clients, "
+        "and one with an operator who swaps disks, "
+        "replaces machines and repeats commands. Exit status 1 if a check failed. "
+        "The same seed repeats the failure.",
     )
-    parser.add_argument("--seeds", type=int, default=20, metavar="N", help="number of seeds (default 20)")
+    parser.add_argument(
+        "--seeds", type=int, default=20, metavar="N", help="number of seeds (default 20)"
+    )
     parser.add_argument("--seed", type=int, default=1, metavar="S", help="first seed (default 1)")
     parser.add_argument("--jobs", type=int, default=1, metavar="J", help="processes (default 1)")
-    parser.add_argument("--minutes", type=float, metavar="M", help="run new seeds for this long, instead of --seeds")
     parser.add_argument(
-        "--faults-until", type=float, default=FAULTS_UNTIL_S, metavar="S", help=f"virtual seconds of faults (default {FAULTS_UNTIL_S:g})"
+        "--minutes", type=float, metavar="M", help="run new seeds for this long, instead of --seeds"
     )
-    parser.add_argument("--operator", action=argparse.BooleanOptionalAction, help="only the runs with an operator, or only the others")
+    parser.add_argument(
+        "--faults-until",
+        type=float,
+        default=FAULTS_UNTIL_S,
+        metavar="S",
+        help=f"virtual seconds of faults (default {FAULTS_UNTIL_S:g})",
+    )
+    parser.add_argument(
+        "--operator",
+        action=argparse.BooleanOptionalAction,
+        help="only the runs with an operator, or only the others",
+    )
     parser.add_argument(
         "--damage",
         action=argparse.BooleanOptionalAction,
-        help="damage stored files in all runs without an operator, or in none (default: in half of them)",
+        help=(
+            "damage stored files in all runs without an operator, or in none (default: "
+            "in half of them)"
+        ),
     )
-    parser.add_argument("--tiered", action="store_true", help="the topics are tiered, and their store fails, too")
-    parser.add_argument("--windows", action="store_true", help="files follow the rules of Windows, and a virus scanner holds them briefly")
+    parser.add_argument(
+        "--tiered", action="store_true", help="the topics are tiered, and their store fails, too"
+    )
+    parser.add_argument(
+        "--windows",
+        action="store_true",
+        help="files follow the rules of Windows, and a virus scanner holds them briefly",
+    )
     parser.add_argument("--trace", action="store_true", help="print the trace of each run")
-    parser.add_argument("--shrink", action="store_true", help="reduce a failing run to the faults it needs, and print its trace")
-    parser.add_argument("--mutants", nargs="*", metavar="NAME", help="plant these known bugs, or all; each must be caught")
+    parser.add_argument(
+        "--shrink",
+        action="store_true",
+        help="reduce a failing run to the faults it needs, and print its trace",
+    )
+    parser.add_argument(
+        "--mutants",
+        nargs="*",
+        metavar="NAME",
+        help="plant these known bugs, or all; each must be caught",
+    )
     arguments = parser.parse_args()
     logging.disable(logging.CRITICAL)  # Nodes log every fault. Problems are reported here.
     if arguments.mutants is not None:
         if unknown := set(arguments.mutants) - MUTANTS.keys():
-            parser.error(f"unknown mutant: {', '.join(sorted(unknown))}; known are {', '.join(MUTANTS)}")
-        return run_mutants(arguments.mutants or list(MUTANTS), first=arguments.seed, jobs=arguments.jobs)
+            parser.error(
+                f"unknown mutant: {', '.join(sorted(unknown))}; known are {', '.join(MUTANTS)}"
+            )
+        return run_mutants(
+            arguments.mutants or list(MUTANTS), first=arguments.seed, jobs=arguments.jobs
+        )
     return run_seeds(arguments)
 
 
@@ -105,14 +151,21 @@ def run_seeds(arguments: argparse.Namespace) -> int:
         totals.add(outcome)
         verdict = "; ".join(outcome.problems[:PROBLEMS_SHOWN_MAX]) or "ok"
         print(
-            f"{name_of(outcome)}: {outcome.plan.nodes} nodes, {outcome.virtual_s:.0f} s, {outcome.kinds.total()} faults, "
+            f"{name_of(outcome)}: {outcome.plan.nodes} nodes, {outcome.virtual_s:.0f} s, "
+            f"{outcome.kinds.total()} faults, "
             f"{outcome.verdict.sends_acknowledged} acknowledged: {verdict}",
             flush=True,
         )
         if arguments.trace:
             print("\n".join(outcome.trace), flush=True)
         if outcome.problems and arguments.shrink:
-            run = operating.run_plan if isinstance(outcome.plan, OperatorPlan) else archive_run.run_plan if arguments.tiered else run_plan
+            run = (
+                operating.run_plan
+                if isinstance(outcome.plan, OperatorPlan)
+                else archive_run.run_plan
+                if arguments.tiered
+                else run_plan
+            )
             print(explain(shrink(outcome, run)), flush=True)
     print(totals.describe())
     return 1 if totals.failed else 0
@@ -123,10 +176,14 @@ def _outcomes(arguments: argparse.Namespace) -> Iterator[Outcome]:
     kinds = (False, True) if arguments.operator is None else (arguments.operator,)
     runs = {
         True: partial(operating.simulate, is_tiered=arguments.tiered),
-        False: partial(archive_run.simulate if arguments.tiered else simulate, damage=arguments.damage),
+        False: partial(
+            archive_run.simulate if arguments.tiered else simulate, damage=arguments.damage
+        ),
     }
     tasks = (
-        partial(runs[kind], seed, faults_until_s=arguments.faults_until, windows=arguments.windows) for seed in _seeds(arguments) for kind in kinds
+        partial(runs[kind], seed, faults_until_s=arguments.faults_until, windows=arguments.windows)
+        for seed in _seeds(arguments)
+        for kind in kinds
     )
     if arguments.jobs == 1:
         yield from map(_simulate, tasks)
@@ -160,9 +217,16 @@ def run_mutants(names: list[str], *, first: int, jobs: int) -> int:
         for name, found, took_s in pool.imap(_hunt, [(name, first) for name in names]):
             if found is None:
                 missed.append(name)
-            seeds, checkers = (str(found.seeds), ", ".join(found.checkers)) if found is not None else (f">{SEEDS_MAX}", "not caught")
+            seeds, checkers = (
+                (str(found.seeds), ", ".join(found.checkers))
+                if found is not None
+                else (f">{SEEDS_MAX}", "not caught")
+            )
             print(f"{name:44} {seeds:>5} {took_s:5.0f}  {checkers}", flush=True)
-    print(f"{len(names) - len(missed)} of {len(names)} planted bugs were caught{''.join(f'; not {name}: {MUTANTS[name].breaks}' for name in missed)}")
+    print(
+        f"{len(names) - len(missed)} of {len(names)} planted bugs were "
+        f"caught{''.join(f'; not {name}: {MUTANTS[name].breaks}' for name in missed)}"
+    )
     return 1 if missed else 0
 
 

@@ -1,4 +1,7 @@
-"""Simulate the metadata quorum from seeds and report problems. See `scripts/simulate quorum --help`."""
+"""Simulate the metadata quorum from seeds and report problems.
+
+See `scripts/simulate quorum --help`.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +20,37 @@ from mutants import PLANTED, hunt
 
 PROGRESS_EVERY = 100
 FAILURES_SHOWN_MAX = 10
-CHANGING_EVERY = 2  # One seed in this many also simulates voters that are added and removed, and damaged files.
+# One seed in this many also simulates voters that are added and removed, and damaged files.
+CHANGING_EVERY = 2
 SLOW_LINK_EVERY = 10  # One seed in this many also simulates a voter behind a slow link.
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/simulate quorum",
-        description="Simulate the metadata quorum under a virtual clock: loss, delay, duplication, partitions, slow links, full disks, "
-        "disk errors, damaged files, crashes that lose unsynced data, voters of the first release, and voters that are added and removed. "
+        description="Simulate the metadata quorum under a virtual clock: loss, delay, duplication, "
+        "partitions, slow links, full disks, "
+        "disk errors, damaged files, crashes that lose unsynced data, "
+        "voters of the first release, and voters that are added and removed. "
         "Raft's invariants are checked after every step. Exit status 1 if one is violated.",
     )
-    parser.add_argument("--seeds", type=int, default=1000, metavar="N", help="number of runs (default 1000)")
+    parser.add_argument(
+        "--seeds", type=int, default=1000, metavar="N", help="number of runs (default 1000)"
+    )
     parser.add_argument("--seed", type=int, default=0, metavar="S", help="first seed (default 0)")
-    parser.add_argument("--voters", type=int, choices=range(1, 6), help="number of voters (default: each seed decides)")
+    parser.add_argument(
+        "--voters",
+        type=int,
+        choices=range(1, 6),
+        help="number of voters (default: each seed decides)",
+    )
     known = ", ".join(PLANTED)
-    parser.add_argument("--without", metavar="GUARD", choices=PLANTED, help=f"switch off a guard, or plant a bug, and expect a failure: {known}")
+    parser.add_argument(
+        "--without",
+        metavar="GUARD",
+        choices=PLANTED,
+        help=f"switch off a guard, or plant a bug, and expect a failure: {known}",
+    )
     arguments = parser.parse_args()
     if arguments.without:
         return expect_failure(arguments.without, arguments.seed, arguments.seeds)
@@ -43,7 +61,10 @@ def expect_failure(name: str, first: int, count: int) -> int:
     """Return the exit status: 0 if the simulation notices the planted bug."""
     started = time.monotonic()
     caught = hunt(name, count, first=first)
-    print(f"{name}: {caught or f'all {count} runs passed, the simulation did not detect it'} ({time.monotonic() - started:.1f} s)")
+    print(
+        f"{name}: {caught or f'all {count} runs passed, the simulation did not detect it'} "
+        f"({time.monotonic() - started:.1f} s)"
+    )
     return 0 if caught else 1
 
 
@@ -71,7 +92,10 @@ def simulate(first: int, count: int, voters: int | None) -> int:
         if done % PROGRESS_EVERY == 0:
             print(f"{done} runs, {acknowledged} acknowledged records, {failed} failed", flush=True)
     elapsed_s = time.monotonic() - started
-    print(f"{count} runs from seed {first}: {failed} failed; {acknowledged} acknowledged records, {steps} steps, {elapsed_s:.0f} s")
+    print(
+        f"{count} runs from seed {first}: {failed} failed; {acknowledged} acknowledged records, "
+        f"{steps} steps, {elapsed_s:.0f} s"
+    )
     return 1 if failed else 0
 
 

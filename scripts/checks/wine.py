@@ -1,7 +1,10 @@
-"""Install Wine, the Python of Windows, and the Windows wheels of what raftlog needs. scripts/windows uses them.
+"""Install Wine, the Python of Windows, and the Windows wheels of what raftlog needs.
 
-Usage: python -m checks.wine DIRECTORY. It needs no root, and it installs nothing outside DIRECTORY. If the tools can't be had, it
-says so in one line and ends with status 3. Other failures, such as a package without a wheel for Windows, end it with status 1.
+scripts/windows uses them.
+
+Usage: python -m checks.wine DIRECTORY. It needs no root, and it installs nothing outside DIRECTORY.
+If the tools can't be had, it says so in one line and ends with status 3. Other failures, such as a
+package without a wheel for Windows, end it with status 1.
 """
 
 from __future__ import annotations
@@ -23,35 +26,62 @@ from matrix.programs import run, unpack_from_debian  # noqa: E402
 
 EXIT_NOT_TESTED: Final = 3
 PYTHON_VERSION: Final = "3.11"
-PACKAGES: Final = ("wine64", "libwine", "libunwind8", "libz-mingw-w64")  # Programs without windows need no more.
-# Wheels that are written in Rust need a library that Wine 8 lacks. This one passes their only call on to another library.
-RANDOM_LIBRARY: Final = "LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n"
+# Programs without windows need no more.
+PACKAGES: Final = ("wine64", "libwine", "libunwind8", "libz-mingw-w64")
+# Wheels that are written in Rust need a library that Wine 8 lacks. This one passes their only call
+# on to another library.
+RANDOM_LIBRARY: Final = (
+    "LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n"
+)
 
 
 def fixed_addresses() -> str:
-    """Return the command that starts a program without random addresses, or "" if this machine forbids that.
+    """Return the command that starts a program without random addresses, or "" if this machine
+    forbids that.
 
-    Debian's Wine does not reserve the addresses that Windows needs. One process in several thousand finds Linux's heap there, and fails
-    to start with WinError 1359.
+    Debian's Wine does not reserve the addresses that Windows needs. One process in several thousand
+    finds Linux's heap there, and fails to start with WinError 1359.
     """
     command = "setarch --addr-no-randomize"
-    return "" if subprocess.run(f"{command} true", shell=True, capture_output=True, check=False).returncode else command
+    return (
+        ""
+        if subprocess.run(
+            f"{command} true", shell=True, capture_output=True, check=False
+        ).returncode
+        else command
+    )
 
 
 def install_wine(place: Path) -> None:
-    """Write the scripts `wine` and `wineserver`, which use a Windows of their own. Raises Skipped."""
-    variables = {"WINEPREFIX": place / "prefix", "WINEDEBUG": "-all", "WINEDLLOVERRIDES": "mscoree,mshtml=", "LC_ALL": "C.UTF-8"}
+    """Write the scripts `wine` and `wineserver`, which use a Windows of their own.
+
+    Raises Skipped.
+    """
+    variables = {
+        "WINEPREFIX": place / "prefix",
+        "WINEDEBUG": "-all",
+        "WINEDLLOVERRIDES": "mscoree,mshtml=",
+        "LC_ALL": "C.UTF-8",
+    }
     wine, server = shutil.which("wine"), shutil.which("wineserver")
     if wine is None or server is None:
         unpack_from_debian(place / "debian", PACKAGES)
         usr = place / "debian" / "usr"
         wine, server = str(usr / "lib/wine/wine64"), str(usr / "lib/wine/wineserver")
-        (usr / "lib/wine/wineserver64").replace(server)  # Debian's script of that name looks for it in /usr.
-        variables |= {"WINELOADER": wine, "WINESERVER": server, "LD_LIBRARY_PATH": usr / "lib/x86_64-linux-gnu"}
+        # Debian's script of that name looks for it in /usr.
+        (usr / "lib/wine/wineserver64").replace(server)
+        variables |= {
+            "WINELOADER": wine,
+            "WINESERVER": server,
+            "LD_LIBRARY_PATH": usr / "lib/x86_64-linux-gnu",
+        }
         variables["WINEPATH"] = f"Z:{usr}/x86_64-w64-mingw32/lib"
     settings = shlex.join(f"{name}={value}" for name, value in variables.items())
     for name, program in {"wine": wine, "wineserver": server}.items():
-        (place / name).write_text(f'#!/bin/sh\nexec {fixed_addresses()} env {settings} {shlex.quote(program)} "$@"\n', encoding="utf-8")
+        (place / name).write_text(
+            f'#!/bin/sh\nexec {fixed_addresses()} env {settings} {shlex.quote(program)} "$@"\n',
+            encoding="utf-8",
+        )
         (place / name).chmod(0o755)
     run([str(place / "wine"), "wineboot", "--init"], place)
     run([str(place / "wine"), "winecfg", "-v", "win10"], place)
@@ -70,18 +100,62 @@ def install_tools(place: Path) -> None:
             raise Skipped(f"{program} is not installed")
     install_wine(place)
     python = place / "python"
-    run(["micromamba", "create", "--yes", "-p", str(python), "--platform", "win-64", "-c", "conda-forge", f"python={PYTHON_VERSION}"], place)
+    run(
+        [
+            "micromamba",
+            "create",
+            "--yes",
+            "-p",
+            str(python),
+            "--platform",
+            "win-64",
+            "-c",
+            "conda-forge",
+            f"python={PYTHON_VERSION}",
+        ],
+        place,
+    )
     for name in ("lib", "bin"):  # For Windows, `lib` and `Lib` are the same.
         shutil.rmtree(python / name, ignore_errors=True)
-    run([sys.executable, "-m", "pip", "install", "--quiet", "--target", "uv", "uv"], place)  # Unlike pip, it can choose packages for Windows.
+    # Unlike pip, it can choose packages for Windows.
+    run([sys.executable, "-m", "pip", "install", "--quiet", "--target", "uv", "uv"], place)
     run([str(place / "wine"), "python/python.exe", "-m", "venv", "--without-pip", "venv"], place)
 
 
 def install_packages(place: Path) -> None:
-    """Fill the virtual environment. Without a compiler, packages that have no wheel are built without their parts in C."""
-    windows = ["--python-platform", "x86_64-pc-windows-msvc", "--python-version", PYTHON_VERSION, "--python", sys.executable]
-    wanted = ["pip", "--requirements", str(ROOT / "pyproject.toml"), "--extra", "all", "--extra", "kit"]
-    command = ["uv/bin/uv", "pip", "install", "--quiet", "--system-certs", "--no-cache", "--target", "venv/Lib/site-packages", *windows, *wanted]
+    """Fill the virtual environment.
+
+    Without a compiler, packages that have no wheel are built without their parts in C.
+    """
+    windows = [
+        "--python-platform",
+        "x86_64-pc-windows-msvc",
+        "--python-version",
+        PYTHON_VERSION,
+        "--python",
+        sys.executable,
+    ]
+    wanted = [
+        "pip",
+        "--requirements",
+        str(ROOT / "pyproject.toml"),
+        "--extra",
+        "all",
+        "--extra",
+        "kit",
+    ]
+    command = [
+        "uv/bin/uv",
+        "pip",
+        "install",
+        "--quiet",
+        "--system-certs",
+        "--no-cache",
+        "--target",
+        "venv/Lib/site-packages",
+        *windows,
+        *wanted,
+    ]
     subprocess.run(command, cwd=place, env=os.environ | {"CC": "/nonexistent"}, check=True)
 
 
@@ -91,7 +165,10 @@ def main(place: Path) -> int:
     try:
         install_tools(place)
     except Skipped as reason:
-        print(f"NOT TESTED: Windows, because Wine and its Python could not be installed: {reason}", file=sys.stderr)
+        print(
+            f"NOT TESTED: Windows, because Wine and its Python could not be installed: {reason}",
+            file=sys.stderr,
+        )
         return EXIT_NOT_TESTED
     finally:
         if (place / "wineserver").exists():

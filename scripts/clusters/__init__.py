@@ -1,1 +1,3 @@
-"""Clusters of real processes for scripts and tests: raftlog, another commit of it, Apache Kafka, and an S3 server."""
+"""Clusters of real processes for scripts and tests: raftlog, another commit of it, Apache Kafka,
+and an S3 server.
+"""

@@ -40,14 +40,32 @@ def kill_in_turn(nodes: KafkaCluster, over: threading.Event) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/chaos-kafka", description="Run `raftlog chaos run` against Apache Kafka.")
-    parser.add_argument("--nodes", type=int, default=3, choices=NODE_COUNTS, help="number of nodes (default 3)")
-    parser.add_argument("--minutes", type=float, default=1.0, metavar="M", help="duration (default 1)")
-    parser.add_argument("--rate", type=float, default=200.0, metavar="R", help="writes per second (default 200)")
-    parser.add_argument("--kill", action="store_true", help="kill one node after the other (kill -9)")
-    parser.add_argument("--copies", action="store_true", help="copy the topic in transactions, and kill the clients from time to time")
+    parser = argparse.ArgumentParser(
+        prog="scripts/chaos-kafka", description="Run `raftlog chaos run` against Apache Kafka."
+    )
+    parser.add_argument(
+        "--nodes", type=int, default=3, choices=NODE_COUNTS, help="number of nodes (default 3)"
+    )
+    parser.add_argument(
+        "--minutes", type=float, default=1.0, metavar="M", help="duration (default 1)"
+    )
+    parser.add_argument(
+        "--rate", type=float, default=200.0, metavar="R", help="writes per second (default 200)"
+    )
+    parser.add_argument(
+        "--kill", action="store_true", help="kill one node after the other (kill -9)"
+    )
+    parser.add_argument(
+        "--copies",
+        action="store_true",
+        help="copy the topic in transactions, and kill the clients from time to time",
+    )
     parser.add_argument("--report", metavar="FILE", help="write an HTML report")
-    parser.add_argument("--history", metavar="FILE", help="write the clients' history to this file, for `raftlog chaos check`")
+    parser.add_argument(
+        "--history",
+        metavar="FILE",
+        help="write the clients' history to this file, for `raftlog chaos check`",
+    )
     arguments = parser.parse_args()
     if arguments.kill and arguments.nodes == 1:
         parser.error("--kill needs 3 nodes")
@@ -59,7 +77,10 @@ def main() -> int:
             print(f"skipped: {reason}")
             return 0
         print(f"Apache Kafka {KAFKA}: {arguments.nodes} nodes", flush=True)
-        with KafkaCluster(arguments.nodes, settings={**SETTINGS, "min.insync.replicas": str(max(1, arguments.nodes - 1))}) as nodes:
+        with KafkaCluster(
+            arguments.nodes,
+            settings={**SETTINGS, "min.insync.replicas": str(max(1, arguments.nodes - 1))},
+        ) as nodes:
             try:
                 return run(nodes, arguments)
             except KeyboardInterrupt:
@@ -69,7 +90,15 @@ def main() -> int:
 def run(nodes: KafkaCluster, arguments: argparse.Namespace) -> int:
     """Run the chaos clients against the nodes. Return the exit status."""
     nodes.start()
-    command = [sys.executable, "-m", "raftlog_cli", "chaos", "run", "--bootstrap", nodes.bootstrap_servers]
+    command = [
+        sys.executable,
+        "-m",
+        "raftlog_cli",
+        "chaos",
+        "run",
+        "--bootstrap",
+        nodes.bootstrap_servers,
+    ]
     command += ["--minutes", str(arguments.minutes), "--rate", str(arguments.rate)]
     for option in ("report", "history"):
         if getattr(arguments, option) is not None:
@@ -79,7 +108,8 @@ def run(nodes: KafkaCluster, arguments: argparse.Namespace) -> int:
     killer = threading.Thread(target=kill_in_turn, args=(nodes, over))
     chaos = subprocess.Popen(command)
     if arguments.kill:
-        threading.Timer(60 * arguments.minutes, over.set).start()  # All nodes must be running for the final reads.
+        # All nodes must be running for the final reads.
+        threading.Timer(60 * arguments.minutes, over.set).start()
         killer.start()
     try:
         return chaos.wait()

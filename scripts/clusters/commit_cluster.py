@@ -1,4 +1,7 @@
-"""A local cluster whose nodes run another commit of raftlog, to compare the working tree with. Needs git."""
+"""A local cluster whose nodes run another commit of raftlog, to compare the working tree with.
+
+Needs git.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,12 @@ class CommitCluster(LocalCluster):
     @classmethod
     def check_out(cls, commit: str, directory: Path) -> None:
         """Put the packages of a commit into a new directory. Raises ClientError."""
-        archive = subprocess.run(["git", "archive", "--", commit, "raftlog", "cli"], cwd=TREE, capture_output=True, check=False)
+        archive = subprocess.run(
+            ["git", "archive", "--", commit, "raftlog", "cli"],
+            cwd=TREE,
+            capture_output=True,
+            check=False,
+        )
         if archive.returncode:
             raise ClientError(archive.stderr.decode().strip())
         directory.mkdir()

@@ -1,4 +1,7 @@
-"""A local cluster whose nodes use compiled modules. They are kept in build/compiled, where other nodes do not look."""
+"""A local cluster whose nodes use compiled modules.
+
+They are kept in build/compiled, where other nodes do not look.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ class CompiledCluster(LocalCluster):
 
     @staticmethod
     def compile() -> None:
-        """Compile the modules if the source has changed, which takes a minute. Raises RaftlogError."""
+        """Compile the modules if the source has changed, which takes a minute.
+
+        Raises RaftlogError.
+        """
         build(HOME)
 
     def command(self, node: Node) -> list[str]:

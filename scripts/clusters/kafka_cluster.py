@@ -1,4 +1,7 @@
-"""A local cluster of Apache Kafka nodes, to compare raftlog with. It uses the jars from Maven and free ports. Needs java and mvn."""
+"""A local cluster of Apache Kafka nodes, to compare raftlog with.
+
+It uses the jars from Maven and free ports. Needs java and mvn.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,13 @@ __all__ = ["KAFKA", "KafkaCluster", "Skipped", "TieredKafkaCluster"]
 
 # The JVM options of Kafka 4's bin/kafka-server-start.sh, without garbage collector logging.
 HEAP: Final = ("-Xmx1G", "-Xms1G")
-OPTIONS: Final = ("-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35", "-Djava.awt.headless=true")
+OPTIONS: Final = (
+    "-server",
+    "-XX:+UseG1GC",
+    "-XX:MaxGCPauseMillis=20",
+    "-XX:InitiatingHeapOccupancyPercent=35",
+    "-Djava.awt.headless=true",
+)
 
 
 class KafkaCluster(LocalCluster):
@@ -40,13 +49,25 @@ class KafkaCluster(LocalCluster):
         java.prepare(directory)
         cls.jars = java.jars
 
-    def __init__(self, count: int = 3, *, settings: Mapping[str, str] | None = None, **options: Any) -> None:
-        own = {"controller.listener.names": "CONTROLLER", "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT"}
+    def __init__(
+        self, count: int = 3, *, settings: Mapping[str, str] | None = None, **options: Any
+    ) -> None:
+        own = {
+            "controller.listener.names": "CONTROLLER",
+            "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
+        }
         super().__init__(count, settings={**own, **(settings or {})}, **options)
 
     def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
         write_properties(node.config, settings, heading=f"Node {node.node_id}.")
-        arguments = ["kafka.tools.StorageTool", "format", "--cluster-id", cluster_id, "--config", str(node.config)]
+        arguments = [
+            "kafka.tools.StorageTool",
+            "format",
+            "--cluster-id",
+            cluster_id,
+            "--config",
+            str(node.config),
+        ]
         subprocess.run(["java", "-cp", self.jars, *arguments], check=True, capture_output=True)
 
     def command(self, node: Node) -> list[str]:
@@ -54,7 +75,11 @@ class KafkaCluster(LocalCluster):
 
 
 class TieredKafkaCluster(KafkaCluster):
-    """A KafkaCluster with Aiven's plugin on the directory in `archive.url`, set up as `raftlog migrate to-kafka` does. Call `fetch` first."""
+    """A KafkaCluster with Aiven's plugin on the directory in `archive.url`, set up as
+    `raftlog migrate to-kafka` does.
+
+    Call `fetch` first.
+    """
 
     @classmethod
     def fetch(cls, directory: Path) -> None:
@@ -62,5 +87,11 @@ class TieredKafkaCluster(KafkaCluster):
         cls.jars += f":{tiered_storage_plugin(directory / 'plugin')}"
 
     def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
-        others = {name: value for name, value in settings.items() if not name.startswith(OWN_SETTINGS)}
-        super().prepare(node, plugin_settings.for_kafka(others, load(overrides=settings), MetadataImage()).settings, cluster_id=cluster_id)
+        others = {
+            name: value for name, value in settings.items() if not name.startswith(OWN_SETTINGS)
+        }
+        super().prepare(
+            node,
+            plugin_settings.for_kafka(others, load(overrides=settings), MetadataImage()).settings,
+            cluster_id=cluster_id,
+        )

@@ -1,7 +1,7 @@
 """A local cluster of real node processes, for the demo and the benchmarks.
 
-Each node is prepared like `raftlog quorum init` and started with `raftlog start -c FILE`. This module only uses their commands,
-protocol and files.
+Each node is prepared like `raftlog quorum init` and started with `raftlog start -c FILE`. This
+module only uses their commands, protocol and files.
 """
 
 from __future__ import annotations
@@ -24,9 +24,21 @@ from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.client.errors import ClientError
 from raftlog.client.wire import WireClient
 from raftlog.ids import new_kafka_id
-from raftlog.local.files.node_files import CONFIG_FILE, DATA_DIRECTORY, node_settings, prepare_data_directory, write_properties
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    DATA_DIRECTORY,
+    node_settings,
+    prepare_data_directory,
+    write_properties,
+)
 from raftlog.local.ports import free_ports
-from raftlog.local.processes import is_running, kill_processes, raftlog_command, start_process, stop_processes
+from raftlog.local.processes import (
+    is_running,
+    kill_processes,
+    raftlog_command,
+    start_process,
+    stop_processes,
+)
 
 HOST: Final = "127.0.0.1"
 METADATA: Final = 3
@@ -36,7 +48,8 @@ POLL_S: Final = 0.02
 
 T = TypeVar("T")
 
-_removals: Final[list[subprocess.Popen[bytes]]] = []  # Kept because Python warns when a running process object is deleted.
+# Kept because Python warns when a running process object is deleted.
+_removals: Final[list[subprocess.Popen[bytes]]] = []
 
 
 class NodeEnded(ClientError):
@@ -71,42 +84,69 @@ class Node:
 
 
 class LocalCluster:
-    """Nodes 1 to `count`, each broker and controller. Use it as a context manager, which stops the nodes and removes their
-    data.
+    """Nodes 1 to `count`, each broker and controller. Use it as a context manager, which stops the
+    nodes and removes their data.
 
-    In the values of `settings`, {node} stands for the node's id, and {listeners} for its listeners. With `metrics` each node serves
-    its metrics over HTTP.
+    In the values of `settings`, {node} stands for the node's id, and {listeners} for its listeners.
+    With `metrics` each node serves its metrics over HTTP.
     """
 
     name: ClassVar[str] = "raftlog"
 
-    def __init__(self, count: int = 3, *, directory: Path | None = None, settings: Mapping[str, str] | None = None, metrics: bool = False) -> None:
+    def __init__(
+        self,
+        count: int = 3,
+        *,
+        directory: Path | None = None,
+        settings: Mapping[str, str] | None = None,
+        metrics: bool = False,
+    ) -> None:
         self.temporary = directory is None
-        self.directory = Path(tempfile.mkdtemp(prefix="raftlog-")) if directory is None else directory
+        self.directory = (
+            Path(tempfile.mkdtemp(prefix="raftlog-")) if directory is None else directory
+        )
         ports = free_ports(3 * count)
-        self.nodes = {i: Node(i, ports[i - 1], self.directory / f"node-{i}", ports[2 * count + i - 1]) for i in range(1, count + 1)}
+        self.nodes = {
+            i: Node(i, ports[i - 1], self.directory / f"node-{i}", ports[2 * count + i - 1])
+            for i in range(1, count + 1)
+        }
         voters = ",".join(f"{i}@{HOST}:{ports[count + i - 1]}" for i in self.nodes)
         replicas = str(min(3, count))
-        more = {"offsets.topic.replication.factor": replicas, "default.replication.factor": replicas, **(settings or {})}
+        more = {
+            "offsets.topic.replication.factor": replicas,
+            "default.replication.factor": replicas,
+            **(settings or {}),
+        }
         cluster_id = new_kafka_id()
         for node in self.nodes.values():
             own = {"metrics.listener": f"{HOST}:{node.metrics_port}"} if metrics else {}
-            pairs = node_settings(node_id=node.node_id, voters=voters, listener=node.address, data=node.directory / DATA_DIRECTORY, more=own)
+            pairs = node_settings(
+                node_id=node.node_id,
+                voters=voters,
+                listener=node.address,
+                data=node.directory / DATA_DIRECTORY,
+                more=own,
+            )
             for name, value in more.items():
-                pairs[name] = value.replace("{node}", str(node.node_id)).replace("{listeners}", pairs["listeners"])
+                pairs[name] = value.replace("{node}", str(node.node_id)).replace(
+                    "{listeners}", pairs["listeners"]
+                )
             self.prepare(node, pairs, cluster_id=cluster_id)
 
     def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
         """Write the files that a node needs before its first start."""
         write_properties(node.config, settings, heading=f"Node {node.node_id}.")
-        prepare_data_directory(node.directory / DATA_DIRECTORY, cluster_id=cluster_id, node_id=node.node_id)
+        prepare_data_directory(
+            node.directory / DATA_DIRECTORY, cluster_id=cluster_id, node_id=node.node_id
+        )
 
     def command(self, node: Node) -> list[str]:
         """Return the command that runs a node."""
         return raftlog_command("start", "-c", str(node.config))
 
     def __enter__(self) -> LocalCluster:
-        signal.signal(signal.SIGTERM, signal.default_int_handler)  # As Ctrl-C: leaving the context stops the nodes.
+        # As Ctrl-C: leaving the context stops the nodes.
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -137,14 +177,28 @@ class LocalCluster:
         stop_processes(node.process for node in self.nodes.values())
 
     def wait_ready(self, *, brokers: int | None = None, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Wait until every running node knows all brokers (or `brokers` of them) as unfenced. Raises ClientError after `timeout_s`."""
+        """Wait until every running node knows all brokers (or `brokers` of them) as unfenced.
+
+        Raises ClientError after `timeout_s`.
+        """
         wanted = brokers if brokers is not None else len(self.nodes)
 
         def ready() -> bool:
             for node in self.nodes.values():
-                if node.process is not None and node.process.poll() is not None and node.process.returncode >= 0:
-                    raise NodeEnded(f"node {node.node_id} exited with status {node.process.returncode}; its log is {node.log}")
-            return all(len(self.metadata(node).brokers) >= wanted for node in self.nodes.values() if node.running)
+                if (
+                    node.process is not None
+                    and node.process.poll() is not None
+                    and node.process.returncode >= 0
+                ):
+                    raise NodeEnded(
+                        f"node {node.node_id} exited with status {node.process.returncode}; "
+                        f"its log is {node.log}"
+                    )
+            return all(
+                len(self.metadata(node).brokers) >= wanted
+                for node in self.nodes.values()
+                if node.running
+            )
 
         wait_until(ready, what=f"{wanted} brokers to be ready", timeout_s=timeout_s)
 
@@ -168,17 +222,32 @@ class LocalCluster:
             return client.request(METADATA, {"topics": topics, "allow_auto_topic_creation": False})
 
     def leaders(self, topic: str) -> dict[int, int]:
-        return {item.partition_index: item.leader_id for found in self.metadata(topic=topic).topics for item in found.partitions}
+        return {
+            item.partition_index: item.leader_id
+            for found in self.metadata(topic=topic).topics
+            for item in found.partitions
+        }
 
     def under_replicated(self, topic: str) -> int:
         """Return the number of partitions with a replica outside the ISR."""
-        partitions = [item for found in self.metadata(topic=topic).topics for item in found.partitions]
+        partitions = [
+            item for found in self.metadata(topic=topic).topics for item in found.partitions
+        ]
         return sum(len(item.isr_nodes) < len(item.replica_nodes) for item in partitions)
 
     def figure(self, node_id: int, name: str) -> float:
-        """Return one metric of a node, summed over its labels. Raises KeyError if it does not exist. Needs `metrics=True`."""
-        with urllib.request.urlopen(f"http://{HOST}:{self.nodes[node_id].metrics_port}/metrics", timeout=REQUEST_TIMEOUT_S) as answer:
-            lines = [line.split() for line in answer.read().decode().splitlines() if not line.startswith("#")]
+        """Return one metric of a node, summed over its labels.
+
+        Raises KeyError if it does not exist. Needs `metrics=True`.
+        """
+        with urllib.request.urlopen(
+            f"http://{HOST}:{self.nodes[node_id].metrics_port}/metrics", timeout=REQUEST_TIMEOUT_S
+        ) as answer:
+            lines = [
+                line.split()
+                for line in answer.read().decode().splitlines()
+                if not line.startswith("#")
+            ]
         values = [float(line[-1]) for line in lines if line[0].partition("{")[0] == name]
         if not values:
             raise KeyError(name)
@@ -194,7 +263,8 @@ class LocalCluster:
 def wait_until(condition: Callable[[], T], *, what: str, timeout_s: float) -> T:
     """Poll until the condition returns a true value, and return it.
 
-    Errors of a cluster that does not respond yet are ignored. Raises ClientError after `timeout_s`, and NodeEnded at once.
+    Errors of a cluster that does not respond yet are ignored. Raises ClientError after `timeout_s`,
+    and NodeEnded at once.
     """
     deadline_s = time.monotonic() + timeout_s
     problem = ""
@@ -228,7 +298,9 @@ def cpu_s(pid: int) -> float:
 
 
 @contextlib.contextmanager
-def running_cluster(count: int = 3, cluster_type: type[LocalCluster] = LocalCluster, **options: Any) -> Iterator[LocalCluster]:
+def running_cluster(
+    count: int = 3, cluster_type: type[LocalCluster] = LocalCluster, **options: Any
+) -> Iterator[LocalCluster]:
     with cluster_type(count, **options) as cluster:
         cluster.start()
         cluster.wait_ready()

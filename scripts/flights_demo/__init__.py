@@ -1,1 +1,4 @@
-"""The program behind `scripts/demo`, and its data. Its stream processor is `scripts/delays.py`, which also runs alone."""
+"""The program behind `scripts/demo`, and its data.
+
+Its stream processor is `scripts/delays.py`, which also runs alone.
+"""

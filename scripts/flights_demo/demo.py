@@ -1,9 +1,10 @@
 """Stream 336,776 flights through three nodes, kill two of them on the way, and check every event.
 
-The cluster has three real node processes. An idempotent producer writes with acks=all. The demo kills (kill -9) the node that
-leads most partitions and, later, the active controller, and restarts both. Then a group of two members reads everything, and a
-stream processor writes the mean delay per carrier and hour to a second topic. A query in SQL ends the demo. The exit status
-is 0 only if every event was acknowledged and none was lost, duplicated, altered or out of order for its key.
+The cluster has three real node processes. An idempotent producer writes with acks=all. The demo
+kills (kill -9) the node that leads most partitions and, later, the active controller, and restarts
+both. Then a group of two members reads everything, and a stream processor writes the mean delay per
+carrier and hour to a second topic. A query in SQL ends the demo. The exit status is 0 only if every
+event was acknowledged and none was lost, duplicated, altered or out of order for its key.
 """
 
 from __future__ import annotations
@@ -36,11 +37,15 @@ from raftlog.client.errors import ClientError
 from raftlog.tables.client import TableClient
 from raftlog.tables.sql import query
 
-QUIET: Final = logging.getLogger("librdkafka")  # The demo kills nodes on purpose: do not log each lost connection.
+# The demo kills nodes on purpose: do not log each lost connection.
+QUIET: Final = logging.getLogger("librdkafka")
 QUIET.addHandler(logging.NullHandler())
 QUIET.propagate = False
 TOPIC: Final = "flights"
-QUERY: Final = f"select origin, count(*) flights, sum(distance) miles, round(avg(dep_delay), 1) delay from {TOPIC} group by 1 order by 1"
+QUERY: Final = (
+    "select origin, count(*) flights, sum(distance) miles, round(avg(dep_delay), "
+    f"1) delay from {TOPIC} group by 1 order by 1"
+)
 PARTITIONS: Final = 6
 GROUP: Final = "flight-readers"
 MEMBERS: Final = 2
@@ -50,16 +55,27 @@ PACE_EVERY: Final = 50  # Check the time after this many events.
 RECOVERY_TIMEOUT_S: Final = 60.0
 FLUSH_TIMEOUT_S: Final = 120.0
 READ_SILENCE_S_MAX: Final = 60.0
-STEADY_S: Final = 0.25  # A partition counts for the pause in writes if it got an event this soon after the kill.
+# A partition counts for the pause in writes if it got an event this soon after the kill.
+STEADY_S: Final = 0.25
 SLICE_S: Final = 0.05  # The picture of a kill has one character for each slice of time.
 SLICES_BEFORE, SLICES_AFTER = 10, 50
 HEIGHTS: Final = " ▁▂▃▄▅▆▇█"
-KILL_LEADER_AT, RESTART_LEADER_AT, KILL_CONTROLLER_AT, RESTART_CONTROLLER_AT = 0.20, 0.35, 0.55, 0.70  # Shares of the stream.
+# Shares of the stream.
+KILL_LEADER_AT, RESTART_LEADER_AT, KILL_CONTROLLER_AT, RESTART_CONTROLLER_AT = (
+    0.20,
+    0.35,
+    0.55,
+    0.70,
+)
 
 
 @dataclass(slots=True)
 class Kill:
-    """One killed node. `next_write` has, for each partition that it led, when the next write was sent and acknowledged (monotonic seconds)."""
+    """One killed node.
+
+    `next_write` has, for each partition that it led, when the next write was sent and acknowledged
+    (monotonic seconds).
+    """
 
     why: str
     node_id: int
@@ -70,17 +86,28 @@ class Kill:
 
     def gaps_ms(self) -> list[float]:
         """Return the time without an acknowledged write for each partition with steady writes."""
-        writes = [(sent, acked) for sent, acked in self.next_write.values() if sent - self.killed_s < STEADY_S]
+        writes = [
+            (sent, acked)
+            for sent, acked in self.next_write.values()
+            if sent - self.killed_s < STEADY_S
+        ]
         return [1000 * (acked - self.killed_s) for _, acked in writes]
 
     def picture(self, acknowledged: Counter[tuple[int, int]]) -> str:
-        """Draw the acknowledged writes per slice on the partitions that the node led. Gaps are pauses; `|` is the moment of the kill."""
+        """Draw the acknowledged writes per slice on the partitions that the node led.
+
+        Gaps are pauses; `|` is the moment of the kill.
+        """
         killed = int(self.killed_s / SLICE_S)
         counts = [
-            sum(acknowledged[number, partition] for partition in self.partitions) for number in range(killed - SLICES_BEFORE, killed + SLICES_AFTER)
+            sum(acknowledged[number, partition] for partition in self.partitions)
+            for number in range(killed - SLICES_BEFORE, killed + SLICES_AFTER)
         ]
         usual = max(statistics.median(counts[:SLICES_BEFORE]), 1)
-        drawn = [HEIGHTS[min(math.ceil(count / usual * (len(HEIGHTS) // 2)), len(HEIGHTS) - 1)] for count in counts]
+        drawn = [
+            HEIGHTS[min(math.ceil(count / usual * (len(HEIGHTS) // 2)), len(HEIGHTS) - 1)]
+            for count in counts
+        ]
         return "".join((*drawn[:SLICES_BEFORE], "|", *drawn[SLICES_BEFORE:]))
 
 
@@ -95,11 +122,19 @@ class Stream:
         self.acknowledged = bytearray(count)
         self.checksums = array("L", bytes(count * array("L").itemsize))
         self.kills: list[Kill] = []
-        self.writes: Counter[tuple[int, int]] = Counter()  # Acknowledged events by slice of time and partition.
-        self.hold_at: int | None = None  # Pause at this event until the other thread has killed a node.
+        # Acknowledged events by slice of time and partition.
+        self.writes: Counter[tuple[int, int]] = Counter()
+        # Pause at this event until the other thread has killed a node.
+        self.hold_at: int | None = None
         self.started_s = 0.0
         self.finished_s = 0.0
-        settings = {"bootstrap.servers": servers, "enable.idempotence": True, "acks": "all", "linger.ms": 5, "compression.type": "lz4"}
+        settings = {
+            "bootstrap.servers": servers,
+            "enable.idempotence": True,
+            "acks": "all",
+            "linger.ms": 5,
+            "compression.type": "lz4",
+        }
         self._producer = Producer(settings, logger=QUIET)
 
     def run(self) -> None:
@@ -111,7 +146,9 @@ class Stream:
             self.checksums[event.number] = zlib.crc32(event.value)
             while True:
                 try:
-                    self._producer.produce(TOPIC, event.value, event.key, on_delivery=self._delivered(event.number))
+                    self._producer.produce(
+                        TOPIC, event.value, event.key, on_delivery=self._delivered(event.number)
+                    )
                     break
                 except BufferError:
                     self._producer.poll(0.05)
@@ -119,12 +156,16 @@ class Stream:
         left = self._producer.flush(FLUSH_TIMEOUT_S)
         self.finished_s = time.monotonic()
         if left:
-            self.failed.append(f"{left} events were not acknowledged within {FLUSH_TIMEOUT_S:.0f} s")
+            self.failed.append(
+                f"{left} events were not acknowledged within {FLUSH_TIMEOUT_S:.0f} s"
+            )
 
     def _pace(self) -> None:
         self._producer.poll(0)
         deadline_s = time.monotonic() + RECOVERY_TIMEOUT_S
-        while self.hold_at is not None and self.sent >= self.hold_at and time.monotonic() < deadline_s:
+        while (
+            self.hold_at is not None and self.sent >= self.hold_at and time.monotonic() < deadline_s
+        ):
             self._producer.poll(0.02)
         while (left_s := self.started_s + self.sent / self.rate - time.monotonic()) > 0:
             self._producer.poll(min(left_s, 0.05))
@@ -142,7 +183,10 @@ class Stream:
         return note
 
     def _note_first(self, kill: Kill, message: Message) -> None:
-        """Note the first acknowledged write that was sent after the kill. The killed leader can't have acknowledged it."""
+        """Note the first acknowledged write that was sent after the kill.
+
+        The killed leader can't have acknowledged it.
+        """
         if message.partition() in kill.next_write:
             return
         acked_s = time.monotonic()
@@ -152,7 +196,10 @@ class Stream:
 
 
 def direct(cluster: LocalCluster, stream: Stream, problems: list[str]) -> None:
-    """Kill and restart two nodes at fixed points of the stream. Each kill waits until all replicas are in sync."""
+    """Kill and restart two nodes at fixed points of the stream.
+
+    Each kill waits until all replicas are in sync.
+    """
     try:
         for why, kill_at, restart_at in (
             ("leads most partitions", KILL_LEADER_AT, RESTART_LEADER_AT),
@@ -160,16 +207,29 @@ def direct(cluster: LocalCluster, stream: Stream, problems: list[str]) -> None:
         ):
             stream.hold_at = int(stream.count * (kill_at + 0.1))
             reach(stream, kill_at)
-            wait_until(lambda: cluster.under_replicated(TOPIC) == 0, what="all replicas to be in sync", timeout_s=RECOVERY_TIMEOUT_S)
+            wait_until(
+                lambda: cluster.under_replicated(TOPIC) == 0,
+                what="all replicas to be in sync",
+                timeout_s=RECOVERY_TIMEOUT_S,
+            )
             leaders = cluster.leaders(TOPIC)
             controller = cluster.controller()
-            victim = controller if why == "active controller" else leads_most(leaders, other_than=controller)
+            victim = (
+                controller
+                if why == "active controller"
+                else leads_most(leaders, other_than=controller)
+            )
             led = frozenset(partition for partition, leader in leaders.items() if leader == victim)
-            also = ", active controller" if victim == controller and why != "active controller" else ""
+            also = (
+                ", active controller" if victim == controller and why != "active controller" else ""
+            )
             kill = Kill(why + also, victim, led, time.monotonic(), stream.sent)
             stream.kills.append(kill)
             cluster.kill(victim)
-            say(f"kill -9 node {victim} ({kill.why}; leader of {len(led)} of {len(leaders)} partitions) after {kill.sent_before:,} events")
+            say(
+                f"kill -9 node {victim} ({kill.why}; leader of {len(led)} of {len(leaders)} "
+                f"partitions) after {kill.sent_before:,} events"
+            )
             stream.hold_at = None
             reach(stream, restart_at)
             cluster.start(victim)
@@ -181,7 +241,10 @@ def direct(cluster: LocalCluster, stream: Stream, problems: list[str]) -> None:
 
 
 def leads_most(leaders: dict[int, int], *, other_than: int) -> int:
-    """Return the node that leads most partitions. Of several, prefer one that is not `other_than`, so that the two kills differ."""
+    """Return the node that leads most partitions.
+
+    Of several, prefer one that is not `other_than`, so that the two kills differ.
+    """
     counts = Counter(leaders.values())
     return max(counts, key=lambda node_id: (counts[node_id], node_id != other_than))
 
@@ -195,10 +258,12 @@ def reach(stream: Stream, part: float) -> None:
 
 
 class Member(threading.Thread):
-    """A member of the consumer group. It notes partition, offset, event number and checksum of each record.
+    """A member of the consumer group.
 
-    It starts reading when every member has partitions. Otherwise one fast member would read everything before the other has
-    joined.
+    It notes partition, offset, event number and checksum of each record.
+
+    It starts reading when every member has partitions. Otherwise one fast member would read
+    everything before the other has joined.
     """
 
     def __init__(self, name: str, servers: str, group: ReadingGroup) -> None:
@@ -207,11 +272,18 @@ class Member(threading.Thread):
         self.assigned: set[int] = set()
         self.problem: str | None = None
         self._group = group
-        settings = {"bootstrap.servers": servers, "group.id": GROUP, "client.id": name, "auto.offset.reset": "earliest"}
+        settings = {
+            "bootstrap.servers": servers,
+            "group.id": GROUP,
+            "client.id": name,
+            "auto.offset.reset": "earliest",
+        }
         self._consumer = Consumer(settings, logger=QUIET)
 
     def run(self) -> None:
-        self._consumer.subscribe([TOPIC], on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_revoke)
+        self._consumer.subscribe(
+            [TOPIC], on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_revoke
+        )
         heard_s, before, paused = time.monotonic(), 0, True
         try:
             while not self._group.done:
@@ -222,11 +294,20 @@ class Member(threading.Thread):
                     if message.error() is not None:
                         raise KafkaException(message.error())
                     value = message.value()
-                    self.read.append((message.partition(), message.offset(), json.loads(value)["event"], zlib.crc32(value)))
+                    self.read.append(
+                        (
+                            message.partition(),
+                            message.offset(),
+                            json.loads(value)["event"],
+                            zlib.crc32(value),
+                        )
+                    )
                 if len(self.read) > before or self._group.has_read_all(self):
                     heard_s, before = time.monotonic(), len(self.read)
                 elif time.monotonic() - heard_s > READ_SILENCE_S_MAX:
-                    raise ClientError(f"{self.name} received no records for {READ_SILENCE_S_MAX:.0f} s")
+                    raise ClientError(
+                        f"{self.name} received no records for {READ_SILENCE_S_MAX:.0f} s"
+                    )
         except (KafkaException, ClientError) as error:
             self.problem = str(error)
         finally:
@@ -247,7 +328,10 @@ class ReadingGroup:
 
     def __init__(self, servers: str, *, members: int) -> None:
         probe = Consumer({"bootstrap.servers": servers, "group.id": "unused"}, logger=QUIET)
-        offsets = [probe.get_watermark_offsets(TopicPartition(TOPIC, number), timeout=30) for number in range(PARTITIONS)]
+        offsets = [
+            probe.get_watermark_offsets(TopicPartition(TOPIC, number), timeout=30)
+            for number in range(PARTITIONS)
+        ]
         probe.close()
         self.ends = [end for _, end in offsets]
         self.members = [Member(f"member-{i + 1}", servers, self) for i in range(members)]
@@ -261,11 +345,15 @@ class ReadingGroup:
 
     @property
     def done(self) -> bool:
-        return sum(len(member.read) for member in self.members) >= sum(self.ends) or any(member.problem for member in self.members)
+        return sum(len(member.read) for member in self.members) >= sum(self.ends) or any(
+            member.problem for member in self.members
+        )
 
     def has_read_all(self, member: Member) -> bool:
         """True if the member has read all its partitions and only waits for the others."""
-        return self.complete and len(member.read) >= sum(self.ends[number] for number in member.assigned)
+        return self.complete and len(member.read) >= sum(
+            self.ends[number] for number in member.assigned
+        )
 
     def read_all(self) -> list[Member]:
         """Read the whole topic. Return the members with their records."""
@@ -290,7 +378,9 @@ class Account:
 
     @property
     def clean(self) -> bool:
-        return self.acknowledged == self.sent and not (self.lost or self.duplicated or self.altered or self.out_of_order)
+        return self.acknowledged == self.sent and not (
+            self.lost or self.duplicated or self.altered or self.out_of_order
+        )
 
 
 def judge(stream: Stream, members: list[Member]) -> Account:
@@ -298,7 +388,9 @@ def judge(stream: Stream, members: list[Member]) -> Account:
     read = sorted(record for member in members for record in member.read)
     account = Account(stream.sent, sum(stream.acknowledged), len(read))
     times = Counter(event for _, _, event, _ in read)
-    account.lost = sum(1 for event in range(stream.count) if stream.acknowledged[event] and event not in times)
+    account.lost = sum(
+        1 for event in range(stream.count) if stream.acknowledged[event] and event not in times
+    )
     account.duplicated = sum(count - 1 for count in times.values())
     account.altered = sum(stream.checksums[event] != checksum for _, _, event, checksum in read)
     keys = [event.key for event in flights.events(stream.count)]
@@ -312,8 +404,24 @@ def judge(stream: Stream, members: list[Member]) -> Account:
 
 def show(account: Account, stream: Stream, members: list[Member]) -> None:
     print()
-    columns = ["sent", "acknowledged", "read", "lost", "duplicated", "altered", "out of order per key"]
-    row = [account.sent, account.acknowledged, account.read, account.lost, account.duplicated, account.altered, account.out_of_order]
+    columns = [
+        "sent",
+        "acknowledged",
+        "read",
+        "lost",
+        "duplicated",
+        "altered",
+        "out of order per key",
+    ]
+    row = [
+        account.sent,
+        account.acknowledged,
+        account.read,
+        account.lost,
+        account.duplicated,
+        account.altered,
+        account.out_of_order,
+    ]
     print_table(columns, [[f"{value:,}" for value in row]], title="What happened to every event")
     print()
     rows = []
@@ -322,8 +430,15 @@ def show(account: Account, stream: Stream, members: list[Member]) -> None:
         shown = [f"{statistics.median(gaps):,.0f}", f"{max(gaps):,.0f}"] if gaps else ["-", "-"]
         rows.append([kill.node_id, kill.why, len(kill.partitions), f"{kill.sent_before:,}", *shown])
     columns = ["node", "role", "partitions led", "events before", "median ms", "longest ms"]
-    print_table(columns, rows, title="Time without an acknowledged write on the partitions of the killed node")
-    print(f"\nAcknowledged writes on these partitions, {SLICE_S * 1000:.0f} ms a character; the node was killed at the line")
+    print_table(
+        columns,
+        rows,
+        title="Time without an acknowledged write on the partitions of the killed node",
+    )
+    print(
+        f"\nAcknowledged writes on these partitions, {SLICE_S * 1000:.0f} ms a character; "
+        "the node was killed at the line"
+    )
     for kill in stream.kills:
         print(f"node {kill.node_id}  {kill.picture(stream.writes)}")
     print()
@@ -340,22 +455,38 @@ def show_delays(servers: str, count: int) -> bool:
     carriers = sorted({value["carrier"] for value in values})
     hours = sorted({value["hour"] for value in values})
     means = {(value["carrier"], value["hour"]): value["mean_delay_min"] for value in values}
-    rows = [[carrier, *(cell(means.get((carrier, hour))) for hour in hours)] for carrier in carriers]
+    rows = [
+        [carrier, *(cell(means.get((carrier, hour))) for hour in hours)] for carrier in carriers
+    ]
     columns = ["", *(str(hour) for hour in hours)]
     print()
-    print_table(columns, rows, title=f"Topic {delays.TARGET}: mean departure delay in minutes, by carrier and scheduled hour")
+    print_table(
+        columns,
+        rows,
+        title=(
+            f"Topic {delays.TARGET}: mean departure delay in minutes, by carrier and scheduled hour"
+        ),
+    )
     counted = sum(value["flights"] + value["cancelled"] for value in values)
     print(f"\n{len(values)} means over {counted:,} flights")
     return read == counted == count
 
 
 def show_query(servers: str, count: int) -> bool:
-    """Run `raftlog sql` and let it print. True if the sums in SQL are those of the original file."""
+    """Run `raftlog sql` and let it print.
+
+    True if the sums in SQL are those of the original file.
+    """
     print()
     say(f'querying: raftlog sql "{QUERY}"')
     print()
     status = run(["sql", QUERY, "--bootstrap-server", servers])
-    with TableClient(servers) as client, query(client, f"select count(*), sum(distance), sum(dep_delay) from {TOPIC}", warn=say) as rows:
+    with (
+        TableClient(servers) as client,
+        query(
+            client, f"select count(*), sum(distance), sum(dep_delay) from {TOPIC}", warn=say
+        ) as rows,
+    ):
         found = [column[0].as_py() for column in rows.read_all().columns]
     return status == 0 and found == [count, *flights.sums(("distance", "dep_delay"), count)]
 
@@ -374,22 +505,39 @@ def demo(cluster: LocalCluster, count: int) -> bool:
     cluster.start()
     cluster.wait_ready()
     say(f"three nodes ready in {time.monotonic() - began_s:.1f} s: {cluster.bootstrap_servers}")
-    topic = NewTopic(TOPIC, num_partitions=PARTITIONS, replication_factor=3, config={"min.insync.replicas": "2"})
+    topic = NewTopic(
+        TOPIC, num_partitions=PARTITIONS, replication_factor=3, config={"min.insync.replicas": "2"}
+    )
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers}, logger=QUIET)
     admin.create_topics([topic])[TOPIC].result()
-    stream = Stream(cluster.bootstrap_servers, count, seconds=max(STREAM_S_MIN, STREAM_S * count / flights.FLIGHTS))
-    say(f"streaming {count:,} flights, keyed by carrier, into {TOPIC}: {PARTITIONS} partitions, 3 replicas, min.insync.replicas 2, acks=all")
+    stream = Stream(
+        cluster.bootstrap_servers,
+        count,
+        seconds=max(STREAM_S_MIN, STREAM_S * count / flights.FLIGHTS),
+    )
+    say(
+        f"streaming {count:,} flights, keyed by carrier, into {TOPIC}: {PARTITIONS} partitions, "
+        "3 replicas, min.insync.replicas 2, acks=all"
+    )
     problems: list[str] = []
     director = threading.Thread(target=direct, args=(cluster, stream, problems), daemon=True)
     director.start()
     stream.run()
     director.join()
-    wait_until(lambda: cluster.under_replicated(TOPIC) == 0, what="all replicas to be in sync again", timeout_s=RECOVERY_TIMEOUT_S)
+    wait_until(
+        lambda: cluster.under_replicated(TOPIC) == 0,
+        what="all replicas to be in sync again",
+        timeout_s=RECOVERY_TIMEOUT_S,
+    )
     say(f"all sent, all replicas in sync; reading with group {GROUP} of {MEMBERS} members")
     members = ReadingGroup(cluster.bootstrap_servers, members=MEMBERS).read_all()
     account = judge(stream, members)
     show(account, stream, members)
-    problems += [f"{len(stream.failed)} deliveries failed, the first: {stream.failed[0]}"] if stream.failed else []
+    problems += (
+        [f"{len(stream.failed)} deliveries failed, the first: {stream.failed[0]}"]
+        if stream.failed
+        else []
+    )
     problems += [f"{member.name}: {member.problem}" for member in members if member.problem]
     problems += [f"{member.name} read nothing" for member in members if not member.read]
     if not show_delays(cluster.bootstrap_servers, count):
@@ -405,9 +553,21 @@ def demo(cluster: LocalCluster, count: int) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/demo", description=__doc__.partition("\n")[0], epilog=__doc__.partition("\n\n")[2])
-    parser.add_argument("--flights", type=int, default=flights.FLIGHTS, metavar="N", help="stream only the first N flights")
-    parser.add_argument("--dir", type=Path, help="keep the nodes' data and logs in this empty directory")
+    parser = argparse.ArgumentParser(
+        prog="scripts/demo",
+        description=__doc__.partition("\n")[0],
+        epilog=__doc__.partition("\n\n")[2],
+    )
+    parser.add_argument(
+        "--flights",
+        type=int,
+        default=flights.FLIGHTS,
+        metavar="N",
+        help="stream only the first N flights",
+    )
+    parser.add_argument(
+        "--dir", type=Path, help="keep the nodes' data and logs in this empty directory"
+    )
     options = parser.parse_args()
     count = max(1000, min(options.flights, flights.FLIGHTS))
     try:

@@ -25,7 +25,11 @@ NUMBERS: Final = frozenset(
 
 
 class Event(NamedTuple):
-    """One flight. `number` is its line in the file, `key` the carrier, `value` all CSV fields and the number (`event`) as JSON."""
+    """One flight.
+
+    `number` is its line in the file, `key` the carrier, `value` all CSV fields and the number
+    (`event`) as JSON.
+    """
 
     number: int
     key: bytes
@@ -34,7 +38,10 @@ class Event(NamedTuple):
 
 def file_rows() -> Iterator[list[str]]:
     """Return the names of the columns, and then the texts of each flight."""
-    with zipfile.ZipFile(package_directory() / "data" / "flights.csv.zip") as archive, archive.open("flights.csv") as raw:
+    with (
+        zipfile.ZipFile(package_directory() / "data" / "flights.csv.zip") as archive,
+        archive.open("flights.csv") as raw,
+    ):
         yield from csv.reader(io.TextIOWrapper(raw, encoding="utf-8", newline=""))
 
 
@@ -48,7 +55,13 @@ def events(count: int | None = None) -> Iterator[Event]:
     for number, row in enumerate(itertools.islice(rows, count)):
         fields: dict[str, object] = {"event": number}
         for name, is_number, text in zip(names, are_numbers, row, strict=True):
-            fields[name] = None if text in ("", "NA") else (float(text) if "." in text else int(text)) if is_number else text
+            fields[name] = (
+                None
+                if text in ("", "NA")
+                else (float(text) if "." in text else int(text))
+                if is_number
+                else text
+            )
         yield Event(number, row[carrier].encode(), encode(fields).encode())
 
 
@@ -56,14 +69,24 @@ def sums(columns: Sequence[str], count: int | None = None) -> list[int]:
     """Return the sums of some columns over the first `count` flights, straight from the file."""
     rows = file_rows()
     places = list(map(next(rows).index, columns))
-    numbers = [[0 if row[place] in ("", "NA") else int(row[place]) for place in places] for row in itertools.islice(rows, count)]
+    numbers = [
+        [0 if row[place] in ("", "NA") else int(row[place]) for place in places]
+        for row in itertools.islice(rows, count)
+    ]
     return list(map(sum, zip(*numbers, strict=True)))
 
 
 def avro_schema() -> dict[str, object]:
     """Return a schema for the values of the events."""
-    fields = [{"name": name, "type": ["null", "int" if name in NUMBERS else "string"]} for name in next(file_rows())]
-    return {"type": "record", "name": "Flight", "fields": [{"name": "event", "type": "long"}, *fields]}
+    fields = [
+        {"name": name, "type": ["null", "int" if name in NUMBERS else "string"]}
+        for name in next(file_rows())
+    ]
+    return {
+        "type": "record",
+        "name": "Flight",
+        "fields": [{"name": "event", "type": "long"}, *fields],
+    }
 
 
 def package_directory() -> Path:

@@ -1,5 +1,8 @@
-"""Generates parts of the manual, for `scripts/pages`. Start in `pages.py`, which says what goes into which page.
+"""Generates parts of the manual, for `scripts/pages`.
 
-commands.py, metrics.py and python_names.py each write one reference. comparison_table.py reads and writes the first table of the
-benchmarks, and comparison_plot.py draws it. markdown.py has what they share.
+Start in `pages.py`, which says what goes into which page.
+
+commands.py, metrics.py and python_names.py each write one reference. comparison_table.py reads and
+writes the first table of the benchmarks, and comparison_plot.py draws it. markdown.py has what they
+share.
 """

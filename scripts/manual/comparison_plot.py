@@ -1,4 +1,6 @@
-"""Draws the plot of the page of benchmarks from the page's own table: how many times better raftlog is than Apache Kafka."""
+"""Draws the plot of the page of benchmarks from the page's own table: how many times better raftlog
+is than Apache Kafka.
+"""
 
 from __future__ import annotations
 
@@ -20,21 +22,43 @@ text { font: 12px sans-serif; fill: #222 } .value { fill: #555 } .ahead { fill: 
 
 
 def plot(page: str) -> str:
-    """Return the plot as SVG, the best row first. It leaves out the rows that only say more about another one."""
-    found = [row for workload in comparison_table.read(page).values() for row in workload if not row.is_detail]
+    """Return the plot as SVG, the best row first.
+
+    It leaves out the rows that only say more about another one.
+    """
+    found = [
+        row
+        for workload in comparison_table.read(page).values()
+        for row in workload
+        if not row.is_detail
+    ]
     rows = sorted(((row.ratio, row) for row in found if row.ratio is not None), reverse=True)
     height = (len(rows) + 2) * ROW_PX
-    parts = [f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {TEXT_PX + PLOT_PX + 60} {height}"><style>{STYLE}</style>']
+    parts = [
+        (
+            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {TEXT_PX + PLOT_PX + 60} '
+            f'{height}"><style>{STYLE}</style>'
+        )
+    ]
     middle = statistics.median(ratio for ratio, _ in rows)
-    parts.append(f'<text x="0" y="{ROW_PX - 5}">raftlog compared with Apache Kafka: {middle:.1f} times as good in the median</text>')
+    parts.append(
+        f'<text x="0" y="{ROW_PX - 5}">raftlog compared with Apache Kafka: '
+        f"{middle:.1f} times as good in the median</text>"
+    )
     for number, (ratio, row) in enumerate(rows, 1):
         y = number * ROW_PX + 4
         start, end = sorted((_x(1.0), _x(ratio)))
         kind = "ahead" if float(row.ratio_text) >= 1 else "behind"
         parts.append(f'<text x="0" y="{y + 12}">{escape(row.what)}</text>')
-        parts.append(f'<rect class="{kind}" x="{start:.0f}" y="{y + 2}" width="{max(end - start, 1):.0f}" height="{ROW_PX - 5}"/>')
+        parts.append(
+            f'<rect class="{kind}" x="{start:.0f}" y="{y + 2}" width="{max(end - start, 1):.0f}" '
+            f'height="{ROW_PX - 5}"/>'
+        )
         parts.append(f'<text class="value" x="{end + 5:.0f}" y="{y + 12}">{row.ratio_text}</text>')
-    parts.append(f'<line x1="{_x(1.0):.0f}" x2="{_x(1.0):.0f}" y1="{ROW_PX}" y2="{height - ROW_PX + 4}"/></svg>')
+    parts.append(
+        f'<line x1="{_x(1.0):.0f}" x2="{_x(1.0):.0f}" y1="{ROW_PX}" '
+        f'y2="{height - ROW_PX + 4}"/></svg>'
+    )
     return "\n".join(parts) + "\n"
 
 

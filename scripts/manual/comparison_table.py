@@ -26,10 +26,16 @@ class Row(NamedTuple):
 
     @property
     def ratio(self) -> float | None:
-        """How many times as good raftlog is. More is better only for rates. Percentages, and figures that are not positive, have no ratio."""
+        """How many times as good raftlog is.
+
+        More is better only for rates. Percentages, and figures that are not positive, have no
+        ratio.
+        """
         if self.theirs == MISSING:
             return None
-        ours, theirs = (float(value.split()[0].replace(",", "")) for value in (self.ours, self.theirs))
+        ours, theirs = (
+            float(value.split()[0].replace(",", "")) for value in (self.ours, self.theirs)
+        )
         if min(ours, theirs) <= 0 or "%" in self.ours:
             return None
         return ours / theirs if self.ours.endswith("/s") else theirs / ours
@@ -60,5 +66,8 @@ def written(page: str, workloads: Mapping[str, Sequence[Row]], *, other: str, ma
         for number, row in enumerate(rows):
             what = SHOWN_INDENT + row.what.strip() if row.is_detail else row.what
             ratio = f"**{row.ratio_text}**" if float(row.ratio_text or 1) < 1 else row.ratio_text
-            lines.append(f"| {'' if number else f'`{name}`'} | {what} | {row.ours} | {row.theirs} | {ratio} |")
+            lines.append(
+                f"| {'' if number else f'`{name}`'} | {what} | {row.ours} | "
+                f"{row.theirs} | {ratio} |"
+            )
     return between(page, MARKER, "\n".join([*lines, "", f"Machine: {machine}.", ""]))

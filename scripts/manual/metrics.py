@@ -13,12 +13,23 @@ from raftlog.testing import Cluster
 
 
 def metrics() -> str:
-    """Return the metrics of a node with both roles and an archive. It also declares those that have no series yet."""
-    with tempfile.TemporaryDirectory() as archive, Cluster(nodes=1, settings={"archive.url": archive}) as cluster:
+    """Return the metrics of a node with both roles and an archive.
+
+    It also declares those that have no series yet.
+    """
+    with (
+        tempfile.TemporaryDirectory() as archive,
+        Cluster(nodes=1, settings={"archive.url": archive}) as cluster,
+    ):
         node = cluster.node(1)
         found = cluster.run(lambda: at_once(families(node)))
     rows = [
-        (f"`{family.name}{'_total' * (family.type == 'counter')}`", family.type, ", ".join(family._labelnames), family.documentation)
+        (
+            f"`{family.name}{'_total' * (family.type == 'counter')}`",
+            family.type,
+            ", ".join(family._labelnames),
+            family.documentation,
+        )
         for family in sorted(found, key=lambda family: family.name)
     ]
     return table(("name", "type", "labels", "meaning"), rows)
@@ -27,4 +38,7 @@ def metrics() -> str:
 def alerts() -> str:
     rules = re.findall(r"- alert: (.*)\n +expr: (.*)\n +for: (.*)", ALERTS)
     assert len(rules) == ALERTS.count("- alert:")
-    return table(("alert", "condition", "for at least"), [(name, f"`{condition}`", duration) for name, condition, duration in rules])
+    return table(
+        ("alert", "condition", "for at least"),
+        [(name, f"`{condition}`", duration) for name, condition, duration in rules],
+    )

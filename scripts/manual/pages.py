@@ -18,7 +18,11 @@ from raftlog.server.dispatch.api import Api, Listeners
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
 PLOT: Final = "images/benchmarks.svg"
-MODES: Final = {UpdateMode.READ_ONLY: "", UpdateMode.PER_BROKER: "broker", UpdateMode.CLUSTER_WIDE: "all brokers"}
+MODES: Final = {
+    UpdateMode.READ_ONLY: "",
+    UpdateMode.PER_BROKER: "broker",
+    UpdateMode.CLUSTER_WIDE: "all brokers",
+}
 
 
 def default_of(key: ConfigKey) -> str:
@@ -32,24 +36,37 @@ def values_of(key: ConfigKey) -> str:
     """Return the type of a config, and the limits of its values."""
     if key.one_of is not None:
         return ", ".join(f"`{value}`" for value in key.one_of if value)
-    limits = [f"at least {key.minimum}"] * (key.minimum is not None) + [f"at most {key.maximum}"] * (key.maximum is not None)
+    limits = [f"at least {key.minimum}"] * (key.minimum is not None) + [
+        f"at most {key.maximum}"
+    ] * (key.maximum is not None)
     return ", ".join((key.type.name.lower(), *limits))
 
 
 def configs(keys: Mapping[str, ConfigKey]) -> str:
-    rows = [(f"`{name}`", default_of(key), values_of(key), key.doc) for name, key in sorted(keys.items())]
+    rows = [
+        (f"`{name}`", default_of(key), values_of(key), key.doc)
+        for name, key in sorted(keys.items())
+    ]
     return table(("name", "default", "values", "meaning"), rows)
 
 
 def settings(keys: Mapping[str, SettingKey]) -> str:
-    rows = [(f"`{name}`", default_of(key), values_of(key), MODES[key.mode], key.doc) for name, key in sorted(keys.items())]
+    rows = [
+        (f"`{name}`", default_of(key), values_of(key), MODES[key.mode], key.doc)
+        for name, key in sorted(keys.items())
+    ]
     return table(("name", "default", "values", "change at run time", "meaning"), rows)
 
 
 def topic_configs() -> str:
     """Return the configs of topics, with the setting that gives the default of each."""
     rows = [
-        (f"`{name}`", f"`{key.synonyms[0].setting}`" if key.synonyms else default_of(key), values_of(key), key.doc)
+        (
+            f"`{name}`",
+            f"`{key.synonyms[0].setting}`" if key.synonyms else default_of(key),
+            values_of(key),
+            key.doc,
+        )
         for name, key in sorted(topic.KEYS.items())
     ]
     return table(("name", "default", "values", "meaning"), rows)
@@ -63,7 +80,12 @@ def versions(api: Api) -> str:
 def apis() -> str:
     """Return the APIs that brokers and controllers serve."""
     rows = [
-        (str(int(api.key)), api_name(api.key), *(versions(api) if api.is_served_on(each) else "" for each in Listeners), api.differs)
+        (
+            str(int(api.key)),
+            api_name(api.key),
+            *(versions(api) if api.is_served_on(each) else "" for each in Listeners),
+            api.differs,
+        )
         for api in sorted(APIS, key=lambda api: api.key)
         if api.is_advertised
     ]
@@ -79,10 +101,17 @@ GENERATED: Final = {
         "ignored": lambda: "".join(f"`{name}`\n" for name in sorted(ignored.NAMES)),
     },
     "reference/compatibility.md": {"apis": apis},
-    "reference/commands.md": {"overview": commands.overview, "common": commands.common_options, "commands": commands.sections},
+    "reference/commands.md": {
+        "overview": commands.overview,
+        "common": commands.common_options,
+        "commands": commands.sections,
+    },
     "reference/metrics.md": {"metrics": metrics.metrics, "alerts": metrics.alerts},
     "reference/python.md": {"library": python_names.library, "testing": python_names.test_kit},
-    "concepts/sizing.md": {"formula": sizing_page.formula, "examples": sizing_page.current_examples},
+    "concepts/sizing.md": {
+        "formula": sizing_page.formula,
+        "examples": sizing_page.current_examples,
+    },
     PLOT: {},
 }
 

@@ -1,6 +1,7 @@
 """The reference of the public Python names, from their signatures and docstrings.
 
-It follows the annotations of the exported names, so that each type that a program gets or passes is described too.
+It follows the annotations of the exported names, so that each type that a program gets or passes is
+described too.
 """
 
 from __future__ import annotations
@@ -25,24 +26,51 @@ from raftlog.testing import plugin
 from raftlog.testing.clock import ClusterClock
 
 WIDTH: Final = 120  # The longest line of a signature.
-SUBJECTS: Final = {"AclAdmin": "ACLs", "ClusterAdmin": "cluster", "QuorumAdmin": "quorum", "Connected": "connections", "Admin": "health"}
+SUBJECTS: Final = {
+    "AclAdmin": "ACLs",
+    "ClusterAdmin": "cluster",
+    "QuorumAdmin": "quorum",
+    "Connected": "connections",
+    "Admin": "health",
+}
 
 
 def library() -> str:
-    """Return the sections on `Admin`, on the other names of `raftlog`, and on the types in their annotations."""
+    """Return the sections on `Admin`, on the other names of `raftlog`, and on the types in their
+    annotations.
+    """
     exported = [getattr(raftlog, name) for name in raftlog.__all__]
-    errors = [thing for thing in exported if inspect.isclass(thing) and issubclass(thing, Exception)]
+    errors = [
+        thing for thing in exported if inspect.isclass(thing) and issubclass(thing, Exception)
+    ]
     reference = Reference(("raftlog.",), described=set(exported))
     blocks = ["## raftlog.Admin", *reference.constructor(raftlog.Admin)]
-    families = {_title(family): _own_methods(family) for family in (*raftlog.Admin.__mro__[1:-1], raftlog.Admin)}
-    links = [(title, ", ".join(f"[{name}](#admin{name})" for name in methods)) for title, methods in families.items() if methods]
+    families = {
+        _title(family): _own_methods(family)
+        for family in (*raftlog.Admin.__mro__[1:-1], raftlog.Admin)
+    }
+    links = [
+        (title, ", ".join(f"[{name}](#admin{name})" for name in methods))
+        for title, methods in families.items()
+        if methods
+    ]
     blocks.append(table(("subject", "methods"), links))
     for methods in families.values():
         blocks += reference.members(raftlog.Admin, methods, level=3)
-    rows = [(f"`raftlog.{error.__name__}`", f"`{error.__base__.__name__}`", _doc(error)) for error in errors]
+    rows = [
+        (f"`raftlog.{error.__name__}`", f"`{error.__base__.__name__}`", _doc(error))
+        for error in errors
+    ]
     functions = [thing for thing in exported if inspect.isfunction(thing)]
-    blocks += ["## Topics as tables", *(block for function in functions for block in reference.section(function))]
-    blocks += ["## Errors", table(("error", "subclass of", "meaning"), rows), "## Results and arguments"]
+    blocks += [
+        "## Topics as tables",
+        *(block for function in functions for block in reference.section(function)),
+    ]
+    blocks += [
+        "## Errors",
+        table(("error", "subclass of", "meaning"), rows),
+        "## Results and arguments",
+    ]
     others = [thing for thing in exported if thing not in (raftlog.Admin, *errors, *functions)]
     return joined([*blocks, *reference.with_their_types(others)])
 
@@ -51,13 +79,26 @@ def test_kit() -> str:
     """Return the sections on the names of `raftlog.testing`, and on its fixtures."""
     exported = [*(getattr(raftlog.testing, name) for name in raftlog.testing.__all__), ClusterClock]
     reference = Reference(("raftlog.testing.", "raftlog.ids"), described=set(exported))
-    fixtures = [(f"`{name}`", _doc(fixture)) for name, fixture in vars(plugin).items() if name.startswith("raftlog_")]
-    return joined(["## raftlog.testing", "### Fixtures", table(("fixture", "gives"), fixtures), *reference.with_their_types(exported)])
+    fixtures = [
+        (f"`{name}`", _doc(fixture))
+        for name, fixture in vars(plugin).items()
+        if name.startswith("raftlog_")
+    ]
+    return joined(
+        [
+            "## raftlog.testing",
+            "### Fixtures",
+            table(("fixture", "gives"), fixtures),
+            *reference.with_their_types(exported),
+        ]
+    )
 
 
 @dataclass
 class Reference:
-    """Describes classes and functions, and collects the types from `packages` that their annotations name."""
+    """Describes classes and functions, and collects the types from `packages` that their
+    annotations name.
+    """
 
     packages: tuple[str, ...]
     described: set[Any]
@@ -65,7 +106,9 @@ class Reference:
     aliases: dict[str, str] = field(default_factory=dict)
 
     def with_their_types(self, things: Iterable[Any]) -> Iterator[str]:
-        """Describe these things and all collected types in the order of their names, and then the type aliases."""
+        """Describe these things and all collected types in the order of their names, and then the
+        type aliases.
+        """
         self.waiting += things
         sections = []
         while self.waiting:
@@ -75,21 +118,38 @@ class Reference:
             yield from blocks
         if self.aliases:
             yield "### Type aliases"
-            yield code("python", "\n".join(f"{name} = {value}" for name, value in sorted(self.aliases.items())))
+            yield code(
+                "python",
+                "\n".join(f"{name} = {value}" for name, value in sorted(self.aliases.items())),
+            )
 
     def section(self, thing: Any) -> Iterator[str]:
         yield f"### {thing.__name__}"
         if inspect.isclass(thing):
             yield from self.constructor(thing)
-            yield from self.members(thing, {name: member for base in reversed(_bases(thing)) for name, member in vars(base).items()}, level=4)
+            yield from self.members(
+                thing,
+                {
+                    name: member
+                    for base in reversed(_bases(thing))
+                    for name, member in vars(base).items()
+                },
+                level=4,
+            )
         else:
             yield from (code("python", self.signature(thing, thing.__name__)), _prose(thing))
 
     def constructor(self, cls: type) -> Iterator[str]:
-        """Describe a class with its fields. If it is exported and has a documented constructor, describe that too."""
+        """Describe a class with its fields.
+
+        If it is exported and has a documented constructor, describe that too.
+        """
         fields = [line for base in reversed(_bases(cls)) for line in self.fields(base)]
         create = cls.__init__
-        is_created_by_users = cls.__name__ in (*raftlog.__all__, *raftlog.testing.__all__) and inspect.isfunction(create)
+        is_created_by_users = cls.__name__ in (
+            *raftlog.__all__,
+            *raftlog.testing.__all__,
+        ) and inspect.isfunction(create)
         if fields:
             yield code("python", "\n    ".join([f"class {cls.__name__}:", *fields]))
         yield _prose(cls)
@@ -104,19 +164,31 @@ class Reference:
             if isinstance(statement, ast.AnnAssign) and not statement.target.id.startswith("_"):
                 self.note(ast.unparse(statement.annotation), inspect.getmodule(cls))
                 _, hash_sign, comment = lines[statement.end_lineno - 1].partition("  # ")
-                yield f"{statement.target.id}: {ast.unparse(statement.annotation)}{hash_sign}{comment}"
+                yield (
+                    f"{statement.target.id}: "
+                    f"{ast.unparse(statement.annotation)}{hash_sign}{comment}"
+                )
             elif isinstance(statement, ast.Assign) and issubclass(cls, Enum):
                 yield lines[statement.lineno - 1].strip()
 
     def members(self, cls: type, declared: Mapping[str, Any], *, level: int) -> Iterator[str]:
-        """Describe the public methods and properties, among `declared`. Methods that wrap another one are only listed."""
+        """Describe the public methods and properties, among `declared`.
+
+        Methods that wrap another one are only listed.
+        """
         wrapping = []
         for name, member in declared.items():
             is_property = isinstance(member, property | cached_property)
-            function = (getattr(member, "fget", None) or member.func) if is_property else getattr(member, "__func__", member)
+            function = (
+                (getattr(member, "fget", None) or member.func)
+                if is_property
+                else getattr(member, "__func__", member)
+            )
             if name.startswith("_") or not inspect.isfunction(function):
                 continue
-            if function.__qualname__.partition(".")[0] not in {base.__name__ for base in _bases(cls)}:
+            if function.__qualname__.partition(".")[0] not in {
+                base.__name__ for base in _bases(cls)
+            }:
                 wrapping.append(f"`{function.__qualname__}`")
                 continue
             signature = self.signature(function, name)
@@ -124,10 +196,18 @@ class Reference:
                 signature = f"{name}: {function.__annotations__['return']}"
             elif isinstance(member, classmethod | staticmethod):
                 signature = f"@{type(member).__name__}\n{signature}"
-            yield from (f"{'#' * level} {cls.__name__}.{name}", code("python", signature), _prose(function))
+            yield from (
+                f"{'#' * level} {cls.__name__}.{name}",
+                code("python", signature),
+                _prose(function),
+            )
         if wrapping:
             yield f"#### Other methods of {cls.__name__}"
-            yield textwrap.fill(f"These methods have the same names and arguments here, and are awaited: {', '.join(wrapping)}.", WIDTH)
+            yield textwrap.fill(
+                "These methods have the same names and arguments here, and are awaited: "
+                f"{', '.join(wrapping)}.",
+                WIDTH,
+            )
 
     def signature(self, function: Any, name: str) -> str:
         """Return the signature as a stub, without `self`, and with the values of the defaults."""
@@ -135,18 +215,32 @@ class Reference:
         for annotation in function.__annotations__.values():
             self.note(annotation, inspect.getmodule(inspect.unwrap(function)))
         parameters = [
-            parameter.replace(annotation=_Source.of_annotation(parameter.annotation), default=_Source.of_default(parameter.default))
+            parameter.replace(
+                annotation=_Source.of_annotation(parameter.annotation),
+                default=_Source.of_default(parameter.default),
+            )
             for parameter in signature.parameters.values()
             if parameter.name not in ("self", "cls")
         ]
         start = f"{'async ' * inspect.iscoroutinefunction(function)}def {name}("
-        end = "): ..." if function.__name__ == "__init__" else f") -> {signature.return_annotation}: ..."
+        end = (
+            "): ..."
+            if function.__name__ == "__init__"
+            else f") -> {signature.return_annotation}: ..."
+        )
         listed = str(inspect.Signature(parameters))[1:-1]
         if len(start + listed + end) <= WIDTH:
             return start + listed + end
         for parameter in parameters:  # Lines break only between parameters.
             listed = listed.replace(str(parameter), str(parameter).replace(" ", "\0"))
-        lines = textwrap.fill(listed, WIDTH, initial_indent="    ", subsequent_indent="    ", break_long_words=False, break_on_hyphens=False)
+        lines = textwrap.fill(
+            listed,
+            WIDTH,
+            initial_indent="    ",
+            subsequent_indent="    ",
+            break_long_words=False,
+            break_on_hyphens=False,
+        )
         return "\n".join((start, lines.replace("\0", " "), end))
 
     def note(self, annotation: str, module: ModuleType) -> None:
@@ -161,7 +255,9 @@ class Reference:
                     self.waiting.append(cls)
             elif not isinstance(statement.value, ast.Call):  # A call makes a type variable.
                 value = statement.value
-                self.aliases[name] = value.value if isinstance(value, ast.Constant) else ast.unparse(value)
+                self.aliases[name] = (
+                    value.value if isinstance(value, ast.Constant) else ast.unparse(value)
+                )
                 self.note(self.aliases[name], home)
 
 
@@ -178,18 +274,31 @@ class _Source(str):
     def of_default(cls, value: Any) -> Any:
         """Return a default as source code, without memory addresses, which differ from run to run."""
         text = re.sub(r"<function (\w+) at \w+>", r"\1", repr(value))
-        return value if value is inspect.Parameter.empty else cls("..." if text.startswith("<") else text.replace("mappingproxy({})", "{}"))
+        return (
+            value
+            if value is inspect.Parameter.empty
+            else cls("..." if text.startswith("<") else text.replace("mappingproxy({})", "{}"))
+        )
 
 
 def _definition(name: str, module: ModuleType) -> tuple[ModuleType, Any] | None:
-    """Return the module and the statement that define a name of raftlog. Imports only for type checkers count, too."""
+    """Return the module and the statement that define a name of raftlog.
+
+    Imports only for type checkers count, too.
+    """
     for statement in _statements(module):
         match statement:
-            case ast.ClassDef(name=defined) | ast.AnnAssign(target=ast.Name(id=defined)) | ast.Assign(targets=[ast.Name(id=defined)]):
+            case (
+                ast.ClassDef(name=defined)
+                | ast.AnnAssign(target=ast.Name(id=defined))
+                | ast.Assign(targets=[ast.Name(id=defined)])
+            ):
                 if defined == name:
                     return module, statement
             case ast.ImportFrom(names=imports):
-                origin = resolve_name("." * statement.level + (statement.module or ""), module.__package__)
+                origin = resolve_name(
+                    "." * statement.level + (statement.module or ""), module.__package__
+                )
                 for imported in imports:
                     if (imported.asname or imported.name) == name and origin.startswith("raftlog"):
                         return _definition(imported.name, import_module(origin))
@@ -199,7 +308,11 @@ def _definition(name: str, module: ModuleType) -> tuple[ModuleType, Any] | None:
 @cache
 def _statements(module: ModuleType) -> list[ast.stmt]:
     body = ast.parse(inspect.getsource(module)).body
-    return [inner for statement in body for inner in (statement.body if isinstance(statement, ast.If) else [statement])]
+    return [
+        inner
+        for statement in body
+        for inner in (statement.body if isinstance(statement, ast.If) else [statement])
+    ]
 
 
 def _bases(cls: type) -> list[type]:
@@ -213,15 +326,32 @@ def _title(family: type) -> str:
 
 def _own_methods(family: type) -> dict[str, Any]:
     """Return the public methods that a family adds to those of its bases."""
-    return {name: member for name, member in vars(family).items() if not name.startswith("_") and not hasattr(family.__base__, name)}
+    return {
+        name: member
+        for name, member in vars(family).items()
+        if not name.startswith("_") and not hasattr(family.__base__, name)
+    }
 
 
 def _doc(thing: Any) -> str:
-    """Return the docstring that the source has. Dataclasses and named tuples make one up if there is none."""
+    """Return the docstring that the source has.
+
+    Dataclasses and named tuples make one up if there is none.
+    """
     text = thing.__doc__ or ""
-    return "" if inspect.isclass(thing) and text.startswith(f"{thing.__name__}(") else inspect.cleandoc(text)
+    return (
+        ""
+        if inspect.isclass(thing) and text.startswith(f"{thing.__name__}(")
+        else inspect.cleandoc(text)
+    )
 
 
 def _prose(thing: Any) -> str:
-    """Return a docstring as Markdown. Paragraphs that are indented or have columns keep their layout."""
-    return "\n\n".join(code("text", textwrap.dedent(text)) if "   " in text else escaped(text) for text in _doc(thing).split("\n\n"))
+    """Return a docstring as Markdown.
+
+    Paragraphs that are indented or have columns keep their layout.
+    """
+    return "\n\n".join(
+        code("text", textwrap.dedent(text)) if "   " in text else escaped(text)
+        for text in _doc(thing).split("\n\n")
+    )

@@ -1,4 +1,5 @@
-"""`scripts/chaos-restore`: a cluster loses all its machines under load, and is restored from its archive.
+"""`scripts/chaos-restore`: a cluster loses all its machines under load, and is restored from its
+archive.
 
 run.py      one run from start to verdict
 clients.py  the load, in a process of its own

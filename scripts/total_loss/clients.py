@@ -1,4 +1,8 @@
-"""The clients. They print what the cluster acknowledged, one event a line, until they are killed or their input ends."""
+"""The clients.
+
+They print what the cluster acknowledged, one event a line, until they are killed or their input
+ends.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +28,17 @@ EVENTS: Final = "events"
 PRICES: Final = "prices"  # Compacted.
 TOPICS: Final[dict[str, dict[str, Any]]] = {
     EVENTS: {"remote.storage.enable": "true", "segment.bytes": 50_000, "local.retention.bytes": 1},
-    PRICES: {"cleanup.policy": "compact", "segment.bytes": 20_000, "min.cleanable.dirty.ratio": 0.01},
+    PRICES: {
+        "cleanup.policy": "compact",
+        "segment.bytes": 20_000,
+        "min.cleanable.dirty.ratio": 0.01,
+    },
     "orders": {"remote.storage.enable": "true", "segment.bytes": 20_000},
     "invoices": {"remote.storage.enable": "false"},
 }
-OF_TRANSACTIONS: Final = [(topic, number) for topic in ("orders", "invoices") for number in range(PARTITION_COUNT)]
+OF_TRANSACTIONS: Final = [
+    (topic, number) for topic in ("orders", "invoices") for number in range(PARTITION_COUNT)
+]
 READERS: Final = "readers"
 COPIER: Final = "copier"  # A group and a transactional id.
 TRANSACTIONAL_IDS: Final = (COPIER, "shop-1", "shop-2")
@@ -42,7 +52,9 @@ def now_ms() -> int:
 def ask_registry(url: str, path: str, body: object = None) -> Any:
     content = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url + path, content, {"Content-Type": "application/json"})
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT_S) as answer:
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+        request, timeout=TIMEOUT_S
+    ) as answer:
         return json.load(answer)
 
 
@@ -72,19 +84,37 @@ class Clients:
     def _acknowledged(self, error: object, message: Any) -> None:
         if error is None:
             place = [message.topic(), message.partition(), message.offset()]
-            self._note("record", place=place, key=message.key().decode(), value=message.value().decode())
+            self._note(
+                "record", place=place, key=message.key().decode(), value=message.value().decode()
+            )
 
     def produce(self) -> None:
         """Each value begins with the id of the newest schema."""
-        producer = Producer({**self._config, "enable.idempotence": True, "linger.ms": 30, "on_delivery": self._acknowledged})
+        producer = Producer(
+            {
+                **self._config,
+                "enable.idempotence": True,
+                "linger.ms": 30,
+                "on_delivery": self._acknowledged,
+            }
+        )
         for number in self._turns(0.01):
             producer.produce(EVENTS, f"{self._schema_id} event {number}".ljust(300), str(number))
-            producer.produce(PRICES, f"{self._schema_id} price {number}".ljust(100), str(number % 20))
+            producer.produce(
+                PRICES, f"{self._schema_id} price {number}".ljust(100), str(number % 20)
+            )
             producer.poll(0)
         producer.flush()
 
     def consume(self) -> None:
-        consumer = Consumer({**self._config, "group.id": READERS, "auto.offset.reset": "earliest", "enable.auto.commit": False})
+        consumer = Consumer(
+            {
+                **self._config,
+                "group.id": READERS,
+                "auto.offset.reset": "earliest",
+                "enable.auto.commit": False,
+            }
+        )
         consumer.subscribe([EVENTS])
         for _ in self._turns(0.1):
             if consumer.consume(1000, 0.05):
@@ -94,24 +124,47 @@ class Clients:
                             self._note("commit", partition=one.partition, offset=one.offset)
 
     def transact(self, name: str) -> None:
-        """The copier commits its position in `events` with its records. The others abort some of their transactions."""
-        rng, producer = Random(), Producer({**self._config, "transactional.id": name, "retry.backoff.ms": 20})
+        """The copier commits its position in `events` with its records.
+
+        The others abort some of their transactions.
+        """
+        rng, producer = (
+            Random(),
+            Producer({**self._config, "transactional.id": name, "retry.backoff.ms": 20}),
+        )
         consumer = Consumer({**self._config, "group.id": name, "enable.auto.commit": False})
         consumer.assign([TopicPartition(EVENTS, 0, 0)] if name == COPIER else [])
         producer.init_transactions()
         for number in self._turns(0.05):
-            read = [message.offset() for message in consumer.consume(1000, 0.02) if message.error() is None]
+            read = [
+                message.offset()
+                for message in consumer.consume(1000, 0.02)
+                if message.error() is None
+            ]
             if name == COPIER and not read:
                 continue
-            places, offset = rng.sample(OF_TRANSACTIONS, rng.randint(1, 3)), read[-1] + 1 if read else None
+            places, offset = (
+                rng.sample(OF_TRANSACTIONS, rng.randint(1, 3)),
+                read[-1] + 1 if read else None,
+            )
             value, is_committed = f"{name} {number}", name == COPIER or rng.random() < 0.7
-            self._note("begin", id=name, value=value, places=places, offset=offset, commits=is_committed)
+            self._note(
+                "begin", id=name, value=value, places=places, offset=offset, commits=is_committed
+            )
             producer.begin_transaction()
             for topic, partition in places:
-                producer.produce(topic, value.ljust(200), value, partition=partition, on_delivery=self._acknowledged)
+                producer.produce(
+                    topic,
+                    value.ljust(200),
+                    value,
+                    partition=partition,
+                    on_delivery=self._acknowledged,
+                )
             producer.flush()
             if offset is not None:
-                producer.send_offsets_to_transaction([TopicPartition(EVENTS, 0, offset)], consumer.consumer_group_metadata())
+                producer.send_offsets_to_transaction(
+                    [TopicPartition(EVENTS, 0, offset)], consumer.consumer_group_metadata()
+                )
             (producer.commit_transaction if is_committed else producer.abort_transaction)()
             self._note("end", value=value)
 
@@ -131,8 +184,13 @@ def main() -> None:
 
     threading.excepthook = fail
     clients = Clients(*sys.argv[1:])
-    threads = [threading.Thread(target=work) for work in (clients.produce, clients.consume, clients.administer)]
-    threads += [threading.Thread(target=clients.transact, args=(name,)) for name in TRANSACTIONAL_IDS]
+    threads = [
+        threading.Thread(target=work)
+        for work in (clients.produce, clients.consume, clients.administer)
+    ]
+    threads += [
+        threading.Thread(target=clients.transact, args=(name,)) for name in TRANSACTIONAL_IDS
+    ]
     for thread in threads:
         thread.start()
     sys.stdin.read()

@@ -1,4 +1,7 @@
-"""One run: load, the loss of all nodes, the restore, and the verdict. See `scripts/chaos-restore --help`."""
+"""One run: load, the loss of all nodes, the restore, and the verdict.
+
+See `scripts/chaos-restore --help`.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +30,18 @@ from raftlog.storage.archive.archived_backups import read_progress
 from raftlog.storage.archive.archived_cluster import read_state
 from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.storage.stores.opening import open_url
-from total_loss.clients import PARTITION_COUNT, TIMEOUT_S, TOPICS, TRANSACTIONAL_IDS, ask_registry, now_ms
+from total_loss.clients import (
+    PARTITION_COUNT,
+    TIMEOUT_S,
+    TOPICS,
+    TRANSACTIONAL_IDS,
+    ask_registry,
+    now_ms,
+)
 from total_loss.compare import Comparison, Event, read_all
 
-HELD: Final = "held"  # A transaction on this topic stays open, and its producer outlives the cluster.
+# A transaction on this topic stays open, and its producer outlives the cluster.
+HELD: Final = "held"
 # It is not tiered, because the transaction would then hold all moments back.
 QUIET_EXTRA_S: Final = 2.0
 PROBLEMS_SHOWN: Final = 20
@@ -50,19 +61,38 @@ class Run:
 
     def __init__(self, options: argparse.Namespace, directory: Path) -> None:
         self.options, self.directory = options, directory
-        self.port = options.base_port or free_ports(3 * max(options.nodes, options.restored_nodes) + 1)[0]
+        self.port = (
+            options.base_port or free_ports(3 * max(options.nodes, options.restored_nodes) + 1)[0]
+        )
         self.registry_port = self.port + 3 * max(options.nodes, options.restored_nodes)
-        self.servers, self.registry_url = f"{HOST}:{self.port}", f"http://{HOST}:{self.registry_port}"
+        self.servers, self.registry_url = (
+            f"{HOST}:{self.port}",
+            f"http://{HOST}:{self.registry_port}",
+        )
         self.archive = directory / "archive"
 
     @contextmanager
     def _cluster(self, name: str, *more: str) -> Iterator[subprocess.Popen[bytes]]:
         settings = {**SETTINGS, "archive.interval.ms": round(self.options.interval * 1000)}
-        if self.options.unhurried:  # A node that gets no processor for a while is not taken for dead.
+        # A node that gets no processor for a while is not taken for dead.
+        if self.options.unhurried:
             settings["broker.session.timeout.ms"] = round(TIMEOUT_S * 1000)
-        arguments = ["--dir", str(self.directory / name), "--no-console", "--registry", "--registry-port", str(self.registry_port), *more]
+        arguments = [
+            "--dir",
+            str(self.directory / name),
+            "--no-console",
+            "--registry",
+            "--registry-port",
+            str(self.registry_port),
+            *more,
+        ]
         log = self.directory / f"{name}.log"
-        process = start_process(raftlog_command("up", *arguments, *(f"--set={key}={value}" for key, value in settings.items())), log)
+        process = start_process(
+            raftlog_command(
+                "up", *arguments, *(f"--set={key}={value}" for key, value in settings.items())
+            ),
+            log,
+        )
 
         def is_ready() -> bool:
             if process.poll() is not None:
@@ -78,19 +108,33 @@ class Run:
             stop_processes([process])
 
     def _history(self) -> list[Event]:
-        return [json.loads(line) for line in (self.directory / "history.jsonl").read_text(encoding="utf-8").split("\n")[:-1]]
+        return [
+            json.loads(line)
+            for line in (self.directory / "history.jsonl")
+            .read_text(encoding="utf-8")
+            .split("\n")[:-1]
+        ]
 
     def _load(self, stack: ExitStack) -> float:
-        """Start the clients, and return when it is time for the loss. The result is the time before which nothing may be lost."""
+        """Start the clients, and return when it is time for the loss.
+
+        The result is the time before which nothing may be lost.
+        """
         output = stack.enter_context((self.directory / "history.jsonl").open("wb"))
         command = [sys.executable, "-m", "total_loss.clients", self.servers, self.registry_url]
-        clients = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, cwd=Path(__file__).parents[1]))
+        clients = stack.enter_context(
+            subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=output, cwd=Path(__file__).parents[1]
+            )
+        )
         stack.callback(kill_processes, [clients])
 
         def all_work() -> bool:
             if clients.poll() is not None:
                 raise NodeEnded("a client has failed")
-            return len({event["kind"] for event in self._history()}) == len(("record", "commit", "begin", "end", "schema", "acl"))
+            return len({event["kind"] for event in self._history()}) == len(
+                ("record", "commit", "begin", "end", "schema", "acl")
+            )
 
         wait_until(all_work, what="the clients", timeout_s=TIMEOUT_S)
         time.sleep(self.options.seconds)
@@ -102,38 +146,84 @@ class Run:
             return float(now_ms() - self.options.interval * 1000)
         safe_ms, acl_count = now_ms(), sum(event["kind"] == "acl" for event in self._history())
         if not self.options.quiet:
-            wait_until(lambda: all_work() and self._has_markers(safe_ms), what="the next transactions", timeout_s=TIMEOUT_S)
+            wait_until(
+                lambda: all_work() and self._has_markers(safe_ms),
+                what="the next transactions",
+                timeout_s=TIMEOUT_S,
+            )
         marked_ms = now_ms()
-        wait_until(lambda: time.sleep(0.2) or asyncio.run(self._is_archived(marked_ms, acl_count)), what="the archive", timeout_s=TIMEOUT_S)
+        wait_until(
+            lambda: time.sleep(0.2) or asyncio.run(self._is_archived(marked_ms, acl_count)),
+            what="the archive",
+            timeout_s=TIMEOUT_S,
+        )
         return safe_ms
 
     def _has_markers(self, time_ms: int) -> bool:
-        """Return True if each producer has ended a transaction since a time. The markers of a commit follow its answer, but precede the next one."""
-        return {event["value"].split()[0] for event in self._history() if event["kind"] == "end" and event["ms"] >= time_ms} == set(TRANSACTIONAL_IDS)
+        """Return True if each producer has ended a transaction since a time.
+
+        The markers of a commit follow its answer, but precede the next one.
+        """
+        return {
+            event["value"].split()[0]
+            for event in self._history()
+            if event["kind"] == "end" and event["ms"] >= time_ms
+        } == set(TRANSACTIONAL_IDS)
 
     async def _is_archived(self, time_ms: int, acl_count: int) -> bool:
         """Return True if the archive says that it has all that was written before a time."""
         store = open_url(str(self.archive))
         try:
-            image, positions = (await read_state(store, notice=print)).image, await read_progress(store, notice=print)
+            image, positions = (
+                (await read_state(store, notice=print)).image,
+                await read_progress(store, notice=print),
+            )
             moments = await list_moments(store)
         finally:
             await store.close()
-        topics = [image.topics.get(name) for name in (*TOPICS, "_schemas", "__consumer_offsets", "__transaction_state")]
-        found = [positions.get((topic.topic_id, number)) for topic in topics if topic is not None for number in topic.partitions]
-        has_moment = self.options.quiet or any(each.time_ms > time_ms for each in moments)  # A quiet cluster records no more.
-        return has_moment and all(topics) and len(image.acls) >= acl_count and all(one is not None and one.complete_ms > time_ms for one in found)
+        topics = [
+            image.topics.get(name)
+            for name in (*TOPICS, "_schemas", "__consumer_offsets", "__transaction_state")
+        ]
+        found = [
+            positions.get((topic.topic_id, number))
+            for topic in topics
+            if topic is not None
+            for number in topic.partitions
+        ]
+        # A quiet cluster records no more.
+        has_moment = self.options.quiet or any(each.time_ms > time_ms for each in moments)
+        return (
+            has_moment
+            and all(topics)
+            and len(image.acls) >= acl_count
+            and all(one is not None and one.complete_ms > time_ms for one in found)
+        )
 
     def lose_cluster(self) -> tuple[Producer, float]:
-        """Return a producer in the middle of a transaction, and the time before which nothing may be lost."""
+        """Return a producer in the middle of a transaction, and the time before which nothing may
+        be lost.
+        """
         options = self.options
         self.archive.mkdir()
         with ExitStack() as stack:
-            up = stack.enter_context(self._cluster("old", f"--nodes={options.nodes}", f"--base-port={self.port}", f"--archive={self.archive}"))
+            up = stack.enter_context(
+                self._cluster(
+                    "old",
+                    f"--nodes={options.nodes}",
+                    f"--base-port={self.port}",
+                    f"--archive={self.archive}",
+                )
+            )
             with Admin(self.servers, timeout_s=TIMEOUT_S) as admin:
                 for topic, configs in {**TOPICS, HELD: {"remote.storage.enable": "false"}}.items():
                     admin.create_topic(topic, partitions=PARTITION_COUNT, configs=configs)
-            config = {"transactional.id": HELD, "transaction.timeout.ms": 900_000, "reconnect.backoff.max.ms": 300, "log_level": 0}
+            config = {
+                "transactional.id": HELD,
+                "transaction.timeout.ms": 900_000,
+                "reconnect.backoff.max.ms": 300,
+                "log_level": 0,
+            }
             survivor = Producer({"bootstrap.servers": self.servers, **config})
             survivor.init_transactions(TIMEOUT_S)
             survivor.begin_transaction()
@@ -145,10 +235,20 @@ class Run:
         return survivor, safe_ms
 
     def restore(self) -> dict[str, Any]:
-        arguments = [f"--dir={self.directory / 'new'}", f"--nodes={self.options.restored_nodes}", f"--base-port={self.port}"]
+        arguments = [
+            f"--dir={self.directory / 'new'}",
+            f"--nodes={self.options.restored_nodes}",
+            f"--base-port={self.port}",
+        ]
         arguments += ["--insecure", "--json"]  # Otherwise a cluster with ACLs gets TLS and logins.
-        arguments += ["--yes"] if self.options.unhurried else []  # This saves the wait for the lost cluster.
-        done = subprocess.run(raftlog_command("restore", str(self.archive), *arguments), capture_output=True, timeout=TIMEOUT_S, check=False)
+        # This saves the wait for the lost cluster.
+        arguments += ["--yes"] if self.options.unhurried else []
+        done = subprocess.run(
+            raftlog_command("restore", str(self.archive), *arguments),
+            capture_output=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
         if done.returncode:
             raise ClientError(f"raftlog restore failed: {done.stderr.decode()}")
         (self.directory / "restore.json").write_bytes(done.stdout)
@@ -158,31 +258,49 @@ class Run:
         survivor, safe_ms = self.lose_cluster()
         listed = self.restore()["torn_transactions"]
         with self._cluster("new"):
-            comparison = Comparison(self._history(), listed, safe_ms=safe_ms, servers=self.servers, registry_url=self.registry_url)
+            comparison = Comparison(
+                self._history(),
+                listed,
+                safe_ms=safe_ms,
+                servers=self.servers,
+                registry_url=self.registry_url,
+            )
             problems = [*comparison.problems(), *self._check_survivor(survivor)]
         print(", ".join(f"{name}: {number}" for name, number in sorted(comparison.counts.items())))
         if self.options.quiet and listed:
-            problems.append(f"transactions are listed as torn although the cluster was quiet: {listed}")
+            problems.append(
+                f"transactions are listed as torn although the cluster was quiet: {listed}"
+            )
         return problems
 
     def _check_survivor(self, survivor: Producer) -> Iterator[str]:
         """The old producer must fail and leave nothing behind, and its successor must work."""
-        with suppress(KafkaException, SystemError):  # The client reports a fatal error in either way.
+        # The client reports a fatal error in either way.
+        with suppress(KafkaException, SystemError):
             survivor.produce(HELD, "after the loss", "key", partition=0)
             survivor.commit_transaction(TIMEOUT_S)
             yield "a transaction of the lost cluster was committed in the restored one"
-        successor = Producer({"bootstrap.servers": self.servers, "transactional.id": HELD, "log_level": 0})
+        successor = Producer(
+            {"bootstrap.servers": self.servers, "transactional.id": HELD, "log_level": 0}
+        )
         successor.init_transactions(TIMEOUT_S)
         successor.begin_transaction()
         successor.produce(HELD, "new", "key", partition=0)
         successor.commit_transaction(TIMEOUT_S)
-        found = wait_until(lambda: read_all(self.servers, [(HELD, 0)], "read_committed")[0], what="a new transaction", timeout_s=TIMEOUT_S)
+        found = wait_until(
+            lambda: read_all(self.servers, [(HELD, 0)], "read_committed")[0],
+            what="a new transaction",
+            timeout_s=TIMEOUT_S,
+        )
         if list(found.values()) != [("key", "new")]:
             yield f"the topic {HELD} has {found}"
 
 
 def _kill_all(up: subprocess.Popen[bytes]) -> None:
-    """Kill `raftlog up` and its nodes. They are stopped first, so that none notices the end of another."""
+    """Kill `raftlog up` and its nodes.
+
+    They are stopped first, so that none notices the end of another.
+    """
     nodes = psutil.Process(up.pid).children(recursive=True)
     for process in (psutil.Process(up.pid), *nodes):
         process.suspend()
@@ -199,15 +317,45 @@ def _is_alive(process: psutil.Process) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/chaos-restore", description="Lose all nodes under load, restore the cluster, and compare.")
-    parser.add_argument("--nodes", type=int, default=3, metavar="N", help="nodes of the lost cluster (default 3)")
-    parser.add_argument("--restored-nodes", type=int, default=3, metavar="N", help="nodes of the restored cluster (default 3)")
-    parser.add_argument("--seconds", type=float, default=30.0, metavar="S", help="duration of the load (default 30)")
-    parser.add_argument("--interval", type=float, default=10.0, metavar="S", help="archive.interval.ms, in seconds (default 10)")
+    parser = argparse.ArgumentParser(
+        prog="scripts/chaos-restore",
+        description="Lose all nodes under load, restore the cluster, and compare.",
+    )
+    parser.add_argument(
+        "--nodes", type=int, default=3, metavar="N", help="nodes of the lost cluster (default 3)"
+    )
+    parser.add_argument(
+        "--restored-nodes",
+        type=int,
+        default=3,
+        metavar="N",
+        help="nodes of the restored cluster (default 3)",
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=30.0, metavar="S", help="duration of the load (default 30)"
+    )
+    parser.add_argument(
+        "--interval",
+        type=float,
+        default=10.0,
+        metavar="S",
+        help="archive.interval.ms, in seconds (default 10)",
+    )
     parser.add_argument("--quiet", action="store_true", help="stop the clients before the loss")
-    parser.add_argument("--unhurried", action="store_true", help="expect only what the archive says it has, and wait for slow nodes")
-    parser.add_argument("--base-port", type=int, metavar="N", help="the first port (default: a free one)")
-    parser.add_argument("--dir", type=Path, metavar="PATH", help="a new directory in which the data and the logs are kept")
+    parser.add_argument(
+        "--unhurried",
+        action="store_true",
+        help="expect only what the archive says it has, and wait for slow nodes",
+    )
+    parser.add_argument(
+        "--base-port", type=int, metavar="N", help="the first port (default: a free one)"
+    )
+    parser.add_argument(
+        "--dir",
+        type=Path,
+        metavar="PATH",
+        help="a new directory in which the data and the logs are kept",
+    )
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     directory = options.dir or Path(tempfile.mkdtemp(prefix="raftlog-chaos-restore-"))
@@ -217,7 +365,11 @@ def main() -> int:
     except (ClientError, KafkaException, OSError, subprocess.TimeoutExpired) as error:
         problems = [str(error)]
     if problems:
-        print(*problems[:PROBLEMS_SHOWN], f"FAILED with {len(problems)} problems; the data and the logs are in {directory}", sep="\n")
+        print(
+            *problems[:PROBLEMS_SHOWN],
+            f"FAILED with {len(problems)} problems; the data and the logs are in {directory}",
+            sep="\n",
+        )
         return 1
     if options.dir is None:
         shutil.rmtree(directory)

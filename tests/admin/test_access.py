@@ -20,7 +20,9 @@ SETTINGS = {
     "inter.broker.listener.name": "PLAINTEXT",
     "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
     "sasl.mechanism.inter.broker.protocol": "PLAIN",
-    "listener.name.plaintext.plain.sasl.jaas.config": MODULE.format("plain.PlainLoginModule", 'username="root" password="pw" user_root="pw"'),
+    "listener.name.plaintext.plain.sasl.jaas.config": MODULE.format(
+        "plain.PlainLoginModule", 'username="root" password="pw" user_root="pw"'
+    ),
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "super.users": "User:root;User:ANONYMOUS",
     "delegation.token.secret.key": "secret",
@@ -33,11 +35,20 @@ def cluster() -> Iterator[Cluster]:
         yield started
 
 
-def log_in(cluster: Cluster, folder: Path, user: str, password: str, mechanism: str = "SCRAM-SHA-512", options: str = "") -> Admin:
+def log_in(
+    cluster: Cluster,
+    folder: Path,
+    user: str,
+    password: str,
+    mechanism: str = "SCRAM-SHA-512",
+    options: str = "",
+) -> Admin:
     module = "plain.PlainLoginModule" if mechanism == "PLAIN" else "scram.ScramLoginModule"
     login = MODULE.format(module, f'username="{user}" password="{password}"{options}')
     path = folder / f"{user}.properties"
-    path.write_text(f"security.protocol=SASL_PLAINTEXT\nsasl.mechanism={mechanism}\nsasl.jaas.config={login}\n")
+    path.write_text(
+        f"security.protocol=SASL_PLAINTEXT\nsasl.mechanism={mechanism}\nsasl.jaas.config={login}\n"
+    )
     return Admin(cluster.bootstrap_servers, client_config=path, timeout_s=60)
 
 
@@ -51,14 +62,20 @@ def test_a_user_with_two_passwords(cluster: Cluster, admin: Admin, tmp_path: Pat
     admin.set_password("bob", password="first")
     admin.set_password("bob", password="second", mechanism="SCRAM-SHA-256", iterations=5000)
     bob = admin.describe_user("bob")
-    assert {(each.mechanism, each.iterations) for each in bob.credentials} == {("SCRAM-SHA-512", 4096), ("SCRAM-SHA-256", 5000)}
+    assert {(each.mechanism, each.iterations) for each in bob.credentials} == {
+        ("SCRAM-SHA-512", 4096),
+        ("SCRAM-SHA-256", 5000),
+    }
     assert bob in admin.list_users()
     with log_in(cluster, tmp_path, "bob", "second", "SCRAM-SHA-256") as other:
         assert other.list_topics() == []
     admin.delete_user("bob")
     with pytest.raises(NotFound):
         admin.delete_user("bob")
-    with log_in(cluster, tmp_path, "bob", "first") as other, pytest.raises(ClientError, match="bob"):
+    with (
+        log_in(cluster, tmp_path, "bob", "first") as other,
+        pytest.raises(ClientError, match="bob"),
+    ):
         other.list_topics()
     with pytest.raises(InvalidArgument, match="empty"):
         admin.set_password("bob", password="")
@@ -67,30 +84,49 @@ def test_a_user_with_two_passwords(cluster: Cluster, admin: Admin, tmp_path: Pat
 def test_acls_decide_what_a_user_may_do(cluster: Cluster, admin: Admin, tmp_path: Path) -> None:
     admin.set_password("alice", password="pw")
     allowed = admin.create_acls("alice", operations=["create", "read"], topics="orders-*")
-    (denied,) = admin.create_acls("alice", operations="all", topics=["orders-secret"], permission="deny")
-    assert [str(acl) for acl in allowed] == ["allow alice to create topic orders-*", "allow alice to read topic orders-*"]
+    (denied,) = admin.create_acls(
+        "alice", operations="all", topics=["orders-secret"], permission="deny"
+    )
+    assert [str(acl) for acl in allowed] == [
+        "allow alice to create topic orders-*",
+        "allow alice to read topic orders-*",
+    ]
     assert admin.list_acls(topics="orders-1") == allowed
     assert admin.list_acls(topics=[]) == []
     with log_in(cluster, tmp_path, "alice", "pw") as alice:
         assert alice.create_topic("orders-1")
-        for refused in (lambda: alice.create_topic("orders-secret"), lambda: alice.delete_topic("orders-1"), alice.list_acls):
+        for refused in (
+            lambda: alice.create_topic("orders-secret"),
+            lambda: alice.delete_topic("orders-1"),
+            alice.list_acls,
+        ):
             with pytest.raises(NotAuthorized):
                 refused()
     with pytest.raises(InvalidArgument):
         admin.delete_acls()
-    assert admin.delete_acls("alice", topics=[]) == admin.delete_acls("alice", operations=[]) == admin.delete_acls(topics="orders-1") == []
+    assert (
+        admin.delete_acls("alice", topics=[])
+        == admin.delete_acls("alice", operations=[])
+        == admin.delete_acls(topics="orders-1")
+        == []
+    )
     assert admin.delete_acls("alice", operations="read") == allowed[1:]
     assert admin.delete_acls("alice", permission="deny", host="*") == [denied]
     assert admin.list_acls("User:alice") == allowed[:1]
 
 
 def test_quotas(admin: Admin) -> None:
-    admin.alter_quotas(user="alice", quotas={"producer_byte_rate": "1MiB", "request_percentage": 12.5})
+    admin.alter_quotas(
+        user="alice", quotas={"producer_byte_rate": "1MiB", "request_percentage": 12.5}
+    )
     admin.alter_quotas(ip="*", quotas={"connection_creation_rate": 100})
     admin.alter_quotas(user="alice", unset="producer_byte_rate", validate_only=True)
     with pytest.raises(Refused):
         admin.alter_quotas(user="alice", quotas={"nonsense": 1}, unset="producer_byte_rate")
-    assert {each.name: each.value for each in admin.list_quotas(user="alice")} == {"producer_byte_rate": 2**20, "request_percentage": 12.5}
+    assert {each.name: each.value for each in admin.list_quotas(user="alice")} == {
+        "producer_byte_rate": 2**20,
+        "request_percentage": 12.5,
+    }
     admin.alter_quotas(user="alice", unset=["producer_byte_rate", "request_percentage"])
     assert [(each.user, each.ip, each.value) for each in admin.list_quotas()] == [(None, "*", 100)]
 
@@ -100,7 +136,9 @@ def test_tokens(cluster: Cluster, admin: Admin, tmp_path: Path) -> None:
     assert admin.list_tokens() == [token]
     assert (token.owner, token.renewers) == ("User:root", ("User:alice",))
     assert token.secret not in repr(token)
-    with log_in(cluster, tmp_path, token.token_id, token.secret, options=' tokenauth="true"') as program:
+    with log_in(
+        cluster, tmp_path, token.token_id, token.secret, options=' tokenauth="true"'
+    ) as program:
         assert program.create_topic("by-token", validate_only=True)
     assert admin.renew_token(token.token_id).expiry_timestamp_ms == token.max_timestamp_ms
     assert admin.delete_token(token.token_id).expiry_timestamp_ms < token.expiry_timestamp_ms
@@ -118,18 +156,29 @@ def test_a_login_inside_a_running_event_loop(admin: Admin) -> None:
 def test_a_lost_response_does_not_hide_a_deletion(cluster: Cluster, admin: Admin) -> None:
     admin.set_password("dora", password="pw")
     admin.create_acls("dora", operations="read", topics="t")
-    for api, delete in (("DeleteAcls", admin.delete_acls), ("AlterUserScramCredentials", admin.delete_user)):
-        with cluster.lose_response(api, times=1), pytest.raises(ClientError, match="may have been carried out"):
+    for api, delete in (
+        ("DeleteAcls", admin.delete_acls),
+        ("AlterUserScramCredentials", admin.delete_user),
+    ):
+        with (
+            cluster.lose_response(api, times=1),
+            pytest.raises(ClientError, match="may have been carried out"),
+        ):
             delete("dora")
 
 
-def test_a_forbidden_topic_is_not_called_missing(cluster: Cluster, admin: Admin, tmp_path: Path) -> None:
+def test_a_forbidden_topic_is_not_called_missing(
+    cluster: Cluster, admin: Admin, tmp_path: Path
+) -> None:
     admin.create_topic("hidden", partitions=1)
     admin.set_password("erik", password="pw")
     with log_in(cluster, tmp_path, "erik", "pw") as erik:
         with pytest.raises(NotAuthorized, match="topic hidden"):
             erik.list_partitions("hidden")
-        for refused in (lambda: erik.list_producers(("hidden", 0)), lambda: erik.delete_records({("hidden", 0): 0})):
+        for refused in (
+            lambda: erik.list_producers(("hidden", 0)),
+            lambda: erik.delete_records({("hidden", 0): 0}),
+        ):
             with pytest.raises(NotAuthorized, match="hidden-0"):
                 refused()
     with pytest.raises(NotFound):
@@ -139,12 +188,16 @@ def test_a_forbidden_topic_is_not_called_missing(cluster: Cluster, admin: Admin,
 
 def test_wrong_names_are_reported(admin: Admin) -> None:
     admin.create_topic("spelt", partitions=1, configs={"retention.ms": 1000})
-    assert admin.alter_configs("topic", "spelt", unset=["retention.ms", "segment.mss"]) == ["segment.mss"]
+    assert admin.alter_configs("topic", "spelt", unset=["retention.ms", "segment.mss"]) == [
+        "segment.mss"
+    ]
     assert admin.describe_topic("spelt").configs == {}
     assert admin.alter_configs("topic", "spelt", unset=["retention.ms", "local.retention.ms"]) == []
     assert admin.alter_configs("group", "spelt", unset="consumer.session.timeout.ms") == []
     assert admin.alter_configs("client-metrics", "spelt", unset="interval.ms") == []
-    assert admin.alter_quotas(user="spelt", unset=["producer_byte_rate", "producer_rate"]) == ["producer_rate"]
+    assert admin.alter_quotas(user="spelt", unset=["producer_byte_rate", "producer_rate"]) == [
+        "producer_rate"
+    ]
     for nobody in ("", "User:"):
         with pytest.raises(InvalidArgument, match="the name of the user is empty"):
             admin.create_acls(nobody, operations="read", topics="spelt")
@@ -157,13 +210,22 @@ def test_wrong_names_are_reported(admin: Admin) -> None:
     admin.delete_topic("spelt")
 
 
-def test_a_reader_renews_its_login_on_the_same_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reader_renews_its_login_on_the_same_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(wire, "RENEWAL_SHARE", 0)
-    with Cluster(1, SETTINGS | {"connections.max.reauth.ms": "3600000"}) as own, log_in(own, tmp_path, "root", "pw", "PLAIN") as admin:
+    with (
+        Cluster(1, SETTINGS | {"connections.max.reauth.ms": "3600000"}) as own,
+        log_in(own, tmp_path, "root", "pw", "PLAIN") as admin,
+    ):
         admin.create_topic("renewed")
         admin.produce("renewed", ["a"])
         logins = []
         real = wire.WireClient._log_in
-        monkeypatch.setattr(wire.WireClient, "_log_in", lambda client, *rest: (logins.append(client), real(client, *rest)))
+        monkeypatch.setattr(
+            wire.WireClient,
+            "_log_in",
+            lambda client, *rest: (logins.append(client), real(client, *rest)),
+        )
         assert [record.value for record in admin.consume("renewed")] == [b"a"]
     assert len(set(logins)) < len(logins)

@@ -22,7 +22,13 @@ UNKNOWN_PRODUCER = 10**9
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(1, {"transaction.partition.verification.enable": False, "transaction.state.log.num.partitions": 1}) as started:
+    with Cluster(
+        1,
+        {
+            "transaction.partition.verification.enable": False,
+            "transaction.state.log.num.partitions": 1,
+        },
+    ) as started:
         yield started
 
 
@@ -44,15 +50,25 @@ def begin(cluster: Cluster, name: str) -> Producer:
     return producer
 
 
-def test_an_open_transaction_is_listed_described_and_aborted(cluster: Cluster, admin: Admin) -> None:
+def test_an_open_transaction_is_listed_described_and_aborted(
+    cluster: Cluster, admin: Admin
+) -> None:
     producer = begin(cluster, "pay")
     found = admin.describe_transaction("pay")
     assert (found.state, found.coordinator, found.partitions) == ("ongoing", 1, (("pay", 0),))
-    assert [(each.transactional_id, each.producer_id) for each in admin.list_transactions(states="ongoing")] == [("pay", found.producer_id)]
-    assert admin.list_transactions(longer_than_ms="1h") == admin.list_transactions(longer_than_ms=timedelta(hours=1)) == []
-    assert [(each.producer_id, each.last_sequence, each.transaction_start_offset) for each in admin.list_producers(("pay", 0))] == [
-        (found.producer_id, 0, 0)
-    ]
+    assert [
+        (each.transactional_id, each.producer_id)
+        for each in admin.list_transactions(states="ongoing")
+    ] == [("pay", found.producer_id)]
+    assert (
+        admin.list_transactions(longer_than_ms="1h")
+        == admin.list_transactions(longer_than_ms=timedelta(hours=1))
+        == []
+    )
+    assert [
+        (each.producer_id, each.last_sequence, each.transaction_start_offset)
+        for each in admin.list_producers(("pay", 0))
+    ] == [(found.producer_id, 0, 0)]
     admin.abort_transaction("pay")
     with pytest.raises(KafkaException):
         producer.commit_transaction(TIMEOUT_S)
@@ -62,18 +78,38 @@ def test_an_open_transaction_is_listed_described_and_aborted(cluster: Cluster, a
         admin.abort_transaction("pay")
 
 
-def test_a_hanging_transaction_is_diagnosed_found_and_aborted(cluster: Cluster, admin: Admin) -> None:
+def test_a_hanging_transaction_is_diagnosed_found_and_aborted(
+    cluster: Cluster, admin: Admin
+) -> None:
     producer = begin(cluster, "ship")
-    batch = encode_batch([Record(0, 1000, None, b"x")], producer_id=UNKNOWN_PRODUCER, producer_epoch=0, base_sequence=0, transactional=True)
+    batch = encode_batch(
+        [Record(0, 1000, None, b"x")],
+        producer_id=UNKNOWN_PRODUCER,
+        producer_epoch=0,
+        base_sequence=0,
+        transactional=True,
+    )
     topics = [{"name": "ship", "partition_data": [{"index": 0, "records": batch}]}]
-    with Brokers(Session(cluster.bootstrap_servers, timeout_s=TIMEOUT_S)) as brokers:  # No real client writes without a coordinator.
-        brokers.ask(PRODUCE, {"transactional_id": "nobody", "acks": -1, "timeout": 10_000, "topic_data": topics}, version_max=11)
+    # No real client writes without a coordinator.
+    with Brokers(Session(cluster.bootstrap_servers, timeout_s=TIMEOUT_S)) as brokers:
+        brokers.ask(
+            PRODUCE,
+            {"transactional_id": "nobody", "acks": -1, "timeout": 10_000, "topic_data": topics},
+            version_max=11,
+        )
     (hanging,) = admin.find_hanging_transactions(partitions="ship", older_than_ms=0)
-    assert (hanging.partition, hanging.start_offset, hanging.producer_id) == (("ship", 0), 1, UNKNOWN_PRODUCER)
+    assert (hanging.partition, hanging.start_offset, hanging.producer_id) == (
+        ("ship", 0),
+        1,
+        UNKNOWN_PRODUCER,
+    )
 
     (finding,) = (each for each in admin.diagnose() if each.check == "transactions")
     assert (finding.level, finding.subjects) == ("problem", ("ship-0",))
-    assert "--start-offset 1" in finding.fixes[0].command and str(finding) == f"PROBLEM (transactions): {finding.text}"
+    assert (
+        "--start-offset 1" in finding.fixes[0].command
+        and str(finding) == f"PROBLEM (transactions): {finding.text}"
+    )
     assert "transactions" not in [each.check for each in admin.diagnose(ignore="transactions")]
 
     with pytest.raises(ClientError, match="belongs to the transactional id ship"):

@@ -12,7 +12,11 @@ import pytest
 from raftlog import Admin, InvalidArgument
 from raftlog.testing import Cluster
 
-METHODS = {name: inspect.signature(method) for name, method in inspect.getmembers(Admin, inspect.isfunction) if not name.startswith("_")}
+METHODS = {
+    name: inspect.signature(method)
+    for name, method in inspect.getmembers(Admin, inspect.isfunction)
+    if not name.startswith("_")
+}
 
 
 class One:
@@ -37,9 +41,15 @@ def admin(cluster: Cluster) -> Iterator[Admin]:
 
 def test_the_names_are_regular() -> None:
     for method, signature in METHODS.items():
-        assert not method.startswith("list_") or signature.return_annotation.startswith("list["), method
+        assert not method.startswith("list_") or signature.return_annotation.startswith("list["), (
+            method
+        )
         assert "ClientError" not in signature.return_annotation, method
-        assert all(name == "partitions" for name, each in signature.parameters.items() if str(each.annotation).startswith("Partitions")), method
+        assert all(
+            name == "partitions"
+            for name, each in signature.parameters.items()
+            if str(each.annotation).startswith("Partitions")
+        ), method
 
 
 def test_all_flags_and_callbacks_are_checked_first(admin: Admin) -> None:
@@ -84,7 +94,9 @@ def test_wrong_arguments_change_nothing(admin: Admin, call: Callable[[Admin], ob
 
 def test_integers_of_other_types_work(admin: Admin) -> None:
     assert admin.list_partitions(("orders", One())) == [("orders", 1)]
-    assert admin.create_topic("a", assignment=[[One()]], configs={"min.insync.replicas": One()}, validate_only=True)
+    assert admin.create_topic(
+        "a", assignment=[[One()]], configs={"min.insync.replicas": One()}, validate_only=True
+    )
     assert admin.describe_configs("broker", One())["node.id"].value == "1"
 
 

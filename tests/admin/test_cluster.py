@@ -31,8 +31,12 @@ def test_the_cluster_is_described(cluster: Cluster, admin: Admin) -> None:
     found = admin.describe_cluster()
     assert (found.id, found.controller) == (witness.cluster_id, cluster.active_controller())
     assert (found.topics, found.partitions, found.leaderless) == (1, 3, 0)
-    assert [(broker.replicas, broker.failed_directories) for broker in found.brokers] == [(2, ())] * 3
-    assert {broker.id: broker.port for broker in admin.list_brokers()} == {node: broker.port for node, broker in witness.brokers.items()}
+    assert [(broker.replicas, broker.failed_directories) for broker in found.brokers] == [
+        (2, ())
+    ] * 3
+    assert {broker.id: broker.port for broker in admin.list_brokers()} == {
+        node: broker.port for node, broker in witness.brokers.items()
+    }
     assert [broker.rack for broker in admin.list_brokers()] == ["a", "b", "c"]
     assert admin.list_apis(2)[0].name == "Produce" and admin.list_apis() == admin.list_apis(2)
 
@@ -58,9 +62,14 @@ def test_log_directories_are_described_for_each_broker(admin: Admin) -> None:
 
 def test_features_are_lowered_and_raised(cluster: Cluster, admin: Admin) -> None:
     def level() -> int | None:
-        return next(feature.level for feature in admin.list_features() if feature.name == "group.version")
+        return next(
+            feature.level for feature in admin.list_features() if feature.name == "group.version"
+        )
 
-    assert admin.downgrade_features({"group.version": 0}, validate_only=True) == {"group.version": 0} and level() == 1
+    assert (
+        admin.downgrade_features({"group.version": 0}, validate_only=True) == {"group.version": 0}
+        and level() == 1
+    )
     admin.downgrade_features({"group.version": 0})
     cluster.wait_until(lambda: level() is None)
     assert admin.upgrade_features({}) == {}
@@ -94,7 +103,9 @@ def test_only_a_stopped_broker_is_unregistered() -> None:
         cluster.wait_until(lambda: [broker.id for broker in admin.list_brokers()] == [1, 2])
 
 
-def test_a_connection_is_replaced_after_an_interruption_or_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_connection_is_replaced_after_an_interruption_or_a_restart(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def interrupt(*_: object) -> bytes:
         raise KeyboardInterrupt
 

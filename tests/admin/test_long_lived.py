@@ -48,7 +48,10 @@ def test_other_processes_open_their_own_connections(admin: Admin) -> None:
         assert gets_own_answers(admin, topic)
 
     admin.describe_offsets()
-    children = [multiprocessing.get_context("fork").Process(target=work, args=(topic,), daemon=True) for topic in TOPICS]
+    children = [
+        multiprocessing.get_context("fork").Process(target=work, args=(topic,), daemon=True)
+        for topic in TOPICS
+    ]
     for child in children:
         child.start()
     assert gets_own_answers(admin, "a")
@@ -61,7 +64,10 @@ def test_other_processes_open_their_own_connections(admin: Admin) -> None:
 
 def test_a_deletion_is_not_repeated_after_a_lost_response(cluster: Cluster, admin: Admin) -> None:
     admin.alter_offsets("gone", offsets={("a", 0): 0})
-    with cluster.lose_response("DeleteGroups", times=1), pytest.raises(ClientError, match="may have been carried out"):
+    with (
+        cluster.lose_response("DeleteGroups", times=1),
+        pytest.raises(ClientError, match="may have been carried out"),
+    ):
         admin.delete_group("gone")
 
 
@@ -74,7 +80,9 @@ def answers(admin: Admin) -> bool:
 def test_a_frozen_bootstrap_server_is_skipped(cluster: Cluster) -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as frozen,
-        Admin(f"127.0.0.1:{frozen.getsockname()[1]},{cluster.bootstrap_servers}", timeout_s=2) as admin,
+        Admin(
+            f"127.0.0.1:{frozen.getsockname()[1]},{cluster.bootstrap_servers}", timeout_s=2
+        ) as admin,
     ):
         cluster.wait_until(lambda: answers(admin))
 
@@ -102,7 +110,9 @@ def test_known_brokers_replace_the_only_bootstrap_server(cluster: Cluster, admin
         other._cluster_id = "another"  # As if another cluster now had the addresses that it knows.
         with cluster.kill(2):
             kept.produce("kept", ["still there"])
-            assert only not in kept._brokers.live_session().bootstrap_servers, "another cluster may take that address"
+            assert only not in kept._brokers.live_session().bootstrap_servers, (
+                "another cluster may take that address"
+            )
             assert [record.value for record in kept.consume("kept")] == [b"still there"]
             with pytest.raises(Unreachable):
                 other.node_ids()

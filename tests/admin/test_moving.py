@@ -23,12 +23,17 @@ SLOWLY = 1000  # Bytes per second: no filled partition arrives during a test.
 
 
 class Witness:
-    """Looks at a cluster with confluent-kafka. The topic `t` starts with three partitions on broker 1."""
+    """Looks at a cluster with confluent-kafka.
+
+    The topic `t` starts with three partitions on broker 1.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self._client = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
-        self._client.create_topics([NewTopic("t", 3, replica_assignment=[[1], [1], [1]])])["t"].result(WAIT_S)
+        self._client.create_topics([NewTopic("t", 3, replica_assignment=[[1], [1], [1]])])[
+            "t"
+        ].result(WAIT_S)
         self.wait_for([[1], [1], [1]])
 
     def fill(self) -> None:
@@ -40,15 +45,28 @@ class Witness:
 
     def replicas(self) -> list[list[int]]:
         topic = self._client.list_topics(timeout=WAIT_S).topics.get("t")
-        return [] if topic is None else [topic.partitions[number].replicas for number in sorted(topic.partitions)]
+        return (
+            []
+            if topic is None
+            else [topic.partitions[number].replicas for number in sorted(topic.partitions)]
+        )
 
     def wait_for(self, replicas: list[list[int]]) -> None:
         self.cluster.wait_until(lambda: self.replicas() == replicas)
 
     def is_throttled(self) -> bool:
-        resources = [ConfigResource("topic", "t"), *(ConfigResource("broker", str(node)) for node in self.cluster.running)]
-        configs = (entry for each in resources for entry in self._client.describe_configs([each])[each].result(WAIT_S).values())
-        return any("replication.throttled" in entry.name and not entry.is_default for entry in configs)
+        resources = [
+            ConfigResource("topic", "t"),
+            *(ConfigResource("broker", str(node)) for node in self.cluster.running),
+        ]
+        configs = (
+            entry
+            for each in resources
+            for entry in self._client.describe_configs([each])[each].result(WAIT_S).values()
+        )
+        return any(
+            "replication.throttled" in entry.name and not entry.is_default for entry in configs
+        )
 
     def wait_until_unthrottled(self) -> None:
         self.cluster.wait_until(lambda: not self.is_throttled())
@@ -66,11 +84,21 @@ def admin(witness: Witness) -> Iterator[Admin]:
         yield admin
 
 
-def test_a_cluster_is_rebalanced_and_a_broker_leaves(admin: Admin, witness: Witness, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_cluster_is_rebalanced_and_a_broker_leaves(
+    admin: Admin, witness: Witness, capsys: pytest.CaptureFixture[str]
+) -> None:
     witness.fill()
     plan = admin.rebalance(dry_run=True)
-    assert [(load.replicas, load.replicas_after) for load in plan.brokers] == [(3, 1), (0, 1), (0, 1)]
-    assert plan.copy_bytes > 6_000_000 and plan.duration_s == 1 and witness.replicas() == [[1], [1], [1]]
+    assert [(load.replicas, load.replicas_after) for load in plan.brokers] == [
+        (3, 1),
+        (0, 1),
+        (0, 1),
+    ]
+    assert (
+        plan.copy_bytes > 6_000_000
+        and plan.duration_s == 1
+        and witness.replicas() == [[1], [1], [1]]
+    )
     assert admin.rebalance(throttle="20MiB", progress=print).moves == plan.moves
     assert capsys.readouterr().out.splitlines()[-1].startswith("2 of 2 partitions")
     witness.cluster.wait_until(lambda: sorted(witness.replicas()) == [[1], [2], [3]])
@@ -86,12 +114,22 @@ def test_a_cluster_is_rebalanced_and_a_broker_leaves(admin: Admin, witness: Witn
         if "stop it now" in progress.text:
             witness.cluster.stop(3)
 
-    assert [move.removing for move in admin.decommission_broker(3, throttle=None, progress=stop_when_empty).moves] == [(3,)]
-    witness.cluster.wait_until(lambda: [broker.id for broker in admin.list_brokers()] == [1, 2] and [3] not in witness.replicas())
+    assert [
+        move.removing
+        for move in admin.decommission_broker(3, throttle=None, progress=stop_when_empty).moves
+    ] == [(3,)]
+    witness.cluster.wait_until(
+        lambda: (
+            [broker.id for broker in admin.list_brokers()] == [1, 2]
+            and [3] not in witness.replicas()
+        )
+    )
 
 
 @pytest.mark.parametrize("ending", [KeyboardInterrupt, SystemExit, ZeroDivisionError])
-def test_a_rebalance_that_ends_early_leaves_no_throttle(admin: Admin, witness: Witness, ending: type[BaseException]) -> None:
+def test_a_rebalance_that_ends_early_leaves_no_throttle(
+    admin: Admin, witness: Witness, ending: type[BaseException]
+) -> None:
     def end(_progress: Progress) -> None:
         witness.cluster.wait_until(witness.is_throttled)
         raise ending
@@ -111,7 +149,10 @@ def test_moves_are_started_listed_cancelled_and_awaited(admin: Admin, witness: W
     plan = admin.plan_reassignment("t:0-1", to_brokers=[2])
     assert plan == {("t", 0): (2,), ("t", 1): (2,)}
     started = admin.reassign(plan, throttle=SLOWLY, wait=False)
-    assert [(move.partition, move.replicas, move.adding) for move in started] == [(0, (1,), (2,)), (1, (1,), (2,))]
+    assert [(move.partition, move.replicas, move.adding) for move in started] == [
+        (0, (1,), (2,)),
+        (1, (1,), (2,)),
+    ]
     assert admin.list_reassignments() == started and admin.list_reassignments(("t", 2)) == []
     assert [each.state for each in admin.verify_reassignments().partitions] == ["moving", "moving"]
     assert admin.cancel_reassignments([]) == []
@@ -120,18 +161,26 @@ def test_moves_are_started_listed_cancelled_and_awaited(admin: Admin, witness: W
     assert admin.cancel_reassignments() == started[1:]
     witness.wait_until_unthrottled()
     witness.wait_for([[1], [1], [1]])
-    assert admin.verify_reassignments(plan).partitions[0].problem == "on 1 instead of 2, and not moving"
+    assert (
+        admin.verify_reassignments(plan).partitions[0].problem
+        == "on 1 instead of 2, and not moving"
+    )
 
     assert len(admin.reassign({("t", 2): [3, 2]}, throttle="1GiB")) == 1
     witness.wait_for([[1], [1], [3, 2]])
     witness.wait_until_unthrottled()
 
 
-def test_moves_that_have_ended_or_vanished_do_not_spoil_a_cancellation(admin: Admin, witness: Witness) -> None:
+def test_moves_that_have_ended_or_vanished_do_not_spoil_a_cancellation(
+    admin: Admin, witness: Witness
+) -> None:
     witness.fill()
     started = admin.reassign({("t", 0): [2]}, throttle=SLOWLY, wait=False)
     failed: dict[tuple[str, int], ClientError] = {}
-    assert admin.cancel_reassignments([("deleted", 0), ("t", 0)], on_error=failed.__setitem__) == started
+    assert (
+        admin.cancel_reassignments([("deleted", 0), ("t", 0)], on_error=failed.__setitem__)
+        == started
+    )
     assert list(failed) == [("deleted", 0)] and isinstance(failed["deleted", 0], NotFound)
     witness.wait_until_unthrottled()
 
@@ -143,7 +192,9 @@ def test_moves_that_have_ended_or_vanished_do_not_spoil_a_cancellation(admin: Ad
         witness.wait_until_unthrottled()
 
 
-def test_no_plan_names_a_broker_that_has_just_stopped(admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_plan_names_a_broker_that_has_just_stopped(
+    admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The cluster still lists broker 3, but its port is closed."""
     connect = Brokers._connect_to
 
@@ -153,18 +204,34 @@ def test_no_plan_names_a_broker_that_has_just_stopped(admin: Admin, monkeypatch:
         return connect(brokers, node_id)
 
     monkeypatch.setattr(Brokers, "_connect_to", refuse)
-    for plan in (admin.rebalance, lambda: admin.decommission_broker(1, only_empty=True), lambda: admin.plan_reassignment("t")):
-        with pytest.raises(ClientError, match="broker 3 is down, or does not answer: connection refused"):
+    for plan in (
+        admin.rebalance,
+        lambda: admin.decommission_broker(1, only_empty=True),
+        lambda: admin.plan_reassignment("t"),
+    ):
+        with pytest.raises(
+            ClientError, match="broker 3 is down, or does not answer: connection refused"
+        ):
             plan()
     with pytest.raises(ClientError, match="broker 3 is not available; available are 1, 2"):
         admin.plan_reassignment("t", to_brokers=[2, 3])
     assert set(admin.plan_reassignment("t", to_brokers=[2]).values()) == {(2,)}
 
 
-def test_a_user_who_may_not_see_the_disks_gets_a_plan_that_knows_the_machines(admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.admin.moves.survey.directories_of", mock.Mock(side_effect=ClientError("not authorized")))
-    monkeypatch.setattr("raftlog.admin.moves.survey.machines_of", lambda _, nodes: {node: "north" if node < 3 else "south" for node in nodes})
-    assert all(3 in replicas for replicas in admin.plan_reassignment("t", replication_factor=2).values())
+def test_a_user_who_may_not_see_the_disks_gets_a_plan_that_knows_the_machines(
+    admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "raftlog.admin.moves.survey.directories_of",
+        mock.Mock(side_effect=ClientError("not authorized")),
+    )
+    monkeypatch.setattr(
+        "raftlog.admin.moves.survey.machines_of",
+        lambda _, nodes: {node: "north" if node < 3 else "south" for node in nodes},
+    )
+    assert all(
+        3 in replicas for replicas in admin.plan_reassignment("t", replication_factor=2).values()
+    )
 
 
 def test_mistakes_change_nothing(admin: Admin, witness: Witness) -> None:
@@ -183,7 +250,9 @@ def test_mistakes_change_nothing(admin: Admin, witness: Witness) -> None:
         with pytest.raises(NotFound, match="missing-0"):
             admin.reassign({("missing", 0): [2]}, dry_run=dry_run)
     failed = {}
-    assert admin.reassign({("t", 0): [9]}, throttle=SLOWLY, on_error=failed.__setitem__) == [] and list(failed) == [("t", 0)]
+    assert admin.reassign(
+        {("t", 0): [9]}, throttle=SLOWLY, on_error=failed.__setitem__
+    ) == [] and list(failed) == [("t", 0)]
     witness.wait_until_unthrottled()
     assert witness.replicas() == [[1], [1], [1]]
 
@@ -199,4 +268,9 @@ def test_replicas_move_to_another_disk(tmp_path: Path) -> None:
             admin.move_replicas(1, directory="/elsewhere")
         assert admin.move_replicas(1, directory=second, partitions=[]) == []
         assert len(admin.move_replicas(1, directory=second)) == 2
-        cluster.wait_until(lambda: {each.directory: len(each.replicas) for each in admin.describe_log_dirs()[1]} == {first: 0, second: 4})
+        cluster.wait_until(
+            lambda: (
+                {each.directory: len(each.replicas) for each in admin.describe_log_dirs()[1]}
+                == {first: 0, second: 4}
+            )
+        )

@@ -1,4 +1,6 @@
-"""`Admin`'s methods for topics, offsets, elections and configs, with confluent-kafka as the witness."""
+"""`Admin`'s methods for topics, offsets, elections and configs, with confluent-kafka as the
+witness.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +44,15 @@ def fill(cluster: Cluster, topic: str, *counts: int) -> None:
 def test_a_topic_from_its_creation_to_its_deletion(cluster: Cluster, admin: Admin) -> None:
     assert admin.create_topic("orders", partitions=6, configs={"retention.ms": "7d"}) is True
     topic = admin.describe_topic("orders")
-    assert (topic.name, topic.partition_count, topic.replication_factor, topic.configs) == ("orders", 6, 3, {"retention.ms": "604800000"})
-    assert [(each.partition, each.leader, each.end_offset) for each in topic.partitions] == [(n, cluster.leader_of("orders", n), 0) for n in range(6)]
+    assert (topic.name, topic.partition_count, topic.replication_factor, topic.configs) == (
+        "orders",
+        6,
+        3,
+        {"retention.ms": "604800000"},
+    )
+    assert [(each.partition, each.leader, each.end_offset) for each in topic.partitions] == [
+        (n, cluster.leader_of("orders", n), 0) for n in range(6)
+    ]
     witness = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
     (configs,) = witness.describe_configs([ConfigResource("topic", "orders")]).values()
     assert configs.result(TIMEOUT_S)["retention.ms"].value == "604800000"
@@ -57,7 +66,13 @@ def test_a_topic_from_its_creation_to_its_deletion(cluster: Cluster, admin: Admi
     assert [each.partition_count for each in admin.list_topics() if each.name == "orders"] == [7]
 
     admin.delete_topic("orders")
-    for call in (admin.delete_topic, admin.describe_topic, admin.describe_topics, admin.describe_offsets, admin.elect_leaders):
+    for call in (
+        admin.delete_topic,
+        admin.describe_topic,
+        admin.describe_topics,
+        admin.describe_offsets,
+        admin.elect_leaders,
+    ):
         with pytest.raises(NotFound, match="orders"):
             call("orders")
 
@@ -76,38 +91,76 @@ def test_a_failure_is_raised_after_all_topics_were_tried(admin: Admin) -> None:
 def test_offsets_and_the_deletion_of_records(cluster: Cluster, admin: Admin) -> None:
     admin.create_topic("log", partitions=2, configs={"retention.ms": -1})
     fill(cluster, "log", 10, 4)
-    assert admin.list_partitions("lo*") == admin.list_partitions([("log", 1), "log:0"]) == [("log", 0), ("log", 1)]
+    assert (
+        admin.list_partitions("lo*")
+        == admin.list_partitions([("log", 1), "log:0"])
+        == [("log", 0), ("log", 1)]
+    )
     found = admin.find_offsets("log", at=FIRST + timedelta(seconds=5))
-    assert [(each.offset, each.timestamp_ms) for each in found.values()] == [(5, FIRST_MS + 5000), (None, None)]
+    assert [(each.offset, each.timestamp_ms) for each in found.values()] == [
+        (5, FIRST_MS + 5000),
+        (None, None),
+    ]
     assert admin.find_offsets(("log", 1), at="max-timestamp")["log", 1].offset == 3
 
     assert admin.delete_records([], before_offset="latest") == {}
     assert admin.delete_records({("log", 0): 1, ("log", 1): 2}) == {("log", 0): 1, ("log", 1): 2}
     with pytest.raises(Refused, match=r"^log-1: offset out of range"):
         admin.delete_records("log", before_offset=5)
-    assert [(each.start_offset, each.end_offset) for each in admin.describe_offsets("log").values()] == [(5, 10), (2, 4)]
+    assert [
+        (each.start_offset, each.end_offset) for each in admin.describe_offsets("log").values()
+    ] == [(5, 10), (2, 4)]
     reports: list[Any] = []
-    assert admin.delete_records("log", before_time=FIRST + timedelta(seconds=7), progress=reports.append) == {("log", 0): 7, ("log", 1): 4}
+    assert admin.delete_records(
+        "log", before_time=FIRST + timedelta(seconds=7), progress=reports.append
+    ) == {("log", 0): 7, ("log", 1): 4}
     assert [str(report) for report in reports] == ["2 of 2 partitions"]
     assert [record.offset for record in cluster.records("log")] == [7, 8, 9]
     assert admin.delete_records(("log", 0), before_offset="latest") == {("log", 0): 10}
 
 
 def test_configs(admin: Admin) -> None:
-    admin.create_topic("tuned", configs={"segment.ms": timedelta(hours=1), "preallocate": False, "cleanup.policy": ["compact"]})
-    admin.alter_configs("topic", "tuned", configs={"retention.bytes": "1GiB"}, unset="preallocate", append={"cleanup.policy": "delete"})
+    admin.create_topic(
+        "tuned",
+        configs={
+            "segment.ms": timedelta(hours=1),
+            "preallocate": False,
+            "cleanup.policy": ["compact"],
+        },
+    )
+    admin.alter_configs(
+        "topic",
+        "tuned",
+        configs={"retention.bytes": "1GiB"},
+        unset="preallocate",
+        append={"cleanup.policy": "delete"},
+    )
     admin.alter_configs("topic", "tuned", subtract={"cleanup.policy": "delete"}, validate_only=True)
     with pytest.raises(Refused, match=r"^topic tuned: .*nonsense"):
         admin.alter_configs("topic", "tuned", configs={"nonsense": 1}, unset="segment.ms")
-    assert admin.describe_topic("tuned").configs == {"segment.ms": "3600000", "retention.bytes": "1073741824", "cleanup.policy": "compact,delete"}
-    (config,) = admin.describe_configs("topic", "tuned", keys="segment.ms", with_documentation=True).values()
-    assert (config.source, config.type, config.synonyms[0].value, bool(config.documentation)) == ("topic", "long", "3600000", True)
+    assert admin.describe_topic("tuned").configs == {
+        "segment.ms": "3600000",
+        "retention.bytes": "1073741824",
+        "cleanup.policy": "compact,delete",
+    }
+    (config,) = admin.describe_configs(
+        "topic", "tuned", keys="segment.ms", with_documentation=True
+    ).values()
+    assert (config.source, config.type, config.synonyms[0].value, bool(config.documentation)) == (
+        "topic",
+        "long",
+        "3600000",
+        True,
+    )
     for name, keys in (("tuned", "nonsense"), ("missing", None)):
         with pytest.raises(NotFound):
             admin.describe_configs("topic", name, keys=keys)
 
     admin.alter_configs("broker", [2, 3], configs={"log.cleaner.backoff.ms": "20s"})
-    assert [admin.describe_configs("broker", node)["log.cleaner.backoff.ms"].source == "broker" for node in (1, 2, 3)] == [False, True, True]
+    assert [
+        admin.describe_configs("broker", node)["log.cleaner.backoff.ms"].source == "broker"
+        for node in (1, 2, 3)
+    ] == [False, True, True]
     assert [resource.name for resource in admin.list_config_resources("broker")] == ["1", "2", "3"]
 
 
@@ -130,7 +183,9 @@ def test_configs(admin: Admin) -> None:
         lambda admin: admin.delete_records("a", before_time=FIRST_MS * 1000),
         lambda admin: admin.describe_offsets([("a", "0")]),
         lambda admin: admin.alter_configs("topic", "a"),
-        lambda admin: admin.alter_configs("topic", "a", configs={"segment.ms": 1}, unset="segment.ms"),
+        lambda admin: admin.alter_configs(
+            "topic", "a", configs={"segment.ms": 1}, unset="segment.ms"
+        ),
         lambda admin: admin.describe_configs("table", "a"),
     ],
 )
@@ -146,7 +201,12 @@ def test_elections(cluster: Cluster, admin: Admin) -> None:
     cluster.stop(3)
     cluster.wait_until(lambda: admin.list_leaderless_partitions("lonely"))
     (lost,) = admin.list_leaderless_partitions("lonely")
-    assert (lost.topic, lost.logs, lost.unreachable, lost.most_complete) == ("lonely", (), (3,), None)
+    assert (lost.topic, lost.logs, lost.unreachable, lost.most_complete) == (
+        "lonely",
+        (),
+        (3,),
+        None,
+    )
     with pytest.raises(Refused, match=r"^lonely-0: "):
         admin.elect_leaders("lonely", unclean=True)
     cluster.restart(3)

@@ -1,4 +1,7 @@
-"""Short chaos runs against real processes with real clients, one round each. scripts/chaos-* run longer ones."""
+"""Short chaos runs against real processes with real clients, one round each.
+
+scripts/chaos-* run longer ones.
+"""
 
 from __future__ import annotations
 
@@ -12,30 +15,64 @@ import pytest
 
 from raftlog.chaos.checking import histories
 
-RUN_TIMEOUT_S = 600.0  # A run takes about 20 s, and its own waits end earlier with a better message.
+# A run takes about 20 s, and its own waits end earlier with a better message.
+RUN_TIMEOUT_S = 600.0
 SEED = 1
 
-# One round of a few seconds each; the scenarios that come with raftlog wait longer between their steps.
+# One round of a few seconds each; the scenarios that come with raftlog wait longer between their
+# steps.
 SCENARIOS = {
-    "kill-leader": '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "leader"\n[[steps]]\nafter_s = 2\ndo = "start"\n',
-    "kill-controller": '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "controller"\n[[steps]]\nafter_s = 2\ndo = "start"\n',
-    "pause-leader": '[[steps]]\nafter_s = 1\ndo = "pause"\nnodes = "leader"\n[[steps]]\nafter_s = 5\ndo = "resume"\n',
-    "disk-errors": '[settings]\n"log.segment.bytes" = 4096\n"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
+    "kill-leader": (
+        '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "leader"\n[[steps]]\nafter_s = 2\n'
+        'do = "start"\n'
+    ),
+    "kill-controller": (
+        '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "controller"\n[[steps]]\nafter_s = 2\n'
+        'do = "start"\n'
+    ),
+    "pause-leader": (
+        '[[steps]]\nafter_s = 1\ndo = "pause"\nnodes = "leader"\n[[steps]]\nafter_s = 5\n'
+        'do = "resume"\n'
+    ),
+    "disk-errors": '[settings]\n"log.segment.bytes" = 4096\n'
+    '"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
     '[[steps]]\nafter_s = 3\ndo = "corrupt"\nnodes = "leader"\n[[steps]]\ndo = "scrub"\n'
     '[[steps]]\ndo = "corrupt"\nnodes = "follower"\n[[steps]]\ndo = "scrub"\n',
     "growth": 'spare_nodes = 2\n[[steps]]\nafter_s = 1\ndo = "grow"\n[[steps]]\ndo = "shrink"\n'
-    '[[steps]]\ndo = "replace"\nnodes = "leader"\n[[steps]]\ndo = "fail_disk"\nnodes = "chosen"\n[[steps]]\nafter_s = 6\ndo = "repair_disks"\n',
+    '[[steps]]\ndo = "replace"\nnodes = "leader"\n[[steps]]\ndo = "fail_disk"\nnodes = "chosen"\n'
+    '[[steps]]\nafter_s = 6\ndo = "repair_disks"\n',
     "kill-everything": 'measure = "cure"\ncopies = true\nreads_resume_within_s = 60\n'
-    '[[steps]]\nafter_s = 2\ndo = "kill"\nnodes = "coordinator"\n[[steps]]\nafter_s = 1\ndo = "start"\n[[steps]]\ndo = "wait"\n'
-    '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "read-follower"\n[[steps]]\nafter_s = 1\ndo = "kill_clients"\n[[steps]]\ndo = "start"\n'
+    '[[steps]]\nafter_s = 2\ndo = "kill"\nnodes = "coordinator"\n[[steps]]\nafter_s = 1\n'
+    'do = "start"\n[[steps]]\ndo = "wait"\n'
+    '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "read-follower"\n[[steps]]\nafter_s = 1\n'
+    'do = "kill_clients"\n[[steps]]\ndo = "start"\n'
     '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "all"\n[[steps]]\nafter_s = 0.5\ndo = "start"\n',
 }
 
 
 def chaos(directory: Path, *arguments: str) -> tuple[int, list[dict[str, Any]], str]:
     """Run `raftlog chaos run`; returns its status, its lines and what it says on stderr."""
-    command = [sys.executable, "-m", "raftlog_cli", "--json", "chaos", "run", "--seed", str(SEED), "--minutes", "0", "--rate", "120"]
-    done = subprocess.run([*command, "--dir", str(directory / "run"), *arguments], capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False)
+    command = [
+        sys.executable,
+        "-m",
+        "raftlog_cli",
+        "--json",
+        "chaos",
+        "run",
+        "--seed",
+        str(SEED),
+        "--minutes",
+        "0",
+        "--rate",
+        "120",
+    ]
+    done = subprocess.run(
+        [*command, "--dir", str(directory / "run"), *arguments],
+        capture_output=True,
+        text=True,
+        timeout=RUN_TIMEOUT_S,
+        check=False,
+    )
     return done.returncode, [json.loads(line) for line in done.stdout.splitlines()], done.stderr
 
 
@@ -43,15 +80,28 @@ SHORT = "kill-leader"
 COPYING = "kill-everything"  # It also has transactions, and consumers that read from followers.
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.long] * (name != SHORT)) for name in SCENARIOS])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.long] * (name != SHORT)) for name in SCENARIOS]
+)
 def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
-    scenario, history, report = tmp_path / f"{name}.toml", tmp_path / "history.jsonl", tmp_path / "report.html"
+    scenario, history, report = (
+        tmp_path / f"{name}.toml",
+        tmp_path / "history.jsonl",
+        tmp_path / "report.html",
+    )
     head = f'title = "{name}"\nabout = "a short round"\nwrites_resume_within_s = 60\n'
     scenario.write_text(head + SCENARIOS[name], encoding="utf-8")
-    status, lines, complaints = chaos(tmp_path, "--scenario", str(scenario), "--history", str(history), "--report", str(report))
+    status, lines, complaints = chaos(
+        tmp_path, "--scenario", str(scenario), "--history", str(history), "--report", str(report)
+    )
     assert lines, complaints
     verdict = lines[-1]
-    assert (status, verdict["passed"], verdict["problems"], verdict["anomalies"]) == (0, True, [], []), "\n".join([complaints, *map(str, lines)])
+    assert (status, verdict["passed"], verdict["problems"], verdict["anomalies"]) == (
+        0,
+        True,
+        [],
+        [],
+    ), "\n".join([complaints, *map(str, lines)])
     assert verdict["sends_acknowledged"] > 200
     assert [one["scenario"] for one in verdict["resumptions"]] == [name]
     assert ("records_from_followers" in verdict) == (name == COPYING)
@@ -59,7 +109,13 @@ def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
     assert verdict.get("records_from_followers", 1) > 0
     with history.open(encoding="utf-8") as file:
         operations = histories.parse(file)
-    assert {"send", "poll", "commit", "final_read", "committed"} <= {operation.f for operation in operations}
-    copied = [operation for operation in operations if operation.f == "transaction" and operation.outcome == "ok"]
+    assert {"send", "poll", "commit", "final_read", "committed"} <= {
+        operation.f for operation in operations
+    }
+    copied = [
+        operation
+        for operation in operations
+        if operation.f == "transaction" and operation.outcome == "ok"
+    ]
     assert bool(copied) == (name == COPYING)
     assert "<svg" in report.read_text(encoding="utf-8")

@@ -1,4 +1,6 @@
-"""All nodes of a durable cluster lose power at once: real processes are killed, and their files keep only what was synced."""
+"""All nodes of a durable cluster lose power at once: real processes are killed, and their files
+keep only what was synced.
+"""
 
 from __future__ import annotations
 
@@ -34,14 +36,27 @@ runpy.run_module("raftlog.server", run_name="__main__")
 
 class PowerlessCluster(LocalCluster):
     def command(self, node: Node) -> list[str]:
-        return [sys.executable, "-P", "-c", RUN, str(node.directory / "synced"), "-c", str(node.config)]
+        return [
+            sys.executable,
+            "-P",
+            "-c",
+            RUN,
+            str(node.directory / "synced"),
+            "-c",
+            str(node.config),
+        ]
 
     def lose_power(self) -> int:
-        """Kill all nodes, and cut what was not synced off their logs. Return the number of bytes that were lost."""
+        """Kill all nodes, and cut what was not synced off their logs.
+
+        Return the number of bytes that were lost.
+        """
         kill_processes(node.process for node in self.nodes.values())
         lost = 0
         for node in self.nodes.values():
-            notes = [line.split(" ", 1) for line in (node.directory / "synced").read_text().splitlines()]
+            notes = [
+                line.split(" ", 1) for line in (node.directory / "synced").read_text().splitlines()
+            ]
             synced = {path: int(size) for size, path in notes}
             for log in node.directory.glob("data/*/*.log"):
                 kept, size = synced.get(str(log.resolve()), 0), log.stat().st_size
@@ -67,7 +82,14 @@ def end_of(consumer: Consumer, partition: TopicPartition) -> int:
 
 def read_all(servers: str) -> set[str]:
     """Return all values in the topic."""
-    consumer = Consumer({"bootstrap.servers": servers, "group.id": "none", "enable.auto.commit": False, "log_level": 0})
+    consumer = Consumer(
+        {
+            "bootstrap.servers": servers,
+            "group.id": "none",
+            "enable.auto.commit": False,
+            "log_level": 0,
+        }
+    )
     found: set[str] = set()
     for partition in range(PARTITIONS):
         end_offset = end_of(consumer, TopicPartition(TOPIC, partition))
@@ -87,7 +109,11 @@ def read_all(servers: str) -> set[str]:
 def test_no_acknowledged_record_is_lost_when_all_nodes_lose_power(tmp_path: Path) -> None:
     from benchmarks.client import admin_of
 
-    with PowerlessCluster(3, directory=tmp_path, settings={"log.flush.interval.messages": "1", "min.insync.replicas": "2"}) as cluster:
+    with PowerlessCluster(
+        3,
+        directory=tmp_path,
+        settings={"log.flush.interval.messages": "1", "min.insync.replicas": "2"},
+    ) as cluster:
         cluster.start()
         cluster.wait_ready()
         with admin_of(cluster) as admin:
@@ -95,10 +121,23 @@ def test_no_acknowledged_record_is_lost_when_all_nodes_lose_power(tmp_path: Path
         acknowledged: set[str] = set()
         for loss in range(LOSSES):
             before = len(acknowledged)
-            producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "enable.idempotence": True, "linger.ms": 1, "log_level": 0})
+            producer = Producer(
+                {
+                    "bootstrap.servers": cluster.bootstrap_servers,
+                    "enable.idempotence": True,
+                    "linger.ms": 1,
+                    "log_level": 0,
+                }
+            )
             for number in range(RECORDS):
                 value = f"{loss}-{number}"
-                producer.produce(TOPIC, value, on_delivery=lambda error, message: error or acknowledged.add(message.value().decode()))
+                producer.produce(
+                    TOPIC,
+                    value,
+                    on_delivery=lambda error, message: (
+                        error or acknowledged.add(message.value().decode())
+                    ),
+                )
                 producer.poll(0)
                 if len(acknowledged) > before + RECORDS // 4:
                     break

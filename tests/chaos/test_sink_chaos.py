@@ -1,4 +1,7 @@
-"""Sinks and nodes are killed while producers commit and abort transactions. Each committed record must be in one table, once."""
+"""Sinks and nodes are killed while producers commit and abort transactions.
+
+Each committed record must be in one table, once.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,19 @@ class Running:
 
     def __init__(self, lake: Lake, servers: str, log: Path) -> None:
         self.lake, self._log = lake, log
-        self._command = [sys.executable, "-m", "raftlog_cli", "sink", TOPIC, *lake.option, "--interval", "0.2", "--json", "-b", servers]
+        self._command = [
+            sys.executable,
+            "-m",
+            "raftlog_cli",
+            "sink",
+            TOPIC,
+            *lake.option,
+            "--interval",
+            "0.2",
+            "--json",
+            "-b",
+            servers,
+        ]
         self.start()
 
     def start(self) -> None:
@@ -52,7 +67,10 @@ class Running:
 
 
 def produce(servers: str, name: str, is_done: Event) -> tuple[set[str], set[str]]:
-    """Return the keys that were committed, and those that were aborted. Some values are bad, and new fields keep coming."""
+    """Return the keys that were committed, and those that were aborted.
+
+    Some values are bad, and new fields keep coming.
+    """
     committed: set[str] = set()
     aborted: set[str] = set()
     producer = None
@@ -62,11 +80,20 @@ def produce(servers: str, name: str, is_done: Event) -> tuple[set[str], set[str]
         keys = [f"{name}-{number}-{index}" for index in range(10)]
         try:
             if producer is None:
-                producer = Producer({"bootstrap.servers": servers, "transactional.id": name, "log_level": 0, "reconnect.backoff.max.ms": 500})
+                producer = Producer(
+                    {
+                        "bootstrap.servers": servers,
+                        "transactional.id": name,
+                        "log_level": 0,
+                        "reconnect.backoff.max.ms": 500,
+                    }
+                )
                 producer.init_transactions(WAIT_S)
             producer.begin_transaction()
             for index, key in enumerate(keys):
-                producer.produce(TOPIC, json.dumps({"n": index, f"x{number // 20}": 1}) if index else "bad", key)
+                producer.produce(
+                    TOPIC, json.dumps({"n": index, f"x{number // 20}": 1}) if index else "bad", key
+                )
             producer.flush(WAIT_S)
             (producer.commit_transaction if number % 3 else producer.abort_transaction)(WAIT_S)
             (committed if number % 3 else aborted).update(keys)
@@ -88,8 +115,12 @@ def nodes(tmp_path: Path) -> Iterator[LocalCluster]:
             cluster.kill(node_id)
 
 
-@pytest.mark.parametrize("rounds", [pytest.param(1, marks=pytest.mark.long), pytest.param(8, marks=pytest.mark.soak)])
-def test_each_committed_record_arrives_once(nodes: LocalCluster, tmp_path: Path, rounds: int) -> None:
+@pytest.mark.parametrize(
+    "rounds", [pytest.param(1, marks=pytest.mark.long), pytest.param(8, marks=pytest.mark.soak)]
+)
+def test_each_committed_record_arrives_once(
+    nodes: LocalCluster, tmp_path: Path, rounds: int
+) -> None:
     rng, is_done, servers = Random(rounds), Event(), nodes.bootstrap_servers
     lakes = [Lake(form, tmp_path / form / TOPIC) for form in FORMATS]
     with ExitStack() as stack:
@@ -114,7 +145,11 @@ def test_each_committed_record_arrives_once(nodes: LocalCluster, tmp_path: Path,
             for sink in sinks:
                 sink.wait_for_commit()
             rivals = [start(lake, "rival") for lake in lakes if number % 2]
-            victims = list(nodes.nodes) if number == 2 else [eventually(lambda: max(nodes.leaders(TOPIC)[0], 0), ignoring=ClientError)]
+            victims = (
+                list(nodes.nodes)
+                if number == 2
+                else [eventually(lambda: max(nodes.leaders(TOPIC)[0], 0), ignoring=ClientError)]
+            )
             for node_id in victims:
                 nodes.kill(node_id)
             nodes.start(*victims)
@@ -129,7 +164,13 @@ def test_each_committed_record_arrives_once(nodes: LocalCluster, tmp_path: Path,
         outcomes = [producer.result() for producer in producers]
         committed, aborted = (set().union(*each) for each in zip(*outcomes, strict=True))
         for sink in sinks:
-            eventually(lambda sink=sink: sink.commits() and not admin.describe_group(f"sink-{sink.lake.form}-{TOPIC}").lag, ignoring=ClientError)
+            eventually(
+                lambda sink=sink: (
+                    sink.commits()
+                    and not admin.describe_group(f"sink-{sink.lake.form}-{TOPIC}").lag
+                ),
+                ignoring=ClientError,
+            )
         for sink in sinks:
             ask_to_stop(sink.process.pid)
         assert [sink.process.wait(WAIT_S) for sink in sinks] == [0, 0]

@@ -1,4 +1,6 @@
-"""Short runs of `scripts/chaos-restore`: all nodes are lost under load, and the cluster is restored from its archive."""
+"""Short runs of `scripts/chaos-restore`: all nodes are lost under load, and the cluster is restored
+from its archive.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +10,32 @@ from pathlib import Path
 
 import pytest
 
-RUN_TIMEOUT_S = 900.0  # A run takes about 20 s, and its own waits end earlier with a better message.
+# A run takes about 20 s, and its own waits end earlier with a better message.
+RUN_TIMEOUT_S = 900.0
 
 
-@pytest.mark.parametrize("more", [pytest.param([], marks=pytest.mark.long), pytest.param(["--quiet"], marks=pytest.mark.soak)], ids=["busy", "quiet"])
+@pytest.mark.parametrize(
+    "more",
+    [pytest.param([], marks=pytest.mark.long), pytest.param(["--quiet"], marks=pytest.mark.soak)],
+    ids=["busy", "quiet"],
+)
 def test_the_restored_cluster_has_what_the_clients_saw(tmp_path: Path, more: list[str]) -> None:
-    options = ["--nodes=2", "--restored-nodes=1", "--seconds=2", "--interval=3", "--unhurried", f"--dir={tmp_path}", *more]
+    options = [
+        "--nodes=2",
+        "--restored-nodes=1",
+        "--seconds=2",
+        "--interval=3",
+        "--unhurried",
+        f"--dir={tmp_path}",
+        *more,
+    ]
     command = [sys.executable, "-m", "total_loss.run", *options]
-    done = subprocess.run(command, cwd=Path(__file__).parents[2] / "scripts", capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False)
+    done = subprocess.run(
+        command,
+        cwd=Path(__file__).parents[2] / "scripts",
+        capture_output=True,
+        text=True,
+        timeout=RUN_TIMEOUT_S,
+        check=False,
+    )
     assert done.returncode == 0, done.stdout + done.stderr

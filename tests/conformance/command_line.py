@@ -20,9 +20,12 @@ from tests.in_process import run_here
 from tests.waiting import WAIT_S, catch_up
 
 TIMEOUT_S: Final = WAIT_S
-LETTERS: Final = str.maketrans("0123456789", "ghjkmpqvwx")  # Tests look for numbers in outputs that also have random names.
-LIBRDKAFKA_LOG: Final = re.compile(r"^%\d\|.*\n", re.MULTILINE)  # Clients of earlier tests may still run in this process.
-OUTSIDE_VARIABLE: Final = "CLI_BOOTSTRAP_SERVERS"  # The address of an existing cluster with at least three brokers, such as Apache Kafka.
+# Tests look for numbers in outputs that also have random names.
+LETTERS: Final = str.maketrans("0123456789", "ghjkmpqvwx")
+# Clients of earlier tests may still run in this process.
+LIBRDKAFKA_LOG: Final = re.compile(r"^%\d\|.*\n", re.MULTILINE)
+# The address of an existing cluster with at least three brokers, such as Apache Kafka.
+OUTSIDE_VARIABLE: Final = "CLI_BOOTSTRAP_SERVERS"
 
 
 class Served(Protocol):
@@ -45,7 +48,10 @@ def outside_cluster() -> OutsideCluster | None:
 
 
 def options_for(cluster: Served) -> list[str]:
-    """Return the options with which a command uses this cluster. It has enough time for a busy machine."""
+    """Return the options with which a command uses this cluster.
+
+    It has enough time for a busy machine.
+    """
     return ["-b", cluster.bootstrap_servers, "--timeout", "60"]
 
 
@@ -55,7 +61,9 @@ def command_for(cluster: Served, *arguments: str) -> list[str]:
 
 @contextlib.contextmanager
 def in_step(cluster: Served) -> Iterator[None]:
-    """Let all brokers learn the changes of the test before a command, and those of the command after it."""
+    """Let all brokers learn the changes of the test before a command, and those of the command
+    after it.
+    """
     if isinstance(cluster, Cluster):
         catch_up(cluster)
     yield
@@ -63,10 +71,18 @@ def in_step(cluster: Served) -> Iterator[None]:
         catch_up(cluster)
 
 
-def raftlog(cluster: Served, *arguments: str, stdin: str = "", status: int = 0) -> subprocess.CompletedProcess[str]:
+def raftlog(
+    cluster: Served, *arguments: str, stdin: str = "", status: int = 0
+) -> subprocess.CompletedProcess[str]:
     """Run a command as a process, and check its exit status."""
     with in_step(cluster):
-        done = subprocess.run(command_for(cluster, *arguments), input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S)
+        done = subprocess.run(
+            command_for(cluster, *arguments),
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+        )
     assert done.returncode == status, (done.stdout, done.stderr)
     assert "Traceback" not in done.stderr
     return done
@@ -129,11 +145,18 @@ def unique(name: str) -> str:
     return f"{name}-{uuid.uuid4().hex[:8].translate(LETTERS)}"
 
 
-def produce(cluster: Served, topic: str, partitions: dict[int, int], *, first_ms: int = 0, size: int = 1) -> None:
-    """Write this number of records to each partition. The timestamps start at `first_ms`, one ms apart, or are the current time if it is 0."""
+def produce(
+    cluster: Served, topic: str, partitions: dict[int, int], *, first_ms: int = 0, size: int = 1
+) -> None:
+    """Write this number of records to each partition.
+
+    The timestamps start at `first_ms`, one ms apart, or are the current time if it is 0.
+    """
     from confluent_kafka import Producer
 
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0, "linger.ms": 5})
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0, "linger.ms": 5}
+    )
     for partition, count in partitions.items():
         for number in range(count):
             when = {"timestamp": first_ms + number} if first_ms else {}

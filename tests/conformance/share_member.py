@@ -42,14 +42,29 @@ class ShareMember:
         return {"subscribed_topic_names": [self._topic], "rack_id": None}
 
     async def _beat(self, epoch: int) -> Any:
-        first = await PeerConnection.open(OsNetwork(), *self._server, client_id="test", timeout_ms=10_000)
+        first = await PeerConnection.open(
+            OsNetwork(), *self._server, client_id="test", timeout_ms=10_000
+        )
         while True:
-            found = (await first.request(FIND_COORDINATOR, {"key_type": 0, "coordinator_keys": [self._group]}, timeout_ms=10_000)).coordinators[0]
+            found = (
+                await first.request(
+                    FIND_COORDINATOR,
+                    {"key_type": 0, "coordinator_keys": [self._group]},
+                    timeout_ms=10_000,
+                )
+            ).coordinators[0]
             if not found.error_code:
                 break
             await asyncio.sleep(0.1)
-        coordinator = await PeerConnection.open(OsNetwork(), found.host, found.port, client_id="test", timeout_ms=10_000)
-        fields = {"group_id": self._group, "member_id": "m", "member_epoch": epoch, **self._fields(epoch)}
+        coordinator = await PeerConnection.open(
+            OsNetwork(), found.host, found.port, client_id="test", timeout_ms=10_000
+        )
+        fields = {
+            "group_id": self._group,
+            "member_id": "m",
+            "member_epoch": epoch,
+            **self._fields(epoch),
+        }
         answer = await coordinator.request(self.HEARTBEAT, fields, timeout_ms=10_000)
         first.close()
         coordinator.close()

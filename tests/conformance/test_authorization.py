@@ -1,4 +1,7 @@
-"""Every API, sent by clients with different permissions, gives the answers of Apache Kafka. `raftlog/docs/reference/compatibility.md` has the differences."""
+"""Every API, sent by clients with different permissions, gives the answers of Apache Kafka.
+
+`raftlog/docs/reference/compatibility.md` has the differences.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +29,13 @@ KAFKA = json.loads(ANSWERS.read_text(encoding="utf-8"))
 SETTINGS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "super.users": "User:ANONYMOUS",
-    "group.streams.initial.rebalance.delay.ms": "3000",  # Kafka's default. The status of a member says it.
+    # Kafka's default. The status of a member says it.
+    "group.streams.initial.rebalance.delay.ms": "3000",
 }
 PREFIX = "as "
 
-# The users of a case that get another answer than from Kafka. raftlog/docs/reference/compatibility.md says why.
+# The users of a case that get another answer than from Kafka.
+# raftlog/docs/reference/compatibility.md says why.
 DIFFERENCES = {
     "fetch-as-follower": {"needed"},
     "sync-group": {"none", "others"},
@@ -40,7 +45,8 @@ DIFFERENCES = {
     "alter-partition-reassignments": {"none", "others"},
     "alter-partition": {"needed"},
     "describe-user-scram-credentials": {"none", "others"},
-    "describe-quorum": {"needed"},  # That Kafka had `kraft.version` 0, in which voters have no directory ids.
+    # That Kafka had `kraft.version` 0, in which voters have no directory ids.
+    "describe-quorum": {"needed"},
 }
 
 
@@ -52,7 +58,8 @@ def cluster() -> Iterator[Cluster]:
     def dispatch_as(router: Router, context: Any, body: memoryview, **options: Any) -> Any:
         if (context.client_id or "").startswith(PREFIX):
             context.principal = Principal("User", context.client_id.removeprefix(PREFIX))
-            if context.api_key == ApiKey.API_VERSIONS:  # It comes first. Produce requests may not reach the router.
+            # It comes first. Produce requests may not reach the router.
+            if context.api_key == ApiKey.API_VERSIONS:
                 context.connection.principal = context.principal
         return dispatch(router, context, body, **options)
 
@@ -63,27 +70,45 @@ def cluster() -> Iterator[Cluster]:
 
 
 async def connect(cluster: Cluster, name: str, to_controller: bool = False) -> PeerConnection:
-    port = cluster.run(lambda: cluster.node(1).ports["CONTROLLER" if to_controller else "PLAINTEXT"])
-    return await PeerConnection.open(OsNetwork(), "127.0.0.1", port, client_id="admin" if name == "admin" else PREFIX + name, timeout_ms=60_000)
+    port = cluster.run(
+        lambda: cluster.node(1).ports["CONTROLLER" if to_controller else "PLAINTEXT"]
+    )
+    return await PeerConnection.open(
+        OsNetwork(),
+        "127.0.0.1",
+        port,
+        client_id="admin" if name == "admin" else PREFIX + name,
+        timeout_ms=60_000,
+    )
 
 
 @pytest.fixture(scope="module")
 def found(cluster: Cluster) -> dict[str, Any]:
     """Return raftlog's answers to all cases."""
-    keys = cluster.run(lambda: set(cluster.node(1).broker.router.advertised) | set(cluster.node(1).controller.router.advertised))
+    keys = cluster.run(
+        lambda: (
+            set(cluster.node(1).broker.router.advertised)
+            | set(cluster.node(1).controller.router.advertised)
+        )
+    )
     level = logging.root.level
     try:
         return asyncio.run(answers(partial(connect, cluster), keys=keys))
     finally:
-        logging.root.setLevel(level)  # One of the cases has changed it, for all nodes of this process.
+        # One of the cases has changed it, for all nodes of this process.
+        logging.root.setLevel(level)
 
 
 @pytest.mark.parametrize("case", [case.name for case in CASES])
 def test_the_answers_are_those_of_kafka(found: dict[str, Any], case: str) -> None:
     if case not in found:
         pytest.skip("raftlog does not have this API yet")
-    differing = {rights: answer for rights, answer in found[case].items() if answer != KAFKA[case][rights]}
-    assert differing.keys() == DIFFERENCES.get(case, set()), f"raftlog: {differing}\nKafka: {KAFKA[case]}"
+    differing = {
+        rights: answer for rights, answer in found[case].items() if answer != KAFKA[case][rights]
+    }
+    assert differing.keys() == DIFFERENCES.get(case, set()), (
+        f"raftlog: {differing}\nKafka: {KAFKA[case]}"
+    )
 
 
 def test_a_regular_expression_finds_only_topics_that_the_member_may_see(cluster: Cluster) -> None:
@@ -92,25 +117,47 @@ def test_a_regular_expression_finds_only_topics_that_the_member_may_see(cluster:
 
     async def main() -> None:
         admin, member = await connect(cluster, "admin"), await connect(cluster, "reader")
-        pairs = ((ResourceType.GROUP, "readers", PatternType.LITERAL), (ResourceType.TOPIC, "seen-", PatternType.PREFIXED))
+        pairs = (
+            (ResourceType.GROUP, "readers", PatternType.LITERAL),
+            (ResourceType.TOPIC, "seen-", PatternType.PREFIXED),
+        )
         acls = [
-            {"resource_type": kind, "resource_name": name, "resource_pattern_type": pattern, "principal": "User:reader", "host": "*"}
+            {
+                "resource_type": kind,
+                "resource_name": name,
+                "resource_pattern_type": pattern,
+                "principal": "User:reader",
+                "host": "*",
+            }
             | {"operation": Operation.READ, "permission_type": Permission.ALLOW}
             for kind, name, pattern in pairs
         ]
         await admin.request(ApiKey.CREATE_ACLS, {"creations": acls}, timeout_ms=60_000)
-        await when_ready(admin, ApiKey.FIND_COORDINATOR, 4, {"key_type": 0, "coordinator_keys": ["readers"]})
-        joining = {"group_id": "readers", "member_id": "m", "member_epoch": 0, "rebalance_timeout": 300_000, "topic_partitions": []}
+        await when_ready(
+            admin, ApiKey.FIND_COORDINATOR, 4, {"key_type": 0, "coordinator_keys": ["readers"]}
+        )
+        joining = {
+            "group_id": "readers",
+            "member_id": "m",
+            "member_epoch": 0,
+            "rebalance_timeout": 300_000,
+            "topic_partitions": [],
+        }
         epoch, owned = 0, 0
         while owned < 2:  # The topics are found after the first response.
             fields = joining | {"member_epoch": epoch, "subscribed_topic_regex": "seen-.*|hidden"}
             answer = await when_ready(member, ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, fields)
             assert answer.error_code is ErrorCode.none, answer
             epoch = answer.member_epoch
-            owned = len(answer.assignment.topic_partitions) if answer.assignment is not None else owned
+            owned = (
+                len(answer.assignment.topic_partitions) if answer.assignment is not None else owned
+            )
             await asyncio.sleep(0.05)
         names = cluster.run(lambda: dict(cluster.node(1).image.topic_names))
-        assert {names[topic.topic_id] for topic in answer.assignment.topic_partitions} == {"seen-a", "seen-b"}
+        assert {names[topic.topic_id] for topic in answer.assignment.topic_partitions} == {
+            "seen-a",
+            "seen-b",
+        }
 
     asyncio.run(main())
 
@@ -118,23 +165,51 @@ def test_a_regular_expression_finds_only_topics_that_the_member_may_see(cluster:
 def test_a_consumer_that_loses_its_permission_reads_nothing_more(cluster: Cluster) -> None:
     """Also within a fetch session, and in a fetch that already waits for records."""
     cluster.create_topic("private")
-    acl = {"resource_type": ResourceType.TOPIC, "resource_name": "private", "principal": "User:guest", "host": "*"}
+    acl = {
+        "resource_type": ResourceType.TOPIC,
+        "resource_name": "private",
+        "principal": "User:guest",
+        "host": "*",
+    }
     rights = {"operation": Operation.READ, "permission_type": Permission.ALLOW}
 
     async def main() -> None:
         admin, guest = await connect(cluster, "admin"), await connect(cluster, "guest")
-        await admin.request(ApiKey.CREATE_ACLS, {"creations": [acl | rights | {"resource_pattern_type": PatternType.LITERAL}]}, timeout_ms=60_000)
-        asking = fetch(topic="private") | {"replica_id": -1, "max_wait": 60_000, "min_bytes": 1, "session_epoch": 0}
-        opened = await guest.request(ApiKey.FETCH, asking | {"max_wait": 0}, version=12, timeout_ms=60_000)
+        await admin.request(
+            ApiKey.CREATE_ACLS,
+            {"creations": [acl | rights | {"resource_pattern_type": PatternType.LITERAL}]},
+            timeout_ms=60_000,
+        )
+        asking = fetch(topic="private") | {
+            "replica_id": -1,
+            "max_wait": 60_000,
+            "min_bytes": 1,
+            "session_epoch": 0,
+        }
+        opened = await guest.request(
+            ApiKey.FETCH, asking | {"max_wait": 0}, version=12, timeout_ms=60_000
+        )
         in_session = asking | {"session_id": opened.session_id, "session_epoch": 1, "topics": []}
-        waiting = asyncio.ensure_future(guest.request(ApiKey.FETCH, in_session, version=12, timeout_ms=90_000))
-        parked = partial(cluster.run, lambda: len(cluster.node(1).broker.replicas._fetch_service.purgatory) > 0)
+        waiting = asyncio.ensure_future(
+            guest.request(ApiKey.FETCH, in_session, version=12, timeout_ms=90_000)
+        )
+        parked = partial(
+            cluster.run, lambda: len(cluster.node(1).broker.replicas._fetch_service.purgatory) > 0
+        )
         await asyncio.to_thread(cluster.wait_until, parked)
-        everything = {"resource_type_filter": 2, "resource_name_filter": "private", "pattern_type_filter": 3, "operation": 1, "permission_type": 1}
+        everything = {
+            "resource_type_filter": 2,
+            "resource_name_filter": "private",
+            "pattern_type_filter": 3,
+            "operation": 1,
+            "permission_type": 1,
+        }
         await admin.request(ApiKey.DELETE_ACLS, {"filters": [everything]}, timeout_ms=60_000)
         await admin.request(ApiKey.PRODUCE, produce(name="private"), version=12, timeout_ms=60_000)
         (partition,) = (await waiting).responses[0].partitions
-        assert partition.error_code is ErrorCode.topic_authorization_failed and not partition.records
+        assert (
+            partition.error_code is ErrorCode.topic_authorization_failed and not partition.records
+        )
 
     asyncio.run(main())
 
@@ -146,7 +221,14 @@ def test_old_requests_for_topics_by_id_are_refused(cluster: Cluster) -> None:
 
     async def main() -> None:
         guest = await connect(cluster, "guest")
-        (topic,) = (await guest.request(ApiKey.METADATA, {"topics": [{"topic_id": topic_id, "name": ""}]}, version=11, timeout_ms=60_000)).topics
+        (topic,) = (
+            await guest.request(
+                ApiKey.METADATA,
+                {"topics": [{"topic_id": topic_id, "name": ""}]},
+                version=11,
+                timeout_ms=60_000,
+            )
+        ).topics
         assert (topic.error_code, topic.name) == (ErrorCode.invalid_request, "")
 
     asyncio.run(main())

@@ -1,7 +1,8 @@
-"""Tests each feature of the client matrix with the Python clients, and with kcat if it is installed, on three real nodes.
+"""Tests each feature of the client matrix with the Python clients, and with kcat if it is
+installed, on three real nodes.
 
-Features that a client does not have are skipped. `scripts/conformance` prints the same features, with clients in other
-languages, as a table.
+Features that a client does not have are skipped. `scripts/conformance` prints the same features,
+with clients in other languages, as a table.
 """
 
 from __future__ import annotations
@@ -26,10 +27,14 @@ from matrix.outcome import NotOffered
 
 from tests.waiting import PATIENT
 
-CLIENTS: dict[str, type[Client]] = {client.name: client for client in (Confluent, Aiokafka, KafkaPython, Kcat)}
+CLIENTS: dict[str, type[Client]] = {
+    client.name: client for client in (Confluent, Aiokafka, KafkaPython, Kcat)
+}
 ROWS = [(group, feature) for group, checks in FEATURES.items() for feature in checks]
-KILLS = re.compile("kill -9|elect leaders|too few replicas")  # These features need a cluster that notices a dead node soon.
-# `scripts/test` has these for each Python client, and all features that kill no node for confluent-kafka.
+# These features need a cluster that notices a dead node soon.
+KILLS = re.compile("kill -9|elect leaders|too few replicas")
+# `scripts/test` has these for each Python client, and all features that kill no node for
+# confluent-kafka.
 BASICS = {"acks=all", "from the beginning", "commit and resume", "commit, with offsets", "create"}
 
 
@@ -37,10 +42,18 @@ def cells(*, killing: bool) -> list[object]:
     def marks(client: str, feature: str) -> list[pytest.MarkDecorator]:
         if client == Kcat.name:
             return [pytest.mark.soak if killing else pytest.mark.long]
-        return [] if not killing and (client == Confluent.name or feature in BASICS) else [pytest.mark.long]
+        return (
+            []
+            if not killing and (client == Confluent.name or feature in BASICS)
+            else [pytest.mark.long]
+        )
 
     rows = [row for row in ROWS if bool(KILLS.search(row[1])) == killing]
-    return [pytest.param(client, group, feature, marks=marks(client, feature)) for client in CLIENTS for group, feature in rows]
+    return [
+        pytest.param(client, group, feature, marks=marks(client, feature))
+        for client in CLIENTS
+        for group, feature in rows
+    ]
 
 
 class Features:
@@ -51,7 +64,10 @@ class Features:
     @pytest.fixture(scope="class")
     @classmethod
     def bench_of(cls) -> Iterator[Callable[[str], Bench]]:
-        with running_cluster(3, settings=cls.settings, metrics=True) as cluster, contextlib.ExitStack() as clients:
+        with (
+            running_cluster(3, settings=cls.settings, metrics=True) as cluster,
+            contextlib.ExitStack() as clients,
+        ):
 
             @functools.cache
             def bench_of(name: str) -> Bench:
@@ -76,7 +92,9 @@ class TestCalmCluster(Features):
     settings = CLUSTER_SETTINGS | PATIENT
 
     @pytest.mark.parametrize(("client", "group", "feature"), cells(killing=False))
-    def test_feature(self, bench_of: Callable[[str], Bench], client: str, group: str, feature: str) -> None:
+    def test_feature(
+        self, bench_of: Callable[[str], Bench], client: str, group: str, feature: str
+    ) -> None:
         check(bench_of(client), group, feature)
 
 
@@ -84,5 +102,7 @@ class TestKilledNodes(Features):
     settings = CLUSTER_SETTINGS
 
     @pytest.mark.parametrize(("client", "group", "feature"), cells(killing=True))
-    def test_feature(self, bench_of: Callable[[str], Bench], client: str, group: str, feature: str) -> None:
+    def test_feature(
+        self, bench_of: Callable[[str], Bench], client: str, group: str, feature: str
+    ) -> None:
         check(bench_of(client), group, feature)

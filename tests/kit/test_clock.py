@@ -39,7 +39,13 @@ def send(cluster: Cluster, value: str, **options: Any) -> None:
 
 def consumer_of(cluster: Cluster, group: str, **settings: Any) -> Consumer:
     return Consumer(
-        {"bootstrap.servers": cluster.bootstrap_servers, "group.id": group, "auto.offset.reset": "earliest", "fetch.wait.max.ms": 10, **settings}
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": group,
+            "auto.offset.reset": "earliest",
+            "fetch.wait.max.ms": 10,
+            **settings,
+        }
     )
 
 
@@ -51,27 +57,44 @@ def receive(consumer: Consumer) -> Any:
 
 def members(cluster: Cluster, group: str) -> set[str]:
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
-    return {member.member_id for member in admin.describe_consumer_groups([group])[group].result(TIMEOUT_S).members}
+    return {
+        member.member_id
+        for member in admin.describe_consumer_groups([group])[group].result(TIMEOUT_S).members
+    }
 
 
-def test_a_day_deletes_old_records_and_the_nodes_stay_in_contact(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_day_deletes_old_records_and_the_nodes_stay_in_contact(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
     cluster.create_topic("orders", config={"retention.ms": 3_600_000})
     send(cluster, "old")
     consumer = consumer_of(cluster, "billing", **{"heartbeat.interval.ms": 100})
     consumer.subscribe(["orders"])
     assert receive(consumer).value() == b"old"
     consumer.commit(asynchronous=False)
-    before = cluster.leader_of("orders"), cluster.in_sync_replicas("orders"), cluster.active_controller(), members(cluster, "billing")
+    before = (
+        cluster.leader_of("orders"),
+        cluster.in_sync_replicas("orders"),
+        cluster.active_controller(),
+        members(cluster, "billing"),
+    )
     with caplog.at_level(logging.WARNING, "raftlog"):
-        with cluster.fail("Heartbeat", error="COORDINATOR_LOAD_IN_PROGRESS"):  # One that came just after the jump would renew the session.
+        # One that came just after the jump would renew the session.
+        with cluster.fail("Heartbeat", error="COORDINATOR_LOAD_IN_PROGRESS"):
             cluster.clock.advance(hours=24)
         assert consumer.get_watermark_offsets(ORDERS, TIMEOUT_S) == (1, 1)
         assert members(cluster, "billing").isdisjoint(before[3])
         send(cluster, "new")
         new = receive(consumer)  # The consumer has joined again by itself.
     assert new.value() == b"new"
-    assert abs(datetime.fromtimestamp(new.timestamp()[1] / 1000, UTC) - cluster.clock.now()) < timedelta(minutes=10)
-    assert (cluster.leader_of("orders"), cluster.in_sync_replicas("orders"), cluster.active_controller()) == before[:3]
+    assert abs(
+        datetime.fromtimestamp(new.timestamp()[1] / 1000, UTC) - cluster.clock.now()
+    ) < timedelta(minutes=10)
+    assert (
+        cluster.leader_of("orders"),
+        cluster.in_sync_replicas("orders"),
+        cluster.active_controller(),
+    ) == before[:3]
     assert [record.getMessage() for record in caplog.records] == []
     cluster.clock.advance(minutes=30)
     assert consumer.get_watermark_offsets(ORDERS, TIMEOUT_S) == (1, 2)
@@ -90,7 +113,14 @@ def test_every_record_of_a_running_producer_gets_the_advanced_time(cluster: Clus
     consumer.assign([TopicPartition("orders", 0, 0)])
     times = [datetime.fromtimestamp(receive(consumer).timestamp()[1] / 1000, UTC) for _ in range(6)]
     consumer.close()
-    assert [round((cluster.clock.now() - time) / timedelta(hours=1)) for time in times] == [5, 5, 5, 0, 0, 0]
+    assert [round((cluster.clock.now() - time) / timedelta(hours=1)) for time in times] == [
+        5,
+        5,
+        5,
+        0,
+        0,
+        0,
+    ]
 
 
 def test_offsets_of_an_unused_group_expire(cluster: Cluster) -> None:
@@ -107,14 +137,22 @@ def test_offsets_of_an_unused_group_expire(cluster: Cluster) -> None:
 def test_a_transaction_that_takes_too_long_is_aborted(cluster: Cluster) -> None:
     cluster.create_topic("orders")
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": "shop", "transaction.timeout.ms": 60_000})
+    producer = Producer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "transactional.id": "shop",
+            "transaction.timeout.ms": 60_000,
+        }
+    )
     producer.init_transactions(TIMEOUT_S)
     producer.begin_transaction()
     producer.produce("orders", "late")
     assert producer.flush(TIMEOUT_S) == 0
 
     def stable_offset() -> int:
-        found = admin.list_offsets({ORDERS: OffsetSpec.latest()}, isolation_level=IsolationLevel.READ_COMMITTED)
+        found = admin.list_offsets(
+            {ORDERS: OffsetSpec.latest()}, isolation_level=IsolationLevel.READ_COMMITTED
+        )
         return int(found[ORDERS].result(TIMEOUT_S).offset)
 
     cluster.clock.advance(seconds=30)
@@ -126,7 +164,14 @@ def test_a_transaction_that_takes_too_long_is_aborted(cluster: Cluster) -> None:
 
 
 def test_old_values_are_compacted_away(cluster: Cluster) -> None:
-    cluster.create_topic("orders", config={"cleanup.policy": "compact", "max.compaction.lag.ms": 3_600_000, "min.cleanable.dirty.ratio": 1})
+    cluster.create_topic(
+        "orders",
+        config={
+            "cleanup.policy": "compact",
+            "max.compaction.lag.ms": 3_600_000,
+            "min.cleanable.dirty.ratio": 1,
+        },
+    )
     for value in ("first", "second"):
         send(cluster, value, key="a")
     cluster.clock.advance(hours=2)
@@ -162,9 +207,13 @@ def test_the_clock_is_set_back_after_its_block_and_by_a_reset(cluster: Cluster) 
         cluster.clock.advance(hours=-1)
 
 
-def test_the_cluster_works_while_a_test_has_stopped_the_time(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cluster_works_while_a_test_has_stopped_the_time(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """As freezegun does."""
-    stopped = {name: getattr(time, name)() for name in ("time", "time_ns", "monotonic", "monotonic_ns")}
+    stopped = {
+        name: getattr(time, name)() for name in ("time", "time_ns", "monotonic", "monotonic_ns")
+    }
     for name, now in stopped.items():
         monkeypatch.setattr(time, name, lambda now=now: now)
     cluster.create_topic("orders")

@@ -1,4 +1,6 @@
-"""A program that uses testcontainers' KafkaContainer works with raftlog's after a change of the import."""
+"""A program that uses testcontainers' KafkaContainer works with raftlog's after a change of the
+import.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,9 @@ from raftlog.testing import KafkaContainer
 
 def test_a_test_for_a_container_passes() -> None:
     container = (
-        KafkaContainer("confluentinc/cp-kafka:7.6.0", port=9888, env={"KAFKA_HEAP_OPTS": "-Xmx512m"})
+        KafkaContainer(
+            "confluentinc/cp-kafka:7.6.0", port=9888, env={"KAFKA_HEAP_OPTS": "-Xmx512m"}
+        )
         .with_kraft()
         .with_cluster_id("xtzWWN4bTjitpL3kfd9s5g")
         .with_env("KAFKA_NUM_PARTITIONS", "3")
@@ -31,7 +35,9 @@ def test_a_test_for_a_container_passes() -> None:
         assert consumer.end_offsets([partition]) == {partition: 1}
         consumer.close()
         assert kafka.cluster.cluster_id == "xtzWWN4bTjitpL3kfd9s5g"
-        with pytest.raises(AttributeError, match=r"KafkaContainer.exec needs a real container.* create_topic"):
+        with pytest.raises(
+            AttributeError, match=r"KafkaContainer.exec needs a real container.* create_topic"
+        ):
             kafka.exec("kafka-topics --list")  # type: ignore[attr-defined]
     with pytest.raises(RuntimeError, match="not started"):
         kafka.get_bootstrap_server()

@@ -35,14 +35,22 @@ def cluster(started: Cluster) -> Iterator[Cluster]:
 
 
 def producer_for(cluster: Cluster, **settings: Any) -> Producer:
-    quick = {"linger.ms": 0, "retry.backoff.ms": 10, "retry.backoff.max.ms": 50, "socket.timeout.ms": 1000, "request.timeout.ms": 900}
+    quick = {
+        "linger.ms": 0,
+        "retry.backoff.ms": 10,
+        "retry.backoff.max.ms": 50,
+        "socket.timeout.ms": 1000,
+        "request.timeout.ms": 900,
+    }
     return Producer({"bootstrap.servers": cluster.bootstrap_servers, **quick, **settings})
 
 
 def send(producer: Producer, topic: str, value: str) -> int:
     """Return the offset, or raise the error."""
     results: list[Any] = []
-    producer.produce(topic, value, callback=lambda error, message: results.append(error or message.offset()))
+    producer.produce(
+        topic, value, callback=lambda error, message: results.append(error or message.offset())
+    )
     assert producer.flush(TIMEOUT_S) == 0
     if isinstance(results[0], KafkaError):
         raise AssertionError(results[0])
@@ -51,7 +59,13 @@ def send(producer: Producer, topic: str, value: str) -> int:
 
 def consumer_for(cluster: Cluster, group: str, **settings: Any) -> Consumer:
     return Consumer(
-        {"bootstrap.servers": cluster.bootstrap_servers, "group.id": group, "auto.offset.reset": "earliest", "fetch.error.backoff.ms": 10, **settings}
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": group,
+            "auto.offset.reset": "earliest",
+            "fetch.error.backoff.ms": 10,
+            **settings,
+        }
     )
 
 
@@ -78,8 +92,16 @@ def test_an_idempotent_producer_leaves_one_copy_of_each_record(cluster: Cluster)
     assert send(producer, "orders", "late") == 3
     consumer = consumer_for(cluster, "copies")
     consumer.subscribe(["orders"])
-    with cluster.fail("Fetch", topic="orders", error="NOT_LEADER_OR_FOLLOWER", times=2), cluster.fail("JoinGroup", group="other", error=16):
-        assert receive(consumer, 4) == ["after two errors", "after a lost response", "after a closed connection", "late"]
+    with (
+        cluster.fail("Fetch", topic="orders", error="NOT_LEADER_OR_FOLLOWER", times=2),
+        cluster.fail("JoinGroup", group="other", error=16),
+    ):
+        assert receive(consumer, 4) == [
+            "after two errors",
+            "after a lost response",
+            "after a closed connection",
+            "late",
+        ]
     consumer.close()
 
 
@@ -88,13 +110,19 @@ def test_a_consumer_survives_a_rebalance(cluster: Cluster, protocol: str) -> Non
     producer = producer_for(cluster)
     changes: list[str] = []
     settings = {"heartbeat.interval.ms": 100} if protocol == "classic" else {}
-    consumer = consumer_for(cluster, "billing", **settings, **{"group.protocol": protocol, "enable.auto.commit": False})
+    consumer = consumer_for(
+        cluster, "billing", **settings, **{"group.protocol": protocol, "enable.auto.commit": False}
+    )
 
     def revoked(consumer: Consumer, partitions: Any) -> None:
         changes.append("revoked")
         consumer.commit(asynchronous=False)
 
-    consumer.subscribe(["orders"], on_assign=lambda _, partitions: changes.extend("assigned" for _ in partitions), on_revoke=revoked)
+    consumer.subscribe(
+        ["orders"],
+        on_assign=lambda _, partitions: changes.extend("assigned" for _ in partitions),
+        on_revoke=revoked,
+    )
     send(producer, "orders", "before")
     assert receive(consumer, 1) == ["before"]
     cluster.rebalance("billing")
@@ -123,7 +151,8 @@ def test_a_leader_that_is_cut_off_loses_what_only_it_has(cluster: Cluster) -> No
     producer = producer_for(cluster)
     hasty = producer_for(cluster, acks=1)
     assert send(producer, "orders", "on all nodes") == 0
-    assert send(hasty, "orders", "copied later") == 1  # Now it knows this leader, and writes to it even if another is elected first.
+    # Now it knows this leader, and writes to it even if another is elected first.
+    assert send(hasty, "orders", "copied later") == 1
     cluster.records("orders", count=2)
     leader = cluster.leader_of("orders")
     with cluster.cut_off(leader):
@@ -158,7 +187,11 @@ def test_a_node_with_a_broken_disk_stops_and_can_be_restarted(cluster: Cluster) 
 def test_mistakes_get_a_clear_error(cluster: Cluster) -> None:
     for arguments, message in {
         ("Prodcue", 19, "topic"): "unknown API 'Prodcue': did you mean Produce?",
-        ("Produce", "NOT_ENOUGH_REPLICA", "topic"): "unknown error 'NOT_ENOUGH_REPLICA': did you mean NOT_ENOUGH_REPLICAS?",
+        (
+            "Produce",
+            "NOT_ENOUGH_REPLICA",
+            "topic",
+        ): "unknown error 'NOT_ENOUGH_REPLICA': did you mean NOT_ENOUGH_REPLICAS?",
         ("Heartbeat", 16, "topic"): "Heartbeat requests can't be selected by topic",
         ("Produce", 19, "topics"): "unknown selection 'topics': did you mean topic?",
     }.items():

@@ -1,4 +1,7 @@
-"""The examples and recipes of the test kit's README, exactly as printed. Together they are one small project with tests."""
+"""The examples and recipes of the test kit's README, exactly as printed.
+
+Together they are one small project with tests.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +18,14 @@ import pytest
 GUIDE = resources.files("raftlog").joinpath("docs/guides/testing.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"```python\n(# (\S+)\n.*?)```(?:\n\n```text\n(.*?)```)?", GUIDE, re.DOTALL)
 FILES = {name: content for content, name, _ in BLOCKS}
-OUTPUTS = {name: output for _, name, output in BLOCKS if output}  # Of the tests that are meant to fail.
+# Of the tests that are meant to fail.
+OUTPUTS = {name: output for _, name, output in BLOCKS if output}
 
 # It needs an older confluent-kafka than the others. scripts/test creates this environment.
-QUIX, QUIX_PYTHON = "test_quix_streams.py", Path(os.environ.get("VIRTUAL_ENV", sys.prefix), "streams", "bin", "python")
+QUIX, QUIX_PYTHON = (
+    "test_quix_streams.py",
+    Path(os.environ.get("VIRTUAL_ENV", sys.prefix), "streams", "bin", "python"),
+)
 
 pytestmark = pytest.mark.long
 
@@ -34,17 +41,27 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def output(project: Path) -> str:
     """What pytest prints for all tests whose packages are installed here."""
-    return run_pytest(project, sys.executable, *(name for name in FILES if name.startswith("test_") and not missing_packages(name)))
+    return run_pytest(
+        project,
+        sys.executable,
+        *(name for name in FILES if name.startswith("test_") and not missing_packages(name)),
+    )
 
 
 def run_pytest(project: Path, python: str | Path, *names: str) -> str:
     command = [python, "-X", "utf8", "-m", "pytest", "-rA", "-p", "no:cacheprovider", *names]
-    return subprocess.run(command, cwd=project, capture_output=True, encoding="utf-8", check=False).stdout
+    return subprocess.run(
+        command, cwd=project, capture_output=True, encoding="utf-8", check=False
+    ).stdout
 
 
 def missing_packages(name: str) -> list[str]:
     imported = re.findall(r"^(?:from|import) (\w+)", FILES[name], re.MULTILINE)
-    return [package for package in imported if f"{package}.py" not in FILES and importlib.util.find_spec(package) is None]
+    return [
+        package
+        for package in imported
+        if f"{package}.py" not in FILES and importlib.util.find_spec(package) is None
+    ]
 
 
 @pytest.mark.parametrize("name", [name for name in FILES if name.startswith("test_")])

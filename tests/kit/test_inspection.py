@@ -21,7 +21,12 @@ def produce(cluster: Cluster, *values: bytes) -> None:
 
 
 def consume(cluster: Cluster, *, count: int) -> None:
-    settings = {"bootstrap.servers": cluster.bootstrap_servers, "group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    settings = {
+        "bootstrap.servers": cluster.bootstrap_servers,
+        "group.id": "billing",
+        "auto.offset.reset": "earliest",
+        "enable.auto.commit": False,
+    }
     consumer = Consumer(settings)
     consumer.subscribe(["orders"])
     messages = consumer.consume(count, timeout=60)
@@ -31,7 +36,10 @@ def consume(cluster: Cluster, *, count: int) -> None:
 
 
 def timeout_of(wait: Callable[[], object]) -> str:
-    """Return the message of a wait that times out. On a busy machine, a short wait may end before its first look at the cluster."""
+    """Return the message of a wait that times out.
+
+    On a busy machine, a short wait may end before its first look at the cluster.
+    """
     for _ in range(100):
         with pytest.raises(TimeoutError) as raised:
             wait()
@@ -43,15 +51,26 @@ def timeout_of(wait: Callable[[], object]) -> str:
 def test_records_have_all_that_was_sent(raftlog_shared_cluster: Cluster) -> None:
     produce(raftlog_shared_cluster, b"one", b"two")
     first, second = raftlog_shared_cluster.records("orders")
-    assert (first.key, first.value, first.headers, first.partition, first.offset) == (b"anna", b"one", (("source", b"web"),), 0, 0)
+    assert (first.key, first.value, first.headers, first.partition, first.offset) == (
+        b"anna",
+        b"one",
+        (("source", b"web"),),
+        0,
+        0,
+    )
     assert (second.value, second.offset) == (b"two", 1)
     assert second.timestamp >= first.timestamp > 1_600_000_000_000
 
 
 def test_only_committed_transactions_are_visible(raftlog_shared_cluster: Cluster) -> None:
-    producer = Producer({"bootstrap.servers": raftlog_shared_cluster.bootstrap_servers, "transactional.id": "shop"})
+    producer = Producer(
+        {"bootstrap.servers": raftlog_shared_cluster.bootstrap_servers, "transactional.id": "shop"}
+    )
     producer.init_transactions(30)
-    for value, end in ((b"aborted", producer.abort_transaction), (b"committed", producer.commit_transaction)):
+    for value, end in (
+        (b"aborted", producer.abort_transaction),
+        (b"committed", producer.commit_transaction),
+    ):
         producer.begin_transaction()
         producer.produce("orders", value)
         producer.flush(30)
@@ -59,42 +78,66 @@ def test_only_committed_transactions_are_visible(raftlog_shared_cluster: Cluster
     producer.begin_transaction()
     producer.produce("orders", b"open")
     assert producer.flush(30) == 0
-    raftlog_shared_cluster.wait_until(lambda: len(raftlog_shared_cluster.records("orders")) == 1)  # The marker follows the answer.
+    # The marker follows the answer.
+    raftlog_shared_cluster.wait_until(lambda: len(raftlog_shared_cluster.records("orders")) == 1)
     assert [record.value for record in raftlog_shared_cluster.records("orders")] == [b"committed"]
-    assert [record.value for record in raftlog_shared_cluster.records("orders", uncommitted=True)] == [b"aborted", b"committed", b"open"]
+    assert [
+        record.value for record in raftlog_shared_cluster.records("orders", uncommitted=True)
+    ] == [b"aborted", b"committed", b"open"]
     assert "committed" in raftlog_shared_cluster.describe()
 
 
-def test_a_group_is_followed_until_it_has_consumed_everything(raftlog_shared_cluster: Cluster) -> None:
+def test_a_group_is_followed_until_it_has_consumed_everything(
+    raftlog_shared_cluster: Cluster,
+) -> None:
     produce(raftlog_shared_cluster, b"one", b"two", b"three")
     consume(raftlog_shared_cluster, count=2)
     assert raftlog_shared_cluster.committed("billing") == {("orders", 0): 2}
     assert raftlog_shared_cluster.lag("billing") == 1
-    assert "not consumed: 1 of orders-0" in timeout_of(lambda: raftlog_shared_cluster.wait_until_consumed("billing", timeout=0.1))
+    assert "not consumed: 1 of orders-0" in timeout_of(
+        lambda: raftlog_shared_cluster.wait_until_consumed("billing", timeout=0.1)
+    )
     consume(raftlog_shared_cluster, count=1)
     raftlog_shared_cluster.wait_until_consumed("billing")
     assert raftlog_shared_cluster.lag("billing") == 0
 
 
-@pytest.mark.skipif(not hasattr(confluent_kafka, "ShareConsumer"), reason="this version of confluent-kafka has no share consumer")
+@pytest.mark.skipif(
+    not hasattr(confluent_kafka, "ShareConsumer"),
+    reason="this version of confluent-kafka has no share consumer",
+)
 def test_the_workers_of_a_share_group_are_followed(raftlog_shared_cluster: Cluster) -> None:
     cluster = raftlog_shared_cluster
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
-    earliest = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
-    (done,) = admin.incremental_alter_configs([ConfigResource(ConfigResource.Type.GROUP, "workers", incremental_configs=[earliest])]).values()
+    earliest = ConfigEntry(
+        "share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET
+    )
+    (done,) = admin.incremental_alter_configs(
+        [ConfigResource(ConfigResource.Type.GROUP, "workers", incremental_configs=[earliest])]
+    ).values()
     done.result(30)
     produce(cluster, b"one", b"two", b"three")
-    settings = {"bootstrap.servers": cluster.bootstrap_servers, "group.id": "workers", "share.acknowledgement.mode": "explicit"}
+    settings = {
+        "bootstrap.servers": cluster.bootstrap_servers,
+        "group.id": "workers",
+        "share.acknowledgement.mode": "explicit",
+    }
     with confluent_kafka.ShareConsumer(settings) as worker:
         worker.subscribe(["orders"])
         messages = []
         while len(messages) < 3:
             messages += worker.poll(1)
-        assert [record.value for record in cluster.records_in_flight("orders")] == [b"one", b"two", b"three"]
+        assert [record.value for record in cluster.records_in_flight("orders")] == [
+            b"one",
+            b"two",
+            b"three",
+        ]
         assert cluster.records_in_flight("orders", group="others") == []
         worker.acknowledge(messages[1])
         worker.commit_sync()
-        assert [record.value for record in cluster.records_in_flight("orders", group="workers")] == [b"one", b"three"]
+        assert [
+            record.value for record in cluster.records_in_flight("orders", group="workers")
+        ] == [b"one", b"three"]
         assert cluster.lag("workers") == 2
         for message in messages[::2]:
             worker.acknowledge(message)
@@ -107,9 +150,14 @@ def test_a_test_waits_for_records_that_are_written_later(raftlog_shared_cluster:
         raftlog_shared_cluster.records("orders", count=1, timeout=0.1)
     later = threading.Timer(0.1, produce, [raftlog_shared_cluster, b"one", b"two"])
     later.start()
-    assert [record.value for record in raftlog_shared_cluster.records("orders", count=2)] == [b"one", b"two"]
+    assert [record.value for record in raftlog_shared_cluster.records("orders", count=2)] == [
+        b"one",
+        b"two",
+    ]
     later.join()
-    assert "topic 'orders' has 2 of 3 records" in timeout_of(lambda: raftlog_shared_cluster.records("orders", count=3, timeout=0.1))
+    assert "topic 'orders' has 2 of 3 records" in timeout_of(
+        lambda: raftlog_shared_cluster.records("orders", count=3, timeout=0.1)
+    )
 
 
 def test_unknown_names_are_named_with_the_known_ones(raftlog_shared_cluster: Cluster) -> None:
@@ -127,7 +175,8 @@ def test_an_error_in_a_with_block_has_the_last_records_in_a_note() -> None:
         produce(cluster, b"one", b"\xff\x00")
         assert len(cluster.records("orders")) == 3
     assert caught.value.__notes__ == [
-        "topic orders: 1 partition, the last records:\n  0@0  anna: one  headers {'source': b'web'}\n"
+        "topic orders: 1 partition, the last records:\n"
+        "  0@0  anna: one  headers {'source': b'web'}\n"
         "  0@1  anna: b'\\xff\\x00'  headers {'source': b'web'}"
     ]
 

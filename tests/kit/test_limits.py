@@ -25,7 +25,9 @@ with Cluster() as cluster:
 """
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no limit of open files that a process can set")
+@pytest.mark.skipif(
+    sys.platform == "win32", reason="Windows has no limit of open files that a process can set"
+)
 def test_the_256_open_files_of_macos_are_raised() -> None:
     subprocess.run([sys.executable, "-c", FEW_FILES], check=True, timeout=TIMEOUT_S)
 
@@ -43,5 +45,10 @@ def test_more_sockets_than_the_512_of_select_on_windows() -> None:
 def test_a_connection_to_a_killed_node_ends_and_does_not_wait() -> None:
     with Cluster(1) as cluster:
         host, _, port = cluster.bootstrap_servers.partition(":")
-        with cluster.kill(1), contextlib.suppress(ConnectionError), socket.create_connection((host, int(port)), TIMEOUT_S) as client:
-            assert client.recv(1) == b""  # Linux refuses it, other systems reset it, and Wine closes it.
+        with (
+            cluster.kill(1),
+            contextlib.suppress(ConnectionError),
+            socket.create_connection((host, int(port)), TIMEOUT_S) as client,
+        ):
+            # Linux refuses it, other systems reset it, and Wine closes it.
+            assert client.recv(1) == b""

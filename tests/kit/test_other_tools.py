@@ -1,4 +1,6 @@
-"""Clusters in test suites that replace Python's threads or sockets, fork, or change the working directory."""
+"""Clusters in test suites that replace Python's threads or sockets, fork, or change the working
+directory.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +80,17 @@ def test_greenlets_go_on_while_the_test_waits_for_the_cluster(options: list[str]
 def test_blocked_sockets(tmp_path: Path) -> None:
     pytest.importorskip("pytest_socket", reason="needs pytest-socket")
     (tmp_path / "test_blocked.py").write_text(BLOCKED_SOCKETS)
-    run = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--disable-socket", "--allow-unix-socket", "test_blocked.py"]
+    run = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-q",
+        "-p",
+        "no:cacheprovider",
+        "--disable-socket",
+        "--allow-unix-socket",
+        "test_blocked.py",
+    ]
     ended = subprocess.run(run, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert "3 passed" in ended.stdout, ended.stdout
 
@@ -110,7 +122,9 @@ def test_a_node_can_be_killed_after_a_fork() -> None:
     with Cluster(1) as cluster:
         child = fork.Process(target=use_in_child, args=(cluster,))
         child.start()
-        assert "the cluster runs in the process from which this one was forked" in answers.get(timeout=TIMEOUT_S)
+        assert "the cluster runs in the process from which this one was forked" in answers.get(
+            timeout=TIMEOUT_S
+        )
         cluster.kill(1).end()  # The child must not keep its ports and locks.
         assert [record.value for record in cluster.records("orders")] == [b"tea"]
         end.set()

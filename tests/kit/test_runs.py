@@ -39,12 +39,18 @@ def test_that_fails(raftlog_shared_cluster):
 def test_after_it(raftlog_shared_cluster):
     assert "orders" not in raftlog_shared_cluster.describe()
 """
-UNCLOSED = "from raftlog.testing import Cluster; cluster = Cluster(1); cluster.start(); print(cluster.directory, flush=True);"
+UNCLOSED = (
+    "from raftlog.testing import Cluster; cluster = Cluster(1); cluster.start(); "
+    "print(cluster.directory, flush=True);"
+)
 
 
 def test_a_failed_test_shows_the_last_records(tmp_path: Path) -> None:
     (tmp_path / "test_shop.py").write_text(TESTS, encoding="utf-8")
-    (tmp_path / "conftest.py").write_text("import pytest\n@pytest.fixture(scope='session')\ndef raftlog_cluster_options(): return {'nodes': 1}\n")
+    (tmp_path / "conftest.py").write_text(
+        "import pytest\n@pytest.fixture(scope='session')\n"
+        "def raftlog_cluster_options(): return {'nodes': 1}\n"
+    )
     command = [sys.executable, "-X", "utf8", "-m", "pytest", "-p", "no:cacheprovider"]
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, encoding="utf-8")
     assert "1 failed, 2 passed" in run.stdout
@@ -53,14 +59,24 @@ def test_a_failed_test_shows_the_last_records(tmp_path: Path) -> None:
     assert "Produce acks all, orders-0 1 record → orders-0 offset 0" in run.stdout
 
 
-def test_an_unclosed_cluster_does_not_outlive_its_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("TMPDIR", str(tmp_path))  # In the usual place, the process of another test could delete the leftover first.
-    killed = subprocess.run([sys.executable, "-c", UNCLOSED + "import os; os.kill(os.getpid(), 9)"], capture_output=True, text=True)
+def test_an_unclosed_cluster_does_not_outlive_its_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # In the usual place, the process of another test could delete the leftover first.
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    killed = subprocess.run(
+        [sys.executable, "-c", UNCLOSED + "import os; os.kill(os.getpid(), 9)"],
+        capture_output=True,
+        text=True,
+    )
     assert os.path.exists(killed.stdout.strip())
-    ended = subprocess.run([sys.executable, "-c", UNCLOSED], capture_output=True, text=True, timeout=60)
+    ended = subprocess.run(
+        [sys.executable, "-c", UNCLOSED], capture_output=True, text=True, timeout=60
+    )
     assert (ended.returncode, ended.stderr) == (0, "")
     assert not os.path.exists(ended.stdout.strip())
-    assert not os.path.exists(killed.stdout.strip())  # The next process that started a cluster has deleted it.
+    # The next process that started a cluster has deleted it.
+    assert not os.path.exists(killed.stdout.strip())
 
 
 def test_a_cluster_that_does_not_run_says_so() -> None:
@@ -71,7 +87,10 @@ def test_a_cluster_that_does_not_run_says_so() -> None:
     with cluster:
         with pytest.raises(RuntimeError, match="started only once"):
             cluster.start()
-        for node_id, problem in {1: "node 1 runs already", 2: "no node 2: the cluster has 1"}.items():
+        for node_id, problem in {
+            1: "node 1 runs already",
+            2: "no node 2: the cluster has 1",
+        }.items():
             with pytest.raises(ValueError, match=problem):
                 cluster.restart(node_id)
     with pytest.raises(RuntimeError, match="the cluster is closed"):

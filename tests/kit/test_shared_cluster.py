@@ -1,4 +1,6 @@
-"""One cluster for many tests: each test finds it empty, and clients that live as long as the run go on working."""
+"""One cluster for many tests: each test finds it empty, and clients that live as long as the run go
+on working.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +16,16 @@ from raftlog.testing import AsyncCluster, Cluster
 
 @pytest.fixture(scope="module")
 def producer(raftlog_shared_cluster: Cluster) -> Producer:
-    return Producer({"bootstrap.servers": raftlog_shared_cluster.bootstrap_servers, "enable.idempotence": True})
+    return Producer(
+        {"bootstrap.servers": raftlog_shared_cluster.bootstrap_servers, "enable.idempotence": True}
+    )
 
 
 @pytest.fixture(scope="module")
 def transactional_producer(raftlog_shared_cluster: Cluster) -> Producer:
-    producer = Producer({"bootstrap.servers": raftlog_shared_cluster.bootstrap_servers, "transactional.id": "shop"})
+    producer = Producer(
+        {"bootstrap.servers": raftlog_shared_cluster.bootstrap_servers, "transactional.id": "shop"}
+    )
     producer.init_transactions(30)
     return producer
 
@@ -27,14 +33,20 @@ def transactional_producer(raftlog_shared_cluster: Cluster) -> Producer:
 @pytest.fixture(scope="module")
 def consumer(raftlog_shared_cluster: Cluster) -> Iterator[Consumer]:
     servers = raftlog_shared_cluster.bootstrap_servers
-    consumer = Consumer({"bootstrap.servers": servers, "group.id": "billing", "auto.offset.reset": "earliest"})
+    consumer = Consumer(
+        {"bootstrap.servers": servers, "group.id": "billing", "auto.offset.reset": "earliest"}
+    )
     yield consumer
     consumer.close()
 
 
 @pytest.mark.parametrize("test", ["first", "second", "third"])
 def test_clients_of_the_run_find_each_test_empty(
-    raftlog_shared_cluster: Cluster, producer: Producer, transactional_producer: Producer, consumer: Consumer, test: str
+    raftlog_shared_cluster: Cluster,
+    producer: Producer,
+    transactional_producer: Producer,
+    consumer: Consumer,
+    test: str,
 ) -> None:
     raftlog_shared_cluster.create_topic("orders")
     values = [f"{test} {number}".encode() for number in range(3)]
@@ -48,30 +60,38 @@ def test_clients_of_the_run_find_each_test_empty(
     assert [message.value() for message in consumer.consume(3, timeout=60)] == values
     consumer.unsubscribe()
     assert [record.offset for record in raftlog_shared_cluster.records("orders")] == [0, 1, 2]
-    transactional_producer.begin_transaction()  # A test that fails here leaves its transaction open.
+    # A test that fails here leaves its transaction open.
+    transactional_producer.begin_transaction()
     transactional_producer.produce("orders", b"lost")
     transactional_producer.flush(30)
     raftlog_shared_cluster.reset()
     transactional_producer.abort_transaction(30)
 
 
-def test_a_program_on_the_event_loop_of_the_test_goes_on_while_the_test_waits(raftlog_shared_cluster: Cluster) -> None:
+def test_a_program_on_the_event_loop_of_the_test_goes_on_while_the_test_waits(
+    raftlog_shared_cluster: Cluster,
+) -> None:
     servers = raftlog_shared_cluster.bootstrap_servers
 
     async def bill() -> None:
-        async with aiokafka.AIOKafkaConsumer("orders", bootstrap_servers=servers, group_id="billing", auto_offset_reset="earliest") as consumer:
+        async with aiokafka.AIOKafkaConsumer(
+            "orders", bootstrap_servers=servers, group_id="billing", auto_offset_reset="earliest"
+        ) as consumer:
             async for _ in consumer:
                 await consumer.commit()
 
     async def run() -> None:
         async with (
             AsyncCluster(of=raftlog_shared_cluster) as cluster,
-            aiokafka.AIOKafkaProducer(bootstrap_servers=servers, transactional_id="shop") as producer,
+            aiokafka.AIOKafkaProducer(
+                bootstrap_servers=servers, transactional_id="shop"
+            ) as producer,
         ):
             for test in (b"first", b"second"):
                 await cluster.create_topic("orders")
                 with pytest.raises(TimeoutError, match="the condition was not true"):
-                    await cluster.wait_until(lambda: cluster.records("orders"), timeout=0.1)  # There are none yet.
+                    # There are none yet.
+                    await cluster.wait_until(lambda: cluster.records("orders"), timeout=0.1)
                 async with producer.transaction():
                     await producer.send_and_wait("orders", test)
                 await cluster.wait_until(lambda: cluster.records("orders"))
@@ -83,7 +103,8 @@ def test_a_program_on_the_event_loop_of_the_test_goes_on_while_the_test_waits(ra
                 await cluster.reset()
 
     asyncio.run(asyncio.wait_for(run(), 60))
-    assert raftlog_shared_cluster.running == [1, 2, 3]  # The end of the `async with` block does not close it.
+    # The end of the `async with` block does not close it.
+    assert raftlog_shared_cluster.running == [1, 2, 3]
 
 
 def test_a_consumer_that_stays_subscribed_is_reported(caplog: pytest.LogCaptureFixture) -> None:

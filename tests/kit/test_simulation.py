@@ -19,7 +19,15 @@ import faststream_service
 import pytest
 from aiokafka import AIOKafkaProducer
 
-from raftlog.testing import AsyncCluster, Run, SimulationFailed, Unsupported, exactly_once, in_order, simulate
+from raftlog.testing import (
+    AsyncCluster,
+    Run,
+    SimulationFailed,
+    Unsupported,
+    exactly_once,
+    in_order,
+    simulate,
+)
 from raftlog.testing.simulation.example import ORDERS, billing, fixed_billing, orders
 
 KEYED = [(f"customer {number % 5}", order) for number, order in enumerate(ORDERS)]
@@ -49,7 +57,10 @@ def test_an_ordinary_test_misses_the_bug_of_the_example() -> None:
 
     async def main() -> None:
         invoices = Invoices()
-        async with AsyncCluster(nodes=1) as cluster, AIOKafkaProducer(bootstrap_servers=cluster.bootstrap_servers) as producer:
+        async with (
+            AsyncCluster(nodes=1) as cluster,
+            AIOKafkaProducer(bootstrap_servers=cluster.bootstrap_servers) as producer,
+        ):
             for order in ORDERS:
                 await producer.send("orders", order.encode())
             service = asyncio.create_task(billing(cluster.bootstrap_servers, invoices))
@@ -67,8 +78,11 @@ def test_the_simulation_finds_it_and_shows_the_crash_that_leads_to_it() -> None:
     lines = str(failure).splitlines()
     assert lines[0].startswith("at_least_once: 'order ") and lines[0].endswith("was never handled")
     assert "The faults that lead to this: program crashes" in lines
-    crash = next(number for number, line in enumerate(lines) if line.endswith("the program crashes"))
-    assert "the program commits orders-" in lines[crash - 1]  # It crashes between the commit and the invoice.
+    crash = next(
+        number for number, line in enumerate(lines) if line.endswith("the program crashes")
+    )
+    # It crashes between the commit and the invoice.
+    assert "the program commits orders-" in lines[crash - 1]
     assert lines[-1] == f"To repeat this run: simulate(..., seed={failure.seed})"
 
     # The seed gives the same run in another process, even if its sets have another order.
@@ -82,9 +96,21 @@ def test_the_simulation_finds_it_and_shows_the_crash_that_leads_to_it() -> None:
     assert again.stderr.splitlines() == lines
 
 
-@pytest.mark.parametrize("seeds", [FEW_RUNS, pytest.param(MORE_RUNS, marks=pytest.mark.long), pytest.param(MANY_RUNS, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        FEW_RUNS,
+        pytest.param(MORE_RUNS, marks=pytest.mark.long),
+        pytest.param(MANY_RUNS, marks=pytest.mark.soak),
+    ],
+)
 def test_the_fixed_example_passes(seeds: range) -> None:
-    passed = simulate(lambda run: fixed_billing(run.bootstrap_servers, run.effects), {"orders": KEYED}, checks=[exactly_once, in_order], seeds=seeds)
+    passed = simulate(
+        lambda run: fixed_billing(run.bootstrap_servers, run.effects),
+        {"orders": KEYED},
+        checks=[exactly_once, in_order],
+        seeds=seeds,
+    )
     assert passed.runs == len(seeds)
     assert passed.effects == len(ORDERS) * len(seeds)
 
@@ -102,7 +128,14 @@ def test_a_service_with_faststream() -> None:
 
     events = {"orders": [{"id": number} for number in range(30)]}
     simulate(service, events, effect_of=lambda order: order["id"], seeds=range(2))
-    simulate(service, events, effect_of=lambda order: {"order": order["id"]}, output="invoices", checks=[each_order_is_counted], seed=2)
+    simulate(
+        service,
+        events,
+        effect_of=lambda order: {"order": order["id"]},
+        output="invoices",
+        checks=[each_order_is_counted],
+        seed=2,
+    )
 
 
 @pytest.mark.long
@@ -114,7 +147,9 @@ def test_a_crash_after_the_effect_repeats_it() -> None:
                 await consumer.commit()
 
     simulate(without_a_unique_key, {"orders": ORDERS}, seed=0)
-    assert "has 1 effects too many" in str(failure_of(without_a_unique_key, checks=[exactly_once], instances=2))
+    assert "has 1 effects too many" in str(
+        failure_of(without_a_unique_key, checks=[exactly_once], instances=2)
+    )
 
 
 async def sleeps(run: Run) -> None:
@@ -137,7 +172,12 @@ def is_not_async(run: Run) -> None: ...
 
 @pytest.mark.parametrize(
     ("program", "advice"),
-    [(sleeps, "asyncio.sleep"), (starts_a_thread, "asyncio.to_thread"), (connects, "asyncio client"), (is_not_async, "async def")],
+    [
+        (sleeps, "asyncio.sleep"),
+        (starts_a_thread, "asyncio.to_thread"),
+        (connects, "asyncio client"),
+        (is_not_async, "async def"),
+    ],
 )
 def test_a_program_that_can_not_be_simulated_gets_a_clear_error(program: Any, advice: str) -> None:
     with pytest.raises(Unsupported, match=advice):
@@ -160,7 +200,9 @@ def test_minutes_pass_at_once_and_the_real_clock_and_random_numbers_come_back() 
         begin = datetime.now(UTC).timestamp(), time.time(), time.monotonic()
         await asyncio.sleep(300)
         end = datetime.now(UTC).timestamp(), time.time(), time.monotonic()
-        run.state["passed_s"] = [round(after - before) for before, after in zip(begin, end, strict=True)]
+        run.state["passed_s"] = [
+            round(after - before) for before, after in zip(begin, end, strict=True)
+        ]
         server.close()
 
     def five_minutes_passed(run: Run) -> None:

@@ -19,14 +19,30 @@ TIMEOUT_S = 60
 
 
 def produce(cluster: Cluster, topic: str, *values: str, **settings: Any) -> None:
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "linger.ms": 50, **settings})
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "linger.ms": 50, **settings}
+    )
     for value in values:
-        producer.produce(topic, value, key="k", headers={"source": b"test"}, timestamp=1_700_000_000_000, partition=0)
+        producer.produce(
+            topic,
+            value,
+            key="k",
+            headers={"source": b"test"},
+            timestamp=1_700_000_000_000,
+            partition=0,
+        )
     assert producer.flush(TIMEOUT_S) == 0
 
 
 def consumer_of(cluster: Cluster, group: str = "readers") -> Consumer:
-    return Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": group, "auto.offset.reset": "earliest", "fetch.wait.max.ms": 10})
+    return Consumer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": group,
+            "auto.offset.reset": "earliest",
+            "fetch.wait.max.ms": 10,
+        }
+    )
 
 
 def records(cluster: Cluster, topic: str, count: int) -> list[tuple[Any, ...]]:
@@ -34,18 +50,38 @@ def records(cluster: Cluster, topic: str, count: int) -> list[tuple[Any, ...]]:
     consumer = consumer_of(cluster)
     consumer.assign([TopicPartition(topic, 0, 0)])
     found = consumer.consume(count, TIMEOUT_S)
-    assert consumer.get_watermark_offsets(TopicPartition(topic, 0), TIMEOUT_S)[1] == found[-1].offset() + 1
+    assert (
+        consumer.get_watermark_offsets(TopicPartition(topic, 0), TIMEOUT_S)[1]
+        == found[-1].offset() + 1
+    )
     consumer.close()
-    return [(message.offset(), message.value().decode(), message.key(), message.headers(), message.timestamp()[1]) for message in found]
+    return [
+        (
+            message.offset(),
+            message.value().decode(),
+            message.key(),
+            message.headers(),
+            message.timestamp()[1],
+        )
+        for message in found
+    ]
 
 
 @pytest.fixture(scope="module")
 def source() -> Iterator[Cluster]:
     """A cluster with `orders`, which has two records, and `audit-a`."""
     with Cluster() as cluster:
-        cluster.create_topic("orders", partitions=4, config={"retention.ms": -1, "min.insync.replicas": 2})
+        cluster.create_topic(
+            "orders", partitions=4, config={"retention.ms": -1, "min.insync.replicas": 2}
+        )
         cluster.create_topic("audit-a")
-        produce(cluster, "orders", "one", "two", **{"enable.idempotence": True, "compression.type": "zstd"})
+        produce(
+            cluster,
+            "orders",
+            "one",
+            "two",
+            **{"enable.idempotence": True, "compression.type": "zstd"},
+        )
         consumer = consumer_of(cluster, "billing")
         consumer.commit(offsets=[TopicPartition("orders", 0, 1, "half")], asynchronous=False)
         consumer.close()
@@ -57,7 +93,9 @@ def snapshot(source: Cluster) -> Snapshot:
     return source.snapshot()
 
 
-def test_a_new_controller_does_not_create_the_topics_again(snapshot: Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_controller_does_not_create_the_topics_again(
+    snapshot: Snapshot, monkeypatch: pytest.MonkeyPatch
+) -> None:
     right = Controller.submit
     is_replaced = False
 
@@ -71,13 +109,21 @@ def test_a_new_controller_does_not_create_the_topics_again(snapshot: Snapshot, m
         return reply
 
     with Cluster() as cluster:
-        monkeypatch.setattr(Controller, "submit", lambda self, decide, at_once=False: (submit if at_once else right)(self, decide, at_once=at_once))
+        monkeypatch.setattr(
+            Controller,
+            "submit",
+            lambda self, decide, at_once=False: (submit if at_once else right)(
+                self, decide, at_once=at_once
+            ),
+        )
         cluster.load(snapshot)
         assert is_replaced and cluster.snapshot().content.topics.keys() == {"orders", "audit-a"}
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_new_cluster_has_the_same_records_and_offsets(source: Cluster, snapshot: Snapshot, nodes: int) -> None:
+def test_a_new_cluster_has_the_same_records_and_offsets(
+    source: Cluster, snapshot: Snapshot, nodes: int
+) -> None:
     with Cluster.restore(snapshot, nodes) as cluster:
         assert records(cluster, "orders", 2) == records(source, "orders", 2)
         consumer = consumer_of(cluster, "billing")
@@ -85,7 +131,11 @@ def test_a_new_cluster_has_the_same_records_and_offsets(source: Cluster, snapsho
         assert (committed.offset, committed.metadata) == (1, "half")
         consumer.close()
         produce(cluster, "orders", "three", **{"enable.idempotence": True})
-        assert [record[:2] for record in records(cluster, "orders", 3)] == [(0, "one"), (1, "two"), (2, "three")]
+        assert [record[:2] for record in records(cluster, "orders", 3)] == [
+            (0, "one"),
+            (1, "two"),
+            (2, "three"),
+        ]
         assert cluster.snapshot("orders").content.topics["orders"].configs["retention.ms"] == "-1"
 
 
@@ -114,7 +164,9 @@ def test_topics_are_selected_by_pattern(source: Cluster) -> None:
     with Cluster.restore(found, 1) as cluster:
         assert [record[:2] for record in records(cluster, "audit-a", 2)] == [(3, "d"), (4, "e")]
         assert cluster.leader_of("orders") == -1
-    with pytest.raises(RaftlogError, match="no topic matches 'payments'; the cluster has audit-a, orders"):
+    with pytest.raises(
+        RaftlogError, match="no topic matches 'payments'; the cluster has audit-a, orders"
+    ):
         Snapshot.of(source.bootstrap_servers, topics=["payments"])
 
 
@@ -149,4 +201,10 @@ def test_a_bad_file_is_refused(snapshot: Snapshot, tmp_path: Path) -> None:
     assert "has version 99" in refused(**{"snapshot.json": json.dumps({**contents, "version": 99})})
     assert "CRC" in refused(**{"orders-0.log": batches[:-1] + bytes([batches[-1] ^ 1])})
     assert "does not fit" in refused(**{"orders-0.log": batches[:-1]})
-    assert "Topic name is invalid" in refused(**{"snapshot.json": json.dumps({**contents, "topics": {"../up": contents["topics"]["orders"]}})})
+    assert "Topic name is invalid" in refused(
+        **{
+            "snapshot.json": json.dumps(
+                {**contents, "topics": {"../up": contents["topics"]["orders"]}}
+            )
+        }
+    )

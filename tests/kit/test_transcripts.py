@@ -33,20 +33,32 @@ def transcript() -> Transcript:
         common = {"bootstrap.servers": cluster.bootstrap_servers}
         cluster.create_topic("orders", partitions=3)
         cluster.create_topic("bills")
-        with cluster.lose_response("Produce", times=1), cluster.fail("InitProducerId", error="COORDINATOR_LOAD_IN_PROGRESS", times=1):
+        with (
+            cluster.lose_response("Produce", times=1),
+            cluster.fail("InitProducerId", error="COORDINATOR_LOAD_IN_PROGRESS", times=1),
+        ):
             producer = Producer({**common, "enable.idempotence": True})
             for number in range(COUNT):
                 producer.produce("orders", f"order {number}", key=str(number))
             assert producer.flush(TIMEOUT_S) == 0
         copier = Producer({**common, "transactional.id": "copier"})
         copier.init_transactions()
-        consumer = Consumer({**common, "group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False})
+        consumer = Consumer(
+            {
+                **common,
+                "group.id": "billing",
+                "auto.offset.reset": "earliest",
+                "enable.auto.commit": False,
+            }
+        )
         consumer.subscribe(["orders"])
         for number, order in enumerate(consumer.consume(COUNT, TIMEOUT_S)):
             copier.begin_transaction()
             copier.produce("bills", order.value())
             copier.flush(TIMEOUT_S)  # Otherwise an abort may come before the record is sent.
-            copier.send_offsets_to_transaction(consumer.position(consumer.assignment()), consumer.consumer_group_metadata())
+            copier.send_offsets_to_transaction(
+                consumer.position(consumer.assignment()), consumer.consumer_group_metadata()
+            )
             copier.abort_transaction() if number % 3 == 0 else copier.commit_transaction()
         consumer.close()
         reader = Consumer({**common, "group.id": "reading", "auto.offset.reset": "earliest"})
@@ -72,14 +84,18 @@ def test_it_can_be_read(transcript: Transcript) -> None:
 
 def test_repeated_polls_share_a_line(transcript: Transcript) -> None:
     poll = next(exchange for exchange in transcript.exchanges if exchange.api_key == ApiKey.FETCH)
-    creation = next(exchange for exchange in transcript.exchanges if exchange.api_key == ApiKey.CREATE_TOPICS)
+    creation = next(
+        exchange for exchange in transcript.exchanges if exchange.api_key == ApiKey.CREATE_TOPICS
+    )
     polls, between = str(Transcript([poll, poll, creation, poll])).splitlines()
     assert "Fetch" in polls
     assert polls.endswith("(3 times)")
     assert "CreateTopics" in between
 
 
-def test_another_cluster_answers_the_same_unless_something_has_changed(transcript: Transcript, tmp_path: Path) -> None:
+def test_another_cluster_answers_the_same_unless_something_has_changed(
+    transcript: Transcript, tmp_path: Path
+) -> None:
     path = tmp_path / "saved.jsonl"
     transcript.save(path)
     loaded = Transcript.load(path)
@@ -96,19 +112,33 @@ def test_another_cluster_answers_the_same_unless_something_has_changed(transcrip
         )
         other.reset()
         other.create_topic("orders", partitions=3)
-        command = [sys.executable, "-m", "raftlog.testing.transcripts", str(path), other.bootstrap_servers]
-        with other.fail("AddPartitionsToTxn", error="CONCURRENT_TRANSACTIONS", times=20):  # It takes a while, as on a busy machine.
+        command = [
+            sys.executable,
+            "-m",
+            "raftlog.testing.transcripts",
+            str(path),
+            other.bootstrap_servers,
+        ]
+        # It takes a while, as on a busy machine.
+        with other.fail("AddPartitionsToTxn", error="CONCURRENT_TRANSACTIONS", times=20):
             printed = subprocess.run(command, capture_output=True, text=True, check=False)
         assert printed.returncode == 1
-        assert printed.stdout.startswith("CreateTopics orders partitions 3\n  recorded: orders partitions 3\n  now:      orders TOPIC_ALREADY_EXISTS")
+        assert printed.stdout.startswith(
+            "CreateTopics orders partitions 3\n  recorded: orders partitions 3\n"
+            "  now:      orders TOPIC_ALREADY_EXISTS"
+        )
         assert printed.stdout.endswith(f"1 of {len(loaded.exchanges)} answers differ\n")
 
 
 def test_passwords_are_not_recorded(raftlog_cluster: Cluster, tmp_path: Path) -> None:
     admin = AdminClient({"bootstrap.servers": raftlog_cluster.bootstrap_servers})
-    user = UserScramCredentialUpsertion("ann", ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), b"secret")
+    user = UserScramCredentialUpsertion(
+        "ann", ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), b"secret"
+    )
     admin.alter_user_scram_credentials([user])["ann"].result(TIMEOUT_S)
-    entry = ConfigEntry("ssl.keystore.password", "secret", incremental_operation=AlterConfigOpType.SET)
+    entry = ConfigEntry(
+        "ssl.keystore.password", "secret", incremental_operation=AlterConfigOpType.SET
+    )
     broker = ConfigResource(ResourceType.BROKER, "1", incremental_configs=[entry])
     admin.incremental_alter_configs([broker])[broker].exception(TIMEOUT_S)
     transcript = raftlog_cluster.transcript()

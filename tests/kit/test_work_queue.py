@@ -1,4 +1,6 @@
-"""Workers of a share group in a test: what they hold, locks that end at once, and acknowledgements that fail."""
+"""Workers of a share group in a test: what they hold, locks that end at once, and acknowledgements
+that fail.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,9 @@ def started() -> Iterator[Cluster]:
 def cluster(started: Cluster) -> Iterator[Cluster]:
     """A cluster with one job, and the group `workers` that begins with it."""
     started.create_topic("jobs")
-    change = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
+    change = ConfigEntry(
+        "share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET
+    )
     group = ConfigResource(ConfigResource.Type.GROUP, "workers", incremental_configs=[change])
     admin = AdminClient({"bootstrap.servers": started.bootstrap_servers})
     admin.incremental_alter_configs([group])[group].result(TIMEOUT_S)
@@ -41,7 +45,11 @@ def cluster(started: Cluster) -> Iterator[Cluster]:
 
 def worker_of(cluster: Cluster) -> Any:
     worker = confluent_kafka.ShareConsumer(
-        {"bootstrap.servers": cluster.bootstrap_servers, "group.id": "workers", "share.acknowledgement.mode": "explicit"}
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": "workers",
+            "share.acknowledgement.mode": "explicit",
+        }
     )
     worker.subscribe(["jobs"])
     return worker
@@ -50,7 +58,9 @@ def worker_of(cluster: Cluster) -> Any:
 def test_time_ends_the_lock_of_a_worker(cluster: Cluster) -> None:
     slow, other = worker_of(cluster), worker_of(cluster)
     (job,) = slow.poll(TIMEOUT_S)
-    assert [record.value for record in cluster.records_in_flight("jobs", group="workers")] == [b"tea"]
+    assert [record.value for record in cluster.records_in_flight("jobs", group="workers")] == [
+        b"tea"
+    ]
     cluster.clock.advance(seconds=31)
     (again,) = other.poll(TIMEOUT_S)
     assert (again.value(), again.offset()) == (b"tea", job.offset())
@@ -63,7 +73,9 @@ def test_an_acknowledgement_that_fails(cluster: Cluster) -> None:
     worker = worker_of(cluster)
     (job,) = worker.poll(TIMEOUT_S)
     worker.acknowledge(job)
-    with cluster.fail("ShareAcknowledge", topic="jobs", error="INVALID_RECORD_STATE", times=1) as fault:
+    with cluster.fail(
+        "ShareAcknowledge", topic="jobs", error="INVALID_RECORD_STATE", times=1
+    ) as fault:
         (problem,) = worker.commit_sync(TIMEOUT_S).values()
     assert fault.hits == 1 and problem is not None
     assert [record.value for record in cluster.records_in_flight("jobs")] == [b"tea"]

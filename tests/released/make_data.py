@@ -1,6 +1,8 @@
-"""Make an archive for a release that stores something in a new format: python tests/released/make_data.py
+"""Make an archive for a release that stores something in a new format: python
+tests/released/make_data.py
 
-It has one of everything that raftlog stores, among them a transaction that was open when the node stopped. Nothing in it expires.
+It has one of everything that raftlog stores, among them a transaction that was open when the node
+stopped. Nothing in it expires.
 """
 
 from __future__ import annotations
@@ -42,11 +44,16 @@ HEADERS = [("n", b"\x00\xff"), ("n", b"again"), ("null", None), ("ü", b"")]
 
 
 def records(count: int, text: str, *, keys: int = 0) -> list[dict[str, Any]]:
-    """Return records with and without keys and headers. With a number of `keys`, the last ones include a tombstone."""
+    """Return records with and without keys and headers.
+
+    With a number of `keys`, the last ones include a tombstone.
+    """
     return [
         {
             "key": f"k{number % keys}" if keys else None if number % 10 == 0 else f"{text}{number}",
-            "value": None if keys and number % keys == 3 and number > count - keys else f"{text} {number} " + "abc" * (number % 15),
+            "value": None
+            if keys and number % keys == 3 and number > count - keys
+            else f"{text} {number} " + "abc" * (number % 15),
             "timestamp": FIRST_TIME_MS + number * 7,
             "headers": HEADERS if number % 3 == 0 else None,
         }
@@ -57,14 +64,35 @@ def records(count: int, text: str, *, keys: int = 0) -> list[dict[str, Any]]:
 def fill_topics(cluster: StoredCluster) -> None:
     """Write compressed, compacted, trimmed, deleted and empty logs."""
     cluster.run("topics", "create", "codecs", "-p", 2, "-c", "segment.bytes=20000")
-    cleaned = ("cleanup.policy=compact", "segment.bytes=12000", "min.cleanable.dirty.ratio=0.01", "segment.ms=100")
-    cluster.run("topics", "create", "compacted", *(word for config in cleaned for word in ("-c", config)))
-    cluster.run("topics", "create", "appendtime", "-c", "message.timestamp.type=LogAppendTime", "-c", "compression.type=gzip")
+    cleaned = (
+        "cleanup.policy=compact",
+        "segment.bytes=12000",
+        "min.cleanable.dirty.ratio=0.01",
+        "segment.ms=100",
+    )
+    cluster.run(
+        "topics", "create", "compacted", *(word for config in cleaned for word in ("-c", config))
+    )
+    cluster.run(
+        "topics",
+        "create",
+        "appendtime",
+        "-c",
+        "message.timestamp.type=LogAppendTime",
+        "-c",
+        "compression.type=gzip",
+    )
     cluster.run("topics", "create", "trimmed", "-c", "segment.bytes=4000")
     cluster.run("topics", "create", "tx", "empty", "-p", 2)
     cluster.run("topics", "create", "open", "deleted", "reborn")
     for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
-        cluster.produce("codecs", records(RECORDS // 5, codec), compression_type=codec, enable_idempotence=True, batch_size=8000)
+        cluster.produce(
+            "codecs",
+            records(RECORDS // 5, codec),
+            compression_type=codec,
+            enable_idempotence=True,
+            batch_size=8000,
+        )
     for part in "abc":
         cluster.produce("compacted", records(RECORDS // 3, part, keys=KEYS), batch_size=1500)
     cluster.produce("trimmed", records(RECORDS // 3, "trimmed"), batch_size=1500)
@@ -87,7 +115,11 @@ def fill_groups(cluster: StoredCluster) -> None:
 
 def joined(cluster: StoredCluster, group: str, **settings: Any) -> Consumer:
     """Return a member of a group that has its partitions of `codecs`, and has read one record."""
-    consumer = Consumer(cluster.client_settings(group_id=group, auto_offset_reset="earliest", enable_auto_commit=False, **settings))
+    consumer = Consumer(
+        cluster.client_settings(
+            group_id=group, auto_offset_reset="earliest", enable_auto_commit=False, **settings
+        )
+    )
     consumer.subscribe(["codecs"])
     message = consumer.poll(TIMEOUT_S)
     assert message is not None and not message.error()
@@ -97,11 +129,21 @@ def joined(cluster: StoredCluster, group: str, **settings: Any) -> Consumer:
 def fill_transactions(cluster: StoredCluster) -> None:
     """Commit and abort transactions, with offsets of a group."""
     member = joined(cluster, "tx-group")
-    for name, committed, offsets in (("tx-commit", True, (7, 9)), ("tx-commit", False, (70, 90)), ("tx-commit", True, ()), ("tx-abort", False, ())):
+    for name, committed, offsets in (
+        ("tx-commit", True, (7, 9)),
+        ("tx-commit", False, (70, 90)),
+        ("tx-commit", True, ()),
+        ("tx-abort", False, ()),
+    ):
         producer = cluster.produce("tx", records(20, f"{name} {committed}"), transactional_id=name)
         if offsets:
-            positions = [TopicPartition("codecs", partition, offset) for partition, offset in enumerate(offsets)]
-            producer.send_offsets_to_transaction(positions, member.consumer_group_metadata(), TIMEOUT_S)
+            positions = [
+                TopicPartition("codecs", partition, offset)
+                for partition, offset in enumerate(offsets)
+            ]
+            producer.send_offsets_to_transaction(
+                positions, member.consumer_group_metadata(), TIMEOUT_S
+            )
         (producer.commit_transaction if committed else producer.abort_transaction)(TIMEOUT_S)
     member.close()
 
@@ -119,30 +161,52 @@ def fill_access(cluster: StoredCluster) -> None:
         "quotas set producer_byte_rate=10000000 consumer_byte_rate=20000000 --user anna",
         "quotas set request_percentage=500 --client-id *",
         "quotas set connection_creation_rate=900 --ip 10.1.2.3",
-        f"tokens create --out {cluster.directory}/security/token.properties --renewer anna --lifetime 36000d",
+        (
+            f"tokens create --out {cluster.directory}/security/token.properties --renewer anna "
+            "--lifetime 36000d"
+        ),
         "configs set broker default message.max.bytes=2000000",
         "configs set broker 1 log.cleaner.backoff.ms=2000",
         "configs set group new consumer.session.timeout.ms=50000",
         "configs set client-metrics m1 interval.ms=60000 metrics=org.apache.kafka.producer.",
     ):
         cluster.run(*line.split())
-    cluster.run("quotas", "set", "producer_byte_rate=7000000", "--user", "anna", "--client-id", "a b")
+    cluster.run(
+        "quotas", "set", "producer_byte_rate=7000000", "--user", "anna", "--client-id", "a b"
+    )
 
 
 def open_transaction(cluster: StoredCluster) -> tuple[Producer, Consumer]:
     """Begin a transaction and leave it open. It stays open as long as its clients live."""
     member = joined(cluster, "tx-group")
-    producer = cluster.produce("open", records(20, "never committed"), transactional_id="tx-open", transaction_timeout_ms=60_000)
-    producer.send_offsets_to_transaction([TopicPartition("codecs", 0, 99)], member.consumer_group_metadata(), TIMEOUT_S)
+    producer = cluster.produce(
+        "open",
+        records(20, "never committed"),
+        transactional_id="tx-open",
+        transaction_timeout_ms=60_000,
+    )
+    producer.send_offsets_to_transaction(
+        [TopicPartition("codecs", 0, 99)], member.consumer_group_metadata(), TIMEOUT_S
+    )
     return producer, member
 
 
 def main() -> None:
     here = Path(__file__).parent
-    commit = subprocess.run(["git", "rev-parse", "--short=7", "HEAD"], cwd=here, capture_output=True, text=True, check=True).stdout.strip()
+    commit = subprocess.run(
+        ["git", "rev-parse", "--short=7", "HEAD"],
+        cwd=here,
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout.strip()
     directory = Path(tempfile.mkdtemp()) / f"data-{commit}"
     with StoredCluster(
-        directory, "--nodes", "1", "--secure", *(word for name, value in SETTINGS.items() for word in ("--set", f"{name}={value}"))
+        directory,
+        "--nodes",
+        "1",
+        "--secure",
+        *(word for name, value in SETTINGS.items() for word in ("--set", f"{name}={value}")),
     ) as cluster:
         fill_topics(cluster)
         fill_groups(cluster)
@@ -151,8 +215,13 @@ def main() -> None:
         time.sleep(3)  # For the cleaner, and a snapshot of the metadata.
         expected = cluster.state()
         clients = open_transaction(cluster)
-        expected |= {"uncommitted": cluster.logs("read_uncommitted"), "transactions": sorted([*expected["transactions"], "tx-open"])}
-        (directory / "expected.json").write_text(json.dumps(expected, indent=1, sort_keys=True), encoding="utf-8")
+        expected |= {
+            "uncommitted": cluster.logs("read_uncommitted"),
+            "transactions": sorted([*expected["transactions"], "tx-open"]),
+        }
+        (directory / "expected.json").write_text(
+            json.dumps(expected, indent=1, sort_keys=True), encoding="utf-8"
+        )
     for properties in directory.glob("node-*/server.properties"):  # `--set` is for one start only.
         with properties.open("a", encoding="utf-8") as file:
             file.writelines(f"{name}={value}\n" for name, value in SETTINGS.items())

@@ -1,4 +1,7 @@
-"""Version 1 of all objects of an archive, and of the catalog's snapshot. The samples never change: later releases must read them."""
+"""Version 1 of all objects of an archive, and of the catalog's snapshot.
+
+The samples never change: later releases must read them.
+"""
 
 import json
 import shutil
@@ -17,51 +20,93 @@ from tests.in_process import run_here
 from tests.restored import in_kit
 
 SAMPLE = Path(__file__).with_name("archive-1")
-MARKS = Path(__file__).with_name("archive-marks-1")  # It continues SAMPLE: a segment is marked, and a restore takes the archive over.
-MOMENTS = Path(__file__).with_name("archive-moments-1")  # Between its last two moments, records are added and deleted.
+# It continues SAMPLE: a segment is marked, and a restore takes the archive over.
+MARKS = Path(__file__).with_name("archive-marks-1")
+# Between its last two moments, records are added and deleted.
+MOMENTS = Path(__file__).with_name("archive-moments-1")
 
 
 @pytest.mark.long
 def test_the_bucket_is_restored(tmp_path: Path) -> None:
     archive, new = shutil.copytree(SAMPLE / "bucket", tmp_path / "bucket"), tmp_path / "new"
     findings = restore_cluster(
-        RestoreOptions(archive=str(archive), directory=new, nodes=1, base_port=free_ports(3)[0], deleted=["gone"], keep_expired=True, yes=True)
+        RestoreOptions(
+            archive=str(archive),
+            directory=new,
+            nodes=1,
+            base_port=free_ports(3)[0],
+            deleted=["gone"],
+            keep_expired=True,
+            yes=True,
+        )
     ).findings
     found = {each.topic: (each.source, each.start, each.end) for each in findings.partitions}
-    assert found == {"_schemas": ("copy", 0, 1), "gone": ("copy", 0, 3), "orders": ("tiered", 1, 6), "prices": ("copy", 0, 3)}
+    assert found == {
+        "_schemas": ("copy", 0, 1),
+        "gone": ("copy", 0, 3),
+        "orders": ("tiered", 1, 6),
+        "prices": ("copy", 0, 3),
+    }
     assert findings.complete_ms and not findings.losses
     assert findings.moment_ms is None and "the archive has no moment" in str(findings.notices)
     assert {"groups": 1, "users": 1, "quotas": 1, "schemas": 1}.items() <= findings.counts.items()
     with in_kit(new) as cluster:
         assert [record.value for record in cluster.records("prices", count=3)] == [b"a", b"b", b"c"]
-        assert [record.value for record in cluster.records("orders", count=5)] == [b"b", b"c", b"a", b"b", b"c"]
+        assert [record.value for record in cluster.records("orders", count=5)] == [
+            b"b",
+            b"c",
+            b"a",
+            b"b",
+            b"c",
+        ]
         assert cluster.committed("billing") == {("orders", 0): 2}
 
 
 def test_the_snapshot_of_the_catalog() -> None:
-    (partition,) = at_once(Catalog.from_snapshot((SAMPLE / "bucket" / SNAPSHOT_KEY).read_bytes())).partitions.values()
-    assert (str(partition.name), [(each.start_offset, each.end_offset) for each in partition.finished]) == ("orders-0", [(0, 3), (3, 6)])
+    (partition,) = at_once(
+        Catalog.from_snapshot((SAMPLE / "bucket" / SNAPSHOT_KEY).read_bytes())
+    ).partitions.values()
+    assert (
+        str(partition.name),
+        [(each.start_offset, each.end_offset) for each in partition.finished],
+    ) == ("orders-0", [(0, 3), (3, 6)])
 
 
 def test_a_mark_as_a_record_and_in_a_snapshot() -> None:
     replayed = at_once(Catalog.from_snapshot((SAMPLE / "bucket" / SNAPSHOT_KEY).read_bytes()))
     replayed.replay(records.decode((MARKS / "mark.record").read_bytes()))
-    for catalog in (replayed, at_once(Catalog.from_snapshot((MARKS / "marked.snapshot").read_bytes()))):
+    for catalog in (
+        replayed,
+        at_once(Catalog.from_snapshot((MARKS / "marked.snapshot").read_bytes())),
+    ):
         (partition,) = catalog.partitions.values()
         assert [partition.is_marked(each) for each in partition.finished] == [True, False]
 
 
 def test_the_link_of_a_restore_names_the_former_owner() -> None:
     paths = (max((SAMPLE / "bucket" / "raftlog" / "owners").iterdir()), MARKS / "restore.link")
-    former, link = (unpack(path.name, path.read_bytes(), owners.Link, version=owners.VERSION) for path in paths)
-    assert (link.returns_to, link.former_ids, link.generation) == (former.token, (former.cluster_id,), former.generation + 1)
+    former, link = (
+        unpack(path.name, path.read_bytes(), owners.Link, version=owners.VERSION) for path in paths
+    )
+    assert (link.returns_to, link.former_ids, link.generation) == (
+        former.token,
+        (former.cluster_id,),
+        former.generation + 1,
+    )
 
 
 def test_the_moments_of_a_bucket_are_restored(tmp_path: Path) -> None:
     *_, before_ms, after_ms = moments_of(str(MOMENTS))
     for at, start, end in ((before_ms, 0, 3), (after_ms, 2, 4)):
-        findings = restore_cluster(RestoreOptions(archive=str(MOMENTS), directory=tmp_path, at=at, dry_run=True, verify=True)).findings
-        assert {each.topic: (each.start, each.end) for each in findings.partitions} == {"orders": (start, end), "prices": (start, end)}
+        findings = restore_cluster(
+            RestoreOptions(
+                archive=str(MOMENTS), directory=tmp_path, at=at, dry_run=True, verify=True
+            )
+        ).findings
+        assert {each.topic: (each.start, each.end) for each in findings.partitions} == {
+            "orders": (start, end),
+            "prices": (start, end),
+        }
         assert (findings.moment_ms, findings.counts["groups"], findings.losses) == (at, 1, [])
         assert findings.damaged_moments == []
 
@@ -83,6 +128,11 @@ def test_damage_to_an_earlier_moment_fails_a_check_but_not_a_restore(tmp_path: P
 
 def test_a_list_ends_with_the_moment_that_the_time_chooses() -> None:
     *older, newest_ms = moments_of(str(MOMENTS))
-    listed, _ = run_here("--json", "restore", str(MOMENTS), "--list", "--at", iso_time(newest_ms - 1))
+    listed, _ = run_here(
+        "--json", "restore", str(MOMENTS), "--list", "--at", iso_time(newest_ms - 1)
+    )
     assert [row["moment_ms"] for row in json.loads(listed)] == older
-    assert "no moment before" in run_here("restore", str(MOMENTS), "--list", "--at", "2001-01-01", status=2)[1]
+    assert (
+        "no moment before"
+        in run_here("restore", str(MOMENTS), "--list", "--at", "2001-01-01", status=2)[1]
+    )

@@ -8,4 +8,6 @@ from raftlog.storage.disk.files import OsFiles
 
 def test_the_time_of_the_last_run():
     found = read_saved_time(OsFiles(), [str(Path(__file__).with_name("clock-1"))])
-    assert found == SavedTime(trusted_ms=1_700_000_000_000, next_ms=1_702_592_000_000, waited_ms=90_000)
+    assert found == SavedTime(
+        trusted_ms=1_700_000_000_000, next_ms=1_702_592_000_000, waited_ms=90_000
+    )

@@ -1,4 +1,6 @@
-"""Version 1 of the files about checks and damage. The sample never changes: later releases must read it.
+"""Version 1 of the files about checks and damage.
+
+The sample never changes: later releases must read it.
 
 In `orders-0`, offset 1 was given up and offset 4 waits for a repair. `users-0` is compacted.
 """
@@ -21,7 +23,12 @@ SAMPLE = Path(__file__).with_name("damage-1")
 
 
 def opened(name, tmp_path):
-    return open_log(OsFiles(), str(shutil.copytree(SAMPLE / name, tmp_path / name)), recovery_point=7, clean_shutdown=True)
+    return open_log(
+        OsFiles(),
+        str(shutil.copytree(SAMPLE / name, tmp_path / name)),
+        recovery_point=7,
+        clean_shutdown=True,
+    )
 
 
 def test_damaged_offsets_stay_closed_and_their_files_are_kept(tmp_path):
@@ -34,8 +41,14 @@ def test_damaged_offsets_stay_closed_and_their_files_are_kept(tmp_path):
 
 
 def test_placeholders_say_whether_their_records_are_still_sought():
-    entries = [entry for path in sorted(SAMPLE.glob("orders-0/*.log")) for entry in dump(str(path), Choice())]
-    assert {entry["base_offset"]: entry["placeholder"] for entry in entries if "placeholder" in entry} == {1: "lost", 4: "missing"}
+    entries = [
+        entry
+        for path in sorted(SAMPLE.glob("orders-0/*.log"))
+        for entry in dump(str(path), Choice())
+    ]
+    assert {
+        entry["base_offset"]: entry["placeholder"] for entry in entries if "placeholder" in entry
+    } == {1: "lost", 4: "missing"}
 
 
 def test_a_compacted_segment_has_its_layout(tmp_path):
@@ -48,18 +61,27 @@ def test_a_compacted_segment_has_its_layout(tmp_path):
 def test_the_history_of_scrubs():
     history = read_history(OsFiles(), str(SAMPLE))
     assert (history.checked_ms, history.repair_count) == (1798380125056, 1)
-    assert [(repair.outcome, repair.topic, repair.start_offset) for repair in history.repairs] == [("lost", "orders", 1)]
+    assert [(repair.outcome, repair.topic, repair.start_offset) for repair in history.repairs] == [
+        ("lost", "orders", 1)
+    ]
 
 
 def test_the_copy_of_the_topic_ids():
-    topic_ids = checkpoints.parse_offsets((SAMPLE / checkpoints.TOPIC_IDS).read_text(encoding="utf-8"))
-    stored = checkpoints.parse_partition_metadata((SAMPLE / "users-0/partition.metadata").read_text(encoding="utf-8"))
+    topic_ids = checkpoints.parse_offsets(
+        (SAMPLE / checkpoints.TOPIC_IDS).read_text(encoding="utf-8")
+    )
+    stored = checkpoints.parse_partition_metadata(
+        (SAMPLE / "users-0/partition.metadata").read_text(encoding="utf-8")
+    )
     assert topic_ids[TopicPartition("users", 0)] == stored.int
 
 
 def test_a_checkpoint_has_a_checksum():
     text = (SAMPLE / checkpoints.RECOVERY_POINTS).read_text(encoding="utf-8")
-    assert checkpoints.parse_offsets(text) == {TopicPartition("orders", 0): 7, TopicPartition("users", 0): 7}
+    assert checkpoints.parse_offsets(text) == {
+        TopicPartition("orders", 0): 7,
+        TopicPartition("users", 0): 7,
+    }
     with pytest.raises(ValueError, match="checksum"):
         checkpoints.parse_offsets(text.replace("users 0 7", "users 0 6"))
 

@@ -1,4 +1,6 @@
-"""Version 1 of the record of a loss in `_schemas`. The sample never changes: later releases must read it.
+"""Version 1 of the record of a loss in `_schemas`.
+
+The sample never changes: later releases must read it.
 
 It has the schema with id 1, and then that record.
 """

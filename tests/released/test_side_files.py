@@ -1,4 +1,7 @@
-"""Version 1 of the small files that raftlog keeps beside Kafka's. The samples never change: later releases must read them."""
+"""Version 1 of the small files that raftlog keeps beside Kafka's.
+
+The samples never change: later releases must read them.
+"""
 
 import uuid
 from pathlib import Path
@@ -15,12 +18,22 @@ SAMPLES = Path(__file__).with_name("side-files-1")
 
 def test_the_inventory_of_a_directory():
     found = inventory.read(OsFiles(), str(SAMPLES))
-    assert (found.directories, found.broker_epoch, found.starts) == ({"1" * 32: "/disks/a"}, 7, ("2" * 32,))
-    assert (found.durable, found.accepted, found.doubtful) == (("orders-0",), ("orders-1",), ("orders-1",))
+    assert (found.directories, found.broker_epoch, found.starts) == (
+        {"1" * 32: "/disks/a"},
+        7,
+        ("2" * 32,),
+    )
+    assert (found.durable, found.accepted, found.doubtful) == (
+        ("orders-0",),
+        ("orders-1",),
+        ("orders-1",),
+    )
 
 
 def test_the_numbers_of_segments():
-    marks = checkpoints.read(OsFiles(), str(SAMPLES / checkpoints.SEGMENT_COUNTS), checkpoints.parse_offsets)
+    marks = checkpoints.read(
+        OsFiles(), str(SAMPLES / checkpoints.SEGMENT_COUNTS), checkpoints.parse_offsets
+    )
     assert divmod(marks[TopicPartition("orders", 0)], COUNTS) == (26, 3)
 
 
@@ -28,10 +41,19 @@ def test_the_recovery_of_a_quorum():
     found = Recovery.read(OsFiles(), str(SAMPLES))
     (voter,) = found.awaited
     assert (found.former_end_offset, found.start_offset) == (120, 2**40)
-    assert (voter.node_id, voter.directory_id, voter.addresses[0].host) == (2, uuid.UUID(int=5), "b.example")
+    assert (voter.node_id, voter.directory_id, voter.addresses[0].host) == (
+        2,
+        uuid.UUID(int=5),
+        "b.example",
+    )
 
 
 def test_the_last_start_of_up():
     found = read_last_start(SAMPLES)
-    assert (found.nodes, found.base_port, found.clients, found.metrics) == ((1, 2, 3), 9092, ("127.0.0.1:9092",), ("127.0.0.1:9292",))
+    assert (found.nodes, found.base_port, found.clients, found.metrics) == (
+        (1, 2, 3),
+        9092,
+        ("127.0.0.1:9092",),
+        ("127.0.0.1:9292",),
+    )
     assert (found.console_port, found.registry_port) == (None, None)

@@ -1,4 +1,6 @@
-"""What `raftlog sink` keeps in a table. `sink-1` has the log of a Delta table, and the properties of an Iceberg table, of version 1.
+"""What `raftlog sink` keeps in a table.
+
+`sink-1` has the log of a Delta table, and the properties of an Iceberg table, of version 1.
 
 `sink-2` has them of version 2, after a column has changed its type and bad records were repaired.
 """
@@ -21,23 +23,46 @@ from raftlog.tables.sinks.partitions import PartitionField
 from raftlog.tables.sinks.store import State
 
 TOPIC_ID = "7e010297-3d74-ad0e-ff38-e1ee4892caaa"
-VALUES = pa.struct({"n": pa.int32(), "later": pa.null(), "any": pa.list_(pa.json_()), "at": pa.timestamp("ns", "UTC")})
-LAYOUT = Layout(Fields(pa.struct({"value": pa.string()}), is_whole=True), Fields(VALUES, has_schemas=True))
+VALUES = pa.struct(
+    {
+        "n": pa.int32(),
+        "later": pa.null(),
+        "any": pa.list_(pa.json_()),
+        "at": pa.timestamp("ns", "UTC"),
+    }
+)
+LAYOUT = Layout(
+    Fields(pa.struct({"value": pa.string()}), is_whole=True), Fields(VALUES, has_schemas=True)
+)
 STATE = State(TOPIC_ID, {0: 7, 1: 0}, LAYOUT, "orders", bad_count=2)
-SECOND_VALUES = pa.struct({"n": pa.float64(), "mixed": pa.large_string(), "empty": pa.list_(pa.null())})
-SECOND_FIELDS = Fields(SECOND_VALUES, declared=(("n",),), schema=Schema("JSON", '{"type": "object"}', {}))
-SECOND_LAYOUT = Layout(Fields(), SECOND_FIELDS, True, (PartitionField("_timestamp", is_by_day=True),), rewrite_count=1)
+SECOND_VALUES = pa.struct(
+    {"n": pa.float64(), "mixed": pa.large_string(), "empty": pa.list_(pa.null())}
+)
+SECOND_FIELDS = Fields(
+    SECOND_VALUES, declared=(("n",),), schema=Schema("JSON", '{"type": "object"}', {})
+)
+SECOND_LAYOUT = Layout(
+    Fields(), SECOND_FIELDS, True, (PartitionField("_timestamp", is_by_day=True),), rewrite_count=1
+)
 STATES = {"sink-1": STATE, "sink-2": STATE._replace(layout=SECOND_LAYOUT, repaired_count=1)}
 
 
 def test_a_table_keeps_its_version_until_it_needs_a_later_one() -> None:
     stored = json.loads((Path(__file__).with_name("sink-1") / "iceberg.json").read_bytes())
     first, written = json.loads(stored["raftlog.columns"]), json.loads(LAYOUT.text())
-    assert (written["version"], written.keys(), written["values"].keys()) == (1, first.keys(), first["values"].keys())
+    assert (written["version"], written.keys(), written["values"].keys()) == (
+        1,
+        first.keys(),
+        first["values"].keys(),
+    )
     assert Layout.parse(LAYOUT.text()) == LAYOUT
     later = [Fields(pa.struct([SECOND_VALUES.field(name)])) for name in ("mixed", "empty")]
     later.append(Fields(VALUES, declared=(("n",),)))
-    for layout in (SECOND_LAYOUT, LAYOUT._replace(may_widen=True), *(LAYOUT._replace(values=each) for each in later)):
+    for layout in (
+        SECOND_LAYOUT,
+        LAYOUT._replace(may_widen=True),
+        *(LAYOUT._replace(values=each) for each in later),
+    ):
         assert json.loads(layout.text())["version"] == 2
 
 
@@ -48,7 +73,12 @@ def test_a_sink_finds_its_offsets_and_columns(name: str, tmp_path: Path) -> None
     catalog = SqlCatalog("raftlog", uri=f"sqlite:///{tmp_path}/catalog.db")
     catalog.create_namespace("default")
     properties = json.loads((stored / "iceberg.json").read_bytes())
-    catalog.create_table("default.iceberg", pa.schema({"n": pa.int64()}), f"file://{tmp_path.resolve().as_posix()}/iceberg", properties=properties)
+    catalog.create_table(
+        "default.iceberg",
+        pa.schema({"n": pa.int64()}),
+        f"file://{tmp_path.resolve().as_posix()}/iceberg",
+        properties=properties,
+    )
     for store in (DeltaStore(str(tmp_path / "delta")), IcebergStore(str(tmp_path / "iceberg"))):
         store.load(TOPIC_ID)
         assert store.state == state

@@ -1,4 +1,7 @@
-"""Version 1 of the history in a metadata snapshot. The sample never changes: later releases must read it."""
+"""Version 1 of the history in a metadata snapshot.
+
+The sample never changes: later releases must read it.
+"""
 
 import uuid
 from dataclasses import astuple
@@ -9,7 +12,9 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.quorum.disk.snapshots import decode_snapshot
 
-SAMPLE = Path(__file__).with_name("snapshot-history-1") / "00000000000000000009-0000000001.checkpoint"
+SAMPLE = (
+    Path(__file__).with_name("snapshot-history-1") / "00000000000000000009-0000000001.checkpoint"
+)
 
 
 def test_elections_and_deleted_topics():

@@ -1,7 +1,8 @@
 """Each release opens what all earlier ones have stored, whole.
 
-An archive has the data directory of a node with one of everything that raftlog stores, and `expected.json`: what was in it. Its name is the
-commit that wrote it. A new format of our own gets a new archive: see make_data.py.
+An archive has the data directory of a node with one of everything that raftlog stores, and
+`expected.json`: what was in it. Its name is the commit that wrote it. A new format of our own gets
+a new archive: see make_data.py.
 """
 
 from __future__ import annotations
@@ -24,10 +25,15 @@ pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module", params=ARCHIVES, ids=lambda path: path.name.partition(".")[0])
-def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoredCluster]:
+def cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[StoredCluster]:
     directory = unpack(request.param, tmp_path_factory.mktemp("stored"))
     for path in [*directory.glob("node-*/server.properties"), *directory.glob("security/*")]:
-        path.write_text(path.read_text(encoding="utf-8").replace("/srv/raftlog", str(directory)), encoding="utf-8")
+        path.write_text(
+            path.read_text(encoding="utf-8").replace("/srv/raftlog", str(directory)),
+            encoding="utf-8",
+        )
     with StoredCluster(directory) as started:
         yield started
 
@@ -57,7 +63,9 @@ def test_the_open_transaction_is_aborted(cluster: StoredCluster) -> None:
     assert committed["tx-0"]["count"] + committed["tx-1"]["count"] == 40
     expected = json.loads((cluster.directory / "expected.json").read_text(encoding="utf-8"))
     assert cluster.groups() == expected["groups"]  # The pending offset is gone, too.
-    cluster.produce("open", [{"value": b"after"}], transactional_id="tx-open").commit_transaction(OPEN_TRANSACTION_S)
+    cluster.produce("open", [{"value": b"after"}], transactional_id="tx-open").commit_transaction(
+        OPEN_TRANSACTION_S
+    )
 
 
 @pytest.mark.parametrize(
@@ -68,7 +76,9 @@ def test_the_open_transaction_is_aborted(cluster: StoredCluster) -> None:
         ("ben", "SCRAM-SHA-256", "codecs", "GROUP_AUTHORIZATION_FAILED"),
     ],
 )
-def test_users_have_the_same_rights(cluster: StoredCluster, user: str, mechanism: str, topic: str, result: str | None) -> None:
+def test_users_have_the_same_rights(
+    cluster: StoredCluster, user: str, mechanism: str, topic: str, result: str | None
+) -> None:
     login = {"sasl.mechanism": mechanism, "sasl.username": user, "sasl.password": PASSWORDS[user]}
     consumer = Consumer(cluster.client_settings(group_id="anna") | login)
     consumer.assign([TopicPartition(topic, 0, 0)])

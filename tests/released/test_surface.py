@@ -1,7 +1,9 @@
-"""What programs are written against: commands, options, settings, and the names and arguments of `raftlog` and `raftlog.testing`.
+"""What programs are written against: commands, options, settings, and the names and arguments of
+`raftlog` and `raftlog.testing`.
 
-Each commit is a release, and what a release offers works in all later ones. `surface.txt` has one line for each promise. If this test fails
-because something is new, add it: PYTHONPATH=scripts python tests/released/test_surface.py
+Each commit is a release, and what a release offers works in all later ones. `surface.txt` has one
+line for each promise. If this test fails because something is new, add it: PYTHONPATH=scripts
+python tests/released/test_surface.py
 """
 
 from __future__ import annotations
@@ -23,12 +25,19 @@ from raftlog.tables.sinks.store import TOPIC_ID
 from raftlog.testing import plugin
 
 RECORD = Path(__file__).with_name("surface.txt")
-SETTINGS = {"node": node.KEYS.keys() | ignored.NAMES.keys(), "topic": topic.KEYS, "group": group.KEYS, "client-metrics": client_metrics.KEYS}
+SETTINGS = {
+    "node": node.KEYS.keys() | ignored.NAMES.keys(),
+    "topic": topic.KEYS,
+    "group": group.KEYS,
+    "client-metrics": client_metrics.KEYS,
+}
 
 
 def of_command(name: str, command: Any) -> Iterator[str]:
     yield f"command {name}"
-    arguments = [parameter for parameter in command.params if parameter.param_type_name == "argument"]
+    arguments = [
+        parameter for parameter in command.params if parameter.param_type_name == "argument"
+    ]
     for position, _ in enumerate(arguments, 1):
         yield f"command {name} <argument {position}>"
     for parameter in command.params:
@@ -55,34 +64,59 @@ def of_testing() -> Iterator[str]:
             if member.startswith("_") or hasattr(BaseException, member) or hasattr(tuple, member):
                 continue
             value = getattr(thing, member)
-            yield from of_callable(f"{name}.{member}", value) if inspect.isroutine(value) else (f"testing {name}.{member}",)
+            yield from (
+                of_callable(f"{name}.{member}", value)
+                if inspect.isroutine(value)
+                else (f"testing {name}.{member}",)
+            )
     for name in vars(plugin):
         if name.startswith("raftlog_"):
             yield f"testing fixture {name}"
 
 
 def of_library() -> Iterator[str]:
-    """The names of `raftlog`, its functions and methods with their arguments, the fields of all that they take and return, and the columns."""
+    """The names of `raftlog`, its functions and methods with their arguments, the fields of all
+    that they take and return, and the columns.
+    """
     yield from (f"python {name}" for name in raftlog.__all__)
     yield from (f"python types.{name}" for name in raftlog.types.__all__)
     for function in (raftlog.read, raftlog.write):
-        yield from (f"python {function.__name__} {argument}" for argument in inspect.signature(function).parameters)
+        yield from (
+            f"python {function.__name__} {argument}"
+            for argument in inspect.signature(function).parameters
+        )
     yield from (f"column {name}" for name in (*OF_RECORD, TOPIC_ID, TOPIC_PARTITION))
     for name, method in inspect.getmembers(raftlog.Admin, inspect.isfunction):
         if name == "__init__" or not name.startswith("_"):
             yield f"python Admin.{name}"
-            yield from (f"python Admin.{name} {argument}" for argument in list(inspect.signature(method).parameters)[1:])
+            yield from (
+                f"python Admin.{name} {argument}"
+                for argument in list(inspect.signature(method).parameters)[1:]
+            )
     reference = Reference(("raftlog.",), described=set())
-    list(reference.with_their_types([raftlog.Admin]))  # Follows the annotations, as the manual does.
+    # Follows the annotations, as the manual does.
+    list(reference.with_their_types([raftlog.Admin]))
     for kind in filter(inspect.isclass, reference.described):
-        members = {*dir(kind), *(name for base in kind.__mro__ for name in vars(base).get("__annotations__", ()))} - {*dir(tuple), *dir(Exception)}
-        yield from (f"python result {kind.__name__}.{member}" for member in members if not member.startswith("_"))
+        members = {
+            *dir(kind),
+            *(name for base in kind.__mro__ for name in vars(base).get("__annotations__", ())),
+        } - {*dir(tuple), *dir(Exception)}
+        yield from (
+            f"python result {kind.__name__}.{member}"
+            for member in members
+            if not member.startswith("_")
+        )
 
 
 def surface() -> set[str]:
     """Return all that the project offers to programs now."""
     lines = {f"setting {kind} {name}" for kind, keys in SETTINGS.items() for name in keys}
-    return lines | set(of_command("raftlog", typer.main.get_command(make_app()))) | set(of_testing()) | set(of_library())
+    return (
+        lines
+        | set(of_command("raftlog", typer.main.get_command(make_app())))
+        | set(of_testing())
+        | set(of_library())
+    )
 
 
 def recorded() -> set[str]:
@@ -94,8 +128,12 @@ def test_nothing_that_was_released_has_vanished() -> None:
 
 
 def test_everything_that_is_released_is_recorded() -> None:
-    assert surface() - recorded() == set(), "run: PYTHONPATH=scripts python tests/released/test_surface.py"
+    assert surface() - recorded() == set(), (
+        "run: PYTHONPATH=scripts python tests/released/test_surface.py"
+    )
 
 
 if __name__ == "__main__":
-    RECORD.write_text("".join(f"{line}\n" for line in sorted(recorded() | surface())), encoding="utf-8")
+    RECORD.write_text(
+        "".join(f"{line}\n" for line in sorted(recorded() | surface())), encoding="utf-8"
+    )

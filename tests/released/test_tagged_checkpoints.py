@@ -1,4 +1,6 @@
-"""Version 1 of the topic ids in checkpoints. The samples never change: later releases must read them.
+"""Version 1 of the topic ids in checkpoints.
+
+The samples never change: later releases must read them.
 
 The ids are the white space at the ends of the lines. `unknown-0` was written without one.
 """
@@ -26,7 +28,9 @@ USERS_ID = uuid.UUID("ce27993d-2222-4246-a1a3-dbb3205c2349")
 def test_an_offset_counts_only_for_its_topic(topic, offset, valid_ids):
     files, name = checkpoints.OffsetCheckpoints(OsFiles(), str(SAMPLES)), TopicPartition(topic, 0)
     assert files.read(checkpoints.RECOVERY_POINTS)[name] == offset
-    assert [each for each in (ORDERS_ID, USERS_ID) if not files.reject_others(name, each)] == valid_ids
+    assert [
+        each for each in (ORDERS_ID, USERS_ID) if not files.reject_others(name, each)
+    ] == valid_ids
 
 
 def test_the_leader_epochs_have_the_whole_id():

@@ -1,4 +1,5 @@
-"""A cluster of an earlier release is upgraded node by node while clients work, and one node goes back.
+"""A cluster of an earlier release is upgraded node by node while clients work, and one node goes
+back.
 
 `raftlog chaos` starts the nodes with the source of that release, which comes from the git history.
 """
@@ -19,7 +20,8 @@ from raftlog.testing import histories
 
 RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f")
 REPOSITORY = Path(__file__).parents[2]
-RUN_TIMEOUT_S = 600.0  # A run takes about a minute, and its own waits end earlier with a better message.
+# A run takes about a minute, and its own waits end earlier with a better message.
+RUN_TIMEOUT_S = 600.0
 SCENARIO = """
 title = "A rolling upgrade"
 about = "Afterwards one node goes back."
@@ -39,16 +41,29 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(params=RELEASES)
 def former_python(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a Python program that has an earlier release instead of this one, with the same dependencies."""
-    packed = subprocess.run(["git", "archive", request.param, "raftlog", "cli"], cwd=REPOSITORY, capture_output=True, check=False)
+    """Return a Python program that has an earlier release instead of this one, with the same
+    dependencies.
+    """
+    packed = subprocess.run(
+        ["git", "archive", request.param, "raftlog", "cli"],
+        cwd=REPOSITORY,
+        capture_output=True,
+        check=False,
+    )
     if packed.returncode:
-        pytest.skip(f"the git history does not have {request.param}: {packed.stderr.decode().strip()}")
+        pytest.skip(
+            f"the git history does not have {request.param}: {packed.stderr.decode().strip()}"
+        )
     source = tmp_path / "former"
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         archive.extractall(source, filter="data")
     (source / "cli").rename(source / "raftlog_cli")
     program = tmp_path / "python"
-    program.write_text(f'#!/bin/sh\nPYTHONPATH={shlex.quote(str(source))} exec {shlex.quote(sys.executable)} "$@"\n', encoding="utf-8")
+    program.write_text(
+        f"#!/bin/sh\nPYTHONPATH={shlex.quote(str(source))} exec "
+        f'{shlex.quote(sys.executable)} "$@"\n',
+        encoding="utf-8",
+    )
     program.chmod(0o755)
     return program
 
@@ -56,18 +71,67 @@ def former_python(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 def test_nodes_are_replaced_one_by_one(former_python: Path, tmp_path: Path) -> None:
     scenario, history = tmp_path / "upgrade.toml", tmp_path / "history.jsonl"
     scenario.write_text(SCENARIO, encoding="utf-8")
-    command = [sys.executable, "-m", "raftlog_cli", "--json", "chaos", "run", "--scenario", str(scenario), "--upgrade-from", str(former_python)]
-    options = ["--seed", "1", "--minutes", "0", "--rate", "80", "--dir", str(tmp_path / "run"), "--history", str(history)]
-    done = subprocess.run([*command, *options], capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False)
+    command = [
+        sys.executable,
+        "-m",
+        "raftlog_cli",
+        "--json",
+        "chaos",
+        "run",
+        "--scenario",
+        str(scenario),
+        "--upgrade-from",
+        str(former_python),
+    ]
+    options = [
+        "--seed",
+        "1",
+        "--minutes",
+        "0",
+        "--rate",
+        "80",
+        "--dir",
+        str(tmp_path / "run"),
+        "--history",
+        str(history),
+    ]
+    done = subprocess.run(
+        [*command, *options], capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False
+    )
     assert done.stdout, done.stderr
     verdict = json.loads(done.stdout.splitlines()[-1])
-    assert (done.returncode, verdict.get("problems"), verdict.get("anomalies")) == (0, [], []), done.stdout + done.stderr
-    logs = {node_id: (tmp_path / "run" / f"node-{node_id}" / "node.log").read_text(encoding="utf-8") for node_id in (1, 2, 3)}
-    assert not [line for log in logs.values() for line in log.splitlines() if " ERROR " in line or "Traceback" in line]
+    assert (done.returncode, verdict.get("problems"), verdict.get("anomalies")) == (0, [], []), (
+        done.stdout + done.stderr
+    )
+    logs = {
+        node_id: (tmp_path / "run" / f"node-{node_id}" / "node.log").read_text(encoding="utf-8")
+        for node_id in (1, 2, 3)
+    }
+    assert not [
+        line
+        for log in logs.values()
+        for line in log.splitlines()
+        if " ERROR " in line or "Traceback" in line
+    ]
     with history.open(encoding="utf-8") as file:
         operations = histories.parse(file)
     # Its time-outs are longer than any pause, so that nothing but a wrong answer can make it fail.
-    sent = [operation for operation in operations if operation.f == "send" and operation.process.startswith("rd-idempotent")]
+    sent = [
+        operation
+        for operation in operations
+        if operation.f == "send" and operation.process.startswith("rd-idempotent")
+    ]
     assert len(sent) > 200 and {operation.outcome for operation in sent} == {"ok"}
-    assert {operation.process for operation in sent} == {sent[0].process}, "the producer had a fatal error and was replaced"
-    assert len([operation for operation in operations if operation.f == "transaction" and operation.outcome == "ok"]) > 10
+    assert {operation.process for operation in sent} == {sent[0].process}, (
+        "the producer had a fatal error and was replaced"
+    )
+    assert (
+        len(
+            [
+                operation
+                for operation in operations
+                if operation.f == "transaction" and operation.outcome == "ok"
+            ]
+        )
+        > 10
+    )

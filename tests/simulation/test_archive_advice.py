@@ -1,4 +1,7 @@
-"""What a cluster says about its archive, and shows before it gives something up. Under the virtual clock."""
+"""What a cluster says about its archive, and shows before it gives something up.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,9 @@ async def answer(scene: Scene, question: str) -> Answer:
 
 @BOTH_KINDS
 @on_stage()
-async def test_older_directories_name_the_restore_and_what_a_take_gives_up(scene: Scene, configs: dict[str, object]) -> None:
+async def test_older_directories_name_the_restore_and_what_a_take_gives_up(
+    scene: Scene, configs: dict[str, object]
+) -> None:
     await scene.create(**configs)
     await scene.write(4)
     assert await answer(scene, OWNER) == await answer(scene, TAKE_LOSSES) == Answer()
@@ -120,7 +125,9 @@ async def test_records_are_uploaded_when_their_long_transaction_ends(scene: Scen
     ids=["copied", "tiered", "delayed"],
 )
 @on_stage(archive_interval_ms=300_000)
-async def test_an_order_archives_what_waits_and_nothing_later(scene: Scene, configs: dict[str, object]) -> None:
+async def test_an_order_archives_what_waits_and_nothing_later(
+    scene: Scene, configs: dict[str, object]
+) -> None:
     await scene.create(retention_ms=-1, local_retention_bytes=-2, **configs)
     await asyncio.sleep(SETTLED_S)
     await scene.write(1)

@@ -20,7 +20,13 @@ from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.errors import StoreError
 from raftlog.protocol.apis import ApiKey
 from raftlog.slices import at_once
-from raftlog.storage.archive.archived_cluster import link_numbers, read_deleted, read_owner, read_state, state_keys
+from raftlog.storage.archive.archived_cluster import (
+    link_numbers,
+    read_deleted,
+    read_owner,
+    read_state,
+    state_keys,
+)
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from raftlog.testing.simulation.memory_store import StoreFault
@@ -38,7 +44,11 @@ async def started(nodes: int = 1) -> SimulatedCluster:
         cluster.start(node_id)
     await cluster.wait_until_ready()
     assert await until(
-        lambda: any(archive_manager(cluster, node_id).coordinator.state_written_ms for node_id in cluster.running), seconds_max=PERIOD_S
+        lambda: any(
+            archive_manager(cluster, node_id).coordinator.state_written_ms
+            for node_id in cluster.running
+        ),
+        seconds_max=PERIOD_S,
     )
     return cluster
 
@@ -70,13 +80,37 @@ async def ask(cluster: SimulatedCluster, api_key: ApiKey, fields: Mapping[str, A
 
 
 async def create(cluster: SimulatedCluster, name: str) -> None:
-    topic = {"name": name, "num_partitions": 2, "replication_factor": 1, "assignments": [], "configs": []}
-    await ask(cluster, ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 9000, "validate_only": False})
+    topic = {
+        "name": name,
+        "num_partitions": 2,
+        "replication_factor": 1,
+        "assignments": [],
+        "configs": [],
+    }
+    await ask(
+        cluster, ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 9000, "validate_only": False}
+    )
 
 
-async def set_for_all(cluster: SimulatedCluster, name: str, value: str, api_key: ApiKey = ApiKey.INCREMENTAL_ALTER_CONFIGS) -> None:
-    config = {"name": name, "value": value} | ({} if api_key == ApiKey.ALTER_CONFIGS else {"config_operation": 0})
-    await ask(cluster, api_key, {"resources": [{"resource_type": RESOURCE_BROKER, "resource_name": "", "configs": [config]}], "validate_only": False})
+async def set_for_all(
+    cluster: SimulatedCluster,
+    name: str,
+    value: str,
+    api_key: ApiKey = ApiKey.INCREMENTAL_ALTER_CONFIGS,
+) -> None:
+    config = {"name": name, "value": value} | (
+        {} if api_key == ApiKey.ALTER_CONFIGS else {"config_operation": 0}
+    )
+    await ask(
+        cluster,
+        api_key,
+        {
+            "resources": [
+                {"resource_type": RESOURCE_BROKER, "resource_name": "", "configs": [config]}
+            ],
+            "validate_only": False,
+        },
+    )
 
 
 @pytest.mark.parametrize("delay_s", [0.1, PERIOD_S - 0.5])
@@ -101,7 +135,10 @@ def test_of_two_copies_that_start_together_exactly_one_wins(seed: int) -> None:
         for cluster in clusters:
             cluster.start(1)
         verdicts = await asyncio.gather(*map(verdict, clusters))
-        assert sorted("copy" if "is used by a copy" in each else each for each in verdicts) == ["copy", "owner"]
+        assert sorted("copy" if "is used by a copy" in each else each for each in verdicts) == [
+            "copy",
+            "owner",
+        ]
 
     virtual_time.run(main())
 
@@ -124,9 +161,15 @@ def test_an_old_copy_takes_the_archive_only_on_request_and_deletes_no_topic_that
         await set_for_all(second, "archive.deleted.topics.retention.ms", "0")
         await set_for_all(second, "archive.claim", "take")
         await asyncio.sleep(3 * PERIOD_S)
-        assert (await verdict(second), archive_manager(second).archive.claim.generation) == ("owner", 2)
+        assert (await verdict(second), archive_manager(second).archive.claim.generation) == (
+            "owner",
+            2,
+        )
         assert "archive.claim" not in second.newest.broker_configs(1)
-        assert [(note.topic.name, note.head.is_deleted) for note in await read_deleted(store, notice=pytest.fail)] == [("later", False)]
+        assert [
+            (note.topic.name, note.head.is_deleted)
+            for note in await read_deleted(store, notice=pytest.fail)
+        ] == [("later", False)]
 
     virtual_time.run(main())
 
@@ -134,7 +177,10 @@ def test_an_old_copy_takes_the_archive_only_on_request_and_deletes_no_topic_that
 def test_a_link_that_lands_in_an_empty_mount_point_makes_no_archive() -> None:
     async def main() -> None:
         cluster = await started()
-        cluster.store.set_fault(StoreFault.EMPTY, only=lambda method, _: method == "create" or bool(cluster.store.mount_point))
+        cluster.store.set_fault(
+            StoreFault.EMPTY,
+            only=lambda method, _: method == "create" or bool(cluster.store.mount_point),
+        )
         assert await until(lambda: bool(cluster.store.mount_point), seconds_max=2 * PERIOD_S)
         await asyncio.sleep(2 * PERIOD_S)
         assert "is missing or empty" in await verdict(cluster)
@@ -148,19 +194,30 @@ def test_a_link_that_lands_in_an_empty_mount_point_makes_no_archive() -> None:
 def test_the_claim_outlasts_a_faulty_store_and_a_replacement_of_all_configs() -> None:
     async def main() -> None:
         cluster = await started()
-        for fault in (StoreFault.LOSES_REPLIES, StoreFault.LATE, StoreFault.DAMAGES_READS, StoreFault.CUTS_WRITES):
+        for fault in (
+            StoreFault.LOSES_REPLIES,
+            StoreFault.LATE,
+            StoreFault.DAMAGES_READS,
+            StoreFault.CUTS_WRITES,
+        ):
             cluster.store.set_fault(fault, probability=0.4)
             await create(cluster, fault.name)
             await asyncio.sleep(2 * PERIOD_S)
         cluster.store.set_fault(None)
         await set_for_all(cluster, "log.retention.ms", "9999999", ApiKey.ALTER_CONFIGS)
         await asyncio.sleep(2 * PERIOD_S)
-        assert (await verdict(cluster), archive_manager(cluster).archive.problems, archive_manager(cluster).coordinator.behind_ms()) == (
+        assert (
+            await verdict(cluster),
+            archive_manager(cluster).archive.problems,
+            archive_manager(cluster).coordinator.behind_ms(),
+        ) == (
             "owner",
             {},
             0,
         )
-        assert set((await read_state(cluster.store.client(), notice=pytest.fail)).image.topics) == set(cluster.newest.topics)
+        assert set(
+            (await read_state(cluster.store.client(), notice=pytest.fail)).image.topics
+        ) == set(cluster.newest.topics)
 
     virtual_time.run(main())
 
@@ -190,9 +247,16 @@ def test_the_next_keeper_notes_a_deleted_topic_first_and_a_restarted_broker_does
         store = cluster.store.client()
         await create(cluster, "orders")
         await asyncio.sleep(3)
-        cluster.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith("raftlog/deleted/"))
+        cluster.store.set_fault(
+            StoreFault.DOWN,
+            only=lambda method, key: method == "put" and key.startswith("raftlog/deleted/"),
+        )
         await ask(cluster, ApiKey.DELETE_TOPICS, {"topics": [{"name": "orders"}], "timeout": 9000})
-        (coordinator,) = (node_id for node_id in cluster.running if archive_manager(cluster, node_id).coordinator.is_active)
+        (coordinator,) = (
+            node_id
+            for node_id in cluster.running
+            if archive_manager(cluster, node_id).coordinator.is_active
+        )
         await cluster.stop(coordinator)
         await asyncio.sleep(PERIOD_S)
         assert "orders" in (await read_state(store, notice=pytest.fail)).image.topics
@@ -200,7 +264,11 @@ def test_the_next_keeper_notes_a_deleted_topic_first_and_a_restarted_broker_does
         await asyncio.sleep(3)
         assert "orders" not in (await read_state(store, notice=pytest.fail)).image.topics
         (note,) = await read_deleted(store, notice=pytest.fail)
-        assert (note.topic.name, len(note.topic.partitions), note.head.is_deleted) == ("orders", 2, True)
+        assert (note.topic.name, len(note.topic.partitions), note.head.is_deleted) == (
+            "orders",
+            2,
+            True,
+        )
         cluster.start(coordinator)
         await cluster.wait_until_ready()
         async with asyncio.timeout(1):
@@ -233,7 +301,9 @@ def test_a_bucket_from_apache_kafka_is_claimed_only_if_the_cluster_knows_all_its
         await cluster.wait_until_ready()
         await create(cluster, "orders")
         assert "is not claimed yet" in await verdict(cluster)
-        cluster.store.objects[topic_folder("orders", cluster.newest.topics["orders"].topic_id) + "0/segment.log"] = b""
+        cluster.store.objects[
+            topic_folder("orders", cluster.newest.topics["orders"].topic_id) + "0/segment.log"
+        ] = b""
         del cluster.store.objects[foreign]
         await asyncio.sleep(PERIOD_S)
         assert await verdict(cluster) == "owner"
@@ -246,10 +316,17 @@ def test_a_deleted_topic_that_was_restored_loses_its_note_and_keeps_its_objects(
         cluster = await started()
         await create(cluster, "orders")
         await asyncio.sleep(PERIOD_S)
-        note = DeletedTopic(Head(cluster_id="old", stamp=Stamp(0, 1, 1), written_ms=0, is_deleted=True), cluster.newest.topics["orders"], {})
+        note = DeletedTopic(
+            Head(cluster_id="old", stamp=Stamp(0, 1, 1), written_ms=0, is_deleted=True),
+            cluster.newest.topics["orders"],
+            {},
+        )
         segment = topic_folder("orders", note.topic.topic_id) + "0/segment.log"
         cluster.store.objects |= {note.key: at_once(encode_note(note)), segment: b""}
         await asyncio.sleep(6 * PERIOD_S)
-        assert (note.key in cluster.store.objects, segment in cluster.store.objects) == (False, True)
+        assert (note.key in cluster.store.objects, segment in cluster.store.objects) == (
+            False,
+            True,
+        )
 
     virtual_time.run(main())

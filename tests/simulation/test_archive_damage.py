@@ -1,4 +1,7 @@
-"""Objects that are huge, nested or out of range, and errors that no code expects. Under the virtual clock."""
+"""Objects that are huge, nested or out of range, and errors that no code expects.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -37,28 +40,47 @@ NESTED = b"\x81\xa1z" + b"\x91" * 100_000 + b"\x00"
 
 
 async def add_topic(scene: Scene, name: str) -> None:
-    await scene.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [{"name": name, "num_partitions": 1, "replication_factor": 1}], "timeout": 5000})
+    await scene.ask_anyone(
+        ApiKey.CREATE_TOPICS,
+        {"topics": [{"name": name, "num_partitions": 1, "replication_factor": 1}], "timeout": 5000},
+    )
     await put(scene, b"key", b"value", name)
 
 
 async def delete_topics(scene: Scene, *names: str) -> None:
     await asyncio.sleep(INTERVAL_S)
-    await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": name} for name in names], "timeout": 9000})
+    await scene.ask_anyone(
+        ApiKey.DELETE_TOPICS, {"topics": [{"name": name} for name in names], "timeout": 9000}
+    )
     await asyncio.sleep(INTERVAL_S)
 
 
 @on_stage()
-async def test_a_restore_names_each_object_that_is_huge_nested_or_out_of_range(scene: Scene, tmp_path: Path) -> None:
+async def test_a_restore_names_each_object_that_is_huge_nested_or_out_of_range(
+    scene: Scene, tmp_path: Path
+) -> None:
     await scene.create()
     await scene.write(1)
     for name in ("plain", "gone"):
         await add_topic(scene, name)
     await delete_topics(scene, "gone")
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, _: method in ("put", "create", "delete"))
+    scene.store.set_fault(
+        StoreFault.DOWN, only=lambda method, _: method in ("put", "create", "delete")
+    )
     await asyncio.sleep(1)
     objects, client = scene.store.objects, type(scene.store.client())
-    kinds = ((STATES, ""), (DELETED, ""), (PROGRESS, ""), (BACKUPS + "plain", HEAD), (BACKUPS + "plain", MANIFEST), (TOPIC, MANIFEST))
-    keys = [max(key for key in objects if key.startswith(prefix) and key.endswith(suffix)) for prefix, suffix in kinds]
+    kinds = (
+        (STATES, ""),
+        (DELETED, ""),
+        (PROGRESS, ""),
+        (BACKUPS + "plain", HEAD),
+        (BACKUPS + "plain", MANIFEST),
+        (TOPIC, MANIFEST),
+    )
+    keys = [
+        max(key for key in objects if key.startswith(prefix) and key.endswith(suffix))
+        for prefix, suffix in kinds
+    ]
     newest, note, progress, head, _, _ = keys
 
     async def said(key: str, content: bytes) -> str:
@@ -67,22 +89,45 @@ async def test_a_restore_names_each_object_that_is_huge_nested_or_out_of_range(s
                 survey = await surveyed(scene, tmp_path, verifies=True)
             except StoreError as error:
                 return str(error)
-        return " ".join([*survey.losses, *survey.notices, *(notice for each in survey.all() for notice in each.notices)])
+        return " ".join(
+            [
+                *survey.losses,
+                *survey.notices,
+                *(notice for each in survey.all() for notice in each.notices),
+            ]
+        )
 
     with mock.patch.object(client, "size", return_value=2**32):
         for key in keys:
-            assert f"{key} in the archive is damaged: it has {2**32} bytes" in await said(key, bytes(FIRST_BYTES))
+            assert f"{key} in the archive is damaged: it has {2**32} bytes" in await said(
+                key, bytes(FIRST_BYTES)
+            )
     for key in (progress, head):
         assert f"{key} in the archive is damaged" in await said(key, seal(NESTED, version=1))
     for key in (newest, note):
-        assert f"{key} in the archive can't be read" in await said(key, seal(zlib.compress(struct.pack(">I", len(NESTED)) + NESTED), version=1))
+        assert f"{key} in the archive can't be read" in await said(
+            key, seal(zlib.compress(struct.pack(">I", len(NESTED)) + NESTED), version=1)
+        )
         with mock.patch.object(state, "ITEM_BYTES_MAX", 2**18):
-            assert "its content is too large" in await said(key, seal(zlib.compress(b"\xff" * 2**19), version=1))
-    with mock.patch.dict(objects, {note: b""}), pytest.raises(InvalidArgument, match=f"{note} in the archive is damaged"):
+            assert "its content is too large" in await said(
+                key, seal(zlib.compress(b"\xff" * 2**19), version=1)
+            )
+    with (
+        mock.patch.dict(objects, {note: b""}),
+        pytest.raises(InvalidArgument, match=f"{note} in the archive is damaged"),
+    ):
         await surveyed(scene, tmp_path, "gone")
-    assert head in await said(head, replace(unpack(head, objects[head], Head, version=1), end_offset=10**19).encode())
+    assert head in await said(
+        head, replace(unpack(head, objects[head], Head, version=1), end_offset=10**19).encode()
+    )
     old = unpack(progress, objects[progress], Progress, version=1)
-    assert progress in await said(progress, pack(replace(old, entries=[replace(each, start_offset=10**19) for each in old.entries]), version=1))
+    assert progress in await said(
+        progress,
+        pack(
+            replace(old, entries=[replace(each, start_offset=10**19) for each in old.entries]),
+            version=1,
+        ),
+    )
     scene.store.set_fault(None)
 
 
@@ -117,9 +162,17 @@ async def test_a_purge_that_fails_holds_up_no_other(scene: Scene) -> None:
     await delete_topics(scene, *names)
     keys = await note_keys(scene.store.client())
     failing = [each.hex for each in list(keys)[:5]]
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.endswith(tuple(failing)))
-    with mock.patch("raftlog.broker.archive.deleted_topics.note_keys", return_value=keys):  # The one that works comes last.
-        await scene.until(lambda: sum(key.startswith(DELETED) for key in scene.store.objects) == 5 and scene.archive_manager(1).archive.problems)
+    scene.store.set_fault(
+        StoreFault.DOWN, only=lambda method, key: method == "put" and key.endswith(tuple(failing))
+    )
+    # The one that works comes last.
+    with mock.patch("raftlog.broker.archive.deleted_topics.note_keys", return_value=keys):
+        await scene.until(
+            lambda: (
+                sum(key.startswith(DELETED) for key in scene.store.objects) == 5
+                and scene.archive_manager(1).archive.problems
+            )
+        )
 
 
 @pytest.mark.parametrize(
@@ -136,7 +189,11 @@ async def test_a_purge_that_fails_holds_up_no_other(scene: Scene) -> None:
 @on_stage()
 async def test_an_unexpected_error_is_shown_and_logged_once(scene: Scene, target: str) -> None:
     def shown() -> list[Any]:
-        return [each for each in at_once(report(scene.archive_manager())).problems if each.kind == UNEXPECTED]
+        return [
+            each
+            for each in at_once(report(scene.archive_manager())).problems
+            if each.kind == UNEXPECTED
+        ]
 
     await scene.create()
     with mock.patch(f"raftlog.broker.archive.{target}", side_effect=KeyError("bug")) as broken:

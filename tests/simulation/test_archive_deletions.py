@@ -1,4 +1,7 @@
-"""Nothing is deleted that is still needed, whatever changes during a deletion. Under the virtual clock."""
+"""Nothing is deleted that is still needed, whatever changes during a deletion.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -38,13 +41,21 @@ async def archived(scene: Scene, *replicas: int) -> None:
 
 
 def hold_copies(scene: Scene) -> None:
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(BACKUPS + TOPIC))
+    scene.store.set_fault(
+        StoreFault.HANGS,
+        only=lambda method, key: method == "put" and key.startswith(BACKUPS + TOPIC),
+    )
 
 
 @on_stage()
-async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_off(scene: Scene) -> None:
+async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_off(
+    scene: Scene,
+) -> None:
     await archived(scene)
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: key.startswith(TOPIC if method == "delete" else BACKUPS + TOPIC))
+    scene.store.set_fault(
+        StoreFault.HANGS,
+        only=lambda method, key: key.startswith(TOPIC if method == "delete" else BACKUPS + TOPIC),
+    )
     await scene.delete_records(3)
     await asyncio.sleep(1)
     await scene.configure(**OFF)
@@ -56,13 +67,21 @@ async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_o
 @pytest.mark.parametrize("is_committed", [True, False])
 @pytest.mark.parametrize("failing", ["mark", "deletion"])
 @on_stage(3)
-async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_uncertain(scene: Scene, failing: str, is_committed: bool) -> None:
+async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_uncertain(
+    scene: Scene, failing: str, is_committed: bool
+) -> None:
     await archived(scene, 2, 3)
     topic, failed = scene.archive_manager().archive.topic, []
     append = topic.append
 
     async def fail(name: Any, news: Any) -> Any:
-        if failing == "mark" or failed or (isinstance(news[0], SegmentUpdated) and news[0].state == SegmentState.DELETE_STARTED):
+        if (
+            failing == "mark"
+            or failed
+            or (
+                isinstance(news[0], SegmentUpdated) and news[0].state == SegmentState.DELETE_STARTED
+            )
+        ):
             failed.append((name, news))
             raise StoreError("no answer")
         return await append(name, news)
@@ -72,7 +91,9 @@ async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_un
         await scene.until(lambda: failed)
         await scene.configure(**ON)
         await asyncio.sleep(SETTLED_S)
-        scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(TOPIC))
+        scene.store.set_fault(
+            StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(TOPIC)
+        )
     if is_committed:
         await append(*failed[0])
     await asyncio.sleep(1)
@@ -86,7 +107,9 @@ async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_un
 
 
 @on_stage(3, archive_interval_ms=30_000)
-async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing(scene: Scene) -> None:
+async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing(
+    scene: Scene,
+) -> None:
     await archived(scene, 2, 3)
     hold_copies(scene)
     await scene.configure(**OFF)
@@ -103,7 +126,10 @@ async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing
         await scene.until(lambda: scene.log(3).log_start_offset >= 6)
         scene.store.set_fault(None)
         await asyncio.sleep(10)
-        assert any(remote.mark_count for remote in scene.archive_manager(2).archive.topic.catalog.partitions.values())
+        assert any(
+            remote.mark_count
+            for remote in scene.archive_manager(2).archive.topic.catalog.partitions.values()
+        )
         await scene.cluster.kill(2)
     await scene.until(lambda: scene.leader() == 3)
     await asyncio.sleep(SETTLED_S)
@@ -111,11 +137,18 @@ async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing
 
 
 @on_stage()
-async def test_an_unfinished_segment_that_a_restore_would_use_waits_for_the_copy(scene: Scene) -> None:
+async def test_an_unfinished_segment_that_a_restore_would_use_waits_for_the_copy(
+    scene: Scene,
+) -> None:
     await scene.create()
     await scene.write(3)
     await scene.until_remote()
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "size" and key.startswith(TOPIC) and key.endswith(".rsm-manifest"))
+    scene.store.set_fault(
+        StoreFault.DOWN,
+        only=lambda method, key: (
+            method == "size" and key.startswith(TOPIC) and key.endswith(".rsm-manifest")
+        ),
+    )
     await scene.write(3)
     await scene.until(lambda: any(f"/{3:020d}-" in key for key in scene.keys(".rsm-manifest")))
     end_offset = (await backup_of(scene)).logs[TOPIC, 0].end
@@ -126,7 +159,9 @@ async def test_an_unfinished_segment_that_a_restore_would_use_waits_for_the_copy
 
 
 @on_stage()
-async def test_segments_stay_until_a_restore_knows_that_their_records_are_deleted(scene: Scene) -> None:
+async def test_segments_stay_until_a_restore_knows_that_their_records_are_deleted(
+    scene: Scene,
+) -> None:
     await archived(scene)
     scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(PROGRESS))
     await scene.delete_records(6)
@@ -151,12 +186,18 @@ async def test_segments_stay_until_a_copy_that_has_vanished_is_written_again(sce
 
 @pytest.mark.parametrize("suffix", [".indexes", ".rsm-manifest", ".log"])
 @on_stage()
-async def test_a_segment_stays_on_the_disk_if_one_of_its_objects_is_cut_off(scene: Scene, suffix: str) -> None:
+async def test_a_segment_stays_on_the_disk_if_one_of_its_objects_is_cut_off(
+    scene: Scene, suffix: str
+) -> None:
     await archived(scene)
     key = scene.keys(suffix)[1]
     scene.store.objects[key] = scene.store.objects[key][:-1]
     await scene.configure(**ON)
-    await scene.until(lambda: any("lacks objects" in each for each in scene.archive_manager().archive.problems.values()))
+    await scene.until(
+        lambda: any(
+            "lacks objects" in each for each in scene.archive_manager().archive.problems.values()
+        )
+    )
     assert scene.log().log_start_offset == 3
     await take(scene)
     await scene.until_remote()
@@ -182,7 +223,9 @@ async def test_take_keeps_a_whole_log_that_is_on_no_disk(scene: Scene, suffix: s
 
 @pytest.mark.parametrize("fix", ["put back", "take"])
 @on_stage()
-async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(scene: Scene, fix: str) -> None:
+async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(
+    scene: Scene, fix: str
+) -> None:
     await scene.create(**PLAIN)
     await scene.write(9)
     await until_copied(scene)
@@ -190,7 +233,9 @@ async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(sce
     await scene.until_uploaded()
     whole = scene.store.objects.pop(key := scene.keys(".log")[1])
     await asyncio.sleep(2 * GRACE_S)
-    assert keys(scene, HEAD) and any("lacks objects" in each for each in scene.archive_manager().archive.problems.values())
+    assert keys(scene, HEAD) and any(
+        "lacks objects" in each for each in scene.archive_manager().archive.problems.values()
+    )
     if fix == "take":
         await take(scene)
     else:
@@ -201,7 +246,9 @@ async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(sce
 
 @pytest.mark.parametrize("suffix", [".log", ".rsm-manifest"])
 @on_stage()
-async def test_take_keeps_a_copy_that_is_the_only_place_of_records(scene: Scene, suffix: str) -> None:
+async def test_take_keeps_a_copy_that_is_the_only_place_of_records(
+    scene: Scene, suffix: str
+) -> None:
     await scene.create(**PLAIN)
     await scene.write(9)
     await until_copied(scene)
@@ -215,7 +262,9 @@ async def test_take_keeps_a_copy_that_is_the_only_place_of_records(scene: Scene,
 
 @pytest.mark.parametrize("segment_bytes", [1024, 2000])
 @on_stage(3)
-async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(scene: Scene, segment_bytes: int) -> None:
+async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(
+    scene: Scene, segment_bytes: int
+) -> None:
     await scene.create(2, 3, local_retention_bytes=-2, segment_bytes=segment_bytes)
     for _ in range(6):
         await scene.write(2)
@@ -245,10 +294,15 @@ async def test_a_follower_that_only_lags_reports_no_gap(scene: Scene, overlaps: 
     await scene.until_uploaded()
     if overlaps:  # As after a failover, another segment begins inside the first one.
         (remote,) = (await scene.archive_manager(3).archive.topic.sync()).partitions.values()
-        remote.add(replace(remote.finished[0], id=bytes(16), start_offset=2, end_offset=3), SegmentState.COPY_FINISHED)
+        remote.add(
+            replace(remote.finished[0], id=bytes(16), start_offset=2, end_offset=3),
+            SegmentState.COPY_FINISHED,
+        )
     await scene.configure(scenes.BROKER_CONFIGS, "", follower_replication_throttled_rate=200)
     move = {"name": TOPIC, "partitions": [{"partition_index": 0, "replicas": [2, 3]}]}
-    await scene.ask_anyone(ApiKey.ALTER_PARTITION_REASSIGNMENTS, {"topics": [move], "timeout": 5000})
+    await scene.ask_anyone(
+        ApiKey.ALTER_PARTITION_REASSIGNMENTS, {"topics": [move], "timeout": 5000}
+    )
     for _ in range(100):
         await asyncio.sleep(1)
         assert not scene.archive_manager(3).archive.problems
@@ -262,7 +316,12 @@ async def test_a_follower_reports_no_gap_that_the_leader_is_filling(scene: Scene
     await scene.until_uploaded()
     await scene.configure(**OFF)
     scene.store.delay_s = 0.2
-    await scene.until(lambda: any(each.mark_count for each in scene.archive_manager().archive.topic.catalog.partitions.values()))
+    await scene.until(
+        lambda: any(
+            each.mark_count
+            for each in scene.archive_manager().archive.topic.catalog.partitions.values()
+        )
+    )
     await scene.configure(**ON)
     for _ in range(400):
         await asyncio.sleep(0.1)
@@ -272,7 +331,9 @@ async def test_a_follower_reports_no_gap_that_the_leader_is_filling(scene: Scene
 
 @pytest.mark.parametrize("fault", [StoreFault.DOWN, StoreFault.HANGS])
 @on_stage(3)
-async def test_a_follower_does_not_ask_to_lead_while_the_leader_has_the_records(scene: Scene, fault: StoreFault) -> None:
+async def test_a_follower_does_not_ask_to_lead_while_the_leader_has_the_records(
+    scene: Scene, fault: StoreFault
+) -> None:
     await archived(scene, 2, 3)
     del scene.store.objects[scene.keys(".log")[0]]
     scene.store.set_fault(fault, only=lambda method, key: method == "put" and key.startswith(TOPIC))
@@ -284,7 +345,9 @@ async def test_a_follower_does_not_ask_to_lead_while_the_leader_has_the_records(
 
 
 @on_stage(3, archive_interval_ms=20_000, auto_leader_rebalance_enable="false")
-async def test_a_follower_reports_a_marked_segment_that_ends_at_the_high_watermark(scene: Scene) -> None:
+async def test_a_follower_reports_a_marked_segment_that_ends_at_the_high_watermark(
+    scene: Scene,
+) -> None:
     await scene.create(2, 3, local_retention_bytes=-2, segment_bytes=100_000)
     await scene.write(3)
     await asyncio.sleep(0.2)
@@ -305,7 +368,9 @@ async def test_a_follower_reports_a_marked_segment_that_ends_at_the_high_waterma
     await scene.until(lambda: "Let broker 2 lead" in str(scene.archive_manager(2).archive.problems))
 
 
-def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     @on_stage(3)
     async def play(scene: Scene) -> None:
         cluster = scene.cluster
@@ -316,7 +381,9 @@ def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(mon
         for node_id in others:
             cluster.network.cut(old, node_id)
             cluster.network.cut(node_id, old)
-        await scene.until(lambda: any(cluster.nodes[node_id].is_active_controller for node_id in others))
+        await scene.until(
+            lambda: any(cluster.nodes[node_id].is_active_controller for node_id in others)
+        )
         assert cluster.nodes[old].is_active_controller
         with pytest.raises(StoreError, match="has not confirmed"):
             await scene.archive_manager(old).removals._confirm_off(mock.Mock(topic=TOPIC))
@@ -332,17 +399,26 @@ async def test_a_copy_stays_if_the_segments_were_deleted_since_the_last_look(sce
     await scene.configure(**OFF)
     while scene.segments():  # noqa: ASYNC110 - `until` would let the next look come first.
         await asyncio.sleep(0.001)
-    with mock.patch.object(scene.archive_manager().archive.topic, "sync", side_effect=StoreError("no leader")):
+    with mock.patch.object(
+        scene.archive_manager().archive.topic, "sync", side_effect=StoreError("no leader")
+    ):
         await scene.configure(**ON)
         await asyncio.sleep(2 * GRACE_S)
         assert records_of(await backup_of(scene)) == scene.written
 
 
 @on_stage()
-async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_on(scene: Scene) -> None:
+async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_on(
+    scene: Scene,
+) -> None:
     await scene.create(**PLAIN)
     await asyncio.sleep(2)
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(BACKUPS + TOPIC) and key.endswith(".indexes"))
+    scene.store.set_fault(
+        StoreFault.HANGS,
+        only=lambda method, key: (
+            method == "put" and key.startswith(BACKUPS + TOPIC) and key.endswith(".indexes")
+        ),
+    )
     await scene.write(4)
     await scene.until(lambda: keys(scene, ".log"))
     await scene.configure(**ON)
@@ -350,20 +426,31 @@ async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_
     await scene.until(lambda: not keys(scene, ""))
 
 
-@pytest.mark.parametrize("finishing_s", [0, 3])  # After that time, the catalog knows that the deletion has finished.
+# After that time, the catalog knows that the deletion has finished.
+@pytest.mark.parametrize("finishing_s", [0, 3])
 @on_stage()
-async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(scene: Scene, finishing_s: int) -> None:
+async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(
+    scene: Scene, finishing_s: int
+) -> None:
     topic = scene.archive_manager(1).archive.topic
     append = topic.append
 
     async def append_later(name: Any, records: list[Any]) -> Any:
-        if any(isinstance(each, SegmentUpdated) and each.state == SegmentState.DELETE_FINISHED for each in records):
+        if any(
+            isinstance(each, SegmentUpdated) and each.state == SegmentState.DELETE_FINISHED
+            for each in records
+        ):
             await asyncio.sleep(finishing_s)
         return await append(name, records)
 
     topic.append = append_later
     await scene.create(local_retention_bytes=-2)
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(TOPIC) and key.endswith(".indexes"))
+    scene.store.set_fault(
+        StoreFault.HANGS,
+        only=lambda method, key: (
+            method == "put" and key.startswith(TOPIC) and key.endswith(".indexes")
+        ),
+    )
     await scene.write(4)
     await scene.until(lambda: scene.keys(".log"))
     await scene.configure(**OFF)
@@ -397,7 +484,9 @@ async def test_take_repairs_a_copy_in_the_own_archive(scene: Scene) -> None:
 
 
 @on_stage(3)
-async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(scene: Scene) -> None:
+async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(
+    scene: Scene,
+) -> None:
     await archived(scene, 2, 3)
     await scene.log(2).sync_later()
     assert await scene.log(2).drop_oldest()
@@ -413,9 +502,13 @@ async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(s
 
 @pytest.mark.parametrize("seed", seeds(100, short=1, long=6))
 @on_stage(3)
-async def test_no_record_is_lost_while_tiering_is_switched_at_random(scene: Scene, seed: int) -> None:
+async def test_no_record_is_lost_while_tiering_is_switched_at_random(
+    scene: Scene, seed: int
+) -> None:
     switching = Switching(scene, seed)
     try:
         await switching.run()
     except AssertionError as error:
-        raise AssertionError(f"seed {seed} at {scene.cluster.loop.time():.1f} s: {error}, after {switching.story}") from error
+        raise AssertionError(
+            f"seed {seed} at {scene.cluster.loop.time():.1f} s: {error}, after {switching.story}"
+        ) from error

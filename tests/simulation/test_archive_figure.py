@@ -1,4 +1,7 @@
-"""What brokers say about the records that a restore would lack: never less than the truth. Under the virtual clock."""
+"""What brokers say about the records that a restore would lack: never less than the truth.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +24,20 @@ from raftlog.slices import at_once
 from raftlog.storage.archive.archived_cluster import read_state, take_over
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.backup import read_backup
-from tests.simulation.cluster.archive.scenes import BROKER_CONFIGS, TOPIC, TOPIC_CONFIGS, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import (
+    BROKER_CONFIGS,
+    TOPIC,
+    TOPIC_CONFIGS,
+    Scene,
+    on_stage,
+)
 from tests.simulation.test_archive_histories import backup_of, records_of
 
-BOTH_KINDS = pytest.mark.parametrize("configs", [{"remote_storage_enable": "false"}, {"local_retention_bytes": -2}], ids=["copied", "tiered"])
+BOTH_KINDS = pytest.mark.parametrize(
+    "configs",
+    [{"remote_storage_enable": "false"}, {"local_retention_bytes": -2}],
+    ids=["copied", "tiered"],
+)
 
 
 def figure_ms(scene: Scene) -> float:
@@ -32,7 +45,12 @@ def figure_ms(scene: Scene) -> float:
 
 
 def facts(scene: Scene) -> Facts:
-    return Facts(archives={node_id: at_once(report(scene.archive_manager(node_id))) for node_id in scene.cluster.running})
+    return Facts(
+        archives={
+            node_id: at_once(report(scene.archive_manager(node_id)))
+            for node_id in scene.cluster.running
+        }
+    )
 
 
 async def until_archived(scene: Scene) -> None:
@@ -40,9 +58,15 @@ async def until_archived(scene: Scene) -> None:
 
 
 @BOTH_KINDS
-@pytest.mark.parametrize("prefixes", [("",), ("events", "raftlog/copies/events")], ids=["outage", "only this topic fails"])
+@pytest.mark.parametrize(
+    "prefixes",
+    [("",), ("events", "raftlog/copies/events")],
+    ids=["outage", "only this topic fails"],
+)
 @on_stage()
-async def test_a_restart_does_not_make_waiting_records_younger(scene: Scene, configs: dict[str, object], prefixes: tuple[str, ...]) -> None:
+async def test_a_restart_does_not_make_waiting_records_younger(
+    scene: Scene, configs: dict[str, object], prefixes: tuple[str, ...]
+) -> None:
     await scene.create(**configs)
     await until_archived(scene)
     scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(prefixes))
@@ -54,7 +78,9 @@ async def test_a_restart_does_not_make_waiting_records_younger(scene: Scene, con
     for _ in range(20):
         assert figure_ms(scene) == math.inf and "is unknown" in next(archive_notes(facts(scene)))
         await asyncio.sleep(0.5)
-    assert any("may lack more than the last" in finding.text for finding in check_archive(facts(scene)))
+    assert any(
+        "may lack more than the last" in finding.text for finding in check_archive(facts(scene))
+    )
     scene.store.set_fault(None)
     await until_archived(scene)
     assert figure_ms(scene) == 0
@@ -62,7 +88,9 @@ async def test_a_restart_does_not_make_waiting_records_younger(scene: Scene, con
 
 @pytest.mark.parametrize("was_in_sync", [True, False])
 @on_stage(3)
-async def test_a_new_leader_of_a_tiered_partition_knows_the_age_only_if_it_was_in_sync(scene: Scene, was_in_sync: bool) -> None:
+async def test_a_new_leader_of_a_tiered_partition_knows_the_age_only_if_it_was_in_sync(
+    scene: Scene, was_in_sync: bool
+) -> None:
     await scene.create(*((1, 2) if was_in_sync else (1,)), local_retention_bytes=-2)
     await until_archived(scene)
     await asyncio.sleep(1)
@@ -76,7 +104,9 @@ async def test_a_new_leader_of_a_tiered_partition_knows_the_age_only_if_it_was_i
 
 @pytest.mark.parametrize("change", ["older", "taken over", "empty"])
 @on_stage(3)
-async def test_an_archive_that_refuses_the_cluster_is_not_up_to_date(scene: Scene, change: str) -> None:
+async def test_an_archive_that_refuses_the_cluster_is_not_up_to_date(
+    scene: Scene, change: str
+) -> None:
     await scene.create()
     await until_archived(scene)
     older = dict(scene.store.objects)
@@ -116,7 +146,9 @@ async def last_words(scene: Scene, node_id: int = 1) -> str:
     ],
 )
 @on_stage()
-async def test_a_broker_says_at_its_stop_what_the_archive_lacks(scene: Scene, configs: dict[str, object], case: str, text: str) -> None:
+async def test_a_broker_says_at_its_stop_what_the_archive_lacks(
+    scene: Scene, configs: dict[str, object], case: str, text: str
+) -> None:
     await scene.create(**configs)
     await until_archived(scene)
     broker = scene.cluster.nodes[1].broker
@@ -161,9 +193,21 @@ async def coordinator_other_than_controller(scene: Scene) -> int:
     return archive_coordinator_of(scene.cluster.newest)
 
 
-@pytest.mark.parametrize(("wait_s", "fault"), [(0.1, None), (0.5, None), (1, None), (3, None), (0.1, StoreFault.DOWN), (0.1, StoreFault.HANGS)])
+@pytest.mark.parametrize(
+    ("wait_s", "fault"),
+    [
+        (0.1, None),
+        (0.5, None),
+        (1, None),
+        (3, None),
+        (0.1, StoreFault.DOWN),
+        (0.1, StoreFault.HANGS),
+    ],
+)
 @on_stage(3)
-async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of(scene: Scene, wait_s: float, fault: StoreFault | None) -> None:
+async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of(
+    scene: Scene, wait_s: float, fault: StoreFault | None
+) -> None:
     cluster, coordinator = scene.cluster, await coordinator_other_than_controller(scene)
     for other in {1, 2, 3} - {coordinator}:
         cluster.network.cut(coordinator, other)
@@ -172,18 +216,26 @@ async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of
     config = {"name": "retention.ms", "value": str(10**10), "config_operation": 0}
     port = next(port for port in cluster.bootstrap_ports() if cluster.node_at(port) == 1)
     resources = [{"resource_type": TOPIC_CONFIGS, "resource_name": TOPIC, "configs": [config]}]
-    assert not (await scene.ask(port, ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources})).responses[0].error_code
+    assert (
+        not (await scene.ask(port, ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources}))
+        .responses[0]
+        .error_code
+    )
     await asyncio.sleep(wait_s)
     with mock.patch.object(shutdown_report, "logger") as logger:
         await asyncio.gather(*map(cluster.stop, (1, 2, 3)))
     scene.store.set_fault(None)
     state = await read_state(scene.store.client(), notice=pytest.fail)
-    assert "retention.ms" in state.image.topic_configs(TOPIC) or "the last changes of topics" in str(logger.warning.call_args_list)
+    assert "retention.ms" in state.image.topic_configs(
+        TOPIC
+    ) or "the last changes of topics" in str(logger.warning.call_args_list)
 
 
 @pytest.mark.parametrize("is_changed", [True, False])
 @on_stage(3)
-async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_not_written(scene: Scene, is_changed: bool) -> None:
+async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_not_written(
+    scene: Scene, is_changed: bool
+) -> None:
     coordinator = await coordinator_other_than_controller(scene)
     scene.store.set_fault(StoreFault.HANGS, only=lambda _, key: key.startswith("raftlog/state/"))
     if is_changed:
@@ -195,7 +247,9 @@ async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_
 
 @pytest.mark.parametrize("request_s", [0.01, 0.2])
 @on_stage(archive_interval_ms=300_000)
-async def test_the_keeper_writes_the_last_changes_at_its_stop(scene: Scene, request_s: float) -> None:
+async def test_the_keeper_writes_the_last_changes_at_its_stop(
+    scene: Scene, request_s: float
+) -> None:
     await scene.create()
     await until_archived(scene)
     scene.store.delay_s = request_s
@@ -209,12 +263,15 @@ async def test_the_keeper_writes_the_last_changes_at_its_stop(scene: Scene, requ
 @BOTH_KINDS
 @pytest.mark.parametrize("then", ["doctor", "doctor after a confirmation", "stop"])
 @on_stage(archive_interval_ms=300_000, remote_log_manager_task_interval_ms=6000)
-async def test_a_new_archive_is_not_up_to_date_before_it_has_all_records(scene: Scene, configs: dict[str, object], then: str) -> None:
+async def test_a_new_archive_is_not_up_to_date_before_it_has_all_records(
+    scene: Scene, configs: dict[str, object], then: str
+) -> None:
     await scene.create(**configs)
     await scene.write(4)
     await asyncio.sleep(310)
     await until_archived(scene)
-    await scene.archive_manager().progress.write()  # The next report, which confirms the claim, is 100 s away.
+    # The next report, which confirms the claim, is 100 s away.
+    await scene.archive_manager().progress.write()
     scene.store.objects.clear()
     await asyncio.sleep(61)
     assert CLAIMING in scene.archive_manager().archive.problems
@@ -222,7 +279,10 @@ async def test_a_new_archive_is_not_up_to_date_before_it_has_all_records(scene: 
     await scene.until(lambda: CLAIMING not in scene.archive_manager().archive.problems)
     if then == "stop":
         settings = scene.cluster.nodes[1].settings
-        assert await last_words(scene) != LEFT_NOTHING or records_of(await read_backup(scene.store, settings)) == scene.written
+        assert (
+            await last_words(scene) != LEFT_NOTHING
+            or records_of(await read_backup(scene.store, settings)) == scene.written
+        )
         return
     if then != "doctor":
         await scene.archive_manager().archive.claim.confirm()

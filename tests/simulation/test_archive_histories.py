@@ -1,4 +1,7 @@
-"""What a restore gives after the archive has changed its owner, or after a topic was deleted. Under the virtual clock."""
+"""What a restore gives after the archive has changed its owner, or after a topic was deleted.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,11 @@ async def backup_of(scene: Scene, *deleted: str) -> Backup:
 
 
 def records_of(backup: Backup) -> list[tuple[int, bytes | None]]:
-    return [(record.offset, record.value) for batch in backup.logs[TOPIC, 0].batches for record in seen_in(batch.content)[0]]
+    return [
+        (record.offset, record.value)
+        for batch in backup.logs[TOPIC, 0].batches
+        for record in seen_in(batch.content)[0]
+    ]
 
 
 async def saved(scene: Scene) -> tuple[Any, list[tuple[int, bytes]]]:
@@ -40,7 +47,9 @@ async def saved(scene: Scene) -> tuple[Any, list[tuple[int, bytes]]]:
     await asyncio.sleep(SETTLED_S)
     await scene.cluster.stop(1)
     disk = scene.cluster.disks[1]
-    return copy.deepcopy(disk, {id(each): each for each in (disk.wall_ms, disk.on_operation)}), list(scene.written)
+    return copy.deepcopy(
+        disk, {id(each): each for each in (disk.wall_ms, disk.on_operation)}
+    ), list(scene.written)
 
 
 async def run_from(scene: Scene, state: tuple[Any, list[tuple[int, bytes]]], *, count: int) -> None:
@@ -54,7 +63,10 @@ async def run_from(scene: Scene, state: tuple[Any, list[tuple[int, bytes]]], *, 
 def setting(token: str) -> dict[str, Any]:
     """Return the request that gives a cluster a token, as a restore does."""
     configs = [{"name": token, "value": "0", "config_operation": 0}]
-    return {"resources": [{"resource_type": BROKER_CONFIGS, "resource_name": "", "configs": configs}], "validate_only": False}
+    return {
+        "resources": [{"resource_type": BROKER_CONFIGS, "resource_name": "", "configs": configs}],
+        "validate_only": False,
+    }
 
 
 async def take(scene: Scene) -> None:
@@ -65,7 +77,9 @@ async def take(scene: Scene) -> None:
 @BOTH_KINDS
 @pytest.mark.parametrize("count", [2, 8])
 @on_stage()
-async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_last(scene: Scene, configs: dict[str, object], count: int) -> None:
+async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_last(
+    scene: Scene, configs: dict[str, object], count: int
+) -> None:
     await scene.create(**configs)
     await scene.write(4)
     old = await saved(scene)
@@ -77,7 +91,10 @@ async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_
     for state in (other, None):
         await take(scene)
         backup = await backup_of(scene)
-        assert (records_of(backup), backup.losses) == (scene.written, []) and await scene.read() == scene.written
+        assert (records_of(backup), backup.losses) == (
+            scene.written,
+            [],
+        ) and await scene.read() == scene.written
         if state is not None:
             await scene.cluster.stop(1)
             await run_from(scene, state, count=1)
@@ -90,18 +107,28 @@ async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_
 
 @pytest.mark.parametrize("is_tiered", [False, True])
 @on_stage()
-async def test_the_copy_and_the_partitions_of_the_other_cluster_are_not_restored_in_silence(scene: Scene, is_tiered: bool) -> None:
-    await scene.create(**PLAIN | {"remote_storage_enable": is_tiered, "remote_log_delete_on_disable": "true"})
+async def test_the_copy_and_the_partitions_of_the_other_cluster_are_not_restored_in_silence(
+    scene: Scene, is_tiered: bool
+) -> None:
+    await scene.create(
+        **PLAIN | {"remote_storage_enable": is_tiered, "remote_log_delete_on_disable": "true"}
+    )
     await scene.write(4)
     old = await saved(scene)
     await scene.start(1)
     await scene.configure(remote_log_copy_disable="true")
-    await scene.ask_leader(ApiKey.CREATE_PARTITIONS, {"topics": [{"name": TOPIC, "count": 2, "assignments": None}], "timeout": 5000}, version=3)
+    await scene.ask_leader(
+        ApiKey.CREATE_PARTITIONS,
+        {"topics": [{"name": TOPIC, "count": 2, "assignments": None}], "timeout": 5000},
+        version=3,
+    )
     await scene.write(5)
     await scene.write(1, partition=1)
     await saved(scene)
     await run_from(scene, old, count=1)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(BACKUPS) and key.endswith(HEAD))
+    scene.store.set_fault(
+        StoreFault.DOWN, only=lambda _, key: key.startswith(BACKUPS) and key.endswith(HEAD)
+    )
     await take(scene)
     backup = await backup_of(scene)
     assert (TOPIC, 1) not in backup.logs
@@ -113,17 +140,29 @@ async def test_the_copy_and_the_partitions_of_the_other_cluster_are_not_restored
 
 @pytest.mark.parametrize("is_refused", [True, False], ids=["older", "incomplete"])
 @on_stage()
-async def test_records_that_an_exchanged_archive_lacks_stay_on_the_disk_and_are_uploaded_again(scene: Scene, is_refused: bool) -> None:
+async def test_records_that_an_exchanged_archive_lacks_stay_on_the_disk_and_are_uploaded_again(
+    scene: Scene, is_refused: bool
+) -> None:
     await scene.create(local_retention_bytes=-2)
     await scene.write(3)
     await scene.until_uploaded()
     older = dict(scene.store.objects)
     await scene.write(7)
     await asyncio.sleep(SETTLED_S)
-    scene.store.objects = older if is_refused else {key: each for key, each in scene.store.objects.items() if key in older or TOPIC not in key}
+    scene.store.objects = (
+        older
+        if is_refused
+        else {
+            key: each
+            for key, each in scene.store.objects.items()
+            if key in older or TOPIC not in key
+        }
+    )
     await scene.configure(local_retention_bytes=0)
     await asyncio.sleep(SETTLED_S)
-    assert scene.log().log_start_offset <= 3 and any("archive.claim=take" in each for each in scene.archive_manager().archive.problems.values())
+    assert scene.log().log_start_offset <= 3 and any(
+        "archive.claim=take" in each for each in scene.archive_manager().archive.problems.values()
+    )
     await take(scene)
     await scene.until_remote()
     backup = await backup_of(scene)
@@ -161,11 +200,22 @@ async def test_a_restored_cluster_does_not_rely_on_the_copy_of_the_former_one(sc
     await scene.create(**PLAIN)
     await scene.write(4)
     await asyncio.sleep(SETTLED_S)
-    key = max(key for key in scene.store.objects if key.startswith(BACKUPS + TOPIC) and key.endswith(".log"))
+    key = max(
+        key
+        for key in scene.store.objects
+        if key.startswith(BACKUPS + TOPIC) and key.endswith(".log")
+    )
     scene.store.objects[key] = scene.store.objects[key][::-1]
     assert (await backup_of(scene)).losses
-    link = await take_over(scene.store.client(), cluster_id=scene.archive_manager().archive.claim.cluster_id, now_ms=0, random=random.Random(0))
-    await scene.cluster.nodes[1].broker.channel.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, setting(link.token.config_name), timeout_ms=5000)
+    link = await take_over(
+        scene.store.client(),
+        cluster_id=scene.archive_manager().archive.claim.cluster_id,
+        now_ms=0,
+        random=random.Random(0),
+    )
+    await scene.cluster.nodes[1].broker.channel.request(
+        ApiKey.INCREMENTAL_ALTER_CONFIGS, setting(link.token.config_name), timeout_ms=5000
+    )
     await scene.until(lambda: key not in scene.store.objects)
     backup = await backup_of(scene)
     assert (records_of(backup), backup.losses) == (scene.written, [])
@@ -173,7 +223,9 @@ async def test_a_restored_cluster_does_not_rely_on_the_copy_of_the_former_one(sc
 
 @BOTH_KINDS
 @on_stage()
-async def test_a_deleted_topic_comes_back_without_its_deleted_records(scene: Scene, configs: dict[str, object]) -> None:
+async def test_a_deleted_topic_comes_back_without_its_deleted_records(
+    scene: Scene, configs: dict[str, object]
+) -> None:
     await scene.create(**configs)
     await scene.write(3)
     await asyncio.sleep(SETTLED_S)
@@ -190,7 +242,9 @@ async def test_a_deleted_topic_comes_back_without_its_deleted_records(scene: Sce
 @pytest.mark.parametrize("suffix", [".log", ".rsm-manifest"])
 @pytest.mark.parametrize("numbers", [(0,), (1,), (2,), (0, 1, 2)], ids=str)
 @on_stage()
-async def test_a_whole_copy_makes_up_for_damaged_segments(scene: Scene, suffix: str, numbers: tuple[int, ...]) -> None:
+async def test_a_whole_copy_makes_up_for_damaged_segments(
+    scene: Scene, suffix: str, numbers: tuple[int, ...]
+) -> None:
     await scene.create(**PLAIN)
     await scene.write(9)
     await asyncio.sleep(SETTLED_S)
@@ -214,11 +268,17 @@ async def test_the_state_of_the_other_cluster_is_not_restored_in_silence(scene: 
     await run_from(scene, old, count=0)
     await scene.create()
     await scene.write(5)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in ("put", "create") and key.startswith(STATES))
+    scene.store.set_fault(
+        StoreFault.DOWN,
+        only=lambda method, key: method in ("put", "create") and key.startswith(STATES),
+    )
     await take(scene)
     await scene.until_remote()
     backup = await backup_of(scene)
-    assert "state is from before archive.claim=take" in backup.losses[0] and records_of(backup) == scene.written
+    assert (
+        "state is from before archive.claim=take" in backup.losses[0]
+        and records_of(backup) == scene.written
+    )
     scene.store.set_fault(None)
     await asyncio.sleep(SETTLED_S)
     assert not (await backup_of(scene)).losses

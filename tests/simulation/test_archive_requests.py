@@ -1,4 +1,7 @@
-"""A request in `archive.claim` applies only to the situation in which it was given. Under the virtual clock."""
+"""A request in `archive.claim` applies only to the situation in which it was given.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,9 @@ async def refusal(scene: Scene) -> str:
 
 
 async def restore(scene: Scene, cluster_id: str = "restored") -> None:
-    await take_over(scene.store.client(), cluster_id=cluster_id, now_ms=0, random=random.Random(cluster_id))
+    await take_over(
+        scene.store.client(), cluster_id=cluster_id, now_ms=0, random=random.Random(cluster_id)
+    )
 
 
 async def assert_unmounting_is_an_outage(scene: Scene) -> None:
@@ -54,13 +59,18 @@ async def test_a_request_that_a_refused_cluster_cannot_follow_is_removed(scene: 
     await restore(scene)
     assert "taken over" in await refusal(scene)
     await request(scene, "new")
-    assert "archive.claim=new was removed without an effect: the place is not empty" in await refusal(scene)
+    assert (
+        "archive.claim=new was removed without an effect: the place is not empty"
+        in await refusal(scene)
+    )
     await assert_unmounting_is_an_outage(scene)
 
 
 @pytest.mark.parametrize("fault", [StoreFault.DOWN, StoreFault.HANGS])
 @on_stage()
-async def test_a_request_during_an_outage_does_not_wait_for_its_end(scene: Scene, fault: StoreFault) -> None:
+async def test_a_request_during_an_outage_does_not_wait_for_its_end(
+    scene: Scene, fault: StoreFault
+) -> None:
     await tiered(scene)
     scene.store.set_fault(fault)
     await asyncio.sleep(2)
@@ -99,7 +109,9 @@ async def test_a_request_that_is_given_twice_begins_one_archive(scene: Scene) ->
 
 
 @on_stage()
-async def test_all_records_can_be_saved_after_a_new_archive_in_an_empty_mount_point(scene: Scene) -> None:
+async def test_all_records_can_be_saved_after_a_new_archive_in_an_empty_mount_point(
+    scene: Scene,
+) -> None:
     await tiered(scene)
     await asyncio.sleep(SETTLED_S)
     drive, scene.store.objects = scene.store.objects, {}
@@ -118,7 +130,9 @@ async def test_all_records_can_be_saved_after_a_new_archive_in_an_empty_mount_po
 
 @pytest.mark.parametrize("configs", [PLAIN, {}], ids=["copied", "tiered"])
 @on_stage()
-async def test_an_archive_is_taken_back_from_restores_whose_clusters_never_ran(scene: Scene, configs: dict[str, object]) -> None:
+async def test_an_archive_is_taken_back_from_restores_whose_clusters_never_ran(
+    scene: Scene, configs: dict[str, object]
+) -> None:
     await scene.create(**configs)
     await scene.write(4)
     await asyncio.sleep(SETTLED_S)
@@ -127,7 +141,11 @@ async def test_an_archive_is_taken_back_from_restores_whose_clusters_never_ran(s
     await scene.write(3)
     assert "If the restore was a mistake" in await refusal(scene)
     await request(scene, "take")
-    assert not [each for each in at_once(scene.archive_manager().status()).partitions if each.strays.segment_count]
+    assert not [
+        each
+        for each in at_once(scene.archive_manager().status()).partitions
+        if each.strays.segment_count
+    ]
     backup = await backup_of(scene)
     assert (records_of(backup), backup.losses, scene.archive_manager().archive.problems) == (
         scene.written,
@@ -138,7 +156,9 @@ async def test_an_archive_is_taken_back_from_restores_whose_clusters_never_ran(s
 
 @pytest.mark.parametrize("is_restored_again", [False, True])
 @on_stage()
-async def test_an_archive_is_not_taken_back_after_a_restored_cluster_has_used_it(scene: Scene, is_restored_again: bool) -> None:
+async def test_an_archive_is_not_taken_back_after_a_restored_cluster_has_used_it(
+    scene: Scene, is_restored_again: bool
+) -> None:
     await tiered(scene)
     await restore(scene)
     store = scene.store.client()
@@ -149,4 +169,7 @@ async def test_an_archive_is_not_taken_back_after_a_restored_cluster_has_used_it
     owner = await read_owner(store)
     assert "can't be taken back" in await refusal(scene)
     await request(scene, "take")
-    assert "archive.claim=take was removed without an effect" in await refusal(scene) and await read_owner(store) == owner
+    assert (
+        "archive.claim=take was removed without an effect" in await refusal(scene)
+        and await read_owner(store) == owner
+    )

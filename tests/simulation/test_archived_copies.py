@@ -1,4 +1,7 @@
-"""The copies of partitions that are not tiered, the schemas before them, and the brokers' progress. Under the virtual clock."""
+"""The copies of partitions that are not tiered, the schemas before them, and the brokers' progress.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,14 @@ from raftlog.storage.archive.archived_backups import list_backups, read_head, re
 from raftlog.storage.compaction.compaction_round import CompactionRound
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
-from tests.simulation.cluster.archive.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import (
+    BATCH_BYTES,
+    BROKER_CONFIGS,
+    T0,
+    TOPIC,
+    Scene,
+    on_stage,
+)
 from tests.simulation.cluster.archive.stored import batches_in
 from tests.simulation.cluster.archive.watch import TierWatch
 from tests.simulation.cluster.planting import around
@@ -32,12 +42,20 @@ from tests.simulation.cluster.records import committed_of, seen_in
 INTERVAL_S = 3.0
 GRACE_S = 3 * INTERVAL_S
 PLAIN = {"remote_storage_enable": "false", "local_retention_bytes": -2, "retention_ms": -1}
-COMPACTED = PLAIN | {"cleanup_policy": "compact", "delete_retention_ms": 0, "min_cleanable_dirty_ratio": 0.01}
+COMPACTED = PLAIN | {
+    "cleanup_policy": "compact",
+    "delete_retention_ms": 0,
+    "min_cleanable_dirty_ratio": 0.01,
+}
 SCHEMAS = "_schemas"
 
 
 def keys(scene: Scene, suffix: str = "", topic: str = TOPIC) -> list[str]:
-    return sorted(key for key in scene.store.objects if key.startswith(f"{BACKUPS}{topic}-") and key.endswith(suffix))
+    return sorted(
+        key
+        for key in scene.store.objects
+        if key.startswith(f"{BACKUPS}{topic}-") and key.endswith(suffix)
+    )
 
 
 def head_at(scene: Scene, key: str) -> Head:
@@ -49,38 +67,68 @@ def newest(scene: Scene, topic: str = TOPIC) -> Head | None:
 
 
 async def until_copied(scene: Scene) -> Head:
-    await scene.until(lambda: (head := newest(scene)) and head.end_offset == scene.log().log_end_offset)
+    await scene.until(
+        lambda: (head := newest(scene)) and head.end_offset == scene.log().log_end_offset
+    )
     return newest(scene)
 
 
 async def restored(scene: Scene) -> list[tuple[int, bytes | None]]:
     """Return the offsets and values that a restore would read."""
     store = scene.store.client()
-    ((name, listing),) = [each for each in (await list_backups(store)).items() if each[0].topic == TOPIC]
+    ((name, listing),) = [
+        each for each in (await list_backups(store)).items() if each[0].topic == TOPIC
+    ]
     head = await read_head(store, name, listing, notice=pytest.fail)
-    parts = [part for piece in head.pieces async for part in read_whole(store, backup_key(name, piece.stamp), piece.size_bytes)]
+    parts = [
+        part
+        for piece in head.pieces
+        async for part in read_whole(store, backup_key(name, piece.stamp), piece.size_bytes)
+    ]
     content = b"".join(batch.content for part in parts for batch in part)
-    return [(record.offset, record.value) for record in seen_in(content)[0] if record.offset >= head.start_offset]
+    return [
+        (record.offset, record.value)
+        for record in seen_in(content)[0]
+        if record.offset >= head.start_offset
+    ]
 
 
 async def position(scene: Scene) -> Position | None:
-    return (await read_progress(scene.store.client(), notice=pytest.fail)).get((scene.cluster.newest.topics[TOPIC].topic_id, 0))
+    return (await read_progress(scene.store.client(), notice=pytest.fail)).get(
+        (scene.cluster.newest.topics[TOPIC].topic_id, 0)
+    )
 
 
 def status(scene: Scene) -> PartitionStatus:
-    return next(each for each in at_once(scene.archive_manager().status()).partitions if each.name == (TOPIC, 0))
+    return next(
+        each
+        for each in at_once(scene.archive_manager().status()).partitions
+        if each.name == (TOPIC, 0)
+    )
 
 
 def requests_for(scene: Scene, prefix: str) -> list[tuple[str, str]]:
     """Return a list that gets the requests below a prefix from now on."""
     found: list[tuple[str, str]] = []
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: key.startswith(prefix) and bool(found.append((method, key))))
+    scene.store.set_fault(
+        StoreFault.DOWN,
+        only=lambda method, key: key.startswith(prefix) and bool(found.append((method, key))),
+    )
     return found
 
 
 async def put(scene: Scene, key: bytes, value: bytes | None, topic: str = TOPIC) -> None:
-    topics = [{"name": topic, "partition_data": [{"index": 0, "records": encode_batch([Record(0, T0, key, value)])}]}]
-    answer = await scene.ask(await scene.leader_port(topic, 0), ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
+    topics = [
+        {
+            "name": topic,
+            "partition_data": [{"index": 0, "records": encode_batch([Record(0, T0, key, value)])}],
+        }
+    ]
+    answer = await scene.ask(
+        await scene.leader_port(topic, 0),
+        ApiKey.PRODUCE,
+        {"acks": -1, "timeout": 4500, "topic_data": topics},
+    )
     assert not answer.responses[0].partition_responses[0].error_code
 
 
@@ -93,7 +141,10 @@ def table_of(content: bytes) -> dict[bytes | None, bytes]:
             ended.add(producer_id)
         elif attributes & 0x10 and producer_id not in ended:
             batches.remove(batch)
-    table = {record.key: record.value for record in committed_of(b"".join(batch.content for batch in batches))}
+    table = {
+        record.key: record.value
+        for record in committed_of(b"".join(batch.content for batch in batches))
+    }
     return {key: value for key, value in table.items() if value is not None}
 
 
@@ -101,7 +152,9 @@ def table_of(content: bytes) -> dict[bytes | None, bytes]:
 
 
 @on_stage(3)
-async def test_a_copy_is_continued_by_the_next_leader_and_costs_nothing_while_idle(scene: Scene) -> None:
+async def test_a_copy_is_continued_by_the_next_leader_and_costs_nothing_while_idle(
+    scene: Scene,
+) -> None:
     await scene.create(1, 2, **PLAIN)
     for _ in range(2):
         await scene.write(4)
@@ -117,23 +170,37 @@ async def test_a_copy_is_continued_by_the_next_leader_and_costs_nothing_while_id
     await asyncio.sleep(GRACE_S + 1)
     requests = requests_for(scene, BACKUPS)
     await asyncio.sleep(GRACE_S + 1)
-    assert not requests and len([key for key in scene.store.objects if key.startswith(PROGRESS)]) <= 3 * 4
-    assert (status(scene).unarchived_ms, status(scene).remote[:2]) == (0, (len(second.pieces), 9 * BATCH_BYTES))
+    assert (
+        not requests
+        and len([key for key in scene.store.objects if key.startswith(PROGRESS)]) <= 3 * 4
+    )
+    assert (status(scene).unarchived_ms, status(scene).remote[:2]) == (
+        0,
+        (len(second.pieces), 9 * BATCH_BYTES),
+    )
 
 
 @on_stage(archive_interval_ms=60_000)
-async def test_deleted_records_are_reported_soon_and_a_clean_stop_uploads_the_rest(scene: Scene) -> None:
+async def test_deleted_records_are_reported_soon_and_a_clean_stop_uploads_the_rest(
+    scene: Scene,
+) -> None:
     await scene.create(partitions=2, **PLAIN)
     await asyncio.sleep(5)
     await scene.write(6)
     await scene.delete_records(2)
     await asyncio.sleep(5)
     found = await position(scene)
-    assert (found.start_offset, found.archived_end, found.high_watermark) == (2, 2, 6) and not keys(scene)
+    assert (found.start_offset, found.archived_end, found.high_watermark) == (2, 2, 6) and not keys(
+        scene
+    )
     written_ms = scene.archive_manager().archive.clock.wall_ms()
     await scene.cluster.stop(1)
     found = await position(scene)
-    assert await restored(scene) == scene.written[2:] and found.archived_end == 6 and found.complete_ms >= written_ms
+    assert (
+        await restored(scene) == scene.written[2:]
+        and found.archived_end == 6
+        and found.complete_ms >= written_ms
+    )
 
 
 @on_stage(archive_interval_ms=60_000)
@@ -171,7 +238,11 @@ async def test_small_pieces_are_merged_and_large_ranges_are_cut(scene: Scene) ->
         for _ in range(17):
             await scene.write(1)
             head = await until_copied(scene)
-    assert 2 <= len(large) <= 3 and head.pieces[: len(large)] == large and len(head.pieces) == len(large) + 1
+    assert (
+        2 <= len(large) <= 3
+        and head.pieces[: len(large)] == large
+        and len(head.pieces) == len(large) + 1
+    )
     assert await restored(scene) == scene.written
 
 
@@ -208,7 +279,11 @@ async def test_records_that_an_unclean_election_has_lost_stay_for_a_time(scene: 
     await until_copied(scene)
     await asyncio.sleep(2 * GRACE_S)
     assert await restored(scene) == scene.written
-    assert set(lost) <= set(keys(scene)) and status(scene).strays == (len(lost), 8 * BATCH_BYTES, lost[0])
+    assert set(lost) <= set(keys(scene)) and status(scene).strays == (
+        len(lost),
+        8 * BATCH_BYTES,
+        lost[0],
+    )
     await scene.until(lambda: not set(lost) & set(keys(scene)))
 
 
@@ -221,12 +296,18 @@ async def test_a_former_leader_that_is_cut_off_deletes_nothing(scene: Scene) -> 
     await scene.write(1)
     for other in (1, 3):
         scene.cluster.network.cut(2, other)
-    with mock.patch.object(scene.archive_manager(2).archive.store, "delete", wraps=scene.archive_manager(2).archive.store.delete) as delete:
+    with mock.patch.object(
+        scene.archive_manager(2).archive.store,
+        "delete",
+        wraps=scene.archive_manager(2).archive.store.delete,
+    ) as delete:
         await scene.until(lambda: scene.leader() == 3)
         await scene.write(3)
         head = await until_copied(scene)
         await asyncio.sleep(2 * GRACE_S + 1)
-    assert not [key for call in delete.call_args_list for key in call.args[0] if key.startswith(BACKUPS)]
+    assert not [
+        key for call in delete.call_args_list for key in call.args[0] if key.startswith(BACKUPS)
+    ]
     assert newest(scene) == head and await restored(scene) == scene.written
     assert (await position(scene)).leader_epoch == head.stamp.leader_epoch
 
@@ -258,7 +339,9 @@ async def test_a_copy_and_remote_segments_take_over_from_each_other(scene: Scene
 
 
 @on_stage(3)
-async def test_a_leader_with_more_on_its_disk_copies_that_before_the_remote_segments_go(scene: Scene) -> None:
+async def test_a_leader_with_more_on_its_disk_copies_that_before_the_remote_segments_go(
+    scene: Scene,
+) -> None:
     await scene.create(2, min_insync_replicas=1)
     await scene.write(6)
     await scene.until_remote()
@@ -304,12 +387,16 @@ async def test_what_compaction_has_removed_leaves_the_copy(scene: Scene) -> None
         await until_copied(scene)
         for number in range(8):
             await scene.write(1, key=b"%d" % number)
-        await scene.until(lambda: not any(b"forget me" in content for content in scene.store.objects.values()))
+        await scene.until(
+            lambda: not any(b"forget me" in content for content in scene.store.objects.values())
+        )
     assert [each for each in await restored(scene) if each[1]] == scene.written
 
 
 @on_stage()
-async def test_a_tombstone_that_is_removed_during_an_outage_still_deletes_its_key(scene: Scene) -> None:
+async def test_a_tombstone_that_is_removed_during_an_outage_still_deletes_its_key(
+    scene: Scene,
+) -> None:
     await scene.create(**COMPACTED)
     for number in range(12):
         await scene.write(1, key=b"%d" % number)
@@ -327,7 +414,9 @@ async def test_a_tombstone_that_is_removed_during_an_outage_still_deletes_its_ke
 @on_stage(3)
 async def test_a_renewal_keeps_tombstones_through_failures_but_not_for_ever(scene: Scene) -> None:
     await scene.create(2, 3, **COMPACTED)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(BACKUPS))
+    scene.store.set_fault(
+        StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(BACKUPS)
+    )
     await put(scene, b"0", None)
     await scene.until(lambda: scene.log().keeps_tombstones)
     scene.store.set_fault(StoreFault.DOWN)
@@ -349,7 +438,9 @@ async def churn(scene: Scene, name: str, rng: random.Random, until_s: float) -> 
 
     async def work() -> bool:
         for _ in range(rng.randint(1, 3)):
-            await producer.write(TOPIC, 0, [(b"%d" % rng.randrange(25), rng.choice([None, rng.randbytes(200)]))])
+            await producer.write(
+                TOPIC, 0, [(b"%d" % rng.randrange(25), rng.choice([None, rng.randbytes(200)]))]
+            )
             await asyncio.sleep(rng.uniform(0, 0.3))
         return rng.random() < 0.7
 
@@ -359,7 +450,9 @@ async def churn(scene: Scene, name: str, rng: random.Random, until_s: float) -> 
 
 @pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=3))
 @on_stage(3, archive_interval_ms=1000, log_cleaner_backoff_ms=100)
-async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(scene: Scene, seed: int) -> None:
+async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(
+    scene: Scene, seed: int
+) -> None:
     await scene.create(**COMPACTED)
     rng, watch, checked = random.Random(seed), TierWatch(scene.cluster, {TOPIC: -1}), set()
     until_s, scene.store.slow_s = scene.cluster.loop.time() + 25, 0.4
@@ -369,8 +462,14 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(scene:
         for key in set(keys(scene, HEAD)) - checked:
             checked.add(key)
             name, head = parse_key(key)[0], head_at(scene, key)
-            history = b"".join(batch.content for batch in watch.committed[TopicPartition(TOPIC, 0)] if batch.end <= head.end_offset)
-            content = b"".join(scene.store.objects[backup_key(name, piece.stamp) + ".log"] for piece in head.pieces)
+            history = b"".join(
+                batch.content
+                for batch in watch.committed[TopicPartition(TOPIC, 0)]
+                if batch.end <= head.end_offset
+            )
+            content = b"".join(
+                scene.store.objects[backup_key(name, piece.stamp) + ".log"] for piece in head.pieces
+            )
             assert table_of(content) == table_of(history) and not head.strays, key
 
     def look_first(right: Any, cleaning: CompactionRound) -> Any:
@@ -379,14 +478,30 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(scene:
 
     async def disturb() -> None:
         while scene.cluster.loop.time() < until_s:
-            fault = rng.choice([None, StoreFault.SLOW, StoreFault.SLOW, StoreFault.DOWN, StoreFault.LATE, StoreFault.LOSES_REPLIES])
-            scene.store.set_fault(fault, probability=rng.choice([0.1, 1]), only=lambda _, key: key.startswith(BACKUPS + TOPIC))
+            fault = rng.choice(
+                [
+                    None,
+                    StoreFault.SLOW,
+                    StoreFault.SLOW,
+                    StoreFault.DOWN,
+                    StoreFault.LATE,
+                    StoreFault.LOSES_REPLIES,
+                ]
+            )
+            scene.store.set_fault(
+                fault,
+                probability=rng.choice([0.1, 1]),
+                only=lambda _, key: key.startswith(BACKUPS + TOPIC),
+            )
             if rng.random() < 0.2:
                 await scene.move_to(*rng.sample([1, 2, 3], 3))
             await asyncio.sleep(rng.uniform(0, 3))
         scene.store.set_fault(None)
 
-    with around(CompactionRound, "run", look_first), mock.patch.multiple(copying, SMALL_BYTES=700, COMPACTED_BYTES=700):
+    with (
+        around(CompactionRound, "run", look_first),
+        mock.patch.multiple(copying, SMALL_BYTES=700, COMPACTED_BYTES=700),
+    ):
         work = asyncio.gather(disturb(), *(churn(scene, name, rng, until_s) for name in "ab"))
         while not work.done():
             check_heads()
@@ -402,31 +517,56 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(scene:
 
 @pytest.mark.parametrize("configs", [PLAIN, {}], ids=["copied", "tiered"])
 @on_stage(3, archive_interval_ms=20_000, archive_exclude_topics="_*")
-async def test_schemas_are_archived_at_once_and_before_records(scene: Scene, configs: dict[str, object]) -> None:
+async def test_schemas_are_archived_at_once_and_before_records(
+    scene: Scene, configs: dict[str, object]
+) -> None:
     await scene.create(1, **configs)
-    topic = {"name": SCHEMAS, "num_partitions": -1, "replication_factor": -1, "assignments": [{"partition_index": 0, "broker_ids": [2]}]}
+    topic = {
+        "name": SCHEMAS,
+        "num_partitions": -1,
+        "replication_factor": -1,
+        "assignments": [{"partition_index": 0, "broker_ids": [2]}],
+    }
     await scene.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 5000})
     await asyncio.sleep(5)
     await put(scene, b"1", b"first", SCHEMAS)
     await asyncio.sleep(1)
     assert newest(scene, SCHEMAS).end_offset == 1
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(BACKUPS + SCHEMAS))
+    scene.store.set_fault(
+        StoreFault.DOWN,
+        only=lambda method, key: method == "put" and key.startswith(BACKUPS + SCHEMAS),
+    )
     await put(scene, b"2", b"second", SCHEMAS)
     await scene.write(4)
-    await scene.until(lambda: any("has not copied _schemas-0" in error for error in scene.archive_manager().archive.problems.values()))
+    await scene.until(
+        lambda: any(
+            "has not copied _schemas-0" in error
+            for error in scene.archive_manager().archive.problems.values()
+        )
+    )
     assert not keys(scene) and not scene.keys("")
     scene.store.set_fault(None)
     await scene.until(lambda: not status(scene).unarchived_ms)
     assert newest(scene, SCHEMAS).end_offset == 2
 
 
-@on_stage(3, unclean_recovery_timeout_ms=1000, unclean_leader_election_enable="true", min_insync_replicas=1)
+@on_stage(
+    3,
+    unclean_recovery_timeout_ms=1000,
+    unclean_leader_election_enable="true",
+    min_insync_replicas=1,
+)
 async def test_records_wait_for_the_schemas_of_the_present_leader(scene: Scene) -> None:
     def schemas_leader() -> int:
         return scene.cluster.newest.topics[SCHEMAS].partitions[0].leader
 
     await scene.create(1, **PLAIN)
-    topic = {"name": SCHEMAS, "num_partitions": -1, "replication_factor": -1, "assignments": [{"partition_index": 0, "broker_ids": [2, 3]}]}
+    topic = {
+        "name": SCHEMAS,
+        "num_partitions": -1,
+        "replication_factor": -1,
+        "assignments": [{"partition_index": 0, "broker_ids": [2, 3]}],
+    }
     await scene.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 5000})
     await asyncio.sleep(2)
     await scene.cluster.stop(3)
@@ -434,7 +574,10 @@ async def test_records_wait_for_the_schemas_of_the_present_leader(scene: Scene) 
         await put(scene, key, b"lost", SCHEMAS)
     await scene.until(lambda: (head := newest(scene, SCHEMAS)) and head.end_offset == 2)
     await scene.cluster.stop(2)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(BACKUPS + SCHEMAS))
+    scene.store.set_fault(
+        StoreFault.DOWN,
+        only=lambda method, key: method == "put" and key.startswith(BACKUPS + SCHEMAS),
+    )
     await scene.start(3)
     await scene.until(lambda: schemas_leader() == 3)
     await asyncio.sleep(1)
@@ -453,13 +596,21 @@ async def test_records_wait_for_the_schemas_of_the_present_leader(scene: Scene) 
 
 
 @on_stage(archive_interval_ms=300_000)
-async def test_the_state_of_transactions_is_copied_promptly_but_not_at_each_change(scene: Scene) -> None:
+async def test_the_state_of_transactions_is_copied_promptly_but_not_at_each_change(
+    scene: Scene,
+) -> None:
     await scene.create(**COMPACTED)
     await churn(scene, "a", random.Random(0), scene.cluster.loop.time() + 12)
     await asyncio.sleep(5)
-    end_offset = sum(log.log_end_offset for name, log in scene.cluster.nodes[1].logs.logs.items() if name.topic == TRANSACTION_STATE_TOPIC)
+    end_offset = sum(
+        log.log_end_offset
+        for name, log in scene.cluster.nodes[1].logs.logs.items()
+        if name.topic == TRANSACTION_STATE_TOPIC
+    )
     head = newest(scene, TRANSACTION_STATE_TOPIC)
-    assert head.end_offset == end_offset > 30 and len(keys(scene, HEAD, TRANSACTION_STATE_TOPIC)) <= 7
+    assert (
+        head.end_offset == end_offset > 30 and len(keys(scene, HEAD, TRANSACTION_STATE_TOPIC)) <= 7
+    )
 
 
 # --- The status ---
@@ -467,19 +618,26 @@ async def test_the_state_of_transactions_is_copied_promptly_but_not_at_each_chan
 
 @pytest.mark.parametrize("configs", [PLAIN, {}], ids=["copied", "tiered"])
 @on_stage(3)
-async def test_the_status_counts_an_outage_also_on_a_new_leader(scene: Scene, configs: dict[str, object]) -> None:
+async def test_the_status_counts_an_outage_also_on_a_new_leader(
+    scene: Scene, configs: dict[str, object]
+) -> None:
     await scene.create(1, 2, **configs)
     await scene.write(1)
     await scene.until(lambda: not status(scene).unarchived_ms)
     scene.store.set_fault(StoreFault.DOWN)
     await scene.write(2)
     await asyncio.sleep(10)
-    assert 10_000 <= status(scene).unarchived_ms < 11_000 and status(scene).unarchived_bytes == 2 * BATCH_BYTES
+    assert (
+        10_000 <= status(scene).unarchived_ms < 11_000
+        and status(scene).unarchived_bytes == 2 * BATCH_BYTES
+    )
     await scene.move_to(2, 1)
     await asyncio.sleep(0.1)
     assert 10_000 <= status(scene).unarchived_ms < 15_000
     scene.store.set_fault(None)
-    await scene.until(lambda: not status(scene).unarchived_ms and not scene.archive_manager().archive.problems)
+    await scene.until(
+        lambda: not status(scene).unarchived_ms and not scene.archive_manager().archive.problems
+    )
 
 
 @on_stage()
@@ -489,7 +647,11 @@ async def test_copies_and_the_status_work_while_the_catalog_cannot_be_read(scene
     await until_copied(scene)
     with contextlib.ExitStack() as stack:
         for node_id in scene.cluster.node_ids:
-            stack.enter_context(mock.patch.object(scene.archive_manager(node_id).archive.topic, "sync", asyncio.Event().wait))
+            stack.enter_context(
+                mock.patch.object(
+                    scene.archive_manager(node_id).archive.topic, "sync", asyncio.Event().wait
+                )
+            )
         await scene.write(1)
         await until_copied(scene)
         await scene.configure(remote_storage_enable="true")

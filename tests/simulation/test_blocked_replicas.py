@@ -1,4 +1,6 @@
-"""A topic is created again while a backup holds a file of the deleted one, in a whole cluster with the rules of Windows."""
+"""A topic is created again while a backup holds a file of the deleted one, in a whole cluster with
+the rules of Windows.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +23,23 @@ HELD_S = 20
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(("nodes", "blocked"), [(3, {1}), (3, {1, 2, 3}), (1, {1})])
-def test_other_replicas_lead_and_the_blocked_ones_come_back(nodes: int, blocked: set[int], restarts: bool) -> None:
+def test_other_replicas_lead_and_the_blocked_ones_come_back(
+    nodes: int, blocked: set[int], restarts: bool
+) -> None:
     async def main() -> None:
         cluster = FragileCluster(nodes=nodes, voters=nodes, seed=1, windows=True)
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        admin = Admin("admin", cluster.network.view("admin"), cluster.bootstrap_ports, Recorder(cluster.loop), random.Random(1), None, None)
+        admin = Admin(
+            "admin",
+            cluster.network.view("admin"),
+            cluster.bootstrap_ports,
+            Recorder(cluster.loop),
+            random.Random(1),
+            None,
+            None,
+        )
         topic_id = await admin.create_topic("t", partitions=nodes, replicas=nodes, configs={})
         await asyncio.sleep(2)
         for node_id in blocked:
@@ -39,7 +51,9 @@ def test_other_replicas_lead_and_the_blocked_ones_come_back(nodes: int, blocked:
         await admin.create_topic("t", partitions=nodes, replicas=nodes, configs={})
         await asyncio.sleep(5)
         others = set(cluster.node_ids) - blocked
-        assert {state.leader for state in cluster.newest.topics["t"].partitions.values()} == (others or {NO_NODE})
+        assert {state.leader for state in cluster.newest.topics["t"].partitions.values()} == (
+            others or {NO_NODE}
+        )
         if restarts:
             await cluster.stop(1)
             cluster.start(1)

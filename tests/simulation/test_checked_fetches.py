@@ -27,7 +27,9 @@ def flip(scene: Scene, offset: int, place: int, *, mask: int = 1) -> None:
     """Flip bits of a byte in the leader's batch that begins at `offset`."""
     segment = scene.log().segments.holding(offset)
     content = scene.cluster.disks[scene.leader()].read(segment.path())
-    (start,) = (position for position, header in iterate_headers(content) if header.base_offset == offset)
+    (start,) = (
+        position for position, header in iterate_headers(content) if header.base_offset == offset
+    )
     segment.file.write_at(start + place, (bytes([content[start + place] ^ mask]),))
 
 
@@ -38,7 +40,11 @@ async def fetch_after_repair(scene: Scene, offset: int, *, size_bytes: int = 1 <
         if found.records:
             forget_damage_errors(scene)
             return bytes(found.records)
-        assert found.error_code in (ErrorCode.none, ErrorCode.kafka_storage_error, ErrorCode.not_leader_or_follower)
+        assert found.error_code in (
+            ErrorCode.none,
+            ErrorCode.kafka_storage_error,
+            ErrorCode.not_leader_or_follower,
+        )
     raise AssertionError("the consumer gets no records")
 
 

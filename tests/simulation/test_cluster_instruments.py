@@ -53,7 +53,11 @@ LATER_CAUGHT = (
     "event-loop-waits-for-the-scanner",
 )
 # The seed that caught a bug last time, if it was not the first one. It is tried before the others.
-LIKELY_SEEDS = {"acknowledge-before-high-watermark": 2, "elect-from-outside-the-isr": 2, "open-transaction-inherited": 3}
+LIKELY_SEEDS = {
+    "acknowledge-before-high-watermark": 2,
+    "elect-from-outside-the-isr": 2,
+    "open-transaction-inherited": 3,
+}
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -63,7 +67,9 @@ def test_there_are_enough_planted_bugs() -> None:
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_planted_bug_takes_the_arguments_of_the_right_code(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_planted_bug_takes_the_arguments_of_the_right_code(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Otherwise it would be caught only because each call of it fails."""
     replace = mock.patch.object
 
@@ -71,7 +77,9 @@ def test_a_planted_bug_takes_the_arguments_of_the_right_code(name: str, monkeypa
         if callable(wrong):
             taken = inspect.signature(getattr(owner, attribute)).parameters.values()
             by_place = [one.name for one in taken if one.kind is one.POSITIONAL_OR_KEYWORD]
-            inspect.signature(wrong).bind(*by_place, **{one.name: one for one in taken if one.kind is one.KEYWORD_ONLY})
+            inspect.signature(wrong).bind(
+                *by_place, **{one.name: one for one in taken if one.kind is one.KEYWORD_ONLY}
+            )
         return replace(owner, attribute, wrong, **options)
 
     monkeypatch.setattr(mock.patch, "object", checked)
@@ -79,21 +87,38 @@ def test_a_planted_bug_takes_the_arguments_of_the_right_code(name: str, monkeypa
         pass
 
 
-@pytest.mark.parametrize("name", [*SOON_CAUGHT, *(pytest.param(name, marks=pytest.mark.long) for name in LATER_CAUGHT)])
+@pytest.mark.parametrize(
+    "name", [*SOON_CAUGHT, *(pytest.param(name, marks=pytest.mark.long) for name in LATER_CAUGHT)]
+)
 def test_a_planted_bug_is_caught(name: str) -> None:
     seeds = sorted(range(1, SEEDS_MAX + 1), key=lambda seed: seed != LIKELY_SEEDS.get(name))
-    is_caught = any(hunt(MUTANTS[name], first=seed, seeds_max=1, faults_until_s=SHORTER_S) for seed in seeds)
+    is_caught = any(
+        hunt(MUTANTS[name], first=seed, seeds_max=1, faults_until_s=SHORTER_S) for seed in seeds
+    )
     assert is_caught, f"not detected: {MUTANTS[name].breaks}"
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=pytest.mark.long) for name, planted in MUTANTS.items() if planted.scene])
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.long)
+        for name, planted in MUTANTS.items()
+        if planted.scene
+    ],
+)
 def test_a_planted_loss_is_caught_with_an_operator(name: str) -> None:
-    assert hunt(MUTANTS[name], first=2, seeds_max=SEEDS_MAX) is not None, f"not detected: {MUTANTS[name].breaks}"
+    assert hunt(MUTANTS[name], first=2, seeds_max=SEEDS_MAX) is not None, (
+        f"not detected: {MUTANTS[name].breaks}"
+    )
 
 
 @pytest.mark.long
 def test_a_logged_error_is_a_problem() -> None:
-    """A handler that sometimes fails does not harm clients that retry, but the logged error must be reported. It does not count as a caught bug."""
+    """A handler that sometimes fails does not harm clients that retry, but the logged error must be
+    reported.
+
+    It does not count as a caught bug.
+    """
     calls = 0
 
     def now_and_then(right: Any, *args: Any, **kwargs: Any) -> Any:
@@ -107,7 +132,11 @@ def test_a_logged_error_is_a_problem() -> None:
         outcome = simulate(5, faults_until_s=SHORTEST_S)
         assert checkers_of(outcome) == {"error logged"}
         assert "ValueError: planted" in outcome.problems[0]
-    planted = Mutant("planted", "nothing that clients can see", lambda: around(ReplicaManager, "delete_records", now_and_then))
+    planted = Mutant(
+        "planted",
+        "nothing that clients can see",
+        lambda: around(ReplicaManager, "delete_records", now_and_then),
+    )
     assert hunt(planted, first=5, seeds_max=1, faults_until_s=SHORTEST_S) is None
 
 
@@ -142,14 +171,23 @@ def test_an_endless_loop_is_a_problem() -> None:
 @pytest.mark.soak
 def test_a_failing_run_is_reduced_to_the_faults_it_needs() -> None:
     """One fault is enough to show this planted bug, and the report is short enough to read."""
-    seeds = [seed for seed in range(1, 2 * SEEDS_MAX) if len(plan(seed, until_s=SHORT_S).faults) > 2]
+    seeds = [
+        seed for seed in range(1, 2 * SEEDS_MAX) if len(plan(seed, until_s=SHORT_S).faults) > 2
+    ]
     with MUTANTS["acknowledge-before-high-watermark"].planted():
-        failing = next(outcome for seed in seeds if (outcome := simulate(seed, faults_until_s=SHORT_S)).problems)
+        failing = next(
+            outcome
+            for seed in seeds
+            if (outcome := simulate(seed, faults_until_s=SHORT_S)).problems
+        )
         shrunk = shrink(failing, run_plan, tries_max=SHRINKING_TRIES_MAX)
     assert len(shrunk.outcome.plan.faults) <= 2 < len(failing.plan.faults)
     assert checkers_of(shrunk.outcome) & checkers_of(failing)
     said = explain(shrunk).splitlines()
-    assert said[0].startswith(f"seed {failing.plan.seed} shrunk in {shrunk.tries} tries to {len(shrunk.outcome.plan.faults)} faults")
+    assert said[0].startswith(
+        f"seed {failing.plan.seed} shrunk in {shrunk.tries} tries to "
+        f"{len(shrunk.outcome.plan.faults)} faults"
+    )
     assert any(line.startswith("  problem: ") for line in said)
     assert any(" send ok [partition=" in line for line in said)
     assert len(said) < TRACE_LINES_MAX + 20
@@ -171,14 +209,22 @@ def test_shrinking_keeps_the_faults_that_matter() -> None:
 
 
 def test_shrinking_finds_a_single_sufficient_fault() -> None:
-    """The run fails with one fault alone or with three together, but not with two. Removing faults one by one would stop at three."""
+    """The run fails with one fault alone or with three together, but not with two.
+
+    Removing faults one by one would stop at three.
+    """
     drawn = plan(11)
-    whole = dataclasses.replace(drawn, faults=drawn.faults[:10])  # Of a long plan, no fault is tried alone.
+    # Of a long plan, no fault is tried alone.
+    whole = dataclasses.replace(drawn, faults=drawn.faults[:10])
     enough = whole.faults[4]
     together = {whole.faults[1], enough, whole.faults[6]}
 
     def rerun(candidate: Plan) -> Outcome:
-        problems = ("lost_write: 1",) if candidate.faults == (enough,) or together <= set(candidate.faults) else ()
+        problems = (
+            ("lost_write: 1",)
+            if candidate.faults == (enough,) or together <= set(candidate.faults)
+            else ()
+        )
         return Outcome(candidate, problems, Verdict((), 0, 0, 0), (), candidate.until_s, Counter())
 
     assert shrink(rerun(whole), rerun).outcome.plan.faults == (enough,)

@@ -1,4 +1,7 @@
-"""A short simulation of the whole cluster. `scripts/simulate` runs a long one. A failure names the seed that repeats it."""
+"""A short simulation of the whole cluster.
+
+`scripts/simulate` runs a long one. A failure names the seed that repeats it.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +24,10 @@ ROOT = Path(__file__).resolve().parents[2]
 RUNS = 10  # Per test.
 WINDOWS_EVERY = 4  # Every fourth seed runs with the rules of Windows.
 SHORT_S = 12.0
-SHORTEST_S = 4.0  # Many short runs find more than a few long ones in the same time. Every third run is longer.
-# Runs that found bugs, reduced to the necessary faults. They are kept as plans because a seed's plan changes when new kinds of faults are added.
+# Many short runs find more than a few long ones in the same time. Every third run is longer.
+SHORTEST_S = 4.0
+# Runs that found bugs, reduced to the necessary faults. They are kept as plans because a seed's
+# plan changes when new kinds of faults are added.
 REGRESSIONS = {
     "a disconnect cancels requests that wait for the broker to become ready": Plan(
         seed=27,
@@ -30,7 +35,12 @@ REGRESSIONS = {
         voters=3,
         until_s=12.0,
         drifts=(0.0, 0.0, 0.0),
-        faults=(Fault(1.0, "kill", 9.0, (1,)), Fault(1.0, "kill", 9.0, (2,)), Fault(2.0, "kill", 0.2, (3,)), Fault(7.0, "kill", 1.0, (3,))),
+        faults=(
+            Fault(1.0, "kill", 9.0, (1,)),
+            Fault(1.0, "kill", 9.0, (2,)),
+            Fault(2.0, "kill", 0.2, (3,)),
+            Fault(7.0, "kill", 1.0, (3,)),
+        ),
     ),
     "a log without a topic id is not reused for a newer topic with the same name": Plan(
         seed=32,
@@ -45,7 +55,12 @@ REGRESSIONS = {
         nodes=4,
         voters=3,
         until_s=40.0,
-        drifts=(0.012879878127855574, 0.013946312701067724, -0.019412291578657252, -0.010158063785352561),
+        drifts=(
+            0.012879878127855574,
+            0.013946312701067724,
+            -0.019412291578657252,
+            -0.010158063785352561,
+        ),
         faults=(Fault(39.067, "isolate", 7.145, (4,), 0.489927),),
     ),
     "clocks are reset after the faults, or slow brokers refuse all records": Plan(
@@ -54,7 +69,11 @@ REGRESSIONS = {
         voters=3,
         until_s=8.0,
         drifts=(0.0, 0.0, 0.0),
-        faults=tuple(Fault(at_s, "clock jump", 1.0, (node_id,), 0.1) for at_s in (4.0, 5.0) for node_id in (1, 2, 3)),
+        faults=tuple(
+            Fault(at_s, "clock jump", 1.0, (node_id,), 0.1)
+            for at_s in (4.0, 5.0)
+            for node_id in (1, 2, 3)
+        ),
     ),
 }
 HASH_OF_SEED = f"""
@@ -71,9 +90,14 @@ def faults_until_s(seed: int) -> float:
 def checked_run(seed: int) -> Outcome:
     windows = seed % WINDOWS_EVERY == 0
     outcome = simulate(seed, faults_until_s=faults_until_s(seed), windows=windows)
-    options = f"--no-operator{' --windows' * windows} --seed {seed} --seeds 1 --faults-until {faults_until_s(seed):g}"
+    options = (
+        f"--no-operator{' --windows' * windows} --seed {seed} --seeds 1 --faults-until "
+        f"{faults_until_s(seed):g}"
+    )
     assert not outcome.problems, f"scripts/simulate {options}"
-    assert outcome.verdict.sends_acknowledged > 20, f"seed {seed}: too few records were acknowledged to test anything"
+    assert outcome.verdict.sends_acknowledged > 20, (
+        f"seed {seed}: too few records were acknowledged to test anything"
+    )
     return outcome
 
 
@@ -106,7 +130,17 @@ def test_a_controller_that_is_cut_off_does_not_confirm_that_a_config_is_deleted(
 
 @pytest.mark.long
 def test_a_seed_gives_the_same_trace_in_every_process() -> None:
-    """The trace must not depend on the order of sets, on object addresses, or on what ran before in the process."""
+    """The trace must not depend on the order of sets, on object addresses, or on what ran before in
+    the process.
+    """
     environment = {**os.environ, "PYTHONHASHSEED": "0"}
-    run = subprocess.run([sys.executable, "-c", HASH_OF_SEED], cwd=ROOT, env=environment, capture_output=True, text=True, timeout=300, check=True)
+    run = subprocess.run(
+        [sys.executable, "-c", HASH_OF_SEED],
+        cwd=ROOT,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=300,
+        check=True,
+    )
     assert run.stdout.strip() == simulate(3, faults_until_s=SHORT_S).trace_hash

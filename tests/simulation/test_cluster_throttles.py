@@ -28,8 +28,18 @@ pytestmark = pytest.mark.usefixtures("quiet")
 class _Move:
     """Moves a topic from node 1 to nodes 2 and 1 while node 1 also replicates another topic."""
 
-    def __init__(self, settings: dict[str, str], configs: dict[str, str], *, freed_after_s: float | None = None, written_bytes: int = 10) -> None:
-        """After `freed_after_s` dynamic broker configs raise the rates. Clients write `written_bytes` to the topic ten times a second."""
+    def __init__(
+        self,
+        settings: dict[str, str],
+        configs: dict[str, str],
+        *,
+        freed_after_s: float | None = None,
+        written_bytes: int = 10,
+    ) -> None:
+        """After `freed_after_s` dynamic broker configs raise the rates.
+
+        Clients write `written_bytes` to the topic ten times a second.
+        """
         self._settings = settings
         self._configs = configs
         self._freed_after_s = freed_after_s
@@ -38,7 +48,8 @@ class _Move:
     async def run(self) -> float:
         """Return how long the move took, in virtual seconds."""
         loop = asyncio.get_running_loop()
-        # Record timestamps come from the loop, which starts long before the nodes' wall clocks. Retention must not delete them.
+        # Record timestamps come from the loop, which starts long before the nodes' wall clocks.
+        # Retention must not delete them.
         small = {"replica.fetch.max.bytes": "4000", "log.retention.ms": "-1", **self._settings}
         self.cluster = cluster = FragileCluster(nodes=3, voters=3, seed=1, settings=small)
         for node_id in cluster.node_ids:
@@ -46,7 +57,9 @@ class _Move:
         await cluster.wait_until_ready()
         recorder = Recorder(loop)
         view = cluster.network.view("admin")
-        self.admin = Admin("admin", view, cluster.bootstrap_ports, recorder, random.Random(1), None, None)
+        self.admin = Admin(
+            "admin", view, cluster.bootstrap_ports, recorder, random.Random(1), None, None
+        )
         await self._create(MOVED.topic, (1, 3), self._configs)
         await self._create(OTHER.topic, (1, 2), {})
         for _ in range(BATCHES):
@@ -62,7 +75,8 @@ class _Move:
             assert loop.time() - began_s < 60
             if self._freed_after_s is not None and loop.time() - began_s > self._freed_after_s:
                 await self._free()
-            await self._write(MOVED, acks=1, size_bytes=self._written_bytes)  # New records must not make the throttled follower fetch in a busy loop.
+            # New records must not make the throttled follower fetch in a busy loop.
+            await self._write(MOVED, acks=1, size_bytes=self._written_bytes)
             await asyncio.sleep(0.1)
 
     async def _free(self) -> None:
@@ -70,7 +84,9 @@ class _Move:
         rates = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
         configs = [{"name": name, "config_operation": 0, "value": str(10**9)} for name in rates]
         resource = {"resource_type": 4, "resource_name": "", "configs": configs}
-        answer = await self.admin.ask_anyone(ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [resource], "validate_only": False})
+        answer = await self.admin.ask_anyone(
+            ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [resource], "validate_only": False}
+        )
         assert not answer.responses[0].error_code, answer
 
     async def _create(self, name: str, replicas: tuple[int, ...], configs: dict[str, str]) -> None:
@@ -81,18 +97,31 @@ class _Move:
             "assignments": [{"partition_index": 0, "broker_ids": replicas}],
             "configs": [{"name": key, "value": value} for key, value in configs.items()],
         }
-        answer = await self.admin.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 5000})
+        answer = await self.admin.ask_anyone(
+            ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 5000}
+        )
         assert not answer.topics[0].error_code, answer
 
-    async def _write(self, partition: TopicPartition, *, acks: int, size_bytes: int = BATCH_BYTES) -> None:
+    async def _write(
+        self, partition: TopicPartition, *, acks: int, size_bytes: int = BATCH_BYTES
+    ) -> None:
         loop = asyncio.get_running_loop()
         batch = encode_batch([Record(0, int(loop.time() * 1000), None, bytes(size_bytes))])
-        data = [{"name": partition.topic, "partition_data": [{"index": partition.partition, "records": batch}]}]
+        data = [
+            {
+                "name": partition.topic,
+                "partition_data": [{"index": partition.partition, "records": batch}],
+            }
+        ]
         began_s = loop.time()
         port = await self.admin.leader_port(*partition)
-        answer = await self.admin.ask(port, ApiKey.PRODUCE, {"acks": acks, "timeout": 5000, "topic_data": data})
+        answer = await self.admin.ask(
+            port, ApiKey.PRODUCE, {"acks": acks, "timeout": 5000, "topic_data": data}
+        )
         assert not answer.responses[0].partition_responses[0].error_code, answer
-        assert loop.time() - began_s < 1.5, "the replication of in-sync replicas must not be throttled"
+        assert loop.time() - began_s < 1.5, (
+            "the replication of in-sync replicas must not be throttled"
+        )
 
 
 def move(settings: dict[str, str], configs: dict[str, str]) -> float:
@@ -105,9 +134,29 @@ FASTEST_S = BATCHES * BATCH_BYTES / RATE - 1.5
 
 
 def test_without_a_throttle_a_move_is_fast() -> None:
-    assert move({}, {"leader.replication.throttled.replicas": "*", "follower.replication.throttled.replicas": "*"}) < 3
-    assert move({**LEADER, **FOLLOWER}, {}) < 3, "rates apply only to the replicas that a topic lists"
-    assert move({**LEADER, **FOLLOWER}, {"leader.replication.throttled.replicas": "0:2", "follower.replication.throttled.replicas": "0:1"}) < 3
+    assert (
+        move(
+            {},
+            {
+                "leader.replication.throttled.replicas": "*",
+                "follower.replication.throttled.replicas": "*",
+            },
+        )
+        < 3
+    )
+    assert move({**LEADER, **FOLLOWER}, {}) < 3, (
+        "rates apply only to the replicas that a topic lists"
+    )
+    assert (
+        move(
+            {**LEADER, **FOLLOWER},
+            {
+                "leader.replication.throttled.replicas": "0:2",
+                "follower.replication.throttled.replicas": "0:1",
+            },
+        )
+        < 3
+    )
 
 
 @pytest.mark.parametrize(
@@ -115,7 +164,13 @@ def test_without_a_throttle_a_move_is_fast() -> None:
     [
         (LEADER, {"leader.replication.throttled.replicas": "0:1"}),
         (FOLLOWER, {"follower.replication.throttled.replicas": "0:2"}),
-        ({**LEADER, **FOLLOWER}, {"leader.replication.throttled.replicas": "*", "follower.replication.throttled.replicas": "*"}),
+        (
+            {**LEADER, **FOLLOWER},
+            {
+                "leader.replication.throttled.replicas": "*",
+                "follower.replication.throttled.replicas": "*",
+            },
+        ),
     ],
     ids=["by the leader", "by the follower", "by both"],
 )
@@ -125,13 +180,30 @@ def test_a_throttled_move_keeps_the_rate(settings: dict[str, str], configs: dict
 
 @pytest.mark.long
 def test_a_changed_rate_applies_at_once() -> None:
-    settings = {"leader.replication.throttled.rate": "100", "follower.replication.throttled.rate": "100"}
-    configs = {"leader.replication.throttled.replicas": "*", "follower.replication.throttled.replicas": "*"}
+    settings = {
+        "leader.replication.throttled.rate": "100",
+        "follower.replication.throttled.rate": "100",
+    }
+    configs = {
+        "leader.replication.throttled.replicas": "*",
+        "follower.replication.throttled.replicas": "*",
+    }
     assert 5 < virtual_time.run(_Move(settings, configs, freed_after_s=5).run()) < 7
 
 
 @pytest.mark.long
 def test_what_clients_write_does_not_use_up_the_rate() -> None:
-    """The replicas in sync get 70 % of the rate, too. If that counted, the new one would never arrive."""
-    configs = {"leader.replication.throttled.replicas": "*", "follower.replication.throttled.replicas": "*"}
-    assert virtual_time.run(_Move({**LEADER, **FOLLOWER}, configs, written_bytes=RATE * 7 // 100).run()) < 60
+    """The replicas in sync get 70 % of the rate, too.
+
+    If that counted, the new one would never arrive.
+    """
+    configs = {
+        "leader.replication.throttled.replicas": "*",
+        "follower.replication.throttled.replicas": "*",
+    }
+    assert (
+        virtual_time.run(
+            _Move({**LEADER, **FOLLOWER}, configs, written_bytes=RATE * 7 // 100).run()
+        )
+        < 60
+    )

@@ -1,4 +1,7 @@
-"""Short simulations of a cluster whose files are damaged. `scripts/simulate --damage` runs long ones."""
+"""Short simulations of a cluster whose files are damaged.
+
+`scripts/simulate --damage` runs long ones.
+"""
 
 from __future__ import annotations
 
@@ -23,20 +26,30 @@ from tests.unit.storage.storage_helpers import NAME, T0, batch, new_log
 pytestmark = pytest.mark.usefixtures("quiet")
 
 FAULTS_UNTIL_S = 12.0
-PLANTED = [name for name, planted in MUTANTS.items() if planted.own_run in [scene.of_seed for scene in SCENES]]
+PLANTED = [
+    name
+    for name, planted in MUTANTS.items()
+    if planted.own_run in [scene.of_seed for scene in SCENES]
+]
 SLOWLY_CAUGHT = ("follower-takes-unverified-gaps",)  # Its run takes minutes.
 
 
 @pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=8))
 def test_damage_is_healed_among_other_faults(seed: int) -> None:
     outcome = simulate(seed, faults_until_s=FAULTS_UNTIL_S, damage=True)
-    assert not outcome.problems, f"scripts/simulate --damage --no-operator --seed {seed} --seeds 1 --faults-until {FAULTS_UNTIL_S:g}"
+    assert not outcome.problems, (
+        f"scripts/simulate --damage --no-operator --seed {seed} --seeds 1 --faults-until "
+        f"{FAULTS_UNTIL_S:g}"
+    )
 
 
 @pytest.mark.parametrize("seed", seeds(1, 21, short=0, long=4))
 def test_damage_of_tiered_topics_is_healed(seed: int) -> None:
     outcome = archive_run.simulate(seed, faults_until_s=FAULTS_UNTIL_S, damage=True)
-    assert not outcome.problems, f"scripts/simulate --damage --tiered --no-operator --seed {seed} --seeds 1 --faults-until {FAULTS_UNTIL_S:g}"
+    assert not outcome.problems, (
+        f"scripts/simulate --damage --tiered --no-operator --seed {seed} --seeds 1 --faults-until "
+        f"{FAULTS_UNTIL_S:g}"
+    )
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
@@ -71,7 +84,9 @@ def test_a_bad_block_does_not_take_records_that_are_appended_later(cut_bytes: in
 
 
 @pytest.mark.parametrize("is_sent_twice", [False, True])
-def test_the_checks_tell_a_flipped_offset_from_a_batch_that_was_sent_twice(is_sent_twice: bool) -> None:
+def test_the_checks_tell_a_flipped_offset_from_a_batch_that_was_sent_twice(
+    is_sent_twice: bool,
+) -> None:
     disk = MemoryFiles()
     leader = new_log(disk, "/node-1/flights-3")
     follower = new_log(disk, "/node-2/flights-3")
@@ -81,16 +96,26 @@ def test_the_checks_tell_a_flipped_offset_from_a_batch_that_was_sent_twice(is_se
 
     with DamageWatch(cluster, wounds).watching():
         leader.append_as_leader(batch(), leader_epoch=0, now_ms=T0)
-        wounds.harm(1, NAME, leader.segments.active.path(), Harm(FLIP, range(7, 8), field="base offset"))
+        wounds.harm(
+            1, NAME, leader.segments.active.path(), Harm(FLIP, range(7, 8), field="base offset")
+        )
         if is_sent_twice:
             leader.append_as_leader(batch(), leader_epoch=0, now_ms=T0)
         [flipped] = wounds.forgeries
         follower.append_as_follower(flipped)
 
-    assert [failure.partition(":")[0] for failure in cluster.failures] == ([] if is_sent_twice else [COPIED])
+    assert [failure.partition(":")[0] for failure in cluster.failures] == (
+        [] if is_sent_twice else [COPIED]
+    )
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.soak] if name in SLOWLY_CAUGHT else []) for name in PLANTED])
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=[pytest.mark.soak] if name in SLOWLY_CAUGHT else [])
+        for name in PLANTED
+    ],
+)
 def test_a_planted_bug_of_the_repair_is_caught(name: str) -> None:
     assert hunt(MUTANTS[name], seeds_max=2), f"not detected: {MUTANTS[name].breaks}"

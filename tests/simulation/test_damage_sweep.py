@@ -1,6 +1,8 @@
-"""Each kind of file, with each kind of damage, on a leader, a follower and a single node, running and stopped.
+"""Each kind of file, with each kind of damage, on a leader, a follower and a single node, running
+and stopped.
 
-After a scrub, each cell is healed, or has an exact report if no copy is left. No answer is silently wrong.
+After a scrub, each cell is healed, or has an exact report if no copy is left. No answer is silently
+wrong.
 """
 
 from __future__ import annotations
@@ -18,7 +20,16 @@ from raftlog.storage.side_files import checkpoints
 from raftlog.storage.side_files.flush_marks import FLUSH_MARK
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, cells_of, damage
-from tests.simulation.damage.lived import COMPACTED, PLAIN, START_OFFSET, Cluster, Lived, View, lived, marking_all_logs
+from tests.simulation.damage.lived import (
+    COMPACTED,
+    PLAIN,
+    START_OFFSET,
+    Cluster,
+    Lived,
+    View,
+    lived,
+    marking_all_logs,
+)
 from tests.waiting import until
 
 PARTS = 240  # Of the cells. Each has every 240th.
@@ -38,12 +49,20 @@ class Place:
         return f"{'running' if self.is_running else state} {role}"
 
 
-PLACES = [Place(nodes, node_id, is_running) for nodes, node_id in ((3, 1), (3, 3), (1, 1)) for is_running in (False, True)]
+PLACES = [
+    Place(nodes, node_id, is_running)
+    for nodes, node_id in ((3, 1), (3, 3), (1, 1))
+    for is_running in (False, True)
+]
 
 
 @functools.cache
 def all_cells() -> list[tuple[Place, Cell]]:
-    return [(place, cell) for place in PLACES for cell in cells_of(lived(place.nodes).disks[place.node_id])]
+    return [
+        (place, cell)
+        for place in PLACES
+        for cell in cells_of(lived(place.nodes).disks[place.node_id])
+    ]
 
 
 class Trial:
@@ -52,7 +71,8 @@ class Trial:
         self.cell = cell
         self.before = before
         self.cluster = Cluster(place.nodes)
-        self.lost: dict[TopicPartition, set[int]] = {name: set() for name in NAMES}  # The offsets that may be gone.
+        # The offsets that may be gone.
+        self.lost: dict[TopicPartition, set[int]] = {name: set() for name in NAMES}
 
     async def run(self) -> None:
         cluster, node_id = self.cluster, self.place.node_id
@@ -98,21 +118,37 @@ class Trial:
     def _damage(self) -> None:
         directory = f"/node-{self.place.node_id}"
         disk = self.before.disks[self.place.node_id]
-        positions = damage(self.cluster.disks[self.place.node_id], directory, self.cell, self.before.older_disks[self.place.node_id])
+        positions = damage(
+            self.cluster.disks[self.place.node_id],
+            directory,
+            self.cell,
+            self.before.older_disks[self.place.node_id],
+        )
         if self.place.nodes > 1 or not self.cell.path.endswith(".log"):
             return
         name = PLAIN if self.cell.path.startswith(str(PLAIN)) else COMPACTED
         lost_end = int(self.cell.path.split("/")[1].split(".")[0])
         is_after_hit = False
-        # The gaps of compaction next to a damaged batch count as lost, too: nothing says that they were gaps.
+        # The gaps of compaction next to a damaged batch count as lost, too: nothing says that they
+        # were gaps.
         for position, header in iterate_headers(disk[f"{directory}/{self.cell.path}"]):
             is_hit = position < positions.stop and positions.start < position + header.size_bytes
-            self.lost[name] |= set(range(lost_end, header.end_offset if is_hit else header.base_offset if is_after_hit else 0))
+            self.lost[name] |= set(
+                range(
+                    lost_end,
+                    header.end_offset if is_hit else header.base_offset if is_after_hit else 0,
+                )
+            )
             lost_end, is_after_hit = header.end_offset, is_hit
 
     async def _check_exact_report(self, reported) -> None:
         for name in NAMES:
-            offsets = {offset for each in reported if each.topic == name.topic for offset in range(each.start_offset, each.end_offset)}
+            offsets = {
+                offset
+                for each in reported
+                if each.topic == name.topic
+                for offset in range(each.start_offset, each.end_offset)
+            }
             view = await self.cluster.view(1, name)
             if view.start_offset > self.before.views[name].start_offset:
                 self._check_lost_start(name, view.start_offset)
@@ -125,15 +161,31 @@ class Trial:
                 await self.cluster.broker(1).repairs.accept_loss(Selection(name.topic))
 
     def _check_lost_start(self, name: TopicPartition, start_offset: int) -> None:
-        """The only replica continues without its first segment, as after retention, and reports that."""
-        (repair,) = (each for each in self.cluster.broker(1).repairs.report().disks[0].repairs if each.outcome == "lost")
+        """The only replica continues without its first segment, as after retention, and reports
+        that.
+        """
+        (repair,) = (
+            each
+            for each in self.cluster.broker(1).repairs.report().disks[0].repairs
+            if each.outcome == "lost"
+        )
         assert repair.end_offset == start_offset == max(self.lost[name]) + 1
         right = self.before.views[name]
-        records = {offset: record for offset, record in right.records.items() if offset >= start_offset}
-        self.before = replace(self.before, views={**self.before.views, name: replace(right, start_offset=start_offset, records=records)})
+        records = {
+            offset: record for offset, record in right.records.items() if offset >= start_offset
+        }
+        self.before = replace(
+            self.before,
+            views={
+                **self.before.views,
+                name: replace(right, start_offset=start_offset, records=records),
+            },
+        )
 
     def _hides_its_place(self) -> bool:
-        """In a compacted segment, nothing tells which batch has a wrong offset, or which ones an older version has."""
+        """In a compacted segment, nothing tells which batch has a wrong offset, or which ones an
+        older version has.
+        """
         return self.cell.damage == "older" or "base offset" in self.cell.damage
 
     async def _check_all_replicas(self) -> None:
@@ -151,15 +203,26 @@ class Trial:
         if name == COMPACTED and self.place.nodes > 1:
             assert view.table == right.table
             return
-        if self.cell.damage == "older" and name == COMPACTED:  # It has real records that compaction had removed since.
-            view = replace(view, records={offset: view.records[offset] for offset in view.records.keys() & right.records.keys()}, epochs={})
+        # It has real records that compaction had removed since.
+        if self.cell.damage == "older" and name == COMPACTED:
+            view = replace(
+                view,
+                records={
+                    offset: view.records[offset]
+                    for offset in view.records.keys() & right.records.keys()
+                },
+                epochs={},
+            )
         assert view.records.items() <= right.records.items()
         assert right.records.keys() - view.records.keys() <= may_lack
         assert view.epochs.items() <= right.epochs.items()
 
 
 def parts() -> list:
-    marks = ([] if part < 4 else pytest.mark.long if part < 12 else pytest.mark.soak for part in range(PARTS))
+    marks = (
+        [] if part < 4 else pytest.mark.long if part < 12 else pytest.mark.soak
+        for part in range(PARTS)
+    )
     return [pytest.param(part, marks=mark) for part, mark in enumerate(marks)]
 
 
@@ -181,7 +244,10 @@ async def try_cell(place: Place, cell: Cell, before: Lived) -> None:
 @pytest.mark.parametrize(
     ("name", "content"),
     [
-        (checkpoints.LOG_STARTS, checkpoints.format_offsets({PLAIN: START_OFFSET, COMPACTED: 10**6})),
+        (
+            checkpoints.LOG_STARTS,
+            checkpoints.format_offsets({PLAIN: START_OFFSET, COMPACTED: 10**6}),
+        ),
         (checkpoints.CLEAN_SHUTDOWN, b"[" * 100_000),
     ],
     ids=["a start above the end", "deeply nested"],
@@ -206,7 +272,9 @@ def test_impossible_content_loses_nothing(name: str, content: bytes) -> None:
     ],
 )
 @pytest.mark.parametrize("name", NAMES, ids=str)
-def test_damage_that_a_start_after_a_crash_meets(name: TopicPartition, suffix: str, kind: str) -> None:
+def test_damage_that_a_start_after_a_crash_meets(
+    name: TopicPartition, suffix: str, kind: str
+) -> None:
     cells = [cell for cell in cells_of(lived(1).disks[1]) if cell.path.startswith(str(name))]
     cell = [cell for cell in cells if cell.path.endswith(suffix) and cell.damage == kind][-1]
     virtual_time.run(try_cell(Place(1, 1, is_running=False, is_killed=True), cell, lived(1)))

@@ -1,4 +1,7 @@
-"""The whole cluster with flush marks in every log. Its segments are too small to get any otherwise."""
+"""The whole cluster with flush marks in every log.
+
+Its segments are too small to get any otherwise.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,9 @@ from tests.simulation.cluster.simulate import run_plan
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 50))])
+@pytest.mark.parametrize(
+    "seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 50))]
+)
 def test_nodes_recover_from_their_flush_marks(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     resume, resumed = Segment.resume, []
 
@@ -25,12 +30,20 @@ def test_nodes_recover_from_their_flush_marks(seed: int, monkeypatch: pytest.Mon
     monkeypatch.setattr(flush_marks, "AT_START_BYTES_MIN", 1)
     monkeypatch.setattr(flush_marks, "GROWTH_BYTES_MIN", 1)
     monkeypatch.setattr(Segment, "resume", noted)
-    faults = (Fault(5.6, "kill", 0.5, (1,)), Fault(6.5, "power loss", 0.5, (2,), 0.4), Fault(8.0, "power loss", 0.5, (1,), 0.7))
-    outcome = run_plan(Plan(seed=seed, nodes=3, voters=3, until_s=9.0, drifts=(0.0, 0.0, 0.0), faults=faults))
+    faults = (
+        Fault(5.6, "kill", 0.5, (1,)),
+        Fault(6.5, "power loss", 0.5, (2,), 0.4),
+        Fault(8.0, "power loss", 0.5, (1,), 0.7),
+    )
+    outcome = run_plan(
+        Plan(seed=seed, nodes=3, voters=3, until_s=9.0, drifts=(0.0, 0.0, 0.0), faults=faults)
+    )
     assert not outcome.problems
     assert any(resumed)
 
 
-@pytest.mark.parametrize("name", [name for name, planted in MUTANTS.items() if planted.needs_flush_marks])
+@pytest.mark.parametrize(
+    "name", [name for name, planted in MUTANTS.items() if planted.needs_flush_marks]
+)
 def test_a_planted_bug_in_the_checks_of_a_mark_is_caught(name: str) -> None:
     assert hunt(MUTANTS[name], seeds_max=20) is not None

@@ -11,7 +11,15 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.storage.side_files import checkpoints
 from raftlog.testing.simulation import virtual_time
-from tests.simulation.damage.lived import COMPACTED, PLAIN, START_OFFSET, Cluster, Disk, Lived, lived
+from tests.simulation.damage.lived import (
+    COMPACTED,
+    PLAIN,
+    START_OFFSET,
+    Cluster,
+    Disk,
+    Lived,
+    lived,
+)
 from tests.waiting import until
 
 IDENTITY = f"{PLAIN}/{checkpoints.PARTITION_METADATA}"
@@ -31,12 +39,24 @@ def created_again() -> Lived:
 
     async def main() -> Lived:
         cluster = await started(before, before.disks[1])
-        await cluster.stop_all()  # All these clusters have one seed, so their first processes choose the same ids.
+        # All these clusters have one seed, so their first processes choose the same ids.
+        await cluster.stop_all()
         await cluster.start_all()
         await until(cluster.is_settled)
-        peer = await PeerConnection.open(cluster.network.view("test"), "127.0.0.1", cluster.bootstrap_ports()[0], client_id="test", timeout_ms=5000)
+        peer = await PeerConnection.open(
+            cluster.network.view("test"),
+            "127.0.0.1",
+            cluster.bootstrap_ports()[0],
+            client_id="test",
+            timeout_ms=5000,
+        )
         names = [PLAIN.topic, COMPACTED.topic]
-        await peer.request(ApiKey.DELETE_TOPICS, {"topic_names": names, "timeout": 5000}, version=5, timeout_ms=10_000)
+        await peer.request(
+            ApiKey.DELETE_TOPICS,
+            {"topic_names": names, "timeout": 5000},
+            version=5,
+            timeout_ms=10_000,
+        )
         peer.close()
         await cluster.create_topics()
         await cluster.write(PLAIN, 5)
@@ -75,7 +95,9 @@ def test_a_file_of_the_former_topic_is_built_again(file: str, is_killed: bool) -
             await until(cluster.is_settled)
             assert await cluster.view(1, PLAIN) == before.views[PLAIN]
             report = await cluster.scrub(1)
-            assert [(repair.outcome, repair.path) for repair in report.disks[0].repairs] == [("rebuilt", path)]
+            assert [(repair.outcome, repair.path) for repair in report.disks[0].repairs] == [
+                ("rebuilt", path)
+            ]
             await cluster.stop_all()
             await cluster.start_all()
 
@@ -100,7 +122,11 @@ def test_a_whole_log_of_the_former_topic_is_not_taken_for_the_new_one() -> None:
 def test_an_operator_can_give_a_log_to_the_new_topic() -> None:
     before = created_again()
     disk = {path: content for path, content in before.disks[1].items() if not is_of_log(path)}
-    disk |= {path: content for path, content in before.older_disks[1].items() if is_of_log(path) or path.removeprefix("/node-1/") in FILES}
+    disk |= {
+        path: content
+        for path, content in before.older_disks[1].items()
+        if is_of_log(path) or path.removeprefix("/node-1/") in FILES
+    }
     disk[f"/node-1/{IDENTITY}"] = before.disks[1][f"/node-1/{IDENTITY}"]
 
     async def main() -> None:
@@ -108,7 +134,10 @@ def test_an_operator_can_give_a_log_to_the_new_topic() -> None:
         for _ in range(2):
             await until(lambda: cluster.broker(1).replicas.is_leader(PLAIN))
             log = cluster.log(1, PLAIN)
-            assert (log.log_start_offset, log.log_end_offset) == (START_OFFSET, lived(1).views[PLAIN].end_offset)
+            assert (log.log_start_offset, log.log_end_offset) == (
+                START_OFFSET,
+                lived(1).views[PLAIN].end_offset,
+            )
             await cluster.stop_all()
             await cluster.start_all()
 

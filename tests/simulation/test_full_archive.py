@@ -15,7 +15,14 @@ from raftlog.broker.archive.freeing import PREVIEW_BYTES_MAX
 from raftlog.broker.archive.recorder import Recorder
 from raftlog.doctor.checks.archive import check_archive
 from raftlog.errors import InvalidRequest, StoreFull
-from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREE_UNNEEDED, FREEABLE, FREED, Answer
+from raftlog.protocol.archive_questions import (
+    FREE,
+    FREE_MOMENTS,
+    FREE_UNNEEDED,
+    FREEABLE,
+    FREED,
+    Answer,
+)
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.topics import Selection
 from raftlog.storage.archive.archived_moments import list_moments
@@ -27,7 +34,13 @@ from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.cluster.planting import around
 from tests.simulation.test_archive_advice import answer
 from tests.simulation.test_archive_figure import facts, until_archived
-from tests.simulation.test_archive_histories import BOTH_KINDS, PLAIN, SETTLED_S, backup_of, records_of
+from tests.simulation.test_archive_histories import (
+    BOTH_KINDS,
+    PLAIN,
+    SETTLED_S,
+    backup_of,
+    records_of,
+)
 from tests.simulation.test_verified_moments import survey_of
 
 
@@ -65,7 +78,9 @@ async def fill(scene: Scene, configs: dict[str, object]) -> None:
 @BOTH_KINDS
 @pytest.mark.parametrize("is_restarted", [False, True])
 @on_stage(archive_history_ms=3_600_000)
-async def test_deleted_records_leave_a_full_store_on_request(scene: Scene, configs: dict[str, object], is_restarted: bool) -> None:
+async def test_deleted_records_leave_a_full_store_on_request(
+    scene: Scene, configs: dict[str, object], is_restarted: bool
+) -> None:
     await fill(scene, configs)
     with full(scene):
         await scene.write(2)
@@ -75,11 +90,15 @@ async def test_deleted_records_leave_a_full_store_on_request(scene: Scene, confi
             await scene.start(1)
         await asyncio.sleep(5 * SETTLED_S)
         (cause,) = [each for each in check_archive(facts(scene)) if each.is_cause]
-        assert "is full" in cause.text and cause.fixes[0].command == "raftlog cluster archive --free"
+        assert (
+            "is full" in cause.text and cause.fixes[0].command == "raftlog cluster archive --free"
+        )
         objects = dict(scene.store.objects)
         preview = await answer(scene, FREEABLE)
         moments, deleted, newest = preview.lines
-        assert " moment" in moments and "records of events-0" in deleted and "newest moment" in newest
+        assert (
+            " moment" in moments and "records of events-0" in deleted and "newest moment" in newest
+        )
         assert scene.store.objects == objects
         assert await free(scene, f"{FREE} {preview.preview_id}") == (moments, deleted)
         await until_archived(scene)
@@ -94,7 +113,9 @@ async def test_deleted_records_leave_a_full_store_on_request(scene: Scene, confi
 @BOTH_KINDS
 @pytest.mark.parametrize("is_noted", [False, True])
 @on_stage(archive_history_ms=3_600_000)
-async def test_a_deleted_topic_leaves_a_full_store_on_request(scene: Scene, configs: dict[str, object], is_noted: bool) -> None:
+async def test_a_deleted_topic_leaves_a_full_store_on_request(
+    scene: Scene, configs: dict[str, object], is_noted: bool
+) -> None:
     async def delete() -> None:
         await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": TOPIC}], "timeout": 5000})
         await asyncio.sleep(SETTLED_S)
@@ -109,7 +130,9 @@ async def test_a_deleted_topic_leaves_a_full_store_on_request(scene: Scene, conf
         _, deleted = await free(scene)
         assert deleted.startswith(f"the deleted topic {TOPIC} (")
         await until_archived(scene)
-    assert not [key for key in scene.store.objects if key.startswith((TOPIC, f"raftlog/copies/{TOPIC}"))]
+    assert not [
+        key for key in scene.store.objects if key.startswith((TOPIC, f"raftlog/copies/{TOPIC}"))
+    ]
     assert (await backup_of(scene)).losses == []
 
 
@@ -133,7 +156,9 @@ async def test_a_damaged_object_does_not_prevent_making_room(scene: Scene, kind:
 
 @BOTH_KINDS
 @on_stage(archive_history_ms=3_600_000)
-async def test_making_room_keeps_all_that_the_newest_moment_has(scene: Scene, configs: dict[str, object]) -> None:
+async def test_making_room_keeps_all_that_the_newest_moment_has(
+    scene: Scene, configs: dict[str, object]
+) -> None:
     await fill(scene, configs)
     await free(scene)
     backup = await backup_of(scene)
@@ -143,7 +168,9 @@ async def test_making_room_keeps_all_that_the_newest_moment_has(scene: Scene, co
 
 @BOTH_KINDS
 @on_stage(2, archive_history_ms=3_600_000)
-async def test_a_mistake_after_the_preview_can_be_undone(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
+async def test_a_mistake_after_the_preview_can_be_undone(
+    scene: Scene, tmp_path: Path, configs: dict[str, object]
+) -> None:
     async def ask(node: int, question: str) -> Answer:
         while (found := await scene.archive_manager(node).requests.answer(question)).is_pending:
             pass
@@ -177,7 +204,11 @@ async def test_a_mistake_after_the_preview_can_be_undone(scene: Scene, tmp_path:
     assert (survey.losses, survey.damaged_moments) == ([], [])
     restored = {each.name.topic: (each.start_offset, each.end_offset) for each in survey.all()}
     assert restored == {TOPIC: (6, 12), "later": (0, 1)}
-    assert not [key for key in scene.store.objects if TOPIC in key and scene.written[0][1] in scene.store.objects[key]]
+    assert not [
+        key
+        for key in scene.store.objects
+        if TOPIC in key and scene.written[0][1] in scene.store.objects[key]
+    ]
 
 
 @on_stage(archive_history_ms=3_600_000)
@@ -266,7 +297,9 @@ async def test_deleted_records_of_a_copy_that_no_moment_has_leave_a_full_store(
             preview = await answer(scene, FREEABLE)
             assert any("records of events-0" in line for line in preview.lines)
             await free(scene, f"{FREE} {preview.preview_id}")
-            assert not [each for each in scene.store.objects.values() if scene.written[0][1] in each]
+            assert not [
+                each for each in scene.store.objects.values() if scene.written[0][1] in each
+            ]
             backup = await backup_of(scene)
             assert (records_of(backup), backup.losses) == (scene.written[6:], [])
             is_released.set()
@@ -348,12 +381,16 @@ async def test_the_first_step_on_a_full_store_can_be_interrupted_without_a_loss(
     for objects in states:
         survey = await survey_of(scene, objects, tmp_path, Selection(verifies=True))
         assert (survey.losses, survey.damaged_moments) == ([], [])
-        assert [(each.name.topic, each.start_offset, each.end_offset) for each in survey.all()] == [(TOPIC, 6, 12)]
+        assert [(each.name.topic, each.start_offset, each.end_offset) for each in survey.all()] == [
+            (TOPIC, 6, 12)
+        ]
 
 
 @BOTH_KINDS
 @on_stage(archive_history_ms=3_600_000)
-async def test_an_interrupted_last_step_costs_only_deleted_records_and_names_them(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
+async def test_an_interrupted_last_step_costs_only_deleted_records_and_names_them(
+    scene: Scene, tmp_path: Path, configs: dict[str, object]
+) -> None:
     await with_deletions(scene, configs)
     await scene.write(6)
     await until_archived(scene)
@@ -374,7 +411,9 @@ async def test_an_interrupted_last_step_costs_only_deleted_records_and_names_the
 
 
 @on_stage(2, archive_history_ms=3_600_000)
-async def test_no_broker_deletes_records_before_the_moments_that_have_them(scene: Scene, tmp_path: Path) -> None:
+async def test_no_broker_deletes_records_before_the_moments_that_have_them(
+    scene: Scene, tmp_path: Path
+) -> None:
     await scene.until(lambda: archive_coordinator_of(scene.cluster.newest) > 0)
     (other,) = set(scene.cluster.node_ids) - {archive_coordinator_of(scene.cluster.newest)}
     await scene.create(other)

@@ -34,7 +34,9 @@ ROUNDS = {
 }
 
 
-async def leave_as_kafka(scene: Scene, removed: set[int], *, is_clean: bool, point: int, node_id: int = 1) -> None:
+async def leave_as_kafka(
+    scene: Scene, removed: set[int], *, is_clean: bool, point: int, node_id: int = 1
+) -> None:
     """Stop the node, and change its files to what Kafka leaves."""
     paths = [segment.path() for segment, _ in scene.log(node_id).segments.rolled()]
     await scene.cluster.stop(node_id)
@@ -46,7 +48,9 @@ async def leave_as_kafka(scene: Scene, removed: set[int], *, is_clean: bool, poi
         headers = list(iterate_headers(content))
         kept = [(at, header) for at, header in headers if header.base_offset not in removed]
         if kept != headers:
-            disk.replace(path, b"".join(content[at : at + header.size_bytes] for at, header in kept))
+            disk.replace(
+                path, b"".join(content[at : at + header.size_bytes] for at, header in kept)
+            )
             disk.replace(path.replace(".log", ".index"), b"")
             disk.replace(path.replace(".log", ".timeindex"), b"")
     for folder in (directory, partition):
@@ -67,9 +71,13 @@ async def check_records(scene: Scene, removed: set[int]) -> None:
 
 
 @pytest.mark.parametrize("removed", ROUNDS.values(), ids=list(ROUNDS))
-@pytest.mark.parametrize(("is_clean", "point"), [(True, COUNT), (False, 12), (False, 3), (False, 0)])
+@pytest.mark.parametrize(
+    ("is_clean", "point"), [(True, COUNT), (False, 12), (False, 3), (False, 0)]
+)
 @on_stage(**SETTINGS)
-async def test_readers_get_all_that_is_left(scene: Scene, removed: set[int], is_clean: bool, point: int) -> None:
+async def test_readers_get_all_that_is_left(
+    scene: Scene, removed: set[int], is_clean: bool, point: int
+) -> None:
     await scene.create(1, **COMPACTED)
     await scene.write(COUNT, key=b"key")
     await leave_as_kafka(scene, removed, is_clean=is_clean, point=point)

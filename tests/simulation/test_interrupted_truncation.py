@@ -32,13 +32,17 @@ class InterruptedTruncation(Run):
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        await Admin(*self._client("admin")).create_topic(TOPIC, partitions=1, replicas=3, configs={})
+        await Admin(*self._client("admin")).create_topic(
+            TOPIC, partitions=1, replicas=3, configs={}
+        )
         await self._write_once(TOPIC, 0)
         leader, behind, ahead = cluster.newest.partition(NAME).replicas
 
         cluster.network.cut(leader, behind)
         cluster.network.cut(behind, leader)
-        producer = Producer(*self._client("producer"), topic=TOPIC, partition=0, acks=1, idempotent=False)
+        producer = Producer(
+            *self._client("producer"), topic=TOPIC, partition=0, acks=1, idempotent=False
+        )
         await producer.send_until_acknowledged()
         await until(lambda: self._log(ahead).log_end_offset > self._log(behind).log_end_offset)
         await self._log(ahead).flush()

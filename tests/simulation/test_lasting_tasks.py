@@ -30,7 +30,11 @@ def tasks_of_nodes() -> list[asyncio.Task[Any]]:
     found = []
     for task in asyncio.all_tasks():
         path = getattr(task.get_coro(), "cr_code", None) and task.get_coro().cr_code.co_filename  # type: ignore[union-attr]
-        if path and path.startswith(f"{PACKAGE}/") and not path.startswith((f"{PACKAGE}/testing/", f"{PACKAGE}/quorum/")):
+        if (
+            path
+            and path.startswith(f"{PACKAGE}/")
+            and not path.startswith((f"{PACKAGE}/testing/", f"{PACKAGE}/quorum/"))
+        ):
             found.append(task)
     return found
 
@@ -43,7 +47,10 @@ def kind_of(task: asyncio.Task[Any]) -> str:
 
 
 def fail(task: asyncio.Task[Any]) -> bool:
-    """Raise an error in a task, where it waits. False if it waits for another task, which fails itself."""
+    """Raise an error in a task, where it waits.
+
+    False if it waits for another task, which fails itself.
+    """
     awaited: Any = task._fut_waiter  # type: ignore[attr-defined]
     if awaited is None or awaited.done() or isinstance(awaited, asyncio.Task):
         return False
@@ -57,7 +64,15 @@ def test_every_task_goes_on_after_an_unexpected_error() -> None:
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        admin = Admin("admin", cluster.network.view("admin"), cluster.bootstrap_ports, Recorder(cluster.loop), random.Random(1), None, None)
+        admin = Admin(
+            "admin",
+            cluster.network.view("admin"),
+            cluster.bootstrap_ports,
+            Recorder(cluster.loop),
+            random.Random(1),
+            None,
+            None,
+        )
         await admin.create_topic("before", partitions=8, replicas=3, configs={})
         await asyncio.sleep(STEADY_S)
         before = Counter(map(kind_of, tasks_of_nodes()))

@@ -1,7 +1,9 @@
-"""Requests of a transactional producer that arrive after its transaction has ended, in a whole cluster under the virtual clock.
+"""Requests of a transactional producer that arrive after its transaction has ended, in a whole
+cluster under the virtual clock.
 
-Such requests were in the network while the producer had given them up. Jepsen found two consequences in Kafka: a transaction that
-stays open for ever, and a write in the next transaction. KIP-890 prevents both.
+Such requests were in the network while the producer had given them up. Jepsen found two
+consequences in Kafka: a transaction that stays open for ever, and a write in the next transaction.
+KIP-890 prevents both.
 """
 
 from __future__ import annotations
@@ -32,7 +34,10 @@ LATEST = -1
 
 
 class Producer:
-    """A transactional producer of the topic "t". Its records reach the leader over a connection that can be cut."""
+    """A transactional producer of the topic "t".
+
+    Its records reach the leader over a connection that can be cut.
+    """
 
     def __init__(self, cluster: FragileCluster, version: int) -> None:
         self.cluster = cluster
@@ -41,14 +46,22 @@ class Producer:
 
     async def start(self) -> None:
         admin = Admin(
-            "admin", self.cluster.network.view("admin"), self.cluster.bootstrap_ports, Recorder(self.cluster.loop), random.Random(1), None, None
+            "admin",
+            self.cluster.network.view("admin"),
+            self.cluster.bootstrap_ports,
+            Recorder(self.cluster.loop),
+            random.Random(1),
+            None,
+            None,
         )
         await admin.create_topic("t", partitions=1, replicas=3, configs={})
         self.leader = self.cluster.newest.topics["t"].partitions[0].leader
         self.data = await self._connect("data", self.leader)
         while True:
             answer = await self.data.request(
-                ApiKey.FIND_COORDINATOR, {"key_type": TRANSACTION_KEY, "coordinator_keys": ["id"]}, timeout_ms=ANSWER_MS_MAX
+                ApiKey.FIND_COORDINATOR,
+                {"key_type": TRANSACTION_KEY, "coordinator_keys": ["id"]},
+                timeout_ms=ANSWER_MS_MAX,
             )
             self.coordinator = answer.coordinators[0].node_id
             if self.coordinator > 0:
@@ -61,34 +74,65 @@ class Producer:
 
     async def _connect(self, name: str, node_id: int) -> PeerConnection:
         port = self.cluster.bootstrap_ports()[node_id - 1]
-        return await PeerConnection.open(self.cluster.network.view(name), "127.0.0.1", port, client_id=name, timeout_ms=ANSWER_MS_MAX)
+        return await PeerConnection.open(
+            self.cluster.network.view(name),
+            "127.0.0.1",
+            port,
+            client_id=name,
+            timeout_ms=ANSWER_MS_MAX,
+        )
 
     async def ask(self, key: ApiKey, **fields: Any) -> Fields:
         """Ask the coordinator."""
         version = VERSIONS[key][self.version == NEW] if key in VERSIONS else None
-        return await self.control.request(key, {"transactional_id": "id", **fields}, version=version, timeout_ms=ANSWER_MS_MAX)
+        return await self.control.request(
+            key, {"transactional_id": "id", **fields}, version=version, timeout_ms=ANSWER_MS_MAX
+        )
 
     async def add(self) -> None:
         """Add the partition to the transaction. New clients leave this to the leader."""
         if self.version == OLD:
-            fields = {f"v3_and_below_{name}": value for name, value in {"transactional_id": "id", **self.producer}.items()}
+            fields = {
+                f"v3_and_below_{name}": value
+                for name, value in {"transactional_id": "id", **self.producer}.items()
+            }
             topics = [{"name": "t", "partitions": [0]}]
             answer = await self.control.request(
-                ApiKey.ADD_PARTITIONS_TO_TXN, {**fields, "v3_and_below_topics": topics}, version=3, timeout_ms=ANSWER_MS_MAX
+                ApiKey.ADD_PARTITIONS_TO_TXN,
+                {**fields, "v3_and_below_topics": topics},
+                version=3,
+                timeout_ms=ANSWER_MS_MAX,
             )
-            assert not answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+            assert (
+                not answer.results_by_topic_v3_and_below[0]
+                .results_by_partition[0]
+                .partition_error_code
+            )
 
     def write(self, value: str) -> asyncio.Task[ErrorCode]:
         """Send a record, and return the error code."""
         records = encode_batch(
-            [Record(0, 1_700_000_000_000, None, value.encode(), ())], base_sequence=self.sequence, transactional=True, **self.producer
+            [Record(0, 1_700_000_000_000, None, value.encode(), ())],
+            base_sequence=self.sequence,
+            transactional=True,
+            **self.producer,
         )
         self.sequence += 1
         data = [{"name": "t", "partition_data": [{"index": 0, "records": records}]}]
-        fields = {"transactional_id": "id", "acks": -1, "timeout": ANSWER_MS_MAX, "topic_data": data}
+        fields = {
+            "transactional_id": "id",
+            "acks": -1,
+            "timeout": ANSWER_MS_MAX,
+            "topic_data": data,
+        }
 
         async def send() -> ErrorCode:
-            answer = await self.data.request(ApiKey.PRODUCE, fields, version=VERSIONS[ApiKey.PRODUCE][self.version == NEW], timeout_ms=60_000)
+            answer = await self.data.request(
+                ApiKey.PRODUCE,
+                fields,
+                version=VERSIONS[ApiKey.PRODUCE][self.version == NEW],
+                timeout_ms=60_000,
+            )
             code: ErrorCode = answer.responses[0].partition_responses[0].error_code
             return code
 
@@ -98,7 +142,10 @@ class Producer:
         answer = await self.ask(ApiKey.END_TXN, committed=committed, **self.producer)
         assert not answer.error_code
         if self.version == NEW:
-            self.producer = {"producer_id": answer.producer_id, "producer_epoch": answer.producer_epoch}
+            self.producer = {
+                "producer_id": answer.producer_id,
+                "producer_epoch": answer.producer_epoch,
+            }
             self.sequence = 0
 
     async def unread_count(self) -> int:
@@ -107,14 +154,21 @@ class Producer:
         for isolation in (0, READ_COMMITTED):
             topics = [{"name": "t", "partitions": [{"partition_index": 0, "timestamp": LATEST}]}]
             answer = await self.data.request(
-                ApiKey.LIST_OFFSETS, {"replica_id": -1, "isolation_level": isolation, "topics": topics}, timeout_ms=ANSWER_MS_MAX
+                ApiKey.LIST_OFFSETS,
+                {"replica_id": -1, "isolation_level": isolation, "topics": topics},
+                timeout_ms=ANSWER_MS_MAX,
             )
             ends.append(answer.topics[0].partitions[0].offset)
         return int(ends[0] - ends[1])
 
 
 async def _started(version: int, **settings: str) -> Producer:
-    cluster = FragileCluster(nodes=3, voters=3, seed=1, settings={name.replace("_", "."): value for name, value in settings.items()})
+    cluster = FragileCluster(
+        nodes=3,
+        voters=3,
+        seed=1,
+        settings={name.replace("_", "."): value for name, value in settings.items()},
+    )
     for node_id in cluster.node_ids:
         cluster.start(node_id)
     await cluster.wait_until_ready()
@@ -141,7 +195,9 @@ def test_a_late_write_does_not_leave_a_transaction_open(is_verified: bool) -> No
     """Without verification, `read_committed` consumers would never get past the late record."""
 
     async def main() -> None:
-        producer = await _started(OLD, transaction_partition_verification_enable=str(is_verified).lower())
+        producer = await _started(
+            OLD, transaction_partition_verification_enable=str(is_verified).lower()
+        )
         late = await _write_late(producer)
         producer.cluster.network.heal()
         assert await late == (ErrorCode.transaction_abortable if is_verified else ErrorCode.none)
@@ -153,7 +209,10 @@ def test_a_late_write_does_not_leave_a_transaction_open(is_verified: bool) -> No
 
 @pytest.mark.parametrize("version", [NEW, OLD])
 def test_a_late_write_does_not_get_into_the_next_transaction(version: int) -> None:
-    """Only new clients have a new epoch with each transaction. The coordinator can't tell the transactions of old ones apart."""
+    """Only new clients have a new epoch with each transaction.
+
+    The coordinator can't tell the transactions of old ones apart.
+    """
 
     async def main() -> None:
         producer = await _started(version)
@@ -161,7 +220,9 @@ def test_a_late_write_does_not_get_into_the_next_transaction(version: int) -> No
         await producer.add()
         producer.cluster.network.heal()
         next_write = producer.write("next")
-        assert await late == (ErrorCode.invalid_producer_epoch if version == NEW else ErrorCode.none)
+        assert await late == (
+            ErrorCode.invalid_producer_epoch if version == NEW else ErrorCode.none
+        )
         assert await next_write == ErrorCode.none
         await producer.end(committed=True)
         await asyncio.sleep(1)

@@ -27,7 +27,9 @@ class LostCheckpoint(Scene):
 
     async def _play(self) -> None:
         await self._create(TOPIC, CONFIGS)
-        producer = Producer(*self._client("producer"), topic=TOPIC, partition=0, acks=-1, idempotent=True)
+        producer = Producer(
+            *self._client("producer"), topic=TOPIC, partition=0, acks=-1, idempotent=True
+        )
         producer.recorder = Recorder(self._cluster.loop)  # Nobody reads these records.
         for _ in range(START_OFFSET + 1):
             producer.acknowledged = 0

@@ -21,7 +21,10 @@ ASIDE = f"aside+orders-0.{'0' * 32}-stray/{0:020}.log"
 
 def batches(*offsets: int) -> bytes:
     """Return one batch for each offset. Its value is the offset."""
-    return b"".join(offset.to_bytes(8, "big") + encode_batch([Record(0, 1, b"key", b"%d" % offset)])[8:] for offset in offsets)
+    return b"".join(
+        offset.to_bytes(8, "big") + encode_batch([Record(0, 1, b"key", b"%d" % offset)])[8:]
+        for offset in offsets
+    )
 
 
 class Cluster:
@@ -29,25 +32,39 @@ class Cluster:
 
     def __init__(self) -> None:
         self.disks = {1: {LOG: batches(0, 1, 2)}, 2: {LOG: batches(0, 1, 2)}, 3: {}}
-        self.losses = Losses(lambda: [(node_id, content_of(files)) for node_id, files in self.disks.items()], lambda *_: (1, 2))
+        self.losses = Losses(
+            lambda: [(node_id, content_of(files)) for node_id, files in self.disks.items()],
+            lambda *_: (1, 2),
+        )
         self.losses.acknowledged = {self.losses.new_value(ORDERS): offset for offset in range(3)}
 
     def problems(self, *readable: int, clean: bool = False) -> list[str]:
-        return self.losses.check({ORDERS: [Stored(offset, b"%d" % offset) for offset in readable]}, are_elections_clean=clean)
+        return self.losses.check(
+            {ORDERS: [Stored(offset, b"%d" % offset) for offset in readable]},
+            are_elections_clean=clean,
+        )
 
 
 @pytest.mark.parametrize("module", [losses, segments])
 def test_the_checker_imports_nothing_of_the_product(module: object) -> None:
     nodes = ast.walk(ast.parse(Path(module.__file__).read_text()))
-    assert not [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom) and "raftlog" in ast.unparse(node)]
+    assert not [
+        node
+        for node in nodes
+        if isinstance(node, ast.Import | ast.ImportFrom) and "raftlog" in ast.unparse(node)
+    ]
 
 
 def test_a_log_ends_at_its_first_damaged_or_missing_batch() -> None:
     damaged = bytearray(batches(0, 1, 2))
     damaged[len(batches(0, 1)) - 2] ^= 1
     assert content_of({LOG: bytes(damaged)}).logs == {("orders", 0): {b"0"}}
-    assert content_of({LOG: batches(0, 1)[:-1], f"orders-0/{2:020}.log": batches(2)}).logs == {("orders", 0): {b"0"}}
-    assert content_of({LOG: batches(0, 1), f"orders-0/{2:020}.log": batches(2)}).logs == {("orders", 0): {b"0", b"1", b"2"}}
+    assert content_of({LOG: batches(0, 1)[:-1], f"orders-0/{2:020}.log": batches(2)}).logs == {
+        ("orders", 0): {b"0"}
+    }
+    assert content_of({LOG: batches(0, 1), f"orders-0/{2:020}.log": batches(2)}).logs == {
+        ("orders", 0): {b"0", b"1", b"2"}
+    }
 
 
 def test_a_record_that_no_fault_destroyed_is_lost() -> None:
@@ -82,7 +99,9 @@ def test_records_may_be_set_aside_only_with_consent() -> None:
     assert cluster.problems(0) == ["unreadable without consent: 2 of orders-0, at offsets 1 to 2"]
     cluster.losses.consents.add(ORDERS)
     assert cluster.problems(0) == []
-    assert cluster.problems(0, clean=True) == [f"set aside after clean elections: 2 records in {ASIDE} of node 1"]
+    assert cluster.problems(0, clean=True) == [
+        f"set aside after clean elections: 2 records in {ASIDE} of node 1"
+    ]
 
 
 def test_a_record_must_stay_set_aside_if_faults_destroy_all_replicas() -> None:

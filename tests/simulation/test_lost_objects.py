@@ -47,7 +47,9 @@ async def restore_and_read(objects: dict[str, bytes]) -> tuple[list[tuple[int, b
 
 @BOTH_KINDS
 @on_stage()
-async def test_a_lost_take_is_named_and_costs_only_the_choice_between_the_copies(scene: Scene, configs: dict[str, object]) -> None:
+async def test_a_lost_take_is_named_and_costs_only_the_choice_between_the_copies(
+    scene: Scene, configs: dict[str, object]
+) -> None:
     await scene.create(**configs)
     await scene.write(4)
     older = await saved(scene)
@@ -80,7 +82,9 @@ async def test_a_lost_snapshot_of_the_catalog_costs_nothing(scene: Scene) -> Non
 @pytest.mark.parametrize("suffix", [LOG, INDEXES, MANIFEST])
 @pytest.mark.parametrize("has_sources", [True, False])
 @on_stage()
-async def test_a_lost_object_of_a_merged_segment_costs_only_what_it_held(scene: Scene, suffix: str, has_sources: bool) -> None:
+async def test_a_lost_object_of_a_merged_segment_costs_only_what_it_held(
+    scene: Scene, suffix: str, has_sources: bool
+) -> None:
     await scene.create(**SLOW)
     await trickle(scene, 7)
     await scene.until(lambda: merged_of(scene))

@@ -26,7 +26,9 @@ async def send_first_batch(scene: Scene) -> int | ErrorCode:
     records = [Record(0, T0, None, b"once")]
     batch = encode_batch(records, producer_id=PRODUCER_ID, producer_epoch=0, base_sequence=0)
     topics = [{"name": TOPIC, "partition_data": [{"index": 0, "records": batch}]}]
-    answer = await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
+    answer = await scene.ask_leader(
+        ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics}
+    )
     result = answer.responses[0].partition_responses[0]
     return result.error_code or result.base_offset
 
@@ -40,7 +42,9 @@ async def archive_first_batch(scene: Scene) -> None:
 
 def damage_snapshots(scene: Scene, directory: str, kind: str) -> None:
     disk = scene.cluster.disks[1]
-    for path in [path for path in disk._names if path.startswith(directory) and path.endswith(".snapshot")]:
+    for path in [
+        path for path in disk._names if path.startswith(directory) and path.endswith(".snapshot")
+    ]:
         Harm(kind, range(3, 4)).do(disk, path)
 
 
@@ -111,7 +115,9 @@ async def test_lost_objects_do_not_keep_producers_out_for_ever(scene: Scene) -> 
 
 @on_stage()
 async def test_an_archived_transaction_stays_aborted(scene: Scene) -> None:
-    await scene.create(local_retention_bytes=2 * BATCH_BYTES, remote_copy_lag_ms=-1, remote_copy_lag_bytes=-1)
+    await scene.create(
+        local_retention_bytes=2 * BATCH_BYTES, remote_copy_lag_ms=-1, remote_copy_lag_bytes=-1
+    )
     await write_transaction(scene, PRODUCER_ID, b"aborted")
     await scene.write(4)
     await end_transaction(scene, PRODUCER_ID, committed=False)
@@ -136,14 +142,19 @@ async def test_an_archived_transaction_stays_aborted(scene: Scene) -> None:
 
 @on_stage()
 async def test_a_transaction_stays_aborted_if_its_producer_is_forgotten(scene: Scene) -> None:
-    await scene.create(local_retention_bytes=2 * BATCH_BYTES, remote_copy_lag_ms=-1, remote_copy_lag_bytes=-1)
+    await scene.create(
+        local_retention_bytes=2 * BATCH_BYTES, remote_copy_lag_ms=-1, remote_copy_lag_bytes=-1
+    )
     await write_transaction(scene, PRODUCER_ID, b"aborted")
     await scene.write(10)
     await end_transaction(scene, PRODUCER_ID, committed=False)
     await scene.write(1)
     await scene.until(lambda: scene.log().log_start_offset == 10)
 
-    intact = {key: scene.store.objects[key] for key in (max(scene.keys(".log")), max(scene.keys(".indexes")))}
+    intact = {
+        key: scene.store.objects[key]
+        for key in (max(scene.keys(".log")), max(scene.keys(".indexes")))
+    }
     for key, content in intact.items():
         scene.store.objects[key] = b"?" + content[1:-1] + b"?"
     with mock.patch.object(lost_producers, "PATIENCE_MS", 5000):

@@ -1,4 +1,7 @@
-"""Leaders merge small remote segments, and nothing that reads them notices. Under the virtual clock."""
+"""Leaders merge small remote segments, and nothing that reads them notices.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -111,7 +114,9 @@ async def test_aborted_records_stay_hidden_in_a_merged_segment(scene: Scene) -> 
 
 @pytest.mark.parametrize("fault", [StoreFault.LOSES_REPLIES, StoreFault.CUTS_WRITES])
 @on_stage()
-async def test_a_merge_outlasts_a_faulty_store_and_a_restart(scene: Scene, fault: StoreFault) -> None:
+async def test_a_merge_outlasts_a_faulty_store_and_a_restart(
+    scene: Scene, fault: StoreFault
+) -> None:
     await scene.create(**SLOW)
     with mock.patch.object(Merges, "is_due", return_value=False):
         await trickle(scene, 7)
@@ -162,7 +167,9 @@ async def test_a_rehearsal_follows_the_merges_of_the_owner(scene: Scene) -> None
         await trickle(scene, 7)
         await scene.cluster.stop(1)
         disk = scene.cluster.disks[1]
-        before_merge = copy.deepcopy(disk, {id(each): each for each in (disk.wall_ms, disk.on_operation)})
+        before_merge = copy.deepcopy(
+            disk, {id(each): each for each in (disk.wall_ms, disk.on_operation)}
+        )
     await scene.start(1)
     await asyncio.sleep(1)
     await until_tidy(scene, [(0, 1), (1, 6), (6, 7)])

@@ -1,4 +1,7 @@
-"""A restore returns to one moment, and the archive keeps what its moments need. Under the virtual clock."""
+"""A restore returns to one moment, and the archive keeps what its moments need.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,13 @@ from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.text.display import iso_time
 from tests.simulation.cluster.archive.programs import COMPACTED, COPIED, TIERED, Program
 from tests.simulation.cluster.archive.restored import restore
-from tests.simulation.cluster.archive.scenes import BROKER_CONFIGS, TOPIC, TOPIC_CONFIGS, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import (
+    BROKER_CONFIGS,
+    TOPIC,
+    TOPIC_CONFIGS,
+    Scene,
+    on_stage,
+)
 from tests.simulation.cluster.groups import coordinator_of
 from tests.simulation.cluster.planting import around
 from tests.simulation.test_archived_copies import INTERVAL_S
@@ -54,7 +63,9 @@ async def numbers_in(scene: Scene, topic: str) -> list[int]:
 
 
 def hold_uploads(scene: Scene, topic: str) -> None:
-    scene.store.set_fault(StoreFault.HANGS, only=lambda _, key: key.startswith((f"{topic}-", f"{BACKUPS}{topic}-")))
+    scene.store.set_fault(
+        StoreFault.HANGS, only=lambda _, key: key.startswith((f"{topic}-", f"{BACKUPS}{topic}-"))
+    )
 
 
 async def with_work(scene: Scene, configs: dict[str, str]) -> Program:
@@ -71,7 +82,9 @@ async def with_work(scene: Scene, configs: dict[str, str]) -> Program:
 
 @KINDS
 @on_stage()
-async def test_input_is_neither_passed_nor_purged_while_its_output_is_not_archived(scene: Scene, configs: dict[str, str]) -> None:
+async def test_input_is_neither_passed_nor_purged_while_its_output_is_not_archived(
+    scene: Scene, configs: dict[str, str]
+) -> None:
     program = await with_work(scene, configs)
     hold_uploads(scene, "done")
     for number in range(6):
@@ -87,7 +100,9 @@ async def test_input_is_neither_passed_nor_purged_while_its_output_is_not_archiv
 
 
 @on_stage()
-async def test_a_topic_stays_if_it_was_deleted_or_its_retention_lowered_after_the_moment(scene: Scene) -> None:
+async def test_a_topic_stays_if_it_was_deleted_or_its_retention_lowered_after_the_moment(
+    scene: Scene,
+) -> None:
     program = await with_work(scene, TIERED)
     await program.create("slow", COPIED)
     hold_uploads(scene, "slow")
@@ -156,16 +171,24 @@ async def test_only_one_deletion_waits_for_an_upload_that_is_stuck(scene: Scene)
 
 
 @on_stage()
-async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_nothing(scene: Scene) -> None:
+async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_nothing(
+    scene: Scene,
+) -> None:
     async def stay_open() -> bool:
         await producer.write("done", 0, values(0))
         await program.write("work", values(6))
         await asyncio.sleep(3 * INTERVAL_S)
-        assert "done-0 has an open transaction" in at_once(report(scene.archive_manager(1))).moment_holder
+        assert (
+            "done-0 has an open transaction"
+            in at_once(report(scene.archive_manager(1))).moment_holder
+        )
         for at, count in ((None, 7), ("latest", 6)):
             restored, findings = await restore(scene.store, Selection(at=at))
             assert await numbers_in(restored, "work") == list(range(count))
-            assert "the next moment was held back, because done-0 has an open transaction" in findings.notices
+            assert (
+                "the next moment was held back, because done-0 has an open transaction"
+                in findings.notices
+            )
             assert ("may be ahead of its output" in str(findings.notices)) is (at is None)
             assert ("--at leaves out 1 offset" in str(findings.notices)) is (at is not None)
         return True
@@ -178,7 +201,9 @@ async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_
 
 
 @on_stage(3)
-async def test_a_partition_without_a_leader_holds_the_moment_back_and_costs_other_topics_nothing(scene: Scene, tmp_path: Path) -> None:
+async def test_a_partition_without_a_leader_holds_the_moment_back_and_costs_other_topics_nothing(
+    scene: Scene, tmp_path: Path
+) -> None:
     await scene.create(3)
     program = await with_work(scene, COPIED)
     await scene.cluster.kill(3)
@@ -231,7 +256,9 @@ async def test_records_after_the_cut_do_not_compact_those_of_the_moment(scene: S
 
 @pytest.mark.parametrize("wrong_offset", [None, 1])
 @on_stage()
-async def test_a_group_in_a_gap_of_compaction_skips_no_input(scene: Scene, wrong_offset: int | None) -> None:
+async def test_a_group_in_a_gap_of_compaction_skips_no_input(
+    scene: Scene, wrong_offset: int | None
+) -> None:
     """The damage moves a batch from after the group's offset to before it."""
     program = Program(scene)
     await program.create("table", COMPACTED)
@@ -260,7 +287,9 @@ async def test_a_group_in_a_gap_of_compaction_skips_no_input(scene: Scene, wrong
 
 @KINDS
 @on_stage()
-async def test_a_program_that_purges_all_the_time_does_not_prevent_moments(scene: Scene, configs: dict[str, str]) -> None:
+async def test_a_program_that_purges_all_the_time_does_not_prevent_moments(
+    scene: Scene, configs: dict[str, str]
+) -> None:
     program = await with_work(scene, configs)
     (first,) = await list_moments(scene.store.client())
     scene.store.delay_s = 0.05
@@ -272,7 +301,9 @@ async def test_a_program_that_purges_all_the_time_does_not_prevent_moments(scene
 
 
 @on_stage(archive_history_ms=20_000)
-async def test_deleted_records_leave_the_archive_with_the_last_moment_that_has_them(scene: Scene) -> None:
+async def test_deleted_records_leave_the_archive_with_the_last_moment_that_has_them(
+    scene: Scene,
+) -> None:
     def stored() -> list[str]:
         return [key for key in scene.store.objects if "work-" in key and key.endswith(".log")]
 
@@ -286,7 +317,10 @@ async def test_deleted_records_leave_the_archive_with_the_last_moment_that_has_t
     await asyncio.sleep(19)
     assert stored() == keys
     restored, _ = await restore(scene.store, Selection(at=before_ms), read_only=True)
-    assert (await numbers_in(restored, "work"), await numbers_in(restored, "other-work")) == (list(range(6)), [0])
+    assert (await numbers_in(restored, "work"), await numbers_in(restored, "other-work")) == (
+        list(range(6)),
+        [0],
+    )
     await scene.until(lambda: not stored())
     with pytest.raises(InvalidArgument, match="no moment before"):
         await restore(scene.store, Selection(at=before_ms), read_only=True)
@@ -310,7 +344,9 @@ async def test_a_moment_from_a_clock_that_was_ahead_is_given_up_in_its_turn(scen
 
 @pytest.mark.parametrize("behind_ms", [HOUR_MS // 2, 720 * HOUR_MS])
 @on_stage(archive_history_ms=HOUR_MS)
-async def test_a_moment_from_a_clock_that_was_behind_does_not_hide_the_one_before(scene: Scene, behind_ms: int) -> None:
+async def test_a_moment_from_a_clock_that_was_behind_does_not_hide_the_one_before(
+    scene: Scene, behind_ms: int
+) -> None:
     async def offset_at(time_ms: int) -> tuple[int, str]:
         restored, findings = await restore(scene.store, Selection(at=time_ms), read_only=True)
         return await Program(restored).committed("stage", "work"), str(findings.notices)
@@ -370,7 +406,11 @@ async def test_moments_begin_when_all_brokers_record_them(scene: Scene, tmp_path
     await scene.delete_records(6)
     await scene.until(lambda: not scene.segments())
     _, findings = await planned(scene, tmp_path)
-    assert (findings.moment_ms, findings.losses, await list_moments(scene.store.client())) == (None, [], before)
+    assert (findings.moment_ms, findings.losses, await list_moments(scene.store.client())) == (
+        None,
+        [],
+        before,
+    )
     assert "Groups may be ahead" in str(findings.notices)
     await scene.cluster.stop(2)
     await scene.start(2)
@@ -392,7 +432,9 @@ async def test_an_idle_cluster_records_no_moment_and_sends_few_requests(scene: S
 
 @pytest.mark.parametrize("is_missing", [True, False])
 @on_stage(archive_history_ms=HOUR_MS)
-async def test_an_idle_cluster_replaces_a_lost_moment(scene: Scene, tmp_path: Path, is_missing: bool) -> None:
+async def test_an_idle_cluster_replaces_a_lost_moment(
+    scene: Scene, tmp_path: Path, is_missing: bool
+) -> None:
     program = await with_work(scene, COPIED)
     await program.commit("stage", "work", 4)
     await asyncio.sleep(2 * INTERVAL_S)
@@ -410,8 +452,17 @@ async def test_an_idle_cluster_replaces_a_lost_moment(scene: Scene, tmp_path: Pa
 @on_stage()
 async def test_a_wrong_step_gets_an_error_and_a_pause_ends_by_itself(scene: Scene) -> None:
     async def ask(name: str) -> int:
-        resource = {"resource_type": BROKER_CONFIGS, "resource_name": "1", "configuration_keys": [name]}
-        answer = await scene.ask(scene.cluster.bootstrap_ports()[0], ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, version=4)
+        resource = {
+            "resource_type": BROKER_CONFIGS,
+            "resource_name": "1",
+            "configuration_keys": [name],
+        }
+        answer = await scene.ask(
+            scene.cluster.bootstrap_ports()[0],
+            ApiKey.DESCRIBE_CONFIGS,
+            {"resources": [resource]},
+            version=4,
+        )
         return answer.results[0].error_code
 
     await asyncio.sleep(INTERVAL_S)
@@ -422,15 +473,29 @@ async def test_a_wrong_step_gets_an_error_and_a_pause_ends_by_itself(scene: Scen
     await scene.until(lambda: not pause.is_on)
 
 
-@on_stage(authorizer_class_name="org.apache.kafka.metadata.authorizer.StandardAuthorizer", allow_everyone_if_no_acl_found="true")
+@on_stage(
+    authorizer_class_name="org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    allow_everyone_if_no_acl_found="true",
+)
 async def test_only_a_broker_may_pause_commits(scene: Scene) -> None:
     def as_client(right, access, context, operation, *rest, **named):
-        is_step = context.api_key == ApiKey.DESCRIBE_CONFIGS and operation is Operation.CLUSTER_ACTION
+        is_step = (
+            context.api_key == ApiKey.DESCRIBE_CONFIGS and operation is Operation.CLUSTER_ACTION
+        )
         return not is_step and right(access, context, operation, *rest, **named)
 
-    resource = {"resource_type": BROKER_CONFIGS, "resource_name": "1", "configuration_keys": [Question(Step.PAUSE, MomentId(1, 99, 0)).encode()]}
+    resource = {
+        "resource_type": BROKER_CONFIGS,
+        "resource_name": "1",
+        "configuration_keys": [Question(Step.PAUSE, MomentId(1, 99, 0)).encode()],
+    }
     with around(Access, "allows", as_client):
-        answer = await scene.ask(scene.cluster.bootstrap_ports()[0], ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, version=4)
+        answer = await scene.ask(
+            scene.cluster.bootstrap_ports()[0],
+            ApiKey.DESCRIBE_CONFIGS,
+            {"resources": [resource]},
+            version=4,
+        )
     assert answer.results[0].error_code == ErrorCode.cluster_authorization_failed
 
 
@@ -439,29 +504,52 @@ async def test_only_a_broker_may_pause_commits(scene: Scene) -> None:
     authorizer_class_name="org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     allow_everyone_if_no_acl_found="true",
 )
-async def test_an_earlier_moment_has_the_acls_users_and_schemas_that_were_removed(scene: Scene) -> None:
+async def test_an_earlier_moment_has_the_acls_users_and_schemas_that_were_removed(
+    scene: Scene,
+) -> None:
     async def held(cluster: Scene) -> tuple[int, int, list[bytes | None]]:
         image, schemas = cluster.cluster.newest, await Program(cluster).read_all("_schemas")
-        return len(image.acls), len(image.scram), [each.value for each in schemas if each.key == key]
+        return (
+            len(image.acls),
+            len(image.scram),
+            [each.value for each in schemas if each.key == key],
+        )
 
     program, key = Program(scene), b'{"keytype":"SCHEMA","subject":"orders","version":1,"magic":1}'
     schema = b'{"subject":"orders","version":1,"id":1,"schema":"\\"int\\"","deleted":false}'
     rule = {"operation": Operation.READ, "permission_type": Permission.ALLOW}
-    resource = {"resource_type": ResourceType.TOPIC, "resource_name": "orders", "resource_pattern_type": PatternType.LITERAL}
+    resource = {
+        "resource_type": ResourceType.TOPIC,
+        "resource_name": "orders",
+        "resource_pattern_type": PatternType.LITERAL,
+    }
     user = {"name": "alice", "mechanism": 1}
     password = {"iterations": 4096, "salt": b"salt", "salted_password": bytes(32)}
     await program.create("_schemas", COMPACTED)
     await program.write("_schemas", [(key, schema)])
-    await program.ask_anyone(ApiKey.CREATE_ACLS, {"creations": [resource | rule | {"principal": "User:alice", "host": "*"}]})
+    await program.ask_anyone(
+        ApiKey.CREATE_ACLS,
+        {"creations": [resource | rule | {"principal": "User:alice", "host": "*"}]},
+    )
     port = scene.cluster.bootstrap_ports()[0]
-    await scene.ask(port, ApiKey.ALTER_USER_SCRAM_CREDENTIALS, {"deletions": [], "upsertions": [user | password]}, version=0)
+    await scene.ask(
+        port,
+        ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
+        {"deletions": [], "upsertions": [user | password]},
+        version=0,
+    )
     await asyncio.sleep(2 * INTERVAL_S)
     before_ms = scene.cluster.clocks[1].wall_ms()
 
     any_name = {"resource_name_filter": None, "principal_filter": None, "host_filter": None}
     kinds = {"resource_type_filter": ResourceType.TOPIC, "pattern_type_filter": PatternType.LITERAL}
     await program.ask_anyone(ApiKey.DELETE_ACLS, {"filters": [any_name | kinds | rule]})
-    await scene.ask(port, ApiKey.ALTER_USER_SCRAM_CREDENTIALS, {"deletions": [user], "upsertions": []}, version=0)
+    await scene.ask(
+        port,
+        ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
+        {"deletions": [user], "upsertions": []},
+        version=0,
+    )
     await program.write("_schemas", [(key, None)])
     await asyncio.sleep(2 * INTERVAL_S)
 
@@ -474,7 +562,9 @@ async def test_an_earlier_moment_has_the_acls_users_and_schemas_that_were_remove
 @on_stage(archive_deleted_topics_retention_ms=0)
 async def test_a_deleted_topic_leaves_an_idle_archive_after_its_note_was_late(scene: Scene) -> None:
     program = await with_work(scene, TIERED)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(DELETED))
+    scene.store.set_fault(
+        StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(DELETED)
+    )
     await program.delete("work")
     await asyncio.sleep(2 * INTERVAL_S)
     scene.store.set_fault(None)
@@ -484,7 +574,10 @@ async def test_a_deleted_topic_leaves_an_idle_archive_after_its_note_was_late(sc
 @pytest.mark.long
 @on_stage(archive_history_ms=HOUR_MS)
 async def test_any_one_missing_or_damaged_object_costs_only_what_it_held(scene: Scene) -> None:
-    program, written = Program(scene), {"tiered": list[int](), "copied": list[int](), "table": list[int]()}
+    program, written = (
+        Program(scene),
+        {"tiered": list[int](), "copied": list[int](), "table": list[int]()},
+    )
     for topic, configs in zip(written, (TIERED, COPIED, COMPACTED), strict=True):
         await program.create(topic, configs)
     await program.create("gone", COPIED)
@@ -499,18 +592,39 @@ async def test_any_one_missing_or_damaged_object_costs_only_what_it_held(scene: 
     await asyncio.sleep(2 * INTERVAL_S)
     await scene.cluster.kill(1)
     objects = dict(scene.store.objects)
-    assert {key.split("/")[1] for key in objects if key.startswith("raftlog/")} == {"owners", "state", "deleted", "progress", "moments", "copies"}
+    assert {key.split("/")[1] for key in objects if key.startswith("raftlog/")} == {
+        "owners",
+        "state",
+        "deleted",
+        "progress",
+        "moments",
+        "copies",
+    }
     for key in _some_of_each_kind(objects):
         content = objects[key]
         middle = len(content) * 3 // 4
-        for damaged in (None, content[:middle] + bytes([content[middle] ^ 1]) + content[middle + 1 :]):
+        for damaged in (
+            None,
+            content[:middle] + bytes([content[middle] ^ 1]) + content[middle + 1 :],
+        ):
             scene.store.objects = objects | {key: damaged}
             if damaged is None:
                 del scene.store.objects[key]
             restored, findings = await restore(scene.store, Selection(verifies=True))
             found = {topic: await numbers_in(restored, topic) for topic in written}
-            lost = [number for topic in written for number in written[topic] if number not in found[topic]]
-            held_count = 0 if not key.endswith(".log") or GROUP_METADATA_TOPIC in key else 2 if damaged is None else 1
+            lost = [
+                number
+                for topic in written
+                for number in written[topic]
+                if number not in found[topic]
+            ]
+            held_count = (
+                0
+                if not key.endswith(".log") or GROUP_METADATA_TOPIC in key
+                else 2
+                if damaged is None
+                else 1
+            )
             assert len(lost) == held_count, (key, damaged is None, found)
             assert findings.losses or not lost, key
             assert await Program(restored).committed("stage", "tiered") >= 4, key
@@ -524,12 +638,19 @@ def _some_of_each_kind(objects: dict[str, bytes]) -> list[str]:
         folder, _, name = key.rpartition("/")
         kinds.setdefault((folder, name.partition(".")[2]), []).append(key)
     chosen = {keys[-1] for keys in kinds.values()}
-    chosen |= {key for (folder, _), keys in kinds.items() if "tiered-" in folder or "table-" in folder for key in keys[:2]}
+    chosen |= {
+        key
+        for (folder, _), keys in kinds.items()
+        if "tiered-" in folder or "table-" in folder
+        for key in keys[:2]
+    }
     return sorted(chosen)
 
 
 @on_stage(2)
-async def test_a_dead_broker_of_an_earlier_release_prevents_moments_until_it_is_unregistered(scene: Scene) -> None:
+async def test_a_dead_broker_of_an_earlier_release_prevents_moments_until_it_is_unregistered(
+    scene: Scene,
+) -> None:
     def earlier(right, role):
         return {name: levels for name, levels in right(role).items() if name != MOMENTS_FEATURE}
 
@@ -574,7 +695,9 @@ async def check_no_input_is_skipped(scene: Scene) -> None:
 
 
 @on_stage(archive_history_ms=HOUR_MS)
-async def test_a_moment_with_a_recreated_topic_waits_until_the_former_offsets_are_removed(scene: Scene) -> None:
+async def test_a_moment_with_a_recreated_topic_waits_until_the_former_offsets_are_removed(
+    scene: Scene,
+) -> None:
     program = await with_offset(scene)
     with mock.patch.object(GroupShard, "expire", side_effect=CoordinatorNotAvailable("it lags")):
         await recreate(program, 1)
@@ -583,7 +706,9 @@ async def test_a_moment_with_a_recreated_topic_waits_until_the_former_offsets_ar
 
 
 @on_stage(2, archive_history_ms=HOUR_MS)
-async def test_a_moment_is_given_up_if_a_topic_is_recreated_after_the_groups_were_cut(scene: Scene) -> None:
+async def test_a_moment_is_given_up_if_a_topic_is_recreated_after_the_groups_were_cut(
+    scene: Scene,
+) -> None:
     program = await with_offset(scene)
     coordinator = scene.cluster.node_at(await coordinator_of(program, "stage"))
     (other,) = set(scene.cluster.node_ids) - {coordinator}
@@ -609,7 +734,9 @@ async def test_a_topic_from_after_the_moment_gets_no_offset_of_a_former_topic(sc
     with mock.patch.object(GroupShard, "expire", side_effect=CoordinatorNotAvailable("it lags")):
         await program.delete(TOPIC)
         await asyncio.sleep(2 * INTERVAL_S)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(MOMENTS))
+    scene.store.set_fault(
+        StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(MOMENTS)
+    )
     await scene.create(**UNTIERED)
     await scene.write(3)
     await asyncio.sleep(2 * INTERVAL_S)

@@ -1,4 +1,7 @@
-"""Short simulations with an operator. `scripts/simulate --operator` runs long ones. A failure names the seed that repeats it."""
+"""Short simulations with an operator.
+
+`scripts/simulate --operator` runs long ones. A failure names the seed that repeats it.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +34,13 @@ def test_no_acknowledged_record_is_lost(first: int) -> None:
     for seed in range(first, first + RUNS):
         windows = seed == first + RUNS - 1
         outcome = simulate(seed, faults_until_s=SHORT_S, windows=windows)
-        assert not outcome.problems, f"scripts/simulate --operator{' --windows' * windows} --seed {seed} --seeds 1 --faults-until {SHORT_S:g}"
-        assert outcome.verdict.sends_acknowledged > 20, f"seed {seed}: too few records were acknowledged to test anything"
+        assert not outcome.problems, (
+            f"scripts/simulate --operator{' --windows' * windows} --seed {seed} --seeds 1 "
+            f"--faults-until {SHORT_S:g}"
+        )
+        assert outcome.verdict.sends_acknowledged > 20, (
+            f"seed {seed}: too few records were acknowledged to test anything"
+        )
 
 
 @pytest.mark.long
@@ -43,7 +51,11 @@ def test_each_event_alone_loses_nothing(kind: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [5185, 5422, 5497], ids=["restart in the ISR", "woken without addresses", "stale metadata found late"])
+@pytest.mark.parametrize(
+    "seed",
+    [5185, 5422, 5497],
+    ids=["restart in the ISR", "woken without addresses", "stale metadata found late"],
+)
 def test_rare_orders_of_events_raise_no_false_alarm(seed: int) -> None:
     assert not simulate(seed).problems
 
@@ -75,5 +87,13 @@ def test_a_cancelled_move_keeps_the_last_copy_if_the_only_replica_in_sync_is_dea
 @pytest.mark.long
 def test_a_seed_gives_the_same_trace_in_every_process() -> None:
     environment = {**os.environ, "PYTHONHASHSEED": "0"}
-    run = subprocess.run([sys.executable, "-c", HASH_OF_SEED], cwd=ROOT, env=environment, capture_output=True, text=True, timeout=300, check=True)
+    run = subprocess.run(
+        [sys.executable, "-c", HASH_OF_SEED],
+        cwd=ROOT,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=300,
+        check=True,
+    )
     assert run.stdout.strip() == simulate(3, faults_until_s=SHORT_S).trace_hash

@@ -1,4 +1,6 @@
-"""Hung and slow disks, starved machines and floods of connections, in a whole cluster under the virtual clock."""
+"""Hung and slow disks, starved machines and floods of connections, in a whole cluster under the
+virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,9 @@ CAUGHT_BY = {
 }
 
 
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)], ids=["default", "durable"])
+@pytest.mark.parametrize(
+    "seed", [1, pytest.param(2, marks=pytest.mark.long)], ids=["default", "durable"]
+)
 @pytest.mark.parametrize("run", [HungDiskRun, SlowDiskRun, StarvedRun, CutOffLeaderRun, FloodedRun])
 def test_the_cluster_copes(run: type[OverloadRun], seed: int) -> None:
     assert not run.of_seed(seed).problems

@@ -40,7 +40,9 @@ async def assign(member: consumers.ConsumerMember, *, has_offsets: bool) -> None
 
 @pytest.mark.parametrize("first_has_offsets", [False, True])
 @pytest.mark.parametrize("second_has_offsets", [False, True])
-def test_a_member_owns_only_what_its_heartbeats_list(first_has_offsets: bool, second_has_offsets: bool) -> None:
+def test_a_member_owns_only_what_its_heartbeats_list(
+    first_has_offsets: bool, second_has_offsets: bool
+) -> None:
     async def main() -> list[str]:
         recorder = Recorder(asyncio.get_running_loop())
         await assign(new_member("first", recorder), has_offsets=first_has_offsets)

@@ -1,4 +1,7 @@
-"""The simulated disk fails an assertion if bytes are changed that were lent. In these runs every committed read is lent, however small."""
+"""The simulated disk fails an assertion if bytes are changed that were lent.
+
+In these runs every committed read is lent, however small.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,9 @@ def lent() -> Iterator[list[int]]:
         right(self, transport)
         self.sends_files = True
 
-    def zero_copy_range(right: Any, self: MemoryFile, offset: int, size_bytes: int, head: Any) -> Any:
+    def zero_copy_range(
+        right: Any, self: MemoryFile, offset: int, size_bytes: int, head: Any
+    ) -> Any:
         sizes.append(size_bytes)
         return right(self, offset, size_bytes, head)
 
@@ -52,12 +57,19 @@ class ReadAndLost(UncleanRun):
 
     async def _commit(self, node_id: int, group_id: str, numbers: range) -> None:
         await super()._commit(node_id, group_id, numbers)
-        targets = [FetchTarget(GROUP_METADATA_TOPIC, number, 0, LIMITS.size_bytes_max) for number in range(PARTITIONS)]
+        targets = [
+            FetchTarget(GROUP_METADATA_TOPIC, number, 0, LIMITS.size_bytes_max)
+            for number in range(PARTITIONS)
+        ]
         self._cluster.nodes[node_id].broker.replicas.read(LIMITS, targets)
 
 
 def read_and_lose() -> Outcome:
-    return virtual_time.run(ReadAndLost(dataclasses.replace(plan(1), nodes=4, voters=1, faults=(), min_isr=1, permissions=False)).run())
+    return virtual_time.run(
+        ReadAndLost(
+            dataclasses.replace(plan(1), nodes=4, voters=1, faults=(), min_isr=1, permissions=False)
+        ).run()
+    )
 
 
 @pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=3))
@@ -77,11 +89,15 @@ def test_the_planted_bug_of_a_cut_in_place_is_caught(lent: list[int]) -> None:
     def truncate(right: Any, self: MemoryFile, size_bytes: int) -> None:
         try:
             right(self, size_bytes)
-        except AssertionError as error:  # Otherwise the follower would try again until the run's timeout.
+        except AssertionError as error:
+            # Otherwise the follower would try again until the run's timeout.
             caught.append(str(error))
             self._inode.zero_copy_bytes = 0
             right(self, size_bytes)
 
-    with mock.patch.object(MemoryFile, "is_in_flight", mock.AsyncMock(return_value=False)), around(MemoryFile, "truncate", truncate):
+    with (
+        mock.patch.object(MemoryFile, "is_in_flight", mock.AsyncMock(return_value=False)),
+        around(MemoryFile, "truncate", truncate),
+    ):
         read_and_lose()
     assert caught and all("bytes in flight are cut off" in text for text in caught)

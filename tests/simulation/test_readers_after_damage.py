@@ -88,9 +88,13 @@ async def end_transaction(scene: Scene, producer_id: int, *, committed: bool) ->
     await replicas.append_marker(NAME, producer_id=producer_id, producer_epoch=0, marker=marker)
 
 
-@pytest.mark.parametrize("lost", [(2,), (4,), (7,), (11,), (3,), (2, 3, 4), (2, 4), (2, 7), (2, 5, 11), (4, 5)], ids=str)
+@pytest.mark.parametrize(
+    "lost", [(2,), (4,), (7,), (11,), (3,), (2, 3, 4), (2, 4), (2, 7), (2, 5, 11), (4, 5)], ids=str
+)
 @on_stage(nodes=2, **{"archive.exclude.topics": TOPIC})
-async def test_transactions_keep_their_outcome_without_their_markers(scene: Scene, lost: tuple[int, ...]) -> None:
+async def test_transactions_keep_their_outcome_without_their_markers(
+    scene: Scene, lost: tuple[int, ...]
+) -> None:
     await scene.create(1, **LOCAL)
     await write_transaction(scene, 1, b"long")
     await write_transaction(scene, 2, b"first")
@@ -166,7 +170,9 @@ async def test_an_archived_transaction_waits_for_its_missing_marker(scene: Scene
 @pytest.mark.parametrize("rolls", [False, True])
 @pytest.mark.parametrize("between", ["nothing", "same transaction", "next transaction"])
 @on_stage(nodes=2, **{"archive.exclude.topics": TOPIC})
-async def test_two_lost_commits_each_get_a_marker(scene: Scene, first: int, rolls: bool, between: str) -> None:
+async def test_two_lost_commits_each_get_a_marker(
+    scene: Scene, first: int, rolls: bool, between: str
+) -> None:
     second = 3 - first
     await scene.create(1, **LOCAL)
     await write_transaction(scene, first, b"first")
@@ -175,7 +181,9 @@ async def test_two_lost_commits_each_get_a_marker(scene: Scene, first: int, roll
     if between == "nothing":
         await scene.write(1)
     else:
-        await write_transaction(scene, first if between == "next transaction" else second, b"between")
+        await write_transaction(
+            scene, first if between == "next transaction" else second, b"between"
+        )
     if rolls:
         scene.log().roll()
     await end_transaction(scene, second, committed=True)
@@ -184,7 +192,9 @@ async def test_two_lost_commits_each_get_a_marker(scene: Scene, first: int, roll
     await lose(scene, 2, 4)
     await end_transaction(scene, first, committed=False)
     await scene.move_to(2)  # This replica learns the outcomes from the batches alone.
-    assert not [state for _, state in scene.log().producers.all() if state.transaction_start is not None]
+    assert not [
+        state for _, state in scene.log().producers.all() if state.transaction_start is not None
+    ]
     committed = [0, 1, 5] if between == "next transaction" else [0, 1, 3, 5]
     assert [offset for offset, _ in await scene.read()] == committed
 

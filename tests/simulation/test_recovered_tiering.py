@@ -13,7 +13,9 @@ from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.quorum.test_damaged_metadata import zero_batch_with
 
 
-@pytest.mark.parametrize("case", ["created", "tiered later", "compacted before", "archive in a variable"])
+@pytest.mark.parametrize(
+    "case", ["created", "tiered later", "compacted before", "archive in a variable"]
+)
 @on_stage()
 async def test_a_topic_stays_tiered_if_the_log_has_lost_that(scene: Scene, case: str) -> None:
     cluster = scene.cluster
@@ -22,7 +24,9 @@ async def test_a_topic_stays_tiered_if_the_log_has_lost_that(scene: Scene, case:
         await scene.configure(remote_storage_enable="TRUE")
     elif case == "compacted before":
         await scene.create(remote_storage_enable="false", cleanup_policy="compact", retention_ms=1)
-        await scene.configure(remote_storage_enable="TRUE", cleanup_policy="delete", retention_ms=-1)
+        await scene.configure(
+            remote_storage_enable="TRUE", cleanup_policy="delete", retention_ms=-1
+        )
     else:
         await scene.create(remote_storage_enable="TRUE")
     await scene.write(7)

@@ -15,15 +15,36 @@ from raftlog.broker.archive.cache import LOADS_MAX
 from raftlog.broker.archive.segment_objects import READING, SegmentObjects
 from raftlog.broker.replication.leader import archive_fetches
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
-from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget, SessionRequest, SessionResponse
+from raftlog.broker.replication.partitions.reads import (
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    SessionRequest,
+    SessionResponse,
+)
 from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from raftlog.errors import ErrorCode
 from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import HEADER_BYTES, Compression, Record, build_batch, encode_batch, iterate_headers, parse_header
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    Compression,
+    Record,
+    build_batch,
+    encode_batch,
+    iterate_headers,
+    parse_header,
+)
 from raftlog.protocol.messages import ApiKey
 from raftlog.protocol.partial_batches import without_records
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.simulation.cluster.archive.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import (
+    BATCH_BYTES,
+    BROKER_CONFIGS,
+    T0,
+    TOPIC,
+    Scene,
+    on_stage,
+)
 
 MIB = 2**20
 
@@ -36,43 +57,92 @@ def service(scene: Scene) -> FetchService:
     return scene.cluster.nodes[1].broker.replicas._fetch_service
 
 
-async def fetch(scene: Scene, offsets: Mapping[int, int], *, size_bytes: int = MIB, total_bytes: int = 50 * MIB) -> list[Fetched]:
+async def fetch(
+    scene: Scene, offsets: Mapping[int, int], *, size_bytes: int = MIB, total_bytes: int = 50 * MIB
+) -> list[Fetched]:
     """Fetch without a connection, so that many fetches can run at the same time."""
     targets = [FetchTarget(TOPIC, number, offset, size_bytes) for number, offset in offsets.items()]
-    found = service(scene).serve(Fetch(FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=total_bytes), targets, service(scene).resume))
+    found = service(scene).serve(
+        Fetch(
+            FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=total_bytes),
+            targets,
+            service(scene).resume,
+        )
+    )
     return found if isinstance(found, list) else await found
 
 
 class Consumer:
-    """Fetches on a connection of its own. In a session, it names only the partitions whose offsets have changed."""
+    """Fetches on a connection of its own.
 
-    def __init__(self, scene: Scene, *, has_session: bool = False, size_bytes: int = MIB, total_bytes: int = 50 * MIB) -> None:
+    In a session, it names only the partitions whose offsets have changed.
+    """
+
+    def __init__(
+        self,
+        scene: Scene,
+        *,
+        has_session: bool = False,
+        size_bytes: int = MIB,
+        total_bytes: int = 50 * MIB,
+    ) -> None:
         self.scene, self.connection, self.size_bytes = scene, mock.Mock(), size_bytes
         self.limits = FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=total_bytes)
-        self.session_id, self.epoch, self.sent = 0, INITIAL_EPOCH if has_session else FINAL_EPOCH, {}
+        self.session_id, self.epoch, self.sent = (
+            0,
+            INITIAL_EPOCH if has_session else FINAL_EPOCH,
+            {},
+        )
 
     async def fetch(self, offsets: Mapping[int, int]) -> dict[int, Fetched]:
         """Return the partitions that have records or an error."""
-        targets = [FetchTarget(TOPIC, number, offset, self.size_bytes) for number, offset in offsets.items() if self.sent.get(number) != offset]
+        targets = [
+            FetchTarget(TOPIC, number, offset, self.size_bytes)
+            for number, offset in offsets.items()
+            if self.sent.get(number) != offset
+        ]
         request = SessionRequest(
-            session_id=self.session_id, epoch=self.epoch, by_topic_id=False, targets=targets, forgotten=(), connection=self.connection
+            session_id=self.session_id,
+            epoch=self.epoch,
+            by_topic_id=False,
+            targets=targets,
+            forgotten=(),
+            connection=self.connection,
         )
         answer = self.scene.cluster.nodes[1].broker.replicas.fetch(self.limits, request)
         answer = answer if isinstance(answer, SessionResponse) else await answer
         if answer.session_id:
-            self.session_id, self.epoch, self.sent = answer.session_id, self.epoch + 1, dict(offsets)
-        return {target.partition: found for target, found in answer.items if len(found.records) or found.error_code}
+            self.session_id, self.epoch, self.sent = (
+                answer.session_id,
+                self.epoch + 1,
+                dict(offsets),
+            )
+        return {
+            target.partition: found
+            for target, found in answer.items
+            if len(found.records) or found.error_code
+        }
 
 
 async def tiered(scene: Scene, count: int, *, value_bytes: int = 230, local_count: int = 0) -> None:
     """Give each partition one batch. The first `count` have it only in the archive."""
 
     async def write(numbers: range) -> None:
-        data = [{"index": number, "records": encode_batch([Record(0, T0, None, bytes(value_bytes))])} for number in numbers]
-        answer = await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": [{"name": TOPIC, "partition_data": data}]})
+        data = [
+            {"index": number, "records": encode_batch([Record(0, T0, None, bytes(value_bytes))])}
+            for number in numbers
+        ]
+        answer = await scene.ask_leader(
+            ApiKey.PRODUCE,
+            {"acks": -1, "timeout": 4500, "topic_data": [{"name": TOPIC, "partition_data": data}]},
+        )
         assert not any(each.error_code for each in answer.responses[0].partition_responses)
 
-    await scene.create(partitions=count + local_count, max_message_bytes=2 * value_bytes, segment_bytes=2 * value_bytes + 1024)
+    await scene.create(
+        partitions=count + local_count,
+        max_message_bytes=2 * value_bytes,
+        segment_bytes=2 * value_bytes + 1024,
+    )
     await write(range(count))
     for number in range(count):
         await scene.until_remote(partition=number)
@@ -107,11 +177,16 @@ async def test_a_read_that_meets_a_deletion_is_no_problem(scene: Scene) -> None:
     await scene.delete_records(6)
     await scene.until(lambda: not scene.segments())
     await asyncio.sleep(10)
-    assert (scene.archive_manager().archive.problems, scene.archive_manager().archive.fetches.error_count) == ({}, 0)
+    assert (
+        scene.archive_manager().archive.problems,
+        scene.archive_manager().archive.fetches.error_count,
+    ) == ({}, 0)
 
 
 @on_stage()
-async def test_the_problem_of_a_read_lasts_as_long_as_its_cause_without_a_consumer(scene: Scene) -> None:
+async def test_the_problem_of_a_read_lasts_as_long_as_its_cause_without_a_consumer(
+    scene: Scene,
+) -> None:
     problems = scene.archive_manager(1).archive.problems
     await scene.create()
     await scene.write(6)
@@ -130,17 +205,25 @@ async def test_the_problem_of_a_read_lasts_as_long_as_its_cause_without_a_consum
 
 @pytest.mark.parametrize("fault", [None, StoreFault.DOWN, StoreFault.DAMAGES_READS])
 @on_stage()
-async def test_a_fetch_leaves_nothing_to_the_garbage_collector(scene: Scene, fault: StoreFault | None) -> None:
+async def test_a_fetch_leaves_nothing_to_the_garbage_collector(
+    scene: Scene, fault: StoreFault | None
+) -> None:
     """The collector counts objects, not bytes, and so may leave gigabytes of responses."""
     await tiered(scene, 2)
-    scene.store.set_fault(fault, only=lambda method, key: is_read(method, key) and key.endswith(".log"))
+    scene.store.set_fault(
+        fault, only=lambda method, key: is_read(method, key) and key.endswith(".log")
+    )
     gc.collect()
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
         assert bool((await fetch(scene, {0: 0, 1: 0}))[0].error_code) == bool(fault)
         assert (await scene.offset(T0) != 0) == bool(fault)
         gc.collect()
-        assert not [each for each in gc.garbage if isinstance(each, FrameType) and "broker" in each.f_code.co_filename]
+        assert not [
+            each
+            for each in gc.garbage
+            if isinstance(each, FrameType) and "broker" in each.f_code.co_filename
+        ]
     finally:
         gc.set_debug(0)
         gc.garbage.clear()
@@ -149,7 +232,9 @@ async def test_a_fetch_leaves_nothing_to_the_garbage_collector(scene: Scene, fau
 
 @pytest.mark.parametrize("total_bytes", [BATCH_BYTES, 50 * MIB])
 @on_stage()
-async def test_remote_and_local_partitions_take_turns_however_slow_a_read_is(scene: Scene, total_bytes: int) -> None:
+async def test_remote_and_local_partitions_take_turns_however_slow_a_read_is(
+    scene: Scene, total_bytes: int
+) -> None:
     async def slow(*args, **limits):
         await asyncio.sleep(1)
         return await read(*args, **limits)
@@ -169,15 +254,21 @@ async def test_remote_and_local_partitions_take_turns_however_slow_a_read_is(sce
 
 
 @on_stage()
-async def test_remote_partitions_leave_room_for_local_ones_while_the_store_hangs(scene: Scene) -> None:
+async def test_remote_partitions_leave_room_for_local_ones_while_the_store_hangs(
+    scene: Scene,
+) -> None:
     await tiered(scene, 2, local_count=1)
     scene.store.set_fault(StoreFault.HANGS, only=is_read)
-    assert [bool(each.records) for each in await fetch(scene, {0: 0, 1: 0, 2: 0}, total_bytes=MIB)] == [False, False, True]
+    assert [
+        bool(each.records) for each in await fetch(scene, {0: 0, 1: 0, 2: 0}, total_bytes=MIB)
+    ] == [False, False, True]
 
 
 @pytest.mark.parametrize("has_session", [False, True])
 @on_stage(remote_fetch_max_wait_ms=500)
-async def test_a_slow_consumer_with_local_records_gets_remote_ones_in_a_crowd(scene: Scene, has_session: bool) -> None:
+async def test_a_slow_consumer_with_local_records_gets_remote_ones_in_a_crowd(
+    scene: Scene, has_session: bool
+) -> None:
     async def slow(*args, **limits):
         await asyncio.sleep(0.05)
         return await read(*args, **limits)
@@ -202,7 +293,9 @@ async def test_a_slow_consumer_with_local_records_gets_remote_ones_in_a_crowd(sc
 
 @pytest.mark.parametrize(("count", "read_s"), [(6, 0.05), (12, 0.3)])
 @on_stage(remote_fetch_max_wait_ms=500)
-async def test_slow_consumers_do_not_crowd_each_other_out(scene: Scene, count: int, read_s: float) -> None:
+async def test_slow_consumers_do_not_crowd_each_other_out(
+    scene: Scene, count: int, read_s: float
+) -> None:
     async def slow(*args, **limits):
         await asyncio.sleep(read_s)
         return await read(*args, **limits)
@@ -224,11 +317,21 @@ async def test_slow_consumers_do_not_crowd_each_other_out(scene: Scene, count: i
 
 @pytest.mark.parametrize("has_session", [False, True])
 @on_stage(remote_fetch_max_wait_ms=1000)
-async def test_only_a_consumer_that_has_paused_waits_longer_beside_local_records(scene: Scene, has_session: bool) -> None:
+async def test_only_a_consumer_that_has_paused_waits_longer_beside_local_records(
+    scene: Scene, has_session: bool
+) -> None:
     await tiered(scene, 1, local_count=1)
     scene.store.set_fault(StoreFault.HANGS, only=is_read)
     consumer, now_s = Consumer(scene, has_session=has_session), scene.cluster.loop.time
-    for pause_s, wait_s in [(0, 0.01), (0, 0.01), (1.9, 0.01), (3, 0.75), (0, 0.01), (10, 1), (0, 0.01)]:
+    for pause_s, wait_s in [
+        (0, 0.01),
+        (0, 0.01),
+        (1.9, 0.01),
+        (3, 0.75),
+        (0, 0.01),
+        (10, 1),
+        (0, 0.01),
+    ]:
         await asyncio.sleep(pause_s)
         began_s = now_s()
         assert set(await consumer.fetch({0: 0, 1: 0})) == {1}
@@ -252,13 +355,23 @@ async def test_a_slow_consumer_sees_an_error_only_while_its_cause_lasts(scene: S
 
 
 @pytest.mark.parametrize("has_session", [False, True])
-@pytest.mark.parametrize(("bad_count", "total_bytes", "local_count"), [(16, 50 * MIB, 0), (3, MIB, 0), (33, 50 * MIB, 1)])
+@pytest.mark.parametrize(
+    ("bad_count", "total_bytes", "local_count"), [(16, 50 * MIB, 0), (3, MIB, 0), (33, 50 * MIB, 1)]
+)
 @on_stage()
-async def test_unreadable_partitions_hide_no_others(scene: Scene, bad_count: int, total_bytes: int, local_count: int, has_session: bool) -> None:
+async def test_unreadable_partitions_hide_no_others(
+    scene: Scene, bad_count: int, total_bytes: int, local_count: int, has_session: bool
+) -> None:
     await tiered(scene, bad_count + 1, local_count=local_count)
     scene.store.delay_s = 0.1
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: is_read(method, key) and f"/{bad_count}/" not in key)
-    consumer, offsets = Consumer(scene, has_session=has_session, total_bytes=total_bytes), dict.fromkeys(range(bad_count + 1 + local_count), 0)
+    scene.store.set_fault(
+        StoreFault.DOWN,
+        only=lambda method, key: is_read(method, key) and f"/{bad_count}/" not in key,
+    )
+    consumer, offsets = (
+        Consumer(scene, has_session=has_session, total_bytes=total_bytes),
+        dict.fromkeys(range(bad_count + 1 + local_count), 0),
+    )
     seen: dict[int, Fetched] = {}
     async with asyncio.timeout(10):
         while len(seen) < len(offsets):
@@ -267,18 +380,31 @@ async def test_unreadable_partitions_hide_no_others(scene: Scene, bad_count: int
     assert seen[bad_count].records
 
 
-@pytest.mark.parametrize(("size_bytes", "has_session"), [(1, False), (MIB // 8, False), (MIB // 8, True)])
+@pytest.mark.parametrize(
+    ("size_bytes", "has_session"), [(1, False), (MIB // 8, False), (MIB // 8, True)]
+)
 @on_stage(archive_cache_bytes=16 * MIB)
-async def test_a_consumer_with_a_low_limit_uses_up_a_block_and_then_moves_on(scene: Scene, size_bytes: int, has_session: bool) -> None:
+async def test_a_consumer_with_a_low_limit_uses_up_a_block_and_then_moves_on(
+    scene: Scene, size_bytes: int, has_session: bool
+) -> None:
     count, batch = 20, encode_batch([Record(0, T0, None, bytes(100_000))])
-    await scene.create(partitions=count, segment_bytes=4 * MIB, local_retention_bytes=-2, remote_copy_lag_ms=10**9)
+    await scene.create(
+        partitions=count, segment_bytes=4 * MIB, local_retention_bytes=-2, remote_copy_lag_ms=10**9
+    )
     for _ in range(12):
-        topics = [{"name": TOPIC, "partition_data": [{"index": number, "records": batch} for number in range(count)]}]
+        topics = [
+            {
+                "name": TOPIC,
+                "partition_data": [{"index": number, "records": batch} for number in range(count)],
+            }
+        ]
         await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
     await scene.configure(local_retention_bytes=0, remote_copy_lag_ms=0)
     for number in range(count):
         await scene.until_remote(partition=number)
-    consumer = Consumer(scene, has_session=has_session, size_bytes=size_bytes, total_bytes=size_bytes)
+    consumer = Consumer(
+        scene, has_session=has_session, size_bytes=size_bytes, total_bytes=size_bytes
+    )
     offsets = dict.fromkeys(range(count), 0)
     for _ in range(10 * count):
         for number in await consumer.fetch(offsets):
@@ -288,7 +414,9 @@ async def test_a_consumer_with_a_low_limit_uses_up_a_block_and_then_moves_on(sce
 
 
 @on_stage(archive_cache_bytes=16 * MIB)
-async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up_nobody(scene: Scene) -> None:
+async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up_nobody(
+    scene: Scene,
+) -> None:
     async def read(number: int) -> None:
         while not (await fetch(scene, {number % 4: 0}, size_bytes=MIB + number))[0].records:
             assert service(scene)._archive_fetches._held_bytes <= 8 * MIB
@@ -297,34 +425,51 @@ async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up
     await tiered(scene, 4)
     scene.store.set_fault(StoreFault.SLOW, only=is_read)
     served: list[int] = []
-    await asyncio.gather(*(fetch(scene, dict.fromkeys(range(4), 0), size_bytes=1000 + number) for number in range(50)))
+    await asyncio.gather(
+        *(
+            fetch(scene, dict.fromkeys(range(4), 0), size_bytes=1000 + number)
+            for number in range(50)
+        )
+    )
     async with asyncio.timeout(10):
         await asyncio.gather(*map(read, range(100)))
     assert all(abs(place - number) < 16 for place, number in enumerate(served))
     await asyncio.sleep(archive_fetches.KEEP_MS / 1000 + 1)
-    assert not service(scene)._archive_fetches._reads and not service(scene)._archive_fetches._held_bytes
+    assert (
+        not service(scene)._archive_fetches._reads
+        and not service(scene)._archive_fetches._held_bytes
+    )
 
 
 @pytest.mark.parametrize(("count", "value_bytes"), [(1, 18 * MIB), (4, 5 * MIB)])
 @on_stage(archive_cache_bytes=16 * MIB)
-async def test_large_batches_are_read_once_from_a_slow_store(scene: Scene, count: int, value_bytes: int) -> None:
+async def test_large_batches_are_read_once_from_a_slow_store(
+    scene: Scene, count: int, value_bytes: int
+) -> None:
     await tiered(scene, count, value_bytes=value_bytes)
     scene.store.set_fault(StoreFault.SLOW, only=is_read)
     offsets = dict.fromkeys(range(count), 0)
     async with asyncio.timeout(60):
         while offsets:
-            sizes = {number: len(each.records) for number, each in zip(offsets, await fetch(scene, offsets), strict=True)}
+            sizes = {
+                number: len(each.records)
+                for number, each in zip(offsets, await fetch(scene, offsets), strict=True)
+            }
             assert sum(sizes.values()) < 2 * value_bytes
             offsets = {number: 0 for number, size in sizes.items() if not size}
     assert scene.archive_manager().archive.fetches.size_bytes < count * (value_bytes + 2 * MIB)
 
 
 @on_stage()
-async def test_an_unexpected_error_of_a_read_is_answered_shown_and_logged_once(scene: Scene) -> None:
+async def test_an_unexpected_error_of_a_read_is_answered_shown_and_logged_once(
+    scene: Scene,
+) -> None:
     await tiered(scene, 1)
     with mock.patch.object(SegmentObjects, "read", side_effect=MemoryError):
         for _ in range(3):
-            assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[0].error_code == ErrorCode.kafka_storage_error
+            assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[
+                0
+            ].error_code == ErrorCode.kafka_storage_error
     assert (await fetch(scene, {0: 0}))[0].records
     assert "MemoryError" in scene.archive_manager().archive.unexpected.recent()[READING]
     assert len(scene.cluster.failures) == 1
@@ -335,7 +480,9 @@ async def test_an_unexpected_error_of_a_read_is_answered_shown_and_logged_once(s
 async def test_a_fetch_is_answered_after_any_other_unexpected_error(scene: Scene) -> None:
     await tiered(scene, 1)
     with mock.patch.object(FetchService, "_read_archived", side_effect=MemoryError):
-        assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[0].error_code == ErrorCode.unknown_server_error
+        assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[
+            0
+        ].error_code == ErrorCode.unknown_server_error
     assert (await fetch(scene, {0: 0}))[0].records
     assert ["failed in the background" in problem for problem in scene.cluster.failures] == [True]
     scene.cluster.failures.clear()
@@ -355,7 +502,9 @@ async def test_a_huge_object_is_not_read_whole(scene: Scene, suffix: str) -> Non
 async def test_the_longest_wait_delays_neither_an_error_nor_a_stop(scene: Scene) -> None:
     await tiered(scene, 1)
     scene.store.set_fault(StoreFault.DOWN, only=is_read)
-    assert (await asyncio.wait_for(fetch(scene, {0: 0}), 1))[0].error_code == ErrorCode.kafka_storage_error
+    assert (await asyncio.wait_for(fetch(scene, {0: 0}), 1))[
+        0
+    ].error_code == ErrorCode.kafka_storage_error
     scene.store.set_fault(StoreFault.HANGS, only=is_read)
     waiting = asyncio.ensure_future(fetch(scene, {0: 0}))
     await asyncio.sleep(1)
@@ -370,9 +519,17 @@ async def test_records_are_found_by_time_although_their_header_understates_it(sc
         header = parse_header(batch)._replace(max_timestamp_ms=claimed_ms)
         batch = build_batch(header, batch[HEADER_BYTES:], compression=Compression.NONE)
         # This goes past the correction, as a batch of an earlier release has.
-        scene.cluster.nodes[1].broker.replicas.append(TopicPartition(TOPIC, 0), batch, acks=1, timeout_ms=1000)
+        scene.cluster.nodes[1].broker.replicas.append(
+            TopicPartition(TOPIC, 0), batch, acks=1, timeout_ms=1000
+        )
     await scene.until_remote()
-    assert [await scene.offset(time_ms) for time_ms in (T0, T0 + 2, T0 + 50, T0 + 51, -3)] == [0, 1, 1, -1, 1]
+    assert [await scene.offset(time_ms) for time_ms in (T0, T0 + 2, T0 + 50, T0 + 51, -3)] == [
+        0,
+        1,
+        1,
+        -1,
+        1,
+    ]
 
 
 @on_stage()
@@ -380,7 +537,9 @@ async def test_empty_batches_between_records_are_left_out(scene: Scene) -> None:
     await scene.create()
     for offset in range(4):
         batch = encode_batch([Record(0, T0, None, b"v")], base_offset=offset, leader_epoch=0)
-        scene.log().append_as_follower(without_records(parse_header(batch)) if offset in (1, 2) else batch)
+        scene.log().append_as_follower(
+            without_records(parse_header(batch)) if offset in (1, 2) else batch
+        )
     await scene.write(1)
     await scene.until_remote()
     (fetched,) = await fetch(scene, {0: 0})
@@ -389,15 +548,26 @@ async def test_empty_batches_between_records_are_left_out(scene: Scene) -> None:
 
 @pytest.mark.parametrize("timestamp", [T0, -3])
 @on_stage()
-async def test_searches_in_many_partitions_wait_for_the_store_together(scene: Scene, timestamp: int) -> None:
+async def test_searches_in_many_partitions_wait_for_the_store_together(
+    scene: Scene, timestamp: int
+) -> None:
     await tiered(scene, LOADS_MAX)
     scene.store.set_fault(StoreFault.HANGS, only=is_read)
-    topics = [{"name": TOPIC, "partitions": [{"partition_index": number, "timestamp": timestamp}]} for number in range(LOADS_MAX)]
-    answer = asyncio.ensure_future(scene.ask_leader(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": topics}, version=11))
+    topics = [
+        {"name": TOPIC, "partitions": [{"partition_index": number, "timestamp": timestamp}]}
+        for number in range(LOADS_MAX)
+    ]
+    answer = asyncio.ensure_future(
+        scene.ask_leader(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": topics}, version=11)
+    )
     await asyncio.sleep(1)
     assert scene.archive_manager().archive.fetches.count == LOADS_MAX
     scene.store.set_fault(None)
-    found = [(each.partition_index, each.offset) for topic in (await answer).topics for each in topic.partitions]
+    found = [
+        (each.partition_index, each.offset)
+        for topic in (await answer).topics
+        for each in topic.partitions
+    ]
     assert found == [(number, 0) for number in range(LOADS_MAX)]
 
 
@@ -412,7 +582,11 @@ async def test_the_work_of_a_fetch_grows_linearly_with_its_remote_partitions(sce
 
     await tiered(scene, 20)
     targets = [FetchTarget(TOPIC, number, 0, MIB) for number in range(20)]
-    many = Fetch(FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=MIB), targets, service(scene).resume)
+    many = Fetch(
+        FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=MIB),
+        targets,
+        service(scene).resume,
+    )
     many.results = Counted(many.results)
     await service(scene).serve(many)
     assert many.results.passes < 10

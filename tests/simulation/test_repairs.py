@@ -28,7 +28,12 @@ from tests.simulation.damage.lived import CLEANING, COMPACTED, PLAIN, SETTINGS, 
 from tests.waiting import until
 
 
-def with_cluster(scenario: Callable[[Cluster], Awaitable[None]], *, nodes: int = 3, settings: dict[str, str] = SETTINGS) -> None:
+def with_cluster(
+    scenario: Callable[[Cluster], Awaitable[None]],
+    *,
+    nodes: int = 3,
+    settings: dict[str, str] = SETTINGS,
+) -> None:
     before = lived(nodes)
 
     async def main() -> None:
@@ -43,7 +48,9 @@ def with_cluster(scenario: Callable[[Cluster], Awaitable[None]], *, nodes: int =
     virtual_time.run(main())
 
 
-def harm(cluster: Cluster, node_id: int, name: TopicPartition, kind: str, *, segment: int = 1) -> None:
+def harm(
+    cluster: Cluster, node_id: int, name: TopicPartition, kind: str, *, segment: int = 1
+) -> None:
     path = cluster.log(node_id, name).segments.from_offset(0)[segment].path()
     damage(cluster.disks[node_id], f"/node-{node_id}", Cell(path.split("/", 2)[2], kind), {})
 
@@ -73,7 +80,11 @@ def open_damage(cluster: Cluster, node_id: int):
 
 
 def kept_files(cluster: Cluster, node_id: int, name: TopicPartition) -> list[str]:
-    return [file for file in cluster.disks[node_id].list(f"/node-{node_id}/{name}") if file.endswith(".damaged")]
+    return [
+        file
+        for file in cluster.disks[node_id].list(f"/node-{node_id}/{name}")
+        if file.endswith(".damaged")
+    ]
 
 
 async def require_whole(cluster: Cluster, name: TopicPartition) -> None:
@@ -89,7 +100,9 @@ async def require_whole(cluster: Cluster, name: TopicPartition) -> None:
 def old_messages(offsets: range) -> bytes:
     """Return messages of the format v1, without keys."""
     body = struct.pack(">bbqii", 1, 0, 1_500_000_000_000, -1, 60) + bytes(60)
-    return b"".join(struct.pack(">qiI", offset, len(body) + 4, zlib.crc32(body)) + body for offset in offsets)
+    return b"".join(
+        struct.pack(">qiI", offset, len(body) + 4, zlib.crc32(body)) + body for offset in offsets
+    )
 
 
 def test_a_scrub_does_not_replace_messages_of_an_old_format() -> None:
@@ -116,7 +129,9 @@ def test_a_start_does_not_replace_messages_of_an_old_format() -> None:
         await cluster.stop_all()
         disk.replace(segment.path(), content)
         cluster.start(1)
-        await until(lambda: any("has the message format v0 or v1" in event for _, event in cluster.events))
+        await until(
+            lambda: any("has the message format v0 or v1" in event for _, event in cluster.events)
+        )
         assert disk.read(segment.path()) == content
 
     with_cluster(scenario, nodes=1)
@@ -146,10 +161,20 @@ def test_a_damaged_leader_hands_over_and_keeps_the_damaged_file() -> None:
         assert cluster.state(PLAIN).leader != 1
         assert set(cluster.state(PLAIN).isr) == {1, 2, 3}
         assert [repair.outcome for repair in report.disks[0].repairs] == ["repaired"]
-        assert [cluster.disks[1].read(f"/node-1/{PLAIN}/{file}") for file in kept_files(cluster, 1, PLAIN)] == [damaged]
+        assert [
+            cluster.disks[1].read(f"/node-1/{PLAIN}/{file}")
+            for file in kept_files(cluster, 1, PLAIN)
+        ] == [damaged]
         await require_whole(cluster, PLAIN)
 
-    with_cluster(scenario, settings={**SETTINGS, "auto.leader.rebalance.enable": "true", "leader.imbalance.check.interval.seconds": "20"})
+    with_cluster(
+        scenario,
+        settings={
+            **SETTINGS,
+            "auto.leader.rebalance.enable": "true",
+            "leader.imbalance.check.interval.seconds": "20",
+        },
+    )
 
 
 def test_replicas_that_are_damaged_in_different_places_of_one_segment_repair_each_other() -> None:
@@ -194,14 +219,30 @@ def test_without_a_copy_only_the_damaged_batch_is_lost() -> None:
         for node_id in cluster.node_ids:
             harm(cluster, node_id, PLAIN, "records of the middle batch")
         await cluster.scrub(1)
-        await until(lambda: all(found and found[0].has_no_copy for found in (open_damage(cluster, node_id) for node_id in cluster.node_ids)))
+        await until(
+            lambda: all(
+                found and found[0].has_no_copy
+                for found in (open_damage(cluster, node_id) for node_id in cluster.node_ids)
+            )
+        )
         (found,) = open_damage(cluster, 1)
         assert found.end_offset - found.start_offset <= 3
         with pytest.raises(RecordsLost):
-            await cluster.log(1, PLAIN).read_cold(found.start_offset, size_bytes_max=1000, end_offset=found.end_offset)
+            await cluster.log(1, PLAIN).read_cold(
+                found.start_offset, size_bytes_max=1000, end_offset=found.end_offset
+            )
 
-        await asyncio.gather(*(cluster.broker(node_id).repairs.accept_loss(Selection(PLAIN.topic)) for node_id in cluster.node_ids))
-        left = {offset: record for offset, record in lived(3).views[PLAIN].records.items() if not found.start_offset <= offset < found.end_offset}
+        await asyncio.gather(
+            *(
+                cluster.broker(node_id).repairs.accept_loss(Selection(PLAIN.topic))
+                for node_id in cluster.node_ids
+            )
+        )
+        left = {
+            offset: record
+            for offset, record in lived(3).views[PLAIN].records.items()
+            if not found.start_offset <= offset < found.end_offset
+        }
         for node_id in cluster.node_ids:
             assert (await cluster.view(node_id, PLAIN)).records == left
 
@@ -231,7 +272,9 @@ def test_a_follower_that_is_stuck_at_the_damage_has_no_copy() -> None:
             harm(cluster, node_id, PLAIN, "records of the middle batch")
         cluster.start(3)
         await cluster.wait_until_ready()
-        await until(lambda: all(cluster.log(node_id, PLAIN).damage.has_no_copy for node_id in (1, 2)))
+        await until(
+            lambda: all(cluster.log(node_id, PLAIN).damage.has_no_copy for node_id in (1, 2))
+        )
         await asyncio.sleep(40)
         (found,) = open_damage(cluster, 1)
         assert cluster.log(3, PLAIN).log_end_offset == found.start_offset
@@ -245,7 +288,8 @@ def test_a_follower_with_an_old_high_watermark_gives_its_copy() -> None:
         await cluster.stop(3)
         cluster.disks[3].remove(f"/node-3/{HIGH_WATERMARKS}")
         await cluster.write(PLAIN, 2)
-        for node_id in (1, 2):  # They lose the last batch that node 3 has, and the one that it fetches next.
+        # They lose the last batch that node 3 has, and the one that it fetches next.
+        for node_id in (1, 2):
             log = cluster.log(node_id, PLAIN)
             path = log.segments.holding(end_offset - 1).path()
             content = bytearray(cluster.disks[node_id].read(path))
@@ -257,7 +301,9 @@ def test_a_follower_with_an_old_high_watermark_gives_its_copy() -> None:
         await asyncio.gather(cluster.scrub(1), cluster.scrub(2))
         assert open_damage(cluster, 1)[0].start_offset < end_offset
         cluster.start(3)
-        await until(lambda: all(cluster.log(node_id, PLAIN).damage.has_no_copy for node_id in (1, 2)))
+        await until(
+            lambda: all(cluster.log(node_id, PLAIN).damage.has_no_copy for node_id in (1, 2))
+        )
         for node_id in (1, 2):
             assert [found.start_offset for found in open_damage(cluster, node_id)] == [end_offset]
 
@@ -304,7 +350,9 @@ def test_a_commit_marker_that_is_repaired_late_keeps_its_transaction_committed()
 
 
 @pytest.mark.parametrize("place", [0, 1])
-def test_a_segment_that_was_removed_with_its_indexes_gets_its_aborted_transactions_back(place: int) -> None:
+def test_a_segment_that_was_removed_with_its_indexes_gets_its_aborted_transactions_back(
+    place: int,
+) -> None:
     async def scenario(cluster: Cluster) -> None:
         stem = cluster.log(3, PLAIN).segments.from_offset(0)[place].path("")
         await cluster.stop(3)
@@ -351,7 +399,9 @@ def test_the_leader_epochs_show_a_first_segment_that_was_lost_in_a_crash(policy:
 
 
 @pytest.mark.parametrize("is_damage_known", [True, False], ids=["known", "new"])
-def test_a_segment_that_lacks_a_batch_gets_its_aborted_transactions_back(is_damage_known: bool) -> None:
+def test_a_segment_that_lacks_a_batch_gets_its_aborted_transactions_back(
+    is_damage_known: bool,
+) -> None:
     async def scenario(cluster: Cluster) -> None:
         stem = cluster.log(1, PLAIN).segments.from_offset(0)[0].path("")
         harm(cluster, 1, PLAIN, "records of the middle batch", segment=0)
@@ -441,7 +491,9 @@ def test_a_replay_keeps_the_outcome_of_a_missing_marker(committed: bool) -> None
     with_cluster(scenario, nodes=1)
 
 
-def test_damage_that_is_found_while_offsets_are_given_up_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damage_that_is_found_while_offsets_are_given_up_is_not_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def scenario(cluster: Cluster) -> None:
         await cluster.stop(3)  # It has the last copy of all that is damaged here.
         for node_id in (1, 2):
@@ -466,7 +518,9 @@ def test_damage_that_is_found_while_offsets_are_given_up_is_not_lost(monkeypatch
     with_cluster(scenario)
 
 
-def test_damage_that_is_found_while_a_loss_is_accepted_is_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damage_that_is_found_while_a_loss_is_accepted_is_repaired(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def scenario(cluster: Cluster) -> None:
         for node_id in cluster.node_ids:
             harm(cluster, node_id, PLAIN, "records of the middle batch")
@@ -495,7 +549,9 @@ def test_only_the_damage_that_was_known_at_the_request_is_given_up() -> None:
             harm(cluster, node_id, PLAIN, "records of the middle batch")
         await cluster.scrub(1)
 
-        accepting = asyncio.create_task(cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic)))
+        accepting = asyncio.create_task(
+            cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic))
+        )
         await asyncio.sleep(0)  # The request has arrived, and its attempt has not begun.
         for node_id in (1, 2):
             harm(cluster, node_id, PLAIN, "records of the last batch", segment=0)
@@ -526,11 +582,23 @@ def test_a_repair_does_not_bring_back_the_file_of_a_truncated_segment() -> None:
 def test_a_removed_replica_is_set_aside_if_the_remaining_one_is_damaged(is_damaged: bool) -> None:
     async def scenario(cluster: Cluster) -> None:
         if is_damaged:
-            for node_id, kind in zip(cluster.node_ids, ("records of the middle batch", "records of the last batch", "zeroed block"), strict=True):
+            for node_id, kind in zip(
+                cluster.node_ids,
+                ("records of the middle batch", "records of the last batch", "zeroed block"),
+                strict=True,
+            ):
                 harm(cluster, node_id, COMPACTED, kind, segment=0)
             await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
-        peer = await PeerConnection.open(cluster.network.view("test"), "127.0.0.1", cluster.bootstrap_ports()[0], client_id="test", timeout_ms=5000)
-        topics = [{"name": COMPACTED.topic, "partitions": [{"partition_index": 0, "replicas": [1]}]}]
+        peer = await PeerConnection.open(
+            cluster.network.view("test"),
+            "127.0.0.1",
+            cluster.bootstrap_ports()[0],
+            client_id="test",
+            timeout_ms=5000,
+        )
+        topics = [
+            {"name": COMPACTED.topic, "partitions": [{"partition_index": 0, "replicas": [1]}]}
+        ]
         request = {"topics": topics, "timeout": 5000, "allow_replication_factor_change": True}
         await peer.request(ApiKey.ALTER_PARTITION_REASSIGNMENTS, request, timeout_ms=10_000)
         peer.close()
@@ -544,7 +612,11 @@ def test_a_removed_replica_is_set_aside_if_the_remaining_one_is_damaged(is_damag
 
 def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:
     async def scenario(cluster: Cluster) -> None:
-        for node_id, kind in zip(cluster.node_ids, ("records of the middle batch", "records of the last batch", "zeroed block"), strict=True):
+        for node_id, kind in zip(
+            cluster.node_ids,
+            ("records of the middle batch", "records of the last batch", "zeroed block"),
+            strict=True,
+        ):
             harm(cluster, node_id, COMPACTED, kind, segment=0)
         await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
         await asyncio.sleep(60)
@@ -552,18 +624,30 @@ def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:
             (found,) = open_damage(cluster, node_id)
             assert found.needs_whole_copy
             assert found.has_no_copy
-            assert len((await cluster.view(node_id, COMPACTED)).records) > len(lived(3).views[COMPACTED].records) // 2
+            assert (
+                len((await cluster.view(node_id, COMPACTED)).records)
+                > len(lived(3).views[COMPACTED].records) // 2
+            )
 
     with_cluster(scenario)
 
 
 @pytest.mark.parametrize("name", [PLAIN, COMPACTED], ids=str)
 @pytest.mark.parametrize(
-    "kind", ["high base offset of the last batch", "high length of the middle batch", "leader epoch of the last batch", "cut between batches"]
+    "kind",
+    [
+        "high base offset of the last batch",
+        "high length of the middle batch",
+        "leader epoch of the last batch",
+        "cut between batches",
+    ],
 )
-def test_a_new_replica_does_not_copy_damage_that_no_scrub_has_found(name: TopicPartition, kind: str) -> None:
+def test_a_new_replica_does_not_copy_damage_that_no_scrub_has_found(
+    name: TopicPartition, kind: str
+) -> None:
     async def scenario(cluster: Cluster) -> None:
-        await cluster.kill(3)  # After a clean stop, it would repair the lost log instead of fetching it.
+        # After a clean stop, it would repair the lost log instead of fetching it.
+        await cluster.kill(3)
         for file in cluster.disks[3].list(f"/node-3/{name}"):
             if file != "partition.metadata":
                 cluster.disks[3].remove(f"/node-3/{name}/{file}")
@@ -581,24 +665,43 @@ def test_the_cleaner_finds_damage_and_continues_after_the_repair() -> None:
     async def scenario(cluster: Cluster) -> None:
         harm(cluster, 3, COMPACTED, "low base offset of the middle batch", segment=0)
         await cluster.write(COMPACTED, 60)
-        await until(lambda: kept_files(cluster, 3, COMPACTED) or cluster.broker(3).repairs.report().disks[0].repairs)
+        await until(
+            lambda: (
+                kept_files(cluster, 3, COMPACTED)
+                or cluster.broker(3).repairs.report().disks[0].repairs
+            )
+        )
         await until(lambda: cluster.is_in_sync() and not open_damage(cluster, 3))
-        await until(lambda: cluster.nodes[3].broker.replicas._logs.cleaned_offsets.get(COMPACTED, 0) > lived(3).views[COMPACTED].end_offset)
+        await until(
+            lambda: (
+                cluster.nodes[3].broker.replicas._logs.cleaned_offsets.get(COMPACTED, 0)
+                > lived(3).views[COMPACTED].end_offset
+            )
+        )
         assert (await cluster.view(3, COMPACTED)).table == (await cluster.view(1, COMPACTED)).table
 
     with_cluster(scenario, settings=CLEANING)
 
 
 @pytest.mark.parametrize("name", [PLAIN, COMPACTED], ids=str)
-@pytest.mark.parametrize("step", [pytest.param(step, marks=[] if step % 16 == 5 else pytest.mark.soak) for step in range(80)])
-def test_a_power_loss_at_any_step_of_a_repair_loses_nothing(name: TopicPartition, step: int) -> None:
+@pytest.mark.parametrize(
+    "step",
+    [pytest.param(step, marks=[] if step % 16 == 5 else pytest.mark.soak) for step in range(80)],
+)
+def test_a_power_loss_at_any_step_of_a_repair_loses_nothing(
+    name: TopicPartition, step: int
+) -> None:
     async def scenario(cluster: Cluster) -> None:
         harm(cluster, 3, name, "zeroed block", segment=0)
         steps = iter(range(step))
         is_lost = asyncio.Event()
 
         def on_operation(operation: str, path: str) -> None:
-            if is_lost.is_set() or (str(name) in path and operation in ("rename", "remove", "sync", "sync_directory") and next(steps, None) is None):
+            if is_lost.is_set() or (
+                str(name) in path
+                and operation in ("rename", "remove", "sync", "sync_directory")
+                and next(steps, None) is None
+            ):
                 is_lost.set()
                 raise StorageError("the power is gone")
 
@@ -617,7 +720,9 @@ def test_a_power_loss_at_any_step_of_a_repair_loses_nothing(name: TopicPartition
     with_cluster(scenario)
 
 
-def test_a_regular_scrub_keeps_its_rate_and_continues_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_regular_scrub_keeps_its_rate_and_continues_after_a_restart(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(scrubber, "LOG_COST_BYTES", 0)
     monkeypatch.setattr(scrubber, "BATCH_COST_BYTES", 64)
     monkeypatch.setattr(scrubber, "LOOK_INTERVAL_MS", 1000)
@@ -641,10 +746,20 @@ def test_a_regular_scrub_keeps_its_rate_and_continues_after_a_restart(monkeypatc
         await asyncio.sleep(30)
         assert repairs.scrubber.read_bytes == read_bytes
 
-    with_cluster(scenario, nodes=1, settings={**SETTINGS, "log.scrub.interval.ms": "1000000", "log.scrub.bytes.per.second": "1024"})
+    with_cluster(
+        scenario,
+        nodes=1,
+        settings={
+            **SETTINGS,
+            "log.scrub.interval.ms": "1000000",
+            "log.scrub.bytes.per.second": "1024",
+        },
+    )
 
 
-def test_damaged_files_are_deleted_some_time_after_their_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_files_are_deleted_some_time_after_their_repair(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(scrubber, "KEPT_MS", 20_000)
     monkeypatch.setattr(scrubber, "LOOK_INTERVAL_MS", 1000)
 

@@ -31,7 +31,9 @@ def queue_full(_engine: RaftEngine, _command: bytes, answered: Any) -> None:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(("owner", "refuse"), [(Voter, too_large), (RaftEngine, queue_full)])
-def test_the_cluster_has_a_controller_again_after_a_refused_entry(monkeypatch: pytest.MonkeyPatch, nodes: int, owner: type, refuse: Any) -> None:
+def test_the_cluster_has_a_controller_again_after_a_refused_entry(
+    monkeypatch: pytest.MonkeyPatch, nodes: int, owner: type, refuse: Any
+) -> None:
     async def main() -> None:
         cluster = FragileCluster(nodes=nodes, voters=nodes, seed=1)
         for node_id in cluster.node_ids:
@@ -46,7 +48,14 @@ def test_the_cluster_has_a_controller_again_after_a_refused_entry(monkeypatch: p
         monkeypatch.setattr(owner, "propose", refuse_once)
         epoch = cluster.newest.epoch
         oracle: Any = cluster.newest
-        admin = Admin("admin", cluster.network.view("admin"), cluster.bootstrap_ports, Recorder(cluster.loop), random.Random(1), oracle)
+        admin = Admin(
+            "admin",
+            cluster.network.view("admin"),
+            cluster.bootstrap_ports,
+            Recorder(cluster.loop),
+            random.Random(1),
+            oracle,
+        )
         async with asyncio.timeout(10):
             await admin.create_topic("t", partitions=1, replicas=nodes, configs={})
         assert owner.propose is propose and cluster.newest.epoch > epoch

@@ -1,4 +1,7 @@
-"""Programs continue on a restored cluster, and restores return to earlier moments. Planted bugs show that the checks notice."""
+"""Programs continue on a restored cluster, and restores return to earlier moments.
+
+Planted bugs show that the checks notice.
+"""
 
 from __future__ import annotations
 
@@ -44,11 +47,19 @@ def newest_starts() -> Any:
 
 
 def newest_groups() -> Any:
-    return mock.patch.object(plan, "_group_logs", lambda partitions: [GroupLog(each.batches) for each in partitions])
+    return mock.patch.object(
+        plan, "_group_logs", lambda partitions: [GroupLog(each.batches) for each in partitions]
+    )
 
 
 def former_epoch() -> Any:
-    return around(metadata, "numbers_after", lambda right, epoch, *rest, **named: right(epoch, *rest, **named)._replace(leader_epoch=epoch - 1))
+    return around(
+        metadata,
+        "numbers_after",
+        lambda right, epoch, *rest, **named: right(epoch, *rest, **named)._replace(
+            leader_epoch=epoch - 1
+        ),
+    )
 
 
 def nothing_kept() -> Any:
@@ -66,7 +77,11 @@ def nothing_kept() -> Any:
     ],
 )
 def test_a_planted_bug_is_caught(
-    planted: Callable[[], contextlib.AbstractContextManager[Any]], simulate: Callable[[int], list[str]], symptom: str
+    planted: Callable[[], contextlib.AbstractContextManager[Any]],
+    simulate: Callable[[int], list[str]],
+    symptom: str,
 ) -> None:
     with planted():
-        assert any(symptom in problem for seed in range(1, SEEDS_MAX + 1) for problem in simulate(seed))
+        assert any(
+            symptom in problem for seed in range(1, SEEDS_MAX + 1) for problem in simulate(seed)
+        )

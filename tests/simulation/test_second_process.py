@@ -1,4 +1,7 @@
-"""A new active controller has not heard from any broker yet. It must tell a second process with a broker's id from a restart."""
+"""A new active controller has not heard from any broker yet.
+
+It must tell a second process with a broker's id from a restart.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,9 @@ def test_a_second_process_does_not_displace_a_broker_before_its_first_heartbeat(
 
 
 @pytest.mark.parametrize(("has_moved", "limit_s"), [(False, 1.5), (True, 6.0)])
-def test_a_killed_broker_waits_only_if_it_has_another_address(has_moved: bool, limit_s: float) -> None:
+def test_a_killed_broker_waits_only_if_it_has_another_address(
+    has_moved: bool, limit_s: float
+) -> None:
     async def main() -> None:
         cluster = await without_controller()
         await cluster.kill(BROKER)
@@ -48,6 +53,8 @@ def test_a_killed_broker_waits_only_if_it_has_another_address(has_moved: bool, l
             cluster.change_address(BROKER, of_controller=False)
         cluster.start(BROKER)
         cluster.start(CONTROLLER)
-        assert await until(lambda: cluster.is_ready(BROKER) and cluster.is_current(BROKER), seconds_max=limit_s)
+        assert await until(
+            lambda: cluster.is_ready(BROKER) and cluster.is_current(BROKER), seconds_max=limit_s
+        )
 
     virtual_time.run(main())

@@ -1,4 +1,7 @@
-"""Workers of a share group while brokers fail. `scripts/simulate` has them together with all other clients."""
+"""Workers of a share group while brokers fail.
+
+`scripts/simulate` has them together with all other clients.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,9 @@ FAULTS_UNTIL_S = 12.0
 def test_no_job_is_lost_and_none_is_done_twice(first: int) -> None:
     jobs = 0
     for seed in range(first, first + RUNS):
-        outcome = run_sharing(dataclasses.replace(plan(seed, until_s=FAULTS_UNTIL_S), sharing=True, permissions=False))
+        outcome = run_sharing(
+            dataclasses.replace(plan(seed, until_s=FAULTS_UNTIL_S), sharing=True, permissions=False)
+        )
         assert not outcome.problems, f"seed {seed}"
         jobs += outcome.verdict.sends_acknowledged
     assert jobs > 20 * RUNS, "too few jobs to test anything"

@@ -31,7 +31,11 @@ def test_a_machine_fails_with_all_its_brokers_and_nothing_is_lost(seed: int) -> 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("name", "checker"), [("machines-ignored", "replicas share a machine"), ("moving-replica-counted-twice", "committed by too few")]
+    ("name", "checker"),
+    [
+        ("machines-ignored", "replicas share a machine"),
+        ("moving-replica-counted-twice", "committed by too few"),
+    ],
 )
 def test_a_planted_bug_is_caught(name: str, checker: str) -> None:
     with MUTANTS[name].planted():
@@ -49,8 +53,20 @@ def test_an_internal_topic_gets_one_replica_on_each_machine_as_they_come() -> No
         for node_id in (1, 4, 2, 5):
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        admin = Admin("admin", cluster.network.view("admin"), cluster.bootstrap_ports, Recorder(cluster.loop), random.Random(1), None, None)
-        await admin.ask(cluster.bootstrap_ports()[0], ApiKey.FIND_COORDINATOR, {"key": "g", "key_type": 0, "coordinator_keys": ["g"]})
+        admin = Admin(
+            "admin",
+            cluster.network.view("admin"),
+            cluster.bootstrap_ports,
+            Recorder(cluster.loop),
+            random.Random(1),
+            None,
+            None,
+        )
+        await admin.ask(
+            cluster.bootstrap_ports()[0],
+            ApiKey.FIND_COORDINATOR,
+            {"key": "g", "key_type": 0, "coordinator_keys": ["g"]},
+        )
         await asyncio.sleep(15)
         assert machines() == [[1, 2]] * 2
         for node_id in (3, 6):
@@ -63,12 +79,23 @@ def test_an_internal_topic_gets_one_replica_on_each_machine_as_they_come() -> No
 
 
 async def three_machines(seed: int) -> tuple[FragileCluster, int]:
-    """Return a cluster in which each broker leads a partition, and its active controller. The broker with the id plus 3 is on its machine."""
+    """Return a cluster in which each broker leads a partition, and its active controller.
+
+    The broker with the id plus 3 is on its machine.
+    """
     cluster = FragileCluster(nodes=6, voters=3, seed=seed, machines=3)
     for node_id in cluster.node_ids:
         cluster.start(node_id)
     await cluster.wait_until_ready()
-    admin = Admin("admin", cluster.network.view("admin"), cluster.bootstrap_ports, Recorder(cluster.loop), random.Random(1), None, None)
+    admin = Admin(
+        "admin",
+        cluster.network.view("admin"),
+        cluster.bootstrap_ports,
+        Recorder(cluster.loop),
+        random.Random(1),
+        None,
+        None,
+    )
     await admin.create_topic("t", partitions=6, replicas=3, configs={})
     await asyncio.sleep(1 + random.Random(seed).random())
     active = cluster.active_controller()
@@ -80,10 +107,16 @@ async def three_machines(seed: int) -> tuple[FragileCluster, int]:
 def test_the_machine_of_the_active_controller_is_replaced_within_a_second(seed: int) -> None:
     async def main() -> None:
         cluster, active = await three_machines(seed)
-        killing = asyncio.gather(cluster.kill(active), cluster.kill(active + 3))  # The nodes are dead at once, but this takes a second.
+        # The nodes are dead at once, but this takes a second.
+        killing = asyncio.gather(cluster.kill(active), cluster.kill(active + 3))
         await asyncio.sleep(0.8)
-        assert {node_id for node_id, broker in cluster.newest.brokers.items() if broker.fenced} == {active, active + 3}
-        assert {partition.leader for partition in cluster.newest.topics["t"].partitions.values()} <= set(cluster.running)
+        assert {node_id for node_id, broker in cluster.newest.brokers.items() if broker.fenced} == {
+            active,
+            active + 3,
+        }
+        assert {
+            partition.leader for partition in cluster.newest.topics["t"].partitions.values()
+        } <= set(cluster.running)
         await killing
 
     virtual_time.run(main())
@@ -118,7 +151,9 @@ async def fenced_soon(cluster: FragileCluster) -> set[int]:
 
 @pytest.mark.parametrize("fault", ["kill", "kill with slow links", "freeze"])
 @pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=3))
-def test_a_broker_stays_if_only_the_active_controller_on_its_machine_fails(seed: int, fault: str) -> None:
+def test_a_broker_stays_if_only_the_active_controller_on_its_machine_fails(
+    seed: int, fault: str
+) -> None:
     async def main() -> None:
         cluster, active = await three_machines(seed)
         if fault == "kill with slow links":

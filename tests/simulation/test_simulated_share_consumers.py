@@ -1,4 +1,6 @@
-"""ShareFetch and ShareAcknowledge over the protocol: sessions, acknowledgements, and the error codes of wrong requests."""
+"""ShareFetch and ShareAcknowledge over the protocol: sessions, acknowledgements, and the error
+codes of wrong requests.
+"""
 
 from __future__ import annotations
 
@@ -40,38 +42,81 @@ class World:
         self.cluster = SimulatedCluster(nodes=1, voters=1, seed=1, settings=SETTINGS)
         self.cluster.start(1)
         await self.cluster.wait_until_ready()
-        admin = Admin("admin", self.cluster.network.view("admin"), self.cluster.bootstrap_ports, Recorder(self.cluster.loop), random.Random(1), None)
+        admin = Admin(
+            "admin",
+            self.cluster.network.view("admin"),
+            self.cluster.bootstrap_ports,
+            Recorder(self.cluster.loop),
+            random.Random(1),
+            None,
+        )
         await admin.create_topic("t", partitions=1, replicas=1, configs={"retention.ms": "-1"})
         self.topic_id = self.cluster.newest.topics["t"].topic_id
         broker = self.cluster.nodes[1].broker
         assert broker is not None
         self.broker = broker
-        await broker.share_states.initialize(SharePartition("g", self.topic_id, 0), state_epoch=1, start_offset=0)
+        await broker.share_states.initialize(
+            SharePartition("g", self.topic_id, 0), state_epoch=1, start_offset=0
+        )
         return self
 
     def produce(self, *values: str) -> None:
-        batch = encode_batch([Record(index, 0, None, value.encode()) for index, value in enumerate(values)])
+        batch = encode_batch(
+            [Record(index, 0, None, value.encode()) for index, value in enumerate(values)]
+        )
         self.broker.replicas.append(TopicPartition("t", 0), batch, acks=1, timeout_ms=0)
 
     async def member(self, name: str) -> Member:
         (port,) = self.cluster.bootstrap_ports()
-        return Member(self, name, await PeerConnection.open(self.cluster.network.view(name), "127.0.0.1", port, client_id=name, timeout_ms=1000))
+        return Member(
+            self,
+            name,
+            await PeerConnection.open(
+                self.cluster.network.view(name), "127.0.0.1", port, client_id=name, timeout_ms=1000
+            ),
+        )
 
 
 class Member:
     def __init__(self, world: World, name: str, connection: PeerConnection) -> None:
         self.world, self.name, self.connection, self.epoch = world, name, connection, 0
 
-    def _fields(self, said: Sequence[tuple[int, int, Sequence[int]]], more: dict[str, Any]) -> dict[str, Any]:
-        batches = [{"first_offset": first, "last_offset": last, "acknowledge_types": kinds} for first, last, kinds in said]
-        partition = {"partition_index": more.pop("partition", 0), "acknowledgement_batches": batches}
-        topics = [{"topic_id": more.pop("topic_id", self.world.topic_id), "partitions": [partition]}]
-        return {"group_id": "g", "member_id": self.name, "share_session_epoch": self.epoch, "topics": topics, **more}
+    def _fields(
+        self, said: Sequence[tuple[int, int, Sequence[int]]], more: dict[str, Any]
+    ) -> dict[str, Any]:
+        batches = [
+            {"first_offset": first, "last_offset": last, "acknowledge_types": kinds}
+            for first, last, kinds in said
+        ]
+        partition = {
+            "partition_index": more.pop("partition", 0),
+            "acknowledgement_batches": batches,
+        }
+        topics = [
+            {"topic_id": more.pop("topic_id", self.world.topic_id), "partitions": [partition]}
+        ]
+        return {
+            "group_id": "g",
+            "member_id": self.name,
+            "share_session_epoch": self.epoch,
+            "topics": topics,
+            **more,
+        }
 
-    async def fetch(self, *said: tuple[int, int, Sequence[int]], version: int = 2, **more: Any) -> Fields:
-        limits = {"max_wait": 100, "min_bytes": 1, "max_bytes": 1 << 20, "max_records": 500, "batch_size": 500}
+    async def fetch(
+        self, *said: tuple[int, int, Sequence[int]], version: int = 2, **more: Any
+    ) -> Fields:
+        limits = {
+            "max_wait": 100,
+            "min_bytes": 1,
+            "max_bytes": 1 << 20,
+            "max_records": 500,
+            "batch_size": 500,
+        }
         fields = limits | self._fields(said, more)
-        answer = await self.connection.request(ApiKey.SHARE_FETCH, fields, version=version, timeout_ms=60_000)
+        answer = await self.connection.request(
+            ApiKey.SHARE_FETCH, fields, version=version, timeout_ms=60_000
+        )
         self.epoch += answer.error_code == 0
         return answer
 
@@ -80,12 +125,20 @@ class Member:
         answer = await self.fetch(**more)
         assert answer.error_code == 0
         partitions = [partition for topic in answer.responses for partition in topic.partitions]
-        return [(one.first_offset, one.last_offset, one.delivery_count) for partition in partitions for one in partition.acquired_records]
+        return [
+            (one.first_offset, one.last_offset, one.delivery_count)
+            for partition in partitions
+            for one in partition.acquired_records
+        ]
 
-    async def acknowledge(self, first: int, last: int, *kinds: int, version: int = 2, **more: Any) -> ErrorCode:
+    async def acknowledge(
+        self, first: int, last: int, *kinds: int, version: int = 2, **more: Any
+    ) -> ErrorCode:
         """Return the error of the request, or of the partition."""
         fields = {"is_renew_ack": RENEW in kinds, **self._fields([(first, last, kinds)], more)}
-        answer = await self.connection.request(ApiKey.SHARE_ACKNOWLEDGE, fields, version=version, timeout_ms=60_000)
+        answer = await self.connection.request(
+            ApiKey.SHARE_ACKNOWLEDGE, fields, version=version, timeout_ms=60_000
+        )
         self.epoch += answer.error_code == 0
         return ErrorCode(answer.error_code or answer.responses[0].partitions[0].error_code)
 
@@ -116,7 +169,9 @@ def test_records_are_delivered_and_acknowledged() -> None:
     simulated(test)
 
 
-def test_a_damaged_batch_is_not_delivered_if_a_segment_is_deleted_during_its_check(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_damaged_batch_is_not_delivered_if_a_segment_is_deleted_during_its_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def test(world: World) -> None:
         log = world.broker.replicas.partitions.by_name[TopicPartition("t", 0)].log
         member = await world.member("m")
@@ -155,7 +210,10 @@ def test_the_end_of_a_session_releases_its_records() -> None:
         assert await second.got() == [(1, 1, 2)]
         second.connection.close()
         assert await third.got(max_wait=1000) == [(1, 1, 3)]
-        assert await first.acknowledge(1, 1, ACCEPT, share_session_epoch=1) == ErrorCode.share_session_not_found
+        assert (
+            await first.acknowledge(1, 1, ACCEPT, share_session_epoch=1)
+            == ErrorCode.share_session_not_found
+        )
 
     simulated(test)
 
@@ -184,7 +242,8 @@ def test_wrong_acknowledgements_get_kafkas_error_codes_and_change_nothing() -> N
         assert await first.acknowledge(2, 2, ACCEPT) == ErrorCode.none
         wrong: list[tuple[Any, ErrorCode]] = [
             (first.acknowledge(2, 2, ACCEPT), ErrorCode.invalid_record_state),  # Twice.
-            (first.acknowledge(3, 4, ACCEPT), ErrorCode.invalid_record_state),  # The second one is another member's.
+            # The second one is another member's.
+            (first.acknowledge(3, 4, ACCEPT), ErrorCode.invalid_record_state),
             (first.acknowledge(0, 9, ACCEPT), ErrorCode.invalid_request),  # Not delivered.
             (first.acknowledge(1, 0, ACCEPT), ErrorCode.invalid_request),
             (first.acknowledge(0, 1), ErrorCode.invalid_request),
@@ -209,7 +268,8 @@ def test_wrong_sessions() -> None:
         world.produce("a")
         member = await world.member("m")
         codes = [
-            (await member.fetch((0, 0, [ACCEPT]))).error_code,  # The first request of a session has nothing to acknowledge.
+            # The first request of a session has nothing to acknowledge.
+            (await member.fetch((0, 0, [ACCEPT]))).error_code,
             (await member.fetch(share_session_epoch=3)).error_code,
             await member.acknowledge(0, 0, ACCEPT, share_session_epoch=0),
             (await member.fetch(member_id="m" * 37)).error_code,
@@ -223,7 +283,9 @@ def test_wrong_sessions() -> None:
             ErrorCode.invalid_request,
         ]
         assert await member.got() == [(0, 0, 1)]
-        assert (await member.fetch(share_session_epoch=5)).error_code == ErrorCode.invalid_share_session_epoch
+        assert (
+            await member.fetch(share_session_epoch=5)
+        ).error_code == ErrorCode.invalid_share_session_epoch
         assert (await member.fetch(is_renew_ack=True)).error_code == ErrorCode.invalid_request
         for name in "xyz":
             answer = await (await world.member(name)).fetch()
@@ -238,8 +300,18 @@ def test_members_have_the_quotas_of_consumers() -> None:
         world.produce("a" * 1000)
         member = await world.member("m")
         entity = [{"entity_type": "client-id", "entity_name": None}]
-        entries = [{"entity": entity, "ops": [{"key": "consumer_byte_rate", "value": 100.0, "remove": False}]}]
-        answer = await member.connection.request(ApiKey.ALTER_CLIENT_QUOTAS, {"entries": entries, "validate_only": False}, version=1, timeout_ms=5000)
+        entries = [
+            {
+                "entity": entity,
+                "ops": [{"key": "consumer_byte_rate", "value": 100.0, "remove": False}],
+            }
+        ]
+        answer = await member.connection.request(
+            ApiKey.ALTER_CLIENT_QUOTAS,
+            {"entries": entries, "validate_only": False},
+            version=1,
+            timeout_ms=5000,
+        )
         assert answer.entries[0].error_code == ErrorCode.none
         await asyncio.sleep(1)
         answer = await member.fetch()

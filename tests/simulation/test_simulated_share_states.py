@@ -1,4 +1,6 @@
-"""The state of share partitions in a whole cluster under the virtual clock: on any broker, after elections, and in a short log."""
+"""The state of share partitions in a whole cluster under the virtual clock: on any broker, after
+elections, and in a short log.
+"""
 
 from __future__ import annotations
 
@@ -32,11 +34,23 @@ def test_states_outlive_their_coordinator() -> None:
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        admin = Admin("admin", cluster.network.view("admin"), cluster.bootstrap_ports, Recorder(cluster.loop), random.Random(1), None, None)
+        admin = Admin(
+            "admin",
+            cluster.network.view("admin"),
+            cluster.bootstrap_ports,
+            Recorder(cluster.loop),
+            random.Random(1),
+            None,
+            None,
+        )
         await admin.create_topic("t", partitions=2, replicas=3, configs={})
         topic_id = cluster.newest.topics["t"].topic_id
         parts = [SharePartition("g", topic_id, number) for number in (0, 1)]
-        brokers = {node_id: node.broker for node_id, node in cluster.nodes.items() if node.broker is not None}
+        brokers = {
+            node_id: node.broker
+            for node_id, node in cluster.nodes.items()
+            if node.broker is not None
+        }
         clients = {node_id: broker.share_states for node_id, broker in brokers.items()}
         for part in parts:
             await clients[1].initialize(part, state_epoch=1, start_offset=-1)
@@ -48,7 +62,11 @@ def test_states_outlive_their_coordinator() -> None:
             await clients[3].write(parts[0], write)
 
         async def coordinator_of(part: SharePartition) -> int:
-            return (await brokers[min(cluster.nodes)].share_coordinators.runtime.find(str(part), "PLAINTEXT")).node_id
+            return (
+                await brokers[min(cluster.nodes)].share_coordinators.runtime.find(
+                    str(part), "PLAINTEXT"
+                )
+            ).node_id
 
         former = await coordinator_of(parts[0])
         await cluster.kill(former)
@@ -57,7 +75,8 @@ def test_states_outlive_their_coordinator() -> None:
         assert (found.start_offset, found.state_batches) == (88, (StateBatch(88, 91, 2, 1),))
         assert (await states.summarize(parts[1])).start_offset == -1
 
-        await asyncio.sleep(45)  # Old records are deleted, and partitions without changes do not prevent that.
+        # Old records are deleted, and partitions without changes do not prevent that.
+        await asyncio.sleep(45)
         coordinator = brokers[await coordinator_of(parts[0])]
         home = coordinator.share_coordinators.runtime.partition(str(parts[0]))
         assert coordinator.replicas.require_leader(*home).log.log_start_offset > 40
@@ -70,22 +89,43 @@ def test_states_outlive_their_coordinator() -> None:
 
 def test_a_new_leader_epoch_during_pruning_deletes_no_state() -> None:
     async def main() -> None:
-        cluster = SimulatedCluster(nodes=3, voters=3, seed=1, settings={**SETTINGS, "share.coordinator.state.topic.num.partitions": "1"})
+        cluster = SimulatedCluster(
+            nodes=3,
+            voters=3,
+            seed=1,
+            settings={**SETTINGS, "share.coordinator.state.topic.num.partitions": "1"},
+        )
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        admin = Admin("admin", cluster.network.view("admin"), cluster.bootstrap_ports, Recorder(cluster.loop), random.Random(1), None, None)
+        admin = Admin(
+            "admin",
+            cluster.network.view("admin"),
+            cluster.bootstrap_ports,
+            Recorder(cluster.loop),
+            random.Random(1),
+            None,
+            None,
+        )
         await admin.create_topic("t", partitions=1, replicas=3, configs={})
         part = SharePartition("g", cluster.newest.topics["t"].topic_id, 0)
-        brokers = {node_id: node.broker for node_id, node in cluster.nodes.items() if node.broker is not None}
+        brokers = {
+            node_id: node.broker
+            for node_id, node in cluster.nodes.items()
+            if node.broker is not None
+        }
         states = brokers[1].share_states
         await states.initialize(part, state_epoch=1, start_offset=0)
         await states.write(part, StateWrite(1, 0, 7, 0, []))
-        runtime = brokers[(await brokers[1].share_coordinators.runtime.find(str(part), "PLAINTEXT")).node_id].share_coordinators.runtime
+        runtime = brokers[
+            (await brokers[1].share_coordinators.runtime.find(str(part), "PLAINTEXT")).node_id
+        ].share_coordinators.runtime
         decide, elections = runtime.decide, []
 
         async def decide_and_load_again(*arguments: Any, **options: Any) -> Any:
-            """The round's snapshot is written, and then the shard is replaced, as in a new leader epoch."""
+            """The round's snapshot is written, and then the shard is replaced, as in a new leader
+            epoch.
+            """
             runtime.decide = decide  # type: ignore[method-assign]
             reply = await decide(*arguments, **options)
             runtime._load_again(0)

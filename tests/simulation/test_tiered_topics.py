@@ -1,4 +1,7 @@
-"""What clients and operators do with a tiered topic, also while the store fails. Under the virtual clock."""
+"""What clients and operators do with a tiered topic, also while the store fails.
+
+Under the virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,15 @@ from raftlog.protocol.batches import Record, decode_records, encode_batch, itera
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.virtual_time import OWNER
-from tests.simulation.cluster.archive.scenes import BATCH_BYTES, BROKER_CONFIGS, GROUP_CONFIGS, T0, TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import (
+    BATCH_BYTES,
+    BROKER_CONFIGS,
+    GROUP_CONFIGS,
+    T0,
+    TOPIC,
+    Scene,
+    on_stage,
+)
 from tests.simulation.cluster.checkers import LOOK_EVERY_S, Watch
 from tests.simulation.cluster.clients import EARLIEST
 from tests.simulation.cluster.logged import BROKEN
@@ -35,15 +46,28 @@ QUIET_S = 5.0  # Longer than `archive.interval.ms`, and than several checks of t
 
 async def put(scene: Scene, *times_ms: int, value: bytes = bytes(100)) -> None:
     """Write one batch, with a record at each of these times after T0."""
-    data = [{"index": 0, "records": encode_batch([Record(index, T0 + time_ms, None, value) for index, time_ms in enumerate(times_ms)])}]
-    answer = await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": [{"name": TOPIC, "partition_data": data}]})
+    data = [
+        {
+            "index": 0,
+            "records": encode_batch(
+                [Record(index, T0 + time_ms, None, value) for index, time_ms in enumerate(times_ms)]
+            ),
+        }
+    ]
+    answer = await scene.ask_leader(
+        ApiKey.PRODUCE,
+        {"acks": -1, "timeout": 4500, "topic_data": [{"name": TOPIC, "partition_data": data}]},
+    )
     assert not answer.responses[0].partition_responses[0].error_code
 
 
 @on_stage()
 async def test_list_offsets_knows_both_tiers(scene: Scene) -> None:
     async def special() -> list[int]:
-        return [await scene.offset(timestamp) for timestamp in (EARLIEST, NEWEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING)]
+        return [
+            await scene.offset(timestamp)
+            for timestamp in (EARLIEST, NEWEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING)
+        ]
 
     await scene.create(remote_storage_enable="false")
     assert await special() == [0, -1, 0, -1, -1]
@@ -78,7 +102,9 @@ async def test_tiering_is_turned_off_and_on_while_a_follower_is_down(scene: Scen
 
 
 @on_stage()
-async def test_without_copies_the_archive_is_read_and_the_retention_covers_both_tiers(scene: Scene) -> None:
+async def test_without_copies_the_archive_is_read_and_the_retention_covers_both_tiers(
+    scene: Scene,
+) -> None:
     await scene.create()
     await scene.write(6)
     await scene.until_remote()
@@ -93,7 +119,9 @@ async def test_without_copies_the_archive_is_read_and_the_retention_covers_both_
 
 @pytest.mark.parametrize("is_uploaded", [True, False])
 @on_stage(3)
-async def test_records_are_deleted_up_to_the_middle_of_a_batch(scene: Scene, is_uploaded: bool) -> None:
+async def test_records_are_deleted_up_to_the_middle_of_a_batch(
+    scene: Scene, is_uploaded: bool
+) -> None:
     await scene.create(1, 2, remote_storage_enable=str(is_uploaded).lower())
     await scene.write(9, records=3)
     if is_uploaded:
@@ -112,7 +140,12 @@ async def test_records_are_deleted_up_to_the_middle_of_a_batch(scene: Scene, is_
 @on_stage()
 async def test_quotas_slow_down_uploads_and_reads(scene: Scene) -> None:
     await scene.create()
-    await scene.configure(BROKER_CONFIGS, "", remote_log_manager_copy_max_bytes_per_second=900, remote_log_manager_fetch_max_bytes_per_second=900)
+    await scene.configure(
+        BROKER_CONFIGS,
+        "",
+        remote_log_manager_copy_max_bytes_per_second=900,
+        remote_log_manager_fetch_max_bytes_per_second=900,
+    )
     start_s = scene.cluster.loop.time()
     await scene.write(45)  # 15 seconds at that rate.
     await scene.until_remote()
@@ -123,10 +156,16 @@ async def test_quotas_slow_down_uploads_and_reads(scene: Scene) -> None:
 
 def begin_move(scene: Scene, node_id: int) -> str:
     """Begin to move a replica to the other disk of its node, and return that."""
-    target = f"/node-{node_id}" if scene.log(node_id).directory.startswith("/second") else f"/second-{node_id}"
+    target = (
+        f"/node-{node_id}"
+        if scene.log(node_id).directory.startswith("/second")
+        else f"/second-{node_id}"
+    )
     context = contextvars.copy_context()
     context.run(OWNER.set, scene.cluster._owner(node_id))
-    context.run(scene.cluster.nodes[node_id].broker.replicas.moves.move, TopicPartition(TOPIC, 0), target)
+    context.run(
+        scene.cluster.nodes[node_id].broker.replicas.moves.move, TopicPartition(TOPIC, 0), target
+    )
     return target
 
 
@@ -160,7 +199,9 @@ async def test_a_replica_moves_to_another_disk_with_its_remote_records(scene: Sc
 
 @pytest.mark.parametrize("suffix", [".log", ".indexes", ".rsm-manifest"])
 @on_stage()
-async def test_a_damaged_object_is_one_error_until_it_is_repaired(scene: Scene, suffix: str) -> None:
+async def test_a_damaged_object_is_one_error_until_it_is_repaired(
+    scene: Scene, suffix: str
+) -> None:
     await scene.create()
     await scene.write(9)
     await scene.until_remote()
@@ -178,9 +219,15 @@ async def test_a_damaged_object_is_one_error_until_it_is_repaired(scene: Scene, 
     assert not scene.archive_manager().archive.problems
 
 
-@pytest.mark.parametrize("fault", [StoreFault.DOWN, StoreFault.HANGS, StoreFault.MISSING, StoreFault.EMPTY], ids=lambda fault: fault.name)
+@pytest.mark.parametrize(
+    "fault",
+    [StoreFault.DOWN, StoreFault.HANGS, StoreFault.MISSING, StoreFault.EMPTY],
+    ids=lambda fault: fault.name,
+)
 @on_stage()
-async def test_during_an_outage_writes_and_local_reads_go_on(scene: Scene, fault: StoreFault) -> None:
+async def test_during_an_outage_writes_and_local_reads_go_on(
+    scene: Scene, fault: StoreFault
+) -> None:
     await scene.create(partitions=2)
     await scene.write(6)
     await scene.until_remote()
@@ -191,7 +238,11 @@ async def test_during_an_outage_writes_and_local_reads_go_on(scene: Scene, fault
     await scene.write(1, partition=1)
     await asyncio.sleep(QUIET_S)
     remote, local = await scene.fetch({0: 0, 1: 0})
-    assert remote.error_code in (ErrorCode.none, ErrorCode.kafka_storage_error) and not remote.records and len(local.records) == BATCH_BYTES
+    assert (
+        remote.error_code in (ErrorCode.none, ErrorCode.kafka_storage_error)
+        and not remote.records
+        and len(local.records) == BATCH_BYTES
+    )
     assert await scene.read(6) == scene.written[6:]
     assert await scene.offset(EARLIEST) == 0 and not scene.store.mount_point
     scene.store.set_fault(None)
@@ -201,10 +252,17 @@ async def test_during_an_outage_writes_and_local_reads_go_on(scene: Scene, fault
 
 @pytest.mark.parametrize("suffix", [".log", ".rsm-manifest"])
 @on_stage()
-async def test_a_drive_that_is_unmounted_during_an_upload_loses_nothing(scene: Scene, suffix: str) -> None:
-    """The drive is away from the write of one object until the broker next asks whose archive it is."""
+async def test_a_drive_that_is_unmounted_during_an_upload_loses_nothing(
+    scene: Scene, suffix: str
+) -> None:
+    """The drive is away from the write of one object until the broker next asks whose archive it
+    is.
+    """
     await scene.create()
-    steps = [lambda method, key: method == "put" and key.startswith(TOPIC) and key.endswith(suffix), lambda _, key: key.startswith("raftlog/owners")]
+    steps = [
+        lambda method, key: method == "put" and key.startswith(TOPIC) and key.endswith(suffix),
+        lambda _, key: key.startswith("raftlog/owners"),
+    ]
 
     def is_unmounted(method: str, key: str) -> bool:
         if steps and steps[0](method, key):
@@ -218,7 +276,9 @@ async def test_a_drive_that_is_unmounted_during_an_upload_loses_nothing(scene: S
 
 
 @on_stage(3)
-async def test_a_replica_without_its_leader_epochs_serves_and_hands_on_all_records(scene: Scene) -> None:
+async def test_a_replica_without_its_leader_epochs_serves_and_hands_on_all_records(
+    scene: Scene,
+) -> None:
     await scene.create(2)
     for has_epochs in (True, False):
         await scene.write(4)
@@ -238,35 +298,77 @@ async def test_a_replica_without_its_leader_epochs_serves_and_hands_on_all_recor
 
 @pytest.mark.parametrize("fault", [StoreFault.SLOW, StoreFault.DOWN], ids=lambda fault: fault.name)
 @on_stage(errors_deadletterqueue_auto_create_topics_enable="true")
-async def test_a_share_group_reads_the_archive_and_its_dead_letters_wait_for_it(scene: Scene, fault: StoreFault) -> None:
+async def test_a_share_group_reads_the_archive_and_its_dead_letters_wait_for_it(
+    scene: Scene, fault: StoreFault
+) -> None:
     await scene.create()
-    await scene.configure(GROUP_CONFIGS, "workers", errors_deadletterqueue_topic_name="dlq.jobs", errors_deadletterqueue_copy_record_enable="true")
+    await scene.configure(
+        GROUP_CONFIGS,
+        "workers",
+        errors_deadletterqueue_topic_name="dlq.jobs",
+        errors_deadletterqueue_copy_record_enable="true",
+    )
     await scene.write(1, records=2)
     await scene.until_remote()
     node, topic_id = scene.cluster.nodes[1], scene.cluster.newest.topics[TOPIC].topic_id
-    await node.broker.share_states.initialize(SharePartition("workers", topic_id, 0), state_epoch=1, start_offset=0)
+    await node.broker.share_states.initialize(
+        SharePartition("workers", topic_id, 0), state_epoch=1, start_offset=0
+    )
 
     async def ask(api_key: ApiKey, epoch: int, batches: list[object], **fields: object):
-        topics = [{"topic_id": topic_id, "partitions": [{"partition_index": 0, "acknowledgement_batches": batches}]}]
-        fields |= {"group_id": "workers", "member_id": "AAAAAAAAAAAAAAAAAAAAAQ", "share_session_epoch": epoch, "topics": topics}
+        topics = [
+            {
+                "topic_id": topic_id,
+                "partitions": [{"partition_index": 0, "acknowledgement_batches": batches}],
+            }
+        ]
+        fields |= {
+            "group_id": "workers",
+            "member_id": "AAAAAAAAAAAAAAAAAAAAAQ",
+            "share_session_epoch": epoch,
+            "topics": topics,
+        }
         return (await scene.ask_leader(api_key, fields, version=2)).responses[0].partitions[0]
 
-    found = await ask(ApiKey.SHARE_FETCH, 0, [], max_wait=3000, min_bytes=1, max_bytes=1 << 20, max_records=10, batch_size=10)
-    assert [(record.offset, record.value) for record in decode_records(found.records)] == scene.written
+    found = await ask(
+        ApiKey.SHARE_FETCH,
+        0,
+        [],
+        max_wait=3000,
+        min_bytes=1,
+        max_bytes=1 << 20,
+        max_records=10,
+        batch_size=10,
+    )
+    assert [
+        (record.offset, record.value) for record in decode_records(found.records)
+    ] == scene.written
     cache = scene.archive_manager().files.cache
     for key in list(cache._entries):
         cache.forget(key)
     scene.store.set_fault(fault)
-    assert not (await ask(ApiKey.SHARE_ACKNOWLEDGE, 1, [{"first_offset": 0, "last_offset": 1, "acknowledge_types": [REJECT]}])).error_code
+    assert not (
+        await ask(
+            ApiKey.SHARE_ACKNOWLEDGE,
+            1,
+            [{"first_offset": 0, "last_offset": 1, "acknowledge_types": [REJECT]}],
+        )
+    ).error_code
     await asyncio.sleep(QUIET_S)
     scene.store.set_fault(None)
-    await scene.until(lambda: (log := node.logs.get(TopicPartition("dlq.jobs", 0))) and log.log_end_offset == 2)
-    letters = await node.logs.get(TopicPartition("dlq.jobs", 0)).read_cold(0, size_bytes_max=1 << 20, end_offset=2, minimum_one_batch=True)
+    await scene.until(
+        lambda: (log := node.logs.get(TopicPartition("dlq.jobs", 0))) and log.log_end_offset == 2
+    )
+    letters = await node.logs.get(TopicPartition("dlq.jobs", 0)).read_cold(
+        0, size_bytes_max=1 << 20, end_offset=2, minimum_one_batch=True
+    )
     assert [(record.offset, record.value) for record in decode_records(letters)] == scene.written
 
 
 @on_stage()
-async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_archive(scene: Scene) -> None:
+async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_archive(
+    scene: Scene,
+) -> None:
     async def fill(count: int) -> None:
         for _ in range(count):
             await scene.write(1, key=b"%d" % len(scene.written))
@@ -276,7 +378,12 @@ async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_arch
         await fill(count)
         return False
 
-    await scene.create(remote_storage_enable="false", cleanup_policy="compact", delete_retention_ms=0, min_cleanable_dirty_ratio=0)
+    await scene.create(
+        remote_storage_enable="false",
+        cleanup_policy="compact",
+        delete_retention_ms=0,
+        min_cleanable_dirty_ratio=0,
+    )
     producer = scene.transactional("shop")
     await fill(1)
     await producer.transact(lambda: abort_after(7))
@@ -286,18 +393,25 @@ async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_arch
         await fill(4)
         await asyncio.sleep(QUIET_S)
     assert [
-        header.base_offset for header, _ in iterate_batches(await read_whole(scene.log())) if header.producer_id >= 0 and header.record_count
+        header.base_offset
+        for header, _ in iterate_batches(await read_whole(scene.log()))
+        if header.producer_id >= 0 and header.record_count
     ] == [15]
     await scene.configure(remote_storage_enable="true", cleanup_policy="delete")
     await scene.until_remote()
     archive_manager = scene.archive_manager()
     (remote,) = archive_manager.archive.topic.catalog.partitions.values()
-    assert {await archive_manager.files.oldest_open(Source.of(remote.name, segment)) for segment in remote.finished} <= {None, 14}
+    assert {
+        await archive_manager.files.oldest_open(Source.of(remote.name, segment))
+        for segment in remote.finished
+    } <= {None, 14}
 
 
 @pytest.mark.parametrize("is_missing", [True, False])
 @on_stage(3)
-async def test_a_new_follower_continues_after_the_next_segment_if_one_is_unusable(scene: Scene, is_missing: bool) -> None:
+async def test_a_new_follower_continues_after_the_next_segment_if_one_is_unusable(
+    scene: Scene, is_missing: bool
+) -> None:
     await scene.create(2, local_retention_bytes=4 * BATCH_BYTES)
     await scene.write(9)
     await scene.until_uploaded()
@@ -314,7 +428,9 @@ async def test_a_new_follower_continues_after_the_next_segment_if_one_is_unusabl
 
 @pytest.mark.parametrize("is_killed", [True, False])
 @on_stage(3)
-async def test_a_follower_is_briefly_empty_when_it_skips_the_archive(scene: Scene, is_killed: bool) -> None:
+async def test_a_follower_is_briefly_empty_when_it_skips_the_archive(
+    scene: Scene, is_killed: bool
+) -> None:
     """Its high watermark moves back meanwhile. It is not in the ISR, and nothing is lost."""
     await scene.create(2, 3, min_insync_replicas=1)
     await scene.write(3)
@@ -350,7 +466,9 @@ async def test_a_follower_is_briefly_empty_when_it_skips_the_archive(scene: Scen
 
 @pytest.mark.parametrize("is_killed", [True, False])
 @on_stage(3)
-async def test_reads_and_uploads_continue_soon_while_the_former_leader_stays_down(scene: Scene, is_killed: bool) -> None:
+async def test_reads_and_uploads_continue_soon_while_the_former_leader_stays_down(
+    scene: Scene, is_killed: bool
+) -> None:
     await scene.create(2, 3, 1)
     await scene.write(6)
     await scene.until_remote(3)
@@ -367,7 +485,9 @@ async def test_a_group_topic_that_can_not_be_created_holds_up_no_connection(scen
     """The fetches of a consumer wait behind its FindCoordinator."""
 
     async def find() -> int:
-        answer = await scene.ask_leader(ApiKey.FIND_COORDINATOR, {"key_type": 0, "coordinator_keys": ["billing"]}, version=4)
+        answer = await scene.ask_leader(
+            ApiKey.FIND_COORDINATOR, {"key_type": 0, "coordinator_keys": ["billing"]}, version=4
+        )
         return answer.coordinators[0].error_code
 
     await scene.create(2)
@@ -384,7 +504,9 @@ async def test_a_group_topic_that_can_not_be_created_holds_up_no_connection(scen
 
 @on_stage()
 async def test_a_segment_is_uploaded_once_it_has_lagged_by_time(scene: Scene) -> None:
-    await scene.create(remote_copy_lag_ms=20_000, remote_copy_lag_bytes=-1, local_retention_bytes=-2)
+    await scene.create(
+        remote_copy_lag_ms=20_000, remote_copy_lag_bytes=-1, local_retention_bytes=-2
+    )
     await scene.write(4)
     await asyncio.sleep(15)
     assert not scene.segments()
@@ -394,7 +516,9 @@ async def test_a_segment_is_uploaded_once_it_has_lagged_by_time(scene: Scene) ->
 
 @on_stage()
 async def test_a_segment_is_uploaded_once_it_has_lagged_by_size(scene: Scene) -> None:
-    await scene.create(remote_copy_lag_ms=-1, remote_copy_lag_bytes=4 * BATCH_BYTES, local_retention_bytes=-2)
+    await scene.create(
+        remote_copy_lag_ms=-1, remote_copy_lag_bytes=4 * BATCH_BYTES, local_retention_bytes=-2
+    )
     for count, last_offset in ((6, -1), (1, 2), (2, 2), (1, 5)):
         await scene.write(count)
         await asyncio.sleep(QUIET_S)
@@ -402,12 +526,17 @@ async def test_a_segment_is_uploaded_once_it_has_lagged_by_size(scene: Scene) ->
 
 
 @on_stage(3)
-async def test_segments_leave_all_disks_at_their_local_age_and_the_archive_at_the_retention(scene: Scene) -> None:
+async def test_segments_leave_all_disks_at_their_local_age_and_the_archive_at_the_retention(
+    scene: Scene,
+) -> None:
     await scene.create(local_retention_bytes=-2, local_retention_ms=15_000, retention_ms=30_000)
     await scene.write(7)
     for pause_s, starts in ((10, (0, 0)), (12, (0, 7)), (15, (7, 7))):
         await asyncio.sleep(pause_s)
-        assert {(scene.log(node_id).earliest_offset, scene.log(node_id).log_start_offset) for node_id in (1, 2, 3)} == {starts}
+        assert {
+            (scene.log(node_id).earliest_offset, scene.log(node_id).log_start_offset)
+            for node_id in (1, 2, 3)
+        } == {starts}
         assert await scene.read(starts[0]) == scene.written[starts[0] :]
     await scene.until(lambda: not scene.segments())
 
@@ -422,13 +551,16 @@ async def test_segments_of_several_blocks_are_read_from_any_offset(scene: Scene)
     scene.store.set_fault(None)
     await scene.until_remote()
     assert max(len(scene.store.objects[key]) for key in scene.keys(".log")) > 2 * BLOCK_BYTES
-    for offset, size_bytes in ((27, 1), (6, BLOCK_BYTES // 2), (0, 4 * BLOCK_BYTES)):  # The batches at 6 and 26 cross the end of a block.
+    # The batches at 6 and 26 cross the end of a block.
+    for offset, size_bytes in ((27, 1), (6, BLOCK_BYTES // 2), (0, 4 * BLOCK_BYTES)):
         assert await scene.read(offset, size_bytes=size_bytes) == scene.written[offset:]
     assert await scene.offset(T0 + 33) == 33
 
 
 @on_stage()
-async def test_records_that_the_catalog_has_lost_are_an_error_and_nothing_is_deleted(scene: Scene) -> None:
+async def test_records_that_the_catalog_has_lost_are_an_error_and_nothing_is_deleted(
+    scene: Scene,
+) -> None:
     await scene.create()
     await scene.write(3)
     await scene.until_remote()
@@ -437,14 +569,17 @@ async def test_records_that_the_catalog_has_lost_are_an_error_and_nothing_is_del
     await scene.write(3)
     await scene.until_remote()
     keys = set(scene.keys(""))
-    catalog.log.truncate_to(end_offset)  # As after an unclean election that an operator has asked for.
+    # As after an unclean election that an operator has asked for.
+    catalog.log.truncate_to(end_offset)
     await scene.cluster.stop(1)  # This saves a snapshot with the lost records.
     await scene.start(1)
     await scene.write(3)
     await scene.until_remote()
     await asyncio.sleep(QUIET_S)
     assert await scene.offset(EARLIEST) == 0 and keys < set(scene.keys(""))
-    assert [bool(found.records) for offset in (0, 6) for found in await scene.fetch({0: offset})] == [True, True]
+    assert [
+        bool(found.records) for offset in (0, 6) for found in await scene.fetch({0: offset})
+    ] == [True, True]
     assert (await scene.fetch({0: 3}))[0].error_code == ErrorCode.kafka_storage_error
     assert ["names no segment" in problem for problem in scene.cluster.failures] == [True]
     scene.cluster.failures.clear()
@@ -458,8 +593,14 @@ async def test_a_large_remote_batch_is_read_beside_a_later_local_partition(scene
     await scene.configure(local_retention_bytes=-2)
     await scene.write(1, partition=1)
     await scene.read()  # This fills the cache.
-    assert [bool(found.records) for found in await scene.fetch({0: 0, 1: 0}, size_bytes=500)] == [True, True]
-    assert [bool(found.records) for found in await scene.fetch({1: 0, 0: 0}, size_bytes=500)] == [True, False]
+    assert [bool(found.records) for found in await scene.fetch({0: 0, 1: 0}, size_bytes=500)] == [
+        True,
+        True,
+    ]
+    assert [bool(found.records) for found in await scene.fetch({1: 0, 0: 0}, size_bytes=500)] == [
+        True,
+        False,
+    ]
 
 
 @on_stage()
@@ -470,17 +611,25 @@ async def test_a_timestamp_in_the_future_keeps_no_segment_on_the_disk(scene: Sce
     await scene.until_remote()
 
 
-@pytest.mark.parametrize("limit", [{"retention_ms": 3000}, {"retention_bytes": 3 * BATCH_BYTES}], ids=["ms", "bytes"])
+@pytest.mark.parametrize(
+    "limit", [{"retention_ms": 3000}, {"retention_bytes": 3 * BATCH_BYTES}], ids=["ms", "bytes"]
+)
 @on_stage()
-async def test_a_lag_of_the_uploads_does_not_outlast_the_retention(scene: Scene, limit: dict[str, int]) -> None:
-    await scene.create(local_retention_bytes=-2, remote_copy_lag_ms=10**9, remote_copy_lag_bytes=10**9, **limit)
+async def test_a_lag_of_the_uploads_does_not_outlast_the_retention(
+    scene: Scene, limit: dict[str, int]
+) -> None:
+    await scene.create(
+        local_retention_bytes=-2, remote_copy_lag_ms=10**9, remote_copy_lag_bytes=10**9, **limit
+    )
     await scene.write(12)
     await scene.until(lambda: scene.log().earliest_offset >= 9)
 
 
 @pytest.mark.parametrize("is_tiered", [True, False])
 @on_stage()
-async def test_the_newest_record_is_found_among_those_that_were_not_deleted(scene: Scene, is_tiered: bool) -> None:
+async def test_the_newest_record_is_found_among_those_that_were_not_deleted(
+    scene: Scene, is_tiered: bool
+) -> None:
     times_ms = [900, 500, 800, 400, 700, 300, 750, 100, 600, 200, 650, 50, 40, 45]
     await scene.create(remote_storage_enable=str(is_tiered).lower())
     for start in range(0, len(times_ms), 2):
@@ -489,16 +638,33 @@ async def test_the_newest_record_is_found_among_those_that_were_not_deleted(scen
         await scene.until_remote()
     for start in range(len(times_ms) + 1):
         await scene.delete_records(start)
-        assert await scene.offset(NEWEST) == max(range(start, len(times_ms)), key=times_ms.__getitem__, default=-1)
+        assert await scene.offset(NEWEST) == max(
+            range(start, len(times_ms)), key=times_ms.__getitem__, default=-1
+        )
 
 
 @pytest.mark.parametrize("before", [0, 3])
 @on_stage()
-async def test_the_newest_record_is_found_among_those_that_compaction_has_left(scene: Scene, before: int) -> None:
-    await scene.create(remote_storage_enable="false", cleanup_policy="compact", min_cleanable_dirty_ratio=0)
-    batches = [encode_batch([Record(0, T0 + key, b"a%d" % key, bytes(230))]) for key in range(before)]
-    batches.append(encode_batch([Record(0, T0 + 900, b"0", bytes(230))], producer_id=7, producer_epoch=0, base_sequence=0))
-    batches += (encode_batch([Record(0, T0 + 500 - key, b"%d" % key, bytes(230))]) for key in range(7))
+async def test_the_newest_record_is_found_among_those_that_compaction_has_left(
+    scene: Scene, before: int
+) -> None:
+    await scene.create(
+        remote_storage_enable="false", cleanup_policy="compact", min_cleanable_dirty_ratio=0
+    )
+    batches = [
+        encode_batch([Record(0, T0 + key, b"a%d" % key, bytes(230))]) for key in range(before)
+    ]
+    batches.append(
+        encode_batch(
+            [Record(0, T0 + 900, b"0", bytes(230))],
+            producer_id=7,
+            producer_epoch=0,
+            base_sequence=0,
+        )
+    )
+    batches += (
+        encode_batch([Record(0, T0 + 500 - key, b"%d" % key, bytes(230))]) for key in range(7)
+    )
     for batch in batches:
         topics = [{"name": TOPIC, "partition_data": [{"index": 0, "records": batch}]}]
         await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
@@ -513,7 +679,9 @@ async def test_the_newest_record_is_found_among_those_that_compaction_has_left(s
 
 @pytest.mark.parametrize("replicas", [(3, 2), (3,)], ids=["follows", "leaves"])
 @on_stage(3)
-async def test_a_former_leader_forgets_that_its_uploads_have_failed(scene: Scene, replicas: tuple[int, ...]) -> None:
+async def test_a_former_leader_forgets_that_its_uploads_have_failed(
+    scene: Scene, replicas: tuple[int, ...]
+) -> None:
     await scene.create(2, 3)
     scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(TOPIC))
     await scene.write(4)

@@ -1,4 +1,6 @@
-"""Ten mistakes that other implementations of tiered storage have made, each under the virtual clock."""
+"""Ten mistakes that other implementations of tiered storage have made, each under the virtual
+clock.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,14 @@ from raftlog.core.archive.segments import RemoteSegment
 from raftlog.errors import ErrorCode
 from raftlog.slices import at_once
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.simulation.cluster.archive.scenes import BATCH_BYTES, T0, TOPIC, VALUE_BYTES, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import (
+    BATCH_BYTES,
+    T0,
+    TOPIC,
+    VALUE_BYTES,
+    Scene,
+    on_stage,
+)
 from tests.simulation.cluster.archive.stored import batches_in
 from tests.simulation.cluster.clients import EARLIEST, LATEST
 from tests.simulation.cluster.mutants import MUTANTS
@@ -66,7 +75,10 @@ async def test_failed_uploads_do_not_count_and_are_deleted(scene: Scene) -> None
 
 
 async def hang_an_upload_of_a_former_leader(scene: Scene) -> str:
-    """Return how the keys of its objects begin. Node 3 leads then, and no manifest can be written."""
+    """Return how the keys of its objects begin.
+
+    Node 3 leads then, and no manifest can be written.
+    """
     await scene.create(2, 3, local_retention_bytes=-1)
     scene.store.set_fault(StoreFault.HANGS, only=is_manifest_write)
     await scene.write(2)
@@ -82,7 +94,10 @@ async def test_overlapping_segments_are_read_once_and_all_deleted(scene: Scene) 
     """KAFKA-16511, KAFKA-16890."""
     former = await hang_an_upload_of_a_former_leader(scene)
     await scene.until(lambda: len(scene.keys(".log")) == 2)
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: is_manifest_write(method, key) and not key.startswith(former))
+    scene.store.set_fault(
+        StoreFault.HANGS,
+        only=lambda method, key: is_manifest_write(method, key) and not key.startswith(former),
+    )
     await asyncio.sleep(1)
     scene.store.set_fault(None)
     await scene.configure(local_retention_bytes=0, retention_bytes=9 * BATCH_BYTES)
@@ -98,7 +113,10 @@ async def test_overlapping_segments_are_read_once_and_all_deleted(scene: Scene) 
 @on_stage(3)
 async def test_a_former_leader_deletes_what_it_has_written_after_the_deletion(scene: Scene) -> None:
     former = await hang_an_upload_of_a_former_leader(scene)
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: is_manifest_write(method, key) and key.startswith(former))
+    scene.store.set_fault(
+        StoreFault.HANGS,
+        only=lambda method, key: is_manifest_write(method, key) and key.startswith(former),
+    )
     await scene.until(lambda: not any(key.startswith(former) for key in scene.keys("")))
     scene.store.set_fault(None)
     await asyncio.sleep(2)
@@ -135,7 +153,12 @@ async def test_a_new_leader_that_has_missed_deletions_moves_its_start(scene: Sce
     await scene.until_remote(3)
     scene.cluster.network.cut(2, 3)
     await scene.configure(retention_bytes=3 * BATCH_BYTES)
-    await scene.until(lambda: sum(len(objects.get("log", b"")) for objects in scene.segments().values()) < 6 * BATCH_BYTES)
+    await scene.until(
+        lambda: (
+            sum(len(objects.get("log", b"")) for objects in scene.segments().values())
+            < 6 * BATCH_BYTES
+        )
+    )
     await scene.configure(retention_bytes=-1)
     start = scene.log(2).earliest_offset
     assert scene.log(3).earliest_offset == 0 < start
@@ -150,7 +173,9 @@ async def test_a_new_leader_that_has_missed_deletions_moves_its_start(scene: Sce
 
 @pytest.mark.parametrize("is_marker_local", [True, False])
 @on_stage()
-async def test_aborted_records_are_hidden_wherever_their_marker_is(scene: Scene, is_marker_local: bool) -> None:
+async def test_aborted_records_are_hidden_wherever_their_marker_is(
+    scene: Scene, is_marker_local: bool
+) -> None:
     """KIP-1058, redpanda #7819."""
     await scene.create(local_retention_bytes=BATCH_BYTES if is_marker_local else 0)
     producer = scene.transactional("aborting")
@@ -178,7 +203,9 @@ async def test_one_fetch_reads_many_remote_partitions_within_its_limits(scene: S
     for partition in range(count):
         await scene.until_remote(partition=partition)
     found = await scene.fetch(dict.fromkeys(range(count), 0), size_bytes=BATCH_BYTES)
-    assert [len(each.records or b"") for each in found] == [BATCH_BYTES] * READS_PER_FETCH_MAX + [0] * (count - READS_PER_FETCH_MAX)
+    assert [len(each.records or b"") for each in found] == [BATCH_BYTES] * READS_PER_FETCH_MAX + [
+        0
+    ] * (count - READS_PER_FETCH_MAX)
 
 
 @on_stage(remote_list_offsets_request_timeout_ms=1000)
@@ -195,7 +222,9 @@ async def test_a_slow_read_finishes_into_the_cache_and_holds_up_nothing(scene: S
     assert await scene.read() == scene.written
 
 
-@pytest.mark.parametrize("snapshot", ["current", "stale", "torn", "foreign", "ahead", "of another history"])
+@pytest.mark.parametrize(
+    "snapshot", ["current", "stale", "torn", "foreign", "ahead", "of another history"]
+)
 @on_stage()
 async def test_a_start_reads_only_what_a_valid_snapshot_lacks(scene: Scene, snapshot: str) -> None:
     """KIP-1266."""
@@ -211,25 +240,43 @@ async def test_a_start_reads_only_what_a_valid_snapshot_lacks(scene: Scene, snap
     stale, current = (at_once(Catalog.from_snapshot(content)) for content in contents)
     stale_count, count = stale.positions[0].offset, current.positions[0].offset
     if snapshot == "foreign":
-        stale.topic_id, stale.positions = scene.cluster.newest.topics[TOPIC].topic_id, current.positions
+        stale.topic_id, stale.positions = (
+            scene.cluster.newest.topics[TOPIC].topic_id,
+            current.positions,
+        )
     elif snapshot in ("ahead", "of another history"):
-        stale.positions[0] = Position(count + 5, current.positions[0].epoch) if snapshot == "ahead" else Position(count, stale.positions[0].epoch)
-    disk.replace(path, {"current": contents[1], "torn": contents[1][:-9]}.get(snapshot) or at_once(stale.to_snapshot()))
+        stale.positions[0] = (
+            Position(count + 5, current.positions[0].epoch)
+            if snapshot == "ahead"
+            else Position(count, stale.positions[0].epoch)
+        )
+    disk.replace(
+        path,
+        {"current": contents[1], "torn": contents[1][:-9]}.get(snapshot)
+        or at_once(stale.to_snapshot()),
+    )
     with mock.patch.object(Catalog, "replay", autospec=True, side_effect=Catalog.replay) as replay:
         await scene.start(1)
         assert await scene.read() == scene.written
     assert replay.call_count == {"current": 0, "stale": count - stale_count}.get(snapshot, count)
 
 
-@pytest.mark.parametrize("snapshot", ["valid", "missing", "torn", "foreign", "ahead", "of a copy", "of more partitions", "hanging"])
+@pytest.mark.parametrize(
+    "snapshot",
+    ["valid", "missing", "torn", "foreign", "ahead", "of a copy", "of more partitions", "hanging"],
+)
 @on_stage(2)
-async def test_a_broker_without_a_snapshot_begins_with_a_valid_one_from_the_archive(scene: Scene, snapshot: str) -> None:
+async def test_a_broker_without_a_snapshot_begins_with_a_valid_one_from_the_archive(
+    scene: Scene, snapshot: str
+) -> None:
     with mock.patch.object(snapshots, "RECORDS_MIN", 1):
         await scene.create(1)
         await scene.write(12)
         await scene.until_remote()
         catalog = await scene.archive_manager(1).archive.topic.sync()
-        await scene.until(lambda: scene.store.objects.get(SNAPSHOT_KEY) == at_once(catalog.to_snapshot()))
+        await scene.until(
+            lambda: scene.store.objects.get(SNAPSHOT_KEY) == at_once(catalog.to_snapshot())
+        )
     await scene.write(3)
     await scene.until_remote()
     await scene.cluster.stop(2)
@@ -246,16 +293,24 @@ async def test_a_broker_without_a_snapshot_begins_with_a_valid_one_from_the_arch
         "of more partitions": {1: position},
     }
     shared.positions |= wrong.get(snapshot, {})
-    scene.store.objects[SNAPSHOT_KEY] = at_once(shared.to_snapshot())[: -9 if snapshot == "torn" else None]
+    scene.store.objects[SNAPSHOT_KEY] = at_once(shared.to_snapshot())[
+        : -9 if snapshot == "torn" else None
+    ]
     if snapshot == "missing":
         del scene.store.objects[SNAPSHOT_KEY]
 
     async def get(right, self, key, **where):
-        return await (asyncio.Future() if snapshot == "hanging" and key == SNAPSHOT_KEY else right(self, key, **where))
+        return await (
+            asyncio.Future()
+            if snapshot == "hanging" and key == SNAPSHOT_KEY
+            else right(self, key, **where)
+        )
 
     with (
         around(type(scene.archive_manager(1).archive.store), "get", get),
-        mock.patch.object(snapshots, "_is_many", lambda count, own: count > 0 and not own.positions),
+        mock.patch.object(
+            snapshots, "_is_many", lambda count, own: count > 0 and not own.positions
+        ),
         mock.patch.object(Catalog, "replay", autospec=True, side_effect=Catalog.replay) as replay,
     ):
         await scene.start(2)
@@ -267,7 +322,9 @@ async def test_a_broker_without_a_snapshot_begins_with_a_valid_one_from_the_arch
 @on_stage()
 async def test_a_topic_that_was_compacted_is_read_across_its_holes(scene: Scene) -> None:
     """KAFKA-15388."""
-    await scene.create(cleanup_policy="compact", remote_storage_enable="false", local_retention_bytes=-2)
+    await scene.create(
+        cleanup_policy="compact", remote_storage_enable="false", local_retention_bytes=-2
+    )
     for number in range(6):
         await scene.write(1, key=b"%d" % number)
         await scene.write(4, key=b"same")
@@ -294,12 +351,16 @@ async def test_a_missing_object_is_an_outage_and_no_deletion(scene: Scene) -> No
 
 
 def _without_epochs() -> object:
-    return mock.patch.object(RemoteSegment, "agreed_end", lambda self, epochs, offset: self.end_offset)
+    return mock.patch.object(
+        RemoteSegment, "agreed_end", lambda self, epochs, offset: self.end_offset
+    )
 
 
 def _snapshot_trusted() -> object:
     async def wrong(right, self, topic, index, end_offset):
-        return self.catalog.positions.get(index, Position()).offset >= end_offset or await right(self, topic, index, end_offset)
+        return self.catalog.positions.get(index, Position()).offset >= end_offset or await right(
+            self, topic, index, end_offset
+        )
 
     return around(MetadataTopic, "_read", wrong)
 
@@ -309,11 +370,27 @@ def _snapshot_trusted() -> object:
     ("planted", "test", "arguments"),
     [
         (_without_epochs, test_records_that_an_unclean_election_has_lost_are_not_served, {}),
-        (_snapshot_trusted, test_a_start_reads_only_what_a_valid_snapshot_lacks, {"snapshot": "of another history"}),
+        (
+            _snapshot_trusted,
+            test_a_start_reads_only_what_a_valid_snapshot_lacks,
+            {"snapshot": "of another history"},
+        ),
         (MUTANTS["segments-counted-twice"].planted, test_a_new_leader_counts_no_segment_twice, {}),
-        (MUTANTS["unfinished-uploads-stay"].planted, test_failed_uploads_do_not_count_and_are_deleted, {}),
-        (MUTANTS["missing-object-taken-for-deleted"].planted, test_a_missing_object_is_an_outage_and_no_deletion, {}),
-        (MUTANTS["aborted-only-from-one-segment"].planted, test_aborted_records_are_hidden_wherever_their_marker_is, {"is_marker_local": True}),
+        (
+            MUTANTS["unfinished-uploads-stay"].planted,
+            test_failed_uploads_do_not_count_and_are_deleted,
+            {},
+        ),
+        (
+            MUTANTS["missing-object-taken-for-deleted"].planted,
+            test_a_missing_object_is_an_outage_and_no_deletion,
+            {},
+        ),
+        (
+            MUTANTS["aborted-only-from-one-segment"].planted,
+            test_aborted_records_are_hidden_wherever_their_marker_is,
+            {"is_marker_local": True},
+        ),
     ],
 )
 def test_these_tests_notice_their_mistake(planted, test, arguments) -> None:

@@ -1,6 +1,8 @@
-"""How soon a node that falls silent is replaced as leader, in a whole cluster under the virtual clock.
+"""How soon a node that falls silent is replaced as leader, in a whole cluster under the virtual
+clock.
 
-The process freezes or the machine loses power: no connection is closed. A node that only pauses, or that is behind slow links, stays.
+The process freezes or the machine loses power: no connection is closed. A node that only pauses, or
+that is behind slow links, stays.
 """
 
 from __future__ import annotations
@@ -31,7 +33,15 @@ async def started(seed: int, *, voters: int = 3, **settings: str) -> FragileClus
     for node_id in cluster.node_ids:
         cluster.start(node_id)
     await cluster.wait_until_ready()
-    admin = Admin("admin", cluster.network.view("admin"), cluster.bootstrap_ports, Recorder(cluster.loop), random.Random(1), None, None)
+    admin = Admin(
+        "admin",
+        cluster.network.view("admin"),
+        cluster.bootstrap_ports,
+        Recorder(cluster.loop),
+        random.Random(1),
+        None,
+        None,
+    )
     await admin.create_topic("t", partitions=NODES, replicas=3, configs={})
     await asyncio.sleep(5 + random.Random(seed).random())
     assert set(leaders(cluster).values()) == set(cluster.node_ids)
@@ -39,7 +49,10 @@ async def started(seed: int, *, voters: int = 3, **settings: str) -> FragileClus
 
 
 def leaders(cluster: FragileCluster) -> Mapping[int, int]:
-    return {number: partition.leader for number, partition in cluster.newest.topics["t"].partitions.items()}
+    return {
+        number: partition.leader
+        for number, partition in cluster.newest.topics["t"].partitions.items()
+    }
 
 
 def chosen(cluster: FragileCluster, role: str) -> int:
@@ -49,7 +62,9 @@ def chosen(cluster: FragileCluster, role: str) -> int:
 
 
 @pytest.mark.parametrize("power_loss", [False, True], ids=["frozen", "power loss"])
-@pytest.mark.parametrize(("role", "limit_s"), [("voter", 2.5), ("broker", 2.5), ("controller", 3.0)])
+@pytest.mark.parametrize(
+    ("role", "limit_s"), [("voter", 2.5), ("broker", 2.5), ("controller", 3.0)]
+)
 def test_a_silent_node_is_replaced(role: str, limit_s: float, power_loss: bool) -> None:
     async def main(seed: int) -> float:
         cluster = await started(seed)
@@ -92,8 +107,14 @@ def test_a_node_that_pauses_for_a_second_stays(role: str, is_slow: bool) -> None
         resume()
         await asyncio.sleep(5)
         assert leaders(cluster) == before
-        assert {node_id: broker.epoch for node_id, broker in cluster.newest.brokers.items()} == epochs
-        assert not [partition for partition in cluster.newest.topics["t"].partitions.values() if partition.leader_epoch]
+        assert {
+            node_id: broker.epoch for node_id, broker in cluster.newest.brokers.items()
+        } == epochs
+        assert not [
+            partition
+            for partition in cluster.newest.topics["t"].partitions.values()
+            if partition.leader_epoch
+        ]
 
     for seed in SEEDS:
         virtual_time.run(main(seed))
@@ -112,7 +133,11 @@ def test_a_controller_that_pauses_reads_the_heartbeats_first(pause_s: float) -> 
         resume()
         await asyncio.sleep(5)
         assert leaders(cluster) == before
-        assert not [partition for partition in cluster.newest.topics["t"].partitions.values() if partition.leader_epoch]
+        assert not [
+            partition
+            for partition in cluster.newest.topics["t"].partitions.values()
+            if partition.leader_epoch
+        ]
 
     for seed in SEEDS:
         virtual_time.run(main(seed))

@@ -18,12 +18,22 @@ from tests.simulation.test_archived_copies import INTERVAL_S
 from tests.simulation.test_moments import HOUR_MS, KINDS, values, with_work
 
 
-async def survey_of(scene: Scene, objects: dict[str, bytes], folder: Path, selection: Selection) -> Survey:
+async def survey_of(
+    scene: Scene, objects: dict[str, bytes], folder: Path, selection: Selection
+) -> Survey:
     store = MemoryStore()
     store.objects = objects
     store.delay_s = 0
     settings = scene.cluster.nodes[1].settings
-    surveyor = Surveyor(store.client(), folder, selection, settings, node_count=1, keeps_all=False, on_progress=lambda _: None)
+    surveyor = Surveyor(
+        store.client(),
+        folder,
+        selection,
+        settings,
+        node_count=1,
+        keeps_all=False,
+        on_progress=lambda _: None,
+    )
     return await surveyor.survey()
 
 
@@ -46,7 +56,9 @@ def first_log(objects: dict[str, bytes], topic: str) -> str:
 
 @KINDS
 @on_stage(archive_history_ms=HOUR_MS)
-async def test_the_damaged_moments_are_those_whose_restore_has_losses(scene: Scene, tmp_path: Path, configs: dict[str, str]) -> None:
+async def test_the_damaged_moments_are_those_whose_restore_has_losses(
+    scene: Scene, tmp_path: Path, configs: dict[str, str]
+) -> None:
     whole = await with_history(scene, configs)
     moments = await list_moments(scene.store.client())
     for key in (first_log(whole, "work"), first_log(whole, "done")):
@@ -67,7 +79,9 @@ async def test_the_damaged_moments_are_those_whose_restore_has_losses(scene: Sce
 
 @KINDS
 @on_stage(archive_history_ms=HOUR_MS)
-async def test_records_that_moments_share_are_read_once(scene: Scene, tmp_path: Path, configs: dict[str, str]) -> None:
+async def test_records_that_moments_share_are_read_once(
+    scene: Scene, tmp_path: Path, configs: dict[str, str]
+) -> None:
     def counting(right, client, key, **limits):
         reads[key] += 1
         return right(client, key, **limits)
@@ -82,7 +96,9 @@ async def test_records_that_moments_share_are_read_once(scene: Scene, tmp_path: 
 
 @KINDS
 @on_stage(archive_history_ms=HOUR_MS)
-async def test_a_moment_that_is_given_up_meanwhile_is_not_damaged(scene: Scene, tmp_path: Path, configs: dict[str, str]) -> None:
+async def test_a_moment_that_is_given_up_meanwhile_is_not_damaged(
+    scene: Scene, tmp_path: Path, configs: dict[str, str]
+) -> None:
     objects = await with_history(scene, configs)
     *old, _ = sorted(key for key in objects if key.startswith(MOMENTS))
     needless = first_log(objects, "work")

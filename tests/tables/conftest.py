@@ -35,7 +35,11 @@ def topic_with(cluster: Cluster, admin: Admin) -> Callable[..., str]:
 
     def create(*records: Record | bytes | str, partitions: int = 1, name: str = "") -> str:
         name = name or f"t{next(NUMBERS)}"
-        cluster.create_topic(name, partitions=partitions, config={"retention.ms": -1, "message.timestamp.after.max.ms": 2**63 - 1})
+        cluster.create_topic(
+            name,
+            partitions=partitions,
+            config={"retention.ms": -1, "message.timestamp.after.max.ms": 2**63 - 1},
+        )
         if records:
             admin.produce(name, records)
         return name

@@ -1,6 +1,9 @@
-"""Random changes of Avro, Protobuf and JSON schemas. The test offers each to the registry, which decides whether it is compatible.
+"""Random changes of Avro, Protobuf and JSON schemas.
 
-A field keeps its number through all changes. So the expected rows need none of the reader's rules for matching fields.
+The test offers each to the registry, which decides whether it is compatible.
+
+A field keeps its number through all changes. So the expected rows need none of the reader's rules
+for matching fields.
 """
 
 from __future__ import annotations
@@ -34,18 +37,35 @@ Fields = tuple[Field, ...]
 class Dialect:
     SUFFIX: ClassVar[str]
     SUCCESSORS: ClassVar[dict[str, tuple[str, ...]]]  # The kinds that each kind may become.
-    CHANGES: ClassVar[tuple[str, ...]] = ("add", "remove", "retype", "retype", "retype", "rename", "optional", "reorder")
+    CHANGES: ClassVar[tuple[str, ...]] = (
+        "add",
+        "remove",
+        "retype",
+        "retype",
+        "retype",
+        "rename",
+        "optional",
+        "reorder",
+    )
 
     def __init__(self, rng: Random) -> None:
         self.rng, self._numbers = rng, count(1)
 
     def first(self) -> Fields:
         inner = (self._field(), self._field())
-        return (*(self._field() for _ in range(4)), replace(self._field(), kind="record", fields=inner))
+        return (
+            *(self._field() for _ in range(4)),
+            replace(self._field(), kind="record", fields=inner),
+        )
 
     def _field(self) -> Field:
         number = next(self._numbers)
-        return Field(number, f"f{number}", self.rng.choice(list(self.SUCCESSORS)), is_list=self.rng.random() < 0.2)
+        return Field(
+            number,
+            f"f{number}",
+            self.rng.choice(list(self.SUCCESSORS)),
+            is_list=self.rng.random() < 0.2,
+        )
 
     def changed(self, fields: Fields) -> Fields:
         chosen, change = self.rng.choice(fields), self.rng.choice(self.CHANGES)
@@ -59,23 +79,37 @@ class Dialect:
             return fields[::-1]
         else:
             successor = {
-                "retype": replace(chosen, kind=self.rng.choice(self.SUCCESSORS.get(chosen.kind) or [chosen.kind])),
-                "rename": replace(chosen, name=f"{chosen.name}x", alias=chosen.alias or chosen.name),
+                "retype": replace(
+                    chosen, kind=self.rng.choice(self.SUCCESSORS.get(chosen.kind) or [chosen.kind])
+                ),
+                "rename": replace(
+                    chosen, name=f"{chosen.name}x", alias=chosen.alias or chosen.name
+                ),
                 "optional": replace(chosen, is_optional=True),
                 "repeat": replace(chosen, is_list=True, is_optional=False),
             }[change]
         return tuple(successor if field == chosen else field for field in fields)
 
     def value(self, fields: Fields) -> dict[int, Any]:
-        """Return a record by the numbers of its fields. Each simple value is a number from 0 to 2, or a fraction."""
+        """Return a record by the numbers of its fields.
+
+        Each simple value is a number from 0 to 2, or a fraction.
+        """
 
         def one(field: Field) -> Any:
             if field.kind == "record":
                 return self.value(field.fields)
             number = self.rng.randrange(2 if field.kind == "bool" else 3)
-            return Decimal(number) + {"float": Decimal("0.5"), "double": Decimal("0.25"), "decimal4": Decimal("0.0001")}.get(field.kind, 0)
+            return Decimal(number) + {
+                "float": Decimal("0.5"),
+                "double": Decimal("0.25"),
+                "decimal4": Decimal("0.0001"),
+            }.get(field.kind, 0)
 
-        return {field.number: [one(field), one(field)] if field.is_list else one(field) for field in fields}
+        return {
+            field.number: [one(field), one(field)] if field.is_list else one(field)
+            for field in fields
+        }
 
     def record(self, fields: Fields, value: dict[int, Any]) -> dict[str, Any]:
         """Return the JSON from which the codec encodes a value."""
@@ -87,7 +121,13 @@ class Dialect:
                 return self.record(field.fields, cell)
             if field.kind in ("string", "bytes", "enum"):
                 return self.word(field.kind, WORDS[int(cell)])
-            return bool(cell) if field.kind == "bool" else int(cell) if cell == int(cell) else float(cell)
+            return (
+                bool(cell)
+                if field.kind == "bool"
+                else int(cell)
+                if cell == int(cell)
+                else float(cell)
+            )
 
         return {field.name: one(field, value[field.number]) for field in fields}
 
@@ -121,7 +161,14 @@ class Avro(Dialect):
         "timestamp": {"type": "long", "logicalType": "timestamp-millis"},
         "numbers": ["int", "double"],
     }
-    DEFAULTS: ClassVar = {"string": "B", "bytes": "B", "enum": "B", "decimal2": "\x64", "decimal4": "\x27\x10"}  # Each means 1.
+    # Each means 1.
+    DEFAULTS: ClassVar = {
+        "string": "B",
+        "bytes": "B",
+        "enum": "B",
+        "decimal2": "\x64",
+        "decimal4": "\x27\x10",
+    }
 
     def default(self, field: Field) -> Any:
         return None if field.is_optional or field.kind == "record" else [] if field.is_list else 1
@@ -130,7 +177,11 @@ class Avro(Dialect):
         return json.dumps(self._record("Row", fields))
 
     def _record(self, name: str, fields: Fields) -> dict[str, Any]:
-        return {"type": "record", "name": name, "fields": [self._declaration(field) for field in fields]}
+        return {
+            "type": "record",
+            "name": name,
+            "fields": [self._declaration(field) for field in fields],
+        }
 
     def _declaration(self, field: Field) -> dict[str, Any]:
         kind: Any = self.TYPES.get(field.kind, field.kind)
@@ -143,9 +194,15 @@ class Avro(Dialect):
             kind, default = {"type": "array", "items": kind}, []
         if field.is_optional:
             kind, default = ["null", *(kind if isinstance(kind, list) else [kind])], None
-        aliases = [field.name[:end] for end in range(len(field.alias), len(field.name))] if field.alias else []
+        aliases = (
+            [field.name[:end] for end in range(len(field.alias), len(field.name))]
+            if field.alias
+            else []
+        )
         has_default = field.kind != "record" or field.is_optional
-        return {"name": field.name, "type": kind, "aliases": aliases} | ({"default": default} if has_default else {})
+        return {"name": field.name, "type": kind, "aliases": aliases} | (
+            {"default": default} if has_default else {}
+        )
 
 
 class Protobuf(Dialect):
@@ -154,7 +211,14 @@ class Protobuf(Dialect):
     VARINTS = ("int32", "int64", "uint32", "uint64", "bool", "enum")
     SUCCESSORS: ClassVar = {
         **dict.fromkeys(VARINTS, VARINTS),
-        **{"sint32": ("sint64",), "fixed64": ("sfixed64",), "string": ("bytes",), "bytes": ("string",), "float": (), "double": ()},
+        **{
+            "sint32": ("sint64",),
+            "fixed64": ("sfixed64",),
+            "string": ("bytes",),
+            "bytes": ("string",),
+            "float": (),
+            "double": (),
+        },
     }
 
     def word(self, kind: str, word: str) -> str:
@@ -168,10 +232,17 @@ class Protobuf(Dialect):
         return "" if field.kind in ("string", "bytes") else 0
 
     def text(self, fields: Fields) -> str:
-        return f'syntax = "proto3"; {self._message("Row", fields)} enum Word {{ A = 0; B = 1; C = 2; }}'
+        return (
+            f'syntax = "proto3"; {self._message("Row", fields)} enum Word {{ A = 0; B = 1; C = 2; '
+            f"}}"
+        )
 
     def _message(self, name: str, fields: Fields) -> str:
-        parts = [self._message(f"R{field.number}", field.fields) for field in fields if field.kind == "record"]
+        parts = [
+            self._message(f"R{field.number}", field.fields)
+            for field in fields
+            if field.kind == "record"
+        ]
         for field in fields:
             label = "repeated" if field.is_list else "optional" * field.is_optional
             kind = {"record": f"R{field.number}", "enum": "Word"}.get(field.kind, field.kind)
@@ -182,17 +253,31 @@ class Protobuf(Dialect):
 class JsonSchema(Dialect):
     SUFFIX = "json"
     CHANGES = ("add", "retype", "retype", "optional", "reorder")
-    SUCCESSORS: ClassVar = {"long": ("double",), "double": (), "string": (), "enum": ("string",), "bool": ()}
+    SUCCESSORS: ClassVar = {
+        "long": ("double",),
+        "double": (),
+        "string": (),
+        "enum": ("string",),
+        "bool": (),
+    }
     TYPES: ClassVar = {"long": "integer", "double": "number", "bool": "boolean", "enum": "string"}
 
     def text(self, fields: Fields) -> str:
         return json.dumps(self._object(fields))
 
     def _object(self, fields: Fields) -> dict[str, Any]:
-        return {"type": "object", "properties": {field.name: self._property(field) for field in fields}, "additionalProperties": False}
+        return {
+            "type": "object",
+            "properties": {field.name: self._property(field) for field in fields},
+            "additionalProperties": False,
+        }
 
     def _property(self, field: Field) -> dict[str, Any]:
-        kind = self._object(field.fields) if field.kind == "record" else {"type": self.TYPES.get(field.kind, field.kind)}
+        kind = (
+            self._object(field.fields)
+            if field.kind == "record"
+            else {"type": self.TYPES.get(field.kind, field.kind)}
+        )
         if field.kind == "enum":
             kind["enum"] = WORDS
         if field.is_list:

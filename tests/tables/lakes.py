@@ -28,21 +28,33 @@ class Lake:
     def open(self) -> Any:
         if self.form == "delta":
             return DeltaTable(self.path)
-        return SqlCatalog("raftlog", uri=f"sqlite:///{self.path.parent / 'catalog.db'}").load_table(("default", self.path.name))
+        return SqlCatalog("raftlog", uri=f"sqlite:///{self.path.parent / 'catalog.db'}").load_table(
+            ("default", self.path.name)
+        )
 
     def read(self) -> pa.Table:
-        table = self.open().to_pyarrow_dataset().to_table() if self.form == "delta" else self.open().scan().to_arrow()
+        table = (
+            self.open().to_pyarrow_dataset().to_table()
+            if self.form == "delta"
+            else self.open().scan().to_arrow()
+        )
         return table.sort_by([(self.partition, "ascending"), ("_offset", "ascending")])
 
     def column(self, name: str = "n") -> list[Any]:
         return list(self.read()[name].to_pylist())
 
     def file_count(self) -> int:
-        return len(self.open().file_uris() if self.form == "delta" else list(self.open().scan().plan_files()))
+        return len(
+            self.open().file_uris()
+            if self.form == "delta"
+            else list(self.open().scan().plan_files())
+        )
 
     def sink(self, topic: str, *options: str) -> list[Any]:
         """Copy a topic to its end, and return the commits."""
-        printed = run_here("sink", topic, *self.option, "--until-end", "--json", "--timeout", "30", *options)[0]
+        printed = run_here(
+            "sink", topic, *self.option, "--until-end", "--json", "--timeout", "30", *options
+        )[0]
         return [json.loads(line) for line in printed.splitlines()]
 
     def notes(self, topic: str, *options: str) -> str:
@@ -50,4 +62,6 @@ class Lake:
         return self.refusal(topic, *options, status=0)
 
     def refusal(self, topic: str, *options: str, status: int = 1) -> str:
-        return run_here("sink", topic, *self.option, "--until-end", "--timeout", "30", *options, status=status)[1]
+        return run_here(
+            "sink", topic, *self.option, "--until-end", "--timeout", "30", *options, status=status
+        )[1]

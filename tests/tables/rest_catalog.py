@@ -1,4 +1,7 @@
-"""A small server of Iceberg's REST protocol, with the requests that a sink makes. pyiceberg's SQL catalog keeps its tables."""
+"""A small server of Iceberg's REST protocol, with the requests that a sink makes.
+
+pyiceberg's SQL catalog keeps its tables.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,13 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pyiceberg.catalog.rest import CreateTableRequest
-from pyiceberg.exceptions import CommitFailedException, NamespaceAlreadyExistsError, NoSuchNamespaceError, NoSuchTableError, TableAlreadyExistsError
+from pyiceberg.exceptions import (
+    CommitFailedException,
+    NamespaceAlreadyExistsError,
+    NoSuchNamespaceError,
+    NoSuchTableError,
+    TableAlreadyExistsError,
+)
 from pyiceberg.table import CommitTableRequest
 
 STATUS = {
@@ -32,18 +41,34 @@ def answer(catalog: Any, method: str, path: list[str], body: bytes) -> dict[str,
             catalog.create_namespace(tuple(json.loads(body)["namespace"]))
             return dict(json.loads(body))
         case "GET", ["namespaces", namespace]:
-            return {"namespace": [namespace], "properties": catalog.load_namespace_properties(namespace)}
+            return {
+                "namespace": [namespace],
+                "properties": catalog.load_namespace_properties(namespace),
+            }
         case "POST", ["namespaces", namespace, "tables"]:
-            new = CreateTableRequest.model_validate_json(json.dumps({"location": None} | json.loads(body)))
-            table = catalog.create_table((namespace, new.name), new.table_schema, new.location, new.partition_spec, properties=new.properties)
+            new = CreateTableRequest.model_validate_json(
+                json.dumps({"location": None} | json.loads(body))
+            )
+            table = catalog.create_table(
+                (namespace, new.name),
+                new.table_schema,
+                new.location,
+                new.partition_spec,
+                properties=new.properties,
+            )
         case "GET", ["namespaces", namespace, "tables", name]:
             table = catalog.load_table((namespace, name))
         case "POST", ["namespaces", namespace, "tables", name]:
             commit = CommitTableRequest.model_validate_json(body)
-            table = catalog.commit_table(catalog.load_table((namespace, name)), commit.requirements, commit.updates)
+            table = catalog.commit_table(
+                catalog.load_table((namespace, name)), commit.requirements, commit.updates
+            )
         case _:
             raise NotImplementedError(method, path)
-    return {"metadata-location": table.metadata_location, "metadata": json.loads(table.metadata.model_dump_json())}
+    return {
+        "metadata-location": table.metadata_location,
+        "metadata": json.loads(table.metadata.model_dump_json()),
+    }
 
 
 @contextmanager
@@ -54,10 +79,15 @@ def rest_catalog(catalog: Any) -> Iterator[str]:
         def do_GET(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             try:
-                status, found = 200, answer(catalog, self.command, urlsplit(self.path).path.split("/")[2:], body)
+                status, found = (
+                    200,
+                    answer(catalog, self.command, urlsplit(self.path).path.split("/")[2:], body),
+                )
             except tuple(STATUS) as error:
                 status = STATUS[type(error)]
-                found = {"error": {"message": str(error), "type": type(error).__name__, "code": status}}
+                found = {
+                    "error": {"message": str(error), "type": type(error).__name__, "code": status}
+                }
             content = json.dumps(found).encode()
             self.send_response(status)
             self.send_header("Content-Length", str(len(content)))

@@ -24,8 +24,13 @@ def numbered(*numbers: Any) -> list[str]:
     return [json.dumps({"n": n}) for n in numbers]
 
 
-def follow(cluster: Cluster, topic: str, lake: Lake, *steps: Callable[[], object], **options: Any) -> list[str]:
-    """Run a sink that takes the next step whenever it has caught up, and then stops. Return its warnings."""
+def follow(
+    cluster: Cluster, topic: str, lake: Lake, *steps: Callable[[], object], **options: Any
+) -> list[str]:
+    """Run a sink that takes the next step whenever it has caught up, and then stops.
+
+    Return its warnings.
+    """
     warnings: list[str] = []
     left = list(steps)
 
@@ -36,14 +41,23 @@ def follow(cluster: Cluster, topic: str, lake: Lake, *steps: Callable[[], object
 
     with TableClient(cluster.bootstrap_servers, timeout_s=30) as client:
         store = STORES[lake.form](str(lake.path))
-        sink = sinks.Sink(client, topic, store, sinks.Options(**{"interval_s": 0} | options), report=lambda _: None, warn=warnings.append)
+        sink = sinks.Sink(
+            client,
+            topic,
+            store,
+            sinks.Options(**{"interval_s": 0} | options),
+            report=lambda _: None,
+            warn=warnings.append,
+        )
         sink._pause = pause  # type: ignore[method-assign]
         assert not sink.run()
     return warnings
 
 
 @contextmanager
-def before_commit(lake: Lake, action: Callable[[], object], method: str = "_commit") -> Iterator[None]:
+def before_commit(
+    lake: Lake, action: Callable[[], object], method: str = "_commit"
+) -> Iterator[None]:
     """Act once, after a sink has looked at the main table for the last time and before it writes."""
     kind, left = STORES[lake.form], [action]
     original = getattr(kind, method)

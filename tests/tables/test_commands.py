@@ -44,16 +44,28 @@ def run(*arguments: Any, status: int = 0) -> tuple[str, str]:
 
 
 def rows_of(query: str, *options: str) -> list[Any]:
-    return [json.loads(line, parse_float=Decimal) for line in run("sql", query, "--json", *options)[0].splitlines()]
+    return [
+        json.loads(line, parse_float=Decimal)
+        for line in run("sql", query, "--json", *options)[0].splitlines()
+    ]
 
 
 @pytest.fixture(scope="module")
 def events(cluster: Cluster, admin: Admin) -> pa.Table:
-    """The topic `events` has three partitions. Its times grow, except for some that are far too early or a little too late."""
+    """The topic `events` has three partitions.
+
+    Its times grow, except for some that are far too early or a little too late.
+    """
     rng = Random(0)
     cluster.create_topic("events", partitions=3, config={"retention.ms": -1})
     times_ms = [NOON_MS + n + rng.choice((0, 0, 0, -500, 20)) for n in range(COUNT)]
-    admin.produce("events", [Record(json.dumps({"n": n}), key=str(n % 7), partition=n % 3, timestamp_ms=ms) for n, ms in enumerate(times_ms)])
+    admin.produce(
+        "events",
+        [
+            Record(json.dumps({"n": n}), key=str(n % 7), partition=n % 3, timestamp_ms=ms)
+            for n, ms in enumerate(times_ms)
+        ],
+    )
     return raftlog.read("events", timeout_s=30).read_all()
 
 
@@ -77,7 +89,9 @@ def time_of(ms: float) -> str:
 
 def condition_of(rng: Random, depth: int = 0) -> str:
     if depth < 2 and rng.random() < 0.7:
-        both = rng.choice((" and ", " and ", " or ")).join(condition_of(rng, depth + 1) for _ in range(2))
+        both = rng.choice((" and ", " and ", " or ")).join(
+            condition_of(rng, depth + 1) for _ in range(2)
+        )
         return f"{rng.choice(('', '', '', 'not'))} ({both})"
     column, value = rng.choice(
         [
@@ -88,14 +102,20 @@ def condition_of(rng: Random, depth: int = 0) -> str:
         ]
     )
     tests = [f"{sign} {value()}" for sign in ("<", "<=", "=", ">=", ">", "<>")]
-    return f"{column} {rng.choice([*tests, f'in ({value()}, {value()})', f'between {value()} and {value()}', 'is not null'])}"
+    return (
+        f"{column} "
+        f"{rng.choice([*tests, f'in ({value()}, {value()})', f'between {value()} and {value()}', 'is not null'])}"
+    )
 
 
 @pytest.mark.parametrize("seed", seeds(50, short=1, long=3))
 def test_a_shortened_scan_never_changes_a_result(seed: int, events: pa.Table) -> None:
     rng, database = Random(seed), duckdb.connect()
     database.from_arrow(events).create("events")
-    parts = [f"select {index} i, count(*) c, sum(n) s from events where {condition_of(rng)}" for index in range(40)]
+    parts = [
+        f"select {index} i, count(*) c, sum(n) s from events where {condition_of(rng)}"
+        for index in range(40)
+    ]
     query = f"{' union all '.join(parts)} order by i"
     assert [tuple(row.values()) for row in rows_of(query)] == database.sql(query).fetchall()
 
@@ -109,47 +129,119 @@ def test_a_shortened_scan_never_changes_a_result(seed: int, events: pa.Table) ->
         ("(_partition = 1 and _offset = 7) or (_partition = 2 and _offset > 197)", 3),
     ],
 )
-def test_conditions_shorten_the_scan(condition: str, count_max: int, events: pa.Table, scanned: list[int]) -> None:
+def test_conditions_shorten_the_scan(
+    condition: str, count_max: int, events: pa.Table, scanned: list[int]
+) -> None:
     rows_of(f"select sum(n) from events where {condition}")
     assert sum(scanned) <= count_max
 
 
-def test_limit_shortens_the_scan(events: pa.Table, scanned: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_limit_shortens_the_scan(
+    events: pa.Table, scanned: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(tables, "ROWS_MAX", 2)
     monkeypatch.setattr(sql, "OFFLINE", sql.OFFLINE | {"threads": 2})
     assert len(rows_of("select * from events limit 3")) == 3 and sum(scanned) < COUNT / 2
 
 
-def test_conditions_on_each_type_mean_what_they_mean_in_duckdb(topic_with: TopicWith, tmp_path: Path) -> None:
+def test_conditions_on_each_type_mean_what_they_mean_in_duckdb(
+    topic_with: TopicWith, tmp_path: Path
+) -> None:
     """DuckDB leaves most conditions to Arrow."""
     topic, schema = topic_with(), tmp_path / "all.avsc"
-    price, at = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}, {"type": "long", "logicalType": "timestamp-millis"}
-    kinds = {"f": "float", "d": "double", "s": "string", "b": "bytes", "p": price, "t": at, "l": {"type": "array", "items": "int"}}
+    price, at = (
+        {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2},
+        {"type": "long", "logicalType": "timestamp-millis"},
+    )
+    kinds = {
+        "f": "float",
+        "d": "double",
+        "s": "string",
+        "b": "bytes",
+        "p": price,
+        "t": at,
+        "l": {"type": "array", "items": "int"},
+    }
     kinds["r"] = {"type": "record", "name": "R", "fields": [{"name": "x", "type": "int"}]}
-    fields = [*({"name": name, "type": ["null", kind]} for name, kind in kinds.items()), {"name": "j", "type": ["null", "int", "string"]}]
+    fields = [
+        *({"name": name, "type": ["null", kind]} for name, kind in kinds.items()),
+        {"name": "j", "type": ["null", "int", "string"]},
+    ]
     schema.write_text(json.dumps({"type": "record", "name": "All", "fields": fields}))
     numbers, texts = [0.5, float("nan"), None], ["é", "Z", None]
-    columns = {"f": numbers, "d": numbers, "s": texts, "b": [b"\xff", b"a", None], "p": [Decimal("0.10"), Decimal(-1), None], "j": texts}
-    columns |= {"t": pa.array([1, 2, None], pa.timestamp("ms", "UTC")), "l": [[1], [], None], "r": [{"x": 1}, {"x": 2}, None]}
+    columns = {
+        "f": numbers,
+        "d": numbers,
+        "s": texts,
+        "b": [b"\xff", b"a", None],
+        "p": [Decimal("0.10"), Decimal(-1), None],
+        "j": texts,
+    }
+    columns |= {
+        "t": pa.array([1, 2, None], pa.timestamp("ms", "UTC")),
+        "l": [[1], [], None],
+        "r": [{"x": 1}, {"x": 2}, None],
+    }
     raftlog.write(topic, pa.table(columns), registry="local", schema=schema, timeout_s=30)
     database = duckdb.connect()
     database.from_arrow(raftlog.read(topic, timeout_s=30, types="j=json").read_all()).create(topic)
-    conditions = ["f > 0.4", "d > 1", "d <> 0.5", "s > 'a'", "s like 'Z%'", "s not in ('Z', 'x')", "b > 'a'::blob", "p >= 0.095", "p in (0.1, 7)"]
-    conditions += ["t >= '1970-01-01 00:00:00.0015Z'", "l = [1]", "r.x = 2", "r.x is null", "j is null", "j = '\"Z\"'", "j ->> '$' = 'Z'"]
-    conditions += ["_error is null", "not _tombstone", "_timestamp is null", "_timestamp < 'infinity'", "len(_headers) = 0"]
-    query = " union all ".join(f"select {index} i, _offset from {topic} where {each}" for index, each in enumerate(conditions)) + " order by all"
-    assert [tuple(row.values()) for row in rows_of(query, "--types", "j=json")] == database.sql(query).fetchall()
+    conditions = [
+        "f > 0.4",
+        "d > 1",
+        "d <> 0.5",
+        "s > 'a'",
+        "s like 'Z%'",
+        "s not in ('Z', 'x')",
+        "b > 'a'::blob",
+        "p >= 0.095",
+        "p in (0.1, 7)",
+    ]
+    conditions += [
+        "t >= '1970-01-01 00:00:00.0015Z'",
+        "l = [1]",
+        "r.x = 2",
+        "r.x is null",
+        "j is null",
+        "j = '\"Z\"'",
+        "j ->> '$' = 'Z'",
+    ]
+    conditions += [
+        "_error is null",
+        "not _tombstone",
+        "_timestamp is null",
+        "_timestamp < 'infinity'",
+        "len(_headers) = 0",
+    ]
+    query = (
+        " union all ".join(
+            f"select {index} i, _offset from {topic} where {each}"
+            for index, each in enumerate(conditions)
+        )
+        + " order by all"
+    )
+    assert [tuple(row.values()) for row in rows_of(query, "--types", "j=json")] == database.sql(
+        query
+    ).fetchall()
 
 
-def test_a_query_can_be_left_while_it_runs(cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_query_can_be_left_while_it_runs(
+    cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(tables, "ROWS_MAX", 2)
     monkeypatch.setattr(sql, "RESULT_ROWS", 1)
-    with TableClient(cluster.bootstrap_servers, timeout_s=30) as client, sql.query(client, "from events, range(2000)", warn=Events().warn) as rows:
+    with (
+        TableClient(cluster.bootstrap_servers, timeout_s=30) as client,
+        sql.query(client, "from events, range(2000)", warn=Events().warn) as rows,
+    ):
         assert len(next(rows)) == 1
 
 
-def test_topics_are_joined_with_themselves_and_with_files(events: pa.Table, topic_with: TopicWith, tmp_path: Path) -> None:
-    assert rows_of("select count(*) c from events a join Events b on a.n = b.n + 1") == [{"c": COUNT - 1}]
+def test_topics_are_joined_with_themselves_and_with_files(
+    events: pa.Table, topic_with: TopicWith, tmp_path: Path
+) -> None:
+    assert rows_of("select count(*) c from events a join Events b on a.n = b.n + 1") == [
+        {"c": COUNT - 1}
+    ]
     topic_with('{"n": 5, "city": "Oslo"}', name="shop.cities")
     (file := tmp_path / "lands.csv").write_text("city,land\nOslo,Norway\n")
     query = f"""select land, events._key from events join "shop.cities" using (n) join '{file}' using (city)"""
@@ -158,7 +250,9 @@ def test_topics_are_joined_with_themselves_and_with_files(events: pa.Table, topi
 
 
 def test_the_condition_applies_to_the_latest_records(events: pa.Table) -> None:
-    assert rows_of("select count(*) c, count(*) filter (_offset < 100) old from events", "--latest", "events") == [{"c": 21, "old": 0}]
+    assert rows_of(
+        "select count(*) c, count(*) filter (_offset < 100) old from events", "--latest", "events"
+    ) == [{"c": 21, "old": 0}]
     assert rows_of("select n from events where _offset < 100", "--latest", "events") == []
 
 
@@ -166,54 +260,89 @@ def test_the_forms_of_output(cluster: Cluster) -> None:
     query = """select sum(9007199254740993) n, 1.10 d, 'a,"b"' t, '' e, null z, [{'x': 1}] l, '{"a": 1}'::json j,
         timestamptz '2026-01-31 13:00:00.5+01' "at", 2 n"""
     assert run("sql", query, "--format", "json")[0] == (
-        '{"n": 9007199254740993, "d": 1.10, "t": "a,\\"b\\"", "e": "", "z": null, "l": [{"x": 1}], "j": {"a": 1}, '
+        '{"n": 9007199254740993, "d": 1.10, "t": "a,\\"b\\"", "e": "", "z": null, "l": [{"x": '
+        '1}], "j": {"a": 1}, '
         '"at": "2026-01-31T12:00:00.500Z", "n_": 2}\n'
     )
     assert run("sql", query, "--format", "csv")[0].splitlines() == [
         '"n","d","t","e","z","l","j","at","n_"',
-        '"9007199254740993","1.10","a,""b""","",,"[{""x"": 1}]","{""a"": 1}","2026-01-31T12:00:00.500Z",2',
+        (
+            '"9007199254740993","1.10","a,""b""","",,"[{""x"": 1}]","{""a"": '
+            '1}","2026-01-31T12:00:00.500Z",2'
+        ),
     ]
-    assert rows_of("select [time '24:00:00', time '01:02:03.5'] t") == [{"t": ["24:00:00", "01:02:03.500"]}]
+    assert rows_of("select [time '24:00:00', time '01:02:03.5'] t") == [
+        {"t": ["24:00:00", "01:02:03.500"]}
+    ]
     assert run("sql", "select 1.10 price, null note")[0] == "PRICE  NOTE\n 1.10  -\n"
 
 
 def test_nested_json_stays_json(topic_with: TopicWith, tmp_path: Path) -> None:
     values = [1, "1", {"a": True}, None]
     topic = topic_with(*(json.dumps({"o": {"m": value}}) for value in values))
-    query = f"select o, [o] l, map {{'k': o.m}} m, [o.m]::json[1] a, (o.m, 2) t, {{'JSON': '1'}} s from {topic}"
+    query = (
+        f"select o, [o] l, map {{'k': o.m}} m, [o.m]::json[1] a, (o.m, 2) t, {{'JSON': "
+        f"'1'}} s from {topic}"
+    )
     for row, value in zip(rows_of(query), values, strict=True):
         assert list(row.pop("t").values()) == [value, 2]
-        assert row == {"o": {"m": value}, "l": [{"m": value}], "m": {"k": value}, "a": [value], "s": {"JSON": "1"}}
-    assert run("sql", f"select o from {topic}", "--format", "csv")[0].splitlines()[1] == '"{""m"": 1}"'
+        assert row == {
+            "o": {"m": value},
+            "l": [{"m": value}],
+            "m": {"k": value},
+            "a": [value],
+            "s": {"JSON": "1"},
+        }
+    assert (
+        run("sql", f"select o from {topic}", "--format", "csv")[0].splitlines()[1] == '"{""m"": 1}"'
+    )
     run("sql", query, "--output", tmp_path / "o.parquet")
     assert pq.read_schema(tmp_path / "o.parquet").field("o").type == pa.struct({"m": pa.json_()})
 
 
 def test_a_long_value_pads_no_other_row_and_ends_its_page(cluster: Cluster) -> None:
-    assert run("sql", "from (values (repeat('x', 1000), 1), ('y', 2)) t(s, n)")[0].splitlines() == ["S  N", "x" * 1000 + "  1", "y  2"]
-    assert [len(line) for line in run("sql", "select repeat('x', 5000000) s from range(2)")[0].splitlines()] == [1, 5_000_000] * 2
+    assert run("sql", "from (values (repeat('x', 1000), 1), ('y', 2)) t(s, n)")[0].splitlines() == [
+        "S  N",
+        "x" * 1000 + "  1",
+        "y  2",
+    ]
+    assert [
+        len(line)
+        for line in run("sql", "select repeat('x', 5000000) s from range(2)")[0].splitlines()
+    ] == [1, 5_000_000] * 2
 
 
 def test_lists_of_empty_objects_make_small_batches_or_do_not_fit(topic_with: TopicWith) -> None:
     lists = [[{f"k{index}": 1 for index in range(199)}], [{}] * 11_000, *[[{}] * 1000] * 60]
     with pytest.warns(RuntimeWarning, match="1 record does not fit.*offset 1: .* cells"):
-        batches = list(raftlog.read(topic_with(*(json.dumps({"o": {"l": each}}) for each in lists)), timeout_s=30))
+        batches = list(
+            raftlog.read(
+                topic_with(*(json.dumps({"o": {"l": each}}) for each in lists)), timeout_s=30
+            )
+        )
     counts = [len(batch["o"].field("l").flatten()) for batch in batches]
     assert sum(counts) == 60_001 and max(counts) < 45_000
 
 
-def test_a_confined_query_sees_no_secret_in_the_settings(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_confined_query_sees_no_secret_in_the_settings(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     for name in ("HOME", "USERPROFILE"):
         monkeypatch.setenv(name, str(tmp_path / "made-up"))
     for name in ("HTTP_PROXY", "http_proxy"):
         monkeypatch.setenv(name, f"http://me:made-up@{cluster.bootstrap_servers}")
     text = "select name, setting, current_setting('http_proxy') from pg_catalog.pg_settings"
-    with TableClient(cluster.bootstrap_servers, timeout_s=30) as client, sql.query(client, text, warn=print, confined_bytes=2**28) as rows:
+    with (
+        TableClient(cluster.bootstrap_servers, timeout_s=30) as client,
+        sql.query(client, text, warn=print, confined_bytes=2**28) as rows,
+    ):
         settings = rows.read_all().to_pylist()
     assert settings and [each for each in settings if "made-up" in str(each)] == []
 
 
-def test_an_interrupt_between_two_batches_stays_an_interrupt(cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupt_between_two_batches_stays_an_interrupt(
+    cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def interrupt(_scans: sql.Scans) -> None:
         if sys._getframe(1).f_code.co_name == "pull":
             raise KeyboardInterrupt
@@ -223,13 +352,18 @@ def test_an_interrupt_between_two_batches_stays_an_interrupt(cluster: Cluster, e
 
 
 def test_a_signal_ends_a_query_that_only_computes(cluster: Cluster, topic_with: TopicWith) -> None:
-    text = f"select count(*) from {topic_with('{}')}, range(10000000000000) where hash(range) = _offset"
+    text = (
+        f"select count(*) from {topic_with('{}')}, "
+        "range(10000000000000) where hash(range) = _offset"
+    )
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with (
             TableClient(cluster.bootstrap_servers, timeout_s=30) as client,
             pytest.raises(KeyboardInterrupt),
-            sql.query(client, text, warn=print, progress=lambda _: _thread.interrupt_main()) as rows,
+            sql.query(
+                client, text, warn=print, progress=lambda _: _thread.interrupt_main()
+            ) as rows,
         ):
             rows.read_all()
     finally:
@@ -239,9 +373,14 @@ def test_a_signal_ends_a_query_that_only_computes(cluster: Cluster, topic_with: 
 def test_a_closed_terminal_leaves_no_file(cluster: Cluster, tmp_path: Path) -> None:
     if sys.platform == "win32":
         pytest.skip("Windows has no SIGHUP")
-    program = "import signal; signal.signal(signal.SIGHUP, signal.SIG_DFL); from raftlog_cli.main import main; main()"
+    program = (
+        "import signal; signal.signal(signal.SIGHUP, signal.SIG_DFL); "
+        "from raftlog_cli.main import main; main()"
+    )
     query = "from range(10000000000000) where range < 3000000 or hash(range) = 1"
-    with subprocess.Popen([sys.executable, "-c", program, "sql", query, "--output", tmp_path / "a.parquet"]) as process:
+    with subprocess.Popen(
+        [sys.executable, "-c", program, "sql", query, "--output", tmp_path / "a.parquet"]
+    ) as process:
         try:
             eventually(lambda: list(tmp_path.iterdir()), "the unfinished file")
             process.send_signal(signal.SIGHUP)
@@ -251,24 +390,53 @@ def test_a_closed_terminal_leaves_no_file(cluster: Cluster, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize(("zone", "is_warned"), [("JST-9", True), ("UTC", False)])
-def test_a_time_zone_that_duckdb_does_not_know_gets_a_warning(zone: str, is_warned: bool, cluster: Cluster) -> None:
-    command = [sys.executable, "-m", "raftlog_cli", "-b", cluster.bootstrap_servers, "sql", "select 1"]
-    done = subprocess.run(command, env=os.environ | {"TZ": zone}, capture_output=True, text=True, check=True)
+def test_a_time_zone_that_duckdb_does_not_know_gets_a_warning(
+    zone: str, is_warned: bool, cluster: Cluster
+) -> None:
+    command = [
+        sys.executable,
+        "-m",
+        "raftlog_cli",
+        "-b",
+        cluster.bootstrap_servers,
+        "sql",
+        "select 1",
+    ]
+    done = subprocess.run(
+        command, env=os.environ | {"TZ": zone}, capture_output=True, text=True, check=True
+    )
     assert ("does not know the local zone" in done.stderr) is is_warned
 
 
 def test_the_command_does_not_load_pandas(cluster: Cluster, events: pa.Table) -> None:
-    command = [sys.executable, "-X", "importtime", "-m", "raftlog_cli", "-b", cluster.bootstrap_servers, "sql", "from events limit 1"]
+    command = [
+        sys.executable,
+        "-X",
+        "importtime",
+        "-m",
+        "raftlog_cli",
+        "-b",
+        cluster.bootstrap_servers,
+        "sql",
+        "from events limit 1",
+    ]
     imports = subprocess.run(command, capture_output=True, text=True, check=True).stderr
     assert "pyarrow.dataset" in imports and "pandas.core" not in imports
 
 
-def test_names_of_topics_get_advice_and_ignore_case(events: pa.Table, topic_with: TopicWith) -> None:
-    assert "needs double quotes" in run("sql", f"select * from {topic_with(name='my-orders')}", status=2)[1]
+def test_names_of_topics_get_advice_and_ignore_case(
+    events: pa.Table, topic_with: TopicWith
+) -> None:
+    assert (
+        "needs double quotes"
+        in run("sql", f"select * from {topic_with(name='my-orders')}", status=2)[1]
+    )
     assert rows_of("select count(*) c from Events", "--latest", "Events") == [{"c": 21}]
 
 
-def test_records_that_do_not_fit_are_counted_even_if_the_condition_hides_them(topic_with: TopicWith) -> None:
+def test_records_that_do_not_fit_are_counted_even_if_the_condition_hides_them(
+    topic_with: TopicWith,
+) -> None:
     topic = topic_with('{"a": 1}', '{"a": 1.5}', '{"a": 1}')
     out, err = run("sql", f"select sum(a) s from {topic} where a > 0", "--sample", "2", "--json")
     assert out == '{"s": 2}\n' and f"{topic}: 1 record does not fit" in err
@@ -293,12 +461,16 @@ def test_records_that_do_not_fit_are_counted_even_if_the_condition_hides_them(to
         (["select 1", "--output", "x.txt"], 2, "must end in .parquet or .csv"),
     ],
 )
-def test_a_wrong_query_gets_one_line(arguments: list[str], status: int, reason: str, events: pa.Table) -> None:
+def test_a_wrong_query_gets_one_line(
+    arguments: list[str], status: int, reason: str, events: pa.Table
+) -> None:
     (line,) = run("sql", *arguments, status=status)[1].splitlines()
     assert reason in line and "unexpected" not in line
 
 
-def test_a_query_fails_with_the_error_of_its_reader(cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_query_fails_with_the_error_of_its_reader(
+    cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def chunks(*_: Any, **__: Any) -> Iterator[Any]:
         yield from ()
         raise raftlog.Unreachable("gone")
@@ -312,29 +484,68 @@ def test_a_query_fails_with_the_error_of_its_reader(cluster: Cluster, events: pa
         rows.read_all()
 
 
-def test_a_topic_goes_to_a_file_and_back(events: pa.Table, topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
+def test_a_topic_goes_to_a_file_and_back(
+    events: pa.Table, topic_with: TopicWith, admin: Admin, tmp_path: Path
+) -> None:
     parquet, csv, copy = tmp_path / "events.parquet", tmp_path / "events.csv", topic_with()
     assert run("consume", "events", "--output", parquet)[1] == f"wrote {COUNT} rows to {parquet}\n"
     assert pq.read_table(parquet).sort_by("n").equals(events.sort_by("n"))
-    assert json.loads(run("consume", "events", "--output", csv, "-p", 1, "--json")[0]) == {"file": str(csv), "rows": COUNT // 3}
-    assert polars.read_csv(csv)["n"].to_list() == pandas.read_csv(csv)["n"].tolist() == list(range(1, COUNT, 3))
+    assert json.loads(run("consume", "events", "--output", csv, "-p", 1, "--json")[0]) == {
+        "file": str(csv),
+        "rows": COUNT // 3,
+    }
+    assert (
+        polars.read_csv(csv)["n"].to_list()
+        == pandas.read_csv(csv)["n"].tolist()
+        == list(range(1, COUNT, 3))
+    )
     run("produce", copy, "--file", parquet)
-    old, new = (sorted((each.value, each.key, each.timestamp_ms) for each in admin.consume(topic)) for topic in ("events", copy))
+    old, new = (
+        sorted((each.value, each.key, each.timestamp_ms) for each in admin.consume(topic))
+        for topic in ("events", copy)
+    )
     assert old == new
     for command in (["consume", "events"], ["sql", "select 1"]):
         assert "exists already" in run(*command, "--output", parquet, status=1)[1]
-    assert "--output takes one topic" in run("consume", "events", "--output", tmp_path / "new.csv", "--follow", status=2)[1]
+    assert (
+        "--output takes one topic"
+        in run("consume", "events", "--output", tmp_path / "new.csv", "--follow", status=2)[1]
+    )
     assert sorted(tmp_path.iterdir()) == [csv, parquet]
 
 
 def test_produce_encodes_parquet_with_a_schema(topic_with: TopicWith, tmp_path: Path) -> None:
     topic, file, schema = topic_with(), tmp_path / "orders.parquet", tmp_path / "order.avsc"
     price = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
-    schema.write_text(json.dumps({"type": "record", "name": "O", "fields": [{"name": "n", "type": "int"}, {"name": "price", "type": price}]}))
+    schema.write_text(
+        json.dumps(
+            {
+                "type": "record",
+                "name": "O",
+                "fields": [{"name": "n", "type": "int"}, {"name": "price", "type": price}],
+            }
+        )
+    )
     run("sql", "from (values (3, 0.10), (7, 19.99), (1, 0.001)) t(n, price)", "--output", file)
-    run("produce", topic, "-f", file, "--key-field", "n", "--registry", "local", "--schema", schema, "--rejects", tmp_path / "bad", status=1)
+    run(
+        "produce",
+        topic,
+        "-f",
+        file,
+        "--key-field",
+        "n",
+        "--registry",
+        "local",
+        "--schema",
+        schema,
+        "--rejects",
+        tmp_path / "bad",
+        status=1,
+    )
     assert (tmp_path / "bad").read_text() == '{"n": 1, "price": 0.001}\n'
-    assert rows_of(f"select sum(n * price) total, max(_key) k from {topic}") == [{"total": Decimal("140.23"), "k": "7"}]
+    assert rows_of(f"select sum(n * price) total, max(_key) k from {topic}") == [
+        {"total": Decimal("140.23"), "k": "7"}
+    ]
     assert "excludes --csv" in run("produce", topic, "--file", file, "--csv", status=2)[1]
     file.write_bytes(file.read_bytes()[:-20])
     assert "can't be read as Parquet" in run("produce", topic, "--file", file, status=1)[1]

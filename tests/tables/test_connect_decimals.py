@@ -32,7 +32,11 @@ import "confluent/type/decimal.proto";
 message Order { confluent.type.Decimal price = 1; }
 """
 VALUES: dict[str, list[Any]] = {
-    "variable": [{"scale": 2, "value": "`"}, {"scale": -2, "value": "\1"}, {"scale": 2, "value": "\xff"}],
+    "variable": [
+        {"scale": 2, "value": "`"},
+        {"scale": -2, "value": "\1"},
+        {"scale": 2, "value": "\xff"},
+    ],
     "bytes": ["`", "\x27\x10", "\xff"],
     "protobuf": [{"scale": 2, "value": "YA=="}, {"value": "ZA=="}, {"scale": 2, "value": "/w=="}],
 }
@@ -47,7 +51,9 @@ def topic_in(topic_with: Callable[..., str], admin: Admin, tmp_path: Path) -> Ca
             kind = VARIABLE_SCALE if form == "variable" else PLAIN_BYTES
             schema = avro_file(tmp_path, price=["null", kind])
         topic = topic_with()
-        admin.produce(topic, objects("price", *VALUES[form], *more), registry="local", schema=schema)
+        admin.produce(
+            topic, objects("price", *VALUES[form], *more), registry="local", schema=schema
+        )
         return topic
 
     return create

@@ -1,4 +1,6 @@
-"""After changes that the registry accepts, old and new records are rows of one table: in `read`, in SQL and in both sinks."""
+"""After changes that the registry accepts, old and new records are rows of one table: in `read`, in
+SQL and in both sinks.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +29,23 @@ pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
 VERSIONS = 5
 
 
-def check_record(cells: dict[str, Any], value: dict[int, Any], newest: Fields, default: Callable[[Any], Any] | None) -> None:
-    """Compare the fields of the newest version. Without `default`, those that the record lacks are not compared."""
+def check_record(
+    cells: dict[str, Any],
+    value: dict[int, Any],
+    newest: Fields,
+    default: Callable[[Any], Any] | None,
+) -> None:
+    """Compare the fields of the newest version.
+
+    Without `default`, those that the record lacks are not compared.
+    """
     for field in newest:
         if field.number not in value and default is None:
             continue
-        wanted, found = value[field.number] if field.number in value else default and default(field), cells[field.name]
+        wanted, found = (
+            value[field.number] if field.number in value else default and default(field),
+            cells[field.name],
+        )
         if field.is_list and wanted is not None:
             pairs = list(zip(found, wanted if isinstance(wanted, list) else [wanted], strict=True))
         else:
@@ -40,42 +53,63 @@ def check_record(cells: dict[str, Any], value: dict[int, Any], newest: Fields, d
         for cell, one in pairs:
             if field.kind == "record" and one is not None:
                 check_record(cell, one, field.fields, default)
-            elif default is None and cell == str(one):  # The sink has stopped at numbers for a column of an enum, and advised text.
+            elif default is None and cell == str(one):
+                # The sink has stopped at numbers for a column of an enum, and advised text.
                 assert field.kind in Protobuf.VARINTS
             else:
                 assert meaning_of(cell) == one, (field, cells, value)
 
 
-def check_table(table: pa.Table, values: list[dict[int, Any]], newest: Fields, default: Callable[[Any], Any] | None) -> None:
+def check_table(
+    table: pa.Table,
+    values: list[dict[int, Any]],
+    newest: Fields,
+    default: Callable[[Any], Any] | None,
+) -> None:
     for cells, value in zip(table.to_pylist(), values, strict=True):
         check_record(cells, value, newest, default)
 
 
 def sink_with_advice(lake: Lake, topic: str) -> None:
-    """Where the table can't follow, the sink must stop and name a declaration with which it continues."""
+    """Where the table can't follow, the sink must stop and name a declaration with which it
+    continues.
+    """
     declared: list[str] = []
     while True:
         try:
             lake.sink(topic, *declared)
             return
         except AssertionError as failure:
-            advice = re.search(r"stopped before .* --types \W*([\w.\[\]]+=[\w(),<>]+)\W* would hold it", str(failure))
+            advice = re.search(
+                r"stopped before .* --types \W*([\w.\[\]]+=[\w(),<>]+)\W* would hold it",
+                str(failure),
+            )
             assert advice is not None and advice[1] not in declared, failure
             declared = ["--types", advice[1]]
 
 
 @pytest.mark.parametrize("seed", seeds(40, short=1, long=3))
 @pytest.mark.parametrize("kind", [Avro, Protobuf, JsonSchema])
-def test_all_versions_are_rows_of_one_table(kind: type[Dialect], seed: int, topic_with: Callable[..., str], admin: Admin, tmp_path: Path) -> None:
+def test_all_versions_are_rows_of_one_table(
+    kind: type[Dialect], seed: int, topic_with: Callable[..., str], admin: Admin, tmp_path: Path
+) -> None:
     dialect, topic = kind(Random(seed)), topic_with()
-    schema, lakes = tmp_path / f"row.{kind.SUFFIX}", [Lake(form, tmp_path / form / "rows") for form in FORMATS]
+    schema, lakes = (
+        tmp_path / f"row.{kind.SUFFIX}",
+        [Lake(form, tmp_path / form / "rows") for form in FORMATS],
+    )
     newest = fields = dialect.first()
     values: list[dict[int, Any]] = []
     while len(values) < 2 * VERSIONS:
         new = [dialect.value(fields), dialect.value(fields)]
         schema.write_text(dialect.text(fields))
         try:
-            admin.produce(topic, [json.dumps(dialect.record(fields, value)) for value in new], registry="local", schema=schema)
+            admin.produce(
+                topic,
+                [json.dumps(dialect.record(fields, value)) for value in new],
+                registry="local",
+                schema=schema,
+            )
         except ClientError as refusal:
             assert "incompatible" in str(refusal)
         else:
@@ -84,7 +118,10 @@ def test_all_versions_are_rows_of_one_table(kind: type[Dialect], seed: int, topi
                 sink_with_advice(lake, topic)
         fields = dialect.changed(dialect.changed(dialect.changed(newest)))
     check_table(read(topic), values, newest, dialect.default)
-    assert "do not fit" not in run_here("sql", f"from {topic}", "--output", str(tmp_path / "rows.parquet"))[1]
+    assert (
+        "do not fit"
+        not in run_here("sql", f"from {topic}", "--output", str(tmp_path / "rows.parquet"))[1]
+    )
     check_table(pq.read_table(tmp_path / "rows.parquet"), values, newest, dialect.default)
     for lake in lakes:
         assert not lake.errors.path.exists()
@@ -96,12 +133,19 @@ def test_aliases_and_defaults_stay_on_the_fast_path(
 ) -> None:
     topic, schema = topic_with(), tmp_path / "row.avsc"
     first = [{"name": "a", "type": "int"}, {"name": "b", "type": "string"}]
-    second = [{"name": "c", "type": "long", "aliases": ["a"]}, {"name": "d", "type": {"type": "map", "values": "int"}, "default": {"k": 1}}]
+    second = [
+        {"name": "c", "type": "long", "aliases": ["a"]},
+        {"name": "d", "type": {"type": "map", "values": "int"}, "default": {"k": 1}},
+    ]
     for fields, value in ((first, '{"a": 1, "b": "x"}'), (second, '{"c": 2, "d": {}}')):
         schema.write_text(json.dumps({"type": "record", "name": "Row", "fields": fields}))
         admin.produce(topic, [value], registry="local", schema=schema)
     monkeypatch.delattr(Codec, "decode")
-    assert fields_of(read(topic)).to_pydict() == {"c": [1, 2], "d": [[("k", 1)], []], "b": ["x", None]}
+    assert fields_of(read(topic)).to_pydict() == {
+        "c": [1, 2],
+        "d": [[("k", 1)], []],
+        "b": ["x", None],
+    }
 
 
 def record(name: str, *fields: dict[str, Any]) -> dict[str, Any]:
@@ -109,7 +153,9 @@ def record(name: str, *fields: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.fixture
-def columns_of(topic_with: Callable[..., str], cluster: Cluster, admin: Admin, tmp_path: Path) -> Callable[..., dict[str, Any]]:
+def columns_of(
+    topic_with: Callable[..., str], cluster: Cluster, admin: Admin, tmp_path: Path
+) -> Callable[..., dict[str, Any]]:
     """Send one value with each schema to a subject without compatibility, and read them."""
 
     def send_and_read(suffix: str, *versions: tuple[str, str]) -> dict[str, Any]:
@@ -125,9 +171,16 @@ def columns_of(topic_with: Callable[..., str], cluster: Cluster, admin: Admin, t
 
 
 def test_another_event_lends_no_defaults(columns_of: Callable[..., dict[str, Any]]) -> None:
-    number, carrier = {"name": "id", "type": "int"}, {"name": "carrier", "type": "string", "default": "UPS"}
+    number, carrier = (
+        {"name": "id", "type": "int"},
+        {"name": "carrier", "type": "string", "default": "UPS"},
+    )
     count = {"name": "count", "type": "int", "default": 1}
-    schemas = [record("Created", number), record("Created", number, count), record("Shipped", number, carrier)]
+    schemas = [
+        record("Created", number),
+        record("Created", number, count),
+        record("Shipped", number, carrier),
+    ]
     found = columns_of("avsc", *((json.dumps(schema), '{"id": 7}') for schema in schemas))
     assert (found["carrier"], found["count"]) == ([None, None, "UPS"], [1, 1, None])
 
@@ -138,11 +191,18 @@ def test_a_record_in_two_places_changes_in_each(columns_of: Callable[..., dict[s
     first = record("Row", {"name": "work", "type": before}, {"name": "home", "type": "Address"})
     second = record("Row", {"name": "home", "type": after})
     old_value = '{"work": {"street": "a"}, "home": {"street": "b"}}'
-    found = columns_of("avsc", (json.dumps(first), old_value), (json.dumps(second), '{"home": {"road": "c"}}'))
+    found = columns_of(
+        "avsc", (json.dumps(first), old_value), (json.dumps(second), '{"home": {"road": "c"}}')
+    )
     assert found == {"home": [{"road": "b"}, {"road": "c"}], "work": [{"street": "a"}, None]}
 
 
-def test_a_number_for_another_encoding_is_no_renaming(columns_of: Callable[..., dict[str, Any]]) -> None:
-    first, second = (f'syntax = "proto3"; message Row {{ {field} = 1; }}' for field in ("string name", "int64 count"))
+def test_a_number_for_another_encoding_is_no_renaming(
+    columns_of: Callable[..., dict[str, Any]],
+) -> None:
+    first, second = (
+        f'syntax = "proto3"; message Row {{ {field} = 1; }}'
+        for field in ("string name", "int64 count")
+    )
     found = columns_of("proto", (first, '{"name": "tea"}'), (second, '{"count": 2}'))
     assert found == {"count": [0, 2], "name": ["tea", None]}

@@ -47,7 +47,9 @@ def test_a_derived_schema_keeps_all_types_of_arrow(seed: int, topic_with: TopicW
     kinds = [*SIMPLE_TYPES, *(random_type(rng) for _ in range(40))]
     rng.shuffle(kinds)
     names = [*NAMES, *(f"c{number}" for number in range(len(kinds) - len(NAMES)))]
-    frame = pa.table({name: random_array(rng, kind, 14) for name, kind in zip(names, kinds, strict=True)})[2:]
+    frame = pa.table(
+        {name: random_array(rng, kind, 14) for name, kind in zip(names, kinds, strict=True)}
+    )[2:]
     write(topic, frame, schema="derive")
     first = read(topic)
     assert_same(fields_of(first), frame)
@@ -56,7 +58,9 @@ def test_a_derived_schema_keeps_all_types_of_arrow(seed: int, topic_with: TopicW
 
 
 def test_pandas_gets_its_types_back(topic_with: TopicWith) -> None:
-    times = pandas.to_datetime(["2026-01-31 12:00:00.000000001", None, "1700-01-01"], format="ISO8601")
+    times = pandas.to_datetime(
+        ["2026-01-31 12:00:00.000000001", None, "1700-01-01"], format="ISO8601"
+    )
     frame = pandas.DataFrame(
         {
             "small": pandas.Series([1, -2, 3], dtype="int8"),
@@ -75,7 +79,9 @@ def test_pandas_gets_its_types_back(topic_with: TopicWith) -> None:
         }
     )
     write(topic := topic_with(), frame, schema="derive")
-    pandas.testing.assert_frame_equal(raftlog.read(topic, timeout_s=30).read_pandas().drop(columns=list(OF_RECORD)), frame)
+    pandas.testing.assert_frame_equal(
+        raftlog.read(topic, timeout_s=30).read_pandas().drop(columns=list(OF_RECORD)), frame
+    )
 
 
 def test_categories_of_intervals_return_as_intervals(topic_with: TopicWith) -> None:
@@ -102,32 +108,53 @@ def test_polars_gets_its_types_back(topic_with: TopicWith) -> None:
         }
     )
     write(topic := topic_with(), frame.lazy(), schema="derive")
-    polars.testing.assert_frame_equal(polars.DataFrame(raftlog.read(topic, timeout_s=30)).drop(OF_RECORD), frame)
+    polars.testing.assert_frame_equal(
+        polars.DataFrame(raftlog.read(topic, timeout_s=30)).drop(OF_RECORD), frame
+    )
 
 
 @pytest.mark.parametrize("units", [("us", "ns"), ("ns", "us")])
-def test_times_of_another_library_keep_their_meaning(units: tuple[str, str], topic_with: TopicWith) -> None:
+def test_times_of_another_library_keep_their_meaning(
+    units: tuple[str, str], topic_with: TopicWith
+) -> None:
     topic, row = topic_with(), {"clock": [time(1, 2, 3)], "span": timedelta(seconds=-100)}
     for unit, schema in zip(units, ("derive", None), strict=True):
-        write(topic, pa.Table.from_pylist([row], pa.schema({"clock": pa.list_(pa.time64(unit)), "span": pa.duration(unit)})), schema=schema)
+        write(
+            topic,
+            pa.Table.from_pylist(
+                [row], pa.schema({"clock": pa.list_(pa.time64(unit)), "span": pa.duration(unit)})
+            ),
+            schema=schema,
+        )
     assert fields_of(read(topic)).to_pylist() == [row, row]
 
 
 def test_integers_of_128_bits_are_decimals(topic_with: TopicWith) -> None:
-    write(topic := topic_with(), polars.DataFrame({"n": polars.Series([10**37, None], dtype=polars.Int128)}))
+    write(
+        topic := topic_with(),
+        polars.DataFrame({"n": polars.Series([10**37, None], dtype=polars.Int128)}),
+    )
     assert read(topic)["n"].to_pylist() == [10**37, None]
     with pytest.raises(InvalidArgument, match="column n: a number has more than 38 digits"):
         write(topic, polars.DataFrame({"n": polars.Series([2**127 - 1], dtype=polars.Int128)}))
 
 
 def test_other_programs_and_sql_read_a_derived_schema(topic_with: TopicWith, admin: Admin) -> None:
-    frame = duckdb.connect().sql("select 9.50 as \"unit price\", timestamptz '2026-01-31 12:00:00Z' as sold").to_arrow_table()
+    frame = (
+        duckdb.connect()
+        .sql("select 9.50 as \"unit price\", timestamptz '2026-01-31 12:00:00Z' as sold")
+        .to_arrow_table()
+    )
     frame = frame.append_column("wait", pa.array([1500], pa.duration("ms")))
     write(topic := topic_with(), frame, schema="derive")
     (record,) = admin.consume(topic)
     schema = json.loads(derive_schema(frame.schema, None).text)
     found = fastavro.schemaless_reader(io.BytesIO((record.value or b"")[5:]), schema, None)
-    assert found == {"unit_x20price": Decimal("9.50"), "sold": datetime(2026, 1, 31, 12, tzinfo=UTC), "wait": Decimal("1.5")}
+    assert found == {
+        "unit_x20price": Decimal("9.50"),
+        "sold": datetime(2026, 1, 31, 12, tzinfo=UTC),
+        "wait": Decimal("1.5"),
+    }
     assert rows_of(f"select sum(unit_x20price + wait) as total from {topic}") == [{"total": 11}]
 
 
@@ -135,10 +162,18 @@ def test_frames_may_change_their_columns_and_categories(topic_with: TopicWith) -
     topic = topic_with()
     for first in (0, 100):
         cities = pandas.Categorical([f"city {number}" for number in range(first, first + 100)])
-        frame = pandas.DataFrame({"city": cities, "n": pandas.Series(range(100), dtype="int8" if first else "int16") * (1 if first else 100)})
+        frame = pandas.DataFrame(
+            {
+                "city": cities,
+                "n": pandas.Series(range(100), dtype="int8" if first else "int16")
+                * (1 if first else 100),
+            }
+        )
         write(topic, frame.assign(new=True) if first else frame, schema="derive")
     found = read(topic)
-    assert found["city"].to_pylist() == [f"city {number}" for number in range(200)] and pa.types.is_dictionary(found["city"].type)
+    assert found["city"].to_pylist() == [
+        f"city {number}" for number in range(200)
+    ] and pa.types.is_dictionary(found["city"].type)
     assert found["n"].type == pa.int32() and found["n"][99].as_py() == 9900
     assert found["new"].to_pylist() == [None] * 100 + [True] * 100
 
@@ -149,12 +184,23 @@ def test_equal_types_add_no_version_and_no_values_to_the_schema() -> None:
         return derive_schema(table.schema, table.to_batches()[0]).text
 
     for library in (pandas, polars):
-        assert text_of(library.DataFrame({"a": ["a long and secret text"]})) == text_of(library.DataFrame({"a": ["x", "y"]}))
+        assert text_of(library.DataFrame({"a": ["a long and secret text"]})) == text_of(
+            library.DataFrame({"a": ["x", "y"]})
+        )
 
 
-def test_a_value_that_the_frame_could_not_have_keeps_its_bytes(topic_with: TopicWith, admin: Admin) -> None:
-    write(topic := topic_with(), pa.table({"n": pa.array([1], pa.int8()), "text": ["a"]}), schema="derive")
-    with pytest.raises(InvalidArgument, match=r"column n: the schema was derived for the type int8 .* derive it again"):
+def test_a_value_that_the_frame_could_not_have_keeps_its_bytes(
+    topic_with: TopicWith, admin: Admin
+) -> None:
+    write(
+        topic := topic_with(),
+        pa.table({"n": pa.array([1], pa.int8()), "text": ["a"]}),
+        schema="derive",
+    )
+    with pytest.raises(
+        InvalidArgument,
+        match=r"column n: the schema was derived for the type int8 .* derive it again",
+    ):
         write(topic, pa.table({"n": [300]}))
     admin.produce(topic, ['{"n": 300, "text": "b"}'], registry="local")
     with pytest.warns(RuntimeWarning, match="offset 1: .* n: it is not of type int8"):
@@ -164,20 +210,40 @@ def test_a_value_that_the_frame_could_not_have_keeps_its_bytes(topic_with: Topic
 
 
 def test_the_released_form_of_a_derived_schema_is_read(topic_with: TopicWith, admin: Admin) -> None:
-    admin.produce(topic := topic_with(), [Record('{"unit_x20price": 7, "wait": "1.5", "size": "L"}')], registry="local", schema=RELEASED)
+    admin.produce(
+        topic := topic_with(),
+        [Record('{"unit_x20price": 7, "wait": "1.5", "size": "L"}')],
+        registry="local",
+        schema=RELEASED,
+    )
     size = pa.DictionaryArray.from_arrays(pa.array([1], pa.int8()), ["S", "L"], ordered=True)
-    assert fields_of(read(topic)) == pa.table({"unit price": pa.array([7], pa.uint8()), "wait": pa.array([1500], pa.duration("ms")), "size": size})
+    assert fields_of(read(topic)) == pa.table(
+        {
+            "unit price": pa.array([7], pa.uint8()),
+            "wait": pa.array([1500], pa.duration("ms")),
+            "size": size,
+        }
+    )
 
 
 @pytest.mark.parametrize("seed", seeds(20, short=1, long=4))
 def test_without_a_schema_numbers_stay_numbers(seed: int, topic_with: TopicWith) -> None:
     rng = Random(seed)
-    kinds = [kind for kind in SIMPLE_TYPES if pa.types.is_integer(kind) or kind in (pa.float64(), pa.decimal32(5, 2), pa.decimal64(18, 0))]
+    kinds = [
+        kind
+        for kind in SIMPLE_TYPES
+        if pa.types.is_integer(kind)
+        or kind in (pa.float64(), pa.decimal32(5, 2), pa.decimal64(18, 0))
+    ]
     frame = pa.table({str(kind): random_array(rng, kind, 30) for kind in kinds})
     write(topic := topic_with(), frame)
     found = read(topic)
     for name in frame.schema.names:
-        assert pa.types.is_integer(found[name].type) or pa.types.is_floating(found[name].type) or pa.types.is_decimal(found[name].type)
+        assert (
+            pa.types.is_integer(found[name].type)
+            or pa.types.is_floating(found[name].type)
+            or pa.types.is_decimal(found[name].type)
+        )
         for given, returned in zip(frame[name].to_pylist(), found[name].to_pylist(), strict=True):
             assert repr(given) == repr(returned) or Decimal(str(given)) == Decimal(str(returned))
 
@@ -190,5 +256,7 @@ def test_a_topic_is_created_on_request_and_for_a_valid_table(admin: Admin) -> No
         write("made", pa.table({"n": [1], "_timestamp": ["never"]}), create=True)
     with pytest.raises(NotFound):
         read("made")
-    assert [write("made", pa.table({"n": [1]}), create=True, schema="derive") for _ in range(2)] == [1, 1]
+    assert [
+        write("made", pa.table({"n": [1]}), create=True, schema="derive") for _ in range(2)
+    ] == [1, 1]
     assert read("made")["n"].to_pylist() == [1, 1]

@@ -21,10 +21,19 @@ ADVICE = "_schemas.*raftlog acls allow"
 
 
 @pytest.fixture(scope="module", params=["all", "read"], autouse=True)
-def admin(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Admin]:
+def admin(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Admin]:
     """The user may not even see `_schemas`, or may only not read it."""
-    settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
-    with Cluster(1, settings) as cluster, Admin(cluster.bootstrap_servers, timeout_s=30) as opened, pytest.MonkeyPatch.context() as patch:
+    settings = {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": "true",
+    }
+    with (
+        Cluster(1, settings) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=30) as opened,
+        pytest.MonkeyPatch.context() as patch,
+    ):
         patch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
         patch.delenv("RAFTLOG_CLIENT_CONFIG", raising=False)
         for name in ("avro", "plain", "empty", "blind", "deleted"):
@@ -32,7 +41,12 @@ def admin(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         for name in ("avro", "plain", "blind"):
             opened.produce(name, ['{"n": 0}'])
         opened.produce("deleted", [Record(None, key="k")])
-        write("avro", ROWS, registry="local", schema=avro_file(tmp_path_factory.mktemp("schema"), n="int"))
+        write(
+            "avro",
+            ROWS,
+            registry="local",
+            schema=avro_file(tmp_path_factory.mktemp("schema"), n="int"),
+        )
         opened.create_acls("*", operations="all", topics=["_schemas", "blind"])
         opened.create_acls("*", operations=request.param, topics="_schemas", permission="deny")
         opened.create_acls("*", operations="read", topics="blind", permission="deny")
@@ -67,6 +81,8 @@ def test_a_copy_needs_no_right_to_add_partitions(admin: Admin) -> None:
 
 
 def test_the_sink_stops_only_at_records_with_a_schema(tmp_path: Path) -> None:
-    assert "_schemas" in run("sink", "avro", "--delta", tmp_path / "avro", "--until-end", status=1)[1]
+    assert (
+        "_schemas" in run("sink", "avro", "--delta", tmp_path / "avro", "--until-end", status=1)[1]
+    )
     for topic in ("plain", "deleted"):
         run("sink", topic, "--delta", tmp_path / topic, "--until-end")

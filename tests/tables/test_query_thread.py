@@ -24,7 +24,10 @@ ENDLESS = "from range(10000000000000) where range < 3000000 or hash(range) = 1"
 
 @pytest.fixture
 def no_collection() -> Iterator[None]:
-    """Keep the garbage collector off. Python would drop an interrupt in a finalizer or a callback that it runs."""
+    """Keep the garbage collector off.
+
+    Python would drop an interrupt in a finalizer or a callback that it runs.
+    """
     gc.disable()
     yield
     gc.enable()
@@ -32,16 +35,22 @@ def no_collection() -> Iterator[None]:
 
 @pytest.mark.usefixtures("no_collection")
 @pytest.mark.parametrize("step", range(1, 30))
-def test_an_interrupt_at_any_step_of_the_wait_ends_the_call(step: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupt_at_any_step_of_the_wait_ends_the_call(
+    step: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(query_thread, "WAIT_S", 0.001)
     cancelled, steps = threading.Event(), count(1)
     results: list[bool] = []
 
     def interrupt(_frame: Any, event: str, _argument: Any) -> None:
-        if event in ("call", "c_return") and next(steps) == step:  # Python handles signals at these places.
+        # Python handles signals at these places.
+        if event in ("call", "c_return") and next(steps) == step:
             raise KeyboardInterrupt
 
-    with pytest.raises(KeyboardInterrupt), closing(QueryThread(cancel=cancelled.set, check=lambda: None)) as thread:
+    with (
+        pytest.raises(KeyboardInterrupt),
+        closing(QueryThread(cancel=cancelled.set, check=lambda: None)) as thread,
+    ):
         sys.setprofile(interrupt)
         thread.compute(lambda: results.append(cancelled.wait(WAIT_S)))
     assert all(results)
@@ -54,7 +63,10 @@ def test_a_call_that_forgets_its_first_interrupt_gets_another() -> None:
     def check() -> None:
         raise KeyboardInterrupt
 
-    with pytest.raises(KeyboardInterrupt), closing(QueryThread(cancel=cancelled.release, check=check)) as thread:
+    with (
+        pytest.raises(KeyboardInterrupt),
+        closing(QueryThread(cancel=cancelled.release, check=check)) as thread,
+    ):
         thread.compute(lambda: results.extend(cancelled.acquire(timeout=WAIT_S) for _ in range(3)))
     assert results == [True] * 3
 
@@ -67,7 +79,8 @@ def test_a_query_is_interrupted_even_if_no_call_runs() -> None:
     assert cancelled.is_set()
 
 
-# The signal arrives in a finalizer, just after the unfinished file has appeared. Python drops an exception there.
+# The signal arrives in a finalizer, just after the unfinished file has appeared. Python drops an
+# exception there.
 DROPPING = """
 import signal
 from raftlog.tables import files
@@ -87,6 +100,16 @@ main()
 
 
 def test_a_dropped_interrupt_ends_the_command(cluster: Cluster, tmp_path: Path) -> None:
-    command = [sys.executable, "-c", DROPPING, "-b", cluster.bootstrap_servers, "sql", ENDLESS, "--output", str(tmp_path / "a.parquet")]
+    command = [
+        sys.executable,
+        "-c",
+        DROPPING,
+        "-b",
+        cluster.bootstrap_servers,
+        "sql",
+        ENDLESS,
+        "--output",
+        str(tmp_path / "a.parquet"),
+    ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S)
     assert (done.returncode, list(tmp_path.iterdir())) == (130, []), done.stderr

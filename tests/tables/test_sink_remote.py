@@ -1,4 +1,7 @@
-"""The examples of the sink's page for an S3-compatible store and an Iceberg REST catalog. Two sinks race on each."""
+"""The examples of the sink's page for an S3-compatible store and an Iceberg REST catalog.
+
+Two sinks race on each.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,8 @@ def follow_page(form: str, replacements: dict[str, str], patch: pytest.MonkeyPat
     for _, *variables in exports:
         for variable in variables:
             patch.setenv(*variable.split("=", 1))
-    patch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())  # It has read the variables when it was imported.
+    # It has read the variables when it was imported.
+    patch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())
     _, _, _, *options = command
     return Example(form, options[options.index(f"--{form}") + 1], options)
 
@@ -70,8 +74,16 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
         yield running
 
 
-@pytest.fixture(params=["iceberg", pytest.param("iceberg on s3", marks=pytest.mark.long), pytest.param("delta on s3", marks=pytest.mark.long)])
-def example(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Example]:
+@pytest.fixture(
+    params=[
+        "iceberg",
+        pytest.param("iceberg on s3", marks=pytest.mark.long),
+        pytest.param("delta on s3", marks=pytest.mark.long),
+    ]
+)
+def example(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Example]:
     for name in [name for name in os.environ if name.startswith(("AWS_", "PYICEBERG_"))]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
@@ -81,24 +93,45 @@ def example(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
     if request.param.endswith("s3"):
         store = request.getfixturevalue("server")
         bucket = f"s3://{seaweed.BUCKET}/{tmp_path.name}"
-        replacements = {"http://127.0.0.1:8333": store.endpoint, "YOUR_KEY_ID": store.key_id, "YOUR_SECRET": store.secret, "s3://lake": bucket}
+        replacements = {
+            "http://127.0.0.1:8333": store.endpoint,
+            "YOUR_KEY_ID": store.key_id,
+            "YOUR_SECRET": store.secret,
+            "s3://lake": bucket,
+        }
         keys = {"s3.access-key-id": store.key_id, "s3.secret-access-key": store.secret}
-        warehouse = {"warehouse": bucket, "s3.endpoint": store.endpoint, "s3.region": "us-east-1", **keys}
+        warehouse = {
+            "warehouse": bucket,
+            "s3.endpoint": store.endpoint,
+            "s3.region": "us-east-1",
+            **keys,
+        }
     with ExitStack() as stack:
         if form == "iceberg":
-            catalog = SqlCatalog("behind", uri=f"sqlite:///{tmp_path.as_posix()}/catalog.db", **warehouse)
+            catalog = SqlCatalog(
+                "behind", uri=f"sqlite:///{tmp_path.as_posix()}/catalog.db", **warehouse
+            )
             replacements["http://127.0.0.1:8181"] = stack.enter_context(rest_catalog(catalog))
         yield follow_page(form, replacements, monkeypatch)
 
 
 def test_two_sinks_race(example: Example, topic_with: Callable[..., str], admin: Admin) -> None:
-    """In each race, the rival commits after the first sink has looked at the table for the last time."""
+    """In each race, the rival commits after the first sink has looked at the table for the last
+    time.
+    """
     topic, lake = topic_with(), Lake(example.form, Path("orders"))
-    races: list[tuple[str, list[Any]]] = [("_create", [1, 2]), ("_commit", [3, "bad", 4]), ("_rewrite", [4.5, 5])]
+    races: list[tuple[str, list[Any]]] = [
+        ("_create", [1, 2]),
+        ("_commit", [3, "bad", 4]),
+        ("_rewrite", [4.5, 5]),
+    ]
     for method, numbers in races:
         admin.produce(topic, numbered(*numbers))
         with before_commit(lake, lambda: example.sink(topic), method):
             assert "another sink has written" in example.sink(topic)
-    assert (example.column("n"), example.column("_offset", "_errors")) == ([1, 2, 3, 4, 4.5, 5], [3])
+    assert (example.column("n"), example.column("_offset", "_errors")) == (
+        [1, 2, 3, 4, 4.5, 5],
+        [3],
+    )
     example.sink(topic, "--types", "n=string", "--repair")
     assert (example.column("_offset"), example.column("_offset", "_errors")) == (list(range(7)), [])

@@ -30,7 +30,9 @@ ORDERS = TopicPartition(TOPIC, 0)
 
 def produce(cluster: Cluster, *values: int | str) -> None:
     """A string is a bad record."""
-    records = [Record(each if isinstance(each, str) else json.dumps({"n": each})) for each in values]
+    records = [
+        Record(each if isinstance(each, str) else json.dumps({"n": each})) for each in values
+    ]
     with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         admin.produce(TOPIC, records)
 
@@ -56,7 +58,11 @@ class Election:
 
 @pytest.fixture
 def election() -> Iterator[Election]:
-    settings = {"unclean.leader.election.enable": "true", "unclean.recovery.timeout.ms": 100, "min.insync.replicas": 1}
+    settings = {
+        "unclean.leader.election.enable": "true",
+        "unclean.recovery.timeout.ms": 100,
+        "min.insync.replicas": 1,
+    }
     with Cluster(nodes=5, settings=settings) as cluster:
         with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
             admin.create_topic(TOPIC, assignment=[[4, 5]])
@@ -68,7 +74,9 @@ def sink(lake: Lake, cluster: Cluster, *options: str, status: int = 0) -> str:
     return lake.refusal(TOPIC, "-b", cluster.bootstrap_servers, *options, status=status)
 
 
-def test_a_sink_stops_after_a_restore_and_then_copies_all_new_records(lake: Lake, tmp_path: Path) -> None:
+def test_a_sink_stops_after_a_restore_and_then_copies_all_new_records(
+    lake: Lake, tmp_path: Path
+) -> None:
     (archive := tmp_path / "archive").mkdir()
     with Cluster(nodes=1, settings={"archive.url": str(archive)}) as old:
         old.create_topic(TOPIC)
@@ -78,10 +86,14 @@ def test_a_sink_stops_after_a_restore_and_then_copies_all_new_records(lake: Lake
         sink(lake, old)
         produce(old, 20, "lost", 22)
         sink(lake, old)
-    run_here("restore", str(tmp_path / "left"), "--dir", str(tmp_path / "new"), "--nodes", "1", "--yes")
+    run_here(
+        "restore", str(tmp_path / "left"), "--dir", str(tmp_path / "new"), "--nodes", "1", "--yes"
+    )
     with in_kit(tmp_path / "new") as new:
         produce(new, 30, 31, "new", 33)
-        assert "orders-0: the table has the offsets 20 to 22, but a restore" in sink(lake, new, status=1)
+        assert "orders-0: the table has the offsets 20 to 22, but a restore" in sink(
+            lake, new, status=1
+        )
         assert "continuing with the records that exist" in sink(lake, new, "--accept-loss")
         produce(new, 34)
         assert "restore" not in sink(lake, new)
@@ -99,12 +111,23 @@ def test_a_running_sink_notices_a_quick_unclean_election(lake: Lake, election: E
     election.isolate()
     produce(cluster, 3, 4)
     with mock.patch.object(sinks.Sink, "_pause", replace_records):
-        _, error = run_here("sink", TOPIC, *lake.option, "-b", cluster.bootstrap_servers, "--timeout", "60", status=1)
+        _, error = run_here(
+            "sink",
+            TOPIC,
+            *lake.option,
+            "-b",
+            cluster.bootstrap_servers,
+            "--timeout",
+            "60",
+            status=1,
+        )
     assert "the table has the offsets 2 to 3" in error
     assert lake.column() == [1, 2, 3, 4]
 
 
-def test_a_table_without_epochs_continues_and_a_clean_election_is_no_loss(lake: Lake, election: Election) -> None:
+def test_a_table_without_epochs_continues_and_a_clean_election_is_no_loss(
+    lake: Lake, election: Election
+) -> None:
     cluster = election.cluster
     with mock.patch.object(Truncations, "epochs_at", return_value={}):
         sink(lake, cluster)
@@ -141,7 +164,10 @@ def test_a_reader_stops_or_goes_back_to_the_cut(election: Election, goes_back: b
 
 
 def test_an_epoch_in_delta_counts_only_with_its_offset() -> None:
-    """The first number is as this release stores it. An earlier release has moved the second offset."""
+    """The first number is as this release stores it.
+
+    An earlier release has moved the second offset.
+    """
     numbers = {"raftlog:epoch:0": 4_294_969_443_483_848, "raftlog:epoch:1": 2**31 + 7}
     table = mock.Mock(transaction_version=numbers.get)
     assert delta._epochs_of(table, {0: 200, 1: 9, 2: 5}) == {0: 2_000_000}

@@ -70,7 +70,9 @@ def test_two_extreme_integers_stay_exact(topic_with: TopicWith) -> None:
     assert sql(f"select x * 2 + y * 2 from {topic}")[0] == [4 * LONG_MAX]
 
 
-def test_a_late_integer_fails_no_query(topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_late_integer_fails_no_query(
+    topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
     topic = topic_with(*objects("x", *[1] * 20_000, LONG_MAX))
     assert sql(f"select x * 2 from {topic}")[0] == [2] * 20_000 + [2 * LONG_MAX]
     monkeypatch.setattr("raftlog.tables.sql.HELD_BYTES_MAX", 1)
@@ -102,12 +104,16 @@ def prices(topic_with: TopicWith) -> str:
 
 def test_quantities_in_strings_get_a_warning(prices: str) -> None:
     warning = sql(f"select max(price) from {prices}")[1]
-    assert "price has numbers in strings, which are compared as text; --types price=double" in warning
+    assert (
+        "price has numbers in strings, which are compared as text; --types price=double" in warning
+    )
     assert sql(f"select max(price) from {prices}", "--types", "price=double")[0] == [100]
     assert sql(f"select max(try_cast(price as double)) from {prices}") == ([100], "")
 
 
-@pytest.mark.parametrize("texts", [["1.1", "1.10", "9.50"], ["+4917", "+49171", "0171"], ["12", "12a", "7"]])
+@pytest.mark.parametrize(
+    "texts", [["1.1", "1.10", "9.50"], ["+4917", "+49171", "0171"], ["12", "12a", "7"]]
+)
 def test_sorting_keeps_the_characters_of_strings(texts: list[str], topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", *reversed(texts)))
     assert sql(f"select x from {topic} group by x order by x")[0] == texts
@@ -116,7 +122,9 @@ def test_sorting_keeps_the_characters_of_strings(texts: list[str], topic_with: T
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("word", ["XL", "特大"])
 def test_sorting_keeps_the_words_of_a_file(word: str, tmp_path: Path) -> None:
-    (path := tmp_path / "a.csv").write_text(f"size,count\n38,1\n40,1\n42,1\n{word},1\n", encoding="utf-8")
+    (path := tmp_path / "a.csv").write_text(
+        f"size,count\n38,1\n40,1\n42,1\n{word},1\n", encoding="utf-8"
+    )
     assert sql(f"select size from '{path}' order by size")[0] == ["38", "40", "42", word]
 
 
@@ -134,13 +142,19 @@ def test_sorting_keeps_the_codes_of_a_file(prices: str, tmp_path: Path) -> None:
 
 def test_comparing_keeps_the_phone_numbers_of_a_file(prices: str, tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text("id,phone\n1,+4930123\n2,+1415555\n3,+4917012\n")
-    assert sql(f"select phone from '{path}' where phone >= '+49' and phone < '+50' order by phone")[0] == ["+4917012", "+4930123"]
+    assert sql(f"select phone from '{path}' where phone >= '+49' and phone < '+50' order by phone")[
+        0
+    ] == ["+4917012", "+4930123"]
 
 
 @pytest.mark.parametrize("stray", ["n/a", "7", True, {"a": 1}])
-def test_stray_json_leaves_the_numbers_of_a_schema(stray: Any, topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
+def test_stray_json_leaves_the_numbers_of_a_schema(
+    stray: Any, topic_with: TopicWith, admin: Admin, tmp_path: Path
+) -> None:
     topic = topic_with(*objects("x", stray))
-    admin.produce(topic, objects("x", 9, 100), registry="local", schema=avro_file(tmp_path, x="long"))
+    admin.produce(
+        topic, objects("x", 9, 100), registry="local", schema=avro_file(tmp_path, x="long")
+    )
     found, warning = sql(f"select x from {topic} order by x desc")
     assert found == [100, 9, None]
     assert "offset 0" in warning
@@ -149,7 +163,9 @@ def test_stray_json_leaves_the_numbers_of_a_schema(stray: Any, topic_with: Topic
         assert read(topic)["x"].to_pylist() == [None, 9, 100]
 
 
-def test_mostly_text_stays_text_beside_a_schema(topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
+def test_mostly_text_stays_text_beside_a_schema(
+    topic_with: TopicWith, admin: Admin, tmp_path: Path
+) -> None:
     topic = topic_with(*objects("x", "b", "a"))
     admin.produce(topic, objects("x", 9), registry="local", schema=avro_file(tmp_path, x="long"))
     assert sql(f"select x from {topic} order by x")[0] == ["9", "a", "b"]
@@ -221,7 +237,9 @@ def test_long_integers_of_a_file_are_not_rounded_silently(tmp_path: Path) -> Non
     extreme = file_with(tmp_path, [9, 10**40, 100])
     assert sql(f"select x from {extreme}")[0] == ["9", str(10**40), "100"]
     assert sql(f"select x, x from {extreme} order by x") == (["9", "100", str(10**40)], "")
-    assert sql(f"select sum(x) from {extreme} where x = 9 or x > {10**40 - 1}")[0] == [str(10**40 + 9)]
+    assert sql(f"select sum(x) from {extreme} where x = 9 or x > {10**40 - 1}")[0] == [
+        str(10**40 + 9)
+    ]
     assert "other arithmetic takes it as a double" in sql(f"select x % 2 from {extreme}")[1]
     found, warning = sql(f"select max(x) from {file_with(tmp_path, [9, 10**40, 'n/a'])}")
     assert found == [10**40]
@@ -238,10 +256,15 @@ def test_equal_plain_numbers_are_one_group_unless_they_are_cast(topic_with: Topi
 def test_widening_an_integer_rounds_no_fraction(topic_with: TopicWith, tmp_path: Path) -> None:
     topic = topic_with(*objects("x", None, LONG_MAX))
     assert sql(f"select c * 2, x * x from (select x, coalesce(x, 0.5) c from {topic})")[0][0] == 1
-    assert sql(f"select f.x * 2, t.x * t.x from {topic} t, {file_with(tmp_path, [1.5])} f")[0] == [3, 3]
+    assert sql(f"select f.x * 2, t.x * t.x from {topic} t, {file_with(tmp_path, [1.5])} f")[0] == [
+        3,
+        3,
+    ]
 
 
-def test_long_ids_of_a_file_are_not_blamed_for_another_overflow(topic_with: TopicWith, tmp_path: Path) -> None:
+def test_long_ids_of_a_file_are_not_blamed_for_another_overflow(
+    topic_with: TopicWith, tmp_path: Path
+) -> None:
     topic = topic_with(*objects("y", LONG_MAX))
     ids = file_with(tmp_path, [2**64, 2**64 + 1])
     assert sql(f"select x - 1, y * y from {topic}, {ids} where x = {2**64 + 1}")[0] == [2**64]
@@ -263,7 +286,9 @@ def test_the_use_of_an_expression_changes_no_type(prices: str, tmp_path: Path) -
     assert "compared as text" in warning
 
 
-def test_computing_with_integers_needs_no_temporary_file(topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_computing_with_integers_needs_no_temporary_file(
+    topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def full_disk(*arguments: Any) -> None:
         raise OSError("No space left on device")
 
@@ -280,7 +305,9 @@ def test_only_a_few_megabytes_of_a_result_are_held_back() -> None:
     assert held_count * batch.nbytes <= 4 * 2**20
 
 
-def test_widening_a_decimal_leaves_its_namesake_in_a_file(topic_with: TopicWith, tmp_path: Path) -> None:
+def test_widening_a_decimal_leaves_its_namesake_in_a_file(
+    topic_with: TopicWith, tmp_path: Path
+) -> None:
     topic = topic_with(*objects("x", HUGE))
     file = file_with(tmp_path, [2**53, 2**53 + 1])
     for tables in (f"{topic} t, {file}", f"{topic} t, {file} a"):

@@ -30,23 +30,35 @@ def orders(cluster: Cluster, admin: Admin) -> None:
     cluster.create_topic("orders")
     cluster.create_topic("shop.cities")
     headers = [[("source", b"old"), ("source", b"web"), ("it's", b"\xff")], []]
-    records = [Record('{"city": "Oslo", "quantity": 2}', key=(-2).to_bytes(8, signed=True), headers=each) for each in headers]
+    records = [
+        Record('{"city": "Oslo", "quantity": 2}', key=(-2).to_bytes(8, signed=True), headers=each)
+        for each in headers
+    ]
     admin.produce("orders", records)
 
 
 def test_show_tables_lists_the_topics() -> None:
     assert rows_of("SHOW /* all */ TABLES;") == [{"name": "orders"}, {"name": "shop.cities"}]
     assert rows_of("select count(*) n from query_table('orders')") == [{"n": 2}]
-    assert "must be named in the query itself" in run("sql", "from query('from orders')", status=2)[1]
+    assert (
+        "must be named in the query itself" in run("sql", "from query('from orders')", status=2)[1]
+    )
 
 
 def test_a_header_is_found_by_its_name() -> None:
     query = """select 'é' e, _headers['source'], o."_headers" ['it''s'] raw, '_headers[''a'']' as t from orders o order by _offset"""
     assert [list(row.items())[1:] for row in rows_of(query)] == [
-        [("_headers['source']", source), ("raw", raw), ("t", "_headers['a']")] for source, raw in (("web", "\\xFF"), (None, None))
+        [("_headers['source']", source), ("raw", raw), ("t", "_headers['a']")]
+        for source, raw in (("web", "\\xFF"), (None, None))
     ]
-    assert rows_of("select count(*) n from orders where _headers['source'] like 'w%' group by _headers['source']") == [{"n": 1}]
-    earlier = "select _headers[1]['key'] a, _headers['3'].key b, len(_headers) c from orders where _offset = 0"
+    assert rows_of(
+        "select count(*) n from orders where _headers['source'] like 'w%' group by "
+        "_headers['source']"
+    ) == [{"n": 1}]
+    earlier = (
+        "select _headers[1]['key'] a, _headers['3'].key b, "
+        "len(_headers) c from orders where _offset = 0"
+    )
     assert rows_of(earlier) == [{"a": "source", "b": "it's", "c": 3}]
     assert rows_of("select _headers['a'] a from (select map {'a': 1} as _headers)") == [{"a": 1}]
 
@@ -72,11 +84,18 @@ def test_the_advice_of_the_manual_and_of_errors_works() -> None:
 )
 def test_a_csv_file_is_parsed_as_by_produce(content: bytes, tmp_path: Path) -> None:
     (path := tmp_path / "täxes.csv").write_bytes(content)
-    assert rows_of(f"select sum(quantity * täxes.tax) total from orders join '{path}' using (city)") == [{"total": 6}]
-    assert [row["column_type"] for row in rows_of(f'describe "{path}"')][-2:] == ["VARCHAR", "DOUBLE"]
+    assert rows_of(
+        f"select sum(quantity * täxes.tax) total from orders join '{path}' using (city)"
+    ) == [{"total": 6}]
+    assert [row["column_type"] for row in rows_of(f'describe "{path}"')][-2:] == [
+        "VARCHAR",
+        "DOUBLE",
+    ]
 
 
-def test_a_csv_file_that_produce_may_misread_is_left_to_duckdb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_csv_file_that_produce_may_misread_is_left_to_duckdb(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     Path("numbers.csv").write_text("1,2\n3,4\n")
     Path("names.csv").write_text("a,b\n")
@@ -95,10 +114,15 @@ def test_statements_come_from_a_file_or_the_input(tmp_path: Path) -> None:
     expected = '{"a": ";"}\n{"b": 1}\n'
     assert run("sql", "--file", path, "--json", "--latest", "orders")[0] == expected
     assert run_here("sql", "--json", "--latest", "orders", stdin=script)[0] == expected
-    printed, errors = run_here("sql", "-", "--format", "csv", stdin="select 1 a; from nothing; select 2 b;", status=2)
+    printed, errors = run_here(
+        "sql", "-", "--format", "csv", stdin="select 1 a; from nothing; select 2 b;", status=2
+    )
     assert printed == '"a"\n1\n' and "statement 2 of 3" in errors
     assert "has no query" in run_here("sql", stdin="-- nothing\n", status=2)[1]
-    assert "exactly one query" in run("sql", "--file", path, "--output", tmp_path / "a.csv", status=2)[1]
+    assert (
+        "exactly one query"
+        in run("sql", "--file", path, "--output", tmp_path / "a.csv", status=2)[1]
+    )
     assert split_statements("select 1; select 'a;\n") == (["select 1"], " select 'a;\n")
 
 
@@ -117,10 +141,14 @@ def test_a_script_in_place_of_the_query_names_the_option(tmp_path: Path) -> None
         ("--types=missing.avsc", "missing.avsc"),
     ],
 )
-def test_the_shell_does_not_start_with_a_wrong_option(option: str, problem: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_shell_does_not_start_with_a_wrong_option(
+    option: str, problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     started = []
     monkeypatch.setattr("raftlog_cli.commands.records.sql.is_typed", lambda: True)
-    monkeypatch.setattr("raftlog_cli.commands.records.sql_shell.Shell.run", lambda shell: started.append(shell))
+    monkeypatch.setattr(
+        "raftlog_cli.commands.records.sql_shell.Shell.run", lambda shell: started.append(shell)
+    )
     assert problem in run("sql", option, status=1 if option.endswith(".avsc") else 2)[1]
     assert not started
     run("sql", "--latest=ORDERS", "--types=orders:city=string", "--types=quantity=double")
@@ -128,9 +156,15 @@ def test_the_shell_does_not_start_with_a_wrong_option(option: str, problem: str,
 
 
 def test_topics_and_columns_are_completed() -> None:
-    completer = Completer(lambda: ["orders", "shop.cities", "shoes"], lambda topic: ["quantity", "unit price"] if topic == "orders" else ["land"])
+    completer = Completer(
+        lambda: ["orders", "shop.cities", "shoes"],
+        lambda topic: ["quantity", "unit price"] if topic == "orders" else ["land"],
+    )
     assert completer.matches("or", before="select * from ", after="") == ["orders"]
-    assert completer.matches("sh", before="from orders join ", after="") == ['"shoes"', '"shop.cities"']
+    assert completer.matches("sh", before="from orders join ", after="") == [
+        '"shoes"',
+        '"shop.cities"',
+    ]
     assert completer.matches('"shop.', before="from ", after="") == ['"shop.cities"']
     assert completer.matches("o.Q", before="select ", after=" from orders o") == ["o.quantity"]
     assert completer.matches("un", before="from orders where ", after="") == ['"unit price"']
@@ -144,9 +178,16 @@ class Terminal:
 
     def __init__(self, folder: Path) -> None:
         self._ours, theirs = os.openpty()
-        environment = {**os.environ, "TERM": "dumb", "XDG_CONFIG_HOME": str(folder), "INPUTRC": os.devnull}
+        environment = {
+            **os.environ,
+            "TERM": "dumb",
+            "XDG_CONFIG_HOME": str(folder),
+            "INPUTRC": os.devnull,
+        }
         command = [sys.executable, "-m", "raftlog_cli", "sql", "--json", "--timeout", "30"]
-        self.process = subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs, env=environment)
+        self.process = subprocess.Popen(
+            command, stdin=theirs, stdout=theirs, stderr=theirs, env=environment
+        )
         os.close(theirs)
 
     def answer(self, typed: str, *, until: str = "\nsql> ") -> str:
@@ -172,7 +213,9 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs GNU readline")
-def test_the_shell_completes_remembers_and_outlives_errors(terminal: Terminal, tmp_path: Path) -> None:
+def test_the_shell_completes_remembers_and_outlives_errors(
+    terminal: Terminal, tmp_path: Path
+) -> None:
     assert "SHOW TABLES" in terminal.answer("")
     assert '{"earlier": 42}' in terminal.answer("\x10\n")  # Ctrl-P is the same as the arrow up.
     terminal.answer("from ord\t\n", until="...> ")
@@ -180,7 +223,10 @@ def test_the_shell_completes_remembers_and_outlives_errors(terminal: Terminal, t
     assert '{"name": "orders"}' in terminal.answer(".tables\n")
     assert ".schema is no command" in terminal.answer(".schema orders\n")
     assert "does not exist" in terminal.answer("from nothing;\n")
-    terminal.answer("select 1 as started; select sum(range) from range(1000000000000);\n", until='{"started": 1}')
+    terminal.answer(
+        "select 1 as started; select sum(range) from range(1000000000000);\n",
+        until='{"started": 1}',
+    )
     terminal.process.send_signal(signal.SIGINT)
     terminal.answer("", until="sql> ")
     assert '{"n": 2}' in terminal.answer("select count(*) n from orders;\n")

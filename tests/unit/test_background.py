@@ -10,8 +10,15 @@ from raftlog.background import RESTART_PAUSE_MS, OccasionalWork, lasting
 from raftlog.testing.simulation.virtual_time import run
 
 
-def test_lasting_work_begins_again_after_an_unexpected_error(caplog: pytest.LogCaptureFixture) -> None:
-    results: list[Exception | None] = [RuntimeError("full"), TypeError("no"), None, RuntimeError("not reached")]
+def test_lasting_work_begins_again_after_an_unexpected_error(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    results: list[Exception | None] = [
+        RuntimeError("full"),
+        TypeError("no"),
+        None,
+        RuntimeError("not reached"),
+    ]
 
     async def work() -> None:
         result = results.pop(0)
@@ -24,7 +31,10 @@ def test_lasting_work_begins_again_after_an_unexpected_error(caplog: pytest.LogC
 
     run(main())
     assert len(results) == 1
-    assert caplog.messages == ["counting failed and begins again: RuntimeError: full", "counting failed and begins again: TypeError: no"]
+    assert caplog.messages == [
+        "counting failed and begins again: RuntimeError: full",
+        "counting failed and begins again: TypeError: no",
+    ]
 
 
 def test_lasting_work_ends_with_a_fatal_error_and_when_it_is_cancelled() -> None:

@@ -22,30 +22,54 @@ KINDS = (LocalCluster, KafkaCluster)
 
 def made_up(runs: int, kinds: Kinds) -> Comparison:
     values = iter([[1000, 2], [4000, 4], [3000, 2], [4000, 4], [2000, 9], [1, 4]])
-    return in_turns(runs, kinds, lambda _: next(values), Measure("writes", "/s"), Measure("  their CPU time", "µs"))
+    return in_turns(
+        runs,
+        kinds,
+        lambda _: next(values),
+        Measure("writes", "/s"),
+        Measure("  their CPU time", "µs"),
+    )
 
 
 def failing(runs: int, kinds: Kinds) -> Comparison:
     raise ClientError("no leader")
 
 
-def test_the_medians_reach_the_page_although_another_workload_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_medians_reach_the_page_although_another_workload_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(beside_kafka, "WORKLOADS", {"logins": failing, "tls": made_up})
-    page, saved = Path(shutil.copy(pages.DOCS / "reference/benchmarks.md", tmp_path)), tmp_path / "saved.json"
+    page, saved = (
+        Path(shutil.copy(pages.DOCS / "reference/benchmarks.md", tmp_path)),
+        tmp_path / "saved.json",
+    )
     before = comparison_table.read(page.read_text(encoding="utf-8"))
     assert beside_kafka.compare(["logins", "tls"], KINDS, runs=3, path=saved) == ["logins"]
     assert "logins" in write_page([saved], tmp_path)
     text = page.read_text(encoding="utf-8")
-    assert comparison_table.read(text) == before | {"tls": [Row("writes", "2,000 /s", "4,000 /s"), Row("  their CPU time", "2.00 µs", "4.00 µs")]}
-    assert "| `tls` | writes | 2,000 /s | 4,000 /s | **0.50** |\n|  | … their CPU time | 2.00 µs | 4.00 µs | 2.00 |" in text
+    assert comparison_table.read(text) == before | {
+        "tls": [
+            Row("writes", "2,000 /s", "4,000 /s"),
+            Row("  their CPU time", "2.00 µs", "4.00 µs"),
+        ]
+    }
+    assert (
+        "| `tls` | writes | 2,000 /s | 4,000 /s | **0.50** |\n"
+        "|  | … their CPU time | 2.00 µs | 4.00 µs | 2.00 |"
+    ) in text
     assert ">writes<" in (tmp_path / pages.PLOT).read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_a_comparison_with_one_line(number: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_signal_ends_a_comparison_with_one_line(
+    number: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr("sys.argv", ["bench"])
     monkeypatch.setattr(KafkaCluster, "fetch", lambda _: signal.raise_signal(number))
-    before = signal.signal(signal.SIGINT, signal.default_int_handler), signal.getsignal(signal.SIGTERM)
+    before = (
+        signal.signal(signal.SIGINT, signal.default_int_handler),
+        signal.getsignal(signal.SIGTERM),
+    )
     try:
         assert beside_kafka.main() == 130
     finally:
@@ -55,9 +79,14 @@ def test_a_signal_ends_a_comparison_with_one_line(number: int, monkeypatch: pyte
 
 
 def test_a_row_that_has_fallen_back_is_marked() -> None:
-    now, before = ([Measure("start", "s", samples=[seconds]), Measure("stop", "s", samples=[1.0])] for seconds in (1.1, 1.0))
+    now, before = (
+        [Measure("start", "s", samples=[seconds]), Measure("stop", "s", samples=[1.0])]
+        for seconds in (1.1, 1.0)
+    )
     new = [Measure("new", "s", samples=[1.0]), Measure("new", "s")]
-    _, cells = Result("", {LocalCluster.name: now + new[:1], "commit abc": before + new[1:]}).table("commit abc")
+    _, cells = Result("", {LocalCluster.name: now + new[:1], "commit abc": before + new[1:]}).table(
+        "commit abc"
+    )
     assert [row[-1] for row in cells] == ["0.91 FELL BACK", "1.00", ""]
 
 
@@ -70,14 +99,37 @@ def test_results_of_different_machines_are_refused(tmp_path: Path) -> None:
 
 def saved_with(machine: object = "m", *, ours: int = 1, **changes: object) -> str:
     row = {"what": "writes", "unit": "/s", "samples": [1], **changes}
-    return json.dumps({"tls": {"machine": machine, "systems": {LocalCluster.name: [row] * ours, KafkaCluster.name: [row]}}})
+    return json.dumps(
+        {
+            "tls": {
+                "machine": machine,
+                "systems": {LocalCluster.name: [row] * ours, KafkaCluster.name: [row]},
+            }
+        }
+    )
 
 
-ODD_ROWS = [{"what": "a|b"}, {"what": "a\nb"}, {"unit": "\ud800"}, {"samples": ["1"]}, {"samples": [None]}, {"samples": [float("nan")]}, {"ours": 2}]
+ODD_ROWS = [
+    {"what": "a|b"},
+    {"what": "a\nb"},
+    {"unit": "\ud800"},
+    {"samples": ["1"]},
+    {"samples": [None]},
+    {"samples": [float("nan")]},
+    {"ours": 2},
+]
 
 
 @pytest.mark.parametrize(
-    "text", ["", "[]", '{"tls": {}}', pytest.param("[" * 100_000, id="deep"), saved_with([]), *(saved_with(**row) for row in ODD_ROWS)]
+    "text",
+    [
+        "",
+        "[]",
+        '{"tls": {}}',
+        pytest.param("[" * 100_000, id="deep"),
+        saved_with([]),
+        *(saved_with(**row) for row in ODD_ROWS),
+    ],
 )
 def test_another_file_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "other").write_text(text, encoding="utf-8")

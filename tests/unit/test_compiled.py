@@ -1,4 +1,7 @@
-"""Which compiled modules a node uses, and what happens if they can't be built. `scripts/compiled` runs tests on a real build."""
+"""Which compiled modules a node uses, and what happens if they can't be built.
+
+`scripts/compiled` runs tests on a real build.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,17 @@ def home(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> pathlib.Pat
     monkeypatch.setenv(compiled.VARIABLE, str(tmp_path / "home"))
     monkeypatch.setattr(compiled, "MODULES", ("raftlog.hot",))
     monkeypatch.setattr(compiling, "missing_tools", lambda: None)
-    monkeypatch.setattr(sys, "meta_path", [finder for finder in sys.meta_path if not isinstance(finder, compiled._Finder)])
+    monkeypatch.setattr(
+        sys,
+        "meta_path",
+        [finder for finder in sys.meta_path if not isinstance(finder, compiled._Finder)],
+    )
     return tmp_path / "home"
 
 
-def pretend_build(directory: pathlib.Path, names: tuple[str, ...] = ("raftlog/hot", "shared")) -> None:
+def pretend_build(
+    directory: pathlib.Path, names: tuple[str, ...] = ("raftlog/hot", "shared")
+) -> None:
     (directory / "raftlog").mkdir(parents=True)
     for name in names:
         (directory / f"{name}{EXTENSION_SUFFIXES[0]}").write_text(name)
@@ -47,22 +56,37 @@ def test_only_a_complete_build_of_this_source_is_used(home: pathlib.Path) -> Non
     pretend_build(current)
     assert compiled.use() and compiled.is_used()
     spec = sys.meta_path[0].find_spec("raftlog.hot", None)
-    assert spec is not None and spec.origin == str(current / "raftlog" / f"hot{EXTENSION_SUFFIXES[0]}")
+    assert spec is not None and spec.origin == str(
+        current / "raftlog" / f"hot{EXTENSION_SUFFIXES[0]}"
+    )
     assert sys.meta_path[0].find_spec("raftlog.cold", None) is None
 
 
-@pytest.mark.parametrize("damage", [lambda path: path.write_text("sh"), pathlib.Path.unlink, lambda path: shutil.rmtree(path.parent / "raftlog")])
-def test_a_damaged_build_is_not_used_and_is_built_again(home: pathlib.Path, monkeypatch: pytest.MonkeyPatch, damage: Any) -> None:
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda path: path.write_text("sh"),
+        pathlib.Path.unlink,
+        lambda path: shutil.rmtree(path.parent / "raftlog"),
+    ],
+)
+def test_a_damaged_build_is_not_used_and_is_built_again(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch, damage: Any
+) -> None:
     pretend_build(home / (name := compiled.build_name()))
     damage(home / name / f"shared{EXTENSION_SUFFIXES[0]}")
     assert compiled.is_expected() and not compiled.use()
     monkeypatch.setattr(compiling, "find_spec", lambda name: name)
-    monkeypatch.setattr(compiling, "_build_copy", lambda work: pretend_build(work / name) or work / name)
+    monkeypatch.setattr(
+        compiling, "_build_copy", lambda work: pretend_build(work / name) or work / name
+    )
     compiling.build(home)
     assert compiled.use()
 
 
-def test_a_directory_that_can_not_be_used_is_a_reason_to_warn_only_if_it_was_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_directory_that_can_not_be_used_is_a_reason_to_warn_only_if_it_was_named(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(compiled, "MODULES", ("raftlog.hot",))
     monkeypatch.setenv(compiled.VARIABLE, "x" * 300)
     assert compiled.is_expected() and not compiled.use()
@@ -72,37 +96,55 @@ def test_a_directory_that_can_not_be_used_is_a_reason_to_warn_only_if_it_was_nam
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="a symbolic link needs a privilege")
-def test_a_node_runs_the_source_if_a_file_of_it_can_not_be_read(home: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_runs_the_source_if_a_file_of_it_can_not_be_read(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pretend_build(home / compiled.build_name(home.parent))
     (home.parent / ".#ids.py").symlink_to("nowhere")  # The lock of an editor.
     monkeypatch.setattr(compiled, "build_name", partial(compiled.build_name, home.parent))
     assert not compiled.use()
 
 
-def test_a_missing_compiler_is_named(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_compiler_is_named(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("CC", "no-such-compiler -O2")
     with pytest.raises(RaftlogError, match="needs a C compiler"):
         compiling.build(tmp_path)
 
 
-def test_in_another_source_tree_the_command_is_for_the_installed_package(tmp_path: pathlib.Path) -> None:
+def test_in_another_source_tree_the_command_is_for_the_installed_package(
+    tmp_path: pathlib.Path,
+) -> None:
     (tmp_path / "raftlog").mkdir()
     shutil.copy(compiling.__file__, tmp_path / "raftlog")
     (tmp_path / "raftlog" / "__init__.py").write_text(f"__path__.append({str(compiled.PACKAGE)!r})")
-    (tmp_path / "raftlog" / "compiled.py").write_text("import pathlib; PACKAGE = pathlib.Path(__file__).parent")  # It can't remove anything.
+    # It can't remove anything.
+    (tmp_path / "raftlog" / "compiled.py").write_text(
+        "import pathlib; PACKAGE = pathlib.Path(__file__).parent"
+    )
     pretend_build(old := tmp_path / "home" / f"raftlog-{'0' * 20}")
     variables = {**os.environ, compiled.VARIABLE: str(old.parent)}
-    subprocess.run([sys.executable, "-m", "raftlog.compile", "--remove"], cwd=tmp_path, env=variables, check=True)
+    subprocess.run(
+        [sys.executable, "-m", "raftlog.compile", "--remove"],
+        cwd=tmp_path,
+        env=variables,
+        check=True,
+    )
     assert not old.exists()
 
 
-def test_source_and_binaries_are_never_mixed(home: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_source_and_binaries_are_never_mixed(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pretend_build(home / compiled.build_name())
     monkeypatch.setitem(sys.modules, "raftlog.hot", sys)
     assert not compiled.use()
 
 
-def test_each_change_of_the_source_or_of_python_needs_another_build(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_change_of_the_source_or_of_python_needs_another_build(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "inner").mkdir()
     names = [compiled.build_name(tmp_path)]
     for text in ("LIMIT = 1", "LIMIT = 2"):
@@ -114,42 +156,69 @@ def test_each_change_of_the_source_or_of_python_needs_another_build(tmp_path: pa
 
 def test_the_copy_of_the_source_in_a_build_does_not_count(tmp_path: pathlib.Path) -> None:
     before = compiled.build_name(tmp_path)
-    (copy := tmp_path / "__pycache__" / "compiled" / "building-killed" / "raftlog").mkdir(parents=True)
+    (copy := tmp_path / "__pycache__" / "compiled" / "building-killed" / "raftlog").mkdir(
+        parents=True
+    )
     (copy / "ids.py").touch()
     assert compiled.build_name(tmp_path) == before
 
 
-def test_a_build_removes_what_a_killed_one_has_left_but_not_a_running_one(home: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_build_removes_what_a_killed_one_has_left_but_not_a_running_one(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in ("building-killed", "building-running"):
         pretend_build(home / name)
     os.utime(home / "building-killed", (0, 0))
     monkeypatch.setattr(compiling, "find_spec", lambda name: name)
-    monkeypatch.setattr(compiling, "_build_copy", lambda work: pretend_build(work / "new") or work / "new")
+    monkeypatch.setattr(
+        compiling, "_build_copy", lambda work: pretend_build(work / "new") or work / "new"
+    )
     compiling.build(home)
     assert sorted(path.name for path in home.iterdir()) == ["building-running", "new"]
 
 
 @pytest.mark.parametrize(
-    "command", ["raftlog_cli start -c FILE", "raftlog_cli --json start -c FILE", "raftlog.server -c FILE", "raftlog.server.supervised FILE LOG"]
+    "command",
+    [
+        "raftlog_cli start -c FILE",
+        "raftlog_cli --json start -c FILE",
+        "raftlog.server -c FILE",
+        "raftlog.server.supervised FILE LOG",
+    ],
 )
-def test_each_process_of_a_node_looks_for_a_build_before_it_imports_the_source(command: str, tmp_path: pathlib.Path) -> None:
+def test_each_process_of_a_node_looks_for_a_build_before_it_imports_the_source(
+    command: str, tmp_path: pathlib.Path
+) -> None:
     program = """
 import os, runpy, sys
 from raftlog import compiled
 compiled.use = lambda: os._exit(43 if sys.modules.keys() & set(compiled.MODULES) else 42)
 runpy.run_module(sys.argv.pop(1), run_name="__main__")
 """
-    assert subprocess.run([sys.executable, "-c", program, *command.split()], cwd=tmp_path, capture_output=True, check=False).returncode == 42
+    assert (
+        subprocess.run(
+            [sys.executable, "-c", program, *command.split()],
+            cwd=tmp_path,
+            capture_output=True,
+            check=False,
+        ).returncode
+        == 42
+    )
 
 
 def test_a_failed_build_gives_one_line_and_leaves_nothing(
     home: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(compiling, "find_spec", lambda name: name)
-    monkeypatch.setattr(compiling, "_SETUP", "print('running'); raise SystemExit('error: command cc failed')")
+    monkeypatch.setattr(
+        compiling, "_SETUP", "print('running'); raise SystemExit('error: command cc failed')"
+    )
     monkeypatch.setattr(sys, "argv", ["compile"])
     assert compiling.main() == 1
-    assert capsys.readouterr().err == "error: compiling failed, so nodes run the source: error: command cc failed\n"
+    assert (
+        capsys.readouterr().err
+        == "error: compiling failed, so nodes run the source: error: command cc failed\n"
+    )
     assert not any(home.iterdir())
 
 
@@ -170,11 +239,14 @@ def test_compiled_classes_allow_the_subclasses_that_they_have() -> None:
         for path in paths
         for each in ast.parse(path.read_bytes()).body
         if isinstance(each, ast.ClassDef)
-        and "allow_interpreted_subclasses=True" not in "".join(map(ast.unparse, each.decorator_list))
+        and "allow_interpreted_subclasses=True"
+        not in "".join(map(ast.unparse, each.decorator_list))
         and not {"Protocol", "RaftlogError"} & set(map(ast.unparse, each.bases))
     }
     for path in set(compiled.PACKAGE.rglob("*.py")) - paths:
         for line in path.read_text(encoding="utf-8").splitlines():
             if line.startswith("class "):
                 bases = line.partition("(")[2].partition(")")[0].split(", ")
-                assert closed.isdisjoint(base.partition("[")[0] for base in bases), f"{path}: {line}"
+                assert closed.isdisjoint(base.partition("[")[0] for base in bases), (
+                    f"{path}: {line}"
+                )

@@ -1,4 +1,6 @@
-"""The manual: its generated parts are current, its links lead somewhere, and its commands and programs are valid."""
+"""The manual: its generated parts are current, its links lead somewhere, and its commands and
+programs are valid.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,9 @@ each_page = pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.rel
 
 @pytest.mark.parametrize("name", pages.GENERATED)
 def test_generated_parts_are_current(name: str) -> None:
-    assert pages.current(name) == (pages.DOCS / name).read_text(encoding="utf-8"), "run scripts/pages"
+    assert pages.current(name) == (pages.DOCS / name).read_text(encoding="utf-8"), (
+        "run scripts/pages"
+    )
 
 
 def anchors(path: Path) -> set[str]:
@@ -51,17 +55,36 @@ def test_the_readme_and_the_command_list_every_page(capsys: pytest.CaptureFixtur
 
 
 def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
-    speed = (ROOT / "README.md").read_text(encoding="utf-8").partition("## Speed and limits")[2].partition("\n## ")[0]
-    measured = " ".join((pages.DOCS / "reference/benchmarks.md").read_text(encoding="utf-8").replace("|", " ").split())
+    speed = (
+        (ROOT / "README.md")
+        .read_text(encoding="utf-8")
+        .partition("## Speed and limits")[2]
+        .partition("\n## ")[0]
+    )
+    measured = " ".join(
+        (pages.DOCS / "reference/benchmarks.md")
+        .read_text(encoding="utf-8")
+        .replace("|", " ")
+        .split()
+    )
     rows = re.findall(r"^\| (\d+) \| (\d+) \| (.*) \| (.*) \|$", speed, re.MULTILINE)
     assert rows
     for connections, in_flight, ours, theirs in rows:
-        assert re.search(f" {connections} connections?, {in_flight} in flight, 3 replicas {ours} {theirs}", measured)
-    assert [figure for figure in re.findall(r"[\d.]+ (?:s|MiB)\b", speed) if f" {figure} " not in measured] == []
+        assert re.search(
+            f" {connections} connections?, {in_flight} in flight, 3 replicas {ours} {theirs}",
+            measured,
+        )
+    assert [
+        figure
+        for figure in re.findall(r"[\d.]+ (?:s|MiB)\b", speed)
+        if f" {figure} " not in measured
+    ] == []
 
 
 def commands_in(line: str) -> Iterator[list[str]]:
-    """Return the arguments of each `raftlog` in a line of the shell, which may have pipes, redirections and a comment."""
+    """Return the arguments of each `raftlog` in a line of the shell, which may have pipes,
+    redirections and a comment.
+    """
     lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
     lexer.whitespace_split = True
     for _, part in groupby(lexer, key=lambda word: word in ("|", "&&", ";")):
@@ -71,22 +94,42 @@ def commands_in(line: str) -> Iterator[list[str]]:
 
 
 def parse(arguments: list[str]) -> None:
-    """Parse the arguments and convert their values as the command line does, without running the command. Raises its usage errors."""
+    """Parse the arguments and convert their values as the command line does, without running the
+    command.
+
+    Raises its usage errors.
+    """
     command, context = APP, APP.make_context("raftlog", arguments)
-    while hasattr(command, "commands") and (context._protected_args or not command.invoke_without_command):
-        name, command, rest = command.resolve_command(context, [*context._protected_args, *context.args])
+    while hasattr(command, "commands") and (
+        context._protected_args or not command.invoke_without_command
+    ):
+        name, command, rest = command.resolve_command(
+            context, [*context._protected_args, *context.args]
+        )
         context = command.make_context(name, rest, parent=context)
 
 
 def parse_mention(arguments: list[str]) -> None:
-    """Parse a command that a sentence names. It may lack arguments and values, or have placeholders for them."""
-    if not arguments or PLACEHOLDER.fullmatch(arguments[0]) or {"--help", "--version"} & set(arguments):
+    """Parse a command that a sentence names.
+
+    It may lack arguments and values, or have placeholders for them.
+    """
+    if (
+        not arguments
+        or PLACEHOLDER.fullmatch(arguments[0])
+        or {"--help", "--version"} & set(arguments)
+    ):
         return
     try:
         parse(list(takewhile(lambda word: word != "…" and not word.startswith("["), arguments)))
     except Exception as error:
-        is_incomplete = type(error).__name__ in ("MissingParameter", "NoArgsIsHelpError") or "requires an argument" in str(error)
-        if not is_incomplete and not any(PLACEHOLDER.fullmatch(word) and word in str(error) for word in arguments):
+        is_incomplete = type(error).__name__ in (
+            "MissingParameter",
+            "NoArgsIsHelpError",
+        ) or "requires an argument" in str(error)
+        if not is_incomplete and not any(
+            PLACEHOLDER.fullmatch(word) and word in str(error) for word in arguments
+        ):
             raise
 
 
@@ -105,7 +148,10 @@ def test_the_command_line_accepts_the_commands(path: Path) -> None:
 
 
 @pytest.mark.parametrize("check", [parse, parse_mention])
-@pytest.mark.parametrize("line", ["topic list", "topics make orders", "topics list --every", "up --nodes many", "down now"])
+@pytest.mark.parametrize(
+    "line",
+    ["topic list", "topics make orders", "topics list --every", "up --nodes many", "down now"],
+)
 def test_a_wrong_command_in_the_manual_would_be_noticed(check: Any, line: str) -> None:
     with pytest.raises(Exception, match=r"No such|many|extra argument"):
         check(line.split())
@@ -123,6 +169,13 @@ def test_python_and_json_are_valid(path: Path) -> None:
 def test_the_architecture_names_files_that_exist_and_quotes_the_source() -> None:
     text = (pages.DOCS / "internals/architecture.md").read_text(encoding="utf-8")
     named = re.findall(r"`(\w+/[\w/.]*)`", text)
-    assert [name for name in named if not (ROOT / "raftlog" / name).exists() and not (ROOT / name).exists()] == []
-    source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "raftlog" / "server" / "apis").glob("*.py"))
+    assert [
+        name
+        for name in named
+        if not (ROOT / "raftlog" / name).exists() and not (ROOT / name).exists()
+    ] == []
+    source = "".join(
+        path.read_text(encoding="utf-8")
+        for path in (ROOT / "raftlog" / "server" / "apis").glob("*.py")
+    )
     assert all(quoted in source for language, quoted in blocks(text) if language == "python")

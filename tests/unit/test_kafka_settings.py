@@ -1,7 +1,7 @@
 """The defaults and ranges of all settings, compared with Kafka 4.4's own definitions.
 
-`kafka_settings.tsv` was printed from the ConfigDefs of `AbstractKafkaConfig` and `LogConfig`. What differs on purpose is listed here, and
-with its reason in the findings of the conformance tests.
+`kafka_settings.tsv` was printed from the ConfigDefs of `AbstractKafkaConfig` and `LogConfig`. What
+differs on purpose is listed here, and with its reason in the findings of the conformance tests.
 """
 
 from __future__ import annotations
@@ -17,7 +17,11 @@ from raftlog.config.topic import KEYS as TOPIC_KEYS
 from raftlog.config.types import BITS, REQUIRED, ConfigType, text_of
 from raftlog.errors import ConfigError, InvalidConfig
 
-OWN = {"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAINTEXT://h:2,CONTROLLER://h:1"}
+OWN = {
+    "node.id": "1",
+    "controller.quorum.voters": "1@h:1",
+    "listeners": "PLAINTEXT://h:2,CONTROLLER://h:1",
+}
 OTHER_DEFAULTS = {
     "broker.heartbeat.interval.ms",
     "controller.listener.names",
@@ -35,7 +39,12 @@ OTHER_DEFAULTS = {
     "socket.send.buffer.bytes",
 }
 WIDER = {"log.segment.bytes", "segment.bytes"}  # Kafka begins at 1 MiB.
-NARROWER = {"controller.quorum.election.timeout.ms", "log.index.size.max.bytes", "offsets.topic.segment.bytes", "segment.index.bytes"}
+NARROWER = {
+    "controller.quorum.election.timeout.ms",
+    "log.index.size.max.bytes",
+    "offsets.topic.segment.bytes",
+    "segment.index.bytes",
+}
 
 
 class Row(NamedTuple):
@@ -58,7 +67,11 @@ def test_the_defaults_are_kafkas() -> None:
         key = KEYS.get(row.name)
         if row.scope == "broker" and key is not None:
             default = "" if key.default is REQUIRED else text_of(key.default) or ""
-            same = float(default) == float(row.default) if key.type is ConfigType.DOUBLE else default == row.default
+            same = (
+                float(default) == float(row.default)
+                if key.type is ConfigType.DOUBLE
+                else default == row.default
+            )
             other |= set() if same else {row.name}
     assert other == OTHER_DEFAULTS
 
@@ -71,7 +84,11 @@ def accepts(row: Row, value: int) -> bool:
     return True
 
 
-@pytest.mark.parametrize("row", [row for row in rows() if row.lowest and row.name not in WIDER | NARROWER], ids=lambda row: f"{row.scope} {row.name}")
+@pytest.mark.parametrize(
+    "row",
+    [row for row in rows() if row.lowest and row.name not in WIDER | NARROWER],
+    ids=lambda row: f"{row.scope} {row.name}",
+)
 def test_the_ranges_are_kafkas(row: Row) -> None:
     lowest = int(row.lowest)
     assert accepts(row, lowest)
@@ -80,7 +97,10 @@ def test_the_ranges_are_kafkas(row: Row) -> None:
         assert accepts(row, int(row.highest))
         assert not accepts(row, int(row.highest) + 1)
     elif ConfigType[row.type] in BITS:
-        assert accepts(row, 2 ** (BITS[ConfigType[row.type]] - 1) - 1) or row.name == "default.replication.factor"
+        assert (
+            accepts(row, 2 ** (BITS[ConfigType[row.type]] - 1) - 1)
+            or row.name == "default.replication.factor"
+        )
 
 
 @pytest.mark.parametrize(
@@ -92,7 +112,11 @@ def test_the_ranges_are_kafkas(row: Row) -> None:
         ("log.retention.bytes", ("-1", "0"), ()),
         ("connections.max.idle.ms", ("-1", "1"), ("0",)),
         ("group.consumer.migration.policy", ("UPGRADE", "Disabled"), ("up",)),
-        ("max.connections.per.ip.overrides", ("", "127.0.0.1:5", "a.example:1, [::1]:2"), ("a", "a:x", ":1", "a:-1")),
+        (
+            "max.connections.per.ip.overrides",
+            ("", "127.0.0.1:5", "a.example:1, [::1]:2"),
+            ("a", "a:x", ":1", "a:-1"),
+        ),
         ("max.connections.per.ip", ("1",), ("0",)),  # Without overrides, nobody could connect.
     ],
 )
@@ -103,4 +127,10 @@ def test_values_at_the_edges(name: str, right: tuple[str, ...], wrong: tuple[str
         with pytest.raises(ConfigError, match=name):
             load(overrides={**OWN, name: text})
     assert TOPIC_KEYS["retention.ms"].parse("0") == 0
-    load(overrides={**OWN, "max.connections.per.ip": "0", "max.connections.per.ip.overrides": "127.0.0.1:5"})
+    load(
+        overrides={
+            **OWN,
+            "max.connections.per.ip": "0",
+            "max.connections.per.ip.overrides": "127.0.0.1:5",
+        }
+    )

@@ -11,13 +11,20 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-SCRIPTS = sorted(path for path in (ROOT / "scripts").iterdir() if path.is_file() and path.suffix in ("", ".sh"))
+SCRIPTS = sorted(
+    path for path in (ROOT / "scripts").iterdir() if path.is_file() and path.suffix in ("", ".sh")
+)
 NOT_ON_MACOS = re.compile(
-    r"\b(mapfile|readarray|coproc|nproc|realpath|tac)\b|\b(declare|local) -[Agn]|\bwait -n|\|&|&>>|;;?&|\$\{\w+(,,?|\^\^?|@[A-Za-z])\}|\[-1\]"
-    r"|(^|[|;&(] *)timeout |sed -[ir]|grep -\w*P|readlink -f|stat -c|date -d|sort -\w*V|cp -\w*[lu]\b",
+    r"\b(mapfile|readarray|coproc|nproc|realpath|tac)\b|\b(declare|local) -[Agn]|\bwait "
+    r"-n|\|&|&>>|;;?&|\$\{\w+(,,?|\^\^?|@[A-Za-z])\}|\[-1\]"
+    r"|(^|[|;&(] *)timeout |sed -[ir]|grep -\w*P|readlink -f|stat -c|date -d|sort "
+    r"-\w*V|cp -\w*[lu]\b",
     re.MULTILINE,
 )
-KNOWS_THE_SYSTEM = re.compile(r"sys\.platform|os\.name\b|platform\.system|(import|from) (fcntl|grp|msvcrt|pwd|resource|termios|winreg)\b")
+KNOWS_THE_SYSTEM = re.compile(
+    r"sys\.platform|os\.name\b|platform\.system|(import|from) "
+    r"(fcntl|grp|msvcrt|pwd|resource|termios|winreg)\b"
+)
 PLATFORMS = {
     "Alpine": ["musllinux_1_1_x86_64", "musllinux_1_2_x86_64"],
     "Alpine on ARM": ["musllinux_1_1_aarch64", "musllinux_1_2_aarch64"],
@@ -30,14 +37,25 @@ BUILT_WITHOUT_COMPILER = ("pysyncobj", "crcmod", "google-crc32c")
 
 
 def requirements() -> dict[str, str]:
-    lines = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
+    lines = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"][
+        "dependencies"
+    ]
     return {re.split("[<=>]", line)[0]: line for line in lines}
 
 
 def test_only_one_package_knows_the_system() -> None:
-    sources = [path for folder in ("raftlog", "cli") for path in (ROOT / folder).rglob("*.py") if path.parent != ROOT / "raftlog" / "system"]
+    sources = [
+        path
+        for folder in ("raftlog", "cli")
+        for path in (ROOT / folder).rglob("*.py")
+        if path.parent != ROOT / "raftlog" / "system"
+    ]
     assert len(sources) > 500
-    assert {path.name: found[0] for path in sources if (found := KNOWS_THE_SYSTEM.search(path.read_text(encoding="utf-8")))} == {}
+    assert {
+        path.name: found[0]
+        for path in sources
+        if (found := KNOWS_THE_SYSTEM.search(path.read_text(encoding="utf-8")))
+    } == {}
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.name)
@@ -54,16 +72,47 @@ def test_the_plain_installation_has_wheels(system: str, python: str, tmp_path: P
     target = ["--python-version", python, *(f"--platform={name}" for name in PLATFORMS[system])]
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", str(tmp_path), *target]
     subprocess.run([*pip, "--only-binary", ":all:", *wanted], check=True)
-    # Without a wheel of the newest release, pip would build that release instead of taking an older wheel.
-    subprocess.run([sys.executable, "-m", "pip", "download", "--quiet", "--dest", str(tmp_path / "here"), *wanted], check=True)
-    there, here = ({tuple(wheel.name.split("-")[:2]) for wheel in folder.glob("*.whl")} for folder in (tmp_path, tmp_path / "here"))
+    # Without a wheel of the newest release, pip would build that release instead of taking an older
+    # wheel.
+    subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "download",
+            "--quiet",
+            "--dest",
+            str(tmp_path / "here"),
+            *wanted,
+        ],
+        check=True,
+    )
+    there, here = (
+        {tuple(wheel.name.split("-")[:2]) for wheel in folder.glob("*.whl")}
+        for folder in (tmp_path, tmp_path / "here")
+    )
     assert {name for name, _ in there - here} & {name for name, _ in here} == set()
 
 
 @pytest.mark.soak
-def test_the_other_packages_are_built_without_a_compiler(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_other_packages_are_built_without_a_compiler(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("CC", str(tmp_path / "missing"))
     wanted = [requirements()[name] for name in BUILT_WITHOUT_COMPILER]
     from_source = ["--no-cache-dir", "--no-binary", ",".join(BUILT_WITHOUT_COMPILER)]
-    subprocess.run([sys.executable, "-m", "pip", "wheel", "--quiet", "--wheel-dir", str(tmp_path), *from_source, *wanted], check=True)
+    subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "wheel",
+            "--quiet",
+            "--wheel-dir",
+            str(tmp_path),
+            *from_source,
+            *wanted,
+        ],
+        check=True,
+    )
     assert len(list(tmp_path.glob("*.whl"))) >= len(wanted)

@@ -1,4 +1,6 @@
-"""Every command that is printed for copying is built by `shell_command`, so that no name can become code in a shell."""
+"""Every command that is printed for copying is built by `shell_command`, so that no name can become
+code in a shell.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +14,15 @@ from raftlog_cli.main import COMMANDS
 
 ROOT = Path(__file__).parents[2]
 VALUE = "\0"
-PROGRAMS = rf"raftlog (?:{'|'.join(COMMANDS)}|-|{VALUE})|[\w/-]+\.sh |keytool |kcat -|chown |rm -|prometheus --"
-# A command begins a string or a line, or follows a backtick or a colon. It ends at a backtick, at the end of the line, or where a sentence continues.
-UNQUOTED = re.compile(rf"(?:^ *|`|: |\$ )(?=(?:{PROGRAMS}))(?:(?![`\n]|[;,:.] ).)*{VALUE}", re.MULTILINE)
+PROGRAMS = (
+    rf"raftlog (?:{'|'.join(COMMANDS)}|-|{VALUE})|[\w/-]+\.sh |keytool |kcat -|chown |rm "
+    r"-|prometheus --"
+)
+# A command begins a string or a line, or follows a backtick or a colon. It ends at a backtick, at
+# the end of the line, or where a sentence continues.
+UNQUOTED = re.compile(
+    rf"(?:^ *|`|: |\$ )(?=(?:{PROGRAMS}))(?:(?![`\n]|[;,:.] ).)*{VALUE}", re.MULTILINE
+)
 
 NO_COMMANDS = {
     "cli/common_options.py": "prints the version",
@@ -38,16 +46,24 @@ def template(node: ast.AST) -> str:
             return re.sub(r"%[sd]", VALUE, text)
         case ast.Call(func=ast.Attribute(value=ast.Constant(value=str(text)), attr="format")):
             return re.sub(r"\{[^}]*\}", VALUE, text)
-        case ast.Call(func=ast.Attribute(value=ast.Constant(value=" "), attr="join"), args=[ast.List(elts=words) | ast.Tuple(elts=words)]):
+        case ast.Call(
+            func=ast.Attribute(value=ast.Constant(value=" "), attr="join"),
+            args=[ast.List(elts=words) | ast.Tuple(elts=words)],
+        ):
             return " ".join(map(template, words))
-        case ast.Call(func=ast.Attribute(attr="debug" | "info" | "warning" | "error"), args=[ast.Constant(value=str(text)), _, *_]):
+        case ast.Call(
+            func=ast.Attribute(attr="debug" | "info" | "warning" | "error"),
+            args=[ast.Constant(value=str(text)), _, *_],
+        ):
             return re.sub(r"%[sd]", VALUE, text)
     return VALUE
 
 
 def unquoted_lines(source: str) -> Iterator[int]:
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.JoinedStr | ast.BinOp | ast.Call) and UNQUOTED.search(template(node)):
+        if isinstance(node, ast.JoinedStr | ast.BinOp | ast.Call) and UNQUOTED.search(
+            template(node)
+        ):
             yield node.lineno
 
 
@@ -71,7 +87,22 @@ def test_the_scan_finds_values_in_commands(source: str, *, is_found: bool) -> No
 
 def test_no_value_is_formatted_into_a_command() -> None:
     sources = {
-        path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8") for top in ("cli", "raftlog") for path in (ROOT / top).rglob("*.py")
+        path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8")
+        for top in ("cli", "raftlog")
+        for path in (ROOT / top).rglob("*.py")
     }
-    suspects = {name: source for name, source in sources.items() if name not in NO_COMMANDS and re.search(PROGRAMS.replace(VALUE, "{"), source)}
-    assert sorted({f"{name}:{line}" for name, source in suspects.items() for line in unquoted_lines(source)}) == []
+    suspects = {
+        name: source
+        for name, source in sources.items()
+        if name not in NO_COMMANDS and re.search(PROGRAMS.replace(VALUE, "{"), source)
+    }
+    assert (
+        sorted(
+            {
+                f"{name}:{line}"
+                for name, source in suspects.items()
+                for line in unquoted_lines(source)
+            }
+        )
+        == []
+    )

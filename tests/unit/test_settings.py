@@ -16,7 +16,11 @@ from raftlog.config.topic import TopicConfig
 from raftlog.config.types import REQUIRED, ConfigKey, ConfigType, SettingKey, UpdateMode, text_of
 from raftlog.errors import ConfigError, InvalidConfig
 
-OWN = {"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAINTEXT://h:2,CONTROLLER://h:1"}
+OWN = {
+    "node.id": "1",
+    "controller.quorum.voters": "1@h:1",
+    "listeners": "PLAINTEXT://h:2,CONTROLLER://h:1",
+}
 
 
 @pytest.mark.parametrize(
@@ -52,7 +56,14 @@ def test_texts_of_each_type(kind: ConfigType, text: str, value: Any) -> None:
         ({"type": ConfigType.DOUBLE, "maximum": 1}, "1.5", "Value must be no more than 1"),
         ({"type": ConfigType.LIST, "one_of": ("a", "b")}, "a,", "String must be one of: a, b"),
         ({"type": ConfigType.LIST, "one_of": ("a", "b")}, "a,a", "Values must not be duplicated"),
-        ({"type": ConfigType.STRING, "check": lambda value: "too long" if len(value) > 1 else None}, "ab", "too long"),
+        (
+            {
+                "type": ConfigType.STRING,
+                "check": lambda value: "too long" if len(value) > 1 else None,
+            },
+            "ab",
+            "too long",
+        ),
     ],
 )
 def test_refused_texts(key: dict[str, Any], text: str, problem: str) -> None:
@@ -64,7 +75,9 @@ def test_refused_texts(key: dict[str, Any], text: str, problem: str) -> None:
 
 def test_a_sensitive_text_is_not_quoted() -> None:
     with pytest.raises(InvalidConfig, match=r"Invalid value \[hidden\] for configuration x"):
-        ConfigKey(name="x", doc="", type=ConfigType.PASSWORD, check=lambda value: "no").parse("secret")
+        ConfigKey(name="x", doc="", type=ConfigType.PASSWORD, check=lambda value: "no").parse(
+            "secret"
+        )
 
 
 @given(st.sampled_from(list(KEYS.values())))
@@ -95,11 +108,26 @@ def test_the_same_settings_are_dynamic_as_in_kafka() -> None:
         "remote.list.offsets.request.timeout.ms",
         "remote.log.manager.copy.max.bytes.per.second",
         "remote.log.manager.fetch.max.bytes.per.second",
-        *("archive.claim", "archive.deleted.topics.retention.ms", "archive.exclude.topics", "archive.interval.ms", "archive.schemas.topics"),
+        *(
+            "archive.claim",
+            "archive.deleted.topics.retention.ms",
+            "archive.exclude.topics",
+            "archive.interval.ms",
+            "archive.schemas.topics",
+        ),
     }
-    of_topics.remove("archive.read.only")  # It is raftlog's own, and a rehearsal must not begin to write while it runs.
+    # It is raftlog's own, and a rehearsal must not begin to write while it runs.
+    of_topics.remove("archive.read.only")
     dynamic = {name for name, key in KEYS.items() if key.mode is not UpdateMode.READ_ONLY}
-    assert {name for name in dynamic - others if not name.startswith(("log.cleaner.", "ssl.", "sasl.", "schema.registry."))} <= of_topics <= dynamic
+    assert (
+        {
+            name
+            for name in dynamic - others
+            if not name.startswith(("log.cleaner.", "ssl.", "sasl.", "schema.registry."))
+        }
+        <= of_topics
+        <= dynamic
+    )
 
 
 @pytest.mark.parametrize(
@@ -122,18 +150,34 @@ def test_a_topics_defaults_in_other_units(given: dict[str, str], name: str, valu
 
 
 def test_invalid_topic_overrides_are_ignored() -> None:
-    config = TopicConfig.resolve(load(overrides=OWN), {"no.such": "1", "retention.ms": "x", "segment.ms": "7"})
+    config = TopicConfig.resolve(
+        load(overrides=OWN), {"no.such": "1", "retention.ms": "x", "segment.ms": "7"}
+    )
     assert (config.retention_ms, config.segment_ms) == (604_800_000, 7)
 
 
 def test_all_unknown_settings_are_named_in_one_line() -> None:
-    with pytest.raises(ConfigError, match=r"^unknown settings 'num\.iothreads' \(did you mean 'num\.io\.threads'\?\), 'no\.such'$"):
+    with pytest.raises(
+        ConfigError,
+        match=(
+            r"^unknown settings 'num\.iothreads' \(did you mean 'num\.io\.threads'\?\), "
+            r"'no\.such'$"
+        ),
+    ):
         load("num.iothreads=8\nnum.partitions=x\nno.such=3\nnum.io.threads=3", overrides=OWN)
 
 
 def test_kafkas_settings_without_an_effect_are_accepted_from_every_source() -> None:
-    settings = load("num.io.threads=8", environ={"RAFTLOG_SASL_LOGIN_CLASS": "x"}, overrides={**OWN, "listener.name.a.plain.sasl.login.class": "y"})
-    assert settings.ignored == {"num.io.threads": "8", "sasl.login.class": "x", "listener.name.a.plain.sasl.login.class": "y"}
+    settings = load(
+        "num.io.threads=8",
+        environ={"RAFTLOG_SASL_LOGIN_CLASS": "x"},
+        overrides={**OWN, "listener.name.a.plain.sasl.login.class": "y"},
+    )
+    assert settings.ignored == {
+        "num.io.threads": "8",
+        "sasl.login.class": "x",
+        "listener.name.a.plain.sasl.login.class": "y",
+    }
     assert not NAMES.keys() & KEYS.keys()
 
 
@@ -146,7 +190,9 @@ def test_kafkas_settings_without_an_effect_are_accepted_from_every_source() -> N
         ("listener.name.external.sasl.kerberos.service.name", UpdateMode.CLUSTER_WIDE, False),
     ],
 )
-def test_keys_of_settings_without_an_effect(name: str, mode: UpdateMode, is_sensitive: bool) -> None:
+def test_keys_of_settings_without_an_effect(
+    name: str, mode: UpdateMode, is_sensitive: bool
+) -> None:
     key = key_of(name)
     assert key is not None and (key.name, key.mode, key.is_sensitive) == (name, mode, is_sensitive)
     assert key_of(f"{name}.x") is None
@@ -167,22 +213,42 @@ def test_log_dir_is_used_if_log_dirs_is_unset() -> None:
 
 def test_the_security_protocol_of_a_listener() -> None:
     """Kafka's own server.properties maps the names of all protocols."""
-    settings = load("listener.security.protocol.map=CONTROLLER:SSL,PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL", overrides=OWN)
-    assert [settings.protocol_of(name).name for name in ("CONTROLLER", "PLAINTEXT", "SSL", "OTHER")] == ["SSL", "PLAINTEXT", "SSL", "PLAINTEXT"]
-    with pytest.raises(ConfigError, match="'TLS' is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"):
+    settings = load(
+        "listener.security.protocol.map=CONTROLLER:SSL,PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL",
+        overrides=OWN,
+    )
+    assert [
+        settings.protocol_of(name).name for name in ("CONTROLLER", "PLAINTEXT", "SSL", "OTHER")
+    ] == ["SSL", "PLAINTEXT", "SSL", "PLAINTEXT"]
+    with pytest.raises(
+        ConfigError, match="'TLS' is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"
+    ):
         load("listener.security.protocol.map=PLAINTEXT:TLS", overrides=OWN)
-    assert load("security.inter.broker.protocol=SSL", overrides=OWN | {"listeners": "SSL://h:2,CONTROLLER://h:1"}).inter_broker_listener_name == "SSL"
+    assert (
+        load(
+            "security.inter.broker.protocol=SSL",
+            overrides=OWN | {"listeners": "SSL://h:2,CONTROLLER://h:1"},
+        ).inter_broker_listener_name
+        == "SSL"
+    )
 
 
 def test_settings_of_one_listener() -> None:
     settings = load(
-        "ssl.client.auth=requested\nlistener.name.outside.ssl.client.auth=required\nlistener.name.outside.max.connections=7", overrides=OWN
+        "ssl.client.auth=requested\nlistener.name.outside.ssl.client.auth=required\n"
+        "listener.name.outside.max.connections=7",
+        overrides=OWN,
     )
-    assert (settings.for_listener("OUTSIDE").ssl_client_auth, settings.for_listener("OUTSIDE").max_connections) == ("required", 7)
+    assert (
+        settings.for_listener("OUTSIDE").ssl_client_auth,
+        settings.for_listener("OUTSIDE").max_connections,
+    ) == ("required", 7)
     assert settings.for_listener("OTHER") == settings
     key = key_of("listener.name.outside.ssl.keystore.password")
     assert key is not None and key.is_sensitive and key.mode is UpdateMode.PER_BROKER
-    with pytest.raises(ConfigError, match=r"Invalid value x for configuration listener\.name\.a\.ssl\.client\.auth"):
+    with pytest.raises(
+        ConfigError, match=r"Invalid value x for configuration listener\.name\.a\.ssl\.client\.auth"
+    ):
         load("listener.name.a.ssl.client.auth=x", overrides=OWN)
     with pytest.raises(ConfigError, match="unknown setting"):
         load("listener.name.a.num.partitions=1", overrides=OWN)
@@ -191,11 +257,18 @@ def test_settings_of_one_listener() -> None:
 def test_explicitly_set_values_are_known() -> None:
     settings = load("num.partitions=1", overrides=OWN)
     assert settings.given == {*OWN, "num.partitions"}
-    assert settings == Settings(node_id=1, controller_quorum_voters=("1@h:1",), listeners=("PLAINTEXT://h:2", "CONTROLLER://h:1"))
+    assert settings == Settings(
+        node_id=1,
+        controller_quorum_voters=("1@h:1",),
+        listeners=("PLAINTEXT://h:2", "CONTROLLER://h:1"),
+    )
 
 
 def test_former_settings_of_kafka_are_ignored() -> None:
-    text = "zookeeper.connect=h:1\nzookeeper.clientCnxnSocket=x\ninter.broker.protocol.version=3.5\nhost.name=h\nport=1\npassword.encoder.secret=x"
+    text = (
+        "zookeeper.connect=h:1\nzookeeper.clientCnxnSocket=x\ninter.broker.protocol.version=3.5\n"
+        "host.name=h\nport=1\npassword.encoder.secret=x"
+    )
     settings = load(text, overrides=OWN)
     assert sorted(settings.ignored) == sorted(line.partition("=")[0] for line in text.split("\n"))
     key = key_of("password.encoder.secret")
@@ -205,20 +278,30 @@ def test_former_settings_of_kafka_are_ignored() -> None:
 def test_settings_with_units() -> None:
     settings = load("log.retention.ms=7d\nlog.segment.bytes=64 MiB", overrides=OWN)
     assert (settings.log_retention_ms, settings.log_segment_bytes) == (604_800_000, 2**26)
-    with pytest.raises(ConfigError, match=r"setting 'log\.segment\.bytes': '64MB' may be 64000000 or 67108864 bytes"):
+    with pytest.raises(
+        ConfigError,
+        match=r"setting 'log\.segment\.bytes': '64MB' may be 64000000 or 67108864 bytes",
+    ):
         load("log.segment.bytes=64MB", overrides=OWN)
 
 
 def test_placeholders_for_config_providers() -> None:
     settings = load("broker.rack=${env:RACK}\nssl.key.password=$x{y}", overrides=OWN)
-    assert settings.broker_rack == "${env:RACK}", "Kafka does not replace it either without a provider"
+    assert settings.broker_rack == "${env:RACK}", (
+        "Kafka does not replace it either without a provider"
+    )
     assert list(settings.placeholders()) == [("broker.rack", "${env:RACK}")]
-    with pytest.raises(ConfigError, match=r"config providers are not supported: .* RAFTLOG_SSL_KEY_PASSWORD"):
+    with pytest.raises(
+        ConfigError, match=r"config providers are not supported: .* RAFTLOG_SSL_KEY_PASSWORD"
+    ):
         load("config.providers=env\nconfig.providers.env.class=x", overrides=OWN)
 
 
 def test_a_misspelt_variable() -> None:
-    with pytest.raises(ConfigError, match=r"RAFTLOG_NUM_PARTITION is not a setting \(did you mean RAFTLOG_NUM_PARTITIONS\?\)"):
+    with pytest.raises(
+        ConfigError,
+        match=r"RAFTLOG_NUM_PARTITION is not a setting \(did you mean RAFTLOG_NUM_PARTITIONS\?\)",
+    ):
         load(overrides=OWN, environ={"RAFTLOG_NUM_PARTITION": "3"})
 
 

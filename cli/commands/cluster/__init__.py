@@ -1,6 +1,7 @@
 """The `raftlog cluster` command.
 
-command.py        show and unregister brokers; log_dirs.py shows their disks, features.py the feature levels
+command.py        show and unregister brokers; log_dirs.py shows their disks, features.py the
+                  feature levels
 scrub.py          let the brokers check and repair their files
 archive.py        archive everything now, or make room in the archive
 add.py            prepare a node for a running cluster

@@ -26,18 +26,29 @@ def archive(
         bool,
         typer.Option(
             "--free",
-            help="First give up old moments, deleted topics and deleted records. This works on a full store.",
+            help=(
+                "First give up old moments, deleted topics and deleted records. "
+                "This works on a full store."
+            ),
         ),
     ] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="With --free: only show what would be given up.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="With --free: only show what would be given up.")
+    ] = False,
     wait_s: Annotated[
         float | None,
-        typer.Option("--wait", min=0, metavar="SECONDS", help="Fail if a step takes longer than this. Default: 300."),
+        typer.Option(
+            "--wait",
+            min=0,
+            metavar="SECONDS",
+            help="Fail if a step takes longer than this. Default: 300.",
+        ),
     ] = None,
     yes: YesOption = False,
 ) -> None:
     """Archive everything now, and wait until a restore would have it."""
-    from raftlog.admin.archive import WAIT_S_DEFAULT, ArchiveAdmin  # It loads the protocol, which is slow.
+    # It loads the protocol, which is slow.
+    from raftlog.admin.archive import WAIT_S_DEFAULT, ArchiveAdmin
 
     wait_s = WAIT_S_DEFAULT if wait_s is None else wait_s
     if dry_run and not free:
@@ -57,7 +68,9 @@ def archive(
     with connect(ArchiveAdmin, session) as admin:
         try:
             if free:
-                given_up = admin.free_archive(dry_run=dry_run, wait_s=wait_s, on_progress=show, on_plan=show_and_ask)
+                given_up = admin.free_archive(
+                    dry_run=dry_run, wait_s=wait_s, on_progress=show, on_plan=show_and_ask
+                )
             else:
                 admin.archive_now(wait_s=wait_s, on_progress=show)
         finally:

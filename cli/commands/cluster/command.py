@@ -14,7 +14,15 @@ from raftlog.client.brokers import Brokers
 from ...command import CommandSession, command
 from ...completion import complete_broker
 from ...options import YesOption
-from ...terminal.output import confirm, print_json, print_list, print_pairs, print_rows, print_text, with_former_names
+from ...terminal.output import (
+    confirm,
+    print_json,
+    print_list,
+    print_pairs,
+    print_rows,
+    print_text,
+    with_former_names,
+)
 
 app = typer.Typer(help="Show the cluster and its brokers.", no_args_is_help=True)
 
@@ -24,8 +32,16 @@ def describe(session: CommandSession) -> None:
     """Show the cluster's id, its active controller, its brokers and the partitions on each."""
     with connect(ClusterAdmin, session) as admin:
         cluster = admin.describe_cluster()
-    rows = [broker_row(each) | {name: getattr(each, name) for name in ("machine", "leads", "replicas", "in_sync")} for each in cluster.brokers]
-    failed = [{"broker": each.id, "directory": directory} for each in cluster.brokers for directory in each.failed_directories]
+    rows = [
+        broker_row(each)
+        | {name: getattr(each, name) for name in ("machine", "leads", "replicas", "in_sync")}
+        for each in cluster.brokers
+    ]
+    failed = [
+        {"broker": each.id, "directory": directory}
+        for each in cluster.brokers
+        for directory in each.failed_directories
+    ]
     names = ("controller", "topics", "partitions", "under_replicated", "leaderless")
     summary = {"cluster": cluster.id} | {name: getattr(cluster, name) for name in names}
     if session.as_json:
@@ -36,7 +52,10 @@ def describe(session: CommandSession) -> None:
     places = [name for name in ("rack", "machine") if any(row[name] for row in rows)]
     print_rows(["broker", "address", *places, "state", "leads", "replicas", "in_sync"], rows)
     if failed:
-        print_text("\nThese log directories failed. Their replicas are offline until the disk is repaired and the broker started again:")
+        print_text(
+            "\nThese log directories failed. "
+            "Their replicas are offline until the disk is repaired and the broker started again:"
+        )
         print_rows(["broker", "directory"], failed)
 
 
@@ -51,21 +70,40 @@ def list_brokers(session: CommandSession) -> None:
 @command(app, "apis")
 def apis(
     session: CommandSession,
-    node_id: Annotated[int | None, typer.Option("--broker", min=0, help="The broker to ask. Default: any.", autocompletion=complete_broker)] = None,
+    node_id: Annotated[
+        int | None,
+        typer.Option(
+            "--broker",
+            min=0,
+            help="The broker to ask. Default: any.",
+            autocompletion=complete_broker,
+        ),
+    ] = None,
 ) -> None:
     """List the APIs that a broker supports, with their versions."""
     with connect(ClusterAdmin, session) as admin:
-        rows = [{"key": api.key, "api": api.name, "lowest": api.lowest, "highest": api.highest} for api in admin.list_apis(node_id)]
+        rows = [
+            {"key": api.key, "api": api.name, "lowest": api.lowest, "highest": api.highest}
+            for api in admin.list_apis(node_id)
+        ]
     print_list(["key", "api", "lowest", "highest"], rows, as_json=session.as_json)
 
 
 @command(app, "unregister")
 def unregister(
     session: CommandSession,
-    node_id: Annotated[int, typer.Argument(metavar="BROKER", min=0, help="The id of the broker.", autocompletion=complete_broker)],
+    node_id: Annotated[
+        int,
+        typer.Argument(
+            metavar="BROKER", min=0, help="The id of the broker.", autocompletion=complete_broker
+        ),
+    ],
     yes: YesOption = False,
 ) -> None:
-    """Remove the registration of a broker that will not come back. Its replicas stay assigned to it."""
+    """Remove the registration of a broker that will not come back.
+
+    Its replicas stay assigned to it.
+    """
     with Brokers(session) as brokers:
         check_stopped(brokers, node_id)
         confirm(f"Unregister broker {node_id}?", yes=yes)
@@ -77,4 +115,9 @@ def unregister(
 
 
 def broker_row(broker: Broker) -> dict[str, Any]:
-    return {"broker": broker.id, "address": f"{broker.host}:{broker.port}", "rack": broker.rack, "state": "fenced" if broker.is_fenced else "active"}
+    return {
+        "broker": broker.id,
+        "address": f"{broker.host}:{broker.port}",
+        "rack": broker.rack,
+        "state": "fenced" if broker.is_fenced else "active",
+    }

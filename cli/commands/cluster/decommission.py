@@ -1,4 +1,6 @@
-"""`raftlog cluster decommission` and `replace`: take a broker out of the cluster, or put a new machine in its place."""
+"""`raftlog cluster decommission` and `replace`: take a broker out of the cluster, or put a new
+machine in its place.
+"""
 
 from __future__ import annotations
 
@@ -26,25 +28,43 @@ from ...terminal.prepared_node import print_prepared
 from .add import ListenerOption, RackOption
 from .command import app
 
-BrokerArgument = Annotated[int, typer.Argument(metavar="BROKER", min=0, help="The id of the broker.", autocompletion=complete_broker)]
+BrokerArgument = Annotated[
+    int,
+    typer.Argument(
+        metavar="BROKER", min=0, help="The id of the broker.", autocompletion=complete_broker
+    ),
+]
 
 
 @command(app, "decommission", "cluster decommission 5")
 def decommission(
     session: CommandSession,
     node_id: BrokerArgument,
-    only_empty: Annotated[bool, typer.Option("--only-empty", help="Move the partitions away, and keep the broker registered.")] = False,
+    only_empty: Annotated[
+        bool,
+        typer.Option(
+            "--only-empty", help="Move the partitions away, and keep the broker registered."
+        ),
+    ] = False,
     dry_run: DryRunOption = False,
     throttle_bytes: ThrottleOption = THROTTLE_DEFAULT,
     yes: YesOption = False,
 ) -> None:
-    """Move all partitions of a broker to the others, wait until you have stopped it, and unregister it.
+    """Move all partitions of a broker to the others, wait until you have stopped it, and unregister
+    it.
 
     A raftlog broker gets no new partitions until the next `raftlog cluster rebalance`.
     After an interruption, run the command again to continue.
     """
     try:
-        take_out(session, node_id, only_empty=only_empty, dry_run=dry_run, throttle_bytes=throttle_bytes, yes=yes)
+        take_out(
+            session,
+            node_id,
+            only_empty=only_empty,
+            dry_run=dry_run,
+            throttle_bytes=throttle_bytes,
+            yes=yes,
+        )
     except StillVoter as error:
         raise ClientError(f"{error}, or just move its partitions away with --only-empty") from None
 
@@ -54,24 +74,39 @@ def replace(
     session: CommandSession,
     node_id: BrokerArgument,
     directory: Annotated[
-        Path | None, typer.Option("--dir", "-d", help="On the new machine: prepare a node with the same id here. It copies its data from the others.")
+        Path | None,
+        typer.Option(
+            "--dir",
+            "-d",
+            help=(
+                "On the new machine: prepare a node with the same id here. "
+                "It copies its data from the others."
+            ),
+        ),
     ] = None,
     listener: ListenerOption = None,
     rack: RackOption = None,
     controller: Annotated[
         str | None,
-        typer.Option("--controller", metavar="HOST:PORT", help="The node's address as a controller. Default: the one that the quorum knows."),
+        typer.Option(
+            "--controller",
+            metavar="HOST:PORT",
+            help="The node's address as a controller. Default: the one that the quorum knows.",
+        ),
     ] = None,
     dry_run: DryRunOption = False,
     throttle_bytes: ThrottleOption = THROTTLE_DEFAULT,
     yes: YesOption = False,
     overrides: SetOption = None,
 ) -> None:
-    """Replace a broker whose machine or disk is lost: by a new node with the same id, or by the other brokers.
+    """Replace a broker whose machine or disk is lost: by a new node with the same id, or by the
+    other brokers.
 
-    With --dir, a new node takes its id, its replicas and, if it was a controller, its vote. A cluster of three servers needs this.
+    With --dir, a new node takes its id, its replicas and, if it was a controller, its vote. A
+    cluster of three servers needs this.
 
-    Without --dir, the other brokers get its replicas, and it is unregistered. Enough brokers must remain for each partition.
+    Without --dir, the other brokers get its replicas, and it is unregistered. Enough brokers must
+    remain for each partition.
     """
     if directory is None:
         if listener is not None or rack is not None or controller is not None or overrides:
@@ -79,9 +114,19 @@ def replace(
         with Brokers(session) as brokers:
             check_replaceable(brokers, survey(brokers), node_id, by_new_node=False)
         try:
-            take_out(session, node_id, only_empty=False, dry_run=dry_run, throttle_bytes=throttle_bytes, yes=yes)
+            take_out(
+                session,
+                node_id,
+                only_empty=False,
+                dry_run=dry_run,
+                throttle_bytes=throttle_bytes,
+                yes=yes,
+            )
         except StillVoter as error:
-            instead = f"prepare a new node with its id by --dir, or take away its vote with `{error.command}`"
+            instead = (
+                "prepare a new node with its id by --dir, "
+                f"or take away its vote with `{error.command}`"
+            )
             raise ClientError(f"node {node_id} is also a controller: {instead}") from None
         return
     if dry_run:
@@ -90,14 +135,36 @@ def replace(
 
     settings = parse_pairs(overrides, "--set")
     with Brokers(session) as brokers:
-        node, lost = replace_node(brokers, directory, node_id=node_id, listener=listener, rack=rack, controller=controller, overrides=settings)
+        node, lost = replace_node(
+            brokers,
+            directory,
+            node_id=node_id,
+            listener=listener,
+            rack=rack,
+            controller=controller,
+            overrides=settings,
+        )
     print_prepared(node, as_json=session.as_json)
     if lost and not session.as_json:
-        print_text(f"{counted(len(lost), 'partition')} will stay without a leader, because only the old node may have had all records.")
-        print_text(f"when the node runs, this shows what may be lost, and asks for your consent: {unclean_election(lost)}")
+        print_text(
+            f"{counted(len(lost), 'partition')} will stay without a leader, "
+            "because only the old node may have had all records."
+        )
+        print_text(
+            "when the node runs, this shows what may be lost, and asks for your consent: "
+            f"{unclean_election(lost)}"
+        )
 
 
-def take_out(session: CommandSession, node_id: int, *, only_empty: bool, dry_run: bool, throttle_bytes: int, yes: bool) -> None:
+def take_out(
+    session: CommandSession,
+    node_id: int,
+    *,
+    only_empty: bool,
+    dry_run: bool,
+    throttle_bytes: int,
+    yes: bool,
+) -> None:
     """Show the plan, ask the user, and decommission the broker."""
 
     def ask(plan: MovePlan) -> None:
@@ -106,7 +173,14 @@ def take_out(session: CommandSession, node_id: int, *, only_empty: bool, dry_run
             confirm(f"Take broker {node_id} out of the cluster?", yes=yes)
 
     with connect(MoveAdmin, session) as admin, showing_progress(session) as progress:
-        plan = admin.decommission_broker(node_id, only_empty=only_empty, throttle=throttle_bytes, dry_run=dry_run, on_plan=ask, progress=progress)
+        plan = admin.decommission_broker(
+            node_id,
+            only_empty=only_empty,
+            throttle=throttle_bytes,
+            dry_run=dry_run,
+            on_plan=ask,
+            progress=progress,
+        )
     if session.as_json and dry_run:
         print_plan_json(plan, "planned")
     elif session.as_json:

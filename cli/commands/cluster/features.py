@@ -7,7 +7,15 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.queries.features import LEVEL_MAX, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE, UPGRADE, highest_levels, list_features, update_features
+from raftlog.admin.queries.features import (
+    LEVEL_MAX,
+    SAFE_DOWNGRADE,
+    UNSAFE_DOWNGRADE,
+    UPGRADE,
+    highest_levels,
+    list_features,
+    update_features,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 
@@ -19,23 +27,38 @@ from ...outcomes import Outcome, report
 from ...terminal.output import print_list, print_text
 from .command import app as cluster_app
 
-app = typer.Typer(help="Show and change the levels of the cluster's features, such as metadata.version.")
+app = typer.Typer(
+    help="Show and change the levels of the cluster's features, such as metadata.version."
+)
 cluster_app.add_typer(app, name="features")
 
 
 def complete_feature(context: typer.Context, incomplete: str) -> list[str]:
-    return names_from_cluster(context, incomplete, lambda brokers: (f"{feature.name}=" for feature in list_features(brokers)))
+    return names_from_cluster(
+        context,
+        incomplete,
+        lambda brokers: (f"{feature.name}=" for feature in list_features(brokers)),
+    )
 
 
 FeatureOption = Annotated[
     list[str] | None,
-    typer.Option("--feature", "-f", metavar="NAME=LEVEL", help="A feature and its new level. Can be repeated.", autocompletion=complete_feature),
+    typer.Option(
+        "--feature",
+        "-f",
+        metavar="NAME=LEVEL",
+        help="A feature and its new level. Can be repeated.",
+        autocompletion=complete_feature,
+    ),
 ]
 
 
 @app.callback(invoke_without_command=True)
 def describe_by_default(context: typer.Context) -> None:
-    """Show and change the levels of the cluster's features, such as metadata.version. Without a command, show them."""
+    """Show and change the levels of the cluster's features, such as metadata.version.
+
+    Without a command, show them.
+    """
     if context.invoked_subcommand is None:
         describe(make_session(given_to(context)))
 
@@ -44,13 +67,25 @@ def describe_by_default(context: typer.Context) -> None:
 def describe(session: CommandSession) -> None:
     """Show the level of each feature, and the lowest and highest level that the brokers support."""
     with Brokers(session) as brokers:
-        rows = [{"feature": each.name, "level": each.level, "lowest": each.lowest, "highest": each.highest} for each in list_features(brokers)]
+        rows = [
+            {
+                "feature": each.name,
+                "level": each.level,
+                "lowest": each.lowest,
+                "highest": each.highest,
+            }
+            for each in list_features(brokers)
+        ]
     print_list(["feature", "level", "lowest", "highest"], rows, as_json=session.as_json)
 
 
 @command(app, "upgrade")
-def upgrade(session: CommandSession, wanted: FeatureOption = None, validate_only: ValidateOption = False) -> int:
-    """Raise features to higher levels, all or none. Without --feature, raise all to the highest that the nodes support.
+def upgrade(
+    session: CommandSession, wanted: FeatureOption = None, validate_only: ValidateOption = False
+) -> int:
+    """Raise features to higher levels, all or none.
+
+    Without --feature, raise all to the highest that the nodes support.
 
     Afterwards, nodes that do not support a level can't join the cluster.
     """
@@ -71,14 +106,24 @@ def downgrade(
     validate_only: ValidateOption = False,
 ) -> int:
     """Lower features to lower levels, all or none."""
-    return update(session, parse_levels(wanted or ()), UNSAFE_DOWNGRADE if unsafe else SAFE_DOWNGRADE, validate_only=validate_only)
+    return update(
+        session,
+        parse_levels(wanted or ()),
+        UNSAFE_DOWNGRADE if unsafe else SAFE_DOWNGRADE,
+        validate_only=validate_only,
+    )
 
 
-def update(session: CommandSession, levels: Mapping[str, int], upgrade_type: int, *, validate_only: bool) -> int:
+def update(
+    session: CommandSession, levels: Mapping[str, int], upgrade_type: int, *, validate_only: bool
+) -> int:
     """Change the levels, and report the result for each feature."""
     with Brokers(session) as brokers:
         problems = update_features(brokers, levels, upgrade_type, validate_only=validate_only)
-    outcomes = [Outcome(name, {"feature": name, "level": level}, problems[name]) for name, level in levels.items()]
+    outcomes = [
+        Outcome(name, {"feature": name, "level": level}, problems[name])
+        for name, level in levels.items()
+    ]
     verb = "could set" if validate_only else "set"
     return report(
         session,
@@ -92,7 +137,14 @@ def update(session: CommandSession, levels: Mapping[str, int], upgrade_type: int
 def parse_levels(wanted: Sequence[str]) -> dict[str, int]:
     """Parse the levels of features by name. Raises InvalidArgument."""
     levels = parse_pairs(wanted, "--feature")
-    wrong = next((level for level in levels.values() if not (level.isascii() and level.isdigit() and int(level) <= LEVEL_MAX)), None)
+    wrong = next(
+        (
+            level
+            for level in levels.values()
+            if not (level.isascii() and level.isdigit() and int(level) <= LEVEL_MAX)
+        ),
+        None,
+    )
     if wrong is not None:
         raise InvalidArgument(f"level {wrong!r} is not a number from 0 to {LEVEL_MAX}")
     return {name: int(level) for name, level in levels.items()}

@@ -27,27 +27,50 @@ from .command import app
 def log_dirs(
     session: CommandSession,
     node_ids: Annotated[
-        list[int] | None, typer.Option("--broker", min=0, help="Only this broker. Can be repeated.", autocompletion=complete_broker)
+        list[int] | None,
+        typer.Option(
+            "--broker",
+            min=0,
+            help="Only this broker. Can be repeated.",
+            autocompletion=complete_broker,
+        ),
     ] = None,
     topics: PartitionsOption = None,
-    replicas: Annotated[bool, typer.Option("--replicas", "-r", help="Show each replica, with its size and lag.")] = False,
+    replicas: Annotated[
+        bool, typer.Option("--replicas", "-r", help="Show each replica, with its size and lag.")
+    ] = False,
 ) -> int:
-    """Show the log directories of brokers, with their size, their free space and the end of their last scrub."""
+    """Show the log directories of brokers, with their size, their free space and the end of their
+    last scrub.
+    """
     failed: dict[int, ClientError] = {}
     with Brokers(session) as brokers:
         admin = connect(ClusterAdmin, brokers)
-        found = admin.describe_log_dirs(node_ids or None, partitions=topics or None, on_error=failed.__setitem__)
+        found = admin.describe_log_dirs(
+            node_ids or None, partitions=topics or None, on_error=failed.__setitem__
+        )
         scrubbed = scrub_times(brokers, found)
-    rows = [directory_row(each) | {"scrubbed_ms": scrubbed.get((each.broker, each.directory))} for answer in found.values() for each in answer]
+    rows = [
+        directory_row(each) | {"scrubbed_ms": scrubbed.get((each.broker, each.directory))}
+        for answer in found.values()
+        for each in answer
+    ]
     failures = [{"broker": node_id, "error": str(error)} for node_id, error in failed.items()]
     if session.as_json:
         print_json({"directories": rows, "failed": failures})
     elif replicas:
         columns = ["broker", "topic", "partition", "size", "lag", "future", "directory"]
-        shown = [item | {"broker": row["broker"], "directory": row["directory"]} for row in rows for item in row["replicas"]]
+        shown = [
+            item | {"broker": row["broker"], "directory": row["directory"]}
+            for row in rows
+            for item in row["replicas"]
+        ]
         print_rows(columns, [item | {"size": size_text(item["size_bytes"])} for item in shown])
     else:
-        print_rows(["broker", "directory", "replicas", "size", "free", "error", "scrubbed"], [summary_row(row) for row in rows])
+        print_rows(
+            ["broker", "directory", "replicas", "size", "free", "error", "scrubbed"],
+            [summary_row(row) for row in rows],
+        )
     for failure in failures:
         print_error(f"broker {failure['broker']}: {failure['error']}")
     return EXIT_FAILED if failures or any(row["error"] for row in rows) else 0
@@ -61,7 +84,9 @@ def scrub_times(brokers: Brokers, node_ids: Iterable[int]) -> dict[tuple[int, st
     for node_id in node_ids:
         with suppress(ClientError):
             disks = required_report(brokers, node_id).disks
-            times |= {(node_id, disk.path): disk.checked_ms for disk in disks if disk.checked_ms >= 0}
+            times |= {
+                (node_id, disk.path): disk.checked_ms for disk in disks if disk.checked_ms >= 0
+            }
     return times
 
 
@@ -75,7 +100,13 @@ def directory_row(found: LogDirectory) -> dict[str, Any]:
         "free_bytes": found.free_bytes,
         "size_bytes": found.size_bytes,
         "replicas": [
-            {"topic": each.topic, "partition": each.partition, "size_bytes": each.size_bytes, "lag": each.lag, "future": each.is_future}
+            {
+                "topic": each.topic,
+                "partition": each.partition,
+                "size_bytes": each.size_bytes,
+                "lag": each.lag,
+                "future": each.is_future,
+            }
             for each in found.replicas
         ],
     }

@@ -1,4 +1,6 @@
-"""`raftlog cluster move-replicas`: move the replicas of one broker to another of its log directories."""
+"""`raftlog cluster move-replicas`: move the replicas of one broker to another of its log
+directories.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +24,36 @@ from .command import app
 @command(app, "move-replicas")
 def move_replicas(
     session: CommandSession,
-    node_id: Annotated[int, typer.Option("--broker", min=0, help="The broker whose replicas move.", autocompletion=complete_broker)],
-    directory: Annotated[str, typer.Option("--to", metavar="DIRECTORY", help="One of the broker's log directories.")],
+    node_id: Annotated[
+        int,
+        typer.Option(
+            "--broker",
+            min=0,
+            help="The broker whose replicas move.",
+            autocompletion=complete_broker,
+        ),
+    ],
+    directory: Annotated[
+        str, typer.Option("--to", metavar="DIRECTORY", help="One of the broker's log directories.")
+    ],
     chosen: PartitionArguments = None,
 ) -> int:
-    """Move replicas of a broker to another of its log directories, while clients use them. Without TOPIC, move all.
+    """Move replicas of a broker to another of its log directories, while clients use them.
+
+    Without TOPIC, move all.
 
     `raftlog cluster log-dirs --replicas` shows the copies in progress as future replicas.
     """
     failed: dict[TopicPartition, ClientError] = {}
     with connect(MoveAdmin, session) as admin:
-        moving = admin.move_replicas(node_id, directory=directory, partitions=chosen or None, on_error=failed.__setitem__)
-    return report(session, [*(of_partition(key, None, broker=node_id, directory=directory) for key in moving), *failures(failed)], done="moving")
+        moving = admin.move_replicas(
+            node_id, directory=directory, partitions=chosen or None, on_error=failed.__setitem__
+        )
+    return report(
+        session,
+        [
+            *(of_partition(key, None, broker=node_id, directory=directory) for key in moving),
+            *failures(failed),
+        ],
+        done="moving",
+    )

@@ -14,7 +14,14 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.text.display import counted
 
 from ...command import CommandSession, command
-from ...moves import DryRunOption, ThrottleOption, ask_and_cancel, print_plan, print_plan_json, showing_progress
+from ...moves import (
+    DryRunOption,
+    ThrottleOption,
+    ask_and_cancel,
+    print_plan,
+    print_plan_json,
+    showing_progress,
+)
 from ...options import YesOption
 from ...terminal.output import confirm, print_text
 from .command import app
@@ -24,16 +31,29 @@ from .command import app
 def rebalance(
     session: CommandSession,
     watch: Annotated[
-        bool, typer.Option("--watch", "-w", help="Make the moves in small steps until all are done. Ctrl-C stops that, and removes the throttle.")
+        bool,
+        typer.Option(
+            "--watch",
+            "-w",
+            help=(
+                "Make the moves in small steps until all are done. Ctrl-C stops that, "
+                "and removes the throttle."
+            ),
+        ),
     ] = False,
     dry_run: DryRunOption = False,
-    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the moves in progress, and remove the throttle.")] = False,
+    cancel: Annotated[
+        bool,
+        typer.Option("--cancel", help="Cancel the moves in progress, and remove the throttle."),
+    ] = False,
     throttle_bytes: ThrottleOption = THROTTLE_DEFAULT,
     yes: YesOption = False,
 ) -> int:
-    """Distribute the partitions evenly over the brokers: replicas, leaders and data, in different racks, with few moves.
+    """Distribute the partitions evenly over the brokers: replicas, leaders and data, in different
+    racks, with few moves.
 
-    This gives partitions to new brokers, but not to cordoned ones. Your own throttles stay. After an interruption, run it again to continue.
+    This gives partitions to new brokers, but not to cordoned ones. Your own throttles stay. After
+    an interruption, run it again to continue.
     """
     if sum((watch, dry_run, cancel)) > 1:
         raise InvalidArgument("--watch, --dry-run and --cancel exclude each other")
@@ -46,10 +66,21 @@ def rebalance(
     with connect(MoveAdmin, session) as admin, showing_progress(session) as progress:
         if cancel:
             return ask_and_cancel(session, admin, admin.list_reassignments(), yes=yes)
-        plan = admin.rebalance(throttle=throttle_bytes, wait=watch, dry_run=dry_run, on_plan=ask, progress=progress)
+        plan = admin.rebalance(
+            throttle=throttle_bytes, wait=watch, dry_run=dry_run, on_plan=ask, progress=progress
+        )
     has_moves = plan.moves or plan.ongoing
     if session.as_json:
-        print_plan_json(plan, "planned" if dry_run else "started" if has_moves and not watch else "done")
+        print_plan_json(
+            plan, "planned" if dry_run else "started" if has_moves and not watch else "done"
+        )
     elif has_moves and not dry_run:
-        print_text("done" if watch else "started; --watch shows the progress and removes the throttle at the end, --cancel takes back the moves")
+        print_text(
+            "done"
+            if watch
+            else (
+                "started; --watch shows the progress and removes the throttle at the end, "
+                "--cancel takes back the moves"
+            )
+        )
     return 0

@@ -26,22 +26,36 @@ from .command import app
 def scrub(
     session: CommandSession,
     topic: Annotated[
-        str | None, typer.Argument(metavar="[TOPIC]", help="Only this topic. Default: all files.", autocompletion=complete_topic)
+        str | None,
+        typer.Argument(
+            metavar="[TOPIC]",
+            help="Only this topic. Default: all files.",
+            autocompletion=complete_topic,
+        ),
     ] = None,
 ) -> int:
     """Let all brokers check their files now, at full speed, and repair damage from other replicas.
 
-    The exit status is 1 if damage is left, or if a broker could not be scrubbed. After Ctrl-C, the brokers continue.
+    The exit status is 1 if damage is left, or if a broker could not be scrubbed. After Ctrl-C, the
+    brokers continue.
     """
     try:
         with connect(DamageAdmin, session) as admin, showing_progress(session) as progress:
             result = admin.scrub(topic, progress=progress)
     except KeyboardInterrupt:
-        raise Interrupted("scrubs that have begun continue; `raftlog doctor` shows what they find") from None
+        raise Interrupted(
+            "scrubs that have begun continue; `raftlog doctor` shows what they find"
+        ) from None
 
     if session.as_json:
         brokers = [broker_row(broker) for broker in result.brokers]
-        print_json({"intact": result.is_intact, "brokers": brokers, "damage": list(map(asdict, result.damage))})
+        print_json(
+            {
+                "intact": result.is_intact,
+                "brokers": brokers,
+                "damage": list(map(asdict, result.damage)),
+            }
+        )
     else:
         show(result)
     for broker in result.brokers:
@@ -66,11 +80,16 @@ def show(result: Scrub) -> None:
         print_damage(result.damage)
         print_text()
     waiting = (found for found in result.damage if found.obstacle)
-    for line in dict.fromkeys(f"{found.topic}-{found.partition} on broker {found.broker}: {found.obstacle}" for found in waiting):
+    for line in dict.fromkeys(
+        f"{found.topic}-{found.partition} on broker {found.broker}: {found.obstacle}"
+        for found in waiting
+    ):
         print_text(line)
     for broker in result.brokers:
         if broker.unlisted_count:
-            print_text(f"broker {broker.broker} has found {broker.unlisted_count:,} more: see its log")
+            print_text(
+                f"broker {broker.broker} has found {broker.unlisted_count:,} more: see its log"
+            )
 
     size = size_text(sum(broker.checked_bytes for broker in result.brokers))
     complete_count = sum(broker.error is None for broker in result.brokers)

@@ -1,1 +1,3 @@
-"""The `raftlog groups` command: command.py lists, describes and deletes groups and removes members; offsets.py changes their offsets."""
+"""The `raftlog groups` command: command.py lists, describes and deletes groups and removes members;
+offsets.py changes their offsets.
+"""

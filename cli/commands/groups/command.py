@@ -25,12 +25,22 @@ from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
 from ...options import GroupArgument, GroupArguments, YesOption
 from ...outcomes import Outcome, about, problem_of, report
-from ...terminal.output import confirm, print_error, print_json, print_list, print_pairs, print_rows, print_text
+from ...terminal.output import (
+    confirm,
+    print_error,
+    print_json,
+    print_list,
+    print_pairs,
+    print_rows,
+    print_text,
+)
 
 if TYPE_CHECKING:
     from raftlog.doctor.group_progress import GroupProgress, LagReason
 
-app = typer.Typer(help="List, describe and delete groups, and change their offsets.", no_args_is_help=True)
+app = typer.Typer(
+    help="List, describe and delete groups, and change their offsets.", no_args_is_help=True
+)
 
 WATCH_PAUSE_S: Final = 2.0
 CLEAR_SCREEN: Final = "\x1b[2J\x1b[H"
@@ -39,33 +49,60 @@ CLEAR_SCREEN: Final = "\x1b[2J\x1b[H"
 @command(app, "list")
 def list_all(
     session: CommandSession,
-    state: Annotated[list[str] | None, typer.Option("--state", help="Only groups in this state, such as stable or empty. Can be repeated.")] = None,
-    kind: Annotated[list[str] | None, typer.Option("--type", help="Only groups of this type, such as classic or consumer. Can be repeated.")] = None,
+    state: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--state", help="Only groups in this state, such as stable or empty. Can be repeated."
+        ),
+    ] = None,
+    kind: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--type", help="Only groups of this type, such as classic or consumer. Can be repeated."
+        ),
+    ] = None,
 ) -> None:
     """List groups with their state, their lag, and the broker that coordinates them.
 
-    The lag is the number of records that a group has not read yet. 700+ means that there are also partitions without a committed offset,
-    whose lag is not known.
+    The lag is the number of records that a group has not read yet. 700+ means that there are also
+    partitions without a committed offset, whose lag is not known.
     """
     states, types = kafka_names(state, STATES, "--state"), kafka_names(kind, TYPES, "--type")
     with connect(GroupAdmin, session) as admin:
-        rows = [summary_row(group, as_json=session.as_json) for group in admin.list_groups(states=states or None, types=types or None)]
-    print_list(["group", "state", "lag", "type", "protocol", "coordinator"], rows, as_json=session.as_json)
+        rows = [
+            summary_row(group, as_json=session.as_json)
+            for group in admin.list_groups(states=states or None, types=types or None)
+        ]
+    print_list(
+        ["group", "state", "lag", "type", "protocol", "coordinator"], rows, as_json=session.as_json
+    )
 
 
 @command(app, "describe", "groups describe billing --members", "groups describe billing --watch")
 def describe(
     session: CommandSession,
     names: GroupArguments,
-    members: Annotated[bool, typer.Option("--members", "-m", help="Also show each member and its partitions.")] = False,
+    members: Annotated[
+        bool, typer.Option("--members", "-m", help="Also show each member and its partitions.")
+    ] = False,
     watch: Annotated[
-        bool, typer.Option("--watch", "-w", help="Show the groups every 2 s until Ctrl-C, with why they lag and when they will have caught up.")
+        bool,
+        typer.Option(
+            "--watch",
+            "-w",
+            help=(
+                "Show the groups every 2 s until Ctrl-C, "
+                "with why they lag and when they will have caught up."
+            ),
+        ),
     ] = False,
 ) -> int:
-    """Show the state of groups, and the committed offset, lag and member of each partition. With --watch, say why a group lags.
+    """Show the state of groups, and the committed offset, lag and member of each partition.
 
-    A partition without a committed offset has no known lag. For a share group, the start is the first record that it has not finished.
-    With --json, each group is one line.
+    With --watch, say why a group lags.
+
+    A partition without a committed offset has no known lag. For a share group, the start is the
+    first record that it has not finished. With --json, each group is one line.
     """
     with Brokers(session) as brokers:
         admin = connect(GroupAdmin, brokers)
@@ -77,7 +114,9 @@ def describe(
         while True:
             found = describe_all(admin, names)
             progress = {
-                name: watches[name].sample(one, partial(stable_ends, brokers)) for name, one in found.items() if isinstance(one, GroupDescription)
+                name: watches[name].sample(one, partial(stable_ends, brokers))
+                for name, one in found.items()
+                if isinstance(one, GroupDescription)
             }
             if sys.stdout.isatty():
                 sys.stdout.write(CLEAR_SCREEN)
@@ -92,7 +131,14 @@ def delete(session: CommandSession, names: GroupArguments, yes: YesOption = Fals
     """Delete groups that have no members, and their committed offsets."""
     confirm(f"Delete {', '.join(names)} with all committed offsets?", yes=yes)
     with connect(GroupAdmin, session) as admin:
-        outcomes = [Outcome(f"group {name}", {"group": name}, problem_of(partial(admin.delete_group, name), Refused)) for name in names]
+        outcomes = [
+            Outcome(
+                f"group {name}",
+                {"group": name},
+                problem_of(partial(admin.delete_group, name), Refused),
+            )
+            for name in names
+        ]
     return report(session, outcomes, done="deleted")
 
 
@@ -101,9 +147,18 @@ def remove(
     session: CommandSession,
     name: GroupArgument,
     instances: Annotated[
-        list[str] | None, typer.Option("--instance", "-i", metavar="ID", help="A static member, by its group.instance.id. Can be repeated.")
+        list[str] | None,
+        typer.Option(
+            "--instance",
+            "-i",
+            metavar="ID",
+            help="A static member, by its group.instance.id. Can be repeated.",
+        ),
     ] = None,
-    ids: Annotated[list[str] | None, typer.Option("--member", metavar="ID", help="A member, by its id. Can be repeated.")] = None,
+    ids: Annotated[
+        list[str] | None,
+        typer.Option("--member", metavar="ID", help="A member, by its id. Can be repeated."),
+    ] = None,
     everyone: Annotated[bool, typer.Option("--all", help="All members.")] = False,
     yes: YesOption = False,
 ) -> int:
@@ -112,11 +167,23 @@ def remove(
         raise InvalidArgument("give either --all or members by --instance and --member")
     failed: dict[Member, ClientError] = {}
     with connect(GroupAdmin, session) as admin:
-        remove_members = partial(admin.remove_members, name, member_ids=ids or (), instance_ids=instances or (), all_members=everyone)
-        confirm(f"Remove {counted(len(remove_members(dry_run=True)), 'member')} from {name}?", yes=yes)
+        remove_members = partial(
+            admin.remove_members,
+            name,
+            member_ids=ids or (),
+            instance_ids=instances or (),
+            all_members=everyone,
+        )
+        confirm(
+            f"Remove {counted(len(remove_members(dry_run=True)), 'member')} from {name}?", yes=yes
+        )
         removed = remove_members(on_error=failed.__setitem__)
     outcomes = [
-        Outcome(f"member {member.instance_id or member.member_id}", {"member": member.member_id, "instance": member.instance_id}, failed.get(member))
+        Outcome(
+            f"member {member.instance_id or member.member_id}",
+            {"member": member.member_id, "instance": member.instance_id},
+            failed.get(member),
+        )
         for member in (*removed, *failed)
     ]
     return report(session, outcomes, done="removed", summary={"group": name})
@@ -150,11 +217,22 @@ def show_all(
 
 
 def show(group: GroupDescription, progress: GroupProgress | None, *, with_members: bool) -> None:
-    """Print a group, with one row for each partition. `progress` is None unless the group is watched."""
-    shown = {key: value for key, value in head_of(group).items() if not (key in ("epoch", "assignment_epoch") and value is None)}
+    """Print a group, with one row for each partition.
+
+    `progress` is None unless the group is watched.
+    """
+    shown = {
+        key: value
+        for key, value in head_of(group).items()
+        if not (key in ("epoch", "assignment_epoch") and value is None)
+    }
     unknown = sum(each.lag is None for each in group.partitions)
     why = "not read yet" if group.type == SHARE else "without a committed offset"
-    lag_text = f"{group.lag:,} to {group.lag_max:,} ({counted(unknown, 'partition')} {why})" if unknown else f"{group.lag:,}"
+    lag_text = (
+        f"{group.lag:,} to {group.lag_max:,} ({counted(unknown, 'partition')} {why})"
+        if unknown
+        else f"{group.lag:,}"
+    )
     shown |= {"members": len(group.members), "lag": lag_text}
     if progress is not None:
         shown["pace"] = str(progress.pace) if group.members else "the group has no members"
@@ -162,24 +240,43 @@ def show(group: GroupDescription, progress: GroupProgress | None, *, with_member
     for reason in () if progress is None else progress.reasons:
         print_text(f"\n{reason.text} {reason.advice}")
         for key, offset in reason.next_records:
-            words = with_options([key.topic], "--partition", key.partition, "--offset", offset, "--count", 50)
+            words = with_options(
+                [key.topic], "--partition", key.partition, "--offset", offset, "--count", 50
+            )
             print_text(f"  {shell_command('raftlog', 'consume', *words)}")
     if with_members and group.members:
         print_text()
-        members = [member_row(member) | {"owns": partitions_text(member.assigned) or "-"} for member in group.members]
-        optional = [column for column in ("instance", "rack", "epoch", "regex") if any(row[column] is not None for row in members)]
+        members = [
+            member_row(member) | {"owns": partitions_text(member.assigned) or "-"}
+            for member in group.members
+        ]
+        optional = [
+            column
+            for column in ("instance", "rack", "epoch", "regex")
+            if any(row[column] is not None for row in members)
+        ]
         print_rows(["member", "client", "host", *optional, "owns"], members)
     print_text()
     if group.type == SHARE:
         rows = [share_row(each) | {"members": len(each.members)} for each in group.partitions]
         print_rows(["topic", "partition", "start", "end", "lag", "members"], rows)
     else:
-        print_rows(["topic", "partition", "committed", "end", "lag", "client", "host", "member"], list(map(partition_row, group.partitions)))
+        print_rows(
+            ["topic", "partition", "committed", "end", "lag", "client", "host", "member"],
+            list(map(partition_row, group.partitions)),
+        )
 
 
 def summary_row(group: GroupSummary, *, as_json: bool) -> dict[str, Any]:
     lag = group.lag if group.lag is None or group.is_lag_complete or as_json else f"{group.lag}+"
-    return {"group": group.name, "state": group.state, "type": group.type, "protocol": group.protocol, "coordinator": group.coordinator, "lag": lag}
+    return {
+        "group": group.name,
+        "state": group.state,
+        "type": group.type,
+        "protocol": group.protocol,
+        "coordinator": group.coordinator,
+        "lag": lag,
+    }
 
 
 def head_of(group: GroupDescription) -> dict[str, Any]:
@@ -188,26 +285,37 @@ def head_of(group: GroupDescription) -> dict[str, Any]:
         "state": group.state,
         "type": group.type,
         "assignor": group.assignor,
-        "coordinator": None if group.coordinator is None else f"{group.coordinator} ({group.coordinator_address})",
+        "coordinator": None
+        if group.coordinator is None
+        else f"{group.coordinator} ({group.coordinator_address})",
         "epoch": group.epoch,
         "assignment_epoch": group.assignment_epoch,
     }
 
 
 def group_row(group: GroupDescription, progress: GroupProgress | None) -> dict[str, Any]:
-    watched = {} if progress is None else {**vars(progress.pace), "reasons": list(map(reason_row, progress.reasons))}
+    watched = (
+        {}
+        if progress is None
+        else {**vars(progress.pace), "reasons": list(map(reason_row, progress.reasons))}
+    )
     return head_of(group) | {
         "lag": group.lag,
         "lag_max": group.lag_max,
         **watched,
         "partitions_without_lag": sum(each.lag is None for each in group.partitions),
         "members": list(map(member_row, group.members)),
-        "partitions": list(map(share_row if group.type == SHARE else partition_row, group.partitions)),
+        "partitions": list(
+            map(share_row if group.type == SHARE else partition_row, group.partitions)
+        ),
     }
 
 
 def reason_row(reason: LagReason) -> dict[str, Any]:
-    records = [{"topic": key.topic, "partition": key.partition, "offset": offset} for key, offset in reason.next_records]
+    records = [
+        {"topic": key.topic, "partition": key.partition, "offset": offset}
+        for key, offset in reason.next_records
+    ]
     return {"reason": reason.text, "cure": reason.advice, "next_records": records}
 
 
@@ -227,8 +335,13 @@ def member_row(member: Member) -> dict[str, Any]:
 
 
 def partition_row(each: GroupPartition) -> dict[str, Any]:
-    owner = next(((one.member_id, one.client_id, one.host, one.instance_id) for one in each.members), (None,) * 4)
-    return position_row(each, "committed") | dict(zip(("member", "client", "host", "instance"), owner, strict=True))
+    owner = next(
+        ((one.member_id, one.client_id, one.host, one.instance_id) for one in each.members),
+        (None,) * 4,
+    )
+    return position_row(each, "committed") | dict(
+        zip(("member", "client", "host", "instance"), owner, strict=True)
+    )
 
 
 def share_row(each: GroupPartition) -> dict[str, Any]:
@@ -236,4 +349,11 @@ def share_row(each: GroupPartition) -> dict[str, Any]:
 
 
 def position_row(each: GroupPartition, offset_field: str) -> dict[str, Any]:
-    return {"topic": each.topic, "partition": each.partition, offset_field: each.committed, "end": each.end, "lag": each.lag, "lag_max": each.lag_max}
+    return {
+        "topic": each.topic,
+        "partition": each.partition,
+        offset_field: each.committed,
+        "end": each.end,
+        "lag": each.lag,
+        "lag_max": each.lag_max,
+    }

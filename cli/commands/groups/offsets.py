@@ -26,12 +26,28 @@ def reset_offsets(
     session: CommandSession,
     name: GroupArgument,
     topics: PartitionsOption = None,
-    to_earliest: Annotated[bool, typer.Option("--to-earliest", help="Reset to the start of each partition.")] = False,
-    to_latest: Annotated[bool, typer.Option("--to-latest", help="Reset to the end of each partition.")] = False,
-    to_current: Annotated[bool, typer.Option("--to-current", help="Keep the committed offset, or use the end if there is none.")] = False,
-    to_offset: Annotated[int | None, typer.Option("--to-offset", min=0, help="Reset to this offset.")] = None,
+    to_earliest: Annotated[
+        bool, typer.Option("--to-earliest", help="Reset to the start of each partition.")
+    ] = False,
+    to_latest: Annotated[
+        bool, typer.Option("--to-latest", help="Reset to the end of each partition.")
+    ] = False,
+    to_current: Annotated[
+        bool,
+        typer.Option(
+            "--to-current", help="Keep the committed offset, or use the end if there is none."
+        ),
+    ] = False,
+    to_offset: Annotated[
+        int | None, typer.Option("--to-offset", min=0, help="Reset to this offset.")
+    ] = None,
     shift_by: Annotated[
-        int | None, typer.Option("--shift-by", metavar="N", help="Move the committed offset by N, backwards if N is negative.")
+        int | None,
+        typer.Option(
+            "--shift-by",
+            metavar="N",
+            help="Move the committed offset by N, backwards if N is negative.",
+        ),
     ] = None,
     to_timestamp: Annotated[
         str | None,
@@ -39,20 +55,34 @@ def reset_offsets(
             "--to-timestamp",
             "--to-datetime",
             metavar="WHEN",
-            help="Reset to the first record at or after this time, such as 2026-01-31T12:00 or -10m.",
+            help=(
+                "Reset to the first record at or after this time, such as 2026-01-31T12:00 or -10m."
+            ),
         ),
     ] = None,
     by_duration: Annotated[
-        str | None, typer.Option("--by-duration", metavar="DURATION", help="Reset to the first record of the last 90s, 1h30m or P1D.")
+        str | None,
+        typer.Option(
+            "--by-duration",
+            metavar="DURATION",
+            help="Reset to the first record of the last 90s, 1h30m or P1D.",
+        ),
     ] = None,
     execute: Annotated[bool, typer.Option("--execute", help="Commit the new offsets.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show the new offsets. This is the default.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="The same as --execute, unless there is --dry-run.")] = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", "-n", help="Only show the new offsets. This is the default."),
+    ] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="The same as --execute, unless there is --dry-run.")
+    ] = False,
 ) -> int:
-    """Show which offsets a group would get, and commit them with --execute. Before that, stop the members of the group.
+    """Show which offsets a group would get, and commit them with --execute.
 
-    Without --topic, this changes all partitions for which the group has committed an offset.
-    A new offset before the start of a partition becomes its start, one after its end becomes its end.
+    Before that, stop the members of the group.
+
+    Without --topic, this changes all partitions for which the group has committed an offset. A new
+    offset before the start of a partition becomes its start, one after its end becomes its end.
     """
     if execute and dry_run:
         raise InvalidArgument("--execute and --dry-run exclude each other")
@@ -66,7 +96,9 @@ def reset_offsets(
         "--to-offset": None if to_offset is None else {"to": to_offset},
         "--shift-by": None if shift_by is None else {"shift_by": shift_by},
         "--to-timestamp": None if to_timestamp is None else {"to_time": to_timestamp},
-        "--by-duration": None if by_duration is None else {"to_time": f"-{parse_duration(by_duration, '--by-duration')}ms"},
+        "--by-duration": None
+        if by_duration is None
+        else {"to_time": f"-{parse_duration(by_duration, '--by-duration')}ms"},
     }
     given = [way for way in ways.values() if way is not None]
     if len(given) != 1:
@@ -74,15 +106,32 @@ def reset_offsets(
     failed: dict[TopicPartition, ClientError] = {}
     with connect(GroupAdmin, session) as admin:
         try:
-            result = admin.reset_offsets(name, **given[0], partitions=topics or None, dry_run=not execute, on_error=failed.__setitem__)
+            result = admin.reset_offsets(
+                name,
+                **given[0],
+                partitions=topics or None,
+                dry_run=not execute,
+                on_error=failed.__setitem__,
+            )
         except NoOffsets:
-            raise ClientError(f"group {name} has no committed offsets: give the topics by --topic") from None
+            raise ClientError(
+                f"group {name} has no committed offsets: give the topics by --topic"
+            ) from None
     if result.warning is not None and session.as_json:
         raise ClientError(result.warning)
-    outcomes = [of_partition(change.partition, None, committed=change.old, new=change.new) for change in result.changes]
+    outcomes = [
+        of_partition(change.partition, None, committed=change.old, new=change.new)
+        for change in result.changes
+    ]
     outcomes += [of_partition(key, failed[key]) for key in sorted(failed)]
     columns = ["topic", "partition", "committed", "new"]
-    status = report(session, outcomes, done="offsets", columns=columns, summary={"group": name, "dry_run": not execute})
+    status = report(
+        session,
+        outcomes,
+        done="offsets",
+        columns=columns,
+        summary={"group": name, "dry_run": not execute},
+    )
     if result.warning is not None:  # People want to see first what would change.
         raise ClientError(result.warning)
     if not (execute or session.as_json):
@@ -91,8 +140,16 @@ def reset_offsets(
 
 
 @command(app, "delete-offsets")
-def delete(session: CommandSession, name: GroupArgument, topics: PartitionsOption = None, yes: YesOption = False) -> int:
-    """Delete committed offsets of a group. None of its members may be subscribed to the topics. A share group must have no members."""
+def delete(
+    session: CommandSession,
+    name: GroupArgument,
+    topics: PartitionsOption = None,
+    yes: YesOption = False,
+) -> int:
+    """Delete committed offsets of a group.
+
+    None of its members may be subscribed to the topics. A share group must have no members.
+    """
     if not topics:
         raise InvalidArgument("give the topics by --topic")
     failed: dict[TopicPartition, ClientError] = {}
@@ -101,13 +158,27 @@ def delete(session: CommandSession, name: GroupArgument, topics: PartitionsOptio
         keys = [change.partition for change in plan.changes]
         names = sorted({key.topic for key in keys})
         is_share = plan.group_type == SHARE
-        what = f"the offsets of {name} for {counted(len(names), 'topic')}" if is_share else f"{counted(len(keys), 'offset')} of {name}"
+        what = (
+            f"the offsets of {name} for {counted(len(names), 'topic')}"
+            if is_share
+            else f"{counted(len(keys), 'offset')} of {name}"
+        )
         confirm(f"Delete {what}?", yes=yes)
-        admin.delete_offsets(name, partitions=names if is_share else keys, on_error=failed.__setitem__)
+        admin.delete_offsets(
+            name, partitions=names if is_share else keys, on_error=failed.__setitem__
+        )
     if is_share:
         by_topic = {key.topic: problem for key, problem in failed.items()}
-        outcomes = [Outcome(f"topic {topic}", {"topic": topic}, by_topic.get(topic)) for topic in names]
+        outcomes = [
+            Outcome(f"topic {topic}", {"topic": topic}, by_topic.get(topic)) for topic in names
+        ]
     else:
         outcomes = [of_partition(key, failed.get(key)) for key in keys]
     noun = "offsets" if is_share else "offset"
-    return report(session, outcomes, done="deleted", line=lambda each: f"deleted the {noun} of {each.subject}", summary={"group": name})
+    return report(
+        session,
+        outcomes,
+        done="deleted",
+        line=lambda each: f"deleted the {noun} of {each.subject}",
+        summary={"group": name},
+    )

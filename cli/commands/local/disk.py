@@ -1,4 +1,6 @@
-"""`raftlog disk`: let a node on this machine continue with a new disk, without logs that it has lost, or after its disk was full."""
+"""`raftlog disk`: let a node on this machine continue with a new disk, without logs that it has
+lost, or after its disk was full.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,9 @@ from ...terminal.output import print_error, print_json, print_table, print_text,
 if TYPE_CHECKING:
     from raftlog.datadir.full_disk import FreeingPlan
 
-app = typer.Typer(help="Accept a new disk of a node on this machine, or free a full one.", no_args_is_help=True)
+app = typer.Typer(
+    help="Accept a new disk of a node on this machine, or free a full one.", no_args_is_help=True
+)
 
 OUTCOMES: Final = {
     "pending": "accepted: start the node, and it copies what it has lost from the other brokers",
@@ -31,18 +35,29 @@ OUTCOMES: Final = {
 def accept(
     session: CommandSession,
     directories: Annotated[
-        list[Path], typer.Argument(metavar="DIRECTORY...", help="The log directory on each new disk, or the one that the node's error names.")
+        list[Path],
+        typer.Argument(
+            metavar="DIRECTORY...",
+            help="The log directory on each new disk, or the one that the node's error names.",
+        ),
     ],
     cluster_id: Annotated[
         str | None,
-        typer.Option("--cluster-id", help="Needed if the node has lost all its log directories. Default: from the files beside the directory."),
+        typer.Option(
+            "--cluster-id",
+            help=(
+                "Needed if the node has lost all its log directories. Default: "
+                "from the files beside the directory."
+            ),
+        ),
     ] = None,
 ) -> int:
     """Let a node format an empty log directory, and create again all logs that it has lost.
 
-    Mount the disk first. If the old disk still exists, put that back instead. A partition whose other replicas are not in sync stays
-    without a leader: `raftlog doctor` says what to do then. If the only controller has lost its metadata log, the cluster starts again
-    without topics, and the other brokers set their records aside.
+    Mount the disk first. If the old disk still exists, put that back instead. A partition whose
+    other replicas are not in sync stays without a leader: `raftlog doctor` says what to do then. If
+    the only controller has lost its metadata log, the cluster starts again without topics, and the
+    other brokers set their records aside.
     """
     from raftlog.local.nodes.new_disk import accept_disk
 
@@ -55,18 +70,41 @@ def accept(
     return 0
 
 
-@command(app, "free", "disk free /srv/raftlog/data orders", "disk free /srv/raftlog/data orders --size 10GiB --execute", is_local=True)
+@command(
+    app,
+    "free",
+    "disk free /srv/raftlog/data orders",
+    "disk free /srv/raftlog/data orders --size 10GiB --execute",
+    is_local=True,
+)
 def free(
     session: CommandSession,
-    directory: Annotated[Path, typer.Argument(metavar="DIRECTORY", help="A log directory of a stopped node.")],
-    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="The topics whose oldest records may be deleted.")],
-    size: Annotated[str | None, typer.Option("--size", metavar="SIZE", help="How much to free, such as 10GiB. Default: 5 % of the disk.")] = None,
-    execute: Annotated[bool, typer.Option("--execute", help="Delete the records. Without this, they are only shown.")] = False,
+    directory: Annotated[
+        Path, typer.Argument(metavar="DIRECTORY", help="A log directory of a stopped node.")
+    ],
+    topics: Annotated[
+        list[str],
+        typer.Argument(metavar="TOPIC...", help="The topics whose oldest records may be deleted."),
+    ],
+    size: Annotated[
+        str | None,
+        typer.Option(
+            "--size",
+            metavar="SIZE",
+            help="How much to free, such as 10GiB. Default: 5 % of the disk.",
+        ),
+    ] = None,
+    execute: Annotated[
+        bool,
+        typer.Option("--execute", help="Delete the records. Without this, they are only shown."),
+    ] = False,
 ) -> int:
-    """Delete the oldest records of topics from the full disk of a stopped node, so that it can start.
+    """Delete the oldest records of topics from the full disk of a stopped node, so that it can
+    start.
 
-    This can't be undone. The other replicas delete the same records when this node leads their partition again. Compacted and
-    internal topics are refused. A tiered topic loses only segments that the command has just seen in the archive.
+    This can't be undone. The other replicas delete the same records when this node leads their
+    partition again. Compacted and internal topics are refused. A tiered topic loses only segments
+    that the command has just seen in the archive.
     """
     from raftlog.local.nodes.full_disk import free_disk
 
@@ -76,21 +114,35 @@ def free(
         raise InvalidArgument(f"--size {error}") from None
     if size_bytes is not None and size_bytes <= 0:
         raise InvalidArgument("--size must be more than 0")
-    plan = free_disk(directory, topics, size_bytes=size_bytes, execute=execute, on_plan=lambda plan: _show(plan, as_json=session.as_json))
+    plan = free_disk(
+        directory,
+        topics,
+        size_bytes=size_bytes,
+        execute=execute,
+        on_plan=lambda plan: _show(plan, as_json=session.as_json),
+    )
     if plan.kept and not plan.deletions:
         print_error(
-            "nothing can be deleted, because this disk may have the only copy: make the archive available, enlarge the disk, or name other topics"
+            "nothing can be deleted, because this disk may have the only copy: "
+            "make the archive available, enlarge the disk, or name other topics"
         )
         return EXIT_FAILED
     if not plan.deletions:
         wanted = "committed and, if tiered, uploaded" if plan.tiered_topics else "committed"
-        print_error(f"these topics have no segment in {directory} whose records are all known to be {wanted}: name other topics")
+        print_error(
+            f"these topics have no segment in {directory} whose records are all known to be "
+            f"{wanted}: name other topics"
+        )
         return EXIT_FAILED
     if not session.as_json:
         freed = size_text(plan.size_bytes)
         retention = "local retention" if set(topics) == set(plan.tiered_topics) else "retention"
         done = f"freed {freed}: start the node, and lower the {retention} of these topics"
-        print_text(done if execute else f"nothing was changed: --execute deletes these records and frees {freed}")
+        print_text(
+            done
+            if execute
+            else f"nothing was changed: --execute deletes these records and frees {freed}"
+        )
     return 0
 
 
@@ -101,20 +153,41 @@ def _show(plan: FreeingPlan, *, as_json: bool) -> None:
     if as_json:
         for each in plan.deletions:
             offsets = {"start_offset": each.start_offset, "end_offset": each.end_offset}
-            print_json({**each.name._asdict(), **offsets, "size_bytes": each.size_bytes, "written_ms": each.written_ms})
+            print_json(
+                {
+                    **each.name._asdict(),
+                    **offsets,
+                    "size_bytes": each.size_bytes,
+                    "written_ms": each.written_ms,
+                }
+            )
     else:
         rows = [
-            (str(each.name), each.start_offset, each.end_offset - 1, iso_time(each.written_ms), size_text(each.size_bytes)) for each in plan.deletions
+            (
+                str(each.name),
+                each.start_offset,
+                each.end_offset - 1,
+                iso_time(each.written_ms),
+                size_text(each.size_bytes),
+            )
+            for each in plan.deletions
         ]
         print_table(("partition", "first offset", "last offset", "written until", "size"), rows)
     if plan.size_bytes < plan.wanted_bytes:
-        print_warning(f"these topics can free only {size_text(plan.size_bytes)} of {size_text(plan.wanted_bytes)}")
+        print_warning(
+            f"these topics can free only {size_text(plan.size_bytes)} of "
+            f"{size_text(plan.wanted_bytes)}"
+        )
     if plan.tiered_topics:
         print_warning(
-            f"these topics are tiered: {', '.join(plan.tiered_topics)}. Their records stay in the archive, which may then have the only copy"
+            f"these topics are tiered: {', '.join(plan.tiered_topics)}. "
+            "Their records stay in the archive, which may then have the only copy"
         )
     if not plan.knows_configs:
-        print_warning("this node does not store the configs of these topics: make sure that none of them is compacted or tiered")
+        print_warning(
+            "this node does not store the configs of these topics: "
+            "make sure that none of them is compacted or tiered"
+        )
 
 
 def _show_kept(plan: FreeingPlan) -> None:

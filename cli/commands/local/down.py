@@ -25,9 +25,16 @@ def down(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAULT
     process = stop_cluster(directory, status=StatusLine())
     warning = None if process is None else last_uploads.warning()
     if session.as_json:
-        print_json({"directory": str(directory), "process": process} | ({} if warning is None else {"warning": warning}))
+        print_json(
+            {"directory": str(directory), "process": process}
+            | ({} if warning is None else {"warning": warning})
+        )
     else:
-        print_text(f"no cluster runs in {directory}" if process is None else f"stopped the cluster in {directory}")
+        print_text(
+            f"no cluster runs in {directory}"
+            if process is None
+            else f"stopped the cluster in {directory}"
+        )
         if warning is not None:
             print_warning(f"warning: {warning}")
     return 0

@@ -1,4 +1,6 @@
-"""`raftlog log`: print the files of a data directory of raftlog or Kafka, and restore or discard records that were set aside."""
+"""`raftlog log`: print the files of a data directory of raftlog or Kafka, and restore or discard
+records that were set aside.
+"""
 
 from __future__ import annotations
 
@@ -25,47 +27,86 @@ if TYPE_CHECKING:
     from raftlog.datadir.set_aside_replay import Restored
     from raftlog.ids import TopicPartition
 
-app = typer.Typer(help="Print the files of a data directory, and restore records that were set aside.", no_args_is_help=True)
+app = typer.Typer(
+    help="Print the files of a data directory, and restore records that were set aside.",
+    no_args_is_help=True,
+)
 
-_FIRST: Final = ("type", "position", "size", "base_offset", "last_offset", "offset", "count")  # The order of the fields in a line.
+# The order of the fields in a line.
+_FIRST: Final = ("type", "position", "size", "base_offset", "last_offset", "offset", "count")
 
 BatchLimitOption = Annotated[
-    int | None, typer.Option("--max-batch-mib", min=1, max=2047, help="Unpack compressed batches up to this size, in MiB. Default: 32.")
+    int | None,
+    typer.Option(
+        "--max-batch-mib",
+        min=1,
+        max=2047,
+        help="Unpack compressed batches up to this size, in MiB. Default: 32.",
+    ),
 ]
 
 
 @command(app, "dump", is_local=True)
 def dump(
     session: CommandSession,
-    files: Annotated[list[str], typer.Argument(metavar="FILE", help="Segments, indexes, snapshots or checkpoints. A directory means its segments.")],
-    records: Annotated[bool, typer.Option("--records/--no-records", help="Print the records of each batch, or only the batches.")] = True,
+    files: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="FILE",
+            help="Segments, indexes, snapshots or checkpoints. A directory means its segments.",
+        ),
+    ],
+    records: Annotated[
+        bool,
+        typer.Option(
+            "--records/--no-records", help="Print the records of each batch, or only the batches."
+        ),
+    ] = True,
     metadata: Annotated[
         bool | None,
         typer.Option(
-            "--cluster-metadata-decoder/--no-cluster-metadata-decoder", help="Decode the records as metadata. Default: by the name of the directory."
+            "--cluster-metadata-decoder/--no-cluster-metadata-decoder",
+            help="Decode the records as metadata. Default: by the name of the directory.",
         ),
     ] = None,
     offsets: Annotated[
         bool | None,
         typer.Option(
-            "--offsets-decoder/--no-offsets-decoder", help="Decode the records as those of __consumer_offsets. Default: by the name of the directory."
+            "--offsets-decoder/--no-offsets-decoder",
+            help=(
+                "Decode the records as those of __consumer_offsets. Default: "
+                "by the name of the directory."
+            ),
         ),
     ] = None,
-    from_offset: Annotated[int, typer.Option("--from-offset", min=0, help="Start with the batch that has this offset.")] = 0,
-    count: Annotated[int | None, typer.Option("--count", "-n", min=1, help="Stop after this number of entries in each file.")] = None,
+    from_offset: Annotated[
+        int, typer.Option("--from-offset", min=0, help="Start with the batch that has this offset.")
+    ] = 0,
+    count: Annotated[
+        int | None,
+        typer.Option(
+            "--count", "-n", min=1, help="Stop after this number of entries in each file."
+        ),
+    ] = None,
     batch_mib_max: BatchLimitOption = None,
 ) -> int:
     """Print the batches, records or index entries of files, one in each line.
 
-    Damage in a file, or a batch that is too large to unpack, is reported on standard error, with its position and size.
-    The exit status is then 1.
+    Damage in a file, or a batch that is too large to unpack, is reported on standard error, with
+    its position and size. The exit status is then 1.
     """
     from raftlog.datadir.dump import UNREAD, Choice, files_at
     from raftlog.datadir.dump import dump as entries_of
     from raftlog.datadir.unpacking import UNPACKED_MIB_MAX
 
     decoder, limit = _decoder(metadata, offsets), batch_mib_max or UNPACKED_MIB_MAX
-    choice = Choice(records=records, decoder=decoder, from_offset=from_offset, count_max=count, batch_mib_max=limit)
+    choice = Choice(
+        records=records,
+        decoder=decoder,
+        from_offset=from_offset,
+        count_max=count,
+        batch_mib_max=limit,
+    )
     damaged = False
     files = files_at(expand_patterns(files))
     for path in files:
@@ -74,7 +115,10 @@ def dump(
         for entry in entries_of(path, choice):
             if entry["type"] in UNREAD:
                 damaged = True
-                print_error(f"{path}: {UNREAD[entry['type']]} at byte {entry['position']}, {entry['size']} bytes: {entry['problem']}")
+                print_error(
+                    f"{path}: {UNREAD[entry['type']]} at byte {entry['position']}, "
+                    f"{entry['size']} bytes: {entry['problem']}"
+                )
             if session.as_json:
                 print_json({"file": path, **entry} if len(files) > 1 else entry)
             elif entry["type"] not in UNREAD:
@@ -88,34 +132,67 @@ class Undecided(enum.StrEnum):
 
 
 AsideArguments = Annotated[
-    list[str], typer.Argument(metavar="DIR...", help="Directories with records that were set aside. `raftlog doctor` names them.")
+    list[str],
+    typer.Argument(
+        metavar="DIR...",
+        help="Directories with records that were set aside. `raftlog doctor` names them.",
+    ),
 ]
 
 
-@command(app, "restore", "log restore /srv/raftlog/data/aside+orders-0.*-stray", "log restore /srv/raftlog/data/aside+orders-* --topic lost-orders")
+@command(
+    app,
+    "restore",
+    "log restore /srv/raftlog/data/aside+orders-0.*-stray",
+    "log restore /srv/raftlog/data/aside+orders-* --topic lost-orders",
+)
 def restore(
     session: CommandSession,
     directories: AsideArguments,
-    topic: Annotated[str | None, typer.Option("--topic", "-t", help="Write to this topic. Default: the one that had the records.")] = None,
+    topic: Annotated[
+        str | None,
+        typer.Option(
+            "--topic", "-t", help="Write to this topic. Default: the one that had the records."
+        ),
+    ] = None,
     partition: Annotated[
-        int | None, typer.Option("--partition", "-p", min=0, max=2**31 - 2, help="Write to this partition. Default: the same.")
+        int | None,
+        typer.Option(
+            "--partition",
+            "-p",
+            min=0,
+            max=2**31 - 2,
+            help="Write to this partition. Default: the same.",
+        ),
     ] = None,
     undecided: Annotated[
-        Undecided | None, typer.Option("--open-transactions", help="What to do with records of transactions whose end was not set aside.")
+        Undecided | None,
+        typer.Option(
+            "--open-transactions",
+            help="What to do with records of transactions whose end was not set aside.",
+        ),
     ] = None,
     batch_mib_max: BatchLimitOption = None,
 ) -> int:
-    """Write records that a replica has set aside to the end of their partition, with their keys, headers and timestamps.
+    """Write records that a replica has set aside to the end of their partition, with their keys,
+    headers and timestamps.
 
-    Run it on the broker's machine. It leaves out records that the partition has already, so it can be repeated. It also leaves out aborted
-    transactions and, in a compacted topic, records whose key has a newer value. A missing topic is created. The files stay.
+    Run it on the broker's machine. It leaves out records that the partition has already, so it can
+    be repeated. It also leaves out aborted transactions and, in a compacted topic, records whose
+    key has a newer value. A missing topic is created. The files stay.
     """
     from raftlog.client.brokers import Brokers
     from raftlog.datadir.set_aside_replay import restore_records
 
     def show(restored: Restored) -> None:
         if session.as_json:
-            print_json({"directory": restored.directory, **restored.target._asdict(), **asdict(restored.counts)})
+            print_json(
+                {
+                    "directory": restored.directory,
+                    **restored.target._asdict(),
+                    **asdict(restored.counts),
+                }
+            )
         else:
             print_text(f"{restored.directory}: {_outcome_text(restored.target, restored.counts)}")
         for problem in restored.problems:
@@ -135,7 +212,9 @@ def restore(
         )
     is_complete = not any(restored.problems for restored in results)
     if is_complete and not session.as_json:
-        print_text(f"To free the space: {shell_command('raftlog', 'log', 'discard', names=directories)}")
+        print_text(
+            f"To free the space: {shell_command('raftlog', 'log', 'discard', names=directories)}"
+        )
     return 0 if is_complete else EXIT_FAILED
 
 
@@ -147,21 +226,34 @@ def _outcome_text(target: TopicPartition, counts: Counts) -> str:
         "of open transactions": counts.undecided,
     }
     others = ", ".join(f"{count:,} {why}" for why, count in left_out.items() if count)
-    return f"wrote {counted(counts.written, 'record')} to {target}" + (f"; left out {others}" if others else "")
+    return f"wrote {counted(counts.written, 'record')} to {target}" + (
+        f"; left out {others}" if others else ""
+    )
 
 
 @command(app, "discard", "log discard /srv/raftlog/data/aside+orders-0.*-stray", is_local=True)
 def discard(session: CommandSession, directories: AsideArguments, yes: YesOption = False) -> None:
-    """Delete records that a replica has set aside. This can't be undone. The broker may be running."""
+    """Delete records that a replica has set aside.
+
+    This can't be undone. The broker may be running.
+    """
     from raftlog.datadir.set_aside_records import discard_records
 
     def show(stored: StoredSetAside) -> None:
         if session.as_json:
-            print_json({"directory": stored.path, "topic": stored.about.topic, "partition": stored.about.partition})
+            print_json(
+                {
+                    "directory": stored.path,
+                    "topic": stored.about.topic,
+                    "partition": stored.about.partition,
+                }
+            )
         else:
             print_text(f"deleted {stored.about.offsets} of {stored.about.name} in {stored.path}")
 
-    discard_records(expand_patterns(directories), confirm=partial(confirm, yes=yes), on_deleted=show)
+    discard_records(
+        expand_patterns(directories), confirm=partial(confirm, yes=yes), on_deleted=show
+    )
 
 
 def _decoder(metadata: bool | None, offsets: bool | None) -> Decoder:
@@ -177,7 +269,9 @@ def _decoder(metadata: bool | None, offsets: bool | None) -> Decoder:
 
 
 def _line(entry: dict[str, Any], *, in_batch: bool) -> str:
-    names = [name for name in _FIRST if name in entry and name != "type"] + [name for name in entry if name not in _FIRST]
+    names = [name for name in _FIRST if name in entry and name != "type"] + [
+        name for name in entry if name not in _FIRST
+    ]
     text = " ".join(f"{name}={_shown(name, entry[name])}" for name in names)
     return f"  {text}" if in_batch else f"{entry['type']} {text}"
 

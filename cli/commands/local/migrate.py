@@ -1,4 +1,8 @@
-"""`raftlog migrate`: prepare the directory of a stopped node for Apache Kafka, or one of Kafka for raftlog. Needs no cluster."""
+"""`raftlog migrate`: prepare the directory of a stopped node for Apache Kafka, or one of Kafka for
+raftlog.
+
+Needs no cluster.
+"""
 
 from __future__ import annotations
 
@@ -16,19 +20,34 @@ from ...terminal.output import print_error, print_json, print_text
 if TYPE_CHECKING:
     from raftlog.local.nodes.kafka_migration import KafkaMigration
 
-app = typer.Typer(help="Let Apache Kafka continue with the directories of raftlog, or raftlog with those of Kafka.", no_args_is_help=True)
+app = typer.Typer(
+    help=(
+        "Let Apache Kafka continue with the directories of raftlog, or raftlog with those of Kafka."
+    ),
+    no_args_is_help=True,
+)
 
-DirectoryArgument = Annotated[Path, typer.Argument(metavar="DIR", help=f"The node's directory, which has its {CONFIG_FILE}.")]
+DirectoryArgument = Annotated[
+    Path, typer.Argument(metavar="DIR", help=f"The node's directory, which has its {CONFIG_FILE}.")
+]
 ConfigOption = Annotated[
-    Path | None, typer.Option("--config-file", metavar="FILE", help=f"The node's settings, if they are not in DIR/{CONFIG_FILE}.")
+    Path | None,
+    typer.Option(
+        "--config-file",
+        metavar="FILE",
+        help=f"The node's settings, if they are not in DIR/{CONFIG_FILE}.",
+    ),
 ]
 
 
 @command(app, "to-kafka", is_local=True)
-def to_kafka(session: CommandSession, directory: DirectoryArgument, config: ConfigOption = None) -> int:
+def to_kafka(
+    session: CommandSession, directory: DirectoryArgument, config: ConfigOption = None
+) -> int:
     """Examine a stopped node of raftlog, and write Kafka's settings for it.
 
-    It says what would stop Apache Kafka 4.4. If there is nothing, it writes DIR/kafka.properties, and changes nothing else.
+    It says what would stop Apache Kafka 4.4. If there is nothing, it writes DIR/kafka.properties,
+    and changes nothing else.
     """
     from raftlog.local.nodes.kafka_migration import prepare_for_kafka
 
@@ -36,11 +55,13 @@ def to_kafka(session: CommandSession, directory: DirectoryArgument, config: Conf
 
 
 @command(app, "from-kafka", is_local=True)
-def from_kafka(session: CommandSession, directory: DirectoryArgument, config: ConfigOption = None) -> int:
+def from_kafka(
+    session: CommandSession, directory: DirectoryArgument, config: ConfigOption = None
+) -> int:
     """Examine a stopped node of Apache Kafka, and write raftlog's settings for it.
 
-    It says what raftlog lacks, and which settings will have no effect. If nothing stands in the way, it writes DIR/raftlog.properties,
-    and changes nothing else.
+    It says what raftlog lacks, and which settings will have no effect. If nothing stands in the
+    way, it writes DIR/raftlog.properties, and changes nothing else.
     """
     from raftlog.local.nodes.kafka_migration import prepare_for_raftlog
 
@@ -50,8 +71,20 @@ def from_kafka(session: CommandSession, directory: DirectoryArgument, config: Co
 def _report(session: CommandSession, handover: KafkaMigration) -> int:
     examined, written, start = handover.examined, handover.written, handover.start_command
     if session.as_json:
-        found = {"obstacles": examined.obstacles, "notes": examined.notes, "settings": written and str(written), "start": start}
-        print_json({"cluster_id": examined.cluster_id, "node_id": examined.node_id, "directories": examined.directories, **found})
+        found = {
+            "obstacles": examined.obstacles,
+            "notes": examined.notes,
+            "settings": written and str(written),
+            "start": start,
+        }
+        print_json(
+            {
+                "cluster_id": examined.cluster_id,
+                "node_id": examined.node_id,
+                "directories": examined.directories,
+                **found,
+            }
+        )
     else:
         for note in examined.notes:
             print_text(f"note: {note}")

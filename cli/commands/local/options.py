@@ -7,6 +7,11 @@ from typing import Annotated, Final
 
 import typer
 
-DirectoryOption = Annotated[Path, typer.Option("--dir", "-d", help="The directory of the cluster's configuration, data and logs.")]
+DirectoryOption = Annotated[
+    Path,
+    typer.Option(
+        "--dir", "-d", help="The directory of the cluster's configuration, data and logs."
+    ),
+]
 DIRECTORY_DEFAULT: Final = Path("raftlog-data")
 NODES_MAX: Final = 32

@@ -16,7 +16,14 @@ from raftlog.text.times import parse_time
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
 from ...options import SetOption, parse_pairs
-from ...terminal.output import StatusLine, print_json, print_pairs, print_rows, print_text, print_warning
+from ...terminal.output import (
+    StatusLine,
+    print_json,
+    print_pairs,
+    print_rows,
+    print_text,
+    print_warning,
+)
 from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
 
 if TYPE_CHECKING:
@@ -31,66 +38,181 @@ def register(app: typer.Typer) -> None:
         "restore s3://bucket/shop --dir new",
         "restore /mnt/archive --dry-run",
         "restore /mnt/archive --at -2h --read-only --dir before --base-port 19092",
-        "restore /mnt/archive --dir rehearsal --read-only --nodes 1 --base-port 19092 --deleted orders",
+        (
+            "restore /mnt/archive --dir rehearsal --read-only --nodes 1 --base-port 19092 "
+            "--deleted orders"
+        ),
     )
     command(app, "restore", *examples, is_local=True)(restore)
 
 
 def restore(
     session: CommandSession,
-    archive: Annotated[str, typer.Argument(metavar="URL", help="The archive: a directory, or s3://BUCKET/PREFIX.")],
+    archive: Annotated[
+        str, typer.Argument(metavar="URL", help="The archive: a directory, or s3://BUCKET/PREFIX.")
+    ],
     directory: DirectoryOption = DIRECTORY_DEFAULT,
-    nodes: Annotated[int | None, typer.Option("--nodes", "-n", min=1, max=NODES_MAX, help="Number of nodes. Default: 3.")] = None,
+    nodes: Annotated[
+        int | None,
+        typer.Option("--nodes", "-n", min=1, max=NODES_MAX, help="Number of nodes. Default: 3."),
+    ] = None,
     voters: Annotated[
-        str | None, typer.Option("--voters", metavar="ID@HOST:PORT,…", help="Prepare a node for each of these machines, with its controller's port.")
+        str | None,
+        typer.Option(
+            "--voters",
+            metavar="ID@HOST:PORT,…",
+            help="Prepare a node for each of these machines, with its controller's port.",
+        ),
     ] = None,
     base_port: Annotated[
-        int | None, typer.Option("--base-port", min=1, max=65535, help="The first port, as for `raftlog up`. Default: 9092.")
+        int | None,
+        typer.Option(
+            "--base-port",
+            min=1,
+            max=65535,
+            help="The first port, as for `raftlog up`. Default: 9092.",
+        ),
     ] = None,
     host: Annotated[
-        str | None, typer.Option("--host", metavar="ADDRESS", help="The address on which the nodes listen; 0.0.0.0: all. Default: 127.0.0.1.")
+        str | None,
+        typer.Option(
+            "--host",
+            metavar="ADDRESS",
+            help="The address on which the nodes listen; 0.0.0.0: all. Default: 127.0.0.1.",
+        ),
     ] = None,
     advertise: Annotated[
         str | None,
-        typer.Option("--advertise", metavar="HOST", help="The name or address by which clients reach this machine. Default: its own."),
+        typer.Option(
+            "--advertise",
+            metavar="HOST",
+            help="The name or address by which clients reach this machine. Default: its own.",
+        ),
     ] = None,
-    secure: Annotated[bool, typer.Option("--secure", help="Accept only TLS with a login. This is the default if the cluster was closed.")] = False,
-    insecure: Annotated[bool, typer.Option("--insecure", help="Give access to everybody who reaches the nodes, also if it was closed.")] = False,
+    secure: Annotated[
+        bool,
+        typer.Option(
+            "--secure",
+            help="Accept only TLS with a login. This is the default if the cluster was closed.",
+        ),
+    ] = False,
+    insecure: Annotated[
+        bool,
+        typer.Option(
+            "--insecure",
+            help="Give access to everybody who reaches the nodes, also if it was closed.",
+        ),
+    ] = False,
     security: Annotated[
-        Path | None, typer.Option("--security", help="A copy of the lost cluster's folder `security`, so that clients need no new files.")
+        Path | None,
+        typer.Option(
+            "--security",
+            help=(
+                "A copy of the lost cluster's folder `security`, so that clients need no new files."
+            ),
+        ),
     ] = None,
     topics: Annotated[
-        list[str] | None, typer.Option("--topic", "-t", metavar="PATTERN", help="Restore only such topics. Can be repeated. Default: all.")
+        list[str] | None,
+        typer.Option(
+            "--topic",
+            "-t",
+            metavar="PATTERN",
+            help="Restore only such topics. Can be repeated. Default: all.",
+        ),
     ] = None,
     deleted: Annotated[
-        list[str] | None, typer.Option("--deleted", metavar="TOPIC", help="Also restore this deleted topic, by name or id. Can be repeated.")
+        list[str] | None,
+        typer.Option(
+            "--deleted",
+            metavar="TOPIC",
+            help="Also restore this deleted topic, by name or id. Can be repeated.",
+        ),
     ] = None,
-    lists: Annotated[bool, typer.Option("--list", help="Only list the moments that can be restored. With --at, the last one is its choice.")] = False,
+    lists: Annotated[
+        bool,
+        typer.Option(
+            "--list",
+            help=(
+                "Only list the moments that can be restored. With --at, the last one is its choice."
+            ),
+        ),
+    ] = False,
     at: Annotated[
         str | None,
-        typer.Option("--at", metavar="TIME", help="Cut all partitions at the newest moment before this time, such as -2h, or at `latest`."),
+        typer.Option(
+            "--at",
+            metavar="TIME",
+            help=(
+                "Cut all partitions at the newest moment before this time, such as -2h, "
+                "or at `latest`."
+            ),
+        ),
     ] = None,
     download: Annotated[
-        bool, typer.Option("--download", help="Download tiered records, too. The new cluster has no archive, and this one stays as it is.")
+        bool,
+        typer.Option(
+            "--download",
+            help=(
+                "Download tiered records, too. The new cluster has no archive, "
+                "and this one stays as it is."
+            ),
+        ),
     ] = False,
     verify: Annotated[
-        bool, typer.Option("--verify", help="Read all records of this restore and of all moments, and name the damaged moments.")
+        bool,
+        typer.Option(
+            "--verify",
+            help=(
+                "Read all records of this restore and of all moments, and name the damaged moments."
+            ),
+        ),
     ] = False,
-    read_only: Annotated[bool, typer.Option("--read-only", help="Rehearse: the archive stays with its cluster, and is never written to.")] = False,
-    accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Restore what is left if objects are missing or damaged.")] = False,
+    read_only: Annotated[
+        bool,
+        typer.Option(
+            "--read-only",
+            help="Rehearse: the archive stays with its cluster, and is never written to.",
+        ),
+    ] = False,
+    accept_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-loss", help="Restore what is left if objects are missing or damaged."
+        ),
+    ] = False,
     keep_expired: Annotated[
-        bool, typer.Option("--keep-expired", help="Keep records that have expired: set retention.ms=-1 for all topics with records.")
+        bool,
+        typer.Option(
+            "--keep-expired",
+            help="Keep records that have expired: set retention.ms=-1 for all topics with records.",
+        ),
     ] = False,
-    drop_expired: Annotated[bool, typer.Option("--drop-expired", help="Let the new cluster delete such records, also from the archive.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the archive, and say what would be restored.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Take the archive at once, even if its cluster is still running.")] = False,
+    drop_expired: Annotated[
+        bool,
+        typer.Option(
+            "--drop-expired", help="Let the new cluster delete such records, also from the archive."
+        ),
+    ] = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Only check the archive, and say what would be restored."),
+    ] = False,
+    yes: Annotated[
+        bool,
+        typer.Option(
+            "--yes", "-y", help="Take the archive at once, even if its cluster is still running."
+        ),
+    ] = False,
     overrides: SetOption = None,
 ) -> int:
     """Make a new cluster from an archive, in an empty directory. Start it with `raftlog up`.
 
-    Groups and deletions return to the archive's newest moment, so no group skips input. Later records are kept, unless --at is given.
-    It has the topics, configs, groups, users, ACLs, quotas and schemas of the archive. Tiered records stay there, the others are downloaded.
-    The new cluster takes the archive over: the former one can neither upload nor delete any more. An interrupted restore can be repeated.
+    Groups and deletions return to the archive's newest moment, so no group skips input. Later
+    records are kept, unless --at is given. It has the topics, configs, groups, users, ACLs, quotas
+    and schemas of the archive. Tiered records stay there, the others are downloaded. The new
+    cluster takes the archive over: the former one can neither upload nor delete any more. An
+    interrupted restore can be repeated.
     """
     from raftlog.restore.procedure import RestoreOptions, restore_cluster
 
@@ -127,7 +249,11 @@ def restore(
             status.clear()
             print_warning(progress.text)
         else:
-            status.show(progress.text if progress.total is None else f"{progress.text}: {progress.completed:,.0f} of {progress.total:,.0f}")
+            status.show(
+                progress.text
+                if progress.total is None
+                else f"{progress.text}: {progress.completed:,.0f} of {progress.total:,.0f}"
+            )
 
     try:
         result = restore_cluster(options, on_progress=show)
@@ -138,7 +264,12 @@ def restore(
     finally:
         status.clear()
     if session.as_json:
-        own = {"cluster_id": result.cluster_id, "read_only": not options.takes_over, "secure": result.is_secure, "start": result.start_commands}
+        own = {
+            "cluster_id": result.cluster_id,
+            "read_only": not options.takes_over,
+            "secure": result.is_secure,
+            "start": result.start_commands,
+        }
         print_json(own | asdict(result.findings) | {"torn_transactions": torn_rows(result)})
     else:
         show_findings(result)
@@ -162,20 +293,26 @@ def parse_at(text: str | None) -> At:
 def show_moments(session: CommandSession, archive: str, settings: dict[str, str], at: At) -> int:
     from raftlog.restore.procedure import moments_of
 
-    times_ms = moments_of(archive, settings, at=at, on_progress=lambda progress: print_warning(progress.text))
+    times_ms = moments_of(
+        archive, settings, at=at, on_progress=lambda progress: print_warning(progress.text)
+    )
     rows = [{"moment": iso_time(time_ms), "moment_ms": time_ms} for time_ms in times_ms]
     if session.as_json:
         print_json(rows)
     elif rows:
         print_rows(("moment",), rows)
     else:
-        print_text("the archive has no moment: it is new, or not all brokers of its cluster were upgraded")
+        print_text(
+            "the archive has no moment: it is new, or not all brokers of its cluster were upgraded"
+        )
     return EXIT_OK
 
 
 def torn_rows(result: Restore) -> list[dict[str, Any]]:
     return [
-        asdict(torn) | {name: [str(each) for each in getattr(torn, name)] for name in OF_PARTITIONS} | {"certain": torn.is_certain}
+        asdict(torn)
+        | {name: [str(each) for each in getattr(torn, name)] for name in OF_PARTITIONS}
+        | {"certain": torn.is_certain}
         for torn in result.findings.torn_transactions
     ]
 
@@ -186,16 +323,46 @@ def time_text(time_ms: int | None) -> str | None:
 
 def show_findings(result: Restore) -> None:
     findings = result.findings
-    partitions = [asdict(each) | {"complete_until": time_text(each.complete_ms)} for each in findings.partitions]
-    deleted = [asdict(each) | {"deleted": time_text(each.deleted_ms)} for each in findings.deleted_topics]
-    expired = [asdict(each) | {"retention": duration_text(each.retention_ms / 1000)} for each in findings.expired_topics]
-    torn = [row | {"first": time_text(row["first_ms"]), "last": time_text(row["last_ms"])} for row in torn_rows(result)]
-    damaged = [{"moment": iso_time(each.moment_ms), "problems": len(each.losses), "first": each.losses[0]} for each in findings.damaged_moments]
+    partitions = [
+        asdict(each) | {"complete_until": time_text(each.complete_ms)}
+        for each in findings.partitions
+    ]
+    deleted = [
+        asdict(each) | {"deleted": time_text(each.deleted_ms)} for each in findings.deleted_topics
+    ]
+    expired = [
+        asdict(each) | {"retention": duration_text(each.retention_ms / 1000)}
+        for each in findings.expired_topics
+    ]
+    torn = [
+        row | {"first": time_text(row["first_ms"]), "last": time_text(row["last_ms"])}
+        for row in torn_rows(result)
+    ]
+    damaged = [
+        {"moment": iso_time(each.moment_ms), "problems": len(each.losses), "first": each.losses[0]}
+        for each in findings.damaged_moments
+    ]
     for title, columns, rows in (
-        ("Partitions", ("topic", "partition", "source", "start", "end", "lost", "complete_until"), partitions),
-        ("Groups that are moved", ("group", "topic", "partition", "former_offset", "offset", "reason"), list(map(asdict, findings.moved_groups))),
-        ("Transactions that are torn, or may be", ("transactional_id", "certain", "count", "first", "last", *OF_PARTITIONS), torn),
-        ("Offsets that have expired since the loss", ("topic", "retention", "expired", "total"), expired),
+        (
+            "Partitions",
+            ("topic", "partition", "source", "start", "end", "lost", "complete_until"),
+            partitions,
+        ),
+        (
+            "Groups that are moved",
+            ("group", "topic", "partition", "former_offset", "offset", "reason"),
+            list(map(asdict, findings.moved_groups)),
+        ),
+        (
+            "Transactions that are torn, or may be",
+            ("transactional_id", "certain", "count", "first", "last", *OF_PARTITIONS),
+            torn,
+        ),
+        (
+            "Offsets that have expired since the loss",
+            ("topic", "retention", "expired", "total"),
+            expired,
+        ),
         ("Deleted topics, which --deleted restores", ("topic", "topic_id", "deleted"), deleted),
         ("Moments that are damaged", ("moment", "problems", "first"), damaged),
     ):
@@ -203,14 +370,20 @@ def show_findings(result: Restore) -> None:
             print_text(f"{title}:")
             print_rows(columns, rows)
             print_text()
-    found = ", ".join(counted(count, "ACL" if name == "acls" else name.removesuffix("s")) for name, count in findings.counts.items())
+    found = ", ".join(
+        counted(count, "ACL" if name == "acls" else name.removesuffix("s"))
+        for name, count in findings.counts.items()
+    )
     times = {
         "moment": time_text(findings.moment_ms) or "none",
         "metadata_of": time_text(findings.metadata_ms),
         "complete_until": time_text(findings.complete_ms),
     }
     print_pairs({"former_cluster": findings.former_cluster_id, **times, "found": found})
-    for line in (*(f"lost: {loss}" for loss in findings.losses), *(f"note: {notice}" for notice in findings.notices)):
+    for line in (
+        *(f"lost: {loss}" for loss in findings.losses),
+        *(f"note: {notice}" for notice in findings.notices),
+    ):
         print_text(line)
 
 
@@ -218,14 +391,22 @@ def show_next_steps(result: Restore, options: RestoreOptions) -> None:
     is_for_machines = options.voters is not None
     print_text()
     if result.cluster_id is None:
-        needs = ["--accept-loss"] * bool(result.findings.losses) + ["--keep-expired or --drop-expired"] * result.needs_choice
-        print_text("nothing was changed" + (f"; a restore would need {', and '.join(needs)}" if needs else ""))
+        needs = ["--accept-loss"] * bool(result.findings.losses) + [
+            "--keep-expired or --drop-expired"
+        ] * result.needs_choice
+        print_text(
+            "nothing was changed"
+            + (f"; a restore would need {', and '.join(needs)}" if needs else "")
+        )
         return
     relation = "has taken over" if options.takes_over else "only reads"
     if options.download:
         relation = "does not use"
     print_text(f"restored as the cluster {result.cluster_id}, which {relation} the archive")
     if is_for_machines:
-        print_text("Move the directory of each node to its machine. It may have another path there. Then start all nodes:")
+        print_text(
+            "Move the directory of each node to its machine. It may have another path there. "
+            "Then start all nodes:"
+        )
     for line in result.start_commands:
         print_text(line if is_for_machines else f"start with: {line}")

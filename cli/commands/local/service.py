@@ -17,13 +17,25 @@ def register(app: typer.Typer) -> None:
 
 def service(
     session: CommandSession,
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The directory of a node or machine, or the .properties file of a node.")],
-    user: Annotated[str, typer.Option("--user", metavar="NAME", help="The user of the system that runs the node.")] = "raftlog",
-    insecure: Annotated[bool, typer.Option("--insecure", help="Start the node with --insecure.")] = False,
+    directory: Annotated[
+        Path,
+        typer.Argument(
+            metavar="DIR",
+            help="The directory of a node or machine, or the .properties file of a node.",
+        ),
+    ],
+    user: Annotated[
+        str,
+        typer.Option("--user", metavar="NAME", help="The user of the system that runs the node."),
+    ] = "raftlog",
+    insecure: Annotated[
+        bool, typer.Option("--insecure", help="Start the node with --insecure.")
+    ] = False,
 ) -> None:
     """Print a systemd unit that runs a node, or all brokers of a machine.
 
-    It changes nothing. The first lines of the unit say how to install it. The node runs with the Python of this command.
+    It changes nothing. The first lines of the unit say how to install it. The node runs with the
+    Python of this command.
     """
     from raftlog.local.files.machine_files import left_out_warning, machine_directory
     from raftlog.local.files.node_files import CONFIG_FILE
@@ -31,7 +43,9 @@ def service(
 
     unit = unit_of(directory, user=user, insecure=insecure)
     is_inner = directory.is_dir() and machine_directory(directory / CONFIG_FILE) != directory
-    if warning := left_out_warning(directory / CONFIG_FILE if is_inner else directory, "raftlog service"):
+    if warning := left_out_warning(
+        directory / CONFIG_FILE if is_inner else directory, "raftlog service"
+    ):
         print_warning(warning)
     if session.as_json:
         print_json({"unit": unit})

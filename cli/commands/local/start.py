@@ -31,18 +31,42 @@ def register(app: typer.Typer) -> None:
 def start(
     config: Annotated[
         Path | None,
-        typer.Option("--config", "-c", metavar="PATH", help="The node's .properties file, or the directory of a machine. Default: only variables."),
+        typer.Option(
+            "--config",
+            "-c",
+            metavar="PATH",
+            help=(
+                "The node's .properties file, or the directory of a machine. Default: "
+                "only variables."
+            ),
+        ),
     ] = None,
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Listen on other addresses than 127.0.0.1 even if everybody who reaches them has access.")
+        bool,
+        typer.Option(
+            "--insecure",
+            help=(
+                "Listen on other addresses than 127.0.0.1 even if everybody who reaches "
+                "them has access."
+            ),
+        ),
     ] = False,
     log_file: Annotated[
         Path | None,
-        typer.Option("--log-file", metavar="FILE", help="Write the log to this file. At 10 MiB a new one begins; four old ones are kept."),
+        typer.Option(
+            "--log-file",
+            metavar="FILE",
+            help="Write the log to this file. At 10 MiB a new one begins; four old ones are kept.",
+        ),
     ] = None,
     health_listener: Annotated[
         str,
-        typer.Option("--health-listener", metavar="HOST:PORT", envvar=HEALTH_LISTENER, help="Answer /alive and /ready there, without a login."),
+        typer.Option(
+            "--health-listener",
+            metavar="HOST:PORT",
+            envvar=HEALTH_LISTENER,
+            help="Answer /alive and /ready there, without a login.",
+        ),
     ] = "",
     new_cluster_at: Annotated[
         str,
@@ -50,28 +74,42 @@ def start(
             "--new-cluster-at",
             metavar="TIME",
             envvar=NEW_CLUSTER_AT,
-            help="Without a file: let controllers with empty volumes found a cluster within an hour of this time, such as 2026-01-31T12:00Z.",
+            help=(
+                "Without a file: let controllers with empty volumes found a cluster within an "
+                "hour of this time, such as 2026-01-31T12:00Z."
+            ),
         ),
     ] = "",
     overrides: SetOption = None,
 ) -> int:
-    """Run one node with the settings in a .properties file, or all brokers of a machine, until Ctrl-C or SIGTERM.
+    """Run one node with the settings in a .properties file, or all brokers of a machine, until
+    Ctrl-C or SIGTERM.
 
-    With the directory of a machine that was prepared by `quorum init --brokers`, it runs all its brokers, and restarts those that crash.
+    With the directory of a machine that was prepared by `quorum init --brokers`, it runs all its
+    brokers, and restarts those that crash.
 
-    Without a file, all settings come from RAFTLOG_… variables, as in a container: see `raftlog docs services`.
+    Without a file, all settings come from RAFTLOG_… variables, as in a container: see
+    `raftlog docs services`.
 
-    The log goes to standard error. With the variable LOG_FORMAT=json, each line is a JSON object. LOG_LEVEL=DEBUG shows more.
+    The log goes to standard error. With the variable LOG_FORMAT=json, each line is a JSON object.
+    LOG_LEVEL=DEBUG shows more.
     """
     settings = parse_pairs(overrides, "--set")
     if insecure and settings.setdefault("allow.insecure.listeners", "true").lower() != "true":
-        raise InvalidArgument("--insecure means allow.insecure.listeners=true, so it excludes another value in --set")
-    service = service_options(config, settings, health_listener=health_listener, new_cluster_at=new_cluster_at)
+        raise InvalidArgument(
+            "--insecure means allow.insecure.listeners=true, so it excludes another value in --set"
+        )
+    service = service_options(
+        config, settings, health_listener=health_listener, new_cluster_at=new_cluster_at
+    )
     directory = None
     if config is not None and os.path.isfile(config / CONFIG_FILE):
         directory, config = config if machine_to_run(config) else None, config / CONFIG_FILE
     if directory is not None and health_listener:
-        raise InvalidArgument(f"--health-listener ({HEALTH_LISTENER}) answers for one node, but {directory} is the directory of a machine")
+        raise InvalidArgument(
+            f"--health-listener ({HEALTH_LISTENER}) answers for one node, "
+            f"but {directory} is the directory of a machine"
+        )
     if config is not None:
         correct_paths_of_node(config, warn=print_warning)
     if directory is not None:
@@ -81,7 +119,12 @@ def start(
     with noting_signals() as is_stopped:  # An import could swallow a KeyboardInterrupt.
         from raftlog.server import run
 
-        return run.main(config, overrides=settings, log_path=log_file, service=replace(service, was_stopped=is_stopped))
+        return run.main(
+            config,
+            overrides=settings,
+            log_path=log_file,
+            service=replace(service, was_stopped=is_stopped),
+        )
 
 
 def _start_machine(directory: Path, settings: dict[str, str], log_file: Path | None) -> int:

@@ -24,23 +24,42 @@ def register(app: typer.Typer) -> None:
 
 
 def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAULT) -> int:
-    """Show the cluster of `raftlog up` in a directory: its nodes, and whether all are ready. The exit status is 1 if not."""
-    up = shell_command("raftlog", "up", *([] if directory == DIRECTORY_DEFAULT else ["--dir", str(directory)]))
+    """Show the cluster of `raftlog up` in a directory: its nodes, and whether all are ready.
+
+    The exit status is 1 if not.
+    """
+    up = shell_command(
+        "raftlog", "up", *([] if directory == DIRECTORY_DEFAULT else ["--dir", str(directory)])
+    )
     directory = directory.absolute()
     check_not_machine(directory)
     if not session.as_json and process_of(directory) is None:
-        print_text(f"no cluster runs in {directory}" + (f"; `{up}` starts it" if prepared_nodes(directory) else ""))
+        print_text(
+            f"no cluster runs in {directory}"
+            + (f"; `{up}` starts it" if prepared_nodes(directory) else "")
+        )
         return EXIT_FAILED
     found = cluster_status(directory)
     rows, view = [asdict(node) for node in found.nodes], found.view
     warning = None if view is None else view.archive_warning
     if session.as_json:
-        about = {"state": found.state, "directory": str(directory), "process": found.process, "bootstrap_servers": found.bootstrap_servers}
-        partitions = {"under_replicated": view and view.under_replicated, "without_leader": view and view.leaderless}
+        about = {
+            "state": found.state,
+            "directory": str(directory),
+            "process": found.process,
+            "bootstrap_servers": found.bootstrap_servers,
+        }
+        partitions = {
+            "under_replicated": view and view.under_replicated,
+            "without_leader": view and view.leaderless,
+        }
         warnings = {} if warning is None else {"warning": warning}
         print_json({**about, "services": found.services, "nodes": rows, **partitions, **warnings})
     else:
-        print_text(f"{found.state} in {directory} (process {found.process}); bootstrap servers: {found.bootstrap_servers}")
+        print_text(
+            f"{found.state} in {directory} (process {found.process}); bootstrap servers: "
+            f"{found.bootstrap_servers}"
+        )
         for name, address in found.services.items():
             print_text(f"{name}: {address}")
         print_text()

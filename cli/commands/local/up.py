@@ -26,7 +26,13 @@ from .up_view import JsonView, LiveView, View
 
 def register(app: typer.Typer) -> None:
     command(
-        app, "up", "up", "up --secure", "up --archive s3://bucket/shop", "up --host 0.0.0.0 --advertise kafka.example.com --secure", is_local=True
+        app,
+        "up",
+        "up",
+        "up --secure",
+        "up --archive s3://bucket/shop",
+        "up --host 0.0.0.0 --advertise kafka.example.com --secure",
+        is_local=True,
     )(up)
 
 
@@ -34,29 +40,74 @@ def up(
     session: CommandSession,
     nodes: Annotated[
         int | None,
-        typer.Option("--nodes", "-n", min=1, max=NODES_MAX, help="Number of nodes. Default: 3 in a new cluster. An existing one can get more."),
+        typer.Option(
+            "--nodes",
+            "-n",
+            min=1,
+            max=NODES_MAX,
+            help="Number of nodes. Default: 3 in a new cluster. An existing one can get more.",
+        ),
     ] = None,
     directory: DirectoryOption = DIRECTORY_DEFAULT,
     base_port: Annotated[
         int | None,
-        typer.Option("--base-port", min=1, max=65535, help="The first port. Each node uses three, the first ones for clients. Default: 9092."),
+        typer.Option(
+            "--base-port",
+            min=1,
+            max=65535,
+            help="The first port. Each node uses three, the first ones for clients. Default: 9092.",
+        ),
     ] = None,
     host: Annotated[
-        str | None, typer.Option("--host", metavar="ADDRESS", help="The address on which the nodes listen; 0.0.0.0: all. Default: 127.0.0.1.")
+        str | None,
+        typer.Option(
+            "--host",
+            metavar="ADDRESS",
+            help="The address on which the nodes listen; 0.0.0.0: all. Default: 127.0.0.1.",
+        ),
     ] = None,
     advertise: Annotated[
         str | None,
-        typer.Option("--advertise", metavar="HOST", help="The name or address by which clients reach this machine. Default: its own."),
+        typer.Option(
+            "--advertise",
+            metavar="HOST",
+            help="The name or address by which clients reach this machine. Default: its own.",
+        ),
     ] = None,
     secure: Annotated[
-        bool, typer.Option("--secure", help="Create certificates, an administrator and a user, and accept only TLS with a login.")
+        bool,
+        typer.Option(
+            "--secure",
+            help=(
+                "Create certificates, an administrator and a user, "
+                "and accept only TLS with a login."
+            ),
+        ),
     ] = False,
-    insecure: Annotated[bool, typer.Option("--insecure", help="Allow --host without --secure: everybody who reaches the nodes has access.")] = False,
+    insecure: Annotated[
+        bool,
+        typer.Option(
+            "--insecure",
+            help="Allow --host without --secure: everybody who reaches the nodes has access.",
+        ),
+    ] = False,
     durable: Annotated[
-        bool, typer.Option("--durable", help="Acknowledge records only when they are on the disks, now and after each restart. Slower.")
+        bool,
+        typer.Option(
+            "--durable",
+            help=(
+                "Acknowledge records only when they are on the disks, now and after each restart. "
+                "Slower."
+            ),
+        ),
     ] = False,
     archive: ArchiveOption = None,
-    registry: Annotated[bool, typer.Option("--registry", help="Run a schema registry as well, which only this machine reaches.")] = False,
+    registry: Annotated[
+        bool,
+        typer.Option(
+            "--registry", help="Run a schema registry as well, which only this machine reaches."
+        ),
+    ] = False,
     registry_port: Annotated[
         int | None,
         typer.Option(
@@ -66,29 +117,50 @@ def up(
             help="The port of the schema registry. Default: the last one given, or 8081.",
         ),
     ] = None,
-    console: Annotated[bool, typer.Option("--console/--no-console", help="Offer pages for the browser. They start when somebody opens them.")] = True,
+    console: Annotated[
+        bool,
+        typer.Option(
+            "--console/--no-console",
+            help="Offer pages for the browser. They start when somebody opens them.",
+        ),
+    ] = True,
     console_port: Annotated[
         int | None,
         typer.Option(
             "--console-port",
             min=1,
             max=65535,
-            help="The port of these pages. If it is in use, another one is chosen. Default: the last one given, or 8080.",
+            help=(
+                "The port of these pages. If it is in use, another one is chosen. Default: "
+                "the last one given, or 8080."
+            ),
         ),
     ] = None,
     detach: Annotated[
-        bool, typer.Option("--detach", help="Return when the cluster is ready. It runs until `raftlog down`; `raftlog status` shows it.")
+        bool,
+        typer.Option(
+            "--detach",
+            help=(
+                "Return when the cluster is ready. It runs until `raftlog down`; "
+                "`raftlog status` shows it."
+            ),
+        ),
     ] = False,
     replaced: Annotated[
         list[int] | None,
-        typer.Option("--replace", min=1, metavar="NODE", help="Prepare a node again whose data is lost. It copies what the other nodes have."),
+        typer.Option(
+            "--replace",
+            min=1,
+            metavar="NODE",
+            help="Prepare a node again whose data is lost. It copies what the other nodes have.",
+        ),
     ] = None,
     overrides: SetOption = None,
 ) -> int:
     """Run a cluster on this machine until Ctrl-C, or with --detach until `raftlog down`.
 
-    Nodes that crash are restarted. The next start with the same directory continues with the same data, and with what you have
-    written into the files of the nodes.
+    Nodes that crash are restarted. The next start with the same directory continues with the same
+    data, and with what you have written into the files of the nodes.
     """
     options = UpOptions(
         directory=directory,
@@ -116,6 +188,12 @@ def up(
         for number in STOP_SIGNALS:
             signal.signal(number, lambda *_: stop.request())
         check_interrupted()
-        kind = JsonView if session.as_json else LiveView if sys.stdout.isatty() and not detach else View
+        kind = (
+            JsonView
+            if session.as_json
+            else LiveView
+            if sys.stdout.isatty() and not detach
+            else View
+        )
         with kind(cluster, release=release) as view:
             return EXIT_OK if run_cluster(cluster, view, stop) else EXIT_FAILED

@@ -29,10 +29,18 @@ REFRESH_S: Final = 0.25
 
 
 class View(Observer):
-    """Prints one line for each event and each change of the cluster's state. Used as a context manager."""
+    """Prints one line for each event and each change of the cluster's state.
 
-    def __init__(self, cluster: OpenCluster, *, release: Callable[[], LogFile] | None = None) -> None:
-        """`release` lets a detached command return when the cluster is ready. Further output goes to the log that it returns."""
+    Used as a context manager.
+    """
+
+    def __init__(
+        self, cluster: OpenCluster, *, release: Callable[[], LogFile] | None = None
+    ) -> None:
+        """`release` lets a detached command return when the cluster is ready.
+
+        Further output goes to the log that it returns.
+        """
         self.supervisor = cluster.supervisor
         self.where = shell_command(cluster.options.directory)
         self._release = release
@@ -41,7 +49,9 @@ class View(Observer):
         self._ready = False
 
     def __enter__(self) -> Self:
-        self.event("starting", f"starting {counted(len(self.supervisor.nodes), 'node')} in {self.where}")
+        self.event(
+            "starting", f"starting {counted(len(self.supervisor.nodes), 'node')} in {self.where}"
+        )
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -49,14 +59,21 @@ class View(Observer):
 
     def ready(self, ready: Ready) -> None:
         self._ready = True
-        self._announce(ready, export=None if ready.needs_login else export_of(ready.bootstrap_servers, os.environ))
+        self._announce(
+            ready,
+            export=None if ready.needs_login else export_of(ready.bootstrap_servers, os.environ),
+        )
         if self._release is not None:
             self._log = self._release()
 
     def _announce(self, ready: Ready, *, export: str | None) -> None:
         """`export` is a command for the user's shell."""
         self.event(
-            "ready", f"{counted(len(self.supervisor.nodes), 'node')} ready in {ready.seconds:.1f} s; bootstrap servers: {ready.bootstrap_servers}"
+            "ready",
+            (
+                f"{counted(len(self.supervisor.nodes), 'node')} ready in {ready.seconds:.1f} s; "
+                f"bootstrap servers: {ready.bootstrap_servers}"
+            ),
         )
         if any(ready.metrics):
             self.event("metrics", f"metrics for Prometheus: {','.join(ready.metrics)}")
@@ -78,9 +95,13 @@ class View(Observer):
         now = (view.controller, view.under_replicated, view.leaderless)
         before, self._before = self._before, now
         if before is None or now[0] != before[0]:
-            self.event("controller", f"active controller: {'none' if now[0] is None else f'node {now[0]}'}")
+            self.event(
+                "controller", f"active controller: {'none' if now[0] is None else f'node {now[0]}'}"
+            )
         if before is not None and now[1:] != before[1:]:
-            self.event("partitions", f"under-replicated partitions: {now[1]}, without a leader: {now[2]}")
+            self.event(
+                "partitions", f"under-replicated partitions: {now[1]}, without a leader: {now[2]}"
+            )
 
 
 class JsonView(View):
@@ -88,11 +109,17 @@ class JsonView(View):
 
     def _announce(self, ready: Ready, *, export: str | None) -> None:
         pids = {str(node.node_id): node.pid for node in self.supervisor.nodes}
-        about = {"bootstrap_servers": ready.bootstrap_servers, "metrics": list(filter(None, ready.metrics)), "services": dict(ready.services)}
+        about = {
+            "bootstrap_servers": ready.bootstrap_servers,
+            "metrics": list(filter(None, ready.metrics)),
+            "services": dict(ready.services),
+        }
         self._line("ready", **about, seconds=round(ready.seconds, 3), pids=pids)
 
     def event(self, kind: str, text: str, *, node: int | None = None) -> None:
-        self._line(kind, text=text, **({} if node is None else {"node": node, "pid": self._pid(node)}))
+        self._line(
+            kind, text=text, **({} if node is None else {"node": node, "pid": self._pid(node)})
+        )
 
     def _pid(self, node_id: int) -> int | None:
         return next((node.pid for node in self.supervisor.nodes if node.node_id == node_id), None)
@@ -105,24 +132,32 @@ class JsonView(View):
 class LiveView(View):
     """Draws a table of the nodes, with the last events below."""
 
-    def __init__(self, cluster: OpenCluster, *, release: Callable[[], LogFile] | None = None) -> None:
+    def __init__(
+        self, cluster: OpenCluster, *, release: Callable[[], LogFile] | None = None
+    ) -> None:
         super().__init__(cluster, release=release)
         self._headline = f"starting {counted(len(self.supervisor.nodes), 'node')} in {self.where} …"
         self._events: deque[str] = deque(maxlen=EVENTS_SHOWN)
         self._view: ClusterView | None = None
         self._display = LiveDisplay(self._render, refresh_s=REFRESH_S)
 
-    def __enter__(self) -> Self:  # Draws nothing yet: importing rich takes time, so the nodes are started first.
+    # Draws nothing yet: importing rich takes time, so the nodes are started first.
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self._display.close()
 
     def _announce(self, ready: Ready, *, export: str | None) -> None:
-        self._headline = f"ready in {ready.seconds:.1f} s · bootstrap servers: {ready.bootstrap_servers} · data in {self.where} · Ctrl-C stops"
+        self._headline = (
+            f"ready in {ready.seconds:.1f} s · bootstrap servers: "
+            f"{ready.bootstrap_servers} · data in {self.where} · Ctrl-C stops"
+        )
         if any(ready.metrics):
             self._headline += f"\nmetrics for Prometheus: {','.join(ready.metrics)}"
-        self._headline += "".join(f"\n{name}: {address}" for name, address in ready.services.items())
+        self._headline += "".join(
+            f"\n{name}: {address}" for name, address in ready.services.items()
+        )
         if export is not None:
             self._headline += f"\nfor other commands: {export}"
         self._display.draw(force=True)
@@ -144,22 +179,50 @@ class LiveView(View):
         view = self._view
         table = Table(box=SIMPLE_HEAD, pad_edge=False)
         for name in ("node", "address", "state", "quorum", "leads", "in sync", "restarts", "pid"):
-            table.add_column(name, justify="right" if name in ("leads", "in sync", "restarts", "pid") else "left", no_wrap=True)
+            table.add_column(
+                name,
+                justify="right" if name in ("leads", "in sync", "restarts", "pid") else "left",
+                no_wrap=True,
+            )
         for node in self.supervisor.nodes:
             known = view is not None and node.node_id in view.brokers
             role = "voter" if view is None else view.role_of(node.node_id)
-            state = "ready" if known and node.state.value == "running" else "starting" if node.state.value == "running" else node.state.value
+            state = (
+                "ready"
+                if known and node.state.value == "running"
+                else "starting"
+                if node.state.value == "running"
+                else node.state.value
+            )
             leads = str(view.leads.get(node.node_id, 0)) if view is not None else "-"
             in_sync = str(view.in_sync.get(node.node_id, 0)) if view is not None else "-"
             style = "" if state == "ready" else "yellow" if state == "starting" else "red"
-            table.add_row(str(node.node_id), node.address, Text(state, style), role, leads, in_sync, str(node.restarts), str(node.pid or "-"))
-        return Group(Text(self._headline, "bold"), table, Text(summary_line(view)), *(Text(line, "dim") for line in self._events))
+            table.add_row(
+                str(node.node_id),
+                node.address,
+                Text(state, style),
+                role,
+                leads,
+                in_sync,
+                str(node.restarts),
+                str(node.pid or "-"),
+            )
+        return Group(
+            Text(self._headline, "bold"),
+            table,
+            Text(summary_line(view)),
+            *(Text(line, "dim") for line in self._events),
+        )
 
 
 def export_of(servers: str, environ: Mapping[str, str]) -> str | None:
-    """The shell command with which the other commands find a cluster without logins. None if they find it anyway."""
+    """The shell command with which the other commands find a cluster without logins.
+
+    None if they find it anyway.
+    """
     found = environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT).split(",")
-    steps = [SHELL.unset_variable(CONFIG_VARIABLE)] if environ.get(CONFIG_VARIABLE) else []  # Its file names another cluster.
+    # Its file names another cluster.
+    steps = [SHELL.unset_variable(CONFIG_VARIABLE)] if environ.get(CONFIG_VARIABLE) else []
     if not set(found) <= set(servers.split(",")):
         steps.append(SHELL.set_variable(BOOTSTRAP_VARIABLE, servers))
     return "; ".join(steps) or None
@@ -170,7 +233,11 @@ def summary_line(view: ClusterView | None) -> str:
     if view is None:
         return "waiting for a node to answer"
     state = (
-        f"{view.under_replicated} under-replicated, {view.leaderless} without a leader" if view.under_replicated or view.leaderless else "all in sync"
+        f"{view.under_replicated} under-replicated, {view.leaderless} without a leader"
+        if view.under_replicated or view.leaderless
+        else "all in sync"
     )
     line = f"{counted(view.topics, 'topic')} · {counted(view.partitions, 'partition')}, {state}"
-    return line if view.messages_per_s is None else f"{line} · {view.messages_per_s:,.0f} messages/s"
+    return (
+        line if view.messages_per_s is None else f"{line} · {view.messages_per_s:,.0f} messages/s"
+    )

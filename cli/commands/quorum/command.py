@@ -11,49 +11,97 @@ from ...command import CommandSession, command
 from ...options import ArchiveOption, SetOption, parse_pairs
 from ...terminal.prepared_node import print_prepared
 
-app = typer.Typer(help="Prepare the nodes of a cluster on several machines, and show the metadata quorum.", no_args_is_help=True)
+app = typer.Typer(
+    help="Prepare the nodes of a cluster on several machines, and show the metadata quorum.",
+    no_args_is_help=True,
+)
 
 
-@command(app, "init", "quorum init --node-id 1 --voters 1@host1:9093,2@host2:9093,3@host3:9093 --dir raftlog-1", is_local=True)
+@command(
+    app,
+    "init",
+    "quorum init --node-id 1 --voters 1@host1:9093,2@host2:9093,3@host3:9093 --dir raftlog-1",
+    is_local=True,
+)
 def init(
     session: CommandSession,
-    node_id: Annotated[int, typer.Option("--node-id", min=0, help="The id of this node, unique in the cluster.")],
-    voters: Annotated[str, typer.Option("--voters", metavar="ID@HOST:PORT,…", help="All controllers. Give the same list on every node.")],
-    directory: Annotated[Path, typer.Option("--dir", "-d", help="The directory for the configuration and data of this node.")],
-    cluster_id: Annotated[str | None, typer.Option("--cluster-id", help="The cluster id of the other nodes. Default: a new id.")] = None,
+    node_id: Annotated[
+        int, typer.Option("--node-id", min=0, help="The id of this node, unique in the cluster.")
+    ],
+    voters: Annotated[
+        str,
+        typer.Option(
+            "--voters",
+            metavar="ID@HOST:PORT,…",
+            help="All controllers. Give the same list on every node.",
+        ),
+    ],
+    directory: Annotated[
+        Path,
+        typer.Option(
+            "--dir", "-d", help="The directory for the configuration and data of this node."
+        ),
+    ],
+    cluster_id: Annotated[
+        str | None,
+        typer.Option("--cluster-id", help="The cluster id of the other nodes. Default: a new id."),
+    ] = None,
     listener: Annotated[
-        str | None, typer.Option("--listener", metavar="HOST:PORT", help="The address for clients. Default: the host in --voters, port 9092.")
+        str | None,
+        typer.Option(
+            "--listener",
+            metavar="HOST:PORT",
+            help="The address for clients. Default: the host in --voters, port 9092.",
+        ),
     ] = None,
     controller: Annotated[
         str | None,
         typer.Option(
             "--controller",
             metavar="HOST:PORT",
-            help="Prepare one more controller, with this address for the others. `raftlog quorum add-voter` gives it its vote.",
+            help=(
+                "Prepare one more controller, with this address for the others. "
+                "`raftlog quorum add-voter` gives it its vote."
+            ),
         ),
     ] = None,
     secure: Annotated[
-        bool, typer.Option("--secure", help="Create certificates, an administrator and a user, and accept only TLS with a login.")
+        bool,
+        typer.Option(
+            "--secure",
+            help=(
+                "Create certificates, an administrator and a user, "
+                "and accept only TLS with a login."
+            ),
+        ),
     ] = False,
     brokers: Annotated[
         int,
-        typer.Option("--brokers", min=1, help="The number of brokers on this machine. Each uses one core. No partition gets two replicas on them."),
+        typer.Option(
+            "--brokers",
+            min=1,
+            help=(
+                "The number of brokers on this machine. Each uses one core. "
+                "No partition gets two replicas on them."
+            ),
+        ),
     ] = 1,
     archive: ArchiveOption = None,
     overrides: SetOption = None,
 ) -> None:
     """Write the configuration of one node. Run this once for each node, then start them all.
 
-    A node that is one of the voters is both controller and broker. Other nodes are only brokers. With --secure, the first node creates
-    the folder `security`. Copy it to the directory of each other node before you prepare that node.
+    A node that is one of the voters is both controller and broker. Other nodes are only brokers.
+    With --secure, the first node creates the folder `security`. Copy it to the directory of each
+    other node before you prepare that node.
 
-    With --brokers, the machine has further brokers beside this node: those of node 2 have the ids 2001, 2002 and so on, and the next
-    ports. `raftlog start -c DIR` runs them all.
+    With --brokers, the machine has further brokers beside this node: those of node 2 have the ids
+    2001, 2002 and so on, and the next ports. `raftlog start -c DIR` runs them all.
 
     A new cluster begins to work when all its controllers run. Later a majority is enough.
 
-    If a node has lost its disk, prepare it again in the same way: the command is in the server.properties of the other nodes. It copies
-    its data from them.
+    If a node has lost its disk, prepare it again in the same way: the command is in the
+    server.properties of the other nodes. It copies its data from them.
     """
     from raftlog.local.nodes.new_node import prepare_node
 

@@ -1,4 +1,6 @@
-"""`raftlog quorum recover`: bring a cluster back after a majority of its controllers has lost its disks."""
+"""`raftlog quorum recover`: bring a cluster back after a majority of its controllers has lost its
+disks.
+"""
 
 from __future__ import annotations
 
@@ -18,27 +20,54 @@ if TYPE_CHECKING:
     from raftlog.datadir.recovery import Plan
 
 
-@command(app, "recover", "quorum recover /srv/raftlog --dry-run", "quorum recover /srv/raftlog", is_local=True)
+@command(
+    app,
+    "recover",
+    "quorum recover /srv/raftlog --dry-run",
+    "quorum recover /srv/raftlog",
+    is_local=True,
+)
 def recover(
     session: CommandSession,
     places: Annotated[
-        list[Path], typer.Argument(metavar="DIR...", help="The directory of a controller or of `raftlog up`, or a controller's .properties file.")
+        list[Path],
+        typer.Argument(
+            metavar="DIR...",
+            help=(
+                "The directory of a controller or of `raftlog up`, "
+                "or a controller's .properties file."
+            ),
+        ),
     ],
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only compare the logs, and say what may be lost. The nodes may be running.")] = False,
-    undo: Annotated[bool, typer.Option("--undo", help="Put the former log back, if the recovered node has not led yet.")] = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option(
+            "--dry-run",
+            help="Only compare the logs, and say what may be lost. The nodes may be running.",
+        ),
+    ] = False,
+    undo: Annotated[
+        bool,
+        typer.Option(
+            "--undo", help="Put the former log back, if the recovered node has not led yet."
+        ),
+    ] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
 ) -> None:
-    """Bring the cluster back after a majority of the controllers has lost its disks, or has damaged metadata logs.
+    """Bring the cluster back after a majority of the controllers has lost its disks, or has damaged
+    metadata logs.
 
-    Stop one controller that still has its disk, and run this on its machine. Let the other controllers run: the command asks them, and names
-    the one with the most complete metadata log if it is another. That controller becomes the only voter, and its former log is kept.
-    The others get their votes again when they have copied the new log.
+    Stop one controller that still has its disk, and run this on its machine. Let the other
+    controllers run: the command asks them, and names the one with the most complete metadata log if
+    it is another. That controller becomes the only voter, and its former log is kept. The others
+    get their votes again when they have copied the new log.
 
-    Changes that only the lost controllers had are lost. The command can be repeated, also after an interruption. It changes nothing if the
-    quorum works, or if a majority of the voters has its logs.
+    Changes that only the lost controllers had are lost. The command can be repeated, also after an
+    interruption. It changes nothing if the quorum works, or if a majority of the voters has its
+    logs.
 
-    A damaged log is read past the damage, and topics that it has lost are rebuilt from the directories of their partitions. This is also
-    the way back for the only controller of a cluster.
+    A damaged log is read past the damage, and topics that it has lost are rebuilt from the
+    directories of their partitions. This is also the way back for the only controller of a cluster.
     """
     from raftlog.local.nodes.lost_quorum import notes_of, recover_quorum, undo_recovery
 
@@ -48,22 +77,43 @@ def recover(
         show_undone(session, undo_recovery(places))
         return
     on_plan = None if session.as_json else lambda plan: show_plan(plan, notes_of(plan))
-    result = recover_quorum(places, confirm=partial(confirm, yes=yes), dry_run=dry_run, on_plan=on_plan)
+    result = recover_quorum(
+        places, confirm=partial(confirm, yes=yes), dry_run=dry_run, on_plan=on_plan
+    )
     plan, kept, start = result.plan, result.kept, result.start_command
     if session.as_json:
         node_id = None if plan.node is None else plan.node.settings.node_id
-        print_json({"node": node_id, "recovered": kept is not None, "logs": rows_of(plan), "notes": notes_of(plan), "kept": kept, "start": start})
+        print_json(
+            {
+                "node": node_id,
+                "recovered": kept is not None,
+                "logs": rows_of(plan),
+                "notes": notes_of(plan),
+                "kept": kept,
+                "start": start,
+            }
+        )
     elif plan.node is None or kept is None:
         print_text("nothing was changed")
     else:
-        print_text(f"node {plan.node.settings.node_id} is the only voter now; its former metadata log is kept in {kept}")
-        print_text("Stop all brokers of Apache Kafka or of older releases first. Other running brokers stop by themselves: start them again.")
+        print_text(
+            f"node {plan.node.settings.node_id} is the only voter now; "
+            f"its former metadata log is kept in {kept}"
+        )
+        print_text(
+            "Stop all brokers of Apache Kafka or of older releases first. "
+            "Other running brokers stop by themselves: start them again."
+        )
         print_text(f"start with: {start}")
         if plan.voters.ids - {plan.node.settings.node_id}:
             print_text(
-                "Then start the other controllers, those without a disk as new ones with the same ids. They get their votes again by themselves."
+                "Then start the other controllers, those without a disk as new ones with the same "
+                "ids. They get their votes again by themselves."
             )
-        print_text("A partition gets its leader when all other brokers with a replica run. If one is lost as well, `raftlog doctor` says what to do.")
+        print_text(
+            "A partition gets its leader when all other brokers with a replica run. "
+            "If one is lost as well, `raftlog doctor` says what to do."
+        )
 
 
 def rows_of(plan: Plan) -> list[dict[str, Any]]:
@@ -91,4 +141,7 @@ def show_undone(session: CommandSession, node_ids: list[int]) -> None:
     if session.as_json:
         print_json({"undone": node_ids})
     else:
-        print_text("\n".join(f"node {node_id} has its former metadata log again" for node_id in node_ids) or "there is no recovery to undo")
+        print_text(
+            "\n".join(f"node {node_id} has its former metadata log again" for node_id in node_ids)
+            or "there is no recovery to undo"
+        )

@@ -1,4 +1,6 @@
-"""`raftlog quorum add-voter` and `remove-voter`: change the controllers that vote, while the cluster is running."""
+"""`raftlog quorum add-voter` and `remove-voter`: change the controllers that vote, while the
+cluster is running.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ from ...command import CommandSession, command
 from ...terminal.output import print_json, print_text
 from .command import app
 
-NodeArgument = Annotated[int, typer.Argument(metavar="NODE", min=0, help="The id of the controller.")]
+NodeArgument = Annotated[
+    int, typer.Argument(metavar="NODE", min=0, help="The id of the controller.")
+]
 
 
 @command(app, "add-voter", "quorum add-voter 4")
@@ -23,13 +27,19 @@ def add_voter(
     session: CommandSession,
     node_id: NodeArgument,
     address: Annotated[
-        str | None, typer.Option("--address", metavar="HOST:PORT", help="The controller's address for the others. Default: the one it reports.")
+        str | None,
+        typer.Option(
+            "--address",
+            metavar="HOST:PORT",
+            help="The controller's address for the others. Default: the one it reports.",
+        ),
     ] = None,
 ) -> None:
     """Make a controller a voter of the metadata quorum.
 
-    Start it first, with the addresses of other controllers in controller.quorum.bootstrap.servers. `raftlog quorum init --controller` prepares
-    such a node. The command waits until it has copied the metadata log. It can be repeated.
+    Start it first, with the addresses of other controllers in controller.quorum.bootstrap.servers.
+    `raftlog quorum init --controller` prepares such a node. The command waits until it has copied
+    the metadata log. It can be repeated.
     """
     with connect(QuorumAdmin, session) as admin:
         try:
@@ -45,8 +55,9 @@ def add_voter(
 def remove_voter(session: CommandSession, node_id: NodeArgument) -> None:
     """Remove a controller from the voters of the metadata quorum.
 
-    It may be down. If it is running, it continues as an observer, and you can stop it. You can't remove the last voter, or one without which
-    the others have no majority. The command can be repeated: if the node is not a voter, it says so and succeeds.
+    It may be down. If it is running, it continues as an observer, and you can stop it. You can't
+    remove the last voter, or one without which the others have no majority. The command can be
+    repeated: if the node is not a voter, it says so and succeeds.
     """
     with connect(QuorumAdmin, session) as admin:
         before = admin.describe_quorum()
@@ -56,7 +67,10 @@ def remove_voter(session: CommandSession, node_id: NodeArgument) -> None:
     elif any(replica.node == node_id for replica in before.replicas):
         text = f"nothing was changed: node {node_id} is an observer, not a voter"
     else:
-        text = f"nothing was changed: the quorum has no voter or observer with id {node_id} (it was removed earlier, or the id is wrong)"
+        text = (
+            f"nothing was changed: the quorum has no voter or observer with id {node_id} (it was "
+            "removed earlier, or the id is wrong)"
+        )
     show(session, voters, text)
 
 

@@ -1,4 +1,6 @@
-"""`raftlog produce`, `consume`, `sql` and `sink`. The work is done in `raftlog.records` and `raftlog.tables`.
+"""`raftlog produce`, `consume`, `sql` and `sink`.
+
+The work is done in `raftlog.records` and `raftlog.tables`.
 
 produce.py, consume.py, sql.py, sink.py    the commands
 printer.py    the output of consume             table_output.py    the output of sql and of consume --output

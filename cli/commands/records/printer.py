@@ -1,4 +1,6 @@
-"""The output of `raftlog consume`: records on standard output, and what the reader waits for on the terminal."""
+"""The output of `raftlog consume`: records on standard output, and what the reader waits for on the
+terminal.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,8 @@ from ...terminal.output import StatusLine, print_error
 PRETTY: Final = r"%J\n"
 JSON_FORMS: Final = ("json", "jsonl", "ndjson")  # Values of --format that mean --json.
 COLOURED_BYTES_MAX: Final = 100_000
-COLOURED_LINE_BYTES_MAX: Final = 2_000  # The time for a string that is cut off grows with the square of its length.
+# The time for a string that is cut off grows with the square of its length.
+COLOURED_LINE_BYTES_MAX: Final = 2_000
 
 
 class Printer(Events):
@@ -29,7 +32,8 @@ class Printer(Events):
     def __init__(self, write: Callable[[Consumed], bytes], waiting_for: Callable[[], str]) -> None:
         self._write, self._waiting_for = write, waiting_for
         self._status = StatusLine()
-        self._interrupts = Interrupts(is_impatient=True)  # The program that reads our output may have stopped reading.
+        # The program that reads our output may have stopped reading.
+        self._interrupts = Interrupts(is_impatient=True)
 
     def print_all(self, records: Generator[Consumed]) -> bool:
         """Return False after Ctrl-C."""
@@ -82,10 +86,21 @@ def writer(form: str | None, *, pretty: bool, as_json: bool) -> Callable[[Consum
     if form is not None and form.lower() == "csv":
         return csv_writer(for_terminal=for_terminal)
     if as_json or (form is not None and form.lower() in JSON_FORMS):
-        return (lambda record: printable(json_line(record).decode()).encode()) if for_terminal else json_line
+        return (
+            (lambda record: printable(json_line(record).decode()).encode())
+            if for_terminal
+            else json_line
+        )
     if form is not None and len(form) > 1 and form.replace("-", "").isalnum():
-        print_error(f"warning: --format {form} prints this word for each record; use csv, json, or a text with fields, such as '%k %v\\n'")
-    return compile_format(PRETTY if pretty else form or r"%v\n", for_terminal=for_terminal, colour=coloured_json if for_terminal else bytes)
+        print_error(
+            f"warning: --format {form} prints this word for each record; use csv, json, "
+            "or a text with fields, such as '%k %v\\n'"
+        )
+    return compile_format(
+        PRETTY if pretty else form or r"%v\n",
+        for_terminal=for_terminal,
+        colour=coloured_json if for_terminal else bytes,
+    )
 
 
 def csv_writer(*, for_terminal: bool) -> Callable[[Consumed], bytes]:

@@ -18,10 +18,23 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.records.delivery_problems import NEEDS_KEY
 from raftlog.records.sending.partitioners import choose_partitioner, named_partitioner
 from raftlog.records.sending.placement import Placement
-from raftlog.records.sending.producers import ALL_REPLICAS, COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
+from raftlog.records.sending.producers import (
+    ALL_REPLICAS,
+    COMPRESSIONS,
+    DELIVERY_TIMEOUT_S_DEFAULT,
+    has_topic,
+    open_producer,
+)
 from raftlog.records.sending.sender import POLL_EVERY, Sender, TransactionalSender
 from raftlog.records.sending.source_partitions import with_partitions
-from raftlog.records.text.input import AS_BYTES, Layout, lines_from, opened, table_kind, table_options
+from raftlog.records.text.input import (
+    AS_BYTES,
+    Layout,
+    lines_from,
+    opened,
+    table_kind,
+    table_options,
+)
 from raftlog.records.text.lines import Headers
 from raftlog.records.text.rejects import Rejects
 from raftlog.system.files import can_seek
@@ -37,7 +50,14 @@ from ...options import TopicArgument, parse_pair
 from ...terminal.output import print_error, print_json, print_text, progress_bar
 from .registry_option import RegistryOption, open_registry
 from .table_input import records_of_rows, registry_for_rows, table_rows
-from .table_options import ColumnsOption, DelimiterOption, HeaderLineOption, ShortRowsOption, TypesOption, parse_columns
+from .table_options import (
+    ColumnsOption,
+    DelimiterOption,
+    HeaderLineOption,
+    ShortRowsOption,
+    TypesOption,
+    parse_columns,
+)
 from .typed_csv import declared_for_csv, typed_records
 
 if TYPE_CHECKING:
@@ -67,7 +87,12 @@ def produce(
     file: Annotated[
         Path | None,
         typer.Option(
-            "--file", "-f", help=f"Read a file, which may be compressed ({READABLE}). Each row of a Parquet, Arrow or Avro file is a record."
+            "--file",
+            "-f",
+            help=(
+                f"Read a file, which may be compressed ({READABLE}). Each row of a Parquet, "
+                "Arrow or Avro file is a record."
+            ),
         ),
     ] = None,
     encoding: Annotated[
@@ -75,29 +100,60 @@ def produce(
         typer.Option(
             "--encoding",
             metavar="NAME",
-            help=f"The encoding of the text, such as windows-1252. `{AS_BYTES}` sends lines as they are. Default: UTF-8 or UTF-16, as recognised.",
+            help=(
+                "The encoding of the text, such as windows-1252. "
+                f"`{AS_BYTES}` sends lines as they are. Default: UTF-8 or UTF-16, as recognised."
+            ),
         ),
     ] = None,
     key: Annotated[str | None, typer.Option("--key", "-k", help="The key of all records.")] = None,
     key_separator: Annotated[
-        str | None, typer.Option("--key-separator", "-K", help="Split each line at the first occurrence of this text into key and value.")
+        str | None,
+        typer.Option(
+            "--key-separator",
+            "-K",
+            help="Split each line at the first occurrence of this text into key and value.",
+        ),
     ] = None,
     header: Annotated[
-        list[str] | None, typer.Option("--header", "-H", metavar="NAME=VALUE", help="Add a header to all records. Can be repeated.")
+        list[str] | None,
+        typer.Option(
+            "--header",
+            "-H",
+            metavar="NAME=VALUE",
+            help="Add a header to all records. Can be repeated.",
+        ),
     ] = None,
     key_field: Annotated[
         str | None,
-        typer.Option("--key-field", metavar="FIELD", help="The key is this field of each JSON value, such as user.id, or this column of the table."),
+        typer.Option(
+            "--key-field",
+            metavar="FIELD",
+            help=(
+                "The key is this field of each JSON value, such as user.id, "
+                "or this column of the table."
+            ),
+        ),
     ] = None,
     json_lines: Annotated[
         bool,
-        typer.Option("--json-lines", "-J", help="Each line is a record with its key and headers in JSON, as printed by `consume --json`."),
+        typer.Option(
+            "--json-lines",
+            "-J",
+            help=(
+                "Each line is a record with its key and headers in JSON, "
+                "as printed by `consume --json`."
+            ),
+        ),
     ] = False,
     csv: Annotated[
         bool,
         typer.Option(
             "--csv",
-            help="The input is CSV, and its first line names the columns. Each row becomes a JSON object of texts, or a record of its schema.",
+            help=(
+                "The input is CSV, and its first line names the columns. "
+                "Each row becomes a JSON object of texts, or a record of its schema."
+            ),
         ),
     ] = False,
     delimiter: DelimiterOption = None,
@@ -106,7 +162,12 @@ def produce(
     short_rows: ShortRowsOption = False,
     types: TypesOption = None,
     tombstones: Annotated[
-        bool, typer.Option("--tombstones", "-Z", help="Send empty values as null. In a compacted topic, this deletes the key.")
+        bool,
+        typer.Option(
+            "--tombstones",
+            "-Z",
+            help="Send empty values as null. In a compacted topic, this deletes the key.",
+        ),
     ] = False,
     partition: Annotated[
         int | None,
@@ -114,7 +175,10 @@ def produce(
             "--partition",
             "-p",
             min=-1,
-            help="The partition of all records; -1 chooses it by the key. Default: the one in the JSON line or the row, or else -1.",
+            help=(
+                "The partition of all records; -1 chooses it by the key. Default: "
+                "the one in the JSON line or the row, or else -1."
+            ),
         ),
     ] = None,
     partitioner: Annotated[
@@ -122,42 +186,82 @@ def produce(
         typer.Option(
             "--partitioner",
             metavar="NAME",
-            help="How keys choose partitions: `java` or `librdkafka`. Default: `partitioner` of the client properties, or else librdkafka.",
+            help=(
+                "How keys choose partitions: `java` or `librdkafka`. Default: "
+                "`partitioner` of the client properties, or else librdkafka."
+            ),
         ),
     ] = None,
-    rate: Annotated[float | None, typer.Option("--rate", min=0.001, help="Limit the number of records per second.")] = None,
+    rate: Annotated[
+        float | None,
+        typer.Option("--rate", min=0.001, help="Limit the number of records per second."),
+    ] = None,
     acks: Annotated[
-        str, typer.Option("--acks", "-a", help="Acknowledgements to wait for: 0, 1 or all. With all, the producer is idempotent.")
+        str,
+        typer.Option(
+            "--acks",
+            "-a",
+            help="Acknowledgements to wait for: 0, 1 or all. With all, the producer is idempotent.",
+        ),
     ] = "all",
-    compression: Annotated[str, typer.Option("--compression", "-z", help="One of none, gzip, snappy, lz4 and zstd.")] = "none",
+    compression: Annotated[
+        str, typer.Option("--compression", "-z", help="One of none, gzip, snappy, lz4 and zstd.")
+    ] = "none",
     delivery_timeout_s: Annotated[
-        float, typer.Option("--delivery-timeout", min=1, metavar="SECONDS", help="A record fails if it is not acknowledged in this time.")
+        float,
+        typer.Option(
+            "--delivery-timeout",
+            min=1,
+            metavar="SECONDS",
+            help="A record fails if it is not acknowledged in this time.",
+        ),
     ] = DELIVERY_TIMEOUT_S_DEFAULT,
     transactional_id: Annotated[
         str | None,
-        typer.Option("--transactional-id", metavar="ID", help="Send all records in one transaction, of a producer with this id."),
+        typer.Option(
+            "--transactional-id",
+            metavar="ID",
+            help="Send all records in one transaction, of a producer with this id.",
+        ),
     ] = None,
     transaction_size: Annotated[
-        int | None, typer.Option("--transaction-size", min=1, help="With --transactional-id: commit after this many records.")
+        int | None,
+        typer.Option(
+            "--transaction-size",
+            min=1,
+            help="With --transactional-id: commit after this many records.",
+        ),
     ] = None,
     rejects_file: Annotated[
         Path | None,
-        typer.Option("--rejects", metavar="FILE", help="Write lines that are refused to this new file, and continue. The exit status is 1 then."),
+        typer.Option(
+            "--rejects",
+            metavar="FILE",
+            help=(
+                "Write lines that are refused to this new file, and continue. "
+                "The exit status is 1 then."
+            ),
+        ),
     ] = None,
     registry: RegistryOption = None,
     schema: Annotated[
         Path | None,
         typer.Option(
             "--schema",
-            help="With --registry: register this schema for the values. The name ends in .avsc, .json or .proto. "
-            f"`{DERIVE}` takes the types of a Parquet, Arrow or Avro file. Default: the topic's newest schema.",
+            help="With --registry: register this schema for the values. The name ends in .avsc, "
+            ".json or .proto. "
+            f"`{DERIVE}` takes the types of a Parquet, Arrow or Avro file. Default: "
+            "the topic's newest schema.",
         ),
     ] = None,
 ) -> int:
-    """Send one record for each line of standard input or a file. The exit status is 1 if a record was not acknowledged.
+    """Send one record for each line of standard input or a file.
 
-    A topic that does not exist is created if the cluster has auto.create.topics.enable=true. If it is a copy, it gets the partitions of
-    the original, and with --registry its newest schemas. A transaction ends within the delivery time-out, or is aborted.
+    The exit status is 1 if a record was not acknowledged.
+
+    A topic that does not exist is created if the cluster has auto.create.topics.enable=true. If it
+    is a copy, it gets the partitions of the original, and with --registry its newest schemas. A
+    transaction ends within the delivery time-out, or is aborted.
     """
     check_options(acks, compression)
     if transaction_size is not None and transactional_id is None:
@@ -174,23 +278,34 @@ def produce(
         partition=partition,
         tombstones=tombstones,
         has_schema=registry is not None,
-        table=table_options(delimiter, parse_columns(columns), header_line, short_rows=short_rows, csv=csv),
+        table=table_options(
+            delimiter, parse_columns(columns), header_line, short_rows=short_rows, csv=csv
+        ),
     )
     declared = declared_for_csv(types, is_csv=csv, schema=schema)
     if rejects_file is not None and transactional_id is not None:
-        raise InvalidArgument("--rejects and --transactional-id exclude each other: a transaction is sent as a whole, or not at all")
+        raise InvalidArgument(
+            "--rejects and --transactional-id exclude each other: "
+            "a transaction is sent as a whole, or not at all"
+        )
     named = named_partitioner(partitioner, session.properties)
     partitioner = choose_partitioner(partitioner, session.properties)
     if schema is not None and registry is None and str(schema) != DERIVE:
         raise InvalidArgument("--schema needs --registry")
     if file is not None and os.path.isdir(file) and next(file.rglob("*.parquet"), None):
         pattern = f"{file.as_posix()}/**/*.parquet".replace("'", "''")
-        joining = shell_command("raftlog", "sql", f"from read_parquet('{pattern}')", "--output", "all.parquet")
-        raise InvalidArgument(f"{file} is a directory; make one file of it, with its partition columns: {joining}")
+        joining = shell_command(
+            "raftlog", "sql", f"from read_parquet('{pattern}')", "--output", "all.parquet"
+        )
+        raise InvalidArgument(
+            f"{file} is a directory; make one file of it, with its partition columns: {joining}"
+        )
     interactive = file is None and sys.stdin.isatty()
     with (
         nullcontext(sys.stdin.buffer) if file is None else opened(file) as source,
-        nullcontext() if rejects_file is None else Rejects(rejects_file, warn=print_error) as rejects,
+        nullcontext()
+        if rejects_file is None
+        else Rejects(rejects_file, warn=print_error) as rejects,
         ExitStack() as stack,
     ):
         refuse = None if rejects is None else rejects.add
@@ -200,20 +315,42 @@ def produce(
             rows, own_schema = table_rows(source, kind, layout, encoding)
             has_partitions = rows.has_partitions
             found = registry_for_rows(session, stack, topic, registry, schema)
-            records = records_of_rows(rows, found, topic, own_schema if str(schema) == DERIVE and own_schema else schema, refuse)
+            records = records_of_rows(
+                rows,
+                found,
+                topic,
+                own_schema if str(schema) == DERIVE and own_schema else schema,
+                refuse,
+            )
         elif str(schema) == DERIVE:
-            raise InvalidArgument(f"--schema {DERIVE} needs a Parquet, Arrow or Avro file; `raftlog sql --output` makes one of CSV or JSON")
+            raise InvalidArgument(
+                f"--schema {DERIVE} needs a Parquet, Arrow or Avro file; "
+                "`raftlog sql --output` makes one of CSV or JSON"
+            )
         else:
-            lines = source if interactive else lines_from(source, encoding, name="the input" if file is None else None)
+            lines = (
+                source
+                if interactive
+                else lines_from(source, encoding, name="the input" if file is None else None)
+            )
             records = layout.records(lines, note=print_error, rejects=rejects)
         if declared:
-            records = typed_records(session, records, declared, topic=topic, registry=registry, refuse=refuse)
+            records = typed_records(
+                session, records, declared, topic=topic, registry=registry, refuse=refuse
+            )
         elif kind is None and registry is not None:
             schemas = open_registry(session, registry)
             first = list(islice(records, 1)) if json_lines and not interactive else []
             original = first[0].source if first else ""
             records = schemas.encode(
-                chain(first, records), topic, schema, refuse, argument="--schema ", original=original, note=note, warn=print_error
+                chain(first, records),
+                topic,
+                schema,
+                refuse,
+                argument="--schema ",
+                original=original,
+                note=note,
+                warn=print_error,
             )
         producer = open_producer(
             session,
@@ -235,16 +372,30 @@ def produce(
                     if json_lines and partition is None:
                         records = with_partitions(session, producer, topic, records, note=note)
         if has_partitions:
-            records = Placement(records, is_topic_new, print_error, note, partitioner=named).placed(records, session, producer, topic)
+            records = Placement(records, is_topic_new, print_error, note, partitioner=named).placed(
+                records, session, producer, topic
+            )
         quiet = replace(session, shows_waiting=False)  # There is a progress bar.
         if transactional_id is None:
-            sender = Sender(quiet, producer, topic, acks=acks, rejects=rejects, warn=print_error, advise=advise)
+            sender = Sender(
+                quiet, producer, topic, acks=acks, rejects=rejects, warn=print_error, advise=advise
+            )
         else:
-            sender = TransactionalSender(quiet, producer, topic, size=transaction_size, timeout_s=delivery_timeout_s, warn=print_error, advise=advise)
+            sender = TransactionalSender(
+                quiet,
+                producer,
+                topic,
+                size=transaction_size,
+                timeout_s=delivery_timeout_s,
+                warn=print_error,
+                advise=advise,
+            )
         with sender.interrupts:
             if interactive:
                 note(f"Type one record per line. {END_OF_INPUT_KEYS} ends.")
-                problem = sender.send_all(records, rate=rate, poll_every=1, refresh=sender.warn_of_refusal)
+                problem = sender.send_all(
+                    records, rate=rate, poll_every=1, refresh=sender.warn_of_refusal
+                )
             else:
                 size_bytes = os.fstat(source.fileno()).st_size if can_seek(source) else None
                 with progress_bar(total=size_bytes) as move:
@@ -252,7 +403,9 @@ def produce(
                     def refresh() -> None:
                         move(0 if size_bytes is None else source.tell(), sender.counts)
 
-                    problem = sender.send_all(records, rate=rate, poll_every=POLL_EVERY, refresh=refresh)
+                    problem = sender.send_all(
+                        records, rate=rate, poll_every=POLL_EVERY, refresh=refresh
+                    )
             if problem is None or sender.sent or session.as_json:
                 report(sender, rejects, acks=acks, as_json=session.as_json)
             if problem is not None:
@@ -265,12 +418,17 @@ def check_options(acks: str, compression: str) -> None:
     if acks not in ("0", "1", *ALL_REPLICAS):
         raise InvalidArgument(f"--acks must be 0, 1 or all, not {acks!r}")
     if compression not in COMPRESSIONS:
-        raise InvalidArgument(f"--compression must be none, gzip, snappy, lz4 or zstd, not {compression!r}")
+        raise InvalidArgument(
+            f"--compression must be none, gzip, snappy, lz4 or zstd, not {compression!r}"
+        )
 
 
 def parse_headers(pairs: list[str] | None) -> Headers:
     """Parse the values of --header. Raises InvalidArgument."""
-    return [(name, encode_argument(value)) for name, value in (parse_pair(pair, "--header") for pair in pairs or ())]
+    return [
+        (name, encode_argument(value))
+        for name, value in (parse_pair(pair, "--header") for pair in pairs or ())
+    ]
 
 
 def note(text: str) -> None:
@@ -281,7 +439,11 @@ def advise(error: KafkaError, reason: str) -> str:
     """Add the options that would avoid a refusal."""
     if error.name() == "_UNKNOWN_PARTITION":
         return f"{reason}; --partition -1 lets the keys choose the partitions"
-    return f"{reason}; see --key, --key-separator and --key-field" if reason.endswith(NEEDS_KEY) else reason
+    return (
+        f"{reason}; see --key, --key-separator and --key-field"
+        if reason.endswith(NEEDS_KEY)
+        else reason
+    )
 
 
 def report(sender: Sender, rejects: Rejects | None, *, acks: str, as_json: bool) -> None:
@@ -290,9 +452,19 @@ def report(sender: Sender, rejects: Rejects | None, *, acks: str, as_json: bool)
     reason = None if sender.first_error is None else sender.why_refused(sender.first_error)
     if as_json:
         acknowledged = sender.acknowledged if acks != "0" else None
-        fields = {"sent": sender.sent, "acknowledged": acknowledged, "failed": sender.failed, "seconds": round(seconds, 3)}
+        fields = {
+            "sent": sender.sent,
+            "acknowledged": acknowledged,
+            "failed": sender.failed,
+            "seconds": round(seconds, 3),
+        }
         refused = {} if rejects is None else {"refused": rejects.count}
-        print_json(fields | ({} if sender.committed is None else {"committed": sender.committed}) | refused | {"error": reason})
+        print_json(
+            fields
+            | ({} if sender.committed is None else {"committed": sender.committed})
+            | refused
+            | {"error": reason}
+        )
         return
     speed = f" ({sender.acknowledged / seconds:,.0f}/s)" if seconds > 0.5 else ""
     failure = "" if reason is None else f"; first failure: {reason}"

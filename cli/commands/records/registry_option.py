@@ -20,7 +20,8 @@ RegistryOption = Annotated[
     typer.Option(
         "--registry",
         metavar="URL",
-        help="Convert Avro, JSON Schema and Protobuf from and to JSON, with the schemas of this registry. "
+        help="Convert Avro, JSON Schema and Protobuf from and to JSON, "
+        "with the schemas of this registry. "
         f"`{LOCAL}` takes those in the cluster itself, as `raftlog up --registry` stores them. "
         f"`{FROM_PROPERTIES}` takes {PREFIX}url from the client properties.",
     ),
@@ -32,5 +33,7 @@ def open_registry(session: Session, url: str) -> SchemaRegistry:
     with needed_for("--registry", extra="registry"):
         import raftlog.records.schemas.registry  # noqa: F401
     if url == FROM_PROPERTIES and f"{PREFIX}url" not in session.properties:
-        raise InvalidArgument(f"--registry {FROM_PROPERTIES} needs {PREFIX}url in the client properties; see --config")
+        raise InvalidArgument(
+            f"--registry {FROM_PROPERTIES} needs {PREFIX}url in the client properties; see --config"
+        )
     return registry_access.open_registry(session, url)

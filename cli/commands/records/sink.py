@@ -29,11 +29,26 @@ if TYPE_CHECKING:
     from raftlog.tables.sinks.store import Store
 
 INTERVAL_S_MAX: Final = 86_400
-ICEBERG_HELP: Final = "The directory of an Iceberg table, with the SQLite catalog `catalog.db` beside it. With --catalog: NAMESPACE.TABLE."
-GROUP_HELP: Final = "The group that shows the lag. Default: sink-delta-NAME or sink-iceberg-NAME, with the name of the table."
-LOSS_HELP: Final = "Continue if records were deleted before they were in the table, or if the topic was created again."
-PARTITION_HELP: Final = "Partition a new table by `day` of the records' time, by `day(COLUMN)`, or by a column. Can be repeated."
-REPAIR_HELP: Final = "Copy to the end, and then move the bad records that fit now into the table. Use it with --types."
+ICEBERG_HELP: Final = (
+    "The directory of an Iceberg table, with the SQLite catalog `catalog.db` beside it. "
+    "With --catalog: NAMESPACE.TABLE."
+)
+GROUP_HELP: Final = (
+    "The group that shows the lag. Default: sink-delta-NAME or sink-iceberg-NAME, "
+    "with the name of the table."
+)
+LOSS_HELP: Final = (
+    "Continue if records were deleted before they were in the table, "
+    "or if the topic was created again."
+)
+PARTITION_HELP: Final = (
+    "Partition a new table by `day` of the records' time, by `day(COLUMN)`, or by a column. "
+    "Can be repeated."
+)
+REPAIR_HELP: Final = (
+    "Copy to the end, and then move the bad records that fit now into the table. "
+    "Use it with --types."
+)
 
 
 def register(app: typer.Typer) -> None:
@@ -51,23 +66,48 @@ def register(app: typer.Typer) -> None:
 def sink(
     session: CommandSession,
     topic: Annotated[str, typer.Argument(metavar="TOPIC", help="The topic to copy.")],
-    delta: Annotated[str | None, typer.Option("--delta", metavar="PATH", help="The directory or URL of a Delta table.")] = None,
-    iceberg: Annotated[str | None, typer.Option("--iceberg", metavar="PATH", help=ICEBERG_HELP)] = None,
-    catalog: Annotated[str | None, typer.Option("--catalog", metavar="NAME", help="An Iceberg catalog in pyiceberg's settings.")] = None,
-    until_end: Annotated[bool, typer.Option("--until-end", help="End when the records that exist now are in the table.")] = False,
-    interval: Annotated[float, typer.Option("--interval", metavar="SECONDS", help="The time between commits.")] = INTERVAL_S_DEFAULT,
+    delta: Annotated[
+        str | None,
+        typer.Option("--delta", metavar="PATH", help="The directory or URL of a Delta table."),
+    ] = None,
+    iceberg: Annotated[
+        str | None, typer.Option("--iceberg", metavar="PATH", help=ICEBERG_HELP)
+    ] = None,
+    catalog: Annotated[
+        str | None,
+        typer.Option(
+            "--catalog", metavar="NAME", help="An Iceberg catalog in pyiceberg's settings."
+        ),
+    ] = None,
+    until_end: Annotated[
+        bool,
+        typer.Option("--until-end", help="End when the records that exist now are in the table."),
+    ] = False,
+    interval: Annotated[
+        float, typer.Option("--interval", metavar="SECONDS", help="The time between commits.")
+    ] = INTERVAL_S_DEFAULT,
     group: Annotated[str | None, typer.Option("--group", help=GROUP_HELP)] = None,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help=LOSS_HELP)] = False,
-    registry: Annotated[str | None, typer.Option("--registry", metavar="URL", help=REGISTRY_HELP)] = None,
+    registry: Annotated[
+        str | None, typer.Option("--registry", metavar="URL", help=REGISTRY_HELP)
+    ] = None,
     types: TypesOption = None,
-    partition_by: Annotated[list[str] | None, typer.Option("--partition-by", metavar="COLUMN", help=PARTITION_HELP)] = None,
-    stop_at_bad: Annotated[bool, typer.Option("--stop-at-bad", help="Stop before the first bad record, with the exit status 1.")] = False,
+    partition_by: Annotated[
+        list[str] | None, typer.Option("--partition-by", metavar="COLUMN", help=PARTITION_HELP)
+    ] = None,
+    stop_at_bad: Annotated[
+        bool,
+        typer.Option(
+            "--stop-at-bad", help="Stop before the first bad record, with the exit status 1."
+        ),
+    ] = False,
     repair: Annotated[bool, typer.Option("--repair", help=REPAIR_HELP)] = False,
 ) -> int:
-    """Copy each committed record of a topic exactly once into a table of Delta Lake or Iceberg, until it is stopped.
+    """Copy each committed record of a topic exactly once into a table of Delta Lake or Iceberg,
+    until it is stopped.
 
-    It creates the table, and continues after the table's last commit. Records that do not fit the columns go into a second table, whose
-    name ends in _errors. `raftlog docs sink` has the details.
+    It creates the table, and continues after the table's last commit. Records that do not fit the
+    columns go into a second table, whose name ends in _errors. `raftlog docs sink` has the details.
     """
     interval_s = seconds_of(interval, "--interval", minimum=0.01, maximum=INTERVAL_S_MAX)
     store = _store(delta, iceberg, catalog)
@@ -78,15 +118,30 @@ def sink(
 
     def report(commit: Committed) -> None:
         if session.as_json:
-            print_json({"rows": commit.rows, "errors": commit.errors, "offsets": {str(key): offset for key, offset in commit.offsets.items()}})
+            print_json(
+                {
+                    "rows": commit.rows,
+                    "errors": commit.errors,
+                    "offsets": {str(key): offset for key, offset in commit.offsets.items()},
+                }
+            )
         elif commit.rows or commit.errors:
-            bad = f", and {counted(commit.errors, 'bad record')} to {copier.errors.place}" if commit.errors else ""
+            bad = (
+                f", and {counted(commit.errors, 'bad record')} to {copier.errors.place}"
+                if commit.errors
+                else ""
+            )
             print_text(f"added {counted(commit.rows, 'row')} to {store.place}{bad}")
         sys.stdout.flush()
         _print_reasons(commit.reasons)
         if commit.has_many_errors:
-            share = f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad, and are missing in {store.place}"
-            print_error(f"warning: {share}; if a type is wrong, add them with --types COLUMN=TYPE --repair")
+            share = (
+                f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad, "
+                f"and are missing in {store.place}"
+            )
+            print_error(
+                f"warning: {share}; if a type is wrong, add them with --types COLUMN=TYPE --repair"
+            )
 
     options = Options(
         until_end=until_end or repair,
@@ -131,4 +186,7 @@ def _store(delta: str | None, iceberg: str | None, catalog: str | None) -> Store
         with needed_for("--iceberg", extra="iceberg"):
             from raftlog.tables.sinks.iceberg import IcebergStore
         return IcebergStore(iceberg, catalog)
-    raise InvalidArgument("name one table: --delta PATH, --iceberg PATH, or --iceberg NAMESPACE.TABLE with --catalog NAME")
+    raise InvalidArgument(
+        "name one table: --delta PATH, --iceberg PATH, "
+        "or --iceberg NAMESPACE.TABLE with --catalog NAME"
+    )

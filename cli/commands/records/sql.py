@@ -31,7 +31,10 @@ if TYPE_CHECKING:
     from raftlog.tables.client import TableClient
 
 COMPLETION_SAMPLE: Final = 1000  # The user waits for it after Tab.
-REGISTRY_HELP: Final = "The schema registry: a URL, `local`, `config` or `none`. Default: that of the client properties, or else `local`."
+REGISTRY_HELP: Final = (
+    "The schema registry: a URL, `local`, `config` or `none`. Default: "
+    "that of the client properties, or else `local`."
+)
 
 
 def register(app: typer.Typer) -> None:
@@ -41,7 +44,10 @@ def register(app: typer.Typer) -> None:
         "sql",
         "sql --file report.sql",
         'sql "describe orders"',
-        'sql "select city, sum(total) from orders where _timestamp > now() - interval 1 hour group by city"',
+        (
+            'sql "select city, sum(total) from orders where _timestamp > now() - interval 1 '
+            'hour group by city"'
+        ),
         "sql \"select * from orders join 'cities.csv' using (city)\" --output orders.parquet",
         'sql "select count(*) from customers" --latest customers',
     )(sql)
@@ -52,32 +58,70 @@ def sql(
     query: Annotated[
         str | None,
         typer.Argument(
-            metavar="[QUERY]", help="One SELECT, DESCRIBE, SUMMARIZE or SHOW TABLES, in DuckDB's SQL. Default: a shell, or standard input."
+            metavar="[QUERY]",
+            help=(
+                "One SELECT, DESCRIBE, SUMMARIZE or SHOW TABLES, in DuckDB's SQL. Default: "
+                "a shell, or standard input."
+            ),
         ),
     ] = None,
-    file: Annotated[Path | None, typer.Option("--file", "-f", help="Run the statements in this file, until one fails.")] = None,
-    form: Annotated[str | None, typer.Option("--format", help="How to print the rows: table, csv or json. Default: table.")] = None,
-    output: Annotated[Path | None, typer.Option("--output", metavar="FILE", help="Write the rows to this new .parquet or .csv file.")] = None,
-    latest: Annotated[
-        list[str] | None, typer.Option("--latest", metavar="TOPIC", help="This topic has only the last record of each key. Can be repeated.")
+    file: Annotated[
+        Path | None,
+        typer.Option("--file", "-f", help="Run the statements in this file, until one fails."),
     ] = None,
-    sample: Annotated[int, typer.Option("--sample", min=1, help="Infer the columns of plain JSON from this number of records.")] = SAMPLE_DEFAULT,
+    form: Annotated[
+        str | None,
+        typer.Option("--format", help="How to print the rows: table, csv or json. Default: table."),
+    ] = None,
+    output: Annotated[
+        Path | None,
+        typer.Option(
+            "--output", metavar="FILE", help="Write the rows to this new .parquet or .csv file."
+        ),
+    ] = None,
+    latest: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--latest",
+            metavar="TOPIC",
+            help="This topic has only the last record of each key. Can be repeated.",
+        ),
+    ] = None,
+    sample: Annotated[
+        int,
+        typer.Option(
+            "--sample", min=1, help="Infer the columns of plain JSON from this number of records."
+        ),
+    ] = SAMPLE_DEFAULT,
     types: TypesOption = None,
-    registry: Annotated[str | None, typer.Option("--registry", metavar="URL", help=REGISTRY_HELP)] = None,
+    registry: Annotated[
+        str | None, typer.Option("--registry", metavar="URL", help=REGISTRY_HELP)
+    ] = None,
 ) -> None:
-    """Query topics with SQL. A topic is a table of its committed records, and can be joined with other topics and with local files.
+    """Query topics with SQL.
 
-    The fields of the values are columns, and so are _partition, _offset, _timestamp, _key and _headers. A topic whose name has a dot or a
-    hyphen needs double quotes. `raftlog docs tables` has the details.
+    A topic is a table of its committed records, and can be joined with other topics and with local
+    files.
+
+    The fields of the values are columns, and so are _partition, _offset, _timestamp, _key and
+    _headers. A topic whose name has a dot or a hyphen needs double quotes. `raftlog docs tables`
+    has the details.
     """
     if form is not None and form not in FORMS:
         raise InvalidArgument(f"--format must be table, csv or json, not {form!r}")
-    if (form is not None and output is not None) or (session.as_json and form not in (None, "json")):
-        raise InvalidArgument(f"--format {form} and {'--json' if output is None else '--output'} exclude each other")
+    if (form is not None and output is not None) or (
+        session.as_json and form not in (None, "json")
+    ):
+        raise InvalidArgument(
+            f"--format {form} and {'--json' if output is None else '--output'} exclude each other"
+        )
     if query is not None and file is not None:
         raise InvalidArgument("a query and --file exclude each other")
     if query is not None and query.endswith(".sql") and os.path.isfile(query):
-        raise InvalidArgument(f"{query} is a file; run its statements with: {shell_command('raftlog', 'sql', '--file', query)}")
+        raise InvalidArgument(
+            f"{query} is a file; run its statements with: "
+            f"{shell_command('raftlog', 'sql', '--file', query)}"
+        )
     with needed_for("raftlog sql", extra="tables"):
         from raftlog.tables import files
         from raftlog.tables.client import TableClient
@@ -113,7 +157,9 @@ def sql(
                 else:
                     save_batches(output, rows.schema, rows, status, as_json=session.as_json)
         except ClientError:
-            check_interrupted()  # A signal can arrive in any Python code that DuckDB calls, and DuckDB keeps only the text of the traceback.
+            # A signal can arrive in any Python code that DuckDB calls, and DuckDB keeps only the
+            # text of the traceback.
+            check_interrupted()
             raise
         finally:
             status.clear()
@@ -139,7 +185,10 @@ def is_typed() -> bool:
 
 
 def statements_of(query: str | None, file: Path | None) -> list[str]:
-    """Return the query, or else the statements of the file or of standard input. Raises ClientError."""
+    """Return the query, or else the statements of the file or of standard input.
+
+    Raises ClientError.
+    """
     from raftlog.tables.sql_text import split_statements
 
     if query is not None and query != "-":
@@ -156,13 +205,17 @@ def statements_of(query: str | None, file: Path | None) -> list[str]:
     return [*statements, rest] if rest else statements
 
 
-def run_shell(client: TableClient, run: Callable[[str], None], *, registry: str | None, sample: int) -> None:
+def run_shell(
+    client: TableClient, run: Callable[[str], None], *, registry: str | None, sample: int
+) -> None:
     from raftlog.tables.sql_completion import Completer
 
     from .sql_shell import Shell
 
     def columns_of(topic: str) -> list[str]:
-        table = client.open(client.find(topic), Silence(), registry=registry, sample=min(sample, COMPLETION_SAMPLE))
+        table = client.open(
+            client.find(topic), Silence(), registry=registry, sample=min(sample, COMPLETION_SAMPLE)
+        )
         return list(table.schema.names)
 
     Shell(run, Completer(client.topic_names, columns_of)).run()

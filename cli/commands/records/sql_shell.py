@@ -1,4 +1,6 @@
-"""The shell of `raftlog sql`: reads statements from a terminal, and continues after errors and Ctrl-C."""
+"""The shell of `raftlog sql`: reads statements from a terminal, and continues after errors and
+Ctrl-C.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,10 @@ EXIT_WORDS: Final = ("exit", "quit", ".exit", ".quit", "\\q")
 HELP_WORDS: Final = ("help", ".help", "\\?")
 TABLES_WORDS: Final = (".tables", "\\dt", "\\d")
 COMMAND_SIGNS: Final = (".", "\\")  # The commands of other shells begin so, and have no semicolon.
-HELP: Final = f"End each statement with a semicolon. SHOW TABLES lists the topics, and Tab completes names. {END_OF_INPUT_KEYS} or `exit` ends."
+HELP: Final = (
+    "End each statement with a semicolon. SHOW TABLES lists the topics, and Tab completes names. "
+    f"{END_OF_INPUT_KEYS} or `exit` ends."
+)
 
 
 class Shell:
@@ -33,13 +38,17 @@ class Shell:
         self._unfinished = ""  # The lines of a statement that has no semicolon yet.
 
     def run(self) -> None:
-        """Return at the end of the input. Raises KeyboardInterrupt for SIGTERM, and if the terminal is closed."""
+        """Return at the end of the input.
+
+        Raises KeyboardInterrupt for SIGTERM, and if the terminal is closed.
+        """
         print_text(HELP, file=sys.stderr)
         with editing_lines(_history_file(), self._complete, word_breaks=WORD_BREAKS):
             while True:
                 try:
                     line = self._read_line()
-                    if not forget_ctrl_c():  # readline drops a KeyboardInterrupt during a completion.
+                    # readline drops a KeyboardInterrupt during a completion.
+                    if not forget_ctrl_c():
                         raise KeyboardInterrupt
                     if not self._handle(line):
                         return
@@ -63,7 +72,10 @@ class Shell:
         return input()
 
     def _handle(self, line: str) -> bool:
-        """Run the statements that a line completes. Return False if it ends the shell. Raises ClientError."""
+        """Run the statements that a line completes.
+
+        Return False if it ends the shell. Raises ClientError.
+        """
         word = "" if self._unfinished else line.strip().removesuffix(";").lower()
         if word in EXIT_WORDS:
             return False
@@ -73,7 +85,10 @@ class Shell:
         if word in TABLES_WORDS:
             line = "show tables;"
         elif word.startswith(COMMAND_SIGNS):
-            raise ClientError(f"{word.split()[0]} is no command; SHOW TABLES lists the topics, and DESCRIBE their columns")
+            raise ClientError(
+                f"{word.split()[0]} is no command; SHOW TABLES lists the topics, "
+                "and DESCRIBE their columns"
+            )
         statements, self._unfinished = split_statements(f"{self._unfinished}{line}\n")
         for statement in statements:
             self._completer.note(statement)

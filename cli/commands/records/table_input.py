@@ -1,4 +1,7 @@
-"""The input of `raftlog produce` if it is a Parquet, Arrow or Avro file. The packages of the extra `tables` are imported only then."""
+"""The input of `raftlog produce` if it is a Parquet, Arrow or Avro file.
+
+The packages of the extra `tables` are imported only then.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +28,21 @@ if TYPE_CHECKING:
     from raftlog.tables.writing import Rows
 
 
-def table_rows(source: BinaryIO, kind: str, layout: Layout, encoding: str | None) -> tuple[Rows, Schema | None]:
+def table_rows(
+    source: BinaryIO, kind: str, layout: Layout, encoding: str | None
+) -> tuple[Rows, Schema | None]:
     """Return the rows of a file, and its own schema if it is Avro. Raises ClientError."""
-    if layout.is_csv or layout.is_json_lines or layout.key_separator is not None or layout.tombstones or encoding is not None:
-        raise InvalidArgument(f"{source.name} is {kind}, which excludes --csv, --json-lines, --key-separator, --tombstones and --encoding")
+    if (
+        layout.is_csv
+        or layout.is_json_lines
+        or layout.key_separator is not None
+        or layout.tombstones
+        or encoding is not None
+    ):
+        raise InvalidArgument(
+            f"{source.name} is {kind}, which excludes --csv, --json-lines, --key-separator, "
+            "--tombstones and --encoding"
+        )
     with needed_for(kind, extra="tables"):
         from raftlog.tables.row_files import read_rows
         from raftlog.tables.sinks.written_back import as_topic_rows
@@ -36,11 +50,24 @@ def table_rows(source: BinaryIO, kind: str, layout: Layout, encoding: str | None
     file = read_rows(source, kind)
     key_columns = None
     if layout.key_field is not None:
-        key_columns = [layout.key_field] if layout.key_field in file.rows.schema.names else layout.key_field.split(",")
-    return Rows(as_topic_rows(file.rows), key_columns, layout.key, layout.headers, layout.partition, print_error), file.schema
+        key_columns = (
+            [layout.key_field]
+            if layout.key_field in file.rows.schema.names
+            else layout.key_field.split(",")
+        )
+    return Rows(
+        as_topic_rows(file.rows),
+        key_columns,
+        layout.key,
+        layout.headers,
+        layout.partition,
+        print_error,
+    ), file.schema
 
 
-def registry_for_rows(session: CommandSession, stack: ExitStack, topic: str, url: str | None, schema: Path | None) -> SchemaRegistry | None:
+def registry_for_rows(
+    session: CommandSession, stack: ExitStack, topic: str, url: str | None, schema: Path | None
+) -> SchemaRegistry | None:
     """Choose the registry for a table as `raftlog.write` does. Raises ClientError."""
     from raftlog.tables.client import NO_REGISTRY, TableClient
 
@@ -54,7 +81,13 @@ def registry_for_rows(session: CommandSession, stack: ExitStack, topic: str, url
     return client.registry(None) or client.registry(LOCAL)
 
 
-def records_of_rows(rows: Rows, registry: SchemaRegistry | None, topic: str, schema: Path | Schema | None, refuse: Refuse | None) -> Iterator[Record]:
+def records_of_rows(
+    rows: Rows,
+    registry: SchemaRegistry | None,
+    topic: str,
+    schema: Path | Schema | None,
+    refuse: Refuse | None,
+) -> Iterator[Record]:
     """Raises ClientError, and so does the iterator."""
     if registry is None:
         return rows.records()

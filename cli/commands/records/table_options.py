@@ -1,4 +1,6 @@
-"""The option --types, and the options of `raftlog produce --csv` for what can't be recognised in a table."""
+"""The option --types, and the options of `raftlog produce --csv` for what can't be recognised in a
+table.
+"""
 
 from __future__ import annotations
 
@@ -12,22 +14,51 @@ TypesOption = Annotated[
     typer.Option(
         "--types",
         metavar="TYPES",
-        help="Declare the types of columns: `price=double,code=string`, a schema file, or `subject:NAME` of the registry. Can be repeated.",
+        help=(
+            "Declare the types of columns: `price=double,code=string`, a schema file, "
+            "or `subject:NAME` of the registry. Can be repeated."
+        ),
     ),
 ]
 DelimiterOption = Annotated[
     str | None,
-    typer.Option("--delimiter", metavar="TEXT", help="With --csv: the character between the columns, such as ; or tab. Default: recognised."),
+    typer.Option(
+        "--delimiter",
+        metavar="TEXT",
+        help=(
+            "With --csv: the character between the columns, such as ; or tab. Default: recognised."
+        ),
+    ),
 ]
 ColumnsOption = Annotated[
     str | None,
-    typer.Option("--columns", metavar="NAMES", help="With --csv: the names of the columns, such as id,name, if the table does not have them."),
+    typer.Option(
+        "--columns",
+        metavar="NAMES",
+        help=(
+            "With --csv: the names of the columns, such as id,name, "
+            "if the table does not have them."
+        ),
+    ),
 ]
 HeaderLineOption = Annotated[
-    int | None, typer.Option("--header-line", min=1, metavar="N", help="With --csv: the line that names the columns. The text above it is left out.")
+    int | None,
+    typer.Option(
+        "--header-line",
+        min=1,
+        metavar="N",
+        help="With --csv: the line that names the columns. The text above it is left out.",
+    ),
 ]
 ShortRowsOption = Annotated[
-    bool, typer.Option("--short-rows", help="With --csv: accept rows with fewer fields than there are columns. The missing ones are empty.")
+    bool,
+    typer.Option(
+        "--short-rows",
+        help=(
+            "With --csv: accept rows with fewer fields than there are columns. "
+            "The missing ones are empty."
+        ),
+    ),
 ]
 
 

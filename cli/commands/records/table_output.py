@@ -1,4 +1,7 @@
-"""The output of `raftlog sql` and `raftlog consume --output`. The packages of the extra `tables` are imported only when they are used."""
+"""The output of `raftlog sql` and `raftlog consume --output`.
+
+The packages of the extra `tables` are imported only when they are used.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,8 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 FORMS: Final = ("table", "csv", "json")
-PAGE_ROWS: Final = 10_000  # The widths of a table depend on all its rows, so a long one is printed in parts.
+# The widths of a table depend on all its rows, so a long one is printed in parts.
+PAGE_ROWS: Final = 10_000
 PAGE_BYTES: Final = 4 * 2**20
 
 
@@ -75,7 +79,14 @@ def print_batches(rows: pa.RecordBatchReader, form: str, status: Status) -> None
         print_table(rows.schema.names, page)
 
 
-def save_batches(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch], status: Status, *, as_json: bool) -> None:
+def save_batches(
+    path: Path,
+    schema: pa.Schema,
+    batches: Iterable[pa.RecordBatch],
+    status: Status,
+    *,
+    as_json: bool,
+) -> None:
     from raftlog.tables.files import save
 
     count = save(path, schema, batches)
@@ -87,7 +98,14 @@ def save_batches(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch
 
 
 def save_topic(
-    session: CommandSession, topic: str, path: Path, *, partitions: list[int] | None, since_ms: int | None, until_ms: int | None, registry: str | None
+    session: CommandSession,
+    topic: str,
+    path: Path,
+    *,
+    partitions: list[int] | None,
+    since_ms: int | None,
+    until_ms: int | None,
+    registry: str | None,
 ) -> None:
     with needed_for("--output", extra="tables"):
         from raftlog.tables.client import TableClient
@@ -99,7 +117,12 @@ def save_topic(
         found = client.find(topic, partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
         table = client.open(found, Warnings(status), registry=registry, within=offsets)
-        batches = batches_of(table, Cut(offsets, since_ms, until_ms), Warnings(status), lambda report: status.show(str(report)))
+        batches = batches_of(
+            table,
+            Cut(offsets, since_ms, until_ms),
+            Warnings(status),
+            lambda report: status.show(str(report)),
+        )
         try:
             save_batches(path, table.schema, batches, status, as_json=session.as_json)
         finally:

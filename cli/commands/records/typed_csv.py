@@ -20,14 +20,26 @@ def declared_for_csv(types: list[str] | None, *, is_csv: bool, schema: Path | No
     if types and not is_csv:
         raise InvalidArgument("--types needs --csv")
     if types and schema is not None:
-        raise InvalidArgument("--types and --schema exclude each other: the first sends JSON, the second records of a registry")
+        raise InvalidArgument(
+            "--types and --schema exclude each other: the first sends JSON, "
+            "the second records of a registry"
+        )
     return parse_declaration(types or ())
 
 
 def typed_records(
-    session: Session, rows: Iterable[Record], declared: Declaration, *, topic: str, registry: str | None, refuse: Refuse | None
+    session: Session,
+    rows: Iterable[Record],
+    declared: Declaration,
+    *,
+    topic: str,
+    registry: str | None,
+    refuse: Refuse | None,
 ) -> Iterator[Record]:
-    """Return the rows as JSON with the declared types. The registry only has their subject. Raises ClientError."""
+    """Return the rows as JSON with the declared types.
+
+    The registry only has their subject. Raises ClientError.
+    """
     with needed_for("--types", extra="registry"):
         from raftlog.records.schemas.typed_cells import TypedCells
 
@@ -36,6 +48,8 @@ def typed_records(
     if registry is None and declared.subject is not None:
         registry = FROM_PROPERTIES if f"{PREFIX}url" in session.properties else LOCAL
     elif registry is not None and open_registry(session, registry).has_schema(topic):
-        raise InvalidArgument(f"--types sends JSON, but {topic} has a schema; leave out --types to use that schema")
+        raise InvalidArgument(
+            f"--types sends JSON, but {topic} has a schema; leave out --types to use that schema"
+        )
     schema = declared.schema(lambda: None if registry is None else open_registry(session, registry))
     return TypedCells(declared, schema).records(rows, refuse)

@@ -22,19 +22,50 @@ app = typer.Typer(help="Show and change what each user may do.", no_args_is_help
 
 COLUMNS: Final = ("user", "permission", "operation", "type", "name", "host")
 
-UserArgument = Annotated[str, typer.Argument(metavar="USER", help="The user's name, or '*' for everybody.")]
-OperationArguments = Annotated[list[str], typer.Argument(metavar="OPERATION", help=f"One or more of {', '.join(OPERATIONS)}.")]
-UserOption = Annotated[str | None, typer.Option("--user", "-u", metavar="USER", help="Only ACLs that name this user.")]
+UserArgument = Annotated[
+    str, typer.Argument(metavar="USER", help="The user's name, or '*' for everybody.")
+]
+OperationArguments = Annotated[
+    list[str], typer.Argument(metavar="OPERATION", help=f"One or more of {', '.join(OPERATIONS)}.")
+]
+UserOption = Annotated[
+    str | None, typer.Option("--user", "-u", metavar="USER", help="Only ACLs that name this user.")
+]
 TopicOption = Annotated[
     list[str] | None,
-    typer.Option("--topic", "-t", metavar="TOPIC", help="A topic, or 'orders-*' for all with this prefix.", autocompletion=complete_topic),
+    typer.Option(
+        "--topic",
+        "-t",
+        metavar="TOPIC",
+        help="A topic, or 'orders-*' for all with this prefix.",
+        autocompletion=complete_topic,
+    ),
 ]
 GroupOption = Annotated[
-    list[str] | None, typer.Option("--group", "-g", metavar="GROUP", help="A group, or a prefix with '*'.", autocompletion=complete_group)
+    list[str] | None,
+    typer.Option(
+        "--group",
+        "-g",
+        metavar="GROUP",
+        help="A group, or a prefix with '*'.",
+        autocompletion=complete_group,
+    ),
 ]
-TransactionOption = Annotated[list[str] | None, typer.Option("--transactional-id", metavar="ID", help="A transactional id, or a prefix with '*'.")]
+TransactionOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--transactional-id", metavar="ID", help="A transactional id, or a prefix with '*'."
+    ),
+]
 ClusterOption = Annotated[bool, typer.Option("--cluster", help="The cluster itself.")]
-HostOption = Annotated[str | None, typer.Option("--host", metavar="IP", help="Only for connections from this address. Default: from anywhere.")]
+HostOption = Annotated[
+    str | None,
+    typer.Option(
+        "--host",
+        metavar="IP",
+        help="Only for connections from this address. Default: from anywhere.",
+    ),
+]
 
 
 @command(app, "list", "acls list --user alice", "acls list --topic orders")
@@ -48,7 +79,13 @@ def list_acls(
 ) -> None:
     """List the ACLs, or only those that apply to some resources."""
     with connect(AclAdmin, session) as admin:
-        acls = admin.list_acls(user, topics=topic or None, groups=group or None, transactional_ids=transactional_id or None, cluster=cluster)
+        acls = admin.list_acls(
+            user,
+            topics=topic or None,
+            groups=group or None,
+            transactional_ids=transactional_id or None,
+            cluster=cluster,
+        )
     print_list(COLUMNS, [row(acl) for acl in acls], as_json=session.as_json)
 
 
@@ -66,7 +103,9 @@ def changing(permission: Literal["allow", "deny"], help_text: str) -> Callable[.
         host: HostOption = None,
     ) -> int:
         if not (topic or group or transactional_id or cluster):
-            raise InvalidArgument("name a resource with --topic, --group, --transactional-id or --cluster")
+            raise InvalidArgument(
+                "name a resource with --topic, --group, --transactional-id or --cluster"
+            )
         failed: dict[Acl, ClientError] = {}
         with connect(AclAdmin, session) as admin:
             created = admin.create_acls(
@@ -81,7 +120,11 @@ def changing(permission: Literal["allow", "deny"], help_text: str) -> Callable[.
                 on_error=failed.__setitem__,
             )
         outcomes = [
-            Outcome(f"{user} to {acl.operation} {resource_text(acl.resource_type, acl.resource_name)}", row(acl), failed.get(acl))
+            Outcome(
+                f"{user} to {acl.operation} {resource_text(acl.resource_type, acl.resource_name)}",
+                row(acl),
+                failed.get(acl),
+            )
             for acl in (*created, *failed)
         ]
         return report(session, outcomes, done="allowed" if permission == "allow" else "denied")
@@ -91,10 +134,18 @@ def changing(permission: Literal["allow", "deny"], help_text: str) -> Callable[.
 
 
 command(app, "allow", "acls allow alice read describe --topic 'orders-*' --group billing")(
-    changing("allow", "Let a user do something with topics, groups, transactional ids or the cluster.")
+    changing(
+        "allow", "Let a user do something with topics, groups, transactional ids or the cluster."
+    )
 )
 command(app, "deny", "acls deny bob all --topic salaries")(
-    changing("deny", "Deny a user operations on topics, groups, transactional ids or the cluster, even if another ACL allows them.")
+    changing(
+        "deny",
+        (
+            "Deny a user operations on topics, groups, transactional ids or the cluster, "
+            "even if another ACL allows them."
+        ),
+    )
 )
 
 
@@ -113,9 +164,18 @@ def remove(
     if user is None and not resources:
         raise InvalidArgument("name a user, a resource, or both")
     whose = "ACLs" if user is None else f"ACLs of {user}"
-    confirm(f"Remove all {whose}{' for ' if resources else ''}{', '.join(map(str, resources))}?", yes=yes)
+    confirm(
+        f"Remove all {whose}{' for ' if resources else ''}{', '.join(map(str, resources))}?",
+        yes=yes,
+    )
     with connect(AclAdmin, session) as admin:
-        removed = admin.delete_acls(user, topics=topic or None, groups=group or None, transactional_ids=transactional_id or None, cluster=cluster)
+        removed = admin.delete_acls(
+            user,
+            topics=topic or None,
+            groups=group or None,
+            transactional_ids=transactional_id or None,
+            cluster=cluster,
+        )
     if session.as_json:
         print_json({"removed": [row(acl) for acl in removed]})
     else:

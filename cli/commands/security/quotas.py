@@ -17,18 +17,40 @@ from ...command import CommandSession, command
 from ...outcomes import Outcome, report
 from ...terminal.output import print_list, print_warning
 
-app = typer.Typer(help="Show and change how much users, client ids and addresses may use.", no_args_is_help=True)
+app = typer.Typer(
+    help="Show and change how much users, client ids and addresses may use.", no_args_is_help=True
+)
 
 COLUMNS: Final = ("user", "client_id", "ip", "quota", "value")
 QUOTAS: Final = ", ".join(QuotaKey)
 
-UserOption = Annotated[str | None, typer.Option("--user", "-u", metavar="USER", help="A user, or '*' for each user without a quota.")]
-ClientIdOption = Annotated[str | None, typer.Option("--client-id", "-c", metavar="ID", help="A client id, or '*' for each one without a quota.")]
-IpOption = Annotated[str | None, typer.Option("--ip", metavar="ADDRESS", help="An address, or '*' for each one without a quota.")]
+UserOption = Annotated[
+    str | None,
+    typer.Option(
+        "--user", "-u", metavar="USER", help="A user, or '*' for each user without a quota."
+    ),
+]
+ClientIdOption = Annotated[
+    str | None,
+    typer.Option(
+        "--client-id", "-c", metavar="ID", help="A client id, or '*' for each one without a quota."
+    ),
+]
+IpOption = Annotated[
+    str | None,
+    typer.Option(
+        "--ip", metavar="ADDRESS", help="An address, or '*' for each one without a quota."
+    ),
+]
 
 
 @command(app, "list", "quotas list --user alice")
-def list_quotas(session: CommandSession, user: UserOption = None, client_id: ClientIdOption = None, ip: IpOption = None) -> None:
+def list_quotas(
+    session: CommandSession,
+    user: UserOption = None,
+    client_id: ClientIdOption = None,
+    ip: IpOption = None,
+) -> None:
     """List the quotas."""
     check_owner(user, client_id, ip)
     with connect(QuotaAdmin, session) as admin:
@@ -37,16 +59,28 @@ def list_quotas(session: CommandSession, user: UserOption = None, client_id: Cli
     print_list(COLUMNS, rows, as_json=session.as_json)
 
 
-@command(app, "set", "quotas set producer_byte_rate=10000000 --user alice", "quotas set connection_creation_rate=20 --ip '*'")
+@command(
+    app,
+    "set",
+    "quotas set producer_byte_rate=10000000 --user alice",
+    "quotas set connection_creation_rate=20 --ip '*'",
+)
 def set_quotas(
     session: CommandSession,
-    quotas: Annotated[list[str], typer.Argument(metavar="QUOTA=VALUE", help=f"One or more of {QUOTAS}.")],
+    quotas: Annotated[
+        list[str], typer.Argument(metavar="QUOTA=VALUE", help=f"One or more of {QUOTAS}.")
+    ],
     user: UserOption = None,
     client_id: ClientIdOption = None,
     ip: IpOption = None,
 ) -> int:
-    """Set quotas of a user, a client id, a client id of a user, or an address. Rates are per second."""
-    changes = {name: quota_value(name, text) for name, text in parse_pairs(quotas, "the quota").items()}
+    """Set quotas of a user, a client id, a client id of a user, or an address.
+
+    Rates are per second.
+    """
+    changes = {
+        name: quota_value(name, text) for name, text in parse_pairs(quotas, "the quota").items()
+    }
     return alter(session, user, client_id, ip, changes, done="set")
 
 
@@ -62,7 +96,15 @@ def unset(
     return alter(session, user, client_id, ip, dict.fromkeys(quotas), done="unset")
 
 
-def alter(session: CommandSession, user: str | None, client_id: str | None, ip: str | None, changes: Mapping[str, float | None], *, done: str) -> int:
+def alter(
+    session: CommandSession,
+    user: str | None,
+    client_id: str | None,
+    ip: str | None,
+    changes: Mapping[str, float | None],
+    *,
+    done: str,
+) -> int:
     """Change quotas, all or none. None removes one."""
     check_owner(user, client_id, ip)
     whose = ", ".join(f"{kind} {name}" for kind, name in owner_of(user, client_id, ip).items())
@@ -73,11 +115,16 @@ def alter(session: CommandSession, user: str | None, client_id: str | None, ip: 
     with connect(QuotaAdmin, session) as admin:
         try:
             removed = [name for name in changes if name not in quotas]
-            for name in admin.alter_quotas(user=user, client_id=client_id, ip=ip, quotas=quotas, unset=removed):
+            for name in admin.alter_quotas(
+                user=user, client_id=client_id, ip=ip, quotas=quotas, unset=removed
+            ):
                 print_warning(f"raftlog: there is no quota {name!r}; the quotas are {QUOTAS}")
         except Refused as error:
             problem = error
-    outcomes = [Outcome(f"{name} of {whose}", row(user, client_id, ip, name, value), problem) for name, value in changes.items()]
+    outcomes = [
+        Outcome(f"{name} of {whose}", row(user, client_id, ip, name, value), problem)
+        for name, value in changes.items()
+    ]
     return report(session, outcomes, done=done)
 
 

@@ -1,4 +1,7 @@
-"""`raftlog tokens`: delegation tokens, short-lived passwords for programs that act for you. Their secrets are written to files only."""
+"""`raftlog tokens`: delegation tokens, short-lived passwords for programs that act for you.
+
+Their secrets are written to files only.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,13 @@ from raftlog.text.display import iso_time
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_list, print_text
 
-app = typer.Typer(help="Show and change delegation tokens: short-lived passwords for programs that act for you.", no_args_is_help=True)
-TokenArgument = Annotated[str, typer.Argument(metavar="ID", help="The token's id, as `raftlog tokens list` shows it.")]
+app = typer.Typer(
+    help="Show and change delegation tokens: short-lived passwords for programs that act for you.",
+    no_args_is_help=True,
+)
+TokenArgument = Annotated[
+    str, typer.Argument(metavar="ID", help="The token's id, as `raftlog tokens list` shows it.")
+]
 
 
 @command(app, "list")
@@ -41,22 +49,41 @@ def list_tokens(session: CommandSession) -> None:
 @command(app, "create")
 def create(
     session: CommandSession,
-    out: Annotated[Path, typer.Option("--out", "-o", metavar="FILE", help="Write client properties with the token.")],
-    renewers: Annotated[list[str] | None, typer.Option("--renewer", metavar="USER", help="Another user that may renew it. Can be repeated.")] = None,
-    lifetime: Annotated[str | None, typer.Option("--lifetime", metavar="TIME", help="It can't be renewed after this time, such as 12h.")] = None,
+    out: Annotated[
+        Path,
+        typer.Option("--out", "-o", metavar="FILE", help="Write client properties with the token."),
+    ],
+    renewers: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--renewer", metavar="USER", help="Another user that may renew it. Can be repeated."
+        ),
+    ] = None,
+    lifetime: Annotated[
+        str | None,
+        typer.Option(
+            "--lifetime", metavar="TIME", help="It can't be renewed after this time, such as 12h."
+        ),
+    ] = None,
 ) -> None:
     """Create a token for yourself."""
     from raftlog.local.security.login_files import write_client_properties
 
-    lifetime_ms = 0 if lifetime is None else parse_duration(lifetime, "--lifetime")  # As in Kafka, 0 is the longest lifetime.
+    # As in Kafka, 0 is the longest lifetime.
+    lifetime_ms = 0 if lifetime is None else parse_duration(lifetime, "--lifetime")
     with connect(TokenAdmin, session) as admin:
         token = admin.create_token(renewers=renewers or (), lifetime_ms=lifetime_ms or None)
-    write_client_properties(session, out, token.token_id, token.secret, MECHANISM_DEFAULT, options=' tokenauth="true"')
+    write_client_properties(
+        session, out, token.token_id, token.secret, MECHANISM_DEFAULT, options=' tokenauth="true"'
+    )
     until = iso_time(token.expiry_timestamp_ms)
     if session.as_json:
         print_json({"id": token.token_id, "expires": until, "config": str(out)})
     else:
-        print_text(f"created token {token.token_id}, which expires at {until}; its client properties are in {out}")
+        print_text(
+            f"created token {token.token_id}, which expires at {until}; "
+            f"its client properties are in {out}"
+        )
 
 
 @command(app, "renew")

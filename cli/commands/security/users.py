@@ -1,4 +1,7 @@
-"""`raftlog users`: the users that log in with SCRAM. Passwords are read from the terminal or from a pipe, and never shown."""
+"""`raftlog users`: the users that log in with SCRAM.
+
+Passwords are read from the terminal or from a pipe, and never shown.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,11 @@ app = typer.Typer(help="Show and change the users that log in with SCRAM.", no_a
 def list_users(session: CommandSession) -> None:
     """List the users and their mechanisms."""
     with connect(UserAdmin, session) as admin:
-        rows = [{"user": user.name, **vars(credential)} for user in admin.list_users() for credential in user.credentials]
+        rows = [
+            {"user": user.name, **vars(credential)}
+            for user in admin.list_users()
+            for credential in user.credentials
+        ]
     print_list(["user", "mechanism", "iterations"], rows, as_json=session.as_json)
 
 
@@ -33,13 +40,29 @@ def list_users(session: CommandSession) -> None:
 def set_user(
     session: CommandSession,
     name: Annotated[str, typer.Argument(metavar="USER")],
-    mechanism: Annotated[str, typer.Option("--mechanism", "-m", help="SCRAM-SHA-256 or SCRAM-SHA-512.")] = MECHANISM_DEFAULT,
-    iterations: Annotated[int, typer.Option("--iterations", help="More iterations make a stolen credential harder to use.")] = ITERATIONS_DEFAULT,
+    mechanism: Annotated[
+        str, typer.Option("--mechanism", "-m", help="SCRAM-SHA-256 or SCRAM-SHA-512.")
+    ] = MECHANISM_DEFAULT,
+    iterations: Annotated[
+        int,
+        typer.Option(
+            "--iterations", help="More iterations make a stolen credential harder to use."
+        ),
+    ] = ITERATIONS_DEFAULT,
     out: Annotated[
-        Path | None, typer.Option("--out", "-o", metavar="FILE", help="Choose a random password, and write client properties with it.")
+        Path | None,
+        typer.Option(
+            "--out",
+            "-o",
+            metavar="FILE",
+            help="Choose a random password, and write client properties with it.",
+        ),
     ] = None,
 ) -> None:
-    """Create a user, or change its password. The password is asked for, or read from standard input, unless --out is given."""
+    """Create a user, or change its password.
+
+    The password is asked for, or read from standard input, unless --out is given.
+    """
     if mechanism not in MECHANISMS:
         raise InvalidArgument(f"--mechanism {mechanism!r} is not one of {', '.join(MECHANISMS)}")
     password = read_password(name) if out is None else secrets.token_urlsafe(24)
@@ -50,13 +73,22 @@ def set_user(
 
         write_client_properties(session, out, name, password, mechanism)
     if session.as_json:
-        print_json({"user": name, "mechanism": mechanism, "config": None if out is None else str(out)})
+        print_json(
+            {"user": name, "mechanism": mechanism, "config": None if out is None else str(out)}
+        )
     else:
-        print_text(f"set the password of {name} for {mechanism}" + ("" if out is None else f"; its client properties are in {out}"))
+        print_text(
+            f"set the password of {name} for {mechanism}"
+            + ("" if out is None else f"; its client properties are in {out}")
+        )
 
 
 @command(app, "delete")
-def delete_user(session: CommandSession, name: Annotated[str, typer.Argument(metavar="USER")], yes: YesOption = False) -> None:
+def delete_user(
+    session: CommandSession,
+    name: Annotated[str, typer.Argument(metavar="USER")],
+    yes: YesOption = False,
+) -> None:
     """Delete a user with all its mechanisms. Its connections stay open until their session ends."""
     with connect(UserAdmin, session) as admin:
         admin.describe_user(name)  # Do not ask about a user that does not exist.

@@ -27,15 +27,25 @@ def accept_loss(
     session: CommandSession,
     partitions: Annotated[
         list[str],
-        typer.Argument(metavar="TOPIC[:PARTITIONS]...", help="Topics or partitions, such as orders or orders:0,2-4.", autocompletion=complete_topic),
+        typer.Argument(
+            metavar="TOPIC[:PARTITIONS]...",
+            help="Topics or partitions, such as orders or orders:0,2-4.",
+            autocompletion=complete_topic,
+        ),
     ],
-    force: Annotated[bool, typer.Option("--force", help="Also if a copy may still exist, for example on a broker that is down.")] = False,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Also if a copy may still exist, for example on a broker that is down."
+        ),
+    ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the offsets.")] = False,
     yes: YesOption = False,
 ) -> None:
     """Give up damaged records of which no intact copy is left, so that readers pass their offsets.
 
-    It shows the offsets and asks first. In a compacted topic, an older value or a deleted key may come back.
+    It shows the offsets and asks first. In a compacted topic, an older value or a deleted key may
+    come back.
     """
     from raftlog.admin.losses import accept, find_loss, refuse_doubts
 
@@ -56,7 +66,13 @@ def accept_loss(
             accept(brokers, loss, force=force)
 
     if session.as_json:
-        print_json({"accepted": is_wanted, "damage": list(map(asdict, loss.damage)), "doubts": list(loss.doubts)})
+        print_json(
+            {
+                "accepted": is_wanted,
+                "damage": list(map(asdict, loss.damage)),
+                "doubts": list(loss.doubts),
+            }
+        )
     elif is_wanted:
         names = {(found.topic, found.partition) for found in loss.damage}
         print_text(f"readers now pass the lost offsets of {counted(len(names), 'partition')}")
@@ -69,7 +85,8 @@ def name_archive(brokers: Brokers) -> None:
     with suppress(ClientError):  # A broker that is down must not prevent --force.
         for report in filter(None, archive_reports(brokers).values()):
             print_warning(
-                f"The archive {report.url} may have these records, and a later upload replaces them. "
+                f"The archive {report.url} may have these records, "
+                "and a later upload replaces them. "
                 "Save them first: see 'When no copy is left' in `raftlog docs damage`."
             )
             return

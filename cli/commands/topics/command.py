@@ -16,9 +16,19 @@ from ...command import CommandSession, command
 from ...completion import complete_topic
 from ...options import TopicArguments, YesOption, parse_pairs
 from ...outcomes import of_topics, report
-from ...terminal.output import confirm, print_json, print_list, print_pairs, print_rows, print_text, with_former_names
+from ...terminal.output import (
+    confirm,
+    print_json,
+    print_list,
+    print_pairs,
+    print_rows,
+    print_text,
+    with_former_names,
+)
 
-app = typer.Typer(help="Create, list, describe, change, move and delete topics.", no_args_is_help=True)
+app = typer.Typer(
+    help="Create, list, describe, change, move and delete topics.", no_args_is_help=True
+)
 
 
 @command(app, "create", "topics create orders --partitions 6 --config retention.ms=86400000")
@@ -26,22 +36,46 @@ def create(
     session: CommandSession,
     names: Annotated[list[str], typer.Argument(metavar="TOPIC")],
     partitions: Annotated[
-        int | None, typer.Option("--partitions", "-p", min=1, help="Number of partitions. Default: the cluster's num.partitions.")
+        int | None,
+        typer.Option(
+            "--partitions",
+            "-p",
+            min=1,
+            help="Number of partitions. Default: the cluster's num.partitions.",
+        ),
     ] = None,
     replication_factor: Annotated[
         int | None,
-        typer.Option("--replication-factor", "-r", min=1, help="Replicas of each partition. Default: the cluster's default.replication.factor."),
+        typer.Option(
+            "--replication-factor",
+            "-r",
+            min=1,
+            help="Replicas of each partition. Default: the cluster's default.replication.factor.",
+        ),
     ] = None,
-    config: Annotated[list[str] | None, typer.Option("--config", "-c", metavar="NAME=VALUE", help="Set a topic config. Can be repeated.")] = None,
+    config: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--config", "-c", metavar="NAME=VALUE", help="Set a topic config. Can be repeated."
+        ),
+    ] = None,
     replica_assignment: Annotated[
         str | None,
-        typer.Option("--replica-assignment", metavar="1:2:3,2:3:1,…", help="The brokers of each partition, the preferred leader first."),
+        typer.Option(
+            "--replica-assignment",
+            metavar="1:2:3,2:3:1,…",
+            help="The brokers of each partition, the preferred leader first.",
+        ),
     ] = None,
-    if_not_exists: Annotated[bool, typer.Option("--if-not-exists", help="Ignore topics that already exist.")] = False,
+    if_not_exists: Annotated[
+        bool, typer.Option("--if-not-exists", help="Ignore topics that already exist.")
+    ] = False,
 ) -> int:
     """Create topics."""
     configs = parse_pairs(config, "--config")
-    if replica_assignment is not None and (partitions is not None or replication_factor is not None):
+    if replica_assignment is not None and (
+        partitions is not None or replication_factor is not None
+    ):
         raise InvalidArgument("--replica-assignment excludes --partitions and --replication-factor")
     failed: dict[str, ClientError] = {}
     with connect(TopicAdmin, session) as admin:
@@ -60,19 +94,36 @@ def create(
 @command(app, "list")
 def list_topics(
     session: CommandSession,
-    internal: Annotated[bool, typer.Option("--internal", help="Include internal topics, such as __consumer_offsets.")] = False,
+    internal: Annotated[
+        bool,
+        typer.Option("--internal", help="Include internal topics, such as __consumer_offsets."),
+    ] = False,
 ) -> None:
     """List topics with the number of their partitions and replicas."""
     with connect(TopicAdmin, session) as admin:
-        rows = [{"topic": topic.name, "partitions": topic.partition_count, **health(topic)} for topic in admin.list_topics(internal=internal)]
-    print_list(["topic", "partitions", "replicas", "under_replicated", "leaderless"], with_former_names(rows), as_json=session.as_json)
+        rows = [
+            {"topic": topic.name, "partitions": topic.partition_count, **health(topic)}
+            for topic in admin.list_topics(internal=internal)
+        ]
+    print_list(
+        ["topic", "partitions", "replicas", "under_replicated", "leaderless"],
+        with_former_names(rows),
+        as_json=session.as_json,
+    )
 
 
 @command(app, "describe", "topics describe orders", "topics describe 'log*'")
 def describe(
-    session: CommandSession, names: Annotated[list[str], typer.Argument(metavar="TOPIC", help="Names or patterns.", autocompletion=complete_topic)]
+    session: CommandSession,
+    names: Annotated[
+        list[str],
+        typer.Argument(metavar="TOPIC", help="Names or patterns.", autocompletion=complete_topic),
+    ],
 ) -> None:
-    """Show the configs of topics, and the leader, replicas, ISR and offsets of each partition. With --json, each topic is one line."""
+    """Show the configs of topics, and the leader, replicas, ISR and offsets of each partition.
+
+    With --json, each topic is one line.
+    """
     failed: dict[str, ClientError] = {}
     with Brokers(session) as brokers:
         chosen = find_topics(brokers, names)
@@ -86,7 +137,11 @@ def describe(
 
 
 def health(topic: TopicSummary) -> dict[str, int]:
-    return {"replicas": topic.replication_factor, "under_replicated": topic.under_replicated, "leaderless": topic.leaderless}
+    return {
+        "replicas": topic.replication_factor,
+        "under_replicated": topic.under_replicated,
+        "leaderless": topic.leaderless,
+    }
 
 
 def partition_row(partition: PartitionDescription) -> dict[str, Any]:
@@ -96,13 +151,34 @@ def partition_row(partition: PartitionDescription) -> dict[str, Any]:
 def show(session: CommandSession, topic: TopicDescription) -> None:
     rows = [partition_row(partition) for partition in topic.partitions]
     if session.as_json:
-        summary = {"topic": topic.name, "topic_id": topic.topic_id, "internal": topic.internal, **health(topic), "configs": topic.configs}
+        summary = {
+            "topic": topic.name,
+            "topic_id": topic.topic_id,
+            "internal": topic.internal,
+            **health(topic),
+            "configs": topic.configs,
+        }
         print_json(with_former_names(summary) | {"partitions": rows})
         return
-    shown = {"topic": topic.name, "id": topic.topic_id, "partitions": len(rows), "replicas": topic.replication_factor}
-    print_pairs(shown | {"configs": ", ".join(f"{key}={value}" for key, value in sorted(topic.configs.items())) or "(defaults)"})
+    shown = {
+        "topic": topic.name,
+        "id": topic.topic_id,
+        "partitions": len(rows),
+        "replicas": topic.replication_factor,
+    }
+    print_pairs(
+        shown
+        | {
+            "configs": ", ".join(f"{key}={value}" for key, value in sorted(topic.configs.items()))
+            or "(defaults)"
+        }
+    )
     print_text()
-    optional = [column for column in ("offline", "elr", "last_known_elr") if any(row[column] for row in rows)]
+    optional = [
+        column
+        for column in ("offline", "elr", "last_known_elr")
+        if any(row[column] for row in rows)
+    ]
     print_rows(["partition", "leader", "replicas", "isr", *optional, "start", "end"], rows)
 
 
@@ -120,6 +196,10 @@ def delete(session: CommandSession, names: TopicArguments, yes: YesOption = Fals
 def parse_assignment(text: str | None) -> list[list[int]] | None:
     """Parse `1:2:3,2:3:1` to one list of brokers per partition. Raises InvalidArgument."""
     try:
-        return None if text is None else [[int(node) for node in part.split(":")] for part in text.split(",")]
+        return (
+            None
+            if text is None
+            else [[int(node) for node in part.split(":")] for part in text.split(",")]
+        )
     except ValueError:
         raise InvalidArgument(f"--replica-assignment {text!r} is not like 1:2:3,2:3:1") from None

@@ -1,4 +1,6 @@
-"""`raftlog topics elect-leaders`: return leadership to the preferred replicas, or allow an election that may lose records."""
+"""`raftlog topics elect-leaders`: return leadership to the preferred replicas, or allow an election
+that may lose records.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +27,23 @@ from .command import app
 def elect(
     session: CommandSession,
     chosen: PartitionArguments = None,
-    everything: Annotated[bool, typer.Option("--all", help="Elect leaders for all partitions of the cluster.")] = False,
-    unclean: Annotated[
-        bool, typer.Option("--unclean", help="Where no in-sync replica can lead, elect the most complete log. This may lose records.")
+    everything: Annotated[
+        bool, typer.Option("--all", help="Elect leaders for all partitions of the cluster.")
     ] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="With --unclean: only show the logs, and what may be lost.")] = False,
+    unclean: Annotated[
+        bool,
+        typer.Option(
+            "--unclean",
+            help=(
+                "Where no in-sync replica can lead, elect the most complete log. "
+                "This may lose records."
+            ),
+        ),
+    ] = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="With --unclean: only show the logs, and what may be lost."),
+    ] = False,
     yes: YesOption = False,
 ) -> int:
     """Elect the preferred leader of partitions, which is the first of their replicas."""
@@ -49,19 +63,40 @@ def elect(
                 if session.as_json:
                     print_json(summary)
                 return 0
-            confirm("Elect replicas that are not in sync? This loses the records that they do not have.", yes=yes)
+            confirm(
+                "Elect replicas that are not in sync? This loses the records that "
+                "they do not have.",
+                yes=yes,
+            )
             if is_at_terminal() and not yes:
                 # While the question waits, a broker with a better log may go away.
                 require_shown(admin.list_leaderless_partitions(chosen or None), shown=risks)
-        elections = admin.elect_leaders(chosen or None, unclean=unclean, on_error=failed.__setitem__)
-    outcomes, unchanged = of_partitions({key: {} for key in elections.elected}, failed), elections.unchanged
+        elections = admin.elect_leaders(
+            chosen or None, unclean=unclean, on_error=failed.__setitem__
+        )
+    outcomes, unchanged = (
+        of_partitions({key: {} for key in elections.elected}, failed),
+        elections.unchanged,
+    )
     if not session.as_json and (unchanged or not outcomes):
-        print_text(f"no change for {counted(len(unchanged), 'partition')}" if unchanged else "no partition needed an election")
+        print_text(
+            f"no change for {counted(len(unchanged), 'partition')}"
+            if unchanged
+            else "no partition needed an election"
+        )
     summary["unchanged"] = [{"topic": key.topic, "partition": key.partition} for key in unchanged]
-    return report(session, outcomes, done="elected", line=lambda outcome: f"elected a leader for {outcome.subject}", summary=summary)
+    return report(
+        session,
+        outcomes,
+        done="elected",
+        line=lambda outcome: f"elected a leader for {outcome.subject}",
+        summary=summary,
+    )
 
 
-def require_shown(risks: Sequence[LeaderlessPartition], *, shown: Sequence[LeaderlessPartition]) -> None:
+def require_shown(
+    risks: Sequence[LeaderlessPartition], *, shown: Sequence[LeaderlessPartition]
+) -> None:
     """Raise ClientError if the election has a risk that the user has not seen."""
     seen = set(shown)
     changed = [risk for risk in risks if risk not in seen]
@@ -73,7 +108,12 @@ def require_shown(risks: Sequence[LeaderlessPartition], *, shown: Sequence[Leade
 
 
 def risk_row(risk: LeaderlessPartition) -> dict[str, Any]:
-    return asdict(risk) | {"logs": [asdict(log) | ({"last_epoch": NO_LEADER_EPOCH} if log.last_epoch is None else {}) for log in risk.logs]}
+    return asdict(risk) | {
+        "logs": [
+            asdict(log) | ({"last_epoch": NO_LEADER_EPOCH} if log.last_epoch is None else {})
+            for log in risk.logs
+        ]
+    }
 
 
 def show(risks: Sequence[LeaderlessPartition], *, is_all: bool) -> None:
@@ -88,9 +128,14 @@ def show(risks: Sequence[LeaderlessPartition], *, is_all: bool) -> None:
             ", ".join(f"{log.end_offset} on {log.broker}" for log in risk.logs) or "-",
             ",".join(map(str, risk.unreachable)) or "-",
             "-" if risk.most_complete is None else str(risk.most_complete),
-            "unknown" if risk.lost_from_offset is None else f"records from offset {risk.lost_from_offset} on",
+            "unknown"
+            if risk.lost_from_offset is None
+            else f"records from offset {risk.lost_from_offset} on",
         )
         for risk in risks
     ]
     print_table(("PARTITION", "LOGS END AT", "NO ANSWER", "MOST COMPLETE", "MAY BE LOST"), rows)
-    print_text("It is unknown whether there were such records, and how many. A replica that comes back with some sets them aside.")
+    print_text(
+        "It is unknown whether there were such records, and how many. "
+        "A replica that comes back with some sets them aside."
+    )

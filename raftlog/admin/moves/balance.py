@@ -20,23 +20,36 @@ from .placement import Assignment
 from .survey import Survey
 from .watch import CopyMeter, Reporter, wait_for_metadata
 
-AHEAD_S: Final = 10  # Each broker is given as many replicas at a time as it can copy in this time, so that the moves can stop soon.
+# Each broker is given as many replicas at a time as it can copy in this time, so that the moves can
+# stop soon.
+AHEAD_S: Final = 10
 AHEAD_BYTES: Final = 2**30  # The same without a throttle.
 COPIES_MAX: Final = 20  # Partitions that are copied at a time.
 CHANGES_MAX: Final = 1000  # In one request.
 LIMIT_STEP: Final = 0.2  # The throttle is set again if it must change by this part.
 POLL_S: Final = 0.3
-STALLED_S: Final = 60.0  # After this time without a finished move, check that the brokers are still running.
+# After this time without a finished move, check that the brokers are still running.
+STALLED_S: Final = 60.0
 PARTITION_BYTES: Final = 2**20  # In the progress, an empty partition counts as much as this.
 
 
-def carry_out(brokers: Brokers, found: Survey, plan: Assignment, *, rate_bytes: int, progress: OnProgress | None = None) -> None:
-    """Make the moves of a plan, continue those in progress, and elect the preferred leaders. `rate_bytes` of 0 means no throttle.
+def carry_out(
+    brokers: Brokers,
+    found: Survey,
+    plan: Assignment,
+    *,
+    rate_bytes: int,
+    progress: OnProgress | None = None,
+) -> None:
+    """Make the moves of a plan, continue those in progress, and elect the preferred leaders.
 
-    A copy also gets what clients write meanwhile. The throttle grows by that much, or a busy partition would never arrive.
+    `rate_bytes` of 0 means no throttle.
 
-    After any exception the throttle is removed, and the few moves in progress continue. A KeyboardInterrupt gets a note that says so.
-    Raises ClientError.
+    A copy also gets what clients write meanwhile. The throttle grows by that much, or a busy
+    partition would never arrive.
+
+    After any exception the throttle is removed, and the few moves in progress continue. A
+    KeyboardInterrupt gets a note that says so. Raises ClientError.
     """
     mover, report = _Mover(brokers, found, plan, rate_bytes=rate_bytes), Reporter(progress)
     try:
@@ -46,10 +59,15 @@ def carry_out(brokers: Brokers, found: Survey, plan: Assignment, *, rate_bytes: 
         mover.finish()
     except KeyboardInterrupt as interrupt:
         left = mover.abandon()
-        way = f"{counted(left, 'partition')} still moving, without a throttle" if left else "no partition is moving"
+        way = (
+            f"{counted(left, 'partition')} still moving, without a throttle"
+            if left
+            else "no partition is moving"
+        )
         interrupt.add_note(f"stopped; {way}")
         raise
-    except BaseException:  # This includes an error in `progress`, and the SystemExit of a program's signal handler.
+    except BaseException:
+        # This includes an error in `progress`, and the SystemExit of a program's signal handler.
         with contextlib.suppress(ClientError):
             mover.abandon()
         raise
@@ -57,14 +75,18 @@ def carry_out(brokers: Brokers, found: Survey, plan: Assignment, *, rate_bytes: 
 
 
 def start_all(brokers: Brokers, found: Survey, plan: Assignment, *, rate_bytes: int) -> None:
-    """Start all moves of a plan at once. The throttle stays until a later call has seen their end. Raises ClientError."""
+    """Start all moves of a plan at once.
+
+    The throttle stays until a later call has seen their end. Raises ClientError.
+    """
     mover = _Mover(brokers, found, plan, rate_bytes=rate_bytes, at_once=True)
     try:
         if not mover.step():
             mover.finish()
     except BaseException as error:
         with contextlib.suppress(ClientError):
-            if isinstance(error, ClientError) or not list_ongoing(brokers):  # Without the moves, their throttle must not stay.
+            # Without the moves, their throttle must not stay.
+            if isinstance(error, ClientError) or not list_ongoing(brokers):
                 mover.abandon()
         raise
 
@@ -72,7 +94,15 @@ def start_all(brokers: Brokers, found: Survey, plan: Assignment, *, rate_bytes: 
 class _Mover:
     """A plan that is being carried out."""
 
-    def __init__(self, brokers: Brokers, found: Survey, plan: Assignment, *, rate_bytes: int, at_once: bool = False) -> None:
+    def __init__(
+        self,
+        brokers: Brokers,
+        found: Survey,
+        plan: Assignment,
+        *,
+        rate_bytes: int,
+        at_once: bool = False,
+    ) -> None:
         self._brokers = brokers
         self._found = found
         self._pending = found.changes(plan)
@@ -85,12 +115,15 @@ class _Mover:
         self._changed_s = time.monotonic()
         self._limit_bytes = rate_bytes  # Includes what clients write.
         self._throttles = Throttles(brokers)
-        self._haste = 1  # The throttle is this many times as high, because no move has ended in time.
+        # The throttle is this many times as high, because no move has ended in time.
+        self._haste = 1
         self._due_s = float("inf")
 
     def step(self) -> bool:
         """Start more moves if some have ended. Returns False if none is left."""
-        self._ongoing = {key: move for key, move in list_ongoing(self._brokers).items() if key in self._plan}
+        self._ongoing = {
+            key: move for key, move in list_ongoing(self._brokers).items() if key in self._plan
+        }
         started = self._next()
         if self._adapt_limit() or started or self._ongoing.keys() != self._moving:
             self._throttle(started)
@@ -106,14 +139,27 @@ class _Mover:
         return bool(self._moving or self._pending)
 
     def _start(self, moves: Assignment) -> None:
-        """Start moves. If a cordon has just been lifted, the controller learns that with the next heartbeat of the broker."""
+        """Start moves.
+
+        If a cordon has just been lifted, the controller learns that with the next heartbeat of the
+        broker.
+        """
         deadline_s = time.monotonic() + self._brokers.timeout_s
         while moves:
             answers = alter_reassignments(self._brokers, moves).items()
-            problems = {key: problem for key, problem in answers if problem is not None and getattr(problem, "code", None) != NO_PARTITION.code}
-            for key, problem in problems.items():  # Partitions that were deleted meanwhile are left out.
+            problems = {
+                key: problem
+                for key, problem in answers
+                if problem is not None and getattr(problem, "code", None) != NO_PARTITION.code
+            }
+            # Partitions that were deleted meanwhile are left out.
+            for key, problem in problems.items():
                 if "cordoned" not in str(problem) or time.monotonic() > deadline_s:
-                    raise Refused(problem.code, f"{key}: {problem}") if isinstance(problem, Refused) else problem
+                    raise (
+                        Refused(problem.code, f"{key}: {problem}")
+                        if isinstance(problem, Refused)
+                        else problem
+                    )
             if moves := {key: moves[key] for key in problems}:
                 time.sleep(POLL_S)
 
@@ -124,12 +170,19 @@ class _Mover:
 
     def _check_receivers(self) -> None:
         """Raise ClientError if a broker that should get replicas has stopped."""
-        down = {node for move in self._ongoing.values() for node in move.adding} - set(self._brokers.retry(self._brokers.node_ids))
+        down = {node for move in self._ongoing.values() for node in move.adding} - set(
+            self._brokers.retry(self._brokers.node_ids)
+        )
         if down:
-            raise ClientError(f"broker {min(down)} is down, so the moves to it can't end: start it and try again")
+            raise ClientError(
+                f"broker {min(down)} is down, so the moves to it can't end: start it and try again"
+            )
 
     def _next(self) -> dict[TopicPartition, tuple[int, ...]]:
-        """Take the moves that start now from those that are pending. Each broker gets no more than it can copy soon."""
+        """Take the moves that start now from those that are pending.
+
+        Each broker gets no more than it can copy soon.
+        """
         limit_bytes = self._rate_bytes * AHEAD_S or AHEAD_BYTES
         ahead: Counter[int] = Counter()
         for key, move in self._ongoing.items():
@@ -140,7 +193,10 @@ class _Mover:
             if len(started) >= CHANGES_MAX and not self._at_once:
                 break
             adding = set(replicas) - set(self._found.assignment[key])
-            has_room = copies < COPIES_MAX and all(ahead[node] == 0 or ahead[node] + self._weight(key) <= limit_bytes for node in adding)
+            has_room = copies < COPIES_MAX and all(
+                ahead[node] == 0 or ahead[node] + self._weight(key) <= limit_bytes
+                for node in adding
+            )
             if self._at_once or not adding or has_room:
                 ahead.update(dict.fromkeys(adding, self._weight(key)))
                 copies += bool(adding)
@@ -150,7 +206,9 @@ class _Mover:
         return started
 
     def _adapt_limit(self) -> bool:
-        """Return True if the throttle must be set again: clients write more or less than before, or nothing arrives in twice the time it needs."""
+        """Return True if the throttle must be set again: clients write more or less than before, or
+        nothing arrives in twice the time it needs.
+        """
         needed = self._rate_bytes + int(self._meter.written_bytes_s)
         if self._moving and self._rate_bytes and time.monotonic() > self._due_s:
             self._haste *= 2
@@ -165,17 +223,25 @@ class _Mover:
         """Throttle just the partitions that move now."""
         moves = {key: (move.origin, move.target) for key, move in self._ongoing.items()}
         moves |= {key: (self._found.assignment[key], replicas) for key, replicas in started.items()}
-        moves = {key: (before, after) for key, (before, after) in moves.items() if set(after) - set(before)}
+        moves = {
+            key: (before, after)
+            for key, (before, after) in moves.items()
+            if set(after) - set(before)
+        }
         if self._rate_bytes and moves:
             self._throttles.limit(moves, self._limit_bytes, replaces=True)
 
     def progress(self) -> tuple[float, str]:
         """The completed part, from 0 to 1, and a text about it."""
         copied = self._meter.fraction(self._ongoing) if self._moving else 1
-        left = sum(map(self._weight, self._pending)) + sum(map(self._weight, self._moving)) * (1 - copied)
+        left = sum(map(self._weight, self._pending)) + sum(map(self._weight, self._moving)) * (
+            1 - copied
+        )
         done = len(self._plan) - len(self._pending) - len(self._moving)
         size = size_text(sum(self._found.sizes.get(key, 0) for key in self._plan))
-        return 1 - left / max(1, sum(map(self._weight, self._plan))), f"{done:,} of {counted(len(self._plan), 'partition')}, {size}"
+        return 1 - left / max(
+            1, sum(map(self._weight, self._plan))
+        ), f"{done:,} of {counted(len(self._plan), 'partition')}, {size}"
 
     def _weight(self, key: TopicPartition) -> int:
         return self._found.sizes.get(key, 0) + PARTITION_BYTES
@@ -183,7 +249,8 @@ class _Mover:
     def abandon(self) -> int:
         """Remove the throttle. Returns the number of partitions that are still moving.
 
-        One more Ctrl-C only restarts this, so that pressing it twice leaves no throttle behind. That needs no signal handler.
+        One more Ctrl-C only restarts this, so that pressing it twice leaves no throttle behind.
+        That needs no signal handler.
         """
         try:
             return self._abandon()

@@ -1,4 +1,6 @@
-"""Keeps new partitions away from a broker that is being decommissioned, also after an interruption and after its next start."""
+"""Keeps new partitions away from a broker that is being decommissioned, also after an interruption
+and after its next start.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +18,15 @@ SETTING: Final = "cordoned.log.dirs"
 
 
 def cordon(brokers: Brokers, node_id: int) -> None:
-    """Cordon a broker that runs, unless the operator has cordoned some of it. Apache Kafka refuses this value, which is no error."""
+    """Cordon a broker that runs, unless the operator has cordoned some of it.
+
+    Apache Kafka refuses this value, which is no error.
+    """
     with contextlib.suppress(ClientError):
         if _value(brokers, node_id) == "":
-            alter_configs(brokers, {Resource(BROKER, str(node_id)): [Change(SETTING, SET, CORDON_OF_LEAVING)]})
+            alter_configs(
+                brokers, {Resource(BROKER, str(node_id)): [Change(SETTING, SET, CORDON_OF_LEAVING)]}
+            )
 
 
 def leaving(brokers: Brokers, cordoned: Iterable[int]) -> set[int]:
@@ -33,7 +40,9 @@ def leaving(brokers: Brokers, cordoned: Iterable[int]) -> set[int]:
 
 def lift(brokers: Brokers, node_ids: Iterable[int]) -> None:
     """Undo `cordon`. Raises ClientError."""
-    for resource, problem in alter_configs(brokers, {Resource(BROKER, str(node)): [Change(SETTING, DELETE, None)] for node in node_ids}).items():
+    for resource, problem in alter_configs(
+        brokers, {Resource(BROKER, str(node)): [Change(SETTING, DELETE, None)] for node in node_ids}
+    ).items():
         if problem is not None:
             raise ClientError(f"{SETTING} of {resource}: {problem}")
 

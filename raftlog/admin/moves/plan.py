@@ -18,7 +18,12 @@ ANY_DIRECTORY: Final = "any"
 def plan_document(assignment: Assignment) -> dict[str, Any]:
     """The plan in the format of kafka-reassign-partitions."""
     partitions = [
-        {"topic": key.topic, "partition": key.partition, "replicas": list(replicas), "log_dirs": [ANY_DIRECTORY] * len(replicas)}
+        {
+            "topic": key.topic,
+            "partition": key.partition,
+            "replicas": list(replicas),
+            "log_dirs": [ANY_DIRECTORY] * len(replicas),
+        }
         for key, replicas in sorted(assignment.items())
     ]
     return {"version": 1, "partitions": partitions}
@@ -29,18 +34,29 @@ def plan_of_items(items: Sequence[Any], source: str) -> dict[TopicPartition, tup
     plan: dict[TopicPartition, tuple[int, ...]] = {}
     for item in items:
         try:
-            key, replicas = TopicPartition(str(item["topic"]), index(item["partition"])), tuple(index(node) for node in item["replicas"])
+            key, replicas = (
+                TopicPartition(str(item["topic"]), index(item["partition"])),
+                tuple(index(node) for node in item["replicas"]),
+            )
             directories = item.get("log_dirs") or []
         except (KeyError, TypeError, ValueError, AttributeError):
-            raise ClientError(f'{source}: {item} is not like {{"topic": "orders", "partition": 0, "replicas": [1, 2]}}') from None
+            raise ClientError(
+                f'{source}: {item} is not like {{"topic": "orders", "partition": 0, "replicas": '
+                f"[1, 2]}}"
+            ) from None
         if key.partition < 0:
             raise ClientError(f"{source}: {key.topic} has no partition {key.partition}")
         if key in plan:
             raise ClientError(f"{source}: {key} is given twice")
         if not replicas or len(set(replicas)) != len(replicas) or min(replicas) < 0:
-            raise ClientError(f"{source}: the replicas of {key} must be different brokers, not {list(replicas)}")
+            raise ClientError(
+                f"{source}: the replicas of {key} must be different brokers, not {list(replicas)}"
+            )
         if directories and len(directories) != len(replicas):
-            raise ClientError(f"{source}: {key} has {len(replicas)} replicas, but {len(directories)} log directories")
+            raise ClientError(
+                f"{source}: {key} has {len(replicas)} replicas, "
+                f"but {len(directories)} log directories"
+            )
         plan[key] = replicas
     if not plan:
         raise ClientError(f"{source} has no partitions")
@@ -48,10 +64,15 @@ def plan_of_items(items: Sequence[Any], source: str) -> dict[TopicPartition, tup
 
 
 def directories_of_items(items: Sequence[Any]) -> dict[int, dict[str, list[TopicPartition]]]:
-    """The log directories in such a file, by broker, with the partitions that should be there. `plan_of_items` has checked the items."""
+    """The log directories in such a file, by broker, with the partitions that should be there.
+
+    `plan_of_items` has checked the items.
+    """
     found: dict[int, dict[str, list[TopicPartition]]] = {}
     for item in items:
         for node, directory in zip(item["replicas"], item.get("log_dirs") or (), strict=False):
             if directory != ANY_DIRECTORY:
-                found.setdefault(node, {}).setdefault(str(directory), []).append(TopicPartition(item["topic"], item["partition"]))
+                found.setdefault(node, {}).setdefault(str(directory), []).append(
+                    TopicPartition(item["topic"], item["partition"])
+                )
     return found

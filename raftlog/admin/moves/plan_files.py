@@ -26,7 +26,10 @@ def read_plan(path: Path) -> list[Any]:
 
 
 def write_plan(path: Path, document: Mapping[str, Any]) -> None:
-    """Write such a new file. Raises ClientError if it exists, because it may be the only way back from an earlier move."""
+    """Write such a new file.
+
+    Raises ClientError if it exists, because it may be the only way back from an earlier move.
+    """
     try:
         with path.open("x", encoding="utf-8") as file:
             file.write(json.dumps(document) + "\n")

@@ -22,13 +22,23 @@ from .placement import Assignment
 from .results import MoveStatus, PlanStatus
 from .survey import Survey, survey_partitions
 
-Directories: TypeAlias = Mapping[int, Mapping[str, Sequence[TopicPartition]]]  # The partitions for each log directory of each broker.
+# The partitions for each log directory of each broker.
+Directories: TypeAlias = Mapping[int, Mapping[str, Sequence[TopicPartition]]]
 
 
 def start(
-    brokers: Brokers, found: Survey, plan: Assignment, *, directories: Directories, rate_bytes: int, progress: OnProgress | None
+    brokers: Brokers,
+    found: Survey,
+    plan: Assignment,
+    *,
+    directories: Directories,
+    rate_bytes: int,
+    progress: OnProgress | None,
 ) -> dict[TopicPartition, ClientError | None]:
-    """Start the moves of a plan. A throttle also applies to those in progress. Returns the error of each new move, None for success.
+    """Start the moves of a plan.
+
+    A throttle also applies to those in progress. Returns the error of each new move, None for
+    success.
 
     If no partition is moving afterwards, the throttle is removed again. Raises ClientError.
     """
@@ -38,7 +48,9 @@ def start(
     throttled = {key: (origin, plan[key]) for key, origin in origins.items()} if rate_bytes else {}
     throttles, is_moving = Throttles(brokers), bool(found.ongoing)
     if throttled and progress is not None:
-        for warning in throttles.own_rates({node for both in throttled.values() for part in both for node in part}):
+        for warning in throttles.own_rates(
+            {node for both in throttled.values() for part in both for node in part}
+        ):
             progress(Progress(warning))
     try:
         if throttled:
@@ -53,45 +65,77 @@ def start(
     return problems
 
 
-def foreseen(brokers: Brokers, found: Survey, changes: Assignment) -> dict[TopicPartition, ClientError]:
-    """Return the errors that `start` would get for missing partitions, unregistered brokers and shared machines. Nothing is changed."""
+def foreseen(
+    brokers: Brokers, found: Survey, changes: Assignment
+) -> dict[TopicPartition, ClientError]:
+    """Return the errors that `start` would get for missing partitions, unregistered brokers and
+    shared machines.
+
+    Nothing is changed.
+    """
     unknown = {node for replicas in changes.values() for node in replicas} - found.racks.keys()
     if unknown:  # A broker that is down may get replicas. Older clusters name it only as a replica.
         unknown -= {broker.broker_id for broker in registered_brokers(brokers)}
         if not knows_fenced_brokers(brokers):
             unknown -= {node for replicas in found.assignment.values() for node in replicas}
-    machines = machines_of(brokers, sorted(found.racks.keys() & {node for replicas in changes.values() for node in replicas}))
+    machines = machines_of(
+        brokers,
+        sorted(found.racks.keys() & {node for replicas in changes.values() for node in replicas}),
+    )
     problems: dict[TopicPartition, ClientError] = {}
     for key, replicas in changes.items():
         if key not in found.assignment:
             problems[key] = NO_PARTITION
         elif absent := unknown.intersection(replicas):
-            problems[key] = Refused(Code.INVALID_REPLICA_ASSIGNMENT, f"broker {min(absent)} is not registered")
-        elif problem := _shared_machine(replicas, found.ongoing[key].origin if key in found.ongoing else found.assignment[key], machines):
+            problems[key] = Refused(
+                Code.INVALID_REPLICA_ASSIGNMENT, f"broker {min(absent)} is not registered"
+            )
+        elif problem := _shared_machine(
+            replicas,
+            found.ongoing[key].origin if key in found.ongoing else found.assignment[key],
+            machines,
+        ):
             problems[key] = Refused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
     return problems
 
 
-def _shared_machine(replicas: Sequence[int], settled: Sequence[int], machines: Mapping[int, str]) -> str | None:
-    """Name two of the replicas that are on one machine. As at the controller, those that are both `settled` may stay."""
+def _shared_machine(
+    replicas: Sequence[int], settled: Sequence[int], machines: Mapping[int, str]
+) -> str | None:
+    """Name two of the replicas that are on one machine.
+
+    As at the controller, those that are both `settled` may stay.
+    """
     for first, second in combinations(replicas, 2):
-        if first in machines and machines[first] == machines.get(second) and not (first in settled and second in settled):
+        if (
+            first in machines
+            and machines[first] == machines.get(second)
+            and not (first in settled and second in settled)
+        ):
             return f"brokers {first} and {second} are both on the machine {machines[first]}"
     return None
 
 
 def _choose_directories(brokers: Brokers, directories: Directories) -> None:
-    """Tell each broker the log directories of its replicas, including the replicas that it will get."""
+    """Tell each broker the log directories of its replicas, including the replicas that it will
+    get.
+    """
     for node_id, moves in directories.items():
         for key, problem in move_to_directories(brokers, node_id, moves).items():
             if problem is not None and problem.code != Code.REPLICA_NOT_AVAILABLE:
                 raise Refused(problem.code, f"{key} on broker {node_id}: {problem}")
 
 
-def to_cancel(brokers: Brokers, choices: Sequence[Choice], ongoing: Collection[TopicPartition]) -> set[TopicPartition]:
-    """Return the partitions that are named one by one, and those of whole topics and patterns that are moving. Raises NotFound.
+def to_cancel(
+    brokers: Brokers, choices: Sequence[Choice], ongoing: Collection[TopicPartition]
+) -> set[TopicPartition]:
+    """Return the partitions that are named one by one, and those of whole topics and patterns that
+    are moving.
 
-    The controller checks the named ones. A look-up would need the right to describe them, and one deleted topic would stop all others.
+    Raises NotFound.
+
+    The controller checks the named ones. A look-up would need the right to describe them, and one
+    deleted topic would stop all others.
     """
     named: set[TopicPartition] = set()
     others = []
@@ -100,16 +144,22 @@ def to_cancel(brokers: Brokers, choices: Sequence[Choice], ongoing: Collection[T
             others.append(choice)
         else:
             named.update(TopicPartition(choice.topic, number) for number in choice.partitions)
-    return named | {key for key in (find_partitions(brokers, others) if others else ()) if key in ongoing}
+    return named | {
+        key for key in (find_partitions(brokers, others) if others else ()) if key in ongoing
+    }
 
 
 def verify(brokers: Brokers, plan: Assignment) -> PlanStatus:
-    """Compare the cluster with a plan, and remove the throttle if no partition is moving. Raises ClientError."""
+    """Compare the cluster with a plan, and remove the throttle if no partition is moving.
+
+    Raises ClientError.
+    """
     found = survey_partitions(brokers)
     return PlanStatus(
         partitions=tuple(status_of(key, replicas, found) for key, replicas in sorted(plan.items())),
         moving=len(found.ongoing.keys() & plan.keys()),
-        is_throttle_removed=not found.ongoing and Throttles(brokers).remove({key.topic for key in plan if key in found.assignment}),
+        is_throttle_removed=not found.ongoing
+        and Throttles(brokers).remove({key.topic for key in plan if key in found.assignment}),
     )
 
 
@@ -119,5 +169,12 @@ def status_of(key: TopicPartition, planned: tuple[int, ...], found: Survey) -> M
         return MoveStatus(*key, planned, "missing", "no such partition")
     if found.assignment[key] == planned:
         return MoveStatus(*key, planned, "moving" if key in found.ongoing else "complete", None)
-    instead = " instead of ".join(",".join(map(str, nodes)) for nodes in (found.assignment[key], planned))
-    return MoveStatus(*key, planned, "elsewhere", f"moving to {instead}" if key in found.ongoing else f"on {instead}, and not moving")
+    instead = " instead of ".join(
+        ",".join(map(str, nodes)) for nodes in (found.assignment[key], planned)
+    )
+    return MoveStatus(
+        *key,
+        planned,
+        "elsewhere",
+        f"moving to {instead}" if key in found.ongoing else f"on {instead}, and not moving",
+    )

@@ -20,7 +20,10 @@ from .survey import Survey
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A change of the replicas of a partition. `replicas` are its brokers without this move. The first one is the preferred leader."""
+    """A change of the replicas of a partition.
+
+    `replicas` are its brokers without this move. The first one is the preferred leader.
+    """
 
     topic: str
     partition: int
@@ -32,7 +35,9 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLoad:
-    """How many partitions a broker leads, and the number and size of its replicas: before a plan, and after it."""
+    """How many partitions a broker leads, and the number and size of its replicas: before a plan,
+    and after it.
+    """
 
     broker: int
     rack: str | None
@@ -46,10 +51,13 @@ class BrokerLoad:
 
 @dataclass(frozen=True, slots=True)
 class MovePlan:
-    """The moves that rebalance a cluster or empty a broker. `ongoing` is the number of other moves that were already in progress.
+    """The moves that rebalance a cluster or empty a broker.
 
-    The moves copy `copy_bytes`. With the throttle, that takes at least `duration_s`, which is None without a throttle.
-    `warnings` name cordoned brokers, and throttles of the operator that apply instead of the given one.
+    `ongoing` is the number of other moves that were already in progress.
+
+    The moves copy `copy_bytes`. With the throttle, that takes at least `duration_s`, which is None
+    without a throttle. `warnings` name cordoned brokers, and throttles of the operator that apply
+    instead of the given one.
     """
 
     moves: tuple[Move, ...]
@@ -62,7 +70,10 @@ class MovePlan:
 
 @dataclass(frozen=True, slots=True)
 class MoveStatus:
-    """How a partition compares with its planned `replicas`. `problem` explains the states `elsewhere` and `missing`."""
+    """How a partition compares with its planned `replicas`.
+
+    `problem` explains the states `elsewhere` and `missing`.
+    """
 
     topic: str
     partition: int
@@ -73,7 +84,10 @@ class MoveStatus:
 
 @dataclass(frozen=True, slots=True)
 class PlanStatus:
-    """How the cluster compares with a plan. `moving` is the number of its partitions that are being moved."""
+    """How the cluster compares with a plan.
+
+    `moving` is the number of its partitions that are being moved.
+    """
 
     partitions: tuple[MoveStatus, ...]
     moving: int
@@ -81,22 +95,44 @@ class PlanStatus:
 
 
 def ongoing_move(key: TopicPartition, move: Ongoing) -> Move:
-    return Move(key.topic, key.partition, move.origin, move.target, adding=move.adding, removing=move.removing)
+    return Move(
+        key.topic,
+        key.partition,
+        move.origin,
+        move.target,
+        adding=move.adding,
+        removing=move.removing,
+    )
 
 
 def planned_move(key: TopicPartition, before: tuple[int, ...], after: tuple[int, ...]) -> Move:
-    adding, removing = tuple(node for node in after if node not in before), tuple(node for node in before if node not in after)
+    adding, removing = (
+        tuple(node for node in after if node not in before),
+        tuple(node for node in before if node not in after),
+    )
     return Move(key.topic, key.partition, before, after, adding=adding, removing=removing)
 
 
-def describe_plan(brokers: Brokers, found: Survey, plan: Assignment, *, rate_bytes: int, warnings: Iterable[str] = ()) -> MovePlan:
+def describe_plan(
+    brokers: Brokers,
+    found: Survey,
+    plan: Assignment,
+    *,
+    rate_bytes: int,
+    warnings: Iterable[str] = (),
+) -> MovePlan:
     """Return what a plan for all partitions changes."""
-    moves = {key: planned_move(key, found.assignment[key], replicas) for key, replicas in sorted(found.changes(plan).items())}
+    moves = {
+        key: planned_move(key, found.assignment[key], replicas)
+        for key, replicas in sorted(found.changes(plan).items())
+    }
     received = _bytes_by_broker({key: move.adding for key, move in moves.items()}, found.sizes)
     own_rates = []
     if moves and rate_bytes:
         with contextlib.suppress(ClientError):  # Not every user may read a broker's configs.
-            own_rates = Throttles(brokers).own_rates({node for move in moves.values() for node in (*move.replicas, *move.adding)})
+            own_rates = Throttles(brokers).own_rates(
+                {node for move in moves.values() for node in (*move.replicas, *move.adding)}
+            )
     counts = (
         *_loads(found.assignment, found.leaders.values(), found.sizes),
         *_loads(plan, (replicas[0] for replicas in plan.values() if replicas), found.sizes),
@@ -105,16 +141,25 @@ def describe_plan(brokers: Brokers, found: Survey, plan: Assignment, *, rate_byt
     return MovePlan(
         moves=tuple(moves.values()),
         ongoing=len(found.ongoing),
-        brokers=tuple(BrokerLoad(node, found.racks.get(node), *(count[node] for count in counts)) for node in nodes),
+        brokers=tuple(
+            BrokerLoad(node, found.racks.get(node), *(count[node] for count in counts))
+            for node in nodes
+        ),
         copy_bytes=received.total(),
         duration_s=-(-max(received.values(), default=0) // rate_bytes) if rate_bytes else None,
         warnings=(*own_rates, *warnings),
     )
 
 
-def _loads(assignment: Assignment, leaders: Iterable[int], sizes: Mapping[TopicPartition, int]) -> tuple[Counter[int], ...]:
+def _loads(
+    assignment: Assignment, leaders: Iterable[int], sizes: Mapping[TopicPartition, int]
+) -> tuple[Counter[int], ...]:
     """Return the leaders, replicas and bytes by broker."""
-    return Counter(leaders), Counter(node for replicas in assignment.values() for node in replicas), _bytes_by_broker(assignment, sizes)
+    return (
+        Counter(leaders),
+        Counter(node for replicas in assignment.values() for node in replicas),
+        _bytes_by_broker(assignment, sizes),
+    )
 
 
 def _bytes_by_broker(assignment: Assignment, sizes: Mapping[TopicPartition, int]) -> Counter[int]:

@@ -25,42 +25,69 @@ class Survey:
     ongoing: Mapping[TopicPartition, Ongoing]
     leaders: Mapping[TopicPartition, int]
     down: frozenset[int] = frozenset()  # Registered brokers that are not running.
-    sizes: Mapping[TopicPartition, int] = field(default_factory=dict)  # The size of the largest replica, if a broker reports it.
+    # The size of the largest replica, if a broker reports it.
+    sizes: Mapping[TopicPartition, int] = field(default_factory=dict)
     cordoned: frozenset[int] = frozenset()  # Running brokers that get no new replicas.
-    machines: Mapping[int, str] = field(default_factory=dict)  # The machine of each running broker that names one.
-    silent: Mapping[int, str] = field(default_factory=dict)  # The error of each broker that counts as running, but did not answer.
+    # The machine of each running broker that names one.
+    machines: Mapping[int, str] = field(default_factory=dict)
+    # The error of each broker that counts as running, but did not answer.
+    silent: Mapping[int, str] = field(default_factory=dict)
 
     def hosted(self, node_id: int) -> list[TopicPartition]:
         """Return the partitions with a replica on this broker, including those that are leaving it."""
         return [
-            key for key, replicas in self.assignment.items() if node_id in replicas or (key in self.ongoing and node_id in self.ongoing[key].replicas)
+            key
+            for key, replicas in self.assignment.items()
+            if node_id in replicas
+            or (key in self.ongoing and node_id in self.ongoing[key].replicas)
         ]
 
     def changes(self, plan: Assignment) -> dict[TopicPartition, tuple[int, ...]]:
         """Return the part of a plan that is neither done nor in progress."""
-        return {key: replicas for key, replicas in plan.items() if self.assignment.get(key) != replicas}
+        return {
+            key: replicas for key, replicas in plan.items() if self.assignment.get(key) != replicas
+        }
 
     def check_all_run(self, *, but: int | None = None) -> None:
         """Raise ClientError if a broker other than `but` is down: its replicas would look lost."""
         if down := sorted(self.down - {but}):
-            raise ClientError(f"broker {down[0]} is down: start it, or replace it with `{shell_command('raftlog', 'cluster', 'replace', down[0])}`")
+            raise ClientError(
+                f"broker {down[0]} is down: start it, "
+                f"or replace it with `{shell_command('raftlog', 'cluster', 'replace', down[0])}`"
+            )
         self.check_all_answer(but=but)
 
     def check_all_answer(self, *, but: int | None = None) -> None:
-        """Raise ClientError if a broker other than `but` counts as running but did not answer. A plan would give it replicas."""
+        """Raise ClientError if a broker other than `but` counts as running but did not answer.
+
+        A plan would give it replicas.
+        """
         if silent := sorted(self.silent.keys() - {but}):
-            raise ClientError(f"broker {silent[0]} is down, or does not answer: {self.silent[silent[0]]}")
+            raise ClientError(
+                f"broker {silent[0]} is down, or does not answer: {self.silent[silent[0]]}"
+            )
 
 
 def survey_partitions(brokers: Brokers) -> Survey:
-    """Survey only the replicas and moves. This does not ask each broker, so the fields from `down` on are empty. Raises ClientError."""
-    ongoing = list_ongoing(brokers)  # Before the metadata, so that a move that ends in between is not missed.
+    """Survey only the replicas and moves.
+
+    This does not ask each broker, so the fields from `down` on are empty. Raises ClientError.
+    """
+    # Before the metadata, so that a move that ends in between is not missed.
+    ongoing = list_ongoing(brokers)
     metadata = brokers.retry(brokers.metadata)
     return Survey(
         racks=dict(sorted((broker.node_id, broker.rack) for broker in metadata.brokers)),
-        assignment={key: ongoing[key].target if key in ongoing else replicas for key, replicas in assignment_of(metadata).items()},
+        assignment={
+            key: ongoing[key].target if key in ongoing else replicas
+            for key, replicas in assignment_of(metadata).items()
+        },
         ongoing=ongoing,
-        leaders={TopicPartition(topic.name, each.partition_index): each.leader_id for topic in metadata.topics for each in topic.partitions},
+        leaders={
+            TopicPartition(topic.name, each.partition_index): each.leader_id
+            for topic in metadata.topics
+            for each in topic.partitions
+        },
     )
 
 
@@ -68,7 +95,11 @@ def survey(brokers: Brokers) -> Survey:
     """Survey the partitions, the brokers and their disks. Raises ClientError."""
     registered = registered_brokers(brokers)
     found = survey_partitions(brokers)
-    down = {broker.broker_id for broker in registered if broker.broker_id not in found.racks or broker.is_fenced}
+    down = {
+        broker.broker_id
+        for broker in registered
+        if broker.broker_id not in found.racks or broker.is_fenced
+    }
     if not knows_fenced_brokers(brokers):
         replicas = (*found.assignment.values(), *(move.replicas for move in found.ongoing.values()))
         down |= {node for nodes in replicas for node in nodes} - found.racks.keys()
@@ -80,7 +111,8 @@ def survey(brokers: Brokers) -> Survey:
         try:
             directories = directories_of(brokers, node, None, is_patient=False)
         except ClientError as error:
-            if isinstance(error, Unreachable):  # It may have just stopped. A user who may not see the disks gets a plan without sizes.
+            # It may have just stopped. A user who may not see the disks gets a plan without sizes.
+            if isinstance(error, Unreachable):
                 silent[node] = str(error)
                 continue
             directories = []
@@ -91,4 +123,12 @@ def survey(brokers: Brokers) -> Survey:
             sizes[key] = max(sizes.get(key, 0), replica.size_bytes)
         machines |= machines_of(brokers, [node])
     racks = {node: rack for node, rack in found.racks.items() if node not in down}
-    return replace(found, racks=racks, down=frozenset(down), sizes=sizes, cordoned=frozenset(cordoned), machines=machines, silent=silent)
+    return replace(
+        found,
+        racks=racks,
+        down=frozenset(down),
+        sizes=sizes,
+        cordoned=frozenset(cordoned),
+        machines=machines,
+        silent=silent,
+    )

@@ -29,7 +29,10 @@ def watch_moves(brokers: Brokers, plan: Assignment, progress: OnProgress | None)
     meter, report, total = CopyMeter(brokers), Reporter(progress), len(plan)
     while ongoing := {key: found for key, found in list_ongoing(brokers).items() if key in plan}:
         done = total - len(ongoing)
-        report((done + meter.fraction(ongoing) * len(ongoing)) / total, f"{done:,} of {total:,} partitions{meter.text}")
+        report(
+            (done + meter.fraction(ongoing) * len(ongoing)) / total,
+            f"{done:,} of {total:,} partitions{meter.text}",
+        )
         time.sleep(WATCH_PAUSE_S)
     if total:
         report(1.0, f"{total:,} of {total:,} partitions")
@@ -61,11 +64,15 @@ def wait_for_metadata(brokers: Brokers, plan: Assignment) -> None:
 
 
 class CopyMeter:
-    """Measures the copied part of the moves by the sizes of the replicas. It stays 0 if the brokers do not report them."""
+    """Measures the copied part of the moves by the sizes of the replicas.
+
+    It stays 0 if the brokers do not report them.
+    """
 
     def __init__(self, brokers: Brokers) -> None:
         self.text = ""
-        self.written_bytes_s = 0.0  # What clients write to the moving partitions of the busiest broker.
+        # What clients write to the moving partitions of the busiest broker.
+        self.written_bytes_s = 0.0
         self._brokers = brokers
         self._fraction = 0.0
         self._asked_s = float("-inf")
@@ -82,11 +89,17 @@ class CopyMeter:
         partitions = sorted(ongoing)
         try:
             sizes = replica_sizes(self._brokers, nodes, grouped(partitions))
-            starts, ends = local_starts(self._brokers, partitions), known_offsets(self._brokers, partitions, LATEST)
+            starts, ends = (
+                local_starts(self._brokers, partitions),
+                known_offsets(self._brokers, partitions, LATEST),
+            )
         except ClientError:
             return self._fraction
         written = written_bytes(ongoing, sizes, starts, self._ends, ends)
-        self.written_bytes_s = busiest_broker(written, {key: move.replicas for key, move in ongoing.items()}) / elapsed_s
+        self.written_bytes_s = (
+            busiest_broker(written, {key: move.replicas for key, move in ongoing.items()})
+            / elapsed_s
+        )
         self._ends = ends
         copied, total = copied_bytes(ongoing, sizes)
         self._fraction = copied / total if total else 0.0
@@ -94,8 +107,12 @@ class CopyMeter:
         return self._fraction
 
 
-def copied_bytes(ongoing: Mapping[TopicPartition, Ongoing], sizes: Mapping[tuple[int, str, int], int]) -> tuple[int, int]:
-    """The size of the added replicas now, and at the end, when each is as large as the largest existing replica."""
+def copied_bytes(
+    ongoing: Mapping[TopicPartition, Ongoing], sizes: Mapping[tuple[int, str, int], int]
+) -> tuple[int, int]:
+    """The size of the added replicas now, and at the end, when each is as large as the largest
+    existing replica.
+    """
     copied = total = 0
     for key, move in ongoing.items():
         whole = max((sizes.get((node, *key), 0) for node in move.origin), default=0)
@@ -112,7 +129,8 @@ def written_bytes(
     before: Mapping[TopicPartition, int],
     ends: Mapping[TopicPartition, int],
 ) -> dict[TopicPartition, float]:
-    """How much clients have written to each moving partition since its log ended at `before`, by the average size of its records.
+    """How much clients have written to each moving partition since its log ended at `before`, by
+    the average size of its records.
 
     The growth of its files is no measure, because retention may delete just as much.
     """
@@ -123,7 +141,9 @@ def written_bytes(
     return written
 
 
-def busiest_broker(written: Mapping[TopicPartition, float], replicas: Mapping[TopicPartition, Iterable[int]]) -> float:
+def busiest_broker(
+    written: Mapping[TopicPartition, float], replicas: Mapping[TopicPartition, Iterable[int]]
+) -> float:
     """The largest sum of what is written to the replicas of one broker."""
     sums: dict[int, float] = defaultdict(float)
     for key, amount in written.items():

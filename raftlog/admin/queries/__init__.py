@@ -8,5 +8,6 @@ archive.py                                       the archive, and what lies ther
 reassignments.py, throttles.py                   moves of replicas
 partitions.py, names.py                          parse what users name: `orders:0,2-4`, `log*`, `preparing-rebalance`
 
-The numbers of APIs and errors stand beside the requests that use them. `raftlog.protocol` has their names, but is slow to import.
+The numbers of APIs and errors stand beside the requests that use them. `raftlog.protocol` has their
+names, but is slow to import.
 """

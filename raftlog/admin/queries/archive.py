@@ -52,7 +52,9 @@ def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
         try:
             found[node] = None if text is None else ArchiveReport.parse(text)
         except ValueError as error:
-            raise ClientError(f"the report of broker {node} on the archive can't be read: {error}") from None
+            raise ClientError(
+                f"the report of broker {node} on the archive can't be read: {error}"
+            ) from None
     return found
 
 
@@ -88,7 +90,9 @@ def ask_owner(brokers: Brokers) -> Answer | None:
     return ask(brokers, nodes[0], OWNER, wait_s=OWNER_WAIT_S) if nodes else None
 
 
-def failed_stores(brokers: Brokers, reports: Mapping[int, ArchiveReport | None]) -> dict[int, Answer]:
+def failed_stores(
+    brokers: Brokers, reports: Mapping[int, ArchiveReport | None]
+) -> dict[int, Answer]:
     """Let the brokers that know of no problem ask the store. Return the first answer that is bad.
 
     With nothing to upload, a broker notices the loss of its store only after a minute. Each broker
@@ -115,11 +119,15 @@ def tiered_among(brokers: Brokers, topics: Sequence[str]) -> list[str]:
     resources = [Resource(TOPIC, name) for name in topics]
     found = describe_several(brokers, resources, [TIERED], with_synonyms=False)
     return [
-        resource.name for resource, configs in found.items() if not isinstance(configs, ClientError) and any(each.value == "true" for each in configs)
+        resource.name
+        for resource, configs in found.items()
+        if not isinstance(configs, ClientError) and any(each.value == "true" for each in configs)
     ]
 
 
-def placements_of(brokers: Brokers, topics: Sequence[str]) -> dict[TopicPartition, Placement | None]:
+def placements_of(
+    brokers: Brokers, topics: Sequence[str]
+) -> dict[TopicPartition, Placement | None]:
     """Return where the records of tiered topics are, or None if a leader does not answer.
 
     Raises ClientError.

@@ -15,11 +15,15 @@ from raftlog.ids import MACHINE_CONFIG_PREFIX
 
 from .configs import BROKER, RESOURCE_TYPES, SOURCES, Resource, describe_configs
 
-FENCED_BROKERS_VERSION: Final = 2  # Earlier versions of DescribeCluster leave out brokers that are down.
+# Earlier versions of DescribeCluster leave out brokers that are down.
+FENCED_BROKERS_VERSION: Final = 2
 
 
 def registered_brokers(brokers: Brokers) -> list[Any]:
-    """All registered brokers, by DescribeCluster. Clusters before Kafka 4.0 leave out fenced brokers."""
+    """All registered brokers, by DescribeCluster.
+
+    Clusters before Kafka 4.0 leave out fenced brokers.
+    """
 
     def ask() -> list[Any]:
         answer = brokers.ask(ApiKey.DESCRIBE_CLUSTER, {"include_fenced_brokers": True})
@@ -31,27 +35,47 @@ def registered_brokers(brokers: Brokers) -> list[Any]:
 
 def knows_fenced_brokers(brokers: Brokers) -> bool:
     """True if `registered_brokers` also has the brokers that are down."""
-    return brokers.client().supported_versions()[ApiKey.DESCRIBE_CLUSTER][1] >= FENCED_BROKERS_VERSION
+    return (
+        brokers.client().supported_versions()[ApiKey.DESCRIBE_CLUSTER][1] >= FENCED_BROKERS_VERSION
+    )
 
 
 def is_running(brokers: Brokers, node_id: int) -> bool:
     """True if a broker is registered and not fenced. Raises ClientError."""
-    return any(broker.broker_id == node_id and not broker.is_fenced for broker in registered_brokers(brokers))
+    return any(
+        broker.broker_id == node_id and not broker.is_fenced
+        for broker in registered_brokers(brokers)
+    )
 
 
-def machines_of(brokers: Brokers, node_ids: Iterable[int], *, asked: Iterable[int] | None = None) -> dict[int, str]:
-    """The machine of each of these brokers that names one. Each `asked` broker tells those of all. By default, these brokers are asked.
+def machines_of(
+    brokers: Brokers, node_ids: Iterable[int], *, asked: Iterable[int] | None = None
+) -> dict[int, str]:
+    """The machine of each of these brokers that names one.
 
-    A user who may not read the configs of brokers gets none. The controller still refuses two replicas on one machine.
+    Each `asked` broker tells those of all. By default, these brokers are asked.
+
+    A user who may not read the configs of brokers gets none. The controller still refuses two
+    replicas on one machine.
     """
     names = {f"{MACHINE_CONFIG_PREFIX}{node_id}": node_id for node_id in node_ids}
-    resource = {"resource_type": RESOURCE_TYPES[BROKER], "resource_name": "", "configuration_keys": list(names)}
+    resource = {
+        "resource_type": RESOURCE_TYPES[BROKER],
+        "resource_name": "",
+        "configuration_keys": list(names),
+    }
     found: dict[int, str] = {}
     for node_id in names.values() if asked is None else asked:
         if node_id not in found and len(found) < len(names):
             with contextlib.suppress(ClientError):  # The broker may have just stopped.
-                (result,) = brokers.ask(ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, node_id=node_id).results
-                found |= {names[config.name]: config.value for config in result.configs if config.name in names}
+                (result,) = brokers.ask(
+                    ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, node_id=node_id
+                ).results
+                found |= {
+                    names[config.name]: config.value
+                    for config in result.configs
+                    if config.name in names
+                }
     return found
 
 
@@ -71,8 +95,14 @@ def find_voters(brokers: Brokers) -> dict[int, str]:
     """The controllers with their addresses. Raises ClientError."""
     found = brokers.retry(lambda: describe_controllers(brokers.client()))
     if not found:  # Before Kafka 3.9, DescribeQuorum does not report the addresses.
-        text = str(static_configs(brokers, brokers.node_ids()[0]).get("controller.quorum.voters") or "")
-        found = {int(number): address for number, _, address in (part.strip().partition("@") for part in text.split(",")) if number.isdecimal()}
+        text = str(
+            static_configs(brokers, brokers.node_ids()[0]).get("controller.quorum.voters") or ""
+        )
+        found = {
+            int(number): address
+            for number, _, address in (part.strip().partition("@") for part in text.split(","))
+            if number.isdecimal()
+        }
     return found
 
 

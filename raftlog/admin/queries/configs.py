@@ -19,11 +19,19 @@ if TYPE_CHECKING:
 TOPIC: Final = "topic"
 BROKER: Final = "broker"
 CLIENT_METRICS: Final = "client-metrics"
-RESOURCE_TYPES: Final[Mapping[str, int]] = {TOPIC: 2, BROKER: 4, "broker-logger": 8, CLIENT_METRICS: 16, "group": 32}
+RESOURCE_TYPES: Final[Mapping[str, int]] = {
+    TOPIC: 2,
+    BROKER: 4,
+    "broker-logger": 8,
+    CLIENT_METRICS: 16,
+    "group": 32,
+}
 TYPE_NAMES: Final[Mapping[int, str]] = {code: name for name, code in RESOURCE_TYPES.items()}
 ALL_TYPES_VERSION: Final = 1  # Version 0 of ListConfigResources lists only client metrics.
-OF_ONE_BROKER: Final = frozenset({BROKER, "broker-logger"})  # Requests about these kinds must go to the broker itself.
-ALL_BROKERS: Final = "default"  # The user's name for the configs of all brokers; in the protocol it is "".
+# Requests about these kinds must go to the broker itself.
+OF_ONE_BROKER: Final = frozenset({BROKER, "broker-logger"})
+# The user's name for the configs of all brokers; in the protocol it is "".
+ALL_BROKERS: Final = "default"
 
 # Sources and types of values, by the numbers of the protocol.
 DEFAULT_SOURCE: Final = "default"
@@ -57,7 +65,10 @@ SUBTRACT: Final = 3
 
 
 class Resource(NamedTuple):
-    """Something that has configs. `name` is a topic, a group, a subscription, a broker's id, or "" for all brokers."""
+    """Something that has configs.
+
+    `name` is a topic, a group, a subscription, a broker's id, or "" for all brokers.
+    """
 
     kind: str
     name: str
@@ -98,7 +109,10 @@ def parse_resource(kind: str, name: str) -> Resource:
     if singular == BROKER and name == ALL_BROKERS:
         return Resource(BROKER, "")
     if singular in OF_ONE_BROKER and not (name.isdecimal() and len(name) <= NUMBER_LENGTH_MAX):
-        raise InvalidArgument(f"{name!r} is not the id of a broker" + (f" or {ALL_BROKERS!r}" if singular == BROKER else ""))
+        raise InvalidArgument(
+            f"{name!r} is not the id of a broker"
+            + (f" or {ALL_BROKERS!r}" if singular == BROKER else "")
+        )
     if not name:
         raise InvalidArgument(f"the {singular}'s name is empty")
     return Resource(singular, name)
@@ -111,7 +125,9 @@ def parse_change(text: str) -> Change:
     name = (name if operation == SET else name[:-1]).strip()
     if not (separator and name):
         raise InvalidArgument(f"{text!r} is not name=value, name+=item or name-=item")
-    return Change(name, operation, value_of(name, value.strip()) if operation == SET else value.strip())
+    return Change(
+        name, operation, value_of(name, value.strip()) if operation == SET else value.strip()
+    )
 
 
 def parse_changes(settings: Sequence[str], unset: Sequence[str] = ()) -> list[Change]:
@@ -120,7 +136,10 @@ def parse_changes(settings: Sequence[str], unset: Sequence[str] = ()) -> list[Ch
 
 
 def checked(changes: list[Change]) -> list[Change]:
-    """Return the changes. Raises InvalidArgument if there are none, or if a config is given twice."""
+    """Return the changes.
+
+    Raises InvalidArgument if there are none, or if a config is given twice.
+    """
     if not changes:
         raise InvalidArgument("no changes are given")
     names = [change.name for change in changes]
@@ -130,8 +149,17 @@ def checked(changes: list[Change]) -> list[Change]:
     return changes
 
 
-def describe_configs(brokers: Brokers, resource: Resource, names: Sequence[str] | None = None, *, with_docs: bool = False) -> list[Fields]:
-    """Return the configs of a resource, or only those in `names`, sorted by name. Raises ClientError."""
+def describe_configs(
+    brokers: Brokers,
+    resource: Resource,
+    names: Sequence[str] | None = None,
+    *,
+    with_docs: bool = False,
+) -> list[Fields]:
+    """Return the configs of a resource, or only those in `names`, sorted by name.
+
+    Raises ClientError.
+    """
     found = describe_several(brokers, [resource], names, with_docs=with_docs)[resource]
     if isinstance(found, ClientError):
         raise found
@@ -139,12 +167,25 @@ def describe_configs(brokers: Brokers, resource: Resource, names: Sequence[str] 
 
 
 def describe_several(
-    brokers: Brokers, resources: Sequence[Resource], names: Sequence[str] | None = None, *, with_docs: bool = False, with_synonyms: bool = True
+    brokers: Brokers,
+    resources: Sequence[Resource],
+    names: Sequence[str] | None = None,
+    *,
+    with_docs: bool = False,
+    with_synonyms: bool = True,
 ) -> dict[Resource, list[Fields] | ClientError]:
-    """Return the configs of each resource, sorted by name, or its error. One broker must be able to answer for all. Raises ClientError."""
+    """Return the configs of each resource, sorted by name, or its error.
+
+    One broker must be able to answer for all. Raises ClientError.
+    """
     request = {
         "resources": [
-            {"resource_type": RESOURCE_TYPES[resource.kind], "resource_name": resource.name, "configuration_keys": names} for resource in resources
+            {
+                "resource_type": RESOURCE_TYPES[resource.kind],
+                "resource_name": resource.name,
+                "configuration_keys": names,
+            }
+            for resource in resources
         ],
         "include_synonyms": with_synonyms,
         "include_documentation": with_docs,
@@ -152,12 +193,16 @@ def describe_several(
 
     def ask() -> dict[Resource, list[Fields] | ClientError]:
         found: dict[Resource, list[Fields] | ClientError] = {}
-        for result in brokers.ask(ApiKey.DESCRIBE_CONFIGS, request, node_id=resources[0].node_id).results:
+        for result in brokers.ask(
+            ApiKey.DESCRIBE_CONFIGS, request, node_id=resources[0].node_id
+        ).results:
             resource = Resource(TYPE_NAMES[result.resource_type], result.resource_name)
             try:
                 check(
                     result.error_code,
-                    "no such topic" if result.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION else result.error_message,
+                    "no such topic"
+                    if result.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+                    else result.error_message,
                     about=resource,
                 )
                 found[resource] = sorted(result.configs, key=lambda config: config.name)
@@ -171,19 +216,27 @@ def describe_several(
 
 
 def unknown_names(brokers: Brokers, resource: Resource, names: Sequence[str]) -> list[str]:
-    """Return the names that no config of the resource can have, as far as that is known. A cluster unsets any name without an error.
+    """Return the names that no config of the resource can have, as far as that is known.
 
-    Brokers are not checked: they take the configs of plug-ins, and describe those only while they are set.
+    A cluster unsets any name without an error.
+
+    Brokers are not checked: they take the configs of plug-ins, and describe those only while they
+    are set.
     """
     if not names or resource.kind in OF_ONE_BROKER:
         return []
-    from raftlog.config.ignored import NAMES  # Among them are the topic configs of Kafka that raftlog does not describe.
+    # Among them are the topic configs of Kafka that raftlog does not describe.
+    from raftlog.config.ignored import NAMES
 
     try:
         configs = describe_several(brokers, [resource], names, with_synonyms=False)[resource]
     except Refused:
         return []
-    return [] if isinstance(configs, ClientError) else sorted(set(names) - {config.name for config in configs} - NAMES.keys())
+    return (
+        []
+        if isinstance(configs, ClientError)
+        else sorted(set(names) - {config.name for config in configs} - NAMES.keys())
+    )
 
 
 def alter_configs(
@@ -194,20 +247,32 @@ def alter_configs(
     for node_id in dict.fromkeys(resource.node_id for resource in changes):
         chosen = [resource for resource in changes if resource.node_id == node_id]
         try:
-            outcomes |= _alter_at(brokers, node_id, {resource: changes[resource] for resource in chosen}, validate_only=validate_only)
+            outcomes |= _alter_at(
+                brokers,
+                node_id,
+                {resource: changes[resource] for resource in chosen},
+                validate_only=validate_only,
+            )
         except ClientError as error:
             outcomes |= dict.fromkeys(chosen, error)
     return outcomes
 
 
 def _alter_at(
-    brokers: Brokers, node_id: int | None, changes: Mapping[Resource, Sequence[Change]], *, validate_only: bool
+    brokers: Brokers,
+    node_id: int | None,
+    changes: Mapping[Resource, Sequence[Change]],
+    *,
+    validate_only: bool,
 ) -> dict[Resource, ClientError | None]:
     resources = [
         {
             "resource_type": RESOURCE_TYPES[resource.kind],
             "resource_name": resource.name,
-            "configs": [{"name": change.name, "config_operation": change.operation, "value": change.value} for change in wanted],
+            "configs": [
+                {"name": change.name, "config_operation": change.operation, "value": change.value}
+                for change in wanted
+            ],
         }
         for resource, wanted in changes.items()
     ]
@@ -215,31 +280,58 @@ def _alter_at(
     if node_id is None:
         answer = brokers.ask_controller(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, at_bootstrap=True)
     else:
-        answer = brokers.retry(lambda: brokers.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, node_id=node_id))
-    return {Resource(TYPE_NAMES[item.resource_type], item.resource_name): error_of(item.error_code, item.error_message) for item in answer.responses}
+        answer = brokers.retry(
+            lambda: brokers.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, node_id=node_id)
+        )
+    return {
+        Resource(TYPE_NAMES[item.resource_type], item.resource_name): error_of(
+            item.error_code, item.error_message
+        )
+        for item in answer.responses
+    }
 
 
 def list_resources(brokers: Brokers, kind: str | None) -> list[Resource]:
-    """Return all topics and brokers, and the other resources that have configs. Raises ClientError."""
-    version_max = brokers.retry(lambda: brokers.client().supported_versions()).get(ApiKey.LIST_CONFIG_RESOURCES, (0, 0))[1]
+    """Return all topics and brokers, and the other resources that have configs.
+
+    Raises ClientError.
+    """
+    version_max = brokers.retry(lambda: brokers.client().supported_versions()).get(
+        ApiKey.LIST_CONFIG_RESOURCES, (0, 0)
+    )[1]
     if version_max < ALL_TYPES_VERSION and kind in (None, TOPIC, BROKER):
-        return [resource for resource in _listed_by_metadata(brokers) if kind in (None, resource.kind)]
+        return [
+            resource for resource in _listed_by_metadata(brokers) if kind in (None, resource.kind)
+        ]
     wanted = [] if kind is None else [RESOURCE_TYPES[kind]]
     version_min = 0 if kind == CLIENT_METRICS else ALL_TYPES_VERSION
-    answer = brokers.retry(lambda: brokers.ask(ApiKey.LIST_CONFIG_RESOURCES, {"resource_types": wanted}, version_min=version_min))
+    answer = brokers.retry(
+        lambda: brokers.ask(
+            ApiKey.LIST_CONFIG_RESOURCES, {"resource_types": wanted}, version_min=version_min
+        )
+    )
     check(answer.error_code)
-    return sorted(Resource(TYPE_NAMES.get(item.resource_type, str(item.resource_type)), item.resource_name) for item in answer.config_resources)
+    return sorted(
+        Resource(TYPE_NAMES.get(item.resource_type, str(item.resource_type)), item.resource_name)
+        for item in answer.config_resources
+    )
 
 
 def _listed_by_metadata(brokers: Brokers) -> list[Resource]:
     """Return brokers and topics, for clusters that can't list other resources."""
     metadata = brokers.retry(brokers.metadata)
     nodes = sorted(broker.node_id for broker in metadata.brokers)
-    return [*(Resource(BROKER, str(node)) for node in nodes), *(Resource(TOPIC, name) for name in sorted(topic.name for topic in metadata.topics))]
+    return [
+        *(Resource(BROKER, str(node)) for node in nodes),
+        *(Resource(TOPIC, name) for name in sorted(topic.name for topic in metadata.topics)),
+    ]
 
 
 def value_of(name: str, text: str) -> str:
-    """Return the value of a config as Kafka expects it, see `config_value`. Raises InvalidArgument."""
+    """Return the value of a config as Kafka expects it, see `config_value`.
+
+    Raises InvalidArgument.
+    """
     try:
         return config_value(name, text)
     except ValueError as error:

@@ -1,4 +1,7 @@
-"""Requests about groups of all types: their members, and committed offsets. The offsets of share groups are in shares.py."""
+"""Requests about groups of all types: their members, and committed offsets.
+
+The offsets of share groups are in shares.py.
+"""
 
 from __future__ import annotations
 
@@ -20,44 +23,84 @@ if TYPE_CHECKING:
 
 SHARE: Final = "share"  # A type of group.
 
-BY_NAME_VERSION_MAX: Final = 9  # Later versions of OffsetCommit and OffsetFetch have topic ids instead of names.
+# Later versions of OffsetCommit and OffsetFetch have topic ids instead of names.
+BY_NAME_VERSION_MAX: Final = 9
 SEVERAL_VERSION_MIN: Final = 8  # From this version on, OffsetFetch can ask for several groups.
 GROUPS_PER_REQUEST_MAX: Final = 500
 STATES_VERSION_MIN: Final = 4
 TYPES_VERSION_MIN: Final = 5
-WHY_NOT_DELETED: Final[Mapping[int, str]] = {Code.GROUP_ID_NOT_FOUND: "no such group", Code.NON_EMPTY_GROUP: "it has members: stop them first"}
+WHY_NOT_DELETED: Final[Mapping[int, str]] = {
+    Code.GROUP_ID_NOT_FOUND: "no such group",
+    Code.NON_EMPTY_GROUP: "it has members: stop them first",
+}
 NO_GENERATION: Final = -1
 LEAVE_EPOCH: Final = -1  # The member epoch in the last heartbeat of a member.
-UNCHANGED_TASKS: Final = ("active_tasks", "standby_tasks", "warmup_tasks", "client_tags", "task_offsets", "task_end_offsets")
-HEARTBEATS: Final[Mapping[str | None, tuple[int, Mapping[str, Any]]]] = {  # By type of group, with the fields that have no default.
+UNCHANGED_TASKS: Final = (
+    "active_tasks",
+    "standby_tasks",
+    "warmup_tasks",
+    "client_tags",
+    "task_offsets",
+    "task_end_offsets",
+)
+# By type of group, with the fields that have no default.
+HEARTBEATS: Final[Mapping[str | None, tuple[int, Mapping[str, Any]]]] = {
     "consumer": (ApiKey.CONSUMER_GROUP_HEARTBEAT, {"topic_partitions": None}),
     SHARE: (ApiKey.SHARE_GROUP_HEARTBEAT, {}),
-    "streams": (ApiKey.STREAMS_GROUP_HEARTBEAT, {"endpoint_information_epoch": 0, **dict.fromkeys(UNCHANGED_TASKS)}),
+    "streams": (
+        ApiKey.STREAMS_GROUP_HEARTBEAT,
+        {"endpoint_information_epoch": 0, **dict.fromkeys(UNCHANGED_TASKS)},
+    ),
 }
 CONSUMER_PROTOCOL: Final = "consumer"
 DEAD: Final = "dead"
 WITHOUT_MEMBERS: Final = ("empty", DEAD)  # States of a group.
 
 
-def list_groups(brokers: Brokers, *, states: Iterable[str] = (), types: Iterable[str] = ()) -> list[GroupSummary]:
-    """Return all groups without their lag, or only those in these states and of these types, by Kafka's names. Raises ClientError."""
+def list_groups(
+    brokers: Brokers, *, states: Iterable[str] = (), types: Iterable[str] = ()
+) -> list[GroupSummary]:
+    """Return all groups without their lag, or only those in these states and of these types, by
+    Kafka's names.
+
+    Raises ClientError.
+    """
     wanted = {"states_filter": list(states), "types_filter": list(types)}
-    version_min = TYPES_VERSION_MIN if wanted["types_filter"] else STATES_VERSION_MIN if wanted["states_filter"] else 0
+    version_min = (
+        TYPES_VERSION_MIN
+        if wanted["types_filter"]
+        else STATES_VERSION_MIN
+        if wanted["states_filter"]
+        else 0
+    )
     found: dict[str, GroupSummary] = {}
-    for node_id, answer in brokers.ask_all(ApiKey.LIST_GROUPS, wanted, version_min=version_min).items():
+    for node_id, answer in brokers.ask_all(
+        ApiKey.LIST_GROUPS, wanted, version_min=version_min
+    ).items():
         for group in answer.groups:
-            state, kind = state_name(group.group_state or "") or None, (group.group_type or "").lower() or None
-            found[group.group_id] = GroupSummary(group.group_id, state, kind, group.protocol_type or None, node_id)
+            state, kind = (
+                state_name(group.group_state or "") or None,
+                (group.group_type or "").lower() or None,
+            )
+            found[group.group_id] = GroupSummary(
+                group.group_id, state, kind, group.protocol_type or None, node_id
+            )
     return [found[name] for name in sorted(found)]
 
 
 def describe_group(brokers: Brokers, name: str) -> GroupDescription | None:
-    """Return a group as `describe_groups` does, or None if it does not exist. Raises ClientError."""
+    """Return a group as `describe_groups` does, or None if it does not exist.
+
+    Raises ClientError.
+    """
     return describe_groups(brokers, [name]).get(name)
 
 
 def describe_groups(brokers: Brokers, names: Sequence[str]) -> dict[str, GroupDescription]:
-    """Return the groups that exist, with their members but without their partitions. Raises ClientError for the first problem."""
+    """Return the groups that exist, with their members but without their partitions.
+
+    Raises ClientError for the first problem.
+    """
 
     def ask() -> dict[str, GroupDescription]:
         found: dict[str, GroupDescription] = {}
@@ -72,11 +115,19 @@ def describe_groups(brokers: Brokers, names: Sequence[str]) -> dict[str, GroupDe
             for api_key, read in described:
                 if rest and api_key in brokers.client(node_id).supported_versions():
                     answer = brokers.ask(api_key, {"group_ids": rest}, node_id=node_id)
-                    found |= {group.group_id: read(group, coordinator) for group in answer.groups if _is_described(group)}
+                    found |= {
+                        group.group_id: read(group, coordinator)
+                        for group in answer.groups
+                        if _is_described(group)
+                    }
                     rest = [name for name in chosen if name not in found]
             if rest:
                 answer = brokers.ask(ApiKey.DESCRIBE_GROUPS, {"groups": rest}, node_id=node_id)
-                found |= {group.group_id: classic for group in answer.groups if (classic := _classic_group(group, coordinator)) is not None}
+                found |= {
+                    group.group_id: classic
+                    for group in answer.groups
+                    if (classic := _classic_group(group, coordinator)) is not None
+                }
         return found
 
     return brokers.retry(ask)
@@ -98,7 +149,9 @@ def _is_described(group: Fields) -> bool:
     return True
 
 
-def _with_epochs(group: Fields, kind: str, members: tuple[Member, ...], coordinator: tuple[int, str]) -> GroupDescription:
+def _with_epochs(
+    group: Fields, kind: str, members: tuple[Member, ...], coordinator: tuple[int, str]
+) -> GroupDescription:
     """Return a group whose coordinator assigns the partitions."""
     return GroupDescription(
         name=group.group_id,
@@ -114,7 +167,10 @@ def _with_epochs(group: Fields, kind: str, members: tuple[Member, ...], coordina
 
 
 def _member(member: Fields, **assignment: Any) -> Member:
-    """Return a member of a consumer, share or streams group. Those of share groups have no instance id."""
+    """Return a member of a consumer, share or streams group.
+
+    Those of share groups have no instance id.
+    """
     return Member(
         member_id=member.member_id,
         client_id=member.client_id,
@@ -140,11 +196,23 @@ def _share_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescriptio
 
 def _streams_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescription:
     subtopologies = () if group.topology is None else group.topology.subtopologies or ()
-    sources = {each.subtopology_id: [*each.source_topics, *(topic.name for topic in each.repartition_source_topics)] for each in subtopologies}
+    sources = {
+        each.subtopology_id: [
+            *each.source_topics,
+            *(topic.name for topic in each.repartition_source_topics),
+        ]
+        for each in subtopologies
+    }
 
     def read_by(tasks: Fields) -> tuple[TopicPartition, ...]:
-        topics = [(topic, item.partitions) for item in tasks.active_tasks for topic in sources.get(item.subtopology_id, ())]
-        return tuple(sorted(TopicPartition(topic, number) for topic, numbers in topics for number in numbers))
+        topics = [
+            (topic, item.partitions)
+            for item in tasks.active_tasks
+            for topic in sources.get(item.subtopology_id, ())
+        ]
+        return tuple(
+            sorted(TopicPartition(topic, number) for topic, numbers in topics for number in numbers)
+        )
 
     members = tuple(
         _member(
@@ -172,7 +240,13 @@ def _consumer_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescrip
 
 
 def _owned(assignment: Fields) -> tuple[TopicPartition, ...]:
-    return tuple(sorted(TopicPartition(item.topic_name, number) for item in assignment.topic_partitions for number in item.partitions))
+    return tuple(
+        sorted(
+            TopicPartition(item.topic_name, number)
+            for item in assignment.topic_partitions
+            for number in item.partitions
+        )
+    )
 
 
 def _classic_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescription | None:
@@ -193,15 +267,25 @@ def _classic_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescript
         )
         for member in group.members
     )
-    return GroupDescription(group.group_id, state, "classic", group.protocol_data or None, members, (), *coordinator)
+    return GroupDescription(
+        group.group_id, state, "classic", group.protocol_data or None, members, (), *coordinator
+    )
 
 
 def parse_assignment(data: bytes) -> tuple[TopicPartition, ...]:
-    """Return the partitions of a classic consumer, none if the bytes are not an assignment of Kafka's consumers."""
+    """Return the partitions of a classic consumer, none if the bytes are not an assignment of
+    Kafka's consumers.
+    """
     from raftlog.protocol.consumer_protocol import read_assignment
 
     try:
-        return tuple(sorted(TopicPartition(topic, number) for topic, numbers in read_assignment(data).items() for number in numbers))
+        return tuple(
+            sorted(
+                TopicPartition(topic, number)
+                for topic, numbers in read_assignment(data).items()
+                for number in numbers
+            )
+        )
     except ValueError:
         return ()
 
@@ -213,13 +297,19 @@ def committed_offsets(brokers: Brokers, name: str) -> dict[TopicPartition, int]:
 
 def committed_metadata(brokers: Brokers, name: str) -> set[str]:
     """Return the different metadata of all committed offsets of a group. Raises ClientError."""
-    return {item.metadata or "" for _, item in partitions_in(_fetched(brokers, name).topics) if item.committed_offset >= 0}
+    return {
+        item.metadata or ""
+        for _, item in partitions_in(_fetched(brokers, name).topics)
+        if item.committed_offset >= 0
+    }
 
 
 def _fetched(brokers: Brokers, name: str) -> Fields:
     def ask() -> Fields:
         request = {"groups": [_whole(name)], "group_id": name, "topics": None}
-        answer = brokers.ask_coordinator(name, ApiKey.OFFSET_FETCH, request, version_max=BY_NAME_VERSION_MAX)
+        answer = brokers.ask_coordinator(
+            name, ApiKey.OFFSET_FETCH, request, version_max=BY_NAME_VERSION_MAX
+        )
         group: Fields = answer.groups[0] if answer.groups else answer
         check(group.error_code)
         return group
@@ -227,21 +317,54 @@ def _fetched(brokers: Brokers, name: str) -> Fields:
     return brokers.retry(ask)
 
 
-def committed_by_name(brokers: Brokers, names: Sequence[str]) -> dict[str, dict[TopicPartition, int]]:
-    """Return the committed offsets of each of these groups, with as few requests as the cluster allows. Raises ClientError."""
-    together = len(names) > 1 and brokers.client().supported_versions()[ApiKey.OFFSET_FETCH][1] >= SEVERAL_VERSION_MIN
+def committed_by_name(
+    brokers: Brokers, names: Sequence[str]
+) -> dict[str, dict[TopicPartition, int]]:
+    """Return the committed offsets of each of these groups, with as few requests as the cluster
+    allows.
+
+    Raises ClientError.
+    """
+    together = (
+        len(names) > 1
+        and brokers.client().supported_versions()[ApiKey.OFFSET_FETCH][1] >= SEVERAL_VERSION_MIN
+    )
     found = committed_by_group(brokers, brokers.coordinators(names)) if together else {}
-    return {name: found[name] if name in found else committed_offsets(brokers, name) for name in names}
+    return {
+        name: found[name] if name in found else committed_offsets(brokers, name) for name in names
+    }
 
 
-def committed_by_group(brokers: Brokers, coordinators: Mapping[str, int]) -> dict[str, dict[TopicPartition, int]]:
-    """Return the committed offsets of many groups, without those whose coordinator has just changed. Raises ClientError."""
+def committed_by_group(
+    brokers: Brokers, coordinators: Mapping[str, int]
+) -> dict[str, dict[TopicPartition, int]]:
+    """Return the committed offsets of many groups, without those whose coordinator has just
+    changed.
+
+    Raises ClientError.
+    """
     found = {}
     for node_id, coordinated in by_coordinator(coordinators).items():
         for first in range(0, len(coordinated), GROUPS_PER_REQUEST_MAX):
-            request = {"groups": [_whole(name) for name in coordinated[first : first + GROUPS_PER_REQUEST_MAX]]}
-            answer = brokers.ask(ApiKey.OFFSET_FETCH, request, node_id=node_id, version_min=SEVERAL_VERSION_MIN, version_max=BY_NAME_VERSION_MAX)
-            found.update({group.group_id: _offsets(group) for group in answer.groups if int(group.error_code) == 0})
+            request = {
+                "groups": [
+                    _whole(name) for name in coordinated[first : first + GROUPS_PER_REQUEST_MAX]
+                ]
+            }
+            answer = brokers.ask(
+                ApiKey.OFFSET_FETCH,
+                request,
+                node_id=node_id,
+                version_min=SEVERAL_VERSION_MIN,
+                version_max=BY_NAME_VERSION_MAX,
+            )
+            found.update(
+                {
+                    group.group_id: _offsets(group)
+                    for group in answer.groups
+                    if int(group.error_code) == 0
+                }
+            )
     return found
 
 
@@ -251,22 +374,45 @@ def _whole(name: str) -> dict[str, Any]:
 
 
 def _offsets(group: Fields) -> dict[TopicPartition, int]:
-    return {key: item.committed_offset for key, item in partitions_in(group.topics) if int(item.error_code) == 0 and item.committed_offset >= 0}
+    return {
+        key: item.committed_offset
+        for key, item in partitions_in(group.topics)
+        if int(item.error_code) == 0 and item.committed_offset >= 0
+    }
 
 
 def commit_offsets(
     brokers: Brokers, name: str, offsets: Mapping[TopicPartition, int], metadata: str = ""
 ) -> dict[TopicPartition, ClientError | None]:
-    """Commit offsets for a group without members. Returns the error of each partition, None for success."""
+    """Commit offsets for a group without members.
+
+    Returns the error of each partition, None for success.
+    """
     fixed = {"committed_leader_epoch": -1, "committed_metadata": metadata}
     topics = topics_with(sorted(offsets), lambda key: {"committed_offset": offsets[key], **fixed})
-    request = {"group_id": name, "generation_id_or_member_epoch": NO_GENERATION, "member_id": "", "topics": topics}
+    request = {
+        "group_id": name,
+        "generation_id_or_member_epoch": NO_GENERATION,
+        "member_id": "",
+        "topics": topics,
+    }
 
-    return brokers.retry(lambda: _by_partition(brokers.ask_coordinator(name, ApiKey.OFFSET_COMMIT, request, version_max=BY_NAME_VERSION_MAX)))
+    return brokers.retry(
+        lambda: _by_partition(
+            brokers.ask_coordinator(
+                name, ApiKey.OFFSET_COMMIT, request, version_max=BY_NAME_VERSION_MAX
+            )
+        )
+    )
 
 
-def delete_offsets(brokers: Brokers, name: str, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, ClientError | None]:
-    """Delete committed offsets of a group. Returns the error of each partition, None for success. Raises ClientError."""
+def delete_offsets(
+    brokers: Brokers, name: str, partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, ClientError | None]:
+    """Delete committed offsets of a group.
+
+    Returns the error of each partition, None for success. Raises ClientError.
+    """
     request = {"group_id": name, "topics": topics_with(partitions, lambda key: {})}
 
     def ask() -> dict[TopicPartition, ClientError | None]:
@@ -278,7 +424,10 @@ def delete_offsets(brokers: Brokers, name: str, partitions: Sequence[TopicPartit
 
 
 def _by_partition(answer: Fields) -> dict[TopicPartition, ClientError | None]:
-    """Return the error of each partition. Raises Refused for an error that may go away by itself, such as a coordinator that has moved."""
+    """Return the error of each partition.
+
+    Raises Refused for an error that may go away by itself, such as a coordinator that has moved.
+    """
     found = {key: error_of(item.error_code) for key, item in partitions_in(answer.topics)}
     temporary = next((problem for problem in found.values() if is_retriable(problem)), None)
     if temporary is not None:
@@ -290,22 +439,39 @@ def delete_group(brokers: Brokers, name: str) -> None:
     """Delete a group. Raises ClientError."""
 
     def ask() -> None:
-        (result,) = brokers.ask(ApiKey.DELETE_GROUPS, {"groups_names": [name]}, node_id=brokers.coordinator(name)[0], repeatable=False).results
+        (result,) = brokers.ask(
+            ApiKey.DELETE_GROUPS,
+            {"groups_names": [name]},
+            node_id=brokers.coordinator(name)[0],
+            repeatable=False,
+        ).results
         check(result.error_code, WHY_NOT_DELETED.get(int(result.error_code)))
 
     brokers.retry(ask)
 
 
-def remove_members(brokers: Brokers, group: GroupDescription, members: Sequence[Member]) -> dict[Member, ClientError | None]:
-    """Remove members from a group. Returns the error of each, None for success. Raises ClientError."""
+def remove_members(
+    brokers: Brokers, group: GroupDescription, members: Sequence[Member]
+) -> dict[Member, ClientError | None]:
+    """Remove members from a group.
+
+    Returns the error of each, None for success. Raises ClientError.
+    """
     if group.type in HEARTBEATS:
         return {member: _leave(brokers, group, member) for member in members}
     leaving = [
-        {"member_id": member.member_id, "group_instance_id": member.instance_id, "reason": "removed by an administrator"} for member in members
+        {
+            "member_id": member.member_id,
+            "group_instance_id": member.instance_id,
+            "reason": "removed by an administrator",
+        }
+        for member in members
     ]
 
     def ask() -> dict[Member, ClientError | None]:
-        answer = brokers.ask_coordinator(group.name, ApiKey.LEAVE_GROUP, {"group_id": group.name, "members": leaving})
+        answer = brokers.ask_coordinator(
+            group.name, ApiKey.LEAVE_GROUP, {"group_id": group.name, "members": leaving}
+        )
         check(answer.error_code)
         errors = {item.member_id: error_of(item.error_code) for item in answer.members}
         return {member: errors.get(member.member_id, errors.get("")) for member in members}
@@ -316,10 +482,16 @@ def remove_members(brokers: Brokers, group: GroupDescription, members: Sequence[
 def _leave(brokers: Brokers, group: GroupDescription, member: Member) -> ClientError | None:
     """Remove a member by sending the heartbeat with which it would leave.
 
-    LeaveGroup does not know share and streams groups, and older coordinators refuse it for members of the consumer protocol.
+    LeaveGroup does not know share and streams groups, and older coordinators refuse it for members
+    of the consumer protocol.
     """
     api_key, unchanged = HEARTBEATS[group.type]
-    fields = {"group_id": group.name, "member_id": member.member_id, "member_epoch": LEAVE_EPOCH, **unchanged}
+    fields = {
+        "group_id": group.name,
+        "member_id": member.member_id,
+        "member_epoch": LEAVE_EPOCH,
+        **unchanged,
+    }
 
     def ask() -> None:
         answer = brokers.ask_coordinator(group.name, api_key, fields)

@@ -17,9 +17,12 @@ from .partitions import grouped
 
 @dataclass(frozen=True, slots=True)
 class StoredReplica:
-    """A replica in a log directory. A future replica is a copy that is being made from another directory of the same broker.
+    """A replica in a log directory.
 
-    `lag` is the number of offsets by which it is behind the high watermark or, for a future replica, behind the current one.
+    A future replica is a copy that is being made from another directory of the same broker.
+
+    `lag` is the number of offsets by which it is behind the high watermark or, for a future
+    replica, behind the current one.
     """
 
     topic: str
@@ -31,9 +34,12 @@ class StoredReplica:
 
 @dataclass(frozen=True, slots=True)
 class LogDirectory:
-    """A log directory of a broker. `error` says why it is offline. A cordoned directory gets no new replicas.
+    """A log directory of a broker.
 
-    `size_bytes` is the sum of `replicas`. `total_bytes` and `free_bytes` describe its disk, and are None if the broker does not report them.
+    `error` says why it is offline. A cordoned directory gets no new replicas.
+
+    `size_bytes` is the sum of `replicas`. `total_bytes` and `free_bytes` describe its disk, and are
+    None if the broker does not report them.
     """
 
     broker: int
@@ -46,9 +52,18 @@ class LogDirectory:
     replicas: tuple[StoredReplica, ...]
 
 
-def directories_of(brokers: Brokers, node_id: int, topics: dict[str, list[int]] | None, *, is_patient: bool = True) -> list[LogDirectory]:
-    """Return the directories of a broker with all replicas, or only these. Retries only if `is_patient`. Raises ClientError."""
-    asked = None if topics is None else [{"topic": name, "partitions": numbers} for name, numbers in topics.items()]
+def directories_of(
+    brokers: Brokers, node_id: int, topics: dict[str, list[int]] | None, *, is_patient: bool = True
+) -> list[LogDirectory]:
+    """Return the directories of a broker with all replicas, or only these.
+
+    Retries only if `is_patient`. Raises ClientError.
+    """
+    asked = (
+        None
+        if topics is None
+        else [{"topic": name, "partitions": numbers} for name, numbers in topics.items()]
+    )
 
     def ask() -> Any:
         return brokers.ask(ApiKey.DESCRIBE_LOG_DIRS, {"topics": asked}, node_id=node_id)
@@ -58,18 +73,31 @@ def directories_of(brokers: Brokers, node_id: int, topics: dict[str, list[int]] 
     return [_directory(node_id, directory) for directory in answer.results]
 
 
-def move_to_directories(brokers: Brokers, node_id: int, moves: Mapping[str, Sequence[TopicPartition]]) -> dict[TopicPartition, Refused | None]:
-    """Move replicas of a broker to these log directories of it. Returns the error of each, None for success. Raises ClientError.
+def move_to_directories(
+    brokers: Brokers, node_id: int, moves: Mapping[str, Sequence[TopicPartition]]
+) -> dict[TopicPartition, Refused | None]:
+    """Move replicas of a broker to these log directories of it.
 
-    A replica that the broker does not have yet is refused as REPLICA_NOT_AVAILABLE, and will be created in that directory.
+    Returns the error of each, None for success. Raises ClientError.
+
+    A replica that the broker does not have yet is refused as REPLICA_NOT_AVAILABLE, and will be
+    created in that directory.
     """
     directories = [
-        {"path": path, "topics": [{"name": topic, "partitions": numbers} for topic, numbers in grouped(partitions).items()]}
+        {
+            "path": path,
+            "topics": [
+                {"name": topic, "partitions": numbers}
+                for topic, numbers in grouped(partitions).items()
+            ],
+        }
         for path, partitions in moves.items()
     ]
     answer = brokers.ask(ApiKey.ALTER_REPLICA_LOG_DIRS, {"dirs": directories}, node_id=node_id)
     return {
-        TopicPartition(topic.topic_name, item.partition_index): error_of(item.error_code) for topic in answer.results for item in topic.partitions
+        TopicPartition(topic.topic_name, item.partition_index): error_of(item.error_code)
+        for topic in answer.results
+        for item in topic.partitions
     }
 
 
@@ -82,9 +110,17 @@ def _directory(node_id: int, directory: Any) -> LogDirectory:
         is_cordoned=bool(getattr(directory, "is_cordoned", False)),
         total_bytes=directory.total_bytes if directory.total_bytes >= 0 else None,
         free_bytes=directory.usable_bytes if directory.usable_bytes >= 0 else None,
-        size_bytes=sum(item.partition_size for topic in directory.topics for item in topic.partitions),
+        size_bytes=sum(
+            item.partition_size for topic in directory.topics for item in topic.partitions
+        ),
         replicas=tuple(
-            StoredReplica(topic.name, item.partition_index, item.partition_size, item.offset_lag, item.is_future_key)
+            StoredReplica(
+                topic.name,
+                item.partition_index,
+                item.partition_size,
+                item.offset_lag,
+                item.is_future_key,
+            )
             for topic in sorted(directory.topics, key=lambda topic: topic.name)
             for item in sorted(topic.partitions, key=lambda item: item.partition_index)
         ),
@@ -93,11 +129,18 @@ def _directory(node_id: int, directory: Any) -> LogDirectory:
 
 def is_cordoned(directories: Sequence[LogDirectory]) -> bool:
     """True if a broker with these directories gets no new replicas."""
-    return any(each.is_cordoned for each in directories) and all(each.is_cordoned or each.error for each in directories)
+    return any(each.is_cordoned for each in directories) and all(
+        each.is_cordoned or each.error for each in directories
+    )
 
 
-def replica_sizes(brokers: Brokers, node_ids: Sequence[int], topics: dict[str, list[int]]) -> dict[tuple[int, str, int], int]:
-    """Sizes in bytes by (broker, topic, partition). Raises ClientError if a broker does not answer."""
+def replica_sizes(
+    brokers: Brokers, node_ids: Sequence[int], topics: dict[str, list[int]]
+) -> dict[tuple[int, str, int], int]:
+    """Sizes in bytes by (broker, topic, partition).
+
+    Raises ClientError if a broker does not answer.
+    """
     return {
         (node_id, item.topic, item.partition): item.size_bytes
         for node_id in node_ids

@@ -14,12 +14,18 @@ def state_name(state: str) -> str:
 
 
 def kafka_names(given: Sequence[str] | None, known: tuple[str, ...], option: str) -> list[str]:
-    """Return Kafka's names for what the user typed, such as `PreparingRebalance` for `preparing-rebalance`. Raises InvalidArgument."""
+    """Return Kafka's names for what the user typed, such as `PreparingRebalance` for
+    `preparing-rebalance`.
+
+    Raises InvalidArgument.
+    """
     by_letters = {name.lower(): name for name in known}
     found = []
     for text in given or ():
         letters = "".join(character for character in text.lower() if character.isalpha())
         if letters not in by_letters:
-            raise InvalidArgument(f"{option} {text!r} is none of {', '.join(state_name(name) for name in known)}")
+            raise InvalidArgument(
+                f"{option} {text!r} is none of {', '.join(state_name(name) for name in known)}"
+            )
         found.append(by_letters[letters])
     return found

@@ -1,4 +1,6 @@
-"""Requests about offsets: the start and the end of partitions, the offset at a time, and the deletion of records before an offset."""
+"""Requests about offsets: the start and the end of partitions, the offset at a time, and the
+deletion of records before an offset.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +30,14 @@ SPECIAL_TIMES: Final[Mapping[str, int]] = {
     "earliest-pending-upload": EARLIEST_PENDING_UPLOAD,
 }
 OFFSET_MAX: Final = 2**63 - 1
-VERSION_MIN: Final[Mapping[int, int]] = {MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9, EARLIEST_PENDING_UPLOAD: 11}
-VIEW_RETRY_S: Final = 1.0  # Longer than an election. Offsets that are still unknown are shown as unknown.
+VERSION_MIN: Final[Mapping[int, int]] = {
+    MAX_TIMESTAMP: 7,
+    EARLIEST_LOCAL: 8,
+    LATEST_TIERED: 9,
+    EARLIEST_PENDING_UPLOAD: 11,
+}
+# Longer than an election. Offsets that are still unknown are shown as unknown.
+VIEW_RETRY_S: Final = 1.0
 CONSUMER: Final = -1  # The replica id of a client that is not a broker.
 
 
@@ -41,14 +49,20 @@ class OffsetAt(NamedTuple):
 
 
 class OffsetChoice(NamedTuple):
-    """Which offset to use in each partition. Exactly one field is set. `shift_by` is relative to the committed offset, or to the end."""
+    """Which offset to use in each partition.
+
+    Exactly one field is set. `shift_by` is relative to the committed offset, or to the end.
+    """
 
     to_offset: int | None = None
     shift_by: int | None = None
     time_ms: int | None = None
 
     def offset_in(self, committed: int | None, *, start: int, end: int, at_time: int = -1) -> int:
-        """The offset in a partition, limited to its start and end. `at_time` is the offset at `time_ms`, -1 if all records are older."""
+        """The offset in a partition, limited to its start and end.
+
+        `at_time` is the offset at `time_ms`, -1 if all records are older.
+        """
         if self.shift_by is not None:
             wanted = (end if committed is None else committed) + self.shift_by
         elif self.to_offset is not None:
@@ -66,42 +80,76 @@ def list_offsets(
     retry_s: float | None = None,
     is_committed: bool = False,
 ) -> dict[TopicPartition, OffsetAt | ClientError]:
-    """Return the first offset at or after a time in ms, or at one of SPECIAL_TIMES, for each partition. See `Brokers.ask_leaders`.
+    """Return the first offset at or after a time in ms, or at one of SPECIAL_TIMES, for each
+    partition.
+
+    See `Brokers.ask_leaders`.
 
     If `is_committed`, a partition ends before its first open transaction.
     """
     version_min = max((VERSION_MIN.get(time_ms, 1) for time_ms in times.values()), default=1)
 
-    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, OffsetAt | ClientError]:
-        topics = topics_with(partitions, lambda key: {"current_leader_epoch": -1, "timestamp": times[key]})
-        fields = {"replica_id": CONSUMER, "isolation_level": int(is_committed), "topics": topics, "timeout": brokers.timeout_ms}
+    def ask(
+        node_id: int, partitions: Sequence[TopicPartition]
+    ) -> dict[TopicPartition, OffsetAt | ClientError]:
+        topics = topics_with(
+            partitions, lambda key: {"current_leader_epoch": -1, "timestamp": times[key]}
+        )
+        fields = {
+            "replica_id": CONSUMER,
+            "isolation_level": int(is_committed),
+            "topics": topics,
+            "timeout": brokers.timeout_ms,
+        }
         answer = brokers.ask(ApiKey.LIST_OFFSETS, fields, node_id=node_id, version_min=version_min)
-        return {key: _error_of_leader(item.error_code) or OffsetAt(item.offset, item.timestamp) for key, item in partitions_in(answer.topics)}
+        return {
+            key: _error_of_leader(item.error_code) or OffsetAt(item.offset, item.timestamp)
+            for key, item in partitions_in(answer.topics)
+        }
 
     return brokers.ask_leaders(times, ask, leaders=leaders, retry_s=retry_s)
 
 
 class EpochEnd(NamedTuple):
-    """The latest leader epoch of a log up to the one that was asked for, and where it ends. Both are -1 if that one is too new."""
+    """The latest leader epoch of a log up to the one that was asked for, and where it ends.
+
+    Both are -1 if that one is too new.
+    """
 
     epoch: int
     offset: int
 
 
-def epoch_ends(brokers: Brokers, epochs: Mapping[TopicPartition, int]) -> dict[TopicPartition, EpochEnd | ClientError]:
+def epoch_ends(
+    brokers: Brokers, epochs: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, EpochEnd | ClientError]:
     """Ask the leaders where these leader epochs end (KIP-320)."""
 
-    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, EpochEnd | ClientError]:
+    def ask(
+        node_id: int, partitions: Sequence[TopicPartition]
+    ) -> dict[TopicPartition, EpochEnd | ClientError]:
         def fields_of(key: TopicPartition) -> dict[str, int]:
-            return {"partition": key.partition, "current_leader_epoch": -1, "leader_epoch": epochs[key]}
+            return {
+                "partition": key.partition,
+                "current_leader_epoch": -1,
+                "leader_epoch": epochs[key],
+            }
 
         topics = [
-            {"topic": name, "partitions": [fields_of(TopicPartition(name, number)) for number in numbers]}
+            {
+                "topic": name,
+                "partitions": [fields_of(TopicPartition(name, number)) for number in numbers],
+            }
             for name, numbers in grouped(partitions).items()
         ]
-        answer = brokers.ask(ApiKey.OFFSET_FOR_LEADER_EPOCH, {"replica_id": CONSUMER, "topics": topics}, node_id=node_id)
+        answer = brokers.ask(
+            ApiKey.OFFSET_FOR_LEADER_EPOCH,
+            {"replica_id": CONSUMER, "topics": topics},
+            node_id=node_id,
+        )
         return {
-            TopicPartition(topic.topic, item.partition): _error_of_leader(item.error_code) or EpochEnd(item.leader_epoch, item.end_offset)
+            TopicPartition(topic.topic, item.partition): _error_of_leader(item.error_code)
+            or EpochEnd(item.leader_epoch, item.end_offset)
             for topic in answer.topics
             for item in topic.partitions
         }
@@ -109,26 +157,52 @@ def epoch_ends(brokers: Brokers, epochs: Mapping[TopicPartition, int]) -> dict[T
     return brokers.ask_leaders(epochs, ask)
 
 
-def delete_records(brokers: Brokers, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int | ClientError]:
-    """Delete the records before each offset, or all for LATEST. Returns the new start of each partition, or its error."""
+def delete_records(
+    brokers: Brokers, offsets: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, int | ClientError]:
+    """Delete the records before each offset, or all for LATEST.
 
-    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int | ClientError]:
+    Returns the new start of each partition, or its error.
+    """
+
+    def ask(
+        node_id: int, partitions: Sequence[TopicPartition]
+    ) -> dict[TopicPartition, int | ClientError]:
         topics = topics_with(partitions, lambda key: {"offset": offsets[key]})
-        answer = brokers.ask(ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": brokers.timeout_ms}, node_id=node_id)
-        return {key: _error_of_leader(item.error_code) or item.low_watermark for key, item in partitions_in(answer.topics)}
+        answer = brokers.ask(
+            ApiKey.DELETE_RECORDS,
+            {"topics": topics, "timeout": brokers.timeout_ms},
+            node_id=node_id,
+        )
+        return {
+            key: _error_of_leader(item.error_code) or item.low_watermark
+            for key, item in partitions_in(answer.topics)
+        }
 
     return brokers.ask_leaders(offsets, ask)
 
 
 def _error_of_leader(code: int) -> Refused | None:
-    """Return the error in a leader's answer. A leader may not know a new partition yet, so that error is one to retry."""
-    return error_of(Code.NOT_LEADER_OR_FOLLOWER if code == Code.UNKNOWN_TOPIC_OR_PARTITION else code)
+    """Return the error in a leader's answer.
+
+    A leader may not know a new partition yet, so that error is one to retry.
+    """
+    return error_of(
+        Code.NOT_LEADER_OR_FOLLOWER if code == Code.UNKNOWN_TOPIC_OR_PARTITION else code
+    )
 
 
-def offsets_at(brokers: Brokers, partitions: Sequence[TopicPartition], times: Sequence[int]) -> dict[TopicPartition, list[OffsetAt] | ClientError]:
-    """Return the offsets of each partition at several times, or the error if its leader did not answer."""
+def offsets_at(
+    brokers: Brokers, partitions: Sequence[TopicPartition], times: Sequence[int]
+) -> dict[TopicPartition, list[OffsetAt] | ClientError]:
+    """Return the offsets of each partition at several times, or the error if its leader did not
+    answer.
+    """
     leaders = brokers.leaders({key.topic for key in partitions})
-    found = [list_offsets(brokers, dict.fromkeys(partitions, time_ms), leaders=leaders) for time_ms in times]
+    found = [
+        list_offsets(brokers, dict.fromkeys(partitions, time_ms), leaders=leaders)
+        for time_ms in times
+    ]
     result: dict[TopicPartition, list[OffsetAt] | ClientError] = {}
     for key in partitions:
         answers = [each[key] for each in found]
@@ -137,28 +211,57 @@ def offsets_at(brokers: Brokers, partitions: Sequence[TopicPartition], times: Se
     return result
 
 
-def bounds_of(brokers: Brokers, partitions: Sequence[TopicPartition], *, is_committed: bool) -> dict[TopicPartition, tuple[int, int]]:
-    """Return the first offset and the end of each partition, see `list_offsets`. Raises ClientError."""
+def bounds_of(
+    brokers: Brokers, partitions: Sequence[TopicPartition], *, is_committed: bool
+) -> dict[TopicPartition, tuple[int, int]]:
+    """Return the first offset and the end of each partition, see `list_offsets`.
+
+    Raises ClientError.
+    """
     leaders = brokers.leaders({key.topic for key in partitions})
     starts, ends = (
         require({key: at.offset if isinstance(at, OffsetAt) else at for key, at in found.items()})
         for found in (
-            list_offsets(brokers, dict.fromkeys(partitions, time_ms), leaders=leaders, is_committed=is_committed) for time_ms in (EARLIEST, LATEST)
+            list_offsets(
+                brokers,
+                dict.fromkeys(partitions, time_ms),
+                leaders=leaders,
+                is_committed=is_committed,
+            )
+            for time_ms in (EARLIEST, LATEST)
         )
     )
     return {key: (start, ends[key]) for key, start in starts.items()}
 
 
 def known_offsets(
-    brokers: Brokers, partitions: Sequence[TopicPartition], time_ms: int, *, leaders: Leaders | None = None, is_committed: bool = False
+    brokers: Brokers,
+    partitions: Sequence[TopicPartition],
+    time_ms: int,
+    *,
+    leaders: Leaders | None = None,
+    is_committed: bool = False,
 ) -> dict[TopicPartition, int]:
-    """Return the offsets of partitions at one time, see `list_offsets`, without those that have no leader or were just deleted."""
-    found = list_offsets(brokers, dict.fromkeys(partitions, time_ms), leaders=leaders, retry_s=VIEW_RETRY_S, is_committed=is_committed)
+    """Return the offsets of partitions at one time, see `list_offsets`, without those that have no
+    leader or were just deleted.
+    """
+    found = list_offsets(
+        brokers,
+        dict.fromkeys(partitions, time_ms),
+        leaders=leaders,
+        retry_s=VIEW_RETRY_S,
+        is_committed=is_committed,
+    )
     return {partition: at.offset for partition, at in found.items() if isinstance(at, OffsetAt)}
 
 
-def local_starts(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
-    """Return the first offsets on the leaders' disks, see `known_offsets`. The size of a replica counts only the records from there on."""
+def local_starts(
+    brokers: Brokers, partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, int]:
+    """Return the first offsets on the leaders' disks, see `known_offsets`.
+
+    The size of a replica counts only the records from there on.
+    """
     try:
         return known_offsets(brokers, partitions, EARLIEST_LOCAL)
     except ClientError:  # Before Kafka 3.5, all records are local.
@@ -166,7 +269,11 @@ def local_starts(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict
 
 
 def choose_offsets(
-    brokers: Brokers, partitions: Sequence[TopicPartition], choice: OffsetChoice, *, committed: Mapping[TopicPartition, int]
+    brokers: Brokers,
+    partitions: Sequence[TopicPartition],
+    choice: OffsetChoice,
+    *,
+    committed: Mapping[TopicPartition, int],
 ) -> dict[TopicPartition, int | ClientError]:
     """Return the chosen offset in each partition, or the error if its leader did not answer."""
     chosen: dict[TopicPartition, int | ClientError] = {}
@@ -176,7 +283,9 @@ def choose_offsets(
             chosen[key] = answers
         else:
             start, end, *at_time = (answer.offset for answer in answers)
-            chosen[key] = choice.offset_in(committed.get(key), start=start, end=end, at_time=at_time[0] if at_time else -1)
+            chosen[key] = choice.offset_in(
+                committed.get(key), start=start, end=end, at_time=at_time[0] if at_time else -1
+            )
     return chosen
 
 

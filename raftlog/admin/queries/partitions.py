@@ -1,4 +1,6 @@
-"""The topics and partitions that the user names, such as `orders`, `orders:0,2-4` or `log*`, and their lookup in the cluster."""
+"""The topics and partitions that the user names, such as `orders`, `orders:0,2-4` or `log*`, and
+their lookup in the cluster.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,10 @@ PATTERN_CHARACTERS: Final = frozenset("*?[")  # Kafka allows none of them in the
 
 
 class Choice(NamedTuple):
-    """The name or pattern of a topic, and the partitions chosen from it. None means all partitions."""
+    """The name or pattern of a topic, and the partitions chosen from it.
+
+    None means all partitions.
+    """
 
     topic: str
     partitions: tuple[int, ...] | None = None
@@ -54,11 +59,16 @@ def parse_numbers(text: str) -> tuple[int, ...]:
     numbers: dict[int, None] = {}
     for part in text.split(","):
         first, separator, last = part.strip().partition("-")
-        if len(part) > NUMBER_LENGTH_MAX or not (first.isdecimal() and (last.isdecimal() or not separator)):
+        if len(part) > NUMBER_LENGTH_MAX or not (
+            first.isdecimal() and (last.isdecimal() or not separator)
+        ):
             raise InvalidArgument(f"{text!r} is not like 0,2-4")
         chosen = range(int(first), int(last or first) + 1)
         if not 0 < len(chosen) <= PARTITIONS_MAX:
-            raise InvalidArgument(f"{part!r} is not a range from a lower to a higher number, with at most {PARTITIONS_MAX:,} numbers")
+            raise InvalidArgument(
+                f"{part!r} is not a range from a lower to a higher number, "
+                f"with at most {PARTITIONS_MAX:,} numbers"
+            )
         numbers.update(dict.fromkeys(chosen))
     return tuple(numbers)
 
@@ -69,41 +79,65 @@ def is_internal(topic: Fields) -> bool:
 
 
 def topics_of(metadata: Fields, *, internal: bool) -> dict[str, Fields]:
-    """Return the topics of a Metadata response by name, sorted. Internal topics are included only if `internal`."""
+    """Return the topics of a Metadata response by name, sorted.
+
+    Internal topics are included only if `internal`.
+    """
     found = {topic.name: topic for topic in metadata.topics if int(topic.error_code) == 0}
-    return {name: topic for name, topic in sorted(found.items()) if internal or not (topic.is_internal or name.startswith("__"))}
+    return {
+        name: topic
+        for name, topic in sorted(found.items())
+        if internal or not (topic.is_internal or name.startswith("__"))
+    }
 
 
 def health_of(topics: Iterable[Fields], added: Mapping[TopicPartition, int]) -> dict[str, int]:
-    """Count the partitions that lack an in-sync replica, and those without a leader. `added` counts the replicas of moves, which may lag."""
+    """Count the partitions that lack an in-sync replica, and those without a leader.
+
+    `added` counts the replicas of moves, which may lag.
+    """
     partitions = [(topic.name, partition) for topic in topics for partition in topic.partitions]
     return {
         "under_replicated": sum(
-            len(partition.isr_nodes) < len(partition.replica_nodes) - added.get(TopicPartition(name, partition.partition_index), 0)
+            len(partition.isr_nodes)
+            < len(partition.replica_nodes)
+            - added.get(TopicPartition(name, partition.partition_index), 0)
             for name, partition in partitions
         ),
         "leaderless": sum(partition.leader_id < 0 for _, partition in partitions),
     }
 
 
-def choose_partitions(metadata: Fields, choices: Sequence[Choice], *, internal: bool = False) -> list[TopicPartition]:
-    """Return the chosen partitions, sorted, or all if there are no choices. Patterns match internal topics only if `internal`.
+def choose_partitions(
+    metadata: Fields, choices: Sequence[Choice], *, internal: bool = False
+) -> list[TopicPartition]:
+    """Return the chosen partitions, sorted, or all if there are no choices.
+
+    Patterns match internal topics only if `internal`.
 
     Raises NotFound if a topic or partition does not exist, or if no topic matches a pattern.
     """
     numbers = {
-        name: sorted(partition.partition_index for partition in topic.partitions) for name, topic in topics_of(metadata, internal=True).items()
+        name: sorted(partition.partition_index for partition in topic.partitions)
+        for name, topic in topics_of(metadata, internal=True).items()
     }
     eligible = topics_of(metadata, internal=internal)
     chosen: set[TopicPartition] = set()
-    refused = {topic.name: topic.error_code for topic in metadata.topics if topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED}
+    refused = {
+        topic.name: topic.error_code
+        for topic in metadata.topics
+        if topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED
+    }
     for choice in choices or [Choice("*")]:
         check(refused.get(choice.topic, 0), about=f"topic {choice.topic}")
         for name in _names(choice.topic, numbers, eligible, must_be=bool(choices)):
             wanted = numbers[name] if choice.partitions is None else choice.partitions
             missing = sorted(set(wanted) - set(numbers[name]))
             if missing:
-                raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"no partition {missing[0]} in {name!r}: it has {_range(numbers[name])}")
+                raise NotFound(
+                    Code.UNKNOWN_TOPIC_OR_PARTITION,
+                    f"no partition {missing[0]} in {name!r}: it has {_range(numbers[name])}",
+                )
             chosen.update(TopicPartition(name, number) for number in wanted)
     return sorted(chosen)
 
@@ -113,22 +147,36 @@ def find_topics(brokers: Brokers, names: Sequence[str]) -> list[str]:
     if all(PATTERN_CHARACTERS.isdisjoint(name) for name in names):
         return list(dict.fromkeys(names))
     eligible = topics_of(brokers.retry(brokers.metadata), internal=False)
-    return list(dict.fromkeys(found for name in names for found in _names(name, {name: None}, eligible, must_be=True)))
+    return list(
+        dict.fromkeys(
+            found for name in names for found in _names(name, {name: None}, eligible, must_be=True)
+        )
+    )
 
 
-def find_partitions(brokers: Brokers, choices: Sequence[Choice], *, internal: bool = False) -> list[TopicPartition]:
+def find_partitions(
+    brokers: Brokers, choices: Sequence[Choice], *, internal: bool = False
+) -> list[TopicPartition]:
     """Look up the chosen partitions in the cluster. Raises ClientError."""
     try:
         return choose_partitions(brokers.retry(brokers.metadata), choices, internal=internal)
     except NotFound:  # The list of all topics leaves out those that the caller may not see.
-        names = {name for name, _ in choices if PATTERN_CHARACTERS.isdisjoint(name) and name.isascii() and 0 < len(name) <= NAME_LENGTH_MAX}
+        names = {
+            name
+            for name, _ in choices
+            if PATTERN_CHARACTERS.isdisjoint(name)
+            and name.isascii()
+            and 0 < len(name) <= NAME_LENGTH_MAX
+        }
         for topic in brokers.retry(lambda: brokers.metadata(sorted(names))).topics if names else ():
             if topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED:
                 check(topic.error_code, about=f"topic {topic.name}")
         raise
 
 
-def _names(wanted: str, all_topics: Mapping[str, object], eligible: Mapping[str, object], *, must_be: bool) -> list[str]:
+def _names(
+    wanted: str, all_topics: Mapping[str, object], eligible: Mapping[str, object], *, must_be: bool
+) -> list[str]:
     if PATTERN_CHARACTERS.isdisjoint(wanted):
         names = [wanted] if wanted in all_topics else []
     else:
@@ -156,17 +204,31 @@ def grouped(partitions: Sequence[TopicPartition]) -> dict[str, list[int]]:
 
 def partitions_text(partitions: Sequence[TopicPartition]) -> str:
     """Return a text such as `orders:0,1 payments:2`."""
-    return " ".join(f"{topic}:{','.join(map(str, numbers))}" for topic, numbers in grouped(partitions).items())
+    return " ".join(
+        f"{topic}:{','.join(map(str, numbers))}" for topic, numbers in grouped(partitions).items()
+    )
 
 
-def topics_with(partitions: Sequence[TopicPartition], fields_of: Callable[[TopicPartition], Mapping[str, Any]]) -> list[dict[str, Any]]:
+def topics_with(
+    partitions: Sequence[TopicPartition], fields_of: Callable[[TopicPartition], Mapping[str, Any]]
+) -> list[dict[str, Any]]:
     """Return the partitions in the form of a request, each with the fields from `fields_of`."""
     return [
-        {"name": name, "partitions": [{"partition_index": number, **fields_of(TopicPartition(name, number))} for number in numbers]}
+        {
+            "name": name,
+            "partitions": [
+                {"partition_index": number, **fields_of(TopicPartition(name, number))}
+                for number in numbers
+            ],
+        }
         for name, numbers in grouped(partitions).items()
     ]
 
 
 def partitions_in(topics: Iterable[Fields]) -> Iterator[tuple[TopicPartition, Fields]]:
     """Yield the partitions in a response, with their names."""
-    return ((TopicPartition(topic.name, item.partition_index), item) for topic in topics for item in topic.partitions)
+    return (
+        (TopicPartition(topic.name, item.partition_index), item)
+        for topic in topics
+        for item in topic.partitions
+    )

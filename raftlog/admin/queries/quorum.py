@@ -16,9 +16,12 @@ if TYPE_CHECKING:
     from raftlog.client.brokers import Brokers
     from raftlog.protocol.messages import Fields
 
-DIRECTORIES_VERSION: Final = 2  # DescribeQuorum has directory ids and addresses from this version on.
+# DescribeQuorum has directory ids and addresses from this version on.
+DIRECTORIES_VERSION: Final = 2
 PAUSE_S: Final = 0.5
-METADATA_LOG: Final = {"topics": [{"topic_name": METADATA_TOPIC, "partitions": [{"partition_index": 0}]}]}
+METADATA_LOG: Final = {
+    "topics": [{"topic_name": METADATA_TOPIC, "partitions": [{"partition_index": 0}]}]
+}
 GIVE_ADDRESS: Final = "; if it runs Apache Kafka, give its address"
 
 
@@ -38,10 +41,17 @@ def describe_quorum(client: WireClient) -> Fields:
 
 
 def describe_controllers(client: WireClient, *, without_vote: bool = False) -> dict[int, str]:
-    """Return the addresses of the voters, or of the other controllers. Empty if the cluster does not report them. Raises ClientError."""
+    """Return the addresses of the voters, or of the other controllers.
+
+    Empty if the cluster does not report them. Raises ClientError.
+    """
     answer = _ask_quorum(client)
     voters = {voter.replica_id for voter in answer.topics[0].partitions[0].current_voters}
-    nodes = (node for node in getattr(answer, "nodes", ()) if (node.node_id in voters) != without_vote and node.listeners)
+    nodes = (
+        node
+        for node in getattr(answer, "nodes", ())
+        if (node.node_id in voters) != without_vote and node.listeners
+    )
     return {node.node_id: f"{node.listeners[0].host}:{node.listeners[0].port}" for node in nodes}
 
 
@@ -58,15 +68,30 @@ def add_voter(brokers: Brokers, node_id: int, address: str | None) -> tuple[int,
         members = _members(brokers)
         if node_id in members.voters:
             return
-        # Only raftlog reports the addresses of controllers without a vote. With Apache Kafka they must be given.
-        if node_id not in members.observers or (address is None and node_id not in members.listeners):
-            start = shell_command("raftlog", "start", "-c", "FILE") + " (or DIR, on a machine with several brokers)"
+        # Only raftlog reports the addresses of controllers without a vote. With Apache Kafka they
+        # must be given.
+        if node_id not in members.observers or (
+            address is None and node_id not in members.listeners
+        ):
+            start = (
+                shell_command("raftlog", "start", "-c", "FILE")
+                + " (or DIR, on a machine with several brokers)"
+            )
             hint = GIVE_ADDRESS if node_id in members.observers else ""
             raise Refused(
-                Code.REQUEST_TIMED_OUT, f"node {node_id} is not running as a controller of this cluster: start it first, with {start}{hint}"
+                Code.REQUEST_TIMED_OUT,
+                (
+                    f"node {node_id} is not running as a controller of this cluster: "
+                    f"start it first, with {start}{hint}"
+                ),
             )
         listeners = members.listeners[node_id] if address is None else [_listener(members, address)]
-        fields = {"timeout": brokers.timeout_ms, "voter_id": node_id, "voter_directory_id": members.observers[node_id], "listeners": listeners}
+        fields = {
+            "timeout": brokers.timeout_ms,
+            "voter_id": node_id,
+            "voter_directory_id": members.observers[node_id],
+            "listeners": listeners,
+        }
         _change(brokers, ApiKey.ADD_RAFT_VOTER, fields, done=Code.DUPLICATE_VOTER)
 
     return _until_done(brokers, add)
@@ -78,20 +103,31 @@ def remove_voter(brokers: Brokers, node_id: int) -> tuple[int, ...]:
     def remove() -> None:
         voters = _members(brokers).voters
         if node_id in voters:
-            _change(brokers, ApiKey.REMOVE_RAFT_VOTER, {"voter_id": node_id, "voter_directory_id": voters[node_id]}, done=Code.VOTER_NOT_FOUND)
+            _change(
+                brokers,
+                ApiKey.REMOVE_RAFT_VOTER,
+                {"voter_id": node_id, "voter_directory_id": voters[node_id]},
+                done=Code.VOTER_NOT_FOUND,
+            )
 
     return _until_done(brokers, remove)
 
 
 def _change(brokers: Brokers, api_key: int, fields: dict[str, Any], *, done: int) -> None:
-    """Send a change. A request may be sent twice, so the error `done` means that it has taken effect already."""
+    """Send a change.
+
+    A request may be sent twice, so the error `done` means that it has taken effect already.
+    """
     answer = brokers.ask_controller(api_key, {"cluster_id": None, **fields})
     if answer.error_code != done:
         check(answer.error_code, answer.error_message)
 
 
 def _until_done(brokers: Brokers, change: Callable[[], None]) -> tuple[int, ...]:
-    """Repeat a change until the time-out, while the controller says that it can't be made yet. Returns the voters."""
+    """Repeat a change until the time-out, while the controller says that it can't be made yet.
+
+    Returns the voters.
+    """
     deadline_s = time.monotonic() + brokers.timeout_s
     while True:
         try:
@@ -109,14 +145,26 @@ def _members(brokers: Brokers) -> _Members:
     partition = answer.topics[0].partitions[0]
     check(partition.error_code, partition.error_message)
     return _Members(
-        voters={replica.replica_id: replica.replica_directory_id for replica in partition.current_voters},
-        observers={replica.replica_id: replica.replica_directory_id for replica in partition.observers},
-        listeners={node.node_id: [{"name": each.name, "host": each.host, "port": each.port} for each in node.listeners] for node in answer.nodes},
+        voters={
+            replica.replica_id: replica.replica_directory_id for replica in partition.current_voters
+        },
+        observers={
+            replica.replica_id: replica.replica_directory_id for replica in partition.observers
+        },
+        listeners={
+            node.node_id: [
+                {"name": each.name, "host": each.host, "port": each.port} for each in node.listeners
+            ]
+            for node in answer.nodes
+        },
     )
 
 
 def _listener(members: _Members, address: str) -> dict[str, Any]:
-    """Return the listener at this address. The listener for controllers has the same name on all nodes."""
+    """Return the listener at this address.
+
+    The listener for controllers has the same name on all nodes.
+    """
     host, _, port = address.rpartition(":")
     if not (host and port.isascii() and port.isdigit() and int(port) < 65536):
         raise InvalidArgument(f"address {address!r} is not HOST:PORT")

@@ -15,7 +15,9 @@ from .partitions import grouped
 
 
 class Ongoing(NamedTuple):
-    """A move in progress: all replicas, those that are added, and those that are removed at the end."""
+    """A move in progress: all replicas, those that are added, and those that are removed at the
+    end.
+    """
 
     replicas: tuple[int, ...]
     adding: tuple[int, ...]
@@ -39,14 +41,27 @@ def assignment_of(metadata: Any) -> dict[TopicPartition, tuple[int, ...]]:
     }
 
 
-def list_ongoing(brokers: Brokers, partitions: Sequence[TopicPartition] | None = None) -> dict[TopicPartition, Ongoing]:
+def list_ongoing(
+    brokers: Brokers, partitions: Sequence[TopicPartition] | None = None
+) -> dict[TopicPartition, Ongoing]:
     """The moves in progress, of these partitions or of all. Raises ClientError."""
-    topics = None if partitions is None else [{"name": name, "partition_indexes": numbers} for name, numbers in grouped(partitions).items()]
-    answer = brokers.ask_controller(ApiKey.LIST_PARTITION_REASSIGNMENTS, {"topics": topics, "timeout": brokers.timeout_ms})
+    topics = (
+        None
+        if partitions is None
+        else [
+            {"name": name, "partition_indexes": numbers}
+            for name, numbers in grouped(partitions).items()
+        ]
+    )
+    answer = brokers.ask_controller(
+        ApiKey.LIST_PARTITION_REASSIGNMENTS, {"topics": topics, "timeout": brokers.timeout_ms}
+    )
     check(answer.error_code, answer.error_message)
     return {
         TopicPartition(topic.name, item.partition_index): Ongoing(
-            tuple(item.replicas), adding=tuple(item.adding_replicas), removing=tuple(item.removing_replicas)
+            tuple(item.replicas),
+            adding=tuple(item.adding_replicas),
+            removing=tuple(item.removing_replicas),
         )
         for topic in answer.topics
         for item in topic.partitions
@@ -54,8 +69,15 @@ def list_ongoing(brokers: Brokers, partitions: Sequence[TopicPartition] | None =
 
 
 def count_added(brokers: Brokers, topics: Iterable[Any]) -> dict[TopicPartition, int]:
-    """How many replicas the moves in progress add to each partition. Asks only if an ISR is incomplete. Empty if the request fails."""
-    if all(len(partition.isr_nodes) == len(partition.replica_nodes) for topic in topics for partition in topic.partitions):
+    """How many replicas the moves in progress add to each partition.
+
+    Asks only if an ISR is incomplete. Empty if the request fails.
+    """
+    if all(
+        len(partition.isr_nodes) == len(partition.replica_nodes)
+        for topic in topics
+        for partition in topic.partitions
+    ):
         return {}
     try:
         return {partition: len(move.adding) for partition, move in list_ongoing(brokers).items()}
@@ -63,23 +85,50 @@ def count_added(brokers: Brokers, topics: Iterable[Any]) -> dict[TopicPartition,
         return {}
 
 
-def alter_reassignments(brokers: Brokers, targets: Mapping[TopicPartition, Sequence[int] | None]) -> dict[TopicPartition, ClientError | None]:
-    """Start to move partitions to these replicas. None cancels a move. Returns the error of each, None for success. Raises ClientError."""
+def alter_reassignments(
+    brokers: Brokers, targets: Mapping[TopicPartition, Sequence[int] | None]
+) -> dict[TopicPartition, ClientError | None]:
+    """Start to move partitions to these replicas.
+
+    None cancels a move. Returns the error of each, None for success. Raises ClientError.
+    """
     topics = [
-        {"name": name, "partitions": [{"partition_index": number, "replicas": targets[TopicPartition(name, number)]} for number in numbers]}
+        {
+            "name": name,
+            "partitions": [
+                {"partition_index": number, "replicas": targets[TopicPartition(name, number)]}
+                for number in numbers
+            ],
+        }
         for name, numbers in grouped(sorted(targets)).items()
     ]
-    request = {"topics": topics, "timeout": brokers.timeout_ms, "allow_replication_factor_change": True}
+    request = {
+        "topics": topics,
+        "timeout": brokers.timeout_ms,
+        "allow_replication_factor_change": True,
+    }
     answer = brokers.ask_controller(ApiKey.ALTER_PARTITION_REASSIGNMENTS, request)
     check(answer.error_code, answer.error_message)
     return {
-        TopicPartition(topic.name, item.partition_index): error_of(item.error_code, item.error_message)
+        TopicPartition(topic.name, item.partition_index): error_of(
+            item.error_code, item.error_message
+        )
         for topic in answer.responses
         for item in topic.partitions
     }
 
 
-def cancel_ongoing(brokers: Brokers, partitions: Collection[TopicPartition]) -> dict[TopicPartition, ClientError | None]:
-    """Cancel moves. Returns the error of each, None for success. Moves that have ended meanwhile are left out. Raises ClientError."""
+def cancel_ongoing(
+    brokers: Brokers, partitions: Collection[TopicPartition]
+) -> dict[TopicPartition, ClientError | None]:
+    """Cancel moves.
+
+    Returns the error of each, None for success. Moves that have ended meanwhile are left out.
+    Raises ClientError.
+    """
     problems = alter_reassignments(brokers, dict.fromkeys(partitions)) if partitions else {}
-    return {key: problem for key, problem in problems.items() if getattr(problem, "code", None) != Code.NO_REASSIGNMENT_IN_PROGRESS}
+    return {
+        key: problem
+        for key, problem in problems.items()
+        if getattr(problem, "code", None) != Code.NO_REASSIGNMENT_IN_PROGRESS
+    }

@@ -9,11 +9,24 @@ from typing import Any, Final
 from raftlog.admin.queries.offsets import list_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.client.lookups import BY_NAME_VERSION_MAX, EARLIEST, LATEST, fetch_request, produce_request
+from raftlog.client.lookups import (
+    BY_NAME_VERSION_MAX,
+    EARLIEST,
+    LATEST,
+    fetch_request,
+    produce_request,
+)
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import SEQUENCE_END, BatchHeader, Compression, Record, encode_batch, iterate_batches
+from raftlog.protocol.batches import (
+    SEQUENCE_END,
+    BatchHeader,
+    Compression,
+    Record,
+    encode_batch,
+    iterate_batches,
+)
 
 FETCH_BYTES: Final = 1 << 20
 
@@ -39,13 +52,25 @@ class PartitionClient:
         return found.offset
 
     def batches(self, offsets: range) -> Iterator[tuple[BatchHeader, memoryview]]:
-        """Yield the batches with these offsets, also control batches and those of aborted transactions."""
+        """Yield the batches with these offsets, also control batches and those of aborted
+        transactions.
+        """
         offset = offsets.start
         while offset < offsets.stop:
-            fields, deadline_s = fetch_request(self.name, offset, size_bytes=FETCH_BYTES), time.monotonic() + self._brokers.retry_s
-            while not (found := list(iterate_batches(self._ask(ApiKey.FETCH, fields, "partitions").records or b""))):
-                if time.monotonic() >= deadline_s:  # Until then, the leader may be waiting for its archive.
-                    raise ClientError(f"{self.name}: the leader has not sent offset {offset}; try again")
+            fields, deadline_s = (
+                fetch_request(self.name, offset, size_bytes=FETCH_BYTES),
+                time.monotonic() + self._brokers.retry_s,
+            )
+            while not (
+                found := list(
+                    iterate_batches(self._ask(ApiKey.FETCH, fields, "partitions").records or b"")
+                )
+            ):
+                # Until then, the leader may be waiting for its archive.
+                if time.monotonic() >= deadline_s:
+                    raise ClientError(
+                        f"{self.name}: the leader has not sent offset {offset}; try again"
+                    )
             yield from found
             offset = found[-1][0].end_offset
 
@@ -55,13 +80,24 @@ class PartitionClient:
             self._producer = self._brokers.retry(self._new_producer)
         producer = self._producer
         batch = encode_batch(
-            records, producer_id=producer.producer_id, producer_epoch=producer.producer_epoch, base_sequence=self._sequence, compression=compression
+            records,
+            producer_id=producer.producer_id,
+            producer_epoch=producer.producer_epoch,
+            base_sequence=self._sequence,
+            compression=compression,
         )
-        self._ask(ApiKey.PRODUCE, produce_request(self.name, batch, timeout_ms=self._brokers.timeout_ms), "partition_responses")
+        self._ask(
+            ApiKey.PRODUCE,
+            produce_request(self.name, batch, timeout_ms=self._brokers.timeout_ms),
+            "partition_responses",
+        )
         self._sequence = (self._sequence + len(records)) % SEQUENCE_END
 
     def _new_producer(self) -> Any:
-        answer = self._brokers.ask(ApiKey.INIT_PRODUCER_ID, {"transactional_id": None, "transaction_timeout": self._brokers.timeout_ms})
+        answer = self._brokers.ask(
+            ApiKey.INIT_PRODUCER_ID,
+            {"transactional_id": None, "transaction_timeout": self._brokers.timeout_ms},
+        )
         check(answer.error_code, about="getting a producer id")
         return answer
 
@@ -69,11 +105,15 @@ class PartitionClient:
         def ask() -> Any:
             leader, self._leader = self._leader, None  # After an error it is looked up again.
             if leader is None:
-                found = self._brokers.leaders([self.name.topic]).get(self.name, ClientError(f"no such partition: {self.name}"))
+                found = self._brokers.leaders([self.name.topic]).get(
+                    self.name, ClientError(f"no such partition: {self.name}")
+                )
                 if isinstance(found, ClientError):
                     raise found
                 leader = found
-            answer = self._brokers.ask(api_key, fields, node_id=leader, version_max=BY_NAME_VERSION_MAX)
+            answer = self._brokers.ask(
+                api_key, fields, node_id=leader, version_max=BY_NAME_VERSION_MAX
+            )
             check(getattr(answer, "error_code", 0), about=self.name)
             result = getattr(answer.responses[0], partitions_field)[0]
             check(result.error_code, getattr(result, "error_message", None), about=self.name)

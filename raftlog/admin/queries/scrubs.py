@@ -25,7 +25,10 @@ def running_brokers(brokers: Brokers) -> set[int]:
 
 
 def scrub_report(brokers: Brokers, node_id: int) -> ScrubReport | None:
-    """Return what a broker has checked and repaired, or None if it can't do that. Raises ClientError."""
+    """Return what a broker has checked and repaired, or None if it can't do that.
+
+    Raises ClientError.
+    """
     configs = describe_configs(brokers, Resource(BROKER, str(node_id)), [CONFIG_NAME])
     text = next((config.value for config in configs if config.name == CONFIG_NAME), None)
     if text is None:
@@ -33,7 +36,9 @@ def scrub_report(brokers: Brokers, node_id: int) -> ScrubReport | None:
     try:
         return ScrubReport.parse(text)
     except ValueError as error:
-        raise ClientError(f"the report of broker {node_id} on its scrubs can't be read: {error}") from None
+        raise ClientError(
+            f"the report of broker {node_id} on its scrubs can't be read: {error}"
+        ) from None
 
 
 def required_report(brokers: Brokers, node_id: int) -> ScrubReport:
@@ -50,13 +55,26 @@ def scrub_reports(brokers: Brokers) -> dict[int, ScrubReport]:
     return {node_id: report for node_id, report in reports.items() if report is not None}
 
 
-def send_scrub(brokers: Brokers, node_id: int, action: ScrubAction, *, topic: str = "", partition: int = -1, shown: Sequence[range] = ()) -> int:
+def send_scrub(
+    brokers: Brokers,
+    node_id: int,
+    action: ScrubAction,
+    *,
+    topic: str = "",
+    partition: int = -1,
+    shown: Sequence[range] = (),
+) -> int:
     """Send RaftlogScrub, and return the number of the scrub. Raises ClientError.
 
     Get the broker's report first: a broker without one closes the connection at this request.
     """
     ranges = [{"start_offset": offsets.start, "end_offset": offsets.stop} for offsets in shown]
-    request = {"action": int(action), "topic": topic, "partition_index": partition, "shown_ranges": ranges}
+    request = {
+        "action": int(action),
+        "topic": topic,
+        "partition_index": partition,
+        "shown_ranges": ranges,
+    }
     response = brokers.client(node_id).request_unadvertised(ApiKey.RAFTLOG_SCRUB, VERSION, request)
     check(response.error_code)
     return int(response.number)

@@ -18,25 +18,37 @@ if TYPE_CHECKING:
 
 
 class ShareOffset(NamedTuple):
-    """`start` is the first record of a partition that a share group has not finished, or None if it has not begun to read.
+    """`start` is the first record of a partition that a share group has not finished, or None if it
+    has not begun to read.
 
-    `lag` is the number of records that it has not finished. It is None if the broker does not report it.
+    `lag` is the number of records that it has not finished. It is None if the broker does not
+    report it.
     """
 
     start: int | None
     lag: int | None
 
 
-def share_offsets(brokers: Brokers, names: Sequence[str]) -> dict[str, dict[TopicPartition, ShareOffset]]:
-    """Return the offsets of share groups in all partitions that they read. A coordinator that does not report them gives none. Raises ClientError."""
+def share_offsets(
+    brokers: Brokers, names: Sequence[str]
+) -> dict[str, dict[TopicPartition, ShareOffset]]:
+    """Return the offsets of share groups in all partitions that they read.
+
+    A coordinator that does not report them gives none. Raises ClientError.
+    """
 
     def ask() -> dict[str, dict[TopicPartition, ShareOffset]]:
         found: dict[str, dict[TopicPartition, ShareOffset]] = {name: {} for name in names}
         for node_id, chosen in by_coordinator(brokers.coordinators(names)).items():
-            if ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS not in brokers.client(node_id).supported_versions():
+            if (
+                ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
+                not in brokers.client(node_id).supported_versions()
+            ):
                 continue
             asked = [{"group_id": name, "topics": None} for name in chosen]
-            for group in brokers.ask(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, {"groups": asked}, node_id=node_id).groups:
+            for group in brokers.ask(
+                ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, {"groups": asked}, node_id=node_id
+            ).groups:
                 problem = error_of(group.error_code, group.error_message)
                 if problem is not None and is_retriable(problem):
                     raise problem
@@ -51,40 +63,69 @@ def _offsets(group: Fields) -> dict[TopicPartition, ShareOffset]:
         return None if number < 0 else number
 
     return {
-        TopicPartition(topic.topic_name, item.partition_index): ShareOffset(known(item.start_offset), known(getattr(item, "lag", -1)))
+        TopicPartition(topic.topic_name, item.partition_index): ShareOffset(
+            known(item.start_offset), known(getattr(item, "lag", -1))
+        )
         for topic in group.topics
         for item in topic.partitions
         if int(item.error_code) == 0
     }
 
 
-def alter_share_offsets(brokers: Brokers, name: str, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, ClientError | None]:
-    """Change the offsets of a share group without members. Returns the error of each partition, None for success. Raises ClientError."""
+def alter_share_offsets(
+    brokers: Brokers, name: str, offsets: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, ClientError | None]:
+    """Change the offsets of a share group without members.
+
+    Returns the error of each partition, None for success. Raises ClientError.
+    """
     topics: dict[str, list[dict[str, int]]] = {}
     for key, offset in offsets.items():
-        topics.setdefault(key.topic, []).append({"partition_index": key.partition, "start_offset": offset})
-    request = {"group_id": name, "topics": [{"topic_name": topic, "partitions": partitions} for topic, partitions in topics.items()]}
+        topics.setdefault(key.topic, []).append(
+            {"partition_index": key.partition, "start_offset": offset}
+        )
+    request = {
+        "group_id": name,
+        "topics": [
+            {"topic_name": topic, "partitions": partitions} for topic, partitions in topics.items()
+        ],
+    }
 
     def ask() -> dict[TopicPartition, ClientError | None]:
         answer = brokers.ask_coordinator(name, ApiKey.ALTER_SHARE_GROUP_OFFSETS, request)
         check(answer.error_code, answer.error_message)
-        results = [(topic.topic_name, item) for topic in answer.responses for item in topic.partitions]
-        return {TopicPartition(topic, item.partition_index): error_of(item.error_code, item.error_message) for topic, item in results}
+        results = [
+            (topic.topic_name, item) for topic in answer.responses for item in topic.partitions
+        ]
+        return {
+            TopicPartition(topic, item.partition_index): error_of(
+                item.error_code, item.error_message
+            )
+            for topic, item in results
+        }
 
     return brokers.retry(ask)
 
 
-def delete_share_offsets(brokers: Brokers, name: str, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, ClientError | None]:
+def delete_share_offsets(
+    brokers: Brokers, name: str, partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, ClientError | None]:
     """Delete the offsets of a share group without members, in the whole topics of these partitions.
 
     Returns the error of each partition, None for success. Raises ClientError.
     """
-    request = {"group_id": name, "topics": [{"topic_name": topic} for topic in sorted({key.topic for key in partitions})]}
+    request = {
+        "group_id": name,
+        "topics": [{"topic_name": topic} for topic in sorted({key.topic for key in partitions})],
+    }
 
     def ask() -> dict[TopicPartition, ClientError | None]:
         answer = brokers.ask_coordinator(name, ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
         check(answer.error_code, answer.error_message)
-        errors = {topic.topic_name: error_of(topic.error_code, topic.error_message) for topic in answer.responses}
+        errors = {
+            topic.topic_name: error_of(topic.error_code, topic.error_message)
+            for topic in answer.responses
+        }
         return {key: errors.get(key.topic) for key in partitions}
 
     return brokers.retry(ask)

@@ -1,8 +1,10 @@
 """The throttles of moves. Those that an operator has set are never changed or removed.
 
-A later command, perhaps on another machine, removes what an earlier one has set. So each broker keeps a note of it, in the dynamic config
-that has the name of the topics' list of throttled replicas. On a broker this name has no effect, in raftlog and in Apache Kafka.
-Kafka hides the value of the note. There, a note only means that we set the rate and this broker's entries in the topics that move.
+A later command, perhaps on another machine, removes what an earlier one has set. So each broker
+keeps a note of it, in the dynamic config that has the name of the topics' list of throttled
+replicas. On a broker this name has no effect, in raftlog and in Apache Kafka. Kafka hides the value
+of the note. There, a note only means that we set the rate and this broker's entries in the topics
+that move.
 """
 
 from __future__ import annotations
@@ -19,16 +21,29 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 
-from .configs import BROKER, DELETE, SET, SOURCES, TOPIC, Change, Resource, alter_configs, describe_configs, describe_several
+from .configs import (
+    BROKER,
+    DELETE,
+    SET,
+    SOURCES,
+    TOPIC,
+    Change,
+    Resource,
+    alter_configs,
+    describe_configs,
+    describe_several,
+)
 
 THROTTLE_DEFAULT: Final = 10 * 2**20  # Bytes per second on each broker.
 SIDES: Final = ("leader", "follower")
 ALL_REPLICAS: Final = "*"
 NOTE_CHARACTERS_MAX: Final = 30_000  # The value of a config has 32,767 at most.
-ENDED_S: Final = 2.0  # A broker that is unreachable for this long is treated as stopped, and its throttle is skipped.
+# A broker that is unreachable for this long is treated as stopped, and its throttle is skipped.
+ENDED_S: Final = 2.0
 RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
 
-Moves = Mapping[TopicPartition, tuple[Sequence[int], Sequence[int]]]  # The replicas before and after.
+# The replicas before and after.
+Moves = Mapping[TopicPartition, tuple[Sequence[int], Sequence[int]]]
 
 
 def rate_name(side: str) -> str:
@@ -40,7 +55,10 @@ def list_name(side: str) -> str:
 
 
 class Note(msgspec.Struct, tag_field="note", tag="set by raftlog for a move, version 1"):
-    """What moves have set for one side of one broker. `rate` is None if it is the operator's, `partitions` if they are unknown."""
+    """What moves have set for one side of one broker.
+
+    `rate` is None if it is the operator's, `partitions` if they are unknown.
+    """
 
     rate: str | None = None
     partitions: dict[str, set[int]] | None = None  # By topic.
@@ -68,49 +86,84 @@ class Throttles:
 
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
-        self._added: dict[tuple[int, str], dict[str, set[int]]] = defaultdict(dict)  # Our partitions in the lists, by broker and side.
-        self._rates: dict[tuple[int, str], set[str]] = defaultdict(set)  # The rates that this object has set.
-        self._unknown: set[tuple[int, str]] = set()  # Brokers and sides whose note does not list its partitions.
+        # Our partitions in the lists, by broker and side.
+        self._added: dict[tuple[int, str], dict[str, set[int]]] = defaultdict(dict)
+        # The rates that this object has set.
+        self._rates: dict[tuple[int, str], set[str]] = defaultdict(set)
+        # Brokers and sides whose note does not list its partitions.
+        self._unknown: set[tuple[int, str]] = set()
 
     def limit(self, moves: Moves, rate_bytes: int, *, replaces: bool = False) -> None:
         """Limit the bandwidth of moves, in bytes per second on each of their brokers that runs.
 
-        Like kafka-reassign-partitions, this throttles the previous replicas as leaders and the added ones as followers. If it `replaces`,
-        earlier moves in these topics are no longer throttled: all data of throttled replicas counts, also that which clients write.
+        Like kafka-reassign-partitions, this throttles the previous replicas as leaders and the
+        added ones as followers. If it `replaces`, earlier moves in these topics are no longer
+        throttled: all data of throttled replicas counts, also that which clients write.
         """
-        found = self._read_brokers({node for both in moves.values() for part in both for node in part})
+        found = self._read_brokers(
+            {node for both in moves.values() for part in both for node in part}
+        )
         lists = self._read_topics({key.topic for key in moves})
         wanted: dict[tuple[str, str], list[str]] = defaultdict(list)
         for key, (before, after) in sorted(moves.items()):
-            for side, nodes in zip(SIDES, (before, [node for node in after if node not in before]), strict=True):
-                present = lists.get((key.topic, side), [ALL_REPLICAS])  # A deleted topic needs no throttle.
+            for side, nodes in zip(
+                SIDES, (before, [node for node in after if node not in before]), strict=True
+            ):
+                # A deleted topic needs no throttle.
+                present = lists.get((key.topic, side), [ALL_REPLICAS])
                 for node in nodes:
                     entry = f"{key.partition}:{node}"
                     is_free = entry not in present or self._is_ours(key.topic, side, entry)
                     if (node, side) in found and ALL_REPLICAS not in present and is_free:
                         self._added[node, side].setdefault(key.topic, set()).add(key.partition)
                         wanted[key.topic, side].append(entry)
-        self._write_notes(found, str(rate_bytes))  # First, so that nothing is left without a note after an interruption.
-        self._write_lists(lists, {place: [*(self._others(*place, lists[place]) if replaces else lists[place]), *wanted[place]] for place in lists})
+        # First, so that nothing is left without a note after an interruption.
+        self._write_notes(found, str(rate_bytes))
+        self._write_lists(
+            lists,
+            {
+                place: [
+                    *(self._others(*place, lists[place]) if replaces else lists[place]),
+                    *wanted[place],
+                ]
+                for place in lists
+            },
+        )
 
     def remove(self, topics: Collection[str]) -> bool:
-        """Remove the throttles of all moves. `topics` are those that may have moved. Returns False if there was none."""
+        """Remove the throttles of all moves.
+
+        `topics` are those that may have moved. Returns False if there was none.
+        """
         found = self._read_brokers(None)
         noted = {topic for partitions in self._added.values() for topic in partitions}
         lists = self._read_topics({*noted, *(topics if self._unknown else ())})
-        has_lists = self._write_lists(lists, {place: self._others(*place, lists[place]) for place in lists})
+        has_lists = self._write_lists(
+            lists, {place: self._others(*place, lists[place]) for place in lists}
+        )
         changes: dict[Resource, list[Change]] = defaultdict(list)
         for (node, side), present in found.items():
             if present.note is not None or (node, side) in self._rates:
-                names = [list_name(side), *(() if self._is_operators(node, side, present) else [rate_name(side)])]
-                changes[Resource(BROKER, str(node))] += [Change(name, DELETE, None) for name in names]
+                names = [
+                    list_name(side),
+                    *(() if self._is_operators(node, side, present) else [rate_name(side)]),
+                ]
+                changes[Resource(BROKER, str(node))] += [
+                    Change(name, DELETE, None) for name in names
+                ]
         self._alter(changes)
         return has_lists or bool(changes)
 
     def own_rates(self, nodes: Collection[int]) -> list[str]:
-        """Return a warning for each rate that the operator has set on these brokers. Such a rate applies to the moves instead of ours."""
+        """Return a warning for each rate that the operator has set on these brokers.
+
+        Such a rate applies to the moves instead of ours.
+        """
         return [
-            f"broker {node} keeps its own {rate_name(side)}={present.rate}, which also applies to the moves"
+            (
+                f"broker {node} keeps its own {rate_name(side)}={present.rate}, "
+                "which also applies to the moves"
+            )
             for (node, side), present in self._read_brokers(nodes).items()
             if self._is_operators(node, side, present)
         ]
@@ -122,31 +175,47 @@ class Throttles:
         partition, _, node = entry.partition(":")
         if not (partition.isdecimal() and node.isdecimal()):
             return False
-        return (int(node), side) in self._unknown or int(partition) in self._added.get((int(node), side), {}).get(topic, ())
+        return (int(node), side) in self._unknown or int(partition) in self._added.get(
+            (int(node), side), {}
+        ).get(topic, ())
 
     def _others(self, topic: str, side: str, entries: Iterable[str]) -> list[str]:
         return [entry for entry in entries if not self._is_ours(topic, side, entry)]
 
     def _read_brokers(self, nodes: Collection[int] | None) -> dict[tuple[int, str], _Side]:
-        """The configs of these brokers, or of all, if they run. Their notes are added to what this process knows."""
+        """The configs of these brokers, or of all, if they run.
+
+        Their notes are added to what this process knows.
+        """
         found = {}
         names = [RAFTLOG_ONLY, *map(rate_name, SIDES), *map(list_name, SIDES)]
         for node in self._brokers.retry(self._brokers.node_ids):
             if nodes is None or node in nodes:
                 with self._unless_ended():
                     configs = describe_configs(self._brokers, Resource(BROKER, str(node)), names)
-                    own = {config.name: config.value for config in configs if SOURCES.get(config.config_source) == BROKER}
+                    own = {
+                        config.name: config.value
+                        for config in configs
+                        if SOURCES.get(config.config_source) == BROKER
+                    }
                     tells_notes = any(config.name == RAFTLOG_ONLY for config in configs)
                     for side in SIDES:
                         rate = own.get(rate_name(side))
-                        note = _parse_note(own[list_name(side)], rate) if list_name(side) in own else None
+                        note = (
+                            _parse_note(own[list_name(side)], rate)
+                            if list_name(side) in own
+                            else None
+                        )
                         found[node, side] = _Side(rate, note, tells_notes)
                         self._learn(node, side, note)
         return found
 
     @contextlib.contextmanager
     def _unless_ended(self) -> Iterator[None]:
-        """Skip a broker that has just stopped. Moves continue without it, so do not wait for the whole time-out."""
+        """Skip a broker that has just stopped.
+
+        Moves continue without it, so do not wait for the whole time-out.
+        """
         retry_s, self._brokers.retry_s = self._brokers.retry_s, min(self._brokers.retry_s, ENDED_S)
         try:
             with contextlib.suppress(Unreachable):
@@ -164,10 +233,17 @@ class Throttles:
         """The throttled replicas by topic and side. Deleted topics are left out."""
         resources = [Resource(TOPIC, name) for name in sorted(topics)]
         lists: dict[tuple[str, str], list[str]] = {}
-        for resource, configs in (describe_several(self._brokers, resources, [*map(list_name, SIDES)]) if resources else {}).items():
+        for resource, configs in (
+            describe_several(self._brokers, resources, [*map(list_name, SIDES)])
+            if resources
+            else {}
+        ).items():
             if not isinstance(configs, ClientError):
                 values = {config.name: config.value or "" for config in configs}
-                lists |= {(resource.name, side): values.get(list_name(side), "").replace(",", " ").split() for side in SIDES}
+                lists |= {
+                    (resource.name, side): values.get(list_name(side), "").replace(",", " ").split()
+                    for side in SIDES
+                }
             elif getattr(configs, "code", None) != Code.UNKNOWN_TOPIC_OR_PARTITION:
                 raise configs
         return lists
@@ -186,24 +262,46 @@ class Throttles:
             changes[Resource(BROKER, str(node))].append(Change(list_name(side), SET, note.text()))
         self._alter(changes)
 
-    def _write_lists(self, before: Mapping[tuple[str, str], list[str]], after: Mapping[tuple[str, str], list[str]]) -> bool:
-        """Returns False if nothing differs. The lists that this process has added to are always written: `before` may be out of date."""
+    def _write_lists(
+        self,
+        before: Mapping[tuple[str, str], list[str]],
+        after: Mapping[tuple[str, str], list[str]],
+    ) -> bool:
+        """Returns False if nothing differs.
+
+        The lists that this process has added to are always written: `before` may be out of date.
+        """
         touched = {(topic, side) for (_, side), topics in self._added.items() for topic in topics}
         changes: dict[Resource, list[Change]] = defaultdict(list)
         for (topic, side), entries in after.items():
             if entries != before[topic, side] or (topic, side) in touched:
                 value = ",".join(dict.fromkeys(entries))
-                changes[Resource(TOPIC, topic)].append(Change(list_name(side), SET if value else DELETE, value or None))
+                changes[Resource(TOPIC, topic)].append(
+                    Change(list_name(side), SET if value else DELETE, value or None)
+                )
         self._alter(changes)
         return before != after
 
     def _alter(self, changes: Mapping[Resource, Sequence[Change]]) -> None:
-        problems = alter_configs(self._brokers, {resource: each for resource, each in changes.items() if resource.kind == TOPIC})
+        problems = alter_configs(
+            self._brokers,
+            {resource: each for resource, each in changes.items() if resource.kind == TOPIC},
+        )
         with self._unless_ended():
-            found = alter_configs(self._brokers, {resource: each for resource, each in changes.items() if resource.kind == BROKER})
-            problems |= {resource: problem for resource, problem in found.items() if not isinstance(problem, Unreachable)}
+            found = alter_configs(
+                self._brokers,
+                {resource: each for resource, each in changes.items() if resource.kind == BROKER},
+            )
+            problems |= {
+                resource: problem
+                for resource, problem in found.items()
+                if not isinstance(problem, Unreachable)
+            }
         for resource, problem in problems.items():
-            if problem is not None and getattr(problem, "code", None) != Code.UNKNOWN_TOPIC_OR_PARTITION:
+            if (
+                problem is not None
+                and getattr(problem, "code", None) != Code.UNKNOWN_TOPIC_OR_PARTITION
+            ):
                 raise ClientError(f"the throttle of {resource}: {problem}")
 
 

@@ -24,7 +24,8 @@ PARTITIONS_PER_PAGE: Final = 2000  # Kafka's own limit.
 PREFERRED: Final = 0
 UNCLEAN: Final = 1
 AUTO_CREATE: Final = "auto.create.topics.enable"
-SHOWN_WAIT_S: Final = 2.0  # Apache Kafka answers before its brokers know a change. They usually do a few milliseconds later.
+# Apache Kafka answers before its brokers know a change. They usually do a few milliseconds later.
+SHOWN_WAIT_S: Final = 2.0
 SHOWN_POLL_S: Final = 0.02
 
 
@@ -38,77 +39,151 @@ def create_topics(
     assignment: Sequence[Sequence[int]] | None = None,
     validate_only: bool = False,
 ) -> dict[str, Refused | None]:
-    """Create topics that are alike. Returns the error of each, None for success. Raises ClientError."""
+    """Create topics that are alike.
+
+    Returns the error of each, None for success. Raises ClientError.
+    """
     common = {
         "num_partitions": partitions or -1,
         "replication_factor": replication_factor or -1,
-        "assignments": [{"partition_index": number, "broker_ids": nodes} for number, nodes in enumerate(assignment or ())],
+        "assignments": [
+            {"partition_index": number, "broker_ids": nodes}
+            for number, nodes in enumerate(assignment or ())
+        ],
         "configs": [{"name": name, "value": value} for name, value in (configs or {}).items()],
     }
-    request = {"topics": [{"name": name, **common} for name in names], "validate_only": validate_only}
+    request = {
+        "topics": [{"name": name, **common} for name in names],
+        "validate_only": validate_only,
+    }
     return _change(brokers, ApiKey.CREATE_TOPICS, request, is_shown=lambda count: count > 0)
 
 
 def create_partitions(
-    brokers: Brokers, names: Sequence[str], total: int, *, assignment: Sequence[Sequence[int]] | None = None, validate_only: bool = False
+    brokers: Brokers,
+    names: Sequence[str],
+    total: int,
+    *,
+    assignment: Sequence[Sequence[int]] | None = None,
+    validate_only: bool = False,
 ) -> dict[str, Refused | None]:
-    """Give each topic `total` partitions. Returns the error of each, None for success. Raises ClientError."""
+    """Give each topic `total` partitions.
+
+    Returns the error of each, None for success. Raises ClientError.
+    """
     assignments = None if assignment is None else [{"broker_ids": nodes} for nodes in assignment]
-    request = {"topics": [{"name": name, "count": total, "assignments": assignments} for name in names], "validate_only": validate_only}
-    return _change(brokers, ApiKey.CREATE_PARTITIONS, request, is_shown=lambda count: count >= total)
+    request = {
+        "topics": [{"name": name, "count": total, "assignments": assignments} for name in names],
+        "validate_only": validate_only,
+    }
+    return _change(
+        brokers, ApiKey.CREATE_PARTITIONS, request, is_shown=lambda count: count >= total
+    )
 
 
 def delete_topics(brokers: Brokers, names: Sequence[str]) -> dict[str, Refused | None]:
     """Delete topics. Returns the error of each, None for success. Raises ClientError."""
     return _change(
-        brokers, ApiKey.DELETE_TOPICS, {"topics": [{"name": name} for name in names], "topic_names": names}, is_shown=lambda count: count == 0
+        brokers,
+        ApiKey.DELETE_TOPICS,
+        {"topics": [{"name": name} for name in names], "topic_names": names},
+        is_shown=lambda count: count == 0,
     )
 
 
-def _change(brokers: Brokers, api_key: int, request: Mapping[str, Any], *, is_shown: Callable[[int], bool]) -> dict[str, Refused | None]:
-    """Send a change, and wait until the metadata shows it. `is_shown` decides that by the number of a topic's partitions."""
+def _change(
+    brokers: Brokers, api_key: int, request: Mapping[str, Any], *, is_shown: Callable[[int], bool]
+) -> dict[str, Refused | None]:
+    """Send a change, and wait until the metadata shows it.
+
+    `is_shown` decides that by the number of a topic's partitions.
+    """
     if not request["topics"]:
         return {}
-    answer = brokers.ask_controller(api_key, {"timeout": brokers.timeout_ms, **request}, repeatable=False, at_bootstrap=True)
-    results = next(getattr(answer, name) for name in ("topics", "responses", "results") if hasattr(answer, name))
+    answer = brokers.ask_controller(
+        api_key, {"timeout": brokers.timeout_ms, **request}, repeatable=False, at_bootstrap=True
+    )
+    results = next(
+        getattr(answer, name)
+        for name in ("topics", "responses", "results")
+        if hasattr(answer, name)
+    )
     outcomes = {
-        topic.name: error_of(topic.error_code, "no such topic" if topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION else topic.error_message)
+        topic.name: error_of(
+            topic.error_code,
+            "no such topic"
+            if topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+            else topic.error_message,
+        )
         for topic in results
     }
     if not request.get("validate_only"):
-        _wait_until_shown(brokers, [name for name, problem in outcomes.items() if problem is None], is_shown)
+        _wait_until_shown(
+            brokers, [name for name, problem in outcomes.items() if problem is None], is_shown
+        )
     return outcomes
 
 
-def _wait_until_shown(brokers: Brokers, names: Sequence[str], is_shown: Callable[[int], bool]) -> None:
+def _wait_until_shown(
+    brokers: Brokers, names: Sequence[str], is_shown: Callable[[int], bool]
+) -> None:
     """Wait for SHOWN_WAIT_S at most. This never raises, because the change has been made."""
     deadline_s = time.monotonic() + min(SHOWN_WAIT_S, brokers.timeout_s)
     with contextlib.suppress(ClientError):
         while names and time.monotonic() < deadline_s:
-            visible = (topic for topic in brokers.metadata(names).topics if topic.error_code != Code.TOPIC_AUTHORIZATION_FAILED)
+            visible = (
+                topic
+                for topic in brokers.metadata(names).topics
+                if topic.error_code != Code.TOPIC_AUTHORIZATION_FAILED
+            )
             if names := [topic.name for topic in visible if not is_shown(len(topic.partitions))]:
                 time.sleep(SHOWN_POLL_S)
 
 
-def elect_leaders(brokers: Brokers, partitions: Sequence[TopicPartition] | None, election_type: int) -> dict[TopicPartition, ClientError | None]:
-    """Elect leaders, for all partitions that need it if None. Returns the error of each, None for success. Raises ClientError."""
-    topics = None if partitions is None else [{"topic": topic, "partitions": numbers} for topic, numbers in grouped(partitions).items()]
-    request = {"election_type": election_type, "topic_partitions": topics, "timeout": brokers.timeout_ms}
+def elect_leaders(
+    brokers: Brokers, partitions: Sequence[TopicPartition] | None, election_type: int
+) -> dict[TopicPartition, ClientError | None]:
+    """Elect leaders, for all partitions that need it if None.
+
+    Returns the error of each, None for success. Raises ClientError.
+    """
+    topics = (
+        None
+        if partitions is None
+        else [
+            {"topic": topic, "partitions": numbers}
+            for topic, numbers in grouped(partitions).items()
+        ]
+    )
+    request = {
+        "election_type": election_type,
+        "topic_partitions": topics,
+        "timeout": brokers.timeout_ms,
+    }
     answer = brokers.ask_controller(ApiKey.ELECT_LEADERS, request, at_bootstrap=True)
     check(answer.error_code)
     return {
-        TopicPartition(topic.topic, item.partition_id): error_of(item.error_code, item.error_message)
+        TopicPartition(topic.topic, item.partition_id): error_of(
+            item.error_code, item.error_message
+        )
         for topic in answer.replica_election_results
         for item in topic.partition_result
     }
 
 
 def describe_topics(brokers: Brokers, names: Sequence[str]) -> dict[str, Fields | ClientError]:
-    """Return each topic with its partitions, or its error. Older clusters are asked with Metadata. Raises ClientError."""
+    """Return each topic with its partitions, or its error.
+
+    Older clusters are asked with Metadata. Raises ClientError.
+    """
 
     def ask() -> dict[str, Fields | ClientError]:
         has_pages = ApiKey.DESCRIBE_TOPIC_PARTITIONS in brokers.client().supported_versions()
-        found = _all_pages(brokers, names) if has_pages else {topic.name: topic for topic in brokers.metadata(names).topics}
+        found = (
+            _all_pages(brokers, names)
+            if has_pages
+            else {topic.name: topic for topic in brokers.metadata(names).topics}
+        )
         return {name: _problem(found[name]) or found[name] for name in names}
 
     return brokers.retry(ask)
@@ -118,8 +193,16 @@ def _all_pages(brokers: Brokers, names: Sequence[str]) -> dict[str, Fields]:
     found: dict[str, Fields] = {}
     position: tuple[str, int] | None = None
     while True:
-        cursor = None if position is None else {"topic_name": position[0], "partition_index": position[1]}
-        request = {"topics": [{"name": name} for name in sorted(names)], "response_partition_limit": PARTITIONS_PER_PAGE, "cursor": cursor}
+        cursor = (
+            None
+            if position is None
+            else {"topic_name": position[0], "partition_index": position[1]}
+        )
+        request = {
+            "topics": [{"name": name} for name in sorted(names)],
+            "response_partition_limit": PARTITIONS_PER_PAGE,
+            "cursor": cursor,
+        }
         answer = brokers.ask(ApiKey.DESCRIBE_TOPIC_PARTITIONS, request)
         for topic in answer.topics:
             if topic.name in found and topic.partitions:
@@ -127,13 +210,18 @@ def _all_pages(brokers: Brokers, names: Sequence[str]) -> dict[str, Fields]:
             else:
                 found.setdefault(topic.name, topic)
         following = answer.next_cursor
-        if following is None or (position is not None and (following.topic_name, following.partition_index) <= position):
+        if following is None or (
+            position is not None and (following.topic_name, following.partition_index) <= position
+        ):
             return found
         position = following.topic_name, following.partition_index
 
 
 def _problem(topic: Fields) -> ClientError | None:
-    """Return why a topic can't be described. Raises Refused for an error that may go away by itself."""
+    """Return why a topic can't be described.
+
+    Raises Refused for an error that may go away by itself.
+    """
     if topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
         return no_such_topic(topic.name)
     try:
@@ -146,7 +234,9 @@ def _problem(topic: Fields) -> ClientError | None:
 
 
 def ensure_topic(brokers: Brokers, name: str) -> bool:
-    """Create a topic if it does not exist, as producing to it would. Returns True if it was created.
+    """Create a topic if it does not exist, as producing to it would.
+
+    Returns True if it was created.
 
     Raises ClientError at once if the cluster has auto.create.topics.enable=false.
     """
@@ -160,19 +250,30 @@ def ensure_topic(brokers: Brokers, name: str) -> bool:
 
     def create() -> None:
         if not exists(may_create=True):
-            raise Refused(Code.LEADER_NOT_AVAILABLE, f"topic {name!r} does not exist, and the cluster has not created it in time")
+            raise Refused(
+                Code.LEADER_NOT_AVAILABLE,
+                f"topic {name!r} does not exist, and the cluster has not created it in time",
+            )
 
     if brokers.retry(lambda: exists(may_create=False)):
         return False
     broker = Resource(BROKER, str(brokers.node_ids()[0]))
     is_switched_off = False
     with contextlib.suppress(Refused):  # Not everybody may read a broker's configs.
-        is_switched_off = any(config.value == "false" for config in describe_configs(brokers, broker, [AUTO_CREATE]))
+        is_switched_off = any(
+            config.value == "false" for config in describe_configs(brokers, broker, [AUTO_CREATE])
+        )
     if is_switched_off:
         command = shell_command("raftlog", "topics", "create", names=[name])
-        raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"no such topic: {name!r}; create it with: {command}")
+        raise NotFound(
+            Code.UNKNOWN_TOPIC_OR_PARTITION, f"no such topic: {name!r}; create it with: {command}"
+        )
     why_not = create_topics(brokers, [name], validate_only=True)[name]
-    if why_not is not None and why_not.code != Code.TOPIC_ALREADY_EXISTS and not is_retriable(why_not):
+    if (
+        why_not is not None
+        and why_not.code != Code.TOPIC_ALREADY_EXISTS
+        and not is_retriable(why_not)
+    ):
         raise ClientError(f"topic {name!r} does not exist and can't be created: {why_not}")
     brokers.retry(create)
     return True

@@ -35,7 +35,10 @@ class TransactionSummary:
 
 @dataclass(frozen=True, slots=True)
 class TransactionDescription:
-    """The last transaction of a transactional id. `coordinator` is a broker id. `started_ms` is None if the coordinator reports no start."""
+    """The last transaction of a transactional id.
+
+    `coordinator` is a broker id. `started_ms` is None if the coordinator reports no start.
+    """
 
     transactional_id: str
     state: str
@@ -50,7 +53,10 @@ class TransactionDescription:
 
 @dataclass(frozen=True, slots=True)
 class ProducerState:
-    """What the leader of a partition remembers of a producer. `transaction_start_offset` is None unless it has an open transaction there."""
+    """What the leader of a partition remembers of a producer.
+
+    `transaction_start_offset` is None unless it has an open transaction there.
+    """
 
     producer_id: int
     producer_epoch: int
@@ -62,7 +68,10 @@ class ProducerState:
 
 @dataclass(frozen=True, slots=True)
 class OpenTransaction:
-    """A transaction that is open in a partition. `coordinator_epoch` is None if no coordinator has ended a transaction of its producer there."""
+    """A transaction that is open in a partition.
+
+    `coordinator_epoch` is None if no coordinator has ended a transaction of its producer there.
+    """
 
     partition: TopicPartition
     start_offset: int
@@ -73,14 +82,30 @@ class OpenTransaction:
 
 
 def list_transactions(
-    brokers: Brokers, *, states: Sequence[str] = (), duration_ms: int = -1, producer_ids: Iterable[int] = ()
+    brokers: Brokers,
+    *,
+    states: Sequence[str] = (),
+    duration_ms: int = -1,
+    producer_ids: Iterable[int] = (),
 ) -> list[TransactionSummary]:
-    """Return all transactional ids, or those with these producers, or with a transaction in these states or open for this time."""
-    wanted = {"state_filters": list(states), "producer_id_filters": sorted(producer_ids), "duration_filter": duration_ms}
+    """Return all transactional ids, or those with these producers, or with a transaction in these
+    states or open for this time.
+    """
+    wanted = {
+        "state_filters": list(states),
+        "producer_id_filters": sorted(producer_ids),
+        "duration_filter": duration_ms,
+    }
     found = {}
-    for node_id, answer in brokers.ask_all(ApiKey.LIST_TRANSACTIONS, wanted, version_min=DURATION_VERSION_MIN if duration_ms >= 0 else 0).items():
+    for node_id, answer in brokers.ask_all(
+        ApiKey.LIST_TRANSACTIONS,
+        wanted,
+        version_min=DURATION_VERSION_MIN if duration_ms >= 0 else 0,
+    ).items():
         for one in answer.transaction_states:
-            found[one.transactional_id] = TransactionSummary(one.transactional_id, state_name(one.transaction_state), one.producer_id, node_id)
+            found[one.transactional_id] = TransactionSummary(
+                one.transactional_id, state_name(one.transaction_state), one.producer_id, node_id
+            )
     return [found[name] for name in sorted(found)]
 
 
@@ -89,8 +114,15 @@ def describe_transaction(brokers: Brokers, name: str) -> TransactionDescription:
 
     def ask() -> TransactionDescription:
         node_id, host, port = brokers.coordinator(name, TRANSACTION)
-        (one,) = brokers.ask(ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": [name]}, node_id=node_id).transaction_states
-        check(one.error_code, "no such transactional id" if int(one.error_code) == Code.TRANSACTIONAL_ID_NOT_FOUND else None)
+        (one,) = brokers.ask(
+            ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": [name]}, node_id=node_id
+        ).transaction_states
+        check(
+            one.error_code,
+            "no such transactional id"
+            if int(one.error_code) == Code.TRANSACTIONAL_ID_NOT_FOUND
+            else None,
+        )
         return TransactionDescription(
             transactional_id=name,
             state=state_name(one.transaction_state),
@@ -100,14 +132,23 @@ def describe_transaction(brokers: Brokers, name: str) -> TransactionDescription:
             producer_epoch=one.producer_epoch,
             timeout_ms=one.transaction_timeout,
             started_ms=_known(one.transaction_start_time),
-            partitions=tuple(sorted(TopicPartition(topic.topic, number) for topic in one.topics for number in topic.partitions)),
+            partitions=tuple(
+                sorted(
+                    TopicPartition(topic.topic, number)
+                    for topic in one.topics
+                    for number in topic.partitions
+                )
+            ),
         )
 
     return brokers.retry(ask)
 
 
 def fence_producer(brokers: Brokers, transaction: TransactionDescription) -> None:
-    """Abort the open transaction of a transactional id. Its producer can't continue. Raises ClientError."""
+    """Abort the open transaction of a transactional id.
+
+    Its producer can't continue. Raises ClientError.
+    """
     fields = {
         "transactional_id": transaction.transactional_id,
         "transaction_timeout": transaction.timeout_ms,
@@ -115,18 +156,30 @@ def fence_producer(brokers: Brokers, transaction: TransactionDescription) -> Non
         "producer_epoch": -1,
     }
     brokers.retry(
-        lambda: check(brokers.ask_coordinator(transaction.transactional_id, ApiKey.INIT_PRODUCER_ID, fields, key_type=TRANSACTION).error_code)
+        lambda: check(
+            brokers.ask_coordinator(
+                transaction.transactional_id, ApiKey.INIT_PRODUCER_ID, fields, key_type=TRANSACTION
+            ).error_code
+        )
     )
 
 
-def producers_of(brokers: Brokers, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, list[ProducerState] | ClientError]:
+def producers_of(
+    brokers: Brokers, partitions: Iterable[TopicPartition]
+) -> dict[TopicPartition, list[ProducerState] | ClientError]:
     """Return the producers of each partition, or the error if its leader did not answer."""
 
-    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, list[ProducerState] | ClientError]:
-        topics = [{"name": topic, "partition_indexes": numbers} for topic, numbers in grouped(partitions).items()]
+    def ask(
+        node_id: int, partitions: Sequence[TopicPartition]
+    ) -> Mapping[TopicPartition, list[ProducerState] | ClientError]:
+        topics = [
+            {"name": topic, "partition_indexes": numbers}
+            for topic, numbers in grouped(partitions).items()
+        ]
         answer = brokers.ask(ApiKey.DESCRIBE_PRODUCERS, {"topics": topics}, node_id=node_id)
         return {
-            key: error_of(item.error_code, item.error_message) or [_producer(each) for each in item.active_producers]
+            key: error_of(item.error_code, item.error_message)
+            or [_producer(each) for each in item.active_producers]
             for key, item in partitions_in(answer.topics)
         }
 
@@ -134,7 +187,12 @@ def producers_of(brokers: Brokers, partitions: Iterable[TopicPartition]) -> dict
 
 
 def _producer(item: Fields) -> ProducerState:
-    optional = (item.last_sequence, item.last_timestamp, item.coordinator_epoch, item.current_txn_start_offset)
+    optional = (
+        item.last_sequence,
+        item.last_timestamp,
+        item.coordinator_epoch,
+        item.current_txn_start_offset,
+    )
     return ProducerState(item.producer_id, item.producer_epoch, *map(_known, optional))
 
 
@@ -142,21 +200,40 @@ def _known(number: int) -> int | None:
     return None if number < 0 else number
 
 
-def open_transactions(brokers: Brokers, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, list[OpenTransaction] | ClientError]:
-    """Return the transactions that are open in each partition, or the error if its leader did not answer."""
-    return {key: found if isinstance(found, ClientError) else _open_in(key, found) for key, found in producers_of(brokers, partitions).items()}
+def open_transactions(
+    brokers: Brokers, partitions: Iterable[TopicPartition]
+) -> dict[TopicPartition, list[OpenTransaction] | ClientError]:
+    """Return the transactions that are open in each partition, or the error if its leader did not
+    answer.
+    """
+    return {
+        key: found if isinstance(found, ClientError) else _open_in(key, found)
+        for key, found in producers_of(brokers, partitions).items()
+    }
 
 
 def _open_in(key: TopicPartition, producers: Iterable[ProducerState]) -> list[OpenTransaction]:
     return [
-        OpenTransaction(key, one.transaction_start_offset, one.last_timestamp_ms or 0, one.producer_id, one.producer_epoch, one.coordinator_epoch)
+        OpenTransaction(
+            key,
+            one.transaction_start_offset,
+            one.last_timestamp_ms or 0,
+            one.producer_id,
+            one.producer_epoch,
+            one.coordinator_epoch,
+        )
         for one in producers
         if one.transaction_start_offset is not None
     ]
 
 
-def owners_of(brokers: Brokers, transactions: Sequence[OpenTransaction]) -> dict[OpenTransaction, str]:
-    """Return the transactional id of each transaction that its coordinator will end. The others are hanging."""
+def owners_of(
+    brokers: Brokers, transactions: Sequence[OpenTransaction]
+) -> dict[OpenTransaction, str]:
+    """Return the transactional id of each transaction that its coordinator will end.
+
+    The others are hanging.
+    """
     producer_ids = {one.producer_id for one in transactions}
     known: dict[int, TransactionDescription] = {}
     for listed in list_transactions(brokers, producer_ids=producer_ids) if producer_ids else ():
@@ -165,11 +242,19 @@ def owners_of(brokers: Brokers, transactions: Sequence[OpenTransaction]) -> dict
         except Refused as error:
             if error.code != Code.TRANSACTIONAL_ID_NOT_FOUND:
                 raise
-    return {one: known[one.producer_id].transactional_id for one in transactions if _is_in(one, known.get(one.producer_id))}
+    return {
+        one: known[one.producer_id].transactional_id
+        for one in transactions
+        if _is_in(one, known.get(one.producer_id))
+    }
 
 
 def _is_in(one: OpenTransaction, transaction: TransactionDescription | None) -> bool:
-    return transaction is not None and transaction.producer_id == one.producer_id and one.partition in transaction.partitions
+    return (
+        transaction is not None
+        and transaction.producer_id == one.producer_id
+        and one.partition in transaction.partitions
+    )
 
 
 def write_abort_marker(brokers: Brokers, transaction: OpenTransaction) -> None:
@@ -183,8 +268,12 @@ def write_abort_marker(brokers: Brokers, transaction: OpenTransaction) -> None:
         "coordinator_epoch": transaction.coordinator_epoch or 0,
     }
 
-    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, ClientError | None]:
-        (result,) = brokers.ask(ApiKey.WRITE_TXN_MARKERS, {"markers": [marker]}, node_id=node_id).markers
+    def ask(
+        node_id: int, partitions: Sequence[TopicPartition]
+    ) -> Mapping[TopicPartition, ClientError | None]:
+        (result,) = brokers.ask(
+            ApiKey.WRITE_TXN_MARKERS, {"markers": [marker]}, node_id=node_id
+        ).markers
         return {transaction.partition: error_of(result.topics[0].partitions[0].error_code)}
 
     problem = brokers.ask_leaders([transaction.partition], ask)[transaction.partition]

@@ -1,15 +1,20 @@
 """Tiered storage on a broker (KIP-405). Only a broker with `archive.url` imports this package.
 
-docs/reference/archive-reference.md explains the terms: keeper, claim, moment, cut, copy, piece, head.
+docs/reference/archive-reference.md explains the terms: keeper, claim, moment, cut, copy, piece,
+head.
 
-manager.py          puts the parts together, and looks at each tiered partition regularly. Start here
-archive.py          what the parts share: the store, the claim, the catalog, the settings and the counters
+manager.py          puts the parts together, and looks at each tiered partition regularly. Start
+                    here
+archive.py          what the parts share: the store, the claim, the catalog, the settings and the
+                    counters
 claim.py            which cluster may write to the archive
-archive_coordinator.py           one broker writes the cluster's metadata to the archive, and runs the next two
+archive_coordinator.py           one broker writes the cluster's metadata to the archive, and runs
+                                 the next two
 renewals.py         claims the archive, and renews the claim
 deleted_topics.py   keeps deleted topics for a time, and then deletes their objects
 recorder.py         the keeper records the moments that a restore can return to
-cuts.py             each broker's part in a moment: it cuts its partitions, and uploads their records
+cuts.py             each broker's part in a moment: it cuts its partitions, and uploads their
+                    records
 history.py          what the moments still need, so that it is not deleted
 claim_overrides.py         decides whether the operator's request in `archive.claim` counts
 take_losses.py      finds what `archive.claim=take` would give up
@@ -26,8 +31,10 @@ removals.py         a leader applies the retention, and deletes the segments tha
 merges.py           a leader merges small remote segments
 successors.py       a rehearsal finds the merged segment in place of one that is gone
 checks.py           compares the catalog with the store
-backup_scheduler.py           looks at each partition that this broker leads, and gives their copies turns
-partition_progress.py              how one such partition gets into the archive, and how far it is there
+backup_scheduler.py           looks at each partition that this broker leads, and gives their copies
+                              turns
+partition_progress.py              how one such partition gets into the archive, and how far it is
+                                   there
 partition_backup.py             a leader keeps the copy of a partition that is not tiered
 schemas.py          keeps records out of the archive until it has their schemas
 progress.py         tells a later restore where the partitions begin and end

@@ -24,10 +24,12 @@ from raftlog.storage.reads.upload_ranges import UploadRange
 
 PARTITIONS_PER_SLICE: Final = 50
 RETRY_MS_MAX: Final = 30_000  # After failed work. At most a tenth of `archive.interval.ms` is used.
-QUIET_FAILURES: Final = 2  # So many attempts in a row may fail without a report: leaders change now and then.
+# So many attempts in a row may fail without a report: leaders change now and then.
+QUIET_FAILURES: Final = 2
 PROBLEMS_MAX: Final = 100  # More are counted, but neither kept nor logged.
 
-logger = logging.getLogger("raftlog.broker.tiering.archive")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.archive")
 
 
 class Archive:
@@ -53,29 +55,44 @@ class Archive:
         self.unexpected = unexpected
         self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
         self.problems: dict[str, str] = {}
-        self.is_shutting_down = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.
+        # This broker's stop has begun. Others may stop, too, so failures are no errors.
+        self.is_shutting_down = False
         self.is_stopping = False  # Records do not wait for the interval any more.
         self.ordered_ms = 0  # The wall time of the last `raftlog cluster archive`.
-        self.looked_generation = 0  # The claim's `generation_min` before the last look at all tiered replicas.
+        # The claim's `generation_min` before the last look at all tiered replicas.
+        self.looked_generation = 0
         self.pace = Pace(self.clock, lambda: self.is_stopping)
         self._refused: set[str] = set()
         self._without_room: set[str] = set()
-        self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
-        self._fetch_throttle = Throttle(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
+        self._copy_throttle = Throttle(
+            settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms()
+        )
+        self._fetch_throttle = Throttle(
+            settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms()
+        )
 
     def reconfigure(self, settings: Settings) -> None:
         self.settings = settings
-        self._copy_throttle.set_rate(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
-        self._fetch_throttle.set_rate(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
+        self._copy_throttle.set_rate(
+            settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms()
+        )
+        self._fetch_throttle.set_rate(
+            settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms()
+        )
 
     @property
     def look_ms(self) -> float:
         """The pause between two looks at the partitions."""
-        return min(self.settings.remote_log_manager_task_interval_ms, self.settings.archive_interval_ms / 10)
+        return min(
+            self.settings.remote_log_manager_task_interval_ms,
+            self.settings.archive_interval_ms / 10,
+        )
 
     @property
     def refused_work(self) -> set[str]:
-        """The work in `problems` that fails because the archive is missing, or is not this cluster's."""
+        """The work in `problems` that fails because the archive is missing, or is not this
+        cluster's.
+        """
         return self._refused & self.problems.keys()
 
     @property
@@ -85,7 +102,9 @@ class Archive:
 
     @property
     def is_claimed(self) -> bool:
-        """True if the store has confirmed the claim since this broker's start and the last `archive.claim`, and does not refuse it now."""
+        """True if the store has confirmed the claim since this broker's start and the last
+        `archive.claim`, and does not refuse it now.
+        """
         return self.claim.is_current and not self.refused_work
 
     def is_ordered(self, since_ms: int) -> bool:
@@ -95,21 +114,35 @@ class Archive:
     def retry_ms(self, failure_count: int) -> int:
         """Return the monotonic time of the next attempt after so many failures in a row."""
         wait_ms_max = min(RETRY_MS_MAX, self.settings.archive_interval_ms // 10)
-        return self.clock.monotonic_ms() + (failure_count and backoff_ms(failure_count, wait_ms_max=wait_ms_max))
+        return self.clock.monotonic_ms() + (
+            failure_count and backoff_ms(failure_count, wait_ms_max=wait_ms_max)
+        )
 
     async def rest(self, failure_count: int) -> None:
         """Wait for the next look, or longer after many failures in a row."""
-        await asyncio.sleep(max(self.look_ms, self.retry_ms(failure_count) - self.clock.monotonic_ms()) / 1000)
+        await asyncio.sleep(
+            max(self.look_ms, self.retry_ms(failure_count) - self.clock.monotonic_ms()) / 1000
+        )
 
     def log_damaged(self, work: str, error: CorruptMessage) -> None:
-        self.failed(work, CorruptMessage(f"the log on this broker is damaged, so let another replica lead: {error}"))
+        self.failed(
+            work,
+            CorruptMessage(
+                f"the log on this broker is damaged, so let another replica lead: {error}"
+            ),
+        )
 
     def failed(self, work: str, error: Exception) -> None:
         """Note a failure. It is logged once, however often the work is tried again."""
         if work not in self.problems:
             if len(self.problems) == PROBLEMS_MAX:
                 return
-            logger.log(logging.INFO if self.is_shutting_down else logging.ERROR, "%s failed, and is tried again: %s", work, error)
+            logger.log(
+                logging.INFO if self.is_shutting_down else logging.ERROR,
+                "%s failed, and is tried again: %s",
+                work,
+                error,
+            )
         self.problems[work] = str(error)
         (self._refused.add if isinstance(error, Refused) else self._refused.discard)(work)
         if isinstance(error, StoreFull):
@@ -121,18 +154,31 @@ class Archive:
         if self.problems.pop(work, None) is not None:
             logger.info("%s works again", work)
 
-    async def put_segment(self, key: str, name: ArchiveName, found: UploadRange, content: AsyncIterable[Buffer]) -> None:
-        """Write the objects of a segment, and make sure that the store has them. Raises StoreError, and what `content` raises.
+    async def put_segment(
+        self, key: str, name: ArchiveName, found: UploadRange, content: AsyncIterable[Buffer]
+    ) -> None:
+        """Write the objects of a segment, and make sure that the store has them.
 
-        The claim is confirmed between each write and its check: otherwise both could have gone to a drive that was not mounted.
+        Raises StoreError, and what `content` raises.
+
+        The claim is confirmed between each write and its check: otherwise both could have gone to a
+        drive that was not mounted.
         """
         generation = self.claim.generation
-        indexes, manifest = encode_objects(name, found.segment, found.indexes, found.blocks, broker_id=self.settings.node_id, generation=generation)
+        indexes, manifest = encode_objects(
+            name,
+            found.segment,
+            found.indexes,
+            found.blocks,
+            broker_id=self.settings.node_id,
+            generation=generation,
+        )
         self.copies.count += 1
         try:
             await self.store.put_parts(key + LOG, self._paced(content))
             await self.store.put(key + INDEXES, indexes)
-            if (await self.claim.confirm()).generation != generation:  # A restore counts each segment that has a manifest.
+            # A restore counts each segment that has a manifest.
+            if (await self.claim.confirm()).generation != generation:
                 raise StoreError("the archive was claimed again during an upload")
             await self._require_size(key + LOG, found.segment.size_bytes)
             await self._require_size(key + INDEXES, len(indexes))
@@ -152,7 +198,9 @@ class Archive:
 
     async def _require_size(self, key: str, size_bytes: int) -> None:
         if (stored_bytes := await self.store.size(key)) != size_bytes:
-            raise StoreError(f"the archive has {stored_bytes} bytes of {key}, although {size_bytes} were written")
+            raise StoreError(
+                f"the archive has {stored_bytes} bytes of {key}, although {size_bytes} were written"
+            )
 
     async def _paced(self, content: AsyncIterable[Buffer]) -> AsyncIterator[Buffer]:
         async for part in content:
@@ -160,7 +208,10 @@ class Archive:
             yield part
 
     async def delete_segments(self, keys: Sequence[str]) -> None:
-        """Delete the objects of segments. The caller confirms the claim first. Raises StoreError."""
+        """Delete the objects of segments.
+
+        The caller confirms the claim first. Raises StoreError.
+        """
         self.deletes.count += len(keys)
         try:
             await self.store.delete([key + MANIFEST for key in keys])

@@ -1,6 +1,9 @@
-"""The keeper writes the cluster's metadata to the archive, so that a restore can begin with it. It is the leader of `__remote_log_metadata-0`.
+"""The keeper writes the cluster's metadata to the archive, so that a restore can begin with it.
 
-A state is written within seconds after a change that a restore should have. Elections and moves wait for most of `archive.interval.ms`.
+It is the leader of `__remote_log_metadata-0`.
+
+A state is written within seconds after a change that a restore should have. Elections and moves
+wait for most of `archive.interval.ms`.
 """
 
 from __future__ import annotations
@@ -23,7 +26,16 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.core.archive.envelope import NewerFormat
 from raftlog.core.archive.moments import has_moments
 from raftlog.core.archive.owners import ALL_BROKERS, Link
-from raftlog.core.archive.state import Head, Stamp, State, carried_settings, encode_state, is_archived, state_key, state_stamp
+from raftlog.core.archive.state import (
+    Head,
+    Stamp,
+    State,
+    carried_settings,
+    encode_state,
+    is_archived,
+    state_key,
+    state_stamp,
+)
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.errors import ObjectDamaged, StorageError, StoreError
@@ -33,9 +45,12 @@ from raftlog.storage.archive.archived_cluster import read_state, state_keys
 
 WRITING: Final = "writing the cluster's metadata to the archive"
 STATES_KEPT: Final = 5
-PAUSE_MS_MAX: Final = 1000  # Between two looks at the metadata. At most a tenth of `archive.interval.ms` is used.
+# Between two looks at the metadata. At most a tenth of `archive.interval.ms` is used.
+PAUSE_MS_MAX: Final = 1000
 LOOK_MS: Final = 100  # Between two looks for the keeper's state, at the stop of another broker.
-REST_FACTOR: Final = 10  # The pause after a state is so many times as long as its encoding took, up to a fifth of the interval.
+# The pause after a state is so many times as long as its encoding took, up to a fifth of the
+# interval.
+REST_FACTOR: Final = 10
 
 logger = logging.getLogger("raftlog.broker.tiering.keeper")  # Operators set its level by this name.
 
@@ -43,18 +58,30 @@ logger = logging.getLogger("raftlog.broker.tiering.keeper")  # Operators set its
 class ArchiveCoordinator:
     """Each broker has one, which works only while `is_active`."""
 
-    def __init__(self, archive: Archive, removals: Removals, metadata: MetadataFollower, controller: ControllerRequests) -> None:
+    def __init__(
+        self,
+        archive: Archive,
+        removals: Removals,
+        metadata: MetadataFollower,
+        controller: ControllerRequests,
+    ) -> None:
         self._archive = archive
         self._metadata = metadata
         self._renewals = Renewals(archive, removals, metadata, controller)
-        self._deleted = DeletedTopics(archive, removals, metadata, lambda: self._written if self.is_active else None)
+        self._deleted = DeletedTopics(
+            archive, removals, metadata, lambda: self._written if self.is_active else None
+        )
         self._seen = metadata.image
-        self._written: State | None = None  # The last state that this keeper wrote since it was elected.
-        self._last_stamp: Stamp | None = None  # The stamp of the last state that this broker wrote. An election does not reset it.
+        # The last state that this keeper wrote since it was elected.
+        self._written: State | None = None
+        # The stamp of the last state that this broker wrote. An election does not reset it.
+        self._last_stamp: Stamp | None = None
         self._is_answerable = False  # True if no other broker is known to write the last changes.
-        self._found_offset: int | None = None  # The offset of the store's newest state, if this broker has looked at its stop.
+        # The offset of the store's newest state, if this broker has looked at its stop.
+        self._found_offset: int | None = None
         self._compared_ms = 0  # When that was last known to be the newest one in the store.
-        self._changed_offset = self._urgent_offset = 0  # The images with the last change, and with the last one that can't wait.
+        # The images with the last change, and with the last one that can't wait.
+        self._changed_offset = self._urgent_offset = 0
         self._changed_ms: int | None = None  # Since when changes have been waiting.
         self._writing = asyncio.Lock()
 
@@ -76,19 +103,37 @@ class ArchiveCoordinator:
     def has_state(self) -> bool:
         """True if this broker has written a state since its election and the last `archive.claim`."""
         claim = self._archive.claim
-        return self._written is not None and self._written.head.stamp.generation == claim.generation and claim.is_current
+        return (
+            self._written is not None
+            and self._written.head.stamp.generation == claim.generation
+            and claim.is_current
+        )
 
     @property
     def has_urgent_changes(self) -> bool:
-        """After `leave`: True if the archive may lack changes that a restore should have, also if this broker is no longer the keeper."""
+        """After `leave`: True if the archive may lack changes that a restore should have, also if
+        this broker is no longer the keeper.
+        """
         claim, stamp = self._archive.claim, self._last_stamp
-        is_written = stamp is not None and stamp.generation == claim.generation and claim.is_current and stamp.offset >= self._urgent_offset
+        is_written = (
+            stamp is not None
+            and stamp.generation == claim.generation
+            and claim.is_current
+            and stamp.offset >= self._urgent_offset
+        )
         is_missed = self._found_offset is not None and self._found_offset < self._urgent_offset
         return (self._is_answerable or is_missed) and not is_written
 
     def behind_ms(self) -> int:
-        """Return for how long changes of the metadata have been waiting for the archive. A new keeper counts from its election."""
-        return 0 if self._changed_ms is None or not self.is_active else self._archive.clock.monotonic_ms() - self._changed_ms
+        """Return for how long changes of the metadata have been waiting for the archive.
+
+        A new keeper counts from its election.
+        """
+        return (
+            0
+            if self._changed_ms is None or not self.is_active
+            else self._archive.clock.monotonic_ms() - self._changed_ms
+        )
 
     def start(self, background: BackgroundTasks) -> None:
         if not self._archive.settings.archive_read_only:
@@ -97,11 +142,22 @@ class ArchiveCoordinator:
             lasting = self._archive.unexpected.lasting
             background.spawn(lasting(self._renewals.run, "renewing the claim of the archive"))
             background.spawn(lasting(self._run, WRITING))
-            background.spawn(lasting(self._deleted.run, "looking after deleted topics in the archive"))
-            background.spawn(lasting(self._share_snapshots, "copying the snapshot of the remote segments to the archive"))
+            background.spawn(
+                lasting(self._deleted.run, "looking after deleted topics in the archive")
+            )
+            background.spawn(
+                lasting(
+                    self._share_snapshots,
+                    "copying the snapshot of the remote segments to the archive",
+                )
+            )
 
     def leave(self) -> None:
-        """Note that a clean stop begins. The next keeper may be stopping, too, so this one answers for all changes until it has closed."""
+        """Note that a clean stop begins.
+
+        The next keeper may be stopping, too, so this one answers for all changes until it has
+        closed.
+        """
         self._is_answerable |= archive_coordinator_of(self._seen) == self._archive.settings.node_id
 
     async def finish(self) -> None:
@@ -128,14 +184,20 @@ class ArchiveCoordinator:
         )
 
     async def await_other(self) -> None:
-        """After `leave`, wait until the keeper has written the changes that this broker knows. It may be cut off, and not know them."""
+        """After `leave`, wait until the keeper has written the changes that this broker knows.
+
+        It may be cut off, and not know them.
+        """
         with suppress(StoreError):
             while not self._is_answerable and (self._found_offset or 0) < self._urgent_offset:
                 if self._found_offset is not None:
                     await asyncio.sleep(LOOK_MS / 1000)
-                self._found_offset = self._found_offset or 0  # A store that does not answer proves nothing.
+                # A store that does not answer proves nothing.
+                self._found_offset = self._found_offset or 0
                 stamps = map(state_stamp, await state_keys(self._archive.store))
-                self._found_offset = next((stamp.offset for stamp in stamps if stamp is not None), 0)
+                self._found_offset = next(
+                    (stamp.offset for stamp in stamps if stamp is not None), 0
+                )
                 await self.finish()  # This broker may have been elected meanwhile.
 
     async def _share_snapshots(self) -> None:
@@ -145,7 +207,8 @@ class ArchiveCoordinator:
                 if self.is_active:
                     await archive.topic.snapshots.share()
                 failure_count = 0
-            except (StoreError, StorageError):  # No restore needs it, and other work reports a failed store or disk.
+            except (StoreError, StorageError):
+                # No restore needs it, and other work reports a failed store or disk.
                 failure_count += 1
             await archive.rest(failure_count)
 
@@ -172,7 +235,11 @@ class ArchiveCoordinator:
             try:
                 if not self.is_active:
                     self._written = self._changed_ms = None
-                elif self._is_due() or archive.clock.monotonic_ms() - self._compared_ms >= archive.settings.archive_interval_ms:
+                elif (
+                    self._is_due()
+                    or archive.clock.monotonic_ms() - self._compared_ms
+                    >= archive.settings.archive_interval_ms
+                ):
                     async with self._writing:
                         rest_ms = await self._write()
                 failure_count = 0
@@ -184,11 +251,17 @@ class ArchiveCoordinator:
                 if failure_count > QUIET_FAILURES:
                     archive.failed(WRITING, error)
             interval_ms = archive.settings.archive_interval_ms
-            await asyncio.sleep(max(min(PAUSE_MS_MAX, interval_ms / 10), min(rest_ms, interval_ms / 5)) / 1000)
+            await asyncio.sleep(
+                max(min(PAUSE_MS_MAX, interval_ms / 10), min(rest_ms, interval_ms / 5)) / 1000
+            )
 
     def _is_due(self) -> bool:
         archive, written = self._archive, self._written
-        if written is None or written.head.stamp.generation != archive.claim.generation or self._urgent_offset > written.image.offset:
+        if (
+            written is None
+            or written.head.stamp.generation != archive.claim.generation
+            or self._urgent_offset > written.image.offset
+        ):
             if self._changed_ms is None:
                 self._changed_ms = archive.clock.monotonic_ms()
             return True
@@ -197,11 +270,18 @@ class ArchiveCoordinator:
         return self.behind_ms() >= archive.settings.archive_interval_ms * DUE_SHARE
 
     async def _write(self) -> int:
-        """Write a state, unless the store's newest one is good enough. Return how long to rest. Raises StoreError."""
+        """Write a state, unless the store's newest one is good enough.
+
+        Return how long to rest. Raises StoreError.
+        """
         archive, clock = self._archive, self._archive.clock
         link = await archive.claim.confirm()
         keys = await state_keys(archive.store)
-        own = self._written if self._written is not None and keys[:1] == [state_key(self._written.head.stamp)] else None
+        own = (
+            self._written
+            if self._written is not None and keys[:1] == [state_key(self._written.head.stamp)]
+            else None
+        )
         if own is not None and not self._is_due():
             self._compared_ms = clock.monotonic_ms()
             return 0
@@ -210,13 +290,19 @@ class ArchiveCoordinator:
         key = state_key(head.stamp)
         if keys and keys[0] > key:
             raise StoreError(f"another broker has written the newer state {keys[0]}")
-        await self._deleted.note_missing(await self._read_missing(image, keys) if own is None else own.image, State(head, image))
+        await self._deleted.note_missing(
+            await self._read_missing(image, keys) if own is None else own.image, State(head, image)
+        )
         start_ms = clock.monotonic_ms()
         content = await in_slices(encode_state(head, image))
         rest_ms = (clock.monotonic_ms() - start_ms) * REST_FACTOR
         await archive.claim.confirm()
         await archive.put_checked(key, content)
-        self._written, self._last_stamp, self._compared_ms = State(head, image), head.stamp, clock.monotonic_ms()
+        self._written, self._last_stamp, self._compared_ms = (
+            State(head, image),
+            head.stamp,
+            clock.monotonic_ms(),
+        )
         self._changed_ms = taken_ms if self._changed_offset > image.offset else None
         if old := [each for each in keys if each != key][STATES_KEPT - 1 :]:
             await archive.store.delete(old)
@@ -226,18 +312,30 @@ class ArchiveCoordinator:
         """Return the topics of the store's newest state that `image` lacks."""
         try:
             if keys:
-                return (await read_state(self._archive.store, notice=logger.warning, only=lambda topic_id: topic_id not in image.topic_names)).image
-        except (ObjectDamaged, NewerFormat) as error:  # Waiting for it would leave the archive without a usable state for ever.
+                return (
+                    await read_state(
+                        self._archive.store,
+                        notice=logger.warning,
+                        only=lambda topic_id: topic_id not in image.topic_names,
+                    )
+                ).image
+        except (ObjectDamaged, NewerFormat) as error:
+            # Waiting for it would leave the archive without a usable state for ever.
             logger.warning("topics that were deleted lately may not be restorable: %s", error)
         return MetadataImage()
 
 
 def _is_urgent(before: MetadataImage, image: MetadataImage, delta: MetadataDelta) -> bool:
-    """Return True if there are other topics, partitions, configs, ACLs, users, quotas, tokens, features or producer ids."""
+    """Return True if there are other topics, partitions, configs, ACLs, users, quotas, tokens,
+    features or producer ids.
+    """
     return bool(
         image.topic_names is not before.topic_names
         or (image.loads is not before.loads and _partition_count(image) != _partition_count(before))
-        or any(resource != ALL_BROKERS or _common_configs(image) != _common_configs(before) for resource in delta.changed_configs)
+        or any(
+            resource != ALL_BROKERS or _common_configs(image) != _common_configs(before)
+            for resource in delta.changed_configs
+        )
         or delta.changed_acls
         or delta.changed_quotas
         or delta.changed_features
@@ -253,4 +351,8 @@ def _partition_count(image: MetadataImage) -> int:
 
 
 def _common_configs(image: MetadataImage) -> Mapping[str, str]:
-    return {name: value for name, value in image.configs.get(ALL_BROKERS, EMPTY).items() if is_archived(name)}
+    return {
+        name: value
+        for name, value in image.configs.get(ALL_BROKERS, EMPTY).items()
+        if is_archived(name)
+    }

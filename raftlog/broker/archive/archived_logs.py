@@ -1,4 +1,6 @@
-"""Serves the records of this broker's partitions that are in the archive: fetches, searches by time, and the start of new followers."""
+"""Serves the records of this broker's partitions that are in the archive: fetches, searches by
+time, and the start of new followers.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,11 @@ from typing import Final, NamedTuple
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.replica_state import TieredReplicaState, archive_name
 from raftlog.broker.archive.segment_objects import READING, SegmentObjects, Source
-from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX, ArchivedLogEnd, ArchivedRecords
+from raftlog.broker.replication.partitions.archive_interface import (
+    READ_BYTES_MAX,
+    ArchivedLogEnd,
+    ArchivedRecords,
+)
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.archive.backups import Head, backup_key
 from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Manifest
@@ -18,9 +24,25 @@ from raftlog.core.archive.retention import PARTS_PER_SLICE, start_after_deletion
 from raftlog.core.archive.segments import Part
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Buffer
-from raftlog.errors import ApiError, CorruptMessage, ObjectDamaged, ObjectMissing, OffsetOutOfRange, RequestTimedOut, StoreError
+from raftlog.errors import (
+    ApiError,
+    CorruptMessage,
+    ObjectDamaged,
+    ObjectMissing,
+    OffsetOutOfRange,
+    RequestTimedOut,
+    StoreError,
+)
 from raftlog.ids import REMOTE_METADATA_TOPIC, LeaderEpoch, Offset, ProducerId
-from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_batches, iterate_headers, parse_header, size_at, verify
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    BatchHeader,
+    iterate_batches,
+    iterate_headers,
+    parse_header,
+    size_at,
+    verify,
+)
 from raftlog.protocol.control_records import encode_skip
 from raftlog.slices import in_slices
 from raftlog.storage.archive.archived_backups import list_backup, read_head
@@ -30,16 +52,20 @@ from raftlog.storage.reads.timestamps import TimestampOffset
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
 SEARCH_BYTES: Final = 64 * 1024
-BATCHES_PER_SLICE: Final = 100  # A tenth of a millisecond. Each of 32 reads may have a slice in one turn of the event loop.
+# A tenth of a millisecond. Each of 32 reads may have a slice in one turn of the event loop.
+BATCHES_PER_SLICE: Final = 100
 ABORTED_PER_SLICE: Final = 1000
 AHEAD_BLOCKS_MAX: Final = 24  # With 50 ms for each request, they allow more than 400 MiB/s.
 CURSORS_MAX: Final = 1024
 LARGEST_TIMES_MAX: Final = 65_536  # Of segments that do not tell theirs. 300 bytes each.
-READER_MS: Final = 2000  # A consumer shares the memory for reading ahead until it has not fetched for this time.
+# A consumer shares the memory for reading ahead until it has not fetched for this time.
+READER_MS: Final = 2000
 
 
 class _Cursor(NamedTuple):
-    """Where a consumer will continue in a segment, when it has last read, and how many blocks are loaded ahead of it."""
+    """Where a consumer will continue in a segment, when it has last read, and how many blocks are
+    loaded ahead of it.
+    """
 
     position: int
     read_ms: int
@@ -56,12 +82,19 @@ class _Batches(NamedTuple):
 class ArchivedLogs:
     """See `ArchiveInterface`."""
 
-    def __init__(self, archive: Archive, files: SegmentObjects, tiered_state_of: Callable[[Partition], TieredReplicaState]) -> None:
+    def __init__(
+        self,
+        archive: Archive,
+        files: SegmentObjects,
+        tiered_state_of: Callable[[Partition], TieredReplicaState],
+    ) -> None:
         self._archive = archive
         self._files = files
         self._tiered_state_of = tiered_state_of
-        self._cursors: OrderedDict[tuple[str, Offset], _Cursor] = OrderedDict()  # The one that was used last comes last.
-        self._largest_ms: OrderedDict[tuple[bytes, Offset, Offset], int] = OrderedDict()  # By segment id and range.
+        # The one that was used last comes last.
+        self._cursors: OrderedDict[tuple[str, Offset], _Cursor] = OrderedDict()
+        # By segment id and range.
+        self._largest_ms: OrderedDict[tuple[bytes, Offset, Offset], int] = OrderedDict()
 
     @property
     def fetch_wait_ms(self) -> int:
@@ -75,40 +108,73 @@ class ArchivedLogs:
 
     def _known_part(self, partition: Partition, offset: Offset) -> Part | None:
         log = partition.log
-        return self._archive.topic.catalog.of(archive_name(partition)).part_at(offset, log.epochs, end_offset=log.log_end_offset)
+        return self._archive.topic.catalog.of(archive_name(partition)).part_at(
+            offset, log.epochs, end_offset=log.log_end_offset
+        )
 
     async def _part(self, partition: Partition, offset: Offset) -> Part:
-        """Return the segment with an offset that is not local. Raises OffsetOutOfRange if it was deleted."""
+        """Return the segment with an offset that is not local.
+
+        Raises OffsetOutOfRange if it was deleted.
+        """
         if (part := self._known_part(partition, offset)) is not None:
             return part
         remote, log = (await self._archive.topic.sync()).of(archive_name(partition)), partition.log
-        partition.advance_start(start_after_deletions(remote, log.epochs, start_offset=log.earliest_offset, local_start_offset=log.log_start_offset))
+        partition.advance_start(
+            start_after_deletions(
+                remote,
+                log.epochs,
+                start_offset=log.earliest_offset,
+                local_start_offset=log.log_start_offset,
+            )
+        )
         if offset < log.earliest_offset:
             raise OffsetOutOfRange(f"offset {offset} of {partition.name} was deleted")
         if (part := self._known_part(partition, offset)) is not None:
             return part
-        problem = f"offset {offset} is not on this broker, and {REMOTE_METADATA_TOPIC} names no segment with it"
+        problem = (
+            f"offset {offset} is not on this broker, "
+            f"and {REMOTE_METADATA_TOPIC} names no segment with it"
+        )
         self._archive.failed(f"reading {partition.name} at offset {offset}", StoreError(problem))
         raise StoreError(problem)
 
     async def copied_end(self, partition: Partition) -> Offset | None:
         tiered_state = self._tiered_state_of(partition)
         await tiered_state.update(await self._archive.topic.sync())
-        return tiered_state.copied_end if tiered_state.copied_end > partition.log.earliest_offset else None
+        return (
+            tiered_state.copied_end
+            if tiered_state.copied_end > partition.log.earliest_offset
+            else None
+        )
 
     async def end_after(
-        self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]
+        self,
+        partition: Partition,
+        offset: Offset,
+        *,
+        is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]],
     ) -> ArchivedLogEnd:
-        name, problem = archive_name(partition), f"no segment in the archive reaches offset {offset} of the leader's log"
+        name, problem = (
+            archive_name(partition),
+            f"no segment in the archive reaches offset {offset} of the leader's log",
+        )
         remote = (await self._archive.topic.sync()).of(name)
-        for segment in sorted(remote.reaching(offset), key=lambda segment: (remote.is_marked(segment), segment.end_offset)):
+        for segment in sorted(
+            remote.reaching(offset),
+            key=lambda segment: (remote.is_marked(segment), segment.end_offset),
+        ):
             if await is_in_leader(segment.epoch_at(segment.end_offset), segment.end_offset):
                 source = Source.of(name, segment)
                 try:
                     indexes = await self._files.indexes(source)
                     await self._files.producers(source, indexes)  # Only to check them.
                     with self._files.checking(source, INDEXES):
-                        return ArchivedLogEnd(segment.end_offset, EpochCache.from_text(bytes(indexes.epochs).decode()).entries(), indexes.producers)
+                        return ArchivedLogEnd(
+                            segment.end_offset,
+                            EpochCache.from_text(bytes(indexes.epochs).decode()).entries(),
+                            indexes.producers,
+                        )
                 except (ObjectDamaged, ObjectMissing) as damage:  # The next segment may do.
                     problem = str(damage)
         raise StoreError(problem)
@@ -122,14 +188,20 @@ class ArchivedLogs:
             return None  # Another owner's copy may have other records with the same leader epochs.
         return head
 
-    async def read_backup(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
-        piece = next((each for each in head.pieces if each.start_offset <= offset < each.end_offset), None)
+    async def read_backup(
+        self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int
+    ) -> Buffer:
+        piece = next(
+            (each for each in head.pieces if each.start_offset <= offset < each.end_offset), None
+        )
         if piece is None:
             return b""
         name = archive_name(partition)
         key = backup_key(name, piece.stamp)
         try:
-            _, segment = Manifest.parse(await get_limited(self._archive.store, key + MANIFEST, MANIFEST_BYTES_MAX)).described()
+            _, segment = Manifest.parse(
+                await get_limited(self._archive.store, key + MANIFEST, MANIFEST_BYTES_MAX)
+            ).described()
         except ValueError as error:
             raise ObjectDamaged(f"{key}{MANIFEST} can't be used: {error}") from None
         source = Source(key, name, segment)
@@ -144,11 +216,23 @@ class ArchivedLogs:
     # --- Fetches ---
 
     async def read(
-        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
+        self,
+        partition: Partition,
+        offset: Offset,
+        *,
+        size_bytes_max: int,
+        batch_bytes_max: int,
+        end_offset: Offset,
+        is_committed: bool,
     ) -> ArchivedRecords:
         try:
             return await self._read(
-                partition, offset, size_bytes_max=size_bytes_max, batch_bytes_max=batch_bytes_max, end_offset=end_offset, is_committed=is_committed
+                partition,
+                offset,
+                size_bytes_max=size_bytes_max,
+                batch_bytes_max=batch_bytes_max,
+                end_offset=end_offset,
+                is_committed=is_committed,
             )
         except (ApiError, StoreError):
             raise
@@ -156,36 +240,71 @@ class ArchivedLogs:
             raise StoreError(self._archive.unexpected.note(READING, error)) from None
 
     async def _read(
-        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
+        self,
+        partition: Partition,
+        offset: Offset,
+        *,
+        size_bytes_max: int,
+        batch_bytes_max: int,
+        end_offset: Offset,
+        is_committed: bool,
     ) -> ArchivedRecords:
         if offset >= end_offset:
             return ArchivedRecords(b"")
         part = await self._part(partition, offset)
         self._archive.succeeded(f"reading {partition.name} at offset {offset}")
-        source, end_offset = Source.of(archive_name(partition), part.segment), min(end_offset, part.end_offset)
+        source, end_offset = (
+            Source.of(archive_name(partition), part.segment),
+            min(end_offset, part.end_offset),
+        )
         with self._files.checking(source, LOG):
             position = await self._first_with_record(partition, source, offset)
-            head = await self._files.read(source, position, HEADER_BYTES) if position < source.segment.size_bytes else b""
-            if not len(head) or parse_header(head).base_offset >= end_offset:  # The topic was once compacted.
-                return ArchivedRecords(encode_skip(end_offset - 1, epoch=partition.log.epochs.epoch_at(end_offset - 1)))
+            head = (
+                await self._files.read(source, position, HEADER_BYTES)
+                if position < source.segment.size_bytes
+                else b""
+            )
+            # The topic was once compacted.
+            if not len(head) or parse_header(head).base_offset >= end_offset:
+                return ArchivedRecords(
+                    encode_skip(end_offset - 1, epoch=partition.log.epochs.epoch_at(end_offset - 1))
+                )
             if size_at(head) > batch_bytes_max:
                 return ArchivedRecords(b"", needed_bytes=size_at(head))
-            content = await self._files.read(source, position, max(min(size_bytes_max, READ_BYTES_MAX), size_at(head)))
+            content = await self._files.read(
+                source, position, max(min(size_bytes_max, READ_BYTES_MAX), size_at(head))
+            )
             is_checked = (await self._files.manifest(source)).checksums is not None
-            found = await in_slices(_whole_batches(content, end_offset=end_offset, segment_end=source.segment.end_offset, is_checked=is_checked))
-        aborted = await self._aborted(partition, part, found.end_offset) if is_committed and found.has_transactions else ()
+            found = await in_slices(
+                _whole_batches(
+                    content,
+                    end_offset=end_offset,
+                    segment_end=source.segment.end_offset,
+                    is_checked=is_checked,
+                )
+            )
+        aborted = (
+            await self._aborted(partition, part, found.end_offset)
+            if is_committed and found.has_transactions
+            else ()
+        )
         if not found.size_bytes:
             return ArchivedRecords(b"")
         position += found.size_bytes
         self._move_on(partition, source, offset, found.end_offset, position)
-        is_next_cached = position < source.segment.size_bytes and max(size_bytes_max, found.size_bytes) < -position % BLOCK_BYTES
+        is_next_cached = (
+            position < source.segment.size_bytes
+            and max(size_bytes_max, found.size_bytes) < -position % BLOCK_BYTES
+        )
         batches: Buffer = memoryview(content)[: found.size_bytes]
         if found.has_empty_batches:
             batches = await in_slices(without_empty_batches(batches))
         return ArchivedRecords(batches, aborted, is_next_cached=is_next_cached)
 
     async def _first_with_record(self, partition: Partition, source: Source, offset: Offset) -> int:
-        """Return the position of the first batch that has a record at or after `offset`, or the size of the segment."""
+        """Return the position of the first batch that has a record at or after `offset`, or the
+        size of the segment.
+        """
         position = await self._start_for(source, offset)
         while position < source.segment.size_bytes:
             header = await self._header_at(source, position)  # A large batch is not read for this.
@@ -195,14 +314,21 @@ class ArchivedLogs:
                 and (header.base_offset >= offset or header.record_count > header.last_offset_delta)
             ):
                 return position
-            if header.last_offset < offset and header.size_bytes > SEARCH_BYTES and (await self._files.manifest(source)).checksums is not None:
+            if (
+                header.last_offset < offset
+                and header.size_bytes > SEARCH_BYTES
+                and (await self._files.manifest(source)).checksums is not None
+            ):
                 position += header.size_bytes
                 continue
             for header, batch in iterate_batches(await self._batches_at(source, position)):
                 if (
                     header.last_offset >= offset
                     and header.record_count
-                    and (header.base_offset >= offset or await reaches(partition.log, offset, header, batch))
+                    and (
+                        header.base_offset >= offset
+                        or await reaches(partition.log, offset, header, batch)
+                    )
                 ):
                     return position
                 position += verify(batch).size_bytes
@@ -214,13 +340,18 @@ class ArchivedLogs:
         cursor = self._cursors.get((source.key, offset))
         if cursor is not None or offset <= source.segment.start_offset:
             return 0 if cursor is None else cursor.position
-        position = (await self._files.indexes(source)).position_for(offset - source.segment.start_offset)
+        position = (await self._files.indexes(source)).position_for(
+            offset - source.segment.start_offset
+        )
         if not 0 < position < source.segment.size_bytes:
             return 0
         try:
-            if (await self._files.manifest(source)).checksums is None:  # The index of a segment from Kafka may be damaged.
+            # The index of a segment from Kafka may be damaged.
+            if (await self._files.manifest(source)).checksums is None:
                 verify(await self._batches_at(source, position))
-            return position if (await self._header_at(source, position)).base_offset <= offset else 0
+            return (
+                position if (await self._header_at(source, position)).base_offset <= offset else 0
+            )
         except CorruptMessage:
             return 0
 
@@ -233,37 +364,76 @@ class ArchivedLogs:
     async def _batches_at(self, source: Source, position: int) -> Buffer:
         """Return at least one whole batch, and perhaps a part of another one."""
         size_bytes = (await self._header_at(source, position)).size_bytes
-        return await self._files.read(source, position, max(size_bytes, min(SEARCH_BYTES, -position % BLOCK_BYTES or BLOCK_BYTES)))
+        return await self._files.read(
+            source,
+            position,
+            max(size_bytes, min(SEARCH_BYTES, -position % BLOCK_BYTES or BLOCK_BYTES)),
+        )
 
-    def _move_on(self, partition: Partition, source: Source, offset: Offset, next_offset: Offset, position: int) -> None:
-        """Remember where a consumer continues, and read ahead of it: further with each fetch, but within its share of the cache."""
-        now_ms, before = self._archive.clock.monotonic_ms(), self._cursors.pop((source.key, offset), None)
+    def _move_on(
+        self,
+        partition: Partition,
+        source: Source,
+        offset: Offset,
+        next_offset: Offset,
+        position: int,
+    ) -> None:
+        """Remember where a consumer continues, and read ahead of it: further with each fetch, but
+        within its share of the cache.
+        """
+        now_ms, before = (
+            self._archive.clock.monotonic_ms(),
+            self._cursors.pop((source.key, offset), None),
+        )
         reader_count = 1
         for cursor in reversed(self._cursors.values()):
-            if now_ms - cursor.read_ms > READER_MS or reader_count > self._files.cache.size_bytes_max // (2 * BLOCK_BYTES):
+            if (
+                now_ms - cursor.read_ms > READER_MS
+                or reader_count > self._files.cache.size_bytes_max // (2 * BLOCK_BYTES)
+            ):
                 break
             reader_count += 1
         share = self._files.cache.size_bytes_max // (2 * BLOCK_BYTES * reader_count)
-        ahead_blocks = min(0 if before is None else 2 * before.ahead_blocks + 2, share, AHEAD_BLOCKS_MAX)
+        ahead_blocks = min(
+            0 if before is None else 2 * before.ahead_blocks + 2, share, AHEAD_BLOCKS_MAX
+        )
         places = [(source, position)] if next_offset < source.segment.end_offset else []
-        left_blocks = self._files.read_ahead(source, position, ahead_blocks) if places else ahead_blocks
+        left_blocks = (
+            self._files.read_ahead(source, position, ahead_blocks) if places else ahead_blocks
+        )
         end_offset = source.segment.end_offset
-        while (left_blocks or not places) and end_offset < partition.log.log_start_offset and (part := self._known_part(partition, end_offset)):
+        while (
+            (left_blocks or not places)
+            and end_offset < partition.log.log_start_offset
+            and (part := self._known_part(partition, end_offset))
+        ):
             if part.segment.start_offset != end_offset:
                 break
             places.append((Source.of(archive_name(partition), part.segment), 0))
-            left_blocks, end_offset = self._files.read_ahead(*places[-1], left_blocks), part.segment.end_offset
+            left_blocks, end_offset = (
+                self._files.read_ahead(*places[-1], left_blocks),
+                part.segment.end_offset,
+            )
         if places:
-            self._cursors[places[0][0].key, next_offset] = _Cursor(places[0][1], now_ms, ahead_blocks)
+            self._cursors[places[0][0].key, next_offset] = _Cursor(
+                places[0][1], now_ms, ahead_blocks
+            )
         if len(self._cursors) > CURSORS_MAX:
             self._cursors.popitem(last=False)
 
-    async def _aborted(self, partition: Partition, part: Part, end_offset: Offset) -> list[tuple[ProducerId, Offset]]:
-        """Return the aborted transactions with records from the start of a part to `end_offset`. Their markers may be in any later segment."""
+    async def _aborted(
+        self, partition: Partition, part: Part, end_offset: Offset
+    ) -> list[tuple[ProducerId, Offset]]:
+        """Return the aborted transactions with records from the start of a part to `end_offset`.
+
+        Their markers may be in any later segment.
+        """
         log, found = partition.log, list[tuple[ProducerId, Offset]]()
         while True:
             source = Source.of(archive_name(partition), part.segment)
-            for number, aborted in enumerate((await self._files.indexes(source)).aborted_from(part.start_offset), 1):
+            for number, aborted in enumerate(
+                (await self._files.indexes(source)).aborted_from(part.start_offset), 1
+            ):
                 if aborted.last_offset >= part.end_offset:
                     break
                 if aborted.first_offset < end_offset:
@@ -276,26 +446,44 @@ class ArchivedLogs:
                 oldest = await self._files.oldest_open(source)
                 if oldest is None or oldest >= end_offset:
                     return found
-            if part.end_offset >= log.log_start_offset and self._known_part(partition, part.end_offset) is None:
+            if (
+                part.end_offset >= log.log_start_offset
+                and self._known_part(partition, part.end_offset) is None
+            ):
                 if log.lacks_archived_producers:  # The local index may lack these transactions.
-                    raise StoreError(f"{partition.name} has to read its producers from the archive first")
+                    raise StoreError(
+                        f"{partition.name} has to read its producers from the archive first"
+                    )
                 if log.damage.replay_offset is not None:
                     raise StoreError(f"{partition.name} has to be repaired first")
-                return found + [(each.producer_id, each.first_offset) for each in log.segments.aborted_between(part.end_offset, end_offset)]
+                return found + [
+                    (each.producer_id, each.first_offset)
+                    for each in log.segments.aborted_between(part.end_offset, end_offset)
+                ]
             part = await self._part(partition, part.end_offset)
 
     # --- Searches by time ---
 
-    async def find_time(self, partition: Partition, timestamp_ms: int | None) -> TimestampOffset | None:
+    async def find_time(
+        self, partition: Partition, timestamp_ms: int | None
+    ) -> TimestampOffset | None:
         timeout_ms = self._archive.settings.remote_list_offsets_request_timeout_ms
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                return await (self._newest(partition) if timestamp_ms is None else self._search(partition, timestamp_ms))
+                return await (
+                    self._newest(partition)
+                    if timestamp_ms is None
+                    else self._search(partition, timestamp_ms)
+                )
         except TimeoutError:
-            raise RequestTimedOut(f"the archive did not find a time in {partition.name} within {timeout_ms} ms") from None
+            raise RequestTimedOut(
+                f"the archive did not find a time in {partition.name} within {timeout_ms} ms"
+            ) from None
 
     async def _next_part(self, partition: Partition, offset: Offset) -> Part | None:
-        """Return the segment with the first record from `offset` on, or None if that record is local."""
+        """Return the segment with the first record from `offset` on, or None if that record is
+        local.
+        """
         log = partition.log
         while (offset := max(offset, log.earliest_offset)) < log.log_start_offset:
             try:
@@ -309,18 +497,25 @@ class ArchivedLogs:
         while True:
             while (part := await self._next_part(partition, offset)) is not None:
                 claimed_ms = await self._claimed_ms(partition, part)
-                if claimed_ms >= timestamp_ms and (found := await self._search_in(partition, part, timestamp_ms)) is not None:
+                if (
+                    claimed_ms >= timestamp_ms
+                    and (found := await self._search_in(partition, part, timestamp_ms)) is not None
+                ):
                     return found
                 offset, count = part.end_offset, count + 1
                 if count % PARTS_PER_SLICE == 0:
                     await asyncio.sleep(0)
             local_start_offset = log.log_start_offset
             found = await timestamps.offset_for_timestamp(log, timestamp_ms)
-            if log.log_start_offset == local_start_offset:  # Otherwise a segment has left the disk meanwhile.
+            # Otherwise a segment has left the disk meanwhile.
+            if log.log_start_offset == local_start_offset:
                 return found
 
     async def _claimed_ms(self, partition: Partition, part: Part) -> int:
-        """Return the largest timestamp of a part, or a later one. If its segment has none, the records are read once."""
+        """Return the largest timestamp of a part, or a later one.
+
+        If its segment has none, the records are read once.
+        """
         if part.segment.max_timestamp_ms >= 0:
             return part.segment.max_timestamp_ms
         key = (part.segment.id, part.start_offset, part.end_offset)
@@ -331,12 +526,16 @@ class ArchivedLogs:
                 self._largest_ms.popitem(last=False)
         return largest_ms
 
-    async def _search_in(self, partition: Partition, part: Part, timestamp_ms: int) -> TimestampOffset | None:
+    async def _search_in(
+        self, partition: Partition, part: Part, timestamp_ms: int
+    ) -> TimestampOffset | None:
         source = Source.of(archive_name(partition), part.segment)
         offset = part.start_offset
         if part.segment.max_timestamp_ms >= 0:  # Otherwise the time index may lack records, too.
             indexes = await self._files.indexes(source)
-            offset = max(offset, part.segment.start_offset + indexes.relative_offset_for(timestamp_ms))
+            offset = max(
+                offset, part.segment.start_offset + indexes.relative_offset_for(timestamp_ms)
+            )
         with self._files.checking(source, LOG):
             position = await self._start_for(source, offset)
             while position < source.segment.size_bytes:
@@ -344,19 +543,33 @@ class ArchivedLogs:
                     position += verify(batch).size_bytes
                     if header.base_offset >= part.end_offset:
                         return None
-                    if timestamps.may_reach(header, timestamp_ms) and header.last_offset >= part.start_offset:
-                        found = await timestamps.first_in_batch(partition.log, header, batch, timestamp_ms, start_offset=part.start_offset)
+                    if (
+                        timestamps.may_reach(header, timestamp_ms)
+                        and header.last_offset >= part.start_offset
+                    ):
+                        found = await timestamps.first_in_batch(
+                            partition.log,
+                            header,
+                            batch,
+                            timestamp_ms,
+                            start_offset=part.start_offset,
+                        )
                         if found is not None:
                             return found
                 await asyncio.sleep(0)
         return None
 
     async def _newest(self, partition: Partition) -> TimestampOffset | None:
-        """Return the first record with the largest timestamp. That of a segment may belong to a record that was deleted or compacted."""
+        """Return the first record with the largest timestamp.
+
+        That of a segment may belong to a record that was deleted or compacted.
+        """
         local = await timestamps.offset_of_max_timestamp(partition.log)
         parts: list[Part] = []
         claimed_ms: dict[Offset, int] = {}  # By the start of each part.
-        while (part := await self._next_part(partition, parts[-1].end_offset if parts else 0)) is not None:
+        while (
+            part := await self._next_part(partition, parts[-1].end_offset if parts else 0)
+        ) is not None:
             parts.append(part)
             claimed_ms[part.start_offset] = await self._claimed_ms(partition, part)
             if len(parts) % PARTS_PER_SLICE == 0:
@@ -383,16 +596,28 @@ class ArchivedLogs:
                     position += verify(batch).size_bytes
                     if header.base_offset >= part.end_offset:
                         return largest_ms
-                    largest_ms = max(largest_ms, await timestamps.largest_in_batch(partition.log, header, batch, start_offset=part.start_offset))
+                    largest_ms = max(
+                        largest_ms,
+                        await timestamps.largest_in_batch(
+                            partition.log, header, batch, start_offset=part.start_offset
+                        ),
+                    )
                 await asyncio.sleep(0)
         return largest_ms
 
 
-def _whole_batches(content: Buffer, *, end_offset: Offset, segment_end: Offset, is_checked: bool) -> Generator[None, None, _Batches]:
-    """Return how much of `content` is whole batches below `end_offset`. Unless it `is_checked`, check their CRCs. Works in slices."""
+def _whole_batches(
+    content: Buffer, *, end_offset: Offset, segment_end: Offset, is_checked: bool
+) -> Generator[None, None, _Batches]:
+    """Return how much of `content` is whole batches below `end_offset`.
+
+    Unless it `is_checked`, check their CRCs. Works in slices.
+    """
     position, next_offset, has_transactions, count = 0, -1, False, 0
     has_empty_batches = False
-    while position + HEADER_BYTES <= len(content) and position + size_at(content, position) <= len(content):
+    while position + HEADER_BYTES <= len(content) and position + size_at(content, position) <= len(
+        content
+    ):
         header = parse_header(content, position) if is_checked else verify(content, position)
         if header.base_offset < next_offset or header.end_offset > segment_end:
             raise CorruptMessage(f"a batch has the offset {header.base_offset}")

@@ -1,7 +1,10 @@
-"""Looks at each partition that this broker leads, and gives their copies turns. This works without `__remote_log_metadata`.
+"""Looks at each partition that this broker leads, and gives their copies turns.
 
-Schemas and transaction states are copied soon after they change, and have turns of their own. So have large pieces, which therefore
-hold up no small ones. The uploads of tiered partitions need none of these turns.
+This works without `__remote_log_metadata`.
+
+Schemas and transaction states are copied soon after they change, and have turns of their own. So
+have large pieces, which therefore hold up no small ones. The uploads of tiered partitions need none
+of these turns.
 """
 
 from __future__ import annotations
@@ -30,7 +33,8 @@ LARGE_TURNS: Final = 3  # Each may hold a few parts of a multipart upload.
 PROMPT_TURNS: Final = 2
 PROMPT_MS: Final = 500  # Between two looks at schemas and transaction states.
 TRANSACTION_BACKUPS_PER_INTERVAL: Final = 100  # For the whole broker, besides the regular ones.
-FAILED_TURN_MS: Final = 1000  # A turn that fails lasts so long, so that many partitions make few requests in an outage.
+# A turn that fails lasts so long, so that many partitions make few requests in an outage.
+FAILED_TURN_MS: Final = 1000
 
 
 class BackupScheduler:
@@ -54,9 +58,13 @@ class BackupScheduler:
         self._backups: dict[Partition, PartitionBackup] = {}
         self._starts: dict[Partition, Offset] = {}
         self._busy: set[PartitionBackup] = set()
-        self._retries: dict[PartitionBackup, tuple[int, int]] = {}  # The failures in a row, and the monotonic time of the next attempt.
+        # The failures in a row, and the monotonic time of the next attempt.
+        self._retries: dict[PartitionBackup, tuple[int, int]] = {}
         self._small, self._large = asyncio.Semaphore(SMALL_TURNS), asyncio.Semaphore(LARGE_TURNS)
-        self._schema_turns, self._transaction_turns = asyncio.Semaphore(PROMPT_TURNS), asyncio.Semaphore(PROMPT_TURNS)
+        self._schema_turns, self._transaction_turns = (
+            asyncio.Semaphore(PROMPT_TURNS),
+            asyncio.Semaphore(PROMPT_TURNS),
+        )
         self._healthy_ms: int | None = None  # The last wall time without a problem.
 
     def of(self, partition: Partition) -> PartitionBackup | None:
@@ -68,10 +76,15 @@ class BackupScheduler:
             return None
         archive = self._archive
         assumed_ms = archive.clock.wall_ms()
-        if archive.problems and self._healthy_ms is not None:  # The former leader may have had the same problem, and records that were not due.
+        # The former leader may have had the same problem, and records that were not due.
+        if archive.problems and self._healthy_ms is not None:
             assumed_ms = self._healthy_ms - int(archive.settings.archive_interval_ms * DUE_SHARE)
         backup = self._backups[partition] = PartitionBackup(
-            archive, PartitionProgress(archive, self._replicas, self._tiered_states, partition, assumed_ms=assumed_ms), self._schemas
+            archive,
+            PartitionProgress(
+                archive, self._replicas, self._tiered_states, partition, assumed_ms=assumed_ms
+            ),
+            self._schemas,
         )
         backup.progress.note_time()
         self.has_news = True
@@ -89,7 +102,9 @@ class BackupScheduler:
         archive = self._archive
         if not archive.problems:
             self._healthy_ms = archive.clock.wall_ms()
-        for number, partition in enumerate([each for each in self._replicas.hosted() if each.leading is not None], 1):
+        for number, partition in enumerate(
+            [each for each in self._replicas.hosted() if each.leading is not None], 1
+        ):
             if (backup := self.of(partition)) is not None:
                 if self._starts.get(partition) != partition.log.earliest_offset:
                     self._starts[partition], self.has_news = partition.log.earliest_offset, True
@@ -109,7 +124,9 @@ class BackupScheduler:
             archive.succeeded(COPYING)
 
     async def run_promptly(self) -> None:
-        """Copy each change of schemas, and now and then the transaction state that has waited for the longest time."""
+        """Copy each change of schemas, and now and then the transaction state that has waited for
+        the longest time.
+        """
         archive, next_ms = self._archive, 0
         while True:
             for topic in archive.settings.archive_schemas_topics:
@@ -117,11 +134,18 @@ class BackupScheduler:
                     backup.is_urgent = True
                     self._begin(backup)
             if archive.clock.monotonic_ms() >= next_ms:
-                backup_of_states = max(self._changed(TRANSACTION_STATE_TOPIC), key=lambda each: each.progress.unarchived_ms(), default=None)
+                backup_of_states = max(
+                    self._changed(TRANSACTION_STATE_TOPIC),
+                    key=lambda each: each.progress.unarchived_ms(),
+                    default=None,
+                )
                 if backup_of_states is not None:
                     backup_of_states.is_urgent = True
                     self._begin(backup_of_states)
-                    next_ms = archive.clock.monotonic_ms() + archive.settings.archive_interval_ms // TRANSACTION_BACKUPS_PER_INTERVAL
+                    next_ms = (
+                        archive.clock.monotonic_ms()
+                        + archive.settings.archive_interval_ms // TRANSACTION_BACKUPS_PER_INTERVAL
+                    )
             await archive.clock.sleep_ms(min(PROMPT_MS, archive.settings.archive_interval_ms / 10))
 
     def _changed(self, topic: TopicName) -> Iterator[PartitionBackup]:
@@ -147,12 +171,19 @@ class BackupScheduler:
         """Begin what is due, unless it is under way, or has failed a moment ago."""
         if self._archive.settings.archive_read_only or backup in self._busy:
             return
-        if (backup not in self._retries or self._retries[backup][1] <= self._archive.clock.monotonic_ms()) and backup.is_due():
+        if (
+            backup not in self._retries
+            or self._retries[backup][1] <= self._archive.clock.monotonic_ms()
+        ) and backup.is_due():
             self._busy.add(backup)
             self.work.spawn(self._do(backup), name=_work_on(backup))
 
     async def _do(self, backup: PartitionBackup) -> None:
-        archive, partition, log = self._archive, backup.progress.partition, backup.progress.partition.log
+        archive, partition, log = (
+            self._archive,
+            backup.progress.partition,
+            backup.progress.partition.log,
+        )
         failure_count = self._retries.get(backup, (0, 0))[0] + 1
         try:
             while await self._take_turn(backup):
@@ -162,7 +193,12 @@ class BackupScheduler:
             archive.succeeded(COPYING)
         except StoreError as error:
             if failure_count > QUIET_FAILURES:
-                archive.failed(_work_on(backup) if isinstance(error, Superseded | NewerFormat | Incomplete) else COPYING, error)
+                archive.failed(
+                    _work_on(backup)
+                    if isinstance(error, Superseded | NewerFormat | Incomplete)
+                    else COPYING,
+                    error,
+                )
         except CorruptMessage as error:
             archive.log_damaged(_work_on(backup), error)
         except (StorageError, KafkaStorageError) as error:
@@ -177,16 +213,23 @@ class BackupScheduler:
 
     async def _take_turn(self, backup: PartitionBackup) -> bool:
         """Return True if the copy needs another turn."""
-        if backup.progress.has_schemas:  # The others may hold their turns while they wait for the schemas.
+        # The others may hold their turns while they wait for the schemas.
+        if backup.progress.has_schemas:
             turns = self._schema_turns
         elif backup.is_large:
             turns = self._large
         else:
-            turns = self._transaction_turns if backup.is_urgent and backup.progress.name.topic == TRANSACTION_STATE_TOPIC else self._small
+            turns = (
+                self._transaction_turns
+                if backup.is_urgent and backup.progress.name.topic == TRANSACTION_STATE_TOPIC
+                else self._small
+            )
         async with turns:
             try:
                 with self._archive.pace.uploading():
-                    return backup.progress.is_current and await backup.step(may_be_large=turns is self._large or turns is self._schema_turns)
+                    return backup.progress.is_current and await backup.step(
+                        may_be_large=turns is self._large or turns is self._schema_turns
+                    )
             except StoreError:
                 await asyncio.sleep(min(FAILED_TURN_MS, self._archive.look_ms) / 1000)
                 raise

@@ -1,4 +1,7 @@
-"""A cache of limited size. A load is shared by all who wait for it, and finishes even if they give up (KIP-1018)."""
+"""A cache of limited size.
+
+A load is shared by all who wait for it, and finishes even if they give up (KIP-1018).
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from raftlog.errors import StoreError
 
-LOADS_MAX: Final = 32  # At the same time in one lane. Each holds a block, or the indexes of a segment.
+# At the same time in one lane. Each holds a block, or the indexes of a segment.
+LOADS_MAX: Final = 32
 PREFETCHES_MAX: Final = 24  # The other loads are left to those that somebody waits for.
 ENTRY_BYTES: Final = 500  # Counted for each entry besides its content.
 
@@ -19,14 +23,19 @@ Load: TypeAlias = Callable[[], Awaitable[tuple[Value, int]]]
 
 
 class Cache:
-    """Drops the entries that were not used for the longest time. A load waits only for earlier ones of its `lane`, which is the same for a key."""
+    """Drops the entries that were not used for the longest time.
+
+    A load waits only for earlier ones of its `lane`, which is the same for a key.
+    """
 
     def __init__(self, size_bytes_max: int) -> None:
         self.size_bytes = 0
         self.size_bytes_max = size_bytes_max
         self._entries: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
         self._lanes: dict[str, dict[Hashable, asyncio.Task[Any]]] = defaultdict(dict)
-        self._places: dict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(LOADS_MAX))
+        self._places: dict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(LOADS_MAX)
+        )
 
     async def get(self, key: Hashable, load: Load[Value], *, lane: str = "") -> Value:
         """Return the value of a key, which is loaded if necessary. Raises StoreError."""
@@ -47,7 +56,11 @@ class Cache:
 
     def prefetch(self, key: Hashable, load: Load[Any], *, lane: str = "") -> None:
         """Begin to load a key, unless many loads are under way."""
-        if key not in self._entries and key not in self._lanes[lane] and len(self._lanes[lane]) < PREFETCHES_MAX:
+        if (
+            key not in self._entries
+            and key not in self._lanes[lane]
+            and len(self._lanes[lane]) < PREFETCHES_MAX
+        ):
             self._begin(key, load, lane)
 
     def peek(self, key: Hashable) -> Any:
@@ -64,8 +77,11 @@ class Cache:
             self._entries.move_to_end(key, last=False)
 
     def _begin(self, key: Hashable, load: Load[Any], lane: str) -> asyncio.Task[Any]:
-        task = self._lanes[lane][key] = asyncio.get_running_loop().create_task(self._load(key, load, lane))
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # Nobody may be waiting for the error.
+        task = self._lanes[lane][key] = asyncio.get_running_loop().create_task(
+            self._load(key, load, lane)
+        )
+        # Nobody may be waiting for the error.
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
         return task
 
     async def _load(self, key: Hashable, load: Load[Value], lane: str) -> Value:

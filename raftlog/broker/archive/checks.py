@@ -1,4 +1,8 @@
-"""Compares the catalog with the store, which may have been damaged, or replaced by an older or incomplete copy. Each coroutine raises StoreError."""
+"""Compares the catalog with the store, which may have been damaged, or replaced by an older or
+incomplete copy.
+
+Each coroutine raises StoreError.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,8 @@ from raftlog.core.metadata.entities import EMPTY
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.storage.archive.archived_segments import require_objects
 
-CHECK_INTERVALS: Final = 12  # An hour by default. The claim is refused if the store goes back that far.
+# An hour by default. The claim is refused if the store goes back that far.
+CHECK_INTERVALS: Final = 12
 SEGMENTS_AT_ONCE: Final = 16
 KEYS_PER_SLICE: Final = 200
 READS_MAX: Final = 3  # A manifest may be damaged on its way.
@@ -35,12 +40,23 @@ async def sizes_below(archive: Archive, prefix: str) -> dict[str, int]:
     return sizes
 
 
-async def lacking(archive: Archive, name: ArchiveName, segments: Sequence[RemoteSegment], sizes: Mapping[str, int] = EMPTY) -> list[RemoteSegment]:
-    """Return the segments that a restore would find damaged. `sizes` from a listing save requests."""
+async def lacking(
+    archive: Archive,
+    name: ArchiveName,
+    segments: Sequence[RemoteSegment],
+    sizes: Mapping[str, int] = EMPTY,
+) -> list[RemoteSegment]:
+    """Return the segments that a restore would find damaged.
+
+    `sizes` from a listing save requests.
+    """
     found = []
     for start in range(0, len(segments), SEGMENTS_AT_ONCE):
         some = segments[start : start + SEGMENTS_AT_ONCE]
-        results = await asyncio.gather(*(_is_whole(archive, key_of(name, each), each.size_bytes, sizes) for each in some), return_exceptions=True)
+        results = await asyncio.gather(
+            *(_is_whole(archive, key_of(name, each), each.size_bytes, sizes) for each in some),
+            return_exceptions=True,
+        )
         for segment, result in zip(some, results, strict=True):
             if isinstance(result, BaseException):
                 raise result
@@ -58,30 +74,63 @@ async def _is_whole(archive: Archive, key: str, log_bytes: int, sizes: Mapping[s
     return False
 
 
-async def has_records(archive: Archive, name: ArchiveName, segment: RemoteSegment, sizes: Mapping[str, int]) -> bool:
-    """Return True if the `.log` of a segment is whole and not empty, whatever has become of its other objects."""
+async def has_records(
+    archive: Archive, name: ArchiveName, segment: RemoteSegment, sizes: Mapping[str, int]
+) -> bool:
+    """Return True if the `.log` of a segment is whole and not empty, whatever has become of its
+    other objects.
+    """
     key = key_of(name, segment) + LOG
     with suppress(ObjectMissing):
-        return segment.size_bytes > 0 and (sizes.get(key) == segment.size_bytes or await archive.store.size(key) == segment.size_bytes)
+        return segment.size_bytes > 0 and (
+            sizes.get(key) == segment.size_bytes
+            or await archive.store.size(key) == segment.size_bytes
+        )
     await archive.claim.require_archive()
     return False
 
 
-async def require_all(archive: Archive, name: ArchiveName, segments: Sequence[RemoteSegment]) -> None:
+async def require_all(
+    archive: Archive, name: ArchiveName, segments: Sequence[RemoteSegment]
+) -> None:
     """Raise Incomplete if the store lacks one of these segments, unless it was deleted meanwhile."""
     for segment in segments:
-        if await lacking(archive, name, [segment]) and (await archive.topic.sync()).of(name).state_of(segment.id) is SegmentState.COPY_FINISHED:
-            advice = f"Put them back, or {RUN_TAKE} to upload the records again that are still on the disks. {PREVIEW}"
-            raise Incomplete(f"the archive lacks objects of {key_of(name, segment)}, or they are damaged. {advice}")
+        if (
+            await lacking(archive, name, [segment])
+            and (await archive.topic.sync()).of(name).state_of(segment.id)
+            is SegmentState.COPY_FINISHED
+        ):
+            advice = (
+                f"Put them back, or {RUN_TAKE} to upload the records again that are still on the "
+                f"disks. {PREVIEW}"
+            )
+            raise Incomplete(
+                f"the archive lacks objects of {key_of(name, segment)}, or they are damaged. "
+                f"{advice}"
+            )
 
 
-def is_check_due(archive: Archive, tiered_state: TieredReplicaState, remote: RemotePartition) -> bool:
-    """Return True if a leader should list its segments: some time after its election, and after each upload."""
-    if tiered_state.partition.leading is None or not remote.finished or archive.settings.archive_read_only:
+def is_check_due(
+    archive: Archive, tiered_state: TieredReplicaState, remote: RemotePartition
+) -> bool:
+    """Return True if a leader should list its segments: some time after its election, and after
+    each upload.
+    """
+    if (
+        tiered_state.partition.leading is None
+        or not remote.finished
+        or archive.settings.archive_read_only
+    ):
         return False
-    now_ms, basis = archive.clock.monotonic_ms(), (tiered_state.partition.leader_epoch, len(remote.finished) + remote.removal_count)
+    now_ms, basis = (
+        archive.clock.monotonic_ms(),
+        (tiered_state.partition.leader_epoch, len(remote.finished) + remote.removal_count),
+    )
     if tiered_state.next_check is None and tiered_state.checked != basis:
-        tiered_state.next_check = (basis, now_ms + CHECK_INTERVALS * archive.settings.archive_interval_ms)
+        tiered_state.next_check = (
+            basis,
+            now_ms + CHECK_INTERVALS * archive.settings.archive_interval_ms,
+        )
     return tiered_state.next_check is not None and tiered_state.next_check[1] <= now_ms
 
 
@@ -90,10 +139,16 @@ async def check(archive: Archive, tiered_state: TieredReplicaState) -> None:
     await archive.claim.confirm()
     name = tiered_state.name
     segments, suspects = list(archive.topic.catalog.of(name).finished), []
-    sizes = await sizes_below(archive, f"{topic_folder(name.topic, name.topic_id)}{name.partition}/")
+    sizes = await sizes_below(
+        archive, f"{topic_folder(name.topic, name.topic_id)}{name.partition}/"
+    )
     for number, segment in enumerate(segments, 1):
         key = key_of(name, segment)
-        is_listed = sizes.get(key + LOG) == segment.size_bytes and sizes.get(key + INDEXES) and sizes.get(key + MANIFEST)
+        is_listed = (
+            sizes.get(key + LOG) == segment.size_bytes
+            and sizes.get(key + INDEXES)
+            and sizes.get(key + MANIFEST)
+        )
         if not is_listed and segment.end_offset > tiered_state.partition.log.earliest_offset:
             suspects.append(segment)
         if number % KEYS_PER_SLICE == 0:

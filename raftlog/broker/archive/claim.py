@@ -1,6 +1,9 @@
-"""Decides whether this cluster may write to the archive. `core/archive/owners.py` describes the chain of links that it reads.
+"""Decides whether this cluster may write to the archive.
 
-A broker acts only under a link whose token was committed after its own registration. A copy of the directories has none of those.
+`core/archive/owners.py` describes the chain of links that it reads.
+
+A broker acts only under a link whose token was committed after its own registration. A copy of the
+directories has none of those.
 """
 
 from __future__ import annotations
@@ -21,14 +24,20 @@ from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, NodeId
 from raftlog.storage.archive.archived_cluster import read_owner
 
 CONFIRMING: Final = "confirming the claim of the archive"
-LAG_MS_MAX: Final = 5000  # So long may this broker's metadata be behind the store, or the keeper be late.
-WAIT_PERIODS: Final = 1.25  # After a start of the whole cluster, a running original gets so many of its periods to renew its claim.
+# So long may this broker's metadata be behind the store, or the keeper be late.
+LAG_MS_MAX: Final = 5000
+# After a start of the whole cluster, a running original gets so many of its periods to renew its
+# claim.
+WAIT_PERIODS: Final = 1.25
 PAUSE_MS_MIN: Final = 20  # Between two looks at the store, while a broker waits.
 PAUSE_MS_MAX: Final = 2000
 
 
 class Refused(StoreError):
-    """The store has answered, and the archive is missing or not this cluster's. The message says what to do."""
+    """The store has answered, and the archive is missing or not this cluster's.
+
+    The message says what to do.
+    """
 
 
 def archive_coordinator_of(image: MetadataImage) -> NodeId:
@@ -38,7 +47,10 @@ def archive_coordinator_of(image: MetadataImage) -> NodeId:
 
 
 class Claim:
-    """`generation` is that of the last confirmed link, and 0 before. If it changes, the archive may be a new and empty one."""
+    """`generation` is that of the last confirmed link, and 0 before.
+
+    If it changes, the archive may be a new and empty one.
+    """
 
     def __init__(
         self,
@@ -60,20 +72,33 @@ class Claim:
         self._is_cut_off = is_cut_off
         self._unexpected = unexpected
         self._generation_min: tuple[int | None, int] = (None, 1)  # With the offset of its image.
-        self._next: asyncio.Future[Link | StoreError] | None = None  # The confirmation that has not begun yet.
+        # The confirmation that has not begun yet.
+        self._next: asyncio.Future[Link | StoreError] | None = None
         self._confirming = OccasionalWork(self._serve_confirmations, CONFIRMING)
 
     @property
     def is_coordinator(self) -> bool:
-        """True if this broker looks after the archive for its cluster. For a moment two brokers may think so."""
-        return archive_coordinator_of(self._metadata.image) == self._settings.node_id and not self._is_cut_off()
+        """True if this broker looks after the archive for its cluster.
+
+        For a moment two brokers may think so.
+        """
+        return (
+            archive_coordinator_of(self._metadata.image) == self._settings.node_id
+            and not self._is_cut_off()
+        )
 
     @property
     def generation_min(self) -> int:
-        """The archive has at least this generation, or is not this cluster's. A higher token proves nothing: its link may have failed."""
+        """The archive has at least this generation, or is not this cluster's.
+
+        A higher token proves nothing: its link may have failed.
+        """
         image = self._metadata.image
         if self._generation_min[0] != image.offset:  # It is asked for each partition.
-            self._generation_min = image.offset, min((token.generation for token in tokens_of(image)), default=1)
+            self._generation_min = (
+                image.offset,
+                min((token.generation for token in tokens_of(image)), default=1),
+            )
         return self._generation_min[1]
 
     @property
@@ -92,7 +117,10 @@ class Claim:
             raise self.refused(NOT_FOUND) from None
 
     async def confirm(self) -> Link:
-        """Return the newest link if the store, asked after this call began, shows that the archive is this cluster's. Raises StoreError.
+        """Return the newest link if the store, asked after this call began, shows that the archive
+        is this cluster's.
+
+        Raises StoreError.
 
         After this broker's start, this waits for the next renewal.
         """
@@ -110,7 +138,9 @@ class Claim:
         """Ask the store once for all who have called before."""
         while (asked := self._next) is not None:
             self._next = None
-            result: Link | StoreError = StoreError("the claim of the archive could not be confirmed")
+            result: Link | StoreError = StoreError(
+                "the claim of the archive could not be confirmed"
+            )
             try:
                 result = await self.own_link(must_be_witnessed=True)
                 self.generation = result.generation
@@ -130,13 +160,22 @@ class Claim:
             await self.own_link(must_be_witnessed=False)
 
     def is_witnessed(self, link: Link) -> bool:
-        """Return True if this cluster has renewed its claim with this link since this broker has registered."""
+        """Return True if this cluster has renewed its claim with this link since this broker has
+        registered.
+        """
         image = self._metadata.image
         broker = image.brokers.get(self._settings.node_id)
-        return link.number > 0 and broker is not None and tokens_of(image).get(link.token, -1) >= broker.epoch
+        return (
+            link.number > 0
+            and broker is not None
+            and tokens_of(image).get(link.token, -1) >= broker.epoch
+        )
 
     async def own_link(self, *, must_be_witnessed: bool) -> Link:
-        """Return the newest link if it is this cluster's. Wait a little if the answer may be out of date. Raises StoreError."""
+        """Return the newest link if it is this cluster's.
+
+        Wait a little if the answer may be out of date. Raises StoreError.
+        """
         start_ms, pause_ms = self._clock.monotonic_ms(), PAUSE_MS_MIN
         while True:
             was_claimed = has_claimed(tokens_of(self._metadata.image))
@@ -147,12 +186,19 @@ class Claim:
                 if not must_be_witnessed or self.is_witnessed(owner):
                     return owner
                 if waited_ms >= owner.period_ms * WAIT_PERIODS + LAG_MS_MAX:
-                    raise StoreError(f"the claim of the archive is not renewed: see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0")
+                    raise StoreError(
+                        "the claim of the archive is not renewed: "
+                        f"see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
+                    )
             elif reason is not None:
                 if was_claimed if owner is None else owner.cluster_id != self.cluster_id:
                     raise self.refused(reason)
                 if waited_ms >= LAG_MS_MAX:
-                    raise StoreError("this broker is cut off from the controllers") if self._is_cut_off() else self.refused(reason)
+                    raise (
+                        StoreError("this broker is cut off from the controllers")
+                        if self._is_cut_off()
+                        else self.refused(reason)
+                    )
             await asyncio.sleep(pause_ms / 1000)
             pause_ms = min(pause_ms * 3 // 2, PAUSE_MS_MAX)
 

@@ -1,7 +1,9 @@
-"""Decides whether the operator's request in `archive.claim` counts. It may give up records, so it must never wait for another situation.
+"""Decides whether the operator's request in `archive.claim` counts.
 
-The keeper removes each request before it asks the store. The request counts only if the same keeper finds the same in the store at its
-last look before the request, and at its first look after it.
+It may give up records, so it must never wait for another situation.
+
+The keeper removes each request before it asks the store. The request counts only if the same keeper
+finds the same in the store at its last look before the request, and at its first look after it.
 """
 
 from __future__ import annotations
@@ -15,33 +17,47 @@ from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import REMOTE_METADATA_TOPIC
 
-logger = logging.getLogger("raftlog.broker.tiering.requests")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.requests")
 
 
 def request_of(image: MetadataImage) -> str:
-    """Return the operator's request. One in a broker's file does not count, because it would stay."""
+    """Return the operator's request.
+
+    One in a broker's file does not count, because it would stay.
+    """
     request: str = image.configs.get(ALL_BROKERS, EMPTY).get(CLAIM_SETTING, "")
     return request.strip()
 
 
 class ClaimOverrides:
-    """`ignored` says why the last request had no effect, until the keeper finds something else in the store."""
+    """`ignored` says why the last request had no effect, until the keeper finds something else in
+    the store.
+    """
 
     def __init__(self, metadata: MetadataFollower, cluster_id: str) -> None:
         self.ignored = ""
         self._metadata = metadata
         self._cluster_id = cluster_id
-        self._seen: tuple[object, ...] | None = None  # What the last look has found, unless a request came before that.
+        # What the last look has found, unless a request came before that.
+        self._seen: tuple[object, ...] | None = None
 
     def forget(self) -> None:
         """Note that this broker does not know what the store has."""
         self._seen, self.ignored = None, ""
 
     def note(self, found: Link | None) -> bool:
-        """Note the newest link that the store has just shown. Return True if the situation is the same as before."""
+        """Note the newest link that the store has just shown.
+
+        Return True if the situation is the same as before.
+        """
         image = self._metadata.image
         partition = image.partition((REMOTE_METADATA_TOPIC, 0))
-        situation = (partition and partition.leader_epoch, found and found.generation, refusal(found, tokens_of(image), self._cluster_id))
+        situation = (
+            partition and partition.leader_epoch,
+            found and found.generation,
+            refusal(found, tokens_of(image), self._cluster_id),
+        )
         if situation == self._seen:
             return True
         self._seen, self.ignored = None if request_of(image) else situation, ""

@@ -1,4 +1,6 @@
-"""A broker's part in a moment: it cuts the partitions that it leads, and uploads their records. `recorder.py` has the order of the steps.
+"""A broker's part in a moment: it cuts the partitions that it leads, and uploads their records.
+
+`recorder.py` has the order of the steps.
 
 To cut a partition is to note its start and its end. The log itself does not change.
 
@@ -30,19 +32,30 @@ from raftlog.core.archive.moments import Cut, MomentId
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import StoreError
-from raftlog.ids import GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC, LeaderEpoch, Offset, TopicName, TopicPartition
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    SHARE_STATE_TOPIC,
+    LeaderEpoch,
+    Offset,
+    TopicName,
+    TopicPartition,
+)
 
 OF_GROUPS: Final = (GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC)
 MARKERS_MS_MAX: Final = 1000  # The wait for the markers of transactions that have committed.
 MARKERS_LOOK_MS: Final = 2
 UPLOAD_LOOK_MS_MIN: Final = 10  # Between two looks at the uploads. It grows to the usual pause.
 DELETION_WAIT_MS_MAX: Final = 5000
-COMPACTION_WAIT_INTERVALS: Final = 3  # Then the moment is given up, so that an outage of the store does not stop compaction.
+# Then the moment is given up, so that an outage of the store does not stop compaction.
+COMPACTION_WAIT_INTERVALS: Final = 3
 SILENCE_MS_MAX: Final = 30_000  # Without a question for so long, the keeper has failed.
 
 
 class Obstacle(Exception):
-    """The moment can't be completed. The message names the partition or the broker, for the operator."""
+    """The moment can't be completed.
+
+    The message names the partition or the broker, for the operator.
+    """
 
 
 class _End(NamedTuple):
@@ -131,7 +144,9 @@ class Cuts:
         elif step is Step.REFERENCES:
             await self._note_starts(recording)
             if self._groups.loaded():
-                recording.group_topics = _GroupTopics(self._replicas.image, topics_with_stale_offsets(self._groups))
+                recording.group_topics = _GroupTopics(
+                    self._replicas.image, topics_with_stale_offsets(self._groups)
+                )
             await self._note_ends(recording, lambda backup: backup.progress.name.topic in OF_GROUPS)
         elif step is Step.RECORDS:
             await self._note_ends(recording, lambda backup: not backup.progress.has_schemas)
@@ -149,7 +164,9 @@ class Cuts:
         if recording.group_topics is not None:
             image = self._replicas.image
             if image.offset < metadata_offset:
-                return Answer(holder=f"the metadata of broker {self._archive.settings.node_id} is out of date")
+                return Answer(
+                    holder=f"the metadata of broker {self._archive.settings.node_id} is out of date"
+                )
             await _refuse_recreated(recording.group_topics, image)
             recording.group_topics = None
             _require_alive(recording)
@@ -167,7 +184,9 @@ class Cuts:
     # --- Between two moments ---
 
     async def _look(self, question: Question) -> Answer:
-        """Learn which moments the archive has, and say for how long changes have waited for the next."""
+        """Learn which moments the archive has, and say for how long changes have waited for the
+        next.
+        """
         history, recording = self._archive.history, self._recording
         history.newest = question.moment
         if recording is not None and recording.id == question.moment:
@@ -180,12 +199,15 @@ class Cuts:
             self.work.spawn(self._read_oldest(question.oldest))
         waiting_ms = 0
         async for backup in self._leader_backups():
-            waiting_ms = max(waiting_ms, backup.progress.unrecorded_ms(), backup.unrecorded_head_ms())
+            waiting_ms = max(
+                waiting_ms, backup.progress.unrecorded_ms(), backup.unrecorded_head_ms()
+            )
         return Answer(waiting_ms=waiting_ms)
 
     async def _read_oldest(self, oldest: MomentId) -> None:
         try:
-            with suppress(StoreError):  # The next look tries again, and other work reports a failed store.
+            # The next look tries again, and other work reports a failed store.
+            with suppress(StoreError):
                 await self._archive.history.begin_at(oldest)
         finally:
             self._is_reading_oldest = False
@@ -205,7 +227,9 @@ class Cuts:
         clock = self._archive.clock
         while (partition := self._transactions.committing_partition()) is not None:
             if clock.monotonic_ms() - recording.begun_ms > MARKERS_MS_MAX:
-                raise Obstacle(f"{partition} is loading, or can't write the markers of a transaction")
+                raise Obstacle(
+                    f"{partition} is loading, or can't write the markers of a transaction"
+                )
             await asyncio.sleep(MARKERS_LOOK_MS / 1000)
         recording.committed_count = self._transactions.committed_count
 
@@ -225,8 +249,12 @@ class Cuts:
                 tiered_end=progress.tiered_end(),
             )
 
-    async def _note_ends(self, recording: _Recording, is_next: Callable[[PartitionBackup], bool]) -> None:
-        """Note the end of each partition that `is_next` accepts, unless an earlier step has done so."""
+    async def _note_ends(
+        self, recording: _Recording, is_next: Callable[[PartitionBackup], bool]
+    ) -> None:
+        """Note the end of each partition that `is_next` accepts, unless an earlier step has done
+        so.
+        """
         for number, cut in enumerate(list(recording.pending.values()), 1):
             _require_alive(recording)
             if cut.end is None and is_next(cut.backup):
@@ -247,10 +275,14 @@ class Cuts:
             and transactions.committed_count == recording.committed_count
         )
         if not was_quiet:
-            raise Obstacle(f"transactions have committed on broker {self._archive.settings.node_id} meanwhile")
+            raise Obstacle(
+                f"transactions have committed on broker {self._archive.settings.node_id} meanwhile"
+            )
         transactions.commit_pause.end()
         watched = partial(self._upload_all, recording)
-        self.work.spawn(self._archive.unexpected.lasting(watched, "uploading the records of a moment"))
+        self.work.spawn(
+            self._archive.unexpected.lasting(watched, "uploading the records of a moment")
+        )
 
     def _give_up(self, recording: _Recording, reason: str) -> None:
         if recording is self._recording:
@@ -290,7 +322,11 @@ class Cuts:
         assert cut.end is not None
         archive, backup, progress = self._archive, cut.backup, cut.backup.progress
         config = progress.partition.log.config
-        if not progress.is_current or progress.mode is not cut.mode or config.remote_storage_enable != cut.is_tiered:
+        if (
+            not progress.is_current
+            or progress.mode is not cut.mode
+            or config.remote_storage_enable != cut.is_tiered
+        ):
             raise Obstacle(f"{progress.name} has got another leader or other configs")
         if self._is_archived(cut, cut.end.offset):
             recording.done[backup] = Cut(
@@ -306,7 +342,10 @@ class Cuts:
             _release(recording.pending.pop(progress.partition.name))
             return
         waited_ms = archive.clock.monotonic_ms() - recording.begun_ms
-        if config.compacts and waited_ms > COMPACTION_WAIT_INTERVALS * archive.settings.archive_interval_ms:
+        if (
+            config.compacts
+            and waited_ms > COMPACTION_WAIT_INTERVALS * archive.settings.archive_interval_ms
+        ):
             raise Obstacle(_waiting_text(cut))
         if cut.mode is Mode.COPIED:
             self._backups.hurry(backup, cut.end.offset)
@@ -330,20 +369,36 @@ class Cuts:
             if not cut.backup.reaches(end_offset):
                 return False
             head = progress.head
-            has_all = end_offset <= first_offset or (head is not None and head.start_offset <= first_offset and end_offset <= head.end_offset)
+            has_all = end_offset <= first_offset or (
+                head is not None
+                and head.start_offset <= first_offset
+                and end_offset <= head.end_offset
+            )
         else:
             catalog, tiered_state = self._archive.topic.catalog, progress.tiered_state
-            if tiered_state is None or not tiered_state.is_current(catalog) or progress.tiered_end() < end_offset:
+            if (
+                tiered_state is None
+                or not tiered_state.is_current(catalog)
+                or progress.tiered_end() < end_offset
+            ):
                 return False
             has_all = log.earliest_offset <= first_offset or catalog.of(progress.name).has_range(
-                log.epochs, start_offset=first_offset, end_offset=end_offset, high_watermark=progress.partition.high_watermark
+                log.epochs,
+                start_offset=first_offset,
+                end_offset=end_offset,
+                high_watermark=progress.partition.high_watermark,
             )
         if not has_all:
             raise Obstacle(f"records of {progress.name} were deleted before their upload")
         return True
 
-    async def before_deletion(self, partitions: Collection[TopicPartition], *, timeout_ms: int) -> None:
-        """Let DeleteRecords wait a little for the uploads of a moment. Otherwise a program that purges often would prevent all moments."""
+    async def before_deletion(
+        self, partitions: Collection[TopicPartition], *, timeout_ms: int
+    ) -> None:
+        """Let DeleteRecords wait a little for the uploads of a moment.
+
+        Otherwise a program that purges often would prevent all moments.
+        """
         clock = self._archive.clock
         end_ms = clock.monotonic_ms() + min(DELETION_WAIT_MS_MAX, timeout_ms // 2)
         has_waited = False
@@ -366,7 +421,10 @@ def _require_alive(recording: _Recording) -> None:
 
 
 async def _refuse_recreated(former: _GroupTopics, image: MetadataImage) -> None:
-    """Raise Obstacle if a group's offset may be of a former topic with the same name. The group would skip input."""
+    """Raise Obstacle if a group's offset may be of a former topic with the same name.
+
+    The group would skip input.
+    """
     deleted = set(former.deleted)
     if former.image.topic_names is not image.topic_names:
         for number, (topic_id, name) in enumerate(former.image.topic_names.items(), 1):
@@ -376,7 +434,9 @@ async def _refuse_recreated(former: _GroupTopics, image: MetadataImage) -> None:
                 await asyncio.sleep(0)
     for name in sorted(deleted):
         if name in image.topics:
-            raise Obstacle(f"{name} was created again, and groups may still have offsets on the former topic")
+            raise Obstacle(
+                f"{name} was created again, and groups may still have offsets on the former topic"
+            )
 
 
 def _end_of(cut: _PendingCut) -> _End:
@@ -387,12 +447,17 @@ def _end_of(cut: _PendingCut) -> _End:
     progress, partition = cut.backup.progress, cut.backup.progress.partition
     end_offset = partition.high_watermark
     if cut.mode is Mode.EXCLUDED:
-        if partition.log.config.remote_storage_enable:  # Its uploads are off, but its older records are in the archive.
+        # Its uploads are off, but its older records are in the archive.
+        if partition.log.config.remote_storage_enable:
             end_offset = min(end_offset, progress.tiered_end())
     elif not progress.is_sure or end_offset < progress.leading.epoch_start_offset:
-        raise Obstacle(f"the leader of {progress.name} does not know yet which records are committed")
+        raise Obstacle(
+            f"the leader of {progress.name} does not know yet which records are committed"
+        )
     log = partition.log
-    deleted = [(epoch, offset) for epoch, offset in cut.start_epochs if offset < log.earliest_offset]
+    deleted = [
+        (epoch, offset) for epoch, offset in cut.start_epochs if offset < log.earliest_offset
+    ]
     epochs = EpochCache()
     for epoch, offset in (*deleted, *log.epochs.entries()):
         if offset < end_offset:
@@ -410,6 +475,10 @@ def _release(cut: _PendingCut) -> None:
 
 def _waiting_text(cut: _PendingCut) -> str:
     progress = cut.backup.progress
-    if cut.mode is Mode.TIERED and cut.end is not None and progress.partition.last_stable_offset < cut.end.offset:
+    if (
+        cut.mode is Mode.TIERED
+        and cut.end is not None
+        and progress.partition.last_stable_offset < cut.end.offset
+    ):
         return f"{progress.name} has an open transaction"
     return f"{progress.name} is not uploaded yet"

@@ -1,7 +1,9 @@
-"""The keeper keeps a deleted topic in the archive for `archive.deleted.topics.retention.ms`, and then deletes its objects.
+"""The keeper keeps a deleted topic in the archive for `archive.deleted.topics.retention.ms`, and
+then deletes its objects.
 
-A topic gets a note before a state without it is written. Its objects are deleted only if the metadata log had the record of its deletion.
-A topic that is merely missing, after a partial restore or the recovery of a quorum, stays for ever.
+A topic gets a note before a state without it is written. Its objects are deleted only if the
+metadata log had the record of its deletion. A topic that is merely missing, after a partial restore
+or the recovery of a quorum, stays for ever.
 """
 
 from __future__ import annotations
@@ -34,72 +36,110 @@ from raftlog.storage.archive.archived_backups import read_reports
 from raftlog.storage.archive.archived_cluster import note_keys, read_note
 
 PURGING: Final = "deleting the objects of deleted topics from the archive"
-REMEMBERED_MAX: Final = 10_000  # Further deleted topics that were in no state keep their objects, but can't be restored.
+# Further deleted topics that were in no state keep their objects, but can't be restored.
+REMEMBERED_MAX: Final = 10_000
 NOTES_AT_ONCE: Final = 8
 KEYS_PER_STEP: Final = 1000
 ITEMS_PER_SLICE: Final = 500
 ROUNDS_PER_QUIET_LOOK: Final = 5  # While there is no note and no new state.
 ROUNDS_PER_LISTING: Final = 60  # All copies are listed only so seldom: once an hour by default.
 
-logger = logging.getLogger("raftlog.broker.tiering.deleted_topics")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.deleted_topics")
 
 
 class DeletedTopics:
-    """`written` returns the last state that this broker has written, or None if it is not the keeper."""
+    """`written` returns the last state that this broker has written, or None if it is not the
+    keeper.
+    """
 
-    def __init__(self, archive: Archive, removals: Removals, metadata: MetadataFollower, written: Callable[[], State | None]) -> None:
-        self.noted_offset = 0  # The highest metadata offset in this broker's notes. Only a moment from there on lets a topic go.
+    def __init__(
+        self,
+        archive: Archive,
+        removals: Removals,
+        metadata: MetadataFollower,
+        written: Callable[[], State | None],
+    ) -> None:
+        # The highest metadata offset in this broker's notes. Only a moment from there on lets a
+        # topic go.
+        self.noted_offset = 0
         self._archive = archive
         self._removals = removals
         self._metadata = metadata
         self._written = written
-        self._last_seen: dict[TopicId, tuple[Topic, Mapping[str, str]]] = {}  # Topics that were deleted, and have no note yet.
+        # Topics that were deleted, and have no note yet.
+        self._last_seen: dict[TopicId, tuple[Topic, Mapping[str, str]]] = {}
         self._notes: dict[str, DeletedTopic] = {}  # Those that were read, by their keys.
-        self._quiet_state: State | None = None  # The state of the last look, if that found no deleted topic.
+        # The state of the last look, if that found no deleted topic.
+        self._quiet_state: State | None = None
 
     # --- Notes ---
 
     def remember(self, before: MetadataImage, deleted: Mapping[TopicId, TopicName]) -> None:
-        """Keep topics as they were just before their deletion. The last state may lack them, or some of their partitions."""
+        """Keep topics as they were just before their deletion.
+
+        The last state may lack them, or some of their partitions.
+        """
         for topic_id in deleted:
-            if len(self._last_seen) < REMEMBERED_MAX and (topic := before.topic_by_id(topic_id)) is not None:
+            if (
+                len(self._last_seen) < REMEMBERED_MAX
+                and (topic := before.topic_by_id(topic_id)) is not None
+            ):
                 self._last_seen[topic_id] = (topic, before.topic_configs(topic.name))
 
     async def note_missing(self, before: MetadataImage, state: State) -> None:
         """Write a note for each topic that the next state lacks. Raises StoreError."""
         image = state.image
         missing = {}
-        for count, topic in enumerate(() if before.topic_names is image.topic_names else before.topics.values(), 1):
+        for count, topic in enumerate(
+            () if before.topic_names is image.topic_names else before.topics.values(), 1
+        ):
             if topic.topic_id not in image.topic_names:
                 missing[topic.topic_id] = (topic, before.topic_configs(topic.name))
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         for count, (topic_id, seen) in enumerate(list(self._last_seen.items()), 1):
-            if topic_id in image.deletions or topic_id in missing:  # Otherwise it was deleted after this image.
+            # Otherwise it was deleted after this image.
+            if topic_id in image.deletions or topic_id in missing:
                 missing[topic_id] = seen
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         if not missing:
             return
-        waiting, reports, keys = iter(missing.values()), await self._reports_on(missing), await note_keys(self._archive.store)
+        waiting, reports, keys = (
+            iter(missing.values()),
+            await self._reports_on(missing),
+            await note_keys(self._archive.store),
+        )
 
         async def write() -> None:
             for topic, configs in waiting:
                 if topic.name != REMOTE_METADATA_TOPIC:  # A restore makes a new one.
                     noted = await self._reports_in(keys.get(topic.topic_id, []))
-                    progress = (*noted, *(each for each in reports.get(topic.topic_id, ()) if each not in noted))
-                    head = replace(state.head, is_deleted=topic.topic_id in image.deletions, progress=progress)
+                    progress = (
+                        *noted,
+                        *(each for each in reports.get(topic.topic_id, ()) if each not in noted),
+                    )
+                    head = replace(
+                        state.head, is_deleted=topic.topic_id in image.deletions, progress=progress
+                    )
                     await self._put(DeletedTopic(head, topic, configs))
                 self._last_seen.pop(topic.topic_id, None)
 
-        for result in await asyncio.gather(*(write() for _ in range(min(NOTES_AT_ONCE, len(missing)))), return_exceptions=True):
+        for result in await asyncio.gather(
+            *(write() for _ in range(min(NOTES_AT_ONCE, len(missing)))), return_exceptions=True
+        ):
             if result is not None:
                 raise result
 
     async def _reports_on(self, topic_ids: Container[TopicId]) -> dict[TopicId, list[Progress]]:
-        """Return what the brokers have said about some topics. Only that tells a restore which of their records were deleted."""
+        """Return what the brokers have said about some topics.
+
+        Only that tells a restore which of their records were deleted.
+        """
         found: dict[TopicId, list[Progress]] = {}
-        with suppress(NewerFormat):  # Waiting for an upgrade would leave the archive without a new state.
+        # Waiting for an upgrade would leave the archive without a new state.
+        with suppress(NewerFormat):
             for report in await read_reports(self._archive.store, notice=logger.warning):
                 entries: dict[TopicId, list[Entry]] = {}
                 for entry in report.entries:
@@ -111,7 +151,10 @@ class DeletedTopics:
         return found
 
     async def _reports_in(self, keys: list[str]) -> tuple[Progress, ...]:
-        """Return the reports in a topic's newest whole note. The brokers may have deleted them since an attempt whose state was not written."""
+        """Return the reports in a topic's newest whole note.
+
+        The brokers may have deleted them since an attempt whose state was not written.
+        """
         for key in keys:
             with suppress(ObjectMissing, ObjectDamaged, NewerFormat):
                 return (await read_note(self._archive.store, key)).head.progress
@@ -134,7 +177,9 @@ class DeletedTopics:
                 state = self._written()
                 is_quiet = state is self._quiet_state and round_count % ROUNDS_PER_QUIET_LOOK > 0
                 if state is not None and not is_quiet:
-                    await self._look_at_all(state, lists_backups=round_count % ROUNDS_PER_LISTING == 0)
+                    await self._look_at_all(
+                        state, lists_backups=round_count % ROUNDS_PER_LISTING == 0
+                    )
                 round_count, failure_count = 0 if state is None else round_count + 1, 0
                 archive.succeeded(PURGING)
             except Refused:
@@ -145,32 +190,51 @@ class DeletedTopics:
                     archive.failed(PURGING, error)
 
     async def _look_at_all(self, state: State, *, lists_backups: bool) -> None:
-        """The notes of all topics that `state` lacks were written before it, so the listing has them."""
+        """The notes of all topics that `state` lacks were written before it, so the listing has
+        them.
+        """
         archive = self._archive
         keys = await note_keys(archive.store)
         tiered = await self._tiered_partitions(state)
-        unnoted = {topic_id: names[0].topic for topic_id, names in tiered.items() if topic_id in state.image.deletions}
+        unnoted = {
+            topic_id: names[0].topic
+            for topic_id, names in tiered.items()
+            if topic_id in state.image.deletions
+        }
         if lists_backups and any(True for _ in state.image.deletions):
             async for stored in archive.store.list(BACKUPS):
-                if (found := topic_of(stored.key.removeprefix(BACKUPS))) is not None and found[1] in state.image.deletions:
+                if (found := topic_of(stored.key.removeprefix(BACKUPS))) is not None and found[
+                    1
+                ] in state.image.deletions:
                     unnoted[found[1]] = found[0]
         for topic_id, name in unnoted.items():
-            if topic_id not in keys:  # It came and went while no keeper was looking, or an upload was late.
+            # It came and went while no keeper was looking, or an upload was late.
+            if topic_id not in keys:
                 await self._put(
-                    DeletedTopic(replace(state.head, is_deleted=True, written_ms=archive.clock.wall_ms()), Topic(name, topic_id, {}), EMPTY)
+                    DeletedTopic(
+                        replace(state.head, is_deleted=True, written_ms=archive.clock.wall_ms()),
+                        Topic(name, topic_id, {}),
+                        EMPTY,
+                    )
                 )
         self._quiet_state = None if keys or unnoted else state
         known, self._notes, problem = self._notes, {}, None
         for count, (topic_id, own_keys) in enumerate(keys.items(), 1):
             try:
-                note = self._notes[own_keys[0]] = known.get(own_keys[0]) or await read_note(archive.store, own_keys[0])
+                note = self._notes[own_keys[0]] = known.get(own_keys[0]) or await read_note(
+                    archive.store, own_keys[0]
+                )
                 await self._look_at(note, own_keys, state, tiered.get(topic_id, ()))
             except Refused:
                 raise
             except (ObjectDamaged, NewerFormat) as error:
-                problem = f"{error}. Its topic stays in the archive until you delete that object and the topic's folders"
+                problem = (
+                    f"{error}. Its topic stays in the archive until you delete that object and "
+                    "the topic's folders"
+                )
             except StoreError as error:  # The other topics do not wait for this one.
-                problem = str(error)  # The error itself would be in a cycle with this frame, and keep the state.
+                # The error itself would be in a cycle with this frame, and keep the state.
+                problem = str(error)
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         if problem is not None:
@@ -179,14 +243,20 @@ class DeletedTopics:
     async def _tiered_partitions(self, state: State) -> dict[TopicId, list[ArchiveName]]:
         """Return the partitions with remote segments of the topics that a state lacks."""
         found: dict[TopicId, list[ArchiveName]] = {}
-        for count, remote in enumerate(list((await self._archive.topic.sync()).partitions.values()), 1):
-            if (remote.finished or remote.unfinished) and remote.name.topic_id not in state.image.topic_names:
+        for count, remote in enumerate(
+            list((await self._archive.topic.sync()).partitions.values()), 1
+        ):
+            if (
+                remote.finished or remote.unfinished
+            ) and remote.name.topic_id not in state.image.topic_names:
                 found.setdefault(remote.name.topic_id, []).append(remote.name)
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         return found
 
-    async def _look_at(self, note: DeletedTopic, keys: list[str], state: State, tiered: Iterable[ArchiveName]) -> None:
+    async def _look_at(
+        self, note: DeletedTopic, keys: list[str], state: State, tiered: Iterable[ArchiveName]
+    ) -> None:
         archive, topic = self._archive, note.topic
         retention_ms = archive.settings.archive_deleted_topics_retention_ms
         if note.head.stamp > state.head.stamp or self._written() is None:
@@ -195,18 +265,25 @@ class DeletedTopics:
             await self._delete(keys)
         elif archive.history.needs_topic(note.head.stamp):
             return
-        elif note.head.is_deleted and 0 <= retention_ms <= archive.clock.trusted_wall_ms() - note.head.written_ms:
+        elif (
+            note.head.is_deleted
+            and 0 <= retention_ms <= archive.clock.trusted_wall_ms() - note.head.written_ms
+        ):
             await self._purge(note, keys, tiered)
 
-    async def _purge(self, note: DeletedTopic, keys: list[str], tiered: Iterable[ArchiveName]) -> None:
+    async def _purge(
+        self, note: DeletedTopic, keys: list[str], tiered: Iterable[ArchiveName]
+    ) -> None:
         archive, topic = self._archive, note.topic
         await self._delete(keys[1:])
-        await self._put(DeletedTopic(note.head, Topic(topic.name, topic.topic_id, {}), EMPTY))  # No restore brings back a part of it.
+        # No restore brings back a part of it.
+        await self._put(DeletedTopic(note.head, Topic(topic.name, topic.topic_id, {}), EMPTY))
         for name in tiered:
             while segments := some_segments(archive.topic.catalog.of(name)):
                 await self._removals.remove(name, segments)
         folder = topic_folder(topic.name, topic.topic_id)
-        for prefix in (folder, BACKUPS + folder):  # The catalog of a restored cluster lacks the segments of topics that were deleted before.
+        # The catalog of a restored cluster lacks the segments of topics that were deleted before.
+        for prefix in (folder, BACKUPS + folder):
             found = []
             async for stored in archive.store.list(prefix):
                 found.append(stored.key)
@@ -215,7 +292,9 @@ class DeletedTopics:
                     found = []
             await self._delete(found)
         await self._delete(keys[:1])
-        logger.info("the deleted topic %s has left the archive, and can't be restored any more", topic.name)
+        logger.info(
+            "the deleted topic %s has left the archive, and can't be restored any more", topic.name
+        )
 
     async def _delete(self, keys: list[str]) -> None:
         if keys:

@@ -1,4 +1,5 @@
-"""Makes room in the archive on the operator's order: gives up old moments, deleted topics and deleted records.
+"""Makes room in the archive on the operator's order: gives up old moments, deleted topics and
+deleted records.
 
 An order gives up the oldest moments. Then it asks `History` what the others may need, as the
 regular work does, and deletes the rest. That also covers a moment that is still being recorded.
@@ -36,7 +37,15 @@ from raftlog.broker.archive.removals import SEGMENTS_PER_STEP, Removals
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.archive import records, state
-from raftlog.core.archive.backups import BACKUPS, HEAD, Listing, Piece, Stamp, backup_key, head_stamps
+from raftlog.core.archive.backups import (
+    BACKUPS,
+    HEAD,
+    Listing,
+    Piece,
+    Stamp,
+    backup_key,
+    head_stamps,
+)
 from raftlog.core.archive.moments import MomentId
 from raftlog.core.archive.objects import key_of, topic_of
 from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
@@ -99,7 +108,10 @@ class Freeing:
             lines.append(f"the newest moment, {time}, which is older than some of these deletions")
         if rest_count := len(found) - len(items):
             node_id = self._archive.settings.node_id
-            lines.append(f"(broker {node_id} has {rest_count:,} more, which only the next run shows and gives up)")
+            lines.append(
+                f"(broker {node_id} has {rest_count:,} more, "
+                "which only the next run shows and gives up)"
+            )
         return lines, shown
 
     async def free(self, shown: Shown | None, *, spares_moment: bool = False) -> list[str]:
@@ -237,7 +249,15 @@ class Freeing:
         offsets = f"{segments[0].start_offset} to {end_offset - 1}"
         text = f"the deleted records of {progress.name}, offsets {offsets} ({size})"
         is_allowed = partial(_is_sure, progress)
-        return [_Item(text=text, name=progress.name, segments=segments, end_offset=end_offset, is_allowed=is_allowed)]
+        return [
+            _Item(
+                text=text,
+                name=progress.name,
+                segments=segments,
+                end_offset=end_offset,
+                is_allowed=is_allowed,
+            )
+        ]
 
     async def _old_pieces(
         self,
@@ -247,12 +267,16 @@ class Freeing:
         start_offset: Offset,
         shown: Shown | None,
     ) -> list[_Item]:
-        """Find the objects of a copy that only old moments need, and the pieces with only deleted records."""
+        """Find the objects of a copy that only old moments need, and the pieces with only deleted
+        records.
+        """
         stamps = head_stamps(listing)
         if not stamps:
             return []
         # A broker that has started on a full store has not read its head yet.
-        kept = newest = progress.head or await get_head(self._archive.store, progress.name, stamps[0])
+        kept = newest = progress.head or await get_head(
+            self._archive.store, progress.name, stamps[0]
+        )
         needless: set[Stamp] = set()
         pieces = list(newest.pieces)
         if (first_head := history.first_needed_head(progress.name, newest.stamp)) is not None:
@@ -263,7 +287,9 @@ class Freeing:
             pieces += kept.pieces
         else:
             # All heads stay, and only the older ones name the records that were deleted earlier.
-            pieces += await self._pieces_of(progress, [each for each in stamps if each < newest.stamp])
+            pieces += await self._pieces_of(
+                progress, [each for each in stamps if each < newest.stamp]
+            )
         deleted = [piece for piece in pieces if piece.end_offset <= start_offset]
         needless |= {piece.stamp for piece in deleted}
         if shown is not None:
@@ -272,8 +298,12 @@ class Freeing:
         if not objects:
             return []
         size = size_text(sum(listing[each] for each in objects))
-        heads = [backup_key(progress.name, stamp) + suffix for stamp, suffix in objects if suffix == HEAD]
-        rest = [backup_key(progress.name, stamp) + suffix for stamp, suffix in objects if suffix != HEAD]
+        heads = [
+            backup_key(progress.name, stamp) + suffix for stamp, suffix in objects if suffix == HEAD
+        ]
+        rest = [
+            backup_key(progress.name, stamp) + suffix for stamp, suffix in objects if suffix != HEAD
+        ]
         text = f"the deleted and replaced records of {progress.name} ({size})"
         return [
             _Item(

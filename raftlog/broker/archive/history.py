@@ -20,7 +20,9 @@ from raftlog.storage.archive.archived_moments import read_moment
 
 
 class History:
-    """`oldest` is the oldest moment that is kept, and `newest` the last one of which the keeper has told this broker."""
+    """`oldest` is the oldest moment that is kept, and `newest` the last one of which the keeper has
+    told this broker.
+    """
 
     def __init__(self, store: ObjectStore, metadata: MetadataFollower) -> None:
         self.oldest: MomentId | None = None
@@ -35,7 +37,10 @@ class History:
 
     @property
     def is_on(self) -> bool:
-        """False while a broker of an earlier release is registered. Then there are no moments, and nothing is kept for them."""
+        """False while a broker of an earlier release is registered.
+
+        Then there are no moments, and nothing is kept for them.
+        """
         image = self._metadata.image
         if self._checked_offset != image.offset:  # It is asked for each partition.
             self._checked_offset, self._is_on = image.offset, has_moments(image)
@@ -64,13 +69,19 @@ class History:
         return 0 if cut is None else min(start_offset, cut.start_offset)
 
     def needs_segments(self, untiered_from: MomentId | None) -> bool:
-        """Return True if a moment may need the segments of a partition. It is not tiered in any moment from `untiered_from` on."""
+        """Return True if a moment may need the segments of a partition.
+
+        It is not tiered in any moment from `untiered_from` on.
+        """
         if not self.is_on:
             return False
         return untiered_from is None or self.oldest is None or self.oldest < untiered_from
 
     def first_needed_head(self, name: ArchiveName, newest: Stamp) -> Stamp | None:
-        """Return the head from which on all heads of a copy are needed. None: all that there are."""
+        """Return the head from which on all heads of a copy are needed.
+
+        None: all that there are.
+        """
         if not self.is_on:
             return newest
         cut = self._cut(name)

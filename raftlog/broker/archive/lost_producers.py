@@ -36,13 +36,16 @@ REPLAYED_BYTES: Final = 64 * 1024  # The smallest batches of this size take 2 ms
 PATIENCE_MS: Final = 300_000  # No client repeats a batch for longer by default.
 UNUSABLE: Final = (ObjectDamaged, ObjectMissing, ObjectUnreadable)
 
-logger = logging.getLogger("raftlog.broker.tiering.lost_producers")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.lost_producers")
 
 
 class LostProducers:
     """Repairs the logs that have `lacks_archived_producers`."""
 
-    def __init__(self, archive: Archive, files: SegmentObjects, archived_logs: ArchiveInterface) -> None:
+    def __init__(
+        self, archive: Archive, files: SegmentObjects, archived_logs: ArchiveInterface
+    ) -> None:
         self._archive = archive
         self._files = files
         self._archived_logs = archived_logs
@@ -60,21 +63,33 @@ class LostProducers:
         changes = log.segments.changes
         end_offset = log.segments.bases[0]
         remote = (await self._archive.topic.sync()).of(tiered_state.name)
-        start_offset = start_after_deletions(remote, log.epochs, start_offset=log.earliest_offset, local_start_offset=log.log_start_offset)
+        start_offset = start_after_deletions(
+            remote,
+            log.epochs,
+            start_offset=log.earliest_offset,
+            local_start_offset=log.log_start_offset,
+        )
         partition.advance_start(start_offset)
 
-        # The next attempt follows if records were deleted meanwhile, or if a segment needs a repair.
+        # The next attempt follows if records were deleted meanwhile, or if a segment needs a
+        # repair.
         with suppress(OffsetOutOfRange, RecordsDamaged):
             producers = await self._producers_at(tiered_state, end_offset)
             snapshot = await in_slices(producers.to_snapshot())
             if snapshot is None or partition.log is not log or changes != log.segments.changes:
                 return
             if await log.restore_archived_producers(end_offset, snapshot):
-                logger.warning("%s: the producers below offset %d were read from the archive", partition.name, end_offset)
+                logger.warning(
+                    "%s: the producers below offset %d were read from the archive",
+                    partition.name,
+                    end_offset,
+                )
                 tiered_state.unusable_since_ms = None
                 partition.wake_everybody()
 
-    async def _producers_at(self, tiered_state: TieredReplicaState, end_offset: Offset) -> ProducerStates:
+    async def _producers_at(
+        self, tiered_state: TieredReplicaState, end_offset: Offset
+    ) -> ProducerStates:
         found, parts = await self._last_snapshot(tiered_state, end_offset)
         is_complete = found is not None
         producers = ProducerStates() if found is None else found
@@ -83,16 +98,21 @@ class LostProducers:
                 await self._replay(tiered_state, part, producers)
             except UNUSABLE as error:
                 await self._give_up_or_raise(tiered_state, error)
-                # The part may have the marker of a transaction, which would then stay open for ever.
+                # The part may have the marker of a transaction, which would then stay open for
+                # ever.
                 producers = ProducerStates()
                 is_complete = False
         if not is_complete:
             # Otherwise the replay would remove these transactions from the local indexes, and
             # consumers would take their archived records for committed.
-            producers.reopen(tiered_state.partition.log.segments.aborted_between(end_offset, end_offset))
+            producers.reopen(
+                tiered_state.partition.log.segments.aborted_between(end_offset, end_offset)
+            )
         return producers
 
-    async def _last_snapshot(self, tiered_state: TieredReplicaState, end_offset: Offset) -> tuple[ProducerStates | None, list[Part]]:
+    async def _last_snapshot(
+        self, tiered_state: TieredReplicaState, end_offset: Offset
+    ) -> tuple[ProducerStates | None, list[Part]]:
         """Return the last usable snapshot up to an offset, and the parts between the two.
 
         The snapshot is None if the archive lacks the records before these parts.
@@ -108,7 +128,9 @@ class LostProducers:
             if found.segment.end_offset == end_offset:
                 source = Source.of(tiered_state.name, found.segment)
                 try:
-                    return await self._files.producers(source, await self._files.indexes(source)), parts
+                    return await self._files.producers(
+                        source, await self._files.indexes(source)
+                    ), parts
                 except UNUSABLE:
                     await self._archive.claim.require_archive()  # A drive may not be mounted.
             start_offset = max(found.segment.start_offset, log.earliest_offset)
@@ -117,7 +139,9 @@ class LostProducers:
             await asyncio.sleep(0)
         return ProducerStates(), parts
 
-    async def _replay(self, tiered_state: TieredReplicaState, part: Part, producers: ProducerStates) -> None:
+    async def _replay(
+        self, tiered_state: TieredReplicaState, part: Part, producers: ProducerStates
+    ) -> None:
         offset = part.start_offset
         while offset < part.end_offset:
             found = await self._archived_logs.read(
@@ -129,16 +153,23 @@ class LostProducers:
                 is_committed=False,
             )
             if not len(found.batches):
-                raise ObjectDamaged(f"the archive has no batch of {tiered_state.name} at offset {offset}")
+                raise ObjectDamaged(
+                    f"the archive has no batch of {tiered_state.name} at offset {offset}"
+                )
             for header, batch in iterate_batches(found.batches):
                 offset = header.end_offset
                 if header.producer_id >= 0:
                     marker = end_marker(header, batch)
-                    producers.update(header, base_offset=header.base_offset, now_ms=0, marker=marker)
+                    producers.update(
+                        header, base_offset=header.base_offset, now_ms=0, marker=marker
+                    )
             await asyncio.sleep(0)
 
     async def _give_up_or_raise(self, tiered_state: TieredReplicaState, error: StoreError) -> None:
-        """Raise the error unless it has lasted. A lost object must not keep producers out for ever."""
+        """Raise the error unless it has lasted.
+
+        A lost object must not keep producers out for ever.
+        """
         await self._archive.claim.require_archive()
         now_ms = self._archive.clock.monotonic_ms()
         if tiered_state.unusable_since_ms is None:
@@ -149,4 +180,8 @@ class LostProducers:
 
 
 def _warn(tiered_state: TieredReplicaState, reason: str) -> None:
-    logger.warning("%s: the producers of some archived records are forgotten: %s", tiered_state.partition.name, reason)
+    logger.warning(
+        "%s: the producers of some archived records are forgotten: %s",
+        tiered_state.partition.name,
+        reason,
+    )

@@ -1,7 +1,8 @@
-"""Puts the parts of tiered storage together, and looks at each replica regularly: to upload, to delete locally, and to delete remotely.
+"""Puts the parts of tiered storage together, and looks at each replica regularly: to upload, to
+delete locally, and to delete remotely.
 
-Nothing is decided before the catalog is up to date. Each kind of work runs in a task of its own for each partition, so that a store
-that hangs holds up nothing else.
+Nothing is decided before the catalog is up to date. Each kind of work runs in a task of its own for
+each partition, so that a store that hangs holds up nothing else.
 """
 
 from __future__ import annotations
@@ -87,8 +88,14 @@ class ArchiveManager:
         transactions: TransactionCoordinators,
     ) -> None:
         """Raises ConfigError if the store can't be opened with these settings."""
-        store = open_store(settings) if environment.store is None else environment.store(settings.archive_url)
-        self.channels = BrokerChannels(environment, settings, metadata, client_id=f"raftlog-archive-{settings.node_id}")
+        store = (
+            open_store(settings)
+            if environment.store is None
+            else environment.store(settings.archive_url)
+        )
+        self.channels = BrokerChannels(
+            environment, settings, metadata, client_id=f"raftlog-archive-{settings.node_id}"
+        )
         unexpected = UnexpectedErrors(environment.clock)
         claim = Claim(
             store,
@@ -102,18 +109,26 @@ class ArchiveManager:
         self._local_files = environment.files
         self._directory: Callable[[], str] = lambda: (logs.online or logs.directories)[0].path
         snapshots = Snapshots(environment.files, store, claim, self._directory)
-        topic = MetadataTopic(environment.clock, self.channels, metadata, auto_topics, snapshots, unexpected)
-        self.archive = Archive(environment, settings, store, claim, topic, History(store, metadata), unexpected)
+        topic = MetadataTopic(
+            environment.clock, self.channels, metadata, auto_topics, snapshots, unexpected
+        )
+        self.archive = Archive(
+            environment, settings, store, claim, topic, History(store, metadata), unexpected
+        )
         self.files = SegmentObjects(self.archive)
         self._tiered_states: dict[Partition, TieredReplicaState] = {}
         schemas = SchemasFirst(self.archive, metadata)
         self.uploads = Uploads(self.archive, self.files, schemas.wait)
-        self.backups = BackupScheduler(self.archive, replicas, self._tiered_states, schemas, self._disk_failed)
+        self.backups = BackupScheduler(
+            self.archive, replicas, self._tiered_states, schemas, self._disk_failed
+        )
         self.progress = ProgressWriter(self.archive, replicas, self.backups)
         self.removals = Removals(self.archive, replicas, self.backups, controller)
         self.merges = Merges(self.archive, self.files, self.removals)
         self.coordinator = ArchiveCoordinator(self.archive, self.removals, metadata, controller)
-        self.cuts = Cuts(self.archive, replicas, self.backups, groups, transactions, self._upload_if_due)
+        self.cuts = Cuts(
+            self.archive, replicas, self.backups, groups, transactions, self._upload_if_due
+        )
         self.recorder = Recorder(self.archive, self.coordinator, self.cuts, metadata, self.channels)
         self._replicas = replicas
         self._metadata = metadata
@@ -123,7 +138,9 @@ class ArchiveManager:
         self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
         self._background, self._work = BackgroundTasks(), BackgroundTasks()
         freeing = Freeing(self.archive, replicas, self.backups, self.removals, metadata)
-        self.requests = OperatorRequests(self.archive, self.recorder, freeing, metadata, self._background)
+        self.requests = OperatorRequests(
+            self.archive, self.recorder, freeing, metadata, self._background
+        )
         archived_logs = ArchivedLogs(self.archive, self.files, self._tiered_state_of)
         self._lost_producers = LostProducers(self.archive, self.files, archived_logs)
         replicas.use_archive(archived_logs)
@@ -136,19 +153,28 @@ class ArchiveManager:
     def start(self) -> None:
         lasting = self.archive.unexpected.lasting
         self._background.spawn(lasting(self._run, "tiered storage"))
-        self._background.spawn(lasting(self.backups.run, "looking for partitions to copy to the archive"))
+        self._background.spawn(
+            lasting(self.backups.run, "looking for partitions to copy to the archive")
+        )
         if not self.archive.settings.archive_read_only:
-            self._background.spawn(lasting(self.backups.run_promptly, "looking for schemas to copy to the archive"))
+            self._background.spawn(
+                lasting(self.backups.run_promptly, "looking for schemas to copy to the archive")
+            )
             self._background.spawn(lasting(self.progress.run, REPORTING))
             self._background.spawn(lasting(self.recorder.run, RECORDING))
         self.coordinator.start(self._background)
 
     def status(self) -> Generator[None, None, Status]:
-        """Return how far the partitions that this broker leads are in the archive. Works in slices, and asks nobody."""
+        """Return how far the partitions that this broker leads are in the archive.
+
+        Works in slices, and asks nobody.
+        """
         archive, partitions = self.archive, []
         unrecorded_ms = self.recorder.behind_ms()
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
-            if (backup := self.backups.of(partition)) is not None and backup.progress.mode is not Mode.EXCLUDED:
+            if (
+                backup := self.backups.of(partition)
+            ) is not None and backup.progress.mode is not Mode.EXCLUDED:
                 partitions.append((yield from status_of(backup, archive.topic.catalog)))
                 unrecorded_ms = max(unrecorded_ms, backup.progress.unrecorded_ms())
             if number % PARTITIONS_PER_SLICE == 0:
@@ -167,15 +193,20 @@ class ArchiveManager:
     async def finish(self) -> None:
         """Before a clean stop, upload what is waiting. This takes two seconds at most."""
         self.archive.is_shutting_down = True
-        self._shutdown_report = ShutdownReport(self.archive, self._replicas, self.backups, self.coordinator)
+        self._shutdown_report = ShutdownReport(
+            self.archive, self._replicas, self.backups, self.coordinator
+        )
         if not self.archive.claim.generation:  # It has never been allowed to write.
             return
-        self._background.spawn(self.coordinator.finish())  # Beside the uploads, because a state takes several requests.
+        # Beside the uploads, because a state takes several requests.
+        self._background.spawn(self.coordinator.finish())
         with suppress(TimeoutError):
             async with asyncio.timeout(FINISH_MS / 1000):
                 await self._upload_last()
                 await asyncio.gather(
-                    self.progress.finish(), self.coordinator.finish(), self.coordinator.await_other()
+                    self.progress.finish(),
+                    self.coordinator.finish(),
+                    self.coordinator.await_other(),
                 )  # The metadata may have changed.
 
     async def _upload_last(self) -> None:
@@ -209,7 +240,9 @@ class ArchiveManager:
 
     def _tiered_state_of(self, partition: Partition) -> TieredReplicaState:
         if partition not in self._tiered_states:
-            self._tiered_states[partition] = TieredReplicaState(partition, now_ms=self.archive.clock.wall_ms())
+            self._tiered_states[partition] = TieredReplicaState(
+                partition, now_ms=self.archive.clock.wall_ms()
+            )
         return self._tiered_states[partition]
 
     async def _run(self) -> None:
@@ -227,10 +260,13 @@ class ArchiveManager:
 
     async def _look_at_all(self) -> None:
         """Raises StoreError."""
-        generation = self.archive.claim.generation_min  # The segments that `archive.claim` gives up leave the catalog before this grows.
+        # The segments that `archive.claim` gives up leave the catalog before this grows.
+        generation = self.archive.claim.generation_min
         catalog = await self.archive.topic.sync()
         now_ms = self.archive.clock.expiry_ms()
-        applies_retention = now_ms - self._retention_ms >= self.archive.settings.log_retention_check_interval_ms
+        applies_retention = (
+            now_ms - self._retention_ms >= self.archive.settings.log_retention_check_interval_ms
+        )
         if applies_retention:
             self._retention_ms = now_ms
         seen = set()
@@ -238,10 +274,17 @@ class ArchiveManager:
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
             remote = catalog.partitions.get(archive_name(partition))
-            if self._is_hosted(partition) and (partition.log.config.remote_storage_enable or (remote and (remote.finished or remote.unfinished))):
+            if self._is_hosted(partition) and (
+                partition.log.config.remote_storage_enable
+                or (remote and (remote.finished or remote.unfinished))
+            ):
                 seen.add(partition)
                 try:
-                    await self._look_at(self._tiered_state_of(partition), catalog, applies_retention=applies_retention)
+                    await self._look_at(
+                        self._tiered_state_of(partition),
+                        catalog,
+                        applies_retention=applies_retention,
+                    )
                 except (StorageError, KafkaStorageError) as error:
                     self._disk_failed(partition, error)
         for partition in self._tiered_states.keys() - seen:
@@ -249,27 +292,58 @@ class ArchiveManager:
         self.archive.looked_generation = generation
         self._forget_problems()
 
-    async def _look_at(self, tiered_state: TieredReplicaState, catalog: Catalog, *, applies_retention: bool) -> None:
+    async def _look_at(
+        self, tiered_state: TieredReplicaState, catalog: Catalog, *, applies_retention: bool
+    ) -> None:
         partition, clock = tiered_state.partition, self.archive.clock
         await tiered_state.update(catalog)
         tiered_state.note_time(now_ms=clock.wall_ms())
-        tiered_state.note_gap(catalog, until_ms=clock.monotonic_ms() + self.archive.settings.archive_interval_ms)
+        tiered_state.note_gap(
+            catalog, until_ms=clock.monotonic_ms() + self.archive.settings.archive_interval_ms
+        )
         known = self._metadata.image.partition(partition.name)
-        if known is not None and self.archive.settings.node_id in known.isr and not self._replicas.is_cut_off:
+        if (
+            known is not None
+            and self.archive.settings.node_id in known.isr
+            and not self._replicas.is_cut_off
+        ):
             tiered_state.note_in_sync(now_ms=clock.wall_ms())
         if partition.leading is not None and partition.log.config.remote_storage_enable:
-            await self.removals.move_start(tiered_state, catalog.of(tiered_state.name), applies_retention=applies_retention)
-        if applies_retention and self._is_hosted(partition) and tiered_state.roll_if_expired(now_ms=clock.trusted_wall_ms()):
+            await self.removals.move_start(
+                tiered_state, catalog.of(tiered_state.name), applies_retention=applies_retention
+            )
+        if (
+            applies_retention
+            and self._is_hosted(partition)
+            and tiered_state.roll_if_expired(now_ms=clock.trusted_wall_ms())
+        ):
             await asyncio.sleep(0)  # It has created files.
         if not self._is_hosted(partition):
             return
         for kind, is_due, work in (
             (RESTORING, self._lost_producers.is_due(tiered_state), self._lost_producers.restore),
             (UPLOADING, self.uploads.due_end(tiered_state) is not None, self.uploads.upload_all),
-            (TRIMMING, tiered_state.may_trim(catalog, now_ms=clock.trusted_wall_ms()) or tiered_state.is_blocked(catalog, clock), self._trim),
-            (REMOVING, self.removals.needless(tiered_state, catalog.of(tiered_state.name)), self.removals.remove_needless),
-            (MERGING, not self.archive.is_shutting_down and self.merges.is_due(tiered_state), self.merges.step),
-            (CHECKING, is_check_due(self.archive, tiered_state, catalog.of(tiered_state.name)), partial(check, self.archive)),
+            (
+                TRIMMING,
+                tiered_state.may_trim(catalog, now_ms=clock.trusted_wall_ms())
+                or tiered_state.is_blocked(catalog, clock),
+                self._trim,
+            ),
+            (
+                REMOVING,
+                self.removals.needless(tiered_state, catalog.of(tiered_state.name)),
+                self.removals.remove_needless,
+            ),
+            (
+                MERGING,
+                not self.archive.is_shutting_down and self.merges.is_due(tiered_state),
+                self.merges.step,
+            ),
+            (
+                CHECKING,
+                is_check_due(self.archive, tiered_state, catalog.of(tiered_state.name)),
+                partial(check, self.archive),
+            ),
         ):
             if is_due:
                 self._begin(kind, tiered_state, work)
@@ -281,9 +355,15 @@ class ArchiveManager:
             self._begin(UPLOADING, tiered_state, self.uploads.upload_all)
 
     def _forget_problems(self) -> None:
-        """Forget the failures of work that is no longer tried again, as after a change of the leader."""
+        """Forget the failures of work that is no longer tried again, as after a change of the
+        leader.
+        """
         problems = self.archive.problems
-        if own := {work for work in problems if work.startswith((UPLOADING, TRIMMING, REMOVING, MERGING, CHECKING, RESTORING))}:
+        if own := {
+            work
+            for work in problems
+            if work.startswith((UPLOADING, TRIMMING, REMOVING, MERGING, CHECKING, RESTORING))
+        }:
             for work in own - {
                 work
                 for tiered_state in self._tiered_states.values()
@@ -295,20 +375,36 @@ class ArchiveManager:
     async def _trim(self, tiered_state: TieredReplicaState) -> None:
         """Delete local segments, but not while the archive is out of reach: it may be lost."""
         archive, log = self.archive, tiered_state.partition.log
-        await (archive.claim.require_archive() if archive.settings.archive_read_only else archive.claim.confirm())
-        config = log.config  # If it changes after the sync, tiering may have been off, and segments may have been marked.
-        await archive.topic.sync()  # If this is a new archive, the catalog must not have the segments of the lost one.
+        await (
+            archive.claim.require_archive()
+            if archive.settings.archive_read_only
+            else archive.claim.confirm()
+        )
+        # If it changes after the sync, tiering may have been off, and segments may have been
+        # marked.
+        config = log.config
+        # If this is a new archive, the catalog must not have the segments of the lost one.
+        await archive.topic.sync()
 
         def may_trim() -> bool:
-            is_same = self._is_hosted(tiered_state.partition) and tiered_state.partition.log is log and log.config is config
-            return is_same and tiered_state.may_trim(archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms())
+            is_same = (
+                self._is_hosted(tiered_state.partition)
+                and tiered_state.partition.log is log
+                and log.config is config
+            )
+            return is_same and tiered_state.may_trim(
+                archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms()
+            )
 
         def is_archived() -> bool:
             return may_trim() and tiered_state.holders_of_oldest(archive.topic.catalog) == checked
 
-        if tiered_state.is_blocked(archive.topic.catalog, archive.clock) and not await self._leader_has(tiered_state, tiered_state.copied_end):
+        if tiered_state.is_blocked(
+            archive.topic.catalog, archive.clock
+        ) and not await self._leader_has(tiered_state, tiered_state.copied_end):
             raise Incomplete(
-                f"the archive lacks offset {tiered_state.copied_end} of {tiered_state.name}. Let broker {archive.settings.node_id} lead, which has it"
+                f"the archive lacks offset {tiered_state.copied_end} of {tiered_state.name}. "
+                f"Let broker {archive.settings.node_id} lead, which has it"
             )
         checked = None
         while True:
@@ -322,27 +418,52 @@ class ArchiveManager:
                 return
 
     async def _leader_has(self, tiered_state: TieredReplicaState, offset: Offset) -> bool:
-        """Return True if the leader says that it has this offset on its disk. Then it fills the gap itself."""
-        topic, index = self._metadata.image.topics.get(tiered_state.name.topic), tiered_state.name.partition
+        """Return True if the leader says that it has this offset on its disk.
+
+        Then it fills the gap itself.
+        """
+        topic, index = (
+            self._metadata.image.topics.get(tiered_state.name.topic),
+            tiered_state.name.partition,
+        )
         with suppress(RaftlogError):
             if topic is not None and topic.topic_id == tiered_state.name.topic_id:
-                return (await self.archive.topic.offsets(topic, [index], EARLIEST_LOCAL_TIMESTAMP_MS))[index] <= offset
+                return (
+                    await self.archive.topic.offsets(topic, [index], EARLIEST_LOCAL_TIMESTAMP_MS)
+                )[index] <= offset
         return False
 
     def _is_hosted(self, partition: Partition) -> bool:
-        return self._replicas.partitions_of(partition.topic_id).get(partition.name.partition) is partition
+        return (
+            self._replicas.partitions_of(partition.topic_id).get(partition.name.partition)
+            is partition
+        )
 
     def _disk_failed(self, partition: Partition, error: Exception) -> None:
         if self._is_hosted(partition):  # Otherwise its files were deleted.
             self._replicas.storage_failed(partition, error)
 
-    def _begin(self, kind: str, tiered_state: TieredReplicaState, work: Callable[[TieredReplicaState], Awaitable[None]]) -> None:
+    def _begin(
+        self,
+        kind: str,
+        tiered_state: TieredReplicaState,
+        work: Callable[[TieredReplicaState], Awaitable[None]],
+    ) -> None:
         """Begin a kind of work for a partition, unless it is under way, or has failed a moment ago."""
-        if (kind, tiered_state) not in self._busy and tiered_state.retries.get(kind, (0, 0))[1] <= self.archive.clock.monotonic_ms():
+        if (kind, tiered_state) not in self._busy and tiered_state.retries.get(kind, (0, 0))[
+            1
+        ] <= self.archive.clock.monotonic_ms():
             self._busy.add((kind, tiered_state))
-            self._work.spawn(self._do(kind, tiered_state, work), name=f"{kind} ({tiered_state.name})")
+            self._work.spawn(
+                self._do(kind, tiered_state, work), name=f"{kind} ({tiered_state.name})"
+            )
 
-    async def _do(self, kind: str, tiered_state: TieredReplicaState, work: Callable[[TieredReplicaState], Awaitable[None]]) -> None:
+    async def _do(
+        self,
+        kind: str,
+        tiered_state: TieredReplicaState,
+        work: Callable[[TieredReplicaState], Awaitable[None]],
+    ) -> None:
         archive, log = self.archive, tiered_state.partition.log
         failure_count = tiered_state.retries.get(kind, (0, 0))[0] + 1
         try:
@@ -352,7 +473,10 @@ class ArchiveManager:
             archive.succeeded(f"{kind} ({tiered_state.name})")
         except StoreError as error:
             if failure_count > QUIET_FAILURES:
-                archive.failed(f"{kind} ({tiered_state.name})" if isinstance(error, Incomplete) else kind, error)
+                archive.failed(
+                    f"{kind} ({tiered_state.name})" if isinstance(error, Incomplete) else kind,
+                    error,
+                )
         except CorruptMessage as error:
             archive.log_damaged(f"{kind} ({tiered_state.name})", error)
         except (StorageError, KafkaStorageError) as error:

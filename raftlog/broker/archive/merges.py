@@ -1,4 +1,6 @@
-"""A leader merges the small remote segments of its partition. `core/archive/merging.py` chooses them.
+"""A leader merges the small remote segments of its partition.
+
+`core/archive/merging.py` chooses them.
 
 The sources are read from the archive, because their records may have left the disk. They are
 deleted after a grace time, in which restores and other brokers may still read them, and only after
@@ -116,9 +118,16 @@ class Merges:
             state.settled_offset = step.settled_offset
         return step
 
-    def _is_usable(self, tiered_state: TieredReplicaState, state: MergeState, segment: RemoteSegment) -> bool:
-        """Return True if a segment has committed records of this leader's log, and is not being deleted."""
-        partition, remote = tiered_state.partition, self._archive.topic.catalog.of(tiered_state.name)
+    def _is_usable(
+        self, tiered_state: TieredReplicaState, state: MergeState, segment: RemoteSegment
+    ) -> bool:
+        """Return True if a segment has committed records of this leader's log, and is not being
+        deleted.
+        """
+        partition, remote = (
+            tiered_state.partition,
+            self._archive.topic.catalog.of(tiered_state.name),
+        )
         last_offset = segment.end_offset - 1
         return (
             self._state_of(tiered_state) is state
@@ -131,13 +140,17 @@ class Merges:
 
     # --- Merging ---
 
-    async def _merge(self, tiered_state: TieredReplicaState, state: MergeState, sources: Sequence[RemoteSegment]) -> None:
+    async def _merge(
+        self, tiered_state: TieredReplicaState, state: MergeState, sources: Sequence[RemoteSegment]
+    ) -> None:
         archive = self._archive
         await archive.claim.confirm()
         with archive.pace.uploading():
             joined = await self._join(tiered_state, state, sources)
             await archive.topic.sync()
-            if joined is None or not all(self._is_usable(tiered_state, state, each) for each in sources):
+            if joined is None or not all(
+                self._is_usable(tiered_state, state, each) for each in sources
+            ):
                 return
             segment = merged_segment(sources, random_bytes=archive.random.randbytes(16))
             state.uploading_id = segment.id
@@ -146,11 +159,16 @@ class Merges:
             finally:
                 state.uploading_id = None  # After a failure, it is deleted like any unfinished one.
 
-    async def _join(self, tiered_state: TieredReplicaState, state: MergeState, sources: Sequence[RemoteSegment]) -> MergedSegment | None:
+    async def _join(
+        self, tiered_state: TieredReplicaState, state: MergeState, sources: Sequence[RemoteSegment]
+    ) -> MergedSegment | None:
         """Read the sources. Return None if one is damaged: it is then left out of all runs."""
         joined = MergedSegment(sources[0].start_offset)
         for start in range(0, len(sources), READS_AT_ONCE):
-            some = [Source.of(tiered_state.name, each) for each in sources[start : start + READS_AT_ONCE]]
+            some = [
+                Source.of(tiered_state.name, each)
+                for each in sources[start : start + READS_AT_ONCE]
+            ]
             results = await asyncio.gather(*map(self._read, some), return_exceptions=True)
             for source, result in zip(some, results, strict=True):
                 try:
@@ -169,7 +187,9 @@ class Merges:
         indexes = await self._files.indexes(source)
         return indexes, [block async for block in self._files.uncached_blocks(source)]
 
-    async def _upload(self, tiered_state: TieredReplicaState, found: UploadRange, chunks: Sequence[Buffer]) -> None:
+    async def _upload(
+        self, tiered_state: TieredReplicaState, found: UploadRange, chunks: Sequence[Buffer]
+    ) -> None:
         archive, name, segment = self._archive, tiered_state.name, found.segment
         node_id, key = archive.settings.node_id, key_of(name, segment)
         has_aborted = len(found.indexes.aborted) > 0
@@ -178,11 +198,16 @@ class Merges:
         try:
             await archive.put_segment(key, name, found, _in_blocks(chunks))
             now_ms = archive.clock.wall_ms()
-            finished = records.updated(name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=now_ms)
+            finished = records.updated(
+                name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=now_ms
+            )
             await archive.topic.append(name, [finished])
         finally:
             # A later leader may have deleted it before its objects were written.
-            is_deleted = catalog.of(name).state_of(segment.id) in (None, SegmentState.DELETE_STARTED)
+            is_deleted = catalog.of(name).state_of(segment.id) in (
+                None,
+                SegmentState.DELETE_STARTED,
+            )
             if is_deleted and archive.topic.catalog is catalog:
                 await archive.claim.confirm()
                 await archive.delete_segments([key])
@@ -190,7 +215,11 @@ class Merges:
     # --- Deleting ---
 
     async def _delete_sources(
-        self, tiered_state: TieredReplicaState, state: MergeState, merged: RemoteSegment, sources: Sequence[RemoteSegment]
+        self,
+        tiered_state: TieredReplicaState,
+        state: MergeState,
+        merged: RemoteSegment,
+        sources: Sequence[RemoteSegment],
     ) -> None:
         """Read the merged segment back, and then delete its sources in the order of their offsets.
 
@@ -224,8 +253,17 @@ class Merges:
         await self._archive.claim.require_archive()
         return False
 
-    async def _give_up(self, tiered_state: TieredReplicaState, state: MergeState, merged: RemoteSegment, sources: Sequence[RemoteSegment]) -> None:
-        """Keep the sources of a damaged merged segment. It goes if they still have all its records."""
+    async def _give_up(
+        self,
+        tiered_state: TieredReplicaState,
+        state: MergeState,
+        merged: RemoteSegment,
+        sources: Sequence[RemoteSegment],
+    ) -> None:
+        """Keep the sources of a damaged merged segment.
+
+        It goes if they still have all its records.
+        """
         state.written = None
         if sum(source.size_bytes for source in sources) == merged.size_bytes:
             await self._removals.mark(tiered_state.name, [merged])

@@ -1,6 +1,8 @@
-"""Reads and writes `__remote_log_metadata`, the authority on remote segments, as a client of its leaders.
+"""Reads and writes `__remote_log_metadata`, the authority on remote segments, as a client of its
+leaders.
 
-Each broker reads all of it into its catalog. So a follower knows what it may delete, and can lead at once.
+Each broker reads all of it into its catalog. So a follower knows what it may delete, and can lead
+at once.
 """
 
 from __future__ import annotations
@@ -32,11 +34,14 @@ from raftlog.slices import in_slices
 REQUEST_TIMEOUT_MS: Final = 10_000
 FETCH_BYTES: Final = 2**20
 
-logger = logging.getLogger("raftlog.broker.tiering.metadata_topic")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.metadata_topic")
 
 
 class MetadataTopic:
-    """`catalog` may be out of date until `sync` has returned, and is replaced if the topic has lost records."""
+    """`catalog` may be out of date until `sync` has returned, and is replaced if the topic has lost
+    records.
+    """
 
     def __init__(
         self,
@@ -55,12 +60,17 @@ class MetadataTopic:
         self._auto_topics = auto_topics
         self._unexpected = unexpected
         self._is_snapshot_read = self._is_archive_asked = False
-        self._compared: dict[int, LeaderEpoch] = {}  # The leaders that are known to have the records of the catalog.
-        self._next: asyncio.Future[str | None] | None = None  # The sync that has not begun yet. Its result is its error.
+        # The leaders that are known to have the records of the catalog.
+        self._compared: dict[int, LeaderEpoch] = {}
+        # The sync that has not begun yet. Its result is its error.
+        self._next: asyncio.Future[str | None] | None = None
         self._reading = OccasionalWork(self._serve_syncs, f"reading {REMOTE_METADATA_TOPIC}")
 
     async def sync(self) -> Catalog:
-        """Return the catalog once it has all records that were committed before this call. Raises StoreError."""
+        """Return the catalog once it has all records that were committed before this call.
+
+        Raises StoreError.
+        """
         if self._next is None:
             self._next = asyncio.get_running_loop().create_future()
             self._reading.wake()
@@ -70,7 +80,10 @@ class MetadataTopic:
         return self.catalog
 
     async def _serve_syncs(self) -> None:
-        """Read the topic once for all who have asked before. It goes on if they give up, so that a later request finds it done."""
+        """Read the topic once for all who have asked before.
+
+        It goes on if they give up, so that a later request finds it done.
+        """
         while (asked := self._next) is not None:
             self._next, problem = None, "this broker is stopping"
             try:
@@ -84,15 +97,36 @@ class MetadataTopic:
                 asked.set_result(problem or None)
 
     async def append(self, name: ArchiveName, news: Sequence[records.RemoteRecord]) -> Catalog:
-        """Commit records about one partition, and return the catalog with them. Raises StoreError; then they may still be committed."""
+        """Commit records about one partition, and return the catalog with them.
+
+        Raises StoreError; then they may still be committed.
+        """
         now_ms = self._clock.wall_ms()
-        batch = encode_batch([Record(number, now_ms, None, records.encode(record)) for number, record in enumerate(news)])
+        batch = encode_batch(
+            [
+                Record(number, now_ms, None, records.encode(record))
+                for number, record in enumerate(news)
+            ]
+        )
         try:
             topic = await self._topic()
             index = records.metadata_partition(name, len(topic.partitions))
-            data = {"name": topic.name, "topic_id": topic.topic_id, "partition_data": [{"index": index, "records": batch}]}
-            fields = {"transactional_id": None, "acks": -1, "timeout": REQUEST_TIMEOUT_MS, "topic_data": [data]}
-            _check((await self._request(_leader(topic, index), ApiKey.PRODUCE, fields)).responses[0].partition_responses[0])
+            data = {
+                "name": topic.name,
+                "topic_id": topic.topic_id,
+                "partition_data": [{"index": index, "records": batch}],
+            }
+            fields = {
+                "transactional_id": None,
+                "acks": -1,
+                "timeout": REQUEST_TIMEOUT_MS,
+                "topic_data": [data],
+            }
+            _check(
+                (await self._request(_leader(topic, index), ApiKey.PRODUCE, fields))
+                .responses[0]
+                .partition_responses[0]
+            )
         except RaftlogError as error:
             raise StoreError(f"{REMOTE_METADATA_TOPIC} can't be written: {error}") from None
         return await self.sync()
@@ -103,7 +137,9 @@ class MetadataTopic:
         return self._metadata.image.topics[REMOTE_METADATA_TOPIC]
 
     async def _request(self, node_id: NodeId, api_key: ApiKey, fields: dict[str, Any]) -> Any:
-        return await self._channels.request(node_id, api_key, fields, timeout_ms=2 * REQUEST_TIMEOUT_MS)
+        return await self._channels.request(
+            node_id, api_key, fields, timeout_ms=2 * REQUEST_TIMEOUT_MS
+        )
 
     # --- Reading ---
 
@@ -117,61 +153,123 @@ class MetadataTopic:
         ends = await self.offsets(topic, list(topic.partitions), LATEST_TIMESTAMP_MS)
         if not self._is_archive_asked:
             found = await self.snapshots.download(self.catalog, record_count=sum(ends.values()))
-            if found is not None and all([await self._has_batch(topic, *each) for each in found.positions.items()]):
+            if found is not None and all(
+                [await self._has_batch(topic, *each) for each in found.positions.items()]
+            ):
                 self.catalog = found
             self._is_archive_asked = True
-        while not all([await self._read(topic, index, end_offset) for index, end_offset in ends.items()]):
+        while not all(
+            [await self._read(topic, index, end_offset) for index, end_offset in ends.items()]
+        ):
             self._begin_again(topic)
         if self.snapshots.is_due(self.catalog):
             await self.snapshots.save(self.catalog)
 
     def _begin_again(self, topic: Topic) -> None:
         if self.catalog.positions:
-            logger.warning("%s no longer has the records that this broker has read: reading it again", REMOTE_METADATA_TOPIC)
+            logger.warning(
+                "%s no longer has the records that this broker has read: reading it again",
+                REMOTE_METADATA_TOPIC,
+            )
         self.catalog, self._compared, self.snapshots.saved_count = Catalog(topic.topic_id), {}, 0
 
-    async def offsets(self, topic: Topic, indexes: Sequence[int], timestamp_ms: int) -> dict[int, Offset]:
-        """Ask the leaders of any topic. A new one refuses to name the end until its high watermark has all that its predecessor committed."""
+    async def offsets(
+        self, topic: Topic, indexes: Sequence[int], timestamp_ms: int
+    ) -> dict[int, Offset]:
+        """Ask the leaders of any topic.
+
+        A new one refuses to name the end until its high watermark has all that its predecessor
+        committed.
+        """
         asked: dict[NodeId, list[dict[str, int]]] = defaultdict(list)
         for index in indexes:
-            item = {"partition_index": index, "current_leader_epoch": topic.partitions[index].leader_epoch, "timestamp": timestamp_ms}
+            item = {
+                "partition_index": index,
+                "current_leader_epoch": topic.partitions[index].leader_epoch,
+                "timestamp": timestamp_ms,
+            }
             asked[_leader(topic, index)].append(item)
         offsets = {}
         for node_id, items in asked.items():
-            fields = {"replica_id": NO_NODE, "isolation_level": 0, "topics": [{"name": topic.name, "partitions": items}]}
-            for found in (await self._request(node_id, ApiKey.LIST_OFFSETS, fields)).topics[0].partitions:
+            fields = {
+                "replica_id": NO_NODE,
+                "isolation_level": 0,
+                "topics": [{"name": topic.name, "partitions": items}],
+            }
+            for found in (
+                (await self._request(node_id, ApiKey.LIST_OFFSETS, fields)).topics[0].partitions
+            ):
                 offsets[found.partition_index] = _check(found).offset
         return offsets
 
-    async def _fetch(self, topic: Topic, index: int, position: Position, *, size_bytes_max: int = FETCH_BYTES) -> Any:
-        item = {"partition": index, "current_leader_epoch": topic.partitions[index].leader_epoch, "partition_max_bytes": size_bytes_max}
+    async def _fetch(
+        self, topic: Topic, index: int, position: Position, *, size_bytes_max: int = FETCH_BYTES
+    ) -> Any:
+        item = {
+            "partition": index,
+            "current_leader_epoch": topic.partitions[index].leader_epoch,
+            "partition_max_bytes": size_bytes_max,
+        }
         item |= {"fetch_offset": position.offset, "last_fetched_epoch": position.epoch}
         fields = {"max_wait": 0, "min_bytes": 0, "max_bytes": size_bytes_max, "isolation_level": 0}
-        topics = [{"topic_id": topic.topic_id, "partitions": [item]}]  # A field of older versions would make this node load all their schemas.
-        return _check(await self._request(_leader(topic, index), ApiKey.FETCH, {**fields, "topics": topics})).responses[0].partitions[0]
+        # A field of older versions would make this node load all their schemas.
+        topics = [{"topic_id": topic.topic_id, "partitions": [item]}]
+        return (
+            _check(
+                await self._request(
+                    _leader(topic, index), ApiKey.FETCH, {**fields, "topics": topics}
+                )
+            )
+            .responses[0]
+            .partitions[0]
+        )
 
     async def _has_batch(self, topic: Topic, index: int, position: Position) -> bool:
-        """Return True if a partition has the last batch of a position. A copy of this cluster has the same epochs, but other batches."""
+        """Return True if a partition has the last batch of a position.
+
+        A copy of this cluster has the same epochs, but other batches.
+        """
         if index not in topic.partitions:
             return False
         found = await self._fetch(topic, index, Position(position.offset - 1), size_bytes_max=1)
-        batches = b"" if found.error_code == ErrorCode.offset_out_of_range else _check(found).records or b""
-        return any((header.leader_epoch, header.crc) == (position.epoch, position.crc) for _, header in iterate_headers(batches))
+        batches = (
+            b""
+            if found.error_code == ErrorCode.offset_out_of_range
+            else _check(found).records or b""
+        )
+        return any(
+            (header.leader_epoch, header.crc) == (position.epoch, position.crc)
+            for _, header in iterate_headers(batches)
+        )
 
     async def _read(self, topic: Topic, index: int, end_offset: Offset) -> bool:
-        """Read a partition up to `end_offset`. Return False if it lacks records that the catalog was made from."""
+        """Read a partition up to `end_offset`.
+
+        Return False if it lacks records that the catalog was made from.
+        """
         leader_epoch = topic.partitions[index].leader_epoch
 
         def ignored(offset: Offset, error: ValueError) -> None:
-            logger.warning("ignoring the record at offset %d of %s-%d: %s", offset, REMOTE_METADATA_TOPIC, index, error)
+            logger.warning(
+                "ignoring the record at offset %d of %s-%d: %s",
+                offset,
+                REMOTE_METADATA_TOPIC,
+                index,
+                error,
+            )
 
-        while (position := self.catalog.positions.get(index, Position())).offset < end_offset or self._compared.get(index) != leader_epoch:
+        while (
+            position := self.catalog.positions.get(index, Position())
+        ).offset < end_offset or self._compared.get(index) != leader_epoch:
             found = await self._fetch(topic, index, position)
             if found.error_code == ErrorCode.offset_out_of_range:
                 start_offset = (await self.offsets(topic, [index], EARLIEST_TIMESTAMP_MS))[index]
                 if start_offset <= position.offset:
                     return False
-                raise StoreError(f"its records below offset {start_offset} of partition {index} were deleted; restore the cluster from its archive")
+                raise StoreError(
+                    f"its records below offset {start_offset} of partition {index} were deleted; "
+                    "restore the cluster from its archive"
+                )
             if _check(found).diverging_epoch.end_offset >= 0:
                 return False
             if not found.records and position.offset < end_offset:

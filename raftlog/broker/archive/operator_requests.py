@@ -21,7 +21,14 @@ from raftlog.protocol.archive_questions import Answer
 class OperatorRequests:
     """A question changes nothing, because a client needs only the right to describe for it."""
 
-    def __init__(self, archive: Archive, recorder: Recorder, freeing: Freeing, metadata: MetadataFollower, background: BackgroundTasks) -> None:
+    def __init__(
+        self,
+        archive: Archive,
+        recorder: Recorder,
+        freeing: Freeing,
+        metadata: MetadataFollower,
+        background: BackgroundTasks,
+    ) -> None:
         self._archive = archive
         self._recorder = recorder
         self._freeing = freeing

@@ -11,16 +11,23 @@ from raftlog.environment import Clock
 
 REST_S: Final = 0.001  # The shortest time that all event loops can wait.
 STEP_MS: Final = 100  # After each such time of work, one more slice runs between two rests.
-BEHIND_MS: Final = 2000  # After so much work, no upload rests, and together they get up to as much of the loop's time as the clients.
-BREAK_FACTOR: Final = 2  # A break makes up for so many times as much work. So a steady load is uploaded in two thirds of the time.
+# After so much work, no upload rests, and together they get up to as much of the loop's time as the
+# clients.
+BEHIND_MS: Final = 2000
+# A break makes up for so many times as much work. So a steady load is uploaded in two thirds of the
+# time.
+BREAK_FACTOR: Final = 2
 SLICES_PER_MS: Final = 10
 SHARE_MS_MAX: Final = 3  # In one turn of the event loop.
 
 
 class Pace:
-    """All uploads of a broker share one. They get one slice in a turn of the event loop, and rests that leave the core to others.
+    """All uploads of a broker share one.
 
-    The rests become rarer while there is work, and more frequent after a break. So uploads are as slow as they can be without falling behind.
+    They get one slice in a turn of the event loop, and rests that leave the core to others.
+
+    The rests become rarer while there is work, and more frequent after a break. So uploads are as
+    slow as they can be without falling behind.
     """
 
     def __init__(self, clock: Clock, is_urgent: Callable[[], bool]) -> None:
@@ -54,11 +61,17 @@ class Pace:
                 await asyncio.sleep(0)
                 self._share_count = SLICES_PER_MS * min(self._note_time() - began_ms, SHARE_MS_MAX)
             else:
-                self._slice_count = self._slice_count + 1 if self._slice_count < self._busy_ms // STEP_MS else 0
+                self._slice_count = (
+                    self._slice_count + 1 if self._slice_count < self._busy_ms // STEP_MS else 0
+                )
                 await asyncio.sleep(0 if self._slice_count else REST_S)
 
     def _note_time(self) -> int:
         now_ms = self._clock.monotonic_ms()
         passed_ms, self._noted_ms = now_ms - self._noted_ms, now_ms
-        self._busy_ms = min(self._busy_ms + passed_ms, BEHIND_MS) if self._upload_count else max(self._busy_ms - BREAK_FACTOR * passed_ms, 0)
+        self._busy_ms = (
+            min(self._busy_ms + passed_ms, BEHIND_MS)
+            if self._upload_count
+            else max(self._busy_ms - BREAK_FACTOR * passed_ms, 0)
+        )
         return now_ms

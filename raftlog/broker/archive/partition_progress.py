@@ -1,4 +1,7 @@
-"""How one partition that this broker leads gets into the archive, and how far it is there. Nothing here needs the store or the catalog."""
+"""How one partition that this broker leads gets into the archive, and how far it is there.
+
+Nothing here needs the store or the catalog.
+"""
 
 from __future__ import annotations
 
@@ -38,20 +41,33 @@ class Recorded(NamedTuple):
 
 
 def is_excluded(topic: TopicName, settings: Settings) -> bool:
-    """Only its exact name excludes a topic of coordinators or of schemas, so that `*` leaves those in the archive."""
+    """Only its exact name excludes a topic of coordinators or of schemas, so that `*` leaves those
+    in the archive.
+    """
     if topic in INTERNAL_TOPICS or topic in settings.archive_schemas_topics:
         return topic in settings.archive_exclude_topics
-    return any(part in topic and fnmatchcase(topic, pattern) for part, pattern in _with_literals(settings.archive_exclude_topics))
+    return any(
+        part in topic and fnmatchcase(topic, pattern)
+        for part, pattern in _with_literals(settings.archive_exclude_topics)
+    )
 
 
 @lru_cache(maxsize=4)
 def _with_literals(patterns: tuple[str, ...]) -> list[tuple[str, str]]:
-    """Return each pattern with a string that all its matches contain. Compiling 3,000 patterns instead held the event loop for 100 ms."""
-    return [(max(re.split("[*?]", pattern.partition("[")[0]), key=len), pattern) for pattern in patterns]
+    """Return each pattern with a string that all its matches contain.
+
+    Compiling 3,000 patterns instead held the event loop for 100 ms.
+    """
+    return [
+        (max(re.split("[*?]", pattern.partition("[")[0]), key=len), pattern) for pattern in patterns
+    ]
 
 
 class PartitionProgress:
-    """A partition in one leader epoch. `assumed_ms` is the wall time since when the records from before are taken to have waited."""
+    """A partition in one leader epoch.
+
+    `assumed_ms` is the wall time since when the records from before are taken to have waited.
+    """
 
     def __init__(
         self,
@@ -66,18 +82,23 @@ class PartitionProgress:
         self.partition = partition
         self.leading = partition.leading
         self.name = archive_name(partition)
-        self.head: Head | None = None  # The head of its copy, if the copy is whole and part of this log.
+        # The head of its copy, if the copy is whole and part of this log.
+        self.head: Head | None = None
         self.reported_start: Offset = 0  # A restore knows that the records below it were deleted.
         self.recorded: Recorded | None = None  # None until a moment has this leader's cut.
-        self.untiered_from: MomentId | None = None  # From this moment on, none of this leader's cuts needs remote segments.
+        # From this moment on, none of this leader's cuts needs remote segments.
+        self.untiered_from: MomentId | None = None
         self.committed = Waiting(None)
         self._archive = archive
         self._replicas = replicas
         self._tiered_states = tiered_states
         self._assumed_ms = assumed_ms
-        self._elected_ms = archive.clock.wall_ms() - (archive.clock.monotonic_ms() - self.leading.elected_ms)
+        self._elected_ms = archive.clock.wall_ms() - (
+            archive.clock.monotonic_ms() - self.leading.elected_ms
+        )
         self._sure_ms = 0  # The last wall time at which no other broker can have led.
-        self._unchanged_ms = self.leading.elected_ms  # The last monotonic time at which the partition was as `recorded`.
+        # The last monotonic time at which the partition was as `recorded`.
+        self._unchanged_ms = self.leading.elected_ms
         self._settings: Settings | None = None
         self._is_excluded = False
 
@@ -100,13 +121,21 @@ class PartitionProgress:
         config, settings = self.partition.log.config, self._archive.settings
         if settings is not self._settings:
             self._settings, self._is_excluded = settings, is_excluded(self.name.topic, settings)
-        if config.remote_storage_enable and not config.remote_log_copy_disable and (self._is_excluded or not self.has_schemas):
+        if (
+            config.remote_storage_enable
+            and not config.remote_log_copy_disable
+            and (self._is_excluded or not self.has_schemas)
+        ):
             return Mode.TIERED
         return Mode.EXCLUDED if self._is_excluded else Mode.COPIED
 
     @property
     def tiered_state(self) -> TieredReplicaState | None:
-        return self._tiered_states.get(self.partition) if self.partition.log.config.remote_storage_enable else None
+        return (
+            self._tiered_states.get(self.partition)
+            if self.partition.log.config.remote_storage_enable
+            else None
+        )
 
     @property
     def needed_start(self) -> Offset:
@@ -118,9 +147,14 @@ class PartitionProgress:
         return 0 if self.head is None else self.head.end_offset
 
     def tiered_end(self) -> Offset:
-        """Return the offset below which all records are deleted or in remote segments, as far as is known."""
+        """Return the offset below which all records are deleted or in remote segments, as far as is
+        known.
+        """
         tiered_state = self.tiered_state
-        return max(self.partition.log.log_start_offset, 0 if tiered_state is None else tiered_state.copied_end)
+        return max(
+            self.partition.log.log_start_offset,
+            0 if tiered_state is None else tiered_state.copied_end,
+        )
 
     def archived_end(self) -> Offset:
         return max(self.tiered_end(), self.copied_end)
@@ -131,7 +165,10 @@ class PartitionProgress:
         archive = self._archive
         if self.head is not None and self.head.stamp.generation != archive.claim.generation:
             return True
-        return self.tiered_state is not None and archive.looked_generation != archive.claim.generation_min
+        return (
+            self.tiered_state is not None
+            and archive.looked_generation != archive.claim.generation_min
+        )
 
     def note_time(self) -> None:
         """Note how far the log is now."""
@@ -142,27 +179,46 @@ class PartitionProgress:
             self._sure_ms = now_ms
 
     def complete_ms(self, end_offset: Offset) -> int:
-        """Return the last known wall time at which no leader had committed a record from `end_offset` on, or 0."""
-        since_ms = (self.committed.since_ms(end_offset) or self._elected_ms) if end_offset >= self.leading.epoch_start_offset else 0
+        """Return the last known wall time at which no leader had committed a record from
+        `end_offset` on, or 0.
+        """
+        since_ms = (
+            (self.committed.since_ms(end_offset) or self._elected_ms)
+            if end_offset >= self.leading.epoch_start_offset
+            else 0
+        )
         return max(min(since_ms, self._sure_ms), 0 if self.head is None else self.head.complete_ms)
 
     def unarchived_ms_max(self) -> int | None:
-        """Return for how long committed records have been waiting for the archive, at most. Return None if this broker can't know."""
+        """Return for how long committed records have been waiting for the archive, at most.
+
+        Return None if this broker can't know.
+        """
         end_offset, tiered_state = self.archived_end(), self.tiered_state
         if self.is_outdated:
             return None
-        if self.is_sure and end_offset >= max(self.partition.high_watermark, self.leading.epoch_start_offset):
+        if self.is_sure and end_offset >= max(
+            self.partition.high_watermark, self.leading.epoch_start_offset
+        ):
             return 0
-        since_ms = max(self.complete_ms(end_offset), (tiered_state and tiered_state.in_sync.since_ms(end_offset)) or 0)
+        since_ms = max(
+            self.complete_ms(end_offset),
+            (tiered_state and tiered_state.in_sync.since_ms(end_offset)) or 0,
+        )
         return max(1, self._archive.clock.wall_ms() - since_ms) if since_ms else None
 
     def unarchived_ms(self) -> int:
         """Return that time, or an estimate if it is unknown."""
         known_ms = self.unarchived_ms_max()
-        return max(1, self._archive.clock.wall_ms() - self._assumed_ms) if known_ms is None else known_ms
+        return (
+            max(1, self._archive.clock.wall_ms() - self._assumed_ms)
+            if known_ms is None
+            else known_ms
+        )
 
     def is_held(self) -> bool:
-        """Return True if the waiting records of a tiered partition are late only because of transactions.
+        """Return True if the waiting records of a tiered partition are late only because of
+        transactions.
 
         After their end, the upload has one interval.
         """
@@ -171,24 +227,34 @@ class PartitionProgress:
             return True
         stable_ms = None if tiered_state is None else tiered_state.stable.since_ms(end_offset)
         interval_ms = archive.settings.archive_interval_ms
-        return stable_ms is not None and archive.clock.wall_ms() - stable_ms <= interval_ms < self.unarchived_ms()
+        return (
+            stable_ms is not None
+            and archive.clock.wall_ms() - stable_ms <= interval_ms < self.unarchived_ms()
+        )
 
     def note_recorded(self, recorded: Recorded, *, at_ms: int) -> None:
         """Note that the archive has a moment from this monotonic time."""
         self.recorded, self._unchanged_ms = recorded, at_ms
 
     def unrecorded_ms(self) -> int:
-        """Return for how long a change of the start or the end has been waiting for a moment, at most."""
+        """Return for how long a change of the start or the end has been waiting for a moment, at
+        most.
+        """
         now_ms, recorded = self._archive.clock.monotonic_ms(), self.recorded
         offsets = (self.partition.log.earliest_offset, self.partition.high_watermark)
-        is_recorded = recorded is not None and (recorded.start_offset, recorded.end_offset) == offsets
+        is_recorded = (
+            recorded is not None and (recorded.start_offset, recorded.end_offset) == offsets
+        )
         if is_recorded or self.mode is Mode.EXCLUDED or not self._archive.history.is_on:
             self._unchanged_ms = now_ms
             return 0
         return max(1, now_ms - self._unchanged_ms)
 
     def bytes_from(self, offset: Offset) -> int:
-        """Return about how many bytes the log has from an offset on. The records of a segment are taken to have one size."""
+        """Return about how many bytes the log has from an offset on.
+
+        The records of a segment are taken to have one size.
+        """
         log = self.partition.log
         first, *later = log.segments.from_offset(offset)
         end_offset = later[0].base_offset if later else log.log_end_offset

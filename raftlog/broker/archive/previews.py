@@ -23,8 +23,10 @@ class Shown:
     newest_moment: MomentId | None
     metadata_stamp: state.Stamp  # The broker's metadata had this stamp at the preview.
     deletions: dict[TopicId, state.Stamp] = field(default_factory=dict)
-    end_offsets: dict[ArchiveName, Offset] = field(default_factory=dict)  # The deleted records end here.
-    stamps: dict[ArchiveName, set[Stamp]] = field(default_factory=dict)  # These are objects of copies.
+    # The deleted records end here.
+    end_offsets: dict[ArchiveName, Offset] = field(default_factory=dict)
+    # These are objects of copies.
+    stamps: dict[ArchiveName, set[Stamp]] = field(default_factory=dict)
 
     def add_records(self, name: ArchiveName, end_offset: Offset) -> None:
         self.end_offsets[name] = max(end_offset, self.end_offsets.get(name, 0))
@@ -63,5 +65,7 @@ class Previews:
     def get(self, preview_id: str) -> Shown:
         """Raises InvalidRequest."""
         if preview_id not in self._shown:
-            raise InvalidRequest("This broker no longer knows what it has offered to give up. Run the command again.")
+            raise InvalidRequest(
+                "This broker no longer knows what it has offered to give up. Run the command again."
+            )
         return self._shown[preview_id]

@@ -1,4 +1,7 @@
-"""Tells a later restore where the partitions of this broker begin, and how far they are archived. See `core/archive/progress.py`."""
+"""Tells a later restore where the partitions of this broker begin, and how far they are archived.
+
+See `core/archive/progress.py`.
+"""
 
 from __future__ import annotations
 
@@ -12,34 +15,54 @@ from raftlog.broker.archive.partition_progress import Mode, PartitionProgress, i
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.archive.envelope import pack
-from raftlog.core.archive.progress import PROGRESS, VERSION, Entry, Progress, parse_key, progress_key
+from raftlog.core.archive.progress import (
+    PROGRESS,
+    VERSION,
+    Entry,
+    Progress,
+    parse_key,
+    progress_key,
+)
 from raftlog.errors import StoreError
 from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, Offset
 
 REPORTING: Final = "writing this broker's progress to the archive"
 WRITES_PER_INTERVAL: Final = 3
-WRITES_PER_INTERVAL_MAX: Final = 60  # When records were deleted, or this broker leads other partitions.
+# When records were deleted, or this broker leads other partitions.
+WRITES_PER_INTERVAL_MAX: Final = 60
 OBJECTS_KEPT: Final = 3
 
 
 class ProgressWriter:
-    def __init__(self, archive: Archive, replicas: ReplicaManager, backups: BackupScheduler) -> None:
+    def __init__(
+        self, archive: Archive, replicas: ReplicaManager, backups: BackupScheduler
+    ) -> None:
         self._archive = archive
         self._replicas = replicas
         self._backups = backups
         self._writing = asyncio.Lock()
         self._generation = 0
-        self._counters: list[int] = []  # The counters of the reports that this broker may have written in this generation, in order.
+        # The counters of the reports that this broker may have written in this generation, in
+        # order.
+        self._counters: list[int] = []
         self._written_ms: int | None = None
 
     async def run(self) -> None:
         archive, failure_count = self._archive, 0
         while True:
             await archive.clock.sleep_ms(archive.look_ms)
-            is_new = self._generation != archive.claim.generation or 0 < self._generation < archive.claim.generation_min
-            count = WRITES_PER_INTERVAL_MAX if self._backups.has_news or is_new else WRITES_PER_INTERVAL
+            is_new = (
+                self._generation != archive.claim.generation
+                or 0 < self._generation < archive.claim.generation_min
+            )
+            count = (
+                WRITES_PER_INTERVAL_MAX if self._backups.has_news or is_new else WRITES_PER_INTERVAL
+            )
             pause_ms = archive.settings.archive_interval_ms / count - archive.look_ms
-            if self._written_ms is not None and archive.clock.monotonic_ms() - self._written_ms < pause_ms:
+            if (
+                self._written_ms is not None
+                and archive.clock.monotonic_ms() - self._written_ms < pause_ms
+            ):
                 continue
             try:
                 await self.write()
@@ -63,7 +86,10 @@ class ProgressWriter:
             generation = (await archive.claim.confirm()).generation
             if generation != self._generation:
                 found = [parse_key(stored.key) async for stored in archive.store.list(PROGRESS)]
-                self._generation, self._counters = generation, sorted(each[2] for each in found if each and each[:2] == (generation, node_id))
+                self._generation, self._counters = (
+                    generation,
+                    sorted(each[2] for each in found if each and each[:2] == (generation, node_id)),
+                )
             self._backups.has_news = False
             written_ms, (entries, starts) = archive.clock.wall_ms(), await self._entries()
             progress = Progress(
@@ -76,7 +102,10 @@ class ProgressWriter:
             )
             counter = max(progress.written_ms, 1 + max(self._counters, default=0))
             try:
-                await archive.put_checked(progress_key(generation=generation, node_id=node_id, counter=counter), pack(progress, version=VERSION))
+                await archive.put_checked(
+                    progress_key(generation=generation, node_id=node_id, counter=counter),
+                    pack(progress, version=VERSION),
+                )
             except StoreError:
                 self._generation = 0  # The object may be there, so the next attempt lists them.
                 raise
@@ -84,7 +113,12 @@ class ProgressWriter:
             for partition_progress, start_offset in starts.items():
                 partition_progress.reported_start = start_offset
             if old := self._counters[:-OBJECTS_KEPT]:
-                await archive.store.delete([progress_key(generation=generation, node_id=node_id, counter=each) for each in old])
+                await archive.store.delete(
+                    [
+                        progress_key(generation=generation, node_id=node_id, counter=each)
+                        for each in old
+                    ]
+                )
                 del self._counters[: len(old)]
 
     async def _entries(self) -> tuple[list[Entry], dict[PartitionProgress, Offset]]:
@@ -100,7 +134,9 @@ class ProgressWriter:
         return entries, starts
 
     def _entry(self, partition: Partition) -> Entry | None:
-        """The replicas of a partition without a leader report its start, because the objects of its last leader are deleted in time."""
+        """The replicas of a partition without a leader report its start, because the objects of its
+        last leader are deleted in time.
+        """
         log, (topic, index) = partition.log, partition.name
         if (backup := self._backups.of(partition)) is not None:
             if backup.progress.mode is Mode.EXCLUDED and not log.config.remote_storage_enable:
@@ -108,9 +144,27 @@ class ProgressWriter:
             backup.progress.note_time()
             end_offset = backup.progress.archived_end()
             offsets = (log.earliest_offset, partition.high_watermark, end_offset)
-            return Entry(partition.topic_id, index, partition.leader_epoch, *offsets, backup.progress.complete_ms(end_offset))
-        if partition.following is None or partition.following.leader != NO_NODE or topic == REMOTE_METADATA_TOPIC:
+            return Entry(
+                partition.topic_id,
+                index,
+                partition.leader_epoch,
+                *offsets,
+                backup.progress.complete_ms(end_offset),
+            )
+        if (
+            partition.following is None
+            or partition.following.leader != NO_NODE
+            or topic == REMOTE_METADATA_TOPIC
+        ):
             return None
         if is_excluded(topic, self._archive.settings) and not log.config.remote_storage_enable:
             return None
-        return Entry(partition.topic_id, index, log.epochs.latest_epoch, log.earliest_offset, partition.high_watermark, log.earliest_offset, 0)
+        return Entry(
+            partition.topic_id,
+            index,
+            log.epochs.latest_epoch,
+            log.earliest_offset,
+            partition.high_watermark,
+            log.earliest_offset,
+            0,
+        )

@@ -1,6 +1,7 @@
 """Answers the commands' questions that need the store. See `protocol/archive_questions.py`.
 
-The store may be slow or hang, so the work runs in the background, and the client asks until it is done.
+The store may be slow or hang, so the work runs in the background, and the client asks until it is
+done.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""The keeper records the moments that a restore can return to, and gives up those that are older than `archive.history.ms`.
+"""The keeper records the moments that a restore can return to, and gives up those that are older
+than `archive.history.ms`.
 
-Brokers share no instant, and their clocks may differ. So a moment is an order of steps, each of which ends on all brokers before the next:
+Brokers share no instant, and their clocks may differ. So a moment is an order of steps, each of
+which ends on all brokers before the next:
 
 1. PAUSE: transactions can't commit, for some milliseconds. Now each has its commit markers in all
    its partitions, or in none. Aborts need no pause, because a restore aborts all that is open.
@@ -41,25 +43,42 @@ from raftlog.core.archive.owners import Link
 from raftlog.core.archive.state import encode_state
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_BROKER
-from raftlog.errors import ApiError, ObjectDamaged, ObjectMissing, RaftlogError, StoreError, error_for
+from raftlog.errors import (
+    ApiError,
+    ObjectDamaged,
+    ObjectMissing,
+    RaftlogError,
+    StoreError,
+    error_for,
+)
 from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, NodeId, Offset, TopicId
 from raftlog.protocol.apis import ApiKey
 from raftlog.slices import in_slices
 from raftlog.storage.archive.archived_moments import KEYS_PER_REQUEST, list_moments, read_moment
 
 RECORDING: Final = "recording a moment in the archive"
-DUE_SHARE: Final = 0.65  # Of `archive.interval.ms`. It is a little less than records wait by themselves, so they are uploaded once.
+# Of `archive.interval.ms`. It is a little less than records wait by themselves, so they are
+# uploaded once.
+DUE_SHARE: Final = 0.65
 STEP_TIMEOUT_MS: Final = 5000
 COLLECT_MS_MIN: Final = 20  # Between two questions about the uploads. It grows to the usual pause.
 PARTITIONS_PER_SLICE: Final = 1000
 
-logger = logging.getLogger("raftlog.broker.tiering.recorder")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.recorder")
 
 
 class Recorder:
     """Each broker has one, which records only while that broker is the keeper."""
 
-    def __init__(self, archive: Archive, coordinator: ArchiveCoordinator, cuts: Cuts, metadata: MetadataFollower, channels: BrokerChannels) -> None:
+    def __init__(
+        self,
+        archive: Archive,
+        coordinator: ArchiveCoordinator,
+        cuts: Cuts,
+        metadata: MetadataFollower,
+        channels: BrokerChannels,
+    ) -> None:
         self._archive = archive
         self._coordinator = coordinator
         self._cuts = cuts
@@ -68,7 +87,8 @@ class Recorder:
         self._moments: list[MomentId] = []  # Those in the store, the oldest first.
         self._listed_ms: int | None = None
         self._damaged: set[MomentId] = set()
-        self._recorded: tuple[int, Offset] | None = None  # The generation and the metadata offset of this keeper's last moment.
+        # The generation and the metadata offset of this keeper's last moment.
+        self._recorded: tuple[int, Offset] | None = None
         self._recorded_id: MomentId | None = None  # The name of that moment.
         self._unchanged_ms = 0  # The last monotonic time at which that moment had the metadata.
         self._requested = asyncio.Event()
@@ -87,7 +107,9 @@ class Recorder:
             return Answer(look_number=self._begun_number + 1)
         if self._ended_number < question.look_number:
             return Answer(holder="the keeper is still at work")
-        return Answer(obstacle=self._obstacle if self._succeeded_number < question.look_number else "")
+        return Answer(
+            obstacle=self._obstacle if self._succeeded_number < question.look_number else ""
+        )
 
     def request(self) -> None:
         """If this broker is the keeper, record a moment as soon as anything has changed."""
@@ -95,10 +117,15 @@ class Recorder:
             self._requested.set()
 
     async def record_now(self) -> None:
-        """Return when a moment has all that was committed on any broker before this call. It has no time limit. Raises Obstacle."""
+        """Return when a moment has all that was committed on any broker before this call.
+
+        It has no time limit. Raises Obstacle.
+        """
         coordinator_id = archive_coordinator_of(self._metadata.image)
         look_number = (await self._ask(coordinator_id, Question(Step.REQUEST))).look_number
-        while (await self._ask(coordinator_id, Question(Step.OUTCOME, look_number=look_number))).holder:  # noqa: ASYNC110 - Only asking tells.
+        while (
+            await self._ask(coordinator_id, Question(Step.OUTCOME, look_number=look_number))
+        ).holder:  # noqa: ASYNC110 - Only asking tells.
             await asyncio.sleep(COLLECT_MS_MIN / 1000)
 
     def behind_ms(self) -> int:
@@ -117,7 +144,10 @@ class Recorder:
         if self._recorded is None:
             return False
         generation, offset = self._recorded
-        return generation == self._archive.claim.generation and offset >= self._coordinator.urgent_offset
+        return (
+            generation == self._archive.claim.generation
+            and offset >= self._coordinator.urgent_offset
+        )
 
     async def run(self) -> None:
         archive, failure_count = self._archive, 0
@@ -130,16 +160,21 @@ class Recorder:
                     self._succeeded_number = self._begun_number
                 else:
                     self._recorded = self._listed_ms = None
-                    self._requested.clear()  # Otherwise the pause below would end at once, for ever.
+                    # Otherwise the pause below would end at once, for ever.
+                    self._requested.clear()
                     self._unchanged_ms = archive.clock.monotonic_ms()
                 archive.history.holder, failure_count = "", 0
             except (Obstacle, StoreError) as error:
                 failure_count += 1
-                self._listed_ms = None  # The moment may have been written, or the owner of a full store may give up old ones.
+                # The moment may have been written, or the owner of a full store may give up old
+                # ones.
+                self._listed_ms = None
                 self._obstacle = str(error)
                 self._held_back(self._obstacle)
             self._ended_number = self._begun_number
-            pause_ms = max(archive.look_ms, archive.retry_ms(failure_count) - archive.clock.monotonic_ms())
+            pause_ms = max(
+                archive.look_ms, archive.retry_ms(failure_count) - archive.clock.monotonic_ms()
+            )
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause_ms / 1000):
                     await self._requested.wait()
@@ -166,7 +201,10 @@ class Recorder:
             await self._tell_brokers()
 
     async def _is_last_lost(self, *, reads: bool) -> bool:
-        """Return True if the store has lost this keeper's last moment. An idle cluster would never replace it."""
+        """Return True if the store has lost this keeper's last moment.
+
+        An idle cluster would never replace it.
+        """
         if self._recorded_id is None or self._recorded_id not in self._moments:
             return True
         try:
@@ -181,12 +219,19 @@ class Recorder:
     async def _give_up_old(self) -> None:
         """Delete the expired moments. Only then may the brokers delete what those have needed."""
         archive, clock = self._archive, self._archive.clock
-        if self._listed_ms is None or clock.monotonic_ms() - self._listed_ms >= archive.settings.archive_interval_ms:
+        if (
+            self._listed_ms is None
+            or clock.monotonic_ms() - self._listed_ms >= archive.settings.archive_interval_ms
+        ):
             self._moments = await list_moments(archive.store)
             self._listed_ms = clock.monotonic_ms()
         history_ms = archive.settings.archive_history_ms
         before_ms = clock.trusted_wall_ms() - history_ms
-        old = moments_before(self._moments, before_ms, now_ms=clock.wall_ms()) if history_ms else self._moments[:-1]
+        old = (
+            moments_before(self._moments, before_ms, now_ms=clock.wall_ms())
+            if history_ms
+            else self._moments[:-1]
+        )
         if old := old[:KEYS_PER_REQUEST]:
             await archive.claim.confirm()
             await archive.store.delete([moment_id.key for moment_id in old])
@@ -210,7 +255,10 @@ class Recorder:
                     return
 
     async def _confirm_damage(self, moment_id: MomentId) -> None:
-        """Read a moment again, because it may have been damaged on its way. Nothing is kept for one that no restore can read."""
+        """Read a moment again, because it may have been damaged on its way.
+
+        Nothing is kept for one that no restore can read.
+        """
         try:
             await self._archive.history.begin_at(moment_id)
         except ObjectDamaged as error:
@@ -220,7 +268,10 @@ class Recorder:
                 self._recorded = None
 
     async def _tell_brokers(self) -> int:
-        """Tell all brokers which moments there are. Return for how long their changes have waited."""
+        """Tell all brokers which moments there are.
+
+        Return for how long their changes have waited.
+        """
         newest = self._moments[-1] if self._moments else None
         answers = await self._ask_all(Question(Step.LOOK, newest, self._archive.history.oldest))
         return max((answer.waiting_ms for answer in answers), default=0)
@@ -230,8 +281,13 @@ class Recorder:
     async def _record(self) -> None:
         archive = self._archive
         link = await archive.claim.confirm()
-        await self._require_all(self._metadata.image, lambda _topic_id, _index, leader: leader != NO_NODE, "has no leader")
-        await self._coordinator.write_changes()  # Otherwise its notes would be newer than this moment, and need another.
+        await self._require_all(
+            self._metadata.image,
+            lambda _topic_id, _index, leader: leader != NO_NODE,
+            "has no leader",
+        )
+        # Otherwise its notes would be newer than this moment, and need another.
+        await self._coordinator.write_changes()
         number = 1 + max((each.number for each in self._moments), default=0)
         moment_id = MomentId(link.generation, number, archive.clock.wall_ms())
         begun_ms = archive.clock.monotonic_ms()
@@ -255,7 +311,9 @@ class Recorder:
         # The metadata must have each topic that any broker knows. It may hold a program's output.
         known_offset = max(answer.metadata_offset for answer in answers)
         try:
-            image = await self._metadata.wait_for(lambda image: image.offset >= known_offset, timeout_ms=STEP_TIMEOUT_MS)
+            image = await self._metadata.wait_for(
+                lambda image: image.offset >= known_offset, timeout_ms=STEP_TIMEOUT_MS
+            )
         except ApiError:
             raise Obstacle("the keeper's metadata is out of date") from None
         await self._ask_all(Question(Step.RECORDS, moment_id))
@@ -281,7 +339,9 @@ class Recorder:
                 self._held_back(answers[waiting[0]].holder)
         return cuts
 
-    async def _write(self, moment_id: MomentId, link: Link, image: MetadataImage, cuts: list[Cut]) -> None:
+    async def _write(
+        self, moment_id: MomentId, link: Link, image: MetadataImage, cuts: list[Cut]
+    ) -> None:
         """Write the moment if it has exactly one cut for each archived partition of its metadata.
 
         A partition whose leader has changed during the steps may have two cuts, or none.
@@ -290,21 +350,32 @@ class Recorder:
         found = {(cut.topic_id, cut.partition) for cut in cuts}
         if len(found) < len(cuts):
             raise Obstacle("a partition has got another leader")
-        await self._require_all(image, lambda topic_id, index, _: (topic_id, index) in found, "has got another leader")
-        await self._coordinator.write_changes()  # With the notes of the topics that were deleted before the moment.
+        await self._require_all(
+            image, lambda topic_id, index, _: (topic_id, index) in found, "has got another leader"
+        )
+        # With the notes of the topics that were deleted before the moment.
+        await self._coordinator.write_changes()
         state = await in_slices(encode_state(self._coordinator.head_of(image, link), image))
         moment = Moment(id=moment_id, metadata_offset=image.offset, state=state, cuts=cuts)
         if (await archive.claim.confirm()).generation != link.generation:
             raise Obstacle("the archive was claimed again")
         await archive.put_checked(moment_id.key, moment.encode())
 
-    async def _require_all(self, image: MetadataImage, is_fine: Callable[[TopicId, int, NodeId], bool], otherwise: str) -> None:
-        """Raise Obstacle unless `is_fine` accepts the topic id, the index and the leader of each partition that is archived."""
+    async def _require_all(
+        self, image: MetadataImage, is_fine: Callable[[TopicId, int, NodeId], bool], otherwise: str
+    ) -> None:
+        """Raise Obstacle unless `is_fine` accepts the topic id, the index and the leader of each
+        partition that is archived.
+        """
         settings, count = self._archive.settings, 0
         for name, topic in image.topics.items():
             for index, partition in topic.partitions.items():
-                if name != REMOTE_METADATA_TOPIC and not is_fine(topic.topic_id, index, partition.leader):
-                    is_tiered = TopicConfig.resolve(settings, image.topic_configs(name)).remote_storage_enable
+                if name != REMOTE_METADATA_TOPIC and not is_fine(
+                    topic.topic_id, index, partition.leader
+                ):
+                    is_tiered = TopicConfig.resolve(
+                        settings, image.topic_configs(name)
+                    ).remote_storage_enable
                     if is_tiered or not is_excluded(name, settings):
                         raise Obstacle(f"{name}-{index} {otherwise}")
                 count += 1
@@ -317,11 +388,17 @@ class Recorder:
         """Return the brokers that take part. A fenced one leads no partition."""
         own_id = self._archive.settings.node_id
         brokers = self._metadata.image.brokers
-        return sorted(node_id for node_id, broker in brokers.items() if node_id == own_id or not broker.fenced)
+        return sorted(
+            node_id for node_id, broker in brokers.items() if node_id == own_id or not broker.fenced
+        )
 
-    async def _ask_all(self, question: Question, node_ids: list[NodeId] | None = None) -> list[Answer]:
+    async def _ask_all(
+        self, question: Question, node_ids: list[NodeId] | None = None
+    ) -> list[Answer]:
         """Return when all brokers have answered. Raises Obstacle."""
-        asked: list[Awaitable[Answer]] = [self._ask(node_id, question) for node_id in node_ids or self._broker_ids()]
+        asked: list[Awaitable[Answer]] = [
+            self._ask(node_id, question) for node_id in node_ids or self._broker_ids()
+        ]
         answers = []
         for result in await asyncio.gather(*asked, return_exceptions=True):
             if isinstance(result, BaseException):
@@ -343,8 +420,14 @@ class Recorder:
         return answer
 
     async def _ask_other(self, node_id: NodeId, question: Question) -> Answer:
-        resource = {"resource_type": RESOURCE_BROKER, "resource_name": str(node_id), "configuration_keys": [question.encode()]}
-        response = await self._channels.request(node_id, ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, timeout_ms=STEP_TIMEOUT_MS)
+        resource = {
+            "resource_type": RESOURCE_BROKER,
+            "resource_name": str(node_id),
+            "configuration_keys": [question.encode()],
+        }
+        response = await self._channels.request(
+            node_id, ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, timeout_ms=STEP_TIMEOUT_MS
+        )
         (result,) = response.results
         if result.error_code:
             raise error_for(result.error_code)

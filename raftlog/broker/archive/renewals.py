@@ -1,7 +1,10 @@
-"""The keeper claims the archive for its cluster, and renews the claim regularly. `core/archive/owners.py` describes the chain of links.
+"""The keeper claims the archive for its cluster, and renews the claim regularly.
 
-Each renewal makes all earlier copies of the cluster's directories strangers to the archive. After a start of the whole cluster the keeper
-can't know whether it is such a copy, so it first gives a running original the time to renew.
+`core/archive/owners.py` describes the chain of links.
+
+Each renewal makes all earlier copies of the cluster's directories strangers to the archive. After a
+start of the whole cluster the keeper can't know whether it is such a copy, so it first gives a
+running original the time to renew.
 """
 
 from __future__ import annotations
@@ -54,9 +57,11 @@ PERIOD_MS_MAX: Final = 60_000
 RETRY_MS_MAX: Final = 5000
 COMMIT_TIMEOUT_MS: Final = 10_000
 LINKS_KEPT: Final = 4  # Besides link 0. Up to twice as many exist.
-QUIET_FAILURES: Final = 2  # So many attempts in a row may fail without a report, unless the archive is refused.
+# So many attempts in a row may fail without a report, unless the archive is refused.
+QUIET_FAILURES: Final = 2
 
-logger = logging.getLogger("raftlog.broker.tiering.renewals")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.renewals")
 
 
 def period_ms(settings: Settings) -> int:
@@ -69,14 +74,22 @@ def _newest_epoch(image: MetadataImage) -> BrokerEpoch:
 
 
 class Renewals:
-    def __init__(self, archive: Archive, removals: Removals, metadata: MetadataFollower, controller: ControllerRequests) -> None:
+    def __init__(
+        self,
+        archive: Archive,
+        removals: Removals,
+        metadata: MetadataFollower,
+        controller: ControllerRequests,
+    ) -> None:
         self._archive = archive
         self._removals = removals
         self._metadata = metadata
         self._controller = controller
         self._requests = ClaimOverrides(metadata, archive.claim.cluster_id)
-        self._pending: Token | None = None  # It is used again after a failure, so that an outage adds nothing to the metadata log.
-        self._awaited: tuple[Token, int] | None = None  # A link from before this broker's start, and when it was first seen.
+        # It is used again after a failure, so that an outage adds nothing to the metadata log.
+        self._pending: Token | None = None
+        # A link from before this broker's start, and when it was first seen.
+        self._awaited: tuple[Token, int] | None = None
 
     async def run(self) -> None:
         archive, failure_count = self._archive, 0
@@ -100,25 +113,42 @@ class Renewals:
                     archive.problems.pop(CLAIMING, None)  # A new reason is logged, too.
                 if isinstance(error, Refused) or failure_count > QUIET_FAILURES:
                     archive.failed(CLAIMING, error)
-                due_ms = archive.clock.monotonic_ms() + min(RETRY_MS_MAX, 50 * 2 ** min(failure_count, 10), period_ms(archive.settings))
+                due_ms = archive.clock.monotonic_ms() + min(
+                    RETRY_MS_MAX, 50 * 2 ** min(failure_count, 10), period_ms(archive.settings)
+                )
             with suppress(RequestTimedOut):
                 timeout_ms = max(0, due_ms - archive.clock.monotonic_ms())
-                await self._metadata.wait_for(lambda _, seen=occasion: self._occasion() != seen, timeout_ms=timeout_ms)  # type: ignore[misc]
+                await self._metadata.wait_for(
+                    lambda _, seen=occasion: self._occasion() != seen, timeout_ms=timeout_ms
+                )  # type: ignore[misc]
 
     def _occasion(self) -> tuple[object, ...]:
-        """Return what makes the next step due at once if it changes. A broker that has registered waits for a renewal."""
+        """Return what makes the next step due at once if it changes.
+
+        A broker that has registered waits for a renewal.
+        """
         image = self._metadata.image
-        return self._archive.claim.is_coordinator, _newest_epoch(image), request_of(image), period_ms(self._archive.settings)
+        return (
+            self._archive.claim.is_coordinator,
+            _newest_epoch(image),
+            request_of(image),
+            period_ms(self._archive.settings),
+        )
 
     async def _step(self) -> int:
-        """Add a link if the cluster may. Return the time from the start of this step to the next. Raises StoreError."""
+        """Add a link if the cluster may.
+
+        Return the time from the start of this step to the next. Raises StoreError.
+        """
         archive, claim = self._archive, self._archive.claim
         if request := request_of(self._metadata.image):
             await self._configure({CLAIM_SETTING: None}, until=lambda image: not request_of(image))
             try:
                 await self._obey(request)
             except StoreError as error:
-                logger.warning("%s=%s has failed, and is not tried again: %s", CLAIM_SETTING, request, error)
+                logger.warning(
+                    "%s=%s has failed, and is not tried again: %s", CLAIM_SETTING, request, error
+                )
                 raise
         found = await read_owner(archive.store)
         self._requests.note(found)
@@ -127,16 +157,28 @@ class Renewals:
             await self._begin(tokens, is_asked=False)
             return 0
         is_own = refusal(found, tokens, claim.cluster_id) is None
-        owner = found if found is not None and is_own else await claim.own_link(must_be_witnessed=False)
+        owner = (
+            found if found is not None and is_own else await claim.own_link(must_be_witnessed=False)
+        )
         self._requests.note(owner)
         if not claim.is_witnessed(owner) and (left_ms := self._wait_left_ms(owner)) > 0:
             return left_ms
-        obsolete = [token.config_name for token in tokens_of(self._metadata.image) if token[:2] < (owner.generation, owner.number - 1)]
+        obsolete = [
+            token.config_name
+            for token in tokens_of(self._metadata.image)
+            if token[:2] < (owner.generation, owner.number - 1)
+        ]
         period = period_ms(archive.settings)
         token = await self._commit(owner.generation, owner.number + 1, obsolete)
         await self._add(token, former_ids=owner.former_ids, taken=owner.takes, period_ms=period)
         if (owner.number + 1) % LINKS_KEPT == 0:
-            await archive.store.delete([link_key(number) for number in await link_numbers(archive.store) if 0 < number <= owner.number - LINKS_KEPT])
+            await archive.store.delete(
+                [
+                    link_key(number)
+                    for number in await link_numbers(archive.store)
+                    if 0 < number <= owner.number - LINKS_KEPT
+                ]
+            )
         return period
 
     async def _obey(self, request: str) -> None:
@@ -144,13 +186,25 @@ class Renewals:
         found, cluster_id = await read_owner(self._archive.store), self._archive.claim.cluster_id
         tokens = tokens_of(self._metadata.image)
         if not self._requests.note(found):
-            self._requests.ignore(request, "the keeper had not yet seen the present state of the archive. Give it again if it still applies")
+            self._requests.ignore(
+                request,
+                (
+                    "the keeper had not yet seen the present state of the archive. "
+                    "Give it again if it still applies"
+                ),
+            )
         elif request == NEW and found is None:
             await self._begin(tokens, is_asked=True)
         elif request == NEW:
             self._requests.ignore(request, "the place is not empty")
-        elif found is not None and may_take_back(found, tokens, cluster_id):  # All objects are still this cluster's.
-            logger.warning("taking the archive back from the restored cluster %s, as %s=%s asks", found.cluster_id, CLAIM_SETTING, TAKE)
+        elif found is not None and may_take_back(found, tokens, cluster_id):
+            # All objects are still this cluster's.
+            logger.warning(
+                "taking the archive back from the restored cluster %s, as %s=%s asks",
+                found.cluster_id,
+                CLAIM_SETTING,
+                TAKE,
+            )
             await self._forget_missing()
             await self._begin_generation(found)
         elif found is None or found.cluster_id != cluster_id:
@@ -159,7 +213,9 @@ class Renewals:
             await self._forget_missing()
             await self._begin_generation(found)
         else:
-            logger.warning("taking the archive from a copy of this cluster, as %s=%s asks", CLAIM_SETTING, TAKE)
+            logger.warning(
+                "taking the archive from a copy of this cluster, as %s=%s asks", CLAIM_SETTING, TAKE
+            )
             await self._take(found, generation=self._generation_after(found))
 
     async def _begin_generation(self, owner: Link) -> None:
@@ -168,7 +224,13 @@ class Renewals:
         await self._add(token, former_ids=owner.former_ids, taken=owner.takes, period_ms=0)
 
     def _generation_after(self, owner: Link) -> int:
-        return max(owner.generation, generation_of(tokens_of(self._metadata.image).keys() - {self._pending})) + 1
+        return (
+            max(
+                owner.generation,
+                generation_of(tokens_of(self._metadata.image).keys() - {self._pending}),
+            )
+            + 1
+        )
 
     def _wait_left_ms(self, owner: Link) -> int:
         now_ms = self._archive.clock.monotonic_ms()
@@ -176,34 +238,58 @@ class Renewals:
         if self._awaited is None or self._awaited[0] != owner.token:
             self._awaited = (owner.token, now_ms)
             if wait_ms:
-                logger.info("uploads begin in %.0f s, unless a copy of this cluster uses the archive", wait_ms / 1000)
+                logger.info(
+                    "uploads begin in %.0f s, unless a copy of this cluster uses the archive",
+                    wait_ms / 1000,
+                )
         return self._awaited[1] + wait_ms - now_ms
 
     async def _take(self, owner: Link, *, generation: int) -> None:
-        """Tell later restores which segments are this cluster's, and try to add the link after `owner`."""
+        """Tell later restores which segments are this cluster's, and try to add the link after
+        `owner`.
+        """
         archive, store = self._archive, self._archive.store
         await self._forget_missing()
         token = await self._commit(generation, owner.number + 1, ())
-        ids: dict[TopicId, list[bytes]] = {topic_id: [] for topic_id in self._metadata.image.topic_names}
+        ids: dict[TopicId, list[bytes]] = {
+            topic_id: [] for topic_id in self._metadata.image.topic_names
+        }
         for remote in list((await archive.topic.sync()).partitions.values()):
             if remote.name.topic_id in ids:
-                ids[remote.name.topic_id] += [*remote.unfinished, *(segment.id for segment in remote.finished)]
+                ids[remote.name.topic_id] += [
+                    *remote.unfinished,
+                    *(segment.id for segment in remote.finished),
+                ]
                 await asyncio.sleep(0)
-        content = pack(Take(generation=generation, segments={topic_id: frozenset(own) for topic_id, own in ids.items()}), version=takes.VERSION)
+        content = pack(
+            Take(
+                generation=generation,
+                segments={topic_id: frozenset(own) for topic_id, own in ids.items()},
+            ),
+            version=takes.VERSION,
+        )
         await store.put(take_key(token), content)
-        await archive.claim.require_archive()  # Otherwise the write and its check could both go to a drive that is not mounted.
+        # Otherwise the write and its check could both go to a drive that is not mounted.
+        await archive.claim.require_archive()
         if await store.size(take_key(token)) != len(content):
             raise StoreError(f"the archive has only a part of {take_key(token)}")
-        await self._add(token, former_ids=owner.former_ids, taken=(*owner.takes, token), period_ms=0)
+        await self._add(
+            token, former_ids=owner.former_ids, taken=(*owner.takes, token), period_ms=0
+        )
 
     async def _forget_missing(self) -> None:
-        """Take the segments that the store lacks out of the catalog, so that leaders upload the records that they still have.
+        """Take the segments that the store lacks out of the catalog, so that leaders upload the
+        records that they still have.
 
-        One whose `.log` is whole may be the only place of its records, so it is only marked. That comes last, because a marked segment
-        is deleted as soon as the catalog has others in its place.
+        One whose `.log` is whole may be the only place of its records, so it is only marked. That
+        comes last, because a marked segment is deleted as soon as the catalog has others in its
+        place.
         """
         archive = self._archive
-        known = [(remote.name, list(remote.finished)) for remote in (await archive.topic.sync()).partitions.values()]
+        known = [
+            (remote.name, list(remote.finished))
+            for remote in (await archive.topic.sync()).partitions.values()
+        ]
         sizes = await sizes_below(archive, "")
         if link_key(0) not in sizes:
             raise archive.claim.refused(NOT_FOUND)
@@ -211,16 +297,27 @@ class Renewals:
             kept: list[RemoteSegment] = []
             for start in range(0, len(segments), SEGMENTS_PER_STEP):
                 missing: list[RemoteSegment] = []
-                for segment in await lacking(archive, name, segments[start : start + SEGMENTS_PER_STEP], sizes):
-                    (kept if await has_records(archive, name, segment, sizes) else missing).append(segment)
+                for segment in await lacking(
+                    archive, name, segments[start : start + SEGMENTS_PER_STEP], sizes
+                ):
+                    (kept if await has_records(archive, name, segment, sizes) else missing).append(
+                        segment
+                    )
                 if missing:
                     offsets = missing[0].start_offset, missing[-1].end_offset - 1
-                    logger.warning("the archive lacks records of %s between the offsets %d and %d: those on no disk are lost", name, *offsets)
+                    logger.warning(
+                        "the archive lacks records of %s between the offsets %d and %d: "
+                        "those on no disk are lost",
+                        name,
+                        *offsets,
+                    )
                     await self._removals.forget(name, missing)
             for start in range(0, len(kept), SEGMENTS_PER_STEP):
                 await self._removals.mark(name, kept[start : start + SEGMENTS_PER_STEP])
 
-    async def _add(self, token: Token, *, former_ids: tuple[str, ...], taken: tuple[Token, ...], period_ms: int) -> None:
+    async def _add(
+        self, token: Token, *, former_ids: tuple[str, ...], taken: tuple[Token, ...], period_ms: int
+    ) -> None:
         """Try to add a link. The next look at the store shows who has won."""
         archive = self._archive
         link = Link(
@@ -236,23 +333,44 @@ class Renewals:
         await add_link(archive.store, link)
 
     async def _commit(self, generation: int, number: int, obsolete: Collection[str]) -> Token:
-        """Add a token to the metadata log, and remove other configs of all brokers. Return when this broker's image shows it."""
+        """Add a token to the metadata log, and remove other configs of all brokers.
+
+        Return when this broker's image shows it.
+        """
         if self._pending is None or self._pending[:2] != (generation, number):
             self._pending = Token(generation, number, self._archive.random.randbytes(16).hex())
         token = self._pending
-        changes = {token.config_name: str(_newest_epoch(self._metadata.image)), **dict.fromkeys(obsolete)}
+        changes = {
+            token.config_name: str(_newest_epoch(self._metadata.image)),
+            **dict.fromkeys(obsolete),
+        }
         await self._configure(changes, until=lambda image: token in tokens_of(image))
         return token
 
-    async def _configure(self, changes: Mapping[str, str | None], *, until: Callable[[MetadataImage], bool]) -> None:
+    async def _configure(
+        self, changes: Mapping[str, str | None], *, until: Callable[[MetadataImage], bool]
+    ) -> None:
         """Change configs of all brokers, and wait for an image that shows it. Raises StoreError."""
         configs = [
-            {"name": name, "config_operation": Operation.DELETE if value is None else Operation.SET, "value": value}
+            {
+                "name": name,
+                "config_operation": Operation.DELETE if value is None else Operation.SET,
+                "value": value,
+            }
             for name, value in changes.items()
         ]
-        fields = {"resources": [{"resource_type": RESOURCE_BROKER, "resource_name": "", "configs": configs}], "validate_only": False}
+        fields = {
+            "resources": [
+                {"resource_type": RESOURCE_BROKER, "resource_name": "", "configs": configs}
+            ],
+            "validate_only": False,
+        }
         try:
-            (result,) = (await self._controller.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=COMMIT_TIMEOUT_MS)).responses
+            (result,) = (
+                await self._controller.request(
+                    ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=COMMIT_TIMEOUT_MS
+                )
+            ).responses
             if result.error_code:
                 raise error_for(result.error_code)
             await self._metadata.wait_for(until, timeout_ms=COMMIT_TIMEOUT_MS)
@@ -266,30 +384,54 @@ class Renewals:
         archive = self._archive
         has_segments = await self._check_place()
         catalog = await archive.topic.sync()
-        if not has_segments and not is_asked and any(remote.finished for remote in catalog.partitions.values()):
+        if (
+            not has_segments
+            and not is_asked
+            and any(remote.finished for remote in catalog.partitions.values())
+        ):
             raise archive.claim.refused(MISSING)  # Apache Kafka has tiered them to another place.
         if is_asked and has_segments and has_claimed(tokens):
-            raise archive.claim.refused("has segments, but has lost its owner. Put raftlog/owners/ back, or give this cluster an empty place")
+            raise archive.claim.refused(
+                "has segments, but has lost its owner. Put raftlog/owners/ back, "
+                "or give this cluster an empty place"
+            )
         if is_asked and not has_segments:
-            logger.warning("beginning a new archive, as %s=%s asks: records that were only in the old one are given up", CLAIM_SETTING, NEW)
+            logger.warning(
+                "beginning a new archive, as %s=%s asks: "
+                "records that were only in the old one are given up",
+                CLAIM_SETTING,
+                NEW,
+            )
             for name in list(catalog.partitions):
                 while segments := some_segments(archive.topic.catalog.of(name)):
                     await self._removals.forget(name, segments)
         generation = generation_of(tokens) + has_claimed(tokens)
-        token = await self._commit(generation, 0, [token.config_name for token in tokens if token.generation < generation])
-        if not has_claimed(tokens_of(self._metadata.image)):  # Otherwise this broker's image was out of date.
+        token = await self._commit(
+            generation, 0, [token.config_name for token in tokens if token.generation < generation]
+        )
+        # Otherwise this broker's image was out of date.
+        if not has_claimed(tokens_of(self._metadata.image)):
             await self._add(token, former_ids=(), taken=(), period_ms=0)
 
     async def _check_place(self) -> bool:
-        """Return False if the place is empty, and True if it has only segments of this cluster, from Apache Kafka. Raises StoreError."""
+        """Return False if the place is empty, and True if it has only segments of this cluster,
+        from Apache Kafka.
+
+        Raises StoreError.
+        """
         archive, has_segments = self._archive, False
         known = {name.topic_id for name in (await archive.topic.sync()).partitions}
         async for stored in archive.store.list(""):
             topic_id = None if (topic := topic_of(stored.key)) is None else topic[1]
-            if topic_id in known or (topic_id is not None and topic_id in self._metadata.image.topic_names):
+            if topic_id in known or (
+                topic_id is not None and topic_id in self._metadata.image.topic_names
+            ):
                 has_segments = True
             elif not stored.key.startswith((".", "lost+found/")):
                 if await read_owner(archive.store) is not None:
                     raise StoreError("the archive was claimed a moment ago")
-                raise archive.claim.refused(f"is not empty, and is no archive of raftlog: it has {stored.key}. Give this cluster an empty place")
+                raise archive.claim.refused(
+                    f"is not empty, and is no archive of raftlog: it has {stored.key}. "
+                    "Give this cluster an empty place"
+                )
         return has_segments

@@ -47,44 +47,73 @@ class TieredReplicaState:
         self.copied_end: Offset = 0  # The archive has all local records below it.
         self.wanted_end: Offset = 0  # A moment waits for the records below it.
         self.committed = Waiting(now_ms)
-        self.stable = Waiting(None)  # A restarted broker can't know how long records have waited, so it uploads them at once.
-        self.in_sync = Waiting(None)  # The ends of this log while it was in the ISR. No leader had committed more at these times.
+        # A restarted broker can't know how long records have waited, so it uploads them at once.
+        self.stable = Waiting(None)
+        # The ends of this log while it was in the ISR. No leader had committed more at these times.
+        self.in_sync = Waiting(None)
         self.uploaded_ms = 0  # The wall time at which this broker has finished its last upload.
-        self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
-        self.pending: UploadRange | None = None  # An upload that has started, and is tried again after a failure.
+        # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
+        self.retries: dict[str, tuple[int, int]] = {}
+        # An upload that has started, and is tried again after a failure.
+        self.pending: UploadRange | None = None
         self.pending_for: LeaderState | None = None
         self.merging: MergeState | None = None
-        self.checked: object = None  # The state of the segments that was last compared with the store. See checks.py.
-        self.next_check: tuple[object, int] | None = None  # A later state, and the monotonic time at which it is compared.
+        # The state of the segments that was last compared with the store. See checks.py.
+        self.checked: object = None
+        # A later state, and the monotonic time at which it is compared.
+        self.next_check: tuple[object, int] | None = None
         self.counted: tuple[object, Stored, Stored] | None = None  # See status.py.
         self.unusable_since_ms: int | None = None  # The time is monotonic. See lost_producers.py.
-        self._gap: tuple[Offset, int] | None = None  # Where the archive has a gap, and the monotonic time from which that is a problem.
+        # Where the archive has a gap, and the monotonic time from which that is a problem.
+        self._gap: tuple[Offset, int] | None = None
         self._basis: tuple[object, ...] = ()
 
     def _state(self, remote: RemotePartition) -> tuple[object, ...]:
-        """Return what `copied_end` depends on, besides new segments. A deletion below the local start changes nothing."""
+        """Return what `copied_end` depends on, besides new segments.
+
+        A deletion below the local start changes nothing.
+        """
         partition, log = self.partition, self.partition.log
-        removal_count = remote.removal_count if max(remote.deleted_ends.values(), default=0) > log.log_start_offset else None
-        return log, partition.rewind_count, remote if remote.finished else None, removal_count, remote.mark_count
+        removal_count = (
+            remote.removal_count
+            if max(remote.deleted_ends.values(), default=0) > log.log_start_offset
+            else None
+        )
+        return (
+            log,
+            partition.rewind_count,
+            remote if remote.finished else None,
+            removal_count,
+            remote.mark_count,
+        )
 
     async def update(self, catalog: Catalog) -> None:
-        """Find the end of the segments that follow each other from the local start on, and that this log has as a whole."""
+        """Find the end of the segments that follow each other from the local start on, and that
+        this log has as a whole.
+        """
         await self._recall_epochs(catalog.of(self.name))
         while True:
             remote, log = catalog.of(self.name), self.partition.log
             if self._basis != self._state(remote) or self.copied_end < log.log_start_offset:
                 self._basis, self.copied_end = self._state(remote), log.log_start_offset
             for _ in range(PARTS_PER_SLICE):
-                part = remote.part_at(self.copied_end, log.epochs, end_offset=self.partition.high_watermark, is_whole=True)
+                part = remote.part_at(
+                    self.copied_end,
+                    log.epochs,
+                    end_offset=self.partition.high_watermark,
+                    is_whole=True,
+                )
                 if part is None:
                     return
                 self.copied_end = part.end_offset
             await asyncio.sleep(0)
 
     async def _recall_epochs(self, remote: RemotePartition) -> None:
-        """Take the leader epochs of the archived records from their segments, if the log has lost them.
+        """Take the leader epochs of the archived records from their segments, if the log has lost
+        them.
 
-        A damaged `leader-epoch-checkpoint` is built again from the local batches only. A restore would begin with these.
+        A damaged `leader-epoch-checkpoint` is built again from the local batches only. A restore
+        would begin with these.
         """
         log = self.partition.log
         known_offset = log.epochs.start_offset
@@ -92,9 +121,15 @@ class TieredReplicaState:
             return
         older: list[tuple[LeaderEpoch, Offset]] = []
         end_offset = log.earliest_offset
-        for number, part in enumerate(remote.parts_from(end_offset, log.epochs, end_offset=known_offset), 1):
+        for number, part in enumerate(
+            remote.parts_from(end_offset, log.epochs, end_offset=known_offset), 1
+        ):
             older.append((part.segment.epoch_at(part.start_offset), part.start_offset))
-            older += ((epoch, offset) for epoch, offset in part.segment.epochs if part.start_offset < offset < part.end_offset)
+            older += (
+                (epoch, offset)
+                for epoch, offset in part.segment.epochs
+                if part.start_offset < offset < part.end_offset
+            )
             end_offset = part.end_offset
             if number % PARTS_PER_SLICE == 0:
                 await asyncio.sleep(0)
@@ -108,85 +143,171 @@ class TieredReplicaState:
         log.epochs.truncate_from_start(log.earliest_offset)
 
     def is_current(self, catalog: Catalog) -> bool:
-        """Return True if nothing has happened since the last `update` that could move `copied_end` back."""
+        """Return True if nothing has happened since the last `update` that could move `copied_end`
+        back.
+        """
         return self._basis == self._state(catalog.of(self.name))
 
     def is_pending(self, leading: LeaderState | None) -> bool:
         """Return True if the upload that has failed is still the next one."""
-        segment = None if self.pending is None or self.pending_for is not leading else self.pending.segment
+        segment = (
+            None
+            if self.pending is None or self.pending_for is not leading
+            else self.pending.segment
+        )
         return segment is not None and segment.start_offset <= self.copied_end < segment.end_offset
 
     def note_time(self, *, now_ms: int) -> None:
-        """Note how far the log is at this wall time. Followers do so, too, because they may become the leader."""
+        """Note how far the log is at this wall time.
+
+        Followers do so, too, because they may become the leader.
+        """
         self.committed.note(self.partition.high_watermark, now_ms=now_ms)
         self.stable.note(self.partition.last_stable_offset, now_ms=now_ms)
 
     def note_in_sync(self, *, now_ms: int) -> None:
         """Note that this replica is in the ISR at this wall time."""
         self.in_sync.note(self.partition.log.log_end_offset, now_ms=now_ms)
-        self.in_sync.since_ms(self.copied_end)  # This drops the marks that are no longer needed, so that the others stay dense.
+        # This drops the marks that are no longer needed, so that the others stay dense.
+        self.in_sync.since_ms(self.copied_end)
 
     def unarchived_ms(self, now_ms: int) -> int:
-        """Return for how long committed records have been waiting for the archive, at most. A restarted broker counts from its start."""
+        """Return for how long committed records have been waiting for the archive, at most.
+
+        A restarted broker counts from its start.
+        """
         since_ms = self.committed.since_ms(self.copied_end)
-        return 0 if since_ms is None or self.copied_end >= self.partition.high_watermark else max(0, now_ms - since_ms)
+        return (
+            0
+            if since_ms is None or self.copied_end >= self.partition.high_watermark
+            else max(0, now_ms - since_ms)
+        )
 
     def unarchived_bytes(self) -> int:
         """Return the size of the local segments that are not in the archive as a whole."""
         log = self.partition.log
-        return 0 if self.copied_end >= log.log_end_offset else sum(segment.size_bytes for segment in log.segments.from_offset(self.copied_end))
+        return (
+            0
+            if self.copied_end >= log.log_end_offset
+            else sum(segment.size_bytes for segment in log.segments.from_offset(self.copied_end))
+        )
 
     # --- The local retention ---
 
     def may_trim(self, catalog: Catalog, *, now_ms: int) -> bool:
-        """Return True if the first local segment is complete in the archive, and may be too old or too much. `now_ms` is wall time."""
+        """Return True if the first local segment is complete in the archive, and may be too old or
+        too much.
+
+        `now_ms` is wall time.
+        """
         log = self.partition.log
-        if len(log.segments) < 2 or log.is_copied or not log.config.remote_storage_enable or not self.is_current(catalog):
+        if (
+            len(log.segments) < 2
+            or log.is_copied
+            or not log.config.remote_storage_enable
+            or not self.is_current(catalog)
+        ):
             return False
-        return log.segments.bases[1] <= min(self.copied_end, log.flusher.recovery_point) and is_beyond_local(log, now_ms=now_ms)
+        return log.segments.bases[1] <= min(
+            self.copied_end, log.flusher.recovery_point
+        ) and is_beyond_local(log, now_ms=now_ms)
 
     def note_gap(self, catalog: Catalog, *, until_ms: int) -> None:
-        """Give the leader until this monotonic time to fill a gap that is new. It does so if it still has the records."""
+        """Give the leader until this monotonic time to fill a gap that is new.
+
+        It does so if it still has the records.
+        """
         if not self._has_gap(catalog):
             self._gap = None
         elif self._gap is None or self._gap[0] != self.copied_end:
             self._gap = (self.copied_end, until_ms)
 
     def is_blocked(self, catalog: Catalog, clock: Clock) -> bool:
-        """Return True if this follower keeps its first segment because the archive has a lasting gap there."""
-        is_lasting = self._gap is not None and self._gap[0] == self.copied_end and self._gap[1] <= clock.monotonic_ms()
-        return is_lasting and self._has_gap(catalog) and is_beyond_local(self.partition.log, now_ms=clock.trusted_wall_ms())
+        """Return True if this follower keeps its first segment because the archive has a lasting
+        gap there.
+        """
+        is_lasting = (
+            self._gap is not None
+            and self._gap[0] == self.copied_end
+            and self._gap[1] <= clock.monotonic_ms()
+        )
+        return (
+            is_lasting
+            and self._has_gap(catalog)
+            and is_beyond_local(self.partition.log, now_ms=clock.trusted_wall_ms())
+        )
 
     def _has_gap(self, catalog: Catalog) -> bool:
-        """Return True if the archive has later records than this follower's first segment, but not all of that."""
-        log, remote, end_offset = self.partition.log, catalog.of(self.name), self.partition.high_watermark
-        if self.partition.leading is not None or len(log.segments) < 2 or not log.config.remote_storage_enable or not self.is_current(catalog):
+        """Return True if the archive has later records than this follower's first segment, but not
+        all of that.
+        """
+        log, remote, end_offset = (
+            self.partition.log,
+            catalog.of(self.name),
+            self.partition.high_watermark,
+        )
+        if (
+            self.partition.leading is not None
+            or len(log.segments) < 2
+            or not log.config.remote_storage_enable
+            or not self.is_current(catalog)
+        ):
             return False
-        if self.copied_end >= log.segments.bases[1] or (next_start := remote.next_start(self.copied_end)) is None or next_start > end_offset:
+        if (
+            self.copied_end >= log.segments.bases[1]
+            or (next_start := remote.next_start(self.copied_end)) is None
+            or next_start > end_offset
+        ):
             return False
         part = remote.part_at(self.copied_end, log.epochs, end_offset=end_offset)
         only_lags = part is not None and part.end_offset == end_offset < part.segment.end_offset
         return not only_lags
 
     def holders_of_oldest(self, catalog: Catalog) -> list[RemoteSegment]:
-        """Return the remote segments with the records of the first local one, which `may_trim` allows to go."""
+        """Return the remote segments with the records of the first local one, which `may_trim`
+        allows to go.
+        """
         log = self.partition.log
-        parts = catalog.of(self.name).parts_from(log.log_start_offset, log.epochs, end_offset=self.partition.high_watermark, is_whole=True)
-        return [part.segment for part in takewhile(lambda part: part.start_offset < log.segments.bases[1], parts)]
+        parts = catalog.of(self.name).parts_from(
+            log.log_start_offset,
+            log.epochs,
+            end_offset=self.partition.high_watermark,
+            is_whole=True,
+        )
+        return [
+            part.segment
+            for part in takewhile(lambda part: part.start_offset < log.segments.bases[1], parts)
+        ]
 
     def roll_if_expired(self, *, now_ms: int) -> bool:
-        """Close the only segment and return True if the local retention would delete it, so that it is uploaded. Raises KafkaStorageError."""
+        """Close the only segment and return True if the local retention would delete it, so that it
+        is uploaded.
+
+        Raises KafkaStorageError.
+        """
         log = self.partition.log
         is_uploaded = log.config.remote_storage_enable and not log.config.remote_log_copy_disable
-        if not (is_uploaded and len(log.segments) == 1 and log.segments.active.size_bytes and is_beyond_local(log, now_ms=now_ms)):
+        if not (
+            is_uploaded
+            and len(log.segments) == 1
+            and log.segments.active.size_bytes
+            and is_beyond_local(log, now_ms=now_ms)
+        ):
             return False
         log.roll()
         return True
 
 
 def is_beyond_local(log: Log, *, now_ms: int) -> bool:
-    """Return True if the first segment is beyond the local retention. A wrong time index only lets it go earlier to the archive."""
-    first, size_bytes_max, ms_max = log.segments.holding(0), log.config.local_bytes_max, log.config.local_ms_max
+    """Return True if the first segment is beyond the local retention.
+
+    A wrong time index only lets it go earlier to the archive.
+    """
+    first, size_bytes_max, ms_max = (
+        log.segments.holding(0),
+        log.config.local_bytes_max,
+        log.config.local_ms_max,
+    )
     if size_bytes_max >= 0 and log.segments.size_bytes - first.size_bytes >= size_bytes_max:
         return True
     return ms_max >= 0 and (first.size_bytes == 0 or first.age_ms(now_ms) > ms_max)

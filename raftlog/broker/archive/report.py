@@ -17,31 +17,60 @@ from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Proble
 
 
 def unarchived_ms(archive_manager: ArchiveManager) -> Generator[None, None, float]:
-    """Return the longest time for which records that this broker leads, or changes of the metadata, have waited. Works in slices.
+    """Return the longest time for which records that this broker leads, or changes of the metadata,
+    have waited.
+
+    Works in slices.
 
     The result is infinite if the broker can't know it.
     """
     status = yield from archive_manager.status()
-    return max(archive_manager.coordinator.behind_ms(), status.unarchived_ms, status.unrecorded_ms) if status.is_age_known else math.inf
+    return (
+        max(archive_manager.coordinator.behind_ms(), status.unarchived_ms, status.unrecorded_ms)
+        if status.is_age_known
+        else math.inf
+    )
 
 
 def report(archive_manager: ArchiveManager) -> Generator[None, None, ArchiveReport]:
     """Works in slices."""
     archive, settings = archive_manager.archive, archive_manager.archive.settings
     status = yield from archive_manager.status()
-    waiting = sorted((each for each in status.partitions if each.unarchived_ms), key=lambda each: -each.unarchived_ms)
-    slowest = [Late(str(each.name), each.unarchived_ms, each.is_held, each.is_age_known) for each in waiting[: kinds.ITEMS_MAX]]
+    waiting = sorted(
+        (each for each in status.partitions if each.unarchived_ms),
+        key=lambda each: -each.unarchived_ms,
+    )
+    slowest = [
+        Late(str(each.name), each.unarchived_ms, each.is_held, each.is_age_known)
+        for each in waiting[: kinds.ITEMS_MAX]
+    ]
     paces: dict[str, float] = defaultdict(float)
     for tiered_state in list(archive_manager.tiered_states):
         log = tiered_state.partition.log
-        if _is_uploaded(tiered_state) and tiered_state.unarchived_ms(archive.clock.wall_ms()) > settings.archive_interval_ms:
-            offset_bytes = log.segments.size_bytes / max(1, log.log_end_offset - log.segments.bases[0])
-            paces[os.path.dirname(os.path.abspath(log.directory))] += tiered_state.committed.offsets_per_s() * offset_bytes
+        if (
+            _is_uploaded(tiered_state)
+            and tiered_state.unarchived_ms(archive.clock.wall_ms()) > settings.archive_interval_ms
+        ):
+            offset_bytes = log.segments.size_bytes / max(
+                1, log.log_end_offset - log.segments.bases[0]
+            )
+            paces[os.path.dirname(os.path.abspath(log.directory))] += (
+                tiered_state.committed.offsets_per_s() * offset_bytes
+            )
         yield
-    unexpected = (Problem(kinds.UNEXPECTED, work, error) for work, error in archive.unexpected.recent().items())
-    refused = {work for work in archive.refused_work if NOT_FOUND not in archive.problems[work]}  # A missing archive is an outage.
-    causes = dict.fromkeys(refused, kinds.REFUSED) | dict.fromkeys(archive.work_without_room, kinds.FULL)
-    problems = (Problem(causes.get(work) or _kind_of(work), work, error) for work, error in archive.problems.items())
+    unexpected = (
+        Problem(kinds.UNEXPECTED, work, error)
+        for work, error in archive.unexpected.recent().items()
+    )
+    # A missing archive is an outage.
+    refused = {work for work in archive.refused_work if NOT_FOUND not in archive.problems[work]}
+    causes = dict.fromkeys(refused, kinds.REFUSED) | dict.fromkeys(
+        archive.work_without_room, kinds.FULL
+    )
+    problems = (
+        Problem(causes.get(work) or _kind_of(work), work, error)
+        for work, error in archive.problems.items()
+    )
     return ArchiveReport(
         url=settings.archive_url,
         interval_ms=settings.archive_interval_ms,
@@ -56,7 +85,9 @@ def report(archive_manager: ArchiveManager) -> Generator[None, None, ArchiveRepo
         late=tuple(each for each in slowest if each.unarchived_ms > settings.archive_interval_ms),
         problems=(*unexpected, *sorted(problems, key=_is_narrow)),
         strays=tuple(
-            Stray(str(each.name), each.strays.segment_count, each.strays.first_key) for each in status.partitions if each.strays.segment_count
+            Stray(str(each.name), each.strays.segment_count, each.strays.first_key)
+            for each in status.partitions
+            if each.strays.segment_count
         ),
         filling=tuple(Filling(path, pace) for path, pace in paces.items()),
     )
@@ -68,7 +99,10 @@ def _is_uploaded(tiered_state: TieredReplicaState) -> bool:
 
 
 def _kind_of(work: str) -> str:
-    """Return the kind of a problem. Work on one object has its key in the name, and work on one partition has that partition."""
+    """Return the kind of a problem.
+
+    Work on one object has its key in the name, and work on one partition has that partition.
+    """
     known = {CLAIMING: kinds.CLAIM, SYNCING: kinds.TOPIC, READING: kinds.OUTAGE}
     if work in known:
         return known[work]

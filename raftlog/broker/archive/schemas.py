@@ -19,7 +19,8 @@ from raftlog.storage.archive.archived_backups import list_backup, read_head
 WAIT_MS_MAX: Final = 5000
 PAUSE_MS_MIN: Final = 100  # Between two looks at the store. It doubles.
 
-logger = logging.getLogger("raftlog.broker.tiering.schemas")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.schemas")
 
 
 class SchemasFirst:
@@ -28,13 +29,17 @@ class SchemasFirst:
     def __init__(self, archive: Archive, metadata: MetadataFollower) -> None:
         self._archive = archive
         self._metadata = metadata
-        self._seen: dict[ArchiveName, tuple[int, LeaderEpoch, Offset]] = {}  # Where a copy ended, under which owner and which leader.
+        # Where a copy ended, under which owner and which leader.
+        self._seen: dict[ArchiveName, tuple[int, LeaderEpoch, Offset]] = {}
         self._looking = asyncio.Lock()
         self._begun_count = self._ended_count = 0
         self._problem: str | None = None  # The problem that the last check found.
 
     async def wait(self) -> None:
-        """Return when the archive has all schemas that were committed before this call. Callers share the looks. Raises StoreError."""
+        """Return when the archive has all schemas that were committed before this call.
+
+        Callers share the looks. Raises StoreError.
+        """
         begun_count = self._begun_count
         async with self._looking:
             if self._ended_count <= begun_count:
@@ -46,27 +51,48 @@ class SchemasFirst:
     async def _look(self) -> str | None:
         settings = self._archive.settings
         for name in settings.archive_schemas_topics:
-            if (topic := self._metadata.image.topics.get(name)) is not None and not is_excluded(name, settings):
+            if (topic := self._metadata.image.topics.get(name)) is not None and not is_excluded(
+                name, settings
+            ):
                 try:
-                    for index, end_offset in (await self._archive.topic.offsets(topic, list(topic.partitions), LATEST_TIMESTAMP_MS)).items():
+                    for index, end_offset in (
+                        await self._archive.topic.offsets(
+                            topic, list(topic.partitions), LATEST_TIMESTAMP_MS
+                        )
+                    ).items():
                         await self._wait_for(topic, index, end_offset)
                 except RaftlogError as error:
-                    return f"records wait until the archive has the schemas in {name}, unless archive.exclude.topics names that topic: {error}"
+                    return (
+                        f"records wait until the archive has the schemas in {name}, "
+                        f"unless archive.exclude.topics names that topic: {error}"
+                    )
         return None
 
     async def _wait_for(self, topic: Topic, index: int, end_offset: Offset) -> None:
-        """Only a head of the present leader counts. An earlier one may have other schemas at the same offsets."""
+        """Only a head of the present leader counts.
+
+        An earlier one may have other schemas at the same offsets.
+        """
         archive, name = self._archive, ArchiveName(topic.name, topic.topic_id, index)
         basis = (archive.claim.generation, topic.partitions[index].leader_epoch)
-        if not end_offset or (name in self._seen and self._seen[name][:2] == basis and self._seen[name][2] >= end_offset):
+        if not end_offset or (
+            name in self._seen
+            and self._seen[name][:2] == basis
+            and self._seen[name][2] >= end_offset
+        ):
             return
         deadline_ms, pause_ms = archive.clock.monotonic_ms() + WAIT_MS_MAX, PAUSE_MS_MIN
         while True:
-            head = await read_head(archive.store, name, await list_backup(archive.store, name), notice=logger.debug)
+            head = await read_head(
+                archive.store, name, await list_backup(archive.store, name), notice=logger.debug
+            )
             if head is not None and head.stamp[:2] == basis and head.end_offset >= end_offset:
                 self._seen[name] = (*basis, head.end_offset)
                 return
             if archive.clock.monotonic_ms() >= deadline_ms:
-                raise StoreError(f"broker {topic.partitions[index].leader} has not copied {name} up to offset {end_offset}")
+                raise StoreError(
+                    f"broker {topic.partitions[index].leader} has not copied {name} up to "
+                    f"offset {end_offset}"
+                )
             await asyncio.sleep(pause_ms / 1000)
             pause_ms *= 2

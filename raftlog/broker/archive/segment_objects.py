@@ -1,4 +1,6 @@
-"""Reads the objects of remote segments: checked against their manifests, cached, and ahead of consumers."""
+"""Reads the objects of remote segments: checked against their manifests, cached, and ahead of
+consumers.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +17,32 @@ from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.cache import Cache
 from raftlog.broker.archive.successors import replace_by_merged
 from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX
-from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of
+from raftlog.core.archive.objects import (
+    BLOCK_BYTES,
+    INDEXES,
+    LOG,
+    MANIFEST,
+    Indexes,
+    Manifest,
+    key_of,
+)
 from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, ObjectDamaged, ObjectMissing, StoreError, UnsupportedForMessageFormat
+from raftlog.errors import (
+    CorruptMessage,
+    ObjectDamaged,
+    ObjectMissing,
+    StoreError,
+    UnsupportedForMessageFormat,
+)
 from raftlog.ids import Offset
 from raftlog.protocol.checksum import crc32c
 from raftlog.slices import Turns, in_slices
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX
 
-READ_TIMEOUT_MS: Final = 60_000  # For one block. A store that hangs must not keep its loads for ever.
+# For one block. A store that hangs must not keep its loads for ever.
+READ_TIMEOUT_MS: Final = 60_000
 BLOCKS_PER_TURN: Final = 4  # Many may arrive at once, and each is checked.
 WINDOW_BLOCKS: Final = 12  # So many blocks of one read are loaded at the same time.
 SEARCH_PAUSE_MS: Final = 30_000
@@ -48,7 +65,8 @@ class Source(NamedTuple):
 class SegmentObjects:
     """Each coroutine raises StoreError, or ObjectDamaged.
 
-    Blocks have their own lane in the cache, because they wait for the quota of reads. Uploads and new followers need only the other objects.
+    Blocks have their own lane in the cache, because they wait for the quota of reads. Uploads and
+    new followers need only the other objects.
     """
 
     def __init__(self, archive: Archive) -> None:
@@ -56,11 +74,14 @@ class SegmentObjects:
         self.cache = Cache(archive.settings.archive_cache_bytes)
         self._checksums = Turns(BLOCKS_PER_TURN)
         self._large_read = asyncio.Lock()  # One at a time: each has a batch of any size in memory.
-        self._failed: tuple[Source, str, int] | None = None  # The segment, the suffix and the position of the last read, if it has failed.
+        # The segment, the suffix and the position of the last read, if it has failed.
+        self._failed: tuple[Source, str, int] | None = None
         self._following = asyncio.Lock()
         self._searched: Source | None = None  # The last missing segment of a rehearsal.
         self._search_ms = 0  # The monotonic time from which on the store is listed for it again.
-        self._rechecking = OccasionalWork(partial(archive.unexpected.lasting, self._recheck, RECHECKING), RECHECKING)
+        self._rechecking = OccasionalWork(
+            partial(archive.unexpected.lasting, self._recheck, RECHECKING), RECHECKING
+        )
 
     async def close(self) -> None:
         await self._rechecking.close()
@@ -70,7 +91,9 @@ class SegmentObjects:
         return await self.cache.get((source.key, MANIFEST), partial(self._load_manifest, source))
 
     async def indexes(self, source: Source) -> Indexes:
-        return await self.cache.get((source.key, INDEXES), partial(self._load_indexes, source, await self.manifest(source)))
+        return await self.cache.get(
+            (source.key, INDEXES), partial(self._load_indexes, source, await self.manifest(source))
+        )
 
     async def oldest_open(self, source: Source) -> Offset | None:
         """Return where the oldest transaction begins that is open at the end of a segment, or None."""
@@ -83,7 +106,11 @@ class SegmentObjects:
     async def producers(self, source: Source, indexes: Indexes) -> ProducerStates:
         """Return the producers as of the end of a segment."""
         with self.checking(source, INDEXES):
-            return await in_slices(ProducerStates.from_snapshot(indexes.producers, end_offset=source.segment.end_offset, now_ms=0))
+            return await in_slices(
+                ProducerStates.from_snapshot(
+                    indexes.producers, end_offset=source.segment.end_offset, now_ms=0
+                )
+            )
 
     async def read(self, source: Source, position: int, size_bytes: int) -> Buffer:
         """Return bytes of the log, fewer at its end."""
@@ -104,9 +131,17 @@ class SegmentObjects:
         manifest = await self.manifest(source)
         for number in numbers:
             for later in range(number + 1, min(number + WINDOW_BLOCKS, numbers.stop)):
-                self.cache.prefetch((source.key, later), partial(self._load_block, source, manifest, later), lane=LOG)
-            block = await self.cache.get((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
-            yield memoryview(block)[max(start - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES]
+                self.cache.prefetch(
+                    (source.key, later),
+                    partial(self._load_block, source, manifest, later),
+                    lane=LOG,
+                )
+            block = await self.cache.get(
+                (source.key, number), partial(self._load_block, source, manifest, number), lane=LOG
+            )
+            yield memoryview(block)[
+                max(start - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES
+            ]
 
     async def uncached_blocks(self, source: Source) -> AsyncIterator[Buffer]:
         """Yield the whole log as the store has it now. Consumers keep their place in the cache."""
@@ -121,29 +156,49 @@ class SegmentObjects:
             self.cache.forget((source.key, suffix))
 
     def read_ahead(self, source: Source, position: int, block_count: int) -> int:
-        """Begin to load blocks of the log from a position on. Return how many of them lie beyond its end."""
+        """Begin to load blocks of the log from a position on.
+
+        Return how many of them lie beyond its end.
+        """
         first = position // BLOCK_BYTES
         self.cache.demote((source.key, first - 1))
-        numbers = range(first, min(first + block_count, (source.segment.size_bytes - 1) // BLOCK_BYTES + 1))
+        numbers = range(
+            first, min(first + block_count, (source.segment.size_bytes - 1) // BLOCK_BYTES + 1)
+        )
         manifest = self.cache.peek((source.key, MANIFEST))
         if manifest is None:
             self.cache.prefetch((source.key, MANIFEST), partial(self._load_manifest, source))
         else:
             for number in numbers:
-                self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
+                self.cache.prefetch(
+                    (source.key, number),
+                    partial(self._load_block, source, manifest, number),
+                    lane=LOG,
+                )
         return block_count - len(numbers)
 
     @contextmanager
     def checking(self, source: Source, suffix: str, *, block: int | None = None) -> Iterator[None]:
-        """Turn an error in the content of an object, or of one block, into ObjectDamaged. It is read again next time: it may be repaired."""
-        work = f"reading {source.key}{suffix}" + ("" if block is None else f" at byte {block * BLOCK_BYTES}")
+        """Turn an error in the content of an object, or of one block, into ObjectDamaged.
+
+        It is read again next time: it may be repaired.
+        """
+        work = f"reading {source.key}{suffix}" + (
+            "" if block is None else f" at byte {block * BLOCK_BYTES}"
+        )
         try:
             yield
         except (ValueError, CorruptMessage, UnsupportedForMessageFormat) as error:
-            for key in (MANIFEST, INDEXES, *range(source.segment.size_bytes // BLOCK_BYTES + 1)) if block is None else (MANIFEST,):
+            for key in (
+                (MANIFEST, INDEXES, *range(source.segment.size_bytes // BLOCK_BYTES + 1))
+                if block is None
+                else (MANIFEST,)
+            ):
                 self.cache.forget((source.key, key))
             offsets = f"{source.segment.start_offset} to {source.segment.end_offset - 1}"
-            damage = f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}"
+            damage = (
+                f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}"
+            )
             self._archive.failed(work, ObjectDamaged(damage))
             raise ObjectDamaged(damage) from None
         self._archive.succeeded(work)
@@ -152,7 +207,10 @@ class SegmentObjects:
         content = await self._get(source, MANIFEST, end=MANIFEST_BYTES_MAX)
         with self.checking(source, MANIFEST):
             manifest = Manifest.parse(content)
-            segment, blocks = manifest.described()[1], None if manifest.checksums is None else manifest.checksums.blocks
+            segment, blocks = (
+                manifest.described()[1],
+                None if manifest.checksums is None else manifest.checksums.blocks,
+            )
             if (segment.id, segment.size_bytes) != (source.segment.id, source.segment.size_bytes):
                 raise ValueError("it describes another segment")
             if blocks is not None and len(blocks) != (segment.size_bytes - 1) // BLOCK_BYTES + 1:
@@ -160,20 +218,32 @@ class SegmentObjects:
         return manifest, 4 * len(content)
 
     async def _load_indexes(self, source: Source, manifest: Manifest) -> tuple[Indexes, int]:
-        size_bytes = max((each.position + each.size for each in astuple(manifest.segment_indexes) if each), default=0)
-        content = await self._get(source, INDEXES, end=size_bytes + 1)  # With one more byte, a longer object fails its checksum.
+        size_bytes = max(
+            (each.position + each.size for each in astuple(manifest.segment_indexes) if each),
+            default=0,
+        )
+        # With one more byte, a longer object fails its checksum.
+        content = await self._get(source, INDEXES, end=size_bytes + 1)
         with self.checking(source, INDEXES):
             return Indexes.parse(manifest, content), len(content)
 
-    async def _load_block(self, source: Source, manifest: Manifest, number: int) -> tuple[Buffer, int]:
-        start, end = number * BLOCK_BYTES, min((number + 1) * BLOCK_BYTES, source.segment.size_bytes)
+    async def _load_block(
+        self, source: Source, manifest: Manifest, number: int
+    ) -> tuple[Buffer, int]:
+        start, end = (
+            number * BLOCK_BYTES,
+            min((number + 1) * BLOCK_BYTES, source.segment.size_bytes),
+        )
         await self._archive.pace_fetch(end - start)
         content = await self._get(source, LOG, start=start, end=end)
         await self._checksums.wait()
         with self.checking(source, LOG, block=number):
             if len(content) != end - start:
                 raise ValueError(f"it is shorter than {source.segment.size_bytes} bytes")
-            if manifest.checksums is not None and crc32c(content) != manifest.checksums.blocks[number]:
+            if (
+                manifest.checksums is not None
+                and crc32c(content) != manifest.checksums.blocks[number]
+            ):
                 raise ValueError(f"its bytes {start} to {end - 1} do not match their checksum")
         return content, len(content)
 
@@ -181,11 +251,14 @@ class SegmentObjects:
         archive = self._archive
         archive.fetches.count += 1
         try:
-            content = await _in_time(partial(archive.store.get, source.key + suffix, start=start, end=end))
+            content = await _in_time(
+                partial(archive.store.get, source.key + suffix, start=start, end=end)
+            )
         except StoreError as error:
             if isinstance(error, ObjectMissing) and archive.settings.archive_read_only:
                 await self._follow_merge(source)
-            if self._is_needed(source):  # Otherwise the retention or a merge has deleted it during the read.
+            # Otherwise the retention or a merge has deleted it during the read.
+            if self._is_needed(source):
                 archive.fetches.error_count += 1
                 archive.failed(READING, error)
                 self._failed = (source, suffix, start)
@@ -200,23 +273,35 @@ class SegmentObjects:
         """The read still fails, but the consumer's next fetch finds the merged segment."""
         async with self._following:
             now_ms = self._archive.clock.monotonic_ms()
-            if not self._is_needed(source) or (self._searched == source and now_ms < self._search_ms):
+            if not self._is_needed(source) or (
+                self._searched == source and now_ms < self._search_ms
+            ):
                 return
             self._searched, self._search_ms = source, now_ms + SEARCH_PAUSE_MS
             await replace_by_merged(self._archive, source.name, source.segment)
 
     def _is_needed(self, source: Source) -> bool:
-        return self._archive.topic.catalog.of(source.name).state_of(source.segment.id) is SegmentState.COPY_FINISHED
+        return (
+            self._archive.topic.catalog.of(source.name).state_of(source.segment.id)
+            is SegmentState.COPY_FINISHED
+        )
 
     async def _recheck(self) -> None:
-        """End the problem of a failed read when it works again, or its segment is deleted. No consumer may ever try again."""
+        """End the problem of a failed read when it works again, or its segment is deleted.
+
+        No consumer may ever try again.
+        """
         failure_count = 0
         while (failed := self._failed) is not None:
             (source, suffix, start), failure_count = failed, failure_count + 1
             await self._archive.rest(failure_count)
             with suppress(StoreError):
                 if self._is_needed(source):
-                    await _in_time(partial(self._archive.store.get, source.key + suffix, start=start, end=start + 1))
+                    await _in_time(
+                        partial(
+                            self._archive.store.get, source.key + suffix, start=start, end=start + 1
+                        )
+                    )
                 if self._failed is failed:
                     self._failed = None
                     self._archive.succeeded(READING)

@@ -1,4 +1,6 @@
-"""Says at the stop of a broker whether the archive has all its records: in the log, and in a file for `raftlog down`."""
+"""Says at the stop of a broker whether the archive has all its records: in the log, and in a file
+for `raftlog down`.
+"""
 
 from __future__ import annotations
 
@@ -19,20 +21,37 @@ from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, Offset
 from raftlog.protocol.archive_report import LEFT_NOTHING, LEFT_SOMETHING
 from raftlog.text.display import counted
 
-logger = logging.getLogger("raftlog.broker.tiering.leaving")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.leaving")
 
 
 class ShutdownReport:
-    """Made when the stop begins, because the broker gives up its partitions before the last records have arrived."""
+    """Made when the stop begins, because the broker gives up its partitions before the last records
+    have arrived.
+    """
 
-    def __init__(self, archive: Archive, replicas: ReplicaManager, backups: BackupScheduler, coordinator: ArchiveCoordinator) -> None:
+    def __init__(
+        self,
+        archive: Archive,
+        replicas: ReplicaManager,
+        backups: BackupScheduler,
+        coordinator: ArchiveCoordinator,
+    ) -> None:
         coordinator.leave()
         self._coordinator = coordinator
         self._archive = archive
         self._replicas = replicas
-        self._progress_by_partition = {each: backup.progress for each in replicas.hosted() if (backup := backups.of(each)) is not None}
+        self._progress_by_partition = {
+            each: backup.progress
+            for each in replicas.hosted()
+            if (backup := backups.of(each)) is not None
+        }
         # The leaders of the other partitions answer for the records so far.
-        self._ends = {each: each.log.log_end_offset for each in replicas.hosted() if each.following and each.following.leader != NO_NODE}
+        self._ends = {
+            each: each.log.log_end_offset
+            for each in replicas.hosted()
+            if each.following and each.following.leader != NO_NODE
+        }
 
     def tell(self, files: Files, directory: str) -> None:
         """Call this when clients can't write any more."""
@@ -59,16 +78,28 @@ class ShutdownReport:
         return ""
 
     def _restored_end(self, progress: PartitionProgress) -> Offset:
-        """A restore has the groups as of the newest moment. The former leader answers for their records from before the election."""
+        """A restore has the groups as of the newest moment.
+
+        The former leader answers for their records from before the election.
+        """
         if progress.name.topic not in OF_GROUPS or not self._archive.history.is_on:
             return progress.archived_end()
-        recorded_end = progress.leading.epoch_start_offset if progress.recorded is None else progress.recorded.end_offset
+        recorded_end = (
+            progress.leading.epoch_start_offset
+            if progress.recorded is None
+            else progress.recorded.end_offset
+        )
         return min(progress.archived_end(), recorded_end)
 
     def _is_lacking(self, partition: Partition) -> bool:
         log, topic = partition.log, partition.name.topic
         if (progress := self._progress_by_partition.get(partition)) is not None:
-            return progress.mode is not Mode.EXCLUDED and (progress.is_outdated or self._restored_end(progress) < log.log_end_offset)
-        if topic == REMOTE_METADATA_TOPIC or self._ends.get(partition, log.log_start_offset) >= log.log_end_offset:
+            return progress.mode is not Mode.EXCLUDED and (
+                progress.is_outdated or self._restored_end(progress) < log.log_end_offset
+            )
+        if (
+            topic == REMOTE_METADATA_TOPIC
+            or self._ends.get(partition, log.log_start_offset) >= log.log_end_offset
+        ):
             return False
         return log.config.remote_storage_enable or not is_excluded(topic, self._archive.settings)

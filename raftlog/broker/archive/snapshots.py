@@ -1,6 +1,8 @@
-"""Keeps the catalog's snapshot on this broker's disk, and one in the archive for brokers that have none.
+"""Keeps the catalog's snapshot on this broker's disk, and one in the archive for brokers that have
+none.
 
-Both are caches. Whatever goes wrong here, the only result is that a start reads more of `__remote_log_metadata`.
+Both are caches. Whatever goes wrong here, the only result is that a start reads more of
+`__remote_log_metadata`.
 """
 
 from __future__ import annotations
@@ -18,17 +20,21 @@ from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.slices import in_slices
 from raftlog.storage.stores.limits import CLUSTER_BYTES_MAX, get_limited
 
-RECORDS_MIN: Final = 2000  # Between two snapshots. In a large catalog, a tenth of the number of segments is used.
+# Between two snapshots. In a large catalog, a tenth of the number of segments is used.
+RECORDS_MIN: Final = 2000
 DOWNLOAD_FACTOR: Final = 5  # A broker that lacks so many times as many records asks the archive.
 DOWNLOAD_MS_MAX: Final = 30_000
 
-logger = logging.getLogger("raftlog.broker.tiering.snapshots")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.snapshots")
 
 
 class Snapshots:
     """`saved_count` is the number of records that the snapshot on the disk was made from."""
 
-    def __init__(self, files: Files, store: ObjectStore, claim: Claim, directory: Callable[[], str]) -> None:
+    def __init__(
+        self, files: Files, store: ObjectStore, claim: Claim, directory: Callable[[], str]
+    ) -> None:
         self.saved_count = 0
         self._files = files
         self._store = store
@@ -47,7 +53,12 @@ class Snapshots:
             if self._files.exists(self._path):
                 catalog = await in_slices(Catalog.from_snapshot(await self._read()))
         except (StorageError, ValueError) as error:
-            logger.warning("reading more of %s, because %s can't be used: %s", REMOTE_METADATA_TOPIC, self._path, error)
+            logger.warning(
+                "reading more of %s, because %s can't be used: %s",
+                REMOTE_METADATA_TOPIC,
+                self._path,
+                error,
+            )
         self.saved_count = catalog.record_count
         return catalog
 
@@ -55,7 +66,9 @@ class Snapshots:
         file = self._files.open(self._path)
         try:
             if (size_bytes := file.size()) > CLUSTER_BYTES_MAX:
-                raise StorageError(f"it has {size_bytes} bytes, and a snapshot has at most {CLUSTER_BYTES_MAX}")
+                raise StorageError(
+                    f"it has {size_bytes} bytes, and a snapshot has at most {CLUSTER_BYTES_MAX}"
+                )
             return await file.read_at_cold(0, size_bytes)
         finally:
             file.close()
@@ -73,14 +86,21 @@ class Snapshots:
         self.saved_count = catalog.record_count
 
     async def share(self) -> None:
-        """Copy the snapshot from the disk to the archive, if it is new and saves time. Raises StoreError, StorageError."""
-        if (count := self.saved_count) >= RECORDS_MIN and self._shared != (self._claim.generation, count):
+        """Copy the snapshot from the disk to the archive, if it is new and saves time.
+
+        Raises StoreError, StorageError.
+        """
+        if (count := self.saved_count) >= RECORDS_MIN and self._shared != (
+            self._claim.generation,
+            count,
+        ):
             link = await self._claim.confirm()
             await self._store.put(SNAPSHOT_KEY, await self._read())
             self._shared = (link.generation, count)
 
     async def download(self, own: Catalog, *, record_count: int) -> Catalog | None:
-        """Return the archive's catalog if it is ahead of `own`, and `own` is far behind a topic with so many records.
+        """Return the archive's catalog if it is ahead of `own`, and `own` is far behind a topic
+        with so many records.
 
         It may be from a copy of this cluster, so the caller compares it with the topic.
         """
@@ -94,11 +114,21 @@ class Snapshots:
             return None
         except (StoreError, TimeoutError, ValueError) as error:
             logger.warning(
-                "reading more of %s, because %s in the archive can't be used: %s", REMOTE_METADATA_TOPIC, SNAPSHOT_KEY, str(error) or "it is late"
+                "reading more of %s, because %s in the archive can't be used: %s",
+                REMOTE_METADATA_TOPIC,
+                SNAPSHOT_KEY,
+                str(error) or "it is late",
             )
             return None
-        return found if found.topic_id == own.topic_id and found.record_count > own.record_count else None
+        return (
+            found
+            if found.topic_id == own.topic_id and found.record_count > own.record_count
+            else None
+        )
 
 
 def _is_many(record_count: int, catalog: Catalog) -> bool:
-    return record_count >= RECORDS_MIN and record_count >= sum(len(each.finished) for each in catalog.partitions.values()) // 10
+    return (
+        record_count >= RECORDS_MIN
+        and record_count >= sum(len(each.finished) for each in catalog.partitions.values()) // 10
+    )

@@ -19,12 +19,24 @@ SEGMENTS_PER_SLICE: Final = 500
 
 def status_of(backup: PartitionBackup, catalog: Catalog) -> Generator[None, None, PartitionStatus]:
     """Works in slices."""
-    progress, partition, tiered_state = backup.progress, backup.progress.partition, backup.progress.tiered_state
-    remote, strays = (Stored(), Stored()) if tiered_state is None else (yield from _segments(tiered_state, catalog.of(tiered_state.name)))
+    progress, partition, tiered_state = (
+        backup.progress,
+        backup.progress.partition,
+        backup.progress.tiered_state,
+    )
+    remote, strays = (
+        (Stored(), Stored())
+        if tiered_state is None
+        else (yield from _segments(tiered_state, catalog.of(tiered_state.name)))
+    )
     if progress.head is not None:
         remote = _sum(remote, Stored(len(progress.head.pieces), progress.head.size_bytes))
     for stray in backup.strays:
-        pieces = Stored(len(stray.pieces), sum(piece.size_bytes for piece in stray.pieces), backup_key(progress.name, stray.pieces[0].stamp) + LOG)
+        pieces = Stored(
+            len(stray.pieces),
+            sum(piece.size_bytes for piece in stray.pieces),
+            backup_key(progress.name, stray.pieces[0].stamp) + LOG,
+        )
         remote, strays = _sum(remote, pieces._replace(first_key="")), _sum(strays, pieces)
     end_offset, is_tiered = progress.archived_end(), progress.mode is Mode.TIERED
     is_waiting = end_offset < partition.high_watermark
@@ -41,22 +53,45 @@ def status_of(backup: PartitionBackup, catalog: Catalog) -> Generator[None, None
 
 
 def _sum(first: Stored, second: Stored) -> Stored:
-    return Stored(first.segment_count + second.segment_count, first.size_bytes + second.size_bytes, first.first_key or second.first_key)
+    return Stored(
+        first.segment_count + second.segment_count,
+        first.size_bytes + second.size_bytes,
+        first.first_key or second.first_key,
+    )
 
 
-def _segments(tiered_state: TieredReplicaState, remote: RemotePartition) -> Generator[None, None, tuple[Stored, Stored]]:
-    """Count all segments, and those whose last record is not the log's record at that offset. Two logs with one record agree on all before it."""
+def _segments(
+    tiered_state: TieredReplicaState, remote: RemotePartition
+) -> Generator[None, None, tuple[Stored, Stored]]:
+    """Count all segments, and those whose last record is not the log's record at that offset.
+
+    Two logs with one record agree on all before it.
+    """
     log = tiered_state.partition.log
-    basis = (remote, len(remote.finished), remote.removal_count, tiered_state.partition.leader_epoch, log.earliest_offset)
+    basis = (
+        remote,
+        len(remote.finished),
+        remote.removal_count,
+        tiered_state.partition.leader_epoch,
+        log.earliest_offset,
+    )
     if tiered_state.counted is None or tiered_state.counted[0] != basis:
         segments, size_bytes, strays = list(remote.finished), 0, Stored()
         for number, segment in enumerate(segments, 1):
             size_bytes += segment.size_bytes
             last_offset = segment.end_offset - 1
             if last_offset >= log.log_end_offset or (
-                last_offset >= log.earliest_offset and log.epochs.epoch_at(last_offset) != segment.epoch_at(last_offset)
+                last_offset >= log.earliest_offset
+                and log.epochs.epoch_at(last_offset) != segment.epoch_at(last_offset)
             ):
-                strays = _sum(strays, Stored(1, segment.size_bytes, strays.first_key or key_of(tiered_state.name, segment) + LOG))
+                strays = _sum(
+                    strays,
+                    Stored(
+                        1,
+                        segment.size_bytes,
+                        strays.first_key or key_of(tiered_state.name, segment) + LOG,
+                    ),
+                )
             if number % SEGMENTS_PER_SLICE == 0:
                 yield
         tiered_state.counted = (basis, Stored(len(segments), size_bytes), strays)

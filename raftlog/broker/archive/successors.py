@@ -41,11 +41,17 @@ async def replace_by_merged(archive: Archive, name: ArchiveName, missing: Remote
     states = (SegmentState.DELETE_STARTED, SegmentState.DELETE_FINISHED)
     for start in range(0, len(sources), SEGMENTS_PER_BATCH):
         some = sources[start : start + SEGMENTS_PER_BATCH]
-        await archive.topic.append(name, [updated(each, state) for each in some for state in states])
+        await archive.topic.append(
+            name, [updated(each, state) for each in some for state in states]
+        )
 
 
-async def _find_merged(archive: Archive, name: ArchiveName, missing: RemoteSegment) -> Manifest | None:
-    """Return the manifest of the last merged segment that begins at or before a missing one, if it has that."""
+async def _find_merged(
+    archive: Archive, name: ArchiveName, missing: RemoteSegment
+) -> Manifest | None:
+    """Return the manifest of the last merged segment that begins at or before a missing one, if it
+    has that.
+    """
     folder = f"{topic_folder(name.topic, name.topic_id)}{name.partition}/"
     start_of_key = key_of(name, missing)[:-ID_CHARACTERS]
     listed = await sizes_below(archive, folder)

@@ -1,4 +1,6 @@
-"""Finds what `archive.claim=take` would give up, so that a command can show it first. Nothing is changed.
+"""Finds what `archive.claim=take` would give up, so that a command can show it first.
+
+Nothing is changed.
 
 Each coroutine raises RaftlogError.
 """
@@ -24,7 +26,8 @@ from raftlog.storage.archive.archived_cluster import read_owner, read_state
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 from raftlog.text.display import counted, iso_time, size_text
 
-logger = logging.getLogger("raftlog.broker.tiering.take_losses")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.take_losses")
 
 
 async def take_losses(archive: Archive, image: MetadataImage) -> list[str]:
@@ -105,7 +108,9 @@ async def _of_segments(archive: Archive, name: ArchiveName, *, is_of_clone: bool
     return lines
 
 
-async def _unknown_segments(archive: Archive, name: ArchiveName, sizes: Mapping[str, int]) -> list[str]:
+async def _unknown_segments(
+    archive: Archive, name: ArchiveName, sizes: Mapping[str, int]
+) -> list[str]:
     """`sizes` has only the manifests of segments that this cluster does not know."""
     keys = [key.removesuffix(MANIFEST) for key in sizes if key.endswith(MANIFEST)]
     if not keys:

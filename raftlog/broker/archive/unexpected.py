@@ -1,4 +1,7 @@
-"""Errors in the archive's background work that no code expects. The work begins again, and `raftlog doctor` shows the error meanwhile."""
+"""Errors in the archive's background work that no code expects.
+
+The work begins again, and `raftlog doctor` shows the error meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -9,24 +12,38 @@ from typing import Final
 from raftlog.background import RESTART_PAUSE_MS
 from raftlog.environment import Clock
 
-SHOWN_MS: Final = 600_000  # Work is shown as failing for this long after its last error. At the default interval, it is retried sooner.
+# Work is shown as failing for this long after its last error. At the default interval, it is
+# retried sooner.
+SHOWN_MS: Final = 600_000
 
-logger = logging.getLogger("raftlog.broker.tiering.unexpected")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.tiering.unexpected")
 
 
 class UnexpectedErrors:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._last: dict[str, tuple[str, int]] = {}  # The error and the monotonic time, by the kind of work.
+        # The error and the monotonic time, by the kind of work.
+        self._last: dict[str, tuple[str, int]] = {}
 
     def recent(self) -> dict[str, str]:
         """Return the last error of each kind of work that has failed lately."""
         now_ms = self._clock.monotonic_ms()
-        return {work: text for work, (text, time_ms) in self._last.items() if now_ms - time_ms < SHOWN_MS}
+        return {
+            work: text
+            for work, (text, time_ms) in self._last.items()
+            if now_ms - time_ms < SHOWN_MS
+        }
 
     def note(self, work: str, error: Exception) -> str:
-        """Return the text of an error. It is logged unless the work has failed lately. `work` must not name a partition or an object."""
-        text = f"unexpected {type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
+        """Return the text of an error.
+
+        It is logged unless the work has failed lately. `work` must not name a partition or an
+        object.
+        """
+        text = f"unexpected {type(error).__name__}: {error}".encode(
+            errors="backslashreplace"
+        ).decode()
         if work not in self.recent():
             logger.error("%s failed and begins again: %s", work, text, exc_info=error)
         self._last[work] = (text, self._clock.monotonic_ms())

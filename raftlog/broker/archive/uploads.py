@@ -1,8 +1,9 @@
 """A leader copies its log to the archive, range by range.
 
-A range begins where the archive ends, so that segments overlap only after a failover. It ends with the local segment, or, if a moment needs
-its records or they have waited for most of `archive.interval.ms`, at the last stable offset. So a quiet partition needs no roll.
-The time counts from their write, so records that a transaction has held back are uploaded when it ends.
+A range begins where the archive ends, so that segments overlap only after a failover. It ends with
+the local segment, or, if a moment needs its records or they have waited for most of
+`archive.interval.ms`, at the last stable offset. So a quiet partition needs no roll. The time
+counts from their write, so records that a transaction has held back are uploaded when it ends.
 """
 
 from __future__ import annotations
@@ -27,14 +28,20 @@ from raftlog.storage.log.log import Log
 from raftlog.storage.reads.upload_ranges import RangeChanged, UploadRange, content_of, upload_range
 
 UPLOADS_MAX: Final = 6  # At the same time. Each may hold a few parts of a multipart upload.
-DUE_SHARE: Final = 0.7  # Records wait for this share of `archive.interval.ms`. The rest is for the next check and the upload.
+# Records wait for this share of `archive.interval.ms`. The rest is for the next check and the
+# upload.
+DUE_SHARE: Final = 0.7
 REST_SHARE: Final = 0.1  # The pause before an upload of records that a transaction has held back.
 
 
 class Uploads:
-    """`before_upload` is awaited after the end of a range is chosen, and raises StoreError if the range must not be archived yet."""
+    """`before_upload` is awaited after the end of a range is chosen, and raises StoreError if the
+    range must not be archived yet.
+    """
 
-    def __init__(self, archive: Archive, files: SegmentObjects, before_upload: Callable[[], Awaitable[None]]) -> None:
+    def __init__(
+        self, archive: Archive, files: SegmentObjects, before_upload: Callable[[], Awaitable[None]]
+    ) -> None:
         self.before_upload = before_upload
         self._archive = archive
         self._files = files
@@ -42,8 +49,17 @@ class Uploads:
 
     def due_end(self, tiered_state: TieredReplicaState) -> Offset | None:
         """Return the end of the range that should be uploaded now, or None."""
-        partition, log, settings = tiered_state.partition, tiered_state.partition.log, self._archive.settings
-        if partition.leading is None or not log.config.remote_storage_enable or log.config.remote_log_copy_disable or settings.archive_read_only:
+        partition, log, settings = (
+            tiered_state.partition,
+            tiered_state.partition.log,
+            self._archive.settings,
+        )
+        if (
+            partition.leading is None
+            or not log.config.remote_storage_enable
+            or log.config.remote_log_copy_disable
+            or settings.archive_read_only
+        ):
             return None
         start_offset, stable_offset, now_ms = (
             max(tiered_state.copied_end, log.log_start_offset),
@@ -76,13 +92,18 @@ class Uploads:
         return stable_offset if is_due or is_released else None
 
     async def upload_all(self, tiered_state: TieredReplicaState) -> None:
-        """Upload ranges as long as one is due. Raises StoreError, KafkaStorageError, and CorruptMessage if the local log is damaged."""
+        """Upload ranges as long as one is due.
+
+        Raises StoreError, KafkaStorageError, and CorruptMessage if the local log is damaged.
+        """
         with suppress(RangeChanged):
             while True:
                 async with self._turns:  # Other partitions get their turn between two ranges.
                     with self._archive.pace.uploading():
                         await tiered_state.update(await self._archive.topic.sync())
-                        if self.due_end(tiered_state) is None or not await self._upload(tiered_state):
+                        if self.due_end(tiered_state) is None or not await self._upload(
+                            tiered_state
+                        ):
                             return
 
     async def _upload(self, tiered_state: TieredReplicaState) -> bool:
@@ -91,9 +112,15 @@ class Uploads:
         log, leading = partition.log, partition.leading
 
         def is_valid() -> bool:
-            return partition.leading is leading and partition.log is log and not log.segments.is_abandoned and log.config.remote_storage_enable
+            return (
+                partition.leading is leading
+                and partition.log is log
+                and not log.segments.is_abandoned
+                and log.config.remote_storage_enable
+            )
 
-        await archive.claim.confirm()  # While the store is down, nothing is read from the disk or written to the topic.
+        # While the store is down, nothing is read from the disk or written to the topic.
+        await archive.claim.confirm()
         tiered_state.note_time(now_ms=archive.clock.wall_ms())
         end_offset = self.due_end(tiered_state)
         found = tiered_state.pending if tiered_state.is_pending(leading) else None
@@ -106,17 +133,32 @@ class Uploads:
         segment, node_id = found.segment, archive.settings.node_id
         if archive.topic.catalog.of(tiered_state.name).state_of(segment.id) is None:
             await archive.topic.append(
-                tiered_state.name, [records.added(tiered_state.name, segment, broker_id=node_id, has_aborted=len(found.indexes.aborted) > 0)]
+                tiered_state.name,
+                [
+                    records.added(
+                        tiered_state.name,
+                        segment,
+                        broker_id=node_id,
+                        has_aborted=len(found.indexes.aborted) > 0,
+                    )
+                ],
             )
         known = archive.topic.catalog
 
         def is_deleted() -> bool:
-            """Return True if the segment was deleted during the upload, perhaps before its objects were written."""
-            return archive.topic.catalog is known and known.of(tiered_state.name).state_of(segment.id) in (None, SegmentState.DELETE_STARTED)
+            """Return True if the segment was deleted during the upload, perhaps before its objects
+            were written.
+            """
+            return archive.topic.catalog is known and known.of(tiered_state.name).state_of(
+                segment.id
+            ) in (None, SegmentState.DELETE_STARTED)
 
         try:
             await archive.put_segment(
-                key_of(tiered_state.name, segment), tiered_state.name, found, content_of(log, found, is_valid=is_valid, pause=archive.pace.pause)
+                key_of(tiered_state.name, segment),
+                tiered_state.name,
+                found,
+                content_of(log, found, is_valid=is_valid, pause=archive.pace.pause),
             )
         except RangeChanged:
             tiered_state.pending = None
@@ -125,11 +167,18 @@ class Uploads:
             with suppress(StoreError):
                 await archive.topic.sync()
             if is_deleted():
-                tiered_state.pending = None  # A later upload needs another id, because this deletion may be late.
+                # A later upload needs another id, because this deletion may be late.
+                tiered_state.pending = None
                 await archive.claim.confirm()
                 await archive.delete_segments([key_of(tiered_state.name, segment)])
             raise
-        finished = records.updated(tiered_state.name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=archive.clock.wall_ms())
+        finished = records.updated(
+            tiered_state.name,
+            segment,
+            SegmentState.COPY_FINISHED,
+            broker_id=node_id,
+            now_ms=archive.clock.wall_ms(),
+        )
         catalog = await archive.topic.append(tiered_state.name, [finished])
         tiered_state.pending, tiered_state.uploaded_ms = None, archive.clock.wall_ms()
         if is_deleted():
@@ -138,11 +187,21 @@ class Uploads:
         await tiered_state.update(catalog)
         return tiered_state.copied_end > before
 
-    async def _upload_range(self, tiered_state: TieredReplicaState, log: Log, end_offset: Offset, is_valid: Callable[[], bool]) -> UploadRange | None:
-        """Describe the next range. It reaches into the next segments if compaction has left it without a batch."""
+    async def _upload_range(
+        self,
+        tiered_state: TieredReplicaState,
+        log: Log,
+        end_offset: Offset,
+        is_valid: Callable[[], bool],
+    ) -> UploadRange | None:
+        """Describe the next range.
+
+        It reaches into the next segments if compaction has left it without a batch.
+        """
         start_offset, archive = max(tiered_state.copied_end, log.log_start_offset), self._archive
         if log.flusher.synced_offset < end_offset:
-            await log.sync_later()  # Otherwise the archive could have records that a power loss takes from all replicas.
+            # Otherwise the archive could have records that a power loss takes from all replicas.
+            await log.sync_later()
         while True:
             producers = await self._producers_at(tiered_state, log, start_offset)
             found = await upload_range(
@@ -158,20 +217,32 @@ class Uploads:
             bases, stable_offset = log.segments.bases, tiered_state.partition.last_stable_offset
             if found is not None or end_offset >= stable_offset:
                 return found
-            end_offset = min(stable_offset, *bases[bisect_right(bases, end_offset) :][:1], log.log_end_offset)
+            end_offset = min(
+                stable_offset, *bases[bisect_right(bases, end_offset) :][:1], log.log_end_offset
+            )
 
-    async def _producers_at(self, tiered_state: TieredReplicaState, log: Log, offset: Offset) -> ProducerStates:
-        """In the middle of a local segment, the last upload's snapshot saves reading that segment from its start.
+    async def _producers_at(
+        self, tiered_state: TieredReplicaState, log: Log, offset: Offset
+    ) -> ProducerStates:
+        """In the middle of a local segment, the last upload's snapshot saves reading that segment
+        from its start.
 
-        It also knows better which transactions are open: compaction may have removed one of a local snapshot, with its marker.
+        It also knows better which transactions are open: compaction may have removed one of a local
+        snapshot, with its marker.
         """
-        local = await _local_producers(log, offset) if offset == log.segments.holding(offset).base_offset else None
+        local = (
+            await _local_producers(log, offset)
+            if offset == log.segments.holding(offset).base_offset
+            else None
+        )
         if local is not None and not local.transactions.starts:
             return local
         if offset <= log.earliest_offset:
             return ProducerStates()
         if (
-            before := self._archive.topic.catalog.of(tiered_state.name).part_at(offset - 1, log.epochs, end_offset=offset, is_whole=True)
+            before := self._archive.topic.catalog.of(tiered_state.name).part_at(
+                offset - 1, log.epochs, end_offset=offset, is_whole=True
+            )
         ) is not None:
             source = Source.of(tiered_state.name, before.segment)
             with suppress(ObjectDamaged, ObjectMissing):
@@ -186,13 +257,24 @@ async def _local_producers(log: Log, offset: Offset) -> ProducerStates:
     return producers
 
 
-def _is_delayed(config: TopicConfig, *, age_ms: Callable[[], int], later_bytes: Callable[[], int]) -> bool:
-    """Return True if `remote.copy.lag.ms` and `.bytes` both keep a segment back. One without a limit does not count. Source: KIP-1241.
+def _is_delayed(
+    config: TopicConfig, *, age_ms: Callable[[], int], later_bytes: Callable[[], int]
+) -> bool:
+    """Return True if `remote.copy.lag.ms` and `.bytes` both keep a segment back.
 
-    Both end with the local retention, because no retention applies to a segment until it is uploaded.
+    One without a limit does not count. Source: KIP-1241.
+
+    Both end with the local retention, because no retention applies to a segment until it is
+    uploaded.
     """
-    lag_ms = min((limit for limit in (config.remote_copy_lag_ms, config.local_ms_max) if limit >= 0), default=-1)
-    lag_bytes = min((limit for limit in (config.remote_copy_lag_bytes, config.local_bytes_max) if limit >= 0), default=-1)
+    lag_ms = min(
+        (limit for limit in (config.remote_copy_lag_ms, config.local_ms_max) if limit >= 0),
+        default=-1,
+    )
+    lag_bytes = min(
+        (limit for limit in (config.remote_copy_lag_bytes, config.local_bytes_max) if limit >= 0),
+        default=-1,
+    )
     if lag_ms == 0 or lag_bytes == 0 or (lag_ms < 0 and lag_bytes < 0):
         return False
     return not 0 < lag_ms <= age_ms() and not 0 < lag_bytes <= later_bytes()

@@ -1,10 +1,11 @@
-"""Topics that are created on first use: a client's topic by Metadata, an internal topic by the first client that needs it.
+"""Topics that are created on first use: a client's topic by Metadata, an internal topic by the
+first client that needs it.
 
 So are the internal topics of Kafka Streams applications, for which the group coordinator asks.
 
-An internal topic gets as many replicas as its setting says, or as there are brokers. So it works on a laptop with one node.
-Brokers that start a little later still get their replicas, and so do brokers that are down at the moment. `internal_replicas`
-adds those that are missing later.
+An internal topic gets as many replicas as its setting says, or as there are brokers. So it works on
+a laptop with one node. Brokers that start a little later still get their replicas, and so do
+brokers that are down at the moment. `internal_replicas` adds those that are missing later.
 """
 
 from __future__ import annotations
@@ -28,9 +29,11 @@ from raftlog.protocol.apis import ApiKey
 
 CREATE_TIMEOUT_MS: Final = 10_000
 LEADERS_WAIT_MS: Final = 2_000  # Longest wait of FindCoordinator for an internal topic.
-BROKERS_WAIT_MS: Final = 5_000  # Longest wait for brokers that have not registered yet, before an internal topic is created.
+# Longest wait for brokers that have not registered yet, before an internal topic is created.
+BROKERS_WAIT_MS: Final = 5_000
 RETRY_PAUSE_MS: Final = 100
-TOPICS_IN_FLIGHT_MAX: Final = 1000  # No more topics are created at the same time. Clients ask again.
+# No more topics are created at the same time. Clients ask again.
+TOPICS_IN_FLIGHT_MAX: Final = 1000
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +41,14 @@ logger = logging.getLogger(__name__)
 class AutoTopics:
     """Asks the active controller to create topics, each at most once at a time."""
 
-    def __init__(self, settings: Settings, *, metadata: MetadataFollower, channel: ControllerRequests, clock: Clock) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        metadata: MetadataFollower,
+        channel: ControllerRequests,
+        clock: Clock,
+    ) -> None:
         self._settings = settings
         self._metadata = metadata
         self._channel = channel
@@ -48,36 +58,59 @@ class AutoTopics:
         self._background = BackgroundTasks()
 
     def create(self, names: Iterable[TopicName]) -> None:
-        """Begin to create topics. Their names must be legal. New metadata shows the result; a refusal is logged."""
+        """Begin to create topics.
+
+        Their names must be legal. New metadata shows the result; a refusal is logged.
+        """
         room = TOPICS_IN_FLIGHT_MAX - len(self._in_flight)
         wanted = [name for name in names if name not in self._in_flight][:room]
         self._in_flight.update(wanted)
-        for batch in ([name for name in wanted if name not in OWN_TOPICS], *([name] for name in wanted if name in OWN_TOPICS)):
+        for batch in (
+            [name for name in wanted if name not in OWN_TOPICS],
+            *([name] for name in wanted if name in OWN_TOPICS),
+        ):
             if batch:
                 self._background.spawn(self._create(batch))
 
     def create_configured(self, topics: Sequence[Mapping[str, Any]]) -> Mapping[TopicName, str]:
-        """Begin to create topics, given as in CreateTopics. Returns why some of them could not be created before."""
-        refusals = {topic["name"]: self._refusals[topic["name"]] for topic in topics if topic["name"] in self._refusals}
-        wanted = [topic for topic in topics if topic["name"] not in self._in_flight][: TOPICS_IN_FLIGHT_MAX - len(self._in_flight)]
+        """Begin to create topics, given as in CreateTopics.
+
+        Returns why some of them could not be created before.
+        """
+        refusals = {
+            topic["name"]: self._refusals[topic["name"]]
+            for topic in topics
+            if topic["name"] in self._refusals
+        }
+        wanted = [topic for topic in topics if topic["name"] not in self._in_flight][
+            : TOPICS_IN_FLIGHT_MAX - len(self._in_flight)
+        ]
         if wanted:
             self._in_flight.update(topic["name"] for topic in wanted)
             self._background.spawn(self._request(wanted))
         return refusals
 
     async def ensure(self, name: TopicName) -> None:
-        """Create an internal topic if it does not exist, and wait for its leaders. Raises CoordinatorNotAvailable if it takes long."""
+        """Create an internal topic if it does not exist, and wait for its leaders.
+
+        Raises CoordinatorNotAvailable if it takes long.
+        """
 
         def is_ready(image: MetadataImage) -> bool:
             topic = image.topics.get(name)
-            return topic is not None and all(partition.leader != NO_NODE for partition in topic.partitions.values())
+            return topic is not None and all(
+                partition.leader != NO_NODE for partition in topic.partitions.values()
+            )
 
         if is_ready(self._metadata.image):
             return
         if name not in self._metadata.image.topics:
             self.create([name])
-            if name in self._refusals:  # A wait would hold up all later requests of the client's connection, again and again.
-                raise CoordinatorNotAvailable(f"{name} could not be created: {self._refusals[name]}")
+            # A wait would hold up all later requests of the client's connection, again and again.
+            if name in self._refusals:
+                raise CoordinatorNotAvailable(
+                    f"{name} could not be created: {self._refusals[name]}"
+                )
         try:
             await self._metadata.wait_for(is_ready, timeout_ms=LEADERS_WAIT_MS)
         except RequestTimedOut:
@@ -88,7 +121,11 @@ class AutoTopics:
     def partition_of(self, name: TopicName, key: str) -> TopicPartition:
         """Return the partition of an internal topic that has a key, or will have it."""
         topic = self._metadata.image.topics.get(name)
-        count = OWN_TOPICS[name](self._settings).partition_count if topic is None else len(topic.partitions)
+        count = (
+            OWN_TOPICS[name](self._settings).partition_count
+            if topic is None
+            else len(topic.partitions)
+        )
         return TopicPartition(name, partition_of(key, count))
 
     async def close(self) -> None:
@@ -100,7 +137,9 @@ class AutoTopics:
         try:
             topics = [await self._topic(name) for name in names]
         except ApiError as error:
-            logger.warning("topics %s could not be created on first use: %s", ", ".join(names), error)
+            logger.warning(
+                "topics %s could not be created on first use: %s", ", ".join(names), error
+            )
             self._in_flight.difference_update(names)
         else:
             await self._request(topics)
@@ -111,29 +150,47 @@ class AutoTopics:
             self._refusals.clear()
         try:
             fields = {"topics": topics, "timeout": CREATE_TIMEOUT_MS, "validate_only": False}
-            answer = await self._channel.request(ApiKey.CREATE_TOPICS, fields, timeout_ms=CREATE_TIMEOUT_MS)
+            answer = await self._channel.request(
+                ApiKey.CREATE_TOPICS, fields, timeout_ms=CREATE_TIMEOUT_MS
+            )
             for topic in answer.topics:
                 code = ErrorCode(topic.error_code)
                 self._refusals.pop(topic.name, None)
                 if code not in (ErrorCode.none, ErrorCode.topic_already_exists):
                     self._refusals[topic.name] = topic.error_message or code.name
-                    logger.warning("topic %s could not be created on first use: %s %s", topic.name, code.name, topic.error_message or "")
+                    logger.warning(
+                        "topic %s could not be created on first use: %s %s",
+                        topic.name,
+                        code.name,
+                        topic.error_message or "",
+                    )
         except ApiError as error:
             self._refusals.update(dict.fromkeys(names, str(error)))
-            logger.warning("topics %s could not be created on first use: %s", ", ".join(names), error)
+            logger.warning(
+                "topics %s could not be created on first use: %s", ", ".join(names), error
+            )
         finally:
             self._in_flight.difference_update(names)
 
     async def _topic(self, name: TopicName) -> dict[str, Any]:
         """Return the topic as CreateTopics names it."""
-        partition_count, replication_factor = self._settings.num_partitions, self._settings.default_replication_factor
+        partition_count, replication_factor = (
+            self._settings.num_partitions,
+            self._settings.default_replication_factor,
+        )
         configs: dict[str, str] = {}
         if name in OWN_TOPICS:
             topic = OWN_TOPICS[name](self._settings)
-            partition_count, replication_factor = topic.partition_count, await self._count_machines(topic.replication_factor)
+            partition_count, replication_factor = (
+                topic.partition_count,
+                await self._count_machines(topic.replication_factor),
+            )
             configs = dict(topic.configs)
             if topic.min_isr is not None:
-                configs |= {"min.insync.replicas": str(min(topic.min_isr, replication_factor)), "unclean.leader.election.enable": "false"}
+                configs |= {
+                    "min.insync.replicas": str(min(topic.min_isr, replication_factor)),
+                    "unclean.leader.election.enable": "false",
+                }
         return {
             "name": name,
             "num_partitions": partition_count,
@@ -143,7 +200,8 @@ class AutoTopics:
         }
 
     async def _count_machines(self, wanted_count: int) -> int:
-        """Return `wanted_count`, or the number of machines with a registered broker if that is smaller.
+        """Return `wanted_count`, or the number of machines with a registered broker if that is
+        smaller.
 
         Wait up to BROKERS_WAIT_MS until enough are live. Raises CoordinatorNotAvailable if none is.
         """
@@ -151,14 +209,21 @@ class AutoTopics:
         deadline_ms = self._clock.monotonic_ms() + BROKERS_WAIT_MS
         while True:
             image = self._metadata.image
-            # On combined nodes the voters tell how many machines there will be before the last has registered.
+            # On combined nodes the voters tell how many machines there will be before the last has
+            # registered.
             known_count = machine_count(image.brokers.values())
             expected_count = max(known_count, len(settings.voters) if settings.is_controller else 0)
-            live_count = machine_count(broker for broker in image.brokers.values() if not broker.fenced)
-            if live_count >= min(wanted_count, expected_count) or (live_count and self._clock.monotonic_ms() >= deadline_ms):
+            live_count = machine_count(
+                broker for broker in image.brokers.values() if not broker.fenced
+            )
+            if live_count >= min(wanted_count, expected_count) or (
+                live_count and self._clock.monotonic_ms() >= deadline_ms
+            ):
                 return min(known_count, wanted_count)
             try:
-                await self._metadata.wait_for(lambda newer, seen=image: newer is not seen, timeout_ms=RETRY_PAUSE_MS)  # type: ignore[misc]
+                await self._metadata.wait_for(
+                    lambda newer, seen=image: newer is not seen, timeout_ms=RETRY_PAUSE_MS
+                )  # type: ignore[misc]
             except ApiError:
                 if self._clock.monotonic_ms() >= deadline_ms + CREATE_TIMEOUT_MS:
                     raise CoordinatorNotAvailable("no broker is live") from None

@@ -19,9 +19,19 @@ CONNECT_TIMEOUT_MS: Final = 5000
 
 
 class BrokerChannels:
-    """The connections to other brokers. They are opened when they are needed. Requests to one broker are pipelined."""
+    """The connections to other brokers.
 
-    def __init__(self, environment: Environment, settings: Settings, metadata: MetadataFollower, *, client_id: str) -> None:
+    They are opened when they are needed. Requests to one broker are pipelined.
+    """
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: Settings,
+        metadata: MetadataFollower,
+        *,
+        client_id: str,
+    ) -> None:
         self._network = environment.network
         self._listener = settings.inter_broker_listener_name
         self.login = PeerLogin(settings, self._listener)
@@ -31,8 +41,13 @@ class BrokerChannels:
         self._is_closed = False
         metadata.subscribe(self._metadata_changed)
 
-    async def request(self, node_id: NodeId, api_key: int, fields: Mapping[str, Any], *, timeout_ms: int) -> Fields:
-        """Return the broker's response. Raises UnsupportedVersion, and PeerUnreachable, also if the broker is fenced meanwhile."""
+    async def request(
+        self, node_id: NodeId, api_key: int, fields: Mapping[str, Any], *, timeout_ms: int
+    ) -> Fields:
+        """Return the broker's response.
+
+        Raises UnsupportedVersion, and PeerUnreachable, also if the broker is fenced meanwhile.
+        """
         peer = await self._connected(node_id)
         return await peer.request(api_key, fields, timeout_ms=timeout_ms)
 
@@ -45,8 +60,11 @@ class BrokerChannels:
     async def _connected(self, node_id: NodeId) -> PeerConnection:
         opening = self._peers.get(node_id)
         if opening is None or (opening.done() and _peer_of(opening) is None):
-            opening = self._peers[node_id] = asyncio.get_running_loop().create_task(self._open(node_id))
-            opening.add_done_callback(_peer_of)  # Marks the error as seen, so that asyncio does not log it.
+            opening = self._peers[node_id] = asyncio.get_running_loop().create_task(
+                self._open(node_id)
+            )
+            # Marks the error as seen, so that asyncio does not log it.
+            opening.add_done_callback(_peer_of)
         await asyncio.wait({opening})
         if opening.cancelled():
             raise PeerUnreachable(f"broker {node_id} is not available any more")
@@ -58,11 +76,19 @@ class BrokerChannels:
         if endpoint is None or self._is_closed:
             raise PeerUnreachable(f"broker {node_id} is not available")
         return await PeerConnection.open(
-            self._network, endpoint.host, endpoint.port, client_id=self._client_id, timeout_ms=CONNECT_TIMEOUT_MS, login=self.login
+            self._network,
+            endpoint.host,
+            endpoint.port,
+            client_id=self._client_id,
+            timeout_ms=CONNECT_TIMEOUT_MS,
+            login=self.login,
         )
 
     def _metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        """Close the connections to brokers that were fenced, removed or started again. They may never answer."""
+        """Close the connections to brokers that were fenced, removed or started again.
+
+        They may never answer.
+        """
         for node_id in delta.changed_brokers & self._peers.keys():
             self._drop(node_id)
 

@@ -1,7 +1,9 @@
-"""Sends a broker's requests to the active controller, over one connection, and repeats them until they time out.
+"""Sends a broker's requests to the active controller, over one connection, and repeats them until
+they time out.
 
-`controller_is` tells it which node is the active controller: the local quorum knows on a combined node, the metadata fetcher
-on a broker-only node. While this is unknown, it tries one voter after the other.
+`controller_is` tells it which node is the active controller: the local quorum knows on a combined
+node, the metadata fetcher on a broker-only node. While this is unknown, it tries one voter after
+the other.
 """
 
 from __future__ import annotations
@@ -23,10 +25,12 @@ from raftlog.protocol.messages import Fields, encode_request_header
 from raftlog.protocol.principals import encode_principal
 from raftlog.quorum.membership.controllers import Controller, Controllers
 
-RETRY_PAUSE_MS_MIN: Final = 10  # After a failed try; doubles up to the maximum. A change of leadership ends it at once.
+# After a failed try; doubles up to the maximum. A change of leadership ends it at once.
+RETRY_PAUSE_MS_MIN: Final = 10
 RETRY_PAUSE_MS_MAX: Final = 100
 CONNECT_TIMEOUT_MS: Final = 1000  # Then the next controller is tried.
-TRY_TIMEOUT_MS: Final = 10_000  # For one attempt, so that a hanging controller does not use up a request's whole timeout.
+# For one attempt, so that a hanging controller does not use up a request's whole timeout.
+TRY_TIMEOUT_MS: Final = 10_000
 
 logger = logging.getLogger(__name__)
 
@@ -39,16 +43,29 @@ class ControllerRequests(Protocol):
 
 
 class Forwarded(NamedTuple):
-    """The response frame to a client's request. `is_repeat` is True if an earlier attempt may have taken effect as well."""
+    """The response frame to a client's request.
+
+    `is_repeat` is True if an earlier attempt may have taken effect as well.
+    """
 
     frame: Buffer
     is_repeat: bool
 
 
 class ControllerChannel:
-    """Requests to the active controller. Requests of one channel are pipelined on one connection."""
+    """Requests to the active controller.
 
-    def __init__(self, settings: Settings, environment: Environment, *, client_id: str, controllers: Controllers | None = None) -> None:
+    Requests of one channel are pipelined on one connection.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        environment: Environment,
+        *,
+        client_id: str,
+        controllers: Controllers | None = None,
+    ) -> None:
         """`controllers` says where they are. Default: as in the settings."""
         self._environment = environment
         self._client_id = client_id
@@ -63,14 +80,18 @@ class ControllerChannel:
         self._changed = asyncio.Event()
         self._closed = False
         self._on_lost: Callable[[], None] | None = None
-        self.versions: Mapping[int, tuple[int, int]] = {}  # The API versions of the controller that was connected last.
+        # The API versions of the controller that was connected last.
+        self.versions: Mapping[int, tuple[int, int]] = {}
 
     def on_lost(self, callback: Callable[[], None]) -> None:
         """Call `callback` each time the current connection breaks."""
         self._on_lost = callback
 
     def controller_is(self, node_id: NodeId) -> None:
-        """Set the active controller (NO_NODE if there is none). Open requests to another node are sent again to this one."""
+        """Set the active controller (NO_NODE if there is none).
+
+        Open requests to another node are sent again to this one.
+        """
         if node_id == self._known:
             return
         self._known = node_id
@@ -79,16 +100,30 @@ class ControllerChannel:
                 self._drop(self._peer)
             self._changed.set()
 
-    async def request(self, api_key: int, fields: Mapping[str, Any], *, timeout_ms: int, version: int | None = None) -> Fields:
+    async def request(
+        self,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        timeout_ms: int,
+        version: int | None = None,
+    ) -> Fields:
         """Return the active controller's response. It may contain any error except NOT_CONTROLLER.
 
-        If the connection breaks, the request is sent again although it may have taken effect: send only requests that can
-        be repeated. Raises RequestTimedOut.
+        If the connection breaks, the request is sent again although it may have taken effect: send
+        only requests that can be repeated. Raises RequestTimedOut.
         """
         answer, _ = await self._request(api_key, fields, timeout_ms=timeout_ms, version=version)
         return answer
 
-    async def _request(self, api_key: int, fields: Mapping[str, Any], *, timeout_ms: int, version: int | None = None) -> tuple[Fields, bool]:
+    async def _request(
+        self,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        timeout_ms: int,
+        version: int | None = None,
+    ) -> tuple[Fields, bool]:
         """Return the response, and True if an earlier attempt was sent as well."""
         was_sent = is_sent = False
         deadline_ms = self._environment.clock.monotonic_ms() + timeout_ms
@@ -97,15 +132,25 @@ class ControllerChannel:
         while True:
             left_ms = deadline_ms - self._environment.clock.monotonic_ms()
             if left_ms <= 0 or self._closed:
-                raise RequestTimedOut(f"no active controller answered within {timeout_ms} ms: {problem}")
+                raise RequestTimedOut(
+                    f"no active controller answered within {timeout_ms} ms: {problem}"
+                )
             self._changed.clear()
             try:
                 peer = await self._connected()
                 was_sent, is_sent = is_sent, True
-                answer = await peer.request(api_key, fields, version=version, timeout_ms=min(left_ms, TRY_TIMEOUT_MS))
-                if getattr(answer, "error_code", None) == ErrorCode.inconsistent_cluster_id and not self._controllers.is_configured(self._place):
+                answer = await peer.request(
+                    api_key, fields, version=version, timeout_ms=min(left_ms, TRY_TIMEOUT_MS)
+                )
+                if getattr(
+                    answer, "error_code", None
+                ) == ErrorCode.inconsistent_cluster_id and not self._controllers.is_configured(
+                    self._place
+                ):
                     self._drop(peer)
-                    raise PeerUnreachable(f"the controller at {peer.peer} belongs to another cluster")
+                    raise PeerUnreachable(
+                        f"the controller at {peer.peer} belongs to another cluster"
+                    )
                 if not _says_not_controller(answer):
                     return answer, was_sent
                 problem = f"node {self._peer_node} is not the active controller"
@@ -117,12 +162,16 @@ class ControllerChannel:
             pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
 
     async def forward(self, context: RequestContext, body: Buffer, *, timeout_ms: int) -> Forwarded:
-        """Forward a client's request to the active controller and return the response frame for that client.
+        """Forward a client's request to the active controller and return the response frame for
+        that client.
 
-        `body` is the request without its header; it is copied. Raises RequestTimedOut, NotController, and UnsupportedVersion if the
-        controller has another release, without this version. Source: KIP-590.
+        `body` is the request without its header; it is copied. Raises RequestTimedOut,
+        NotController, and UnsupportedVersion if the controller has another release, without this
+        version. Source: KIP-590.
         """
-        header = encode_request_header(context.api_key, context.api_version, context.correlation_id, context.client_id)
+        header = encode_request_header(
+            context.api_key, context.api_version, context.correlation_id, context.client_id
+        )
         envelope = {
             "request_data": bytes(header) + bytes(body),
             "request_principal": encode_principal(context.principal),
@@ -131,9 +180,14 @@ class ControllerChannel:
         answer, is_repeat = await self._request(ApiKey.ENVELOPE, envelope, timeout_ms=timeout_ms)
         low, high = self.versions.get(context.api_key, (1, 0))
         if answer.error_code != ErrorCode.none and not low <= context.api_version <= high:
-            raise UnsupportedVersion(f"the active controller has another release, without {api_name(context.api_key)} v{context.api_version}")
+            raise UnsupportedVersion(
+                "the active controller has another release, "
+                f"without {api_name(context.api_key)} v{context.api_version}"
+            )
         if answer.error_code != ErrorCode.none or answer.response_data is None:
-            raise NotController(f"the controller refused the envelope: {ErrorCode(answer.error_code).name}")
+            raise NotController(
+                f"the controller refused the envelope: {ErrorCode(answer.error_code).name}"
+            )
         return Forwarded(answer.response_data, is_repeat)
 
     async def close(self) -> None:
@@ -165,12 +219,26 @@ class ControllerChannel:
     async def _connect(self) -> PeerConnection:
         node_id, host, port = place = self._controllers.choose(self._known, self._turn)
         peer = await PeerConnection.open(
-            self._environment.network, host, port, client_id=self._client_id, timeout_ms=CONNECT_TIMEOUT_MS, login=self.login
+            self._environment.network,
+            host,
+            port,
+            client_id=self._client_id,
+            timeout_ms=CONNECT_TIMEOUT_MS,
+            login=self.login,
         )
         if self._closed or self._known not in (node_id, NO_NODE):
             peer.close()
-            raise PeerUnreachable("this node is stopping" if self._closed else f"node {node_id} is not the active controller any more")
-        self._peer, self._peer_node, self._place, self.versions = peer, node_id, place, peer.versions
+            raise PeerUnreachable(
+                "this node is stopping"
+                if self._closed
+                else f"node {node_id} is not the active controller any more"
+            )
+        self._peer, self._peer_node, self._place, self.versions = (
+            peer,
+            node_id,
+            place,
+            peer.versions,
+        )
         peer.on_close(lambda: self._lost(peer))
         return peer
 
@@ -179,7 +247,11 @@ class ControllerChannel:
             self._on_lost()
 
     def _not_controller(self, peer: PeerConnection) -> None:
-        """Try the next voter. A node that has just won the election is not active yet; it is asked again, unless it has moved."""
+        """Try the next voter.
+
+        A node that has just won the election is not active yet; it is asked again, unless it has
+        moved.
+        """
         if self._known != self._peer_node or self._controllers.get(self._known) != self._place:
             self._turn += 1
             self._drop(peer)
@@ -198,7 +270,10 @@ class ControllerChannel:
 
 
 def _says_not_controller(answer: Fields) -> bool:
-    """True if the node was not the active controller, or ceased to be. CreateTopics has no error of its own, but one for each topic."""
+    """True if the node was not the active controller, or ceased to be.
+
+    CreateTopics has no error of its own, but one for each topic.
+    """
     results = [answer] if hasattr(answer, "error_code") else getattr(answer, "topics", ())
     return any(result.error_code == ErrorCode.not_controller for result in results)
 

@@ -1,7 +1,8 @@
-"""The current settings of a node: those it was started with, overridden by the configs in the metadata log (KIP-226).
+"""The current settings of a node: those it was started with, overridden by the configs in the
+metadata log (KIP-226).
 
-A component whose settings can change has a method `reconfigure(settings)` and subscribes it here. The method is called on
-the event loop each time a setting changes.
+A component whose settings can change has a method `reconfigure(settings)` and subscribes it here.
+The method is called on the event loop each time a setting changes.
 """
 
 from __future__ import annotations
@@ -20,8 +21,11 @@ from raftlog.errors import RaftlogError
 
 Reconfigure: TypeAlias = Callable[[Settings], None]
 
-# A move sets these on a broker to recognize its own throttle later. The throttle works, so a warning would mislead.
-THROTTLE_MARKS: Final = frozenset({"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"})
+# A move sets these on a broker to recognize its own throttle later. The throttle works, so a
+# warning would mislead.
+THROTTLE_MARKS: Final = frozenset(
+    {"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"}
+)
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +42,9 @@ class DynamicSettings:
         self._log_ignored(settings.ignored)
 
     def subscribe(self, reconfigure: Reconfigure) -> None:
-        """Call `reconfigure` after each change, and now if the settings already differ from those at the start."""
+        """Call `reconfigure` after each change, and now if the settings already differ from those
+        at the start.
+        """
         self._parts.append(reconfigure)
         if self.current != self.static:
             reconfigure(self.current)
@@ -48,10 +54,14 @@ class DynamicSettings:
 
     def _log_ignored(self, names: Iterable[str]) -> None:
         """Log the names that are not raftlog's, each once."""
-        new = sorted(name for name in set(names) - KEYS.keys() - self._logged if listener_key(name) is None)
+        new = sorted(
+            name for name in set(names) - KEYS.keys() - self._logged if listener_key(name) is None
+        )
         if new:
             shown = (f"{name} (now {FORMER[name]})" if FORMER.get(name) else name for name in new)
-            logger.warning("ignoring Kafka settings that have no effect in raftlog: %s", ", ".join(shown))
+            logger.warning(
+                "ignoring Kafka settings that have no effect in raftlog: %s", ", ".join(shown)
+            )
             self._logged.update(new)
 
     def apply_metadata(self, image: MetadataImage, delta: MetadataDelta) -> None:
@@ -65,11 +75,19 @@ class DynamicSettings:
         for name, key in KEYS.items():
             old, new = getattr(before, key.field), getattr(self.current, key.field)
             if old != new:
-                logger.info("%s changed from %s to %s", name, *(("[hidden]",) * 2 if key.is_sensitive else (text_of(old), text_of(new))))
+                logger.info(
+                    "%s changed from %s to %s",
+                    name,
+                    *(("[hidden]",) * 2 if key.is_sensitive else (text_of(old), text_of(new))),
+                )
         for reconfigure in self._parts:
             try:
                 reconfigure(self.current)
             except Exception as error:  # The other components still get the new settings.
-                reason = str(error) if isinstance(error, RaftlogError) else f"{type(error).__name__}: {error}"
+                reason = (
+                    str(error)
+                    if isinstance(error, RaftlogError)
+                    else f"{type(error).__name__}: {error}"
+                )
                 logger.error("could not apply the new settings: %s", reason)
                 logger.debug("traceback:", exc_info=error)

@@ -1,8 +1,10 @@
-"""Gives internal topics the number of replicas that the settings ask for, once there are brokers on enough machines.
+"""Gives internal topics the number of replicas that the settings ask for, once there are brokers on
+enough machines.
 
-A topic that was created while a broker was missing, or before the cluster grew, has fewer. Then one dead broker could stop all
-transactions. The broker that leads the topic's first partition asks the controller for the missing replicas. It leaves a topic alone
-if its partitions differ in their number of replicas: an administrator has moved them.
+A topic that was created while a broker was missing, or before the cluster grew, has fewer. Then one
+dead broker could stop all transactions. The broker that leads the topic's first partition asks the
+controller for the missing replicas. It leaves a topic alone if its partitions differ in their
+number of replicas: an administrator has moved them.
 """
 
 from __future__ import annotations
@@ -26,7 +28,9 @@ from raftlog.errors import ApiError, ErrorCode, error_for
 from raftlog.ids import NodeId, TopicName
 from raftlog.protocol.apis import ApiKey
 
-SETTLED_MS: Final = 10_000  # Wait until the set of brokers has not changed for this long: several may start one after the other.
+# Wait until the set of brokers has not changed for this long: several may start one after the
+# other.
+SETTLED_MS: Final = 10_000
 REQUEST_TIMEOUT_MS: Final = 10_000
 MIN_ISR: Final = "min.insync.replicas"
 
@@ -36,7 +40,14 @@ logger = logging.getLogger(__name__)
 class InternalReplicas:
     """Looks at the internal topics after each change of them or of the brokers."""
 
-    def __init__(self, settings: Settings, *, metadata: MetadataFollower, channel: ControllerRequests, clock: Clock) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        metadata: MetadataFollower,
+        channel: ControllerRequests,
+        clock: Clock,
+    ) -> None:
         self._settings = settings
         self._metadata = metadata
         self._channel = channel
@@ -59,7 +70,11 @@ class InternalReplicas:
 
     async def _add_when_settled(self) -> None:
         try:
-            while wanted := {name: factor for name in OWN_TOPICS if (factor := self._wanted(self._metadata.image, name))}:
+            while wanted := {
+                name: factor
+                for name in OWN_TOPICS
+                if (factor := self._wanted(self._metadata.image, name))
+            }:
                 left_ms = self._changed_ms + SETTLED_MS - self._clock.monotonic_ms()
                 if left_ms > 0:
                     await asyncio.sleep(left_ms / 1000)
@@ -68,18 +83,29 @@ class InternalReplicas:
                     try:
                         await self._add(name, factor)
                     except ApiError as error:
-                        logger.warning("%s could not get %d replicas, trying again: %s", name, factor, error)
+                        logger.warning(
+                            "%s could not get %d replicas, trying again: %s", name, factor, error
+                        )
                 self._changed_ms = self._clock.monotonic_ms()
         finally:
             self._is_waiting = False
 
     def _wanted(self, image: MetadataImage, name: TopicName) -> int | None:
-        """Return the number of replicas that a topic should get now, or None if nothing is to be done here."""
+        """Return the number of replicas that a topic should get now, or None if nothing is to be
+        done here.
+        """
         topic = image.topics.get(name)
-        if topic is None or 0 not in topic.partitions or topic.partitions[0].leader != self._settings.node_id:
+        if (
+            topic is None
+            or 0 not in topic.partitions
+            or topic.partitions[0].leader != self._settings.node_id
+        ):
             return None
         factor = OWN_TOPICS[name](self._settings).replication_factor
-        counts = {0 if partition.reassigning else len(partition.replicas) for partition in topic.partitions.values()}
+        counts = {
+            0 if partition.reassigning else len(partition.replicas)
+            for partition in topic.partitions.values()
+        }
         machines = machine_count(image.brokers[node_id] for node_id in _live(image))
         return factor if len(counts) == 1 and 0 < min(counts) < factor <= machines else None
 
@@ -89,15 +115,27 @@ class InternalReplicas:
         topic = image.topics[name]
         former = len(topic.partitions[0].replicas)
         min_isr = OWN_TOPICS[name](self._settings).min_isr
-        if min_isr is not None and former < min_isr:  # It was lowered to the number of replicas when the topic was created. Raise it again.
+        # It was lowered to the number of replicas when the topic was created. Raise it again.
+        if min_isr is not None and former < min_isr:
             change = {"name": MIN_ISR, "config_operation": 0, "value": str(min(min_isr, factor))}
             resource = {"resource_type": RESOURCE_TOPIC, "resource_name": name, "configs": [change]}
             fields = {"resources": [resource], "validate_only": False}
-            answer = await self._channel.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=REQUEST_TIMEOUT_MS)
+            answer = await self._channel.request(
+                ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=REQUEST_TIMEOUT_MS
+            )
             _check(*answer.responses)
-        partitions = [{"partition_index": number, "replicas": replicas} for number, replicas in extended(image, topic, factor).items()]
-        fields = {"timeout": REQUEST_TIMEOUT_MS, "allow_replication_factor_change": True, "topics": [{"name": name, "partitions": partitions}]}
-        answer = await self._channel.request(ApiKey.ALTER_PARTITION_REASSIGNMENTS, fields, timeout_ms=REQUEST_TIMEOUT_MS)
+        partitions = [
+            {"partition_index": number, "replicas": replicas}
+            for number, replicas in extended(image, topic, factor).items()
+        ]
+        fields = {
+            "timeout": REQUEST_TIMEOUT_MS,
+            "allow_replication_factor_change": True,
+            "topics": [{"name": name, "partitions": partitions}],
+        }
+        answer = await self._channel.request(
+            ApiKey.ALTER_PARTITION_REASSIGNMENTS, fields, timeout_ms=REQUEST_TIMEOUT_MS
+        )
         _check(answer, *(result for response in answer.responses for result in response.partitions))
         logger.info("%s gets %d replicas instead of %d", name, factor, former)
 
@@ -110,20 +148,44 @@ def _check(*results: Any) -> None:
 
 
 def _live(image: MetadataImage) -> list[NodeId]:
-    return sorted(broker.node_id for broker in image.brokers.values() if not broker.fenced and not broker.in_controlled_shutdown)
+    return sorted(
+        broker.node_id
+        for broker in image.brokers.values()
+        if not broker.fenced and not broker.in_controlled_shutdown
+    )
 
 
 def extended(image: MetadataImage, topic: Topic, factor: int) -> Mapping[int, tuple[NodeId, ...]]:
-    """Return all partitions of a topic with `factor` replicas. New ones go to other machines: in other racks first, then with few of them."""
+    """Return all partitions of a topic with `factor` replicas.
+
+    New ones go to other machines: in other racks first, then with few of them.
+    """
     live = _live(image)
     machines = {node_id: broker.machine for node_id, broker in image.brokers.items()}
-    load = Counter(node_id for partition in topic.partitions.values() for node_id in partition.replicas)
+    load = Counter(
+        node_id for partition in topic.partitions.values() for node_id in partition.replicas
+    )
     result: dict[int, tuple[NodeId, ...]] = {}
     for number, partition in sorted(topic.partitions.items()):
         replicas = list(partition.replicas)
-        while len(replicas) < factor and (free := [node_id for node_id in live if machines[node_id] not in map(machines.get, replicas)]):
-            racks = Counter(image.brokers[node_id].rack for node_id in replicas if node_id in image.brokers)
-            replicas.append(min(free, key=lambda node_id: (racks[image.brokers[node_id].rack], load[node_id], node_id)))
+        while len(replicas) < factor and (
+            free := [
+                node_id for node_id in live if machines[node_id] not in map(machines.get, replicas)
+            ]
+        ):
+            racks = Counter(
+                image.brokers[node_id].rack for node_id in replicas if node_id in image.brokers
+            )
+            replicas.append(
+                min(
+                    free,
+                    key=lambda node_id: (
+                        racks[image.brokers[node_id].rack],
+                        load[node_id],
+                        node_id,
+                    ),
+                )
+            )
             load[replicas[-1]] += 1
         result[number] = tuple(replicas)
     return result

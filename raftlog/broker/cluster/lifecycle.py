@@ -1,9 +1,12 @@
-"""Registers the broker with the controller and sends heartbeats. Handles fencing and controlled shutdown.
+"""Registers the broker with the controller and sends heartbeats.
 
-The heartbeats have a connection of their own. If the process dies, this connection closes, and the controller notices at once
-instead of after the session timeout.
+Handles fencing and controlled shutdown.
 
-A process acts only under the epoch of its own registration. If another one has taken its id since, it stops.
+The heartbeats have a connection of their own. If the process dies, this connection closes, and the
+controller notices at once instead of after the session timeout.
+
+A process acts only under the epoch of its own registration. If another one has taken its id since,
+it stops.
 Source: KIP-631, KIP-903.
 """
 
@@ -30,19 +33,29 @@ from raftlog.errors import ApiError, ErrorCode, RaftlogError, RequestTimedOut, e
 from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, DirectoryId
 from raftlog.protocol.apis import ApiKey
 
-FENCED_PAUSE_MS: Final = 20  # Between heartbeats while the broker waits to be unfenced or to shut down.
-LEAVING_SILENCE_MS_MAX: Final = 2000  # A shutdown waits this long for an active controller. Longer than an election takes.
-HEARTBEATS_PER_TRY: Final = 3  # A controller that does not answer for so many intervals may have vanished.
+# Between heartbeats while the broker waits to be unfenced or to shut down.
+FENCED_PAUSE_MS: Final = 20
+# A shutdown waits this long for an active controller. Longer than an election takes.
+LEAVING_SILENCE_MS_MAX: Final = 2000
+# A controller that does not answer for so many intervals may have vanished.
+HEARTBEATS_PER_TRY: Final = 3
 CUT_OFF_HEARTBEATS: Final = 2  # One late response may be a short network problem.
-RETRY_PAUSE_MS_MIN: Final = 50  # After a refused registration or heartbeat. Doubles up to the maximum.
+# After a refused registration or heartbeat. Doubles up to the maximum.
+RETRY_PAUSE_MS_MIN: Final = 50
 RETRY_PAUSE_MS_MAX: Final = 500
-YIELD_MS_MAX: Final = 3_000  # An unregistered broker that was not heard for long waits so long before it registers again.
-UNEXPLAINED_MS_MAX: Final = 5_000  # The controller refuses the epoch for so long, and the metadata here does not show why.
+# An unregistered broker that was not heard for long waits so long before it registers again.
+YIELD_MS_MAX: Final = 3_000
+# The controller refuses the epoch for so long, and the metadata here does not show why.
+UNEXPLAINED_MS_MAX: Final = 5_000
 
 # A cluster's id is fixed at formatting: no further try can succeed.
-FATAL_AT_REGISTRATION: Final = frozenset({ErrorCode.inconsistent_cluster_id, ErrorCode.unsupported_version})
+FATAL_AT_REGISTRATION: Final = frozenset(
+    {ErrorCode.inconsistent_cluster_id, ErrorCode.unsupported_version}
+)
 # The controller no longer knows this registration.
-LOST_REGISTRATION: Final = frozenset({ErrorCode.stale_broker_epoch, ErrorCode.broker_id_not_registered})
+LOST_REGISTRATION: Final = frozenset(
+    {ErrorCode.stale_broker_epoch, ErrorCode.broker_id_not_registered}
+)
 
 logger = logging.getLogger(__name__)
 
@@ -81,7 +94,10 @@ class LogDirectory(Protocol):
 
 
 class BrokerLifecycle:
-    """Keeps this broker registered. `start`, then `ready_to_serve` once its replicas are up, then `wait_until_unfenced`."""
+    """Keeps this broker registered.
+
+    `start`, then `ready_to_serve` once its replicas are up, then `wait_until_unfenced`.
+    """
 
     def __init__(
         self,
@@ -101,13 +117,14 @@ class BrokerLifecycle:
         wants_to_resign: Callable[[], bool] = lambda: False,
         on_fatal: Callable[[str], None],
     ) -> None:
-        """`channel` must not be shared; `close` closes it. `endpoints` are the advertised ones, with real ports.
-        `closed_in` is the epoch of the registration before this start if all logs were closed cleanly in it: then this broker has all
-        records that it had.
+        """`channel` must not be shared; `close` closes it. `endpoints` are the advertised ones,
+        with real ports. `closed_in` is the epoch of the registration before this start if all logs
+        were closed cleanly in it: then this broker has all records that it had.
 
         `on_predecessor` gets the earlier registrations with this id that the metadata shows.
-        `wants_to_resign` is asked before each heartbeat. It returns True if other brokers should take over because a disk hangs.
-        `on_fatal` gets the reason if the controller refuses to register this broker again, or if it was replaced: the node must stop.
+        `wants_to_resign` is asked before each heartbeat. It returns True if other brokers should
+        take over because a disk hangs. `on_fatal` gets the reason if the controller refuses to
+        register this broker again, or if it was replaced: the node must stop.
         """
         self._on_fatal = on_fatal
         self._settings = settings
@@ -137,13 +154,20 @@ class BrokerLifecycle:
         metadata.subscribe(lambda image, _delta: self._follow(image))
 
     def start(self) -> None:
-        self._channel.on_lost(self._wake.set)  # Reconnect at once: the controller takes a broker without a connection for dead.
-        self._task = asyncio.get_running_loop().create_task(lasting(self._run, "the heartbeat to the controller"), name="broker-lifecycle")
+        # Reconnect at once: the controller takes a broker without a connection for dead.
+        self._channel.on_lost(self._wake.set)
+        self._task = asyncio.get_running_loop().create_task(
+            lasting(self._run, "the heartbeat to the controller"), name="broker-lifecycle"
+        )
 
     def _follow(self, image: MetadataImage) -> None:
         """Stop the node if the image shows a successor."""
         broker = image.brokers.get(self._settings.node_id)
-        if broker is None or broker.incarnation_id == self.incarnation_id or self.state is State.STOPPED:
+        if (
+            broker is None
+            or broker.incarnation_id == self.incarnation_id
+            or self.state is State.STOPPED
+        ):
             return
         if self.broker_epoch == NO_BROKER_EPOCH or broker.epoch < self.broker_epoch:
             self._on_predecessor(broker)
@@ -154,13 +178,19 @@ class BrokerLifecycle:
     def _replaced(self, sign: str) -> None:
         self._move(State.STOPPED)
         self._wake.set()
-        self._on_fatal(f"{sign}. This process was replaced, and stops. Start it again only if the other one is gone for good")
+        self._on_fatal(
+            f"{sign}. This process was replaced, and stops. "
+            "Start it again only if the other one is gone for good"
+        )
 
     async def wait_until_registered(self, *, waits_for_quorum: bool = False) -> BrokerEpoch:
-        """Return the epoch of the registration. Raises RegistrationRefused; RequestTimedOut after initial.broker.registration.timeout.ms.
+        """Return the epoch of the registration.
 
-        After a restart of the whole cluster no controller is active before it has read the metadata log. That does not count.
-        With `waits_for_quorum`, no time counts in which no controller has answered.
+        Raises RegistrationRefused; RequestTimedOut after initial.broker.registration.timeout.ms.
+
+        After a restart of the whole cluster no controller is active before it has read the metadata
+        log. That does not count. With `waits_for_quorum`, no time counts in which no controller has
+        answered.
         """
         timeout_ms = self._settings.initial_broker_registration_timeout_ms
         while True:
@@ -170,11 +200,19 @@ class BrokerLifecycle:
                     return await asyncio.shield(self._registered)
             except TimeoutError:
                 if self._is_duplicate:
-                    raise RegistrationRefused(f"{self._duplicate}. Stop it first, or give this node another node.id") from None
+                    raise RegistrationRefused(
+                        f"{self._duplicate}. Stop it first, or give this node another node.id"
+                    ) from None
                 if waits_for_quorum and not self._answered_ms:
-                    logger.warning("no controller has registered this broker within %d ms; it continues to wait", timeout_ms)
+                    logger.warning(
+                        "no controller has registered this broker within %d ms; "
+                        "it continues to wait",
+                        timeout_ms,
+                    )
                 elif self._answered_ms or self._metadata.image.offset == offset:
-                    raise RequestTimedOut(f"no controller registered this broker within {timeout_ms} ms") from None
+                    raise RequestTimedOut(
+                        f"no controller registered this broker within {timeout_ms} ms"
+                    ) from None
 
     @property
     def _duplicate(self) -> str:
@@ -194,21 +232,34 @@ class BrokerLifecycle:
         self._wake.set()
 
     async def wait_until_unfenced(self) -> None:
-        """Return when the controller has unfenced this broker for the first time. Clients may connect then."""
+        """Return when the controller has unfenced this broker for the first time.
+
+        Clients may connect then.
+        """
         await asyncio.shield(self._unfenced)
 
     def controller_is(self, node_id: int) -> None:
-        """Set the active controller and send it a heartbeat, so that it notices if this connection closes."""
+        """Set the active controller and send it a heartbeat, so that it notices if this connection
+        closes.
+        """
         self._channel.controller_is(node_id)
         self._wake.set()
 
     def is_cut_off(self) -> bool:
-        """True if no controller has answered for CUT_OFF_HEARTBEATS intervals. Other brokers may lead this broker's partitions by now."""
+        """True if no controller has answered for CUT_OFF_HEARTBEATS intervals.
+
+        Other brokers may lead this broker's partitions by now.
+        """
         silence_ms = self._environment.clock.monotonic_ms() - self._answered_ms
-        return self.state in (State.RUNNING, State.FENCED) and silence_ms > CUT_OFF_HEARTBEATS * self._settings.broker_heartbeat_interval_ms
+        return (
+            self.state in (State.RUNNING, State.FENCED)
+            and silence_ms > CUT_OFF_HEARTBEATS * self._settings.broker_heartbeat_interval_ms
+        )
 
     async def leave(self, *, timeout_ms: int) -> bool:
-        """Ask the controller to move leadership to other brokers. Return True if that was done within `timeout_ms`.
+        """Ask the controller to move leadership to other brokers.
+
+        Return True if that was done within `timeout_ms`.
 
         If no controller answers, for example because the whole cluster stops, this returns earlier.
         """
@@ -220,9 +271,15 @@ class BrokerLifecycle:
         began_ms = self._answered_ms = clock.monotonic_ms()
         while not self._released.done():
             now_ms = clock.monotonic_ms()
-            left_ms = min(began_ms + timeout_ms, self._answered_ms + LEAVING_SILENCE_MS_MAX) - now_ms
+            left_ms = (
+                min(began_ms + timeout_ms, self._answered_ms + LEAVING_SILENCE_MS_MAX) - now_ms
+            )
             if left_ms <= 0:
-                logger.warning("controlled shutdown: the controller did not move all leaders away within %d ms; stopping anyway", now_ms - began_ms)
+                logger.warning(
+                    "controlled shutdown: the controller did not move all leaders away within %d "
+                    "ms; stopping anyway",
+                    now_ms - began_ms,
+                )
                 return False
             await asyncio.wait([self._released], timeout=left_ms / 1000)
         return True
@@ -248,7 +305,9 @@ class BrokerLifecycle:
         while self.state is not State.STOPPED:
             try:
                 self._wake.clear()
-                wait_ms = await (self._register() if self.state is State.REGISTERING else self._heartbeat())
+                wait_ms = await (
+                    self._register() if self.state is State.REGISTERING else self._heartbeat()
+                )
                 pause_ms = RETRY_PAUSE_MS_MIN
             except RegistrationRefused as error:
                 if self._registered.done():
@@ -257,8 +316,13 @@ class BrokerLifecycle:
                     self._registered.set_exception(error)
                 return
             except ApiError as error:
-                logger.info("the controller did not accept the heartbeat of this broker (%s): %s", self.state.value, error)
-                self._refused_ms = None  # The metadata can't explain a refusal while no controller answers.
+                logger.info(
+                    "the controller did not accept the heartbeat of this broker (%s): %s",
+                    self.state.value,
+                    error,
+                )
+                # The metadata can't explain a refusal while no controller answers.
+                self._refused_ms = None
                 wait_ms = pause_ms
                 pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
             with contextlib.suppress(TimeoutError):
@@ -274,26 +338,51 @@ class BrokerLifecycle:
             "cluster_id": self._cluster_id,
             "incarnation_id": self.incarnation_id,
             "listeners": [
-                {"name": end.listener, "host": end.host, "port": end.port, "security_protocol": self._settings.protocol_of(end.listener)}
+                {
+                    "name": end.listener,
+                    "host": end.host,
+                    "port": end.port,
+                    "security_protocol": self._settings.protocol_of(end.listener),
+                }
                 for end in self._endpoints
             ],
-            "features": [{"name": name, "min_supported_version": low, "max_supported_version": high} for name, (low, high) in features.items()],
+            "features": [
+                {"name": name, "min_supported_version": low, "max_supported_version": high}
+                for name, (low, high) in features.items()
+            ],
             "rack": self._settings.broker_rack,
             "is_migrating_zk_broker": False,
-            "log_dirs": [directory.id for directory in self._directories if directory.failure is None],
+            "log_dirs": [
+                directory.id for directory in self._directories if directory.failure is None
+            ],
             "previous_broker_epoch": self._closed_in,
         }
-        answer = await self._channel.request(ApiKey.BROKER_REGISTRATION, fields, timeout_ms=self._settings.broker_session_timeout_ms)
+        answer = await self._channel.request(
+            ApiKey.BROKER_REGISTRATION, fields, timeout_ms=self._settings.broker_session_timeout_ms
+        )
         self._answered_ms = self._environment.clock.monotonic_ms()
         code = ErrorCode(answer.error_code)
         if code in FATAL_AT_REGISTRATION:
             raise RegistrationRefused(
-                f"the controller refused to register broker {self._settings.node_id} of cluster {self._cluster_id}: {code.name}"
+                (
+                    f"the controller refused to register broker {self._settings.node_id} of "
+                    f"cluster {self._cluster_id}: {code.name}"
+                )
                 + self._unsupported_levels()
             )
-        if code is ErrorCode.invalid_registration and ARCHIVE_FEATURE not in features and (name := tiered_topic(self._metadata.image)):
-            problem = f"the topic {name} is tiered, but broker {self._settings.node_id} has no archive.url"
-            raise RegistrationRefused(f"{problem}. Set it; `raftlog docs archive-stores` says how to stop using an archive")
+        if (
+            code is ErrorCode.invalid_registration
+            and ARCHIVE_FEATURE not in features
+            and (name := tiered_topic(self._metadata.image))
+        ):
+            problem = (
+                f"the topic {name} is tiered, but broker {self._settings.node_id} "
+                "has no archive.url"
+            )
+            raise RegistrationRefused(
+                f"{problem}. Set it; `raftlog docs archive-stores` says how to stop "
+                "using an archive"
+            )
         if code is ErrorCode.duplicate_broker_registration and not self._is_duplicate:
             logger.warning("%s: this one waits until it has stopped", self._duplicate)
         self._is_duplicate = code is ErrorCode.duplicate_broker_registration
@@ -304,7 +393,9 @@ class BrokerLifecycle:
         self.broker_epoch = answer.broker_epoch
         self._on_registered(self.broker_epoch)
         self._move(State.FENCED)
-        logger.info("registered as broker %d with epoch %d", self._settings.node_id, self.broker_epoch)
+        logger.info(
+            "registered as broker %d with epoch %d", self._settings.node_id, self.broker_epoch
+        )
         if not self._registered.done():
             self._registered.set_result(self.broker_epoch)
         self._follow(self._metadata.image)  # This answer may have been slow.
@@ -312,9 +403,17 @@ class BrokerLifecycle:
 
     def _unsupported_levels(self) -> str:
         """Return a hint if the cluster was upgraded beyond this release."""
-        levels = {name: level for name, level in self._metadata.image.features.items() if level > self._features.get(name, (0, 0))[1]}
+        levels = {
+            name: level
+            for name, level in self._metadata.image.features.items()
+            if level > self._features.get(name, (0, 0))[1]
+        }
         raised = ", ".join(f"{name} to {level}" for name, level in levels.items())
-        return f"; the cluster has raised {raised}, which needs a later release of raftlog" if levels else ""
+        return (
+            f"; the cluster has raised {raised}, which needs a later release of raftlog"
+            if levels
+            else ""
+        )
 
     async def _heartbeat(self) -> int:
         """Send a heartbeat. Return the time until the next one, in ms."""
@@ -326,11 +425,25 @@ class BrokerLifecycle:
             "current_metadata_offset": self._metadata.image.offset - 1,
             "want_fence": wants_fence,
             "want_shut_down": leaving,
-            "offline_log_dirs": [directory.id for directory in self._directories if directory.failure is not None and directory.id != NO_UUID],
+            "offline_log_dirs": [
+                directory.id
+                for directory in self._directories
+                if directory.failure is not None and directory.id != NO_UUID
+            ],
             # Only once the configs in the metadata log are known.
-            "cordoned_log_dirs": [directory.id for directory in self._directories if directory.is_cordoned] if self._ready else None,
+            "cordoned_log_dirs": [
+                directory.id for directory in self._directories if directory.is_cordoned
+            ]
+            if self._ready
+            else None,
         }
-        timeout_ms = max(min(self._settings.broker_session_timeout_ms // 3, HEARTBEATS_PER_TRY * self._settings.broker_heartbeat_interval_ms), 1)
+        timeout_ms = max(
+            min(
+                self._settings.broker_session_timeout_ms // 3,
+                HEARTBEATS_PER_TRY * self._settings.broker_heartbeat_interval_ms,
+            ),
+            1,
+        )
         answer = await self._channel.request(ApiKey.BROKER_HEARTBEAT, fields, timeout_ms=timeout_ms)
         code = ErrorCode(answer.error_code)
         if code in LOST_REGISTRATION and self.state in (State.FENCED, State.RUNNING):
@@ -342,27 +455,50 @@ class BrokerLifecycle:
         if self.state is State.LEAVING:
             if answer.should_shut_down and leaving and not self._released.done():
                 self._released.set_result(None)
-            return self._settings.broker_heartbeat_interval_ms if answer.should_shut_down else FENCED_PAUSE_MS
+            return (
+                self._settings.broker_heartbeat_interval_ms
+                if answer.should_shut_down
+                else FENCED_PAUSE_MS
+            )
         return self._fenced(answer.is_fenced, was_asked_for=wants_fence)
 
     def _lost_registration(self, code: ErrorCode) -> int:
-        """Register again only if the id is free: otherwise this process would take the place of its successor. Return the time to wait, in ms."""
+        """Register again only if the id is free: otherwise this process would take the place of its
+        successor.
+
+        Return the time to wait, in ms.
+        """
         image, now_ms = self._metadata.image, self._environment.clock.monotonic_ms()
         self._refused_ms = now_ms if self._refused_ms is None else self._refused_ms
-        # After a hang, the image may be too old to show a successor. If that one was unregistered, too, it must be the first to register again.
-        hang_ms = self._refused_ms - self._answered_ms - CUT_OFF_HEARTBEATS * self._settings.broker_heartbeat_interval_ms
+        # After a hang, the image may be too old to show a successor. If that one was unregistered,
+        # too, it must be the first to register again.
+        hang_ms = (
+            self._refused_ms
+            - self._answered_ms
+            - CUT_OFF_HEARTBEATS * self._settings.broker_heartbeat_interval_ms
+        )
         has_waited = now_ms - self._refused_ms >= min(hang_ms, YIELD_MS_MAX)
-        if self._settings.node_id not in image.brokers and image.offset > self.broker_epoch and has_waited:
+        if (
+            self._settings.node_id not in image.brokers
+            and image.offset > self.broker_epoch
+            and has_waited
+        ):
             logger.warning("this broker was unregistered (%s): registering again", code.name)
             self._refused_ms = None
             self._move(State.REGISTERING)
             return 0
         if now_ms - self._refused_ms >= UNEXPLAINED_MS_MAX:
-            self._replaced(f"the controller no longer accepts epoch {self.broker_epoch} of broker {self._settings.node_id} ({code.name})")
+            self._replaced(
+                f"the controller no longer accepts epoch {self.broker_epoch} of broker "
+                f"{self._settings.node_id} ({code.name})"
+            )
         return RETRY_PAUSE_MS_MIN
 
     def _fenced(self, is_fenced: bool, *, was_asked_for: bool) -> int:
-        """Update the state from the response to a heartbeat. Return the time until the next heartbeat, in ms."""
+        """Update the state from the response to a heartbeat.
+
+        Return the time until the next heartbeat, in ms.
+        """
         if is_fenced and self.state is State.RUNNING:
             logger.warning("the controller fenced this broker")
             self._move(State.FENCED)

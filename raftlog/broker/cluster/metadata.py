@@ -1,6 +1,9 @@
-"""The cluster metadata on a broker. Each committed image is published to the other parts of the broker, in order.
+"""The cluster metadata on a broker.
 
-On a combined node the images come from the local controller, on a broker-only node from `MetadataFetcher`.
+Each committed image is published to the other parts of the broker, in order.
+
+On a combined node the images come from the local controller, on a broker-only node from
+`MetadataFetcher`.
 """
 
 from __future__ import annotations
@@ -23,12 +26,18 @@ class MetadataFollower:
 
     def __init__(self, image: MetadataImage) -> None:
         self.image = image
-        self.may_follow: Callable[[MetadataImage], bool] = lambda image: True  # If False, the image is not published.
+        # If False, the image is not published.
+        self.may_follow: Callable[[MetadataImage], bool] = lambda image: True
         self._subscribers: list[Subscriber] = []
-        self._waiting: list[tuple[Callable[[MetadataImage], bool], asyncio.Future[MetadataImage]]] = []
+        self._waiting: list[
+            tuple[Callable[[MetadataImage], bool], asyncio.Future[MetadataImage]]
+        ] = []
 
     def subscribe(self, subscriber: Subscriber) -> None:
-        """Call `subscriber` with each new image. If it raises an exception, this is logged, and the others are still called."""
+        """Call `subscriber` with each new image.
+
+        If it raises an exception, this is logged, and the others are still called.
+        """
         self._subscribers.append(subscriber)
 
     def publish(self, image: MetadataImage, delta: MetadataDelta) -> None:
@@ -51,8 +60,13 @@ class MetadataFollower:
                 still_waiting.append((condition, future))
         self._waiting = still_waiting
 
-    async def wait_for(self, condition: Callable[[MetadataImage], bool], *, timeout_ms: int) -> MetadataImage:
-        """Return the first image, from the current one on, for which `condition` is true. Raises RequestTimedOut."""
+    async def wait_for(
+        self, condition: Callable[[MetadataImage], bool], *, timeout_ms: int
+    ) -> MetadataImage:
+        """Return the first image, from the current one on, for which `condition` is true.
+
+        Raises RequestTimedOut.
+        """
         if condition(self.image):
             return self.image
         future: asyncio.Future[MetadataImage] = asyncio.get_running_loop().create_future()
@@ -61,4 +75,6 @@ class MetadataFollower:
             async with asyncio.timeout(timeout_ms / 1000):
                 return await future
         except TimeoutError:
-            raise RequestTimedOut(f"the metadata did not change as expected within {timeout_ms} ms") from None
+            raise RequestTimedOut(
+                f"the metadata did not change as expected within {timeout_ms} ms"
+            ) from None

@@ -19,7 +19,15 @@ from raftlog.core.metadata.image import MetadataImage, difference
 from raftlog.core.metadata.replay import apply_in_slices
 from raftlog.environment import Buffer, Environment
 from raftlog.errors import ApiError, ErrorCode, RaftlogError
-from raftlog.ids import METADATA_TOPIC, METADATA_TOPIC_ID, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, Offset
+from raftlog.ids import (
+    METADATA_TOPIC,
+    METADATA_TOPIC_ID,
+    NO_NODE,
+    BrokerEpoch,
+    LeaderEpoch,
+    NodeId,
+    Offset,
+)
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
@@ -46,11 +54,16 @@ class DamagedMetadata(RaftlogError):
 
 
 class WrongCluster(RaftlogError):
-    """The controllers belong to another cluster. Either the log directory or `controller.quorum.voters` is wrong."""
+    """The controllers belong to another cluster.
+
+    Either the log directory or `controller.quorum.voters` is wrong.
+    """
 
 
 class MetadataFetcher:
-    """A task that fetches the metadata log, applies its records, and publishes the images to a MetadataFollower."""
+    """A task that fetches the metadata log, applies its records, and publishes the images to a
+    MetadataFollower.
+    """
 
     def __init__(
         self,
@@ -81,11 +94,20 @@ class MetadataFetcher:
 
     @property
     def is_up_to_date(self) -> bool:
-        """True if the image has all that was committed. A new leader knows that only when it has committed an entry of its own epoch."""
-        return 0 < self.high_watermark <= self._image.offset and self._image.epoch >= self._leader_epoch
+        """True if the image has all that was committed.
+
+        A new leader knows that only when it has committed an entry of its own epoch.
+        """
+        return (
+            0 < self.high_watermark <= self._image.offset
+            and self._image.epoch >= self._leader_epoch
+        )
 
     def start(self) -> asyncio.Task[None]:
-        """Start the task and return it. It ends only with an error that must stop the node, such as DamagedMetadata or WrongCluster."""
+        """Start the task and return it.
+
+        It ends only with an error that must stop the node, such as DamagedMetadata or WrongCluster.
+        """
         work = lasting(self._run, "fetching metadata", fatal=(DamagedMetadata, WrongCluster))
         self._task = asyncio.get_running_loop().create_task(work, name="metadata-fetcher")
         return self._task
@@ -138,7 +160,10 @@ class MetadataFetcher:
         }
         fields = {
             "cluster_id": self._cluster_id,
-            "replica_state": {"replica_id": self._settings.node_id, "replica_epoch": self._broker_epoch()},
+            "replica_state": {
+                "replica_id": self._settings.node_id,
+                "replica_epoch": self._broker_epoch(),
+            },
             "max_wait": FETCH_WAIT_MS,
             "min_bytes": 1,
             "max_bytes": FETCH_BYTES_MAX,
@@ -146,32 +171,57 @@ class MetadataFetcher:
         }
         response = await peer.request(ApiKey.FETCH, fields, timeout_ms=FETCH_TIMEOUT_MS)
         if response.error_code == ErrorCode.inconsistent_cluster_id:
-            raise WrongCluster(f"wrong cluster id: the controller at {peer.peer} does not belong to cluster {self._cluster_id}")
+            raise WrongCluster(
+                f"wrong cluster id: the controller at {peer.peer} does not belong to cluster "
+                f"{self._cluster_id}"
+            )
         if response.error_code:
-            raise PeerUnreachable(f"controller {node_id} refuses the fetch: {response.error_code.name}")
+            raise PeerUnreachable(
+                f"controller {node_id} refuses the fetch: {response.error_code.name}"
+            )
         self._controllers.learn(response.node_endpoints)
         answer = response.responses[0].partitions[0]
-        if answer.error_code in (ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch, ErrorCode.unknown_leader_epoch):
+        if answer.error_code in (
+            ErrorCode.not_leader_or_follower,
+            ErrorCode.fenced_leader_epoch,
+            ErrorCode.unknown_leader_epoch,
+        ):
             return self._redirected(node_id, answer)
         if answer.error_code:
             raise PeerUnreachable(f"controller {node_id} answers {answer.error_code.name}")
         leader_id = answer.current_leader.leader_id
-        self._set_leader(leader_id if leader_id != NO_NODE and node_id <= FIRST_UNKNOWN_ID else node_id, self._leader_epoch)
+        self._set_leader(
+            leader_id if leader_id != NO_NODE and node_id <= FIRST_UNKNOWN_ID else node_id,
+            self._leader_epoch,
+        )
         try:
             await self._take(peer, answer)
         except (ApiError, PeerUnreachable, DamagedMetadata):
             raise
         except Exception as error:
-            raise DamagedMetadata(f"can't apply the metadata after offset {self._image.offset}: {type(error).__name__}: {error}") from error
+            raise DamagedMetadata(
+                f"can't apply the metadata after offset {self._image.offset}: "
+                f"{type(error).__name__}: {error}"
+            ) from error
         return True
 
     def _redirected(self, node_id: NodeId, answer: Fields) -> bool:
-        """Take over the new leader from an error response. Return True if this controller is the leader itself."""
-        leader_id, epoch = answer.current_leader.leader_id, answer.current_leader.leader_epoch  # -1 if they are not known.
-        if (leader_id == node_id or node_id <= FIRST_UNKNOWN_ID) and answer.error_code == ErrorCode.fenced_leader_epoch:
+        """Take over the new leader from an error response.
+
+        Return True if this controller is the leader itself.
+        """
+        # -1 if they are not known.
+        leader_id, epoch = answer.current_leader.leader_id, answer.current_leader.leader_epoch
+        if (
+            leader_id == node_id or node_id <= FIRST_UNKNOWN_ID
+        ) and answer.error_code == ErrorCode.fenced_leader_epoch:
             self._set_leader(leader_id, epoch)
             return True
-        known = leader_id if self._controllers.get(leader_id) is not None and epoch >= self._leader_epoch else NO_NODE
+        known = (
+            leader_id
+            if self._controllers.get(leader_id) is not None and epoch >= self._leader_epoch
+            else NO_NODE
+        )
         self._set_leader(known if known != node_id else NO_NODE, epoch)
         self._turn += 1
         return False
@@ -183,7 +233,9 @@ class MetadataFetcher:
         elif answer.diverging_epoch.end_offset >= 0:
             # Only committed entries are applied, so this is a different log.
             logger.error(
-                "the metadata log differs from what this broker has read up to offset %d; reading it again from the start", self._image.offset
+                "the metadata log differs from what this broker has read up to offset %d; "
+                "reading it again from the start",
+                self._image.offset,
             )
             self._image = MetadataImage()
         elif answer.records:
@@ -197,25 +249,45 @@ class MetadataFetcher:
             if header.is_control:
                 self._controllers.use(voters_in(batch) or self._controllers.voters)
             records = () if header.is_control else _decoded(batch)
-            image, delta = await in_slices(apply_in_slices(self._image, records, offset=header.end_offset, epoch=header.leader_epoch))
+            image, delta = await in_slices(
+                apply_in_slices(
+                    self._image, records, offset=header.end_offset, epoch=header.leader_epoch
+                )
+            )
             restarted = self._follower.image.offset > image.offset
             self._image = image
             if not restarted:
-                if self._follower.image is not image and self._follower.image.offset != header.base_offset:
+                if (
+                    self._follower.image is not image
+                    and self._follower.image.offset != header.base_offset
+                ):
                     delta = difference(self._follower.image, image)
                 self._follower.publish(image, delta)
 
-    async def _load_snapshot(self, peer: PeerConnection, end_offset: Offset, epoch: LeaderEpoch) -> None:
+    async def _load_snapshot(
+        self, peer: PeerConnection, end_offset: Offset, epoch: LeaderEpoch
+    ) -> None:
         content = await self._fetch_snapshot(peer, end_offset, epoch)
-        records = (record for header, batch in iterate_batches(content) if not header.is_control for record in _decoded(batch))
-        voters = [voters_in(batch) for header, batch in iterate_batches(content) if header.is_control]
+        records = (
+            record
+            for header, batch in iterate_batches(content)
+            if not header.is_control
+            for record in _decoded(batch)
+        )
+        voters = [
+            voters_in(batch) for header, batch in iterate_batches(content) if header.is_control
+        ]
         self._controllers.use(next(filter(None, voters), self._controllers.voters))
-        self._image, _ = await in_slices(apply_in_slices(MetadataImage(), records, offset=end_offset, epoch=epoch))
+        self._image, _ = await in_slices(
+            apply_in_slices(MetadataImage(), records, offset=end_offset, epoch=epoch)
+        )
         if self._image.offset > self._follower.image.offset:
             self._follower.publish(self._image, difference(self._follower.image, self._image))
         logger.info("loaded the metadata snapshot %d-%d", end_offset, epoch)
 
-    async def _fetch_snapshot(self, peer: PeerConnection, end_offset: Offset, epoch: LeaderEpoch) -> bytes:
+    async def _fetch_snapshot(
+        self, peer: PeerConnection, end_offset: Offset, epoch: LeaderEpoch
+    ) -> bytes:
         content = bytearray()
         while True:
             partition = {
@@ -230,16 +302,23 @@ class MetadataFetcher:
                 "max_bytes": SNAPSHOT_PIECE_BYTES,
                 "topics": [{"name": METADATA_TOPIC, "partitions": [partition]}],
             }
-            response = await peer.request(ApiKey.FETCH_SNAPSHOT, fields, timeout_ms=FETCH_TIMEOUT_MS)
+            response = await peer.request(
+                ApiKey.FETCH_SNAPSHOT, fields, timeout_ms=FETCH_TIMEOUT_MS
+            )
             code = ErrorCode(response.error_code)
             piece = response.topics[0].partitions[0] if response.topics else None
             if code is ErrorCode.none and piece is not None:
                 code = ErrorCode(piece.error_code)
             if code is not ErrorCode.none or piece is None:
-                raise PeerUnreachable(f"the snapshot {end_offset}-{epoch} can't be fetched: {code.name}")
-            if piece.size > SNAPSHOT_BYTES_MAX or (not piece.unaligned_records and len(content) < piece.size):
+                raise PeerUnreachable(
+                    f"the snapshot {end_offset}-{epoch} can't be fetched: {code.name}"
+                )
+            if piece.size > SNAPSHOT_BYTES_MAX or (
+                not piece.unaligned_records and len(content) < piece.size
+            ):
                 raise DamagedMetadata(
-                    f"the snapshot {end_offset}-{epoch} should have {piece.size} bytes, but the controller sent only {len(content)}"
+                    f"the snapshot {end_offset}-{epoch} should have {piece.size} bytes, "
+                    f"but the controller sent only {len(content)}"
                 )
             content += piece.unaligned_records
             if len(content) >= piece.size:

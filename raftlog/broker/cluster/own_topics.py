@@ -1,4 +1,6 @@
-"""The topics that brokers create for themselves: those of the coordinators, and that of tiered storage."""
+"""The topics that brokers create for themselves: those of the coordinators, and that of tiered
+storage.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +17,13 @@ REMOTE_METADATA_SEGMENT_BYTES: Final = 100 * 2**20
 
 def _remote_metadata(settings: Settings) -> InternalTopic:
     """Replicas delete segments because of its records, so no power loss may take them back."""
-    counts = settings.rlmm_config_remote_log_metadata_topic_num_partitions, settings.rlmm_config_remote_log_metadata_topic_replication_factor
-    return InternalTopic(*counts, REMOTE_METADATA_SEGMENT_BYTES, min_isr=2, is_compacted=False, is_durable=True)
+    counts = (
+        settings.rlmm_config_remote_log_metadata_topic_num_partitions,
+        settings.rlmm_config_remote_log_metadata_topic_replication_factor,
+    )
+    return InternalTopic(
+        *counts, REMOTE_METADATA_SEGMENT_BYTES, min_isr=2, is_compacted=False, is_durable=True
+    )
 
 
 OWN_TOPICS: Final[Mapping[TopicName, Callable[[Settings], InternalTopic]]] = {

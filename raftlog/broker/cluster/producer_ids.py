@@ -1,4 +1,7 @@
-"""Producer ids for idempotent producers. The controller assigns them in blocks, and never assigns an id twice."""
+"""Producer ids for idempotent producers.
+
+The controller assigns them in blocks, and never assigns an id twice.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,8 @@ from raftlog.errors import ApiError, CoordinatorLoadInProgress, error_for
 from raftlog.ids import BrokerEpoch, NodeId, ProducerId
 from raftlog.protocol.apis import ApiKey
 
-BLOCK_TIMEOUT_MS: Final = 10_000  # A producer that has waited this long for a block is told to try again.
+# A producer that has waited this long for a block is told to try again.
+BLOCK_TIMEOUT_MS: Final = 10_000
 WAITING_MAX: Final = 10_000  # Producers that wait for a block. Further ones are told to try again.
 
 logger = logging.getLogger(__name__)
@@ -21,7 +25,13 @@ logger = logging.getLogger(__name__)
 class ProducerIds:
     """The block of this broker. As in Kafka, the rest of a block is lost when the broker stops."""
 
-    def __init__(self, *, node_id: NodeId, channel: ControllerRequests, broker_epoch: Callable[[], BrokerEpoch]) -> None:
+    def __init__(
+        self,
+        *,
+        node_id: NodeId,
+        channel: ControllerRequests,
+        broker_epoch: Callable[[], BrokerEpoch],
+    ) -> None:
         self._node_id = node_id
         self._channel = channel
         self._broker_epoch = broker_epoch
@@ -31,10 +41,15 @@ class ProducerIds:
         self._waiting = 0
 
     async def take(self) -> ProducerId:
-        """Return a new id. Raises CoordinatorLoadInProgress, which clients retry, if the controller assigns no block."""
+        """Return a new id.
+
+        Raises CoordinatorLoadInProgress, which clients retry, if the controller assigns no block.
+        """
         if self._next == self._end:
             if self._waiting >= WAITING_MAX:
-                raise CoordinatorLoadInProgress(f"{self._waiting} producers are waiting for producer ids")
+                raise CoordinatorLoadInProgress(
+                    f"{self._waiting} producers are waiting for producer ids"
+                )
             self._waiting += 1
             try:
                 await self._wait_for_block()
@@ -51,11 +66,15 @@ class ProducerIds:
                     await self._allocate()
                 except ApiError as error:
                     logger.warning("no producer ids from the controller: %s", error)
-                    raise CoordinatorLoadInProgress(f"no producer ids from the controller: {error}") from error
+                    raise CoordinatorLoadInProgress(
+                        f"no producer ids from the controller: {error}"
+                    ) from error
 
     async def _allocate(self) -> None:
         fields = {"broker_id": self._node_id, "broker_epoch": self._broker_epoch()}
-        answer = await self._channel.request(ApiKey.ALLOCATE_PRODUCER_IDS, fields, timeout_ms=BLOCK_TIMEOUT_MS)
+        answer = await self._channel.request(
+            ApiKey.ALLOCATE_PRODUCER_IDS, fields, timeout_ms=BLOCK_TIMEOUT_MS
+        )
         if answer.error_code:
             raise error_for(answer.error_code)
         self._next = answer.producer_id_start

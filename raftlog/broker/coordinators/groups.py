@@ -1,4 +1,6 @@
-"""Groups on the coordinator runtime: the records of `__consumer_offsets`, their shard, and its work outside."""
+"""Groups on the coordinator runtime: the records of `__consumer_offsets`, their shard, and its work
+outside.
+"""
 
 from __future__ import annotations
 
@@ -59,10 +61,14 @@ def group_coordinators(
                 for number, name in enumerate(names):
                     if compiled.matches((name,)) and (work.may_see is None or work.may_see(name)):
                         found.add(name)
-                    if number % TOPICS_PER_STEP == 0 or environment.clock.monotonic_ms() - paused_ms >= STEP_MS_MAX:
+                    if (
+                        number % TOPICS_PER_STEP == 0
+                        or environment.clock.monotonic_ms() - paused_ms >= STEP_MS_MAX
+                    ):
                         await asyncio.sleep(0)
                         paused_ms = environment.clock.monotonic_ms()
-            except InvalidRegularExpression as error:  # An earlier coordinator with higher limits has accepted it.
+            except InvalidRegularExpression as error:
+                # An earlier coordinator with higher limits has accepted it.
                 logger.error("group %s gets no topics for an expression: %s", work.group_id, error)
             resolved[regex] = ResolvedRegex(frozenset(found), image.offset, now_ms)
         return lambda shard, context: store_resolved(shard, work.group_id, resolved, context)
@@ -72,4 +78,12 @@ def group_coordinators(
             return await resolve(work)
         return storing(work, await initialize_states(share_states, work))
 
-    return CoordinatorRuntime(GROUPS, do, environment, settings, replicas=replicas, metadata=metadata, auto_topics=auto_topics)
+    return CoordinatorRuntime(
+        GROUPS,
+        do,
+        environment,
+        settings,
+        replicas=replicas,
+        metadata=metadata,
+        auto_topics=auto_topics,
+    )

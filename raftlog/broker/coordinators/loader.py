@@ -1,4 +1,6 @@
-"""Replays the committed records of a partition into a shard: first the whole log, then each new record."""
+"""Replays the committed records of a partition into a shard: first the whole log, then each new
+record.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +21,16 @@ from raftlog.ids import Offset, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches
 from raftlog.slices import Slices, Turns
 
-BACKLOG_RECORDS_MAX: Final = 50_000  # Following decodes each record. If more are left, loading the log again is likely to be faster.
-STEP_BYTES: Final = 1024  # Records of this size together are decoded in one step: about twenty offsets, which take 0.1 ms.
-STEPS_PER_JOB: Final = 50  # A long computation is queued in parts, each with the urgency of that moment.
-BURST_S: Final = 0.01  # A load that nothing waits for rests after this time, and as long: it takes at most half of a core.
-# `Slices` runs the smallest job first. Each lower level of urgency adds this to a job's size, so a more urgent log goes first however large it is.
+# Following decodes each record. If more are left, loading the log again is likely to be faster.
+BACKLOG_RECORDS_MAX: Final = 50_000
+# Records of this size together are decoded in one step: about twenty offsets, which take 0.1 ms.
+STEP_BYTES: Final = 1024
+# A long computation is queued in parts, each with the urgency of that moment.
+STEPS_PER_JOB: Final = 50
+# A load that nothing waits for rests after this time, and as long: it takes at most half of a core.
+BURST_S: Final = 0.01
+# `Slices` runs the smallest job first. Each lower level of urgency adds this to a job's size, so a
+# more urgent log goes first however large it is.
 URGENCY_BYTES: Final = 2**60
 
 logger = logging.getLogger(__name__)
@@ -38,24 +45,34 @@ class Urgency(enum.IntEnum):
 
 
 class UnreadableRecord(LogChanged):
-    """A shard can't follow a record that replaces an earlier one with something unknown. A load keeps neither of them."""
+    """A shard can't follow a record that replaces an earlier one with something unknown.
+
+    A load keeps neither of them.
+    """
 
 
 class Replayed(Generic[AnyShard]):
     """A shard that has all records of `log` below `end_offset`, and no others."""
 
-    def __init__(self, partition: TopicPartition, log: CommittedLog, shard: AnyShard, urgency: Urgency) -> None:
+    def __init__(
+        self, partition: TopicPartition, log: CommittedLog, shard: AnyShard, urgency: Urgency
+    ) -> None:
         self.partition = partition
         self.log = log
         self.shard = shard
         self.urgency = urgency
         self.end_offset = log.start_offset
-        self.is_exact = True  # False if the shard may not be what the log says. No later coordinator may use it.
+        # False if the shard may not be what the log says. No later coordinator may use it.
+        self.is_exact = True
         self.is_loaded = False
-        self.applied_count = 0  # The number of records that the shard has got. It has at most as many keys.
+        # The number of records that the shard has got. It has at most as many keys.
+        self.applied_count = 0
 
     def applied(self, first_offset: Offset, count: int) -> None:
-        """The coordinator has applied its own records. A write that seemed to fail may be in the log before them."""
+        """The coordinator has applied its own records.
+
+        A write that seemed to fail may be in the log before them.
+        """
         if first_offset != self.end_offset:
             self.is_exact = False
         self.end_offset = first_offset + count
@@ -63,7 +80,9 @@ class Replayed(Generic[AnyShard]):
 
 
 class LoadOrder:
-    """Decides which loads of a broker continue: all of partitions that it leads, or else the most urgent one."""
+    """Decides which loads of a broker continue: all of partitions that it leads, or else the most
+    urgent one.
+    """
 
     def __init__(self) -> None:
         self._loading: list[Replayed[Any]] = []
@@ -93,7 +112,9 @@ class LoadOrder:
         while state.urgency is not Urgency.ELECTED:
             if state is not self._first:
                 await self._changed.wait()
-            elif (busy_s := loop.time() - self._burst_start_s) >= BURST_S and not state.log.is_awaited:
+            elif (
+                busy_s := loop.time() - self._burst_start_s
+            ) >= BURST_S and not state.log.is_awaited:
                 await asyncio.sleep(min(busy_s, 2 * BURST_S))
                 self._burst_start_s = loop.time()
             else:
@@ -103,8 +124,9 @@ class LoadOrder:
 class LogLoader(Generic[AnyShard]):
     """The loader of all partitions of one tenant on a broker.
 
-    Partitions that this broker leads are loaded together, the smallest first, and a stalled one does not block the others. After them,
-    the others are loaded one at a time. Each holds one read and the newest record of each of its keys meanwhile.
+    Partitions that this broker leads are loaded together, the smallest first, and a stalled one
+    does not block the others. After them, the others are loaded one at a time. Each holds one read
+    and the newest record of each of its keys meanwhile.
     """
 
     def __init__(self, tenant: Tenant[AnyShard], slices: Slices) -> None:
@@ -115,25 +137,37 @@ class LogLoader(Generic[AnyShard]):
         self.order = LoadOrder()
 
     async def load(self, state: Replayed[AnyShard]) -> None:
-        """Replay all committed records into a new shard. Raises LogChanged, CorruptMessage, KafkaStorageError, and what the shard does."""
+        """Replay all committed records into a new shard.
+
+        Raises LogChanged, CorruptMessage, KafkaStorageError, and what the shard does.
+        """
         newest = LatestPerKey(state.end_offset) if self._tenant.newest_only else None
         self.order.add(state)
         try:
             await self.order.wait_for_turn(state)
-            await self._beginning.wait()  # All partitions may be elected at once: each turn of the event loop has one first read.
+            # All partitions may be elected at once: each turn of the event loop has one first read.
+            await self._beginning.wait()
             left_bytes, purge_count = state.log.size_bytes, state.log.purge_count
             while True:
                 committed_offset = state.log.end_offset
                 batches = await state.log.read(state.end_offset)
                 if state.log.purge_count != purge_count:
-                    raise LogChanged("compaction has removed tombstones or markers, perhaps of records that were read")
+                    raise LogChanged(
+                        "compaction has removed tombstones or markers, "
+                        "perhaps of records that were read"
+                    )
                 if not batches:
                     break
                 if newest is None:
                     await self._run(state, self._replay_batches(state, batches), left_bytes)
                 else:
-                    with suppress(MessageTooLarge):  # The next read begins with that batch, and decompresses it.
-                        await self._run(state, newest.read(batches, content_bytes_max=PACKED_BYTES_MAX), left_bytes)
+                    # The next read begins with that batch, and decompresses it.
+                    with suppress(MessageTooLarge):
+                        await self._run(
+                            state,
+                            newest.read(batches, content_bytes_max=PACKED_BYTES_MAX),
+                            left_bytes,
+                        )
                     state.end_offset = newest.end_offset
                 left_bytes = max(left_bytes - len(batches), 0)
                 if state.end_offset >= committed_offset:
@@ -141,7 +175,10 @@ class LogLoader(Generic[AnyShard]):
                 await self.order.wait_for_turn(state)
             if newest is not None:
                 await self._run(state, newest.finish())
-                await self._run(state, self._replay(state, itertools.chain(newest.pending(), newest.survivors())))
+                await self._run(
+                    state,
+                    self._replay(state, itertools.chain(newest.pending(), newest.survivors())),
+                )
             state.is_loaded = True
         finally:
             self.order.remove(state)
@@ -150,8 +187,9 @@ class LogLoader(Generic[AnyShard]):
     async def follow(self, state: Replayed[AnyShard]) -> None:
         """Replay what was committed since, until nothing is left. Raises as `load`.
 
-        A shard that is not new needs every record. Without a tombstone it would keep a deleted key, and without a marker an open
-        transaction. So a gap in the offsets raises LogChanged. Following takes little time, so it goes before all loads.
+        A shard that is not new needs every record. Without a tombstone it would keep a deleted key,
+        and without a marker an open transaction. So a gap in the offsets raises LogChanged.
+        Following takes little time, so it goes before all loads.
         """
         while batches := await state.log.read(state.end_offset):
             backlog = state.log.end_offset - state.end_offset
@@ -159,9 +197,13 @@ class LogLoader(Generic[AnyShard]):
                 raise LogChanged(f"{backlog} records are left")
             await self._slices.run(self._replay_batches(state, batches), size=state.urgency)
 
-    async def _run(self, state: Replayed[AnyShard], steps: Generator[None], left_bytes: int = 0) -> None:
+    async def _run(
+        self, state: Replayed[AnyShard], steps: Generator[None], left_bytes: int = 0
+    ) -> None:
         """Run a part of a load. Its size is above that of any `follow`."""
-        while await self._slices.run(_job(steps), size=state.urgency * URGENCY_BYTES + len(Urgency) + left_bytes):
+        while await self._slices.run(
+            _job(steps), size=state.urgency * URGENCY_BYTES + len(Urgency) + left_bytes
+        ):
             await self.order.wait_for_turn(state)
 
     def _replay_batches(self, state: Replayed[AnyShard], batches: bytes) -> Generator[None]:
@@ -169,19 +211,25 @@ class LogLoader(Generic[AnyShard]):
             if state.is_loaded and not is_next(header, state.end_offset):
                 raise LogChanged(f"compaction has removed records after offset {state.end_offset}")
             try:
-                yield from self._replay(state, records_of(header, batch, content_bytes_max=PACKED_BYTES_MAX))
+                yield from self._replay(
+                    state, records_of(header, batch, content_bytes_max=PACKED_BYTES_MAX)
+                )
             except MessageTooLarge:
                 return  # The next read begins with this batch, and decompresses it.
             state.end_offset = header.end_offset
 
-    def _replay(self, state: Replayed[AnyShard], records: Iterable[KeyedRecord | TransactionEnd]) -> Generator[None]:
+    def _replay(
+        self, state: Replayed[AnyShard], records: Iterable[KeyedRecord | TransactionEnd]
+    ) -> Generator[None]:
         step_bytes = 0
         for record in records:
             if isinstance(record, KeyedRecord):
                 self._replay_record(state, record)
                 step_bytes += len(record.key) + len(record.value or b"")
             elif self._is_transactional:
-                transactional(state.shard).end_transaction(record.producer_id, committed=record.committed)
+                transactional(state.shard).end_transaction(
+                    record.producer_id, committed=record.committed
+                )
             state.applied_count += 1
             if step_bytes >= STEP_BYTES:
                 step_bytes = 0
@@ -189,9 +237,14 @@ class LogLoader(Generic[AnyShard]):
         yield
 
     def _replay_record(self, state: Replayed[AnyShard], record: KeyedRecord) -> None:
-        """A load skips a record that can't be read: the others of the partition are still good. Raises UnreadableRecord."""
+        """A load skips a record that can't be read: the others of the partition are still good.
+
+        Raises UnreadableRecord.
+        """
         if not record.key:  # It replaces no other record, so a follower can skip it, too.
-            logger.warning("record %d of %s is skipped: it has no key", record.offset, state.partition)
+            logger.warning(
+                "record %d of %s is skipped: it has no key", record.offset, state.partition
+            )
             return
         try:
             decoded = self._tenant.decode(record.key, record.value)
@@ -213,7 +266,10 @@ def apply(shard: Shard[Any], record: object, offset: Offset, producer_id: Produc
 
 
 def transactional(shard: Shard[Any]) -> TransactionalShard[Any]:
-    """Return a shard that must be transactional. `isinstance` with a protocol would take longer than applying a record."""
+    """Return a shard that must be transactional.
+
+    `isinstance` with a protocol would take longer than applying a record.
+    """
     assert hasattr(shard, "replay_pending")
     return cast("TransactionalShard[Any]", shard)
 

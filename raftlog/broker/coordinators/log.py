@@ -1,6 +1,8 @@
-"""A coordinator's writes to its partition: gathered into batches, and committed in the order of the log.
+"""A coordinator's writes to its partition: gathered into batches, and committed in the order of the
+log.
 
-Everything that is appended in one turn of the event loop goes into one batch. Batches do not wait for each other.
+Everything that is appended in one turn of the event loop goes into one batch. Batches do not wait
+for each other.
 """
 
 from __future__ import annotations
@@ -20,8 +22,10 @@ from raftlog.ids import Offset, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 
 WRITE_TIMEOUT_MS: Final = 5000  # Kafka's offsets.commit.timeout.ms.
-BATCH_BYTES_MAX: Final = 64 * 1024  # About 500 offsets, which take a few milliseconds. A larger write has a batch of its own.
-WRITES_PENDING_MAX: Final = 10_000  # If the log commits nothing, clients must wait; memory must not fill up.
+# About 500 offsets, which take a few milliseconds. A larger write has a batch of its own.
+BATCH_BYTES_MAX: Final = 64 * 1024
+# If the log commits nothing, clients must wait; memory must not fill up.
+WRITES_PENDING_MAX: Final = 10_000
 RECORD_OVERHEAD_BYTES: Final = 32
 
 
@@ -66,7 +70,9 @@ class _Write(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        return sum(len(key) + len(value or b"") + RECORD_OVERHEAD_BYTES for key, value in self.pairs)
+        return sum(
+            len(key) + len(value or b"") + RECORD_OVERHEAD_BYTES for key, value in self.pairs
+        )
 
 
 class _Batch(NamedTuple):
@@ -78,7 +84,14 @@ class _Batch(NamedTuple):
 class CoordinatorLog(Generic[Turn]):
     """The writes to one partition in one leader epoch."""
 
-    def __init__(self, partition: TopicPartition, *, appends: ReplicaManager, clock: Clock, writer: Writer[Turn]) -> None:
+    def __init__(
+        self,
+        partition: TopicPartition,
+        *,
+        appends: ReplicaManager,
+        clock: Clock,
+        writer: Writer[Turn],
+    ) -> None:
         self._partition = partition
         self._appends = appends
         self._clock = clock
@@ -88,8 +101,13 @@ class CoordinatorLog(Generic[Turn]):
         self._pending_count = 0
         self._is_reporting = False
 
-    def append(self, pairs: Sequence[KeyValue], turn: Turn, transaction: ClientTransaction | None = None) -> None:
-        """Write records that are committed together or not at all. Raises CoordinatorNotAvailable if too many writes wait."""
+    def append(
+        self, pairs: Sequence[KeyValue], turn: Turn, transaction: ClientTransaction | None = None
+    ) -> None:
+        """Write records that are committed together or not at all.
+
+        Raises CoordinatorNotAvailable if too many writes wait.
+        """
         self._count()
         if not self._gathered:
             asyncio.get_running_loop().call_soon(self._flush)
@@ -97,14 +115,18 @@ class CoordinatorLog(Generic[Turn]):
 
     def _count(self) -> None:
         if self._pending_count >= WRITES_PENDING_MAX:
-            raise CoordinatorNotAvailable(f"{self._pending_count} writes to {self._partition} wait to be committed")
+            raise CoordinatorNotAvailable(
+                f"{self._pending_count} writes to {self._partition} wait to be committed"
+            )
         self._pending_count += 1
 
     def append_marker(self, end: TransactionMarker, turn: Turn) -> None:
         """End a transaction, after everything that was appended before. Raises as `append`."""
         self._count()
         self._flush()
-        self._track([_Write((), turn)], self._appends.append_marker(self._partition, **end._asdict()))
+        self._track(
+            [_Write((), turn)], self._appends.append_marker(self._partition, **end._asdict())
+        )
 
     @property
     def open_writes(self) -> list[asyncio.Future[Any]]:
@@ -112,7 +134,9 @@ class CoordinatorLog(Generic[Turn]):
         return [batch.appended for batch in self._batches if not batch.appended.done()]
 
     def close(self) -> None:
-        """Forget all writes: another broker leads the partition, and the log decides what became of them."""
+        """Forget all writes: another broker leads the partition, and the log decides what became of
+        them.
+        """
         for batch in self._batches:
             batch.timer.cancel()
         self._gathered.clear()
@@ -123,7 +147,10 @@ class CoordinatorLog(Generic[Turn]):
         writes: list[_Write] = []
         size_bytes = 0
         for write in gathered:
-            if writes and (size_bytes + write.size_bytes > BATCH_BYTES_MAX or write.transaction != writes[0].transaction):
+            if writes and (
+                size_bytes + write.size_bytes > BATCH_BYTES_MAX
+                or write.transaction != writes[0].transaction
+            ):
                 self._append(writes)
                 writes, size_bytes = [], 0
             writes.append(write)
@@ -140,18 +167,25 @@ class CoordinatorLog(Generic[Turn]):
             appended = self._appends.append_internal(self._partition, encode_batch(records))
         else:
             producer_id, epoch, verification = transaction
-            batch = encode_batch(records, producer_id=producer_id, producer_epoch=epoch, transactional=True)
-            appended = self._appends.append_internal(self._partition, batch, verification=verification)
+            batch = encode_batch(
+                records, producer_id=producer_id, producer_epoch=epoch, transactional=True
+            )
+            appended = self._appends.append_internal(
+                self._partition, batch, verification=verification
+            )
         self._track(writes, appended)
 
     def _track(self, writes: list[_Write], appended: asyncio.Future[Any]) -> None:
-        timer = asyncio.get_running_loop().call_later(WRITE_TIMEOUT_MS / 1000, self._delayed, writes)
+        timer = asyncio.get_running_loop().call_later(
+            WRITE_TIMEOUT_MS / 1000, self._delayed, writes
+        )
         self._batches.append(_Batch(writes, appended, timer))
         appended.add_done_callback(self._ended)
 
     def _ended(self, appended: asyncio.Future[Any]) -> None:
         if not appended.cancelled():
-            appended.exception()  # Marks the error as seen. Otherwise asyncio would report it after `close`.
+            # Marks the error as seen. Otherwise asyncio would report it after `close`.
+            appended.exception()
         if not self._is_reporting:
             self._report()
 
@@ -164,7 +198,11 @@ class CoordinatorLog(Generic[Turn]):
         batch = self._batches.popleft()
         batch.timer.cancel()
         self._pending_count -= len(batch.writes)
-        error = CoordinatorNotAvailable("the write was cancelled") if batch.appended.cancelled() else batch.appended.exception()
+        error = (
+            CoordinatorNotAvailable("the write was cancelled")
+            if batch.appended.cancelled()
+            else batch.appended.exception()
+        )
         offset = 0 if error is not None else batch.appended.result().first_offset
         for write in batch.writes:
             if error is None:
@@ -174,7 +212,11 @@ class CoordinatorLog(Generic[Turn]):
                 self._writer.failed(write.turn, client_error(error))
 
     def _delayed(self, writes: list[_Write]) -> None:
-        error = client_error(RequestTimedOut(f"a write to {self._partition} was not committed within {WRITE_TIMEOUT_MS} ms"))
+        error = client_error(
+            RequestTimedOut(
+                f"a write to {self._partition} was not committed within {WRITE_TIMEOUT_MS} ms"
+            )
+        )
         for write in writes:
             self._writer.delayed(write.turn, error)
 
@@ -190,7 +232,8 @@ _CLIENT_ERRORS: Final = {
     ErrorCode.not_enough_replicas: ErrorCode.coordinator_not_available,
     ErrorCode.not_enough_replicas_after_append: ErrorCode.coordinator_not_available,
     ErrorCode.request_timed_out: ErrorCode.coordinator_not_available,
-    ErrorCode.network_exception: ErrorCode.coordinator_load_in_progress,  # From a transaction's coordinator. Clients then only wait.
+    # From a transaction's coordinator. Clients then only wait.
+    ErrorCode.network_exception: ErrorCode.coordinator_load_in_progress,
     ErrorCode.not_leader_or_follower: ErrorCode.not_coordinator,
     ErrorCode.fenced_leader_epoch: ErrorCode.not_coordinator,
     ErrorCode.kafka_storage_error: ErrorCode.not_coordinator,

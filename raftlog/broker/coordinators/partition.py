@@ -17,20 +17,37 @@ from raftlog.broker.coordinators.standby import REPLICA_GONE, Standby
 from raftlog.broker.coordinators.timers import KeyTimers
 from raftlog.broker.coordinators.turns import KeyTurns
 from raftlog.broker.replication.replicas import ReplicaManager
-from raftlog.core.coordinators.shard import LATER, Answer, AnyShard, Outcome, Tenant, Ticket, TurnContext
+from raftlog.core.coordinators.shard import (
+    LATER,
+    Answer,
+    AnyShard,
+    Outcome,
+    Tenant,
+    Ticket,
+    TurnContext,
+)
 from raftlog.core.metadata.image import MetadataDelta
 from raftlog.environment import Clock
-from raftlog.errors import ApiError, CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator, error_for
+from raftlog.errors import (
+    ApiError,
+    CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
+    NotCoordinator,
+    error_for,
+)
 from raftlog.ids import LeaderEpoch, Offset, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID
 from raftlog.slices import Slices
 
-ANSWERS_PER_TURN: Final = 32  # Per turn of the event loop. Encoding and sending one takes up to 0.2 ms.
-RETRY_PAUSE_MS: Final = 1000  # After a partition could not be loaded, or what was due could not be written.
+# Per turn of the event loop. Encoding and sending one takes up to 0.2 ms.
+ANSWERS_PER_TURN: Final = 32
+# After a partition could not be loaded, or what was due could not be written.
+RETRY_PAUSE_MS: Final = 1000
 
 Reply = TypeVar("Reply")
 Decide: TypeAlias = Callable[[AnyShard, TurnContext], Outcome[Reply]]
-Work: TypeAlias = Callable[[Any], Awaitable[Decide[AnyShard, Any]]]  # Does an item of `Outcome.work`, and returns the next decision.
+# Does an item of `Outcome.work`, and returns the next decision.
+Work: TypeAlias = Callable[[Any], Awaitable[Decide[AnyShard, Any]]]
 
 NOTHING: Final[Outcome[None]] = Outcome(None)
 
@@ -71,7 +88,9 @@ class CoordinatorPartition(Generic[AnyShard]):
         context: Callable[[Ticket], TurnContext],
         on_failure: Callable[[], None],
     ) -> None:
-        """`on_failure` is called when the state may not be what the log says: the partition must be loaded again."""
+        """`on_failure` is called when the state may not be what the log says: the partition must be
+        loaded again.
+        """
         self.partition = partition
         self.leader_epoch = leader_epoch
         self.unapplied_deltas: list[MetadataDelta] = []  # The shard is still working on these.
@@ -82,20 +101,26 @@ class CoordinatorPartition(Generic[AnyShard]):
         self._clock = clock
         self._context = context
         self._on_failure = on_failure
-        self._log: CoordinatorLog[_Turn | _Ending] = CoordinatorLog(partition, appends=appends, clock=clock, writer=self)
+        self._log: CoordinatorLog[_Turn | _Ending] = CoordinatorLog(
+            partition, appends=appends, clock=clock, writer=self
+        )
         self._turns = KeyTurns()
         self._timers = KeyTimers(self._expire, clock=clock, slices=slices)
         self._state: Replayed[AnyShard] | None = None
         self._load_ended = asyncio.Event()  # Set when loading has ended, or on resignation.
         self._has_resigned = False
-        self._waiting: dict[asyncio.Future[Any], None] = {}  # The tickets of all requests without a reply, in their order.
+        # The tickets of all requests without a reply, in their order.
+        self._waiting: dict[asyncio.Future[Any], None] = {}
         self._expiring: set[str] = set()  # Keys that are due and wait for their turn.
         self._background = BackgroundTasks()
 
     # -- from election to resignation
 
     def start(self, *, after: Collection[asyncio.Future[Any]] | None = None) -> None:
-        """Begin to load the partition. `after`: the open writes of a coordinator that has failed here."""
+        """Begin to load the partition.
+
+        `after`: the open writes of a coordinator that has failed here.
+        """
         self._background.spawn(lasting(partial(self._load, after), f"loading {self.partition}"))
 
     async def _load(self, after: Collection[asyncio.Future[Any]] | None) -> None:
@@ -107,7 +132,8 @@ class CoordinatorPartition(Generic[AnyShard]):
             try:
                 state = await self._standby.lend()
             except REPLICA_GONE as error:
-                logger.debug("loading %s: %s", self.partition, error)  # This broker has lost the partition and will resign.
+                # This broker has lost the partition and will resign.
+                logger.debug("loading %s: %s", self.partition, error)
                 await asyncio.sleep(RETRY_PAUSE_MS / 1000)
             else:
                 if state.end_offset:
@@ -123,7 +149,8 @@ class CoordinatorPartition(Generic[AnyShard]):
             yield
         self._state = state
         self._load_ended.set()
-        self._slices.run(self._watch(keys), size=1).add_done_callback(self._followed)  # Other partitions that were elected begin first.
+        # Other partitions that were elected begin first.
+        self._slices.run(self._watch(keys), size=1).add_done_callback(self._followed)
 
     def _watch(self, keys: Iterable[str]) -> Generator[None]:
         for key in keys:
@@ -181,7 +208,12 @@ class CoordinatorPartition(Generic[AnyShard]):
     # -- decisions
 
     async def decide(
-        self, key: str, decision: Decide[AnyShard, Reply], *, is_pipelined: bool = False, transaction: ClientTransaction | None = None
+        self,
+        key: str,
+        decision: Decide[AnyShard, Reply],
+        *,
+        is_pipelined: bool = False,
+        transaction: ClientTransaction | None = None,
     ) -> Reply:
         """See `CoordinatorRuntime.decide`."""
         await self._turns.enter(key, is_pipelined=is_pipelined)
@@ -208,7 +240,11 @@ class CoordinatorPartition(Generic[AnyShard]):
         try:
             turn.outcome = decision(self.shard, self._context(turn.ticket))
             if turn.outcome.records:
-                self._log.append([self._tenant.encode(record) for record in turn.outcome.records], turn, turn.transaction)
+                self._log.append(
+                    [self._tenant.encode(record) for record in turn.outcome.records],
+                    turn,
+                    turn.transaction,
+                )
                 return
         except Exception as error:
             self.failed(turn, error)
@@ -216,7 +252,9 @@ class CoordinatorPartition(Generic[AnyShard]):
         self.committed(turn, 0)
 
     def committed(self, turn: _Turn | _Ending, first_offset: Offset) -> None:
-        """The records of a turn, or the end of a transaction, are committed: apply them, and send the replies."""
+        """The records of a turn, or the end of a transaction, are committed: apply them, and send
+        the replies.
+        """
         if self._has_resigned:
             return  # An earlier turn of the same batch has failed here.
         try:
@@ -226,14 +264,20 @@ class CoordinatorPartition(Generic[AnyShard]):
 
     def _fail(self, error: BaseException) -> None:
         """The state may not be what the log says any more."""
-        logger.error("a committed change could not be applied; loading %s again", self.partition, exc_info=error)
+        logger.error(
+            "a committed change could not be applied; loading %s again",
+            self.partition,
+            exc_info=error,
+        )
         self._on_failure()
 
     def _settle(self, turn: _Turn | _Ending, first_offset: Offset) -> None:
         state = self._require_state()
         shard = state.shard
         if isinstance(turn, _Ending):
-            for key in transactional(shard).end_transaction(turn.end.producer_id, committed=turn.end.marker.committed):
+            for key in transactional(shard).end_transaction(
+                turn.end.producer_id, committed=turn.end.marker.committed
+            ):
                 self._set_timer(key)
             state.applied(first_offset, 1)
             _answer(turn.ticket, None)
@@ -254,18 +298,26 @@ class CoordinatorPartition(Generic[AnyShard]):
         _answer_all(outcome.answers)
         turn.outcome = NOTHING  # Those who have waited get their replies even if `then` fails.
         for item in outcome.work:
-            self._background.spawn(lasting(partial(self._work, turn.key, item), f"work for {turn.key} in {self.partition}"))
+            self._background.spawn(
+                lasting(
+                    partial(self._work, turn.key, item), f"work for {turn.key} in {self.partition}"
+                )
+            )
         if outcome.then is not None:
             if outcome.steps is None:
                 self._take(turn, outcome.then)
             else:
-                self._slices.run(outcome.steps).add_done_callback(partial(self._computed, turn, outcome.then))
+                self._slices.run(outcome.steps).add_done_callback(
+                    partial(self._computed, turn, outcome.then)
+                )
             return
         if not turn.is_pipelined or turn.key not in self._timers:
             self._set_timer(turn.key)
         self._turns.leave(turn.key)
 
-    def _computed(self, turn: _Turn, then: Decide[AnyShard, Any], steps: asyncio.Future[None]) -> None:
+    def _computed(
+        self, turn: _Turn, then: Decide[AnyShard, Any], steps: asyncio.Future[None]
+    ) -> None:
         """Go on with a turn after a long computation."""
         error = steps.exception()
         if self._has_resigned:
@@ -282,7 +334,13 @@ class CoordinatorPartition(Generic[AnyShard]):
             return
         if turn.ticket is None:
             level = logging.DEBUG if isinstance(error, ApiError) else logging.ERROR
-            logger.log(level, "a deadline of %s in %s could not be handled; trying again", turn.key, self.partition, exc_info=error)
+            logger.log(
+                level,
+                "a deadline of %s in %s could not be handled; trying again",
+                turn.key,
+                self.partition,
+                exc_info=error,
+            )
             self._timers.set(turn.key, self._clock.expiry_ms() + RETRY_PAUSE_MS)
         else:
             self._set_timer(turn.key)
@@ -293,7 +351,10 @@ class CoordinatorPartition(Generic[AnyShard]):
         answers = () if isinstance(turn, _Ending) else turn.outcome.answers
         for ticket in (turn.ticket, *(answer.ticket for answer in answers)):
             if ticket is not None:
-                _answer(ticket, error_for(error.code, str(error)) if isinstance(error, ApiError) else error)
+                _answer(
+                    ticket,
+                    error_for(error.code, str(error)) if isinstance(error, ApiError) else error,
+                )
 
     async def _work(self, key: str, item: object) -> None:
         """Do what a decision has asked for, and store the result."""
@@ -302,7 +363,12 @@ class CoordinatorPartition(Generic[AnyShard]):
             try:
                 await self.decide(key, decision)
             except CoordinatorNotAvailable as error:
-                logger.debug("the result of work for %s in %s is not stored yet: %s", key, self.partition, error)
+                logger.debug(
+                    "the result of work for %s in %s is not stored yet: %s",
+                    key,
+                    self.partition,
+                    error,
+                )
                 await asyncio.sleep(RETRY_PAUSE_MS / 1000)
             except ApiError as error:
                 logger.debug("work for %s in %s has failed: %s", key, self.partition, error)
@@ -314,7 +380,11 @@ class CoordinatorPartition(Generic[AnyShard]):
 
     def _set_timer(self, key: str) -> None:
         """Have `_expire` called at the key's next deadline, or earlier."""
-        deadline_ms = None if self._state is None or key in self._expiring else self._state.shard.next_deadline_ms(key)
+        deadline_ms = (
+            None
+            if self._state is None or key in self._expiring
+            else self._state.shard.next_deadline_ms(key)
+        )
         if deadline_ms is not None:
             self._timers.set(key, deadline_ms)
 
@@ -336,7 +406,9 @@ class CoordinatorPartition(Generic[AnyShard]):
 
     def metadata_changed(self, delta: MetadataDelta) -> None:
         if self._state is not None:
-            following = self._slices.run(self._watch(self._state.shard.metadata_changed(delta, self._context(None))))
+            following = self._slices.run(
+                self._watch(self._state.shard.metadata_changed(delta, self._context(None)))
+            )
             self.unapplied_deltas.append(delta)
             following.add_done_callback(lambda _: self.unapplied_deltas.remove(delta))
             following.add_done_callback(self._followed)
@@ -359,7 +431,10 @@ def _answer(ticket: Ticket, reply: object) -> None:
 
 
 def _answer_all(answers: Sequence[Answer]) -> None:
-    """Send replies to requests that have waited. A group can have a thousand members, so the event loop goes on in between."""
+    """Send replies to requests that have waited.
+
+    A group can have a thousand members, so the event loop goes on in between.
+    """
     for ticket, reply in answers[:ANSWERS_PER_TURN]:
         _answer(ticket, reply)
     if len(answers) > ANSWERS_PER_TURN:

@@ -1,7 +1,9 @@
-"""The coordinator runtime: the partitions of one internal topic that this broker hosts. It knows nothing of groups.
+"""The coordinator runtime: the partitions of one internal topic that this broker hosts.
 
-A key belongs to partition `abs(hash(key)) % partitions` with Java's string hash, and the leader of that partition coordinates it.
-Its followers stand by.
+It knows nothing of groups.
+
+A key belongs to partition `abs(hash(key)) % partitions` with Java's string hash, and the leader of
+that partition coordinates it. Its followers stand by.
 """
 
 from __future__ import annotations
@@ -46,8 +48,8 @@ class CoordinatorNode(NamedTuple):
 class CoordinatorRuntime(Generic[AnyShard]):
     """All coordinators of one tenant on this broker. Every method runs on the event loop.
 
-    NotCoordinator: another broker leads the key's partition. CoordinatorLoadInProgress: this one does, and is reading the log.
-    Clients look for the coordinator again.
+    NotCoordinator: another broker leads the key's partition. CoordinatorLoadInProgress: this one
+    does, and is reading the log. Clients look for the coordinator again.
     """
 
     def __init__(
@@ -70,20 +72,28 @@ class CoordinatorRuntime(Generic[AnyShard]):
         self._auto_topics = auto_topics
         self._slices = Slices(environment.clock)
         self._loader = LogLoader(tenant, self._slices)
-        self._standbys: dict[int, Standby[AnyShard]] = {}  # For each partition that this broker hosts or has hosted.
+        # For each partition that this broker hosts or has hosted.
+        self._standbys: dict[int, Standby[AnyShard]] = {}
         self._partitions: dict[int, CoordinatorPartition[AnyShard]] = {}
-        self._elections: dict[int, asyncio.Event] = {}  # For requests that have come before the election, or its end by other news.
+        # For requests that have come before the election, or its end by other news.
+        self._elections: dict[int, asyncio.Event] = {}
         self._is_closed = False
 
     # -- lifetime
 
     def share_load_order(self, other: CoordinatorRuntime[Any]) -> None:
-        """Let the partitions that this broker leads, of both tenants, be loaded before those that it follows. Call it before `start`."""
+        """Let the partitions that this broker leads, of both tenants, be loaded before those that
+        it follows.
+
+        Call it before `start`.
+        """
         self._loader.order = other._loader.order
 
     def start(self) -> None:
         """Follow leadership and metadata from now on."""
-        self._replicas.add_leadership_listener(self.tenant.topic, self.elected, self.resigned, self.follows)
+        self._replicas.add_leadership_listener(
+            self.tenant.topic, self.elected, self.resigned, self.follows
+        )
         self._metadata.subscribe(self._metadata_changed)
 
     async def close(self) -> None:
@@ -112,7 +122,13 @@ class CoordinatorRuntime(Generic[AnyShard]):
         self._load(number, leader_epoch)
         self._end_elections()
 
-    def _load(self, number: int, leader_epoch: LeaderEpoch, *, after: Collection[asyncio.Future[Any]] | None = None) -> None:
+    def _load(
+        self,
+        number: int,
+        leader_epoch: LeaderEpoch,
+        *,
+        after: Collection[asyncio.Future[Any]] | None = None,
+    ) -> None:
         self._partitions[number] = CoordinatorPartition(
             TopicPartition(self.tenant.topic, number),
             leader_epoch,
@@ -128,7 +144,10 @@ class CoordinatorRuntime(Generic[AnyShard]):
         self._partitions[number].start(after=after)
 
     def _load_again(self, number: int) -> None:
-        """The state of a partition may not be what its log says. Its open writes must be part of the new state."""
+        """The state of a partition may not be what its log says.
+
+        Its open writes must be part of the new state.
+        """
         former = self._partitions[number]
         after = former.open_writes
         former.resign(is_exact=False)
@@ -155,8 +174,14 @@ class CoordinatorRuntime(Generic[AnyShard]):
                 replicas=self._replicas,
                 loader=self._loader,
                 slices=self._slices,
-                is_preferred=lambda: (found := self._metadata.image.partition(name)) is not None and found.replicas[0] == node_id,
-                is_in_sync=lambda: (found := self._metadata.image.partition(name)) is not None and node_id in found.isr,
+                is_preferred=lambda: (
+                    (found := self._metadata.image.partition(name)) is not None
+                    and found.replicas[0] == node_id
+                ),
+                is_in_sync=lambda: (
+                    (found := self._metadata.image.partition(name)) is not None
+                    and node_id in found.isr
+                ),
             )
         return self._standbys[number]
 
@@ -174,7 +199,9 @@ class CoordinatorRuntime(Generic[AnyShard]):
             self._elections.pop(number).set()
 
     def _is_election_near(self, number: int) -> bool:
-        """True if this broker is about to lead a partition, or does not know it yet: the one that has sent the client here may know more."""
+        """True if this broker is about to lead a partition, or does not know it yet: the one that
+        has sent the client here may know more.
+        """
         partition = self._metadata.image.partition(TopicPartition(self.tenant.topic, number))
         is_expected = partition is None or partition.leader == self._settings.node_id
         return is_expected and number not in self._partitions and not self._is_closed
@@ -182,7 +209,9 @@ class CoordinatorRuntime(Generic[AnyShard]):
     def _context(self, leader_epoch: LeaderEpoch, ticket: Ticket) -> TurnContext:
         clock = self._environment.clock
         now = Instant(clock.expiry_ms(), clock.wall_ms(), clock.trusted_wall_ms())
-        return TurnContext(now, self._metadata.image, self._settings, self._new_id, ticket, leader_epoch)
+        return TurnContext(
+            now, self._metadata.image, self._settings, self._new_id, ticket, leader_epoch
+        )
 
     def _new_id(self) -> str:
         return str(uuid.UUID(int=self._environment.random.getrandbits(128), version=4))
@@ -190,7 +219,9 @@ class CoordinatorRuntime(Generic[AnyShard]):
     # -- use
 
     async def find(self, key: str, listener: str) -> CoordinatorNode:
-        """Return the coordinator of a key. Creates the topic if it does not exist, and waits briefly for its leaders.
+        """Return the coordinator of a key.
+
+        Creates the topic if it does not exist, and waits briefly for its leaders.
 
         Raises CoordinatorNotAvailable if there is no coordinator at this moment. Clients ask again.
         """
@@ -201,26 +232,39 @@ class CoordinatorRuntime(Generic[AnyShard]):
         broker = None if partition is None else image.brokers.get(partition.leader)
         endpoint = None if broker is None or broker.fenced else broker.endpoints.get(listener)
         if broker is None or endpoint is None:
-            raise CoordinatorNotAvailable(f"partition {home.partition} of {home.topic} has no leader")
+            raise CoordinatorNotAvailable(
+                f"partition {home.partition} of {home.topic} has no leader"
+            )
         return CoordinatorNode(broker.node_id, endpoint.host, endpoint.port)
 
     async def decide(
-        self, key: str, decision: Decide[AnyShard, Reply], *, is_pipelined: bool = False, transaction: ClientTransaction | None = None
+        self,
+        key: str,
+        decision: Decide[AnyShard, Reply],
+        *,
+        is_pipelined: bool = False,
+        transaction: ClientTransaction | None = None,
     ) -> Reply:
-        """Take a decision when it is the key's turn, and return the reply when its records are committed.
+        """Take a decision when it is the key's turn, and return the reply when its records are
+        committed.
 
-        `is_pipelined`: do not wait for the records of other pipelined decisions on the key, which do not influence this one.
-        `transaction`: the records belong to it, and the shard keeps them apart until `end_transaction`.
-        A client that disconnects does not undo a decision. Waits as `ready`. Raises what `decision` does, CoordinatorNotAvailable,
-        NotCoordinator, CoordinatorLoadInProgress.
+        `is_pipelined`: do not wait for the records of other pipelined decisions on the key, which
+        do not influence this one. `transaction`: the records belong to it, and the shard keeps them
+        apart until `end_transaction`. A client that disconnects does not undo a decision. Waits as
+        `ready`. Raises what `decision` does, CoordinatorNotAvailable, NotCoordinator,
+        CoordinatorLoadInProgress.
         """
         await self.ready(key)
-        return await self._of(key).decide(key, decision, is_pipelined=is_pipelined, transaction=transaction)
+        return await self._of(key).decide(
+            key, decision, is_pipelined=is_pipelined, transaction=transaction
+        )
 
     async def ready(self, *keys: str) -> None:
-        """Wait for READY_WAIT_MS at most until this broker coordinates all keys, if it is about to: many clients do not repeat a request.
+        """Wait for READY_WAIT_MS at most until this broker coordinates all keys, if it is about to:
+        many clients do not repeat a request.
 
-        librdkafka's and kafka-python's administrators, for example, report NOT_COORDINATOR and COORDINATOR_LOAD_IN_PROGRESS.
+        librdkafka's and kafka-python's administrators, for example, report NOT_COORDINATOR and
+        COORDINATOR_LOAD_IN_PROGRESS.
         """
         if all(self._is_loaded(key) for key in keys):
             return
@@ -237,21 +281,33 @@ class CoordinatorRuntime(Generic[AnyShard]):
         return partition is not None and partition.is_loaded
 
     async def end_transaction(
-        self, partition: int, *, producer_id: ProducerId, producer_epoch: ProducerEpoch, marker: EndMarker, transaction_version: int = 0
+        self,
+        partition: int,
+        *,
+        producer_id: ProducerId,
+        producer_epoch: ProducerEpoch,
+        marker: EndMarker,
+        transaction_version: int = 0,
     ) -> None:
-        """Write the marker that ends a producer's transaction in a partition, and apply or forget the transaction's records.
+        """Write the marker that ends a producer's transaction in a partition, and apply or forget
+        the transaction's records.
 
-        It may be repeated. Raises CoordinatorNotAvailable, NotCoordinator, CoordinatorLoadInProgress, InvalidProducerEpoch,
-        TransactionCoordinatorFenced.
+        It may be repeated. Raises CoordinatorNotAvailable, NotCoordinator,
+        CoordinatorLoadInProgress, InvalidProducerEpoch, TransactionCoordinatorFenced.
         """
-        await self._led(partition).end_transaction(TransactionMarker(producer_id, producer_epoch, marker, transaction_version))
+        await self._led(partition).end_transaction(
+            TransactionMarker(producer_id, producer_epoch, marker, transaction_version)
+        )
 
     def partition(self, key: str) -> TopicPartition:
         """Return the partition that has a key. Raises NotCoordinator."""
         return self._of(key).partition
 
     def shard(self, key: str) -> AnyShard:
-        """Return the state of a key's partition, as it is committed. Raises NotCoordinator, CoordinatorLoadInProgress."""
+        """Return the state of a key's partition, as it is committed.
+
+        Raises NotCoordinator, CoordinatorLoadInProgress.
+        """
         return self._of(key).shard
 
     def loaded_shards(self) -> Iterator[AnyShard]:
@@ -259,26 +315,48 @@ class CoordinatorRuntime(Generic[AnyShard]):
 
     def loaded(self) -> Mapping[int, AnyShard]:
         """Return the state of each partition that can take requests."""
-        return {number: partition.shard for number, partition in self._partitions.items() if partition.is_loaded}
+        return {
+            number: partition.shard
+            for number, partition in self._partitions.items()
+            if partition.is_loaded
+        }
 
     def unapplied_deltas(self) -> list[MetadataDelta]:
         """Return the changes of the metadata on which a shard is still working."""
-        return [delta for partition in self._partitions.values() for delta in partition.unapplied_deltas]
+        return [
+            delta for partition in self._partitions.values() for delta in partition.unapplied_deltas
+        ]
 
     def backlogs(self) -> list[int | None]:
         """Return `Standby.backlog_count` for each partition of which this broker has a replica."""
         topic = self._metadata.image.topics.get(self.tenant.topic)
-        hosted = [] if topic is None else [number for number, one in topic.partitions.items() if self._settings.node_id in one.replicas]
-        return [self._standbys[number].backlog_count if number in self._standbys else None for number in hosted]
+        hosted = (
+            []
+            if topic is None
+            else [
+                number
+                for number, one in topic.partitions.items()
+                if self._settings.node_id in one.replicas
+            ]
+        )
+        return [
+            self._standbys[number].backlog_count if number in self._standbys else None
+            for number in hosted
+        ]
 
     async def collect(self, view: Callable[[AnyShard], Iterable[Item | None]]) -> list[Item]:
-        """Return what `view` yields for each shard of this broker, without None. It does a small part of its work for each item.
+        """Return what `view` yields for each shard of this broker, without None.
 
-        Waits for shards that are being loaded, for READY_WAIT_MS at most. Then it raises CoordinatorLoadInProgress.
+        It does a small part of its work for each item.
+
+        Waits for shards that are being loaded, for READY_WAIT_MS at most. Then it raises
+        CoordinatorLoadInProgress.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(READY_WAIT_MS / 1000):
-                for partition in [partition for partition in self._partitions.values() if not partition.is_loaded]:
+                for partition in [
+                    partition for partition in self._partitions.values() if not partition.is_loaded
+                ]:
                     await partition.wait_until_loaded()
         shards = [partition.shard for partition in self._partitions.values()]
 

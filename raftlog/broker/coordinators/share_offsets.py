@@ -1,4 +1,6 @@
-"""What share groups need outside of their shard: the states of their partitions, which share coordinators keep, and their lag."""
+"""What share groups need outside of their shard: the states of their partitions, which share
+coordinators keep, and their lag.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,13 @@ from raftlog.broker.replication.partitions.reads import LATEST_TIMESTAMP_MS
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.coordinators.groups.consumer.assignors import Place
 from raftlog.core.coordinators.groups.shard import GroupShard
-from raftlog.core.coordinators.groups.share.states import InitializeStates, begin_deletion, end_deletion, set_offsets, store_initialized
+from raftlog.core.coordinators.groups.share.states import (
+    InitializeStates,
+    begin_deletion,
+    end_deletion,
+    set_offsets,
+    store_initialized,
+)
 from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.core.coordinators.share.shard import StoredState
 from raftlog.errors import ApiError, NotLeaderOrFollower, error_for
@@ -34,7 +42,11 @@ async def initialize_states(states: ShareStateClient, work: InitializeStates) ->
     """Initialize the states of a group's partitions."""
 
     async def initialize(place: Place) -> None:
-        await states.initialize(SharePartition(work.group_id, *place), state_epoch=work.state_epoch, start_offset=work.start_offsets[place])
+        await states.initialize(
+            SharePartition(work.group_id, *place),
+            state_epoch=work.state_epoch,
+            start_offset=work.start_offsets[place],
+        )
 
     return await _errors_of_each(work.start_offsets, initialize)
 
@@ -64,19 +76,32 @@ class ShareOffsets:
         self._replicas = replicas
 
     async def alter(self, group_id: GroupId, offsets: Mapping[Place, Offset]) -> Errors:
-        """Let an empty group read from other offsets. Raises GroupIdNotFound, NonEmptyGroup, and what the runtime does."""
-        work = await self._groups.decide(group_id, lambda shard, context: set_offsets(shard, group_id, offsets, context))
+        """Let an empty group read from other offsets.
+
+        Raises GroupIdNotFound, NonEmptyGroup, and what the runtime does.
+        """
+        work = await self._groups.decide(
+            group_id, lambda shard, context: set_offsets(shard, group_id, offsets, context)
+        )
         errors = await initialize_states(self._states, work)
         await self._groups.decide(group_id, storing(work, errors))
         return errors
 
-    async def delete(self, group_id: GroupId, names: Collection[TopicName] | None = None) -> Mapping[TopicId, ApiError | None]:
-        """Delete an empty group's states of these topics, or of all. Returns the topics that had any, with the first error of each.
+    async def delete(
+        self, group_id: GroupId, names: Collection[TopicName] | None = None
+    ) -> Mapping[TopicId, ApiError | None]:
+        """Delete an empty group's states of these topics, or of all.
+
+        Returns the topics that had any, with the first error of each.
 
         Raises GroupIdNotFound, NonEmptyGroup, and what the runtime does.
         """
-        places = await self._groups.decide(group_id, lambda shard, context: begin_deletion(shard, group_id, names, context))
-        errors = await _errors_of_each(places, lambda place: self._states.delete(SharePartition(group_id, *place)))
+        places = await self._groups.decide(
+            group_id, lambda shard, context: begin_deletion(shard, group_id, names, context)
+        )
+        errors = await _errors_of_each(
+            places, lambda place: self._states.delete(SharePartition(group_id, *place))
+        )
         topics: dict[TopicId, ApiError | None] = {}
         for (topic_id, _), error in errors.items():
             topics[topic_id] = topics.get(topic_id) or error
@@ -84,11 +109,17 @@ class ShareOffsets:
         await self._groups.decide(group_id, lambda shard, _: end_deletion(shard, group_id, deleted))
         return topics
 
-    async def summarize(self, group_id: GroupId, places: Collection[Place]) -> Mapping[Place, StoredState | ApiError]:
+    async def summarize(
+        self, group_id: GroupId, places: Collection[Place]
+    ) -> Mapping[Place, StoredState | ApiError]:
         """Return the state of each partition without its batches."""
-        return await _of_each(places, lambda place: self._states.summarize(SharePartition(group_id, *place)))
+        return await _of_each(
+            places, lambda place: self._states.summarize(SharePartition(group_id, *place))
+        )
 
-    async def end_offsets(self, partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, Offset | ApiError]:
+    async def end_offsets(
+        self, partitions: Collection[TopicPartition]
+    ) -> Mapping[TopicPartition, Offset | ApiError]:
         """Return the end of each partition, as its leader says."""
         return await _of_each(partitions, self._end_offset)
 
@@ -97,9 +128,16 @@ class ShareOffsets:
         leader = NO_NODE if found is None else found.leader
         if leader == self._node_id:
             return (await self._replicas.list_offset(partition, LATEST_TIMESTAMP_MS)).offset
-        topic = {"name": partition.topic, "partitions": [{"partition_index": partition.partition, "timestamp": LATEST_TIMESTAMP_MS}]}
+        topic = {
+            "name": partition.topic,
+            "partitions": [
+                {"partition_index": partition.partition, "timestamp": LATEST_TIMESTAMP_MS}
+            ],
+        }
         try:
-            response = await self._states.channels.request(leader, ApiKey.LIST_OFFSETS, {"topics": [topic]}, timeout_ms=REQUEST_TIMEOUT_MS)
+            response = await self._states.channels.request(
+                leader, ApiKey.LIST_OFFSETS, {"topics": [topic]}, timeout_ms=REQUEST_TIMEOUT_MS
+            )
         except PeerUnreachable as error:
             raise NotLeaderOrFollower(str(error)) from error
         result = response.topics[0].partitions[0]
@@ -109,11 +147,15 @@ class ShareOffsets:
         return offset
 
 
-async def _errors_of_each(places: Iterable[Place], work: Callable[[Place], Awaitable[None]]) -> Errors:
+async def _errors_of_each(
+    places: Iterable[Place], work: Callable[[Place], Awaitable[None]]
+) -> Errors:
     return await _of_each(places, work)
 
 
-async def _of_each(items: Iterable[Item], work: Callable[[Item], Awaitable[Result]]) -> dict[Item, Result | ApiError]:
+async def _of_each(
+    items: Iterable[Item], work: Callable[[Item], Awaitable[Result]]
+) -> dict[Item, Result | ApiError]:
     """Return the result of each item, or its error."""
 
     async def result_of(item: Item) -> Result | ApiError:

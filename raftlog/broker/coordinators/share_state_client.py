@@ -1,4 +1,6 @@
-"""Asks the share coordinators of the cluster: the one on this broker directly, others with the requests 83 to 87."""
+"""Asks the share coordinators of the cluster: the one on this broker directly, others with the
+requests 83 to 87.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,12 @@ from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.core.coordinators.share.shard import StateWrite, StoredState
 from raftlog.environment import Environment
-from raftlog.errors import CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator, error_for
+from raftlog.errors import (
+    CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
+    NotCoordinator,
+    error_for,
+)
 from raftlog.ids import LeaderEpoch, NodeId, Offset
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.apis import ApiKey
@@ -27,61 +34,132 @@ PAUSE_MS: Final = 100  # After the first attempt. It doubles each time.
 
 
 class ShareStateClient:
-    """The methods are those of `ShareCoordinators`. They raise what these raise, and CoordinatorNotAvailable if none can be reached."""
+    """The methods are those of `ShareCoordinators`.
 
-    def __init__(self, coordinators: ShareCoordinators, environment: Environment, settings: Settings, metadata: MetadataFollower) -> None:
+    They raise what these raise, and CoordinatorNotAvailable if none can be reached.
+    """
+
+    def __init__(
+        self,
+        coordinators: ShareCoordinators,
+        environment: Environment,
+        settings: Settings,
+        metadata: MetadataFollower,
+    ) -> None:
         self._coordinators = coordinators
         self._node_id = settings.node_id
         self._listener = settings.inter_broker_listener_name
-        self.channels = BrokerChannels(environment, settings, metadata, client_id=f"raftlog-share-states-{settings.node_id}")
+        self.channels = BrokerChannels(
+            environment, settings, metadata, client_id=f"raftlog-share-states-{settings.node_id}"
+        )
         self.login = self.channels.login
 
     async def close(self) -> None:
         self.channels.close()
 
-    async def initialize(self, partition: SharePartition, *, state_epoch: int, start_offset: Offset) -> None:
-        ask = bind(self._coordinators.initialize, partition, state_epoch=state_epoch, start_offset=start_offset)
-        await self._ask(partition, ask, ApiKey.INITIALIZE_SHARE_GROUP_STATE, {"state_epoch": state_epoch, "start_offset": start_offset})
+    async def initialize(
+        self, partition: SharePartition, *, state_epoch: int, start_offset: Offset
+    ) -> None:
+        ask = bind(
+            self._coordinators.initialize,
+            partition,
+            state_epoch=state_epoch,
+            start_offset=start_offset,
+        )
+        await self._ask(
+            partition,
+            ask,
+            ApiKey.INITIALIZE_SHARE_GROUP_STATE,
+            {"state_epoch": state_epoch, "start_offset": start_offset},
+        )
 
     async def read(self, partition: SharePartition, leader_epoch: LeaderEpoch) -> StoredState:
         ask = bind(self._coordinators.read, partition, leader_epoch)
-        found = await self._ask(partition, ask, ApiKey.READ_SHARE_GROUP_STATE, {"leader_epoch": leader_epoch})
+        found = await self._ask(
+            partition, ask, ApiKey.READ_SHARE_GROUP_STATE, {"leader_epoch": leader_epoch}
+        )
         if isinstance(found, StoredState):
             return found
         batches = tuple(StateBatch(**vars(batch)) for batch in found.state_batches)
-        return StoredState(found.state_epoch, leader_epoch, found.start_offset, state_batches=batches)
+        return StoredState(
+            found.state_epoch, leader_epoch, found.start_offset, state_batches=batches
+        )
 
     async def write(self, partition: SharePartition, write: StateWrite) -> None:
-        fields = {**write._asdict(), "state_batches": [batch._asdict() for batch in write.state_batches]}
-        await self._ask(partition, bind(self._coordinators.write, partition, write), ApiKey.WRITE_SHARE_GROUP_STATE, fields)
+        fields = {
+            **write._asdict(),
+            "state_batches": [batch._asdict() for batch in write.state_batches],
+        }
+        await self._ask(
+            partition,
+            bind(self._coordinators.write, partition, write),
+            ApiKey.WRITE_SHARE_GROUP_STATE,
+            fields,
+        )
 
     async def delete(self, partition: SharePartition) -> None:
-        await self._ask(partition, bind(self._coordinators.delete, partition), ApiKey.DELETE_SHARE_GROUP_STATE, {})
+        await self._ask(
+            partition,
+            bind(self._coordinators.delete, partition),
+            ApiKey.DELETE_SHARE_GROUP_STATE,
+            {},
+        )
 
     async def summarize(self, partition: SharePartition) -> StoredState:
         ask = bind(self._coordinators.summarize, partition)
-        found = await self._ask(partition, ask, ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, {"leader_epoch": 0})
+        found = await self._ask(
+            partition, ask, ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, {"leader_epoch": 0}
+        )
         if isinstance(found, StoredState):
             return found
-        return StoredState(found.state_epoch, found.leader_epoch, found.start_offset, found.delivery_complete_count)
+        return StoredState(
+            found.state_epoch, found.leader_epoch, found.start_offset, found.delivery_complete_count
+        )
 
-    async def _ask(self, partition: SharePartition, ask_here: Callable[[], Awaitable[Any]], api_key: ApiKey, fields: Mapping[str, Any]) -> Any:
-        """Return what `ask_here` does, or the partition's result in the response of another broker. Look for the coordinator until it answers."""
+    async def _ask(
+        self,
+        partition: SharePartition,
+        ask_here: Callable[[], Awaitable[Any]],
+        api_key: ApiKey,
+        fields: Mapping[str, Any],
+    ) -> Any:
+        """Return what `ask_here` does, or the partition's result in the response of another broker.
+
+        Look for the coordinator until it answers.
+        """
         pause_ms = PAUSE_MS
         for left in reversed(range(ATTEMPTS_MAX)):
             try:
                 node = await self._coordinators.runtime.find(str(partition), self._listener)
-                return await (ask_here() if node.node_id == self._node_id else self._request(node.node_id, partition, api_key, fields))
-            except (CoordinatorNotAvailable, CoordinatorLoadInProgress, NotCoordinator, PeerUnreachable) as error:
+                return await (
+                    ask_here()
+                    if node.node_id == self._node_id
+                    else self._request(node.node_id, partition, api_key, fields)
+                )
+            except (
+                CoordinatorNotAvailable,
+                CoordinatorLoadInProgress,
+                NotCoordinator,
+                PeerUnreachable,
+            ) as error:
                 if not left:
-                    raise CoordinatorNotAvailable(f"no share coordinator answers for {partition}: {error}") from error
+                    raise CoordinatorNotAvailable(
+                        f"no share coordinator answers for {partition}: {error}"
+                    ) from error
             await asyncio.sleep(pause_ms / 1000)
             pause_ms *= 2
 
-    async def _request(self, node_id: NodeId, partition: SharePartition, api_key: ApiKey, fields: Mapping[str, Any]) -> Fields:
-        topic = {"topic_id": partition.topic_id, "partitions": [{"partition": partition.partition, **fields}]}
+    async def _request(
+        self, node_id: NodeId, partition: SharePartition, api_key: ApiKey, fields: Mapping[str, Any]
+    ) -> Fields:
+        topic = {
+            "topic_id": partition.topic_id,
+            "partitions": [{"partition": partition.partition, **fields}],
+        }
         request = {"group_id": partition.group_id, "topics": [topic]}
-        response = await self.channels.request(node_id, api_key, request, timeout_ms=REQUEST_TIMEOUT_MS)
+        response = await self.channels.request(
+            node_id, api_key, request, timeout_ms=REQUEST_TIMEOUT_MS
+        )
         result: Fields = response.results[0].partitions[0]
         if result.error_code:
             raise error_for(result.error_code, result.error_message or "")

@@ -1,4 +1,6 @@
-"""The state of share partitions on the coordinator runtime: the records of `__share_group_state`, their shard, and its work outside."""
+"""The state of share partitions on the coordinator runtime: the records of `__share_group_state`,
+their shard, and its work outside.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +35,28 @@ class ShareCoordinators:
     """The share coordinators of a broker. `runtime` finds them and has their state."""
 
     def __init__(
-        self, environment: Environment, settings: Settings, *, replicas: ReplicaManager, metadata: MetadataFollower, auto_topics: AutoTopics
+        self,
+        environment: Environment,
+        settings: Settings,
+        *,
+        replicas: ReplicaManager,
+        metadata: MetadataFollower,
+        auto_topics: AutoTopics,
     ) -> None:
         self._clock = environment.clock
         self._settings = settings
         self._replicas = replicas
         self._metadata = metadata
         self._background = BackgroundTasks()
-        self.runtime = CoordinatorRuntime(SHARE_STATES, _go_on, environment, settings, replicas=replicas, metadata=metadata, auto_topics=auto_topics)
+        self.runtime = CoordinatorRuntime(
+            SHARE_STATES,
+            _go_on,
+            environment,
+            settings,
+            replicas=replicas,
+            metadata=metadata,
+            auto_topics=auto_topics,
+        )
 
     def start(self) -> None:
         self.runtime.start()
@@ -50,8 +66,16 @@ class ShareCoordinators:
         self._background.cancel()
         await self.runtime.close()
 
-    async def decide(self, partition: SharePartition, decision: Decide[ShareShard, Reply], *, is_pipelined: bool = False) -> Reply:
-        """Take a decision about a partition. Wait a little if this broker does not know its topic yet.
+    async def decide(
+        self,
+        partition: SharePartition,
+        decision: Decide[ShareShard, Reply],
+        *,
+        is_pipelined: bool = False,
+    ) -> Reply:
+        """Take a decision about a partition.
+
+        Wait a little if this broker does not know its topic yet.
 
         Raises what `CoordinatorRuntime.decide` does.
         """
@@ -76,47 +100,73 @@ class ShareCoordinators:
 
     # -- requests, whose errors are those of `ShareShard`
 
-    async def initialize(self, partition: SharePartition, *, state_epoch: int, start_offset: Offset) -> None:
+    async def initialize(
+        self, partition: SharePartition, *, state_epoch: int, start_offset: Offset
+    ) -> None:
         await self.decide(
-            partition, lambda shard, context: shard.initialize(partition, state_epoch=state_epoch, start_offset=start_offset, context=context)
+            partition,
+            lambda shard, context: shard.initialize(
+                partition, state_epoch=state_epoch, start_offset=start_offset, context=context
+            ),
         )
 
     async def read(self, partition: SharePartition, leader_epoch: LeaderEpoch) -> StoredState:
-        return await self.decide(partition, lambda shard, context: shard.read(partition, leader_epoch, context))
+        return await self.decide(
+            partition, lambda shard, context: shard.read(partition, leader_epoch, context)
+        )
 
     async def write(self, partition: SharePartition, write: StateWrite) -> None:
-        await self.decide(partition, lambda shard, context: shard.write(partition, write, context), is_pipelined=True)
+        await self.decide(
+            partition,
+            lambda shard, context: shard.write(partition, write, context),
+            is_pipelined=True,
+        )
 
     async def delete(self, partition: SharePartition) -> None:
         await self.decide(partition, lambda shard, context: shard.delete(partition, context))
 
     async def summarize(self, partition: SharePartition) -> StoredState:
-        return await self.decide(partition, lambda shard, context: shard.summarize(partition, context))
+        return await self.decide(
+            partition, lambda shard, context: shard.summarize(partition, context)
+        )
 
     # -- deleting old records
 
     async def _prune(self) -> None:
         while True:
-            await self._clock.sleep_ms(self._settings.share_coordinator_state_topic_prune_interval_ms)
+            await self._clock.sleep_ms(
+                self._settings.share_coordinator_state_topic_prune_interval_ms
+            )
             for number in self.runtime.loaded():
                 try:
                     await self._prune_partition(TopicPartition(SHARE_STATES.topic, number))
                 except ApiError as error:
-                    logger.info("old records of %s-%d are not deleted yet: %s", SHARE_STATES.topic, number, error)
+                    logger.info(
+                        "old records of %s-%d are not deleted yet: %s",
+                        SHARE_STATES.topic,
+                        number,
+                        error,
+                    )
 
     async def _prune_partition(self, partition: TopicPartition) -> None:
         """Write old snapshots again, and delete all records below the oldest one. Raises ApiError.
 
-        The shard is looked up after each wait: a new leader epoch empties it, and then it needs no record.
+        The shard is looked up after each wait: a new leader epoch empties it, and then it needs no
+        record.
         """
         shard = self.runtime.loaded().get(partition.partition)
         if shard is None:
             return
-        oldest_ms = self._clock.wall_ms() - self._settings.share_coordinator_cold_partition_snapshot_interval_ms
+        oldest_ms = (
+            self._clock.wall_ms()
+            - self._settings.share_coordinator_cold_partition_snapshot_interval_ms
+        )
         for cold in shard.cold_partitions(oldest_ms):
             await self.runtime.decide(str(cold), partial(_write_snapshot, cold))
         if self.runtime.loaded().get(partition.partition) is shard and shard.first_needed_offset:
-            deleted = self._replicas.delete_records(partition, shard.first_needed_offset, timeout_ms=DELETE_TIMEOUT_MS, internal=True)
+            deleted = self._replicas.delete_records(
+                partition, shard.first_needed_offset, timeout_ms=DELETE_TIMEOUT_MS, internal=True
+            )
             if isinstance(deleted, asyncio.Future):
                 await deleted
 
@@ -125,5 +175,7 @@ async def _go_on(work: SnapshotDue) -> Decide[ShareShard, None]:
     return partial(_write_snapshot, work.partition)
 
 
-def _write_snapshot(partition: SharePartition, shard: ShareShard, context: TurnContext) -> Outcome[None]:
+def _write_snapshot(
+    partition: SharePartition, shard: ShareShard, context: TurnContext
+) -> Outcome[None]:
     return shard.write_snapshot(partition, context)

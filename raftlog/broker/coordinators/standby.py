@@ -1,4 +1,6 @@
-"""Keeps the shard of a partition up to date while another broker leads it, so that an election leaves little to replay."""
+"""Keeps the shard of a partition up to date while another broker leads it, so that an election
+leaves little to replay.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,12 @@ from raftlog.broker.coordinators.loader import LogLoader, Replayed, UnreadableRe
 from raftlog.broker.replication.committed import LogChanged
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.coordinators.shard import AnyShard, Tenant
-from raftlog.errors import KafkaStorageError, NotLeaderOrFollower, RecordsDamaged, UnknownTopicOrPartition
+from raftlog.errors import (
+    KafkaStorageError,
+    NotLeaderOrFollower,
+    RecordsDamaged,
+    UnknownTopicOrPartition,
+)
 from raftlog.ids import TopicPartition
 from raftlog.slices import Slices
 
@@ -24,10 +31,13 @@ logger = logging.getLogger(__name__)
 
 
 class Standby(Generic[AnyShard]):
-    """The owner of one partition's shard on this broker. It lends the shard to the coordinator from election to resignation.
+    """The owner of one partition's shard on this broker.
 
-    In between, the shard only gets committed records: it takes no decisions and has no deadlines. It is a cache of the local log. If the
-    log changes in any other way than by growing, the shard is dropped and the log is loaded again.
+    It lends the shard to the coordinator from election to resignation.
+
+    In between, the shard only gets committed records: it takes no decisions and has no deadlines.
+    It is a cache of the local log. If the log changes in any other way than by growing, the shard
+    is dropped and the log is loaded again.
     """
 
     def __init__(
@@ -41,7 +51,9 @@ class Standby(Generic[AnyShard]):
         is_preferred: Callable[[], bool],
         is_in_sync: Callable[[], bool],
     ) -> None:
-        """The two functions tell whether this broker is the partition's preferred leader, and whether it is in the ISR."""
+        """The two functions tell whether this broker is the partition's preferred leader, and
+        whether it is in the ISR.
+        """
         self._partition = partition
         self._tenant = tenant
         self._replicas = replicas
@@ -50,7 +62,8 @@ class Standby(Generic[AnyShard]):
         self._is_preferred = is_preferred
         self._is_in_sync = is_in_sync
         self._state: Replayed[AnyShard] | None = None
-        self._election: asyncio.Future[Replayed[AnyShard]] | None = None  # Set from `lend` to `take_back`. Done when the shard is lent.
+        # Set from `lend` to `take_back`. Done when the shard is lent.
+        self._election: asyncio.Future[Replayed[AnyShard]] | None = None
         self._is_lent = False
         self._has_served = False  # The shard has what only a coordinator keeps, such as sessions.
         self._was_dropped = False
@@ -59,23 +72,31 @@ class Standby(Generic[AnyShard]):
         self._timer: asyncio.TimerHandle | None = None
 
     def wake(self) -> None:
-        """Load the log if there is no shard: this broker may have got a replica, or have joined the ISR."""
+        """Load the log if there is no shard: this broker may have got a replica, or have joined the
+        ISR.
+        """
         if self._state is None and self._is_wanted:
             self._work.wake()
 
     async def lend(self) -> Replayed[AnyShard]:
-        """Return the shard when all of the log is committed and replayed. This broker must lead the partition.
+        """Return the shard when all of the log is committed and replayed.
+
+        This broker must lead the partition.
 
         Raises one of REPLICA_GONE, CorruptMessage, and what the shard does.
         """
-        self.take_back(is_exact=False)  # A coordinator that asks again has failed to begin with the shard.
+        # A coordinator that asks again has failed to begin with the shard.
+        self.take_back(is_exact=False)
         self._election = asyncio.get_running_loop().create_future()
         self._set_urgency()
         self._work.wake()
         return await self._election
 
     def take_back(self, *, is_exact: bool = True) -> None:
-        """The coordinator has resigned, and changes the shard no more. `is_exact` is False if it may not be what the log says."""
+        """The coordinator has resigned, and changes the shard no more.
+
+        `is_exact` is False if it may not be what the log says.
+        """
         if self._is_lent and self._state is not None:
             self._state.is_exact &= is_exact
             self._has_served = True
@@ -85,14 +106,24 @@ class Standby(Generic[AnyShard]):
 
     @property
     def backlog_count(self) -> int | None:
-        """The number of committed records that an election would have to replay. None if the log has to be loaded."""
+        """The number of committed records that an election would have to replay.
+
+        None if the log has to be loaded.
+        """
         if self._is_lent:
             return 0
         state = self._state
-        return max(state.log.end_offset - state.end_offset, 0) if state is not None and state.is_loaded else None
+        return (
+            max(state.log.end_offset - state.end_offset, 0)
+            if state is not None and state.is_loaded
+            else None
+        )
 
     def stop(self) -> None:
-        """Replay nothing more. Call it before the last resignation, whose shard need not be handed over."""
+        """Replay nothing more.
+
+        Call it before the last resignation, whose shard need not be handed over.
+        """
         self._work.abandon()
 
     async def close(self) -> None:
@@ -111,13 +142,25 @@ class Standby(Generic[AnyShard]):
 
     @property
     def _is_wanted(self) -> bool:
-        """A replica that copies a compacted log finds one gap after the other. So it loads the log again only when it is in sync."""
+        """A replica that copies a compacted log finds one gap after the other.
+
+        So it loads the log again only when it is in sync.
+        """
         if self._is_lent:
             return False
-        return self._is_elected or (not self._has_failed and (self._state is not None or not self._was_dropped or self._is_in_sync()))
+        return self._is_elected or (
+            not self._has_failed
+            and (self._state is not None or not self._was_dropped or self._is_in_sync())
+        )
 
     def _urgency(self) -> Urgency:
-        return Urgency.ELECTED if self._is_elected else Urgency.PREFERRED if self._is_preferred() else Urgency.SPARE
+        return (
+            Urgency.ELECTED
+            if self._is_elected
+            else Urgency.PREFERRED
+            if self._is_preferred()
+            else Urgency.SPARE
+        )
 
     def _set_urgency(self) -> None:
         if self._state is not None:
@@ -137,13 +180,17 @@ class Standby(Generic[AnyShard]):
     # -- replaying
 
     async def _catch_up(self) -> None:
-        """Replay what is committed. There is no wait between the last look at the log and the return, so no wake-up is lost."""
+        """Replay what is committed.
+
+        There is no wait between the last look at the log and the return, so no wake-up is lost.
+        """
         while self._is_wanted:
             try:
                 state = await self._replay()
             except LogChanged as reason:
                 if isinstance(reason, UnreadableRecord) and not self._is_elected:
-                    self._failed(reason)  # More such records are likely, and each would cost another load.
+                    # More such records are likely, and each would cost another load.
+                    self._failed(reason)
                     return
                 logger.debug("the state of %s is dropped: %s", self._partition, reason)
                 self._was_dropped = True
@@ -161,7 +208,10 @@ class Standby(Generic[AnyShard]):
                 return
 
     async def _wait_for_repair(self) -> None:
-        """Wait until the log has no closed offsets. A coordinator that was elected is loading meanwhile."""
+        """Wait until the log has no closed offsets.
+
+        A coordinator that was elected is loading meanwhile.
+        """
         assert self._state is not None
         log = self._state.log
         await self._drop()
@@ -173,16 +223,23 @@ class Standby(Generic[AnyShard]):
         state, was_loaded = self._state, self._state is not None
         if state is None:
             log = self._replicas.committed_log(self._partition, on_change=self._log_changed)
-            state = self._state = Replayed(self._partition, log, self._tenant.new_shard(), self._urgency())
+            state = self._state = Replayed(
+                self._partition, log, self._tenant.new_shard(), self._urgency()
+            )
             await self._loader.load(state)
         elif not state.is_exact:
             raise LogChanged("the coordinator has not applied each record of the log")
         elif self._has_served:
             served, state.shard = state.shard, self._tenant.new_shard()
-            await asyncio.shield(self._slices.run(_steps(served.hand_over(state.shard))))  # Otherwise `close` would free it in one step.
+            # Otherwise `close` would free it in one step.
+            await asyncio.shield(self._slices.run(_steps(served.hand_over(state.shard))))
             self._has_served = False
         await self._loader.follow(state)
-        if was_loaded and self._is_elected and self._tenant.needs_records_below(state.shard, state.log.start_offset):
+        if (
+            was_loaded
+            and self._is_elected
+            and self._tenant.needs_records_below(state.shard, state.log.start_offset)
+        ):
             raise LogChanged("records were deleted before those that replace them were copied")
         return state
 
@@ -191,7 +248,12 @@ class Standby(Generic[AnyShard]):
         if self._election is not None and self._is_elected:
             self._election.set_exception(error)
         elif not isinstance(error, REPLICA_GONE):
-            logger.error("%s could not be replayed; it is loaded when this broker leads it: %s: %s", self._partition, type(error).__name__, error)
+            logger.error(
+                "%s could not be replayed; it is loaded when this broker leads it: %s: %s",
+                self._partition,
+                type(error).__name__,
+                error,
+            )
         self._has_failed = not isinstance(error, REPLICA_GONE)
 
     def _drop(self) -> asyncio.Future[None]:

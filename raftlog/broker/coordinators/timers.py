@@ -11,27 +11,36 @@ from raftlog.slices import Slices
 
 
 class KeyTimers:
-    """Calls `on_due(key)` when the earliest deadline of a key has come. Many at once are called in slices."""
+    """Calls `on_due(key)` when the earliest deadline of a key has come.
+
+    Many at once are called in slices.
+    """
 
     def __init__(self, on_due: Callable[[str], object], *, clock: Clock, slices: Slices) -> None:
         self._on_due = on_due
         self._clock = clock
         self._slices = slices
         self._deadlines_ms: dict[str, int] = {}
-        self._later_ms: dict[str, int] = {}  # Deadlines that an earlier one has replaced. They are used again after that one.
-        self._queue: list[tuple[int, str]] = []  # A heap. Entries that are not the key's deadline any more are skipped.
+        # Deadlines that an earlier one has replaced. They are used again after that one.
+        self._later_ms: dict[str, int] = {}
+        # A heap. Entries that are not the key's deadline any more are skipped.
+        self._queue: list[tuple[int, str]] = []
         self._timer: Timer | None = None
         self._calling: asyncio.Future[None] | None = None
 
     def set(self, key: str, deadline_ms: int) -> None:
-        """Set a key's deadline, unless it has an earlier one. An earlier one that was set before may be used again."""
+        """Set a key's deadline, unless it has an earlier one.
+
+        An earlier one that was set before may be used again.
+        """
         current_ms = self._deadlines_ms.get(key)
         if current_ms is not None:
             if current_ms <= deadline_ms:
                 return
             self._later_ms[key] = current_ms
         elif (later_ms := self._later_ms.get(key)) is not None and later_ms <= deadline_ms:
-            self._deadlines_ms[key] = self._later_ms.pop(key)  # Its entry is still queued. An idle key would collect them for days.
+            # Its entry is still queued. An idle key would collect them for days.
+            self._deadlines_ms[key] = self._later_ms.pop(key)
             return
         self._deadlines_ms[key] = deadline_ms
         heappush(self._queue, (deadline_ms, key))
@@ -47,7 +56,9 @@ class KeyTimers:
             self._timer.cancel()
         if self._calling is not None:
             self._calling.cancel()
-        if self._queue:  # A broker may resign from all its partitions in one turn of the event loop, each with thousands of deadlines.
+        # A broker may resign from all its partitions in one turn of the event loop, each with
+        # thousands of deadlines.
+        if self._queue:
             self._slices.run(_free(self._deadlines_ms, self._later_ms, self._queue))
         self._deadlines_ms, self._later_ms, self._queue = {}, {}, []
 

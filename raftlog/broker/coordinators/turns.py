@@ -1,4 +1,6 @@
-"""Turns: decisions about one key are taken one after the other, each after the records of the last are committed."""
+"""Turns: decisions about one key are taken one after the other, each after the records of the last
+are committed.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,8 @@ class _Line:
 
 
 class KeyTurns:
-    """Begin a turn with `enter`, and end it with `leave` when its records are committed or have failed.
+    """Begin a turn with `enter`, and end it with `leave` when its records are committed or have
+    failed.
 
     Pipelined turns of a key may overlap each other. No other turn overlaps any.
     """
@@ -44,7 +47,10 @@ class KeyTurns:
         return False
 
     async def enter(self, key: str, *, is_pipelined: bool = False) -> None:
-        """Begin a turn, after all that were asked for earlier. Raises CoordinatorNotAvailable if it takes too long; see `close`."""
+        """Begin a turn, after all that were asked for earlier.
+
+        Raises CoordinatorNotAvailable if it takes too long; see `close`.
+        """
         if self.try_enter(key, is_pipelined=is_pipelined):
             return
         waiting = self._lines[key].waiting
@@ -59,7 +65,9 @@ class KeyTurns:
             if turn.done() and not turn.cancelled() and turn.exception() is None:
                 self.leave(key)  # The turn had just begun.
             if isinstance(error, TimeoutError):
-                raise CoordinatorNotAvailable(f"the last change of {key} is not committed yet") from None
+                raise CoordinatorNotAvailable(
+                    f"the last change of {key} is not committed yet"
+                ) from None
             raise
 
     def leave(self, key: str) -> None:

@@ -99,7 +99,9 @@ class EpochStarts:
             return []
         return others if all(map(self._reads.can_ask, others)) else []
 
-    async def _epoch_on(self, node_id: NodeId, partition: Partition, own: BatchHeader) -> LeaderEpoch:
+    async def _epoch_on(
+        self, node_id: NodeId, partition: Partition, own: BatchHeader
+    ) -> LeaderEpoch:
         """Return the epoch of a batch on another replica. Raises RaftlogError.
 
         A replica that no longer has the batch, or has compacted it, does not contradict this one.

@@ -1,4 +1,6 @@
-"""Lets an intact member of the ISR lead in the place of a damaged one, so that readers need not wait for the repair."""
+"""Lets an intact member of the ISR lead in the place of a damaged one, so that readers need not
+wait for the repair.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,10 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class HandOver:
-    """One try. The damaged replica stays in the ISR: it has all other records, and takes new ones."""
+    """One try.
+
+    The damaged replica stays in the ISR: it has all other records, and takes new ones.
+    """
 
     partition: Partition
     hosted: HostedPartitions
@@ -36,17 +41,31 @@ class HandOver:
             return
         self.is_tried = True
         for node_id in sorted(leading.isr - {self.hosted.node_id}):
-            with contextlib.suppress(RaftlogError):  # The repair works without it, for example under an older controller.
-                if await self._is_whole(node_id) and await self._ask_controller(node_id, leading.leader_epoch):
-                    logger.warning("%s: broker %d takes over the leadership, because this replica is damaged", self.partition.name, node_id)
+            # The repair works without it, for example under an older controller.
+            with contextlib.suppress(RaftlogError):
+                if await self._is_whole(node_id) and await self._ask_controller(
+                    node_id, leading.leader_epoch
+                ):
+                    logger.warning(
+                        "%s: broker %d takes over the leadership, because this replica is damaged",
+                        self.partition.name,
+                        node_id,
+                    )
                     return
 
     async def _is_whole(self, node_id: NodeId) -> bool:
-        """True unless the replica knows of damage. Otherwise two damaged replicas would hand over to each other for ever."""
+        """True unless the replica knows of damage.
+
+        Otherwise two damaged replicas would hand over to each other for ever.
+        """
         if not self.reads.can_ask(node_id):
             return True
-        start_offset = min((found.start_offset for found in self.partition.log.damage.ranges), default=0)
-        found = await self.reads.read(node_id, self.partition, range(start_offset, start_offset + 1), is_check_only=True)
+        start_offset = min(
+            (found.start_offset for found in self.partition.log.damage.ranges), default=0
+        )
+        found = await self.reads.read(
+            node_id, self.partition, range(start_offset, start_offset + 1), is_check_only=True
+        )
         return found.is_whole
 
     async def _ask_controller(self, successor_id: NodeId, leader_epoch: int) -> bool:
@@ -58,5 +77,7 @@ class HandOver:
             "leader_epoch": leader_epoch,
             "successor_id": successor_id,
         }
-        response = await self.controller.request(ApiKey.RAFTLOG_HAND_OVER, request, timeout_ms=HAND_OVER_TIMEOUT_MS)
+        response = await self.controller.request(
+            ApiKey.RAFTLOG_HAND_OVER, request, timeout_ms=HAND_OVER_TIMEOUT_MS
+        )
         return bool(response.error_code == ErrorCode.none)

@@ -1,4 +1,5 @@
-"""Repairs the damaged logs of this broker, and tries again with exponential backoff until they are whole.
+"""Repairs the damaged logs of this broker, and tries again with exponential backoff until they are
+whole.
 
 The repair never stops by itself, and never gives records up. `has_no_copy` changes only the error
 that readers get and the advice of `doctor`: a copy that appears later is still used.
@@ -83,7 +84,8 @@ class Healer:
     def wake(self, name: TopicPartition, *, accepted: Sequence[range] = ()) -> None:
         """Make an attempt now, if this replica has damage.
 
-        The `accepted` offsets may be given up if they are closed now, but not if they are found later.
+        The `accepted` offsets may be given up if they are closed now, but not if they are found
+        later.
         """
         partition = self._hosted.by_name.get(name)
         if partition is None or not partition.log.damage or self._is_closed:
@@ -104,7 +106,10 @@ class Healer:
             partition = self._hosted.by_name.get(name)
             while partition is not None and (healing := self.healings.get(partition)) is not None:
                 await healing.attempted.wait()
-                if healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY or partition.log.damage.has_no_copy:
+                if (
+                    healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
+                    or partition.log.damage.has_no_copy
+                ):
                     break
                 healing.attempted.clear()
 
@@ -118,7 +123,10 @@ class Healer:
 
     async def _heal(self, partition: Partition, healing: Healing) -> None:
         try:
-            await lasting(partial(self._attempt_until_whole, partition, healing), f"repairing {partition.name}")
+            await lasting(
+                partial(self._attempt_until_whole, partition, healing),
+                f"repairing {partition.name}",
+            )
         finally:
             del self.healings[partition]
             healing.attempted.set()
@@ -131,7 +139,8 @@ class Healer:
             await self._history.save()
             if not partition.log.damage and partition.log.damage.is_saved:
                 return
-            if not healing.due.is_set():  # Otherwise a caller waits for an attempt after its `wake`.
+            # Otherwise a caller waits for an attempt after its `wake`.
+            if not healing.due.is_set():
                 healing.attempted.set()
             backoff_s = min(BACKOFF_S_MIN * 2 ** min(healing.failure_count, 10), BACKOFF_S_MAX)
             with contextlib.suppress(TimeoutError):
@@ -148,7 +157,8 @@ class Healer:
         if directory is None or state is None or directory.logs[partition.name] is not log:
             return  # The replica was removed, or has moved to another disk.
         if partition.leading is not None and len(state.isr) == 1:
-            log.damage.end_outdated()  # It was elected although it is old, so its records are the partition's now.
+            # It was elected although it is old, so its records are the partition's now.
+            log.damage.end_outdated()
 
         before = log.damage.ranges
         sources = RepairSources(partition, self._hosted, self._reads)
@@ -169,7 +179,8 @@ class Healer:
         obstacles += sources.obstacles.values()
         has_changed = log.damage.ranges != before
         self._note_result(partition, healing, obstacles, has_changed=has_changed)
-        # A request to accept a loss ends when it has succeeded, or when `settled` reports a failure.
+        # A request to accept a loss ends when it has succeeded, or when `settled` reports a
+        # failure.
         is_over = is_complete or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
         if is_over and healing.accepted is accepted:  # A newer request gets its own attempt.
             healing.accepted = ()
@@ -187,18 +198,29 @@ class Healer:
             return [str(error)]
         return []
 
-    def _note_result(self, partition: Partition, healing: Healing, obstacles: list[str], *, has_changed: bool) -> None:
+    def _note_result(
+        self, partition: Partition, healing: Healing, obstacles: list[str], *, has_changed: bool
+    ) -> None:
         """Count the attempt, and decide whether all replicas lack the records."""
         log = partition.log
         healing.failure_count = 0 if has_changed else healing.failure_count + 1
         healing.obstacle = "; ".join(obstacles)
         state = self._hosted.image.partition(partition.name)
         is_alone = state is not None and len(state.replicas) == 1
-        is_confirmed = bool(log.damage.ranges) and all(found.is_confirmed for found in log.damage.ranges)
+        is_confirmed = bool(log.damage.ranges) and all(
+            found.is_confirmed for found in log.damage.ranges
+        )
         has_tried_enough = is_alone or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
         had_no_copy = log.damage.has_no_copy
         # An obstacle means that some replica, or the archive, has not said what it has.
         log.damage.has_no_copy = is_confirmed and has_tried_enough and not obstacles
         if log.damage.has_no_copy and not had_no_copy:
-            offsets = ", ".join(f"{found.start_offset} to {found.end_offset - 1}" for found in log.damage.ranges)
-            logger.error("%s: no intact copy of offsets %s was found, so readers stop there. Run `raftlog doctor`", partition.name, offsets)
+            offsets = ", ".join(
+                f"{found.start_offset} to {found.end_offset - 1}" for found in log.damage.ranges
+            )
+            logger.error(
+                "%s: no intact copy of offsets %s was found, so readers stop there. "
+                "Run `raftlog doctor`",
+                partition.name,
+                offsets,
+            )

@@ -1,4 +1,5 @@
-"""`raftlog-scrub.json`: when a log directory was checked, how far the running scrub is, and what was repaired.
+"""`raftlog-scrub.json`: when a log directory was checked, how far the running scrub is, and what
+was repaired.
 
 No record depends on the file. If it is missing or damaged, a scrub begins soon. A kept file then
 expires by its own age, and not by the last repair of its log.
@@ -48,7 +49,11 @@ def read_history(files: Files, directory: str) -> StoredHistory:
     """Return what a log directory has stored, or an empty history."""
     path = f"{directory}/{SCRUB_FILE}"
     try:
-        return checked_json.decode(files.read(path), StoredHistory) if files.exists(path) else StoredHistory()
+        return (
+            checked_json.decode(files.read(path), StoredHistory)
+            if files.exists(path)
+            else StoredHistory()
+        )
     except (ValueError, StorageError) as error:
         logger.warning("%s is begun again: %s", path, error)
         return StoredHistory()
@@ -72,12 +77,25 @@ class ScrubHistory:
 
     def report_of(self, directory: LogDirectory) -> DiskScrub:
         known = self.of(directory)
-        return DiskScrub(path=directory.path, checked_ms=known.checked_ms, repair_count=known.repair_count, repairs=known.repairs)
+        return DiskScrub(
+            path=directory.path,
+            checked_ms=known.checked_ms,
+            repair_count=known.repair_count,
+            repairs=known.repairs,
+        )
 
     def last_repair_ms(self, directory: LogDirectory, name: TopicPartition) -> int:
-        """Return when records of this partition were last repaired or given up, or -1 if that is not known."""
-        repairs = (repair for repair in self.of(directory).repairs if (repair.topic, repair.partition) == name)
-        return max((repair.time_ms for repair in repairs if repair.outcome != "rebuilt"), default=-1)
+        """Return when records of this partition were last repaired or given up, or -1 if that is
+        not known.
+        """
+        repairs = (
+            repair
+            for repair in self.of(directory).repairs
+            if (repair.topic, repair.partition) == name
+        )
+        return max(
+            (repair.time_ms for repair in repairs if repair.outcome != "rebuilt"), default=-1
+        )
 
     def note_position(self, directory: LogDirectory, position: ScrubPosition) -> None:
         self._change(directory, position=position)
@@ -108,20 +126,30 @@ class ScrubHistory:
         )
         known = self.of(directory)
         self.outcome_counts[outcome] += 1
-        self._change(directory, repair_count=known.repair_count + 1, repairs=(*known.repairs, repair)[-REPAIRS_KEPT:])
+        self._change(
+            directory,
+            repair_count=known.repair_count + 1,
+            repairs=(*known.repairs, repair)[-REPAIRS_KEPT:],
+        )
 
     def _change(self, directory: LogDirectory, **changes: object) -> None:
         self._known[directory] = msgspec.structs.replace(self.of(directory), **changes)
         self._unsaved[directory] = None
 
     async def save(self) -> None:
-        """Write the files that have changed. A disk that refuses this is not taken offline for it."""
+        """Write the files that have changed.
+
+        A disk that refuses this is not taken offline for it.
+        """
         async with self._saving:
             while self._unsaved:
                 directory, _ = self._unsaved.popitem()
                 if directory.failure is not None:
                     continue
                 try:
-                    await self._files.replace_later(f"{directory.path}/{SCRUB_FILE}", checked_json.encode(self._known[directory]))
+                    await self._files.replace_later(
+                        f"{directory.path}/{SCRUB_FILE}",
+                        checked_json.encode(self._known[directory]),
+                    )
                 except StorageError as error:
                     logger.warning("the history of scrubs is not saved: %s", error)

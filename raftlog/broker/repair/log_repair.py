@@ -58,7 +58,8 @@ class LogRepair:
     sources: RepairSources
     history: ScrubHistory
     hand_over: Callable[[], Awaitable[None]]  # Lets another replica lead, if this one does.
-    is_caught_up: bool  # The replica is in the ISR, or the partition has no leader to catch up with.
+    # The replica is in the ISR, or the partition has no leader to catch up with.
+    is_caught_up: bool
     accepted: tuple[range, ...] = ()  # The offsets whose loss the operator has accepted, in order.
     _waiting_for_replay: list[range] = field(default_factory=list)  # Repaired, and still closed.
 
@@ -122,9 +123,11 @@ class LogRepair:
         is_rewritten = found.problem is not None or await self._can_replace_any(missing)
         if is_rewritten:
             await self.segments.close_segment(segment)
-            offsets = log.offsets_of(segment)  # With the records that have come since the inspection.
+            # With the records that have come since the inspection.
+            offsets = log.offsets_of(segment)
             missing = await self._rewrite(segment, found)
-        if found.problem is None:  # An inspection that has ended early says nothing about other files.
+        # An inspection that has ended early says nothing about other files.
+        if found.problem is None:
             await self._rebuild_derived(segment, found)
         if is_rewritten and not self._needs_replay(offsets):
             await self._check_aborted(offsets)
@@ -147,7 +150,8 @@ class LogRepair:
         """Open the offsets of a segment, except the missing ones, now or after the replay."""
         log = self.log
         if self._needs_replay(offsets) and not missing:
-            self._waiting_for_replay.append(offsets)  # Its index of aborted transactions may be wrong.
+            # Its index of aborted transactions may be wrong.
+            self._waiting_for_replay.append(offsets)
         else:
             log.damage.replace(offsets, missing)
         log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
@@ -157,7 +161,12 @@ class LogRepair:
         # An inspection ends at the first damage, so its problem does not explain later ranges.
         is_other = found.problem_offset is not None and found.problem_offset not in offsets
         reason = None if is_other else self.log.damage.confirmed_reason(offsets)
-        return DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason or MISSING_REASON, is_confirmed=True)
+        return DamagedRange(
+            start_offset=offsets.start,
+            end_offset=offsets.stop,
+            reason=reason or MISSING_REASON,
+            is_confirmed=True,
+        )
 
     async def _can_replace_any(self, missing: list[range]) -> bool:
         """True if another copy has some of these offsets, or if a range was deleted meanwhile."""
@@ -165,7 +174,9 @@ class LogRepair:
             return False
         for offsets in missing:
             start_offset = max(offsets.start, self.log.log_start_offset)
-            if start_offset >= offsets.stop or await self.sources.has_any(range(start_offset, offsets.stop)):
+            if start_offset >= offsets.stop or await self.sources.has_any(
+                range(start_offset, offsets.stop)
+            ):
                 return True
         return False
 
@@ -175,7 +186,8 @@ class LogRepair:
         how = Replacement(
             copies=_no_copies if self._needs_whole_copy else self.sources.pieces,
             keeps_original=found.problem is not None,
-            # A read error may pass. The only replica keeps such a file in use until the operator gives it up.
+            # A read error may pass. The only replica keeps such a file in use until the operator
+            # gives it up.
             must_be_complete=found.is_unreadable and not self.sources.node_ids and not is_accepted,
         )
         return await self.segments.replace(segment, how)
@@ -190,7 +202,13 @@ class LogRepair:
         if await self.log.rebuild_epochs():
             await self.log.flush()
             path = f"{self.log.directory}/{LEADER_EPOCHS}"
-            self.history.note_repair(self.directory, "rebuilt", path=path, reason="it did not match the batches", name=self.partition.name)
+            self.history.note_repair(
+                self.directory,
+                "rebuilt",
+                path=path,
+                reason="it did not match the batches",
+                name=self.partition.name,
+            )
 
     async def _check_aborted(self, offsets: range) -> None:
         """Compare the index of aborted transactions with a segment that was just written.
@@ -205,7 +223,9 @@ class LogRepair:
     def _rebuild_aborted(self, segment: Segment) -> None:
         self.log.damage.replay_from(segment.base_offset)  # The replay writes the index.
         path = segment.path(ABORTED_INDEX_SUFFIX)
-        self.history.note_repair(self.directory, "rebuilt", path=path, reason=ABORTED_REASON, name=self.partition.name)
+        self.history.note_repair(
+            self.directory, "rebuilt", path=path, reason=ABORTED_REASON, name=self.partition.name
+        )
 
     # --- the whole log ---
 
@@ -233,7 +253,8 @@ class LogRepair:
         self._forget_replay_if_whole()
         log.purge_count += 1  # Readers that have a part of the old log begin again.
         self.partition.rewound()  # A standby has all of the old log, and must load the new one.
-        await self.directory.forget_cleaned(self.partition.name)  # The source may be compacted less.
+        # The source may be compacted less.
+        await self.directory.forget_cleaned(self.partition.name)
         self._report("repaired", offsets, f"{reason}; the log was copied from broker {source_id}")
 
     async def _choose_source(self) -> NodeId | None:
@@ -261,7 +282,8 @@ class LogRepair:
             segment = log.segments.holding(offset)
             await self.segments.close_segment(segment)
             await self.segments.replace(segment, how)
-            offset = log.offsets_of(log.segments.holding(offset)).stop  # The new one may end earlier.
+            # The new one may end earlier.
+            offset = log.offsets_of(log.segments.holding(offset)).stop
 
     def _require_damage(self) -> None:
         """Raise RepairPostponed if the damaged offsets or the log were deleted during an `await`."""
@@ -278,7 +300,10 @@ class LogRepair:
     # --- accepting a loss ---
 
     async def _give_up_rest(self) -> None:
-        """Open what no copy has repaired. Missing offsets stay without records, and doubtful ones keep theirs."""
+        """Open what no copy has repaired.
+
+        Missing offsets stay without records, and doubtful ones keep theirs.
+        """
         log = self.log
         given_up = log.damage.ranges
         if not all(self._is_accepted(damaged.offsets) for damaged in given_up):
@@ -295,7 +320,11 @@ class LogRepair:
                 log.suspect(segment.base_offset, found.reason)
                 raise RepairPostponed(MORE_DAMAGE)
             if destroyed:
-                how = Replacement(copies=markers.pieces, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
+                how = Replacement(
+                    copies=markers.pieces,
+                    unfound=Placeholder.LOST,
+                    keeps_original=found.problem is not None,
+                )
                 await self.segments.close_segment(segment)
                 await self.segments.replace(segment, how)
             self._waiting_for_replay.append(offsets)
@@ -325,7 +354,9 @@ class LogRepair:
         self._forget_replay_if_whole()
 
     def _forget_replay_if_whole(self) -> None:
-        """A replay is final only if the log is whole: a missing batch may be the marker of a transaction."""
+        """A replay is final only if the log is whole: a missing batch may be the marker of a
+        transaction.
+        """
         if not self.log.damage.ranges:
             self.log.damage.replay_offset = None
 
@@ -338,9 +369,25 @@ class LogRepair:
 
     def _report(self, outcome: Outcome, offsets: range, reason: str) -> None:
         path = self.log.segments.holding(offsets.start).path()
-        verb = "are repaired" if outcome == "repaired" else "are given up, at the operator's request"
-        logger.warning("%s: offsets %d to %d %s: %s", self.partition.name, offsets.start, offsets.stop - 1, verb, reason)
-        self.history.note_repair(self.directory, outcome, path=path, reason=reason, name=self.partition.name, offsets=offsets)
+        verb = (
+            "are repaired" if outcome == "repaired" else "are given up, at the operator's request"
+        )
+        logger.warning(
+            "%s: offsets %d to %d %s: %s",
+            self.partition.name,
+            offsets.start,
+            offsets.stop - 1,
+            verb,
+            reason,
+        )
+        self.history.note_repair(
+            self.directory,
+            outcome,
+            path=path,
+            reason=reason,
+            name=self.partition.name,
+            offsets=offsets,
+        )
 
 
 async def _no_copies(offsets: range) -> AsyncIterator[Piece]:

@@ -46,7 +46,9 @@ class LostMarkers:
         if await self._replay_to(lost.start):
             # The true offset of a commit marker is unknown. An early one has the same effect.
             free_offsets = (offset for offset in lost if offset not in markers)
-            for producer_id, offset in zip(await self._lacking_commit(lost), free_offsets, strict=False):
+            for producer_id, offset in zip(
+                await self._lacking_commit(lost), free_offsets, strict=False
+            ):
                 markers[offset] = _Marker(producer_id, committed=True)
 
         next_offset = lost.start
@@ -109,10 +111,13 @@ class LostMarkers:
                 marker = end_marker(header, batch)
                 is_abort = marker is not None and not marker.committed
                 if header.base_offset < deadlines[header.producer_id] and not is_abort:
-                    unended.remove(header.producer_id)  # The commit of that batch ends this transaction, too.
+                    # The commit of that batch ends this transaction, too.
+                    unended.remove(header.producer_id)
         return sorted(unended, key=lambda producer_id: (deadlines[producer_id], producer_id))
 
-    def _next_uncommitted(self, producer_ids: set[ProducerId], offset: Offset) -> dict[ProducerId, Offset]:
+    def _next_uncommitted(
+        self, producer_ids: set[ProducerId], offset: Offset
+    ) -> dict[ProducerId, Offset]:
         """Return where each producer's next aborted or open transaction begins, or the log's end."""
         log = self._log
         starts = dict.fromkeys(producer_ids, log.log_end_offset)
@@ -133,18 +138,31 @@ class LostMarkers:
                 continue
             offset = state.batches[-1].last_offset if state.batches else state.transaction_start
             now = log.producers.get(producer_id)
-            is_open = now is not None and now.transaction_start is not None and now.transaction_start <= offset
-            is_aborted = any(each.producer_id == producer_id for each in log.segments.aborted_between(offset, offset + 1))
+            is_open = (
+                now is not None
+                and now.transaction_start is not None
+                and now.transaction_start <= offset
+            )
+            is_aborted = any(
+                each.producer_id == producer_id
+                for each in log.segments.aborted_between(offset, offset + 1)
+            )
             if not is_open and not is_aborted:
                 yield producer_id
 
-    async def _batches(self, offsets: range) -> AsyncGenerator[tuple[BatchHeader, memoryview], None]:
+    async def _batches(
+        self, offsets: range
+    ) -> AsyncGenerator[tuple[BatchHeader, memoryview], None]:
         """Yield the batches of these offsets, up to the first one that can't be read."""
         offset = offsets.start
         with suppress(CorruptMessage, OffsetOutOfRange, UnsupportedForMessageFormat):
             while offset < offsets.stop:
                 batches = await self._log.read_cold(
-                    offset, size_bytes_max=CHUNK_BYTES, end_offset=offsets.stop, minimum_one_batch=True, passes_damage=True
+                    offset,
+                    size_bytes_max=CHUNK_BYTES,
+                    end_offset=offsets.stop,
+                    minimum_one_batch=True,
+                    passes_damage=True,
                 )
                 if not len(batches):
                     return
@@ -155,7 +173,11 @@ class LostMarkers:
 
     def _encode(self, marker: _Marker, offset: Offset) -> Salvaged:
         log = self._log
-        state = self._producers.get(marker.producer_id) or log.producers.get(marker.producer_id) or ProducerState()
+        state = (
+            self._producers.get(marker.producer_id)
+            or log.producers.get(marker.producer_id)
+            or ProducerState()
+        )
         batch = encode_end_marker(
             marker.producer_id,
             max(state.epoch, 0),
@@ -163,6 +185,8 @@ class LostMarkers:
             coordinator_epoch=max(state.coordinator_epoch, 0),
             timestamp_ms=max(state.last_timestamp_ms, 0),
         )
-        prefix = patch(parse_header(batch).length, base_offset=offset, leader_epoch=log.epochs.epoch_at(offset))
+        prefix = patch(
+            parse_header(batch).length, base_offset=offset, leader_epoch=log.epochs.epoch_at(offset)
+        )
         content = prefix + batch[EPOCH_END:]
         return Salvaged(parse_header(content), memoryview(content))

@@ -26,28 +26,38 @@ from raftlog.storage.log.repairs import Piece, RepairPostponed
 
 ARCHIVE_READ_BYTES: Final = 256 * 1024
 
-# With these errors, a replica says that it does not have the offsets. With others, it may still have them.
-_LACKS: Final = frozenset({ErrorCode.corrupt_message, ErrorCode.kafka_storage_error, ErrorCode.offset_out_of_range})
+# With these errors, a replica says that it does not have the offsets. With others, it may still
+# have them.
+_LACKS: Final = frozenset(
+    {ErrorCode.corrupt_message, ErrorCode.kafka_storage_error, ErrorCode.offset_out_of_range}
+)
 
 
 class RepairSources:
     """The sources of one attempt to repair a log."""
 
     def __init__(self, partition: Partition, hosted: HostedPartitions, reads: ReplicaReads) -> None:
-        self.obstacles: dict[NodeId | None, str] = {}  # Why a replica, or the archive (None), may still have a copy.
+        # Why a replica, or the archive (None), may still have a copy.
+        self.obstacles: dict[NodeId | None, str] = {}
         self._partition = partition
         self._hosted = hosted
         self._reads = reads
         # A topic that is not tiered has a copy in the archive. This is the head of that copy.
         self._head: Head | None = None
         state = hosted.image.partition(partition.name)
-        replicas = () if state is None else sorted(state.replicas, key=lambda node_id: node_id not in state.isr)
+        replicas = (
+            ()
+            if state is None
+            else sorted(state.replicas, key=lambda node_id: node_id not in state.isr)
+        )
         self.node_ids = [node_id for node_id in replicas if node_id != hosted.node_id]
 
     # --- ranges of a log that is not compacted ---
 
     async def pieces(self, offsets: range) -> AsyncIterator[Piece]:
-        """Yield the batches of these offsets from whichever copy has them, and the offsets that none has."""
+        """Yield the batches of these offsets from whichever copy has them, and the offsets that
+        none has.
+        """
         offset: Offset = offsets.start
         while offset < offsets.stop:
             batches, next_offset = await self._first_copy(range(offset, offsets.stop))
@@ -64,13 +74,18 @@ class RepairSources:
         return False
 
     async def _first_copy(self, offsets: range) -> tuple[list[Salvaged] | None, Offset]:
-        """Return the first batches and the offset after them; or None and the next offset that a copy may have."""
+        """Return the first batches and the offset after them; or None and the next offset that a
+        copy may have.
+        """
         next_offset = offsets.stop
         for node_id in self.node_ids:
             found = await self._ask(node_id, offsets)
             if found is None:
                 continue
-            if found.error_code == ErrorCode.none and (batches := await self._batches_of(node_id, found)) is not None:
+            if (
+                found.error_code == ErrorCode.none
+                and (batches := await self._batches_of(node_id, found)) is not None
+            ):
                 return batches, found.next_offset
             if found.error_code in _LACKS and found.next_offset > offsets.start:
                 next_offset = min(next_offset, found.next_offset)
@@ -104,14 +119,27 @@ class RepairSources:
         self._head = self._head or await archive.backup_head(partition)
         if self._head is None:
             return []
-        batches = await archive.read_backup(partition, self._head, offsets.start, size_bytes_max=ARCHIVE_READ_BYTES)
-        return [batch for batch in self._without_gaps(batches, offsets.start) if batch.header.base_offset < offsets.stop]
+        batches = await archive.read_backup(
+            partition, self._head, offsets.start, size_bytes_max=ARCHIVE_READ_BYTES
+        )
+        return [
+            batch
+            for batch in self._without_gaps(batches, offsets.start)
+            if batch.header.base_offset < offsets.stop
+        ]
 
     def _without_gaps(self, batches: Buffer, offset: Offset) -> Iterator[Salvaged]:
-        """Yield the batches up to the first gap. A reader of the archive skips placeholders, so a gap there proves nothing."""
+        """Yield the batches up to the first gap.
+
+        A reader of the archive skips placeholders, so a gap there proves nothing.
+        """
         for batch in _verified(batches):
             header = batch.header
-            if header.base_offset > offset or stands_for_damage(header) or not has_known_epoch(header, self._partition.log.epochs):
+            if (
+                header.base_offset > offset
+                or stands_for_damage(header)
+                or not has_known_epoch(header, self._partition.log.epochs)
+            ):
                 return
             offset = header.end_offset
             yield batch
@@ -121,7 +149,8 @@ class RepairSources:
     async def whole_replica(self, offsets: range) -> NodeId | None:
         """Return a replica without damage that has just sent all these offsets, or None.
 
-        The batches are dropped. A copy closes the whole log, so it must not begin unless it can end.
+        The batches are dropped. A copy closes the whole log, so it must not begin unless it can
+        end.
         """
         for node_id in self.node_ids:
             if await self._can_copy_from(node_id, offsets):
@@ -145,7 +174,13 @@ class RepairSources:
         offset: Offset = offsets.start
         while offset < offsets.stop:
             try:
-                batches = await log.read_cold(offset, size_bytes_max=1, end_offset=log.log_end_offset, minimum_one_batch=True, passes_damage=True)
+                batches = await log.read_cold(
+                    offset,
+                    size_bytes_max=1,
+                    end_offset=log.log_end_offset,
+                    minimum_one_batch=True,
+                    passes_damage=True,
+                )
             except OffsetOutOfRange:  # The log was cut meanwhile.
                 return False
             if not len(batches):
@@ -156,20 +191,29 @@ class RepairSources:
             offset = max(header.end_offset, offset + 1)
         return True
 
-    async def _ask(self, node_id: NodeId, offsets: range, *, is_check_only: bool = False) -> ReplicaRead | None:
+    async def _ask(
+        self, node_id: NodeId, offsets: range, *, is_check_only: bool = False
+    ) -> ReplicaRead | None:
         """Return None if the replica can't answer. It is not asked again in this attempt."""
         if node_id in self.obstacles:
             return None
         if not self._reads.can_ask(node_id):
-            self.obstacles[node_id] = f"broker {node_id} is not registered, or runs Apache Kafka or an earlier release"
+            self.obstacles[node_id] = (
+                f"broker {node_id} is not registered, or runs Apache Kafka or an earlier release"
+            )
             return None
         try:
-            found = await self._reads.read(node_id, self._partition, offsets, is_check_only=is_check_only)
+            found = await self._reads.read(
+                node_id, self._partition, offsets, is_check_only=is_check_only
+            )
         except RaftlogError as error:
             self.obstacles[node_id] = f"broker {node_id} does not answer: {error}"
             return None
         if found.error_code != ErrorCode.none and found.error_code not in _LACKS:
-            self.obstacles[node_id] = f"broker {node_id} does not have offset {offsets.start} yet ({found.error_code.name})"
+            self.obstacles[node_id] = (
+                f"broker {node_id} does not have offset {offsets.start} yet "
+                f"({found.error_code.name})"
+            )
             return None
         return found
 
@@ -178,7 +222,9 @@ class RepairSources:
         try:
             batches = list(_verified(found.records))
         except CorruptMessage as error:
-            self.obstacles[node_id] = f"the records of broker {node_id} were damaged on their way: {error}"
+            self.obstacles[node_id] = (
+                f"the records of broker {node_id} were damaged on their way: {error}"
+            )
             return None
         log = self._partition.log
         offset = found.next_offset - 1
@@ -190,7 +236,9 @@ class RepairSources:
             log.add_lost_epochs(batch.header for batch in batches)
             await log.flush()
             return batches
-        self.obstacles.setdefault(node_id, f"broker {node_id} has another leader epoch at offset {offset}")
+        self.obstacles.setdefault(
+            node_id, f"broker {node_id} has another leader epoch at offset {offset}"
+        )
         return None
 
     async def _agrees_after(self, node_id: NodeId, offset: Offset) -> bool:
@@ -210,14 +258,22 @@ class RepairSources:
     def only_from(self, node_id: NodeId) -> WholeLogReader:
         return WholeLogReader(self, node_id)
 
-    async def read_from(self, node_id: NodeId, offsets: range) -> tuple[list[Salvaged], ReplicaRead]:
+    async def read_from(
+        self, node_id: NodeId, offsets: range
+    ) -> tuple[list[Salvaged], ReplicaRead]:
         """Return the first batches of one replica, and its response. Raises RepairPostponed."""
         found = await self._ask(node_id, offsets)
         if found is not None and found.is_given_up:
             return [], found
-        batches = await self._batches_of(node_id, found) if found is not None and found.error_code == ErrorCode.none else None
+        batches = (
+            await self._batches_of(node_id, found)
+            if found is not None and found.error_code == ErrorCode.none
+            else None
+        )
         if found is None or batches is None:
-            raise RepairPostponed(self.obstacles.get(node_id, f"broker {node_id} lacks offset {offsets.start}"))
+            raise RepairPostponed(
+                self.obstacles.get(node_id, f"broker {node_id} lacks offset {offsets.start}")
+            )
         return batches, found
 
 
@@ -230,10 +286,15 @@ class WholeLogReader:
         self._purge_count: int | None = None
 
     async def pieces(self, offsets: range) -> AsyncIterator[Piece]:
-        """Yield the batches of these offsets, and the offsets that were given up. Raises RepairPostponed."""
+        """Yield the batches of these offsets, and the offsets that were given up.
+
+        Raises RepairPostponed.
+        """
         offset: Offset = offsets.start
         while offset < offsets.stop:
-            batches, response = await self._sources.read_from(self._node_id, range(offset, offsets.stop))
+            batches, response = await self._sources.read_from(
+                self._node_id, range(offset, offsets.stop)
+            )
             if response.is_given_up:
                 lost = range(offset, min(response.next_offset, offsets.stop))
                 if not await self._sources.has_nothing_at(lost):

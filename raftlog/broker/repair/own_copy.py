@@ -1,4 +1,5 @@
-"""Answers another replica that wants intact batches of this one, or wants them checked (RaftlogReadReplica).
+"""Answers another replica that wants intact batches of this one, or wants them checked
+(RaftlogReadReplica).
 
 The error code tells the other replica whether a copy may still exist here:
 
@@ -25,21 +26,28 @@ from raftlog.storage.log.log import Log
 READ_BYTES: Final = 256 * 1024  # The headers of the smallest batches take 3 ms.
 
 
-async def answer(partition: Partition, offsets: range, *, high_watermark: Offset, is_check_only: bool) -> ReplicaRead:
-    """Return the first batches of these offsets, or how far this replica lacks them. Raises KafkaStorageError.
+async def answer(
+    partition: Partition, offsets: range, *, high_watermark: Offset, is_check_only: bool
+) -> ReplicaRead:
+    """Return the first batches of these offsets, or how far this replica lacks them.
+
+    Raises KafkaStorageError.
 
     `high_watermark` is that of the other replica. It takes batches only if they have its own leader
     epoch. Then they are the committed ones, even if this replica has not learned that yet.
     """
     log = partition.log
     purge_count = log.purge_count
-    if offsets.start >= log.log_end_offset:  # For example a follower that is stuck at this very damage.
+    # For example a follower that is stuck at this very damage.
+    if offsets.start >= log.log_end_offset:
         return _refusal(log, ErrorCode.offset_out_of_range, offsets.stop)
     try:
         if is_check_only:
             next_offset, records = await _check(log, offsets.start), b""
         else:
-            next_offset, records = await _read(partition, offsets, max(high_watermark, partition.high_watermark))
+            next_offset, records = await _read(
+                partition, offsets, max(high_watermark, partition.high_watermark)
+            )
     except _Lost as lost:
         return _refusal(log, RecordsLost.code, lost.end_offset)
     except RecordsDamaged as error:
@@ -64,27 +72,43 @@ def _refusal(log: Log, code: ErrorCode, next_offset: Offset) -> ReplicaRead:
 
 
 def _end_of_damage(log: Log, offset: Offset) -> Offset:
-    ends = (found.end_offset for found in log.damage.ranges if found.start_offset <= offset < found.end_offset)
+    ends = (
+        found.end_offset
+        for found in log.damage.ranges
+        if found.start_offset <= offset < found.end_offset
+    )
     return max(ends, default=log.offsets_of(log.segments.holding(offset)).stop)
 
 
 async def _check(log: Log, offset: Offset) -> Offset:
     """Check the batches from `offset` on, and return how far they are intact."""
     segment = log.segments.holding(offset)
-    segment.gaps_checked_ms = None  # The other replica has just met a gap, so an earlier inspection proves nothing.
-    batches = await log.read_checked(offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True)
+    # The other replica has just met a gap, so an earlier inspection proves nothing.
+    segment.gaps_checked_ms = None
+    batches = await log.read_checked(
+        offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True
+    )
     next_offset = max((header.end_offset for _, header in iterate_headers(batches)), default=offset)
-    if segment.gaps_checked_ms is not None and segment is not log.segments.active and not segment.is_removed:
-        return max(next_offset, log.offsets_of(segment).stop)  # The read has inspected the whole segment.
+    if (
+        segment.gaps_checked_ms is not None
+        and segment is not log.segments.active
+        and not segment.is_removed
+    ):
+        # The read has inspected the whole segment.
+        return max(next_offset, log.offsets_of(segment).stop)
     return next_offset
 
 
-async def _read(partition: Partition, offsets: range, high_watermark: Offset) -> tuple[Offset, bytes]:
+async def _read(
+    partition: Partition, offsets: range, high_watermark: Offset
+) -> tuple[Offset, bytes]:
     """Return the offset after the first committed batches of a range, and these batches."""
     log = partition.log
     rewind_count = partition.rewind_count
     end_offset = min(high_watermark, log.log_end_offset)
-    batches = await log.read_checked(offsets.start, size_bytes_max=READ_BYTES, end_offset=end_offset, minimum_one_batch=True)
+    batches = await log.read_checked(
+        offsets.start, size_bytes_max=READ_BYTES, end_offset=end_offset, minimum_one_batch=True
+    )
     if partition.rewind_count != rewind_count:  # The log was truncated during the read.
         return offsets.start, b""
     next_offset = offsets.start

@@ -33,7 +33,8 @@ from raftlog.storage.segments.segment import Segment
 from raftlog.storage.side_files.checkpoints import RebuiltFile
 from raftlog.storage.side_files.file_damage import DamagedFile
 
-LOOK_INTERVAL_MS: Final = 600_000  # Between two looks whether a scrub is due. So none begins while a node warms up.
+# Between two looks whether a scrub is due. So none begins while a node warms up.
+LOOK_INTERVAL_MS: Final = 600_000
 SAVE_INTERVAL_MS: Final = 10_000  # A restart repeats at most this much of a scrub, and one segment.
 KEPT_MS: Final = 7 * 86_400_000  # Damaged files are deleted this long after their repair.
 LOG_COST_BYTES: Final = 64 * 1024  # What the small files of a log count as, for the rate.
@@ -79,7 +80,8 @@ class Scrubber:
         self.read_bytes = 0  # Since this process started.
         self.is_running = False
         self.finished_number = 0  # How many requested scrubs are done.
-        self.check_node_files: Callable[[], Awaitable[Iterable[DamagedFile]]] | None = None  # The metadata log and the identity files.
+        # The metadata log and the identity files.
+        self.check_node_files: Callable[[], Awaitable[Iterable[DamagedFile]]] | None = None
         self.unrepaired_files: tuple[DamagedFile, ...] = ()  # Of these, in the last scrub.
         self._files = environment.files
         self._clock = environment.clock
@@ -101,7 +103,8 @@ class Scrubber:
 
     def request(self, selection: Selection) -> int:
         """Scrub these partitions next. Return the `finished_number` from which on that is done."""
-        waiting = list(self._requests)[1:]  # The first one may have begun, and may have passed new damage.
+        # The first one may have begun, and may have passed new damage.
+        waiting = list(self._requests)[1:]
         if selection not in waiting:
             self._requests.append(selection)
         self._requested.set()
@@ -132,7 +135,9 @@ class Scrubber:
         if self._requests:
             return
         self._requested.clear()
-        interval_ms = min(self._settings().log_scrub_interval_ms or LOOK_INTERVAL_MS, LOOK_INTERVAL_MS)
+        interval_ms = min(
+            self._settings().log_scrub_interval_ms or LOOK_INTERVAL_MS, LOOK_INTERVAL_MS
+        )
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(interval_ms / 1000):
                 await self._requested.wait()
@@ -154,7 +159,8 @@ class Scrubber:
         interval_ms = self._settings().log_scrub_interval_ms
         known = self._history.of(directory)
         age_ms = self._clock.wall_ms() - known.checked_ms
-        is_recent = known.checked_ms >= 0 and 0 <= age_ms < interval_ms  # A time in the future comes from a wrong clock.
+        # A time in the future comes from a wrong clock.
+        is_recent = known.checked_ms >= 0 and 0 <= age_ms < interval_ms
         return interval_ms > 0 and (known.position is not None or not is_recent)
 
     # --- one scrub ---
@@ -162,7 +168,10 @@ class Scrubber:
     async def _scrub(self, directories: list[LogDirectory], selection: Selection) -> None:
         """Check the selected logs. A requested scrub also waits for their repairs."""
         is_complete = selection == Selection()  # Only such a scrub counts as a check of the disk.
-        names = {directory: sorted(name for name in directory.logs if selection.has(name)) for directory in directories}
+        names = {
+            directory: sorted(name for name in directory.logs if selection.has(name))
+            for directory in directories
+        }
         self.checked_bytes = 0
         self.total_bytes = await self._size_of(names)
         for directory in directories:
@@ -173,7 +182,9 @@ class Scrubber:
             await self._scrub_node_files()
 
         if not self._is_regular:
-            await self._healer.settled([name for directory in directories for name in names[directory]])
+            await self._healer.settled(
+                [name for directory in directories for name in names[directory]]
+            )
         if is_complete:
             for directory in directories:
                 self._history.note_checked(directory)
@@ -184,7 +195,9 @@ class Scrubber:
         size_bytes = 0
         for directory, in_directory in names.items():
             for number, name in enumerate(in_directory, 1):
-                size_bytes += directory.logs[name].segments.size_bytes if name in directory.logs else 0
+                size_bytes += (
+                    directory.logs[name].segments.size_bytes if name in directory.logs else 0
+                )
                 if number % 500 == 0:
                     await asyncio.sleep(0)
         return size_bytes
@@ -207,10 +220,13 @@ class Scrubber:
             except (StorageError, KafkaStorageError) as error:
                 self._logs.log_failed(log, error)
 
-    async def _scrub_log(self, directory: LogDirectory, partition: Partition, offset: Offset) -> None:
+    async def _scrub_log(
+        self, directory: LogDirectory, partition: Partition, offset: Offset
+    ) -> None:
         log, name = partition.log, partition.name
         await self._pace(LOG_COST_BYTES, is_read=False)
-        # Segments come and go meanwhile, so this follows the offsets. It ends where the log ended at its start.
+        # Segments come and go meanwhile, so this follows the offsets. It ends where the log ended
+        # at its start.
         end_offset = log.log_end_offset
         repeated_offset: Offset | None = None
         while not log.segments.is_abandoned:
@@ -236,7 +252,9 @@ class Scrubber:
         self._healer.wake(name)
 
     async def _scrub_segment(self, directory: LogDirectory, log: Log, segment: Segment) -> bool:
-        """Return False if the segment was replaced meanwhile: the one in its place is not checked yet."""
+        """Return False if the segment was replaced meanwhile: the one in its place is not checked
+        yet.
+        """
         pace = self._regular_pace() if self._is_regular else Pace(self._pace)
         found = await log.inspect(segment, pace=pace)
         if found is None:
@@ -265,14 +283,23 @@ class Scrubber:
         found = [] if self.check_node_files is None else list(await self.check_node_files())
         self.unrepaired_files = tuple(file for file in found if not file.is_repaired)
         for file in found:
-            holders = [directory for directory in self._logs.online if file.path.startswith(directory.path)] or self._logs.online
+            holders = [
+                directory for directory in self._logs.online if file.path.startswith(directory.path)
+            ] or self._logs.online
             if file.is_repaired and holders:
                 self._history.note_repair(holders[0], "rebuilt", path=file.path, reason=file.reason)
 
-    def _note_rebuilt(self, directory: LogDirectory, files: Iterable[RebuiltFile], name: TopicPartition | None = None) -> None:
+    def _note_rebuilt(
+        self,
+        directory: LogDirectory,
+        files: Iterable[RebuiltFile],
+        name: TopicPartition | None = None,
+    ) -> None:
         for file in files:
             logger.warning("%s was damaged, and is built again: %s", file.path, file.reason)
-            self._history.note_repair(directory, "rebuilt", path=file.path, reason=file.reason, name=name)
+            self._history.note_repair(
+                directory, "rebuilt", path=file.path, reason=file.reason, name=name
+            )
 
     async def _note_position(self, directory: LogDirectory, position: ScrubPosition) -> None:
         if not self._is_regular:
@@ -326,5 +353,9 @@ class Scrubber:
             if kept_since_ms(name) < before_ms and not log.damage and not log.segments.is_abandoned:
                 with contextlib.suppress(StorageError):
                     await self._files.remove_later(f"{log.directory}/{name}")
-                    log.damage.kept_names = tuple(kept for kept in log.damage.kept_names if kept != name)
-                    logger.info("%s/%s is deleted: the time to keep it is over", log.directory, name)
+                    log.damage.kept_names = tuple(
+                        kept for kept in log.damage.kept_names if kept != name
+                    )
+                    logger.info(
+                        "%s/%s is deleted: the time to keep it is over", log.directory, name
+                    )

@@ -69,9 +69,18 @@ class RepairService:
                 self.history.note_repair(directory, "rebuilt", path=file.path, reason=file.reason)
             for name, log in directory.logs.items():
                 for file in log.damage.rebuilt:
-                    self.history.note_repair(directory, "rebuilt", path=file.path, reason=file.reason, name=name)
+                    self.history.note_repair(
+                        directory, "rebuilt", path=file.path, reason=file.reason, name=name
+                    )
                 if log.damage.lost_start is not None:
-                    self.history.note_repair(directory, "lost", path=log.directory, reason=REMOVED, name=name, offsets=log.damage.lost_start)
+                    self.history.note_repair(
+                        directory,
+                        "lost",
+                        path=log.directory,
+                        reason=REMOVED,
+                        name=name,
+                        offsets=log.damage.lost_start,
+                    )
                 if log.damage:
                     self.healer.wake(name)
         self._background.spawn(self.history.save())
@@ -79,8 +88,12 @@ class RepairService:
         self.scrubber.start()
 
     async def accept_loss(self, selection: Selection, shown: Sequence[range] = ALL_OFFSETS) -> None:
-        """Look for a copy once more, and let readers pass the `shown` offsets that are still missing."""
-        names = [partition.name for partition in self.healer.healings if selection.has(partition.name)]
+        """Look for a copy once more, and let readers pass the `shown` offsets that are still
+        missing.
+        """
+        names = [
+            partition.name for partition in self.healer.healings if selection.has(partition.name)
+        ]
         for name in names:
             self.healer.wake(name, accepted=shown)
         await self.healer.settled(names)
@@ -101,7 +114,9 @@ class RepairService:
             disks=tuple(self.history.report_of(directory) for directory in self._logs.online),
             damage=tuple(damage),
             damage_count=len(damage),
-            unrepaired_files={file.path: file.reason for file in scrubber.unrepaired_files[:UNREPAIRED_FILES_MAX]},
+            unrepaired_files={
+                file.path: file.reason for file in scrubber.unrepaired_files[:UNREPAIRED_FILES_MAX]
+            },
         )
 
     def open_damage(self) -> list[OpenDamage]:

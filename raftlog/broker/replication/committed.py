@@ -1,4 +1,7 @@
-"""The committed records of a replica, for the coordinator that replays them. It may lead the partition or follow."""
+"""The committed records of a replica, for the coordinator that replays them.
+
+It may lead the partition or follow.
+"""
 
 from __future__ import annotations
 
@@ -9,15 +12,24 @@ from raftlog.broker.replication.follower.first_loads import FirstLoads
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.log.replay.latest_per_key import CONTENT_BYTES_MAX
-from raftlog.errors import CorruptMessage, KafkaStorageError, MessageTooLarge, OffsetOutOfRange, RaftlogError, StorageError
+from raftlog.errors import (
+    CorruptMessage,
+    KafkaStorageError,
+    MessageTooLarge,
+    OffsetOutOfRange,
+    RaftlogError,
+    StorageError,
+)
 from raftlog.ids import Offset
 from raftlog.protocol.batches import parse_header
 from raftlog.protocol.partial_batches import content_of
 from raftlog.storage.segments.unpacking import without_compression
 
 READ_BYTES: Final = 64 * 1024  # Many partitions may be read in one turn of the event loop.
-LONG_READ_BYTES: Final = 256 * 1024  # After a read that was at least half full. Each read costs about 0.1 ms besides its bytes.
-PACKED_BYTES_MAX: Final = 256 * 1024  # Readers decompress this much on the event loop, in less than a millisecond.
+# After a read that was at least half full. Each read costs about 0.1 ms besides its bytes.
+LONG_READ_BYTES: Final = 256 * 1024
+# Readers decompress this much on the event loop, in less than a millisecond.
+PACKED_BYTES_MAX: Final = 256 * 1024
 
 
 class LogChanged(RaftlogError):
@@ -27,7 +39,8 @@ class LogChanged(RaftlogError):
 class CommittedLog:
     """One reader's view of a replica's log below its high watermark.
 
-    It is valid until the replica is removed, or is truncated below its high watermark. A move to another log directory does not end it.
+    It is valid until the replica is removed, or is truncated below its high watermark. A move to
+    another log directory does not end it.
     """
 
     def __init__(
@@ -63,7 +76,9 @@ class CommittedLog:
 
     @property
     def is_complete(self) -> bool:
-        """True if this broker leads the partition, and all that was appended before its epoch is committed."""
+        """True if this broker leads the partition, and all that was appended before its epoch is
+        committed.
+        """
         leading = self._partition.leading
         return leading is not None and leading.high_watermark >= leading.epoch_start_offset
 
@@ -76,17 +91,21 @@ class CommittedLog:
     def is_damaged(self) -> bool:
         """True while the replica is hosted, and some of its offsets wait for a repair."""
         partition = self._partition
-        return self._hosted.by_name.get(partition.name) is partition and bool(partition.log.damage.ranges)
+        return self._hosted.by_name.get(partition.name) is partition and bool(
+            partition.log.damage.ranges
+        )
 
     def load_ended(self) -> None:
         """The reader has loaded the log, or has given up."""
         self._first_loads.end(self._partition)
 
     async def read(self, start_offset: Offset) -> bytes:
-        """Return the next batches from `start_offset`, or nothing if no more are committed when it returns.
+        """Return the next batches from `start_offset`, or nothing if no more are committed when it
+        returns.
 
-        If the first batch decompresses to more than PACKED_BYTES_MAX, it comes alone and without compression.
-        Raises LogChanged if this view has ended or the log begins after `start_offset`, KafkaStorageError, CorruptMessage.
+        If the first batch decompresses to more than PACKED_BYTES_MAX, it comes alone and without
+        compression. Raises LogChanged if this view has ended or the log begins after
+        `start_offset`, KafkaStorageError, CorruptMessage.
         """
         batches = await self._read(start_offset)
         if batches and (header := parse_header(batches)).compression:
@@ -94,7 +113,9 @@ class CommittedLog:
                 content_of(header, batches, size_bytes_max=PACKED_BYTES_MAX)
             except MessageTooLarge:
                 try:
-                    batches = await without_compression(header, batches, size_bytes_max=CONTENT_BYTES_MAX)
+                    batches = await without_compression(
+                        header, batches, size_bytes_max=CONTENT_BYTES_MAX
+                    )
                 except MessageTooLarge as error:
                     raise CorruptMessage(f"at offset {header.base_offset}, {error}") from None
                 self._check(start_offset)
@@ -105,9 +126,19 @@ class CommittedLog:
             self._check(start_offset)
             log, end_offset = self._partition.log, self.end_offset
             try:
-                batches = log.read(start_offset, size_bytes_max=self._read_bytes, end_offset=end_offset, minimum_one_batch=True)
+                batches = log.read(
+                    start_offset,
+                    size_bytes_max=self._read_bytes,
+                    end_offset=end_offset,
+                    minimum_one_batch=True,
+                )
                 if batches is None:
-                    batches = await log.read_cold(start_offset, size_bytes_max=self._read_bytes, end_offset=end_offset, minimum_one_batch=True)
+                    batches = await log.read_cold(
+                        start_offset,
+                        size_bytes_max=self._read_bytes,
+                        end_offset=end_offset,
+                        minimum_one_batch=True,
+                    )
                 changes = log.segments.changes
                 await log.check(batches, start_offset=start_offset, end_offset=end_offset)
                 if changes != log.segments.changes:
@@ -115,13 +146,16 @@ class CommittedLog:
             except OffsetOutOfRange as error:
                 raise LogChanged(str(error)) from None
             except (StorageError, KafkaStorageError) as error:
-                self._check(start_offset)  # The files of a removed replica are gone, which is no error of the disk.
+                # The files of a removed replica are gone, which is no error of the disk.
+                self._check(start_offset)
                 if self._partition.log is log:
                     raise self._storage_failed(self._partition, error) from error
                 continue
             self._check(start_offset)
             if self._partition.log is log and (len(batches) or end_offset == self.end_offset):
-                self._read_bytes = LONG_READ_BYTES if len(batches) > self._read_bytes // 2 else READ_BYTES
+                self._read_bytes = (
+                    LONG_READ_BYTES if len(batches) > self._read_bytes // 2 else READ_BYTES
+                )
                 return bytes(batches)
 
     def _check(self, start_offset: Offset) -> None:

@@ -1,6 +1,8 @@
-"""Clients' batches for one partition that are appended together: one write, one step of the high watermark, one wait for the acks.
+"""Clients' batches for one partition that are appended together: one write, one step of the high
+watermark, one wait for the acks.
 
-Only ordinary batches are gathered. `JointAppends.take` says which these are; everything else is appended by `ReplicaManager.append`.
+Only ordinary batches are gathered. `JointAppends.take` says which these are; everything else is
+appended by `ReplicaManager.append`.
 """
 
 from __future__ import annotations
@@ -15,13 +17,21 @@ from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.log.producers import NextBatch
 from raftlog.environment import Clock
 from raftlog.ids import Offset, ProducerId
-from raftlog.protocol.batches import PREFIX_BYTES, SEQUENCE_END, TRANSACTIONAL, CheckedBatch, sole_batch
+from raftlog.protocol.batches import (
+    PREFIX_BYTES,
+    SEQUENCE_END,
+    TRANSACTIONAL,
+    CheckedBatch,
+    sole_batch,
+)
 
 if TYPE_CHECKING:
     from raftlog.storage.log.appending import Appended
 
-BATCH_BYTES_MAX: Final = 32 * 1024  # A gathered batch is copied. To write a larger one from the receive buffer is cheaper.
-GATHERED_BYTES_MAX: Final = 1024 * 1024  # This counts all partitions. With more, they are appended before the end of the turn.
+# A gathered batch is copied. To write a larger one from the receive buffer is cheaper.
+BATCH_BYTES_MAX: Final = 32 * 1024
+# This counts all partitions. With more, they are appended before the end of the turn.
+GATHERED_BYTES_MAX: Final = 1024 * 1024
 
 Acks: TypeAlias = tuple[int, int]
 """A request's acks, 1 (this replica) or -1 (all in the ISR), and its timeout in ms."""
@@ -40,7 +50,10 @@ class Sender(Protocol):
 
 
 class JointAppends:
-    """The batches that have arrived for all partitions since the last `append`. The clocks are read once for all of them."""
+    """The batches that have arrived for all partitions since the last `append`.
+
+    The clocks are read once for all of them.
+    """
 
     __slots__ = ("_clock", "_gathered", "now_ms", "now_wall_ms", "replicas", "size_bytes")
 
@@ -51,16 +64,36 @@ class JointAppends:
         self.size_bytes = 0
         self.now_ms = self.now_wall_ms = 0
 
-    def take(self, partition: Partition, frame: bytes, start: int, end: int, sender: Sender, is_transactional: bool) -> bool:
-        """Append `frame[start:end]` together with the others, if it is an ordinary batch. `is_transactional` describes the request.
+    def take(
+        self,
+        partition: Partition,
+        frame: bytes,
+        start: int,
+        end: int,
+        sender: Sender,
+        is_transactional: bool,
+    ) -> bool:
+        """Append `frame[start:end]` together with the others, if it is an ordinary batch.
 
-        An ordinary batch is the next one of a known producer, or without a producer, and neither the topic's config nor an error concerns it.
-        Any other is handled in full by `ReplicaManager.append`, which finds the error.
+        `is_transactional` describes the request.
+
+        An ordinary batch is the next one of a known producer, or without a producer, and neither
+        the topic's config nor an error concerns it. Any other is handled in full by
+        `ReplicaManager.append`, which finds the error.
         """
         leading, intake, size_bytes = partition.leading, partition.intake, end - start
-        if leading is None or partition.offline or size_bytes > BATCH_BYTES_MAX or size_bytes > intake.unchanged_bytes_max:
+        if (
+            leading is None
+            or partition.offline
+            or size_bytes > BATCH_BYTES_MAX
+            or size_bytes > intake.unchanged_bytes_max
+        ):
             return False
-        if len(leading.isr) < partition.min_insync_replicas and sender.acks[0] == -1 and not partition.has_enough_replicas():
+        if (
+            len(leading.isr) < partition.min_insync_replicas
+            and sender.acks[0] == -1
+            and not partition.has_enough_replicas()
+        ):
             return False
         batch = sole_batch(frame, start, end)
         if batch is None:
@@ -73,14 +106,28 @@ class JointAppends:
         header = batch[0]
         attributes, producer_id = header[5], header[9]
         gathered_bytes = gathered.size_bytes + size_bytes  # One write goes to one segment.
-        if gathered_bytes > intake.segment_bytes or not intake.is_closed(attributes, header[7], header[8], self.now_wall_ms):
+        if gathered_bytes > intake.segment_bytes or not intake.is_closed(
+            attributes, header[7], header[8], self.now_wall_ms
+        ):
             return False
         if producer_id >= 0:
-            epoch, sequence, in_transaction = header[10], header[11], attributes & TRANSACTIONAL != 0
-            expected = gathered.next_batches.get(producer_id) or partition.log.producers.next_batch(producer_id)
-            if (epoch, sequence, in_transaction) != expected or (in_transaction and not is_transactional):
+            epoch, sequence, in_transaction = (
+                header[10],
+                header[11],
+                attributes & TRANSACTIONAL != 0,
+            )
+            expected = gathered.next_batches.get(producer_id) or partition.log.producers.next_batch(
+                producer_id
+            )
+            if (epoch, sequence, in_transaction) != expected or (
+                in_transaction and not is_transactional
+            ):
                 return False
-            gathered.next_batches[producer_id] = epoch, (sequence + header[12]) % SEQUENCE_END, in_transaction
+            gathered.next_batches[producer_id] = (
+                epoch,
+                (sequence + header[12]) % SEQUENCE_END,
+                in_transaction,
+            )
         elif attributes & TRANSACTIONAL:
             return False
         gathered.batches.append(batch)
@@ -96,7 +143,11 @@ class JointAppends:
         gathered.senders.pop()
         gathered.size_bytes -= header[1] + PREFIX_BYTES
         if header[9] >= 0:
-            gathered.next_batches[header[9]] = header[10], header[11], header[5] & TRANSACTIONAL != 0
+            gathered.next_batches[header[9]] = (
+                header[10],
+                header[11],
+                header[5] & TRANSACTIONAL != 0,
+            )
 
     def append(self) -> None:
         """Append all batches, and tell their senders."""
@@ -116,19 +167,29 @@ class Gathered:
         self._partition = partition
         self.batches: list[CheckedBatch] = []
         self.size_bytes = 0
-        self.senders: list[tuple[Sender, int]] = []  # The sender of each batch, and the number of its records.
-        self.next_batches: dict[ProducerId, NextBatch] = {}  # The next batch of each producer that has one here.
+        # The sender of each batch, and the number of its records.
+        self.senders: list[tuple[Sender, int]] = []
+        # The next batch of each producer that has one here.
+        self.next_batches: dict[ProducerId, NextBatch] = {}
 
     def append(self) -> None:
         """Append all batches, and tell their senders."""
-        batches, senders, partition, joint = self.batches, self.senders, self._partition, self._joint
+        batches, senders, partition, joint = (
+            self.batches,
+            self.senders,
+            self._partition,
+            self._joint,
+        )
         if self.next_batches:
-            self.next_batches = {}  # The next append may be another one of these producers, or their marker.
+            # The next append may be another one of these producers, or their marker.
+            self.next_batches = {}
         if not batches:
             return
         self.batches, self.senders, self.size_bytes = [], [], 0
         try:
-            appended = joint.replicas.append_gathered(partition, batches, joint.now_ms, joint.now_wall_ms)
+            appended = joint.replicas.append_gathered(
+                partition, batches, joint.now_ms, joint.now_wall_ms
+            )
         except Exception as error:
             for sender, _ in senders:
                 sender.failed(error)

@@ -1,10 +1,12 @@
-"""Tells the controller where this broker's logs of partitions without a leader end, and whether they can be trusted.
+"""Tells the controller where this broker's logs of partitions without a leader end, and whether
+they can be trusted.
 
 The answer to the second question must outlast a crash, so `storage.log_trust` keeps it on disk:
 
-- A log is durable once it is in the ISR and on disk with `flush.messages=1`, until that config changes.
-- A log is doubtful if it was created in the place of a lost one, or comes from an old copy of a disk, until the controller no longer counts
-  on what its replica had before.
+- A log is durable once it is in the ISR and on disk with `flush.messages=1`, until that config
+  changes.
+- A log is doubtful if it was created in the place of a lost one, or comes from an old copy of a
+  disk, until the controller no longer counts on what its replica had before.
 """
 
 from __future__ import annotations
@@ -24,10 +26,12 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.storage.manager import LogManager
 
 REQUEST_TIMEOUT_MS: Final = 5_000
-LOGS_PER_REQUEST_MAX: Final = 250  # With all their epochs, they take 4 ms to encode and 7 ms to decode.
+# With all their epochs, they take 4 ms to encode and 7 ms to decode.
+LOGS_PER_REQUEST_MAX: Final = 250
 EPOCHS_MAX: Final = 8  # In the report of one log.
 PARTITIONS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop.
-PAUSE_MS_PER_PARTITION: Final = 0.05  # Between two rounds, so that they take a small share of the time with thousands of partitions.
+# Between two rounds, so that they take a small share of the time with thousands of partitions.
+PAUSE_MS_PER_PARTITION: Final = 0.05
 RETRY_PAUSE_MS: Final = 500
 
 logger = logging.getLogger(__name__)
@@ -36,13 +40,16 @@ logger = logging.getLogger(__name__)
 class LogReports(OccasionalWork):
     """Call `changed` after each change of the metadata, the settings or the roles."""
 
-    def __init__(self, controller: ControllerRequests, logs: LogManager, hosted: HostedPartitions) -> None:
+    def __init__(
+        self, controller: ControllerRequests, logs: LogManager, hosted: HostedPartitions
+    ) -> None:
         super().__init__(self._keep_up, "reporting logs to the controller")
         self._controller = controller
         self._logs = logs
         self._hosted = hosted
         self._is_stale = False
-        self._reported: dict[Partition, tuple[int, BrokerEpoch, LeaderEpoch]] = {}  # With the epoch of the controller that has the report.
+        # With the epoch of the controller that has the report.
+        self._reported: dict[Partition, tuple[int, BrokerEpoch, LeaderEpoch]] = {}
         self._round = asyncio.Lock()
 
     def changed(self) -> None:
@@ -58,22 +65,38 @@ class LogReports(OccasionalWork):
             await asyncio.sleep(len(self._hosted.by_name) * PAUSE_MS_PER_PARTITION / 1000)
 
     async def update(self) -> bool:
-        """Write the inventories and send the reports that are due. Return False if something is left to do."""
+        """Write the inventories and send the reports that are due.
+
+        Return False if something is left to do.
+        """
         async with self._round:
             leaderless, is_settled = await self._look()
-            self._reported = {partition: self._reported[partition] for partition in leaderless if partition in self._reported}
+            self._reported = {
+                partition: self._reported[partition]
+                for partition in leaderless
+                if partition in self._reported
+            }
         try:
             for start in range(0, len(leaderless), LOGS_PER_REQUEST_MAX):
                 await self._report(leaderless[start : start + LOGS_PER_REQUEST_MAX])
         except UnsupportedVersion:
-            pass  # The controller is Kafka's, or of an earlier release. The next one changes the image, and gets the reports.
+            # The controller is Kafka's, or of an earlier release. The next one changes the image,
+            # and gets the reports.
+            pass
         except ApiError as error:
-            logger.info("the controller did not take the report about %d partitions without a leader: %s", len(leaderless), error)
+            logger.info(
+                "the controller did not take the report about %d partitions without a leader: %s",
+                len(leaderless),
+                error,
+            )
             return False
         return is_settled
 
     async def _look(self) -> tuple[list[Partition], bool]:
-        """Bring the inventories up to date. Return the partitions without a leader, and False if a durable log is not on disk yet."""
+        """Bring the inventories up to date.
+
+        Return the partitions without a leader, and False if a durable log is not on disk yet.
+        """
         hosted, logs, leaderless, is_settled = self._hosted, self._logs, [], True
         durable: set[TopicPartition] = set()
         for number, partition in enumerate(list(hosted), 1):
@@ -85,10 +108,14 @@ class LogReports(OccasionalWork):
             is_in_sync = state.leader != NO_NODE and hosted.node_id in state.isr
             if state.leader == NO_NODE:
                 leaderless.append(partition)
-            if name in logs.log_trust.untrusted and (is_in_sync or hosted.node_id not in (*state.isr, *state.elr, *state.last_known_elr)):
+            if name in logs.log_trust.untrusted and (
+                is_in_sync or hosted.node_id not in (*state.isr, *state.elr, *state.last_known_elr)
+            ):
                 logs.log_trust.untrusted.discard(name)
             if partition.log.config.flush_messages == 1:
-                if name in logs.log_trust.durable or (is_in_sync and partition.log.flusher.synced_offset >= partition.high_watermark):
+                if name in logs.log_trust.durable or (
+                    is_in_sync and partition.log.flusher.synced_offset >= partition.high_watermark
+                ):
                     durable.add(name)
                 elif is_in_sync:
                     is_settled = False
@@ -97,7 +124,11 @@ class LogReports(OccasionalWork):
             state = hosted.image.partition(name)
             if state is None or hosted.node_id not in state.replicas:
                 logs.log_trust.untrusted.discard(name)
-            elif name in logs.log_trust.durable and name not in hosted.by_name and logs.get(name) is not None:
+            elif (
+                name in logs.log_trust.durable
+                and name not in hosted.by_name
+                and logs.get(name) is not None
+            ):
                 durable.add(name)  # It has no role yet.
         logs.log_trust.durable = durable
         await logs.log_trust.save()
@@ -115,15 +146,22 @@ class LogReports(OccasionalWork):
         due = {
             partition: stamp
             for partition in partitions
-            if self._reported.get(partition) != (stamp := (image.epoch, broker_epoch, partition.leader_epoch))
+            if self._reported.get(partition)
+            != (stamp := (image.epoch, broker_epoch, partition.leader_epoch))
             and self._hosted.by_name.get(partition.name) is partition
             and partition.following is not None
             and partition.following.leader == NO_NODE
         }
         if not due:
             return
-        request = {"broker_id": self._hosted.node_id, "broker_epoch": broker_epoch, "logs": [self._fields(partition) for partition in due]}
-        answer = await self._controller.request(ApiKey.RAFTLOG_REPORT_LOG_ENDS, request, timeout_ms=REQUEST_TIMEOUT_MS)
+        request = {
+            "broker_id": self._hosted.node_id,
+            "broker_epoch": broker_epoch,
+            "logs": [self._fields(partition) for partition in due],
+        }
+        answer = await self._controller.request(
+            ApiKey.RAFTLOG_REPORT_LOG_ENDS, request, timeout_ms=REQUEST_TIMEOUT_MS
+        )
         if answer.error_code != ErrorCode.none:
             raise error_for(ErrorCode(answer.error_code))
         self._reported.update(due)
@@ -147,7 +185,10 @@ class LogReports(OccasionalWork):
 
 
 def _last_epochs(partition: Partition) -> list[dict[str, int]]:
-    """Return the newest epochs that have records. They show whether the log contains another one."""
+    """Return the newest epochs that have records.
+
+    They show whether the log contains another one.
+    """
     epochs, end_offset = partition.log.epochs, partition.log.log_end_offset
     starts = epochs.starts_between(-1, end_offset)[-EPOCHS_MAX:]
     return [{"epoch": epochs.epoch_at(start), "start_offset": start} for start in starts]

@@ -49,7 +49,13 @@ class ReplicaRead(msgspec.Struct, frozen=True, kw_only=True):
 class ReplicaReads:
     """The connections to other brokers. They exist only while they are used."""
 
-    def __init__(self, network: Network, hosted: HostedPartitions, settings: Callable[[], Settings], login: PeerLogin) -> None:
+    def __init__(
+        self,
+        network: Network,
+        hosted: HostedPartitions,
+        settings: Callable[[], Settings],
+        login: PeerLogin,
+    ) -> None:
         self._network = network
         self._hosted = hosted
         self._settings = settings
@@ -62,7 +68,9 @@ class ReplicaReads:
         broker = self._hosted.image.brokers.get(node_id)
         return broker is not None and REPAIR_FEATURE in broker.features
 
-    async def read(self, node_id: NodeId, partition: Partition, offsets: range, *, is_check_only: bool = False) -> ReplicaRead:
+    async def read(
+        self, node_id: NodeId, partition: Partition, offsets: range, *, is_check_only: bool = False
+    ) -> ReplicaRead:
         """Send one request. Raises PeerUnreachable, PeerRefused."""
         request = {
             "topic_id": partition.topic_id,
@@ -76,13 +84,21 @@ class ReplicaReads:
             peer = await self._connected(node_id)
             watch = asyncio.get_running_loop().create_task(self._close_if_gone(node_id, peer))
             try:
-                response = await peer.request(ApiKey.RAFTLOG_READ_REPLICA, request, version=VERSION, timeout_ms=READ_TIMEOUT_MS)
+                response = await peer.request(
+                    ApiKey.RAFTLOG_READ_REPLICA,
+                    request,
+                    version=VERSION,
+                    timeout_ms=READ_TIMEOUT_MS,
+                )
             except BaseException:
                 peer.close()
                 raise
             finally:
                 watch.cancel()
-            self._idle[node_id] = peer, asyncio.get_running_loop().call_later(IDLE_S, self._drop, node_id)
+            self._idle[node_id] = (
+                peer,
+                asyncio.get_running_loop().call_later(IDLE_S, self._drop, node_id),
+            )
         return ReplicaRead(
             error_code=ErrorCode(response.error_code),
             next_offset=response.next_offset,
@@ -102,11 +118,19 @@ class ReplicaReads:
             timer.cancel()
             if not peer.closed:
                 return peer
-        address = self._hosted.image.address_of(node_id, self._settings().inter_broker_listener_name)
+        address = self._hosted.image.address_of(
+            node_id, self._settings().inter_broker_listener_name
+        )
         if address is None or self._live_epoch(node_id) is None:
             raise PeerUnreachable(f"broker {node_id} is not running")
         client_id = f"broker-{self._hosted.node_id}-repair"
-        return await PeerConnection.open(self._network, *address, client_id=client_id, timeout_ms=CONNECT_TIMEOUT_MS, login=self._login)
+        return await PeerConnection.open(
+            self._network,
+            *address,
+            client_id=client_id,
+            timeout_ms=CONNECT_TIMEOUT_MS,
+            login=self._login,
+        )
 
     async def _close_if_gone(self, node_id: NodeId, peer: PeerConnection) -> None:
         """End the wait for a broker that was fenced or has restarted: its machine may never answer."""

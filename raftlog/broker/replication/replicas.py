@@ -1,4 +1,6 @@
-"""All partitions that this broker hosts: append, read and delete records, and regular tasks such as retention."""
+"""All partitions that this broker hosts: append, read and delete records, and regular tasks such as
+retention.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,10 @@ from raftlog.broker.replication.leader.fetch_requests import FetchRequests
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.leader.isr import IsrChanges
 from raftlog.broker.replication.log_reports import LogReports
-from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface, require_archive
+from raftlog.broker.replication.partitions.archive_interface import (
+    ArchiveInterface,
+    require_archive,
+)
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Change, Partition
 from raftlog.broker.replication.partitions.reads import (
@@ -87,7 +92,8 @@ if TYPE_CHECKING:
     from raftlog.storage.log.appending import Appended
     from raftlog.storage.manager import LogManager
 
-INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000  # A coordinator must know whether its records were committed. Its clients stop waiting sooner.
+# A coordinator must know whether its records were committed. Its clients stop waiting sooner.
+INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000
 PARTITIONS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop.
 
 logger = logging.getLogger(__name__)
@@ -96,8 +102,9 @@ logger = logging.getLogger(__name__)
 class ReplicaManager:
     """All replicas of one broker.
 
-    Most methods raise NotLeaderOrFollower, UnknownTopicOrPartition, FencedLeaderEpoch, UnknownLeaderEpoch or KafkaStorageError
-    if they can't use the partition. Further errors are named in each method.
+    Most methods raise NotLeaderOrFollower, UnknownTopicOrPartition, FencedLeaderEpoch,
+    UnknownLeaderEpoch or KafkaStorageError if they can't use the partition. Further errors are
+    named in each method.
     """
 
     def __init__(
@@ -110,27 +117,58 @@ class ReplicaManager:
         *,
         on_disk_failure: Callable[[str], None] | None = None,
     ) -> None:
-        """`on_disk_failure` gets one line when this node can't continue without a failed log directory: it should stop."""
+        """`on_disk_failure` gets one line when this node can't continue without a failed log
+        directory: it should stop.
+        """
         self._clock = environment.clock
         self._settings = settings
         self._logs = logs
         logs.on_failure = self._directory_failed
         self._on_disk_failure = on_disk_failure
-        self.on_directory_failure: Callable[[], None] = lambda: None  # A log directory went offline, and others continue.
+        # A log directory went offline, and others continue.
+        self.on_directory_failure: Callable[[], None] = lambda: None
         self._disk_failed = False
         self._hosted = HostedPartitions(node_id)
-        self._isr_changes = IsrChanges(controller, node_id, broker_epoch=lambda: self._hosted.own_broker_epoch, on_settled=self._isr_settled)
-        self._assignments = DirectoryAssignments(controller, node_id, broker_epoch=lambda: self._hosted.own_broker_epoch)
+        self._isr_changes = IsrChanges(
+            controller,
+            node_id,
+            broker_epoch=lambda: self._hosted.own_broker_epoch,
+            on_settled=self._isr_settled,
+        )
+        self._assignments = DirectoryAssignments(
+            controller, node_id, broker_epoch=lambda: self._hosted.own_broker_epoch
+        )
         self._throttles = ReplicationThrottles(settings, environment.clock)
         self._fetch_service = FetchService(
-            self._hosted, self._clock, self._isr_changes, self._throttles.leading, self.storage_failed, selector=settings.replica_selector_class
+            self._hosted,
+            self._clock,
+            self._isr_changes,
+            self._throttles.leading,
+            self.storage_failed,
+            selector=settings.replica_selector_class,
         )
-        self._requests = FetchRequests(environment, self._fetch_service, slots_max=settings.max_incremental_fetch_session_cache_slots)
-        self.login = PeerLogin(settings, settings.inter_broker_listener_name)  # The login for connections to leaders.
-        self.replica_reads = ReplicaReads(environment.network, self._hosted, lambda: self._settings, self.login)
-        self.aside = SetAside(environment, logs, self._hosted, lambda: self._settings, self.login, self.replica_reads)
+        self._requests = FetchRequests(
+            environment,
+            self._fetch_service,
+            slots_max=settings.max_incremental_fetch_session_cache_slots,
+        )
+        # The login for connections to leaders.
+        self.login = PeerLogin(settings, settings.inter_broker_listener_name)
+        self.replica_reads = ReplicaReads(
+            environment.network, self._hosted, lambda: self._settings, self.login
+        )
+        self.aside = SetAside(
+            environment, logs, self._hosted, lambda: self._settings, self.login, self.replica_reads
+        )
         self._leaders = FollowedLeaders(
-            environment, settings, self._hosted, self.login, self._throttles.following, self.aside, self.replica_reads, self.storage_failed
+            environment,
+            settings,
+            self._hosted,
+            self.login,
+            self._throttles.following,
+            self.aside,
+            self.replica_reads,
+            self.storage_failed,
         )
         self._syncs = DiskSyncs(self._synced, self.storage_failed)
         self.disks = HungDiskWatch(environment, settings, logs.directories)
@@ -149,8 +187,22 @@ class ReplicaManager:
             on_unsettled=self._syncs.begin,
         )
         self.missing = self._roles.missing
-        self.cleaner = LogCleaner(environment, settings, logs, stable_offset=self._stable_offset, is_everywhere=self._is_everywhere)
-        self.moves = DirectoryMoves(logs, self._hosted, self._assignments, self.cleaner, self._throttles.moving, environment.clock, self._moved)
+        self.cleaner = LogCleaner(
+            environment,
+            settings,
+            logs,
+            stable_offset=self._stable_offset,
+            is_everywhere=self._is_everywhere,
+        )
+        self.moves = DirectoryMoves(
+            logs,
+            self._hosted,
+            self._assignments,
+            self.cleaner,
+            self._throttles.moving,
+            environment.clock,
+            self._moved,
+        )
         self._background = BackgroundTasks()
 
     def registered(self, broker_epoch: BrokerEpoch) -> None:
@@ -158,7 +210,9 @@ class ReplicaManager:
         self._hosted.own_broker_epoch = self._logs.log_trust.broker_epoch = broker_epoch
 
     def set_isolation_check(self, is_cut_off: Callable[[], bool]) -> None:
-        """While `is_cut_off()` is True, an offset after the log end is not an error: a new leader may have it."""
+        """While `is_cut_off()` is True, an offset after the log end is not an error: a new leader
+        may have it.
+        """
         self._fetch_service.is_cut_off = is_cut_off
 
     @property
@@ -180,17 +234,34 @@ class ReplicaManager:
         return self._fetch_service.is_cut_off()
 
     def start(self) -> None:
-        """Start the regular tasks (checkpoints of high watermarks, ISR shrinks, retention) and the log cleaner."""
+        """Start the regular tasks (checkpoints of high watermarks, ISR shrinks, retention) and the
+        log cleaner.
+        """
         settings = self._settings
-        self._every(settings.replica_high_watermark_checkpoint_interval_ms, self.checkpoint_high_watermarks, "saving high watermarks")
-        self._every(max(settings.replica_lag_time_max_ms // 2, 1), self._shrink_isrs, "looking for slow replicas")
-        self._every(settings.log_retention_check_interval_ms, self._delete_old_segments, "deleting old segments")
+        self._every(
+            settings.replica_high_watermark_checkpoint_interval_ms,
+            self.checkpoint_high_watermarks,
+            "saving high watermarks",
+        )
+        self._every(
+            max(settings.replica_lag_time_max_ms // 2, 1),
+            self._shrink_isrs,
+            "looking for slow replicas",
+        )
+        self._every(
+            settings.log_retention_check_interval_ms,
+            self._delete_old_segments,
+            "deleting old segments",
+        )
         self.aside.start()
         self.moves.start()
         self.cleaner.start()
 
     async def close(self) -> None:
-        """Stop all tasks, answer all waiting requests, and save the high watermarks. The caller closes the logs."""
+        """Stop all tasks, answer all waiting requests, and save the high watermarks.
+
+        The caller closes the logs.
+        """
         self._roles.stop()
         self._background.cancel()
         self._syncs.cancel()
@@ -247,7 +318,11 @@ class ReplicaManager:
         return name
 
     def leader_of(self, partition: TopicPartition) -> tuple[NodeId, LeaderEpoch]:
-        """Return the leader and its epoch according to the image, (-1, -1) if there is none or this broker is cut off. Source: KIP-951."""
+        """Return the leader and its epoch according to the image, (-1, -1) if there is none or this
+        broker is cut off.
+
+        Source: KIP-951.
+        """
         return (NO_NODE, NO_LEADER_EPOCH) if self.is_cut_off else self._hosted.leader_of(partition)
 
     def apply_metadata(self, image: MetadataImage, delta: MetadataDelta | None) -> None:
@@ -271,10 +346,15 @@ class ReplicaManager:
         self._throttles.reconfigure(settings)
         self.cleaner.reconfigure(settings)
         self._roles.reconfigure(settings)
-        self._leaders.apply(self._hosted.image)  # A higher min.insync.replicas may end the delay of a first load.
+        # A higher min.insync.replicas may end the delay of a first load.
+        self._leaders.apply(self._hosted.image)
 
     def add_leadership_listener(
-        self, topic: TopicName, on_elected: OnElected, on_resigned: OnResigned, on_follows: OnFollows = lambda _: None
+        self,
+        topic: TopicName,
+        on_elected: OnElected,
+        on_resigned: OnResigned,
+        on_follows: OnFollows = lambda _: None,
     ) -> None:
         """See `ReplicaRoles.add_listener`."""
         self._roles.add_listener(topic, on_elected, on_resigned, on_follows)
@@ -282,14 +362,20 @@ class ReplicaManager:
     # --- Appending ---
 
     def admit(self, partition: TopicPartition, records: Buffer) -> Buffer | UnopenedBatch:
-        """Return what a client sent as the topic's config wants it, to be appended. See `Intake.admit`.
+        """Return what a client sent as the topic's config wants it, to be appended.
+
+        See `Intake.admit`.
 
         Raises NotLeaderOrFollower, UnknownTopicOrPartition, InvalidTopic for an internal topic.
         """
         if partition.topic in INTERNAL_TOPICS:
             raise InvalidTopic(f"clients can't write to the internal topic {partition.topic}")
         hosted = self._hosted.find(partition)
-        return records if hosted.leading is None else hosted.intake.admit(records, self._clock.wall_ms())
+        return (
+            records
+            if hosted.leading is None
+            else hosted.intake.admit(records, self._clock.wall_ms())
+        )
 
     def append(
         self,
@@ -301,15 +387,19 @@ class ReplicaManager:
         internal: bool = False,
         verification: Verification | None = None,
     ) -> Appended | asyncio.Future[Appended]:
-        """Append batches; a client's must have passed `admit`. `records` may be the receive buffer: it is not kept.
+        """Append batches; a client's must have passed `admit`.
 
-        A client's transactional batch needs an open transaction of its producer in the partition, or a `verification`.
+        `records` may be the receive buffer: it is not kept.
 
-        With acks 0 and 1 the result comes at once. With acks -1 it is a future, unless the high watermark has already
-        passed the batches; it fails with RequestTimedOut, NotLeaderOrFollower or NotEnoughReplicasAfterAppend. With acks 1
-        it is a future as well if the topic's `flush.messages` wants the batches on disk first.
-        Raises NotLeaderOrFollower, UnknownTopicOrPartition, NotEnoughReplicas, InvalidRequiredAcks,
-        KafkaStorageError and what `Log.append_as_leader` raises.
+        A client's transactional batch needs an open transaction of its producer in the partition,
+        or a `verification`.
+
+        With acks 0 and 1 the result comes at once. With acks -1 it is a future, unless the high
+        watermark has already passed the batches; it fails with RequestTimedOut, NotLeaderOrFollower
+        or NotEnoughReplicasAfterAppend. With acks 1 it is a future as well if the topic's
+        `flush.messages` wants the batches on disk first. Raises NotLeaderOrFollower,
+        UnknownTopicOrPartition, NotEnoughReplicas, InvalidRequiredAcks, KafkaStorageError and what
+        `Log.append_as_leader` raises.
         """
         if acks not in (-1, 0, 1):
             raise InvalidRequiredAcks(f"acks must be -1, 0 or 1, not {acks}")
@@ -328,7 +418,10 @@ class ReplicaManager:
             raise self.storage_failed(hosted, error) from error
         except OutOfOrderSequenceNumber as error:
             if self.is_cut_off:  # A newer leader may have the batches in between.
-                raise NotLeaderOrFollower(f"this broker is cut off from the controllers, and may no longer lead {partition}") from error
+                raise NotLeaderOrFollower(
+                    "this broker is cut off from the controllers, "
+                    f"and may no longer lead {partition}"
+                ) from error
             raise
         if acks == 1 and appended.end_offset > hosted.log.settled_offset:
             return hosted.wait_for_disk(appended, timeout_ms=timeout_ms)
@@ -336,20 +429,35 @@ class ReplicaManager:
             return appended
         return hosted.wait_for_acks(appended, timeout_ms=timeout_ms)
 
-    def append_gathered(self, partition: Partition, batches: Sequence[CheckedBatch], now_ms: int, now_wall_ms: int) -> Appended:
-        """Append checked batches of several clients in one write. Raises NotLeaderOrFollower, KafkaStorageError."""
+    def append_gathered(
+        self, partition: Partition, batches: Sequence[CheckedBatch], now_ms: int, now_wall_ms: int
+    ) -> Appended:
+        """Append checked batches of several clients in one write.
+
+        Raises NotLeaderOrFollower, KafkaStorageError.
+        """
         try:
-            return partition.append_gathered(batches, now_ms, now_wall_ms, self._hosted.image.brokers)
+            return partition.append_gathered(
+                batches, now_ms, now_wall_ms, self._hosted.image.brokers
+            )
         except (StorageError, KafkaStorageError) as error:
             raise self.storage_failed(partition, error) from error
 
     def begin_verification(
-        self, partition: TopicPartition, *, producer_id: ProducerId, producer_epoch: ProducerEpoch, first_sequence: int, transaction_version: int = 0
+        self,
+        partition: TopicPartition,
+        *,
+        producer_id: ProducerId,
+        producer_epoch: ProducerEpoch,
+        first_sequence: int,
+        transaction_version: int = 0,
     ) -> Verification | None:
-        """Return what a transactional batch needs to be appended, once the transaction coordinator has confirmed the transaction.
+        """Return what a transactional batch needs to be appended, once the transaction coordinator
+        has confirmed the transaction.
 
-        Return None if there is nothing to confirm, because the producer has an open transaction in the partition. An end marker
-        makes the result worthless: `append` then raises InvalidTxnState. Raises InvalidProducerEpoch. Source: KIP-890.
+        Return None if there is nothing to confirm, because the producer has an open transaction in
+        the partition. An end marker makes the result worthless: `append` then raises
+        InvalidTxnState. Raises InvalidProducerEpoch. Source: KIP-890.
         """
         hosted = self._hosted.find(partition)
         hosted.require_leader()
@@ -370,14 +478,18 @@ class ReplicaManager:
         marker: EndMarker,
         transaction_version: int = 0,
     ) -> asyncio.Future[Appended]:
-        """End a producer's transaction. The future is done when the marker is committed. A marker may be repeated.
+        """End a producer's transaction.
+
+        The future is done when the marker is committed. A marker may be repeated.
 
         Errors are set on the future, also InvalidProducerEpoch and TransactionCoordinatorFenced.
         """
         hosted = self._hosted.by_name.get(partition)
         if hosted is not None and hosted.leading is not None:
             try:
-                hosted.log.producers.check_marker(producer_id, producer_epoch, marker, transaction_version=transaction_version)
+                hosted.log.producers.check_marker(
+                    producer_id, producer_epoch, marker, transaction_version=transaction_version
+                )
             except ApiError as error:
                 return _failed(error)
         batch = encode_end_marker(
@@ -389,13 +501,22 @@ class ReplicaManager:
         )
         return self.append_internal(partition, batch)
 
-    def append_internal(self, partition: TopicPartition, batch: bytes, *, verification: Verification | None = None) -> asyncio.Future[Appended]:
+    def append_internal(
+        self, partition: TopicPartition, batch: bytes, *, verification: Verification | None = None
+    ) -> asyncio.Future[Appended]:
         """Append a coordinator's batch with acks=all. Errors are set on the future, not raised.
 
         A transactional batch is checked like a client's, but it needs no sequence.
         """
         try:
-            result = self.append(partition, batch, acks=-1, timeout_ms=INTERNAL_APPEND_TIMEOUT_MS, internal=True, verification=verification)
+            result = self.append(
+                partition,
+                batch,
+                acks=-1,
+                timeout_ms=INTERNAL_APPEND_TIMEOUT_MS,
+                internal=True,
+                verification=verification,
+            )
         except ApiError as error:
             return _failed(error)
         if isinstance(result, asyncio.Future):
@@ -409,15 +530,23 @@ class ReplicaManager:
     def delete_records(
         self, partition: TopicPartition, offset: Offset, *, timeout_ms: int, internal: bool = False
     ) -> Offset | asyncio.Future[Offset]:
-        """Delete the records below `offset` (-1: the high watermark). Return the low watermark, or a future of it.
+        """Delete the records below `offset` (-1: the high watermark).
 
-        The future is done when all live replicas have deleted the records. It can fail with RequestTimedOut or
-        NotLeaderOrFollower. Raises InvalidTopic for an internal topic unless its coordinator asks (`internal`), PolicyViolation,
-        OffsetOutOfRange. Source: KIP-107.
+        Return the low watermark, or a future of it.
+
+        The future is done when all live replicas have deleted the records. It can fail with
+        RequestTimedOut or NotLeaderOrFollower. Raises InvalidTopic for an internal topic unless its
+        coordinator asks (`internal`), PolicyViolation, OffsetOutOfRange. Source: KIP-107.
         """
-        if (partition.topic in INTERNAL_TOPICS and not internal) or (partition.topic == REMOTE_METADATA_TOPIC and self.archive is not None):
-            raise InvalidTopic(f"records of the internal topic {partition.topic} can't be deleted by clients")
-        return self._hosted.find(partition).delete_records(offset, timeout_ms=timeout_ms, brokers=self.image.brokers)
+        if (partition.topic in INTERNAL_TOPICS and not internal) or (
+            partition.topic == REMOTE_METADATA_TOPIC and self.archive is not None
+        ):
+            raise InvalidTopic(
+                f"records of the internal topic {partition.topic} can't be deleted by clients"
+            )
+        return self._hosted.find(partition).delete_records(
+            offset, timeout_ms=timeout_ms, brokers=self.image.brokers
+        )
 
     async def checkpoint_log_starts(self) -> None:
         """Save the log start offsets to the disk. If that fails, the log directory is offline."""
@@ -425,25 +554,52 @@ class ReplicaManager:
 
     # --- Reading ---
 
-    def fetch(self, limits: FetchLimits, request: SessionRequest) -> SessionResponse | Awaitable[SessionResponse]:
-        """Serve a Fetch request. Return the response, or an awaitable of it if the request must wait. That may be cancelled.
+    def fetch(
+        self, limits: FetchLimits, request: SessionRequest
+    ) -> SessionResponse | Awaitable[SessionResponse]:
+        """Serve a Fetch request.
 
-        Errors of a partition are in `Fetched.error_code`. Raises FetchSessionIdNotFound, InvalidFetchSessionEpoch,
-        FetchSessionTopicIdError.
+        Return the response, or an awaitable of it if the request must wait. That may be cancelled.
+
+        Errors of a partition are in `Fetched.error_code`. Raises FetchSessionIdNotFound,
+        InvalidFetchSessionEpoch, FetchSessionTopicIdError.
         """
         return self._requests.serve(limits, request)
 
-    def fetch_range(self, limits: FetchLimits, target: FetchTarget, session_id: int, epoch: int, connection: Connection) -> Fetched | None:
-        """As `fetch` and `sent`, for a consumer that may read this partition. Return None unless the whole response is one range of a file."""
+    def fetch_range(
+        self,
+        limits: FetchLimits,
+        target: FetchTarget,
+        session_id: int,
+        epoch: int,
+        connection: Connection,
+    ) -> Fetched | None:
+        """As `fetch` and `sent`, for a consumer that may read this partition.
+
+        Return None unless the whole response is one range of a file.
+        """
         partition = self._hosted.by_topic(target.topic).get(target.partition)
-        fetched = None if partition is None else self._requests.serve_range(limits, target, partition, session_id, epoch, connection)
+        fetched = (
+            None
+            if partition is None
+            else self._requests.serve_range(
+                limits, target, partition, session_id, epoch, connection
+            )
+        )
         if partition is not None and fetched is not None:
             partition.bytes_out += len(fetched.records)
         return fetched
 
-    def read(self, limits: FetchLimits, targets: Sequence[FetchTarget]) -> list[Fetched] | Awaitable[list[Fetched]]:
-        """As `fetch`, for the other parts of this node: without a session. Return one result per target, or an awaitable of them."""
-        results: list[Fetched] | Awaitable[list[Fetched]] = self._fetch_service.serve(Fetch(limits, targets, self._fetch_service.resume))
+    def read(
+        self, limits: FetchLimits, targets: Sequence[FetchTarget]
+    ) -> list[Fetched] | Awaitable[list[Fetched]]:
+        """As `fetch`, for the other parts of this node: without a session.
+
+        Return one result per target, or an awaitable of them.
+        """
+        results: list[Fetched] | Awaitable[list[Fetched]] = self._fetch_service.serve(
+            Fetch(limits, targets, self._fetch_service.resume)
+        )
         return results
 
     def sent(self, topic: TopicName | TopicId, index: int, size_bytes: int) -> None:
@@ -453,7 +609,10 @@ class ReplicaManager:
             partition.bytes_out += size_bytes
 
     def partitions_of(self, topic: TopicName | TopicId) -> Mapping[int, Partition]:
-        """Return the hosted partitions of a topic by index. A result that is kept may lack new ones, but a removed one never leads again."""
+        """Return the hosted partitions of a topic by index.
+
+        A result that is kept may lack new ones, but a removed one never leads again.
+        """
         return self._hosted.by_topic(topic)
 
     def led(self, topic: TopicName | TopicId, index: int) -> Partition | None:
@@ -474,30 +633,48 @@ class ReplicaManager:
 
     @property
     def offline_count(self) -> int:
-        """The number of partitions whose log directory is offline, whose log is gone or blocked, or whose records can't be set aside."""
+        """The number of partitions whose log directory is offline, whose log is gone or blocked, or
+        whose records can't be set aside.
+        """
         return len(self._hosted.offline) + len(self.missing.names) + len(self.aside.waiting)
 
     def health(self) -> HealthReport:
         """Return what keeps this broker from replicating."""
         uncleanable = tuple(map(str, self.cleaner.uncleanable_names()))
-        return HealthReport(self.disks.hang, self._leaders.unreachable(), uncleanable, len(uncleanable))
+        return HealthReport(
+            self.disks.hang, self._leaders.unreachable(), uncleanable, len(uncleanable)
+        )
 
     def is_offline(self, partition: TopicPartition) -> bool:
         """True for a partition that `offline_count` counts."""
-        return partition in self._hosted.offline or partition in self.missing.names or partition in self.aside.waiting
+        return (
+            partition in self._hosted.offline
+            or partition in self.missing.names
+            or partition in self.aside.waiting
+        )
 
-    def committed_log(self, partition: TopicPartition, *, on_change: Callable[[], None]) -> CommittedLog:
+    def committed_log(
+        self, partition: TopicPartition, *, on_change: Callable[[], None]
+    ) -> CommittedLog:
         """Return the committed records of a hosted partition, for its coordinator.
 
-        `on_change` is called when more are committed, and when the replica changes its role or is removed. It replaces the former one.
+        `on_change` is called when more are committed, and when the replica changes its role or is
+        removed. It replaces the former one.
         """
         hosted = self._hosted.find(partition)
         hosted.on_change = on_change
         return CommittedLog(hosted, self._hosted, self._leaders.first_loads, self._replay_failed)
 
     def _replay_failed(self, partition: Partition, error: Exception) -> KafkaStorageError:
-        """Coordinators still read for a moment after `abandon`. That is no failure of a log directory."""
-        return KafkaStorageError(str(error)) if self._disk_failed else self.storage_failed(partition, error)
+        """Coordinators still read for a moment after `abandon`.
+
+        That is no failure of a log directory.
+        """
+        return (
+            KafkaStorageError(str(error))
+            if self._disk_failed
+            else self.storage_failed(partition, error)
+        )
 
     def is_leader(self, partition: TopicPartition) -> bool:
         hosted = self._hosted.by_name.get(partition)
@@ -524,31 +701,50 @@ class ReplicaManager:
     ) -> TimestampedOffset:
         """Return the first offset at or after `timestamp_ms`.
 
-        Special timestamps: -1 latest offset, -2 earliest, -3 record with the largest timestamp, -4 earliest local, -5 latest tiered,
-        -6 earliest that is not tiered. DEBUGGING_REPLICA gets the end of the log from any replica, with the epoch of its last record.
-        Raises OffsetNotAvailable while a new leader does not know the high watermark. Source: KIP-79, KIP-207.
+        Special timestamps: -1 latest offset, -2 earliest, -3 record with the largest timestamp, -4
+        earliest local, -5 latest tiered, -6 earliest that is not tiered. DEBUGGING_REPLICA gets the
+        end of the log from any replica, with the epoch of its last record. Raises
+        OffsetNotAvailable while a new leader does not know the high watermark. Source: KIP-79,
+        KIP-207.
         """
         hosted = self._hosted.find(partition)
         log = hosted.log
         if replica_id == DEBUGGING_REPLICA and timestamp_ms == LATEST_TIMESTAMP_MS:
             hosted.require_reader(leader_epoch)
-            return TimestampedOffset(log.log_end_offset, NO_TIMESTAMP, log.epochs.epoch_at(log.log_end_offset - 1))
+            return TimestampedOffset(
+                log.log_end_offset, NO_TIMESTAMP, log.epochs.epoch_at(log.log_end_offset - 1)
+            )
         hosted.require_leader(leader_epoch)
         try:
             if timestamp_ms in (LATEST_TIERED_TIMESTAMP_MS, EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS):
-                return await self._tiered_end(hosted, is_last=timestamp_ms == LATEST_TIERED_TIMESTAMP_MS)
-            is_remote = log.config.remote_storage_enable and (self.archive is not None or log.earliest_offset < log.log_start_offset)
-            search = (lambda *asked: require_archive(self.archive, hosted).find_time(*asked)) if is_remote else None
-            return await hosted.list_offset(timestamp_ms, isolation=isolation, is_follower=replica_id >= 0, search=search)
+                return await self._tiered_end(
+                    hosted, is_last=timestamp_ms == LATEST_TIERED_TIMESTAMP_MS
+                )
+            is_remote = log.config.remote_storage_enable and (
+                self.archive is not None or log.earliest_offset < log.log_start_offset
+            )
+            search = (
+                (lambda *asked: require_archive(self.archive, hosted).find_time(*asked))
+                if is_remote
+                else None
+            )
+            return await hosted.list_offset(
+                timestamp_ms, isolation=isolation, is_follower=replica_id >= 0, search=search
+            )
         except StoreError as error:
             raise KafkaStorageError(str(error)) from error
         except (StorageError, KafkaStorageError) as error:
             if hosted.log is not log:
-                raise NotLeaderOrFollower(f"{partition} has moved to another log directory") from error
+                raise NotLeaderOrFollower(
+                    f"{partition} has moved to another log directory"
+                ) from error
             raise self.storage_failed(hosted, error) from error
 
     async def _tiered_end(self, partition: Partition, *, is_last: bool) -> TimestampedOffset:
-        """Return the last offset in the archive, or the first one that is not there. Raises StoreError. Source: KIP-1005, KIP-1023."""
+        """Return the last offset in the archive, or the first one that is not there.
+
+        Raises StoreError. Source: KIP-1005, KIP-1023.
+        """
         offset = UNKNOWN_OFFSET
         if partition.log.config.remote_storage_enable:
             end_offset = await require_archive(self.archive, partition).copied_end(partition)
@@ -558,8 +754,17 @@ class ReplicaManager:
                 offset = partition.log.earliest_offset
         return TimestampedOffset(offset, NO_TIMESTAMP, partition.log.epochs.epoch_at(offset))
 
-    def end_offset_for_epoch(self, partition: TopicPartition, epoch: LeaderEpoch, *, leader_epoch: LeaderEpoch = NO_LEADER_EPOCH) -> EpochEnd:
-        """Return the largest epoch up to `epoch` and its end offset, (-1, -1) if unknown. Source: KIP-101, KIP-279, KIP-320."""
+    def end_offset_for_epoch(
+        self,
+        partition: TopicPartition,
+        epoch: LeaderEpoch,
+        *,
+        leader_epoch: LeaderEpoch = NO_LEADER_EPOCH,
+    ) -> EpochEnd:
+        """Return the largest epoch up to `epoch` and its end offset, (-1, -1) if unknown.
+
+        Source: KIP-101, KIP-279, KIP-320.
+        """
         hosted = self._hosted.find(partition)
         hosted.require_leader(leader_epoch)
         return hosted.end_offset_for_epoch(epoch)
@@ -567,18 +772,29 @@ class ReplicaManager:
     # --- Regular tasks and errors ---
 
     def storage_failed(self, partition: Partition, error: Exception) -> KafkaStorageError:
-        """Take the log directory of a partition offline after a disk error. Return the error for the client."""
+        """Take the log directory of a partition offline after a disk error.
+
+        Return the error for the client.
+        """
         self._logs.log_failed(partition.log, error)
         return error if isinstance(error, KafkaStorageError) else KafkaStorageError(str(error))
 
     def _directory_failed(self, directory: LogDirectory) -> None:
-        """Take the partitions in a failed directory offline. The others continue if the node can."""
-        lost = [partition for partition in self._hosted if directory.logs.get(partition.name) is partition.log]
+        """Take the partitions in a failed directory offline.
+
+        The others continue if the node can.
+        """
+        lost = [
+            partition
+            for partition in self._hosted
+            if directory.logs.get(partition.name) is partition.log
+        ]
         led = [partition for partition in lost if partition.leading is not None]
         for partition in lost:
             self._hosted.take_offline(partition)
             self._leaders.changed(partition)
-            self._assignments.submit((partition.topic_id, partition.name.partition), directory.id)  # It may have heard otherwise: see DirectoryMoves.
+            # It may have heard otherwise: see DirectoryMoves.
+            self._assignments.submit((partition.topic_id, partition.name.partition), directory.id)
         for partition in led:
             self._roles.tell_listeners(partition, Change.FOLLOWS, True)
         if not self._logs.can_continue:
@@ -589,14 +805,19 @@ class ReplicaManager:
             return
         self.on_directory_failure()
         if lost:
-            asyncio.get_running_loop().call_soon(lambda: self._leaders.apply(self.image))  # Later: a fetcher may have called this.
+            # Later: a fetcher may have called this.
+            asyncio.get_running_loop().call_soon(lambda: self._leaders.apply(self.image))
 
     async def checkpoint_high_watermarks(self) -> None:
-        await self._logs.checkpoint_high_watermarks({partition.name: partition.high_watermark for partition in self._hosted})
+        await self._logs.checkpoint_high_watermarks(
+            {partition.name: partition.high_watermark for partition in self._hosted}
+        )
 
     def _isr_settled(self, partition: Partition) -> None:
         partition.isr_changed()
-        partition.advance_high_watermark(now_ms=self._clock.monotonic_ms(), brokers=self.image.brokers)
+        partition.advance_high_watermark(
+            now_ms=self._clock.monotonic_ms(), brokers=self.image.brokers
+        )
 
     def _moved(self, partition: Partition) -> None:
         self._isr_settled(partition)
@@ -614,26 +835,42 @@ class ReplicaManager:
             leading = partition.leading
             if leading is None or not leading.followers:
                 continue
-            change = leading.propose_shrink(leader_end_offset=partition.log.log_end_offset, now_ms=now_ms, own_broker_epoch=own_broker_epoch)
+            change = leading.propose_shrink(
+                leader_end_offset=partition.log.log_end_offset,
+                now_ms=now_ms,
+                own_broker_epoch=own_broker_epoch,
+            )
             if change is not None:
-                logger.info("%s: asking the controller to remove %s from the ISR", partition.name, sorted(change.removed))
+                logger.info(
+                    "%s: asking the controller to remove %s from the ISR",
+                    partition.name,
+                    sorted(change.removed),
+                )
                 self._isr_changes.submit(partition, change)
             partition.advance_high_watermark(
                 now_ms=now_ms, brokers=self.image.brokers
             )  # A replica that stalled while it joined no longer holds it back.
 
     def _stable_offset(self, name: TopicPartition) -> Offset | None:
-        """Return the offset up to which the log may be compacted: nothing below is truncated any more."""
+        """Return the offset up to which the log may be compacted: nothing below is truncated any
+        more.
+        """
         partition = self._hosted.by_name.get(name)
         return None if partition is None or partition.offline else partition.last_stable_offset
 
     def _is_everywhere(self, name: TopicPartition) -> bool:
-        """True if all replicas have the committed records. One that a move is adding counts, too: it may have copied older ones.
+        """True if all replicas have the committed records.
+
+        One that a move is adding counts, too: it may have copied older ones.
 
         A broker that is cut off does not know who is in sync.
         """
         state = self.image.partition(name)
-        return state is not None and len(state.isr) == len(state.replicas) and not self._fetch_service.is_cut_off()
+        return (
+            state is not None
+            and len(state.isr) == len(state.replicas)
+            and not self._fetch_service.is_cut_off()
+        )
 
     async def _delete_old_segments(self) -> None:
         now_ms = self._clock.trusted_wall_ms()
@@ -641,16 +878,21 @@ class ReplicaManager:
             try:
                 if self._hosted.by_name.get(partition.name) is partition:
                     await partition.log.segments.check_expired(now_ms, partition.log.check_newest)
-                if self._hosted.by_name.get(partition.name) is partition and partition.delete_old_segments(now_ms):
+                if self._hosted.by_name.get(
+                    partition.name
+                ) is partition and partition.delete_old_segments(now_ms):
                     self._leaders.log_start_moved(partition)
             except RecordsDamaged:
                 pass  # The repair comes first.
             except (StorageError, KafkaStorageError) as error:
                 self.storage_failed(partition, error)
-            await asyncio.sleep(0)  # One partition at a time: a thousand of them must not hold the loop.
+            # One partition at a time: a thousand of them must not hold the loop.
+            await asyncio.sleep(0)
         await self.aside.expire(now_ms)
 
-    def _every(self, interval_ms: int, action: Callable[[], Coroutine[None, None, None]], name: str) -> None:
+    def _every(
+        self, interval_ms: int, action: Callable[[], Coroutine[None, None, None]], name: str
+    ) -> None:
         async def repeat() -> None:
             while True:
                 await self._clock.sleep_ms(interval_ms)

@@ -1,4 +1,6 @@
-"""Applies the cluster image to the partitions of this broker: which it leads, which it follows, which it no longer hosts."""
+"""Applies the cluster image to the partitions of this broker: which it leads, which it follows,
+which it no longer hosts.
+"""
 
 from __future__ import annotations
 
@@ -40,15 +42,21 @@ if TYPE_CHECKING:
     from raftlog.storage.log.log import Log
     from raftlog.storage.manager import LogManager
 
-LOGS_PER_IMAGE_MAX: Final = 8  # Logs that are created or deleted at once. One takes 0.3 ms, or 2 ms on a busy disk.
-LOGS_PER_SLICE_MAX: Final = 4  # The others have their turn a few at a time, so that the event loop is not held.
-ROLES_PER_SLICE_MAX: Final = 100  # Partitions that get their role in one turn of the event loop. One takes up to 0.05 ms.
+# Logs that are created or deleted at once. One takes 0.3 ms, or 2 ms on a busy disk.
+LOGS_PER_IMAGE_MAX: Final = 8
+# The others have their turn a few at a time, so that the event loop is not held.
+LOGS_PER_SLICE_MAX: Final = 4
+# Partitions that get their role in one turn of the event loop. One takes up to 0.05 ms.
+ROLES_PER_SLICE_MAX: Final = 100
 TOPICS_PER_SLICE_MAX: Final = 50  # Reconfigured in one turn of the event loop.
-PARTITIONS_PER_SLICE_MAX: Final = 500  # Looked at in one turn of the event loop after a change of the brokers.
+# Looked at in one turn of the event loop after a change of the brokers.
+PARTITIONS_PER_SLICE_MAX: Final = 500
 CONFIGS_KEPT_MAX: Final = 1_000  # Most topics have the same few configs.
-SLICES_PER_FETCH: Final = 16  # Fetchers get new partitions in larger groups, since each group costs a request.
+# Fetchers get new partitions in larger groups, since each group costs a request.
+SLICES_PER_FETCH: Final = 16
 
-_Role = tuple[Partition, Change, bool]  # The last item is True if this broker led the partition before.
+# The last item is True if this broker led the partition before.
+_Role = tuple[Partition, Change, bool]
 
 OnElected = Callable[[int, LeaderEpoch], None]
 OnResigned = Callable[[int, LeaderEpoch], None]
@@ -58,7 +66,9 @@ logger = logging.getLogger(__name__)
 
 
 class _Changes:
-    """The partitions that changed their role, and how many more logs and partitions may change in this step."""
+    """The partitions that changed their role, and how many more logs and partitions may change in
+    this step.
+    """
 
     __slots__ = ("logs_left", "roles", "roles_left")
 
@@ -89,8 +99,9 @@ class ReplicaRoles:
         on_placed: Callable[[Replica, DirectoryId], None],
         on_unsettled: Callable[[Partition], None],
     ) -> None:
-        """`on_isr_settled` is called when a partition's high watermark may move, `on_placed` if a replica is in another directory than the
-        image says. See `Partition` for `on_unsettled`. `on_applied` is called when roles or configs may have changed.
+        """`on_isr_settled` is called when a partition's high watermark may move, `on_placed` if a
+        replica is in another directory than the image says. See `Partition` for `on_unsettled`.
+        `on_applied` is called when roles or configs may have changed.
         """
         self._settings = settings
         self._clock = clock
@@ -106,24 +117,31 @@ class ReplicaRoles:
         self.missing = MissingLogs(logs, hosted, on_placed=on_placed, on_accepted=self._apply_later)
         self._applied_first = False
         self._is_frozen = False
-        # Assigned to this broker, but without a log, or in a former role. A plain dict gets slower with each first key that is removed.
+        # Assigned to this broker, but without a log, or in a former role. A plain dict gets slower
+        # with each first key that is removed.
         self._later: OrderedDict[TopicPartition, None] = OrderedDict()
-        self._unlisted: deque[tuple[TopicName, Iterator[int]]] = deque()  # They come to `_later` in slices, because there are so many.
-        self._to_delete: dict[TopicPartition, Partition] = {}  # No longer hosted, but their logs are still there.
+        # They come to `_later` in slices, because there are so many.
+        self._unlisted: deque[tuple[TopicName, Iterator[int]]] = deque()
+        # No longer hosted, but their logs are still there.
+        self._to_delete: dict[TopicPartition, Partition] = {}
         self._work: asyncio.Task[None] | None = None  # Does what is left in these three.
         self._config_of = lru_cache(CONFIGS_KEPT_MAX)(self._resolve)
-        self._listeners: dict[TopicName, list[tuple[OnElected, OnResigned, OnFollows]]] = defaultdict(list)
+        self._listeners: dict[TopicName, list[tuple[OnElected, OnResigned, OnFollows]]] = (
+            defaultdict(list)
+        )
         for directory in logs.directories:
             directory.deferred_renames.on_gone = self._unblock
 
     def apply(self, image: MetadataImage, delta: MetadataDelta | None) -> None:
         """Take the role that `image` gives this broker in each partition.
 
-        The first call ignores `delta` and compares everything. It removes logs whose topic was deleted or recreated, so its
-        image must be at least as new as the registration of this broker.
+        The first call ignores `delta` and compares everything. It removes logs whose topic was
+        deleted or recreated, so its image must be at least as new as the registration of this
+        broker.
 
-        If many partitions are concerned, most of them are created, or change their role, afterwards, a few at a time. Until then they
-        answer as if this broker had not heard of the change yet. `wait_until_created` waits for them.
+        If many partitions are concerned, most of them are created, or change their role,
+        afterwards, a few at a time. Until then they answer as if this broker had not heard of the
+        change yet. `wait_until_created` waits for them.
         """
         first, self._applied_first = not self._applied_first, True
         self._hosted.image = image
@@ -154,7 +172,10 @@ class ReplicaRoles:
         self._is_frozen = True
 
     def stop(self) -> None:
-        """Ignore further images and create no more logs. `wait_until_created` waits until those of removed replicas are deleted."""
+        """Ignore further images and create no more logs.
+
+        `wait_until_created` waits until those of removed replicas are deleted.
+        """
         self.freeze()
         self._later.clear()
         self._unlisted.clear()
@@ -182,7 +203,9 @@ class ReplicaRoles:
             self._list_some()
             if not self._later and not self._to_delete:
                 break
-            with self._changing(LOGS_PER_SLICE_MAX, follow=slice_number % SLICES_PER_FETCH == 0) as changes:
+            with self._changing(
+                LOGS_PER_SLICE_MAX, follow=slice_number % SLICES_PER_FETCH == 0
+            ) as changes:
                 while self._to_delete and not changes.is_full:
                     self._delete_log(next(iter(self._to_delete)), changes)
                 while self._later and not changes.is_full:
@@ -195,7 +218,10 @@ class ReplicaRoles:
     def _list_some(self) -> None:
         while self._unlisted:
             name, indexes = self._unlisted[0]
-            if some := [(TopicPartition(name, index), None) for index in islice(indexes, PARTITIONS_PER_SLICE_MAX)]:
+            if some := [
+                (TopicPartition(name, index), None)
+                for index in islice(indexes, PARTITIONS_PER_SLICE_MAX)
+            ]:
                 self._later.update(some)
                 return
             self._unlisted.popleft()
@@ -235,17 +261,31 @@ class ReplicaRoles:
             for partition in self._hosted.of_topic(topic_id):
                 assert partition.name.topic == name
                 self._remove(partition, changes)
-            for partition_name in [found for found, offline_id in self._hosted.offline.items() if offline_id == topic_id]:
+            for partition_name in [
+                found
+                for found, offline_id in self._hosted.offline.items()
+                if offline_id == topic_id
+            ]:
                 del self._hosted.offline[partition_name]
-            for partition_name in [found for found, missing_id in self.missing.names.items() if missing_id == topic_id]:
+            for partition_name in [
+                found for found, missing_id in self.missing.names.items() if missing_id == topic_id
+            ]:
                 self.missing.forget(partition_name)
         if delta.deleted_topics:
-            self._later.update(dict.fromkeys(self.missing.names))  # A log of those topics may have been in their way.
+            # A log of those topics may have been in their way.
+            self._later.update(dict.fromkeys(self.missing.names))
         for name in sorted(delta.changed_topics):
             topic = image.topics.get(name)
             if topic is not None:
-                self._apply_topic(name, image, delta.changed_partitions.get(name, topic.partitions.keys()), changes)
-        self._reconfigure_all(sorted(name for kind, name in delta.changed_configs if kind == RESOURCE_TOPIC))
+                self._apply_topic(
+                    name,
+                    image,
+                    delta.changed_partitions.get(name, topic.partitions.keys()),
+                    changes,
+                )
+        self._reconfigure_all(
+            sorted(name for kind, name in delta.changed_configs if kind == RESOURCE_TOPIC)
+        )
         if delta.changed_brokers:
             self._brokers_changed(list(self._hosted))
 
@@ -254,7 +294,9 @@ class ReplicaRoles:
         if self._is_frozen:
             return
         if len(partitions) > PARTITIONS_PER_SLICE_MAX:
-            asyncio.get_running_loop().call_soon(self._brokers_changed, partitions[PARTITIONS_PER_SLICE_MAX:])
+            asyncio.get_running_loop().call_soon(
+                self._brokers_changed, partitions[PARTITIONS_PER_SLICE_MAX:]
+            )
         for partition in partitions[:PARTITIONS_PER_SLICE_MAX]:
             leading = partition.leading
             if leading is not None and len(leading.isr) < len(leading.replicas):
@@ -262,7 +304,9 @@ class ReplicaRoles:
                 self._fetch_service.expand_isr(partition)
             partition.low_watermark_moved(self._hosted.image.brokers)
 
-    def _apply_topic(self, name: TopicName, image: MetadataImage, indexes: Collection[int], changes: _Changes) -> None:
+    def _apply_topic(
+        self, name: TopicName, image: MetadataImage, indexes: Collection[int], changes: _Changes
+    ) -> None:
         if len(indexes) > PARTITIONS_PER_SLICE_MAX:
             rest = iter(indexes)
             indexes = list(islice(rest, PARTITIONS_PER_SLICE_MAX))
@@ -275,7 +319,11 @@ class ReplicaRoles:
             state = topic.partitions.get(index)
             partition = TopicPartition(name, index)
             hosted = self._hosted.by_name.get(partition)
-            if hosted is not None and (hosted.topic_id != topic.topic_id or state is None or self._node_id not in state.replicas):
+            if hosted is not None and (
+                hosted.topic_id != topic.topic_id
+                or state is None
+                or self._node_id not in state.replicas
+            ):
                 self._remove(hosted, changes)
                 hosted = None
             if state is None or self._node_id not in state.replicas:
@@ -294,7 +342,8 @@ class ReplicaRoles:
                     continue
                 if self._logs.get(partition) is None:
                     if (rival := self._logs.rival_of(partition)) is not None:
-                        self._delete_log(rival, changes)  # Its topic may have been deleted a moment ago.
+                        # Its topic may have been deleted a moment ago.
+                        self._delete_log(rival, changes)
                     if changes.logs_left <= 0:
                         self._later[partition] = None
                         continue
@@ -302,8 +351,14 @@ class ReplicaRoles:
                         continue
                     changes.logs_left -= 1
                 try:
-                    hosted = self._add(partition, topic.topic_id, self._config_of(frozenset(image.topic_configs(name).items())), state)
-                except FilesHeld:  # The log of another topic was in its place, and is not renamed yet.
+                    hosted = self._add(
+                        partition,
+                        topic.topic_id,
+                        self._config_of(frozenset(image.topic_configs(name).items())),
+                        state,
+                    )
+                except FilesHeld:
+                    # The log of another topic was in its place, and is not renamed yet.
                     self.missing.holds_back(partition, topic.topic_id, state)
                     continue
             changes.roles_left -= 1
@@ -313,12 +368,21 @@ class ReplicaRoles:
         return TopicConfig.resolve(self._settings, dict(overrides))
 
     def _become(self, partition: Partition, state: PartitionImage, changes: _Changes) -> None:
-        if self._assigned_directory(state) == DIRECTORY_LOST and (directory := self._logs.directory_of(partition.name)) is not None:
-            self._on_placed((partition.topic_id, partition.name.partition), directory.id)  # It got its log while the loss was being reported.
+        if (
+            self._assigned_directory(state) == DIRECTORY_LOST
+            and (directory := self._logs.directory_of(partition.name)) is not None
+        ):
+            # It got its log while the loss was being reported.
+            self._on_placed((partition.topic_id, partition.name.partition), directory.id)
         led = partition.leading is not None
         now_ms = self._clock.monotonic_ms()
         try:
-            change = partition.become(state, node_id=self._node_id, lag_ms_max=self._settings.replica_lag_time_max_ms, now_ms=now_ms)
+            change = partition.become(
+                state,
+                node_id=self._node_id,
+                lag_ms_max=self._settings.replica_lag_time_max_ms,
+                now_ms=now_ms,
+            )
         except KafkaStorageError as error:
             self._logs.log_failed(partition.log, error)
             return
@@ -331,25 +395,37 @@ class ReplicaRoles:
     def _assigned_directory(self, state: PartitionImage) -> DirectoryId:
         return state.directory_of(self._node_id)
 
-    def _is_out_of_reach(self, name: TopicPartition, topic_id: TopicId, state: PartitionImage) -> bool:
-        """True if the replica's log is in a directory that is offline. Neither an empty log nor the source of a move may take its place.
+    def _is_out_of_reach(
+        self, name: TopicPartition, topic_id: TopicId, state: PartitionImage
+    ) -> bool:
+        """True if the replica's log is in a directory that is offline.
 
-        Before the controller has heard where a new replica is, it can only be found by looking. If that fails, the controller is told
-        that the replica is lost.
+        Neither an empty log nor the source of a move may take its place.
+
+        Before the controller has heard where a new replica is, it can only be found by looking. If
+        that fails, the controller is told that the replica is lost.
         """
         directory = self._assigned_directory(state)
         if self._logs.is_offline(directory):
             return True
         if self._logs.get(name) is not None:
             return False
-        if directory.int >= RESERVED_UUIDS_MAX or not self._logs.offline or state.partition_epoch == 0 or self._node_id not in state.isr:
+        if (
+            directory.int >= RESERVED_UUIDS_MAX
+            or not self._logs.offline
+            or state.partition_epoch == 0
+            or self._node_id not in state.isr
+        ):
             return False
         self._on_placed((topic_id, name.partition), DIRECTORY_LOST)
         return True
 
-    def _add(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig, state: PartitionImage) -> Partition:
+    def _add(
+        self, name: TopicPartition, topic_id: TopicId, config: TopicConfig, state: PartitionImage
+    ) -> Partition:
         assigned = self._assigned_directory(state)
-        log = self._logs.create(name, topic_id, config, directory_id=assigned)  # Returns the existing log if there is one.
+        # Returns the existing log if there is one.
+        log = self._logs.create(name, topic_id, config, directory_id=assigned)
         directory = self._logs.directory_of(name)
         assert directory is not None
         if directory.id != assigned:
@@ -408,7 +484,10 @@ class ReplicaRoles:
         return is_unknown or log.topic_id == image.topics[name.topic].topic_id
 
     def reconfigure(self, settings: Settings) -> None:
-        """Apply new settings, also to the topics that do not override them. Thousands of topics take several turns of the event loop."""
+        """Apply new settings, also to the topics that do not override them.
+
+        Thousands of topics take several turns of the event loop.
+        """
         before, self._settings = self._settings, settings
         self._config_of.cache_clear()
         if TopicConfig.resolve(before, {}) != TopicConfig.resolve(settings, {}):
@@ -418,7 +497,9 @@ class ReplicaRoles:
         if self._is_frozen:
             return
         if len(names) > TOPICS_PER_SLICE_MAX:
-            asyncio.get_running_loop().call_soon(self._reconfigure_all, names[TOPICS_PER_SLICE_MAX:])
+            asyncio.get_running_loop().call_soon(
+                self._reconfigure_all, names[TOPICS_PER_SLICE_MAX:]
+            )
         for name in names[:TOPICS_PER_SLICE_MAX]:
             self._reconfigure(name, self._hosted.image)
 
@@ -434,11 +515,19 @@ class ReplicaRoles:
             self._on_isr_settled(partition)
         self._on_applied()
 
-    def add_listener(self, topic: TopicName, on_elected: OnElected, on_resigned: OnResigned, on_follows: OnFollows) -> None:
-        """Call `on_elected` and `on_resigned` when this broker begins or stops to lead a partition of `topic`.
+    def add_listener(
+        self,
+        topic: TopicName,
+        on_elected: OnElected,
+        on_resigned: OnResigned,
+        on_follows: OnFollows,
+    ) -> None:
+        """Call `on_elected` and `on_resigned` when this broker begins or stops to lead a partition
+        of `topic`.
 
-        For a new leader epoch of a partition that it already leads, both are called. `on_follows` is called for each leader
-        epoch in which it follows. For partitions that it hosts now, `on_elected` or `on_follows` is called at once.
+        For a new leader epoch of a partition that it already leads, both are called. `on_follows`
+        is called for each leader epoch in which it follows. For partitions that it hosts now,
+        `on_elected` or `on_follows` is called at once.
         """
         self._listeners[topic].append((on_elected, on_resigned, on_follows))
         for partition in self._hosted:

@@ -1,4 +1,6 @@
-"""The replication throttles of a broker: for data sent as a leader, fetched as a follower (KIP-73), and moved between its disks (KIP-113)."""
+"""The replication throttles of a broker: for data sent as a leader, fetched as a follower (KIP-73),
+and moved between its disks (KIP-113).
+"""
 
 from __future__ import annotations
 
@@ -8,14 +10,19 @@ from raftlog.environment import Clock
 
 
 class ReplicationThrottles:
-    """Each limits all throttled replicas of this broker together. The topic configs say which replicas are throttled; all moves are."""
+    """Each limits all throttled replicas of this broker together.
+
+    The topic configs say which replicas are throttled; all moves are.
+    """
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._clock = clock
         now_ms = clock.monotonic_ms()
         self.leading = Throttle(settings.leader_replication_throttled_rate, now_ms=now_ms)
         self.following = Throttle(settings.follower_replication_throttled_rate, now_ms=now_ms)
-        self.moving = Throttle(settings.replica_alter_log_dirs_io_max_bytes_per_second, now_ms=now_ms)
+        self.moving = Throttle(
+            settings.replica_alter_log_dirs_io_max_bytes_per_second, now_ms=now_ms
+        )
 
     def reconfigure(self, settings: Settings) -> None:
         """Change the rates."""

@@ -43,16 +43,27 @@ class ShareConfigs:
 
     def of(self, group: GroupId) -> ShareConfig:
         image = self._metadata.image
-        overrides, level = image.configs.get((RESOURCE_GROUP, group), EMPTY), image.features.get(SHARE_VERSION_FEATURE, 0)
+        overrides, level = (
+            image.configs.get((RESOURCE_GROUP, group), EMPTY),
+            image.features.get(SHARE_VERSION_FEATURE, 0),
+        )
         known = self._known.get(group)
         if known is None or known[0] is not overrides or known[1] != level:
             if known is None and len(self._known) >= GROUPS_KNOWN_MAX:
                 del self._known[next(iter(self._known))]
-            known = self._known[group] = (overrides, level, share_config(self._settings, overrides, has_dead_letters=level >= DEAD_LETTERS_FROM))
+            known = self._known[group] = (
+                overrides,
+                level,
+                share_config(
+                    self._settings, overrides, has_dead_letters=level >= DEAD_LETTERS_FROM
+                ),
+            )
         return known[2]
 
 
-def share_config(settings: Settings, overrides: Mapping[str, str], *, has_dead_letters: bool) -> ShareConfig:
+def share_config(
+    settings: Settings, overrides: Mapping[str, str], *, has_dead_letters: bool
+) -> ShareConfig:
     """Return the configs of a group with these overrides."""
     config = ShareGroupConfig.of(settings, overrides)
     dead_letter_topic = config.dead_letter_topic if has_dead_letters else ""
@@ -64,7 +75,9 @@ def share_config(settings: Settings, overrides: Mapping[str, str], *, has_dead_l
             may_renew=config.renew_acknowledge_enable,
             has_dead_letters=bool(dead_letter_topic),
         ),
-        isolation=Isolation.READ_COMMITTED if config.isolation_level == "read_committed" else Isolation.READ_UNCOMMITTED,
+        isolation=Isolation.READ_COMMITTED
+        if config.isolation_level == "read_committed"
+        else Isolation.READ_UNCOMMITTED,
         offset_reset=config.auto_offset_reset,
         dead_letter_topic=dead_letter_topic,
         copies_dead_letters=config.copies_dead_letters,

@@ -1,7 +1,11 @@
-"""Dead letters: records that a share group has given up go into a topic of their own, with headers that say why. Source: KIP-1191.
+"""Dead letters: records that a share group has given up go into a topic of their own, with headers
+that say why.
 
-They are written at least once: a new leader repeats what the last one may not have finished. If they can't be written, they are logged
-and count as finished all the same, as in Kafka. Otherwise one wrong setting would stop the group.
+Source: KIP-1191.
+
+They are written at least once: a new leader repeats what the last one may not have finished. If
+they can't be written, they are logged and count as finished all the same, as in Kafka. Otherwise
+one wrong setting would stop the group.
 """
 
 from __future__ import annotations
@@ -23,7 +27,15 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.sharing.records_in_flight import DeadLetters, Range
 from raftlog.environment import Environment
-from raftlog.errors import ApiError, ErrorCode, InvalidTopic, NotLeaderOrFollower, RaftlogError, StoreError, error_for
+from raftlog.errors import (
+    ApiError,
+    ErrorCode,
+    InvalidTopic,
+    NotLeaderOrFollower,
+    RaftlogError,
+    StoreError,
+    error_for,
+)
 from raftlog.ids import NO_NODE, Offset, TopicName, TopicPartition
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, RecordHeaders, encode_batch
@@ -33,7 +45,8 @@ PAUSE_MS: Final = 1_000  # After a failed attempt. It doubles.
 REQUEST_TIMEOUT_MS: Final = 30_000
 RECORDS_MAX: Final = 500  # In one batch.
 RECORDS_PER_SLICE: Final = 50  # Copied in one turn of the event loop.
-RECORD_OVERHEAD_BYTES: Final = 320  # For the names of a record's headers, all lengths, and the batch's header.
+# For the names of a record's headers, all lengths, and the batch's header.
+RECORD_OVERHEAD_BYTES: Final = 320
 REJECTED: Final = "Offset rejected by client."  # The texts of Kafka.
 TOO_MANY_DELIVERIES: Final = "Offset delivery count exceeded the threshold."
 
@@ -47,17 +60,26 @@ class DeadLetterWriter:
     """Writes the dead letters of the share partitions on this broker."""
 
     def __init__(
-        self, environment: Environment, settings: Settings, *, replicas: ReplicaManager, metadata: MetadataFollower, controller: ControllerRequests
+        self,
+        environment: Environment,
+        settings: Settings,
+        *,
+        replicas: ReplicaManager,
+        metadata: MetadataFollower,
+        controller: ControllerRequests,
     ) -> None:
         self._clock = environment.clock
         self._settings = settings
         self._replicas = replicas
         self._metadata = metadata
         self._controller = controller
-        self._channels = BrokerChannels(environment, settings, metadata, client_id=f"raftlog-dead-letters-{settings.node_id}")
+        self._channels = BrokerChannels(
+            environment, settings, metadata, client_id=f"raftlog-dead-letters-{settings.node_id}"
+        )
         self.login = self._channels.login
         self._background = BackgroundTasks()
-        self._queued: dict[SharePartitionLeader, list[DeadLetters]] = {}  # Each has one task. Their records in flight bound the lists.
+        # Each has one task. Their records in flight bound the lists.
+        self._queued: dict[SharePartitionLeader, list[DeadLetters]] = {}
         self._originals = Originals(replicas)
         self._building = asyncio.Lock()  # One batch at a time, because its originals may be large.
         self.written_count = self.failed_count = 0  # Records.
@@ -68,10 +90,14 @@ class DeadLetterWriter:
         self._channels.close()
         await self._background.wait()
 
-    def put_aside(self, partition: SharePartitionLeader, dead_letters: Sequence[DeadLetters]) -> None:
+    def put_aside(
+        self, partition: SharePartitionLeader, dead_letters: Sequence[DeadLetters]
+    ) -> None:
         """Write records to the group's topic for dead letters. After that they are finished."""
         if partition not in self._queued:
-            self._background.spawn(self._write_queued(partition), name=f"writing dead letters of {partition.key}")
+            self._background.spawn(
+                self._write_queued(partition), name=f"writing dead letters of {partition.key}"
+            )
         self._queued.setdefault(partition, []).extend(dead_letters)
 
     async def _write_queued(self, partition: SharePartitionLeader) -> None:
@@ -79,9 +105,13 @@ class DeadLetterWriter:
         try:
             while queued := self._queued[partition]:
                 self._queued[partition] = []
-                left = ((offset, one) for one in sorted(queued) for offset in range(one.first, one.end))
+                left = (
+                    (offset, one) for one in sorted(queued) for offset in range(one.first, one.end)
+                )
                 letters: list[_Letter] = []
-                while partition.is_current and (letters := [*letters, *islice(left, RECORDS_MAX - len(letters))]):
+                while partition.is_current and (
+                    letters := [*letters, *islice(left, RECORDS_MAX - len(letters))]
+                ):
                     count = await self._write_some(partition, letters)
                     if partition.is_current:
                         for first, end in _ranges(letters[:count]):
@@ -92,7 +122,10 @@ class DeadLetterWriter:
             del self._queued[partition]
 
     async def _write_some(self, partition: SharePartitionLeader, letters: Sequence[_Letter]) -> int:
-        """Write one batch with the first letters, or give them up. Return how many these are: none while the archive is waited for."""
+        """Write one batch with the first letters, or give them up.
+
+        Return how many these are: none while the archive is waited for.
+        """
         topic, count = partition.config().dead_letter_topic, len(letters)
         try:
             await self._prepare(topic)
@@ -106,7 +139,8 @@ class DeadLetterWriter:
             if partition.is_current:
                 self.failed_count += count
                 logger.error(
-                    "records %s of %s, which group %s has given up, could not be written to topic %r: %s",
+                    "records %s of %s, which group %s has given up, "
+                    "could not be written to topic %r: %s",
                     ", ".join(f"{first} to {end - 1}" for first, end in _ranges(letters[:count])),
                     partition.partition.name,
                     partition.key.group_id,
@@ -116,18 +150,33 @@ class DeadLetterWriter:
         return count
 
     async def _prepare(self, topic: TopicName) -> None:
-        """Check that the topic takes dead letters, and create it if that is allowed. Raises InvalidTopic and what the controller answers."""
+        """Check that the topic takes dead letters, and create it if that is allowed.
+
+        Raises InvalidTopic and what the controller answers.
+        """
         settings, image = self._settings, self._metadata.image
         prefix = settings.errors_deadletterqueue_topic_name_prefix
         if topic.startswith("__") or not topic.startswith(prefix):
-            raise InvalidTopic(f"its name must begin with {prefix!r} (errors.deadletterqueue.topic.name.prefix), and not with '__'")
+            raise InvalidTopic(
+                f"its name must begin with {prefix!r} (errors.deadletterqueue.topic.name.prefix), "
+                "and not with '__'"
+            )
         if topic in image.topics:
-            if not TopicConfig.resolve(settings, image.topic_configs(topic)).errors_deadletterqueue_group_enable:
-                raise InvalidTopic("it does not take dead letters: errors.deadletterqueue.group.enable is false")
+            if not TopicConfig.resolve(
+                settings, image.topic_configs(topic)
+            ).errors_deadletterqueue_group_enable:
+                raise InvalidTopic(
+                    "it does not take dead letters: errors.deadletterqueue.group.enable is false"
+                )
             return
         if not settings.errors_deadletterqueue_auto_create_topics_enable:
-            raise InvalidTopic("it does not exist, and errors.deadletterqueue.auto.create.topics.enable is false")
-        configs = {"errors.deadletterqueue.group.enable": "true", "message.timestamp.type": "CreateTime"}
+            raise InvalidTopic(
+                "it does not exist, and errors.deadletterqueue.auto.create.topics.enable is false"
+            )
+        configs = {
+            "errors.deadletterqueue.group.enable": "true",
+            "message.timestamp.type": "CreateTime",
+        }
         wanted = {
             "name": topic,
             "num_partitions": -1,
@@ -136,26 +185,39 @@ class DeadLetterWriter:
             "configs": [{"name": name, "value": value} for name, value in configs.items()],
         }
         fields = {"topics": [wanted], "timeout": REQUEST_TIMEOUT_MS, "validate_only": False}
-        answer = await self._controller.request(ApiKey.CREATE_TOPICS, fields, timeout_ms=REQUEST_TIMEOUT_MS)
+        answer = await self._controller.request(
+            ApiKey.CREATE_TOPICS, fields, timeout_ms=REQUEST_TIMEOUT_MS
+        )
         if answer.topics[0].error_code not in (ErrorCode.none, ErrorCode.topic_already_exists):
             raise error_for(answer.topics[0].error_code, answer.topics[0].error_message)
-        await self._metadata.wait_for(lambda image: topic in image.topics, timeout_ms=REQUEST_TIMEOUT_MS)
+        await self._metadata.wait_for(
+            lambda image: topic in image.topics, timeout_ms=REQUEST_TIMEOUT_MS
+        )
 
-    async def _batch(self, partition: SharePartitionLeader, topic: TopicName, letters: Sequence[_Letter]) -> tuple[bytes, int]:
+    async def _batch(
+        self, partition: SharePartitionLeader, topic: TopicName, letters: Sequence[_Letter]
+    ) -> tuple[bytes, int]:
         """Return a batch with the first letters, and their number. Raises ApiError, StoreError."""
         copies = partition.config().copies_dead_letters
-        size_bytes_max = TopicConfig.resolve(self._settings, self._metadata.image.topic_configs(topic)).max_message_bytes
+        size_bytes_max = TopicConfig.resolve(
+            self._settings, self._metadata.image.topic_configs(topic)
+        ).max_message_bytes
         records: list[Record] = []
         size_bytes, now_ms = 0, self._clock.wall_ms()
         async with self._building:
             try:
                 for offset, given_up in letters:
-                    key, value = await self._originals.find(partition, offset) if copies else NO_ORIGINAL
+                    key, value = (
+                        await self._originals.find(partition, offset) if copies else NO_ORIGINAL
+                    )
                     headers = _headers(partition, given_up, offset)
-                    bare_bytes = RECORD_OVERHEAD_BYTES + sum(len(content or b"") for _, content in headers)
+                    bare_bytes = RECORD_OVERHEAD_BYTES + sum(
+                        len(content or b"") for _, content in headers
+                    )
                     record_bytes = bare_bytes + len(key or b"") + len(value or b"")
                     if record_bytes > size_bytes_max:
-                        key, value, record_bytes = None, None, bare_bytes  # The headers say where it is.
+                        # The headers say where it is.
+                        key, value, record_bytes = None, None, bare_bytes
                     size_bytes += record_bytes
                     if records and size_bytes > size_bytes_max:
                         break
@@ -170,17 +232,26 @@ class DeadLetterWriter:
         return encode_batch(records), len(records)
 
     async def _insist(self, topic: TopicName, source: int, batch: bytes) -> None:
-        """Append a batch to the partition for dead letters of a partition. Raises ApiError after several attempts."""
+        """Append a batch to the partition for dead letters of a partition.
+
+        Raises ApiError after several attempts.
+        """
         for attempt in range(ATTEMPTS_MAX):
             try:
                 return await self._append(topic, source, batch)
             except RaftlogError as error:
-                if attempt + 1 == ATTEMPTS_MAX or (isinstance(error, ApiError) and not error.retriable):
+                if attempt + 1 == ATTEMPTS_MAX or (
+                    isinstance(error, ApiError) and not error.retriable
+                ):
                     raise
             await asyncio.sleep(PAUSE_MS * 2**attempt / 1000)
 
     async def _append(self, topic: TopicName, source: int, batch: bytes) -> None:
-        partitions = self._metadata.image.topics[topic].partitions if topic in self._metadata.image.topics else {}
+        partitions = (
+            self._metadata.image.topics[topic].partitions
+            if topic in self._metadata.image.topics
+            else {}
+        )
         if not partitions:
             raise NotLeaderOrFollower("the topic does not exist")
         name = TopicPartition(topic, source % len(partitions))
@@ -193,10 +264,21 @@ class DeadLetterWriter:
                 await appended
             return
         data: list[dict[str, Any]] = [
-            {"name": topic, "topic_id": self._metadata.image.topics[topic].topic_id, "partition_data": [{"index": name.partition, "records": batch}]}
+            {
+                "name": topic,
+                "topic_id": self._metadata.image.topics[topic].topic_id,
+                "partition_data": [{"index": name.partition, "records": batch}],
+            }
         ]
-        fields = {"transactional_id": None, "acks": -1, "timeout": REQUEST_TIMEOUT_MS, "topic_data": data}
-        response = await self._channels.request(leader, ApiKey.PRODUCE, fields, timeout_ms=REQUEST_TIMEOUT_MS)
+        fields = {
+            "transactional_id": None,
+            "acks": -1,
+            "timeout": REQUEST_TIMEOUT_MS,
+            "topic_data": data,
+        }
+        response = await self._channels.request(
+            leader, ApiKey.PRODUCE, fields, timeout_ms=REQUEST_TIMEOUT_MS
+        )
         result = response.responses[0].partition_responses[0]
         if result.error_code:
             raise error_for(result.error_code, result.error_message)
@@ -210,7 +292,9 @@ def _ranges(letters: Sequence[_Letter]) -> list[Range]:
     return ranges
 
 
-def _headers(partition: SharePartitionLeader, letters: DeadLetters, offset: Offset) -> RecordHeaders:
+def _headers(
+    partition: SharePartitionLeader, letters: DeadLetters, offset: Offset
+) -> RecordHeaders:
     texts = {
         "topic": partition.partition.name.topic,
         "partition": str(partition.key.partition),

@@ -1,8 +1,9 @@
 """One share partition on the leader of its partition.
 
-It loads the stored state, has the records in flight, lets their locks end, and stores every change. One write is under way at a time,
-and the next one has all that has changed meanwhile. Fetches that find nothing wait here. They are woken one after the other, in the
-order in which they came, as long as something is available.
+It loads the stored state, has the records in flight, lets their locks end, and stores every change.
+One write is under way at a time, and the next one has all that has changed meanwhile. Fetches that
+find nothing wait here. They are woken one after the other, in the order in which they came, as long
+as something is available.
 """
 
 from __future__ import annotations
@@ -26,7 +27,15 @@ from raftlog.config.share import offset_reset_timestamp
 from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.core.coordinators.share.shard import StateWrite, StoredState
-from raftlog.core.sharing.records_in_flight import Acknowledged, Acknowledgement, Acquired, DeadLetters, Range, RecordsInFlight, StoredBatch
+from raftlog.core.sharing.records_in_flight import (
+    Acknowledged,
+    Acknowledgement,
+    Acquired,
+    DeadLetters,
+    Range,
+    RecordsInFlight,
+    StoredBatch,
+)
 from raftlog.environment import Clock, Timer, in_memory
 from raftlog.errors import (
     ApiError,
@@ -44,7 +53,8 @@ from raftlog.protocol.batches import parse_header
 LOOK_EVERY_MS: Final = 60_000  # A waiting fetch has ended long before.
 RECORD_BYTES_MIN: Final = 64  # So much is read for each record that a member wants, at least.
 READ_BYTES_MIN: Final = 32 * 1024
-READ_BYTES_MAX: Final = 4 * 1024 * 1024  # In 1 ms. If a member gets one record of a large batch, others need not be as large.
+# In 1 ms. If a member gets one record of a large batch, others need not be as large.
+READ_BYTES_MAX: Final = 4 * 1024 * 1024
 RETRY_PAUSE_MS: Final = 500  # After the coordinator has not answered.
 CLOSE_MS_MAX: Final = 2_000
 
@@ -58,7 +68,9 @@ class ShareCounts(Struct):
 
     deliveries: int = 0
     lock_timeouts: int = 0  # How many locks on records have timed out.
-    acknowledgements: dict[Acknowledgement, int] = field(default_factory=lambda: dict.fromkeys(Acknowledgement, 0))
+    acknowledgements: dict[Acknowledgement, int] = field(
+        default_factory=lambda: dict.fromkeys(Acknowledgement, 0)
+    )
 
 
 class DataWatch(Waiter):
@@ -66,8 +78,16 @@ class DataWatch(Waiter):
 
     __slots__ = ("_awaited_bytes", "_on_data", "_partition")
 
-    def __init__(self, partition: Partition, isolation: Isolation, on_data: Callable[[], None], awaited_bytes: int) -> None:
-        super().__init__(FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=1, isolation=isolation))
+    def __init__(
+        self,
+        partition: Partition,
+        isolation: Isolation,
+        on_data: Callable[[], None],
+        awaited_bytes: int,
+    ) -> None:
+        super().__init__(
+            FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=1, isolation=isolation)
+        )
         self._partition = partition
         self._on_data = on_data
         self._awaited_bytes = awaited_bytes
@@ -111,14 +131,17 @@ class SharePartitionLeader:
         self.error: ApiError | None = None  # Why it can't be used any more.
         self._record_bytes = RECORD_BYTES_MIN
         self._waiting: dict[asyncio.Future[None], None] = {}
-        self._data: asyncio.Future[None] | None = None  # Done when there is more in the log. None if nobody waits for that.
+        # Done when there is more in the log. None if nobody waits for that.
+        self._data: asyncio.Future[None] | None = None
         self._timer: Timer | None = None
         self._timer_ms = 0
-        self._decided: list[tuple[list[Range], asyncio.Future[ApiError | None]]] = []  # Members wait for these.
+        # Members wait for these.
+        self._decided: list[tuple[list[Range], asyncio.Future[ApiError | None]]] = []
         self._changed: list[Range] = []  # These count already.
         self._must_store = False  # Also without ranges: the start may have moved.
         self._retry: Timer | None = None  # Repeats a write that has failed.
-        self._verified: asyncio.Future[None] | None = None  # Not None while the stored state is being compared with this one.
+        # Not None while the stored state is being compared with this one.
+        self._verified: asyncio.Future[None] | None = None
         self._stored_start: Offset = -1
         self._writing = OccasionalWork(self._write, f"storing the state of {key}")
         self._background = BackgroundTasks()
@@ -130,7 +153,11 @@ class SharePartitionLeader:
     @property
     def is_current(self) -> bool:
         """False if this broker has lost the partition since, or the state can't be used."""
-        return self.error is None and self.partition.leading is not None and self.partition.leader_epoch == self._leader_epoch
+        return (
+            self.error is None
+            and self.partition.leading is not None
+            and self.partition.leader_epoch == self._leader_epoch
+        )
 
     def not_current(self) -> ApiError:
         """Return the error for members when `is_current` is False."""
@@ -140,7 +167,9 @@ class SharePartitionLeader:
     def is_idle(self) -> bool:
         """True if nothing would be lost without this object."""
         is_waited_for = not all(woken.done() for woken in self._waiting)
-        return not (is_waited_for or self._decided or self._must_store) and (self.records is None or self.records.is_quiet)
+        return not (is_waited_for or self._decided or self._must_store) and (
+            self.records is None or self.records.is_quiet
+        )
 
     def retire(self, error: ApiError) -> None:
         """Stop. Waiting fetches get an error, and so do acknowledgements that wait for a write."""
@@ -177,14 +206,23 @@ class SharePartitionLeader:
         await self._background.wait()
 
     async def _load(self) -> None:
-        """Read the stored state. If no coordinator answers, try again as long as this broker leads the partition."""
+        """Read the stored state.
+
+        If no coordinator answers, try again as long as this broker leads the partition.
+        """
         while self.is_current:
             try:
-                await forget_lost_records(self.key, self.partition, self._states, self._leader_epoch)
+                await forget_lost_records(
+                    self.key, self.partition, self._states, self._leader_epoch
+                )
                 stored = await self._states.read(self.key, self._leader_epoch)
-                start = stored.start_offset if stored.start_offset >= 0 else await self._first_offset()
+                start = (
+                    stored.start_offset if stored.start_offset >= 0 else await self._first_offset()
+                )
             except (CoordinatorNotAvailable, OffsetNotAvailable) as error:
-                logger.info("the state of share partition %s is not available yet: %s", self.key, error)
+                logger.info(
+                    "the state of share partition %s is not available yet: %s", self.key, error
+                )
                 await asyncio.sleep(RETRY_PAUSE_MS / 1000)
             except ApiError as error:
                 self.retire(_known(error))
@@ -196,7 +234,9 @@ class SharePartitionLeader:
 
     def _loaded(self, stored: StoredState, start: Offset) -> None:
         self._state_epoch = stored.state_epoch
-        self.records = records = RecordsInFlight(start, (StoredBatch(*batch) for batch in stored.state_batches))
+        self.records = records = RecordsInFlight(
+            start, (StoredBatch(*batch) for batch in stored.state_batches)
+        )
         records.log_ends_at(self.partition.log.log_end_offset)
         self._stored_start = stored.start_offset
         if stored.start_offset < 0:  # The next leader must begin at the same offset.
@@ -205,13 +245,18 @@ class SharePartitionLeader:
         self.wake()
 
     def verify(self) -> asyncio.Future[None] | None:
-        """Retire if the stored state was reset or deleted. Return a future that is done then or otherwise, or None if nothing is loaded.
+        """Retire if the stored state was reset or deleted.
 
-        That happens while the group is empty, and nobody tells this broker. It may still have the session of a member that hangs.
+        Return a future that is done then or otherwise, or None if nothing is loaded.
+
+        That happens while the group is empty, and nobody tells this broker. It may still have the
+        session of a member that hangs.
         """
         if self._verified is None and self.records is not None and self.is_current:
             self._verified = asyncio.get_running_loop().create_future()
-            self._background.spawn(self._verify(self._verified), name=f"verifying the state of {self.key}")
+            self._background.spawn(
+                self._verify(self._verified), name=f"verifying the state of {self.key}"
+            )
         return self._verified
 
     async def _verify(self, verified: asyncio.Future[None]) -> None:
@@ -225,8 +270,11 @@ class SharePartitionLeader:
             except ApiError as error:
                 self.retire(_known(error))
             else:
-                if stored.state_epoch != self._state_epoch or stored.start_offset < stored_start:  # A new group may have the same epoch.
-                    self.retire(NotLeaderOrFollower(f"the offset of share partition {self.key} was reset"))
+                # A new group may have the same epoch.
+                if stored.state_epoch != self._state_epoch or stored.start_offset < stored_start:
+                    self.retire(
+                        NotLeaderOrFollower(f"the offset of share partition {self.key} was reset")
+                    )
             break
         self._verified = None
         _wake(verified)
@@ -235,13 +283,17 @@ class SharePartitionLeader:
         """Return where a new group begins. Raises OffsetNotAvailable, NotLeaderOrFollower."""
         config = self.config()
         timestamp_ms = offset_reset_timestamp(config.offset_reset, now_ms=self._clock.wall_ms())
-        found = await self.partition.list_offset(timestamp_ms, isolation=config.isolation, is_follower=False)
+        found = await self.partition.list_offset(
+            timestamp_ms, isolation=config.isolation, is_follower=False
+        )
         return found.offset if found.offset >= 0 else self.partition.high_watermark
 
     # --- Waiting fetches ---
 
     def wait(self, woken: asyncio.Future[None]) -> None:
-        """Set the result of `woken` when a record may be available, and no fetch that has come before wants it."""
+        """Set the result of `woken` when a record may be available, and no fetch that has come
+        before wants it.
+        """
         self._waiting[woken] = None
         self.wake()
 
@@ -249,7 +301,10 @@ class SharePartitionLeader:
         self._waiting.pop(woken, None)
 
     def wake(self) -> None:
-        """Wake the fetch that has waited longest if something is available. It must call this again when it has taken what it wants."""
+        """Wake the fetch that has waited longest if something is available.
+
+        It must call this again when it has taken what it wants.
+        """
         if not self._waiting:
             return
         if not self.is_current:
@@ -264,7 +319,11 @@ class SharePartitionLeader:
             self._data = self.watch(self._data_arrived)
 
     def watch(self, on_data: Callable[[], None], *, size_bytes: int = 1) -> asyncio.Future[None]:
-        """Call `on_data` when the partition has so many more bytes for members, or has another leader. The result can be cancelled."""
+        """Call `on_data` when the partition has so many more bytes for members, or has another
+        leader.
+
+        The result can be cancelled.
+        """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         watch = DataWatch(self.partition, self.config().isolation, on_data, size_bytes)
         self.partition.purgatory.park(watch, future, wait_ms_max=LOOK_EVERY_MS)
@@ -284,49 +343,82 @@ class SharePartitionLeader:
         if self.partition.log.earliest_offset > records.start:
             records.log_starts_at(self.partition.log.earliest_offset)
         offset = records.next_offset(config.rules)
-        end = self.partition.last_stable_offset if config.isolation is Isolation.READ_COMMITTED else self.partition.high_watermark
+        end = (
+            self.partition.last_stable_offset
+            if config.isolation is Isolation.READ_COMMITTED
+            else self.partition.high_watermark
+        )
         return offset if offset is not None and offset < end else None
 
     def bytes_for(self, record_count: int) -> int:
         """Return how much to read for so many records."""
         return min(max(self._record_bytes * record_count, READ_BYTES_MIN), READ_BYTES_MAX)
 
-    def acquire(self, fetched: Fetched, member: str, *, offset: Offset, count_max: int, is_strict: bool) -> Acquired:
-        """Deliver records to a member. `fetched` was read from `offset` on. Raises CorruptMessage."""
+    def acquire(
+        self, fetched: Fetched, member: str, *, offset: Offset, count_max: int, is_strict: bool
+    ) -> Acquired:
+        """Deliver records to a member.
+
+        `fetched` was read from `offset` on. Raises CorruptMessage.
+        """
         assert self.records is not None
         rules, now_ms = self.config().rules, self._clock.expiry_ms()
         acquired = self.records.acquire(
-            in_memory(fetched.records), member, rules, offset=offset, now_ms=now_ms, count_max=count_max, is_strict=is_strict, aborted=fetched.aborted
+            in_memory(fetched.records),
+            member,
+            rules,
+            offset=offset,
+            now_ms=now_ms,
+            count_max=count_max,
+            is_strict=is_strict,
+            aborted=fetched.aborted,
         )
         if acquired.ranges:
-            self._record_bytes = max(len(acquired.batches) * 5 // (4 * acquired.record_count), RECORD_BYTES_MIN)
+            self._record_bytes = max(
+                len(acquired.batches) * 5 // (4 * acquired.record_count), RECORD_BYTES_MIN
+            )
             self._counts.deliveries += acquired.record_count
             self._set_timer(now_ms + rules.lock_ms)
-        elif self.records.start > self._stored_start:  # There were only control records. Otherwise the group would seem to lag behind.
+        elif self.records.start > self._stored_start:
+            # There were only control records. Otherwise the group would seem to lag behind.
             self._store([])
         return acquired
 
     def oldest_age_ms(self) -> int:
-        """Return the age of the first record that is not finished, or 0 if there is none, or if it is not in memory."""
+        """Return the age of the first record that is not finished, or 0 if there is none, or if it
+        is not in memory.
+        """
         log, start = self.partition.log, -1 if self.records is None else self.records.start
         if not log.log_start_offset <= start < self.partition.high_watermark:
             return 0
         try:
-            found = log.read(start, size_bytes_max=1, end_offset=self.partition.high_watermark, minimum_one_batch=True)
+            found = log.read(
+                start,
+                size_bytes_max=1,
+                end_offset=self.partition.high_watermark,
+                minimum_one_batch=True,
+            )
         except RecordsDamaged:
             return 0
         return max(self._clock.wall_ms() - parse_header(found).largest_known_ms, 0) if found else 0
 
     # --- Acknowledging ---
 
-    def acknowledge(self, member: str, acknowledged: Sequence[Acknowledged]) -> asyncio.Future[ApiError | None] | None:
-        """Take what a member says of its records. Return a future that is done when it is stored, with the error if that fails.
+    def acknowledge(
+        self, member: str, acknowledged: Sequence[Acknowledged]
+    ) -> asyncio.Future[ApiError | None] | None:
+        """Take what a member says of its records.
 
-        Return None if nothing has to be stored. Raises InvalidRecordState, InvalidRequest, NotLeaderOrFollower.
+        Return a future that is done when it is stored, with the error if that fails.
+
+        Return None if nothing has to be stored. Raises InvalidRecordState, InvalidRequest,
+        NotLeaderOrFollower.
         """
         if self.records is None or not self.is_current:
             raise self.not_current()
-        changed = self.records.acknowledge(member, acknowledged, self.config().rules, now_ms=self._clock.expiry_ms())
+        changed = self.records.acknowledge(
+            member, acknowledged, self.config().rules, now_ms=self._clock.expiry_ms()
+        )
         for first, end, kind in acknowledged:
             self._counts.acknowledgements[kind] += end - first
         if not changed:
@@ -360,7 +452,9 @@ class SharePartitionLeader:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_ms = deadline_ms
-            self._timer = self._clock.call_later(max(deadline_ms - self._clock.expiry_ms(), 0), self._locks_end)
+            self._timer = self._clock.call_later(
+                max(deadline_ms - self._clock.expiry_ms(), 0), self._locks_end
+            )
 
     def _locks_end(self) -> None:
         self._timer = None
@@ -379,11 +473,16 @@ class SharePartitionLeader:
     async def _write(self) -> None:
         """Write until nothing has changed."""
         while self.error is None:
-            (decided, self._decided), (changed, self._changed) = (self._decided, []), (self._changed, [])
+            (decided, self._decided), (changed, self._changed) = (
+                (self._decided, []),
+                (self._changed, []),
+            )
             self._must_store = False
             error: ApiError | None = CoordinatorNotAvailable("the state was not stored")
             try:
-                error = await self._write_once([*changed, *(one for ranges, _ in decided for one in ranges)])
+                error = await self._write_once(
+                    [*changed, *(one for ranges, _ in decided for one in ranges)]
+                )
             finally:
                 self._written(decided, changed, error)
             if error is not None and error.code is not ErrorCode.coordinator_not_available:
@@ -395,7 +494,9 @@ class SharePartitionLeader:
         assert self.records is not None
         snapshot = self.records.snapshot(ranges)
         batches = [StateBatch(*batch) for batch in snapshot.batches]
-        write = StateWrite(self._state_epoch, self._leader_epoch, snapshot.start, snapshot.finished_count, batches)
+        write = StateWrite(
+            self._state_epoch, self._leader_epoch, snapshot.start, snapshot.finished_count, batches
+        )
         try:
             await self._states.write(self.key, write)
         except ApiError as error:
@@ -404,7 +505,12 @@ class SharePartitionLeader:
         self._stored_start = max(self._stored_start, snapshot.start)
         return None
 
-    def _written(self, decided: Sequence[tuple[list[Range], asyncio.Future[ApiError | None]]], changed: list[Range], error: ApiError | None) -> None:
+    def _written(
+        self,
+        decided: Sequence[tuple[list[Range], asyncio.Future[ApiError | None]]],
+        changed: list[Range],
+        error: ApiError | None,
+    ) -> None:
         assert self.records is not None
         for ranges, future in decided:
             self.records.stored(ranges, has_failed=error is not None)
@@ -414,7 +520,8 @@ class SharePartitionLeader:
         else:
             self._changed = changed + self._changed
             self._must_store = True
-            if self._retry is None and self.is_current:  # There may be no next change: records that were given up can fill the window.
+            # There may be no next change: records that were given up can fill the window.
+            if self._retry is None and self.is_current:
                 self._retry = self._clock.call_later(RETRY_PAUSE_MS, self._write_again)
             if self.is_current and (deadline_ms := self.records.next_deadline_ms()) is not None:
                 self._set_timer(deadline_ms)

@@ -1,4 +1,7 @@
-"""Reads the records that dead letters copy. Many letters come from one batch, so the last batches stay unpacked."""
+"""Reads the records that dead letters copy.
+
+Many letters come from one batch, so the last batches stay unpacked.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +15,20 @@ from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.broker.sharing.share_fetch import read_log
 from raftlog.environment import Buffer, in_memory
-from raftlog.errors import CorruptMessage, KafkaStorageError, MessageTooLarge, NotLeaderOrFollower, StoreError
+from raftlog.errors import (
+    CorruptMessage,
+    KafkaStorageError,
+    MessageTooLarge,
+    NotLeaderOrFollower,
+    StoreError,
+)
 from raftlog.ids import LeaderEpoch, Offset, TopicId
 from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.protocol.partial_batches import key_and_value, place_records
 from raftlog.storage.segments.unpacking import unpack
 
-KEPT_BYTES_MAX: Final = 16 * 1024 * 1024  # The unpacked batches that are kept while no letters are being built.
+# The unpacked batches that are kept while no letters are being built.
+KEPT_BYTES_MAX: Final = 16 * 1024 * 1024
 KEPT_BATCHES_MAX: Final = 64
 
 Original: TypeAlias = tuple[bytes | None, bytes | None]
@@ -26,7 +36,8 @@ Original: TypeAlias = tuple[bytes | None, bytes | None]
 
 NO_ORIGINAL: Final[Original] = (None, None)
 
-_Source: TypeAlias = tuple[TopicId, int, LeaderEpoch]  # In one leader epoch, an offset has one record.
+# In one leader epoch, an offset has one record.
+_Source: TypeAlias = tuple[TopicId, int, LeaderEpoch]
 
 logger = logging.getLogger(__name__)
 
@@ -47,11 +58,18 @@ class _Unpacked:
 
     def original(self, offset: Offset) -> Original:
         at = bisect_left(self._offsets, offset)
-        return key_and_value(self._content, self._bodies[at]) if at < len(self._offsets) and self._offsets[at] == offset else NO_ORIGINAL
+        return (
+            key_and_value(self._content, self._bodies[at])
+            if at < len(self._offsets) and self._offsets[at] == offset
+            else NO_ORIGINAL
+        )
 
 
 class Originals:
-    """The original records of all share partitions of a broker. One task at a time may use it, and calls `trim` when it is done."""
+    """The original records of all share partitions of a broker.
+
+    One task at a time may use it, and calls `trim` when it is done.
+    """
 
     def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
@@ -60,12 +78,16 @@ class Originals:
     async def find(self, leader: SharePartitionLeader, offset: Offset) -> Original:
         """Return a record, or NO_ORIGINAL if it was deleted or its batch can't be opened.
 
-        Raises ApiError if the log can't be read, and StoreError if the record is in the archive, which is slow or down.
+        Raises ApiError if the log can't be read, and StoreError if the record is in the archive,
+        which is slow or down.
         """
         partition = leader.partition
         source = (partition.topic_id, partition.name.partition, partition.leader_epoch)
         for kept in self._kept:
-            if kept.source == source and kept.header.base_offset <= offset <= kept.header.last_offset:
+            if (
+                kept.source == source
+                and kept.header.base_offset <= offset <= kept.header.last_offset
+            ):
                 return kept.original(offset)
         try:
             batch = await self._read(leader, offset)
@@ -78,9 +100,17 @@ class Originals:
             return NO_ORIGINAL
         self.trim()
         try:
-            unpacked = await unpack(header, batch, partition.log.config, partial(_Unpacked, source, header))
+            unpacked = await unpack(
+                header, batch, partition.log.config, partial(_Unpacked, source, header)
+            )
         except (CorruptMessage, MessageTooLarge) as error:
-            logger.warning("%s: dead letters of offsets %d to %d get no key and value: %s", partition.name, header[0], header.last_offset, error)
+            logger.warning(
+                "%s: dead letters of offsets %d to %d get no key and value: %s",
+                partition.name,
+                header[0],
+                header.last_offset,
+                error,
+            )
             unpacked = _Unpacked(source, header)
         self._kept.insert(0, unpacked)
         return unpacked.original(offset)
@@ -89,18 +119,26 @@ class Originals:
         """Return the batch with an offset, or nothing."""
 
         def is_remote() -> bool:
-            return leader.partition.log.earliest_offset <= offset < leader.partition.log.log_start_offset
+            return (
+                leader.partition.log.earliest_offset
+                <= offset
+                < leader.partition.log.log_start_offset
+            )
 
         batch: Buffer = b""
         try:
-            batch = in_memory((await read_log(leader, self._replicas, offset, size_bytes_max=1)).records)
+            batch = in_memory(
+                (await read_log(leader, self._replicas, offset, size_bytes_max=1)).records
+            )
         except (CorruptMessage, KafkaStorageError) as error:
             if not is_remote():
                 raise
             if isinstance(error, CorruptMessage):  # The broker has logged which object is damaged.
                 return b""
         if not len(batch) and is_remote():
-            raise StoreError(f"the archive has not delivered offset {offset} of {leader.partition.name}")
+            raise StoreError(
+                f"the archive has not delivered offset {offset} of {leader.partition.name}"
+            )
         return batch
 
     def trim(self) -> None:

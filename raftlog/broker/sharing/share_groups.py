@@ -1,4 +1,6 @@
-"""The share groups that fetch from this broker: their sessions, and the share partitions of the partitions that it leads."""
+"""The share groups that fetch from this broker: their sessions, and the share partitions of the
+partitions that it leads.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +23,18 @@ from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.core.sharing.records_in_flight import Acknowledged, DeadLetters
 from raftlog.core.sharing.sessions import INITIAL_EPOCH, Place, ShareSession, ShareSessions
 from raftlog.environment import Clock
-from raftlog.errors import ApiError, InvalidShareSessionEpoch, NotLeaderOrFollower, UnknownTopicOrPartition
+from raftlog.errors import (
+    ApiError,
+    InvalidShareSessionEpoch,
+    NotLeaderOrFollower,
+    UnknownTopicOrPartition,
+)
 from raftlog.ids import GroupId
 
 GROUPS_COUNTED_MAX: Final = 10_000  # The group that was seen first makes room for another one.
-VERIFY_WAIT_MS: Final = 1_000  # For the coordinator, in a session's first fetch of a partition. Then records are delivered without its answer.
+# For the coordinator, in a session's first fetch of a partition. Then records are delivered without
+# its answer.
+VERIFY_WAIT_MS: Final = 1_000
 FORGET_PAUSE_MS: Final = 500  # Between two looks at share partitions that are still busy.
 
 
@@ -81,8 +90,19 @@ class ShareGroups:
 
     # --- Sessions ---
 
-    def open_session(self, group: GroupId, member: str, places: Iterable[Place], connection: Connection, *, sessions_max: int) -> ShareSession:
-        """Open a session in place of the member's last one. It ends with the connection. Raises ShareSessionLimitReached."""
+    def open_session(
+        self,
+        group: GroupId,
+        member: str,
+        places: Iterable[Place],
+        connection: Connection,
+        *,
+        sessions_max: int,
+    ) -> ShareSession:
+        """Open a session in place of the member's last one.
+
+        It ends with the connection. Raises ShareSessionLimitReached.
+        """
         former = self.sessions.get(group, member)
         if former is not None:
             self._detach(former)
@@ -94,7 +114,10 @@ class ShareGroups:
         return session
 
     def advance_session(self, group: GroupId, member: str, epoch: int) -> ShareSession:
-        """Return the session of a request that is not the first one. Raises ShareSessionNotFound, InvalidShareSessionEpoch."""
+        """Return the session of a request that is not the first one.
+
+        Raises ShareSessionNotFound, InvalidShareSessionEpoch.
+        """
         if epoch == INITIAL_EPOCH:
             raise InvalidShareSessionEpoch("an acknowledgement can't open a share session")
         return self.sessions.advance(group, member, epoch)
@@ -118,8 +141,13 @@ class ShareGroups:
 
     # --- Records ---
 
-    async def fetch(self, session: ShareSession, places: Sequence[Place], fetch: ShareFetch) -> Mapping[Place, Delivered]:
-        """Return the records that a member gets, and errors. Wait for one of them as long as the fetch allows."""
+    async def fetch(
+        self, session: ShareSession, places: Sequence[Place], fetch: ShareFetch
+    ) -> Mapping[Place, Delivered]:
+        """Return the records that a member gets, and errors.
+
+        Wait for one of them as long as the fetch allows.
+        """
         if session.new_places:
             await self._verify(session, [place for place in places if place in session.new_places])
         if session not in self._connections:  # It has ended. Nobody would take its records back.
@@ -133,21 +161,36 @@ class ShareGroups:
                 results[place] = Delivered(None, error)
         if partitions:
             delivered = await share_fetch.serve(fetch, partitions, self._replicas)
-            results |= {(partition.key.topic_id, partition.key.partition): one for partition, one in delivered.items()}
+            results |= {
+                (partition.key.topic_id, partition.key.partition): one
+                for partition, one in delivered.items()
+            }
         return results
 
     async def _verify(self, session: ShareSession, places: Sequence[Place]) -> None:
-        """Make sure that a member that has joined after a reset of its group's offsets does not get records by the old ones."""
+        """Make sure that a member that has joined after a reset of its group's offsets does not get
+        records by the old ones.
+        """
         session.new_places.difference_update(places)
         known = (self._partitions.get(SharePartition(session.group, *place)) for place in places)
-        running = [verified for partition in known if partition is not None and (verified := partition.verify()) is not None]
+        running = [
+            verified
+            for partition in known
+            if partition is not None and (verified := partition.verify()) is not None
+        ]
         if running:
             await asyncio.wait(running, timeout=VERIFY_WAIT_MS / 1000)
 
     def acknowledge(
-        self, group: GroupId, member: str, acknowledged: Mapping[Place, Sequence[Acknowledged]], refused: Mapping[Place, ApiError] = EMPTY
+        self,
+        group: GroupId,
+        member: str,
+        acknowledged: Mapping[Place, Sequence[Acknowledged]],
+        refused: Mapping[Place, ApiError] = EMPTY,
     ) -> asyncio.Future[Mapping[Place, ApiError | None]]:
-        """Take what a member says of its records. The result has the error of each partition, or None, when all is stored.
+        """Take what a member says of its records.
+
+        The result has the error of each partition, or None, when all is stored.
 
         The errors in `refused` are part of it.
         """
@@ -166,12 +209,17 @@ class ShareGroups:
                     storing[place] = future
         if storing:
             return asyncio.ensure_future(_settled(results, storing))
-        done: asyncio.Future[Mapping[Place, ApiError | None]] = asyncio.get_running_loop().create_future()
+        done: asyncio.Future[Mapping[Place, ApiError | None]] = (
+            asyncio.get_running_loop().create_future()
+        )
         done.set_result(results)
         return done
 
     def _open(self, key: SharePartition) -> SharePartitionLeader:
-        """Return a share partition, which may have to load its state first. Raises as `ReplicaManager.require_leader`."""
+        """Return a share partition, which may have to load its state first.
+
+        Raises as `ReplicaManager.require_leader`.
+        """
         known = self._partitions.get(key)
         if known is not None:
             if known.is_current:
@@ -192,37 +240,56 @@ class ShareGroups:
         return opened
 
     def _existing(self, key: SharePartition) -> SharePartitionLeader:
-        """Return a share partition that members have used. Raises UnknownTopicOrPartition, NotLeaderOrFollower and others."""
+        """Return a share partition that members have used.
+
+        Raises UnknownTopicOrPartition, NotLeaderOrFollower and others.
+        """
         known = self._partitions.get(key)
         if known is None:
             self._replicas.require_leader(key.topic_id, key.partition)
-            raise UnknownTopicOrPartition(f"no member of {key.group_id} fetches partition {key.partition} of topic {key.topic_id} here")
+            raise UnknownTopicOrPartition(
+                f"no member of {key.group_id} fetches partition {key.partition} of topic "
+                f"{key.topic_id} here"
+            )
         return known
 
     # --- Forgetting ---
 
     def _metadata_changed(self, _: MetadataImage, delta: MetadataDelta) -> None:
         if delta.changed_partitions or delta.deleted_topics:
-            for partition in [partition for partition in self._partitions.values() if not partition.is_current]:
+            for partition in [
+                partition for partition in self._partitions.values() if not partition.is_current
+            ]:
                 self._drop(partition)
 
     def _drop(self, partition: SharePartitionLeader) -> None:
         del self._partitions[partition.key]
-        partition.retire(NotLeaderOrFollower(f"this broker no longer leads {partition.partition.name}"))
+        partition.retire(
+            NotLeaderOrFollower(f"this broker no longer leads {partition.partition.name}")
+        )
 
     def _forget_soon(self, group: GroupId) -> None:
         if group not in self._forgetting:
             self._forgetting.add(group)
-            self._background.spawn(self._forget(group), name=f"forgetting the share partitions of {group}")
+            self._background.spawn(
+                self._forget(group), name=f"forgetting the share partitions of {group}"
+            )
 
     async def _forget(self, group: GroupId) -> None:
-        """Forget the share partitions of a group without members here. Wait for those with locks, dead letters or changes to store."""
+        """Forget the share partitions of a group without members here.
+
+        Wait for those with locks, dead letters or changes to store.
+        """
         try:
             while left := self._left_by(group):
                 for partition in left:
                     await partition.settled()
                     is_needed = partition.is_current and not partition.is_idle
-                    if self._partitions.get(partition.key) is partition and not is_needed and not self.sessions.has_members(group):
+                    if (
+                        self._partitions.get(partition.key) is partition
+                        and not is_needed
+                        and not self.sessions.has_members(group)
+                    ):
                         self._drop(partition)
                 if self._left_by(group):
                     await asyncio.sleep(FORGET_PAUSE_MS / 1000)
@@ -230,7 +297,11 @@ class ShareGroups:
             self._forgetting.discard(group)
 
     def _left_by(self, group: GroupId) -> list[SharePartitionLeader]:
-        return [] if self.sessions.has_members(group) else [partition for key, partition in self._partitions.items() if key.group_id == group]
+        return (
+            []
+            if self.sessions.has_members(group)
+            else [partition for key, partition in self._partitions.items() if key.group_id == group]
+        )
 
 
 async def _settled(

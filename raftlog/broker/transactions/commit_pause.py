@@ -1,4 +1,6 @@
-"""Holds back the commits of transactions while the archive records a moment, so that none has its markers in only some partitions."""
+"""Holds back the commits of transactions while the archive records a moment, so that none has its
+markers in only some partitions.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +9,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-PAUSE_MS_MAX: Final = 2000  # A pause ends by itself, in case the broker that asked for it has failed.
+# A pause ends by itself, in case the broker that asked for it has failed.
+PAUSE_MS_MAX: Final = 2000
 
 
 class CommitPause:

@@ -14,21 +14,34 @@ from raftlog.core.log.producers import EndMarker
 from raftlog.errors import ApiError, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, ProducerEpoch, ProducerId, TopicPartition
 
-# The coordinator repeats a marker that is not committed after this time. Other markers may wait for the same response.
+# The coordinator repeats a marker that is not committed after this time. Other markers may wait for
+# the same response.
 COMMIT_WAIT_MS_MAX: Final = 1000
 
 # Kafka's transaction coordinators expect only errors of partition leaders.
 _AS_LEADER: Final = {
     code: ErrorCode.not_leader_or_follower
-    for code in (ErrorCode.not_coordinator, ErrorCode.coordinator_not_available, ErrorCode.coordinator_load_in_progress)
+    for code in (
+        ErrorCode.not_coordinator,
+        ErrorCode.coordinator_not_available,
+        ErrorCode.coordinator_load_in_progress,
+    )
 }
 
 
 class GroupTransactions(Protocol):
-    """The part of the group coordinators that ends transactions: the offsets of a committed one become valid."""
+    """The part of the group coordinators that ends transactions: the offsets of a committed one
+    become valid.
+    """
 
     async def end_transaction(
-        self, partition: int, *, producer_id: ProducerId, producer_epoch: ProducerEpoch, marker: EndMarker, transaction_version: int
+        self,
+        partition: int,
+        *,
+        producer_id: ProducerId,
+        producer_epoch: ProducerEpoch,
+        marker: EndMarker,
+        transaction_version: int,
     ) -> None: ...
 
 
@@ -38,17 +51,25 @@ class MarkerWriter:
     def __init__(self, replicas: ReplicaManager, groups: GroupTransactions) -> None:
         self._replicas = replicas
         self._groups = groups
-        self._uncommitted: dict[tuple[Any, ...], asyncio.Future[Any]] = {}  # By what ends, and where.
+        # By what ends, and where.
+        self._uncommitted: dict[tuple[Any, ...], asyncio.Future[Any]] = {}
 
     async def write(self, end: TransactionEnd) -> PartitionErrors:
-        """Return an error code for each partition. It is REQUEST_TIMED_OUT if the marker is not committed yet."""
-        writes = {partition: self._begin(partition, end) for partition in end.partitions}  # A request may name one twice.
+        """Return an error code for each partition.
+
+        It is REQUEST_TIMED_OUT if the marker is not committed yet.
+        """
+        # A request may name one twice.
+        writes = {partition: self._begin(partition, end) for partition in end.partitions}
         if writes:
             await asyncio.wait(writes.values(), timeout=COMMIT_WAIT_MS_MAX / 1000)
         return {partition: _code_of(write) for partition, write in writes.items()}
 
     def _begin(self, partition: TopicPartition, end: TransactionEnd) -> asyncio.Future[Any]:
-        """Append a marker. If the coordinator repeats one that is in the log but not committed yet, wait for that one."""
+        """Append a marker.
+
+        If the coordinator repeats one that is in the log but not committed yet, wait for that one.
+        """
         key = (partition, end.producer_id, end.producer_epoch, end.marker)
         write = self._uncommitted.get(key)
         if write is None:
@@ -56,7 +77,8 @@ class MarkerWriter:
             def ended(write: asyncio.Future[Any]) -> None:
                 del self._uncommitted[key]
                 if not write.cancelled():
-                    write.exception()  # Marks it as seen. The coordinator may not have waited so long.
+                    # Marks it as seen. The coordinator may not have waited so long.
+                    write.exception()
 
             write = self._uncommitted[key] = asyncio.ensure_future(self._write(partition, end))
             write.add_done_callback(ended)
@@ -65,9 +87,16 @@ class MarkerWriter:
     def _write(self, partition: TopicPartition, end: TransactionEnd) -> Awaitable[Any]:
         is_of_groups = partition.topic == GROUP_METADATA_TOPIC
         append: Callable[..., Awaitable[Any]] = (
-            partial(self._groups.end_transaction, partition.partition) if is_of_groups else partial(self._replicas.append_marker, partition)
+            partial(self._groups.end_transaction, partition.partition)
+            if is_of_groups
+            else partial(self._replicas.append_marker, partition)
         )
-        return append(producer_id=end.producer_id, producer_epoch=end.producer_epoch, marker=end.marker, transaction_version=end.transaction_version)
+        return append(
+            producer_id=end.producer_id,
+            producer_epoch=end.producer_epoch,
+            marker=end.marker,
+            transaction_version=end.transaction_version,
+        )
 
 
 def _code_of(write: asyncio.Future[Any]) -> ErrorCode:

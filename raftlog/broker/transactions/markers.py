@@ -1,7 +1,8 @@
-"""Writes the markers that end a transaction: a control batch in each of its partitions, through the partitions' leaders.
+"""Writes the markers that end a transaction: a control batch in each of its partitions, through the
+partitions' leaders.
 
-Until a partition has its marker, `read_committed` consumers do not get past the transaction. So the sender repeats a marker until
-the partition has it or is deleted.
+Until a partition has its marker, `read_committed` consumers do not get past the transaction. So the
+sender repeats a marker until the partition has it or is deleted.
 """
 
 from __future__ import annotations
@@ -12,7 +13,12 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.transactions.shared_requests import GatheredRequests, ItemApi, PartitionErrors, by_topic
+from raftlog.broker.transactions.shared_requests import (
+    GatheredRequests,
+    ItemApi,
+    PartitionErrors,
+    by_topic,
+)
 from raftlog.core.coordinators.transactions.shard import WriteMarkers
 from raftlog.core.log.producers import EndMarker
 from raftlog.core.metadata.image import MetadataImage
@@ -21,12 +27,15 @@ from raftlog.ids import NO_NODE, NodeId, ProducerEpoch, ProducerId, TopicPartiti
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 
-RETRY_PAUSE_MS_MIN: Final = 20  # After a marker could not be written. Doubles up to the maximum. A new leader ends it at once.
+# After a marker could not be written. Doubles up to the maximum. A new leader ends it at once.
+RETRY_PAUSE_MS_MIN: Final = 20
 RETRY_PAUSE_MS_MAX: Final = 1000
 
-# The partition does not need the marker any more: it has it, the producer has gone on with a newer epoch, or a later coordinator
-# ends the transaction.
-_DONE: Final = frozenset({ErrorCode.none, ErrorCode.invalid_producer_epoch, ErrorCode.transaction_coordinator_fenced})
+# The partition does not need the marker any more: it has it, the producer has gone on with a newer
+# epoch, or a later coordinator ends the transaction.
+_DONE: Final = frozenset(
+    {ErrorCode.none, ErrorCode.invalid_producer_epoch, ErrorCode.transaction_coordinator_fenced}
+)
 
 logger = logging.getLogger(__name__)
 
@@ -44,15 +53,23 @@ class TransactionEnd(NamedTuple):
 class MarkerSender:
     """Ends the transactions that this broker coordinates."""
 
-    def __init__(self, metadata: MetadataFollower, requests: GatheredRequests[TransactionEnd]) -> None:
+    def __init__(
+        self, metadata: MetadataFollower, requests: GatheredRequests[TransactionEnd]
+    ) -> None:
         self._metadata = metadata
         self._requests = requests
 
     async def write(self, work: WriteMarkers) -> None:
-        """Return when every partition has the marker or is deleted. Cancel this when another broker becomes the coordinator."""
+        """Return when every partition has the marker or is deleted.
+
+        Cancel this when another broker becomes the coordinator.
+        """
         marker = EndMarker(work.committed, work.coordinator_epoch)
-        partitions = sorted(work.partitions)  # The order of a set differs between processes, and a simulation must be repeatable.
-        end = TransactionEnd(work.producer_id, work.producer_epoch, marker, work.transaction_version, partitions)
+        # The order of a set differs between processes, and a simulation must be repeatable.
+        partitions = sorted(work.partitions)
+        end = TransactionEnd(
+            work.producer_id, work.producer_epoch, marker, work.transaction_version, partitions
+        )
         async with asyncio.TaskGroup() as tasks:
             await self._write(end, tasks)
 
@@ -60,13 +77,26 @@ class MarkerSender:
         pause_ms = RETRY_PAUSE_MS_MIN
         while led := _by_leader(self._metadata.image, end.partitions):
             (leader, partitions), *others = led.items()
-            for _, theirs in others:  # In tasks of their own, because one leader may take long to answer.
+            # In tasks of their own, because one leader may take long to answer.
+            for _, theirs in others:
                 tasks.create_task(self._write(end._replace(partitions=theirs), tasks))
-            errors = {} if leader == NO_NODE else await self._requests.send(leader, end._replace(partitions=partitions))
-            end = end._replace(partitions=[partition for partition in partitions if errors.get(partition) not in _DONE])
+            errors = (
+                {}
+                if leader == NO_NODE
+                else await self._requests.send(leader, end._replace(partitions=partitions))
+            )
+            end = end._replace(
+                partitions=[
+                    partition for partition in partitions if errors.get(partition) not in _DONE
+                ]
+            )
             if end.partitions:
                 if pause_ms == RETRY_PAUSE_MS_MIN:
-                    logger.info("a marker of producer %d is not written yet, trying again: %s", end.producer_id, _describe(end.partitions, errors))
+                    logger.info(
+                        "a marker of producer %d is not written yet, trying again: %s",
+                        end.producer_id,
+                        _describe(end.partitions, errors),
+                    )
                 await self._pause(end.partitions, pause_ms)
                 pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
 
@@ -74,13 +104,20 @@ class MarkerSender:
         """Wait, but not longer than until one of the partitions has another leader."""
         led = _by_leader(self._metadata.image, partitions)
         try:
-            await self._metadata.wait_for(lambda image: _by_leader(image, partitions) != led, timeout_ms=pause_ms)
+            await self._metadata.wait_for(
+                lambda image: _by_leader(image, partitions) != led, timeout_ms=pause_ms
+            )
         except RequestTimedOut:
             return
 
 
-def _by_leader(image: MetadataImage, partitions: Collection[TopicPartition]) -> dict[NodeId, list[TopicPartition]]:
-    """Return the partitions of each leader, without deleted ones. NO_NODE has those without a leader."""
+def _by_leader(
+    image: MetadataImage, partitions: Collection[TopicPartition]
+) -> dict[NodeId, list[TopicPartition]]:
+    """Return the partitions of each leader, without deleted ones.
+
+    NO_NODE has those without a leader.
+    """
     led: dict[NodeId, list[TopicPartition]] = {}
     for partition in partitions:
         found = image.partition(partition)
@@ -90,7 +127,10 @@ def _by_leader(image: MetadataImage, partitions: Collection[TopicPartition]) -> 
 
 
 def _describe(partitions: Collection[TopicPartition], errors: PartitionErrors) -> str:
-    return ", ".join(f"{partition} {errors.get(partition, ErrorCode.leader_not_available).name}" for partition in partitions)
+    return ", ".join(
+        f"{partition} {errors.get(partition, ErrorCode.leader_not_available).name}"
+        for partition in partitions
+    )
 
 
 def _encode(ends: Sequence[TransactionEnd]) -> dict[str, Any]:
@@ -100,7 +140,10 @@ def _encode(ends: Sequence[TransactionEnd]) -> dict[str, Any]:
                 "producer_id": end.producer_id,
                 "producer_epoch": end.producer_epoch,
                 "transaction_result": end.marker.committed,
-                "topics": [{"name": topic, "partition_indexes": indexes} for topic, indexes in by_topic(end.partitions).items()],
+                "topics": [
+                    {"name": topic, "partition_indexes": indexes}
+                    for topic, indexes in by_topic(end.partitions).items()
+                ],
                 "coordinator_epoch": end.marker.coordinator_epoch,
                 "transaction_version": end.transaction_version,
             }
@@ -113,8 +156,17 @@ def _decode(response: Fields) -> Iterator[tuple[ProducerId, PartitionErrors]]:
     for marker in response.markers:
         yield (
             marker.producer_id,
-            {TopicPartition(topic.name, item.partition_index): item.error_code for topic in marker.topics for item in topic.partitions},
+            {
+                TopicPartition(topic.name, item.partition_index): item.error_code
+                for topic in marker.topics
+                for item in topic.partitions
+            },
         )
 
 
-WRITE_TXN_MARKERS: Final = ItemApi(api_key=ApiKey.WRITE_TXN_MARKERS, key=lambda end: end.producer_id, encode=_encode, decode=_decode)
+WRITE_TXN_MARKERS: Final = ItemApi(
+    api_key=ApiKey.WRITE_TXN_MARKERS,
+    key=lambda end: end.producer_id,
+    encode=_encode,
+    decode=_decode,
+)

@@ -1,4 +1,7 @@
-"""Sends items to other brokers, such as markers of transactions. Items for one broker share a request."""
+"""Sends items to other brokers, such as markers of transactions.
+
+Items for one broker share a request.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +23,13 @@ from raftlog.ids import NodeId, TopicName, TopicPartition
 from raftlog.protocol.apis import api_name
 from raftlog.protocol.messages import Fields
 
-REQUESTS_IN_FLIGHT_MAX: Final = 4  # Per broker. Further items wait for a response, and then share a request.
+# Per broker. Further items wait for a response, and then share a request.
+REQUESTS_IN_FLIGHT_MAX: Final = 4
 ITEMS_PER_REQUEST_MAX: Final = 1000
 REQUEST_TIMEOUT_MS: Final = 10_000
 
-logger = logging.getLogger("raftlog.broker.transactions.gathered")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.transactions.gathered")
 
 
 class WithPartitions(Protocol):
@@ -40,8 +45,8 @@ _Waiting: TypeAlias = tuple[Item, "asyncio.Future[PartitionErrors]"]
 class ItemApi(Struct, Generic[Item], frozen=True, kw_only=True):
     """An API whose response has an error code for each partition of each item.
 
-    `key` identifies an item in the response, so a request has at most one item of each key. `encode` returns the fields of a
-    request, and `decode` the results in a response.
+    `key` identifies an item in the response, so a request has at most one item of each key.
+    `encode` returns the fields of a request, and `decode` the results in a response.
     """
 
     api_key: int
@@ -73,14 +78,19 @@ class GatheredRequests(Generic[Item]):
         self._api = api
         self._name = api_name(api.api_key)
         self._node_id = settings.node_id
-        self._channels = BrokerChannels(environment, settings, metadata, client_id=f"raftlog-{self._name}-{settings.node_id}")
+        self._channels = BrokerChannels(
+            environment, settings, metadata, client_id=f"raftlog-{self._name}-{settings.node_id}"
+        )
         self.login = self._channels.login
         self._handle = handle
         self._lines: dict[NodeId, _Line[Item]] = {}
         self._background = BackgroundTasks()
 
     async def send(self, node_id: NodeId, item: Item) -> PartitionErrors:
-        """Return an error code for each partition of the item. It is NETWORK_EXCEPTION if there was no response."""
+        """Return an error code for each partition of the item.
+
+        It is NETWORK_EXCEPTION if there was no response.
+        """
         if node_id == self._node_id:
             return await self._handle(item)
         loop = asyncio.get_running_loop()
@@ -99,20 +109,32 @@ class GatheredRequests(Generic[Item]):
     def _flush(self, node_id: NodeId, line: _Line[Item]) -> None:
         while line.due and line.in_flight_count < REQUESTS_IN_FLIGHT_MAX:
             line.in_flight_count += 1
-            self._background.spawn(self._exchange(node_id, line, self._take(line.due)), name=self._name)
+            self._background.spawn(
+                self._exchange(node_id, line, self._take(line.due)), name=self._name
+            )
 
     def _take(self, due: deque[_Waiting[Item]]) -> dict[Hashable, _Waiting[Item]]:
-        """Remove and return the items of the next request: all that are due, or those before the second one of the same key."""
+        """Remove and return the items of the next request: all that are due, or those before the
+        second one of the same key.
+        """
         taken: dict[Hashable, _Waiting[Item]] = {}
-        while due and len(taken) < ITEMS_PER_REQUEST_MAX and (key := self._api.key(due[0][0])) not in taken:
+        while (
+            due
+            and len(taken) < ITEMS_PER_REQUEST_MAX
+            and (key := self._api.key(due[0][0])) not in taken
+        ):
             taken[key] = due.popleft()
         return taken
 
-    async def _exchange(self, node_id: NodeId, line: _Line[Item], items: Mapping[Hashable, _Waiting[Item]]) -> None:
+    async def _exchange(
+        self, node_id: NodeId, line: _Line[Item], items: Mapping[Hashable, _Waiting[Item]]
+    ) -> None:
         results: Mapping[Hashable, PartitionErrors] = {}
         try:
             fields = self._api.encode([item for item, _ in items.values()])
-            response = await self._channels.request(node_id, self._api.api_key, fields, timeout_ms=REQUEST_TIMEOUT_MS)
+            response = await self._channels.request(
+                node_id, self._api.api_key, fields, timeout_ms=REQUEST_TIMEOUT_MS
+            )
             results = dict(self._api.decode(response))
         except RaftlogError as error:
             logger.info("%s to broker %d has failed: %s", self._name, node_id, error)
@@ -120,7 +142,12 @@ class GatheredRequests(Generic[Item]):
             for key, (item, answer) in items.items():
                 errors = results.get(key, {})
                 if not answer.done():
-                    answer.set_result({partition: errors.get(partition, ErrorCode.network_exception) for partition in item.partitions})
+                    answer.set_result(
+                        {
+                            partition: errors.get(partition, ErrorCode.network_exception)
+                            for partition in item.partitions
+                        }
+                    )
             line.in_flight_count -= 1
             self._flush(node_id, line)
 

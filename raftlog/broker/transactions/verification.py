@@ -1,6 +1,8 @@
-"""Asks the transaction coordinator about a producer's transaction before the producer's records are appended.
+"""Asks the transaction coordinator about a producer's transaction before the producer's records are
+appended.
 
-Without this, a write that arrives late could get into the producer's next transaction, or open a transaction that never ends.
+Without this, a write that arrives late could get into the producer's next transaction, or open a
+transaction that never ends.
 Source: KIP-890.
 """
 
@@ -11,7 +13,12 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.transactions.shared_requests import GatheredRequests, ItemApi, PartitionErrors, by_topic
+from raftlog.broker.transactions.shared_requests import (
+    GatheredRequests,
+    ItemApi,
+    PartitionErrors,
+    by_topic,
+)
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.keys import partition_of
 from raftlog.core.coordinators.transactions.transaction import Producer
@@ -21,11 +28,15 @@ from raftlog.ids import NO_NODE, TRANSACTION_STATE_TOPIC, NodeId, TopicPartition
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 
-RETRY_PAUSE_MS_MIN: Final = 2  # While the producer's last transaction ends. Doubles up to the setting for the pause.
+# While the producer's last transaction ends. Doubles up to the setting for the pause.
+RETRY_PAUSE_MS_MIN: Final = 2
 
 
 class AddPartitions(NamedTuple):
-    """The partitions that a producer writes to. With `verify_only` they must be in its transaction already."""
+    """The partitions that a producer writes to.
+
+    With `verify_only` they must be in its transaction already.
+    """
 
     transactional_id: str
     producer: Producer
@@ -36,7 +47,13 @@ class AddPartitions(NamedTuple):
 class TransactionVerifier:
     """Asks the coordinators."""
 
-    def __init__(self, settings: Settings, metadata: MetadataFollower, clock: Clock, requests: GatheredRequests[AddPartitions]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        metadata: MetadataFollower,
+        clock: Clock,
+        requests: GatheredRequests[AddPartitions],
+    ) -> None:
         self._settings = settings
         self._metadata = metadata
         self._clock = clock
@@ -54,38 +71,56 @@ class TransactionVerifier:
         adds: bool,
         knows_abortable: bool = True,
     ) -> PartitionErrors:
-        """Return an error code for each partition: NONE if the producer's open transaction includes it.
+        """Return an error code for each partition: NONE if the producer's open transaction includes
+        it.
 
-        `adds`: add missing partitions, and begin the transaction if necessary. Otherwise transaction.partition.verification.enable
-        decides whether the coordinator is asked. `knows_abortable`: the client knows the error code TRANSACTION_ABORTABLE.
-        This waits a little while the producer's last transaction is ending.
+        `adds`: add missing partitions, and begin the transaction if necessary. Otherwise
+        transaction.partition.verification.enable decides whether the coordinator is asked.
+        `knows_abortable`: the client knows the error code TRANSACTION_ABORTABLE. This waits a
+        little while the producer's last transaction is ending.
         """
         settings = self._settings
         if not adds and not settings.transaction_partition_verification_enable:
             return dict.fromkeys(partitions, ErrorCode.none)
         item = AddPartitions(transactional_id, producer, not adds, partitions)
-        deadline_ms = self._clock.monotonic_ms() + settings.add_partitions_to_txn_retry_backoff_max_ms
+        deadline_ms = (
+            self._clock.monotonic_ms() + settings.add_partitions_to_txn_retry_backoff_max_ms
+        )
         pause_ms = RETRY_PAUSE_MS_MIN
         while True:
             coordinator = self._coordinator(transactional_id)
             if coordinator == NO_NODE:
                 return dict.fromkeys(partitions, ErrorCode.coordinator_not_available)
             errors = await self._requests.send(coordinator, item)
-            if ErrorCode.concurrent_transactions not in errors.values() or self._clock.monotonic_ms() >= deadline_ms:
-                return {partition: _known(code, knows_abortable=knows_abortable) for partition, code in errors.items()}
+            if (
+                ErrorCode.concurrent_transactions not in errors.values()
+                or self._clock.monotonic_ms() >= deadline_ms
+            ):
+                return {
+                    partition: _known(code, knows_abortable=knows_abortable)
+                    for partition, code in errors.items()
+                }
             await asyncio.sleep(pause_ms / 1000)
             pause_ms = min(2 * pause_ms, settings.add_partitions_to_txn_retry_backoff_ms)
 
     def _coordinator(self, transactional_id: str) -> NodeId:
         topic = self._metadata.image.topics.get(TRANSACTION_STATE_TOPIC)
-        return NO_NODE if topic is None else topic.partitions[partition_of(transactional_id, len(topic.partitions))].leader
+        return (
+            NO_NODE
+            if topic is None
+            else topic.partitions[partition_of(transactional_id, len(topic.partitions))].leader
+        )
 
 
 def _known(code: ErrorCode, *, knows_abortable: bool) -> ErrorCode:
     """Return what producers expect in place of a coordinator's error code."""
     if code is ErrorCode.producer_fenced:
         return ErrorCode.invalid_producer_epoch
-    return ErrorCode.invalid_txn_state if code is ErrorCode.transaction_abortable and not knows_abortable else code
+    return (
+        ErrorCode.invalid_txn_state
+        if code is ErrorCode.transaction_abortable and not knows_abortable
+        else code
+    )
 
 
 def _encode(items: Sequence[AddPartitions]) -> dict[str, Any]:
@@ -96,7 +131,10 @@ def _encode(items: Sequence[AddPartitions]) -> dict[str, Any]:
                 "producer_id": item.producer.id,
                 "producer_epoch": item.producer.epoch,
                 "verify_only": item.verify_only,
-                "topics": [{"name": topic, "partitions": numbers} for topic, numbers in by_topic(item.partitions).items()],
+                "topics": [
+                    {"name": topic, "partitions": numbers}
+                    for topic, numbers in by_topic(item.partitions).items()
+                ],
             }
             for item in items
         ]
@@ -104,7 +142,9 @@ def _encode(items: Sequence[AddPartitions]) -> dict[str, Any]:
 
 
 def _decode(response: Fields) -> Iterator[tuple[str, PartitionErrors]]:
-    """Raises ApiError if the whole request was refused, for example because this broker has no permission for the cluster."""
+    """Raises ApiError if the whole request was refused, for example because this broker has no
+    permission for the cluster.
+    """
     if response.error_code:
         raise error_for(response.error_code)
     for result in response.results_by_transaction:
@@ -118,4 +158,9 @@ def _decode(response: Fields) -> Iterator[tuple[str, PartitionErrors]]:
         )
 
 
-ADD_PARTITIONS_TO_TXN: Final = ItemApi(api_key=ApiKey.ADD_PARTITIONS_TO_TXN, key=lambda item: item.transactional_id, encode=_encode, decode=_decode)
+ADD_PARTITIONS_TO_TXN: Final = ItemApi(
+    api_key=ApiKey.ADD_PARTITIONS_TO_TXN,
+    key=lambda item: item.transactional_id,
+    encode=_encode,
+    decode=_decode,
+)

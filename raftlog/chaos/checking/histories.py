@@ -2,25 +2,33 @@
 
 A history can be recorded from any Kafka cluster. It is a file of JSON lines, one for each event:
 
-    {"id": 7, "type": "invoke", "f": "send", "process": "p1", "time_ns": 10, "partition": "orders-0", "value": 42,
+    {"id": 7, "type": "invoke", "f": "send", "process": "p1", "time_ns": 10, "partition":
+    "orders-0", "value": 42,
      "acks": "all", "ordered": true, "idempotent": true}
     {"id": 7, "type": "ok", "time_ns": 25, "offset": 3}
 
-`id` connects the `invoke` of an operation with its end. The end is `ok`, `fail` (it surely did not happen) or `info` (it may have
-happened, for example after a timeout). An operation without an end counts as `info`. `time_ns` never decreases within a history.
-The operations `f` are:
+`id` connects the `invoke` of an operation with its end. The end is `ok`, `fail` (it surely did not
+happen) or `info` (it may have happened, for example after a timeout). An operation without an end
+counts as `info`. `time_ns` never decreases within a history. The operations `f` are:
 
-    send       a value to a partition. Each value, a string or a number, is used once in a history. `ok` has the offset, except
-               with acks=0. `acks` is "all" (the default), "1" or "0". `ordered` means that the sends of this process to a
-               partition must keep their order, `idempotent` that there must be no duplicates. `copy_of` is [partition, offset] of
+    send       a value to a partition. Each value, a string or a number, is used once in a history.
+               `ok` has the offset, except with acks=0. `acks` is "all" (the default), "1" or "0".
+               `ordered` means that the sends of this process to a partition must keep their order,
+               `idempotent` that there must be no duplicates. `copy_of` is [partition, offset] of
                the record that a program has read and copied.
-    poll       `ok` has "records": [[partition, offset, value], ...]. Some consumer must read each partition from its start.
-    reposition the consumer got other partitions or changed its position. Its next poll may start anywhere.
+    poll       `ok` has "records": [[partition, offset, value], ...]. Some consumer must read each
+               partition from its start.
+    reposition the consumer got other partitions or changed its position. Its next poll may start
+    anywhere.
     commit     "group", "offsets": {partition: offset}.
-    committed  reads the offsets of a group. `ok` has "group" and "offsets", with -1 for a partition without an offset.
-    transaction has the sends and commits whose field "transaction" is its `id`. `ok` means that it was committed, `fail` that it was
-               aborted. All reads of its partitions must be read_committed, and reads of its group's offsets must be stable.
-    final_read "partition". `ok` has "records": the whole partition, read after all faults have ended.
+    committed  reads the offsets of a group. `ok` has "group" and "offsets", with -1 for a partition
+               without an offset.
+    transaction has the sends and commits whose field "transaction" is its `id`. `ok` means that it
+    was committed, `fail` that it was
+               aborted. All reads of its partitions must be read_committed, and reads of its group's
+               offsets must be stable.
+    final_read "partition". `ok` has "records": the whole partition, read after all faults have
+    ended.
 
 These anomalies are found, each with the operations that prove it:
 
@@ -29,9 +37,11 @@ These anomalies are found, each with the operations that prove it:
     aborted_read            a record of an aborted transaction was read
     torn_transaction        some records of a transaction were read, and others are missing
     copied_twice            a partition has two copies of a record of another one
-    not_copied              a partition is copied to another one, where one of its records is missing
+    not_copied              a partition is copied to another one, where one of its records is
+                            missing
     duplicate               a record of an idempotent producer has two offsets
-    inconsistent_offset     an offset has two values, or a record has another offset than was acknowledged
+    inconsistent_offset     an offset has two values, or a record has another offset than was
+                            acknowledged
     misordered              records of an ordered process have changed their order
     nonmonotonic_send       a later send of an ordered process got a smaller offset
     nonmonotonic_poll       a consumer went back or read an offset again, without a reposition
@@ -39,8 +49,8 @@ These anomalies are found, each with the operations that prove it:
     group_offset_lost       a group has an offset that was not committed last
     group_offset_moved_back a group has an offset from an earlier commit
 
-Histories of compacted topics can't be checked. Records before the first one of the final read may have been
-deleted, so they are not reported as missing.
+Histories of compacted topics can't be checked. Records before the first one of the final read may
+have been deleted, so they are not reported as missing.
 
 Source: Jepsen's Kafka workload. Its transactions are checked for cycles, those here for atomicity.
 """
@@ -53,9 +63,27 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from raftlog.chaos.checking import transactions
-from raftlog.chaos.checking.operations import FOREVER, OPERATIONS, Anomaly, FinalRead, MalformedHistory, Operation, View, parse
+from raftlog.chaos.checking.operations import (
+    FOREVER,
+    OPERATIONS,
+    Anomaly,
+    FinalRead,
+    MalformedHistory,
+    Operation,
+    View,
+    parse,
+)
 
-__all__ = ["ANOMALIES", "OPERATIONS", "Anomaly", "MalformedHistory", "Operation", "Verdict", "check", "parse"]
+__all__ = [
+    "ANOMALIES",
+    "OPERATIONS",
+    "Anomaly",
+    "MalformedHistory",
+    "Operation",
+    "Verdict",
+    "check",
+    "parse",
+]
 
 ANOMALIES: Final = (
     "lost_write",
@@ -105,11 +133,16 @@ def check(operations: list[Operation]) -> Verdict:
     rank = {kind: position for position, kind in enumerate(ANOMALIES)}
     found.sort(key=lambda anomaly: rank[anomaly.kind])
     acknowledged = sum(1 for operation in view.sends if operation.outcome == "ok")
-    return Verdict(tuple(found), len(operations), acknowledged, sum(len(at) for at in view.read.values()))
+    return Verdict(
+        tuple(found), len(operations), acknowledged, sum(len(at) for at in view.read.values())
+    )
 
 
 def _lost_writes(view: View) -> Iterator[Anomaly]:
-    values_read = {partition: {value for at in offsets.values() for value in at} for partition, offsets in view.read.items()}
+    values_read = {
+        partition: {value for at in offsets.values() for value in at}
+        for partition, offsets in view.read.items()
+    }
     reported: set[tuple[str, Any]] = set()
     for send in view.sends:
         partition, value = send.fields["partition"], send.fields["value"]
@@ -117,35 +150,69 @@ def _lost_writes(view: View) -> Iterator[Anomaly]:
             continue
         offset = send.fields.get("offset", -1)
         highest = max(view.read.get(partition, {}), default=-1)
-        missing = _first_without(view.finals.get(partition, ()), value, offset, since_ns=send.end_ns)
+        missing = _first_without(
+            view.finals.get(partition, ()), value, offset, since_ns=send.end_ns
+        )
         if missing is not None:
             reported.add((partition, value))
-            message = f"{value} was acknowledged at {partition}@{offset}, and the final read did not find it"
+            message = (
+                f"{value} was acknowledged at {partition}@{offset}, "
+                "and the final read did not find it"
+            )
             yield Anomaly("lost_write", message, (send, missing.operation))
-        elif value not in values_read.get(partition, ()) and 0 <= offset <= highest and partition not in view.finals:
+        elif (
+            value not in values_read.get(partition, ())
+            and 0 <= offset <= highest
+            and partition not in view.finals
+        ):
             passed = next(iter(view.read[partition][highest].values()))
-            yield Anomaly("lost_write", f"{value} was acknowledged at {partition}@{offset}; {highest} was read, it was not", (send, passed))
+            yield Anomaly(
+                "lost_write",
+                f"{value} was acknowledged at {partition}@{offset}; {highest} was read, it was not",
+                (send, passed),
+            )
     yield from _vanished(view, reported)
 
 
-def _first_without(finals: Iterable[FinalRead], value: Any, offset: int, *, since_ns: float) -> FinalRead | None:
-    """Return the first final read after `since_ns` that lacks the value, or None. `offset` is -1 if unknown."""
+def _first_without(
+    finals: Iterable[FinalRead], value: Any, offset: int, *, since_ns: float
+) -> FinalRead | None:
+    """Return the first final read after `since_ns` that lacks the value, or None.
+
+    `offset` is -1 if unknown.
+    """
     for final in finals:
-        if since_ns < final.operation.start_ns and value not in final.values.values() and (offset < 0 or final.lacks(offset, value)):
+        if (
+            since_ns < final.operation.start_ns
+            and value not in final.values.values()
+            and (offset < 0 or final.lacks(offset, value))
+        ):
             return final
     return None
 
 
 def _vanished(view: View, reported: set[tuple[str, Any]]) -> Iterator[Anomaly]:
-    """Find records that a consumer has read and that are missing at the end. Only committed records can be read."""
+    """Find records that a consumer has read and that are missing at the end.
+
+    Only committed records can be read.
+    """
     for partition, finals in view.finals.items():
         for offset, value, reader in view.log(partition):
             if reader.f == "final_read" or (partition, value) in reported:
                 continue
             for final in finals:
-                if reader.end_ns < final.operation.start_ns and offset not in final.values and final.lacks(offset, value):
-                    message = f"{value} was read at {partition}@{offset}, and the final read did not find it"
-                    sends = [send] if (send := view.send_of.get((partition, value))) is not None else []
+                if (
+                    reader.end_ns < final.operation.start_ns
+                    and offset not in final.values
+                    and final.lacks(offset, value)
+                ):
+                    message = (
+                        f"{value} was read at {partition}@{offset}, "
+                        "and the final read did not find it"
+                    )
+                    sends = (
+                        [send] if (send := view.send_of.get((partition, value))) is not None else []
+                    )
                     yield Anomaly("lost_write", message, (*sends, reader, final.operation))
                     break
 
@@ -155,11 +222,23 @@ def _unwritten_reads(view: View) -> Iterator[Anomaly]:
         for offset, value, reader in view.log(partition):
             send = view.send_of.get((partition, value))
             if send is None:
-                yield Anomaly("unwritten_read", f"{partition}@{offset} gave {value}, which nobody sent there", (reader,))
+                yield Anomaly(
+                    "unwritten_read",
+                    f"{partition}@{offset} gave {value}, which nobody sent there",
+                    (reader,),
+                )
             elif send.outcome == "fail" and "transaction" in send.fields:
-                yield Anomaly("aborted_read", f"{partition}@{offset} gave {value} of an aborted transaction", (send, reader))
+                yield Anomaly(
+                    "aborted_read",
+                    f"{partition}@{offset} gave {value} of an aborted transaction",
+                    (send, reader),
+                )
             elif send.outcome == "fail":
-                yield Anomaly("unwritten_read", f"{partition}@{offset} gave {value}, whose send was refused", (send, reader))
+                yield Anomaly(
+                    "unwritten_read",
+                    f"{partition}@{offset} gave {value}, whose send was refused",
+                    (send, reader),
+                )
 
 
 def _duplicates(view: View) -> Iterator[Anomaly]:
@@ -167,9 +246,18 @@ def _duplicates(view: View) -> Iterator[Anomaly]:
         first: dict[Any, tuple[int, Operation]] = {}
         for offset, value, reader in view.log(partition):
             send = view.send_of.get((partition, value))
-            if value in first and first[value][0] != offset and send is not None and send.fields.get("idempotent"):
+            if (
+                value in first
+                and first[value][0] != offset
+                and send is not None
+                and send.fields.get("idempotent")
+            ):
                 earlier_offset, earlier = first[value]
-                yield Anomaly("duplicate", f"{value} stands at {partition}@{earlier_offset} and @{offset}", (send, earlier, reader))
+                yield Anomaly(
+                    "duplicate",
+                    f"{value} stands at {partition}@{earlier_offset} and @{offset}",
+                    (send, earlier, reader),
+                )
             first.setdefault(value, (offset, reader))
 
 
@@ -177,14 +265,25 @@ def _inconsistent_offsets(view: View) -> Iterator[Anomaly]:
     for partition, offsets in view.read.items():
         for offset, readers in offsets.items():
             if len(readers) > 1:
-                yield Anomaly("inconsistent_offset", f"{partition}@{offset} gave {sorted(map(str, readers))}", tuple(readers.values()))
+                yield Anomaly(
+                    "inconsistent_offset",
+                    f"{partition}@{offset} gave {sorted(map(str, readers))}",
+                    tuple(readers.values()),
+                )
     for send in view.sends:
         offset = send.fields.get("offset", -1)
-        readers = view.read.get(send.fields["partition"], {}).get(offset, {}) if send.outcome == "ok" and offset >= 0 else {}
+        readers = (
+            view.read.get(send.fields["partition"], {}).get(offset, {})
+            if send.outcome == "ok" and offset >= 0
+            else {}
+        )
         if send.fields.get("acks", "all") != "all" or send.outcome != "ok" or offset < 0:
             continue
         if readers and send.fields["value"] not in readers:
-            message = f"{send.fields['value']} was acknowledged at {send.fields['partition']}@{offset}, which gave {sorted(map(str, readers))}"
+            message = (
+                f"{send.fields['value']} was acknowledged at {send.fields['partition']}@{offset}, "
+                f"which gave {sorted(map(str, readers))}"
+            )
             yield Anomaly("inconsistent_offset", message, (send, *readers.values()))
         elif not readers:
             yield from _elsewhere(view, send, offset)
@@ -194,7 +293,11 @@ def _elsewhere(view: View, send: Operation, offset: int) -> Iterator[Anomaly]:
     """Find a record that has another offset than was acknowledged."""
     partition, value = send.fields["partition"], send.fields["value"]
     for final in view.finals.get(partition, ()):
-        if send.end_ns < final.operation.start_ns and final.lacks(offset, value) and value in final.values.values():
+        if (
+            send.end_ns < final.operation.start_ns
+            and final.lacks(offset, value)
+            and value in final.values.values()
+        ):
             found = next(at for at, other in final.values.items() if other == value)
             message = f"{value} was acknowledged at {partition}@{offset}, and stands at @{found}"
             yield Anomaly("inconsistent_offset", message, (send, final.operation))
@@ -213,7 +316,10 @@ def _misordered(view: View) -> Iterator[Anomaly]:
             seen.add(value)
             before = newest.get(send.process)
             if before is not None and view.position[send.id] < view.position[before.id]:
-                message = f"{send.process} sent {value} before {before.fields['value']}, but it stands behind it at {partition}@{offset}"
+                message = (
+                    f"{send.process} sent {value} before {before.fields['value']}, "
+                    f"but it stands behind it at {partition}@{offset}"
+                )
                 yield Anomaly("misordered", message, (send, before, reader))
             newest[send.process] = send
 
@@ -227,7 +333,10 @@ def _nonmonotonic_sends(view: View) -> Iterator[Anomaly]:
         key = (send.process, send.fields["partition"])
         before = newest.get(key)
         if before is not None and offset <= before.fields["offset"]:
-            message = f"{send.process} was told {key[1]}@{before.fields['offset']}, and then @{offset} for a later send"
+            message = (
+                f"{send.process} was told {key[1]}@{before.fields['offset']}, "
+                f"and then @{offset} for a later send"
+            )
             yield Anomaly("nonmonotonic_send", message, (before, send))
         newest[key] = send
 
@@ -248,7 +357,9 @@ def _polls_out_of_step(view: View) -> Iterator[Anomaly]:
             position[key] = (offset, operation)
 
 
-def _step(view: View, partition: str, before: tuple[int, Operation], now: tuple[int, Operation]) -> Iterator[Anomaly]:
+def _step(
+    view: View, partition: str, before: tuple[int, Operation], now: tuple[int, Operation]
+) -> Iterator[Anomaly]:
     if now[0] <= before[0]:
         message = f"{now[1].process} read {partition}@{now[0]} after @{before[0]}"
         yield Anomaly("nonmonotonic_poll", message, (before[1], now[1]))
@@ -256,13 +367,18 @@ def _step(view: View, partition: str, before: tuple[int, Operation], now: tuple[
     for skipped in range(before[0] + 1, now[0]):
         if skipped in view.read[partition]:
             other = next(iter(view.read[partition][skipped].values()))
-            message = f"{now[1].process} went from {partition}@{before[0]} to @{now[0]}, but @{skipped} exists"
+            message = (
+                f"{now[1].process} went from {partition}@{before[0]} to @{now[0]}, "
+                f"but @{skipped} exists"
+            )
             yield Anomaly("poll_skip", message, (before[1], now[1], other))
             return
 
 
 def _group_offsets(view: View) -> Iterator[Anomaly]:
-    """Check that each read of a group's offset returns the last commit, or one that was in progress."""
+    """Check that each read of a group's offset returns the last commit, or one that was in
+    progress.
+    """
     commits: dict[tuple[str, str], list[tuple[Operation, int]]] = defaultdict(list)
     reads: dict[tuple[str, str], list[tuple[Operation, int]]] = defaultdict(list)
     for operation in view.operations:
@@ -278,29 +394,57 @@ def _group_offsets(view: View) -> Iterator[Anomaly]:
                 yield anomaly
 
 
-def _ends_of(commits: list[tuple[Operation, int]], reads: list[tuple[Operation, int]]) -> dict[int, float]:
-    """Return the latest time at which each commit took effect. If its outcome is unknown, that is the first read of its offset."""
+def _ends_of(
+    commits: list[tuple[Operation, int]], reads: list[tuple[Operation, int]]
+) -> dict[int, float]:
+    """Return the latest time at which each commit took effect.
+
+    If its outcome is unknown, that is the first read of its offset.
+    """
     first_seen_ns: dict[int, float] = {}
     for read, offset in reads:
         first_seen_ns[offset] = min(read.end_ns, first_seen_ns.get(offset, FOREVER))
     times = Counter(offset for _, offset in commits)
-    return {commit.id: min(commit.end_ns, first_seen_ns.get(offset, FOREVER)) if times[offset] == 1 else commit.end_ns for commit, offset in commits}
+    return {
+        commit.id: min(commit.end_ns, first_seen_ns.get(offset, FOREVER))
+        if times[offset] == 1
+        else commit.end_ns
+        for commit, offset in commits
+    }
 
 
-def _judge_committed(read: Operation, partition: str, offset: int, commits: list[tuple[Operation, int]], ends_ns: dict[int, float]) -> Anomaly | None:
+def _judge_committed(
+    read: Operation,
+    partition: str,
+    offset: int,
+    commits: list[tuple[Operation, int]],
+    ends_ns: dict[int, float],
+) -> Anomaly | None:
     settled = [(commit, value) for commit, value in commits if ends_ns[commit.id] < read.start_ns]
     begun = {value for commit, value in commits if commit.start_ns < read.end_ns}
     if not settled:
         if offset == -1 or offset in begun:
             return None
         return Anomaly(
-            "group_offset_lost", f"{read.process} was told {partition}@{offset} of group {read.fields['group']}, which nobody committed", (read,)
+            "group_offset_lost",
+            (
+                f"{read.process} was told {partition}@{offset} of group {read.fields['group']}, "
+                "which nobody committed"
+            ),
+            (read,),
         )
     latest_start_ns = max(commit.start_ns for commit, _ in settled)
-    allowed = {value for commit, value in commits if commit.start_ns < read.end_ns and ends_ns[commit.id] >= latest_start_ns}
+    allowed = {
+        value
+        for commit, value in commits
+        if commit.start_ns < read.end_ns and ends_ns[commit.id] >= latest_start_ns
+    }
     if offset in allowed:
         return None
     newest, value = max(settled, key=lambda pair: pair[0].start_ns)
     kind = "group_offset_moved_back" if 0 <= offset < value else "group_offset_lost"
-    message = f"group {read.fields['group']} had committed {partition}@{value}, and {read.process} was told {offset}"
+    message = (
+        f"group {read.fields['group']} had committed {partition}@{value}, "
+        f"and {read.process} was told {offset}"
+    )
     return Anomaly(kind, message, (newest, read))

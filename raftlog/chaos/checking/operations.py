@@ -1,4 +1,7 @@
-"""The operations of a recorded history, and how they are read from its lines. `histories.py` describes the format."""
+"""The operations of a recorded history, and how they are read from its lines.
+
+`histories.py` describes the format.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,15 @@ from typing import Any, Final
 
 from raftlog.errors import RaftlogError
 
-OPERATIONS: Final = ("send", "poll", "reposition", "commit", "committed", "transaction", "final_read")
+OPERATIONS: Final = (
+    "send",
+    "poll",
+    "reposition",
+    "commit",
+    "committed",
+    "transaction",
+    "final_read",
+)
 FOREVER: Final = float("inf")
 
 
@@ -31,7 +42,9 @@ class Operation:
     fields: dict[str, Any] = field(default_factory=dict)
 
     def describe(self) -> str:
-        detail = ", ".join(f"{name}={value}" for name, value in self.fields.items() if name != "records")
+        detail = ", ".join(
+            f"{name}={value}" for name, value in self.fields.items() if name != "records"
+        )
         return f"#{self.id} {self.process} {self.f} {self.outcome} [{detail}]"
 
 
@@ -63,7 +76,9 @@ def _take_event(operations: dict[int, Operation], event: dict[str, Any]) -> None
     if kind == "invoke":
         if identity in operations:
             raise ValueError(f"operation {identity} is invoked twice")
-        operation = operations[identity] = Operation(identity, event.pop("f"), str(event.pop("process")), time_ns, fields=event)
+        operation = operations[identity] = Operation(
+            identity, event.pop("f"), str(event.pop("process")), time_ns, fields=event
+        )
         if operation.f not in OPERATIONS:
             raise ValueError(f"there is no operation {operation.f!r}")
         _validate(operation)
@@ -73,7 +88,9 @@ def _take_event(operations: dict[int, Operation], event: dict[str, Any]) -> None
     operation = operations[identity]
     operation.outcome = kind
     operation.end_ns = FOREVER if kind == "info" else time_ns
-    operation.fields.update({name: value for name, value in event.items() if name not in ("f", "process")})
+    operation.fields.update(
+        {name: value for name, value in event.items() if name not in ("f", "process")}
+    )
     _validate(operation)
 
 
@@ -116,7 +133,9 @@ class FinalRead:
     values: dict[int, Any]
 
     def lacks(self, offset: int, value: Any) -> bool:
-        """True if `value` is missing at `offset`, and was not deleted together with everything before it."""
+        """True if `value` is missing at `offset`, and was not deleted together with everything
+        before it.
+        """
         return self.values.get(offset) != value and offset >= min(self.values, default=0)
 
 
@@ -126,8 +145,13 @@ class View:
     def __init__(self, operations: list[Operation]) -> None:
         self.operations = operations
         self.sends = [operation for operation in operations if operation.f == "send"]
-        self.send_of = {(send.fields["partition"], send.fields["value"]): send for send in self.sends}
-        self.read: dict[str, dict[int, dict[Any, Operation]]] = defaultdict(lambda: defaultdict(dict))  # partition, offset, value: reader
+        self.send_of = {
+            (send.fields["partition"], send.fields["value"]): send for send in self.sends
+        }
+        # partition, offset, value: reader
+        self.read: dict[str, dict[int, dict[Any, Operation]]] = defaultdict(
+            lambda: defaultdict(dict)
+        )
         self.position = {operation.id: number for number, operation in enumerate(operations)}
         self.finals: dict[str, list[FinalRead]] = defaultdict(list)
         for operation in operations:
@@ -136,7 +160,10 @@ class View:
                     self.read[partition][offset].setdefault(value, operation)
             if operation.f == "final_read" and operation.outcome == "ok":
                 self.finals[operation.fields["partition"]].append(
-                    FinalRead(operation, {offset: value for _, offset, value in self.records_of(operation)})
+                    FinalRead(
+                        operation,
+                        {offset: value for _, offset, value in self.records_of(operation)},
+                    )
                 )
 
     @staticmethod
@@ -144,7 +171,9 @@ class View:
         yield from operation.fields.get("records", ())
 
     def log(self, partition: str) -> Iterator[tuple[int, Any, Operation]]:
-        """Yield everything that was read from a partition, in the order of offsets, as (offset, value, operation)."""
+        """Yield everything that was read from a partition, in the order of offsets, as (offset,
+        value, operation).
+        """
         for offset in sorted(self.read[partition]):
             for value, reader in self.read[partition][offset].items():
                 yield offset, value, reader

@@ -1,6 +1,7 @@
 """Checks the transactions of a history. `histories.py` describes the format and the anomalies.
 
-`settle` gives each write and offset commit the outcome of its transaction, so that the checks of single operations apply to them too.
+`settle` gives each write and offset commit the outcome of its transaction, so that the checks of
+single operations apply to them too.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from raftlog.chaos.checking.operations import FOREVER, Anomaly, Operation, View
 
 
 def settle(view: View) -> tuple[View, list[Anomaly]]:
-    """Return the history with the outcomes of its transactions, and the transactions that are only partly visible.
+    """Return the history with the outcomes of its transactions, and the transactions that are only
+    partly visible.
 
     If the client does not know the outcome, the reads tell it.
     """
@@ -21,17 +23,27 @@ def settle(view: View) -> tuple[View, list[Anomaly]]:
     for operation in view.operations:
         if "transaction" in operation.fields:
             parts[operation.fields["transaction"]].append(operation)
-    reader_of = {(partition, value): reader for partition in view.read for _, value, reader in view.log(partition)}
+    reader_of = {
+        (partition, value): reader
+        for partition in view.read
+        for _, value, reader in view.log(partition)
+    }
     settled: dict[int, Operation] = {}
     torn: list[Anomaly] = []
     for transaction in view.operations:
         if transaction.f != "transaction":
             continue
-        sends = [part for part in parts[transaction.id] if part.f == "send" and part.outcome != "fail"]
+        sends = [
+            part for part in parts[transaction.id] if part.f == "send" and part.outcome != "fail"
+        ]
         outcome, end_ns = transaction.outcome, transaction.end_ns
         lost: set[int] = set()
         if outcome == "info":
-            readers = [(reader, send) for send in sends if (reader := reader_of.get((send.fields["partition"], send.fields["value"])))]
+            readers = [
+                (reader, send)
+                for send in sends
+                if (reader := reader_of.get((send.fields["partition"], send.fields["value"])))
+            ]
             missing = [send for send in sends if _is_missing(view, send)]
             if readers:
                 outcome, end_ns = "ok", min(reader.end_ns for reader, _ in readers)
@@ -42,26 +54,42 @@ def settle(view: View) -> tuple[View, list[Anomaly]]:
         for part in parts[transaction.id]:
             if part.outcome != "fail":
                 own = "info" if part.id in lost else outcome
-                settled[part.id] = dataclasses.replace(part, outcome=own, end_ns=FOREVER if own == "info" else end_ns)
+                settled[part.id] = dataclasses.replace(
+                    part, outcome=own, end_ns=FOREVER if own == "info" else end_ns
+                )
     return View([settled.get(operation.id, operation) for operation in view.operations]), torn
 
 
 def _is_missing(view: View, send: Operation) -> bool:
     """True if a final read does not have the record, and its place in the log was not deleted."""
     value, offset = send.fields["value"], send.fields.get("offset", -1)
-    return any(value not in final.values.values() and final.lacks(offset, value) for final in view.finals.get(send.fields["partition"], ()))
+    return any(
+        value not in final.values.values() and final.lacks(offset, value)
+        for final in view.finals.get(send.fields["partition"], ())
+    )
 
 
-def _torn(transaction: Operation, reader: Operation, read: Operation, missing: Operation) -> Anomaly:
+def _torn(
+    transaction: Operation, reader: Operation, read: Operation, missing: Operation
+) -> Anomaly:
     names = [f"{send.fields['value']} in {send.fields['partition']}" for send in (read, missing)]
     return Anomaly(
-        "torn_transaction", f"{names[0]} was read, but {names[1]} of the same transaction is missing", (transaction, read, reader, missing)
+        "torn_transaction",
+        f"{names[0]} was read, but {names[1]} of the same transaction is missing",
+        (transaction, read, reader, missing),
     )
 
 
 def copies(view: View) -> Iterator[Anomaly]:
-    """Compare partitions with their copies, as the final reads show them. A partition may have copies in several others."""
-    pairs = {(send.fields["copy_of"][0], send.fields["partition"]) for send in view.sends if "copy_of" in send.fields}
+    """Compare partitions with their copies, as the final reads show them.
+
+    A partition may have copies in several others.
+    """
+    pairs = {
+        (send.fields["copy_of"][0], send.fields["partition"])
+        for send in view.sends
+        if "copy_of" in send.fields
+    }
     for original, partition in sorted(pairs):
         if original in view.finals and partition in view.finals:
             yield from _compare(view, original, partition)
@@ -77,10 +105,20 @@ def _compare(view: View, original: str, partition: str) -> Iterator[Anomaly]:
             continue
         offset = send.fields["copy_of"][1]
         if offset in copied:
-            yield Anomaly("copied_twice", f"{original}@{offset} was copied twice to {partition}", (copied[offset], send, final.operation))
+            yield Anomaly(
+                "copied_twice",
+                f"{original}@{offset} was copied twice to {partition}",
+                (copied[offset], send, final.operation),
+            )
         elif copied and offset < (newest := max(copied)):
-            message = f"the copy of {original}@{offset} stands behind that of @{newest} in {partition}"
+            message = (
+                f"the copy of {original}@{offset} stands behind that of @{newest} in {partition}"
+            )
             yield Anomaly("misordered", message, (copied[newest], send, final.operation))
         copied.setdefault(offset, send)
     for offset in sorted(view.finals[original][0].values.keys() - copied.keys()):
-        yield Anomaly("not_copied", f"{original}@{offset} has no copy in {partition}", (view.finals[original][0].operation, final.operation))
+        yield Anomaly(
+            "not_copied",
+            f"{original}@{offset} has no copy in {partition}",
+            (view.finals[original][0].operation, final.operation),
+        )

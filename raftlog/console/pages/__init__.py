@@ -1,4 +1,8 @@
-"""The pages of the console. Each module has its `ROUTES` and, if it stands in the navigation, its `TAB`: the name and the address."""
+"""The pages of the console.
+
+Each module has its `ROUTES` and, if it stands in the navigation, its `TAB`: the name and the
+address.
+"""
 
 from __future__ import annotations
 
@@ -26,5 +30,18 @@ from . import (
 )
 
 TOPICS: Final = (topics, topic_summary, records, record, readers, topic_settings, topic_changes)
-PAGES: Final = (overview, broker, *TOPICS, sql, groups, group, deliveries, schemas, users, acls, quotas, transactions)
+PAGES: Final = (
+    overview,
+    broker,
+    *TOPICS,
+    sql,
+    groups,
+    group,
+    deliveries,
+    schemas,
+    users,
+    acls,
+    quotas,
+    transactions,
+)
 TABS: Final = tuple(page.TAB for page in PAGES if hasattr(page, "TAB"))

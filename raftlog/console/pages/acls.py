@@ -19,9 +19,27 @@ from ..lists import Column, listed
 from ..page import done, fields_of, form_of, linked, render
 
 PATH: Final = "/access/acls"
-TYPES: Final = {"topic": "topics", "group": "groups", "transactional-id": "transactional_ids", "cluster": "cluster"}  # With Admin's arguments.
-USUAL: Final = ("read", "write", "create", "delete", "alter", "describe", "describe-configs", "alter-configs", "all")
-COLUMNS: Final = {"name": Column("User", lambda row: (row.user, row.resource_type, row.resource_name))}
+# With Admin's arguments.
+TYPES: Final = {
+    "topic": "topics",
+    "group": "groups",
+    "transactional-id": "transactional_ids",
+    "cluster": "cluster",
+}
+USUAL: Final = (
+    "read",
+    "write",
+    "create",
+    "delete",
+    "alter",
+    "describe",
+    "describe-configs",
+    "alter-configs",
+    "all",
+)
+COLUMNS: Final = {
+    "name": Column("User", lambda row: (row.user, row.resource_type, row.resource_name))
+}
 
 
 def resource_of(kind: str, name: str) -> dict[str, Any]:
@@ -38,13 +56,34 @@ def permission_in(fields: Mapping[str, str]) -> Literal["allow", "deny"]:
 async def acls(request: Request) -> Response:
     given = {name: request.query_params.get(name, "").strip() for name in ("user", "type", "name")}
     kinds = [given["type"]] if given["type"] else [kind for kind in TYPES if kind != "cluster"]
-    resources = {key: value for kind in kinds if given["name"] or kind == "cluster" for key, value in resource_of(kind, given["name"]).items()}
-    found = await seen(request, ("acls", *given.values()), lambda brokers: connect(AclAdmin, brokers).list_acls(given["user"] or None, **resources))
+    resources = {
+        key: value
+        for kind in kinds
+        if given["name"] or kind == "cluster"
+        for key, value in resource_of(kind, given["name"]).items()
+    }
+    found = await seen(
+        request,
+        ("acls", *given.values()),
+        lambda brokers: connect(AclAdmin, brokers).list_acls(given["user"] or None, **resources),
+    )
     reason = found if isinstance(found, Hidden) else None
-    rows = [] if isinstance(found, Hidden) else [row for row in found if resources or given["type"] in ("", row.resource_type)]
+    rows = (
+        []
+        if isinstance(found, Hidden)
+        else [row for row in found if resources or given["type"] in ("", row.resource_type)]
+    )
     listing = listed(request, rows, COLUMNS, name=lambda row: f"{row.user} {row.resource_name}")
     return render(
-        request, "pages/acls.html", tab="ACLs", listing=listing, given=given, reason=reason, types=TYPES, usual=USUAL, operations=OPERATIONS
+        request,
+        "pages/acls.html",
+        tab="ACLs",
+        listing=listing,
+        given=given,
+        reason=reason,
+        types=TYPES,
+        usual=USUAL,
+        operations=OPERATIONS,
     )
 
 
@@ -53,30 +92,51 @@ async def change(request: Request) -> Response:
     fields = await fields_of(request)
     given = dict(fields)
     path = PATH + linked(request)
-    user, kind, name, host = (given.get(key, "").strip() for key in ("user", "type", "name", "host"))
-    operations, permission = [value for key, value in fields if key == "operation"], permission_in(given)
+    user, kind, name, host = (
+        given.get(key, "").strip() for key in ("user", "type", "name", "host")
+    )
+    operations, permission = (
+        [value for key, value in fields if key == "operation"],
+        permission_in(given),
+    )
     if not user or not operations:
-        return done(path, problem="name a user, or * for everybody, and choose at least one operation")
+        return done(
+            path, problem="name a user, or * for everybody, and choose at least one operation"
+        )
 
     def do(brokers: Brokers) -> None:
-        connect(AclAdmin, brokers).create_acls(user, operations=operations, permission=permission, host=host or None, **resource_of(kind, name))
+        connect(AclAdmin, brokers).create_acls(
+            user,
+            operations=operations,
+            permission=permission,
+            host=host or None,
+            **resource_of(kind, name),
+        )
 
     verb = "may" if permission == "allow" else "may not"
-    return await changed(request, path, f"{user} {verb} {', '.join(operations)}: {resource_text(kind, name)}", do)
+    return await changed(
+        request, path, f"{user} {verb} {', '.join(operations)}: {resource_text(kind, name)}", do
+    )
 
 
 async def remove(request: Request) -> Response:
     """Remove one ACL."""
     row = await form_of(request)
-    user, operation, kind, name, host = (row.get(key, "") for key in ("user", "operation", "type", "name", "host"))
+    user, operation, kind, name, host = (
+        row.get(key, "") for key in ("user", "operation", "type", "name", "host")
+    )
     permission = permission_in(row)
 
     def do(brokers: Brokers) -> None:
-        if not connect(AclAdmin, brokers).delete_acls(user, operations=operation, permission=permission, host=host, **resource_of(kind, name)):
+        if not connect(AclAdmin, brokers).delete_acls(
+            user, operations=operation, permission=permission, host=host, **resource_of(kind, name)
+        ):
             raise ClientError("this ACL was removed before")
 
     path = PATH + (f"?user={user}" if row.get("back") else "")
-    return await changed(request, path, f"removed: {user} {permission} {operation} {resource_text(kind, name)}", do)
+    return await changed(
+        request, path, f"removed: {user} {permission} {operation} {resource_text(kind, name)}", do
+    )
 
 
 ROUTES: Final = (

@@ -1,4 +1,6 @@
-"""One broker: its log directories and their damage, its replicas, and the settings that differ from their defaults."""
+"""One broker: its log directories and their damage, its replicas, and the settings that differ from
+their defaults.
+"""
 
 from __future__ import annotations
 
@@ -43,25 +45,55 @@ COLUMNS: Final = {
 
 async def broker(request: Request) -> Response:
     cluster, wanted = cluster_of(request), request.path_params["broker"]
-    node = next((node for node in (await survey_of(cluster)).nodes if node.is_broker and str(node.node_id) == wanted), None)
+    node = next(
+        (
+            node
+            for node in (await survey_of(cluster)).nodes
+            if node.is_broker and str(node.node_id) == wanted
+        ),
+        None,
+    )
     if node is None:
         raise ClientError(f"no such broker: {wanted}")
     directories, configs, scrubs = None, None, None
     if node.is_up:
         directories, configs, scrubs = await asyncio.gather(
-            if_possible(cluster.known(("directories", wanted), lambda brokers: directories_of(brokers, node.node_id, None, is_patient=False))),
-            if_possible(cluster.known(("broker settings", wanted), changed_configs, node.node_id, fresh_s=FRESH_S)),
-            if_possible(cluster.known(("scrubs", wanted), scrub_report, node.node_id, fresh_s=FRESH_S)),
+            if_possible(
+                cluster.known(
+                    ("directories", wanted),
+                    lambda brokers: directories_of(brokers, node.node_id, None, is_patient=False),
+                )
+            ),
+            if_possible(
+                cluster.known(
+                    ("broker settings", wanted), changed_configs, node.node_id, fresh_s=FRESH_S
+                )
+            ),
+            if_possible(
+                cluster.known(("scrubs", wanted), scrub_report, node.node_id, fresh_s=FRESH_S)
+            ),
         )
-    sizes = {(each.topic, each.partition): each.size_bytes for directory in directories or () for each in directory.replicas if not each.is_future}
-    replicas = [row._replace(size_bytes=sizes.get(row[:2])) for row in await cluster.known(("replicas", wanted), replicas_of, node.node_id)]
+    sizes = {
+        (each.topic, each.partition): each.size_bytes
+        for directory in directories or ()
+        for each in directory.replicas
+        if not each.is_future
+    }
+    replicas = [
+        row._replace(size_bytes=sizes.get(row[:2]))
+        for row in await cluster.known(("replicas", wanted), replicas_of, node.node_id)
+    ]
     disks = () if scrubs is None else scrubs.disks
-    repairs = sorted((repair for disk in disks for repair in disk.repairs), key=lambda repair: -repair.time_ms)
+    repairs = sorted(
+        (repair for disk in disks for repair in disk.repairs), key=lambda repair: -repair.time_ms
+    )
     return render(
         request,
         "pages/broker.html",
         node=node,
-        memory_bytes=(await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}).get(node.node_id),
+        memory_bytes=(
+            await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}
+        ).get(node.node_id),
         directories=directories,
         scrubs=scrubs,
         checked_ms={disk.path: disk.checked_ms for disk in disks},
@@ -74,7 +106,11 @@ async def broker(request: Request) -> Response:
 def replicas_of(brokers: Brokers, node_id: int) -> list[Replica]:
     """Return the replicas of the topics that the user may see. Raises ClientError."""
     return sorted(
-        Replica(topic.name, each.partition_index, ROLES[1 if each.leader_id == node_id else 2 if node_id in each.isr_nodes else 0])
+        Replica(
+            topic.name,
+            each.partition_index,
+            ROLES[1 if each.leader_id == node_id else 2 if node_id in each.isr_nodes else 0],
+        )
         for topic in brokers.retry(brokers.metadata).topics
         for each in topic.partitions
         if node_id in each.replica_nodes
@@ -83,7 +119,11 @@ def replicas_of(brokers: Brokers, node_id: int) -> list[Replica]:
 
 def changed_configs(brokers: Brokers, node_id: int) -> list[Config]:
     """Raises ClientError."""
-    return [config for config in connect(ConfigAdmin, brokers).describe_configs(BROKER, node_id).values() if config.source != "default"]
+    return [
+        config
+        for config in connect(ConfigAdmin, brokers).describe_configs(BROKER, node_id).values()
+        if config.source != "default"
+    ]
 
 
 ROUTES: Final = (Route("/brokers/{broker}", broker),)

@@ -1,6 +1,7 @@
 """How a share group gets its records, and the records that it has given up.
 
-Kafka's protocol tells neither the deliveries of a group nor those of an unfinished record. The metrics of raftlog's nodes have the former.
+Kafka's protocol tells neither the deliveries of a group nor those of an unfinished record. The
+metrics of raftlog's nodes have the former.
 """
 
 from __future__ import annotations
@@ -34,7 +35,11 @@ HEADER_CHARS_MAX: Final = 300
 
 
 class Letter(NamedTuple):
-    """A dead letter. `about` has its headers without their prefix: `topic`, `partition`, `offset`, `delivery.count` and `message`."""
+    """A dead letter.
+
+    `about` has its headers without their prefix: `topic`, `partition`, `offset`, `delivery.count`
+    and `message`.
+    """
 
     record: Consumed
     about: Mapping[str, str]
@@ -42,13 +47,22 @@ class Letter(NamedTuple):
 
 async def deliveries(request: Request) -> Response:
     name, cluster = name_of(request, "group"), cluster_of(request)
-    group = (await progress_of(request, name)).group  # This also checks that the user may see the group.
+    # This also checks that the user may see the group.
+    group = (await progress_of(request, name)).group
     if group.type != SHARE:
         raise InvalidArgument(f"{name} is not a share group")
-    configs = await if_possible(cluster.known(("group settings", name), configs_of, name, fresh_s=FRESH_S))
+    configs = await if_possible(
+        cluster.known(("group settings", name), configs_of, name, fresh_s=FRESH_S)
+    )
     topic, found, problem = (configs or {}).get("errors.deadletterqueue.topic.name"), None, ""
     try:
-        found = await cluster.known(("letters", name, topic), read_letters, name, topic, fresh_s=FRESH_S) if topic else None
+        found = (
+            await cluster.known(
+                ("letters", name, topic), read_letters, name, topic, fresh_s=FRESH_S
+            )
+            if topic
+            else None
+        )
     except ClientError as error:
         problem = str(error)
     return render(
@@ -57,7 +71,9 @@ async def deliveries(request: Request) -> Response:
         name=name,
         tab="",
         found=group,
-        counts=await if_possible(cluster.known(("deliveries", name), deliveries_of, name, fresh_s=FRESH_S)),
+        counts=await if_possible(
+            cluster.known(("deliveries", name), deliveries_of, name, fresh_s=FRESH_S)
+        ),
         configs=configs,
         topic=topic,
         letters=[letter_of(record) for record in found.records] if found else [],
@@ -68,11 +84,17 @@ async def deliveries(request: Request) -> Response:
 
 def configs_of(brokers: Brokers, name: str) -> dict[str, str | None]:
     """Raises ClientError."""
-    return {config.name: config.value for config in connect(ConfigAdmin, brokers).describe_configs("group", name).values()}
+    return {
+        config.name: config.value
+        for config in connect(ConfigAdmin, brokers).describe_configs("group", name).values()
+    }
 
 
 def read_letters(brokers: Brokers, group: str, topic: str) -> Found:
-    """Return the newest dead letters of a group, without their keys and values. Raises ClientError."""
+    """Return the newest dead letters of a group, without their keys and values.
+
+    Raises ClientError.
+    """
     own = (f"{HEADER}group", group.encode())
     return read_page(
         brokers.session,
@@ -86,7 +108,11 @@ def read_letters(brokers: Brokers, group: str, topic: str) -> Found:
 
 
 def letter_of(record: Consumed) -> Letter:
-    texts = {name.removeprefix(HEADER): value.decode(errors="replace") for name, value in record.headers if name.startswith(HEADER) and value}
+    texts = {
+        name.removeprefix(HEADER): value.decode(errors="replace")
+        for name, value in record.headers
+        if name.startswith(HEADER) and value
+    }
     return Letter(record, {name: cut(text, HEADER_CHARS_MAX) for name, text in texts.items()})
 
 

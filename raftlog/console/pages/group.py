@@ -1,4 +1,6 @@
-"""One group: how far it is behind and why, what each member reads, and its offsets, which can be reset."""
+"""One group: how far it is behind and why, what each member reads, and its offsets, which can be
+reset.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +26,27 @@ from raftlog.ids import TopicPartition
 from raftlog.text.display import counted
 
 from ..lags import Histories, History
-from ..page import check_confirmed, cluster_of, done, form_of, json_response, linked, name_of, path_part, render
+from ..page import (
+    check_confirmed,
+    cluster_of,
+    done,
+    form_of,
+    json_response,
+    linked,
+    name_of,
+    path_part,
+    render,
+)
 
 SAMPLE_S: Final = 2.0
 START, END, OFFSET, TIME, FORGET = "start", "end", "offset", "time", "forget"
 
 
 class Move(NamedTuple):
-    """What a reset does in one partition. `new` is None if the offset will be deleted, `problem` says why it can't be changed."""
+    """What a reset does in one partition.
+
+    `new` is None if the offset will be deleted, `problem` says why it can't be changed.
+    """
 
     partition: TopicPartition
     committed: int | None
@@ -51,14 +66,23 @@ def history_of(request: Request, name: str) -> History:
 
 async def progress_of(request: Request, name: str) -> GroupProgress:
     """Raises ClientError."""
-    return await cluster_of(request).known(("group", name), history_of(request, name).sample, fresh_s=SAMPLE_S)
+    return await cluster_of(request).known(
+        ("group", name), history_of(request, name).sample, fresh_s=SAMPLE_S
+    )
 
 
 async def group(request: Request) -> Response:
     name = name_of(request, "group")
     progress = await progress_of(request, name)
     return render(
-        request, "pages/group.html", name=name, tab="Progress", progress=progress, stuck_s=STUCK_S, owns=partitions_text, reader_of=reader_of
+        request,
+        "pages/group.html",
+        name=name,
+        tab="Progress",
+        progress=progress,
+        stuck_s=STUCK_S,
+        owns=partitions_text,
+        reader_of=reader_of,
     )
 
 
@@ -95,12 +119,17 @@ async def reset(request: Request) -> Response:
 
 
 def members_and_topics(brokers: Brokers, name: str) -> tuple[tuple[Member, ...], list[str]]:
-    """Return the members of a group, and the topics in which it has offsets. The group may be new. Raises ClientError."""
+    """Return the members of a group, and the topics in which it has offsets.
+
+    The group may be new. Raises ClientError.
+    """
     try:
         found = connect(GroupAdmin, brokers).describe_group(name)
     except NotFound:
         return (), []
-    return found.members, sorted({each.topic for each in found.partitions if each.committed is not None})
+    return found.members, sorted(
+        {each.topic for each in found.partitions if each.committed is not None}
+    )
 
 
 def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> list[Move]:
@@ -113,7 +142,13 @@ def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> list[Move]
         except NoOffsets:
             return []
     else:
-        plan = admin.reset_offsets(name, **target_of(given), partitions=[topic] if topic else None, dry_run=True, on_error=failed.__setitem__)
+        plan = admin.reset_offsets(
+            name,
+            **target_of(given),
+            partitions=[topic] if topic else None,
+            dry_run=True,
+            on_error=failed.__setitem__,
+        )
     moves = [Move(each.partition, each.old, each.new) for each in plan.changes]
     return sorted(moves + [Move(key, None, None, str(problem)) for key, problem in failed.items()])
 
@@ -127,7 +162,9 @@ def target_of(given: Mapping[str, str]) -> dict[str, Any]:
     if given["to"] == OFFSET:
         number = value.replace(",", "")
         if not number.isdecimal() or len(number) > 20 or int(number) > OFFSET_MAX:
-            raise InvalidArgument(f"{value!r} is not an offset, which is a whole number such as 1200")
+            raise InvalidArgument(
+                f"{value!r} is not an offset, which is a whole number such as 1200"
+            )
         return {"to": int(number)}
     if given["to"] not in (START, END):
         raise InvalidArgument(f"{given['to']!r} is no place in a partition")
@@ -136,15 +173,22 @@ def target_of(given: Mapping[str, str]) -> dict[str, Any]:
 
 def encode_plan(plan: list[Move] | tuple[()]) -> str:
     """Return the previewed changes as a field of the form that makes them."""
-    return json.dumps([[*move.partition, move.new] for move in plan if not move.problem], separators=(",", ":"))
+    return json.dumps(
+        [[*move.partition, move.new] for move in plan if not move.problem], separators=(",", ":")
+    )
 
 
 def decode_plan(text: str) -> dict[TopicPartition, int | None]:
     """Raises InvalidArgument."""
     try:
-        plan = {TopicPartition(str(topic), int(partition)): None if new is None else int(new) for topic, partition, new in json.loads(text)}
+        plan = {
+            TopicPartition(str(topic), int(partition)): None if new is None else int(new)
+            for topic, partition, new in json.loads(text)
+        }
     except (ValueError, TypeError):
-        raise InvalidArgument("the form does not say which offsets to change: go back, and show the preview again") from None
+        raise InvalidArgument(
+            "the form does not say which offsets to change: go back, and show the preview again"
+        ) from None
     if not plan:
         raise InvalidArgument("there are no offsets to change")
     return plan
@@ -157,15 +201,22 @@ async def change(request: Request) -> Response:
     try:
         if fields.get("action") == "delete":
             check_confirmed(fields, name)
-            await cluster_of(request).do(lambda brokers: connect(GroupAdmin, brokers).delete_group(name))
+            await cluster_of(request).do(
+                lambda brokers: connect(GroupAdmin, brokers).delete_group(name)
+            )
             return done("/groups", f"group {name} is deleted")
-        return done(path, await cluster_of(request).do(carry_out, name, decode_plan(fields.get("plan", ""))))
+        return done(
+            path, await cluster_of(request).do(carry_out, name, decode_plan(fields.get("plan", "")))
+        )
     except ClientError as error:
         return done(f"{path}/reset{linked(request)}", problem=str(error))
 
 
 def carry_out(brokers: Brokers, name: str, plan: Mapping[TopicPartition, int | None]) -> str:
-    """Commit these offsets, and delete those that are None. Returns what was done. Raises ClientError."""
+    """Commit these offsets, and delete those that are None.
+
+    Returns what was done. Raises ClientError.
+    """
     admin = connect(GroupAdmin, brokers)
     forgotten = [key for key, new in plan.items() if new is None]
     moved = {key: new for key, new in plan.items() if new is not None}
@@ -174,10 +225,20 @@ def carry_out(brokers: Brokers, name: str, plan: Mapping[TopicPartition, int | N
         admin.alter_offsets(name, offsets=moved, on_error=failed.__setitem__)
     if forgotten:
         is_share = admin.describe_group(name).type == SHARE
-        admin.delete_offsets(name, partitions=sorted({key.topic for key in forgotten}) if is_share else forgotten, on_error=failed.__setitem__)
-    text = f"{counted(len(plan) - len(failed), 'offset')} {'reset: the consumers can start again' if moved else 'deleted'}"
+        admin.delete_offsets(
+            name,
+            partitions=sorted({key.topic for key in forgotten}) if is_share else forgotten,
+            on_error=failed.__setitem__,
+        )
+    text = (
+        f"{counted(len(plan) - len(failed), 'offset')} "
+        f"{'reset: the consumers can start again' if moved else 'deleted'}"
+    )
     if failed:
-        raise ClientError(f"{text}, {len(failed):,} not: " + "; ".join(f"{key}: {problem}" for key, problem in list(failed.items())[:5]))
+        raise ClientError(
+            f"{text}, {len(failed):,} not: "
+            + "; ".join(f"{key}: {problem}" for key, problem in list(failed.items())[:5])
+        )
     return text
 
 

@@ -29,11 +29,20 @@ async def groups(request: Request) -> Response:
     cluster = cluster_of(request)
     rows = await rows_of(cluster, needs_lag=request.query_params.get("sort", "").endswith("lag"))
     chosen = {name: request.query_params.get(name, "") for name in FILTERS}
-    shown = [row for row in rows if all(wanted in ("", getattr(row, name)) for name, wanted in chosen.items())]
+    shown = [
+        row
+        for row in rows
+        if all(wanted in ("", getattr(row, name)) for name, wanted in chosen.items())
+    ]
     members: dict[str, int] = {}
     columns = {
         "name": Column("Group", lambda row: row.name),
-        "lag": Column("Lag", lambda row: row.lag_max, is_number=True, help="Records that the group has not read yet"),
+        "lag": Column(
+            "Lag",
+            lambda row: row.lag_max,
+            is_number=True,
+            help="Records that the group has not read yet",
+        ),
         "members": Column("Members", lambda row: members.get(row.name), is_number=True),
         "state": Column("State", lambda row: row.state),
         "type": Column("Type", lambda row: row.type),
@@ -43,8 +52,18 @@ async def groups(request: Request) -> Response:
     listing = listed(request, shown, columns, name=lambda row: row.name)
     if not members:  # Count only the groups on this page, which is cheaper.
         members |= await members_of(request, listing.rows)
-    choices = {name: sorted({getattr(row, name) or "" for row in rows} | {chosen[name]} - {""}) for name in FILTERS}
-    return render(request, "pages/groups.html", listing=listing, members=members, chosen=chosen, choices=choices)
+    choices = {
+        name: sorted({getattr(row, name) or "" for row in rows} | {chosen[name]} - {""})
+        for name in FILTERS
+    }
+    return render(
+        request,
+        "pages/groups.html",
+        listing=listing,
+        members=members,
+        chosen=chosen,
+        choices=choices,
+    )
 
 
 def list_groups(brokers: Brokers, with_lag: bool = True) -> list[GroupSummary]:
@@ -52,7 +71,11 @@ def list_groups(brokers: Brokers, with_lag: bool = True) -> list[GroupSummary]:
 
 
 async def rows_of(cluster: Cluster, *, needs_lag: bool) -> list[GroupSummary]:
-    """Return all groups. In a large cluster, they come without their lag at first, unless it is needed. Raises ClientError."""
+    """Return all groups.
+
+    In a large cluster, they come without their lag at first, unless it is needed. Raises
+    ClientError.
+    """
     if needs_lag:
         return await cluster.known("groups", list_groups)
     rows = await cluster.known_soon("groups", list_groups)
@@ -62,14 +85,21 @@ async def rows_of(cluster: Cluster, *, needs_lag: bool) -> list[GroupSummary]:
 async def members_of(request: Request, rows: Sequence[GroupSummary]) -> dict[str, int]:
     """Return the number of members of each group that can be described. Raises ClientError."""
     names = tuple(row.name for row in rows)
-    return await cluster_of(request).known(("members", names), count_members, names) if names else {}
+    return (
+        await cluster_of(request).known(("members", names), count_members, names) if names else {}
+    )
 
 
 def count_members(brokers: Brokers, names: Sequence[str]) -> dict[str, int]:
     found: dict[str, int] = {}
     for first in range(0, len(names), GROUPS_PER_REQUEST_MAX):
         with suppress(Refused):  # This user may not describe one of them.
-            found |= {name: len(group.members) for name, group in describe_groups(brokers, names[first : first + GROUPS_PER_REQUEST_MAX]).items()}
+            found |= {
+                name: len(group.members)
+                for name, group in describe_groups(
+                    brokers, names[first : first + GROUPS_PER_REQUEST_MAX]
+                ).items()
+            }
     return found
 
 

@@ -70,11 +70,17 @@ def survey(brokers: Brokers) -> Survey:
     active, voters = -1, frozenset[int]()
     with contextlib.suppress(ClientError):  # Not everybody may ask.
         quorum = describe_quorum(brokers.client())
-        active, voters = quorum.leader_id, frozenset(voter.replica_id for voter in quorum.current_voters)
+        active, voters = (
+            quorum.leader_id,
+            frozenset(voter.replica_id for voter in quorum.current_voters),
+        )
     live = {broker.node_id: f"{broker.host}:{broker.port}" for broker in metadata.brokers}
     addresses = dict(live)
     with contextlib.suppress(ClientError):
-        addresses |= {broker.broker_id: f"{broker.host}:{broker.port}" for broker in registered_brokers(brokers)}
+        addresses |= {
+            broker.broker_id: f"{broker.host}:{broker.port}"
+            for broker in registered_brokers(brokers)
+        }
     nodes = [
         Node(
             node_id,
@@ -91,27 +97,53 @@ def survey(brokers: Brokers) -> Survey:
         for node_id in sorted(addresses.keys() | voters)
     ]
     added = count_added(brokers, metadata.topics)
-    return Survey(nodes, sum(not is_internal(topic) for topic in metadata.topics), len(partitions), **health_of(metadata.topics, added))
+    return Survey(
+        nodes,
+        sum(not is_internal(topic) for topic in metadata.topics),
+        len(partitions),
+        **health_of(metadata.topics, added),
+    )
 
 
 def disk_of(brokers: Brokers, node_id: int) -> dict[str, Any]:
-    """What is stored on a node, and how much space there is. Several directories may be on one disk, so the smallest one counts."""
+    """What is stored on a node, and how much space there is.
+
+    Several directories may be on one disk, so the smallest one counts.
+    """
     try:
         rows = directories_of(brokers, node_id, None, is_patient=False)
     except ClientError:
         return {}
-    known = [(row.free_bytes, row.total_bytes) for row in rows if row.total_bytes is not None and row.free_bytes is not None]
+    known = [
+        (row.free_bytes, row.total_bytes)
+        for row in rows
+        if row.total_bytes is not None and row.free_bytes is not None
+    ]
     free_bytes, total_bytes = min(known) if known else (None, None)
-    return {"log_bytes": sum(row.size_bytes for row in rows), "free_bytes": free_bytes, "total_bytes": total_bytes}
+    return {
+        "log_bytes": sum(row.size_bytes for row in rows),
+        "free_bytes": free_bytes,
+        "total_bytes": total_bytes,
+    }
 
 
 async def overview(request: Request) -> Response:
     cluster = cluster_of(request)
     memory = await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}
     groups = await cluster.known_soon("groups", list_groups) or []
-    late = heapq.nlargest(LATE_GROUPS_MAX, (row for row in groups if row.lag_max), key=lambda row: row.lag_max or 0)
+    late = heapq.nlargest(
+        LATE_GROUPS_MAX, (row for row in groups if row.lag_max), key=lambda row: row.lag_max or 0
+    )
     backup = await cluster.known_soon("backup", archive.backup_of, fresh_s=archive.FRESH_S)
-    return render(request, "pages/overview.html", survey=await survey_of(cluster), backup=backup, memory=memory, groups=len(groups), late=late)
+    return render(
+        request,
+        "pages/overview.html",
+        survey=await survey_of(cluster),
+        backup=backup,
+        memory=memory,
+        groups=len(groups),
+        late=late,
+    )
 
 
 async def survey_of(cluster: Cluster) -> Survey:
@@ -120,14 +152,27 @@ async def survey_of(cluster: Cluster) -> Survey:
 
 async def attention(request: Request) -> Response:
     """What `raftlog doctor` finds."""
-    found = await cluster_of(request).known("findings", lambda brokers: diagnose_cluster(brokers.session), fresh_s=FINDINGS_FRESH_S)
+    found = await cluster_of(request).known(
+        "findings", lambda brokers: diagnose_cluster(brokers.session), fresh_s=FINDINGS_FRESH_S
+    )
     skipped = [each.check for each in found.skipped]
-    return render(request, "pages/attention.html", findings=found.findings, notes=found.notes, skipped=skipped, groups_in=groups_in)
+    return render(
+        request,
+        "pages/attention.html",
+        findings=found.findings,
+        notes=found.notes,
+        skipped=skipped,
+        groups_in=groups_in,
+    )
 
 
 def groups_in(finding: Finding) -> list[str]:
     """The groups that a finding is about, for links to their pages."""
-    return [subject.removeprefix(GROUP_SUBJECT) for subject in finding.subjects[:LATE_GROUPS_MAX] if subject.startswith(GROUP_SUBJECT)]
+    return [
+        subject.removeprefix(GROUP_SUBJECT)
+        for subject in finding.subjects[:LATE_GROUPS_MAX]
+        if subject.startswith(GROUP_SUBJECT)
+    ]
 
 
 async def rates(request: Request) -> Response:

@@ -28,10 +28,23 @@ MEANINGS: Final = {
 
 
 async def quotas(request: Request) -> Response:
-    found = await seen(request, "quotas", lambda brokers: connect(QuotaAdmin, brokers).list_quotas(), operation="describe-configs")
+    found = await seen(
+        request,
+        "quotas",
+        lambda brokers: connect(QuotaAdmin, brokers).list_quotas(),
+        operation="describe-configs",
+    )
     reason = found if isinstance(found, Hidden) else None
     rows = [] if isinstance(found, Hidden) else found
-    return render(request, "pages/quotas.html", tab="Quotas", rows=rows, reason=reason, meanings=MEANINGS, given=request.query_params)
+    return render(
+        request,
+        "pages/quotas.html",
+        tab="Quotas",
+        rows=rows,
+        reason=reason,
+        meanings=MEANINGS,
+        given=request.query_params,
+    )
 
 
 async def change(request: Request) -> Response:
@@ -42,8 +55,12 @@ async def change(request: Request) -> Response:
     try:
         owner = owner_of(user, client_id, ip)
         if not owner:
-            raise InvalidArgument("name a user, a client or an address; * means each one without a quota")
-        value = None if fields.get("action") == "remove" else quota_value(key, fields.get("value", ""))
+            raise InvalidArgument(
+                "name a user, a client or an address; * means each one without a quota"
+            )
+        value = (
+            None if fields.get("action") == "remove" else quota_value(key, fields.get("value", ""))
+        )
     except InvalidArgument as error:
         return done(PATH, problem=str(error))
     whose = ", ".join(f"{kind} {name}" for kind, name in owner.items())
@@ -51,7 +68,9 @@ async def change(request: Request) -> Response:
 
     def do(brokers: Brokers) -> None:
         quotas, unset = ({}, [key]) if value is None else ({key: value}, [])
-        connect(QuotaAdmin, brokers).alter_quotas(user=user, client_id=client_id, ip=ip, quotas=quotas, unset=unset)
+        connect(QuotaAdmin, brokers).alter_quotas(
+            user=user, client_id=client_id, ip=ip, quotas=quotas, unset=unset
+        )
 
     return await changed(request, PATH, notice, do)
 

@@ -44,7 +44,12 @@ class Reader(NamedTuple):
 
 COLUMNS: Final = {
     "name": Column("Group", lambda reader: reader.group.name),
-    "lag": Column("Lag", lambda reader: reader.lag, is_number=True, help="Records of this topic that the group has not read yet"),
+    "lag": Column(
+        "Lag",
+        lambda reader: reader.lag,
+        is_number=True,
+        help="Records of this topic that the group has not read yet",
+    ),
     "clients": Column("Read by", lambda reader: ", ".join(reader.clients) or None),
     "state": Column("State", lambda reader: reader.group.state),
 }
@@ -52,7 +57,13 @@ COLUMNS: Final = {
 
 async def readers(request: Request) -> Response:
     name = request.path_params["topic"]
-    listing = listed(request, await readers_of(cluster_of(request), name), COLUMNS, name=lambda reader: reader.group.name, sort="-lag")
+    listing = listed(
+        request,
+        await readers_of(cluster_of(request), name),
+        COLUMNS,
+        name=lambda reader: reader.group.name,
+        sort="-lag",
+    )
     return render(request, "pages/readers.html", topic={"topic": name}, listing=listing)
 
 
@@ -61,22 +72,38 @@ async def readers_of(cluster: Cluster, topic: str) -> list[Reader]:
 
 
 async def late_readers(cluster: Cluster, topic: str, partition: int, offset: int) -> list[Reader]:
-    """Return the groups that continue at this record or before it, as far as this user may see them."""
+    """Return the groups that continue at this record or before it, as far as this user may see
+    them.
+    """
     try:
         found = await readers_of(cluster, topic)
     except ClientError:
         return []
-    return [reader for reader in found if (position := reader.position(partition)) is not None and position <= offset]
+    return [
+        reader
+        for reader in found
+        if (position := reader.position(partition)) is not None and position <= offset
+    ]
 
 
 def find_readers(brokers: Brokers, topic: str) -> list[Reader]:
-    """Return the groups that have committed offsets in a topic, or a member that reads it. Raises ClientError."""
+    """Return the groups that have committed offsets in a topic, or a member that reads it.
+
+    Raises ClientError.
+    """
     admin = connect(GroupAdmin, brokers)
     groups = admin.list_groups(with_lag=False)
-    committed = committed_by_group(brokers, {group.name: group.coordinator for group in groups if group.type != SHARE})
+    committed = committed_by_group(
+        brokers, {group.name: group.coordinator for group in groups if group.type != SHARE}
+    )
     names = [group.name for group in groups if reads(committed.get(group.name), topic)]
-    found = admin.describe_groups(names, on_error=lambda *_: None)  # A group was just deleted, or this user may not see it.
-    return [Reader(group, rows) for group in found.values() if (rows := [row for row in group.partitions if row.topic == topic])]
+    # A group was just deleted, or this user may not see it.
+    found = admin.describe_groups(names, on_error=lambda *_: None)
+    return [
+        Reader(group, rows)
+        for group in found.values()
+        if (rows := [row for row in group.partitions if row.topic == topic])
+    ]
 
 
 def reads(committed: Mapping[Any, int] | None, topic: str) -> bool:

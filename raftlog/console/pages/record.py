@@ -47,19 +47,27 @@ class Opened(NamedTuple):
 
 
 async def find(request: Request, partition: int, offset: int) -> Consumed:
-    """Return the record as it is stored. Raises ClientError if it does not exist, or if the user may not read it."""
+    """Return the record as it is stored.
+
+    Raises ClientError if it does not exist, or if the user may not read it.
+    """
     topic, cluster = request.path_params["topic"], cluster_of(request)
     await cluster.ask(check_partition, topic, partition)
     bounds = {TopicPartition(topic, partition): (offset, offset + 1)} if offset < OFFSET_MAX else {}
     found = await cluster.run(read_page, bounds, count=1, is_newest_first=True, seconds=READ_S)
     if not found.records:
-        raise ClientError(f"no such record: {topic}-{partition} has none at offset {offset}; it was deleted, or is not there yet")
+        raise ClientError(
+            f"no such record: {topic}-{partition} has none at offset {offset}; it was deleted, "
+            "or is not there yet"
+        )
     return found.records[0]
 
 
 def check_partition(brokers: Brokers, topic: str, partition: int) -> None:
     """A consumer would only wait for a partition that it can't see. Raises ClientError."""
-    choose_partitions(brokers.retry(lambda: brokers.metadata([topic])), [Choice(topic, (partition,))])
+    choose_partitions(
+        brokers.retry(lambda: brokers.metadata([topic])), [Choice(topic, (partition,))]
+    )
 
 
 async def opened(request: Request, partition: int, offset: int) -> Opened:
@@ -76,18 +84,26 @@ def place_of(request: Request) -> tuple[int, int]:
     """The partition and offset in the path. Raises ClientError."""
     found = parse_place(request.path_params["partition"], request.path_params["offset"])
     if found is None:
-        raise ClientError(f"no such record: partition and offset are whole numbers of at most {DIGITS_MAX} digits")
+        raise ClientError(
+            f"no such record: partition and offset are whole numbers of at most {DIGITS_MAX} digits"
+        )
     return found
 
 
 def place_in(request: Request, parameter: str) -> tuple[int, int] | None:
-    """The partition and offset that a parameter of the address gives as `2/560`, None if it does not."""
+    """The partition and offset that a parameter of the address gives as `2/560`, None if it does
+    not.
+    """
     partition, _, offset = request.query_params.get(parameter, "").partition("/")
     return parse_place(partition, offset)
 
 
 def parse_place(partition: str, offset: str) -> tuple[int, int] | None:
-    return (int(partition), int(offset)) if all(text.isdecimal() and len(text) <= DIGITS_MAX for text in (partition, offset)) else None
+    return (
+        (int(partition), int(offset))
+        if all(text.isdecimal() and len(text) <= DIGITS_MAX for text in (partition, offset))
+        else None
+    )
 
 
 async def record(request: Request) -> Response:
@@ -111,8 +127,13 @@ async def record(request: Request) -> Response:
 async def send_again(request: Request) -> Response:
     """Write the same bytes once more, to the partition that the key belongs to."""
     found = await find(request, *place_of(request))
-    place = await cluster_of(request).run(send, found.topic, Record(found.key, found.value, found.headers))
-    return done(path_of(found.topic, place), "This is the new record: the same key, value and headers were sent again")
+    place = await cluster_of(request).run(
+        send, found.topic, Record(found.key, found.value, found.headers)
+    )
+    return done(
+        path_of(found.topic, place),
+        "This is the new record: the same key, value and headers were sent again",
+    )
 
 
 async def form(request: Request) -> Response:
@@ -126,7 +147,11 @@ async def form(request: Request) -> Response:
 
 
 async def send_new(request: Request) -> Response:
-    topic, fields, cluster = request.path_params["topic"], await form_of(request), cluster_of(request)
+    topic, fields, cluster = (
+        request.path_params["topic"],
+        await form_of(request),
+        cluster_of(request),
+    )
     registry = request.app.state.registry if "encode" in fields else None
     like = place_in(request, LIKE)
     try:
@@ -135,35 +160,65 @@ async def send_new(request: Request) -> Response:
             original = None
             with suppress(ClientError):  # It was deleted meanwhile.
                 original = await opened(request, *like) if like else None
-            new = await cluster.run(encoded_like, registry, topic, new, original, as_bytes=[name for name in fields if name.endswith("_base64")])
+            new = await cluster.run(
+                encoded_like,
+                registry,
+                topic,
+                new,
+                original,
+                as_bytes=[name for name in fields if name.endswith("_base64")],
+            )
         place = await cluster.run(send, topic, new)
     except ClientError as error:
         return await show_form(request, fields, problem=str(error), is_decoded=registry is not None)
-    return done(path_of(topic, place) + (f"?{REPLACED}={like[0]}/{like[1]}" if like else ""), "The record was written")
+    return done(
+        path_of(topic, place) + (f"?{REPLACED}={like[0]}/{like[1]}" if like else ""),
+        "The record was written",
+    )
 
 
-def encoded_like(session: Session, url: str, topic: str, new: Record, original: Opened | None, *, as_bytes: Collection[str]) -> Record:
-    """Encode a record with the schemas of the one that it was made from, or else with the newest ones. Raises ClientError.
+def encoded_like(
+    session: Session,
+    url: str,
+    topic: str,
+    new: Record,
+    original: Opened | None,
+    *,
+    as_bytes: Collection[str],
+) -> Record:
+    """Encode a record with the schemas of the one that it was made from, or else with the newest
+    ones.
 
-    A key that was not changed keeps its bytes, and so its partition. So does a value that could not be decoded. `as_bytes` are the
-    fields of the form that say that a part is given in base64.
+    Raises ClientError.
+
+    A key that was not changed keeps its bytes, and so its partition. So does a value that could not
+    be decoded. `as_bytes` are the fields of the form that say that a part is given in base64.
     """
     from raftlog.records.schemas.conversion import PARTS, encoded
 
     registry = open_registry(session, url)
     known = {} if original is None else original.schemas
-    schemas = {part: ([known[part]] if part in known else []) + registry.newest(topic, part) for part in PARTS}
+    schemas = {
+        part: ([known[part]] if part in known else []) + registry.newest(topic, part)
+        for part in PARTS
+    }
     if not any(schemas.values()):
         raise ClientError(f"the schema registry has no schema for the records of {topic}")
     if original is not None:
         if new.key == original.shown.key:
             new = new._replace(key=original.raw.key, as_bytes=("key",))
-        kept = (part for part in PARTS if getattr(original.shown, f"{part}_problem") and f"{part}_base64" in as_bytes)
+        kept = (
+            part
+            for part in PARTS
+            if getattr(original.shown, f"{part}_problem") and f"{part}_base64" in as_bytes
+        )
         new = new._replace(as_bytes=(*new.as_bytes, *kept))
     return next(encoded(registry.codec, [new], topic, schemas, None))
 
 
-async def show_form(request: Request, given: Mapping[str, str], *, problem: str = "", is_decoded: bool = False) -> Response:
+async def show_form(
+    request: Request, given: Mapping[str, str], *, problem: str = "", is_decoded: bool = False
+) -> Response:
     topic = request.path_params["topic"]
     return await render_aside(
         request,
@@ -177,10 +232,20 @@ async def show_form(request: Request, given: Mapping[str, str], *, problem: str 
 
 
 def send(session: Session, topic: str, record: Record) -> tuple[int, int]:
-    """Write a record and wait until all replicas that are in sync have it. Returns its partition and offset. Raises ClientError."""
-    new = NewRecord(record.value, key=record.key, headers=record.headers, partition=None if record.partition == ANY_PARTITION else record.partition)
+    """Write a record and wait until all replicas that are in sync have it.
+
+    Returns its partition and offset. Raises ClientError.
+    """
+    new = NewRecord(
+        record.value,
+        key=record.key,
+        headers=record.headers,
+        partition=None if record.partition == ANY_PARTITION else record.partition,
+    )
     with connect(RecordAdmin, session) as admin:
-        ((partition, end),) = admin.produce(topic, [new], delivery_timeout_s=max(1, session.timeout_s)).end_offsets.items()
+        ((partition, end),) = admin.produce(
+            topic, [new], delivery_timeout_s=max(1, session.timeout_s)
+        ).end_offsets.items()
     return partition, end - 1
 
 

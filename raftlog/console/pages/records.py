@@ -1,4 +1,5 @@
-"""The records of a topic: the newest or oldest ones, those from a time or an offset on, or those that match a filter.
+"""The records of a topic: the newest or oldest ones, those from a time or an offset on, or those
+that match a filter.
 
 The address says which, so it can be shared: `/topics/orders?from=-10m&where=customer.id=7`.
 """
@@ -43,11 +44,15 @@ OLDEST: Final = "oldest"
 EXPORTED_BYTES: Final = 4_000_000  # That are in memory at a time.
 EXPORTED_MAX: Final = 5000
 FORMS: Final = {"csv": "text/csv; charset=utf-8", "jsonl": "application/x-ndjson"}
-FIELD_CHARS_MAX: Final = 1000  # The longest search text or list of partitions that the form accepts.
+# The longest search text or list of partitions that the form accepts.
+FIELD_CHARS_MAX: Final = 1000
 
 
 class Query(NamedTuple):
-    """What the address of a page asks for. `before` and `after` are the offsets at which the page beside this one ends."""
+    """What the address of a page asks for.
+
+    `before` and `after` are the offsets at which the page beside this one ends.
+    """
 
     topic: str
     start: str = NEWEST  # Or OLDEST, or a time.
@@ -62,7 +67,9 @@ class Query(NamedTuple):
 
     @property
     def is_newest_first(self) -> bool:
-        return self.before is not None or (self.after is None and self.offset is None and self.start == NEWEST)
+        return self.before is not None or (
+            self.after is None and self.offset is None and self.start == NEWEST
+        )
 
 
 def parse_query(request: Request) -> Query:
@@ -71,7 +78,9 @@ def parse_query(request: Request) -> Query:
     key, text, where = given.get("key"), given.get("text"), given.get("where")
     try:
         offset = int(given["offset"].replace(",", "")) if "offset" in given else None
-        before, after = (decode_offsets(given[name]) if name in given else None for name in ("before", "after"))
+        before, after = (
+            decode_offsets(given[name]) if name in given else None for name in ("before", "after")
+        )
     except ValueError:
         raise InvalidArgument("an offset is a whole number") from None
     for name in ("text", "partition"):
@@ -104,28 +113,46 @@ def parse_query(request: Request) -> Query:
 
 
 def pattern_of(text: str) -> str:
-    """The regular expression for this text in capital or small letters. JSON may have letters such as ü as `\\u00fc`."""
-    return "(?i)" + "".join(re.escape(letter) if letter.isascii() else either_case(letter) for letter in text)
+    """The regular expression for this text in capital or small letters.
+
+    JSON may have letters such as ü as `\\u00fc`.
+    """
+    return "(?i)" + "".join(
+        re.escape(letter) if letter.isascii() else either_case(letter) for letter in text
+    )
 
 
 def either_case(letter: str) -> str:
     """A letter that is not ASCII: the option for capital letters does not know it in bytes."""
-    found = [form for form in dict.fromkeys((letter, letter.lower(), letter.upper())) if len(form) == 1]
+    found = [
+        form for form in dict.fromkeys((letter, letter.lower(), letter.upper())) if len(form) == 1
+    ]
     return "(?:" + "|".join(f"{form}|{re.escape(json.dumps(form)[1:-1])}" for form in found) + ")"
 
 
 def bounds_for(brokers: Brokers, query: Query) -> tuple[int, dict[TopicPartition, tuple[int, int]]]:
-    """The number of the topic's partitions, and between which offsets to read each. Raises ClientError."""
+    """The number of the topic's partitions, and between which offsets to read each.
+
+    Raises ClientError.
+    """
     metadata = brokers.retry(lambda: brokers.metadata([query.topic]))
     total = len(choose_partitions(metadata, [Choice(query.topic)]))
     partitions = choose_partitions(metadata, [Choice(query.topic, query.partitions)])
     found = bounds_of(brokers, partitions, is_committed=query.is_committed)
     if query.before is not None:
-        return total, {key: (start, min(end, query.before.get(key.partition, end))) for key, (start, end) in found.items()}
+        return total, {
+            key: (start, min(end, query.before.get(key.partition, end)))
+            for key, (start, end) in found.items()
+        }
     if query.after is not None:
-        return total, {key: (max(start, query.after.get(key.partition, start)), end) for key, (start, end) in found.items()}
+        return total, {
+            key: (max(start, query.after.get(key.partition, start)), end)
+            for key, (start, end) in found.items()
+        }
     if query.offset is not None:
-        return total, {key: (min(max(start, query.offset), end), end) for key, (start, end) in found.items()}
+        return total, {
+            key: (min(max(start, query.offset), end), end) for key, (start, end) in found.items()
+        }
     if query.start in (NEWEST, OLDEST):
         return total, found
     chosen = OffsetChoice(time_ms=parse_timestamp(query.start, "from:"))
@@ -158,7 +185,11 @@ async def records(request: Request) -> Response:
         found=found,
         damage=notes_on(skipped),
         **table,
-        marks=await marks_of(request, query.topic, [rows.format(record) for record in found.records if record.value is not None]),
+        marks=await marks_of(
+            request,
+            query.topic,
+            [rows.format(record) for record in found.records if record.value is not None],
+        ),
         odd=odd_records(found.records),
         left=sum(max(0, end - start) for start, end in found.rest.values()),
         older=older_than(request, query, bounds, found),
@@ -168,22 +199,52 @@ async def records(request: Request) -> Response:
 
 
 async def newer(request: Request) -> Response:
-    """The rows that were written since the page was made. The page asks again and again while it is live."""
+    """The rows that were written since the page was made.
+
+    The page asks again and again while it is live.
+    """
     query = parse_query(request)
     _, bounds = await cluster_of(request).ask(bounds_for, query)
     rows = Rows(await decoder_of(request, query.topic), query.columns)
-    found = await read(request, query._replace(before={}), bounds, count=RECORDS_PER_PAGE, seconds=LIVE_S, rows=rows)
+    found = await read(
+        request,
+        query._replace(before={}),
+        bounds,
+        count=RECORDS_PER_PAGE,
+        seconds=LIVE_S,
+        rows=rows,
+    )
     table = await cluster_of(request).run(lambda _session: table_of(request, query, found, rows))
-    return await render_aside(request, "pages/record_rows.html", topic={"topic": query.topic}, found=found, odd={}, ends=ends_of(bounds), **table)
+    return await render_aside(
+        request,
+        "pages/record_rows.html",
+        topic={"topic": query.topic},
+        found=found,
+        odd={},
+        ends=ends_of(bounds),
+        **table,
+    )
 
 
 def table_of(request: Request, query: Query, found: Found, rows: Rows) -> dict[str, Any]:
-    """Return what the templates need for the columns. Unless the user has chosen, fields are shown if most values have them."""
+    """Return what the templates need for the columns.
+
+    Unless the user has chosen, fields are shown if most values have them.
+    """
     objects = [cells for record in found.records if (cells := rows.cells(record)) is not None]
     fields = offered(objects)
     is_usual = 2 * len(objects) > sum(record.value is not None for record in found.records)
-    columns = [] if request.query_params.get("view") == "whole" else list(query.columns) or fields[: SHOWN_AT_FIRST * is_usual]
-    return {"columns": columns, "fields": list(dict.fromkeys(columns + fields)), "numeric": numeric(objects, columns), "cells_of": rows.cells}
+    columns = (
+        []
+        if request.query_params.get("view") == "whole"
+        else list(query.columns) or fields[: SHOWN_AT_FIRST * is_usual]
+    )
+    return {
+        "columns": columns,
+        "fields": list(dict.fromkeys(columns + fields)),
+        "numeric": numeric(objects, columns),
+        "cells_of": rows.cells,
+    }
 
 
 async def read(
@@ -217,7 +278,13 @@ async def export(request: Request) -> Response:
     form = request.path_params["form"]
     if form not in FORMS:
         raise HTTPException(404)
-    return await download(request, query, form, CSV_HEADER if form == "csv" else b"", csv_record if form == "csv" else json_line)
+    return await download(
+        request,
+        query,
+        form,
+        CSV_HEADER if form == "csv" else b"",
+        csv_record if form == "csv" else json_line,
+    )
 
 
 async def export_columns(request: Request) -> Response:
@@ -225,10 +292,18 @@ async def export_columns(request: Request) -> Response:
     query = parse_query(request)
     if not query.columns:
         raise InvalidArgument("choose the columns to export")
-    return await download(request, query, "csv", csv_header(query.columns), lambda record: csv_fields(record, query.columns))
+    return await download(
+        request,
+        query,
+        "csv",
+        csv_header(query.columns),
+        lambda record: csv_fields(record, query.columns),
+    )
 
 
-async def download(request: Request, query: Query, form: str, header: bytes, line_of: Callable[[Consumed], bytes]) -> Response:
+async def download(
+    request: Request, query: Query, form: str, header: bytes, line_of: Callable[[Consumed], bytes]
+) -> Response:
     """Return the committed records of a query as a file, which is written while they are read."""
     query = query._replace(is_committed=True)
     wanted = request.query_params.get("count", "")
@@ -238,14 +313,25 @@ async def download(request: Request, query: Query, form: str, header: bytes, lin
     async def chunks() -> AsyncIterator[bytes]:
         rest, left, size = bounds, count, RECORDS_PER_PAGE
         while left is None or left > 0:
-            found = await read(request, query, rest, count=size if left is None else min(size, left), seconds=SEARCH_S)
+            found = await read(
+                request,
+                query,
+                rest,
+                count=size if left is None else min(size, left),
+                seconds=SEARCH_S,
+            )
             lines = await cluster_of(request).run(lines_of, found.records, line_of)
             yield lines
             if found.is_complete:
                 return
             rest, left = found.rest, None if left is None else left - len(found.records)
             if found.records:  # Large records come in small portions, because each is in memory.
-                size = min(max(EXPORTED_BYTES * len(found.records) // max(len(lines), 1), RECORDS_PER_PAGE), EXPORTED_MAX)
+                size = min(
+                    max(
+                        EXPORTED_BYTES * len(found.records) // max(len(lines), 1), RECORDS_PER_PAGE
+                    ),
+                    EXPORTED_MAX,
+                )
 
     async def whole() -> AsyncIterator[bytes]:
         yield header + first
@@ -258,7 +344,9 @@ async def download(request: Request, query: Query, form: str, header: bytes, lin
     return StreamingResponse(whole(), media_type=FORMS[form], headers=headers)
 
 
-def lines_of(_session: object, found: list[Consumed], line_of: Callable[[Consumed], bytes]) -> bytes:
+def lines_of(
+    _session: object, found: list[Consumed], line_of: Callable[[Consumed], bytes]
+) -> bytes:
     return b"".join(map(line_of, found))
 
 
@@ -268,7 +356,11 @@ def ends_of(bounds: Bounds) -> str:
 
 def older_than(request: Request, query: Query, bounds: Bounds, found: Found) -> str | None:
     """The address of the page with older records, None if there are none."""
-    ends = {key: end for key, (_, end) in found.rest.items()} if query.is_newest_first else {key: start for key, (start, _) in bounds.items()}
+    ends = (
+        {key: end for key, (_, end) in found.rest.items()}
+        if query.is_newest_first
+        else {key: start for key, (start, _) in bounds.items()}
+    )
     has_more = not found.is_complete if query.is_newest_first else any(ends.values())
     return neighbour(request, before=encode_offsets(ends)) if has_more else None
 
@@ -283,7 +375,9 @@ def newer_than(request: Request, query: Query, bounds: Bounds, found: Found) -> 
 
 
 def neighbour(request: Request, **place: str) -> str:
-    return linked(request, **({"from": None, "offset": None, "before": None, "after": None} | place))
+    return linked(
+        request, **({"from": None, "offset": None, "before": None, "after": None} | place)
+    )
 
 
 ROUTES: Final = (

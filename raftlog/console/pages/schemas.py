@@ -1,4 +1,6 @@
-"""The schema registry: its subjects, and each version of a schema. Only there if the console knows a registry.
+"""The schema registry: its subjects, and each version of a schema.
+
+Only there if the console knows a registry.
 
 The registry is asked with the login of the signed-in user, so it decides what the pages show.
 """
@@ -28,7 +30,9 @@ TAB: Final = ("Schemas", "/schemas")
 def topic_of(subject: str) -> str | None:
     """The topic whose keys or values have the schemas of a subject."""
     name = unqualified(subject)
-    return next((name.removesuffix(end) for end in ENDS if name.endswith(end) and name != end), None)
+    return next(
+        (name.removesuffix(end) for end in ENDS if name.endswith(end) and name != end), None
+    )
 
 
 COLUMNS: Final = {
@@ -59,7 +63,9 @@ async def schema(request: Request) -> Response:
     """One version of a subject and, with `compare`, how it differs from another one."""
     url, subject = registry_of(request), name_of(request, "subject")
     numbers = (request.query_params.get(name, "") for name in ("version", "compare"))
-    wanted, compared = (int(number) if number.isdecimal() and len(number) < 10 else None for number in numbers)
+    wanted, compared = (
+        int(number) if number.isdecimal() and len(number) < 10 else None for number in numbers
+    )
 
     def ask(session: Session) -> dict[str, Any]:
         registry = open_registry(session, url)
@@ -68,7 +74,13 @@ async def schema(request: Request) -> Response:
             return {"version": version, "other": None}
         other = registry.version(subject, compared)
         old, new = sorted((version, other), key=lambda each: each.number)
-        return {"version": version, "other": other, "old": old, "new": new, "changes": differences(old=old.text, new=new.text)}
+        return {
+            "version": version,
+            "other": other,
+            "old": old,
+            "new": new,
+            "changes": differences(old=old.text, new=new.text),
+        }
 
     try:
         found = await cluster_of(request).run(ask)

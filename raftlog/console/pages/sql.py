@@ -1,4 +1,7 @@
-"""SQL over topics, with the rights of the user who has signed in. The address has the query, so it can be shared."""
+"""SQL over topics, with the rights of the user who has signed in.
+
+The address has the query, so it can be shared.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,11 @@ async def sql(request: Request) -> Response:
         text=text,
         chars_max=QUERY_CHARS_MAX,
         limits=request.app.state.queries.limits,
-        topics=[] if text else [row.name for row in await rows_of(cluster_of(request)) if not row.name.startswith("_")][:TOPICS_MAX],
+        topics=[]
+        if text
+        else [
+            row.name for row in await rows_of(cluster_of(request)) if not row.name.startswith("_")
+        ][:TOPICS_MAX],
         result=result,
         took_s=took_s,
     )

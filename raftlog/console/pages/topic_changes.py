@@ -30,13 +30,19 @@ async def create(request: Request) -> Response:
     fields = await form_of(request)
     topic = fields.get("name", "").strip()
     try:
-        configs = parse_pairs([line for line in fields.get("configs", "").split("\n") if line.strip()], "the setting")
+        configs = parse_pairs(
+            [line for line in fields.get("configs", "").split("\n") if line.strip()], "the setting"
+        )
         partitions, replicas = number_of(fields, "partitions"), number_of(fields, "replicas")
         await cluster_of(request).do(
-            lambda brokers: connect(TopicAdmin, brokers).create_topic(topic, partitions=partitions, replication_factor=replicas, configs=configs)
+            lambda brokers: connect(TopicAdmin, brokers).create_topic(
+                topic, partitions=partitions, replication_factor=replicas, configs=configs
+            )
         )
     except ClientError as error:
-        return render(request, "pages/create_topic.html", given=fields, problem=str(error), status=400)
+        return render(
+            request, "pages/create_topic.html", given=fields, problem=str(error), status=400
+        )
     return done(f"/topics/{path_part(topic)}/partitions", f"{topic} was created")
 
 
@@ -53,7 +59,9 @@ async def add_partitions(request: Request) -> Response:
     path = f"/topics/{path_part(topic)}/partitions"
     try:
         count = number_of(fields, "count") or 0
-        await cluster_of(request).do(lambda brokers: connect(TopicAdmin, brokers).add_partitions(topic, total=count))
+        await cluster_of(request).do(
+            lambda brokers: connect(TopicAdmin, brokers).add_partitions(topic, total=count)
+        )
     except ClientError as error:
         return done(path, problem=str(error))
     return done(path, f"{topic} has {counted(count, 'partition')} now")
@@ -69,19 +77,29 @@ async def delete(request: Request) -> Response:
         if fields.get("what") == "records":
             await cluster_of(request).do(delete_records, topic)
             return done(path, f"all records of {topic} were deleted")
-        await cluster_of(request).do(lambda brokers: connect(TopicAdmin, brokers).delete_topic(topic))
+        await cluster_of(request).do(
+            lambda brokers: connect(TopicAdmin, brokers).delete_topic(topic)
+        )
     except ClientError as error:
         return done(path, problem=str(error))
     return done("/topics", f"{topic} was deleted")
 
 
 def delete_records(brokers: Brokers, topic: str) -> None:
-    """Delete all records of a topic. Raises ClientError for the first partition where that fails."""
+    """Delete all records of a topic.
+
+    Raises ClientError for the first partition where that fails.
+    """
     try:
-        connect(OffsetAdmin, brokers).delete_records(find_partitions(brokers, [Choice(topic)]), before_offset="latest")
+        connect(OffsetAdmin, brokers).delete_records(
+            find_partitions(brokers, [Choice(topic)]), before_offset="latest"
+        )
     except Refused as error:
         if error.code == Code.POLICY_VIOLATION:
-            raise ClientError(f"{topic} is compacted, so only compaction deletes its records; add `delete` to its cleanup.policy first") from None
+            raise ClientError(
+                f"{topic} is compacted, so only compaction deletes its records; "
+                "add `delete` to its cleanup.policy first"
+            ) from None
         raise
 
 

@@ -31,18 +31,30 @@ async def settings(request: Request) -> Response:
     chosen = [row for row in shown if row["source"] == TOPIC]
     others = [row for row in shown if row["source"] != TOPIC]
     deletion = await cluster_of(request).ask(deletion_of, name)
-    return render(request, "pages/topic_settings.html", topic={"topic": name}, chosen=chosen, others=others, search=search, deletion=deletion)
+    return render(
+        request,
+        "pages/topic_settings.html",
+        topic={"topic": name},
+        chosen=chosen,
+        others=others,
+        search=search,
+        deletion=deletion,
+    )
 
 
 async def change(request: Request) -> Response:
     """Set a config, or return it to its default. Raises ClientError."""
     fields = await form_of(request)
     topic, name = request.path_params["topic"], fields.get("name", "")
-    value = None if fields.get("action") == "reset" else value_of(name, fields.get("value", "").strip())
+    value = (
+        None if fields.get("action") == "reset" else value_of(name, fields.get("value", "").strip())
+    )
     configs, unset = ({}, [name]) if value is None else ({name: value}, [])
     failed: dict[str, ClientError] = {}
     await cluster_of(request).do(
-        lambda brokers: connect(ConfigAdmin, brokers).alter_configs(TOPIC, topic, configs=configs, unset=unset, on_error=failed.__setitem__)
+        lambda brokers: connect(ConfigAdmin, brokers).alter_configs(
+            TOPIC, topic, configs=configs, unset=unset, on_error=failed.__setitem__
+        )
     )
     path = f"/topics/{path_part(topic)}/settings"
     if failed:
@@ -52,14 +64,27 @@ async def change(request: Request) -> Response:
 
 def configs_of(brokers: Brokers, name: str) -> list[dict[str, Any]]:
     """Return the rows of the page. Raises ClientError."""
-    found = connect(ConfigAdmin, brokers).describe_configs(TOPIC, name, with_documentation=True).values()
-    return [vars(config) | {"documentation": plain_documentation(config.documentation or ""), "meaning": meaning(config)} for config in found]
+    found = (
+        connect(ConfigAdmin, brokers)
+        .describe_configs(TOPIC, name, with_documentation=True)
+        .values()
+    )
+    return [
+        vars(config)
+        | {
+            "documentation": plain_documentation(config.documentation or ""),
+            "meaning": meaning(config),
+        }
+        for config in found
+    ]
 
 
 def deletion_of(brokers: Brokers, name: str) -> Deletion | None:
     """Return what "Delete all records" would delete, or None if the cluster does not tell."""
     try:
-        return count_deletion(brokers, dict.fromkeys(find_partitions(brokers, [Choice(name)]), LATEST))
+        return count_deletion(
+            brokers, dict.fromkeys(find_partitions(brokers, [Choice(name)]), LATEST)
+        )
     except ClientError:
         return None
 

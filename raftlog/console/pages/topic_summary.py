@@ -1,4 +1,6 @@
-"""One topic at a glance: how much it has, from when, for how long, in which format, and which groups read it."""
+"""One topic at a glance: how much it has, from when, for how long, in which format, and which
+groups read it.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +37,10 @@ READERS_MAX: Final = 10
 
 
 class Outline(NamedTuple):
-    """The metadata and the offsets of a topic. `bounds` lacks the partitions whose leaders did not answer."""
+    """The metadata and the offsets of a topic.
+
+    `bounds` lacks the partitions whose leaders did not answer.
+    """
 
     topic_id: str | None
     partition_count: int
@@ -92,7 +97,9 @@ async def summary(request: Request) -> Response:
         topic={"topic": name},
         found=topic,
         damaged=damaged.get(name, 0),
-        records=sum(end - start for start, end in topic.bounds.values()) if len(topic.bounds) == topic.partition_count else None,
+        records=sum(end - start for start, end in topic.bounds.values())
+        if len(topic.bounds) == topic.partition_count
+        else None,
         size_bytes=(sizes or {}).get(name),
         tiers=tiers_of(places or {}, topic.bounds),
         content=content,
@@ -120,14 +127,31 @@ def outline_of(brokers: Brokers, name: str) -> Outline:
 async def content_of(request: Request, name: str, bounds: Bounds) -> Content:
     """Raises ClientError."""
     cluster, rows = cluster_of(request), Rows(await decoder_of(request, name), ())
-    first = await cluster.run(read_page, bounds, count=1, is_newest_first=False, shorten=Rows(None, ()).shorten, seconds=SAMPLE_S)
+    first = await cluster.run(
+        read_page,
+        bounds,
+        count=1,
+        is_newest_first=False,
+        shorten=Rows(None, ()).shorten,
+        seconds=SAMPLE_S,
+    )
     last = await cluster.run(
-        read_page, bounds, count=SAMPLE_RECORDS, is_newest_first=True, decode=rows.decode, shorten=rows.shorten, seconds=SAMPLE_S
+        read_page,
+        bounds,
+        count=SAMPLE_RECORDS,
+        is_newest_first=True,
+        decode=rows.decode,
+        shorten=rows.shorten,
+        seconds=SAMPLE_S,
     )
     return Content(
         next((record.timestamp_ms for record in first.records), None),
         next((record.timestamp_ms for record in last.records), None),
-        await marks_of(request, name, [rows.format(record) for record in last.records if record.value is not None]),
+        await marks_of(
+            request,
+            name,
+            [rows.format(record) for record in last.records if record.value is not None],
+        ),
         offered([cells for record in last.records if (cells := rows.cells(record)) is not None]),
     )
 

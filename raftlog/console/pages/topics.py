@@ -31,9 +31,23 @@ COLUMNS: Final = {
     "name": Column("Topic", lambda row: row["name"]),
     "partitions": Column("Partitions", lambda row: row["partition_count"], is_number=True),
     "replicas": Column("Replicas", lambda row: row["replication_factor"], is_number=True),
-    RECORDS: Column("Records", lambda row: row[RECORDS], is_number=True, help="The offsets from start to end, including those of removed records"),
-    "size": Column("Size", lambda row: row["size_bytes"], is_number=True, help="The size of one replica of each partition, without the archive"),
-    "health": Column("Health", lambda row: (row["leaderless"], row["damaged"], row["under_replicated"]), is_number=True),
+    RECORDS: Column(
+        "Records",
+        lambda row: row[RECORDS],
+        is_number=True,
+        help="The offsets from start to end, including those of removed records",
+    ),
+    "size": Column(
+        "Size",
+        lambda row: row["size_bytes"],
+        is_number=True,
+        help="The size of one replica of each partition, without the archive",
+    ),
+    "health": Column(
+        "Health",
+        lambda row: (row["leaderless"], row["damaged"], row["under_replicated"]),
+        is_number=True,
+    ),
 }
 
 
@@ -41,19 +55,35 @@ async def topics(request: Request) -> Response:
     cluster = cluster_of(request)
     sizes = await sizes_of_topics(cluster) or {}
     damaged = await damaged_counts(cluster)
-    rows = [vars(topic) | {"size_bytes": sizes.get(topic.name), "damaged": damaged.get(topic.name, 0)} for topic in await rows_of(cluster)]
+    rows = [
+        vars(topic) | {"size_bytes": sizes.get(topic.name), "damaged": damaged.get(topic.name, 0)}
+        for topic in await rows_of(cluster)
+    ]
     has_internal = "internal" in request.query_params
     shown = rows if has_internal else [row for row in rows if not row["name"].startswith("__")]
     is_sorted = request.query_params.get("sort", "").endswith(RECORDS)
-    known = await cluster.known_soon(("counts",), count_records, None, fresh_s=COUNTS_FRESH_S) if is_sorted else {}
+    known = (
+        await cluster.known_soon(("counts",), count_records, None, fresh_s=COUNTS_FRESH_S)
+        if is_sorted
+        else {}
+    )
     counts = known or {}  # Thousands of topics take a while. The page asks again every few seconds.
-    listing = listed(request, [row | {RECORDS: counts.get(row["name"])} for row in shown], COLUMNS, name=lambda row: row["name"])
+    listing = listed(
+        request,
+        [row | {RECORDS: counts.get(row["name"])} for row in shown],
+        COLUMNS,
+        name=lambda row: row["name"],
+    )
     if not is_sorted:  # Count only the topics on this page, which is faster.
         names = tuple(row["name"] for row in listing.rows)
         counts = await cluster.known_soon(("counts", names), count_records, names) or {}
-        listing = listing._replace(rows=[row | {RECORDS: counts.get(row["name"])} for row in listing.rows])
+        listing = listing._replace(
+            rows=[row | {RECORDS: counts.get(row["name"])} for row in listing.rows]
+        )
     on_page = tuple(row["name"] for row in listing.rows)
-    tiered = await cluster.known_soon(("tiered", on_page), tiered_among, on_page, fresh_s=archive.FRESH_S)
+    tiered = await cluster.known_soon(
+        ("tiered", on_page), tiered_among, on_page, fresh_s=archive.FRESH_S
+    )
     internal = sum(row["name"].startswith("__") for row in rows)
     return render(
         request,
@@ -67,7 +97,9 @@ async def topics(request: Request) -> Response:
 
 
 async def rows_of(cluster: Cluster) -> list[TopicSummary]:
-    return await cluster.known("topics", lambda brokers: connect(TopicAdmin, brokers).list_topics(internal=True))
+    return await cluster.known(
+        "topics", lambda brokers: connect(TopicAdmin, brokers).list_topics(internal=True)
+    )
 
 
 async def sizes_of_topics(cluster: Cluster) -> dict[str, int] | None:
@@ -82,9 +114,15 @@ def sizes_by_topic(brokers: Brokers) -> dict[str, int]:
 
 
 def count_records(brokers: Brokers, topics: Sequence[str] | None) -> dict[str, int]:
-    """Return the number of offsets between the start and the end of these topics, or of all if None. Raises ClientError."""
+    """Return the number of offsets between the start and the end of these topics, or of all if
+    None.
+
+    Raises ClientError.
+    """
     leaders = brokers.leaders(topics)
-    starts, ends = (known_offsets(brokers, list(leaders), when, leaders=leaders) for when in (EARLIEST, LATEST))
+    starts, ends = (
+        known_offsets(brokers, list(leaders), when, leaders=leaders) for when in (EARLIEST, LATEST)
+    )
     found: Counter[str] = Counter()
     for key in starts.keys() & ends.keys():
         found[key.topic] += ends[key] - starts[key]
@@ -93,10 +131,19 @@ def count_records(brokers: Brokers, topics: Sequence[str] | None) -> dict[str, i
 
 async def partitions(request: Request) -> Response:
     name = request.path_params["topic"]
-    topic = await cluster_of(request).known(("topic", name), lambda brokers: connect(TopicAdmin, brokers).describe_topic(name))
+    topic = await cluster_of(request).known(
+        ("topic", name), lambda brokers: connect(TopicAdmin, brokers).describe_topic(name)
+    )
     nodes = sorted({node for row in topic.partitions for node in row.replicas})
     places = await if_possible(cluster_of(request).known(("places", name), archive.places_of, name))
-    return render(request, "pages/partitions.html", topic={"topic": name}, places=places, partitions=topic.partitions, nodes=nodes)
+    return render(
+        request,
+        "pages/partitions.html",
+        topic={"topic": name},
+        places=places,
+        partitions=topic.partitions,
+        nodes=nodes,
+    )
 
 
 ROUTES: Final = (Route("/topics", topics), Route("/topics/{topic}/partitions", partitions))

@@ -32,10 +32,20 @@ COLUMNS: Final = {
 
 async def transactions(request: Request) -> Response:
     cluster = cluster_of(request)
-    rows = await cluster.known("transactions", lambda brokers: connect(TransactionAdmin, brokers).list_transactions())
+    rows = await cluster.known(
+        "transactions", lambda brokers: connect(TransactionAdmin, brokers).list_transactions()
+    )
     names = tuple(row.transactional_id for row in rows if row.state == ONGOING)
-    ongoing = await cluster.known(("open transactions", *names[:OPEN_SHOWN_MAX]), described, names[:OPEN_SHOWN_MAX]) if names else []
-    hanging, problems = await cluster.ask(find_hanging) if "hanging" in request.query_params else (None, {})
+    ongoing = (
+        await cluster.known(
+            ("open transactions", *names[:OPEN_SHOWN_MAX]), described, names[:OPEN_SHOWN_MAX]
+        )
+        if names
+        else []
+    )
+    hanging, problems = (
+        await cluster.ask(find_hanging) if "hanging" in request.query_params else (None, {})
+    )
     return render(
         request,
         "pages/transactions.html",
@@ -52,16 +62,30 @@ async def transactions(request: Request) -> Response:
 
 
 def described(brokers: Brokers, names: tuple[str, ...]) -> list[TransactionDescription]:
-    """Return the open transactions of these transactional ids, the oldest first. Raises ClientError."""
+    """Return the open transactions of these transactional ids, the oldest first.
+
+    Raises ClientError.
+    """
     admin = connect(TransactionAdmin, brokers)
-    found = [transaction for name in names if (transaction := admin.describe_transaction(name)).started_ms is not None]
+    found = [
+        transaction
+        for name in names
+        if (transaction := admin.describe_transaction(name)).started_ms is not None
+    ]
     return sorted(found, key=lambda transaction: transaction.started_ms or 0)
 
 
-def find_hanging(brokers: Brokers) -> tuple[list[OpenTransaction], dict[TopicPartition, ClientError]]:
-    """Return the hanging transactions, and the partitions that could not be searched. Raises ClientError."""
+def find_hanging(
+    brokers: Brokers,
+) -> tuple[list[OpenTransaction], dict[TopicPartition, ClientError]]:
+    """Return the hanging transactions, and the partitions that could not be searched.
+
+    Raises ClientError.
+    """
     problems: dict[TopicPartition, ClientError] = {}
-    return connect(TransactionAdmin, brokers).find_hanging_transactions(on_error=problems.__setitem__), problems
+    return connect(TransactionAdmin, brokers).find_hanging_transactions(
+        on_error=problems.__setitem__
+    ), problems
 
 
 async def abort(request: Request) -> Response:
@@ -70,16 +94,26 @@ async def abort(request: Request) -> Response:
     if "transaction" in fields:
         name = fields["transaction"]
         notice = f"the transaction of {name} is aborted. Its producer must be started again."
-        return await changed(request, PATH, notice, lambda brokers: connect(TransactionAdmin, brokers).abort_transaction(name))
+        return await changed(
+            request,
+            PATH,
+            notice,
+            lambda brokers: connect(TransactionAdmin, brokers).abort_transaction(name),
+        )
     try:
-        partition, offset = parse_partition(fields.get("partition", ""), "the partition"), int(fields.get("offset", ""))
+        partition, offset = (
+            parse_partition(fields.get("partition", ""), "the partition"),
+            int(fields.get("offset", "")),
+        )
     except (ClientError, ValueError):
         return done(PATH, problem="the form does not say which transaction to abort")
     return await changed(
         request,
         f"{PATH}?hanging=1",
         f"the transaction at offset {offset} of {partition} is aborted",
-        lambda brokers: connect(TransactionAdmin, brokers).abort_hanging_transaction(partition, start_offset=offset),
+        lambda brokers: connect(TransactionAdmin, brokers).abort_hanging_transaction(
+            partition, start_offset=offset
+        ),
     )
 
 

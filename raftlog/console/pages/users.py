@@ -21,7 +21,10 @@ from ..page import check_confirmed, done, form_of, name_of, path_part, render
 
 TAB: Final = ("Access", "/access")
 PATH: Final = "/access/users"
-COLUMNS: Final = {"name": Column("User", lambda row: row.name), "mechanisms": Column("Logs in with", lambda row: mechanisms_of(row))}
+COLUMNS: Final = {
+    "name": Column("User", lambda row: row.name),
+    "mechanisms": Column("Logs in with", lambda row: mechanisms_of(row)),
+}
 
 
 def find_users(brokers: Brokers) -> list[User]:
@@ -36,7 +39,14 @@ async def users(request: Request) -> Response:
     found = await seen(request, "users", find_users)
     reason = found if isinstance(found, Hidden) else None
     listing = listed(request, [] if isinstance(found, Hidden) else found, COLUMNS)
-    return render(request, "pages/users.html", tab="Users", listing=listing, reason=reason, mechanisms=[*MECHANISMS][::-1])
+    return render(
+        request,
+        "pages/users.html",
+        tab="Users",
+        listing=listing,
+        reason=reason,
+        mechanisms=[*MECHANISMS][::-1],
+    )
 
 
 async def create(request: Request) -> Response:
@@ -49,19 +59,45 @@ async def create(request: Request) -> Response:
     def do(brokers: Brokers) -> None:
         if any(each.name == name for each in find_users(brokers)):
             raise ClientError(f"there is already a user {name}: open it to change its password")
-        connect(UserAdmin, brokers).set_password(name, password=fields.get("password", ""), mechanism=mechanism)
+        connect(UserAdmin, brokers).set_password(
+            name, password=fields.get("password", ""), mechanism=mechanism
+        )
 
-    return await changed(request, TAB[1], f"user {name} is created. It may do nothing until an ACL allows it something.", do)
+    return await changed(
+        request,
+        TAB[1],
+        f"user {name} is created. It may do nothing until an ACL allows it something.",
+        do,
+    )
 
 
 async def user(request: Request) -> Response:
     """Show one user. It may have only ACLs or quotas, and no password."""
     name = name_of(request, "user")
     found = await seen(request, "users", find_users)
-    acls = await seen(request, ("acls", name), lambda brokers: connect(AclAdmin, brokers).list_acls(name))
-    quotas = await seen(request, ("quotas", name), lambda brokers: connect(QuotaAdmin, brokers).list_quotas(user=name), operation="describe-configs")
-    known = [] if isinstance(found, Hidden) else next((mechanisms_of(each) for each in found if each.name == name), [])
-    return render(request, "pages/user.html", tab="Users", name=name, mechanisms=known, acls=acls, quotas=quotas)
+    acls = await seen(
+        request, ("acls", name), lambda brokers: connect(AclAdmin, brokers).list_acls(name)
+    )
+    quotas = await seen(
+        request,
+        ("quotas", name),
+        lambda brokers: connect(QuotaAdmin, brokers).list_quotas(user=name),
+        operation="describe-configs",
+    )
+    known = (
+        []
+        if isinstance(found, Hidden)
+        else next((mechanisms_of(each) for each in found if each.name == name), [])
+    )
+    return render(
+        request,
+        "pages/user.html",
+        tab="Users",
+        name=name,
+        mechanisms=known,
+        acls=acls,
+        quotas=quotas,
+    )
 
 
 async def change(request: Request) -> Response:
@@ -74,11 +110,17 @@ async def change(request: Request) -> Response:
             check_confirmed(fields, name)
             admin.delete_user(name)
             return
-        for mechanism in mechanisms_of(admin.describe_user(name)):  # The old password must not work with any of them.
+        # The old password must not work with any of them.
+        for mechanism in mechanisms_of(admin.describe_user(name)):
             admin.set_password(name, password=fields.get("password", ""), mechanism=mechanism)
 
     if fields.get("action") == "delete":
-        return await changed(request, TAB[1], f"user {name} is deleted. Its connections stay open until their session ends.", do)
+        return await changed(
+            request,
+            TAB[1],
+            f"user {name} is deleted. Its connections stay open until their session ends.",
+            do,
+        )
     return await changed(request, f"{PATH}/{path_part(name)}", f"{name} has a new password", do)
 
 

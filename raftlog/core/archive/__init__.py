@@ -1,6 +1,7 @@
 """Tiered storage without I/O (KIP-405). `broker/archive` drives it.
 
-segments.py     the remote segments of one partition, and which of them hold the records of a log. Start here
+segments.py     the remote segments of one partition, and which of them hold the records of a log.
+                Start here
 records.py      Kafka's records in `__remote_log_metadata`
 catalog.py      all remote segments of a cluster, as those records describe them; its snapshot
 objects.py      the three objects of a segment, in the layout of Aiven's plugin

@@ -1,8 +1,8 @@
 """The copy of a partition that is not tiered, below `raftlog/copies/TOPIC-ID/PARTITION/`.
 
-A copy has pieces and heads, each named by its stamp. A piece has the three objects of a remote segment, but its indexes know only
-the producers and transactions of its own batches. A head names the pieces that make up the log. No object is ever replaced: the
-head with the highest stamp counts.
+A copy has pieces and heads, each named by its stamp. A piece has the three objects of a remote
+segment, but its indexes know only the producers and transactions of its own batches. A head names
+the pieces that make up the log. No object is ever replaced: the head with the highest stamp counts.
 """
 
 from __future__ import annotations
@@ -25,14 +25,22 @@ BACKUPS: Final = "raftlog/copies/"
 HEAD: Final = ".head"
 VERSION: Final = 1
 MERGED_PIECES_MIN: Final = 16
-MERGED_GROWTH_MIN: Final = 8  # A piece is uploaded again only as a part of one that is so many times as large.
+# A piece is uploaded again only as a part of one that is so many times as large.
+MERGED_GROWTH_MIN: Final = 8
 
 _SUFFIXES: Final = "|".join(map(re.escape, (HEAD, LOG, INDEXES, MANIFEST)))
-_KEY: Final = re.compile(re.escape(BACKUPS) + "([^/]+/)([0-9]{1,10})/([0-9]{10})-([0-9]{10})-([0-9]{20})(" + _SUFFIXES + ")")
+_KEY: Final = re.compile(
+    re.escape(BACKUPS)
+    + "([^/]+/)([0-9]{1,10})/([0-9]{10})-([0-9]{10})-([0-9]{20})("
+    + _SUFFIXES
+    + ")"
+)
 
 
 class Stamp(NamedTuple):
-    """When an object was written: under which owner of the archive, by which leader, and in which order."""
+    """When an object was written: under which owner of the archive, by which leader, and in which
+    order.
+    """
 
     generation: int
     leader_epoch: LeaderEpoch
@@ -53,14 +61,20 @@ class Piece(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Stray(Struct, frozen=True):
-    """Pieces with records that the log has lost, as in an unclean election. They are kept for a time from `since_ms` on."""
+    """Pieces with records that the log has lost, as in an unclean election.
+
+    They are kept for a time from `since_ms` on.
+    """
 
     since_ms: int
     pieces: tuple[Piece, ...]
 
 
 class Head(Struct, frozen=True, kw_only=True):
-    """A log from `start_offset` to `end_offset`. The first piece may begin earlier. The times are by the leader's wall clock."""
+    """A log from `start_offset` to `end_offset`.
+
+    The first piece may begin earlier. The times are by the leader's wall clock.
+    """
 
     stamp: Stamp
     start_offset: StoredOffset
@@ -85,12 +99,24 @@ class Head(Struct, frozen=True, kw_only=True):
         key = backup_key(name, stamp) + HEAD
         head = unpack(key, content, cls, version=VERSION)
         if head.stamp != stamp:
-            raise ObjectDamaged(f"{key} in the archive is damaged: it has the content of another object")
+            raise ObjectDamaged(
+                f"{key} in the archive is damaged: it has the content of another object"
+            )
         return head
 
     def missing(self, listing: Listing) -> Piece | None:
-        """Return the first piece that can't be read, because an object is missing or has another size."""
-        return next((one for one in self.pieces if listing.get((one.stamp, LOG)) != one.size_bytes or not listing.get((one.stamp, MANIFEST))), None)
+        """Return the first piece that can't be read, because an object is missing or has another
+        size.
+        """
+        return next(
+            (
+                one
+                for one in self.pieces
+                if listing.get((one.stamp, LOG)) != one.size_bytes
+                or not listing.get((one.stamp, MANIFEST))
+            ),
+            None,
+        )
 
     def named(self) -> Iterator[Stamp]:
         """Yield the stamps of all objects that must stay as long as this head counts."""
@@ -99,11 +125,16 @@ class Head(Struct, frozen=True, kw_only=True):
             yield from (piece.stamp for piece in pieces)
 
     def is_part_of(self, epochs: EpochCache, *, start_offset: Offset, end_offset: Offset) -> bool:
-        """Return True if a log has, or has deleted, all records of this copy. Logs that agree on one record agree on all before it."""
+        """Return True if a log has, or has deleted, all records of this copy.
+
+        Logs that agree on one record agree on all before it.
+        """
         if self.end_offset > end_offset:
             return False
         return (
-            self.end_offset <= start_offset or not self.pieces or (bool(self.epochs) and epochs.epoch_at(self.end_offset - 1) == self.epochs[-1][0])
+            self.end_offset <= start_offset
+            or not self.pieces
+            or (bool(self.epochs) and epochs.epoch_at(self.end_offset - 1) == self.epochs[-1][0])
         )
 
 
@@ -117,12 +148,18 @@ def backup_key(name: ArchiveName, stamp: Stamp) -> str:
 
 
 def parse_key(key: str) -> tuple[ArchiveName, Stamp, str] | None:
-    """Return the partition, the stamp and the suffix of an object, or None if it is not part of a copy."""
+    """Return the partition, the stamp and the suffix of an object, or None if it is not part of a
+    copy.
+    """
     match = _KEY.fullmatch(key)
     topic = None if match is None else topic_of(match[1])
     if match is None or topic is None:
         return None
-    return ArchiveName(*topic, int(match[2])), Stamp(int(match[3]), int(match[4]), int(match[5])), match[6]
+    return (
+        ArchiveName(*topic, int(match[2])),
+        Stamp(int(match[3]), int(match[4]), int(match[5])),
+        match[6],
+    )
 
 
 def head_stamps(listing: Listing) -> list[Stamp]:
@@ -131,12 +168,18 @@ def head_stamps(listing: Listing) -> list[Stamp]:
 
 
 def unmerged_count(pieces: Sequence[Piece], *, size_bytes_max: int) -> int:
-    """Return how many pieces stay when the next one is added. That one replaces the others, so that small pieces do not pile up."""
+    """Return how many pieces stay when the next one is added.
+
+    That one replaces the others, so that small pieces do not pile up.
+    """
     count, size_bytes = len(pieces), 0
     for place in range(len(pieces) - 1, -1, -1):
         size_bytes += pieces[place].size_bytes
         if size_bytes > size_bytes_max:
             break
-        if len(pieces) - place >= MERGED_PIECES_MIN and pieces[place].size_bytes * MERGED_GROWTH_MIN <= size_bytes:
+        if (
+            len(pieces) - place >= MERGED_PIECES_MIN
+            and pieces[place].size_bytes * MERGED_GROWTH_MIN <= size_bytes
+        ):
             count = place
     return count

@@ -1,8 +1,9 @@
 """All remote segments of a cluster, as the records of `__remote_log_metadata` describe them.
 
-Each broker and the archive have a snapshot of the catalog, so that a start reads only the newer records. A snapshot is a cache: it is
-dropped if it is damaged, or if the topic does not have the records that it was made from. Its format is a version byte, chunks of
-MessagePack that each follow their length, and a CRC-32 of all that.
+Each broker and the archive have a snapshot of the catalog, so that a start reads only the newer
+records. A snapshot is a cache: it is dropped if it is damaged, or if the topic does not have the
+records that it was made from. Its format is a version byte, chunks of MessagePack that each follow
+their length, and a CRC-32 of all that.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ _UINT32: Final = struct.Struct(">I")
 
 
 class Position(NamedTuple):
-    """How far a partition of the topic was read, and the leader epoch and the CRC of the last record's batch."""
+    """How far a partition of the topic was read, and the leader epoch and the CRC of the last
+    record's batch.
+    """
 
     offset: Offset = 0
     epoch: LeaderEpoch = NO_LEADER_EPOCH
@@ -66,18 +69,28 @@ class Catalog:
         """The number of records that were read."""
         return sum(position.offset for position in self.positions.values())
 
-    def read(self, index: int, batches: Buffer, *, ignored: Callable[[Offset, ValueError], None]) -> Generator[None]:
-        """Replay the new records of a partition of the topic. Works in slices, and may be stopped after each. Raises CorruptMessage."""
+    def read(
+        self, index: int, batches: Buffer, *, ignored: Callable[[Offset, ValueError], None]
+    ) -> Generator[None]:
+        """Replay the new records of a partition of the topic.
+
+        Works in slices, and may be stopped after each. Raises CorruptMessage.
+        """
         for header, batch in iterate_batches(batches):
             if header.end_offset < self.positions.get(index, Position()).offset:
                 continue
             for record in () if header.is_control else iterate_records(batch):
-                if record.offset >= self.positions.get(index, Position()).offset and record.value is not None:
+                if (
+                    record.offset >= self.positions.get(index, Position()).offset
+                    and record.value is not None
+                ):
                     try:
                         self.replay(decode(record.value))
                     except ValueError as error:
                         ignored(record.offset, error)
-                    self.positions[index] = Position(record.offset + 1, header.leader_epoch, header.crc)
+                    self.positions[index] = Position(
+                        record.offset + 1, header.leader_epoch, header.crc
+                    )
                     if (record.offset + 1) % RECORDS_PER_SLICE == 0:
                         yield
             self.positions[index] = Position(header.end_offset, header.leader_epoch, header.crc)
@@ -85,11 +98,17 @@ class Catalog:
     def replay(self, record: RemoteRecord) -> None:
         """Apply a committed record. Raises ValueError if it makes no sense."""
         if isinstance(record, SegmentAdded):
-            if not 0 <= record.start_offset <= record.last_offset or record.size_bytes < 0 or not record.epochs:
+            if (
+                not 0 <= record.start_offset <= record.last_offset
+                or record.size_bytes < 0
+                or not record.epochs
+            ):
                 raise ValueError("its offsets, size or epochs are invalid")
             self._known(record.segment_id.name).add(record.segment)
         elif isinstance(record, SegmentUpdated):
-            self.of(record.segment_id.name).update(record.segment_id.id.bytes, SegmentState(record.state))
+            self.of(record.segment_id.name).update(
+                record.segment_id.id.bytes, SegmentState(record.state)
+            )
 
     def _known(self, name: ArchiveName) -> RemotePartition:
         if name not in self.partitions:
@@ -97,7 +116,10 @@ class Catalog:
         return self.partitions[name]
 
     def to_snapshot(self) -> Generator[None, None, bytes]:
-        """Return the content of a snapshot. Works in slices, between which nothing may be replayed."""
+        """Return the content of a snapshot.
+
+        Works in slices, between which nothing may be replayed.
+        """
         parts, crc = [], 0
         for part in chain([bytes((SNAPSHOT_VERSION,))], map(_encode, self._items())):
             parts.append(part)
@@ -108,7 +130,12 @@ class Catalog:
     def _items(self) -> Iterator[_Head | _Chunk]:
         yield _Head(self.topic_id, self.positions)
         for name, partition in self.partitions.items():
-            yield _Chunk(name, partition.finished[:SEGMENTS_PER_CHUNK], list(partition.unfinished.values()), partition.deleted_ends)
+            yield _Chunk(
+                name,
+                partition.finished[:SEGMENTS_PER_CHUNK],
+                list(partition.unfinished.values()),
+                partition.deleted_ends,
+            )
             for start in range(SEGMENTS_PER_CHUNK, len(partition.finished), SEGMENTS_PER_CHUNK):
                 yield _Chunk(name, partition.finished[start : start + SEGMENTS_PER_CHUNK])
 
@@ -116,7 +143,11 @@ class Catalog:
     def from_snapshot(cls, content: Buffer) -> Generator[None, None, Catalog]:
         """Works in slices. Raises ValueError if the snapshot is damaged or has another version."""
         view = memoryview(content)[: -_UINT32.size]
-        if len(view) <= _UINT32.size or view[0] != SNAPSHOT_VERSION or content[len(view) :] != _UINT32.pack(crc32(view)):
+        if (
+            len(view) <= _UINT32.size
+            or view[0] != SNAPSHOT_VERSION
+            or content[len(view) :] != _UINT32.pack(crc32(view))
+        ):
             raise ValueError("it is damaged, or of another version")
         try:
             return (yield from cls._decode(view))
@@ -134,7 +165,10 @@ class Catalog:
             chunk = msgspec.msgpack.decode(encoded, type=_Chunk)
             partition = catalog._known(chunk.name)
             partition.deleted_ends |= chunk.deleted_ends
-            for segment, state in (*((segment, SegmentState.COPY_FINISHED) for segment in chunk.finished), *chunk.unfinished):
+            for segment, state in (
+                *((segment, SegmentState.COPY_FINISHED) for segment in chunk.finished),
+                *chunk.unfinished,
+            ):
                 partition.add(segment, state)
             yield
         return catalog

@@ -1,6 +1,8 @@
-"""The frame of raftlog's own objects in an archive: `RLAR`, a version byte, the content, and a big-endian CRC-32C of all that.
+"""The frame of raftlog's own objects in an archive: `RLAR`, a version byte, the content, and a
+big-endian CRC-32C of all that.
 
-The frame is the same in every version, so that a damaged object and one of a newer release can be told apart.
+The frame is the same in every version, so that a damaged object and one of a newer release can be
+told apart.
 """
 
 from __future__ import annotations
@@ -36,10 +38,17 @@ def unseal(key: str, sealed: Buffer, *, version: int) -> bytes:
     """Return the content of the object with this key. Raises ObjectDamaged, NewerFormat."""
     view = memoryview(sealed)
     framed = bytes(view[: -_CHECKSUM.size])
-    if len(framed) <= len(MAGIC) or not framed.startswith(MAGIC) or view[len(framed) :] != _CHECKSUM.pack(crc32c(framed)):
+    if (
+        len(framed) <= len(MAGIC)
+        or not framed.startswith(MAGIC)
+        or view[len(framed) :] != _CHECKSUM.pack(crc32c(framed))
+    ):
         raise ObjectDamaged(f"{key} in the archive is damaged: its checksum is wrong")
     if (found := framed[len(MAGIC)]) != version:
-        raise NewerFormat(f"{key} in the archive has format version {found}, but this release reads version {version}: upgrade raftlog")
+        raise NewerFormat(
+            f"{key} in the archive has format version {found}, "
+            f"but this release reads version {version}: upgrade raftlog"
+        )
     return framed[len(MAGIC) + 1 :]
 
 

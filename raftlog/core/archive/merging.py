@@ -153,7 +153,10 @@ def contains(merged: RemoteSegment, segment: RemoteSegment) -> bool:
 
 
 def merged_segment(sources: Sequence[RemoteSegment], *, random_bytes: bytes) -> RemoteSegment:
-    """Describe the segment with the batches of adjacent ones. `random_bytes` has 16 random bytes."""
+    """Describe the segment with the batches of adjacent ones.
+
+    `random_bytes` has 16 random bytes.
+    """
     epochs: dict[LeaderEpoch, Offset] = {}
     for source in sources:
         for epoch, start_offset in source.epochs:

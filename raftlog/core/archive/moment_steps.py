@@ -1,7 +1,7 @@
 """What the keeper asks the brokers while it records a moment, and what they answer.
 
-Both travel in DescribeConfigs, like the broker's reports to the doctor. The question is the name of a config. The answer is MessagePack
-in Base64, divided over as many values as it needs.
+Both travel in DescribeConfigs, like the broker's reports to the doctor. The question is the name of
+a config. The answer is MessagePack in Base64, divided over as many values as it needs.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """The moments that a restore can return to, below `raftlog/moments/`.
 
-A moment has the cluster's metadata, and one cut for each partition. Whatever refers to records or removes them was read before the
-ends of the records, so it is never ahead of them. A moment is written only when the archive has all of its records, and none of them
-leaves the archive before the moment does. `broker/archive/recorder.py` has the steps.
+A moment has the cluster's metadata, and one cut for each partition. Whatever refers to records or
+removes them was read before the ends of the records, so it is never ahead of them. A moment is
+written only when the archive has all of its records, and none of them leaves the archive before the
+moment does. `broker/archive/recorder.py` has the steps.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ _KEY: Final = re.compile(re.escape(MOMENTS) + "([0-9]{10})-([0-9]{20})-([0-9]{15
 
 
 class MomentId(NamedTuple):
-    """Names a moment. The owner's generation and the number order the moments, so a wrong clock can't."""
+    """Names a moment.
+
+    The owner's generation and the number order the moments, so a wrong clock can't.
+    """
 
     generation: int
     number: int
@@ -76,7 +80,9 @@ class Moment(Struct, frozen=True, kw_only=True):
         """Raises ObjectDamaged, NewerFormat."""
         moment = unpack(moment_id.key, content, cls, version=VERSION)
         if moment.id != moment_id:
-            raise ObjectDamaged(f"{moment_id.key} in the archive is damaged: it has the content of another object")
+            raise ObjectDamaged(
+                f"{moment_id.key} in the archive is damaged: it has the content of another object"
+            )
         return moment
 
 
@@ -86,7 +92,10 @@ def parse_key(key: str) -> MomentId | None:
 
 
 def has_moments(image: MetadataImage) -> bool:
-    """Return True if all brokers record moments. One of an earlier release would delete what they need."""
+    """Return True if all brokers record moments.
+
+    One of an earlier release would delete what they need.
+    """
     brokers = image.brokers.values()
     return bool(brokers) and all(MOMENTS_FEATURE in broker.features for broker in brokers)
 
@@ -106,11 +115,19 @@ def in_time_order(moments: Sequence[MomentId]) -> list[MomentId]:
 def moments_up_to(moments: Sequence[MomentId], time_ms: int) -> list[MomentId]:
     """Return the moments that are known to be no later than a time, and those with exactly it."""
     reliable = set(in_time_order(moments))
-    return [moment for moment in moments if moment.time_ms == time_ms or (moment.time_ms < time_ms and moment in reliable)]
+    return [
+        moment
+        for moment in moments
+        if moment.time_ms == time_ms or (moment.time_ms < time_ms and moment in reliable)
+    ]
 
 
-def moments_before(moments: Sequence[MomentId], time_ms: int, *, now_ms: int | None = None) -> list[MomentId]:
-    """Return the oldest moments, as far as no restore to `time_ms` or a later time needs them. That is never the newest one.
+def moments_before(
+    moments: Sequence[MomentId], time_ms: int, *, now_ms: int | None = None
+) -> list[MomentId]:
+    """Return the oldest moments, as far as no restore to `time_ms` or a later time needs them.
+
+    That is never the newest one.
 
     A moment with a time after `now_ms`, or before that of an earlier one, was recorded by a wrong
     clock. It goes when a later one is old enough.

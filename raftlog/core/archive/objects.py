@@ -1,8 +1,10 @@
-"""The three objects of a remote segment, in the layout of Aiven's tiered storage plugin for Apache Kafka.
+"""The three objects of a remote segment, in the layout of Aiven's tiered storage plugin for Apache
+Kafka.
 
-`.log` has the batches unchanged, `.indexes` has five indexes one after the other, and `.rsm-manifest` is JSON that says where each
-index is. The manifest is written last and deleted first. The plugin does not read its field `remoteLogSegmentMetadata`, so raftlog
-keeps its checksums and the owner's generation there.
+`.log` has the batches unchanged, `.indexes` has five indexes one after the other, and
+`.rsm-manifest` is JSON that says where each index is. The manifest is written last and deleted
+first. The plugin does not read its field `remoteLogSegmentMetadata`, so raftlog keeps its checksums
+and the owner's generation there.
 """
 
 from __future__ import annotations
@@ -38,7 +40,8 @@ _CRC_END: Final = b'%08x"}}'
 _CRC_END_BYTES: Final = len(_CRC_END % 0)
 _FOLDER: Final = re.compile(r"([^/]+)-([A-Za-z0-9_-]{22})/")
 
-_Size: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=2**31)]  # These three limits are those of Kafka's record of a segment.
+# These three limits are those of Kafka's record of a segment.
+_Size: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=2**31)]
 _Epoch: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 _Time: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 
@@ -112,7 +115,8 @@ class _Description(Struct, frozen=True, rename="camel"):
     segment_leader_epochs: dict[_Epoch, StoredOffset]
     raftlog_checksums: Checksums | None = None
     raftlog_generation: int | None = None  # The generation of the archive's owner.
-    raftlog_crc: str | None = None  # The CRC-32C of the manifest up to this value, in hexadecimal. It must be the last field.
+    # The CRC-32C of the manifest up to this value, in hexadecimal. It must be the last field.
+    raftlog_crc: str | None = None
 
 
 class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
@@ -135,9 +139,14 @@ class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
         if manifest.version != "1":
             raise ValueError(f"its version is {manifest.version}, and this release reads version 1")
         if manifest.compression or manifest.encryption is not None:
-            raise ValueError("Kafka's plugin has compressed or encrypted its segment, which raftlog can't read")
-        own = manifest.remote_log_segment_metadata  # Damage may hide one of the two fields, and must not make it look like Kafka's.
-        if (own.raftlog_crc is not None or own.raftlog_generation is not None) and _sealed(content) != content:
+            raise ValueError(
+                "Kafka's plugin has compressed or encrypted its segment, which raftlog can't read"
+            )
+        # Damage may hide one of the two fields, and must not make it look like Kafka's.
+        own = manifest.remote_log_segment_metadata
+        if (own.raftlog_crc is not None or own.raftlog_generation is not None) and _sealed(
+            content
+        ) != content:
             raise ValueError("its checksum is wrong")
         return manifest
 
@@ -149,20 +158,44 @@ class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
     @property
     def indexes_bytes(self) -> int:
         """The size of `.indexes`."""
-        return max(each.position + each.size for each in msgspec.structs.astuple(self.segment_indexes) if each is not None)  # type: ignore[no-any-return]
+        return max(
+            each.position + each.size
+            for each in msgspec.structs.astuple(self.segment_indexes)
+            if each is not None
+        )  # type: ignore[no-any-return]
 
     def described(self) -> tuple[ArchiveName, RemoteSegment]:
         """Return the segment as `__remote_log_metadata` has it. Raises ValueError."""
         found = self.remote_log_segment_metadata
-        partition, segment_id = found.remote_log_segment_id.topic_id_partition, parse_uuid(found.remote_log_segment_id.id).bytes
-        name = ArchiveName(partition.topic_partition.topic, parse_uuid(partition.topic_id), partition.topic_partition.partition)
-        size_bytes, epochs = self.chunk_index.original_file_size, tuple(sorted(found.segment_leader_epochs.items()))
+        partition, segment_id = (
+            found.remote_log_segment_id.topic_id_partition,
+            parse_uuid(found.remote_log_segment_id.id).bytes,
+        )
+        name = ArchiveName(
+            partition.topic_partition.topic,
+            parse_uuid(partition.topic_id),
+            partition.topic_partition.partition,
+        )
+        size_bytes, epochs = (
+            self.chunk_index.original_file_size,
+            tuple(sorted(found.segment_leader_epochs.items())),
+        )
         offsets = (found.start_offset, found.end_offset + 1)
-        return name, RemoteSegment(segment_id, *offsets, size_bytes, found.max_timestamp_ms, found.event_timestamp_ms, epochs)
+        return name, RemoteSegment(
+            segment_id,
+            *offsets,
+            size_bytes,
+            found.max_timestamp_ms,
+            found.event_timestamp_ms,
+            epochs,
+        )
 
 
 class Indexes(NamedTuple):
-    """The content of `.indexes`. Each part has the format of Kafka's file, and is searched without parsing it."""
+    """The content of `.indexes`.
+
+    Each part has the format of Kafka's file, and is searched without parsing it.
+    """
 
     offsets: Buffer
     times: Buffer
@@ -177,33 +210,68 @@ class Indexes(NamedTuple):
         if manifest.checksums is not None and manifest.checksums.indexes != crc32c(view):
             raise ValueError("its checksum does not match the manifest")
         ranges = [each or _Range(0, 0) for each in msgspec.structs.astuple(where)]
-        if any(each.position + each.size > len(view) for each in ranges) or ranges[-1].size % ABORTED_ENTRY.size:
+        if (
+            any(each.position + each.size > len(view) for each in ranges)
+            or ranges[-1].size % ABORTED_ENTRY.size
+        ):
             raise ValueError("its size does not match the manifest")
         return cls(*(view[each.position : each.position + each.size] for each in ranges))
 
     def position_for(self, relative_offset: int) -> int:
         """Return the position in the log from which to search for an offset."""
         count = len(self.offsets) // OFFSET_ENTRY.size
-        after = bisect_right(range(count), relative_offset, key=lambda place: OFFSET_ENTRY.unpack_from(self.offsets, place * OFFSET_ENTRY.size)[0])
-        return int(OFFSET_ENTRY.unpack_from(self.offsets, (after - 1) * OFFSET_ENTRY.size)[1]) if after else 0
+        after = bisect_right(
+            range(count),
+            relative_offset,
+            key=lambda place: OFFSET_ENTRY.unpack_from(self.offsets, place * OFFSET_ENTRY.size)[0],
+        )
+        return (
+            int(OFFSET_ENTRY.unpack_from(self.offsets, (after - 1) * OFFSET_ENTRY.size)[1])
+            if after
+            else 0
+        )
 
     def relative_offset_for(self, timestamp_ms: int) -> int:
         """Return the offset from which to search for the first record at or after a time."""
         count = len(self.times) // TIME_ENTRY.size
-        before = bisect_left(range(count), timestamp_ms, key=lambda place: TIME_ENTRY.unpack_from(self.times, place * TIME_ENTRY.size)[0])
-        return int(TIME_ENTRY.unpack_from(self.times, (before - 1) * TIME_ENTRY.size)[1]) if before else 0
+        before = bisect_left(
+            range(count),
+            timestamp_ms,
+            key=lambda place: TIME_ENTRY.unpack_from(self.times, place * TIME_ENTRY.size)[0],
+        )
+        return (
+            int(TIME_ENTRY.unpack_from(self.times, (before - 1) * TIME_ENTRY.size)[1])
+            if before
+            else 0
+        )
 
     def aborted_from(self, offset: Offset) -> Iterator[AbortedTransaction]:
         """Yield the aborted transactions whose markers are at or after `offset`."""
         size = ABORTED_ENTRY.size
-        first = bisect_left(range(len(self.aborted) // size), offset, key=lambda place: ABORTED_ENTRY.unpack_from(self.aborted, place * size)[3])
-        return (AbortedTransaction(*entry[1:]) for entry in ABORTED_ENTRY.iter_unpack(memoryview(self.aborted)[first * size :]))
+        first = bisect_left(
+            range(len(self.aborted) // size),
+            offset,
+            key=lambda place: ABORTED_ENTRY.unpack_from(self.aborted, place * size)[3],
+        )
+        return (
+            AbortedTransaction(*entry[1:])
+            for entry in ABORTED_ENTRY.iter_unpack(memoryview(self.aborted)[first * size :])
+        )
 
 
 def encode_objects(
-    name: ArchiveName, segment: RemoteSegment, indexes: Indexes, blocks: tuple[int, ...], *, broker_id: NodeId, generation: int | None = None
+    name: ArchiveName,
+    segment: RemoteSegment,
+    indexes: Indexes,
+    blocks: tuple[int, ...],
+    *,
+    broker_id: NodeId,
+    generation: int | None = None,
 ) -> tuple[bytes, bytes]:
-    """Return the content of `.indexes` and of the manifest. `blocks` are the checksums of the log."""
+    """Return the content of `.indexes` and of the manifest.
+
+    `blocks` are the checksums of the log.
+    """
     content, ranges, position = b"".join(indexes), [], 0
     for index in indexes:
         ranges.append(_Range(position, len(index)))
@@ -222,8 +290,12 @@ def encode_objects(
         f"{0:08x}",
     )
     last_chunk_bytes = (segment.size_bytes - 1) % PLUGIN_CHUNK_BYTES + 1
-    chunks = _Chunks("fixed", PLUGIN_CHUNK_BYTES, segment.size_bytes, PLUGIN_CHUNK_BYTES, last_chunk_bytes)
-    where = _Ranges(ranges[0], ranges[1], ranges[2], ranges[3], ranges[4] if len(indexes.aborted) else None)
+    chunks = _Chunks(
+        "fixed", PLUGIN_CHUNK_BYTES, segment.size_bytes, PLUGIN_CHUNK_BYTES, last_chunk_bytes
+    )
+    where = _Ranges(
+        ranges[0], ranges[1], ranges[2], ranges[3], ranges[4] if len(indexes.aborted) else None
+    )
     return content, _sealed(msgspec.json.encode(Manifest("1", chunks, where, False, description)))
 
 

@@ -1,8 +1,10 @@
-"""Who owns an archive: a chain of numbered links below `raftlog/owners/`, and their tokens in the owner's metadata log.
+"""Who owns an archive: a chain of numbered links below `raftlog/owners/`, and their tokens in the
+owner's metadata log.
 
-A link is made by a conditional create, so each number has one winner. Its maker first commits the link's random token to its metadata log.
-A cluster owns the archive if it has the token of the newest link. A copy of its directories lacks the tokens of later links.
-Link 0 is never deleted. A place without it is no archive, whatever was written there while a drive was not mounted.
+A link is made by a conditional create, so each number has one winner. Its maker first commits the
+link's random token to its metadata log. A cluster owns the archive if it has the token of the
+newest link. A copy of its directories lacks the tokens of later links. Link 0 is never deleted. A
+place without it is no archive, whatever was written there while a drive was not mounted.
 """
 
 from __future__ import annotations
@@ -27,17 +29,28 @@ TAKE: Final = "take"
 
 RUN_TAKE: Final = "run `raftlog configs set broker default archive.claim=take`"
 PREVIEW: Final = "With --validate-only, it only shows what it would give up"
-RUN_NEW: Final = f"run `raftlog configs set broker default archive.claim=new`, which gives up the records that are on no broker's disk. {PREVIEW}"
+RUN_NEW: Final = (
+    "run `raftlog configs set broker default archive.claim=new`, "
+    f"which gives up the records that are on no broker's disk. {PREVIEW}"
+)
 NOT_FOUND: Final = "is missing or empty. Mount its drive, or check archive.url"
 MISSING: Final = f"{NOT_FOUND}. If it is lost for good, {RUN_NEW}"
-UNCLAIMED: Final = f"is not claimed yet. If this lasts, see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
+UNCLAIMED: Final = (
+    "is not claimed yet. If this lasts, "
+    f"see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
+)
 
 _KEY: Final = re.compile(re.escape(OWNERS) + "([0-9]{20})")
-_TOKEN: Final = re.compile(re.escape(CLAIM_CONFIG_PREFIX) + r"([0-9]{1,19})\.([0-9]{1,19})\.([0-9a-f]+)=([0-9]{1,19})")
+_TOKEN: Final = re.compile(
+    re.escape(CLAIM_CONFIG_PREFIX) + r"([0-9]{1,19})\.([0-9]{1,19})\.([0-9a-f]+)=([0-9]{1,19})"
+)
 
 
 class Token(NamedTuple):
-    """The proof that a cluster has made a link. The metadata log has it as a config of all brokers, which no broker applies or shows."""
+    """The proof that a cluster has made a link.
+
+    The metadata log has it as a config of all brokers, which no broker applies or shows.
+    """
 
     generation: int
     number: int
@@ -45,7 +58,9 @@ class Token(NamedTuple):
 
     @property
     def config_name(self) -> str:
-        """Each token has a name of its own, so that a late request of a former keeper replaces none."""
+        """Each token has a name of its own, so that a late request of a former keeper replaces
+        none.
+        """
         return f"{CLAIM_CONFIG_PREFIX}{self.generation}.{self.number}.{self.chance}"
 
 
@@ -56,11 +71,16 @@ class Link(Struct, frozen=True, kw_only=True):
     generation: int  # It begins at 1, and grows with each restore and each use of `archive.claim`.
     chance: str
     cluster_id: str
-    former_ids: tuple[str, ...] = ()  # The clusters from which restores have taken the archive. The last one comes last.
-    takes: tuple[Token, ...] = ()  # The links that `archive.claim=take` has made, in order. See `takes.py`.
-    returns_to: Token | None = None  # In the link of a restore: the last link that a cluster has made. That cluster may take the archive back.
+    # The clusters from which restores have taken the archive. The last one comes last.
+    former_ids: tuple[str, ...] = ()
+    # The links that `archive.claim=take` has made, in order. See `takes.py`.
+    takes: tuple[Token, ...] = ()
+    # In the link of a restore: the last link that a cluster has made. That cluster may take the
+    # archive back.
+    returns_to: Token | None = None
     written_ms: int
-    period_ms: int = 0  # A running owner makes the next link within this time. 0: nobody needs to wait for it.
+    # A running owner makes the next link within this time. 0: nobody needs to wait for it.
+    period_ms: int = 0
 
     @property
     def token(self) -> Token:
@@ -80,7 +100,9 @@ class Link(Struct, frozen=True, kw_only=True):
     @property
     def first_record(self) -> ConfigRecord:
         """The record that makes a new cluster the owner of this link."""
-        return ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=self.token.config_name, value="0")
+        return ConfigRecord(
+            resource_type=RESOURCE_BROKER, resource_name="", name=self.token.config_name, value="0"
+        )
 
 
 def link_key(number: int) -> str:
@@ -93,9 +115,18 @@ def link_number(key: str) -> int | None:
 
 
 def tokens_of(image: MetadataImage) -> dict[Token, BrokerEpoch]:
-    """Return the cluster's tokens, each with the highest broker epoch that was registered before it."""
-    matches = (_TOKEN.fullmatch(f"{name}={value}") for name, value in image.configs.get(ALL_BROKERS, EMPTY).items())
-    return {Token(int(match[1]), int(match[2]), match[3]): int(match[4]) for match in matches if match is not None}
+    """Return the cluster's tokens, each with the highest broker epoch that was registered before
+    it.
+    """
+    matches = (
+        _TOKEN.fullmatch(f"{name}={value}")
+        for name, value in image.configs.get(ALL_BROKERS, EMPTY).items()
+    )
+    return {
+        Token(int(match[1]), int(match[2]), match[3]): int(match[4])
+        for match in matches
+        if match is not None
+    }
 
 
 def generation_of(tokens: Collection[Token]) -> int:
@@ -103,7 +134,10 @@ def generation_of(tokens: Collection[Token]) -> int:
 
 
 def has_claimed(tokens: Collection[Token]) -> bool:
-    """Return True if the cluster has seen its link 0 in a store. Until then it has written nothing else there."""
+    """Return True if the cluster has seen its link 0 in a store.
+
+    Until then it has written nothing else there.
+    """
     generation = generation_of(tokens)
     return any(token.number > 0 for token in tokens if token.generation == generation)
 
@@ -118,31 +152,49 @@ def may_take_back(owner: Link, tokens: Collection[Token], cluster_id: str) -> bo
 
 
 def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> str | None:
-    """Return why the archive is not this cluster's, as the end of a sentence about it. Return None if it is."""
+    """Return why the archive is not this cluster's, as the end of a sentence about it.
+
+    Return None if it is.
+    """
     if owner is None:
         return MISSING if has_claimed(tokens) else UNCLAIMED
     if owner.cluster_id != cluster_id:
         taken = f"was taken over by a restore, as cluster {owner.cluster_id}"
         if may_take_back(owner, tokens, cluster_id):
-            return f"{taken}, which has not used it yet. Move the clients there, and stop this cluster. If the restore was a mistake, {RUN_TAKE}"
+            return (
+                f"{taken}, which has not used it yet. Move the clients there, "
+                f"and stop this cluster. If the restore was a mistake, {RUN_TAKE}"
+            )
         if cluster_id in owner.former_ids:
             return (
-                f"{taken}, and can't be taken back any more. Move the clients there, and stop this cluster. "
+                f"{taken}, and can't be taken back any more. Move the clients there, "
+                "and stop this cluster. "
                 "If that cluster is gone, `raftlog restore` brings back what it has archived"
             )
         return (
-            f"belongs to cluster {owner.cluster_id}. If this cluster was restored from it, set archive.read.only=true, or restore again "
-            "without --read-only. Otherwise correct archive.url: each cluster needs a place of its own"
+            f"belongs to cluster {owner.cluster_id}. If this cluster was restored from it, "
+            "set archive.read.only=true, or restore again "
+            "without --read-only. Otherwise correct archive.url: "
+            "each cluster needs a place of its own"
         )
     if owner.token in tokens:
         return None
     if tokens and owner.generation < min(tokens).generation:
-        return "is from before this cluster's last archive.claim. Connect the later one, or keep both: see `raftlog docs archive-stores`"
+        return (
+            "is from before this cluster's last archive.claim. Connect the later one, "
+            "or keep both: see `raftlog docs archive-stores`"
+        )
     if tokens and owner.token[:2] < min(tokens)[:2]:
-        return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {RUN_TAKE}. {PREVIEW}"
+        return (
+            "is older than the one that this cluster has used. Connect the right one, "
+            f"or if that is lost, {RUN_TAKE}. {PREVIEW}"
+        )
     return (
-        "is used by a copy of this cluster's directories, and may have newer records than this cluster. "
-        "If these directories are from a backup or a snapshot, stop this cluster, and use `raftlog restore`. "
+        "is used by a copy of this cluster's directories, "
+        "and may have newer records than this cluster. "
+        "If these directories are from a backup or a snapshot, stop this cluster, "
+        "and use `raftlog restore`. "
         "If both copies run, stop one. "
-        f"To keep this cluster and give up what only the other copy has archived, {RUN_TAKE}. {PREVIEW}"
+        f"To keep this cluster and give up what only the other copy has archived, {RUN_TAKE}. "
+        f"{PREVIEW}"
     )

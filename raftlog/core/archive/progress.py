@@ -1,6 +1,8 @@
-"""What each broker tells a restore about its partitions, below `raftlog/progress/`: where they begin, and how far they are archived.
+"""What each broker tells a restore about its partitions, below `raftlog/progress/`: where they
+begin, and how far they are archived.
 
-A broker adds an object now and then, and deletes its older ones. Those of a former owner stay, because a restore may have left topics out.
+A broker adds an object now and then, and deletes its older ones. Those of a former owner stay,
+because a restore may have left topics out.
 """
 
 from __future__ import annotations
@@ -40,7 +42,8 @@ class Progress(Struct, frozen=True, kw_only=True):
     node_id: NodeId
     written_ms: int
     entries: list[Entry]
-    moment: MomentId | None = None  # The newest one that the broker knows. So a restore notices if it is missing.
+    # The newest one that the broker knows. So a restore notices if it is missing.
+    moment: MomentId | None = None
     moment_holder: str = ""  # From the keeper: what holds the next one back.
 
 
@@ -49,10 +52,12 @@ class Position(NamedTuple):
 
     written_ms: int  # The next three fields are as of this time.
     leader_epoch: LeaderEpoch
-    start_offset: Offset  # The records below it are deleted, although the archive may still have them.
+    # The records below it are deleted, although the archive may still have them.
+    start_offset: Offset
     high_watermark: Offset
     archived_end: Offset
-    complete_ms: int  # All that was below the high watermark at this time is below `archived_end`. 0: unknown.
+    # All that was below the high watermark at this time is below `archived_end`. 0: unknown.
+    complete_ms: int
 
 
 def progress_key(*, generation: int, node_id: NodeId, counter: int) -> str:
@@ -66,17 +71,40 @@ def parse_key(key: str) -> tuple[int, NodeId, int] | None:
 
 
 def positions_of(found: Iterable[Progress]) -> dict[tuple[TopicId, int], Position]:
-    """Return what the latest leader of each partition has said. If it has not seen the archive yet, an earlier one tells how far that is."""
+    """Return what the latest leader of each partition has said.
+
+    If it has not seen the archive yet, an earlier one tells how far that is.
+    """
     reports: dict[tuple[TopicId, int], list[tuple[Progress, Entry]]] = {}
     for progress in found:
         for entry in progress.entries:
             reports.setdefault((entry.topic_id, entry.partition), []).append((progress, entry))
     positions = {}
     for key, pairs in reports.items():
-        pairs.sort(key=lambda pair: (pair[0].generation, pair[1].leader_epoch, pair[1].start_offset, pair[1].high_watermark, pair[0].written_ms))
+        pairs.sort(
+            key=lambda pair: (
+                pair[0].generation,
+                pair[1].leader_epoch,
+                pair[1].start_offset,
+                pair[1].high_watermark,
+                pair[0].written_ms,
+            )
+        )
         progress, last = pairs[-1]
-        known = next((entry for other, entry in reversed(pairs) if entry.complete_ms and other.generation == progress.generation), last)
+        known = next(
+            (
+                entry
+                for other, entry in reversed(pairs)
+                if entry.complete_ms and other.generation == progress.generation
+            ),
+            last,
+        )
         positions[key] = Position(
-            progress.written_ms, last.leader_epoch, last.start_offset, last.high_watermark, known.archived_end, known.complete_ms
+            progress.written_ms,
+            last.leader_epoch,
+            last.start_offset,
+            last.high_watermark,
+            known.archived_end,
+            known.complete_ms,
         )
     return positions

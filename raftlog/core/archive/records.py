@@ -1,6 +1,7 @@
 """Kafka's records in `__remote_log_metadata`, and the partition that has those of a log.
 
-A record has no key. Its value is three varints (frame version 1, type, version 0) and a body in flexible encoding.
+A record has no key. Its value is three varints (frame version 1, type, version 0) and a body in
+flexible encoding.
 Source: KIP-405; Kafka's `storage/src/main/resources/message/RemoteLog*.json`.
 """
 
@@ -15,7 +16,17 @@ from msgspec import Struct
 
 from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.ids import NodeId
-from raftlog.protocol.declarations import Bool, Bytes, Int8, Int32, Int64, Layout, String, Uuid, Versions
+from raftlog.protocol.declarations import (
+    Bool,
+    Bytes,
+    Int8,
+    Int32,
+    Int64,
+    Layout,
+    String,
+    Uuid,
+    Versions,
+)
 from raftlog.protocol.primitives import UNREADABLE
 
 FRAME_VERSION: Final = 1
@@ -63,7 +74,14 @@ class SegmentAdded(Struct, frozen=True, kw_only=True):
     def segment(self) -> RemoteSegment:
         epochs = tuple(sorted((entry.leader_epoch, entry.offset) for entry in self.epochs))
         offsets = (self.start_offset, self.last_offset + 1)
-        return RemoteSegment(self.segment_id.id.bytes, *offsets, self.size_bytes, self.max_timestamp_ms, self.event_timestamp_ms, epochs)
+        return RemoteSegment(
+            self.segment_id.id.bytes,
+            *offsets,
+            self.size_bytes,
+            self.max_timestamp_ms,
+            self.event_timestamp_ms,
+            epochs,
+        )
 
 
 class SegmentUpdated(Struct, frozen=True, kw_only=True):
@@ -87,10 +105,14 @@ class PartitionDeleted(Struct, frozen=True, kw_only=True):
 
 RemoteRecord: TypeAlias = SegmentAdded | SegmentUpdated | PartitionDeleted
 _TYPES: Final = (SegmentAdded, SegmentUpdated, PartitionDeleted)
-_LAYOUTS: Final[Mapping[bytes, Layout[Any]]] = {bytes((FRAME_VERSION, number, 0)): Layout(cls, 0) for number, cls in enumerate(_TYPES)}
+_LAYOUTS: Final[Mapping[bytes, Layout[Any]]] = {
+    bytes((FRAME_VERSION, number, 0)): Layout(cls, 0) for number, cls in enumerate(_TYPES)
+}
 
 
-def added(name: ArchiveName, segment: RemoteSegment, *, broker_id: NodeId, has_aborted: bool) -> SegmentAdded:
+def added(
+    name: ArchiveName, segment: RemoteSegment, *, broker_id: NodeId, has_aborted: bool
+) -> SegmentAdded:
     return SegmentAdded(
         segment_id=_segment_id(name, segment),
         start_offset=segment.start_offset,
@@ -104,8 +126,20 @@ def added(name: ArchiveName, segment: RemoteSegment, *, broker_id: NodeId, has_a
     )
 
 
-def updated(name: ArchiveName, segment: RemoteSegment, state: SegmentState, *, broker_id: NodeId, now_ms: int) -> SegmentUpdated:
-    return SegmentUpdated(segment_id=_segment_id(name, segment), broker_id=broker_id, event_timestamp_ms=now_ms, state=state.value)
+def updated(
+    name: ArchiveName,
+    segment: RemoteSegment,
+    state: SegmentState,
+    *,
+    broker_id: NodeId,
+    now_ms: int,
+) -> SegmentUpdated:
+    return SegmentUpdated(
+        segment_id=_segment_id(name, segment),
+        broker_id=broker_id,
+        event_timestamp_ms=now_ms,
+        state=state.value,
+    )
 
 
 def _segment_id(name: ArchiveName, segment: RemoteSegment) -> SegmentId:
@@ -131,11 +165,19 @@ def decode(value: bytes) -> RemoteRecord:
 
 
 def metadata_partition(name: ArchiveName, partition_count: int) -> int:
-    """Return the partition of `__remote_log_metadata` for a log: murmur2 of Java's hash of the topic id's two halves and the index."""
+    """Return the partition of `__remote_log_metadata` for a log: murmur2 of Java's hash of the
+    topic id's two halves and the index.
+    """
     code = 1
     for half in reversed(struct.unpack(">QQ", name.topic_id.bytes)):
         code = 31 * code + ((half ^ half >> 32) & _WORD)
-    word = int.from_bytes(((31 * code + name.partition) & _WORD).to_bytes(4, "big"), "little") * _MURMUR_FACTOR & _WORD
-    code = (_MURMUR_SEED ^ 4) * _MURMUR_FACTOR & _WORD ^ (word ^ word >> 24) * _MURMUR_FACTOR & _WORD
+    word = (
+        int.from_bytes(((31 * code + name.partition) & _WORD).to_bytes(4, "big"), "little")
+        * _MURMUR_FACTOR
+        & _WORD
+    )
+    code = (_MURMUR_SEED ^ 4) * _MURMUR_FACTOR & _WORD ^ (
+        word ^ word >> 24
+    ) * _MURMUR_FACTOR & _WORD
     code = (code ^ code >> 13) * _MURMUR_FACTOR & _WORD
     return int((code ^ code >> 15) & _WORD >> 1) % partition_count

@@ -1,10 +1,12 @@
 """The remote segments of one partition, and which of them hold the records of a log.
 
-Segments may overlap, and after an unclean election some have records that the log never had. So a record is looked up by its offset
-and its leader epoch: two records with the same offset and epoch are the same.
+Segments may overlap, and after an unclean election some have records that the log never had. So a
+record is looked up by its offset and its leader epoch: two records with the same offset and epoch
+are the same.
 
-A segment is *marked* before it is deleted for a reason that may end, or if only its `.log` is whole. It can still be read, but nothing
-relies on it any more. Its mark is an empty segment with the inverted id, whose upload never finishes. So Kafka can read it, and deletes it in time.
+A segment is *marked* before it is deleted for a reason that may end, or if only its `.log` is
+whole. It can still be read, but nothing relies on it any more. Its mark is an empty segment with
+the inverted id, whose upload never finishes. So Kafka can read it, and deletes it in time.
 """
 
 from __future__ import annotations
@@ -54,7 +56,8 @@ class RemoteSegment(Struct, frozen=True, array_like=True, gc=False):
     size_bytes: int
     max_timestamp_ms: int
     started_ms: int  # The wall time at which its upload began.
-    epochs: tuple[tuple[LeaderEpoch, Offset], ...]  # Each leader epoch with its first offset in this segment.
+    # Each leader epoch with its first offset in this segment.
+    epochs: tuple[tuple[LeaderEpoch, Offset], ...]
 
     @property
     def is_mark(self) -> bool:
@@ -69,14 +72,24 @@ class RemoteSegment(Struct, frozen=True, array_like=True, gc=False):
         return replace(self, id=self.twin_id, size_bytes=0)
 
     def epoch_at(self, offset: Offset) -> LeaderEpoch:
-        return next((epoch for epoch, start_offset in reversed(self.epochs) if start_offset <= offset), NO_LEADER_EPOCH)
+        return next(
+            (epoch for epoch, start_offset in reversed(self.epochs) if start_offset <= offset),
+            NO_LEADER_EPOCH,
+        )
 
     def agreed_end(self, epochs: EpochCache, offset: Offset) -> Offset:
-        """Return how far the segment has the same records as a log, from `offset` on. It agrees where the log's epoch is unknown."""
+        """Return how far the segment has the same records as a log, from `offset` on.
+
+        It agrees where the log's epoch is unknown.
+        """
         if epochs.epoch_at(self.end_offset - 1) == self.epoch_at(self.end_offset - 1):
-            return self.end_offset  # Then all earlier records are the same, although compaction may have hidden where an epoch began.
+            # Then all earlier records are the same, although compaction may have hidden where an
+            # epoch began.
+            return self.end_offset
         own_borders = (start_offset for _, start_offset in self.epochs if start_offset > offset)
-        for border in sorted({offset, *own_borders, *epochs.starts_between(offset, self.end_offset)}):
+        for border in sorted(
+            {offset, *own_borders, *epochs.starts_between(offset, self.end_offset)}
+        ):
             if epochs.epoch_at(border) not in (NO_LEADER_EPOCH, self.epoch_at(border)):
                 return border
         return self.end_offset
@@ -93,13 +106,26 @@ class Part(NamedTuple):
 class RemotePartition:
     """The remote segments of one partition. Only `add` and `update` change them."""
 
-    __slots__ = ("_finished_by_id", "_offsets_max", "deleted_ends", "end_offset_max", "finished", "mark_count", "name", "removal_count", "unfinished")
+    __slots__ = (
+        "_finished_by_id",
+        "_offsets_max",
+        "deleted_ends",
+        "end_offset_max",
+        "finished",
+        "mark_count",
+        "name",
+        "removal_count",
+        "unfinished",
+    )
 
     def __init__(self, name: ArchiveName) -> None:
         self.name = name
-        self.finished: list[RemoteSegment] = []  # Ordered by their start offsets. Only these may be read.
-        self.unfinished: dict[bytes, tuple[RemoteSegment, SegmentState]] = {}  # Their copy or their deletion has started.
-        self.deleted_ends: dict[LeaderEpoch, Offset] = {}  # Where the finished segments ended that were deleted, by their last epoch.
+        # Ordered by their start offsets. Only these may be read.
+        self.finished: list[RemoteSegment] = []
+        # Their copy or their deletion has started.
+        self.unfinished: dict[bytes, tuple[RemoteSegment, SegmentState]] = {}
+        # Where the finished segments ended that were deleted, by their last epoch.
+        self.deleted_ends: dict[LeaderEpoch, Offset] = {}
         self.removal_count = 0  # Grows when a segment leaves `finished`.
         self.mark_count = 0  # Grows when a segment is marked.
         self.end_offset_max: Offset = 0  # No finished segment has ended later.
@@ -128,31 +154,51 @@ class RemotePartition:
         return bool(self.unfinished) and segment.twin_id in self.unfinished
 
     def doubtful(self) -> Iterator[RemoteSegment]:
-        """Yield the segments that nothing relies on: the unfinished ones, among them the marks, and the finished ones that are marked."""
+        """Yield the segments that nothing relies on: the unfinished ones, among them the marks, and
+        the finished ones that are marked.
+        """
         for segment, _ in self.unfinished.values():
             yield segment
             if segment.twin_id in self._finished_by_id:
                 yield self._finished_by_id[segment.twin_id]
 
     def update(self, segment_id: bytes, state: SegmentState) -> None:
-        """Move a segment to its next state. As in Kafka, a step back and a deletion that never started are ignored."""
+        """Move a segment to its next state.
+
+        As in Kafka, a step back and a deletion that never started are ignored.
+        """
         before = self.state_of(segment_id)
-        if before is None or state <= before or (state is SegmentState.DELETE_FINISHED and before is not SegmentState.DELETE_STARTED):
+        if (
+            before is None
+            or state <= before
+            or (state is SegmentState.DELETE_FINISHED and before is not SegmentState.DELETE_STARTED)
+        ):
             return
-        segment = self._withdraw(segment_id) if before is SegmentState.COPY_FINISHED else self.unfinished.pop(segment_id)[0]
+        segment = (
+            self._withdraw(segment_id)
+            if before is SegmentState.COPY_FINISHED
+            else self.unfinished.pop(segment_id)[0]
+        )
         if state is not SegmentState.DELETE_FINISHED:
             self.add(segment, state)
 
     def _withdraw(self, segment_id: bytes) -> RemoteSegment:
         segment = self._finished_by_id.pop(segment_id)
-        del self.finished[self.finished.index(segment, bisect_left(self.finished, segment.start_offset, key=_START))]
+        del self.finished[
+            self.finished.index(
+                segment, bisect_left(self.finished, segment.start_offset, key=_START)
+            )
+        ]
         epoch = segment.epoch_at(segment.end_offset)
         self.deleted_ends[epoch] = max(self.deleted_ends.get(epoch, 0), segment.end_offset)
         self.removal_count += 1
         return segment
 
     def reaching(self, offset: Offset) -> Iterator[RemoteSegment]:
-        """Yield the finished segments that hold `offset` or end there, whatever their epochs. The one that begins last comes first."""
+        """Yield the finished segments that hold `offset` or end there, whatever their epochs.
+
+        The one that begins last comes first.
+        """
         for place in range(bisect_right(self.finished, offset, key=_START) - 1, -1, -1):
             segment = self.finished[place]
             if segment.start_offset + self._offsets_max < offset:
@@ -160,28 +206,55 @@ class RemotePartition:
             if segment.end_offset >= offset:
                 yield segment
 
-    def part_at(self, offset: Offset, epochs: EpochCache, *, end_offset: Offset, is_whole: bool = False) -> Part | None:
-        """Return a segment that has the record of a log at `offset`, or None. The log is known up to `end_offset`.
+    def part_at(
+        self, offset: Offset, epochs: EpochCache, *, end_offset: Offset, is_whole: bool = False
+    ) -> Part | None:
+        """Return a segment that has the record of a log at `offset`, or None.
 
-        With `is_whole`, all of the segment's later records must be in that log, too, and it must not be marked. Only such a segment
-        may stand in for local records.
+        The log is known up to `end_offset`.
+
+        With `is_whole`, all of the segment's later records must be in that log, too, and it must
+        not be marked. Only such a segment may stand in for local records.
         """
-        if offset >= min(self.end_offset_max, end_offset):  # Each look at a partition ends so. After a long segment, a search would see many.
+        # Each look at a partition ends so. After a long segment, a search would see many.
+        if offset >= min(self.end_offset_max, end_offset):
             return None
         for segment in self.reaching(offset):
-            agreed_end = min(segment.agreed_end(epochs, offset), end_offset) if segment.end_offset > offset else offset
-            if agreed_end > offset and (not is_whole or (agreed_end == segment.end_offset and not self.is_marked(segment))):
+            agreed_end = (
+                min(segment.agreed_end(epochs, offset), end_offset)
+                if segment.end_offset > offset
+                else offset
+            )
+            if agreed_end > offset and (
+                not is_whole or (agreed_end == segment.end_offset and not self.is_marked(segment))
+            ):
                 return Part(segment, offset, agreed_end)
         return None
 
-    def parts_from(self, offset: Offset, epochs: EpochCache, *, end_offset: Offset, is_whole: bool = False) -> Iterator[Part]:
-        """Yield adjacent parts from `offset` on, up to the first offset that no segment has. The segments may change between two parts."""
-        while (part := self.part_at(offset, epochs, end_offset=end_offset, is_whole=is_whole)) is not None:
+    def parts_from(
+        self, offset: Offset, epochs: EpochCache, *, end_offset: Offset, is_whole: bool = False
+    ) -> Iterator[Part]:
+        """Yield adjacent parts from `offset` on, up to the first offset that no segment has.
+
+        The segments may change between two parts.
+        """
+        while (
+            part := self.part_at(offset, epochs, end_offset=end_offset, is_whole=is_whole)
+        ) is not None:
             yield part
             offset = part.end_offset
 
-    def has_range(self, epochs: EpochCache, *, start_offset: Offset, end_offset: Offset, high_watermark: Offset) -> bool:
-        """Return True if whole segments have all records of a log in this range, which may be empty."""
+    def has_range(
+        self,
+        epochs: EpochCache,
+        *,
+        start_offset: Offset,
+        end_offset: Offset,
+        high_watermark: Offset,
+    ) -> bool:
+        """Return True if whole segments have all records of a log in this range, which may be
+        empty.
+        """
         parts = self.parts_from(start_offset, epochs, end_offset=high_watermark, is_whole=True)
         return end_offset <= start_offset or any(part.end_offset >= end_offset for part in parts)
 

@@ -1,7 +1,9 @@
-"""The cluster's metadata in the archive: its states below `raftlog/state/`, and the notes of deleted topics below `raftlog/deleted/`.
+"""The cluster's metadata in the archive: its states below `raftlog/state/`, and the notes of
+deleted topics below `raftlog/deleted/`.
 
-Both have one format. The envelope's content is a zlib stream of items that each follow their length: the `Head` as MessagePack, then
-Kafka's metadata records. A note has the records of one topic. The object with the highest stamp counts.
+Both have one format. The envelope's content is a zlib stream of items that each follow their
+length: the `Head` as MessagePack, then Kafka's metadata records. A note has the records of one
+topic. The object with the highest stamp counts.
 """
 
 from __future__ import annotations
@@ -36,10 +38,12 @@ DELETED: Final = "raftlog/deleted/"
 VERSION: Final = 1
 RECORDS_PER_SLICE: Final = 50  # About a millisecond.
 INFLATED_BYTES: Final = 2**16  # So much is decompressed at a time.
-ITEM_BYTES_MAX: Final = 64 * 2**20  # The largest item is the head of a note, with about 500 bytes for each partition.
+# The largest item is the head of a note, with about 500 bytes for each partition.
+ITEM_BYTES_MAX: Final = 64 * 2**20
 ITEMS_BYTES_MAX: Final = 2**30  # A partition needs about 150 bytes.
 
-# A state has the settings that decide about records, groups and rights. Those about the machines and the number of replicas stay behind.
+# A state has the settings that decide about records, groups and rights. Those about the machines
+# and the number of replicas stay behind.
 _CARRIED: Final = re.compile(
     r"(log|offsets?|transaction(al)?|group|share|compression|errors|remote|producer|message|unclean|authorizer|super|schema)\..*"
     r"|num\.partitions|auto\.create\..*|delete\.topic\..*|allow\.everyone\..*|archive\.(interval|history|exclude|deleted|schemas)\..*"
@@ -53,7 +57,9 @@ _NOTE_KEY: Final = re.compile(re.escape(DELETED) + _STAMP + "-([0-9a-f]{32})")
 
 
 class Stamp(NamedTuple):
-    """When an object was written: under which link of the owners' chain, and at which offset of the metadata log."""
+    """When an object was written: under which link of the owners' chain, and at which offset of the
+    metadata log.
+    """
 
     generation: int
     link: int
@@ -68,10 +74,15 @@ class Head(Struct, frozen=True, kw_only=True):
     stamp: Stamp
     written_ms: int
     left_out: tuple[str, ...] = ()  # The names of the dynamic broker configs that are secret.
-    settings: dict[str, str] = {}  # In a state: those of its writer that a restored cluster needs, unless they have their defaults.
+    # In a state: those of its writer that a restored cluster needs, unless they have their
+    # defaults.
+    settings: dict[str, str] = {}
     has_moments: bool = False  # In a state: all brokers keep what the moments in the archive need.
-    is_deleted: bool = False  # In a note: a request has deleted the topic. Otherwise it is only missing, and its objects stay.
-    progress: tuple[Progress, ...] = ()  # In a note: the brokers' last reports on the topic, which they soon delete.
+    # In a note: a request has deleted the topic. Otherwise it is only missing, and its objects
+    # stay.
+    is_deleted: bool = False
+    # In a note: the brokers' last reports on the topic, which they soon delete.
+    progress: tuple[Progress, ...] = ()
 
 
 class State(NamedTuple):
@@ -82,7 +93,10 @@ class State(NamedTuple):
 
 
 class DeletedTopic(NamedTuple):
-    """A topic that has left the cluster, as it was last seen. It has no partitions if it can't be restored any more."""
+    """A topic that has left the cluster, as it was last seen.
+
+    It has no partitions if it can't be restored any more.
+    """
 
     head: Head
     topic: Topic
@@ -111,26 +125,48 @@ def note_topic_id(key: str) -> TopicId | None:
 
 
 def is_archived(name: str) -> bool:
-    """Return True if states have this dynamic broker config. As in Kafka, one of an unknown name counts as a password."""
+    """Return True if states have this dynamic broker config.
+
+    As in Kafka, one of an unknown name counts as a password.
+    """
     key = key_of(name)
     return key is not None and not key.is_sensitive and name != CLAIM_SETTING
 
 
 def is_carried(name: str) -> bool:
     """Return True if states have this setting."""
-    return name in KEYS and is_archived(name) and _CARRIED.fullmatch(name) is not None and _NOT_CARRIED.fullmatch(name) is None
+    return (
+        name in KEYS
+        and is_archived(name)
+        and _CARRIED.fullmatch(name) is not None
+        and _NOT_CARRIED.fullmatch(name) is None
+    )
 
 
 def carried_settings(settings: Settings) -> dict[str, str]:
     """Return the value for `Head.settings`."""
-    values = ((name, getattr(settings, key.field), key.default) for name, key in KEYS.items() if key.field and is_carried(name))
+    values = (
+        (name, getattr(settings, key.field), key.default)
+        for name, key in KEYS.items()
+        if key.field and is_carried(name)
+    )
     return {name: text_of(value) or "" for name, value, default in values if value != default}
 
 
 def encode_state(head: Head, image: MetadataImage) -> Generator[None, None, bytes]:
     """Works in slices."""
-    names = {name for node in ("", *map(str, image.brokers)) for name in image.configs.get((r.RESOURCE_BROKER, node), EMPTY)}
-    left_out = sorted(name for name in names if not is_archived(name) and name != CLAIM_SETTING and not name.startswith(CLAIM_CONFIG_PREFIX))
+    names = {
+        name
+        for node in ("", *map(str, image.brokers))
+        for name in image.configs.get((r.RESOURCE_BROKER, node), EMPTY)
+    }
+    left_out = sorted(
+        name
+        for name in names
+        if not is_archived(name)
+        and name != CLAIM_SETTING
+        and not name.startswith(CLAIM_CONFIG_PREFIX)
+    )
     return _encode(replace(head, left_out=tuple(left_out)), _state_records(image))
 
 
@@ -140,14 +176,20 @@ def encode_note(note: DeletedTopic) -> Generator[None, None, bytes]:
 
 
 def _state_records(image: MetadataImage) -> Iterator[r.MetadataRecord]:
-    """Unlike in a snapshot, topics and configs are not sorted: that would take too long for one slice."""
-    yield from replace(image, controllers=EMPTY, topics=NOTHING, configs=EMPTY, transaction=None).snapshot_records()
+    """Unlike in a snapshot, topics and configs are not sorted: that would take too long for one
+    slice.
+    """
+    yield from replace(
+        image, controllers=EMPTY, topics=NOTHING, configs=EMPTY, transaction=None
+    ).snapshot_records()
     for topic in image.topics.values():
         yield from _topic_records(topic, EMPTY)
     for (kind, resource), values in image.configs.items():
         for name, value in values.items():
             if kind != r.RESOURCE_BROKER or is_archived(name):
-                yield r.ConfigRecord(resource_type=kind, resource_name=resource, name=name, value=value)
+                yield r.ConfigRecord(
+                    resource_type=kind, resource_name=resource, name=name, value=value
+                )
 
 
 def _topic_records(topic: Topic, configs: Mapping[str, str]) -> Iterator[r.MetadataRecord]:
@@ -155,7 +197,9 @@ def _topic_records(topic: Topic, configs: Mapping[str, str]) -> Iterator[r.Metad
     for index, partition in topic.partitions.items():
         yield partition_record(topic.topic_id, index, partition)
     for name, value in configs.items():
-        yield r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=topic.name, name=name, value=value)
+        yield r.ConfigRecord(
+            resource_type=r.RESOURCE_TOPIC, resource_name=topic.name, name=name, value=value
+        )
 
 
 def _encode(head: Head, records: Iterable[r.MetadataRecord]) -> Generator[None, None, bytes]:
@@ -181,13 +225,20 @@ def is_topic_name(name: str) -> bool:
     return name != METADATA_TOPIC
 
 
-def decode_state(key: str, sealed: Buffer, *, only: Callable[[TopicId], bool] | None = None) -> Generator[None, None, State]:
-    """Works in slices. With `only`, the image has nothing but the topics that it accepts. Raises ObjectDamaged, NewerFormat."""
+def decode_state(
+    key: str, sealed: Buffer, *, only: Callable[[TopicId], bool] | None = None
+) -> Generator[None, None, State]:
+    """Works in slices.
+
+    With `only`, the image has nothing but the topics that it accepts. Raises ObjectDamaged,
+    NewerFormat.
+    """
     items, replay = _items(unseal(key, sealed, version=VERSION)), Replay(MetadataImage())
     kept: set[TopicId | TopicName] = set()
 
     def is_kept(record: r.MetadataRecord) -> bool:
-        if isinstance(record, r.TopicRecord) and not is_topic_name(record.name):  # The name becomes a part of paths and keys.
+        # The name becomes a part of paths and keys.
+        if isinstance(record, r.TopicRecord) and not is_topic_name(record.name):
             raise ObjectDamaged(f"{record.name!r} is not the name of a topic")
         if only is None:
             return True
@@ -200,7 +251,9 @@ def decode_state(key: str, sealed: Buffer, *, only: Callable[[TopicId], bool] | 
     try:
         head = msgspec.msgpack.decode(next(items, b""), type=Head)
         skipped = r.NoOpRecord()  # It counts towards the slice.
-        yield from replay.add_in_slices(record if is_kept(record) else skipped for record in map(r.decode, items))
+        yield from replay.add_in_slices(
+            record if is_kept(record) else skipped for record in map(r.decode, items)
+        )
     except (msgspec.DecodeError, zlib.error, RecursionError, RaftlogError) as error:
         raise ObjectDamaged(f"{key} in the archive can't be read: {error}") from None
     return State(head, replay.image(offset=head.stamp.offset, epoch=0))
@@ -225,7 +278,9 @@ def _items(content: bytes) -> Iterator[bytes]:
             size_bytes += len(inflated)
             if len(rest) > ITEM_BYTES_MAX or size_bytes > ITEMS_BYTES_MAX:
                 raise zlib.error("its content is too large")
-            while len(rest) >= _LENGTH.size and len(rest) >= (end := _LENGTH.size + _LENGTH.unpack_from(rest)[0]):
+            while len(rest) >= _LENGTH.size and len(rest) >= (
+                end := _LENGTH.size + _LENGTH.unpack_from(rest)[0]
+            ):
                 yield bytes(rest[_LENGTH.size : end])
                 del rest[:end]
     if rest or not inflater.eof:

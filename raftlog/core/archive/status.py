@@ -31,19 +31,25 @@ class PartitionStatus(Struct, frozen=True, kw_only=True, gc=False):
 
     name: TopicPartition
     is_tiered: bool
-    unarchived_ms: int  # For how long committed records have been waiting for the archive, at most: the most that can be lost now.
-    is_age_known: bool  # Otherwise that time is only an estimate, and records from before this broker's election may be older.
+    # For how long committed records have been waiting for the archive, at most: the most that can
+    # be lost now.
+    unarchived_ms: int
+    # Otherwise that time is only an estimate, and records from before this broker's election may be
+    # older.
+    is_age_known: bool
     unarchived_bytes: int  # At most so many.
     is_held: bool  # Only a transaction keeps them back, or has done so until a moment ago.
     remote: Stored  # All that the archive has of it.
-    strays: Stored  # The part of that with records which the log lacks, as after an unclean election.
+    # The part of that with records which the log lacks, as after an unclean election.
+    strays: Stored
 
 
 class Status(Struct, frozen=True, kw_only=True):
     """`problems` has the last error of each work that has not succeeded since."""
 
     partitions: tuple[PartitionStatus, ...]
-    is_state_known: bool  # False for a new keeper, which can't know since when changes of the metadata have waited.
+    # False for a new keeper, which can't know since when changes of the metadata have waited.
+    is_state_known: bool
     unrecorded_ms: int  # For how long changes have been waiting for a moment.
     is_claimed: bool  # False before the store has confirmed the claim, and while it refuses it.
     problems: Mapping[str, str]
@@ -54,7 +60,11 @@ class Status(Struct, frozen=True, kw_only=True):
     @property
     def is_age_known(self) -> bool:
         """True if a restore would lack no more than this broker has counted."""
-        return self.is_claimed and self.is_state_known and all(partition.is_age_known for partition in self.partitions)
+        return (
+            self.is_claimed
+            and self.is_state_known
+            and all(partition.is_age_known for partition in self.partitions)
+        )
 
     @property
     def unarchived_ms(self) -> int:

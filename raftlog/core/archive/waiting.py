@@ -1,4 +1,7 @@
-"""Tells how long records have been waiting for the archive. Their timestamps can't, because producers choose them."""
+"""Tells how long records have been waiting for the archive.
+
+Their timestamps can't, because producers choose them.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +32,20 @@ class Waiting:
 
     def offsets_per_s(self) -> float:
         """Return how fast the log has grown since the first mark."""
-        (first_offset, first_ms), (last_offset, last_ms) = (self._marks[0], self._marks[-1]) if self._marks else ((0, 0), (0, 0))
-        return 1000 * (last_offset - first_offset) / (last_ms - first_ms) if last_ms > first_ms else 0.0
+        (first_offset, first_ms), (last_offset, last_ms) = (
+            (self._marks[0], self._marks[-1]) if self._marks else ((0, 0), (0, 0))
+        )
+        return (
+            1000 * (last_offset - first_offset) / (last_ms - first_ms)
+            if last_ms > first_ms
+            else 0.0
+        )
 
     def since_ms(self, archived_end: Offset) -> int | None:
-        """Return the last known time at which the log had no record from `archived_end` on. `archived_end` should not move back."""
+        """Return the last known time at which the log had no record from `archived_end` on.
+
+        `archived_end` should not move back.
+        """
         marks = self._marks
         while len(marks) > 1 and marks[1][0] <= archived_end:
             del marks[0]

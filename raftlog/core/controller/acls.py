@@ -1,4 +1,7 @@
-"""Creates and deletes ACLs. Each ACL of a request is created, and each filter is applied, on its own. Source: KIP-140, KIP-290."""
+"""Creates and deletes ACLs.
+
+Each ACL of a request is created, and each filter is applied, on its own. Source: KIP-140, KIP-290.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,13 @@ from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.acls import AclFilter, acl_key, network
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ApiError, ErrorCode, InvalidRequest, RecordListTooLarge, UnsupportedVersion
+from raftlog.errors import (
+    ApiError,
+    ErrorCode,
+    InvalidRequest,
+    RecordListTooLarge,
+    UnsupportedVersion,
+)
 from raftlog.protocol.acls import CLUSTER_NAME, Operation, PatternType, Permission, ResourceType
 
 RECORDS_MAX: Final = 10_000  # Per request, as in Kafka.
@@ -20,7 +29,9 @@ _OPERATIONS: Final = frozenset(Operation) - {Operation.UNKNOWN, Operation.ANY}
 _RESOURCE_TYPES: Final = frozenset(ResourceType) - {ResourceType.UNKNOWN, ResourceType.ANY}
 
 
-def decide_create_acls(image: MetadataImage, request: Any, *, rng: Rng) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_create_acls(
+    image: MetadataImage, request: Any, *, rng: Rng
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide CreateAcls. An ACL that exists already is a success. Raises RecordListTooLarge."""
     if len(request.creations) > RECORDS_MAX:
         raise RecordListTooLarge(f"more than {RECORDS_MAX} ACLs in one request")
@@ -70,24 +81,43 @@ def _check(creation: Any, *, metadata_version: int) -> None:
         raise InvalidRequest("Host pattern cannot be null or empty")
     if "/" in creation.host:
         if metadata_version < r.CIDR_METADATA_VERSION:
-            raise UnsupportedVersion(f"a network as the host of an ACL needs metadata.version {r.CIDR_METADATA_VERSION}")
+            raise UnsupportedVersion(
+                f"a network as the host of an ACL needs metadata.version {r.CIDR_METADATA_VERSION}"
+            )
         if network(creation.host) is None:
-            raise InvalidRequest(f"Invalid CIDR notation {creation.host!r}: it must be like 10.0.0.0/8 or fd00::/8")
+            raise InvalidRequest(
+                f"Invalid CIDR notation {creation.host!r}: it must be like 10.0.0.0/8 or fd00::/8"
+            )
 
 
-def decide_delete_acls(image: MetadataImage, request: Any) -> Decision[r.MetadataRecord, dict[str, Any]]:
-    """Decide DeleteAcls: delete all ACLs that match one of the filters. Raises RecordListTooLarge."""
+def decide_delete_acls(
+    image: MetadataImage, request: Any
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
+    """Decide DeleteAcls: delete all ACLs that match one of the filters.
+
+    Raises RecordListTooLarge.
+    """
     removed: dict[uuid.UUID, r.MetadataRecord] = {}
     results: list[dict[str, Any]] = []
     for each in request.filters:
         try:
             wanted = AclFilter.of(each)
         except ApiError as error:
-            results.append({"error_code": error.code, "error_message": str(error), "matching_acls": ()})
+            results.append(
+                {"error_code": error.code, "error_message": str(error), "matching_acls": ()}
+            )
             continue
-        matching = [acl for acl in wanted.candidates(image.acls, image.acl_ids) if wanted.matches(acl)]
+        matching = [
+            acl for acl in wanted.candidates(image.acls, image.acl_ids) if wanted.matches(acl)
+        ]
         removed |= {acl.id: r.RemoveAccessControlEntryRecord(id=acl.id) for acl in matching}
-        results.append({"error_code": ErrorCode.none, "error_message": None, "matching_acls": [_describe(acl) for acl in matching]})
+        results.append(
+            {
+                "error_code": ErrorCode.none,
+                "error_message": None,
+                "matching_acls": [_describe(acl) for acl in matching],
+            }
+        )
     if len(removed) > RECORDS_MAX:
         raise RecordListTooLarge(f"the filters match more than {RECORDS_MAX} ACLs")
     return Decision(list(removed.values()), {"filter_results": results})

@@ -1,4 +1,5 @@
-"""The rules for tiered topics (KIP-405): which configs go together, and which nodes a cluster with such topics needs.
+"""The rules for tiered topics (KIP-405): which configs go together, and which nodes a cluster with
+such topics needs.
 
 Source: Kafka's LogConfig.
 """
@@ -23,8 +24,9 @@ ENABLE: Final = "remote.storage.enable"
 BY_DEFAULT: Final = "tRue"
 """The stored value of ENABLE in a topic that is tiered by the cluster's default.
 
-Kafka and all releases read booleans in any case, so the topic stays tiered under them, and whatever becomes of the default.
-Clients see it as a setting of the brokers, so a tool that removes all configs that it has not set finds nothing to remove.
+Kafka and all releases read booleans in any case, so the topic stays tiered under them, and whatever
+becomes of the default. Clients see it as a setting of the brokers, so a tool that removes all
+configs that it has not set finds nothing to remove.
 """
 DEFAULT_SETTING: Final = "log.remote.storage.enable"
 METADATA_CONFIGS: Final[Mapping[str, str]] = {
@@ -34,23 +36,40 @@ METADATA_CONFIGS: Final[Mapping[str, str]] = {
     "unclean.leader.election.enable": "false",
     "flush.messages": "1",
 }
-"""With these overrides, `__remote_log_metadata` keeps its records whatever the brokers' defaults are, and after a power loss."""
+"""With these overrides, `__remote_log_metadata` keeps its records whatever the brokers' defaults
+are, and after a power loss.
+"""
 
 
-def with_default(image: MetadataImage, settings: Settings, name: TopicName, configs: Mapping[str, str]) -> dict[str, str]:
+def with_default(
+    image: MetadataImage, settings: Settings, name: TopicName, configs: Mapping[str, str]
+) -> dict[str, str]:
     """Return the configs of a new topic, which is tiered if all brokers ask for that."""
-    is_excluded = name.startswith("__") or any(fnmatchcase(name, each) for each in settings.archive_exclude_topics)
+    is_excluded = name.startswith("__") or any(
+        fnmatchcase(name, each) for each in settings.archive_exclude_topics
+    )
     if not _tiers_by_default(image) or ENABLE in configs or is_excluded:
         return dict(configs)
-    is_possible = "compact" not in TopicConfig.resolve(settings, configs).cleanup_policy and _node_without_archive(image) is None
+    is_possible = (
+        "compact" not in TopicConfig.resolve(settings, configs).cleanup_policy
+        and _node_without_archive(image) is None
+    )
     return {**configs, ENABLE: BY_DEFAULT} if is_possible else dict(configs)
 
 
-def staying_tiered(image: MetadataImage, present: Mapping[str, str], changes: dict[str, str | None], *, incremental: bool) -> dict[str, str | None]:
-    """Return the changes of a topic's configs. If they remove ENABLE, the topic may stay tiered by default.
+def staying_tiered(
+    image: MetadataImage,
+    present: Mapping[str, str],
+    changes: dict[str, str | None],
+    *,
+    incremental: bool,
+) -> dict[str, str | None]:
+    """Return the changes of a topic's configs.
 
-    That is so if the cluster tiers by default, or did when the topic was created. It is always so for AlterConfigs, which
-    removes all configs that its sender does not know.
+    If they remove ENABLE, the topic may stay tiered by default.
+
+    That is so if the cluster tiers by default, or did when the topic was created. It is always so
+    for AlterConfigs, which removes all configs that its sender does not know.
     """
     is_removed = ENABLE in changes and changes[ENABLE] is None
     if not is_removed or not _is_on(present):
@@ -61,7 +80,10 @@ def staying_tiered(image: MetadataImage, present: Mapping[str, str], changes: di
 
 
 def described(image: MetadataImage, stored: str, values: list[SourcedValue]) -> list[SourcedValue]:
-    """Return the values of ENABLE that clients see. `values` are those that the `stored` text gives."""
+    """Return the values of ENABLE that clients see.
+
+    `values` are those that the `stored` text gives.
+    """
     default = SourcedValue(DEFAULT_SETTING, "true", ConfigSource.STATIC_BROKER)
     if stored == BY_DEFAULT:
         return [default]
@@ -69,18 +91,35 @@ def described(image: MetadataImage, stored: str, values: list[SourcedValue]) -> 
 
 
 def _tiers_by_default(image: MetadataImage) -> bool:
-    return bool(image.brokers) and all(TIERS_NEW_TOPICS_FEATURE in broker.features for broker in image.brokers.values())
+    return bool(image.brokers) and all(
+        TIERS_NEW_TOPICS_FEATURE in broker.features for broker in image.brokers.values()
+    )
 
 
-def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, before: Mapping[str, str], after: Mapping[str, str]) -> None:
-    """Check the overrides of a topic that is created or changed. `settings` are those in force. Raises InvalidConfig."""
+def check_configs(
+    image: MetadataImage,
+    settings: Settings,
+    name: TopicName,
+    *,
+    before: Mapping[str, str],
+    after: Mapping[str, str],
+) -> None:
+    """Check the overrides of a topic that is created or changed.
+
+    `settings` are those in force. Raises InvalidConfig.
+    """
     if name == REMOTE_METADATA_TOPIC and _has_archive(image) and (lacking := _lacking(after)):
-        raise InvalidConfig(f"{name} must keep all its records, so it needs {', '.join(f'{key}={value}' for key, value in lacking.items())}.")
+        raise InvalidConfig(
+            f"{name} must keep all its records, "
+            f"so it needs {', '.join(f'{key}={value}' for key, value in lacking.items())}."
+        )
     if not _is_on(after):
         if _is_on(before) and not TopicConfig.resolve(settings, after).remote_log_delete_on_disable:
             raise InvalidConfig(
-                "It is invalid to disable remote storage without deleting remote data. To keep the remote data, set "
-                f"{ENABLE}=true,remote.log.copy.disable=true. To delete it, set {ENABLE}=false,remote.log.delete.on.disable=true."
+                "It is invalid to disable remote storage without deleting remote data. "
+                "To keep the remote data, set "
+                f"{ENABLE}=true,remote.log.copy.disable=true. To delete it, "
+                f"set {ENABLE}=false,remote.log.delete.on.disable=true."
             )
         return
     if not _is_on(before) and (node := _node_without_archive(image)) is not None:
@@ -90,10 +129,15 @@ def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, 
     config = TopicConfig.resolve(settings, after)
     if "compact" in config.cleanup_policy:
         how = (
-            f". To compact this one, also set {ENABLE}=false and remote.log.delete.on.disable=true. That deletes records that only the "
-            "archive has, which after a restore are all. `raftlog topics alter --validate-only` shows them."
+            f". To compact this one, also set {ENABLE}=false and "
+            "remote.log.delete.on.disable=true. That deletes records that only the "
+            "archive has, which after a restore are all. "
+            "`raftlog topics alter --validate-only` shows them."
         )
-        raise InvalidConfig(f"Remote log storage is unsupported for the compacted topics{how if _is_on(before) else ''}")
+        raise InvalidConfig(
+            "Remote log storage is unsupported for the compacted "
+            f"topics{how if _is_on(before) else ''}"
+        )
     for unit, local, whole in (
         ("ms", config.local_retention_ms, config.retention_ms),
         ("bytes", config.local_retention_bytes, config.retention_bytes),
@@ -101,44 +145,89 @@ def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, 
         if f"local.retention.{unit}" not in after or local in (LIKE_RETENTION, whole):
             continue
         if whole >= 0 and not 0 <= local <= whole:
-            raise InvalidConfig(f"Invalid value {local} for configuration local.retention.{unit}: Value must be within retention.{unit}: {whole}")
+            raise InvalidConfig(
+                f"Invalid value {local} for configuration local.retention.{unit}: "
+                f"Value must be within retention.{unit}: {whole}"
+            )
         if _is_on(after, "remote.log.copy.disable"):
-            raise InvalidConfig(f"With remote.log.copy.disable=true, local.retention.{unit} must be -2 or the same as retention.{unit}.")
+            raise InvalidConfig(
+                "With remote.log.copy.disable=true, "
+                f"local.retention.{unit} must be -2 or the same as retention.{unit}."
+            )
 
 
-def protect_metadata_topic(image: MetadataImage, features: Iterable[r.RecordFeature]) -> list[r.ConfigRecord]:
-    """Return the overrides that `__remote_log_metadata` needs before a broker with these features starts. Apache Kafka sets only some."""
-    if REMOTE_METADATA_TOPIC not in image.topics or all(feature.name != ARCHIVE_FEATURE for feature in features):
+def protect_metadata_topic(
+    image: MetadataImage, features: Iterable[r.RecordFeature]
+) -> list[r.ConfigRecord]:
+    """Return the overrides that `__remote_log_metadata` needs before a broker with these features
+    starts.
+
+    Apache Kafka sets only some.
+    """
+    if REMOTE_METADATA_TOPIC not in image.topics or all(
+        feature.name != ARCHIVE_FEATURE for feature in features
+    ):
         return []
     return [
-        r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=REMOTE_METADATA_TOPIC, name=name, value=value)
+        r.ConfigRecord(
+            resource_type=r.RESOURCE_TOPIC,
+            resource_name=REMOTE_METADATA_TOPIC,
+            name=name,
+            value=value,
+        )
         for name, value in _lacking(image.topic_configs(REMOTE_METADATA_TOPIC)).items()
     ]
 
 
 def _lacking(configs: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in METADATA_CONFIGS.items() if configs.get(name, "").strip().lower() != value}
+    return {
+        name: value
+        for name, value in METADATA_CONFIGS.items()
+        if configs.get(name, "").strip().lower() != value
+    }
 
 
 def check_kept(image: MetadataImage, name: TopicName) -> None:
     """Check that a topic may be deleted, or get more partitions. Raises PolicyViolation."""
     if name == REMOTE_METADATA_TOPIC and _has_archive(image):
-        raise PolicyViolation(f"{name} says where the records in the archive are. It can't be deleted or repartitioned while that is in use.")
+        raise PolicyViolation(
+            f"{name} says where the records in the archive are. "
+            "It can't be deleted or repartitioned while that is in use."
+        )
 
 
-def check_broker(image: MetadataImage, node_id: NodeId, features: Mapping[str, tuple[int, int]]) -> None:
-    """Refuse a broker that would take the start of its local log for that of a tiered partition. Raises InvalidRegistration.
+def check_broker(
+    image: MetadataImage, node_id: NodeId, features: Mapping[str, tuple[int, int]]
+) -> None:
+    """Refuse a broker that would take the start of its local log for that of a tiered partition.
 
-    Apache Kafka, which supports older levels of the metadata than any raftlog, checks that by itself.
+    Raises InvalidRegistration.
+
+    Apache Kafka, which supports older levels of the metadata than any raftlog, checks that by
+    itself.
     """
     is_kafka = features.get(r.METADATA_VERSION_FEATURE, (0, 0))[0] < r.METADATA_VERSION_MIN
-    if ARCHIVE_FEATURE not in features and not is_kafka and (name := tiered_topic(image)) is not None:
-        raise InvalidRegistration(f"Topic {name} is tiered, but broker {node_id} has no archive.url, or is of an older release")
+    if (
+        ARCHIVE_FEATURE not in features
+        and not is_kafka
+        and (name := tiered_topic(image)) is not None
+    ):
+        raise InvalidRegistration(
+            f"Topic {name} is tiered, but broker {node_id} has no archive.url, "
+            "or is of an older release"
+        )
 
 
 def tiered_topic(image: MetadataImage) -> TopicName | None:
     """Return the name of some tiered topic, or None."""
-    return next((name for (kind, name), configs in image.configs.items() if kind == r.RESOURCE_TOPIC and _is_on(configs)), None)
+    return next(
+        (
+            name
+            for (kind, name), configs in image.configs.items()
+            if kind == r.RESOURCE_TOPIC and _is_on(configs)
+        ),
+        None,
+    )
 
 
 def _is_on(configs: Mapping[str, str], name: str = ENABLE) -> bool:
@@ -146,7 +235,10 @@ def _is_on(configs: Mapping[str, str], name: str = ENABLE) -> bool:
 
 
 def _has_archive(image: MetadataImage) -> bool:
-    return any(ARCHIVE_FEATURE in broker.features for broker in image.brokers.values()) or tiered_topic(image) is not None
+    return (
+        any(ARCHIVE_FEATURE in broker.features for broker in image.brokers.values())
+        or tiered_topic(image) is not None
+    )
 
 
 def _node_without_archive(image: MetadataImage) -> str | None:
@@ -156,5 +248,8 @@ def _node_without_archive(image: MetadataImage) -> str | None:
             return f"broker {broker.node_id} has no archive.url, or is of an older release"
     for node_id, controller in image.controllers.items():
         if node_id not in image.brokers and ARCHIVE_FEATURE not in controller.features:
-            return f"controller {node_id} is of an older release; upgrade it, or unregister it if it is gone"
+            return (
+                f"controller {node_id} is of an older release; upgrade it, "
+                "or unregister it if it is gone"
+            )
     return None

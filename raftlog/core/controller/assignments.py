@@ -1,9 +1,11 @@
 """The replicas of a partition during a reassignment.
 
-During a reassignment, the replicas without `adding` are the old ones, and the replicas without `removing` are the new ones. So the
-partition itself has all that is needed to complete or cancel it.
-Source: KIP-455; Kafka's PartitionReassignmentReplicas and PartitionReassignmentRevert. One difference: if a second reassignment
-replaces the first, the replicas that the first one was adding stay in `adding`, so a cancellation restores the original replicas.
+During a reassignment, the replicas without `adding` are the old ones, and the replicas without
+`removing` are the new ones. So the partition itself has all that is needed to complete or cancel
+it.
+Source: KIP-455; Kafka's PartitionReassignmentReplicas and PartitionReassignmentRevert. One
+difference: if a second reassignment replaces the first, the replicas that the first one was adding
+stay in `adding`, so a cancellation restores the original replicas.
 """
 
 from __future__ import annotations
@@ -17,7 +19,10 @@ from raftlog.ids import NodeId
 
 
 class Assignment(NamedTuple):
-    """The replicas of a partition, the preferred leader first. They include those in `adding` and `removing`."""
+    """The replicas of a partition, the preferred leader first.
+
+    They include those in `adding` and `removing`.
+    """
 
     replicas: tuple[NodeId, ...]
     adding: tuple[NodeId, ...] = ()
@@ -25,7 +30,10 @@ class Assignment(NamedTuple):
 
 
 class Reverted(NamedTuple):
-    """The result of a cancellation. `unclean` is True if no remaining replica is in sync, so that records could be lost."""
+    """The result of a cancellation.
+
+    `unclean` is True if no remaining replica is in sync, so that records could be lost.
+    """
 
     assignment: Assignment
     isr: tuple[NodeId, ...]
@@ -37,22 +45,33 @@ def assignment_of(partition: Partition) -> Assignment:
 
 
 def reassigned(partition: Partition, target: Sequence[NodeId]) -> Assignment:
-    """Return the assignment at the start of a reassignment to `target`: the new replicas first, then those to remove."""
+    """Return the assignment at the start of a reassignment to `target`: the new replicas first,
+    then those to remove.
+    """
     going = without(partition.replicas, target)
     replicas = (*target, *going)
-    return Assignment(replicas, adding=without(replicas, partition.original_replicas), removing=going)
+    return Assignment(
+        replicas, adding=without(replicas, partition.original_replicas), removing=going
+    )
 
 
 def reverted(partition: Partition) -> Reverted:
-    """Return the assignment from before the reassignment. Raises InvalidReplicaAssignment if all replicas are new."""
+    """Return the assignment from before the reassignment.
+
+    Raises InvalidReplicaAssignment if all replicas are new.
+    """
     replicas = partition.original_replicas
     if not replicas:
-        raise InvalidReplicaAssignment("Invalid replica assignment: addingReplicas contains all replicas.")
+        raise InvalidReplicaAssignment(
+            "Invalid replica assignment: addingReplicas contains all replicas."
+        )
     isr = without(partition.isr, partition.adding)
     return Reverted(Assignment(replicas), isr or replicas[:1], unclean=not isr)
 
 
-def completed(assignment: Assignment, isr: Iterable[NodeId]) -> tuple[Assignment, tuple[NodeId, ...]] | None:
+def completed(
+    assignment: Assignment, isr: Iterable[NodeId]
+) -> tuple[Assignment, tuple[NodeId, ...]] | None:
     """Return the final assignment and ISR if all new replicas are in sync, else None."""
     if not (assignment.adding or assignment.removing):
         return None

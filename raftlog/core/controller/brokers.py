@@ -1,7 +1,7 @@
 """Registration, heartbeats, fencing, controlled shutdown and unregistration of brokers.
 
-A new registration is fenced. Once the broker has read the metadata log up to its registration, it is unfenced and can lead
-partitions. A fenced broker leads nothing and is in no ISR.
+A new registration is fenced. Once the broker has read the metadata log up to its registration, it
+is unfenced and can lead partitions. A fenced broker leads nothing and is in no ISR.
 Source: KIP-631, KIP-841, KIP-858; Kafka's ClusterControlManager and BrokerHeartbeatManager.
 """
 
@@ -12,7 +12,12 @@ from typing import Any
 
 from raftlog.config.node import Settings
 from raftlog.core.controller import archive
-from raftlog.core.controller.elections import Witness, changes_of_resignation, changes_with, changes_without
+from raftlog.core.controller.elections import (
+    Witness,
+    changes_of_resignation,
+    changes_with,
+    changes_without,
+)
 from raftlog.core.decision import Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import KRAFT_VERSION_FEATURE, RESIGNS_FEATURE
@@ -34,12 +39,17 @@ UNFENCE = -1
 
 
 def check_broker_epoch(image: MetadataImage, node_id: NodeId, epoch: BrokerEpoch) -> Broker:
-    """Return the registration of the broker. Raises StaleBrokerEpoch if it has another epoch or does not exist."""
+    """Return the registration of the broker.
+
+    Raises StaleBrokerEpoch if it has another epoch or does not exist.
+    """
     broker = image.brokers.get(node_id)
     if broker is None:
         raise StaleBrokerEpoch(f"No broker registration found for broker id {node_id}")
     if broker.epoch != epoch:
-        raise StaleBrokerEpoch(f"Expected broker epoch {broker.epoch}, but got broker epoch {epoch}")
+        raise StaleBrokerEpoch(
+            f"Expected broker epoch {broker.epoch}, but got broker epoch {epoch}"
+        )
     return broker
 
 
@@ -53,17 +63,23 @@ def decide_register(
     session_alive: bool,
     witness: Witness | None = None,
 ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
-    """Decide BrokerRegistration. The epoch of a new process is `next_offset`, the offset of its registration.
+    """Decide BrokerRegistration.
 
-    A process that registers again keeps its epoch and stays fenced or unfenced. Raises InconsistentClusterId,
-    DuplicateBrokerRegistration if another process with this id is alive, InvalidRegistration for wrong directories, and
-    UnsupportedVersion if the broker lacks a feature of the cluster.
+    The epoch of a new process is `next_offset`, the offset of its registration.
+
+    A process that registers again keeps its epoch and stays fenced or unfenced. Raises
+    InconsistentClusterId, DuplicateBrokerRegistration if another process with this id is alive,
+    InvalidRegistration for wrong directories, and UnsupportedVersion if the broker lacks a feature
+    of the cluster.
     """
     if request.cluster_id != cluster_id:
-        raise InconsistentClusterId(f"Expected cluster ID {cluster_id}, but got cluster ID {request.cluster_id}")
+        raise InconsistentClusterId(
+            f"Expected cluster ID {cluster_id}, but got cluster ID {request.cluster_id}"
+        )
     existing = image.brokers.get(request.broker_id)
     renewed = existing is not None and existing.incarnation_id == request.incarnation_id
-    if session_alive and not renewed and (existing is None or not existing.fenced):  # An unregistered process that is alive registers again.
+    # An unregistered process that is alive registers again.
+    if session_alive and not renewed and (existing is None or not existing.fenced):
         raise DuplicateBrokerRegistration("Another broker is registered with that broker id.")
     if request.is_migrating_zk_broker:
         raise BrokerIdNotRegistered("Controller does not support registering ZK brokers.")
@@ -71,10 +87,17 @@ def decide_register(
     features = _checked_features(image, request)
     records: list[r.MetadataRecord] = []
     if not renewed:
-        # Without a clean stop of the old process, the new one may lack records that were not on disk.
+        # Without a clean stop of the old process, the new one may lack records that were not on
+        # disk.
         was_stopped = existing is not None and request.previous_broker_epoch == existing.epoch
-        records += yield from changes_without(image, settings, request.broker_id, is_unsafe=not was_stopped, witness=witness)
-    epoch = existing.epoch if existing is not None and renewed else max(next_offset, existing.epoch + 1 if existing else 0)
+        records += yield from changes_without(
+            image, settings, request.broker_id, is_unsafe=not was_stopped, witness=witness
+        )
+    epoch = (
+        existing.epoch
+        if existing is not None and renewed
+        else max(next_offset, existing.epoch + 1 if existing else 0)
+    )
     records.append(
         r.RegisterBrokerRecord(
             broker_id=request.broker_id,
@@ -84,7 +107,9 @@ def decide_register(
             features=features,
             rack=request.rack,
             fenced=existing.fenced if existing is not None and renewed else True,
-            in_controlled_shutdown=existing.in_controlled_shutdown if existing is not None and renewed else False,
+            in_controlled_shutdown=existing.in_controlled_shutdown
+            if existing is not None and renewed
+            else False,
             log_dirs=tuple(request.log_dirs),
         )
     )
@@ -93,11 +118,15 @@ def decide_register(
 
 
 def is_rival(image: MetadataImage, request: Any) -> bool:
-    """True if a registration may come from a second process: it has other addresses, and the registered one has not stopped cleanly."""
+    """True if a registration may come from a second process: it has other addresses, and the
+    registered one has not stopped cleanly.
+    """
     existing = image.brokers.get(request.broker_id)
     if existing is None or request.previous_broker_epoch == existing.epoch:
         return False
-    return {(one.host, one.port) for one in existing.endpoints.values()}.isdisjoint((one.host, one.port) for one in request.listeners)
+    return {(one.host, one.port) for one in existing.endpoints.values()}.isdisjoint(
+        (one.host, one.port) for one in request.listeners
+    )
 
 
 def _check_directories(image: MetadataImage, request: Any) -> None:
@@ -111,34 +140,59 @@ def _check_directories(image: MetadataImage, request: Any) -> None:
     for broker in image.brokers.values():
         for directory in directories:
             if broker.node_id != request.broker_id and directory in broker.directories:
-                raise InvalidRegistration(f"Broker {broker.node_id} is already registered with directory {directory}")
+                raise InvalidRegistration(
+                    f"Broker {broker.node_id} is already registered with directory {directory}"
+                )
 
 
 def _endpoints(listeners: Any) -> tuple[r.RecordEndpoint, ...]:
     return tuple(
-        r.RecordEndpoint(name=listener.name, host=listener.host, port=listener.port, security_protocol=listener.security_protocol)
+        r.RecordEndpoint(
+            name=listener.name,
+            host=listener.host,
+            port=listener.port,
+            security_protocol=listener.security_protocol,
+        )
         for listener in listeners
     )
 
 
 def _checked_features(image: MetadataImage, request: Any) -> tuple[r.RecordFeature, ...]:
-    """Return the broker's features for its registration. Raises UnsupportedVersion if it does not support the cluster's levels."""
-    ranges = {feature.name: (feature.min_supported_version, feature.max_supported_version) for feature in request.features}
+    """Return the broker's features for its registration.
+
+    Raises UnsupportedVersion if it does not support the cluster's levels.
+    """
+    ranges = {
+        feature.name: (feature.min_supported_version, feature.max_supported_version)
+        for feature in request.features
+    }
     # A broker that does not name metadata.version only supports the first one.
     ranges.setdefault(r.METADATA_VERSION_FEATURE, (1, 1))
     for name, level in image.features.items():
         low, high = ranges.get(name, (0, 0))
         if not low <= level <= high:
             raise UnsupportedVersion(
-                f"Unable to register because the broker does not support finalized version {level} of {name}. "
+                "Unable to register because the broker does not support finalized version "
+                f"{level} of {name}. "
                 f"The broker wants a version between {low} and {high}, inclusive."
             )
     for name, (low, _) in ranges.items():
-        # A feature without a level has level 0. Only kraft.version may lack a level although brokers require more.
-        if name not in image.features and low > 0 and name not in (r.METADATA_VERSION_FEATURE, KRAFT_VERSION_FEATURE):
-            raise UnsupportedVersion(f"Unable to register because the broker does not support finalized version 0 of {name}.")
+        # A feature without a level has level 0. Only kraft.version may lack a level although
+        # brokers require more.
+        if (
+            name not in image.features
+            and low > 0
+            and name not in (r.METADATA_VERSION_FEATURE, KRAFT_VERSION_FEATURE)
+        ):
+            raise UnsupportedVersion(
+                "Unable to register because the broker does not support finalized "
+                f"version 0 of {name}."
+            )
     archive.check_broker(image, request.broker_id, ranges)
-    return tuple(r.RecordFeature(name=name, min_supported_version=low, max_supported_version=high) for name, (low, high) in ranges.items())
+    return tuple(
+        r.RecordFeature(name=name, min_supported_version=low, max_supported_version=high)
+        for name, (low, high) in ranges.items()
+    )
 
 
 def decide_heartbeat(
@@ -146,8 +200,9 @@ def decide_heartbeat(
 ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide BrokerHeartbeat: unfence the broker, fence it at its own request, or let it shut down.
 
-    A broker can be unfenced once it has applied the offset of its registration, `registration_offset`. One whose disk hangs is not fenced, so
-    that it keeps the partitions that nobody else can lead. Raises StaleBrokerEpoch.
+    A broker can be unfenced once it has applied the offset of its registration,
+    `registration_offset`. One whose disk hangs is not fenced, so that it keeps the partitions that
+    nobody else can lead. Raises StaleBrokerEpoch.
     """
     broker = check_broker_epoch(image, request.broker_id, request.broker_epoch)
     records: list[r.MetadataRecord] = []
@@ -162,9 +217,14 @@ def decide_heartbeat(
             records += yield from changes_with(image, settings, broker.node_id)
             fenced = False
     elif request.want_shut_down or broker.in_controlled_shutdown:
-        # When the broker gets the reply, it leads nothing any more, and is only in ISRs that have no other member.
+        # When the broker gets the reply, it leads nothing any more, and is only in ISRs that have
+        # no other member.
         records += yield from changes_without(image, settings, broker.node_id)
-        records.append(_registration_change(broker, fenced=FENCE, in_controlled_shutdown=int(not broker.in_controlled_shutdown)))
+        records.append(
+            _registration_change(
+                broker, fenced=FENCE, in_controlled_shutdown=int(not broker.in_controlled_shutdown)
+            )
+        )
         fenced = should_shut_down = True
     elif request.want_fence and RESIGNS_FEATURE in broker.features:
         records += yield from changes_of_resignation(image, settings, broker.node_id)
@@ -172,17 +232,38 @@ def decide_heartbeat(
         records += (yield from decide_fence(image, broker.node_id, settings=settings)).records
         fenced = True
     if request.offline_log_dirs:
-        records += yield from _directories_offline(image, broker, set(request.offline_log_dirs), settings)
-    cordoned = None if request.cordoned_log_dirs is None else tuple(sorted(request.cordoned_log_dirs))
-    if cordoned not in (None, broker.cordoned) and image.metadata_version >= r.CORDONED_METADATA_VERSION:
-        records.append(r.BrokerRegistrationChangeRecord(broker_id=broker.node_id, broker_epoch=broker.epoch, cordoned_log_dirs=cordoned))
-    reply = {"error_code": ErrorCode.none, "is_caught_up": caught_up, "is_fenced": fenced, "should_shut_down": should_shut_down}
+        records += yield from _directories_offline(
+            image, broker, set(request.offline_log_dirs), settings
+        )
+    cordoned = (
+        None if request.cordoned_log_dirs is None else tuple(sorted(request.cordoned_log_dirs))
+    )
+    if (
+        cordoned not in (None, broker.cordoned)
+        and image.metadata_version >= r.CORDONED_METADATA_VERSION
+    ):
+        records.append(
+            r.BrokerRegistrationChangeRecord(
+                broker_id=broker.node_id, broker_epoch=broker.epoch, cordoned_log_dirs=cordoned
+            )
+        )
+    reply = {
+        "error_code": ErrorCode.none,
+        "is_caught_up": caught_up,
+        "is_fenced": fenced,
+        "should_shut_down": should_shut_down,
+    }
     return Decision(records, reply)
 
 
-def _registration_change(broker: Broker, *, fenced: int, in_controlled_shutdown: int = 0) -> r.BrokerRegistrationChangeRecord:
+def _registration_change(
+    broker: Broker, *, fenced: int, in_controlled_shutdown: int = 0
+) -> r.BrokerRegistrationChangeRecord:
     return r.BrokerRegistrationChangeRecord(
-        broker_id=broker.node_id, broker_epoch=broker.epoch, fenced=fenced, in_controlled_shutdown=in_controlled_shutdown
+        broker_id=broker.node_id,
+        broker_epoch=broker.epoch,
+        fenced=fenced,
+        in_controlled_shutdown=in_controlled_shutdown,
     )
 
 
@@ -193,37 +274,75 @@ def _directories_offline(
     if not lost:
         return []
     remaining = tuple(directory for directory in broker.directories if directory not in lost)
-    records: list[r.MetadataRecord] = [*(yield from changes_without(image, settings, broker.node_id, directories=lost, is_unsafe=True))]
-    records.append(r.BrokerRegistrationChangeRecord(broker_id=broker.node_id, broker_epoch=broker.epoch, log_dirs=remaining))
+    records: list[r.MetadataRecord] = [
+        *(
+            yield from changes_without(
+                image, settings, broker.node_id, directories=lost, is_unsafe=True
+            )
+        )
+    ]
+    records.append(
+        r.BrokerRegistrationChangeRecord(
+            broker_id=broker.node_id, broker_epoch=broker.epoch, log_dirs=remaining
+        )
+    )
     return records
 
 
-def decide_fence(image: MetadataImage, node_id: NodeId, *, settings: Settings, witness: Witness | None = None) -> Deciding[r.MetadataRecord, None]:
-    """Fence a broker and take it out of all ISRs and leaderships. Nothing changes if it is fenced or unknown."""
+def decide_fence(
+    image: MetadataImage, node_id: NodeId, *, settings: Settings, witness: Witness | None = None
+) -> Deciding[r.MetadataRecord, None]:
+    """Fence a broker and take it out of all ISRs and leaderships.
+
+    Nothing changes if it is fenced or unknown.
+    """
     broker = image.brokers.get(node_id)
     if broker is None or broker.fenced:
         return Decision((), None)
-    records: list[r.MetadataRecord] = [*(yield from changes_without(image, settings, node_id, witness=witness))]
+    records: list[r.MetadataRecord] = [
+        *(yield from changes_without(image, settings, node_id, witness=witness))
+    ]
     records.append(_registration_change(broker, fenced=FENCE))
     return Decision(records, None)
 
 
-def decide_unregister(image: MetadataImage, request: Any, *, settings: Settings) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+def decide_unregister(
+    image: MetadataImage, request: Any, *, settings: Settings
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide UnregisterBroker. Raises BrokerIdNotRegistered."""
     broker = image.brokers.get(request.broker_id)
     if broker is None:
         raise BrokerIdNotRegistered(f"Broker ID {request.broker_id} is not currently registered")
-    records: list[r.MetadataRecord] = [*(yield from changes_without(image, settings, broker.node_id, is_unsafe=True))]
+    records: list[r.MetadataRecord] = [
+        *(yield from changes_without(image, settings, broker.node_id, is_unsafe=True))
+    ]
     records.append(r.UnregisterBrokerRecord(broker_id=broker.node_id, broker_epoch=broker.epoch))
-    if image.broker_configs(broker.node_id).get("cordoned.log.dirs") == CORDON_OF_LEAVING:  # The next broker with this id is another one.
-        records.append(r.ConfigRecord(resource_type=r.RESOURCE_BROKER, resource_name=str(broker.node_id), name="cordoned.log.dirs", value=None))
+    # The next broker with this id is another one.
+    if image.broker_configs(broker.node_id).get("cordoned.log.dirs") == CORDON_OF_LEAVING:
+        records.append(
+            r.ConfigRecord(
+                resource_type=r.RESOURCE_BROKER,
+                resource_name=str(broker.node_id),
+                name="cordoned.log.dirs",
+                value=None,
+            )
+        )
     return Decision(records, {"error_code": ErrorCode.none, "error_message": None})
 
 
-def decide_register_controller(image: MetadataImage, request: Any) -> Decision[r.MetadataRecord, dict[str, Any]]:
-    """Decide ControllerRegistration, which stores the endpoints and features of a controller. Source: KIP-919."""
+def decide_register_controller(
+    image: MetadataImage, request: Any
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
+    """Decide ControllerRegistration, which stores the endpoints and features of a controller.
+
+    Source: KIP-919.
+    """
     features = tuple(
-        r.RecordFeature(name=feature.name, min_supported_version=feature.min_supported_version, max_supported_version=feature.max_supported_version)
+        r.RecordFeature(
+            name=feature.name,
+            min_supported_version=feature.min_supported_version,
+            max_supported_version=feature.max_supported_version,
+        )
         for feature in request.features
     )
     record = r.RegisterControllerRecord(
@@ -235,10 +354,17 @@ def decide_register_controller(image: MetadataImage, request: Any) -> Decision[r
     return Decision([record], {"error_code": ErrorCode.none, "error_message": None})
 
 
-def decide_unregister_controller(image: MetadataImage, request: Any) -> Decision[r.MetadataRecord, dict[str, Any]]:
-    """Decide UnregisterController, which forgets a controller that is gone. Raises UnsupportedVersion."""
+def decide_unregister_controller(
+    image: MetadataImage, request: Any
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
+    """Decide UnregisterController, which forgets a controller that is gone.
+
+    Raises UnsupportedVersion.
+    """
     if image.metadata_version < r.UNREGISTER_METADATA_VERSION:
-        raise UnsupportedVersion("The current MetadataVersion is too old to support controller unregistration.")
+        raise UnsupportedVersion(
+            "The current MetadataVersion is too old to support controller unregistration."
+        )
     if request.controller_id not in image.controllers:
         message = f"Controller ID {request.controller_id} is not currently registered."
         return Decision((), {"error_code": CONTROLLER_ID_NOT_REGISTERED, "error_message": message})

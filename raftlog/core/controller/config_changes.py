@@ -1,7 +1,9 @@
 """Checks requests that alter configs, and works out the new values.
 
-Both the broker that gets a request and the active controller use this. The controller decides in `configs.py`.
-Source: Kafka's ConfigAdminManager, DynamicBrokerConfig and ConfigurationControlManager; KIP-339, KIP-226.
+Both the broker that gets a request and the active controller use this. The controller decides in
+`configs.py`.
+Source: Kafka's ConfigAdminManager, DynamicBrokerConfig and ConfigurationControlManager; KIP-339,
+KIP-226.
 """
 
 from __future__ import annotations
@@ -33,12 +35,18 @@ class Operation(enum.IntEnum):
 
 
 def problems_of(resources: Sequence[Any], *, incremental: bool) -> list[ApiError | None]:
-    """Return an error or None for each resource: duplicate resources, duplicate configs and missing values are errors."""
+    """Return an error or None for each resource: duplicate resources, duplicate configs and missing
+    values are errors.
+    """
     counts = Counter((resource.resource_type, resource.resource_name) for resource in resources)
     problems: list[ApiError | None] = []
     for resource in resources:
         names = [config.name for config in resource.configs]
-        valued = [config for config in resource.configs if not (incremental and config.config_operation == Operation.DELETE)]
+        valued = [
+            config
+            for config in resource.configs
+            if not (incremental and config.config_operation == Operation.DELETE)
+        ]
         nulls = [config.name for config in valued if config.value is None]
         if counts[resource.resource_type, resource.resource_name] > 1:
             problems.append(InvalidRequest("Each resource must appear at most once."))
@@ -51,15 +59,26 @@ def problems_of(resources: Sequence[Any], *, incremental: bool) -> list[ApiError
     return problems
 
 
-def changes_of(resource: Any, present: Mapping[str, str], keys: Mapping[str, ConfigKey], *, incremental: bool) -> dict[str, str | None]:
-    """Return the new value of each config of the resource. If the request is not incremental, it deletes configs that it does not name.
+def changes_of(
+    resource: Any, present: Mapping[str, str], keys: Mapping[str, ConfigKey], *, incremental: bool
+) -> dict[str, str | None]:
+    """Return the new value of each config of the resource.
 
-    Raises InvalidRequest for an unknown operation, and InvalidConfig for APPEND or SUBTRACT on a config that is not a list.
+    If the request is not incremental, it deletes configs that it does not name.
+
+    Raises InvalidRequest for an unknown operation, and InvalidConfig for APPEND or SUBTRACT on a
+    config that is not a list.
     """
     if not incremental:
-        replaced = (name for name in present if not name.startswith(CLAIM_CONFIG_PREFIX))  # Clients do not see those, so they can't repeat them.
-        return {**dict.fromkeys(replaced), **{config.name: config.value for config in resource.configs}}
-    return {config.name: _changed(config, present.get(config.name), keys) for config in resource.configs}
+        # Clients do not see those, so they can't repeat them.
+        replaced = (name for name in present if not name.startswith(CLAIM_CONFIG_PREFIX))
+        return {
+            **dict.fromkeys(replaced),
+            **{config.name: config.value for config in resource.configs},
+        }
+    return {
+        config.name: _changed(config, present.get(config.name), keys) for config in resource.configs
+    }
 
 
 def _changed(config: Any, present: str | None, keys: Mapping[str, ConfigKey]) -> str | None:
@@ -74,7 +93,9 @@ def _changed(config: Any, present: str | None, keys: Mapping[str, ConfigKey]) ->
         return value
     key = keys.get(config.name)
     if key is None or key.type is not ConfigType.LIST:
-        raise InvalidConfig(f"Can't {operation.name} to key {config.name} because its type is not LIST.")
+        raise InvalidConfig(
+            f"Can't {operation.name} to key {config.name} because its type is not LIST."
+        )
     parts = _parts(text_of(key.default) if present is None else present)
     if operation is Operation.APPEND:
         parts += [part for part in dict.fromkeys(_parts(value)) if part not in parts]
@@ -89,10 +110,12 @@ def _parts(text: str | None) -> list[str]:
 
 
 def check_broker_changes(changes: Changes, *, per_broker: bool) -> None:
-    """Check that a broker can apply these values at run time. `per_broker` is False if they are for all brokers.
+    """Check that a broker can apply these values at run time.
 
-    Raises InvalidRequest for an invalid value and for a setting that needs a restart, as Kafka does. Raises InvalidConfig for an
-    unknown name, which Kafka would store.
+    `per_broker` is False if they are for all brokers.
+
+    Raises InvalidRequest for an invalid value and for a setting that needs a restart, as Kafka
+    does. Raises InvalidConfig for an unknown name, which Kafka would store.
     """
     given = {name: text for name, text in changes.items() if text is not None}
     unknown = [name for name in given if key_of(name) is None]
@@ -102,8 +125,14 @@ def check_broker_changes(changes: Changes, *, per_broker: bool) -> None:
 
 
 def check_known_broker_changes(changes: Changes, *, per_broker: bool) -> None:
-    """Like `check_broker_changes`, but accept unknown names: a JVM broker that forwards the request has more settings."""
-    known = [(key, text) for name, text in changes.items() if text is not None and (key := key_of(name)) is not None]
+    """Like `check_broker_changes`, but accept unknown names: a JVM broker that forwards the request
+    has more settings.
+    """
+    known = [
+        (key, text)
+        for name, text in changes.items()
+        if text is not None and (key := key_of(name)) is not None
+    ]
     _refuse(known, UpdateMode.READ_ONLY, "Cannot update these configs dynamically")
     for key, text in known:
         try:
@@ -111,7 +140,11 @@ def check_known_broker_changes(changes: Changes, *, per_broker: bool) -> None:
         except InvalidConfig as error:
             raise InvalidRequest(str(error)) from None
     if not per_broker:
-        _refuse(known, UpdateMode.PER_BROKER, "Cannot update these configs at default cluster level, broker id must be specified")
+        _refuse(
+            known,
+            UpdateMode.PER_BROKER,
+            "Cannot update these configs at default cluster level, broker id must be specified",
+        )
 
 
 def _refuse(changes: Iterable[tuple[SettingKey, str]], mode: UpdateMode, problem: str) -> None:
@@ -123,6 +156,11 @@ def _refuse(changes: Iterable[tuple[SettingKey, str]], mode: UpdateMode, problem
 def node_id_of(resource_name: str) -> int:
     """Return the node id that a broker resource names. Raises InvalidRequest."""
     digits = resource_name.removeprefix("-")
-    if not (digits.isascii() and digits.isdigit() and len(digits) <= NODE_ID_DIGITS_MAX and str(int(resource_name)) == resource_name):
+    if not (
+        digits.isascii()
+        and digits.isdigit()
+        and len(digits) <= NODE_ID_DIGITS_MAX
+        and str(int(resource_name)) == resource_name
+    ):
         raise InvalidRequest(f"Node id must be an integer, but it is: {resource_name}")
     return int(resource_name)

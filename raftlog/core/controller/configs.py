@@ -1,4 +1,7 @@
-"""Changes of configs at run time. All changes of one resource are made, or none. Source: KIP-339, KIP-226, KIP-714, KIP-848."""
+"""Changes of configs at run time.
+
+All changes of one resource are made, or none. Source: KIP-339, KIP-226, KIP-714, KIP-848.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,13 @@ from raftlog.config.topic import KEYS as TOPIC_KEYS
 from raftlog.config.topic import check, check_together
 from raftlog.config.types import ConfigKey
 from raftlog.core.controller import archive
-from raftlog.core.controller.config_changes import Changes, changes_of, check_known_broker_changes, node_id_of, problems_of
+from raftlog.core.controller.config_changes import (
+    Changes,
+    changes_of,
+    check_known_broker_changes,
+    node_id_of,
+    problems_of,
+)
 from raftlog.core.controller.topics import check_topic_name
 from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
@@ -22,7 +31,14 @@ from raftlog.core.metadata.configs import BrokerConfigs
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.features import ELR_FEATURE, MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ApiError, BrokerIdNotRegistered, ErrorCode, InvalidConfig, InvalidRequest, UnknownTopicOrPartition
+from raftlog.errors import (
+    ApiError,
+    BrokerIdNotRegistered,
+    ErrorCode,
+    InvalidConfig,
+    InvalidRequest,
+    UnknownTopicOrPartition,
+)
 from raftlog.ids import REMOTE_METADATA_TOPIC
 
 # The configs of each type of resource that the metadata log stores.
@@ -30,24 +46,33 @@ CONFIG_KEYS: Final[Mapping[int, Mapping[str, ConfigKey]]] = {
     r.RESOURCE_TOPIC: TOPIC_KEYS,
     r.RESOURCE_BROKER: SETTING_KEYS,
     r.RESOURCE_GROUP: GROUP_KEYS,
-    r.RESOURCE_CLIENT_METRICS: {},  # Kafka refuses to append to these configs, although some are lists.
+    # Kafka refuses to append to these configs, although some are lists.
+    r.RESOURCE_CLIENT_METRICS: {},
 }
 
 
-def decide_incremental_alter_configs(image: MetadataImage, request: Any, *, settings: Settings) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_incremental_alter_configs(
+    image: MetadataImage, request: Any, *, settings: Settings
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide IncrementalAlterConfigs, which changes single configs."""
     return _decide(image, request, settings, incremental=True)
 
 
-def decide_alter_configs(image: MetadataImage, request: Any, *, settings: Settings) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_alter_configs(
+    image: MetadataImage, request: Any, *, settings: Settings
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide AlterConfigs, which replaces all configs of a resource."""
     return _decide(image, request, settings, incremental=False)
 
 
-def _decide(image: MetadataImage, request: Any, settings: Settings, *, incremental: bool) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def _decide(
+    image: MetadataImage, request: Any, settings: Settings, *, incremental: bool
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     records: list[r.ConfigRecord] = []
     responses = []
-    for resource, problem in zip(request.resources, problems_of(request.resources, incremental=incremental), strict=True):
+    for resource, problem in zip(
+        request.resources, problems_of(request.resources, incremental=incremental), strict=True
+    ):
         kind, name = resource.resource_type, resource.resource_name
         try:
             if problem is not None:
@@ -67,24 +92,44 @@ def _decide(image: MetadataImage, request: Any, settings: Settings, *, increment
             code, message = ErrorCode.none, None
         except ApiError as error:
             code, message = error.code, str(error)
-        responses.append({"error_code": code, "error_message": message, "resource_type": kind, "resource_name": name})
-    return Decision([] if request.validate_only else [*records, *_without_elrs(image, records)], {"responses": responses})
+        responses.append(
+            {
+                "error_code": code,
+                "error_message": message,
+                "resource_type": kind,
+                "resource_name": name,
+            }
+        )
+    return Decision(
+        [] if request.validate_only else [*records, *_without_elrs(image, records)],
+        {"responses": responses},
+    )
 
 
-def _without_elrs(image: MetadataImage, records: Iterable[r.ConfigRecord]) -> Iterator[r.PartitionChangeRecord]:
+def _without_elrs(
+    image: MetadataImage, records: Iterable[r.ConfigRecord]
+) -> Iterator[r.PartitionChangeRecord]:
     """Remove the eligible leader replicas that depend on a changed `min.insync.replicas`.
 
-    A partition without an ISR keeps them: it has committed nothing since they were chosen. (Kafka writes a ClearElrRecord, and such a
-    partition never gets a leader.)
+    A partition without an ISR keeps them: it has committed nothing since they were chosen. (Kafka
+    writes a ClearElrRecord, and such a partition never gets a leader.)
     """
-    changed = {(record.resource_type, record.resource_name) for record in records if record.name == MIN_ISR_CONFIG}
+    changed = {
+        (record.resource_type, record.resource_name)
+        for record in records
+        if record.name == MIN_ISR_CONFIG
+    }
     if not changed:
         return
     everywhere = (r.RESOURCE_BROKER, "") in changed
     for name, topic in image.topics.items():
-        for partition_id, partition in topic.partitions.items() if everywhere or (r.RESOURCE_TOPIC, name) in changed else ():
+        for partition_id, partition in (
+            topic.partitions.items() if everywhere or (r.RESOURCE_TOPIC, name) in changed else ()
+        ):
             if partition.elr and partition.isr:
-                yield r.PartitionChangeRecord(partition_id=partition_id, topic_id=topic.topic_id, eligible_leader_replicas=())
+                yield r.PartitionChangeRecord(
+                    partition_id=partition_id, topic_id=topic.topic_id, eligible_leader_replicas=()
+                )
 
 
 def _check_topic(image: MetadataImage, settings: Settings, name: str, changes: Changes) -> None:
@@ -100,7 +145,13 @@ def _check_topic(image: MetadataImage, settings: Settings, name: str, changes: C
     if name not in image.topics:
         raise UnknownTopicOrPartition(f"The topic '{name}' does not exist.")
     if name == REMOTE_METADATA_TOPIC or archive.ENABLE in {**before, **after}:
-        archive.check_configs(image, BrokerConfigs.of(settings, image, settings.node_id).in_force(), name, before=before, after=after)
+        archive.check_configs(
+            image,
+            BrokerConfigs.of(settings, image, settings.node_id).in_force(),
+            name,
+            before=before,
+            after=after,
+        )
 
 
 def _check_broker(image: MetadataImage, settings: Settings, name: str, changes: Changes) -> None:
@@ -108,33 +159,58 @@ def _check_broker(image: MetadataImage, settings: Settings, name: str, changes: 
         node_id = node_id_of(name)
         if node_id < 0:
             raise InvalidRequest("Invalid negative broker ID.")
-        if node_id not in image.brokers.keys() | image.controllers.keys() | {voter.node_id for voter in settings.voters}:
+        if node_id not in image.brokers.keys() | image.controllers.keys() | {
+            voter.node_id for voter in settings.voters
+        }:
             raise BrokerIdNotRegistered(f"No broker with id {node_id} found.")
     check_known_broker_changes(changes, per_broker=bool(name))
     if MIN_ISR_CONFIG in changes and image.features.get(ELR_FEATURE):
         if name:
-            raise InvalidConfig(f"Broker-level {MIN_ISR_CONFIG} cannot be altered while ELR is enabled.")
+            raise InvalidConfig(
+                f"Broker-level {MIN_ISR_CONFIG} cannot be altered while ELR is enabled."
+            )
         if changes[MIN_ISR_CONFIG] is None:
-            raise InvalidConfig(f"Cluster-level {MIN_ISR_CONFIG} cannot be removed while ELR is enabled.")
-    after = {**image.configs.get((r.RESOURCE_BROKER, ""), EMPTY), **image.configs.get((r.RESOURCE_BROKER, name), EMPTY), **changes}
-    overrides = after.get("max.connections.per.ip.overrides") or settings.max_connections_per_ip_overrides
-    if (after.get("max.connections.per.ip") or "").strip() == "0" and not connection_overrides(overrides):
+            raise InvalidConfig(
+                f"Cluster-level {MIN_ISR_CONFIG} cannot be removed while ELR is enabled."
+            )
+    after = {
+        **image.configs.get((r.RESOURCE_BROKER, ""), EMPTY),
+        **image.configs.get((r.RESOURCE_BROKER, name), EMPTY),
+        **changes,
+    }
+    overrides = (
+        after.get("max.connections.per.ip.overrides") or settings.max_connections_per_ip_overrides
+    )
+    if (after.get("max.connections.per.ip") or "").strip() == "0" and not connection_overrides(
+        overrides
+    ):
         raise InvalidRequest(ONLY_OVERRIDES)  # Otherwise no client could connect to undo it.
 
 
-def _check_client_metrics(image: MetadataImage, settings: Settings, name: str, changes: Changes) -> None:
+def _check_client_metrics(
+    image: MetadataImage, settings: Settings, name: str, changes: Changes
+) -> None:
     if not name:
         raise InvalidRequest("Subscription name can't be empty")
     after = {**image.configs.get((r.RESOURCE_CLIENT_METRICS, name), EMPTY), **changes}
-    ClientMetricsConfig.parse({config: value for config, value in after.items() if value is not None})
+    ClientMetricsConfig.parse(
+        {config: value for config, value in after.items() if value is not None}
+    )
 
 
 def _check_group(image: MetadataImage, settings: Settings, name: str, changes: Changes) -> None:
     """Check the new values together with the present ones. The group need not exist yet."""
     if not name:
         raise InvalidRequest("Default group resources are not allowed.")
-    present = {config: value for config, value in image.configs.get((r.RESOURCE_GROUP, name), EMPTY).items() if config in GROUP_KEYS}
-    check_group_config({config: value for config, value in {**present, **changes}.items() if value is not None}, settings)
+    present = {
+        config: value
+        for config, value in image.configs.get((r.RESOURCE_GROUP, name), EMPTY).items()
+        if config in GROUP_KEYS
+    }
+    check_group_config(
+        {config: value for config, value in {**present, **changes}.items() if value is not None},
+        settings,
+    )
 
 
 _CHECKS: Final = {

@@ -1,4 +1,7 @@
-"""Which log directory of a broker has a replica. Only brokers with several directories report it. Source: KIP-858."""
+"""Which log directory of a broker has a replica.
+
+Only brokers with several directories report it. Source: KIP-858.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +21,16 @@ from raftlog.errors import ErrorCode
 from raftlog.ids import NO_NODE, RESERVED_UUIDS_MAX
 
 
-def decide_assign_replicas_to_dirs(image: MetadataImage, request: Any, *, settings: Settings) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+def decide_assign_replicas_to_dirs(
+    image: MetadataImage, request: Any, *, settings: Settings
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide AssignReplicasToDirs v0 (key 73).
 
-    A replica in a directory that is offline leaves the leadership and the ISR. One in a directory that is online may lead, unless it
-    comes from one that is offline.
+    A replica in a directory that is offline leaves the leadership and the ISR. One in a directory
+    that is online may lead, unless it comes from one that is offline.
     Raises StaleBrokerEpoch. Errors per partition:
-    UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, and NOT_LEADER_OR_FOLLOWER if the broker has no replica.
+    UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, and NOT_LEADER_OR_FOLLOWER if the broker has no
+    replica.
     """
     check_broker_epoch(image, request.broker_id, request.broker_epoch)
     records: list[r.MetadataRecord] = []
@@ -35,7 +41,15 @@ def decide_assign_replicas_to_dirs(image: MetadataImage, request: Any, *, settin
             results = yield from gathered(
                 {
                     "partition_index": item.partition_index,
-                    "error_code": _assign(image, topic.topic_id, item.partition_index, request.broker_id, directory.id_, settings, records),
+                    "error_code": _assign(
+                        image,
+                        topic.topic_id,
+                        item.partition_index,
+                        request.broker_id,
+                        directory.id_,
+                        settings,
+                        records,
+                    ),
                 }
                 for item in topic.partitions
             )
@@ -45,7 +59,13 @@ def decide_assign_replicas_to_dirs(image: MetadataImage, request: Any, *, settin
 
 
 def _assign(
-    image: MetadataImage, topic_id: Any, partition_id: int, node_id: int, directory: Any, settings: Settings, records: list[r.MetadataRecord]
+    image: MetadataImage,
+    topic_id: Any,
+    partition_id: int,
+    node_id: int,
+    directory: Any,
+    settings: Settings,
+    records: list[r.MetadataRecord],
 ) -> ErrorCode:
     topic = image.topic_by_id(topic_id)
     if topic is None:
@@ -59,15 +79,30 @@ def _assign(
     if partition.directories[place] == directory:
         return ErrorCode.none
     assigned = (*partition.directories[:place], directory, *partition.directories[place + 1 :])
-    change = r.PartitionChangeRecord(partition_id=partition_id, topic_id=topic_id, directories=assigned)
+    change = r.PartitionChangeRecord(
+        partition_id=partition_id, topic_id=topic_id, directories=assigned
+    )
     moved = changed_partition(partition, change)
     broker, former = image.brokers[node_id], partition.directories[place]
     is_online = directory in broker.directories
     is_replaced = is_online and not broker.has_online(former)  # The log may be a new, empty one.
-    if is_replaced and former.int >= RESERVED_UUIDS_MAX and LOG_REPORTS_FEATURE not in broker.features and node_id not in partition.isr:
-        # This broker will not say that its log is doubtful, so the replica must not count for a recovery.
-        forgotten = {"eligible_leader_replicas": without(partition.elr, (node_id,)), "last_known_elr": without(partition.last_known_elr, (node_id,))}
-        change = msgspec.structs.replace(change, **forgotten) if node_id in (*partition.elr, *partition.last_known_elr) else change
+    if (
+        is_replaced
+        and former.int >= RESERVED_UUIDS_MAX
+        and LOG_REPORTS_FEATURE not in broker.features
+        and node_id not in partition.isr
+    ):
+        # This broker will not say that its log is doubtful, so the replica must not count for a
+        # recovery.
+        forgotten = {
+            "eligible_leader_replicas": without(partition.elr, (node_id,)),
+            "last_known_elr": without(partition.last_known_elr, (node_id,)),
+        }
+        change = (
+            msgspec.structs.replace(change, **forgotten)
+            if node_id in (*partition.elr, *partition.last_known_elr)
+            else change
+        )
     elif not is_online or partition.leader == NO_NODE or (is_replaced and node_id in partition.elr):
         elected = change_partition(
             moved,
@@ -79,6 +114,8 @@ def _assign(
             isr=[member for member in partition.isr if is_online or member != node_id],
             unsafe=None if is_online and not is_replaced else node_id,
         )
-        change = change if elected is None else msgspec.structs.replace(elected, directories=assigned)
+        change = (
+            change if elected is None else msgspec.structs.replace(elected, directories=assigned)
+        )
     records.append(change)
     return ErrorCode.none

@@ -13,7 +13,9 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ErrorCode
 
 
-def decide_hand_over(image: MetadataImage, request: Any, *, settings: Settings) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_hand_over(
+    image: MetadataImage, request: Any, *, settings: Settings
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide RaftlogHandOver. The ISR stays as it is. Raises StaleBrokerEpoch."""
     check_broker_epoch(image, request.broker_id, request.broker_epoch)
     topic = image.topic_by_id(request.topic_id)

@@ -1,4 +1,7 @@
-"""Changes of the ISR at the request of a partition's leader. Source: KIP-497, KIP-841, KIP-903; Kafka's alterPartition."""
+"""Changes of the ISR at the request of a partition's leader.
+
+Source: KIP-497, KIP-841, KIP-903; Kafka's alterPartition.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +20,15 @@ from raftlog.ids import BrokerEpoch, NodeId
 ANY_EPOCH = -1  # The leader does not know the broker epoch of the member, so it is not checked.
 
 
-def decide_alter_partition(image: MetadataImage, request: Any, *, settings: Settings) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+def decide_alter_partition(
+    image: MetadataImage, request: Any, *, settings: Settings
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide AlterPartition.
 
-    Raises StaleBrokerEpoch. Errors per partition: UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, FENCED_LEADER_EPOCH,
-    INVALID_REQUEST, INELIGIBLE_REPLICA, NOT_CONTROLLER if the leader has newer metadata than this controller,
-    INVALID_UPDATE_VERSION for an old partition epoch, and NEW_LEADER_ELECTED if the change has moved the leadership.
+    Raises StaleBrokerEpoch. Errors per partition: UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
+    FENCED_LEADER_EPOCH, INVALID_REQUEST, INELIGIBLE_REPLICA, NOT_CONTROLLER if the leader has newer
+    metadata than this controller, INVALID_UPDATE_VERSION for an old partition epoch, and
+    NEW_LEADER_ELECTED if the change has moved the leadership.
     """
     check_broker_epoch(image, request.broker_id, request.broker_epoch)
     records: list[r.MetadataRecord] = []
@@ -41,7 +47,14 @@ def decide_alter_partition(image: MetadataImage, request: Any, *, settings: Sett
     return Decision(records, {"error_code": ErrorCode.none, "topics": topics})
 
 
-def _alter(image: MetadataImage, topic: Topic, item: Any, node_id: NodeId, settings: Settings, records: list[r.MetadataRecord]) -> dict[str, Any]:
+def _alter(
+    image: MetadataImage,
+    topic: Topic,
+    item: Any,
+    node_id: NodeId,
+    settings: Settings,
+    records: list[r.MetadataRecord],
+) -> dict[str, Any]:
     partition = topic.partitions.get(item.partition_index)
     members = _members(item)
     code = _refusal(image, partition, item, node_id, members)
@@ -62,7 +75,10 @@ def _alter(image: MetadataImage, topic: Topic, item: Any, node_id: NodeId, setti
         records.append(change)
         partition = changed_partition(partition, change)
         if partition.leader != node_id:
-            return {"partition_index": item.partition_index, "error_code": ErrorCode.new_leader_elected}
+            return {
+                "partition_index": item.partition_index,
+                "error_code": ErrorCode.new_leader_elected,
+            }
     return {
         "partition_index": item.partition_index,
         "error_code": ErrorCode.none,
@@ -82,11 +98,18 @@ def _members(item: Any) -> list[tuple[NodeId, BrokerEpoch]]:
 
 
 def _refusal(
-    image: MetadataImage, partition: Partition | None, item: Any, node_id: NodeId, members: Sequence[tuple[NodeId, BrokerEpoch]]
+    image: MetadataImage,
+    partition: Partition | None,
+    item: Any,
+    node_id: NodeId,
+    members: Sequence[tuple[NodeId, BrokerEpoch]],
 ) -> ErrorCode:
     if partition is None:
         return ErrorCode.unknown_topic_or_partition
-    if item.leader_epoch > partition.leader_epoch or item.partition_epoch > partition.partition_epoch:
+    if (
+        item.leader_epoch > partition.leader_epoch
+        or item.partition_epoch > partition.partition_epoch
+    ):
         return ErrorCode.not_controller
     if item.leader_epoch < partition.leader_epoch:
         return ErrorCode.fenced_leader_epoch
@@ -95,15 +118,23 @@ def _refusal(
     if item.partition_epoch < partition.partition_epoch:
         return ErrorCode.invalid_update_version
     isr = [member for member, _ in members]
-    if len(set(isr)) != len(isr) or not set(isr) <= set(partition.replicas) or partition.leader not in isr:
+    if (
+        len(set(isr)) != len(isr)
+        or not set(isr) <= set(partition.replicas)
+        or partition.leader not in isr
+    ):
         return ErrorCode.invalid_request
-    if item.leader_recovery_state == r.RECOVERING and (len(isr) > 1 or partition.recovery_state == r.RECOVERED):
+    if item.leader_recovery_state == r.RECOVERING and (
+        len(isr) > 1 or partition.recovery_state == r.RECOVERED
+    ):
         return ErrorCode.invalid_request
     if not all(_eligible(image, partition, member, epoch) for member, epoch in members):
         return ErrorCode.ineligible_replica
     return ErrorCode.none
 
 
-def _eligible(image: MetadataImage, partition: Partition, member: NodeId, epoch: BrokerEpoch) -> bool:
+def _eligible(
+    image: MetadataImage, partition: Partition, member: NodeId, epoch: BrokerEpoch
+) -> bool:
     """A replica in a directory that has just failed may look in sync to the leader."""
     return may_lead(image, partition, member) and epoch in (ANY_EPOCH, image.brokers[member].epoch)

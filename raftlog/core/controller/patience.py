@@ -37,7 +37,10 @@ class Patience:
         return max(usual_ms, allowance.allowed_ms)
 
     def learn(self, machine: str | NodeId, *, delay_ms: int, usual_ms: int, now_ms: int) -> bool:
-        """Note that a broker was alive after a delay. Return True if it gets more time from now on."""
+        """Note that a broker was alive after a delay.
+
+        Return True if it gets more time from now on.
+        """
         if not usual_ms <= delay_ms < self._limit_ms:
             return False
         before_ms = self.allowed_ms(machine, usual_ms=usual_ms, now_ms=now_ms)

@@ -1,11 +1,13 @@
 """Chooses brokers for the replicas of new partitions: spread over racks first, then over brokers.
 
-Replicas go to the racks in turn, and within a rack to its brokers in turn. Each partition starts one rack and one broker later. A
-fenced broker only gets a replica if there are not enough others, and never the preferred leader.
-Source: Kafka's StripedReplicaPlacer. Unlike Kafka, it starts with the least loaded brokers instead of random ones.
+Replicas go to the racks in turn, and within a rack to its brokers in turn. Each partition starts
+one rack and one broker later. A fenced broker only gets a replica if there are not enough others,
+and never the preferred leader.
+Source: Kafka's StripedReplicaPlacer. Unlike Kafka, it starts with the least loaded brokers instead
+of random ones.
 
-A machine never gets two replicas of a partition. Taking turns would then favour some brokers, so where brokers share machines, each
-replica goes to the allowed broker that has the fewest.
+A machine never gets two replicas of a partition. Taking turns would then favour some brokers, so
+where brokers share machines, each replica goes to the allowed broker that has the fewest.
 """
 
 from __future__ import annotations
@@ -43,41 +45,77 @@ class _Rack(Struct):
         return _rotated(self.unfenced, self.start) + _rotated(self.fenced, self.start)
 
 
-def place(image: MetadataImage, *, partitions: int, replication_factor: int, rng: Rng) -> Generator[None, None, list[tuple[NodeId, ...]]]:
+def place(
+    image: MetadataImage, *, partitions: int, replication_factor: int, rng: Rng
+) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     """Return the replicas of each new partition, the preferred leader first. Yield after each few.
 
-    Raises InvalidReplicationFactor if the factor is not positive, if there are too few brokers or machines, or if all are fenced or cordoned.
+    Raises InvalidReplicationFactor if the factor is not positive, if there are too few brokers or
+    machines, or if all are fenced or cordoned.
     """
-    usable = [broker for broker in image.brokers.values() if not broker.in_controlled_shutdown and broker.takes_replicas]
+    usable = [
+        broker
+        for broker in image.brokers.values()
+        if not broker.in_controlled_shutdown and broker.takes_replicas
+    ]
     unfenced = [broker for broker in usable if not broker.fenced]
     if replication_factor <= 0:
-        raise InvalidReplicationFactor(f"Invalid replication factor {replication_factor}: the replication factor must be positive.")
+        raise InvalidReplicationFactor(
+            f"Invalid replication factor {replication_factor}: "
+            "the replication factor must be positive."
+        )
     if not unfenced:
-        raise InvalidReplicationFactor("All brokers are currently fenced, or have all their log directories cordoned.")
+        raise InvalidReplicationFactor(
+            "All brokers are currently fenced, or have all their log directories cordoned."
+        )
     if replication_factor > len(usable):
         raise InvalidReplicationFactor(
-            f"The target replication factor of {replication_factor} cannot be reached because only {len(usable)} broker(s) are registered."
+            f"The target replication factor of {replication_factor} cannot be reached because "
+            f"only {len(usable)} broker(s) are registered."
         )
     machines = machine_count(usable)
     if replication_factor > machines:
-        present = machine_count(broker for broker in image.brokers.values() if not broker.in_controlled_shutdown)
-        cause = f"the brokers are on only {present} machine(s)"  # registry/topic.py looks for the last word.
+        present = machine_count(
+            broker for broker in image.brokers.values() if not broker.in_controlled_shutdown
+        )
+        # registry/topic.py looks for the last word.
+        cause = f"the brokers are on only {present} machine(s)"
         if replication_factor <= present:
-            cause = f"all log directories on {present - machines} of the {present} machines are cordoned"
-        raise InvalidReplicationFactor(f"The target replication factor of {replication_factor} cannot be reached because {cause}.")
+            cause = (
+                f"all log directories on {present - machines} of the {present} "
+                "machines are cordoned"
+            )
+        raise InvalidReplicationFactor(
+            f"The target replication factor of {replication_factor} cannot be reached "
+            f"because {cause}."
+        )
     if machines < len(usable):
-        return (yield from _place_on_machines(image, usable, partitions=partitions, replication_factor=replication_factor, rng=rng))
+        return (
+            yield from _place_on_machines(
+                image, usable, partitions=partitions, replication_factor=replication_factor, rng=rng
+            )
+        )
     load = {broker.node_id: list(image.load(broker.node_id)) for broker in usable}
     placements: list[tuple[NodeId, ...]] = []
     racks: list[_Rack] = []
     rank: dict[NodeId, float] = {}
     for index in range(partitions):
-        # After a full round every unfenced broker leads one more partition. The order changes after each round, so that a leader's
-        # partitions have different followers and spread over many brokers if it fails.
+        # After a full round every unfenced broker leads one more partition. The order changes after
+        # each round, so that a leader's partitions have different followers and spread over many
+        # brokers if it fails.
         round_number, turn = divmod(index, len(unfenced))
         if turn == 0:
-            rank = {broker.node_id: -rank[broker.node_id] if round_number % 2 else rng.random() for broker in usable}
-            racks = _racks(usable, {node_id: (weights[1], weights[2], rank[node_id]) for node_id, weights in load.items()})
+            rank = {
+                broker.node_id: -rank[broker.node_id] if round_number % 2 else rng.random()
+                for broker in usable
+            }
+            racks = _racks(
+                usable,
+                {
+                    node_id: (weights[1], weights[2], rank[node_id])
+                    for node_id, weights in load.items()
+                },
+            )
         replicas = _place_one(racks, turn, replication_factor)
         placements.append(replicas)
         load[replicas[0]][1] += 1
@@ -89,11 +127,17 @@ def place(image: MetadataImage, *, partitions: int, replication_factor: int, rng
 
 
 def _place_on_machines(
-    image: MetadataImage, usable: Sequence[Broker], *, partitions: int, replication_factor: int, rng: Rng
+    image: MetadataImage,
+    usable: Sequence[Broker],
+    *,
+    partitions: int,
+    replication_factor: int,
+    rng: Rng,
 ) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     """Return the replicas of each partition, each on another machine.
 
-    The new partitions count before the earlier ones. Otherwise an empty broker would get a replica of every partition of a topic.
+    The new partitions count before the earlier ones. Otherwise an empty broker would get a replica
+    of every partition of a topic.
     """
     machines = {broker.node_id: broker.machine for broker in usable}
     racks = {broker.node_id: broker.rack for broker in usable}
@@ -103,16 +147,36 @@ def _place_on_machines(
     led, hosted = dict.fromkeys(machines, 0), dict.fromkeys(machines, 0)
     leaders = _Ranking(
         [node_id for node_id in machines if node_id not in fenced],
-        lambda node_id: (led[node_id], earlier[node_id].preferred, hosted[node_id], earlier[node_id].replicas, rng.random()),
+        lambda node_id: (
+            led[node_id],
+            earlier[node_id].preferred,
+            hosted[node_id],
+            earlier[node_id].replicas,
+            rng.random(),
+        ),
     )
-    followers = _Ranking(machines, lambda node_id: (node_id in fenced, hosted[node_id], earlier[node_id].replicas, rng.random()))
+    followers = _Ranking(
+        machines,
+        lambda node_id: (
+            node_id in fenced,
+            hosted[node_id],
+            earlier[node_id].replicas,
+            rng.random(),
+        ),
+    )
 
     def next_follower(replicas: Sequence[NodeId]) -> NodeId:
         """Return the first broker on a free machine, in a rack with the fewest of these replicas."""
-        used_machines, used_racks = [machines[node_id] for node_id in replicas], [racks[node_id] for node_id in replicas]
+        used_machines, used_racks = (
+            [machines[node_id] for node_id in replicas],
+            [racks[node_id] for node_id in replicas],
+        )
         for count_max in range(len(replicas) // rack_count, len(replicas) + 1):
             for node_id in followers:
-                if machines[node_id] not in used_machines and used_racks.count(racks[node_id]) <= count_max:
+                if (
+                    machines[node_id] not in used_machines
+                    and used_racks.count(racks[node_id]) <= count_max
+                ):
                     return node_id
         raise AssertionError("there are at least as many machines as replicas")
 
@@ -133,9 +197,14 @@ def _place_on_machines(
 
 
 class _Ranking:
-    """Brokers in the order of their weights, the lightest first. It stays sorted, so that a choice need not weigh all brokers."""
+    """Brokers in the order of their weights, the lightest first.
 
-    def __init__(self, node_ids: Iterable[NodeId], weigh: Callable[[NodeId], tuple[float, ...]]) -> None:
+    It stays sorted, so that a choice need not weigh all brokers.
+    """
+
+    def __init__(
+        self, node_ids: Iterable[NodeId], weigh: Callable[[NodeId], tuple[float, ...]]
+    ) -> None:
         self._weigh = weigh
         self._entries = {node_id: (weigh(node_id), node_id) for node_id in node_ids}
         self._order = sorted(self._entries.values())
@@ -151,13 +220,18 @@ class _Ranking:
             insort(self._order, self._entries[node_id])
 
 
-def _racks(brokers: Iterable[Broker], weight: Mapping[NodeId, tuple[int, int, float]]) -> list[_Rack]:
+def _racks(
+    brokers: Iterable[Broker], weight: Mapping[NodeId, tuple[int, int, float]]
+) -> list[_Rack]:
     """Return the racks and their brokers, the least loaded first."""
     by_rack: dict[str | None, list[Broker]] = {}
     for broker in sorted(brokers, key=lambda broker: weight[broker.node_id]):
         by_rack.setdefault(broker.rack, []).append(broker)
     racks = [
-        _Rack([broker.node_id for broker in members if not broker.fenced], [broker.node_id for broker in members if broker.fenced])
+        _Rack(
+            [broker.node_id for broker in members if not broker.fenced],
+            [broker.node_id for broker in members if broker.fenced],
+        )
         for members in by_rack.values()
     ]
     # Racks without an unfenced broker come last.
@@ -165,7 +239,10 @@ def _racks(brokers: Iterable[Broker], weight: Mapping[NodeId, tuple[int, int, fl
 
 
 def _place_one(racks: Sequence[_Rack], turn: int, replication_factor: int) -> tuple[NodeId, ...]:
-    """Return the replicas of one partition. The leader is from the first rack, starting at `turn`, that has an unfenced broker."""
+    """Return the replicas of one partition.
+
+    The leader is from the first rack, starting at `turn`, that has an unfenced broker.
+    """
     order = _rotated(racks, turn % len(racks))
     order.sort(key=lambda rack: not rack.unfenced)
     waiting = [rack.turns() for rack in order]

@@ -1,4 +1,7 @@
-"""Changes of client quotas. All changes of one entity are made, or none. Source: KIP-546, KIP-599, KIP-612."""
+"""Changes of client quotas.
+
+All changes of one entity are made, or none. Source: KIP-546, KIP-599, KIP-612.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,9 @@ from raftlog.protocol.quotas import CLIENT_ID, IP, OF_CLIENTS, USER, WHOLE_NUMBE
 VALUE_MAX: Final = 2**63 - 1
 
 
-def decide_alter_client_quotas(image: MetadataImage, request: Any) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_alter_client_quotas(
+    image: MetadataImage, request: Any
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     records: list[r.MetadataRecord] = []
     results = []
     seen: set[QuotaEntity] = set()
@@ -49,12 +54,18 @@ def _check_entity(entity: QuotaEntity) -> None:
             raise InvalidRequest(f"Empty {kind} not supported")
     if IP in kinds:
         if len(kinds) > 1:
-            raise InvalidRequest("Invalid quota entity combination, IP entity should not be combined with User or ClientId")
+            raise InvalidRequest(
+                "Invalid quota entity combination, "
+                "IP entity should not be combined with User or ClientId"
+            )
         _check_address(entity[0][1])
 
 
 def _check_address(name: str | None) -> None:
-    """Raise InvalidRequest for anything but an IP address. Kafka accepts host names, too, and looks them up."""
+    """Raise InvalidRequest for anything but an IP address.
+
+    Kafka accepts host names, too, and looks them up.
+    """
     try:
         ipaddress.ip_address(name or "::")
     except ValueError:
@@ -72,7 +83,11 @@ def _changes(image: MetadataImage, entity: QuotaEntity, operations: Any) -> list
         if key in changes:
             raise InvalidRequest(f"Duplicate quota key {key}")
         if operation.remove:
-            changes[key] = r.ClientQuotaRecord(entity=parts, key=key, value=0.0, remove=True) if key in present else None
+            changes[key] = (
+                r.ClientQuotaRecord(entity=parts, key=key, value=0.0, remove=True)
+                if key in present
+                else None
+            )
             continue
         if key not in allowed:
             raise InvalidRequest(f"Invalid configuration key {key}")
@@ -80,5 +95,9 @@ def _changes(image: MetadataImage, entity: QuotaEntity, operations: Any) -> list
             raise InvalidRequest(f"Quota {key} must be greater than 0 and at most {VALUE_MAX}")
         if key in WHOLE_NUMBERS and not math.isclose(value, round(value), abs_tol=1e-6):
             raise InvalidRequest(f"{key} cannot be a fractional value.")
-        changes[key] = r.ClientQuotaRecord(entity=parts, key=key, value=value, remove=False) if present.get(key) != value else None
+        changes[key] = (
+            r.ClientQuotaRecord(entity=parts, key=key, value=value, remove=False)
+            if present.get(key) != value
+            else None
+        )
     return [change for change in changes.values() if change is not None]

@@ -1,8 +1,9 @@
 """Moves partitions to other brokers.
 
-The first record of a reassignment adds the new replicas, which start to follow the leader. The leader adds them to the ISR one by
-one. When the last one joins, the old replicas are removed, and if one of them led, a new replica becomes the leader. No further
-request is needed for that: every change of a partition goes through `elections.change_partition`, which completes reassignments.
+The first record of a reassignment adds the new replicas, which start to follow the leader. The
+leader adds them to the ISR one by one. When the last one joins, the old replicas are removed, and
+if one of them led, a new replica becomes the leader. No further request is needed for that: every
+change of a partition goes through `elections.change_partition`, which completes reassignments.
 Source: KIP-455, KIP-860; Kafka's ReplicationControlManager.
 """
 
@@ -14,8 +15,19 @@ from typing import Any
 
 from raftlog.config.node import Settings
 from raftlog.core.controller.assignments import reassigned, reverted
-from raftlog.core.controller.elections import Election, allows_unclean, change_partition, isr_min_of, may_lead
-from raftlog.core.controller.topics import PARTITIONS_PER_REQUEST_MAX, check_assignment, check_machines, default_directory
+from raftlog.core.controller.elections import (
+    Election,
+    allows_unclean,
+    change_partition,
+    isr_min_of,
+    may_lead,
+)
+from raftlog.core.controller.topics import (
+    PARTITIONS_PER_REQUEST_MAX,
+    check_assignment,
+    check_machines,
+    default_directory,
+)
 from raftlog.core.decision import Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage, Partition, changed_partition
@@ -31,14 +43,21 @@ from raftlog.errors import (
 from raftlog.ids import NO_NODE, TopicName
 
 
-def decide_alter_partition_reassignments(image: MetadataImage, request: Any, *, settings: Settings) -> Deciding[r.MetadataRecord, dict[str, Any]]:
-    """Decide AlterPartitionReassignments. New replicas start or change a reassignment, and null cancels it.
+def decide_alter_partition_reassignments(
+    image: MetadataImage, request: Any, *, settings: Settings
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+    """Decide AlterPartitionReassignments.
 
-    Errors per partition: UNKNOWN_TOPIC_OR_PARTITION, INVALID_REPLICA_ASSIGNMENT, NO_REASSIGNMENT_IN_PROGRESS, and
-    INVALID_REPLICATION_FACTOR if the request does not allow another number of replicas (v1).
+    New replicas start or change a reassignment, and null cancels it.
+
+    Errors per partition: UNKNOWN_TOPIC_OR_PARTITION, INVALID_REPLICA_ASSIGNMENT,
+    NO_REASSIGNMENT_IN_PROGRESS, and INVALID_REPLICATION_FACTOR if the request does not allow
+    another number of replicas (v1).
     """
     if sum(len(topic.partitions) for topic in request.topics) > PARTITIONS_PER_REQUEST_MAX:
-        raise error_for(ErrorCode.policy_violation, "Excessively large number of partitions per request.")
+        raise error_for(
+            ErrorCode.policy_violation, "Excessively large number of partitions per request."
+        )
     records: list[r.MetadataRecord] = []
     changed: dict[tuple[TopicName, int], Partition] = {}
     responses = []
@@ -49,14 +68,33 @@ def decide_alter_partition_reassignments(image: MetadataImage, request: Any, *, 
             key = (topic.name, asked.partition_index)
             try:
                 partition = changed.get(key) or _find(image, *key)
-                record = _reassign(image, topic.name, asked, partition, settings, fixed_factor=not request.allow_replication_factor_change)
+                record = _reassign(
+                    image,
+                    topic.name,
+                    asked,
+                    partition,
+                    settings,
+                    fixed_factor=not request.allow_replication_factor_change,
+                )
             except ApiError as error:
-                results.append({"partition_index": asked.partition_index, "error_code": error.code, "error_message": str(error)})
+                results.append(
+                    {
+                        "partition_index": asked.partition_index,
+                        "error_code": error.code,
+                        "error_message": str(error),
+                    }
+                )
                 continue
             if record is not None:
                 records.append(record)
                 changed[key] = changed_partition(partition, record)
-            results.append({"partition_index": asked.partition_index, "error_code": ErrorCode.none, "error_message": None})
+            results.append(
+                {
+                    "partition_index": asked.partition_index,
+                    "error_code": ErrorCode.none,
+                    "error_message": None,
+                }
+            )
         responses.append({"name": topic.name, "partitions": results})
     reply = {
         "error_code": ErrorCode.none,
@@ -78,9 +116,18 @@ def _find(image: MetadataImage, name: TopicName, index: int) -> Partition:
 
 
 def _reassign(
-    image: MetadataImage, name: TopicName, asked: Any, partition: Partition, settings: Settings, *, fixed_factor: bool
+    image: MetadataImage,
+    name: TopicName,
+    asked: Any,
+    partition: Partition,
+    settings: Settings,
+    *,
+    fixed_factor: bool,
 ) -> r.PartitionChangeRecord | None:
-    """Return the record that starts, changes or cancels the reassignment of one partition. None if nothing changes."""
+    """Return the record that starts, changes or cancels the reassignment of one partition.
+
+    None if nothing changes.
+    """
     change = partial(
         change_partition,
         partition,
@@ -96,7 +143,9 @@ def _reassign(
         check_machines(image, asked.replicas, settled=partition.original_replicas)
         factor = len(partition.target_replicas)
         if fixed_factor and len(asked.replicas) != factor:
-            raise InvalidReplicationFactor(f"The replication factor is changed from {factor} to {len(asked.replicas)}")
+            raise InvalidReplicationFactor(
+                f"The replication factor is changed from {factor} to {len(asked.replicas)}"
+            )
         return change(assignment=reassigned(partition, asked.replicas))
     if not partition.reassigning:
         raise NoReassignmentInProgress("No partition reassignment is in progress.")
@@ -105,15 +154,21 @@ def _reassign(
     if revert.unclean and not allows_unclean(image, settings, name):
         raise InvalidReplicaAssignment(problem + "it would require an unclean leader election.")
     record: r.PartitionChangeRecord | None = change(
-        election=Election.UNCLEAN if revert.unclean else Election.ONLINE, assignment=revert.assignment, isr=revert.isr
+        election=Election.UNCLEAN if revert.unclean else Election.ONLINE,
+        assignment=revert.assignment,
+        isr=revert.isr,
     )
     if revert.unclean and record is not None and record.leader == NO_NODE:
         # Only new replicas have the records, and a cancellation would delete them.
-        raise InvalidReplicaAssignment(problem + "none of the replicas before it is in sync or online.")
+        raise InvalidReplicaAssignment(
+            problem + "none of the replicas before it is in sync or online."
+        )
     return record
 
 
-def decide_list_partition_reassignments(image: MetadataImage, request: Any) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_list_partition_reassignments(
+    image: MetadataImage, request: Any
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide ListPartitionReassignments. A request without topics lists all reassignments."""
     asked: Iterable[tuple[TopicName, Iterable[int]]]
     if request.topics is None:
@@ -123,7 +178,11 @@ def decide_list_partition_reassignments(image: MetadataImage, request: Any) -> D
     topics = []
     for name, indexes in asked:
         ongoing = image.reassigning.get(name, frozenset())
-        partitions = [_ongoing(index, image.topics[name].partitions[index]) for index in indexes if index in ongoing]
+        partitions = [
+            _ongoing(index, image.topics[name].partitions[index])
+            for index in indexes
+            if index in ongoing
+        ]
         if partitions:
             topics.append({"name": name, "partitions": partitions})
     return Decision((), {"error_code": ErrorCode.none, "error_message": None, "topics": topics})

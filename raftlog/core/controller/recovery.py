@@ -1,11 +1,13 @@
 """Elects the most complete log of a partition that has no in-sync or eligible replica to lead it.
 
-Brokers report where their logs of such partitions end. The logs are compared by their last leader epoch, then by their end offset.
-`last_known_elr` has the replicas that had all committed records until they crashed. Without the operator's consent there is an election only if
+Brokers report where their logs of such partitions end. The logs are compared by their last leader
+epoch, then by their end offset. `last_known_elr` has the replicas that had all committed records
+until they crashed. Without the operator's consent there is an election only if
 
 - one of them had written every record to its disk before it confirmed it, or
-- all replicas have reported, and none of these has a doubtful log. Then no copy exists that has more committed records. A replica that left
-  the ISR earlier counts, too: it may have on its disk what the others had only in memory.
+- all replicas have reported, and none of these has a doubtful log. Then no copy exists that has
+  more committed records. A replica that left the ISR earlier counts, too: it may have on its disk
+  what the others had only in memory.
 
 A replica that left the ISR earlier, or has a doubtful log, can win only if its log contains the
 best in-sync log. Two logs that have the same epoch at an offset are equal up to there, so one epoch
@@ -13,11 +15,12 @@ decides that. A newer last epoch is not enough: the replica may be a deposed lea
 were never committed (figure 8 of the Raft paper), or an unclean election may have given them up.
 If its report can't tell, only a durable replica gives a proof.
 
-After the recovery of a quorum, to which the operator has consented, nobody knows who was in sync. `last_known_elr` then has all replicas
-that still have their disks, and all of them must report.
+After the recovery of a quorum, to which the operator has consented, nobody knows who was in sync.
+`last_known_elr` then has all replicas that still have their disks, and all of them must report.
 
-A doubtful log, which replaces a lost one or comes from an old copy of a disk, is compared like any other, but it proves nothing.
-The new leader is RECOVERING in each case, so the other replicas set aside what they truncate.
+A doubtful log, which replaces a lost one or comes from an old copy of a disk, is compared like any
+other, but it proves nothing. The new leader is RECOVERING in each case, so the other replicas set
+aside what they truncate.
 Source: KIP-966.
 """
 
@@ -29,19 +32,35 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.config.node import Settings
-from raftlog.core.controller.elections import Election, allows_unclean, change_partition, isr_min_of, may_lead
+from raftlog.core.controller.elections import (
+    Election,
+    allows_unclean,
+    change_partition,
+    isr_min_of,
+    may_lead,
+)
 from raftlog.core.decision import Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import LOG_REPORTS_FEATURE
 from raftlog.core.metadata.history import Elections
 from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.errors import ErrorCode
-from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
+from raftlog.ids import (
+    NO_LEADER_EPOCH,
+    NO_NODE,
+    BrokerEpoch,
+    LeaderEpoch,
+    NodeId,
+    Offset,
+    TopicId,
+    TopicPartition,
+)
 from raftlog.protocol.log_ends import NOT_REPORTED, LogEnd, most_complete
 
 PREFERRED: Final = 0  # The types of ElectLeaders.
 UNCLEAN: Final = 1
-EPOCHS_SKIPPED: Final = 1_000_000  # After the recovery of a quorum, each partition is without a leader in a multiple of this epoch.
+# After the recovery of a quorum, each partition is without a leader in a multiple of this epoch.
+EPOCHS_SKIPPED: Final = 1_000_000
 
 
 class Lineage(enum.Enum):
@@ -53,7 +72,10 @@ class Lineage(enum.Enum):
 
 
 class Report(NamedTuple):
-    """One replica's log. It does not change while the broker epoch and the leader epoch stay the same."""
+    """One replica's log.
+
+    It does not change while the broker epoch and the leader epoch stay the same.
+    """
 
     broker_epoch: BrokerEpoch
     leader_epoch: LeaderEpoch
@@ -74,7 +96,9 @@ class Report(NamedTuple):
 
         # A high watermark counts only if no later election can have given up the records below it.
         is_valid = elections.are_clean_after(max(self.end.last_epoch, 0))
-        is_committed = is_valid and self.high_watermark >= min(self.end.end_offset, in_sync.end_offset)
+        is_committed = is_valid and self.high_watermark >= min(
+            self.end.end_offset, in_sync.end_offset
+        )
         if epoch == NO_LEADER_EPOCH and self.end.end_offset > in_sync.end_offset:
             # The record is deleted, or the report does not reach back to it.
             return Lineage.AGREES if is_committed else Lineage.UNKNOWN
@@ -83,7 +107,9 @@ class Report(NamedTuple):
 
     def _epoch_at(self, offset: Offset) -> LeaderEpoch:
         """Return the epoch of a record, or NO_LEADER_EPOCH if the report does not have it."""
-        epochs = [epoch for epoch, start in self.last_epochs if start <= offset < self.end.end_offset]
+        epochs = [
+            epoch for epoch, start in self.last_epochs if start <= offset < self.end.end_offset
+        ]
         return epochs[-1] if epochs else NO_LEADER_EPOCH
 
 
@@ -101,42 +127,76 @@ class Candidates:
             for node_id, report in reports.get((topic.topic_id, name.partition), {}).items()
             if node_id in self.partition.replicas
             and node_id in image.brokers
-            and (report.broker_epoch, report.leader_epoch) == (image.brokers[node_id].epoch, self.partition.leader_epoch)
+            and (report.broker_epoch, report.leader_epoch)
+            == (image.brokers[node_id].epoch, self.partition.leader_epoch)
         }
-        # If logs are equal and the preferred leader can't win, the first one does. The last leader comes first.
+        # If logs are equal and the preferred leader can't win, the first one does. The last leader
+        # comes first.
         ordered = dict.fromkeys((*self.partition.last_known_elr, *self.partition.replicas))
-        self.able = [node_id for node_id in ordered if node_id in self.partition.replicas and may_lead(image, self.partition, node_id)]
-        self._members = [node_id for node_id in self.partition.last_known_elr if node_id in self.partition.replicas]
-        self._is_recovered = self.partition.leader_epoch > 0 and self.partition.leader_epoch % EPOCHS_SKIPPED == 0
+        self.able = [
+            node_id
+            for node_id in ordered
+            if node_id in self.partition.replicas and may_lead(image, self.partition, node_id)
+        ]
+        self._members = [
+            node_id
+            for node_id in self.partition.last_known_elr
+            if node_id in self.partition.replicas
+        ]
+        self._is_recovered = (
+            self.partition.leader_epoch > 0 and self.partition.leader_epoch % EPOCHS_SKIPPED == 0
+        )
         # Brokers of Kafka and of earlier releases do not report.
-        self._mute = [node_id for node_id in self.able if LOG_REPORTS_FEATURE not in image.brokers[node_id].features]
+        self._mute = [
+            node_id
+            for node_id in self.able
+            if LOG_REPORTS_FEATURE not in image.brokers[node_id].features
+        ]
 
     @property
     def awaits_reports(self) -> bool:
         """True if a broker that could lead is about to report."""
-        return any(node_id not in self.reports and node_id not in self._mute for node_id in self.able)
+        return any(
+            node_id not in self.reports and node_id not in self._mute for node_id in self.able
+        )
 
     @property
     def are_all_known(self) -> bool:
-        return all(node_id in self.able for node_id in self.partition.replicas) and not self.awaits_reports
+        return (
+            all(node_id in self.able for node_id in self.partition.replicas)
+            and not self.awaits_reports
+        )
 
     def best(self) -> NodeId:
         """Return the replica with the most complete log among those that can lead, or NO_NODE.
 
-        A log of unknown length wins if all others are empty. That of the last leader also wins unless another one is proven complete, as in
+        A log of unknown length wins if all others are empty. That of the last leader also wins
+        unless another one is proven complete, as in
         Kafka: the others set aside what it lacks, which it could not do for them.
         """
         known = [node_id for node_id in self.able if node_id in self.reports]
-        agreeing = [node_id for node_id in known if self._lineage(node_id, among=known) is Lineage.AGREES]
+        agreeing = [
+            node_id for node_id in known if self._lineage(node_id, among=known) is Lineage.AGREES
+        ]
         ends = {node_id: self.reports[node_id].end for node_id in agreeing}
         best = most_complete(ends)
         preferred = self.partition.preferred_leader
-        if preferred in self._members and preferred in ends and ends[preferred] == ends[best] and not self.reports[preferred].is_doubtful:
-            best = preferred  # After a power loss of all machines, one broker is the last leader of all partitions.
+        if (
+            preferred in self._members
+            and preferred in ends
+            and ends[preferred] == ends[best]
+            and not self.reports[preferred].is_doubtful
+        ):
+            # After a power loss of all machines, one broker is the last leader of all partitions.
+            best = preferred
         if not self._mute or (best != NO_NODE and self._has_durable_proof(best)):
             return best
         is_last_leader = self._mute[0] in self.partition.last_known_elr[:1]
-        return self._mute[0] if best == NO_NODE or ends[best].end_offset == 0 or is_last_leader else best
+        return (
+            self._mute[0]
+            if best == NO_NODE or ends[best].end_offset == 0 or is_last_leader
+            else best
+        )
 
     def is_proven(self, winner: NodeId) -> bool:
         """True if no replica can have a committed record that `winner` lacks."""
@@ -144,27 +204,51 @@ class Candidates:
             return False
         if self._has_durable_proof(winner):
             return True
-        if any(self._lineage(node_id, among=self.reports) is Lineage.UNKNOWN for node_id in self.reports):
+        if any(
+            self._lineage(node_id, among=self.reports) is Lineage.UNKNOWN
+            for node_id in self.reports
+        ):
             return False
         partition = self.partition
         needed = self._members if self._is_recovered else partition.replicas
-        if partition.isr or partition.elr or not self._members or self.awaits_reports or any(node_id not in self.able for node_id in needed):
+        if (
+            partition.isr
+            or partition.elr
+            or not self._members
+            or self.awaits_reports
+            or any(node_id not in self.able for node_id in needed)
+        ):
             return False
-        return all(node_id in self._mute or not self.reports[node_id].is_doubtful for node_id in self._members)
+        return all(
+            node_id in self._mute or not self.reports[node_id].is_doubtful
+            for node_id in self._members
+        )
 
     def _lineage(self, node_id: NodeId, *, among: Iterable[NodeId]) -> Lineage:
-        """Compare a replica with the most complete of these that were in sync and still have their logs."""
+        """Compare a replica with the most complete of these that were in sync and still have their
+        logs.
+        """
         report = self.reports.get(node_id)
-        if report is None or (node_id in self._members and (self._is_recovered or not report.is_doubtful)):
+        if report is None or (
+            node_id in self._members and (self._is_recovered or not report.is_doubtful)
+        ):
             return Lineage.AGREES
         members = [self.reports[other] for other in among if other in self._members]
         ends = [member.end for member in members if not member.is_doubtful]
         return report.lineage(max(ends), self.partition.elections) if ends else Lineage.AGREES
 
     def _has_durable_proof(self, winner: NodeId) -> bool:
-        proofs = [report for node_id in self._members if (report := self.reports.get(node_id)) and report.was_durable and not report.is_doubtful]
+        proofs = [
+            report
+            for node_id in self._members
+            if (report := self.reports.get(node_id))
+            and report.was_durable
+            and not report.is_doubtful
+        ]
         is_known = winner in self.reports and not self._is_recovered
-        return is_known and any(most_complete({0: self.reports[winner].end, 1: proof.end}) == 0 for proof in proofs)
+        return is_known and any(
+            most_complete({0: self.reports[winner].end, 1: proof.end}) == 0 for proof in proofs
+        )
 
 
 def leaderless(image: MetadataImage, name: TopicPartition) -> bool:
@@ -173,14 +257,27 @@ def leaderless(image: MetadataImage, name: TopicPartition) -> bool:
 
 
 def is_restored(partition: Partition) -> bool:
-    """True if a partition has had no leader since `raftlog restore`. The recovery of a quorum skips partition epochs, too."""
-    return partition.partition_epoch < EPOCHS_SKIPPED <= partition.leader_epoch and partition.leader_epoch % EPOCHS_SKIPPED == 0
+    """True if a partition has had no leader since `raftlog restore`.
+
+    The recovery of a quorum skips partition epochs, too.
+    """
+    return (
+        partition.partition_epoch < EPOCHS_SKIPPED <= partition.leader_epoch
+        and partition.leader_epoch % EPOCHS_SKIPPED == 0
+    )
 
 
 def decide_recoveries(
-    image: MetadataImage, settings: Settings, *, reports: Reports, waited: Mapping[TopicPartition, bool]
+    image: MetadataImage,
+    settings: Settings,
+    *,
+    reports: Reports,
+    waited: Mapping[TopicPartition, bool],
 ) -> Deciding[r.MetadataRecord, None]:
-    """Elect leaders where no consent is needed. `waited` has the partitions, with True if the time for replicas that are down is over."""
+    """Elect leaders where no consent is needed.
+
+    `waited` has the partitions, with True if the time for replicas that are down is over.
+    """
     records: list[r.MetadataRecord] = []
     for name, is_over in waited.items():
         yield
@@ -190,12 +287,16 @@ def decide_recoveries(
         if candidates.awaits_reports or not (is_over or candidates.are_all_known):
             continue
         winner = candidates.best()
-        if winner != NO_NODE and (candidates.is_proven(winner) or allows_unclean(image, settings, name.topic)):
+        if winner != NO_NODE and (
+            candidates.is_proven(winner) or allows_unclean(image, settings, name.topic)
+        ):
             records += _election(image, settings, name, winner)
     return Decision(records, None)
 
 
-def _election(image: MetadataImage, settings: Settings, name: TopicPartition, winner: NodeId) -> list[r.PartitionChangeRecord]:
+def _election(
+    image: MetadataImage, settings: Settings, name: TopicPartition, winner: NodeId
+) -> list[r.PartitionChangeRecord]:
     topic = image.topics[name.topic]
     change = change_partition(
         topic.partitions[name.partition],
@@ -210,39 +311,70 @@ def _election(image: MetadataImage, settings: Settings, name: TopicPartition, wi
 
 
 def asked_partitions(image: MetadataImage, request: Any) -> Iterable[tuple[str, Iterable[int]]]:
-    """Return the topics and partitions of an ElectLeaders request. A request without any is for all."""
+    """Return the topics and partitions of an ElectLeaders request.
+
+    A request without any is for all.
+    """
     if request.topic_partitions is None:
         return ((name, topic.partitions) for name, topic in image.topics.items())
     return ((topic.topic, topic.partitions) for topic in request.topic_partitions)
 
 
-def decide_elect_leaders(image: MetadataImage, request: Any, *, settings: Settings, reports: Reports) -> Deciding[r.MetadataRecord, dict[str, Any]]:
-    """Decide ElectLeaders. Type 0 elects preferred leaders. Type 1 is the consent to elect the most complete log where there is no leader.
+def decide_elect_leaders(
+    image: MetadataImage, request: Any, *, settings: Settings, reports: Reports
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+    """Decide ElectLeaders.
 
-    The reply to a request for all partitions leaves out those that need no election. An unknown type is an error of the request and of each
-    partition in it. Source: KIP-460.
+    Type 0 elects preferred leaders. Type 1 is the consent to elect the most complete log where
+    there is no leader.
+
+    The reply to a request for all partitions leaves out those that need no election. An unknown
+    type is an error of the request and of each partition in it. Source: KIP-460.
     """
     if request.election_type not in (PREFERRED, UNCLEAN):
-        problem = {"error_code": ErrorCode.invalid_request, "error_message": f"Unknown election type {request.election_type}"}
+        problem = {
+            "error_code": ErrorCode.invalid_request,
+            "error_message": f"Unknown election type {request.election_type}",
+        }
         refused = [
-            {"topic": topic.topic, "partition_result": [{"partition_id": partition_id, **problem} for partition_id in topic.partitions]}
+            {
+                "topic": topic.topic,
+                "partition_result": [
+                    {"partition_id": partition_id, **problem} for partition_id in topic.partitions
+                ],
+            }
             for topic in request.topic_partitions or ()
         ]
-        return Decision((), {"error_code": ErrorCode.invalid_request, "replica_election_results": refused})
+        return Decision(
+            (), {"error_code": ErrorCode.invalid_request, "replica_election_results": refused}
+        )
     records: dict[TopicPartition, r.MetadataRecord] = {}
     results = []
     for topic, partition_ids in asked_partitions(image, request):
         partition_results = []
         for partition_id in partition_ids:
-            code, message = _elect_one(image, settings, TopicPartition(topic, partition_id), request.election_type, reports, records)
+            code, message = _elect_one(
+                image,
+                settings,
+                TopicPartition(topic, partition_id),
+                request.election_type,
+                reports,
+                records,
+            )
             if not (request.topic_partitions is None and code is ErrorCode.election_not_needed):
-                partition_results.append({"partition_id": partition_id, "error_code": code, "error_message": message})
+                partition_results.append(
+                    {"partition_id": partition_id, "error_code": code, "error_message": message}
+                )
             yield
         results.append({"topic": topic, "partition_result": partition_results})
-    return Decision(list(records.values()), {"error_code": ErrorCode.none, "replica_election_results": results})
+    return Decision(
+        list(records.values()), {"error_code": ErrorCode.none, "replica_election_results": results}
+    )
 
 
-def preview_elections(image: MetadataImage, request: Any, *, reports: Reports) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+def preview_elections(
+    image: MetadataImage, request: Any, *, reports: Reports
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Answer RaftlogPreviewElections with the replicas that an unclean election would elect now."""
     winners = []
     for topic, partition_ids in asked_partitions(image, request):
@@ -254,12 +386,19 @@ def preview_elections(image: MetadataImage, request: Any, *, reports: Reports) -
             candidates = Candidates(image, name, reports)
             winner = NO_NODE if candidates.awaits_reports else candidates.best()
             if winner != NO_NODE:
-                winners.append({"topic": topic, "partition_index": partition_id, "broker_id": winner})
+                winners.append(
+                    {"topic": topic, "partition_index": partition_id, "broker_id": winner}
+                )
     return Decision((), {"error_code": ErrorCode.none, "winners": winners})
 
 
 def _elect_one(
-    image: MetadataImage, settings: Settings, name: TopicPartition, kind: int, reports: Reports, records: dict[TopicPartition, r.MetadataRecord]
+    image: MetadataImage,
+    settings: Settings,
+    name: TopicPartition,
+    kind: int,
+    reports: Reports,
+    records: dict[TopicPartition, r.MetadataRecord],
 ) -> tuple[ErrorCode, str | None]:
     topic = image.topics.get(name.topic)
     if topic is None:
@@ -267,7 +406,11 @@ def _elect_one(
     partition = topic.partitions.get(name.partition)
     if partition is None:
         return ErrorCode.unknown_topic_or_partition, f"No such partition as {name}"
-    if partition.leader == partition.preferred_leader if kind == PREFERRED else partition.leader != NO_NODE:
+    if (
+        partition.leader == partition.preferred_leader
+        if kind == PREFERRED
+        else partition.leader != NO_NODE
+    ):
         return ErrorCode.election_not_needed, "Leader election not needed for topic partition."
     if kind == PREFERRED:
         change = change_partition(
@@ -280,14 +423,23 @@ def _elect_one(
             brokers=image.brokers,
         )
         if change is None or change.leader == r.NO_LEADER_CHANGE:
-            return ErrorCode.preferred_leader_not_available, "The preferred leader was not available."
+            return (
+                ErrorCode.preferred_leader_not_available,
+                "The preferred leader was not available.",
+            )
         records[name] = change
         return ErrorCode.none, None
     candidates = Candidates(image, name, reports)
     if candidates.awaits_reports:
-        return ErrorCode.eligible_leaders_not_available, "Not all running replicas have reported where their logs end. Try again."
+        return (
+            ErrorCode.eligible_leaders_not_available,
+            "Not all running replicas have reported where their logs end. Try again.",
+        )
     changes = _election(image, settings, name, candidates.best())
     if not changes:
-        return ErrorCode.eligible_leaders_not_available, "Eligible topic partition leaders are not available."
+        return (
+            ErrorCode.eligible_leaders_not_available,
+            "Eligible topic partition leaders are not available.",
+        )
     records[name] = changes[0]
     return ErrorCode.none, None

@@ -1,7 +1,10 @@
-"""The sessions of brokers at the active controller. They are not replicated, so a new active controller starts new ones.
+"""The sessions of brokers at the active controller.
 
-How long a broker may be silent depends on how often it sends heartbeats, unless `broker.session.timeout.ms` is set. A broker of this release
-says that in its registration. Those of Kafka and of the first release send one each 2 s, and have the whole default.
+They are not replicated, so a new active controller starts new ones.
+
+How long a broker may be silent depends on how often it sends heartbeats, unless
+`broker.session.timeout.ms` is set. A broker of this release says that in its registration. Those of
+Kafka and of the first release send one each 2 s, and have the whole default.
 """
 
 from __future__ import annotations
@@ -16,7 +19,8 @@ from raftlog.config.node import Settings
 from raftlog.core.metadata.entities import FeatureRange
 from raftlog.ids import BrokerEpoch, NodeId
 
-HEARTBEAT_FEATURE: Final = "raftlog.heartbeat.interval.ms"  # In a registration. Its highest level is the interval.
+# In a registration. Its highest level is the interval.
+HEARTBEAT_FEATURE: Final = "raftlog.heartbeat.interval.ms"
 HEARTBEAT_INTERVAL_MS_MAX: Final = 2**15 - 1  # It must fit into a feature's level.
 SILENT_HEARTBEATS: Final = 4  # So many heartbeats may be missing.
 SILENT_MS_MIN: Final = 2000  # A process may pause for a second, and a link may be slow.
@@ -32,12 +36,16 @@ def timeout_ms_of(features: Mapping[str, FeatureRange], settings: Settings) -> i
 
 
 class BrokerSession(Struct):
-    """`connected` counts the open connections with heartbeats. `gone`: the last one closed. `lost`: the broker did not reconnect in time."""
+    """`connected` counts the open connections with heartbeats.
+
+    `gone`: the last one closed. `lost`: the broker did not reconnect in time.
+    """
 
     epoch: BrokerEpoch
     contact_ms: int
     timeout_ms: int
-    request_ms: int = -1  # When its last request came. Unlike `contact_ms`, no pause of the controller moves it.
+    # When its last request came. Unlike `contact_ms`, no pause of the controller moves it.
+    request_ms: int = -1
     connected: int = 0
     heard: bool = False  # This controller has had a request from the broker.
     gone: bool = False
@@ -56,7 +64,15 @@ class BrokerSessions:
         """Replace all sessions."""
         self._sessions = dict(sessions)
 
-    def touch(self, node_id: NodeId, epoch: BrokerEpoch, *, now_ms: int, timeout_ms: int, incarnation_id: uuid.UUID | None = None) -> BrokerSession:
+    def touch(
+        self,
+        node_id: NodeId,
+        epoch: BrokerEpoch,
+        *,
+        now_ms: int,
+        timeout_ms: int,
+        incarnation_id: uuid.UUID | None = None,
+    ) -> BrokerSession:
         """Renew the session of a broker. One of an older epoch is replaced."""
         session = self._sessions.get(node_id)
         if session is None or session.epoch != epoch:
@@ -82,17 +98,36 @@ class BrokerSessions:
 
     def is_alive(self, node_id: NodeId, *, now_ms: int) -> bool:
         session = self._sessions.get(node_id)
-        return session is not None and not session.lost and now_ms < session.contact_ms + session.timeout_ms
+        return (
+            session is not None
+            and not session.lost
+            and now_ms < session.contact_ms + session.timeout_ms
+        )
 
-    def is_held(self, node_id: NodeId, *, now_ms: int, is_rival: bool = False, incarnation_id: uuid.UUID | None = None) -> bool:
-        """Return whether the process `incarnation_id` may not register with this id, because another one is alive.
+    def is_held(
+        self,
+        node_id: NodeId,
+        *,
+        now_ms: int,
+        is_rival: bool = False,
+        incarnation_id: uuid.UUID | None = None,
+    ) -> bool:
+        """Return whether the process `incarnation_id` may not register with this id, because
+        another one is alive.
 
-        A new active controller does not know that before the first heartbeat. Until then only a rival waits, and a restart does not.
+        A new active controller does not know that before the first heartbeat. Until then only a
+        rival waits, and a restart does not.
         """
         session = self._sessions.get(node_id)
-        if session is None or (incarnation_id is not None and session.incarnation_id == incarnation_id):
+        if session is None or (
+            incarnation_id is not None and session.incarnation_id == incarnation_id
+        ):
             return False
-        return (session.heard or is_rival) and not session.gone and self.is_alive(node_id, now_ms=now_ms)
+        return (
+            (session.heard or is_rival)
+            and not session.gone
+            and self.is_alive(node_id, now_ms=now_ms)
+        )
 
     def expired(self, node_ids: Iterable[NodeId], *, now_ms: int) -> list[NodeId]:
         """Return the brokers whose session has ended."""

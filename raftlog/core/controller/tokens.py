@@ -37,25 +37,43 @@ class TokenContext(NamedTuple):
     def secret(self) -> str:
         """Raises ApiError if tokens are disabled, or if this client may not use them."""
         if self.principal == ANONYMOUS or self.principal.is_token:
-            raise DelegationTokenRequestNotAllowed("Delegation tokens need a login with a password or a certificate")
+            raise DelegationTokenRequestNotAllowed(
+                "Delegation tokens need a login with a password or a certificate"
+            )
         if not self.settings.delegation_token_secret_key:
-            raise DelegationTokenAuthDisabled("Delegation tokens are disabled: delegation.token.secret.key is not set")
+            raise DelegationTokenAuthDisabled(
+                "Delegation tokens are disabled: delegation.token.secret.key is not set"
+            )
         return self.settings.delegation_token_secret_key
 
 
-def decide_create_token(image: MetadataImage, request: Any, context: TokenContext, *, rng: Rng) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_create_token(
+    image: MetadataImage, request: Any, context: TokenContext, *, rng: Rng
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide CreateDelegationToken. Raises ApiError."""
-    secret, now_ms, settings, requester = context.secret, context.now_ms, context.settings, context.principal
-    owner = Principal(getattr(request, "owner_principal_type", None) or USER, getattr(request, "owner_principal_name", None) or "")
+    secret, now_ms, settings, requester = (
+        context.secret,
+        context.now_ms,
+        context.settings,
+        context.principal,
+    )
+    owner = Principal(
+        getattr(request, "owner_principal_type", None) or USER,
+        getattr(request, "owner_principal_name", None) or "",
+    )
     owner = owner if owner.name else requester
     if any(renewer.principal_type != USER for renewer in request.renewers):
         raise InvalidPrincipalType("Renewers must have the type User")
     lifetime_ms = settings.delegation_token_max_lifetime_ms
-    lifetime_ms = min(lifetime_ms, request.max_lifetime) if request.max_lifetime > 0 else lifetime_ms
+    lifetime_ms = (
+        min(lifetime_ms, request.max_lifetime) if request.max_lifetime > 0 else lifetime_ms
+    )
     token = r.DelegationTokenRecord(
         owner=str(owner),
         requester=str(requester),
-        renewers=tuple(f"{renewer.principal_type}:{renewer.principal_name}" for renewer in request.renewers),
+        renewers=tuple(
+            f"{renewer.principal_type}:{renewer.principal_name}" for renewer in request.renewers
+        ),
         issue_timestamp=now_ms,
         max_timestamp=now_ms + lifetime_ms,
         expiration_timestamp=now_ms + min(lifetime_ms, settings.delegation_token_expiry_time_ms),
@@ -64,28 +82,46 @@ def decide_create_token(image: MetadataImage, request: Any, context: TokenContex
     return Decision([token], describe_token(token, secret) | {"error_code": 0})
 
 
-def decide_renew_token(image: MetadataImage, request: Any, context: TokenContext) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_renew_token(
+    image: MetadataImage, request: Any, context: TokenContext
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide RenewDelegationToken. Raises ApiError."""
     token = _own_token(image, request.hmac, context)
     if is_expired(token, now_ms=context.now_ms):
         raise DelegationTokenExpired("The token has expired")
     period_ms = context.settings.delegation_token_expiry_time_ms
-    return _expire_at(token, context.now_ms + (min(period_ms, request.renew_period) if request.renew_period > 0 else period_ms))
+    return _expire_at(
+        token,
+        context.now_ms
+        + (min(period_ms, request.renew_period) if request.renew_period > 0 else period_ms),
+    )
 
 
-def decide_expire_token(image: MetadataImage, request: Any, context: TokenContext) -> Decision[r.MetadataRecord, dict[str, Any]]:
-    """Decide ExpireDelegationToken. A negative period removes the token at once. Raises ApiError."""
+def decide_expire_token(
+    image: MetadataImage, request: Any, context: TokenContext
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
+    """Decide ExpireDelegationToken.
+
+    A negative period removes the token at once. Raises ApiError.
+    """
     token = _own_token(image, request.hmac, context)
     if request.expiry_time_period < 0:
-        return Decision([r.RemoveDelegationTokenRecord(token_id=token.token_id)], {"error_code": 0, "expiry_timestamp": context.now_ms})
+        return Decision(
+            [r.RemoveDelegationTokenRecord(token_id=token.token_id)],
+            {"error_code": 0, "expiry_timestamp": context.now_ms},
+        )
     if is_expired(token, now_ms=context.now_ms):
         raise DelegationTokenExpired("The token has expired")
     return _expire_at(token, context.now_ms + request.expiry_time_period)
 
 
 def decide_remove_expired(image: MetadataImage, *, now_ms: int) -> Decision[r.MetadataRecord, None]:
-    expired = [token.token_id for token in image.tokens.values() if is_expired(token, now_ms=now_ms)]
-    return Decision([r.RemoveDelegationTokenRecord(token_id=token_id) for token_id in expired], None)
+    expired = [
+        token.token_id for token in image.tokens.values() if is_expired(token, now_ms=now_ms)
+    ]
+    return Decision(
+        [r.RemoveDelegationTokenRecord(token_id=token_id) for token_id in expired], None
+    )
 
 
 def describe_token(token: r.DelegationTokenRecord, secret: str) -> dict[str, Any]:
@@ -111,10 +147,14 @@ def _own_token(image: MetadataImage, code: bytes, context: TokenContext) -> r.De
     if token is None:
         raise DelegationTokenNotFound("There is no such token")
     if str(context.principal) not in (token.owner, *token.renewers):
-        raise DelegationTokenOwnerMismatch("Only the owner and the renewers of a token may change it")
+        raise DelegationTokenOwnerMismatch(
+            "Only the owner and the renewers of a token may change it"
+        )
     return token
 
 
-def _expire_at(token: r.DelegationTokenRecord, timestamp_ms: int) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def _expire_at(
+    token: r.DelegationTokenRecord, timestamp_ms: int
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     changed = replace(token, expiration_timestamp=min(token.max_timestamp, timestamp_ms))
     return Decision([changed], {"error_code": 0, "expiry_timestamp": changed.expiration_timestamp})

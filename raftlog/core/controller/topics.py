@@ -1,4 +1,6 @@
-"""Creates and deletes topics, and adds partitions. An error of one topic does not affect the others in the request.
+"""Creates and deletes topics, and adds partitions.
+
+An error of one topic does not affect the others in the request.
 
 Source: Kafka's ReplicationControlManager and ControllerApis; KIP-4, KIP-195, KIP-516, KIP-525.
 """
@@ -37,11 +39,21 @@ from raftlog.errors import (
     UnknownTopicOrPartition,
     error_for,
 )
-from raftlog.ids import DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, METADATA_TOPIC, NO_UUID, RESERVED_UUIDS_MAX, NodeId, TopicId, TopicName
+from raftlog.ids import (
+    DIRECTORY_MIGRATING,
+    DIRECTORY_UNASSIGNED,
+    METADATA_TOPIC,
+    NO_UUID,
+    RESERVED_UUIDS_MAX,
+    NodeId,
+    TopicId,
+    TopicName,
+)
 
 TOPIC_NAME_CHARACTERS_MAX: Final = 249
 PARTITIONS_PER_REQUEST_MAX: Final = 10_000  # Kafka's limit.
-COLLISION_PROBES_MAX: Final = 256  # If a name has more spellings, it is cheaper to compare it with all topics.
+# If a name has more spellings, it is cheaper to compare it with all topics.
+COLLISION_PROBES_MAX: Final = 256
 
 _LEGAL: Final = re.compile(r"[a-zA-Z0-9._-]+")
 
@@ -54,15 +66,26 @@ def check_topic_name(name: TopicName) -> None:
     elif name in (".", ".."):
         problem = f"'{name}' is not allowed"
     elif len(name) > TOPIC_NAME_CHARACTERS_MAX:
-        problem = f"the length of '{name}' is longer than the max allowed length {TOPIC_NAME_CHARACTERS_MAX}"
+        problem = (
+            f"the length of '{name}' is longer than the max allowed length "
+            f"{TOPIC_NAME_CHARACTERS_MAX}"
+        )
     elif not _LEGAL.fullmatch(name):
-        problem = f"'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
+        problem = (
+            f"'{name}' contains one or more characters other than ASCII alphanumerics, '.', "
+            "'_' and '-'"
+        )
     if problem is not None:
         raise InvalidTopic(f"Topic name is invalid: {problem}")
 
 
-def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settings, rng: Rng) -> Deciding[r.MetadataRecord, dict[str, Any]]:
-    """Decide CreateTopics. Replicas are placed as if the topics were created one after the other."""
+def decide_create_topics(
+    image: MetadataImage, request: Any, *, settings: Settings, rng: Rng
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+    """Decide CreateTopics.
+
+    Replicas are placed as if the topics were created one after the other.
+    """
     counts = Counter(topic.name for topic in request.topics)
     records: list[r.MetadataRecord] = []
     results: list[dict[str, Any]] = []
@@ -78,40 +101,74 @@ def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settin
         try:
             if counts[topic.name] > 1:
                 raise InvalidRequest("Duplicate topic name.")
-            created, result = yield from _create(working, topic, settings=settings, in_force=in_force, defaults=defaults, rng=rng)
+            created, result = yield from _create(
+                working, topic, settings=settings, in_force=in_force, defaults=defaults, rng=rng
+            )
         except ApiError as error:
             results.append({"name": topic.name, **_failure(error)})
             continue
         if len(records) + len(created) > PARTITIONS_PER_REQUEST_MAX:
-            raise error_for(ErrorCode.policy_violation, "Excessively large number of partitions per request.")
+            raise error_for(
+                ErrorCode.policy_violation, "Excessively large number of partitions per request."
+            )
         results.append(result)
         records.extend(created)
         if len(seen) < len(counts):
-            # The next topics depend on the names and the placement. With the configs, each topic would copy those of all others.
+            # The next topics depend on the names and the placement. With the configs, each topic
+            # would copy those of all others.
             placed = [record for record in created if not isinstance(record, r.ConfigRecord)]
-            working, _ = yield from apply_in_slices(working, placed, offset=working.offset, epoch=working.epoch)
+            working, _ = yield from apply_in_slices(
+                working, placed, offset=working.offset, epoch=working.epoch
+            )
     return Decision([] if request.validate_only else records, {"topics": results})
 
 
 def _create(
-    image: MetadataImage, topic: Any, *, settings: Settings, in_force: Settings, defaults: Sequence[dict[str, Any]], rng: Rng
+    image: MetadataImage,
+    topic: Any,
+    *,
+    settings: Settings,
+    in_force: Settings,
+    defaults: Sequence[dict[str, Any]],
+    rng: Rng,
 ) -> Generator[None, None, tuple[list[r.MetadataRecord], dict[str, Any]]]:
-    """Return the records of a new topic and its part of the reply. `defaults` are the configs of a topic without overrides."""
+    """Return the records of a new topic and its part of the reply.
+
+    `defaults` are the configs of a topic without overrides.
+    """
     _check_new_name(image, topic.name)
     configs = archive.with_default(image, in_force, topic.name, _checked_configs(topic.configs))
     archive.check_configs(image, in_force, topic.name, before={}, after=configs)
     manual = bool(topic.assignments)
-    placements = yield from _manual_assignments(image, topic) if manual else _automatic_assignments(image, topic, settings=settings, rng=rng)
+    placements = (
+        yield from _manual_assignments(image, topic)
+        if manual
+        else _automatic_assignments(image, topic, settings=settings, rng=rng)
+    )
     partitions = yield from gathered(_new_partition(image, replicas) for replicas in placements)
     topic_id = new_uuid(rng)
     records: list[r.MetadataRecord] = [r.TopicRecord(name=topic.name, topic_id=topic_id)]
     for name, value in configs.items():
-        records.append(r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=topic.name, name=name, value=value))
-    records += yield from gathered(partition_record(topic_id, partition_id, partition) for partition_id, partition in enumerate(partitions))
-    return records, _created(topic.name, topic_id, partitions, _effective_configs(defaults, configs))
+        records.append(
+            r.ConfigRecord(
+                resource_type=r.RESOURCE_TOPIC, resource_name=topic.name, name=name, value=value
+            )
+        )
+    records += yield from gathered(
+        partition_record(topic_id, partition_id, partition)
+        for partition_id, partition in enumerate(partitions)
+    )
+    return records, _created(
+        topic.name, topic_id, partitions, _effective_configs(defaults, configs)
+    )
 
 
-def _created(name: TopicName, topic_id: TopicId, partitions: Sequence[Partition], configs: list[dict[str, Any]]) -> dict[str, Any]:
+def _created(
+    name: TopicName,
+    topic_id: TopicId,
+    partitions: Sequence[Partition],
+    configs: list[dict[str, Any]],
+) -> dict[str, Any]:
     return {
         "name": name,
         "topic_id": topic_id,
@@ -124,7 +181,9 @@ def _created(name: TopicName, topic_id: TopicId, partitions: Sequence[Partition]
     }
 
 
-def describe_created(image: MetadataImage, topics: Iterable[Topic], *, settings: Settings) -> Iterator[dict[str, Any]]:
+def describe_created(
+    image: MetadataImage, topics: Iterable[Topic], *, settings: Settings
+) -> Iterator[dict[str, Any]]:
     """Yield what the reply to CreateTopics says about existing topics."""
     defaults = _default_configs(BrokerConfigs.of(settings, image, settings.node_id))
     for topic in topics:
@@ -141,24 +200,40 @@ def _check_new_name(image: MetadataImage, name: TopicName) -> None:
     existing = _colliding(image, name)
     if existing is not None:
         raise InvalidTopic(f"Topic '{name}' collides with existing topic: {existing}")
-    caseless = [broker.node_id for broker in image.brokers.values() if CASELESS_FEATURE in broker.features]
+    caseless = [
+        broker.node_id for broker in image.brokers.values() if CASELESS_FEATURE in broker.features
+    ]
     lowered = name.lower()
-    existing = next((other for other in image.topics if other.lower() == lowered), None) if caseless else None
+    existing = (
+        next((other for other in image.topics if other.lower() == lowered), None)
+        if caseless
+        else None
+    )
     if existing is not None:
-        raise InvalidTopic(f"Topic '{name}' collides with existing topic: {existing}. A disk of broker {caseless[0]} ignores the case of names.")
+        raise InvalidTopic(
+            f"Topic '{name}' collides with existing topic: {existing}. "
+            f"A disk of broker {caseless[0]} ignores the case of names."
+        )
 
 
 def _colliding(image: MetadataImage, name: TopicName) -> TopicName | None:
-    """Return a topic whose name only differs in '.' and '_', because the metrics of both would have the same name."""
+    """Return a topic whose name only differs in '.' and '_', because the metrics of both would have
+    the same name.
+    """
     parts = re.split(r"[._]", name)
     if len(parts) == 1:
         return None
     spellings: Iterable[TopicName]
     if 2 ** (len(parts) - 1) <= COLLISION_PROBES_MAX:
-        spellings = ("".join(part + mark for part, mark in zip(parts, (*marks, ""), strict=True)) for marks in product("._", repeat=len(parts) - 1))
+        spellings = (
+            "".join(part + mark for part, mark in zip(parts, (*marks, ""), strict=True))
+            for marks in product("._", repeat=len(parts) - 1)
+        )
         return next((spelling for spelling in spellings if spelling in image.topics), None)
     unified = name.replace(".", "_")
-    return next((existing for existing in image.topics if existing.replace(".", "_") == unified), None)
+    return next(
+        (existing for existing in image.topics if existing.replace(".", "_") == unified), None
+    )
 
 
 def _checked_configs(configs: Iterable[Any]) -> dict[str, str]:
@@ -181,61 +256,104 @@ def _default_configs(configs: BrokerConfigs) -> list[dict[str, Any]]:
         values = configs.topic(key, {})
         source = values[0].source if values else ConfigSource.DEFAULT
         value = text_of(key.default_by(in_force))
-        entries.append({"name": name, "value": value, "read_only": False, "config_source": source, "is_sensitive": key.is_sensitive})
+        entries.append(
+            {
+                "name": name,
+                "value": value,
+                "read_only": False,
+                "config_source": source,
+                "is_sensitive": key.is_sensitive,
+            }
+        )
     return entries
 
 
-def _effective_configs(defaults: Sequence[dict[str, Any]], overrides: dict[str, str]) -> list[dict[str, Any]]:
-    changed = {name: {"value": value, "config_source": ConfigSource.TOPIC} for name, value in overrides.items()}
+def _effective_configs(
+    defaults: Sequence[dict[str, Any]], overrides: dict[str, str]
+) -> list[dict[str, Any]]:
+    changed = {
+        name: {"value": value, "config_source": ConfigSource.TOPIC}
+        for name, value in overrides.items()
+    }
     if overrides.get(archive.ENABLE) == archive.BY_DEFAULT:
         changed[archive.ENABLE] = {"value": "true", "config_source": ConfigSource.STATIC_BROKER}
-    return [entry | changed[entry["name"]] if entry["name"] in changed else entry for entry in defaults]
+    return [
+        entry | changed[entry["name"]] if entry["name"] in changed else entry for entry in defaults
+    ]
 
 
-def _automatic_assignments(image: MetadataImage, topic: Any, *, settings: Settings, rng: Rng) -> Generator[None, None, list[tuple[NodeId, ...]]]:
+def _automatic_assignments(
+    image: MetadataImage, topic: Any, *, settings: Settings, rng: Rng
+) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     factor, partitions = topic.replication_factor, topic.num_partitions
     if factor < -1 or factor == 0:
-        raise InvalidReplicationFactor("Replication factor must be larger than 0, or -1 to use the default value.")
+        raise InvalidReplicationFactor(
+            "Replication factor must be larger than 0, or -1 to use the default value."
+        )
     if partitions < -1 or partitions == 0:
         raise InvalidPartitions("Number of partitions was set to an invalid non-positive value.")
     factor = settings.default_replication_factor if factor == -1 else factor
     partitions = settings.num_partitions if partitions == -1 else partitions
     if partitions > PARTITIONS_PER_REQUEST_MAX:
-        raise error_for(ErrorCode.policy_violation, "Excessively large number of partitions per request.")
+        raise error_for(
+            ErrorCode.policy_violation, "Excessively large number of partitions per request."
+        )
     return (yield from _placed(image, partitions=partitions, factor=factor, rng=rng))
 
 
-def _placed(image: MetadataImage, *, partitions: int, factor: int, rng: Rng) -> Generator[None, None, list[tuple[NodeId, ...]]]:
+def _placed(
+    image: MetadataImage, *, partitions: int, factor: int, rng: Rng
+) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     try:
         return (yield from place(image, partitions=partitions, replication_factor=factor, rng=rng))
     except InvalidReplicationFactor as error:
-        raise InvalidReplicationFactor(f"Unable to replicate the partition {factor} time(s): {error}") from None
+        raise InvalidReplicationFactor(
+            f"Unable to replicate the partition {factor} time(s): {error}"
+        ) from None
 
 
-def _manual_assignments(image: MetadataImage, topic: Any) -> Generator[None, None, list[tuple[NodeId, ...]]]:
+def _manual_assignments(
+    image: MetadataImage, topic: Any
+) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     if topic.replication_factor != -1:
-        raise InvalidRequest("A manual partition assignment was specified, but replication factor was not set to -1.")
+        raise InvalidRequest(
+            "A manual partition assignment was specified, but replication factor was not set to -1."
+        )
     if topic.num_partitions != -1:
-        raise InvalidRequest("A manual partition assignment was specified, but numPartitions was not set to -1.")
+        raise InvalidRequest(
+            "A manual partition assignment was specified, but numPartitions was not set to -1."
+        )
     placements: dict[int, tuple[NodeId, ...]] = {}
     factor: int | None = None
     for assignment in topic.assignments:
         yield
         index = assignment.partition_index
         if index in placements:
-            raise InvalidReplicaAssignment(f"Found multiple manual partition assignments for partition {index}")
+            raise InvalidReplicaAssignment(
+                f"Found multiple manual partition assignments for partition {index}"
+            )
         check_assignment(image, assignment.broker_ids, factor=factor)
         check_machines(image, assignment.broker_ids)
         _check_online(image, assignment.broker_ids, partition_id=index)
         placements[index] = tuple(assignment.broker_ids)
         factor = len(assignment.broker_ids)
     if sorted(placements) != list(range(len(placements))):
-        raise InvalidReplicaAssignment("partitions should be a consecutive 0-based integer sequence")
+        raise InvalidReplicaAssignment(
+            "partitions should be a consecutive 0-based integer sequence"
+        )
     return [placements[index] for index in range(len(placements))]
 
 
-def check_assignment(image: MetadataImage, replicas: Sequence[NodeId], *, factor: int | None = None, present: Sequence[NodeId] = ()) -> None:
-    """Raise InvalidReplicaAssignment if a partition can't have these replicas. `factor` is the required number of them.
+def check_assignment(
+    image: MetadataImage,
+    replicas: Sequence[NodeId],
+    *,
+    factor: int | None = None,
+    present: Sequence[NodeId] = (),
+) -> None:
+    """Raise InvalidReplicaAssignment if a partition can't have these replicas.
+
+    `factor` is the required number of them.
 
     Those that are `present` may stay on a cordoned broker.
     """
@@ -244,33 +362,44 @@ def check_assignment(image: MetadataImage, replicas: Sequence[NodeId], *, factor
         raise InvalidReplicaAssignment(f"{start} an empty replica list.")
     for node_id in sorted(replicas):
         if node_id not in image.brokers:
-            raise InvalidReplicaAssignment(f"{start} broker {node_id}, but no such broker is registered.")
+            raise InvalidReplicaAssignment(
+                f"{start} broker {node_id}, but no such broker is registered."
+            )
         if node_id not in present and not image.brokers[node_id].takes_replicas:
-            raise InvalidReplicaAssignment(f"{start} broker {node_id}, but all its log directories are cordoned.")
+            raise InvalidReplicaAssignment(
+                f"{start} broker {node_id}, but all its log directories are cordoned."
+            )
         if replicas.count(node_id) > 1:
             raise InvalidReplicaAssignment(f"{start} the broker {node_id} more than once.")
     if factor is not None and len(replicas) != factor:
         raise InvalidReplicaAssignment(
-            f"{start} a partition with {len(replicas)} replica(s), but this is not consistent with previous partitions, "
+            f"{start} a partition with {len(replicas)} replica(s), "
+            "but this is not consistent with previous partitions, "
             f"which have {factor} replica(s)."
         )
 
 
-def check_machines(image: MetadataImage, replicas: Sequence[NodeId], *, settled: Sequence[NodeId] = ()) -> None:
-    """Raise InvalidReplicaAssignment if two of these registered brokers are on one machine, unless both have `settled` replicas already."""
+def check_machines(
+    image: MetadataImage, replicas: Sequence[NodeId], *, settled: Sequence[NodeId] = ()
+) -> None:
+    """Raise InvalidReplicaAssignment if two of these registered brokers are on one machine, unless
+    both have `settled` replicas already.
+    """
     first_on: dict[str | NodeId, NodeId] = {}
     for node_id in sorted(replicas, key=lambda node_id: node_id not in settled):
         machine = image.brokers[node_id].machine
         if first_on.setdefault(machine, node_id) != node_id and node_id not in settled:
             raise InvalidReplicaAssignment(
-                f"The manual partition assignment includes the brokers {first_on[machine]} and {node_id}, which are both on the machine {machine}."
+                f"The manual partition assignment includes the brokers {first_on[machine]} and "
+                f"{node_id}, which are both on the machine {machine}."
             )
 
 
 def _check_online(image: MetadataImage, replicas: Sequence[NodeId], *, partition_id: int) -> None:
     if not any(image.brokers[node_id].active for node_id in replicas):
         raise InvalidReplicaAssignment(
-            f"All brokers specified in the manual partition assignment for partition {partition_id} are fenced or in controlled shutdown."
+            "All brokers specified in the manual partition assignment for partition "
+            f"{partition_id} are fenced or in controlled shutdown."
         )
 
 
@@ -279,11 +408,21 @@ def _new_partition(image: MetadataImage, replicas: tuple[NodeId, ...]) -> Partit
     isr = tuple(node_id for node_id in replicas if image.brokers[node_id].active)
     assert isr
     directories = tuple(default_directory(image, node_id) for node_id in replicas)
-    return Partition(replicas=replicas, isr=isr, leader=isr[0], leader_epoch=0, partition_epoch=0, directories=directories)
+    return Partition(
+        replicas=replicas,
+        isr=isr,
+        leader=isr[0],
+        leader_epoch=0,
+        partition_epoch=0,
+        directories=directories,
+    )
 
 
 def default_directory(image: MetadataImage, node_id: NodeId) -> uuid.UUID:
-    """Return the directory for a new replica. A broker with several directories chooses one itself. Source: KIP-858."""
+    """Return the directory for a new replica.
+
+    A broker with several directories chooses one itself. Source: KIP-858.
+    """
     directories = image.brokers[node_id].directories
     if not directories:
         return DIRECTORY_MIGRATING
@@ -291,18 +430,25 @@ def default_directory(image: MetadataImage, node_id: NodeId) -> uuid.UUID:
 
 
 def new_uuid(rng: Rng) -> uuid.UUID:
-    """Return a random id. Its base64 form does not begin with '-', so that command lines don't take it for an option."""
+    """Return a random id.
+
+    Its base64 form does not begin with '-', so that command lines don't take it for an option.
+    """
     while True:
         candidate = uuid.UUID(int=rng.getrandbits(128), version=4)
         if candidate.int >= RESERVED_UUIDS_MAX and candidate.int >> 122 != 62:
             return candidate
 
 
-def decide_delete_topics(image: MetadataImage, request: Any, *, settings: Settings) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+def decide_delete_topics(
+    image: MetadataImage, request: Any, *, settings: Settings
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide DeleteTopics. Raises TOPIC_DELETION_DISABLED if delete.topic.enable is false."""
     if not settings.delete_topic_enable:
         raise error_for(ErrorCode.topic_deletion_disabled, "Topic deletion is disabled.")
-    asked: list[tuple[TopicName | None, TopicId]] = [(name, NO_UUID) for name in request.topic_names or ()]
+    asked: list[tuple[TopicName | None, TopicId]] = [
+        (name, NO_UUID) for name in request.topic_names or ()
+    ]
     asked += [(topic.name, topic.topic_id) for topic in request.topics or ()]
     counts = Counter(asked)
     by_name: dict[TopicId, Topic] = {}
@@ -319,16 +465,26 @@ def decide_delete_topics(image: MetadataImage, request: Any, *, settings: Settin
         (by_id if name is None else by_name)[topic.topic_id] = topic
     records: list[r.MetadataRecord] = []
     for topic in {**by_id, **by_name}.values():
-        result = {"name": topic.name, "topic_id": topic.topic_id, "error_code": ErrorCode.none, "error_message": None}
-        if topic.topic_id in by_id and topic.topic_id in by_name:  # Named both by name and by id. As for other duplicates, this is an error.
-            result |= _failure(InvalidRequest("The provided topic name maps to an ID that was already supplied."))
+        result = {
+            "name": topic.name,
+            "topic_id": topic.topic_id,
+            "error_code": ErrorCode.none,
+            "error_message": None,
+        }
+        # Named both by name and by id. As for other duplicates, this is an error.
+        if topic.topic_id in by_id and topic.topic_id in by_name:
+            result |= _failure(
+                InvalidRequest("The provided topic name maps to an ID that was already supplied.")
+            )
         else:
             records.append(r.RemoveTopicRecord(topic_id=topic.topic_id))
         results.append(result)
     return Decision(records, {"responses": results})
 
 
-def _to_delete(image: MetadataImage, name: TopicName | None, topic_id: TopicId, *, repeated: bool) -> Topic:
+def _to_delete(
+    image: MetadataImage, name: TopicName | None, topic_id: TopicId, *, repeated: bool
+) -> Topic:
     if name is None and topic_id.int == 0:
         raise InvalidRequest("Neither topic name nor id were specified.")
     if name is not None and topic_id.int != 0:
@@ -343,7 +499,9 @@ def _to_delete(image: MetadataImage, name: TopicName | None, topic_id: TopicId, 
     raise UnknownTopicOrPartition("This server does not host this topic-partition.")
 
 
-def decide_create_partitions(image: MetadataImage, request: Any, *, rng: Rng) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+def decide_create_partitions(
+    image: MetadataImage, request: Any, *, rng: Rng
+) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     counts = Counter(topic.name for topic in request.topics)
     records: list[r.MetadataRecord] = []
     results = []
@@ -361,7 +519,9 @@ def decide_create_partitions(image: MetadataImage, request: Any, *, rng: Rng) ->
     return Decision([] if request.validate_only else records, {"results": results})
 
 
-def _add_partitions(image: MetadataImage, asked: Any, rng: Rng) -> Generator[None, None, Sequence[r.MetadataRecord]]:
+def _add_partitions(
+    image: MetadataImage, asked: Any, rng: Rng
+) -> Generator[None, None, Sequence[r.MetadataRecord]]:
     topic: Topic | None = image.topics.get(asked.name)
     if topic is None:
         raise UnknownTopicOrPartition("This server does not host this topic-partition.")
@@ -370,16 +530,25 @@ def _add_partitions(image: MetadataImage, asked: Any, rng: Rng) -> Generator[Non
     if asked.count == present:
         raise InvalidPartitions(f"Topic already has {present} partition(s).")
     if asked.count < present:
-        raise InvalidPartitions(f"The topic {asked.name} currently has {present} partition(s); {asked.count} would not be an increase.")
+        raise InvalidPartitions(
+            f"The topic {asked.name} currently has {present} partition(s); "
+            f"{asked.count} would not be an increase."
+        )
     if asked.count - present > PARTITIONS_PER_REQUEST_MAX:
-        raise error_for(ErrorCode.policy_violation, "Excessively large number of partitions per request.")
-    factor = len(next(iter(topic.partitions.values())).target_replicas)  # Without those that a reassignment only removes later.
+        raise error_for(
+            ErrorCode.policy_violation, "Excessively large number of partitions per request."
+        )
+    # Without those that a reassignment only removes later.
+    factor = len(next(iter(topic.partitions.values())).target_replicas)
     if asked.assignments is None:
-        placements = yield from _placed(image, partitions=asked.count - present, factor=factor, rng=rng)
+        placements = yield from _placed(
+            image, partitions=asked.count - present, factor=factor, rng=rng
+        )
     else:
         if len(asked.assignments) != asked.count - present:
             raise InvalidReplicaAssignment(
-                f"Attempted to add {asked.count - present} additional partition(s), but only {len(asked.assignments)} assignment(s) were specified."
+                f"Attempted to add {asked.count - present} additional partition(s), "
+                f"but only {len(asked.assignments)} assignment(s) were specified."
             )
         placements = [tuple(assignment.broker_ids) for assignment in asked.assignments]
         for index, replicas in enumerate(placements):
@@ -388,7 +557,12 @@ def _add_partitions(image: MetadataImage, asked: Any, rng: Rng) -> Generator[Non
             check_machines(image, replicas)
             _check_online(image, replicas, partition_id=present + index)
     new = enumerate(placements, present)
-    return (yield from gathered(partition_record(topic.topic_id, index, _new_partition(image, replicas)) for index, replicas in new))
+    return (
+        yield from gathered(
+            partition_record(topic.topic_id, index, _new_partition(image, replicas))
+            for index, replicas in new
+        )
+    )
 
 
 def _failure(error: ApiError) -> dict[str, Any]:

@@ -9,10 +9,19 @@ from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.security import scram
-from raftlog.errors import ApiError, DuplicateResource, ErrorCode, ResourceNotFound, UnacceptableCredential, UnsupportedSaslMechanism
+from raftlog.errors import (
+    ApiError,
+    DuplicateResource,
+    ErrorCode,
+    ResourceNotFound,
+    UnacceptableCredential,
+    UnsupportedSaslMechanism,
+)
 
 
-def decide_alter_user_scram_credentials(image: MetadataImage, request: Any) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_alter_user_scram_credentials(
+    image: MetadataImage, request: Any
+) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide AlterUserScramCredentials. Each user is changed, or gets an error of its own."""
     changes = [*request.deletions, *request.upsertions]
     times = Counter(change.name for change in changes)
@@ -22,7 +31,9 @@ def decide_alter_user_scram_credentials(image: MetadataImage, request: Any) -> D
         code, message = ErrorCode.none, None
         try:
             if times[change.name] > 1:
-                raise DuplicateResource("A user credential cannot be altered twice in the same request")
+                raise DuplicateResource(
+                    "A user credential cannot be altered twice in the same request"
+                )
             records.append(_record(image, change))
         except ApiError as error:
             code, message = error.code, str(error)

@@ -1,4 +1,6 @@
-"""What coordinators decide. The runtime in `broker.coordinators` loads their log, writes their records and sends their replies.
+"""What coordinators decide.
+
+The runtime in `broker.coordinators` loads their log, writes their records and sends their replies.
 
 shard.py        the contract between the runtime and its tenants: start here
 tenants.py      the declarations of all tenants

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 
 def partition_of(key: str, partition_count: int) -> int:
-    """Return Kafka's choice: the absolute value of Java's `String.hashCode`, over UTF-16 units, modulo the number of partitions."""
+    """Return Kafka's choice: the absolute value of Java's `String.hashCode`, over UTF-16 units,
+    modulo the number of partitions.
+    """
     value = 0
     units = key.encode("utf-16-be")
     for high, low in zip(units[::2], units[1::2], strict=True):
         value = (31 * value + (high << 8 | low)) & 0xFFFFFFFF
     if value >= 2**31:
         value -= 2**32
-    return 0 if value == -(2**31) else abs(value) % partition_count  # -2^31 has no absolute value in 32 bits.
+    # -2^31 has no absolute value in 32 bits.
+    return 0 if value == -(2**31) else abs(value) % partition_count

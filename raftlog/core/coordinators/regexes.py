@@ -17,16 +17,23 @@ LENGTH_MAX: Final = 4096
 
 
 class NameRegex:
-    """A compiled expression. It must match a whole name. `field` is the field of the request that has it."""
+    """A compiled expression.
+
+    It must match a whole name. `field` is the field of the request that has it.
+    """
 
     def __init__(self, text: str, field: str) -> None:
         """Raises InvalidRegularExpression."""
         if len(text) > LENGTH_MAX:
-            raise InvalidRegularExpression(f"{field} of {len(text)} characters is longer than {LENGTH_MAX}.")
+            raise InvalidRegularExpression(
+                f"{field} of {len(text)} characters is longer than {LENGTH_MAX}."
+            )
         try:
             self._is_match = name_matcher(text)
         except ValueError as error:
-            raise InvalidRegularExpression(f"{field} `{text}` is not a valid regular expression: {error}.") from error
+            raise InvalidRegularExpression(
+                f"{field} `{text}` is not a valid regular expression: {error}."
+            ) from error
 
     def matches(self, names: Iterable[str]) -> list[str]:
         return [name for name in names if self._is_match(name)]

@@ -1,4 +1,7 @@
-"""The tenants of the coordinator runtime. What they do outside of their shard is in `broker/coordinators`."""
+"""The tenants of the coordinator runtime.
+
+What they do outside of their shard is in `broker/coordinators`.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +15,21 @@ from raftlog.core.coordinators.share import records as share_records
 from raftlog.core.coordinators.share.shard import ShareShard
 from raftlog.core.coordinators.transactions import records
 from raftlog.core.coordinators.transactions.shard import TransactionShard
-from raftlog.ids import GROUP_METADATA_TOPIC, INTERNAL_TOPICS, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, TopicName
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    INTERNAL_TOPICS,
+    SHARE_STATE_TOPIC,
+    TRANSACTION_STATE_TOPIC,
+    TopicName,
+)
 from raftlog.protocol.acls import ResourceType
 
 GROUPS: Final = Tenant(
     topic=GROUP_METADATA_TOPIC,
     topic_settings=lambda settings: InternalTopic(
-        settings.offsets_topic_num_partitions, settings.offsets_topic_replication_factor, settings.offsets_topic_segment_bytes
+        settings.offsets_topic_num_partitions,
+        settings.offsets_topic_replication_factor,
+        settings.offsets_topic_segment_bytes,
     ),
     key_type=0,
     resource_type=ResourceType.GROUP,
@@ -55,7 +66,11 @@ SHARE_STATES: Final = Tenant(
     encode=share_records.encode,
     decode=share_records.decode,
     newest_only=False,
-    needs_records_below=lambda shard, offset: bool(shard.states) and shard.first_needed_offset < offset,
+    needs_records_below=lambda shard, offset: (
+        bool(shard.states) and shard.first_needed_offset < offset
+    ),
 )
-TENANTS: Final[Mapping[TopicName, Tenant[Any]]] = {tenant.topic: tenant for tenant in (GROUPS, TRANSACTIONS, SHARE_STATES)}
+TENANTS: Final[Mapping[TopicName, Tenant[Any]]] = {
+    tenant.topic: tenant for tenant in (GROUPS, TRANSACTIONS, SHARE_STATES)
+}
 assert TENANTS.keys() == INTERNAL_TOPICS

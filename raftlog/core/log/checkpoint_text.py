@@ -1,10 +1,12 @@
-"""Kafka's checkpoint files: the version, the number of entries, then one entry a line with spaces between its fields.
+"""Kafka's checkpoint files: the version, the number of entries, then one entry a line with spaces
+between its fields.
 
-A checkpoint on a node's disk also has a checksum: 32 blanks and tabs at the end of its first entry, for the
-bits of the CRC-32 of the text without them. Apache Kafka and earlier releases ignore white space there. When
-they write the file, they leave it out, so a checksum is never out of date.
+A checkpoint on a node's disk also has a checksum: 32 blanks and tabs at the end of its first entry,
+for the bits of the CRC-32 of the text without them. Apache Kafka and earlier releases ignore white
+space there. When they write the file, they leave it out, so a checksum is never out of date.
 
-In the same way, any entry may end with a tag, which says what topic it was written for. The checksum follows it.
+In the same way, any entry may end with a tag, which says what topic it was written for. The
+checksum follows it.
 """
 
 from __future__ import annotations
@@ -46,7 +48,10 @@ def from_white_space(tag: str) -> int:
 
 
 def tags_in(lines: Sequence[str], *, bits: int) -> list[str]:
-    """Return the tag of each of the `entry_lines`. It is empty if the entry has none of this size."""
+    """Return the tag of each of the `entry_lines`.
+
+    It is empty if the entry has none of this size.
+    """
     endings = [line[len(line.rstrip()) :] for line in lines]
     if endings:
         endings[0] = endings[0][:-_CHECKSUM_CHARACTERS]
@@ -69,7 +74,10 @@ def parse_checkpoint(text: str) -> list[list[str]]:
 
 
 def entry_lines(text: str) -> list[str]:
-    """Return the line of each entry. As in Kafka, a file without content has none. Raises ValueError."""
+    """Return the line of each entry.
+
+    As in Kafka, a file without content has none. Raises ValueError.
+    """
     if not text:
         return []
     # Only Kafka's line breaks count. One flipped bit can make another one that `splitlines` knows,

@@ -1,10 +1,12 @@
 """Which records of a compacted log stay: the last one of each key.
 
-There are two passes. `KeyOffsets` remembers the last offset of each key, then `CompactionFilter` decides for each batch, from the log's
-start, which records stay. Both are generators that yield about every millisecond, so that other tasks can run.
+There are two passes. `KeyOffsets` remembers the last offset of each key, then `CompactionFilter`
+decides for each batch, from the log's start, which records stay. Both are generators that yield
+about every millisecond, so that other tasks can run.
 
-Records of aborted transactions are removed. An end marker stays as long as its transaction has a batch, and then as long as a
-tombstone. Source: https://kafka.apache.org/documentation/#compaction, KIP-534 (how long tombstones and markers stay).
+Records of aborted transactions are removed. An end marker stays as long as its transaction has a
+batch, and then as long as a tombstone. Source: https://kafka.apache.org/documentation/#compaction,
+KIP-534 (how long tombstones and markers stay).
 """
 
 from __future__ import annotations
@@ -21,11 +23,18 @@ from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, MessageTooLarge
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import BatchHeader
-from raftlog.protocol.partial_batches import PlacedRecord, content_of, place_records, with_records, without_records
+from raftlog.protocol.partial_batches import (
+    PlacedRecord,
+    content_of,
+    place_records,
+    with_records,
+    without_records,
+)
 
 RECORDS_PER_SLICE: Final = 512  # Between two yields: about a millisecond.
 KEY_BYTES_KEPT_MAX: Final = 16  # Longer keys are replaced by a digest.
-ENTRY_BYTES: Final = 216  # The memory for one key at most: its bytes or digest, the offset, and their entry in the table.
+# The memory for one key at most: its bytes or digest, the offset, and their entry in the table.
+ENTRY_BYTES: Final = 216
 
 _NEVER_SEEN: Final[Offset] = -1
 _DIGEST_MARK: Final = b"\0"
@@ -39,8 +48,16 @@ class KeyOffsets:
     Once the keys take `size_bytes_max`, it is full and ends before the record that did not fit.
     """
 
-    def __init__(self, *, start_offset: Offset, size_bytes_max: int, content_bytes_max: int = STORED_CONTENT_BYTES_MAX) -> None:
-        """A batch of more than `content_bytes_max` when decompressed is not read, and is kept as it is."""
+    def __init__(
+        self,
+        *,
+        start_offset: Offset,
+        size_bytes_max: int,
+        content_bytes_max: int = STORED_CONTENT_BYTES_MAX,
+    ) -> None:
+        """A batch of more than `content_bytes_max` when decompressed is not read, and is kept as it
+        is.
+        """
         self.content_bytes_max = content_bytes_max
         self.start_offset = start_offset
         self.end_offset = start_offset
@@ -64,10 +81,15 @@ class KeyOffsets:
         if is_skipped:
             self.end_offset = header.end_offset
             return
-        with suppress(CorruptMessage, MessageTooLarge):  # The keys of a batch that can't be read are unknown.
+        # The keys of a batch that can't be read are unknown.
+        with suppress(CorruptMessage, MessageTooLarge):
             content = content_of(header, batch, size_bytes_max=self.content_bytes_max)
             for count, record in enumerate(place_records(header, content), 1):
-                if record.key is not None and record.offset >= self.start_offset and not self._put(record.key, record.offset):
+                if (
+                    record.key is not None
+                    and record.offset >= self.start_offset
+                    and not self._put(record.key, record.offset)
+                ):
                     self.end_offset = record.offset
                     return
                 if count % RECORDS_PER_SLICE == 0:
@@ -99,15 +121,22 @@ def _stored(key: bytes) -> bytes:
 
 
 class TransactionTracker:
-    """Knows which transactions were aborted, and which have a batch left. It gets the transactional batches in order."""
+    """Knows which transactions were aborted, and which have a batch left.
+
+    It gets the transactional batches in order.
+    """
 
     def __init__(self) -> None:
         self._expected: deque[AbortedTransaction] = deque()  # By their first offsets.
-        self._aborted: dict[ProducerId, AbortedTransaction] = {}  # Transactions that have begun, but not ended.
+        # Transactions that have begun, but not ended.
+        self._aborted: dict[ProducerId, AbortedTransaction] = {}
         self._with_batches: set[ProducerId] = set()
 
     def expect(self, aborted: Iterable[AbortedTransaction]) -> None:
-        """Add the aborted transactions of the next segment. They may include transactions that began in an earlier segment."""
+        """Add the aborted transactions of the next segment.
+
+        They may include transactions that began in an earlier segment.
+        """
         self._expected = deque(sorted(aborted, key=lambda transaction: transaction.first_offset))
 
     def _advance(self, offset: Offset) -> None:
@@ -123,7 +152,10 @@ class TransactionTracker:
         return header.producer_id in self._aborted
 
     def end(self, header: BatchHeader) -> tuple[bool, AbortedTransaction | None]:
-        """Note an end marker. Return whether its transaction has a batch left, and the transaction if it was aborted."""
+        """Note an end marker.
+
+        Return whether its transaction has a batch left, and the transaction if it was aborted.
+        """
         self._advance(header.last_offset)
         has_batches = header.producer_id in self._with_batches
         self._with_batches.discard(header.producer_id)
@@ -133,15 +165,23 @@ class TransactionTracker:
 class CompactionFilter:
     """One compaction of one log. It gets all batches in order from the log's start.
 
-    `aborted` has the aborted transactions that still have a batch, in the order of their markers. The caller empties it.
+    `aborted` has the aborted transactions that still have a batch, in the order of their markers.
+    The caller empties it.
     """
 
     def __init__(
-        self, keys: KeyOffsets, *, is_last_of_producer: Callable[[BatchHeader], bool], now_ms: int, delete_retention_ms: int, may_purge: bool = True
+        self,
+        keys: KeyOffsets,
+        *,
+        is_last_of_producer: Callable[[BatchHeader], bool],
+        now_ms: int,
+        delete_retention_ms: int,
+        may_purge: bool = True,
     ) -> None:
         """`is_last_of_producer` is `ProducerStates.is_last`. `now_ms` is wall time.
 
-        Without `may_purge`, tombstones and markers stay even if their time is over, because another replica may still need them.
+        Without `may_purge`, tombstones and markers stay even if their time is over, because another
+        replica may still need them.
         """
         self.has_postponed = False  # A batch whose time is over was met without `may_purge`.
         self._may_purge = may_purge
@@ -151,14 +191,17 @@ class CompactionFilter:
         self._is_last_of_producer = is_last_of_producer
         self._now_ms = now_ms
         self._delete_retention_ms = delete_retention_ms
-        self._has_unknown_keys = False  # An unreadable batch stays. Without the tombstones after it, its keys would come back.
+        # An unreadable batch stays. Without the tombstones after it, its keys would come back.
+        self._has_unknown_keys = False
         self._leader_epoch: LeaderEpoch = NO_LEADER_EPOCH
 
     def filter(self, header: BatchHeader, batch: Buffer, *, is_last: bool) -> Slices:
-        """Return the batch with the records that stay, the same object if all do, or None if nothing is left.
+        """Return the batch with the records that stay, the same object if all do, or None if
+        nothing is left.
 
-        Without records, a batch stays as an empty one if it has the last sequence of a known producer, or begins a leader
-        epoch, which followers learn from the log, or is the last of its segment, so that there is no gap to the next.
+        Without records, a batch stays as an empty one if it has the last sequence of a known
+        producer, or begins a leader epoch, which followers learn from the log, or is the last of
+        its segment, so that there is no gap to the next.
         """
         is_last_of_producer = header.producer_id >= 0 and self._is_last_of_producer(header)
         must_stay = is_last or header.leader_epoch != self._leader_epoch or is_last_of_producer
@@ -175,11 +218,15 @@ class CompactionFilter:
         if header.record_count == 0:
             if not must_stay:
                 return None
-            return without_records(header) if header.is_control and not is_last_of_producer else batch
+            return (
+                without_records(header) if header.is_control and not is_last_of_producer else batch
+            )
         if is_aborted:
             return without_records(header) if must_stay else None
         if header.is_control:
-            return self._unneeded_marker(header, batch, is_last_of_producer=is_last_of_producer, must_stay=must_stay)
+            return self._unneeded_marker(
+                header, batch, is_last_of_producer=is_last_of_producer, must_stay=must_stay
+            )
         try:
             content = content_of(header, batch, size_bytes_max=self._keys.content_bytes_max)
             kept = yield from self._kept(header, content)
@@ -189,17 +236,25 @@ class CompactionFilter:
         if not kept:
             return without_records(header) if must_stay else None
         horizon_ms = None
-        is_known = header.end_offset <= self._keys.end_offset  # Else the value that a tombstone deletes may still be there.
-        if is_known and header.delete_horizon_ms is None and not all(record.has_value for record in kept):
+        # Else the value that a tombstone deletes may still be there.
+        is_known = header.end_offset <= self._keys.end_offset
+        if (
+            is_known
+            and header.delete_horizon_ms is None
+            and not all(record.has_value for record in kept)
+        ):
             horizon_ms = self._now_ms + self._delete_retention_ms
         if len(kept) == header.record_count and horizon_ms is None:
             return batch
         return with_records(header, content, kept, delete_horizon_ms=horizon_ms)
 
-    def _unneeded_marker(self, header: BatchHeader, batch: Buffer, *, is_last_of_producer: bool, must_stay: bool) -> Buffer | None:
+    def _unneeded_marker(
+        self, header: BatchHeader, batch: Buffer, *, is_last_of_producer: bool, must_stay: bool
+    ) -> Buffer | None:
         """Return what is left of a marker whose transaction has no batch any more.
 
-        It stays for a while, for consumers that have read records of the transaction, and longer if it has the producer's epoch.
+        It stays for a while, for consumers that have read records of the transaction, and longer if
+        it has the producer's epoch.
         """
         horizon_ms = header.delete_horizon_ms
         if not is_last_of_producer and self._purges(horizon_ms):
@@ -207,22 +262,33 @@ class CompactionFilter:
         if horizon_ms is not None:
             return batch
         content = content_of(header, batch, size_bytes_max=self._keys.content_bytes_max)
-        return with_records(header, content, list(place_records(header, content)), delete_horizon_ms=self._now_ms + self._delete_retention_ms)
+        return with_records(
+            header,
+            content,
+            list(place_records(header, content)),
+            delete_horizon_ms=self._now_ms + self._delete_retention_ms,
+        )
 
     def _purges(self, horizon_ms: int | None) -> bool:
-        """Return whether the tombstones or the marker of a batch with this delete horizon are removed now."""
+        """Return whether the tombstones or the marker of a batch with this delete horizon are
+        removed now.
+        """
         if horizon_ms is None or self._now_ms < horizon_ms:
             return False
         self.has_postponed = not self._may_purge
         return self._may_purge
 
-    def _kept(self, header: BatchHeader, content: bytes) -> Generator[None, None, list[PlacedRecord]]:
+    def _kept(
+        self, header: BatchHeader, content: bytes
+    ) -> Generator[None, None, list[PlacedRecord]]:
         tombstones_stay = self._has_unknown_keys or not self._purges(header.delete_horizon_ms)
         end_offset, last_of = self._keys.end_offset, self._keys.last_of
         kept = []
         for count, record in enumerate(place_records(header, content), 1):
             if record.offset >= end_offset or (
-                record.key is not None and (record.has_value or tombstones_stay) and record.offset >= last_of(record.key)
+                record.key is not None
+                and (record.has_value or tombstones_stay)
+                and record.offset >= last_of(record.key)
             ):
                 kept.append(record)
             if count % RECORDS_PER_SLICE == 0:
@@ -231,7 +297,9 @@ class CompactionFilter:
 
 
 class Joining:
-    """Copies compacted segments into one. It gets their batches in order, and can be used where a `CompactionFilter` is.
+    """Copies compacted segments into one.
+
+    It gets their batches in order, and can be used where a `CompactionFilter` is.
 
     Only batches without records go, where the joined segment does not need them.
     """
@@ -243,9 +311,16 @@ class Joining:
         self._leader_epoch: LeaderEpoch = NO_LEADER_EPOCH
 
     def filter(self, header: BatchHeader, batch: Buffer, *, is_last: bool) -> Slices:
-        """Return the batch, or None if it has no records and is not needed. See `CompactionFilter.filter`."""
+        """Return the batch, or None if it has no records and is not needed.
+
+        See `CompactionFilter.filter`.
+        """
         yield from ()
-        must_stay = is_last or header.leader_epoch != self._leader_epoch or (header.producer_id >= 0 and self._is_last_of_producer(header))
+        must_stay = (
+            is_last
+            or header.leader_epoch != self._leader_epoch
+            or (header.producer_id >= 0 and self._is_last_of_producer(header))
+        )
         self._leader_epoch = header.leader_epoch
         if header.is_control:
             _, aborted = self.transactions.end(header)

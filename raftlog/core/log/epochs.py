@@ -50,8 +50,11 @@ class EpochCache:
         self._epochs.append(epoch)
         self._starts.append(start_offset)
 
-    def end_offset_for(self, epoch: LeaderEpoch, log_end_offset: Offset) -> tuple[LeaderEpoch, Offset]:
-        """Return the largest epoch at or below `epoch` and where it ends, or (-1, -1) if `epoch` is not known yet.
+    def end_offset_for(
+        self, epoch: LeaderEpoch, log_end_offset: Offset
+    ) -> tuple[LeaderEpoch, Offset]:
+        """Return the largest epoch at or below `epoch` and where it ends, or (-1, -1) if `epoch` is
+        not known yet.
 
         If `epoch` is older than the log, return it with the log's first offset.
         """
@@ -67,13 +70,17 @@ class EpochCache:
         return self._epochs[after - 1], self._starts[after]
 
     def epoch_at(self, offset: Offset) -> LeaderEpoch:
-        """Return the epoch of the record at `offset`, or NO_LEADER_EPOCH before the first known one."""
+        """Return the epoch of the record at `offset`, or NO_LEADER_EPOCH before the first known
+        one.
+        """
         after = bisect_right(self._starts, offset)
         return self._epochs[after - 1] if after else NO_LEADER_EPOCH
 
     def starts_between(self, start_offset: Offset, end_offset: Offset) -> list[Offset]:
         """Return where epochs begin after `start_offset` and before `end_offset`."""
-        return self._starts[bisect_right(self._starts, start_offset) : bisect_left(self._starts, end_offset)]
+        return self._starts[
+            bisect_right(self._starts, start_offset) : bisect_left(self._starts, end_offset)
+        ]
 
     def truncate_from_end(self, end_offset: Offset) -> None:
         """Remove the epochs that begin at or after `end_offset`."""
@@ -81,14 +88,19 @@ class EpochCache:
         del self._epochs[keep:], self._starts[keep:]
 
     def truncate_from_start(self, start_offset: Offset) -> None:
-        """Remove the epochs that end at or before `start_offset`. The one that holds it begins there now."""
+        """Remove the epochs that end at or before `start_offset`.
+
+        The one that holds it begins there now.
+        """
         after = bisect_right(self._starts, start_offset)
         if after:
             del self._epochs[: after - 1], self._starts[: after - 1]
             self._starts[0] = start_offset
 
     def known_below(self, end_offset: Offset) -> EpochCache:
-        """Return a copy for `epoch_at`, in which the offsets from `end_offset` on have NO_LEADER_EPOCH."""
+        """Return a copy for `epoch_at`, in which the offsets from `end_offset` on have
+        NO_LEADER_EPOCH.
+        """
         known = EpochCache()
         keep = bisect_left(self._starts, end_offset)
         known._epochs = [*self._epochs[:keep], NO_LEADER_EPOCH]

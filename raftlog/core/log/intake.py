@@ -1,9 +1,11 @@
-"""The rules of a topic's config for the batches of clients: their compression, and their records' timestamps and keys.
+"""The rules of a topic's config for the batches of clients: their compression, and their records'
+timestamps and keys.
 
-The broker opens a batch only if it must: if the topic has another compression, if the largest timestamp is out of bounds (to
-say which records are) or before the first record's (to correct it), and always if the topic is compacted or limits old
-timestamps.
-Source: KIP-280 (keys), KIP-32, KIP-937 (timestamps), KIP-390 (levels), KIP-467 (errors of single records).
+The broker opens a batch only if it must: if the topic has another compression, if the largest
+timestamp is out of bounds (to say which records are) or before the first record's (to correct it),
+and always if the topic is compacted or limits old timestamps.
+Source: KIP-280 (keys), KIP-32, KIP-937 (timestamps), KIP-390 (levels), KIP-467 (errors of single
+records).
 """
 
 from __future__ import annotations
@@ -14,23 +16,43 @@ from typing import Final, NamedTuple
 from raftlog.config.topic import TopicConfig
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, InvalidRecord, InvalidTimestamp, MessageTooLarge
-from raftlog.protocol.batches import COMPRESSION_MASK, HEADER_BYTES, LOG_APPEND_TIME, BatchHeader, build_batch, peek, validate
+from raftlog.protocol.batches import (
+    COMPRESSION_MASK,
+    HEADER_BYTES,
+    LOG_APPEND_TIME,
+    BatchHeader,
+    build_batch,
+    peek,
+    validate,
+)
 from raftlog.protocol.compression import Compression, compress, decompress_bounded
-from raftlog.protocol.partial_batches import RecordSummary, largest_timestamp_ms, out_of_range, summarize_records, without_key
+from raftlog.protocol.partial_batches import (
+    RecordSummary,
+    largest_timestamp_ms,
+    out_of_range,
+    summarize_records,
+    without_key,
+)
 
 DECOMPRESSED_TO_MESSAGE_MAX: Final = 32
-"""The largest size of a decompressed batch, as a multiple of `max.message.bytes`: a limit against decompression bombs."""
-STORED_CONTENT_BYTES_MAX: Final = 32 * 1024 * 1024  # A stored batch may have this much in any case: the setting may have been lowered since.
+"""The largest size of a decompressed batch, as a multiple of `max.message.bytes`: a limit against
+decompression bombs.
+"""
+# A stored batch may have this much in any case: the setting may have been lowered since.
+STORED_CONTENT_BYTES_MAX: Final = 32 * 1024 * 1024
 
-# What may be opened on the event loop, as it came and decompressed: gzip, the slowest by default, takes 0.7 ms for it.
+# What may be opened on the event loop, as it came and decompressed: gzip, the slowest by default,
+# takes 0.7 ms for it.
 OPENED_INLINE_BYTES_MAX: Final = 4 * 1024
 OPENED_INLINE_CONTENT_BYTES_MAX: Final = 8 * 1024
 
 INT64_MAX: Final = 2**63 - 1  # As a limit: none.
 ALWAYS: Final = -(2**65)  # As a limit of how far a timestamp may be ahead: every batch is opened.
-RECORD_ERRORS_MAX: Final = 1000  # In the response for one batch, which must not be larger than the request.
+# In the response for one batch, which must not be larger than the request.
+RECORD_ERRORS_MAX: Final = 1000
 
-_LZ4_FASTEST_LEVEL: Final = 9  # Kafka's default level means the fast compressor, every other one the thorough.
+# Kafka's default level means the fast compressor, every other one the thorough.
+_LZ4_FASTEST_LEVEL: Final = 9
 _LZ4_THOROUGH_LEVELS: Final = (3, 12)  # What the library has.
 _CODECS: Final[Mapping[str, Compression]] = {
     "uncompressed": Compression.NONE,
@@ -46,29 +68,47 @@ class Intake:
 
     def __init__(self, config: TopicConfig) -> None:
         stamps = config.message_timestamp_type == "LogAppendTime"
-        # The largest batch that the log may append without a change. It gives stamped batches their time.
-        self.unchanged_bytes_max = 0 if stamps else min(config.max_message_bytes, config.segment_bytes)
+        # The largest batch that the log may append without a change. It gives stamped batches their
+        # time.
+        self.unchanged_bytes_max = (
+            0 if stamps else min(config.max_message_bytes, config.segment_bytes)
+        )
         self.segment_bytes = config.segment_bytes
         self._before_ms_max = INT64_MAX if stamps else config.message_timestamp_before_max_ms
         self._after_ms_max = INT64_MAX if stamps else config.message_timestamp_after_max_ms
-        self._codec: Compression | None = _CODECS.get(config.compression_type)  # None: as the producer sent it.
+        # None: as the producer sent it.
+        self._codec: Compression | None = _CODECS.get(config.compression_type)
         self._level = _level(self._codec, config)
         self._is_compacted = "compact" in config.cleanup_policy
-        # A batch stays closed if its attributes and its largest timestamp match these: the cheapest check for each append.
-        self._attributes_mask = LOG_APPEND_TIME if self._codec is None else LOG_APPEND_TIME | COMPRESSION_MASK
+        # A batch stays closed if its attributes and its largest timestamp match these: the cheapest
+        # check for each append.
+        self._attributes_mask = (
+            LOG_APPEND_TIME if self._codec is None else LOG_APPEND_TIME | COMPRESSION_MASK
+        )
         self._attributes = 0 if self._codec is None else int(self._codec)
-        self._ahead_ms_max = ALWAYS if self._is_compacted or self._before_ms_max != INT64_MAX else self._after_ms_max
+        self._ahead_ms_max = (
+            ALWAYS if self._is_compacted or self._before_ms_max != INT64_MAX else self._after_ms_max
+        )
         self.message_bytes_max = config.max_message_bytes
         self.content_bytes_max = config.max_message_bytes * DECOMPRESSED_TO_MESSAGE_MAX
 
-    def is_closed(self, attributes: int, base_timestamp_ms: int, max_timestamp_ms: int, now_ms: int) -> bool:
-        """Return whether a batch with these fields in its header can be appended without being opened."""
+    def is_closed(
+        self, attributes: int, base_timestamp_ms: int, max_timestamp_ms: int, now_ms: int
+    ) -> bool:
+        """Return whether a batch with these fields in its header can be appended without being
+        opened.
+        """
         if max_timestamp_ms < base_timestamp_ms:  # sarama left the field at -1 until 2025.
             return False
-        return attributes & self._attributes_mask == self._attributes and max_timestamp_ms - now_ms <= self._ahead_ms_max
+        return (
+            attributes & self._attributes_mask == self._attributes
+            and max_timestamp_ms - now_ms <= self._ahead_ms_max
+        )
 
     def admit(self, records: Buffer, now_ms: int) -> Buffer | UnopenedBatch:
-        """Return what a client sent as it is to be appended. Nearly always, its header shows that nothing must be done.
+        """Return what a client sent as it is to be appended.
+
+        Nearly always, its header shows that nothing must be done.
 
         `now_ms` is wall time. Raises as `validate` and `open`.
         """
@@ -80,41 +120,67 @@ class Intake:
             raise InvalidRecord(f"{len(headers)} record batches where one is expected")
         if len(records) <= OPENED_INLINE_BYTES_MAX:
             try:
-                return self.open(records, headers[0], now_ms=now_ms, content_bytes_max=OPENED_INLINE_CONTENT_BYTES_MAX)
+                return self.open(
+                    records,
+                    headers[0],
+                    now_ms=now_ms,
+                    content_bytes_max=OPENED_INLINE_CONTENT_BYTES_MAX,
+                )
             except MessageTooLarge:
                 pass
         return UnopenedBatch(self, bytes(records), headers[0], now_ms)
 
-    def open(self, batch: Buffer, header: BatchHeader, *, now_ms: int, content_bytes_max: int | None = None) -> Buffer:
-        """Check the records of a batch. Return it in the topic's compression, with their largest timestamp in its header.
+    def open(
+        self,
+        batch: Buffer,
+        header: BatchHeader,
+        *,
+        now_ms: int,
+        content_bytes_max: int | None = None,
+    ) -> Buffer:
+        """Check the records of a batch.
+
+        Return it in the topic's compression, with their largest timestamp in its header.
 
         Offsets, producer and sequence stay.
-        `content_bytes_max` limits the decompressed records. Raises InvalidTimestamp and InvalidRecord, with the errors of
-        single records, and MessageTooLarge, also if the batch is too large only after the conversion.
+        `content_bytes_max` limits the decompressed records. Raises InvalidTimestamp and
+        InvalidRecord, with the errors of single records, and MessageTooLarge, also if the batch is
+        too large only after the conversion.
         """
         if header.attributes & LOG_APPEND_TIME:
             raise InvalidTimestamp("Producer should not set timestamp type to LogAppendTime.")
         try:
             bound = self.content_bytes_max if content_bytes_max is None else content_bytes_max
-            content = decompress_bounded(memoryview(batch)[HEADER_BYTES:], header.compression, size_bytes_max=bound)
+            content = decompress_bounded(
+                memoryview(batch)[HEADER_BYTES:], header.compression, size_bytes_max=bound
+            )
             records = summarize_records(content, header)
-        except CorruptMessage as error:  # Not retriable: the CRC was right, so the producer wrote it like this.
+        except CorruptMessage as error:
+            # Not retriable: the CRC was right, so the producer wrote it like this.
             raise InvalidRecord(str(error)) from None
         self._check_records(records, now_ms)
         corrected = header._replace(max_timestamp_ms=largest_timestamp_ms(records))
         if self._codec is None or header.compression == self._codec:
             if corrected.max_timestamp_ms == header.max_timestamp_ms:
                 return batch
-            return build_batch(corrected, bytes(batch[HEADER_BYTES:]), compression=Compression(header.compression))
-        converted = build_batch(corrected, compress(content, self._codec, level=self._level), compression=self._codec)
+            return build_batch(
+                corrected, bytes(batch[HEADER_BYTES:]), compression=Compression(header.compression)
+            )
+        converted = build_batch(
+            corrected, compress(content, self._codec, level=self._level), compression=self._codec
+        )
         if len(converted) > self.message_bytes_max:
             raise MessageTooLarge(
-                f"the record batch takes {len(converted)} bytes as {self._codec.name.lower()}: more than max.message.bytes {self.message_bytes_max}"
+                f"the record batch takes {len(converted)} bytes as {self._codec.name.lower()}: "
+                f"more than max.message.bytes {self.message_bytes_max}"
             )
         return converted
 
     def _check_records(self, records: Sequence[RecordSummary], now_ms: int) -> None:
-        oldest_ms, newest_ms = now_ms - self._before_ms_max, min(now_ms + self._after_ms_max, INT64_MAX)
+        oldest_ms, newest_ms = (
+            now_ms - self._before_ms_max,
+            min(now_ms + self._after_ms_max, INT64_MAX),
+        )
         if self._is_compacted:
             keyless = without_key(records)
             if keyless:
@@ -127,16 +193,25 @@ class Intake:
         if outside:
             bounds = f"The timestamp should be within [{oldest_ms}, {newest_ms}]"
             raise InvalidTimestamp(
-                f"One or more records have been rejected due to invalid timestamp ({len(outside)} of {len(records)}). {bounds}",
+                f"One or more records have been rejected due to invalid timestamp ({len(outside)} "
+                f"of {len(records)}). {bounds}",
                 record_errors=[
-                    (index, f"Timestamp {timestamp_ms} of message with offset {index} is out of range. {bounds}")
+                    (
+                        index,
+                        (
+                            f"Timestamp {timestamp_ms} of message with offset {index} is out of "
+                            f"range. {bounds}"
+                        ),
+                    )
                     for index, timestamp_ms in outside[:RECORD_ERRORS_MAX]
                 ],
             )
 
 
 class UnopenedBatch(NamedTuple):
-    """A client's batch whose records must be checked or converted, and that is too large for the event loop."""
+    """A client's batch whose records must be checked or converted, and that is too large for the
+    event loop.
+    """
 
     intake: Intake  # Compiled, this line crashes unless that class is defined before.
     batch: bytes
@@ -144,7 +219,10 @@ class UnopenedBatch(NamedTuple):
     now_ms: int
 
     def open(self) -> Buffer:
-        """Return the batch as it is to be appended. Any thread may call this. Raises as `Intake.open`."""
+        """Return the batch as it is to be appended.
+
+        Any thread may call this. Raises as `Intake.open`.
+        """
         return self.intake.open(self.batch, self.header, now_ms=self.now_ms)
 
 

@@ -40,7 +40,9 @@ def stands_for_damage(header: BatchHeader) -> bool:
     return header.record_count == 0 and header.base_timestamp_ms in kinds
 
 
-def placeholders(kind: Placeholder, offsets: range, epochs: EpochCache, *, timestamp_ms: int) -> Iterator[bytes]:
+def placeholders(
+    kind: Placeholder, offsets: range, epochs: EpochCache, *, timestamp_ms: int
+) -> Iterator[bytes]:
     """Yield batches that cover `offsets`, one for each leader epoch.
 
     Retention treats them like records with `timestamp_ms`.

@@ -1,4 +1,5 @@
-"""What a partition remembers of each idempotent producer: its epoch, its last batches and its open transaction.
+"""What a partition remembers of each idempotent producer: its epoch, its last batches and its open
+transaction.
 
 The log calls `check` before it writes and `update` afterwards.
 
@@ -18,22 +19,43 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
-from raftlog.core.log.transactions import VERSION_2, AbortedTransaction, OpenTransactions, Verification
+from raftlog.core.log.transactions import (
+    VERSION_2,
+    AbortedTransaction,
+    OpenTransactions,
+    Verification,
+)
 from raftlog.core.log.unknown_producers import UnknownProducers
 from raftlog.environment import Buffer
-from raftlog.errors import InvalidProducerEpoch, InvalidTxnState, OutOfOrderSequenceNumber, TransactionCoordinatorFenced
+from raftlog.errors import (
+    InvalidProducerEpoch,
+    InvalidTxnState,
+    OutOfOrderSequenceNumber,
+    TransactionCoordinatorFenced,
+)
 from raftlog.ids import NO_TIMESTAMP, Offset, ProducerEpoch, ProducerId
-from raftlog.protocol.batches import CONTROL, NO_PRODUCER_EPOCH, NO_SEQUENCE, SEQUENCE_END, TRANSACTIONAL, BatchHeader, HeaderFields
+from raftlog.protocol.batches import (
+    CONTROL,
+    NO_PRODUCER_EPOCH,
+    NO_SEQUENCE,
+    SEQUENCE_END,
+    TRANSACTIONAL,
+    BatchHeader,
+    HeaderFields,
+)
 from raftlog.protocol.checksum import crc32c
 
-BATCHES_KEPT: Final = 6  # A producer has at most 5 requests in flight. If all are truncated, the batch before must be known.
+# A producer has at most 5 requests in flight. If all are truncated, the batch before must be known.
+BATCHES_KEPT: Final = 6
 NO_COORDINATOR_EPOCH: Final = -1
-CHANGES_MAX: Final = 1000  # Transactional batches that a truncation can undo without reading the log.
+# Transactional batches that a truncation can undo without reading the log.
+CHANGES_MAX: Final = 1000
 PRODUCER_EPOCH_MAX: Final = 2**15 - 1
 PRODUCERS_PER_SLICE: Final = 1000  # Between two yields: less than a millisecond.
 
 _SNAPSHOT_VERSION: Final = 1
-_SNAPSHOT_HEADER: Final = struct.Struct(">hIi")  # Version, CRC of what follows it, number of entries.
+# Version, CRC of what follows it, number of entries.
+_SNAPSHOT_HEADER: Final = struct.Struct(">hIi")
 _SNAPSHOT_CRC_END: Final = 6
 _SNAPSHOT_ENTRY: Final = struct.Struct(">qhiqiqiq")
 
@@ -85,24 +107,39 @@ class ProducerState:
         if header.producer_epoch != self.epoch:
             return None
         first, last = header.base_sequence, header.last_sequence
-        return next((batch for batch in self.batches if batch.first_sequence == first and batch.last_sequence == last), None)
+        return next(
+            (
+                batch
+                for batch in self.batches
+                if batch.first_sequence == first and batch.last_sequence == last
+            ),
+            None,
+        )
 
 
 class ProducerStates:
     """The producers of one partition by id.
 
-    While a snapshot is made, the states of that moment are in `_frozen` and do not change. If a producer appends, a copy of
-    its state goes to `_states` and replaces the frozen one.
+    While a snapshot is made, the states of that moment are in `_frozen` and do not change. If a
+    producer appends, a copy of its state goes to `_states` and replaces the frozen one.
     """
 
-    __slots__ = ("_changes_start", "_frozen", "_states", "_verifications", "changes", "transactions")
+    __slots__ = (
+        "_changes_start",
+        "_frozen",
+        "_states",
+        "_verifications",
+        "changes",
+        "transactions",
+    )
 
     def __init__(self) -> None:
         self._states: dict[ProducerId, ProducerState] = {}
         self._frozen: dict[ProducerId, ProducerState] = {}
         self.transactions = OpenTransactions()
         self._verifications: dict[ProducerId, Verification] = {}
-        # For each transactional batch above the high watermark: its offset, its producer and the producer's state before it.
+        # For each transactional batch above the high watermark: its offset, its producer and the
+        # producer's state before it.
         self.changes: deque[tuple[Offset, ProducerId, ProducerState | None]] = deque()
         self._changes_start: Offset = 0  # They are complete from here on.
 
@@ -110,7 +147,8 @@ class ProducerStates:
         return len(self._merged())
 
     def is_last(self, header: BatchHeader) -> bool:
-        """Return whether a restarted broker learns its producer's last sequence from this batch, or the epoch from this marker.
+        """Return whether a restarted broker learns its producer's last sequence from this batch, or
+        the epoch from this marker.
 
         Any thread may call this.
         """
@@ -118,7 +156,11 @@ class ProducerStates:
         if state is None:
             return False
         last = state.batches[-1:]
-        return last[0].last_offset == header.last_offset if last else header.is_control and header.producer_epoch == state.epoch
+        return (
+            last[0].last_offset == header.last_offset
+            if last
+            else header.is_control and header.producer_epoch == state.epoch
+        )
 
     def get(self, producer_id: ProducerId) -> ProducerState | None:
         return self._states.get(producer_id) or self._frozen.get(producer_id)
@@ -135,13 +177,20 @@ class ProducerStates:
         self._states, self._frozen = self._merged(), {}
 
     def next_batch(self, producer_id: ProducerId) -> NextBatch | None:
-        """Return what the next batch of a known producer is like. One that is different needs `check`, and so does every batch after None."""
+        """Return what the next batch of a known producer is like.
+
+        One that is different needs `check`, and so does every batch after None.
+        """
         state = self._states.get(producer_id)
         if state is None or not state.batches:
             return None
-        return state.epoch, (state.batches[-1].last_sequence + 1) % SEQUENCE_END, state.transaction_start is not None
+        return (
+            state.epoch,
+            (state.batches[-1].last_sequence + 1) % SEQUENCE_END,
+            state.transaction_start is not None,
+        )
 
-    # --- Checking -----------------------------------------------------------------------------------------------------
+    # --- Checking ---------------------------------------------------------------------------------
 
     def check(
         self,
@@ -151,11 +200,14 @@ class ProducerStates:
         verification: Verification | None = None,
         unknown_producers: UnknownProducers | None = None,
     ) -> AppendedBatch | None:
-        """Check whether a batch may be appended. If it is a duplicate, return the batch that it repeats.
+        """Check whether a batch may be appended.
 
-        Without `sequences`, only the epoch and the transaction are checked. An unknown producer may begin with any sequence. A new
-        leader passes its `unknown_producers`, and may ask the producer to repeat the batch.
-        Raises InvalidProducerEpoch, OutOfOrderSequenceNumber, InvalidTxnState, NotEnoughReplicas.
+        If it is a duplicate, return the batch that it repeats.
+
+        Without `sequences`, only the epoch and the transaction are checked. An unknown producer may
+        begin with any sequence. A new leader passes its `unknown_producers`, and may ask the
+        producer to repeat the batch. Raises InvalidProducerEpoch, OutOfOrderSequenceNumber,
+        InvalidTxnState, NotEnoughReplicas.
         """
         producer_id, epoch, first = header[9:12]
         state = self._states.get(producer_id)
@@ -168,7 +220,9 @@ class ProducerStates:
                     unknown_producers.check(producer_id, epoch, first)
                 return None
         if epoch < state.epoch:
-            raise InvalidProducerEpoch(f"producer {producer_id} has epoch {state.epoch}; this batch has {epoch}")
+            raise InvalidProducerEpoch(
+                f"producer {producer_id} has epoch {state.epoch}; this batch has {epoch}"
+            )
         if header[5] & TRANSACTIONAL:
             if state.transaction_start is None or epoch != state.epoch:
                 duplicate = state.find(header) if sequences else None
@@ -176,7 +230,9 @@ class ProducerStates:
                     return duplicate
                 self._check_verified(header, verification, sequences=sequences)
         elif state.transaction_start is not None:
-            raise InvalidTxnState(f"producer {producer_id} has an open transaction, but this batch belongs to none")
+            raise InvalidTxnState(
+                f"producer {producer_id} has an open transaction, but this batch belongs to none"
+            )
         if not sequences:
             return None
         if epoch > state.epoch:
@@ -203,46 +259,71 @@ class ProducerStates:
         verification: Verification | None = None,
         unknown_producers: UnknownProducers | None = None,
     ) -> AppendedBatch | None:
-        """As `check`, for batches that are appended together. The first duplicate stands for all of them."""
+        """As `check`, for batches that are appended together.
+
+        The first duplicate stands for all of them.
+        """
         trial = ProducerStates()
         trial._verifications = self._verifications.copy()
         for header in headers:
             producer_id = header.producer_id
             if producer_id < 0:
                 continue
-            if trial._states.get(producer_id) is None and (state := self.get(producer_id)) is not None:
+            if (
+                trial._states.get(producer_id) is None
+                and (state := self.get(producer_id)) is not None
+            ):
                 trial._states[producer_id] = state.copy()
-            duplicate = trial.check(header, sequences=sequences, verification=verification, unknown_producers=unknown_producers)
+            duplicate = trial.check(
+                header,
+                sequences=sequences,
+                verification=verification,
+                unknown_producers=unknown_producers,
+            )
             if duplicate is not None:
                 return duplicate
             trial.update(header, base_offset=header.base_offset, now_ms=0)
         return None
 
     def begin_verification(
-        self, producer_id: ProducerId, *, epoch: ProducerEpoch, sequence: int, transaction_version: int, now_ms: int
+        self,
+        producer_id: ProducerId,
+        *,
+        epoch: ProducerEpoch,
+        sequence: int,
+        transaction_version: int,
+        now_ms: int,
     ) -> Verification | None:
-        """Return what `check` needs to admit a transactional batch, or None if the producer has an open transaction here.
+        """Return what `check` needs to admit a transactional batch, or None if the producer has an
+        open transaction here.
 
         Raises InvalidProducerEpoch.
         """
         state = self.get(producer_id)
         if state is not None:
             if epoch < state.epoch:
-                raise InvalidProducerEpoch(f"producer {producer_id} has epoch {state.epoch}; this batch has {epoch}")
+                raise InvalidProducerEpoch(
+                    f"producer {producer_id} has epoch {state.epoch}; this batch has {epoch}"
+                )
             if epoch == state.epoch and state.transaction_start is not None:
                 return None
         verification = self._verifications.get(producer_id)
         if verification is None:
-            verification = Verification(epoch, sequence, transaction_version=transaction_version, now_ms=now_ms)
+            verification = Verification(
+                epoch, sequence, transaction_version=transaction_version, now_ms=now_ms
+            )
             self._verifications[producer_id] = verification
         else:
             verification.note(epoch, sequence)
         return verification
 
-    def _check_verified(self, header: BatchHeader, verification: Verification | None, *, sequences: bool) -> None:
+    def _check_verified(
+        self, header: BatchHeader, verification: Verification | None, *, sequences: bool
+    ) -> None:
         """Check the first batch of a transaction. Raises InvalidTxnState, OutOfOrderSequenceNumber.
 
-        From version 2 on, each transaction has an epoch of its own. So an unknown producer has to begin with sequence 0, as in Kafka.
+        From version 2 on, each transaction has an epoch of its own. So an unknown producer has to
+        begin with sequence 0, as in Kafka.
         """
         if header.is_control:
             return
@@ -252,14 +333,33 @@ class ProducerStates:
         if not sequences:
             return
         if verification.must_wait(first):
-            raise OutOfOrderSequenceNumber(f"producer {producer_id} sent sequence {first} where {verification.lowest_sequence} is next")
-        if first != 0 and verification.transaction_version >= VERSION_2 and self.get(producer_id) is None:
-            raise OutOfOrderSequenceNumber(f"producer {producer_id} begins with sequence {first}, not 0")
+            raise OutOfOrderSequenceNumber(
+                f"producer {producer_id} sent sequence {first} where "
+                f"{verification.lowest_sequence} is next"
+            )
+        if (
+            first != 0
+            and verification.transaction_version >= VERSION_2
+            and self.get(producer_id) is None
+        ):
+            raise OutOfOrderSequenceNumber(
+                f"producer {producer_id} begins with sequence {first}, not 0"
+            )
 
-    def check_marker(self, producer_id: ProducerId, epoch: ProducerEpoch, marker: EndMarker, *, transaction_version: int) -> None:
-        """Check whether a transaction coordinator may end a transaction. Raises InvalidProducerEpoch, TransactionCoordinatorFenced.
+    def check_marker(
+        self,
+        producer_id: ProducerId,
+        epoch: ProducerEpoch,
+        marker: EndMarker,
+        *,
+        transaction_version: int,
+    ) -> None:
+        """Check whether a transaction coordinator may end a transaction.
 
-        From version 2 on, the marker has the epoch of the next transaction. The same marker may be repeated.
+        Raises InvalidProducerEpoch, TransactionCoordinatorFenced.
+
+        From version 2 on, the marker has the epoch of the next transaction. The same marker may be
+        repeated.
         """
         state = self.get(producer_id)
         if state is None:
@@ -268,27 +368,44 @@ class ProducerStates:
         if transaction_version >= VERSION_2 and epoch == state.epoch:
             is_old = state.transaction_start is not None and epoch != PRODUCER_EPOCH_MAX
         if is_old:
-            raise InvalidProducerEpoch(f"producer {producer_id} has epoch {state.epoch}; this marker has {epoch}")
+            raise InvalidProducerEpoch(
+                f"producer {producer_id} has epoch {state.epoch}; this marker has {epoch}"
+            )
         if marker.coordinator_epoch < state.coordinator_epoch:
             raise TransactionCoordinatorFenced(
-                f"coordinator epoch {marker.coordinator_epoch} is over; producer {producer_id} had a marker of epoch {state.coordinator_epoch}"
+                f"coordinator epoch {marker.coordinator_epoch} is over; "
+                f"producer {producer_id} had a marker of epoch {state.coordinator_epoch}"
             )
 
-    # --- Updating -----------------------------------------------------------------------------------------------------
+    # --- Updating ---------------------------------------------------------------------------------
 
-    def update(self, header: HeaderFields, *, base_offset: Offset, now_ms: int, marker: EndMarker | None = None) -> AbortedTransaction | None:
-        """Remember a batch that was appended at `base_offset`. `marker` is the content of a control batch, `now_ms` is monotonic.
+    def update(
+        self,
+        header: HeaderFields,
+        *,
+        base_offset: Offset,
+        now_ms: int,
+        marker: EndMarker | None = None,
+    ) -> AbortedTransaction | None:
+        """Remember a batch that was appended at `base_offset`.
 
-        Return the transaction that the batch aborts, if any. Nothing is refused here: the leader has checked the batch, and
-        followers take what it wrote.
+        `marker` is the content of a control batch, `now_ms` is monotonic.
+
+        Return the transaction that the batch aborts, if any. Nothing is refused here: the leader
+        has checked the batch, and followers take what it wrote.
         """
-        _, _, _, _, _, attributes, last_delta, _, max_timestamp_ms, producer_id, epoch, first, _ = header
+        _, _, _, _, _, attributes, last_delta, _, max_timestamp_ms, producer_id, epoch, first, _ = (
+            header
+        )
         if attributes & CONTROL and marker is None:
-            return None  # Compaction has removed the marker's record, after all records of its transaction.
+            # Compaction has removed the marker's record, after all records of its transaction.
+            return None
         state = self._states.get(producer_id)
         if state is None:
             frozen = self._frozen.get(producer_id)
-            state = self._states[producer_id] = ProducerState(epoch) if frozen is None else frozen.copy()
+            state = self._states[producer_id] = (
+                ProducerState(epoch) if frozen is None else frozen.copy()
+            )
         if attributes & TRANSACTIONAL:
             verification = self._verifications.get(producer_id)
             if verification is not None and (marker is None or not verification.outlives(epoch)):
@@ -307,7 +424,13 @@ class ProducerStates:
             del batches[0]
             state.whole = False
         last = (first + last_delta) % SEQUENCE_END if first >= 0 else NO_SEQUENCE
-        batches.append(tuple.__new__(AppendedBatch, (first, last, base_offset, base_offset + last_delta, max_timestamp_ms)))  # Saves 0.2 µs.
+        # Saves 0.2 µs.
+        batches.append(
+            tuple.__new__(
+                AppendedBatch,
+                (first, last, base_offset, base_offset + last_delta, max_timestamp_ms),
+            )
+        )
         if attributes & TRANSACTIONAL and state.transaction_start is None:
             state.transaction_start = base_offset
             self.transactions.begin(producer_id, base_offset)
@@ -316,16 +439,24 @@ class ProducerStates:
     def reopen(self, aborted: Iterable[AbortedTransaction]) -> None:
         """Begin transactions whose first batches can't be read, before their markers are replayed."""
         for each in aborted:
-            self._states.setdefault(each.producer_id, ProducerState()).transaction_start = each.first_offset
+            self._states.setdefault(
+                each.producer_id, ProducerState()
+            ).transaction_start = each.first_offset
         self.transactions = OpenTransactions(_starts(self._states))
 
-    def _end(self, producer_id: ProducerId, state: ProducerState, marker: EndMarker, offset: Offset) -> AbortedTransaction | None:
+    def _end(
+        self, producer_id: ProducerId, state: ProducerState, marker: EndMarker, offset: Offset
+    ) -> AbortedTransaction | None:
         state.coordinator_epoch = marker.coordinator_epoch
         start_offset, state.transaction_start = state.transaction_start, None
         if start_offset is None:
             return None
         stable_offset = self.transactions.end(producer_id, offset)
-        return None if marker.committed else AbortedTransaction(producer_id, start_offset, offset, stable_offset)
+        return (
+            None
+            if marker.committed
+            else AbortedTransaction(producer_id, start_offset, offset, stable_offset)
+        )
 
     def committed(self, high_watermark: Offset) -> None:
         """Note the new high watermark: what is below will not be truncated."""
@@ -342,7 +473,10 @@ class ProducerStates:
         self.changes.append((offset, producer_id, None if is_new else state.copy()))
 
     def truncate(self, end_offset: Offset) -> bool:
-        """Forget the batches at or after `end_offset`. Return False, without a change, if only the log knows what was before."""
+        """Forget the batches at or after `end_offset`.
+
+        Return False, without a change, if only the log knows what was before.
+        """
         self._unfreeze()
         if not self.can_truncate(end_offset):
             return False
@@ -361,21 +495,32 @@ class ProducerStates:
     def can_truncate(self, end_offset: Offset) -> bool:
         """Return what `truncate` would return."""
         restored = self._restored(end_offset)
-        return all(self._can_truncate(restored.get(producer_id, state), end_offset) for producer_id, state in self.all())
+        return all(
+            self._can_truncate(restored.get(producer_id, state), end_offset)
+            for producer_id, state in self.all()
+        )
 
     def _restored(self, end_offset: Offset) -> dict[ProducerId, ProducerState | None]:
-        return {producer_id: before for offset, producer_id, before in reversed(self.changes) if offset >= end_offset}
+        return {
+            producer_id: before
+            for offset, producer_id, before in reversed(self.changes)
+            if offset >= end_offset
+        }
 
     def _can_truncate(self, state: ProducerState | None, end_offset: Offset) -> bool:
         if state is None:
             return True
-        is_transactional = state.coordinator_epoch != NO_COORDINATOR_EPOCH or state.transaction_start is not None
+        is_transactional = (
+            state.coordinator_epoch != NO_COORDINATOR_EPOCH or state.transaction_start is not None
+        )
         if is_transactional and end_offset < self._changes_start:
             return False
         batches = state.batches
         return not batches or state.whole or batches[0].last_offset < end_offset
 
-    def _undo(self, restored: Mapping[ProducerId, ProducerState | None], end_offset: Offset) -> None:
+    def _undo(
+        self, restored: Mapping[ProducerId, ProducerState | None], end_offset: Offset
+    ) -> None:
         """Undo the changes that transactional batches have made at and after `end_offset`."""
         while self.changes and self.changes[-1][0] >= end_offset:
             self.changes.pop()
@@ -388,7 +533,11 @@ class ProducerStates:
         self.transactions = self.transactions.truncated(end_offset, _starts(self._states))
 
     def expire(self, now_ms: int, *, expiration_ms: int) -> Generator[None]:
-        """Forget the producers without an open transaction that have not appended for `expiration_ms`. `now_ms` is monotonic."""
+        """Forget the producers without an open transaction that have not appended for
+        `expiration_ms`.
+
+        `now_ms` is monotonic.
+        """
         yield from self.forget(lambda _, state: now_ms - state.seen_ms >= expiration_ms)
         for producer_id, verification in list(self._verifications.items()):
             if now_ms - verification.began_ms >= expiration_ms:
@@ -398,7 +547,11 @@ class ProducerStates:
         """Forget some of the producers that have no open transaction. Works in slices."""
         for count, producer_id in enumerate(list(self._merged()), 1):
             state = self.get(producer_id)
-            if state is not None and state.transaction_start is None and is_gone(producer_id, state):
+            if (
+                state is not None
+                and state.transaction_start is None
+                and is_gone(producer_id, state)
+            ):
                 self._unfreeze()
                 del self._states[producer_id]
             if count % PRODUCERS_PER_SLICE == 0:
@@ -414,13 +567,15 @@ class ProducerStates:
     def to_snapshot(self) -> Generator[None, None, Buffer | None]:
         """Return the content of a `.snapshot` file as of this call.
 
-        The work is done as the result is iterated, in slices between which producers may append. The content is None if
-        something else has changed the producers meanwhile.
+        The work is done as the result is iterated, in slices between which producers may append.
+        The content is None if something else has changed the producers meanwhile.
         """
         self._states, self._frozen = {}, self._merged()
         return self._pack(self._frozen)
 
-    def _pack(self, frozen: dict[ProducerId, ProducerState]) -> Generator[None, None, Buffer | None]:
+    def _pack(
+        self, frozen: dict[ProducerId, ProducerState]
+    ) -> Generator[None, None, Buffer | None]:
         content = bytearray(_SNAPSHOT_HEADER.size)
         count = 0
         for producer_id, state in frozen.items():
@@ -432,14 +587,21 @@ class ProducerStates:
         if self._frozen is not frozen:
             return None
         _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, 0, count)
-        _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, crc32c(memoryview(content)[_SNAPSHOT_CRC_END:]), count)
+        _SNAPSHOT_HEADER.pack_into(
+            content, 0, _SNAPSHOT_VERSION, crc32c(memoryview(content)[_SNAPSHOT_CRC_END:]), count
+        )
         frozen.update(self._states)
         self._states, self._frozen = frozen, {}
         return content
 
     @classmethod
-    def from_snapshot(cls, content: Buffer, *, end_offset: Offset, now_ms: int) -> Generator[None, None, ProducerStates]:
-        """Return the producers of a snapshot as of `end_offset`, last heard of at `now_ms`, monotonic. The work is done in slices.
+    def from_snapshot(
+        cls, content: Buffer, *, end_offset: Offset, now_ms: int
+    ) -> Generator[None, None, ProducerStates]:
+        """Return the producers of a snapshot as of `end_offset`, last heard of at `now_ms`,
+        monotonic.
+
+        The work is done in slices.
 
         Raises ValueError when the snapshot is damaged.
         """
@@ -453,16 +615,39 @@ class ProducerStates:
         if crc32c(memoryview(content)[_SNAPSHOT_CRC_END:]) != crc:
             raise ValueError("the producer snapshot's CRC does not match its content")
         states = cls()
-        for number, entry in enumerate(_SNAPSHOT_ENTRY.iter_unpack(memoryview(content)[_SNAPSHOT_HEADER.size :]), 1):
-            producer_id, epoch, last_sequence, last_offset, offset_delta, timestamp_ms, coordinator_epoch, transaction_start = entry
+        for number, entry in enumerate(
+            _SNAPSHOT_ENTRY.iter_unpack(memoryview(content)[_SNAPSHOT_HEADER.size :]), 1
+        ):
+            (
+                producer_id,
+                epoch,
+                last_sequence,
+                last_offset,
+                offset_delta,
+                timestamp_ms,
+                coordinator_epoch,
+                transaction_start,
+            ) = entry
             state = states._states.get(producer_id)
             if state is None:
                 state = ProducerState(epoch, coordinator_epoch, seen_ms=now_ms, whole=False)
                 states._states[producer_id] = state
             state.last_timestamp_ms = timestamp_ms
             if last_offset >= 0:
-                first_sequence = (last_sequence - offset_delta) % SEQUENCE_END if last_sequence >= 0 else NO_SEQUENCE
-                state.batches.append(AppendedBatch(first_sequence, last_sequence, last_offset - offset_delta, last_offset, timestamp_ms))
+                first_sequence = (
+                    (last_sequence - offset_delta) % SEQUENCE_END
+                    if last_sequence >= 0
+                    else NO_SEQUENCE
+                )
+                state.batches.append(
+                    AppendedBatch(
+                        first_sequence,
+                        last_sequence,
+                        last_offset - offset_delta,
+                        last_offset,
+                        timestamp_ms,
+                    )
+                )
             if transaction_start >= 0:
                 state.transaction_start = transaction_start
             if number % PRODUCERS_PER_SLICE == 0:
@@ -496,4 +681,8 @@ def _snapshot_entries(producer_id: ProducerId, state: ProducerState) -> Iterator
 
 def _starts(states: Mapping[ProducerId, ProducerState]) -> dict[ProducerId, Offset]:
     """Return where the open transactions begin."""
-    return {producer_id: state.transaction_start for producer_id, state in states.items() if state.transaction_start is not None}
+    return {
+        producer_id: state.transaction_start
+        for producer_id, state in states.items()
+        if state.transaction_start is not None
+    }

@@ -1,7 +1,8 @@
 """The transactions of a partition: where the open ones begin, and the guard against late batches.
 
-Consumers with `isolation.level=read_committed` read up to the last stable offset. It is the start of the oldest transaction
-whose end marker is missing, or is not below the high watermark yet. Source: KIP-98, KIP-890.
+Consumers with `isolation.level=read_committed` read up to the last stable offset. It is the start
+of the oldest transaction whose end marker is missing, or is not below the high watermark yet.
+Source: KIP-98, KIP-890.
 """
 
 from __future__ import annotations
@@ -18,17 +19,22 @@ VERSION_2: Final = 2  # In this version, each transaction has its own producer e
 
 
 class Verification:
-    """Admits the first batch of a transaction once the coordinator has confirmed that the transaction is open.
+    """Admits the first batch of a transaction once the coordinator has confirmed that the
+    transaction is open.
 
-    All requests of a producer that wait for the coordinator have the same one. It becomes invalid with the producer's next
-    transactional batch or end marker: the coordinator's answer may then be about an earlier transaction. See `outlives`.
+    All requests of a producer that wait for the coordinator have the same one. It becomes invalid
+    with the producer's next transactional batch or end marker: the coordinator's answer may then be
+    about an earlier transaction. See `outlives`.
     """
 
     __slots__ = ("began_ms", "epoch", "lowest_sequence", "transaction_version")
 
-    def __init__(self, epoch: ProducerEpoch, sequence: int, *, transaction_version: int, now_ms: int) -> None:
+    def __init__(
+        self, epoch: ProducerEpoch, sequence: int, *, transaction_version: int, now_ms: int
+    ) -> None:
         self.epoch = epoch
-        self.lowest_sequence = sequence  # A batch with a later one must wait until this one is written.
+        # A batch with a later one must wait until this one is written.
+        self.lowest_sequence = sequence
         self.transaction_version = transaction_version
         self.began_ms = now_ms
 
@@ -38,11 +44,17 @@ class Verification:
             self.epoch, self.lowest_sequence = epoch, sequence
 
     def outlives(self, marker_epoch: ProducerEpoch) -> bool:
-        """True if a marker ends an earlier transaction than the one that is to be confirmed. From version 2 on, epochs tell."""
+        """True if a marker ends an earlier transaction than the one that is to be confirmed.
+
+        From version 2 on, epochs tell.
+        """
         return self.transaction_version >= VERSION_2 and self.epoch >= marker_epoch
 
     def must_wait(self, sequence: int) -> bool:
-        """True if an earlier batch of the producer is not written yet. It would be refused if this one came first."""
+        """True if an earlier batch of the producer is not written yet.
+
+        It would be refused if this one came first.
+        """
         return _follows(sequence, self.lowest_sequence)
 
 
@@ -52,7 +64,10 @@ def _follows(sequence: int, other: int) -> bool:
 
 
 class AbortedTransaction(NamedTuple):
-    """An aborted transaction, from its first record to its end marker. Readers of committed records skip it."""
+    """An aborted transaction, from its first record to its end marker.
+
+    Readers of committed records skip it.
+    """
 
     producer_id: ProducerId
     first_offset: Offset
@@ -66,9 +81,11 @@ class OpenTransactions:
     __slots__ = ("starts", "steps")
 
     def __init__(self, starts: Mapping[ProducerId, Offset] | None = None) -> None:
-        self.starts: dict[ProducerId, Offset] = dict(sorted((starts or {}).items(), key=lambda item: item[1]))
-        # For each marker at or above the high watermark that has ended the oldest transaction: the marker's offset, and where
-        # that transaction began.
+        self.starts: dict[ProducerId, Offset] = dict(
+            sorted((starts or {}).items(), key=lambda item: item[1])
+        )
+        # For each marker at or above the high watermark that has ended the oldest transaction: the
+        # marker's offset, and where that transaction began.
         self.steps: deque[tuple[Offset, Offset]] = deque()
 
     @property
@@ -81,12 +98,16 @@ class OpenTransactions:
         self.starts[producer_id] = offset
 
     def end(self, producer_id: ProducerId, marker_offset: Offset) -> Offset:
-        """End a producer's open transaction. Return the last stable offset once the marker is committed."""
+        """End a producer's open transaction.
+
+        Return the last stable offset once the marker is committed.
+        """
         before = self.oldest_start
         del self.starts[producer_id]
         after = self.oldest_start
         if before is not None and before != after:
-            if len(self.steps) == STEPS_MAX:  # The last stable offset then waits for the later marker.
+            # The last stable offset then waits for the later marker.
+            if len(self.steps) == STEPS_MAX:
                 before = self.steps.pop()[1]
             self.steps.append((marker_offset, before))
         return marker_offset + 1 if after is None else after
@@ -101,10 +122,15 @@ class OpenTransactions:
         """Return the last stable offset. It only moves with the high watermark."""
         if not self.starts and not self.steps:
             return high_watermark
-        start = next((start for marker_offset, start in self.steps if marker_offset >= high_watermark), self.oldest_start)
+        start = next(
+            (start for marker_offset, start in self.steps if marker_offset >= high_watermark),
+            self.oldest_start,
+        )
         return high_watermark if start is None else min(start, high_watermark)
 
-    def truncated(self, end_offset: Offset, starts: Mapping[ProducerId, Offset]) -> OpenTransactions:
+    def truncated(
+        self, end_offset: Offset, starts: Mapping[ProducerId, Offset]
+    ) -> OpenTransactions:
         """Return the transactions after a truncation. `starts` says which are open then."""
         after = OpenTransactions(starts)
         after.steps.extend(step for step in self.steps if step[0] < end_offset)

@@ -1,4 +1,8 @@
-"""Filters for ACLs, as in the requests DescribeAcls and DeleteAcls, and the hosts that ACLs are for. Source: Kafka's AclBindingFilter."""
+"""Filters for ACLs, as in the requests DescribeAcls and DeleteAcls, and the hosts that ACLs are
+for.
+
+Source: Kafka's AclBindingFilter.
+"""
 
 from __future__ import annotations
 
@@ -12,27 +16,47 @@ from raftlog.errors import InvalidRequest
 from raftlog.protocol.acls import WILDCARD, Operation, PatternType, Permission, ResourceType
 
 if TYPE_CHECKING:
-    from ipaddress import IPv4Network, IPv6Network  # Its import costs 3 ms, and few clusters have ACLs for networks.
+    # Its import costs 3 ms, and few clusters have ACLs for networks.
+    from ipaddress import IPv4Network, IPv6Network
 
-# The fields that tell two ACLs apart: (resource type, pattern type, resource name, principal, host, operation, permission).
+# The fields that tell two ACLs apart: (resource type, pattern type, resource name, principal, host,
+# operation, permission).
 AclKey: TypeAlias = tuple[int, int, str, str, str, int, int]
 
 _EXACT: Final = (PatternType.LITERAL, PatternType.PREFIXED)
 
 
 def acl_key(acl: Any, pattern_type: int) -> AclKey:
-    """Return the key of an ACL in a record, a request or a response. They name the field of the pattern's type differently."""
-    return acl.resource_type, pattern_type, acl.resource_name, acl.principal, acl.host, acl.operation, acl.permission_type
+    """Return the key of an ACL in a record, a request or a response.
+
+    They name the field of the pattern's type differently.
+    """
+    return (
+        acl.resource_type,
+        pattern_type,
+        acl.resource_name,
+        acl.principal,
+        acl.host,
+        acl.operation,
+        acl.permission_type,
+    )
 
 
 @lru_cache(maxsize=1_000)
 def network(host: str) -> IPv4Network | IPv6Network | None:
-    """Return the network that an ACL's host names, such as 10.0.0.0/8, or None if it names none. Bits after the prefix are ignored."""
+    """Return the network that an ACL's host names, such as 10.0.0.0/8, or None if it names none.
+
+    Bits after the prefix are ignored.
+    """
     from ipaddress import ip_network
 
     address, slash, length = host.partition("/")
     try:
-        return ip_network((address, int(length)), strict=False) if slash and length.isascii() and length.isdigit() else None
+        return (
+            ip_network((address, int(length)), strict=False)
+            if slash and length.isascii() and length.isdigit()
+            else None
+        )
     except ValueError:
         return None
 
@@ -83,9 +107,18 @@ class AclFilter(NamedTuple):
             request.permission_type,
         )
 
-    def candidates(self, acls: Mapping[UUID, AccessControlEntryRecord], ids: Mapping[AclKey, UUID]) -> Iterable[AccessControlEntryRecord]:
-        """Return the ACLs that may match: all, or at most one if the filter has no wildcard. `ids` has the id of each ACL."""
-        if None not in self and self.pattern_type in _EXACT and Operation.ANY not in (self.resource_type, self.operation, self.permission_type):
+    def candidates(
+        self, acls: Mapping[UUID, AccessControlEntryRecord], ids: Mapping[AclKey, UUID]
+    ) -> Iterable[AccessControlEntryRecord]:
+        """Return the ACLs that may match: all, or at most one if the filter has no wildcard.
+
+        `ids` has the id of each ACL.
+        """
+        if (
+            None not in self
+            and self.pattern_type in _EXACT
+            and Operation.ANY not in (self.resource_type, self.operation, self.permission_type)
+        ):
             acl_id = ids.get(tuple(self))  # type: ignore[arg-type]
             return () if acl_id is None else (acls[acl_id],)
         return acls.values()

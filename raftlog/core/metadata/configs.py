@@ -1,8 +1,9 @@
 """The effective configs of brokers and topics, and the source of each value.
 
-A broker's setting has the value of its own dynamic config, else of the dynamic config for all brokers, else of its file, else the
-default (KIP-226). A topic's config has its own value, else the one of the broker's settings. Unknown and invalid dynamic configs
-are ignored: Kafka's brokers may have accepted them.
+A broker's setting has the value of its own dynamic config, else of the dynamic config for all
+brokers, else of its file, else the default (KIP-226). A topic's config has its own value, else the
+one of the broker's settings. Unknown and invalid dynamic configs are ignored: Kafka's brokers may
+have accepted them.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ class SourcedValue(NamedTuple):
 
 
 def _groups() -> dict[str, tuple[str, ...]]:
-    """Return all names of each setting that exists in several units. The first name that is set counts."""
+    """Return all names of each setting that exists in several units.
+
+    The first name that is set counts.
+    """
     groups = {}
     for key in TOPIC_KEYS.values():
         names = tuple(synonym.setting for synonym in key.synonyms)
@@ -60,7 +64,9 @@ _GROUPS: Final[Mapping[str, tuple[str, ...]]] = _groups()
 
 
 class BrokerConfigs(Struct, frozen=True):
-    """The settings of a broker: `static` from its file, `own` and `common` (for all brokers) from the metadata log."""
+    """The settings of a broker: `static` from its file, `own` and `common` (for all brokers) from
+    the metadata log.
+    """
 
     static: Settings
     own: Mapping[str, str]
@@ -75,51 +81,100 @@ class BrokerConfigs(Struct, frozen=True):
 
     def in_force(self) -> Settings:
         dynamic = {**self.common, **self.own}
-        changes = {KEYS[name].field: KEYS[name].parse(text) for name, text in dynamic.items() if name in KEYS}
-        of_listeners = {name: text for name, text in dynamic.items() if listener_key(name) is not None}
+        changes = {
+            KEYS[name].field: KEYS[name].parse(text)
+            for name, text in dynamic.items()
+            if name in KEYS
+        }
+        of_listeners = {
+            name: text for name, text in dynamic.items() if listener_key(name) is not None
+        }
         if of_listeners:
             changes["of_listeners"] = {**self.static.of_listeners, **of_listeners}
         return replace(self.static, **changes) if changes else self.static
 
     def values(self, names: Iterable[str]) -> list[SourcedValue]:
-        """Return all values with one of these names. The first one counts. They are ordered by source, then as in `names`."""
+        """Return all values with one of these names.
+
+        The first one counts. They are ordered by source, then as in `names`.
+        """
         names = tuple(names)
-        values = [SourcedValue(name, self.own[name], ConfigSource.DYNAMIC_BROKER) for name in names if name in self.own]
-        values += [SourcedValue(name, self.common[name], ConfigSource.DYNAMIC_DEFAULT_BROKER) for name in names if name in self.common]
+        values = [
+            SourcedValue(name, self.own[name], ConfigSource.DYNAMIC_BROKER)
+            for name in names
+            if name in self.own
+        ]
+        values += [
+            SourcedValue(name, self.common[name], ConfigSource.DYNAMIC_DEFAULT_BROKER)
+            for name in names
+            if name in self.common
+        ]
         keys = [key for name in names if (key := key_of(name)) is not None]
         for key in keys:
-            value = getattr(self.static, key.field) if key.field else self.static.without_field.get(key.name)
+            value = (
+                getattr(self.static, key.field)
+                if key.field
+                else self.static.without_field.get(key.name)
+            )
             if value is not None and (key.name in self.static.given or value != key.default):
                 values.append(SourcedValue(key.name, text_of(value), ConfigSource.STATIC_BROKER))
-        return values + [SourcedValue(key.name, text_of(key.default), ConfigSource.DEFAULT) for key in keys if key.default not in (None, REQUIRED)]
+        return values + [
+            SourcedValue(key.name, text_of(key.default), ConfigSource.DEFAULT)
+            for key in keys
+            if key.default not in (None, REQUIRED)
+        ]
 
     def setting(self, key: SettingKey) -> list[SourcedValue]:
-        """Return the values of a setting. The first one counts. Values of its synonyms follow if they have a lower priority."""
+        """Return the values of a setting.
+
+        The first one counts. Values of its synonyms follow if they have a lower priority.
+        """
         values = self.values(_GROUPS.get(key.name, (key.name,)))
         while values and values[0].name != key.name:
             del values[0]
         return values
 
     def topic(self, key: TopicKey, overrides: Mapping[str, str]) -> list[SourcedValue]:
-        """Return the values of a topic's config. The first one counts. The topic's own value is written as Kafka writes it."""
+        """Return the values of a topic's config.
+
+        The first one counts. The topic's own value is written as Kafka writes it.
+        """
         values = self.values(synonym.setting for synonym in key.synonyms)
-        if values and values[0].source is ConfigSource.DEFAULT and values[0].name != key.synonyms[0].setting:
-            values = []  # Kafka lists the default of log.roll.hours only after a value of log.roll.ms.
+        if (
+            values
+            and values[0].source is ConfigSource.DEFAULT
+            and values[0].name != key.synonyms[0].setting
+        ):
+            # Kafka lists the default of log.roll.hours only after a value of log.roll.ms.
+            values = []
         if key.name in overrides:
             try:
-                values.insert(0, SourcedValue(key.name, text_of(key.parse(overrides[key.name])), ConfigSource.TOPIC))
+                values.insert(
+                    0,
+                    SourcedValue(
+                        key.name, text_of(key.parse(overrides[key.name])), ConfigSource.TOPIC
+                    ),
+                )
             except InvalidConfig:
                 return values
         return values
 
 
 def _valid(texts: Mapping[str, str], *, per_broker: bool) -> Mapping[str, str]:
-    return {name: text for name, text in texts.items() if _is_valid(name, text, per_broker=per_broker)} if texts else texts
+    return (
+        {name: text for name, text in texts.items() if _is_valid(name, text, per_broker=per_broker)}
+        if texts
+        else texts
+    )
 
 
 def _is_valid(name: str, text: str, *, per_broker: bool) -> bool:
     key = key_of(name)
-    if key is None or key.mode is UpdateMode.READ_ONLY or (key.mode is UpdateMode.PER_BROKER and not per_broker):
+    if (
+        key is None
+        or key.mode is UpdateMode.READ_ONLY
+        or (key.mode is UpdateMode.PER_BROKER and not per_broker)
+    ):
         return False
     try:
         key.parse(text)

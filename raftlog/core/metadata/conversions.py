@@ -7,7 +7,13 @@ from functools import lru_cache
 from typing import TypeVar
 
 from raftlog.core.metadata import records as r
-from raftlog.core.metadata.entities import Broker, BrokerEndpoint, ControllerRegistration, FeatureRange, Partition
+from raftlog.core.metadata.entities import (
+    Broker,
+    BrokerEndpoint,
+    ControllerRegistration,
+    FeatureRange,
+    Partition,
+)
 from raftlog.core.metadata.history import NO_ELECTIONS, Elections
 from raftlog.ids import NO_NODE, TopicId
 
@@ -15,7 +21,10 @@ Value = TypeVar("Value")
 
 
 def changed_partition(partition: Partition, change: r.PartitionChangeRecord) -> Partition:
-    """Return the partition after a change. This adds 1 to its epoch, and 1 to the leader epoch if the change has a leader."""
+    """Return the partition after a change.
+
+    This adds 1 to its epoch, and 1 to the leader epoch if the change has a leader.
+    """
     led = change.leader != r.NO_LEADER_CHANGE
     return Partition(
         replicas=_either(change.replicas, partition.replicas),
@@ -28,17 +37,29 @@ def changed_partition(partition: Partition, change: r.PartitionChangeRecord) -> 
         directories=_either(change.directories, partition.directories),
         elr=_either(change.eligible_leader_replicas, partition.elr),
         last_known_elr=_either(change.last_known_elr, partition.last_known_elr),
-        recovery_state=partition.recovery_state if change.leader_recovery_state < 0 else change.leader_recovery_state,
+        recovery_state=partition.recovery_state
+        if change.leader_recovery_state < 0
+        else change.leader_recovery_state,
         elections=partition.elections,
     )
 
 
 def first_elections(record: r.PartitionRecord) -> Elections:
-    """Return what is known of a new partition, or of one in a snapshot. Replicas that wait for an election may have restarted before."""
+    """Return what is known of a new partition, or of one in a snapshot.
+
+    Replicas that wait for an election may have restarted before.
+    """
     if (past := record.elections) is not None:
         return _elections_of(past)
-    waiting = (*(record.eligible_leader_replicas or ()), *(record.isr if record.leader == NO_NODE else ()))
-    return Elections(known_since=record.leader_epoch, restarted=waiting) if record.leader_epoch or waiting else NO_ELECTIONS
+    waiting = (
+        *(record.eligible_leader_replicas or ()),
+        *(record.isr if record.leader == NO_NODE else ()),
+    )
+    return (
+        Elections(known_since=record.leader_epoch, restarted=waiting)
+        if record.leader_epoch or waiting
+        else NO_ELECTIONS
+    )
 
 
 @lru_cache(r.PATTERNS_KEPT_MAX)
@@ -52,19 +73,29 @@ def elections_after(before: Partition, after: Partition) -> Elections:
     past, leader = before.elections, after.leader
     is_doubtful = False
     if leader != NO_NODE and after.leader_epoch != before.leader_epoch:
-        # The change with which a leader completes a reassignment can bring its successor into the ISR.
+        # The change with which a leader completes a reassignment can bring its successor into the
+        # ISR.
         is_handed_over = before.leader in before.removing and before.leader not in after.replicas
-        is_unclean = after.recovery_state == r.RECOVERING or not (is_handed_over or leader in (*before.isr, *before.elr))
+        is_unclean = after.recovery_state == r.RECOVERING or not (
+            is_handed_over or leader in (*before.isr, *before.elr)
+        )
         is_doubtful = leader in past.restarted or (is_unclean and leader != before.leader)
     if not is_doubtful and not past.restarted:
         return past
     # A replica that joins the ISR of a leader has caught up with it.
-    unproven = {*after.elr, *(node_id for node_id in after.isr if node_id in before.isr or leader == NO_NODE)} - {leader}
+    unproven = {
+        *after.elr,
+        *(node_id for node_id in after.isr if node_id in before.isr or leader == NO_NODE),
+    } - {leader}
     restarted = tuple(node_id for node_id in past.restarted if node_id in unproven)
-    return Elections(past.known_since, after.leader_epoch if is_doubtful else past.doubted_in, restarted)
+    return Elections(
+        past.known_since, after.leader_epoch if is_doubtful else past.doubted_in, restarted
+    )
 
 
-def partition_record(topic_id: TopicId, partition_id: int, partition: Partition, *, with_history: bool = False) -> r.PartitionRecord:
+def partition_record(
+    topic_id: TopicId, partition_id: int, partition: Partition, *, with_history: bool = False
+) -> r.PartitionRecord:
     past = partition.elections
     return r.PartitionRecord(
         partition_id=partition_id,
@@ -80,7 +111,11 @@ def partition_record(topic_id: TopicId, partition_id: int, partition: Partition,
         directories=partition.directories,
         eligible_leader_replicas=partition.elr or None,
         last_known_elr=partition.last_known_elr or None,
-        elections=r.RecordElections(known_since=past.known_since, doubted_in=past.doubted_in, restarted=past.restarted) if with_history else None,
+        elections=r.RecordElections(
+            known_since=past.known_since, doubted_in=past.doubted_in, restarted=past.restarted
+        )
+        if with_history
+        else None,
     )
 
 
@@ -110,23 +145,37 @@ def controller_record(controller: ControllerRegistration) -> r.RegisterControlle
 
 def _endpoint_records(endpoints: Mapping[str, BrokerEndpoint]) -> tuple[r.RecordEndpoint, ...]:
     return tuple(
-        r.RecordEndpoint(name=name, host=endpoint.host, port=endpoint.port, security_protocol=endpoint.security_protocol)
+        r.RecordEndpoint(
+            name=name,
+            host=endpoint.host,
+            port=endpoint.port,
+            security_protocol=endpoint.security_protocol,
+        )
         for name, endpoint in endpoints.items()
     )
 
 
 def _feature_records(features: Mapping[str, FeatureRange]) -> tuple[r.RecordFeature, ...]:
     return tuple(
-        r.RecordFeature(name=name, min_supported_version=levels.minimum, max_supported_version=levels.maximum) for name, levels in features.items()
+        r.RecordFeature(
+            name=name, min_supported_version=levels.minimum, max_supported_version=levels.maximum
+        )
+        for name, levels in features.items()
     )
 
 
 def endpoints_of(records: Iterable[r.RecordEndpoint]) -> dict[str, BrokerEndpoint]:
-    return {record.name: BrokerEndpoint(record.host, record.port, record.security_protocol) for record in records}
+    return {
+        record.name: BrokerEndpoint(record.host, record.port, record.security_protocol)
+        for record in records
+    }
 
 
 def features_of(records: Iterable[r.RecordFeature]) -> dict[str, FeatureRange]:
-    return {record.name: FeatureRange(record.min_supported_version, record.max_supported_version) for record in records}
+    return {
+        record.name: FeatureRange(record.min_supported_version, record.max_supported_version)
+        for record in records
+    }
 
 
 def _either(changed: tuple[Value, ...] | None, before: tuple[Value, ...]) -> tuple[Value, ...]:

@@ -1,4 +1,7 @@
-"""The parts of a metadata image: brokers, controllers, topics and partitions. Also the difference between two images."""
+"""The parts of a metadata image: brokers, controllers, topics and partitions.
+
+Also the difference between two images.
+"""
 
 from __future__ import annotations
 
@@ -28,16 +31,22 @@ from raftlog.ids import (
 EMPTY: Final[Mapping[Any, Any]] = MappingProxyType({})
 
 ConfigResource: TypeAlias = tuple[int, str]  # (resource type, resource name)
-QuotaEntity: TypeAlias = tuple[tuple[str, str | None], ...]  # ((entity type, entity name or None for the default), ...), sorted by type
+# ((entity type, entity name or None for the default), ...), sorted by type
+QuotaEntity: TypeAlias = tuple[tuple[str, str | None], ...]
 
 
 def quota_entity(parts: Iterable[Any]) -> QuotaEntity:
     """Return the entity in a record or request. Its parts may come in any order."""
-    return tuple(sorted(((part.entity_type, part.entity_name) for part in parts), key=lambda part: part[0]))
+    return tuple(
+        sorted(((part.entity_type, part.entity_name) for part in parts), key=lambda part: part[0])
+    )
 
 
 class BrokerEndpoint(NamedTuple):
-    """The address of a listener. `security_protocol` is 0 PLAINTEXT, 1 SSL, 2 SASL_PLAINTEXT or 3 SASL_SSL."""
+    """The address of a listener.
+
+    `security_protocol` is 0 PLAINTEXT, 1 SSL, 2 SASL_PLAINTEXT or 3 SASL_SSL.
+    """
 
     host: str
     port: int
@@ -62,17 +71,23 @@ class Broker(Struct, frozen=True, kw_only=True):
     fenced: bool
     in_controlled_shutdown: bool
     directories: tuple[uuid.UUID, ...]
-    cordoned: tuple[uuid.UUID, ...] | None = None  # The directories that get no new replicas. None if the broker has not named any yet.
+    # The directories that get no new replicas. None if the broker has not named any yet.
+    cordoned: tuple[uuid.UUID, ...] | None = None
     features: Mapping[str, FeatureRange]
 
     @property
     def machine(self) -> str | NodeId:
-        """The name of the broker's machine. A broker that names none counts as a machine of its own, so this is its id."""
+        """The name of the broker's machine.
+
+        A broker that names none counts as a machine of its own, so this is its id.
+        """
         return _machine_in(self.features) or self.node_id
 
     @property
     def takes_replicas(self) -> bool:
-        """True if new partitions may get a replica on this broker: it has a directory that is not cordoned."""
+        """True if new partitions may get a replica on this broker: it has a directory that is not
+        cordoned.
+        """
         return not self.cordoned or not set(self.directories) <= set(self.cordoned)
 
     @property
@@ -81,8 +96,14 @@ class Broker(Struct, frozen=True, kw_only=True):
         return not (self.fenced or self.in_controlled_shutdown)
 
     def has_online(self, directory: DirectoryId) -> bool:
-        """False if a replica in this log directory is offline. Replicas whose directory is not known yet count as online."""
-        return directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING) or directory in self.directories
+        """False if a replica in this log directory is offline.
+
+        Replicas whose directory is not known yet count as online.
+        """
+        return (
+            directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING)
+            or directory in self.directories
+        )
 
 
 def _machine_in(features: Iterable[str]) -> str | None:
@@ -93,13 +114,22 @@ def _machine_in(features: Iterable[str]) -> str | None:
 
 
 def machine_count(brokers: Iterable[Broker]) -> int:
-    """Return the number of machines of these brokers. A partition can have that many replicas on them."""
+    """Return the number of machines of these brokers.
+
+    A partition can have that many replicas on them.
+    """
     return len({broker.machine for broker in brokers})
 
 
-def separate_copies(isr: Collection[NodeId], *, adding: Collection[NodeId], brokers: Mapping[NodeId, Broker]) -> int:
-    """Return the size of an ISR, without the replicas that a move is `adding` on a machine that has another member."""
-    machines = {node_id: brokers[node_id].machine if node_id in brokers else node_id for node_id in isr}
+def separate_copies(
+    isr: Collection[NodeId], *, adding: Collection[NodeId], brokers: Mapping[NodeId, Broker]
+) -> int:
+    """Return the size of an ISR, without the replicas that a move is `adding` on a machine that has
+    another member.
+    """
+    machines = {
+        node_id: brokers[node_id].machine if node_id in brokers else node_id for node_id in isr
+    }
     settled = [machines[node_id] for node_id in isr if node_id not in adding]
     return len(settled) + len(set(machines.values()).difference(settled))
 
@@ -121,9 +151,10 @@ class ControllerRegistration(Struct, frozen=True, kw_only=True):
 class Partition(Struct, frozen=True, kw_only=True):
     """The committed state of one partition.
 
-    The leader is -1 or in the ISR. The ISR is a subset of the replicas. `elr` has replicas outside the ISR that have all committed
-    records; without eligible leader replicas the ISR is never empty. `directories` has one entry for each replica. `leader_epoch` and
-    `partition_epoch` only grow, `partition_epoch` by 1 with every change.
+    The leader is -1 or in the ISR. The ISR is a subset of the replicas. `elr` has replicas outside
+    the ISR that have all committed records; without eligible leader replicas the ISR is never
+    empty. `directories` has one entry for each replica. `leader_epoch` and `partition_epoch` only
+    grow, `partition_epoch` by 1 with every change.
     """
 
     replicas: tuple[NodeId, ...]
@@ -145,7 +176,11 @@ class Partition(Struct, frozen=True, kw_only=True):
 
     def directory_of(self, node_id: NodeId) -> DirectoryId:
         """Return the log directory of a replica."""
-        return self.directories[self.replicas.index(node_id)] if self.directories else DIRECTORY_UNASSIGNED
+        return (
+            self.directories[self.replicas.index(node_id)]
+            if self.directories
+            else DIRECTORY_UNASSIGNED
+        )
 
     @property
     def reassigning(self) -> bool:
@@ -154,12 +189,20 @@ class Partition(Struct, frozen=True, kw_only=True):
     @property
     def original_replicas(self) -> tuple[NodeId, ...]:
         """The replicas before the current reassignment."""
-        return tuple(node_id for node_id in self.replicas if node_id not in self.adding) if self.adding else self.replicas
+        return (
+            tuple(node_id for node_id in self.replicas if node_id not in self.adding)
+            if self.adding
+            else self.replicas
+        )
 
     @property
     def target_replicas(self) -> tuple[NodeId, ...]:
         """The replicas after the current reassignment."""
-        return tuple(node_id for node_id in self.replicas if node_id not in self.removing) if self.removing else self.replicas
+        return (
+            tuple(node_id for node_id in self.replicas if node_id not in self.removing)
+            if self.removing
+            else self.replicas
+        )
 
 
 class Topic(Struct, frozen=True):
@@ -169,7 +212,9 @@ class Topic(Struct, frozen=True):
 
 
 class BrokerLoad(NamedTuple):
-    """The number of partitions that a broker leads, is the preferred leader of, and has a replica of."""
+    """The number of partitions that a broker leads, is the preferred leader of, and has a replica
+    of.
+    """
 
     leading: int = 0
     preferred: int = 0
@@ -182,9 +227,9 @@ NO_LOAD: Final = BrokerLoad()
 class MetadataDelta(Struct):
     """The difference between two images.
 
-    A topic that was deleted and created again is in both `deleted_topics`, with its old id, and `changed_topics`.
-    `changed_partitions` has the partitions of `changed_topics` that are new or different. A removed broker is in
-    `changed_brokers`.
+    A topic that was deleted and created again is in both `deleted_topics`, with its old id, and
+    `changed_topics`. `changed_partitions` has the partitions of `changed_topics` that are new or
+    different. A removed broker is in `changed_brokers`.
     """
 
     changed_topics: set[TopicName] = field(default_factory=set)

@@ -16,7 +16,8 @@ GROUP_VERSION: Final = 1  # The consumer protocol (KIP-848).
 STREAMS_VERSION_FEATURE: Final = "streams.version"
 STREAMS_VERSION: Final = 1  # The protocol of Kafka Streams (KIP-1071).
 TRANSACTION_VERSION_FEATURE: Final = "transaction.version"
-TRANSACTION_VERSION: Final = 2  # Each transaction has a producer epoch of its own (KIP-890). 1: records with tagged fields.
+# Each transaction has a producer epoch of its own (KIP-890). 1: records with tagged fields.
+TRANSACTION_VERSION: Final = 2
 
 SHARE_VERSION_FEATURE: Final = "share.version"
 SHARE_VERSION: Final = 2  # Dead letters of share groups (KIP-1191). 1: share groups (KIP-932).
@@ -27,12 +28,17 @@ MIN_ISR_CONFIG: Final = "min.insync.replicas"  # Which replicas may lead depends
 
 # Only in the registrations of brokers, to tell the controller about them. They never get a level.
 LOG_REPORTS_FEATURE: Final = "raftlog.log.reports"  # It reports where its logs end.
-RESIGNS_FEATURE: Final = "raftlog.resigns"  # Once it is unfenced, `want_fence` means that its disk hangs.
-REPAIR_FEATURE: Final = "raftlog.repair"  # It checks its replicas for others, and sends them intact batches.
-CASELESS_FEATURE: Final = "raftlog.caseless.disk"  # One of its disks ignores the case of file names.
-ARCHIVE_FEATURE: Final = "raftlog.archive"  # It has an archive. A controller that names it knows the rules for tiered topics.
+# Once it is unfenced, `want_fence` means that its disk hangs.
+RESIGNS_FEATURE: Final = "raftlog.resigns"
+# It checks its replicas for others, and sends them intact batches.
+REPAIR_FEATURE: Final = "raftlog.repair"
+# One of its disks ignores the case of file names.
+CASELESS_FEATURE: Final = "raftlog.caseless.disk"
+# It has an archive. A controller that names it knows the rules for tiered topics.
+ARCHIVE_FEATURE: Final = "raftlog.archive"
 MOMENTS_FEATURE: Final = "raftlog.archive.moments"  # It records moments, and keeps what they need.
-TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"  # It has `log.remote.storage.enable`.
+# It has `log.remote.storage.enable`.
+TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"
 MACHINE_FEATURE_PREFIX: Final = "raftlog.machine."  # The value of `broker.machine` follows.
 
 # The levels in the response to ApiVersions, and those to which a cluster can be brought.
@@ -46,7 +52,8 @@ SUPPORTED_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
 }
 
 
-# The levels of the first release, whose controllers do not register. Those that are brokers, too, register as such.
+# The levels of the first release, whose controllers do not register. Those that are brokers, too,
+# register as such.
 UNREGISTERED_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
     r.METADATA_VERSION_FEATURE: (19, 25),
     GROUP_VERSION_FEATURE: (0, 1),
@@ -59,11 +66,15 @@ def check_level(record: r.FeatureLevelRecord) -> None:
     low, high = {**SUPPORTED_FEATURES, KRAFT_VERSION_FEATURE: (0, 1)}.get(record.name, (0, 0))
     if record.feature_level and not low <= record.feature_level <= high:
         supported = f"supports {low} to {high}" if high else "does not know this feature"
-        raise r.MetadataRecordError(f"the log needs {record.name} {record.feature_level}, but this release {supported}")
+        raise r.MetadataRecordError(
+            f"the log needs {record.name} {record.feature_level}, but this release {supported}"
+        )
 
 
 def bootstrap_records() -> list[r.MetadataRecord]:
-    """Return the first records of a new cluster: its finalized features, in one metadata transaction."""
+    """Return the first records of a new cluster: its finalized features, in one metadata
+    transaction.
+    """
     return [
         r.BeginTransactionRecord(name="Bootstrap records"),
         r.FeatureLevelRecord(name=r.METADATA_VERSION_FEATURE, feature_level=r.METADATA_VERSION),

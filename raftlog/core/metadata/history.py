@@ -1,8 +1,10 @@
-"""What this node has seen in the metadata log, beyond the present state: doubtful elections, and topics that were deleted by request.
+"""What this node has seen in the metadata log, beyond the present state: doubtful elections, and
+topics that were deleted by request.
 
-Replicas need it to tell whether records that they remove may have been committed. A controller's snapshots have it in tagged fields, which
-Kafka and earlier releases skip. Their snapshots lack it, and so does that of a recovered quorum. So two nodes can know different parts of the
-history, and it does not count when images are compared.
+Replicas need it to tell whether records that they remove may have been committed. A controller's
+snapshots have it in tagged fields, which Kafka and earlier releases skip. Their snapshots lack it,
+and so does that of a recovered quorum. So two nodes can know different parts of the history, and it
+does not count when images are compared.
 """
 
 from __future__ import annotations
@@ -22,8 +24,9 @@ DELETIONS_KEPT_MIN: Final = 50_000  # Up to twice as many are kept.
 class Elections:
     """The past elections of one partition.
 
-    All elections after the leader epoch `known_since` were seen. `doubted_in` is the last one whose winner may have lacked committed
-    records. `restarted` are members of the ISR or ELR whose broker has restarted since they were in sync: their disk may have changed.
+    All elections after the leader epoch `known_since` were seen. `doubted_in` is the last one whose
+    winner may have lacked committed records. `restarted` are members of the ISR or ELR whose broker
+    has restarted since they were in sync: their disk may have changed.
     """
 
     known_since: LeaderEpoch = field(default=0, compare=False)
@@ -31,7 +34,9 @@ class Elections:
     restarted: tuple[NodeId, ...] = field(default=(), compare=False)
 
     def are_clean_after(self, epoch: LeaderEpoch) -> bool:
-        """True if each later leader certainly had all records that were committed in this leader epoch and since."""
+        """True if each later leader certainly had all records that were committed in this leader
+        epoch and since.
+        """
         return epoch >= max(self.known_since, self.doubted_in)
 
 
@@ -50,7 +55,11 @@ class Deletions:
 
     def added(self, topic_ids: Iterable[TopicId]) -> Deletions:
         newer = self.newer.changed(dict.fromkeys(topic_ids, True), ())
-        return Deletions(newer, self.older) if len(newer) < DELETIONS_KEPT_MIN else Deletions(older=newer)
+        return (
+            Deletions(newer, self.older)
+            if len(newer) < DELETIONS_KEPT_MIN
+            else Deletions(older=newer)
+        )
 
 
 NO_ELECTIONS: Final = Elections()

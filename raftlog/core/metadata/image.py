@@ -1,4 +1,6 @@
-"""The cluster's state at one offset of the metadata log. An image never changes: `replay` makes the next one.
+"""The cluster's state at one offset of the metadata log.
+
+An image never changes: `replay` makes the next one.
 
 Images share the parts that are equal, so keeping an old one is cheap.
 Source: KIP-631; Kafka's `org.apache.kafka.image`.
@@ -14,7 +16,12 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 
 from raftlog.core.metadata import records as r
-from raftlog.core.metadata.conversions import broker_record, changed_partition, controller_record, partition_record
+from raftlog.core.metadata.conversions import (
+    broker_record,
+    changed_partition,
+    controller_record,
+    partition_record,
+)
 from raftlog.core.metadata.entities import (
     EMPTY,
     NO_LOAD,
@@ -33,16 +40,29 @@ from raftlog.core.metadata.history import NO_DELETIONS, Deletions
 from raftlog.core.metadata.persistent import PersistentMap
 from raftlog.ids import NodeId, Offset, ProducerId, TopicId, TopicName, TopicPartition
 
-__all__ = ["Broker", "BrokerEndpoint", "FeatureRange", "MetadataDelta", "Partition", "Topic", "changed_partition", "partition_record"]
+__all__ = [
+    "Broker",
+    "BrokerEndpoint",
+    "FeatureRange",
+    "MetadataDelta",
+    "Partition",
+    "Topic",
+    "changed_partition",
+    "partition_record",
+]
 
 Key = TypeVar("Key")
 
 NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
-DELETIONS_PER_RECORD: Final = 16  # Snapshots are read and written in slices of so many records, so each must be small.
+# Snapshots are read and written in slices of so many records, so each must be small.
+DELETIONS_PER_RECORD: Final = 16
 
 
 class MetadataImage(Struct, frozen=True, kw_only=True):
-    """The cluster's state. `offset` is the end, exclusive, of the last applied batch, and `epoch` is that batch's epoch."""
+    """The cluster's state.
+
+    `offset` is the end, exclusive, of the last applied batch, and `epoch` is that batch's epoch.
+    """
 
     offset: Offset = 0
     epoch: int = 0
@@ -57,9 +77,11 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
     scram: Mapping[tuple[str, int], r.UserScramCredentialRecord] = EMPTY
     quotas: Mapping[QuotaEntity, Mapping[str, float]] = EMPTY
     tokens: Mapping[str, r.DelegationTokenRecord] = EMPTY
-    transaction: tuple[r.MetadataRecord, ...] | None = None  # The records of a metadata transaction that has not ended yet.
+    # The records of a metadata transaction that has not ended yet.
+    transaction: tuple[r.MetadataRecord, ...] | None = None
     acl_ids: PersistentMap[tuple[Any, ...], uuid.UUID] = NOTHING  # Computed from `acls`.
-    loads: Mapping[NodeId, BrokerLoad] = EMPTY  # Computed from `topics`, without brokers that have no replica.
+    # Computed from `topics`, without brokers that have no replica.
+    loads: Mapping[NodeId, BrokerLoad] = EMPTY
     reassigning: Mapping[TopicName, frozenset[int]] = EMPTY  # Computed from `topics`.
     deletions: Deletions = NO_DELETIONS  # As far as this node has seen them.
 
@@ -84,7 +106,9 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
         return self.configs.get((r.RESOURCE_TOPIC, name), EMPTY)
 
     def broker_configs(self, node_id: NodeId) -> Mapping[str, str]:
-        """Return the dynamic configs of a broker: its own ones, and those of all brokers for the rest."""
+        """Return the dynamic configs of a broker: its own ones, and those of all brokers for the
+        rest.
+        """
         common = self.configs.get((r.RESOURCE_BROKER, ""), EMPTY)
         own = self.configs.get((r.RESOURCE_BROKER, str(node_id)), EMPTY)
         return {**common, **own} if common and own else common or own
@@ -100,8 +124,13 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
         return self.features.get(r.METADATA_VERSION_FEATURE, r.METADATA_VERSION)
 
     def snapshot_records(self, *, with_history: bool = False) -> Iterator[r.MetadataRecord]:
-        """Yield the records that create this image from an empty one. Without the history, equal images yield equal records."""
-        for name in sorted(self.features, key=lambda name: (name != r.METADATA_VERSION_FEATURE, name)):
+        """Yield the records that create this image from an empty one.
+
+        Without the history, equal images yield equal records.
+        """
+        for name in sorted(
+            self.features, key=lambda name: (name != r.METADATA_VERSION_FEATURE, name)
+        ):
             yield r.FeatureLevelRecord(name=name, feature_level=self.features[name])
         for _, controller in sorted(self.controllers.items()):
             yield controller_record(controller)
@@ -111,10 +140,17 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
             topic = self.topics[name]
             yield r.TopicRecord(name=name, topic_id=topic.topic_id)
             for partition_id in sorted(topic.partitions):
-                yield partition_record(topic.topic_id, partition_id, topic.partitions[partition_id], with_history=with_history)
+                yield partition_record(
+                    topic.topic_id,
+                    partition_id,
+                    topic.partitions[partition_id],
+                    with_history=with_history,
+                )
         for (kind, resource), values in sorted(self.configs.items()):
             for name, value in sorted(values.items()):
-                yield r.ConfigRecord(resource_type=kind, resource_name=resource, name=name, value=value)
+                yield r.ConfigRecord(
+                    resource_type=kind, resource_name=resource, name=name, value=value
+                )
         yield from self._access_snapshot()
         if self.producer_ids is not None:
             yield self.producer_ids
@@ -129,7 +165,9 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
         for acl_id in self.acls.ordered():
             yield self.acls[acl_id]
         for entity in sorted(self.quotas, key=repr):
-            parts = tuple(r.QuotaEntity(entity_type=kind, entity_name=name) for kind, name in entity)
+            parts = tuple(
+                r.QuotaEntity(entity_type=kind, entity_name=name) for kind, name in entity
+            )
             for key, value in sorted(self.quotas[entity].items()):
                 yield r.ClientQuotaRecord(entity=parts, key=key, value=value, remove=False)
         for _, token in sorted(self.tokens.items()):
@@ -146,8 +184,16 @@ def difference(old: MetadataImage, new: MetadataImage) -> MetadataDelta:
             delta.changed_partitions[name] = set(topic.partitions)
         elif before is not topic and before.partitions != topic.partitions:
             delta.changed_topics.add(name)
-            delta.changed_partitions[name] = {p for p, partition in topic.partitions.items() if before.partitions.get(p) != partition}
-    delta.deleted_topics = {topic_id: name for topic_id, name in old.topic_names.items() if topic_id not in new.topic_names}
+            delta.changed_partitions[name] = {
+                p
+                for p, partition in topic.partitions.items()
+                if before.partitions.get(p) != partition
+            }
+    delta.deleted_topics = {
+        topic_id: name
+        for topic_id, name in old.topic_names.items()
+        if topic_id not in new.topic_names
+    }
     delta.changed_brokers = _changed_keys(old.brokers, new.brokers)
     delta.changed_configs = _changed_keys(old.configs, new.configs)
     delta.changed_features = _changed_keys(old.features, new.features)

@@ -1,4 +1,6 @@
-"""The lines that a change of the metadata puts into the log: new and deleted topics, and partitions with another leader or ISR."""
+"""The lines that a change of the metadata puts into the log: new and deleted topics, and partitions
+with another leader or ISR.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +18,14 @@ PARTITIONS_READ_MAX: Final = 1_000  # More would hold the event loop.
 def log_lines(before: MetadataImage, after: MetadataImage, delta: MetadataDelta) -> Iterator[str]:
     """Return a line for each kind of change."""
     deleted = set(delta.deleted_topics.values())
-    created = {name for name in delta.changed_topics if name not in before.topics or name in deleted}
+    created = {
+        name for name in delta.changed_topics if name not in before.topics or name in deleted
+    }
     if created:
-        shown = [f"{name} ({len(after.topics[name].partitions)} partitions)" for name in sorted(created)[:NAMED_MAX]]
+        shown = [
+            f"{name} ({len(after.topics[name].partitions)} partitions)"
+            for name in sorted(created)[:NAMED_MAX]
+        ]
         yield f"created {_listed('topic', shown, len(created))}"
     if delta.deleted_topics:
         yield f"deleted {_listed('topic', sorted(deleted)[:NAMED_MAX], len(delta.deleted_topics))}"
@@ -32,14 +39,19 @@ def log_lines(before: MetadataImage, after: MetadataImage, delta: MetadataDelta)
                 yield f"more than {PARTITIONS_READ_MAX} partitions have changed"
                 return
             former = before.topics[topic].partitions.get(number)
-            line = None if former is None else _changed(former, after.topics[topic].partitions[number])
+            line = (
+                None if former is None else _changed(former, after.topics[topic].partitions[number])
+            )
             if line is not None:
                 lines.append((f"{topic}-{number}", line))
     if len(lines) <= NAMED_MAX:
         yield from (f"{name}: {line}" for name, line in sorted(lines))
     else:
         led = sum(line.startswith("leader") for _, line in lines)
-        yield f"{len(lines)} partitions have changed: {led} have another leader, {len(lines) - led} only another ISR"
+        yield (
+            f"{len(lines)} partitions have changed: {led} have another leader, "
+            f"{len(lines) - led} only another ISR"
+        )
 
 
 def _changed(before: Partition, after: Partition) -> str | None:

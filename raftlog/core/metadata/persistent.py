@@ -1,7 +1,8 @@
 """An immutable mapping. A changed copy shares most of its content with the original.
 
-The keys are in a fixed number of dictionaries, and a change copies only the dictionaries that it concerns. With 100,000 keys, one
-change copies about 400 of them. A lookup needs one more hash than in a dict.
+The keys are in a fixed number of dictionaries, and a change copies only the dictionaries that it
+concerns. With 100,000 keys, one change copies about 400 of them. A lookup needs one more hash than
+in a dict.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ SHARDS: Final = 256
 
 
 def _shard_of(key: Any) -> int:
-    # Not hash(): for a string it differs from process to process, but the order of iteration must be the same.
+    # Not hash(): for a string it differs from process to process, but the order of iteration must
+    # be the same.
     if type(key) is str:
         return zlib.crc32(key.encode()) % SHARDS
     return hash(key) % SHARDS
@@ -40,7 +42,9 @@ class PersistentMap(Mapping[Key, Value]):
             changed = self.changed(items)
             self._shards, self._count = changed._shards, changed._count
 
-    def changed(self, updates: Mapping[Key, Value], removals: Iterable[Key] = ()) -> PersistentMap[Key, Value]:
+    def changed(
+        self, updates: Mapping[Key, Value], removals: Iterable[Key] = ()
+    ) -> PersistentMap[Key, Value]:
         """Return a copy without the keys in `removals`, if they exist, and then with `updates`."""
         shards = list(self._shards)
         copied: set[int] = set()
@@ -78,7 +82,10 @@ class PersistentMap(Mapping[Key, Value]):
         return chain.from_iterable(filter(None, self._shards))
 
     def ordered(self) -> Iterator[Key]:
-        """Yield the keys in an order that does not depend on their history. They are sorted in small parts, one after the other."""
+        """Yield the keys in an order that does not depend on their history.
+
+        They are sorted in small parts, one after the other.
+        """
         for shard in self._shards:
             yield from sorted(shard)
 

@@ -1,9 +1,11 @@
-"""KRaft's metadata records, one class per record type, and their framing in the values of the metadata log.
+"""KRaft's metadata records, one class per record type, and their framing in the values of the
+metadata log.
 
-A value is: unsigned varint frame version (1), varint record type, varint version, body. Bytes left over are an error.
-Each class has the fields of all its versions. Records are written in the highest version that the finalized
-metadata.version allows, and every version is read.
-Source: Kafka's `metadata/src/main/resources/common/metadata/*.json`, MetadataVersion.java; KIP-631, 746, 841, 858, 919, 966, 1066.
+A value is: unsigned varint frame version (1), varint record type, varint version, body. Bytes left
+over are an error. Each class has the fields of all its versions. Records are written in the highest
+version that the finalized metadata.version allows, and every version is read.
+Source: Kafka's `metadata/src/main/resources/common/metadata/*.json`, MetadataVersion.java; KIP-631,
+746, 841, 858, 919, 966, 1066.
 """
 
 from __future__ import annotations
@@ -16,22 +18,45 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from raftlog.errors import RaftlogError
-from raftlog.protocol.declarations import Bool, Bytes, Float64, Int8, Int16, Int32, Int64, Layout, String, Uint16, Uuid, Versions
+from raftlog.protocol.declarations import (
+    Bool,
+    Bytes,
+    Float64,
+    Int8,
+    Int16,
+    Int32,
+    Int64,
+    Layout,
+    String,
+    Uint16,
+    Uuid,
+    Versions,
+)
 from raftlog.protocol.primitives import INT32, UNREADABLE, read_uvarint
 
 FRAME_VERSION: Final = 1
 METADATA_VERSION_FEATURE: Final = "metadata.version"
 METADATA_VERSION: Final = 33  # Kafka 4.4-IV2.
-METADATA_VERSION_MIN: Final = 19  # Kafka 3.7-IV4: directories, controller registrations, transactions.
+# Kafka 3.7-IV4: directories, controller registrations, transactions.
+METADATA_VERSION_MIN: Final = 19
 ELR_METADATA_VERSION: Final = 23  # Kafka 4.0-IV1: partitions may name eligible leader replicas.
-CORDONED_METADATA_VERSION: Final = 30  # Kafka 4.3-IV0: brokers may have directories that get no new replicas.
+# Kafka 4.3-IV0: brokers may have directories that get no new replicas.
+CORDONED_METADATA_VERSION: Final = 30
 CIDR_METADATA_VERSION: Final = 32  # Kafka 4.4-IV1: the host of an ACL may be a network.
 UNREGISTER_METADATA_VERSION: Final = 33  # Kafka 4.4-IV2: controllers can be unregistered.
 # The levels above the minimum that changed the records of the log, or what they mean.
-RECORDS_CHANGED_AT: Final = (ELR_METADATA_VERSION, CORDONED_METADATA_VERSION, CIDR_METADATA_VERSION, UNREGISTER_METADATA_VERSION)
+RECORDS_CHANGED_AT: Final = (
+    ELR_METADATA_VERSION,
+    CORDONED_METADATA_VERSION,
+    CIDR_METADATA_VERSION,
+    UNREGISTER_METADATA_VERSION,
+)
 
-HISTORY_TAG: Final = 16001  # It tags version 1 of raftlog's own fields in snapshots. Another version gets another tag. See history.py.
-PATTERNS_KEPT_MAX: Final = 512  # Records of partitions that are kept without their partition id, decoded and encoded.
+# It tags version 1 of raftlog's own fields in snapshots. Another version gets another tag. See
+# history.py.
+HISTORY_TAG: Final = 16001
+# Records of partitions that are kept without their partition id, decoded and encoded.
+PATTERNS_KEPT_MAX: Final = 512
 
 NO_LEADER_CHANGE: Final = -2
 RECOVERED: Final = 0
@@ -45,7 +70,10 @@ RESOURCE_GROUP: Final = 32
 
 
 class MetadataRecordError(RaftlogError):
-    """A metadata record is damaged, or of a type or version that this release does not know. The log cannot be read further."""
+    """A metadata record is damaged, or of a type or version that this release does not know.
+
+    The log cannot be read further.
+    """
 
 
 class MetadataRecord(Struct, frozen=True):
@@ -145,7 +173,10 @@ class PartitionRecord(MetadataRecord, frozen=True, kw_only=True):
 
 @_record(4)
 class ConfigRecord(MetadataRecord, frozen=True, kw_only=True):
-    """One config of one resource. A null value removes it. An empty broker name means all brokers."""
+    """One config of one resource.
+
+    A null value removes it. An empty broker name means all brokers.
+    """
 
     resource_type: Int8
     resource_name: String
@@ -155,7 +186,9 @@ class ConfigRecord(MetadataRecord, frozen=True, kw_only=True):
 
 @_record(5, 2)
 class PartitionChangeRecord(MetadataRecord, frozen=True, kw_only=True):
-    """The changes of a partition. Unchanged fields are None (`leader`: -2, `leader_recovery_state`: -1).
+    """The changes of a partition.
+
+    Unchanged fields are None (`leader`: -2, `leader_recovery_state`: -1).
 
     It adds 1 to the partition epoch. If `leader` is given, it adds 1 to the leader epoch too.
     """
@@ -226,7 +259,10 @@ class FeatureLevelRecord(MetadataRecord, frozen=True, kw_only=True):
 
 
 class QuotaEntity(Struct, frozen=True, kw_only=True):
-    """One part of the entity of a quota, such as ("user", "alice"). A null name means the default."""
+    """One part of the entity of a quota, such as ("user", "alice").
+
+    A null name means the default.
+    """
 
     entity_type: String
     entity_name: String | None
@@ -251,7 +287,10 @@ class ProducerIdsRecord(MetadataRecord, frozen=True, kw_only=True):
 
 @_record(17, 3)
 class BrokerRegistrationChangeRecord(MetadataRecord, frozen=True, kw_only=True):
-    """`fenced` is 1 to fence the broker, -1 to unfence it. `in_controlled_shutdown` is 1 when that begins. 0 changes nothing."""
+    """`fenced` is 1 to fence the broker, -1 to unfence it.
+
+    `in_controlled_shutdown` is 1 when that begins. 0 changes nothing.
+    """
 
     broker_id: Int32
     broker_epoch: Int64
@@ -280,7 +319,10 @@ class RemoveAccessControlEntryRecord(MetadataRecord, frozen=True, kw_only=True):
 
 @_record(20)
 class NoOpRecord(MetadataRecord, frozen=True, kw_only=True):
-    """Changes nothing but the end of the log. In a snapshot, it names topics that were deleted by request."""
+    """Changes nothing but the end of the log.
+
+    In a snapshot, it names topics that were deleted by request.
+    """
 
     deleted_topics: Annotated[tuple[Uuid, ...], Versions(tag=HISTORY_TAG)] = ()
 
@@ -300,7 +342,10 @@ class RemoveUserScramCredentialRecord(MetadataRecord, frozen=True, kw_only=True)
 
 @_record(23)
 class BeginTransactionRecord(MetadataRecord, frozen=True, kw_only=True):
-    """The records up to EndTransactionRecord take effect together. After AbortTransactionRecord they have no effect (KIP-868)."""
+    """The records up to EndTransactionRecord take effect together.
+
+    After AbortTransactionRecord they have no effect (KIP-868).
+    """
 
     name: Annotated[String | None, Versions(tag=0)] = None
 
@@ -343,7 +388,8 @@ class UnregisterControllerRecord(MetadataRecord, frozen=True, kw_only=True):
     controller_id: Int32
 
 
-# The levels of metadata.version that brought the newest versions of record types. None has got two since METADATA_VERSION_MIN.
+# The levels of metadata.version that brought the newest versions of record types. None has got two
+# since METADATA_VERSION_MIN.
 _NEWEST_VERSION_SINCE: Final[Mapping[type[MetadataRecord], int]] = {
     PartitionRecord: ELR_METADATA_VERSION,
     PartitionChangeRecord: ELR_METADATA_VERSION,
@@ -389,18 +435,26 @@ def _decode(value: bytes) -> MetadataRecord:
     try:
         frame_version, position = read_uvarint(value, 0)
         if frame_version != FRAME_VERSION:
-            raise MetadataRecordError(f"metadata record has frame version {frame_version}, not {FRAME_VERSION}")
+            raise MetadataRecordError(
+                f"metadata record has frame version {frame_version}, not {FRAME_VERSION}"
+            )
         api_key, position = read_uvarint(value, position)
         version, position = read_uvarint(value, position)
         cls = TYPES.get(api_key)
         if cls is None:
-            raise MetadataRecordError(f"unknown metadata record type {api_key}: the log was written by a newer release")
+            raise MetadataRecordError(
+                f"unknown metadata record type {api_key}: the log was written by a newer release"
+            )
         if version > cls.version_max:
-            raise MetadataRecordError(f"{cls.__name__} version {version} is unknown: the highest is {cls.version_max}")
+            raise MetadataRecordError(
+                f"{cls.__name__} version {version} is unknown: the highest is {cls.version_max}"
+            )
         record: Any
         record, position = _LAYOUTS[api_key, version].read(value, position)
     except UNREADABLE as error:
-        raise MetadataRecordError(f"malformed metadata record {value[:32].hex()}: {error}") from error
+        raise MetadataRecordError(
+            f"malformed metadata record {value[:32].hex()}: {error}"
+        ) from error
     if position != len(value):
         raise MetadataRecordError(f"{cls.__name__} has {len(value) - position} bytes too many")
     assert isinstance(record, MetadataRecord)
@@ -408,13 +462,20 @@ def _decode(value: bytes) -> MetadataRecord:
 
 
 _LAYOUTS: Final[Mapping[tuple[int, int], Layout[Any]]] = {
-    (api_key, version): Layout(cls, version) for api_key, cls in TYPES.items() for version in range(cls.version_max + 1)
+    (api_key, version): Layout(cls, version)
+    for api_key, cls in TYPES.items()
+    for version in range(cls.version_max + 1)
 }
 
-# When a broker leaves or returns, thousands of records differ only in their first field, the partition id. To copy one takes a tenth of the
-# time that it takes to decode it, and the partitions share their tuples then.
+# When a broker leaves or returns, thousands of records differ only in their first field, the
+# partition id. To copy one takes a tenth of the time that it takes to decode it, and the partitions
+# share their tuples then.
 _OF_PARTITION: Final = (PartitionRecord, PartitionChangeRecord)
-_PARTITION_FRAMES: Final = frozenset(bytes((FRAME_VERSION, cls.api_key, version)) for cls in _OF_PARTITION for version in range(cls.version_max + 1))
+_PARTITION_FRAMES: Final = frozenset(
+    bytes((FRAME_VERSION, cls.api_key, version))
+    for cls in _OF_PARTITION
+    for version in range(cls.version_max + 1)
+)
 _ID_START: Final = 3
 _ID_END: Final = _ID_START + INT32.size
 _NO_ID: Final = INT32.pack(0)

@@ -13,8 +13,24 @@ from msgspec.structs import replace
 
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.acls import acl_key
-from raftlog.core.metadata.conversions import changed_partition, elections_after, endpoints_of, features_of, first_elections
-from raftlog.core.metadata.entities import EMPTY, NO_LOAD, Broker, BrokerLoad, ControllerRegistration, MetadataDelta, Partition, Topic, quota_entity
+from raftlog.core.metadata.conversions import (
+    changed_partition,
+    elections_after,
+    endpoints_of,
+    features_of,
+    first_elections,
+)
+from raftlog.core.metadata.entities import (
+    EMPTY,
+    NO_LOAD,
+    Broker,
+    BrokerLoad,
+    ControllerRegistration,
+    MetadataDelta,
+    Partition,
+    Topic,
+    quota_entity,
+)
 from raftlog.core.metadata.features import LOG_REPORTS_FEATURE, check_level
 from raftlog.core.metadata.history import Elections
 from raftlog.core.metadata.image import MetadataImage
@@ -22,15 +38,19 @@ from raftlog.core.metadata.records import MetadataRecordError
 from raftlog.ids import DIRECTORY_MIGRATING, BrokerEpoch, NodeId, Offset, TopicId, TopicName
 
 STEPS_PER_SLICE: Final = 100  # Take 1 to 2 ms.
-LOOKS_PER_SLICE: Final = 10_000  # Partitions that are searched for the replicas of a broker that has restarted.
+# Partitions that are searched for the replicas of a broker that has restarted.
+LOOKS_PER_SLICE: Final = 10_000
 LOOKS_PER_REPLICA: Final = 20  # A replica that is found takes as long as so many looks.
 
 
-def apply_batch(image: MetadataImage, records: Iterable[r.MetadataRecord], *, offset: Offset, epoch: int) -> tuple[MetadataImage, MetadataDelta]:
-    """Return the image after a committed batch that ends at `offset`, exclusive, and what the batch has changed.
+def apply_batch(
+    image: MetadataImage, records: Iterable[r.MetadataRecord], *, offset: Offset, epoch: int
+) -> tuple[MetadataImage, MetadataDelta]:
+    """Return the image after a committed batch that ends at `offset`, exclusive, and what the batch
+    has changed.
 
-    The records of a metadata transaction take effect with the batch that ends it. Raises MetadataRecordError for a record that
-    contradicts the image: the log is damaged.
+    The records of a metadata transaction take effect with the batch that ends it. Raises
+    MetadataRecordError for a record that contradicts the image: the log is damaged.
     """
     replay = Replay(image)
     for record in records:
@@ -48,7 +68,10 @@ def apply_in_slices(
 
 
 class Replay:
-    """The changes of one batch. Mappings of the image are copied at the first change, topics one by one."""
+    """The changes of one batch.
+
+    Mappings of the image are copied at the first change, topics one by one.
+    """
 
     def __init__(self, image: MetadataImage) -> None:
         self.delta = MetadataDelta()
@@ -67,10 +90,19 @@ class Replay:
     def image(self, *, offset: Offset, epoch: int) -> MetadataImage:
         transaction = None if self._transaction is None else tuple(self._transaction)
         changes = self._maps | self._settled()
-        return replace(self._image, offset=offset, epoch=epoch, producer_ids=self._producer_ids, transaction=transaction, **changes)
+        return replace(
+            self._image,
+            offset=offset,
+            epoch=epoch,
+            producer_ids=self._producer_ids,
+            transaction=transaction,
+            **changes,
+        )
 
     def _settled(self) -> dict[str, Any]:
-        """Return the fields of the image that have the topics and ACLs changed so far, and begin to collect again."""
+        """Return the fields of the image that have the topics and ACLs changed so far, and begin to
+        collect again.
+        """
         image = self._image
         changes: dict[str, Any] = {}
         if self._topics or self._removed_topics:
@@ -80,14 +112,18 @@ class Replay:
             self._topics, self._partitions, self._removed_topics = {}, {}, set()
         if self._names or self._removed_ids:
             changes["topic_names"] = image.topic_names.changed(self._names, self._removed_ids)
-            changes["deletions"] = image.deletions.added(self._removed_ids) if self._removed_ids else image.deletions
+            changes["deletions"] = (
+                image.deletions.added(self._removed_ids) if self._removed_ids else image.deletions
+            )
             self._names, self._removed_ids = {}, set()
         if self._acls:
             before = [acl for acl_id in self._acls if (acl := image.acls.get(acl_id)) is not None]
             after = {acl_id: acl for acl_id, acl in self._acls.items() if acl is not None}
             changes["acls"] = image.acls.changed(after, self._acls)
             ids = {acl_key(acl, acl.pattern_type): acl_id for acl_id, acl in after.items()}
-            changes["acl_ids"] = image.acl_ids.changed(ids, [acl_key(acl, acl.pattern_type) for acl in before])
+            changes["acl_ids"] = image.acl_ids.changed(
+                ids, [acl_key(acl, acl.pattern_type) for acl in before]
+            )
             self._acls = {}
         if self._load_changes:
             changes["loads"] = self._loads()
@@ -98,7 +134,9 @@ class Replay:
         loads = dict(self._image.loads)
         for node_id, (leading, preferred, replicas) in self._load_changes.items():
             before = loads.get(node_id, NO_LOAD)
-            after = BrokerLoad(before.leading + leading, before.preferred + preferred, before.replicas + replicas)
+            after = BrokerLoad(
+                before.leading + leading, before.preferred + preferred, before.replicas + replicas
+            )
             if after == NO_LOAD:
                 loads.pop(node_id, None)
             else:
@@ -119,7 +157,9 @@ class Replay:
 
     def _note_reassignment(self, name: TopicName, partition_id: int, *, reassigning: bool) -> None:
         """Add a partition to the index of current reassignments, or remove it."""
-        present: frozenset[int] = self._maps.get("reassigning", self._image.reassigning).get(name, frozenset())
+        present: frozenset[int] = self._maps.get("reassigning", self._image.reassigning).get(
+            name, frozenset()
+        )
         if reassigning == (partition_id in present):
             return
         ongoing = present | {partition_id} if reassigning else present - {partition_id}
@@ -136,7 +176,10 @@ class Replay:
             self._apply(each)
 
     def add_in_slices(self, records: Iterable[r.MetadataRecord]) -> Iterator[None]:
-        """Add records, and yield after each STEPS_PER_SLICE of them. The end of a metadata transaction applies many."""
+        """Add records, and yield after each STEPS_PER_SLICE of them.
+
+        The end of a metadata transaction applies many.
+        """
         steps = 0
         for record in records:
             for each in self._in_force(record) or (None,):
@@ -146,11 +189,14 @@ class Replay:
                     self._apply(each)
                 steps += 1
                 if steps % STEPS_PER_SLICE == 0:
-                    self._image = replace(self._image, **self._settled())  # Otherwise `image` would do this work for all records at once.
+                    # Otherwise `image` would do this work for all records at once.
+                    self._image = replace(self._image, **self._settled())
                     yield
 
     def _in_force(self, record: r.MetadataRecord) -> Sequence[r.MetadataRecord]:
-        """Return the records that take effect with this one: itself, or those of the metadata transaction that it ends."""
+        """Return the records that take effect with this one: itself, or those of the metadata
+        transaction that it ends.
+        """
         if isinstance(record, r.BeginTransactionRecord):
             if self._transaction is not None:
                 raise MetadataRecordError("a metadata transaction begins inside another")
@@ -192,12 +238,19 @@ class Replay:
         self.delta.changed_brokers.add(record.broker_id)
 
     def _note_restart(self, record: r.RegisterBrokerRecord) -> Iterator[None]:
-        """Mark the replicas of a new process that the controller still takes for complete, in slices. This is no change for `delta`."""
+        """Mark the replicas of a new process that the controller still takes for complete, in
+        slices.
+
+        This is no change for `delta`.
+        """
         node_id, former = record.broker_id, self._map("brokers").get(record.broker_id)
         self._image = replace(self._image, **self._settled())
-        if (former is not None and former.epoch == record.broker_epoch) or not self._image.load(node_id).replicas:
+        if (former is not None and former.epoch == record.broker_epoch) or not self._image.load(
+            node_id
+        ).replicas:
             return
-        # Only a clean stop keeps a replica in the ELR. A broker with this feature claims one only if its logs are as it has left them.
+        # Only a clean stop keeps a replica in the ELR. A broker with this feature claims one only
+        # if its logs are as it has left them.
         checks_logs = any(feature.name == LOG_REPORTS_FEATURE for feature in record.features)
         looks = 0
         for name, topic in self._image.topics.items():
@@ -205,9 +258,13 @@ class Replay:
             looks += len(topic.partitions)
             for partition_id, partition in hosted:
                 past = partition.elections
-                is_unproven = node_id in partition.isr or (node_id in partition.elr and not checks_logs and len(partition.replicas) > 1)
+                is_unproven = node_id in partition.isr or (
+                    node_id in partition.elr and not checks_logs and len(partition.replicas) > 1
+                )
                 if is_unproven and node_id not in past.restarted:
-                    elections = Elections(past.known_since, past.doubted_in, (*past.restarted, node_id))
+                    elections = Elections(
+                        past.known_since, past.doubted_in, (*past.restarted, node_id)
+                    )
                     self._writable(name)[partition_id] = replace(partition, elections=elections)
                 looks += LOOKS_PER_REPLICA
                 if looks >= LOOKS_PER_SLICE:
@@ -227,22 +284,36 @@ class Replay:
         self._map("brokers")[record.broker_id] = replace(
             broker,
             fenced=broker.fenced if record.fenced == 0 else record.fenced > 0,
-            in_controlled_shutdown=broker.in_controlled_shutdown or record.in_controlled_shutdown > 0,
+            in_controlled_shutdown=broker.in_controlled_shutdown
+            or record.in_controlled_shutdown > 0,
             directories=record.log_dirs or broker.directories,
-            cordoned=broker.cordoned if record.cordoned_log_dirs is None else record.cordoned_log_dirs,
+            cordoned=broker.cordoned
+            if record.cordoned_log_dirs is None
+            else record.cordoned_log_dirs,
         )
         self.delta.changed_brokers.add(record.broker_id)
 
     def _fence_broker(self, record: r.FenceBrokerRecord) -> None:
-        self._change_broker(r.BrokerRegistrationChangeRecord(broker_id=record.id, broker_epoch=record.epoch, fenced=1))
+        self._change_broker(
+            r.BrokerRegistrationChangeRecord(
+                broker_id=record.id, broker_epoch=record.epoch, fenced=1
+            )
+        )
 
     def _unfence_broker(self, record: r.UnfenceBrokerRecord) -> None:
-        self._change_broker(r.BrokerRegistrationChangeRecord(broker_id=record.id, broker_epoch=record.epoch, fenced=-1))
+        self._change_broker(
+            r.BrokerRegistrationChangeRecord(
+                broker_id=record.id, broker_epoch=record.epoch, fenced=-1
+            )
+        )
 
     def _broker(self, node_id: NodeId, epoch: BrokerEpoch) -> Broker:
         broker: Broker | None = self._map("brokers").get(node_id)
         if broker is None or broker.epoch != epoch:
-            raise MetadataRecordError(f"a record is for broker {node_id} with epoch {epoch}, but its epoch is {broker and broker.epoch}")
+            raise MetadataRecordError(
+                f"a record is for broker {node_id} with epoch {epoch}, "
+                f"but its epoch is {broker and broker.epoch}"
+            )
         return broker
 
     def _register_controller(self, record: r.RegisterControllerRecord) -> None:
@@ -290,7 +361,9 @@ class Replay:
 
     def _recall_deletions(self, record: r.NoOpRecord) -> None:
         if record.deleted_topics:
-            self._image = replace(self._image, deletions=self._image.deletions.added(record.deleted_topics))
+            self._image = replace(
+                self._image, deletions=self._image.deletions.added(record.deleted_topics)
+            )
 
     def _set_partition(self, record: r.PartitionRecord) -> None:
         partitions = self._changing(record.topic_id, record.partition_id)
@@ -312,13 +385,18 @@ class Replay:
         )
         partitions[record.partition_id] = partition
         self._weigh(partition, 1)
-        self._note_reassignment(self._name(record.topic_id), record.partition_id, reassigning=partition.reassigning)
+        self._note_reassignment(
+            self._name(record.topic_id), record.partition_id, reassigning=partition.reassigning
+        )
 
     def _change_partition(self, record: r.PartitionChangeRecord) -> None:
         partitions = self._changing(record.topic_id, record.partition_id)
         before = partitions.get(record.partition_id)
         if before is None:
-            raise MetadataRecordError(f"a record changes partition {record.partition_id} of topic {record.topic_id}, which does not exist")
+            raise MetadataRecordError(
+                f"a record changes partition {record.partition_id} of topic {record.topic_id}, "
+                "which does not exist"
+            )
         after = changed_partition(before, record)
         elections = elections_after(before, after)
         if elections is not after.elections:
@@ -328,16 +406,27 @@ class Replay:
             self._weigh(before, -1)
             self._weigh(after, 1)
         if before.reassigning or after.reassigning:
-            self._note_reassignment(self._name(record.topic_id), record.partition_id, reassigning=after.reassigning)
+            self._note_reassignment(
+                self._name(record.topic_id), record.partition_id, reassigning=after.reassigning
+            )
 
     def _clear_elr(self, record: r.ClearElrRecord) -> None:
-        names = [record.topic_name] if record.topic_name else [*self._image.topics.keys(), *self._topics]
+        names = (
+            [record.topic_name]
+            if record.topic_name
+            else [*self._image.topics.keys(), *self._topics]
+        )
         for name in dict.fromkeys(names):
             topic = self._topic(name)
-            for partition_id, partition in ({} if topic is None else dict(self._partitions.get(name, topic.partitions))).items():
+            for partition_id, partition in (
+                {} if topic is None else dict(self._partitions.get(name, topic.partitions))
+            ).items():
                 if topic is not None and (partition.elr or partition.last_known_elr):
                     change = r.PartitionChangeRecord(
-                        partition_id=partition_id, topic_id=topic.topic_id, eligible_leader_replicas=(), last_known_elr=()
+                        partition_id=partition_id,
+                        topic_id=topic.topic_id,
+                        eligible_leader_replicas=(),
+                        last_known_elr=(),
                     )
                     self._change_partition(change)
 

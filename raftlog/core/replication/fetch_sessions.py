@@ -1,7 +1,8 @@
 """Incremental fetch sessions: requests and responses contain only the partitions that have changed.
 
-A session has all partitions of its client, and the offsets that were last sent for each. Partitions that may have news are
-`stale`. Only these are read for the next response, at most PARTITIONS_PER_FETCH_MAX. Source: KIP-227, KIP-516.
+A session has all partitions of its client, and the offsets that were last sent for each. Partitions
+that may have news are `stale`. Only these are read for the next response, at most
+PARTITIONS_PER_FETCH_MAX. Source: KIP-227, KIP-516.
 """
 
 from __future__ import annotations
@@ -10,16 +11,23 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
 from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
-from raftlog.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch
+from raftlog.errors import (
+    FetchSessionIdNotFound,
+    FetchSessionTopicIdError,
+    InvalidFetchSessionEpoch,
+)
 from raftlog.ids import Offset, TopicId, TopicName
 
 NO_SESSION: Final = 0
 INITIAL_EPOCH: Final = 0  # A full fetch that opens a session.
 FINAL_EPOCH: Final = -1  # A full fetch without a session.
 EPOCH_MAX: Final = 2**31 - 1
-EVICTION_MS: Final = 120_000  # A session unused for longer can be replaced by any other, a younger one only by a follower's.
+# A session unused for longer can be replaced by any other, a younger one only by a follower's.
+EVICTION_MS: Final = 120_000
 NOT_SENT: Final[Offset] = -1
-PARTITIONS_PER_FETCH_MAX: Final = 250  # Named by a follower, or read by a leader, in one turn of the event loop. They take 5 ms on either side.
+# Named by a follower, or read by a leader, in one turn of the event loop. They take 5 ms on either
+# side.
+PARTITIONS_PER_FETCH_MAX: Final = 250
 
 Key: TypeAlias = tuple[TopicName | TopicId, int]
 
@@ -37,22 +45,38 @@ Target = TypeVar("Target", bound=RequestedPartition)
 
 
 class SessionPartition(Generic[Target]):
-    """One partition of a session: the client's last request for it, and the offsets that were last sent."""
+    """One partition of a session: the client's last request for it, and the offsets that were last
+    sent.
+    """
 
     __slots__ = ("high_watermark", "is_at_end", "key", "log_start_offset", "target", "watched")
 
-    def __init__(self, key: Key, target: Target, *, high_watermark: Offset = NOT_SENT, log_start_offset: Offset = NOT_SENT) -> None:
+    def __init__(
+        self,
+        key: Key,
+        target: Target,
+        *,
+        high_watermark: Offset = NOT_SENT,
+        log_start_offset: Offset = NOT_SENT,
+    ) -> None:
         self.key = key
         self.target = target
         self.high_watermark = high_watermark
         self.log_start_offset = log_start_offset
-        self.is_at_end = False  # The follower had the whole log at its last fetch. Not used for consumers.
+        # The follower had the whole log at its last fetch. Not used for consumers.
+        self.is_at_end = False
         self.watched: Any = None  # Belongs to the caller.
 
-    def must_send(self, *, is_error: bool, has_data: bool, high_watermark: Offset, log_start_offset: Offset) -> bool:
-        """Return True if this result must be in the response, and note it as sent. `has_data`: records or a diverging epoch."""
+    def must_send(
+        self, *, is_error: bool, has_data: bool, high_watermark: Offset, log_start_offset: Offset
+    ) -> bool:
+        """Return True if this result must be in the response, and note it as sent.
+
+        `has_data`: records or a diverging epoch.
+        """
         sent = (self.high_watermark, self.log_start_offset)
-        self.high_watermark = NOT_SENT if is_error else high_watermark  # So that the first good result after an error is sent.
+        # So that the first good result after an error is sent.
+        self.high_watermark = NOT_SENT if is_error else high_watermark
         self.log_start_offset = log_start_offset
         return is_error or has_data or sent != (high_watermark, log_start_offset)
 
@@ -60,9 +84,22 @@ class SessionPartition(Generic[Target]):
 class FetchSession(Generic[Target]):
     """One session. Its next request must have `epoch`."""
 
-    __slots__ = ("by_topic_id", "created_ms", "epoch", "id", "partitions", "privileged", "size", "stale", "unsettled", "used_ms")
+    __slots__ = (
+        "by_topic_id",
+        "created_ms",
+        "epoch",
+        "id",
+        "partitions",
+        "privileged",
+        "size",
+        "stale",
+        "unsettled",
+        "used_ms",
+    )
 
-    def __init__(self, session_id: int, *, privileged: bool, by_topic_id: bool, now_ms: int) -> None:
+    def __init__(
+        self, session_id: int, *, privileged: bool, by_topic_id: bool, now_ms: int
+    ) -> None:
         """`privileged` is True for followers."""
         self.id = session_id
         self.privileged = privileged
@@ -70,14 +107,17 @@ class FetchSession(Generic[Target]):
         self.created_ms = self.used_ms = now_ms
         self.epoch = next_epoch(INITIAL_EPOCH)
         self.partitions: dict[Key, SessionPartition[Target]] = {}
-        # The partitions to read for the next response, the longest waiting first. Otherwise one partition with much data could fill
-        # all responses.
+        # The partitions to read for the next response, the longest waiting first. Otherwise one
+        # partition with much data could fill all responses.
         self.stale: dict[SessionPartition[Target], None] = {}
-        # Partitions to read as well if there is room, although nothing has changed: errors, and followers that are not in the ISR yet.
+        # Partitions to read as well if there is room, although nothing has changed: errors, and
+        # followers that are not in the ISR yet.
         self.unsettled: dict[SessionPartition[Target], None] = {}
         self.size = 0  # The number of partitions at the last use.
 
-    def update(self, asked: Iterable[Target], forgotten: Iterable[Key]) -> list[SessionPartition[Target]]:
+    def update(
+        self, asked: Iterable[Target], forgotten: Iterable[Key]
+    ) -> list[SessionPartition[Target]]:
         """Apply the changes of a request, and return the partitions that it has removed."""
         for target in asked:
             key = (target.topic, target.partition)
@@ -88,7 +128,8 @@ class FetchSession(Generic[Target]):
                 found.target = target
                 self.unsettled.pop(found, None)
                 if self.privileged:
-                    found.high_watermark = NOT_SENT  # A follower may have ignored the last response.
+                    # A follower may have ignored the last response.
+                    found.high_watermark = NOT_SENT
             self.stale[found] = None
         removed = []
         for key in forgotten:
@@ -100,19 +141,30 @@ class FetchSession(Generic[Target]):
         return removed
 
     def take_stale(self) -> list[SessionPartition[Target]]:
-        """Return the partitions to read now. If some are still stale after that, the response must not wait for news."""
+        """Return the partitions to read now.
+
+        If some are still stale after that, the response must not wait for news.
+        """
         if not self.unsettled and len(self.stale) <= PARTITIONS_PER_FETCH_MAX:  # Nearly always.
             taken = list(self.stale)
             self.stale.clear()
             return taken
-        taken = list(islice(chain(self.stale, (place for place in self.unsettled if place not in self.stale)), PARTITIONS_PER_FETCH_MAX))
+        taken = list(
+            islice(
+                chain(self.stale, (place for place in self.unsettled if place not in self.stale)),
+                PARTITIONS_PER_FETCH_MAX,
+            )
+        )
         for partition in taken:
             self.stale.pop(partition, None)
             self.unsettled.pop(partition, None)
         return taken
 
     def mark_stale(self, partition: SessionPartition[Target], *, has_news: bool = True) -> None:
-        """Read a partition again for the next response, after the others. Without `has_news` only if there is room."""
+        """Read a partition again for the next response, after the others.
+
+        Without `has_news` only if there is room.
+        """
         if self.partitions.get(partition.key) is partition:
             if has_news:
                 self.stale.pop(partition, None)
@@ -148,9 +200,14 @@ class FetchSessions(Generic[Target]):
         if session is None:
             raise FetchSessionIdNotFound(f"no fetch session {session_id}")
         if session.epoch != epoch:
-            raise InvalidFetchSessionEpoch(f"fetch session {session_id} is at epoch {session.epoch}, not {epoch}")
+            raise InvalidFetchSessionEpoch(
+                f"fetch session {session_id} is at epoch {session.epoch}, not {epoch}"
+            )
         if session.by_topic_id != by_topic_id:
-            raise FetchSessionTopicIdError(f"fetch session {session_id} has topics by {'id' if session.by_topic_id else 'name'}")
+            raise FetchSessionTopicIdError(
+                f"fetch session {session_id} has topics by "
+                f"{'id' if session.by_topic_id else 'name'}"
+            )
         return session
 
     def used(self, session: FetchSession[Target], *, now_ms: int) -> None:
@@ -162,9 +219,16 @@ class FetchSessions(Generic[Target]):
         session.epoch = next_epoch(session.epoch)
 
     def open(
-        self, partitions: Sequence[SessionPartition[Target]], *, privileged: bool, by_topic_id: bool, now_ms: int
+        self,
+        partitions: Sequence[SessionPartition[Target]],
+        *,
+        privileged: bool,
+        by_topic_id: bool,
+        now_ms: int,
     ) -> tuple[FetchSession[Target] | None, FetchSession[Target] | None]:
-        """Open a session with the partitions of a full fetch. Return it and the session that it replaces.
+        """Open a session with the partitions of a full fetch.
+
+        Return it and the session that it replaces.
 
         None if all slots are taken, and no session can be replaced.
         """
@@ -177,7 +241,9 @@ class FetchSessions(Generic[Target]):
         session_id = self._choose_id()
         while session_id in self._sessions or session_id == NO_SESSION:
             session_id = self._choose_id()
-        session: FetchSession[Target] = FetchSession(session_id, privileged=privileged, by_topic_id=by_topic_id, now_ms=now_ms)
+        session: FetchSession[Target] = FetchSession(
+            session_id, privileged=privileged, by_topic_id=by_topic_id, now_ms=now_ms
+        )
         session.partitions.update((partition.key, partition) for partition in partitions)
         session.size = len(session.partitions)
         session.mark_all_stale()
@@ -187,11 +253,14 @@ class FetchSessions(Generic[Target]):
     def close(self, session_id: int) -> FetchSession[Target] | None:
         return self._sessions.pop(session_id, None)
 
-    def _evictable(self, *, privileged: bool, size: int, now_ms: int) -> FetchSession[Target] | None:
-        """Return a session that has been unused for long, else the smallest one that is smaller than the new session.
+    def _evictable(
+        self, *, privileged: bool, size: int, now_ms: int
+    ) -> FetchSession[Target] | None:
+        """Return a session that has been unused for long, else the smallest one that is smaller
+        than the new session.
 
-        Followers' sessions are worth more than consumers'. Only they can replace a young session, and only a consumer's. This
-        takes 0.1 ms, and happens only if all slots are taken.
+        Followers' sessions are worth more than consumers'. Only they can replace a young session,
+        and only a consumer's. This takes 0.1 ms, and happens only if all slots are taken.
         """
         if not self._slots_max:
             return None
@@ -201,7 +270,16 @@ class FetchSessions(Generic[Target]):
         candidates = [
             session
             for session in self._sessions.values()
-            if session.used_ms - session.created_ms > EVICTION_MS or (privileged and not session.privileged)
+            if session.used_ms - session.created_ms > EVICTION_MS
+            or (privileged and not session.privileged)
         ]
-        least = min(candidates, key=lambda session: (session.privileged, session.size, session.id), default=None)
-        return least if least is not None and (least.privileged, least.size) < (privileged, size) else None
+        least = min(
+            candidates,
+            key=lambda session: (session.privileged, session.size, session.id),
+            default=None,
+        )
+        return (
+            least
+            if least is not None and (least.privileged, least.size) < (privileged, size)
+            else None
+        )

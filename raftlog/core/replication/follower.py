@@ -1,7 +1,9 @@
-"""The decisions of a follower: where to truncate its log, where to fetch next, and how long to wait after an error.
+"""The decisions of a follower: where to truncate its log, where to fetch next, and how long to wait
+after an error.
 
-A follower never truncates to its high watermark. That may be lower than the acknowledged records, which were lost in this way
-before KIP-101. It truncates only what differs from the leader's log. Source: KIP-101, KIP-279, KIP-595.
+A follower never truncates to its high watermark. That may be lower than the acknowledged records,
+which were lost in this way before KIP-101. It truncates only what differs from the leader's log.
+Source: KIP-101, KIP-279, KIP-595.
 """
 
 from __future__ import annotations
@@ -27,9 +29,10 @@ def truncation_offset(
 ) -> Offset:
     """Return where to truncate the log after a fetch response with a diverging epoch.
 
-    The diverging epoch is the leader's largest one that is not above the follower's last epoch, with its end offset. If the
-    follower has this epoch too, it truncates to the smaller one of the two ends. Otherwise it truncates to the end of its largest
-    epoch below, and fetches again. `end_offset_for_epoch` returns the follower's largest epoch not above the given one and its end
+    The diverging epoch is the leader's largest one that is not above the follower's last epoch,
+    with its end offset. If the follower has this epoch too, it truncates to the smaller one of the
+    two ends. Otherwise it truncates to the end of its largest epoch below, and fetches again.
+    `end_offset_for_epoch` returns the follower's largest epoch not above the given one and its end
     offset, or (-1, -1).
     """
     own_epoch, own_end_offset = end_offset_for_epoch(diverging_epoch)
@@ -53,7 +56,9 @@ class Repair(NamedTuple):
     offset: Offset
 
 
-def repair_out_of_range(*, log_end_offset: Offset, leader_start_offset: Offset, leader_end_offset: Offset) -> Repair:
+def repair_out_of_range(
+    *, log_end_offset: Offset, leader_start_offset: Offset, leader_end_offset: Offset
+) -> Repair:
     """Return what to do after OFFSET_OUT_OF_RANGE, given the range of the leader's log."""
     if leader_end_offset < log_end_offset:
         return Repair(OutOfRange.TRUNCATE, leader_end_offset)
@@ -63,7 +68,10 @@ def repair_out_of_range(*, log_end_offset: Offset, leader_start_offset: Offset, 
 
 
 def backoff_ms(failures: int, *, wait_ms_max: int) -> int:
-    """Return the pause after this many failures in a row. It doubles from BACKOFF_FIRST_MS up to `wait_ms_max`."""
+    """Return the pause after this many failures in a row.
+
+    It doubles from BACKOFF_FIRST_MS up to `wait_ms_max`.
+    """
     assert failures > 0
     return int(min(BACKOFF_FIRST_MS << min(failures - 1, 16), wait_ms_max))
 
@@ -72,7 +80,8 @@ def backoff_ms(failures: int, *, wait_ms_max: int) -> int:
 class FollowerState:
     """One leader epoch of one partition on a follower. `leader` is -1 if there is none.
 
-    Invariant: `high_watermark` is at most the log end. It moves back only if the log is truncated below it.
+    Invariant: `high_watermark` is at most the log end. It moves back only if the log is truncated
+    below it.
     """
 
     leader: NodeId
@@ -80,8 +89,13 @@ class FollowerState:
     partition_epoch: int
     high_watermark: Offset
 
-    def learn_high_watermark(self, leader_high_watermark: Offset, *, log_end_offset: Offset) -> bool:
-        """Take over the leader's high watermark after an append. A new leader's may be lower than the last one, which then stays."""
+    def learn_high_watermark(
+        self, leader_high_watermark: Offset, *, log_end_offset: Offset
+    ) -> bool:
+        """Take over the leader's high watermark after an append.
+
+        A new leader's may be lower than the last one, which then stays.
+        """
         mark = min(leader_high_watermark, log_end_offset)
         if mark <= self.high_watermark:
             return False

@@ -1,9 +1,11 @@
-"""The state of a partition on its leader: the progress of each follower, the ISR and the high watermark.
+"""The state of a partition on its leader: the progress of each follower, the ISR and the high
+watermark.
 
-There are two ISRs. The *committed* one is in the metadata log. The *maximal* one has in addition the replicas that this leader
-has asked the controller to add: the controller may have added them already. Replicas that are to be removed stay in both until
-the removal is committed. The high watermark is the smallest log end in the maximal ISR, so every possible next leader has all
-records below it. Source: KIP-497, KIP-903, KIP-966.
+There are two ISRs. The *committed* one is in the metadata log. The *maximal* one has in addition
+the replicas that this leader has asked the controller to add: the controller may have added them
+already. Replicas that are to be removed stay in both until the removal is committed. The high
+watermark is the smallest log end in the maximal ISR, so every possible next leader has all records
+below it. Source: KIP-497, KIP-903, KIP-966.
 """
 
 from __future__ import annotations
@@ -18,7 +20,16 @@ from msgspec import Struct
 from raftlog.core.log.unknown_producers import UnknownProducers
 from raftlog.core.metadata.entities import Broker, separate_copies
 from raftlog.errors import ErrorCode, FencedLeaderEpoch, NotLeaderOrFollower, UnknownLeaderEpoch
-from raftlog.ids import NO_BROKER_EPOCH, NO_LEADER_EPOCH, BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Offset, PartitionEpoch
+from raftlog.ids import (
+    NO_BROKER_EPOCH,
+    NO_LEADER_EPOCH,
+    BrokerEpoch,
+    DirectoryId,
+    LeaderEpoch,
+    NodeId,
+    Offset,
+    PartitionEpoch,
+)
 
 UNKNOWN_OFFSET: Final[Offset] = -1
 LONG_AGO_MS: Final = -(2**62)
@@ -35,7 +46,8 @@ class Progress:
     log_end_offset: Offset = UNKNOWN_OFFSET
     log_start_offset: Offset = UNKNOWN_OFFSET
     broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
-    leader_end_at_fetch: Offset = UNKNOWN_OFFSET  # The leader's log end at the time of the last fetch.
+    # The leader's log end at the time of the last fetch.
+    leader_end_at_fetch: Offset = UNKNOWN_OFFSET
     fetched_ms: int = LONG_AGO_MS
 
     def is_caught_up(self, *, leader_end_offset: Offset, now_ms: int, lag_ms_max: int) -> bool:
@@ -43,7 +55,10 @@ class Progress:
 
 
 class IsrChange(Struct, frozen=True):
-    """A new ISR that the controller is asked to commit. `isr` has the broker epoch of each member, -1 if it is not known."""
+    """A new ISR that the controller is asked to commit.
+
+    `isr` has the broker epoch of each member, -1 if it is not known.
+    """
 
     isr: tuple[tuple[NodeId, BrokerEpoch], ...]
     added: frozenset[NodeId]
@@ -60,9 +75,11 @@ class AfterRefusal(Enum):
     AWAIT_METADATA = "wait for the next metadata"
 
 
-# With these errors the change was not applied. After any other error an earlier attempt may have been applied, so the change
-# stays pending and in the maximal ISR.
-_SURELY_NOT_APPLIED: Final = frozenset({ErrorCode.operation_not_attempted, ErrorCode.ineligible_replica})
+# With these errors the change was not applied. After any other error an earlier attempt may have
+# been applied, so the change stays pending and in the maximal ISR.
+_SURELY_NOT_APPLIED: Final = frozenset(
+    {ErrorCode.operation_not_attempted, ErrorCode.ineligible_replica}
+)
 _METADATA_IS_COMING: Final = frozenset(
     {
         ErrorCode.unknown_topic_or_partition,
@@ -76,19 +93,24 @@ _METADATA_IS_COMING: Final = frozenset(
 
 
 def check_leader_epoch(requested: LeaderEpoch, current: LeaderEpoch) -> None:
-    """Raises FencedLeaderEpoch for an older epoch, UnknownLeaderEpoch for a newer one. -1 is not checked. Source: KIP-320."""
+    """Raises FencedLeaderEpoch for an older epoch, UnknownLeaderEpoch for a newer one.
+
+    -1 is not checked. Source: KIP-320.
+    """
     if requested in (current, NO_LEADER_EPOCH):
         return
     if requested < current:
         raise FencedLeaderEpoch(f"leader epoch {requested} is over; the current one is {current}")
-    raise UnknownLeaderEpoch(f"leader epoch {requested} is not known here yet; the current one is {current}")
+    raise UnknownLeaderEpoch(
+        f"leader epoch {requested} is not known here yet; the current one is {current}"
+    )
 
 
 class LeaderState:
     """One leader epoch of one partition. Each new epoch has a new LeaderState.
 
-    Invariants: `high_watermark` never moves back. `isr` is the committed one of `partition_epoch`. At most one change is pending,
-    and it is based on this `partition_epoch`.
+    Invariants: `high_watermark` never moves back. `isr` is the committed one of `partition_epoch`.
+    At most one change is pending, and it is based on this `partition_epoch`.
     """
 
     def __init__(
@@ -106,9 +128,12 @@ class LeaderState:
         adding: Collection[NodeId] = (),
         directories: Sequence[DirectoryId] = (),
     ) -> None:
-        """`epoch_start_offset` is the leader's log end at its election. Members of `isr` have `lag_ms_max` from now to fetch.
+        """`epoch_start_offset` is the leader's log end at its election.
 
-        `adding` are the replicas that a reassignment adds, `directories` the log directories of `replicas`.
+        Members of `isr` have `lag_ms_max` from now to fetch.
+
+        `adding` are the replicas that a reassignment adds, `directories` the log directories of
+        `replicas`.
         """
         assert high_watermark <= epoch_start_offset
         self.node_id = node_id
@@ -140,22 +165,31 @@ class LeaderState:
         now_ms: int,
         brokers: Brokers,
     ) -> bool:
-        """Note a follower's fetch: it has all records below `fetch_offset`. Return True if its log end has moved.
+        """Note a follower's fetch: it has all records below `fetch_offset`.
 
-        Raises UnknownLeaderEpoch if it is not a replica (the metadata here may be old), and NotLeaderOrFollower for an old broker
+        Return True if its log end has moved.
+
+        Raises UnknownLeaderEpoch if it is not a replica (the metadata here may be old), and
+        NotLeaderOrFollower for an old broker
         epoch: the follower has restarted since, and may have lost records. Source: KIP-903.
         """
         progress = self.followers.get(follower)
         if progress is None:
-            raise UnknownLeaderEpoch(f"node {follower} is not a replica in leader epoch {self.leader_epoch}")
+            raise UnknownLeaderEpoch(
+                f"node {follower} is not a replica in leader epoch {self.leader_epoch}"
+            )
         if broker_epoch != NO_BROKER_EPOCH:
             broker = brokers.get(follower)
             if broker is not None and broker_epoch < broker.epoch:
-                raise NotLeaderOrFollower(f"broker epoch {broker_epoch} of node {follower} is over; the current one is {broker.epoch}")
+                raise NotLeaderOrFollower(
+                    f"broker epoch {broker_epoch} of node {follower} is over; "
+                    f"the current one is {broker.epoch}"
+                )
         if fetch_offset >= leader_end_offset:
             progress.caught_up_ms = max(progress.caught_up_ms, now_ms)
         elif fetch_offset >= progress.leader_end_at_fetch:
-            # It has all records that there were at its last fetch. With steady writes it never reaches the current end.
+            # It has all records that there were at its last fetch. With steady writes it never
+            # reaches the current end.
             progress.caught_up_ms = max(progress.caught_up_ms, progress.fetched_ms)
         progress.leader_end_at_fetch = max(progress.leader_end_at_fetch, leader_end_offset)
         progress.fetched_ms = now_ms
@@ -165,27 +199,50 @@ class LeaderState:
         progress.log_end_offset = fetch_offset
         return moved
 
-    def still_caught_up(self, follower: NodeId, *, broker_epoch: BrokerEpoch, fetched_ms: int, leader_end_offset: Offset) -> None:
-        """Note a fetch at `fetched_ms` that left out this partition, because nothing had changed for the follower."""
+    def still_caught_up(
+        self,
+        follower: NodeId,
+        *,
+        broker_epoch: BrokerEpoch,
+        fetched_ms: int,
+        leader_end_offset: Offset,
+    ) -> None:
+        """Note a fetch at `fetched_ms` that left out this partition, because nothing had changed
+        for the follower.
+        """
         progress = self.followers.get(follower)
-        if progress is not None and progress.log_end_offset == leader_end_offset and progress.broker_epoch == broker_epoch:
+        if (
+            progress is not None
+            and progress.log_end_offset == leader_end_offset
+            and progress.broker_epoch == broker_epoch
+        ):
             progress.fetched_ms = max(progress.fetched_ms, fetched_ms)
             progress.caught_up_ms = max(progress.caught_up_ms, fetched_ms)
 
     # --- The high watermark ---
 
     def advance(
-        self, *, leader_end_offset: Offset, settled_offset: Offset | None = None, min_insync_replicas: int, now_ms: int, brokers: Brokers
+        self,
+        *,
+        leader_end_offset: Offset,
+        settled_offset: Offset | None = None,
+        min_insync_replicas: int,
+        now_ms: int,
+        brokers: Brokers,
     ) -> bool:
         """Move the high watermark as far as possible. Return True if it has moved.
 
-        The leader's own records count up to `settled_offset`, if given: those after it must be on its disk first.
+        The leader's own records count up to `settled_offset`, if given: those after it must be on
+        its disk first.
 
-        It also waits for followers that have caught up but are not in the ISR yet. Otherwise they might never get into it. It does
-        not move while the committed ISR is too small for acks=all: records that consumers have read must survive an election
-        (KIP-966). A replica that moves to another broker of its machine counts only once for that.
+        It also waits for followers that have caught up but are not in the ISR yet. Otherwise they
+        might never get into it. It does not move while the committed ISR is too small for acks=all:
+        records that consumers have read must survive an election (KIP-966). A replica that moves to
+        another broker of its machine counts only once for that.
         """
-        if len(self.isr) < min_insync_replicas and not self.has_enough_replicas(min_insync_replicas):
+        if len(self.isr) < min_insync_replicas and not self.has_enough_replicas(
+            min_insync_replicas
+        ):
             return False
         if self.adding and self._separate_copies(brokers) < self.min_isr(min_insync_replicas):
             return False
@@ -195,7 +252,11 @@ class LeaderState:
             if progress.log_end_offset < mark and (
                 node_id in maximal
                 or (
-                    progress.is_caught_up(leader_end_offset=leader_end_offset, now_ms=now_ms, lag_ms_max=self.lag_ms_max)
+                    progress.is_caught_up(
+                        leader_end_offset=leader_end_offset,
+                        now_ms=now_ms,
+                        lag_ms_max=self.lag_ms_max,
+                    )
                     and self._is_eligible(node_id, progress, brokers)
                 )
             ):
@@ -206,13 +267,20 @@ class LeaderState:
         return True
 
     def _separate_copies(self, brokers: Brokers) -> int:
-        """Return the size of the committed ISR, without the new replicas on a machine that has another member."""
-        return len(self.isr) if self.adding.isdisjoint(self.isr) else separate_copies(self.isr, adding=self.adding, brokers=brokers)
+        """Return the size of the committed ISR, without the new replicas on a machine that has
+        another member.
+        """
+        return (
+            len(self.isr)
+            if self.adding.isdisjoint(self.isr)
+            else separate_copies(self.isr, adding=self.adding, brokers=brokers)
+        )
 
     def low_watermark(self, *, log_start_offset: Offset, brokers: Brokers) -> Offset:
         """Return the smallest log start of all live replicas, -1 if one of them is not known yet.
 
-        After a crash, a follower's log may start at a lower offset. So it is unknown until the restarted broker fetches.
+        After a crash, a follower's log may start at a lower offset. So it is unknown until the
+        restarted broker fetches.
         """
         low_watermark = log_start_offset
         for node_id, progress in self.followers.items():
@@ -225,7 +293,10 @@ class LeaderState:
         return low_watermark
 
     def min_isr(self, min_insync_replicas: int) -> int:
-        """Return `min.insync.replicas`, or the number of replicas if that is smaller. Replicas that are being added do not count."""
+        """Return `min.insync.replicas`, or the number of replicas if that is smaller.
+
+        Replicas that are being added do not count.
+        """
         return min(min_insync_replicas, len(self.replicas) - len(self.adding))
 
     def has_enough_replicas(self, min_insync_replicas: int) -> bool:
@@ -234,12 +305,17 @@ class LeaderState:
 
     # --- Changes of the ISR ---
 
-    def propose_expansion(self, brokers: Brokers, *, log_start_offset: Offset, own_broker_epoch: BrokerEpoch) -> IsrChange | None:
-        """Return a change that adds the followers that have caught up, or None. The change is pending from now on.
+    def propose_expansion(
+        self, brokers: Brokers, *, log_start_offset: Offset, own_broker_epoch: BrokerEpoch
+    ) -> IsrChange | None:
+        """Return a change that adds the followers that have caught up, or None.
 
-        They must have reached the high watermark and the start of this leader epoch: this leader's high watermark may be lower
-        than the records that its predecessor acknowledged. Their logs must not begin before `log_start_offset`. Otherwise deleted
-        records would be back if such a follower were elected. (Kafka adds them.)
+        The change is pending from now on.
+
+        They must have reached the high watermark and the start of this leader epoch: this leader's
+        high watermark may be lower than the records that its predecessor acknowledged. Their logs
+        must not begin before `log_start_offset`. Otherwise deleted records would be back if such a
+        follower were elected. (Kafka adds them.)
         """
         if self.pending is not None:
             return None
@@ -254,20 +330,43 @@ class LeaderState:
         )
         return self._propose(added, frozenset(), own_broker_epoch) if added else None
 
-    def propose_shrink(self, *, leader_end_offset: Offset, now_ms: int, own_broker_epoch: BrokerEpoch) -> IsrChange | None:
-        """Return a change that removes the members that have not caught up for `lag_ms_max`, or None. It is pending from now on."""
+    def propose_shrink(
+        self, *, leader_end_offset: Offset, now_ms: int, own_broker_epoch: BrokerEpoch
+    ) -> IsrChange | None:
+        """Return a change that removes the members that have not caught up for `lag_ms_max`, or
+        None.
+
+        It is pending from now on.
+        """
         if self.pending is not None:
             return None
         removed = frozenset(
             node_id
             for node_id, progress in self.followers.items()
-            if node_id in self.isr and not progress.is_caught_up(leader_end_offset=leader_end_offset, now_ms=now_ms, lag_ms_max=self.lag_ms_max)
+            if node_id in self.isr
+            and not progress.is_caught_up(
+                leader_end_offset=leader_end_offset, now_ms=now_ms, lag_ms_max=self.lag_ms_max
+            )
         )
         return self._propose(frozenset(), removed, own_broker_epoch) if removed else None
 
-    def change_committed(self, change: IsrChange, *, leader_epoch: LeaderEpoch, partition_epoch: PartitionEpoch, isr: Iterable[NodeId]) -> bool:
-        """Note that the controller has committed `change`. Return False if newer metadata has arrived before."""
-        if self.pending is not change or leader_epoch != self.leader_epoch or partition_epoch < self.partition_epoch:
+    def change_committed(
+        self,
+        change: IsrChange,
+        *,
+        leader_epoch: LeaderEpoch,
+        partition_epoch: PartitionEpoch,
+        isr: Iterable[NodeId],
+    ) -> bool:
+        """Note that the controller has committed `change`.
+
+        Return False if newer metadata has arrived before.
+        """
+        if (
+            self.pending is not change
+            or leader_epoch != self.leader_epoch
+            or partition_epoch < self.partition_epoch
+        ):
             return False
         self._commit(isr, partition_epoch)
         return True
@@ -292,7 +391,10 @@ class LeaderState:
         adding: Collection[NodeId] = (),
         directories: Sequence[DirectoryId] = (),
     ) -> bool:
-        """Apply new metadata of this leader epoch. Return False if this ISR, or a newer one, is known from a response already."""
+        """Apply new metadata of this leader epoch.
+
+        Return False if this ISR, or a newer one, is known from a response already.
+        """
         if partition_epoch < self.partition_epoch:
             return False
         is_known = partition_epoch == self.partition_epoch
@@ -305,12 +407,19 @@ class LeaderState:
 
     # --- Leaves ---
 
-    def _propose(self, added: frozenset[NodeId], removed: frozenset[NodeId], own_broker_epoch: BrokerEpoch) -> IsrChange:
+    def _propose(
+        self, added: frozenset[NodeId], removed: frozenset[NodeId], own_broker_epoch: BrokerEpoch
+    ) -> IsrChange:
         members = (self.isr | added) - removed
-        # In the order of the replicas, so that equal ISRs look equal. During a reassignment a member may be missing there.
-        order = [node_id for node_id in self.replicas if node_id in members] + sorted(members - set(self.replicas))
+        # In the order of the replicas, so that equal ISRs look equal. During a reassignment a
+        # member may be missing there.
+        order = [node_id for node_id in self.replicas if node_id in members] + sorted(
+            members - set(self.replicas)
+        )
         self.pending = IsrChange(
-            isr=tuple((node_id, self._broker_epoch(node_id, own_broker_epoch)) for node_id in order),
+            isr=tuple(
+                (node_id, self._broker_epoch(node_id, own_broker_epoch)) for node_id in order
+            ),
             added=added,
             removed=removed,
             leader_epoch=self.leader_epoch,
@@ -330,18 +439,23 @@ class LeaderState:
         self.partition_epoch = partition_epoch
         self.pending = None
 
-    def _set_replicas(self, replicas: Sequence[NodeId], directories: Sequence[DirectoryId], now_ms: int) -> None:
+    def _set_replicas(
+        self, replicas: Sequence[NodeId], directories: Sequence[DirectoryId], now_ms: int
+    ) -> None:
         self.replicas = tuple(replicas)
         self._directories = dict(zip(replicas, directories, strict=False))
         known = self.followers
         self.followers = {
-            node_id: known.get(node_id) or Progress(caught_up_ms=now_ms if node_id in self.isr else LONG_AGO_MS)
+            node_id: known.get(node_id)
+            or Progress(caught_up_ms=now_ms if node_id in self.isr else LONG_AGO_MS)
             for node_id in replicas
             if node_id != self.node_id
         }
 
     def _is_eligible(self, node_id: NodeId, progress: Progress, brokers: Brokers) -> bool:
-        """True if the replica can be in the ISR: its broker is live, not stopping, and has not restarted since it fetched, and its disk works."""
+        """True if the replica can be in the ISR: its broker is live, not stopping, and has not
+        restarted since it fetched, and its disk works.
+        """
         broker = brokers.get(node_id)
         return (
             broker is not None

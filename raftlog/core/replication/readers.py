@@ -1,4 +1,6 @@
-"""Chooses the replica that a consumer reads from (KIP-392): one in its own rack, if that has caught up with the leader."""
+"""Chooses the replica that a consumer reads from (KIP-392): one in its own rack, if that has caught
+up with the leader.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +8,19 @@ from raftlog.core.replication.leader import Brokers, LeaderState
 from raftlog.ids import NO_NODE, NodeId, Offset
 
 
-def nearest_replica(leading: LeaderState, *, fetch_offset: Offset, client_rack: str, listener: str, brokers: Brokers, now_ms: int) -> NodeId:
+def nearest_replica(
+    leading: LeaderState,
+    *,
+    fetch_offset: Offset,
+    client_rack: str,
+    listener: str,
+    brokers: Brokers,
+    now_ms: int,
+) -> NodeId:
     """Return the best follower in the client's rack, or NO_NODE for the leader.
 
-    It is in the ISR, has `fetch_offset`, and has the client's listener. Of several, it is the one with the largest log end.
+    It is in the ISR, has `fetch_offset`, and has the client's listener. Of several, it is the one
+    with the largest log end.
     """
     leader = brokers.get(leading.node_id)
     if not client_rack or (leader is not None and leader.rack == client_rack):
@@ -17,9 +28,18 @@ def nearest_replica(leading: LeaderState, *, fetch_offset: Offset, client_rack: 
     nearest, best = NO_NODE, (-1, 0, NO_NODE)
     for node_id, progress in leading.followers.items():
         broker = brokers.get(node_id)
-        if broker is None or broker.rack != client_rack or broker.fenced or broker.in_controlled_shutdown or listener not in broker.endpoints:
+        if (
+            broker is None
+            or broker.rack != client_rack
+            or broker.fenced
+            or broker.in_controlled_shutdown
+            or listener not in broker.endpoints
+        ):
             continue
-        if node_id in leading.isr and progress.log_start_offset <= fetch_offset <= progress.log_end_offset:
+        if (
+            node_id in leading.isr
+            and progress.log_start_offset <= fetch_offset <= progress.log_end_offset
+        ):
             rank = (progress.log_end_offset, progress.caught_up_ms - now_ms, node_id)
             if rank > best:
                 nearest, best = node_id, rank

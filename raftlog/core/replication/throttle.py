@@ -1,8 +1,9 @@
 """Limits the bytes per second that are replicated to replicas out of sync. Source: KIP-73.
 
-The balance grows with the rate, up to the bytes of BURST_MS. Each response is subtracted from it. While it is negative, nothing
-is sent. So single responses may be large, but the average is right. Kafka measures over eleven seconds, so it sends more at first
-and then pauses for longer. Writes of clients would wait for such a burst. Kafka also counts what replicas in sync get, so that busy
+The balance grows with the rate, up to the bytes of BURST_MS. Each response is subtracted from it.
+While it is negative, nothing is sent. So single responses may be large, but the average is right.
+Kafka measures over eleven seconds, so it sends more at first and then pauses for longer. Writes of
+clients would wait for such a burst. Kafka also counts what replicas in sync get, so that busy
 partitions may never be copied.
 """
 
@@ -21,7 +22,11 @@ ALL_REPLICAS: Final = "*"
 
 
 class Throttle:
-    """The balance. With the rate UNBOUNDED_BYTES_PER_S there is no limit, with 0 nothing is sent. Times are monotonic."""
+    """The balance.
+
+    With the rate UNBOUNDED_BYTES_PER_S there is no limit, with 0 nothing is sent. Times are
+    monotonic.
+    """
 
     def __init__(self, rate_bytes_per_s: int, *, now_ms: int) -> None:
         self._bucket = TokenBucket(rate_bytes_per_s, burst_s=BURST_MS / 1000, now_ms=now_ms)
@@ -41,12 +46,21 @@ class Throttle:
             self._bucket.take(size_bytes, now_ms=now_ms)
 
     def pause_ms(self, *, now_ms: int) -> int:
-        """Return how long to wait before the next response, at most PAUSE_MS_MAX. Then ask again."""
+        """Return how long to wait before the next response, at most PAUSE_MS_MAX.
+
+        Then ask again.
+        """
         if not self.is_on:
             return 0
-        return min(self._bucket.wait_ms(now_ms=now_ms), PAUSE_MS_MAX) if self._bucket.rate else PAUSE_MS_MAX
+        return (
+            min(self._bucket.wait_ms(now_ms=now_ms), PAUSE_MS_MAX)
+            if self._bucket.rate
+            else PAUSE_MS_MAX
+        )
 
 
 def is_throttled(replicas: Sequence[str], partition: int, node_id: NodeId) -> bool:
-    """True if this replica is in a topic's config, which is a list of `partition:broker`, or `*` for all."""
+    """True if this replica is in a topic's config, which is a list of `partition:broker`, or `*`
+    for all.
+    """
     return ALL_REPLICAS in replicas or f"{partition}:{node_id}" in replicas

@@ -1,8 +1,9 @@
 """Decides by the cluster's ACLs what a principal may do.
 
-The rules are those of Kafka's StandardAuthorizer. An ACL that denies overrides any that allow. A principal without a
-matching ACL may do nothing, except on resources without any ACL if `allow.everyone.if.no.acl.found` is set. Super users may do
-everything. Decisions are kept until an ACL changes, so that most of them need two look-ups, however many ACLs there are.
+The rules are those of Kafka's StandardAuthorizer. An ACL that denies overrides any that allow. A
+principal without a matching ACL may do nothing, except on resources without any ACL if
+`allow.everyone.if.no.acl.found` is set. Super users may do everything. Decisions are kept until an
+ACL changes, so that most of them need two look-ups, however many ACLs there are.
 Source: KIP-11, KIP-290, KIP-679; Kafka's StandardAuthorizerData.
 """
 
@@ -25,31 +26,44 @@ DECISIONS_MAX: Final = 10_000  # For each of them.
 
 # An ACL that allows one of these operations also allows the key.
 IMPLIED_BY: Final[Mapping[int, frozenset[int]]] = {
-    Operation.DESCRIBE: frozenset({Operation.DESCRIBE, Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER}),
+    Operation.DESCRIBE: frozenset(
+        {Operation.DESCRIBE, Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER}
+    ),
     Operation.DESCRIBE_CONFIGS: frozenset({Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS}),
 }
 
 _Pattern: TypeAlias = tuple[int, int, str]  # (resource type, pattern type, name)
-_Action: TypeAlias = tuple[int, int, str | None]  # (operation, resource type, resource name or None for any)
+# (operation, resource type, resource name or None for any)
+_Action: TypeAlias = tuple[int, int, str | None]
 
 
 class Authorizer:
     """The ACLs, ordered by resource and principal. Call `follow` with each change of them."""
 
-    def __init__(self, *, super_users: Collection[str] = (), allow_without_acl: bool = False) -> None:
+    def __init__(
+        self, *, super_users: Collection[str] = (), allow_without_acl: bool = False
+    ) -> None:
         """`super_users` have the form `User:alice`."""
         self._super_users = frozenset(super_users)
         self._allow_without_acl = allow_without_acl
         self._is_loaded = False
         self._acls: dict[uuid.UUID, AccessControlEntryRecord] = {}
         self._newest: Mapping[uuid.UUID, AccessControlEntryRecord] = {}
-        self._changed: Iterator[uuid.UUID] | None = None  # The ACLs that are still to be taken over from `_newest`.
-        self._patterns: dict[_Pattern, dict[str, list[AccessControlEntryRecord]]] = {}  # The ACLs of each pattern, by principal.
-        self._prefix_lengths: dict[int, Counter[int]] = {}  # How many prefixed ACLs there are of each length, by resource type.
+        # The ACLs that are still to be taken over from `_newest`.
+        self._changed: Iterator[uuid.UUID] | None = None
+        # The ACLs of each pattern, by principal.
+        self._patterns: dict[_Pattern, dict[str, list[AccessControlEntryRecord]]] = {}
+        # How many prefixed ACLs there are of each length, by resource type.
+        self._prefix_lengths: dict[int, Counter[int]] = {}
         self._decisions: dict[tuple[Principal, str], dict[_Action, bool]] = {}
 
-    def follow(self, acls: Mapping[uuid.UUID, AccessControlEntryRecord], changed: Iterable[uuid.UUID]) -> None:
-        """Decide by `acls` from now on, of which those in `changed` are new. Until the first call only super users may do anything."""
+    def follow(
+        self, acls: Mapping[uuid.UUID, AccessControlEntryRecord], changed: Iterable[uuid.UUID]
+    ) -> None:
+        """Decide by `acls` from now on, of which those in `changed` are new.
+
+        Until the first call only super users may do anything.
+        """
         self._is_loaded = True
         self._newest, self._changed = acls, chain(self._changed or (), changed)
         self._decisions.clear()
@@ -70,8 +84,13 @@ class Authorizer:
             self._changed = None
         return self._changed is not None
 
-    def allows(self, principal: Principal, host: str, operation: int, resource_type: int, name: str | None) -> bool:
-        """Return whether the principal may do this from `host`, an IP address. The name None means any resource of the type."""
+    def allows(
+        self, principal: Principal, host: str, operation: int, resource_type: int, name: str | None
+    ) -> bool:
+        """Return whether the principal may do this from `host`, an IP address.
+
+        The name None means any resource of the type.
+        """
         decisions = self._decisions.get((principal, host))
         if decisions is None:
             decisions = self._remember(principal, host)
@@ -80,7 +99,9 @@ class Authorizer:
         if decision is None:
             if len(decisions) >= DECISIONS_MAX:
                 decisions.clear()
-            decision = decisions[action] = self._decide(principal, host, operation, resource_type, name)
+            decision = decisions[action] = self._decide(
+                principal, host, operation, resource_type, name
+            )
         return decision
 
     def _remember(self, principal: Principal, host: str) -> dict[_Action, bool]:
@@ -89,7 +110,9 @@ class Authorizer:
         decisions = self._decisions[principal, host] = {}
         return decisions
 
-    def _decide(self, principal: Principal, host: str, operation: int, resource_type: int, name: str | None) -> bool:
+    def _decide(
+        self, principal: Principal, host: str, operation: int, resource_type: int, name: str | None
+    ) -> bool:
         user = f"{principal.kind}:{principal.name}"
         if user in self._super_users:
             return True
@@ -110,40 +133,65 @@ class Authorizer:
 
     def _patterns_of(self, resource_type: int, name: str) -> Iterator[_Pattern]:
         """Yield the patterns that have ACLs and apply to the resource."""
-        candidates = [(resource_type, PatternType.LITERAL, name), (resource_type, PatternType.LITERAL, WILDCARD)]
+        candidates = [
+            (resource_type, PatternType.LITERAL, name),
+            (resource_type, PatternType.LITERAL, WILDCARD),
+        ]
         lengths = self._prefix_lengths.get(resource_type, ())
-        candidates += [(resource_type, PatternType.PREFIXED, name[:length]) for length in lengths if length <= len(name)]
+        candidates += [
+            (resource_type, PatternType.PREFIXED, name[:length])
+            for length in lengths
+            if length <= len(name)
+        ]
         return (pattern for pattern in candidates if pattern in self._patterns)
 
-    def _matching(self, pattern: _Pattern, user: str, host: str, operation: int) -> Iterator[AccessControlEntryRecord]:
+    def _matching(
+        self, pattern: _Pattern, user: str, host: str, operation: int
+    ) -> Iterator[AccessControlEntryRecord]:
         """Yield the ACLs of a pattern that allow or deny the operation."""
         by_principal = self._patterns[pattern]
         implied_by = IMPLIED_BY.get(operation, frozenset())
         for acl in (*by_principal.get(user, ()), *by_principal.get(ANY_USER, ())):
-            covers = acl.operation in (operation, Operation.ALL) or (acl.permission_type == Permission.ALLOW and acl.operation in implied_by)
+            covers = acl.operation in (operation, Operation.ALL) or (
+                acl.permission_type == Permission.ALLOW and acl.operation in implied_by
+            )
             if covers and matches_host(acl, host):
                 yield acl
 
-    def _allows_any(self, principal: Principal, user: str, host: str, operation: int, resource_type: int) -> bool:
-        """Return whether the principal may do this to any resource of the type. Implied operations do not count."""
-        if self._decide(principal, host, operation, resource_type, ""):  # To a resource that only patterns for all resources match.
+    def _allows_any(
+        self, principal: Principal, user: str, host: str, operation: int, resource_type: int
+    ) -> bool:
+        """Return whether the principal may do this to any resource of the type.
+
+        Implied operations do not count.
+        """
+        # To a resource that only patterns for all resources match.
+        if self._decide(principal, host, operation, resource_type, ""):
             return True
         names: dict[tuple[int, int], set[str]] = {}  # By permission and pattern type.
         for pattern in self._patterns:
             if pattern[0] == resource_type:
                 for acl in self._matching(pattern, user, host, operation):
                     if acl.operation in (operation, Operation.ALL):
-                        names.setdefault((acl.permission_type, acl.pattern_type), set()).add(acl.resource_name)
+                        names.setdefault((acl.permission_type, acl.pattern_type), set()).add(
+                            acl.resource_name
+                        )
         denied = names.get((Permission.DENY, PatternType.LITERAL), set())
         denied_prefixes = tuple(names.get((Permission.DENY, PatternType.PREFIXED), ()))
-        allowed = names.get((Permission.ALLOW, PatternType.LITERAL), set()) - denied | names.get((Permission.ALLOW, PatternType.PREFIXED), set())
-        return WILDCARD not in denied and any(not name.startswith(denied_prefixes) for name in allowed)
+        allowed = names.get((Permission.ALLOW, PatternType.LITERAL), set()) - denied | names.get(
+            (Permission.ALLOW, PatternType.PREFIXED), set()
+        )
+        return WILDCARD not in denied and any(
+            not name.startswith(denied_prefixes) for name in allowed
+        )
 
     def _add(self, acl: AccessControlEntryRecord) -> None:
         pattern = (acl.resource_type, acl.pattern_type, acl.resource_name)
         self._patterns.setdefault(pattern, {}).setdefault(acl.principal, []).append(acl)
         if acl.pattern_type == PatternType.PREFIXED:
-            self._prefix_lengths.setdefault(acl.resource_type, Counter())[len(acl.resource_name)] += 1
+            self._prefix_lengths.setdefault(acl.resource_type, Counter())[
+                len(acl.resource_name)
+            ] += 1
 
     def _remove(self, acl: AccessControlEntryRecord) -> None:
         pattern = (acl.resource_type, acl.pattern_type, acl.resource_name)

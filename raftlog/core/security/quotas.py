@@ -1,6 +1,8 @@
-"""What each client may use: the most specific quota for its user, its client id and its address counts.
+"""What each client may use: the most specific quota for its user, its client id and its address
+counts.
 
-Clients share the balance of a quota if it is for their user alone. A quota that names or implies a client id is for each client id.
+Clients share the balance of a quota if it is for their user alone. A quota that names or implies a
+client id is for each client id.
 Source: KIP-124, KIP-546, KIP-599, KIP-612; Kafka's ClientQuotaManager.
 """
 
@@ -14,10 +16,12 @@ from raftlog.core.metadata.entities import QuotaEntity
 from raftlog.core.token_bucket import TokenBucket
 from raftlog.protocol.quotas import CLIENT_ID, IP, OF_CLIENTS, USER, QuotaKey
 
-CLIENTS_MAX: Final = 10_000  # Pairs of a user and a client id, and addresses, whose balances are kept.
+# Pairs of a user and a client id, and addresses, whose balances are kept.
+CLIENTS_MAX: Final = 10_000
 LOOP_MS_PER_PERCENT: Final = 10  # In each second.
 
-_BucketKey: TypeAlias = tuple[QuotaKey, str | None, str | None]  # (quota, user, client id or address)
+# (quota, user, client id or address)
+_BucketKey: TypeAlias = tuple[QuotaKey, str | None, str | None]
 
 
 class ClientLimits(NamedTuple):
@@ -35,7 +39,8 @@ class ClientQuotas:
     def __init__(self, *, burst_s: float, request_pause_s: float) -> None:
         """`burst_s`: a client that was quiet may use as much as in this time at once.
 
-        `request_pause_s`: the longest pause after a request that took too much time. A busy machine makes all requests take longer.
+        `request_pause_s`: the longest pause after a request that took too much time. A busy machine
+        makes all requests take longer.
         """
         self._burst_s = burst_s
         self._request_pause_s = request_pause_s
@@ -57,7 +62,9 @@ class ClientQuotas:
         if limits is None:
             if len(self._clients) >= CLIENTS_MAX:
                 del self._clients[next(iter(self._clients))]
-            limits = self._clients[user, client_id] = ClientLimits(*(self._find(key, user, client_id, now_ms) for key in OF_CLIENTS))
+            limits = self._clients[user, client_id] = ClientLimits(
+                *(self._find(key, user, client_id, now_ms) for key in OF_CLIENTS)
+            )
         return limits
 
     def of_address(self, address: str, *, now_ms: int) -> TokenBucket | None:
@@ -73,23 +80,36 @@ class ClientQuotas:
             rate = self._quotas.get(entity, {}).get(key)
             if rate is not None:
                 kinds = dict(entity)
-                owner = (key, user if USER in kinds else None, client_id if CLIENT_ID in kinds else None)
+                owner = (
+                    key,
+                    user if USER in kinds else None,
+                    client_id if CLIENT_ID in kinds else None,
+                )
                 if key is QuotaKey.REQUEST:
-                    return self._bucket(owner, rate * LOOP_MS_PER_PERCENT, now_ms, debt_s=self._request_pause_s)
+                    return self._bucket(
+                        owner, rate * LOOP_MS_PER_PERCENT, now_ms, debt_s=self._request_pause_s
+                    )
                 return self._bucket(owner, rate, now_ms)
         return None
 
-    def _bucket(self, owner: _BucketKey, rate: float, now_ms: int, *, debt_s: float = math.inf) -> TokenBucket:
+    def _bucket(
+        self, owner: _BucketKey, rate: float, now_ms: int, *, debt_s: float = math.inf
+    ) -> TokenBucket:
         bucket = self._buckets.get(owner)
         if bucket is None or bucket.rate != rate:
             if len(self._buckets) >= CLIENTS_MAX * len(OF_CLIENTS):
                 del self._buckets[next(iter(self._buckets))]
-            bucket = self._buckets[owner] = TokenBucket(rate, burst_s=self._burst_s, now_ms=now_ms, debt_s=debt_s)
+            bucket = self._buckets[owner] = TokenBucket(
+                rate, burst_s=self._burst_s, now_ms=now_ms, debt_s=debt_s
+            )
         return bucket
 
 
 def _entities(user: str, client_id: str) -> Iterator[QuotaEntity]:
-    """Yield the entities that a client belongs to, the most specific first. None stands for all that have no quota of their own."""
+    """Yield the entities that a client belongs to, the most specific first.
+
+    None stands for all that have no quota of their own.
+    """
     for owner in (user, None):
         for client in (client_id, None):
             yield (CLIENT_ID, client), (USER, owner)

@@ -1,7 +1,10 @@
-"""Logins with SCRAM: the credentials of users, and the messages and proofs of both sides. Source: RFC 5802, KIP-554.
+"""Logins with SCRAM: the credentials of users, and the messages and proofs of both sides.
 
-The metadata log has no passwords: only keys to check them. As in Kafka, names and passwords are used as they are (the RFC has them
-normalized), salts can have any length, and channel binding is not supported.
+Source: RFC 5802, KIP-554.
+
+The metadata log has no passwords: only keys to check them. As in Kafka, names and passwords are
+used as they are (the RFC has them normalized), salts can have any length, and channel binding is
+not supported.
 """
 
 from __future__ import annotations
@@ -14,17 +17,23 @@ from typing import Final, NamedTuple
 
 from raftlog.core.metadata.records import UserScramCredentialRecord
 
-MECHANISMS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}  # The mechanisms, and their numbers in requests and records.
+# The mechanisms, and their numbers in requests and records.
+MECHANISMS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 HASHES: Final = {1: "sha256", 2: "sha512"}
 ITERATIONS_MIN: Final = 4096
 ITERATIONS_MAX: Final = 16384
-TOKEN_EXTENSION: Final = "tokenauth=true"  # In a client's first message: the name is the id of a delegation token.
+# In a client's first message: the name is the id of a delegation token.
+TOKEN_EXTENSION: Final = "tokenauth=true"
 
 _NAME: Final = r"(?:[^\0=,]|=2C|=3D)+"
 _NONCE: Final = r"[!-+\--~]+"  # Printable ASCII without a comma.
 _EXTENSIONS: Final = r"(?:,[A-Za-z]+=[^\0,]+)*"
-_CLIENT_FIRST: Final = re.compile(rf"[ny],(?:a=({_NAME}))?,(n=({_NAME}),r=({_NONCE})({_EXTENSIONS}))")
-_SERVER_FIRST: Final = re.compile(rf"r=({_NONCE}),s=([A-Za-z0-9+/=]*),i=([0-9]{{1,8}}){_EXTENSIONS}")
+_CLIENT_FIRST: Final = re.compile(
+    rf"[ny],(?:a=({_NAME}))?,(n=({_NAME}),r=({_NONCE})({_EXTENSIONS}))"
+)
+_SERVER_FIRST: Final = re.compile(
+    rf"r=({_NONCE}),s=([A-Za-z0-9+/=]*),i=([0-9]{{1,8}}){_EXTENSIONS}"
+)
 
 
 class ClientFirst(NamedTuple):
@@ -55,7 +64,9 @@ def parse_client_first(message: str) -> ClientFirst:
         raise ValueError("the first message is malformed")
     authorization_id, signed, name, nonce, extensions = found.groups()
     is_token = TOKEN_EXTENSION in extensions.split(",")
-    return ClientFirst(unescaped(name), authorization_id and unescaped(authorization_id), nonce, signed, is_token)
+    return ClientFirst(
+        unescaped(name), authorization_id and unescaped(authorization_id), nonce, signed, is_token
+    )
 
 
 def client_first(name: str, nonce: str, *, is_token: bool) -> str:
@@ -76,8 +87,13 @@ def salted_password(password: str, mechanism: int, *, salt: bytes, iterations: i
     return hashlib.pbkdf2_hmac(HASHES[mechanism], password.encode(), salt, iterations)
 
 
-def client_final(salted: bytes, mechanism: int, *, first: str, challenge: str, nonce: str) -> tuple[str, str]:
-    """Return the client's last message, and the server's answer if it knows the user. `first` and `challenge` are the messages before."""
+def client_final(
+    salted: bytes, mechanism: int, *, first: str, challenge: str, nonce: str
+) -> tuple[str, str]:
+    """Return the client's last message, and the server's answer if it knows the user.
+
+    `first` and `challenge` are the messages before.
+    """
     algorithm = HASHES[mechanism]
     unproven = f"c=biws,r={nonce}"  # `n,,` in base64.
     signed = f"{first},{challenge},{unproven}".encode()
@@ -87,14 +103,27 @@ def client_final(salted: bytes, mechanism: int, *, first: str, challenge: str, n
     return f"{unproven},p={_text(_xor(client_key, signature))}", f"v={_text(expected)}"
 
 
-def server_final(message: str, mechanism: int, *, stored_key: bytes, server_key: bytes, first: str, challenge: Challenge) -> str | None:
-    """Return the answer to a client's last message. None if the client does not know the password. Raises ValueError."""
+def server_final(
+    message: str,
+    mechanism: int,
+    *,
+    stored_key: bytes,
+    server_key: bytes,
+    first: str,
+    challenge: Challenge,
+) -> str | None:
+    """Return the answer to a client's last message.
+
+    None if the client does not know the password. Raises ValueError.
+    """
     algorithm = HASHES[mechanism]
     unproven, _, proof = message.rpartition(",p=")
     if unproven.split(",")[1:2] != [f"r={challenge.nonce}"]:
         raise ValueError("the last message is malformed")
     signed = f"{first},{challenge},{unproven}".encode()
-    client_key = _xor(base64.b64decode(proof, validate=True), hmac.digest(stored_key, signed, algorithm))
+    client_key = _xor(
+        base64.b64decode(proof, validate=True), hmac.digest(stored_key, signed, algorithm)
+    )
     if not hmac.compare_digest(hashlib.new(algorithm, client_key).digest(), stored_key):
         return None
     return f"v={_text(hmac.digest(server_key, signed, algorithm))}"
@@ -115,7 +144,9 @@ def _text(content: bytes) -> str:
     return base64.b64encode(content).decode()
 
 
-def credential(name: str, mechanism: int, *, salt: bytes, iterations: int, salted_password: bytes) -> UserScramCredentialRecord:
+def credential(
+    name: str, mechanism: int, *, salt: bytes, iterations: int, salted_password: bytes
+) -> UserScramCredentialRecord:
     """Return the record of a user's credential. `salted_password` is the password after PBKDF2."""
     algorithm = HASHES[mechanism]
     client_key = hmac.digest(salted_password, b"Client Key", algorithm)

@@ -1,6 +1,7 @@
 """Delegation tokens: short-lived passwords for programs that act for a user. Source: KIP-48.
 
-The metadata log has only the token's id. Its password is computed from that and the secret that all nodes share.
+The metadata log has only the token's id. Its password is computed from that and the secret that all
+nodes share.
 """
 
 from __future__ import annotations
@@ -18,7 +19,14 @@ def token_hmac(secret: str, token_id: str) -> bytes:
 
 def find_token(image: MetadataImage, secret: str, code: bytes) -> DelegationTokenRecord | None:
     """Return the token with this code, or None."""
-    return next((token for token in image.tokens.values() if hmac.compare_digest(token_hmac(secret, token.token_id), code)), None)
+    return next(
+        (
+            token
+            for token in image.tokens.values()
+            if hmac.compare_digest(token_hmac(secret, token.token_id), code)
+        ),
+        None,
+    )
 
 
 def is_expired(token: DelegationTokenRecord, *, now_ms: int) -> bool:

@@ -1,8 +1,10 @@
-"""The records of one share partition that are under way: from the first one that is not finished to the last one that was delivered.
+"""The records of one share partition that are under way: from the first one that is not finished to
+the last one that was delivered.
 
-A record is delivered to a member, which has it alone until its lock ends. Then the member accepts or rejects the record, or the record
-is available again. What members decide is stored by the share coordinator first, so it has two steps: `acknowledge` notes it, and
-`stored` lets it count. Everything after the last delivered record is new.
+A record is delivered to a member, which has it alone until its lock ends. Then the member accepts
+or rejects the record, or the record is available again. What members decide is stored by the share
+coordinator first, so it has two steps: `acknowledge` notes it, and `stored` lets it count.
+Everything after the last delivered record is new.
 
 Source: KIP-932, KIP-1191 (dead letters), KIP-1206 (acquire modes), KIP-1222 (renewed locks).
 """
@@ -23,7 +25,8 @@ from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import iterate_headers
 
 DELIVERY_COUNT_MAX: Final = 2**15 - 1  # An int16 in all messages.
-SINGLE_LIMIT_MIN: Final = 3  # With fewer deliveries in all, the last one is not for one record alone.
+# With fewer deliveries in all, the last one is not for one record alone.
+SINGLE_LIMIT_MIN: Final = 3
 
 
 class State(IntEnum):
@@ -50,7 +53,10 @@ FINISHED: Final = frozenset({State.ACKNOWLEDGED, State.ARCHIVED})
 
 
 class Delivery(NamedTuple):
-    """The state of one or more records. `next_state` is set while it is being stored; until then `state` holds."""
+    """The state of one or more records.
+
+    `next_state` is set while it is being stored; until then `state` holds.
+    """
 
     state: State
     deliveries: int = 0
@@ -103,7 +109,10 @@ class StoredBatch(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """What the share coordinator has to store. `finished_count` is the number of finished records from `start` on."""
+    """What the share coordinator has to store.
+
+    `finished_count` is the number of finished records from `start` on.
+    """
 
     start: Offset
     finished_count: int
@@ -120,7 +129,9 @@ class DeadLetters(NamedTuple):
 
 
 class Acquired(NamedTuple):
-    """The records that a member got: their first and last offsets and how often they were delivered, and their place in the batches."""
+    """The records that a member got: their first and last offsets and how often they were
+    delivered, and their place in the batches.
+    """
 
     ranges: Sequence[tuple[Offset, Offset, int]]
     batches: Buffer
@@ -136,7 +147,10 @@ class RecordsInFlight:
     __slots__ = ("_available_from", "_spans")
 
     def __init__(self, start: Offset, stored: Iterable[StoredBatch] = ()) -> None:
-        """Continue from what the share coordinator has stored. Records that it does not know were not finished."""
+        """Continue from what the share coordinator has stored.
+
+        Records that it does not know were not finished.
+        """
         self._spans: Spans[Delivery] = Spans(start)
         self._available_from = start  # There is no available record before.
         for first, last, state, deliveries in sorted(stored):
@@ -148,7 +162,9 @@ class RecordsInFlight:
         return iter(self._spans)
 
     def __len__(self) -> int:
-        """Return the number of offsets from the first record that is not finished to the last one that was delivered."""
+        """Return the number of offsets from the first record that is not finished to the last one
+        that was delivered.
+        """
         return self._spans.end - self._spans.start
 
     @property
@@ -164,12 +180,16 @@ class RecordsInFlight:
     @property
     def is_quiet(self) -> bool:
         """True if no member has a record, and no dead letter is being written."""
-        return not any(delivery.state in (State.ACQUIRED, State.ARCHIVING) for _, _, delivery in self._spans)
+        return not any(
+            delivery.state in (State.ACQUIRED, State.ARCHIVING) for _, _, delivery in self._spans
+        )
 
     # --- Delivering ---
 
     def next_offset(self, rules: Rules) -> Offset | None:
-        """Return the offset of the first record that can be delivered, if there is one, or None if too many are under way."""
+        """Return the offset of the first record that can be delivered, if there is one, or None if
+        too many are under way.
+        """
         spans = self._spans
         if self._available_from < spans.end:
             for first, _, delivery in spans.between(self._available_from, spans.end):
@@ -191,10 +211,13 @@ class RecordsInFlight:
         is_strict: bool = False,
         aborted: Iterable[tuple[ProducerId, Offset]] = (),
     ) -> Acquired:
-        """Deliver records to a member. `batches` are those of the log from `offset` on, `aborted` the aborted transactions among them.
+        """Deliver records to a member.
 
-        The member gets whole batches and may get more than `count_max` records, unless `is_strict`. Offsets without a record that
-        members may see are finished at once. Raises CorruptMessage.
+        `batches` are those of the log from `offset` on, `aborted` the aborted transactions among
+        them.
+
+        The member gets whole batches and may get more than `count_max` records, unless `is_strict`.
+        Offsets without a record that members may see are finished at once. Raises CorruptMessage.
         """
         acquired = Delivery(State.ACQUIRED, 0, member, now_ms + rules.lock_ms)
         to_come = sorted(aborted, key=lambda transaction: transaction[1], reverse=True)
@@ -212,10 +235,21 @@ class RecordsInFlight:
             next_offset = max(header.end_offset, first)
             if header.is_control:
                 producers.discard(header.producer_id)
-            if header.is_control or not header.record_count or (header.is_transactional and header.producer_id in producers):
+            if (
+                header.is_control
+                or not header.record_count
+                or (header.is_transactional and header.producer_id in producers)
+            ):
                 self._skip(first, next_offset)
                 continue
-            taken, goes_on = self._take(first, next_offset, acquired, rules, left if is_strict else next_offset - first, has_others=bool(ranges))
+            taken, goes_on = self._take(
+                first,
+                next_offset,
+                acquired,
+                rules,
+                left if is_strict else next_offset - first,
+                has_others=bool(ranges),
+            )
             if taken:
                 begin, stop = begin if ranges else position, position + header.size_bytes
             for one in taken:
@@ -228,11 +262,21 @@ class RecordsInFlight:
         return Acquired(ranges, memoryview(batches)[begin:stop])
 
     def _take(
-        self, first: Offset, end: Offset, acquired: Delivery, rules: Rules, count_max: int, *, has_others: bool
+        self,
+        first: Offset,
+        end: Offset,
+        acquired: Delivery,
+        rules: Rules,
+        count_max: int,
+        *,
+        has_others: bool,
     ) -> tuple[list[tuple[Offset, Offset, int]], bool]:
-        """Deliver the available records of one batch. Return them, and whether the member may get more after them.
+        """Deliver the available records of one batch.
 
-        If few deliveries of a record are left, it comes with ever fewer others, and at last alone: one bad record must not take them along.
+        Return them, and whether the member may get more after them.
+
+        If few deliveries of a record are left, it comes with ever fewer others, and at last alone:
+        one bad record must not take them along.
         """
         spans, throttled_from = self._spans, max(2, (rules.deliveries_max + 1) // 2)
         if end > spans.end and len(self) < rules.locks_max:
@@ -243,13 +287,20 @@ class RecordsInFlight:
                 continue
             if count_max <= 0:
                 break
-            stop, count = min(stop, start + count_max), min(delivery.deliveries + 1, DELIVERY_COUNT_MAX)
+            stop, count = (
+                min(stop, start + count_max),
+                min(delivery.deliveries + 1, DELIVERY_COUNT_MAX),
+            )
             is_throttled = delivery.deliveries >= throttled_from
             if is_throttled:
                 if has_others or taken:
                     return taken, False
                 is_last = count >= rules.deliveries_max >= SINGLE_LIMIT_MIN
-                stop = start + 1 if is_last else start + max((stop - start) >> (count - throttled_from), 1)
+                stop = (
+                    start + 1
+                    if is_last
+                    else start + max((stop - start) >> (count - throttled_from), 1)
+                )
             spans.set(start, stop, acquired._replace(deliveries=count))
             taken.append((start, stop - 1, count))
             count_max -= stop - start
@@ -261,15 +312,22 @@ class RecordsInFlight:
         """Finish the available offsets of a range: there is nothing for members."""
         if first < end:
             self._spans.extend(end, UNDELIVERED)
-            self._spans.change(first, end, lambda delivery: MISSING if delivery.is_available else delivery)
+            self._spans.change(
+                first, end, lambda delivery: MISSING if delivery.is_available else delivery
+            )
 
     # --- What members decide ---
 
-    def acknowledge(self, member: str, acknowledged: Sequence[Acknowledged], rules: Rules, *, now_ms: int) -> list[Range]:
-        """Note what a member says of its records. Return the ranges that have to be stored, and then passed to `stored`.
+    def acknowledge(
+        self, member: str, acknowledged: Sequence[Acknowledged], rules: Rules, *, now_ms: int
+    ) -> list[Range]:
+        """Note what a member says of its records.
 
-        Records below `start` are finished, and ignored. Raises InvalidRecordState if the member does not have all of the others,
-        and InvalidRequest if some were never delivered. Then nothing is changed.
+        Return the ranges that have to be stored, and then passed to `stored`.
+
+        Records below `start` are finished, and ignored. Raises InvalidRecordState if the member
+        does not have all of the others, and InvalidRequest if some were never delivered. Then
+        nothing is changed.
         """
         spans, checked = self._spans, -1
         for first, end, kind in acknowledged:
@@ -280,12 +338,21 @@ class RecordsInFlight:
             if end > spans.end:
                 raise InvalidRequest(f"offset {end - 1} was not delivered")
             if kind is Acknowledgement.RENEW and not rules.may_renew:
-                raise InvalidRecordState("the group does not allow members to renew locks (share.renew.acknowledge.enable)")
+                raise InvalidRecordState(
+                    "the group does not allow members to renew locks "
+                    "(share.renew.acknowledge.enable)"
+                )
             for start, _, delivery in spans.between(first, end):
-                if delivery.state is not State.ACQUIRED or delivery.next_state is not None or delivery.deadline_ms <= now_ms:
+                if (
+                    delivery.state is not State.ACQUIRED
+                    or delivery.next_state is not None
+                    or delivery.deadline_ms <= now_ms
+                ):
                     raise InvalidRecordState(f"the record at offset {start} is not locked")
                 if delivery.member != member:
-                    raise InvalidRecordState(f"the record at offset {start} is locked by another member")
+                    raise InvalidRecordState(
+                        f"the record at offset {start} is locked by another member"
+                    )
             checked = end
         changed: list[Range] = []
         for first, end, kind in acknowledged:
@@ -303,7 +370,10 @@ class RecordsInFlight:
         return changed
 
     def stored(self, ranges: Iterable[Range], *, has_failed: bool = False) -> None:
-        """Let what was stored count. If that has failed, the members have their records as before."""
+        """Let what was stored count.
+
+        If that has failed, the members have their records as before.
+        """
         for first, end in ranges:
             self._spans.change(first, end, _undone if has_failed else _done)
             self._available_from = min(self._available_from, max(first, self._spans.start))
@@ -312,12 +382,21 @@ class RecordsInFlight:
     # --- What happens without members ---
 
     def release(self, rules: Rules, *, now_ms: int, member: str | None = None) -> list[Range]:
-        """Take back the records whose lock has ended, or all those of a member that has left. Return what has to be stored."""
+        """Take back the records whose lock has ended, or all those of a member that has left.
+
+        Return what has to be stored.
+        """
         released: list[Range] = []
         for first, end, delivery in list(self._spans):
-            is_meant = delivery.deadline_ms <= now_ms if member is None else delivery.member == member
+            is_meant = (
+                delivery.deadline_ms <= now_ms if member is None else delivery.member == member
+            )
             if delivery.state is State.ACQUIRED and delivery.next_state is None and is_meant:
-                self._spans.change(first, end, lambda delivery: _done(_decided(Acknowledgement.RELEASE, rules, delivery)))
+                self._spans.change(
+                    first,
+                    end,
+                    lambda delivery: _done(_decided(Acknowledgement.RELEASE, rules, delivery)),
+                )
                 released.append((first, end))
         if released:
             self._available_from = min(self._available_from, released[0][0])
@@ -326,7 +405,11 @@ class RecordsInFlight:
 
     def next_deadline_ms(self) -> int | None:
         """Return when the next lock ends."""
-        locked = (delivery.deadline_ms for _, _, delivery in self._spans if delivery.state is State.ACQUIRED and delivery.next_state is None)
+        locked = (
+            delivery.deadline_ms
+            for _, _, delivery in self._spans
+            if delivery.state is State.ACQUIRED and delivery.next_state is None
+        )
         return min(locked, default=None)
 
     def log_starts_at(self, offset: Offset) -> None:
@@ -335,7 +418,10 @@ class RecordsInFlight:
         self._advance()
 
     def log_ends_at(self, offset: Offset) -> None:
-        """Forget the records beyond the end of the log, which an unclean election has lost. There will be others."""
+        """Forget the records beyond the end of the log, which an unclean election has lost.
+
+        There will be others.
+        """
         if self._spans.start > offset:
             self._spans = Spans(offset)
         self._spans.forget_from(offset)
@@ -345,33 +431,56 @@ class RecordsInFlight:
     # --- Dead letters ---
 
     def take_dead_letters(self, ranges: Iterable[Range]) -> list[DeadLetters]:
-        """Return the records in these ranges that were given up and belong into the topic for dead letters. Each is returned once."""
+        """Return the records in these ranges that were given up and belong into the topic for dead
+        letters.
+
+        Each is returned once.
+        """
         taken = []
         for one in ranges:
             for first, end, delivery in list(self._spans.between(*one)):
                 if delivery.state is State.ARCHIVING and delivery.member != _TAKEN:
                     taken.append(DeadLetters(first, end, delivery.deliveries, delivery.is_rejected))
-                    self._spans.change(first, end, lambda delivery: delivery._replace(member=_TAKEN))
+                    self._spans.change(
+                        first, end, lambda delivery: delivery._replace(member=_TAKEN)
+                    )
         return taken
 
     def archive(self, first: Offset, end: Offset) -> list[Range]:
         """Finish dead letters. Return what has to be stored."""
-        self._spans.change(first, end, lambda delivery: _plain(State.ARCHIVED, delivery) if delivery.state is State.ARCHIVING else delivery)
+        self._spans.change(
+            first,
+            end,
+            lambda delivery: (
+                _plain(State.ARCHIVED, delivery) if delivery.state is State.ARCHIVING else delivery
+            ),
+        )
         self._advance()
         return [(first, end)]
 
     # --- Storing ---
 
     def snapshot(self, ranges: Collection[Range]) -> Snapshot:
-        """Return what the share coordinator has to store for these ranges, as if everything that members decided counted already."""
+        """Return what the share coordinator has to store for these ranges, as if everything that
+        members decided counted already.
+        """
         spans = self._spans
-        start = next((first for first, _, delivery in spans if not delivery.will_be_finished), spans.end)
-        finished_count = sum(end - first for first, end, delivery in spans.between(start, spans.end) if delivery.will_be_finished)
+        start = next(
+            (first for first, _, delivery in spans if not delivery.will_be_finished), spans.end
+        )
+        finished_count = sum(
+            end - first
+            for first, end, delivery in spans.between(start, spans.end)
+            if delivery.will_be_finished
+        )
         batches: list[StoredBatch] = []
         reached = start
         for first, end in sorted(ranges):
             for begin, stop, delivery in spans.between(max(first, reached), end):
-                state, count = delivery.state if delivery.next_state is None else delivery.next_state, delivery.deliveries
+                state, count = (
+                    delivery.state if delivery.next_state is None else delivery.next_state,
+                    delivery.deliveries,
+                )
                 if state is State.ACQUIRED:  # It was delivered again since.
                     state, count = State.AVAILABLE, count - 1
                 if batches and batches[-1].last + 1 == begin and batches[-1][2:] == (state, count):
@@ -384,7 +493,14 @@ class RecordsInFlight:
     def _advance(self) -> None:
         """Forget the finished records at the start."""
         spans = self._spans
-        start = next((first for first, _, delivery in spans if delivery.next_state is not None or delivery.state not in FINISHED), spans.end)
+        start = next(
+            (
+                first
+                for first, _, delivery in spans
+                if delivery.next_state is not None or delivery.state not in FINISHED
+            ),
+            spans.end,
+        )
         spans.forget_before(start)
         self._available_from = max(self._available_from, spans.start)
 
@@ -397,7 +513,9 @@ def _decided(kind: Acknowledgement, rules: Rules, delivery: Delivery) -> Deliver
     if kind is Acknowledgement.REJECT:
         return delivery._replace(next_state=given_up, is_rejected=rules.has_dead_letters)
     if kind is Acknowledgement.RELEASE:
-        return delivery._replace(next_state=State.AVAILABLE if delivery.deliveries < rules.deliveries_max else given_up)
+        return delivery._replace(
+            next_state=State.AVAILABLE if delivery.deliveries < rules.deliveries_max else given_up
+        )
     return delivery._replace(next_state=State.ARCHIVED)
 
 
@@ -411,17 +529,28 @@ def _done(delivery: Delivery) -> Delivery:
 
 def _plain(state: State, delivery: Delivery) -> Delivery:
     """Return the delivery without a member. The number of deliveries counts when it is stored."""
-    return Delivery(state, delivery.deliveries, is_rejected=delivery.is_rejected and state is State.ARCHIVING)
+    return Delivery(
+        state, delivery.deliveries, is_rejected=delivery.is_rejected and state is State.ARCHIVING
+    )
 
 
 def _undone(delivery: Delivery) -> Delivery:
-    return delivery if delivery.next_state is None else delivery._replace(next_state=None, is_rejected=False)
+    return (
+        delivery
+        if delivery.next_state is None
+        else delivery._replace(next_state=None, is_rejected=False)
+    )
 
 
 def runs(first: Offset, last: Offset, kinds: Sequence[int]) -> Iterator[Acknowledged]:
-    """Yield what a member says of a batch. `kinds` has one entry for all offsets, or one for each. Raises InvalidRequest."""
+    """Yield what a member says of a batch.
+
+    `kinds` has one entry for all offsets, or one for each. Raises InvalidRequest.
+    """
     if first > last or len(kinds) not in (1, last - first + 1):
-        raise InvalidRequest(f"the offsets {first} to {last} can't have {len(kinds)} types of acknowledgement")
+        raise InvalidRequest(
+            f"the offsets {first} to {last} can't have {len(kinds)} types of acknowledgement"
+        )
     if unknown := set(kinds) - _KINDS:
         raise InvalidRequest(f"unknown types of acknowledgement: {sorted(unknown)}")
     if len(kinds) == 1:

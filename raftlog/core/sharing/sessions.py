@@ -1,6 +1,9 @@
-"""Share sessions: the partitions that a member of a share group fetches from this broker. Source: KIP-932.
+"""Share sessions: the partitions that a member of a share group fetches from this broker.
 
-Epoch 0 opens a session, -1 ends it, and each request in between has the next epoch. So a broker notices lost and repeated requests.
+Source: KIP-932.
+
+Epoch 0 opens a session, -1 ends it, and each request in between has the next epoch. So a broker
+notices lost and repeated requests.
 """
 
 from __future__ import annotations
@@ -59,19 +62,25 @@ class ShareSessions:
     def get(self, group: GroupId, member: str) -> ShareSession | None:
         return self._sessions.get((group, member))
 
-    def open(self, group: GroupId, member: str, partitions: Iterable[Place], *, sessions_max: int) -> ShareSession:
+    def open(
+        self, group: GroupId, member: str, partitions: Iterable[Place], *, sessions_max: int
+    ) -> ShareSession:
         """Open a session in place of the member's last one. Raises ShareSessionLimitReached."""
         former = self._sessions.get((group, member))
         if former is not None:
             self.close(former)
         if len(self._sessions) >= sessions_max:
-            raise ShareSessionLimitReached(f"this broker has {sessions_max} share sessions, the most it may have (group.share.max.share.sessions)")
+            raise ShareSessionLimitReached(
+                f"this broker has {sessions_max} share sessions, "
+                "the most it may have (group.share.max.share.sessions)"
+            )
         session = self._sessions[group, member] = ShareSession(group, member, partitions)
         self._counts[group] = self._counts.get(group, 0) + 1
         return session
 
     def advance(self, group: GroupId, member: str, epoch: int) -> ShareSession:
-        """Return the session of a request with `epoch`, which must be the next one or the final one.
+        """Return the session of a request with `epoch`, which must be the next one or the final
+        one.
 
         Raises ShareSessionNotFound, InvalidShareSessionEpoch.
         """
@@ -80,7 +89,10 @@ class ShareSessions:
             raise ShareSessionNotFound(f"member {member} of {group} has no share session here")
         if epoch != FINAL_EPOCH:
             if epoch != session.epoch:
-                raise InvalidShareSessionEpoch(f"the share session of member {member} of {group} is at epoch {session.epoch}, not {epoch}")
+                raise InvalidShareSessionEpoch(
+                    f"the share session of member {member} of {group} is at epoch "
+                    f"{session.epoch}, not {epoch}"
+                )
             session.epoch = 1 if epoch >= EPOCH_MAX else epoch + 1
         return session
 

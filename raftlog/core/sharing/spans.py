@@ -1,4 +1,7 @@
-"""A value for each offset of a range. Neighbours with equal values share one entry, so thousands of offsets need only a few."""
+"""A value for each offset of a range.
+
+Neighbours with equal values share one entry, so thousands of offsets need only a few.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,8 @@ class Spans(Generic[Value]):
 
     def __init__(self, start: Offset) -> None:
         self.start = self.end = start
-        self._firsts: list[Offset] = []  # Where each entry begins. It ends where the next one begins.
+        # Where each entry begins. It ends where the next one begins.
+        self._firsts: list[Offset] = []
         self._values: list[Value] = []
 
     def __len__(self) -> int:
@@ -26,7 +30,10 @@ class Spans(Generic[Value]):
         return len(self._firsts)
 
     def between(self, first: Offset, end: Offset) -> Iterator[tuple[Offset, Offset, Value]]:
-        """Yield the first offset, the end and the value of each entry, from `first` up to `end`. Do not change anything meanwhile."""
+        """Yield the first offset, the end and the value of each entry, from `first` up to `end`.
+
+        Do not change anything meanwhile.
+        """
         first, end = max(first, self.start), min(end, self.end)
         if first >= end:
             return
@@ -76,7 +83,10 @@ class Spans(Generic[Value]):
         values[low:high] = new_values
 
     def forget_before(self, start: Offset) -> None:
-        """Remove the offsets below `start`. If that is all of them, the range is empty and begins there."""
+        """Remove the offsets below `start`.
+
+        If that is all of them, the range is empty and begins there.
+        """
         if start <= self.start:
             return
         if start >= self.end:

@@ -1,4 +1,5 @@
-"""The clients that push metrics to this broker: their subscriptions, and when each may send its next request.
+"""The clients that push metrics to this broker: their subscriptions, and when each may send its
+next request.
 
 Times are monotonic. Source: KIP-714; Kafka's ClientMetricsManager.
 """
@@ -31,15 +32,25 @@ from raftlog.protocol.checksum import crc32c
 from raftlog.protocol.compression import Compression
 from raftlog.protocol.messages import Fields
 
-INSTANCES_MAX: Final = 16_384  # As in Kafka. If there are more, the least recently used one is forgotten.
-POINTS_MAX: Final = 10_000  # For all clients together. The export of this many takes about 0.1 s on the event loop.
-EXPIRY_MS_MIN: Final = 60_000  # A client is forgotten after this time without a request, and at least three intervals.
+# As in Kafka. If there are more, the least recently used one is forgotten.
+INSTANCES_MAX: Final = 16_384
+# For all clients together. The export of this many takes about 0.1 s on the event loop.
+POINTS_MAX: Final = 10_000
+# A client is forgotten after this time without a request, and at least three intervals.
+EXPIRY_MS_MIN: Final = 60_000
 INTERVALS_UNTIL_EXPIRY: Final = 3
 RESERVED_IDS: Final = frozenset({NO_UUID, uuid.UUID(int=1)})
-ACCEPTED_COMPRESSIONS: Final = (Compression.ZSTD, Compression.LZ4, Compression.GZIP, Compression.SNAPPY)
+ACCEPTED_COMPRESSIONS: Final = (
+    Compression.ZSTD,
+    Compression.LZ4,
+    Compression.GZIP,
+    Compression.SNAPPY,
+)
 
 # After these errors the client may ask for its subscription at once.
-_ASKS_AGAIN: Final = frozenset({ErrorCode.unknown_subscription_id, ErrorCode.unsupported_compression_type})
+_ASKS_AGAIN: Final = frozenset(
+    {ErrorCode.unknown_subscription_id, ErrorCode.unsupported_compression_type}
+)
 
 
 class Subscription(NamedTuple):
@@ -94,11 +105,20 @@ class ClientInstances:
         self._configs = subscriptions
         self._version += 1
 
-    def ask(self, instance_id: uuid.UUID, attributes: Mapping[str, str], *, now_ms: int) -> Subscription:
-        """Return the subscription of a client. Raises ThrottlingQuotaExceeded if it asks before its next push is due."""
+    def ask(
+        self, instance_id: uuid.UUID, attributes: Mapping[str, str], *, now_ms: int
+    ) -> Subscription:
+        """Return the subscription of a client.
+
+        Raises ThrottlingQuotaExceeded if it asks before its next push is due.
+        """
         instance = self._instance(instance_id, attributes, now_ms)
         last_ms = max(instance.asked_ms, instance.pushed_ms)
-        if last_ms >= 0 and now_ms - last_ms < instance.subscription.interval_ms and instance.last_error not in _ASKS_AGAIN:
+        if (
+            last_ms >= 0
+            and now_ms - last_ms < instance.subscription.interval_ms
+            and instance.last_error not in _ASKS_AGAIN
+        ):
             raise _too_early(instance_id)
         instance.asked_ms = now_ms
         instance.last_error = ErrorCode.none
@@ -107,10 +127,14 @@ class ClientInstances:
     def check_push(self, push: Fields, attributes: Mapping[str, str], *, now_ms: int) -> None:
         """Check a push before its metrics are read. `pushed` then stores them.
 
-        Raises InvalidRequest, ThrottlingQuotaExceeded, UnknownSubscriptionId, UnsupportedCompressionType, TelemetryTooLarge.
+        Raises InvalidRequest, ThrottlingQuotaExceeded, UnknownSubscriptionId,
+        UnsupportedCompressionType, TelemetryTooLarge.
         """
         if push.client_instance_id in RESERVED_IDS:
-            raise InvalidRequest(f"Invalid request from the client [{format_uuid(push.client_instance_id)}], invalid client instance id")
+            raise InvalidRequest(
+                f"Invalid request from the client [{format_uuid(push.client_instance_id)}], "
+                "invalid client instance id"
+            )
         instance = self._instance(push.client_instance_id, attributes, now_ms)
         try:
             self._check(instance, push, now_ms)
@@ -123,22 +147,39 @@ class ClientInstances:
 
     def _check(self, instance: Instance, push: Fields, now_ms: int) -> None:
         if instance.is_terminating:
-            problem = "sent the previous request with state terminating to TRUE, can not accept any requests after that"
+            problem = (
+                "sent the previous request with state terminating to TRUE, "
+                "can not accept any requests after that"
+            )
             raise InvalidRequest(f"Client [{format_uuid(push.client_instance_id)}] {problem}")
         # The first push after a subscription may come at any time: clients choose it at random.
-        is_due = instance.asked_ms > instance.pushed_ms or instance.pushed_ms < 0 or now_ms - instance.pushed_ms >= instance.subscription.interval_ms
+        is_due = (
+            instance.asked_ms > instance.pushed_ms
+            or instance.pushed_ms < 0
+            or now_ms - instance.pushed_ms >= instance.subscription.interval_ms
+        )
         if is_due:
             instance.pushed_ms = now_ms
         elif not push.terminating:
             raise _too_early(push.client_instance_id)
         if push.subscription_id != instance.subscription.subscription_id:
-            raise UnknownSubscriptionId(f"Unknown client subscription id for the client [{format_uuid(push.client_instance_id)}]")
+            raise UnknownSubscriptionId(
+                "Unknown client subscription id for the client "
+                f"[{format_uuid(push.client_instance_id)}]"
+            )
         if push.compression_type not in set(Compression):
-            problem = f"Unknown compression type [{push.compression_type}] is received in telemetry request"
-            raise UnsupportedCompressionType(f"{problem} from [{format_uuid(push.client_instance_id)}]")
+            problem = (
+                f"Unknown compression type [{push.compression_type}] is received in "
+                "telemetry request"
+            )
+            raise UnsupportedCompressionType(
+                f"{problem} from [{format_uuid(push.client_instance_id)}]"
+            )
         if len(push.metrics) > self.size_bytes_max:
             problem = f"is larger than the maximum allowed size [{self.size_bytes_max}]"
-            raise TelemetryTooLarge(f"Telemetry request from [{format_uuid(push.client_instance_id)}] {problem}")
+            raise TelemetryTooLarge(
+                f"Telemetry request from [{format_uuid(push.client_instance_id)}] {problem}"
+            )
 
     def pushed(self, instance_id: uuid.UUID, points: Sequence[Point]) -> None:
         """Store the metrics of a client's last push. They replace those of the push before."""
@@ -156,24 +197,40 @@ class ClientInstances:
     def all_points(self, *, now_ms: int) -> list[tuple[Mapping[str, str], Sequence[Point]]]:
         """Return the attributes and the metrics of each client."""
         self._expire(now_ms)
-        return [(instance.attributes, instance.points) for instance in self._instances.values() if instance.points]
+        return [
+            (instance.attributes, instance.points)
+            for instance in self._instances.values()
+            if instance.points
+        ]
 
-    def _instance(self, instance_id: uuid.UUID, attributes: Mapping[str, str], now_ms: int) -> Instance:
-        """Return the client with its current subscription. If the configs have changed, it starts again."""
+    def _instance(
+        self, instance_id: uuid.UUID, attributes: Mapping[str, str], now_ms: int
+    ) -> Instance:
+        """Return the client with its current subscription.
+
+        If the configs have changed, it starts again.
+        """
         instance = self._instances.get(instance_id)
         if instance is None and len(self._instances) >= INSTANCES_MAX:
             self._forget(next(iter(self._instances)))
         if instance is None or instance.version != self._version:
             points = () if instance is None else instance.points
             attributes = {**attributes, "client_instance_id": format_uuid(instance_id)}
-            instance = Instance(attributes, self._subscription(instance_id, attributes), self._version, points=points)
+            instance = Instance(
+                attributes,
+                self._subscription(instance_id, attributes),
+                self._version,
+                points=points,
+            )
             self._instances[instance_id] = instance
         instance.contact_ms = now_ms
         self._instances.move_to_end(instance_id)
         return instance
 
     def _subscription(self, instance_id: uuid.UUID, attributes: Mapping[str, str]) -> Subscription:
-        matching = [config for _, config in sorted(self._configs.items()) if config.matches(attributes)]
+        matching = [
+            config for _, config in sorted(self._configs.items()) if config.matches(attributes)
+        ]
         metrics = tuple(sorted({metric for config in matching for metric in config.metrics}))
         if ALL_METRICS in metrics:
             metrics = (ALL_METRICS,)
@@ -185,7 +242,8 @@ class ClientInstances:
         silent = [
             instance_id
             for instance_id, instance in self._instances.items()
-            if now_ms - instance.contact_ms > max(EXPIRY_MS_MIN, INTERVALS_UNTIL_EXPIRY * instance.subscription.interval_ms)
+            if now_ms - instance.contact_ms
+            > max(EXPIRY_MS_MIN, INTERVALS_UNTIL_EXPIRY * instance.subscription.interval_ms)
         ]
         for instance_id in silent:
             self._forget(instance_id)
@@ -195,4 +253,7 @@ class ClientInstances:
 
 
 def _too_early(instance_id: uuid.UUID) -> ThrottlingQuotaExceeded:
-    return ThrottlingQuotaExceeded(f"Request from the client [{format_uuid(instance_id)}] arrived before the next push interval time")
+    return ThrottlingQuotaExceeded(
+        f"Request from the client [{format_uuid(instance_id)}] arrived before the next "
+        "push interval time"
+    )

@@ -6,7 +6,10 @@ from typing import NamedTuple
 
 
 class Point(NamedTuple):
-    """The last value of a metric with these attributes. A counter only grows, until the client restarts."""
+    """The last value of a metric with these attributes.
+
+    A counter only grows, until the client restarts.
+    """
 
     name: str
     attributes: tuple[tuple[str, str], ...]

@@ -9,7 +9,20 @@ from typing import Final, NamedTuple
 from ..certificates import check_certificates
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
-from . import archive, aside, clients, clocks, disks, health, leaderless, machines, nodes, replicas, schemas, settings
+from . import (
+    archive,
+    aside,
+    clients,
+    clocks,
+    disks,
+    health,
+    leaderless,
+    machines,
+    nodes,
+    replicas,
+    schemas,
+    settings,
+)
 from .archive_first import with_archive_first
 from .damage import check_damage, check_scrubs
 
@@ -19,7 +32,8 @@ class Check(NamedTuple):
 
     find: Callable[[Facts], Iterator[Finding]]
     needs: tuple[str, ...]
-    needs_controller: bool = False  # Without an active controller, its findings are outdated and its advice does not work.
+    # Without an active controller, its findings are outdated and its advice does not work.
+    needs_controller: bool = False
 
 
 def check_files(facts: Facts) -> Iterator[Finding]:
@@ -27,7 +41,14 @@ def check_files(facts: Facts) -> Iterator[Finding]:
     for damage in facts.damages or ():
         fixes = (Fix(damage.command, damage.when),) if damage.command else ()
         level = Level.PROBLEM if damage.is_problem else Level.WARNING
-        yield Finding(level, damage.text, damage.meaning, (*fixes, *damage.others), (damage.path,), damage.is_cause)
+        yield Finding(
+            level,
+            damage.text,
+            damage.meaning,
+            (*fixes, *damage.others),
+            (damage.path,),
+            damage.is_cause,
+        )
 
 
 # In the order of the output. The names are those of --ignore and of the field `check`.
@@ -62,7 +83,9 @@ CHECKS: Final[dict[str, Check]] = {
     "machines": Check(machines.check_machines, ("partitions", "broker_settings")),
     "voter-count": Check(nodes.check_voter_count, ("quorum",)),
     "clocks": Check(clocks.check_clocks, ("clocks",)),
-    "leadership": Check(replicas.check_leadership, ("brokers", "partitions"), needs_controller=True),
+    "leadership": Check(
+        replicas.check_leadership, ("brokers", "partitions"), needs_controller=True
+    ),
     "placement": Check(replicas.check_placement, ("brokers", "partitions"), needs_controller=True),
     "transactions": Check(clients.check_transactions, ("transactions",)),
     "lost-records": Check(clients.check_lost_records, ("readings",)),
@@ -77,7 +100,9 @@ def examine(facts: Facts, *, ignored: Collection[str] = ()) -> list[Finding]:
     found = [
         replace(with_archive_first(facts, finding), check=name)
         for name, check in CHECKS.items()
-        if name not in ignored and (is_led or not check.needs_controller) and all(getattr(facts, need) is not None for need in check.needs)
+        if name not in ignored
+        and (is_led or not check.needs_controller)
+        and all(getattr(facts, need) is not None for need in check.needs)
         for finding in check.find(facts)
     ]
     return sorted(found, key=lambda each: (each.level is not Level.PROBLEM, not each.is_cause))

@@ -40,7 +40,10 @@ def rescue_fix(facts: Facts, topic: str) -> Fix | None:
     options = ("--read-only", "--download", f"--topic={topic}", "--dir", "rescue")
     return Fix(
         shell_command("raftlog", "restore", *with_options([url], *options)),
-        "first: makes a second cluster with the archive's records, from which you can copy them back",
+        (
+            "first: makes a second cluster with the archive's records, "
+            "from which you can copy them back"
+        ),
     )
 
 

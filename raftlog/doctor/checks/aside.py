@@ -29,9 +29,22 @@ def _without_room(found: SetAside) -> Finding:
     names = [f"{each.topic}-{each.partition}" for each in found.report.waiting]
     return Finding(
         Level.PROBLEM,
-        f"broker {found.broker} keeps {some(names, 'partition')} offline, because it can't set records aside: {found.report.waiting[0].error}",
-        "It has records that the leader lacks and that may have been committed. Make room on that disk; the replica then continues by itself.",
-        (Fix(shell_command("raftlog", "cluster", "log-dirs", "--broker", found.broker, "--replicas"), "shows what takes the space"),),
+        (
+            f"broker {found.broker} keeps {some(names, 'partition')} offline, "
+            f"because it can't set records aside: {found.report.waiting[0].error}"
+        ),
+        (
+            "It has records that the leader lacks and that may have been committed. "
+            "Make room on that disk; the replica then continues by itself."
+        ),
+        (
+            Fix(
+                shell_command(
+                    "raftlog", "cluster", "log-dirs", "--broker", found.broker, "--replicas"
+                ),
+                "shows what takes the space",
+            ),
+        ),
         (f"broker {found.broker}", *names),
     )
 
@@ -39,18 +52,32 @@ def _without_room(found: SetAside) -> Finding:
 def _not_restored(host: str, brokers: Sequence[SetAside]) -> Finding:
     kept: list[Kept] = [each for found in brokers for each in found.report.kept]
     names = list(dict.fromkeys(f"{each.topic}-{each.partition}" for each in kept))
-    nodes, paths = list(dict.fromkeys(found.broker for found in brokers)), [each.path for each in kept]
+    nodes, paths = (
+        list(dict.fromkeys(found.broker for found in brokers)),
+        [each.path for each in kept],
+    )
     left_out = sum(found.report.left_out for found in brokers)
     options = max(found.options for found in brokers)
     where = f"on {host}" if host else "on this machine"
     return Finding(
         Level.PROBLEM,
-        f"{size_text(sum(each.size_bytes for each in kept))} of records of {some(names, 'partition')} are set aside on {listed(nodes, 'broker')}",
-        f"They may have been acknowledged, and consumers may not be able to read them: {kept[0].reason}. "
-        "They stay until they are discarded, or until the topic's retention.ms is over."
-        + (f" {left_out:,} more directories are shown after these are restored." if left_out else ""),
         (
-            Fix(shell_command("raftlog", "log", "restore", *paths, *options), f"{where}; writes those that the topic lacks to its end"),
+            f"{size_text(sum(each.size_bytes for each in kept))} of records of "
+            f"{some(names, 'partition')} are set aside on {listed(nodes, 'broker')}"
+        ),
+        "They may have been acknowledged, and consumers may not be able to read them: "
+        f"{kept[0].reason}. "
+        "They stay until they are discarded, or until the topic's retention.ms is over."
+        + (
+            f" {left_out:,} more directories are shown after these are restored."
+            if left_out
+            else ""
+        ),
+        (
+            Fix(
+                shell_command("raftlog", "log", "restore", *paths, *options),
+                f"{where}; writes those that the topic lacks to its end",
+            ),
             Fix(shell_command("raftlog", "log", "dump", *paths), "shows them"),
             Fix(shell_command("raftlog", "log", "discard", *paths), "deletes them for good"),
         ),

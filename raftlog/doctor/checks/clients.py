@@ -1,4 +1,6 @@
-"""PURE checks of what clients do: groups that lag, lose records or keep rebalancing, and transactions that stay open."""
+"""PURE checks of what clients do: groups that lag, lose records or keep rebalancing, and
+transactions that stay open.
+"""
 
 from __future__ import annotations
 
@@ -23,26 +25,56 @@ def check_lost_records(facts: Facts) -> Iterator[Finding]:
     """Groups whose next records were deleted before they read them, or will be soon."""
     for group, readings in _by_group(facts).items():
         lost = [reading for reading in readings if reading.committed < reading.start]
-        endangered = [reading for reading in readings if reading not in lost and reading.safe is not None and reading.committed < reading.safe]
+        endangered = [
+            reading
+            for reading in readings
+            if reading not in lost and reading.safe is not None and reading.committed < reading.safe
+        ]
         most = "up to " if any(one.finished for one in lost) else ""
         for level, found, text in (
-            (Level.PROBLEM, lost, f"group {group} has lost {most}{counted(sum(one.start - one.committed for one in lost), 'record')}"),
+            (
+                Level.PROBLEM,
+                lost,
+                (
+                    f"group {group} has lost "
+                    f"{most}{counted(sum(one.start - one.committed for one in lost), 'record')}"
+                ),
+            ),
             (Level.WARNING, endangered, f"group {group} will soon lose records"),
         ):
             if found:
                 names = sorted(reading.partition for reading in found)
-                meaning = "They were deleted before the group read them." if found is lost else "They are deleted before the group reads them."
+                meaning = (
+                    "They were deleted before the group read them."
+                    if found is lost
+                    else "They are deleted before the group reads them."
+                )
                 kept_ms = int(facts.topic_setting(names[0].topic, "retention.ms") or -1)
-                alter = shell_command("raftlog", "topics", "alter", *with_options([names[0].topic], "--config", f"retention.ms={2 * kept_ms}"))
+                alter = shell_command(
+                    "raftlog",
+                    "topics",
+                    "alter",
+                    *with_options([names[0].topic], "--config", f"retention.ms={2 * kept_ms}"),
+                )
                 longer = Fix(alter, "keeps records for twice as long")
                 fixes = (*((longer,) if kept_ms > 0 else ()), _look(group))
-                yield Finding(level, f"{text} of {some(names, 'partition')}", meaning, fixes, (f"group {group}", *map(str, names)))
+                yield Finding(
+                    level,
+                    f"{text} of {some(names, 'partition')}",
+                    meaning,
+                    fixes,
+                    (f"group {group}", *map(str, names)),
+                )
 
 
 def check_lag(facts: Facts) -> Iterator[Finding]:
     """Groups that have not read records of an hour ago."""
     for group, readings in _by_group(facts).items():
-        behind = [reading for reading in readings if reading.recent is not None and reading.start <= reading.committed < reading.recent]
+        behind = [
+            reading
+            for reading in readings
+            if reading.recent is not None and reading.start <= reading.committed < reading.recent
+        ]
         if behind:
             names = sorted(reading.partition for reading in behind)
             lag = sum(reading.lag for reading in behind)
@@ -77,8 +109,14 @@ def check_rebalances(facts: Facts) -> Iterator[Finding]:
         if len(times_ms) >= REBALANCES_MIN and lasted_ms >= REBALANCING_MS_MIN:
             yield Finding(
                 Level.WARNING,
-                f"group {group} keeps rebalancing: {len(times_ms)} times in {duration_text(lasted_ms / 1000)}",
-                "Its members stop reading each time. A member crashes again and again, or needs longer for its records than max.poll.interval.ms.",
+                (
+                    f"group {group} keeps rebalancing: "
+                    f"{len(times_ms)} times in {duration_text(lasted_ms / 1000)}"
+                ),
+                (
+                    "Its members stop reading each time. A member crashes again and again, "
+                    "or needs longer for its records than max.poll.interval.ms."
+                ),
                 (_look(group),),
                 (f"group {group}",),
             )
@@ -90,13 +128,28 @@ def check_transactions(facts: Facts) -> Iterator[Finding]:
     if hanging:
         names = [one.name for one in hanging]
         topic, _, number = names[0].rpartition("-")
-        abort = shell_command("raftlog", "transactions", "abort", "--topic", f"{topic}:{number}", "--start-offset", hanging[0].start_offset)
+        abort = shell_command(
+            "raftlog",
+            "transactions",
+            "abort",
+            "--topic",
+            f"{topic}:{number}",
+            "--start-offset",
+            hanging[0].start_offset,
+        )
         fix = Fix(abort, "lets them read on")
-        others = (Fix("raftlog transactions find-hanging", "lists all of them"),) if len(names) > 1 else ()
+        others = (
+            (Fix("raftlog transactions find-hanging", "lists all of them"),)
+            if len(names) > 1
+            else ()
+        )
         yield Finding(
             Level.PROBLEM,
             f"{some(names, 'partition')} {verb(len(names), 'has', 'have')} a hanging transaction",
-            "No coordinator knows it, so it stays open. Consumers with isolation.level=read_committed can't read past it.",
+            (
+                "No coordinator knows it, so it stays open. "
+                "Consumers with isolation.level=read_committed can't read past it."
+            ),
             (fix, *others),
             tuple(names),
         )
@@ -105,10 +158,26 @@ def check_transactions(facts: Facts) -> Iterator[Finding]:
             yield Finding(
                 Level.WARNING,
                 f"a transaction of {one.name} has been open for {duration_text(one.age_ms / 1000)}",
-                "Until it ends, consumers with isolation.level=read_committed can't read past its first record.",
-                (Fix(shell_command("raftlog", "transactions", "abort", names=[one.name]), "if its producer is gone"),),
+                (
+                    "Until it ends, consumers with isolation.level=read_committed can't read past "
+                    "its first record."
+                ),
+                (
+                    Fix(
+                        shell_command("raftlog", "transactions", "abort", names=[one.name]),
+                        "if its producer is gone",
+                    ),
+                ),
                 (one.name,),
             )
 
 
-__all__ = ["DANGER_SHARE", "FAR_BEHIND_MS", "check_lag", "check_lost_records", "check_rebalances", "check_transactions", "listed"]
+__all__ = [
+    "DANGER_SHARE",
+    "FAR_BEHIND_MS",
+    "check_lag",
+    "check_lost_records",
+    "check_rebalances",
+    "check_transactions",
+    "listed",
+]

@@ -1,4 +1,6 @@
-"""PURE checks of the clocks: those of the nodes against each other, and against that of this machine."""
+"""PURE checks of the clocks: those of the nodes against each other, and against that of this
+machine.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,9 @@ def check_clocks(facts: Facts) -> Iterator[Finding]:
     if differing := [clock for clock in clocks if abs(clock.ahead_ms) > TOLERANCE_MS]:
         meaning = "Timestamps, retention and the expiry of logins and offsets go by the clocks."
         if is_confirmed:
-            meaning += " Most machines of the cluster agree on its time, so check this machine first."
+            meaning += (
+                " Most machines of the cluster agree on its time, so check this machine first."
+            )
         yield Finding(
             Level.WARNING,
             f"clocks differ from the one of this machine: {_differences(differing)}",
@@ -61,7 +65,10 @@ def _outvoted_finding(clocks: Sequence[Clock]) -> Finding:
 def _dispute_finding(clocks: Sequence[Clock]) -> Finding:
     return Finding(
         Level.WARNING,
-        f"the clocks of the machines differ, and no majority tells which is right: {_differences(clocks)}",
+        (
+            "the clocks of the machines differ, and no majority tells which is right: "
+            f"{_differences(clocks)}"
+        ),
         "The nodes delete by the earlier clock, and write timestamps by the later one.",
         (Fix(SYNCHRONIZE, "on each machine"),),
         tuple(clock.node for clock in clocks),

@@ -22,7 +22,8 @@ RECENT_MS: Final = 7 * 24 * HOUR_MS  # As long as the damaged files are kept.
 LINES_MAX: Final = 10  # Of disks, and of repairs. The console has all.
 OUTCOMES: Final = {"repaired": "repaired", "rebuilt": "rebuilt", "lost": "gave up"}
 NOT_FROM_ARCHIVE: Final = (
-    "The archive may have these records, but a compacted log is not repaired from it. Save them first, because a later upload replaces them."
+    "The archive may have these records, but a compacted log is not repaired from it. "
+    "Save them first, because a later upload replaces them."
 )
 
 ByBroker = Mapping[int, Sequence[OpenDamage]]
@@ -37,7 +38,10 @@ def check_damage(facts: Facts) -> Iterator[Finding]:
         for path, reason in report.unrepaired_files.items():
             yield _unrepaired(node, path, reason)
         if unlisted_count := report.damage_count - len(report.damage):
-            text = f"broker {node} has {counted(unlisted_count, 'more damaged range')} than it can list"
+            text = (
+                f"broker {node} has {counted(unlisted_count, 'more damaged range')} "
+                "than it can list"
+            )
             meaning = "Its disk is probably failing. The log of the node names all ranges."
             yield Finding(Level.PROBLEM, text, meaning, subjects=(f"broker {node}",))
     states = {partition.name: partition for partition in facts.partitions or ()}
@@ -49,7 +53,10 @@ def _unrepaired(node: int, path: str, reason: str) -> Finding:
     return Finding(
         Level.PROBLEM,
         f"the last scrub of broker {node} could not repair {path}: {reason}",
-        "The node may need this file at its next start. Check the disk, and read the log of the node.",
+        (
+            "The node may need this file at its next start. Check the disk, "
+            "and read the log of the node."
+        ),
         (Fix("raftlog cluster scrub", "tries the repair again"),),
         (f"broker {node}", path),
     )
@@ -57,7 +64,9 @@ def _unrepaired(node: int, path: str, reason: str) -> Finding:
 
 def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding:
     damage = [found for ranges in by_broker.values() for found in ranges]
-    places = "; ".join(f"offsets {_offsets(ranges)} on broker {node}" for node, ranges in by_broker.items())
+    places = "; ".join(
+        f"offsets {_offsets(ranges)} on broker {node}" for node, ranges in by_broker.items()
+    )
     sentences = [f"Cause: {damage[0].reason}."]
     obstacles = list(dict.fromkeys(found.obstacle for found in damage if found.obstacle))
     stops_readers = partition.leader in by_broker
@@ -69,9 +78,14 @@ def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding
         level, state = Level.PROBLEM, "has no intact copy"
         if needs_whole_copy:
             state = "has no replica that is whole"
-            sentences.append("Replicas compact differently, so they can't repair each other in parts. All copies are kept.")
+            sentences.append(
+                "Replicas compact differently, so they can't repair each other in parts. "
+                "All copies are kept."
+            )
             sentences.append(f"If you accept the loss, readers continue. {COMPACTED_LOSS}")
-        give_up = Fix(_accept_command(partition), "gives up the damaged records, so that readers pass them")
+        give_up = Fix(
+            _accept_command(partition), "gives up the damaged records, so that readers pass them"
+        )
     elif obstacles:
         level = Level.PROBLEM if stops_readers else Level.WARNING
         state = "can't be repaired yet"
@@ -79,7 +93,10 @@ def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding
         down = [node for node in partition.replicas if node not in facts.live]
         fixes += [start_fix(facts, node) for node in down]
         if stops_readers:
-            give_up = Fix(_accept_command(partition, "--force"), "only if no copy will come back: gives up the damaged records")
+            give_up = Fix(
+                _accept_command(partition, "--force"),
+                "only if no copy will come back: gives up the damaged records",
+            )
     else:
         level, state = Level.WARNING, "is being repaired"
         sentences.append("The broker looks for an intact copy. You need not do anything.")
@@ -101,7 +118,9 @@ def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding
 
 
 def _offsets(damage: Iterable[OpenDamage]) -> str:
-    return listed(dict.fromkeys(offsets_text(found.start_offset, found.end_offset) for found in damage))
+    return listed(
+        dict.fromkeys(offsets_text(found.start_offset, found.end_offset) for found in damage)
+    )
 
 
 def _accept_command(partition: Partition, *options: str) -> str:
@@ -112,9 +131,13 @@ def _accept_command(partition: Partition, *options: str) -> str:
 def stuck_followers(facts: Facts, partition: Partition) -> list[int]:
     """Return the running followers that can't catch up, because the leader's log is damaged."""
     report = None if facts.scrubs is None else facts.scrubs.reports.get(partition.leader)
-    if report is None or not any((found.topic, found.partition) == partition.name for found in report.damage):
+    if report is None or not any(
+        (found.topic, found.partition) == partition.name for found in report.damage
+    ):
         return []
-    return [node for node in partition.missing if node in facts.live and node not in partition.offline]
+    return [
+        node for node in partition.missing if node in facts.live and node not in partition.offline
+    ]
 
 
 def check_scrubs(facts: Facts) -> Iterator[Finding]:
@@ -134,14 +157,22 @@ def _overdue(node: int, disk: DiskScrub, age_ms: int) -> Finding:
     return Finding(
         Level.WARNING,
         f"the scrub of {disk.path} on broker {node} is overdue: the last one ended {_ago(age_ms)}",
-        "Damage in old records goes unnoticed meanwhile. The broker was down, or the scrub is too slow for this disk.",
-        (Fix("raftlog cluster scrub", "checks all disks now"), Fix(faster, "lets regular scrubs read faster")),
+        (
+            "Damage in old records goes unnoticed meanwhile. The broker was down, "
+            "or the scrub is too slow for this disk."
+        ),
+        (
+            Fix("raftlog cluster scrub", "checks all disks now"),
+            Fix(faster, "lets regular scrubs read faster"),
+        ),
         (f"broker {node}", disk.path),
     )
 
 
 def scrub_notes(facts: Facts) -> list[str]:
-    """Say when each disk was last checked, oldest first, and what was repaired lately, newest first."""
+    """Say when each disk was last checked, oldest first, and what was repaired lately, newest
+    first.
+    """
     if facts.scrubs is None:
         return []
     now_ms = facts.scrubs.now_ms
@@ -149,24 +180,45 @@ def scrub_notes(facts: Facts) -> list[str]:
     checks = []
     if any(disk.checked_ms >= 0 for _, disk in disks):  # A new cluster has nothing to say.
         by_age = sorted((disk.checked_ms, node, disk.path) for node, disk in disks)
-        checks = [_check_note(node, path, checked_ms=checked_ms, now_ms=now_ms) for checked_ms, node, path in by_age]
+        checks = [
+            _check_note(node, path, checked_ms=checked_ms, now_ms=now_ms)
+            for checked_ms, node, path in by_age
+        ]
 
-    recent = [(node, repair) for node, disk in disks for repair in disk.repairs if now_ms - repair.time_ms < RECENT_MS]
+    recent = [
+        (node, repair)
+        for node, disk in disks
+        for repair in disk.repairs
+        if now_ms - repair.time_ms < RECENT_MS
+    ]
     notes = {_repair_note(node, repair, now_ms): repair.time_ms for node, repair in recent}
     repairs = sorted(notes, key=notes.__getitem__, reverse=True)
-    return [*_first_of(checks, "disks were checked later"), *_first_of(repairs, "repairs were earlier")]
+    return [
+        *_first_of(checks, "disks were checked later"),
+        *_first_of(repairs, "repairs were earlier"),
+    ]
 
 
 def _check_note(node: int, path: str, *, checked_ms: int, now_ms: int) -> str:
-    state = "has not been scrubbed yet" if checked_ms < 0 else f"was last scrubbed {_ago(now_ms - checked_ms)}"
+    state = (
+        "has not been scrubbed yet"
+        if checked_ms < 0
+        else f"was last scrubbed {_ago(now_ms - checked_ms)}"
+    )
     return f"broker {node}: {path} {state}"
 
 
 def _repair_note(node: int, repair: Repair, now_ms: int) -> str:
     what = repair.path
     if repair.start_offset >= 0:
-        what = f"offsets {offsets_text(repair.start_offset, repair.end_offset)} of {repair.topic}-{repair.partition}"
-    return f"broker {node} {OUTCOMES[repair.outcome]} {what} {_ago(now_ms - repair.time_ms)}: {repair.reason}"
+        what = (
+            f"offsets {offsets_text(repair.start_offset, repair.end_offset)} of "
+            f"{repair.topic}-{repair.partition}"
+        )
+    return (
+        f"broker {node} {OUTCOMES[repair.outcome]} {what} {_ago(now_ms - repair.time_ms)}: "
+        f"{repair.reason}"
+    )
 
 
 def _first_of(lines: list[str], rest: str) -> list[str]:

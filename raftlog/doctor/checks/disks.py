@@ -21,7 +21,8 @@ FULL_BYTES: Final = 10 * GIB
 LOW_SHARE: Final = 0.1
 LOW_BYTES: Final = 50 * GIB
 SAME_SHARE: Final = 0.01  # Directories on one disk report nearly the same free space.
-HORIZONS_S: Final = ((3600.0, 12 * 3600.0), (24 * 3600.0, 7 * 24 * 3600.0))  # What the growth of an hour and of a day allows to foresee.
+# What the growth of an hour and of a day allows to foresee.
+HORIZONS_S: Final = ((3600.0, 12 * 3600.0), (24 * 3600.0, 7 * 24 * 3600.0))
 
 
 def check_directories(facts: Facts) -> Iterator[Finding]:
@@ -30,8 +31,12 @@ def check_directories(facts: Facts) -> Iterator[Finding]:
         if directory.problem is not None:
             yield Finding(
                 Level.PROBLEM,
-                f"the log directory {directory.path} of broker {directory.broker} failed: {directory.problem}",
-                "The disk is full, broken or not mounted; the broker's log has the first error. Its partitions are not available on this broker. "
+                (
+                    f"the log directory {directory.path} of broker {directory.broker} failed: "
+                    f"{directory.problem}"
+                ),
+                "The disk is full, broken or not mounted; the broker's log has the first error. "
+                "Its partitions are not available on this broker. "
                 "Free some space or repair the disk, and restart the broker.",
                 (start_fix(facts, directory.broker),),
                 (f"broker {directory.broker}", directory.path),
@@ -45,18 +50,42 @@ def check_space(facts: Facts) -> Iterator[Finding]:
         nodes = list(dict.fromkeys(directory.broker for directory in disk))
         what = f"the disk of {listed(nodes, 'broker')}"
         left_s = min((seconds for window_s, seconds in forecasts(disk, free)), default=None)
-        is_full, is_low = (free < share * total and free < size for share, size in ((FULL_SHARE, FULL_BYTES), (LOW_SHARE, LOW_BYTES)))
+        is_full, is_low = (
+            free < share * total and free < size
+            for share, size in ((FULL_SHARE, FULL_BYTES), (LOW_SHARE, LOW_BYTES))
+        )
         if not is_low and left_s is None:
             continue
-        topic = next((directory.largest for directory in disk if directory.largest and directory.largest not in INTERNAL), "TOPIC")
-        when = "" if left_s is None or is_full else f", and will be full in {duration_text(left_s)} at the present pace"
+        topic = next(
+            (
+                directory.largest
+                for directory in disk
+                if directory.largest and directory.largest not in INTERNAL
+            ),
+            "TOPIC",
+        )
+        when = (
+            ""
+            if left_s is None or is_full
+            else f", and will be full in {duration_text(left_s)} at the present pace"
+        )
         yield Finding(
-            Level.PROBLEM if is_full or (left_s is not None and left_s < HORIZONS_S[0][1]) else Level.WARNING,
+            Level.PROBLEM
+            if is_full or (left_s is not None and left_s < HORIZONS_S[0][1])
+            else Level.WARNING,
             f"{what} has {size_text(free)} of {size_text(total)} free{when}",
-            "A broker can't write when its disk is full, and other brokers must take over its partitions.",
+            (
+                "A broker can't write when its disk is full, "
+                "and other brokers must take over its partitions."
+            ),
             (
                 *(fixes_while_stopped(facts, disk, topic) if is_low else ()),
-                Fix(shell_command("raftlog", "cluster", "log-dirs", "--broker", nodes[0], "--replicas"), "shows what takes the space"),
+                Fix(
+                    shell_command(
+                        "raftlog", "cluster", "log-dirs", "--broker", nodes[0], "--replicas"
+                    ),
+                    "shows what takes the space",
+                ),
                 *_shrinking(topic, is_tiered=facts.is_tiered(topic)),
             ),
             tuple(f"broker {node}" for node in nodes),
@@ -64,28 +93,44 @@ def check_space(facts: Facts) -> Iterator[Finding]:
 
 
 def _shrinking(topic: str, *, is_tiered: bool) -> tuple[Fix, ...]:
-    """The commands that make a topic smaller on the disks. A tiered one need not lose records for that."""
+    """The commands that make a topic smaller on the disks.
+
+    A tiered one need not lose records for that.
+    """
 
     def command(name: str, *options: str) -> str:
         return shell_command("raftlog", "topics", name, *with_options([topic], *options))
 
     if is_tiered:
-        return (Fix(command("alter", "--config", "local.retention.ms=3600000"), "keeps records older than an hour only in the archive"),)
+        return (
+            Fix(
+                command("alter", "--config", "local.retention.ms=3600000"),
+                "keeps records older than an hour only in the archive",
+            ),
+        )
     return (
         Fix(command("alter", "--config", "retention.ms=86400000"), "keeps its records for a day"),
-        Fix(command("delete-records", "--before", "-1d"), "frees space at the next retention check"),
+        Fix(
+            command("delete-records", "--before", "-1d"), "frees space at the next retention check"
+        ),
     )
 
 
 def disks_of(directories: Sequence[Directory]) -> list[list[Directory]]:
-    """The directories by disk, as far as host and sizes show it. Without those whose sizes are not known."""
+    """The directories by disk, as far as host and sizes show it.
+
+    Without those whose sizes are not known.
+    """
     by_size: dict[tuple[str, int], list[list[Directory]]] = defaultdict(list)
     for directory in directories:
         if not directory.total_bytes or directory.free_bytes is None:
             continue
         disks = by_size[directory.host, directory.total_bytes]
         for disk in disks:
-            if abs((disk[0].free_bytes or 0) - directory.free_bytes) <= SAME_SHARE * directory.total_bytes:
+            if (
+                abs((disk[0].free_bytes or 0) - directory.free_bytes)
+                <= SAME_SHARE * directory.total_bytes
+            ):
                 disk.append(directory)
                 break
         else:
@@ -94,7 +139,9 @@ def disks_of(directories: Sequence[Directory]) -> list[list[Directory]]:
 
 
 def forecasts(disk: Iterable[Directory], free_bytes: int) -> Iterator[tuple[float, float]]:
-    """Yield (window, seconds until the disk is full) for each period whose growth leads to that soon enough to tell."""
+    """Yield (window, seconds until the disk is full) for each period whose growth leads to that
+    soon enough to tell.
+    """
     grown: dict[float, list[Growth]] = defaultdict(list)
     for directory in disk:
         for growth in directory.growth:
@@ -106,7 +153,10 @@ def forecasts(disk: Iterable[Directory], free_bytes: int) -> Iterator[tuple[floa
 
 
 def seconds_until_full(free_bytes: float, growths: Iterable[Growth]) -> float:
-    """When the files will have used up the free space. Infinite if retention begins to delete before."""
+    """When the files will have used up the free space.
+
+    Infinite if retention begins to delete before.
+    """
     now_s = 0.0
     left = sorted(growths, key=lambda growth: growth.ends_s)
     while left:

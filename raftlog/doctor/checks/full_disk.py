@@ -17,10 +17,15 @@ def fixes_while_stopped(facts: Facts, disk: Sequence[Directory], topic: str) -> 
     place = next((directory for directory in disk if directory.largest == topic), disk[0])
     policy = facts.topic_setting(topic, "cleanup.policy") or "delete"
     is_refused = "delete" not in policy
-    command = shell_command("raftlog", "disk", "free", *with_options([place.path, "TOPIC" if is_refused else topic]))
+    command = shell_command(
+        "raftlog", "disk", "free", *with_options([place.path, "TOPIC" if is_refused else topic])
+    )
     return (
         Fix(
             command,
-            "if the node has stopped: shows which old records it can delete. The other commands need a running node",
+            (
+                "if the node has stopped: shows which old records it can delete. "
+                "The other commands need a running node"
+            ),
         ),
     )

@@ -1,4 +1,6 @@
-"""PURE checks of what brokers say about themselves: hung disks, failed compaction, and leaders that they can't reach."""
+"""PURE checks of what brokers say about themselves: hung disks, failed compaction, and leaders that
+they can't reach.
+"""
 
 from __future__ import annotations
 
@@ -23,10 +25,15 @@ def check_hung_disks(facts: Facts) -> Iterator[Finding]:
         meaning += "It returns by itself when the disk works again."
         kept = [each.name for each in facts.partitions or () if each.isr == (node,)]
         if kept:
-            meaning += f" Only it can lead {some(kept, 'partition')}, where clients may have to wait."
+            meaning += (
+                f" Only it can lead {some(kept, 'partition')}, where clients may have to wait."
+            )
         yield Finding(
             Level.PROBLEM,
-            f"the disk of broker {node} hangs: {disk.directory} has not answered for {duration_text(disk.waited_ms / 1000)}",
+            (
+                f"the disk of broker {node} hangs: "
+                f"{disk.directory} has not answered for {duration_text(disk.waited_ms / 1000)}"
+            ),
             meaning,
             (
                 Fix(
@@ -64,11 +71,14 @@ def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
         names = [partition.name for partition in partitions]
         followers = sorted({node for each in partitions for node in cut_off_followers(facts, each)})
         error = (facts.health or {})[followers[0]].unreachable_leaders[leader]
-        describe = shell_command("raftlog", "configs", "get", "broker", leader, "advertised.listeners")
+        describe = shell_command(
+            "raftlog", "configs", "get", "broker", leader, "advertised.listeners"
+        )
         yield Finding(
             Level.PROBLEM,
             f"{listed(followers, 'broker')} can't fetch from broker {leader}: {error}",
-            f"{some(names, 'partition')} that it leads {verb(len(names), 'is', 'are')} under-replicated. "
+            f"{some(names, 'partition')} that it leads {verb(len(names), 'is', 'are')} "
+            "under-replicated. "
             "Check the network and the firewall between them, "
             f"and the address that broker {leader} advertises to other brokers.",
             (Fix(describe, "shows the address"), start_fix(facts, leader)),
@@ -80,7 +90,11 @@ def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
 def cut_off_followers(facts: Facts, partition: Partition) -> list[int]:
     """Return the replicas that are not in sync, and say that they can't reach the leader."""
     reports = facts.health or {}
-    return [node for node in partition.missing if node in reports and partition.leader in reports[node].unreachable_leaders]
+    return [
+        node
+        for node in partition.missing
+        if node in reports and partition.leader in reports[node].unreachable_leaders
+    ]
 
 
 def has_hung_disk(facts: Facts, node: int) -> bool:

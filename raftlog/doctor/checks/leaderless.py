@@ -16,18 +16,44 @@ from .nodes import start_fix
 def check_missing_logs(facts: Facts) -> Iterator[Finding]:
     """Replicas that are offline on a running broker whose log directories all work."""
     for node in sorted(facts.live):
-        directories = [directory for directory in facts.directories or () if directory.broker == node]
-        partitions = [partition for partition in facts.partitions or () if node in partition.offline]
-        if not facts.is_raftlog or not partitions or not directories or any(directory.problem for directory in directories):
+        directories = [
+            directory for directory in facts.directories or () if directory.broker == node
+        ]
+        partitions = [
+            partition for partition in facts.partitions or () if node in partition.offline
+        ]
+        if (
+            not facts.is_raftlog
+            or not partitions
+            or not directories
+            or any(directory.problem for directory in directories)
+        ):
             continue
         names = [partition.name for partition in partitions]
-        accept = Fix(shell_command("raftlog", "disk", "accept", directories[0].path), f"on the machine of node {node}, if they are lost")
-        back = Fix(start_fix(facts, node).command, f"on the machine of node {node}: stop it, put the disk back into log.dirs, and start it")
+        accept = Fix(
+            shell_command("raftlog", "disk", "accept", directories[0].path),
+            f"on the machine of node {node}, if they are lost",
+        )
+        back = Fix(
+            start_fix(facts, node).command,
+            (
+                f"on the machine of node {node}: stop it, put the disk back into log.dirs, "
+                "and start it"
+            ),
+        )
         yield Finding(
             Level.PROBLEM,
-            f"broker {node} has no {verb(len(names), 'log', 'logs')} for {some(names, 'partition')}",
-            "A disk is no longer in its log.dirs, or logs were removed. It does not create them again until you accept that.",
-            (accept, back) if all(partition.leader >= 0 for partition in partitions) else (back, accept),
+            (
+                f"broker {node} has no {verb(len(names), 'log', 'logs')} for "
+                f"{some(names, 'partition')}"
+            ),
+            (
+                "A disk is no longer in its log.dirs, or logs were removed. "
+                "It does not create them again until you accept that."
+            ),
+            (accept, back)
+            if all(partition.leader >= 0 for partition in partitions)
+            else (back, accept),
             (*map(str, names), f"broker {node}"),
         )
 
@@ -38,25 +64,45 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
     for partition in facts.partitions or ():
         if partition.leader < 0:
             # After a crash of those that were in sync, any replica may have the most.
-            by_cause[tuple(sorted(partition.isr or partition.elr or partition.replicas))].append(partition)
+            by_cause[tuple(sorted(partition.isr or partition.elr or partition.replicas))].append(
+                partition
+            )
     for nodes, partitions in sorted(by_cause.items()):
         names = [partition.name for partition in partitions]
         down = [node for node in nodes if node not in facts.live]
-        broken = [node for node in nodes if node in facts.live and any(node in partition.offline for partition in partitions)]
+        broken = [
+            node
+            for node in nodes
+            if node in facts.live and any(node in partition.offline for partition in partitions)
+        ]
         fixes = [start_fix(facts, node) for node in down[:NAMED_MAX]]
         fixes += [
-            Fix(shell_command("raftlog", "cluster", "log-dirs", "--broker", node), "shows the error of its disk") for node in broken[:NAMED_MAX]
+            Fix(
+                shell_command("raftlog", "cluster", "log-dirs", "--broker", node),
+                "shows the error of its disk",
+            )
+            for node in broken[:NAMED_MAX]
         ]
         if down:
-            why = f"{listed(down, 'Broker')} may have records that the others lack, and {verb(len(down), 'is', 'are')} down."
+            why = (
+                f"{listed(down, 'Broker')} may have records that the others lack, "
+                f"and {verb(len(down), 'is', 'are')} down."
+            )
         elif broken:
-            why = f"{listed(broken, 'Broker')} may have records that the others lack, and can't open them."
+            why = (
+                f"{listed(broken, 'Broker')} may have records that the others lack, "
+                "and can't open them."
+            )
         else:
             why = (
                 "No replica is known to have all the records: a disk was replaced, or put back "
                 "from an old copy, or the logs may contradict each other."
             )
-        electable = [partition.name for partition in partitions if set(partition.replicas) & facts.live - set(partition.offline)]
+        electable = [
+            partition.name
+            for partition in partitions
+            if set(partition.replicas) & facts.live - set(partition.offline)
+        ]
         if electable:
             lossy = (
                 f"if the records that only {listed(down or broken, 'broker')} had may be lost"

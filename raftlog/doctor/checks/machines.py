@@ -1,4 +1,6 @@
-"""PURE checks of machines with several brokers: what fails together must not stand in for each other."""
+"""PURE checks of machines with several brokers: what fails together must not stand in for each
+other.
+"""
 
 from __future__ import annotations
 
@@ -18,18 +20,30 @@ def check_machines(facts: Facts) -> Iterator[Finding]:
     """Machines with several replicas of one partition, or with several controllers."""
     doubled: dict[str | int, list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
-        for machine in _shared(facts, (node for node in partition.replicas if node not in partition.adding)):
+        for machine in _shared(
+            facts, (node for node in partition.replicas if node not in partition.adding)
+        ):
             doubled[machine].append(partition)
     count = facts.machine_count(facts.live)
     for machine, partitions in doubled.items():
         names = [partition.name for partition in partitions]
         fix = Fix("raftlog cluster rebalance")
-        if too_many := [partition.name for partition in partitions if len(partition.replicas) - len(partition.adding) > count]:
+        if too_many := [
+            partition.name
+            for partition in partitions
+            if len(partition.replicas) - len(partition.adding) > count
+        ]:
             options = with_options(arguments(too_many), "--replication-factor", count, "--execute")
-            fix = Fix(shell_command("raftlog", "topics", "reassign", *options), "if you can't add a machine")
+            fix = Fix(
+                shell_command("raftlog", "topics", "reassign", *options),
+                "if you can't add a machine",
+            )
         yield Finding(
             Level.PROBLEM,
-            f"{some(names, 'partition')} {verb(len(names), 'has', 'have')} several replicas on the machine {machine}",
+            (
+                f"{some(names, 'partition')} {verb(len(names), 'has', 'have')} several replicas "
+                f"on the machine {machine}"
+            ),
             "If the machine fails, they fail together, and acknowledged records may be lost.",
             (fix,),
             tuple(map(str, names)),
@@ -40,24 +54,55 @@ def check_machines(facts: Facts) -> Iterator[Finding]:
             Level.WARNING,
             f"{listed(nodes, 'controller')} are on the machine {machine}",
             "If the machine fails, the quorum loses several votes at once.",
-            (Fix(shell_command("raftlog", "quorum", "remove-voter", nodes[-1]), "after you have added a controller on another machine"),),
+            (
+                Fix(
+                    shell_command("raftlog", "quorum", "remove-voter", nodes[-1]),
+                    "after you have added a controller on another machine",
+                ),
+            ),
             tuple(f"controller {node}" for node in nodes),
         )
     yield from _unnamed_disks(facts)
 
 
 def _unnamed_disks(facts: Facts) -> Iterator[Finding]:
-    """Brokers that seem to share a disk and a partition, but name no machine. Those on a loopback address are only tried out."""
-    for disk in disks_of([directory for directory in facts.directories or () if directory.broker not in facts.machines]):
+    """Brokers that seem to share a disk and a partition, but name no machine.
+
+    Those on a loopback address are only tried out.
+    """
+    for disk in disks_of(
+        [
+            directory
+            for directory in facts.directories or ()
+            if directory.broker not in facts.machines
+        ]
+    ):
         nodes, host = sorted({directory.broker for directory in disk}), disk[0].host
         if len(nodes) < 2 or not host or is_loopback(host):
             continue
-        if any(sum(node in nodes for node in partition.replicas) > 1 for partition in facts.partitions or ()) and facts.is_raftlog:
+        if (
+            any(
+                sum(node in nodes for node in partition.replicas) > 1
+                for partition in facts.partitions or ()
+            )
+            and facts.is_raftlog
+        ):
             yield Finding(
                 Level.WARNING,
-                f"{listed(nodes, 'broker')} seem to share a disk of {host}, and have replicas of the same partitions",
-                "They have the same host, and their disks have the same size and free space. If that disk fails, these replicas fail together.",
-                (Fix("raftlog cluster rebalance", "after you have restarted them with the same broker.machine"),),
+                (
+                    f"{listed(nodes, 'broker')} seem to share a disk of {host}, "
+                    "and have replicas of the same partitions"
+                ),
+                (
+                    "They have the same host, and their disks have the same size and free space. "
+                    "If that disk fails, these replicas fail together."
+                ),
+                (
+                    Fix(
+                        "raftlog cluster rebalance",
+                        "after you have restarted them with the same broker.machine",
+                    ),
+                ),
                 tuple(f"broker {node}" for node in nodes),
             )
 

@@ -14,21 +14,32 @@ from ..facts import Facts
 from ..findings import Finding, Fix, Level, listed
 
 NO_ANSWER: Final = "no answer"  # The reason that a WireClient gives for a time-out.
-SILENT_MS_MAX: Final = 5_000  # Voters ask the active controller for new records at least twice a second.
+# Voters ask the active controller for new records at least twice a second.
+SILENT_MS_MAX: Final = 5_000
 BEHIND_MS_MAX: Final = 10_000
-BROKERS_FOR_VOTERS: Final = 3  # So many brokers are used by those who need to survive the loss of one.
-WITHOUT_CONTROLLER: Final = "Topics can't be changed, and a broker that fails is not replaced as leader."
+# So many brokers are used by those who need to survive the loss of one.
+BROKERS_FOR_VOTERS: Final = 3
+WITHOUT_CONTROLLER: Final = (
+    "Topics can't be changed, and a broker that fails is not replaced as leader."
+)
 
 
 def start_fix(facts: Facts, node: int) -> Fix:
     if node in facts.machines:
-        effect = f"starts all brokers of the machine {facts.machines[node]}; stop those that run first. If it has a container, start that instead"
+        effect = (
+            f"starts all brokers of the machine {facts.machines[node]}; "
+            "stop those that run first. If it has a container, start that instead"
+        )
         return Fix(start_command(facts, of_machine=True), effect)
     return Fix(start_command(facts), f"starts it again, on the machine of node {node}")
 
 
 def start_command(facts: Facts, *, of_machine: bool = False) -> str:
-    return shell_command("raftlog", "start", "-c", "DIR" if of_machine else "FILE") if facts.is_raftlog else shell_command(KAFKA_START, "FILE")
+    return (
+        shell_command("raftlog", "start", "-c", "DIR" if of_machine else "FILE")
+        if facts.is_raftlog
+        else shell_command(KAFKA_START, "FILE")
+    )
 
 
 def check_brokers(facts: Facts) -> Iterator[Finding]:
@@ -43,19 +54,41 @@ def check_brokers(facts: Facts) -> Iterator[Finding]:
                 Level.WARNING,
                 f"{brokers[node]} is down, and has no partitions",
                 "No partition needs it.",
-                (Fix(shell_command("raftlog", "cluster", "unregister", node), "if it will not come back"), start_fix(facts, node)),
+                (
+                    Fix(
+                        shell_command("raftlog", "cluster", "unregister", node),
+                        "if it will not come back",
+                    ),
+                    start_fix(facts, node),
+                ),
                 (f"broker {node}",),
             )
             continue
-        replace = Fix(shell_command("raftlog", "cluster", "replace", node), "if it will not come back")
-        is_voter = facts.quorum is not None and any(voter.node_id == node for voter in facts.quorum.voters)
-        has_leaderless = any(partition.leader < 0 and node in partition.replicas for partition in facts.partitions or ())
-        if facts.machine_count(facts.live) < most or is_voter or has_leaderless:  # The other brokers can't take its place.
-            replace = Fix(shell_command("raftlog", "cluster", "replace", node, "--dir", "DIR"), "if it will not come back, on a new machine")
+        replace = Fix(
+            shell_command("raftlog", "cluster", "replace", node), "if it will not come back"
+        )
+        is_voter = facts.quorum is not None and any(
+            voter.node_id == node for voter in facts.quorum.voters
+        )
+        has_leaderless = any(
+            partition.leader < 0 and node in partition.replicas
+            for partition in facts.partitions or ()
+        )
+        # The other brokers can't take its place.
+        if facts.machine_count(facts.live) < most or is_voter or has_leaderless:
+            replace = Fix(
+                shell_command("raftlog", "cluster", "replace", node, "--dir", "DIR"),
+                "if it will not come back, on a new machine",
+            )
         yield Finding(
             Level.PROBLEM,
-            f"{brokers[node]} is down" if node in brokers else f"broker {node} has replicas, but is not registered",
-            f"{counted(count, 'partition')} {'has' if count == 1 else 'have'} one replica less until it is back.",
+            f"{brokers[node]} is down"
+            if node in brokers
+            else f"broker {node} has replicas, but is not registered",
+            (
+                f"{counted(count, 'partition')} {'has' if count == 1 else 'have'} one replica "
+                "less until it is back."
+            ),
             (start_fix(facts, node), replace),
             (f"broker {node}",),
         )
@@ -65,37 +98,86 @@ def check_listeners(facts: Facts) -> Iterator[Finding]:
     """Addresses of running brokers that clients can't use."""
     live = [broker for node, broker in sorted((facts.brokers or {}).items()) if node in facts.live]
     from_elsewhere = bool(facts.asked) and not any(map(is_loopback, facts.asked))
-    shared = {address for address, count in Counter((broker.host, broker.port) for broker in live).items() if count > 1}
+    shared = {
+        address
+        for address, count in Counter((broker.host, broker.port) for broker in live).items()
+        if count > 1
+    }
     for broker in live:
         if from_elsewhere and is_loopback(broker.host):
-            problem = f"broker {broker.node_id} tells clients to connect to {broker.host}:{broker.port}"
-            meaning = "That is an address of the client's own machine, so clients on other machines do not find the broker."
+            problem = (
+                f"broker {broker.node_id} tells clients to connect to {broker.host}:{broker.port}"
+            )
+            meaning = (
+                "That is an address of the client's own machine, "
+                "so clients on other machines do not find the broker."
+            )
         elif (broker.host, broker.port) in shared:
-            others = [other.node_id for other in live if (other.host, other.port) == (broker.host, broker.port)]
+            others = [
+                other.node_id
+                for other in live
+                if (other.host, other.port) == (broker.host, broker.port)
+            ]
             if broker.node_id != others[0]:
                 continue
-            problem = f"{listed(others, 'broker')} advertise the same address, {broker.host}:{broker.port}"
-            meaning = "Clients that need one of them reach another one, which refuses their requests."
+            problem = (
+                f"{listed(others, 'broker')} advertise the same address, "
+                f"{broker.host}:{broker.port}"
+            )
+            meaning = (
+                "Clients that need one of them reach another one, which refuses their requests."
+            )
         elif broker.silence is not None and broker.silence.startswith(NO_ANSWER):
             text = f"{broker} does not answer"
-            meaning = "Its process hangs, or the network is cut. Clients can't use the partitions that it leads until others take over."
-            yield Finding(Level.PROBLEM, text, meaning, (start_fix(facts, broker.node_id),), (f"broker {broker.node_id}",))
+            meaning = (
+                "Its process hangs, or the network is cut. "
+                "Clients can't use the partitions that it leads until others take over."
+            )
+            yield Finding(
+                Level.PROBLEM,
+                text,
+                meaning,
+                (start_fix(facts, broker.node_id),),
+                (f"broker {broker.node_id}",),
+            )
             continue
         elif broker.silence is not None and facts.quorum is not None and facts.quorum.leader < 0:
             text = f"{broker} is down, or can't be reached: {broker.silence}"
-            meaning = "Without an active controller it still counts as running, and keeps the partitions that it leads."
-            yield Finding(Level.PROBLEM, text, meaning, (start_fix(facts, broker.node_id),), (f"broker {broker.node_id}",))
+            meaning = (
+                "Without an active controller it still counts as running, "
+                "and keeps the partitions that it leads."
+            )
+            yield Finding(
+                Level.PROBLEM,
+                text,
+                meaning,
+                (start_fix(facts, broker.node_id),),
+                (f"broker {broker.node_id}",),
+            )
             continue
         elif broker.silence is not None:
             problem = f"{broker} can't be reached from this machine: {broker.silence}"
-            meaning = "Clients use the address that a broker advertises. Those on this machine can't use the partitions that it leads."
+            meaning = (
+                "Clients use the address that a broker advertises. "
+                "Those on this machine can't use the partitions that it leads."
+            )
         else:
             continue
         option = "--set" if facts.is_raftlog else "--override"
         command = f"{start_command(facts)} {option} advertised.listeners=NAME://HOST:PORT"
-        fix = Fix(command, f"if the address is wrong: restart broker {broker.node_id} with one that clients can reach")
-        if broker.node_id in facts.machines:  # With --set, all brokers of the machine would get the same address.
-            change = f"if the address is wrong: correct advertised.listeners of broker {broker.node_id}, then restart its machine or container"
+        fix = Fix(
+            command,
+            (
+                f"if the address is wrong: restart broker {broker.node_id} with one that "
+                "clients can reach"
+            ),
+        )
+        # With --set, all brokers of the machine would get the same address.
+        if broker.node_id in facts.machines:
+            change = (
+                "if the address is wrong: correct advertised.listeners of broker "
+                f"{broker.node_id}, then restart its machine or container"
+            )
             fix = Fix(start_command(facts, of_machine=True), change)
         yield Finding(Level.PROBLEM, problem, meaning, (fix,), (f"broker {broker.node_id}",))
 
@@ -113,33 +195,75 @@ def check_voters(facts: Facts) -> Iterator[Finding]:
     if quorum is None:
         return
     if quorum.leader < 0:
-        fixes = [Fix(start_command(facts, of_machine=bool(facts.machines)), "on the machines of the missing controllers")]
+        fixes = [
+            Fix(
+                start_command(facts, of_machine=bool(facts.machines)),
+                "on the machines of the missing controllers",
+            )
+        ]
         if facts.is_raftlog:
-            fixes.append(Fix(shell_command("raftlog", "quorum", "recover", "DIR"), "instead, if their disks are lost: on one that has its disk"))
+            fixes.append(
+                Fix(
+                    shell_command("raftlog", "quorum", "recover", "DIR"),
+                    "instead, if their disks are lost: on one that has its disk",
+                )
+            )
         meaning = f"No majority of the controllers works together. {WITHOUT_CONTROLLER}"
-        yield Finding(Level.PROBLEM, "there is no active controller", meaning, tuple(fixes), is_cause=True)
+        yield Finding(
+            Level.PROBLEM, "there is no active controller", meaning, tuple(fixes), is_cause=True
+        )
         return
-    missing = [voter for voter in quorum.voters if voter.silent_ms is None or voter.silent_ms > SILENT_MS_MAX]
+    missing = [
+        voter
+        for voter in quorum.voters
+        if voter.silent_ms is None or voter.silent_ms > SILENT_MS_MAX
+    ]
     spare = (len(quorum.voters) - 1) // 2 - len(missing)
     for voter in missing:
-        since = "since the last election" if voter.silent_ms is None else f"for {duration_text(voter.silent_ms / 1000)}"
-        left = "If one more fails, topics can't be changed and leaders can't be replaced." if spare <= 0 else f"{spare} more may fail."
+        since = (
+            "since the last election"
+            if voter.silent_ms is None
+            else f"for {duration_text(voter.silent_ms / 1000)}"
+        )
+        left = (
+            "If one more fails, topics can't be changed and leaders can't be replaced."
+            if spare <= 0
+            else f"{spare} more may fail."
+        )
         when = "if it will not come back"
         if voter.node_id in (facts.brokers or {}):
-            when += ", and no new node takes its id; `cluster replace --dir` is the alternative, and keeps its vote"
+            when += (
+                ", and no new node takes its id; `cluster replace --dir` is the alternative, "
+                "and keeps its vote"
+            )
         yield Finding(
             Level.PROBLEM,
-            f"controller {voter.node_id} is missing: the active controller has not heard of it {since}",
-            f"{len(quorum.voters) - len(missing)} of {len(quorum.voters)} controllers are left. {left}",
-            (start_fix(facts, voter.node_id), Fix(shell_command("raftlog", "quorum", "remove-voter", voter.node_id), when)),
+            (
+                f"controller {voter.node_id} is missing: "
+                f"the active controller has not heard of it {since}"
+            ),
+            (
+                f"{len(quorum.voters) - len(missing)} of {len(quorum.voters)} controllers "
+                f"are left. {left}"
+            ),
+            (
+                start_fix(facts, voter.node_id),
+                Fix(shell_command("raftlog", "quorum", "remove-voter", voter.node_id), when),
+            ),
             (f"controller {voter.node_id}",),
         )
     for voter in quorum.voters:
         if voter not in missing and (voter.behind_ms or 0) > BEHIND_MS_MAX:
             yield Finding(
                 Level.WARNING,
-                f"controller {voter.node_id} lags: it has not had all of the metadata log for {duration_text((voter.behind_ms or 0) / 1000)}",
-                "It does not help to commit changes, and can't take over. Its disk or its network is too slow.",
+                (
+                    f"controller {voter.node_id} lags: it has not had all of the metadata log for "
+                    f"{duration_text((voter.behind_ms or 0) / 1000)}"
+                ),
+                (
+                    "It does not help to commit changes, and can't take over. "
+                    "Its disk or its network is too slow."
+                ),
                 (Fix("raftlog quorum status", "shows whether it catches up"),),
                 (f"controller {voter.node_id}",),
             )
@@ -148,9 +272,15 @@ def check_voters(facts: Facts) -> Iterator[Finding]:
 def check_voter_count(facts: Facts) -> Iterator[Finding]:
     """A number of controllers that survives fewer failures than the cluster could."""
     count = 0 if facts.quorum is None else len(facts.quorum.voters)
-    if (count == 1 and facts.machine_count(facts.brokers or ()) >= BROKERS_FOR_VOTERS) or (count and count % 2 == 0):
+    if (count == 1 and facts.machine_count(facts.brokers or ()) >= BROKERS_FOR_VOTERS) or (
+        count and count % 2 == 0
+    ):
         half = "one fails" if count == 2 else f"{count // 2} fail"
-        meaning = "If it fails" if count == 1 else f"{count} controllers survive no more failures than {count - 1}. If {half}"
+        meaning = (
+            "If it fails"
+            if count == 1
+            else f"{count} controllers survive no more failures than {count - 1}. If {half}"
+        )
         yield Finding(
             Level.WARNING,
             f"the cluster has {counted(count, 'controller')}",

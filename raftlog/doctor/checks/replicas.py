@@ -7,7 +7,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from math import sqrt
 from typing import Final
 
-from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, TopicPartition
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    REMOTE_METADATA_TOPIC,
+    SHARE_STATE_TOPIC,
+    TRANSACTION_STATE_TOPIC,
+    TopicPartition,
+)
 from raftlog.text.display import counted
 from raftlog.text.shell import shell_command, with_options
 
@@ -45,7 +51,10 @@ def check_under_replicated(facts: Facts) -> Iterator[Finding]:
         why, fix = _why_lagging(facts, node, partitions)
         yield Finding(
             Level.PROBLEM,
-            f"{some(names, 'partition')} {verb(len(names), 'is', 'are')} under-replicated: the replica on broker {node} is not in sync",
+            (
+                f"{some(names, 'partition')} {verb(len(names), 'is', 'are')} under-replicated: "
+                f"the replica on broker {node} is not in sync"
+            ),
             f"{why} Until it is in sync, its copy does not protect the newest records.",
             (fix,),
             (*map(str, names), f"broker {node}"),
@@ -56,21 +65,34 @@ def _why_lagging(facts: Facts, node: int, partitions: Sequence[Partition]) -> tu
     broker = (facts.brokers or {})[node]
     settings = (facts.broker_settings or {}).get(node, {})
     throttle = settings.get("follower.replication.throttled.rate")
-    look = Fix(shell_command("raftlog", "cluster", "log-dirs", "--broker", node, "--replicas"), "shows how far each replica is behind")
+    look = Fix(
+        shell_command("raftlog", "cluster", "log-dirs", "--broker", node, "--replicas"),
+        "shows how far each replica is behind",
+    )
     if any(node in partition.offline for partition in partitions):
         return "The broker can't use the log directory of the replica.", Fix(
-            shell_command("raftlog", "cluster", "log-dirs", "--broker", node), "shows the error of its disk"
+            shell_command("raftlog", "cluster", "log-dirs", "--broker", node),
+            "shows the error of its disk",
         )
     if has_hung_disk(facts, node):
         return "A disk of the broker hangs.", look
     if broker.silence is not None:
-        return "The broker does not answer: its process hangs, or the network is cut.", start_fix(facts, node)
+        return "The broker does not answer: its process hangs, or the network is cut.", start_fix(
+            facts, node
+        )
     if throttle is not None and throttle.source == "broker":
         fix = Fix(
-            shell_command("raftlog", "configs", "unset", "broker", node, "follower.replication.throttled.rate"), "if no partitions are being moved"
+            shell_command(
+                "raftlog", "configs", "unset", "broker", node, "follower.replication.throttled.rate"
+            ),
+            "if no partitions are being moved",
         )
         return f"Its replication is throttled to {int(throttle.value):,} bytes per second.", fix
-    return "The broker was started a short time ago and is catching up, or its disk or network is too slow.", look
+    return (
+        "The broker was started a short time ago and is catching up, "
+        "or its disk or network is too slow.",
+        look,
+    )
 
 
 def check_in_sync_minimum(facts: Facts) -> Iterator[Finding]:
@@ -79,27 +101,59 @@ def check_in_sync_minimum(facts: Facts) -> Iterator[Finding]:
     cut_off: list[TopicPartition] = []
     for partition in facts.partitions or ():
         settled = len(partition.replicas) - len(partition.adding)
-        wanted = min(int(facts.topic_setting(partition.name.topic, "min.insync.replicas") or 1), settled)  # Kafka asks for no more than there are.
+        # Kafka asks for no more than there are.
+        wanted = min(
+            int(facts.topic_setting(partition.name.topic, "min.insync.replicas") or 1), settled
+        )
         if partition.leader >= 0 and len(partition.isr) < wanted:
-            names = cut_off if cut_off_followers(facts, partition) else short[len(partition.isr), wanted]
+            names = (
+                cut_off
+                if cut_off_followers(facts, partition)
+                else short[len(partition.isr), wanted]
+            )
             names.append(partition.name)
-    if cut_off:  # A lower minimum would put new records only on the broker that the others can't reach.
+    # A lower minimum would put new records only on the broker that the others can't reach.
+    if cut_off:
         yield Finding(
             Level.PROBLEM,
-            f"{some(cut_off, 'partition')} {verb(len(cut_off), 'refuses', 'refuse')} writes with acks=all",
-            "Too few replicas are in sync, because followers can't reach the leader. Writes continue when they can.",
-            (Fix(shell_command("raftlog", "topics", "describe", *with_options(arguments(cut_off))), "shows when they are in sync again"),),
+            (
+                f"{some(cut_off, 'partition')} {verb(len(cut_off), 'refuses', 'refuse')} "
+                "writes with acks=all"
+            ),
+            (
+                "Too few replicas are in sync, because followers can't reach the leader. "
+                "Writes continue when they can."
+            ),
+            (
+                Fix(
+                    shell_command(
+                        "raftlog", "topics", "describe", *with_options(arguments(cut_off))
+                    ),
+                    "shows when they are in sync again",
+                ),
+            ),
             tuple(map(str, cut_off)),
         )
     for (count, wanted), names in sorted(short.items()):
         topics = arguments(names)
         yield Finding(
             Level.PROBLEM,
-            f"{some(names, 'partition')} {verb(len(names), 'refuses', 'refuse')} writes with acks=all",
-            f"min.insync.replicas is {wanted}, and only {counted(count, 'replica')} of each {verb(count, 'is', 'are')} in sync.",
+            (
+                f"{some(names, 'partition')} {verb(len(names), 'refuses', 'refuse')} "
+                "writes with acks=all"
+            ),
+            (
+                f"min.insync.replicas is {wanted}, "
+                f"and only {counted(count, 'replica')} of each {verb(count, 'is', 'are')} in sync."
+            ),
             (
                 Fix(
-                    shell_command("raftlog", "topics", "alter", *with_options(topics, "--config", f"min.insync.replicas={count}")),
+                    shell_command(
+                        "raftlog",
+                        "topics",
+                        "alter",
+                        *with_options(topics, "--config", f"min.insync.replicas={count}"),
+                    ),
                     "if writes must go on with less safety until then",
                 ),
             ),
@@ -108,7 +162,9 @@ def check_in_sync_minimum(facts: Facts) -> Iterator[Finding]:
 
 
 def check_leadership(facts: Facts) -> Iterator[Finding]:
-    """Brokers that lead fewer partitions than they should, because others took over while they were down."""
+    """Brokers that lead fewer partitions than they should, because others took over while they were
+    down.
+    """
     preferred: Counter[int] = Counter()
     stray: dict[int, list[TopicPartition]] = defaultdict(list)
     for partition in facts.partitions or ():
@@ -117,15 +173,30 @@ def check_leadership(facts: Facts) -> Iterator[Finding]:
             preferred[node] += 1
             if partition.leader != node:
                 stray[node].append(partition.name)
-    uneven = {node: names for node, names in sorted(stray.items()) if len(names) > STRAY_SHARE_MAX * preferred[node]}
+    uneven = {
+        node: names
+        for node, names in sorted(stray.items())
+        if len(names) > STRAY_SHARE_MAX * preferred[node]
+    }
     if not uneven:
         return
     names = [name for each in uneven.values() for name in each]
-    automatic = {settings[AUTOMATIC].value for settings in (facts.broker_settings or {}).values() if AUTOMATIC in settings}
-    soon = f"It stays so, because {AUTOMATIC} is false." if "false" in automatic else "The cluster corrects this by itself within some minutes."
+    automatic = {
+        settings[AUTOMATIC].value
+        for settings in (facts.broker_settings or {}).values()
+        if AUTOMATIC in settings
+    }
+    soon = (
+        f"It stays so, because {AUTOMATIC} is false."
+        if "false" in automatic
+        else "The cluster corrects this by itself within some minutes."
+    )
     yield Finding(
         Level.WARNING,
-        f"leadership is uneven: other brokers lead {counted(len(names), 'partition')} of {listed(uneven, 'broker')}",
+        (
+            f"leadership is uneven: other brokers lead {counted(len(names), 'partition')} of "
+            f"{listed(uneven, 'broker')}"
+        ),
         f"The other brokers have more work than planned. {soon}",
         (Fix("raftlog topics elect-leaders --all", "corrects it at once"),),
         tuple(f"broker {node}" for node in uneven),
@@ -133,35 +204,60 @@ def check_leadership(facts: Facts) -> Iterator[Finding]:
 
 
 def check_placement(facts: Facts) -> Iterator[Finding]:
-    """Brokers that have far more or fewer replicas than the others, or are the first choice as leader of far more or fewer partitions."""
+    """Brokers that have far more or fewer replicas than the others, or are the first choice as
+    leader of far more or fewer partitions.
+    """
     partitions = facts.partitions or ()
     all_nodes = [node for partition in partitions for node in partition.replicas]
     known = facts.live | set(all_nodes)  # Those that are down will have theirs again.
     leaders = Counter(partition.replicas[0] for partition in partitions if partition.replicas)
     replicas = Counter(all_nodes)
-    for what, counts, peers in (*(("replicas", replicas, peers) for peers in _by_machine_size(facts, known)), ("leaders", leaders, known)):
+    for what, counts, peers in (
+        *(("replicas", replicas, peers) for peers in _by_machine_size(facts, known)),
+        ("leaders", leaders, known),
+    ):
         average = sum(counts[node] for node in peers) / max(len(peers), 1)
         uneven = [node for node in sorted(facts.live & peers) if _is_uneven(counts[node], average)]
         if uneven:
             yield Finding(
                 Level.WARNING,
-                f"{what} are unevenly distributed: {listed(f'broker {node} has {counts[node]:,}' for node in uneven)}, the average is {average:,.0f}",
-                "The brokers with the most work limit the whole cluster, and their disks are full first.",
-                (Fix("raftlog cluster rebalance", "when all brokers run again" if known - facts.live else ""),),
+                (
+                    f"{what} are unevenly distributed: "
+                    f"{listed(f'broker {node} has {counts[node]:,}' for node in uneven)}, "
+                    f"the average is {average:,.0f}"
+                ),
+                (
+                    "The brokers with the most work limit the whole cluster, "
+                    "and their disks are full first."
+                ),
+                (
+                    Fix(
+                        "raftlog cluster rebalance",
+                        "when all brokers run again" if known - facts.live else "",
+                    ),
+                ),
                 tuple(f"broker {node}" for node in uneven),
             )
             return
 
 
 def _by_machine_size(facts: Facts, nodes: set[int]) -> list[set[int]]:
-    """Group brokers by the number of brokers on their machine. Those of a large machine may have to share as many replicas as a small one has."""
+    """Group brokers by the number of brokers on their machine.
+
+    Those of a large machine may have to share as many replicas as a small one has.
+    """
     sizes = Counter(map(facts.machine_of, nodes))
-    return [{node for node in nodes if sizes[facts.machine_of(node)] == size} for size in sorted(set(sizes.values()))]
+    return [
+        {node for node in nodes if sizes[facts.machine_of(node)] == size}
+        for size in sorted(set(sizes.values()))
+    ]
 
 
 def _is_uneven(count: int, average: float) -> bool:
     distance = abs(count - average)
-    return (count == 0 and average >= EMPTY_AVERAGE_MIN) or distance > max(UNEVEN_SHARE_MIN * average, UNEVEN_DEVIATIONS_MIN * sqrt(average))
+    return (count == 0 and average >= EMPTY_AVERAGE_MIN) or distance > max(
+        UNEVEN_SHARE_MIN * average, UNEVEN_DEVIATIONS_MIN * sqrt(average)
+    )
 
 
 def check_internal_topics(facts: Facts) -> Iterator[Finding]:
@@ -172,8 +268,23 @@ def check_internal_topics(facts: Facts) -> Iterator[Finding]:
             yield Finding(
                 Level.WARNING,
                 f"the internal topic {topic} has only {counted(count, 'replica')}",
-                f"If {'its broker is' if count == 1 else 'its brokers are'} down, {INTERNAL[topic]}.",
-                (Fix(shell_command("raftlog", "topics", "reassign", topic, "--replication-factor", wanted, "--execute")),),
+                (
+                    f"If {'its broker is' if count == 1 else 'its brokers are'} down, "
+                    f"{INTERNAL[topic]}."
+                ),
+                (
+                    Fix(
+                        shell_command(
+                            "raftlog",
+                            "topics",
+                            "reassign",
+                            topic,
+                            "--replication-factor",
+                            wanted,
+                            "--execute",
+                        )
+                    ),
+                ),
                 (topic,),
             )
 
@@ -185,16 +296,31 @@ def replicas_wanted(facts: Facts) -> int:
 
 def check_single_replicas(facts: Facts) -> Iterator[Finding]:
     """Topics without a second copy, where other brokers could have one."""
-    names = [topic for topic, count in replica_counts(facts).items() if count == 1 and topic not in INTERNAL]
+    names = [
+        topic
+        for topic, count in replica_counts(facts).items()
+        if count == 1 and topic not in INTERNAL
+    ]
     if names and facts.machine_count(facts.live) > 1:
         yield Finding(
             Level.WARNING,
             f"{some(names, 'topic')} {verb(len(names), 'has', 'have')} only one replica",
-            "If its broker is down, a partition can't be used. If the disk is lost, so are the records.",
+            (
+                "If its broker is down, a partition can't be used. If the disk is lost, "
+                "so are the records."
+            ),
             (
                 Fix(
                     shell_command(
-                        "raftlog", "topics", "reassign", *with_options(arguments(names), "--replication-factor", replicas_wanted(facts), "--execute")
+                        "raftlog",
+                        "topics",
+                        "reassign",
+                        *with_options(
+                            arguments(names),
+                            "--replication-factor",
+                            replicas_wanted(facts),
+                            "--execute",
+                        ),
                     )
                 ),
             ),
@@ -212,6 +338,11 @@ def replica_counts(facts: Facts) -> dict[str, int]:
 
 
 def arguments(names: Iterable[TopicPartition | str]) -> list[str]:
-    """Topics, or the topics of partitions, as arguments of a command. A word for the user to replace if they are too many."""
-    topics = list(dict.fromkeys(name.topic if isinstance(name, TopicPartition) else name for name in names))
+    """Topics, or the topics of partitions, as arguments of a command.
+
+    A word for the user to replace if they are too many.
+    """
+    topics = list(
+        dict.fromkeys(name.topic if isinstance(name, TopicPartition) else name for name in names)
+    )
     return topics if len(topics) <= NAMED_MAX else ["TOPIC"]

@@ -12,20 +12,38 @@ from ..findings import Finding, Fix, Level
 
 TOPIC: Final = "_schemas"
 ACLS: Final = "schema.registry.acls.enable"
-CHANGES: Final = ("write", "delete", "alter-configs")  # With the last, a user can let retention delete the records.
+# With the last, a user can let retention delete the records.
+CHANGES: Final = ("write", "delete", "alter-configs")
 EVERYBODY: Final = "*"
 
 
 def check_schema_access(facts: Facts) -> Iterator[Finding]:
-    """A cluster with ACLs and schemas whose registries do not use the ACLs. Brokers without the setting are left out."""
-    with_acls = [settings for settings in (facts.broker_settings or {}).values() if settings.get("authorizer.class.name", Setting("")).value]
-    is_open = any(ACLS in settings and settings[ACLS].value.lower() != "true" for settings in with_acls)
+    """A cluster with ACLs and schemas whose registries do not use the ACLs.
+
+    Brokers without the setting are left out.
+    """
+    with_acls = [
+        settings
+        for settings in (facts.broker_settings or {}).values()
+        if settings.get("authorizer.class.name", Setting("")).value
+    ]
+    is_open = any(
+        ACLS in settings and settings[ACLS].value.lower() != "true" for settings in with_acls
+    )
     if is_open and any(partition.name.topic == TOPIC for partition in facts.partitions or ()):
         yield Finding(
             Level.WARNING,
             f"every user may read, change and delete all schemas: {ACLS} is false",
-            "The schema registry checks passwords, but no ACLs. With the setting, a subject follows the ACLs of its topic.",
-            (Fix(shell_command("raftlog", "configs", "set", "broker", "default", f"{ACLS}=true"), "see `raftlog docs registry` first"),),
+            (
+                "The schema registry checks passwords, but no ACLs. With the setting, "
+                "a subject follows the ACLs of its topic."
+            ),
+            (
+                Fix(
+                    shell_command("raftlog", "configs", "set", "broker", "default", f"{ACLS}=true"),
+                    "see `raftlog docs registry` first",
+                ),
+            ),
             (TOPIC,),
         )
 
@@ -33,35 +51,70 @@ def check_schema_access(facts: Facts) -> Iterator[Finding]:
 def has_protected_schemas(facts: Facts) -> bool:
     """True if the cluster has schemas, and its registries use the ACLs."""
     brokers = (facts.broker_settings or {}).values()
-    is_on = any(each.get("authorizer.class.name", Setting("")).value and each.get(ACLS, Setting("")).value.lower() == "true" for each in brokers)
+    is_on = any(
+        each.get("authorizer.class.name", Setting("")).value
+        and each.get(ACLS, Setting("")).value.lower() == "true"
+        for each in brokers
+    )
     return is_on and any(partition.name.topic == TOPIC for partition in facts.partitions or ())
 
 
 def check_schema_topic(facts: Facts) -> Iterator[Finding]:
-    """Users who may change the registry's topic only because a pattern such as `*` includes it. An ACL that names the topic is intended."""
+    """Users who may change the registry's topic only because a pattern such as `*` includes it.
+
+    An ACL that names the topic is intended.
+    """
     acls = facts.schema_acls or ()
-    listed = (settings.get("super.users", Setting("")).value for settings in (facts.broker_settings or {}).values())
+    listed = (
+        settings.get("super.users", Setting("")).value
+        for settings in (facts.broker_settings or {}).values()
+    )
     super_users = {name.strip() for names in listed for name in names.split(";")}
     decided = {
         (acl.user, change)
         for acl in acls
         for change in CHANGES
-        if acl.operation in (change, "all") and (acl.resource_name == TOPIC if acl.permission == "allow" else acl.host == EVERYBODY)
+        if acl.operation in (change, "all")
+        and (acl.resource_name == TOPIC if acl.permission == "allow" else acl.host == EVERYBODY)
     }
-    for user in sorted({acl.user for acl in acls if acl.user not in super_users and f"User:{acl.user}" not in super_users}):
+    for user in sorted(
+        {
+            acl.user
+            for acl in acls
+            if acl.user not in super_users and f"User:{acl.user}" not in super_users
+        }
+    ):
         allowed = {acl.operation for acl in acls if acl.user == user and acl.permission == "allow"}
-        changes = [each for each in CHANGES if allowed & {each, "all"} and decided.isdisjoint({(user, each), (EVERYBODY, each)})]
+        changes = [
+            each
+            for each in CHANGES
+            if allowed & {each, "all"} and decided.isdisjoint({(user, each), (EVERYBODY, each)})
+        ]
         if changes:
             when = (
-                "then only a registry with the login of a super user can change schemas" if user == EVERYBODY else "unless a registry has this login"
+                "then only a registry with the login of a super user can change schemas"
+                if user == EVERYBODY
+                else "unless a registry has this login"
             )
             yield Finding(
                 Level.WARNING,
-                f"{'every user' if user == EVERYBODY else f'user {user}'} may change or delete all schemas: an ACL for many topics includes {TOPIC}",
-                "The schema registry keeps its schemas in this topic, and can't check what is done to it directly.",
                 (
-                    Fix(shell_command("raftlog", "acls", "deny", user, *changes, "--topic", TOPIC), when),
-                    Fix(shell_command("raftlog", "acls", "allow", user, *changes, "--topic", TOPIC), "if it is intended"),
+                    f"{'every user' if user == EVERYBODY else f'user {user}'} may change or "
+                    f"delete all schemas: an ACL for many topics includes {TOPIC}"
+                ),
+                (
+                    "The schema registry keeps its schemas in this topic, "
+                    "and can't check what is done to it directly."
+                ),
+                (
+                    Fix(
+                        shell_command("raftlog", "acls", "deny", user, *changes, "--topic", TOPIC),
+                        when,
+                    ),
+                    Fix(
+                        shell_command("raftlog", "acls", "allow", user, *changes, "--topic", TOPIC),
+                        "if it is intended",
+                    ),
                 ),
                 (TOPIC,),
             )

@@ -1,4 +1,6 @@
-"""PURE checks of settings that contradict each other, the replicas that there are, or those of other brokers."""
+"""PURE checks of settings that contradict each other, the replicas that there are, or those of
+other brokers.
+"""
 
 from __future__ import annotations
 
@@ -14,29 +16,82 @@ from ..facts import Facts, Setting
 from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
 from .replicas import INTERNAL, replica_counts, replicas_wanted
 
-# What should be the same on all brokers: which of them answers, leads or coordinates must make no difference.
+# What should be the same on all brokers: which of them answers, leads or coordinates must make no
+# difference.
 SHARED_SETTINGS: Final = (
-    *("auto.create.topics.enable", "default.replication.factor", "num.partitions", "min.insync.replicas", "unclean.leader.election.enable"),
-    *("log.cleanup.policy", "log.retention.bytes", "log.retention.ms", "log.retention.minutes", "log.retention.hours"),
-    *("log.segment.bytes", "log.roll.ms", "log.roll.hours", "log.message.timestamp.type", "message.max.bytes", "compression.type"),
-    *("offsets.topic.replication.factor", "offsets.retention.minutes", "group.max.session.timeout.ms", "group.min.session.timeout.ms"),
-    *("transaction.state.log.replication.factor", "transaction.state.log.min.isr", "transaction.max.timeout.ms"),
-    *("auto.leader.rebalance.enable", "replica.lag.time.max.ms", "authorizer.class.name", "allow.everyone.if.no.acl.found", "super.users"),
-    *("log.flush.interval.messages", "log.flush.interval.ms", "schema.registry.acls.enable", "log.remote.storage.enable"),
+    *(
+        "auto.create.topics.enable",
+        "default.replication.factor",
+        "num.partitions",
+        "min.insync.replicas",
+        "unclean.leader.election.enable",
+    ),
+    *(
+        "log.cleanup.policy",
+        "log.retention.bytes",
+        "log.retention.ms",
+        "log.retention.minutes",
+        "log.retention.hours",
+    ),
+    *(
+        "log.segment.bytes",
+        "log.roll.ms",
+        "log.roll.hours",
+        "log.message.timestamp.type",
+        "message.max.bytes",
+        "compression.type",
+    ),
+    *(
+        "offsets.topic.replication.factor",
+        "offsets.retention.minutes",
+        "group.max.session.timeout.ms",
+        "group.min.session.timeout.ms",
+    ),
+    *(
+        "transaction.state.log.replication.factor",
+        "transaction.state.log.min.isr",
+        "transaction.max.timeout.ms",
+    ),
+    *(
+        "auto.leader.rebalance.enable",
+        "replica.lag.time.max.ms",
+        "authorizer.class.name",
+        "allow.everyone.if.no.acl.found",
+        "super.users",
+    ),
+    *(
+        "log.flush.interval.messages",
+        "log.flush.interval.ms",
+        "schema.registry.acls.enable",
+        "log.remote.storage.enable",
+    ),
 )
 TOPIC_SETTINGS: Final = (
     *("cleanup.policy", "retention.ms", "retention.bytes", "segment.ms", "segment.bytes"),
-    *("min.insync.replicas", "unclean.leader.election.enable", "remote.storage.enable", "local.retention.ms", "local.retention.bytes"),
+    *(
+        "min.insync.replicas",
+        "unclean.leader.election.enable",
+        "remote.storage.enable",
+        "local.retention.ms",
+        "local.retention.bytes",
+    ),
 )
 TOPIC: Final = "topic"  # The source of a value that was set for this topic.
-INTERNAL_FACTORS: Final = {  # The settings by which Kafka creates its internal topics when they are first needed.
+# The settings by which Kafka creates its internal topics when they are first needed.
+INTERNAL_FACTORS: Final = {
     GROUP_METADATA_TOPIC: ("offsets.topic.replication.factor", "no consumer group can work"),
-    TRANSACTION_STATE_TOPIC: ("transaction.state.log.replication.factor", "no transaction can begin"),
+    TRANSACTION_STATE_TOPIC: (
+        "transaction.state.log.replication.factor",
+        "no transaction can begin",
+    ),
 }
 
 
 def check_durability(facts: Facts) -> Iterator[Finding]:
-    """min.insync.replicas against the number of replicas. If there are fewer, Kafka asks for all of them."""
+    """min.insync.replicas against the number of replicas.
+
+    If there are fewer, Kafka asks for all of them.
+    """
     found: dict[tuple[int, int], list[str]] = defaultdict(list)
     for topic, count in replica_counts(facts).items():
         wanted = int(facts.topic_setting(topic, "min.insync.replicas") or 1)
@@ -44,12 +99,24 @@ def check_durability(facts: Facts) -> Iterator[Finding]:
         if wanted >= count > 1 and not is_reported:
             found[wanted, count].append(topic)
     for (wanted, count), topics in sorted(found.items(), reverse=True):
-        enough = Fix(_for_topics("reassign", topics, "--replication-factor", wanted + 1, "--execute"), "adds replicas")
+        enough = Fix(
+            _for_topics("reassign", topics, "--replication-factor", wanted + 1, "--execute"),
+            "adds replicas",
+        )
         yield Finding(
             Level.WARNING,
-            f"{some(topics, 'topic')} {verb(len(topics), 'has', 'have')} {count} replicas, and min.insync.replicas is {wanted}",
-            f"As soon as one broker is down, {verb(len(topics), 'it refuses', 'they refuse')} writes with acks=all.",
-            (*((enough,) if wanted < facts.machine_count(facts.live) else ()), _minimum(topics, count - 1)),
+            (
+                f"{some(topics, 'topic')} {verb(len(topics), 'has', 'have')} {count} replicas, "
+                f"and min.insync.replicas is {wanted}"
+            ),
+            (
+                "As soon as one broker is down, "
+                f"{verb(len(topics), 'it refuses', 'they refuse')} writes with acks=all."
+            ),
+            (
+                *((enough,) if wanted < facts.machine_count(facts.live) else ()),
+                _minimum(topics, count - 1),
+            ),
             tuple(topics),
         )
 
@@ -59,8 +126,16 @@ def _minimum(topics: list[str], value: int) -> Fix:
 
 
 def _for_topics(command: str, topics: list[str], *options: Word) -> str:
-    """A command of `raftlog topics`. It has a word for the user to replace if the topics are too many."""
-    return shell_command("raftlog", "topics", command, *with_options(topics if len(topics) <= NAMED_MAX else ["TOPIC"], *options))
+    """A command of `raftlog topics`.
+
+    It has a word for the user to replace if the topics are too many.
+    """
+    return shell_command(
+        "raftlog",
+        "topics",
+        command,
+        *with_options(topics if len(topics) <= NAMED_MAX else ["TOPIC"], *options),
+    )
 
 
 def check_unclean(facts: Facts) -> Iterator[Finding]:
@@ -68,14 +143,25 @@ def check_unclean(facts: Facts) -> Iterator[Finding]:
     topics = [
         topic
         for topic in sorted(facts.topic_settings or {})
-        if facts.topic_setting(topic, "unclean.leader.election.enable") == "true" and int(facts.topic_setting(topic, "min.insync.replicas") or 1) > 1
+        if facts.topic_setting(topic, "unclean.leader.election.enable") == "true"
+        and int(facts.topic_setting(topic, "min.insync.replicas") or 1) > 1
     ]
     if topics:
         yield Finding(
             Level.WARNING,
-            f"{some(topics, 'topic')} may lose acknowledged records: unclean.leader.election.enable is true",
-            "min.insync.replicas asks for safety, but a replica that is not in sync may still become the leader.",
-            (Fix(_for_topics("alter", topics, "--config", "unclean.leader.election.enable=false")),),
+            (
+                f"{some(topics, 'topic')} may lose acknowledged records: "
+                "unclean.leader.election.enable is true"
+            ),
+            (
+                "min.insync.replicas asks for safety, "
+                "but a replica that is not in sync may still become the leader."
+            ),
+            (
+                Fix(
+                    _for_topics("alter", topics, "--config", "unclean.leader.election.enable=false")
+                ),
+            ),
             tuple(topics),
         )
 
@@ -90,14 +176,35 @@ def check_retention(facts: Facts) -> Iterator[Finding]:
         for topic, settings in sorted((facts.topic_settings or {}).items()):
             kept, rolled = settings.get(retention), settings.get(segment)
             deletes = "delete" in (facts.topic_setting(topic, "cleanup.policy") or "")
-            if kept and rolled and deletes and kept.source == TOPIC and 0 <= int(kept.value) < int(rolled.value):
+            if (
+                kept
+                and rolled
+                and deletes
+                and kept.source == TOPIC
+                and 0 <= int(kept.value) < int(rolled.value)
+            ):
                 late[int(kept.value), int(rolled.value)].append(topic)
         for (kept_value, rolled_value), topics in sorted(late.items()):
             yield Finding(
                 Level.WARNING,
-                f"{some(topics, 'topic')} may keep {text(rolled_value)} more than {retention}, which is {text(kept_value)}",
-                f"Only whole segments are deleted, and one may grow to {text(rolled_value)} ({segment}) before the next begins.",
-                (Fix(_for_topics("alter", topics, "--config", f"{segment}={_smaller(segment, kept_value)}")),),
+                (
+                    f"{some(topics, 'topic')} may keep {text(rolled_value)} more than "
+                    f"{retention}, which is {text(kept_value)}"
+                ),
+                (
+                    "Only whole segments are deleted, "
+                    f"and one may grow to {text(rolled_value)} ({segment}) before the next begins."
+                ),
+                (
+                    Fix(
+                        _for_topics(
+                            "alter",
+                            topics,
+                            "--config",
+                            f"{segment}={_smaller(segment, kept_value)}",
+                        )
+                    ),
+                ),
                 tuple(topics),
             )
 
@@ -107,13 +214,20 @@ def _time_text(time_ms: float) -> str:
 
 
 def _smaller(segment: str, retention: int) -> int:
-    """A size of segments that suits a retention: a quarter of it. Kafka does not allow less than 1 MiB."""
+    """A size of segments that suits a retention: a quarter of it.
+
+    Kafka does not allow less than 1 MiB.
+    """
     return max(retention // 4, 1024 * 1024 if segment == "segment.bytes" else 1)
 
 
 def check_brokers_agree(facts: Facts) -> Iterator[Finding]:
     """Settings that should be the same on all brokers."""
-    brokers = {node: settings for node, settings in sorted((facts.broker_settings or {}).items()) if settings}
+    brokers = {
+        node: settings
+        for node, settings in sorted((facts.broker_settings or {}).items())
+        if settings
+    }
     for name in SHARED_SETTINGS:
         values = {node: settings[name] for node, settings in brokers.items() if name in settings}
         counts = Counter(setting.value for setting in values.values())
@@ -121,7 +235,9 @@ def check_brokers_agree(facts: Facts) -> Iterator[Finding]:
             continue
         usual = counts.most_common(1)[0][0]
         odd = {node: setting for node, setting in values.items() if setting.value != usual}
-        differing = listed(f"{setting.value or 'empty'} on broker {node}" for node, setting in odd.items())
+        differing = listed(
+            f"{setting.value or 'empty'} on broker {node}" for node, setting in odd.items()
+        )
         yield Finding(
             Level.WARNING,
             f"brokers have different values of {name}: it is {differing}, "
@@ -136,16 +252,27 @@ def _agree(facts: Facts, name: str, value: str, node: int, setting: Setting) -> 
     if setting.source == "broker":
         return Fix(shell_command("raftlog", "configs", "unset", "broker", node, name))
     if not setting.is_fixed:
-        return Fix(shell_command("raftlog", "configs", "set", "broker", "default", f"{name}={value}"), "for all brokers")
+        return Fix(
+            shell_command("raftlog", "configs", "set", "broker", "default", f"{name}={value}"),
+            "for all brokers",
+        )
     if node in facts.machines:
-        effect = f"restarts the machine of broker {node} with it; change the files of its brokers, or its container, too"
+        effect = (
+            f"restarts the machine of broker {node} with it; change the files of its brokers, "
+            "or its container, too"
+        )
         return Fix(_start_with(facts, f"{name}={value}", of_machine=True), effect)
-    return Fix(_start_with(facts, f"{name}={value}"), f"restarts broker {node} with it; change its FILE, too")
+    return Fix(
+        _start_with(facts, f"{name}={value}"),
+        f"restarts broker {node} with it; change its FILE, too",
+    )
 
 
 def _start_with(facts: Facts, setting: str, *, of_machine: bool = False) -> str:
     if facts.is_raftlog:
-        return shell_command("raftlog", "start", "-c", "DIR" if of_machine else "FILE", "--set", setting)
+        return shell_command(
+            "raftlog", "start", "-c", "DIR" if of_machine else "FILE", "--set", setting
+        )
     return shell_command(KAFKA_START, "FILE", "--override", setting)
 
 
@@ -155,19 +282,31 @@ def check_defaults(facts: Facts) -> Iterator[Finding]:
     if not brokers or facts.brokers is None:
         return
     settings, count = brokers[0], facts.machine_count(facts.brokers)
-    factor, minimum = _number(settings, "default.replication.factor"), _number(settings, "min.insync.replicas")
+    factor, minimum = (
+        _number(settings, "default.replication.factor"),
+        _number(settings, "min.insync.replicas"),
+    )
     if factor > count:
-        yield _too_many(facts, "default.replication.factor", factor, "topics can only be created with an own number of replicas")
+        yield _too_many(
+            facts,
+            "default.replication.factor",
+            factor,
+            "topics can only be created with an own number of replicas",
+        )
     elif minimum > factor and count > 1:
         yield Finding(
             Level.WARNING,
-            f"new topics get {factor} {verb(factor, 'replica', 'replicas')}, and min.insync.replicas is {minimum}",
+            (
+                f"new topics get {factor} {verb(factor, 'replica', 'replicas')}, "
+                f"and min.insync.replicas is {minimum}"
+            ),
             "Their records are on fewer brokers than the setting asks for.",
             (_restart(facts, "default.replication.factor", min(minimum + 1, count)),),
         )
     existing = {partition.name.topic for partition in facts.partitions or ()}
     for topic, (name, effect) in INTERNAL_FACTORS.items():
-        if not facts.is_raftlog and topic not in existing and _number(settings, name) > count:  # raftlog uses the brokers that there are.
+        # raftlog uses the brokers that there are.
+        if not facts.is_raftlog and topic not in existing and _number(settings, name) > count:
             yield _too_many(facts, name, _number(settings, name), effect)
 
 
@@ -176,7 +315,10 @@ def _too_many(facts: Facts, name: str, factor: int, effect: str) -> Finding:
     unit = "broker" if count == len(facts.brokers or ()) else "machine"
     return Finding(
         Level.WARNING,
-        f"{effect}: {name} is {factor}, and there {verb(count, 'is', 'are')} {count} {verb(count, unit, unit + 's')}",
+        (
+            f"{effect}: {name} is {factor}, "
+            f"and there {verb(count, 'is', 'are')} {count} {verb(count, unit, unit + 's')}"
+        ),
         f"Each replica needs a {unit} of its own.",
         (_restart(facts, name, min(count, 3)),),
     )
@@ -184,9 +326,15 @@ def _too_many(facts: Facts, name: str, factor: int, effect: str) -> Finding:
 
 def _restart(facts: Facts, name: str, value: int) -> Fix:
     if facts.machines:
-        effect = "restarts a machine with it; do this on each, and change the files of its brokers, or their containers, too"
+        effect = (
+            "restarts a machine with it; do this on each, and change the files of its brokers, "
+            "or their containers, too"
+        )
         return Fix(_start_with(facts, f"{name}={value}", of_machine=True), effect)
-    return Fix(_start_with(facts, f"{name}={value}"), "restarts a broker with it; do this on each, and change its FILE, too")
+    return Fix(
+        _start_with(facts, f"{name}={value}"),
+        "restarts a broker with it; do this on each, and change its FILE, too",
+    )
 
 
 def _number(settings: Mapping[str, Setting], name: str) -> int:

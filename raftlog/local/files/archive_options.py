@@ -1,4 +1,7 @@
-"""Turns the option `--archive` into settings, and checks the store before a cluster first uses it. The restore shares the settings."""
+"""Turns the option `--archive` into settings, and checks the store before a cluster first uses it.
+
+The restore shares the settings.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,14 @@ from raftlog.client.errors import ClientError, InvalidArgument, reason_of
 from raftlog.config import archive_url
 from raftlog.errors import ConfigError, StoreError
 
-from .node_files import check_path, directories_of, edit_properties, found_cluster_id, log_directories, read_properties
+from .node_files import (
+    check_path,
+    directories_of,
+    edit_properties,
+    found_cluster_id,
+    log_directories,
+    read_properties,
+)
 
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
@@ -26,13 +36,20 @@ ENVIRONMENT: Final = "environment"
 ENDPOINT: Final = "archive.s3.endpoint"
 KEYS: Final = ("archive.s3.access.key.id", "archive.s3.secret.access.key")
 KEY_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
-OF_VARIABLES: Final = {ENDPOINT: ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"), "archive.s3.region": ("AWS_REGION", "AWS_DEFAULT_REGION")}
+OF_VARIABLES: Final = {
+    ENDPOINT: ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"),
+    "archive.s3.region": ("AWS_REGION", "AWS_DEFAULT_REGION"),
+}
 NEW_CLUSTER: Final = {"log.remote.storage.enable": "true", "log.segment.bytes": str(128 * 2**20)}
 CHECK_TIMEOUT_S: Final = 30
-ANY_NODE: Final = "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
+ANY_NODE: Final = (
+    "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\n"
+    "listeners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
+)
 OF_EXISTING: Final = (
     "the topics are backed up as copies, and all their records stay on the disks; to tier one, run "
-    "`raftlog topics alter TOPIC --config remote.storage.enable=true --config local.retention.ms=1d`"
+    "`raftlog topics alter TOPIC --config remote.storage.enable=true --config "
+    "local.retention.ms=1d`"
 )
 
 
@@ -50,13 +67,20 @@ def absolute_url(text: str) -> str:
 
 def of_store(settings: Mapping[str, str]) -> dict[str, str]:
     """Return those settings that say where the store is, and how to log in."""
-    return {name: value for name, value in settings.items() if name == URL or name.startswith(OF_S3)}
+    return {
+        name: value for name, value in settings.items() if name == URL or name.startswith(OF_S3)
+    }
 
 
-def store_settings(text: str, overrides: Mapping[str, str], *, tell: Callable[[str], object]) -> dict[str, str]:
-    """Return `archive.url` and `archive.s3.…`, from `overrides` or else from variables. Raises ClientError.
+def store_settings(
+    text: str, overrides: Mapping[str, str], *, tell: Callable[[str], object]
+) -> dict[str, str]:
+    """Return `archive.url` and `archive.s3.…`, from `overrides` or else from variables.
 
-    Keys from variables are left out, and `settings_of_store` finds them there. `tell` gets a line about each such choice.
+    Raises ClientError.
+
+    Keys from variables are left out, and `settings_of_store` finds them there. `tell` gets a line
+    about each such choice.
     """
     from raftlog.config.variables import variable_of
     from raftlog.storage.stores import opening
@@ -70,40 +94,65 @@ def store_settings(text: str, overrides: Mapping[str, str], *, tell: Callable[[s
     chosen = _from_variables(given)
     if chosen:
         stored = ", ".join(f"{name}={value}" for name, value in chosen.items())
-        tell(f"from the AWS variables: {stored}. The keys are not stored, so each start needs {' and '.join(KEY_VARIABLES)}")
+        tell(
+            f"from the AWS variables: {stored}. The keys are not stored, "
+            f"so each start needs {' and '.join(KEY_VARIABLES)}"
+        )
     if left_out := [name for name in KEYS if name in given and name not in overrides]:
-        tell(f"keys from variables are not stored, so each start needs {' and '.join(map(variable_of, left_out))}")
+        tell(
+            "keys from variables are not stored, "
+            f"so each start needs {' and '.join(map(variable_of, left_out))}"
+        )
     return {name: value for name, value in given.items() if name not in left_out} | chosen
 
 
 def _with_absolute_paths(settings: Mapping[str, str]) -> dict[str, str]:
-    return {name: os.path.abspath(os.path.expanduser(value)) if name.endswith(".location") and value else value for name, value in settings.items()}
+    return {
+        name: os.path.abspath(os.path.expanduser(value))
+        if name.endswith(".location") and value
+        else value
+        for name, value in settings.items()
+    }
 
 
 def _from_variables(given: Mapping[str, str]) -> dict[str, str]:
-    """Return what AWS's variables add, unless other credentials are given. The keys themselves stay in the environment. Raises ClientError.
+    """Return what AWS's variables add, unless other credentials are given.
 
-    The server and the region are stored, so that a later start with fewer variables does not turn to another server.
+    The keys themselves stay in the environment. Raises ClientError.
+
+    The server and the region are stored, so that a later start with fewer variables does not turn
+    to another server.
     """
     if given.get(CREDENTIALS, ENVIRONMENT) != ENVIRONMENT or any(name in given for name in KEYS):
         return {}
     if not all(map(os.environ.get, KEY_VARIABLES)):
-        others = f"--set {KEYS[0]}=… --set {KEYS[1]}=…, or --set {CREDENTIALS}=instance for the role of this machine"
-        raise InvalidArgument(f"the bucket needs credentials: set the variables {' and '.join(KEY_VARIABLES)}, or give {others}")
+        others = (
+            f"--set {KEYS[0]}=… --set {KEYS[1]}=…, "
+            f"or --set {CREDENTIALS}=instance for the role of this machine"
+        )
+        raise InvalidArgument(
+            f"the bucket needs credentials: set the variables {' and '.join(KEY_VARIABLES)}, "
+            f"or give {others}"
+        )
     chosen = {CREDENTIALS: ENVIRONMENT}
     for name, variables in OF_VARIABLES.items():
         if name not in given and (variable := next(filter(os.environ.get, variables), None)):
             chosen[name] = os.environ[variable]
             if name == ENDPOINT:
                 try:
-                    archive_url.check_endpoint(chosen[name], name=variable)  # It must not be printed if it has a password.
+                    # It must not be printed if it has a password.
+                    archive_url.check_endpoint(chosen[name], name=variable)
                 except ConfigError as error:
                     raise InvalidArgument(str(error)) from None
     return chosen
 
 
 def settings_of_store(pairs: Mapping[str, str]) -> Settings:
-    """Return settings with which `open_store` finds the store of these pairs, with the variables of a node. Raises ConfigError."""
+    """Return settings with which `open_store` finds the store of these pairs, with the variables of
+    a node.
+
+    Raises ConfigError.
+    """
     from raftlog.config.loading import load
     from raftlog.storage.stores import opening
 
@@ -111,7 +160,10 @@ def settings_of_store(pairs: Mapping[str, str]) -> Settings:
 
 
 def begin_archive(pairs: Mapping[str, str], *, home: Path, cluster_id: str | None) -> None:
-    """Create the directory if that is the store, and check that the cluster in `home` can have the archive. Raises ClientError.
+    """Create the directory if that is the store, and check that the cluster in `home` can have the
+    archive.
+
+    Raises ClientError.
 
     `cluster_id` is None for a new cluster.
     """
@@ -119,24 +171,35 @@ def begin_archive(pairs: Mapping[str, str], *, home: Path, cluster_id: str | Non
         place, real_home = Path(os.path.realpath(pairs[URL])), Path(os.path.realpath(home))
         if place.is_relative_to(real_home) or real_home.is_relative_to(place):
             raise InvalidArgument(
-                f"the archive {pairs[URL]} and {home} would be lost together, because one is inside the other: choose another place"
+                f"the archive {pairs[URL]} and {home} would be lost together, "
+                "because one is inside the other: choose another place"
             )
         try:
             place.mkdir(mode=0o700, exist_ok=True)
         except FileNotFoundError:
-            raise ClientError(f"the archive can't be created, because {place.parent} is missing: mount its drive, or create it") from None
+            raise ClientError(
+                f"the archive can't be created, because {place.parent} is missing: "
+                "mount its drive, or create it"
+            ) from None
         except OSError as error:
-            raise ClientError(f"the archive {pairs[URL]} can't be created: {reason_of(error)}") from None
+            raise ClientError(
+                f"the archive {pairs[URL]} can't be created: {reason_of(error)}"
+            ) from None
     if problem := why_unusable(pairs, cluster_id=cluster_id):
         raise ClientError(problem)
 
 
 def why_unusable(pairs: Mapping[str, str], *, cluster_id: str | None) -> str | None:
-    """Return why a cluster can't use the archive from this machine, or None. `cluster_id` is None for a new cluster."""
+    """Return why a cluster can't use the archive from this machine, or None.
+
+    `cluster_id` is None for a new cluster.
+    """
     import asyncio
 
     try:
-        return asyncio.run(asyncio.wait_for(_why_unusable(settings_of_store(pairs), cluster_id), CHECK_TIMEOUT_S))
+        return asyncio.run(
+            asyncio.wait_for(_why_unusable(settings_of_store(pairs), cluster_id), CHECK_TIMEOUT_S)
+        )
     except TimeoutError:
         return f"the archive {pairs[URL]} has not answered within {CHECK_TIMEOUT_S} s"
     except (ConfigError, StoreError) as error:
@@ -150,12 +213,22 @@ async def _why_unusable(settings: Settings, cluster_id: str | None) -> str | Non
     store, url = open_store(settings), settings.archive_url
     try:
         if (owner := await read_owner(store)) is not None:
-            instead = "Give this cluster an empty place; `raftlog restore` brings the other one back"
-            return None if owner.cluster_id == cluster_id else f"{url} is the archive of another cluster ({owner.cluster_id}). {instead}"
-        if cluster_id is None:  # An existing cluster may have the segments that Apache Kafka has tiered.
+            instead = (
+                "Give this cluster an empty place; `raftlog restore` brings the other one back"
+            )
+            return (
+                None
+                if owner.cluster_id == cluster_id
+                else f"{url} is the archive of another cluster ({owner.cluster_id}). {instead}"
+            )
+        # An existing cluster may have the segments that Apache Kafka has tiered.
+        if cluster_id is None:
             async for stored in store.list(""):
                 if not stored.key.startswith((".", "lost+found/")):
-                    return f"{url} is not empty: it has {stored.key}. Give the archive an empty place, such as {url}/raftlog-archive"
+                    return (
+                        f"{url} is not empty: it has {stored.key}. "
+                        f"Give the archive an empty place, such as {url}/raftlog-archive"
+                    )
         await check_writable(store)
         return None
     finally:
@@ -170,7 +243,9 @@ async def check_writable(store: ObjectStore) -> None:
 
 
 class ArchiveChange(NamedTuple):
-    """What `raftlog up` writes into the files of all nodes about their archive, and what it says about it."""
+    """What `raftlog up` writes into the files of all nodes about their archive, and what it says
+    about it.
+    """
 
     settings: Mapping[str, str]
     notes: tuple[str, ...]
@@ -181,8 +256,12 @@ class ArchiveChange(NamedTuple):
             edit_properties(config, self.settings)
 
 
-def choose_archive(text: str | None, overrides: Mapping[str, str], *, home: Path, configs: Sequence[Path]) -> ArchiveChange:
-    """Decide about the archive of the cluster with these files, of which a new one has none. Raises ClientError.
+def choose_archive(
+    text: str | None, overrides: Mapping[str, str], *, home: Path, configs: Sequence[Path]
+) -> ArchiveChange:
+    """Decide about the archive of the cluster with these files, of which a new one has none.
+
+    Raises ClientError.
 
     The store is used only if the cluster has no archive yet.
     """
@@ -191,21 +270,43 @@ def choose_archive(text: str | None, overrides: Mapping[str, str], *, home: Path
     if stored is not None:
         asked = [absolute_url(each) for each in (text, overrides.get(URL)) if each is not None]
         if other := next((url for url in asked if not _is_same(url, stored[URL])), None):
-            instead = f"If you have moved all its objects to {other}, change {URL} in {home}/node-*/server.properties"
+            instead = (
+                f"If you have moved all its objects to {other}, "
+                f"change {URL} in {home}/node-*/server.properties"
+            )
             raise InvalidArgument(f"the cluster in {home} has the archive {stored[URL]}. {instead}")
         unfinished = {} if all(settings.get(URL) for settings in found) else stored
-        if stored.get(CREDENTIALS) == ENVIRONMENT and CREDENTIALS not in overrides and not all(map(os.environ.get, KEY_VARIABLES)):
-            raise InvalidArgument(f"the archive {stored[URL]} needs the variables {' and '.join(KEY_VARIABLES)}, as at the first start")
+        if (
+            stored.get(CREDENTIALS) == ENVIRONMENT
+            and CREDENTIALS not in overrides
+            and not all(map(os.environ.get, KEY_VARIABLES))
+        ):
+            raise InvalidArgument(
+                f"the archive {stored[URL]} needs the variables {' and '.join(KEY_VARIABLES)}, "
+                "as at the first start"
+            )
         return ArchiveChange(
-            {} if text is None else unfinished | _with_absolute_paths(of_store(overrides)) | {URL: stored[URL]}, (f"archive: {stored[URL]}",)
+            {}
+            if text is None
+            else unfinished | _with_absolute_paths(of_store(overrides)) | {URL: stored[URL]},
+            (f"archive: {stored[URL]}",),
         )
     if text is None:
         return ArchiveChange({}, ())
     notes: list[str] = []
     pairs = store_settings(text, overrides, tell=notes.append)
-    cluster_id = next(filter(None, (found_cluster_id(place) for settings in found for place in log_directories(settings))), None)
+    cluster_id = next(
+        filter(
+            None,
+            (found_cluster_id(place) for settings in found for place in log_directories(settings)),
+        ),
+        None,
+    )
     begin_archive(pairs, home=home, cluster_id=cluster_id)
-    return ArchiveChange(pairs if found else pairs | NEW_CLUSTER, (f"archive: {pairs[URL]}", *notes, *([_note_on_existing(found)] if found else [])))
+    return ArchiveChange(
+        pairs if found else pairs | NEW_CLUSTER,
+        (f"archive: {pairs[URL]}", *notes, *([_note_on_existing(found)] if found else [])),
+    )
 
 
 def _note_on_existing(nodes: Sequence[Mapping[str, str]]) -> str:
@@ -216,9 +317,14 @@ def _note_on_existing(nodes: Sequence[Mapping[str, str]]) -> str:
     for directory in (directory for settings in nodes for directory in directories_of(settings)):
         with suppress(OSError):  # The node reports a failed disk.
             if has_claimed(tokens_of(read_metadata(directory).image)):
-                return f"this cluster has had an archive before. If this is another place, nothing is archived until you {RUN_NEW}"
+                return (
+                    "this cluster has had an archive before. If this is another place, "
+                    f"nothing is archived until you {RUN_NEW}"
+                )
     return OF_EXISTING
 
 
 def _is_same(url: str, stored: str) -> bool:
-    return url == absolute_url(stored) or ("://" not in url + stored and os.path.realpath(url) == os.path.realpath(stored))
+    return url == absolute_url(stored) or (
+        "://" not in url + stored and os.path.realpath(url) == os.path.realpath(stored)
+    )

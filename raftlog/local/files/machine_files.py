@@ -1,6 +1,7 @@
 """The files of a machine with several brokers.
 
-Its directory is that of its first node, whose settings have `broker.machine`. Each further broker is an ordinary node in a folder `node-ID`.
+Its directory is that of its first node, whose settings have `broker.machine`. Each further broker
+is an ordinary node in a folder `node-ID`.
 """
 
 from __future__ import annotations
@@ -43,25 +44,51 @@ def machine_in(directory: Path) -> str | None:
 
 
 def further_settings(directory: Path) -> dict[Path, dict[str, str]]:
-    """Return the settings in the `node-ID` folders of a directory by their files, without those that can't be read."""
+    """Return the settings in the `node-ID` folders of a directory by their files, without those
+    that can't be read.
+    """
     configs = (config_of(directory, number) for number in prepared_nodes(directory))
     return {config: read_properties(config) for config in configs if why_unreadable(config) is None}
 
 
 def further_machine_in(directory: Path) -> str | None:
     """Return the machine that the further brokers in a directory name, or None."""
-    return next(filter(None, (settings.get(MACHINE_SETTING, "").strip() for settings in further_settings(directory).values())), None)
+    return next(
+        filter(
+            None,
+            (
+                settings.get(MACHINE_SETTING, "").strip()
+                for settings in further_settings(directory).values()
+            ),
+        ),
+        None,
+    )
 
 
 def machine_of_neighbours(directory: Path) -> str | None:
-    """Return the machine of a new node in this directory, by the files of the other brokers there, or None. Raises ClientError."""
-    return (machine_in(directory.parent) if directory.name.startswith("node-") else None) or further_machine_in(directory)
+    """Return the machine of a new node in this directory, by the files of the other brokers there,
+    or None.
+
+    Raises ClientError.
+    """
+    return (
+        machine_in(directory.parent) if directory.name.startswith("node-") else None
+    ) or further_machine_in(directory)
 
 
 def machine_to_run(directory: Path) -> str | None:
-    """Do what `machine_in` does. Raises InvalidArgument if only the further brokers name the machine, so that they would not be started."""
-    if (name := machine_in(directory)) is None and (other := further_machine_in(directory)) is not None:
-        raise InvalidArgument(f"{directory / CONFIG_FILE} needs {MACHINE_SETTING}={other}, as the further brokers in its directory have")
+    """Do what `machine_in` does.
+
+    Raises InvalidArgument if only the further brokers name the machine, so that they would not be
+    started.
+    """
+    if (name := machine_in(directory)) is None and (
+        other := further_machine_in(directory)
+    ) is not None:
+        raise InvalidArgument(
+            f"{directory / CONFIG_FILE} needs {MACHINE_SETTING}={other}, "
+            "as the further brokers in its directory have"
+        )
     return name
 
 
@@ -78,26 +105,51 @@ def machine_directory(config: Path) -> Path | None:
 
 
 def start_command(config: Path, *, insecure: bool = False) -> str:
-    """Return the command that starts a node. For a broker of a machine it starts them all: with some left out, their replicas would seem lost."""
-    return shell_command("raftlog", "start", "-c", machine_directory(config) or config, *(["--insecure"] if insecure else []))
+    """Return the command that starts a node.
+
+    For a broker of a machine it starts them all: with some left out, their replicas would seem
+    lost.
+    """
+    return shell_command(
+        "raftlog",
+        "start",
+        "-c",
+        machine_directory(config) or config,
+        *(["--insecure"] if insecure else []),
+    )
 
 
 def left_out_warning(config: Path, command: str) -> str | None:
-    """Return a warning if a command, given this file, leaves out the other brokers of its machine. Otherwise None."""
+    """Return a warning if a command, given this file, leaves out the other brokers of its machine.
+
+    Otherwise None.
+    """
     if (home := machine_directory(config)) is None:
         return None
-    return f"this is only one of the brokers of a machine, and the others are left out; for all of them, use `{command} {shell_command(home)}`"
+    return (
+        "this is only one of the brokers of a machine, and the others are left out; "
+        f"for all of them, use `{command} {shell_command(home)}`"
+    )
 
 
 def check_not_machine(directory: Path) -> None:
-    """Raise InvalidArgument if a directory that was given for a cluster of `raftlog up` is that of a machine."""
+    """Raise InvalidArgument if a directory that was given for a cluster of `raftlog up` is that of
+    a machine.
+    """
     if machine_directory(directory / CONFIG_FILE) == directory:
         start = start_command(directory / CONFIG_FILE)
-        raise InvalidArgument(f"{directory} has the brokers of one machine: `{start}` runs them, until it is stopped with Ctrl-C or SIGTERM")
+        raise InvalidArgument(
+            f"{directory} has the brokers of one machine: `{start}` runs them, "
+            "until it is stopped with Ctrl-C or SIGTERM"
+        )
 
 
 def unusable_brokers(directory: Path) -> dict[int, str]:
-    """Return why, for each further broker whose settings can't be read or are missing, as in a mount point without its disk. Raises ClientError."""
+    """Return why, for each further broker whose settings can't be read or are missing, as in a
+    mount point without its disk.
+
+    Raises ClientError.
+    """
     first, found = read_properties(directory / CONFIG_FILE).get("node.id", "").strip(), {}
     for number in node_numbers(directory):
         config = config_of(directory, number)
@@ -107,38 +159,68 @@ def unusable_brokers(directory: Path) -> dict[int, str]:
 
 
 def why_not_all_start(directory: Path) -> list[str]:
-    """Return what keeps the brokers of a machine from starting together. There is nothing for any other directory."""
+    """Return what keeps the brokers of a machine from starting together.
+
+    There is nothing for any other directory.
+    """
     try:
         if machine_to_run(directory) is None:
             return []
         checked_configs(directory)
     except ClientError as error:
         return [str(error)]
-    found = [f"node {number} can't start: {problem}" for number, problem in unusable_brokers(directory).items()]
+    found = [
+        f"node {number} can't start: {problem}"
+        for number, problem in unusable_brokers(directory).items()
+    ]
     users: dict[str, Path] = {}
     for config in (directory / CONFIG_FILE, *further_settings(directory)):
-        fixed = [address for address in addresses_of(read_properties(config)) if address and not address.endswith(":0")]
-        found += [f"{users[each]} and {config} both have the address {each}" for each in fixed if users.setdefault(each, config) != config]
+        fixed = [
+            address
+            for address in addresses_of(read_properties(config))
+            if address and not address.endswith(":0")
+        ]
+        found += [
+            f"{users[each]} and {config} both have the address {each}"
+            for each in fixed
+            if users.setdefault(each, config) != config
+        ]
     return found
 
 
 def configs_in(directory: Path) -> list[Path]:
-    """Return the .properties file of the node in a directory. If that is a machine's, those of its further brokers follow. Raises ClientError."""
+    """Return the .properties file of the node in a directory.
+
+    If that is a machine's, those of its further brokers follow. Raises ClientError.
+    """
     further = prepared_nodes(directory) if machine_in(directory) else []
     return [directory / CONFIG_FILE, *(config_of(directory, number) for number in further)]
 
 
 def checked_configs(directory: Path) -> list[Path]:
-    """Do what `configs_in` does. Raises InvalidArgument if the nodes would not be treated as one machine, or have several controllers."""
+    """Do what `configs_in` does.
+
+    Raises InvalidArgument if the nodes would not be treated as one machine, or have several
+    controllers.
+    """
     configs, name = configs_in(directory), machine_in(directory)
     controllers = []
-    for config, settings in {configs[0]: read_properties(configs[0]), **(further_settings(directory) if name else {})}.items():
+    for config, settings in {
+        configs[0]: read_properties(configs[0]),
+        **(further_settings(directory) if name else {}),
+    }.items():
         if config != configs[0] and settings.get(MACHINE_SETTING, "").strip() != name:
-            raise InvalidArgument(f"{config} needs {MACHINE_SETTING}={name}, as in {configs[0]}: otherwise both may get replicas of one partition")
+            raise InvalidArgument(
+                f"{config} needs {MACHINE_SETTING}={name}, as in {configs[0]}: "
+                "otherwise both may get replicas of one partition"
+            )
         if is_controller(settings):
             controllers.append(config)
     if len(controllers) > 1:
-        raise InvalidArgument(f"a machine has at most one controller, but {controllers[0]} and {controllers[1]} both have that role")
+        raise InvalidArgument(
+            "a machine has at most one controller, "
+            f"but {controllers[0]} and {controllers[1]} both have that role"
+        )
     return configs
 
 
@@ -147,24 +229,51 @@ def is_controller(settings: Mapping[str, str]) -> bool:
 
 
 def machine_name(host: str, node_id: int) -> str:
-    """Return the default name of a machine. Those that are tried out on a loopback address count as different ones."""
+    """Return the default name of a machine.
+
+    Those that are tried out on a loopback address count as different ones.
+    """
     return f"machine-{node_id}" if host.strip("[]") in LOCAL_HOSTS else host.strip("[]")
 
 
-def check_machine_options(overrides: Mapping[str, str], *, brokers: int, node_id: int, voters: str, host: str, is_controller: bool) -> None:
+def check_machine_options(
+    overrides: Mapping[str, str],
+    *,
+    brokers: int,
+    node_id: int,
+    voters: str,
+    host: str,
+    is_controller: bool,
+) -> None:
     """Raise InvalidArgument if a machine with several brokers can't be prepared with these options."""
     if not 0 < node_id < IDS_PER_MACHINE:
-        raise InvalidArgument(f"with --brokers, --node-id must be from 1 to {IDS_PER_MACHINE - 1}: the ids of the further brokers follow from it")
+        raise InvalidArgument(
+            f"with --brokers, --node-id must be from 1 to {IDS_PER_MACHINE - 1}: "
+            "the ids of the further brokers follow from it"
+        )
     if own := sorted(overrides.keys() & (OF_ONE_NODE - DERIVED)):
-        raise InvalidArgument(f"--set {own[0]} can't be used with --brokers, because each broker needs its own value: edit their files afterwards")
+        raise InvalidArgument(
+            f"--set {own[0]} can't be used with --brokers, "
+            "because each broker needs its own value: edit their files afterwards"
+        )
     if not overrides.get(MACHINE_SETTING, host).strip():
         raise InvalidArgument(f"with --brokers, {MACHINE_SETTING} must not be empty")
     known = voters_of({"controller.quorum.voters": voters})
     if taken := sorted(known.keys() & set(further_ids(node_id, brokers))):
-        raise InvalidArgument(f"{taken[0]} is one of the --voters, but it would be the id of a further broker of node {node_id}")
-    others = [number for number, address in known.items() if number != node_id and address.rpartition(":")[0] == host]
+        raise InvalidArgument(
+            f"{taken[0]} is one of the --voters, "
+            f"but it would be the id of a further broker of node {node_id}"
+        )
+    others = [
+        number
+        for number, address in known.items()
+        if number != node_id and address.rpartition(":")[0] == host
+    ]
     if others and (is_controller or node_id in known) and host.strip("[]") not in LOCAL_HOSTS:
-        raise InvalidArgument(f"a machine has at most one controller, but nodes {node_id} and {others[0]} are both on {host}")
+        raise InvalidArgument(
+            "a machine has at most one controller, "
+            f"but nodes {node_id} and {others[0]} are both on {host}"
+        )
 
 
 def further_ids(node_id: int, brokers: int) -> range:
@@ -172,12 +281,18 @@ def further_ids(node_id: int, brokers: int) -> range:
 
 
 def addresses_from(address: str, count: int, taken: Collection[str]) -> list[str]:
-    """Return the first `count` addresses from this one on, by port, that are not `taken`. Raises InvalidArgument."""
+    """Return the first `count` addresses from this one on, by port, that are not `taken`.
+
+    Raises InvalidArgument.
+    """
     host, _, first = address.rpartition(":")
     if not (first.isdecimal() and len(first) <= len(str(PORT_MAX))):
         raise InvalidArgument(f"{address!r} is not HOST:PORT")
     if int(first) == 0:
-        raise InvalidArgument(f"with --brokers, {address} needs a port other than 0: those of the further brokers follow it")
+        raise InvalidArgument(
+            f"with --brokers, {address} needs a port other than 0: "
+            "those of the further brokers follow it"
+        )
     ports = range(int(first), min(int(first) + count + len(taken), PORT_MAX + 1))
     found = [f"{host}:{port}" for port in ports if f"{host}:{port}" not in taken][:count]
     if len(found) < count:
@@ -186,24 +301,49 @@ def addresses_from(address: str, count: int, taken: Collection[str]) -> list[str
 
 
 def settings_of_brokers(
-    first: Mapping[str, str], directory: Path, *, brokers: int, overrides: Mapping[str, str], taken: Collection[str]
+    first: Mapping[str, str],
+    directory: Path,
+    *,
+    brokers: int,
+    overrides: Mapping[str, str],
+    taken: Collection[str],
 ) -> dict[Path, dict[str, str]]:
-    """Return the settings of the further brokers by their files, from the first node's. They get no `taken` address. Raises InvalidArgument."""
+    """Return the settings of the further brokers by their files, from the first node's.
+
+    They get no `taken` address. Raises InvalidArgument.
+    """
     ids = further_ids(int(first["node.id"]), brokers)
     name, _, address = first["listeners"].partition(",")[0].partition("://")
     taken = {*taken, address, first["metrics.listener"]}
     clients = addresses_from(address, len(ids), taken)
-    metrics = addresses_from(first["metrics.listener"], len(ids), {*taken, *clients}) if first["metrics.listener"] else [""] * len(ids)
+    metrics = (
+        addresses_from(first["metrics.listener"], len(ids), {*taken, *clients})
+        if first["metrics.listener"]
+        else [""] * len(ids)
+    )
     found = {}
     for number, client, scraped in zip(ids, clients, metrics, strict=True):
         config = config_of(directory, number)
-        own = {"node.id": str(number), "process.roles": "broker", "listeners": f"{name}://{client}", "metrics.listener": scraped}
-        found[config] = {**first, **own, "log.dirs": join_list([config.with_name(DATA_DIRECTORY)]), **own_disks(overrides, number)}
+        own = {
+            "node.id": str(number),
+            "process.roles": "broker",
+            "listeners": f"{name}://{client}",
+            "metrics.listener": scraped,
+        }
+        found[config] = {
+            **first,
+            **own,
+            "log.dirs": join_list([config.with_name(DATA_DIRECTORY)]),
+            **own_disks(overrides, number),
+        }
     return found
 
 
-def own_disks(overrides: Mapping[str, str], node_id: int, *, is_for_one: bool = False) -> dict[str, str]:
-    """Return the settings that give a broker a folder of its own in each directory that was given for the machine.
+def own_disks(
+    overrides: Mapping[str, str], node_id: int, *, is_for_one: bool = False
+) -> dict[str, str]:
+    """Return the settings that give a broker a folder of its own in each directory that was given
+    for the machine.
 
     If the directories were given for this one broker, they may be its folders already.
     """
@@ -220,7 +360,11 @@ def own_disks(overrides: Mapping[str, str], node_id: int, *, is_for_one: bool = 
 
 
 def disks_in(directory: Path) -> dict[str, str]:
-    """Return the disks of a machine, as settings: those in which the node in `directory` has a folder. Raises ClientError."""
+    """Return the disks of a machine, as settings: those in which the node in `directory` has a
+    folder.
+
+    Raises ClientError.
+    """
     node = read_properties(directory / CONFIG_FILE)
     folder, found = f"node-{node.get('node.id')}", {}
     if places := [place.parent for place in log_directories(node) if place.name == folder]:

@@ -1,7 +1,9 @@
-"""Corrects the absolute paths in the files of a cluster or node whose directory was moved or copied.
+"""Corrects the absolute paths in the files of a cluster or node whose directory was moved or
+copied.
 
-Settings and client files name the directory by its absolute path, so that they work from any working directory. `prometheus.yml`, which
-every start of `raftlog up` and `raftlog quorum init` write, tells where the directory was.
+Settings and client files name the directory by its absolute path, so that they work from any
+working directory. `prometheus.yml`, which every start of `raftlog up` and `raftlog quorum init`
+write, tells where the directory was.
 """
 
 from __future__ import annotations
@@ -40,10 +42,15 @@ CLIENT_FILES: Final = ("*.properties", "*.conf")
 
 
 def correct_paths(directory: Path, *, warn: Callable[[str], object] = warnings.warn) -> None:
-    """Write the present path of a cluster or node into its files, in place of the path that it had before. Raises ClientError."""
+    """Write the present path of a cluster or node into its files, in place of the path that it had
+    before.
+
+    Raises ClientError.
+    """
     check_path(directory)
     nodes = _configs_in(directory)
-    if directory / CONFIG_FILE in nodes:  # The other brokers of a machine start without one whose file can't be read.
+    # The other brokers of a machine start without one whose file can't be read.
+    if directory / CONFIG_FILE in nodes:
         nodes[1:] = [path for path in nodes[1:] if why_unreadable(path) is None]
     clients = [path for pattern in CLIENT_FILES for path in (directory / FOLDER).glob(pattern)]
     if (before := _other_place_before(directory)) is not None:
@@ -52,30 +59,45 @@ def correct_paths(directory: Path, *, warn: Callable[[str], object] = warnings.w
             _replace(path, {str(before): str(directory)})
         for path in prometheus_files(directory):
             if written_as(path) is not None:
-                replace_file(path, path.read_text(encoding="utf-8").replace(str(before), str(directory), 1), keeps_access=True)
+                replace_file(
+                    path,
+                    path.read_text(encoding="utf-8").replace(str(before), str(directory), 1),
+                    keeps_access=True,
+                )
     for path in nodes:
         _replace(path, _left_behind(path.parent, read_properties(path), directory, warn))
 
 
 def correct_paths_of_node(config: Path, *, warn: Callable[[str], object] = warnings.warn) -> None:
-    """Correct the paths in the directory of a node's .properties file, or in the directory of its cluster. Raises ClientError."""
+    """Correct the paths in the directory of a node's .properties file, or in the directory of its
+    cluster.
+
+    Raises ClientError.
+    """
     if (directory := prepared_directory(config)) is not None:
         correct_paths(directory, warn=warn)
 
 
 def corrected_settings(config: Path) -> dict[str, str]:
-    """Return the settings that a node will have after `correct_paths_of_node`, and change no file. Raises ClientError."""
+    """Return the settings that a node will have after `correct_paths_of_node`, and change no file.
+
+    Raises ClientError.
+    """
     settings, directory = read_properties(config), prepared_directory(config)
     if directory is None or config.absolute() not in _configs_in(directory):
         return settings
     if (before := _other_place_before(directory)) is not None:
         _check_shares_no_data(directory, before)
         settings |= _changes(settings, {str(before): str(directory)})
-    return settings | _changes(settings, _left_behind(config.absolute().parent, settings, directory, warn=lambda _: None))
+    return settings | _changes(
+        settings, _left_behind(config.absolute().parent, settings, directory, warn=lambda _: None)
+    )
 
 
 def prepared_directory(config: Path) -> Path | None:
-    """Return the directory of a .properties file, or the one above, if a command has prepared a node or a cluster in it."""
+    """Return the directory of a .properties file, or the one above, if a command has prepared a
+    node or a cluster in it.
+    """
     home = config.absolute().parent
     return next((place for place in (home, home.parent) if _place_before(place) is not None), None)
 
@@ -86,19 +108,33 @@ def prometheus_files(directory: Path) -> tuple[Path, ...]:
 
 
 def _configs_in(directory: Path) -> list[Path]:
-    return [path for path in (directory / CONFIG_FILE, *sorted(directory.glob(f"node-*/{CONFIG_FILE}"))) if os.path.exists(path)]
+    return [
+        path
+        for path in (directory / CONFIG_FILE, *sorted(directory.glob(f"node-*/{CONFIG_FILE}")))
+        if os.path.exists(path)
+    ]
 
 
 def _check_shares_no_data(copy: Path, original: Path) -> None:
-    """Raise ClientError if a copy would use a log directory of the original: one outside of it, or behind a link. A move leaves no original."""
-    used = {os.path.realpath(place) for path in _configs_in(original) for place in directories_of(read_properties(path))}
+    """Raise ClientError if a copy would use a log directory of the original: one outside of it, or
+    behind a link.
+
+    A move leaves no original.
+    """
+    used = {
+        os.path.realpath(place)
+        for path in _configs_in(original)
+        for place in directories_of(read_properties(path))
+    }
     for path in _configs_in(copy):
         for place in directories_of(read_properties(path)):
             own = copy / place.relative_to(original) if place.is_relative_to(original) else place
             if (real := os.path.realpath(own)) in used:
                 raise ClientError(
-                    f"{copy} is a copy of {original}, and both have the log directory {real}: the copy would change the records of the original. "
-                    f"Copy that directory too, and write the new path into {path}. If the copy replaces the original, rename or delete {original}"
+                    f"{copy} is a copy of {original}, and both have the log directory {real}: "
+                    "the copy would change the records of the original. "
+                    f"Copy that directory too, and write the new path into {path}. "
+                    f"If the copy replaces the original, rename or delete {original}"
                 )
 
 
@@ -117,15 +153,30 @@ def _other_place_before(directory: Path) -> Path | None:
     return None if before is None or before == directory or _is_same(before, directory) else before
 
 
-def _left_behind(home: Path, settings: Mapping[str, str], directory: Path, warn: Callable[[str], object]) -> dict[str, str]:
-    """Paths of a node that still name the original of a copy, although the copy was started: earlier versions did not correct them."""
+def _left_behind(
+    home: Path, settings: Mapping[str, str], directory: Path, warn: Callable[[str], object]
+) -> dict[str, str]:
+    """Paths of a node that still name the original of a copy, although the copy was started:
+    earlier versions did not correct them.
+    """
     found = {}
-    data, own = Path(*named) if len(named := log_directories(settings)) == 1 else Path(), home / DATA_DIRECTORY
-    is_of_original = data.name == DATA_DIRECTORY and log_directories(read_properties(data.parent / CONFIG_FILE)) == [data]
+    data, own = (
+        Path(*named) if len(named := log_directories(settings)) == 1 else Path(),
+        home / DATA_DIRECTORY,
+    )
+    is_of_original = data.name == DATA_DIRECTORY and log_directories(
+        read_properties(data.parent / CONFIG_FILE)
+    ) == [data]
     if is_of_original and (own / META_PROPERTIES).exists() and not _is_same(data, own):
         found[str(data)] = str(own)
-        warn(f"{home} was copied from {data.parent} and used the data there; from now on it uses its own")
-    for name, own in (("ssl.keystore.location", home / CERTIFICATE_FILE), ("ssl.truststore.location", directory / FOLDER / AUTHORITY_FILE)):
+        warn(
+            f"{home} was copied from {data.parent} and used the data there; "
+            "from now on it uses its own"
+        )
+    for name, own in (
+        ("ssl.keystore.location", home / CERTIFICATE_FILE),
+        ("ssl.truststore.location", directory / FOLDER / AUTHORITY_FILE),
+    ):
         file = settings.get(name, "")
         if Path(file).name == own.name and own.exists() and not os.path.exists(file):
             found[file] = str(own)
@@ -133,7 +184,10 @@ def _left_behind(home: Path, settings: Mapping[str, str], directory: Path, warn:
 
 
 def _replace(path: Path, places: Mapping[str, str]) -> None:
-    """Replace paths, and the beginnings of paths, in the values of a .properties or .conf file. Comments stay."""
+    """Replace paths, and the beginnings of paths, in the values of a .properties or .conf file.
+
+    Comments stay.
+    """
     try:
         settings = properties.read_properties(path)
     except (FileNotFoundError, NotText):
@@ -162,7 +216,9 @@ def _changes(settings: Mapping[str, str], places: Mapping[str, str]) -> dict[str
 
 def _replaced(text: str, places: Mapping[str, str]) -> str:
     for old, new in places.items():
-        text = re.sub(rf"(?<![^=,\s\"']){re.escape(old)}(?![^/{re.escape(os.sep)};\"'])", lambda _: new, text)  # noqa: B023
+        text = re.sub(
+            rf"(?<![^=,\s\"']){re.escape(old)}(?![^/{re.escape(os.sep)};\"'])", lambda _: new, text
+        )  # noqa: B023
     return text
 
 

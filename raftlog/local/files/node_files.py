@@ -1,4 +1,5 @@
-"""The files that a node needs before its first start: its .properties file and its `meta.properties`.
+"""The files that a node needs before its first start: its .properties file and its
+`meta.properties`.
 
 Source: KIP-631 (meta.properties version 1), KIP-858 (directory.id).
 """
@@ -29,11 +30,20 @@ REPLICATION_MAX: Final = 3
 ALL_ADDRESSES: Final = ("0.0.0.0", "::")
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1")  # Each node's certificate is valid for these, too.
 CONTROLLER: Final = "CONTROLLER"
-CLIENT_LISTENERS: Final = ("PLAINTEXT", "SASL_SSL")  # The names that the commands give to the listener for clients.
+# The names that the commands give to the listener for clients.
+CLIENT_LISTENERS: Final = ("PLAINTEXT", "SASL_SSL")
 # The settings that another node must not copy.
 OF_ONE_NODE: Final = frozenset(
     {
-        *("node.id", "broker.id", "broker.machine", "process.roles", "listeners", "advertised.listeners", "metrics.listener"),
+        *(
+            "node.id",
+            "broker.id",
+            "broker.machine",
+            "process.roles",
+            "listeners",
+            "advertised.listeners",
+            "metrics.listener",
+        ),
         *("log.dir", "log.dirs", "metadata.log.dir", "cordoned.log.dirs"),
     }
 )
@@ -55,21 +65,33 @@ class Listener(NamedTuple):
 def check_cluster_id(text: str) -> str:
     """Return the id. Raises ClientError unless it is 22 characters of URL-safe base64."""
     try:
-        if len(text) == 22 and len(base64.b64decode(text + "==", altchars=b"-_", validate=True)) == 16:
+        if (
+            len(text) == 22
+            and len(base64.b64decode(text + "==", altchars=b"-_", validate=True)) == 16
+        ):
             return text
     except ValueError:
         pass
-    raise ClientError(f"cluster id {text!r} is not 22 characters of URL-safe base64; without --cluster-id, a new id is created")
+    raise ClientError(
+        f"cluster id {text!r} is not 22 characters of URL-safe base64; without --cluster-id, "
+        "a new id is created"
+    )
 
 
 def check_path(directory: Path) -> None:
     """Raise ClientError if the files of a node or cluster could not name their directory."""
     if re.search(r"[\r\n\ud800-\udfff]", str(directory)):
-        raise ClientError(f"the path {str(directory)!r} has a line break, or is not UTF-8: choose another directory")
+        raise ClientError(
+            f"the path {str(directory)!r} has a line break, or is not UTF-8: "
+            "choose another directory"
+        )
 
 
 def read_properties(path: Path) -> dict[str, str]:
-    """Return the values in a .properties file by name, none if it does not exist. Raises ClientError."""
+    """Return the values in a .properties file by name, none if it does not exist.
+
+    Raises ClientError.
+    """
     try:
         return properties.read_properties(path)
     except FileNotFoundError:
@@ -90,15 +112,27 @@ def why_unreadable(path: Path) -> str | None:
 
 
 def write_properties(path: Path, pairs: Mapping[str, str], *, heading: str) -> None:
-    """Replace the file atomically: after a crash, there is either the old or the new one. Raises ClientError."""
-    replace_file(path, "".join(f"# {line}\n" for line in heading.splitlines()) + properties.format_properties(pairs))
+    """Replace the file atomically: after a crash, there is either the old or the new one.
+
+    Raises ClientError.
+    """
+    replace_file(
+        path,
+        "".join(f"# {line}\n" for line in heading.splitlines())
+        + properties.format_properties(pairs),
+    )
 
 
 def edit_properties(path: Path, changes: Mapping[str, str | None]) -> None:
-    """Change some values in a file, atomically. None removes a setting. All other lines stay as they are. Raises ClientError."""
+    """Change some values in a file, atomically.
+
+    None removes a setting. All other lines stay as they are. Raises ClientError.
+    """
     try:
         text = properties.read_text(path)
-        edited = (properties.edit_conf if properties.is_conf(path, text) else properties.edit_properties)(text, changes)
+        edited = (
+            properties.edit_conf if properties.is_conf(path, text) else properties.edit_properties
+        )(text, changes)
     except (OSError, ValueError) as error:
         raise file_error(path, error) from None
     if edited != text:
@@ -118,7 +152,11 @@ def node_numbers(directory: Path) -> list[int]:
 
 def prepared_nodes(directory: Path) -> list[int]:
     """The ids of the nodes that have their .properties file there, sorted."""
-    return [number for number in node_numbers(directory) if why_unreadable(config := config_of(directory, number)) or config.exists()]
+    return [
+        number
+        for number in node_numbers(directory)
+        if why_unreadable(config := config_of(directory, number)) or config.exists()
+    ]
 
 
 def client_address(directory: Path, number: int) -> tuple[str, int]:
@@ -138,18 +176,29 @@ def listeners_of(path: Path, setting: str = "listeners") -> list[Listener]:
         if not (colon and port.isdecimal()):
             raise ClientError(f"{path}: listener {part!r} is not NAME://host:port")
         found.append(Listener(name, host.strip("[]"), int(port)))
-    return sorted(found, key=lambda listener: (listener.name == CONTROLLER, listener.name not in CLIENT_LISTENERS))
+    return sorted(
+        found,
+        key=lambda listener: (listener.name == CONTROLLER, listener.name not in CLIENT_LISTENERS),
+    )
 
 
 def voters_of(settings: Mapping[str, str]) -> dict[int, str]:
     """The address of each controller that the settings name."""
-    parts = (part.strip().partition("@") for part in settings.get("controller.quorum.voters", "").split(","))
+    parts = (
+        part.strip().partition("@")
+        for part in settings.get("controller.quorum.voters", "").split(",")
+    )
     return {int(number): address for number, _, address in parts if number.isdecimal()}
 
 
 def log_directories(settings: Mapping[str, str]) -> list[Path]:
     """The log directories that the settings name."""
-    return [Path(path) for path in split_paths(settings.get("log.dirs", "")) or [settings.get("log.dir", "").strip()] if path]
+    return [
+        Path(path)
+        for path in split_paths(settings.get("log.dirs", ""))
+        or [settings.get("log.dir", "").strip()]
+        if path
+    ]
 
 
 def directories_of(settings: Mapping[str, str]) -> list[Path]:
@@ -165,28 +214,47 @@ def addresses_of(settings: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def node_settings(
-    *, node_id: int, voters: str, listener: str, data: Path, more: Mapping[str, str], listener_name: str = "PLAINTEXT"
+    *,
+    node_id: int,
+    voters: str,
+    listener: str,
+    data: Path,
+    more: Mapping[str, str],
+    listener_name: str = "PLAINTEXT",
 ) -> dict[str, str]:
-    """The settings in which nodes differ, and `more`. A node that is one of the voters is also a controller."""
-    own = [address for voter, _, address in (part.strip().partition("@") for part in voters.split(",")) if voter == str(node_id)]
+    """The settings in which nodes differ, and `more`.
+
+    A node that is one of the voters is also a controller.
+    """
+    own = [
+        address
+        for voter, _, address in (part.strip().partition("@") for part in voters.split(","))
+        if voter == str(node_id)
+    ]
     return {
         "node.id": str(node_id),
         "process.roles": "broker,controller" if own else "broker",
         "controller.quorum.voters": voters,
-        "listeners": f"{listener_name}://{listener}" + "".join(f",CONTROLLER://{address}" for address in own),
+        "listeners": f"{listener_name}://{listener}"
+        + "".join(f",CONTROLLER://{address}" for address in own),
         "log.dirs": join_list([data]),
         **more,
     }
 
 
 def metrics_address(settings: Mapping[str, str], host: str) -> str:
-    """The address where Prometheus reaches the metrics of a node, whose clients connect to `host`. Empty if it has none."""
+    """The address where Prometheus reaches the metrics of a node, whose clients connect to `host`.
+
+    Empty if it has none.
+    """
     own, _, port = settings.get("metrics.listener", "").rpartition(":")
     return f"{host if own.strip('[]') in ALL_ADDRESSES else own}:{port}" if port else ""
 
 
 def cluster_settings(nodes: int) -> dict[str, str]:
-    """Settings for the size of the cluster: with two or more nodes, it continues if one replica is lost."""
+    """Settings for the size of the cluster: with two or more nodes, it continues if one replica is
+    lost.
+    """
     replicas = min(nodes, REPLICATION_MAX)
     return {
         "default.replication.factor": str(replicas),
@@ -196,38 +264,62 @@ def cluster_settings(nodes: int) -> dict[str, str]:
 
 
 def prepare_data_directory(directory: Path, *, cluster_id: str, node_id: int) -> None:
-    """Write `meta.properties` if it does not exist. Raises ClientError as `check_data_directory` does."""
+    """Write `meta.properties` if it does not exist.
+
+    Raises ClientError as `check_data_directory` does.
+    """
     if check_data_directory(directory, cluster_id=cluster_id, node_id=node_id):
         return
-    pairs = {"version": "1", "cluster.id": cluster_id, "node.id": str(node_id), "directory.id": new_kafka_id()}
+    pairs = {
+        "version": "1",
+        "cluster.id": cluster_id,
+        "node.id": str(node_id),
+        "directory.id": new_kafka_id(),
+    }
     write_properties(directory / META_PROPERTIES, pairs, heading="")
 
 
 def check_data_directory(directory: Path, *, cluster_id: str, node_id: int) -> bool:
-    """True if the directory is already prepared for this node. Raises ClientError if it is for another cluster or node.
+    """True if the directory is already prepared for this node.
 
-    Raises ClientError also if the directory has logs but no `meta.properties`: with a new directory id, the cluster would ignore them.
-    The same holds if another log directory has it in a folder that is named like a partition: its node would set that folder aside.
+    Raises ClientError if it is for another cluster or node.
+
+    Raises ClientError also if the directory has logs but no `meta.properties`: with a new directory
+    id, the cluster would ignore them. The same holds if another log directory has it in a folder
+    that is named like a partition: its node would set that folder aside.
     """
     path = directory / META_PROPERTIES
     found = read_properties(path)
     if found:
         if found.get("cluster.id") != cluster_id:
-            raise ClientError(f"wrong cluster id: {directory} belongs to cluster {found.get('cluster.id')}, not {cluster_id}")
+            raise ClientError(
+                f"wrong cluster id: {directory} belongs to cluster {found.get('cluster.id')}, "
+                f"not {cluster_id}"
+            )
         if found.get("node.id") != str(node_id):
             raise ClientError(f"{directory} belongs to node {found.get('node.id')}, not {node_id}")
         return True
     real = Path(os.path.realpath(directory))
     for folder in (real, *real.parents):
         if re.fullmatch(r".+-\d+", folder.name) and os.path.exists(folder.parent / META_PROPERTIES):
-            raise ClientError(f"{directory} is inside the log directory {folder.parent}, where it would look like a partition: choose another place")
-    if any(entry.is_dir() and entry.name.rpartition("-")[2].isdigit() for entry in _entries(directory)):
-        raise ClientError(f"{path} is missing, but {directory} has logs: restore the file, or move the logs away")
+            raise ClientError(
+                f"{directory} is inside the log directory {folder.parent}, "
+                "where it would look like a partition: choose another place"
+            )
+    if any(
+        entry.is_dir() and entry.name.rpartition("-")[2].isdigit() for entry in _entries(directory)
+    ):
+        raise ClientError(
+            f"{path} is missing, but {directory} has logs: restore the file, or move the logs away"
+        )
     return False
 
 
 def _entries(directory: Path) -> list[Path]:
-    """The entries of a directory, none if it does not exist. Raises ClientError if it can't be read."""
+    """The entries of a directory, none if it does not exist.
+
+    Raises ClientError if it can't be read.
+    """
     try:
         return list(directory.iterdir())
     except FileNotFoundError:
@@ -242,13 +334,21 @@ def found_cluster_id(directory: Path) -> str | None:
 
 
 def remembered_cluster_id(config: Path) -> str | None:
-    """The cluster id of a node without data: from the commands at the top of its settings, or from another node of `raftlog up`."""
+    """The cluster id of a node without data: from the commands at the top of its settings, or from
+    another node of `raftlog up`.
+    """
     try:
-        written = re.search(r"--cluster-id[ =]([\w-]{22})\b", config.read_text(encoding="utf-8", errors="replace"))
+        written = re.search(
+            r"--cluster-id[ =]([\w-]{22})\b", config.read_text(encoding="utf-8", errors="replace")
+        )
     except OSError:
         return None
     if written is not None:
         return written[1]
-    others = config.parent.parent.glob(f"node-*/{DATA_DIRECTORY}") if config.parent.name.startswith("node-") else ()
+    others = (
+        config.parent.parent.glob(f"node-*/{DATA_DIRECTORY}")
+        if config.parent.name.startswith("node-")
+        else ()
+    )
     found = set(filter(None, map(found_cluster_id, others)))
     return found.pop() if len(found) == 1 else None

@@ -20,26 +20,43 @@ class Panel(NamedTuple):
 
 
 PANELS: Final = (
-    Panel("Records written", "cps", {"{{topic}}": f"sum by (topic) (rate(kafka_server_messages_in_total{RATE}))"}),
+    Panel(
+        "Records written",
+        "cps",
+        {"{{topic}}": f"sum by (topic) (rate(kafka_server_messages_in_total{RATE}))"},
+    ),
     Panel(
         "Lag of consumer groups",
         "short",
         {
             "{{group}} {{topic}}": "sum by (group, topic) (max by (topic, partition) (kafka_log_end_offset)"
-            " - on (topic, partition) group_right () max by (group, topic, partition) (kafka_group_committed_offset))"
+            " - on (topic, partition) group_right () max by (group, topic, "
+            "partition) (kafka_group_committed_offset))"
         },
     ),
     Panel(
         "Bytes written and read",
         "Bps",
-        {"written": f"sum(rate(kafka_server_bytes_in_total{RATE}))", "read": f"sum(rate(kafka_server_bytes_out_total{RATE}))"},
+        {
+            "written": f"sum(rate(kafka_server_bytes_in_total{RATE}))",
+            "read": f"sum(rate(kafka_server_bytes_out_total{RATE}))",
+        },
     ),
     Panel("Size of the logs", "bytes", {"{{topic}}": "sum by (topic) (kafka_log_size_bytes)"}),
-    Panel("Requests", "reqps", {"{{api}}": f"sum by (api) (rate(kafka_network_request_seconds_count{RATE}))"}),
+    Panel(
+        "Requests",
+        "reqps",
+        {"{{api}}": f"sum by (api) (rate(kafka_network_request_seconds_count{RATE}))"},
+    ),
     Panel(
         "99 of 100 requests are answered within",
         "s",
-        {"{{api}}": f"histogram_quantile(0.99, sum by (api, le) (rate(kafka_network_request_seconds_bucket{RATE})))"},
+        {
+            "{{api}}": (
+                "histogram_quantile(0.99, sum by (api, "
+                f"le) (rate(kafka_network_request_seconds_bucket{RATE})))"
+            )
+        },
     ),
     Panel(
         "Partitions in trouble",
@@ -49,7 +66,14 @@ PANELS: Final = (
             "without a leader": "max(kafka_controller_offline_partitions_count)",
         },
     ),
-    Panel("Brokers", "short", {"active": "max(kafka_controller_active_broker_count)", "fenced": "max(kafka_controller_fenced_broker_count)"}),
+    Panel(
+        "Brokers",
+        "short",
+        {
+            "active": "max(kafka_controller_active_broker_count)",
+            "fenced": "max(kafka_controller_fenced_broker_count)",
+        },
+    ),
     Panel(
         "Transactions",
         "cps",
@@ -58,11 +82,18 @@ PANELS: Final = (
             "aborted": f"sum(rate(kafka_server_transactions_aborted_total{RATE}))",
         },
     ),
-    Panel("What the archive lacks", "s", {"{{instance}}": "kafka_server_archive_unarchived_age_seconds"}),
+    Panel(
+        "What the archive lacks",
+        "s",
+        {"{{instance}}": "kafka_server_archive_unarchived_age_seconds"},
+    ),
     Panel(
         "Bytes to and from the archive",
         "Bps",
-        {"uploaded": f"sum(rate(kafka_server_remote_copy_bytes_total{RATE}))", "read": f"sum(rate(kafka_server_remote_fetch_bytes_total{RATE}))"},
+        {
+            "uploaded": f"sum(rate(kafka_server_remote_copy_bytes_total{RATE}))",
+            "read": f"sum(rate(kafka_server_remote_fetch_bytes_total{RATE}))",
+        },
     ),
     Panel("Connections", "short", {"{{instance}}": "kafka_server_socket_connections"}),
     Panel("Memory", "bytes", {"{{instance}}": "process_resident_memory_bytes"}),
@@ -79,17 +110,36 @@ def dashboard_json() -> dict[str, Any]:
         "schemaVersion": 39,
         "refresh": "10s",
         "time": {"from": "now-30m", "to": "now"},
-        "templating": {"list": [{"name": "source", "label": "Data source", "type": "datasource", "query": "prometheus"}]},
+        "templating": {
+            "list": [
+                {
+                    "name": "source",
+                    "label": "Data source",
+                    "type": "datasource",
+                    "query": "prometheus",
+                }
+            ]
+        },
         "panels": [
             {
                 "id": place + 1,
                 "title": panel.title,
                 "type": "timeseries",
                 "datasource": source,
-                "gridPos": {"x": place % COLUMNS * WIDTH, "y": place // COLUMNS * HEIGHT, "w": WIDTH, "h": HEIGHT},
+                "gridPos": {
+                    "x": place % COLUMNS * WIDTH,
+                    "y": place // COLUMNS * HEIGHT,
+                    "w": WIDTH,
+                    "h": HEIGHT,
+                },
                 "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
                 "targets": [
-                    {"refId": chr(ord("A") + number), "datasource": source, "expr": query, "legendFormat": legend}
+                    {
+                        "refId": chr(ord("A") + number),
+                        "datasource": source,
+                        "expr": query,
+                        "legendFormat": legend,
+                    }
                     for number, (legend, query) in enumerate(panel.queries.items())
                 ],
             }

@@ -1,4 +1,6 @@
-"""The configuration with which Prometheus watches a cluster: where the metrics are, and when to raise an alert."""
+"""The configuration with which Prometheus watches a cluster: where the metrics are, and when to
+raise an alert.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +17,13 @@ from raftlog.text.shell import shell_command
 CONFIG_FILE: Final = "prometheus.yml"
 ALERTS_FILE: Final = "alerts.yml"  # In the same folder, as is the certificate authority.
 USER: Final = "prometheus"
-HEADING: Final = "# The metrics of the cluster and its alerts, for Prometheus: prometheus --config.file="  # `written_as` needs it.
-TARGETS: Final = re.compile(r"^ +- job_name: raftlog\n(?:(?! +- job_name:).*\n)*? +- targets: (\[.*\])$", re.MULTILINE)
+# `written_as` needs it.
+HEADING: Final = (
+    "# The metrics of the cluster and its alerts, for Prometheus: prometheus --config.file="
+)
+TARGETS: Final = re.compile(
+    r"^ +- job_name: raftlog\n(?:(?! +- job_name:).*\n)*? +- targets: (\[.*\])$", re.MULTILINE
+)
 CONFIG: Final = """\
 {heading}{path}
 global: {{scrape_interval: 15s, evaluation_interval: 15s}}
@@ -79,18 +86,40 @@ groups:
 """
 
 
-def write_prometheus_files(folder: Path, addresses: Sequence[str], *, former: Collection[str] = (), authority: str = "", password: str = "") -> Path:
-    """Write the configuration and the alerts. Return the path of the configuration. Raises ClientError.
+def write_prometheus_files(
+    folder: Path,
+    addresses: Sequence[str],
+    *,
+    former: Collection[str] = (),
+    authority: str = "",
+    password: str = "",
+) -> Path:
+    """Write the configuration and the alerts.
 
-    Files that exist stay as they are, except that the `addresses` take the place of the `former` ones among the targets.
-    With a `password`, the nodes have TLS, with certificates of `authority`.
+    Return the path of the configuration. Raises ClientError.
+
+    Files that exist stay as they are, except that the `addresses` take the place of the `former`
+    ones among the targets. With a `password`, the nodes have TLS, with certificates of `authority`.
     """
     path = folder / CONFIG_FILE
     try:
         text = path.read_text(encoding="utf-8")
     except FileNotFoundError:
-        login = LOGIN.format(user=USER, authority=json.dumps(authority), password=json.dumps(password)) if password else ""
-        replace_file(path, CONFIG.format(heading=HEADING, path=path, alerts=ALERTS_FILE, login=login, targets=json.dumps(list(addresses))))
+        login = (
+            LOGIN.format(user=USER, authority=json.dumps(authority), password=json.dumps(password))
+            if password
+            else ""
+        )
+        replace_file(
+            path,
+            CONFIG.format(
+                heading=HEADING,
+                path=path,
+                alerts=ALERTS_FILE,
+                login=login,
+                targets=json.dumps(list(addresses)),
+            ),
+        )
     except (OSError, UnicodeDecodeError) as error:
         raise file_error(path, error) from None
     else:
@@ -104,7 +133,10 @@ def write_prometheus_files(folder: Path, addresses: Sequence[str], *, former: Co
 
 
 def _with_targets(text: str, addresses: Sequence[str], former: Collection[str]) -> str:
-    """The configuration with other targets. It stays as it is if a person has written them in another form."""
+    """The configuration with other targets.
+
+    It stays as it is if a person has written them in another form.
+    """
     found = TARGETS.search(text)
     try:
         present = None if found is None else [str(target) for target in json.loads(found[1])]
@@ -117,7 +149,10 @@ def _with_targets(text: str, addresses: Sequence[str], former: Collection[str]) 
 
 
 def written_as(path: Path) -> Path | None:
-    """The path under which `write_prometheus_files` wrote this configuration. None if there is none, or if it is another one."""
+    """The path under which `write_prometheus_files` wrote this configuration.
+
+    None if there is none, or if it is another one.
+    """
     try:
         first = path.read_text(encoding="utf-8").partition("\n")[0]
     except (OSError, UnicodeDecodeError):

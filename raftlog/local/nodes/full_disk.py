@@ -49,6 +49,7 @@ def _open_archive(settings: Mapping[str, str]) -> ObjectStore:
     pairs = of_store({**settings, **settings_in(os.environ)})
     if not pairs.get(URL):
         raise ConfigError(
-            f"no {CONFIG_FILE} beside the directory has its {URL}; set {variable_of(URL)}, and for a bucket the node's RAFTLOG_ARCHIVE_S3_… variables"
+            f"no {CONFIG_FILE} beside the directory has its {URL}; set {variable_of(URL)}, "
+            "and for a bucket the node's RAFTLOG_ARCHIVE_S3_… variables"
         )
     return open_store(settings_of_store(pairs))

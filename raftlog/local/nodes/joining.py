@@ -1,4 +1,8 @@
-"""Prepares a node that joins a running cluster, for `raftlog cluster add` and `raftlog cluster replace`. The cluster supplies its settings."""
+"""Prepares a node that joins a running cluster, for `raftlog cluster add` and
+`raftlog cluster replace`.
+
+The cluster supplies its settings.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.admin.queries.cluster import find_voters, machines_of, registered_brokers, static_configs
+from raftlog.admin.queries.cluster import (
+    find_voters,
+    machines_of,
+    registered_brokers,
+    static_configs,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, file_error
 from raftlog.client.files import keeping_owner
@@ -40,18 +49,41 @@ from raftlog.local.files.node_files import (
     read_properties,
 )
 from raftlog.local.security.authority import Authority
-from raftlog.local.security.protection import ADMIN, AUTHORITY_KEY_FILE, LISTENER, PASSWORDS_FILE, PROGRAM
+from raftlog.local.security.protection import (
+    ADMIN,
+    AUTHORITY_KEY_FILE,
+    LISTENER,
+    PASSWORDS_FILE,
+    PROGRAM,
+)
 from raftlog.system.files import open_file, patiently
 from raftlog.system.sockets import check_unshared
 from raftlog.text.shell import shell_command
 
 from .neighbours import find_neighbours, remember_node
-from .new_node import CLIENT_PORT, METRICS_PORT, PreparedNode, Running, check_is_new, check_options, host_of, prepare_node
+from .new_node import (
+    CLIENT_PORT,
+    METRICS_PORT,
+    PreparedNode,
+    Running,
+    check_is_new,
+    check_options,
+    host_of,
+    prepare_node,
+)
 
-NOT_COPIED: Final = OF_ONE_NODE | {"broker.rack", "controller.quorum.voters", "controller.quorum.bootstrap.servers"}
-OF_PROTECTION: Final = frozenset({"ssl.keystore.location", "ssl.truststore.location"})  # The new node gets its own, from the folder `security`.
-NODE_FILES: Final = (AUTHORITY_FILE, PASSWORDS_FILE)  # What a node needs in that folder. It does not need the key of the authority.
-CLIENT_FILES: Final = tuple(f"{user}.{suffix}" for user in (ADMIN, PROGRAM) for suffix in ("properties", "conf"))
+NOT_COPIED: Final = OF_ONE_NODE | {
+    "broker.rack",
+    "controller.quorum.voters",
+    "controller.quorum.bootstrap.servers",
+}
+# The new node gets its own, from the folder `security`.
+OF_PROTECTION: Final = frozenset({"ssl.keystore.location", "ssl.truststore.location"})
+# What a node needs in that folder. It does not need the key of the authority.
+NODE_FILES: Final = (AUTHORITY_FILE, PASSWORDS_FILE)
+CLIENT_FILES: Final = tuple(
+    f"{user}.{suffix}" for user in (ADMIN, PROGRAM) for suffix in ("properties", "conf")
+)
 
 
 def add_node(
@@ -64,26 +96,63 @@ def add_node(
     controller: str | None = None,
     overrides: Mapping[str, str] = {},
 ) -> PreparedNode:
-    """Prepare a node with a new id. The default is the next id that neither the cluster nor a node on this machine has. Raises ClientError."""
+    """Prepare a node with a new id.
+
+    The default is the next id that neither the cluster nor a node on this machine has. Raises
+    ClientError.
+    """
     directory = directory.absolute()
-    known = {broker.broker_id: f"{broker.host}:{broker.port}" for broker in registered_brokers(brokers)}
+    known = {
+        broker.broker_id: f"{broker.host}:{broker.port}" for broker in registered_brokers(brokers)
+    }
     taken = find_voters(brokers) | known
     neighbours = find_neighbours(directory, _cluster_id(brokers))
-    if node_id is None and (folder := re.fullmatch(r"node-([0-9]{1,9})", directory.name)) and machine_in(directory.parent):
+    if (
+        node_id is None
+        and (folder := re.fullmatch(r"node-([0-9]{1,9})", directory.name))
+        and machine_in(directory.parent)
+    ):
         node_id = int(folder[1])
     if node_id is None:
-        derived = [number for number in taken if number > IDS_PER_MACHINE and number // IDS_PER_MACHINE in taken]
-        node_id = max(taken.keys() - machines_of(brokers, derived, asked=brokers.node_ids()).keys()) + 1  # Further brokers have ids of their own.
+        derived = [
+            number
+            for number in taken
+            if number > IDS_PER_MACHINE and number // IDS_PER_MACHINE in taken
+        ]
+        # Further brokers have ids of their own.
+        node_id = (
+            max(taken.keys() - machines_of(brokers, derived, asked=brokers.node_ids()).keys()) + 1
+        )
         while node_id in taken or any(other.node_id == node_id for other in neighbours):
             node_id += 1
     if node_id in taken:
         command = shell_command("raftlog", "cluster", "replace", node_id)
-        raise ClientError(f"node {node_id} exists ({taken[node_id]}); choose another id. If its machine is lost, use `{command}`")
-    if twin := next((other for other in neighbours if other.node_id == node_id and not other.has_started), None):
-        raise ClientError(f"node {node_id} is already prepared in {twin.directory}; choose another id, or delete that directory")
-    reserved = [address for other in neighbours if other.node_id not in {*taken, node_id} for address in other.addresses]
+        raise ClientError(
+            f"node {node_id} exists ({taken[node_id]}); choose another id. "
+            f"If its machine is lost, use `{command}`"
+        )
+    if twin := next(
+        (other for other in neighbours if other.node_id == node_id and not other.has_started), None
+    ):
+        raise ClientError(
+            f"node {node_id} is already prepared in {twin.directory}; choose another id, "
+            "or delete that directory"
+        )
+    reserved = [
+        address
+        for other in neighbours
+        if other.node_id not in {*taken, node_id}
+        for address in other.addresses
+    ]
     node = prepare_joining_node(
-        brokers, directory, node_id=node_id, listener=listener, rack=rack, controller=controller, overrides=overrides, reserved=reserved
+        brokers,
+        directory,
+        node_id=node_id,
+        listener=listener,
+        rack=rack,
+        controller=controller,
+        overrides=overrides,
+        reserved=reserved,
     )
     remember_node(directory)
     return replace(node, warning=_beside_plain_node(directory))
@@ -100,46 +169,93 @@ def prepare_joining_node(
     overrides: Mapping[str, str] = {},
     reserved: Sequence[str] = (),
 ) -> PreparedNode:
-    """Write the files of a node whose id is new, or is that of a lost node. Default addresses avoid the `reserved` ones. Raises ClientError."""
+    """Write the files of a node whose id is new, or is that of a lost node.
+
+    Default addresses avoid the `reserved` ones. Raises ClientError.
+    """
     directory = directory.absolute()
     cluster_id = _cluster_id(brokers)
     registered = registered_brokers(brokers)
     racks = sorted({broker.rack for broker in registered if broker.rack})
     if rack is not None and overrides.get("broker.rack", rack) != rack:
-        raise InvalidArgument(f"--set broker.rack={overrides['broker.rack']} contradicts the rack {rack}; give it with --rack only")
+        raise InvalidArgument(
+            f"--set broker.rack={overrides['broker.rack']} contradicts the rack {rack}; "
+            "give it with --rack only"
+        )
     if racks and rack is None and "broker.rack" not in overrides:
-        raise InvalidArgument(f"the other brokers are in racks ({', '.join(racks)}): give the one of this node with --rack")
+        raise InvalidArgument(
+            f"the other brokers are in racks ({', '.join(racks)}): "
+            "give the one of this node with --rack"
+        )
     check_is_new(directory / CONFIG_FILE, node_id)
     check_data_directory(directory / DATA_DIRECTORY, cluster_id=cluster_id, node_id=node_id)
     voters = find_voters(brokers)
-    donor = next(broker.broker_id for broker in registered if not broker.is_fenced and broker.broker_id != node_id)
+    donor = next(
+        broker.broker_id
+        for broker in registered
+        if not broker.is_fenced and broker.broker_id != node_id
+    )
     settings = static_configs(brokers, donor)
-    is_protected = Path(settings.get("ssl.truststore.location") or "").parts[-2:] == (FOLDER, AUTHORITY_FILE)
-    others = {f"{broker.host}:{broker.port}" for broker in registered if broker.broker_id != node_id}
+    is_protected = Path(settings.get("ssl.truststore.location") or "").parts[-2:] == (
+        FOLDER,
+        AUTHORITY_FILE,
+    )
+    others = {
+        f"{broker.host}:{broker.port}" for broker in registered if broker.broker_id != node_id
+    }
     metrics = _metrics_of(brokers, [broker for broker in registered if broker.broker_id != node_id])
-    machine = _machine_around(directory, node_id, is_voter=controller is not None or node_id in voters)
-    home = directory.parent if machine else directory  # The directory of its machine, if it has one.
+    machine = _machine_around(
+        directory, node_id, is_voter=controller is not None or node_id in voters
+    )
+    # The directory of its machine, if it has one.
+    home = directory.parent if machine else directory
     if machine:
         overrides = {**overrides, **own_disks(overrides, node_id, is_for_one=True)}
     elif name := further_machine_in(home):
         machine = {MACHINE_SETTING: name}
-        if disks := disks_in(next(iter(further_settings(home))).parent):  # The first node's file is lost, so a further broker's names the disks.
+        # The first node's file is lost, so a further broker's names the disks.
+        if disks := disks_in(next(iter(further_settings(home))).parent):
             overrides = {**overrides, **own_disks({**disks, **overrides}, node_id, is_for_one=True)}
-    beside = [each.get("metrics.listener", "") for each in further_settings(home).values()] if machine else []  # They may be down.
+    # They may be down.
+    beside = (
+        [each.get("metrics.listener", "") for each in further_settings(home).values()]
+        if machine
+        else []
+    )
     taken = {*others, *voters.values(), *metrics, *reserved, *beside, controller or ""}
     if listener is None:
-        listener = _free_address(host_of(controller or "") or brokers.client().own_host, CLIENT_PORT, taken)
+        listener = _free_address(
+            host_of(controller or "") or brokers.client().own_host, CLIENT_PORT, taken
+        )
     host = host_of(listener)
-    more = {"metrics.listener": overrides.get("metrics.listener") or _free_address(host, METRICS_PORT, taken), **machine}
-    more |= _listeners_like(settings, host, is_protected=is_protected) | ({"broker.rack": rack} if rack else {})
+    more = {
+        "metrics.listener": overrides.get("metrics.listener")
+        or _free_address(host, METRICS_PORT, taken),
+        **machine,
+    }
+    more |= _listeners_like(settings, host, is_protected=is_protected) | (
+        {"broker.rack": rack} if rack else {}
+    )
     if "listeners" in more and node_id in voters:
         more["listeners"] += f",{CONTROLLER}://{voters[node_id]}"
     more |= _copied_settings(settings, overrides, is_protected=is_protected)
     named = ",".join(f"{number}@{address}" for number, address in sorted(voters.items()))
-    check_options(overrides, node_id=node_id, voters=named, listener=listener, controller=controller, is_host_checked=False)
-    folders = [place for place in directories_of({**more, **overrides}) if place.name == f"node-{node_id}"]
-    with keeping_owner([directory, *folders] if machine else [], owner_of=home):  # One service runs all brokers of a machine, as one user.
-        authority_key = _provide_security(brokers.session.config, directory) if is_protected else None
+    check_options(
+        overrides,
+        node_id=node_id,
+        voters=named,
+        listener=listener,
+        controller=controller,
+        is_host_checked=False,
+    )
+    folders = [
+        place for place in directories_of({**more, **overrides}) if place.name == f"node-{node_id}"
+    ]
+    # One service runs all brokers of a machine, as one user.
+    with keeping_owner([directory, *folders] if machine else [], owner_of=home):
+        authority_key = (
+            _provide_security(brokers.session.config, directory) if is_protected else None
+        )
         return prepare_node(
             directory,
             node_id=node_id,
@@ -155,25 +271,45 @@ def prepare_joining_node(
 
 
 def _beside_plain_node(directory: Path) -> str | None:
-    """Return a warning if a new node looks like a further broker of a node that names no machine. Raises ClientError."""
+    """Return a warning if a new node looks like a further broker of a node that names no machine.
+
+    Raises ClientError.
+    """
     home = directory.parent
-    if not re.fullmatch(r"node-[0-9]+", directory.name) or "node.id" not in read_properties(home / CONFIG_FILE) or machine_in(home) is not None:
+    if (
+        not re.fullmatch(r"node-[0-9]+", directory.name)
+        or "node.id" not in read_properties(home / CONFIG_FILE)
+        or machine_in(home) is not None
+    ):
         return None
     return (
-        f"{home} has a node without {MACHINE_SETTING}, so both nodes can get replicas of one partition. Before you start the new one, "
-        f"add {MACHINE_SETTING}=NAME to the {CONFIG_FILE} of both, with a name that no other machine has, and restart the first"
+        f"{home} has a node without {MACHINE_SETTING}, "
+        "so both nodes can get replicas of one partition. Before you start the new one, "
+        f"add {MACHINE_SETTING}=NAME to the {CONFIG_FILE} of both, "
+        "with a name that no other machine has, and restart the first"
     )
 
 
 def _machine_around(directory: Path, node_id: int, *, is_voter: bool) -> dict[str, str]:
-    """Return the settings that make a node one of the brokers of a machine, if it is in that machine's directory. Raises ClientError."""
+    """Return the settings that make a node one of the brokers of a machine, if it is in that
+    machine's directory.
+
+    Raises ClientError.
+    """
     home = directory.parent
-    if not directory.name.startswith("node-") or "node.id" not in read_properties(home / CONFIG_FILE) or (name := machine_in(home)) is None:
+    if (
+        not directory.name.startswith("node-")
+        or "node.id" not in read_properties(home / CONFIG_FILE)
+        or (name := machine_in(home)) is None
+    ):
         return {}
     if is_voter and any(is_controller(read_properties(config)) for config in configs_in(home)):
         raise InvalidArgument(f"a machine has at most one controller, and {home} has one already")
     if directory.name != f"node-{node_id}":
-        raise InvalidArgument(f"in the directory of a machine, node {node_id} needs the folder node-{node_id}: change --dir or --node-id")
+        raise InvalidArgument(
+            f"in the directory of a machine, node {node_id} needs the folder node-{node_id}: "
+            "change --dir or --node-id"
+        )
     return {MACHINE_SETTING: name, **own_disks(disks_in(home), node_id)}
 
 
@@ -182,8 +318,13 @@ def _cluster_id(brokers: Brokers) -> str:
     return cluster_id
 
 
-def _copied_settings(settings: Mapping[str, str | None], overrides: Mapping[str, str], *, is_protected: bool) -> dict[str, str]:
-    """The settings of another broker that the new node takes over. Raises ClientError if one of them is a secret."""
+def _copied_settings(
+    settings: Mapping[str, str | None], overrides: Mapping[str, str], *, is_protected: bool
+) -> dict[str, str]:
+    """The settings of another broker that the new node takes over.
+
+    Raises ClientError if one of them is a secret.
+    """
     copied, secret = {}, []
     for name, value in settings.items():
         is_of_protection = name in OF_PROTECTION or (value is None and not name.startswith(OF_S3))
@@ -194,25 +335,35 @@ def _copied_settings(settings: Mapping[str, str | None], overrides: Mapping[str,
         else:
             copied[name] = value
     if secret:
-        raise ClientError(f"the cluster does not tell its secrets; give {', '.join(sorted(secret))} with --set")
+        raise ClientError(
+            f"the cluster does not tell its secrets; give {', '.join(sorted(secret))} with --set"
+        )
     return copied
 
 
 def _metrics_of(brokers: Brokers, registered: Sequence[Any]) -> list[str]:
-    """The addresses of brokers for Prometheus. One that does not answer is assumed to have the usual port."""
+    """The addresses of brokers for Prometheus.
+
+    One that does not answer is assumed to have the usual port.
+    """
     found = []
     for broker in registered:
         address = f"{broker.host}:{METRICS_PORT}"
         if not broker.is_fenced:
             with contextlib.suppress(ClientError):
                 settings = static_configs(brokers, broker.broker_id)
-                address = metrics_address({"metrics.listener": settings.get("metrics.listener") or ""}, broker.host)
+                address = metrics_address(
+                    {"metrics.listener": settings.get("metrics.listener") or ""}, broker.host
+                )
         found.append(address)
     return list(filter(None, found))
 
 
 def _free_address(host: str, first_port: int, taken: set[str]) -> str:
-    """The host with `first_port`, or with the next port that no node uses. Ports of another machine can't be tried."""
+    """The host with `first_port`, or with the next port that no node uses.
+
+    Ports of another machine can't be tried.
+    """
     port = first_port
     while f"{host}:{port}" in taken or why_not_free(host, port) == errno.EADDRINUSE:
         port += 1
@@ -222,38 +373,63 @@ def _free_address(host: str, first_port: int, taken: set[str]) -> str:
 def why_not_free(host: str, port: int) -> int | None:
     """The number of the error if this process can't listen there. None if it can."""
     try:
-        socket.create_server((host.strip("[]"), port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+        socket.create_server(
+            (host.strip("[]"), port), family=socket.AF_INET6 if ":" in host else socket.AF_INET
+        ).close()
         check_unshared(host.strip("[]"), port)
     except OSError as error:
         return error.errno
     return None
 
 
-def _listeners_like(settings: Mapping[str, Any], host: str, *, is_protected: bool) -> dict[str, str]:
+def _listeners_like(
+    settings: Mapping[str, Any], host: str, *, is_protected: bool
+) -> dict[str, str]:
     """The listeners of another broker on this host, if they are not just the usual one."""
     pairs = {}
     for name in ("listeners", "advertised.listeners"):
-        parts = [part.strip().partition("://") for part in (settings.get(name) or "").split(",") if part.strip()]
+        parts = [
+            part.strip().partition("://")
+            for part in (settings.get(name) or "").split(",")
+            if part.strip()
+        ]
         parts = [part for part in parts if part[0] != CONTROLLER]
-        if len(parts) > 1 or any(part[0] != (LISTENER if is_protected else "PLAINTEXT") for part in parts):
-            pairs[name] = ",".join(f"{listener}://{host}:{address.rpartition(':')[2]}" for listener, _, address in parts)
+        if len(parts) > 1 or any(
+            part[0] != (LISTENER if is_protected else "PLAINTEXT") for part in parts
+        ):
+            pairs[name] = ",".join(
+                f"{listener}://{host}:{address.rpartition(':')[2]}"
+                for listener, _, address in parts
+            )
     return pairs
 
 
 def _provide_security(client_config: Path | None, directory: Path) -> Path:
-    """Give a new node its folder `security`, from the files beside the client properties. Raises ClientError.
+    """Give a new node its folder `security`, from the files beside the client properties.
 
-    Return the key that signs its certificate. The key is not copied: with it, anybody can act as a node.
+    Raises ClientError.
+
+    Return the key that signs its certificate. The key is not copied: with it, anybody can act as a
+    node.
     """
     target = directory / FOLDER
     source = directory if client_config is None else client_config.absolute().parent
     key = source / AUTHORITY_KEY_FILE
     if target.exists():
-        is_usable = not (target / AUTHORITY_KEY_FILE).exists() and key.is_file() and _is_key_of(key, target / AUTHORITY_FILE)
+        is_usable = (
+            not (target / AUTHORITY_KEY_FILE).exists()
+            and key.is_file()
+            and _is_key_of(key, target / AUTHORITY_FILE)
+        )
         return key if is_usable else target / AUTHORITY_KEY_FILE
-    if missing := [name for name in (AUTHORITY_FILE, AUTHORITY_KEY_FILE, PASSWORDS_FILE) if not (source / name).is_file()]:
+    if missing := [
+        name
+        for name in (AUTHORITY_FILE, AUTHORITY_KEY_FILE, PASSWORDS_FILE)
+        if not (source / name).is_file()
+    ]:
         raise ClientError(
-            f"{source} lacks {' and '.join(missing)}: copy the folder {FOLDER!r} of the first node to this machine, "
+            f"{source} lacks {' and '.join(missing)}: "
+            f"copy the folder {FOLDER!r} of the first node to this machine, "
             f"and give the {ADMIN}.properties in it with --client-config"
         )
     unfinished = target.with_name(f"{FOLDER}.new")
@@ -270,7 +446,10 @@ def _provide_security(client_config: Path | None, directory: Path) -> Path:
 
 
 def _is_key_of(key: Path, trusted: Path) -> bool:
-    """True if the key belongs to an authority in the file of trusted certificates. Raises ClientError."""
+    """True if the key belongs to an authority in the file of trusted certificates.
+
+    Raises ClientError.
+    """
     try:
         return bool(Authority.load(key).own_in(trusted.read_text(encoding="latin-1")))
     except OSError:

@@ -1,4 +1,6 @@
-"""Writes the settings with which Apache Kafka takes over a stopped node of raftlog, or the reverse, for `raftlog migrate`."""
+"""Writes the settings with which Apache Kafka takes over a stopped node of raftlog, or the reverse,
+for `raftlog migrate`.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,10 @@ from raftlog.text.shell import KAFKA_START, shell_command
 
 @dataclass(frozen=True)
 class KafkaMigration:
-    """What was found in the directory of a node. `written` is the new file of settings, or None if there are obstacles."""
+    """What was found in the directory of a node.
+
+    `written` is the new file of settings, or None if there are obstacles.
+    """
 
     examined: Examined
     written: Path | None
@@ -27,34 +32,63 @@ class KafkaMigration:
 
 
 def prepare_for_kafka(directory: Path, *, config: Path | None = None) -> KafkaMigration:
-    """Examine a stopped node of raftlog, and write `kafka.properties` unless there are obstacles. Raises ClientError, RaftlogError."""
+    """Examine a stopped node of raftlog, and write `kafka.properties` unless there are obstacles.
+
+    Raises ClientError, RaftlogError.
+    """
     examined, target = to_kafka(config or directory / CONFIG_FILE), directory / "kafka.properties"
     if others := _other_brokers(directory, config or directory / CONFIG_FILE):
         note = (
-            f"this machine has more brokers, and each needs this command: {others}. Kafka ignores broker.machine: "
-            "give the brokers of each machine a broker.rack of their own, or it may put several replicas of a partition on one machine"
+            f"this machine has more brokers, and each needs this command: {others}. "
+            "Kafka ignores broker.machine: "
+            "give the brokers of each machine a broker.rack of their own, "
+            "or it may put several replicas of a partition on one machine"
         )
         examined = replace(examined, notes=(*examined.notes, note))
-    return KafkaMigration(examined, _write(target, examined, system="Apache Kafka"), shell_command(KAFKA_START, target))
+    return KafkaMigration(
+        examined,
+        _write(target, examined, system="Apache Kafka"),
+        shell_command(KAFKA_START, target),
+    )
 
 
 def prepare_for_raftlog(directory: Path, *, config: Path | None = None) -> KafkaMigration:
-    """Examine a stopped node of Apache Kafka, and write `raftlog.properties` unless there are obstacles. Raises ClientError, RaftlogError."""
-    examined, target = from_kafka(config or directory / CONFIG_FILE), directory / "raftlog.properties"
+    """Examine a stopped node of Apache Kafka, and write `raftlog.properties` unless there are
+    obstacles.
+
+    Raises ClientError, RaftlogError.
+    """
+    examined, target = (
+        from_kafka(config or directory / CONFIG_FILE),
+        directory / "raftlog.properties",
+    )
     if others := _other_brokers(directory, directory / CONFIG_FILE):
-        note = f"this machine has more brokers, and each needs this command and a start of its own: {others}"
+        note = (
+            "this machine has more brokers, and each needs this command and a start of its own: "
+            f"{others}"
+        )
         examined = replace(examined, notes=(*examined.notes, note))
-    return KafkaMigration(examined, _write(target, examined, system="raftlog"), start_command(target))
+    return KafkaMigration(
+        examined, _write(target, examined, system="raftlog"), start_command(target)
+    )
 
 
 def _other_brokers(directory: Path, config: Path) -> str:
-    """Return the directories of the other brokers of a node's machine, as text. It is empty if there are none."""
+    """Return the directories of the other brokers of a node's machine, as text.
+
+    It is empty if there are none.
+    """
     configs = [] if (home := machine_directory(config)) is None else configs_in(home)
-    return ", ".join(str(path.parent) for path in configs if path.parent.absolute() != directory.absolute())
+    return ", ".join(
+        str(path.parent) for path in configs if path.parent.absolute() != directory.absolute()
+    )
 
 
 def _write(target: Path, examined: Examined, *, system: str) -> Path | None:
-    """Write the settings unless there are obstacles. Raises ClientError if a person has written or changed a file of this name."""
+    """Write the settings unless there are obstacles.
+
+    Raises ClientError if a person has written or changed a file of this name.
+    """
     if not target.parent.is_dir():
         raise ClientError(f"{target.parent} is not a directory")
     if examined.obstacles:
@@ -64,9 +98,14 @@ def _write(target: Path, examined: Examined, *, system: str) -> Path | None:
             return target
         first, _, rest = read_text(target).partition("\n")
         if not first.endswith(_checksum(rest)):
-            raise ClientError(f"{target} has other settings, which may have been written by hand: move it away, and repeat this command")
+            raise ClientError(
+                f"{target} has other settings, which may have been written by hand: move it away, "
+                "and repeat this command"
+            )
     heading = f"For {system}: node {examined.node_id} of cluster {examined.cluster_id}."
-    replace_file(target, f"# {heading} {_checksum(examined.text)}\n{examined.text}", keeps_access=True)
+    replace_file(
+        target, f"# {heading} {_checksum(examined.text)}\n{examined.text}", keeps_access=True
+    )
     return target
 
 

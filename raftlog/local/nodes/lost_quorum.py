@@ -1,4 +1,5 @@
-"""Recovers a lost metadata quorum from the directories of nodes on this machine, for `raftlog quorum recover`.
+"""Recovers a lost metadata quorum from the directories of nodes on this machine, for
+`raftlog quorum recover`.
 
 `raftlog.datadir.recovery` decides which log is used, and writes it.
 """
@@ -32,7 +33,10 @@ from raftlog.text.shell import shell_command
 
 @dataclass(frozen=True)
 class Recovered:
-    """The result of a recovery. `kept` is the place of the former metadata log. It is None if nothing was changed."""
+    """The result of a recovery.
+
+    `kept` is the place of the former metadata log. It is None if nothing was changed.
+    """
 
     plan: Plan
     kept: str | None = None
@@ -40,12 +44,20 @@ class Recovered:
 
 
 def recover_quorum(
-    places: Sequence[Path], *, confirm: Callable[[str], object], dry_run: bool = False, on_plan: Callable[[Plan], object] | None = None
+    places: Sequence[Path],
+    *,
+    confirm: Callable[[str], object],
+    dry_run: bool = False,
+    on_plan: Callable[[Plan], object] | None = None,
 ) -> Recovered:
-    """Make the controller with the most complete metadata log the only voter, if the quorum is lost. Raises ClientError, RaftlogError.
+    """Make the controller with the most complete metadata log the only voter, if the quorum is
+    lost.
 
-    Each place is the directory of a node or a cluster, or a node's .properties file. `on_plan` gets the plan before anything is changed.
-    Then `confirm` gets a question, and must raise an error to refuse.
+    Raises ClientError, RaftlogError.
+
+    Each place is the directory of a node or a cluster, or a node's .properties file. `on_plan` gets
+    the plan before anything is changed. Then `confirm` gets a question, and must raise an error to
+    refuse.
     """
     configs = _configs_at(places)
     nodes = [_stored_node(config) for config in configs]
@@ -60,11 +72,23 @@ def recover_quorum(
                 confirm(f"Make node {plan.node.settings.node_id} the only voter?")
         kept = recovery.recover(plan, now_ms=time.time_ns() // 1_000_000)
     with_data = {node.settings.node_id for node in nodes if node.identity() is not None}
-    return Recovered(plan, kept, _start_command(configs[nodes.index(plan.node)], plan.node, places, empty=sorted(plan.voters.ids - with_data)))
+    return Recovered(
+        plan,
+        kept,
+        _start_command(
+            configs[nodes.index(plan.node)],
+            plan.node,
+            places,
+            empty=sorted(plan.voters.ids - with_data),
+        ),
+    )
 
 
 def undo_recovery(places: Sequence[Path]) -> list[int]:
-    """Give recovered nodes their former metadata log again, and return their ids. Raises RecoveryRefused if one has led since; ClientError."""
+    """Give recovered nodes their former metadata log again, and return their ids.
+
+    Raises RecoveryRefused if one has led since; ClientError.
+    """
     nodes = [_stored_node(config) for config in _configs_at(places)]
     with keeping_owner(path for node in nodes for path in _written_paths(node)):
         return [node.settings.node_id for node in nodes if recovery.undo(node)]
@@ -73,28 +97,44 @@ def undo_recovery(places: Sequence[Path]) -> list[int]:
 def _configs_at(places: Sequence[Path]) -> list[Path]:
     if not places:
         raise InvalidArgument("name the directory of at least one controller")
-    return list(dict.fromkeys(config for place in places for config in _configs_in(place.absolute())))
+    return list(
+        dict.fromkeys(config for place in places for config in _configs_in(place.absolute()))
+    )
 
 
 def _configs_in(place: Path) -> list[Path]:
-    """The .properties files of the nodes at a place, which may also be a log directory inside a node's directory. Raises ClientError.
+    """The .properties files of the nodes at a place, which may also be a log directory inside a
+    node's directory.
+
+    Raises ClientError.
 
     The volume of a node that has only variables stands in the place of its file.
     """
     if place.is_file():
         return [place]
     found = sorted(place.glob(CONFIG_FILE)) or sorted(place.glob(f"node-*/{CONFIG_FILE}"))
-    if not found and place.is_dir() and place in log_directories(read_properties(place.parent / CONFIG_FILE)):
+    if (
+        not found
+        and place.is_dir()
+        and place in log_directories(read_properties(place.parent / CONFIG_FILE))
+    ):
         found = [place.parent / CONFIG_FILE]
     if not found and _settings_of_volume(place) is not None:
         found = [place]
     if not found:
-        raise ClientError(f"{place} has no {CONFIG_FILE}: name the node's .properties file" if place.exists() else f"{place}: no such directory")
+        raise ClientError(
+            f"{place} has no {CONFIG_FILE}: name the node's .properties file"
+            if place.exists()
+            else f"{place}: no such directory"
+        )
     return found
 
 
 def _settings_of_volume(place: Path) -> Settings | None:
-    """Return the settings in the variables of this process if they name this log directory. Raises ConfigError."""
+    """Return the settings in the variables of this process if they name this log directory.
+
+    Raises ConfigError.
+    """
     if place not in map(Path.absolute, log_directories(settings_in(os.environ))):
         return None
     return load(environ=os.environ, host_name=socket.gethostname())
@@ -103,22 +143,42 @@ def _settings_of_volume(place: Path) -> Settings | None:
 def _stored_node(config: Path) -> StoredNode:
     """Read the settings of a node. Raises ClientError."""
     try:
-        return StoredNode((config.is_dir() and _settings_of_volume(config)) or load("", overrides=read_properties(config)))
+        return StoredNode(
+            (config.is_dir() and _settings_of_volume(config))
+            or load("", overrides=read_properties(config))
+        )
     except ConfigError as error:
         raise ClientError(f"{config}: {error}") from None
 
 
 def _written_paths(node: StoredNode) -> list[Path]:
     """The metadata log of a node, and its lock files."""
-    return [Path(node.directory), *(Path(directory, ".lock") for directory in node.settings.log_dirs)]
+    return [
+        Path(node.directory),
+        *(Path(directory, ".lock") for directory in node.settings.log_dirs),
+    ]
 
 
-def _start_command(config: Path, node: StoredNode, places: Sequence[Path], *, empty: Sequence[int]) -> str:
-    """Return the command that starts the recovered node. `empty` are the former voters without data."""
+def _start_command(
+    config: Path, node: StoredNode, places: Sequence[Path], *, empty: Sequence[int]
+) -> str:
+    """Return the command that starts the recovered node.
+
+    `empty` are the former voters without data.
+    """
     if config.is_dir():
         return "raftlog start"
-    if config.parent.parent in (place.absolute() for place in places) and machine_directory(config) is None:
-        return shell_command("raftlog", "up", "--dir", config.parent.parent, *(word for number in empty for word in ("--replace", number)))
+    if (
+        config.parent.parent in (place.absolute() for place in places)
+        and machine_directory(config) is None
+    ):
+        return shell_command(
+            "raftlog",
+            "up",
+            "--dir",
+            config.parent.parent,
+            *(word for number in empty for word in ("--replace", number)),
+        )
     return start_command(config, insecure=bool(exposed_addresses(node.settings)))
 
 
@@ -130,21 +190,42 @@ def notes_of(plan: Plan) -> list[str]:
     if plan.is_repeated:
         return [f"The quorum was recovered on node {node_id} already."]
     last = f", written at {_time_text(plan.log.newest_ms)}" if plan.log.newest_ms > 0 else ""
-    notes = [f"Node {node_id} has the most complete metadata log that was found. It ends at offset {plan.log.image.offset}{last}."]
+    notes = [
+        (
+            f"Node {node_id} has the most complete metadata log that was found. "
+            f"It ends at offset {plan.log.image.offset}{last}."
+        )
+    ]
     if plan.voters.ids != {node_id}:
         notes.append(
-            "It is unknown whether the lost controllers made later changes to topics, settings, users or ACLs. If they did, these changes are lost."
+            "It is unknown whether the lost controllers made later changes to topics, settings, "
+            "users or ACLs. If they did, these changes are lost."
         )
     notes += _notes_of_damage(plan)
     if silent := [str(each.node_id) for each in plan.found if each.end_offset is None]:
-        notes.append(f"These controllers did not answer: {', '.join(silent)}. If one still has its disk, start it first, and repeat the command.")
+        notes.append(
+            f"These controllers did not answer: {', '.join(silent)}. If one still has its disk, "
+            "start it first, and repeat the command."
+        )
     if plan.unknown_topics:
-        notes.append(f"The log lacks these topics; their records are set aside: {', '.join(plan.unknown_topics)}")
+        notes.append(
+            "The log lacks these topics; their records are set aside: "
+            f"{', '.join(plan.unknown_topics)}"
+        )
     if plan.newer_partitions:
-        notes.append(f"The log lacks the last elections of {len(plan.newer_partitions)} partitions, so later changes were made.")
+        notes.append(
+            f"The log lacks the last elections of {len(plan.newer_partitions)} partitions, "
+            "so later changes were made."
+        )
     topics = plan.log.image.topics
-    if only := sorted(name for name, topic in topics.items() if any(set(each.replicas) <= set(plan.lost) for each in topic.partitions.values())):
-        notes.append(f"These topics have partitions with replicas only on the lost nodes: {', '.join(only)}")
+    if only := sorted(
+        name
+        for name, topic in topics.items()
+        if any(set(each.replicas) <= set(plan.lost) for each in topic.partitions.values())
+    ):
+        notes.append(
+            f"These topics have partitions with replicas only on the lost nodes: {', '.join(only)}"
+        )
     if not plan.voters.kraft_version:
         notes.append("The recovery raises kraft.version to 1.")
     return notes
@@ -158,24 +239,40 @@ def _notes_of_damage(plan: Plan) -> list[str]:
     for gap in plan.log.gaps:
         after = f", after {_time_text(gap.after_ms)}" if gap.after_ms > 0 else ""
         before = f", before {_time_text(gap.before_ms)}" if gap.before_ms > 0 else ""
-        notes.append(f"The log is damaged: it has lost the changes at offsets {gap.start_offset} to {gap.end_offset - 1}{after}{before}.")
+        notes.append(
+            f"The log is damaged: it has lost the changes at offsets {gap.start_offset} to "
+            f"{gap.end_offset - 1}{after}{before}."
+        )
     if plan.log.problem == MISSING:
-        notes = ["The whole log is missing. If its disk is only not mounted, or the cluster has other controllers, do not continue."]
+        notes = [
+            (
+                "The whole log is missing. If its disk is only not mounted, "
+                "or the cluster has other controllers, do not continue."
+            )
+        ]
     elif plan.log.has_lost_snapshot:
         notes.append("A snapshot had these changes. What can still be read of it is used.")
     notes.append(
-        "Settings, users and ACLs that were changed there have their earlier values, and deleted ones are back. "
-        "If you have raised a topic's own retention at that time, copy its directories before the start: the earlier value applies again."
+        "Settings, users and ACLs that were changed there have their earlier values, "
+        "and deleted ones are back. "
+        "If you have raised a topic's own retention at that time, "
+        "copy its directories before the start: the earlier value applies again."
     )
     notes.append(f"{counted(len(plan.log.image.topics), 'topic')} will be in the cluster.")
     if plan.rebuilt_topics:
-        notes.append(f"These topics are rebuilt from the directories of their partitions: {', '.join(plan.rebuilt_topics)}")
+        notes.append(
+            "These topics are rebuilt from the directories of their partitions: "
+            f"{', '.join(plan.rebuilt_topics)}"
+        )
     if plan.tiered_topics:
         names = ", ".join(plan.tiered_topics)
         notes.append(f"These topics have records in the archive, so they are tiered again: {names}")
     if plan.unlimited_topics:
         notes.append(
-            "A retention may be lost. So these topics get -1, no limit, where they have no retention.ms or retention.bytes of their own: "
+            (
+                "A retention may be lost. So these topics get -1, no limit, "
+                "where they have no retention.ms or retention.bytes of their own: "
+            )
             + ", ".join(plan.unlimited_topics)
         )
     return notes

@@ -1,7 +1,10 @@
-"""Finds the other nodes of a cluster that are prepared on this machine. The cluster knows nothing of a node before its first start.
+"""Finds the other nodes of a cluster that are prepared on this machine.
 
-They are in the directories beside that of the new node, or in those that `raftlog cluster add` has noted in a file of the user.
-The file has only paths. All else is read from the directories, so a node that was deleted no longer counts.
+The cluster knows nothing of a node before its first start.
+
+They are in the directories beside that of the new node, or in those that `raftlog cluster add` has
+noted in a file of the user. The file has only paths. All else is read from the directories, so a
+node that was deleted no longer counts.
 """
 
 from __future__ import annotations
@@ -16,7 +19,13 @@ from raftlog.client.errors import ClientError
 from raftlog.client.files import replace_file
 from raftlog.client.profiles import profiles_file
 from raftlog.ids import METADATA_TOPIC
-from raftlog.local.files.node_files import CONFIG_FILE, addresses_of, directories_of, found_cluster_id, read_properties
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    addresses_of,
+    directories_of,
+    found_cluster_id,
+    read_properties,
+)
 
 FILE: Final = "added-nodes.json"  # Beside the profiles.
 
@@ -31,21 +40,31 @@ class Neighbour(NamedTuple):
 
 
 def find_neighbours(directory: Path, cluster_id: str) -> list[Neighbour]:
-    """Return the nodes of this cluster, except the one in `directory`. Files that can't be read are ignored."""
+    """Return the nodes of this cluster, except the one in `directory`.
+
+    Files that can't be read are ignored.
+    """
     places = _noted()
     with contextlib.suppress(OSError):
         places += sorted(directory.parent.iterdir())
     found = []
     for place in dict.fromkeys(places):
-        if os.path.isfile(place / CONFIG_FILE) and os.path.realpath(place) != os.path.realpath(directory):
+        if os.path.isfile(place / CONFIG_FILE) and os.path.realpath(place) != os.path.realpath(
+            directory
+        ):
             with contextlib.suppress(ClientError, ValueError):
                 found.append(_read(place, cluster_id))
     return [node for node in found if node is not None]
 
 
 def remember_node(directory: Path) -> None:
-    """Note the directory of a new node, and forget those that are gone. It is no error if the user has no place for the file."""
-    places = dict.fromkeys(str(place) for place in (*_noted(), directory) if os.path.isfile(place / CONFIG_FILE))
+    """Note the directory of a new node, and forget those that are gone.
+
+    It is no error if the user has no place for the file.
+    """
+    places = dict.fromkeys(
+        str(place) for place in (*_noted(), directory) if os.path.isfile(place / CONFIG_FILE)
+    )
     with contextlib.suppress(ClientError):
         replace_file(profiles_file().with_name(FILE), json.dumps(list(places)) + "\n")
 

@@ -1,4 +1,6 @@
-"""Prepares one node of a cluster on several machines, for `raftlog quorum init`. `joining.py` uses it for a cluster that is running.
+"""Prepares one node of a cluster on several machines, for `raftlog quorum init`.
+
+`joining.py` uses it for a cluster that is running.
 
 The node may have further brokers on its machine: see `machine_files.py`.
 """
@@ -14,7 +16,13 @@ from typing import Final, NamedTuple
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.files import replace_file
 from raftlog.ids import MACHINE_SETTING, new_kafka_id
-from raftlog.local.files.archive_options import NEW_CLUSTER, URL, begin_archive, store_settings, why_unusable
+from raftlog.local.files.archive_options import (
+    NEW_CLUSTER,
+    URL,
+    begin_archive,
+    store_settings,
+    why_unusable,
+)
 from raftlog.local.files.machine_files import (
     BROKERS_MAX,
     addresses_from,
@@ -51,9 +59,11 @@ from raftlog.local.security.protection import CLUSTER_ID_FILE, LISTENER, Protect
 from raftlog.text.shell import shell_command
 
 CLIENT_PORT: Final = 9092
-METRICS_PORT: Final = 9404  # Where Kafka's metrics usually are: the port of Prometheus' JMX exporter.
+# Where Kafka's metrics usually are: the port of Prometheus' JMX exporter.
+METRICS_PORT: Final = 9404
 OF_DISKS: Final = ("log.dirs", "metadata.log.dir")
-SECRET: Final = re.compile(r"password|secret|jaas\.config|\.key(\.id)?$")  # Matches the name of a setting.
+# Matches the name of a setting.
+SECRET: Final = re.compile(r"password|secret|jaas\.config|\.key(\.id)?$")
 
 
 class Running(NamedTuple):
@@ -64,7 +74,9 @@ class Running(NamedTuple):
 
 
 class _Advice(NamedTuple):
-    """The command that prepares each node, the settings that these commands lack, and the lines for the top of the node's file."""
+    """The command that prepares each node, the settings that these commands lack, and the lines for
+    the top of the node's file.
+    """
 
     commands: Mapping[int, str]
     unshared: tuple[str, ...]
@@ -81,8 +93,10 @@ class PreparedNode:
     data_directory: str
     is_first: bool  # The node founds a new cluster.
     other_commands: Mapping[int, str]  # The command that prepares each other node, by its id.
-    unshared: tuple[str, ...]  # The settings that these commands lack: secrets, and values of this node alone.
-    is_exposed: bool  # Other machines can reach the node without a login, so it starts only with --insecure.
+    # The settings that these commands lack: secrets, and values of this node alone.
+    unshared: tuple[str, ...]
+    # Other machines can reach the node without a login, so it starts only with --insecure.
+    is_exposed: bool
     awaits_vote: bool  # The node is a controller, but not yet a voter.
     new_target: str | None  # The address that the Prometheus of a running cluster lacks.
     prometheus_config: Path
@@ -90,7 +104,8 @@ class PreparedNode:
     further_ids: tuple[int, ...] = ()  # The other brokers of its machine that are in its directory.
     warning: str | None = None
     archive_notes: tuple[str, ...] = ()
-    archive_problem: str | None = None  # Why this machine can't use the archive of its cluster at present.
+    # Why this machine can't use the archive of its cluster at present.
+    archive_problem: str | None = None
 
 
 def prepare_node(
@@ -108,10 +123,13 @@ def prepare_node(
     brokers: int = 1,
     archive: str | None = None,
 ) -> PreparedNode:
-    """Write the files of a node, its .properties file last. Without `cluster_id`, it is the first node. Raises ClientError, ConfigError.
+    """Write the files of a node, its .properties file last.
 
-    `authority_key` signs the node's certificate. The default is the key in the node's folder `security`. `brokers` is the number of brokers
-    on the machine, with this node. `archive` is a directory, or s3://BUCKET/PREFIX.
+    Without `cluster_id`, it is the first node. Raises ClientError, ConfigError.
+
+    `authority_key` signs the node's certificate. The default is the key in the node's folder
+    `security`. `brokers` is the number of brokers on the machine, with this node. `archive` is a
+    directory, or s3://BUCKET/PREFIX.
     """
     from raftlog.config.loading import load
     from raftlog.server.own_certificate import hosts_of
@@ -121,56 +139,123 @@ def prepare_node(
     path, data = directory / CONFIG_FILE, directory / DATA_DIRECTORY
     check_path(directory)
     check_is_new(path, node_id)
-    check_options(overrides, node_id=node_id, voters=voters, listener=listener, controller=controller, is_host_checked=running is None)
+    check_options(
+        overrides,
+        node_id=node_id,
+        voters=voters,
+        listener=listener,
+        controller=controller,
+        is_host_checked=running is None,
+    )
     is_joining = cluster_id is not None
     if not 1 <= brokers <= BROKERS_MAX:
         raise InvalidArgument(f"--brokers must be from 1 to {BROKERS_MAX}, not {brokers}")
     clients = _client_addresses(voters, node_id, listener, brokers)
     if not is_joining and clients and node_id not in clients:
-        raise InvalidArgument(f"node {node_id} is not one of the voters, so it joins their cluster: add its --cluster-id")
-    cluster_id = check_cluster_id(cluster_id) if cluster_id is not None else found_cluster_id(data) or _new_cluster_id(directory)
+        raise InvalidArgument(
+            f"node {node_id} is not one of the voters, so it joins their cluster: "
+            "add its --cluster-id"
+        )
+    cluster_id = (
+        check_cluster_id(cluster_id)
+        if cluster_id is not None
+        else found_cluster_id(data) or _new_cluster_id(directory)
+    )
     replication = cluster_settings(len(clients))
-    clients[node_id] = listener = listener or clients.get(node_id, f"{host_of(controller or '') or '127.0.0.1'}:{CLIENT_PORT}")
+    clients[node_id] = listener = listener or clients.get(
+        node_id, f"{host_of(controller or '') or '127.0.0.1'}:{CLIENT_PORT}"
+    )
     metrics = addresses_of_voters(voters, METRICS_PORT, brokers)
     metrics.setdefault(node_id, f"{host_of(listener)}:{METRICS_PORT}")
     notes: list[str] = []
     if archive is not None:
         overrides = {**overrides, **store_settings(archive, overrides, tell=notes.append)}
-    more = replication | {"metrics.listener": metrics[node_id]} | ({} if archive is None else NEW_CLUSTER) | dict(overrides)
+    more = (
+        replication
+        | {"metrics.listener": metrics[node_id]}
+        | ({} if archive is None else NEW_CLUSTER)
+        | dict(overrides)
+    )
     if brokers > 1:
         host = host_of(listener)
-        check_machine_options(overrides, brokers=brokers, node_id=node_id, voters=voters, host=host, is_controller=controller is not None)
+        check_machine_options(
+            overrides,
+            brokers=brokers,
+            node_id=node_id,
+            voters=voters,
+            host=host,
+            is_controller=controller is not None,
+        )
         more = {MACHINE_SETTING: machine_name(host, node_id)} | more | own_disks(overrides, node_id)
     if archive is not None and not is_joining:
         begin_archive(more, home=directory, cluster_id=found_cluster_id(data))
-    protection = _open_protection(directory, is_joining=is_joining, authority_key=authority_key) if secure else None
+    protection = (
+        _open_protection(directory, is_joining=is_joining, authority_key=authority_key)
+        if secure
+        else None
+    )
     if protection is not None:
         more = protection.node_settings(directory / CERTIFICATE_FILE) | more
     name = "PLAINTEXT" if protection is None else LISTENER
-    pairs = node_settings(node_id=node_id, voters=voters, listener=listener, data=data, more=more, listener_name=name)
+    pairs = node_settings(
+        node_id=node_id, voters=voters, listener=listener, data=data, more=more, listener_name=name
+    )
     if controller is not None:
         pairs = _joining_controller(pairs, voters, controller)
     settings = load("", overrides=pairs)
     taken = {*voters_of({"controller.quorum.voters": voters}).values(), controller or ""}
-    further = settings_of_brokers(pairs, directory, brokers=brokers, overrides=overrides, taken=taken) if brokers > 1 else {}
+    further = (
+        settings_of_brokers(pairs, directory, brokers=brokers, overrides=overrides, taken=taken)
+        if brokers > 1
+        else {}
+    )
     further = _unprepared(further, cluster_id)
     if protection is not None:
-        protection.issue(directory / CERTIFICATE_FILE, [host_of(listener).strip("[]"), *hosts_of(settings)])
+        protection.issue(
+            directory / CERTIFICATE_FILE, [host_of(listener).strip("[]"), *hosts_of(settings)]
+        )
     for each in (settings, *(load("", overrides=own) for own in further.values())):
         for log_directory in each.log_dirs:
             prepare_data_directory(Path(log_directory), cluster_id=cluster_id, node_id=each.node_id)
     metrics[node_id] = metrics_address(pairs, host_of(listener))
     scraped = list(metrics.values()) if running is None else [*running.metrics, metrics[node_id]]
     if brokers > 1:  # The other machines are assumed to have as many brokers.
-        scraped = [address for first in filter(None, scraped) for address in addresses_from(first, brokers, taken)]
+        scraped = [
+            address
+            for first in filter(None, scraped)
+            for address in addresses_from(first, brokers, taken)
+        ]
     servers = list(clients.values()) if running is None else sorted({*running.clients, listener})
-    watched = _write_for_tools(directory, protection, metadata_directory=Path(settings.metadata_directory), servers=servers, scraped=scraped)
+    watched = _write_for_tools(
+        directory,
+        protection,
+        metadata_directory=Path(settings.metadata_directory),
+        servers=servers,
+        scraped=scraped,
+    )
     common = ["--cluster-id", cluster_id, "--voters", voters, *(["--secure"] if secure else [])]
     if archive is not None:
-        common, overrides = [*common, "--archive", pairs[URL]], {name: value for name, value in overrides.items() if name != URL}
-    advice = _advice(node_id, directory, clients, overrides, common=common, brokers=brokers, controller=controller, is_running=running is not None)
+        common, overrides = (
+            [*common, "--archive", pairs[URL]],
+            {name: value for name, value in overrides.items() if name != URL},
+        )
+    advice = _advice(
+        node_id,
+        directory,
+        clients,
+        overrides,
+        common=common,
+        brokers=brokers,
+        controller=controller,
+        is_running=running is not None,
+    )
     for config, written in (*further.items(), (path, pairs)):
-        write_properties(config, written, heading=f"Node {written['node.id']} of the raftlog cluster {cluster_id}. " + "\n".join(advice.lines))
+        write_properties(
+            config,
+            written,
+            heading=f"Node {written['node.id']} of the raftlog cluster {cluster_id}. "
+            + "\n".join(advice.lines),
+        )
     if protection is not None:
         replace_file(protection.folder / CLUSTER_ID_FILE, f"{cluster_id}\n")
     return PreparedNode(
@@ -179,29 +264,51 @@ def prepare_node(
         config=path,
         data_directory=settings.data_directory,
         is_first=not is_joining,
-        other_commands={number: line for number, line in advice.commands.items() if number != node_id},
+        other_commands={
+            number: line for number, line in advice.commands.items() if number != node_id
+        },
         unshared=advice.unshared,
         is_exposed=bool(exposed_addresses(settings)),
         awaits_vote=controller is not None,
         new_target=None if running is None else metrics[node_id] or None,
         prometheus_config=watched,
         protection=protection,
-        further_ids=tuple(further_ids(node_id, brokers) or (prepared_nodes(directory) if pairs.get(MACHINE_SETTING) else ())),
+        further_ids=tuple(
+            further_ids(node_id, brokers)
+            or (prepared_nodes(directory) if pairs.get(MACHINE_SETTING) else ())
+        ),
         archive_notes=(f"archive: {pairs[URL]}", *notes) if pairs.get(URL) else (),
-        archive_problem=why_unusable(pairs, cluster_id=cluster_id) if is_joining and pairs.get(URL) and not settings.archive_read_only else None,
+        archive_problem=why_unusable(pairs, cluster_id=cluster_id)
+        if is_joining and pairs.get(URL) and not settings.archive_read_only
+        else None,
     )
 
 
-def _unprepared(further: Mapping[Path, dict[str, str]], cluster_id: str) -> dict[Path, dict[str, str]]:
-    """Return the further brokers that have no file yet. The others keep their settings and data. Raises ClientError if those are foreign."""
+def _unprepared(
+    further: Mapping[Path, dict[str, str]], cluster_id: str
+) -> dict[Path, dict[str, str]]:
+    """Return the further brokers that have no file yet.
+
+    The others keep their settings and data. Raises ClientError if those are foreign.
+    """
     for config, settings in further.items():
         for place in log_directories(read_properties(config)):
             check_data_directory(place, cluster_id=cluster_id, node_id=int(settings["node.id"]))
     return {config: settings for config, settings in further.items() if not config.exists()}
 
 
-def _write_for_tools(directory: Path, protection: Protection | None, *, metadata_directory: Path, servers: list[str], scraped: list[str]) -> Path:
-    """Write the files for Prometheus, and with `protection` the first users and their logins. Return the configuration of Prometheus."""
+def _write_for_tools(
+    directory: Path,
+    protection: Protection | None,
+    *,
+    metadata_directory: Path,
+    servers: list[str],
+    scraped: list[str],
+) -> Path:
+    """Write the files for Prometheus, and with `protection` the first users and their logins.
+
+    Return the configuration of Prometheus.
+    """
     if protection is None:
         return write_prometheus_files(directory, scraped)
     protection.write_first_users(metadata_directory)
@@ -220,19 +327,34 @@ def _advice(
     controller: str | None,
     is_running: bool,
 ) -> _Advice:
-    """Return how the nodes are prepared again. `common` are options of all nodes. `is_running` says that the cluster runs already."""
+    """Return how the nodes are prepared again.
+
+    `common` are options of all nodes. `is_running` says that the cluster runs already.
+    """
     shared, own = _sort_overrides(overrides)
     unshared = tuple(sorted(overrides.keys() - shared.keys()))
     common = [*common, *_set_options(shared), *(["--brokers", str(brokers)] if brokers > 1 else [])]
     as_controller = [] if controller is None else ["--controller", controller]
-    commands = _init_commands(node_id, clients, directory, common, own_options=[*as_controller, *_set_options(own)])
-    lines = ["These commands prepare its nodes, also after one has lost its disk:", *commands.values()]
+    commands = _init_commands(
+        node_id, clients, directory, common, own_options=[*as_controller, *_set_options(own)]
+    )
+    lines = [
+        "These commands prepare its nodes, also after one has lost its disk:",
+        *commands.values(),
+    ]
     if is_running:
-        kept = _set_options({name: own[name] for name in own if name in (*OF_DISKS, MACHINE_SETTING)})
-        replace = shell_command("raftlog", "cluster", "replace", node_id, "--dir", directory, *as_controller, *kept)
+        kept = _set_options(
+            {name: own[name] for name in own if name in (*OF_DISKS, MACHINE_SETTING)}
+        )
+        replace = shell_command(
+            "raftlog", "cluster", "replace", node_id, "--dir", directory, *as_controller, *kept
+        )
         lines = ["If it loses its disk, this prepares it again:", replace]
     elif unshared:
-        lines.append(f"They lack secrets, and the own values of other nodes. Add with --set: {', '.join(unshared)}")
+        lines.append(
+            "They lack secrets, and the own values of other nodes. Add with --set: "
+            f"{', '.join(unshared)}"
+        )
     return _Advice(commands, unshared, lines)
 
 
@@ -241,34 +363,61 @@ def host_of(address: str) -> str:
 
 
 def check_options(
-    overrides: Mapping[str, str], *, node_id: int, voters: str, listener: str | None, controller: str | None, is_host_checked: bool
+    overrides: Mapping[str, str],
+    *,
+    node_id: int,
+    voters: str,
+    listener: str | None,
+    controller: str | None,
+    is_host_checked: bool,
 ) -> None:
-    """Raise InvalidArgument if options contradict each other. If `is_host_checked`, a voter must not listen on the machine of another one."""
+    """Raise InvalidArgument if options contradict each other.
+
+    If `is_host_checked`, a voter must not listen on the machine of another one.
+    """
     known = voters_of({"controller.quorum.voters": voters})
-    for name, option, value in (("node.id", "--node-id", str(node_id)), ("controller.quorum.voters", "--voters", voters)):
+    for name, option, value in (
+        ("node.id", "--node-id", str(node_id)),
+        ("controller.quorum.voters", "--voters", voters),
+    ):
         if overrides.get(name, value) != value:
             raise InvalidArgument(f"--set {name}={overrides[name]} contradicts {option} {value}")
     if controller is not None and node_id in known:
-        raise InvalidArgument(f"node {node_id} is one of the --voters already, so it needs no --controller")
+        raise InvalidArgument(
+            f"node {node_id} is one of the --voters already, so it needs no --controller"
+        )
     if listener is not None and listener == controller:
-        raise InvalidArgument(f"--listener and --controller need different ports, but both are {listener}")
+        raise InvalidArgument(
+            f"--listener and --controller need different ports, but both are {listener}"
+        )
     for option, address in (("--listener", listener), ("--controller", controller)):
         if owner := [number for number in known if known[number] == address]:
-            raise InvalidArgument(f"{option} {address} is the address of controller {owner[0]}; choose another port")
+            raise InvalidArgument(
+                f"{option} {address} is the address of controller {owner[0]}; choose another port"
+            )
     if len(set(known.values())) < len(known):
         raise InvalidArgument(f"--voters {voters} has the same address for two controllers")
     host = host_of(listener or "")
     owner = [number for number in known if host_of(known[number]) == host]
     if is_host_checked and owner and node_id in known.keys() - owner and host not in LOCAL_HOSTS:
-        raise InvalidArgument(f"--listener {listener} is on the machine of node {owner[0]}, but --voters has {node_id}@{known[node_id]}")
+        raise InvalidArgument(
+            f"--listener {listener} is on the machine of node {owner[0]}, "
+            f"but --voters has {node_id}@{known[node_id]}"
+        )
 
 
 def _new_cluster_id(directory: Path) -> str:
-    """Return a new id. Raises InvalidArgument if the directory has the folder `security` of an existing cluster."""
+    """Return a new id.
+
+    Raises InvalidArgument if the directory has the folder `security` of an existing cluster.
+    """
     path = directory / FOLDER / CLUSTER_ID_FILE
     if path.exists():
         found = path.read_text(encoding="ascii", errors="replace").strip()
-        raise InvalidArgument(f"{path.parent} belongs to an existing cluster: add --cluster-id {found}. For a new cluster, delete {path}")
+        raise InvalidArgument(
+            f"{path.parent} belongs to an existing cluster: add --cluster-id {found}. "
+            f"For a new cluster, delete {path}"
+        )
     return new_kafka_id()
 
 
@@ -278,23 +427,35 @@ def _joining_controller(pairs: Mapping[str, str], voters: str, address: str) -> 
     return {
         **{name: value for name, value in pairs.items() if name != "controller.quorum.voters"},
         "process.roles": "broker,controller",
-        "controller.listener.names": "CONTROLLER",  # The default, which Kafka's `kafka-metadata-quorum add-controller` wants to read here.
+        # The default, which Kafka's `kafka-metadata-quorum add-controller` wants to read here.
+        "controller.listener.names": "CONTROLLER",
         "controller.quorum.bootstrap.servers": ",".join(known.values()),
         "listeners": f"{pairs['listeners']},CONTROLLER://{address}",
     }
 
 
-def _open_protection(directory: Path, *, is_joining: bool, authority_key: Path | None) -> Protection:
+def _open_protection(
+    directory: Path, *, is_joining: bool, authority_key: Path | None
+) -> Protection:
     """Open the folder `security`, or create it for the first node. Raises ClientError."""
     if is_joining and not (directory / FOLDER).exists():
-        raise ClientError(f"copy the folder {FOLDER!r} from the directory of another node to {directory} first")
+        raise ClientError(
+            f"copy the folder {FOLDER!r} from the directory of another node to {directory} first"
+        )
     return Protection(directory / FOLDER, authority_key=authority_key)
 
 
 def _sort_overrides(overrides: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the settings that all nodes need, and those of this node alone. Secrets are in neither: they are never printed."""
+    """Return the settings that all nodes need, and those of this node alone.
+
+    Secrets are in neither: they are never printed.
+    """
     public = {name: value for name, value in overrides.items() if not SECRET.search(name)}
-    own = {name: value for name, value in public.items() if name in OF_ONE_NODE or name == "broker.rack"}
+    own = {
+        name: value
+        for name, value in public.items()
+        if name in OF_ONE_NODE or name == "broker.rack"
+    }
     return {name: value for name, value in public.items() if name not in own}, own
 
 
@@ -302,8 +463,18 @@ def _set_options(settings: Mapping[str, str]) -> list[str]:
     return [word for name, value in settings.items() for word in ("--set", f"{name}={value}")]
 
 
-def _init_commands(node_id: int, clients: Mapping[int, str], directory: Path, common: list[str], *, own_options: list[str]) -> dict[int, str]:
-    """The command that prepares each node. `clients` has their addresses for clients. The directory and `own_options` are for `node_id`."""
+def _init_commands(
+    node_id: int,
+    clients: Mapping[int, str],
+    directory: Path,
+    common: list[str],
+    *,
+    own_options: list[str],
+) -> dict[int, str]:
+    """The command that prepares each node.
+
+    `clients` has their addresses for clients. The directory and `own_options` are for `node_id`.
+    """
     commands = {}
     for number, address in clients.items():
         place = directory.with_name(re.sub(rf"(?<!\d){node_id}(?!\d)", str(number), directory.name))
@@ -319,21 +490,41 @@ def check_is_new(path: Path, node_id: int) -> None:
         return
     found = read_properties(path).get("node.id")
     if found != str(node_id):
-        raise ClientError(f"{path} belongs to node {found}; choose another --dir for node {node_id}")
+        raise ClientError(
+            f"{path} belongs to node {found}; choose another --dir for node {node_id}"
+        )
     raise ClientError(f"{path} already exists; start this node with: {start_command(path)}")
 
 
-def _client_addresses(voters: str, node_id: int, listener: str | None, brokers: int) -> dict[int, str]:
-    """An address for the clients of each voter. Voters on one host begin at the port that gives this node its `listener`."""
+def _client_addresses(
+    voters: str, node_id: int, listener: str | None, brokers: int
+) -> dict[int, str]:
+    """An address for the clients of each voter.
+
+    Voters on one host begin at the port that gives this node its `listener`.
+    """
     if not (text := (listener or "").rpartition(":")[2]).isdecimal():
         return addresses_of_voters(voters, CLIENT_PORT, brokers)
     found, port = addresses_of_voters(voters, int(text), brokers), int(text)
-    first_ports = range(port, max(port - len(found) * (brokers + 1), 0), -1) if node_id in found else ()
-    return next((tried for first in first_ports if (tried := addresses_of_voters(voters, first, brokers))[node_id] == listener), found)
+    first_ports = (
+        range(port, max(port - len(found) * (brokers + 1), 0), -1) if node_id in found else ()
+    )
+    return next(
+        (
+            tried
+            for first in first_ports
+            if (tried := addresses_of_voters(voters, first, brokers))[node_id] == listener
+        ),
+        found,
+    )
 
 
 def addresses_of_voters(voters: str, first_port: int, brokers: int) -> dict[int, str]:
-    """An address for each voter: its host with `first_port`, or the next free port if voters share a host. Each needs `brokers` ports."""
+    """An address for each voter: its host with `first_port`, or the next free port if voters share
+    a host.
+
+    Each needs `brokers` ports.
+    """
     hosts = voters_of({"controller.quorum.voters": voters})
     taken = set(hosts.values())
     found = {}
@@ -342,5 +533,7 @@ def addresses_of_voters(voters: str, first_port: int, brokers: int) -> dict[int,
         while f"{host}:{port}" in taken:
             port += 1
         found[number] = f"{host}:{port}"
-        taken.update(addresses_from(found[number], brokers, taken) if brokers > 1 else [found[number]])
+        taken.update(
+            addresses_from(found[number], brokers, taken) if brokers > 1 else [found[number]]
+        )
     return found

@@ -19,31 +19,57 @@ from .new_node import PreparedNode
 
 
 def replace_node(
-    brokers: Brokers, directory: Path, *, node_id: int, listener: str | None, rack: str | None, controller: str | None, overrides: Mapping[str, str]
+    brokers: Brokers,
+    directory: Path,
+    *,
+    node_id: int,
+    listener: str | None,
+    rack: str | None,
+    controller: str | None,
+    overrides: Mapping[str, str],
 ) -> tuple[PreparedNode, list[TopicPartition]]:
-    """Prepare the node in `directory`. Its addresses, rack and machine default to those of the lost node. Raises ClientError.
+    """Prepare the node in `directory`.
 
-    Also returns the partitions that will stay without a leader, because only the lost node may have had all their records.
+    Its addresses, rack and machine default to those of the lost node. Raises ClientError.
+
+    Also returns the partitions that will stay without a leader, because only the lost node may have
+    had all their records.
     """
     found = survey(brokers)
     lost = check_replaceable(brokers, found, node_id, by_new_node=True)
     if (broker := find_broker(brokers, found, node_id)) is not None:
         rack = rack or broker.rack
-        if listener is None and why_not_free(broker.host, 0) is None:  # This machine has the address of the old one.
+        # This machine has the address of the old one.
+        if listener is None and why_not_free(broker.host, 0) is None:
             listener = f"{broker.host}:{broker.port}"
     if (voter := find_voters(brokers).get(node_id)) is None:
-        controller = controller or brokers.retry(lambda: describe_controllers(brokers.client(), without_vote=True)).get(node_id)
+        controller = controller or brokers.retry(
+            lambda: describe_controllers(brokers.client(), without_vote=True)
+        ).get(node_id)
     elif controller == voter:
         controller = None
     place = directory.absolute()
     if machine_of_neighbours(place) is None:
-        if MACHINE_SETTING not in overrides and (machine := machines_of(brokers, [node_id], asked=found.racks).get(node_id)):
+        if MACHINE_SETTING not in overrides and (
+            machine := machines_of(brokers, [node_id], asked=found.racks).get(node_id)
+        ):
             overrides = {**overrides, MACHINE_SETTING: machine}
-        is_further = node_id > IDS_PER_MACHINE and place.name == f"node-{node_id}" and overrides.get(MACHINE_SETTING)
+        is_further = (
+            node_id > IDS_PER_MACHINE
+            and place.name == f"node-{node_id}"
+            and overrides.get(MACHINE_SETTING)
+        )
         if is_further and "log.dirs" not in overrides:
             raise InvalidArgument(
-                f"node {node_id} gets its disks from the first node of its machine: prepare that one in {place.parent} first, or give --set log.dirs"
+                f"node {node_id} gets its disks from the first node of its machine: "
+                f"prepare that one in {place.parent} first, or give --set log.dirs"
             )
     return prepare_joining_node(
-        brokers, place, node_id=node_id, listener=listener, rack=rack or None, controller=controller, overrides=overrides
+        brokers,
+        place,
+        node_id=node_id,
+        listener=listener,
+        rack=rack or None,
+        controller=controller,
+        overrides=overrides,
     ), lost

@@ -1,4 +1,7 @@
-"""A certificate authority for one cluster. Its key and certificate are PEM files that only their owner can read."""
+"""A certificate authority for one cluster.
+
+Its key and certificate are PEM files that only their owner can read.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,11 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate, GeneralName
 
 VALID_DAYS: Final = 3650
-CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[\sA-Za-z0-9+/=]+-----END CERTIFICATE-----", re.ASCII)
-CLOCK_SKEW: Final = datetime.timedelta(days=1)  # Certificates are valid from a day ago, in case that a machine's clock is behind.
+CERTIFICATE: Final = re.compile(
+    r"-----BEGIN CERTIFICATE-----[\sA-Za-z0-9+/=]+-----END CERTIFICATE-----", re.ASCII
+)
+# Certificates are valid from a day ago, in case that a machine's clock is behind.
+CLOCK_SKEW: Final = datetime.timedelta(days=1)
 
 
 class Authority:
@@ -49,7 +55,9 @@ class Authority:
         except OSError as error:
             raise file_error(path, error) from None
         except ValueError as error:
-            raise ClientError(f"{path} is not the key of a certificate authority: {error}") from None
+            raise ClientError(
+                f"{path} is not the key of a certificate authority: {error}"
+            ) from None
 
     def save(self, path: Path) -> None:
         replace_file(path, _pem_key(self._key) + self.certificate)
@@ -60,18 +68,28 @@ class Authority:
         return _pem(self._certificate)
 
     def renewed(self) -> Authority:
-        """The same name and key with a new end. All that was issued stays valid, under the old certificate and under the new one."""
+        """The same name and key with a new end.
+
+        All that was issued stays valid, under the old certificate and under the new one.
+        """
         from cryptography.x509 import NameOID
 
         name = str(self._certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
         return Authority(self._key, _certificate(name, self._key, issuer=None, hosts=()))
 
     def own_in(self, pem: str) -> list[str]:
-        """The certificates of this authority in a file of trusted ones. Each renewal has made another."""
+        """The certificates of this authority in a file of trusted ones.
+
+        Each renewal has made another.
+        """
         from cryptography import x509
 
         blocks = [block for block in CERTIFICATE.findall(pem) if self.has_issued(block.encode())]
-        return [block for block in blocks if x509.load_pem_x509_certificate(block.encode()).public_key() == self._key.public_key()]
+        return [
+            block
+            for block in blocks
+            if x509.load_pem_x509_certificate(block.encode()).public_key() == self._key.public_key()
+        ]
 
     def has_issued(self, pem: bytes) -> bool:
         """True if this authority has signed the first certificate in a file."""
@@ -85,15 +103,24 @@ class Authority:
         return True
 
     def issue(self, name: str, hosts: tuple[str, ...] = ()) -> str:
-        """Return a new private key and its certificate in PEM. `hosts` are the names and addresses of a node."""
+        """Return a new private key and its certificate in PEM.
+
+        `hosts` are the names and addresses of a node.
+        """
         from cryptography.hazmat.primitives.asymmetric import ec
 
         key = ec.generate_private_key(ec.SECP256R1())
-        return _pem_key(key) + _pem(_certificate(name, key, issuer=(self._certificate, self._key), hosts=hosts))
+        return _pem_key(key) + _pem(
+            _certificate(name, key, issuer=(self._certificate, self._key), hosts=hosts)
+        )
 
 
 def _certificate(
-    name: str, key: EllipticCurvePrivateKey, *, issuer: tuple[Certificate, EllipticCurvePrivateKey] | None, hosts: tuple[str, ...]
+    name: str,
+    key: EllipticCurvePrivateKey,
+    *,
+    issuer: tuple[Certificate, EllipticCurvePrivateKey] | None,
+    hosts: tuple[str, ...],
 ) -> Certificate:
     from cryptography import x509
     from cryptography.hazmat.primitives.hashes import SHA256
@@ -112,9 +139,14 @@ def _certificate(
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
     if issuer is not None:
-        builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer[1].public_key()), critical=False)
+        builder = builder.add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer[1].public_key()),
+            critical=False,
+        )
     if hosts:
-        builder = builder.add_extension(x509.SubjectAlternativeName([_general_name(host) for host in hosts]), critical=False)
+        builder = builder.add_extension(
+            x509.SubjectAlternativeName([_general_name(host) for host in hosts]), critical=False
+        )
     return builder.sign(key if issuer is None else issuer[1], SHA256())
 
 
@@ -147,7 +179,11 @@ def hosts_in(pem: bytes) -> list[str]:
     from cryptography import x509
 
     try:
-        names = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = (
+            x509.load_pem_x509_certificate(pem)
+            .extensions.get_extension_for_class(x509.SubjectAlternativeName)
+            .value
+        )
     except (ValueError, x509.ExtensionNotFound):
         return []
     return [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]

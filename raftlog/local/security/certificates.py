@@ -1,4 +1,7 @@
-"""Issues and renews the certificate of a node of a cluster that was created with --secure. It needs no running cluster."""
+"""Issues and renews the certificate of a node of a cluster that was created with --secure.
+
+It needs no running cluster.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,8 @@ from raftlog.text.properties import read_text
 from .authority import VALID_DAYS, Authority, hosts_in
 from .protection import AUTHORITY_KEY_FILE, issue_certificate
 
-HOST: Final = re.compile(r"(\*\.)?[\w.-]+|[0-9a-fA-F]*(:[0-9a-fA-F.]*){2,}")  # A name, an IPv4 address or an IPv6 address.
+# A name, an IPv4 address or an IPv6 address.
+HOST: Final = re.compile(r"(\*\.)?[\w.-]+|[0-9a-fA-F]*(:[0-9a-fA-F.]*){2,}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,7 +52,8 @@ def issue_node_certificate(
     renew_authority: bool = False,
     warn: Callable[[str], object] = warnings.warn,
 ) -> Issued:
-    """Give a node a new key and certificate, for `hosts` and the names in its settings and its present certificate.
+    """Give a node a new key and certificate, for `hosts` and the names in its settings and its
+    present certificate.
 
     Raises ClientError, ConfigError.
     """
@@ -56,7 +61,9 @@ def issue_node_certificate(
         raise InvalidArgument(f"hosts is a list of names, such as [{hosts!r}]")
     wanted = [host.strip("[]") for host in hosts]
     if wrong := [host for host in wanted if not HOST.fullmatch(host)]:
-        raise InvalidArgument(f"--host {wrong[0]!r} is neither a host name nor an address; give it without a port")
+        raise InvalidArgument(
+            f"--host {wrong[0]!r} is neither a host name nor an address; give it without a port"
+        )
     config = config / CONFIG_FILE if os.path.isfile(config / CONFIG_FILE) else config
     correct_paths_of_node(config, warn=warn)
     try:
@@ -64,41 +71,79 @@ def issue_node_certificate(
     except (OSError, ValueError) as error:
         raise file_error(config, error) from None
     path, authority, present = _find_certificate(settings, config, authority_key)
-    names = issue_certificate(authority, path, [*hosts_of(settings), *wanted, *(() if drop_old_names else hosts_in(present))])
+    names = issue_certificate(
+        authority,
+        path,
+        [*hosts_of(settings), *wanted, *(() if drop_old_names else hosts_in(present))],
+    )
     trusted = Path(settings.ssl_truststore_location or "")
     if renew_authority:
         _renew_authority(authority, trusted)
     if (home := machine_directory(config)) is not None:
         for other in configs_in(home):
-            if why_unreadable(other) is None and read_properties(other).get("ssl.keystore.location", str(path)) != settings.ssl_keystore_location:
-                warn(f"{other} on this machine names another certificate: repeat this command for it")
+            if (
+                why_unreadable(other) is None
+                and read_properties(other).get("ssl.keystore.location", str(path))
+                != settings.ssl_keystore_location
+            ):
+                warn(
+                    f"{other} on this machine names another certificate: repeat this command for it"
+                )
     flaws = tuple(map(str, flaws_of(settings, config, now_s=time.time())))
-    return Issued(node_id=settings.node_id, path=path, hosts=tuple(names), valid_days=VALID_DAYS, authority_path=trusted, flaws=flaws)
+    return Issued(
+        node_id=settings.node_id,
+        path=path,
+        hosts=tuple(names),
+        valid_days=VALID_DAYS,
+        authority_path=trusted,
+        flaws=flaws,
+    )
 
 
 def _renew_authority(authority: Authority, trusted: Path) -> None:
-    """Replace the certificate of the authority among the trusted ones, and in the files for clients beside them. Raises ClientError."""
+    """Replace the certificate of the authority among the trusted ones, and in the files for clients
+    beside them.
+
+    Raises ClientError.
+    """
     renewed = authority.renewed().certificate.strip()
-    for path in (trusted, *(path for pattern in CLIENT_FILES for path in trusted.parent.glob(pattern))):
+    for path in (
+        trusted,
+        *(path for pattern in CLIENT_FILES for path in trusted.parent.glob(pattern)),
+    ):
         try:
             text = changed = read_text(path)
         except (OSError, ValueError) as error:
             raise file_error(path, error) from None
         for block in authority.own_in(text):
-            changed = changed.replace(block, renewed if "\n" in block else renewed.replace("\n", " "))
+            changed = changed.replace(
+                block, renewed if "\n" in block else renewed.replace("\n", " ")
+            )
         if changed != text:
             replace_file(path, changed, keeps_access=True)
 
 
-def _find_certificate(settings: Settings, config: Path, key: Path | None) -> tuple[Path, Authority, bytes]:
-    """Return the file of a node's certificate, the authority that may replace it, and its content. Raises ClientError."""
-    if not (settings.ssl_keystore_location and settings.ssl_truststore_location) or settings.ssl_keystore_key:
-        raise ClientError(f"{config} lacks ssl.keystore.location or ssl.truststore.location; this command is for clusters created with --secure")
+def _find_certificate(
+    settings: Settings, config: Path, key: Path | None
+) -> tuple[Path, Authority, bytes]:
+    """Return the file of a node's certificate, the authority that may replace it, and its content.
+
+    Raises ClientError.
+    """
+    if (
+        not (settings.ssl_keystore_location and settings.ssl_truststore_location)
+        or settings.ssl_keystore_key
+    ):
+        raise ClientError(
+            f"{config} lacks ssl.keystore.location or ssl.truststore.location; "
+            "this command is for clusters created with --secure"
+        )
     path, trusted = Path(settings.ssl_keystore_location), Path(settings.ssl_truststore_location)
     key = key or trusted.with_name(AUTHORITY_KEY_FILE)
     if not key.exists():
         raise ClientError(
-            f"{key} is missing: give the cluster's {AUTHORITY_KEY_FILE} with --authority-key, or get a certificate from your own authority"
+            f"{key} is missing: give the cluster's {AUTHORITY_KEY_FILE} with --authority-key, "
+            "or get a certificate from your own authority"
         )
     authority = Authority.load(key)
     try:
@@ -107,7 +152,13 @@ def _find_certificate(settings: Settings, config: Path, key: Path | None) -> tup
     except OSError as error:
         raise file_error(error.filename or path, error) from None
     if not is_trusted:
-        raise ClientError(f"{key} is not the key of the authority in {trusted}, so the other nodes would refuse the certificate")
+        raise ClientError(
+            f"{key} is not the key of the authority in {trusted}, "
+            "so the other nodes would refuse the certificate"
+        )
     if present.strip() and not authority.has_issued(present):
-        raise ClientError(f"{path} was not issued by the authority of this cluster, so it stays. Move it away to get a new one")
+        raise ClientError(
+            f"{path} was not issued by the authority of this cluster, so it stays. "
+            "Move it away to get a new one"
+        )
     return path, authority, present

@@ -1,7 +1,9 @@
-"""What `--secure` creates: a certificate authority, an administrator, a user for programs, and the settings of nodes and clients.
+"""What `--secure` creates: a certificate authority, an administrator, a user for programs, and the
+settings of nodes and clients.
 
-All of it is in the folder `security`. Only its owner can read the secrets. A node on another machine is prepared with a copy of the folder.
-The key of the authority is needed only to issue certificates.
+All of it is in the folder `security`. Only its owner can read the secrets. A node on another
+machine is prepared with a copy of the folder. The key of the authority is needed only to issue
+certificates.
 """
 
 from __future__ import annotations
@@ -14,7 +16,14 @@ from typing import Final
 
 from raftlog.client.errors import ClientError, file_error
 from raftlog.client.files import replace_file
-from raftlog.local.files.node_files import ALL_ADDRESSES, AUTHORITY_FILE, FOLDER, LOCAL_HOSTS, edit_properties, read_properties
+from raftlog.local.files.node_files import (
+    ALL_ADDRESSES,
+    AUTHORITY_FILE,
+    FOLDER,
+    LOCAL_HOSTS,
+    edit_properties,
+    read_properties,
+)
 from raftlog.local.monitoring.prometheus import USER as PROMETHEUS
 from raftlog.local.monitoring.prometheus import write_prometheus_files
 from raftlog.system.shells import SHELL
@@ -29,9 +38,13 @@ PASSWORDS_FILE: Final = "passwords.properties"
 CLUSTER_ID_FILE: Final = "cluster.id"
 LISTENER: Final = "SASL_SSL"
 MECHANISM: Final = "SCRAM-SHA-512"
-LIBRDKAFKA_MIN: Final = "2.6.1"  # Older ones send a wrong nonce for SCRAM. Kafka refuses it since 3.8.1, and so do we.
+# Older ones send a wrong nonce for SCRAM. Kafka refuses it since 3.8.1, and so do we.
+LIBRDKAFKA_MIN: Final = "2.6.1"
 PLAIN_MODULE: Final = "org.apache.kafka.common.security.plain.PlainLoginModule"
-JAAS: Final = "org.apache.kafka.common.security.scram.ScramLoginModule required username={user} password={password}{options};"
+JAAS: Final = (
+    "org.apache.kafka.common.security.scram.ScramLoginModule required username={user} "
+    "password={password}{options};"
+)
 AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 NODE: Final = "node"  # The user of the nodes themselves.
 ADMIN: Final = "admin"
@@ -44,7 +57,10 @@ class Protection:
     """The folder `security` of a cluster."""
 
     def __init__(self, folder: Path, *, authority_key: Path | None = None) -> None:
-        """Create the secrets if the folder is missing. `authority_key` is for a key that is kept outside the folder. Raises ClientError."""
+        """Create the secrets if the folder is missing.
+
+        `authority_key` is for a key that is kept outside the folder. Raises ClientError.
+        """
         self.folder = folder
         self._authority_key = authority_key or folder / AUTHORITY_KEY_FILE
         self._authority, passwords = folder / AUTHORITY_FILE, folder / PASSWORDS_FILE
@@ -52,28 +68,49 @@ class Protection:
             from raftlog.server.own_certificate import AUTHORITY_NAME
 
             authority = Authority.create(AUTHORITY_NAME)
-            replace_file(passwords, "".join(f"{user}={secrets.token_urlsafe(24)}\n" for user in (*USERS, TOKENS, PROMETHEUS)))
+            replace_file(
+                passwords,
+                "".join(
+                    f"{user}={secrets.token_urlsafe(24)}\n" for user in (*USERS, TOKENS, PROMETHEUS)
+                ),
+            )
             authority.save(folder / AUTHORITY_KEY_FILE)
             replace_file(self._authority, authority.certificate)
         for path in (self._authority, passwords):
             if not path.exists():
-                raise ClientError(f"{path} is missing, but {folder} exists: copy the whole folder from the first node")
+                raise ClientError(
+                    f"{path} is missing, but {folder} exists: "
+                    "copy the whole folder from the first node"
+                )
         self.passwords = read_properties(passwords)
 
     def issue(self, certificate: Path, hosts: Iterable[str]) -> None:
-        """Write a new key and certificate of a node for its names and addresses. Raises ClientError."""
+        """Write a new key and certificate of a node for its names and addresses.
+
+        Raises ClientError.
+        """
         if not self._authority_key.exists():
-            raise ClientError(f"{self._authority_key} is missing, so no certificate can be issued: copy it from the first node")
+            raise ClientError(
+                f"{self._authority_key} is missing, so no certificate can be issued: "
+                "copy it from the first node"
+            )
         issue_certificate(Authority.load(self._authority_key), certificate, hosts)
 
     def node_settings(self, certificate: Path) -> dict[str, str]:
-        """Return the settings of a node with this certificate. Clients log in, and nodes have certificates."""
+        """Return the settings of a node with this certificate.
+
+        Clients log in, and nodes have certificates.
+        """
         return {
-            "listener.security.protocol.map": f"{LISTENER}:SASL_SSL,CONTROLLER:SSL,METRICS:SASL_SSL",
+            "listener.security.protocol.map": (
+                f"{LISTENER}:SASL_SSL,CONTROLLER:SSL,METRICS:SASL_SSL"
+            ),
             "inter.broker.listener.name": LISTENER,
             "sasl.enabled.mechanisms": MECHANISM,
             "sasl.mechanism.inter.broker.protocol": MECHANISM,
-            "sasl.jaas.config": JAAS.format(user=quoted(NODE), password=quoted(self.passwords[NODE]), options=""),
+            "sasl.jaas.config": JAAS.format(
+                user=quoted(NODE), password=quoted(self.passwords[NODE]), options=""
+            ),
             "ssl.keystore.type": "PEM",
             "ssl.keystore.location": str(certificate),
             "ssl.truststore.type": "PEM",
@@ -83,7 +120,9 @@ class Protection:
             "super.users": f"User:{NODE};User:{ADMIN}",
             "listener.name.controller.ssl.client.auth": "required",
             "listener.name.controller.ssl.principal.mapping.rules": "RULE:^CN=(.*)$/$1/",
-            "listener.name.metrics.plain.sasl.jaas.config": f'{PLAIN_MODULE} required user_{PROMETHEUS}="{self.passwords[PROMETHEUS]}";',
+            (
+                "listener.name.metrics.plain.sasl.jaas.config"
+            ): f'{PLAIN_MODULE} required user_{PROMETHEUS}="{self.passwords[PROMETHEUS]}";',
         }
 
     def write_first_users(self, metadata_directory: Path) -> None:
@@ -93,24 +132,47 @@ class Protection:
         from raftlog.server.first_users import FirstUser, write_first_users
 
         try:
-            users = [FirstUser(user, self.passwords[user], MECHANISM, is_program=user == PROGRAM) for user in USERS]
+            users = [
+                FirstUser(user, self.passwords[user], MECHANISM, is_program=user == PROGRAM)
+                for user in USERS
+            ]
             write_first_users(str(metadata_directory), users, [(REGISTRY_ACLS, "true")])
         except StorageError as error:
             raise ClientError(str(error)) from None
 
     def write_client_files(self, servers: Sequence[str], *, former: Collection[str] = ()) -> None:
-        """Write the settings of the administrator and of programs, for Java (.properties) and for librdkafka (.conf). Raises ClientError.
+        """Write the settings of the administrator and of programs, for Java (.properties) and for
+        librdkafka (.conf).
 
-        Files that exist stay as they are, except for the path of the authority, and for bootstrap servers that are all `former` or present ones.
+        Raises ClientError.
+
+        Files that exist stay as they are, except for the path of the authority, and for bootstrap
+        servers that are all `former` or present ones.
         """
         common = {"bootstrap.servers": ",".join(servers), "security.protocol": "SASL_SSL"}
         for user in (ADMIN, PROGRAM):
-            java, native, password = self.folder / f"{user}.properties", self.folder / f"{user}.conf", self.passwords[user]
+            java, native, password = (
+                self.folder / f"{user}.properties",
+                self.folder / f"{user}.conf",
+                self.passwords[user],
+            )
             if not java.exists():
-                write_java_properties(java, common | trusting(self._authority), user=user, password=password, mechanism=MECHANISM)
+                write_java_properties(
+                    java,
+                    common | trusting(self._authority),
+                    user=user,
+                    password=password,
+                    mechanism=MECHANISM,
+                )
             if not native.exists():
-                login = {"sasl.mechanism": MECHANISM, "sasl.username": user, "sasl.password": password}
-                replace_file(native, _lines(common | login | {"ssl.ca.location": str(self._authority)}))
+                login = {
+                    "sasl.mechanism": MECHANISM,
+                    "sasl.username": user,
+                    "sasl.password": password,
+                }
+                replace_file(
+                    native, _lines(common | login | {"ssl.ca.location": str(self._authority)})
+                )
             for path in (java, native):
                 self._update(path, servers, former)
 
@@ -119,15 +181,27 @@ class Protection:
         if set(found.get("bootstrap.servers", "").split(",")) <= {*former, *servers}:
             changes["bootstrap.servers"] = ",".join(servers)
         for name in ("ssl.truststore.location", "ssl.ca.location"):
-            if Path(found.get(name, "")).parts[-2:] == (FOLDER, AUTHORITY_FILE):  # The folder may be a copy.
+            # The folder may be a copy.
+            if Path(found.get(name, "")).parts[-2:] == (FOLDER, AUTHORITY_FILE):
                 changes[name] = str(self._authority)
         changes = {name: value for name, value in changes.items() if found[name] != value}
         if changes:
             edit_properties(path, changes)
 
-    def write_prometheus_files(self, metrics: Sequence[str], *, former: Collection[str] = ()) -> Path:
-        """Write the configuration of Prometheus, and return its path. `metrics` are the addresses of the nodes. Raises ClientError."""
-        return write_prometheus_files(self.folder, metrics, former=former, authority=self._authority.name, password=self.passwords[PROMETHEUS])
+    def write_prometheus_files(
+        self, metrics: Sequence[str], *, former: Collection[str] = ()
+    ) -> Path:
+        """Write the configuration of Prometheus, and return its path.
+
+        `metrics` are the addresses of the nodes. Raises ClientError.
+        """
+        return write_prometheus_files(
+            self.folder,
+            metrics,
+            former=former,
+            authority=self._authority.name,
+            password=self.passwords[PROMETHEUS],
+        )
 
     @property
     def admin_config(self) -> Path:
@@ -154,14 +228,23 @@ The administrator is {ADMIN!r}:
 
 
 def issue_certificate(authority: Authority, path: Path, hosts: Iterable[str]) -> list[str]:
-    """Write a new key and certificate of a node, atomically. Returns the names and addresses for which it is valid. Raises ClientError."""
-    names = list(dict.fromkeys(host for host in (*hosts, *LOCAL_HOSTS) if host and host not in ALL_ADDRESSES))
+    """Write a new key and certificate of a node, atomically.
+
+    Returns the names and addresses for which it is valid. Raises ClientError.
+    """
+    names = list(
+        dict.fromkeys(host for host in (*hosts, *LOCAL_HOSTS) if host and host not in ALL_ADDRESSES)
+    )
     replace_file(path, authority.issue(NODE, tuple(names)), keeps_access=True)
     return names
 
 
 def trusting(authority: Path) -> dict[str, str]:
-    """Kafka's client properties that contain the certificate of an authority, so that they need no other file. Raises ClientError."""
+    """Kafka's client properties that contain the certificate of an authority, so that they need no
+    other file.
+
+    Raises ClientError.
+    """
     try:
         words = authority.read_text(encoding="ascii", errors="ignore").split()
     except OSError as error:
@@ -169,7 +252,15 @@ def trusting(authority: Path) -> dict[str, str]:
     return {"ssl.truststore.type": "PEM", "ssl.truststore.certificates": " ".join(words)}
 
 
-def write_java_properties(path: Path, common: Mapping[str, str], *, user: str, password: str, mechanism: str, options: str = "") -> None:
+def write_java_properties(
+    path: Path,
+    common: Mapping[str, str],
+    *,
+    user: str,
+    password: str,
+    mechanism: str,
+    options: str = "",
+) -> None:
     """Write Kafka's client properties for a user that logs in with SCRAM. Raises ClientError.
 
     Java reads such a file as Latin-1, so characters beyond ASCII are escaped.

@@ -1,7 +1,8 @@
 """Runs the brokers of a machine as one service, each in a process of its own.
 
-This process does for each node what the unit in `systemd_unit.py` lets systemd do for a single one. It restarts a node that has crashed or hangs,
-without a limit, while the others continue. It does not restart one that was stopped, or that has failed in a way that a restart can't fix.
+This process does for each node what the unit in `systemd_unit.py` lets systemd do for a single one.
+It restarts a node that has crashed or hangs, without a limit, while the others continue. It does
+not restart one that was stopped, or that has failed in a way that a restart can't fix.
 """
 
 from __future__ import annotations
@@ -45,13 +46,16 @@ class Reports:
 
     state: str = "starting"
     has_started: bool = False  # Its logs and ports are open.
-    watched_s: float = math.inf  # The time of its last report. It is infinite while the node starts or stops, which may take long.
+    # The time of its last report. It is infinite while the node starts or stops, which may take
+    # long.
+    watched_s: float = math.inf
 
     def read(self, pipe: IO[bytes], clock: Callable[[], float]) -> None:
         """Follow the reports until the process has ended."""
         with pipe:
             for line in pipe:
-                with contextlib.suppress(ValueError, AttributeError):  # A module may have printed something while Python started.
+                # A module may have printed something while Python started.
+                with contextlib.suppress(ValueError, AttributeError):
                     fields = json.loads(line)
                     self.state = fields.get("STATUS", self.state)
                     self.has_started |= "READY" in fields
@@ -60,7 +64,10 @@ class Reports:
 
 @dataclass(slots=True)
 class MachineNode:
-    """One node of the machine. Without a process, it starts at `start_s`. It has an `exit_status` if it has ended for good."""
+    """One node of the machine.
+
+    Without a process, it starts at `start_s`. It has an `exit_status` if it has ended for good.
+    """
 
     node_id: int
     command: Sequence[str]
@@ -85,12 +92,22 @@ class Machine:
     @property
     def has_started(self) -> bool:
         """True if a node has opened its logs, and no other one is still at its first attempt."""
-        is_trying = any(node.process is not None and node.start_s == -math.inf and not node.reports.has_started for node in self.nodes)
+        is_trying = any(
+            node.process is not None and node.start_s == -math.inf and not node.reports.has_started
+            for node in self.nodes
+        )
         return not is_trying and any(node.reports.has_started for node in self.nodes)
 
     def state(self) -> str:
         """Return "ready", or what those nodes are doing that are not."""
-        return "; ".join(f"node {node.node_id}: {node.reports.state}" for node in self.nodes if node.reports.state != READY) or READY
+        return (
+            "; ".join(
+                f"node {node.node_id}: {node.reports.state}"
+                for node in self.nodes
+                if node.reports.state != READY
+            )
+            or READY
+        )
 
     def tick(self) -> None:
         now_s = self.clock()
@@ -101,34 +118,57 @@ class Machine:
             elif (status := node.process.poll()) is not None:
                 self._ended(node, status)
             elif now_s - node.reports.watched_s > self.silence_s_max:
-                logger.error("node %d has not reported for %.0f s, and is killed", node.node_id, self.silence_s_max)
+                logger.error(
+                    "node %d has not reported for %.0f s, and is killed",
+                    node.node_id,
+                    self.silence_s_max,
+                )
                 node.reports.watched_s = math.inf
                 node.process.kill()
 
     def _start(self, node: MachineNode) -> None:
         try:
-            node.process = start_child(node.command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+            node.process = start_child(
+                node.command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE
+            )
         except OSError as error:
             self._retry(node, f"could not be started ({error.strerror})")
             return
         node.reports = Reports()
-        threading.Thread(target=node.reports.read, args=(node.process.stdout, self.clock), name=f"node-{node.node_id}", daemon=True).start()
+        threading.Thread(
+            target=node.reports.read,
+            args=(node.process.stdout, self.clock),
+            name=f"node-{node.node_id}",
+            daemon=True,
+        ).start()
         logger.info("node %d runs as process %d", node.node_id, node.process.pid)
 
     def _ended(self, node: MachineNode, status: int) -> None:
         node.process = None
         if status in STOPPED or status == EXIT_USAGE:
-            node.exit_status, node.reports = status, Reports("stopped" if status in STOPPED else "failed")
-            logger.warning("node %d has %s; it starts again only with the whole service", node.node_id, node.reports.state)
+            node.exit_status, node.reports = (
+                status,
+                Reports("stopped" if status in STOPPED else "failed"),
+            )
+            logger.warning(
+                "node %d has %s; it starts again only with the whole service",
+                node.node_id,
+                node.reports.state,
+            )
         else:
             self._retry(node, f"has ended with status {status}")
 
     def _retry(self, node: MachineNode, problem: str) -> None:
         node.start_s, node.reports = self.clock() + RESTART_PAUSE_S, Reports("restarting")
-        logger.error("node %d %s; it starts again in %.0f s", node.node_id, problem, RESTART_PAUSE_S)
+        logger.error(
+            "node %d %s; it starts again in %.0f s", node.node_id, problem, RESTART_PAUSE_S
+        )
 
     def stop(self, *, impatient: Callable[[], bool] = lambda: False) -> int:
-        """Stop all nodes, however long that takes. Kill them when `impatient()` is true. Return the exit status of the service."""
+        """Stop all nodes, however long that takes.
+
+        Kill them when `impatient()` is true. Return the exit status of the service.
+        """
         running = [node.process for node in self.nodes if is_running(node.process)]
         stop_processes(running, timeout_s=math.inf, impatient=impatient)
         if not running and any(node.exit_status == EXIT_USAGE for node in self.nodes):
@@ -136,19 +176,31 @@ class Machine:
         return EXIT_OK if all(process.returncode in STOPPED for process in running) else EXIT_FAILED
 
 
-def run_machine(directory: Path, *, overrides: Mapping[str, str], log_path: Path | None, stop: Stop) -> int:
-    """Run the nodes in the directory of a machine until `stop.request()`, or until all have ended. Return the exit status. Raises ClientError."""
+def run_machine(
+    directory: Path, *, overrides: Mapping[str, str], log_path: Path | None, stop: Stop
+) -> int:
+    """Run the nodes in the directory of a machine until `stop.request()`, or until all have ended.
+
+    Return the exit status. Raises ClientError.
+    """
     for name in sorted(OF_ONE_NODE):
         if name in overrides or variable_of(name) in os.environ:
             source = f"--set {name}" if name in overrides else variable_of(name)
-            raise InvalidArgument(f"{source} would apply to all brokers in {directory}: change it in the file of each")
+            raise InvalidArgument(
+                f"{source} would apply to all brokers in {directory}: change it in the file of each"
+            )
     configs = [config for config in checked_configs(directory) if why_unreadable(config) is None]
-    nodes = [MachineNode(_node_id(config), node_command(config, overrides=overrides, log_path=log_path)) for config in configs]
+    nodes = [
+        MachineNode(_node_id(config), node_command(config, overrides=overrides, log_path=log_path))
+        for config in configs
+    ]
     try:
         set_up_logging(nodes[0].node_id, None if log_path is None else LogFile(log_path))
     except OSError as error:
         raise file_error(log_path or directory, error) from None
-    machine = Machine([*nodes, *_without_settings(directory)], silence_s_max=service_manager.watchdog_timeout_s())
+    machine = Machine(
+        [*nodes, *_without_settings(directory)], silence_s_max=service_manager.watchdog_timeout_s()
+    )
     try:
         is_announced = False
         while not (stop.requests_s or machine.is_over):
@@ -161,7 +213,8 @@ def run_machine(directory: Path, *, overrides: Mapping[str, str], log_path: Path
         service_manager.notify({"STOPPING": "1", "STATUS": "stopping", "WATCHDOG_USEC": "0"})
         return machine.stop(impatient=stop.is_impatient)
     finally:
-        stop_processes(node.process for node in nodes)  # They are still running only after an exception.
+        # They are still running only after an exception.
+        stop_processes(node.process for node in nodes)
 
 
 def _without_settings(directory: Path) -> list[MachineNode]:
@@ -169,7 +222,10 @@ def _without_settings(directory: Path) -> list[MachineNode]:
     unusable = unusable_brokers(directory)
     for number, problem in unusable.items():
         logger.error("node %d can't start: %s", number, problem)
-    return [MachineNode(number, (), reports=Reports("failed"), exit_status=EXIT_USAGE) for number in unusable]
+    return [
+        MachineNode(number, (), reports=Reports("failed"), exit_status=EXIT_USAGE)
+        for number in unusable
+    ]
 
 
 def _node_id(config: Path) -> int:

@@ -17,12 +17,25 @@ from raftlog.text.times import parse_moment
 OF_CONTROLLERS: Final = ("controller.quorum.voters", "controller.quorum.bootstrap.servers")
 
 
-def service_options(config: Path | None, overrides: Mapping[str, str], *, health_listener: str, new_cluster_at: str) -> ServiceOptions:
-    """Return the options of a node with this file, or with only variables and `overrides`. Raises InvalidArgument."""
-    if config is None and not any(name in overrides or variable_of(name) in os.environ for name in OF_CONTROLLERS):
-        raise InvalidArgument(f"give the node's .properties file with -c, or its settings in variables such as {variable_of(OF_CONTROLLERS[0])}")
+def service_options(
+    config: Path | None, overrides: Mapping[str, str], *, health_listener: str, new_cluster_at: str
+) -> ServiceOptions:
+    """Return the options of a node with this file, or with only variables and `overrides`.
+
+    Raises InvalidArgument.
+    """
+    if config is None and not any(
+        name in overrides or variable_of(name) in os.environ for name in OF_CONTROLLERS
+    ):
+        raise InvalidArgument(
+            "give the node's .properties file with -c, "
+            f"or its settings in variables such as {variable_of(OF_CONTROLLERS[0])}"
+        )
     if config is not None and new_cluster_at:
-        raise InvalidArgument(f"--new-cluster-at ({NEW_CLUSTER_AT}) is for nodes without a file; prepare this one with `raftlog quorum init`")
+        raise InvalidArgument(
+            f"--new-cluster-at ({NEW_CLUSTER_AT}) is for nodes without a file; "
+            "prepare this one with `raftlog quorum init`"
+        )
     return ServiceOptions(
         health_address=_address(health_listener) if health_listener else None,
         prepares=config is None,
@@ -33,17 +46,28 @@ def service_options(config: Path | None, overrides: Mapping[str, str], *, health
 
 def _address(text: str) -> tuple[str, int]:
     host, colon, port = text.strip().rpartition(":")
-    if not (colon and port.isdecimal() and len(port) <= len(str(PORT_MAX)) and 0 < int(port) <= PORT_MAX):
-        raise InvalidArgument(f"--health-listener ({HEALTH_LISTENER}) must be HOST:PORT, such as 0.0.0.0:9405, not {text!r}")
+    if not (
+        colon and port.isdecimal() and len(port) <= len(str(PORT_MAX)) and 0 < int(port) <= PORT_MAX
+    ):
+        raise InvalidArgument(
+            f"--health-listener ({HEALTH_LISTENER}) must be HOST:PORT, such as 0.0.0.0:9405, "
+            f"not {text!r}"
+        )
     return host.strip("[]"), int(port)
 
 
 def _time_ms(text: str) -> int:
-    """Accept only a time that is the same at each start. `now` or `12:00` would allow a new cluster again and again."""
+    """Accept only a time that is the same at each start.
+
+    `now` or `12:00` would allow a new cluster again and again.
+    """
     try:
         moment = parse_moment(text)
     except ValueError:
         moment = None
     if moment is None or moment.tzinfo is None:
-        raise InvalidArgument(f"--new-cluster-at ({NEW_CLUSTER_AT}) must be a time with its zone, as `date -u +%FT%TZ` prints it, not {text!r}")
+        raise InvalidArgument(
+            f"--new-cluster-at ({NEW_CLUSTER_AT}) must be a time with its zone, "
+            f"as `date -u +%FT%TZ` prints it, not {text!r}"
+        )
     return round(moment.timestamp() * 1000)

@@ -1,4 +1,7 @@
-"""The systemd unit of a node or a machine, for `raftlog service`. Source: systemd.service(5), systemd.exec(5), systemd.syntax(7)."""
+"""The systemd unit of a node or a machine, for `raftlog service`.
+
+Source: systemd.service(5), systemd.exec(5), systemd.syntax(7).
+"""
 
 from __future__ import annotations
 
@@ -22,8 +25,10 @@ from raftlog.server.run import EXIT_USAGE, exposed_addresses
 from raftlog.system import service_manager
 from raftlog.text.shell import shell_command
 
-STOP_TIMEOUT_S: Final = 660  # More than the node's own limits for handing over leadership and flushing its logs.
-KEYS_FILE: Final = "archive.env"  # Everybody can read a unit, so the keys for the archive are in this file of the node's directory.
+# More than the node's own limits for handing over leadership and flushing its logs.
+STOP_TIMEOUT_S: Final = 660
+# Everybody can read a unit, so the keys for the archive are in this file of the node's directory.
+KEYS_FILE: Final = "archive.env"
 UNIT: Final = """\
 # {title} of raftlog. Save this as /etc/systemd/system/raftlog.service. Then, as root:
 #   {create_user}
@@ -64,35 +69,69 @@ WantedBy=multi-user.target
 
 
 def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys.executable) -> str:
-    """Return the unit of the node or machine in a directory, or of a .properties file. Raises ClientError if a node would not start."""
+    """Return the unit of the node or machine in a directory, or of a .properties file.
+
+    Raises ClientError if a node would not start.
+    """
     if not service_manager.HAS_SYSTEMD:
-        raise ClientError("a unit for systemd needs Linux: run this command on the machine of the node")
+        raise ClientError(
+            "a unit for systemd needs Linux: run this command on the machine of the node"
+        )
     if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_-]{0,30}", user):
-        raise InvalidArgument(f"--user {user!r} is not the name of a user: it has at most 31 letters, digits, _ and -")
+        raise InvalidArgument(
+            f"--user {user!r} is not the name of a user: it has at most 31 letters, digits, _ and -"
+        )
     config = _config_at(Path(os.path.abspath(place)))
     home = config.parent
     machine = machine_to_run(home) if place.is_dir() else None
-    nodes = [_checked_settings(path, insecure=insecure) for path in (checked_configs(home) if machine else [config])]
+    nodes = [
+        _checked_settings(path, insecure=insecure)
+        for path in (checked_configs(home) if machine else [config])
+    ]
     settings = nodes[0]
     name = f"machine {machine}" if machine else f"node {settings.node_id}"
-    logs = [Path(os.path.normpath(home / path)) for node in nodes for path in (*node.log_dirs, node.metadata_directory)]
+    logs = [
+        Path(os.path.normpath(home / path))
+        for node in nodes
+        for path in (*node.log_dirs, node.metadata_directory)
+    ]
     directories = list(dict.fromkeys([home, *logs]))
     builds = [os.path.abspath(compiled.home())] if os.environ.get(compiled.VARIABLE) else []
     for path in map(str, (python, config, *directories, *builds)):
         if re.search(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]", path):
-            raise ClientError(f"systemd can't use the path {path!r}: it has a control character, or is not UTF-8")
-    arguments = [python, "-P", "-m", "raftlog_cli", "start", "-c", str(home if machine else config), *(["--insecure"] if insecure else [])]
-    if re.search(r"""["'\\$]""", python):  # systemd refuses or changes these in the name of a program, but not in its arguments.
+            raise ClientError(
+                f"systemd can't use the path {path!r}: it has a control character, or is not UTF-8"
+            )
+    arguments = [
+        python,
+        "-P",
+        "-m",
+        "raftlog_cli",
+        "start",
+        "-c",
+        str(home if machine else config),
+        *(["--insecure"] if insecure else []),
+    ]
+    # systemd refuses or changes these in the name of a program, but not in its arguments.
+    if re.search(r"""["'\\$]""", python):
         arguments = ["/bin/sh", "-c", 'exec "$@"', "sh", *arguments]
     return UNIT.format(
         title=name[0].upper() + name[1:],
         name=name.replace("%", "%%"),
-        create_user=shell_command("useradd", "--system", "--user-group", "--shell", "/usr/sbin/nologin", user),
-        give_files=shell_command("chown", "-R", f"{user}:", *dict.fromkeys(_own_directories(config, settings, logs))),
+        create_user=shell_command(
+            "useradd", "--system", "--user-group", "--shell", "/usr/sbin/nologin", user
+        ),
+        give_files=shell_command(
+            "chown", "-R", f"{user}:", *dict.fromkeys(_own_directories(config, settings, logs))
+        ),
         mounts=_words(map(str, directories)),
         user=user,
-        directory=str(home).replace("%", "%%") + ("/" if str(home).endswith((" ", "\\")) else ""),  # This setting knows no quotes.
-        variables="".join("Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n" for path in builds) + _keys_of_archive(nodes, home),
+        # This setting knows no quotes.
+        directory=str(home).replace("%", "%%") + ("/" if str(home).endswith((" ", "\\")) else ""),
+        variables="".join(
+            "Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n" for path in builds
+        )
+        + _keys_of_archive(nodes, home),
         command=_words(argument.replace("$", "$$") for argument in arguments),
         final_status=EXIT_USAGE,
         stop_s=STOP_TIMEOUT_S,
@@ -103,8 +142,12 @@ def _keys_of_archive(nodes: Iterable[Settings], home: Path) -> str:
     """Return the lines that give the nodes the variables for their archive, if they need any."""
     if all(node.archive_s3_credentials != ENVIRONMENT for node in nodes):
         return ""
-    path = re.sub(r"([*?\[\\])", r"\\\1", str(home / KEYS_FILE)).replace("%", "%%")  # This setting takes a pattern, and knows no quotes.
-    return f"# Write {' and '.join(f'{name}=VALUE' for name in KEY_VARIABLES)} into this file, a line each, with mode 0600.\nEnvironmentFile={path}\n"
+    # This setting takes a pattern, and knows no quotes.
+    path = re.sub(r"([*?\[\\])", r"\\\1", str(home / KEYS_FILE)).replace("%", "%%")
+    return (
+        f"# Write {' and '.join(f'{name}=VALUE' for name in KEY_VARIABLES)} into this file, "
+        f"a line each, with mode 0600.\nEnvironmentFile={path}\n"
+    )
 
 
 def _checked_settings(config: Path, *, insecure: bool) -> Settings:
@@ -113,18 +156,38 @@ def _checked_settings(config: Path, *, insecure: bool) -> Settings:
         settings = load(overrides=corrected_settings(config))
     except ConfigError as error:
         raise ClientError(f"{config}: {error}") from None
-    if not (insecure or settings.allow_insecure_listeners) and (exposed := exposed_addresses(settings)):
-        raise InvalidArgument(f"everybody who can reach {' and '.join(exposed)} would have access, so the node starts only with --insecure")
+    if not (insecure or settings.allow_insecure_listeners) and (
+        exposed := exposed_addresses(settings)
+    ):
+        raise InvalidArgument(
+            f"everybody who can reach {' and '.join(exposed)} would have access, "
+            "so the node starts only with --insecure"
+        )
     return settings
 
 
 def _own_directories(config: Path, settings: Settings, logs: list[Path]) -> list[Path]:
-    """Return the directories that the node's user must own. That of the settings may be /etc, so it counts only if it was prepared for the node."""
+    """Return the directories that the node's user must own.
+
+    That of the settings may be /etc, so it counts only if it was prepared for the node.
+    """
     home, prepared = config.parent, prepared_directory(config)
-    if config.name != CONFIG_FILE or prepared is None or (prepared != home and not home.name.startswith("node-")):
+    if (
+        config.name != CONFIG_FILE
+        or prepared is None
+        or (prepared != home and not home.name.startswith("node-"))
+    ):
         return logs
-    is_shared = prepared != home and Path(settings.ssl_truststore_location or "").parent == prepared / FOLDER  # By the nodes of `raftlog up`.
-    return [home, *(path for path in logs if not path.is_relative_to(home)), *([prepared / FOLDER] if is_shared else [])]
+    # By the nodes of `raftlog up`.
+    is_shared = (
+        prepared != home
+        and Path(settings.ssl_truststore_location or "").parent == prepared / FOLDER
+    )
+    return [
+        home,
+        *(path for path in logs if not path.is_relative_to(home)),
+        *([prepared / FOLDER] if is_shared else []),
+    ]
 
 
 def _config_at(place: Path) -> Path:
@@ -133,11 +196,20 @@ def _config_at(place: Path) -> Path:
     if (place / CONFIG_FILE).is_file():
         return place / CONFIG_FILE
     if numbers := prepared_nodes(place):
-        raise InvalidArgument(f"{place} has a whole cluster, and a unit runs one node: name {config_of(place, numbers[0]).parent}")
-    raise ClientError(f"{place} has no {CONFIG_FILE}: prepare the node with `raftlog quorum init` or `raftlog cluster add`")
+        raise InvalidArgument(
+            f"{place} has a whole cluster, and a unit runs one node: "
+            f"name {config_of(place, numbers[0]).parent}"
+        )
+    raise ClientError(
+        f"{place} has no {CONFIG_FILE}: prepare the node with `raftlog quorum init` or "
+        "`raftlog cluster add`"
+    )
 
 
 def _words(words: Iterable[str]) -> str:
     """Return a value from which systemd reads exactly these words."""
-    quoted = (word if re.fullmatch(r"[\w/.=-]+", word) else '"' + re.sub(r'(["\\])', r"\\\1", word) + '"' for word in words)
+    quoted = (
+        word if re.fullmatch(r"[\w/.=-]+", word) else '"' + re.sub(r'(["\\])', r"\\\1", word) + '"'
+        for word in words
+    )
     return " ".join(quoted).replace("%", "%%")

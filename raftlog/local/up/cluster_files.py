@@ -1,4 +1,7 @@
-"""Writes and checks the files of all nodes of a cluster on this machine. Start with `prepare_cluster`, which has the order of the steps."""
+"""Writes and checks the files of all nodes of a cluster on this machine.
+
+Start with `prepare_cluster`, which has the order of the steps.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,8 @@ class ClusterFiles(NamedTuple):
     """A cluster that can be started."""
 
     addresses: dict[int, tuple[str, int]]  # The host and port for clients, by node.
-    metrics: tuple[str, ...]  # The address for Prometheus of each node. It is empty if the node serves no metrics.
+    # The address for Prometheus of each node. It is empty if the node serves no metrics.
+    metrics: tuple[str, ...]
     prometheus_config: Path
     protection: Protection | None
     is_new: bool
@@ -66,26 +70,45 @@ class ClusterFiles(NamedTuple):
 
 
 def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> ClusterFiles:
-    """Create the cluster, or check and update the one that is there. The caller holds the lock of the directory. Raises ClientError."""
+    """Create the cluster, or check and update the one that is there.
+
+    The caller holds the lock of the directory. Raises ClientError.
+    """
     directory, nodes, base_port = options.directory, options.nodes, options.base_port
-    for place in (directory, *(config_of(directory, number).parent for number in prepared_nodes(directory))):
+    for place in (
+        directory,
+        *(config_of(directory, number).parent for number in prepared_nodes(directory)),
+    ):
         check_not_machine(place)
     first_start = FirstStart(directory)
     first_start.clean_up()
     correct_paths(directory, warn=warn)
     found = prepared_nodes(directory)
     if found:
-        check_existing(directory, found, nodes=nodes, host=options.host, advertise=options.advertise)
+        check_existing(
+            directory, found, nodes=nodes, host=options.host, advertise=options.advertise
+        )
     else:
         check_not_all_vanished(directory)
-    archive = choose_archive(options.archive, options.settings, home=directory, configs=[config_of(directory, number) for number in found])
+    archive = choose_archive(
+        options.archive,
+        options.settings,
+        home=directory,
+        configs=[config_of(directory, number) for number in found],
+    )
     if not found:
         first_start.begin()
     protection = protect(directory, is_new=not found, secure=options.secure)
-    former = read_last_start(directory) or (describe(directory, found, base_port_of(directory, found, expected=base_port)) if found else None)
+    former = read_last_start(directory) or (
+        describe(directory, found, base_port_of(directory, found, expected=base_port))
+        if found
+        else None
+    )
     numbers = list(range(1, (nodes or NODES_DEFAULT) + 1))
     if found:
-        numbers = recover_nodes(directory, found, count=nodes or 0, replaced=options.replaced, protection=protection)
+        numbers = recover_nodes(
+            directory, found, count=nodes or 0, replaced=options.replaced, protection=protection
+        )
     prepare(directory, numbers, base_port, options.place, protection)
     if nodes is not None and nodes > len(numbers):
         check_ports(directory, numbers)  # Before anything is added.
@@ -93,7 +116,9 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     archive.write([config_of(directory, number) for number in numbers])
     if options.durable:
         make_durable(directory, numbers)
-    present = describe(directory, numbers, base_port or (BASE_PORT_DEFAULT if former is None else former.base_port))
+    present = describe(
+        directory, numbers, base_port or (BASE_PORT_DEFAULT if former is None else former.base_port)
+    )
     present = with_service_ports(present, former or present, options)
     console_port = present.console_port or CONSOLE_PORT_DEFAULT
     registry_port = present.registry_port or REGISTRY_PORT_DEFAULT
@@ -117,7 +142,10 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
 
 
 def with_service_ports(present: LastStart, former: LastStart, options: UpOptions) -> LastStart:
-    """Add the ports of the console and the registry. Like the base port, each stays until changed."""
+    """Add the ports of the console and the registry.
+
+    Like the base port, each stays until changed.
+    """
     return replace(
         present,
         console_port=options.console_port or former.console_port,
@@ -125,27 +153,56 @@ def with_service_ports(present: LastStart, former: LastStart, options: UpOptions
     )
 
 
-def check_existing(directory: Path, found: Sequence[int], *, nodes: int | None, host: str | None, advertise: str | None) -> None:
+def check_existing(
+    directory: Path,
+    found: Sequence[int],
+    *,
+    nodes: int | None,
+    host: str | None,
+    advertise: str | None,
+) -> None:
     """Raise InvalidArgument if options do not fit the cluster that is there."""
     if nodes is not None and nodes < len(found):
         command = shell_command("raftlog", "cluster", "decommission", found[-1])
-        instead = f"to remove one, run `{command}`, stop the cluster, and delete {directory}/node-{found[-1]}"
-        raise InvalidArgument(f"the cluster in {directory} has {counted(len(found), 'node')}, not {nodes}; {instead}")
-    is_other_host = host is not None and host != listeners_of(config_of(directory, found[0]))[0].host
-    if is_other_host or (advertise is not None and advertise != client_address(directory, found[0])[0]):
-        raise InvalidArgument(f"--host and --advertise are for new clusters; change the listeners in {directory}/node-*/{CONFIG_FILE}")
+        instead = (
+            f"to remove one, run `{command}`, stop the cluster, "
+            f"and delete {directory}/node-{found[-1]}"
+        )
+        raise InvalidArgument(
+            f"the cluster in {directory} has {counted(len(found), 'node')}, not {nodes}; {instead}"
+        )
+    is_other_host = (
+        host is not None and host != listeners_of(config_of(directory, found[0]))[0].host
+    )
+    if is_other_host or (
+        advertise is not None and advertise != client_address(directory, found[0])[0]
+    ):
+        raise InvalidArgument(
+            "--host and --advertise are for new clusters; "
+            f"change the listeners in {directory}/node-*/{CONFIG_FILE}"
+        )
 
 
 def describe(directory: Path, numbers: Sequence[int], base_port: int) -> LastStart:
     """The addresses of the nodes, from their files. Raises ClientError."""
     addresses = {number: client_address(directory, number) for number in numbers}
-    metrics = [metrics_address(read_properties(config_of(directory, number)), host) for number, (host, _) in addresses.items()]
+    metrics = [
+        metrics_address(read_properties(config_of(directory, number)), host)
+        for number, (host, _) in addresses.items()
+    ]
     clients = [f"{host}:{port}" for host, port in addresses.values()]
-    return LastStart(nodes=tuple(numbers), base_port=base_port, clients=tuple(clients), metrics=tuple(metrics))
+    return LastStart(
+        nodes=tuple(numbers), base_port=base_port, clients=tuple(clients), metrics=tuple(metrics)
+    )
 
 
-def write_files_of_clients(directory: Path, present: LastStart, former: LastStart, protection: Protection | None) -> Path:
-    """Tell clients and Prometheus the addresses of the nodes. Returns the configuration of Prometheus. Raises ClientError."""
+def write_files_of_clients(
+    directory: Path, present: LastStart, former: LastStart, protection: Protection | None
+) -> Path:
+    """Tell clients and Prometheus the addresses of the nodes.
+
+    Returns the configuration of Prometheus. Raises ClientError.
+    """
     scraped, before = list(filter(None, present.metrics)), list(filter(None, former.metrics))
     if protection is None:
         return write_prometheus_files(directory, scraped, former=before)
@@ -154,35 +211,69 @@ def write_files_of_clients(directory: Path, present: LastStart, former: LastStar
 
 
 def protect(directory: Path, *, is_new: bool, secure: bool) -> Protection | None:
-    """Return the certificates and users of a cluster, None if it needs none. Raises InvalidArgument for a cluster that was created without."""
+    """Return the certificates and users of a cluster, None if it needs none.
+
+    Raises InvalidArgument for a cluster that was created without.
+    """
     folder = directory / FOLDER
     if not folder.exists() and not secure:
         return None
     if not folder.exists() and not is_new:
-        raise InvalidArgument(f"the cluster in {directory} was created without --secure; create a new one with another --dir")
+        raise InvalidArgument(
+            f"the cluster in {directory} was created without --secure; "
+            "create a new one with another --dir"
+        )
     return Protection(folder)
 
 
-def prepare(directory: Path, numbers: list[int], base_port: int | None, place: Place, protection: Protection | None) -> None:
-    """Write the files of a new cluster. In those of an existing one, only the ports may change. Raises ClientError."""
+def prepare(
+    directory: Path,
+    numbers: list[int],
+    base_port: int | None,
+    place: Place,
+    protection: Protection | None,
+) -> None:
+    """Write the files of a new cluster.
+
+    In those of an existing one, only the ports may change. Raises ClientError.
+    """
     if prepared_nodes(directory):
         if base_port is not None:
             move_ports(directory, numbers, base_port)
         return
-    known = set(filter(None, (found_cluster_id(directory / f"node-{number}" / DATA_DIRECTORY) for number in numbers)))
+    known = set(
+        filter(
+            None,
+            (found_cluster_id(directory / f"node-{number}" / DATA_DIRECTORY) for number in numbers),
+        )
+    )
     if len(known) > 1:
-        raise ClientError(f"wrong cluster id: the nodes in {directory} belong to different clusters: {', '.join(sorted(known))}")
+        raise ClientError(
+            f"wrong cluster id: the nodes in {directory} belong to different clusters: "
+            f"{', '.join(sorted(known))}"
+        )
     cluster_id = known.pop() if known else new_kafka_id()
     first = base_port if base_port is not None else BASE_PORT_DEFAULT
     if first + PORTS_PER_NODE * len(numbers) - 1 > PORT_MAX:
-        raise InvalidArgument(f"--base-port {first} is too high for {PORTS_PER_NODE * len(numbers)} ports")
-    voters = ",".join(f"{number}@{HOST}:{port}" for port, number in enumerate(numbers, first + len(numbers)))
+        raise InvalidArgument(
+            f"--base-port {first} is too high for {PORTS_PER_NODE * len(numbers)} ports"
+        )
+    voters = ",".join(
+        f"{number}@{HOST}:{port}" for port, number in enumerate(numbers, first + len(numbers))
+    )
     name = "PLAINTEXT" if protection is None else LISTENER
     for port, number in enumerate(numbers, first):
         path = config_of(directory, number)
         data, certificate = path.with_name(DATA_DIRECTORY), path.with_name(CERTIFICATE_FILE)
         pairs = cluster_settings(len(numbers))
-        pairs |= node_settings(node_id=number, voters=voters, listener=f"{place.host}:{port}", data=data, more={}, listener_name=name)
+        pairs |= node_settings(
+            node_id=number,
+            voters=voters,
+            listener=f"{place.host}:{port}",
+            data=data,
+            more={},
+            listener_name=name,
+        )
         pairs["metrics.listener"] = f"{place.host}:{port + 2 * len(numbers)}"
         if place.advertised != place.host:
             pairs["advertised.listeners"] = f"{name}://{place.advertised}:{port}"
@@ -193,26 +284,39 @@ def prepare(directory: Path, numbers: list[int], base_port: int | None, place: P
             protection.write_first_users(data)
         elif place.host != HOST:
             pairs["allow.insecure.listeners"] = "true"
-        heading = f"Node {number} of a cluster of {len(numbers)}, created by `raftlog up`. Stop the cluster before you edit this."
+        heading = (
+            f"Node {number} of a cluster of {len(numbers)}, created by `raftlog up`. "
+            "Stop the cluster before you edit this."
+        )
         write_properties(path, pairs, heading=heading)
 
 
 def make_durable(directory: Path, numbers: Sequence[int]) -> None:
-    """Let the nodes acknowledge records only when they are on disk. Raises ClientError, also if a file asks for something else."""
+    """Let the nodes acknowledge records only when they are on disk.
+
+    Raises ClientError, also if a file asks for something else.
+    """
     paths = [config_of(directory, number) for number in numbers]
     for path in paths:
         if (value := read_properties(path).get(FLUSH, "1")) != "1":
-            raise InvalidArgument(f"--durable means {FLUSH}=1, but {path} has {FLUSH}={value}; remove that line, or leave out the option")
+            raise InvalidArgument(
+                f"--durable means {FLUSH}=1, but {path} has {FLUSH}={value}; remove that line, "
+                "or leave out the option"
+            )
     for path in paths:
         edit_properties(path, {FLUSH: "1"})
 
 
 def check_ports(directory: Path, numbers: list[int]) -> None:
-    """Raise ClientError if another process uses one of the ports, before the nodes fail with this in their logs."""
+    """Raise ClientError if another process uses one of the ports, before the nodes fail with this
+    in their logs.
+    """
     for number in numbers:
         path = config_of(directory, number)
         has_metrics = "metrics.listener" in read_properties(path)
-        for _, host, port in listeners_of(path) + (listeners_of(path, "metrics.listener") if has_metrics else []):
+        for _, host, port in listeners_of(path) + (
+            listeners_of(path, "metrics.listener") if has_metrics else []
+        ):
             check_port(host, port, "--base-port")
 
 
@@ -222,11 +326,18 @@ def check_port(host: str, port: int, option: str) -> None:
         try:
             bind_unshared(probe, host, port)
         except OSError as error:
-            raise ClientError(f"can't listen on {host}:{port} ({reason_of(error)}); choose other ports with {option}") from None
+            raise ClientError(
+                f"can't listen on {host}:{port} ({reason_of(error)}); "
+                f"choose other ports with {option}"
+            ) from None
 
 
 def check_registry(directory: Path, numbers: Sequence[int], port: int) -> None:
     """Raise ClientError if the schema registry could not start, before the nodes do."""
-    if any(str(port) in ports_of(read_properties(config_of(directory, number))) for number in numbers):
-        raise InvalidArgument(f"--registry-port {port} is a port of one of the nodes; choose another one")
+    if any(
+        str(port) in ports_of(read_properties(config_of(directory, number))) for number in numbers
+    ):
+        raise InvalidArgument(
+            f"--registry-port {port} is a port of one of the nodes; choose another one"
+        )
     check_port(HOST, port, "--registry-port")

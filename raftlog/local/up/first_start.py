@@ -1,6 +1,8 @@
-"""Cleans up after a first start of `raftlog up` that failed or was interrupted, so that the next one can have other options.
+"""Cleans up after a first start of `raftlog up` that failed or was interrupted, so that the next
+one can have other options.
 
-A file in the cluster's directory says how far the first start has come. It is removed as soon as the cluster is ready.
+A file in the cluster's directory says how far the first start has come. It is removed as soon as
+the cluster is ready.
 """
 
 from __future__ import annotations
@@ -21,7 +23,8 @@ MARK: Final = ".up.first"
 STAGE: Final = "stage"
 PREPARING: Final = "preparing"
 STARTING: Final = "starting"
-READY_S_MAX: Final = 60.0  # A cluster that runs for longer may be in use, even if this machine can't reach all nodes.
+# A cluster that runs for longer may be in use, even if this machine can't reach all nodes.
+READY_S_MAX: Final = 60.0
 
 
 class FirstStart:
@@ -32,13 +35,20 @@ class FirstStart:
         self._mark = directory / MARK
 
     def clean_up(self) -> None:
-        """Remove what an earlier first start has left, unless it has topics, or its settings were edited since then. Raises ClientError."""
+        """Remove what an earlier first start has left, unless it has topics, or its settings were
+        edited since then.
+
+        Raises ClientError.
+        """
         try:
             if not self._mark.exists():
                 return
             is_prepared = STARTING in self._mark.read_text(encoding="utf-8")
             prepared_ns = self._mark.stat().st_mtime_ns
-            is_edited = any(path.stat().st_mtime_ns > prepared_ns for path in self._directory.glob(f"node-*/{CONFIG_FILE}"))
+            is_edited = any(
+                path.stat().st_mtime_ns > prepared_ns
+                for path in self._directory.glob(f"node-*/{CONFIG_FILE}")
+            )
             if not (is_prepared and is_edited) and not self._has_topics():
                 for path in filter(Path.exists, (*self._nodes(), self._directory / FOLDER)):
                     shutil.rmtree(path)
@@ -63,8 +73,17 @@ class FirstStart:
         self._mark.unlink(missing_ok=True)
 
     def _nodes(self) -> list[Path]:
-        return [path for path in self._directory.glob("node-*") if path.name.removeprefix("node-").isdigit()]
+        return [
+            path
+            for path in self._directory.glob("node-*")
+            if path.name.removeprefix("node-").isdigit()
+        ]
 
     def _has_topics(self) -> bool:
-        logs = (log for node in self._nodes() for log in (node / DATA_DIRECTORY).glob("*-*") if log.is_dir())
+        logs = (
+            log
+            for node in self._nodes()
+            for log in (node / DATA_DIRECTORY).glob("*-*")
+            if log.is_dir()
+        )
         return any(log.name.rpartition("-")[0] != METADATA_TOPIC for log in logs)

@@ -1,7 +1,8 @@
 """`up.json` in the directory of a cluster: what `raftlog up` has started there the last time.
 
-With it, the next start notices a node that has vanished, and tells its own addresses from those that a person wrote.
-It also keeps the ports that were chosen for the console and the schema registry.
+With it, the next start notices a node that has vanished, and tells its own addresses from those
+that a person wrote. It also keeps the ports that were chosen for the console and the schema
+registry.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ FILE: Final = "up.json"
 
 
 class LastStart(msgspec.Struct, frozen=True, kw_only=True):
-    """`clients` and `metrics` are the addresses that were written to the files for clients and for Prometheus."""
+    """`clients` and `metrics` are the addresses that were written to the files for clients and for
+    Prometheus.
+    """
 
     version: int = 1
     nodes: tuple[int, ...]
@@ -30,7 +33,10 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_last_start(directory: Path) -> LastStart | None:
-    """Return None for a new cluster, and for one that only earlier versions have started. Raises ClientError."""
+    """Return None for a new cluster, and for one that only earlier versions have started.
+
+    Raises ClientError.
+    """
     path = directory / FILE
     try:
         return msgspec.json.decode(path.read_bytes(), type=LastStart)
@@ -39,7 +45,9 @@ def read_last_start(directory: Path) -> LastStart | None:
     except OSError as error:
         raise file_error(path, error) from None
     except (msgspec.DecodeError, RecursionError) as error:
-        raise ClientError(f"{path} is damaged ({error}); if all nodes are in {directory}, delete it") from None
+        raise ClientError(
+            f"{path} is damaged ({error}); if all nodes are in {directory}, delete it"
+        ) from None
 
 
 def write_last_start(directory: Path, start: LastStart) -> None:

@@ -32,7 +32,10 @@ class LastUploads:
         """Return what to tell the user, or None if the archive has everything, or if there is none."""
         lacking = {number: self._lacks(number) for number in self._settings}
         if REFUSED in lacking.values():  # Then `raftlog cluster archive` can't work.
-            return "the archive refuses this cluster, so a restore lacks its new records. They are only on the disks: keep this directory"
+            return (
+                "the archive refuses this cluster, so a restore lacks its new records. "
+                "They are only on the disks: keep this directory"
+            )
         for number, lacks in lacking.items():
             if lacks:
                 return (

@@ -1,4 +1,6 @@
-"""The process of `raftlog up`: its lock on the cluster's directory, and how other processes find and stop it."""
+"""The process of `raftlog up`: its lock on the cluster's directory, and how other processes find
+and stop it.
+"""
 
 from __future__ import annotations
 
@@ -18,19 +20,26 @@ from raftlog.system.locks import try_lock
 from raftlog.system.signals import ask_to_stop
 
 LOCK_FILE: Final = ".up.lock"  # It has the id of the process.
-RUNNING_FILE: Final = ".up.running"  # It stays if that process is killed, until its nodes are known to have ended.
-RESTORE_FOLDER: Final = ".restore"  # It is there while `raftlog restore` has not written everything.
+# It stays if that process is killed, until its nodes are known to have ended.
+RUNNING_FILE: Final = ".up.running"
+# It is there while `raftlog restore` has not written everything.
+RESTORE_FOLDER: Final = ".restore"
 LOCKS_OF_NODES: Final = "node-*/*/.lock"
-SERVICES_FILE: Final = ".services.json"  # The addresses of the console and the registry while they run.
+# The addresses of the console and the registry while they run.
+SERVICES_FILE: Final = ".services.json"
 LOG_OF_UP: Final = "up.log"  # With --detach.
 POLL_S: Final = 0.05
-LOCK_PAUSES_S: Final = (0.001, 0.004, 0.015)  # The pauses between tries. `status` and `down` hold a free lock for a moment.
+# The pauses between tries. `status` and `down` hold a free lock for a moment.
+LOCK_PAUSES_S: Final = (0.001, 0.004, 0.015)
 WAIT_S_MAX: Final = STOP_TIMEOUT_S + 10.0  # By then, `up` has killed the nodes that did not stop.
 
 
 @contextlib.contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Lock the directory, and wait for the nodes of an `up` that was killed. Raises ClientError if another `raftlog up` uses it."""
+    """Lock the directory, and wait for the nodes of an `up` that was killed.
+
+    Raises ClientError if another `raftlog up` uses it.
+    """
     try:
         directory.mkdir(parents=True, exist_ok=True)
         file = open(directory / LOCK_FILE, "a+", encoding="ascii")  # noqa: SIM115 - open until the end of `up`
@@ -38,7 +47,10 @@ def locked(directory: Path) -> Iterator[None]:
         raise file_error(directory, error) from None
     with file:
         if not _take_lock(file.fileno()):
-            raise ClientError(f"{directory} is in use by another `raftlog up` (process {_last_process(directory) or 'unknown'})")
+            raise ClientError(
+                f"{directory} is in use by another `raftlog up` (process "
+                f"{_last_process(directory) or 'unknown'})"
+            )
         file.truncate(0)
         file.write(str(os.getpid()))
         file.flush()
@@ -57,7 +69,9 @@ def process_of(directory: Path) -> int | None:
 
 
 def stop_cluster(directory: Path, *, status: Status | None = None) -> int | None:
-    """Stop the process that runs the cluster in a directory, and wait for its end. Return its id, or None if none runs. Raises ClientError.
+    """Stop the process that runs the cluster in a directory, and wait for its end.
+
+    Return its id, or None if none runs. Raises ClientError.
 
     If that process was killed, its nodes stop by themselves, and this waits for them.
     """
@@ -86,13 +100,19 @@ def _stop(directory: Path, process: int, status: Status) -> None:
 
 
 def _wait_for_nodes(directory: Path, status: Status) -> bool:
-    """If `up` was killed, wait until its nodes have released their ports and data. Return False if none was running. Raises ClientError."""
+    """If `up` was killed, wait until its nodes have released their ports and data.
+
+    Return False if none was running. Raises ClientError.
+    """
     if not (directory / RUNNING_FILE).exists():
         return False
     deadline_s, has_waited = time.monotonic() + WAIT_S_MAX, False
     while held := next(filter(_is_locked, directory.glob(LOCKS_OF_NODES)), None):
         if time.monotonic() > deadline_s:
-            raise ClientError(f"`raftlog up` was killed, and a node still uses {held.parent} after {WAIT_S_MAX:.0f} s: stop its process")
+            raise ClientError(
+                f"`raftlog up` was killed, and a node still uses {held.parent} after "
+                f"{WAIT_S_MAX:.0f} s: stop its process"
+            )
         has_waited = True
         status.show("waiting for the nodes to stop …")
         time.sleep(POLL_S)
@@ -102,7 +122,10 @@ def _wait_for_nodes(directory: Path, status: Status) -> bool:
 
 
 def write_services(directory: Path, services: Mapping[str, str]) -> None:
-    """Keep the addresses for `raftlog status`. The console's address may have a key, so only the owner can read them."""
+    """Keep the addresses for `raftlog status`.
+
+    The console's address may have a key, so only the owner can read them.
+    """
     with contextlib.suppress(ClientError):  # They were printed, too.
         replace_file(directory / SERVICES_FILE, json.dumps(services))
 
@@ -118,7 +141,8 @@ def services_of(directory: Path) -> dict[str, str]:
 
 def _is_locked(path: Path) -> bool:
     try:
-        with open(path, "r+b" if os.access(path, os.W_OK) else "rb") as file:  # NFS locks only files that are open for writing.
+        # NFS locks only files that are open for writing.
+        with open(path, "r+b" if os.access(path, os.W_OK) else "rb") as file:
             return not _take_lock(file.fileno())
     except OSError:
         return False

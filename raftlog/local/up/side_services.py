@@ -1,4 +1,6 @@
-"""What runs beside the nodes of `raftlog up` once the cluster is ready: the console, the schema registry, and the moves to new nodes."""
+"""What runs beside the nodes of `raftlog up` once the cluster is ready: the console, the schema
+registry, and the moves to new nodes.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,14 @@ REGISTRY: Final = "schema registry"
 
 
 class SideServices:
-    def __init__(self, directory: Path, *, console_port: int | None, registry_port: int | None, has_new_nodes: bool) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        console_port: int | None,
+        registry_port: int | None,
+        has_new_nodes: bool,
+    ) -> None:
         """`directory` is the cluster's directory. A service whose port is None does not run."""
         self._directory = directory
         self._console_port = console_port
@@ -35,14 +44,21 @@ class SideServices:
         self._spreading: Spreading | None = None
 
     def start(self, servers: str, config: Path | None) -> dict[str, str]:
-        """Start all. Returns the address of each service, or why it does not run. `config` has client properties for a login."""
+        """Start all.
+
+        Returns the address of each service, or why it does not run. `config` has client properties
+        for a login.
+        """
         found = {}
         registry = None
         if self._registry_port is not None:
             try:
-                self._registry = EmbeddedRegistry(Session(servers, config=config), port=self._registry_port)
+                self._registry = EmbeddedRegistry(
+                    Session(servers, config=config), port=self._registry_port
+                )
                 url = found[REGISTRY] = self._registry.url
-                registry = url if config is None else LOCAL  # For a protected cluster, the console starts its own registry with the login.
+                # For a protected cluster, the console starts its own registry with the login.
+                registry = url if config is None else LOCAL
             except (ClientError, RaftlogError) as error:
                 found[REGISTRY] = f"could not start: {error}"
         if self._console_port is not None:
@@ -50,7 +66,9 @@ class SideServices:
 
             try:
                 require("it", extra="console")
-                self._console = open_lazily(servers, port=self._console_port, config=config, registry=registry)
+                self._console = open_lazily(
+                    servers, port=self._console_port, config=config, registry=registry
+                )
             except ConfigError as error:
                 found[CONSOLE] = f"could not start: {error}"
             if self._console is not None:

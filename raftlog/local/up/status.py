@@ -47,15 +47,34 @@ class ClusterStatus:
 
 
 def cluster_status(directory: Path) -> ClusterStatus:
-    """Read the files of the cluster in a directory, and ask its nodes if it is running. Raises ClientError."""
+    """Read the files of the cluster in a directory, and ask its nodes if it is running.
+
+    Raises ClientError.
+    """
     process = process_of(directory)
-    addresses = {number: "{}:{}".format(*client_address(directory, number)) for number in prepared_nodes(directory)}
+    addresses = {
+        number: "{}:{}".format(*client_address(directory, number))
+        for number in prepared_nodes(directory)
+    }
     servers = ",".join(addresses.values())
     view = None if process is None or not addresses else _view_of(directory, addresses)
     nodes = tuple(_node_status(number, address, view) for number, address in addresses.items())
-    state = STOPPED if process is None else READY if nodes and all(node.state == READY for node in nodes) else STARTING
+    state = (
+        STOPPED
+        if process is None
+        else READY
+        if nodes and all(node.state == READY for node in nodes)
+        else STARTING
+    )
     services = {} if process is None else services_of(directory)
-    return ClusterStatus(state=state, process=process, bootstrap_servers=servers, services=services, nodes=nodes, view=view)
+    return ClusterStatus(
+        state=state,
+        process=process,
+        bootstrap_servers=servers,
+        services=services,
+        nodes=nodes,
+        view=view,
+    )
 
 
 def _view_of(directory: Path, addresses: Mapping[int, str]) -> ClusterView | None:
@@ -63,15 +82,37 @@ def _view_of(directory: Path, addresses: Mapping[int, str]) -> ClusterView | Non
     login = directory / FOLDER / f"{ADMIN}.properties"
     config = login if login.exists() else None
     try:
-        with Brokers(Session(",".join(addresses.values()), timeout_s=REQUEST_TIMEOUT_S, config=config)) as brokers:
+        with Brokers(
+            Session(",".join(addresses.values()), timeout_s=REQUEST_TIMEOUT_S, config=config)
+        ) as brokers:
             view = replace(look(brokers)[0], archive_warning=ArchiveWatch().warning(brokers))
     except ClientError:
         return None
-    return replace(view, brokers=frozenset(node for node in view.brokers if node not in addresses or answers(addresses[node], config)))
+    return replace(
+        view,
+        brokers=frozenset(
+            node
+            for node in view.brokers
+            if node not in addresses or answers(addresses[node], config)
+        ),
+    )
 
 
 def _node_status(number: int, address: str, view: ClusterView | None) -> NodeStatus:
     if view is None:
-        return NodeStatus(node=number, address=address, state=STOPPED, quorum="-", leads=0, in_sync=0)
-    state, leads, in_sync = READY if number in view.brokers else STARTING, view.leads.get(number, 0), view.in_sync.get(number, 0)
-    return NodeStatus(node=number, address=address, state=state, quorum=view.role_of(number), leads=leads, in_sync=in_sync)
+        return NodeStatus(
+            node=number, address=address, state=STOPPED, quorum="-", leads=0, in_sync=0
+        )
+    state, leads, in_sync = (
+        READY if number in view.brokers else STARTING,
+        view.leads.get(number, 0),
+        view.in_sync.get(number, 0),
+    )
+    return NodeStatus(
+        node=number,
+        address=address,
+        state=state,
+        quorum=view.role_of(number),
+        leads=leads,
+        in_sync=in_sync,
+    )

@@ -21,7 +21,8 @@ RESTART_PAUSE_S_MAX: Final = 10.0
 CRASHES_IN_A_ROW_MAX: Final = 5
 HEALTHY_AFTER_S: Final = 20.0  # After this time, earlier crashes of a node no longer count.
 LOG_TAIL_BYTES: Final = 4096
-# The exit statuses of a node that was asked to stop, for example by `kill`. It has the last two if it was still loading.
+# The exit statuses of a node that was asked to stop, for example by `kill`. It has the last two if
+# it was still loading.
 STOPPED: Final = (0, 128 + signal.SIGINT, -signal.SIGTERM)
 
 
@@ -59,12 +60,18 @@ class NodeProcess:
 
     @property
     def pid(self) -> int | None:
-        return self.process.pid if self.process is not None and self.state is NodeState.RUNNING else None
+        return (
+            self.process.pid
+            if self.process is not None and self.state is NodeState.RUNNING
+            else None
+        )
 
     def start(self, *, now_s: float) -> None:
         """Start the process, its output appended to its log file."""
         command = raftlog_command(*self.arguments, python=self.python)
-        self.process = start_process(command, self.log_path, variables={LOCAL_CLUSTER_VARIABLE: "1"})
+        self.process = start_process(
+            command, self.log_path, variables={LOCAL_CLUSTER_VARIABLE: "1"}
+        )
         self.state = NodeState.RUNNING
         self.started_s = now_s
 
@@ -76,7 +83,9 @@ class NodeProcess:
                 lines = log.read().decode(errors="replace").split("\n")
         except OSError:
             return ""
-        return next((line.strip().removeprefix("raftlog: ") for line in reversed(lines) if line.strip()), "")
+        return next(
+            (line.strip().removeprefix("raftlog: ") for line in reversed(lines) if line.strip()), ""
+        )
 
 
 @dataclass(slots=True)
@@ -95,7 +104,11 @@ class Supervisor:
         happened: list[Event] = []
         now_s = self.clock()
         for node in self.nodes:
-            if node.state is NodeState.RUNNING and node.process is not None and (code := node.process.poll()) is not None:
+            if (
+                node.state is NodeState.RUNNING
+                and node.process is not None
+                and (code := node.process.poll()) is not None
+            ):
                 happened.append(self._died(node, code, now_s=now_s))
             elif node.state is NodeState.WAITING and now_s >= node.restart_s:
                 node.start(now_s=now_s)
@@ -106,28 +119,71 @@ class Supervisor:
     def _died(self, node: NodeProcess, code: int, *, now_s: float) -> Event:
         if code in STOPPED:
             node.state, node.restart_s = NodeState.WAITING, now_s + RESTART_PAUSE_S_FIRST
-            return Event("died", node.node_id, f"node {node.node_id} was stopped by a signal", is_from_outside=True)
-        node.crashes_in_a_row = 1 if now_s - node.started_s >= HEALTHY_AFTER_S else node.crashes_in_a_row + 1
-        cause = f"killed by {signal.Signals(-code).name}" if code < 0 else "killed" if code == KILLED_STATUS else f"exit status {code}"
-        text = f"node {node.node_id} ended ({cause}); last log line: {node.last_log_line() or '(none)'}"
+            return Event(
+                "died",
+                node.node_id,
+                f"node {node.node_id} was stopped by a signal",
+                is_from_outside=True,
+            )
+        node.crashes_in_a_row = (
+            1 if now_s - node.started_s >= HEALTHY_AFTER_S else node.crashes_in_a_row + 1
+        )
+        cause = (
+            f"killed by {signal.Signals(-code).name}"
+            if code < 0
+            else "killed"
+            if code == KILLED_STATUS
+            else f"exit status {code}"
+        )
+        text = (
+            f"node {node.node_id} ended ({cause}); last log line: "
+            f"{node.last_log_line() or '(none)'}"
+        )
         if node.crashes_in_a_row >= CRASHES_IN_A_ROW_MAX:
             node.state = NodeState.GIVEN_UP
-            return Event("given-up", node.node_id, f"{text}; not restarted after {CRASHES_IN_A_ROW_MAX} crashes in a row")
+            return Event(
+                "given-up",
+                node.node_id,
+                f"{text}; not restarted after {CRASHES_IN_A_ROW_MAX} crashes in a row",
+            )
         node.state = NodeState.WAITING
-        node.restart_s = now_s + min(RESTART_PAUSE_S_MAX, RESTART_PAUSE_S_FIRST * 2 ** (node.crashes_in_a_row - 1))
+        node.restart_s = now_s + min(
+            RESTART_PAUSE_S_MAX, RESTART_PAUSE_S_FIRST * 2 ** (node.crashes_in_a_row - 1)
+        )
         return Event("died", node.node_id, text, is_from_outside=code == KILLED_STATUS)
 
     def stop(self, *, impatient: Callable[[], bool] = lambda: False) -> list[Event]:
-        """Stop all nodes. Kill those that do not stop in time, or before `impatient()` is true. Return what happened."""
+        """Stop all nodes.
+
+        Kill those that do not stop in time, or before `impatient()` is true. Return what happened.
+        """
         running = [(node, node.process) for node in self.nodes if is_running(node.process)]
         killed = stop_processes((process for _, process in running), impatient=impatient)
         happened: list[Event] = []
         for node, process in running:
             if process in killed:
-                happened.append(Event("killed", node.node_id, f"node {node.node_id} did not stop in time and was killed"))
+                happened.append(
+                    Event(
+                        "killed",
+                        node.node_id,
+                        f"node {node.node_id} did not stop in time and was killed",
+                    )
+                )
             elif process.returncode == FORCED_STATUS:
-                happened.append(Event("killed", node.node_id, f"node {node.node_id} could not be asked to stop and was killed"))
+                happened.append(
+                    Event(
+                        "killed",
+                        node.node_id,
+                        f"node {node.node_id} could not be asked to stop and was killed",
+                    )
+                )
             elif process.returncode not in STOPPED:
-                happened.append(Event("stopped", node.node_id, f"node {node.node_id} stopped with exit status {process.returncode}"))
+                happened.append(
+                    Event(
+                        "stopped",
+                        node.node_id,
+                        f"node {node.node_id} stopped with exit status {process.returncode}",
+                    )
+                )
             node.state = NodeState.STOPPED
         return happened

@@ -46,7 +46,8 @@ class Ready:
 
     bootstrap_servers: str
     metrics: Sequence[str]
-    services: Mapping[str, str]  # The address of the console and of the schema registry, or why they do not run.
+    # The address of the console and of the schema registry, or why they do not run.
+    services: Mapping[str, str]
     seconds: float  # Since the cluster was opened.
     needs_login: bool
 
@@ -61,7 +62,10 @@ class Observer:
         """Something happened to one node or to all."""
 
     def show(self, view: ClusterView | None) -> None:
-        """Take the state of the cluster, which is None while no broker answers. It is called many times a second."""
+        """Take the state of the cluster, which is None while no broker answers.
+
+        It is called many times a second.
+        """
 
 
 @dataclass
@@ -74,39 +78,70 @@ class Stop:
         self.requests_s.append(time.monotonic())
 
     def is_impatient(self) -> bool:
-        """True if the request was repeated, so that the nodes are killed. `timeout` sends one signal twice: to the process and to its group."""
+        """True if the request was repeated, so that the nodes are killed.
+
+        `timeout` sends one signal twice: to the process and to its group.
+        """
         return len(self.requests_s) > 1 and self.requests_s[-1] - self.requests_s[0] > STOP_AGAIN_S
 
 
 @contextlib.contextmanager
-def open_cluster(options: UpOptions, *, warn: Callable[[str], object] = warnings.warn) -> Iterator[OpenCluster]:
+def open_cluster(
+    options: UpOptions, *, warn: Callable[[str], object] = warnings.warn
+) -> Iterator[OpenCluster]:
     """Lock the directory, and create or update the cluster in it. Raises ClientError."""
     opened_s = time.monotonic()
     with locked(options.directory):
         if (options.directory / RESTORE_FOLDER).exists():
-            raise ClientError(f"the restore into {options.directory} was interrupted: repeat `raftlog restore`, or delete that directory")
+            raise ClientError(
+                f"the restore into {options.directory} was interrupted: repeat `raftlog restore`, "
+                "or delete that directory"
+            )
         files = prepare_cluster(options, warn=warn)
-        nodes = [_node_process(options, number, address) for number, address in files.addresses.items()]
+        nodes = [
+            _node_process(options, number, address) for number, address in files.addresses.items()
+        ]
         yield OpenCluster(options, files, Supervisor(nodes), opened_s)
 
 
 def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> NodeProcess:
     config = config_of(options.directory, number)
     log = config.with_name(LOG_FILE)
-    stored = {} if options.archive is None else of_store(options.settings)  # Other users could read secrets among the arguments.
-    overrides = [part for name, value in options.settings.items() if name not in stored for part in ("--set", f"{name}={value}")]
-    return NodeProcess(number, f"{address[0]}:{address[1]}", ["start", "-c", str(config), "--log-file", str(log), *overrides], log)
+    # Other users could read secrets among the arguments.
+    stored = {} if options.archive is None else of_store(options.settings)
+    overrides = [
+        part
+        for name, value in options.settings.items()
+        if name not in stored
+        for part in ("--set", f"{name}={value}")
+    ]
+    return NodeProcess(
+        number,
+        f"{address[0]}:{address[1]}",
+        ["start", "-c", str(config), "--log-file", str(log), *overrides],
+        log,
+    )
 
 
 def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
-    """Run the nodes, and restart those that crash. Return True after `stop.request()`, or False when all nodes were given up.
+    """Run the nodes, and restart those that crash.
 
-    Raises ClientError if a node fails before the cluster is ready, because a restart would not help. No node is left running.
+    Return True after `stop.request()`, or False when all nodes were given up.
+
+    Raises ClientError if a node fails before the cluster is ready, because a restart would not
+    help. No node is left running.
     """
     options, files, supervisor = cluster.options, cluster.files, cluster.supervisor
-    watch = Watch(files.addresses, config=None if files.protection is None else files.protection.admin_config)
+    watch = Watch(
+        files.addresses, config=None if files.protection is None else files.protection.admin_config
+    )
     has_new_nodes = not files.is_new and options.nodes is not None
-    side_services = SideServices(options.directory, console_port=files.console_port, registry_port=files.registry_port, has_new_nodes=has_new_nodes)
+    side_services = SideServices(
+        options.directory,
+        console_port=files.console_port,
+        registry_port=files.registry_port,
+        has_new_nodes=has_new_nodes,
+    )
     for note in files.notes:
         observer.event("archive", note)
     try:
@@ -127,7 +162,9 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     return was_asked
 
 
-def _supervise(cluster: OpenCluster, watch: Watch, side_services: SideServices, observer: Observer, stop: Stop) -> bool:
+def _supervise(
+    cluster: OpenCluster, watch: Watch, side_services: SideServices, observer: Observer, stop: Stop
+) -> bool:
     is_ready = is_kept = False
     archive_warning = None
     while not stop.requests_s:
@@ -137,18 +174,29 @@ def _supervise(cluster: OpenCluster, watch: Watch, side_services: SideServices, 
                 raise ClientError(event.text)
         seconds, view = time.monotonic() - cluster.opened_s, watch.view
         is_complete = view is not None and view.brokers >= set(watch.addresses)
-        if not is_kept and (is_complete or seconds > READY_S_MAX):  # Before anybody learns that the cluster can be used.
+        # Before anybody learns that the cluster can be used.
+        if not is_kept and (is_complete or seconds > READY_S_MAX):
             is_kept = True
             FirstStart(cluster.options.directory).done()
         if view is not None and view.archive_warning not in (None, archive_warning):
-            archive_warning = view.archive_warning  # Before `ready`, after which a detached command is gone.
+            # Before `ready`, after which a detached command is gone.
+            archive_warning = view.archive_warning
             observer.event("archive", f"warning: {archive_warning}")
         if is_complete and not is_ready:
             is_ready = True
             servers = ",".join(node.address for node in cluster.supervisor.nodes)
-            services, needs_login = side_services.start(servers, watch.config), watch.config is not None
+            services, needs_login = (
+                side_services.start(servers, watch.config),
+                watch.config is not None,
+            )
             observer.ready(
-                Ready(bootstrap_servers=servers, metrics=cluster.files.metrics, services=services, seconds=seconds, needs_login=needs_login)
+                Ready(
+                    bootstrap_servers=servers,
+                    metrics=cluster.files.metrics,
+                    services=services,
+                    seconds=seconds,
+                    needs_login=needs_login,
+                )
             )
         for text in side_services.tick():
             observer.event("rebalance", text)

@@ -28,7 +28,10 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class UpOptions:
-    """What the options of `raftlog up` say. None keeps what an existing cluster has. Raises InvalidArgument, ConfigError."""
+    """What the options of `raftlog up` say.
+
+    None keeps what an existing cluster has. Raises InvalidArgument, ConfigError.
+    """
 
     directory: Path
     nodes: int | None = None
@@ -38,9 +41,11 @@ class UpOptions:
     secure: bool = False
     insecure: bool = False
     durable: bool = False
-    archive: str | None = None  # A directory, or s3://BUCKET/PREFIX. With it, the `archive.s3.…` of `settings` are stored, too.
+    # A directory, or s3://BUCKET/PREFIX. With it, the `archive.s3.…` of `settings` are stored, too.
+    archive: str | None = None
     replaced: Sequence[int] = ()  # The nodes whose data is lost, and which are prepared again.
-    settings: Mapping[str, str] = field(default_factory=dict)  # They override the files of all nodes during this run.
+    # They override the files of all nodes during this run.
+    settings: Mapping[str, str] = field(default_factory=dict)
     console: bool = False  # It counts only for this run, as does `registry`.
     console_port: int | None = None
     registry: bool = False
@@ -50,11 +55,16 @@ class UpOptions:
         object.__setattr__(self, "directory", self.directory.absolute())
         if self.nodes is not None and self.nodes < 1:
             raise InvalidArgument(f"a cluster needs at least one node, not {self.nodes}")
-        if wrong := next((name for name in self.settings if name in OF_ONE_NODE and name not in ALLOWED_FOR_ALL), None):
+        if wrong := next(
+            (name for name in self.settings if name in OF_ONE_NODE and name not in ALLOWED_FOR_ALL),
+            None,
+        ):
             instead = f"see --host, --advertise and --base-port, or the files in {self.directory}"
             raise InvalidArgument(f"--set {wrong} would be the same for all nodes; {instead}")
         if self.durable and self.settings.get(FLUSH, "1") != "1":
-            raise InvalidArgument(f"--durable means {FLUSH}=1, so it excludes --set {FLUSH}={self.settings[FLUSH]}")
+            raise InvalidArgument(
+                f"--durable means {FLUSH}=1, so it excludes --set {FLUSH}={self.settings[FLUSH]}"
+            )
         _check_name(self.place.advertised)
         if self.registry:
             require("--registry", extra="registry")
@@ -68,17 +78,24 @@ def place_of(host: str | None, advertise: str | None, *, is_protected: bool) -> 
     """Raises InvalidArgument if others could reach the cluster and have access."""
     host = host or HOST
     if host not in ("localhost", HOST, "::1") and not is_protected:
-        raise InvalidArgument(f"everybody who reaches this machine would have access with --host {host}; add --secure, or --insecure to allow that")
+        raise InvalidArgument(
+            f"everybody who reaches this machine would have access with --host {host}; "
+            "add --secure, or --insecure to allow that"
+        )
     return Place(host, advertise or (_own_address() if host in ALL_ADDRESSES else host))
 
 
 def _check_name(host: str) -> None:
-    """Raise InvalidArgument if this machine can't resolve the name. The nodes use it, too, so they would wait for each other."""
+    """Raise InvalidArgument if this machine can't resolve the name.
+
+    The nodes use it, too, so they would wait for each other.
+    """
     try:
         socket.getaddrinfo(host, None)
     except OSError:
         raise InvalidArgument(
-            f"this machine can't resolve {host!r}; give a name or address that nodes and clients can use with --advertise"
+            f"this machine can't resolve {host!r}; "
+            "give a name or address that nodes and clients can use with --advertise"
         ) from None
 
 

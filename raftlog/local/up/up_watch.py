@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 REQUEST_TIMEOUT_S: Final = 2.0
 STARTING_PAUSE_S: Final = 0.05
 PAUSE_S: Final = 1.0
-COUNTED_PARTITIONS_MAX: Final = 200  # With more partitions, the message rate is not shown, because it needs all end offsets.
+# With more partitions, the message rate is not shown, because it needs all end offsets.
+COUNTED_PARTITIONS_MAX: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +52,9 @@ class ClusterView:
 class Watch:
     """Keeps `view` up to date until `close`. It is None while no broker answers."""
 
-    def __init__(self, addresses: Mapping[int, tuple[str, int]], *, config: Path | None = None) -> None:
+    def __init__(
+        self, addresses: Mapping[int, tuple[str, int]], *, config: Path | None = None
+    ) -> None:
         """`config` has the client properties for a cluster that needs a login."""
         self.view: ClusterView | None = None
         self.addresses = addresses
@@ -74,15 +77,24 @@ class Watch:
 
         servers = deque(f"{host}:{port}" for host, port in self.addresses.values())
         while not self._stop.is_set():
-            with Brokers(Session(",".join(servers), timeout_s=REQUEST_TIMEOUT_S, config=self.config)) as brokers, contextlib.suppress(ClientError):
+            with (
+                Brokers(
+                    Session(",".join(servers), timeout_s=REQUEST_TIMEOUT_S, config=self.config)
+                ) as brokers,
+                contextlib.suppress(ClientError),
+            ):
                 while not self._stop.is_set():
                     view, metadata = look(brokers)
-                    view = replace(view, brokers=frozenset(filter(self._has_answered, view.brokers)))
+                    view = replace(
+                        view, brokers=frozenset(filter(self._has_answered, view.brokers))
+                    )
                     if view.brokers >= set(self.addresses):
                         view = replace(view, archive_warning=self._archive.warning(brokers))
                         view = self._with_rate(view, brokers, metadata)
                     self.view = view
-                    self._stop.wait(PAUSE_S if self.view.brokers >= set(self.addresses) else STARTING_PAUSE_S)
+                    self._stop.wait(
+                        PAUSE_S if self.view.brokers >= set(self.addresses) else STARTING_PAUSE_S
+                    )
             self.view = None
             servers.rotate(-1)  # The first one may accept connections without answering.
 
@@ -112,7 +124,10 @@ class Watch:
 
 
 def look(brokers: Brokers) -> tuple[ClusterView, Any]:
-    """Ask one of the brokers for the state of the cluster. Returns its Metadata response, too. Raises ClientError."""
+    """Ask one of the brokers for the state of the cluster.
+
+    Returns its Metadata response, too. Raises ClientError.
+    """
     from raftlog.admin.queries.quorum import describe_quorum
     from raftlog.admin.queries.reassignments import count_added
 
@@ -120,13 +135,27 @@ def look(brokers: Brokers) -> tuple[ClusterView, Any]:
     controller, voters = None, frozenset[int]()
     with contextlib.suppress(ClientError):
         quorum = describe_quorum(brokers.client())
-        controller, voters = quorum.leader_id, frozenset(voter.replica_id for voter in quorum.current_voters)
+        controller, voters = (
+            quorum.leader_id,
+            frozenset(voter.replica_id for voter in quorum.current_voters),
+        )
     added = count_added(brokers, metadata.topics)
-    return summarise(metadata, controller=controller if controller != -1 else None, added=added, voters=voters), metadata
+    return summarise(
+        metadata, controller=controller if controller != -1 else None, added=added, voters=voters
+    ), metadata
 
 
-def summarise(metadata: Any, *, controller: int | None, added: Mapping[TopicPartition, int], voters: frozenset[int] = frozenset()) -> ClusterView:
-    """Count the partitions in a Metadata response. `added` are the replicas that moves in progress add to each."""
+def summarise(
+    metadata: Any,
+    *,
+    controller: int | None,
+    added: Mapping[TopicPartition, int],
+    voters: frozenset[int] = frozenset(),
+) -> ClusterView:
+    """Count the partitions in a Metadata response.
+
+    `added` are the replicas that moves in progress add to each.
+    """
     from raftlog.admin.queries.partitions import health_of, is_internal
 
     partitions = [partition for topic in metadata.topics for partition in topic.partitions]
@@ -136,7 +165,9 @@ def summarise(metadata: Any, *, controller: int | None, added: Mapping[TopicPart
         controller=controller,
         voters=voters,
         topics=sum(not is_internal(topic) for topic in metadata.topics),
-        partitions=sum(len(topic.partitions) for topic in metadata.topics if not is_internal(topic)),
+        partitions=sum(
+            len(topic.partitions) for topic in metadata.topics if not is_internal(topic)
+        ),
         under_replicated=health["under_replicated"],
         leaderless=health["leaderless"],
         leads=Counter(partition.leader_id for partition in partitions),

@@ -1,4 +1,7 @@
-"""TLS for listeners and for connections to other nodes. A renewed certificate is used from the next connection on."""
+"""TLS for listeners and for connections to other nodes.
+
+A renewed certificate is used from the next connection on.
+"""
 
 from __future__ import annotations
 
@@ -17,21 +20,32 @@ from raftlog.errors import ConfigError
 from raftlog.network.security.keystores import Stores, certificates_in, read_apart, read_stores
 from raftlog.system.files import open_file
 
-CLIENT_AUTH: Final = {"required": ssl.CERT_REQUIRED, "requested": ssl.CERT_OPTIONAL, "none": ssl.CERT_NONE}
+CLIENT_AUTH: Final = {
+    "required": ssl.CERT_REQUIRED,
+    "requested": ssl.CERT_OPTIONAL,
+    "none": ssl.CERT_NONE,
+}
 VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name.
 NAME_MISMATCHES: Final = (62, 64)  # OpenSSL's codes for a wrong host name, and for a wrong address.
-RETRY_PAUSE_MS: Final = 10_000  # After new settings or files that could not be used. A change of them ends it at once.
+# After new settings or files that could not be used. A change of them ends it at once.
+RETRY_PAUSE_MS: Final = 10_000
 
 _log = logging.getLogger("raftlog.network.certificates")  # Operators set its level by this name.
 _logged: deque[tuple[tuple[object, ...], str]] = deque(maxlen=100)
 
 
 class TlsContext:
-    """The TLS context of one listener, or of this node's own connections to one. It follows changes of the settings and the files."""
+    """The TLS context of one listener, or of this node's own connections to one.
+
+    It follows changes of the settings and the files.
+    """
 
     def __init__(self, settings: SecuritySettings, *, is_server: bool) -> None:
-        """`settings` are those of the listener. Raises ConfigError if they or the files are wrong."""
+        """`settings` are those of the listener.
+
+        Raises ConfigError if they or the files are wrong.
+        """
         self._settings = settings
         self._is_server = is_server
         self._tried = self._sources()  # What the context was made of, or should have been.
@@ -41,12 +55,18 @@ class TlsContext:
         self._loading: asyncio.Future[None] | None = None
 
     def reconfigure(self, settings: SecuritySettings) -> None:
-        """Use these settings from the next connection on. Does nothing if those of TLS are the same."""
+        """Use these settings from the next connection on.
+
+        Does nothing if those of TLS are the same.
+        """
         self._settings = settings
         self._follow()
 
     async def current(self) -> ssl.SSLContext:
-        """Return the context for a new connection. While the new settings or files can't be used, it is still the old one."""
+        """Return the context for a new connection.
+
+        While the new settings or files can't be used, it is still the old one.
+        """
         self._follow()
         if self._loading is not None:
             await asyncio.shield(self._loading)
@@ -56,7 +76,10 @@ class TlsContext:
         """Begin to load the context again if its sources have changed, or could not be used before."""
         if self._loading is not None:
             return
-        is_due = self._problem and asyncio.get_running_loop().time() - self._tried_s >= RETRY_PAUSE_MS / 1000
+        is_due = (
+            self._problem
+            and asyncio.get_running_loop().time() - self._tried_s >= RETRY_PAUSE_MS / 1000
+        )
         if is_due or self._sources() != self._tried:
             self._loading = asyncio.ensure_future(self._load())
 
@@ -72,13 +95,25 @@ class TlsContext:
         settings = self._settings
         self._tried = self._sources()
         try:
-            self._context = await asyncio.get_running_loop().run_in_executor(None, _load_apart, settings, self._is_server)
+            self._context = await asyncio.get_running_loop().run_in_executor(
+                None, _load_apart, settings, self._is_server
+            )
         except Exception as error:  # After any error, connections go on with the old context.
-            self._problem = str(error) if isinstance(error, ConfigError) else f"{type(error).__name__}: {error}"
-            _log_once(self._tried, logging.ERROR, f"still using the old certificates, and trying again: {self._problem}")
+            self._problem = (
+                str(error) if isinstance(error, ConfigError) else f"{type(error).__name__}: {error}"
+            )
+            _log_once(
+                self._tried,
+                logging.ERROR,
+                f"still using the old certificates, and trying again: {self._problem}",
+            )
         else:
             self._problem = ""
-            _log_once(self._tried, logging.INFO, f"loaded the new certificates from {', '.join(_files(settings)) or 'the settings'}")
+            _log_once(
+                self._tried,
+                logging.INFO,
+                f"loaded the new certificates from {', '.join(_files(settings)) or 'the settings'}",
+            )
         self._tried_s = asyncio.get_running_loop().time()
 
     def _sources(self) -> tuple[object, ...]:
@@ -87,14 +122,18 @@ class TlsContext:
 
 
 def _log_once(sources: tuple[object, ...], level: int, message: str) -> None:
-    """A node has several contexts with the same sources: one for each listener, and for each kind of its own connections."""
+    """A node has several contexts with the same sources: one for each listener, and for each kind
+    of its own connections.
+    """
     if (sources, message) not in _logged:
         _logged.append((sources, message))
         _log.log(level, "%s", message)
 
 
 def _files(settings: SecuritySettings) -> list[str]:
-    return [path for path in (settings.ssl_keystore_location, settings.ssl_truststore_location) if path]
+    return [
+        path for path in (settings.ssl_keystore_location, settings.ssl_truststore_location) if path
+    ]
 
 
 def _version(path: str) -> tuple[int, int] | None:
@@ -110,7 +149,8 @@ def _load_apart(settings: SecuritySettings, is_server: bool) -> ssl.SSLContext:
 
 
 def check_listeners(before: Settings, after: Settings) -> None:
-    """Raise ConfigError if a listener can't use its mechanisms or its TLS settings in `after`, where they differ.
+    """Raise ConfigError if a listener can't use its mechanisms or its TLS settings in `after`,
+    where they differ.
 
     This takes time: call it in a thread.
     """
@@ -125,7 +165,9 @@ def check_listeners(before: Settings, after: Settings) -> None:
                 raise ConfigError(f"listener {listener}: {error}") from None
 
 
-def tls_context(settings: SecuritySettings, *, is_server: bool, stores: Stores | None = None) -> ssl.SSLContext:
+def tls_context(
+    settings: SecuritySettings, *, is_server: bool, stores: Stores | None = None
+) -> ssl.SSLContext:
     """Return a new context. `stores` has the keys and certificates if they are read already.
 
     Raises ConfigError if the settings or the files are wrong.
@@ -133,8 +175,11 @@ def tls_context(settings: SecuritySettings, *, is_server: bool, stores: Stores |
     own, trusted = stores or read_stores(settings)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.options |= ssl.OP_NO_RENEGOTIATION
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # As in Java, every certificate in the truststore is trusted.
-    versions = [VERSIONS[name] for name in settings.ssl_enabled_protocols] or [ssl.TLSVersion.TLSv1_3]
+    # As in Java, every certificate in the truststore is trusted.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    versions = [VERSIONS[name] for name in settings.ssl_enabled_protocols] or [
+        ssl.TLSVersion.TLSv1_3
+    ]
     context.minimum_version, context.maximum_version = min(versions), max(versions)
     if is_server:
         context.verify_mode = CLIENT_AUTH[settings.ssl_client_auth]
@@ -143,20 +188,35 @@ def tls_context(settings: SecuritySettings, *, is_server: bool, stores: Stores |
     if own:
         _load_chain(context, own, settings)
     elif is_server:
-        raise ConfigError("a listener with TLS needs 'ssl.keystore.location', or 'ssl.keystore.key' and 'ssl.keystore.certificate.chain'")
+        raise ConfigError(
+            "a listener with TLS needs 'ssl.keystore.location', "
+            "or 'ssl.keystore.key' and 'ssl.keystore.certificate.chain'"
+        )
     if trusted:
         try:
             context.load_verify_locations(cadata=trusted)
         except (ssl.SSLError, TypeError, ValueError) as error:
-            where = "'ssl.truststore.certificates'" if settings.ssl_truststore_certificates else settings.ssl_truststore_location
-            raise ConfigError(f"can't use the trusted certificates in {where}: {getattr(error, 'reason', None) or error}") from None
+            where = (
+                "'ssl.truststore.certificates'"
+                if settings.ssl_truststore_certificates
+                else settings.ssl_truststore_location
+            )
+            raise ConfigError(
+                f"can't use the trusted certificates in {where}: "
+                f"{getattr(error, 'reason', None) or error}"
+            ) from None
     else:
-        context.load_default_certs(ssl.Purpose.CLIENT_AUTH if is_server else ssl.Purpose.SERVER_AUTH)
+        context.load_default_certs(
+            ssl.Purpose.CLIENT_AUTH if is_server else ssl.Purpose.SERVER_AUTH
+        )
     return context
 
 
 class OwnCertificate:
-    """The certificate of a listener, as a client sees it. Handshakes in memory ask OpenSSL, so its rules for names and wildcards apply."""
+    """The certificate of a listener, as a client sees it.
+
+    Handshakes in memory ask OpenSSL, so its rules for names and wildcards apply.
+    """
 
     def __init__(self, settings: SecuritySettings) -> None:
         """Raises ConfigError if the settings or the files are wrong."""
@@ -168,14 +228,19 @@ class OwnCertificate:
         self._client.load_verify_locations(cadata=certificates_in(stores.own))
 
     def fields(self) -> dict[str, Any]:
-        """Return what `ssl` tells about the certificate. Empty if it can't be used for a server at all."""
+        """Return what `ssl` tells about the certificate.
+
+        Empty if it can't be used for a server at all.
+        """
         try:
             return self._shake_hands(None)
         except ssl.SSLError:
             return {}
 
     def is_wrong_for(self, host: str) -> bool:
-        """True if a client that connects to this name or address refuses the certificate because of its names."""
+        """True if a client that connects to this name or address refuses the certificate because of
+        its names.
+        """
         try:
             self._shake_hands(host)
         except ssl.SSLCertVerificationError as error:
@@ -196,15 +261,29 @@ class OwnCertificate:
 
 
 def _load_chain(context: ssl.SSLContext, pem: str, settings: SecuritySettings) -> None:
-    """Load a private key and its certificates, which `ssl` takes from a file only. Other users can't read that file."""
-    where = "'ssl.keystore.key' and 'ssl.keystore.certificate.chain'" if settings.ssl_keystore_key else settings.ssl_keystore_location
+    """Load a private key and its certificates, which `ssl` takes from a file only.
+
+    Other users can't read that file.
+    """
+    where = (
+        "'ssl.keystore.key' and 'ssl.keystore.certificate.chain'"
+        if settings.ssl_keystore_key
+        else settings.ssl_keystore_location
+    )
     try:
-        with tempfile.TemporaryDirectory() as directory:  # Windows can't open a NamedTemporaryFile a second time.
+        # Windows can't open a NamedTemporaryFile a second time.
+        with tempfile.TemporaryDirectory() as directory:
             with open(f"{directory}/key.pem", "wb", opener=open_file) as file:
                 file.write(pem.encode())
             context.load_cert_chain(file.name, password=settings.ssl_key_password or "")
     except (ssl.SSLError, ValueError, TypeError) as error:
         reason = getattr(error, "reason", None) or error
-        raise ConfigError(f"can't use the private key and certificate in {where} with 'ssl.key.password': {reason}") from None
+        raise ConfigError(
+            f"can't use the private key and certificate in {where} with 'ssl.key.password': "
+            f"{reason}"
+        ) from None
     except OSError as error:
-        raise ConfigError(f"can't load the private key and certificate in {where} through a temporary file: {error.strerror or error}") from None
+        raise ConfigError(
+            f"can't load the private key and certificate in {where} through a temporary file: "
+            f"{error.strerror or error}"
+        ) from None

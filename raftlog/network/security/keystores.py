@@ -1,6 +1,8 @@
-"""Reads private keys and certificates as PEM: from the settings, from PEM files, or from PKCS12 keystores.
+"""Reads private keys and certificates as PEM: from the settings, from PEM files, or from PKCS12
+keystores.
 
-As a program (`read_apart`), it gets settings on standard input and writes the PEM to standard output, both in JSON.
+As a program (`read_apart`), it gets settings on standard input and writes the PEM to standard
+output, both in JSON.
 """
 
 from __future__ import annotations
@@ -39,7 +41,11 @@ _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----",
 
 
 class Stores(NamedTuple):
-    """The private key with its certificates, and the certificates of the trusted authorities, in PEM. Empty if there are none."""
+    """The private key with its certificates, and the certificates of the trusted authorities, in
+    PEM.
+
+    Empty if there are none.
+    """
 
     own: str
     trusted: str
@@ -53,32 +59,47 @@ def read_stores(settings: SecuritySettings) -> Stores:
 def read_apart(settings: SecuritySettings) -> Stores:
     """Like `read_stores`, but open PKCS12 keystores in another process.
 
-    The library that opens them holds Python's lock for up to 0.3 s, so that a thread would stop the event loop as well.
+    The library that opens them holds Python's lock for up to 0.3 s, so that a thread would stop the
+    event loop as well.
     """
-    paths = [path for path in (settings.ssl_keystore_location, settings.ssl_truststore_location) if path]
+    paths = [
+        path for path in (settings.ssl_keystore_location, settings.ssl_truststore_location) if path
+    ]
     if all(PEM_BEGIN in read_file(path) for path in paths):
         return read_stores(settings)
     given = json.dumps({name: getattr(settings, name) for name in FIELDS})
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     try:
         done = subprocess.run(
-            [sys.executable, "-m", __name__], input=given.encode(), capture_output=True, env=environment, timeout=READING_TIMEOUT_S, check=True
+            [sys.executable, "-m", __name__],
+            input=given.encode(),
+            capture_output=True,
+            env=environment,
+            timeout=READING_TIMEOUT_S,
+            check=True,
         )
         answer = json.loads(done.stdout)
     except (OSError, ValueError, subprocess.SubprocessError):
-        return read_stores(settings)  # A program that embeds Python may be unable to start another Python.
+        # A program that embeds Python may be unable to start another Python.
+        return read_stores(settings)
     if "problem" in answer:
         raise ConfigError(answer["problem"])
     return Stores(**answer)
 
 
 def _own(settings: SecuritySettings) -> str:
-    key, chain, path = settings.ssl_keystore_key, settings.ssl_keystore_certificate_chain, settings.ssl_keystore_location
+    key, chain, path = (
+        settings.ssl_keystore_key,
+        settings.ssl_keystore_certificate_chain,
+        settings.ssl_keystore_location,
+    )
     if key and chain:
         return pem_blocks(f"{key}\n{chain}")
     if not path:
         if key or chain:
-            raise ConfigError("'ssl.keystore.key' and 'ssl.keystore.certificate.chain' must be set together")
+            raise ConfigError(
+                "'ssl.keystore.key' and 'ssl.keystore.certificate.chain' must be set together"
+            )
         return ""
     content = read_file(path)
     if PEM_BEGIN in content:
@@ -89,7 +110,15 @@ def _own(settings: SecuritySettings) -> str:
     if store.key is None or store.cert is None:
         raise ConfigError(f"{path} has no private key with a certificate")
     own = store.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    return b"".join([own, *(each.certificate.public_bytes(Encoding.PEM) for each in (store.cert, *store.additional_certs))]).decode()
+    return b"".join(
+        [
+            own,
+            *(
+                each.certificate.public_bytes(Encoding.PEM)
+                for each in (store.cert, *store.additional_certs)
+            ),
+        ]
+    ).decode()
 
 
 def _trusted(settings: SecuritySettings) -> str:
@@ -104,46 +133,72 @@ def _trusted(settings: SecuritySettings) -> str:
     store = _open_pkcs12(path, content, settings.ssl_truststore_password, "ssl.truststore")
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    found = [each.certificate.public_bytes(Encoding.PEM).decode() for each in (*([store.cert] if store.cert else []), *store.additional_certs)]
+    found = [
+        each.certificate.public_bytes(Encoding.PEM).decode()
+        for each in (*([store.cert] if store.cert else []), *store.additional_certs)
+    ]
     if not found:
         raise ConfigError(f"{path} has no certificate")
     return "".join(found)
 
 
 def pem_blocks(text: str) -> str:
-    """Return the keys and certificates in a text without what is between them, such as comments in any language.
+    """Return the keys and certificates in a text without what is between them, such as comments in
+    any language.
 
-    As in Kafka, their lines may have been joined: many settings have PEM on one line. A text without any is returned in ASCII.
+    As in Kafka, their lines may have been joined: many settings have PEM on one line. A text
+    without any is returned in ASCII.
     """
-    blocks = "".join(f"-----BEGIN {kind}-----\n{_lines(body)}\n-----END {kind}-----\n" for kind, body in _BLOCK.findall(text))
+    blocks = "".join(
+        f"-----BEGIN {kind}-----\n{_lines(body)}\n-----END {kind}-----\n"
+        for kind, body in _BLOCK.findall(text)
+    )
     return blocks or text.encode("ascii", "replace").decode()
 
 
 def certificates_in(pem: str) -> str:
     """Return the certificates in PEM, without the keys."""
-    return "".join(f"{block[0]}\n" for block in _BLOCK.finditer(pem) if block[1].endswith("CERTIFICATE"))
+    return "".join(
+        f"{block[0]}\n" for block in _BLOCK.finditer(pem) if block[1].endswith("CERTIFICATE")
+    )
 
 
 def _lines(body: str) -> str:
     if ":" in body:
         return str(body.strip())  # The header of an encrypted key needs its own lines.
     joined = "".join(body.split())
-    return "\n".join(joined[start : start + LINE_CHARACTERS] for start in range(0, len(joined), LINE_CHARACTERS))
+    return "\n".join(
+        joined[start : start + LINE_CHARACTERS] for start in range(0, len(joined), LINE_CHARACTERS)
+    )
 
 
-def _open_pkcs12(path: str, content: bytes, password: str | None, setting: str) -> PKCS12KeyAndCertificates:
+def _open_pkcs12(
+    path: str, content: bytes, password: str | None, setting: str
+) -> PKCS12KeyAndCertificates:
     kind = JAVA_STORES.get(content[:4])
     if kind is not None:
-        command = shell_command("keytool", "-importkeystore", "-srckeystore", path, "-destkeystore", f"{path}.p12", "-deststoretype", "PKCS12")
+        command = shell_command(
+            "keytool",
+            "-importkeystore",
+            "-srckeystore",
+            path,
+            "-destkeystore",
+            f"{path}.p12",
+            "-deststoretype",
+            "PKCS12",
+        )
         raise ConfigError(
-            f"{path} is a {kind} keystore, which only Java can read. Convert it with `{command}`, and set '{setting}.location' to the new file"
+            f"{path} is a {kind} keystore, which only Java can read. Convert it with `{command}`, "
+            f"and set '{setting}.location' to the new file"
         )
     with needed_for(f"the PKCS12 keystore {path}"):
         from cryptography.hazmat.primitives.serialization.pkcs12 import load_pkcs12
     try:
         return load_pkcs12(content, password.encode() if password else None)
     except ValueError as error:
-        raise ConfigError(f"can't read {path} as a PKCS12 keystore with '{setting}.password': {error}") from None
+        raise ConfigError(
+            f"can't read {path} as a PKCS12 keystore with '{setting}.password': {error}"
+        ) from None
 
 
 def read_file(path: str) -> bytes:
@@ -152,8 +207,14 @@ def read_file(path: str) -> bytes:
         with open(path, "rb") as file:
             content = file.read()
     except (OSError, ValueError) as error:
-        raise ConfigError(f"can't read {path}: {getattr(error, 'strerror', None) or error}") from None
-    return content.decode("utf-16", "replace").encode() if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else content
+        raise ConfigError(
+            f"can't read {path}: {getattr(error, 'strerror', None) or error}"
+        ) from None
+    return (
+        content.decode("utf-16", "replace").encode()
+        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        else content
+    )
 
 
 def _main() -> None:

@@ -8,7 +8,10 @@ from collections.abc import Callable
 
 
 class LoginTurns:
-    """Runs one step of one connection in each turn of the event loop. A step is a part of a TLS handshake, or a request of a login."""
+    """Runs one step of one connection in each turn of the event loop.
+
+    A step is a part of a TLS handshake, or a request of a login.
+    """
 
     def __init__(self) -> None:
         self._waiting: deque[Callable[[], None]] = deque()

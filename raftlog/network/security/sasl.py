@@ -1,6 +1,7 @@
 """The mechanisms with which clients log in: PLAIN and SCRAM, and OAUTHBEARER of `tokens.py`.
 
-An `Exchange` is one login. It takes the client's messages one by one and raises LoginRefused if they are wrong.
+An `Exchange` is one login. It takes the client's messages one by one and raises LoginRefused if
+they are wrong.
 """
 
 from __future__ import annotations
@@ -40,7 +41,10 @@ class LoginRefused(Exception):
 
 
 class Step(NamedTuple):
-    """The answer to a message of the client. With `principal`, the client is logged in, for `lifetime_ms` if that is set."""
+    """The answer to a message of the client.
+
+    With `principal`, the client is logged in, for `lifetime_ms` if that is set.
+    """
 
     answer: bytes
     principal: Principal | None = None
@@ -58,11 +62,18 @@ class Exchange(Protocol):
 def plain_users(settings: Settings, listener: str) -> Mapping[str, str]:
     """Return the passwords of the users that can log in to a listener with PLAIN."""
     options = parse_jaas(settings.for_listener(listener, "PLAIN").sasl_jaas_config or "") or {}
-    return {option.removeprefix(PLAIN_USER): value for option, value in options.items() if option.startswith(PLAIN_USER)}
+    return {
+        option.removeprefix(PLAIN_USER): value
+        for option, value in options.items()
+        if option.startswith(PLAIN_USER)
+    }
 
 
 class Plain:
-    """A name and a password in one message. The users are in `sasl.jaas.config`. Source: RFC 4616."""
+    """A name and a password in one message.
+
+    The users are in `sasl.jaas.config`. Source: RFC 4616.
+    """
 
     def __init__(self, passwords: Mapping[str, str]) -> None:
         self._passwords = passwords
@@ -73,24 +84,43 @@ class Plain:
     def step(self, message: bytes) -> Step:
         parts = message.split(b"\0")
         if len(parts) != 3 or not parts[1] or not parts[2]:
-            raise LoginRefused("Invalid SASL/PLAIN response: expected an optional authorization id, a username and a password")
+            raise LoginRefused(
+                "Invalid SASL/PLAIN response: expected an optional authorization id, "
+                "a username and a password"
+            )
         wanted, name, password = parts
         user = name.decode(errors="replace")
         known = self._passwords.get(user)
-        if not hmac.compare_digest(password, secrets.token_bytes() if known is None else known.encode()):
-            raise LoginRefused("Authentication failed: Invalid username or password", f"wrong username or password, as {user!r}")
+        if not hmac.compare_digest(
+            password, secrets.token_bytes() if known is None else known.encode()
+        ):
+            raise LoginRefused(
+                "Authentication failed: Invalid username or password",
+                f"wrong username or password, as {user!r}",
+            )
         if wanted and wanted != name:
-            raise LoginRefused("Authentication failed: Client requested an authorization id that is different from username")
+            raise LoginRefused(
+                "Authentication failed: Client requested an authorization id that is "
+                "different from username"
+            )
         return Step(b"", Principal("User", user))
 
 
 class Scram:
-    """A challenge that only a client with the password can answer. The users are in the metadata log. Source: RFC 5802.
+    """A challenge that only a client with the password can answer.
+
+    The users are in the metadata log. Source: RFC 5802.
 
     A client can also log in with a delegation token, whose id is then the username.
     """
 
-    def __init__(self, mechanism: str, metadata: Metadata, token_secret: str | None = None, wall_ms: WallTime = MACHINE_TIME) -> None:
+    def __init__(
+        self,
+        mechanism: str,
+        metadata: Metadata,
+        token_secret: str | None = None,
+        wall_ms: WallTime = MACHINE_TIME,
+    ) -> None:
         """`token_secret` is None if there are no delegation tokens. They expire by `wall_ms`.
 
         Raises MalformedFrame if the users are not known yet: the client will try again.
@@ -112,13 +142,21 @@ class Scram:
 
     def step(self, message: bytes) -> Step:
         if len(message) > SCRAM_BYTES_MAX:
-            raise LoginRefused(f"Authentication failed: a message has {len(message)} bytes; at most {SCRAM_BYTES_MAX} are allowed")
+            raise LoginRefused(
+                f"Authentication failed: a message has {len(message)} bytes; "
+                f"at most {SCRAM_BYTES_MAX} are allowed"
+            )
         try:
             if self._first is None:
                 return self._begin(scram.parse_client_first(message.decode()))
             stored_key, server_key = self._keys
             answer = scram.server_final(
-                message.decode(), self._kind, stored_key=stored_key, server_key=server_key, first=self._first.signed, challenge=self._challenge
+                message.decode(),
+                self._kind,
+                stored_key=stored_key,
+                server_key=server_key,
+                first=self._first.signed,
+                challenge=self._challenge,
             )
         except ValueError as error:
             raise self._refusal(str(error)) from None
@@ -127,14 +165,22 @@ class Scram:
         return self._logged_in(self._first.name, answer.encode())
 
     def _refusal(self, why: str) -> LoginRefused:
-        text = f"Authentication failed during authentication due to invalid credentials with SASL mechanism {self._mechanism}"
+        text = (
+            "Authentication failed during authentication due to invalid credentials with SASL "
+            f"mechanism {self._mechanism}"
+        )
         return LoginRefused(text, f"{why}, as {'' if self._first is None else self._first.name!r}")
 
     def _begin(self, first: scram.ClientFirst) -> Step:
         if first.authorization_id not in (None, first.name):
-            raise LoginRefused("Authentication failed: Client requested an authorization id that is different from username")
+            raise LoginRefused(
+                "Authentication failed: Client requested an authorization id that is "
+                "different from username"
+            )
         self._first = first
-        salt, stored_key, server_key, iterations = self._token_keys(first.name) if first.is_token else self._user_keys(first.name)
+        salt, stored_key, server_key, iterations = (
+            self._token_keys(first.name) if first.is_token else self._user_keys(first.name)
+        )
         self._keys = stored_key, server_key
         self._challenge = scram.Challenge(first.nonce + secrets.token_urlsafe(), salt, iterations)
         return Step(str(self._challenge).encode())
@@ -143,7 +189,11 @@ class Scram:
         if self._token is None:
             return Step(answer, Principal("User", name))
         kind, _, owner = self._token.owner.partition(":")
-        return Step(answer, Principal(kind, owner, is_token=True), max(1, self._token.expiration_timestamp - self._wall_ms()))
+        return Step(
+            answer,
+            Principal(kind, owner, is_token=True),
+            max(1, self._token.expiration_timestamp - self._wall_ms()),
+        )
 
     def _token_keys(self, token_id: str) -> _Keys:
         token, salt = self._metadata().tokens.get(token_id), secrets.token_bytes()
@@ -151,19 +201,34 @@ class Scram:
             return salt, secrets.token_bytes(), secrets.token_bytes(), scram.ITERATIONS_MIN
         self._token = token
         password = base64.b64encode(token_hmac(self._token_secret, token_id)).decode()
-        salted = scram.salted_password(password, self._kind, salt=salt, iterations=scram.ITERATIONS_MIN)
-        known = scram.credential(token_id, self._kind, salt=salt, iterations=scram.ITERATIONS_MIN, salted_password=salted)
+        salted = scram.salted_password(
+            password, self._kind, salt=salt, iterations=scram.ITERATIONS_MIN
+        )
+        known = scram.credential(
+            token_id, self._kind, salt=salt, iterations=scram.ITERATIONS_MIN, salted_password=salted
+        )
         return salt, known.stored_key, known.server_key, known.iterations
 
     def _user_keys(self, name: str) -> _Keys:
-        """Return what is known of a user. An unknown user gets random keys, so that its login fails like one with a wrong password."""
+        """Return what is known of a user.
+
+        An unknown user gets random keys, so that its login fails like one with a wrong password.
+        """
         users = self._metadata().scram
         known = users.get((name, self._kind))
         if known is not None:
             return known.salt, known.stored_key, known.server_key, known.iterations
         if not users:
-            return secrets.token_bytes(), secrets.token_bytes(), secrets.token_bytes(), scram.ITERATIONS_MIN
-        # On all nodes, the same name always gets the same salt, like that of a user. Otherwise strangers could find out who exists.
+            return (
+                secrets.token_bytes(),
+                secrets.token_bytes(),
+                secrets.token_bytes(),
+                scram.ITERATIONS_MIN,
+            )
+        # On all nodes, the same name always gets the same salt, like that of a user. Otherwise
+        # strangers could find out who exists.
         model = users[min(users)]
-        salt = hmac.digest(model.server_key, f"{self._mechanism} {name}".encode(), "sha512")[: len(model.salt)]
+        salt = hmac.digest(model.server_key, f"{self._mechanism} {name}".encode(), "sha512")[
+            : len(model.salt)
+        ]
         return salt, secrets.token_bytes(), secrets.token_bytes(), model.iterations

@@ -1,4 +1,6 @@
-"""The client's side of a login with SASL: PLAIN and SCRAM, and what they have in common with OAUTHBEARER of `token_login.py`."""
+"""The client's side of a login with SASL: PLAIN and SCRAM, and what they have in common with
+OAUTHBEARER of `token_login.py`.
+"""
 
 from __future__ import annotations
 
@@ -52,11 +54,25 @@ class SaslClient:
             challenge = scram.parse_challenge(message)
         except ValueError as error:
             raise LoginFailed(str(error)) from None
-        if not challenge.nonce.startswith(nonce) or not scram.ITERATIONS_MIN <= challenge.iterations <= ITERATIONS_MAX:
-            raise LoginFailed(f"its challenge is not acceptable, with {challenge.iterations} iterations")
-        salt = partial(scram.salted_password, self.password, kind, salt=challenge.salt, iterations=challenge.iterations)
-        salted = await asyncio.get_running_loop().run_in_executor(None, salt)  # Takes some milliseconds.
-        last, expected = scram.client_final(salted, kind, first=first, challenge=message, nonce=challenge.nonce)
+        if (
+            not challenge.nonce.startswith(nonce)
+            or not scram.ITERATIONS_MIN <= challenge.iterations <= ITERATIONS_MAX
+        ):
+            raise LoginFailed(
+                f"its challenge is not acceptable, with {challenge.iterations} iterations"
+            )
+        salt = partial(
+            scram.salted_password,
+            self.password,
+            kind,
+            salt=challenge.salt,
+            iterations=challenge.iterations,
+        )
+        # Takes some milliseconds.
+        salted = await asyncio.get_running_loop().run_in_executor(None, salt)
+        last, expected = scram.client_final(
+            salted, kind, first=first, challenge=message, nonce=challenge.nonce
+        )
         answer = await self._send(ask, last)
         if not hmac.compare_digest(bytes(answer.auth_bytes), expected.encode()):
             raise LoginFailed("it does not know the password either")

@@ -1,7 +1,8 @@
 """The TLS layer of a connection, between the socket's transport and the connection.
 
-asyncio's own layer drops the alert that tells a client why its handshake failed, and takes all handshakes at the same time. Here they
-take turns, because each needs the processor for half a millisecond.
+asyncio's own layer drops the alert that tells a client why its handshake failed, and takes all
+handshakes at the same time. Here they take turns, because each needs the processor for half a
+millisecond.
 """
 
 from __future__ import annotations
@@ -16,7 +17,13 @@ from typing import Any, Final, cast
 from raftlog.environment import Buffer
 from raftlog.network.security.login_turns import LoginTurns
 
-NOT_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE")  # OpenSSL's reasons.
+# OpenSSL's reasons.
+NOT_TLS: Final = (
+    "WRONG_VERSION_NUMBER",
+    "HTTP_REQUEST",
+    "PACKET_LENGTH_TOO_LONG",
+    "RECORD_LAYER_FAILURE",
+)
 
 PART_BYTES: Final = 256 * 1024  # Encrypted in one turn of the event loop, in 0.2 ms.
 
@@ -24,11 +31,13 @@ PART_BYTES: Final = 256 * 1024  # Encrypted in one turn of the event loop, in 0.
 class TlsTransport(asyncio.Protocol):
     """A transport to the connection, and a protocol to the socket.
 
-    A large response is encrypted in parts, each when the socket has sent the one before. So it neither holds the event loop for
-    long, nor is it in memory twice.
+    A large response is encrypted in parts, each when the socket has sent the one before. So it
+    neither holds the event loop for long, nor is it in memory twice.
     """
 
-    def __init__(self, socket: asyncio.Transport, connection: asyncio.BufferedProtocol, turns: LoginTurns) -> None:
+    def __init__(
+        self, socket: asyncio.Transport, connection: asyncio.BufferedProtocol, turns: LoginTurns
+    ) -> None:
         """Take all that the socket receives from now on."""
         self._socket = socket
         self._connection = connection
@@ -40,17 +49,25 @@ class TlsTransport(asyncio.Protocol):
         self._is_scheduled = False  # The next part is encrypted in another turn of the event loop.
         self._is_blocked = False  # The connection is paused.
         self._is_closing = False  # Closed by the connection, after everything is sent.
-        self._is_paused = False  # The connection takes nothing now. What has arrived stays encrypted.
-        self._error: ssl.SSLError | None = None  # With TLS 1.3, a client learns only here that its certificate was refused.
+        # The connection takes nothing now. What has arrived stays encrypted.
+        self._is_paused = False
+        # With TLS 1.3, a client learns only here that its certificate was refused.
+        self._error: ssl.SSLError | None = None
         self._handshake: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         socket.set_protocol(self)
 
     async def shake_hands(self, context: ssl.SSLContext, server_hostname: str | None) -> None:
         """Encrypt the connection. This is the client's end if `server_hostname` is given.
 
-        Raises OSError if the handshake fails, with the reason if it is an `ssl.SSLError`. The connection is closed then.
+        Raises OSError if the handshake fails, with the reason if it is an `ssl.SSLError`. The
+        connection is closed then.
         """
-        self._tls = context.wrap_bio(self._received, self._to_send, server_side=server_hostname is None, server_hostname=server_hostname)
+        self._tls = context.wrap_bio(
+            self._received,
+            self._to_send,
+            server_side=server_hostname is None,
+            server_hostname=server_hostname,
+        )
         self._turns.take(self._step)
         await self._handshake
 
@@ -88,7 +105,8 @@ class TlsTransport(asyncio.Protocol):
         self._fail(ConnectionResetError("the other side closed the connection"))
         if not self._connection.eof_received():
             self._turns.take(self.close)  # Many clients may leave at once.
-        return True  # Not to be closed by the socket's transport, which does not know what is unsent.
+        # Not to be closed by the socket's transport, which does not know what is unsent.
+        return True
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._unsent.clear()
@@ -115,7 +133,10 @@ class TlsTransport(asyncio.Protocol):
             self._encrypt()
 
     def _encrypt(self) -> None:
-        """Encrypt and send a part of what is unsent. The next one follows in another turn of the event loop, or when the socket has space."""
+        """Encrypt and send a part of what is unsent.
+
+        The next one follows in another turn of the event loop, or when the socket has space.
+        """
         size = 0
         try:
             while self._unsent and size < PART_BYTES:
@@ -157,7 +178,8 @@ class TlsTransport(asyncio.Protocol):
     def _end(self) -> None:
         if self._tls is not None and not self._socket.is_closing():
             with contextlib.suppress(ssl.SSLError):
-                self._tls.unwrap()  # Tells the other side that this is the end, and does not wait for its answer.
+                # Tells the other side that this is the end, and does not wait for its answer.
+                self._tls.unwrap()
             self._send()
         self._socket.close()
 
@@ -198,7 +220,8 @@ class TlsTransport(asyncio.Protocol):
             space = rest = cast(memoryview, self._connection.get_buffer(-1))
             try:
                 while rest and not is_ended:
-                    count = self._tls.read(len(rest), rest)  # One TLS record. librdkafka sends thousands of small ones.
+                    # One TLS record. librdkafka sends thousands of small ones.
+                    count = self._tls.read(len(rest), rest)
                     rest = rest[count:]
                     is_ended = count == 0
             except ssl.SSLWantReadError:

@@ -1,4 +1,5 @@
-"""Logins to other nodes with OAUTHBEARER: the identity provider gives a token for this node's id and secret, or it is in a file.
+"""Logins to other nodes with OAUTHBEARER: the identity provider gives a token for this node's id
+and secret, or it is in a file.
 
 Source: RFC 6749 (client credentials), RFC 7628, KIP-768, KIP-1139.
 """
@@ -22,7 +23,8 @@ from raftlog.protocol.apis import ApiKey
 
 PROVIDER_TIMEOUT_S: Final = 5.0
 ANSWER_BYTES_MAX: Final = 1024 * 1024
-RENEWED_AFTER: Final = 0.8  # The part of a token's lifetime after which a new one is requested, as in Kafka.
+# The part of a token's lifetime after which a new one is requested, as in Kafka.
+RENEWED_AFTER: Final = 0.8
 REASON_CHARACTERS_MAX: Final = 200
 
 
@@ -35,19 +37,37 @@ class TokenClient:
     """A login with a token. Each token is used for several connections."""
 
     def __init__(self, settings: SecuritySettings, options: Mapping[str, str]) -> None:
-        """`options` are those of the login module, which had the credentials before Kafka 4.1. Raises ConfigError if something is missing."""
+        """`options` are those of the login module, which had the credentials before Kafka 4.1.
+
+        Raises ConfigError if something is missing.
+        """
         self._url = settings.sasl_oauthbearer_token_endpoint_url or ""
         if not self._url.startswith(("file:", "http:", "https:")):
-            raise ConfigError("a login with OAUTHBEARER needs 'sasl.oauthbearer.token.endpoint.url', a file:, http: or https: URL")
+            raise ConfigError(
+                "a login with OAUTHBEARER needs 'sasl.oauthbearer.token.endpoint.url', a file:, "
+                "http: or https: URL"
+            )
         name = settings.sasl_oauthbearer_client_credentials_client_id or options.get("clientId", "")
-        secret = settings.sasl_oauthbearer_client_credentials_client_secret or options.get("clientSecret", "")
+        secret = settings.sasl_oauthbearer_client_credentials_client_secret or options.get(
+            "clientSecret", ""
+        )
         self._request = urllib.request.Request(self._url)
         if not self._url.startswith("file:"):
             if not (name and secret):
-                raise ConfigError("a login with OAUTHBEARER needs 'sasl.oauthbearer.client.credentials.client.id' and '….client.secret'")
-            wanted = {"grant_type": "client_credentials", "scope": settings.sasl_oauthbearer_scope or options.get("scope", "")}
-            self._request.data = urllib.parse.urlencode({key: value for key, value in wanted.items() if value}).encode()
-            self._request.add_header("Authorization", f"Basic {base64.b64encode(f'{name}:{secret}'.encode()).decode()}")
+                raise ConfigError(
+                    "a login with OAUTHBEARER needs "
+                    "'sasl.oauthbearer.client.credentials.client.id' and '….client.secret'"
+                )
+            wanted = {
+                "grant_type": "client_credentials",
+                "scope": settings.sasl_oauthbearer_scope or options.get("scope", ""),
+            }
+            self._request.data = urllib.parse.urlencode(
+                {key: value for key, value in wanted.items() if value}
+            ).encode()
+            self._request.add_header(
+                "Authorization", f"Basic {base64.b64encode(f'{name}:{secret}'.encode()).decode()}"
+            )
             self._request.add_header("Accept", "application/json")
         self._token = Token("", 0)
         self._renewed_s = 0.0  # The token is used until then, by the monotonic clock.
@@ -57,12 +77,18 @@ class TokenClient:
             self._token = await asyncio.get_running_loop().run_in_executor(None, self.fetch)
             self._renewed_s = time.monotonic() + RENEWED_AFTER * (self._token.ends_s - time.time())
         await choose(ask, OAUTHBEARER)
-        answer = await ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": f"n,,\x01auth=Bearer {self._token.text}\x01\x01".encode()})
-        if answer.error_code == ErrorCode.none and answer.auth_bytes:  # A refusal, which must be acknowledged. Source: RFC 7628.
+        answer = await ask(
+            ApiKey.SASL_AUTHENTICATE,
+            {"auth_bytes": f"n,,\x01auth=Bearer {self._token.text}\x01\x01".encode()},
+        )
+        # A refusal, which must be acknowledged. Source: RFC 7628.
+        if answer.error_code == ErrorCode.none and answer.auth_bytes:
             answer = await ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\x01"})
         if answer.error_code != ErrorCode.none:
             self._renewed_s = 0.0
-            raise LoginFailed(f"the login with a token from {self._url} failed: {answer.error_message}")
+            raise LoginFailed(
+                f"the login with a token from {self._url} failed: {answer.error_message}"
+            )
         return int(answer.session_lifetime)
 
     def fetch(self) -> Token:
@@ -73,11 +99,22 @@ class TokenClient:
             if self._request.data is not None:
                 text = json.loads(text)["access_token"]
             claims = text.split(".")[1]
-            return Token(text, float(json.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["exp"]))
+            return Token(
+                text,
+                float(
+                    json.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["exp"]
+                ),
+            )
         except urllib.error.HTTPError as error:
-            reason = error.read(REASON_CHARACTERS_MAX).decode(errors="replace")  # Says what is wrong, without secrets. Source: RFC 6749, 5.2.
+            # Says what is wrong, without secrets. Source: RFC 6749, 5.2.
+            reason = error.read(REASON_CHARACTERS_MAX).decode(errors="replace")
             raise LoginFailed(f"{self._url} gave no token: {error} {reason!r}") from None
         except OSError as error:
-            raise LoginFailed(f"{self._url} gave no token: {getattr(error, 'reason', None) or error}") from None
+            raise LoginFailed(
+                f"{self._url} gave no token: {getattr(error, 'reason', None) or error}"
+            ) from None
         except (ValueError, LookupError, TypeError, AttributeError):
-            raise LoginFailed(f"{self._url} gave no token: the answer is not a JWT with a time at which it expires") from None
+            raise LoginFailed(
+                f"{self._url} gave no token: the answer is not a JWT with a time at "
+                "which it expires"
+            ) from None

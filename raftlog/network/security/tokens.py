@@ -1,7 +1,9 @@
-"""Logins with OAUTHBEARER: the client has a signed token (JWT) of an identity provider. Source: RFC 7628, KIP-255, KIP-768.
+"""Logins with OAUTHBEARER: the client has a signed token (JWT) of an identity provider.
 
-The provider's public keys are a JWKS document, in a file or at a URL. It is read again now and then, and when a token has an
-unknown key.
+Source: RFC 7628, KIP-255, KIP-768.
+
+The provider's public keys are a JWKS document, in a file or at a URL. It is read again now and
+then, and when a token has an unknown key.
 """
 
 from __future__ import annotations
@@ -24,7 +26,20 @@ from raftlog.errors import ConfigError
 from raftlog.network.security.sasl import LoginRefused, Step
 from raftlog.protocol.principals import Principal
 
-ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA", "Ed25519")  # With public keys.
+# With public keys.
+ALGORITHMS: Final = (
+    "RS256",
+    "RS384",
+    "RS512",
+    "PS256",
+    "PS384",
+    "PS512",
+    "ES256",
+    "ES384",
+    "ES512",
+    "EdDSA",
+    "Ed25519",
+)
 JWKS_BYTES_MAX: Final = 1024 * 1024
 JWKS_TIMEOUT_S: Final = 5.0
 REFRESH_MS_MIN: Final = 10_000  # Tokens with unknown keys can't make this node ask more often.
@@ -45,8 +60,14 @@ class Issuer:
         """Raises ConfigError if a setting is missing."""
         self._url = settings.sasl_oauthbearer_jwks_endpoint_url or ""
         if not self._url.startswith(("file:", "http:", "https:")):
-            raise ConfigError("OAUTHBEARER needs 'sasl.oauthbearer.jwks.endpoint.url', a file:, http: or https: URL")
-        issuer, audiences = settings.sasl_oauthbearer_expected_issuer, settings.sasl_oauthbearer_expected_audience
+            raise ConfigError(
+                "OAUTHBEARER needs 'sasl.oauthbearer.jwks.endpoint.url', a file:, http: or https: "
+                "URL"
+            )
+        issuer, audiences = (
+            settings.sasl_oauthbearer_expected_issuer,
+            settings.sasl_oauthbearer_expected_audience,
+        )
         if not issuer and not settings.sasl_oauthbearer_allow_unverified_issuer:
             raise ConfigError("OAUTHBEARER needs 'sasl.oauthbearer.expected.issuer'")
         if not audiences and not settings.sasl_oauthbearer_allow_unverified_audience:
@@ -57,7 +78,9 @@ class Issuer:
             wanted["iss"] = {"essential": True, "value": issuer}
         if audiences:
             wanted["aud"] = {"essential": True, "values": list(audiences)}
-        self._claims = jwt.JWTClaimsRegistry(leeway=settings.sasl_oauthbearer_clock_skew_seconds, **wanted)
+        self._claims = jwt.JWTClaimsRegistry(
+            leeway=settings.sasl_oauthbearer_clock_skew_seconds, **wanted
+        )
         self._refresh_ms = settings.sasl_oauthbearer_jwks_endpoint_refresh_ms
         self._keys = KeySet([])
         self._loaded_s = -float("inf")
@@ -65,15 +88,24 @@ class Issuer:
         self._loading: asyncio.Future[None] | None = None
 
     def keys_for(self, token: str) -> Awaitable[None] | None:
-        """Reload the signing keys if they are old or lack this token's key. Return what to wait for before `check`, or None."""
+        """Reload the signing keys if they are old or lack this token's key.
+
+        Return what to wait for before `check`, or None.
+        """
         age_ms = (time.monotonic() - self._loaded_s) * 1000
         has_key = self._has_key(token)
-        if self._loading is None and (age_ms > self._refresh_ms or (age_ms > REFRESH_MS_MIN and (self._problem or not has_key))):
+        if self._loading is None and (
+            age_ms > self._refresh_ms
+            or (age_ms > REFRESH_MS_MIN and (self._problem or not has_key))
+        ):
             self._loading = asyncio.ensure_future(self._load())
         return None if self._loading is None or has_key else asyncio.shield(self._loading)
 
     def check(self, token: str) -> tuple[str, int]:
-        """Return the user of a token and the time until it expires, in ms. Raises JoseError or ValueError if the token is not valid."""
+        """Return the user of a token and the time until it expires, in ms.
+
+        Raises JoseError or ValueError if the token is not valid.
+        """
         claims = jwt.decode(token, self._keys, algorithms=ALGORITHMS).claims
         self._claims.validate(claims)
         user = claims[self._user_claim]
@@ -92,11 +124,17 @@ class Issuer:
 
     async def _load(self) -> None:
         try:
-            self._keys = await asyncio.get_running_loop().run_in_executor(None, _read_keys, self._url)
+            self._keys = await asyncio.get_running_loop().run_in_executor(
+                None, _read_keys, self._url
+            )
         except Exception as error:  # After any error, the old keys stay in use.
             problem = str(error) or type(error).__name__
             if problem != self._problem:
-                _log.error("can't load the keys of the identity provider from %s, trying again: %s", self._url, problem)
+                _log.error(
+                    "can't load the keys of the identity provider from %s, trying again: %s",
+                    self._url,
+                    problem,
+                )
             self._problem = problem
         else:
             self._problem = ""
@@ -116,7 +154,9 @@ def _read_keys(url: str) -> KeySet:
     for key in listed:
         try:
             keys += KeySet.import_key_set({"keys": [key]}).keys
-        except Exception as error:  # The library raises many kinds. Keys that are not understood are ignored. Source: RFC 7517, 5.
+        except Exception as error:
+            # The library raises many kinds. Keys that are not understood are ignored. Source: RFC
+            # 7517, 5.
             problem = f"{type(error).__name__}: {error}"
     if not keys:
         raise ValueError(f"no key in the list can be used: {problem}")
@@ -124,18 +164,27 @@ def _read_keys(url: str) -> KeySet:
 
 
 def parse_first_message(message: bytes) -> tuple[bytes, str] | None:
-    """Return the authorization id, which may be empty, and the token. None if the message is malformed."""
+    """Return the authorization id, which may be empty, and the token.
+
+    None if the message is malformed.
+    """
     if len(message) > MESSAGE_BYTES_MAX:
         return None
     header, *pairs = message.split(b"\x01", PAIRS_MAX)
-    authorization, tokens = _HEADER.fullmatch(header), list(filter(None, map(_BEARER.fullmatch, pairs)))
+    authorization, tokens = (
+        _HEADER.fullmatch(header),
+        list(filter(None, map(_BEARER.fullmatch, pairs))),
+    )
     if authorization is None or not tokens or pairs[-2:] != [b"", b""]:
         return None
     return authorization[1] or b"", tokens[0][1].decode()
 
 
 class OAuthBearer:
-    """One login with a token. An invalid one is first answered with the reason, which the client must acknowledge."""
+    """One login with a token.
+
+    An invalid one is first answered with the reason, which the client must acknowledge.
+    """
 
     def __init__(self, issuer: Issuer) -> None:
         self._issuer = issuer
@@ -155,8 +204,13 @@ class OAuthBearer:
         try:
             user, lifetime_ms = self._issuer.check(token)
         except (JoseError, ValueError) as error:
-            self._refusal = LoginRefused(REFUSED.decode(), f"the token is not valid: {str(error).rstrip(': ')}")
+            self._refusal = LoginRefused(
+                REFUSED.decode(), f"the token is not valid: {str(error).rstrip(': ')}"
+            )
             return Step(REFUSED)
         if wanted and unescaped(wanted.decode(errors="replace")) != user:
-            raise LoginRefused("Authentication failed: Client requested an authorization id that is different from the token's principal name")
+            raise LoginRefused(
+                "Authentication failed: Client requested an authorization id that is different "
+                "from the token's principal name"
+            )
         return Step(b"", Principal("User", user), lifetime_ms)

@@ -1,13 +1,17 @@
-"""Brings a metadata log that Apache Kafka's controllers have written into the form of raftlog's journal.
+"""Brings a metadata log that Apache Kafka's controllers have written into the form of raftlog's
+journal.
 
-Kafka counts records. Raft, as it is used here, counts entries, and all voters must count alike although each has other snapshots. So a
-log of Kafka becomes one with an entry for each record: the index of an entry then follows from its offset. Entries that raftlog adds later
-may have many records. They are counted from there, and snapshots of raftlog have the index in their header.
+Kafka counts records. Raft, as it is used here, counts entries, and all voters must count alike
+although each has other snapshots. So a log of Kafka becomes one with an entry for each record: the
+index of an entry then follows from its offset. Entries that raftlog adds later may have many
+records. They are counted from there, and snapshots of raftlog have the index in their header.
 
-A log is Kafka's if its latest snapshot has no index, or if one of its leaders was elected by Kafka's voters: Kafka notes who voted for the
-leader. The new log begins at the latest snapshot, and its notes of leaders name no votes. Kafka reads it like its own.
+A log is Kafka's if its latest snapshot has no index, or if one of its leaders was elected by
+Kafka's voters: Kafka notes who voted for the leader. The new log begins at the latest snapshot, and
+its notes of leaders name no votes. Kafka reads it like its own.
 
-The new log is complete before the old one is touched. If the node fails in between, the next start continues.
+The new log is complete before the old one is touched. If the node fails in between, the next start
+continues.
 """
 
 from __future__ import annotations
@@ -18,7 +22,14 @@ from typing import Final, NamedTuple
 
 from raftlog.environment import Files
 from raftlog.errors import ApiError, StorageError
-from raftlog.protocol.batches import BatchHeader, Record, decode_batch, encode_batch, iterate_batches, iterate_headers
+from raftlog.protocol.batches import (
+    BatchHeader,
+    Record,
+    decode_batch,
+    encode_batch,
+    iterate_batches,
+    iterate_headers,
+)
 from raftlog.protocol.control_records import (
     ControlType,
     SnapshotHeader,
@@ -57,19 +68,31 @@ def adopt_log(files: Files, directory: str) -> Generator[None]:
     if not is_interrupted(files, directory):
         snapshot = latest_snapshot_file(files, directory)
         start_offset = 0 if snapshot is None else snapshot.id.end_offset
-        is_kafkas = snapshot is not None and _index_in(files.read(snapshot.path), path=snapshot.path) is None
+        is_kafkas = (
+            snapshot is not None
+            and _index_in(files.read(snapshot.path), path=snapshot.path) is None
+        )
         batches = yield from read_log(files, directory)
         if batches is None or not (is_kafkas or any(_elected_by_kafka(batch) for batch in batches)):
             return
         if batches and batches[0].header.base_offset > start_offset:
             return  # Entries are missing.
-        yield from _write(files, f"{directory}/{segment_name(start_offset)}", batches, start_offset=start_offset)
-        _log.info("%s was written by Apache Kafka, and goes on here after offset %d", directory, batches[-1].header.last_offset if batches else -1)
+        yield from _write(
+            files, f"{directory}/{segment_name(start_offset)}", batches, start_offset=start_offset
+        )
+        _log.info(
+            "%s was written by Apache Kafka, and goes on here after offset %d",
+            directory,
+            batches[-1].header.last_offset if batches else -1,
+        )
     _finish(files, directory)
 
 
 def is_interrupted(files: Files, directory: str) -> bool:
-    """True if a conversion has begun to replace the old log. It must end before the log is checked."""
+    """True if a conversion has begun to replace the old log.
+
+    It must end before the log is checked.
+    """
     return any(name.endswith(READY_SUFFIX) for name in files.list(directory))
 
 
@@ -94,18 +117,27 @@ def read_log(files: Files, directory: str) -> Generator[None, None, list[StoredB
 
 def _elected_by_kafka(batch: StoredBatch) -> bool:
     return batch.header.is_control and any(
-        control_type_of(record) == ControlType.LEADER_CHANGE and decode_leader_change(record.value or b"").granting_voters
+        control_type_of(record) == ControlType.LEADER_CHANGE
+        and decode_leader_change(record.value or b"").granting_voters
         for record in decode_batch(batch.content)
     )
 
 
-def _write(files: Files, path: str, batches: Iterable[StoredBatch], *, start_offset: int) -> Generator[None]:
-    """Write the new log beside the old one: the records from `start_offset` on, each in a batch of its own."""
+def _write(
+    files: Files, path: str, batches: Iterable[StoredBatch], *, start_offset: int
+) -> Generator[None]:
+    """Write the new log beside the old one: the records from `start_offset` on, each in a batch of
+    its own.
+    """
     part, position = f"{path}{PART_SUFFIX}", 0
     file = files.open(part, create=True)
     for count, batch in enumerate(batches, 1):
         if batch.header.end_offset > start_offset:
-            single = [_single(record, batch.header) for record in decode_batch(batch.content) if record.offset >= start_offset]
+            single = [
+                _single(record, batch.header)
+                for record in decode_batch(batch.content)
+                if record.offset >= start_offset
+            ]
             file.write_at(position, single)
             position += sum(map(len, single))
         if count % BATCHES_PER_SLICE == 0:
@@ -119,12 +151,24 @@ def _write(files: Files, path: str, batches: Iterable[StoredBatch], *, start_off
 def _single(record: Record, header: BatchHeader) -> bytes:
     if header.is_control and control_type_of(record) == ControlType.LEADER_CHANGE:
         change = decode_leader_change(record.value or b"")
-        record = record._replace(value=encode_leader_change(change.leader_id, [voter.voter_id for voter in change.voters]))
-    return encode_batch([record], base_offset=record.offset, leader_epoch=header.leader_epoch, control=header.is_control)
+        record = record._replace(
+            value=encode_leader_change(
+                change.leader_id, [voter.voter_id for voter in change.voters]
+            )
+        )
+    return encode_batch(
+        [record],
+        base_offset=record.offset,
+        leader_epoch=header.leader_epoch,
+        control=header.is_control,
+    )
 
 
 def _finish(files: Files, directory: str) -> None:
-    """Give the latest snapshot its index, and replace the old log by the new one. This can be repeated at any point."""
+    """Give the latest snapshot its index, and replace the old log by the new one.
+
+    This can be repeated at any point.
+    """
     snapshot = latest_snapshot_file(files, directory)
     if snapshot is not None:
         _set_index(files, snapshot)
@@ -144,9 +188,15 @@ def _set_index(files: Files, snapshot: SnapshotFile) -> None:
         return
     header, first = next(iterate_batches(content))
     records: Sequence[Record] = decode_batch(first)
-    value = encode_snapshot_header(SnapshotHeader(last_contained_ms=_header_of(records).last_contained_ms, raft_index=index))
+    value = encode_snapshot_header(
+        SnapshotHeader(last_contained_ms=_header_of(records).last_contained_ms, raft_index=index)
+    )
     records = [records[0]._replace(value=value), *records[1:]]
-    files.replace(snapshot.path, encode_batch(records, leader_epoch=header.leader_epoch, control=True) + content[len(first) :])
+    files.replace(
+        snapshot.path,
+        encode_batch(records, leader_epoch=header.leader_epoch, control=True)
+        + content[len(first) :],
+    )
 
 
 def _index_in(content: bytes, *, path: str) -> int | None:

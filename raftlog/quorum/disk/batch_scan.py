@@ -146,7 +146,10 @@ def _fits(header: BatchHeader, rest: memoryview) -> bool:
 
 
 def _rebuilt(position: int, header: BatchHeader, covered: Buffer) -> ScannedBatch | None:
-    """Return a corrected batch. Its records must decode, which makes a wrong correction unlikely."""
+    """Return a corrected batch.
+
+    Its records must decode, which makes a wrong correction unlikely.
+    """
     prefix = pack_before_crc_start(
         header.base_offset,
         header.length,

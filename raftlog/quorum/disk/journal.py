@@ -1,11 +1,14 @@
-"""The Raft log of a voter. It is the Kafka log `__cluster_metadata-0`, with one record batch per entry.
+"""The Raft log of a voter.
 
-The term of an entry is the leader epoch of its batch. A no-op is a LeaderChange control batch. Kafka counts records from 0,
-Raft counts entries from 1, so each entry has an offset and an index. Raft needs a first entry that all voters have: this is a
-virtual one before the log start, without a batch. It stands for the deleted part of the log.
+It is the Kafka log `__cluster_metadata-0`, with one record batch per entry.
 
-pysyncobj handles an entry as a command: one byte for its kind, then the batch. All commands are also in memory. Their number is
-limited, since the log is deleted up to each snapshot.
+The term of an entry is the leader epoch of its batch. A no-op is a LeaderChange control batch.
+Kafka counts records from 0, Raft counts entries from 1, so each entry has an offset and an index.
+Raft needs a first entry that all voters have: this is a virtual one before the log start, without a
+batch. It stands for the deleted part of the log.
+
+pysyncobj handles an entry as a command: one byte for its kind, then the batch. All commands are
+also in memory. Their number is limited, since the log is deleted up to each snapshot.
 """
 
 from __future__ import annotations
@@ -23,8 +26,21 @@ from msgspec import Struct
 from raftlog.environment import File, Files
 from raftlog.errors import ApiError, RaftlogError, StorageError
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, ControllerEpoch, LeaderEpoch, NodeId, Offset
-from raftlog.protocol.batches import EPOCH_END, BatchHeader, Record, encode_batch, parse_header, patch, verify
-from raftlog.protocol.control_records import ControlType, encode_control_batch, encode_control_records, encode_leader_change
+from raftlog.protocol.batches import (
+    EPOCH_END,
+    BatchHeader,
+    Record,
+    encode_batch,
+    parse_header,
+    patch,
+    verify,
+)
+from raftlog.protocol.control_records import (
+    ControlType,
+    encode_control_batch,
+    encode_control_records,
+    encode_leader_change,
+)
 from raftlog.quorum.disk.snapshots import Snapshot
 from raftlog.quorum.disk.state_file import STATE_FILE, StoredState
 from raftlog.quorum.disk.sync_mark import MarkFile, SyncMark
@@ -35,8 +51,10 @@ from raftlog.storage.side_files.json_checksums import with_checksum
 
 KIND_RECORDS: Final = b"\x00"
 KIND_NO_OP: Final = b"\x01"
-KIND_VOTERS: Final = b"\x04"  # A control batch with the voters. pysyncobj has its own use for 2 and 3.
-UNPLACED: Final = -1  # Base offset of a proposed batch. The real one is set when the engine appends it.
+# A control batch with the voters. pysyncobj has its own use for 2 and 3.
+KIND_VOTERS: Final = b"\x04"
+# Base offset of a proposed batch. The real one is set when the engine appends it.
+UNPLACED: Final = -1
 FIRST_INDEX: Final = 1  # Raft's index of the virtual entry before offset 0.
 
 BATCHES_PER_SLICE: Final = 250  # Read between two yields: 2 ms.
@@ -93,14 +111,23 @@ class Segment(Struct):
 
 
 def propose_command(records: Sequence[bytes], *, epoch: ControllerEpoch, now_ms: int) -> bytes:
-    """Return the command that appends `records` as one batch. `epoch` is the one in which they were decided."""
-    batch = encode_batch([Record(0, now_ms, None, value) for value in records], base_offset=UNPLACED, leader_epoch=epoch)
+    """Return the command that appends `records` as one batch.
+
+    `epoch` is the one in which they were decided.
+    """
+    batch = encode_batch(
+        [Record(0, now_ms, None, value) for value in records],
+        base_offset=UNPLACED,
+        leader_epoch=epoch,
+    )
     return KIND_RECORDS + batch
 
 
 def voters_command(voters: VoterSet, *, epoch: ControllerEpoch, now_ms: int) -> bytes:
     """Return the command that changes the voters."""
-    return KIND_VOTERS + encode_control_records(control_records(voters), base_offset=UNPLACED, epoch=epoch, timestamp_ms=now_ms)
+    return KIND_VOTERS + encode_control_records(
+        control_records(voters), base_offset=UNPLACED, epoch=epoch, timestamp_ms=now_ms
+    )
 
 
 class Journal:
@@ -120,7 +147,8 @@ class Journal:
         self._directory = directory
         self._node_id = node_id
         self.voters = VoterHistory(voters)
-        self._voters_end_offset: Offset = 0  # All changes of the voters before it are known to be committed.
+        # All changes of the voters before it are known to be committed.
+        self._voters_end_offset: Offset = 0
         self._wall_ms = wall_ms
         self._segment_bytes = segment_bytes
         self._segments: list[Segment] = []
@@ -136,9 +164,11 @@ class Journal:
         self._has_won = False  # True if this voter was elected in its term.
         self._state_dirty = False
         self._stored_term = 0
-        self._has_stored_vote = False  # For another voter. A candidate that loses drops its own vote.
+        # For another voter. A candidate that loses drops its own vote.
+        self._has_stored_vote = False
         self._synced_offset: Offset = 0  # Everything before it is on disk.
-        self._promised_offset: Offset = 0  # The same, as noted in the state file. A log that ends earlier is damaged.
+        # The same, as noted in the state file. A log that ends earlier is damaged.
+        self._promised_offset: Offset = 0
         self.mark = MarkFile(files, directory)
         self.state_content: bytes | None = None  # The state file, as last read or written.
         self.deletions = 0  # Counts the calls that have deleted written entries.
@@ -146,7 +176,7 @@ class Journal:
         self.own_epoch_only = True  # See guards.py.
         self.synced_index = FIRST_INDEX
 
-    # --- reading ------------------------------------------------------------------------------------------------------
+    # --- reading ----------------------------------------------------------------------------------
 
     @property
     def entries(self) -> list[Entry]:
@@ -187,10 +217,14 @@ class Journal:
         """Return the first offset of an entry, and the offset after its last record."""
         position = index - self._entries[0][1]
         after = position + 1
-        return self._base_offsets[position], self._base_offsets[after] if after < len(self._entries) else self.end_offset
+        return self._base_offsets[position], self._base_offsets[after] if after < len(
+            self._entries
+        ) else self.end_offset
 
     def read(self, offset: Offset, *, end_offset: Offset, size_bytes_max: int) -> bytes:
-        """Return whole batches before `end_offset`, beginning with the one that contains `offset`; at least one if there is any."""
+        """Return whole batches before `end_offset`, beginning with the one that contains `offset`;
+        at least one if there is any.
+        """
         if offset >= end_offset:
             return b""
         position = bisect_right(self._base_offsets, offset) - 1
@@ -215,13 +249,17 @@ class Journal:
         end_offset = self._base_offsets[after] if after < len(self._entries) else self.end_offset
         return self._entries[after - 1][2], end_offset
 
-    # --- writing ------------------------------------------------------------------------------------------------------
+    # --- writing ----------------------------------------------------------------------------------
 
     @property
     def has_committed_voters(self) -> bool:
         """True if the voter set in force is known to be committed."""
         index = self.voters.index
-        return self.voters.is_first or index <= self.first_index or self.bounds(index)[1] <= self._voters_end_offset
+        return (
+            self.voters.is_first
+            or index <= self.first_index
+            or self.bounds(index)[1] <= self._voters_end_offset
+        )
 
     def voters_committed(self, end_offset: Offset) -> None:
         """Note that a change of the voters is committed. The note is written with the next sync."""
@@ -231,11 +269,16 @@ class Journal:
     def add(self, command: bytes, index: int, term: int) -> None:
         """Append an entry of this leader, which gets its offset here, or one of another leader.
 
-        A proposal that was decided in another epoch than `term` becomes a no-op. Raises JournalDiverged.
+        A proposal that was decided in another epoch than `term` becomes a no-op. Raises
+        JournalDiverged.
         """
         if index != self.last_index + 1 or term < self._entries[-1][2]:
-            raise JournalDiverged(f"entry {index} of term {term} can't follow entry {self.last_index} of term {self._entries[-1][2]}")
-        if term == self._term and self._is_candidate:  # The election is decided. Only the winner adds a no-op without a batch.
+            raise JournalDiverged(
+                f"entry {index} of term {term} can't follow entry {self.last_index} of term "
+                f"{self._entries[-1][2]}"
+            )
+        # The election is decided. Only the winner adds a no-op without a batch.
+        if term == self._term and self._is_candidate:
             self._has_won = command == KIND_NO_OP
             self._state_dirty = True
         if command == KIND_NO_OP:
@@ -249,7 +292,8 @@ class Journal:
                 command = command[:1] + prefix + command[1 + EPOCH_END :]
         elif header.base_offset != self.end_offset or header.leader_epoch != term:
             raise JournalDiverged(
-                f"the batch of entry {index}, term {term}, is for offset {header.base_offset} and epoch {header.leader_epoch}, "
+                f"the batch of entry {index}, term {term}, "
+                f"is for offset {header.base_offset} and epoch {header.leader_epoch}, "
                 f"not for offset {self.end_offset}"
             )
         self._base_offsets.append(self.end_offset)
@@ -264,7 +308,13 @@ class Journal:
     def _no_op(self, term: int) -> bytes:
         """Return the first command of a leader's term: a batch with a LeaderChange record."""
         change = encode_leader_change(self._node_id, sorted(self.voters.in_force.ids), epoch=term)
-        batch = encode_control_batch(ControlType.LEADER_CHANGE, change, base_offset=self.end_offset, epoch=term, timestamp_ms=self._wall_ms())
+        batch = encode_control_batch(
+            ControlType.LEADER_CHANGE,
+            change,
+            base_offset=self.end_offset,
+            epoch=term,
+            timestamp_ms=self._wall_ms(),
+        )
         return KIND_NO_OP + batch
 
     def set_term(self, term: int, voted_for: NodeId | None) -> None:
@@ -292,7 +342,10 @@ class Journal:
         self.mark.write(self._current_mark())
 
     def _current_mark(self) -> SyncMark:
-        """Return what is on disk. A term or vote that is not written yet must not be in the mark."""
+        """Return what is on disk.
+
+        A term or vote that is not written yet must not be in the mark.
+        """
         # A virtual entry has the same offset as the first batch.
         first = bisect_right(self._base_offsets, self.start_offset) - 1
         command, _, start_epoch = self._entries[first]
@@ -312,7 +365,9 @@ class Journal:
         for command in self._pending:
             self._positions.append(position)
             position += len(command) - 1
-        segment.file.write_at(segment.size_bytes, [memoryview(command)[1:] for command in self._pending])
+        segment.file.write_at(
+            segment.size_bytes, [memoryview(command)[1:] for command in self._pending]
+        )
         segment.size_bytes = position
         self._dirty = True
         self._pending.clear()
@@ -345,10 +400,12 @@ class Journal:
     def _encode_state(self) -> bytes:
         """Encode Kafka's `quorum-state` file, version 0.
 
-        Kafka does not use `appliedOffset`. Here it is the offset up to which the log was on disk. `votersOffset` is this project's own.
+        Kafka does not use `appliedOffset`. Here it is the offset up to which the log was on disk.
+        `votersOffset` is this project's own.
 
-        Kafka takes a vote for the node itself for an open election, and may exit if the log has an entry of that epoch. So the winner is
-        stored as the leader instead, as in Kafka. The vote of a loser is dropped: the winner's majority does not include it.
+        Kafka takes a vote for the node itself for an open election, and may exit if the log has an
+        entry of that epoch. So the winner is stored as the leader instead, as in Kafka. The vote of
+        a loser is dropped: the winner's majority does not include it.
         """
         is_decided = self._has_won or (self._voted_for == self._node_id and not self._is_candidate)
         return json.dumps(
@@ -365,7 +422,7 @@ class Journal:
             separators=(",", ":"),
         ).encode()
 
-    # --- deleting -----------------------------------------------------------------------------------------------------
+    # --- deleting ---------------------------------------------------------------------------------
 
     def truncate_from(self, position: int) -> None:
         """Delete the entry at this list position, and all after it."""
@@ -397,9 +454,14 @@ class Journal:
         self._dirty = False
 
     def cut_before(self, end_offset: Offset) -> None:
-        """Delete the segments below `end_offset`. A snapshot on disk must contain their entries. A held one stays until the next call."""
+        """Delete the segments below `end_offset`.
+
+        A snapshot on disk must contain their entries. A held one stays until the next call.
+        """
         removed = 0
-        while len(self._segments) > 1 and self._segments[1].base_offset <= min(end_offset, self.end_offset - 1):
+        while len(self._segments) > 1 and self._segments[1].base_offset <= min(
+            end_offset, self.end_offset - 1
+        ):
             self._segments[0].file.close()
             if self._files.is_held(self._segments[0].path):
                 break
@@ -417,10 +479,14 @@ class Journal:
             self.voters.forget_before(index)
 
     def reset(self, snapshot: Snapshot, voters: VoterSet | None = None) -> None:
-        """Delete the whole log and start it again after a snapshot, which must be on disk. `voters` are those in the snapshot."""
+        """Delete the whole log and start it again after a snapshot, which must be on disk.
+
+        `voters` are those in the snapshot.
+        """
         self._retract(snapshot.id.end_offset)
         while self._segments:
-            self._drop_segment(self._segments.pop())  # The newest first, so that a crash leaves no gap.
+            # The newest first, so that a crash leaves no gap.
+            self._drop_segment(self._segments.pop())
         self._files.sync_directory(self._directory)
         self._state_dirty |= self._is_candidate and snapshot.id.epoch == self._term
         self._entries = [(b"", snapshot.index, snapshot.id.epoch)]
@@ -440,7 +506,8 @@ class Journal:
     def close(self) -> None:
         """Close the files, and note the end of the log for the next start."""
         if self._promised_offset < self._synced_offset and not self._state_dirty:
-            with contextlib.suppress(StorageError):  # It only helps the next start to notice more damage.
+            # It only helps the next start to notice more damage.
+            with contextlib.suppress(StorageError):
                 self._write_state()
         for segment in self._segments:
             segment.file.close()
@@ -448,14 +515,17 @@ class Journal:
         self.mark.close()
         self.is_closed = True
 
-    # --- repairing ----------------------------------------------------------------------------------------------------
+    # --- repairing --------------------------------------------------------------------------------
 
     @property
     def segments(self) -> Sequence[Segment]:
         return self._segments
 
     def written_batches(self, segment: Segment, *, position: int) -> Iterator[memoryview]:
-        """Yield the batches that a segment must have from a position on. Nothing may be deleted meanwhile."""
+        """Yield the batches that a segment must have from a position on.
+
+        Nothing may be deleted meanwhile.
+        """
         first = bisect_left(self._base_offsets, segment.base_offset)
         end = len(self._positions)
         for later in self._segments:
@@ -467,7 +537,10 @@ class Journal:
                 yield memoryview(command)[1:]
 
     def replace_segment(self, segment: Segment, draft_path: str) -> None:
-        """Put a copy in the place of a segment. It is completed first, if entries were written since. Raises StorageError."""
+        """Put a copy in the place of a segment.
+
+        It is completed first, if entries were written since. Raises StorageError.
+        """
         with contextlib.closing(self._files.open(draft_path)) as draft:
             size_bytes = draft.size()
             if size_bytes < segment.size_bytes:
@@ -484,13 +557,17 @@ class Journal:
         """Write the file of the mark anew. Raises StorageError."""
         self.mark.replace(self._current_mark())
 
-    # --- recovery -----------------------------------------------------------------------------------------------------
+    # --- recovery ---------------------------------------------------------------------------------
 
-    def open(self, snapshot: Snapshot | None, voters: VoterSet | None = None, *, reconciled: bool = True) -> Generator[None]:
-        """Read the files in slices, remove an incomplete end, and make the log consistent with the snapshot, which has `voters`.
+    def open(
+        self, snapshot: Snapshot | None, voters: VoterSet | None = None, *, reconciled: bool = True
+    ) -> Generator[None]:
+        """Read the files in slices, remove an incomplete end, and make the log consistent with the
+        snapshot, which has `voters`.
 
-        Raises StorageError for damage that a crash can't cause, unless repair/healing.py has removed it before.
-        `reconciled=False` deletes a log that does not begin at the snapshot, as pysyncobj would.
+        Raises StorageError for damage that a crash can't cause, unless repair/healing.py has
+        removed it before. `reconciled=False` deletes a log that does not begin at the snapshot, as
+        pysyncobj would.
         """
         self._files.make_directory(self._directory)
         state = self._read_state()
@@ -511,27 +588,49 @@ class Journal:
             self.reset(anchor, voters)
             return
         if stored[0].base_offset > anchor.id.end_offset:
-            raise StorageError(f"{self._directory} begins at offset {stored[0].base_offset}, after snapshot {anchor.id}: entries are missing")
-        below = self._count_below(stored, anchor) if reconciled or stored[0].base_offset == anchor.id.end_offset else None
+            raise StorageError(
+                f"{self._directory} begins at offset {stored[0].base_offset}, "
+                f"after snapshot {anchor.id}: entries are missing"
+            )
+        below = (
+            self._count_below(stored, anchor)
+            if reconciled or stored[0].base_offset == anchor.id.end_offset
+            else None
+        )
         if below is None:
-            _log.warning("%s does not fit to snapshot %s; using the snapshot only", self._directory, anchor.id)
+            _log.warning(
+                "%s does not fit to snapshot %s; using the snapshot only",
+                self._directory,
+                anchor.id,
+            )
             self.reset(anchor, voters)
             return
         self._number(stored, anchor, below)
-        self._state_dirty |= self._voted_for == self._node_id and not self._has_won and not self._is_candidate  # From an earlier release.
+        # From an earlier release.
+        self._state_dirty |= (
+            self._voted_for == self._node_id and not self._has_won and not self._is_candidate
+        )
 
     def _check_complete(self, stored: list[_Stored], anchor: Snapshot, *, has_state: bool) -> None:
-        """Raise StorageError if synced entries are missing. The voter may have acknowledged them, so it must not take part."""
+        """Raise StorageError if synced entries are missing.
+
+        The voter may have acknowledged them, so it must not take part.
+        """
         if stored and not has_state:
-            raise StorageError(f"{self._directory}/{STATE_FILE} is missing, and with it this node's votes")
+            raise StorageError(
+                f"{self._directory}/{STATE_FILE} is missing, and with it this node's votes"
+            )
         end_offset = max(self.end_offset, anchor.id.end_offset)
         if end_offset < self._promised_offset:
             raise StorageError(
-                f"{self._directory} is damaged: it can be read up to offset {end_offset}, but had entries up to offset {self._promised_offset}"
+                f"{self._directory} is damaged: it can be read up to offset {end_offset}, "
+                f"but had entries up to offset {self._promised_offset}"
             )
 
     def _count_below(self, stored: list[_Stored], anchor: Snapshot) -> int | None:
-        """Return the number of batches that the snapshot contains, or None if the log lacks its last entry."""
+        """Return the number of batches that the snapshot contains, or None if the log lacks its
+        last entry.
+        """
         below = 0
         while below < len(stored) and stored[below].base_offset < anchor.id.end_offset:
             below += 1
@@ -581,7 +680,10 @@ class Journal:
         return state
 
     def _read_segments(self) -> Generator[None, None, tuple[list[_Stored], int]]:
-        """Open the segments. Return all batches up to the first damaged one, and the size of the last file."""
+        """Open the segments.
+
+        Return all batches up to the first damaged one, and the size of the last file.
+        """
         names = log_names(self._files, self._directory)
         stored: list[_Stored] = []
         size_bytes = 0
@@ -589,7 +691,10 @@ class Journal:
             base_offset = int(name[:_LOG_NAME_LENGTH])
             path = f"{self._directory}/{name}"
             if number and base_offset != self.end_offset:
-                raise StorageError(f"{path} does not begin at offset {self.end_offset}, where the segment before it ends")
+                raise StorageError(
+                    f"{path} does not begin at offset {self.end_offset}, "
+                    "where the segment before it ends"
+                )
             self.end_offset = base_offset
             segment = Segment(base_offset, path, self._files.open(path))
             self._segments.append(segment)
@@ -597,17 +702,31 @@ class Journal:
             size_bytes = len(content)
             yield from self._read_batches(content, segment, stored)
             if segment.size_bytes < size_bytes and number + 1 < len(names):
-                raise StorageError(f"{path} is damaged at byte {segment.size_bytes}, and it is not the last segment")
+                raise StorageError(
+                    f"{path} is damaged at byte {segment.size_bytes}, "
+                    "and it is not the last segment"
+                )
         return stored, size_bytes
 
-    def _read_batches(self, content: bytes, segment: Segment, stored: list[_Stored]) -> Generator[None]:
+    def _read_batches(
+        self, content: bytes, segment: Segment, stored: list[_Stored]
+    ) -> Generator[None]:
         for header, batch in whole_batches(memoryview(content)):
-            if header.base_offset != self.end_offset or header.leader_epoch < (stored[-1].term if stored else 0):
+            if header.base_offset != self.end_offset or header.leader_epoch < (
+                stored[-1].term if stored else 0
+            ):
                 break  # A leftover from before a truncation.
             kind = KIND_RECORDS
             if header.is_control:
                 kind = KIND_NO_OP if voters_in(batch) is None else KIND_VOTERS
-            stored.append(_Stored(b"".join((kind, batch)), header.leader_epoch, self.end_offset, segment.size_bytes))
+            stored.append(
+                _Stored(
+                    b"".join((kind, batch)),
+                    header.leader_epoch,
+                    self.end_offset,
+                    segment.size_bytes,
+                )
+            )
             self.end_offset = header.end_offset
             segment.size_bytes += header.size_bytes
             if len(stored) % BATCHES_PER_SLICE == 0:
@@ -616,13 +735,25 @@ class Journal:
     def _secure_tail(self, segment: Segment, size_bytes: int, stored: list[_Stored]) -> None:
         """Remove a damaged end, and write what may not be on disk although it could be read.
 
-        After a failed fsync, Linux takes the unwritten data for written: it can be read, but no later fsync writes it. So write it again.
+        After a failed fsync, Linux takes the unwritten data for written: it can be read, but no
+        later fsync writes it. So write it again.
         """
         if segment.size_bytes < size_bytes:
             cut_bytes = size_bytes - segment.size_bytes
-            _log.warning("%s: removed an incomplete end of %d bytes after offset %d", segment.path, cut_bytes, self.end_offset)
+            _log.warning(
+                "%s: removed an incomplete end of %d bytes after offset %d",
+                segment.path,
+                cut_bytes,
+                self.end_offset,
+            )
             segment.file.truncate(segment.size_bytes)
-        first = bisect_left(stored, max(segment.base_offset, self._promised_offset), key=lambda batch: batch.base_offset)
+        first = bisect_left(
+            stored,
+            max(segment.base_offset, self._promised_offset),
+            key=lambda batch: batch.base_offset,
+        )
         if first < len(stored):
-            segment.file.write_at(stored[first].position, [memoryview(batch.command)[1:] for batch in stored[first:]])
+            segment.file.write_at(
+                stored[first].position, [memoryview(batch.command)[1:] for batch in stored[first:]]
+            )
         segment.file.sync()

@@ -70,8 +70,8 @@ def check_log(
 ) -> Generator[None, None, CheckedLog]:
     """Read the segments. Raises StorageError if that fails for another reason than damage.
 
-    `term` is that of the voter, if it is known. `start_epochs` has the epoch that is in force at some
-    offsets at which the log may begin.
+    `term` is that of the voter, if it is known. `start_epochs` has the epoch that is in force at
+    some offsets at which the log may begin.
     """
     segments: list[CheckedSegment] = []
     for name in log_names(files, directory):
@@ -91,7 +91,10 @@ def check_log(
 
 
 def _drop_from(segment: CheckedSegment, offset: Offset) -> None:
-    """Ignore what the next segment has, too. A repair that was interrupted leaves such an overlap."""
+    """Ignore what the next segment has, too.
+
+    A repair that was interrupted leaves such an overlap.
+    """
     while segment.batches and segment.batches[-1].header.base_offset >= offset:
         segment.batches.pop()
 
@@ -148,7 +151,9 @@ def _drop_wrong_epochs(
             else:
                 wrong_offsets.add(header.base_offset)
     for segment in segments if wrong_offsets else ():
-        right = [batch for batch in segment.batches if batch.header.base_offset not in wrong_offsets]
+        right = [
+            batch for batch in segment.batches if batch.header.base_offset not in wrong_offsets
+        ]
         segment.has_wrong_epoch = len(right) < len(segment.batches)
         segment.batches = right
 

@@ -33,7 +33,9 @@ class CheckedSnapshot(NamedTuple):
         return b"".join(batch.content for batch in self.batches)
 
 
-def check_snapshot(found: Content, snapshot_id: SnapshotId) -> Generator[None, None, CheckedSnapshot]:
+def check_snapshot(
+    found: Content, snapshot_id: SnapshotId
+) -> Generator[None, None, CheckedSnapshot]:
     """Check the content of the file that has the name of `snapshot_id`."""
     batches = yield from scan_batches(found.data, start_offset=0, synced_offset=_ALL_OFFSETS)
     header = _header_in(batches)

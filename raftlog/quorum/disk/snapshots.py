@@ -1,7 +1,8 @@
 """Snapshots of the metadata log, in KRaft's `.checkpoint` files.
 
-A file has a control batch with a SnapshotHeader record, batches with metadata records, and a control batch with a
-SnapshotFooter record. The header has Raft's index of the last entry in a tagged field, which Kafka ignores. Source: KIP-630.
+A file has a control batch with a SnapshotHeader record, batches with metadata records, and a
+control batch with a SnapshotFooter record. The header has Raft's index of the last entry in a
+tagged field, which Kafka ignores. Source: KIP-630.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ BATCH_RECORDS_MAX: Final = 500  # Records of one batch in a snapshot.
 BATCH_BYTES_MAX: Final = 256 * 1024
 SUFFIX: Final = ".checkpoint"
 PART_SUFFIX: Final = ".checkpoint.part"  # An incomplete snapshot.
-SNAPSHOTS_KEPT: Final = 2  # The latest, and the previous one for brokers that are still fetching it.
+# The latest, and the previous one for brokers that are still fetching it.
+SNAPSHOTS_KEPT: Final = 2
 
 _NAME: Final = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
 
@@ -62,9 +64,18 @@ def encode_snapshot(
     voters: VoterSet | None = None,
     end_offset: Offset | None = None,
 ) -> Iterator[bytes]:
-    """Yield the batches of a snapshot file. `last_contained_ms` is the time of the last entry. `voters` are in the file from `kraft.version` 1 on."""
-    header = encode_snapshot_header(SnapshotHeader(last_contained_ms=last_contained_ms, raft_index=index, end_offset=end_offset))
-    first = [(ControlType.SNAPSHOT_HEADER, header), *(control_records(voters) if voters is not None and voters.kraft_version else ())]
+    """Yield the batches of a snapshot file.
+
+    `last_contained_ms` is the time of the last entry. `voters` are in the file from `kraft.version`
+    1 on.
+    """
+    header = encode_snapshot_header(
+        SnapshotHeader(last_contained_ms=last_contained_ms, raft_index=index, end_offset=end_offset)
+    )
+    first = [
+        (ControlType.SNAPSHOT_HEADER, header),
+        *(control_records(voters) if voters is not None and voters.kraft_version else ()),
+    ]
     yield encode_control_records(first, base_offset=0, epoch=epoch, timestamp_ms=now_ms)
     offset = len(first)
     values = iter(records)
@@ -72,7 +83,13 @@ def encode_snapshot(
         batch = [Record(offset + delta, now_ms, None, value) for delta, value in enumerate(chunk)]
         yield encode_batch(batch, base_offset=offset, leader_epoch=epoch)
         offset += len(chunk)
-    yield encode_control_batch(ControlType.SNAPSHOT_FOOTER, b"\x00\x00\x00", base_offset=offset, epoch=epoch, timestamp_ms=now_ms)
+    yield encode_control_batch(
+        ControlType.SNAPSHOT_FOOTER,
+        b"\x00\x00\x00",
+        base_offset=offset,
+        epoch=epoch,
+        timestamp_ms=now_ms,
+    )
 
 
 def _take(values: Iterator[bytes]) -> list[bytes]:
@@ -118,15 +135,24 @@ def decode_snapshot(content: bytes, *, path: str) -> SnapshotContent:
     return SnapshotContent(index, records, voters)
 
 
-def write_bootstrap_checkpoint(files: Files, directory: str, records: Sequence[bytes], *, now_ms: int = 0) -> None:
-    """Write `bootstrap.checkpoint`: the records that the first active controller of a new cluster writes to the log."""
-    content = b"".join(encode_snapshot(records, epoch=0, index=None, last_contained_ms=0, now_ms=now_ms))
+def write_bootstrap_checkpoint(
+    files: Files, directory: str, records: Sequence[bytes], *, now_ms: int = 0
+) -> None:
+    """Write `bootstrap.checkpoint`: the records that the first active controller of a new cluster
+    writes to the log.
+    """
+    content = b"".join(
+        encode_snapshot(records, epoch=0, index=None, last_contained_ms=0, now_ms=now_ms)
+    )
     files.make_directory(directory)
     files.replace(f"{directory}/{BOOTSTRAP_FILE}", content)
 
 
 def read_bootstrap_checkpoint(files: Files, directory: str) -> list[bytes]:
-    """Return the record values of `bootstrap.checkpoint`, none if there is no such file. Raises StorageError."""
+    """Return the record values of `bootstrap.checkpoint`, none if there is no such file.
+
+    Raises StorageError.
+    """
     path = f"{directory}/{BOOTSTRAP_FILE}"
     return decode_snapshot(files.read(path), path=path).records if files.exists(path) else []
 
@@ -169,7 +195,9 @@ class SnapshotStore:
         return self._latest is not None and self._latest.id in self._damaged
 
     def open(self) -> SnapshotContent | None:
-        """Return the content of the latest snapshot, or None if there is none. Removes incomplete snapshots.
+        """Return the content of the latest snapshot, or None if there is none.
+
+        Removes incomplete snapshots.
 
         Raises StorageError if the latest snapshot is damaged.
         """
@@ -182,7 +210,10 @@ class SnapshotStore:
         path = self.path_of(ids[-1])
         content = decode_snapshot(self._files.read(path), path=path)
         if content.raft_index is None:
-            raise StorageError(f"snapshot {path} has no Raft index: it was copied into the directory of a running node")
+            raise StorageError(
+                f"snapshot {path} has no Raft index: "
+                "it was copied into the directory of a running node"
+            )
         self._latest = Snapshot(ids[-1], content.raft_index)
         return content
 
@@ -191,7 +222,9 @@ class SnapshotStore:
         return SnapshotWriter(self._files, self._directory, snapshot)
 
     def adopt(self, snapshot: Snapshot, *, in_use: Collection[SnapshotId] = ()) -> None:
-        """Use a finished snapshot as the latest one, and delete old ones that are neither `in_use` nor held."""
+        """Use a finished snapshot as the latest one, and delete old ones that are neither `in_use`
+        nor held.
+        """
         self._latest = snapshot
         self._damaged.discard(snapshot.id)
         self._served = {old: content for old, content in self._served.items() if old in in_use}
@@ -222,13 +255,20 @@ class SnapshotStore:
         path = self.path_of(snapshot.id)
         return decode_snapshot(self._files.read(path), path=path)
 
-    def read(self, snapshot_id: SnapshotId, *, position: int, size_bytes_max: int) -> tuple[bytes, int]:
-        """Return a part of a snapshot, and the size of the whole. Raises SnapshotNotFound, also if it is damaged; PositionOutOfRange."""
+    def read(
+        self, snapshot_id: SnapshotId, *, position: int, size_bytes_max: int
+    ) -> tuple[bytes, int]:
+        """Return a part of a snapshot, and the size of the whole.
+
+        Raises SnapshotNotFound, also if it is damaged; PositionOutOfRange.
+        """
         if snapshot_id not in self._served:
             self._served[snapshot_id] = self._read_checked(snapshot_id)
         content = self._served[snapshot_id]
         if not 0 <= position < len(content):
-            raise PositionOutOfRange(f"snapshot {snapshot_id} has {len(content)} bytes, and no position {position}")
+            raise PositionOutOfRange(
+                f"snapshot {snapshot_id} has {len(content)} bytes, and no position {position}"
+            )
         return content[position : position + size_bytes_max], len(content)
 
     def _read_checked(self, snapshot_id: SnapshotId) -> bytes:
@@ -254,7 +294,10 @@ class SnapshotStore:
 
 
 class SnapshotWriter:
-    """Writes a snapshot, of this voter or received from the leader. The file gets its final name when it is complete."""
+    """Writes a snapshot, of this voter or received from the leader.
+
+    The file gets its final name when it is complete.
+    """
 
     def __init__(self, files: Files, directory: str, snapshot: Snapshot) -> None:
         self._files = files
@@ -271,7 +314,9 @@ class SnapshotWriter:
         self.position += len(data)
 
     def is_free(self, *, durable: bool = True) -> bool:
-        """End the writing, and return whether `finish` can rename the file without waiting for another program."""
+        """End the writing, and return whether `finish` can rename the file without waiting for
+        another program.
+        """
         self._close(durable=durable)
         return not self._files.is_held(self._part)
 
@@ -283,7 +328,10 @@ class SnapshotWriter:
             self._is_closed = True
 
     def finish(self, *, durable: bool = True) -> None:
-        """Rename the file to its final name. If `durable`, sync it before and the directory after."""
+        """Rename the file to its final name.
+
+        If `durable`, sync it before and the directory after.
+        """
         self._close(durable=durable)
         self._files.rename(self._part, f"{self._directory}/{self.snapshot.id}{SUFFIX}")
         if durable:
@@ -291,7 +339,9 @@ class SnapshotWriter:
 
     def problem(self) -> str | None:
         """Return what is wrong with the bytes that were written, or None if they are a snapshot."""
-        return at_once(check_snapshot(read_content(self._files, self._part), self.snapshot.id)).problem
+        return at_once(
+            check_snapshot(read_content(self._files, self._part), self.snapshot.id)
+        ).problem
 
     def abandon(self) -> None:
         self._file.close()

@@ -31,7 +31,8 @@ class StoredState(NamedTuple):
             leader_id = int(state["leaderId"])
             voted_for = int(state["votedId"])
             if voted_for == NO_NODE:
-                # Kafka stores the leader of the term. This node must not vote for another one in it.
+                # Kafka stores the leader of the term. This node must not vote for another one in
+                # it.
                 voted_for = leader_id
             voters = state.get("currentVoters") or ()
             return StoredState(

@@ -1,4 +1,6 @@
-"""Decides when a voter may start an election, so that it does not depose a leader that the others still follow."""
+"""Decides when a voter may start an election, so that it does not depose a leader that the others
+still follow.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,8 @@ from raftlog.quorum.engine.raft_state import RaftState
 from raftlog.quorum.engine.returning import Returning
 from raftlog.quorum.messages import VERSION_PRE_VOTE, Message
 
-LEADER_SILENT_HEARTBEATS: Final = 4  # A voter that has heard of the leader within this many intervals wants no other one.
+# A voter that has heard of the leader within this many intervals wants no other one.
+LEADER_SILENT_HEARTBEATS: Final = 4
 
 
 class Elections:
@@ -19,26 +22,32 @@ class Elections:
         self._state = state
         self._returning = returning
         self._put_off_until_s = 0.0  # The deadline of the last election that was put off.
-        self._supporters: set[NodeId] | None = None  # Voters that would vote for this one. None if it has not asked them.
+        # Voters that would vote for this one. None if it has not asked them.
+        self._supporters: set[NodeId] | None = None
 
     def spare_the_leader(self) -> None:
         """After a pause of this process, wait for one more election timeout before an election.
 
-        The messages of the leader may still be unread, here and, if the whole machine was suspended, at the other voters. The same
-        holds for a voter that had no connections.
+        The messages of the leader may still be unread, here and, if the whole machine was
+        suspended, at the other voters. The same holds for a voter that had no connections.
         """
         state, deadline_s = self._state, self._state.election_deadline_s
-        is_late = state.now_s() - deadline_s > state.timing.heartbeat_s and deadline_s != self._put_off_until_s
+        is_late = (
+            state.now_s() - deadline_s > state.timing.heartbeat_s
+            and deadline_s != self._put_off_until_s
+        )
         if is_late and not state.is_leader and not state.is_alone:
             state.delay_election()
             self._put_off_until_s = state.election_deadline_s
             self._supporters = None
 
     def ask_before(self) -> None:
-        """Let an election that is due begin only after a majority has said that it would vote for this voter (PreVote).
+        """Let an election that is due begin only after a majority has said that it would vote for
+        this voter (PreVote).
 
-        Otherwise a voter that can't win, or can't hear the leader, would depose it again and again. A connected voter of an older
-        release can't be asked. It counts as a supporter, so that there is a leader while a cluster is upgraded.
+        Otherwise a voter that can't win, or can't hear the leader, would depose it again and again.
+        A connected voter of an older release can't be asked. It counts as a supporter, so that
+        there is a leader while a cluster is upgraded.
         """
         state = self._state
         if state.is_leader or not state.connected or state.election_deadline_s >= state.now_s():
@@ -55,7 +64,15 @@ class Elections:
         state.delay_election()
         last = state.journal.entries[-1]
         for peer in asked:
-            state.send(peer, {"type": "pre_vote", "term": state.term, "last_log_index": last[1], "last_log_term": last[2]})
+            state.send(
+                peer,
+                {
+                    "type": "pre_vote",
+                    "term": state.term,
+                    "last_log_index": last[1],
+                    "last_log_term": last[2],
+                },
+            )
 
     def other_candidate_seen(self) -> None:
         """There is a leader, or another candidate: the answers so far do not count any more."""
@@ -65,7 +82,8 @@ class Elections:
         """Say whether this voter would vote for another one."""
         state = self._state
         if message["term"] > state.term and state.is_leader:
-            state.enter_term(message["term"])  # That voter can't follow an older term any more. Only a new election helps.
+            # That voter can't follow an older term any more. Only a new election helps.
+            state.enter_term(message["term"])
         last = state.journal.entries[-1]
         has_all = (message["last_log_term"], message["last_log_index"]) >= (last[2], last[1])
         granted = has_all and self._returning.is_counted and not self._hears_leader()
@@ -79,12 +97,18 @@ class Elections:
         if message["term"] > self._state.term:
             self._state.enter_term(message["term"])  # Its vote is only for a later term.
         if self._has_majority():
-            self._state.election_deadline_s = self._state.now_s() - 0.001  # The election starts with the next tick.
+            # The election starts with the next tick.
+            self._state.election_deadline_s = self._state.now_s() - 0.001
 
     def _has_majority(self) -> bool:
-        return self._supporters is not None and self._state.journal.voters.in_force.is_majority(self._supporters)
+        return self._supporters is not None and self._state.journal.voters.in_force.is_majority(
+            self._supporters
+        )
 
     def _hears_leader(self) -> bool:
         state = self._state
         silent_s = LEADER_SILENT_HEARTBEATS * state.timing.heartbeat_s
-        return state.is_leader or (state.leader_id != NO_NODE and state.now_s() < state.last_heard_s[state.leader_id] + silent_s)
+        return state.is_leader or (
+            state.leader_id != NO_NODE
+            and state.now_s() < state.last_heard_s[state.leader_id] + silent_s
+        )

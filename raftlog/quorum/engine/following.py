@@ -1,7 +1,9 @@
-"""What a follower does with the entries and snapshots of the leader, before pysyncobj adds them to the log.
+"""What a follower does with the entries and snapshots of the leader, before pysyncobj adds them to
+the log.
 
-pysyncobj truncates the log at each message and commits what the leader has committed. A message that is late, repeated or about a
-snapshot would so remove acknowledged entries, or commit others than the leader's.
+pysyncobj truncates the log at each message and commits what the leader has committed. A message
+that is late, repeated or about a snapshot would so remove acknowledged entries, or commit others
+than the leader's.
 """
 
 from __future__ import annotations
@@ -15,7 +17,10 @@ from raftlog.quorum.messages import Entry, Message
 
 
 class LogContradiction(RaftlogError):
-    """The leader's log contradicts a committed entry. Raft makes this impossible, so this voter must stop."""
+    """The leader's log contradicts a committed entry.
+
+    Raft makes this impossible, so this voter must stop.
+    """
 
 
 class Following:
@@ -24,7 +29,8 @@ class Following:
     def __init__(self, state: RaftState) -> None:
         self._state = state
         self._parts = PartsReceived()
-        self._verified_index: int | None = None  # The entry up to which the response to the current message may confirm.
+        # The entry up to which the response to the current message may confirm.
+        self._verified_index: int | None = None
 
     def receive_append(self, peer: NodeId, message: Message) -> None:
         """Handle entries, a heartbeat or a complete snapshot. Raises LogContradiction."""
@@ -47,7 +53,15 @@ class Following:
             self.receive_append(peer, self._parts.take(message))
             return
         self.receive_append(peer, heartbeat(term))
-        self._state.send(peer, {"type": "part_received", "term": term, "index": message["index"], "position": position})
+        self._state.send(
+            peer,
+            {
+                "type": "part_received",
+                "term": term,
+                "index": message["index"],
+                "position": position,
+            },
+        )
 
     def complete_answer(self, answer: Message) -> None:
         """Say in an answer to the leader what was verified, or where to continue after a conflict."""
@@ -55,7 +69,11 @@ class Following:
         answer["term"] = state.term
         if self._verified_index is not None and answer["success"]:
             answer["next_node_idx"] = self._verified_index + 1
-        elif state.guards.conflict_backoff and answer["reset"] and answer["next_node_idx"] <= state.journal.last_index:
+        elif (
+            state.guards.conflict_backoff
+            and answer["reset"]
+            and answer["next_node_idx"] <= state.journal.last_index
+        ):
             answer["next_node_idx"] = state.commit_index + 1
 
     def _limit_snapshot(self, message: Message) -> Message:
@@ -65,18 +83,30 @@ class Following:
         if snapshot is not None and guards.snapshot_newer_only and self._holds(snapshot):
             # The log already has these entries. The message only confirms that they are committed.
             self._verified_index = max(snapshot.index, journal.first_index)
-            place = {"prevLogIdx": journal.last_index, "prevLogTerm": journal.entries[-1][2], "entries": []}
+            place = {
+                "prevLogIdx": journal.last_index,
+                "prevLogTerm": journal.entries[-1][2],
+                "entries": [],
+            }
             return {**message, **place, "commit_index": self._verified_index}
         if guards.snapshot_commit_clamped:
             return {**message, "commit_index": 0 if snapshot is None else snapshot.index}
         return message
 
     def _holds(self, snapshot: Snapshot) -> bool:
-        """True if the log has the last entry of the snapshot. Entries before the log start are committed and equal everywhere."""
-        return snapshot.index <= self._state.commit_index or self._state.journal.term_at(snapshot.index) == snapshot.id.epoch
+        """True if the log has the last entry of the snapshot.
+
+        Entries before the log start are committed and equal everywhere.
+        """
+        return (
+            snapshot.index <= self._state.commit_index
+            or self._state.journal.term_at(snapshot.index) == snapshot.id.epoch
+        )
 
     def _sanitize(self, message: Message) -> Message:
-        """Remove the entries that the log already has, so that pysyncobj truncates only conflicting ones."""
+        """Remove the entries that the log already has, so that pysyncobj truncates only conflicting
+        ones.
+        """
         journal = self._state.journal
         previous: int = message["prevLogIdx"]
         previous_term: int = message["prevLogTerm"]
@@ -95,18 +125,28 @@ class Following:
                 break
             matching += 1
         if matching == len(entries):
-            previous, entries = last, []  # Nothing new. Keep the end of the log, which may be newer than this message.
+            # Nothing new. Keep the end of the log, which may be newer than this message.
+            previous, entries = last, []
         else:
             previous, entries = previous + matching, entries[matching:]
         self._verified_index = verified
-        place = {"prevLogIdx": previous, "prevLogTerm": journal.term_at(previous), "entries": entries}
+        place = {
+            "prevLogIdx": previous,
+            "prevLogTerm": journal.term_at(previous),
+            "entries": entries,
+        }
         return {**message, **place, "commit_index": min(message["commit_index"], verified)}
 
     def _conflicts(self, index: int, term: int) -> bool:
-        """True if the leader has another entry than the log. Raises LogContradiction if that one is committed."""
+        """True if the leader has another entry than the log.
+
+        Raises LogContradiction if that one is committed.
+        """
         own_term = self._state.journal.term_at(index)
         if own_term != term and index <= self._state.commit_index:
-            raise LogContradiction(f"the leader has term {term} at entry {index}, which is committed with {own_term}")
+            raise LogContradiction(
+                f"the leader has term {term} at entry {index}, which is committed with {own_term}"
+            )
         return own_term != term
 
 

@@ -1,7 +1,8 @@
 """How much bulk data, entries and parts of snapshots, is sent to a voter before it responds.
 
-A heartbeat waits behind everything that was sent before it on the same connection. If it comes too late, the voter takes the
-leader for dead. So the amount under way is adapted to what the link takes in a small part of the election timeout.
+A heartbeat waits behind everything that was sent before it on the same connection. If it comes too
+late, the voter takes the leader for dead. So the amount under way is adapted to what the link takes
+in a small part of the election timeout.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ from msgspec import Struct
 WINDOW_BYTES_FIRST: Final = 4 * 1024
 WINDOW_BYTES_MIN: Final = 2 * 1024
 WINDOW_BYTES_MAX: Final = 8 * 1024 * 1024
-SMALL_BYTES: Final = 1024  # A message of this size takes no time on the link: its response shows the latency of the network and the voter's disk.
+# A message of this size takes no time on the link: its response shows the latency of the network
+# and the voter's disk.
+SMALL_BYTES: Final = 1024
 
 
 class _Sent(Struct, frozen=True):
@@ -25,7 +28,10 @@ class _Sent(Struct, frozen=True):
 
 
 class Pace:
-    """The bulk data under way to one voter. The index of a message is that of the last entry in it."""
+    """The bulk data under way to one voter.
+
+    The index of a message is that of the last entry in it.
+    """
 
     def __init__(self, *, delay_s_max: float) -> None:
         self._delay_s_max = delay_s_max
@@ -65,7 +71,9 @@ class Pace:
         if sent.under_way_bytes <= SMALL_BYTES:
             # Rises slowly, since some of them wait behind other data.
             before_s = taken_s if self._latency_s is None else self._latency_s
-            self._latency_s = min(taken_s, before_s + (taken_s - before_s) / 8, 2 * self._delay_s_max)
+            self._latency_s = min(
+                taken_s, before_s + (taken_s - before_s) / 8, 2 * self._delay_s_max
+            )
             return
         delay_s = taken_s - (self._latency_s or 0.0)
         if delay_s > self._delay_s_max:

@@ -1,7 +1,8 @@
-"""Entries that are too large for the link to a voter are sent in parts, so that heartbeats can go between them.
+"""Entries that are too large for the link to a voter are sent in parts, so that heartbeats can go
+between them.
 
-The next part is sent when the voter has confirmed the one before. The last part makes the entry whole; it is then handled and
-answered like an append.
+The next part is sent when the voter has confirmed the one before. The last part makes the entry
+whole; it is then handled and answered like an append.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ class PartsSent(Struct):
     """An entry on its way to a voter."""
 
     index: int
-    term: int  # The entry's term. After a change of leaders there may be another entry with this index.
+    # The entry's term. After a change of leaders there may be another entry with this index.
+    term: int
     position: int = 0
 
 

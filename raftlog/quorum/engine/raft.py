@@ -1,7 +1,10 @@
-"""The Raft engine. pysyncobj decides elections, replication and commits; `guards.py` lists the rules that make it safe.
+"""The Raft engine.
 
-The input is connections, messages and ticks. The output is messages to send and committed entries. The engine does no I/O: new
-entries wait in the journal until the voter syncs it, and messages wait in an outbox.
+pysyncobj decides elections, replication and commits; `guards.py` lists the rules that make it safe.
+
+The input is connections, messages and ticks. The output is messages to send and committed entries.
+The engine does no I/O: new entries wait in the journal until the voter syncs it, and messages wait
+in an outbox.
 """
 
 from __future__ import annotations
@@ -33,8 +36,9 @@ class RaftEngine:
     ) -> None:
         """The callables are called during `tick` and `receive`, and must not use the engine.
 
-        `entry_committed` gets the committed entries in order. They may not be on this node's disk before the next sync.
-        `install_snapshot` saves a received snapshot, and starts the journal after it.
+        `entry_committed` gets the committed entries in order. They may not be on this node's disk
+        before the next sync. `install_snapshot` saves a received snapshot, and starts the journal
+        after it.
         """
         self._state = state
         self._entry_committed = entry_committed
@@ -91,7 +95,10 @@ class RaftEngine:
         self._syncobj.doTick(0.0)
 
     def propose(self, command: bytes, answered: Callable[[object, int], None]) -> None:
-        """Queue a command. `answered(result, reason)` is called when it is applied (reason 0) or has failed."""
+        """Queue a command.
+
+        `answered(result, reason)` is called when it is applied (reason 0) or has failed.
+        """
         self._syncobj._applyCommand(command, answered)
 
     def connect(self, peer: NodeId, *, version: int = VERSION) -> None:
@@ -106,20 +113,30 @@ class RaftEngine:
         self._state.disconnect(peer)
 
     def receive(self, peer: NodeId, message: Message) -> None:
-        """Handle a message. Raises MalformedMessage; LogContradiction and JournalDiverged, which are fatal."""
+        """Handle a message.
+
+        Raises MalformedMessage; LogContradiction and JournalDiverged, which are fatal.
+        """
         state, kind = self._state, message["type"]
-        if state.guards.commands_checked and (kind not in self._handlers or "transmission" in message):
+        if state.guards.commands_checked and (
+            kind not in self._handlers or "transmission" in message
+        ):
             raise MalformedMessage(f"a message of type {kind!r} is not accepted")
         state.last_heard_s[peer] = state.now_s()
         if kind in ("request_vote", "pre_vote") and peer == state.leader_id:
             state.forget_leader()  # It has stepped down.
-        if kind in ("request_vote", "append_entries", "entry_part") and message["term"] >= state.term:
+        if (
+            kind in ("request_vote", "append_entries", "entry_part")
+            and message["term"] >= state.term
+        ):
             self._elections.other_candidate_seen()
-        if (kind == "request_vote" and not self.returning.is_counted) or (kind == "response_vote" and peer not in state.other_voters):
+        if (kind == "request_vote" and not self.returning.is_counted) or (
+            kind == "response_vote" and peer not in state.other_voters
+        ):
             return
         self._handlers.get(kind, state.handle)(peer, message)
 
-    # --- called by pysyncobj ------------------------------------------------------------------------------------------
+    # --- called by pysyncobj ----------------------------------------------------------------------
 
     def _send(self, peer: NodeId, message: Message) -> None:
         if peer == NO_NODE:
@@ -147,4 +164,6 @@ class RaftEngine:
         if new == LEADER:
             self.sending.forget_all()
         if old == LEADER and new == FOLLOWER:
-            self._state.delay_election()  # The old deadline is long over. Without a new one there would be another election at once.
+            # The old deadline is long over. Without a new one there would be another election at
+            # once.
+            self._state.delay_election()

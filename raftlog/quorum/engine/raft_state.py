@@ -1,6 +1,8 @@
-"""What a node knows in the Raft protocol: the term, the leader, the entries that are committed, the connected nodes.
+"""What a node knows in the Raft protocol: the term, the leader, the entries that are committed, the
+connected nodes.
 
-pysyncobj keeps most of this in private attributes. All parts of the engine use it here, under plain names.
+pysyncobj keeps most of this in private attributes. All parts of the engine use it here, under plain
+names.
 """
 
 from __future__ import annotations
@@ -59,15 +61,26 @@ class RaftState:
     commit_index = _Private[int]("raftCommitIndex")
     last_applied = _Private[int]("raftLastApplied")
     election_deadline_s = _Private[float]("raftElectionDeadline")
-    appends_due_s = _Private[float]("newAppendEntriesTime")  # When this leader sends entries or heartbeats again.
+    # When this leader sends entries or heartbeats again.
+    appends_due_s = _Private[float]("newAppendEntriesTime")
 
-    def __init__(self, *, node_id: NodeId, journal: Journal, now_s: Callable[[], float], rng: random.Random, timing: Timing, guards: Guards) -> None:
+    def __init__(
+        self,
+        *,
+        node_id: NodeId,
+        journal: Journal,
+        now_s: Callable[[], float],
+        rng: random.Random,
+        timing: Timing,
+        guards: Guards,
+    ) -> None:
         self.node_id = node_id
         self.journal = journal
         self.now_s = now_s
         self.timing = timing
         self.guards = guards
-        self.connected: dict[NodeId, int] = {}  # The version of the messages that each of them understands.
+        # The version of the messages that each of them understands.
+        self.connected: dict[NodeId, int] = {}
         self.last_heard_s: dict[NodeId, float] = {}
         self._rng = rng
         self._voters = journal.voters
@@ -87,19 +100,24 @@ class RaftState:
         if self.is_alone:
             self.election_deadline_s = self.now_s() - 1
 
-    # --- voters -------------------------------------------------------------------------------------------------------
+    # --- voters -----------------------------------------------------------------------------------
 
     def _use_voters(self) -> None:
-        """Let pysyncobj count majorities of the voters in force. Called as soon as their entry is in the log, or was truncated.
+        """Let pysyncobj count majorities of the voters in force.
 
-        pysyncobj always counts itself. If this node is not a voter, a node that never responds makes up for it.
+        Called as soon as their entry is in the log, or was truncated.
+
+        pysyncobj always counts itself. If this node is not a voter, a node that never responds
+        makes up for it.
         """
         others = self.other_voters
         voters = {self._node(peer) for peer in others}
         if not self.is_voter:
             voters.add(self._node(NO_NODE))
         self._syncobj._SyncObj__otherNodes = voters
-        self._syncobj._SyncObj__readonlyNodes = {node for peer, node in self._nodes.items() if peer not in others and peer != NO_NODE}
+        self._syncobj._SyncObj__readonlyNodes = {
+            node for peer, node in self._nodes.items() if peer not in others and peer != NO_NODE
+        }
 
     def _node(self, peer: NodeId) -> Any:
         """Return pysyncobj's object for another node. A leader begins with its last entry."""
@@ -126,15 +144,24 @@ class RaftState:
 
     @property
     def has_left(self) -> bool:
-        """True if this node leads although it is committed that it is no voter any more. It must resign."""
+        """True if this node leads although it is committed that it is no voter any more.
+
+        It must resign.
+        """
         return self.is_leader and not self.is_voter and self.commit_index >= self._voters.index
 
     @property
     def may_be_elected(self) -> bool:
-        """True for a voter. Also for one that was removed by an entry that is not committed: maybe only this node has that entry."""
-        return self.is_voter or (self.node_id in self._voters.before.ids and not self.journal.has_committed_voters)
+        """True for a voter.
 
-    # --- leadership ---------------------------------------------------------------------------------------------------
+        Also for one that was removed by an entry that is not committed: maybe only this node has
+        that entry.
+        """
+        return self.is_voter or (
+            self.node_id in self._voters.before.ids and not self.journal.has_committed_voters
+        )
+
+    # --- leadership -------------------------------------------------------------------------------
 
     @property
     def is_leader(self) -> bool:
@@ -146,7 +173,10 @@ class RaftState:
 
     @property
     def is_active(self) -> bool:
-        """True if this voter leads and has applied its own no-op. Before that its state may lack committed entries."""
+        """True if this voter leads and has applied its own no-op.
+
+        Before that its state may lack committed entries.
+        """
         return self.is_leader and self.last_applied >= self._syncobj._SyncObj__noopIDx
 
     @property
@@ -174,7 +204,10 @@ class RaftState:
         """Leave an older term, without a vote."""
         # A vote request that can't succeed: pysyncobj only follows its term.
         self._node(NO_NODE)
-        self.handle(NO_NODE, {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1})
+        self.handle(
+            NO_NODE,
+            {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1},
+        )
 
     def election_timeout_s(self) -> float:
         return self._rng.uniform(self.timing.election_s_min, self.timing.election_s_max)
@@ -187,11 +220,13 @@ class RaftState:
         """Start an election within `delay_s`, unless there is a message from a leader before."""
         self.election_deadline_s = min(self.election_deadline_s, self.now_s() + delay_s)
 
-    # --- followers ----------------------------------------------------------------------------------------------------
+    # --- followers --------------------------------------------------------------------------------
 
     def match_index(self, peer: NodeId) -> int:
         """Return the last entry that a follower has confirmed."""
-        return self._syncobj._SyncObj__raftMatchIndex[self._nodes[peer]] if peer in self._nodes else 0
+        return (
+            self._syncobj._SyncObj__raftMatchIndex[self._nodes[peer]] if peer in self._nodes else 0
+        )
 
     def next_index(self, peer: NodeId) -> int:
         """Return the first entry that this leader has not sent to a follower."""
@@ -204,13 +239,14 @@ class RaftState:
         """A follower is alive. A leader without a majority of them steps down."""
         self._syncobj._SyncObj__lastResponseTime[self._nodes[peer]] = self.now_s()
 
-    # --- connections and messages -------------------------------------------------------------------------------------
+    # --- connections and messages -----------------------------------------------------------------
 
     def connect(self, peer: NodeId, version: int) -> None:
         self.connected[peer] = version
         self._syncobj._SyncObj__connectedNodes.add(self._node(peer))
         self._use_voters()
-        self._syncobj._SyncObj__raftMatchIndex[self._nodes[peer]] = 0  # It confirms its entries again, since it may have lost its log.
+        # It confirms its entries again, since it may have lost its log.
+        self._syncobj._SyncObj__raftMatchIndex[self._nodes[peer]] = 0
         if self.is_leader:
             self.appends_due_s = 0.0  # Send a heartbeat at once, so that it knows the leader.
 

@@ -1,4 +1,5 @@
-"""What a leader sends to each node, and when: new entries, heartbeats, and parts of what is too large for the link.
+"""What a leader sends to each node, and when: new entries, heartbeats, and parts of what is too
+large for the link.
 
 Bulk data must not delay the heartbeats. See pacing.py.
 """
@@ -13,9 +14,16 @@ from raftlog.ids import NodeId
 from raftlog.quorum.engine.pacing import Pace
 from raftlog.quorum.engine.parts import PartsSent
 from raftlog.quorum.engine.raft_state import RaftState
-from raftlog.quorum.messages import APPEND_BYTES_MAX, ENTRIES_PER_MESSAGE_MAX, VERSION_ENTRY_PARTS, Entry, Message
+from raftlog.quorum.messages import (
+    APPEND_BYTES_MAX,
+    ENTRIES_PER_MESSAGE_MAX,
+    VERSION_ENTRY_PARTS,
+    Entry,
+    Message,
+)
 
-BULK_DELAY_HEARTBEATS_MAX: Final = 2  # Entries and snapshots may delay a heartbeat by this many of its intervals.
+# Entries and snapshots may delay a heartbeat by this many of its intervals.
+BULK_DELAY_HEARTBEATS_MAX: Final = 2
 APPENDS_PER_TICK_MAX: Final = 8  # Messages to one node. More are sent after its responses.
 
 
@@ -26,7 +34,8 @@ class Sending:
         self._state = state
         self._journal = state.journal
         self._append_bytes = append_bytes
-        self.on_snapshot_wanted: Callable[[NodeId], None]  # Called at each heartbeat to a node that needs entries from before the log start.
+        # Called at each heartbeat to a node that needs entries from before the log start.
+        self.on_snapshot_wanted: Callable[[NodeId], None]
         self._is_paced = state.guards.bulk_paced
         delay_s_max = BULK_DELAY_HEARTBEATS_MAX * state.timing.heartbeat_s
         self._paces: defaultdict[NodeId, Pace] = defaultdict(lambda: Pace(delay_s_max=delay_s_max))
@@ -43,7 +52,7 @@ class Sending:
         for peer in self._paces:
             self.forget(peer)
 
-    # --- entries and heartbeats ---------------------------------------------------------------------------------------
+    # --- entries and heartbeats -------------------------------------------------------------------
 
     def send_appends(self) -> None:
         """Send to each node what it lacks, as far as its link takes it now, or a heartbeat."""
@@ -54,7 +63,15 @@ class Sending:
                 self._send_entries(peer)
                 continue
             if self._is_heartbeat_due(peer, has_all=False):
-                state.send(peer, {"type": "append_entries", "term": state.term, "commit_index": state.commit_index, "serialized": None})
+                state.send(
+                    peer,
+                    {
+                        "type": "append_entries",
+                        "term": state.term,
+                        "commit_index": state.commit_index,
+                        "serialized": None,
+                    },
+                )
             self.on_snapshot_wanted(peer)
 
     def _send_entries(self, peer: NodeId) -> None:
@@ -70,7 +87,9 @@ class Sending:
             next_index += len(entries)
         if next_index > first and not is_probed:
             state.set_next_index(peer, next_index)
-        if next_index == first and self._is_heartbeat_due(peer, has_all=next_index > self._journal.last_index):
+        if next_index == first and self._is_heartbeat_due(
+            peer, has_all=next_index > self._journal.last_index
+        ):
             self._send_append(peer, next_index, [])
         if self._needs_parts(peer, next_index):
             self._send_first_part(peer, next_index)
@@ -90,8 +109,8 @@ class Sending:
     def _is_heartbeat_due(self, peer: NodeId, *, has_all: bool) -> bool:
         """Return True if a heartbeat must be sent now.
 
-        A node that has all entries gets the new commit index at once. Others get a heartbeat only once in a while: each of their
-        responses leads to this question again.
+        A node that has all entries gets the new commit index at once. Others get a heartbeat only
+        once in a while: each of their responses leads to this question again.
         """
         now_s = self._state.now_s()
         if not has_all and now_s < self._heartbeats_due_s.get(peer, now_s):
@@ -100,13 +119,26 @@ class Sending:
         return True
 
     def _next_entries(self, peer: NodeId, next_index: int, *, is_probed: bool) -> list[Entry]:
-        """Return the entries for one message, none if the node must respond first. A probed one gets one message at a time."""
+        """Return the entries for one message, none if the node must respond first.
+
+        A probed one gets one message at a time.
+        """
         journal, pace = self._journal, self._paces[peer]
         position = next_index - journal.first_index
-        if position >= len(journal.entries) or peer in self._parts or (is_probed and not pace.is_idle):
+        if (
+            position >= len(journal.entries)
+            or peer in self._parts
+            or (is_probed and not pace.is_idle)
+        ):
             return []
-        room_bytes = min(self._append_bytes, pace.room_bytes) if self._is_paced else self._append_bytes
-        if self._is_paced and len(journal.entries[position][0]) > pace.room_bytes and (not pace.is_idle or self._needs_parts(peer, next_index)):
+        room_bytes = (
+            min(self._append_bytes, pace.room_bytes) if self._is_paced else self._append_bytes
+        )
+        if (
+            self._is_paced
+            and len(journal.entries[position][0]) > pace.room_bytes
+            and (not pace.is_idle or self._needs_parts(peer, next_index))
+        ):
             return []
         entries: list[Entry] = []
         size_bytes = 0
@@ -122,7 +154,11 @@ class Sending:
         state, guards, last_index = self._state, self._state.guards, self._journal.last_index
         if not state.is_leader or (guards.answers_carry_term and message["term"] != state.term):
             return
-        next_index, before, was_probed = message["next_node_idx"], state.next_index(peer), peer in self._probed
+        next_index, before, was_probed = (
+            message["next_node_idx"],
+            state.next_index(peer),
+            peer in self._probed,
+        )
         if message["reset"]:
             self.forget(peer)
             if guards.conflict_backoff:
@@ -136,34 +172,50 @@ class Sending:
             if message["success"]:
                 state.handle(peer, message)
             else:
-                state.set_next_index(peer, next_index)  # This node has lost its log. It copies the entries, but does not count.
+                # This node has lost its log. It copies the entries, but does not count.
+                state.set_next_index(peer, next_index)
             self._probed.discard(peer)
             if guards.append_sanitized and not was_probed:
-                state.set_next_index(peer, max(state.next_index(peer), before))  # Responses to earlier messages must not move it back.
+                # Responses to earlier messages must not move it back.
+                state.set_next_index(peer, max(state.next_index(peer), before))
         if state.next_index(peer) <= last_index and not (message["reset"] and was_probed):
-            # Send more entries in the next tick. After a conflict this is done once, then with the heartbeats: the node will
-            # refuse all messages that are still in flight, and resending after each of them would never end.
+            # Send more entries in the next tick. After a conflict this is done once, then with the
+            # heartbeats: the node will refuse all messages that are still in flight, and resending
+            # after each of them would never end.
             state.appends_due_s = 0.0
 
-    # --- parts of something large -------------------------------------------------------------------------------------
+    # --- parts of something large -----------------------------------------------------------------
 
     def part_bytes(self, peer: NodeId) -> int:
         """Return how much of an entry or a snapshot may be sent at once."""
         return self._paces[peer].window_bytes if self._is_paced else APPEND_BYTES_MAX
 
     def part_sent(self, peer: NodeId, index: int, size_bytes: int) -> None:
-        """Entries, or a part of an entry or a snapshot, were sent. `index` is that of the last entry."""
+        """Entries, or a part of an entry or a snapshot, were sent.
+
+        `index` is that of the last entry.
+        """
         self._paces[peer].sent(index, size_bytes, self._state.now_s())
 
     def part_received(self, peer: NodeId, index: int) -> None:
-        """A node has received a part of something large. Until it has the whole, this is its only sign of life."""
+        """A node has received a part of something large.
+
+        Until it has the whole, this is its only sign of life.
+        """
         self._paces[peer].answered(index, self._state.now_s())
         self._state.responded(peer)
 
     def _needs_parts(self, peer: NodeId, index: int) -> bool:
-        """True if an entry is too large for one message to this node. An older release takes only whole entries."""
+        """True if an entry is too large for one message to this node.
+
+        An older release takes only whole entries.
+        """
         position = index - self._journal.first_index
-        if not self._is_paced or position >= len(self._journal.entries) or self._state.connected[peer] < VERSION_ENTRY_PARTS:
+        if (
+            not self._is_paced
+            or position >= len(self._journal.entries)
+            or self._state.connected[peer] < VERSION_ENTRY_PARTS
+        ):
             return False
         return len(self._journal.entries[position][0]) > self._paces[peer].window_bytes
 
@@ -175,7 +227,10 @@ class Sending:
             self._send_next_part(peer)
 
     def part_answered(self, peer: NodeId, message: Message) -> None:
-        """A node has an entry up to a position. Send the next part, unless the entry is not being sent any more."""
+        """A node has an entry up to a position.
+
+        Send the next part, unless the entry is not being sent any more.
+        """
         if not self._state.is_leader or message["term"] != self._state.term:
             return
         self.part_received(peer, message["index"])

@@ -1,6 +1,8 @@
-"""Replacements for pysyncobj's journal, transport, serializer and poller, with the method names that pysyncobj calls.
+"""Replacements for pysyncobj's journal, transport, serializer and poller, with the method names
+that pysyncobj calls.
 
-None of them does I/O. Entries go to the journal, which the voter syncs, and messages to the engine's outbox.
+None of them does I/O. Entries go to the journal, which the voter syncs, and messages to the
+engine's outbox.
 """
 
 from __future__ import annotations
@@ -59,8 +61,12 @@ class EngineTransport:
     def _ignore(self, *callback: object) -> None:
         """The state calls pysyncobj itself. Utility messages would change voters and versions."""
 
-    setOnNodeConnectedCallback = setOnNodeDisconnectedCallback = setOnMessageReceivedCallback = _ignore
-    setOnReadonlyNodeConnectedCallback = setOnReadonlyNodeDisconnectedCallback = setOnUtilityMessageCallback = _ignore
+    setOnNodeConnectedCallback = setOnNodeDisconnectedCallback = setOnMessageReceivedCallback = (
+        _ignore
+    )
+    setOnReadonlyNodeConnectedCallback = setOnReadonlyNodeDisconnectedCallback = (
+        setOnUtilityMessageCallback
+    ) = _ignore
 
     def send(self, node: Any, message: Message) -> bool:
         self._send(node.id, message)

@@ -1,7 +1,7 @@
 """Creates pysyncobj's SyncObj, without the methods that would use the disk, unpickle data or loop.
 
-pysyncobj has its clock and factories in the globals of one module. Each engine gets its own copy of that module, so several
-voters with different clocks can run in one process.
+pysyncobj has its clock and factories in the globals of one module. Each engine gets its own copy of
+that module, so several voters with different clocks can run in one process.
 """
 
 from __future__ import annotations
@@ -14,16 +14,23 @@ from raftlog.errors import RaftlogError
 from raftlog.ids import NodeId
 from raftlog.quorum.disk.snapshots import Snapshot
 from raftlog.quorum.engine.raft_state import RaftState
-from raftlog.quorum.engine.standins import EngineJournal, EngineSerializer, EngineTransport, NullPoller
+from raftlog.quorum.engine.standins import (
+    EngineJournal,
+    EngineSerializer,
+    EngineTransport,
+    NullPoller,
+)
 from raftlog.quorum.messages import Message
 
 PYSYNCOBJ_VERSION: Final = "0.3.17"
 PROPOSALS_WAITING_MAX: Final = 10_000
 
-# To find the module, Python imports its package. That takes 40 ms, so it must not wait until the event loop runs.
+# To find the module, Python imports its package. That takes 40 ms, so it must not wait until the
+# event loop runs.
 _SPEC: Final = importlib.util.find_spec("pysyncobj.syncobj")
 
-# Private names of SyncObj that the engine uses. They are checked at the start, since they may change in any release.
+# Private names of SyncObj that the engine uses. They are checked at the start, since they may
+# change in any release.
 _METHODS: Final = (
     "_SyncObj__onMessageReceived",
     "_SyncObj__doApplyCommand",
@@ -55,7 +62,16 @@ _ATTRIBUTES: Final = (
     "_SyncObj__raftState",
     "_SyncObj__readonlyNodes",
 )
-_GLOBALS: Final = ("createJournal", "createPoller", "monotonicTime", "Serializer", "PIPE_NOTIFIER_ENABLED", "SyncObj", "SyncObjConf", "Node")
+_GLOBALS: Final = (
+    "createJournal",
+    "createPoller",
+    "monotonicTime",
+    "Serializer",
+    "PIPE_NOTIFIER_ENABLED",
+    "SyncObj",
+    "SyncObjConf",
+    "Node",
+)
 
 
 class EngineMismatch(RaftlogError):
@@ -72,9 +88,13 @@ def own_copy() -> Any:
 
 
 def check(module: Any) -> None:
-    """Raises EngineMismatch if pysyncobj has another version or lacks a private name that the engine uses."""
+    """Raises EngineMismatch if pysyncobj has another version or lacks a private name that the
+    engine uses.
+    """
     if module.VERSION != PYSYNCOBJ_VERSION:
-        raise EngineMismatch(f"pysyncobj {PYSYNCOBJ_VERSION} is needed, {module.VERSION} is installed")
+        raise EngineMismatch(
+            f"pysyncobj {PYSYNCOBJ_VERSION} is needed, {module.VERSION} is installed"
+        )
     missing = [name for name in _GLOBALS if not hasattr(module, name)]
     missing += [name for name in _METHODS if not callable(getattr(module.SyncObj, name, None))]
     if missing:
@@ -97,7 +117,10 @@ def create(
     send: Callable[[NodeId, Message], None],
     send_appends: Callable[[], None],
 ) -> Any:
-    """Return a SyncObj without threads, disk and network. It calls the other arguments instead of its own methods."""
+    """Return a SyncObj without threads, disk and network.
+
+    It calls the other arguments instead of its own methods.
+    """
     module = _prepared_copy(state, install_snapshot)
     stock: Any = module.SyncObj
 
@@ -108,8 +131,13 @@ def create(
             return apply_command(command, super()._SyncObj__doApplyCommand)
 
         def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:
-            """Continue after a snapshot that was installed. The stock method would hide errors and unpickle data."""
-            self._SyncObj__raftLastApplied = self._SyncObj__raftCommitIndex = state.journal.first_index
+            """Continue after a snapshot that was installed.
+
+            The stock method would hide errors and unpickle data.
+            """
+            self._SyncObj__raftLastApplied = self._SyncObj__raftCommitIndex = (
+                state.journal.first_index
+            )
             self._SyncObj__commandsWaitingCommit.clear()
 
         def _SyncObj__tryLogCompaction(self) -> None: ...
@@ -122,7 +150,10 @@ def create(
             return state.election_timeout_s()
 
         def _checkCommandsToApply(self) -> None:
-            """Append the queued commands if this voter leads. Otherwise refuse them: the stock method would forward them."""
+            """Append the queued commands if this voter leads.
+
+            Otherwise refuse them: the stock method would forward them.
+            """
             if state.is_leader or not state.guards.commands_checked:
                 super()._checkCommandsToApply()
                 return

@@ -1,10 +1,12 @@
 """Notices when a voter has lost its log directory.
 
-Each directory has a random id. Voters exchange these ids when they connect. A voter whose id has changed learns it from the
-others before it takes part. returning.py says what it must do before it votes again.
+Each directory has a random id. Voters exchange these ids when they connect. A voter whose id has
+changed learns it from the others before it takes part. returning.py says what it must do before it
+votes again.
 
-An id that another one has replaced is refused from then on. Its log lacks the votes and entries of its successor. Voters tell
-each other these ids, so a voter with a new directory knows them before it votes again.
+An id that another one has replaced is refused from then on. Its log lacks the votes and entries of
+its successor. Voters tell each other these ids, so a voter with a new directory knows them before
+it votes again.
 """
 
 from __future__ import annotations
@@ -66,7 +68,9 @@ class StoredIdentity(NamedTuple):
 
 
 class VoterIdentity:
-    """The id of this voter's directory and those of the other voters, stored in a file of the directory."""
+    """The id of this voter's directory and those of the other voters, stored in a file of the
+    directory.
+    """
 
     def __init__(self, files: Files, directory: str) -> None:
         self._files = files
@@ -76,7 +80,8 @@ class VoterIdentity:
         self.content: bytes | None = None  # The file, as last read or written.
         self.own = NO_UUID
         self.has_lost_log = False
-        self.has_returned = False  # It had lost its log, and votes again. Others may know only its earlier id.
+        # It had lost its log, and votes again. Others may know only its earlier id.
+        self.has_returned = False
 
     def open(self, rng: random.Random) -> None:
         """Read the file, or create it. Raises StorageError if it is damaged."""
@@ -94,7 +99,8 @@ class VoterIdentity:
         self.has_returned = stored.has_returned
         self._known = dict(stored.known)
         self.replaced = stored.replaced
-        if self.content != stored.encode():  # An earlier release has written it, without a checksum.
+        # An earlier release has written it, without a checksum.
+        if self.content != stored.encode():
             self._save()
 
     def known(self, node_id: NodeId) -> uuid.UUID:
@@ -102,11 +108,18 @@ class VoterIdentity:
         return self._known.get(node_id, NO_UUID)
 
     def has_met(self, voters: VoterSet, node_id: NodeId) -> bool:
-        """True if `node_id`, this node, is a voter, and each other voter has been connected to it since its directory exists."""
-        return node_id in voters.ids and all(voter == node_id or voter in self._known for voter in voters.ids)
+        """True if `node_id`, this node, is a voter, and each other voter has been connected to it
+        since its directory exists.
+        """
+        return node_id in voters.ids and all(
+            voter == node_id or voter in self._known for voter in voters.ids
+        )
 
     def joins(self) -> None:
-        """The log is empty, and the other nodes have one. This node may have been a voter before, so it takes its log for lost."""
+        """The log is empty, and the other nodes have one.
+
+        This node may have been a voter before, so it takes its log for lost.
+        """
         if not self.has_lost_log:
             self._save(has_lost_log=True)
 
@@ -115,7 +128,9 @@ class VoterIdentity:
         self._save(has_lost_log=True)
         directory = self._path.rpartition("/")[0]
         _log.warning(
-            "this node has lost its metadata log: %s is new. It copies the log, and votes again when all voters have confirmed it", directory
+            "this node has lost its metadata log: %s is new. It copies the log, "
+            "and votes again when all voters have confirmed it",
+            directory,
         )
 
     def returned(self) -> None:
@@ -124,7 +139,10 @@ class VoterIdentity:
         _log.info("this node has copied the metadata log, and votes again")
 
     def recovered(self) -> None:
-        """The quorum was recovered on this node. Its log is the cluster's now, whatever it had lost. Others may know its earlier id."""
+        """The quorum was recovered on this node.
+
+        Its log is the cluster's now, whatever it had lost. Others may know its earlier id.
+        """
         self._save(has_lost_log=False, has_returned=True, known={}, replaced=())
 
     def admit(self, node_id: NodeId, log_id: uuid.UUID, *, has_lost_log: bool) -> bool:
@@ -134,15 +152,25 @@ class VoterIdentity:
             return True
         if known is not None and not has_lost_log:
             return False
-        replaced = None if known is None or known in self.replaced else (*self.replaced, known)[-REPLACED_MAX:]
+        replaced = (
+            None
+            if known is None or known in self.replaced
+            else (*self.replaced, known)[-REPLACED_MAX:]
+        )
         self._save(known={**self._known, node_id: log_id}, replaced=replaced)
         if known is not None:
-            _log.warning("node %d has another metadata log than before: it has lost its disk, or the quorum was recovered on it", node_id)
+            _log.warning(
+                "node %d has another metadata log than before: it has lost its disk, "
+                "or the quorum was recovered on it",
+                node_id,
+            )
         return True
 
     def learn_replaced(self, log_ids: Iterable[uuid.UUID]) -> None:
         """Store the ids that another voter knows as replaced. Raises StorageError."""
-        news = dict.fromkeys(log_id for log_id in log_ids if log_id not in (*self.replaced, self.own, NO_UUID))
+        news = dict.fromkeys(
+            log_id for log_id in log_ids if log_id not in (*self.replaced, self.own, NO_UUID)
+        )
         replaced = (*news, *self.replaced)[-REPLACED_MAX:]
         if replaced != self.replaced:
             self._save(replaced=replaced)
@@ -155,7 +183,10 @@ class VoterIdentity:
         known: dict[NodeId, uuid.UUID] | None = None,
         replaced: tuple[uuid.UUID, ...] | None = None,
     ) -> None:
-        """Write the file with new values. They are valid only once they are on disk: after a StorageError nothing has changed."""
+        """Write the file with new values.
+
+        They are valid only once they are on disk: after a StorageError nothing has changed.
+        """
         has_lost_log = self.has_lost_log if has_lost_log is None else has_lost_log
         has_returned = self.has_returned if has_returned is None else has_returned
         known = self._known if known is None else known
@@ -163,4 +194,9 @@ class VoterIdentity:
         content = StoredIdentity(self.own, has_lost_log, has_returned, known, replaced).encode()
         self._files.replace(self._path, content)
         self.content = content
-        self.has_lost_log, self.has_returned, self._known, self.replaced = has_lost_log, has_returned, known, replaced
+        self.has_lost_log, self.has_returned, self._known, self.replaced = (
+            has_lost_log,
+            has_returned,
+            known,
+            replaced,
+        )

@@ -18,27 +18,40 @@ from raftlog.quorum.voter_set import Member, VoterSet, decode_members, encode_me
 class Members:
     """This node and those that are connected to it."""
 
-    def __init__(self, own: Member, raft: RaftState, returning: Returning, *, on_joining: Callable[[], None]) -> None:
-        """`on_joining` is called if this node has an empty log and the others have voters in theirs. Its log may be new or lost."""
+    def __init__(
+        self, own: Member, raft: RaftState, returning: Returning, *, on_joining: Callable[[], None]
+    ) -> None:
+        """`on_joining` is called if this node has an empty log and the others have voters in
+        theirs.
+
+        Its log may be new or lost.
+        """
         self.own = own
-        self.known: dict[NodeId, Member] = {own.node_id: own}  # What each of them has said of itself.
+        # What each of them has said of itself.
+        self.known: dict[NodeId, Member] = {own.node_id: own}
         self.returning: set[NodeId] = set()  # Those that still copy a log that they had lost.
         self.awaited: tuple[Member, ...] = ()  # The voters before a recovery that have no vote yet.
         self._raft = raft
         self._own_return = returning
         self._on_joining = on_joining
-        self._heard: dict[NodeId, VoterSet] = {}  # The voters that each connected node has named, or the last one.
+        # The voters that each connected node has named, or the last one.
+        self._heard: dict[NodeId, VoterSet] = {}
         self._told: tuple[VoterSet, bool] | None = None  # What this node has told the others.
 
     @property
     def voters(self) -> VoterSet:
         """The voters in the log, or if it has none, those that another node has named."""
         in_force = self._raft.journal.voters.in_force
-        return in_force if in_force.kraft_version else next(reversed(self._heard.values()), in_force)
+        return (
+            in_force if in_force.kraft_version else next(reversed(self._heard.values()), in_force)
+        )
 
     @property
     def contacts(self) -> dict[NodeId, Member]:
-        """All voters that this node or a connected one knows. Any of them may have missed the last change, or know one that had no effect."""
+        """All voters that this node or a connected one knows.
+
+        Any of them may have missed the last change, or know one that had no effect.
+        """
         sets = (VoterSet(self.awaited), *self._heard.values(), self._raft.journal.voters.in_force)
         return {voter.node_id: voter for voters in sets for voter in voters.members}
 
@@ -68,9 +81,20 @@ class Members:
         own, history = self.own, self._raft.journal.voters
         voters = history.in_force
         # If a third one is being removed, it may still have entries that are committed.
-        is_pair = voters.ids == {own.node_id, peer} and (self._raft.journal.has_committed_voters or history.before.ids <= voters.ids)
-        members = encode_members((own, *voters.members)) if voters.kraft_version else encode_members((own,))
-        message = {"type": "member", "kraft_version": voters.kraft_version, "is_pair": is_pair, "is_returning": self._own_return.is_under_way}
+        is_pair = voters.ids == {own.node_id, peer} and (
+            self._raft.journal.has_committed_voters or history.before.ids <= voters.ids
+        )
+        members = (
+            encode_members((own, *voters.members))
+            if voters.kraft_version
+            else encode_members((own,))
+        )
+        message = {
+            "type": "member",
+            "kraft_version": voters.kraft_version,
+            "is_pair": is_pair,
+            "is_returning": self._own_return.is_under_way,
+        }
         self._raft.send(peer, {**message, "members": members})
 
     def receive(self, peer: NodeId, message: Message) -> None:
@@ -86,7 +110,13 @@ class Members:
         if voters:
             self._heard.pop(NO_NODE, None)
             self._heard[peer] = VoterSet(tuple(voters), message["kraft_version"])
-        self._own_return.told(peer, kraft_version=message["kraft_version"], is_pair=message["is_pair"])
-        if message["kraft_version"] and self._raft.journal.end_offset == 0 and not self._raft.is_voter:
+        self._own_return.told(
+            peer, kraft_version=message["kraft_version"], is_pair=message["is_pair"]
+        )
+        if (
+            message["kraft_version"]
+            and self._raft.journal.end_offset == 0
+            and not self._raft.is_voter
+        ):
             self._own_return.begin()
             self._on_joining()

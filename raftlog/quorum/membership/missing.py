@@ -1,4 +1,6 @@
-"""Says which voters are missing while there is no leader: in the node's log, and in a file that `raftlog doctor` reads."""
+"""Says which voters are missing while there is no leader: in the node's log, and in a file that
+`raftlog doctor` reads.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +18,19 @@ from raftlog.ids import NodeId
 from raftlog.storage.side_files.checkpoints import replace_unsynced
 
 FILE: Final = "raftlog-missing.json"
-REPORTS_SKIPPED_MAX: Final = 30  # The log gets a line if the reasons have changed, or after this many looks.
+# The log gets a line if the reasons have changed, or after this many looks.
+REPORTS_SKIPPED_MAX: Final = 30
 LASTING_REPORTS: Final = 3
 OTHER_CLUSTER: Final = "belongs to cluster"
-LOGS_LOST: Final = "a majority of controllers with a metadata log. If their disks are lost, see: raftlog quorum recover --help"
+LOGS_LOST: Final = (
+    "a majority of controllers with a metadata log. If their disks are lost, see: "
+    "raftlog quorum recover --help"
+)
 NEVER_WORKED: Final = (
-    "This node has never been part of a working cluster. If the other cluster is the right one, stop this node, move the contents of its log "
-    "directories away, and run this for each with the id of that cluster: raftlog disk accept DIRECTORY --cluster-id CLUSTER_ID"
+    "This node has never been part of a working cluster. If the other cluster is the right one, "
+    "stop this node, move the contents of its log "
+    "directories away, and run this for each with the id of that cluster: "
+    "raftlog disk accept DIRECTORY --cluster-id CLUSTER_ID"
 )
 
 _log = logging.getLogger("raftlog.quorum.quorum")
@@ -43,7 +51,10 @@ class Missing(Struct, frozen=True, kw_only=True):
 
     @property
     def is_lost(self) -> bool:
-        """True if the silent voters would not help: too many have lost their logs. Of two voters, one log is enough."""
+        """True if the silent voters would not help: too many have lost their logs.
+
+        Of two voters, one log is enough.
+        """
         return len(self.voters) > 2 and 2 * len(self.empty) >= len(self.voters)
 
     @staticmethod
@@ -69,13 +80,19 @@ class MissingReports:
 
     def report(self, missing: Missing, *, is_led: bool, is_new: bool = False) -> None:
         """`is_new` is True if the metadata log of this node is empty, and was not lost."""
-        reasons = ", ".join(f"node {node_id} ({reason})" for node_id, reason in missing.silent.items())
+        reasons = ", ".join(
+            f"node {node_id} ({reason})" for node_id, reason in missing.silent.items()
+        )
         if is_new and OTHER_CLUSTER in reasons:
             reasons += f". {NEVER_WORKED}"
         if not is_led and missing.is_lost:
             reasons = LOGS_LOST
         if reasons and (reasons != self._reported or self._skipped >= REPORTS_SKIPPED_MAX):
-            _log.warning("%s; waiting for %s", "this node may not vote yet" if is_led else "there is no active controller", reasons)
+            _log.warning(
+                "%s; waiting for %s",
+                "this node may not vote yet" if is_led else "there is no active controller",
+                reasons,
+            )
             self._skipped = 0
         self._reported, self._skipped = reasons, self._skipped + 1
         if is_led or missing.has_majority:
@@ -83,12 +100,19 @@ class MissingReports:
             return
         self._may_exist = True
         self._count += 1
-        self._is_lasting = missing.is_lost or self._count >= LASTING_REPORTS or any(OTHER_CLUSTER in text for text in missing.silent.values())
+        self._is_lasting = (
+            missing.is_lost
+            or self._count >= LASTING_REPORTS
+            or any(OTHER_CLUSTER in text for text in missing.silent.values())
+        )
         with contextlib.suppress(StorageError):  # It is only a hint.
             replace_unsynced(self._files, self._path, msgspec.json.encode(missing))
 
     def close(self) -> None:
-        """Keep the file only if the problem has lasted. The last node of a cluster that is being stopped also misses the others."""
+        """Keep the file only if the problem has lasted.
+
+        The last node of a cluster that is being stopped also misses the others.
+        """
         if self._count and not self._is_lasting:
             self.withdraw()
 

@@ -1,7 +1,8 @@
 """Decides whether the leader may change the voters now, and to which set.
 
-Only one voter changes at a time, and only when the last change and an entry of the leader's own term are committed. So the majorities of
-all voter sets that any node may still use overlap. A node is added when it has caught up, as otherwise no entry could be committed until it has.
+Only one voter changes at a time, and only when the last change and an entry of the leader's own
+term are committed. So the majorities of all voter sets that any node may still use overlap. A node
+is added when it has caught up, as otherwise no entry could be committed until it has.
 """
 
 from __future__ import annotations
@@ -14,7 +15,15 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from raftlog.errors import ApiError, DuplicateVoter, InvalidRequest, InvalidUpdateVersion, RequestTimedOut, UnsupportedVersion, VoterNotFound
+from raftlog.errors import (
+    ApiError,
+    DuplicateVoter,
+    InvalidRequest,
+    InvalidUpdateVersion,
+    RequestTimedOut,
+    UnsupportedVersion,
+    VoterNotFound,
+)
 from raftlog.ids import NO_UUID, NodeId, format_uuid
 from raftlog.quorum.engine.raft_state import RaftState
 from raftlog.quorum.membership.members import Members
@@ -35,11 +44,14 @@ class _Round(Struct):
     term: int
     last_index: int
     began_s: float
-    caught_up_s: float = float("-inf")  # When the last round ended that took less than an election timeout.
+    # When the last round ended that took less than an election timeout.
+    caught_up_s: float = float("-inf")
 
 
 class VoterChanges:
-    """What the leader knows of the progress of the others, and the voter sets that are possible now."""
+    """What the leader knows of the progress of the others, and the voter sets that are possible
+    now.
+    """
 
     def __init__(self, raft: RaftState, members: Members) -> None:
         self._raft = raft
@@ -67,10 +79,13 @@ class VoterChanges:
         recent_s = self._raft.now_s() - ROUNDS_FORGOTTEN_AFTER * self._raft.timing.election_s_max
         return last is not None and last.term == self._raft.term and last.caught_up_s >= recent_s
 
-    # --- the next voter set -------------------------------------------------------------------------------------------
+    # --- the next voter set -----------------------------------------------------------------------
 
     def converted(self) -> VoterSet:
-        """Return the voters of the settings as they are written to the log with `kraft.version` 1. Raises RequestTimedOut, InvalidUpdateVersion."""
+        """Return the voters of the settings as they are written to the log with `kraft.version` 1.
+
+        Raises RequestTimedOut, InvalidUpdateVersion.
+        """
         voters = self._journal.voters.in_force
         if voters.kraft_version:
             return voters
@@ -78,22 +93,33 @@ class VoterChanges:
         missing = [str(node_id) for node_id in sorted(voters.ids - self._members.known.keys())]
         if missing:
             raise InvalidUpdateVersion(
-                f"Invalid update version {KRAFT_VERSION_MAX} for feature kraft.version. All controllers must run a release that supports it, "
+                f"Invalid update version {KRAFT_VERSION_MAX} for feature kraft.version. "
+                "All controllers must run a release that supports it, "
                 f"and be connected to the active one. These are not: {', '.join(missing)}"
             )
-        return VoterSet(tuple(self._members.known[node_id] for node_id in sorted(voters.ids)), KRAFT_VERSION_MAX)
+        return VoterSet(
+            tuple(self._members.known[node_id] for node_id in sorted(voters.ids)), KRAFT_VERSION_MAX
+        )
 
     def added(self, member: Member) -> VoterSet:
         """Raises DuplicateVoter, InvalidRequest, RequestTimedOut, UnsupportedVersion."""
         voters = self._changeable("adding")
         if member.node_id in voters.ids:
-            raise DuplicateVoter(f"The voter id {member.node_id} is already one of the voters {voters}.")
+            raise DuplicateVoter(
+                f"The voter id {member.node_id} is already one of the voters {voters}."
+            )
         found = self._members.known.get(member.node_id)
         if found is None:
-            raise NotReady(f"node {member.node_id} is not connected to the active controller; is it running, as a controller of this cluster?")
+            raise NotReady(
+                f"node {member.node_id} is not connected to the active controller; is it running, "
+                "as a controller of this cluster?"
+            )
         if member.directory_id != found.directory_id:
             wrong = format_uuid(member.directory_id)
-            raise InvalidRequest(f"node {member.node_id} runs with the directory id {format_uuid(found.directory_id)}, not {wrong}")
+            raise InvalidRequest(
+                f"node {member.node_id} runs with the directory id "
+                f"{format_uuid(found.directory_id)}, not {wrong}"
+            )
         if not self.has_caught_up(member.node_id):
             raise NotReady(f"node {member.node_id} has not copied the metadata log yet")
         return self._checked(voters.with_member(member))
@@ -103,37 +129,60 @@ class VoterChanges:
         voters = self._changeable("removing")
         self._check_known(voters, node_id, directory_id)
         if len(voters.members) == 1:
-            raise InvalidRequest(f"node {node_id} is the only voter; add another one before you remove it")
+            raise InvalidRequest(
+                f"node {node_id} is the only voter; add another one before you remove it"
+            )
         return self._checked(voters.without(node_id))
 
     def updated(self, member: Member) -> VoterSet:
-        """Return the voters with other addresses of one. Raises VoterNotFound, InvalidRequest, RequestTimedOut, UnsupportedVersion."""
+        """Return the voters with other addresses of one.
+
+        Raises VoterNotFound, InvalidRequest, RequestTimedOut, UnsupportedVersion.
+        """
         voters = self._changeable("updating")
         self._check_known(voters, member.node_id, member.directory_id)
-        if not member.kraft_versions.lowest <= voters.kraft_version <= member.kraft_versions.highest:
-            raise InvalidRequest(f"voter {member.node_id} does not support kraft.version {voters.kraft_version}")
+        if (
+            not member.kraft_versions.lowest
+            <= voters.kraft_version
+            <= member.kraft_versions.highest
+        ):
+            raise InvalidRequest(
+                f"voter {member.node_id} does not support kraft.version {voters.kraft_version}"
+            )
         return voters.with_member(member)
 
     def refreshed(self, *, unreachable: Container[Member] = ()) -> VoterSet | None:
-        """Return the voters with the new address or directory of one of them, None if all are as the log says.
+        """Return the voters with the new address or directory of one of them, None if all are as
+        the log says.
 
-        The leader comes first, because the brokers need its address. Those that are `unreachable` keep the addresses in the log.
+        The leader comes first, because the brokers need its address. Those that are `unreachable`
+        keep the addresses in the log.
         """
         voters = self._journal.voters.in_force
         if voters.kraft_version and self._raft.is_active and self._journal.has_committed_voters:
-            for voter in sorted(voters.members, key=lambda each: each.node_id != self._raft.node_id):
+            for voter in sorted(
+                voters.members, key=lambda each: each.node_id != self._raft.node_id
+            ):
                 found = self._members.known.get(voter.node_id, voter)
                 if found in unreachable:
                     found = replace(found, addresses=voter.addresses)
-                if found != voter and (voter.node_id == self._raft.node_id or self.has_caught_up(voter.node_id)):
+                if found != voter and (
+                    voter.node_id == self._raft.node_id or self.has_caught_up(voter.node_id)
+                ):
                     return voters.with_member(found)
         return None
 
     def restored(self, *, unreachable: Container[Member] = ()) -> VoterSet | None:
-        """Return the voters with one more of those before a recovery, None if none of them is ready."""
+        """Return the voters with one more of those before a recovery, None if none of them is
+        ready.
+        """
         for former in self._members.awaited:
             found = self._members.known.get(former.node_id)
-            if found is not None and found not in unreachable and found.node_id not in self._members.returning:
+            if (
+                found is not None
+                and found not in unreachable
+                and found.node_id not in self._members.returning
+            ):
                 with contextlib.suppress(ApiError):
                     return self.added(found)
         return None
@@ -150,9 +199,13 @@ class VoterChanges:
 
     def _check_settled(self) -> None:
         if not self._raft.is_active:
-            raise RequestTimedOut("the active controller has just been elected, and has not committed an entry yet")
+            raise RequestTimedOut(
+                "the active controller has just been elected, and has not committed an entry yet"
+            )
         if self._journal.voters.index > self._raft.commit_index:
-            raise RequestTimedOut(f"another change of the voters is under way, to {self._journal.voters.in_force}")
+            raise RequestTimedOut(
+                f"another change of the voters is under way, to {self._journal.voters.in_force}"
+            )
 
     @staticmethod
     def _check_known(voters: VoterSet, node_id: NodeId, directory_id: uuid.UUID) -> None:
@@ -160,13 +213,26 @@ class VoterChanges:
         if voter is None:
             raise VoterNotFound(f"node {node_id} is not one of the voters {voters}")
         if directory_id not in (voter.directory_id, NO_UUID):
-            raise VoterNotFound(f"voter {node_id} has the directory id {format_uuid(voter.directory_id)}, not {format_uuid(directory_id)}")
+            raise VoterNotFound(
+                f"voter {node_id} has the directory id {format_uuid(voter.directory_id)}, "
+                f"not {format_uuid(directory_id)}"
+            )
 
     def _checked(self, voters: VoterSet) -> VoterSet:
         """Check that a majority of the new voters takes part now."""
         raft = self._raft
-        live = {raft.node_id, *(peer for peer in raft.connected.keys() - self._members.returning if raft.match_index(peer) > 0)}
+        live = {
+            raft.node_id,
+            *(
+                peer
+                for peer in raft.connected.keys() - self._members.returning
+                if raft.match_index(peer) > 0
+            ),
+        }
         if not voters.is_majority(live):
             silent = ", ".join(map(str, sorted(voters.ids - live)))
-            raise InvalidRequest(f"of the voters {voters}, no majority would be left: {silent} can't be reached or have not copied the log")
+            raise InvalidRequest(
+                f"of the voters {voters}, no majority would be left: "
+                f"{silent} can't be reached or have not copied the log"
+            )
         return voters

@@ -1,4 +1,7 @@
-"""Checks the address of a voter before the leader writes it to the log. Brokers and controllers depend on it when that voter leads."""
+"""Checks the address of a voter before the leader writes it to the log.
+
+Brokers and controllers depend on it when that voter leads.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,9 @@ _log = logging.getLogger("raftlog.quorum.voter_checks")  # Operators set its lev
 class AddressChecks:
     """Asks who is at an address, on behalf of the node `node_id`."""
 
-    def __init__(self, ask: Callable[[Address], Awaitable[MetadataLogStatus]], *, node_id: NodeId) -> None:
+    def __init__(
+        self, ask: Callable[[Address], Awaitable[MetadataLogStatus]], *, node_id: NodeId
+    ) -> None:
         self._ask = ask
         self._node_id = node_id
         self._reported: list[Member] = []
@@ -27,19 +32,32 @@ class AddressChecks:
         if problem is not None:
             raise RequestTimedOut(f"can't connect to the new voter: {problem}")
 
-    async def unreachable(self, connected: Mapping[NodeId, Member], voters: VoterSet, *, awaited: Iterable[Member] = ()) -> list[Member]:
-        """Return the connected voters that advertise another address than the log has, and do not answer there."""
+    async def unreachable(
+        self,
+        connected: Mapping[NodeId, Member],
+        voters: VoterSet,
+        *,
+        awaited: Iterable[Member] = (),
+    ) -> list[Member]:
+        """Return the connected voters that advertise another address than the log has, and do not
+        answer there.
+        """
         found = []
         for stored in (*voters.members, *awaited) if voters.kraft_version else ():
             member = connected.get(stored.node_id, stored)
-            problem = None if member.addresses[0] == stored.addresses[0] else await self._problem(member)
+            problem = (
+                None if member.addresses[0] == stored.addresses[0] else await self._problem(member)
+            )
             # Behind NAT, a node may not reach its own address.
-            if problem is None or (member.node_id == self._node_id and await self._problem(stored) is not None):
+            if problem is None or (
+                member.node_id == self._node_id and await self._problem(stored) is not None
+            ):
                 continue
             found.append(member)
             if member not in self._reported:
                 _log.warning(
-                    "controller %d can't be reached at the address that it advertises (%s). The cluster keeps %s:%d; correct its settings",
+                    "controller %d can't be reached at the address that it advertises (%s). "
+                    "The cluster keeps %s:%d; correct its settings",
                     *(member.node_id, problem, stored.addresses[0].host, stored.addresses[0].port),
                 )
         self._reported = found
@@ -51,4 +69,8 @@ class AddressChecks:
             node_id = (await self._ask(address)).node_id
         except (RaftlogError, ApiError) as error:
             return str(error)
-        return None if node_id == member.node_id else f"{address.host}:{address.port} is the address of node {node_id}"
+        return (
+            None
+            if node_id == member.node_id
+            else f"{address.host}:{address.port} is the address of node {node_id}"
+        )

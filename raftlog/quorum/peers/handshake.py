@@ -1,12 +1,13 @@
 """How two voters introduce themselves on a new connection, as bytes.
 
-The connecting voter sends a hello, the other one a welcome. Both have the ids of the directories, so that a voter learns from the
-others if its log was lost. They also agree on a version of the messages, see messages.py. A release of version 0 says nothing of
-versions, ignores what follows the directory in a welcome, and accepts no longer hello. So the welcome has the version of the
-accepting voter, and only if there is one does the other voter answer with its own, in its first frame.
+The connecting voter sends a hello, the other one a welcome. Both have the ids of the directories,
+so that a voter learns from the others if its log was lost. They also agree on a version of the
+messages, see messages.py. A release of version 0 says nothing of versions, ignores what follows the
+directory in a welcome, and accepts no longer hello. So the welcome has the version of the accepting
+voter, and only if there is one does the other voter answer with its own, in its first frame.
 
-A hello that looks for no node is a question: the answer says which controller is there, and how far its log goes. Older releases
-refuse it, and name their id in the reason.
+A hello that looks for no node is a question: the answer says which controller is there, and how far
+its log goes. Older releases refuse it, and name their id in the reason.
 """
 
 from __future__ import annotations
@@ -32,17 +33,20 @@ RAFT_API_KEY: Final = int(ApiKey.RAFTLOG_RAFT)
 RAFT_API_VERSION: Final = 0
 QUESTION_TIMEOUT_MS: Final = 2000
 
-# Id of the connecting voter and of the other one, generation, log id of the connecting voter, whether it has lost its log, the
-# log id that it knows of the other, length of the cluster id.
+# Id of the connecting voter and of the other one, generation, log id of the connecting voter,
+# whether it has lost its log, the log id that it knows of the other, length of the cluster id.
 _HELLO: Final = struct.Struct(">iiq16s?16sB")
-WELCOME: Final = struct.Struct(">h16s?")  # Status, log id, whether the log was lost. Then the version, or the reason of a refusal.
+# Status, log id, whether the log was lost. Then the version, or the reason of a refusal.
+WELCOME: Final = struct.Struct(">h16s?")
 _VERSION: Final = struct.Struct(">i")
 _ACCEPTED: Final = 0
 _REFUSED: Final = 1
 _NOT_READY: Final = 2
 _LOG_LOST: Final = 3  # The connecting voter has lost its log and does not know it.
 _ANSWERED: Final = 4  # A question. The fields of Standing follow.
-_REPLACED: Final = 5  # Another directory has taken the place of the connecting voter's. Older releases take this for any refusal.
+# Another directory has taken the place of the connecting voter's. Older releases take this for any
+# refusal.
+_REPLACED: Final = 5
 _LOG_STATUS: Final = struct.Struct(">iiiq?")
 _OTHER_NODE: Final = re.compile(r"at the address of node (\d+)$")
 
@@ -63,7 +67,9 @@ class PeerReplaced(VoterRefused):
     """The other voter has a directory that was replaced."""
 
     def __init__(self, peer: NodeId) -> None:
-        super().__init__(f"a process of node {peer} has a metadata log that another one has replaced")
+        super().__init__(
+            f"a process of node {peer} has a metadata log that another one has replaced"
+        )
 
 
 class Replaced(VoterRefused):
@@ -76,10 +82,19 @@ class Hello(NamedTuple):
 
 
 class Handshake:
-    """Writes and checks the hellos and welcomes of one voter. `on_loss` is called when another voter says that the log was lost."""
+    """Writes and checks the hellos and welcomes of one voter.
+
+    `on_loss` is called when another voter says that the log was lost.
+    """
 
     def __init__(
-        self, *, cluster_id: str, node_id: NodeId, voters: Callable[[], VoterSet], identity: VoterIdentity, on_loss: Callable[[], None]
+        self,
+        *,
+        cluster_id: str,
+        node_id: NodeId,
+        voters: Callable[[], VoterSet],
+        identity: VoterIdentity,
+        on_loss: Callable[[], None],
     ) -> None:
         """`voters` returns the newest voters that this node knows."""
         self._cluster_id = cluster_id.encode()
@@ -91,7 +106,10 @@ class Handshake:
     def hello(self, peer: NodeId, generation: int) -> bytes:
         identity = self._identity
         ids = (identity.own.bytes, self._has_new_log, identity.known(peer).bytes)
-        return _HELLO.pack(self._node_id, peer, generation, *ids, len(self._cluster_id)) + self._cluster_id
+        return (
+            _HELLO.pack(self._node_id, peer, generation, *ids, len(self._cluster_id))
+            + self._cluster_id
+        )
 
     def check_hello(self, body: bytes) -> Hello:
         """Raises VoterRefused. Call `admit` before the connection is used."""
@@ -103,17 +121,33 @@ class Handshake:
         if len(cluster_id) != length:
             raise VoterRefused("not a hello")
         if cluster_id != self._cluster_id:
-            raise OtherCluster(peer, f"node {peer} belongs to cluster {cluster_id.decode(errors='replace')}, not to {self._cluster_id.decode()}")
+            raise OtherCluster(
+                peer,
+                (
+                    f"node {peer} belongs to cluster {cluster_id.decode(errors='replace')}, "
+                    f"not to {self._cluster_id.decode()}"
+                ),
+            )
         if wanted == NO_NODE:
             return Hello(peer, generation)
         if wanted != self._node_id:
-            raise VoterRefused(f"node {peer} looks for node {wanted} at the address of node {self._node_id}")
+            raise VoterRefused(
+                f"node {peer} looks for node {wanted} at the address of node {self._node_id}"
+            )
         voters = self._voters()
         if peer == self._node_id:
             raise VoterRefused(f"there are two nodes with the id {peer}")
         # The lost log may have had other voters than the settings.
-        if voters.members and not voters.kraft_version and peer not in voters.ids and not self._identity.has_lost_log:
-            raise VoterRefused(f"node {peer} is not one of the voters {sorted(voters.ids)}. To add it, raise kraft.version to 1 first")
+        if (
+            voters.members
+            and not voters.kraft_version
+            and peer not in voters.ids
+            and not self._identity.has_lost_log
+        ):
+            raise VoterRefused(
+                f"node {peer} is not one of the voters {sorted(voters.ids)}. To add it, "
+                "raise kraft.version to 1 first"
+            )
         return Hello(peer, generation)
 
     def admit(self, body: bytes, *, is_connected: bool) -> tuple[bool, bytes]:
@@ -128,7 +162,10 @@ class Handshake:
         if own_id not in (NO_UUID, self._identity.own):
             self._note_loss()
         if is_connected and self._identity.known(peer) != peer_id:
-            raise VoterRefused(f"node {peer} is already connected, from another directory; are there two nodes with this id?")
+            raise VoterRefused(
+                f"node {peer} is already connected, from another directory; "
+                "are there two nodes with this id?"
+            )
         if not self._identity.admit(peer, peer_id, has_lost_log=has_lost_log):
             return False, self._welcome(_LOG_LOST) + b"the log was lost"
         return True, self._welcome(_ACCEPTED) + _VERSION.pack(VERSION)
@@ -138,7 +175,10 @@ class Handshake:
         return self._welcome(_ANSWERED) + _LOG_STATUS.pack(*astuple(log_status))
 
     def refusal(self, reason: VoterRefused) -> bytes:
-        return self._welcome(_REPLACED if isinstance(reason, PeerReplaced) else _REFUSED) + str(reason).encode()
+        return (
+            self._welcome(_REPLACED if isinstance(reason, PeerReplaced) else _REFUSED)
+            + str(reason).encode()
+        )
 
     def not_ready(self, reason: str) -> bytes:
         """Return a welcome after which the other voter tries again."""
@@ -148,7 +188,10 @@ class Handshake:
         return WELCOME.pack(status, self._identity.own.bytes, self._has_new_log)
 
     def check_welcome(self, peer: NodeId, welcome: bytes) -> int:
-        """Return the version of the connection. Raises PeerUnreachable to try again; VoterRefused; StorageError."""
+        """Return the version of the connection.
+
+        Raises PeerUnreachable to try again; VoterRefused; StorageError.
+        """
         status, log_id, has_lost_log = WELCOME.unpack_from(welcome)
         rest = welcome[WELCOME.size :]
         reason = rest.decode(errors="replace")
@@ -169,21 +212,37 @@ class Handshake:
 
     @property
     def _has_new_log(self) -> bool:
-        """True if this node knows that others may know it by an earlier directory. They take over the new id."""
+        """True if this node knows that others may know it by an earlier directory.
+
+        They take over the new id.
+        """
         return self._identity.has_lost_log or self._identity.has_returned
 
     def _note_loss(self) -> None:
         if not self._has_new_log:
-            self._on_loss()  # Before the loss is stored: this voter must not vote, even if the write fails.
+            # Before the loss is stored: this voter must not vote, even if the write fails.
+            self._on_loss()
             self._identity.lost()
 
 
-async def ask_log_status(connection: PeerConnection, *, cluster_id: str, node_id: NodeId) -> MetadataLogStatus:
-    """Ask a controller who it is, and close the connection. `node_id` is the node that asks. Raises PeerUnreachable, VoterRefused."""
+async def ask_log_status(
+    connection: PeerConnection, *, cluster_id: str, node_id: NodeId
+) -> MetadataLogStatus:
+    """Ask a controller who it is, and close the connection.
+
+    `node_id` is the node that asks. Raises PeerUnreachable, VoterRefused.
+    """
     cluster = cluster_id.encode()
-    question = _HELLO.pack(node_id, NO_NODE, 0, NO_UUID.bytes, False, NO_UUID.bytes, len(cluster)) + cluster
+    question = (
+        _HELLO.pack(node_id, NO_NODE, 0, NO_UUID.bytes, False, NO_UUID.bytes, len(cluster))
+        + cluster
+    )
     try:
-        answer = bytes(await connection.request_raw(RAFT_API_KEY, RAFT_API_VERSION, [question], timeout_ms=QUESTION_TIMEOUT_MS))
+        answer = bytes(
+            await connection.request_raw(
+                RAFT_API_KEY, RAFT_API_VERSION, [question], timeout_ms=QUESTION_TIMEOUT_MS
+            )
+        )
     finally:
         connection.close()
     if len(answer) < WELCOME.size:
@@ -194,7 +253,9 @@ async def ask_log_status(connection: PeerConnection, *, cluster_id: str, node_id
     reason = rest.decode(errors="replace")
     if found := _OTHER_NODE.search(reason):
         return MetadataLogStatus(int(found[1]))
-    raise (PeerUnreachable if status == _NOT_READY else VoterRefused)(f"{connection.peer}: {reason}")
+    raise (PeerUnreachable if status == _NOT_READY else VoterRefused)(
+        f"{connection.peer}: {reason}"
+    )
 
 
 def is_question(hello: bytes) -> bool:

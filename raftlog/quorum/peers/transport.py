@@ -1,11 +1,15 @@
-"""Connections between controllers. Each pair of voters has one, on the controller listener. It is opened again when it is lost.
+"""Connections between controllers.
 
-Of two voters, the one with the larger id connects. Controllers that are no voters connect to all voters. A voter that has missed a
-change of the voters may wait for the wrong side, so after a while both of them try.
+Each pair of voters has one, on the controller listener. It is opened again when it is lost.
 
-The node that connects sends a request with a private API key, see handshake.py; after the response, the connection carries only Raft
-frames. Each connection has a random generation, and its frames are numbered. So messages arrive in order and once, and nothing from an
-old connection arrives after a reconnect.
+Of two voters, the one with the larger id connects. Controllers that are no voters connect to all
+voters. A voter that has missed a change of the voters may wait for the wrong side, so after a while
+both of them try.
+
+The node that connects sends a request with a private API key, see handshake.py; after the response,
+the connection carries only Raft frames. Each connection has a random generation, and its frames are
+numbered. So messages arrive in order and once, and nothing from an old connection arrives after a
+reconnect.
 """
 
 from __future__ import annotations
@@ -27,7 +31,15 @@ from raftlog.network.frame_connection import Send
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerRefused, PeerUnreachable
 from raftlog.quorum.membership.identity import VoterIdentity
-from raftlog.quorum.messages import FRAME_BYTES_MAX, VERSION_REPLACED, VERSION_VOTERS, FrameReceiver, FrameSender, MalformedMessage, Message
+from raftlog.quorum.messages import (
+    FRAME_BYTES_MAX,
+    VERSION_REPLACED,
+    VERSION_VOTERS,
+    FrameReceiver,
+    FrameSender,
+    MalformedMessage,
+    Message,
+)
 from raftlog.quorum.peers.handshake import (
     RAFT_API_KEY,
     RAFT_API_VERSION,
@@ -50,12 +62,16 @@ REDIAL_MS_MIN: Final = 10  # Pause after a lost or failed connection. Doubles up
 REDIAL_MS_MAX: Final = 200
 REFUSED_PAUSE_MS: Final = 2000  # Pause after another voter has refused this one.
 KEEPALIVE_MS: Final = 1000  # An idle connection gets a frame after this time.
-PATIENCE_MS: Final = 3000  # If a voter that should connect to this one has not done so in this time, this one tries.
+# If a voter that should connect to this one has not done so in this time, this one tries.
+PATIENCE_MS: Final = 3000
 SILENCE_MS_MAX: Final = 4000  # A connection without any frame for this time is closed.
 REFUSED_REASONS_MAX: Final = 100  # Each reason is logged once. This many are remembered.
 
 CLIENT_ID_PREFIX: Final = "raft-"
-TOO_OLD: Final = "has an older release, which can't read the voters in the metadata log (kraft.version 1); upgrade it"
+TOO_OLD: Final = (
+    "has an older release, which can't read the voters in the metadata log (kraft.version 1); "
+    "upgrade it"
+)
 _CORRELATION_ID: Final = struct.Struct(">i")
 _LOG_ID: Final = struct.Struct("16s")
 
@@ -78,7 +94,10 @@ class LinksOwner(Protocol):
         """How far the log goes. None while it is being read."""
 
     def log_lost(self) -> None:
-        """Another voter knows that this one has lost its log. Called before they exchange messages."""
+        """Another voter knows that this one has lost its log.
+
+        Called before they exchange messages.
+        """
 
     def replaced(self, sign: str) -> None:
         """Another voter knows a successor of this one. This voter must stop."""
@@ -122,7 +141,10 @@ class Links:
         login: PeerLogin,
         listed: VoterSet,
     ) -> None:
-        """`listed` are the voters of the settings. After all controllers have moved, only their addresses there are right."""
+        """`listed` are the voters of the settings.
+
+        After all controllers have moved, only their addresses there are right.
+        """
         self._listed = {voter.node_id: voter.addresses[0] for voter in listed.members}
         self._cluster_id = cluster_id
         self._network = network
@@ -132,7 +154,11 @@ class Links:
         self._owner = owner
         self._login = login
         self._handshake = Handshake(
-            cluster_id=cluster_id, node_id=node_id, voters=lambda: owner.voters, identity=identity, on_loss=lambda: self._owner.log_lost()
+            cluster_id=cluster_id,
+            node_id=node_id,
+            voters=lambda: owner.voters,
+            identity=identity,
+            on_loss=lambda: self._owner.log_lost(),
         )
         self._links: dict[NodeId, _Link] = {}
         self._half_open: dict[_Link, None] = {}  # Accepted, but without a frame so far.
@@ -144,19 +170,34 @@ class Links:
 
     def start(self) -> None:
         self._is_open = True
-        keep_alive = repeat(self._keep_alive, interval_ms=KEEPALIVE_MS, what="watching the connections between controllers")
-        self._tasks.append(asyncio.get_running_loop().create_task(keep_alive, name=f"raft keep-alive {self._node_id}"))
+        keep_alive = repeat(
+            self._keep_alive,
+            interval_ms=KEEPALIVE_MS,
+            what="watching the connections between controllers",
+        )
+        self._tasks.append(
+            asyncio.get_running_loop().create_task(
+                keep_alive, name=f"raft keep-alive {self._node_id}"
+            )
+        )
         self.follow()
 
     def follow(self) -> None:
-        """Connect to the voters, which may have changed. Connections to others stay until they are lost."""
+        """Connect to the voters, which may have changed.
+
+        Connections to others stay until they are lost.
+        """
         voters = self._owner.voters
         others = self._owner.contacts.keys() - {self._node_id}
-        wanted = others if voters.kraft_version else {peer for peer in others if peer < self._node_id}
+        wanted = (
+            others if voters.kraft_version else {peer for peer in others if peer < self._node_id}
+        )
         for peer in self._dialling.keys() - wanted:
             self._dialling.pop(peer).cancel()
         for peer in sorted(wanted - self._dialling.keys()):
-            task = asyncio.get_running_loop().create_task(self._keep_dialling(peer), name=f"raft dial {self._node_id} to {peer}")
+            task = asyncio.get_running_loop().create_task(
+                self._keep_dialling(peer), name=f"raft dial {self._node_id} to {peer}"
+            )
             self._dialling[peer] = task
 
     async def close(self) -> None:
@@ -191,11 +232,21 @@ class Links:
         voter, listed = self._owner.contacts.get(peer), self._listed.get(peer)
         if voter is None:
             raise PeerUnreachable(f"node {peer} is no voter any more")
-        return [voter.addresses[0], *([listed] if listed is not None and listed != voter.addresses[0] else ())]
+        return [
+            voter.addresses[0],
+            *([listed] if listed is not None and listed != voter.addresses[0] else ()),
+        ]
 
     async def search(self, addresses: Iterable[Address]) -> None:
-        """Ask who is at these addresses, and look for the missing voters there. The log may have only their former addresses."""
-        present = [voter.addresses[0] for voter in self._owner.contacts.values() if voter.node_id in self._links]
+        """Ask who is at these addresses, and look for the missing voters there.
+
+        The log may have only their former addresses.
+        """
+        present = [
+            voter.addresses[0]
+            for voter in self._owner.contacts.values()
+            if voter.node_id in self._links
+        ]
 
         async def ask(address: Address) -> None:
             with contextlib.suppress(RaftlogError, ApiError):
@@ -204,14 +255,29 @@ class Links:
         await asyncio.gather(*(ask(address) for address in addresses if address not in present))
 
     async def ask(self, address: Address) -> MetadataLogStatus:
-        """Return which controller is at an address. Raises PeerUnreachable, PeerRefused, VoterRefused."""
-        return await ask_log_status(await self.connect(address), cluster_id=self._cluster_id, node_id=self._node_id)
+        """Return which controller is at an address.
+
+        Raises PeerUnreachable, PeerRefused, VoterRefused.
+        """
+        return await ask_log_status(
+            await self.connect(address), cluster_id=self._cluster_id, node_id=self._node_id
+        )
 
     async def connect(self, address: Address) -> PeerConnection:
-        """Open a connection for requests to another controller. Raises PeerUnreachable, PeerRefused."""
+        """Open a connection for requests to another controller.
+
+        Raises PeerUnreachable, PeerRefused.
+        """
         host, port = address.host, address.port
         client_id = f"{CLIENT_ID_PREFIX}{self._node_id}"
-        return await PeerConnection.open(self._network, host, port, client_id=client_id, timeout_ms=DIAL_TIMEOUT_MS, login=self._login)
+        return await PeerConnection.open(
+            self._network,
+            host,
+            port,
+            client_id=client_id,
+            timeout_ms=DIAL_TIMEOUT_MS,
+            login=self._login,
+        )
 
     def send(self, peer: NodeId, message: Message) -> None:
         """Send a message. It is dropped if there is no connection; Raft can handle that."""
@@ -220,7 +286,7 @@ class Links:
             link.sent_s = asyncio.get_running_loop().time()
             link.send([link.sender.encode(message)])
 
-    # --- connecting ---------------------------------------------------------------------------------------------------
+    # --- connecting -------------------------------------------------------------------------------
 
     async def _keep_dialling(self, peer: NodeId) -> None:
         pause_ms = REDIAL_MS_MIN
@@ -240,15 +306,24 @@ class Links:
                 pause_ms = REFUSED_PAUSE_MS
             except (PeerUnreachable, ApiError) as error:
                 self._problems[peer] = str(error)
-            except Exception as error:  # As a full disk, or a truststore that can't be read. It may be mended while this node runs.
+            except Exception as error:
+                # As a full disk, or a truststore that can't be read. It may be mended while this
+                # node runs.
                 if self._problems.get(peer) != problem(error):
-                    _log.error("can't connect to the controller on node %d: %s", peer, problem(error), exc_info=traceback_of(error))
+                    _log.error(
+                        "can't connect to the controller on node %d: %s",
+                        peer,
+                        problem(error),
+                        exc_info=traceback_of(error),
+                    )
                 self._problems[peer] = problem(error)
             await asyncio.sleep(pause_ms * self._rng.uniform(0.5, 1.0) / 1000)
             pause_ms = min(2 * pause_ms, REDIAL_MS_MAX)
 
     async def _until_missing(self, peer: NodeId) -> None:
-        """Wait until this node should connect to another one: at once if that is its part, or if the other one has not done so for a while."""
+        """Wait until this node should connect to another one: at once if that is its part, or if
+        the other one has not done so for a while.
+        """
         while True:
             link = self._links.get(peer)
             if link is not None:
@@ -273,7 +348,9 @@ class Links:
         try:
             generation = self._rng.getrandbits(62)
             hello = self._handshake.hello(peer, generation)
-            welcome = await connection.request_raw(RAFT_API_KEY, RAFT_API_VERSION, [hello], timeout_ms=DIAL_TIMEOUT_MS)
+            welcome = await connection.request_raw(
+                RAFT_API_KEY, RAFT_API_VERSION, [hello], timeout_ms=DIAL_TIMEOUT_MS
+            )
             if len(welcome) < WELCOME.size:
                 raise PeerUnreachable(f"node {peer} is not a controller of this cluster")
             version = self._handshake.check_welcome(peer, bytes(welcome))
@@ -284,12 +361,14 @@ class Links:
             raise
         link = _Link(peer, generation, in_order=True)
         link.abort = connection.close
-        link.send = connection.upgrade(lambda frame: self._take(link, frame), lambda: self._lose(link))
+        link.send = connection.upgrade(
+            lambda frame: self._take(link, frame), lambda: self._lose(link)
+        )
         link.send([link.sender.encode(first_message(version))])
         self._open(link, version)
         return link
 
-    # --- accepting ----------------------------------------------------------------------------------------------------
+    # --- accepting --------------------------------------------------------------------------------
 
     def handle(self, context: RequestContext, body: memoryview) -> Response:
         """Handle the request of a voter that wants to use this connection for Raft frames."""
@@ -300,7 +379,10 @@ class Links:
             if is_question(hello) and (log_status := self._owner.log_status) is not None:
                 return [correlation_id, self._handshake.answer(log_status)]
             if is_question(hello) or not self._is_open:
-                return [correlation_id, self._handshake.not_ready("this node is starting or stopping")]
+                return [
+                    correlation_id,
+                    self._handshake.not_ready("this node is starting or stopping"),
+                ]
             is_accepted, welcome = self._handshake.admit(hello, is_connected=peer in self._links)
         except VoterRefused as refusal:
             self._log_refused(context.connection.peer, str(refusal))
@@ -313,10 +395,12 @@ class Links:
             link = _Link(peer, generation, in_order=True)
             link.abort = context.connection.abort
             self._half_open[link] = None
-            link.send = context.connection.upgrade(lambda frame: self._take(link, frame), lambda: self._lose(link))
+            link.send = context.connection.upgrade(
+                lambda frame: self._take(link, frame), lambda: self._lose(link)
+            )
         return [correlation_id, welcome]
 
-    # --- both ---------------------------------------------------------------------------------------------------------
+    # --- both -------------------------------------------------------------------------------------
 
     def _open(self, link: _Link, version: int) -> None:
         old = self._links.pop(link.peer, None)
@@ -332,19 +416,30 @@ class Links:
         self._owner.link_opened(link.peer, version=version)
 
     def _tell_replaced(self) -> None:
-        """Send the ids of replaced directories to the connected nodes that have not got them. On a new connection they precede all of Raft."""
+        """Send the ids of replaced directories to the connected nodes that have not got them.
+
+        On a new connection they precede all of Raft.
+        """
         replaced = self._identity.replaced
         for link in tuple(self._links.values()):
             if link.version >= VERSION_REPLACED and link.told_replaced != replaced:
                 link.told_replaced = replaced
-                self.send(link.peer, {"type": "replaced", "log_ids": b"".join(log_id.bytes for log_id in replaced)})
+                self.send(
+                    link.peer,
+                    {"type": "replaced", "log_ids": b"".join(log_id.bytes for log_id in replaced)},
+                )
 
     def _learn_replaced(self, link: _Link, log_ids: bytes) -> None:
-        """Store the ids of replaced directories, and close the connections to them. Raises MalformedMessage."""
+        """Store the ids of replaced directories, and close the connections to them.
+
+        Raises MalformedMessage.
+        """
         if len(log_ids) % _LOG_ID.size:
             raise MalformedMessage(f"{len(log_ids)} bytes are no list of log ids")
         try:
-            self._identity.learn_replaced(uuid.UUID(bytes=log_id) for (log_id,) in _LOG_ID.iter_unpack(log_ids))
+            self._identity.learn_replaced(
+                uuid.UUID(bytes=log_id) for (log_id,) in _LOG_ID.iter_unpack(log_ids)
+            )
         except StorageError as error:
             self._log_refused(f"node {link.peer}", str(error))
             self._drop(link)  # The next connection brings the ids again.
@@ -365,7 +460,9 @@ class Links:
             if message is not None:
                 self._receive(link, message)
         except MalformedMessage as error:
-            _log.warning("closing the connection to the controller on node %d: %s", link.peer, error)
+            _log.warning(
+                "closing the connection to the controller on node %d: %s", link.peer, error
+            )
             link.abort()
 
     def _receive(self, link: _Link, message: Message) -> None:
@@ -402,7 +499,12 @@ class Links:
         now_s = asyncio.get_running_loop().time()
         for link in tuple(self._links.values()):
             if now_s - link.received_s > SILENCE_MS_MAX / 1000:
-                _log.warning("closing the connection to the controller on node %d: it has sent nothing for %d ms", link.peer, SILENCE_MS_MAX)
+                _log.warning(
+                    "closing the connection to the controller on node %d: "
+                    "it has sent nothing for %d ms",
+                    link.peer,
+                    SILENCE_MS_MAX,
+                )
                 link.abort()
             elif now_s - link.sent_s >= KEEPALIVE_MS / 1000:
                 self.send(link.peer, {"type": "keepalive"})

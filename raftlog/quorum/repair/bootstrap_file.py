@@ -1,4 +1,7 @@
-"""Checks and repairs `bootstrap.checkpoint`. It is only needed until the metadata log has its records."""
+"""Checks and repairs `bootstrap.checkpoint`.
+
+It is only needed until the metadata log has its records.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,13 @@ from raftlog.quorum.disk.journal import ORIGIN
 from raftlog.quorum.disk.snapshot_checks import CheckedSnapshot, check_snapshot
 from raftlog.quorum.disk.snapshots import BOOTSTRAP_FILE
 from raftlog.slices import at_once
-from raftlog.storage.side_files.file_damage import KEPT_SUFFIX, MISSING, DamagedFile, read_content, repaired
+from raftlog.storage.side_files.file_damage import (
+    KEPT_SUFFIX,
+    MISSING,
+    DamagedFile,
+    read_content,
+    repaired,
+)
 
 
 def check_bootstrap(files: Files, directory: str) -> CheckedSnapshot | None:
@@ -19,7 +28,9 @@ def check_bootstrap(files: Files, directory: str) -> CheckedSnapshot | None:
     return None if found.problem == MISSING else at_once(check_snapshot(found, ORIGIN.id))
 
 
-def heal_bootstrap(files: Files, directory: str, *, is_needed: Callable[[], bool]) -> list[DamagedFile]:
+def heal_bootstrap(
+    files: Files, directory: str, *, is_needed: Callable[[], bool]
+) -> list[DamagedFile]:
     """Correct the file, or set it aside if it is not needed. Raises StorageError otherwise."""
     checked = check_bootstrap(files, directory)
     if checked is None or checked.problem is None:

@@ -28,7 +28,13 @@ from raftlog.quorum.repair import kept_files
 from raftlog.quorum.repair.lineage import file_names
 from raftlog.quorum.repair.survey import Repair, Survey, survey
 from raftlog.quorum.voter_set import VoterSet
-from raftlog.storage.side_files.file_damage import MISSING, UNREADABLE, DamagedFile, read_content, repaired
+from raftlog.storage.side_files.file_damage import (
+    MISSING,
+    UNREADABLE,
+    DamagedFile,
+    read_content,
+    repaired,
+)
 from raftlog.storage.side_files.json_checksums import with_checksum
 from raftlog.text.shell import shell_command
 
@@ -134,7 +140,8 @@ class Healing:
             "currentVoters": [{"voterId": self._node_id}],
             "data_version": 0,
         }
-        own = StoredIdentity(self._new_log_id(), has_returned=True)  # Others may know its earlier id.
+        # Others may know its earlier id.
+        own = StoredIdentity(self._new_log_id(), has_returned=True)
         contents = {
             f"{self._directory}/{STATE_FILE}": with_checksum(json.dumps(vote).encode()),
             f"{self._directory}/{identity.FILE}": own.encode(),
@@ -163,7 +170,8 @@ class Healing:
         for damage in state.losses:
             _log.error("%s", damage)
         _log.warning(
-            "this node copies the metadata log from the other controllers, and does not vote until it has caught up. Its damaged log is kept in %s",
+            "this node copies the metadata log from the other controllers, "
+            "and does not vote until it has caught up. Its damaged log is kept in %s",
             kept,
         )
 

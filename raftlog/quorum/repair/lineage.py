@@ -1,7 +1,9 @@
-"""Tells the metadata log after a recovery from the one before it, and keeps a copy of a log that is replaced.
+"""Tells the metadata log after a recovery from the one before it, and keeps a copy of a log that is
+replaced.
 
-A recovered log begins with a snapshot far beyond all earlier offsets. Each offset therefore says how often the quorum was recovered
-(the generation), and on which node (with the generation: the lineage). No offset is used twice, and so no broker epoch.
+A recovered log begins with a snapshot far beyond all earlier offsets. Each offset therefore says
+how often the quorum was recovered (the generation), and on which node (with the generation: the
+lineage). No offset is used twice, and so no broker epoch.
 """
 
 from __future__ import annotations
@@ -13,7 +15,8 @@ from raftlog.ids import NodeId, Offset
 from raftlog.quorum.repair import kept_files
 from raftlog.storage.side_files.file_damage import read_content
 
-LINEAGE_OFFSETS: Final = 10**10  # Enough for 100 records a second, for three years. Clusters write far fewer.
+# Enough for 100 records a second, for three years. Clusters write far fewer.
+LINEAGE_OFFSETS: Final = 10**10
 LINEAGES: Final = 100  # Per generation.
 COPY_PREFIX: Final = "before-recovery-"
 
@@ -32,12 +35,18 @@ def next_lineage_offset(offset: Offset, node_id: NodeId) -> Offset:
 
 
 def copy_path(directory: str, end_offset: Offset) -> str:
-    """Return where the copy of a log is kept. It is inside the log's directory, because Kafka refuses unknown directories beside it."""
+    """Return where the copy of a log is kept.
+
+    It is inside the log's directory, because Kafka refuses unknown directories beside it.
+    """
     return f"{directory}/{COPY_PREFIX}{end_offset}"
 
 
 def keep_copy(files: Files, directory: str, end_offset: Offset) -> str:
-    """Copy the files of a metadata log, and return where. It can be repeated after a failure. Raises StorageError."""
+    """Copy the files of a metadata log, and return where.
+
+    It can be repeated after a failure. Raises StorageError.
+    """
     target = copy_path(directory, end_offset)
     files.make_directory(target)
     copy_files(files, directory, target)
@@ -53,4 +62,8 @@ def copy_files(files: Files, source: str, target: str) -> None:
 
 def file_names(files: Files, directory: str) -> list[str]:
     """Return the names in the directory of a log, without the folders that keep former files."""
-    return [name for name in files.list(directory) if not name.startswith((COPY_PREFIX, kept_files.PREFIX))]
+    return [
+        name
+        for name in files.list(directory)
+        if not name.startswith((COPY_PREFIX, kept_files.PREFIX))
+    ]

@@ -1,7 +1,8 @@
 """Keeps voters from before a recovery out of the quorum until they have the recovered log.
 
-Two of them could be a majority of the former voters, and elect a leader of their own. So a node with a recovered log says so in its
-first message. The other node then takes its log for lost, see returning.py, and gets the snapshot of the leader.
+Two of them could be a majority of the former voters, and elect a leader of their own. So a node
+with a recovered log says so in its first message. The other node then takes its log for lost, see
+returning.py, and gets the snapshot of the leader.
 """
 
 from __future__ import annotations
@@ -21,14 +22,22 @@ _log = logging.getLogger("raftlog.quorum.outdated")  # Operators set its level b
 class Outdated:
     """Compares the lineage of this node's log with those of the connected nodes."""
 
-    def __init__(self, raft: RaftState, returning: Returning, *, keep_copy: Callable[[], str], on_lost: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        raft: RaftState,
+        returning: Returning,
+        *,
+        keep_copy: Callable[[], str],
+        on_lost: Callable[[], None],
+    ) -> None:
         self._raft = raft
         self._returning = returning
         self._keep_copy = keep_copy
         self._on_lost = on_lost
         self._is_outdated = False
         self._told_lineage = 0
-        self.rivals: set[NodeId] = set()  # They were recovered separately. Their messages must be ignored.
+        # They were recovered separately. Their messages must be ignored.
+        self.rivals: set[NodeId] = set()
 
     def connected(self, peer: NodeId) -> None:
         self.rivals.discard(peer)
@@ -53,7 +62,8 @@ class Outdated:
         if generation_of(other) == generation_of(own) and lineage_of(other) != lineage_of(own):
             self.rivals.add(peer)
             _log.error(
-                "this node and node %d were recovered separately, and are two clusters now. Stop the one that clients have not used, "
+                "this node and node %d were recovered separately, and are two clusters now. "
+                "Stop the one that clients have not used, "
                 "move its directory __cluster_metadata-0 away, and start it again",
                 peer,
             )
@@ -66,4 +76,8 @@ class Outdated:
             self._returning.begin()
             self._on_lost()
             if own:
-                _log.warning("the quorum was recovered without this node. It copies the new metadata log; its own is kept in %s", self._keep_copy())
+                _log.warning(
+                    "the quorum was recovered without this node. It copies the new metadata log; "
+                    "its own is kept in %s",
+                    self._keep_copy(),
+                )

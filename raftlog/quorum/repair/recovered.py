@@ -1,4 +1,6 @@
-"""What the node does on which the quorum was recovered: it checks that no other quorum works, and gives the former voters their votes again."""
+"""What the node does on which the quorum was recovered: it checks that no other quorum works, and
+gives the former voters their votes again.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +29,17 @@ FILE: Final = "raftlog-recovery.json"
 
 
 class RecoveryRefused(RaftlogError):
-    """A recovery would do harm, or is not possible. Nothing was changed. The text says what to do."""
+    """A recovery would do harm, or is not possible.
+
+    Nothing was changed. The text says what to do.
+    """
 
 
 class Recovery(Struct, frozen=True, kw_only=True):
-    """The content of FILE. It counts only if the log has the lineage of `start_offset`: it is written before the snapshot."""
+    """The content of FILE.
+
+    It counts only if the log has the lineage of `start_offset`: it is written before the snapshot.
+    """
 
     version: int = 1
     former_end_offset: Offset
@@ -45,7 +53,9 @@ class Recovery(Struct, frozen=True, kw_only=True):
         try:
             return Recovery.parse(files.read(path)) if files.exists(path) else None
         except ValueError as error:
-            raise StorageError(f"{path} is damaged: {error}. The node writes it again at its next start") from None
+            raise StorageError(
+                f"{path} is damaged: {error}. The node writes it again at its next start"
+            ) from None
 
     @staticmethod
     def parse(content: bytes) -> Recovery:
@@ -69,7 +79,9 @@ class Recovery(Struct, frozen=True, kw_only=True):
         return is_complete and not files.exists(f"{directory}/{segment_name(self.start_offset)}")
 
 
-async def ask_all(ask: Callable[[Address], Awaitable[MetadataLogStatus]], addresses: Iterable[Address]) -> dict[Address, MetadataLogStatus | str]:
+async def ask_all(
+    ask: Callable[[Address], Awaitable[MetadataLogStatus]], addresses: Iterable[Address]
+) -> dict[Address, MetadataLogStatus | str]:
     """Return what the controller at each address says, or why it does not answer."""
 
     async def answer(address: Address) -> MetadataLogStatus | str:
@@ -92,10 +104,17 @@ class RecoveredNode:
         self._recovery: Recovery | None = None
         self.content: bytes | None = None  # The file, as last read or written.
 
-    async def open(self, settings: Settings, ask: Callable[[Address], Awaitable[MetadataLogStatus]], *, end_offset: Offset) -> bool:
+    async def open(
+        self,
+        settings: Settings,
+        ask: Callable[[Address], Awaitable[MetadataLogStatus]],
+        *,
+        end_offset: Offset,
+    ) -> bool:
         """Return True if this node was recovered and has not led yet.
 
-        Raises RecoveryRefused if another controller then has a leader, or was recovered as well. The cluster would be split.
+        Raises RecoveryRefused if another controller then has a leader, or was recovered as well.
+        The cluster would be split.
         """
         recovery = Recovery.read(self._files, self._directory)
         if recovery is not None:
@@ -105,23 +124,48 @@ class RecoveredNode:
         self._recovery, self._members.awaited = recovery, recovery.awaited
         if end_offset > recovery.start_offset:
             return False
-        answers = await ask_all(ask, [*(member.addresses[0] for member in recovery.awaited), *addresses_of_settings(settings)])
+        answers = await ask_all(
+            ask,
+            [
+                *(member.addresses[0] for member in recovery.awaited),
+                *addresses_of_settings(settings),
+            ],
+        )
         for other in answers.values():
             if isinstance(other, str) or other.node_id == settings.node_id:
                 continue
-            if other.leader_id != NO_NODE or generation_of(other.end_offset) >= generation_of(end_offset):
-                found = "belongs to a quorum that works" if other.leader_id != NO_NODE else "was recovered as well"
-                undo = shell_command("raftlog", "quorum", "recover", "--undo", settings.data_directory)
-                raise RecoveryRefused(f"this node was recovered, but node {other.node_id} {found}. Before you start it again, run: {undo}")
+            if other.leader_id != NO_NODE or generation_of(other.end_offset) >= generation_of(
+                end_offset
+            ):
+                found = (
+                    "belongs to a quorum that works"
+                    if other.leader_id != NO_NODE
+                    else "was recovered as well"
+                )
+                undo = shell_command(
+                    "raftlog", "quorum", "recover", "--undo", settings.data_directory
+                )
+                raise RecoveryRefused(
+                    f"this node was recovered, but node {other.node_id} {found}. "
+                    f"Before you start it again, run: {undo}"
+                )
         return True
 
     def follow(self, journal: Journal) -> None:
-        """Forget the former voters that have their votes again, so that they can be removed for good. Raises StorageError."""
+        """Forget the former voters that have their votes again, so that they can be removed for
+        good.
+
+        Raises StorageError.
+        """
         recovery = self._recovery
         if recovery is None or not journal.has_committed_voters:
             return
         is_current = lineage_of(journal.end_offset) == lineage_of(recovery.start_offset)
-        awaited = tuple(member for member in recovery.awaited if is_current and member.node_id not in journal.voters.in_force.ids)
+        awaited = tuple(
+            member
+            for member in recovery.awaited
+            if is_current and member.node_id not in journal.voters.in_force.ids
+        )
         if awaited != recovery.awaited:
             replace(recovery, awaited=awaited).write(self._files, self._directory)
             self._recovery, self._members.awaited = replace(recovery, awaited=awaited), awaited

@@ -1,10 +1,14 @@
-"""Makes one controller the only voter, after a majority of the voters has lost its logs. The node must be stopped.
+"""Makes one controller the only voter, after a majority of the voters has lost its logs.
 
-The log may lack the last decisions of the old quorum, and brokers may have acted on them. So the recovered state skips all numbers that
-these decisions can have used: offsets, controller epochs, leader epochs, partition epochs and producer ids. No partition keeps its leader
-or its ISR, because both may be outdated.
+The node must be stopped.
 
-The recovery takes effect in one step, when its snapshot gets its name. Before that the old log is in force.
+The log may lack the last decisions of the old quorum, and brokers may have acted on them. So the
+recovered state skips all numbers that these decisions can have used: offsets, controller epochs,
+leader epochs, partition epochs and producer ids. No partition keeps its leader or its ISR, because
+both may be outdated.
+
+The recovery takes effect in one step, when its snapshot gets its name. Before that the old log is
+in force.
 """
 
 from __future__ import annotations
@@ -21,7 +25,14 @@ from raftlog.environment import Files
 from raftlog.errors import StorageError
 from raftlog.ids import NO_BROKER_EPOCH, NO_NODE, NodeId
 from raftlog.quorum.disk.journal import FIRST_INDEX, log_names
-from raftlog.quorum.disk.snapshots import SUFFIX, Snapshot, SnapshotWriter, encode_snapshot, latest_snapshot_file, snapshot_ids
+from raftlog.quorum.disk.snapshots import (
+    SUFFIX,
+    Snapshot,
+    SnapshotWriter,
+    encode_snapshot,
+    latest_snapshot_file,
+    snapshot_ids,
+)
 from raftlog.quorum.disk.state_file import STATE_FILE
 from raftlog.quorum.disk.sync_mark import MARK_FILE
 from raftlog.quorum.membership import identity, missing
@@ -35,21 +46,47 @@ from raftlog.quorum.voter_set import KRAFT_VERSION_MAX, Member, VoterSet
 PRODUCER_IDS_SKIPPED: Final = 1_000_000_000
 
 
-def write_recovered_log(files: Files, directory: str, log: StoredLog, *, own: Member, former: VoterSet, lost: Collection[NodeId], now_ms: int) -> str:
-    """Replace the log in a directory by one whose only voter is `own`. Return where the old one is kept. Raises StorageError.
+def write_recovered_log(
+    files: Files,
+    directory: str,
+    log: StoredLog,
+    *,
+    own: Member,
+    former: VoterSet,
+    lost: Collection[NodeId],
+    now_ms: int,
+) -> str:
+    """Replace the log in a directory by one whose only voter is `own`.
+
+    Return where the old one is kept. Raises StorageError.
 
     The disks of the nodes `lost` may be empty.
     """
-    start_offset, epoch = next_lineage_offset(log.image.offset, own.node_id), skipped(max(log.term, log.image.epoch))
+    start_offset, epoch = (
+        next_lineage_offset(log.image.offset, own.node_id),
+        skipped(max(log.term, log.image.epoch)),
+    )
     files.remove(f"{directory}/{missing.FILE}")
     kept = keep_copy(files, directory, log.image.offset)
     awaited = former.without(own.node_id).members
-    Recovery(former_end_offset=log.image.offset, start_offset=start_offset, awaited=awaited).write(files, directory)
+    Recovery(former_end_offset=log.image.offset, start_offset=start_offset, awaited=awaited).write(
+        files, directory
+    )
     snapshot = Snapshot(SnapshotId(start_offset, epoch), start_offset + FIRST_INDEX)
-    records = (r.encode(record, metadata_version=log.image.metadata_version) for record in recovered_records(log.image, lost=lost))
+    records = (
+        r.encode(record, metadata_version=log.image.metadata_version)
+        for record in recovered_records(log.image, lost=lost)
+    )
     writer = SnapshotWriter(files, directory, snapshot)
     voters = VoterSet((own,), KRAFT_VERSION_MAX)
-    for batch in encode_snapshot(records, epoch=epoch, index=snapshot.index, last_contained_ms=now_ms, now_ms=now_ms, voters=voters):
+    for batch in encode_snapshot(
+        records,
+        epoch=epoch,
+        index=snapshot.index,
+        last_contained_ms=now_ms,
+        now_ms=now_ms,
+        voters=voters,
+    ):
         writer.write(batch)
     writer.finish()
     remove_former_log(files, directory)
@@ -57,16 +94,28 @@ def write_recovered_log(files: Files, directory: str, log: StoredLog, *, own: Me
 
 
 def remove_former_log(files: Files, directory: str) -> None:
-    """Remove what a complete recovery has replaced. The node could not start with it if it is damaged."""
+    """Remove what a complete recovery has replaced.
+
+    The node could not start with it if it is damaged.
+    """
     snapshots = [f"{snapshot_id}{SUFFIX}" for snapshot_id in snapshot_ids(files, directory)[:-1]]
-    for name in (*reversed(log_names(files, directory)), *snapshots, MARK_FILE, STATE_FILE, identity.FILE):
+    for name in (
+        *reversed(log_names(files, directory)),
+        *snapshots,
+        MARK_FILE,
+        STATE_FILE,
+        identity.FILE,
+    ):
         files.remove(f"{directory}/{name}")
         files.sync_directory(directory)
 
 
 def undo_recovery(files: Files, directory: str, recovery: Recovery) -> None:
     """Put the kept log back. The recovery must be unused. Raises StorageError."""
-    snapshot, kept = latest_snapshot_file(files, directory), copy_path(directory, recovery.former_end_offset)
+    snapshot, kept = (
+        latest_snapshot_file(files, directory),
+        copy_path(directory, recovery.former_end_offset),
+    )
     assert snapshot is not None
     if not files.list(kept):
         raise StorageError(f"the copy of the former metadata log is missing: {kept}")
@@ -83,32 +132,53 @@ def skipped(epoch: int) -> int:
     return (round(epoch / EPOCHS_SKIPPED) + 1) * EPOCHS_SKIPPED
 
 
-def recovered_records(image: MetadataImage, *, lost: Collection[NodeId]) -> Iterator[r.MetadataRecord]:
-    """Yield the records of the state after the recovery. A metadata transaction that has not ended is left out."""
+def recovered_records(
+    image: MetadataImage, *, lost: Collection[NodeId]
+) -> Iterator[r.MetadataRecord]:
+    """Yield the records of the state after the recovery.
+
+    A metadata transaction that has not ended is left out.
+    """
     for record in replace(image, transaction=None, producer_ids=None).snapshot_records():
         if isinstance(record, r.RegisterBrokerRecord):
             yield replace(record, fenced=True)
         elif isinstance(record, r.PartitionRecord):
-            yield _without_leader(record, lost=lost, has_elr=image.metadata_version >= r.ELR_METADATA_VERSION)
+            yield _without_leader(
+                record, lost=lost, has_elr=image.metadata_version >= r.ELR_METADATA_VERSION
+            )
         else:
             yield record
-    yield r.ProducerIdsRecord(broker_id=NO_NODE, broker_epoch=NO_BROKER_EPOCH, next_producer_id=image.next_producer_id + PRODUCER_IDS_SKIPPED)
+    yield r.ProducerIdsRecord(
+        broker_id=NO_NODE,
+        broker_epoch=NO_BROKER_EPOCH,
+        next_producer_id=image.next_producer_id + PRODUCER_IDS_SKIPPED,
+    )
 
 
-def _without_leader(record: r.PartitionRecord, *, lost: Collection[NodeId], has_elr: bool) -> r.PartitionRecord:
+def _without_leader(
+    record: r.PartitionRecord, *, lost: Collection[NodeId], has_elr: bool
+) -> r.PartitionRecord:
     """Return a partition whose next leader is the replica with the most complete log.
 
-    Any replica that has its disk may have been in sync last, so the controller must hear of all of them. Old metadata versions can't
-    say this. There the replicas that were in sync stay so.
+    Any replica that has its disk may have been in sync last, so the controller must hear of all of
+    them. Old metadata versions can't say this. There the replicas that were in sync stay so.
     """
-    complete = (*record.isr, *(record.eligible_leader_replicas or ())) or record.last_known_elr or record.replicas
-    kept = tuple(node_id for node_id in dict.fromkeys((*complete, *record.replicas)) if node_id not in lost)
+    complete = (
+        (*record.isr, *(record.eligible_leader_replicas or ()))
+        or record.last_known_elr
+        or record.replicas
+    )
+    kept = tuple(
+        node_id for node_id in dict.fromkeys((*complete, *record.replicas)) if node_id not in lost
+    )
     return replace(
         record,
         leader=NO_NODE,
         leader_epoch=skipped(record.leader_epoch),
         partition_epoch=skipped(record.partition_epoch),
-        isr=() if has_elr else tuple(node_id for node_id in complete if node_id in kept) or kept or complete,
+        isr=()
+        if has_elr
+        else tuple(node_id for node_id in complete if node_id in kept) or kept or complete,
         eligible_leader_replicas=None,
         last_known_elr=(kept or complete) if has_elr else None,
     )

@@ -43,7 +43,10 @@ class Position(NamedTuple):
 
 
 class StoredLog(Struct, frozen=True, kw_only=True):
-    """A metadata log, read to its end. Like a new leader, this includes the entries that are not known to be committed."""
+    """A metadata log, read to its end.
+
+    Like a new leader, this includes the entries that are not known to be committed.
+    """
 
     image: MetadataImage = MetadataImage()
     voters: VoterSet | None = None  # None with `kraft.version` 0.
@@ -58,11 +61,16 @@ class StoredLog(Struct, frozen=True, kw_only=True):
     @property
     def rank(self) -> tuple[Position, Offset]:
         """The larger, the more complete."""
-        return self.whole, self.image.offset - sum(gap.end_offset - gap.start_offset for gap in self.gaps)
+        return self.whole, self.image.offset - sum(
+            gap.end_offset - gap.start_offset for gap in self.gaps
+        )
 
 
 def read_stored_log(files: Files, directory: str) -> StoredLog:
-    """Read a metadata log. If the voter has set its log aside and has no better one yet, read that."""
+    """Read a metadata log.
+
+    If the voter has set its log aside and has no better one yet, read that.
+    """
     try:
         found = at_once(survey(files, directory))
         logs = [_log_of(files, found, log_directory=directory)]
@@ -75,7 +83,10 @@ def read_stored_log(files: Files, directory: str) -> StoredLog:
 
 
 def wholly_lost_log(files: Files, directory: str, *, end_offset: Offset) -> StoredLog:
-    """Return what takes the place of a log of which no file is left. It reached at least `end_offset`."""
+    """Return what takes the place of a log of which no file is left.
+
+    It reached at least `end_offset`.
+    """
     records = _outside_transactions(_bootstrap_of(files, directory))
     return StoredLog(
         image=with_records(MetadataImage(offset=end_offset), records),
@@ -111,7 +122,9 @@ def _replay_whole_part(found: Survey, log: StoredLog) -> StoredLog:
         for batch in found.entries:
             header = batch.header
             records = _records_in([batch])
-            image, _ = apply_batch(image, records, offset=header.end_offset, epoch=header.leader_epoch)
+            image, _ = apply_batch(
+                image, records, offset=header.end_offset, epoch=header.leader_epoch
+            )
             newest_ms = header.max_timestamp_ms
     except RaftlogError as error:
         return replace(log, image=image, newest_ms=newest_ms, problem=str(error))
@@ -132,7 +145,7 @@ def _bootstrap_of(files: Files, log_directory: str) -> list[r.MetadataRecord]:
     return list(_records_in(checked.batches))
 
 
-# --- behind damage ----------------------------------------------------------------------------------------------------
+# --- behind damage --------------------------------------------------------------------------------
 
 
 def _salvage(found: Survey, log: StoredLog, *, bootstrap: list[r.MetadataRecord]) -> StoredLog:
@@ -159,7 +172,8 @@ def _salvage(found: Survey, log: StoredLog, *, bootstrap: list[r.MetadataRecord]
         image=image,
         newest_ms=later[-1].header.max_timestamp_ms if later else log.newest_ms,
         gaps=tuple(_gaps(log, later, end_offset=end_offset)),
-        has_lost_snapshot=max(found.snapshots, default=found.anchor) != found.anchor or first_offset > found.end_offset,
+        has_lost_snapshot=max(found.snapshots, default=found.anchor) != found.anchor
+        or first_offset > found.end_offset,
     )
 
 
@@ -191,7 +205,10 @@ def _outside_transactions(records: Iterable[r.MetadataRecord]) -> list[r.Metadat
 
 
 def with_records(image: MetadataImage, records: Iterable[r.MetadataRecord]) -> MetadataImage:
-    """Apply records, except those that depend on lost ones. A new topic replaces one with its name."""
+    """Apply records, except those that depend on lost ones.
+
+    A new topic replaces one with its name.
+    """
     replay = Replay(image)
     topic_ids = {name: topic.topic_id for name, topic in image.topics.items()}
     for record in records:

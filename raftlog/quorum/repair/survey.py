@@ -4,7 +4,8 @@ A start, `raftlog doctor` and `raftlog quorum recover` all use it, so they agree
 
 The main question is whether the voter has lost something that it may have acknowledged:
 
-1. The *anchor* is the latest snapshot that is whole. The log can be read from there to `end_offset`.
+1. The *anchor* is the latest snapshot that is whole. The log can be read from there to
+   `end_offset`.
 2. `synced_offset` is how far the log was on disk, by any sign that is left of it.
 3. If the log can't be read that far, entries are lost. Unreadable bytes after that offset are a
    torn write: the voter syncs before it acknowledges, so nobody relies on them.
@@ -32,7 +33,13 @@ from raftlog.quorum.repair.recovered import Recovery
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterSet, voters_in
 from raftlog.storage.side_files.checkpoints import PARTITION_METADATA, format_partition_metadata
-from raftlog.storage.side_files.file_damage import CHANGED, FLIPPED_BIT, MISSING, DamagedFile, read_content
+from raftlog.storage.side_files.file_damage import (
+    CHANGED,
+    FLIPPED_BIT,
+    MISSING,
+    DamagedFile,
+    read_content,
+)
 from raftlog.storage.side_files.json_checksums import verified
 
 Parsed = TypeVar("Parsed")
@@ -46,8 +53,12 @@ class Repair(NamedTuple):
     new_path: str | None = None  # If the content gets another name.
 
 
-def survey(files: Files, directory: str, *, is_thorough: bool = False) -> Generator[None, None, Survey]:
-    """Read a metadata log in slices. Raises StorageError if that fails for another reason than damage.
+def survey(
+    files: Files, directory: str, *, is_thorough: bool = False
+) -> Generator[None, None, Survey]:
+    """Read a metadata log in slices.
+
+    Raises StorageError if that fails for another reason than damage.
 
     Snapshots that a start does not need are only read if `is_thorough`.
     """
@@ -101,7 +112,11 @@ class Survey:
 
     def voters(self) -> VoterSet | None:
         """Return the last voters in the intact batches. None with `kraft.version` 0."""
-        later = [batch for batch in self.log.batches if batch.header.base_offset >= self.anchor.end_offset]
+        later = [
+            batch
+            for batch in self.log.batches
+            if batch.header.base_offset >= self.anchor.end_offset
+        ]
         candidates = later[::-1]
         for snapshot in self.snapshots.values():
             candidates += snapshot.batches
@@ -118,7 +133,7 @@ class Survey:
             return self.state.voter_ids == {node_id}  # The log may lack the last change.
         return (self.voters() or listed).ids == {node_id}
 
-    # --- reading ------------------------------------------------------------------------------------------------------
+    # --- reading ----------------------------------------------------------------------------------
 
     def read(self, *, is_thorough: bool) -> Generator[None]:
         # The mark comes first. A running node moves it last, so the other files are not older.
@@ -182,8 +197,8 @@ class Survey:
         elif own.reason != MISSING:
             self.lost_votes.append(own)
         elif self.state is not None and self.state.has_checksum:
-            # The voter takes a new id. It learns from the others that it must catch up first.
-            # One of two can't keep its log then: if that is the longer one, neither could be elected.
+            # The voter takes a new id. It learns from the others that it must catch up first. One
+            # of two can't keep its log then: if that is the longer one, neither could be elected.
             if len(self.state.voter_ids) == 2:
                 self.lost_votes.append(own)
             else:
@@ -226,7 +241,7 @@ class Survey:
             rebuilt = Recovery(former_end_offset=0, start_offset=start_offset, awaited=())
             self.repairs.append(Repair(recovery, rebuilt.encode() if start_offset else None))
 
-    # --- judging ------------------------------------------------------------------------------------------------------
+    # --- judging ----------------------------------------------------------------------------------
 
     def _judge_vote(self) -> None:
         """Note a lost vote if `quorum-state` is missing, or is older than the mark or the log."""
@@ -251,7 +266,11 @@ class Survey:
         self.entries = _following(batches, self.anchor.end_offset)
         self._recorded_offset = self.synced_offset
         self.synced_offset = self._highest_synced_offset(latest)
-        if self.end_offset < self.synced_offset or _contradicts(batches, latest) or self._has_unreadable_end():
+        if (
+            self.end_offset < self.synced_offset
+            or _contradicts(batches, latest)
+            or self._has_unreadable_end()
+        ):
             self.lost_entries = self._cause_of_loss(latest)
             # A damaged snapshot must not be dropped now: the log can't replace it.
             self.repairs = [each for each in self.repairs if not each.damage.path.endswith(SUFFIX)]
@@ -283,8 +302,13 @@ class Survey:
 
     def _cause_of_loss(self, latest: SnapshotId) -> DamagedFile:
         if latest.end_offset > self.end_offset or _contradicts(list(self.log.batches), latest):
-            return DamagedFile(self._snapshot_path(latest), self.snapshots[latest].problem or CHANGED)
-        reach = f"the log can be read up to offset {self.end_offset}, but had entries up to offset {self.synced_offset}"
+            return DamagedFile(
+                self._snapshot_path(latest), self.snapshots[latest].problem or CHANGED
+            )
+        reach = (
+            f"the log can be read up to offset {self.end_offset}, "
+            f"but had entries up to offset {self.synced_offset}"
+        )
         segments = [each for each in self.log.segments if each.base_offset <= self.end_offset]
         if not segments:
             return DamagedFile(self.directory, f"a segment or a snapshot is missing; {reach}")
@@ -302,7 +326,10 @@ class Survey:
         segments = self.log.segments
         if not segments or self.log.end_offset < self._recorded_offset:
             return False
-        return all(_flaw_in(each, each.batches, may_be_torn=each is segments[-1]) is None for each in segments)
+        return all(
+            _flaw_in(each, each.batches, may_be_torn=each is segments[-1]) is None
+            for each in segments
+        )
 
     def _repair_segments(self, needed: Sequence[ScannedBatch]) -> None:
         """Note how the segments must change, so that they have exactly these batches."""
@@ -311,21 +338,34 @@ class Survey:
         if not needed and self._is_behind_snapshot():
             return
         for segment in segments:
-            kept = [batch for batch in segment.batches if start_offset <= batch.header.base_offset < self.end_offset]
-            may_be_torn = segment is segments[-1] and (bool(kept) or segment.base_offset == self.end_offset)
+            kept = [
+                batch
+                for batch in segment.batches
+                if start_offset <= batch.header.base_offset < self.end_offset
+            ]
+            may_be_torn = segment is segments[-1] and (
+                bool(kept) or segment.base_offset == self.end_offset
+            )
             flaw = _flaw_in(segment, kept, may_be_torn=may_be_torn)
             if flaw is None:
                 continue
             damage = DamagedFile(segment.path, flaw)
             if kept:
                 new_path = f"{self.directory}/{segment_name(kept[0].header.base_offset)}"
-                self.repairs.append(Repair(damage, b"".join(batch.content for batch in kept), new_path))
+                self.repairs.append(
+                    Repair(damage, b"".join(batch.content for batch in kept), new_path)
+                )
             else:
                 self.repairs.append(Repair(damage))
 
 
-def _flaw_in(segment: CheckedSegment, kept: Sequence[ScannedBatch], *, may_be_torn: bool) -> str | None:
-    """Return why a segment must be written again, or None. The journal cuts off a torn end itself."""
+def _flaw_in(
+    segment: CheckedSegment, kept: Sequence[ScannedBatch], *, may_be_torn: bool
+) -> str | None:
+    """Return why a segment must be written again, or None.
+
+    The journal cuts off a torn end itself.
+    """
     if segment.problem is not None:
         return segment.problem
     if any(batch.is_corrected for batch in kept):

@@ -1,4 +1,5 @@
-"""Checks the fields of fetched batches that their CRC does not cover: base offset, length and leader epoch.
+"""Checks the fields of fetched batches that their CRC does not cover: base offset, length and
+leader epoch.
 
 Compaction leaves gaps between batches, but batches never overlap. A damaged base offset either
 overlaps the batch before it, or leaves a gap and overlaps the batch after it. So a batch after a
@@ -13,7 +14,14 @@ from typing import Final, NamedTuple
 
 from raftlog.errors import CorruptMessage, RaftlogError
 from raftlog.ids import NO_LEADER_EPOCH
-from raftlog.protocol.batches import HEADER_BYTES, MAGIC, MAGIC_POSITION, BatchHeader, parse_header, size_at
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    MAGIC,
+    MAGIC_POSITION,
+    BatchHeader,
+    parse_header,
+    size_at,
+)
 
 from .old_formats import message_size_at
 
@@ -34,7 +42,9 @@ class Order(NamedTuple):
 
 
 class Checked(NamedTuple):
-    """If the last batch follows a gap, it is `after_gap`, and `trusted` ends before it. Otherwise `trusted` is `complete`.
+    """If the last batch follows a gap, it is `after_gap`, and `trusted` ends before it.
+
+    Otherwise `trusted` is `complete`.
 
     `first_gap` has the first offsets that no complete batch covers.
     """
@@ -64,9 +74,13 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
                 continue
             base_offset, batch_epoch, last_delta = _FIELDS.unpack_from(data, position)
             # After an unclean election, a batch of a later epoch may reach across the offset.
-            has_neighbour = position > 0 or (epoch_before is not None and batch_epoch <= epoch_before)
+            has_neighbour = position > 0 or (
+                epoch_before is not None and batch_epoch <= epoch_before
+            )
             if base_offset < next_offset and has_neighbour:
-                raise CorruptMessage(f"a damaged header makes offset {base_offset} follow offset {next_offset - 1}")
+                raise CorruptMessage(
+                    f"a damaged header makes offset {base_offset} follow offset {next_offset - 1}"
+                )
             is_after_gap = base_offset > next_offset and base_offset > offset
             before_gap = Order(position, next_offset, epoch) if is_after_gap else None
             if is_after_gap and first_gap is None:
@@ -86,7 +100,10 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
 
 
 def _complete_size(data: bytes, position: int) -> int:
-    """Return the size of the batch at `position`, or 0 if the response ends before it does. Raises RaftlogError."""
+    """Return the size of the batch at `position`, or 0 if the response ends before it does.
+
+    Raises RaftlogError.
+    """
     if len(data) - position <= MAGIC_POSITION:
         return 0
     magic = data[position + MAGIC_POSITION]
@@ -97,7 +114,9 @@ def _complete_size(data: bytes, position: int) -> int:
 
 
 def offset_to_confirm(header: BatchHeader) -> int:
-    """Return an offset for which a broker must send this batch first: the last one that surely has a record."""
+    """Return an offset for which a broker must send this batch first: the last one that surely has
+    a record.
+    """
     has_all_records = header.record_count > header.last_offset_delta
     return header.last_offset if has_all_records else header.base_offset
 

@@ -1,4 +1,6 @@
-"""Sends requests to several brokers at once, with a thread for each, so that a broker that waits or hangs does not delay the others."""
+"""Sends requests to several brokers at once, with a thread for each, so that a broker that waits or
+hangs does not delay the others.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +29,19 @@ class Request(NamedTuple):
 
 
 class BrokerThreads:
-    """Opens a connection when it is first needed, and again after a failure. Call `close` at the end."""
+    """Opens a connection when it is first needed, and again after a failure.
+
+    Call `close` at the end.
+    """
 
     def __init__(self, session: Session) -> None:
         def connect(address: Address) -> WireClient:
-            client = WireClient(*address, timeout_s=session.timeout_s, login=session.login, config_argument=session.config_argument)
+            client = WireClient(
+                *address,
+                timeout_s=session.timeout_s,
+                login=session.login,
+                config_argument=session.config_argument,
+            )
             client.timeout_s = max(session.timeout_s, ANSWER_S_MAX)
             return client
 
@@ -43,11 +53,19 @@ class BrokerThreads:
         """A broker gets its requests one after the other. The caller limits their number."""
         if request.address not in self._requests:
             requests = self._requests[request.address] = SimpleQueue()
-            threading.Thread(target=_serve, args=(self._connect, requests, self._answers), name="raftlog-fetch", daemon=True).start()
+            threading.Thread(
+                target=_serve,
+                args=(self._connect, requests, self._answers),
+                name="raftlog-fetch",
+                daemon=True,
+            ).start()
         self._requests[request.address].put(request)
 
     def receive(self, wait_s: float) -> tuple[Request, Any] | None:
-        """Return a request with its answer, or with the exception that it has raised. None if there is none in time."""
+        """Return a request with its answer, or with the exception that it has raised.
+
+        None if there is none in time.
+        """
         with suppress(Empty):
             return self._answers.get(timeout=wait_s)
         return None
@@ -58,7 +76,11 @@ class BrokerThreads:
             self._requests.popitem()[1].put(None)
 
 
-def _serve(connect: Callable[[Address], WireClient], requests: SimpleQueue[Request | None], answers: SimpleQueue[tuple[Request, Any]]) -> None:
+def _serve(
+    connect: Callable[[Address], WireClient],
+    requests: SimpleQueue[Request | None],
+    answers: SimpleQueue[tuple[Request, Any]],
+) -> None:
     client = None
     while (request := requests.get()) is not None:
         try:
@@ -67,7 +89,14 @@ def _serve(connect: Callable[[Address], WireClient], requests: SimpleQueue[Reque
                 client = None
             client = client or connect(request.address)
             client.renew_login()
-            answers.put((request, client.request(request.api_key, request.fields, version_max=request.version_max)))
+            answers.put(
+                (
+                    request,
+                    client.request(
+                        request.api_key, request.fields, version_max=request.version_max
+                    ),
+                )
+            )
         except Exception as error:
             if client is not None:
                 client.close()

@@ -28,8 +28,15 @@ from .unpacking import Batches, scrub_advice, unreadable
 
 ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # The limit for the responses of all brokers together.
 UNREADABLE_S: Final = 3.0  # After a failed disk, another broker takes over within this time.
-DAMAGE_CODES: Final = frozenset({Code.CORRUPT_MESSAGE, Code.UNKNOWN_SERVER_ERROR})  # Kafka answers with either.
-SESSION_CODES: Final = frozenset({Code.FETCH_SESSION_ID_NOT_FOUND, Code.INVALID_FETCH_SESSION_EPOCH, Code.FETCH_SESSION_TOPIC_ID_ERROR})
+# Kafka answers with either.
+DAMAGE_CODES: Final = frozenset({Code.CORRUPT_MESSAGE, Code.UNKNOWN_SERVER_ERROR})
+SESSION_CODES: Final = frozenset(
+    {
+        Code.FETCH_SESSION_ID_NOT_FOUND,
+        Code.INVALID_FETCH_SESSION_EPOCH,
+        Code.FETCH_SESSION_TOPIC_ID_ERROR,
+    }
+)
 
 
 class End(NamedTuple):
@@ -40,9 +47,12 @@ class End(NamedTuple):
 
 
 class Lost(NamedTuple):
-    """The next record of a partition is gone, and it is no longer fetched. `end` is where the log was cut off, if that is known.
+    """The next record of a partition is gone, and it is no longer fetched.
 
-    `doubted_end` is the same according to a committed leader epoch, which may be wrong. It is EARLIEST if the leader lacks the position's epoch.
+    `end` is where the log was cut off, if that is known.
+
+    `doubted_end` is the same according to a committed leader epoch, which may be wrong. It is
+    EARLIEST if the leader lacks the position's epoch.
     """
 
     key: TopicPartition
@@ -51,16 +61,22 @@ class Lost(NamedTuple):
 
 
 class Recreated(NamedTuple):
-    """The topic of a partition was deleted and created again. The partition is no longer fetched. `offset` was the position in the old topic."""
+    """The topic of a partition was deleted and created again.
+
+    The partition is no longer fetched. `offset` was the position in the old topic.
+    """
 
     key: TopicPartition
     offset: int
 
 
 class SuspectedTruncation(NamedTuple):
-    """Records before an offset may have been replaced. The partition is fetched from that offset anyway.
+    """Records before an offset may have been replaced.
 
-    Either the leader epoch of a group's commit ends at `end`, or the leader lacks the position's epoch and `end` is EARLIEST.
+    The partition is fetched from that offset anyway.
+
+    Either the leader epoch of a group's commit ends at `end`, or the leader lacks the position's
+    epoch and `end` is EARLIEST.
     """
 
     key: TopicPartition
@@ -69,7 +85,10 @@ class SuspectedTruncation(NamedTuple):
 
 
 class Unreadable(NamedTuple):
-    """The leader has not sent the next records for `duration_s`. They are still fetched. `problem` names the offset and the broker."""
+    """The leader has not sent the next records for `duration_s`.
+
+    They are still fetched. `problem` names the offset and the broker.
+    """
 
     key: TopicPartition
     problem: str
@@ -77,7 +96,10 @@ class Unreadable(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """The next batches of a partition leave out these offsets. Compaction has removed them, or the broker has lost them."""
+    """The next batches of a partition leave out these offsets.
+
+    Compaction has removed them, or the broker has lost them.
+    """
 
     key: TopicPartition
     offsets: range
@@ -88,35 +110,62 @@ Fetched: TypeAlias = Batches | SuspectedTruncation | End | Gap | Lost | Recreate
 
 
 class Fetcher:
-    """Has at most one Fetch on the way to each broker, also while the caller handles the last answer. Call `close` at the end."""
+    """Has at most one Fetch on the way to each broker, also while the caller handles the last
+    answer.
 
-    def __init__(self, session: Session, topics: Collection[str], *, is_committed: bool, on_outage: Callable[[], None]) -> None:
+    Call `close` at the end.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        topics: Collection[str],
+        *,
+        is_committed: bool,
+        on_outage: Callable[[], None],
+    ) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
         self._broker_threads = BrokerThreads(session)
         self._leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
         self._is_committed = is_committed
-        self._positions: dict[TopicPartition, Position] = {}  # Partitions that got records move to the end, so that all get their turn.
+        # Partitions that got records move to the end, so that all get their turn.
+        self._positions: dict[TopicPartition, Position] = {}
         self._ends: Mapping[TopicPartition, int] = {}
         self._assigned_s = 0.0
-        self._plan: dict[Address, Wanted] | None = None  # What to fetch from each broker. None after a change.
-        self._is_searching = False  # True if the plan lacks a partition, because its leader is not known.
-        self._hurried: set[Address] = set()  # The brokers of the plan that have a new position. They must answer at once.
+        # What to fetch from each broker. None after a change.
+        self._plan: dict[Address, Wanted] | None = None
+        # True if the plan lacks a partition, because its leader is not known.
+        self._is_searching = False
+        # The brokers of the plan that have a new position. They must answer at once.
+        self._hurried: set[Address] = set()
         self._sessions: dict[Address, FetchSession] = defaultdict(FetchSession)
         self._fetching: dict[Address, float] = {}  # When each open Fetch or ListOffsets was sent.
         self._ready: deque[Fetched] = deque()
-        self._failing_s: dict[TopicPartition, float] = {}  # Since when each position has had storage errors, or is stalled.
+        # Since when each position has had storage errors, or is stalled.
+        self._failing_s: dict[TopicPartition, float] = {}
         self._stalls = Stalls()
 
     def close(self) -> None:
         self._broker_threads.close()
 
-    def assign(self, starts: Mapping[TopicPartition, tuple[int, int]], ends: Mapping[TopicPartition, int], topic_id: TopicId = NO_UUID) -> None:
-        """Fetch these partitions, up to `ends` in those that have one. A start is an offset, and the leader epoch that was committed with it.
+    def assign(
+        self,
+        starts: Mapping[TopicPartition, tuple[int, int]],
+        ends: Mapping[TopicPartition, int],
+        topic_id: TopicId = NO_UUID,
+    ) -> None:
+        """Fetch these partitions, up to `ends` in those that have one.
+
+        A start is an offset, and the leader epoch that was committed with it.
 
         `topic_id` is that of the topic which the offsets belong to, if it is known.
         """
-        wanted = {key: start for key, start in starts.items() if key not in ends or start[0] < ends[key]}
-        self._positions = {key: Position(*start, topic_id, is_committed=True) for key, start in wanted.items()}
+        wanted = {
+            key: start for key, start in starts.items() if key not in ends or start[0] < ends[key]
+        }
+        self._positions = {
+            key: Position(*start, topic_id, is_committed=True) for key, start in wanted.items()
+        }
         self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
         self._ready.clear()
         self._failing_s.clear()
@@ -134,7 +183,11 @@ class Fetcher:
         while not self._ready:
             self._send()
             left_s = deadline_s - time.monotonic()
-            if not self._ready and (received := self._broker_threads.receive(max(0, min(left_s, RETRY_PAUSE_S)))) is not None:
+            if (
+                not self._ready
+                and (received := self._broker_threads.receive(max(0, min(left_s, RETRY_PAUSE_S))))
+                is not None
+            ):
                 self._receive(*received)
                 self._send()
             if left_s <= 0:
@@ -145,7 +198,11 @@ class Fetcher:
     def missing_topics(self) -> Collection[str]:
         """The topics that are still to be fetched, but do not exist according to the last metadata."""
         missing = self._leaders.missing
-        return missing and {key.topic for key in self._positions if key.topic in missing and key not in self._leaders.current}
+        return missing and {
+            key.topic
+            for key in self._positions
+            if key.topic in missing and key not in self._leaders.current
+        }
 
     def _move(self, key: TopicPartition, position: Position | None) -> None:
         self._positions.pop(key, None)
@@ -161,7 +218,10 @@ class Fetcher:
         for key, position in list(self._positions.items()):
             if (leader := self._leaders.current.get(key)) is None:
                 self._is_searching = True
-            elif position.topic_id != leader.topic_id and NO_UUID not in (position.topic_id, leader.topic_id):
+            elif position.topic_id != leader.topic_id and NO_UUID not in (
+                position.topic_id,
+                leader.topic_id,
+            ):
                 self._move(key, None)
                 self._ready.append(Recreated(key, position.offset))
             else:
@@ -179,7 +239,9 @@ class Fetcher:
                 self._fetching[address] = now_s
                 alone = self._stalls.to_fetch_alone(address, wanted, now_s)
                 chosen = wanted if alone is None else {alone: wanted[alone]}
-                self._broker_threads.send(self._request(address, chosen, ANSWERS_BYTES_MAX // len(self._plan)))
+                self._broker_threads.send(
+                    self._request(address, chosen, ANSWERS_BYTES_MAX // len(self._plan))
+                )
         if self._positions:
             is_slow = any(now_s - self._fetching[address] > SLOW_S for address in self._plan)
             self._leaders.refresh(is_searching=self._is_searching, is_slow=is_slow)
@@ -188,17 +250,38 @@ class Fetcher:
         """Return a Fetch for the partitions, or first a ListOffsets for those that need one."""
         fields: dict[str, Any] = {"replica_id": NO_NODE, "isolation_level": int(self._is_committed)}
         is_hurried = address in self._hurried
-        if is_hurried and (unknown := [key for key, (_, position) in wanted.items() if position.offset < 0]):
-            asked = {key: {"current_leader_epoch": wanted[key][0].epoch, "timestamp": wanted[key][1].offset} for key in unknown}
+        if is_hurried and (
+            unknown := [key for key, (_, position) in wanted.items() if position.offset < 0]
+        ):
+            asked = {
+                key: {
+                    "current_leader_epoch": wanted[key][0].epoch,
+                    "timestamp": wanted[key][1].offset,
+                }
+                for key in unknown
+            }
             fields["topics"] = [
-                {"name": topic, "partitions": [{"partition_index": key.partition, **asked[key]} for key in keys]}
+                {
+                    "name": topic,
+                    "partitions": [
+                        {"partition_index": key.partition, **asked[key]} for key in keys
+                    ],
+                }
                 for topic, keys in groupby(sorted(unknown), lambda key: key.topic)
             ]
             return Request(address, ApiKey.LIST_OFFSETS, fields | {"timeout": 0}, wanted)
-        fields |= {"max_wait": 0 if is_hurried else FETCH_WAIT_MS, "min_bytes": 1, "max_bytes": min(size_bytes, ANSWER_BYTES_MAX)}
+        fields |= {
+            "max_wait": 0 if is_hurried else FETCH_WAIT_MS,
+            "min_bytes": 1,
+            "max_bytes": min(size_bytes, ANSWER_BYTES_MAX),
+        }
         fields |= self._sessions[address].fields(wanted)
-        has_ids = all(topic["topic_id"] != NO_UUID for topic in fields["topics"]) and self._leaders.names
-        return Request(address, ApiKey.FETCH, fields, wanted, None if has_ids else BY_NAME_VERSION_MAX)
+        has_ids = (
+            all(topic["topic_id"] != NO_UUID for topic in fields["topics"]) and self._leaders.names
+        )
+        return Request(
+            address, ApiKey.FETCH, fields, wanted, None if has_ids else BY_NAME_VERSION_MAX
+        )
 
     def _receive(self, request: Request, answer: Any) -> None:
         if request.api_key == ApiKey.METADATA:
@@ -206,7 +289,11 @@ class Fetcher:
             self._plan = None
             return
         del self._fetching[request.address]
-        wanted, session, is_fetch = request.subject, self._sessions[request.address], request.api_key == ApiKey.FETCH
+        wanted, session, is_fetch = (
+            request.subject,
+            self._sessions[request.address],
+            request.api_key == ApiKey.FETCH,
+        )
         code = 0 if not is_fetch or isinstance(answer, Exception) else answer.error_code
         if code in SESSION_CODES:
             session.restart()
@@ -219,17 +306,30 @@ class Fetcher:
         else:
             session.answered(answer.session_id)
             for topic in answer.responses:
-                self._read(topic.topic or self._leaders.names.get(topic.topic_id, ""), topic.partitions, wanted, self._advance)
+                self._read(
+                    topic.topic or self._leaders.names.get(topic.topic_id, ""),
+                    topic.partitions,
+                    wanted,
+                    self._advance,
+                )
             if len(wanted) == 1 and not answer.throttle_time:
                 self._check_stall(wanted, answer)
 
     def _check_stall(self, wanted: Wanted, answer: Any) -> None:
-        """Look at the answer for a single partition. It must have a whole batch, if there is one (KIP-74). Raises ClientError."""
+        """Look at the answer for a single partition.
+
+        It must have a whole batch, if there is one (KIP-74). Raises ClientError.
+        """
         ((key, (leader, position)),) = wanted.items()
-        if not self._stalls.is_stalled(key, time.monotonic()) or self._leaders.current.get(key) != leader:
+        if (
+            not self._stalls.is_stalled(key, time.monotonic())
+            or self._leaders.current.get(key) != leader
+        ):
             return
         if any(item.records for topic in answer.responses for item in topic.partitions):
-            raise unreadable(key, position.offset, "its length is damaged, or it is cut off", str(leader))
+            raise unreadable(
+                key, position.offset, "its length is damaged, or it is cut off", str(leader)
+            )
         problem = f"{key}: {leader} sends no records for offset {position.offset}"
         self._note_failure(key, f"{problem}, although the partition goes on. {scrub_advice(key)}")
 
@@ -239,14 +339,21 @@ class Fetcher:
         if duration_s >= UNREADABLE_S:
             self._ready.append(Unreadable(key, problem, duration_s))
 
-    def _read(self, topic: str, items: Any, wanted: Wanted, take: Callable[[TopicPartition, Position, Any], None]) -> None:
+    def _read(
+        self,
+        topic: str,
+        items: Any,
+        wanted: Wanted,
+        take: Callable[[TopicPartition, Position, Any], None],
+    ) -> None:
         for item in items:
             key = TopicPartition(topic, item.partition_index)
             if key not in wanted:
                 continue
             leader, position = wanted[key]
             if position is not self._positions.get(key) or leader != self._leaders.current.get(key):
-                self._sessions[leader.address].restart()  # The answer is outdated. A new session repeats what still matters.
+                # The answer is outdated. A new session repeats what still matters.
+                self._sessions[leader.address].restart()
             elif item.error_code:
                 self._refused(key, leader, position, item.error_code)
             else:
@@ -259,13 +366,29 @@ class Fetcher:
             self._refute(key, leader, position)
             return
         if code in DAMAGE_CODES:
-            raise Refused(code, f"{key}: {leader} can't read offset {position.offset} (see `raftlog doctor`): {error_of(code)}")
+            raise Refused(
+                code,
+                (
+                    f"{key}: {leader} can't read offset {position.offset} (see `raftlog doctor`): "
+                    f"{error_of(code)}"
+                ),
+            )
         if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
             raise Refused(code, f"{key.topic}: {error_of(code)}")
         if code == Code.KAFKA_STORAGE_ERROR:
-            self._note_failure(key, f"{key}: {leader} can't read offset {position.offset} from its disk or the archive (see `raftlog doctor`)")
-        # A group has read from a later leader than this one. If no broker knows a later one, its offsets are from another cluster.
-        seems_deposed = NO_LEADER_EPOCH < leader.epoch < position.epoch and time.monotonic() - self._assigned_s < DOUBT_S
+            self._note_failure(
+                key,
+                (
+                    f"{key}: {leader} can't read offset {position.offset} from its disk or the "
+                    "archive (see `raftlog doctor`)"
+                ),
+            )
+        # A group has read from a later leader than this one. If no broker knows a later one, its
+        # offsets are from another cluster.
+        seems_deposed = (
+            NO_LEADER_EPOCH < leader.epoch < position.epoch
+            and time.monotonic() - self._assigned_s < DOUBT_S
+        )
         if code in PASSING_CODES or seems_deposed:
             self._leaders.forget(key)
             self._plan = None
@@ -276,21 +399,34 @@ class Fetcher:
             self._ready.append(Lost(key, doubted_end=position.cut_offset))
 
     def _found(self, key: TopicPartition, position: Position, item: Any) -> None:
-        self._move(key, position._replace(offset=item.offset, epoch=item.leader_epoch, is_committed=False, is_listed=True))
+        self._move(
+            key,
+            position._replace(
+                offset=item.offset, epoch=item.leader_epoch, is_committed=False, is_listed=True
+            ),
+        )
 
     def _advance(self, key: TopicPartition, position: Position, item: Any) -> None:
         diverging = item.diverging_epoch
         if diverging is not None and diverging.end_offset >= 0:
             end = diverging.end_offset if diverging.end_offset < position.offset else None
-            # If the leader lacks the epoch, only the old leader knew where its records began. They may also have been compacted away.
-            doubted_end = EARLIEST if diverging.epoch < position.epoch and not position.is_listed else end
+            # If the leader lacks the epoch, only the old leader knew where its records began. They
+            # may also have been compacted away.
+            doubted_end = (
+                EARLIEST if diverging.epoch < position.epoch and not position.is_listed else end
+            )
             if end is None or position.is_committed:
-                self._move(key, position._replace(epoch=NO_LEADER_EPOCH, is_new=True, cut_offset=doubted_end))
+                self._move(
+                    key,
+                    position._replace(epoch=NO_LEADER_EPOCH, is_new=True, cut_offset=doubted_end),
+                )
             else:
                 self._move(key, None)
                 self._ready.append(Lost(key, end, doubted_end))
             return
-        if position.cut_offset is not None:  # This waits for an answer without error, because an offset that is out of range is Lost instead.
+        # This waits for an answer without error, because an offset that is out of range is Lost
+        # instead.
+        if position.cut_offset is not None:
             self._ready.append(SuspectedTruncation(key, position.offset, position.cut_offset))
             self._move(key, position := position._replace(cut_offset=None))
         self._take_batches(key, position, item)
@@ -299,7 +435,9 @@ class Fetcher:
         leader = self._leaders.current[key]
         data = bytes(item.records or b"")
         end_offset = item.last_stable_offset if self._is_committed else item.high_watermark
-        checked = check_order(data, position.offset, epoch_before=position.epoch if position.is_batch_end else None)
+        checked = check_order(
+            data, position.offset, epoch_before=position.epoch if position.is_batch_end else None
+        )
         order, after_gap = checked.trusted, checked.after_gap
         has_batch = checked.complete.size_bytes > 0 or order.problem is not None
         if position.unconfirmed is not None and (has_batch or position.fetch_offset >= end_offset):
@@ -311,8 +449,16 @@ class Fetcher:
         if checked.first_gap is not None and checked.first_gap.stop < order.end_offset:
             self._ready.append(Gap(key, checked.first_gap, str(leader)))
         if order.size_bytes or order.problem is not None:
-            aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if self._is_committed else []
-            self._ready.append(Batches(key, data, position.offset, aborted=aborted, broker=str(leader), order=order))
+            aborted = (
+                [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()]
+                if self._is_committed
+                else []
+            )
+            self._ready.append(
+                Batches(
+                    key, data, position.offset, aborted=aborted, broker=str(leader), order=order
+                )
+            )
             position = _after(position, order)
         if after_gap is not None:
             # As a new position it gets an answer at once, also if the partition has no such offset.
@@ -330,18 +476,27 @@ class Fetcher:
             self._stalls.begin(key, time.monotonic())
 
     def _refute(self, key: TopicPartition, leader: Leader, position: Position) -> None:
-        """The leader does not have the batch after a gap at the offset that it claims. Try once more, then raise ClientError."""
+        """The leader does not have the batch after a gap at the offset that it claims.
+
+        Try once more, then raise ClientError.
+        """
         assert position.unconfirmed is not None
         if position.unconfirmed == position.refuted:
-            reason = f"its header is damaged: it claims offset {position.unconfirmed.base_offset}, but is not there"
+            reason = (
+                f"its header is damaged: it claims offset {position.unconfirmed.base_offset}, "
+                "but is not there"
+            )
             raise unreadable(key, position.offset, reason, str(leader))
-        self._move(key, position._replace(unconfirmed=None, refuted=position.unconfirmed, is_new=True))
+        self._move(
+            key, position._replace(unconfirmed=None, refuted=position.unconfirmed, is_new=True)
+        )
 
 
 def _answered(position: Position, leader: Leader) -> Position:
     """Return a new position after an answer without records.
 
-    One that was assigned without a leader epoch takes the leader's, so that a reader notices a truncation before its first record.
+    One that was assigned without a leader epoch takes the leader's, so that a reader notices a
+    truncation before its first record.
     """
     if position.epoch == NO_LEADER_EPOCH and position.is_committed:
         position = position._replace(epoch=leader.epoch, is_committed=False, is_listed=True)
@@ -351,4 +506,10 @@ def _answered(position: Position, leader: Leader) -> Position:
 def _after(position: Position, order: Order) -> Position:
     """Return the position after these batches."""
     offset = max(position.offset, order.end_offset)
-    return Position(offset, order.epoch, position.topic_id, is_new=False, is_batch_end=offset == order.end_offset)
+    return Position(
+        offset,
+        order.epoch,
+        position.topic_id,
+        is_new=False,
+        is_batch_end=offset == order.end_offset,
+    )

@@ -1,6 +1,9 @@
-"""The message formats 0 and 1, from before Kafka 0.11. Clusters before Kafka 4.0 serve them as they were written.
+"""The message formats 0 and 1, from before Kafka 0.11.
 
-A compressed message wraps other messages, and has the offset of the last one. Source: https://kafka.apache.org/documentation/#messageset
+Clusters before Kafka 4.0 serve them as they were written.
+
+A compressed message wraps other messages, and has the offset of the last one. Source:
+https://kafka.apache.org/documentation/#messageset
 """
 
 from __future__ import annotations
@@ -17,7 +20,8 @@ from raftlog.protocol.compression import Compression, decompress_bounded
 from raftlog.records.text.lines import Consumed
 
 LENGTH_MIN: Final = 14  # CRC, magic, attributes, and the sizes of key and value.
-LZ4_CHECKSUM_POSITION: Final = 6  # After the magic number and a descriptor of two bytes. Format 0 has no longer descriptors.
+# After the magic number and a descriptor of two bytes. Format 0 has no longer descriptors.
+LZ4_CHECKSUM_POSITION: Final = 6
 
 _HEADER: Final = struct.Struct(">qiIbb")  # Offset, length, CRC, magic, attributes.
 _TIME: Final = struct.Struct(">q")
@@ -41,8 +45,13 @@ def message_size_at(data: bytes | memoryview, position: int) -> int:
     return length + PREFIX_BYTES
 
 
-def old_records(data: memoryview, partition: TopicPartition, *, size_bytes_max: int) -> Iterator[Consumed]:
-    """Yield the records of one message. Raises CorruptMessage, and MessageTooLarge if it wraps more than `size_bytes_max`."""
+def old_records(
+    data: memoryview, partition: TopicPartition, *, size_bytes_max: int
+) -> Iterator[Consumed]:
+    """Yield the records of one message.
+
+    Raises CorruptMessage, and MessageTooLarge if it wraps more than `size_bytes_max`.
+    """
     outer = _parse(data)
     if not (compression := outer.attributes & COMPRESSION_MASK):
         yield _record(outer, partition, outer.offset, outer.timestamp_ms)
@@ -58,11 +67,19 @@ def old_records(data: memoryview, partition: TopicPartition, *, size_bytes_max: 
     for inner in map(_parse, _split(content)):
         if inner.attributes & COMPRESSION_MASK:
             raise CorruptMessage("a compressed message wraps another compressed one")
-        yield _record(inner, partition, base_offset + inner.offset, (outer if outer.attributes & LOG_APPEND_TIME else inner).timestamp_ms)
+        yield _record(
+            inner,
+            partition,
+            base_offset + inner.offset,
+            (outer if outer.attributes & LOG_APPEND_TIME else inner).timestamp_ms,
+        )
 
 
 def _with_lz4_checksum(frame: bytes | memoryview) -> bytes:
-    """Correct the checksum of the frame's header, a byte of xxHash32. In format 0, Kafka also hashed the magic number (KIP-57)."""
+    """Correct the checksum of the frame's header, a byte of xxHash32.
+
+    In format 0, Kafka also hashed the magic number (KIP-57).
+    """
     descriptor, mask = frame[4:LZ4_CHECKSUM_POSITION], 0xFFFFFFFF
     state = 0x165667B1 + len(descriptor)
     for byte in descriptor:
@@ -70,7 +87,13 @@ def _with_lz4_checksum(frame: bytes | memoryview) -> bytes:
         state = (state << 11 | state >> 21) * 0x9E3779B1 & mask
     for shift, prime in ((15, 0x85EBCA77), (13, 0xC2B2AE3D), (16, 1)):
         state = (state ^ state >> shift) * prime & mask
-    return b"".join((frame[:LZ4_CHECKSUM_POSITION], bytes([state >> 8 & 0xFF]), frame[LZ4_CHECKSUM_POSITION + 1 :]))
+    return b"".join(
+        (
+            frame[:LZ4_CHECKSUM_POSITION],
+            bytes([state >> 8 & 0xFF]),
+            frame[LZ4_CHECKSUM_POSITION + 1 :],
+        )
+    )
 
 
 def _split(content: memoryview) -> Iterator[memoryview]:
@@ -84,7 +107,11 @@ def _parse(data: memoryview) -> Message:
         offset, _, crc, magic, attributes = _HEADER.unpack_from(data)
         if zlib.crc32(data[MAGIC_POSITION:]) != crc:
             raise CorruptMessage("the CRC of a message does not match its content")
-        timestamp_ms, at = (_TIME.unpack_from(data, _HEADER.size)[0], _HEADER.size + _TIME.size) if magic else (None, _HEADER.size)
+        timestamp_ms, at = (
+            (_TIME.unpack_from(data, _HEADER.size)[0], _HEADER.size + _TIME.size)
+            if magic
+            else (None, _HEADER.size)
+        )
         parts = []
         for _ in ("key", "value"):
             size, at = _SIZE.unpack_from(data, at)[0], at + _SIZE.size
@@ -96,6 +123,8 @@ def _parse(data: memoryview) -> Message:
     raise CorruptMessage("one of its messages is malformed")
 
 
-def _record(message: Message, partition: TopicPartition, offset: int, timestamp_ms: int | None) -> Consumed:
+def _record(
+    message: Message, partition: TopicPartition, offset: int, timestamp_ms: int | None
+) -> Consumed:
     key, value = (None if part is None else bytes(part) for part in (message.key, message.value))
     return Consumed(*partition, offset, timestamp_ms, key, value, [])

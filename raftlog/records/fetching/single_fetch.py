@@ -45,31 +45,63 @@ def fetch(
     leaders: Leaders | None = None,
     is_committed: bool = False,
 ) -> dict[TopicPartition, Batches | ClientError]:
-    """Return some batches of each partition from an offset on. A partition gets none if the answer of its broker is full. Raises ClientError."""
+    """Return some batches of each partition from an offset on.
 
-    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, Batches | ClientError]:
+    A partition gets none if the answer of its broker is full. Raises ClientError.
+    """
+
+    def ask(
+        node_id: int, partitions: Sequence[TopicPartition]
+    ) -> dict[TopicPartition, Batches | ClientError]:
         topics = [
             {
                 "topic": topic,
                 "partitions": [
-                    {"partition": number, "fetch_offset": offsets[TopicPartition(topic, number)], "partition_max_bytes": size_bytes}
+                    {
+                        "partition": number,
+                        "fetch_offset": offsets[TopicPartition(topic, number)],
+                        "partition_max_bytes": size_bytes,
+                    }
                     for number in numbers
                 ],
             }
             for topic, numbers in grouped(partitions).items()
         ]
-        fields = {"max_wait": 0, "min_bytes": 0, "max_bytes": ANSWER_BYTES_MAX, "isolation_level": int(is_committed), "topics": topics}
+        fields = {
+            "max_wait": 0,
+            "min_bytes": 0,
+            "max_bytes": ANSWER_BYTES_MAX,
+            "isolation_level": int(is_committed),
+            "topics": topics,
+        }
         answer = brokers.ask(ApiKey.FETCH, fields, node_id=node_id, version_max=BY_NAME_VERSION_MAX)
         check(answer.error_code)
-        found: dict[TopicPartition, Batches | ClientError] = {key: Batches(key, b"", offsets[key]) for key in partitions}
+        found: dict[TopicPartition, Batches | ClientError] = {
+            key: Batches(key, b"", offsets[key]) for key in partitions
+        }
         for topic in answer.responses:
             for item in topic.partitions:
                 key = TopicPartition(topic.topic, item.partition_index)
                 end = item.last_stable_offset if is_committed else item.high_watermark
                 is_at_end = not item.error_code and not item.records and offsets[key] >= end
-                aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if is_committed else []
-                batches = Batches(key, bytes(item.records or b""), offsets[key], aborted=aborted, broker=f"broker {node_id}")
-                found[key] = error_of(Code.OFFSET_OUT_OF_RANGE if is_at_end else item.error_code) or batches
+                aborted = (
+                    [
+                        (each.first_offset, each.producer_id)
+                        for each in item.aborted_transactions or ()
+                    ]
+                    if is_committed
+                    else []
+                )
+                batches = Batches(
+                    key,
+                    bytes(item.records or b""),
+                    offsets[key],
+                    aborted=aborted,
+                    broker=f"broker {node_id}",
+                )
+                found[key] = (
+                    error_of(Code.OFFSET_OUT_OF_RANGE if is_at_end else item.error_code) or batches
+                )
         return found
 
     return brokers.ask_leaders(offsets, ask, leaders=leaders, retry_s=retry_s)
@@ -92,7 +124,12 @@ def read_windows(
     while offsets:
         before = dict(offsets)
         for key, data in fetch(
-            brokers, before, size_bytes=PARTITION_BYTES_MAX, retry_s=SILENCE_S_MAX, leaders=leaders, is_committed=is_committed
+            brokers,
+            before,
+            size_bytes=PARTITION_BYTES_MAX,
+            retry_s=SILENCE_S_MAX,
+            leaders=leaders,
+            is_committed=is_committed,
         ).items():
             end = windows[key][1]
             try:
@@ -113,7 +150,9 @@ def read_windows(
         if offsets != before:
             answered_s = time.monotonic()
         elif time.monotonic() - answered_s > SILENCE_S_MAX:
-            raise Unreachable(f"no records from the leader of {next(iter(offsets))} for {SILENCE_S_MAX:.0f} s")
+            raise Unreachable(
+                f"no records from the leader of {next(iter(offsets))} for {SILENCE_S_MAX:.0f} s"
+            )
         else:  # A quota holds them back.
             time.sleep(RETRY_PAUSE_S)
 
@@ -141,11 +180,15 @@ def _next_readable(brokers: Brokers, key: TopicPartition, offsets: range, leader
 
 
 def _raise_unless_out_of_range(key: TopicPartition, offset: int, problem: ClientError) -> None:
-    """An offset is out of range if the partition has no more records, or if its oldest ones were just deleted."""
+    """An offset is out of range if the partition has no more records, or if its oldest ones were
+    just deleted.
+    """
     if isinstance(problem, Refused) and problem.code == Code.CORRUPT_MESSAGE:
         raise DamagedBatch(f"{key}: the leader can't read offset {offset} (see `raftlog doctor`)")
     if is_retriable(problem):
-        raise Unreachable(f"no answer from the leader of {key} for {SILENCE_S_MAX:.0f} s: {problem}")
+        raise Unreachable(
+            f"no answer from the leader of {key} for {SILENCE_S_MAX:.0f} s: {problem}"
+        )
     if not isinstance(problem, Refused):
         raise problem
     if problem.code != Code.OFFSET_OUT_OF_RANGE:
@@ -153,15 +196,31 @@ def _raise_unless_out_of_range(key: TopicPartition, offset: int, problem: Client
 
 
 def _records_in(batches: Batches, end: int) -> Generator[Consumed, None, int]:
-    """Yield the records before an offset, and return the offset from which to continue. Raises ClientError."""
+    """Yield the records before an offset, and return the offset from which to continue.
+
+    Raises ClientError.
+    """
     key = batches.key
     try:
         for record in batches.until(end, size_bytes_max=UNPACKED_BYTES_MAX):
             yield record._replace(timestamp_ms=None) if record.timestamp_ms == -1 else record
     except MessageTooLarge:
         start = batches.offset
-        command = shell_command("raftlog", "consume", "--partition", str(key.partition), "--offset", str(start), "--count", "1", names=[key.topic])
-        reason = f"the batch at offset {start} has more than {UNPACKED_BYTES_MAX >> 20} MiB when it is unpacked, which is too much for the console"
+        command = shell_command(
+            "raftlog",
+            "consume",
+            "--partition",
+            str(key.partition),
+            "--offset",
+            str(start),
+            "--count",
+            "1",
+            names=[key.topic],
+        )
+        reason = (
+            f"the batch at offset {start} has more than {UNPACKED_BYTES_MAX >> 20} MiB when it is "
+            "unpacked, which is too much for the console"
+        )
         raise ClientError(f"{key}: {reason}; read it with: {command}") from None
     except RaftlogError as error:
         raise unreadable(key, batches.offset, error, batches.broker) from None

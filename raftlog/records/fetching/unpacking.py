@@ -1,4 +1,7 @@
-"""Turns the answer to a Fetch into records. Only one batch is unpacked at a time, because 100 kB of zstd may be gigabytes."""
+"""Turns the answer to a Fetch into records.
+
+Only one batch is unpacked at a time, because 100 kB of zstd may be gigabytes.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +31,13 @@ from raftlog.text.shell import shell_command
 from .batch_order import Order, check_order
 from .old_formats import message_size_at, old_records
 
-BATCH_BYTES_MAX: Final = 100_000_000  # The limit for a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
-HEADERS_MAX: Final = 100_000  # The limit for one record, as in librdkafka. An empty header has 2 bytes in a batch, and 80 in memory.
-SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))  # The values of the varints of one byte.
+# The limit for a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
+BATCH_BYTES_MAX: Final = 100_000_000
+# The limit for one record, as in librdkafka. An empty header has 2 bytes in a batch, and 80 in
+# memory.
+HEADERS_MAX: Final = 100_000
+# The values of the varints of one byte.
+SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))
 
 
 class DamagedBatch(ClientError):
@@ -51,7 +58,10 @@ def unreadable(key: TopicPartition, offset: int, reason: object, broker: str) ->
 
 
 class Packed(NamedTuple):
-    """The records of one batch as bytes, without compression. Only those from the offset `start` to `end` are wanted."""
+    """The records of one batch as bytes, without compression.
+
+    Only those from the offset `start` to `end` are wanted.
+    """
 
     content: bytes
     header: BatchHeader
@@ -71,12 +81,20 @@ class Packed(NamedTuple):
 class Batches:
     """The records in some batches of a partition, from an offset on.
 
-    `aborted` has the first offset and the producer id of each transaction to leave out. `broker` is for errors.
-    `order` limits what is read of `data`, by default to the complete batches before any damaged header.
+    `aborted` has the first offset and the producer id of each transaction to leave out. `broker` is
+    for errors. `order` limits what is read of `data`, by default to the complete batches before any
+    damaged header.
     """
 
     def __init__(
-        self, key: TopicPartition, data: bytes, start: int, *, aborted: Sequence[tuple[int, int]] = (), broker: str = "", order: Order | None = None
+        self,
+        key: TopicPartition,
+        data: bytes,
+        start: int,
+        *,
+        aborted: Sequence[tuple[int, int]] = (),
+        broker: str = "",
+        order: Order | None = None,
     ) -> None:
         self.key = key
         self.broker = broker
@@ -92,7 +110,10 @@ class Batches:
             yield from self.until(end, size_bytes_max=BATCH_BYTES_MAX)
 
     def packed(self, end: int) -> Iterator[Packed | Consumed]:
-        """As `checked`, but yield whole batches. Only messages from before Kafka 0.11 come one by one."""
+        """As `checked`, but yield whole batches.
+
+        Only messages from before Kafka 0.11 come one by one.
+        """
         with self._as_client_errors():
             yield from self._opened(end, BATCH_BYTES_MAX)
 
@@ -101,15 +122,23 @@ class Batches:
         try:
             yield
         except MessageTooLarge:
-            reason = f"the batch at offset {self.offset} has more than {BATCH_BYTES_MAX // 10**6} MB when it is unpacked"
-            raise ClientError(f"{self.key}: {reason}; the records after it begin at offset {self.end_offset}") from None
+            reason = (
+                f"the batch at offset {self.offset} has more than {BATCH_BYTES_MAX // 10**6} MB "
+                "when it is unpacked"
+            )
+            raise ClientError(
+                f"{self.key}: {reason}; the records after it begin at offset {self.end_offset}"
+            ) from None
         except RaftlogError as error:
             raise unreadable(self.key, self.offset, error, self.broker) from None
 
     def until(self, end: int | None = None, *, size_bytes_max: int) -> Iterator[Consumed]:
-        """Yield the records before `end`. Later batches are not unpacked. Afterwards, `offset` says where to continue.
+        """Yield the records before `end`.
 
-        Raises RaftlogError, and MessageTooLarge if a compressed batch has more than `size_bytes_max` when it is unpacked.
+        Later batches are not unpacked. Afterwards, `offset` says where to continue.
+
+        Raises RaftlogError, and MessageTooLarge if a compressed batch has more than
+        `size_bytes_max` when it is unpacked.
         """
         for each in self._opened(end, size_bytes_max):
             yield from _records(each) if isinstance(each, Packed) else (each,)
@@ -119,36 +148,75 @@ class Batches:
         waiting, aborting = sorted(self._aborted, reverse=True), set()
         while position < size_bytes:
             if data[position + MAGIC_POSITION] < MAGIC:
-                message = memoryview(data)[position : (position := position + message_size_at(data, position))]
-                self.end_offset, self.leader_epoch = int.from_bytes(message[:8]) + 1, NO_LEADER_EPOCH
+                message = memoryview(data)[
+                    position : (position := position + message_size_at(data, position))
+                ]
+                self.end_offset, self.leader_epoch = (
+                    int.from_bytes(message[:8]) + 1,
+                    NO_LEADER_EPOCH,
+                )
                 if self.end_offset > self.offset and (end is None or self.offset < end):
                     wanted = range(self.offset, self.end_offset if end is None else end)
-                    yield from (each for each in old_records(message, self.key, size_bytes_max=size_bytes_max) if each.offset in wanted)
+                    yield from (
+                        each
+                        for each in old_records(message, self.key, size_bytes_max=size_bytes_max)
+                        if each.offset in wanted
+                    )
                 self.offset = max(self.offset, self.end_offset)
                 continue
             if end is not None and int.from_bytes(data[position : position + 8]) >= end:
                 self.offset = end
                 return
             header = verify(data, position)
-            base_offset, _, self.leader_epoch, _, _, attributes, last_delta, _, _, producer_id, _, _, _ = header
+            (
+                base_offset,
+                _,
+                self.leader_epoch,
+                _,
+                _,
+                attributes,
+                last_delta,
+                _,
+                _,
+                producer_id,
+                _,
+                _,
+                _,
+            ) = header
             self.end_offset = base_offset + last_delta + 1
             first, position = position + HEADER_BYTES, position + header.size_bytes
             while waiting and waiting[-1][0] < self.end_offset:
                 aborting.add(waiting.pop()[1])
             if attributes & CONTROL:
                 aborting.discard(producer_id)
-            elif self.end_offset > self.offset and not (attributes & TRANSACTIONAL and producer_id in aborting):
+            elif self.end_offset > self.offset and not (
+                attributes & TRANSACTIONAL and producer_id in aborting
+            ):
                 content = data[first:position]
                 if attributes & COMPRESSION_MASK:
-                    content = bytes(decompress_bounded(content, attributes & COMPRESSION_MASK, size_bytes_max=size_bytes_max))
-                yield Packed(content, header, self.key, self.offset, self.end_offset if end is None else min(end, self.end_offset), self.broker)
+                    content = bytes(
+                        decompress_bounded(
+                            content, attributes & COMPRESSION_MASK, size_bytes_max=size_bytes_max
+                        )
+                    )
+                yield Packed(
+                    content,
+                    header,
+                    self.key,
+                    self.offset,
+                    self.end_offset if end is None else min(end, self.end_offset),
+                    self.broker,
+                )
             self.offset = max(self.offset, self.end_offset)
         if self._order.problem is not None and (end is None or self.offset < end):
             raise CorruptMessage(self._order.problem)
 
 
 def _records(packed: Packed) -> Iterator[Consumed]:
-    """Yield the records between two offsets. Short varints are read in place: `iterate_records` takes twice as long."""
+    """Yield the records between two offsets.
+
+    Short varints are read in place: `iterate_records` takes twice as long.
+    """
     content, header, (topic, number), start, end, _ = packed
     base_offset, base_ms = header.base_offset, header.base_timestamp_ms
     fixed_ms = header.max_timestamp_ms if header.attributes & LOG_APPEND_TIME else None
@@ -190,11 +258,17 @@ def _records(packed: Packed) -> Iterator[Consumed]:
                 raise IndexError
             if start <= offset < end:
                 time_ms = base_ms + delta_ms if fixed_ms is None else fixed_ms
-                yield new(Consumed, (topic, number, offset, time_ms, key, value, headers, "", "", ()))
+                yield new(
+                    Consumed, (topic, number, offset, time_ms, key, value, headers, "", "", ())
+                )
             elif not base_offset <= offset < header.end_offset:
-                raise CorruptMessage(f"one of its records has the offset {offset}, which is outside the batch")
+                raise CorruptMessage(
+                    f"one of its records has the offset {offset}, which is outside the batch"
+                )
         if at != len(content):
-            raise CorruptMessage(f"it has more than the {header.record_count} records that it claims")
+            raise CorruptMessage(
+                f"it has more than the {header.record_count} records that it claims"
+            )
     except IndexError:
         raise CorruptMessage("one of its records is malformed") from None
 
@@ -203,7 +277,9 @@ def headers_at(content: bytes, at: int) -> tuple[Headers, int]:
     """Return the headers of a record, and the position after them. Raises IndexError."""
     count, at = read_varint(content, at)
     if count > HEADERS_MAX:
-        raise CorruptMessage(f"one of its records has {count} headers, and the limit is {HEADERS_MAX}")
+        raise CorruptMessage(
+            f"one of its records has {count} headers, and the limit is {HEADERS_MAX}"
+        )
     headers: Headers = []
     for _ in range(count):
         size, at = read_varint(content, at)

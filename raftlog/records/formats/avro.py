@@ -20,7 +20,8 @@ class Avro:
         self.root = AvroSchema(schema, references, is_new=False).root
         self.types = Types()
         self.is_text = self.root.kind == "string"
-        self.is_bytes = self.root.kind == "bytes"  # Confluent's format has these without their length.
+        # Confluent's format has these without their length.
+        self.is_bytes = self.root.kind == "bytes"
 
     def to_json(self, data: bytes) -> bytes:
         return self._read(Reader, data)
@@ -35,15 +36,21 @@ class Avro:
         return may_differ(self.root, self.types)
 
     def may_have_length(self, data: bytes) -> bool:
-        """True if an earlier release may have written these bytes, with a length that is now read as a part of the value."""
+        """True if an earlier release may have written these bytes, with a length that is now read
+        as a part of the value.
+        """
         return self.is_bytes and starts_with_length(data)
 
     def _read(self, reader: type[Reader], data: bytes) -> bytes:
-        value = reader(self.types, varint(zigzag(len(data))) + data if self.is_bytes else data).whole(self.root)
+        value = reader(
+            self.types, varint(zigzag(len(data))) + data if self.is_bytes else data
+        ).whole(self.root)
         return str(value).encode() if self.is_text else json_of(value)
 
     def from_json(self, text: bytes, *, is_exact: bool = False) -> bytes:
-        data = Writer(self.types, len(text), is_exact=is_exact).whole(self.root, string_of(text) if self.is_text else parsed(text))
+        data = Writer(self.types, len(text), is_exact=is_exact).whole(
+            self.root, string_of(text) if self.is_text else parsed(text)
+        )
         return data[varint_at(data, 0)[1] :] if self.is_bytes else data
 
     def from_cells(self, cells: Mapping[str, Cell]) -> bytes:

@@ -1,4 +1,6 @@
-"""Avro's object container file: a header with the schema, and blocks of values that may be compressed."""
+"""Avro's object container file: a header with the schema, and blocks of values that may be
+compressed.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,8 @@ MAGIC_BYTES: Final = 4
 SYNC_BYTES: Final = 16
 CHECKSUM_BYTES: Final = 4
 NUMBER_BYTES_MAX: Final = 10
-BLOCK_BYTES_MAX: Final = 256 * 2**20  # Also when it is unpacked. Writers begin a new block after 64 kB by default.
+# Also when it is unpacked. Writers begin a new block after 64 kB by default.
+BLOCK_BYTES_MAX: Final = 256 * 2**20
 BLOCK_VALUES_MAX: Final = 2**28  # Some values take no bytes.
 STREAMS: Final[dict[str, Any]] = {
     "deflate": lambda: zlib.decompressobj(-zlib.MAX_WBITS),
@@ -65,7 +68,9 @@ class Container:
             data = self._take(self._number())
             if self._take(SYNC_BYTES) != self._sync or not 0 <= count <= BLOCK_VALUES_MAX:
                 raise ValueError(f"the block that ends at byte {self._file.tell():,} is damaged")
-            yield from Reader(self.schema.types, self._unpacked(data)).all_of(self.schema.root, count)
+            yield from Reader(self.schema.types, self._unpacked(data)).all_of(
+                self.schema.root, count
+            )
 
     def _metadata(self) -> dict[bytes, bytes]:
         found = {}
@@ -83,12 +88,20 @@ class Container:
                 stream = STREAMS[self._codec]()
                 content: bytes = stream.decompress(data, BLOCK_BYTES_MAX)
                 if not stream.eof:
-                    raise ValueError(f"a block is cut off, or has more than {BLOCK_BYTES_MAX:,} bytes")
+                    raise ValueError(
+                        f"a block is cut off, or has more than {BLOCK_BYTES_MAX:,} bytes"
+                    )
                 return content
             if self._codec == "zstandard":
-                return bytes(decompress_bounded(data, Compression.ZSTD, size_bytes_max=BLOCK_BYTES_MAX))
+                return bytes(
+                    decompress_bounded(data, Compression.ZSTD, size_bytes_max=BLOCK_BYTES_MAX)
+                )
             if self._codec == "snappy":
-                content = bytes(decompress_bounded(data[:-CHECKSUM_BYTES], Compression.SNAPPY, size_bytes_max=BLOCK_BYTES_MAX))
+                content = bytes(
+                    decompress_bounded(
+                        data[:-CHECKSUM_BYTES], Compression.SNAPPY, size_bytes_max=BLOCK_BYTES_MAX
+                    )
+                )
                 if zlib.crc32(content) != int.from_bytes(data[-CHECKSUM_BYTES:]):
                     raise ValueError("a block has a wrong checksum")
                 return content
@@ -105,7 +118,10 @@ class Container:
 
     def _take(self, size_bytes: int) -> bytes:
         if not 0 <= size_bytes <= BLOCK_BYTES_MAX:
-            raise ValueError(f"it is damaged before byte {self._file.tell():,}, or a block has more than {BLOCK_BYTES_MAX:,} bytes")
+            raise ValueError(
+                f"it is damaged before byte {self._file.tell():,}, "
+                f"or a block has more than {BLOCK_BYTES_MAX:,} bytes"
+            )
         data = self._file.read(size_bytes)
         if len(data) < size_bytes:
             raise ValueError("it is cut off")

@@ -1,6 +1,8 @@
-"""Avro as earlier releases have printed it, so that the filters that people wrote for it still match.
+"""Avro as earlier releases have printed it, so that the filters that people wrote for it still
+match.
 
-A value in a union never had the name of its branch, a uuid was in lower case, and a small decimal had an exponent.
+A value in a union never had the name of its branch, a uuid was in lower case, and a small decimal
+had an exponent.
 """
 
 from __future__ import annotations
@@ -50,7 +52,9 @@ def may_differ(root: AvroType, types: Types) -> bool:
 
 
 def starts_with_length(data: bytes) -> bool:
-    """True if bytes begin with the length of the rest, as those that earlier releases wrote for the schema "bytes"."""
+    """True if bytes begin with the length of the rest, as those that earlier releases wrote for the
+    schema "bytes".
+    """
     try:
         number, start = varint_at(data, 0)
     except (IndexError, ValueError):
@@ -63,7 +67,10 @@ def _is_uuid(avro: AvroType) -> bool:
 
 
 def _may_be_small(avro: AvroType, types: Types) -> bool:
-    return isinstance(types.logical[avro], ExactNumber) and avro.properties.get("scale", 0) > PLAIN_SCALE_MAX
+    return (
+        isinstance(types.logical[avro], ExactNumber)
+        and avro.properties.get("scale", 0) > PLAIN_SCALE_MAX
+    )
 
 
 def _may_name_branch(avro: AvroType, types: Types) -> bool:

@@ -1,6 +1,9 @@
-"""Avro's logical types as text: `2026-01-31T12:00:00Z`, `12.50`. Years outside 1 to 9999 have a sign, as in ISO 8601.
+"""Avro's logical types as text: `2026-01-31T12:00:00Z`, `12.50`.
 
-The others stay as they are stored: a uuid, the timestamps in nanoseconds, and a logical type that is not valid for its type.
+Years outside 1 to 9999 have a sign, as in ISO 8601.
+
+The others stay as they are stored: a uuid, the timestamps in nanoseconds, and a logical type that
+is not valid for its type.
 """
 
 from __future__ import annotations
@@ -21,7 +24,8 @@ from .values import NUMBER, Cell, exact_of, integer_of
 
 RANGES: Final = {"int": range(-(2**31), 2**31), "long": range(-(2**63), 2**63)}
 DECIMAL_DIGITS_MAX: Final = 2400
-DECIMAL_BYTES_MAX: Final = 1000  # They have fewer digits. The time to convert a number grows with the square of its size.
+# They have fewer digits. The time to convert a number grows with the square of its size.
+DECIMAL_BYTES_MAX: Final = 1000
 SCALE_MAX: Final = 10**8
 PLAIN_SCALE_MAX: Final = 100  # With more digits after the point, small numbers have an exponent.
 EPOCH: Final = datetime(1970, 1, 1)
@@ -29,12 +33,16 @@ MICROSECOND: Final = timedelta(microseconds=1)
 DAY_US: Final = 86_400_000_000
 CYCLE_YEARS: Final = 400  # Then the calendar repeats itself.
 CYCLE_US: Final = 146_097 * DAY_US
-USUAL_US: Final = range((datetime.min - EPOCH) // MICROSECOND, (datetime.max - EPOCH) // MICROSECOND + 1)
+USUAL_US: Final = range(
+    (datetime.min - EPOCH) // MICROSECOND, (datetime.max - EPOCH) // MICROSECOND + 1
+)
 SIGNED_YEAR: Final = re.compile(r"([+-][0-9]{4,9})(-[0-9]{2}-[0-9]{2}.*)")
 TEXT_CHARS_MAX: Final = 100
 DAY_DIGITS: Final = re.compile(r"(?:19|20)[0-9]{6}")
 END_OF_DAY: Final = re.compile(r"24:00(?::00(?:\.0+)?)?")
-DURATION: Final = re.compile(r"P(?:([0-9]{1,10})M)?(?:([0-9]{1,10})D)?(?:T([0-9]{1,7})(?:\.([0-9]{1,3}))?S)?")
+DURATION: Final = re.compile(
+    r"P(?:([0-9]{1,10})M)?(?:([0-9]{1,10})D)?(?:T([0-9]{1,7})(?:\.([0-9]{1,3}))?S)?"
+)
 
 
 class Logical(Protocol):
@@ -48,7 +56,13 @@ class Logical(Protocol):
 def logical_of(avro: AvroType) -> Logical | None:
     name: Any = avro.properties.get("logicalType")
     match avro.kind, name:
-        case "long", "timestamp-millis" | "timestamp-micros" | "local-timestamp-millis" | "local-timestamp-micros":
+        case (
+            "long",
+            "timestamp-millis"
+            | "timestamp-micros"
+            | "local-timestamp-millis"
+            | "local-timestamp-micros",
+        ):
             return Timestamp(name)
         case ("int", "time-millis") | ("long", "time-micros"):
             return TimeOfDay(name, avro.kind)
@@ -58,7 +72,12 @@ def logical_of(avro: AvroType) -> Logical | None:
             return Duration()
         case "bytes" | "fixed", "decimal":
             precision, scale = avro.properties.get("precision"), avro.properties.get("scale", 0)
-            if type(precision) is int and type(scale) is int and precision > 0 and 0 <= scale <= min(precision, SCALE_MAX):
+            if (
+                type(precision) is int
+                and type(scale) is int
+                and precision > 0
+                and 0 <= scale <= min(precision, SCALE_MAX)
+            ):
                 return ExactNumber(precision, scale, avro.size if avro.kind == "fixed" else None)
     return None
 
@@ -73,7 +92,10 @@ def _iso(since_us: int) -> str:
 
 
 def _in_usual_year(text: str) -> tuple[str, int]:
-    """Move a date with a signed year to one that Python has. Return it, and the microseconds to add."""
+    """Move a date with a signed year to one that Python has.
+
+    Return it, and the microseconds to add.
+    """
     found = SIGNED_YEAR.fullmatch(text)
     if found is None:
         return text, 0
@@ -93,7 +115,10 @@ def _check_digits(text: str, name: str) -> None:
     """Nothing is rounded."""
     count = 3 if name.endswith("millis") else 6
     if len(fraction_of(text)) > count:
-        raise Mismatch(f"{quoted(text)} is not of type {name}: its seconds have more than {count} digits after the point")
+        raise Mismatch(
+            f"{quoted(text)} is not of type {name}: "
+            f"its seconds have more than {count} digits after the point"
+        )
 
 
 def _has_zone(value: Any, name: str) -> Mismatch:
@@ -106,7 +131,9 @@ class Timestamp:
     def __init__(self, name: str) -> None:
         self._name = name
         self._is_local = name.startswith("local")
-        self._unit, self._unit_us = ("milliseconds", 1000) if name.endswith("millis") else ("microseconds", 1)
+        self._unit, self._unit_us = (
+            ("milliseconds", 1000) if name.endswith("millis") else ("microseconds", 1)
+        )
 
     def shown(self, stored: int) -> str:
         return _iso(stored * self._unit_us) + ("" if self._is_local else "Z")
@@ -117,21 +144,35 @@ class Timestamp:
         if isinstance(given, int):
             if not DAY_DIGITS.fullmatch(str(given)):
                 check_timestamp(value, given, self._name)
-        elif is_exact or isinstance(value, Cell):  # Python writes microseconds into JSON, whatever the schema keeps.
+        elif is_exact or isinstance(value, Cell):
+            # Python writes microseconds into JSON, whatever the schema keeps.
             _check_digits(given, self._name)
         try:
-            found = moment_or_number(given if text is None else text, self._unit) if text is None or text[:1] != "-" else int(text)
+            found = (
+                moment_or_number(given if text is None else text, self._unit)
+                if text is None or text[:1] != "-"
+                else int(text)
+            )
             if isinstance(found, datetime):
                 if self._is_local and found.utcoffset():
                     raise _has_zone(value, self._name)
                 if is_exact and not (self._is_local or found.tzinfo):
                     raise lacks_zone(value, self._name)
-                moment = found.replace(tzinfo=UTC) if self._is_local else found if found.tzinfo else with_local_zone(found)
-                found = ((moment - EPOCH.replace(tzinfo=UTC)) // MICROSECOND + shift_us) // self._unit_us
+                moment = (
+                    found.replace(tzinfo=UTC)
+                    if self._is_local
+                    else found
+                    if found.tzinfo
+                    else with_local_zone(found)
+                )
+                found = (
+                    (moment - EPOCH.replace(tzinfo=UTC)) // MICROSECOND + shift_us
+                ) // self._unit_us
         except Mismatch:
             raise
         except (ValueError, OverflowError, OSError) as error:
-            reason = str(error).replace(EXAMPLES, "2026-01-31T12:00:00Z")  # Times before now are for options only.
+            # Times before now are for options only.
+            reason = str(error).replace(EXAMPLES, "2026-01-31T12:00:00Z")
             raise Mismatch(f"{reason} (the type is {self._name})") from None
         if found not in RANGES["long"]:
             raise Mismatch(f"{quoted(value)} is outside the range of {self._name}")
@@ -169,7 +210,11 @@ class TimeOfDay:
 
     def shown(self, stored: int) -> str | int:
         since_us = stored * self._unit_us
-        return (EPOCH + since_us * MICROSECOND).time().isoformat() if 0 <= since_us < DAY_US else stored
+        return (
+            (EPOCH + since_us * MICROSECOND).time().isoformat()
+            if 0 <= since_us < DAY_US
+            else stored
+        )
 
     def stored(self, value: Any, *, is_exact: bool = False) -> int:
         text = _text_or_number(value, self._kind, self._name)
@@ -183,7 +228,9 @@ class TimeOfDay:
         try:
             found = time.fromisoformat(f"0{text}" if text[1:2] == ":" else text)
         except ValueError:
-            raise Mismatch(f"{quoted(value)} is not of type {self._name}, such as 12:30:00") from None
+            raise Mismatch(
+                f"{quoted(value)} is not of type {self._name}, such as 12:30:00"
+            ) from None
         if found.utcoffset():
             raise _has_zone(value, self._name)
         return (datetime.combine(EPOCH, found, None) - EPOCH) // MICROSECOND // self._unit_us
@@ -200,8 +247,11 @@ class Duration:
         try:
             if isinstance(value, str) and (found := DURATION.fullmatch(value)):
                 months, days, seconds, fraction = found.groups(default="0")
-                return struct.pack("<III", int(months), int(days), int(seconds + fraction.ljust(3, "0")))
-            if isinstance(value, str) and len(value) == 12 and not value.isprintable():  # Its bytes.
+                return struct.pack(
+                    "<III", int(months), int(days), int(seconds + fraction.ljust(3, "0"))
+                )
+            # Its bytes.
+            if isinstance(value, str) and len(value) == 12 and not value.isprintable():
                 return value.encode("latin-1")
         except (struct.error, UnicodeEncodeError):
             pass
@@ -226,11 +276,20 @@ class ExactNumber:
         significant = "".join(map(str, digits)).rstrip("0")
         zeros = len(digits) - len(significant) + int(exponent) + self._scale if significant else 0
         if zeros < 0:
-            raise Mismatch(f"{quoted(value)} is not of type {self._name}: it has more than {self._scale} digits after the point")
+            raise Mismatch(
+                f"{quoted(value)} is not of type {self._name}: "
+                f"it has more than {self._scale} digits after the point"
+            )
         if len(significant) + zeros > self._precision:
-            raise Mismatch(f"{quoted(value)} is not of type {self._name}: it has more than {self._precision - self._scale} digits before the point")
+            raise Mismatch(
+                f"{quoted(value)} is not of type {self._name}: "
+                f"it has more than {self._precision - self._scale} digits before the point"
+            )
         if len(significant) + zeros > DECIMAL_DIGITS_MAX or (self._size or 0) > DECIMAL_BYTES_MAX:
-            raise BeyondLimit(f"a decimal has more than {DECIMAL_DIGITS_MAX:,} digits or {DECIMAL_BYTES_MAX:,} bytes")
+            raise BeyondLimit(
+                f"a decimal has more than {DECIMAL_DIGITS_MAX:,} digits or "
+                f"{DECIMAL_BYTES_MAX:,} bytes"
+            )
         number: int = int(significant or 0) * 10**zeros * (-1 if sign else 1)
         size = (number if number >= 0 else ~number).bit_length() // 8 + 1
         if self._size is not None and size > self._size:

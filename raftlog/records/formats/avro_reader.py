@@ -11,7 +11,15 @@ from raftlog.text.exact_json import shortest_single
 
 from .avro_logical import RANGES
 from .avro_unions import Types
-from .problems import CHARS_PER_VALUE, DEPTH_MAX, OBJECT_COST, Budget, Mismatch, ends_early, too_deep
+from .problems import (
+    CHARS_PER_VALUE,
+    DEPTH_MAX,
+    OBJECT_COST,
+    Budget,
+    Mismatch,
+    ends_early,
+    too_deep,
+)
 from .values import string_of, varint_at
 
 FLOAT: Final = struct.Struct("<f")
@@ -34,7 +42,9 @@ class Reader:
         except IndexError:
             raise ends_early() from None
         if self._place < len(self._data):
-            raise Mismatch(f"{len(self._data) - self._place:,} of its {len(self._data):,} bytes are left over")
+            raise Mismatch(
+                f"{len(self._data) - self._place:,} of its {len(self._data):,} bytes are left over"
+            )
         return value
 
     def all_of(self, avro: AvroType, count: int) -> Iterator[Any]:

@@ -1,8 +1,10 @@
-"""Which branch of a union a value of JSON means, and what else reader and writer need to know of each type.
+"""Which branch of a union a value of JSON means, and what else reader and writer need to know of
+each type.
 
-A value stands for itself if that is clear. Otherwise it is in an object with the name of its branch, as in Avro's own JSON:
-`{"shop.Closed": {"account": 7}}`. The reader asks `Union.meant` just as the writer does, so a value always returns to its branch.
-The question looks one level deep only, so that its cost does not multiply with the depth.
+A value stands for itself if that is clear. Otherwise it is in an object with the name of its
+branch, as in Avro's own JSON: `{"shop.Closed": {"account": 7}}`. The reader asks `Union.meant` just
+as the writer does, so a value always returns to its branch. The question looks one level deep only,
+so that its cost does not multiply with the depth.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ from raftlog.registry.formats.avro_types import AvroType
 from .avro_logical import RANGES, ExactNumber, TimeOfDay, logical_of
 from .problems import CHARS_PER_VALUE, OBJECT_COST, Budget, Mismatch
 
-FORMS: Final[dict[str, tuple[type, ...]]] = {  # What the reader makes of each kind of type. A fraction from JSON is Raw.
+# What the reader makes of each kind of type. A fraction from JSON is Raw.
+FORMS: Final[dict[str, tuple[type, ...]]] = {
     "null": (type(None),),
     "boolean": (bool,),
     **dict.fromkeys(("int", "long"), (int,)),
@@ -26,7 +29,8 @@ FORMS: Final[dict[str, tuple[type, ...]]] = {  # What the reader makes of each k
     **dict.fromkeys(("record", "map"), (dict,)),
     "array": (list,),
 }
-RANKS: Final = {"double": 1, "map": 1, "float": 2, "boolean": 2, "bytes": 3, "fixed": 3}  # Tried later than others, and logical types like float.
+# Tried later than others, and logical types like float.
+RANKS: Final = {"double": 1, "map": 1, "float": 2, "boolean": 2, "bytes": 3, "fixed": 3}
 
 T = TypeVar("T")
 
@@ -49,15 +53,27 @@ class Types:
         self.logical = ByType(logical_of)
         self.unions = ByType(lambda avro: Union(avro, self))
         self.forms = ByType(self._forms)
-        self.symbols = ByType(lambda avro: {symbol: index for index, symbol in enumerate(avro.symbols)})
+        self.symbols = ByType(
+            lambda avro: {symbol: index for index, symbol in enumerate(avro.symbols)}
+        )
         self.names = ByType(lambda avro: frozenset(field.name for field in avro.fields))
-        self.costs = ByType(lambda avro: OBJECT_COST + sum(1 + len(field.name) // CHARS_PER_VALUE for field in avro.fields))
+        self.costs = ByType(
+            lambda avro: (
+                OBJECT_COST + sum(1 + len(field.name) // CHARS_PER_VALUE for field in avro.fields)
+            )
+        )
 
     def _forms(self, avro: AvroType) -> frozenset[type]:
         if avro.kind == "union":
             return frozenset().union(*(self.forms[branch] for branch in avro.branches))
         logical = self.logical[avro]
-        return frozenset(FORMS[avro.kind] if logical is None else (str, int) if isinstance(logical, TimeOfDay) else (str,))
+        return frozenset(
+            FORMS[avro.kind]
+            if logical is None
+            else (str, int)
+            if isinstance(logical, TimeOfDay)
+            else (str,)
+        )
 
     def resembles(self, avro: AvroType, value: Any) -> bool:
         """True if the reader may have made this value of this type."""
@@ -74,11 +90,15 @@ class Types:
             case "enum":
                 return value in self.symbols[avro]
             case "bytes" | "fixed":
-                return (avro.kind == "bytes" or len(value) == avro.size) and (value.isascii() or max(value) <= "\xff")
+                return (avro.kind == "bytes" or len(value) == avro.size) and (
+                    value.isascii() or max(value) <= "\xff"
+                )
             case "map":
                 return self.forms[avro.items].issuperset(map(type, value.values()))
             case "record":
-                return value.keys() == self.names[avro] and all(type(value[field.name]) in self.forms[field.type] for field in avro.fields)
+                return value.keys() == self.names[avro] and all(
+                    type(value[field.name]) in self.forms[field.type] for field in avro.fields
+                )
         return True
 
     def name_of(self, avro: AvroType) -> str:
@@ -86,7 +106,11 @@ class Types:
         if avro.kind == "union":
             names = [self.name_of(branch) for branch in avro.branches[:8]]
             return " or ".join(names) + (" or …" if len(avro.branches) > len(names) else "")
-        return str(avro.properties["logicalType"]) if self.logical[avro] is not None else avro.name or avro.kind
+        return (
+            str(avro.properties["logicalType"])
+            if self.logical[avro] is not None
+            else avro.name or avro.kind
+        )
 
 
 class Union:
@@ -94,8 +118,12 @@ class Union:
         self._types = types
         self.branches = avro.branches
         self.names = [branch.name or branch.kind for branch in avro.branches]
-        self.order = sorted(range(len(self.branches)), key=lambda index: self._rank(self.branches[index]))
-        self.null = next((index for index in self.order if self.branches[index].kind == "null"), None)
+        self.order = sorted(
+            range(len(self.branches)), key=lambda index: self._rank(self.branches[index])
+        )
+        self.null = next(
+            (index for index in self.order if self.branches[index].kind == "null"), None
+        )
         self._by_name = {name: index for index, name in enumerate(self.names)}
         self._by_form: dict[type, list[int]] = {}  # Without records.
         self._by_fields: dict[frozenset[str], list[int]] = {}
@@ -106,25 +134,35 @@ class Union:
             else:
                 for form in types.forms[branch]:
                     self._by_form.setdefault(form, []).append(index)
-        self._short_names = {name.rpartition(".")[2]: index for name, index in self._by_name.items()}
+        self._short_names = {
+            name.rpartition(".")[2]: index for name, index in self._by_name.items()
+        }
         if len(self._short_names) < len(self._by_name):
             self._short_names = {}
-        self.is_simple = len(self.branches) - (self.null is not None) <= 1  # Like most: one type, or null.
+        # Like most: one type, or null.
+        self.is_simple = len(self.branches) - (self.null is not None) <= 1
 
     def _rank(self, branch: AvroType) -> int:
         return RANKS.get(branch.kind, 0) if self._types.logical[branch] is None else 2
 
     def shown(self, index: int, value: Any, budget: Budget) -> Any:
         """Return the value of a branch as it is in JSON."""
-        if self.is_simple and (type(value) is not dict or len(value) != 1 or self.named(value) is None):
+        if self.is_simple and (
+            type(value) is not dict or len(value) != 1 or self.named(value) is None
+        ):
             return value
         if self._exactly_named(value) is None:
             found = self._resembled(value, budget)
-            is_twin = len(found) > 1 and self.branches[found[0]].kind == self.branches[found[1]].kind == "record"
+            is_twin = (
+                len(found) > 1
+                and self.branches[found[0]].kind == self.branches[found[1]].kind == "record"
+            )
             if found[:1] == [index] and not is_twin:
                 return value
         if isinstance(logical := self._types.logical[self.branches[index]], ExactNumber):
-            logical.stored(value)  # Refuses a decimal with more digits than its type has, which would return to another branch.
+            # Refuses a decimal with more digits than its type has, which would return to another
+            # branch.
+            logical.stored(value)
         budget.spend(OBJECT_COST + len(self.names[index]) // CHARS_PER_VALUE)
         return {self.names[index]: value}
 
@@ -146,10 +184,19 @@ class Union:
 
     def _exactly_named(self, value: Any) -> tuple[int, Any] | None:
         found = self.named(value)
-        return found if found and self.names[found[0]] in value and self._types.resembles(self.branches[found[0]], found[1]) else None
+        return (
+            found
+            if found
+            and self.names[found[0]] in value
+            and self._types.resembles(self.branches[found[0]], found[1])
+            else None
+        )
 
     def _resembled(self, value: Any, budget: Budget) -> list[int]:
-        """Return the first such branch, and for an object the second one, too. Records come before a map."""
+        """Return the first such branch, and for an object the second one, too.
+
+        Records come before a map.
+        """
         rivals = self._by_form.get(type(value), [])
         if type(value) is dict:
             rivals = self._by_fields.get(frozenset(value), []) + rivals

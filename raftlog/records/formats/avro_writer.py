@@ -13,9 +13,20 @@ from .avro_reader import DOUBLE, FLOAT
 from .avro_unions import Types, Union
 from .problems import DEPTH_MAX, Budget, Mismatch, is_not, quoted, too_deep
 from .time_digits import check_timestamp
-from .values import Cell, boolean_of, float_of, integer_of, parsed, structure_of, utf_8_of, varint, zigzag
+from .values import (
+    Cell,
+    boolean_of,
+    float_of,
+    integer_of,
+    parsed,
+    structure_of,
+    utf_8_of,
+    varint,
+    zigzag,
+)
 
-IN_NANOSECONDS: Final = ("timestamp-nanos", "local-timestamp-nanos")  # They are read and written as numbers.
+# They are read and written as numbers.
+IN_NANOSECONDS: Final = ("timestamp-nanos", "local-timestamp-nanos")
 TIMES: Final = (Timestamp, Date, TimeOfDay)
 ATTEMPT_COST: Final = 8  # The cost of trying a branch that does not fit.
 
@@ -28,8 +39,10 @@ class Writer:
         self._types = types
         self._budget = Budget(size_bytes)
         self._out = bytearray()
-        self._is_default = False  # Defaults have what is stored: bytes for a decimal, and any number for a time.
-        self._tried: dict[tuple[int, int], tuple[object, tuple[int, Any] | Mismatch]] = {}  # By union and value. It keeps the value alive.
+        # Defaults have what is stored: bytes for a decimal, and any number for a time.
+        self._is_default = False
+        # By union and value. It keeps the value alive.
+        self._tried: dict[tuple[int, int], tuple[object, tuple[int, Any] | Mismatch]] = {}
 
     def whole(self, avro: AvroType, value: Any) -> bytes:
         self._value(avro, value, 1)
@@ -47,12 +60,21 @@ class Writer:
             self._items(avro, value, depth)
         elif kind == "long" or kind == "int":
             logical = None if self._is_default else self._types.logical[avro]
-            number = logical.stored(value, is_exact=self._is_exact) if isinstance(logical, TIMES) else integer_of(value, RANGES[kind], kind)
-            if type(value) is Cell and (name := avro.properties.get("logicalType")) in IN_NANOSECONDS:
+            number = (
+                logical.stored(value, is_exact=self._is_exact)
+                if isinstance(logical, TIMES)
+                else integer_of(value, RANGES[kind], kind)
+            )
+            if (
+                type(value) is Cell
+                and (name := avro.properties.get("logicalType")) in IN_NANOSECONDS
+            ):
                 check_timestamp(value, number, str(name))
             self._number(number)
         elif kind == "double" or kind == "float":
-            self._out += (DOUBLE if kind == "double" else FLOAT).pack(float_of(value, kind, may_round=self._is_default, is_exact=self._is_exact))
+            self._out += (DOUBLE if kind == "double" else FLOAT).pack(
+                float_of(value, kind, may_round=self._is_default, is_exact=self._is_exact)
+            )
         elif kind == "boolean":
             self._out.append(boolean_of(value, kind))
         elif kind == "enum":
@@ -62,7 +84,9 @@ class Writer:
                 raise Mismatch(f"{quoted(value)} is not of type {avro.name}, which has {symbols}")
             self._number(index)
         elif kind == "null":
-            if value is not None and not (type(value) is Cell and (value.is_null or value.may_be_null)):
+            if value is not None and not (
+                type(value) is Cell and (value.is_null or value.may_be_null)
+            ):
                 raise is_not(value, kind)
         else:
             self._bytes(avro, value)
@@ -76,7 +100,10 @@ class Writer:
         elif isinstance(value, str) and (value.isascii() or max(value) <= "\xff"):
             data = value.encode("latin-1")
         else:
-            raise is_not(value, f"{avro.name or avro.kind}, which has one character of ISO 8859-1 for each byte")
+            raise is_not(
+                value,
+                f"{avro.name or avro.kind}, which has one character of ISO 8859-1 for each byte",
+            )
         if avro.kind == "bytes":
             self._number(len(data))
         elif len(data) != avro.size:
@@ -89,7 +116,9 @@ class Writer:
         given = structure_of(value, dict, avro.name)
         names = self._types.names[avro]
         if not names.issuperset(given) and not self._is_default:
-            raise Mismatch(f"{avro.name} has no such field", next(name for name in given if name not in names))
+            raise Mismatch(
+                f"{avro.name} has no such field", next(name for name in given if name not in names)
+            )
         self._budget.spend(1 + len(avro.fields))
         was_default = self._is_default
         try:
@@ -125,11 +154,18 @@ class Writer:
         self._out.append(0)
 
     def _union(self, union: Union, avro: AvroType, value: Any, depth: int) -> None:
-        if union.null is not None and (value is None or (type(value) is Cell and _is_null(value, union))):
+        if union.null is not None and (
+            value is None or (type(value) is Cell and _is_null(value, union))
+        ):
             self._number(union.null)
             return
-        # The outcome is kept for objects and lists. Otherwise each level of a tree would try all levels below it again.
-        key = (id(union), id(value)) if isinstance(value, (dict, list)) and not union.is_simple else None
+        # The outcome is kept for objects and lists. Otherwise each level of a tree would try all
+        # levels below it again.
+        key = (
+            (id(union), id(value))
+            if isinstance(value, (dict, list)) and not union.is_simple
+            else None
+        )
         known = self._tried[key][1] if key in self._tried else None
         if isinstance(known, Mismatch):
             raise known
@@ -158,10 +194,18 @@ class Writer:
         raise best
 
     def _choices(self, union: Union, value: Any) -> Iterator[tuple[int, Any]]:
-        """Yield the branches to try, each with its value: first the one that is meant, then those that may take what people write."""
+        """Yield the branches to try, each with its value: first the one that is meant, then those
+        that may take what people write.
+        """
         meant = None
-        if self._is_exact and union.is_simple and "map" in union.names and union.named(value) is not None:
-            yield union.names.index("map"), value  # A table has the map itself, even if its only key is "null".
+        if (
+            self._is_exact
+            and union.is_simple
+            and "map" in union.names
+            and union.named(value) is not None
+        ):
+            # A table has the map itself, even if its only key is "null".
+            yield union.names.index("map"), value
         if not self._is_default:
             given = value
             if type(value) is Cell:  # It is a string if the union has one.
@@ -178,7 +222,9 @@ class Writer:
                 yield named
         order = range(len(union.branches)) if self._is_default else union.order
         for index in order:
-            if index != union.null and not (meant is not None and meant[0] == index and meant[1] is value):
+            if index != union.null and not (
+                meant is not None and meant[0] == index and meant[1] is value
+            ):
                 yield index, value
 
     def _number(self, number: int) -> None:
@@ -194,4 +240,6 @@ class Writer:
 
 def _is_null(cell: Cell, union: Union) -> bool:
     """Bytes would take any word, but databases write them in hex."""
-    return cell.is_null or ("bytes" in union.names and "string" not in union.names and cell.may_be_null)
+    return cell.is_null or (
+        "bytes" in union.names and "string" not in union.names and cell.may_be_null
+    )

@@ -1,4 +1,8 @@
-"""JSON with a schema. It is checked when it is written, and keeps its digits. A schema for plain strings converts the text itself."""
+"""JSON with a schema.
+
+It is checked when it is written, and keeps its digits. A schema for plain strings converts the text
+itself.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,10 @@ class JsonSchema:
         return written
 
     def places_of_problems(self, text: bytes) -> set[tuple[str | int, ...]]:
-        """Return the names and indexes that lead to each part of this JSON that the schema refuses. Raises ValueError."""
+        """Return the names and indexes that lead to each part of this JSON that the schema refuses.
+
+        Raises ValueError.
+        """
         return self._schema.places_of_problems(_to_check(text))
 
     def from_cells(self, cells: Mapping[str, Cell]) -> bytes:
@@ -54,16 +61,26 @@ class JsonSchema:
         row = {name: next(each) for name, each in meanings.items()}
         reasons: dict[str, Mismatch] = {}
         while True:
-            text = exact_json.dumps({name: value for name, value in row.items() if value is not LEFT_OUT})
+            text = exact_json.dumps(
+                {name: value for name, value in row.items() if value is not LEFT_OUT}
+            )
             problems = self._schema.problems_by_field(_to_check(text))
             if not problems:
                 return text
             columns = [name for name in problems if name in row]
             if not columns:  # Such as a field that is missing, because its cell is empty.
-                left_out = (reasons[name] for name in row if row[name] is LEFT_OUT and repr(name) in problems.get(None, ""))
+                left_out = (
+                    reasons[name]
+                    for name in row
+                    if row[name] is LEFT_OUT and repr(name) in problems.get(None, "")
+                )
                 raise next(left_out, Mismatch(next(iter(problems.values()))))
             for name in columns:
-                if name not in reasons or " is not of type " not in problems[name] or row[name] == cells[name]:
+                if (
+                    name not in reasons
+                    or " is not of type " not in problems[name]
+                    or row[name] == cells[name]
+                ):
                     reasons[name] = Mismatch(problems[name], name)
                 try:
                     row[name] = next(meanings[name])

@@ -7,9 +7,12 @@ from typing import Any, Final
 
 from msgspec import Raw
 
-DEPTH_MAX: Final = 200  # Records, messages, lists and maps in each other. Each level takes three of Python's 1,000 frames.
+# Records, messages, lists and maps in each other. Each level takes three of Python's 1,000 frames.
+DEPTH_MAX: Final = 200
 VALUES_MAX: Final = 1_000_000  # In one key or value.
-VALUES_FREE: Final = 20_000  # Some values take no bytes. A record may have so many, and VALUES_PER_BYTE more for each of its bytes.
+# Some values take no bytes. A record may have so many, and VALUES_PER_BYTE more for each of its
+# bytes.
+VALUES_FREE: Final = 20_000
 VALUES_PER_BYTE: Final = 32
 OBJECT_COST: Final = 3  # An object takes the memory of several simple values.
 CHARS_PER_VALUE: Final = 32  # Names come from the schema, so long ones count as several values.
@@ -18,7 +21,10 @@ PATH_PARTS_MAX: Final = 12
 
 
 class Mismatch(ValueError):
-    """A value does not fit its type. `path` has the fields and indexes that lead to it, from the outside."""
+    """A value does not fit its type.
+
+    `path` has the fields and indexes that lead to it, from the outside.
+    """
 
     def __init__(self, reason: str, *path: str | int) -> None:
         super().__init__(reason)
@@ -30,7 +36,10 @@ class Mismatch(ValueError):
         return Mismatch(self.reason, part, *self.path)
 
     def __str__(self) -> str:
-        place = "".join(f"[{part}]" if isinstance(part, int) else f".{part[:QUOTED_CHARS_MAX]}" for part in self.path[:PATH_PARTS_MAX])
+        place = "".join(
+            f"[{part}]" if isinstance(part, int) else f".{part[:QUOTED_CHARS_MAX]}"
+            for part in self.path[:PATH_PARTS_MAX]
+        )
         more = "…" if len(self.path) > PATH_PARTS_MAX else ""
         return f"{place.removeprefix('.')}{more}: {self.reason}" if place else self.reason
 
@@ -68,7 +77,10 @@ class Budget:
         """Raises BeyondLimit."""
         self.left -= count
         if self.left < 0:
-            raise BeyondLimit(f"it has more than {self._total:,} values, which is the limit for {self._size_bytes:,} bytes")
+            raise BeyondLimit(
+                f"it has more than {self._total:,} values, "
+                f"which is the limit for {self._size_bytes:,} bytes"
+            )
 
 
 def quoted(value: Any) -> str:

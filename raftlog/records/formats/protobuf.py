@@ -1,10 +1,12 @@
-"""Protobuf from and to JSON, in Protobuf's own mapping, with the names of the schema and with the fields that have their defaults.
+"""Protobuf from and to JSON, in Protobuf's own mapping, with the names of the schema and with the
+fields that have their defaults.
 
-A schema has several messages, and a record begins with the place of its own. JSON means the first message that has its fields, unless
-`@type` names another one.
+A schema has several messages, and a record begins with the place of its own. JSON means the first
+message that has its fields, unless `@type` names another one.
 
-A compiled schema has a message for the entries of each map, and confluent-kafka counts these. Java counts only the messages that the text
-has. So a message after a map has two places, and one place may mean two messages.
+A compiled schema has a message for the entries of each map, and confluent-kafka counts these. Java
+counts only the messages that the text has. So a message after a map has two places, and one place
+may mean two messages.
 """
 
 from __future__ import annotations
@@ -26,7 +28,9 @@ from .values import Cell, json_of, parsed, unzigzag, varint, varint_at, zigzag
 Place = tuple[int, ...]  # The index of a message in the file, then those of the messages in it.
 
 DECLARED: Final = re.compile(r"\bmessage\s+(\w+)")
-UNDECIDED: Final = "and the bytes do not tell which is meant; declare nested messages before the maps"
+UNDECIDED: Final = (
+    "and the bytes do not tell which is meant; declare nested messages before the maps"
+)
 HAS_UNKNOWN: Final = f'"{UNKNOWN}": '.encode()
 
 
@@ -39,7 +43,12 @@ class Protobuf:
         self._compiled = dict(_messages(file.message_type, (), file.package, None))
         text = schema if file is found.files[-1] else references.get(file.name, "")
         declared = set(DECLARED.findall(text)) or None  # None if it is compiled.
-        self._names = dict(sorted(_messages(file.message_type, (), file.package, declared), key=lambda each: len(each[0])))
+        self._names = dict(
+            sorted(
+                _messages(file.message_type, (), file.package, declared),
+                key=lambda each: len(each[0]),
+            )
+        )
         self._places = {name: place for place, name in self._names.items()}
         self._compiled_places = {name: place for place, name in self._compiled.items()}
 
@@ -51,19 +60,31 @@ class Protobuf:
         return name in self._places
 
     def message_of(self, fields: Mapping[str, Any]) -> str | None:
-        """Return the name of the message that JSON with these fields means, or None if no message has them."""
+        """Return the name of the message that JSON with these fields means, or None if no message
+        has them.
+        """
         message = self._meant(fields) if self._places else None
-        return message.name if message is not None and all(name in message.by_name or name == UNKNOWN for name in fields) else None
+        return (
+            message.name
+            if message is not None
+            and all(name in message.by_name or name == UNKNOWN for name in fields)
+            else None
+        )
 
     def names_in(self, data: bytes) -> list[str]:
         """Return the messages that the place at the start of a record may mean. Raises Mismatch."""
         return self._names_at(_place_at_start(data)[0])
 
     def _names_at(self, place: Place) -> list[str]:
-        return list(dict.fromkeys(filter(None, (self._names.get(place), self._compiled.get(place)))))
+        return list(
+            dict.fromkeys(filter(None, (self._names.get(place), self._compiled.get(place))))
+        )
 
     def _read(self, place: Place, data: memoryview) -> tuple[str, bytes]:
-        """Return the name of the message and its JSON. If the place may mean two messages, the bytes must fit only one."""
+        """Return the name of the message and its JSON.
+
+        If the place may mean two messages, the bytes must fit only one.
+        """
         names = self._names_at(place)
         if not names:
             raise Mismatch(f"the schema has no message at the place {_dotted(place)}")
@@ -77,7 +98,10 @@ class Protobuf:
         if len(readings) > 1:
             readings = [each for each in readings if HAS_UNKNOWN not in each[1]]
         if len(readings) != 1:
-            raise Mismatch(f"the place {_dotted(place)} is {names[0]} for Java and {names[1]} for confluent-kafka, {UNDECIDED}")
+            raise Mismatch(
+                f"the place {_dotted(place)} is {names[0]} for Java and {names[1]} for "
+                f"confluent-kafka, {UNDECIDED}"
+            )
         return readings[0]
 
     def _json(self, message: Message, data: memoryview) -> bytes:
@@ -92,7 +116,11 @@ class Protobuf:
         return self._written(dict(cells))
 
     def typed(self, value: Any) -> tuple[Message, Any]:
-        """Return the message that a value of JSON means, and the value without the name of its type. Raises Mismatch."""
+        """Return the message that a value of JSON means, and the value without the name of its
+        type.
+
+        Raises Mismatch.
+        """
         if isinstance(value, dict) and TYPE in value:
             name = str(value[TYPE]).rpartition("/")[2]
             if name not in self._places:
@@ -109,26 +137,38 @@ class Protobuf:
         return b"".join(varint(zigzag(index)) for index in indexes) + data
 
     def _place_of(self, name: str, data: bytes) -> Place:
-        """Return a place from which these bytes are read as this message. confluent-kafka's comes first, unless Java takes it for another."""
+        """Return a place from which these bytes are read as this message.
+
+        confluent-kafka's comes first, unless Java takes it for another.
+        """
         in_text, compiled = self._places[name], self._compiled_places[name]
         if self._names.get(compiled, name) == name:
             return compiled
         with suppress(Mismatch):
             if self._read(in_text, memoryview(data))[0] == name:
                 return in_text
-        raise Mismatch(f"{name} has the place {_dotted(in_text)} for Java and {_dotted(compiled)} for confluent-kafka, {UNDECIDED}")
+        raise Mismatch(
+            f"{name} has the place {_dotted(in_text)} for Java and {_dotted(compiled)} for "
+            f"confluent-kafka, {UNDECIDED}"
+        )
 
     def _meant(self, value: Any) -> Message:
-        """The first message, unless it lacks a field of the value, and the value is another message as `to_json` writes it."""
+        """The first message, unless it lacks a field of the value, and the value is another message
+        as `to_json` writes it.
+        """
         if not self._places:
             raise Mismatch("the schema has no message")
         first = self._named(self._names[(0,)] if (0,) in self._names else next(iter(self._places)))
         if first.special or not isinstance(value, dict):
             return first
         names = value.keys() - {UNKNOWN}
-        stranger = next((name for name in value if name in names and name not in first.by_name), None)
+        stranger = next(
+            (name for name in value if name in names and name not in first.by_name), None
+        )
         for message in () if stranger is None else self._by_field.get(stranger, ()):
-            if all(name in message.by_name for name in names) and all(field.name in names for field in message.always_shown):
+            if all(name in message.by_name for name in names) and all(
+                field.name in names for field in message.always_shown
+            ):
                 return message
         return first
 
@@ -166,7 +206,10 @@ def _dotted(place: Place) -> str:
 
 
 def _with_messages(files: Sequence[Any]) -> Any:
-    """Return the last file. One that only has an `import public` stands for the file that it imports."""
+    """Return the last file.
+
+    One that only has an `import public` stands for the file that it imports.
+    """
     by_name = {file.name: file for file in files}
     file = files[-1]
     while not file.message_type and len(file.public_dependency) == 1:
@@ -174,9 +217,15 @@ def _with_messages(files: Sequence[Any]) -> Any:
     return file
 
 
-def _messages(messages: Sequence[Any], outer: Place, scope: str, declared: Container[str] | None) -> Iterator[tuple[Place, str]]:
+def _messages(
+    messages: Sequence[Any], outer: Place, scope: str, declared: Container[str] | None
+) -> Iterator[tuple[Place, str]]:
     """The entries of a map are counted only if they are `declared`, or if that is None."""
-    counted = (message for message in messages if declared is None or not message.options.map_entry or message.name in declared)
+    counted = (
+        message
+        for message in messages
+        if declared is None or not message.options.map_entry or message.name in declared
+    )
     for index, message in enumerate(counted):
         if not message.options.map_entry:
             name = f"{scope}.{message.name}".removeprefix(".")

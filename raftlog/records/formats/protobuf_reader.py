@@ -1,4 +1,7 @@
-"""Protobuf's bytes to the values of its JSON mapping. What the mapping would lose or refuse is kept, see UNKNOWN."""
+"""Protobuf's bytes to the values of its JSON mapping.
+
+What the mapping would lose or refuse is kept, see UNKNOWN.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,22 @@ from typing import Any, Final
 from raftlog.text.exact_json import shortest_single
 
 from .problems import CHARS_PER_VALUE, DEPTH_MAX, Budget, Mismatch, ends_early, too_deep
-from .protobuf_wire import FIXED, FREE_FORMS, GROUP, LENGTH, NULL_VALUE, TEXTS, TYPE, UNKNOWN, WRAPPER, Field, Message, Types, entries, text_type
+from .protobuf_wire import (
+    FIXED,
+    FREE_FORMS,
+    GROUP,
+    LENGTH,
+    NULL_VALUE,
+    TEXTS,
+    TYPE,
+    UNKNOWN,
+    WRAPPER,
+    Field,
+    Message,
+    Types,
+    entries,
+    text_type,
+)
 from .values import name_of_float, string_of, unzigzag, varint_at
 
 NOTHING: Final = memoryview(b"")
@@ -30,7 +48,9 @@ class Reader:
         self._budget.spend(message.cost)
         contents, unknown = self._sorted(message, data)
         if message.special == "Any" and not unknown:
-            return self._any(string_of(contents.get(1, [NOTHING])[-1]), contents.get(2, [NOTHING])[-1], depth)
+            return self._any(
+                string_of(contents.get(1, [NOTHING])[-1]), contents.get(2, [NOTHING])[-1], depth
+            )
         found: dict[str, Any] = {}
         for number in sorted(contents):
             field, given = message.by_number[number], contents[number]
@@ -47,10 +67,20 @@ class Reader:
             except Mismatch as problem:
                 raise problem.inside(field.name) from None
         if message.defaults is None:
-            message.defaults = {field.name: self._value(field, _default(field), depth) for field in message.always_shown if not field.is_repeated}
+            message.defaults = {
+                field.name: self._value(field, _default(field), depth)
+                for field in message.always_shown
+                if not field.is_repeated
+            }
         for field in message.always_shown:
             if field.name not in found:
-                found[field.name] = {} if field.is_map else [] if field.is_repeated else message.defaults[field.name]
+                found[field.name] = (
+                    {}
+                    if field.is_map
+                    else []
+                    if field.is_repeated
+                    else message.defaults[field.name]
+                )
         if unknown:
             found[UNKNOWN] = _base64(unknown)
         if message.special in FREE_FORMS:
@@ -59,7 +89,9 @@ class Reader:
         return _special(message.special, found, data) if message.special else found
 
     def _sorted(self, message: Message, data: memoryview) -> tuple[dict[int, list[Any]], bytearray]:
-        """Return the contents by the numbers of their fields, and the bytes of fields that the schema does not have."""
+        """Return the contents by the numbers of their fields, and the bytes of fields that the
+        schema does not have.
+        """
         contents: dict[int, list[Any]] = {}
         unknown = bytearray()
         chosen: dict[str, int] = {}  # The field that is set in each oneof.
@@ -70,7 +102,12 @@ class Reader:
                     del contents[chosen[field.oneof]]
                     chosen[field.oneof] = number
                 contents.setdefault(number, []).append(content)
-            elif field is not None and field.is_repeated and wire_type == LENGTH and field.wire_type != GROUP:
+            elif (
+                field is not None
+                and field.is_repeated
+                and wire_type == LENGTH
+                and field.wire_type != GROUP
+            ):
                 if content:
                     contents.setdefault(number, []).extend(self._unpacked(field, content))
             else:
@@ -82,7 +119,8 @@ class Reader:
             size = FIXED[field.kind].size
             if len(data) % size:
                 raise ends_early()
-            self._budget.spend(len(data) // size * (3 if field.kind == "float" else 1))  # Its shortest digits take time.
+            # Its shortest digits take time.
+            self._budget.spend(len(data) // size * (3 if field.kind == "float" else 1))
             raw = bytes(data)  # Its slices are smaller than those of a memoryview.
             return [raw[place : place + size] for place in range(0, len(raw), size)]
         found, place = [], 0
@@ -103,7 +141,11 @@ class Reader:
             key = self._value(key_field, contents.get(1, [_default(key_field)])[-1], depth)
             values = contents.get(2, [_default(value_field)])
             name = str(key).lower() if isinstance(key, bool) else str(key)
-            found[name] = self._value(value_field, values[-1] if value_field.message is None else self._merged(values), depth)
+            found[name] = self._value(
+                value_field,
+                values[-1] if value_field.message is None else self._merged(values),
+                depth,
+            )
         return found
 
     def _value(self, field: Field, content: Any, depth: int) -> Any:
@@ -133,7 +175,9 @@ class Reader:
         return str(number) if kind.endswith("64") else number
 
     def _free_form(self, fields: dict[str, Any], data: memoryview) -> Any:
-        """A Struct, Value or ListValue as the JSON that it holds, or as bytes if JSON has no such value."""
+        """A Struct, Value or ListValue as the JSON that it holds, or as bytes if JSON has no such
+        value.
+        """
         value = next(iter(fields.values()), None)
         is_odd = isinstance(fields.get("number_value"), str) or fields.get("null_value") is not None
         if len(fields) == 1 and UNKNOWN not in fields and not is_odd and not is_escape(value):
@@ -145,7 +189,8 @@ class Reader:
         """A message that occurs several times is read as one."""
         if len(parts) == 1:
             return parts[0]
-        self._budget.spend(sum(map(len, parts)) // CHARS_PER_VALUE)  # Each level may copy them again.
+        # Each level may copy them again.
+        self._budget.spend(sum(map(len, parts)) // CHARS_PER_VALUE)
         return memoryview(b"".join(parts))
 
     def _any(self, url: str, data: memoryview, depth: int) -> dict[str, Any]:
@@ -161,7 +206,10 @@ def with_type(name: str, message: Message, value: Any) -> dict[str, Any]:
 
 
 def _special(special: str, fields: dict[str, Any], data: memoryview) -> Any:
-    """The form of a well-known type. A value that has none, such as a Timestamp after the year 9999, keeps its fields."""
+    """The form of a well-known type.
+
+    A value that has none, such as a Timestamp after the year 9999, keeps its fields.
+    """
     if UNKNOWN in fields:
         return fields
     if special == WRAPPER:
@@ -170,7 +218,12 @@ def _special(special: str, fields: dict[str, Any], data: memoryview) -> Any:
     if len(data) > TEXT_BYTES_MAX:
         return fields
     library = text_type(special)
-    known, again = library(**{name: int(value) if name == "seconds" else value for name, value in fields.items()}), library()
+    known, again = (
+        library(
+            **{name: int(value) if name == "seconds" else value for name, value in fields.items()}
+        ),
+        library(),
+    )
     try:
         text = known.ToJsonString()
         again.FromJsonString(text)

@@ -11,17 +11,36 @@ from typing import Any, Final
 from google.protobuf import descriptor_pool
 from google.protobuf.descriptor import FieldDescriptor as F
 
-from .problems import CHARS_PER_VALUE, DEPTH_MAX, OBJECT_COST, Budget, Mismatch, ends_early, too_deep
+from .problems import (
+    CHARS_PER_VALUE,
+    DEPTH_MAX,
+    OBJECT_COST,
+    Budget,
+    Mismatch,
+    ends_early,
+    too_deep,
+)
 from .values import varint_at
 
 VARINT, FIXED_64, LENGTH, GROUP, GROUP_END, FIXED_32 = range(6)  # The wire types.
 ENTRY_COST: Final = 3  # A field with a tag takes as long as several simple values.
 TYPE: Final = "@type"  # In JSON: the name of a message, where its fields do not tell it.
 UNKNOWN: Final = "@unknown"  # In JSON: bytes that the schema does not explain, in base64.
-KINDS: Final = {getattr(F, name): name.removeprefix("TYPE_").lower() for name in dir(F) if name.startswith("TYPE_")}
+KINDS: Final = {
+    getattr(F, name): name.removeprefix("TYPE_").lower()
+    for name in dir(F)
+    if name.startswith("TYPE_")
+}
 FIXED: Final = {
     kind: struct.Struct(f"<{letter}")
-    for kind, letter in {"float": "f", "double": "d", "fixed32": "I", "fixed64": "Q", "sfixed32": "i", "sfixed64": "q"}.items()
+    for kind, letter in {
+        "float": "f",
+        "double": "d",
+        "fixed32": "I",
+        "fixed64": "Q",
+        "sfixed32": "i",
+        "sfixed64": "q",
+    }.items()
 }
 WIRE_TYPES: Final = {  # All others are VARINT.
     **{kind: FIXED_32 if layout.size == 4 else FIXED_64 for kind, layout in FIXED.items()},
@@ -34,7 +53,8 @@ TEXTS: Final = ("Timestamp", "Duration", "FieldMask")  # Well-known types that a
 FREE_FORMS: Final = ("Struct", "Value", "ListValue")  # Those that are any JSON.
 WRAPPER: Final = "wrapper"
 MODULES: Final = {"Timestamp": "timestamp", "Duration": "duration", "FieldMask": "field_mask"}
-COMMON_FILES: Final = ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers")  # An Any may hold their types.
+# An Any may hold their types.
+COMMON_FILES: Final = ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers")
 
 
 class Field:
@@ -48,47 +68,80 @@ class Field:
         self.enum = descriptor.enum_type
         self.is_repeated: bool = _has_label(descriptor, "repeated")
         self.is_required: bool = _has_label(descriptor, "required")
-        self.is_map: bool = self.is_repeated and self.message is not None and self.message.GetOptions().map_entry
+        self.is_map: bool = (
+            self.is_repeated and self.message is not None and self.message.GetOptions().map_entry
+        )
         self.is_packed: bool = descriptor.is_packed
         self.has_presence: bool = descriptor.has_presence
         self.oneof: str | None = descriptor.containing_oneof and descriptor.containing_oneof.name
         inner = self.message or self.enum
         self.type_name: str = self.kind if inner is None else inner.full_name
-        self.shown_chars = len(self.name) + (len(self.enum.values[0].name) if self.enum is not None else 0)  # With its default.
+        # With its default.
+        self.shown_chars = len(self.name) + (
+            len(self.enum.values[0].name) if self.enum is not None else 0
+        )
         self.takes_null = self.type_name in (NULL_VALUE, f"{GOOGLE}Value")
 
 
 def _has_label(descriptor: Any, label: str) -> bool:
     """Version 6 of the library has replaced `label`."""
     found = getattr(descriptor, f"is_{label}", None)
-    return bool(descriptor.label == getattr(F, f"LABEL_{label.upper()}") if found is None else found)
+    return bool(
+        descriptor.label == getattr(F, f"LABEL_{label.upper()}") if found is None else found
+    )
 
 
 class Message:
-    """A message type. `special` names the form of a well-known type in JSON, and is empty for others."""
+    """A message type.
+
+    `special` names the form of a well-known type in JSON, and is empty for others.
+    """
 
     def __init__(self, descriptor: Any) -> None:
         self.name: str = descriptor.full_name
         own = [Field(field) for field in descriptor.fields]
-        extensions = descriptor.file.pool.FindAllExtensions(descriptor) if descriptor.is_extendable else ()
+        extensions = (
+            descriptor.file.pool.FindAllExtensions(descriptor) if descriptor.is_extendable else ()
+        )
         fields = own + [Field(field) for field in extensions]
         self.by_number = {field.number: field for field in fields}
-        self.by_name = {field.json_name: field for field in fields} | {field.name: field for field in fields}
+        self.by_name = {field.json_name: field for field in fields} | {
+            field.name: field for field in fields
+        }
         self.always_shown = [field for field in own if not field.has_presence]
         self.required = [field for field in own if field.is_required]
-        self.cost = 2 * OBJECT_COST + sum(1 + field.is_repeated + field.shown_chars // CHARS_PER_VALUE for field in self.always_shown)
-        self.defaults: dict[str, Any] | None = None  # The defaults of the single fields in `always_shown`. None until the reader needs them.
+        self.cost = 2 * OBJECT_COST + sum(
+            1 + field.is_repeated + field.shown_chars // CHARS_PER_VALUE
+            for field in self.always_shown
+        )
+        # The defaults of the single fields in `always_shown`. None until the reader needs them.
+        self.defaults: dict[str, Any] | None = None
         self.special = ""
         if descriptor.file.name == "google/protobuf/wrappers.proto":
             self.special = WRAPPER
-        elif self.name.startswith(GOOGLE) and (short := self.name.removeprefix(GOOGLE)) in (*TEXTS, *FREE_FORMS, "Any"):
+        elif self.name.startswith(GOOGLE) and (short := self.name.removeprefix(GOOGLE)) in (
+            *TEXTS,
+            *FREE_FORMS,
+            "Any",
+        ):
             original = _well_known(self.name)
-            self.special = short if _shape(original) == _shape(descriptor) else ""  # A schema may use the name for something else.
+            # A schema may use the name for something else.
+            self.special = short if _shape(original) == _shape(descriptor) else ""
 
 
 def _shape(descriptor: Any) -> list[tuple[object, ...]]:
     fields = map(Field, descriptor.fields)
-    return [(field.name, field.number, field.type_name, field.is_repeated, field.is_map, field.has_presence) for field in fields]
+    return [
+        (
+            field.name,
+            field.number,
+            field.type_name,
+            field.is_repeated,
+            field.is_map,
+            field.has_presence,
+        )
+        for field in fields
+    ]
 
 
 def _well_known(name: str) -> Any:
@@ -128,7 +181,10 @@ class Types:
 
 
 def entries(data: memoryview, budget: Budget) -> Iterator[tuple[int, int, Any, memoryview]]:
-    """Yield number, wire type, content and all bytes of each field. The content is a number for VARINT, or else bytes. Raises Mismatch."""
+    """Yield number, wire type, content and all bytes of each field.
+
+    The content is a number for VARINT, or else bytes. Raises Mismatch.
+    """
     place, end = 0, len(data)
     groups: list[int] = []  # The numbers of those that are open.
     start = inner = 0
@@ -155,7 +211,11 @@ def entries(data: memoryview, budget: Budget) -> Iterator[tuple[int, int, Any, m
                     raise Mismatch("the bytes are not Protobuf: a group ends that has not begun")
                 wire_type, content = GROUP, data[inner:before]
             else:
-                size, place = varint_at(data, place) if wire_type == LENGTH else (8 if wire_type == FIXED_64 else 4, place)
+                size, place = (
+                    varint_at(data, place)
+                    if wire_type == LENGTH
+                    else (8 if wire_type == FIXED_64 else 4, place)
+                )
                 content = data[place : place + size]
                 place += size
             if place <= end and not groups:

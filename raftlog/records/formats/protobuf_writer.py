@@ -13,16 +13,50 @@ from raftlog.text.times import fraction_of, parse_moment
 
 from .problems import DEPTH_MAX, Mismatch, is_not, lacks_zone, quoted, too_deep
 from .protobuf_reader import is_escape
-from .protobuf_wire import FIXED, FREE_FORMS, GROUP, GROUP_END, LENGTH, TEXTS, TYPE, UNKNOWN, WRAPPER, Field, Message, Types, text_type
-from .values import Cell, boolean_of, float_of, integer_of, parsed, structure_of, utf_8_of, varint, zigzag
+from .protobuf_wire import (
+    FIXED,
+    FREE_FORMS,
+    GROUP,
+    GROUP_END,
+    LENGTH,
+    TEXTS,
+    TYPE,
+    UNKNOWN,
+    WRAPPER,
+    Field,
+    Message,
+    Types,
+    text_type,
+)
+from .values import (
+    Cell,
+    boolean_of,
+    float_of,
+    integer_of,
+    parsed,
+    structure_of,
+    utf_8_of,
+    varint,
+    zigzag,
+)
 
 RANGES: Final = {
-    **{f"{kind}{bits}": range(-(2 ** (bits - 1)), 2 ** (bits - 1)) for kind in ("int", "sint", "sfixed") for bits in (32, 64)},
+    **{
+        f"{kind}{bits}": range(-(2 ** (bits - 1)), 2 ** (bits - 1))
+        for kind in ("int", "sint", "sfixed")
+        for bits in (32, 64)
+    },
     **{f"{kind}{bits}": range(2**bits) for kind in ("uint", "fixed") for bits in (32, 64)},
 }
 BYTES: Final = ("bytes", "google.protobuf.BytesValue")
 BELOW_NANOSECONDS: Final = re.compile(r"[.,][0-9]{9}0*[1-9]")
-KINDS_OF_VALUE: Final = {type(None): "null_value", bool: "bool_value", str: "string_value", dict: "struct_value", list: "list_value"}
+KINDS_OF_VALUE: Final = {
+    type(None): "null_value",
+    bool: "bool_value",
+    str: "string_value",
+    dict: "struct_value",
+    list: "list_value",
+}
 
 
 class Writer:
@@ -35,7 +69,11 @@ class Writer:
     def message(self, message: Message, value: Any, depth: int = 1) -> bytes:
         if depth > DEPTH_MAX:
             raise too_deep()
-        given = self._fields_of_special(message, value, depth) if message.special else structure_of(value, dict, message.name)
+        given = (
+            self._fields_of_special(message, value, depth)
+            if message.special
+            else structure_of(value, dict, message.name)
+        )
         parts: dict[int, bytes] = {}
         chosen: dict[str, str] = {}  # The field that is set in each oneof.
         for name, each in given.items():
@@ -55,7 +93,11 @@ class Writer:
             if field.number in parts:
                 raise Mismatch("the field is given under both of its names", name)
             if field.oneof is not None and chosen.setdefault(field.oneof, name) != name:
-                raise Mismatch(f"{chosen[field.oneof]} is given too, and only one field of {field.oneof} may be", name)
+                raise Mismatch(
+                    f"{chosen[field.oneof]} is given too, "
+                    f"and only one field of {field.oneof} may be",
+                    name,
+                )
             parts[field.number] = written
         unknown = _bytes_of(given.get(UNKNOWN, ""))
         for field in message.required:
@@ -67,7 +109,9 @@ class Writer:
         """All entries of a field, with their tags."""
         if not field.is_repeated:
             content = self._content(field, value, depth)
-            is_default = not field.has_presence and (not content if field.wire_type == LENGTH else not any(content))
+            is_default = not field.has_presence and (
+                not content if field.wire_type == LENGTH else not any(content)
+            )
             return b"" if is_default else _tagged(field, content)
         contents = []
         place: Any = None
@@ -103,7 +147,9 @@ class Writer:
             return varint(boolean_of(value, kind))
         if kind in ("float", "double"):
             return FIXED[kind].pack(float_of(value, kind, is_exact=self._is_exact))
-        number = _enum_number(field, value) if kind == "enum" else integer_of(value, RANGES[kind], kind)
+        number = (
+            _enum_number(field, value) if kind == "enum" else integer_of(value, RANGES[kind], kind)
+        )
         if kind in FIXED:
             return FIXED[kind].pack(number)
         return varint(zigzag(number) if kind.startswith("sint") else number % 2**64)
@@ -118,9 +164,14 @@ class Writer:
                 return dict(value)
             if special == "Value":
                 return {KINDS_OF_VALUE.get(type(value), "number_value"): value}
-            return {"fields": structure_of(value, dict, message.name)} if special == "Struct" else {"values": structure_of(value, list, message.name)}
+            return (
+                {"fields": structure_of(value, dict, message.name)}
+                if special == "Struct"
+                else {"values": structure_of(value, list, message.name)}
+            )
         if special == WRAPPER and not isinstance(value, dict):
-            self._content(message.by_number[1], value, depth)  # Its error names no field, and a cell with NA is not taken for 0.
+            # Its error names no field, and a cell with NA is not taken for 0.
+            self._content(message.by_number[1], value, depth)
             return {"value": str(value) if message.by_number[1].kind == "string" else value}
         if special in TEXTS and isinstance(value, str):
             return _fields_of_text(message, value, is_exact=self._is_exact)
@@ -130,7 +181,10 @@ class Writer:
         url = utf_8_of(fields[TYPE]).decode()
         inner = self._types.named(url)
         if inner is not None:
-            return {"type_url": url, "value": self.message(inner, without_type(inner, fields), depth + 1)}
+            return {
+                "type_url": url,
+                "value": self.message(inner, without_type(inner, fields), depth + 1),
+            }
         if fields.keys() - {TYPE, UNKNOWN}:
             raise Mismatch(f"the schema and its imports have no message {quoted(url)}", TYPE)
         return {"type_url": url, "value": fields.get(UNKNOWN, "")}
@@ -147,7 +201,10 @@ def without_type(message: Message, fields: Mapping[str, Any]) -> Any:
 
 def _is_missing(field: Field, value: Any) -> bool:
     if type(value) is Cell:
-        is_null = value.is_null or (value.may_be_null and field.type_name in BYTES and not field.is_required)  # NULL is base64, too.
+        # NULL is base64, too.
+        is_null = value.is_null or (
+            value.may_be_null and field.type_name in BYTES and not field.is_required
+        )
         return is_null and not (field.is_required and field.wire_type == LENGTH)
     return value is None and (field.is_repeated or not field.takes_null)
 
@@ -161,7 +218,10 @@ def _json_or_text(cell: Cell) -> Any:
 
 def _fields_of_text(message: Message, text: str, *, is_exact: bool) -> dict[str, Any]:
     if is_exact and BELOW_NANOSECONDS.search(text):
-        raise Mismatch(f"{quoted(text)} is not of type {message.name}: its seconds have more than 9 digits after the point")
+        raise Mismatch(
+            f"{quoted(text)} is not of type {message.name}: "
+            "its seconds have more than 9 digits after the point"
+        )
     known = text_type(message.special)()
     try:
         known.FromJsonString(str(text))
@@ -173,16 +233,26 @@ def _fields_of_text(message: Message, text: str, *, is_exact: bool) -> dict[str,
             known.FromDatetime(moment.astimezone(UTC))
             known.nanos = int(fraction_of(text)[:9].ljust(9, "0"))
         except (ValueError, OverflowError, OSError):
-            raise Mismatch(f"{quoted(text)} is not of type {message.name}, such as 2026-01-31T12:00:00Z") from None
+            raise Mismatch(
+                f"{quoted(text)} is not of type {message.name}, such as 2026-01-31T12:00:00Z"
+            ) from None
         if is_exact and moment.tzinfo is None:
             raise lacks_zone(text, message.name) from None
-    return {"paths": list(known.paths)} if message.special == "FieldMask" else {"seconds": known.seconds, "nanos": known.nanos}
+    return (
+        {"paths": list(known.paths)}
+        if message.special == "FieldMask"
+        else {"seconds": known.seconds, "nanos": known.nanos}
+    )
 
 
 def _enum_number(field: Field, value: Any) -> int:
     if value is None and field.takes_null:
         return 0
-    if isinstance(value, str) and value.isidentifier() and (named := field.enum.values_by_name.get(str(value))) is not None:
+    if (
+        isinstance(value, str)
+        and value.isidentifier()
+        and (named := field.enum.values_by_name.get(str(value))) is not None
+    ):
         return int(named.number)
     try:
         return integer_of(value, RANGES["int32"], field.type_name)

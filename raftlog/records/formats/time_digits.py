@@ -1,6 +1,8 @@
-"""Refuses digits in a text that may be a date or a time of day, so that they are not stored as a number of days or milliseconds.
+"""Refuses digits in a text that may be a date or a time of day, so that they are not stored as a
+number of days or milliseconds.
 
-Spreadsheets and pandas drop leading zeros and add `.0`: 08:30:00 arrives as `83000`, and 01.02.26 as `10226.0`.
+Spreadsheets and pandas drop leading zeros and add `.0`: 08:30:00 arrives as `83000`, and 01.02.26
+as `10226.0`.
 """
 
 from __future__ import annotations
@@ -11,11 +13,14 @@ from typing import Any, Final
 from .problems import Mismatch, quoted
 from .values import Cell
 
-SPREADSHEET_DAYS: Final = range(25_569, 73_051)  # Spreadsheets count days since 1900. These are the years from 1970 to 2099.
+# Spreadsheets count days since 1900. These are the years from 1970 to 2099.
+SPREADSHEET_DAYS: Final = range(25_569, 73_051)
 YEARS: Final = range(1900, 2100)
 DAYS_END: Final = 100_000  # In the year 2243.
-USUAL_DAYS: Final = range(20_000, 22_000)  # From 2024 to 2030. A few could be dates, but files with such dates mostly have others, too.
-USUAL_MS: Final = range(10**12, 4_102_444_800_000)  # From 2001 to 2099. Some of these look like dates by chance.
+# From 2024 to 2030. A few could be dates, but files with such dates mostly have others, too.
+USUAL_DAYS: Final = range(20_000, 22_000)
+# From 2001 to 2099. Some of these look like dates by chance.
+USUAL_MS: Final = range(10**12, 4_102_444_800_000)
 USUAL_SECONDS: Final = range(10**8, 10**11)  # From 1973 to 5138.
 CLOCK_MAX: Final = 240_000  # 24:00:00.
 DAY_S: Final = 86_400
@@ -40,17 +45,35 @@ def check_days(value: Any, number: int) -> None:
     """Raise Mismatch unless `value`, which is this number, clearly counts days since 1970."""
     if isinstance(value, str) and number > 0:
         _check_no_spreadsheet_day(value, number, "date")
-        if number >= DAYS_END or (_may_be_date(value, number) and (number not in USUAL_DAYS or _has_leading_zero(value))):
-            raise Mismatch(f"{quoted(value)} may be a date, a year or a number of days: write a date such as 2026-01-31 (the type is date)")
+        if number >= DAYS_END or (
+            _may_be_date(value, number) and (number not in USUAL_DAYS or _has_leading_zero(value))
+        ):
+            raise Mismatch(
+                f"{quoted(value)} may be a date, a year or a number of days: "
+                "write a date such as 2026-01-31 (the type is date)"
+            )
 
 
 def check_timestamp(value: Any, number: int, name: str) -> None:
-    """Raise Mismatch if `value`, which is this number, may be a date. `name` is that of the type."""
-    if isinstance(value, str) and number > 0 and not (number in USUAL_MS and name.endswith("millis")):
+    """Raise Mismatch if `value`, which is this number, may be a date.
+
+    `name` is that of the type.
+    """
+    if (
+        isinstance(value, str)
+        and number > 0
+        and not (number in USUAL_MS and name.endswith("millis"))
+    ):
         _check_no_spreadsheet_day(value, number, name)
         if _may_be_date(value, number):
-            instead = "the nanoseconds since 1970" if name.endswith("nanos") else "a time such as 2026-01-31T12:00:00Z"
-            raise Mismatch(f"{quoted(value)} may be a date or a number: write {instead} (the type is {name})")
+            instead = (
+                "the nanoseconds since 1970"
+                if name.endswith("nanos")
+                else "a time such as 2026-01-31T12:00:00Z"
+            )
+            raise Mismatch(
+                f"{quoted(value)} may be a date or a number: write {instead} (the type is {name})"
+            )
 
 
 def is_usual_count(count: int, *, per_second: int) -> bool:
@@ -63,21 +86,35 @@ def is_usual_count(count: int, *, per_second: int) -> bool:
 
 
 def check_time_of_day(value: Any, number: int, name: str) -> None:
-    """Raise Mismatch if `value`, which is this number, may be hours, minutes and seconds, or may have a coarser unit than its type."""
+    """Raise Mismatch if `value`, which is this number, may be hours, minutes and seconds, or may
+    have a coarser unit than its type.
+    """
     if isinstance(value, str) and number > 0:
         per_ms = 1 if name.endswith("millis") else 1000
-        is_long_clock = number > DAY_S * 1000 * per_ms and CLOCK_WITH_FRACTION.fullmatch(str(number))
+        is_long_clock = number > DAY_S * 1000 * per_ms and CLOCK_WITH_FRACTION.fullmatch(
+            str(number)
+        )
         if number <= CLOCK_MAX * per_ms or is_long_clock or _has_leading_zero(value):
-            raise Mismatch(f"{quoted(value)} may be a time of day or a number: write a time such as 08:30:00 (the type is {name})")
+            raise Mismatch(
+                f"{quoted(value)} may be a time of day or a number: "
+                f"write a time such as 08:30:00 (the type is {name})"
+            )
 
 
 def _check_no_spreadsheet_day(value: str, number: int, name: str) -> None:
     if type(value) is Cell and number in SPREADSHEET_DAYS and not name.endswith("nanos"):
-        raise Mismatch(f"{quoted(value)} may be a day as spreadsheets count them: write a date such as 2026-01-31 (the type is {name})")
+        raise Mismatch(
+            f"{quoted(value)} may be a day as spreadsheets count them: "
+            f"write a date such as 2026-01-31 (the type is {name})"
+        )
 
 
 def _may_be_date(value: str, number: int) -> bool:
-    is_written_out = SHORT_DATE.fullmatch(f"{number:06}") or LONG_DATE.fullmatch(str(number)) or LONG_DATE.fullmatch(f"0{number}")
+    is_written_out = (
+        SHORT_DATE.fullmatch(f"{number:06}")
+        or LONG_DATE.fullmatch(str(number))
+        or LONG_DATE.fullmatch(f"0{number}")
+    )
     return bool(is_written_out) or number in YEARS or _has_leading_zero(value)
 
 

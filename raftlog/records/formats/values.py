@@ -1,4 +1,7 @@
-"""Numbers and other simple values, from JSON and from the cells of a CSV. Each function raises Mismatch."""
+"""Numbers and other simple values, from JSON and from the cells of a CSV.
+
+Each function raises Mismatch.
+"""
 
 from __future__ import annotations
 
@@ -16,20 +19,30 @@ from raftlog.text import exact_json
 from .problems import Mismatch, NotJson, is_not, quoted, too_deep
 
 NULL_CELLS: Final = ("", "\\N")  # PostgreSQL and MySQL write the second.
-NULL_WORDS: Final = frozenset({"null", "na", "n/a", "#n/a", "nan", "nat", "none", "<na>"})  # Null only where the type has no such value.
-TRUTH: Final = {**dict.fromkeys(("true", "t", "yes", "y", "1", "1.0"), True), **dict.fromkeys(("false", "f", "no", "n", "0", "0.0"), False)}
+# Null only where the type has no such value.
+NULL_WORDS: Final = frozenset({"null", "na", "n/a", "#n/a", "nan", "nat", "none", "<na>"})
+TRUTH: Final = {
+    **dict.fromkeys(("true", "t", "yes", "y", "1", "1.0"), True),
+    **dict.fromkeys(("false", "f", "no", "n", "0", "0.0"), False),
+}
 NUMBER: Final = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]{1,9})?")
 NOT_FINITE: Final = re.compile(r"(?i)[+-]?(?:nan|inf|infinity)")
-NOT_FINITE_NAMES: Final = frozenset({"NaN", "Infinity", "-Infinity"})  # The strings of `name_of_float`.
-HEX: Final = re.compile(r"(?:\\x|0x)((?:[0-9a-fA-F]{2})*+)")  # PostgreSQL writes bytes in the first way, MySQL and SQL Server in the second.
-SHORTENED_DIGITS_MIN: Final = 12  # Spreadsheets show such numbers as 1.23457E+11, and export what they show.
+# The strings of `name_of_float`.
+NOT_FINITE_NAMES: Final = frozenset({"NaN", "Infinity", "-Infinity"})
+# PostgreSQL writes bytes in the first way, MySQL and SQL Server in the second.
+HEX: Final = re.compile(r"(?:\\x|0x)((?:[0-9a-fA-F]{2})*+)")
+# Spreadsheets show such numbers as 1.23457E+11, and export what they show.
+SHORTENED_DIGITS_MIN: Final = 12
 NUMBER_CHARS_MAX: Final = 4000
 INTEGER_DIGITS_MAX: Final = 20
 SINGLE_END: Final = 2.0**128 - 2.0**103  # From here on, a number of 32 bits is infinite.
 
 
 class Cell(str):
-    """The text of a cell of a CSV. Only the schema says whether it is a string, a number or null."""
+    """The text of a cell of a CSV.
+
+    Only the schema says whether it is a string, a number or null.
+    """
 
     __slots__ = ()
 
@@ -54,7 +67,10 @@ def parsed(text: bytes | str) -> Any:
     except json.JSONDecodeError as error:
         raise NotJson(f"it is not JSON: {error.msg} at column {error.colno}") from None
     except ValueError as error:
-        raise NotJson(f"it is not JSON: {'it is not UTF-8' if isinstance(error, UnicodeError) else 'a number has too many digits'}") from None
+        raise NotJson(
+            "it is not JSON: "
+            f"{'it is not UTF-8' if isinstance(error, UnicodeError) else 'a number has too many digits'}"
+        ) from None
     except RecursionError:
         raise too_deep() from None
 
@@ -82,8 +98,16 @@ def decimal_of(value: Any, kind: str) -> Decimal:
 def exact_of(value: Any, kind: str) -> Decimal:
     """Return a number for a type that keeps each digit."""
     found = decimal_of(value, kind)
-    if type(value) is Cell and found and int(found.as_tuple().exponent) > 0 and SHORTENED_DIGITS_MIN <= found.adjusted() + 1 <= INTEGER_DIGITS_MAX:
-        raise Mismatch(f"{quoted(value)} is not of type {kind}: its last digits are missing; export the column with all digits")
+    if (
+        type(value) is Cell
+        and found
+        and int(found.as_tuple().exponent) > 0
+        and SHORTENED_DIGITS_MIN <= found.adjusted() + 1 <= INTEGER_DIGITS_MAX
+    ):
+        raise Mismatch(
+            f"{quoted(value)} is not of type {kind}: its last digits are missing; "
+            "export the column with all digits"
+        )
     return found
 
 
@@ -96,18 +120,25 @@ def integer_of(value: Any, allowed: range, kind: str) -> int:
             raise Mismatch(f"{quoted(value)} is not of type {kind}: it has a fraction")
         found = int(exact) if not exact or exact.adjusted() < INTEGER_DIGITS_MAX else allowed.stop
     if found not in allowed:
-        raise Mismatch(f"{quoted(value)} is not of type {kind}, which goes from {allowed.start} to {allowed.stop - 1}")
+        raise Mismatch(
+            f"{quoted(value)} is not of type {kind}, "
+            f"which goes from {allowed.start} to {allowed.stop - 1}"
+        )
     return int(found)
 
 
 def float_of(value: Any, kind: str, *, may_round: bool = False, is_exact: bool = False) -> float:
-    """Return a number for the type `float` or `double`. Digits before the point are rounded only if it `may_round`.
+    """Return a number for the type `float` or `double`.
+
+    Digits before the point are rounded only if it `may_round`.
 
     With `is_exact`, a fraction is not rounded either.
     """
     if type(value) is float and not math.isfinite(value):
         return value
-    if isinstance(value, (str, Raw)) and NOT_FINITE.fullmatch(text := exact_json.text_of(value).strip()):
+    if isinstance(value, (str, Raw)) and NOT_FINITE.fullmatch(
+        text := exact_json.text_of(value).strip()
+    ):
         return float(text)
     exact = decimal_of(value, kind)
     try:
@@ -135,7 +166,9 @@ def utf_8_of(value: Any) -> bytes:
     try:
         return value.encode()
     except UnicodeEncodeError:
-        raise Mismatch(f"{quoted(value)} has half of a surrogate pair, which is no character") from None
+        raise Mismatch(
+            f"{quoted(value)} has half of a surrogate pair, which is no character"
+        ) from None
 
 
 def string_of(data: bytes | memoryview) -> str:

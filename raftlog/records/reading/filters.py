@@ -1,4 +1,6 @@
-"""Which records `raftlog consume` and `Admin.consume` select: those with a key, with a text in the value, or with fields of a JSON value."""
+"""Which records `raftlog consume` and `Admin.consume` select: those with a key, with a text in the
+value, or with fields of a JSON value.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +14,11 @@ from raftlog.records.text.lines import MISSING, Consumed, Respelled, field_of
 from raftlog.text import exact_json
 from raftlog.text.decoding import encode_argument
 
-CONDITION: Final = re.compile(r"(.+?)((?<!\s)\s++|)(!=|>=|<=|=|>|<)(.*)", re.DOTALL)  # The first operator counts.
+# The first operator counts.
+CONDITION: Final = re.compile(r"(.+?)((?<!\s)\s++|)(!=|>=|<=|=|>|<)(.*)", re.DOTALL)
 NOTES_MAX: Final = 20
-ORDERS: Final = {">": (1,), ">=": (0, 1), "<": (-1,), "<=": (-1, 0)}  # The results of comparing field and value that satisfy each operator.
+# The results of comparing field and value that satisfy each operator.
+ORDERS: Final = {">": (1,), ">=": (0, 1), "<": (-1,), "<=": (-1, 0)}
 
 
 def compile_filter(
@@ -25,10 +29,12 @@ def compile_filter(
     note: Callable[[str], None] = lambda text: None,
     is_library: bool = False,
 ) -> Callable[[Consumed], bool]:
-    """Return a function that is true for the records that meet all conditions. Raises InvalidArgument; the function raises ClientError.
+    """Return a function that is true for the records that meet all conditions.
 
-    `note` is told of the first records that are left out because their fields can't be read. With `is_library`, errors name arguments instead
-    of options, and no signal handler is installed.
+    Raises InvalidArgument; the function raises ClientError.
+
+    `note` is told of the first records that are left out because their fields can't be read. With
+    `is_library`, errors name arguments instead of options, and no signal handler is installed.
     """
     conditions: list[Callable[[Consumed], bool]] = []
     if key is not None:
@@ -37,13 +43,20 @@ def compile_filter(
     if grep is not None:
         conditions.append(_in_any_form(_matching(grep, is_library=is_library)))
     if where:
-        conditions.append(_having([_parse_condition(text, "where" if is_library else "--where") for text in where], note))
+        conditions.append(
+            _having(
+                [_parse_condition(text, "where" if is_library else "--where") for text in where],
+                note,
+            )
+        )
     return lambda record: all(condition(record) for condition in conditions)
 
 
 def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], bool]:
     """A record also matches as earlier releases have printed it."""
-    return lambda record: is_met(record) or (isinstance(record, Respelled) and is_met(record.earlier()))
+    return lambda record: (
+        is_met(record) or (isinstance(record, Respelled) and is_met(record.earlier()))
+    )
 
 
 def _matching(grep: str, *, is_library: bool) -> Callable[[Consumed], bool]:
@@ -52,7 +65,10 @@ def _matching(grep: str, *, is_library: bool) -> Callable[[Consumed], bool]:
     try:
         is_in = searcher(encode_argument(grep), may_signal=not is_library)
     except ValueError as error:
-        raise InvalidArgument(f"{'grep' if is_library else '--grep'} {grep[:100]!r} is not a regular expression: {error}") from None
+        raise InvalidArgument(
+            f"{'grep' if is_library else '--grep'} {grep[:100]!r} is not a regular expression: "
+            f"{error}"
+        ) from None
 
     def matches(record: Consumed) -> bool:
         try:
@@ -75,7 +91,10 @@ class FieldCondition(NamedTuple):
     value: str
 
     def is_met_in(self, documents: Sequence[Any]) -> bool:
-        """The documents are the forms of one value. Its field is unequal only if it is so in each form that has it."""
+        """The documents are the forms of one value.
+
+        Its field is unequal only if it is so in each form that has it.
+        """
         fields = (field_of(document, self.path) for document in documents)
         results = [self._is_met(field) for field in fields if field is not MISSING]
         return any(results) and (self.operator != "!=" or all(results))
@@ -91,12 +110,16 @@ def _parse_condition(text: str, what: str) -> FieldCondition:
     """Raises InvalidArgument."""
     found = CONDITION.fullmatch(text)
     if found is None:
-        raise InvalidArgument(f"{what} {text!r} is not like user.id=7, status!=paid or 'amount>400'")
+        raise InvalidArgument(
+            f"{what} {text!r} is not like user.id=7, status!=paid or 'amount>400'"
+        )
     path, blank, operator, value = found.groups()
     return FieldCondition(path, operator, value.strip() if blank else value)
 
 
-def _having(conditions: Sequence[FieldCondition], note: Callable[[str], None]) -> Callable[[Consumed], bool]:
+def _having(
+    conditions: Sequence[FieldCondition], note: Callable[[str], None]
+) -> Callable[[Consumed], bool]:
     notes = count()
 
     def has_fields(record: Consumed) -> bool:
@@ -107,7 +130,10 @@ def _having(conditions: Sequence[FieldCondition], note: Callable[[str], None]) -
             return all(condition.is_met_in(documents) for condition in conditions)
         except RecursionError:
             if next(notes) < NOTES_MAX:
-                note(f"{_place(record)} is left out: its JSON is nested too deeply to look at its fields")
+                note(
+                    f"{_place(record)} is left out: "
+                    "its JSON is nested too deeply to look at its fields"
+                )
         except ValueError:
             pass
         return False

@@ -1,4 +1,7 @@
-"""A member of a consumer group. librdkafka joins the group and commits the offsets, but fetches no records: see fetcher.py."""
+"""A member of a consumer group.
+
+librdkafka joins the group and commits the offsets, but fetches no records: see fetcher.py.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +24,23 @@ COMMITTED_WAIT_S_MAX: Final = 32.0
 class Membership:
     """Call `poll` regularly, and `close` at the end.
 
-    `on_change` gets None when the member has lost its partitions. For new ones it gets the committed offsets, negative if there is none,
-    and their leader epochs.
+    `on_change` gets None when the member has lost its partitions. For new ones it gets the
+    committed offsets, negative if there is none, and their leader epochs.
     """
 
     def __init__(
-        self, session: Session, group: str, *, isolation: str, on_change: Callable[[Mapping[TopicPartition, tuple[int, int]] | None], None]
+        self,
+        session: Session,
+        group: str,
+        *,
+        isolation: str,
+        on_change: Callable[[Mapping[TopicPartition, tuple[int, int]] | None], None],
     ) -> None:
-        settings = {"group.id": group, "enable.auto.offset.store": False, "isolation.level": isolation.replace("-", "_")}
+        settings = {
+            "group.id": group,
+            "enable.auto.offset.store": False,
+            "isolation.level": isolation.replace("-", "_"),
+        }
         self._consumer = session.consumer(**settings)
         self._group, self._on_change = group, on_change
         self._new: list[Partition] | None = None  # An assignment whose offsets are not known yet.
@@ -48,11 +60,16 @@ class Membership:
             self._on_change(None)
 
         def assigned(consumer: Consumer, partitions: list[Partition]) -> None:
-            consumer.assign([Partition(each.topic, each.partition, OFFSET_END) for each in partitions])  # Nothing is there to fetch.
+            # Nothing is there to fetch.
+            consumer.assign(
+                [Partition(each.topic, each.partition, OFFSET_END) for each in partitions]
+            )
             consumer.pause(partitions)
             self._new = partitions
 
-        self._consumer.subscribe(list(topics), on_assign=assigned, on_revoke=revoked, on_lost=revoked)
+        self._consumer.subscribe(
+            list(topics), on_assign=assigned, on_revoke=revoked, on_lost=revoked
+        )
 
     def poll(self, wait_s: float) -> None:
         """Take part in a rebalance, if there is one. Raises ClientError."""
@@ -67,18 +84,32 @@ class Membership:
             found = self._consumer.committed(self._new, self._wait_s) if self._new else []
         except KafkaException as problem:
             self._check(problem.args[0], None)
-            self._wait_s = min(2 * self._wait_s, COMMITTED_WAIT_S_MAX) if is_timeout(problem.args[0]) else self._wait_s
+            self._wait_s = (
+                min(2 * self._wait_s, COMMITTED_WAIT_S_MAX)
+                if is_timeout(problem.args[0])
+                else self._wait_s
+            )
             return
         for each in found:
             if each.error is not None:
                 self._check(each.error, each.topic)
                 return
         self._new, self._wait_s = None, COMMITTED_WAIT_S_MIN
-        epochs = (NO_LEADER_EPOCH if each.leader_epoch is None else each.leader_epoch for each in found)
-        self._on_change({TopicPartition(each.topic, each.partition): (each.offset, epoch) for each, epoch in zip(found, epochs, strict=True)})
+        epochs = (
+            NO_LEADER_EPOCH if each.leader_epoch is None else each.leader_epoch for each in found
+        )
+        self._on_change(
+            {
+                TopicPartition(each.topic, each.partition): (each.offset, epoch)
+                for each, epoch in zip(found, epochs, strict=True)
+            }
+        )
 
     def store(self, key: TopicPartition, offset: int, leader_epoch: int) -> None:
-        """Note the offset at which the group continues. It is committed every few seconds, in a rebalance, and at the end."""
+        """Note the offset at which the group continues.
+
+        It is committed every few seconds, in a rebalance, and at the end.
+        """
         from confluent_kafka import TopicPartition as Partition
 
         offsets = [Partition(*key, offset, leader_epoch=leader_epoch)]
@@ -88,11 +119,16 @@ class Membership:
             self._consumer.commit(offsets=offsets, asynchronous=True)
 
     def rewind(self, key: TopicPartition) -> None:
-        """Commit the next stored offset at once. By itself, librdkafka commits only higher offsets and epochs."""
+        """Commit the next stored offset at once.
+
+        By itself, librdkafka commits only higher offsets and epochs.
+        """
         self._rewound.add(key)
 
     def restart(self, key: TopicPartition) -> None:
-        """Replace the offset in a deleted topic, which would make the group skip records of the new one."""
+        """Replace the offset in a deleted topic, which would make the group skip records of the new
+        one.
+        """
         self.rewind(key)
         self.store(key, 0, NO_LEADER_EPOCH)
 
@@ -100,8 +136,29 @@ class Membership:
         """Raise errors that do not go away by themselves."""
         from confluent_kafka import KafkaError as Error
 
-        moving = (Error._WAIT_COORD, Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE, Error.NOT_COORDINATOR)
-        if not (error.retriable() or is_timeout(error) or error.code() in (*moving, Error.UNSTABLE_OFFSET_COMMIT)):
-            is_denied = error.code() in (Error.GROUP_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED)
-            subject = topic if topic and error.code() != Error.GROUP_AUTHORIZATION_FAILED else f"group {self._group}"
-            raise error_of_kind(error, f"{subject}: {error.str().rstrip('.')}: {ALLOW}" if is_denied else f"{subject}: {error.str()}")
+        moving = (
+            Error._WAIT_COORD,
+            Error.COORDINATOR_LOAD_IN_PROGRESS,
+            Error.COORDINATOR_NOT_AVAILABLE,
+            Error.NOT_COORDINATOR,
+        )
+        if not (
+            error.retriable()
+            or is_timeout(error)
+            or error.code() in (*moving, Error.UNSTABLE_OFFSET_COMMIT)
+        ):
+            is_denied = error.code() in (
+                Error.GROUP_AUTHORIZATION_FAILED,
+                Error.TOPIC_AUTHORIZATION_FAILED,
+            )
+            subject = (
+                topic
+                if topic and error.code() != Error.GROUP_AUTHORIZATION_FAILED
+                else f"group {self._group}"
+            )
+            raise error_of_kind(
+                error,
+                f"{subject}: {error.str().rstrip('.')}: {ALLOW}"
+                if is_denied
+                else f"{subject}: {error.str()}",
+            )

@@ -1,4 +1,7 @@
-"""Closes the iterators that a program leaves open, while their threads still run. Later they could not acknowledge or leave their group."""
+"""Closes the iterators that a program leaves open, while their threads still run.
+
+Later they could not acknowledge or leave their group.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,8 @@ from weakref import WeakKeyDictionary
 from raftlog.client.errors import ClientError
 from raftlog.records.record import Record
 
-_open: Final[WeakKeyDictionary[Generator[Record, None, None], int]] = WeakKeyDictionary()  # Each with its process id.
+# Each with its process id.
+_open: Final[WeakKeyDictionary[Generator[Record, None, None], int]] = WeakKeyDictionary()
 
 
 def closed_at_exit(records: Generator[Record, None, None]) -> Generator[Record, None, None]:
@@ -23,6 +27,7 @@ def closed_at_exit(records: Generator[Record, None, None]) -> Generator[Record, 
 @atexit.register
 def _close_all() -> None:
     for records, process_id in list(_open.items()):
-        with suppress(ClientError, ValueError):  # ValueError: another thread is inside the iterator.
+        # ValueError: another thread is inside the iterator.
+        with suppress(ClientError, ValueError):
             if process_id == os.getpid():
                 records.close()

@@ -9,13 +9,15 @@ from raftlog.admin.queries.offsets import OffsetChoice, bounds_of, choose_offset
 from raftlog.client.brokers import Brokers
 from raftlog.ids import TopicPartition
 
-Bounds: TypeAlias = Mapping[TopicPartition, tuple[int, int]]  # The first offset and the end of each partition.
+# The first offset and the end of each partition.
+Bounds: TypeAlias = Mapping[TopicPartition, tuple[int, int]]
 
 
 class Range(NamedTuple):
     """What to read. A partition without an end is read until the reader has caught up."""
 
-    starts: Mapping[TopicPartition, int]  # Empty if the reader begins with the `last` records, or where its group has stopped.
+    # Empty if the reader begins with the `last` records, or where its group has stopped.
+    starts: Mapping[TopicPartition, int]
     ends: Mapping[TopicPartition, int]
     bounds: Bounds  # Where to look for the `last` records.
     last: int
@@ -33,14 +35,21 @@ def find_range(
 ) -> Range:
     """Look up the offsets. Raises ClientError.
 
-    A number of `last` records overrides `start`. With `ends_now` or `until_ms`, records that arrive from now on are not in the range.
-    With `is_committed`, a partition ends before its first open transaction.
+    A number of `last` records overrides `start`. With `ends_now` or `until_ms`, records that arrive
+    from now on are not in the range. With `is_committed`, a partition ends before its first open
+    transaction.
     """
-    starts = {} if start is None or last else require(choose_offsets(brokers, partitions, start, committed={}))
+    starts = (
+        {}
+        if start is None or last
+        else require(choose_offsets(brokers, partitions, start, committed={}))
+    )
     has_ends = ends_now or until_ms is not None
     bounds = bounds_of(brokers, partitions, is_committed=is_committed) if last or has_ends else {}
     if until_ms is not None:
-        at_time = require(choose_offsets(brokers, partitions, OffsetChoice(time_ms=until_ms), committed={}))
+        at_time = require(
+            choose_offsets(brokers, partitions, OffsetChoice(time_ms=until_ms), committed={})
+        )
         bounds = {key: (first, min(end, at_time[key])) for key, (first, end) in bounds.items()}
     ends = {key: end for key, (_, end) in bounds.items()} if has_ends else {}
     return Range(starts, ends, bounds, last)

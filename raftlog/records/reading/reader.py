@@ -28,13 +28,18 @@ if TYPE_CHECKING:
     from raftlog.records.fetching.fetcher import Fetched, Gap
     from raftlog.records.fetching.unpacking import Batches
 
-Place: TypeAlias = tuple[str, int]  # Equal to a TopicPartition, and faster to create for each record.
+# Equal to a TopicPartition, and faster to create for each record.
+Place: TypeAlias = tuple[str, int]
 
 MESSAGES_PER_POLL_MAX: Final = 500
 POLL_S: Final = 0.2
-SILENCE_S_MAX: Final = 30.0  # Unless it follows, a reader gives up after this time without an answer. Long enough for a failover.
-MISSING_S_MAX: Final = 3.0  # Or after this time, if a topic is missing. A broker that starts may not know it for a moment.
-JOIN_S_MAX: Final = 330.0  # A rebalance waits for members that have crashed, up to their max.poll.interval.ms of 300 s.
+# Unless it follows, a reader gives up after this time without an answer. Long enough for a
+# failover.
+SILENCE_S_MAX: Final = 30.0
+# Or after this time, if a topic is missing. A broker that starts may not know it for a moment.
+MISSING_S_MAX: Final = 3.0
+# A rebalance waits for members that have crashed, up to their max.poll.interval.ms of 300 s.
+JOIN_S_MAX: Final = 330.0
 CUT_OFF: Final = "a restore or an unclean election has cut off the log"
 READ_UNCOMMITTED: Final = "read-uncommitted"
 READ_COMMITTED: Final = "read-committed"
@@ -43,12 +48,16 @@ ISOLATIONS: Final = (READ_UNCOMMITTED, READ_COMMITTED)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """Which records to yield, and when to stop. With `follow`, the reader waits for new records at the end."""
+    """Which records to yield, and when to stop.
+
+    With `follow`, the reader waits for new records at the end.
+    """
 
     is_wanted: Callable[[Consumed], bool] = lambda record: True
     count: int | None = None
     follow: bool = False
-    batch_max: int = MESSAGES_PER_POLL_MAX  # A group's offsets are stored, and its member polls again, after so many records.
+    # A group's offsets are stored, and its member polls again, after so many records.
+    batch_max: int = MESSAGES_PER_POLL_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,19 +81,32 @@ class Events:
         """No broker can be reached. The reader keeps trying."""
 
     def gap(self, problem: str) -> None:
-        """Records were deleted before they were read. If this returns, the reader continues at the start of the partition."""
+        """Records were deleted before they were read.
+
+        If this returns, the reader continues at the start of the partition.
+        """
         raise ClientError(problem)
 
     def cut_off(self, problem: str) -> None:
-        """The log has lost records that were read, and others may have their offsets. If this returns, the reader goes back to the first."""
+        """The log has lost records that were read, and others may have their offsets.
+
+        If this returns, the reader goes back to the first.
+        """
         self.gap(problem)
 
     def too_slow(self, problem: str) -> None:
-        """A share group delivers records again that were handled, because that took too long. If this returns, the reader continues."""
+        """A share group delivers records again that were handled, because that took too long.
+
+        If this returns, the reader continues.
+        """
         raise ClientError(problem)
 
     def warn(self, problem: str) -> None:
-        """A group's offset is moved, records may be lost or replaced or can't be read yet, or a share group may repeat some. The reader continues."""
+        """A group's offset is moved, records may be lost or replaced or can't be read yet, or a
+        share group may repeat some.
+
+        The reader continues.
+        """
         warnings.warn(problem, RuntimeWarning, stacklevel=2)
 
 
@@ -103,22 +125,34 @@ class Reader:
         decode: Callable[[Consumed], Consumed] | None = None,
     ) -> None:
         """`decode` converts each record before it is selected. Raises Unreachable."""
-        from raftlog.records.fetching.fetcher import Fetcher  # It imports the whole protocol, which --help does not need.
+        # It imports the whole protocol, which --help does not need.
+        from raftlog.records.fetching.fetcher import Fetcher
 
         self.read = self.selected = 0  # Numbers of records.
         self._decode = decode
         self._session, self._topics, self._events = session, topics, events
-        self._reset = EARLIEST if earliest else LATEST  # Where a group starts without a valid offset.
-        self._fetcher = Fetcher(session, topics, is_committed=isolation == READ_COMMITTED, on_outage=events.outage)
-        self._member = None if group is None else Membership(session, group, isolation=isolation, on_change=self._rebalanced)
-        self._current: tuple[Batches, Iterator[Consumed]] | None = None  # What is being read, and the rest of its records.
+        # Where a group starts without a valid offset.
+        self._reset = EARLIEST if earliest else LATEST
+        self._fetcher = Fetcher(
+            session, topics, is_committed=isolation == READ_COMMITTED, on_outage=events.outage
+        )
+        self._member = (
+            None
+            if group is None
+            else Membership(session, group, isolation=isolation, on_change=self._rebalanced)
+        )
+        # What is being read, and the rest of its records.
+        self._current: tuple[Batches, Iterator[Consumed]] | None = None
         self._assigned: set[Place] | None = None
         self._ended: set[Place] = set()  # Partitions that have been read to their end.
-        self._unreadable: dict[Place, str] = {}  # The problem of each partition whose leader can't read the next records.
+        # The problem of each partition whose leader can't read the next records.
+        self._unreadable: dict[Place, str] = {}
         self._with_gaps: set[Place] = set()  # Partitions that lack offsets between their batches.
         self._is_compacted: dict[str, bool] = {}  # For their topics.
-        self._recreated: set[str] = set()  # Topics that were created again meanwhile. All their records are new.
-        self._ends: Mapping[TopicPartition, int] = {}  # The offset at which to stop in each partition.
+        # Topics that were created again meanwhile. All their records are new.
+        self._recreated: set[str] = set()
+        # The offset at which to stop in each partition.
+        self._ends: Mapping[TopicPartition, int] = {}
 
     def close(self) -> None:
         """Leave the group, and commit the offsets."""
@@ -139,10 +173,21 @@ class Reader:
 
     def seek(self, wanted: Range) -> None:
         """Read this range. Raises ClientError."""
-        self.assign(self._starts_of_newest(wanted.bounds, wanted.last) if wanted.last else wanted.starts, wanted.ends)
+        self.assign(
+            self._starts_of_newest(wanted.bounds, wanted.last) if wanted.last else wanted.starts,
+            wanted.ends,
+        )
 
-    def assign(self, starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int], topic_id: TopicId = NO_UUID) -> None:
-        """Read these partitions from these offsets, up to `ends` in those that have one. `topic_id` is that of their topic, if it is known."""
+    def assign(
+        self,
+        starts: Mapping[TopicPartition, int],
+        ends: Mapping[TopicPartition, int],
+        topic_id: TopicId = NO_UUID,
+    ) -> None:
+        """Read these partitions from these offsets, up to `ends` in those that have one.
+
+        `topic_id` is that of their topic, if it is known.
+        """
         self._ends = ends
         self._fetch({key: (start, NO_LEADER_EPOCH) for key, start in starts.items()}, topic_id)
         self._ended = {key for key, end in ends.items() if starts[key] >= end}
@@ -153,12 +198,19 @@ class Reader:
         self._member.join(self._topics)
 
     def _rebalanced(self, committed: Mapping[TopicPartition, tuple[int, int]] | None) -> None:
-        resets = {key: (EARLIEST if key.topic in self._recreated else self._reset, NO_LEADER_EPOCH) for key in committed or ()}
-        self._fetch(resets | {key: found for key, found in (committed or {}).items() if found[0] >= 0})
+        resets = {
+            key: (EARLIEST if key.topic in self._recreated else self._reset, NO_LEADER_EPOCH)
+            for key in committed or ()
+        }
+        self._fetch(
+            resets | {key: found for key, found in (committed or {}).items() if found[0] >= 0}
+        )
         if committed is None:
             self._assigned = None
 
-    def _fetch(self, starts: Mapping[TopicPartition, tuple[int, int]], topic_id: TopicId = NO_UUID) -> None:
+    def _fetch(
+        self, starts: Mapping[TopicPartition, tuple[int, int]], topic_id: TopicId = NO_UUID
+    ) -> None:
         self._fetcher.assign(starts, self._ends, topic_id)
         self._assigned, self._ended, self._current = set(starts), set(), None
         self._unreadable.clear()
@@ -173,10 +225,17 @@ class Reader:
 
         self._read_back(bounds, count, take)
         self.read = 0
-        return {key: offsets[key][0] if len(offsets[key]) == count else start for key, (start, _) in bounds.items()}
+        return {
+            key: offsets[key][0] if len(offsets[key]) == count else start
+            for key, (start, _) in bounds.items()
+        }
 
     def newest(self, selection: Selection, tail: Tail) -> Generator[Consumed]:
-        """Yield the newest selected records in the order of their times, and then new ones if the selection follows. Raises ClientError."""
+        """Yield the newest selected records in the order of their times, and then new ones if the
+        selection follows.
+
+        Raises ClientError.
+        """
         newest: list[tuple[int, str, int, int, Consumed]] = []
 
         def take(record: Consumed) -> bool:
@@ -195,19 +254,33 @@ class Reader:
             yield from self.records(selection)
 
     def _read_back(self, bounds: Bounds, count: int, take: Callable[[Consumed], bool]) -> None:
-        """Read each partition until `take` was true for `count` of its newest records, or it has no more."""
+        """Read each partition until `take` was true for `count` of its newest records, or it has no
+        more.
+        """
         taken: Counter[Place] = Counter()
         selected = self.selected
-        unread = {key: Unread(start, end, is_newest_first=True) for key, (start, end) in bounds.items()}
+        unread = {
+            key: Unread(start, end, is_newest_first=True) for key, (start, end) in bounds.items()
+        }
         size = count
-        while windows := {key: rest.next_window(size) for key, rest in unread.items() if taken[key] < count and rest.start < rest.end}:
-            self.assign({key: start for key, (start, _) in windows.items()}, {key: end for key, (_, end) in windows.items()})
+        while windows := {
+            key: rest.next_window(size)
+            for key, rest in unread.items()
+            if taken[key] < count and rest.start < rest.end
+        }:
+            self.assign(
+                {key: start for key, (start, _) in windows.items()},
+                {key: end for key, (_, end) in windows.items()},
+            )
             taken.update(record[:2] for record in self.records(Selection(is_wanted=take)))
             size *= STEP_GROWTH
         self.selected = selected
 
     def records(self, selection: Selection) -> Generator[Consumed]:
-        """Yield the selected records until the end or the count. Raises ClientError, Unreachable."""
+        """Yield the selected records until the end or the count.
+
+        Raises ClientError, Unreachable.
+        """
         answered_s = time.monotonic()
         had_partitions = False
         while selection.count is None or self.selected < selection.count:
@@ -216,16 +289,26 @@ class Reader:
             self._events.polling()
             if self._member is not None:
                 self._member.poll(0 if self._assigned else POLL_S)
-            has_advanced = self._current is not None or (bool(self._assigned) and self._note(self._fetcher.next(POLL_S)))
+            has_advanced = self._current is not None or (
+                bool(self._assigned) and self._note(self._fetcher.next(POLL_S))
+            )
             if self._current is not None:
-                left = MESSAGES_PER_POLL_MAX if selection.count is None else selection.count - self.selected
+                left = (
+                    MESSAGES_PER_POLL_MAX
+                    if selection.count is None
+                    else selection.count - self.selected
+                )
                 yield from self._take(*self._current, min(selection.batch_max, left), selection)
             if has_advanced or selection.follow or self.has_partitions != had_partitions:
                 answered_s, had_partitions = time.monotonic(), self.has_partitions
-            self._check_silence(time.monotonic() - answered_s, SILENCE_S_MAX if had_partitions else JOIN_S_MAX)
+            self._check_silence(
+                time.monotonic() - answered_s, SILENCE_S_MAX if had_partitions else JOIN_S_MAX
+            )
 
     def batches(self) -> Iterator[Batches]:
-        """Yield what is fetched up to the assigned ends, without unpacking it. The caller reads each to its end before it asks for the next.
+        """Yield what is fetched up to the assigned ends, without unpacking it.
+
+        The caller reads each to its end before it asks for the next.
 
         Raises ClientError, Unreachable.
         """
@@ -236,7 +319,9 @@ class Reader:
             self._events.polling()
             fetched = self._fetcher.next(POLL_S)
             if isinstance(fetched, Recreated):
-                self._events.gap(problem := f"{fetched.key}: the topic was deleted and created again")
+                self._events.gap(
+                    problem := f"{fetched.key}: the topic was deleted and created again"
+                )
                 raise ClientError(problem)  # The assigned ends are those of the old topic.
             if self._note(fetched):
                 if self._current is not None:
@@ -248,18 +333,33 @@ class Reader:
     def _check_silence(self, silence_s: float, silence_s_max: float) -> None:
         """Raise NotFound or Unreachable if the reader has waited too long."""
         if silence_s > MISSING_S_MAX and (missing := self._fetcher.missing_topics):
-            raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"{min(missing)}: the topic was deleted before it was read to its end")
+            raise NotFound(
+                Code.UNKNOWN_TOPIC_OR_PARTITION,
+                f"{min(missing)}: the topic was deleted before it was read to its end",
+            )
         if silence_s > silence_s_max:
             with Brokers(self._session) as brokers:
-                reason = next(filter(None, (why_silent(brokers, topic) for topic in self._topics)), None)
+                reason = next(
+                    filter(None, (why_silent(brokers, topic) for topic in self._topics)), None
+                )
                 reason = reason or min(self._unreadable.values(), default=None)
                 reasons = (why_unread(brokers, topic) for topic in self._topics)
-                reason = reason or next(filter(None, reasons), f"no answer from the cluster at {self._session.bootstrap_servers}")
+                reason = reason or next(
+                    filter(None, reasons),
+                    f"no answer from the cluster at {self._session.bootstrap_servers}",
+                )
             raise Unreachable(f"{reason}; no record arrived for {silence_s_max:.0f} s")
 
     def _note(self, fetched: Fetched | None) -> bool:
         """Return True if what was fetched has brought the reader forward."""
-        from raftlog.records.fetching.fetcher import End, Gap, Lost, Recreated, SuspectedTruncation, Unreadable
+        from raftlog.records.fetching.fetcher import (
+            End,
+            Gap,
+            Lost,
+            Recreated,
+            SuspectedTruncation,
+            Unreadable,
+        )
 
         if fetched is None:
             return False
@@ -268,12 +368,14 @@ class Reader:
             if key not in self._unreadable:
                 self._events.warn(f"{fetched.problem}; still trying")
             self._unreadable[key] = fetched.problem
-            if fetched.duration_s > SILENCE_S_MAX:  # Also if the reader follows, or gets records of other partitions.
+            # Also if the reader follows, or gets records of other partitions.
+            if fetched.duration_s > SILENCE_S_MAX:
                 raise Unreachable(f"{fetched.problem}; no record arrived for {SILENCE_S_MAX:.0f} s")
             return False
         self._unreadable.pop(key, None)
         if isinstance(fetched, End):
-            if key in self._ended or fetched.offset < self._ends.get(key, 0):  # A new leader may report an earlier end for a moment.
+            # A new leader may report an earlier end for a moment.
+            if key in self._ended or fetched.offset < self._ends.get(key, 0):
                 return False
             self._ended.add(key)
             return True
@@ -294,11 +396,18 @@ class Reader:
                 self._events.gap(f"{key}: the topic was deleted and created again")
             self._fetcher.seek(key, EARLIEST)
         elif self._member is not None:
-            ends = (fetched.end, fetched.doubted_end if self._reset == LATEST else None)  # A wrong epoch must not skip more than the reset.
+            # A wrong epoch must not skip more than the reset.
+            ends = (fetched.end, fetched.doubted_end if self._reset == LATEST else None)
             offset = next((end for end in ends if end is not None), self._reset)
             where = {EARLIEST: "the start", LATEST: "the end"}.get(offset, f"offset {offset}")
-            more = ". Earlier records may have been replaced, too" if offset >= 0 and fetched.doubted_end == EARLIEST else ""
-            self._events.warn(f"{key}: the group's offset is not in the partition; continuing at {where}{more}")
+            more = (
+                ". Earlier records may have been replaced, too"
+                if offset >= 0 and fetched.doubted_end == EARLIEST
+                else ""
+            )
+            self._events.warn(
+                f"{key}: the group's offset is not in the partition; continuing at {where}{more}"
+            )
             self._member.rewind(key)
             self._fetcher.seek(key, offset)
         elif fetched.end is not None and fetched.doubted_end != EARLIEST:
@@ -313,7 +422,10 @@ class Reader:
         return True
 
     def _note_gap(self, gap: Gap) -> None:
-        """Warn once for each partition, unless compaction explains it. It is no error, because the topic may have been compacted earlier."""
+        """Warn once for each partition, unless compaction explains it.
+
+        It is no error, because the topic may have been compacted earlier.
+        """
         key = gap.key
         if key in self._with_gaps or (key in self._ends and gap.offsets.start >= self._ends[key]):
             return
@@ -322,7 +434,8 @@ class Reader:
             self._is_compacted[key.topic] = may_be_compacted(self._session, key.topic)
         if not self._is_compacted[key.topic]:
             self._events.warn(
-                f"{key}: {gap.broker} has no records from offset {gap.offsets.start} to {gap.offsets[-1]}. The topic is not compacted. "
+                f"{key}: {gap.broker} has no records from offset {gap.offsets.start} to "
+                f"{gap.offsets[-1]}. The topic is not compacted. "
                 "Unless it was earlier, they are lost or damaged (see `raftlog doctor`)"
             )
 
@@ -335,10 +448,13 @@ class Reader:
         if key in self._ends and batches.offset >= self._ends[key]:
             self._ended.add(key)
 
-    def _take(self, batches: Batches, records: Iterator[Consumed], count: int, selection: Selection) -> Generator[Consumed]:
+    def _take(
+        self, batches: Batches, records: Iterator[Consumed], count: int, selection: Selection
+    ) -> Generator[Consumed]:
         """Read at most `count` records, and yield the wanted ones.
 
-        In a group, the offset after all records that were read is stored for the next commit, wanted or not.
+        In a group, the offset after all records that were read is stored for the next commit,
+        wanted or not.
         """
         decode, is_wanted = self._decode, selection.is_wanted
         offset = epoch = None
@@ -352,7 +468,9 @@ class Reader:
                     self.selected += 1
                 offset, epoch = record.offset, batches.leader_epoch
         finally:
-            self._events.flush()  # Commit only what was written: the reader of a pipe may have ended, or the disk may be full.
+            # Commit only what was written: the reader of a pipe may have ended, or the disk may be
+            # full.
+            self._events.flush()
             if self._member is not None and offset is not None and epoch is not None:
                 self._member.store(batches.key, offset + 1, epoch)
 
@@ -360,11 +478,14 @@ class Reader:
 def _doubt(key: TopicPartition, *, offset: int, end: int) -> str:
     if end == EARLIEST:
         return (
-            f"{key}: the leader does not know the leader epoch of the last record or commit; continuing at offset {offset}. An unclean election "
-            "may have replaced earlier records. The cause can also be compaction, or a client that has committed a wrong leader epoch"
+            f"{key}: the leader does not know the leader epoch of the last record or commit; "
+            f"continuing at offset {offset}. An unclean election "
+            "may have replaced earlier records. The cause can also be compaction, "
+            "or a client that has committed a wrong leader epoch"
         )
     return (
-        f"{key}: the log was cut off at offset {end} since the group's commit, or a client has committed a wrong leader epoch. "
+        f"{key}: the log was cut off at offset {end} since the group's commit, "
+        "or a client has committed a wrong leader epoch. "
         f"The group continues at offset {offset}; reset it to {end} to read the records in between"
     )
 

@@ -1,7 +1,8 @@
 """Steps through the records of a partition, from the newest back or from the oldest on.
 
-Compacted records, aborted transactions and records that were filtered out leave gaps. So it is not known how many offsets must be read for
-some records. They are read in windows: the records of one come in order, and the next window is longer.
+Compacted records, aborted transactions and records that were filtered out leave gaps. So it is not
+known how many offsets must be read for some records. They are read in windows: the records of one
+come in order, and the next window is longer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Keys and values as Confluent's serializers write them: the id of a schema, then the value. The id may be in a header instead."""
+"""Keys and values as Confluent's serializers write them: the id of a schema, then the value.
+
+The id may be in a header instead.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +30,15 @@ SchemaId: TypeAlias = int | UUID | IdInSubject
 Part: TypeAlias = Literal["key", "value"]
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 
-FORMATS: Final = {"AVRO": ("avro", "Avro"), "JSON": ("json_schema", "JsonSchema"), "PROTOBUF": ("protobuf", "Protobuf")}
+FORMATS: Final = {
+    "AVRO": ("avro", "Avro"),
+    "JSON": ("json_schema", "JsonSchema"),
+    "PROTOBUF": ("protobuf", "Protobuf"),
+}
 ID_SIZES: Final = {b"\0": 5, b"\1": 17}  # By the first byte: a number or a UUID follows.
 SCHEMAS_KEPT_MAX: Final = 1000
-TEXT_KEPT_MAX: Final = 4_000_000  # For these schemas together. A parsed schema takes up to 30 times its text.
+# For these schemas together. A parsed schema takes up to 30 times its text.
+TEXT_KEPT_MAX: Final = 4_000_000
 
 
 class Format(Protocol):
@@ -44,7 +52,10 @@ class Format(Protocol):
 
 
 class Schema(NamedTuple):
-    """`references` are the texts of the schemas that it needs, by the names that it gives them. Each comes after those that it needs."""
+    """`references` are the texts of the schemas that it needs, by the names that it gives them.
+
+    Each comes after those that it needs.
+    """
 
     kind: str
     text: str
@@ -52,9 +63,14 @@ class Schema(NamedTuple):
 
 
 class Unconvertible(Exception):
-    """A key or value can't be converted. `str()` completes the sentence "The value …". `mismatch` says where, if that is known."""
+    """A key or value can't be converted.
 
-    def __init__(self, message: str, schema_id: SchemaId | None = None, mismatch: Mismatch | None = None) -> None:
+    `str()` completes the sentence "The value …". `mismatch` says where, if that is known.
+    """
+
+    def __init__(
+        self, message: str, schema_id: SchemaId | None = None, mismatch: Mismatch | None = None
+    ) -> None:
         super().__init__(message)
         self.schema_id = schema_id
         self.mismatch = mismatch
@@ -72,7 +88,9 @@ def header_of(part: Part) -> str:
     return f"__{part}_schema_id"
 
 
-def frame_of(data: bytes, part: Part = "value", headers: Headers = (), subject: str = "") -> Frame | None:
+def frame_of(
+    data: bytes, part: Part = "value", headers: Headers = (), subject: str = ""
+) -> Frame | None:
     """Return None if the bytes were not written with a schema registry."""
     name = header_of(part)
     header = next((value for each, value in reversed(headers) if each == name), None)
@@ -81,8 +99,12 @@ def frame_of(data: bytes, part: Part = "value", headers: Headers = (), subject: 
     if size is None or len(named) < size:
         return None
     number = int.from_bytes(named[1:size])
-    schema_id: SchemaId = UUID(int=number) if named[0] else IdInSubject(number, subject) if subject else number
-    return Frame(schema_id, header is not None, data[size:] if header is None else header[size:] + data)
+    schema_id: SchemaId = (
+        UUID(int=number) if named[0] else IdInSubject(number, subject) if subject else number
+    )
+    return Frame(
+        schema_id, header is not None, data[size:] if header is None else header[size:] + data
+    )
 
 
 def prefix_of(schema_id: SchemaId) -> bytes:
@@ -97,23 +119,34 @@ def format_of(schema: Schema) -> Format:
         raise ValueError("only AVRO, JSON and PROTOBUF are known")
     module, name = FORMATS[schema.kind]
     try:
-        found: Format = getattr(import_module(f"raftlog.records.formats.{module}"), name)(schema.text, schema.references)
+        found: Format = getattr(import_module(f"raftlog.records.formats.{module}"), name)(
+            schema.text, schema.references
+        )
     except RecursionError:
         raise ValueError("the schema is nested too deeply") from None
     return found
 
 
 class Codec:
-    """Converts keys and values from and to JSON. Several threads may use it. Its methods raise Unconvertible, and what `fetch` raises."""
+    """Converts keys and values from and to JSON.
+
+    Several threads may use it. Its methods raise Unconvertible, and what `fetch` raises.
+    """
 
     def __init__(self, fetch: Callable[[SchemaId], Schema | None]) -> None:
-        """`fetch` returns the schema with an id, or None if the registry does not have it. It raises ValueError for one that can't be used."""
+        """`fetch` returns the schema with an id, or None if the registry does not have it.
+
+        It raises ValueError for one that can't be used.
+        """
         self._fetch = fetch
-        self._formats: OrderedDict[SchemaId, tuple[Format | str, int]] = OrderedDict()  # Or why there is none, and the size of the text.
+        # Or why there is none, and the size of the text.
+        self._formats: OrderedDict[SchemaId, tuple[Format | str, int]] = OrderedDict()
         self._size = 0
         self._lock = Lock()
 
-    def decode(self, data: bytes, part: Part = "value", headers: Headers = (), subject: str = "") -> bytes:
+    def decode(
+        self, data: bytes, part: Part = "value", headers: Headers = (), subject: str = ""
+    ) -> bytes:
         """Return JSON in UTF-8, or the text itself if the schema is for plain strings."""
         return self.decode_frame(frame_of(data, part, headers, subject))
 
@@ -121,10 +154,16 @@ class Codec:
         """Like `decode`, for the result of `frame_of`."""
         if frame is None:
             raise Unconvertible("was not written with a schema registry")
-        return self._converted(frame.schema_id, "its schema", lambda found: found.to_json(frame.payload))
+        return self._converted(
+            frame.schema_id, "its schema", lambda found: found.to_json(frame.payload)
+        )
 
-    def encode(self, text: bytes, schema_id: SchemaId, part: Part = "value", *, is_exact: bool = False) -> bytes:
-        """Convert what `decode` returns. A key may also be a string without its quotes. The result begins with the id.
+    def encode(
+        self, text: bytes, schema_id: SchemaId, part: Part = "value", *, is_exact: bool = False
+    ) -> bytes:
+        """Convert what `decode` returns.
+
+        A key may also be a string without its quotes. The result begins with the id.
 
         With `is_exact`, it refuses to round a fraction or a time, and to guess a time zone.
         """
@@ -147,13 +186,17 @@ class Codec:
     def encode_row(self, row: Mapping[str, str], schema_id: SchemaId) -> bytes:
         """Convert the texts of a row of a CSV, by column. The schema says what each text means."""
         cells = {name: Cell(text) for name, text in row.items()}
-        return prefix_of(schema_id) + self._converted(schema_id, "schema", lambda found: found.from_cells(cells))
+        return prefix_of(schema_id) + self._converted(
+            schema_id, "schema", lambda found: found.from_cells(cells)
+        )
 
     def add(self, schema_id: SchemaId, schema: Schema, found: Format) -> None:
         """Use a schema that is parsed already."""
         self._keep(schema_id, found, _size_of(schema))
 
-    def _converted(self, schema_id: SchemaId, noun: str, convert: Callable[[Format], bytes]) -> bytes:
+    def _converted(
+        self, schema_id: SchemaId, noun: str, convert: Callable[[Format], bytes]
+    ) -> bytes:
         found = self.format(schema_id)
         try:
             try:
@@ -161,9 +204,13 @@ class Codec:
             except RecursionError:
                 raise too_deep() from None
         except Mismatch as problem:
-            raise Unconvertible(f"does not fit {noun} {schema_id}: {problem}", schema_id, problem) from None
+            raise Unconvertible(
+                f"does not fit {noun} {schema_id}: {problem}", schema_id, problem
+            ) from None
         except (BeyondLimit, ValueError) as problem:
-            raise Unconvertible(f"can't be converted with {noun} {schema_id}: {problem}", schema_id) from None
+            raise Unconvertible(
+                f"can't be converted with {noun} {schema_id}: {problem}", schema_id
+            ) from None
 
     def format(self, schema_id: SchemaId) -> Format:
         """Return the parsed schema with an id."""
@@ -184,7 +231,9 @@ class Codec:
         with self._lock:
             self._size += size - self._formats.pop(schema_id, (None, 0))[1]
             self._formats[schema_id] = found, size
-            while len(self._formats) > SCHEMAS_KEPT_MAX or (self._size > TEXT_KEPT_MAX and len(self._formats) > 4):
+            while len(self._formats) > SCHEMAS_KEPT_MAX or (
+                self._size > TEXT_KEPT_MAX and len(self._formats) > 4
+            ):
                 self._size -= self._formats.popitem(last=False)[1][1]
 
 

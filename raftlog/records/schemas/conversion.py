@@ -1,4 +1,6 @@
-"""Converts whole records with the schemas of a registry: which parts, with which schema, and what is reported if that fails."""
+"""Converts whole records with the schemas of a registry: which parts, with which schema, and what
+is reported if that fails.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +16,27 @@ from .codec import Codec, Part, SchemaId, Unconvertible, frame_of, header_of
 
 PARTS: Final[tuple[Part, ...]] = ("key", "value")
 PROBLEMS_REPORTED_MAX: Final = 20  # Each is about another schema.
-LENGTH: Final = 'begins with its own length, which is no part of it if an earlier `raftlog produce` wrote it with the schema "bytes"'
+LENGTH: Final = (
+    "begins with its own length, which is no part of it if an earlier `raftlog produce` wrote it "
+    'with the schema "bytes"'
+)
 
 
 class Decoder:
-    """Converts the values of records to JSON, and the keys if the registry has a schema for the keys of their topic.
+    """Converts the values of records to JSON, and the keys if the registry has a schema for the
+    keys of their topic.
 
-    What can't be converted stays as it is, and the record gets the reason. Raises ClientError if the registry does not answer.
+    What can't be converted stays as it is, and the record gets the reason. Raises ClientError if
+    the registry does not answer.
     """
 
-    def __init__(self, codec: Codec, subjects: Collection[str], *, warn: Callable[[str], None] | None) -> None:
-        """`subjects` are those of the topics that the registry has. `warn` gets one problem for each schema."""
+    def __init__(
+        self, codec: Codec, subjects: Collection[str], *, warn: Callable[[str], None] | None
+    ) -> None:
+        """`subjects` are those of the topics that the registry has.
+
+        `warn` gets one problem for each schema.
+        """
         self._codec, self._subjects, self._warn = codec, subjects, warn
         self._reported: set[object] = set()
 
@@ -41,16 +53,27 @@ class Decoder:
 
     def has_key_schema(self, record: Consumed) -> bool:
         """The first byte does not tell: most keys that are numbers begin with 0, too."""
-        return subject_of(record.topic, "key") in self._subjects or any(name == header_of("key") for name, _ in record.headers)
+        return subject_of(record.topic, "key") in self._subjects or any(
+            name == header_of("key") for name, _ in record.headers
+        )
 
     def schemas_of(self, raw: Consumed, shown: Consumed) -> dict[Part, SchemaId]:
         """Return the schemas that have made one record of the other."""
-        parts = [part for part in PARTS if getattr(raw, part) is not None and not getattr(shown, f"{part}_problem")]
+        parts = [
+            part
+            for part in PARTS
+            if getattr(raw, part) is not None and not getattr(shown, f"{part}_problem")
+        ]
         parts = [part for part in parts if part == "value" or self.has_key_schema(raw)]
-        frames = {part: frame_of(getattr(raw, part), part, raw.headers, subject_of(raw.topic, part)) for part in parts}
+        frames = {
+            part: frame_of(getattr(raw, part), part, raw.headers, subject_of(raw.topic, part))
+            for part in parts
+        }
         return {part: frame.schema_id for part, frame in frames.items() if frame is not None}
 
-    def _decoded(self, record: Consumed, part: Part, earlier: dict[str, Callable[[], bytes]]) -> Consumed:
+    def _decoded(
+        self, record: Consumed, part: Part, earlier: dict[str, Callable[[], bytes]]
+    ) -> Consumed:
         """Convert one part, and note in `earlier` how to get its earlier form, if it may have one."""
         data, subject = getattr(record, part), subject_of(record.topic, part)
         if data is None:
@@ -62,8 +85,16 @@ class Decoder:
             reason = f"the {part} {problem}"
             self._report(record, (part, problem.schema_id), reason)
             if problem.schema_id is None:
-                return record._replace(plain=(*record.plain, part)) if subject in self._subjects else record
-            return record._replace(key_problem=reason) if part == "key" else record._replace(value_problem=reason)
+                return (
+                    record._replace(plain=(*record.plain, part))
+                    if subject in self._subjects
+                    else record
+                )
+            return (
+                record._replace(key_problem=reason)
+                if part == "key"
+                else record._replace(value_problem=reason)
+            )
         assert frame is not None
         schema: Any = self._codec.format(frame.schema_id)
         if hasattr(schema, "to_earlier_json"):  # Only Avro has changed.
@@ -74,7 +105,11 @@ class Decoder:
         return record._replace(key=text) if part == "key" else record._replace(value=text)
 
     def _report(self, record: Consumed, cause: object, reason: str) -> None:
-        if self._warn is not None and cause not in self._reported and len(self._reported) < PROBLEMS_REPORTED_MAX:
+        if (
+            self._warn is not None
+            and cause not in self._reported
+            and len(self._reported) < PROBLEMS_REPORTED_MAX
+        ):
             self._reported.add(cause)
             self._warn(f"{record.topic}-{record.partition}, offset {record.offset}: {reason}")
 
@@ -94,10 +129,13 @@ def encoded(
     is_exact: bool = False,
     check: Callable[[Record, Part], str | None] = lambda record, part: None,
 ) -> Iterator[Record]:
-    """Convert each part with the first of its schemas that it fits. A part without any stays as it is. Raises ClientError.
+    """Convert each part with the first of its schemas that it fits.
 
-    A schema that a header of the record names comes first, unless the one of the values `is_chosen` by the user. `check` returns
-    why a part must not be converted. `is_exact` is that of `Codec.encode`.
+    A part without any stays as it is. Raises ClientError.
+
+    A schema that a header of the record names comes first, unless the one of the values `is_chosen`
+    by the user. `check` returns why a part must not be converted. `is_exact` is that of
+    `Codec.encode`.
     """
     for number, record in enumerate(records, 1):
         try:
@@ -106,7 +144,11 @@ def encoded(
                     if schemas[part] and (reason := check(record, part)):
                         raise ClientError(f"the {part} of record {number} {reason}")
                     headers = record.headers if part == "key" or not is_chosen else []
-                    named = frame_of(b"", part, headers, subject_of(record.source or topic, part)) if headers else None
+                    named = (
+                        frame_of(b"", part, headers, subject_of(record.source or topic, part))
+                        if headers
+                        else None
+                    )
                     choices = schemas[part] if named is None else [named.schema_id, *schemas[part]]
                     record = _with_encoded(codec, record, part, choices, number, is_exact=is_exact)
         except ClientError as problem:
@@ -115,9 +157,19 @@ def encoded(
             yield record
 
 
-def _with_encoded(codec: Codec, record: Record, part: Part, schemas: list[SchemaId], number: int, *, is_exact: bool) -> Record:
+def _with_encoded(
+    codec: Codec,
+    record: Record,
+    part: Part,
+    schemas: list[SchemaId],
+    number: int,
+    *,
+    is_exact: bool,
+) -> Record:
     problem = None
-    forms: Iterable[tuple[SchemaId, bytes]] = [(schema_id, getattr(record, part)) for schema_id in schemas]
+    forms: Iterable[tuple[SchemaId, bytes]] = [
+        (schema_id, getattr(record, part)) for schema_id in schemas
+    ]
     if record.other_forms is not None:
         forms = chain(forms, record.other_forms(part))
     for schema_id, text in forms:
@@ -127,15 +179,19 @@ def _with_encoded(codec: Codec, record: Record, part: Part, schemas: list[Schema
             else:
                 data = codec.encode(text, schema_id, part, is_exact=is_exact)
         except Unconvertible as error:
-            if schema_id in schemas:  # The user should hear of the newest schema, and not of an old version.
+            # The user should hear of the newest schema, and not of an old version.
+            if schema_id in schemas:
                 problem = error
             continue
-        # Deserializers believe the header, so it must go if it does not name this schema and message.
+        # Deserializers believe the header, so it must go if it does not name this schema and
+        # message.
         header = dict(record.headers).get(header_of(part))
         if header and data.startswith(header):
             data = data[len(header) :]
         elif header is not None:
-            record = record._replace(headers=[each for each in record.headers if each[0] != header_of(part)])
+            record = record._replace(
+                headers=[each for each in record.headers if each[0] != header_of(part)]
+            )
         return record._replace(key=data) if part == "key" else record._replace(value=data)
     if problem is None:
         return record
@@ -145,4 +201,6 @@ def _with_encoded(codec: Codec, record: Record, part: Part, schemas: list[Schema
     if part == "key" or found is None or not found.path:
         raise ClientError(f"line {record.row.line}: the {part} {problem}")
     reason = found if len(found.path) > 1 else found.reason
-    raise ClientError(f"line {record.row.line}, column {found.path[0]}: {reason} (schema {problem.schema_id})")
+    raise ClientError(
+        f"line {record.row.line}, column {found.path[0]}: {reason} (schema {problem.schema_id})"
+    )

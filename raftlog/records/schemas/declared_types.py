@@ -37,7 +37,10 @@ NAMES: Final = {  # The name of a type, by each of its spellings.
     **dict.fromkeys(("binary", "bytes"), "binary"),
     **{name: name for name in ("date", "json")},
 }
-KNOWN: Final = "boolean, long, double, decimal(DIGITS,SCALE), string, binary, date, timestamp, timestamp(ms), json, list<TYPE> and map<TYPE>"
+KNOWN: Final = (
+    "boolean, long, double, decimal(DIGITS,SCALE), string, binary, date, timestamp, "
+    "timestamp(ms), json, list<TYPE> and map<TYPE>"
+)
 FORMS: Final = f"COLUMN=TYPE, a file that ends in .avsc, .json or .proto, or {SUBJECT}NAME"
 
 _QUOTED: Final = r'"(?:[^"]|"")*+"'
@@ -85,7 +88,9 @@ class Declaration:
             return None
         registry = find_registry()
         if registry is None:
-            raise InvalidArgument(f"the types of {SUBJECT}{self.subject} need a registry; name it with --registry")
+            raise InvalidArgument(
+                f"the types of {SUBJECT}{self.subject} need a registry; name it with --registry"
+            )
         return registry.newest_of_subject(self.subject)
 
 
@@ -111,7 +116,10 @@ def parse_declaration(texts: Iterable[str | os.PathLike[str]]) -> Declaration:
 
 def without_topic(texts: Iterable[str], topic: str) -> list[str]:
     """Remove the `TOPIC:` that a query of several topics needs before a value of --types."""
-    return [text if text.startswith(SUBJECT) and "=" not in text else text.removeprefix(f"{topic}:") for text in texts]
+    return [
+        text if text.startswith(SUBJECT) and "=" not in text else text.removeprefix(f"{topic}:")
+        for text in texts
+    ]
 
 
 def _parse_column(entry: str) -> tuple[Place, ColumnType]:
@@ -128,7 +136,9 @@ def parse_place(text: str) -> Place:
     while at < len(text) or not steps:
         step = _STEP.match(text, at)
         if step is None or len(steps) > NESTING_MAX:
-            raise InvalidArgument(f'{text!r} names no column; write price, user.id, items[].code or "a.b"')
+            raise InvalidArgument(
+                f'{text!r} names no column; write price, user.id, items[].code or "a.b"'
+            )
         name, brackets = step.groups()
         if name.startswith('"'):
             name = name[1:-1].replace('""', '"')
@@ -164,7 +174,10 @@ def parse_type(text: str) -> ColumnType:
     if decimal := _DECIMAL.fullmatch(spelling):
         precision, scale = int(decimal[1]), int(decimal[2] or 0)
         if not 0 < precision <= DECIMAL_DIGITS_MAX or scale > precision:
-            raise InvalidArgument(f"{spelling}: a decimal has 1 to {DECIMAL_DIGITS_MAX} digits, and its scale counts among them")
+            raise InvalidArgument(
+                f"{spelling}: a decimal has 1 to {DECIMAL_DIGITS_MAX} digits, "
+                "and its scale counts among them"
+            )
         return ColumnType("decimal", precision, scale)
     container = _CONTAINER.fullmatch(spelling)
     if container and spelling.count("<") <= NESTING_MAX:

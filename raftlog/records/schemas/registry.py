@@ -1,4 +1,7 @@
-"""The client of a schema registry, for the codec and the console. Needs the packages of the extra `registry`."""
+"""The client of a schema registry, for the codec and the console.
+
+Needs the packages of the extra `registry`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 from confluent_kafka.schema_registry import Schema as Stored
-from confluent_kafka.schema_registry import SchemaReference, SchemaRegistryClient, SchemaRegistryError
+from confluent_kafka.schema_registry import (
+    SchemaReference,
+    SchemaRegistryClient,
+    SchemaRegistryError,
+)
 
 from raftlog.client.errors import ClientError, InvalidArgument, Unreachable, file_error
 from raftlog.records.text.lines import Record, Refuse
@@ -24,8 +31,10 @@ from .conversion import PARTS, Decoder, encoded, subject_of
 from .round_trip_checks import RoundTripChecks
 
 RETRIES: Final = {"max.retries": 2, "retries.wait.ms": 100}
-KINDS: Final = {".avsc": "AVRO", ".json": "JSON", ".proto": "PROTOBUF"}  # The type of a schema, by the suffix of its file.
-MISSING: Final = (40401, 40402, 40403)  # The registry's errors for a subject, a version and a schema that it does not have.
+# The type of a schema, by the suffix of its file.
+KINDS: Final = {".avsc": "AVRO", ".json": "JSON", ".proto": "PROTOBUF"}
+# The registry's errors for a subject, a version and a schema that it does not have.
+MISSING: Final = (40401, 40402, 40403)
 VERSIONS_COMPARED_MAX: Final = 50
 REFERENCES_MAX: Final = 1000  # For one schema, indirect references included.
 
@@ -61,12 +70,20 @@ class SchemaRegistry:
         except (ValueError, OSError) as error:
             raise ClientError(f"schema registry {self._url}: {error}") from None
         self.codec = Codec(self._schema)
-        # Tables and decoders outlive the call that opens a registry, so its connections end with the last of them, if not before.
+        # Tables and decoders outlive the call that opens a registry, so its connections end with
+        # the last of them, if not before.
         self.close = weakref.finalize(self, self._client.__exit__)
 
-    def decoder(self, topics: Iterable[str], *, warn: Callable[[str], None] | None = None) -> Decoder:
+    def decoder(
+        self, topics: Iterable[str], *, warn: Callable[[str], None] | None = None
+    ) -> Decoder:
         """Raises ClientError."""
-        subjects = {subject_of(topic, part) for topic in topics for part in PARTS if self._latest(topic, part) is not None}
+        subjects = {
+            subject_of(topic, part)
+            for topic in topics
+            for part in PARTS
+            if self._latest(topic, part) is not None
+        }
         return Decoder(self.codec, subjects, warn=warn)
 
     def _schema(self, schema_id: SchemaId) -> Schema | None:
@@ -76,7 +93,9 @@ class SchemaRegistry:
                 found = self._ask(lambda: self._client.get_schema_by_guid(str(schema_id)))
             else:
                 number, subject = (schema_id, None) if isinstance(schema_id, int) else schema_id
-                found = self._ask(lambda: self._client.get_schema(number, subject, reference_format="qualified"))
+                found = self._ask(
+                    lambda: self._client.get_schema(number, subject, reference_format="qualified")
+                )
         except Missing:
             return None
         return self._with_references(found)
@@ -88,7 +107,9 @@ class SchemaRegistry:
     def version(self, subject: str, number: int | None = None) -> Version:
         """A version of a subject, or its newest one. Raises ClientError."""
         numbers = tuple(self._ask(lambda: self._client.get_versions(subject)))
-        found = self._ask(lambda: self._client.get_version(subject, numbers[-1] if number is None else number))
+        found = self._ask(
+            lambda: self._client.get_version(subject, numbers[-1] if number is None else number)
+        )
         try:
             level = self._ask(lambda: self._client.get_compatibility(subject))
         except ClientError:  # It has no level of its own.
@@ -96,18 +117,36 @@ class SchemaRegistry:
         schema = found.schema
         references = tuple(str(reference.subject) for reference in schema.references or ())
         kind, text = schema.schema_type or "AVRO", schema.schema_str or ""
-        return Version(int(found.version or 0), numbers, int(found.schema_id or 0), kind, text, references, level)
+        return Version(
+            int(found.version or 0),
+            numbers,
+            int(found.schema_id or 0),
+            kind,
+            text,
+            references,
+            level,
+        )
 
     def place_of(self, schema_id: SchemaId, subject: str) -> tuple[str, str | None, int | None]:
-        """Return the type of a schema, and a subject and version that have it, if any. `subject` is preferred. Raises ClientError."""
+        """Return the type of a schema, and a subject and version that have it, if any.
+
+        `subject` is preferred. Raises ClientError.
+        """
         if isinstance(schema_id, UUID):
             stored = self._ask(lambda: self._client.get_schema_by_guid(str(schema_id)))
             with suppress(Missing):
-                return stored.schema_type or "AVRO", subject, self._ask(lambda: self._client.lookup_schema(subject, stored)).version
+                return (
+                    stored.schema_type or "AVRO",
+                    subject,
+                    self._ask(lambda: self._client.lookup_schema(subject, stored)).version,
+                )
             return stored.schema_type or "AVRO", None, None
         number = schema_id if isinstance(schema_id, int) else schema_id.number
         kind = self._ask(lambda: self._client.get_schema(number, subject)).schema_type or "AVRO"
-        places = sorted(self._ask(lambda: self._client.get_schema_versions(number, subject)), key=lambda each: each.subject != subject)
+        places = sorted(
+            self._ask(lambda: self._client.get_schema_versions(number, subject)),
+            key=lambda each: each.subject != subject,
+        )
         return (kind, places[0].subject, places[0].version) if places else (kind, None, None)
 
     def has_schema(self, topic: str) -> bool:
@@ -115,19 +154,26 @@ class SchemaRegistry:
         return self._latest(topic, "value") is not None
 
     def versions(self, topic: str, part: Part) -> list[SchemaId]:
-        """Return the ids of all versions of the schema for the keys or the values of a topic, the newest first. Raises ClientError."""
+        """Return the ids of all versions of the schema for the keys or the values of a topic, the
+        newest first.
+
+        Raises ClientError.
+        """
         latest = self._latest(topic, part)
         if latest is None:
             return []
         numbers = sorted(self._ask(lambda: self._client.get_versions(latest.subject)), reverse=True)
         requests = [partial(self._client.get_version, latest.subject, number) for number in numbers]
         found = list(map(self._ask, requests))
-        if any(each.schema_id is None for each in found):  # The client keeps a schema that it has fetched by its id without that id.
+        # The client keeps a schema that it has fetched by its id without that id.
+        if any(each.schema_id is None for each in found):
             self._client.clear_caches()  # type: ignore[no-untyped-call]
             found = list(map(self._ask, requests))
         return [IdInSubject(int(each.schema_id or 0), subject_of(topic, part)) for each in found]
 
-    def id_for(self, topic: str, schema_file: Path | Schema | None, *, argument: str) -> SchemaId | None:
+    def id_for(
+        self, topic: str, schema_file: Path | Schema | None, *, argument: str
+    ) -> SchemaId | None:
         """Return the schema that `encode` uses for the values. Raises ClientError."""
         if schema_file is not None:
             return self._registered(subject_of(topic, "value"), schema_file, argument)
@@ -146,50 +192,91 @@ class SchemaRegistry:
         note: Callable[[str], None] = lambda text: None,
         warn: Callable[[str], None] = lambda text: None,
     ) -> Iterator[Record]:
-        """Convert the values of records from JSON, and the keys if the registry has a schema for the topic's keys.
+        """Convert the values of records from JSON, and the keys if the registry has a schema for
+        the topic's keys.
 
-        The schema of the values is registered if it is given as a file. Otherwise it is the newest one of the topic. `refuse` takes what does
-        not fit its schema. `original` is the topic that the records were read from. `note` is told of schemas that are copied from it.
-        Errors call the file `argument`, such as `schema=`. `is_exact` is that of `Codec.encode`. Raises ClientError.
+        The schema of the values is registered if it is given as a file. Otherwise it is the newest
+        one of the topic. `refuse` takes what does not fit its schema. `original` is the topic that
+        the records were read from. `note` is told of schemas that are copied from it. Errors call
+        the file `argument`, such as `schema=`. `is_exact` is that of `Codec.encode`. Raises
+        ClientError.
         """
         subject = subject_of(topic, "value")
         is_new = bool(original) and not self.has_schema(topic)
         values = [] if schema_file is None else [self._registered(subject, schema_file, argument)]
         for part in PARTS if is_new else ():
-            with suppress(ClientError) if schema_file is not None else nullcontext():  # The user may have no right to the original.
+            # The user may have no right to the original.
+            with suppress(ClientError) if schema_file is not None else nullcontext():
                 self._copy_schema(original, topic, part, note)
         values, keys = values or self.newest(topic, "value"), self.newest(topic, "key")
         if not values and not (original and keys):
-            raise ClientError(f"the schema registry has no schema for the values of {topic} (subject {subject}); give one with {argument}FILE")
+            raise ClientError(
+                f"the schema registry has no schema for the values of {topic} (subject "
+                f"{subject}); give one with {argument}FILE"
+            )
         with suppress(ClientError):  # The user may have no right to the original.
             if original and not keys and self._latest(original, "key") is not None:
-                warn(f"the keys of {original} have a schema and those of {topic} have none, so they are sent as text")
-        checks = RoundTripChecks(self.codec, lambda source, part: self._protobuf_versions(source, topic, part))
+                warn(
+                    f"the keys of {original} have a schema and those of {topic} have none, "
+                    "so they are sent as text"
+                )
+        checks = RoundTripChecks(
+            self.codec, lambda source, part: self._protobuf_versions(source, topic, part)
+        )
         return encoded(
-            self.codec, records, topic, {"key": keys, "value": values}, refuse, is_chosen=schema_file is not None, is_exact=is_exact, check=checks
+            self.codec,
+            records,
+            topic,
+            {"key": keys, "value": values},
+            refuse,
+            is_chosen=schema_file is not None,
+            is_exact=is_exact,
+            check=checks,
         )
 
-    def _copy_schema(self, original: str, topic: str, part: Part, note: Callable[[str], None]) -> None:
+    def _copy_schema(
+        self, original: str, topic: str, part: Part, note: Callable[[str], None]
+    ) -> None:
         """Give a topic the newest schema of another one, unless it has one. Raises ClientError."""
         found = None if self._latest(topic, part) is not None else self._latest(original, part)
         if found is not None:
-            self._ask(partial(self._client.register_schema, subject_of(topic, part), _stored(found)))
+            self._ask(
+                partial(self._client.register_schema, subject_of(topic, part), _stored(found))
+            )
             note(f"registered the schema of {original}-{part} as {topic}-{part}")
 
     def _protobuf_versions(self, original: str, topic: str, part: Part) -> list[Format]:
-        """Return the newest schema of a copy and the last ones of its original, as far as they are Protobuf and can be read."""
+        """Return the newest schema of a copy and the last ones of its original, as far as they are
+        Protobuf and can be read.
+        """
         formats: list[Format] = []
         newest = self._latest(topic, part)
         if newest is not None and newest.schema.schema_type == "PROTOBUF":
             with suppress(ClientError, ValueError):
                 subject = subject_of(original, part)
-                numbers = self._ask(lambda: self._client.get_versions(subject))[-VERSIONS_COMPARED_MAX:]
-                versions = [newest, *(self._ask(partial(self._client.get_version, subject, number)) for number in numbers)]
-                formats += (format_of(self._with_references(_stored(each))) for each in versions if each.schema.schema_type == "PROTOBUF")
+                numbers = self._ask(lambda: self._client.get_versions(subject))[
+                    -VERSIONS_COMPARED_MAX:
+                ]
+                versions = [
+                    newest,
+                    *(
+                        self._ask(partial(self._client.get_version, subject, number))
+                        for number in numbers
+                    ),
+                ]
+                formats += (
+                    format_of(self._with_references(_stored(each)))
+                    for each in versions
+                    if each.schema.schema_type == "PROTOBUF"
+                )
         return formats
 
     def newest(self, topic: str, part: Part) -> list[SchemaId]:
-        """Return the id of the newest schema for the keys or the values of a topic, if there is one. Raises ClientError."""
+        """Return the id of the newest schema for the keys or the values of a topic, if there is
+        one.
+
+        Raises ClientError.
+        """
         found = self._latest(topic, part)
         if found is None:
             return []
@@ -198,13 +285,17 @@ class SchemaRegistry:
             schema = self._with_references(_stored(found))
             self.codec.add(schema_id, schema, format_of(schema))
         except ValueError as error:
-            raise ClientError(f"the newest schema of {topic}-{part} can't be used: {error}") from None
+            raise ClientError(
+                f"the newest schema of {topic}-{part} can't be used: {error}"
+            ) from None
         return [schema_id]
 
     def newest_of_subject(self, subject: str) -> Schema:
         """Return the newest schema of any subject. Raises ClientError."""
         try:
-            schema = self._with_references(_stored(self._ask(lambda: self._client.get_latest_version(subject))))
+            schema = self._with_references(
+                _stored(self._ask(lambda: self._client.get_latest_version(subject)))
+            )
             format_of(schema)
         except Missing:
             raise ClientError(f"the schema registry has no subject {subject}") from None
@@ -213,24 +304,36 @@ class SchemaRegistry:
         return schema
 
     def _latest(self, topic: str, part: Part) -> Any:
-        """A registry also looks in other contexts. A schema for keys counts only in the context of the one for the values."""
+        """A registry also looks in other contexts.
+
+        A schema for keys counts only in the context of the one for the values.
+        """
         try:
             found = self._ask(lambda: self._client.get_latest_version(subject_of(topic, part)))
         except Missing:
             return None
         values = self._latest(topic, "value") if part == "key" else None
-        return found if values is None or context_of(values.subject) == context_of(found.subject) else None
+        return (
+            found
+            if values is None or context_of(values.subject) == context_of(found.subject)
+            else None
+        )
 
     def _registered(self, subject: str, given: Path | Schema, argument: str) -> SchemaId:
         """Add a schema to a subject, unless it is there. Raises ClientError."""
         schema = given if isinstance(given, Schema) else schema_in(given, argument)
         found = checked_format(schema)  # Finds mistakes before the schema is registered.
-        number: int = self._ask(lambda: self._client.register_schema(subject, Stored(schema.text, schema.kind)))
+        number: int = self._ask(
+            lambda: self._client.register_schema(subject, Stored(schema.text, schema.kind))
+        )
         self.codec.add(IdInSubject(number, subject), schema, found)
         return IdInSubject(number, subject)
 
     def _with_references(self, stored: Stored) -> Schema:
-        """Ask once for each schema that this one needs. Of several with the same name, the first counts. Raises ValueError, ClientError."""
+        """Ask once for each schema that this one needs.
+
+        Of several with the same name, the first counts. Raises ValueError, ClientError.
+        """
         texts: dict[str, str] = {}
         seen: set[object] = set()
         size = 0
@@ -246,12 +349,27 @@ class SchemaRegistry:
             elif reference.name not in seen:
                 seen.add(reference.name)
                 try:
-                    needed = _stored(self._ask(partial(self._client.get_version, str(reference.subject), reference.version or 1, deleted=True)))
+                    needed = _stored(
+                        self._ask(
+                            partial(
+                                self._client.get_version,
+                                str(reference.subject),
+                                reference.version or 1,
+                                deleted=True,
+                            )
+                        )
+                    )
                 except Missing:
-                    raise ValueError(f"the registry does not have version {reference.version} of {reference.subject}, which it needs") from None
+                    raise ValueError(
+                        f"the registry does not have version {reference.version} of "
+                        f"{reference.subject}, which it needs"
+                    ) from None
                 size += len(needed.schema_str or "")
                 if len(seen) > REFERENCES_MAX or size > TOTAL_BYTES_MAX:
-                    raise ValueError(f"it needs more than {REFERENCES_MAX:,} other schemas, or more than {TOTAL_BYTES_MAX:,} bytes of them")
+                    raise ValueError(
+                        f"it needs more than {REFERENCES_MAX:,} other schemas, "
+                        f"or more than {TOTAL_BYTES_MAX:,} bytes of them"
+                    )
                 waiting.append((str(reference.name), needed, iter(needed.references or ())))
 
     def _ask(self, request: Callable[[], Answer]) -> Answer:
@@ -266,13 +384,18 @@ class SchemaRegistry:
             if error.http_status_code == 401:
                 reason = "it refuses the login; see basic.auth.user.info in the client properties"
             elif error.error_code in (None, -1):
-                reason = f"it answers like another server (HTTP status {error.http_status_code}); is the path of the URL complete?"
+                reason = (
+                    f"it answers like another server (HTTP status {error.http_status_code}); "
+                    "is the path of the URL complete?"
+                )
             else:
                 reason = str(error.error_message)
         except ValueError:
             reason = "the answer is not JSON; is this another server?"
         except Exception as error:  # The HTTP client has many types of errors.
-            raise Unreachable(f"the schema registry at {self._url} can't be reached: {error}") from None
+            raise Unreachable(
+                f"the schema registry at {self._url} can't be reached: {error}"
+            ) from None
         raise kind(f"schema registry {self._url}: {reason}")
 
 
@@ -280,7 +403,10 @@ def schema_in(file: Path, argument: str) -> Schema:
     """Errors call the file `argument`. Raises ClientError."""
     kind = KINDS.get(file.suffix.lower())
     if kind is None:
-        raise InvalidArgument(f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, or .proto for Protobuf")
+        raise InvalidArgument(
+            f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, "
+            "or .proto for Protobuf"
+        )
     try:
         return Schema(kind, read_text(file), {})
     except (OSError, NotText) as error:
@@ -296,10 +422,18 @@ def checked_format(schema: Schema) -> Format:
 
 
 def _stored(version: Any) -> Stored:
-    """Return the schema of a version. Its references name their context, which is that of the version."""
+    """Return the schema of a version.
+
+    Its references name their context, which is that of the version.
+    """
     schema: Stored = version.schema
     context = context_of(version.subject)
     if context == DEFAULT_CONTEXT:
         return schema
-    references = [SchemaReference(each.name, qualified(context, str(each.subject)), each.version) for each in schema.references or ()]
-    return Stored(schema.schema_str, schema.schema_type, references, schema.metadata, schema.rule_set)
+    references = [
+        SchemaReference(each.name, qualified(context, str(each.subject)), each.version)
+        for each in schema.references or ()
+    ]
+    return Stored(
+        schema.schema_str, schema.schema_type, references, schema.metadata, schema.rule_set
+    )

@@ -1,4 +1,7 @@
-"""Finds the schema registry of a session, and the login for it. The registry's packages are imported only when one is opened."""
+"""Finds the schema registry of a session, and the login for it.
+
+The registry's packages are imported only when one is opened.
+"""
 
 from __future__ import annotations
 
@@ -21,33 +24,57 @@ NAMES: Final = {  # Java's names, and confluent-kafka's names for the same setti
     "ssl.truststore.location": "ssl.ca.location",
     "ssl.keystore.location": "ssl.certificate.location",
 }
-IMPLIED: Final = ("basic.auth.credentials.source", "ssl.truststore.type", "ssl.keystore.type")  # They are always USER_INFO and PEM.
+# They are always USER_INFO and PEM.
+IMPLIED: Final = ("basic.auth.credentials.source", "ssl.truststore.type", "ssl.keystore.type")
 
 
 class HiddenRegistry(NotAuthorized):
-    """No registry was named, and the user may not read the schemas in the cluster. So it is not known whether there are any."""
+    """No registry was named, and the user may not read the schemas in the cluster.
+
+    So it is not known whether there are any.
+    """
 
 
-def open_registry(session: Session, url: str, *, start: Callable[[Session], str] = start_registry) -> SchemaRegistry:
-    """Connect with the login and the certificates of the client properties. Raises ClientError, RaftlogError.
+def open_registry(
+    session: Session, url: str, *, start: Callable[[Session], str] = start_registry
+) -> SchemaRegistry:
+    """Connect with the login and the certificates of the client properties.
 
-    `url` may also be FROM_PROPERTIES, or LOCAL for the schemas in the cluster itself. For these, `start` returns the URL of a registry.
+    Raises ClientError, RaftlogError.
+
+    `url` may also be FROM_PROPERTIES, or LOCAL for the schemas in the cluster itself. For these,
+    `start` returns the URL of a registry.
     """
     with needed_for("a schema registry", extra="registry"):
         from .registry import SchemaRegistry
-    given = {name.removeprefix(PREFIX): value for name, value in session.properties.items() if name.startswith((PREFIX, "basic.", "bearer."))}
-    settings = {NAMES.get(name, name): value for name, value in given.items() if name not in IMPLIED}
-    if USER_INFO in settings and settings[USER_INFO] == _login_of(Session(session.bootstrap_servers, config=session.config)).get(USER_INFO):
-        settings |= _login_of(session)  # The registry has the cluster's users. In the console, each user has their own login.
+    given = {
+        name.removeprefix(PREFIX): value
+        for name, value in session.properties.items()
+        if name.startswith((PREFIX, "basic.", "bearer."))
+    }
+    settings = {
+        NAMES.get(name, name): value for name, value in given.items() if name not in IMPLIED
+    }
+    if USER_INFO in settings and settings[USER_INFO] == _login_of(
+        Session(session.bootstrap_servers, config=session.config)
+    ).get(USER_INFO):
+        # The registry has the cluster's users. In the console, each user has their own login.
+        settings |= _login_of(session)
     if url == LOCAL:
         settings |= {"url": start(session)} | _login_of(session)
     elif url != FROM_PROPERTIES:
         settings["url"] = url if "://" in url else f"http://{url}"
     if "url" not in settings:
-        raise InvalidArgument(f"the registry `{FROM_PROPERTIES}` needs {PREFIX}url in the client properties")
+        raise InvalidArgument(
+            f"the registry `{FROM_PROPERTIES}` needs {PREFIX}url in the client properties"
+        )
     return SchemaRegistry(settings, timeout_s=session.timeout_s)
 
 
 def _login_of(session: Session) -> dict[str, str]:
     login = {} if session.login is None else session.login.librdkafka()
-    return {USER_INFO: f"{login['sasl.username']}:{login['sasl.password']}"} if "sasl.username" in login else {}
+    return (
+        {USER_INFO: f"{login['sasl.username']}:{login['sasl.password']}"}
+        if "sasl.username" in login
+        else {}
+    )

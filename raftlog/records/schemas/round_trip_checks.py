@@ -24,14 +24,19 @@ class RoundTripChecks:
         self._other_message = lru_cache(KEPT_MAX)(self._find_other_message)
 
     def __call__(self, record: Record, part: Part) -> str | None:
-        """Return the end of the sentence "The value …", or None if it may be encoded. Raises ClientError."""
+        """Return the end of the sentence "The value …", or None if it may be encoded.
+
+        Raises ClientError.
+        """
         if not record.source:
             return None
         data: bytes = getattr(record, part)
         if data.startswith((b"\0", b"\1")):
             with suppress(Unconvertible):
                 self._codec.decode(data, part, (), subject_of(record.source, part))
-                return "is encoded already; give --registry to both consume and produce, or to neither"
+                return (
+                    "is encoded already; give --registry to both consume and produce, or to neither"
+                )
         if len(self._versions(record.source, part)) > 1:
             with suppress(ValueError):
                 if isinstance(value := parsed(data), dict):
@@ -43,7 +48,18 @@ class RoundTripChecks:
         value = dict.fromkeys(fields)
         newest, *older = self._versions(original, part)
         name = newest.message_of(value)
-        other = next((found for each in older if (found := each.message_of(value)) not in (None, name) and newest.has_message(found)), None)
+        other = next(
+            (
+                found
+                for each in older
+                if (found := each.message_of(value)) not in (None, name)
+                and newest.has_message(found)
+            ),
+            None,
+        )
         if name is None or other is None:
             return None
-        return f'would be the message {name}, but is {other} in a schema of {original}; copy without --registry, or name the message with "@type"'
+        return (
+            f"would be the message {name}, but is {other} in a schema of {original}; "
+            'copy without --registry, or name the message with "@type"'
+        )

@@ -1,4 +1,6 @@
-"""Gives the cells of a CSV their declared types, so that its rows are JSON with numbers and not only texts."""
+"""Gives the cells of a CSV their declared types, so that its rows are JSON with numbers and not
+only texts.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,15 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.formats.avro_logical import RANGES, Date, Timestamp
 from raftlog.records.formats.problems import BeyondLimit, Mismatch, quoted
 from raftlog.records.formats.time_digits import is_usual_count
-from raftlog.records.formats.values import Cell, boolean_of, exact_of, float_of, integer_of, parsed, structure_of
+from raftlog.records.formats.values import (
+    Cell,
+    boolean_of,
+    exact_of,
+    float_of,
+    integer_of,
+    parsed,
+    structure_of,
+)
 from raftlog.records.text.lines import Record, Refuse, take_or_raise
 from raftlog.text import exact_json
 
@@ -23,7 +33,8 @@ from .codec import Schema, format_of
 from .declared_types import ColumnType, Declaration, text_of_place
 
 DIGITS: Final = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
-NANOSECONDS: Final = re.compile(r"(?<=:[0-9]{2}\.[0-9]{6})[0-9]{1,3}(?![0-9])")  # The digits after the microseconds.
+# The digits after the microseconds.
+NANOSECONDS: Final = re.compile(r"(?<=:[0-9]{2}\.[0-9]{6})[0-9]{1,3}(?![0-9])")
 TEXT_TYPES: Final = ("string", "binary")
 
 
@@ -35,7 +46,9 @@ class TypedCells:
         for place in declaration.columns:
             if len(place) > 1:
                 whole = text_of_place((text_of_place(place),))
-                raise InvalidArgument(f"a CSV has no nested columns; if this is the name of one, write {whole}")
+                raise InvalidArgument(
+                    f"a CSV has no nested columns; if this is the name of one, write {whole}"
+                )
         self._columns = {name: kind for (name,), kind in declaration.columns.items()}
         self._kind = None if schema is None else schema.kind
         self._format: Any = None if schema is None else format_of(schema)
@@ -46,12 +59,17 @@ class TypedCells:
             assert record.row is not None
             cells = {name: Cell(text) for name, text in record.row.cells.items()}
             if missing := self._columns.keys() - cells.keys():
-                raise ClientError(f"a type is declared for {min(missing)!r}, but the columns are {', '.join(cells)}")
+                raise ClientError(
+                    f"a type is declared for {min(missing)!r}, "
+                    f"but the columns are {', '.join(cells)}"
+                )
             try:
                 value = exact_json.dumps(self._fields(cells))
             except (ValueError, RecursionError) as problem:
                 column = ", column" if isinstance(problem, Mismatch) and problem.path else ":"
-                take_or_raise(refuse, record.line, ClientError(f"line {record.row.line}{column} {problem}"))
+                take_or_raise(
+                    refuse, record.line, ClientError(f"line {record.row.line}{column} {problem}")
+                )
             else:
                 yield record._replace(value=value)
 
@@ -67,7 +85,10 @@ class TypedCells:
         return fields
 
     def _by_schema(self, cells: Mapping[str, Cell]) -> dict[str, Any]:
-        """The codec writes decimals and Protobuf's 64-bit integers as strings. Here they are numbers."""
+        """The codec writes decimals and Protobuf's 64-bit integers as strings.
+
+        Here they are numbers.
+        """
         fields = parsed(self._format.to_json(self._format.from_cells(cells)))
         if not isinstance(fields, dict):
             raise BeyondLimit("the schema has no fields")
@@ -79,12 +100,19 @@ class TypedCells:
     def _quoted_numbers(self, fields: dict[str, Any]) -> Iterator[str]:
         if self._kind == "PROTOBUF":
             message, _ = self._format.typed(fields)
-            yield from (field.name for field in message.by_number.values() if field.kind.endswith("64"))
+            yield from (
+                field.name for field in message.by_number.values() if field.kind.endswith("64")
+            )
         elif self._kind == "AVRO":
             for field in self._format.root.fields:
-                branches = [each for each in field.type.branches or [field.type] if each.kind != "null"]
+                branches = [
+                    each for each in field.type.branches or [field.type] if each.kind != "null"
+                ]
                 logical = self._format.types.logical
-                if all(logical[each] and each.properties["logicalType"] == "decimal" for each in branches):
+                if all(
+                    logical[each] and each.properties["logicalType"] == "decimal"
+                    for each in branches
+                ):
                     yield field.name
 
 
@@ -143,7 +171,9 @@ def _count_since_1970(cell: Cell, kind: ColumnType, *, per_second: int) -> int:
     count = int(cell)
     if not is_usual_count(count, per_second=per_second):
         problem = f"{count} is not of type timestamp({kind.unit})"
-        raise Mismatch(f"{problem}: it has another unit, or is an unusual time; declare long to keep it")
+        raise Mismatch(
+            f"{problem}: it has another unit, or is an unusual time; declare long to keep it"
+        )
     return count
 
 

@@ -10,34 +10,78 @@ from typing import Final
 
 from . import partitioners
 
-OF_LOGINS: Final = ("sasl.", "schema.registry.", "basic.auth.", "bearer.auth.")  # These are beginnings of names, as are the next two.
+# These are beginnings of names, as are the next two.
+OF_LOGINS: Final = ("sasl.", "schema.registry.", "basic.auth.", "bearer.auth.")
 OF_PRODUCERS: Final = (
-    *("acks", "request.required.acks", "batch.", "buffer.memory", "compression.", "delivery.", "enable.idempotence", "linger.ms"),
-    *("max.block.ms", "max.in.flight", "max.request.size", "message.timeout.ms", "partitioner", "queue.buffering.", "retries"),
+    *(
+        "acks",
+        "request.required.acks",
+        "batch.",
+        "buffer.memory",
+        "compression.",
+        "delivery.",
+        "enable.idempotence",
+        "linger.ms",
+    ),
+    *(
+        "max.block.ms",
+        "max.in.flight",
+        "max.request.size",
+        "message.timeout.ms",
+        "partitioner",
+        "queue.buffering.",
+        "retries",
+    ),
     *("sticky.partitioning.", "transaction", "key.serializer", "value.serializer"),
 )
 OF_CONSUMERS: Final = (
-    *("auto.commit.", "auto.offset.", "check.crcs", "enable.auto.", "enable.partition.eof", "fetch.", "group.", "heartbeat."),
-    *("isolation.level", "max.partition.fetch.", "max.poll.", "partition.assignment.", "queued.", "session.timeout.ms"),
+    *(
+        "auto.commit.",
+        "auto.offset.",
+        "check.crcs",
+        "enable.auto.",
+        "enable.partition.eof",
+        "fetch.",
+        "group.",
+        "heartbeat.",
+    ),
+    *(
+        "isolation.level",
+        "max.partition.fetch.",
+        "max.poll.",
+        "partition.assignment.",
+        "queued.",
+        "session.timeout.ms",
+    ),
     *("key.deserializer", "value.deserializer"),
 )
 SAME_VALUES: Final = {"acks": {"all", "-1"}}
 ALWAYS: Final = {"client.dns.lookup": "use_all_dns_ips"}  # All connections work like this.
-FIXES: Final = {"partitioner.class": f"write {partitioners.PROPERTY}=java for Java's default partitioner"}
+FIXES: Final = {
+    "partitioner.class": f"write {partitioners.PROPERTY}=java for Java's default partitioner"
+}
 
 
-def warn_for_producer(properties: Mapping[str, str], settings: Mapping[str, object], warn: Callable[[str], object]) -> None:
+def warn_for_producer(
+    properties: Mapping[str, str], settings: Mapping[str, object], warn: Callable[[str], object]
+) -> None:
     """`settings` are those of the producer. A property with the same value is not ignored."""
     ignored = []
     for name, value in _not_for_connections(properties).items():
-        is_in_effect = name == partitioners.PROPERTY or (name in settings and _is_same(name, value, settings[name]))
+        is_in_effect = name == partitioners.PROPERTY or (
+            name in settings and _is_same(name, value, settings[name])
+        )
         if not is_in_effect and not name.startswith(OF_CONSUMERS):
             ignored.append(name)
     _warn(ignored, "sending", warn)
 
 
 def warn_for_reader(properties: Mapping[str, str], warn: Callable[[str], object]) -> None:
-    _warn([name for name in _not_for_connections(properties) if not name.startswith(OF_PRODUCERS)], "reading", warn)
+    _warn(
+        [name for name in _not_for_connections(properties) if not name.startswith(OF_PRODUCERS)],
+        "reading",
+        warn,
+    )
 
 
 def _not_for_connections(properties: Mapping[str, str]) -> dict[str, str]:
@@ -48,7 +92,12 @@ def _not_for_connections(properties: Mapping[str, str]) -> dict[str, str]:
 
     def is_used(name: str) -> bool:
         is_for_tls = name.startswith("ssl.") and name in KEYS
-        return name in DECISIVE or name.startswith(OF_LOGINS) or is_for_tls or ALWAYS.get(name) == properties[name]
+        return (
+            name in DECISIVE
+            or name.startswith(OF_LOGINS)
+            or is_for_tls
+            or ALWAYS.get(name) == properties[name]
+        )
 
     return {name: value for name, value in properties.items() if not is_used(name)}
 
@@ -62,4 +111,7 @@ def _warn(names: list[str], activity: str, warn: Callable[[str], object]) -> Non
     """The values are not shown, because they may be secret."""
     if names:
         fixes = "".join(f"; {FIXES[name]}" for name in names if name in FIXES)
-        warn(f"these client properties have no effect on {activity}, which only options control: {', '.join(sorted(names))}{fixes}")
+        warn(
+            f"these client properties have no effect on {activity}, which only options control: "
+            f"{', '.join(sorted(names))}{fixes}"
+        )

@@ -1,4 +1,7 @@
-"""How keys choose partitions. Java's clients and librdkafka use different hashes, so one key gets different partitions."""
+"""How keys choose partitions.
+
+Java's clients and librdkafka use different hashes, so one key gets different partitions.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,15 @@ from raftlog.client.errors import InvalidArgument
 PROPERTY: Final = "partitioner"  # librdkafka's name in the client properties.
 DEFAULT: Final = "librdkafka"
 BY_CLIENT: Final = {"java": "murmur2_random", "librdkafka": "consistent_random"}
-OF_LIBRDKAFKA: Final = ("random", "consistent", "consistent_random", "murmur2", "murmur2_random", "fnv1a", "fnv1a_random")
+OF_LIBRDKAFKA: Final = (
+    "random",
+    "consistent",
+    "consistent_random",
+    "murmur2",
+    "murmur2_random",
+    "fnv1a",
+    "fnv1a_random",
+)
 
 # librdkafka chooses the partition of each record that is sent. The hashes here serve only warnings.
 
@@ -22,11 +33,18 @@ WORD: Final = 2**32 - 1
 
 
 def choose_partitioner(given: str | None, properties: Mapping[str, str]) -> str:
-    """Return librdkafka's name for the given partitioner, or else for that of the client properties. Raises InvalidArgument."""
+    """Return librdkafka's name for the given partitioner, or else for that of the client
+    properties.
+
+    Raises InvalidArgument.
+    """
     name = properties.get(PROPERTY, DEFAULT) if given is None else given
     if name not in (*BY_CLIENT, *OF_LIBRDKAFKA):
         source = " of the client properties" if given is None else ""
-        raise InvalidArgument(f"the partitioner{source} must be java, librdkafka, or one of {', '.join(OF_LIBRDKAFKA)}, not {name!r}")
+        raise InvalidArgument(
+            f"the partitioner{source} must be java, librdkafka, "
+            f"or one of {', '.join(OF_LIBRDKAFKA)}, not {name!r}"
+        )
     return BY_CLIENT.get(name, name)
 
 
@@ -54,7 +72,9 @@ def java_partition(key: bytes, partition_count: int) -> int:
 
 
 def partition_of(key: bytes, partition_count: int, partitioner: str) -> int | None:
-    """Return the partition of a key, or None if the partitioner hashes neither as Java nor as librdkafka's default."""
+    """Return the partition of a key, or None if the partitioner hashes neither as Java nor as
+    librdkafka's default.
+    """
     name = BY_CLIENT.get(partitioner, partitioner)
     if name.startswith("murmur2"):
         return java_partition(key, partition_count)

@@ -22,7 +22,8 @@ from .source_partitions import may_add_partitions, with_partitions
 if TYPE_CHECKING:
     from confluent_kafka import Producer
 
-AHEAD_RECORDS_MAX: Final = 50_000  # The first records are held back, to see whether the topic has all their partitions.
+# The first records are held back, to see whether the topic has all their partitions.
+AHEAD_RECORDS_MAX: Final = 50_000
 AHEAD_BYTES_MAX: Final = 16 * 2**20
 KEYS_COMPARED_MIN: Final = 10  # Fewer keys may agree with a partitioner by chance.
 KEYS_COMPARED_MAX: Final = 200
@@ -30,44 +31,66 @@ KEYS_COMPARED_MAX: Final = 200
 
 @dataclass(frozen=True)
 class Placement:
-    """Records with the partitions that they were read from. `is_topic_new` means that the topic was created for them."""
+    """Records with the partitions that they were read from.
+
+    `is_topic_new` means that the topic was created for them.
+    """
 
     records: Iterable[Record]
     is_topic_new: bool
     warn: Callable[[str], None]
     note: Callable[[str], None] = lambda text: None
-    partitioner: str | None = None  # The user has named it, and is told if the partitions of the rows override it.
+    # The user has named it, and is told if the partitions of the rows override it.
+    partitioner: str | None = None
 
     def __iter__(self) -> Iterator[Record]:
         return iter(self.records)
 
-    def placed(self, records: Iterable[Record], session: Session, producer: Producer, topic: str) -> Iterator[Record]:
-        """Return the records with partitions that the topic has. Raises ClientError, and so does the iterator."""
+    def placed(
+        self, records: Iterable[Record], session: Session, producer: Producer, topic: str
+    ) -> Iterator[Record]:
+        """Return the records with partitions that the topic has.
+
+        Raises ClientError, and so does the iterator.
+        """
         if self.is_topic_new and may_add_partitions(session, topic):
             records = self._warn_of_partitioner(iter(records), topic, None)
             return with_partitions(session, producer, topic, records, note=self.note, is_table=True)
         with Brokers(session) as brokers:
             (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
         partition_count = len(described.partitions)
-        return self._warn_of_partitioner(within(iter(records), topic, partition_count, self.warn), topic, partition_count)
+        return self._warn_of_partitioner(
+            within(iter(records), topic, partition_count, self.warn), topic, partition_count
+        )
 
-    def _warn_of_partitioner(self, records: Iterator[Record], topic: str, partition_count: int | None) -> Iterator[Record]:
-        """Yield the records, and warn if the named partitioner would choose other partitions. A new topic has no count yet."""
+    def _warn_of_partitioner(
+        self, records: Iterator[Record], topic: str, partition_count: int | None
+    ) -> Iterator[Record]:
+        """Yield the records, and warn if the named partitioner would choose other partitions.
+
+        A new topic has no count yet.
+        """
         if self.partitioner is not None:
             ahead = _first_of(records)
             placed = [record for record in ahead if record.partition != ANY_PARTITION]
             count = partition_count or 1 + max((record.partition for record in placed), default=0)
             places = {record.key: record.partition for record in placed if record.key}
-            if any(partition_of(key, count, self.partitioner) != partition for key, partition in places.items()):
+            if any(
+                partition_of(key, count, self.partitioner) != partition
+                for key, partition in places.items()
+            ):
                 self.warn(
-                    f"{topic}: the partitioner {self.partitioner} has no effect on rows that have a _partition; "
+                    f"{topic}: the partitioner {self.partitioner} has no effect on rows that "
+                    "have a _partition; "
                     "drop that column to let it choose their partitions"
                 )
             yield from ahead
         yield from records
 
 
-def within(records: Iterator[Record], topic: str, partition_count: int, warn: Callable[[str], None]) -> Iterator[Record]:
+def within(
+    records: Iterator[Record], topic: str, partition_count: int, warn: Callable[[str], None]
+) -> Iterator[Record]:
     """Yield the records for a topic with this number of partitions.
 
     If the first records need more partitions, the keys choose for all records, so that no key is
@@ -79,7 +102,8 @@ def within(records: Iterator[Record], topic: str, partition_count: int, warn: Ca
     partitions = counted(partition_count, "partition")
     if is_kept and _are_hashed(ahead, needed_count) and not _are_hashed(ahead, partition_count):
         warn(
-            f"{topic} has {partitions}, but the rows keep their _partition of a topic with {needed_count}; "
+            f"{topic} has {partitions}, but the rows keep their _partition of a topic with "
+            f"{needed_count}; "
             "other producers will send these keys elsewhere, unless you drop that column"
         )
     has_warned = False
@@ -87,8 +111,15 @@ def within(records: Iterator[Record], topic: str, partition_count: int, warn: Ca
         if record.partition >= partition_count and not has_warned:
             has_warned = True
             which = "the rows of other partitions" if is_kept else "all rows"
-            warn(f"{topic} has only {partitions}, so the keys choose the partitions of {which}; drop the column _partition to avoid this warning")
-        yield record if is_kept and record.partition < partition_count else record._replace(partition=ANY_PARTITION)
+            warn(
+                f"{topic} has only {partitions}, so the keys choose the partitions of {which}; "
+                "drop the column _partition to avoid this warning"
+            )
+        yield (
+            record
+            if is_kept and record.partition < partition_count
+            else record._replace(partition=ANY_PARTITION)
+        )
 
 
 def _first_of(records: Iterator[Record]) -> list[Record]:
@@ -104,9 +135,18 @@ def _first_of(records: Iterator[Record]) -> list[Record]:
 
 
 def _are_hashed(records: Sequence[Record], partition_count: int) -> bool:
-    """True if Java's or librdkafka's hash puts these keys where they are, with this partition count."""
-    places = {record.key: record.partition for record in records if record.key and record.partition != ANY_PARTITION}
+    """True if Java's or librdkafka's hash puts these keys where they are, with this partition
+    count.
+    """
+    places = {
+        record.key: record.partition
+        for record in records
+        if record.key and record.partition != ANY_PARTITION
+    }
     compared = list(islice(places.items(), KEYS_COMPARED_MAX))
     if len(compared) < KEYS_COMPARED_MIN:
         return False
-    return any(all(choose(key, partition_count) == partition for key, partition in compared) for choose in (java_partition, librdkafka_partition))
+    return any(
+        all(choose(key, partition_count) == partition for key, partition in compared)
+        for choose in (java_partition, librdkafka_partition)
+    )

@@ -17,7 +17,8 @@ ALL_REPLICAS: Final = ("all", "-1")  # Values of acks.
 COMPRESSIONS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 DELIVERY_TIMEOUT_S_DEFAULT: Final = 120.0  # Kafka's delivery.timeout.ms.
 RECORD_BYTES_MAX: Final = 100_000_000  # The limit that matters is the topic's max.message.bytes.
-QUEUE_KIB_MAX: Final = 128 * 1024  # Records that are not acknowledged yet. The largest record must fit.
+# Records that are not acknowledged yet. The largest record must fit.
+QUEUE_KIB_MAX: Final = 128 * 1024
 LINGER_MS: Final = 5
 
 
@@ -32,7 +33,9 @@ def open_producer(
     partitioner: str | None = None,
     warn: Callable[[str], object] = lambda text: None,
 ) -> Producer:
-    """Return a producer, which is idempotent if it waits for all replicas. It creates no topics. Raises ClientError.
+    """Return a producer, which is idempotent if it waits for all replicas.
+
+    It creates no topics. Raises ClientError.
 
     `warn` is told of the client properties that it ignores.
     """
@@ -57,13 +60,15 @@ def open_producer(
 def has_topic(producer: Producer, topic: str, *, timeout_s: float) -> bool:
     """True if the topic exists. False if not, or if that is not known.
 
-    The producer needs this request anyway. Our own request would import the whole protocol, which takes longer than to send a record.
+    The producer needs this request anyway. Our own request would import the whole protocol, which
+    takes longer than to send a record.
     """
     from confluent_kafka import KafkaException
 
     try:
-        # librdkafka requests the id of an idempotent producer when metadata arrives and a broker is connected. The first answer arrives
-        # too early for that. Without a second one, librdkafka waits for 0.5 s.
+        # librdkafka requests the id of an idempotent producer when metadata arrives and a broker is
+        # connected. The first answer arrives too early for that. Without a second one, librdkafka
+        # waits for 0.5 s.
         producer.list_topics(topic, timeout_s)
         return producer.list_topics(topic, timeout_s).topics[topic].error is None
     except KafkaException:

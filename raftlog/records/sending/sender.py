@@ -1,4 +1,6 @@
-"""Sends records to a topic, with or without transactions, for `Admin.produce` and `raftlog produce`."""
+"""Sends records to a topic, with or without transactions, for `Admin.produce` and
+`raftlog produce`.
+"""
 
 from __future__ import annotations
 
@@ -12,18 +14,29 @@ from typing import TYPE_CHECKING, Any, Final
 from raftlog.client.errors import ClientError, Interrupted
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.session import Session
-from raftlog.records.delivery_problems import ends_sending, error_of_kind, is_timeout, why_key_needed, why_no_answer, why_refused
+from raftlog.records.delivery_problems import (
+    ends_sending,
+    error_of_kind,
+    is_timeout,
+    why_key_needed,
+    why_no_answer,
+    why_refused,
+)
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
 from raftlog.records.text.rejects import Rejects
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message, Producer
 
-POLL_EVERY: Final = 200  # Records between two polls for delivery reports. Polling for each record would be slow.
+# Records between two polls for delivery reports. Polling for each record would be slow.
+POLL_EVERY: Final = 200
 SHOW_EVERY_S: Final = 0.1
-SILENCE_S_MAX: Final = 5.0  # Say why the cluster is silent after this time without an acknowledgement.
-STEP_S_MAX: Final = 0.5  # Ctrl-C works after this time at the latest: librdkafka does not return earlier.
-INTERRUPTED_S_MAX: Final = 2.0  # After Ctrl-C, wait this long for the acknowledgements that are on the way.
+# Say why the cluster is silent after this time without an acknowledgement.
+SILENCE_S_MAX: Final = 5.0
+# Ctrl-C works after this time at the latest: librdkafka does not return earlier.
+STEP_S_MAX: Final = 0.5
+# After Ctrl-C, wait this long for the acknowledgements that are on the way.
+INTERRUPTED_S_MAX: Final = 2.0
 
 
 class Sender:
@@ -40,22 +53,40 @@ class Sender:
         warn: Callable[[str], object] = lambda text: None,
         advise: Callable[[KafkaError, str], str] = lambda error, reason: reason,
     ) -> None:
-        """`warn` gets problems that do not end the sending. `advise` may add to the reason for a refusal what the user can do."""
-        self.end_offsets: dict[int, int] = {}  # By partition: the offset after the last acknowledged record.
+        """`warn` gets problems that do not end the sending.
+
+        `advise` may add to the reason for a refusal what the user can do.
+        """
+        # By partition: the offset after the last acknowledged record.
+        self.end_offsets: dict[int, int] = {}
         self.sent = self.acknowledged = self.failed = 0
-        self.committed: int | None = None  # Records in committed transactions; None without transactions.
+        # Records in committed transactions; None without transactions.
+        self.committed: int | None = None
         self.first_error: KafkaError | None = None
-        self.interrupts = Interrupts()  # A command enters it before the first record, so that Ctrl-C loses no counts.
-        self._unseen_error: KafkaError | None = None  # The latest one that a user who types records has not seen.
+        # A command enters it before the first record, so that Ctrl-C loses no counts.
+        self.interrupts = Interrupts()
+        # The latest one that a user who types records has not seen.
+        self._unseen_error: KafkaError | None = None
         self._session, self._warn, self._advise = session, warn, advise
         self._producer, self._topic, self._acks, self._rejects = producer, topic, acks, rejects
         self._started_s = self._answered_s = time.monotonic()
         self._is_silence_explained = False
-        self._again: deque[Record] = deque()  # The records of refused batches, if there are `rejects`.
+        # The records of refused batches, if there are `rejects`.
+        self._again: deque[Record] = deque()
         self._are_alone = self._is_overtaken = False
 
-    def send_all(self, records: Iterable[Record], *, rate: float | None, poll_every: int, refresh: Callable[[], None]) -> ClientError | None:
-        """Send all records and wait for their acknowledgements. Returns the error that ended the input early, if there was one."""
+    def send_all(
+        self,
+        records: Iterable[Record],
+        *,
+        rate: float | None,
+        poll_every: int,
+        refresh: Callable[[], None],
+    ) -> ClientError | None:
+        """Send all records and wait for their acknowledgements.
+
+        Returns the error that ended the input early, if there was one.
+        """
         problem: ClientError | None = None
         wait_until_s = float("inf")
         try:
@@ -77,7 +108,8 @@ class Sender:
             problem, wait_until_s = Interrupted("interrupted"), time.monotonic() + INTERRUPTED_S_MAX
             self._is_silence_explained = True
         try:
-            while self._is_waiting() and time.monotonic() < wait_until_s:  # Each record fails after the delivery time-out.
+            # Each record fails after the delivery time-out.
+            while self._is_waiting() and time.monotonic() < wait_until_s:
                 refresh()
                 self.interrupts.check()
             if not isinstance(problem, Interrupted):
@@ -85,7 +117,9 @@ class Sender:
         except KeyboardInterrupt:
             problem = Interrupted("interrupted")
         while self._again and self._rejects is not None:
-            self._rejects.add(self._again.popleft().line, "a record of a refused batch was not sent again")
+            self._rejects.add(
+                self._again.popleft().line, "a record of a refused batch was not sent again"
+            )
         refresh()
         return self._end(problem)
 
@@ -94,7 +128,10 @@ class Sender:
         return self.first_error is not None and is_timeout(self.first_error)
 
     def warn_of_refusal(self) -> None:
-        """Wait a moment for the acknowledgements, and warn at once if a record was refused. This is for users who type their records."""
+        """Wait a moment for the acknowledgements, and warn at once if a record was refused.
+
+        This is for users who type their records.
+        """
         self._is_waiting()
         if self._unseen_error is not None:
             self._warn(self.why_refused(self._unseen_error))
@@ -116,7 +153,10 @@ class Sender:
 
     def _explain_silence(self) -> None:
         """Say once why there are no acknowledgements, if that is so for a while."""
-        is_silent = self.sent > self.acknowledged + self.failed and time.monotonic() - self._answered_s > SILENCE_S_MAX
+        is_silent = (
+            self.sent > self.acknowledged + self.failed
+            and time.monotonic() - self._answered_s > SILENCE_S_MAX
+        )
         if is_silent and not self._is_silence_explained:
             self._is_silence_explained = True
             reason = why_no_answer(self._session, self._topic) or "the reason is not known"
@@ -129,13 +169,24 @@ class Sender:
     @property
     def outcome(self) -> str:
         """What was done before an error ended the input."""
-        return "the records before it were sent, nothing after it" if self.sent else "nothing was sent"
+        return (
+            "the records before it were sent, nothing after it" if self.sent else "nothing was sent"
+        )
 
     def _send(self, record: Record) -> None:
-        """Send one record. Waits while the producer's queue is full. Raises ClientError if librdkafka refuses the record."""
+        """Send one record.
+
+        Waits while the producer's queue is full. Raises ClientError if librdkafka refuses the
+        record.
+        """
         from confluent_kafka import KafkaException
 
-        arguments: dict[str, Any] = {"key": record.key, "value": record.value, "headers": record.headers or None, "on_delivery": self._delivered}
+        arguments: dict[str, Any] = {
+            "key": record.key,
+            "value": record.value,
+            "headers": record.headers or None,
+            "on_delivery": self._delivered,
+        }
         if self._rejects is not None:
             if record.key is None and self._why_key_needed is not None:
                 self._refuse_keyless(record, self._why_key_needed)
@@ -169,7 +220,10 @@ class Sender:
         return why_key_needed(self._session, self._topic)
 
     def _refuse_keyless(self, record: Record, reason: str) -> None:
-        """The broker would refuse its whole batch. The other records would then arrive late, and replace newer values of their keys."""
+        """The broker would refuse its whole batch.
+
+        The other records would then arrive late, and replace newer values of their keys.
+        """
         from confluent_kafka import KafkaError
 
         assert self._rejects is not None
@@ -179,10 +233,15 @@ class Sender:
         self._rejects.add(record.line, self._advise(error, reason))
 
     def _fail(self, error: KafkaError) -> None:
-        """Count a failed record. An error that ends the sending replaces one that concerns a single record."""
+        """Count a failed record.
+
+        An error that ends the sending replaces one that concerns a single record.
+        """
         self.failed += 1
         self._unseen_error = error
-        if self.first_error is None or (self._rejects is not None and ends_sending(error) and not ends_sending(self.first_error)):
+        if self.first_error is None or (
+            self._rejects is not None and ends_sending(error) and not ends_sending(self.first_error)
+        ):
             self.first_error = error
 
     def _delivered(self, error: KafkaError | None, message: Message) -> None:
@@ -193,7 +252,9 @@ class Sender:
         else:
             self._fail(error)
 
-    def _delivered_or_rejected(self, record: Record, error: KafkaError | None, message: Message) -> None:
+    def _delivered_or_rejected(
+        self, record: Record, error: KafkaError | None, message: Message
+    ) -> None:
         """A broker refuses a whole batch for one of its records, so each is sent again on its own."""
         assert self._rejects is not None
         if error is not None and not self._are_alone and not is_timeout(error):
@@ -209,7 +270,10 @@ class Sender:
         """Send the records of refused batches, one in each batch."""
         self._are_alone = True
         if self._is_overtaken and not self._has_timed_out:
-            self._warn(f"{len(self._again):,} records of refused batches are sent again, so they come after later records, also of the same key")
+            self._warn(
+                f"{len(self._again):,} records of refused batches are sent again, "
+                "so they come after later records, also of the same key"
+            )
         while self._again and not self._has_timed_out:
             self._send(self._again.popleft())
             while self._is_waiting():
@@ -223,17 +287,28 @@ class Sender:
     @property
     def is_complete(self) -> bool:
         """True if all records were acknowledged, and nothing was refused."""
-        return not self.failed and self.acknowledged == self.sent and not (self._rejects and self._rejects.count)
+        return (
+            not self.failed
+            and self.acknowledged == self.sent
+            and not (self._rejects and self._rejects.count)
+        )
 
     @property
     def counts(self) -> str:
-        acknowledged = f"{self.acknowledged:,} acknowledged" if self._acks != "0" else "without acknowledgement"
+        acknowledged = (
+            f"{self.acknowledged:,} acknowledged"
+            if self._acks != "0"
+            else "without acknowledgement"
+        )
         committed = "" if self.committed is None else f", {self.committed:,} committed"
         return f"{self.sent:,} sent, {acknowledged}, {self.failed:,} failed{committed}"
 
 
 class _TimedOut(ClientError):
-    """A step of a transaction has no answer. It is not Unreachable: the cluster may be waiting for another producer."""
+    """A step of a transaction has no answer.
+
+    It is not Unreachable: the cluster may be waiting for another producer.
+    """
 
 
 class TransactionalSender(Sender):
@@ -241,7 +316,16 @@ class TransactionalSender(Sender):
 
     committed: int
 
-    def __init__(self, session: Session, producer: Producer, topic: str, *, size: int | None, timeout_s: float, **options: Any) -> None:
+    def __init__(
+        self,
+        session: Session,
+        producer: Producer,
+        topic: str,
+        *,
+        size: int | None,
+        timeout_s: float,
+        **options: Any,
+    ) -> None:
         """`options` are those of Sender. Raises ClientError if the cluster refuses the producer."""
         super().__init__(session, producer, topic, **options)
         self.committed = 0
@@ -273,19 +357,30 @@ class TransactionalSender(Sender):
         except ClientError as error:
             problem = ClientError(f"{error}; {self.outcome}")
         if self._is_open:
-            with suppress(ClientError):  # The coordinator aborts the transaction after its time-out.
+            # The coordinator aborts the transaction after its time-out.
+            with suppress(ClientError):
                 self._do(self._producer.abort_transaction, self._timeout_s)
         return problem
 
     @property
     def outcome(self) -> str:
-        committed = f"{self.committed:,} records before it are committed" if self.committed else "nothing is committed"
+        committed = (
+            f"{self.committed:,} records before it are committed"
+            if self.committed
+            else "nothing is committed"
+        )
         if self._is_in_doubt:
-            return f"the last transaction may or may not be committed; {self.committed:,} records before it are committed"
+            return (
+                "the last transaction may or may not be committed; "
+                f"{self.committed:,} records before it are committed"
+            )
         return f"the transaction was aborted; {committed}"
 
     def _do(self, step: Callable[..., object], timeout_s: float | None = None) -> None:
-        """Take a step of a transaction. After Ctrl-C, it has little time left. Raises ClientError."""
+        """Take a step of a transaction.
+
+        After Ctrl-C, it has little time left. Raises ClientError.
+        """
         from confluent_kafka import KafkaError, KafkaException
 
         deadline_s = time.monotonic() + (timeout_s or 0)
@@ -296,8 +391,11 @@ class TransactionalSender(Sender):
             except KafkaException as error:
                 if self.interrupts.count:
                     deadline_s = min(deadline_s, time.monotonic() + INTERRUPTED_S_MAX)
-                if error.args[0].code() != KafkaError._TIMED_OUT or time.monotonic() >= deadline_s:  # After a time-out, the step continues.
-                    raise _refusal(error.args[0], f"{step.__name__.replace('_', ' ')}: {error.args[0].str()}") from None
+                # After a time-out, the step continues.
+                if error.args[0].code() != KafkaError._TIMED_OUT or time.monotonic() >= deadline_s:
+                    raise _refusal(
+                        error.args[0], f"{step.__name__.replace('_', ' ')}: {error.args[0].str()}"
+                    ) from None
 
 
 def _refusal(error: KafkaError, text: str) -> ClientError:

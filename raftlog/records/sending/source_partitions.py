@@ -19,29 +19,50 @@ if TYPE_CHECKING:
 
 PARTITIONS_MAX: Final = 10_000  # A higher number is probably a mistake.
 PAUSE_S: Final = 0.05
-FIX: Final = "create the topic with enough partitions first, or let the keys choose them with --partition -1"
+FIX: Final = (
+    "create the topic with enough partitions first, or let the keys choose them with --partition -1"
+)
 
 
 def with_partitions(
-    session: Session, producer: Producer, topic: str, records: Iterable[Record], *, note: Callable[[str], None], is_table: bool = False
+    session: Session,
+    producer: Producer,
+    topic: str,
+    records: Iterable[Record],
+    *,
+    note: Callable[[str], None],
+    is_table: bool = False,
 ) -> Iterator[Record]:
-    """The same records. Before each one that was read from a topic, the new topic gets the partition of that record. Raises ClientError.
+    """The same records.
 
-    If this cluster has the original, the copy gets as many partitions at once, so that new records with the same keys go to the same ones.
-    The rows of a table do not name their original.
+    Before each one that was read from a topic, the new topic gets the partition of that record.
+    Raises ClientError.
+
+    If this cluster has the original, the copy gets as many partitions at once, so that new records
+    with the same keys go to the same ones. The rows of a table do not name their original.
     """
     count = 0
     for record in records:
-        if (record.source or is_table) and record.partition != ANY_PARTITION and count <= record.partition < PARTITIONS_MAX:
+        if (
+            (record.source or is_table)
+            and record.partition != ANY_PARTITION
+            and count <= record.partition < PARTITIONS_MAX
+        ):
             with Brokers(session) as brokers:
-                wanted = max(record.partition + 1, 0 if count or is_table else _count_of(brokers, record.source))
+                wanted = max(
+                    record.partition + 1,
+                    0 if count or is_table else _count_of(brokers, record.source),
+                )
                 count = _grown(brokers, topic, wanted, note)
             _wait_until_known(producer, topic, count, timeout_s=session.timeout_s)
         yield record
 
 
 def may_add_partitions(session: Session, topic: str) -> bool:
-    """Return False if the ACLs forbid it. A user who may create a topic need not have the right to alter it. Raises ClientError."""
+    """Return False if the ACLs forbid it.
+
+    A user who may create a topic need not have the right to alter it. Raises ClientError.
+    """
     with Brokers(session) as brokers:
         wanted = _count_of(brokers, topic) + 1
         problem = create_partitions(brokers, [topic], wanted, validate_only=True)[topic]
@@ -60,7 +81,9 @@ def _grown(brokers: Brokers, topic: str, wanted: int, note: Callable[[str], None
     if count < wanted:
         problem = create_partitions(brokers, [topic], wanted)[topic]
         if problem is not None and _count_of(brokers, topic) < wanted:
-            raise ClientError(f"topic {topic} can't get {counted(wanted, 'partition')}: {problem}; {FIX}")
+            raise ClientError(
+                f"topic {topic} can't get {counted(wanted, 'partition')}: {problem}; {FIX}"
+            )
         note(f"{topic} has {counted(wanted, 'partition')} now, for the records of the original")
     return max(count, wanted)
 
@@ -75,4 +98,6 @@ def _wait_until_known(producer: Producer, topic: str, count: int, *, timeout_s: 
             if len(producer.list_topics(topic, timeout_s).topics[topic].partitions) >= count:
                 return
         time.sleep(PAUSE_S)
-    raise ClientError(f"the brokers do not know the new partitions of {topic} after {timeout_s:g} s")
+    raise ClientError(
+        f"the brokers do not know the new partitions of {topic} after {timeout_s:g} s"
+    )

@@ -1,6 +1,7 @@
 """Acquires the records of a share group from the leaders, and acknowledges them (KIP-932).
 
-It asks one broker at a time, and only when the caller wants more: each record that it acquires uses up one of its deliveries.
+It asks one broker at a time, and only when the caller wants more: each record that it acquires uses
+up one of its deliveries.
 """
 
 from __future__ import annotations
@@ -29,8 +30,16 @@ from .share_membership import ShareMembership, SharePlace
 RECORDS_PER_FETCH: Final = 500  # As in Kafka's clients. A broker adds the rest of the last batch.
 RECORD_LIMIT: Final = 1  # The mode in which a broker does not do that. Kafka has it from 4.2 on.
 FINAL_EPOCH: Final = -1
-SESSION_CODES: Final = frozenset({Code.SHARE_SESSION_NOT_FOUND, Code.INVALID_SHARE_SESSION_EPOCH, Code.SHARE_SESSION_LIMIT_REACHED})
-DENIED_CODES: Final = frozenset({Code.GROUP_AUTHORIZATION_FAILED, Code.TOPIC_AUTHORIZATION_FAILED, Code.UNSUPPORTED_VERSION})
+SESSION_CODES: Final = frozenset(
+    {
+        Code.SHARE_SESSION_NOT_FOUND,
+        Code.INVALID_SHARE_SESSION_EPOCH,
+        Code.SHARE_SESSION_LIMIT_REACHED,
+    }
+)
+DENIED_CODES: Final = frozenset(
+    {Code.GROUP_AUTHORIZATION_FAILED, Code.TOPIC_AUTHORIZATION_FAILED, Code.UNSUPPORTED_VERSION}
+)
 
 
 @dataclass(slots=True)
@@ -49,30 +58,46 @@ class Delivery(NamedTuple):
 class ShareFetcher:
     """A member of a share group. Call `close` at the end."""
 
-    def __init__(self, session: Session, group: str, topics: Sequence[str], *, on_outage: Callable[[], None]) -> None:
+    def __init__(
+        self, session: Session, group: str, topics: Sequence[str], *, on_outage: Callable[[], None]
+    ) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
         self._group, self._timeout_s = group, session.timeout_s
         self._broker_threads = BrokerThreads(session)
         self._leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
         self._member = ShareMembership(session, group, topics)
         self._assigned: frozenset[SharePlace] = frozenset()
-        self._plan: dict[Address | None, frozenset[SharePlace]] | None = None  # The partitions by their leaders. None after a change.
-        self._sessions: dict[Address, ShareSession] = {}  # The broker that was asked last is at the end.
+        # The partitions by their leaders. None after a change.
+        self._plan: dict[Address | None, frozenset[SharePlace]] | None = None
+        # The broker that was asked last is at the end.
+        self._sessions: dict[Address, ShareSession] = {}
         self._asking: dict[Address, float] = {}  # When each open request was sent.
         self._empty_count = 0  # Fetches without records in a row.
-        self._failures: dict[Address, ClientError] = {}  # The error of each broker whose last request has failed.
-        self._holes: dict[SharePlace, int] = {}  # How many of the next offsets have no record. A broker counts them as records.
-        self._refusal: Refused | None = None  # It is raised after the records that the same answer has acquired.
+        # The error of each broker whose last request has failed.
+        self._failures: dict[Address, ClientError] = {}
+        # How many of the next offsets have no record. A broker counts them as records.
+        self._holes: dict[SharePlace, int] = {}
+        # It is raised after the records that the same answer has acquired.
+        self._refusal: Refused | None = None
         self._ready: deque[Delivery] = deque()
 
     def close(self) -> None:
-        """End the sessions and leave the group. Records that were not acknowledged go to other members."""
+        """End the sessions and leave the group.
+
+        Records that were not acknowledged go to other members.
+        """
         try:
             with suppress(ClientError):
                 self._await(list(self._asking), SLOW_S)
-                ending = [address for address, session in self._sessions.items() if session.epoch and address not in self._asking]
+                ending = [
+                    address
+                    for address, session in self._sessions.items()
+                    if session.epoch and address not in self._asking
+                ]
                 for address in ending:
-                    self._ask(address, ApiKey.SHARE_ACKNOWLEDGE, {"share_session_epoch": FINAL_EPOCH})
+                    self._ask(
+                        address, ApiKey.SHARE_ACKNOWLEDGE, {"share_session_epoch": FINAL_EPOCH}
+                    )
                 self._await(ending, SLOW_S)
         finally:
             self._broker_threads.close()
@@ -91,7 +116,14 @@ class ShareFetcher:
             return f"no leader of {self._key(min(self._plan[None]))} can be reached"
         if any(time.monotonic() - sent_s > SLOW_S for sent_s in self._asking.values()):
             return "a leader does not answer"
-        return next((str(error) for address, error in self._failures.items() if address in (self._plan or ())), None)
+        return next(
+            (
+                str(error)
+                for address, error in self._failures.items()
+                if address in (self._plan or ())
+            ),
+            None,
+        )
 
     def next(self, wait_s: float, *, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if none arrive in time. Raises ClientError."""
@@ -104,9 +136,17 @@ class ShareFetcher:
         return self._ready.popleft() if self._ready else None
 
     def acknowledge(self, delivery: Delivery, kind: int) -> ClientError | None:
-        """Give the handled records this answer, and release the others. Return the error if the broker has not confirmed that."""
-        self._holes |= {place: size for place, part in delivery.parts.items() if (size := part.hole_size())}
-        items = {place: {"acknowledgement_batches": part.acknowledgements(kind)} for place, part in delivery.parts.items()}
+        """Give the handled records this answer, and release the others.
+
+        Return the error if the broker has not confirmed that.
+        """
+        self._holes |= {
+            place: size for place, part in delivery.parts.items() if (size := part.hole_size())
+        }
+        items = {
+            place: {"acknowledgement_batches": part.acknowledgements(kind)}
+            for place, part in delivery.parts.items()
+        }
         self._ask(delivery.address, ApiKey.SHARE_ACKNOWLEDGE, {"topics": _by_topic(items)})
         self._await([delivery.address], self._timeout_s)
         if delivery.address in self._asking:
@@ -128,41 +168,75 @@ class ShareFetcher:
         if self._plan is None or assigned is not self._assigned:
             self._assigned = assigned
             self._plan = self._make_plan()
-            self._sessions |= {address: ShareSession() for address in self._plan if address is not None and address not in self._sessions}
+            self._sessions |= {
+                address: ShareSession()
+                for address in self._plan
+                if address is not None and address not in self._sessions
+            }
         is_slow = any(now_s - sent_s > SLOW_S for sent_s in self._asking.values())
         self._leaders.refresh(is_searching=None in self._plan, is_slow=is_slow)
-        address = next((address for address in self._sessions if address in self._plan and address not in self._asking), None)
+        address = next(
+            (
+                address
+                for address in self._sessions
+                if address in self._plan and address not in self._asking
+            ),
+            None,
+        )
         if address is None or any(now_s - sent_s <= SLOW_S for sent_s in self._asking.values()):
             return
         session = self._sessions[address] = self._sessions.pop(address)
         sent, session.places = session.places if session.epoch else frozenset(), self._plan[address]
-        if count_max is not None and (place := next((place for place in self._holes if place in session.places), None)) is not None:
-            session.places = frozenset({place})  # Other partitions would deliver more than the caller wants.
+        if (
+            count_max is not None
+            and (place := next((place for place in self._holes if place in session.places), None))
+            is not None
+        ):
+            # Other partitions would deliver more than the caller wants.
+            session.places = frozenset({place})
             count_max += self._holes.pop(place)
         forgotten: dict[Any, list[int]] = defaultdict(list)
         for topic_id, number in sent - session.places:
             forgotten[topic_id].append(number)
         fields = {
-            "max_wait": 0 if self._empty_count < len(self._plan) - 1 else FETCH_WAIT_MS // max(2, len(self._plan)),
+            "max_wait": 0
+            if self._empty_count < len(self._plan) - 1
+            else FETCH_WAIT_MS // max(2, len(self._plan)),
             "min_bytes": 1,
             "max_bytes": ANSWER_BYTES_MAX,
             "max_records": RECORDS_PER_FETCH,
             "batch_size": RECORDS_PER_FETCH,
             "topics": _by_topic({place: {} for place in sorted(session.places - sent)}),
-            "forgotten_topics_data": [{"topic_id": topic_id, "partitions": numbers} for topic_id, numbers in forgotten.items()],
+            "forgotten_topics_data": [
+                {"topic_id": topic_id, "partitions": numbers}
+                for topic_id, numbers in forgotten.items()
+            ],
         }
         if count_max is not None:
             count_max = min(count_max, RECORDS_PER_FETCH)
-            fields |= {"max_records": count_max, "batch_size": count_max, "share_acquire_mode": RECORD_LIMIT}
+            fields |= {
+                "max_records": count_max,
+                "batch_size": count_max,
+                "share_acquire_mode": RECORD_LIMIT,
+            }
         self._ask(address, ApiKey.SHARE_FETCH, fields)
 
     def _ask(self, address: Address, api_key: int, fields: dict[str, Any]) -> None:
         self._asking[address] = time.monotonic()
-        self._broker_threads.send(Request(address, api_key, self._member.ids | {"share_session_epoch": self._sessions[address].epoch} | fields))
+        self._broker_threads.send(
+            Request(
+                address,
+                api_key,
+                self._member.ids | {"share_session_epoch": self._sessions[address].epoch} | fields,
+            )
+        )
 
     def _await(self, addresses: Collection[Address], wait_s: float) -> None:
         deadline_s = time.monotonic() + wait_s
-        while any(address in self._asking for address in addresses) and (left_s := deadline_s - time.monotonic()) > 0:
+        while (
+            any(address in self._asking for address in addresses)
+            and (left_s := deadline_s - time.monotonic()) > 0
+        ):
             self._receive(left_s)
 
     def _receive(self, wait_s: float) -> None:
@@ -176,7 +250,9 @@ class ShareFetcher:
         del self._asking[request.address]
         session = self._sessions[request.address]
         code = 0 if isinstance(answer, Exception) else answer.error_code
-        session.epoch = 0 if code or isinstance(answer, Exception) else session.epoch % EPOCH_MAX + 1
+        session.epoch = (
+            0 if code or isinstance(answer, Exception) else session.epoch % EPOCH_MAX + 1
+        )
         self._failures.pop(request.address, None)
         if (failure := answer if isinstance(answer, ClientError) else error_of(code)) is not None:
             self._failures[request.address] = failure
@@ -188,10 +264,16 @@ class ShareFetcher:
         if not self._leaders.accept(request, error_of(code) or answer):
             self._plan = None
             return
-        items = [((topic.topic_id, item.partition_index), item) for topic in answer.responses for item in topic.partitions]
+        items = [
+            ((topic.topic_id, item.partition_index), item)
+            for topic in answer.responses
+            for item in topic.partitions
+        ]
         if request.api_key == ApiKey.SHARE_FETCH:
             self._fetched(request.address, items)
-        elif (failure := next(filter(None, (error_of(item.error_code) for _, item in items)), None)) is not None:
+        elif (
+            failure := next(filter(None, (error_of(item.error_code) for _, item in items)), None)
+        ) is not None:
             self._failures[request.address] = failure
 
     def _fetched(self, address: Address, items: Iterable[tuple[SharePlace, Any]]) -> None:
@@ -202,9 +284,13 @@ class ShareFetcher:
                 self._leaders.forget(key)
                 self._plan = None
             elif item.error_code:
-                self._refusal = Refused(item.error_code, f"{key.topic}: {error_of(item.error_code, item.error_message)}")
+                self._refusal = Refused(
+                    item.error_code, f"{key.topic}: {error_of(item.error_code, item.error_message)}"
+                )
             elif item.acquired_records and key.topic:
-                ranges = sorted((each.first_offset, each.last_offset + 1) for each in item.acquired_records)
+                ranges = sorted(
+                    (each.first_offset, each.last_offset + 1) for each in item.acquired_records
+                )
                 parts[place] = Acquired(key, bytes(item.records or b""), ranges)
         self._empty_count = 0 if parts else self._empty_count + 1
         if parts:
@@ -215,4 +301,6 @@ def _by_topic(items: Mapping[SharePlace, Mapping[str, Any]]) -> list[dict[str, A
     topics: dict[Any, list[dict[str, Any]]] = defaultdict(list)
     for (topic_id, number), item in items.items():
         topics[topic_id].append({"partition_index": number, **item})
-    return [{"topic_id": topic_id, "partitions": partitions} for topic_id, partitions in topics.items()]
+    return [
+        {"topic_id": topic_id, "partitions": partitions} for topic_id, partitions in topics.items()
+    ]

@@ -1,4 +1,7 @@
-"""A member of a share group. A thread sends its heartbeats, so that the caller may take its time with a record (KIP-932)."""
+"""A member of a share group.
+
+A thread sends its heartbeats, so that the caller may take its time with a record (KIP-932).
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,8 @@ from raftlog.records.fetching.leaders import DOUBT_S, PASSING_CODES, SEARCH_PAUS
 
 JOINING: Final = 0  # Epochs of a member.
 LEAVING: Final = -1
-IDLE_S_MAX: Final = 300.0  # The heartbeats pause if the caller has not come back for this long, as with max.poll.interval.ms.
+# The heartbeats pause if the caller has not come back for this long, as with max.poll.interval.ms.
+IDLE_S_MAX: Final = 300.0
 
 SharePlace: TypeAlias = tuple[TopicId, int]
 
@@ -29,7 +33,10 @@ class ShareMembership:
     """Joins the group at once. Call `close` at the end."""
 
     def __init__(self, session: Session, group: str, topics: Sequence[str]) -> None:
-        self.ids = {"group_id": group, "member_id": base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")}
+        self.ids = {
+            "group_id": group,
+            "member_id": base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("="),
+        }
         self._session, self._group, self._topics = session, group, topics
         self.failure: ClientError | None = None  # The error of the last heartbeat.
         self._epoch = JOINING
@@ -43,7 +50,8 @@ class ShareMembership:
     def close(self) -> None:
         """Leave the group."""
         self._closing.set()
-        if self._thread is not threading.current_thread():  # The garbage collector may close a reader in any thread.
+        # The garbage collector may close a reader in any thread.
+        if self._thread is not threading.current_thread():
             self._thread.join(self._session.timeout_s)
 
     def assignment(self) -> frozenset[SharePlace]:
@@ -76,23 +84,39 @@ class ShareMembership:
             except ClientError as error:
                 self.failure = error
                 pause_s, retry_s = retry_s, min(retry_s * 1.5, SEARCH_PAUSE_S_MAX)
-                if isinstance(error, Refused) and error.code in (Code.UNKNOWN_MEMBER_ID, Code.FENCED_MEMBER_EPOCH):
+                if isinstance(error, Refused) and error.code in (
+                    Code.UNKNOWN_MEMBER_ID,
+                    Code.FENCED_MEMBER_EPOCH,
+                ):
                     self._epoch, self._assigned = JOINING, frozenset()
-                elif is_retriable(error) or (isinstance(error, Refused) and error.code in PASSING_CODES):
+                elif is_retriable(error) or (
+                    isinstance(error, Refused) and error.code in PASSING_CODES
+                ):
                     doubted_s = None
-                elif isinstance(error, Refused) or time.monotonic() - (doubted_s := doubted_s or time.monotonic()) > DOUBT_S:
+                elif (
+                    isinstance(error, Refused)
+                    or time.monotonic() - (doubted_s := doubted_s or time.monotonic()) > DOUBT_S
+                ):
                     raise
 
     def _beat(self, brokers: Brokers) -> float:
         """Send a heartbeat, and return the time until the next one. Raises ClientError."""
-        answer = self._ask(brokers, {"member_epoch": self._epoch, "subscribed_topic_names": self._topics})
+        answer = self._ask(
+            brokers, {"member_epoch": self._epoch, "subscribed_topic_names": self._topics}
+        )
         self._epoch = answer.member_epoch
         if answer.assignment is not None:
-            self._assigned = frozenset((topic.topic_id, number) for topic in answer.assignment.topic_partitions for number in topic.partitions)
+            self._assigned = frozenset(
+                (topic.topic_id, number)
+                for topic in answer.assignment.topic_partitions
+                for number in topic.partitions
+            )
         interval_s: float = max(answer.heartbeat_interval / 1000, RETRY_PAUSE_S)
         return interval_s if self._assigned else min(interval_s, SEARCH_PAUSE_S_MAX)
 
     def _ask(self, brokers: Brokers, fields: dict[str, Any]) -> Any:
-        answer = brokers.ask_coordinator(self._group, ApiKey.SHARE_GROUP_HEARTBEAT, self.ids | fields)
+        answer = brokers.ask_coordinator(
+            self._group, ApiKey.SHARE_GROUP_HEARTBEAT, self.ids | fields
+        )
         check(answer.error_code, answer.error_message, about=f"group {self._group}")
         return answer

@@ -1,4 +1,6 @@
-"""Reads records as a member of a share group: each record goes to one member, which acknowledges it."""
+"""Reads records as a member of a share group: each record goes to one member, which acknowledges
+it.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +28,18 @@ LOCK_S_MIN: Final = 1.0  # No group has shorter locks.
 class ShareReader:
     """A member of a share group. Call `close` at the end."""
 
-    def __init__(self, session: Session, topics: Sequence[str], group: str, *, events: Events, decode: Callable[[Consumed], Consumed] | None) -> None:
+    def __init__(
+        self,
+        session: Session,
+        topics: Sequence[str],
+        group: str,
+        *,
+        events: Events,
+        decode: Callable[[Consumed], Consumed] | None,
+    ) -> None:
         """Join the group. Raises Unreachable."""
-        from .share_fetcher import ShareFetcher  # It imports the whole protocol, which --help does not need.
+        # It imports the whole protocol, which --help does not need.
+        from .share_fetcher import ShareFetcher
 
         self._session, self._group, self._events, self._decode = session, group, events, decode
         self._fetcher = ShareFetcher(session, group, topics, on_outage=events.outage)
@@ -37,17 +48,30 @@ class ShareReader:
         """Leave the group. Records that were not acknowledged go to other members."""
         self._fetcher.close()
 
-    def records(self, *, answer: str, count: int | None = None, follow: bool = False, may_repeat: bool = True) -> Generator[Consumed]:
-        """Yield records, and acknowledge them with `answer` after `Events.flush`. Without `follow`, end when no more come. Raises ClientError.
+    def records(
+        self,
+        *,
+        answer: str,
+        count: int | None = None,
+        follow: bool = False,
+        may_repeat: bool = True,
+    ) -> Generator[Consumed]:
+        """Yield records, and acknowledge them with `answer` after `Events.flush`.
 
-        Unless `may_repeat`, it ends after it has released one fetch: more rounds would use up the record's deliveries.
+        Without `follow`, end when no more come. Raises ClientError.
+
+        Unless `may_repeat`, it ends after it has released one fetch: more rounds would use up the
+        record's deliveries.
         """
         from .acquired import ACCEPTED, REJECTED, RELEASED
 
         kind = {ACCEPT: ACCEPTED, RELEASE: RELEASED, REJECT: REJECTED}[answer]
         yielded = 0
         quiet_s_max = math.inf if follow else JOIN_S_MAX
-        while yielded != count and (delivery := self._next(quiet_s_max, count and count - yielded)) is not None:
+        while (
+            yielded != count
+            and (delivery := self._next(quiet_s_max, count and count - yielded)) is not None
+        ):
             before, polled_s, is_finished = yielded, time.monotonic(), False
             try:
                 for part in delivery.parts.values():
@@ -62,17 +86,27 @@ class ShareReader:
             finally:  # Also if the caller has stopped early.
                 self._events.flush()
                 failure = self._fetcher.acknowledge(delivery, kind)
-                has_lost_locks = isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
+                has_lost_locks = (
+                    isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
+                )
                 busy_s = time.monotonic() - polled_s
-                is_too_slow = is_finished and has_lost_locks and busy_s >= LOCK_S_MIN  # A new leader has no locks either.
+                # A new leader has no locks either.
+                is_too_slow = is_finished and has_lost_locks and busy_s >= LOCK_S_MIN
                 if failure is not None and yielded > before and not is_too_slow:
-                    self._events.warn(f"group {self._group}: {yielded - before} records may come again, as their acknowledgement failed: {failure}")
-            if problem := next((part.problem for part in delivery.parts.values() if part.problem), None):
+                    self._events.warn(
+                        f"group {self._group}: {yielded - before} records may come again, "
+                        f"as their acknowledgement failed: {failure}"
+                    )
+            if problem := next(
+                (part.problem for part in delivery.parts.values() if part.problem), None
+            ):
                 raise problem
             if is_too_slow:
                 self._events.too_slow(
-                    f"group {self._group}: {yielded - before} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
-                    "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
+                    f"group {self._group}: {yielded - before} records of one fetch took "
+                    f"{busy_s:.0f} s, and their locks ran out, so they are "
+                    "delivered again. Raise the group's share.record.lock.duration.ms, "
+                    "or lower share.partition.max.record.locks"
                 )
             if yielded > before:
                 if answer == RELEASE and not may_repeat:
@@ -80,7 +114,10 @@ class ShareReader:
                 quiet_s_max = math.inf if follow else self._session.timeout_s
 
     def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:
-        """Return the next records, or None if the leaders have had none for `quiet_s_max`. Raises ClientError, Unreachable."""
+        """Return the next records, or None if the leaders have had none for `quiet_s_max`.
+
+        Raises ClientError, Unreachable.
+        """
         quiet_s = failing_s = 0.0
         while quiet_s < quiet_s_max:
             began_s = time.monotonic()
@@ -89,8 +126,15 @@ class ShareReader:
                 return delivery
             if (trouble := self._fetcher.trouble) is None:
                 quiet_s += time.monotonic() - began_s
-            elif (failing_s := failing_s + time.monotonic() - began_s) > SILENCE_S_MAX and quiet_s_max < math.inf:
-                raise Unreachable(f"group {self._group}: {trouble}; no record arrived for {SILENCE_S_MAX:.0f} s")
+            elif (
+                failing_s := failing_s + time.monotonic() - began_s
+            ) > SILENCE_S_MAX and quiet_s_max < math.inf:
+                raise Unreachable(
+                    f"group {self._group}: {trouble}; no record arrived for {SILENCE_S_MAX:.0f} s"
+                )
         if not self._fetcher.was_assigned:
-            raise Unreachable(f"group {self._group} has assigned no partition for {quiet_s_max:.0f} s: is __share_group_state available?")
+            raise Unreachable(
+                f"group {self._group} has assigned no partition for {quiet_s_max:.0f} s: "
+                "is __share_group_state available?"
+            )
         return None

@@ -11,14 +11,25 @@ from .lines import Consumed, headers_text
 from .rejects import csv_line
 
 CSV_HEADER: Final = csv_line(("partition", "offset", "timestamp", "key", "value", "headers"))
-# Spreadsheets in other countries begin a new cell after a semicolon or a tab, and a new row after a line break, also within our quotes.
-FORMULA: Final = re.compile(r'(?:^|[;\t\r\n])(?=[^\S\t\r\n]*+"*+[^\S\t\r\n]*+(?:[=+@]|-(?![0-9][0-9.,]*+(?:[eE][+-]?[0-9]++)?(?:[;\t\r\n]|\Z))))')
+# Spreadsheets in other countries begin a new cell after a semicolon or a tab, and a new row after a
+# line break, also within our quotes.
+FORMULA: Final = re.compile(
+    r'(?:^|[;\t\r\n])(?=[^\S\t\r\n]*+"*+[^\S\t\r\n'
+    r"]*+(?:[=+@]|-(?![0-9][0-9.,]*+(?:[eE][+-]?[0-9]++)?(?:[;\t\r\n]|\Z))))"
+)
 
 
 def csv_record(record: Consumed) -> bytes:
     when = "" if record.timestamp_ms is None else iso_time(record.timestamp_ms)
     texts = (record.key or b"", record.value or b"", headers_text(record.headers))
-    return csv_line([str(record.partition), str(record.offset), when, *(cell(text.decode(errors="backslashreplace")) for text in texts)])
+    return csv_line(
+        [
+            str(record.partition),
+            str(record.offset),
+            when,
+            *(cell(text.decode(errors="backslashreplace")) for text in texts),
+        ]
+    )
 
 
 def cell(text: str) -> str:

@@ -23,7 +23,8 @@ CSV: Final = "csv"
 JSON_LINES: Final = "json-lines"
 FORMATS: Final = ("lines", CSV, JSON_LINES)
 SIGNATURE_BYTES: Final = 8
-ARROW_STREAM: Final = re.compile(rb"\xff{4}...\0", re.DOTALL)  # A marker, and the size of the schema.
+# A marker, and the size of the schema.
+ARROW_STREAM: Final = re.compile(rb"\xff{4}...\0", re.DOTALL)
 DELIMITERS: Final = {"tab": "\t", "\\t": "\t"}
 
 
@@ -43,23 +44,54 @@ class Layout:
     has_schema: bool = False  # The values will be encoded with one.
 
     def __post_init__(self) -> None:
-        if sum((self.key is not None, self.key_separator is not None, self.key_field is not None, self.is_json_lines)) > 1:
-            raise InvalidArgument("--key, --key-separator, --key-field and --json-lines exclude each other")
-        if self.is_csv and (self.key_separator is not None or self.is_json_lines or self.tombstones):
-            raise InvalidArgument("--csv excludes --key-separator, --json-lines and --tombstones; --key-field COLUMN chooses the key")
+        if (
+            sum(
+                (
+                    self.key is not None,
+                    self.key_separator is not None,
+                    self.key_field is not None,
+                    self.is_json_lines,
+                )
+            )
+            > 1
+        ):
+            raise InvalidArgument(
+                "--key, --key-separator, --key-field and --json-lines exclude each other"
+            )
+        if self.is_csv and (
+            self.key_separator is not None or self.is_json_lines or self.tombstones
+        ):
+            raise InvalidArgument(
+                "--csv excludes --key-separator, --json-lines and --tombstones; "
+                "--key-field COLUMN chooses the key"
+            )
         if self.key_separator == b"":
             raise InvalidArgument("--key-separator must not be empty")
 
-    def records(self, lines: Iterable[bytes], *, note: Callable[[str], None], rejects: Rejects | None) -> Iterator[Record]:
-        """Return the records of the lines. `note` gets warnings. The iterator raises ClientError, unless `rejects` takes the line."""
+    def records(
+        self, lines: Iterable[bytes], *, note: Callable[[str], None], rejects: Rejects | None
+    ) -> Iterator[Record]:
+        """Return the records of the lines.
+
+        `note` gets warnings. The iterator raises ClientError, unless `rejects` takes the line.
+        """
         refuse = None if rejects is None else rejects.add
         key, field, headers = self.key, self.key_field, self.headers
         partition = ANY_PARTITION if self.partition is None else self.partition
         if self.is_json_lines:
-            records = records_of_json(lines, headers=headers, partition=self.partition, refuse=refuse)
+            records = records_of_json(
+                lines, headers=headers, partition=self.partition, refuse=refuse
+            )
         elif self.is_csv:
             records = records_of_csv(
-                lines, key=key, key_column=field, headers=headers, partition=partition, options=self.table, note=note, rejects=rejects
+                lines,
+                key=key,
+                key_column=field,
+                headers=headers,
+                partition=partition,
+                options=self.table,
+                note=note,
+                rejects=rejects,
             )
         else:
             records = records_of_lines(
@@ -73,12 +105,25 @@ class Layout:
                 note=note,
                 refuse=refuse,
             )
-        return (record._replace(value=record.value or None) for record in records) if self.tombstones else records
+        return (
+            (record._replace(value=record.value or None) for record in records)
+            if self.tombstones
+            else records
+        )
 
 
-def table_options(delimiter: str | None, names: Sequence[str] | None, header_line: int | None, *, short_rows: bool, csv: bool) -> Options:
+def table_options(
+    delimiter: str | None,
+    names: Sequence[str] | None,
+    header_line: int | None,
+    *,
+    short_rows: bool,
+    csv: bool,
+) -> Options:
     """Return how a table is written, where that can't be recognised. Raises InvalidArgument."""
-    if not csv and (delimiter is not None or names is not None or header_line is not None or short_rows):
+    if not csv and (
+        delimiter is not None or names is not None or header_line is not None or short_rows
+    ):
         raise InvalidArgument("--delimiter, --columns, --header-line and --short-rows need --csv")
     separator = None if delimiter is None else DELIMITERS.get(delimiter, delimiter)
     if separator is not None and (len(separator) != 1 or separator in '"\r\n\0'):
@@ -94,13 +139,18 @@ def opened(file: Path) -> Iterator[BinaryIO]:
     try:
         stream = file.open("rb")
     except OSError as error:  # For a directory, Windows says that permission is denied.
-        raise file_error(file, OSError("is a directory") if os.path.isdir(file) else error) from None
+        raise file_error(
+            file, OSError("is a directory") if os.path.isdir(file) else error
+        ) from None
     with stream:
         yield stream
 
 
 def table_kind(source: BinaryIO) -> str | None:
-    """Return PARQUET, AVRO or ARROW for a file that begins as these do. A pipe does not count, because its start can't be read twice."""
+    """Return PARQUET, AVRO or ARROW for a file that begins as these do.
+
+    A pipe does not count, because its start can't be read twice.
+    """
     if not source.seekable():
         return None
     place, start = source.tell(), source.read(SIGNATURE_BYTES)
@@ -109,12 +159,20 @@ def table_kind(source: BinaryIO) -> str | None:
     return kind if kind in (PARQUET, AVRO, ARROW) else None
 
 
-def lines_from(source: BinaryIO, encoding: str | None, *, name: str | None = None) -> Iterator[bytes]:
-    """The lines of the input, in UTF-8 if it is text. It may be compressed. Raises InvalidArgument; the iterator raises NotText."""
+def lines_from(
+    source: BinaryIO, encoding: str | None, *, name: str | None = None
+) -> Iterator[bytes]:
+    """The lines of the input, in UTF-8 if it is text.
+
+    It may be compressed. Raises InvalidArgument; the iterator raises NotText.
+    """
     if encoding == AS_BYTES:
         return iter(source)
     try:
         "".encode(encoding or "utf-8")
     except LookupError:
-        raise InvalidArgument(f"--encoding {encoding!r} is not known; use utf-8, utf-16, latin-1, windows-1252, {AS_BYTES} or another name") from None
+        raise InvalidArgument(
+            f"--encoding {encoding!r} is not known; use utf-8, utf-16, latin-1, windows-1252, "
+            f"{AS_BYTES} or another name"
+        ) from None
     return lines_in(source, name or source.name, encoding=encoding)

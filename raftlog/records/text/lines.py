@@ -40,7 +40,9 @@ RECORD_FIELDS: Final = (
     "offset",
 )
 TABLE: Final = Options()  # All of it is recognised.
-ENCODING_FIX: Final = "save the file as UTF-8, or give its encoding with --encoding, such as windows-1252"
+ENCODING_FIX: Final = (
+    "save the file as UTF-8, or give its encoding with --encoding, such as windows-1252"
+)
 ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
 
 
@@ -62,8 +64,10 @@ class Record(NamedTuple):
     line: bytes = b""  # The input, if it may be refused.
     row: Row | None = None  # If the value is made of one.
     source: str = ""  # The topic that it was read from.
-    as_bytes: tuple[str, ...] = ()  # The parts ("key", "value") that are sent as they are, even with a registry.
-    other_forms: Callable[[str], Iterable[tuple[Any, bytes]]] | None = None  # Schema ids and texts for a part that does not fit as it is.
+    # The parts ("key", "value") that are sent as they are, even with a registry.
+    as_bytes: tuple[str, ...] = ()
+    # Schema ids and texts for a part that does not fit as it is.
+    other_forms: Callable[[str], Iterable[tuple[Any, bytes]]] | None = None
 
 
 class Consumed(NamedTuple):
@@ -78,13 +82,15 @@ class Consumed(NamedTuple):
     headers: Headers
     key_problem: str = ""  # Why it is still bytes, although it names a schema.
     value_problem: str = ""
-    plain: tuple[str, ...] = ()  # The parts ("key", "value") that name no schema, although their topic has one.
+    # The parts ("key", "value") that name no schema, although their topic has one.
+    plain: tuple[str, ...] = ()
 
 
 class Respelled(Consumed):
     """A decoded record that earlier releases may have printed in another way."""
 
-    conversions: Mapping[str, Callable[[], bytes]] = MappingProxyType({})  # For "key" and "value". They run only for a filter.
+    # For "key" and "value". They run only for a filter.
+    conversions: Mapping[str, Callable[[], bytes]] = MappingProxyType({})
 
     def earlier(self) -> Consumed:
         texts = {part: convert() for part, convert in self.conversions.items()}
@@ -103,10 +109,13 @@ def records_of_lines(
     note: Callable[[str], None] = lambda text: None,
     refuse: Refuse | None = None,
 ) -> Iterator[Record]:
-    """One record for each line, or for each JSON document if a field of it is the key. Blank lines have no key, and are skipped.
+    """One record for each line, or for each JSON document if a field of it is the key.
 
-    Raises ClientError for a line without the separator, or without the field of its JSON that is the key, unless `refuse` takes it. `note`
-    gets a warning if lines look like text in another encoding.
+    Blank lines have no key, and are skipped.
+
+    Raises ClientError for a line without the separator, or without the field of its JSON that is
+    the key, unless `refuse` takes it. `note` gets a warning if lines look like text in another
+    encoding.
     """
     is_utf_8 = True
     kept = _kept(refuse)
@@ -124,7 +133,10 @@ def records_of_lines(
         lines = iter(lines)
         first = next(lines, b"")
         if first.strip() in (b"[", b"{"):
-            note("line 1 begins a JSON document, but each line is sent as a record of its own; --key-field sends whole documents")
+            note(
+                "line 1 begins a JSON document, but each line is sent as a record of its own; "
+                "--key-field sends whole documents"
+            )
         for number, raw in enumerate(chain([first], lines) if first else (), 1):
             line = raw.rstrip(b"\r\n")
             if is_utf_8 and not line.isascii() and (problem := _encoding_problem(line)) is not None:
@@ -138,13 +150,23 @@ def records_of_lines(
             if found:
                 yield Record(record_key, value, headers, partition, line=kept(line))
             elif line.strip():
-                take_or_raise(refuse, line, ClientError(f"line {number} has no key separator {key_separator.decode(errors='replace')!r}"))
+                take_or_raise(
+                    refuse,
+                    line,
+                    ClientError(
+                        f"line {number} has no key separator "
+                        f"{key_separator.decode(errors='replace')!r}"
+                    ),
+                )
     except NotText as error:
         raise ClientError(str(error)) from None
 
 
 def take_or_raise(refuse: Refuse | None, line: bytes, problem: ClientError) -> None:
-    """Let `refuse` take a line that can't be sent, so that the others are. Without it, raise the problem."""
+    """Let `refuse` take a line that can't be sent, so that the others are.
+
+    Without it, raise the problem.
+    """
     if refuse is None:
         raise problem
     refuse(line, str(problem))
@@ -156,12 +178,21 @@ def _kept(refuse: Refuse | None) -> Callable[[bytes], bytes]:
 
 
 def _encoding_problem(line: bytes) -> str | None:
-    """None for UTF-8, a warning for text in another encoding, and nothing to say about binary data, which has control characters."""
+    """None for UTF-8, a warning for text in another encoding, and nothing to say about binary data,
+    which has control characters.
+    """
     try:
         line.decode()
     except UnicodeDecodeError as error:
         is_binary = any(byte < 32 and byte != 9 for byte in line)
-        return "" if is_binary else f"{reason_of(error)}, so its bytes are sent as they are; if this is text, {ENCODING_FIX}"
+        return (
+            ""
+            if is_binary
+            else (
+                f"{reason_of(error)}, so its bytes are sent as they are; if this is text, "
+                f"{ENCODING_FIX}"
+            )
+        )
     return None
 
 
@@ -177,12 +208,16 @@ def _key_in(line: bytes, path: str, number: int, *, has_schema: bool) -> bytes:
     except (ValueError, RecursionError) as error:
         raise ClientError(f"line {number} is not JSON: {_reason(error)}") from None
     raise ClientError(
-        f"line {number} has no field {path!r}" if found is MISSING else f"line {number}: the field {path!r} is null, so the record has no key"
+        f"line {number} has no field {path!r}"
+        if found is MISSING
+        else f"line {number}: the field {path!r} is null, so the record has no key"
     )
 
 
 def _field_in_branches(document: Any, path: str) -> Any:
-    """Return the field with a path that leaves out the names of the branches of unions, as in `event.id` for `event.Closed.id`."""
+    """Return the field with a path that leaves out the names of the branches of unions, as in
+    `event.id` for `event.Closed.id`.
+    """
     for name in path.split("."):
         if isinstance(document, dict) and len(document) == 1 and name not in document:
             (document,) = document.values()
@@ -203,25 +238,43 @@ def records_of_csv(
 ) -> Iterator[Record]:
     """One record for each row. Its value is a JSON object with the row's texts by column.
 
-    `note` gets what the user should know about the table. Raises ClientError, which names the line, unless `rejects` takes it.
+    `note` gets what the user should know about the table. Raises ClientError, which names the line,
+    unless `rejects` takes it.
     """
-    refuse = None if rejects is None else lambda row, problem: rejects.add(csv_line(row), str(problem))
+    refuse = (
+        None if rejects is None else lambda row, problem: rejects.add(csv_line(row), str(problem))
+    )
     try:
         table = Table(lines, options, note=note, fix=ENCODING_FIX, refuse=refuse)
         if rejects is not None:
             rejects.begin(table.names)
         if key_column is not None and key_column not in table.names and table.names:
-            raise ClientError(f"there is no column {key_column!r}; the columns are {', '.join(table.names)}")
+            raise ClientError(
+                f"there is no column {key_column!r}; the columns are {', '.join(table.names)}"
+            )
         for fields in table:
             row_key = key if key_column is None else fields[key_column].encode()
-            line = b"" if rejects is None else csv_line([fields.get(name, "") for name in table.names])
-            yield Record(row_key, json.dumps(fields, ensure_ascii=False).encode(), headers, partition, line=line, row=Row(fields, table.line))
+            line = (
+                b"" if rejects is None else csv_line([fields.get(name, "") for name in table.names])
+            )
+            yield Record(
+                row_key,
+                json.dumps(fields, ensure_ascii=False).encode(),
+                headers,
+                partition,
+                line=line,
+                row=Row(fields, table.line),
+            )
     except (NotText, TableProblem) as error:
         raise ClientError(str(error)) from None
 
 
-def records_of_json(lines: Iterable[bytes], *, headers: Headers, partition: int | None, refuse: Refuse | None = None) -> Iterator[Record]:
-    """One record per JSON document, in the form that `consume --json` prints. Raises ClientError, which names the line, unless `refuse` takes it.
+def records_of_json(
+    lines: Iterable[bytes], *, headers: Headers, partition: int | None, refuse: Refuse | None = None
+) -> Iterator[Record]:
+    """One record per JSON document, in the form that `consume --json` prints.
+
+    Raises ClientError, which names the line, unless `refuse` takes it.
 
     `headers` are added to each record. `partition` replaces the one in the line if it is not None.
     """
@@ -231,19 +284,29 @@ def records_of_json(lines: Iterable[bytes], *, headers: Headers, partition: int 
             try:
                 record = record_of_json(line)
             except (ValueError, RecursionError) as error:
-                take_or_raise(refuse, line, ClientError(f"line {number} is not a valid record: {_reason(error)}"))
+                take_or_raise(
+                    refuse,
+                    line,
+                    ClientError(f"line {number} is not a valid record: {_reason(error)}"),
+                )
                 continue
-            yield record._replace(headers=record.headers + headers, partition=record.partition if partition is None else partition, line=kept(line))
+            yield record._replace(
+                headers=record.headers + headers,
+                partition=record.partition if partition is None else partition,
+                line=kept(line),
+            )
     except NotText as error:
         raise ClientError(str(error)) from None
 
 
 def record_of_json(line: bytes) -> Record:
-    """A record like `{"key": "k", "value": "v", "headers": [["name", "text"]], "partition": 0, "timestamp": 1700000000000}`.
+    """A record like `{"key": "k", "value": "v", "headers": [["name", "text"]], "partition": 0,
+    "timestamp": 1700000000000}`.
 
-    Only `value` is required. A key or value is a string or null; other JSON is sent as JSON; `key_base64` and `value_base64` carry bytes.
-    A header's value is a string, null or `{"base64": "…"}`. `topic` and `offset` say where the record was read.
-    `key_error` and `value_error` say that a schema could not decode the bytes, so they are not encoded either.
+    Only `value` is required. A key or value is a string or null; other JSON is sent as JSON;
+    `key_base64` and `value_base64` carry bytes. A header's value is a string, null or
+    `{"base64": "…"}`. `topic` and `offset` say where the record was read. `key_error` and
+    `value_error` say that a schema could not decode the bytes, so they are not encoded either.
     Raises ValueError for anything else, so that no part of a line is lost.
     """
     fields = exact_json.loads_strictly(line)
@@ -251,9 +314,14 @@ def record_of_json(line: bytes) -> Record:
         raise ValueError("it is not a JSON object")
     unknown = next((name for name in fields if name not in RECORD_FIELDS), None)
     if unknown is not None:
-        raise ValueError(f"unknown field {unknown!r}; without --json-lines, the whole line is the value")
+        raise ValueError(
+            f"unknown field {unknown!r}; without --json-lines, the whole line is the value"
+        )
     if "value" not in fields and "value_base64" not in fields:
-        raise ValueError('it has no "value"; a tombstone, which deletes its key from a compacted topic, says "value": null')
+        raise ValueError(
+            'it has no "value"; a tombstone, which deletes its key from a compacted topic, '
+            'says "value": null'
+        )
     partition, timestamp_ms = _integer(fields, "partition"), _timestamp(fields)
     if partition is not None and partition < 0:
         raise ValueError("'partition' is negative")
@@ -271,13 +339,26 @@ def record_of_json(line: bytes) -> Record:
 
 
 def json_line(record: Consumed) -> bytes:
-    """A record as one line of JSON, which `record_of_json` reads. Bytes that are not UTF-8 are in base64."""
-    fields: dict[str, Any] = {"topic": record.topic, "partition": record.partition, "offset": record.offset, "timestamp": record.timestamp_ms}
-    for name, content, problem in (("key", record.key, record.key_problem), ("value", record.value, record.value_problem)):
+    """A record as one line of JSON, which `record_of_json` reads.
+
+    Bytes that are not UTF-8 are in base64.
+    """
+    fields: dict[str, Any] = {
+        "topic": record.topic,
+        "partition": record.partition,
+        "offset": record.offset,
+        "timestamp": record.timestamp_ms,
+    }
+    for name, content, problem in (
+        ("key", record.key, record.key_problem),
+        ("value", record.value, record.value_problem),
+    ):
         text = _json_content(content)
         fields |= {f"{name}_base64": text["base64"]} if isinstance(text, dict) else {name: text}
         if problem or name in record.plain:
-            fields[f"{name}_error"] = problem or f"the {name} was not written with a schema registry"
+            fields[f"{name}_error"] = (
+                problem or f"the {name} was not written with a schema registry"
+            )
     if record.headers:
         fields["headers"] = [[name, _json_content(value)] for name, value in record.headers]
     return json.dumps(fields, ensure_ascii=False).encode() + b"\n"
@@ -288,12 +369,15 @@ def printable_bytes(content: bytes) -> bytes:
     return printable(content.decode(errors="backslashreplace")).encode()
 
 
-def compile_format(text: str, *, for_terminal: bool = False, colour: Callable[[bytes], bytes] = bytes) -> Callable[[Consumed], bytes]:
+def compile_format(
+    text: str, *, for_terminal: bool = False, colour: Callable[[bytes], bytes] = bytes
+) -> Callable[[Consumed], bytes]:
     r"""Return a function that formats records. Raises InvalidArgument.
 
-    The format has %k for the key, %v value, %J value as indented JSON, %o offset, %p partition, %t topic, %T timestamp in ms,
-    %D the same as a date in UTC, %h headers, %% a percent sign, and the escapes \n, \t, \r, \0 and \\. `for_terminal` escapes the
-    control characters in records, but not those in the format. `colour` adds colours to indented JSON.
+    The format has %k for the key, %v value, %J value as indented JSON, %o offset, %p partition, %t
+    topic, %T timestamp in ms, %D the same as a date in UTC, %h headers, %% a percent sign, and the
+    escapes \n, \t, \r, \0 and \\. `for_terminal` escapes the control characters in records, but not
+    those in the format. `colour` adds colours to indented JSON.
     """
     escaped = printable_bytes if for_terminal else bytes
     writers: dict[str, Callable[[Consumed], bytes]] = {
@@ -304,7 +388,9 @@ def compile_format(text: str, *, for_terminal: bool = False, colour: Callable[[b
         "p": lambda record: b"%d" % record.partition,
         "t": lambda record: record.topic.encode(),
         "T": lambda record: b"" if record.timestamp_ms is None else b"%d" % record.timestamp_ms,
-        "D": lambda record: b"" if record.timestamp_ms is None else iso_time(record.timestamp_ms).encode(),
+        "D": lambda record: (
+            b"" if record.timestamp_ms is None else iso_time(record.timestamp_ms).encode()
+        ),
         "h": lambda record: escaped(headers_text(record.headers)),
     }
     parts: list[bytes | Callable[[Consumed], bytes]] = []
@@ -321,8 +407,13 @@ def compile_format(text: str, *, for_terminal: bool = False, colour: Callable[[b
         elif character == "%" and following in writers and following:
             parts.append(writers[following])
         else:
-            raise InvalidArgument(f"unknown {character + following!r} in --format; use %k %v %J %o %p %t %T %D %h %% \\n \\t \\r \\0 \\\\")
-    return lambda record: b"".join(part if isinstance(part, bytes) else part(record) for part in parts)
+            raise InvalidArgument(
+                f"unknown {character + following!r} in --format; "
+                "use %k %v %J %o %p %t %T %D %h %% \\n \\t \\r \\0 \\\\"
+            )
+    return lambda record: b"".join(
+        part if isinstance(part, bytes) else part(record) for part in parts
+    )
 
 
 def indented_json(value: bytes) -> bytes:
@@ -334,15 +425,24 @@ def indented_json(value: bytes) -> bytes:
 
 
 def field_of(document: Any, path: str) -> Any:
-    """Return the field with a path like `user.id` or `lines.0.price`, or MISSING. A name may itself have dots."""
+    """Return the field with a path like `user.id` or `lines.0.price`, or MISSING.
+
+    A name may itself have dots.
+    """
     if isinstance(document, dict) and path in document:
         return document[path]
     first, dot, rest = path.partition(".")
-    if isinstance(document, list) and first.isdecimal() and len(first) < 10 and int(first) < len(document):
+    if (
+        isinstance(document, list)
+        and first.isdecimal()
+        and len(first) < 10
+        and int(first) < len(document)
+    ):
         found = document[int(first)]
         return field_of(found, rest) if dot else found
     name = first
-    while dot and isinstance(document, dict):  # The branch of a union has a name such as `shop.Closed`.
+    # The branch of a union has a name such as `shop.Closed`.
+    while dot and isinstance(document, dict):
         if name in document and (found := field_of(document[name], rest)) is not MISSING:
             return found
         first, dot, rest = rest.partition(".")
@@ -352,7 +452,9 @@ def field_of(document: Any, path: str) -> Any:
 
 def headers_text(headers: Sequence[tuple[str, bytes | None]]) -> bytes:
     """`name=value,name=value`. A header without a value is only its name."""
-    return b",".join(name.encode() if value is None else name.encode() + b"=" + value for name, value in headers)
+    return b",".join(
+        name.encode() if value is None else name.encode() + b"=" + value for name, value in headers
+    )
 
 
 def _reason(error: Exception) -> str:
@@ -361,7 +463,11 @@ def _reason(error: Exception) -> str:
         return f"{error.msg} at column {error.colno}"
     if isinstance(error, RecursionError):
         return "it is nested too deeply"
-    return f"{reason_of(error)}; {ENCODING_FIX}" if isinstance(error, UnicodeDecodeError) else str(error)
+    return (
+        f"{reason_of(error)}; {ENCODING_FIX}"
+        if isinstance(error, UnicodeDecodeError)
+        else str(error)
+    )
 
 
 def _integer(fields: Mapping[str, Any], name: str) -> int | None:
@@ -395,9 +501,17 @@ def _content(fields: Mapping[str, Any], name: str) -> bytes | None:
 
 
 def _headers(given: Any) -> Headers:
-    """The headers of a line, as an object or as a list of pairs, which can name a header more than once."""
+    """The headers of a line, as an object or as a list of pairs, which can name a header more than
+    once.
+    """
     pairs = list(given.items()) if isinstance(given, dict) else given or []
-    if not (isinstance(pairs, list) and all(isinstance(pair, (list, tuple)) and len(pair) == 2 and isinstance(pair[0], str) for pair in pairs)):
+    if not (
+        isinstance(pairs, list)
+        and all(
+            isinstance(pair, (list, tuple)) and len(pair) == 2 and isinstance(pair[0], str)
+            for pair in pairs
+        )
+    ):
         raise ValueError("'headers' is neither an object nor a list of [name, value]")
     return [(name, _header_value(name, value)) for name, value in pairs]
 

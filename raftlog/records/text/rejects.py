@@ -15,10 +15,15 @@ PROBLEMS_REPORTED_MAX: Final = 20
 
 
 class Rejects:
-    """Lines as they were in the input. Used as a context manager. Without any, the file is deleted at the end."""
+    """Lines as they were in the input.
+
+    Used as a context manager. Without any, the file is deleted at the end.
+    """
 
     def __init__(self, path: Path, *, warn: Callable[[str], None]) -> None:
-        """Raises ClientError if the file exists, because it may be the input, or the lines of an earlier run."""
+        """Raises ClientError if the file exists, because it may be the input, or the lines of an
+        earlier run.
+        """
         self.path = path
         self._warn = warn
         self.count = 0

@@ -1,4 +1,8 @@
-"""PURE. Avro schemas. The canonical text is the one that Avro for Java writes, so that all registries find the same schema again."""
+"""PURE.
+
+Avro schemas. The canonical text is the one that Avro for Java writes, so that all registries find
+the same schema again.
+"""
 
 from __future__ import annotations
 
@@ -12,17 +16,31 @@ import msgspec
 
 from raftlog.registry.formats import ParsedSchema
 from raftlog.registry.formats.avro_changes import problems
-from raftlog.registry.formats.avro_types import BITS, CONTAINERS, FLOATS, PRIMITIVES, AvroField, AvroType, TypeReader, check_defaults
+from raftlog.registry.formats.avro_types import (
+    BITS,
+    CONTAINERS,
+    FLOATS,
+    PRIMITIVES,
+    AvroField,
+    AvroType,
+    TypeReader,
+    check_defaults,
+)
 from raftlog.registry.formats.limits import JsonReader, Work, checked_size, refusing_deep_nesting
 
 FIELD: Final = ("name", "type", "doc", "default", "order", "aliases")
-LOGICAL: Final = ("logicalType", "precision", "scale")  # The first properties in the normalized form.
-COMMENT: Final = re.compile(r'("(?:[^"\\]++|\\.)*+"?)|//[^\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)  # Or a string, in group 1.
+# The first properties in the normalized form.
+LOGICAL: Final = ("logicalType", "precision", "scale")
+# Or a string, in group 1.
+COMMENT: Final = re.compile(r'("(?:[^"\\]++|\\.)*+"?)|//[^\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)
 RESOLVED: Final = "resolved"
 
 
 class Avro:
-    """`root` is the type of the schema. `types` are the named ones by their full names, with those of the references."""
+    """`root` is the type of the schema.
+
+    `types` are the named ones by their full names, with those of the references.
+    """
 
     @refusing_deep_nesting()
     def __init__(self, text: str, references: Mapping[str, str], *, is_new: bool = True) -> None:
@@ -52,7 +70,9 @@ class Avro:
 
     @refusing_deep_nesting()
     def fingerprint(self) -> bytes:
-        """It does not matter whether a type is in a reference or written out, nor in which order properties are."""
+        """It does not matter whether a type is in a reference or written out, nor in which order
+        properties are.
+        """
         if not self._fingerprint:
             writer = _Writer(self.types, normalize=True)
             digest = hashlib.sha256(msgspec.json.encode(writer.type(self.root, "")))
@@ -70,7 +90,11 @@ class Avro:
 
     def problems_reading(self, older: ParsedSchema) -> list[str]:
         assert isinstance(older, Avro)
-        return problems(reader=self.root, writer=older.root, work=Work("the comparison", self._size_bytes + older._size_bytes))
+        return problems(
+            reader=self.root,
+            writer=older.root,
+            work=Work("the comparison", self._size_bytes + older._size_bytes),
+        )
 
     @refusing_deep_nesting()
     def formatted(self, name: str) -> str:
@@ -78,7 +102,10 @@ class Avro:
 
 
 class _Writer:
-    """Writes types as JSON in Java's order. A named type is defined where it is first used, unless it is `known`."""
+    """Writes types as JSON in Java's order.
+
+    A named type is defined where it is first used, unless it is `known`.
+    """
 
     def __init__(self, known: Container[str], *, normalize: bool = False) -> None:
         self._known, self._normalize = known, normalize
@@ -87,11 +114,17 @@ class _Writer:
     def type(self, kind: AvroType, space: str) -> Any:
         if kind.name:
             if kind.name in self._known or kind.name in self._written:
-                return kind.short_name if kind.space == space and kind.short_name not in PRIMITIVES else kind.name
+                return (
+                    kind.short_name
+                    if kind.space == space and kind.short_name not in PRIMITIVES
+                    else kind.name
+                )
             return self.definition(kind, space)
         if kind.kind == "union":
             return [self.type(branch, space) for branch in kind.branches]
-        inner = {CONTAINERS[kind.kind]: self.type(kind.items, space)} if kind.kind in CONTAINERS else {}
+        inner = (
+            {CONTAINERS[kind.kind]: self.type(kind.items, space)} if kind.kind in CONTAINERS else {}
+        )
         more = inner | self._properties(kind.properties) if kind.source else None
         return {"type": kind.kind, **more} if more else kind.kind
 
@@ -105,19 +138,32 @@ class _Writer:
             found["doc"] = source["doc"]
         if kind.kind == "record":
             found["fields"] = []
-            for field in kind.fields:  # A comprehension would take one more level of Python's stack.
+            # A comprehension would take one more level of Python's stack.
+            for field in kind.fields:
                 found["fields"].append(self._field(field, self.type(field.type, inner)))
         elif kind.kind == "enum":
-            found |= {name: source[name] for name in ("symbols", "default") if source.get(name) is not None}
+            found |= {
+                name: source[name]
+                for name in ("symbols", "default")
+                if source.get(name) is not None
+            }
         else:
             found["size"] = kind.size
         properties = self._properties(kind.properties)
         if not self._normalize and "default" in source:  # `null` counts as a property.
-            properties = {name: value for name, value in source.items() if name in properties or name == "default"}
+            properties = {
+                name: value
+                for name, value in source.items()
+                if name in properties or name == "default"
+            }
         aliases = source.get("aliases")
         if self._normalize:
             aliases = [
-                alias.rpartition(".")[2] if alias.rpartition(".")[0] == inner else alias if "." in alias else f".{alias}"
+                alias.rpartition(".")[2]
+                if alias.rpartition(".")[0] == inner
+                else alias
+                if "." in alias
+                else f".{alias}"
                 for alias in sorted(set(kind.aliases))
             ]
         return found | properties | ({"aliases": aliases} if aliases else {})
@@ -134,20 +180,28 @@ class _Writer:
         aliases = (sorted(set(field.aliases)) or None) if self._normalize else source.get("aliases")
         if aliases is not None:
             found["aliases"] = aliases
-        return found | self._properties({name: value for name, value in source.items() if name not in FIELD})
+        return found | self._properties(
+            {name: value for name, value in source.items() if name not in FIELD}
+        )
 
     def _default(self, field: AvroField) -> Any:
         value = field.default
         if not self._normalize:
             return value
-        is_whole = field.type.kind in FLOATS and type(value) is int and value.bit_length() <= BITS["long"]
+        is_whole = (
+            field.type.kind in FLOATS and type(value) is int and value.bit_length() <= BITS["long"]
+        )
         return float(value) if is_whole else _sorted(value)
 
     def _properties(self, properties: dict[str, Any]) -> dict[str, Any]:
         if not self._normalize or not properties:
             return properties
         first = LOGICAL if properties.get("logicalType") == "decimal" else LOGICAL[:1]
-        return {name: _sorted(properties[name]) for name in (*first, *sorted(properties)) if name in properties}
+        return {
+            name: _sorted(properties[name])
+            for name in (*first, *sorted(properties))
+            if name in properties
+        }
 
 
 def _json_of(text: str, source: JsonReader) -> Any:
@@ -163,12 +217,18 @@ def _outline(kind: AvroType) -> Any:
     def outline(one: AvroType) -> Any:
         return one.name or (one.kind, one.properties, [outline(inner) for inner in one.inner()])
 
-    fields = [(field.name, outline(field.type), field.has_default, field.default) for field in kind.fields]
+    fields = [
+        (field.name, outline(field.type), field.has_default, field.default) for field in kind.fields
+    ]
     return kind.kind, kind.properties, kind.source.get("symbols"), kind.source.get("size"), fields
 
 
 def _sorted(value: Any) -> Any:
-    return msgspec.Raw(msgspec.json.encode(value, order="sorted")) if isinstance(value, (dict, list)) else value
+    return (
+        msgspec.Raw(msgspec.json.encode(value, order="sorted"))
+        if isinstance(value, (dict, list))
+        else value
+    )
 
 
 def _compact(schema: Any) -> str:

@@ -1,4 +1,7 @@
-"""PURE. Compares two Avro schemas by the rules of schema resolution, as Avro for Java applies them."""
+"""PURE.
+
+Compares two Avro schemas by the rules of schema resolution, as Avro for Java applies them.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +24,14 @@ ITEM_STEPS: Final = 0.1  # For looking at a field or a symbol.
 
 
 def problems(*, reader: AvroType, writer: AvroType, work: Work) -> list[str]:
-    """Return why the reader can't read all data of the writer. Raises ValueError if `work` is used up."""
-    return [f"{problem} (at {path or '/'})" for path, problem in unmet((reader, writer), _Comparison(work).needs_of, work)]
+    """Return why the reader can't read all data of the writer.
+
+    Raises ValueError if `work` is used up.
+    """
+    return [
+        f"{problem} (at {path or '/'})"
+        for path, problem in unmet((reader, writer), _Comparison(work).needs_of, work)
+    ]
 
 
 class _Comparison:
@@ -44,15 +53,24 @@ class _Comparison:
             yield from self._of_union(reader, writer, "")
         elif reader.kind != writer.kind:
             if reader.kind not in READERS.get(writer.kind, ()):
-                yield Need(problem=f"type mismatch: reader type {reader.kind} is not compatible with writer type {writer.kind}")
+                yield Need(
+                    problem=(
+                        f"type mismatch: reader type {reader.kind} is not compatible with writer "
+                        f"type {writer.kind}"
+                    )
+                )
         elif reader.kind in CONTAINERS:
             yield Need(f"/{CONTAINERS[reader.kind]}", [(reader.items, writer.items)])
         elif reader.short_name != writer.short_name and writer.name not in self._aliases(reader):
-            yield Need("/name", problem=f"name mismatch: expected {writer.name}, or an alias for it")
+            yield Need(
+                "/name", problem=f"name mismatch: expected {writer.name}, or an alias for it"
+            )
         elif reader.kind == "record":
             yield from self._of_record(reader, writer)
         elif reader.kind == "fixed" and reader.size != writer.size:
-            yield Need("/size", problem=f"fixed size mismatch: expected {writer.size}, found {reader.size}")
+            yield Need(
+                "/size", problem=f"fixed size mismatch: expected {writer.size}, found {reader.size}"
+            )
         elif reader.kind == "enum" and not isinstance(reader.source.get("default"), str):
             self._work.spend((len(reader.symbols) + len(writer.symbols)) * ITEM_STEPS / 10)
             if missing := set(writer.symbols).difference(reader.symbols):
@@ -60,10 +78,20 @@ class _Comparison:
 
     def _of_union(self, reader: AvroType, writer: AvroType, place: str) -> Iterator[Need]:
         branches = self._branches(reader)
-        names = (f"={writer.name}", f"*{writer.short_name}") if writer.name else (writer.kind, *READERS.get(writer.kind, ()))
+        names = (
+            (f"={writer.name}", f"*{writer.short_name}")
+            if writer.name
+            else (writer.kind, *READERS.get(writer.kind, ()))
+        )
         found = [branches[name] for name in names if name in branches]
         if not found:
-            yield Need(place, problem=f"missing union branch: the reader lacks the writer's type {writer.name or writer.kind}")
+            yield Need(
+                place,
+                problem=(
+                    "missing union branch: the reader lacks the writer's type "
+                    f"{writer.name or writer.kind}"
+                ),
+            )
         elif writer.kind not in PRIMITIVES:
             yield Need(place, ((branch, writer) for similar in found for branch in similar))
 
@@ -75,18 +103,33 @@ class _Comparison:
             self._work.spend((len(names) - 1) * ITEM_STEPS)
             found = [written[name] for name in dict.fromkeys(names) if name in written]
             if len(found) > 1:
-                yield Need(f"/fields/{index}", problem=f"ambiguous alias: {field.name} matches both {found[0].name} and {found[1].name}")
+                yield Need(
+                    f"/fields/{index}",
+                    problem=(
+                        f"ambiguous alias: {field.name} matches both {found[0].name} and "
+                        f"{found[1].name}"
+                    ),
+                )
             elif not found:
                 if not field.has_default:
-                    yield Need(f"/fields/{index}", problem=f"reader field missing default value: {field.name}")
+                    yield Need(
+                        f"/fields/{index}",
+                        problem=f"reader field missing default value: {field.name}",
+                    )
             elif field.type.kind not in PRIMITIVES or field.type.kind != found[0].type.kind:
                 yield Need(f"/fields/{index}/type", [(field.type, found[0].type)])
 
 
 def _branches_by_name(union: AvroType) -> dict[str, list[AvroType]]:
-    """Return the branches by what they can read: a kind, `=` and a full name, or `*` and a name in any namespace."""
+    """Return the branches by what they can read: a kind, `=` and a full name, or `*` and a name in
+    any namespace.
+    """
     found: dict[str, list[AvroType]] = {}
     for branch in union.branches:
-        for name in (f"*{branch.short_name}", *(f"={name}" for name in (branch.name, *branch.aliases))) if branch.name else (branch.kind,):
+        for name in (
+            (f"*{branch.short_name}", *(f"={name}" for name in (branch.name, *branch.aliases)))
+            if branch.name
+            else (branch.kind,)
+        ):
             found.setdefault(name, []).append(branch)
     return found

@@ -11,15 +11,26 @@ from typing import Any, Final
 from raftlog.registry.formats.limits import NAME_LENGTH_MAX, NAMES_BYTES_MAX, TooLarge, Work, quoted
 from raftlog.registry.formats.needs import Need, unmet
 
-PRIMITIVES: Final = frozenset(("null", "boolean", "int", "long", "float", "double", "bytes", "string"))
-NAMED: Final = {"record": "record", "error": "record", "enum": "enum", "fixed": "fixed"}  # The kind of each.
+PRIMITIVES: Final = frozenset(
+    ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
+)
+# The kind of each.
+NAMED: Final = {"record": "record", "error": "record", "enum": "enum", "fixed": "fixed"}
 CONTAINERS: Final = {"array": "items", "map": "values"}
 FLOATS: Final = ("float", "double")
-RESERVED: Final = frozenset(("type", "name", "namespace", "doc", "fields", "items", "values", "size", "symbols", "aliases"))
+RESERVED: Final = frozenset(
+    ("type", "name", "namespace", "doc", "fields", "items", "values", "size", "symbols", "aliases")
+)
 ORDERS: Final = ("ascending", "descending", "ignore")
 BITS: Final = {"int": 31, "long": 63}
 DEFAULTS: Final[Mapping[str, tuple[type, ...]]] = {  # What JSON has for the default of each kind.
-    **{"null": (type(None),), "boolean": (bool,), "array": (list,), "map": (dict,), "record": (dict,)},
+    **{
+        "null": (type(None),),
+        "boolean": (bool,),
+        "array": (list,),
+        "map": (dict,),
+        "record": (dict,),
+    },
     **dict.fromkeys(BITS, (int,)),
     **dict.fromkeys(FLOATS, (int, float)),
     **dict.fromkeys(("string", "bytes", "fixed", "enum"), (str,)),
@@ -31,7 +42,11 @@ NO_SOURCE: Final[Mapping[str, Any]] = {}
 
 @dataclass(eq=False, slots=True, repr=False)
 class AvroType:
-    """A type. Types may contain themselves, so they are compared by identity. `source` is the JSON object that defines it."""
+    """A type.
+
+    Types may contain themselves, so they are compared by identity. `source` is the JSON object that
+    defines it.
+    """
 
     kind: str
     source: Mapping[str, Any]
@@ -65,11 +80,19 @@ class AvroType:
     @property
     def properties(self) -> dict[str, Any]:
         """What Avro itself does not define, and logical types."""
-        return {name: value for name, value in self.source.items() if name not in RESERVED and (name, self.kind) != ("default", "enum")}
+        return {
+            name: value
+            for name, value in self.source.items()
+            if name not in RESERVED and (name, self.kind) != ("default", "enum")
+        }
 
     def inner(self) -> Sequence[AvroType]:
         """Return the types that are directly in this one."""
-        return [self.items] if self.kind in CONTAINERS else self.branches or [one.type for one in self.fields]
+        return (
+            [self.items]
+            if self.kind in CONTAINERS
+            else self.branches or [one.type for one in self.fields]
+        )
 
 
 @dataclass(eq=False, slots=True, repr=False)
@@ -84,7 +107,10 @@ class AvroField:
 
     @property
     def default(self) -> Any:
-        """The default as JSON. That of a float may be written as a string, which stays one only if JSON has no such number."""
+        """The default as JSON.
+
+        That of a float may be written as a string, which stays one only if JSON has no such number.
+        """
         value = self.source.get("default")
         if self.type.kind in FLOATS and isinstance(value, str):
             try:
@@ -103,7 +129,8 @@ class TypeReader:
 
     def __init__(self) -> None:
         self.types: dict[str, AvroType] = {}
-        self.repeated: list[AvroType] = []  # Second definitions of a name. The caller checks that they equal the first.
+        # Second definitions of a name. The caller checks that they equal the first.
+        self.repeated: list[AvroType] = []
         self._plain = {kind: AvroType(kind, NO_SOURCE) for kind in PRIMITIVES}
         self._promised: dict[str, AvroType] = {}  # Names that were used before their definition.
         self._is_strict = False
@@ -114,7 +141,10 @@ class TypeReader:
         self._is_strict = is_strict
         found = self._type(schema, "")
         if self._promised:
-            raise ValueError(f"the type {quoted(next(iter(self._promised)))} is not defined; other schemas must be in `references`")
+            raise ValueError(
+                f"the type {quoted(next(iter(self._promised)))} is not defined; "
+                "other schemas must be in `references`"
+            )
         return found
 
     def _type(self, schema: Any, space: str) -> AvroType:
@@ -124,7 +154,10 @@ class TypeReader:
             return self._union(schema, space)
         kind = schema.get("type") if isinstance(schema, dict) else None
         if not isinstance(kind, str):
-            raise ValueError(f"a type is a name, a list, or an object with a name in `type`, but not {quoted(schema)}")
+            raise ValueError(
+                "a type is a name, a list, or an object with a name in `type`, "
+                f"but not {quoted(schema)}"
+            )
         if kind in NAMED:
             return self._named(schema, space)
         if kind in PRIMITIVES:
@@ -148,13 +181,18 @@ class TypeReader:
     def _count(self, size_bytes: int) -> None:
         self.names_bytes += size_bytes
         if self.names_bytes > NAMES_BYTES_MAX:
-            raise TooLarge(f"the full names of the types and their aliases have more than {NAMES_BYTES_MAX:,} bytes")
+            raise TooLarge(
+                "the full names of the types and their aliases have more than "
+                f"{NAMES_BYTES_MAX:,} bytes"
+            )
 
     def _union(self, schema: list[Any], space: str) -> AvroType:
         branches = [self._type(branch, space) for branch in schema]
         if any(branch.kind == "union" for branch in branches):
             raise ValueError("a union may not be directly in a union")
-        _check_unique([branch.name or f"<{branch.kind}>" for branch in branches], "a union has the type")
+        _check_unique(
+            [branch.name or f"<{branch.kind}>" for branch in branches], "a union has the type"
+        )
         return AvroType("union", NO_SOURCE, branches=branches)
 
     def _named(self, schema: Mapping[str, Any], space: str) -> AvroType:
@@ -177,23 +215,37 @@ class TypeReader:
             if not isinstance(schema.get("fields"), list):
                 raise ValueError(f"the record {name} needs a list of `fields`")
             fields, space = [], found.space
-            for one in schema["fields"]:  # A comprehension would take one more level of Python's stack.
+            # A comprehension would take one more level of Python's stack.
+            for one in schema["fields"]:
                 fields.append(self._field(one, name, space))  # noqa: PERF401
             _check_unique([one.name for one in fields], f"the record {name} has the field")
             found.fields = fields
         elif found.kind == "enum":
             self._check_enum(schema, name)
-        elif type(schema.get("size")) is not int or schema["size"] < 0 or (self._is_strict and schema["size"] >> BITS["int"]):
+        elif (
+            type(schema.get("size")) is not int
+            or schema["size"] < 0
+            or (self._is_strict and schema["size"] >> BITS["int"])
+        ):
             raise ValueError(f"the type {name} needs a `size` in bytes")
         return first
 
     def _field(self, schema: Any, record: str, space: str) -> AvroField:
-        if not isinstance(schema, dict) or not isinstance(schema.get("name"), str) or "type" not in schema:
-            raise ValueError(f"each field of {record} needs a `name` and a `type`: {quoted(schema)}")
+        if (
+            not isinstance(schema, dict)
+            or not isinstance(schema.get("name"), str)
+            or "type" not in schema
+        ):
+            raise ValueError(
+                f"each field of {record} needs a `name` and a `type`: {quoted(schema)}"
+            )
         self._check_name(schema["name"], "a field of", record)
         self._check_aliases(schema, record)
         if schema.get("order") is not None and str(schema["order"]).lower() not in ORDERS:
-            raise ValueError(f"the `order` of a field of {record} is {quoted(schema['order'])}; known are {', '.join(ORDERS)}")
+            raise ValueError(
+                f"the `order` of a field of {record} is {quoted(schema['order'])}; "
+                f"known are {', '.join(ORDERS)}"
+            )
         return AvroField(schema["name"], self._type(schema["type"], space), schema)
 
     def _check_enum(self, schema: Mapping[str, Any], name: str) -> None:
@@ -204,14 +256,23 @@ class TypeReader:
             self._check_name(symbol, "a symbol of", name)
         _check_unique(symbols, f"the enum {name} has the symbol")
         if isinstance(default, str) and default not in symbols:
-            raise ValueError(f"the default {quoted(default)} of the enum {name} is none of its symbols")
+            raise ValueError(
+                f"the default {quoted(default)} of the enum {name} is none of its symbols"
+            )
 
     def _check_name(self, name: str, role: str, owner: str) -> None:
         if self._is_strict and not NAME.fullmatch(name):
-            raise ValueError(f"{quoted(name)} is no valid name for {role} {owner}: use A to Z, a to z, _ and, after the first character, digits")
+            raise ValueError(
+                f"{quoted(name)} is no valid name for {role} {owner}: use A to Z, a to z, _ and, "
+                "after the first character, digits"
+            )
 
     def _check_aliases(self, schema: Mapping[str, Any], owner: str) -> None:
-        if self._is_strict and schema.get("aliases") is not None and schema["aliases"] != _aliases(schema):
+        if (
+            self._is_strict
+            and schema.get("aliases") is not None
+            and schema["aliases"] != _aliases(schema)
+        ):
             raise ValueError(f"`aliases` in {owner} must be a list of strings")
 
 
@@ -240,7 +301,9 @@ def check_defaults(record: AvroType, work: Work) -> None:
         elif kind.kind in CONTAINERS:
             work.spend(len(value) / 4)
             yield from (
-                fitting(item, [kind.items]) for item in (value if kind.kind == "array" else value.values()) if not _is_plain(item, kind.items)
+                fitting(item, [kind.items])
+                for item in (value if kind.kind == "array" else value.values())
+                if not _is_plain(item, kind.items)
             )
         elif kind.kind == "record":
             work.spend(len(kind.fields) / 10)
@@ -251,21 +314,32 @@ def check_defaults(record: AvroType, work: Work) -> None:
             )
 
     for one in record.fields:
-        if not one.has_default or _is_plain(one.default, one.type) or (one.type.kind in FLOATS and one.default in NOT_FINITE):
+        if (
+            not one.has_default
+            or _is_plain(one.default, one.type)
+            or (one.type.kind in FLOATS and one.default in NOT_FINITE)
+        ):
             continue
         default = one.default
         values[id(default)] = default
         if unmet((id(default), one.type), needs_of, work):
-            raise ValueError(f"the default of field {one.name} in {record.name} is no {one.type.kind}: {quoted(default)}")
+            raise ValueError(
+                f"the default of field {one.name} in {record.name} is no {one.type.kind}: "
+                f"{quoted(default)}"
+            )
 
 
 def _is_plain(value: Any, kind: AvroType) -> bool:
     """True if a value without parts fits a type, or one of the two branches that most unions have."""
-    return not isinstance(value, (list, dict)) and any(_has_form(value, one) for one in (kind.branches[:2] if kind.kind == "union" else [kind]))
+    return not isinstance(value, (list, dict)) and any(
+        _has_form(value, one) for one in (kind.branches[:2] if kind.kind == "union" else [kind])
+    )
 
 
 def _has_form(value: Any, kind: AvroType) -> bool:
-    return type(value) in DEFAULTS[kind.kind] and (kind.kind not in BITS or value >> BITS[kind.kind] in (0, -1))
+    return type(value) in DEFAULTS[kind.kind] and (
+        kind.kind not in BITS or value >> BITS[kind.kind] in (0, -1)
+    )
 
 
 def _aliases(source: Mapping[str, Any]) -> list[str]:

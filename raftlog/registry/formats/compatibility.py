@@ -1,4 +1,8 @@
-"""PURE. The compatibility levels: which versions a new one is compared with, and who must be able to read whose data."""
+"""PURE.
+
+The compatibility levels: which versions a new one is compared with, and who must be able to read
+whose data.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,10 @@ from raftlog.registry.formats import ParsedSchema
 
 
 class Level(Enum):
-    """`BACKWARD`: the new schema reads data of the newest version. `FORWARD`: the newest version reads data of the new schema."""
+    """`BACKWARD`: the new schema reads data of the newest version.
+
+    `FORWARD`: the newest version reads data of the new schema.
+    """
 
     NONE = "NONE"
     BACKWARD = "BACKWARD"
@@ -33,10 +40,13 @@ class Level(Enum):
         return self.value.startswith(("FORWARD", "FULL"))
 
 
-def problems(level: Level, new: ParsedSchema, older: Sequence[tuple[int, Callable[[], ParsedSchema]]]) -> list[str]:
+def problems(
+    level: Level, new: ParsedSchema, older: Sequence[tuple[int, Callable[[], ParsedSchema]]]
+) -> list[str]:
     """Return why a new schema breaks the level, with the version that it breaks it with.
 
-    `older` are the versions with their numbers, the oldest first. They are parsed only if they count.
+    `older` are the versions with their numbers, the oldest first. They are parsed only if they
+    count.
     """
     if level is Level.NONE:
         return []
@@ -46,9 +56,19 @@ def problems(level: Level, new: ParsedSchema, older: Sequence[tuple[int, Callabl
             found = ["the schemas have different formats"]
         else:
             found = [
-                *(f"new schema can't read data of the old one: {problem}" for problem in (new.problems_reading(before) if level.is_backward else ())),
-                *(f"old schema can't read data of the new one: {problem}" for problem in (before.problems_reading(new) if level.is_forward else ())),
+                *(
+                    f"new schema can't read data of the old one: {problem}"
+                    for problem in (new.problems_reading(before) if level.is_backward else ())
+                ),
+                *(
+                    f"old schema can't read data of the new one: {problem}"
+                    for problem in (before.problems_reading(new) if level.is_forward else ())
+                ),
             ]
         if found:
-            return [*found, f"{{oldSchemaVersion: {version}}}", f"{{compatibility: '{level.value}'}}"]
+            return [
+                *found,
+                f"{{oldSchemaVersion: {version}}}",
+                f"{{compatibility: '{level.value}'}}",
+            ]
     return []

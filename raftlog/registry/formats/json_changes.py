@@ -1,7 +1,7 @@
 """PURE. Compares two JSON schemas: is everything that the old one allows allowed by the new one?
 
-The answer follows Confluent's registry: a property that becomes required is no problem if it has a default, or if the schema does not
-describe it. The keyword `format` does not count.
+The answer follows Confluent's registry: a property that becomes required is no problem if it has a
+default, or if the schema does not describe it. The keyword `format` does not count.
 """
 
 from __future__ import annotations
@@ -12,22 +12,60 @@ from itertools import chain
 from typing import Any, Final
 
 from raftlog.registry.formats.json_documents import DRAFTS, REFERRING, Schema
-from raftlog.registry.formats.json_values import DEPENDENCIES, ITEM_STEPS, Indexes, Validator, is_multiple, shown
+from raftlog.registry.formats.json_values import (
+    DEPENDENCIES,
+    ITEM_STEPS,
+    Indexes,
+    Validator,
+    is_multiple,
+    shown,
+)
 from raftlog.registry.formats.limits import Work
 from raftlog.registry.formats.needs import PATH_MAX, Need, unmet
 
-LOWEST: Final = ("minLength", "minimum", "exclusiveMinimum", "minItems", "minProperties", "minContains")
-HIGHEST: Final = ("maxLength", "maximum", "exclusiveMaximum", "maxItems", "maxProperties", "maxContains")
+LOWEST: Final = (
+    "minLength",
+    "minimum",
+    "exclusiveMinimum",
+    "minItems",
+    "minProperties",
+    "minContains",
+)
+HIGHEST: Final = (
+    "maxLength",
+    "maximum",
+    "exclusiveMaximum",
+    "maxItems",
+    "maxProperties",
+    "maxContains",
+)
 ALTERNATIVES: Final = ("anyOf", "oneOf")
 CONDITION: Final = ("if", "then", "else")
 BYTES_PER_STEP: Final = 2000  # Writing this much JSON counts as one step.
 REFERENCES_MAX: Final = 100  # One after the other.
 TYPES_OF_KEYWORDS: Final = {  # For schemas that do not name their type.
     "object": (
-        *("properties", "required", "additionalProperties", "patternProperties", "minProperties", "maxProperties", "propertyNames"),
+        *(
+            "properties",
+            "required",
+            "additionalProperties",
+            "patternProperties",
+            "minProperties",
+            "maxProperties",
+            "propertyNames",
+        ),
         *("dependencies", "dependentRequired", "dependentSchemas", "unevaluatedProperties"),
     ),
-    "array": ("items", "prefixItems", "additionalItems", "minItems", "maxItems", "uniqueItems", "contains", "unevaluatedItems"),
+    "array": (
+        "items",
+        "prefixItems",
+        "additionalItems",
+        "minItems",
+        "maxItems",
+        "uniqueItems",
+        "contains",
+        "unevaluatedItems",
+    ),
     "string": ("minLength", "maxLength", "pattern"),
     "number": ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"),
 }
@@ -47,19 +85,28 @@ CONSTRAINTS: Final = frozenset(
 
 
 def problems(old: Schema, new: Schema, work: Work) -> list[str]:
-    """Return what the new schema refuses, with its place. Raises ValueError if `work` is used up, RecursionError."""
+    """Return what the new schema refuses, with its place.
+
+    Raises ValueError if `work` is used up, RecursionError.
+    """
     comparison = _Comparison(work)
-    return [f"#{path}: {problem}" for path, problem in unmet(comparison.pair(old, new), comparison.needs_of, work)]
+    return [
+        f"#{path}: {problem}"
+        for path, problem in unmet(comparison.pair(old, new), comparison.needs_of, work)
+    ]
 
 
 class _Comparison:
-    """A question is a pair of schemas, by their `id`: does the second allow all that the first does?"""
+    """A question is a pair of schemas, by their `id`: does the second allow all that the first
+    does?
+    """
 
     def __init__(self, work: Work) -> None:
         self._work = work
         self._validator = Validator(max(DRAFTS.values()), work, Indexes())
         self._schemas: dict[int, Schema] = {}
-        self._splits: dict[int, tuple[Sequence[Schema], Sequence[Schema]]] = {}  # This also keeps the schemas that were made here.
+        # This also keeps the schemas that were made here.
+        self._splits: dict[int, tuple[Sequence[Schema], Sequence[Schema]]] = {}
         self._texts: dict[int, int] = {}
         self._by_text: dict[int, dict[int, Schema]] = {}
 
@@ -76,10 +123,16 @@ class _Comparison:
             return [Need(problem="nothing is allowed any more")]
         (old_parts, old_choices), (parts, choices) = self._split(old), self._split(new)
         if parts:
-            return (Need("", self._pairs_for_part(old, part, index)) for index, part in enumerate(parts))
+            return (
+                Need("", self._pairs_for_part(old, part, index)) for index, part in enumerate(parts)
+            )
         if old_choices and choices:
             return (
-                Need("", self._pairs_for_choice(one, new, index), f"no alternative allows what alternative {index + 1} allowed before")
+                Need(
+                    "",
+                    self._pairs_for_choice(one, new, index),
+                    f"no alternative allows what alternative {index + 1} allowed before",
+                )
                 for index, one in enumerate(old_choices)
             )
         if old_choices:
@@ -87,7 +140,13 @@ class _Comparison:
         by_part = (self.pair(one, new) for one in self._likely_first(old_parts, new, 0))
         if choices:
             by_choice = (self.pair(old, one) for one in self._likely_first(choices, old, 0))
-            return [Need("", chain(by_part, by_choice), f"none of the {len(choices)} alternatives allows all that was allowed before")]
+            return [
+                Need(
+                    "",
+                    chain(by_part, by_choice),
+                    f"none of the {len(choices)} alternatives allows all that was allowed before",
+                )
+            ]
         if old_parts:
             return [Need("", by_part)]
         if isinstance(old, bool) or _allows_all(old):
@@ -110,25 +169,37 @@ class _Comparison:
             schema = schema["$ref"].target
         raise ValueError(f"a $ref leads to itself, or through more than {REFERENCES_MAX} others")
 
-    # --- Schemas that consist of others -------------------------------------------------------------------------------
+    # --- Schemas that consist of others -----------------------------------------------------------
 
     def _split(self, schema: Schema) -> tuple[Sequence[Schema], Sequence[Schema]]:
-        """Return parts that all apply, or alternatives, or neither. Several types are alternatives, too."""
+        """Return parts that all apply, or alternatives, or neither.
+
+        Several types are alternatives, too.
+        """
         if isinstance(schema, bool):
             return (), ()
         if id(schema) not in self._splits:
             groups = [name for name in ALTERNATIVES if schema.get(name)]
-            parts = [*(schema[name].target for name in REFERRING if name in schema), *schema.get("allOf", ())]
+            parts = [
+                *(schema[name].target for name in REFERRING if name in schema),
+                *schema.get("allOf", ()),
+            ]
             choices: Sequence[Schema] = ()
             if parts or groups:
-                rest = {name: value for name, value in schema.items() if name not in ("allOf", *REFERRING, *ALTERNATIVES)}
+                rest = {
+                    name: value
+                    for name, value in schema.items()
+                    if name not in ("allOf", *REFERRING, *ALTERNATIVES)
+                }
                 parts = ([] if _allows_all(rest) else [rest]) + parts
                 if not parts and len(groups) == 1:
                     choices = schema[groups[0]]
                 else:
                     parts += [{name: schema[name]} for name in groups]
             elif isinstance(schema.get("type"), list):
-                choices = [{**schema, "type": kind} for kind in dict.fromkeys(schema["type"])] or [False]
+                choices = [{**schema, "type": kind} for kind in dict.fromkeys(schema["type"])] or [
+                    False
+                ]
             self._splits[id(schema)] = parts, choices
         return self._splits[id(schema)]
 
@@ -141,12 +212,19 @@ class _Comparison:
 
     def _pairs_for_choice(self, one: Schema, new: Schema, index: int) -> Iterator[tuple[int, int]]:
         """Yield the ways in which the new alternatives may allow one of the old ones."""
-        yield from (self.pair(one, other) for other in self._likely_first(self._split(new)[1], one, index))
+        yield from (
+            self.pair(one, other) for other in self._likely_first(self._split(new)[1], one, index)
+        )
         if any(self._split(self._followed(one))):
             yield self.pair(one, new)
 
-    def _likely_first(self, schemas: Sequence[Schema], like: Schema, index: int) -> Iterator[Schema]:
-        """Yield first the one with the same text, then the one at the same place. Trying all with all would take quadratic time."""
+    def _likely_first(
+        self, schemas: Sequence[Schema], like: Schema, index: int
+    ) -> Iterator[Schema]:
+        """Yield first the one with the same text, then the one at the same place.
+
+        Trying all with all would take quadratic time.
+        """
         if len(schemas) > 1:
             if id(schemas) not in self._by_text:
                 self._by_text[id(schemas)] = {self._text(one): one for one in schemas}
@@ -159,18 +237,28 @@ class _Comparison:
     def _text(self, schema: Schema) -> int:
         """Return a hash of the keywords that count."""
         if id(schema) not in self._texts:
-            text = json.dumps(schema if isinstance(schema, bool) else {name: schema[name] for name in CONSTRAINTS if name in schema})
+            text = json.dumps(
+                schema
+                if isinstance(schema, bool)
+                else {name: schema[name] for name in CONSTRAINTS if name in schema}
+            )
             self._work.spend(len(text) / BYTES_PER_STEP)
             self._texts[id(schema)] = hash(text)
         return self._texts[id(schema)]
 
-    # --- Keywords -----------------------------------------------------------------------------------------------------
+    # --- Keywords ---------------------------------------------------------------------------------
 
     def _of_keywords(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[Need]:
         values = _values(old)
         if values is not None:
-            lost = (value for value in values if not self._validator.allows(new, value) and self._validator.allows(old, value))
-            yield from (Need(problem=f"the value {shown(value)} is not allowed any more") for value in lost)
+            lost = (
+                value
+                for value in values
+                if not self._validator.allows(new, value) and self._validator.allows(old, value)
+            )
+            yield from (
+                Need(problem=f"the value {shown(value)} is not allowed any more") for value in lost
+            )
             return
         if _values(new) is not None:
             yield Need(problem="only some values are allowed now")
@@ -184,7 +272,9 @@ class _Comparison:
             excluded = [self.pair(new["not"], old["not"])] if "not" in old else []
             yield Need("/not", excluded, "more is excluded than before")
         if "if" in new and any(
-            self._text(old.get(name, True)) != self._text(new.get(name, True)) and old.get(name) != new.get(name) for name in CONDITION
+            self._text(old.get(name, True)) != self._text(new.get(name, True))
+            and old.get(name) != new.get(name)
+            for name in CONDITION
         ):
             yield Need("/if", problem="the condition has changed")
         if needed == "object":
@@ -195,20 +285,37 @@ class _Comparison:
     def _of_object(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[Need]:
         before, after = old.get("properties", {}), new.get("properties", {})
         required = set(old.get("required", ()))
-        self._work.spend((len(before) + len(after) + len(required) + len(new.get("required", ()))) * ITEM_STEPS)
+        self._work.spend(
+            (len(before) + len(after) + len(required) + len(new.get("required", ()))) * ITEM_STEPS
+        )
         for name in new.get("required", ()):
-            if name not in required and name in after and not (isinstance(after[name], dict) and "default" in after[name]):
+            if (
+                name not in required
+                and name in after
+                and not (isinstance(after[name], dict) and "default" in after[name])
+            ):
                 yield Need("/required", problem=f"{name} was optional, and has no default")
         for name in before | after:
             problem = ""
             if name not in before:
-                problem = "added, but data with another value was allowed (see additionalProperties)"
+                problem = (
+                    "added, but data with another value was allowed (see additionalProperties)"
+                )
             elif name not in after:
                 problem = "removed, but what is allowed instead does not include it"
-            yield from self._needs(f"/properties/{name[:PATH_MAX]}", self._property(old, name), self._property(new, name), problem)
+            yield from self._needs(
+                f"/properties/{name[:PATH_MAX]}",
+                self._property(old, name),
+                self._property(new, name),
+                problem,
+            )
         yield from self._needs("/additionalProperties", _others(old), _others(new))
         for pattern, schema in new.get("patternProperties", {}).items():
-            yield from self._needs(f"/patternProperties/{pattern}", old.get("patternProperties", {}).get(pattern, False), schema)
+            yield from self._needs(
+                f"/patternProperties/{pattern}",
+                old.get("patternProperties", {}).get(pattern, False),
+                schema,
+            )
         yield from self._of_dependencies(_dependencies(old), _dependencies(new))
 
     def _property(self, schema: Mapping[str, Any], name: str) -> Schema:
@@ -218,10 +325,21 @@ class _Comparison:
             return found
         self._work.spend(len(schema.get("patternProperties", ())) * ITEM_STEPS)
         patterns = schema.get("patternProperties", {}).items()
-        return next((value for pattern, value in patterns if self._validator.matcher.search(pattern, name)), _others(schema))
+        return next(
+            (value for pattern, value in patterns if self._validator.matcher.search(pattern, name)),
+            _others(schema),
+        )
 
-    def _of_dependencies(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> Iterator[Need]:
-        self._work.spend(sum(1 + len(one) if isinstance(one, list) else 1 for one in (*before.values(), *after.values())) * ITEM_STEPS)
+    def _of_dependencies(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> Iterator[Need]:
+        self._work.spend(
+            sum(
+                1 + len(one) if isinstance(one, list) else 1
+                for one in (*before.values(), *after.values())
+            )
+            * ITEM_STEPS
+        )
         for name, needed in after.items():
             known, place = before.get(name), f"/dependencies/{name}"
             if isinstance(needed, list):
@@ -235,7 +353,10 @@ class _Comparison:
     def _of_array(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[Need]:
         (first, rest), (new_first, new_rest) = _items(old), _items(new)
         for index in range(max(len(first), len(new_first))):
-            before, after = (given[index] if index < len(given) else other for given, other in ((first, rest), (new_first, new_rest)))
+            before, after = (
+                given[index] if index < len(given) else other
+                for given, other in ((first, rest), (new_first, new_rest))
+            )
             yield from self._needs(f"/items/{index}", before, after)
         yield from self._needs("/items", rest, new_rest)
         yield from self._needs("/contains", old.get("contains", True), new.get("contains", True))
@@ -247,7 +368,12 @@ def _allows_all(schema: Schema) -> bool:
 
 def _is_same_leaf(old: Schema, new: Schema) -> bool:
     """True if two schemas only name the same type, as most do."""
-    if isinstance(old, bool) or isinstance(new, bool) or "$ref" in old or len(new) > len(CONSTRAINTS):
+    if (
+        isinstance(old, bool)
+        or isinstance(new, bool)
+        or "$ref" in old
+        or len(new) > len(CONSTRAINTS)
+    ):
         return False
     return new.keys() & CONSTRAINTS == {"type"} and old.get("type") == new["type"]
 
@@ -259,7 +385,10 @@ def _values(schema: Mapping[str, Any]) -> Sequence[Any] | None:
 def _type(schema: Mapping[str, Any]) -> str | None:
     """Return the type of a schema, None if it allows several."""
     given: str | None = schema.get("type")
-    return given or next((kind for kind, names in TYPES_OF_KEYWORDS.items() if not schema.keys().isdisjoint(names)), None)
+    return given or next(
+        (kind for kind, names in TYPES_OF_KEYWORDS.items() if not schema.keys().isdisjoint(names)),
+        None,
+    )
 
 
 def _limits(before: Mapping[str, Any], after: Mapping[str, Any], work: Work) -> Iterator[Need]:
@@ -267,15 +396,26 @@ def _limits(before: Mapping[str, Any], after: Mapping[str, Any], work: Work) -> 
     for names, sign in ((LOWEST, 1), (HIGHEST, -1)):
         for name in names:
             limit = after.get(name)
-            if limit is not None and (before.get(name) is None or sign * limit > sign * before[name]):
-                yield Need(f"/{name}", problem=f"it was {shown(before[name]) if name in before else 'not limited'} and is {shown(limit)}")
+            if limit is not None and (
+                before.get(name) is None or sign * limit > sign * before[name]
+            ):
+                yield Need(
+                    f"/{name}",
+                    problem=(
+                        f"it was {shown(before[name]) if name in before else 'not limited'} and "
+                        f"is {shown(limit)}"
+                    ),
+                )
     if after.get("pattern") not in (None, before.get("pattern")):
         yield Need("/pattern", problem="it has changed")
     if after.get("uniqueItems") and not before.get("uniqueItems"):
         yield Need("/uniqueItems", problem="equal items were allowed before")
     step, known = after.get("multipleOf"), before.get("multipleOf")
     if step is not None and (known is None or not is_multiple(known, step, work)):
-        yield Need("/multipleOf", problem=f"it was {shown(known) if known else 'any number'} and is {shown(step)}")
+        yield Need(
+            "/multipleOf",
+            problem=f"it was {shown(known) if known else 'any number'} and is {shown(step)}",
+        )
 
 
 def _others(schema: Mapping[str, Any]) -> Schema:
@@ -285,11 +425,16 @@ def _others(schema: Mapping[str, Any]) -> Schema:
 
 
 def _dependencies(schema: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: value for keyword in DEPENDENCIES for name, value in schema.get(keyword, {}).items()}
+    return {
+        name: value for keyword in DEPENDENCIES for name, value in schema.get(keyword, {}).items()
+    }
 
 
 def _items(schema: Mapping[str, Any]) -> tuple[Sequence[Schema], Schema]:
-    """Return the schemas of the first items, and that of all others. The keywords differ between the drafts."""
+    """Return the schemas of the first items, and that of all others.
+
+    The keywords differ between the drafts.
+    """
     items = schema.get("items")
     others = schema.get("additionalItems", schema.get("unevaluatedItems", True))
     if isinstance(items, list):

@@ -1,4 +1,8 @@
-"""PURE. Loads a JSON schema with its references: finds its draft, checks its keywords, and links each `$ref` to its target."""
+"""PURE.
+
+Loads a JSON schema with its references: finds its draft, checks its keywords, and links each `$ref`
+to its target.
+"""
 
 from __future__ import annotations
 
@@ -17,38 +21,79 @@ from raftlog.registry.formats.limits import NAME_LENGTH_MAX, PATTERNS_LENGTH_MAX
 Schema: TypeAlias = Mapping[str, Any] | bool
 
 DIALECT: Final = re.compile(r"https?://json-schema\.org/([^#]*?)/?(?:schema)?/?#?")
-DRAFTS: Final = {"draft-03": 3, "": 4, "draft-04": 4, "draft-06": 6, "draft-07": 7, "draft/2019-09": 2019, "draft/2020-12": 2020}
+DRAFTS: Final = {
+    "draft-03": 3,
+    "": 4,
+    "draft-04": 4,
+    "draft-06": 6,
+    "draft-07": 7,
+    "draft/2019-09": 2019,
+    "draft/2020-12": 2020,
+}
 DRAFT_DEFAULT: Final = 7
 MODERN: Final = 2019
 BASE: Final = "https://schema.invalid/a/b/c/"  # For a schema without an address. It is never asked.
 REFERRING: Final = ("$ref", "$dynamicRef", "$recursiveRef")
-DEFINITIONS: Final = {"definitions": "$defs", "$defs": "definitions"}  # Confluent's registry looks into the other one, too.
+# Confluent's registry looks into the other one, too.
+DEFINITIONS: Final = {"definitions": "$defs", "$defs": "definitions"}
 TYPES: Final = ("null", "boolean", "integer", "number", "string", "array", "object")
 WITH_SCHEMA: Final = (
-    *("additionalProperties", "unevaluatedProperties", "propertyNames", "additionalItems", "unevaluatedItems", "contains"),
+    *(
+        "additionalProperties",
+        "unevaluatedProperties",
+        "propertyNames",
+        "additionalItems",
+        "unevaluatedItems",
+        "contains",
+    ),
     *("not", "if", "then", "else"),
 )
 WITH_LIST: Final = ("allOf", "anyOf", "oneOf", "prefixItems")
-WITH_NAMES: Final = ("properties", "patternProperties", "dependentSchemas", "dependencies", *DEFINITIONS)
-COUNTS: Final = tuple(f"{end}{what}" for end in ("min", "max") for what in ("Length", "Items", "Properties", "Contains"))
+WITH_NAMES: Final = (
+    "properties",
+    "patternProperties",
+    "dependentSchemas",
+    "dependencies",
+    *DEFINITIONS,
+)
+COUNTS: Final = tuple(
+    f"{end}{what}"
+    for end in ("min", "max")
+    for what in ("Length", "Items", "Properties", "Contains")
+)
 BOUNDS: Final = {"exclusiveMinimum": "minimum", "exclusiveMaximum": "maximum"}
 SINCE: Final = {  # The first draft that has a keyword. Earlier ones ignore it.
     **dict.fromkeys(("const", "contains", "propertyNames"), 6),
     **dict.fromkeys(("if", "then", "else"), 7),
-    **dict.fromkeys(("dependentRequired", "dependentSchemas", "unevaluatedItems", "unevaluatedProperties", "minContains", "maxContains"), 2019),
+    **dict.fromkeys(
+        (
+            "dependentRequired",
+            "dependentSchemas",
+            "unevaluatedItems",
+            "unevaluatedProperties",
+            "minContains",
+            "maxContains",
+        ),
+        2019,
+    ),
     **{"$recursiveRef": 2019, "$dynamicRef": 2020, "prefixItems": 2020},
 }
 
 
 class Ref(str):
-    """The value of a `$ref`. In drafts before 2019-09 it `stands_alone`: the keywords beside it do not count."""
+    """The value of a `$ref`.
+
+    In drafts before 2019-09 it `stands_alone`: the keywords beside it do not count.
+    """
 
     target: Schema = True
     stands_alone = True
 
 
 class Document(NamedTuple):
-    """A schema whose keywords have values of the right form, and whose references are of the class `Ref`."""
+    """A schema whose keywords have values of the right form, and whose references are of the class
+    `Ref`.
+    """
 
     schema: Schema
     draft: int
@@ -75,33 +120,60 @@ _are_names: Final = _list_of(lambda value: isinstance(value, str))
 FORMS: Final[Mapping[str, tuple[str, Callable[[Any], bool]]]] = {
     **dict.fromkeys(WITH_SCHEMA, ("a schema", _is_schema)),
     **dict.fromkeys(WITH_LIST, ("a list of schemas", _list_of(_is_schema))),
-    **dict.fromkeys(("properties", "patternProperties", "dependentSchemas"), ("an object of schemas", _object_of(_is_schema))),
-    **dict.fromkeys(COUNTS, ("a whole number from 0", lambda value: _is_number(value) and value >= 0 and value % 1 == 0)),
+    **dict.fromkeys(
+        ("properties", "patternProperties", "dependentSchemas"),
+        ("an object of schemas", _object_of(_is_schema)),
+    ),
+    **dict.fromkeys(
+        COUNTS,
+        (
+            "a whole number from 0",
+            lambda value: _is_number(value) and value >= 0 and value % 1 == 0,
+        ),
+    ),
     **dict.fromkeys((*BOUNDS, *BOUNDS.values()), ("a number", _is_number)),
-    **dict.fromkeys((*REFERRING, "pattern", "title", "description", "format"), ("a string", lambda value: isinstance(value, str))),
-    "items": ("a schema or a list of schemas", lambda value: _is_schema(value) or _list_of(_is_schema)(value)),
-    "dependencies": ("an object of schemas or lists of names", _object_of(lambda value: _is_schema(value) or _are_names(value))),
+    **dict.fromkeys(
+        (*REFERRING, "pattern", "title", "description", "format"),
+        ("a string", lambda value: isinstance(value, str)),
+    ),
+    "items": (
+        "a schema or a list of schemas",
+        lambda value: _is_schema(value) or _list_of(_is_schema)(value),
+    ),
+    "dependencies": (
+        "an object of schemas or lists of names",
+        _object_of(lambda value: _is_schema(value) or _are_names(value)),
+    ),
     "dependentRequired": ("an object of lists of names", _object_of(_are_names)),
     "required": ("a list of names", _are_names),
     "enum": ("a list", lambda value: isinstance(value, list)),
     "multipleOf": ("a number above 0", lambda value: _is_number(value) and value > 0),
     "uniqueItems": ("true or false", lambda value: isinstance(value, bool)),
-    "type": (f"one of {', '.join(TYPES)}, or a list of them", lambda value: value in TYPES or _list_of(TYPES.__contains__)(value)),
+    "type": (
+        f"one of {', '.join(TYPES)}, or a list of them",
+        lambda value: value in TYPES or _list_of(TYPES.__contains__)(value),
+    ),
 }
 
 
 def load(schema: Any, references: Mapping[str, Any], *, is_strict: bool) -> Document:
     """Link parsed JSON in place. Raises ValueError.
 
-    If not `is_strict`, and in the references, a keyword with a wrong value is dropped, and a `$ref` that leads nowhere allows everything.
+    If not `is_strict`, and in the references, a keyword with a wrong value is dropped, and a `$ref`
+    that leads nowhere allows everything.
     """
     if not _is_schema(schema):
         raise ValueError("a JSON schema is an object, true or false")
     draft = _draft_of(schema, DRAFT_DEFAULT)
     if draft is None and is_strict:
-        raise ValueError(f"$schema {quoted(schema['$schema'])} is not known; use an address of json-schema.org, or leave it out")
+        raise ValueError(
+            f"$schema {quoted(schema['$schema'])} is not known; "
+            "use an address of json-schema.org, or leave it out"
+        )
     draft = draft or DRAFT_DEFAULT
-    linker = _Linker(schema, references, _Place(BASE, draft, is_strict=is_strict and draft > DRAFTS["draft-03"]))
+    linker = _Linker(
+        schema, references, _Place(BASE, draft, is_strict=is_strict and draft > DRAFTS["draft-03"])
+    )
     linker.link(schema)
     return Document(schema, draft, linker.meta_schemas)
 
@@ -117,7 +189,8 @@ class _Place(NamedTuple):
 class _Linker:
     def __init__(self, root: Any, references: Mapping[str, Any], outer: _Place) -> None:
         self._places: dict[int, _Place] = {}  # By the `id` of each schema.
-        self._kept: list[Any] = []  # The `id` of a schema that is dropped must not go to another one.
+        # The `id` of a schema that is dropped must not go to another one.
+        self._kept: list[Any] = []
         self._resources: dict[str, Any] = {BASE: root}  # By address, and by address with an anchor.
         self._references = {normpath(name): needed for name, needed in references.items()}
         self._patterns: set[str] = set()
@@ -129,7 +202,9 @@ class _Linker:
             self._add(_joined(self._root.base, name), needed)
 
     def link(self, root: Any) -> None:
-        """As in Confluent's registry, definitions that nothing uses are checked only from draft 2019-09 on."""
+        """As in Confluent's registry, definitions that nothing uses are checked only from draft
+        2019-09 on.
+        """
         seen, waiting = set(), [("$", root)]
         while waiting:
             path, schema = waiting.pop()
@@ -146,12 +221,20 @@ class _Linker:
                     if place.is_strict and place.draft >= SINCE.get(keyword, 0):
                         raise ValueError(f"{path}.{keyword}: {error}") from None
                     del schema[keyword]
-            waiting += [(schema[keyword], schema[keyword].target) for keyword in REFERRING if keyword in schema]
-            waiting += [(path + step, inner) for step, inner in _inner(schema, with_definitions=place.draft >= MODERN)]
+            waiting += [
+                (schema[keyword], schema[keyword].target)
+                for keyword in REFERRING
+                if keyword in schema
+            ]
+            waiting += [
+                (path + step, inner)
+                for step, inner in _inner(schema, with_definitions=place.draft >= MODERN)
+            ]
 
     def _check(self, schema: dict[str, Any], keyword: str, place: _Place) -> None:
         value, (form, is_right) = schema[keyword], FORMS[keyword]
-        if keyword in BOUNDS and isinstance(value, bool) and place.draft <= DRAFTS["draft-04"]:  # Later drafts give the number here.
+        # Later drafts give the number here.
+        if keyword in BOUNDS and isinstance(value, bool) and place.draft <= DRAFTS["draft-04"]:
             if value and _is_number(schema.get(BOUNDS[keyword])):
                 schema[keyword] = schema[BOUNDS[keyword]]
             else:
@@ -163,20 +246,31 @@ class _Linker:
         elif keyword in REFERRING:
             target = self._target(value, place, is_dynamic=keyword != "$ref")
             if not _is_schema(target):
-                raise ValueError(f"{quoted(value)} leads nowhere; other schemas must be in `references`")
+                raise ValueError(
+                    f"{quoted(value)} leads nowhere; other schemas must be in `references`"
+                )
             reference = schema[keyword] = Ref(value)
             reference.target, reference.stands_alone = target, place.draft < MODERN
         elif keyword in ("pattern", "patternProperties") and place.is_strict:
-            for source in {value} - self._patterns if keyword == "pattern" else value.keys() - self._patterns:
+            for source in (
+                {value} - self._patterns if keyword == "pattern" else value.keys() - self._patterns
+            ):
                 self._patterns.add(source)
                 self._patterns_length += len(source)
                 if self._patterns_length > PATTERNS_LENGTH_MAX:
-                    raise TooLarge(f"the patterns have more than {PATTERNS_LENGTH_MAX:,} characters")
+                    raise TooLarge(
+                        f"the patterns have more than {PATTERNS_LENGTH_MAX:,} characters"
+                    )
                 Pattern(source)
 
     def _add(self, address: str, document: Any) -> None:
         self._resources.setdefault(address, document)
-        self._index(document, _Place(address, _draft_of(document, self._root.draft) or DRAFT_DEFAULT, is_strict=False))
+        self._index(
+            document,
+            _Place(
+                address, _draft_of(document, self._root.draft) or DRAFT_DEFAULT, is_strict=False
+            ),
+        )
 
     def _index(self, document: Any, outer: _Place) -> None:
         """Note the place of a schema and of all in it, and their addresses and anchors."""
@@ -185,7 +279,9 @@ class _Linker:
             schema, place = waiting.pop()
             if not isinstance(schema, dict) or id(schema) in self._places:
                 continue
-            given = schema.get("id" if place.draft <= DRAFTS["draft-04"] and "id" in schema else "$id")
+            given = schema.get(
+                "id" if place.draft <= DRAFTS["draft-04"] and "id" in schema else "$id"
+            )
             address, _, anchor = given.partition("#") if isinstance(given, str) else ("", "", "")
             if address and (schema is document or place.draft >= MODERN or "$ref" not in schema):
                 place = place._replace(base=_joined(place.base, address))
@@ -207,16 +303,34 @@ class _Linker:
         if fragment.startswith("/"):
             return self._pointed(found, fragment, place)
         found = self._resources.get(f"{place.base}#{fragment}") if fragment else found
-        outer = self._resources.get(f"{self._root.base}#{fragment}" if fragment else self._root.base)
+        outer = self._resources.get(
+            f"{self._root.base}#{fragment}" if fragment else self._root.base
+        )
         keyword, marker = ("$dynamicAnchor", fragment) if fragment else ("$recursiveAnchor", True)
-        return outer if is_dynamic and all(isinstance(one, dict) and one.get(keyword) == marker for one in (found, outer)) else found
+        return (
+            outer
+            if is_dynamic
+            and all(isinstance(one, dict) and one.get(keyword) == marker for one in (found, outer))
+            else found
+        )
 
     def _resource(self, address: str, place: _Place) -> Any:
         full = _joined(place.base, address)
-        for found in (self._resources.get(full), self._references.get(normpath(address)), self._resources.get(_joined(self._root.base, address))):
+        for found in (
+            self._resources.get(full),
+            self._references.get(normpath(address)),
+            self._resources.get(_joined(self._root.base, address)),
+        ):
             if found is not None:
                 return found
-        known = next((name for scheme in ("http:", "https:") if (name := scheme + full.partition(":")[2]) in META_SCHEMAS), None)
+        known = next(
+            (
+                name
+                for scheme in ("http:", "https:")
+                if (name := scheme + full.partition(":")[2]) in META_SCHEMAS
+            ),
+            None,
+        )
         if known is not None:
             self.meta_schemas += 1
             self._add(full, copy.deepcopy(META_SCHEMAS.contents(known)))
@@ -224,7 +338,11 @@ class _Linker:
 
     def _pointed(self, found: Any, pointer: str, place: _Place) -> Any:
         steps = [step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]]
-        if len(steps) > 1 and steps[0] in DEFINITIONS and _member(found.get(steps[0]), steps[1]) is None:
+        if (
+            len(steps) > 1
+            and steps[0] in DEFINITIONS
+            and _member(found.get(steps[0]), steps[1]) is None
+        ):
             steps[0] = DEFINITIONS[steps[0]]
         for step in steps:
             found = _member(found, step)
@@ -235,7 +353,11 @@ class _Linker:
 
 def _member(value: Any, name: str) -> Any:
     if isinstance(value, list):
-        return value[int(name)] if name.isdecimal() and len(name) < 10 and int(name) < len(value) else None
+        return (
+            value[int(name)]
+            if name.isdecimal() and len(name) < 10 and int(name) < len(value)
+            else None
+        )
     return value.get(name) if isinstance(value, dict) else None
 
 
@@ -254,18 +376,27 @@ def _inner(schema: Mapping[str, Any], *, with_definitions: bool) -> Iterator[tup
 
 
 def _draft_of(schema: Any, default: int) -> int | None:
-    """Return None if `$schema` is no address of json-schema.org. One of a draft that is not known means draft 7, as in Confluent's registry."""
+    """Return None if `$schema` is no address of json-schema.org.
+
+    One of a draft that is not known means draft 7, as in Confluent's registry.
+    """
     given = schema.get("$schema") if isinstance(schema, dict) else None
     if not given:
         return default
-    found = DIALECT.fullmatch(given) if isinstance(given, str) and len(given) < NAME_LENGTH_MAX else None
+    found = (
+        DIALECT.fullmatch(given)
+        if isinstance(given, str) and len(given) < NAME_LENGTH_MAX
+        else None
+    )
     return None if found is None else DRAFTS.get(found[1], DRAFT_DEFAULT)
 
 
 def _joined(base: str, address: str) -> str:
     """Raises ValueError."""
     if len(base) + len(address) > 2 * NAME_LENGTH_MAX:
-        raise ValueError(f"the address {quoted(address)} has more than {NAME_LENGTH_MAX:,} characters")
+        raise ValueError(
+            f"the address {quoted(address)} has more than {NAME_LENGTH_MAX:,} characters"
+        )
     try:
         return urljoin(base, address).removesuffix("#")
     except ValueError:

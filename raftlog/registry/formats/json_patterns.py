@@ -1,7 +1,10 @@
-"""PURE. The regular expressions of JSON Schema, which are those of ECMA 262, without exponential time.
+"""PURE.
 
-Python's `re` has another syntax and can take for ever. A pattern is translated for RE2. What RE2 lacks, such as looking ahead, is matched
-here, with sets of positions. Only a pattern that refers to its own groups is not checked. What Java and Python add to the syntax is accepted.
+The regular expressions of JSON Schema, which are those of ECMA 262, without exponential time.
+
+Python's `re` has another syntax and can take for ever. A pattern is translated for RE2. What RE2
+lacks, such as looking ahead, is matched here, with sets of positions. Only a pattern that refers to
+its own groups is not checked. What Java and Python add to the syntax is accepted.
 """
 
 from __future__ import annotations
@@ -16,25 +19,68 @@ import re2
 from raftlog.registry.formats.limits import PATTERN_DEPTH_MAX, PATTERN_LENGTH_MAX, Work, quoted
 
 EVERYTHING: Final = r"\x{0}-\x{10ffff}"
-CLASSES: Final = {  # As they are written within brackets. The spaces of ECMA 262 are more than those of RE2.
+# As they are written within brackets. The spaces of ECMA 262 are more than those of RE2.
+CLASSES: Final = {
     **{name: f"\\{name}" for name in "dDwW"},
     "s": r"\t-\r\x{feff}\p{Z}",
     "S": r"\x{0}-\x{8}\x{e}-\x{1f}!-\x{9f}\x{a1}-\x{167f}\x{1681}-\x{1fff}\x{200b}-\x{2027}\x{202a}-\x{202e}\x{2030}-\x{205e}"
     r"\x{2060}-\x{2fff}\x{3001}-\x{fefe}\x{ff00}-\x{10ffff}",
 }
 PROPERTIES: Final = {  # Long names, and those of Java, that RE2 knows by others.
-    **{"Letter": "L", "Alphabetic": "L", "Uppercase_Letter": "Lu", "Lowercase_Letter": "Ll", "Number": "N", "Decimal_Number": "Nd", "digit": "Nd"},
-    **{"Mark": "M", "Punctuation": "P", "Symbol": "S", "Separator": "Z", "Space_Separator": "Zs", "Control": "Cc", "Currency_Symbol": "Sc"},
+    **{
+        "Letter": "L",
+        "Alphabetic": "L",
+        "Uppercase_Letter": "Lu",
+        "Lowercase_Letter": "Ll",
+        "Number": "N",
+        "Decimal_Number": "Nd",
+        "digit": "Nd",
+    },
+    **{
+        "Mark": "M",
+        "Punctuation": "P",
+        "Symbol": "S",
+        "Separator": "Z",
+        "Space_Separator": "Zs",
+        "Control": "Cc",
+        "Currency_Symbol": "Sc",
+    },
 }
-POSIX: Final = ("Alnum", "Alpha", "ASCII", "Blank", "Cntrl", "Digit", "Graph", "Lower", "Print", "Punct", "Space", "Upper", "XDigit")
+POSIX: Final = (
+    "Alnum",
+    "Alpha",
+    "ASCII",
+    "Blank",
+    "Cntrl",
+    "Digit",
+    "Graph",
+    "Lower",
+    "Print",
+    "Punct",
+    "Space",
+    "Upper",
+    "XDigit",
+)
 CONTROLS: Final = {"t": 9, "n": 10, "v": 11, "f": 12, "r": 13, "b": 8}
-ANCHORS: Final = {"^": "^", "$": "$", r"\A": "^", r"\z": "$", r"\Z": "$", r"\b": r"\b", r"\B": r"\B"}
+ANCHORS: Final = {
+    "^": "^",
+    "$": "$",
+    r"\A": "^",
+    r"\z": "$",
+    r"\Z": "$",
+    r"\b": r"\b",
+    r"\B": r"\B",
+}
 ANCHOR: Final = re.compile(r"[$^]|\\[AzZbB]")
 REPEAT: Final = re.compile(r"(?:([*+?])|\{([0-9]{1,10})(,([0-9]{0,10}))?\})[?+]?")
-GROUP: Final = re.compile(r"\((?:\?(?:(?P<look><?[=!])|P?<[^>]{1,200}>|>|(?P<flags>[a-zA-Z-]{0,20})(?P<end>[:)])))?")
+GROUP: Final = re.compile(
+    r"\((?:\?(?:(?P<look><?[=!])|P?<[^>]{1,200}>|>|(?P<flags>[a-zA-Z-]{0,20})(?P<end>[:)])))?"
+)
 OWN_GROUP: Final = re.compile(r"\\[1-9]|\\k<[^>]{1,200}>|\(\?P=\w{1,200}\)|\(\?#[^)]*+\)")
 CONDITION: Final = re.compile(r"\(\?(?=\()")
-HEXADECIMAL: Final = re.compile(r"[ux]\{([0-9a-fA-F]{1,6})\}|u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|U([0-9a-fA-F]{8})")
+HEXADECIMAL: Final = re.compile(
+    r"[ux]\{([0-9a-fA-F]{1,6})\}|u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|U([0-9a-fA-F]{8})"
+)
 PAIR: Final = re.compile(r"u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})")
 PROPERTY: Final = re.compile(r"([pP])(?:\{(?:\w{1,30}=|Is)?(\w{1,50})\}|([A-Z]))")
 OCTAL: Final = re.compile(r"[0-7]{1,3}")
@@ -43,18 +89,23 @@ WORD: Final = re.compile(r"\w", re.ASCII)
 MEMORY_BYTES_MAX: Final = 2**20  # RE2 may use this much for one pattern.
 REPEATS_MAX: Final = 1000  # RE2 takes no higher count.
 COMPILED_MAX: Final = 64
-SHORT_LENGTH_MAX: Final = 500  # A parsed pattern takes about 150 bytes for each character, so few longer ones are kept.
+# A parsed pattern takes about 150 bytes for each character, so few longer ones are kept.
+SHORT_LENGTH_MAX: Final = 500
 PROGRAM_SIZE_MAX: Final = (
-    10_000  # Instructions of RE2, and two for each character. Repeating large classes makes compiling slower than matching here.
+    # Instructions of RE2, and two for each character. Repeating large classes makes compiling
+    # slower than matching here.
+    10_000
 )
 PROPERTY_SIZE: Final = 1200  # The size that a class such as \p{L} counts as.
 FAILURE_STEPS: Final = 500  # For a pattern that RE2 gives up on.
 
 
 class _Node(NamedTuple):
-    """`kind` is `character`, `anchor`, `sequence`, `choice`, `repeat`, or the sign of looking around.
+    """`kind` is `character`, `anchor`, `sequence`, `choice`, `repeat`, or the sign of looking
+    around.
 
-    Only characters and anchors have a `text`. `size` is about the number of instructions in RE2, and infinite for what RE2 lacks.
+    Only characters and anchors have a `text`. `size` is about the number of instructions in RE2,
+    and infinite for what RE2 lacks.
     """
 
     kind: str
@@ -80,7 +131,11 @@ class Pattern:
     @cached_property
     def text(self) -> str | None:
         """The pattern for RE2, None if it is matched here."""
-        return _translated(self.root) if self.root.size <= PROGRAM_SIZE_MAX + 2 * len(self._source) else None
+        return (
+            _translated(self.root)
+            if self.root.size <= PROGRAM_SIZE_MAX + 2 * len(self._source)
+            else None
+        )
 
     def _error(self, problem: str) -> ValueError:
         return ValueError(f"{quoted(self._source)} is no regular expression: {problem}")
@@ -113,11 +168,26 @@ class Pattern:
             return node
         sign, first, comma, last = found.groups()
         fewest = int(sign == "+" if sign else first)
-        most = (1 if sign == "?" else None) if sign else fewest if not comma else int(last) if last else None
+        most = (
+            (1 if sign == "?" else None)
+            if sign
+            else fewest
+            if not comma
+            else int(last)
+            if last
+            else None
+        )
         if most is not None and most < fewest:
             raise self._error(f"the numbers of {found[0]} are out of order")
         count = max(1, fewest, most or 0)
-        return _Node("repeat", "", math.inf if count > REPEATS_MAX else node.size * count, (node,), fewest, most)
+        return _Node(
+            "repeat",
+            "",
+            math.inf if count > REPEATS_MAX else node.size * count,
+            (node,),
+            fewest,
+            most,
+        )
 
     def _atom(self, depth: int) -> _Node:
         if self._source[self._at] in "*+?":
@@ -133,16 +203,26 @@ class Pattern:
         if found := self._take(GROUP):
             return self._group(found, depth)
         if self._skip("."):
-            return self._character(f"[{EVERYTHING}]" if self._dot_is_all else r"[^\n\r\x{2028}\x{2029}]")
-        return self._character(self._class() if self._skip("[") else f"[{_written(self._member())}]")
+            return self._character(
+                f"[{EVERYTHING}]" if self._dot_is_all else r"[^\n\r\x{2028}\x{2029}]"
+            )
+        return self._character(
+            self._class() if self._skip("[") else f"[{_written(self._member())}]"
+        )
 
     def _character(self, text: str) -> _Node:
-        return _Node("character", f"(?i:{text})" if self._ignores_case else text, 1 + len(text) // 9 + PROPERTY_SIZE * text.lower().count("\\p"))
+        return _Node(
+            "character",
+            f"(?i:{text})" if self._ignores_case else text,
+            1 + len(text) // 9 + PROPERTY_SIZE * text.lower().count("\\p"),
+        )
 
     def _group(self, start: re.Match[str], depth: int) -> _Node:
         before = self._ignores_case, self._dot_is_all
         on, _, off = (start["flags"] or "").partition("-")
-        self._ignores_case, self._dot_is_all = ((was or flag in on) and flag not in off for was, flag in zip(before, "is", strict=True))
+        self._ignores_case, self._dot_is_all = (
+            (was or flag in on) and flag not in off for was, flag in zip(before, "is", strict=True)
+        )
         self.is_known &= set(on) <= set("isu")
         if start["end"] == ")":  # The flags count for the rest of the outer group.
             return _Node("sequence")
@@ -158,7 +238,8 @@ class Pattern:
 
     def _class(self) -> str:
         is_negated, parts = self._skip("^"), []
-        if self._source.startswith("]", self._at) and _closes_later(self._source, self._at + 1):  # As in Java and Python.
+        # As in Java and Python.
+        if self._source.startswith("]", self._at) and _closes_later(self._source, self._at + 1):
             parts.append(_written(self._member()))
         while not self._skip("]"):
             first = self._member()
@@ -170,10 +251,16 @@ class Pattern:
                 parts.append(_written(first) + ("-" if is_range else r"\-") + _written(last))
             else:
                 parts.append(_written(first))
-        return f"[{'^' * is_negated}{''.join(parts)}]" if parts else f"[{'^' * (not is_negated)}{EVERYTHING}]"
+        return (
+            f"[{'^' * is_negated}{''.join(parts)}]"
+            if parts
+            else f"[{'^' * (not is_negated)}{EVERYTHING}]"
+        )
 
     def _member(self) -> int | str:
-        """Take one character and return its code, or a class such as `\\d` and return it as it is written within brackets."""
+        """Take one character and return its code, or a class such as `\\d` and return it as it is
+        written within brackets.
+        """
         is_escaped = self._skip("\\")
         if self._at == len(self._source):
             raise self._error("it ends within `[` or after `\\`")
@@ -188,11 +275,20 @@ class Pattern:
                 return ord(found[0][1]) % 32
             if found := self._take(PROPERTY):
                 name = found[2] or found[3]
-                return f"[:{'^' * (found[1] == 'P')}{name.lower()}:]" if name in POSIX else f"\\{found[1]}{{{PROPERTIES.get(name, name)}}}"
+                return (
+                    f"[:{'^' * (found[1] == 'P')}{name.lower()}:]"
+                    if name in POSIX
+                    else f"\\{found[1]}{{{PROPERTIES.get(name, name)}}}"
+                )
         character = self._source[self._at]
         self._at += 1
-        self.is_known &= not (is_escaped and character in "QN")  # Java's quotations, and Python's names of characters.
-        return CLASSES.get(character) or CONTROLS.get(character, ord(character)) if is_escaped else ord(character)
+        # Java's quotations, and Python's names of characters.
+        self.is_known &= not (is_escaped and character in "QN")
+        return (
+            CLASSES.get(character) or CONTROLS.get(character, ord(character))
+            if is_escaped
+            else ord(character)
+        )
 
 
 class Matcher:
@@ -204,10 +300,15 @@ class Matcher:
         self._programs: dict[str, Any] = {}
 
     def search(self, source: str, text: str) -> bool | None:
-        """Return whether a pattern is in a text, or None if that is not known. Raises ValueError if the work is used up."""
+        """Return whether a pattern is in a text, or None if that is not known.
+
+        Raises ValueError if the work is used up.
+        """
         if source not in self._patterns:
             self._work.spend(len(source) / 20)
-            self._patterns[source] = (_short_pattern if len(source) <= SHORT_LENGTH_MAX else _long_pattern)(source)
+            self._patterns[source] = (
+                _short_pattern if len(source) <= SHORT_LENGTH_MAX else _long_pattern
+            )(source)
         pattern = self._patterns[source]
         if pattern is None or not pattern.is_known:
             return None
@@ -234,7 +335,11 @@ class Matcher:
                 program = self._program(node.text)
                 if program is None:
                     raise _NotKnown
-                return {at + 1 for at in starts if at < len(text) and program.search(text[at].encode(errors="replace"))}
+                return {
+                    at + 1
+                    for at in starts
+                    if at < len(text) and program.search(text[at].encode(errors="replace"))
+                }
             case "anchor":
                 return {at for at in starts if _is_at(node.text, text, at)}
             case "choice":
@@ -246,7 +351,11 @@ class Matcher:
             case "repeat":
                 return self._repeats(node, text, starts)
             case "=" | "!":
-                return {at for at in starts if bool(self._ends(node.parts[0], text, {at})) == (node.kind == "=")}
+                return {
+                    at
+                    for at in starts
+                    if bool(self._ends(node.parts[0], text, {at})) == (node.kind == "=")
+                }
         behind = self._ends(node.parts[0], text, set(range(len(text) + 1)))
         return starts & behind if node.kind == "<=" else starts - behind
 
@@ -289,14 +398,22 @@ def _compiled(text: str) -> Any:
 
 
 def _joined(kind: str, parts: list[_Node]) -> _Node:
-    return parts[0] if len(parts) == 1 else _Node(kind, "", 1 + sum(part.size for part in parts), tuple(parts))
+    return (
+        parts[0]
+        if len(parts) == 1
+        else _Node(kind, "", 1 + sum(part.size for part in parts), tuple(parts))
+    )
 
 
 def _translated(node: _Node) -> str:
     if node.text:
         return node.text
     inner = ("|" if node.kind == "choice" else "").join(list(map(_translated, node.parts)))
-    return f"(?:{inner}){{{node.fewest},{'' if node.most is None else node.most}}}" if node.kind == "repeat" else f"(?:{inner})"
+    return (
+        f"(?:{inner}){{{node.fewest},{'' if node.most is None else node.most}}}"
+        if node.kind == "repeat"
+        else f"(?:{inner})"
+    )
 
 
 def _written(member: int | str) -> str:
@@ -312,4 +429,6 @@ def _closes_later(source: str, start: int) -> bool:
 def _is_at(anchor: str, text: str, at: int) -> bool:
     if anchor in ("^", "$"):
         return at == (0 if anchor == "^" else len(text))
-    return (bool(at and WORD.match(text, at - 1)) != bool(WORD.match(text, at))) == (anchor == r"\b")
+    return (bool(at and WORD.match(text, at - 1)) != bool(WORD.match(text, at))) == (
+        anchor == r"\b"
+    )

@@ -1,4 +1,8 @@
-"""PURE. JSON Schema. The canonical text is the schema in one line. Nothing is loaded from the addresses in a schema."""
+"""PURE.
+
+JSON Schema. The canonical text is the schema in one line. Nothing is loaded from the addresses in a
+schema.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,11 @@ class JsonSchema:
         """Raises ValueError. Keywords and references are checked only if the schema `is_new`."""
         self._size_bytes = checked_size(text, references)
         reader = JsonReader(is_new=is_new)
-        self.root = load(reader.read(text), {name: reader.read(needed) for name, needed in references.items()}, is_strict=is_new)
+        self.root = load(
+            reader.read(text),
+            {name: reader.read(needed) for name, needed in references.items()},
+            is_strict=is_new,
+        )
         self.text = msgspec.json.encode(exact_json.loads(text)).decode()
         self.extra_bytes = self.root.meta_schemas * META_SCHEMA_BYTES
         self._indexes = Indexes()
@@ -42,33 +50,61 @@ class JsonSchema:
     @refusing_deep_nesting()
     def problems_reading(self, older: ParsedSchema) -> list[str]:
         assert isinstance(older, JsonSchema)
-        return problems(older.root.schema, self.root.schema, Work("the comparison", self._size_bytes + older._size_bytes))
+        return problems(
+            older.root.schema,
+            self.root.schema,
+            Work("the comparison", self._size_bytes + older._size_bytes),
+        )
 
     def formatted(self, name: str) -> str:
         return self.text
 
     def problem_of(self, value: Any) -> str | None:
-        """Return the first thing that is wrong with a value of `json.loads`, with its place. Raises ValueError beyond the limits."""
+        """Return the first thing that is wrong with a value of `json.loads`, with its place.
+
+        Raises ValueError beyond the limits.
+        """
         return next(map(str, self._problems(value)), None)
 
     def places_of_problems(self, value: Any) -> set[tuple[str | int, ...]]:
-        """Return the names and indexes that lead to each part of a value that is wrong. Raises ValueError."""
+        """Return the names and indexes that lead to each part of a value that is wrong.
+
+        Raises ValueError.
+        """
         return {tuple(problem.path) for problem in self._problems(value)}
 
     def problems_by_field(self, value: Any) -> dict[str | None, str]:
-        """Return the first problem of each property of an object, and under None that of the object itself. Raises ValueError."""
+        """Return the first problem of each property of an object, and under None that of the object
+        itself.
+
+        Raises ValueError.
+        """
         found: dict[str | None, str] = {}
         for problem in self._problems(value):
-            found.setdefault(str(problem.path[0]) if problem.path else None, str(problem) if len(problem.path) > 1 else problem.reason)
+            found.setdefault(
+                str(problem.path[0]) if problem.path else None,
+                str(problem) if len(problem.path) > 1 else problem.reason,
+            )
         return found
 
     def _problems(self, value: Any) -> Iterator[Problem]:
         steps, level = 0, [value]
         while level:
-            steps += len(level) * STEPS_PER_VALUE + sum(len(one) for one in level if isinstance(one, str))
-            level = [inner for one in level if isinstance(one, (dict, list)) for inner in (one.values() if isinstance(one, dict) else one)]
+            steps += len(level) * STEPS_PER_VALUE + sum(
+                len(one) for one in level if isinstance(one, str)
+            )
+            level = [
+                inner
+                for one in level
+                if isinstance(one, (dict, list))
+                for inner in (one.values() if isinstance(one, dict) else one)
+            ]
         work = Work("checking the value", self._size_bytes, more_steps=steps)
         try:
-            yield from Validator(self.root.draft, work, self._indexes).problems(self.root.schema, value)
+            yield from Validator(self.root.draft, work, self._indexes).problems(
+                self.root.schema, value
+            )
         except RecursionError:
-            raise ValueError("the value is nested too deeply, or the schema refers to itself without an end") from None
+            raise ValueError(
+                "the value is nested too deeply, or the schema refers to itself without an end"
+            ) from None

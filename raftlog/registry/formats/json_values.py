@@ -1,6 +1,9 @@
-"""PURE. Checks values against a JSON schema, within a limit of work. The keyword `format` does not count.
+"""PURE.
 
-The library jsonschema is not used: it searches with Python's regular expressions, and nothing bounds its time.
+Checks values against a JSON schema, within a limit of work. The keyword `format` does not count.
+
+The library jsonschema is not used: it searches with Python's regular expressions, and nothing
+bounds its time.
 """
 
 from __future__ import annotations
@@ -18,16 +21,28 @@ from raftlog.registry.formats.json_patterns import Matcher
 from raftlog.registry.formats.limits import Work, quoted
 
 Path: TypeAlias = tuple[str | int, ...]
-Seen: TypeAlias = set[str | int] | None  # The properties or items that some keyword has described, if that is needed.
+# The properties or items that some keyword has described, if that is needed.
+Seen: TypeAlias = set[str | int] | None
 
-KINDS: Final[Mapping[type, str]] = {type(None): "null", bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}
+KINDS: Final[Mapping[type, str]] = {
+    type(None): "null",
+    bool: "boolean",
+    int: "integer",
+    str: "string",
+    list: "array",
+    dict: "object",
+}
 BOUNDS: Final = {
     "minimum": (operator.ge, "less than the minimum of"),
     "maximum": (operator.le, "greater than the maximum of"),
     "exclusiveMinimum": (operator.gt, "not greater than"),
     "exclusiveMaximum": (operator.lt, "not less than"),
 }
-SIZES: Final = {"string": ("Length", "characters"), "array": ("Items", "items"), "object": ("Properties", "properties")}
+SIZES: Final = {
+    "string": ("Length", "characters"),
+    "array": ("Items", "items"),
+    "object": ("Properties", "properties"),
+}
 UNEVALUATED: Final = {"array": "unevaluatedItems", "object": "unevaluatedProperties"}
 DEPENDENCIES: Final = ("dependencies", "dependentRequired", "dependentSchemas")
 EXPONENT_MAX: Final = 5000
@@ -45,11 +60,18 @@ class Problem(NamedTuple):
     reason: str
 
     def __str__(self) -> str:
-        return f"${''.join(f'[{step}]' if isinstance(step, int) else f'.{step}' for step in self.path)}: {self.reason}"
+        return (
+            f"${''.join(f'[{step}]' if isinstance(step, int) else f'.{step}' for step in self.path)}: "
+            f"{self.reason}"
+        )
 
 
 class _Alternatives(NamedTuple):
-    """Alternatives by the value that they need in the property `name`, or as a whole if that is None. The `others` need none."""
+    """Alternatives by the value that they need in the property `name`, or as a whole if that is
+    None.
+
+    The `others` need none.
+    """
 
     name: str | None
     by_value: dict[Hashable, list[Schema]]
@@ -65,11 +87,15 @@ class Indexes:
 
 
 class Validator:
-    """Keywords that are newer than `draft` do not count. The schemas and values must live as long as the validator."""
+    """Keywords that are newer than `draft` do not count.
+
+    The schemas and values must live as long as the validator.
+    """
 
     def __init__(self, draft: int, work: Work, indexes: Indexes) -> None:
         self._work, self._enums, self._alternatives = work, indexes.enums, indexes.alternatives
-        self._answers: dict[tuple[int, int], bool] = {}  # By the `id` of a schema and of a value. Many paths may lead to one schema.
+        # By the `id` of a schema and of a value. Many paths may lead to one schema.
+        self._answers: dict[tuple[int, int], bool] = {}
         self._ignored = frozenset(keyword for keyword, first in SINCE.items() if first > draft)
         self.matcher = Matcher(work)
 
@@ -86,8 +112,13 @@ class Validator:
             seen |= own
         return is_allowed
 
-    def problems(self, schema: Schema, value: Any, path: Path = (), seen: Seen = None) -> Iterator[Problem]:
-        """Yield what is wrong with a value of `json.loads`. Raises ValueError if the work is used up, RecursionError."""
+    def problems(
+        self, schema: Schema, value: Any, path: Path = (), seen: Seen = None
+    ) -> Iterator[Problem]:
+        """Yield what is wrong with a value of `json.loads`.
+
+        Raises ValueError if the work is used up, RecursionError.
+        """
         self._work.spend(0.5)
         if isinstance(schema, bool):
             if not schema:
@@ -98,7 +129,9 @@ class Validator:
             return
         if self._ignored and any(map(schema.__contains__, self._ignored)):
             self._work.spend(len(schema) * ITEM_STEPS)
-            schema = {keyword: given for keyword, given in schema.items() if keyword not in self._ignored}
+            schema = {
+                keyword: given for keyword, given in schema.items() if keyword not in self._ignored
+            }
         kind = KINDS.get(type(value), "number")
         others = schema.get(UNEVALUATED[kind]) if kind in UNEVALUATED else None
         own: Seen = seen if others is None else set()
@@ -146,7 +179,9 @@ class Validator:
 
     def _indexed(self, schemas: Sequence[Schema]) -> _Alternatives:
         tags = [self._tags(schema) for schema in schemas]
-        name = next((name for name, _ in Counter(name for own in tags for name in own).most_common(1)), None)
+        name = next(
+            (name for name, _ in Counter(name for own in tags for name in own).most_common(1)), None
+        )
         found = _Alternatives(name, {}, [])
         for schema, own in zip(schemas, tags, strict=True):
             for key in {self._key(value) for value in own.get(name, ())}:
@@ -156,13 +191,19 @@ class Validator:
         return found
 
     def _tags(self, schema: Schema) -> dict[str | None, Sequence[Any]]:
-        """Return the few values that a schema allows for each property, and under None those of the whole value."""
+        """Return the few values that a schema allows for each property, and under None those of the
+        whole value.
+        """
         own = _own_keywords(schema)
         self._work.spend((1 + len(own.get("properties", ()))) * ITEM_STEPS)
         found: dict[str | None, Sequence[Any]] = {}
         for name, inner in ((None, own), *own.get("properties", {}).items()):
             keywords = _own_keywords(inner)
-            values = [keywords["const"]] if "const" in keywords and "const" not in self._ignored else keywords.get("enum")
+            values = (
+                [keywords["const"]]
+                if "const" in keywords and "const" not in self._ignored
+                else keywords.get("enum")
+            )
             if values is not None and len(values) <= TAGS_MAX:
                 found[name] = values
         return found
@@ -180,29 +221,49 @@ class Validator:
         """Check the keywords that have no schemas in them."""
         if "type" in schema:
             kinds = [schema["type"]] if isinstance(schema["type"], str) else schema["type"]
-            if kind not in kinds and not ("number" in kinds if kind == "integer" else kind == "number" and "integer" in kinds and _is_whole(value)):
+            if kind not in kinds and not (
+                "number" in kinds
+                if kind == "integer"
+                else kind == "number" and "integer" in kinds and _is_whole(value)
+            ):
                 yield f"{shown(value)} is not of type {', '.join(map(repr, kinds))}"
         if "const" in schema and self._key(value) != self._key(schema["const"]):
             yield f"{shown(schema['const'])} was expected"
         if "enum" in schema and self._key(value) not in self._keys(schema["enum"]):
-            yield f"{shown(value)} is not one of [{', '.join(map(shown, schema['enum'][:10]))}{', …' * (len(schema['enum']) > 10)}]"
+            yield (
+                f"{shown(value)} is not one of "
+                f"[{', '.join(map(shown, schema['enum'][:10]))}{', …' * (len(schema['enum']) > 10)}]"
+            )
         if kind in SIZES:
             name, unit = SIZES[kind]
             if len(value) < schema.get(f"min{name}", 0):
                 yield f"{shown(value)} has fewer than {shown(schema[f'min{name}'])} {unit}"
             if len(value) > schema.get(f"max{name}", len(value)):
                 yield f"{shown(value)} has more than {shown(schema[f'max{name}'])} {unit}"
-            if kind == "string" and "pattern" in schema and self.matcher.search(schema["pattern"], value) is False:
+            if (
+                kind == "string"
+                and "pattern" in schema
+                and self.matcher.search(schema["pattern"], value) is False
+            ):
                 yield f"{shown(value)} does not match {quoted(schema['pattern'])}"
         elif kind in ("integer", "number"):
             for keyword, (is_within, reason) in BOUNDS.items():
-                if keyword in schema and ((exact := _exact(value, self._work)).is_nan() or not is_within(exact, _exact(schema[keyword], self._work))):
+                if keyword in schema and (
+                    (exact := _exact(value, self._work)).is_nan()
+                    or not is_within(exact, _exact(schema[keyword], self._work))
+                ):
                     yield f"{shown(value)} is {reason} {shown(schema[keyword])}"
             if "multipleOf" in schema and not is_multiple(value, schema["multipleOf"], self._work):
                 yield f"{shown(value)} is not a multiple of {shown(schema['multipleOf'])}"
 
-    def _of_object(self, schema: Mapping[str, Any], value: Mapping[str, Any], path: Path, seen: Seen) -> Iterator[Problem]:
-        described, patterns, required = schema.get("properties", {}), schema.get("patternProperties", {}), schema.get("required", ())
+    def _of_object(
+        self, schema: Mapping[str, Any], value: Mapping[str, Any], path: Path, seen: Seen
+    ) -> Iterator[Problem]:
+        described, patterns, required = (
+            schema.get("properties", {}),
+            schema.get("patternProperties", {}),
+            schema.get("required", ()),
+        )
         self._work.spend((len(value) * (1 + len(patterns)) + len(required)) * ITEM_STEPS)
         for name in required:
             if name not in value:
@@ -214,8 +275,13 @@ class Validator:
                     found.append(inner if matches else True)
             if not found and "additionalProperties" in schema:
                 if schema["additionalProperties"] is False:
-                    yield Problem(path, f"Additional properties are not allowed ({quoted(name)} was unexpected)")
-                found.append(schema["additionalProperties"] is False or schema["additionalProperties"])
+                    yield Problem(
+                        path,
+                        f"Additional properties are not allowed ({quoted(name)} was unexpected)",
+                    )
+                found.append(
+                    schema["additionalProperties"] is False or schema["additionalProperties"]
+                )
             for inner in found:
                 yield from self.problems(inner, item, (*path, name))
             if found and seen is not None:
@@ -226,28 +292,52 @@ class Validator:
             for name, needed in schema.get(keyword, {}).items():
                 self._work.spend(ITEM_STEPS * (1 + len(needed) if isinstance(needed, list) else 1))
                 if name in value and isinstance(needed, list):
-                    yield from (Problem(path, f"{quoted(other)} is a dependency of {quoted(name)}") for other in needed if other not in value)
+                    yield from (
+                        Problem(path, f"{quoted(other)} is a dependency of {quoted(name)}")
+                        for other in needed
+                        if other not in value
+                    )
                 elif name in value:
                     yield from self.problems(needed, value, path, seen)
 
-    def _of_array(self, schema: Mapping[str, Any], value: Sequence[Any], path: Path, seen: Seen) -> Iterator[Problem]:
+    def _of_array(
+        self, schema: Mapping[str, Any], value: Sequence[Any], path: Path, seen: Seen
+    ) -> Iterator[Problem]:
         items = schema.get("items")
-        first, rest = (items, schema.get("additionalItems")) if isinstance(items, list) else (schema.get("prefixItems", ()), items)
+        first, rest = (
+            (items, schema.get("additionalItems"))
+            if isinstance(items, list)
+            else (schema.get("prefixItems", ()), items)
+        )
         described = range(min(len(first), len(value)) if rest is None else len(value))
         for index in described:
-            yield from self.problems(first[index] if index < len(first) or rest is None else rest, value[index], (*path, index))
+            yield from self.problems(
+                first[index] if index < len(first) or rest is None else rest,
+                value[index],
+                (*path, index),
+            )
         if seen is not None:
             seen.update(described)
         if schema.get("uniqueItems") and len(set(map(self._key, value))) < len(value):
             yield Problem(path, "the array has the same item twice")
         if "contains" in schema:
-            found = [index for index, item in enumerate(value) if self.allows(schema["contains"], item)]
-            if not schema.get("minContains", 1) <= len(found) <= schema.get("maxContains", len(found)):
-                yield Problem(path, f"the array has {len(found)} items that fit the schema in `contains`")
+            found = [
+                index for index, item in enumerate(value) if self.allows(schema["contains"], item)
+            ]
+            if (
+                not schema.get("minContains", 1)
+                <= len(found)
+                <= schema.get("maxContains", len(found))
+            ):
+                yield Problem(
+                    path, f"the array has {len(found)} items that fit the schema in `contains`"
+                )
             if seen is not None:
                 seen.update(found)
 
-    def _of_others(self, schema: Mapping[str, Any], value: Any, path: Path, seen: Seen) -> Iterator[Problem]:
+    def _of_others(
+        self, schema: Mapping[str, Any], value: Any, path: Path, seen: Seen
+    ) -> Iterator[Problem]:
         """Check the keywords that apply other schemas to the same value."""
         for keyword in REFERRING:
             if keyword in schema:
@@ -261,27 +351,46 @@ class Validator:
                 if count and keyword == "anyOf" and seen is None:
                     break
             if keyword in schema and (not count or (count > 1 and keyword == "oneOf")):
-                yield Problem(path, f"{shown(value)} fits {count or 'none'} of the schemas in `{keyword}`")
+                yield Problem(
+                    path, f"{shown(value)} fits {count or 'none'} of the schemas in `{keyword}`"
+                )
         if "not" in schema and self.allows(schema["not"], value):
             yield Problem(path, f"{shown(value)} fits the schema in `not`")
         if "if" in schema:
-            yield from self.problems(schema.get("then" if self.allows(schema["if"], value, seen) else "else", True), value, path, seen)
+            yield from self.problems(
+                schema.get("then" if self.allows(schema["if"], value, seen) else "else", True),
+                value,
+                path,
+                seen,
+            )
 
 
 def _own_keywords(schema: Schema) -> Mapping[str, Any]:
     """Return keywords that apply for sure. One `$ref` is followed."""
-    if not isinstance(schema, bool) and "$ref" in schema and (schema["$ref"].stands_alone or len(schema) == 1):
+    if (
+        not isinstance(schema, bool)
+        and "$ref" in schema
+        and (schema["$ref"].stands_alone or len(schema) == 1)
+    ):
         schema = schema["$ref"].target
     return {} if isinstance(schema, bool) or "$ref" in schema else schema
 
 
 def is_multiple(value: Any, step: Any, work: Work) -> bool:
     numbers = _exact(value, work), _exact(step, work)
-    digits = max(abs(number.adjusted()) + len(number.as_tuple().digits) if number.is_finite() else EXPONENT_MAX for number in numbers)
+    digits = max(
+        abs(number.adjusted()) + len(number.as_tuple().digits)
+        if number.is_finite()
+        else EXPONENT_MAX
+        for number in numbers
+    )
     if digits >= EXPONENT_MAX:
         return bool(numbers[0] == numbers[1])
     work.spend(0.3 + digits / DIGITS_PER_STEP)
-    (numerator, denominator), (step_numerator, step_denominator) = numbers[0].as_integer_ratio(), numbers[1].as_integer_ratio()
+    (numerator, denominator), (step_numerator, step_denominator) = (
+        numbers[0].as_integer_ratio(),
+        numbers[1].as_integer_ratio(),
+    )
     return numerator * step_denominator % (denominator * step_numerator) == 0
 
 
@@ -295,9 +404,18 @@ def _key(value: Any, work: Work | None) -> Hashable:
         if isinstance(value, list):
             return ("array", *[_key(item, work) for item in value])
         return frozenset([(name, _key(item, work)) for name, item in value.items()])
-    sign, digits, exponent = _exact(value, work).as_tuple()  # Not the number itself, because people could choose numbers with the same hash.
+    # Not the number itself, because people could choose numbers with the same hash.
+    sign, digits, exponent = _exact(value, work).as_tuple()
     kept = bytes(digits).rstrip(b"\0")
-    return (sign, kept, str(exponent + len(digits) - len(kept) if isinstance(exponent, int) else exponent)) if kept or exponent == "F" else b"0"
+    return (
+        (
+            sign,
+            kept,
+            str(exponent + len(digits) - len(kept) if isinstance(exponent, int) else exponent),
+        )
+        if kept or exponent == "F"
+        else b"0"
+    )
 
 
 def _exact(number: Any, work: Work | None = None) -> Decimal:

@@ -10,13 +10,19 @@ from typing import Any, Final
 
 TEXT_BYTES_MAX: Final = 4_000_000
 TOTAL_BYTES_MAX: Final = 8_000_000  # With all references.
-PARTS_MAX: Final = 500_000  # Values in JSON, or words and signs in Protobuf. Each takes time and memory, however short it is.
-CONTAINERS_MAX: Final = 100_000  # Objects and arrays in a new schema of Avro or JSON Schema. Each takes far longer than a number.
+# Values in JSON, or words and signs in Protobuf. Each takes time and memory, however short it is.
+PARTS_MAX: Final = 500_000
+# Objects and arrays in a new schema of Avro or JSON Schema. Each takes far longer than a number.
+CONTAINERS_MAX: Final = 100_000
 DEFINITIONS_MAX: Final = 10_000  # Messages and enums in a new Protobuf file.
-JSON_DEPTH_MAX: Final = 404  # Arrays and objects within each other. A record in a union takes four, so 100 records fit.
-MESSAGE_DEPTH_MAX: Final = 40  # Protobuf messages that are defined within each other. protoc allows 31.
-NAME_LENGTH_MAX: Final = 1000  # The full name of a type. Each nested type repeats its namespace or package.
-NAMES_BYTES_MAX: Final = 2 * TOTAL_BYTES_MAX  # All full names together. A short name in the text can stand for a long one.
+# Arrays and objects within each other. A record in a union takes four, so 100 records fit.
+JSON_DEPTH_MAX: Final = 404
+# Protobuf messages that are defined within each other. protoc allows 31.
+MESSAGE_DEPTH_MAX: Final = 40
+# The full name of a type. Each nested type repeats its namespace or package.
+NAME_LENGTH_MAX: Final = 1000
+# All full names together. A short name in the text can stand for a long one.
+NAMES_BYTES_MAX: Final = 2 * TOTAL_BYTES_MAX
 PATTERN_LENGTH_MAX: Final = 20_000
 PATTERNS_LENGTH_MAX: Final = 200_000  # All different patterns of a schema together.
 PATTERN_DEPTH_MAX: Final = 100
@@ -34,7 +40,10 @@ class TooLarge(ValueError):
 
 
 class Work:
-    """Counts the steps of a check in one thread. Larger schemas may take more steps. `more_steps` are those for a record."""
+    """Counts the steps of a check in one thread.
+
+    Larger schemas may take more steps. `more_steps` are those for a record.
+    """
 
     def __init__(self, task: str, size_bytes: int, *, more_steps: int = 0) -> None:
         self._task = task
@@ -49,20 +58,32 @@ class Work:
         self._steps += steps
         self._calls += 1
         if self._steps > self._steps_max:
-            raise ValueError(f"{self._task} takes more than {self._steps_max:,} steps; use fewer alternatives, or smaller patterns and numbers")
+            raise ValueError(
+                f"{self._task} takes more than {self._steps_max:,} steps; use fewer alternatives, "
+                "or smaller patterns and numbers"
+            )
         if self._calls == CALLS_PER_CLOCK:  # Most checks end before this, and never read the clock.
             self._first_cpu_s = time.thread_time()
-        elif self._calls % CALLS_PER_CLOCK == 0 and time.thread_time() - self._first_cpu_s > self._cpu_s_max:
+        elif (
+            self._calls % CALLS_PER_CLOCK == 0
+            and time.thread_time() - self._first_cpu_s > self._cpu_s_max
+        ):
             raise ValueError(f"{self._task} takes more than {self._cpu_s_max:.1f} s of CPU time")
 
 
 def checked_size(text: str, references: Mapping[str, str]) -> int:
     """Return the bytes of a schema with its references. Raises TooLarge."""
-    own, *others = (len(one) if one.isascii() else len(one.encode(errors="surrogatepass")) for one in (text, *references.values()))
+    own, *others = (
+        len(one) if one.isascii() else len(one.encode(errors="surrogatepass"))
+        for one in (text, *references.values())
+    )
     if own > TEXT_BYTES_MAX:
         raise TooLarge(f"the schema has {own:,} bytes; the limit is {TEXT_BYTES_MAX:,}")
     if own + sum(others) > TOTAL_BYTES_MAX:
-        raise TooLarge(f"the schema and its references have {own + sum(others):,} bytes; the limit is {TOTAL_BYTES_MAX:,}")
+        raise TooLarge(
+            f"the schema and its references have {own + sum(others):,} bytes; "
+            f"the limit is {TOTAL_BYTES_MAX:,}"
+        )
     return own + sum(others)
 
 
@@ -91,12 +112,20 @@ class JsonReader:
             self._parts += sum(map(len, level))
             self._containers += len(level)
             if self._is_new and depth > JSON_DEPTH_MAX:
-                raise ValueError(f"the schema is nested too deeply; the limit is {JSON_DEPTH_MAX} arrays and objects within each other")
+                raise ValueError(
+                    "the schema is nested too deeply; "
+                    f"the limit is {JSON_DEPTH_MAX} arrays and objects within each other"
+                )
             if self._parts > PARTS_MAX:
                 raise TooLarge(f"the schema and its references have more than {PARTS_MAX:,} values")
             if self._is_new and self._containers > CONTAINERS_MAX:
-                raise TooLarge(f"the schema and its references have more than {CONTAINERS_MAX:,} objects and arrays")
-            level = [inner for one in level for inner in (one.values() if isinstance(one, dict) else one)]
+                raise TooLarge(
+                    f"the schema and its references have more than {CONTAINERS_MAX:,} "
+                    "objects and arrays"
+                )
+            level = [
+                inner for one in level for inner in (one.values() if isinstance(one, dict) else one)
+            ]
         return value
 
 

@@ -1,8 +1,9 @@
 """PURE. Answers questions that depend on each other, such as "can this type read that one?".
 
-A question holds if all its needs are met. A need is met if one of its candidates holds, and these are questions again. Types may contain
-themselves, so each question holds until a need of it fails. Each is expanded only once, without recursion. That keeps the time in
-proportion to the number of questions.
+A question holds if all its needs are met. A need is met if one of its candidates holds, and these
+are questions again. Types may contain themselves, so each question holds until a need of it fails.
+Each is expanded only once, without recursion. That keeps the time in proportion to the number of
+questions.
 """
 
 from __future__ import annotations
@@ -21,9 +22,12 @@ Question = TypeVar("Question", bound=Hashable)
 
 
 class Need(NamedTuple):
-    """`candidates` are tried in their order, and only as far as necessary. A need without any is a problem.
+    """`candidates` are tried in their order, and only as far as necessary.
 
-    `place` is added to the path. `problem` is reported if all candidates fail; without it, the problems of the first one are.
+    A need without any is a problem.
+
+    `place` is added to the path. `problem` is reported if all candidates fail; without it, the
+    problems of the first one are.
     """
 
     place: str = ""
@@ -47,7 +51,12 @@ class _Attempt:
     __slots__ = ("first", "owner", "place", "problem", "rest")
 
     def __init__(self, owner: _Answer, need: Need) -> None:
-        self.owner, self.place, self.problem, self.rest = owner, need.place[-PATH_MAX - 1 :], need.problem[: 4 * PATH_MAX], iter(need.candidates)
+        self.owner, self.place, self.problem, self.rest = (
+            owner,
+            need.place[-PATH_MAX - 1 :],
+            need.problem[: 4 * PATH_MAX],
+            iter(need.candidates),
+        )
         self.first: _Answer | None = None
 
 
@@ -79,7 +88,10 @@ class _Search(Generic[Question]):
         return answer
 
     def _advance(self, attempt: _Attempt) -> None:
-        """Wait for the next candidate that has not failed. Without one, the question fails, and those that counted on it go on."""
+        """Wait for the next candidate that has not failed.
+
+        Without one, the question fails, and those that counted on it go on.
+        """
         for candidate in attempt.rest:
             self._work.spend()
             answer = self._answer(candidate)
@@ -93,8 +105,13 @@ class _Search(Generic[Question]):
         attempt.owner.waiting.clear()
 
 
-def unmet(question: Question, needs_of: Callable[[Question], Iterable[Need]], work: Work) -> list[tuple[str, str]]:
-    """Return the first reasons why a question does not hold, each as a path and a problem. Raises ValueError if `work` is used up."""
+def unmet(
+    question: Question, needs_of: Callable[[Question], Iterable[Need]], work: Work
+) -> list[tuple[str, str]]:
+    """Return the first reasons why a question does not hold, each as a path and a problem.
+
+    Raises ValueError if `work` is used up.
+    """
     root = _Search(needs_of, work).run(question)
     found: dict[tuple[str, str], None] = {}
     for reason in _reasons(root):

@@ -1,6 +1,7 @@
 """PURE. Protobuf schemas.
 
-confluent-kafka registers schemas in compiled form, in base64. The registry stores all as text, which people and Java's clients read.
+confluent-kafka registers schemas in compiled form, in base64. The registry stores all as text,
+which people and Java's clients read.
 """
 
 from __future__ import annotations
@@ -19,7 +20,13 @@ from raftlog.registry.formats import FOLDED, ParsedSchema
 from raftlog.registry.formats.limits import Work, checked_size, quoted, refusing_deep_nesting
 from raftlog.registry.formats.protobuf_changes import problems
 from raftlog.registry.formats.protobuf_imports import file_defining, well_known
-from raftlog.registry.formats.protobuf_names import Names, check_compiled, check_maps, check_new, resolve
+from raftlog.registry.formats.protobuf_names import (
+    Names,
+    check_compiled,
+    check_maps,
+    check_new,
+    resolve,
+)
 from raftlog.registry.formats.protobuf_options import Options, pool_of
 from raftlog.registry.formats.protobuf_parser import parse_file
 from raftlog.registry.formats.protobuf_text import Writer
@@ -27,16 +34,22 @@ from raftlog.registry.formats.protobuf_tokens import check_definitions
 
 MAIN_FILE: Final = "schema.proto"  # The name of the schema among its imports.
 SERIALIZED: Final = "serialized"
-MEMORY_PER_BYTE: Final = 4  # Per byte of a compiled file. Its names may be much longer than in the text.
+# Per byte of a compiled file. Its names may be much longer than in the text.
+MEMORY_PER_BYTE: Final = 4
 MEMORY_PER_WELL_KNOWN_BYTE: Final = 30
 
 
 class Protobuf:
-    """`files` are the descriptors of the imports, each after its own imports, and last that of the schema."""
+    """`files` are the descriptors of the imports, each after its own imports, and last that of the
+    schema.
+    """
 
     @refusing_deep_nesting()
     def __init__(self, text: str, references: Mapping[str, str], *, is_new: bool = True) -> None:
-        """Raises ValueError. A schema that is not new may have mistakes, and imports that are missing."""
+        """Raises ValueError.
+
+        A schema that is not new may have mistakes, and imports that are missing.
+        """
         self._size_bytes = checked_size(text, references)
         if is_new:
             check_definitions(text, MAIN_FILE)
@@ -45,7 +58,8 @@ class Protobuf:
         self.text = self._linked.written()
         if is_new:
             checked_size(self.text, references)
-        if self._linked.is_compiled or "map_entry" in text:  # These can say what a text can't, so the text is read again.
+        # These can say what a text can't, so the text is read again.
+        if self._linked.is_compiled or "map_entry" in text:
             try:
                 self._linked = _Linked(self.text, references, is_strict=is_new)
                 self.text = self._linked.written()
@@ -53,24 +67,50 @@ class Protobuf:
                 if is_new:
                     raise
         self.extra_bytes = sum(
-            file.ByteSize() * (MEMORY_PER_BYTE if file is self.files[-1] or file.name in references else MEMORY_PER_WELL_KNOWN_BYTE)
+            file.ByteSize()
+            * (
+                MEMORY_PER_BYTE
+                if file is self.files[-1] or file.name in references
+                else MEMORY_PER_WELL_KNOWN_BYTE
+            )
             for file in self.files
         )
 
     @property
     def _record_file(self) -> FileDescriptorProto:
-        """The file with the messages that records name. A schema that consists of one `import public` has those of that file."""
+        """The file with the messages that records name.
+
+        A schema that consists of one `import public` has those of that file.
+        """
         own = self.files[-1]
-        if own.message_type or own.enum_type or own.service or own.extension or not len(own.dependency) == len(own.public_dependency) == 1:
+        if (
+            own.message_type
+            or own.enum_type
+            or own.service
+            or own.extension
+            or not len(own.dependency) == len(own.public_dependency) == 1
+        ):
             return own
-        return next((file for file in self.files if file.name == own.dependency[0] and (file.message_type or file.enum_type)), own)
+        return next(
+            (
+                file
+                for file in self.files
+                if file.name == own.dependency[0] and (file.message_type or file.enum_type)
+            ),
+            own,
+        )
 
     def pool(self) -> DescriptorPool:
-        """Return the schema and its imports in Protobuf's library, for reading and writing records. Raises ValueError."""
+        """Return the schema and its imports in Protobuf's library, for reading and writing records.
+
+        Raises ValueError.
+        """
         return pool_of(self.files)
 
     def normalized(self) -> str:
-        """Return the text with fields in the order of their numbers, and sorted imports and enum values."""
+        """Return the text with fields in the order of their numbers, and sorted imports and enum
+        values.
+        """
         return self._linked.written(normalize=True)
 
     def fingerprint(self) -> bytes:
@@ -93,7 +133,10 @@ class Protobuf:
 
 
 def compiled_protobuf(files: Mapping[str, str]) -> Sequence[FileDescriptorProto]:
-    """Compile stored schemas, the last of which needs the others. Each file comes after those that it imports. Raises ValueError."""
+    """Compile stored schemas, the last of which needs the others.
+
+    Each file comes after those that it imports. Raises ValueError.
+    """
     *references, (_, text) = files.items()
     return Protobuf(text, dict(references), is_new=False).files
 
@@ -134,7 +177,14 @@ class _Linked:
 
     @refusing_deep_nesting()
     def written(self, *, normalize: bool = False, folds_maps: bool = False) -> str:
-        return Writer(self._file, self._names, self._options, self._maps, normalize=normalize, folds_maps=folds_maps).text()
+        return Writer(
+            self._file,
+            self._names,
+            self._options,
+            self._maps,
+            normalize=normalize,
+            folds_maps=folds_maps,
+        ).text()
 
 
 class _Loader:
@@ -157,9 +207,14 @@ class _Loader:
         return main
 
     def add(self, main: FileDescriptorProto) -> None:
-        """Read the imports that are not read yet, and put the schema after them. Raises ValueError."""
+        """Read the imports that are not read yet, and put the schema after them.
+
+        Raises ValueError.
+        """
         self.files.pop(main.name, None)
-        path: dict[str, tuple[FileDescriptorProto, Iterator[str]]] = {main.name: (main, iter(main.dependency))}
+        path: dict[str, tuple[FileDescriptorProto, Iterator[str]]] = {
+            main.name: (main, iter(main.dependency))
+        }
         while path:
             file, imports = path[next(reversed(path))]
             needed = next((one for one in imports if one not in self.files), None)
@@ -170,10 +225,16 @@ class _Loader:
             elif (found := self._imported(needed)) is not None:
                 path[needed] = (found, iter(found.dependency))
             elif self._is_strict and file is main:
-                raise ValueError(f"import {quoted(needed)}: File not found. It must be in `references`, unless it is one of the well-known files")
+                raise ValueError(
+                    f"import {quoted(needed)}: File not found. It must be in `references`, "
+                    "unless it is one of the well-known files"
+                )
 
     def files_defining(self, unknown: Sequence[tuple[str, str]]) -> Iterator[str]:
-        """Yield the files that define these names in their scopes. Confluent's registry needs no import of them."""
+        """Yield the files that define these names in their scopes.
+
+        Confluent's registry needs no import of them.
+        """
         files_by_type = self._types_not_imported() if unknown else {}
         for name, scope in unknown:
             full_name = resolve(name, scope, files_by_type)

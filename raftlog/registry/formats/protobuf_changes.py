@@ -1,11 +1,19 @@
-"""PURE. Compares two compiled Protobuf schemas, by Confluent's rules: fields with the same number must keep a type of the same encoding."""
+"""PURE.
+
+Compares two compiled Protobuf schemas, by Confluent's rules: fields with the same number must keep
+a type of the same encoding.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorProto
+from google.protobuf.descriptor_pb2 import (
+    DescriptorProto,
+    FieldDescriptorProto,
+    FileDescriptorProto,
+)
 
 from raftlog.registry.formats.limits import Work
 from raftlog.registry.formats.needs import Need, unmet
@@ -13,7 +21,17 @@ from raftlog.registry.formats.needs import Need, unmet
 Field = FieldDescriptorProto
 
 ENCODINGS: Final[Mapping[int, str]] = {  # Types with the same encoding can replace each other.
-    **dict.fromkeys((Field.TYPE_INT32, Field.TYPE_INT64, Field.TYPE_UINT32, Field.TYPE_UINT64, Field.TYPE_BOOL, Field.TYPE_ENUM), "varint"),
+    **dict.fromkeys(
+        (
+            Field.TYPE_INT32,
+            Field.TYPE_INT64,
+            Field.TYPE_UINT32,
+            Field.TYPE_UINT64,
+            Field.TYPE_BOOL,
+            Field.TYPE_ENUM,
+        ),
+        "varint",
+    ),
     **dict.fromkeys((Field.TYPE_SINT32, Field.TYPE_SINT64), "signed varint"),
     **dict.fromkeys((Field.TYPE_STRING, Field.TYPE_BYTES), "text"),
     **dict.fromkeys((Field.TYPE_FIXED32, Field.TYPE_SFIXED32), "fixed 32"),
@@ -33,29 +51,47 @@ class Message(NamedTuple):
     name: str
 
 
-def problems(old_files: Sequence[FileDescriptorProto], new_files: Sequence[FileDescriptorProto], work: Work) -> list[str]:
-    """Return why the new schema may not read data of the old one. The last file of each is the schema, the others are its imports.
+def problems(
+    old_files: Sequence[FileDescriptorProto], new_files: Sequence[FileDescriptorProto], work: Work
+) -> list[str]:
+    """Return why the new schema may not read data of the old one.
+
+    The last file of each is the schema, the others are its imports.
 
     Raises ValueError if `work` is used up.
     """
     comparison = _Comparison(old_files, new_files, work)
-    return [f"{path}: {problem}" if path else problem for path, problem in unmet(WHOLE_FILES, comparison.needs_of, work)]
+    return [
+        f"{path}: {problem}" if path else problem
+        for path, problem in unmet(WHOLE_FILES, comparison.needs_of, work)
+    ]
 
 
 class _Comparison:
     """A question is a pair of messages, by their full names with a dot before them."""
 
-    def __init__(self, old_files: Sequence[FileDescriptorProto], new_files: Sequence[FileDescriptorProto], work: Work) -> None:
+    def __init__(
+        self,
+        old_files: Sequence[FileDescriptorProto],
+        new_files: Sequence[FileDescriptorProto],
+        work: Work,
+    ) -> None:
         self._old_file, self._new_file, self._work = old_files[-1], new_files[-1], work
         self._old, self._new = _by_name(old_files), _by_name(new_files)
 
     def needs_of(self, pair: tuple[str, str]) -> Iterator[Need]:
-        return self._of_files() if pair == WHOLE_FILES else self._of_fields(self._old[pair[0]].descriptor, self._new[pair[1]].descriptor)
+        return (
+            self._of_files()
+            if pair == WHOLE_FILES
+            else self._of_fields(self._old[pair[0]].descriptor, self._new[pair[1]].descriptor)
+        )
 
     def _of_files(self) -> Iterator[Need]:
         old, new = self._old_file, self._new_file
         if old.package != new.package:
-            yield Need(problem=f"the package was {old.package or 'empty'} and is {new.package or 'empty'}")
+            yield Need(
+                problem=f"the package was {old.package or 'empty'} and is {new.package or 'empty'}"
+            )
         kept = {name for name, _ in _messages("", new.message_type)}
         for name, message in _messages("", old.message_type):
             if message.options.map_entry:
@@ -73,21 +109,48 @@ class _Comparison:
             if number in before and number in after:
                 yield from self._of_field(before[number], field)
             elif field.label == Field.LABEL_REQUIRED:
-                yield Need(problem=f"the required field {field.name} = {number} was {'added' if number in after else 'removed'}")
+                yield Need(
+                    problem=(
+                        f"the required field {field.name} = {number} was "
+                        f"{'added' if number in after else 'removed'}"
+                    )
+                )
 
     def _of_field(self, old: FieldDescriptorProto, new: FieldDescriptorProto) -> Iterator[Need]:
         place = f"field {new.name} = {new.number}"
         before, after = self._old.get(old.type_name), self._new.get(new.type_name)
-        was_map, is_map = (message is not None and message.descriptor.options.map_entry for message in (before, after))
+        was_map, is_map = (
+            message is not None and message.descriptor.options.map_entry
+            for message in (before, after)
+        )
         encoding = ENCODINGS[old.type]
         if encoding != ENCODINGS[new.type] or was_map != is_map:
-            yield Need(problem=f"{place} had the type {_name(old, is_map=was_map)} and has {_name(new, is_map=is_map)}")
+            yield Need(
+                problem=(
+                    f"{place} had the type {_name(old, is_map=was_map)} and has "
+                    f"{_name(new, is_map=is_map)}"
+                )
+            )
         elif encoding != "message":
             was_list = old.label == Field.LABEL_REPEATED
             if was_list != (new.label == Field.LABEL_REPEATED) and encoding != "text":
-                yield Need(problem=f"{place} {'was' if was_list else 'is'} a list, and numbers are encoded in another way there")
-            elif old.label != new.label and encoding != "text" and not (old.HasField("oneof_index") or new.HasField("oneof_index")):
-                yield Need(problem=f"{place} {'was' if old.label == Field.LABEL_REQUIRED else 'is'} required, and a number must keep its label")
+                yield Need(
+                    problem=(
+                        f"{place} {'was' if was_list else 'is'} a list, "
+                        "and numbers are encoded in another way there"
+                    )
+                )
+            elif (
+                old.label != new.label
+                and encoding != "text"
+                and not (old.HasField("oneof_index") or new.HasField("oneof_index"))
+            ):
+                yield Need(
+                    problem=(
+                        f"{place} {'was' if old.label == Field.LABEL_REQUIRED else 'is'} "
+                        "required, and a number must keep its label"
+                    )
+                )
         elif before is not None and after is not None and (before.name == after.name or was_map):
             yield Need(f".{new.name}", [(old.type_name, new.type_name)])
         elif old.type_name != new.type_name:
@@ -98,7 +161,9 @@ def _choices(old: DescriptorProto, new: DescriptorProto) -> Iterator[str]:
     """Compare the members of `oneof`, of which data has only one."""
     before, after = _groups(old), _groups(new)
     kept = {field.number for field in new.field}
-    former: dict[int, str] = {number: name for name, numbers in before.items() for number in numbers}
+    former: dict[int, str] = {
+        number: name for name, numbers in before.items() for number in numbers
+    }
     known = {field.number for field in old.field}
     for name, numbers in before.items():
         lost = [number for number in numbers if number not in kept]
@@ -118,18 +183,28 @@ def _groups(message: DescriptorProto) -> dict[str, list[int]]:
 
 
 def _name(field: FieldDescriptorProto, *, is_map: bool) -> str:
-    return "map" if is_map else field.type_name or Field.Type.Name(field.type).removeprefix("TYPE_").lower()
+    return (
+        "map"
+        if is_map
+        else field.type_name or Field.Type.Name(field.type).removeprefix("TYPE_").lower()
+    )
 
 
 def _by_name(files: Iterable[FileDescriptorProto]) -> dict[str, Message]:
-    return {_full_name(file, name): Message(one, name) for file in files for name, one in _messages("", file.message_type)}
+    return {
+        _full_name(file, name): Message(one, name)
+        for file in files
+        for name, one in _messages("", file.message_type)
+    }
 
 
 def _full_name(file: FileDescriptorProto, name: str) -> str:
     return f".{file.package}.{name}" if file.package else f".{name}"
 
 
-def _messages(scope: str, messages: Iterable[DescriptorProto]) -> Iterator[tuple[str, DescriptorProto]]:
+def _messages(
+    scope: str, messages: Iterable[DescriptorProto]
+) -> Iterator[tuple[str, DescriptorProto]]:
     """Yield messages and those in them, with their names in the file."""
     for message in messages:
         yield f"{scope}{message.name}", message

@@ -1,4 +1,7 @@
-"""The files that a Protobuf schema may import without a reference. No name from a schema is ever used as a path."""
+"""The files that a Protobuf schema may import without a reference.
+
+No name from a schema is ever used as a path.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,18 @@ from functools import cache
 from importlib import import_module, resources
 from typing import Final
 
-GOOGLE_PACKAGES: Final = ("google.protobuf", "google.protobuf.compiler", "google.type", "google.api", "google.rpc", "google.rpc.context")
-FEATURES: Final = {f"google/protobuf/{language}_features.proto": language for language in ("cpp", "java", "go")}  # Python has no modules for these.
+GOOGLE_PACKAGES: Final = (
+    "google.protobuf",
+    "google.protobuf.compiler",
+    "google.type",
+    "google.api",
+    "google.rpc",
+    "google.rpc.context",
+)
+# Python has no modules for these.
+FEATURES: Final = {
+    f"google/protobuf/{language}_features.proto": language for language in ("cpp", "java", "go")
+}
 CONFLUENT: Final = {  # As Kafka Connect's converter imports them.
     "confluent/meta.proto": """
         syntax = "proto3"; package confluent; import "google/protobuf/descriptor.proto";
@@ -32,32 +45,59 @@ CONFLUENT: Final = {  # As Kafka Connect's converter imports them.
 
 
 def well_known(name: str) -> str | bytes | None:
-    """Return a well-known file as text or as a serialized descriptor, or None if there is none of this name."""
+    """Return a well-known file as text or as a serialized descriptor, or None if there is none of
+    this name.
+    """
     if name in FEATURES:
-        return resources.files("grpc_tools").joinpath(f"_proto/google/protobuf/{FEATURES[name]}_features.proto").read_text(encoding="utf-8")
+        return (
+            resources.files("grpc_tools")
+            .joinpath(f"_proto/google/protobuf/{FEATURES[name]}_features.proto")
+            .read_text(encoding="utf-8")
+        )
     module = _modules().get(name) if name.startswith("google/") else None
-    return CONFLUENT.get(name) if module is None else bytes(import_module(module).DESCRIPTOR.serialized_pb)
+    return (
+        CONFLUENT.get(name)
+        if module is None
+        else bytes(import_module(module).DESCRIPTOR.serialized_pb)
+    )
 
 
 def file_defining(type_name: str) -> str | None:
-    """Return the well-known file with a type. Confluent's registry knows these types without an import."""
+    """Return the well-known file with a type.
+
+    Confluent's registry knows these types without an import.
+    """
     name = type_name.removeprefix(".")
     if name in ("confluent.type.Decimal", "confluent.type.Variant"):
         return f"{name.lower().replace('.', '/')}.proto"
-    return _google_types().get(".".join(name.split(".")[:3])) if name.startswith(("google.protobuf.", "google.type.")) else None
+    return (
+        _google_types().get(".".join(name.split(".")[:3]))
+        if name.startswith(("google.protobuf.", "google.type."))
+        else None
+    )
 
 
 @cache
 def _google_types() -> dict[str, str]:
-    files = (import_module(module).DESCRIPTOR for module in _modules().values() if module.startswith(("google.protobuf.", "google.type.")))
-    return {one.full_name: file.name for file in files for one in (*file.message_types_by_name.values(), *file.enum_types_by_name.values())}
+    files = (
+        import_module(module).DESCRIPTOR
+        for module in _modules().values()
+        if module.startswith(("google.protobuf.", "google.type."))
+    )
+    return {
+        one.full_name: file.name
+        for file in files
+        for one in (*file.message_types_by_name.values(), *file.enum_types_by_name.values())
+    }
 
 
 @cache
 def _modules() -> dict[str, str]:
     """Return the generated module of each of Google's files."""
     return {
-        f"{package.replace('.', '/')}/{module.name.removesuffix('_pb2')}.proto": f"{package}.{module.name}"
+        (
+            f"{package.replace('.', '/')}/{module.name.removesuffix('_pb2')}.proto"
+        ): f"{package}.{module.name}"
         for package in GOOGLE_PACKAGES
         for module in pkgutil.iter_modules(import_module(package).__path__)
         if module.name.endswith("_pb2")

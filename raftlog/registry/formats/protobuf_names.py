@@ -1,4 +1,8 @@
-"""PURE. The names in Protobuf files: finds the type that each name means, and refuses files that no program could use."""
+"""PURE.
+
+The names in Protobuf files: finds the type that each name means, and refuses files that no program
+could use.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +11,28 @@ from functools import cache
 from itertools import accumulate
 from typing import Any, Final
 
-from google.protobuf.descriptor_pb2 import DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto
+from google.protobuf.descriptor_pb2 import (
+    DescriptorProto,
+    EnumDescriptorProto,
+    FieldDescriptorProto,
+    FileDescriptorProto,
+)
 
-from raftlog.registry.formats.limits import MESSAGE_DEPTH_MAX, NAME_LENGTH_MAX, NAMES_BYTES_MAX, TooLarge, quoted
-from raftlog.registry.formats.protobuf_parser import EDITIONS, KNOWN_EDITIONS, NAMED, PROTO2, PROTO3, TAG_MAX
+from raftlog.registry.formats.limits import (
+    MESSAGE_DEPTH_MAX,
+    NAME_LENGTH_MAX,
+    NAMES_BYTES_MAX,
+    TooLarge,
+    quoted,
+)
+from raftlog.registry.formats.protobuf_parser import (
+    EDITIONS,
+    KNOWN_EDITIONS,
+    NAMED,
+    PROTO2,
+    PROTO3,
+    TAG_MAX,
+)
 from raftlog.registry.formats.protobuf_tokens import NAME, WORD
 
 Field = FieldDescriptorProto
@@ -31,7 +53,10 @@ def scopes_of(file: FileDescriptorProto) -> Iterator[tuple[str, Any]]:
         scope, message, depth = waiting.pop()
         name = joined(scope, message.name)
         if depth > MESSAGE_DEPTH_MAX + 1:  # The entries of a map add one.
-            raise ValueError(f"the schema is nested too deeply; the limit is {MESSAGE_DEPTH_MAX} messages within each other")
+            raise ValueError(
+                "the schema is nested too deeply; "
+                f"the limit is {MESSAGE_DEPTH_MAX} messages within each other"
+            )
         yield name, message
         waiting += [(name, nested, depth + 1) for nested in reversed(message.nested_type)]
 
@@ -39,7 +64,8 @@ def scopes_of(file: FileDescriptorProto) -> Iterator[tuple[str, Any]]:
 def resolve(name: str, scope: str, known: Container[str]) -> str | None:
     """Return the full name that a name means in a scope.
 
-    Like Confluent's registry, this goes on to the outer scope if only the first part of the name is in the inner one. protoc stops there.
+    Like Confluent's registry, this goes on to the outer scope if only the first part of the name is
+    in the inner one. protoc stops there.
     """
     if name.startswith("."):
         return name[1:] if name[1:] in known else None
@@ -60,11 +86,18 @@ class Names:
         self._bytes = 0
 
     def define(self, file: FileDescriptorProto) -> None:
-        if file.package and (not _is_name(file.package) or file.package.startswith(".") or file.package.count(".") >= MESSAGE_DEPTH_MAX):
+        if file.package and (
+            not _is_name(file.package)
+            or file.package.startswith(".")
+            or file.package.count(".") >= MESSAGE_DEPTH_MAX
+        ):
             raise ValueError(f"{quoted(file.package)} is no valid name of a package")
         self.packages.update(accumulate(file.package.split("."), joined))
         for scope, owner in scopes_of(file):
-            for one in (*(owner.message_type if owner is file else owner.nested_type), *owner.enum_type):
+            for one in (
+                *(owner.message_type if owner is file else owner.nested_type),
+                *owner.enum_type,
+            ):
                 self.types[self._new_name(scope, one.name)] = one
             for one in owner.extension:
                 self.extensions[self._new_name(scope, one.name)] = file.name
@@ -76,7 +109,10 @@ class Names:
                 yield name, scope
 
     def link(self, file: FileDescriptorProto, *, is_strict: bool) -> None:
-        """Replace the names of types by their full names. If not `is_strict`, an unknown name is taken for a message."""
+        """Replace the names of types by their full names.
+
+        If not `is_strict`, an unknown name is taken for a message.
+        """
         for scope, owner in scopes_of(file):
             for field in (*(() if owner is file else owner.field), *owner.extension):
                 if field.extendee:
@@ -90,7 +126,9 @@ class Names:
         for service in file.service:
             for method in service.method:
                 method.input_type = self._full(method.input_type, file.package, is_strict=is_strict)
-                method.output_type = self._full(method.output_type, file.package, is_strict=is_strict)
+                method.output_type = self._full(
+                    method.output_type, file.package, is_strict=is_strict
+                )
 
     def _new_name(self, scope: str, name: str) -> str:
         full = self._counted(joined(scope, name))
@@ -103,15 +141,23 @@ class Names:
     def _full(self, name: str, scope: str, *, is_strict: bool) -> str:
         found = resolve(self._counted(name), scope, self.types) if _is_name(name) else None
         if found is None and (is_strict or not _is_name(name)):
-            raise ValueError(f"{quoted(name)} in {scope or 'the file'} is not defined; the schema that defines it must be in `references`")
+            raise ValueError(
+                f"{quoted(name)} in {scope or 'the file'} is not defined; "
+                "the schema that defines it must be in `references`"
+            )
         return f".{self._counted(found or name.removeprefix('.'))}"
 
     def _counted(self, name: str) -> str:
         self._bytes += len(name)
         if len(name) > NAME_LENGTH_MAX:
-            raise ValueError(f"the name {quoted(name)} has more than {NAME_LENGTH_MAX:,} characters")
+            raise ValueError(
+                f"the name {quoted(name)} has more than {NAME_LENGTH_MAX:,} characters"
+            )
         if self._bytes > NAMES_BYTES_MAX:
-            raise TooLarge(f"the full names of the types and their uses have more than {NAMES_BYTES_MAX:,} bytes")
+            raise TooLarge(
+                "the full names of the types and their uses have more than "
+                f"{NAMES_BYTES_MAX:,} bytes"
+            )
         return name
 
 
@@ -127,25 +173,54 @@ def _used_names(file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
 
 
 def check_compiled(file: FileDescriptorProto) -> None:
-    """Raise ValueError if a file that came compiled has what the parser can't produce, and the other modules rely on."""
-    if file.syntax not in ("", PROTO2, PROTO3, EDITIONS) or (file.syntax == EDITIONS and file.edition not in KNOWN_EDITIONS.values()):
+    """Raise ValueError if a file that came compiled has what the parser can't produce, and the
+    other modules rely on.
+    """
+    if file.syntax not in ("", PROTO2, PROTO3, EDITIONS) or (
+        file.syntax == EDITIONS and file.edition not in KNOWN_EDITIONS.values()
+    ):
         raise ValueError("the syntax or edition of the compiled schema is not known")
-    if not all(0 <= index < len(file.dependency) for index in file.public_dependency) or not all(isinstance(one, str) for one in file.dependency):
+    if not all(0 <= index < len(file.dependency) for index in file.public_dependency) or not all(
+        isinstance(one, str) for one in file.dependency
+    ):
         raise ValueError("the imports of the compiled schema are damaged")
-    if not isinstance(file.package, str):  # The library returns bytes for strings that are not UTF-8.
+    # The library returns bytes for strings that are not UTF-8.
+    if not isinstance(file.package, str):
         raise ValueError("the package of the compiled schema is damaged")
     words = [one.name for service in file.service for one in (service, *service.method)]
     for _, owner in scopes_of(file):
         fields, oneofs = ((), ()) if owner is file else (owner.field, owner.oneof_decl)
         enums = owner.enum_type
-        words += [one.name for one in (*fields, *owner.extension, *oneofs, *(value for enum in enums for value in enum.value))]
-        texts = [name for one in (*enums, *(() if owner is file else [owner])) for name in one.reserved_name]
+        words += [
+            one.name
+            for one in (
+                *fields,
+                *owner.extension,
+                *oneofs,
+                *(value for enum in enums for value in enum.value),
+            )
+        ]
+        texts = [
+            name
+            for one in (*enums, *(() if owner is file else [owner]))
+            for name in one.reserved_name
+        ]
         for field in (*fields, *owner.extension):
             texts += (field.json_name, field.default_value, field.type_name, field.extendee)
-            has_type = bool(field.type_name) == (field.type in NAMED) if field.HasField("type") else bool(field.type_name)
-            if not has_type or (field.HasField("oneof_index") and not 0 <= field.oneof_index < len(oneofs)):
-                raise ValueError(f"the field {quoted(field.name)} of the compiled schema is damaged")
-        if not all(isinstance(text, str) for text in texts) or not all(field.extendee for field in owner.extension):
+            has_type = (
+                bool(field.type_name) == (field.type in NAMED)
+                if field.HasField("type")
+                else bool(field.type_name)
+            )
+            if not has_type or (
+                field.HasField("oneof_index") and not 0 <= field.oneof_index < len(oneofs)
+            ):
+                raise ValueError(
+                    f"the field {quoted(field.name)} of the compiled schema is damaged"
+                )
+        if not all(isinstance(text, str) for text in texts) or not all(
+            field.extendee for field in owner.extension
+        ):
             raise ValueError(f"{quoted(owner.name)} in the compiled schema is damaged")
     for word in words:
         if not _is_word(word):
@@ -156,16 +231,22 @@ def check_maps(file: FileDescriptorProto) -> None:
     """Raise ValueError if the entry of a map has another form than Protobuf's library relies on."""
     for name, owner in scopes_of(file):
         if owner is not file and owner.options.map_entry:
-            fields = {field.number: field for field in owner.field if field.label == Field.LABEL_OPTIONAL}
+            fields = {
+                field.number: field for field in owner.field if field.label == Field.LABEL_OPTIONAL
+            }
             if len(owner.field) != 2 or fields.keys() != {1, 2} or fields[1].type in NO_KEYS:
-                raise ValueError(f"the map {name} needs a key that is an integer, a bool or a string, and a value")
+                raise ValueError(
+                    f"the map {name} needs a key that is an integer, a bool or a string, "
+                    "and a value"
+                )
 
 
 def check_new(file: FileDescriptorProto, names: Names) -> None:
     """Raise ValueError for mistakes in a linked file.
 
-    Converters write schemas that only Java can load, and Confluent's registry takes them. So these are no mistakes: enums with the same
-    value in one scope, an enum that does not begin with 0, fields with the same name in JSON, and the use of what is reserved.
+    Converters write schemas that only Java can load, and Confluent's registry takes them. So these
+    are no mistakes: enums with the same value in one scope, an enum that does not begin with 0,
+    fields with the same name in JSON, and the use of what is reserved.
     """
     values = cache(lambda enum: frozenset(value.name for value in names.types[enum].value))
     for scope, owner in scopes_of(file):
@@ -178,20 +259,43 @@ def check_new(file: FileDescriptorProto, names: Names) -> None:
             _check_message(owner, scope)
         for field in (*(() if owner is file else owner.field), *owner.extension):
             place = joined(scope, field.name)
-            if field.number in TAGS_OF_PROTOBUF or field.number < 1 or (field.number > TAG_MAX and not field.extendee):
+            if (
+                field.number in TAGS_OF_PROTOBUF
+                or field.number < 1
+                or (field.number > TAG_MAX and not field.extendee)
+            ):
                 raise ValueError(f"{place} can't have the number {field.number}")
             if not field.HasField("default_value"):
                 continue
-            if file.syntax == PROTO3 or field.label == Field.LABEL_REPEATED or field.type in (Field.TYPE_MESSAGE, Field.TYPE_GROUP):
+            if (
+                file.syntax == PROTO3
+                or field.label == Field.LABEL_REPEATED
+                or field.type in (Field.TYPE_MESSAGE, Field.TYPE_GROUP)
+            ):
                 raise ValueError(f"{place} can't have a default")
-            if field.type == Field.TYPE_ENUM and field.default_value not in values(field.type_name[1:]):
+            if field.type == Field.TYPE_ENUM and field.default_value not in values(
+                field.type_name[1:]
+            ):
                 raise ValueError(f"the default of {place} is no value of {field.type_name[1:]}")
 
 
 def _check_message(message: DescriptorProto, place: str) -> None:
     _check_members(message.field, place, has_aliases=False)
-    _check_unique((one.name for one in (*message.field, *message.oneof_decl, *message.nested_type, *message.enum_type)), place)
-    if len({field.oneof_index for field in message.field if field.HasField("oneof_index")}) < len(message.oneof_decl):
+    _check_unique(
+        (
+            one.name
+            for one in (
+                *message.field,
+                *message.oneof_decl,
+                *message.nested_type,
+                *message.enum_type,
+            )
+        ),
+        place,
+    )
+    if len({field.oneof_index for field in message.field if field.HasField("oneof_index")}) < len(
+        message.oneof_decl
+    ):
         raise ValueError(f"a oneof of {place} has no fields")
 
 

@@ -1,7 +1,7 @@
 """PURE. The options of Protobuf files: gives them their values, and writes them as text.
 
-An option that is defined, by Protobuf or in an import, is written in one way however it was sent. Any other stays as it was written,
-because Confluent's registry does not look for the definition.
+An option that is defined, by Protobuf or in an import, is written in one way however it was sent.
+Any other stays as it was written, because Confluent's registry does not look for the definition.
 """
 
 from __future__ import annotations
@@ -25,8 +25,10 @@ from raftlog.registry.formats.protobuf_parser import shortest
 from raftlog.registry.formats.protobuf_tokens import NAME, STRING
 
 UNINTERPRETED: Final = "uninterpreted_option"
-EXTENSION: Final = re.compile(rf"{STRING.pattern}|(?<!: )\[ ({NAME.pattern}) \]")  # As the name of a field in a value, outside of strings.
-NO_VALUE: Final = (text_format.Error, DecodeError, ValueError, TypeError, KeyError, OverflowError)  # What the library raises for a wrong one.
+# As the name of a field in a value, outside of strings.
+EXTENSION: Final = re.compile(rf"{STRING.pattern}|(?<!: )\[ ({NAME.pattern}) \]")
+# What the library raises for a wrong one.
+NO_VALUE: Final = (text_format.Error, DecodeError, ValueError, TypeError, KeyError, OverflowError)
 
 
 def pool_of(files: Iterable[FileDescriptorProto]) -> DescriptorPool:
@@ -47,9 +49,16 @@ class Options:
         self._files, self._names = files, names
 
     def interpret(self, file: FileDescriptorProto, *, custom: bool) -> None:
-        """Give values to Protobuf's own options, or to the `custom` ones. Those need the former in all files."""
+        """Give values to Protobuf's own options, or to the `custom` ones.
+
+        Those need the former in all files.
+        """
         for scope, options in _options_in(file):
-            left = [one for one in options.uninterpreted_option if _is_custom(one) != custom or not self._set(options, one, scope)]
+            left = [
+                one
+                for one in options.uninterpreted_option
+                if _is_custom(one) != custom or not self._set(options, one, scope)
+            ]
             if len(left) < len(options.uninterpreted_option):
                 kept = type(options)(uninterpreted_option=left)
                 options.ClearField(UNINTERPRETED)
@@ -60,23 +69,31 @@ class Options:
         if not owner.HasField("options"):
             return []
         options = owner.options
-        has_custom = len(UnknownFieldSet(options)) or any(field.is_extension or field.message_type for field, _ in options.ListFields())
+        has_custom = len(UnknownFieldSet(options)) or any(
+            field.is_extension or field.message_type for field, _ in options.ListFields()
+        )
         known = (self._with_extensions(options) if has_custom else None) or options
         try:
             if known is not options:
                 known.ParseFromString(options.SerializePartialToString())
         except DecodeError:
-            raise ValueError(f"an option in {scope or 'the file'} does not fit its definition") from None
+            raise ValueError(
+                f"an option in {scope or 'the file'} does not fit its definition"
+            ) from None
         found = []
         for field, value in known.ListFields():
             name = field.name
             if field.is_extension:
-                if known is options:  # Some module of this process knows it, but the schema does not.
+                # Some module of this process knows it, but the schema does not.
+                if known is options:
                     continue
                 name = f"({'' if resolve(field.full_name, scope, self._names.extensions) == field.full_name else '.'}{field.full_name})"
             if name != UNINTERPRETED:
                 found += [f"{name} = {one}" for one in _values(field, value)]
-        return found + [f"{_name_as_written(one)} = {_value_as_written(one)}" for one in options.uninterpreted_option]
+        return found + [
+            f"{_name_as_written(one)} = {_value_as_written(one)}"
+            for one in options.uninterpreted_option
+        ]
 
     @cached_property
     def _pool(self) -> DescriptorPool | None:
@@ -93,7 +110,13 @@ class Options:
     def _with_extensions(self, options: Message) -> Any:
         """Return empty options of the same type that know the extensions, or None."""
         try:
-            return None if self._pool is None else GetMessageClass(self._pool.FindMessageTypeByName(options.DESCRIPTOR.full_name))()
+            return (
+                None
+                if self._pool is None
+                else GetMessageClass(
+                    self._pool.FindMessageTypeByName(options.DESCRIPTOR.full_name)
+                )()
+            )
         except (KeyError, TypeError):
             return None
 
@@ -101,7 +124,11 @@ class Options:
         """Return False if the option is not defined, or if the value does not fit."""
         path = []
         for part in option.name:
-            name = resolve(part.name_part, scope, self._names.extensions) if part.is_extension else part.name_part
+            name = (
+                resolve(part.name_part, scope, self._names.extensions)
+                if part.is_extension
+                else part.name_part
+            )
             if name in (None, UNINTERPRETED):
                 return False
             path.append(f"[{name}]" if part.is_extension else name)
@@ -110,7 +137,11 @@ class Options:
             return False
 
         def with_full_name(found: re.Match[str]) -> str:
-            return f"[{resolve(found[1], scope, self._names.extensions) or found[1]}]" if found[1] else found[0]
+            return (
+                f"[{resolve(found[1], scope, self._names.extensions) or found[1]}]"
+                if found[1]
+                else found[0]
+            )
 
         try:
             text = f"{' { '.join(path)}: {EXTENSION.sub(with_full_name, _value_as_written(option))}{' }' * (len(path) - 1)}"
@@ -131,20 +162,33 @@ def _options_in(file: FileDescriptorProto) -> Iterator[tuple[str, Any]]:
             if owner is file
             else (*owner.field, *owner.oneof_decl, *owner.extension_range)
         )
-        for one in (owner, *inner, *owner.extension, *(one for enum in owner.enum_type for one in (enum, *enum.value))):
+        for one in (
+            owner,
+            *inner,
+            *owner.extension,
+            *(one for enum in owner.enum_type for one in (enum, *enum.value)),
+        ):
             if one.HasField("options") and one.options.uninterpreted_option:
                 yield scope, one.options
 
 
 def _is_custom(option: Any) -> bool:
-    return any(part.is_extension for part in option.name) or (option.name[0].name_part == "features" and "[" in option.aggregate_value)
+    return any(part.is_extension for part in option.name) or (
+        option.name[0].name_part == "features" and "[" in option.aggregate_value
+    )
 
 
 def _values(field: Any, value: Any) -> list[str]:
-    """Return the text of each value of a field. Lists and colons are as Confluent's registry writes them."""
+    """Return the text of each value of a field.
+
+    Lists and colons are as Confluent's registry writes them.
+    """
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         keys, items = (field.message_type.fields_by_number[number] for number in (1, 2))
-        return [f"{{ {keys.name}: {_value(keys, key)}, {items.name}: {_value(items, value[key])} }}" for key in sorted(value)]
+        return [
+            f"{{ {keys.name}: {_value(keys, key)}, {items.name}: {_value(items, value[key])} }}"
+            for key in sorted(value)
+        ]
     return [_value(field, one) for one in (value if _is_list(value) else [value])]
 
 
@@ -152,7 +196,13 @@ def _value(field: Any, value: Any) -> str:
     if isinstance(value, Message):
         parts = []
         for inner, given in value.ListFields():
-            name = f"[{inner.full_name}]" if inner.is_extension else inner.message_type.name if inner.type == inner.TYPE_GROUP else inner.name
+            name = (
+                f"[{inner.full_name}]"
+                if inner.is_extension
+                else inner.message_type.name
+                if inner.type == inner.TYPE_GROUP
+                else inner.name
+            )
             values = ", ".join(_values(inner, given))
             parts.append(f"{name}: [{values}]" if _is_list(given) else f"{name}: {values}")
         return f"{{ {', '.join(parts)} }}" if parts else "{}"
@@ -170,15 +220,22 @@ def _is_list(value: Any) -> bool:
 
 
 def _name_as_written(option: Any) -> str:
-    return ".".join(f"({part.name_part})" if part.is_extension else str(part.name_part) for part in option.name)
+    return ".".join(
+        f"({part.name_part})" if part.is_extension else str(part.name_part) for part in option.name
+    )
 
 
 def _value_as_written(option: Any) -> str:
-    if not all(isinstance(text, str) for text in (option.aggregate_value, option.identifier_value)):  # The library returns bytes then.
+    # The library returns bytes then.
+    if not all(isinstance(text, str) for text in (option.aggregate_value, option.identifier_value)):
         raise ValueError("an option of the compiled schema is not UTF-8")
     if option.HasField("string_value"):
         return f'"{CEscape(option.string_value, as_utf8=False)}"'
     if option.HasField("aggregate_value"):
         return f"{{ {option.aggregate_value} }}"
-    numbers = (getattr(option, name) for name in ("positive_int_value", "negative_int_value", "double_value") if option.HasField(name))
+    numbers = (
+        getattr(option, name)
+        for name in ("positive_int_value", "negative_int_value", "double_value")
+        if option.HasField(name)
+    )
     return str(next(numbers, option.identifier_value))

@@ -1,7 +1,8 @@
 """PURE. Parses the text of a .proto file into a descriptor, as the first step of protoc does.
 
-Names of types stay as they are written, for `protobuf_names.py`. Options stay uninterpreted, for `protobuf_options.py`.
-protoc itself is not used: it needs a process for each schema, reads files, and refuses schemas that Confluent's registry takes.
+Names of types stay as they are written, for `protobuf_names.py`. Options stay uninterpreted, for
+`protobuf_options.py`. protoc itself is not used: it needs a process for each schema, reads files,
+and refuses schemas that Confluent's registry takes.
 """
 
 from __future__ import annotations
@@ -12,7 +13,11 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2
-from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorProto
+from google.protobuf.descriptor_pb2 import (
+    DescriptorProto,
+    FieldDescriptorProto,
+    FileDescriptorProto,
+)
 from google.protobuf.text_encoding import CEscape
 
 from raftlog.registry.formats.limits import MESSAGE_DEPTH_MAX, NAME_LENGTH_MAX
@@ -23,22 +28,43 @@ Field = FieldDescriptorProto
 PROTO2: Final = "proto2"
 PROTO3: Final = "proto3"
 EDITIONS: Final = "editions"
-KNOWN_EDITIONS: Final = {name: getattr(descriptor_pb2, f"EDITION_{name}") for name in ("2023", "2024") if hasattr(descriptor_pb2, f"EDITION_{name}")}
-VISIBILITIES: Final = {"local": 1, "export": 2} if "visibility" in DescriptorProto.DESCRIPTOR.fields_by_name else {}
+KNOWN_EDITIONS: Final = {
+    name: getattr(descriptor_pb2, f"EDITION_{name}")
+    for name in ("2023", "2024")
+    if hasattr(descriptor_pb2, f"EDITION_{name}")
+}
+VISIBILITIES: Final = (
+    {"local": 1, "export": 2} if "visibility" in DescriptorProto.DESCRIPTOR.fields_by_name else {}
+)
 NAMED: Final = (Field.TYPE_MESSAGE, Field.TYPE_ENUM, Field.TYPE_GROUP)
-SCALARS: Final = {name.removeprefix("TYPE_").lower(): number for name, number in Field.Type.items() if number not in NAMED}
-LABELS: Final = {"optional": Field.LABEL_OPTIONAL, "required": Field.LABEL_REQUIRED, "repeated": Field.LABEL_REPEATED}
+SCALARS: Final = {
+    name.removeprefix("TYPE_").lower(): number
+    for name, number in Field.Type.items()
+    if number not in NAMED
+}
+LABELS: Final = {
+    "optional": Field.LABEL_OPTIONAL,
+    "required": Field.LABEL_REQUIRED,
+    "repeated": Field.LABEL_REPEATED,
+}
 TAG_MAX: Final = 2**29 - 1
 INT32_MAX: Final = 2**31 - 1
 BRACKETS: Final = {"{": "}", "[": "]", "<": ">"}
 
 
 def parse_file(text: str, name: str) -> tuple[FileDescriptorProto, set[str]]:
-    """Return the file, and the full names of the messages that stand for a `map<…>`. Raises ValueError."""
+    """Return the file, and the full names of the messages that stand for a `map<…>`.
+
+    Raises ValueError.
+    """
     parser = _Parser(Tokens(text, name))
     file = parser.file(name)
     package = [file.package] if file.package else []
-    return file, {".".join((*package, *path)) for path in parser.maps if sum(map(len, (*package, *path))) <= NAME_LENGTH_MAX}
+    return file, {
+        ".".join((*package, *path))
+        for path in parser.maps
+        if sum(map(len, (*package, *path))) <= NAME_LENGTH_MAX
+    }
 
 
 def json_name_of(name: str) -> str:
@@ -71,10 +97,16 @@ class _Parser:
                 tokens.expect(";")
             elif tokens.skip("service"):
                 self._service(file.service.add(name=tokens.word()))
-            elif not (tokens.skip(";") or self._option_statement(file) or self._definition(file, file.message_type)):
+            elif not (
+                tokens.skip(";")
+                or self._option_statement(file)
+                or self._definition(file, file.message_type)
+            ):
                 raise tokens.expected("a statement such as `message`")
         file.dependency.extend(imports)
-        file.public_dependency.extend(index for index, is_public in enumerate(imports.values()) if is_public)
+        file.public_dependency.extend(
+            index for index, is_public in enumerate(imports.values()) if is_public
+        )
         return file
 
     def _heading(self, file: FileDescriptorProto) -> None:
@@ -104,7 +136,12 @@ class _Parser:
     def _definition(self, owner: Any, messages: Any) -> bool:
         """Take what both files and messages can define. Return False if something else is next."""
         tokens, more = self._tokens, {}
-        if self._syntax == EDITIONS and tokens.next in VISIBILITIES and tokens.peek(1) in ("message", "enum") and tokens.peek(2) != "=":
+        if (
+            self._syntax == EDITIONS
+            and tokens.next in VISIBILITIES
+            and tokens.peek(1) in ("message", "enum")
+            and tokens.peek(2) != "="
+        ):
             more["visibility"] = VISIBILITIES[tokens.take()]
         if tokens.skip("message"):
             self._message(messages.add(name=tokens.word(), **more))
@@ -122,21 +159,33 @@ class _Parser:
         tokens = self._tokens
         self._path.append(message.name)
         if len(self._path) > MESSAGE_DEPTH_MAX:
-            raise tokens.error(f"the schema is nested too deeply; the limit is {MESSAGE_DEPTH_MAX} messages within each other")
+            raise tokens.error(
+                "the schema is nested too deeply; "
+                f"the limit is {MESSAGE_DEPTH_MAX} messages within each other"
+            )
         for _ in self._block():
             if tokens.skip("oneof"):
                 oneof = message.oneof_decl.add(name=tokens.word())
                 for _ in self._block():
                     if not self._option_statement(oneof):
-                        self._field(message.field.add(oneof_index=len(message.oneof_decl) - 1), message.nested_type)
+                        self._field(
+                            message.field.add(oneof_index=len(message.oneof_decl) - 1),
+                            message.nested_type,
+                        )
             elif tokens.skip("reserved"):
                 self._reserved(message, 1, TAG_MAX, end_offset=1)
             elif tokens.skip("extensions"):
                 self._extension_ranges(message)
-            elif not (self._option_statement(message) or self._definition(message, message.nested_type)):
+            elif not (
+                self._option_statement(message) or self._definition(message, message.nested_type)
+            ):
                 self._field(message.field.add(), message.nested_type)
         self._path.pop()
-        optional = [field for field in message.field if field.proto3_optional] if self._syntax == PROTO3 else []
+        optional = (
+            [field for field in message.field if field.proto3_optional]
+            if self._syntax == PROTO3
+            else []
+        )
         names = {one.name for one in (*message.field, *message.oneof_decl)} if optional else set()
         for field in optional:  # Each is the only member of a oneof of its own.
             name = field.name if field.name.startswith("_") else f"_{field.name}"
@@ -166,7 +215,11 @@ class _Parser:
             raise tokens.expected("`required`, `optional` or `repeated`")
         elif self._syntax == PROTO2 and tokens.skip("group"):
             group = messages.add(name=tokens.word())
-            field.type, field.type_name, field.name = Field.TYPE_GROUP, group.name, group.name.lower()
+            field.type, field.type_name, field.name = (
+                Field.TYPE_GROUP,
+                group.name,
+                group.name.lower(),
+            )
         else:
             self._type(field)
             field.name = tokens.word()
@@ -190,7 +243,11 @@ class _Parser:
         tokens.take()
         for number, (sign, name) in enumerate((("<", "key"), (",", "value")), 1):
             tokens.expect(sign)
-            self._type(entry.field.add(name=name, json_name=name, number=number, label=Field.LABEL_OPTIONAL))
+            self._type(
+                entry.field.add(
+                    name=name, json_name=name, number=number, label=Field.LABEL_OPTIONAL
+                )
+            )
         tokens.expect(">")
         field.name, field.label = tokens.word(), Field.LABEL_REPEATED
         entry.name = field.type_name = json_name_of(f"_{field.name}") + "Entry"
@@ -216,7 +273,10 @@ class _Parser:
                 continue
             tokens.expect("rpc")
             method = service.method.add(name=tokens.word())
-            for type_name, streaming in (("input_type", "client_streaming"), ("output_type", "server_streaming")):
+            for type_name, streaming in (
+                ("input_type", "client_streaming"),
+                ("output_type", "server_streaming"),
+            ):
                 if type_name == "output_type":
                     tokens.expect("returns")
                 tokens.expect("(")
@@ -235,7 +295,11 @@ class _Parser:
         while True:
             first = last = tokens.integer(lowest, highest)
             if tokens.skip("to"):
-                last = highest if tokens.skip("max") else tokens.integer(first, max(highest, INT32_MAX - 1))
+                last = (
+                    highest
+                    if tokens.skip("max")
+                    else tokens.integer(first, max(highest, INT32_MAX - 1))
+                )
             yield first, last
             if not tokens.skip(","):
                 return
@@ -244,7 +308,11 @@ class _Parser:
         tokens = self._tokens
         if tokens.is_at_string() or WORD.fullmatch(tokens.next):
             while True:
-                owner.reserved_name.append(tokens.string() if tokens.is_at_string() or self._syntax != EDITIONS else tokens.word())
+                owner.reserved_name.append(
+                    tokens.string()
+                    if tokens.is_at_string() or self._syntax != EDITIONS
+                    else tokens.word()
+                )
                 if not tokens.skip(","):
                     break
         else:
@@ -253,7 +321,10 @@ class _Parser:
         tokens.expect(";")
 
     def _extension_ranges(self, message: DescriptorProto) -> None:
-        added = [message.extension_range.add(start=first, end=last + 1) for first, last in self._ranges(1, TAG_MAX)]
+        added = [
+            message.extension_range.add(start=first, end=last + 1)
+            for first, last in self._ranges(1, TAG_MAX)
+        ]
         self._options_in_brackets(added[0])
         if added[0].HasField("options"):
             self._tokens.count(len(added[1:]) * added[0].options.ByteSize())
@@ -261,7 +332,7 @@ class _Parser:
                 other.options.CopyFrom(added[0].options)
         self._tokens.expect(";")
 
-    # --- Options ------------------------------------------------------------------------------------------------------
+    # --- Options ----------------------------------------------------------------------------------
 
     def _option_statement(self, owner: Any) -> bool:
         if not self._tokens.skip("option"):
@@ -275,7 +346,11 @@ class _Parser:
         if not tokens.skip("["):
             return
         while True:
-            if isinstance(owner, Field) and tokens.next in ("default", "json_name") and tokens.peek(1) == "=":
+            if (
+                isinstance(owner, Field)
+                and tokens.next in ("default", "json_name")
+                and tokens.peek(1) == "="
+            ):
                 name = tokens.take()
                 tokens.take()
                 if name == "default":
@@ -289,7 +364,10 @@ class _Parser:
         tokens.expect("]")
 
     def _option(self, owner: Any) -> None:
-        """A string goes to `string_value`, and the inside of braces to `aggregate_value`. All else goes to `identifier_value`, as written."""
+        """A string goes to `string_value`, and the inside of braces to `aggregate_value`.
+
+        All else goes to `identifier_value`, as written.
+        """
         tokens, option = self._tokens, owner.options.uninterpreted_option.add()
         while not option.name or tokens.next != "=":
             if option.name and not tokens.next.startswith("."):
@@ -299,18 +377,26 @@ class _Parser:
                 option.name.add(name_part=tokens.name(), is_extension=True)
                 tokens.expect(")")
             else:
-                parts = [tokens.word()] if "." not in tokens.next or not NAME.fullmatch(tokens.next) else tokens.take().lstrip(".").split(".")
+                parts = (
+                    [tokens.word()]
+                    if "." not in tokens.next or not NAME.fullmatch(tokens.next)
+                    else tokens.take().lstrip(".").split(".")
+                )
                 for part in parts[: MESSAGE_DEPTH_MAX + 1]:
                     option.name.add(name_part=part, is_extension=False)
             if len(option.name) > MESSAGE_DEPTH_MAX:
-                raise tokens.error(f"the name of the option has more than {MESSAGE_DEPTH_MAX} parts")
+                raise tokens.error(
+                    f"the name of the option has more than {MESSAGE_DEPTH_MAX} parts"
+                )
         tokens.take()
         if tokens.is_at_string():
             option.string_value = tokens.data()
         elif tokens.next == "{":
             option.aggregate_value = " ".join(self._in_brackets()[1:-1])
         else:
-            option.identifier_value = " ".join(self._in_brackets()) if tokens.next == "[" else tokens.scalar()
+            option.identifier_value = (
+                " ".join(self._in_brackets()) if tokens.next == "[" else tokens.scalar()
+            )
 
     def _in_brackets(self) -> list[str]:
         """Take all tokens up to the bracket that closes the next one."""
@@ -319,7 +405,10 @@ class _Parser:
             if tokens.next in BRACKETS:
                 closing.append(BRACKETS[tokens.next])
                 if len(closing) > MESSAGE_DEPTH_MAX:
-                    raise tokens.error(f"the option is nested too deeply; the limit is {MESSAGE_DEPTH_MAX} brackets within each other")
+                    raise tokens.error(
+                        "the option is nested too deeply; "
+                        f"the limit is {MESSAGE_DEPTH_MAX} brackets within each other"
+                    )
             elif tokens.next in BRACKETS.values():
                 if tokens.next != (needed := closing.pop()):
                     raise tokens.expected(repr(needed))
@@ -336,7 +425,11 @@ class _Parser:
         if field.type == Field.TYPE_STRING:
             return tokens.string() if tokens.is_at_string() else tokens.scalar()
         if field.type == Field.TYPE_BYTES:
-            return str(CEscape(tokens.data(), as_utf8=False)) if tokens.is_at_string() else tokens.scalar()
+            return (
+                str(CEscape(tokens.data(), as_utf8=False))
+                if tokens.is_at_string()
+                else tokens.scalar()
+            )
         if field.type == Field.TYPE_BOOL:
             if tokens.next not in ("true", "false"):
                 raise tokens.expected("`true` or `false`")
@@ -345,11 +438,17 @@ class _Parser:
             name = Field.Type.Name(field.type)
             bits = int(name[-2:])
             return str(
-                tokens.integer(0, 2**bits - 1) if name.startswith(("TYPE_U", "TYPE_F")) else tokens.integer(-(2 ** (bits - 1)), 2 ** (bits - 1) - 1)
+                tokens.integer(0, 2**bits - 1)
+                if name.startswith(("TYPE_U", "TYPE_F"))
+                else tokens.integer(-(2 ** (bits - 1)), 2 ** (bits - 1) - 1)
             )
         sign = -1.0 if tokens.skip("-") else 1.0
         try:
-            value = float(tokens.integer(0, 2**64) if INTEGER.fullmatch(tokens.next) and tokens.next.startswith("0") else tokens.scalar())
+            value = float(
+                tokens.integer(0, 2**64)
+                if INTEGER.fullmatch(tokens.next) and tokens.next.startswith("0")
+                else tokens.scalar()
+            )
         except ValueError:
             raise tokens.error("the default must be a number") from None
         return shortest(sign * value, is_single=field.type == Field.TYPE_FLOAT)

@@ -1,4 +1,8 @@
-"""PURE. Writes a linked Protobuf file as text, in the layout of Confluent's registry. Comments are not in descriptors."""
+"""PURE.
+
+Writes a linked Protobuf file as text, in the layout of Confluent's registry. Comments are not in
+descriptors.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,13 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
-from google.protobuf.descriptor_pb2 import DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, ServiceDescriptorProto
+from google.protobuf.descriptor_pb2 import (
+    DescriptorProto,
+    EnumDescriptorProto,
+    FieldDescriptorProto,
+    FileDescriptorProto,
+    ServiceDescriptorProto,
+)
 
 from raftlog.registry.formats.protobuf_names import Names, joined
 from raftlog.registry.formats.protobuf_options import Options
@@ -30,19 +40,44 @@ Item = TypeVar("Item")
 INDENT: Final = "  "
 SCALAR_NAMES: Final = {number: name for name, number in SCALARS.items()}
 LABEL_NAMES: Final = {number: name for name, number in LABELS.items()}
-KEYWORDS: Final = frozenset((*SCALARS, *LABELS, "message", "enum", "extend", "extensions", "reserved", "option", "oneof", "group", "stream"))
+KEYWORDS: Final = frozenset(
+    (
+        *SCALARS,
+        *LABELS,
+        "message",
+        "enum",
+        "extend",
+        "extensions",
+        "reserved",
+        "option",
+        "oneof",
+        "group",
+        "stream",
+    )
+)
 
 
 class Writer:
-    """`normalize` sorts imports, fields, values and ranges. The order of messages always stays, because records name their type by its place.
+    """`normalize` sorts imports, fields, values and ranges.
 
-    The type of a map or a group has a place among them, too. To keep it, a message may have to be written before a field.
-    Java counts the entry of a map only if it is written out as a message. So an entry that was sent as one stays one if other messages follow
-    it. `maps` are the full names of those that were sent as `map<…>`. `folds_maps` writes all maps so, and before the messages.
+    The order of messages always stays, because records name their type by its place.
+
+    The type of a map or a group has a place among them, too. To keep it, a message may have to be
+    written before a field. Java counts the entry of a map only if it is written out as a message.
+    So an entry that was sent as one stays one if other messages follow it. `maps` are the full
+    names of those that were sent as `map<…>`. `folds_maps` writes all maps so, and before the
+    messages.
     """
 
     def __init__(
-        self, file: FileDescriptorProto, names: Names, options: Options, maps: Container[str], *, normalize: bool = False, folds_maps: bool = False
+        self,
+        file: FileDescriptorProto,
+        names: Names,
+        options: Options,
+        maps: Container[str],
+        *,
+        normalize: bool = False,
+        folds_maps: bool = False,
     ) -> None:
         self._file, self._names, self._options = file, names, options
         self._normalize, self.maps, self.folds_maps = normalize, maps, folds_maps
@@ -52,13 +87,24 @@ class Writer:
         """Raises ValueError."""
         file = self._file
         public = dict.fromkeys(file.dependency[index] for index in file.public_dependency)
-        editions = [f'edition = "{name}";' for name, number in KNOWN_EDITIONS.items() if self._syntax == EDITIONS and file.edition == number]
+        editions = [
+            f'edition = "{name}";'
+            for name, number in KNOWN_EDITIONS.items()
+            if self._syntax == EDITIONS and file.edition == number
+        ]
         nested = _Nested(self, file.package, file.message_type, file.extension)
         early = self._extensions(file.extension, file.package, nested) if nested.implied else []
         blocks = [
-            [*(editions or [f'syntax = "{self._syntax}";']), *([f"package {file.package};"] if file.package else [])],
             [
-                *(f"import {_string(name)};" for name in self._sorted(dict.fromkeys(file.dependency), str) if name not in public),
+                *(editions or [f'syntax = "{self._syntax}";']),
+                *([f"package {file.package};"] if file.package else []),
+            ],
+            [
+                *(
+                    f"import {_string(name)};"
+                    for name in self._sorted(dict.fromkeys(file.dependency), str)
+                    if name not in public
+                ),
                 *(f"import public {_string(name)};" for name in self._sorted(public, str)),
             ],
             self._statements(file, file.package),
@@ -73,7 +119,9 @@ class Writer:
     def message(self, message: DescriptorProto, scope: str, heading: str = "") -> list[str]:
         inner = joined(scope, message.name)
         nested = _Nested(self, inner, message.nested_type, (*message.field, *message.extension))
-        members: dict[int, list[FieldDescriptorProto]] = {} if self._normalize else {index: [] for index in range(len(message.oneof_decl))}
+        members: dict[int, list[FieldDescriptorProto]] = (
+            {} if self._normalize else {index: [] for index in range(len(message.oneof_decl))}
+        )
         fields: list[str] = []
         for field in self._sorted(message.field, _number):
             if field.HasField("oneof_index") and not field.proto3_optional:
@@ -93,7 +141,10 @@ class Writer:
             fields,
             oneofs,
             [
-                f"extensions {_range(one.start, one.end - 1, TAG_MAX)}{_in_brackets(self._options.written(one, inner))};"
+                (
+                    "extensions "
+                    f"{_range(one.start, one.end - 1, TAG_MAX)}{_in_brackets(self._options.written(one, inner))};"
+                )
                 for one in self._sorted(message.extension_range, _start)
             ],
             self._extensions(message.extension, inner, nested),
@@ -104,22 +155,38 @@ class Writer:
 
     def _enum(self, enum: EnumDescriptorProto, scope: str) -> list[str]:
         is_open = self._syntax != PROTO2  # Then 0 must be the first.
-        ordered = self._sorted(enum.value, lambda value: (is_open and value.number != 0, value.number, value.name))
-        values = [f"{value.name} = {value.number}{_in_brackets(self._options.written(value, scope))};" for value in ordered]
-        return _braces(f"{_visibility(enum)}enum {enum.name}", [self._reserved(enum, end_offset=0) + self._statements(enum, scope) + values])
+        ordered = self._sorted(
+            enum.value, lambda value: (is_open and value.number != 0, value.number, value.name)
+        )
+        values = [
+            f"{value.name} = {value.number}{_in_brackets(self._options.written(value, scope))};"
+            for value in ordered
+        ]
+        return _braces(
+            f"{_visibility(enum)}enum {enum.name}",
+            [self._reserved(enum, end_offset=0) + self._statements(enum, scope) + values],
+        )
 
     def _service(self, service: ServiceDescriptorProto, scope: str) -> list[str]:
         calls = []
         for method in service.method:
             asked, answered = (
                 ("stream " if streams else "") + self._name(name, scope)
-                for streams, name in ((method.client_streaming, method.input_type), (method.server_streaming, method.output_type))
+                for streams, name in (
+                    (method.client_streaming, method.input_type),
+                    (method.server_streaming, method.output_type),
+                )
             )
-            heading, options = f"rpc {method.name} ({asked}) returns ({answered})", self._statements(method, scope)
+            heading, options = (
+                f"rpc {method.name} ({asked}) returns ({answered})",
+                self._statements(method, scope),
+            )
             calls += _braces(heading, [options]) if options else [f"{heading};"]
         return _braces(f"service {service.name}", [self._statements(service, scope), calls])
 
-    def _extensions(self, fields: Iterable[FieldDescriptorProto], scope: str, nested: _Nested) -> list[str]:
+    def _extensions(
+        self, fields: Iterable[FieldDescriptorProto], scope: str, nested: _Nested
+    ) -> list[str]:
         by_message: dict[str, list[FieldDescriptorProto]] = {}
         for field in fields:
             by_message.setdefault(field.extendee, []).append(field)
@@ -127,7 +194,14 @@ class Writer:
         for name, own in by_message.items():
             found += nested.before(own)
             found += _braces(
-                f"extend {self._name(name, scope)}", [[line for one in self._sorted(own, _number) for line in self._field(one, scope, nested)]]
+                f"extend {self._name(name, scope)}",
+                [
+                    [
+                        line
+                        for one in self._sorted(own, _number)
+                        for line in self._field(one, scope, nested)
+                    ]
+                ],
             )
         return found
 
@@ -141,7 +215,11 @@ class Writer:
         if field.json_name and field.json_name != json_name_of(field.name):
             options.append(f"json_name = {_string(field.json_name)}")
         ending = f" = {field.number}{_in_brackets(options)}"
-        has_label = field.label == Field.LABEL_REPEATED or field.proto3_optional or (self._syntax == PROTO2 and not field.HasField("oneof_index"))
+        has_label = (
+            field.label == Field.LABEL_REPEATED
+            or field.proto3_optional
+            or (self._syntax == PROTO2 and not field.HasField("oneof_index"))
+        )
         label = f"{LABEL_NAMES[field.label]} " if has_label else ""
         implied = nested.implied_by(field)
         if implied is None:
@@ -155,7 +233,9 @@ class Writer:
         return self._name(field.type_name, scope) if field.type_name else SCALAR_NAMES[field.type]
 
     def _name(self, full: str, scope: str) -> str:
-        """Return a name as short as it can be in a scope, without meaning something else there, even to protoc."""
+        """Return a name as short as it can be in a scope, without meaning something else there,
+        even to protoc.
+        """
         name, outer, hiding = full.removeprefix("."), scope, []
         while outer and not name.startswith(f"{outer}."):
             hiding.append(outer)
@@ -163,16 +243,27 @@ class Writer:
         short = name[len(outer) + 1 :] if outer else name
         first, has_parts, _ = short.partition(".")
         others = (f"{place}.{first}" for place in hiding)
-        is_hidden = any(other in self._names.types or (has_parts and other in self._names.packages) for other in others)
+        is_hidden = any(
+            other in self._names.types or (has_parts and other in self._names.packages)
+            for other in others
+        )
         return full if is_hidden or short in KEYWORDS else short
 
     def _statements(self, owner: Any, scope: str) -> list[str]:
         return [f"option {option};" for option in self._options.written(owner, scope)]
 
-    def _reserved(self, owner: DescriptorProto | EnumDescriptorProto, *, end_offset: int) -> list[str]:
+    def _reserved(
+        self, owner: DescriptorProto | EnumDescriptorProto, *, end_offset: int
+    ) -> list[str]:
         highest = TAG_MAX if end_offset else INT32_MAX
-        numbers = [_range(one.start, one.end - end_offset, highest) for one in self._sorted(owner.reserved_range, _start)]
-        names = [name if self._syntax == EDITIONS and WORD.fullmatch(name) else _string(name) for name in self._sorted(owner.reserved_name, str)]
+        numbers = [
+            _range(one.start, one.end - end_offset, highest)
+            for one in self._sorted(owner.reserved_range, _start)
+        ]
+        names = [
+            name if self._syntax == EDITIONS and WORD.fullmatch(name) else _string(name)
+            for name in self._sorted(owner.reserved_name, str)
+        ]
         return [f"reserved {one};" for one in numbers + names]
 
     def _sorted(self, items: Iterable[Item], key: Callable[[Item], Any]) -> Iterable[Item]:
@@ -180,25 +271,47 @@ class Writer:
 
 
 class _Nested:
-    """The messages of one scope that are not written yet. Those of maps and groups are `implied` by their fields."""
+    """The messages of one scope that are not written yet.
 
-    def __init__(self, writer: Writer, scope: str, messages: Sequence[DescriptorProto], fields: Iterable[FieldDescriptorProto]) -> None:
+    Those of maps and groups are `implied` by their fields.
+    """
+
+    def __init__(
+        self,
+        writer: Writer,
+        scope: str,
+        messages: Sequence[DescriptorProto],
+        fields: Iterable[FieldDescriptorProto],
+    ) -> None:
         self._writer, self._scope = writer, scope
-        last = max((index for index, message in enumerate(messages) if not message.options.map_entry), default=0)
+        last = max(
+            (index for index, message in enumerate(messages) if not message.options.map_entry),
+            default=0,
+        )
         by_name = {
             f".{joined(scope, message.name)}": message
             for index, message in enumerate(messages)
-            if writer.folds_maps or index >= last or not message.options.map_entry or joined(scope, message.name) in writer.maps
+            if writer.folds_maps
+            or index >= last
+            or not message.options.map_entry
+            or joined(scope, message.name) in writer.maps
         }
         self.implied: dict[str, DescriptorProto] = {}  # By the name of the field.
         for field in fields if by_name else ():
             message = by_name.get(field.type_name)
-            if message is not None and (_is_map(field, message) or (field.type == Field.TYPE_GROUP and field.name == message.name.lower())):
+            if message is not None and (
+                _is_map(field, message)
+                or (field.type == Field.TYPE_GROUP and field.name == message.name.lower())
+            ):
                 self.implied[field.name] = message
                 if field.type == Field.TYPE_GROUP:
                     del by_name[field.type_name]  # It is written only once.
         self._implied_names = {message.name for message in self.implied.values()}
-        self._waiting = deque(one for one in messages if not (writer.folds_maps and one.options.map_entry and one.name in self._implied_names))
+        self._waiting = deque(
+            one
+            for one in messages
+            if not (writer.folds_maps and one.options.map_entry and one.name in self._implied_names)
+        )
 
     def implied_by(self, field: FieldDescriptorProto) -> DescriptorProto | None:
         return self.implied.pop(field.name, None)
@@ -206,17 +319,34 @@ class _Nested:
     def before(self, fields: Iterable[FieldDescriptorProto]) -> list[str]:
         """Return the messages that must be written before these fields."""
         lines: list[str] = []
-        for field in (one for one in fields if self.implied and (one.type == Field.TYPE_GROUP or not self._writer.folds_maps)):
-            while field.name in self.implied and self._waiting and (message := self._waiting.popleft()).name not in self._implied_names:
+        for field in (
+            one
+            for one in fields
+            if self.implied and (one.type == Field.TYPE_GROUP or not self._writer.folds_maps)
+        ):
+            while (
+                field.name in self.implied
+                and self._waiting
+                and (message := self._waiting.popleft()).name not in self._implied_names
+            ):
                 lines += self._writer.message(message, self._scope)
         return lines
 
     def rest(self) -> list[str]:
-        return [line for message in self._waiting if message.name not in self._implied_names for line in self._writer.message(message, self._scope)]
+        return [
+            line
+            for message in self._waiting
+            if message.name not in self._implied_names
+            for line in self._writer.message(message, self._scope)
+        ]
 
 
 def _is_map(field: FieldDescriptorProto, entry: DescriptorProto) -> bool:
-    is_list = field.label == Field.LABEL_REPEATED and field.type == Field.TYPE_MESSAGE and not field.extendee
+    is_list = (
+        field.label == Field.LABEL_REPEATED
+        and field.type == Field.TYPE_MESSAGE
+        and not field.extendee
+    )
     return bool(is_list and entry.options.map_entry and len(entry.field) == 2)
 
 
@@ -237,7 +367,9 @@ def _range(first: int, last: int, highest: int) -> str:
 
 
 def _visibility(definition: Any) -> str:
-    return next((f"{word} " for word, number in VISIBILITIES.items() if definition.visibility == number), "")
+    return next(
+        (f"{word} " for word, number in VISIBILITIES.items() if definition.visibility == number), ""
+    )
 
 
 def _string(text: str) -> str:

@@ -16,24 +16,40 @@ TOKEN: Final = re.compile(
 WORD: Final = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 NAME: Final = re.compile(r"\.?[A-Za-z_]\w*+(?:\.[A-Za-z_]\w*+)*+", re.ASCII)
 INTEGER: Final = re.compile(r"(0[xX][0-9a-fA-F]{1,32})|(0[0-7]{0,32})|[1-9][0-9]{0,31}")
-NUMBER: Final = re.compile(r"0[xX][0-9a-fA-F]++|(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?[fF]?")
+NUMBER: Final = re.compile(
+    r"0[xX][0-9a-fA-F]++|(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?[fF]?"
+)
 STRING: Final = re.compile(r""""(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'""")
-ESCAPE: Final = re.compile(rb"\\(?:([0-7]{1,3})|[xX]([0-9a-fA-F]{1,2})|(u[0-9a-fA-F]{4}(?:\\u[0-9a-fA-F]{4})*+|U[0-9a-fA-F]{8})|(.))")
+ESCAPE: Final = re.compile(
+    rb"\\(?:([0-7]{1,3})|[xX]([0-9a-fA-F]{1,2})|(u[0-9a-fA-F]{4}(?:\\u[0-9a-fA-F]{4})*+|U[0-9a-fA-F]{8})|(.))"
+)
 ESCAPED: Final = dict(zip(b"abfnrtv\\?'\"", b"\a\b\f\n\r\t\v\\?'\"", strict=True))
 QUOTES: Final = ('"', "'")
 END: Final = ""
 
 
 def check_definitions(text: str, file_name: str) -> None:
-    """Raise TooLarge if a file has too many messages and enums. This is much faster than parsing it."""
+    """Raise TooLarge if a file has too many messages and enums.
+
+    This is much faster than parsing it.
+    """
     if text.count("{") > DEFINITIONS_MAX:
         tokens = [found[1] for found in islice(TOKEN.finditer(text), PARTS_MAX)]
-        if sum(word in ("message", "enum") and sign == "{" for word, sign in zip(tokens, tokens[2:], strict=False)) > DEFINITIONS_MAX:
+        if (
+            sum(
+                word in ("message", "enum") and sign == "{"
+                for word, sign in zip(tokens, tokens[2:], strict=False)
+            )
+            > DEFINITIONS_MAX
+        ):
             raise TooLarge(f"{file_name} has more than {DEFINITIONS_MAX:,} messages and enums")
 
 
 class Tokens:
-    """The tokens of one file, from left to right. `next` is the first that is not taken. The methods raise ValueError."""
+    """The tokens of one file, from left to right.
+
+    `next` is the first that is not taken. The methods raise ValueError.
+    """
 
     def __init__(self, text: str, file_name: str) -> None:
         self._text, self._file_name = text, file_name
@@ -52,8 +68,14 @@ class Tokens:
 
     def error(self, problem: str) -> ValueError:
         """Return an error that names the line and the column of the next token."""
-        start = next((found.start(1) for found in islice(TOKEN.finditer(self._text), self._index, None)), len(self._text))
-        line, column = self._text.count("\n", 0, start) + 1, start - self._text.rfind("\n", 0, start)
+        start = next(
+            (found.start(1) for found in islice(TOKEN.finditer(self._text), self._index, None)),
+            len(self._text),
+        )
+        line, column = (
+            self._text.count("\n", 0, start) + 1,
+            start - self._text.rfind("\n", 0, start),
+        )
         return ValueError(f"{self._file_name}:{line}:{column}: {problem}")
 
     def expected(self, what: str) -> ValueError:
@@ -99,7 +121,12 @@ class Tokens:
     def integer(self, lowest: int, highest: int) -> int:
         sign = -1 if self.skip("-") else 1
         found = INTEGER.fullmatch(self.next)
-        if found is None or not lowest <= (value := sign * int(self.next, 16 if found[1] else 8 if found[2] else 10)) <= highest:
+        if (
+            found is None
+            or not lowest
+            <= (value := sign * int(self.next, 16 if found[1] else 8 if found[2] else 10))
+            <= highest
+        ):
             raise self.expected(f"a whole number from {lowest} to {highest}")
         self.take()
         return value
@@ -137,5 +164,19 @@ class Tokens:
 def _unescaped(found: re.Match[bytes]) -> bytes:
     octal, hexadecimal, unicode, other = found.groups()
     if unicode:
-        return found[0].decode("unicode_escape").encode("utf-16", "surrogatepass").decode("utf-16").encode()
-    return bytes([int(octal, 8) & 0xFF if octal else int(hexadecimal, 16) if hexadecimal else ESCAPED[other[0]]])
+        return (
+            found[0]
+            .decode("unicode_escape")
+            .encode("utf-16", "surrogatepass")
+            .decode("utf-16")
+            .encode()
+        )
+    return bytes(
+        [
+            int(octal, 8) & 0xFF
+            if octal
+            else int(hexadecimal, 16)
+            if hexadecimal
+            else ESCAPED[other[0]]
+        ]
+    )

@@ -23,7 +23,8 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 from raftlog.server.dispatch.api import Api, HasImage, Listeners, Shown, answers
 
-ACLS_PER_TURN: Final = 2_000  # Compared with a filter before other work of the event loop gets its turn.
+# Compared with a filter before other work of the event loop gets its turn.
+ACLS_PER_TURN: Final = 2_000
 
 
 class AclHandlers:
@@ -35,33 +36,56 @@ class AclHandlers:
 
     @answers(Api(ApiKey.DESCRIBE_ACLS, (1, 3), needs=Operation.DESCRIBE, on=Listeners.BOTH))
     async def describe_acls(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer DescribeAcls: the ACLs that match a filter, by resource. Raises InvalidRequest, SecurityDisabled."""
+        """Answer DescribeAcls: the ACLs that match a filter, by resource.
+
+        Raises InvalidRequest, SecurityDisabled.
+        """
         _check_enabled(self._settings)
         image = self._metadata.image
         wanted = AclFilter.of(request)
         resources: dict[tuple[int, int, str], list[dict[str, Any]]] = {}
         for count, acl in enumerate(wanted.candidates(image.acls, image.acl_ids), 1):
             if wanted.matches(acl):
-                entry = {"principal": acl.principal, "host": acl.host, "operation": acl.operation, "permission_type": acl.permission_type}
-                resources.setdefault((acl.resource_type, acl.pattern_type, acl.resource_name), []).append(entry)
+                entry = {
+                    "principal": acl.principal,
+                    "host": acl.host,
+                    "operation": acl.operation,
+                    "permission_type": acl.permission_type,
+                }
+                resources.setdefault(
+                    (acl.resource_type, acl.pattern_type, acl.resource_name), []
+                ).append(entry)
             if count % ACLS_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {
             "resources": [
-                {"resource_type": kind, "pattern_type": pattern, "resource_name": name, "acls": entries}
+                {
+                    "resource_type": kind,
+                    "pattern_type": pattern,
+                    "resource_name": name,
+                    "acls": entries,
+                }
                 for (kind, pattern, name), entries in resources.items()
             ]
         }
 
 
 def _granted(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
-    accepted = [acl for acl, result in zip(request.creations, answer.results, strict=False) if result.error_code == ErrorCode.none]
+    accepted = [
+        acl
+        for acl, result in zip(request.creations, answer.results, strict=False)
+        if result.error_code == ErrorCode.none
+    ]
     keys = [acl_key(acl, acl.resource_pattern_type) for acl in accepted]
     return lambda image: all(key in image.acl_ids for key in keys)
 
 
 def _revoked(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
-    keys = [acl_key(acl, acl.pattern_type) for result in answer.filter_results for acl in result.matching_acls]
+    keys = [
+        acl_key(acl, acl.pattern_type)
+        for result in answer.filter_results
+        for acl in result.matching_acls
+    ]
     return lambda image: not any(key in image.acl_ids for key in keys)
 
 
@@ -71,15 +95,33 @@ def _check_enabled(settings: Settings) -> None:
         raise SecurityDisabled("No Authorizer is configured.")
 
 
-def _create(image: MetadataImage, request: Fields, *, settings: Settings, rng: Rng) -> Decision[MetadataRecord, dict[str, Any]]:
+def _create(
+    image: MetadataImage, request: Fields, *, settings: Settings, rng: Rng
+) -> Decision[MetadataRecord, dict[str, Any]]:
     _check_enabled(settings)
     return acls.decide_create_acls(image, request, rng=rng)
 
 
-def _delete(image: MetadataImage, request: Fields, *, settings: Settings) -> Decision[MetadataRecord, dict[str, Any]]:
+def _delete(
+    image: MetadataImage, request: Fields, *, settings: Settings
+) -> Decision[MetadataRecord, dict[str, Any]]:
     _check_enabled(settings)
     return acls.decide_delete_acls(image, request)
 
 
-CREATE_ACLS: Final = Api(ApiKey.CREATE_ACLS, (1, 3), needs=Operation.ALTER, decided_by=_create, states="creations", visible=_granted)
-DELETE_ACLS: Final = Api(ApiKey.DELETE_ACLS, (1, 3), needs=Operation.ALTER, decided_by=_delete, states="filters", visible=_revoked)
+CREATE_ACLS: Final = Api(
+    ApiKey.CREATE_ACLS,
+    (1, 3),
+    needs=Operation.ALTER,
+    decided_by=_create,
+    states="creations",
+    visible=_granted,
+)
+DELETE_ACLS: Final = Api(
+    ApiKey.DELETE_ACLS,
+    (1, 3),
+    needs=Operation.ALTER,
+    decided_by=_delete,
+    states="filters",
+    visible=_revoked,
+)

@@ -20,20 +20,46 @@ class BrokerHandlers:
     def __init__(self, controller: Controller) -> None:
         self._controller = controller
 
-    @answers(Api(ApiKey.BROKER_REGISTRATION, (0, 4), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER))
+    @answers(
+        Api(
+            ApiKey.BROKER_REGISTRATION,
+            (0, 4),
+            needs=Operation.CLUSTER_ACTION,
+            on=Listeners.CONTROLLER,
+        )
+    )
     def register(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
         return self._controller.register(request)
 
-    @answers(Api(ApiKey.BROKER_HEARTBEAT, (0, 2), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER))
+    @answers(
+        Api(
+            ApiKey.BROKER_HEARTBEAT, (0, 2), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER
+        )
+    )
     def heartbeat(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
         return self._controller.heartbeat(request, context.connection)
 
 
-UNREGISTER_BROKER: Final = Api(ApiKey.UNREGISTER_BROKER, (0, 0), needs=Operation.ALTER, decided_by=brokers.decide_unregister)
-CONTROLLER_REGISTRATION: Final = Api(
-    ApiKey.CONTROLLER_REGISTRATION, (0, 0), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER, decided_by=brokers.decide_register_controller
+UNREGISTER_BROKER: Final = Api(
+    ApiKey.UNREGISTER_BROKER, (0, 0), needs=Operation.ALTER, decided_by=brokers.decide_unregister
 )
-UNREGISTER_CONTROLLER: Final = Api(ApiKey.UNREGISTER_CONTROLLER, (0, 0), needs=Operation.ALTER, decided_by=brokers.decide_unregister_controller)
+CONTROLLER_REGISTRATION: Final = Api(
+    ApiKey.CONTROLLER_REGISTRATION,
+    (0, 0),
+    needs=Operation.CLUSTER_ACTION,
+    on=Listeners.CONTROLLER,
+    decided_by=brokers.decide_register_controller,
+)
+UNREGISTER_CONTROLLER: Final = Api(
+    ApiKey.UNREGISTER_CONTROLLER,
+    (0, 0),
+    needs=Operation.ALTER,
+    decided_by=brokers.decide_unregister_controller,
+)
 ALLOCATE_PRODUCER_IDS: Final = Api(
-    ApiKey.ALLOCATE_PRODUCER_IDS, (0, 0), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER, decided_by=producers.decide_allocate_producer_ids
+    ApiKey.ALLOCATE_PRODUCER_IDS,
+    (0, 0),
+    needs=Operation.CLUSTER_ACTION,
+    on=Listeners.CONTROLLER,
+    decided_by=producers.decide_allocate_producer_ids,
 )

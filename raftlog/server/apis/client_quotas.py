@@ -30,7 +30,9 @@ class ClientQuotaHandlers:
 
     @answers(Api(ApiKey.DESCRIBE_CLIENT_QUOTAS, (0, 1), needs=Operation.DESCRIBE_CONFIGS))
     def describe(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer DescribeClientQuotas. `strict` leaves out entities with parts that the filter does not name.
+        """Answer DescribeClientQuotas.
+
+        `strict` leaves out entities with parts that the filter does not name.
 
         Raises InvalidRequest, UnsupportedVersion. Source: KIP-546.
         """
@@ -39,24 +41,38 @@ class ClientQuotaHandlers:
             _check(part, wanted)
             wanted[part.entity_type] = ANY if part.match_type == SPECIFIED else part.match
         if IP in wanted and len(wanted) > 1:
-            raise InvalidRequest("Invalid entity filter component combination. IP filter component should not be used with others.")
+            raise InvalidRequest(
+                "Invalid entity filter component combination. "
+                "IP filter component should not be used with others."
+            )
         entries = []
         for entity, values in self._metadata.image.quotas.items():
             if _matches(entity, wanted, is_strict=request.strict):
                 parts = [{"entity_type": kind, "entity_name": name} for kind, name in entity]
-                entries.append({"entity": parts, "values": [{"key": key, "value": values[key]} for key in in_kafkas_order(values)]})
+                entries.append(
+                    {
+                        "entity": parts,
+                        "values": [
+                            {"key": key, "value": values[key]} for key in in_kafkas_order(values)
+                        ],
+                    }
+                )
         return {"entries": entries}
 
 
 def in_kafkas_order(keys: Collection[str]) -> list[str]:
-    """Return the keys in the order of Java's HashMap, which has more buckets for four than for three."""
+    """Return the keys in the order of Java's HashMap, which has more buckets for four than for
+    three.
+    """
     order = KEYS_OF_FOUR if len(keys) == len(KEYS_OF_FOUR) else KEYS_OF_FEWER
     return sorted(keys, key=lambda key: order.index(key) if key in order else len(order))
 
 
 def _check(part: Fields, seen: Mapping[str, Any]) -> None:
     if part.entity_type in seen:
-        raise InvalidRequest(f"Entity type {part.entity_type} cannot appear more than once in the filter.")
+        raise InvalidRequest(
+            f"Entity type {part.entity_type} cannot appear more than once in the filter."
+        )
     if part.entity_type not in (USER, CLIENT_ID, IP):
         raise UnsupportedVersion(f"Unsupported entity type {part.entity_type}")
     if part.match_type not in (EXACT, DEFAULT, SPECIFIED):
@@ -73,15 +89,22 @@ def _matches(entity: QuotaEntity, wanted: Mapping[str, Any], *, is_strict: bool)
 
 
 def _with_quotas(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
-    """The quotas of the accepted entities are not the old ones any more, or already were as requested."""
+    """The quotas of the accepted entities are not the old ones any more, or already were as
+    requested.
+    """
     wanted = {}
     for entry, result in zip(request.entries, answer.entries, strict=True):
         if result.error_code == ErrorCode.none:
             entity = quota_entity(entry.entity)
             present = before.quotas.get(entity, {})
-            if any(present.get(change.key) != (None if change.remove else change.value) for change in entry.ops):
+            if any(
+                present.get(change.key) != (None if change.remove else change.value)
+                for change in entry.ops
+            ):
                 wanted[entity] = before.quotas.get(entity)
-    return lambda image: all(image.quotas.get(entity) is not present for entity, present in wanted.items())
+    return lambda image: all(
+        image.quotas.get(entity) is not present for entity, present in wanted.items()
+    )
 
 
 ALTER_CLIENT_QUOTAS: Final = Api(

@@ -16,7 +16,10 @@ from raftlog.server.dispatch.api import Api, Listeners, answers
 
 
 class ClockHandlers:
-    """Counts the votes that reach this controller. Nodes send theirs to the leader of the quorum."""
+    """Counts the votes that reach this controller.
+
+    Nodes send theirs to the leader of the quorum.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -1,7 +1,8 @@
 """Configs of topics, brokers, loggers, client metrics and groups.
 
-A change is checked on the broker that gets the request, then decided by the active controller. Only a broker itself can change
-its own configs, because it knows which of them it can change at run time. Log levels belong to one process and end with it.
+A change is checked on the broker that gets the request, then decided by the active controller. Only
+a broker itself can change its own configs, because it knows which of them it can change at run
+time. Log levels belong to one process and end with it.
 Source: KIP-133, KIP-226, KIP-339, KIP-412, KIP-569, KIP-714, KIP-848, KIP-1142.
 """
 
@@ -25,20 +26,45 @@ from raftlog.config.topic import TopicKey
 from raftlog.config.types import ConfigKey, SettingKey, UpdateMode, text_of
 from raftlog.core.controller import archive as archive_rules
 from raftlog.core.controller import configs
-from raftlog.core.controller.config_changes import changes_of, check_broker_changes, node_id_of, problems_of
+from raftlog.core.controller.config_changes import (
+    changes_of,
+    check_broker_changes,
+    node_id_of,
+    problems_of,
+)
 from raftlog.core.controller.configs import CONFIG_KEYS
 from raftlog.core.controller.topics import check_topic_name
 from raftlog.core.metadata.configs import BrokerConfigs, ConfigSource, SourcedValue
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.records import BROKER_LOGGER, RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP, RESOURCE_TOPIC
+from raftlog.core.metadata.records import (
+    BROKER_LOGGER,
+    RESOURCE_BROKER,
+    RESOURCE_CLIENT_METRICS,
+    RESOURCE_GROUP,
+    RESOURCE_TOPIC,
+)
 from raftlog.environment import joined
-from raftlog.errors import ApiError, ConfigError, ErrorCode, InvalidConfig, InvalidRequest, UnknownTopicOrPartition, UnsupportedVersion
+from raftlog.errors import (
+    ApiError,
+    ConfigError,
+    ErrorCode,
+    InvalidConfig,
+    InvalidRequest,
+    UnknownTopicOrPartition,
+    UnsupportedVersion,
+)
 from raftlog.extras import install_command
 from raftlog.ids import MACHINE_CONFIG_PREFIX, TopicName
 from raftlog.network.connection import RequestContext, Response
 from raftlog.network.security.certificates import check_listeners
-from raftlog.protocol import archive_questions, archive_report, aside_report, health_report, scrub_report
+from raftlog.protocol import (
+    archive_questions,
+    archive_report,
+    aside_report,
+    health_report,
+    scrub_report,
+)
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.archive_questions import Answer
@@ -46,7 +72,13 @@ from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
 from raftlog.protocol.clocks import CONFIG_NAME as CLOCK_CONFIG_NAME
 from raftlog.protocol.clocks import ClockReport
-from raftlog.protocol.messages import Fields, decode_request, decode_response, encode_request_body, encode_response
+from raftlog.protocol.messages import (
+    Fields,
+    decode_request,
+    decode_response,
+    encode_request_body,
+    encode_response,
+)
 from raftlog.protocol.scrub_report import ScrubReport
 from raftlog.server import log_levels, otlp
 from raftlog.server.authorization import guards
@@ -91,19 +123,34 @@ class ConfigHandlers:
 
     @answers(Api(ApiKey.LIST_CONFIG_RESOURCES, (0, 1), needs=Operation.DESCRIBE_CONFIGS))
     def list_config_resources(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ListConfigResources: all topics and brokers, and the groups and client metrics that have configs.
+        """Answer ListConfigResources: all topics and brokers, and the groups and client metrics
+        that have configs.
 
-        v0 only lists client metrics. A request without types asks for all of them. Raises UnsupportedVersion for an unknown type.
+        v0 only lists client metrics. A request without types asks for all of them. Raises
+        UnsupportedVersion for an unknown type.
         """
         image = self._metadata.image
-        asked = (RESOURCE_CLIENT_METRICS,) if context.api_version == 0 else tuple(dict.fromkeys(request.resource_types)) or LISTED
+        asked = (
+            (RESOURCE_CLIENT_METRICS,)
+            if context.api_version == 0
+            else tuple(dict.fromkeys(request.resource_types)) or LISTED
+        )
         unknown = set(asked) - set(LISTED)
         if unknown:
             raise UnsupportedVersion(f"Unsupported resource type: {min(unknown)}")
-        names: dict[int, list[str]] = {kind: sorted(name for of_kind, name in image.configs if of_kind == kind) for kind in LISTED}
+        names: dict[int, list[str]] = {
+            kind: sorted(name for of_kind, name in image.configs if of_kind == kind)
+            for kind in LISTED
+        }
         names[RESOURCE_TOPIC] = sorted(image.topics)
         names[RESOURCE_BROKER] = [str(node_id) for node_id in sorted(image.brokers)]
-        return {"config_resources": [{"resource_name": name, "resource_type": kind} for kind in asked for name in names[kind]]}
+        return {
+            "config_resources": [
+                {"resource_name": name, "resource_type": kind}
+                for kind in asked
+                for name in names[kind]
+            ]
+        }
 
     @answers(Api(ApiKey.DESCRIBE_CONFIGS, (1, 4), needs=guards.describe_configs, on=Listeners.BOTH))
     async def describe_configs(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
@@ -111,26 +158,44 @@ class ConfigHandlers:
         description = _Description(self._dynamic, self._metadata.image, request)
         results, archive, answered = [], "", dict[str, str]()
         for count, resource in enumerate(request.resources, 1):
-            result: dict[str, Any] = {"resource_type": resource.resource_type, "resource_name": resource.resource_name, "error_message": ""}
+            result: dict[str, Any] = {
+                "resource_type": resource.resource_type,
+                "resource_name": resource.resource_name,
+                "error_message": "",
+            }
             try:
                 wanted = set(resource.configuration_keys or ())
                 if self._moment_step is not None and (step := _moment_step_in(resource)):
-                    result["configs"] = [_report(archive_report.MOMENT_CONFIG_PREFIX, value) for value in await self._moment_step(context, step)]
+                    result["configs"] = [
+                        _report(archive_report.MOMENT_CONFIG_PREFIX, value)
+                        for value in await self._moment_step(context, step)
+                    ]
                     results.append(result)
                     continue
                 entries = description.entries(resource.resource_type, resource.resource_name)
-                result["configs"] = [entry for entry in entries if entry["name"] in wanted] if wanted else entries
+                result["configs"] = (
+                    [entry for entry in entries if entry["name"] in wanted] if wanted else entries
+                )
                 if resource.resource_type == RESOURCE_BROKER and resource.resource_name:
                     if CLOCK_CONFIG_NAME in wanted:
-                        result["configs"].append(_report(CLOCK_CONFIG_NAME, self._clocks().format()))
+                        result["configs"].append(
+                            _report(CLOCK_CONFIG_NAME, self._clocks().format())
+                        )
                     if aside_report.CONFIG_NAME in wanted:
-                        result["configs"].append(_report(aside_report.CONFIG_NAME, self._set_aside().format()))
+                        result["configs"].append(
+                            _report(aside_report.CONFIG_NAME, self._set_aside().format())
+                        )
                     if health_report.CONFIG_NAME in wanted:
-                        result["configs"].append(_report(health_report.CONFIG_NAME, self._health().format()))
+                        result["configs"].append(
+                            _report(health_report.CONFIG_NAME, self._health().format())
+                        )
                     if scrub_report.CONFIG_NAME in wanted and self._scrub is not None:
-                        result["configs"].append(_report(scrub_report.CONFIG_NAME, self._scrub().format()))
+                        result["configs"].append(
+                            _report(scrub_report.CONFIG_NAME, self._scrub().format())
+                        )
                     if archive_report.CONFIG_NAME in wanted and self._archive is not None:
-                        archive = archive or (await self._archive()).format()  # A request may name the broker many times.
+                        # A request may name the broker many times.
+                        archive = archive or (await self._archive()).format()
                         result["configs"].append(_report(archive_report.CONFIG_NAME, archive))
                     result["configs"] += await self._answers(wanted, answered)
                 if wanted and resource.resource_type == RESOURCE_BROKER:
@@ -156,12 +221,22 @@ class ConfigHandlers:
 def _moment_step_in(resource: Fields) -> str | None:
     """Return the question of a broker that records a moment of the archive, or None."""
     names: list[str] = list(resource.configuration_keys or ())
-    is_step = resource.resource_type == RESOURCE_BROKER and len(names) == 1 and names[0].startswith(archive_report.MOMENT_CONFIG_PREFIX)
+    is_step = (
+        resource.resource_type == RESOURCE_BROKER
+        and len(names) == 1
+        and names[0].startswith(archive_report.MOMENT_CONFIG_PREFIX)
+    )
     return names[0] if is_step else None
 
 
 def _report(name: str, text: str) -> dict[str, Any]:
-    return {"name": name, "value": text, "read_only": True, "config_source": ConfigSource.DEFAULT, "is_sensitive": False}
+    return {
+        "name": name,
+        "value": text,
+        "read_only": True,
+        "config_source": ConfigSource.DEFAULT,
+        "is_sensitive": False,
+    }
 
 
 class _Description:
@@ -172,11 +247,18 @@ class _Description:
         self._image = image
         self._configs = dynamic.configs(image)
         self._in_force = self._configs.in_force()
-        self._with_synonyms, self._with_documentation = request.include_synonyms, request.include_documentation
-        self._topic_defaults: list[tuple[TopicKey, dict[str, Any]]] | None = None  # Most entries of most topics are these.
+        self._with_synonyms, self._with_documentation = (
+            request.include_synonyms,
+            request.include_documentation,
+        )
+        # Most entries of most topics are these.
+        self._topic_defaults: list[tuple[TopicKey, dict[str, Any]]] | None = None
 
     def entries(self, kind: int, name: str) -> Sequence[dict[str, Any]]:
-        """Return all configs of the resource. Raises InvalidRequest, InvalidTopic, UnknownTopicOrPartition."""
+        """Return all configs of the resource.
+
+        Raises InvalidRequest, InvalidTopic, UnknownTopicOrPartition.
+        """
         if kind == RESOURCE_TOPIC:
             check_topic_name(name)
             if name not in self._image.topics:
@@ -186,7 +268,10 @@ class _Description:
             if name == "":
                 return self._of_all_brokers()
             if node_id_of(name) != self._node_id:
-                raise InvalidRequest(f"Unexpected broker id, expected {self._node_id} or empty string, but received {name}")
+                raise InvalidRequest(
+                    f"Unexpected broker id, expected {self._node_id} or empty string, "
+                    f"but received {name}"
+                )
             return self._of_this_broker()
         if kind == BROKER_LOGGER:
             log_levels.check_node(name, self._node_id)
@@ -202,11 +287,26 @@ class _Description:
         raise InvalidRequest(f"Unsupported resource type: {kind}")
 
     def machines(self, wanted: set[str]) -> list[dict[str, Any]]:
-        """Return the machines of other brokers that a request asks for. A broker that is down can't tell its own."""
-        ids = {name: name.removeprefix(MACHINE_CONFIG_PREFIX) for name in sorted(wanted) if name.startswith(MACHINE_CONFIG_PREFIX)}
-        brokers = {str(node_id): broker for node_id, broker in self._image.brokers.items()} if ids else {}
+        """Return the machines of other brokers that a request asks for.
+
+        A broker that is down can't tell its own.
+        """
+        ids = {
+            name: name.removeprefix(MACHINE_CONFIG_PREFIX)
+            for name in sorted(wanted)
+            if name.startswith(MACHINE_CONFIG_PREFIX)
+        }
+        brokers = (
+            {str(node_id): broker for node_id, broker in self._image.brokers.items()} if ids else {}
+        )
         return [
-            {"name": name, "value": machine, "read_only": True, "config_source": ConfigSource.DEFAULT, "is_sensitive": False}
+            {
+                "name": name,
+                "value": machine,
+                "read_only": True,
+                "config_source": ConfigSource.DEFAULT,
+                "is_sensitive": False,
+            }
             for name, node in ids.items()
             if node in brokers and isinstance(machine := brokers[node].machine, str)
         ]
@@ -216,7 +316,10 @@ class _Description:
             keys = sorted(TOPIC_KEYS.values(), key=_position_in_kafka)
             self._topic_defaults = [(key, self._of_topic_key(key, EMPTY)) for key in keys]
         overrides = self._image.topic_configs(topic)
-        return [self._of_topic_key(key, overrides) if key.name in overrides else entry for key, entry in self._topic_defaults]
+        return [
+            self._of_topic_key(key, overrides) if key.name in overrides else entry
+            for key, entry in self._topic_defaults
+        ]
 
     def _of_topic_key(self, key: TopicKey, overrides: Mapping[str, str]) -> dict[str, Any]:
         values = self._configs.topic(key, overrides)
@@ -224,13 +327,17 @@ class _Description:
             values = archive_rules.described(self._image, overrides[key.name], values)
             return self._entry(key, values[0].value if values else "false", values)
         is_override = bool(values) and values[0].source is ConfigSource.TOPIC
-        return self._entry(key, values[0].value if is_override else text_of(key.default_by(self._in_force)), values)
+        return self._entry(
+            key, values[0].value if is_override else text_of(key.default_by(self._in_force)), values
+        )
 
     def _of_this_broker(self) -> list[dict[str, Any]]:
         """Return all settings, and the ignored Kafka settings that the user has set."""
         given = {**self._configs.static.without_field, **self._configs.common, **self._configs.own}
         keys = map(key_of, (*KEYS, *sorted(given.keys() - KEYS.keys())))
-        return [self._of_setting(key, self._configs.setting(key)) for key in keys if key is not None]
+        return [
+            self._of_setting(key, self._configs.setting(key)) for key in keys if key is not None
+        ]
 
     def _of_all_brokers(self) -> list[dict[str, Any]]:
         """Only the configs that were set for all brokers."""
@@ -241,33 +348,62 @@ class _Description:
         ]
 
     def _of_setting(self, key: SettingKey, values: Sequence[SourcedValue]) -> dict[str, Any]:
-        return self._entry(key, values[0].value if values else None, values, read_only=key.mode is UpdateMode.READ_ONLY)
+        return self._entry(
+            key,
+            values[0].value if values else None,
+            values,
+            read_only=key.mode is UpdateMode.READ_ONLY,
+        )
 
     def _of_subscription(self, values: Mapping[str, str]) -> list[dict[str, Any]]:
-        """The configs of a client metrics subscription. One that does not exist has the defaults, as in Kafka."""
+        """The configs of a client metrics subscription.
+
+        One that does not exist has the defaults, as in Kafka.
+        """
         return [
             self._entry(
                 key,
                 values.get(name, text_of(key.default)),
-                [SourcedValue(name, values[name], ConfigSource.CLIENT_METRICS)] if name in values else [],
+                [SourcedValue(name, values[name], ConfigSource.CLIENT_METRICS)]
+                if name in values
+                else [],
             )
             for name, key in CLIENT_METRICS_KEYS.items()
         ]
 
     def _of_group(self, overrides: Mapping[str, str]) -> list[dict[str, Any]]:
-        """The configs of a group, which need not exist. A config that is not set has the value of this broker's setting."""
+        """The configs of a group, which need not exist.
+
+        A config that is not set has the value of this broker's setting.
+        """
         entries = []
         for name, key in GROUP_KEYS.items():
             values = [] if key.setting is None else self._configs.values([key.setting])
             if name in overrides:
                 values.insert(0, SourcedValue(name, overrides[name], ConfigSource.GROUP))
-            entries.append(self._entry(key, values[0].value if values else text_of(key.default), values))
+            entries.append(
+                self._entry(key, values[0].value if values else text_of(key.default), values)
+            )
         return entries
 
-    def _entry(self, key: ConfigKey, value: str | None, values: Sequence[SourcedValue], *, read_only: bool = False) -> dict[str, Any]:
-        """One config. `values` are all values it was given, the one in force first. The values of a secret are hidden."""
+    def _entry(
+        self,
+        key: ConfigKey,
+        value: str | None,
+        values: Sequence[SourcedValue],
+        *,
+        read_only: bool = False,
+    ) -> dict[str, Any]:
+        """One config.
+
+        `values` are all values it was given, the one in force first. The values of a secret are
+        hidden.
+        """
         hidden = key.is_sensitive
-        synonyms = [{"name": each.name, "value": None if hidden else each.value, "source": each.source} for each in values]
+        synonyms = [
+            {"name": each.name, "value": None if hidden else each.value, "source": each.source}
+            for each in values
+        ]
         return {
             "name": key.name,
             "value": None if hidden else value,
@@ -281,31 +417,52 @@ class _Description:
 
 
 def _position_in_kafka(key: TopicKey) -> int:
-    """Where Kafka lists a topic's config: in the order of a Java hash map with 64 buckets. Clients' tests rely on it."""
-    code = functools.reduce(lambda code, byte: (31 * code + byte) & 0xFFFFFFFF, key.name.encode(), 0)
+    """Where Kafka lists a topic's config: in the order of a Java hash map with 64 buckets.
+
+    Clients' tests rely on it.
+    """
+    code = functools.reduce(
+        lambda code, byte: (31 * code + byte) & 0xFFFFFFFF, key.name.encode(), 0
+    )
     return (code ^ code >> 16) & 63
 
 
 def _of_logger(name: str, level: str) -> dict[str, Any]:
-    return {"name": name, "value": level, "read_only": False, "config_source": ConfigSource.DYNAMIC_BROKER_LOGGER, "is_sensitive": False}
+    return {
+        "name": name,
+        "value": level,
+        "read_only": False,
+        "config_source": ConfigSource.DYNAMIC_BROKER_LOGGER,
+        "is_sensitive": False,
+    }
 
 
 def _altered(before: MetadataImage, request: Fields, answer: Fields, *, incremental: bool) -> Shown:
     """The accepted configs have their new values, or were changed again since."""
-    accepted = {(each.resource_type, each.resource_name) for each in answer.responses if each.error_code == ErrorCode.none}
+    accepted = {
+        (each.resource_type, each.resource_name)
+        for each in answer.responses
+        if each.error_code == ErrorCode.none
+    }
     wanted: dict[tuple[int, str], dict[str, str | None]] = {}
     for resource in request.resources:
         key = (resource.resource_type, resource.resource_name)
         if key in accepted:
             present = before.configs.get(key, {})
-            wanted[key] = changes_of(resource, present, CONFIG_KEYS[key[0]], incremental=incremental)
+            wanted[key] = changes_of(
+                resource, present, CONFIG_KEYS[key[0]], incremental=incremental
+            )
             if resource.resource_type == RESOURCE_TOPIC:
-                wanted[key] = archive_rules.staying_tiered(before, present, wanted[key], incremental=incremental)
+                wanted[key] = archive_rules.staying_tiered(
+                    before, present, wanted[key], incremental=incremental
+                )
 
     def shown(image: MetadataImage) -> bool:
         for key, changes in wanted.items():
             now = image.configs.get(key)
-            if now is before.configs.get(key) and any((now or {}).get(name) != value for name, value in changes.items()):
+            if now is before.configs.get(key) and any(
+                (now or {}).get(name) != value for name, value in changes.items()
+            ):
                 return False
         return True
 
@@ -355,57 +512,114 @@ class AlterConfigHandlers:
         request = decode_request(context.api_key, context.api_version, body)
         incremental = context.api_key == ApiKey.INCREMENTAL_ALTER_CONFIGS
         outcomes = self._try_all(context, request, incremental=incremental)
-        may_alter = self._access is None or self._access.allows(context, Operation.ALTER_CONFIGS, ResourceType.CLUSTER, is_logged=False)
-        if may_alter and any(_concerns_listeners(resource) for resource, outcome in zip(request.resources, outcomes, strict=True) if outcome is None):
+        may_alter = self._access is None or self._access.allows(
+            context, Operation.ALTER_CONFIGS, ResourceType.CLUSTER, is_logged=False
+        )
+        if may_alter and any(
+            _concerns_listeners(resource)
+            for resource, outcome in zip(request.resources, outcomes, strict=True)
+            if outcome is None
+        ):
             return self._forward_checked(context, request, outcomes, incremental=incremental)
         if not any(outcomes):
             return self._forwarding.forward(context, body)
         return self._forward_rest(context, request, outcomes)
 
-    async def _forward_checked(self, context: RequestContext, request: Fields, outcomes: list[Outcome | None], *, incremental: bool) -> Response:
+    async def _forward_checked(
+        self,
+        context: RequestContext,
+        request: Fields,
+        outcomes: list[Outcome | None],
+        *,
+        incremental: bool,
+    ) -> Response:
         """Refuse certificates and mechanisms that this broker can't use, and forward the rest."""
         for index, resource in enumerate(request.resources):
             if outcomes[index] is None and _concerns_listeners(resource):
                 present = self._dynamic.configs(self._metadata.image)
                 changes = changes_of(resource, present.own, KEYS, incremental=incremental)
-                own = {name: text for name, text in {**present.own, **changes}.items() if text is not None}
+                own = {
+                    name: text
+                    for name, text in {**present.own, **changes}.items()
+                    if text is not None
+                }
                 after = BrokerConfigs(present.static, own, present.common).in_force()
                 try:
-                    await asyncio.get_running_loop().run_in_executor(None, check_listeners, present.in_force(), after)
+                    await asyncio.get_running_loop().run_in_executor(
+                        None, check_listeners, present.in_force(), after
+                    )
                 except ConfigError as error:
                     outcomes[index] = ErrorCode.invalid_request, str(error)
         return await self._forward_rest(context, request, outcomes)
 
-    async def _forward_rest(self, context: RequestContext, request: Fields, outcomes: Sequence[Outcome | None]) -> Response:
+    async def _forward_rest(
+        self, context: RequestContext, request: Fields, outcomes: Sequence[Outcome | None]
+    ) -> Response:
         """Forward the resources without an outcome, and answer for all in the order of the request."""
-        rest = [resource for resource, outcome in zip(request.resources, outcomes, strict=True) if outcome is None]
+        rest = [
+            resource
+            for resource, outcome in zip(request.resources, outcomes, strict=True)
+            if outcome is None
+        ]
         answers: dict[tuple[int, str], Outcome] = {}
         if rest:
             fields = {"resources": rest, "validate_only": request.validate_only}
             body = memoryview(encode_request_body(context.api_key, context.api_version, fields))
             frame = joined(await self._forwarding.forward(context, body) or ())
             _, answer = decode_response(context.api_key, context.api_version, frame)
-            answers = {(each.resource_type, each.resource_name): (each.error_code, each.error_message) for each in answer.responses}
+            answers = {
+                (each.resource_type, each.resource_name): (each.error_code, each.error_message)
+                for each in answer.responses
+            }
         responses = []
         for resource, outcome in zip(request.resources, outcomes, strict=True):
             kind, name = resource.resource_type, resource.resource_name
             code, message = outcome or answers[kind, name]
-            responses.append({"error_code": code, "error_message": message, "resource_type": kind, "resource_name": name})
-        return [encode_response(context.api_key, context.api_version, context.correlation_id, {"responses": responses})]
+            responses.append(
+                {
+                    "error_code": code,
+                    "error_message": message,
+                    "resource_type": kind,
+                    "resource_name": name,
+                }
+            )
+        return [
+            encode_response(
+                context.api_key,
+                context.api_version,
+                context.correlation_id,
+                {"responses": responses},
+            )
+        ]
 
-    def _try_all(self, context: RequestContext, request: Fields, *, incremental: bool) -> list[Outcome | None]:
-        """Return the outcome of each resource on this broker, or None if the controller has to decide."""
+    def _try_all(
+        self, context: RequestContext, request: Fields, *, incremental: bool
+    ) -> list[Outcome | None]:
+        """Return the outcome of each resource on this broker, or None if the controller has to
+        decide.
+        """
         outcomes: list[Outcome | None] = []
-        for resource, problem in zip(request.resources, problems_of(request.resources, incremental=incremental), strict=True):
+        for resource, problem in zip(
+            request.resources, problems_of(request.resources, incremental=incremental), strict=True
+        ):
             try:
                 if problem is not None:
                     raise problem
-                outcomes.append(self._try(context, resource, incremental=incremental, validate_only=request.validate_only))
+                outcomes.append(
+                    self._try(
+                        context,
+                        resource,
+                        incremental=incremental,
+                        validate_only=request.validate_only,
+                    )
+                )
             except ApiError as error:
                 outcomes.append((error.code, str(error)))
         return outcomes
 
-    def _try(self, context: RequestContext, resource: Fields, *, incremental: bool, validate_only: bool) -> Outcome | None:
+    def _try(
+        self, context: RequestContext, resource: Fields, *, incremental: bool, validate_only: bool
+    ) -> Outcome | None:
         kind, name = resource.resource_type, resource.resource_name
         if kind == BROKER_LOGGER and incremental:
             if self._access is not None:
@@ -415,18 +629,35 @@ class AlterConfigHandlers:
             return DONE
         if kind == RESOURCE_BROKER:
             if name and node_id_of(name) != self._node_id:
-                raise InvalidRequest(f"Unexpected broker id, expected {self._node_id}, but received {name}")
-            if name and incremental and [config.name for config in resource.configs] == [archive_questions.ORDER]:
-                return self._obey(context, resource.configs[0].value or "", validate_only=validate_only)
+                raise InvalidRequest(
+                    f"Unexpected broker id, expected {self._node_id}, but received {name}"
+                )
+            if (
+                name
+                and incremental
+                and [config.name for config in resource.configs] == [archive_questions.ORDER]
+            ):
+                return self._obey(
+                    context, resource.configs[0].value or "", validate_only=validate_only
+                )
             present = self._metadata.image.configs.get((kind, name), EMPTY)
             changes = changes_of(resource, present, KEYS, incremental=incremental)
             check_broker_changes(changes, per_broker=bool(name))
             cordoned = changes.get("cordoned.log.dirs")
-            if name and cordoned and (problem := cordon_problem(self._dynamic.static, KEYS["cordoned.log.dirs"].parse(cordoned))):
+            if (
+                name
+                and cordoned
+                and (
+                    problem := cordon_problem(
+                        self._dynamic.static, KEYS["cordoned.log.dirs"].parse(cordoned)
+                    )
+                )
+            ):
                 raise InvalidRequest(problem)
         elif kind == RESOURCE_CLIENT_METRICS and not otlp.is_installed():
             raise InvalidConfig(
-                f"client metrics need the package opentelemetry-proto on each broker: {install_command('all', 'opentelemetry-proto')}"
+                "client metrics need the package opentelemetry-proto on each broker: "
+                f"{install_command('all', 'opentelemetry-proto')}"
             )
         elif kind not in CONFIG_KEYS:
             raise InvalidRequest(f"Unknown resource type {kind}")
@@ -444,4 +675,6 @@ class AlterConfigHandlers:
 
 
 def _concerns_listeners(resource: Fields) -> bool:
-    return resource.resource_type == RESOURCE_BROKER and any(_OF_LISTENERS.search(config.name) for config in resource.configs)
+    return resource.resource_type == RESOURCE_BROKER and any(
+        _OF_LISTENERS.search(config.name) for config in resource.configs
+    )

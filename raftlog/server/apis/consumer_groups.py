@@ -19,7 +19,12 @@ from raftlog.core.coordinators.groups.views import by_topic_id, describe_consume
 from raftlog.core.metadata.features import GROUP_VERSION_FEATURE
 from raftlog.errors import ApiError, ErrorCode, UnsupportedVersion
 from raftlog.network.connection import RequestContext
-from raftlog.protocol.acls import GROUP_OPERATIONS, OPERATIONS_NOT_REQUESTED, Operation, ResourceType
+from raftlog.protocol.acls import (
+    GROUP_OPERATIONS,
+    OPERATIONS_NOT_REQUESTED,
+    Operation,
+    ResourceType,
+)
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 from raftlog.server.apis.groups import check_group_id, client_host
@@ -33,15 +38,31 @@ from raftlog.server.dispatch.api import Api, answers
 class ConsumerGroupHandlers:
     """Answers from this broker's coordinators."""
 
-    def __init__(self, settings: Settings, *, coordinators: GroupCoordinators, metadata: MetadataFollower, access: Access | None = None) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        coordinators: GroupCoordinators,
+        metadata: MetadataFollower,
+        access: Access | None = None,
+    ) -> None:
         self._settings = settings
         self._coordinators = coordinators
         self._metadata = metadata
         self._access = access
 
-    @answers(Api(ApiKey.CONSUMER_GROUP_HEARTBEAT, (0, 1), needs=(READ_GROUP, guards.consumer_group_heartbeat)))
+    @answers(
+        Api(
+            ApiKey.CONSUMER_GROUP_HEARTBEAT,
+            (0, 1),
+            needs=(READ_GROUP, guards.consumer_group_heartbeat),
+        )
+    )
     async def heartbeat(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ConsumerGroupHeartbeat, when its changes are committed. v1: regular expressions (KIP-848)."""
+        """Answer ConsumerGroupHeartbeat, when its changes are committed.
+
+        v1: regular expressions (KIP-848).
+        """
         version = context.api_version
         asked = HeartbeatRequest(
             member_id=request.member_id,
@@ -49,7 +70,9 @@ class ConsumerGroupHandlers:
             instance_id=request.instance_id,
             rack_id=request.rack_id,
             rebalance_timeout_ms=request.rebalance_timeout,
-            topics=None if request.subscribed_topic_names is None else tuple(sorted(set(request.subscribed_topic_names))),
+            topics=None
+            if request.subscribed_topic_names is None
+            else tuple(sorted(set(request.subscribed_topic_names))),
             regex=request.subscribed_topic_regex if version >= 1 else None,
             server_assignor=request.server_assignor,
             owned=None if request.topic_partitions is None else _owned(request.topic_partitions),
@@ -62,11 +85,16 @@ class ConsumerGroupHandlers:
             self._check_enabled()
             check_heartbeat(request.group_id, asked, self._settings)
             reply = await self._coordinators.decide(
-                request.group_id, lambda shard, context: consumer_heartbeat(shard, request.group_id, asked, context)
+                request.group_id,
+                lambda shard, context: consumer_heartbeat(shard, request.group_id, asked, context),
             )
         except ApiError as error:
             return {"error_code": error.code, "error_message": str(error)}
-        assignment = None if reply.assignment is None else {"topic_partitions": by_topic_id(reply.assignment)}
+        assignment = (
+            None
+            if reply.assignment is None
+            else {"topic_partitions": by_topic_id(reply.assignment)}
+        )
         return {
             "error_code": ErrorCode.none,
             "member_id": reply.member_id,
@@ -79,29 +107,47 @@ class ConsumerGroupHandlers:
         Api(
             ApiKey.CONSUMER_GROUP_DESCRIBE,
             (0, 1),
-            needs=(Items(Operation.DESCRIBE, ResourceType.GROUP, "group_ids", None, results="groups"), guards.consumer_group_describe),
+            needs=(
+                Items(Operation.DESCRIBE, ResourceType.GROUP, "group_ids", None, results="groups"),
+                guards.consumer_group_describe,
+            ),
         )
     )
     async def describe(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer ConsumerGroupDescribe. v1: member types (KIP-1099)."""
         await self._coordinators.ready(*request.group_ids)
-        operations = GROUP_OPERATIONS if request.include_authorized_operations else OPERATIONS_NOT_REQUESTED
+        operations = (
+            GROUP_OPERATIONS if request.include_authorized_operations else OPERATIONS_NOT_REQUESTED
+        )
         return {"groups": [self._describe(group_id, operations) for group_id in request.group_ids]}
 
     def _describe(self, group_id: str, operations: int) -> dict[str, Any]:
         try:
             self._check_enabled()
             check_group_id(group_id)
-            shard, assignors = self._coordinators.shard(group_id), self._settings.group_consumer_assignors
-            described = describe_consumers(shard, group_id, self._metadata.image, default_assignor=assignors[0])
+            shard, assignors = (
+                self._coordinators.shard(group_id),
+                self._settings.group_consumer_assignors,
+            )
+            described = describe_consumers(
+                shard, group_id, self._metadata.image, default_assignor=assignors[0]
+            )
         except ApiError as error:
-            return {"error_code": error.code, "error_message": str(error), "group_id": group_id, "members": ()}
+            return {
+                "error_code": error.code,
+                "error_message": str(error),
+                "group_id": group_id,
+                "members": (),
+            }
         return {"group_id": group_id, **described, "authorized_operations": operations}
 
     def _check_enabled(self) -> None:
         """Raises UnsupportedVersion."""
         if self._metadata.image.features.get(GROUP_VERSION_FEATURE, 0) < 1:
-            raise UnsupportedVersion(f"the consumer protocol needs {GROUP_VERSION_FEATURE} 1, which this cluster has not finalized")
+            raise UnsupportedVersion(
+                f"the consumer protocol needs {GROUP_VERSION_FEATURE} 1, "
+                "which this cluster has not finalized"
+            )
 
 
 def _owned(topics: tuple[Fields, ...]) -> Partitions:

@@ -25,11 +25,16 @@ ADDRESS_BYTES: Final = (4, 16)
 
 
 class ForwardedContext(RequestContext):
-    """The context of a request in an envelope. It has the address of the client, and the connection of the broker."""
+    """The context of a request in an envelope.
+
+    It has the address of the client, and the connection of the broker.
+    """
 
     __slots__ = ("_client_host",)
 
-    def __init__(self, context: RequestContext, header: RequestHeader, principal: Principal, address: bytes) -> None:
+    def __init__(
+        self, context: RequestContext, header: RequestHeader, principal: Principal, address: bytes
+    ) -> None:
         super().__init__(context.connection, *header[:4], context.listener, principal)
         self._client_host = kafka_address(address)
 
@@ -39,9 +44,18 @@ class ForwardedContext(RequestContext):
 
 
 class ControllerHandlers:
-    """Call `route` with the router of these handlers before the first request: requests in envelopes go through it."""
+    """Call `route` with the router of these handlers before the first request: requests in
+    envelopes go through it.
+    """
 
-    def __init__(self, controller: Controller, *, controllers: Controllers, cluster_id: str, forwarded: Container[int]) -> None:
+    def __init__(
+        self,
+        controller: Controller,
+        *,
+        controllers: Controllers,
+        cluster_id: str,
+        forwarded: Container[int],
+    ) -> None:
         """`forwarded` has the keys of the APIs that brokers forward."""
         self._forwarded = forwarded
         self._controller = controller
@@ -56,9 +70,10 @@ class ControllerHandlers:
     async def envelope(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer Envelope: handle the request inside as if the broker's client had sent it here.
 
-        Errors of the envelope itself: NOT_CONTROLLER, after which the broker tries another controller; INVALID_REQUEST if
-        brokers do not forward this API, or if the client's address is missing; PRINCIPAL_DESERIALIZATION_FAILURE and
-        UNSUPPORTED_VERSION if the principal or the request can't be read. Source: KIP-590.
+        Errors of the envelope itself: NOT_CONTROLLER, after which the broker tries another
+        controller; INVALID_REQUEST if brokers do not forward this API, or if the client's address
+        is missing; PRINCIPAL_DESERIALIZATION_FAILURE and UNSUPPORTED_VERSION if the principal or
+        the request can't be read. Source: KIP-590.
         """
         if not self._controller.is_active:
             return {"error_code": ErrorCode.not_controller}
@@ -73,7 +88,9 @@ class ControllerHandlers:
                 return {"error_code": ErrorCode.invalid_request}
             inner = ForwardedContext(context, header, principal, request.client_host_address)
             assert self._router is not None
-            response = self._router.dispatch(inner, memoryview(request.request_data)[header.body_offset :])
+            response = self._router.dispatch(
+                inner, memoryview(request.request_data)[header.body_offset :]
+            )
             if inspect.isawaitable(response):
                 response = await response
         except MalformedFrame:
@@ -96,11 +113,18 @@ class ControllerHandlers:
         if request.endpoint_type != CONTROLLERS:
             reply["error_code"] = ErrorCode.mismatched_endpoint_type
             reply["error_message"] = (
-                f"The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type {request.endpoint_type}"
+                "The request was sent to an endpoint of type CONTROLLER, "
+                f"but we wanted an endpoint of type {request.endpoint_type}"
             )
             return reply
         reply["brokers"] = [
-            {"broker_id": voter.node_id, "host": voter.addresses[0].host, "port": voter.addresses[0].port, "rack": None, "is_fenced": False}
+            {
+                "broker_id": voter.node_id,
+                "host": voter.addresses[0].host,
+                "port": voter.addresses[0].port,
+                "rack": None,
+                "is_fenced": False,
+            }
             for voter in self._controllers.voters.members
         ]
         return reply

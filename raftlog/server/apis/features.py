@@ -24,12 +24,21 @@ CONVERT_TIMEOUT_MS: Final = 5_000
 
 
 def _finalized(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
-    """The features have their new levels, or were changed again since. The level of `kraft.version` is not in the image."""
+    """The features have their new levels, or were changed again since.
+
+    The level of `kraft.version` is not in the image.
+    """
     accepted = answer.error_code == ErrorCode.none
-    wanted = {update.feature: update.max_version_level for update in request.feature_updates if accepted and update.feature != KRAFT_VERSION_FEATURE}
+    wanted = {
+        update.feature: update.max_version_level
+        for update in request.feature_updates
+        if accepted and update.feature != KRAFT_VERSION_FEATURE
+    }
 
     def shown(image: MetadataImage) -> bool:
-        return image.features is not before.features or all(features.level_of(image, name) == level for name, level in wanted.items())
+        return image.features is not before.features or all(
+            features.level_of(image, name) == level for name, level in wanted.items()
+        )
 
     return shown
 
@@ -52,24 +61,47 @@ class FeatureHandlers:
         )
     )
     async def update(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer UpdateFeatures. With `kraft.version` 1, the voters of the settings are written to the metadata log first. Raises NotController."""
+        """Answer UpdateFeatures.
+
+        With `kraft.version` 1, the voters of the settings are written to the metadata log first.
+        Raises NotController.
+        """
 
         def decide(image: MetadataImage, *, validate_only: bool) -> Any:
             voters = self._quorum.voters
             asked = Fields(feature_updates=request.feature_updates, validate_only=validate_only)
-            return features.decide_update_features(image, asked, settings=self._settings, voters=voters.ids, kraft_version=voters.kraft_version)
+            return features.decide_update_features(
+                image,
+                asked,
+                settings=self._settings,
+                voters=voters.ids,
+                kraft_version=voters.kraft_version,
+            )
 
-        checked: Mapping[str, Any] = await self._controller.submit(lambda image: decide(image, validate_only=True))
-        level = next((update.max_version_level for update in request.feature_updates if update.feature == KRAFT_VERSION_FEATURE), 0)
+        checked: Mapping[str, Any] = await self._controller.submit(
+            lambda image: decide(image, validate_only=True)
+        )
+        level = next(
+            (
+                update.max_version_level
+                for update in request.feature_updates
+                if update.feature == KRAFT_VERSION_FEATURE
+            ),
+            0,
+        )
         if checked["error_code"] is not ErrorCode.none:
             return checked
         if level > self._quorum.voters.kraft_version:
             try:
-                await self._quorum.convert(validate_only=request.validate_only, timeout_ms=CONVERT_TIMEOUT_MS)
+                await self._quorum.convert(
+                    validate_only=request.validate_only, timeout_ms=CONVERT_TIMEOUT_MS
+                )
             except ApiError as error:
                 if error.code is ErrorCode.not_controller:
                     raise
                 return {"error_code": error.code, "error_message": str(error), "results": ()}
         deciding = partial(decide, validate_only=request.validate_only)
-        reply: Mapping[str, Any] = await self._controller.submit(deciding if request.validate_only else partial(confirmed, deciding))
+        reply: Mapping[str, Any] = await self._controller.submit(
+            deciding if request.validate_only else partial(confirmed, deciding)
+        )
         return reply

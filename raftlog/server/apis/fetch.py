@@ -6,15 +6,33 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.partitions.reads import ColdRead, FetchLimits, FetchTarget, Isolation, SessionRequest, SessionResponse
+from raftlog.broker.replication.partitions.reads import (
+    ColdRead,
+    FetchLimits,
+    FetchTarget,
+    Isolation,
+    SessionRequest,
+    SessionResponse,
+)
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.config.node import Settings
-from raftlog.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch
+from raftlog.errors import (
+    FetchSessionIdNotFound,
+    FetchSessionTopicIdError,
+    InvalidFetchSessionEpoch,
+)
 from raftlog.ids import NO_NODE, NodeId
 from raftlog.network.connection import RequestContext, Response
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.fetch import RACKS_FROM, TOPIC_IDS_FROM, FetchedPartition, FetchRequest, encode_fetch_response, parse_fetch_request
+from raftlog.protocol.fetch import (
+    RACKS_FROM,
+    TOPIC_IDS_FROM,
+    FetchedPartition,
+    FetchRequest,
+    encode_fetch_response,
+    parse_fetch_request,
+)
 from raftlog.protocol.produce import Topic
 from raftlog.server.apis.fetch_repeated import LastFetch, may_repeat
 from raftlog.server.apis.produce import endpoints_of
@@ -51,14 +69,19 @@ class FetchHandlers:
     def fetch(self, context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
         """Answer Fetch. Waits for records as long as the request allows.
 
-        Errors are per partition. FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH and FETCH_SESSION_TOPIC_ID_ERROR are
-        errors of the whole request. Within a session, the response only has partitions that changed (KIP-227).
+        Errors are per partition. FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH and
+        FETCH_SESSION_TOPIC_ID_ERROR are errors of the whole request. Within a session, the response
+        only has partitions that changed (KIP-227).
         """
         connection, acls = context.connection, None if self._access is None else self._access.acls
-        has_quotas = self._quotas is not None and self._quotas.is_active  # They may change the size of a response.
+        # They may change the size of a response.
+        has_quotas = self._quotas is not None and self._quotas.is_active
         last: LastFetch | None = connection.last_fetched
         if last is not None:
-            if not has_quotas and (response := last.answer(self._replicas, context, body, acls)) is not None:
+            if (
+                not has_quotas
+                and (response := last.answer(self._replicas, context, body, acls)) is not None
+            ):
                 return response
             connection.last_fetched = None
         request = parse_fetch_request(body, context.api_version)
@@ -80,19 +103,34 @@ class FetchHandlers:
             epoch=request.session_epoch,
             by_topic_id=context.api_version >= TOPIC_IDS_FROM,
             targets=targets,
-            forgotten=[(topic, index) for topic, indexes in request.forgotten for index in indexes] if request.forgotten else (),
+            forgotten=[(topic, index) for topic, indexes in request.forgotten for index in indexes]
+            if request.forgotten
+            else (),
             connection=connection,
         )
         limits = self._limits(context, request)
         try:
             fetched = self._replicas.fetch(limits, session)
-        except (FetchSessionIdNotFound, InvalidFetchSessionEpoch, FetchSessionTopicIdError) as error:
-            return encode_fetch_response(context.api_version, context.correlation_id, (), error_code=error.code)
+        except (
+            FetchSessionIdNotFound,
+            InvalidFetchSessionEpoch,
+            FetchSessionTopicIdError,
+        ) as error:
+            return encode_fetch_response(
+                context.api_version, context.correlation_id, (), error_code=error.code
+            )
         if isinstance(fetched, SessionResponse):
-            if not has_quotas and may_repeat(context.api_version, body, request, fetched) and fetched.items[0][0] is targets[0]:
-                connection.last_fetched = LastFetch(context, body, request, limits, targets[0], acls)
+            if (
+                not has_quotas
+                and may_repeat(context.api_version, body, request, fetched)
+                and fetched.items[0][0] is targets[0]
+            ):
+                connection.last_fetched = LastFetch(
+                    context, body, request, limits, targets[0], acls
+                )
             return self._encode(context, request, fetched)
-        context.cancel_on_close = type(fetched) is not ColdRead  # A client that has only closed its own side still gets records that exist.
+        # A client that has only closed its own side still gets records that exist.
+        context.cancel_on_close = type(fetched) is not ColdRead
         # A follower may send another fetch while one waits. The waiting one is answered then.
         context.holds_connection = request.replica_id < 0
         return self._encode_later(context, request, fetched)
@@ -109,16 +147,27 @@ class FetchHandlers:
             size_bytes_max=size_bytes_max,
             replica_id=request.replica_id,
             replica_epoch=request.replica_epoch,
-            isolation=READ_COMMITTED if request.isolation_level == READ_COMMITTED else READ_UNCOMMITTED,
-            rack=request.rack_id if request.replica_id < 0 and context.api_version >= RACKS_FROM else None,
+            isolation=READ_COMMITTED
+            if request.isolation_level == READ_COMMITTED
+            else READ_UNCOMMITTED,
+            rack=request.rack_id
+            if request.replica_id < 0 and context.api_version >= RACKS_FROM
+            else None,
             listener=context.listener,
             reads_zstd=context.api_version >= ZSTD_FROM,
             takes_ranges=context.connection.sends_files,
-            may_read=None if self._access is None else self._permission(self._access, context, request),
+            may_read=None
+            if self._access is None
+            else self._permission(self._access, context, request),
         )
 
-    def _permission(self, access: Access, context: RequestContext, request: FetchRequest) -> Callable[[Topic], bool]:
-        """Return a function that says whether the sender may read a topic. A follower needs one permission for all of them."""
+    def _permission(
+        self, access: Access, context: RequestContext, request: FetchRequest
+    ) -> Callable[[Topic], bool]:
+        """Return a function that says whether the sender may read a topic.
+
+        A follower needs one permission for all of them.
+        """
         if request.replica_id >= 0:
             is_allowed = access.allows(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
             return lambda topic: is_allowed
@@ -129,17 +178,32 @@ class FetchHandlers:
 
         return may_read
 
-    async def _encode_later(self, context: RequestContext, request: FetchRequest, fetched: Awaitable[SessionResponse]) -> Response:
+    async def _encode_later(
+        self, context: RequestContext, request: FetchRequest, fetched: Awaitable[SessionResponse]
+    ) -> Response:
         return self._encode(context, request, await fetched)
 
-    def _encode(self, context: RequestContext, request: FetchRequest, response: SessionResponse) -> Response:
+    def _encode(
+        self, context: RequestContext, request: FetchRequest, response: SessionResponse
+    ) -> Response:
         reads_committed = request.isolation_level == READ_COMMITTED
         is_consumer = request.replica_id < 0
         leaders: set[NodeId] = set()
         size_bytes = 0
         topics: list[tuple[Topic, list[FetchedPartition]]] = []
         for target, fetched in response.items:
-            error_code, high_watermark, last_stable_offset, log_start_offset, records, diverging, leader_id, leader_epoch, nearest, aborted = fetched
+            (
+                error_code,
+                high_watermark,
+                last_stable_offset,
+                log_start_offset,
+                records,
+                diverging,
+                leader_id,
+                leader_epoch,
+                nearest,
+                aborted,
+            ) = fetched
             if records_bytes := len(records):
                 size_bytes += records_bytes
                 if is_consumer:
@@ -167,4 +231,10 @@ class FetchHandlers:
         if not is_consumer:
             self.replication_bytes_out += size_bytes
         endpoints = endpoints_of(self._metadata.image, leaders, context.listener) if leaders else []
-        return encode_fetch_response(context.api_version, context.correlation_id, topics, session_id=response.session_id, node_endpoints=endpoints)
+        return encode_fetch_response(
+            context.api_version,
+            context.correlation_id,
+            topics,
+            session_id=response.session_id,
+            node_endpoints=endpoints,
+        )

@@ -1,16 +1,25 @@
-"""Fetches of a consumer that catches up on one partition. Each repeats the last one, but for its offset and the epoch of its session.
+"""Fetches of a consumer that catches up on one partition.
 
-Such a fetch is not parsed, and its response is filled in. The partition is checked and read as on the general path. The fetch is
-only answered here if its records are sent from their file at once. `FetchHandlers` answers all others, and finds the errors.
+Each repeats the last one, but for its offset and the epoch of its session.
 
-A fetch of several partitions has several MiB, so that the general path is a smaller part of its time.
+Such a fetch is not parsed, and its response is filled in. The partition is checked and read as on
+the general path. The fetch is only answered here if its records are sent from their file at once.
+`FetchHandlers` answers all others, and finds the errors.
+
+A fetch of several partitions has several MiB, so that the general path is a smaller part of its
+time.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget, Isolation, SessionResponse
+from raftlog.broker.replication.partitions.reads import (
+    FetchLimits,
+    FetchTarget,
+    Isolation,
+    SessionResponse,
+)
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION
 from raftlog.environment import FileRange
@@ -21,22 +30,49 @@ VERSION_MIN: Final = RACKS_FROM
 BODY_BYTES_MAX: Final = 1024  # A connection keeps a copy of its last fetch, also while it is idle.
 
 
-def may_repeat(version: int, body: memoryview, request: FetchRequest, response: SessionResponse) -> bool:
-    """Return True if a consumer has asked for one partition and got a range of its file. The fetch has not opened or closed a session."""
+def may_repeat(
+    version: int, body: memoryview, request: FetchRequest, response: SessionResponse
+) -> bool:
+    """Return True if a consumer has asked for one partition and got a range of its file.
+
+    The fetch has not opened or closed a session.
+    """
     if len(response.items) != 1 or not isinstance(response.items[0][1].records, FileRange):
         return False
     is_one = len(request.topics) == 1 and len(request.topics[0][1]) == 1 and not request.forgotten
-    keeps_session = request.session_epoch != INITIAL_EPOCH and request.session_id == response.session_id
-    return is_one and keeps_session and request.replica_id < 0 and version >= VERSION_MIN and len(body) <= BODY_BYTES_MAX
+    keeps_session = (
+        request.session_epoch != INITIAL_EPOCH and request.session_id == response.session_id
+    )
+    return (
+        is_one
+        and keeps_session
+        and request.replica_id < 0
+        and version >= VERSION_MIN
+        and len(body) <= BODY_BYTES_MAX
+    )
 
 
 class LastFetch:
     """The constant parts of a connection's last fetch."""
 
-    __slots__ = ("_acls", "_limits", "_principal", "_session_id", "_target", "_template", "_version")
+    __slots__ = (
+        "_acls",
+        "_limits",
+        "_principal",
+        "_session_id",
+        "_target",
+        "_template",
+        "_version",
+    )
 
     def __init__(
-        self, context: RequestContext, body: memoryview, request: FetchRequest, limits: FetchLimits, target: FetchTarget, acls: object
+        self,
+        context: RequestContext,
+        body: memoryview,
+        request: FetchRequest,
+        limits: FetchLimits,
+        target: FetchTarget,
+        acls: object,
     ) -> None:
         """`acls` have allowed the fetch."""
         self._version = context.api_version
@@ -45,20 +81,50 @@ class LastFetch:
         self._limits = limits
         self._target = target
         self._session_id = request.session_id
-        self._template = FetchTemplate(body, context.api_version, request, names_aborted=limits.isolation is Isolation.READ_COMMITTED)
+        self._template = FetchTemplate(
+            body,
+            context.api_version,
+            request,
+            names_aborted=limits.isolation is Isolation.READ_COMMITTED,
+        )
 
-    def answer(self, replicas: ReplicaManager, context: RequestContext, body: memoryview, acls: object) -> Response:
-        """Return the response, or None if the fetch must take the general path. Then nothing has changed."""
+    def answer(
+        self, replicas: ReplicaManager, context: RequestContext, body: memoryview, acls: object
+    ) -> Response:
+        """Return the response, or None if the fetch must take the general path.
+
+        Then nothing has changed.
+        """
         found = self._template.match(body)
-        if found is None or context.api_version != self._version or context.principal is not self._principal or acls is not self._acls:
+        if (
+            found is None
+            or context.api_version != self._version
+            or context.principal is not self._principal
+            or acls is not self._acls
+        ):
             return None
         epoch, offset = found
         if self._session_id == NO_SESSION and epoch != FINAL_EPOCH:
             return None
-        topic, index, _, size_bytes_max, leader_epoch, last_fetched_epoch, log_start_offset = self._target
-        target = FetchTarget(topic, index, offset, size_bytes_max, leader_epoch, last_fetched_epoch, log_start_offset)
-        fetched = replicas.fetch_range(self._limits, target, self._session_id, epoch, context.connection)
+        topic, index, _, size_bytes_max, leader_epoch, last_fetched_epoch, log_start_offset = (
+            self._target
+        )
+        target = FetchTarget(
+            topic, index, offset, size_bytes_max, leader_epoch, last_fetched_epoch, log_start_offset
+        )
+        fetched = replicas.fetch_range(
+            self._limits, target, self._session_id, epoch, context.connection
+        )
         if fetched is None:
             return None
-        _, high_watermark, last_stable_offset, log_start_offset, records, _, _, _, _, aborted = fetched
-        return self._template.respond(context.correlation_id, high_watermark, last_stable_offset, log_start_offset, aborted, records)
+        _, high_watermark, last_stable_offset, log_start_offset, records, _, _, _, _, aborted = (
+            fetched
+        )
+        return self._template.respond(
+            context.correlation_id,
+            high_watermark,
+            last_stable_offset,
+            log_start_offset,
+            aborted,
+            records,
+        )

@@ -18,18 +18,30 @@ from raftlog.server.dispatch.api import Api, answers
 
 
 class FindCoordinatorHandler:
-    """Finds the leader of the partition that a key belongs to, such as a group id or a transactional id."""
+    """Finds the leader of the partition that a key belongs to, such as a group id or a
+    transactional id.
+    """
 
     def __init__(self, *coordinators: CoordinatorRuntime[Any]) -> None:
         self._coordinators = {runtime.tenant.key_type: runtime for runtime in coordinators}
 
     @answers(
-        Api(ApiKey.FIND_COORDINATOR, (0, 6), needs=guards.find_coordinator, differs="It waits up to 2 s for the creation of the internal topic.")
+        Api(
+            ApiKey.FIND_COORDINATOR,
+            (0, 6),
+            needs=guards.find_coordinator,
+            differs="It waits up to 2 s for the creation of the internal topic.",
+        )
     )
     async def find_coordinator(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer FindCoordinator: one key below v4, several from v4. Source: KIP-699."""
         if context.api_version >= 4:
-            return {"coordinators": [await self._find(context, request.key_type, key) for key in request.coordinator_keys]}
+            return {
+                "coordinators": [
+                    await self._find(context, request.key_type, key)
+                    for key in request.coordinator_keys
+                ]
+            }
         answer = await self._find(context, request.key_type, request.key)
         del answer["key"]
         return answer
@@ -37,10 +49,25 @@ class FindCoordinatorHandler:
     async def _find(self, context: RequestContext, key_type: int, key: str) -> dict[str, Any]:
         try:
             if key_type not in self._coordinators:
-                raise InvalidRequest(f"FindCoordinator knows no coordinator for keys of type {key_type}")
+                raise InvalidRequest(
+                    f"FindCoordinator knows no coordinator for keys of type {key_type}"
+                )
             if key_type == SHARE_STATES.key_type:
                 SharePartition.parse(key)
             node = await self._coordinators[key_type].find(key, context.listener)
         except ApiError as error:
-            return {"key": key, "node_id": NO_NODE, "host": "", "port": -1, "error_code": error.code, "error_message": str(error)}
-        return {"key": key, "node_id": node.node_id, "host": node.host, "port": node.port, "error_code": ErrorCode.none}
+            return {
+                "key": key,
+                "node_id": NO_NODE,
+                "host": "",
+                "port": -1,
+                "error_code": error.code,
+                "error_message": str(error),
+            }
+        return {
+            "key": key,
+            "node_id": node.node_id,
+            "host": node.host,
+            "port": node.port,
+            "error_code": ErrorCode.none,
+        }

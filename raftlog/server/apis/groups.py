@@ -10,12 +10,31 @@ from raftlog.broker.coordinators.share_offsets import ShareOffsets
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.groups.classic.group import MemberProtocol
 from raftlog.core.coordinators.groups.classic.rebalance import check_join
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, JoinRequest, MemberIdentity, SyncReply, SyncRequest
+from raftlog.core.coordinators.groups.classic.requests import (
+    JoinReply,
+    JoinRequest,
+    MemberIdentity,
+    SyncReply,
+    SyncRequest,
+)
 from raftlog.core.coordinators.groups.share.group import ShareGroup
 from raftlog.core.coordinators.groups.views import describe_classic, list_groups
-from raftlog.errors import ApiError, CoordinatorLoadInProgress, ErrorCode, GroupIdNotFound, InconsistentGroupProtocol, InvalidGroupId, UnknownMemberId
+from raftlog.errors import (
+    ApiError,
+    CoordinatorLoadInProgress,
+    ErrorCode,
+    GroupIdNotFound,
+    InconsistentGroupProtocol,
+    InvalidGroupId,
+    UnknownMemberId,
+)
 from raftlog.network.connection import RequestContext
-from raftlog.protocol.acls import GROUP_OPERATIONS, OPERATIONS_NOT_REQUESTED, Operation, ResourceType
+from raftlog.protocol.acls import (
+    GROUP_OPERATIONS,
+    OPERATIONS_NOT_REQUESTED,
+    Operation,
+    ResourceType,
+)
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 from raftlog.server.authorization import guards
@@ -29,7 +48,9 @@ DEAD: Final = "Dead"  # The state of a group that does not exist.
 class GroupHandlers:
     """Answers from this broker's coordinators."""
 
-    def __init__(self, settings: Settings, *, coordinators: GroupCoordinators, share_offsets: ShareOffsets) -> None:
+    def __init__(
+        self, settings: Settings, *, coordinators: GroupCoordinators, share_offsets: ShareOffsets
+    ) -> None:
         self._settings = settings
         self._coordinators = coordinators
         self._share_offsets = share_offsets
@@ -38,16 +59,24 @@ class GroupHandlers:
 
     @answers(Api(ApiKey.JOIN_GROUP, (0, 9), needs=READ_GROUP))
     async def join_group(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer JoinGroup, when the generation is complete. Source: KIP-62, KIP-345, KIP-394, KIP-814."""
+        """Answer JoinGroup, when the generation is complete.
+
+        Source: KIP-62, KIP-345, KIP-394, KIP-814.
+        """
         version = context.api_version
-        protocols = {protocol.name: MemberProtocol(protocol.name, bytes(protocol.metadata)) for protocol in reversed(request.protocols)}
+        protocols = {
+            protocol.name: MemberProtocol(protocol.name, bytes(protocol.metadata))
+            for protocol in reversed(request.protocols)
+        }
         join = JoinRequest(
             member_id=request.member_id,
             group_instance_id=request.group_instance_id,
             client_id=context.client_id or "",
             client_host=client_host(context),
             session_timeout_ms=request.session_timeout,
-            rebalance_timeout_ms=request.session_timeout if version == 0 else request.rebalance_timeout,
+            rebalance_timeout_ms=request.session_timeout
+            if version == 0
+            else request.rebalance_timeout,
             protocol_type=request.protocol_type,
             protocols=tuple(reversed(protocols.values())),
             member_id_required=version >= 4,
@@ -56,10 +85,19 @@ class GroupHandlers:
         try:
             check_group_id(request.group_id)
             check_join(join, self._settings)
-            reply = await self._coordinators.decide(request.group_id, lambda shard, context: shard.join(request.group_id, join, context))
+            reply = await self._coordinators.decide(
+                request.group_id, lambda shard, context: shard.join(request.group_id, join, context)
+            )
         except ApiError as error:
             reply = JoinReply(error=error.code, member_id=request.member_id)
-        members = [{"member_id": one.member_id, "group_instance_id": one.group_instance_id, "metadata": one.metadata} for one in reply.members]
+        members = [
+            {
+                "member_id": one.member_id,
+                "group_instance_id": one.group_instance_id,
+                "metadata": one.metadata,
+            }
+            for one in reply.members
+        ]
         return {
             "error_code": reply.error,
             "generation_id": reply.generation,
@@ -86,7 +124,9 @@ class GroupHandlers:
         )
         try:
             check_group_id(request.group_id)
-            reply = await self._coordinators.decide(request.group_id, lambda shard, context: shard.sync(request.group_id, sync, context))
+            reply = await self._coordinators.decide(
+                request.group_id, lambda shard, context: shard.sync(request.group_id, sync, context)
+            )
         except ApiError as error:
             reply = SyncReply(error=error.code)
         return {
@@ -99,10 +139,17 @@ class GroupHandlers:
     @answers(Api(ApiKey.HEARTBEAT, (0, 4), needs=READ_GROUP))
     async def heartbeat(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer Heartbeat. A coordinator that is loading accepts it, so that its members stay."""
-        group_id, identity, generation = request.group_id, MemberIdentity(request.member_id, request.group_instance_id), request.generation_id
+        group_id, identity, generation = (
+            request.group_id,
+            MemberIdentity(request.member_id, request.group_instance_id),
+            request.generation_id,
+        )
         try:
             check_group_id(group_id)
-            await self._coordinators.decide(group_id, lambda shard, context: shard.heartbeat(group_id, identity, generation, context))
+            await self._coordinators.decide(
+                group_id,
+                lambda shard, context: shard.heartbeat(group_id, identity, generation, context),
+            )
         except CoordinatorLoadInProgress:
             pass
         except ApiError as error:
@@ -111,14 +158,23 @@ class GroupHandlers:
 
     @answers(Api(ApiKey.LEAVE_GROUP, (0, 5), needs=READ_GROUP))
     async def leave_group(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer LeaveGroup: one member below v3, several from v3. Source: KIP-345, KIP-800 (reasons)."""
+        """Answer LeaveGroup: one member below v3, several from v3.
+
+        Source: KIP-345, KIP-800 (reasons).
+        """
         is_batched = context.api_version >= 3
         members = [MemberIdentity(request.member_id, None)]
         if is_batched:
-            members = [MemberIdentity(member.member_id, member.group_instance_id) for member in request.members]
+            members = [
+                MemberIdentity(member.member_id, member.group_instance_id)
+                for member in request.members
+            ]
         try:
             check_group_id(request.group_id)
-            codes = await self._coordinators.decide(request.group_id, lambda shard, context: shard.leave(request.group_id, members, context))
+            codes = await self._coordinators.decide(
+                request.group_id,
+                lambda shard, context: shard.leave(request.group_id, members, context),
+            )
         except UnknownMemberId as error:
             codes = [error.code] * len(members)
         except ApiError as error:
@@ -126,7 +182,11 @@ class GroupHandlers:
         if not is_batched:
             return {"error_code": codes[0]}
         answers = [
-            {"member_id": member.member_id, "group_instance_id": member.group_instance_id, "error_code": code}
+            {
+                "member_id": member.member_id,
+                "group_instance_id": member.group_instance_id,
+                "error_code": code,
+            }
             for member, code in zip(members, codes, strict=True)
         ]
         return {"error_code": ErrorCode.none, "members": answers}
@@ -135,43 +195,86 @@ class GroupHandlers:
 
     @answers(Api(ApiKey.LIST_GROUPS, (0, 5), needs=guards.list_groups))
     async def list_groups(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ListGroups: this broker's groups, by state (v4, KIP-518) and type (v5, KIP-848) in any case."""
+        """Answer ListGroups: this broker's groups, by state (v4, KIP-518) and type (v5, KIP-848) in
+        any case.
+        """
         states = frozenset(state.lower() for state in request.states_filter or ())
         types = frozenset(kind.lower() for kind in request.types_filter or ())
         try:
-            groups = await self._coordinators.collect(lambda shard: list_groups(shard, states=states, types=types))
+            groups = await self._coordinators.collect(
+                lambda shard: list_groups(shard, states=states, types=types)
+            )
         except ApiError as error:
             return {"error_code": error.code, "groups": ()}
         return {"error_code": ErrorCode.none, "groups": groups}
 
-    @answers(Api(ApiKey.DESCRIBE_GROUPS, (0, 6), needs=(Items(Operation.DESCRIBE, ResourceType.GROUP, "groups", None), guards.describe_groups)))
+    @answers(
+        Api(
+            ApiKey.DESCRIBE_GROUPS,
+            (0, 6),
+            needs=(
+                Items(Operation.DESCRIBE, ResourceType.GROUP, "groups", None),
+                guards.describe_groups,
+            ),
+        )
+    )
     async def describe_groups(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DescribeGroups. An unknown group is dead, and from v6 not found (KIP-1043)."""
         await self._coordinators.ready(*request.groups)
-        operations = GROUP_OPERATIONS if request.include_authorized_operations else OPERATIONS_NOT_REQUESTED
-        return {"groups": [self._describe(context.api_version, group_id, operations) for group_id in request.groups]}
+        operations = (
+            GROUP_OPERATIONS if request.include_authorized_operations else OPERATIONS_NOT_REQUESTED
+        )
+        return {
+            "groups": [
+                self._describe(context.api_version, group_id, operations)
+                for group_id in request.groups
+            ]
+        }
 
     def _describe(self, version: int, group_id: str, operations: int) -> dict[str, Any]:
         try:
             described = describe_classic(self._coordinators.shard(group_id), group_id)
         except GroupIdNotFound as error:
             if version < 6:
-                return {"group_id": group_id, "group_state": DEAD, "authorized_operations": operations}
-            return {"group_id": group_id, "group_state": DEAD, "error_code": error.code, "error_message": str(error)}
+                return {
+                    "group_id": group_id,
+                    "group_state": DEAD,
+                    "authorized_operations": operations,
+                }
+            return {
+                "group_id": group_id,
+                "group_state": DEAD,
+                "error_code": error.code,
+                "error_message": str(error),
+            }
         except ApiError as error:
             return {"group_id": group_id, "error_code": error.code, "error_message": str(error)}
         return {"group_id": group_id, **described, "authorized_operations": operations}
 
-    @answers(Api(ApiKey.DELETE_GROUPS, (0, 3), needs=Items(Operation.DELETE, ResourceType.GROUP, "groups_names", None, results="results")))
+    @answers(
+        Api(
+            ApiKey.DELETE_GROUPS,
+            (0, 3),
+            needs=Items(
+                Operation.DELETE, ResourceType.GROUP, "groups_names", None, results="results"
+            ),
+        )
+    )
     async def delete_groups(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DeleteGroups: empty groups only, with their offsets."""
-        return {"results": [await self._delete(group_id) for group_id in dict.fromkeys(request.groups_names)]}
+        return {
+            "results": [
+                await self._delete(group_id) for group_id in dict.fromkeys(request.groups_names)
+            ]
+        }
 
     async def _delete(self, group_id: str) -> dict[str, Any]:
         try:
             await self._coordinators.ready(group_id)
             if isinstance(self._coordinators.shard(group_id).groups.get(group_id), ShareGroup):
-                problem = next(filter(None, (await self._share_offsets.delete(group_id)).values()), None)
+                problem = next(
+                    filter(None, (await self._share_offsets.delete(group_id)).values()), None
+                )
                 if problem is not None:
                     raise problem
             await self._coordinators.decide(group_id, lambda shard, _: shard.delete_group(group_id))

@@ -34,18 +34,30 @@ _Deletion = tuple[TopicPartition, Offset | asyncio.Future[Offset] | ApiError]
 class BeforeDeletion(Protocol):
     """Waits a little if the archive is about to upload records of these partitions."""
 
-    async def __call__(self, partitions: Collection[TopicPartition], *, timeout_ms: int) -> None: ...
+    async def __call__(
+        self, partitions: Collection[TopicPartition], *, timeout_ms: int
+    ) -> None: ...
 
 
 class LogAdminHandlers:
     """Deletes records of partitions that this broker leads, and describes all logs that it hosts."""
 
-    def __init__(self, *, replicas: ReplicaManager, logs: LogManager, files: Files, before_deletion: BeforeDeletion | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        replicas: ReplicaManager,
+        logs: LogManager,
+        files: Files,
+        before_deletion: BeforeDeletion | None = None,
+    ) -> None:
         self._before_deletion = before_deletion
         self._replicas = replicas
         self._logs = logs
         self._files = files
-        self._paths = {directory.path: os.path.abspath(directory.path) for directory in logs.directories}  # As clients see them.
+        # As clients see them.
+        self._paths = {
+            directory.path: os.path.abspath(directory.path) for directory in logs.directories
+        }
 
     @answers(
         Api(
@@ -53,20 +65,34 @@ class LogAdminHandlers:
             (0, 2),
             needs=Items(Operation.DELETE, ResourceType.TOPIC, "topics"),
             differs="It is answered after the new start offsets are on this broker's disk. "
-            "If the followers crash before they have saved theirs, and one of them is elected, the records come back: repeat the request.",
+            "If the followers crash before they have saved theirs, and one of them is elected, "
+            "the records come back: repeat the request.",
         )
     )
     async def delete_records(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DeleteRecords once all live replicas have deleted the records.
 
-        Errors are per partition: OFFSET_OUT_OF_RANGE beyond the high watermark, POLICY_VIOLATION if cleanup.policy does not
-        include delete, INVALID_TOPIC for an internal topic, REQUEST_TIMED_OUT if a replica lags. Source: KIP-107, KIP-204.
+        Errors are per partition: OFFSET_OUT_OF_RANGE beyond the high watermark, POLICY_VIOLATION if
+        cleanup.policy does not include delete, INVALID_TOPIC for an internal topic,
+        REQUEST_TIMED_OUT if a replica lags. Source: KIP-107, KIP-204.
         """
         if self._before_deletion is not None:
-            names = {TopicPartition(topic.name, item.partition_index) for topic in request.topics for item in topic.partitions}
+            names = {
+                TopicPartition(topic.name, item.partition_index)
+                for topic in request.topics
+                for item in topic.partitions
+            }
             await self._before_deletion(names, timeout_ms=request.timeout)
-        topics = [(topic.name, [self._delete(topic.name, item, request) for item in topic.partitions]) for topic in request.topics]
-        waiting = [outcome for _, deletions in topics for _, outcome in deletions if isinstance(outcome, asyncio.Future)]
+        topics = [
+            (topic.name, [self._delete(topic.name, item, request) for item in topic.partitions])
+            for topic in request.topics
+        ]
+        waiting = [
+            outcome
+            for _, deletions in topics
+            for _, outcome in deletions
+            if isinstance(outcome, asyncio.Future)
+        ]
         if waiting:
             await _ended(waiting)
         await self._replicas.checkpoint_log_starts()
@@ -76,28 +102,53 @@ class LogAdminHandlers:
         within_ms = min(max(request.timeout, 0) // 2, FLUSHES_MS_MAX)
         await self._logs.flush(deleted, within_ms=within_ms)
         return {
-            "topics": [{"name": name, "partitions": [self._deleted(*deletion) for deletion in deletions]} for name, deletions in topics],
+            "topics": [
+                {"name": name, "partitions": [self._deleted(*deletion) for deletion in deletions]}
+                for name, deletions in topics
+            ],
         }
 
     def _delete(self, topic: TopicName, item: Fields, request: Fields) -> _Deletion:
         partition = TopicPartition(topic, item.partition_index)
         try:
-            return partition, self._replicas.delete_records(partition, item.offset, timeout_ms=request.timeout)
+            return partition, self._replicas.delete_records(
+                partition, item.offset, timeout_ms=request.timeout
+            )
         except ApiError as error:
             return partition, error
 
-    def _deleted(self, partition: TopicPartition, outcome: Offset | asyncio.Future[Offset] | ApiError) -> dict[str, Any]:
-        result = (outcome.exception() or outcome.result()) if isinstance(outcome, asyncio.Future) else outcome
+    def _deleted(
+        self, partition: TopicPartition, outcome: Offset | asyncio.Future[Offset] | ApiError
+    ) -> dict[str, Any]:
+        result = (
+            (outcome.exception() or outcome.result())
+            if isinstance(outcome, asyncio.Future)
+            else outcome
+        )
         if isinstance(result, int) and self._logs.get(partition) is None:
             result = KafkaStorageError("the new start offset could not be saved")
         if isinstance(result, int):
-            return {"partition_index": partition.partition, "low_watermark": result, "error_code": ErrorCode.none}
+            return {
+                "partition_index": partition.partition,
+                "low_watermark": result,
+                "error_code": ErrorCode.none,
+            }
         code = result.code if isinstance(result, ApiError) else ErrorCode.unknown_server_error
-        return {"partition_index": partition.partition, "low_watermark": UNKNOWN_LOW_WATERMARK, "error_code": code}
+        return {
+            "partition_index": partition.partition,
+            "low_watermark": UNKNOWN_LOW_WATERMARK,
+            "error_code": code,
+        }
 
     @answers(Api(ApiKey.ALTER_REPLICA_LOG_DIRS, (1, 2), needs=Operation.ALTER))
-    async def alter_replica_log_dirs(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer AlterReplicaLogDirs: begin to move replicas of this broker to other log directories. See `DirectoryMoves.move`."""
+    async def alter_replica_log_dirs(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
+        """Answer AlterReplicaLogDirs: begin to move replicas of this broker to other log
+        directories.
+
+        See `DirectoryMoves.move`.
+        """
         results: dict[TopicName, list[dict[str, Any]]] = {}
         for directory in request.dirs:
             for topic in directory.topics:
@@ -107,21 +158,41 @@ class LogAdminHandlers:
                         self._replicas.moves.move(TopicPartition(topic.name, index), directory.path)
                     except ApiError as error:
                         code = error.code
-                    results.setdefault(topic.name, []).append({"partition_index": index, "error_code": code})
-        return {"results": [{"topic_name": name, "partitions": partitions} for name, partitions in results.items()]}
+                    results.setdefault(topic.name, []).append(
+                        {"partition_index": index, "error_code": code}
+                    )
+        return {
+            "results": [
+                {"topic_name": name, "partitions": partitions}
+                for name, partitions in results.items()
+            ]
+        }
 
     @answers(Api(ApiKey.DESCRIBE_LOG_DIRS, (1, 5), needs=guards.describe_log_dirs))
-    async def describe_log_dirs(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer DescribeLogDirs with the space of each log directory, and the size and lag of the logs in it.
+    async def describe_log_dirs(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
+        """Answer DescribeLogDirs with the space of each log directory, and the size and lag of the
+        logs in it.
 
-        A request without topics asks for all logs. Logs that are not on this broker are left out. Source: KIP-113, KIP-827.
+        A request without topics asks for all logs. Logs that are not on this broker are left out.
+        Source: KIP-113, KIP-827.
         """
-        return {"error_code": ErrorCode.none, "results": [await self._describe(directory, request.topics) for directory in self._logs.directories]}
+        return {
+            "error_code": ErrorCode.none,
+            "results": [
+                await self._describe(directory, request.topics)
+                for directory in self._logs.directories
+            ],
+        }
 
-    async def _describe(self, directory: LogDirectory, topics: Sequence[Fields] | None) -> dict[str, Any]:
+    async def _describe(
+        self, directory: LogDirectory, topics: Sequence[Fields] | None
+    ) -> dict[str, Any]:
         path = self._paths[directory.path]
         space = UNKNOWN_SPACE
-        if directory.failure is None and self._replicas.disks.hang is None:  # A hung disk may hold all threads.
+        # A hung disk may hold all threads.
+        if directory.failure is None and self._replicas.disks.hang is None:
             try:
                 space = await self._files.space_later(directory.path)
             except StorageError as error:
@@ -137,11 +208,15 @@ class LogAdminHandlers:
             "is_cordoned": directory.is_cordoned,
         }
 
-    def _describe_topics(self, directory: LogDirectory, asked: Sequence[Fields] | None) -> list[dict[str, Any]]:
+    def _describe_topics(
+        self, directory: LogDirectory, asked: Sequence[Fields] | None
+    ) -> list[dict[str, Any]]:
         names = (
             [*directory.logs, *directory.futures]
             if asked is None
-            else [TopicPartition(topic.topic, index) for topic in asked for index in topic.partitions]
+            else [
+                TopicPartition(topic.topic, index) for topic in asked for index in topic.partitions
+            ]
         )
         topics: dict[str, dict[int, dict[str, Any]]] = {}
         for name in names:
@@ -155,10 +230,15 @@ class LogAdminHandlers:
                     "offset_lag": self._lag(name, described.log_end_offset, is_future=log is None),
                     "is_future_key": log is None,
                 }
-        return [{"name": topic, "partitions": list(partitions.values())} for topic, partitions in topics.items()]
+        return [
+            {"name": topic, "partitions": list(partitions.values())}
+            for topic, partitions in topics.items()
+        ]
 
     def _lag(self, name: TopicPartition, log_end_offset: Offset, *, is_future: bool = False) -> int:
-        """Return how many committed records the log still lacks. Only a replica that is catching up lacks any.
+        """Return how many committed records the log still lacks.
+
+        Only a replica that is catching up lacks any.
 
         For the future log of a replica that moves, count all records that it lacks.
         """

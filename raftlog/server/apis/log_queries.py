@@ -31,7 +31,8 @@ from raftlog.server.authorization.items import Items
 from raftlog.server.dispatch.api import Api, Charge, answers
 
 SEARCHES_AT_ONCE_MAX: Final = 64  # Of one request. Searches in the archive wait for it together.
-OFFSET_NOT_AVAILABLE_FROM: Final = 5  # The version of ListOffsets that introduced this error code. Older ones get LEADER_NOT_AVAILABLE.
+# The version of ListOffsets that introduced this error code. Older ones get LEADER_NOT_AVAILABLE.
+OFFSET_NOT_AVAILABLE_FROM: Final = 5
 
 # The version of ListOffsets that introduced each special timestamp.
 SPECIAL_TIMESTAMPS: Final[Mapping[int, int]] = {
@@ -42,7 +43,8 @@ SPECIAL_TIMESTAMPS: Final[Mapping[int, int]] = {
     LATEST_TIERED_TIMESTAMP_MS: 9,
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS: 11,
 }
-_ENDS: Final = (LATEST_TIMESTAMP_MS, EARLIEST_TIMESTAMP_MS, EARLIEST_LOCAL_TIMESTAMP_MS)  # These never need the archive.
+# These never need the archive.
+_ENDS: Final = (LATEST_TIMESTAMP_MS, EARLIEST_TIMESTAMP_MS, EARLIEST_LOCAL_TIMESTAMP_MS)
 _NOWHERE: Final = TimestampedOffset(UNKNOWN_OFFSET, NO_TIMESTAMP, NO_LEADER_EPOCH)
 
 
@@ -52,30 +54,54 @@ class LogQueryHandlers:
     def __init__(self, *, replicas: ReplicaManager) -> None:
         self._replicas = replicas
 
-    @answers(Api(ApiKey.LIST_OFFSETS, (1, 11), needs=Items(Operation.DESCRIBE, ResourceType.TOPIC, "topics")))
+    @answers(
+        Api(
+            ApiKey.LIST_OFFSETS,
+            (1, 11),
+            needs=Items(Operation.DESCRIBE, ResourceType.TOPIC, "topics"),
+        )
+    )
     async def list_offsets(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ListOffsets with the first offset at or after a timestamp in ms, or that of a special timestamp.
+        """Answer ListOffsets with the first offset at or after a timestamp in ms, or that of a
+        special timestamp.
 
         Source: KIP-79, KIP-207 (OFFSET_NOT_AVAILABLE), KIP-734, KIP-1005, KIP-1023.
         """
-        named = Counter((topic.name, item.partition_index) for topic in request.topics for item in topic.partitions)
+        named = Counter(
+            (topic.name, item.partition_index)
+            for topic in request.topics
+            for item in topic.partitions
+        )
 
         async def answer(topic: str, item: Fields) -> Mapping[str, Any]:
             try:
                 if named[topic, item.partition_index] > 1:
-                    raise InvalidRequest(f"{topic}-{item.partition_index} is in the request more than once")
-                found = await self._list_offset(context.api_version, request, TopicPartition(topic, item.partition_index), item)
+                    raise InvalidRequest(
+                        f"{topic}-{item.partition_index} is in the request more than once"
+                    )
+                found = await self._list_offset(
+                    context.api_version, request, TopicPartition(topic, item.partition_index), item
+                )
                 code = ErrorCode.none
             except ApiError as error:
                 found, code = _NOWHERE, error.code
-                if code is ErrorCode.offset_not_available and context.api_version < OFFSET_NOT_AVAILABLE_FROM:
+                if (
+                    code is ErrorCode.offset_not_available
+                    and context.api_version < OFFSET_NOT_AVAILABLE_FROM
+                ):
                     code = ErrorCode.leader_not_available
-            result = {"timestamp": found.timestamp_ms, "offset": found.offset, "leader_epoch": found.leader_epoch}
+            result = {
+                "timestamp": found.timestamp_ms,
+                "offset": found.offset,
+                "leader_epoch": found.leader_epoch,
+            }
             return {"partition_index": item.partition_index, "error_code": code, **result}
 
         asked = [(topic.name, item) for topic in request.topics for item in topic.partitions]
         unanswered, results = enumerate(asked), list[Mapping[str, Any]]([{}] * len(asked))
-        may_wait = self._replicas.archive is not None and any(item.timestamp not in _ENDS for _, item in asked)
+        may_wait = self._replicas.archive is not None and any(
+            item.timestamp not in _ENDS for _, item in asked
+        )
 
         async def search() -> None:
             for index, (topic, item) in unanswered:
@@ -83,11 +109,22 @@ class LogQueryHandlers:
                 if may_wait:
                     await asyncio.sleep(0)
 
-        await (asyncio.gather(*(search() for _ in asked[:SEARCHES_AT_ONCE_MAX])) if may_wait else search())
+        await (
+            asyncio.gather(*(search() for _ in asked[:SEARCHES_AT_ONCE_MAX]))
+            if may_wait
+            else search()
+        )
         in_order = iter(results)
-        return {"topics": [{"name": topic.name, "partitions": [next(in_order) for _ in topic.partitions]} for topic in request.topics]}
+        return {
+            "topics": [
+                {"name": topic.name, "partitions": [next(in_order) for _ in topic.partitions]}
+                for topic in request.topics
+            ]
+        }
 
-    async def _list_offset(self, version: int, request: Fields, partition: TopicPartition, item: Fields) -> TimestampedOffset:
+    async def _list_offset(
+        self, version: int, request: Fields, partition: TopicPartition, item: Fields
+    ) -> TimestampedOffset:
         timestamp_ms = item.timestamp
         if timestamp_ms < 0:
             since = SPECIAL_TIMESTAMPS.get(timestamp_ms)
@@ -97,40 +134,78 @@ class LogQueryHandlers:
             partition,
             timestamp_ms,
             leader_epoch=item.current_leader_epoch,
-            isolation=Isolation.READ_COMMITTED if request.isolation_level == Isolation.READ_COMMITTED else Isolation.READ_UNCOMMITTED,
+            isolation=Isolation.READ_COMMITTED
+            if request.isolation_level == Isolation.READ_COMMITTED
+            else Isolation.READ_UNCOMMITTED,
             replica_id=request.replica_id,
         )
 
-    @answers(Api(ApiKey.OFFSET_FOR_LEADER_EPOCH, (2, 4), needs=guards.offset_for_leader_epoch, charge=Charge.NOTHING))
-    def offset_for_leader_epoch(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer OffsetForLeaderEpoch with the end of the requested epoch, or of the last one before it.
+    @answers(
+        Api(
+            ApiKey.OFFSET_FOR_LEADER_EPOCH,
+            (2, 4),
+            needs=guards.offset_for_leader_epoch,
+            charge=Charge.NOTHING,
+        )
+    )
+    def offset_for_leader_epoch(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
+        """Answer OffsetForLeaderEpoch with the end of the requested epoch, or of the last one
+        before it.
 
-        An epoch that the leader does not know has the end (-1, -1). Source: KIP-101, KIP-279, KIP-320.
+        An epoch that the leader does not know has the end (-1, -1). Source: KIP-101, KIP-279,
+        KIP-320.
         """
         return {
             "topics": [
-                {"topic": topic.topic, "partitions": [self._epoch_end(topic.topic, item) for item in topic.partitions]} for topic in request.topics
+                {
+                    "topic": topic.topic,
+                    "partitions": [self._epoch_end(topic.topic, item) for item in topic.partitions],
+                }
+                for topic in request.topics
             ]
         }
 
     def _epoch_end(self, topic: str, item: Fields) -> dict[str, Any]:
         try:
             end = self._replicas.end_offset_for_epoch(
-                TopicPartition(topic, item.partition), item.leader_epoch, leader_epoch=item.current_leader_epoch
+                TopicPartition(topic, item.partition),
+                item.leader_epoch,
+                leader_epoch=item.current_leader_epoch,
             )
         except ApiError as error:
             return {"partition": item.partition, "error_code": error.code}
-        return {"partition": item.partition, "error_code": ErrorCode.none, "leader_epoch": end.epoch, "end_offset": end.end_offset}
+        return {
+            "partition": item.partition,
+            "error_code": ErrorCode.none,
+            "leader_epoch": end.epoch,
+            "end_offset": end.end_offset,
+        }
 
-    @answers(Api(ApiKey.DESCRIBE_PRODUCERS, (0, 0), needs=Items(Operation.READ, ResourceType.TOPIC, "topics")))
+    @answers(
+        Api(
+            ApiKey.DESCRIBE_PRODUCERS,
+            (0, 0),
+            needs=Items(Operation.READ, ResourceType.TOPIC, "topics"),
+        )
+    )
     def describe_producers(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer DescribeProducers with the idempotent producers of each partition. Source: KIP-664.
+        """Answer DescribeProducers with the idempotent producers of each partition.
+
+        Source: KIP-664.
 
         Followers answer too, as in Kafka.
         """
         return {
             "topics": [
-                {"name": topic.name, "partitions": [self._producers(TopicPartition(topic.name, index)) for index in topic.partition_indexes]}
+                {
+                    "name": topic.name,
+                    "partitions": [
+                        self._producers(TopicPartition(topic.name, index))
+                        for index in topic.partition_indexes
+                    ],
+                }
                 for topic in request.topics
             ]
         }
@@ -140,7 +215,12 @@ class LogQueryHandlers:
             check_topic_name(partition.topic)
             producers = self._replicas.producers(partition)
         except ApiError as error:
-            return {"partition_index": partition.partition, "error_code": error.code, "error_message": str(error) or None, "active_producers": ()}
+            return {
+                "partition_index": partition.partition,
+                "error_code": error.code,
+                "error_message": str(error) or None,
+                "active_producers": (),
+            }
         return {
             "partition_index": partition.partition,
             "error_code": ErrorCode.none,
@@ -151,7 +231,9 @@ class LogQueryHandlers:
                     "last_sequence": state.last_sequence,
                     "last_timestamp": state.last_timestamp_ms,
                     "coordinator_epoch": state.coordinator_epoch,
-                    "current_txn_start_offset": -1 if state.transaction_start is None else state.transaction_start,
+                    "current_txn_start_offset": -1
+                    if state.transaction_start is None
+                    else state.transaction_start,
                 }
                 for producer_id, state in producers
             ],

@@ -30,7 +30,8 @@ CONTROLLERS: Final = 2
 LISTED_AFTER_FENCING_MS: Final = 5_000
 PARTITIONS_PER_SLICE: Final = 200  # Described in one turn of the event loop. They take 2 ms.
 ENCODED_BYTES_MAX: Final = 4 * 1024 * 1024  # The encoded topics that are kept for later requests.
-SUSPECTED_MS: Final = 500  # The controller fences a dead node within this time. A node that it does not fence is alive.
+# The controller fences a dead node within this time. A node that it does not fence is alive.
+SUSPECTED_MS: Final = 500
 
 
 class ClusterHandlers:
@@ -48,7 +49,8 @@ class ClusterHandlers:
     ) -> None:
         self._settings = settings
         self._clock = clock
-        self._suspects: dict[NodeId, int] = {}  # The time in ms at which the connection to each was lost.
+        # The time in ms at which the connection to each was lost.
+        self._suspects: dict[NodeId, int] = {}
         self._recently_fenced = RecentlyFenced(clock)
         metadata.subscribe(self._recently_fenced.follow)
         self._cluster_id = cluster_id
@@ -58,7 +60,10 @@ class ClusterHandlers:
         self._encoded = EncodedTopics()
 
     def suspect(self, node_id: NodeId) -> None:
-        """The connection to this node was lost. If it is dead, its partitions are about to get new leaders."""
+        """The connection to this node was lost.
+
+        If it is dead, its partitions are about to get new leaders.
+        """
         self._suspects[node_id] = self._clock.monotonic_ms()
 
     @answers(
@@ -66,13 +71,21 @@ class ClusterHandlers:
             ApiKey.METADATA,
             (0, 13),
             needs=guards.metadata,
-            differs="It may wait until a dead leader is replaced. It lists a broker for 5 s after it was fenced.",
+            differs=(
+                "It may wait until a dead leader is replaced. "
+                "It lists a broker for 5 s after it was fenced."
+            ),
         )
     )
-    def metadata(self, context: RequestContext, request: Fields) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-        """Answer Metadata. Creates an unknown topic if the client and auto.create.topics.enable allow it.
+    def metadata(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
+        """Answer Metadata.
 
-        `controller_id` is a random live broker, as in KRaft. It forwards the clients' requests to the real controller.
+        Creates an unknown topic if the client and auto.create.topics.enable allow it.
+
+        `controller_id` is a random live broker, as in KRaft. It forwards the clients' requests to
+        the real controller.
         Source: KIP-4, KIP-516, KIP-700.
         """
         if self._suspects and (wait_ms := self._suspicion_ms()) > 0:
@@ -88,29 +101,47 @@ class ClusterHandlers:
     def _suspicion_ms(self) -> int:
         """Return how long to wait for the fencing of suspected nodes. 0 if there are none."""
         since_ms = self._clock.monotonic_ms() - SUSPECTED_MS
-        self._suspects = {node_id: lost_ms for node_id, lost_ms in self._suspects.items() if lost_ms > since_ms and not self._is_fenced(node_id)}
+        self._suspects = {
+            node_id: lost_ms
+            for node_id, lost_ms in self._suspects.items()
+            if lost_ms > since_ms and not self._is_fenced(node_id)
+        }
         return max(self._suspects.values(), default=since_ms) - since_ms
 
     def _is_fenced(self, node_id: NodeId) -> bool:
         broker = self._metadata.image.brokers.get(node_id)
         return broker is None or broker.fenced
 
-    async def _metadata_once_settled(self, context: RequestContext, request: Fields, wait_ms: int) -> Mapping[str, Any]:
+    async def _metadata_once_settled(
+        self, context: RequestContext, request: Fields, wait_ms: int
+    ) -> Mapping[str, Any]:
         """Answer once the suspected nodes are fenced, or the time for that is over.
 
-        Clients ask at the moment their leader dies. If the response still named the dead leader, they would retry a second later.
+        Clients ask at the moment their leader dies. If the response still named the dead leader,
+        they would retry a second later.
         """
         suspects = tuple(self._suspects)
         with contextlib.suppress(RequestTimedOut):
-            await self._metadata.wait_for(lambda _: all(map(self._is_fenced, suspects)), timeout_ms=wait_ms)
+            await self._metadata.wait_for(
+                lambda _: all(map(self._is_fenced, suspects)), timeout_ms=wait_ms
+            )
         return await in_slices(self._metadata_now(context, request))
 
-    def _metadata_now(self, context: RequestContext, request: Fields) -> Generator[None, None, Mapping[str, Any]]:
-        """Return the answer from the current image. Yield every few milliseconds if there are many partitions."""
+    def _metadata_now(
+        self, context: RequestContext, request: Fields
+    ) -> Generator[None, None, Mapping[str, Any]]:
+        """Return the answer from the current image.
+
+        Yield every few milliseconds if there are many partitions.
+        """
         image = self._metadata.image
         version = context.api_version
         wants_all = request.topics is None or (version == 0 and not request.topics)
-        asked = map(image.topics.__getitem__, sorted(image.topics)) if wants_all else self._requested_topics(image, request, version)
+        asked = (
+            map(image.topics.__getitem__, sorted(image.topics))
+            if wants_all
+            else self._requested_topics(image, request, version)
+        )
         topics: list[dict[str, Any]] = []
         described = 0
         for topic in asked:
@@ -135,20 +166,37 @@ class ClusterHandlers:
             "cluster_id": self._cluster_id,
             "controller_id": self._random_broker(live),
             "topics": topics,
-            "cluster_authorized_operations": CLUSTER_OPERATIONS if request.include_cluster_authorized_operations else OPERATIONS_NOT_REQUESTED,
+            "cluster_authorized_operations": CLUSTER_OPERATIONS
+            if request.include_cluster_authorized_operations
+            else OPERATIONS_NOT_REQUESTED,
         }
 
-    def _requested_topics(self, image: MetadataImage, request: Fields, version: int) -> list[Topic | dict[str, Any]]:
+    def _requested_topics(
+        self, image: MetadataImage, request: Fields, version: int
+    ) -> list[Topic | dict[str, Any]]:
         """Return each topic, or the answer if it does not exist."""
-        by_id = [topic.topic_id for topic in request.topics if getattr(topic, "topic_id", NO_UUID) not in (None, NO_UUID)]
-        if version < METADATA_BY_ID_FROM and (by_id or any(topic.name is None for topic in request.topics)):
+        by_id = [
+            topic.topic_id
+            for topic in request.topics
+            if getattr(topic, "topic_id", NO_UUID) not in (None, NO_UUID)
+        ]
+        if version < METADATA_BY_ID_FROM and (
+            by_id or any(topic.name is None for topic in request.topics)
+        ):
             raise InvalidRequest(f"Metadata v{version} names topics by name, not by id")
         answers: list[Topic | dict[str, Any]] = []
         names: list[TopicName] = []
         for topic_id in dict.fromkeys(by_id):
             name = image.topic_names.get(topic_id)
             if name is None:
-                answers.append({"error_code": ErrorCode.unknown_topic_id, "name": None, "topic_id": topic_id, "partitions": []})
+                answers.append(
+                    {
+                        "error_code": ErrorCode.unknown_topic_id,
+                        "name": None,
+                        "topic_id": topic_id,
+                        "partitions": [],
+                    }
+                )
             else:
                 names.append(name)
         if not by_id:
@@ -171,7 +219,11 @@ class ClusterHandlers:
                     "partitions": [],
                 }
             )
-        if missing and request.allow_auto_topic_creation and self._settings.auto_create_topics_enable:
+        if (
+            missing
+            and request.allow_auto_topic_creation
+            and self._settings.auto_create_topics_enable
+        ):
             self._auto_topics.create(missing)
         return answers
 
@@ -181,7 +233,10 @@ class ClusterHandlers:
         if request.endpoint_type != BROKERS:
             return {
                 "error_code": ErrorCode.mismatched_endpoint_type,
-                "error_message": f"the request was sent to an endpoint of type BROKER, but we wanted an endpoint of type {request.endpoint_type}",
+                "error_message": (
+                    "the request was sent to an endpoint of type BROKER, "
+                    f"but we wanted an endpoint of type {request.endpoint_type}"
+                ),
                 "endpoint_type": request.endpoint_type,
                 "cluster_id": self._cluster_id,
                 "brokers": [],
@@ -189,21 +244,37 @@ class ClusterHandlers:
         image = self._metadata.image
         live = _brokers(image, context.listener)
         brokers = [
-            {"broker_id": node_id, "host": endpoint.host, "port": endpoint.port, "rack": broker.rack, "is_fenced": broker.fenced}
+            {
+                "broker_id": node_id,
+                "host": endpoint.host,
+                "port": endpoint.port,
+                "rack": broker.rack,
+                "is_fenced": broker.fenced,
+            }
             for node_id, broker in sorted(image.brokers.items())
-            if (endpoint := broker.endpoints.get(context.listener)) is not None and (request.include_fenced_brokers or not broker.fenced)
+            if (endpoint := broker.endpoints.get(context.listener)) is not None
+            and (request.include_fenced_brokers or not broker.fenced)
         ]
         return {
             "cluster_id": self._cluster_id,
             "endpoint_type": BROKERS,
             "controller_id": self._random_broker(live),
             "brokers": brokers,
-            "cluster_authorized_operations": (CLUSTER_OPERATIONS if request.include_cluster_authorized_operations else OPERATIONS_NOT_REQUESTED),
+            "cluster_authorized_operations": (
+                CLUSTER_OPERATIONS
+                if request.include_cluster_authorized_operations
+                else OPERATIONS_NOT_REQUESTED
+            ),
         }
 
     @answers(Api(ApiKey.DESCRIBE_TOPIC_PARTITIONS, (0, 0), needs=guards.describe_topic_partitions))
-    def describe_topic_partitions(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer DescribeTopicPartitions: topics by name, with a cursor if there are more than fit. Source: KIP-966."""
+    def describe_topic_partitions(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
+        """Answer DescribeTopicPartitions: topics by name, with a cursor if there are more than fit.
+
+        Source: KIP-966.
+        """
         image = self._metadata.image
         cursor = request.cursor
         asked = sorted({topic.name for topic in request.topics})
@@ -214,7 +285,10 @@ class ClusterHandlers:
             start = cursor.partition_index if names and names[0] == cursor.topic_name else 0
             if start < 0:
                 raise InvalidRequest(f"cursor at partition {start}")
-        room = max(1, min(request.response_partition_limit, self._settings.max_request_partition_size_limit))
+        room = max(
+            1,
+            min(request.response_partition_limit, self._settings.max_request_partition_size_limit),
+        )
         topics: list[dict[str, Any]] = []
         next_cursor: dict[str, Any] | None = None
         for name in names:
@@ -223,7 +297,12 @@ class ClusterHandlers:
                 break
             topic = image.topics.get(name)
             if topic is None:
-                missing = {"error_code": _why_missing(name), "name": name, "topic_id": NO_UUID, "partitions": []}
+                missing = {
+                    "error_code": _why_missing(name),
+                    "name": name,
+                    "topic_id": NO_UUID,
+                    "partitions": [],
+                }
                 topics.append(missing | {"topic_authorized_operations": TOPIC_OPERATIONS})
                 continue
             numbers = sorted(topic.partitions)[start:]
@@ -232,8 +311,17 @@ class ClusterHandlers:
                 partition = topic.partitions[number]
                 answer = _partition(image, number, partition, context.listener)
                 answer["error_code"] = ErrorCode.none
-                partitions.append({**answer, "eligible_leader_replicas": partition.elr, "last_known_elr": partition.last_known_elr})
-            topics.append(_topic_header(topic) | {"partitions": partitions, "topic_authorized_operations": TOPIC_OPERATIONS})
+                partitions.append(
+                    {
+                        **answer,
+                        "eligible_leader_replicas": partition.elr,
+                        "last_known_elr": partition.last_known_elr,
+                    }
+                )
+            topics.append(
+                _topic_header(topic)
+                | {"partitions": partitions, "topic_authorized_operations": TOPIC_OPERATIONS}
+            )
             if len(numbers) > room:
                 next_cursor = {"topic_name": name, "partition_index": numbers[room]}
                 break
@@ -249,7 +337,10 @@ class ClusterHandlers:
 
 
 class EncodedTopics:
-    """Topics as Metadata describes them, encoded. All consumers of a group ask for the same ones at the same time."""
+    """Topics as Metadata describes them, encoded.
+
+    All consumers of a group ask for the same ones at the same time.
+    """
 
     def __init__(self) -> None:
         self._brokers: Mapping[NodeId, Broker] = {}
@@ -263,7 +354,12 @@ class EncodedTopics:
         kept = self._kept.get(key)
         if kept is not None and kept[0] is topic:
             return kept[1]
-        encoded = Encoded(encode_item(ApiKey.METADATA, version, "topics", _topic(image, topic, listener, version)), name=topic.name)
+        encoded = Encoded(
+            encode_item(
+                ApiKey.METADATA, version, "topics", _topic(image, topic, listener, version)
+            ),
+            name=topic.name,
+        )
         self._kept[key] = (topic, encoded)
         self._size_bytes += len(encoded.content)
         return encoded
@@ -272,7 +368,8 @@ class EncodedTopics:
 class RecentlyFenced:
     """Brokers that were fenced just now. Metadata still lists them.
 
-    librdkafka 2.12 and later needs another second to find a partition's new leader if the response no longer lists the old one.
+    librdkafka 2.12 and later needs another second to find a partition's new leader if the response
+    no longer lists the old one.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -284,7 +381,9 @@ class RecentlyFenced:
         """Note the brokers that `image` fences."""
         if not delta.changed_brokers:
             return
-        unfenced = frozenset(node_id for node_id, broker in image.brokers.items() if not broker.fenced)
+        unfenced = frozenset(
+            node_id for node_id, broker in image.brokers.items() if not broker.fenced
+        )
         now_ms = self._clock.monotonic_ms()
         self._fenced_ms.update(dict.fromkeys(self._unfenced - unfenced, now_ms))
         self._unfenced = unfenced
@@ -294,8 +393,16 @@ class RecentlyFenced:
         if not self._fenced_ms:
             return []
         since_ms = self._clock.monotonic_ms() - LISTED_AFTER_FENCING_MS
-        self._fenced_ms = {node_id: fenced_ms for node_id, fenced_ms in self._fenced_ms.items() if fenced_ms > since_ms}
-        return [entry for entry in _brokers(image, listener, fenced=True) if entry["node_id"] in self._fenced_ms]
+        self._fenced_ms = {
+            node_id: fenced_ms
+            for node_id, fenced_ms in self._fenced_ms.items()
+            if fenced_ms > since_ms
+        }
+        return [
+            entry
+            for entry in _brokers(image, listener, fenced=True)
+            if entry["node_id"] in self._fenced_ms
+        ]
 
 
 async def _finished(steps: Generator[None, None, Mapping[str, Any]]) -> Mapping[str, Any]:
@@ -321,23 +428,44 @@ def _brokers(image: MetadataImage, listener: str, *, fenced: bool = False) -> li
 
 
 def _topic_header(topic: Topic) -> dict[str, Any]:
-    return {"error_code": ErrorCode.none, "name": topic.name, "topic_id": topic.topic_id, "is_internal": topic.name in INTERNAL_TOPICS}
+    return {
+        "error_code": ErrorCode.none,
+        "name": topic.name,
+        "topic_id": topic.topic_id,
+        "is_internal": topic.name in INTERNAL_TOPICS,
+    }
 
 
 def _topic(image: MetadataImage, topic: Topic, listener: str, version: int) -> dict[str, Any]:
-    partitions = [_partition(image, number, partition, listener, version) for number, partition in sorted(topic.partitions.items())]
+    partitions = [
+        _partition(image, number, partition, listener, version)
+        for number, partition in sorted(topic.partitions.items())
+    ]
     return _topic_header(topic) | {"partitions": partitions}
 
 
-def _partition(image: MetadataImage, number: int, partition: Partition, listener: str, version: int = 13) -> dict[str, Any]:
-    """Describe one partition. v0 leaves out offline replicas and returns an error; later versions list them separately."""
+def _partition(
+    image: MetadataImage, number: int, partition: Partition, listener: str, version: int = 13
+) -> dict[str, Any]:
+    """Describe one partition.
+
+    v0 leaves out offline replicas and returns an error; later versions list them separately.
+    """
     code = ErrorCode.none
     leader = partition.leader
     broker = image.brokers.get(leader)
     if broker is None or listener not in broker.endpoints:
         leader = NO_NODE
-        code = ErrorCode.listener_not_found if broker is not None and version >= 6 else ErrorCode.leader_not_available
-    offline = [node_id for node_id in partition.replicas if not _reachable(image, partition, node_id, listener)]
+        code = (
+            ErrorCode.listener_not_found
+            if broker is not None and version >= 6
+            else ErrorCode.leader_not_available
+        )
+    offline = [
+        node_id
+        for node_id in partition.replicas
+        if not _reachable(image, partition, node_id, listener)
+    ]
     replicas: Iterable[NodeId] = partition.replicas
     isr: Iterable[NodeId] = partition.isr
     if version == 0 and offline:
@@ -357,4 +485,9 @@ def _partition(image: MetadataImage, number: int, partition: Partition, listener
 
 def _reachable(image: MetadataImage, partition: Partition, node_id: NodeId, listener: str) -> bool:
     broker = image.brokers.get(node_id)
-    return broker is not None and not broker.fenced and listener in broker.endpoints and broker.has_online(partition.directory_of(node_id))
+    return (
+        broker is not None
+        and not broker.fenced
+        and listener in broker.endpoints
+        and broker.has_online(partition.directory_of(node_id))
+    )

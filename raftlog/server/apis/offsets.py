@@ -11,7 +11,11 @@ from raftlog.broker.coordinators.log import ClientTransaction, client_error
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.transactions.verification import TransactionVerifier
 from raftlog.core.coordinators.groups.consumer.records import NO_EPOCH
-from raftlog.core.coordinators.groups.offsets import DEFAULT_RETENTION_MS, CommitRequest, TopicOffset
+from raftlog.core.coordinators.groups.offsets import (
+    DEFAULT_RETENTION_MS,
+    CommitRequest,
+    TopicOffset,
+)
 from raftlog.core.coordinators.groups.records import OffsetValue
 from raftlog.core.coordinators.shard import Outcome
 from raftlog.core.coordinators.transactions.transaction import Producer
@@ -30,17 +34,29 @@ from raftlog.server.dispatch.api import Api, answers
 
 NO_OFFSET: Final = -1
 LOADING_FROM: Final = 2  # TxnOffsetCommit: older clients do not know COORDINATOR_LOAD_IN_PROGRESS.
-ABORTABLE_FROM: Final = 4  # TxnOffsetCommit: the version since which clients know TRANSACTION_ABORTABLE.
-TXN_BY_ID_FROM: Final = 6  # TxnOffsetCommit names topics by their ids, and its clients know the errors of OffsetCommit.
+# TxnOffsetCommit: the version since which clients know TRANSACTION_ABORTABLE.
+ABORTABLE_FROM: Final = 4
+# TxnOffsetCommit names topics by their ids, and its clients know the errors of OffsetCommit.
+TXN_BY_ID_FROM: Final = 6
 BY_ID_FROM: Final = 10  # The same for OffsetCommit and OffsetFetch.
-ADDS_FROM: Final = 5  # With this version of TxnOffsetCommit, clients do not add the group to their transaction themselves.
+# With this version of TxnOffsetCommit, clients do not add the group to their transaction
+# themselves.
+ADDS_FROM: Final = 5
 
 
 class OffsetHandlers:
-    """Answers from this broker's group coordinators. Offsets in a transaction are committed after its coordinator has confirmed the transaction."""
+    """Answers from this broker's group coordinators.
+
+    Offsets in a transaction are committed after its coordinator has confirmed the transaction.
+    """
 
     def __init__(
-        self, coordinators: GroupCoordinators, *, metadata: MetadataFollower, replicas: ReplicaManager, verifier: TransactionVerifier
+        self,
+        coordinators: GroupCoordinators,
+        *,
+        metadata: MetadataFollower,
+        replicas: ReplicaManager,
+        verifier: TransactionVerifier,
     ) -> None:
         self._coordinators = coordinators
         self._metadata = metadata
@@ -49,7 +65,13 @@ class OffsetHandlers:
 
     # -- committing
 
-    @answers(Api(ApiKey.OFFSET_COMMIT, (2, 10), needs=(READ_GROUP, Items(Operation.READ, ResourceType.TOPIC, "topics"))))
+    @answers(
+        Api(
+            ApiKey.OFFSET_COMMIT,
+            (2, 10),
+            needs=(READ_GROUP, Items(Operation.READ, ResourceType.TOPIC, "topics")),
+        )
+    )
     async def offset_commit(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer OffsetCommit, when the offsets are committed. Topics by id from v10 (KIP-848)."""
         version, group_id = context.api_version, request.group_id
@@ -63,16 +85,32 @@ class OffsetHandlers:
                 retention_ms=request.retention_time if version < 5 else DEFAULT_RETENTION_MS,
                 version=version,
             )
-            return self._coordinators.decide(group_id, lambda shard, context: shard.commit(group_id, asked, context), is_pipelined=True)
+            return self._coordinators.decide(
+                group_id,
+                lambda shard, context: shard.commit(group_id, asked, context),
+                is_pipelined=True,
+            )
 
         return await self._commit(request.topics, commit, by_id=version >= BY_ID_FROM)
 
-    @answers(Api(ApiKey.TXN_OFFSET_COMMIT, (0, 6), needs=(WRITE_TRANSACTION, READ_GROUP, Items(Operation.READ, ResourceType.TOPIC, "topics"))))
-    async def txn_offset_commit(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+    @answers(
+        Api(
+            ApiKey.TXN_OFFSET_COMMIT,
+            (0, 6),
+            needs=(
+                WRITE_TRANSACTION,
+                READ_GROUP,
+                Items(Operation.READ, ResourceType.TOPIC, "topics"),
+            ),
+        )
+    )
+    async def txn_offset_commit(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
         """Answer TxnOffsetCommit, when the offsets are committed as pending ones.
 
-        They become valid with the transaction. Source: KIP-98, KIP-447 (members and generations from v3), KIP-890, KIP-1319 (topics by id
-        from v6).
+        They become valid with the transaction. Source: KIP-98, KIP-447 (members and generations
+        from v3), KIP-890, KIP-1319 (topics by id from v6).
         """
         version, group_id = context.api_version, request.group_id
 
@@ -99,7 +137,9 @@ class OffsetHandlers:
         return await self._commit(request.topics, commit, by_id=version >= TXN_BY_ID_FROM)
 
     async def _verify(self, version: int, request: Fields) -> ClientTransaction:
-        """Have the transaction's coordinator confirm that the group belongs to the transaction, unless its offsets do already."""
+        """Have the transaction's coordinator confirm that the group belongs to the transaction,
+        unless its offsets do already.
+        """
         producer = Producer(request.producer_id, request.producer_epoch)
         await self._coordinators.ready(request.group_id)
         partition = self._coordinators.partition(request.group_id)
@@ -113,7 +153,11 @@ class OffsetHandlers:
             )
             if verification is not None:
                 errors = await self._verifier.verify(
-                    request.transactional_id, producer, [partition], adds=version >= ADDS_FROM, knows_abortable=version >= ABORTABLE_FROM
+                    request.transactional_id,
+                    producer,
+                    [partition],
+                    adds=version >= ADDS_FROM,
+                    knows_abortable=version >= ABORTABLE_FROM,
                 )
                 if errors[partition]:
                     raise error_for(errors[partition])
@@ -122,12 +166,25 @@ class OffsetHandlers:
         return ClientTransaction(producer.id, producer.epoch, verification)
 
     async def _commit(
-        self, topics: Sequence[Fields], commit: Callable[[Sequence[TopicOffset]], Awaitable[list[ErrorCode]]], *, by_id: bool
+        self,
+        topics: Sequence[Fields],
+        commit: Callable[[Sequence[TopicOffset]], Awaitable[list[ErrorCode]]],
+        *,
+        by_id: bool,
     ) -> Mapping[str, Any]:
-        """Commit the offsets on partitions that exist. `commit` returns their error codes in order, or raises one for all."""
+        """Commit the offsets on partitions that exist.
+
+        `commit` returns their error codes in order, or raises one for all.
+        """
         answers, known, awaited = self._existing(topics, by_id=by_id)
         offsets = [
-            TopicOffset(name, item.partition_index, item.committed_offset, item.committed_leader_epoch, item.committed_metadata or "")
+            TopicOffset(
+                name,
+                item.partition_index,
+                item.committed_offset,
+                item.committed_leader_epoch,
+                item.committed_metadata or "",
+            )
             for name, item in known
         ]
         if offsets:
@@ -145,27 +202,42 @@ class OffsetHandlers:
     async def offset_fetch(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer OffsetFetch: one group below v8, several from v8; all topics where none is named.
 
-        Source: KIP-98 (require_stable), KIP-709 (several groups), KIP-848 (member ids and epochs from v9, topic ids from v10).
+        Source: KIP-98 (require_stable), KIP-709 (several groups), KIP-848 (member ids and epochs
+        from v9, topic ids from v10).
         """
         version = context.api_version
-        await self._coordinators.ready(*([group.group_id for group in request.groups] if version >= 8 else [request.group_id]))
+        await self._coordinators.ready(
+            *([group.group_id for group in request.groups] if version >= 8 else [request.group_id])
+        )
         require_stable = bool(request.require_stable)
         if version >= 8:
-            groups = [await self._fetch_group(version, group, require_stable) for group in request.groups]
+            groups = [
+                await self._fetch_group(version, group, require_stable) for group in request.groups
+            ]
             return {"groups": groups}
         answer = await self._fetch_group(version, request, require_stable)
-        if answer["error_code"] != ErrorCode.none:  # Also in each partition: aiokafka reads no other errors, and would begin without an offset.
+        # Also in each partition: aiokafka reads no other errors, and would begin without an offset.
+        if answer["error_code"] != ErrorCode.none:
             failed = _no_offset(answer["error_code"])
             answer["topics"] = [
-                {"name": topic.name, "partitions": [{"partition_index": number, **failed} for number in topic.partition_indexes]}
+                {
+                    "name": topic.name,
+                    "partitions": [
+                        {"partition_index": number, **failed} for number in topic.partition_indexes
+                    ],
+                }
                 for topic in request.topics or ()
             ]
         del answer["group_id"]
         return answer
 
-    async def _fetch_group(self, version: int, group: Fields, require_stable: bool) -> dict[str, Any]:
+    async def _fetch_group(
+        self, version: int, group: Fields, require_stable: bool
+    ) -> dict[str, Any]:
         group_id, topics = group.group_id, group.topics
-        member_id, epoch = (group.member_id, group.member_epoch) if version >= 9 else (None, NO_EPOCH)
+        member_id, epoch = (
+            (group.member_id, group.member_epoch) if version >= 9 else (None, NO_EPOCH)
+        )
         try:
             if require_stable:  # A turn waits for the commits that are being written.
                 await self._coordinators.decide(group_id, lambda shard, context: Outcome(None))
@@ -176,7 +248,11 @@ class OffsetHandlers:
         pending = shard.offsets.pending.of_group(group_id) if require_stable else ()
 
         def fetched(place: tuple[str, int]) -> dict[str, Any]:
-            return _no_offset(ErrorCode.unstable_offset_commit) if place in pending else _fetched(stored.get(place))
+            return (
+                _no_offset(ErrorCode.unstable_offset_commit)
+                if place in pending
+                else _fetched(stored.get(place))
+            )
 
         answers = []
         if topics is None:
@@ -185,27 +261,48 @@ class OffsetHandlers:
             for topic in topics:
                 name, unknown = self._topic(topic, by_id=version >= BY_ID_FROM)
                 partitions = [
-                    {"partition_index": partition, **(fetched((name, partition)) if name is not None else _no_offset(unknown))}
+                    {
+                        "partition_index": partition,
+                        **(fetched((name, partition)) if name is not None else _no_offset(unknown)),
+                    }
                     for partition in topic.partition_indexes
                 ]
-                answers.append({**_identity(topic, by_id=version >= BY_ID_FROM), "partitions": partitions})
+                answers.append(
+                    {**_identity(topic, by_id=version >= BY_ID_FROM), "partitions": partitions}
+                )
         return {"group_id": group_id, "topics": answers, "error_code": ErrorCode.none}
 
-    def _all_offsets(self, version: int, fetched: Mapping[tuple[str, int], Mapping[str, Any]]) -> list[dict[str, Any]]:
-        """Return every topic with an offset. From v10 only those that still exist, since the others have no id."""
+    def _all_offsets(
+        self, version: int, fetched: Mapping[tuple[str, int], Mapping[str, Any]]
+    ) -> list[dict[str, Any]]:
+        """Return every topic with an offset.
+
+        From v10 only those that still exist, since the others have no id.
+        """
         by_topic: dict[str, list[dict[str, Any]]] = {}
         for topic, partition in sorted(fetched):
-            by_topic.setdefault(topic, []).append({"partition_index": partition, **fetched[topic, partition]})
+            by_topic.setdefault(topic, []).append(
+                {"partition_index": partition, **fetched[topic, partition]}
+            )
         known = self._metadata.image.topics
         if version < 10:
-            return [{"name": name, "partitions": partitions} for name, partitions in by_topic.items()]
-        return [{"topic_id": known[name].topic_id, "partitions": partitions} for name, partitions in by_topic.items() if name in known]
+            return [
+                {"name": name, "partitions": partitions} for name, partitions in by_topic.items()
+            ]
+        return [
+            {"topic_id": known[name].topic_id, "partitions": partitions}
+            for name, partitions in by_topic.items()
+            if name in known
+        ]
 
     @answers(
         Api(
             ApiKey.OFFSET_DELETE,
             (0, 0),
-            needs=(Need(Operation.DELETE, ResourceType.GROUP, "group_id"), Items(Operation.READ, ResourceType.TOPIC, "topics")),
+            needs=(
+                Need(Operation.DELETE, ResourceType.GROUP, "group_id"),
+                Items(Operation.READ, ResourceType.TOPIC, "topics"),
+            ),
         )
     )
     async def offset_delete(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
@@ -214,7 +311,10 @@ class OffsetHandlers:
         places = [(name, item.partition_index) for name, item in known]
         try:
             check_group_id(request.group_id)
-            codes = await self._coordinators.decide(request.group_id, lambda shard, context: shard.delete_offsets(request.group_id, places))
+            codes = await self._coordinators.decide(
+                request.group_id,
+                lambda shard, context: shard.delete_offsets(request.group_id, places),
+            )
         except ApiError as error:
             return {"error_code": error.code, "topics": ()}
         for answer, code in zip(awaited, codes, strict=True):
@@ -223,13 +323,20 @@ class OffsetHandlers:
 
     # -- topics
 
-    def _existing(self, topics: Sequence[Fields], *, by_id: bool) -> tuple[list[dict[str, Any]], list[tuple[str, Fields]], list[dict[str, Any]]]:
-        """Return the answers of all topics, and of the partitions that exist: the topic's name with what was asked, and the answer."""
+    def _existing(
+        self, topics: Sequence[Fields], *, by_id: bool
+    ) -> tuple[list[dict[str, Any]], list[tuple[str, Fields]], list[dict[str, Any]]]:
+        """Return the answers of all topics, and of the partitions that exist: the topic's name with
+        what was asked, and the answer.
+        """
         answers, known, awaited = [], [], []
         for topic in topics:
             name, unknown = self._topic(topic, by_id=by_id)
             numbers = self._partitions(name)
-            partitions = [{"partition_index": item.partition_index, "error_code": unknown} for item in topic.partitions]
+            partitions = [
+                {"partition_index": item.partition_index, "error_code": unknown}
+                for item in topic.partitions
+            ]
             answers.append({**_identity(topic, by_id=by_id), "partitions": partitions})
             for item, answer in zip(topic.partitions, partitions, strict=True):
                 if name is not None and item.partition_index in numbers:
@@ -265,4 +372,9 @@ def _fetched(value: OffsetValue | None) -> dict[str, Any]:
 
 
 def _no_offset(code: ErrorCode) -> dict[str, Any]:
-    return {"committed_offset": NO_OFFSET, "committed_leader_epoch": -1, "metadata": "", "error_code": code}
+    return {
+        "committed_offset": NO_OFFSET,
+        "committed_leader_epoch": -1,
+        "metadata": "",
+        "error_code": code,
+    }

@@ -20,16 +20,46 @@ class ElectionHandlers:
     def __init__(self, controller: Controller) -> None:
         self._controller = controller
 
-    @answers(Api(ApiKey.ELECT_LEADERS, (0, 2), needs=Operation.ALTER, is_described=True, differs="An unclean election takes the most complete log."))
-    def elect_leaders(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
+    @answers(
+        Api(
+            ApiKey.ELECT_LEADERS,
+            (0, 2),
+            needs=Operation.ALTER,
+            is_described=True,
+            differs="An unclean election takes the most complete log.",
+        )
+    )
+    def elect_leaders(
+        self, context: RequestContext, request: Fields
+    ) -> Awaitable[Mapping[str, Any]]:
         return self._controller.elect_leaders(request)
 
-    @answers(Api(ApiKey.RAFTLOG_PREVIEW_ELECTIONS, (0, 0), needs=Operation.DESCRIBE, is_described=True, differs="Kafka does not have it."))
-    def preview_elections(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
+    @answers(
+        Api(
+            ApiKey.RAFTLOG_PREVIEW_ELECTIONS,
+            (0, 0),
+            needs=Operation.DESCRIBE,
+            is_described=True,
+            differs="Kafka does not have it.",
+        )
+    )
+    def preview_elections(
+        self, context: RequestContext, request: Fields
+    ) -> Awaitable[Mapping[str, Any]]:
         return self._controller.preview_elections(request)
 
-    @answers(Api(ApiKey.RAFTLOG_REPORT_LOG_ENDS, (0, 0), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER, differs="Kafka does not have it."))
-    def report_log_ends(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
+    @answers(
+        Api(
+            ApiKey.RAFTLOG_REPORT_LOG_ENDS,
+            (0, 0),
+            needs=Operation.CLUSTER_ACTION,
+            on=Listeners.CONTROLLER,
+            differs="Kafka does not have it.",
+        )
+    )
+    def report_log_ends(
+        self, context: RequestContext, request: Fields
+    ) -> Awaitable[Mapping[str, Any]]:
         return self._controller.report_log_ends(request)
 
 
@@ -41,10 +71,17 @@ ALTER_PARTITION_REASSIGNMENTS: Final = Api(
     states="topics",
 )
 LIST_PARTITION_REASSIGNMENTS: Final = Api(
-    ApiKey.LIST_PARTITION_REASSIGNMENTS, (0, 0), needs=Operation.DESCRIBE, decided_by=reassignments.decide_list_partition_reassignments
+    ApiKey.LIST_PARTITION_REASSIGNMENTS,
+    (0, 0),
+    needs=Operation.DESCRIBE,
+    decided_by=reassignments.decide_list_partition_reassignments,
 )
 ALTER_PARTITION: Final = Api(
-    ApiKey.ALTER_PARTITION, (2, 3), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER, decided_by=partitions.decide_alter_partition
+    ApiKey.ALTER_PARTITION,
+    (2, 3),
+    needs=Operation.CLUSTER_ACTION,
+    on=Listeners.CONTROLLER,
+    decided_by=partitions.decide_alter_partition,
 )
 ASSIGN_REPLICAS_TO_DIRS: Final = Api(
     ApiKey.ASSIGN_REPLICAS_TO_DIRS,

@@ -1,6 +1,7 @@
 """Writing records.
 
-The first batch of a transaction in a partition is appended after the transaction coordinator has confirmed the transaction (KIP-890).
+The first batch of a transaction in a partition is appended after the transaction coordinator has
+confirmed the transaction (KIP-890).
 """
 
 from __future__ import annotations
@@ -35,7 +36,16 @@ from raftlog.ids import NodeId, TopicName, TopicPartition
 from raftlog.network.connection import RequestContext, Response
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import ATTRIBUTES_POSITION, COMPRESSION_MASK, MAGIC, MAGIC_POSITION, TRANSACTIONAL, Compression, parse_header, size_at
+from raftlog.protocol.batches import (
+    ATTRIBUTES_POSITION,
+    COMPRESSION_MASK,
+    MAGIC,
+    MAGIC_POSITION,
+    TRANSACTIONAL,
+    Compression,
+    parse_header,
+    size_at,
+)
 from raftlog.protocol.frames import MalformedFrame
 from raftlog.protocol.produce import (
     NodeEndpoint,
@@ -56,9 +66,11 @@ if TYPE_CHECKING:
 LEADER_HINTS_FROM: Final = 10  # The version that added the new leader to errors (KIP-951).
 ZSTD_FROM: Final = 7  # KIP-110.
 ABORTABLE_FROM: Final = 11  # The version since which clients know TRANSACTION_ABORTABLE.
-ADDS_FROM: Final = 12  # With this version, clients do not add partitions to their transactions themselves.
-# The coordinator could not decide yet. Clients repeat a request after NOT_ENOUGH_REPLICAS, even old ones, and do not ask for new
-# metadata. OPERATION_NOT_ATTEMPTED: the coordinator does not know the topic of another partition in the request yet.
+# With this version, clients do not add partitions to their transactions themselves.
+ADDS_FROM: Final = 12
+# The coordinator could not decide yet. Clients repeat a request after NOT_ENOUGH_REPLICAS, even old
+# ones, and do not ask for new metadata. OPERATION_NOT_ATTEMPTED: the coordinator does not know the
+# topic of another partition in the request yet.
 UNDECIDED: Final = frozenset(
     {
         ErrorCode.concurrent_transactions,
@@ -69,7 +81,8 @@ UNDECIDED: Final = frozenset(
         ErrorCode.operation_not_attempted,
     }
 )
-OPENERS_MAX: Final = 2  # Threads that decompress and compress batches. They take CPU time from the event loop.
+# Threads that decompress and compress batches. They take CPU time from the event loop.
+OPENERS_MAX: Final = 2
 
 _OK: Final = ErrorCode.none
 
@@ -79,7 +92,8 @@ _ProducedTopics: TypeAlias = list[tuple[Topic, list[ProducedPartition]]]
 
 # An append that waits for its acks.
 _Waiting: TypeAlias = "tuple[_Place, TopicPartition, asyncio.Future[Appended]]"
-# A batch that cannot be appended at once: a thread has to open it, or the coordinator has to confirm its transaction.
+# A batch that cannot be appended at once: a thread has to open it, or the coordinator has to
+# confirm its transaction.
 _Late: TypeAlias = tuple[_Place, TopicPartition, bytes | UnopenedBatch]
 
 _openers: Final = ThreadPoolExecutor(OPENERS_MAX, thread_name_prefix="raftlog-opener")
@@ -90,7 +104,13 @@ logger = logging.getLogger(__name__)
 class ProduceHandler:
     """Appends the batches of a request to the partitions that this broker leads."""
 
-    def __init__(self, replicas: ReplicaManager, metadata: MetadataFollower, verifier: TransactionVerifier, access: Access | None = None) -> None:
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        metadata: MetadataFollower,
+        verifier: TransactionVerifier,
+        access: Access | None = None,
+    ) -> None:
         self._replicas = replicas
         self._metadata = metadata
         self._verifier = verifier
@@ -100,9 +120,10 @@ class ProduceHandler:
     def produce(self, context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
         """Answer Produce. Errors are per partition.
 
-        With acks=0 and acks=1 the batches are appended when this returns, except large ones that a thread has to compress again, and
-        those that begin a transaction.
-        An error with acks=0 closes the connection, as in Kafka: the client gets no response, but then asks for new metadata.
+        With acks=0 and acks=1 the batches are appended when this returns, except large ones that a
+        thread has to compress again, and those that begin a transaction.
+        An error with acks=0 closes the connection, as in Kafka: the client gets no response, but
+        then asks for new metadata.
         """
         request = parse_produce_request(body, context.api_version)
         topics: _ProducedTopics = []
@@ -116,13 +137,18 @@ class ProduceHandler:
                     name = self._name(topic, index)
                     if self._access is not None:
                         _check_access(self._access, context, request, name.topic)
-                    batch = self._replicas.admit(name, _checked(request, records, context.api_version))
+                    batch = self._replicas.admit(
+                        name, _checked(request, records, context.api_version)
+                    )
                     if isinstance(batch, UnopenedBatch):
                         late.append(((outcomes, len(outcomes)), name, batch))
                         outcomes.append(ProducedPartition(index, _OK))
                         continue
-                    appended = self._replicas.append(name, batch, acks=request.acks, timeout_ms=request.timeout_ms)
-                except InvalidTxnState:  # The producer has no open transaction in the partition yet.
+                    appended = self._replicas.append(
+                        name, batch, acks=request.acks, timeout_ms=request.timeout_ms
+                    )
+                except InvalidTxnState:
+                    # The producer has no open transaction in the partition yet.
                     assert not isinstance(batch, UnopenedBatch)
                     late.append(((outcomes, len(outcomes)), name, bytes(batch)))
                     outcomes.append(ProducedPartition(index, _OK))
@@ -136,7 +162,8 @@ class ProduceHandler:
                 else:
                     outcomes.append(_produced(name, appended))
         if late:
-            context.holds_connection = True  # The next request may continue the sequence of these batches, so it has to wait.
+            # The next request may continue the sequence of these batches, so it has to wait.
+            context.holds_connection = True
             return self._append_late(context, request, topics, waiting, late)
         if waiting:
             return self._wait_for_acks(context, topics, waiting)
@@ -162,12 +189,26 @@ class ProduceHandler:
         if error.code is ErrorCode.not_leader_or_follower:
             leader = self._replicas.leader_of(self._name(topic, index))
         record_errors = [RecordError(*item) for item in error.record_errors]
-        return ProducedPartition(index, error.code, error_message=str(error) or None, record_errors=record_errors, leader=leader)
+        return ProducedPartition(
+            index,
+            error.code,
+            error_message=str(error) or None,
+            record_errors=record_errors,
+            leader=leader,
+        )
 
     async def _append_late(
-        self, context: RequestContext, request: ProduceRequest, topics: _ProducedTopics, waiting: list[_Waiting], late: Sequence[_Late]
+        self,
+        context: RequestContext,
+        request: ProduceRequest,
+        topics: _ProducedTopics,
+        waiting: list[_Waiting],
+        late: Sequence[_Late],
     ) -> Response:
-        """Append the batches that could not be appended at once. The other batches of the request are appended already."""
+        """Append the batches that could not be appended at once.
+
+        The other batches of the request are appended already.
+        """
         opened: list[tuple[_Place, TopicPartition, Buffer]] = []
         for place, name, batch in late:
             outcomes, index = place
@@ -177,14 +218,24 @@ class ProduceHandler:
                 outcomes[index] = self.refused(name.topic, name.partition, error)
         verified: Mapping[TopicPartition, Verification | ApiError] = {}
         if request.transactional_id is not None:
-            verified = await self._verify(context.api_version, request.transactional_id, {name: records for _, name, records in opened})
+            verified = await self._verify(
+                context.api_version,
+                request.transactional_id,
+                {name: records for _, name, records in opened},
+            )
         for place, name, records in opened:
             outcomes, index = place
             verification = verified.get(name)
             try:
                 if isinstance(verification, ApiError):
                     raise verification
-                appended = self._replicas.append(name, records, acks=request.acks, timeout_ms=request.timeout_ms, verification=verification)
+                appended = self._replicas.append(
+                    name,
+                    records,
+                    acks=request.acks,
+                    timeout_ms=request.timeout_ms,
+                    verification=verification,
+                )
             except Exception as error:
                 outcomes[index] = self.refused(name.topic, name.partition, error)
                 continue
@@ -203,7 +254,10 @@ class ProduceHandler:
     async def _verify(
         self, api_version: int, transactional_id: str, batches: Mapping[TopicPartition, Buffer]
     ) -> Mapping[TopicPartition, Verification | ApiError]:
-        """Ask the coordinator about the batches that begin a transaction in their partition. The result has only these."""
+        """Ask the coordinator about the batches that begin a transaction in their partition.
+
+        The result has only these.
+        """
         verified: dict[TopicPartition, Verification | ApiError] = {}
         asked: dict[Producer, list[TopicPartition]] = {}
         transaction_version = TRANSACTION_VERSION if api_version >= ADDS_FROM else 0
@@ -228,13 +282,22 @@ class ProduceHandler:
                 asked.setdefault(Producer(producer_id, producer_epoch), []).append(name)
         for producer, names in asked.items():
             errors = await self._verifier.verify(
-                transactional_id, producer, names, adds=api_version >= ADDS_FROM, knows_abortable=api_version >= ABORTABLE_FROM
+                transactional_id,
+                producer,
+                names,
+                adds=api_version >= ADDS_FROM,
+                knows_abortable=api_version >= ABORTABLE_FROM,
             )
             verified |= {name: _refusal(code) for name, code in errors.items() if code}
         return verified
 
-    def _wait_for_acks(self, context: RequestContext, topics: _ProducedTopics, waiting: Sequence[_Waiting]) -> Awaitable[Response]:
-        """Return a future for the response. Callbacks resolve it after the last append, which is cheaper than a task."""
+    def _wait_for_acks(
+        self, context: RequestContext, topics: _ProducedTopics, waiting: Sequence[_Waiting]
+    ) -> Awaitable[Response]:
+        """Return a future for the response.
+
+        Callbacks resolve it after the last append, which is cheaper than a task.
+        """
         context.cancel_on_close = True
         answer: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         left = len(waiting)
@@ -252,29 +315,54 @@ class ProduceHandler:
                 answer.set_result([self.encode(context, topics)])
 
         for place, name, future in waiting:
-            future.add_done_callback(lambda done, place=place, name=name: resolved(place, name, done))  # type: ignore[misc]
+            future.add_done_callback(
+                lambda done, place=place, name=name: resolved(place, name, done)
+            )  # type: ignore[misc]
         return answer
 
-    def encode(self, context: RequestContext, topics: _ProducedTopics, *, correlation_id: int | None = None) -> bytes:
-        """Encode the response, with the endpoints of the leaders that it names. `correlation_id` is the context's if not given."""
+    def encode(
+        self, context: RequestContext, topics: _ProducedTopics, *, correlation_id: int | None = None
+    ) -> bytes:
+        """Encode the response, with the endpoints of the leaders that it names.
+
+        `correlation_id` is the context's if not given.
+        """
         endpoints: list[NodeEndpoint] = []
         if context.api_version >= LEADER_HINTS_FROM:
-            leaders = {item.leader[0] for _, outcomes in topics for item in outcomes if item.leader is not None}
+            leaders = {
+                item.leader[0]
+                for _, outcomes in topics
+                for item in outcomes
+                if item.leader is not None
+            }
             if leaders:
                 endpoints = endpoints_of(self._metadata.image, leaders, context.listener)
         return encode_produce_response(
-            context.api_version, context.correlation_id if correlation_id is None else correlation_id, topics, node_endpoints=endpoints
+            context.api_version,
+            context.correlation_id if correlation_id is None else correlation_id,
+            topics,
+            node_endpoints=endpoints,
         )
 
 
 def _produced(name: TopicPartition, appended: Appended) -> ProducedPartition:
-    return ProducedPartition(name.partition, _OK, appended.first_offset, appended.log_append_time_ms, appended.log_start_offset)
+    return ProducedPartition(
+        name.partition,
+        _OK,
+        appended.first_offset,
+        appended.log_append_time_ms,
+        appended.log_start_offset,
+    )
 
 
-def _check_access(access: Access, context: RequestContext, request: ProduceRequest, topic: TopicName) -> None:
+def _check_access(
+    access: Access, context: RequestContext, request: ProduceRequest, topic: TopicName
+) -> None:
     """Raises TransactionalIdAuthorizationFailed, TopicAuthorizationFailed."""
     if request.transactional_id is not None:
-        access.require(context, Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id)
+        access.require(
+            context, Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id
+        )
     access.require(context, Operation.WRITE, ResourceType.TOPIC, topic)
 
 
@@ -309,14 +397,20 @@ def _refusal(code: ErrorCode) -> ApiError:
 def _checked(request: ProduceRequest, records: memoryview | None, version: int) -> memoryview:
     """Return a partition's records if a client may send such a batch. The log checks the rest."""
     if records is None or len(records) <= ATTRIBUTES_POSITION:
-        raise InvalidRecord("a produce request must hold one record batch per partition, and this holds none")
+        raise InvalidRecord(
+            "a produce request must hold one record batch per partition, and this holds none"
+        )
     if records[MAGIC_POSITION] != MAGIC:  # Other formats have another header; the log refuses them.
         return records
     attributes = records[ATTRIBUTES_POSITION]
     if attributes & TRANSACTIONAL and request.transactional_id is None:
-        raise TransactionalIdAuthorizationFailed("a transactional batch needs a transactional id in the request")
+        raise TransactionalIdAuthorizationFailed(
+            "a transactional batch needs a transactional id in the request"
+        )
     if version < ZSTD_FROM and attributes & COMPRESSION_MASK == Compression.ZSTD:
-        raise UnsupportedCompressionType(f"Produce requests with version {version} are not allowed to use ZStandard compression")
+        raise UnsupportedCompressionType(
+            f"Produce requests with version {version} are not allowed to use ZStandard compression"
+        )
     if size_at(records) < len(records):
         raise InvalidRecord("a produce request must hold exactly one record batch per partition")
     return records
@@ -327,4 +421,7 @@ def _check_unacknowledged(topics: _ProducedTopics) -> None:
         for outcome in outcomes:
             if outcome.error_code:
                 reason = ErrorCode(outcome.error_code).name
-                raise MalformedFrame(f"Produce with acks=0 to {str(topic)!r}, partition {outcome.partition}, failed: {reason}")
+                raise MalformedFrame(
+                    f"Produce with acks=0 to {str(topic)!r}, partition {outcome.partition}, "
+                    f"failed: {reason}"
+                )

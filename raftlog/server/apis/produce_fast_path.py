@@ -1,10 +1,13 @@
-"""Produce requests that are like the client's last one: nearly all. Their batches are appended together at the end of the loop's turn.
+"""Produce requests that are like the client's last one: nearly all.
 
-A request comes here before the dispatcher gets it. It is only taken if each of its batches is ordinary (see `joint_appends.py`). All others
-are handled by `ProduceHandler`, which also finds the errors.
+Their batches are appended together at the end of the loop's turn.
 
-The order is kept: a log appends what was gathered before anything else, and a connection sends its responses in the order of its
-requests.
+A request comes here before the dispatcher gets it. It is only taken if each of its batches is
+ordinary (see `joint_appends.py`). All others are handled by `ProduceHandler`, which also finds the
+errors.
+
+The order is kept: a log appends what was gathered before anything else, and a connection sends its
+responses in the order of its requests.
 """
 
 from __future__ import annotations
@@ -25,7 +28,14 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.frames import FRAME_LENGTH, MalformedFrame
 from raftlog.protocol.messages import parse_request_header
 from raftlog.protocol.primitives import INT16
-from raftlog.protocol.produce import FoundRecords, ProducedPartition, ProduceRequest, RepeatedRequest, RepeatedResponse, parse_produce_request
+from raftlog.protocol.produce import (
+    FoundRecords,
+    ProducedPartition,
+    ProduceRequest,
+    RepeatedRequest,
+    RepeatedResponse,
+    parse_produce_request,
+)
 from raftlog.server.apis.produce import ProduceHandler
 from raftlog.server.apis.produce_returning_clients import ReturningClients
 from raftlog.server.authorization.access import Access
@@ -42,9 +52,24 @@ _Outcome: TypeAlias = tuple[int, Offset, Offset] | tuple[int, Exception]
 
 
 class LastRequest:
-    """The constant parts of a connection's last produce request. The next one may be for other partitions of the same topics."""
+    """The constant parts of a connection's last produce request.
 
-    __slots__ = ("acks", "acls", "body_offset", "context", "hosted", "is_transactional", "names", "produce", "repeated", "response", "topics")
+    The next one may be for other partitions of the same topics.
+    """
+
+    __slots__ = (
+        "acks",
+        "acls",
+        "body_offset",
+        "context",
+        "hosted",
+        "is_transactional",
+        "names",
+        "produce",
+        "repeated",
+        "response",
+        "topics",
+    )
 
     def __init__(
         self,
@@ -57,12 +82,15 @@ class LastRequest:
         names: list[TopicName],
         acls: object,
     ) -> None:
-        """`hosted` and `names` have an item for each batch: the partitions of its topic on this broker, and the topic's name."""
+        """`hosted` and `names` have an item for each batch: the partitions of its topic on this
+        broker, and the topic's name.
+        """
         self.produce = produce
         self.repeated = RepeatedRequest(frame, body_offset, context.api_version, request)
         self.topics = [(topic, len(items)) for topic, items in request.topics]
         self.response = RepeatedResponse(context.api_version, self.topics)
-        self.context = context  # All requests like this one share it. It has the correlation id of the first.
+        # All requests like this one share it. It has the correlation id of the first.
+        self.context = context
         self.body_offset = body_offset
         self.hosted = hosted
         self.names = names
@@ -72,7 +100,10 @@ class LastRequest:
 
 
 class FastPathRequest(Slot):
-    """A produce request whose batch was gathered; a `Sender`. With several batches, each has a `FastPathBatch` as its sender."""
+    """A produce request whose batch was gathered; a `Sender`.
+
+    With several batches, each has a `FastPathBatch` as its sender.
+    """
 
     __slots__ = ("_index", "acks", "correlation_id", "last", "size_bytes")
 
@@ -89,18 +120,28 @@ class FastPathRequest(Slot):
 
     def acknowledged(self, first_offset: Offset, log_start_offset: Offset) -> None:
         last = self.last
-        last.produce.answer(self, last.response.encode_one(self.correlation_id, self._index, first_offset, log_start_offset))
+        last.produce.answer(
+            self,
+            last.response.encode_one(
+                self.correlation_id, self._index, first_offset, log_start_offset
+            ),
+        )
 
     def failed(self, error: Exception) -> None:
         self.last.produce.answer_outcomes(self, [(self._index, error)])
 
 
 class FastPathBatch:
-    """One of several batches of a request; a `Sender`. The last one to get its outcome answers the request."""
+    """One of several batches of a request; a `Sender`.
+
+    The last one to get its outcome answers the request.
+    """
 
     __slots__ = ("_index", "_outcomes", "_place", "_request", "acks")
 
-    def __init__(self, request: FastPathRequest, outcomes: dict[int, _Outcome], place: int, index: int) -> None:
+    def __init__(
+        self, request: FastPathRequest, outcomes: dict[int, _Outcome], place: int, index: int
+    ) -> None:
         self.acks = request.acks
         self._request = request
         self._outcomes = outcomes
@@ -117,21 +158,30 @@ class FastPathBatch:
         outcomes, last = self._outcomes, self._request.last
         outcomes[self._place] = outcome
         if len(outcomes) == len(last.hosted):
-            last.produce.answer_outcomes(self._request, [outcomes[place] for place in range(len(outcomes))])
+            last.produce.answer_outcomes(
+                self._request, [outcomes[place] for place in range(len(outcomes))]
+            )
 
 
 class ProduceFastPath:
     """The produce requests of all connections in one turn of the event loop; an `FastPath`."""
 
     def __init__(
-        self, replicas: ReplicaManager, clock: Clock, handler: ProduceHandler, router: Router, quotas: QuotaMeter, access: Access | None
+        self,
+        replicas: ReplicaManager,
+        clock: Clock,
+        handler: ProduceHandler,
+        router: Router,
+        quotas: QuotaMeter,
+        access: Access | None,
     ) -> None:
         self._replicas = replicas
         self._handler = handler
         self._router = router
         self._quotas = quotas
         self._access = access
-        self._loop = asyncio.get_running_loop()  # Before Python 3.12, this function makes a system call.
+        # Before Python 3.12, this function makes a system call.
+        self._loop = asyncio.get_running_loop()
         self._appends = JointAppends(replicas, clock)
         self._answered: dict[ServerConnection, None] = {}
         self._is_scheduled = False
@@ -146,14 +196,21 @@ class ProduceFastPath:
         last: LastRequest | None = connection.last_produced
         copy = frame.tobytes()
         found = None if last is None else last.repeated.find_records(copy)
-        if found is None or last is None or (self._access is not None and last.acls is not self._access.acls):
+        if (
+            found is None
+            or last is None
+            or (self._access is not None and last.acls is not self._access.acls)
+        ):
             if not copy.startswith(_PRODUCE):
                 return None
             last = connection.last_produced = self._learn(connection, frame)
             found = None if last is None else last.repeated.find_records(copy)
             if last is None or found is None:
                 return None
-        if self._router.measure is not None and self._quotas.limits_of(last.context).request is not None:
+        if (
+            self._router.measure is not None
+            and self._quotas.limits_of(last.context).request is not None
+        ):
             return None
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -166,7 +223,9 @@ class ProduceFastPath:
         request = FastPathRequest(last, correlation_id, index, size_bytes)
         if len(batches) == 1:
             partition = last.hosted[0].get(index)
-            if partition is None or not appends.take(partition, copy, start, end, request, last.is_transactional):
+            if partition is None or not appends.take(
+                partition, copy, start, end, request, last.is_transactional
+            ):
                 _forget_unless_leader(connection, partition)
                 return None
         elif not self._take_several(request, copy, batches):
@@ -174,14 +233,21 @@ class ProduceFastPath:
         self._returning.came += 1
         return request
 
-    def _take_several(self, request: FastPathRequest, frame: bytes, batches: Sequence[FoundRecords]) -> bool:
+    def _take_several(
+        self, request: FastPathRequest, frame: bytes, batches: Sequence[FoundRecords]
+    ) -> bool:
         """Gather all batches of a request, or none."""
         last, appends = request.last, self._appends
         outcomes: dict[int, _Outcome] = {}
         taken: list[Partition] = []
         for place, (index, start, end) in enumerate(batches):
-            partition, sender = last.hosted[place].get(index), FastPathBatch(request, outcomes, place, index)
-            if partition is None or not appends.take(partition, frame, start, end, sender, last.is_transactional):
+            partition, sender = (
+                last.hosted[place].get(index),
+                FastPathBatch(request, outcomes, place, index),
+            )
+            if partition is None or not appends.take(
+                partition, frame, start, end, sender, last.is_transactional
+            ):
                 _forget_unless_leader(last.context.connection, partition)
                 for each in taken:
                     appends.give_back(each)
@@ -190,23 +256,40 @@ class ProduceFastPath:
         return True
 
     def _learn(self, connection: ServerConnection, frame: memoryview) -> LastRequest | None:
-        """Return what is to be remembered of a request, or None if requests like this one can't be taken."""
+        """Return what is to be remembered of a request, or None if requests like this one can't be
+        taken.
+        """
         try:
             api_key, version, correlation_id, client_id, body_offset = parse_request_header(frame)
-            if not self._router.is_open or not VERSION_MIN <= version <= self._router.advertised[api_key][1]:
+            if (
+                not self._router.is_open
+                or not VERSION_MIN <= version <= self._router.advertised[api_key][1]
+            ):
                 return None
             request = parse_produce_request(frame[body_offset:], version)
         except MalformedFrame:
             return None
         if request.acks not in (-1, 1) or not request.topics:
             return None
-        context = RequestContext(connection, api_key, version, correlation_id, client_id, connection.listener_name, connection.principal)
+        context = RequestContext(
+            connection,
+            api_key,
+            version,
+            correlation_id,
+            client_id,
+            connection.listener_name,
+            connection.principal,
+        )
         hosted: list[Mapping[int, Partition]] = []
         names: list[TopicName] = []
         for topic, items in request.topics:
             partitions = self._replicas.partitions_of(topic)
             first = partitions.get(items[0][0]) if items else None
-            if first is None or first.leading is None or any(records is None for _, records in items):
+            if (
+                first is None
+                or first.leading is None
+                or any(records is None for _, records in items)
+            ):
                 return None
             if not self._may_write(context, first.name.topic, request.transactional_id):
                 return None
@@ -215,8 +298,12 @@ class ProduceFastPath:
         acls = None if self._access is None else self._access.acls
         return LastRequest(self, frame, body_offset, context, request, hosted, names, acls)
 
-    def _may_write(self, context: RequestContext, topic: TopicName, transactional_id: str | None) -> bool:
-        return topic not in INTERNAL_TOPICS and (self._access is None or self._access.may_produce(context, topic, transactional_id))
+    def _may_write(
+        self, context: RequestContext, topic: TopicName, transactional_id: str | None
+    ) -> bool:
+        return topic not in INTERNAL_TOPICS and (
+            self._access is None or self._access.may_produce(context, topic, transactional_id)
+        )
 
     def answer(self, request: FastPathRequest, frame: bytes) -> None:
         """Send a response at the end of the turn. `frame` begins with its length."""
@@ -225,7 +312,12 @@ class ProduceFastPath:
             connection.answer(request, frame)
         else:
             body_bytes = request.size_bytes - request.last.body_offset
-            connection.answer(request, self._quotas.charge_produced(request.context, [frame[FRAME_LENGTH.size :]], body_bytes))
+            connection.answer(
+                request,
+                self._quotas.charge_produced(
+                    request.context, [frame[FRAME_LENGTH.size :]], body_bytes
+                ),
+            )
         self._answered[connection] = None
         self._answers += 1
         if not self._is_scheduled:
@@ -240,7 +332,9 @@ class ProduceFastPath:
             self.answer(request, last.response.encode(request.correlation_id, offsets))
             return
         produced = [
-            ProducedPartition(outcome[0], 0, outcome[1], NO_TIMESTAMP, outcome[2]) if len(outcome) == 3 else self._handler.refused(name, *outcome)
+            ProducedPartition(outcome[0], 0, outcome[1], NO_TIMESTAMP, outcome[2])
+            if len(outcome) == 3
+            else self._handler.refused(name, *outcome)
             for name, outcome in zip(last.names, outcomes, strict=True)
         ]
         remaining = iter(produced)
@@ -249,16 +343,24 @@ class ProduceFastPath:
         self.answer(request, FRAME_LENGTH.pack(len(response)) + response)
 
     def _end_turn(self) -> None:
-        if self._returning.expected and not self._answered and self._returning.are_coming(self._loop.time()):
+        if (
+            self._returning.expected
+            and not self._answered
+            and self._returning.are_coming(self._loop.time())
+        ):
             self._loop.call_soon(self._end_turn)
             return
         self._is_scheduled = False
         self.finish()
 
     def finish(self) -> None:
-        """Append what was gathered, then send the answers that are ready: one call for each connection."""
-        waited = self._answers  # For followers, or for the disk. The others are answered by the append.
-        was_scheduled, self._is_scheduled = self._is_scheduled, True  # These answers leave below, and need no further turn.
+        """Append what was gathered, then send the answers that are ready: one call for each
+        connection.
+        """
+        # For followers, or for the disk. The others are answered by the append.
+        waited = self._answers
+        # These answers leave below, and need no further turn.
+        was_scheduled, self._is_scheduled = self._is_scheduled, True
         try:
             self._appends.append()
         finally:
@@ -271,6 +373,9 @@ class ProduceFastPath:
 
 
 def _forget_unless_leader(connection: ServerConnection, partition: Partition | None) -> None:
-    """Forget the last request if this broker does not lead the partition. Its topic may have been deleted, and be there again."""
+    """Forget the last request if this broker does not lead the partition.
+
+    Its topic may have been deleted, and be there again.
+    """
     if partition is None or partition.leading is None:
         connection.last_produced = None

@@ -20,7 +20,13 @@ from raftlog.ids import METADATA_TOPIC, METADATA_TOPIC_ID, NO_UUID, LeaderEpoch,
 from raftlog.network.connection import RequestContext, Response
 from raftlog.protocol.acls import Operation
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest, encode_fetch_response, parse_fetch_request
+from raftlog.protocol.fetch import (
+    FetchedPartition,
+    FetchPartition,
+    FetchRequest,
+    encode_fetch_response,
+    parse_fetch_request,
+)
 from raftlog.protocol.messages import Fields
 from raftlog.protocol.produce import NodeEndpoint
 from raftlog.quorum.quorum import Quorum, SnapshotId, VoterProgress
@@ -31,7 +37,8 @@ FETCH_BYTES_MAX: Final = 8 * 1024 * 1024  # The limit of Kafka's controllers.
 SNAPSHOT_BYTES_MAX: Final = 1024 * 1024  # Per response. An observer then asks for the next piece.
 OBSERVERS_MAX: Final = 10_000
 CROWD_MIN: Final = 32  # With so many observers, each fetch first waits for more commits.
-GATHER_MS_PER_OBSERVER: Final = 0.5  # A response takes 0.15 ms, so that all of them need less than a third of the time.
+# A response takes 0.15 ms, so that all of them need less than a third of the time.
+GATHER_MS_PER_OBSERVER: Final = 0.5
 OBSERVER_FORGOTTEN_AFTER_MS: Final = 300_000
 
 
@@ -44,9 +51,14 @@ class Observer(Struct):
 
 
 class MetadataLogHandlers:
-    """Serves the log of one controller. `leadership_changed` must be called when it becomes or stops being the leader."""
+    """Serves the log of one controller.
 
-    def __init__(self, settings: Settings, *, quorum: Quorum, cluster_id: str, clock: Clock) -> None:
+    `leadership_changed` must be called when it becomes or stops being the leader.
+    """
+
+    def __init__(
+        self, settings: Settings, *, quorum: Quorum, cluster_id: str, clock: Clock
+    ) -> None:
         self._settings = settings
         self._quorum = quorum
         self._cluster_id = cluster_id
@@ -72,26 +84,49 @@ class MetadataLogHandlers:
         )
     )
     def fetch(self, context: RequestContext, body: memoryview) -> Awaitable[Response]:
-        """Answer Fetch of `__cluster_metadata`. Below the log's start the response names the newest snapshot instead."""
+        """Answer Fetch of `__cluster_metadata`.
+
+        Below the log's start the response names the newest snapshot instead.
+        """
         request = parse_fetch_request(body, context.api_version)
         context.cancel_on_close = True
         return self._fetch(context, request)
 
     async def _fetch(self, context: RequestContext, request: FetchRequest) -> Response:
         if request.cluster_id is not None and request.cluster_id != self._cluster_id:
-            return encode_fetch_response(context.api_version, context.correlation_id, [], error_code=ErrorCode.inconsistent_cluster_id)
+            return encode_fetch_response(
+                context.api_version,
+                context.correlation_id,
+                [],
+                error_code=ErrorCode.inconsistent_cluster_id,
+            )
         wait_ms = min(request.wait_ms_max, WAIT_MS_MAX)
         asked = _metadata_partition(request)
-        if asked is not None and len(self._observers) >= CROWD_MIN and request.size_bytes_min > 0 and self._refusal(asked) is None:
-            # Otherwise each small commit would cost a response to each broker, and the controller would do little else.
+        if (
+            asked is not None
+            and len(self._observers) >= CROWD_MIN
+            and request.size_bytes_min > 0
+            and self._refusal(asked) is None
+        ):
+            # Otherwise each small commit would cost a response to each broker, and the controller
+            # would do little else.
             gather_ms = min(int(len(self._observers) * GATHER_MS_PER_OBSERVER), wait_ms)
             await asyncio.wait([self._leadership_changed], timeout=gather_ms / 1000)
             wait_ms -= gather_ms
-        if asked is not None and wait_ms > 0 and request.size_bytes_min > 0 and self._would_wait(asked):
+        if (
+            asked is not None
+            and wait_ms > 0
+            and request.size_bytes_min > 0
+            and self._would_wait(asked)
+        ):
             self._observe(request, asked)
-            committed = asyncio.ensure_future(self._quorum.committed_beyond(asked.fetch_offset, timeout_ms=wait_ms))
+            committed = asyncio.ensure_future(
+                self._quorum.committed_beyond(asked.fetch_offset, timeout_ms=wait_ms)
+            )
             try:
-                await asyncio.wait([committed, self._leadership_changed], return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(
+                    [committed, self._leadership_changed], return_when=asyncio.FIRST_COMPLETED
+                )
             finally:
                 committed.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
@@ -99,8 +134,21 @@ class MetadataLogHandlers:
         answers = []
         for topic, partitions in request.topics:
             known = topic in (METADATA_TOPIC_ID, METADATA_TOPIC)
-            answers.append((topic, [self._read(request, partition) if known else _unknown(topic, partition) for partition in partitions]))
-        return encode_fetch_response(context.api_version, context.correlation_id, answers, node_endpoints=self._leader_endpoints())
+            answers.append(
+                (
+                    topic,
+                    [
+                        self._read(request, partition) if known else _unknown(topic, partition)
+                        for partition in partitions
+                    ],
+                )
+            )
+        return encode_fetch_response(
+            context.api_version,
+            context.correlation_id,
+            answers,
+            node_endpoints=self._leader_endpoints(),
+        )
 
     def _would_wait(self, asked: FetchPartition) -> bool:
         return self._refusal(asked) is None and asked.fetch_offset == self._quorum.high_watermark
@@ -112,26 +160,46 @@ class MetadataLogHandlers:
         if refusal is not None:
             return FetchedPartition(asked.partition, refusal, leader=leader)
         quorum = self._quorum
-        offset, high_watermark, log_start = asked.fetch_offset, quorum.high_watermark, quorum.log_start_offset
-        answer = FetchedPartition(asked.partition, ErrorCode.none, high_watermark, high_watermark, log_start, leader=leader)
+        offset, high_watermark, log_start = (
+            asked.fetch_offset,
+            quorum.high_watermark,
+            quorum.log_start_offset,
+        )
+        answer = FetchedPartition(
+            asked.partition,
+            ErrorCode.none,
+            high_watermark,
+            high_watermark,
+            log_start,
+            leader=leader,
+        )
         snapshot = quorum.latest_snapshot()
         if offset < log_start:
             if snapshot is None:
                 return answer._replace(error_code=ErrorCode.offset_out_of_range)
             return answer._replace(snapshot=(snapshot.end_offset, snapshot.epoch))
-        if offset > 0 and (diverging := self._diverging(offset, asked.last_fetched_epoch, snapshot)) is not None:
+        if (
+            offset > 0
+            and (diverging := self._diverging(offset, asked.last_fetched_epoch, snapshot))
+            is not None
+        ):
             return answer._replace(diverging=diverging)
         self._observe(request, asked)
         if offset >= high_watermark:
             return answer
         size_bytes_max = min(request.size_bytes_max, asked.size_bytes_max, FETCH_BYTES_MAX)
         try:
-            return answer._replace(records=self._records(offset, size_bytes_max=max(size_bytes_max, 1)))
+            return answer._replace(
+                records=self._records(offset, size_bytes_max=max(size_bytes_max, 1))
+            )
         except ApiError as error:
             return answer._replace(error_code=error.code)
 
     def _records(self, offset: Offset, *, size_bytes_max: int) -> bytes:
-        """Read committed batches. After a commit, hundreds of brokers ask for the same ones in one turn, and share one copy."""
+        """Read committed batches.
+
+        After a commit, hundreds of brokers ask for the same ones in one turn, and share one copy.
+        """
         key = (offset, self._quorum.high_watermark, size_bytes_max)
         if key not in self._read_in_turn:
             self._read_in_turn[key] = self._quorum.read(offset, size_bytes_max=size_bytes_max)
@@ -139,7 +207,10 @@ class MetadataLogHandlers:
         return self._read_in_turn[key]
 
     def _refusal(self, asked: FetchPartition) -> ErrorCode | None:
-        """Return the error for a fetch, or None. An observer's first fetch has epoch 0; it learns the epoch from the error's response."""
+        """Return the error for a fetch, or None.
+
+        An observer's first fetch has epoch 0; it learns the epoch from the error's response.
+        """
         leadership = self._quorum.leadership
         if asked.partition != 0:
             return ErrorCode.unknown_topic_or_partition
@@ -151,8 +222,13 @@ class MetadataLogHandlers:
             return ErrorCode.unknown_leader_epoch
         return None
 
-    def _diverging(self, offset: Offset, last_epoch: LeaderEpoch, snapshot: SnapshotId | None) -> tuple[int, int] | None:
-        """Return where the observer's log diverges from this one, by the epoch of its last record. None if it does not."""
+    def _diverging(
+        self, offset: Offset, last_epoch: LeaderEpoch, snapshot: SnapshotId | None
+    ) -> tuple[int, int] | None:
+        """Return where the observer's log diverges from this one, by the epoch of its last record.
+
+        None if it does not.
+        """
         if last_epoch < 0 or (snapshot is not None and (offset, last_epoch) == snapshot):
             return None
         epoch, end_offset = self._quorum.end_offset_for_epoch(last_epoch)
@@ -172,34 +248,64 @@ class MetadataLogHandlers:
                 self._forget_observers(now_ms)
                 if len(self._observers) >= OBSERVERS_MAX:
                     return
-            self._observers = {other: seen for other, seen in self._observers.items() if other[0] != request.replica_id}  # Its former disk.
+            # Its former disk.
+            self._observers = {
+                other: seen
+                for other, seen in self._observers.items()
+                if other[0] != request.replica_id
+            }
             known = self._observers[key] = Observer(asked.fetch_offset, now_ms, -1)
         known.log_end_offset, known.fetch_ms = asked.fetch_offset, now_ms
         if caught_up:
             known.caught_up_ms = now_ms
 
     def _forget_observers(self, now_ms: int) -> None:
-        self._observers = {key: seen for key, seen in self._observers.items() if now_ms - seen.fetch_ms < OBSERVER_FORGOTTEN_AFTER_MS}
+        self._observers = {
+            key: seen
+            for key, seen in self._observers.items()
+            if now_ms - seen.fetch_ms < OBSERVER_FORGOTTEN_AFTER_MS
+        }
 
     def _leader_endpoints(self) -> list[NodeEndpoint]:
         leader = self._quorum.voters.get(self._quorum.leadership.leader_id)
-        return [] if leader is None else [(leader.node_id, leader.addresses[0].host, leader.addresses[0].port, None)]
+        return (
+            []
+            if leader is None
+            else [(leader.node_id, leader.addresses[0].host, leader.addresses[0].port, None)]
+        )
 
-    @answers(Api(ApiKey.RAFTLOG_RAFT, ANY_VERSION, needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER, is_raw=True, is_advertised=False))
+    @answers(
+        Api(
+            ApiKey.RAFTLOG_RAFT,
+            ANY_VERSION,
+            needs=Operation.CLUSTER_ACTION,
+            on=Listeners.CONTROLLER,
+            is_raw=True,
+            is_advertised=False,
+        )
+    )
     def raft(self, context: RequestContext, body: memoryview) -> Response:
         """Turn this connection into one for Raft messages between controllers."""
         return self._quorum.raft_handler(context, body)
 
-    @answers(Api(ApiKey.FETCH_SNAPSHOT, (0, 1), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER))
+    @answers(
+        Api(ApiKey.FETCH_SNAPSHOT, (0, 1), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER)
+    )
     def fetch_snapshot(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer FetchSnapshot with a piece of a snapshot. Source: KIP-630."""
         if request.cluster_id is not None and request.cluster_id != self._cluster_id:
             return {"error_code": ErrorCode.inconsistent_cluster_id, "topics": []}
         topics = []
         for topic in request.topics:
-            partitions = [self._snapshot_piece(topic.name, partition, request.max_bytes) for partition in topic.partitions]
+            partitions = [
+                self._snapshot_piece(topic.name, partition, request.max_bytes)
+                for partition in topic.partitions
+            ]
             topics.append({"name": topic.name, "partitions": partitions})
-        endpoints = [{"node_id": node_id, "host": host, "port": port} for node_id, host, port, _ in self._leader_endpoints()]
+        endpoints = [
+            {"node_id": node_id, "host": host, "port": port}
+            for node_id, host, port, _ in self._leader_endpoints()
+        ]
         return {"error_code": ErrorCode.none, "topics": topics, "node_endpoints": endpoints}
 
     def _snapshot_piece(self, topic: str, asked: Fields, size_bytes_max: int) -> dict[str, Any]:
@@ -214,13 +320,21 @@ class MetadataLogHandlers:
             "position": asked.position,
             "unaligned_records": b"",
         }
-        request = FetchPartition(asked.partition, asked.current_leader_epoch, 0, -1, -1, size_bytes_max)
-        refusal = ErrorCode.unknown_topic_or_partition if topic != METADATA_TOPIC else self._refusal(request)
+        request = FetchPartition(
+            asked.partition, asked.current_leader_epoch, 0, -1, -1, size_bytes_max
+        )
+        refusal = (
+            ErrorCode.unknown_topic_or_partition
+            if topic != METADATA_TOPIC
+            else self._refusal(request)
+        )
         if refusal is not None:
             return answer | {"error_code": refusal}
         limit = max(1, min(size_bytes_max, SNAPSHOT_BYTES_MAX))
         try:
-            piece, size = self._quorum.read_snapshot(wanted, position=asked.position, size_bytes_max=limit)
+            piece, size = self._quorum.read_snapshot(
+                wanted, position=asked.position, size_bytes_max=limit
+            )
         except ApiError as error:
             return answer | {"error_code": error.code}
         return answer | {"size": size, "unaligned_records": piece}
@@ -231,17 +345,27 @@ class MetadataLogHandlers:
         topics = []
         for topic in request.topics:
             partitions = [
-                self._describe() if topic.topic_name == METADATA_TOPIC and asked.partition_index == 0 else _undescribed(asked.partition_index)
+                self._describe()
+                if topic.topic_name == METADATA_TOPIC and asked.partition_index == 0
+                else _undescribed(asked.partition_index)
                 for asked in topic.partitions
             ]
             topics.append({"topic_name": topic.topic_name, "partitions": partitions})
-        others = [other.node_id for other in self._quorum.describe_others()]  # Kafka returns only the voters.
+        # Kafka returns only the voters.
+        others = [other.node_id for other in self._quorum.describe_others()]
         members = (*self._quorum.voters.members, *filter(None, map(self._quorum.member, others)))
-        awaited = (voter for voter in self._quorum.awaited if all(voter.node_id != member.node_id for member in members))
+        awaited = (
+            voter
+            for voter in self._quorum.awaited
+            if all(voter.node_id != member.node_id for member in members)
+        )
         nodes = [
             {
                 "node_id": voter.node_id,
-                "listeners": [{"name": address.listener, "host": address.host, "port": address.port} for address in voter.addresses],
+                "listeners": [
+                    {"name": address.listener, "host": address.host, "port": address.port}
+                    for address in voter.addresses
+                ],
             }
             for voter in (*members, *awaited)
         ]
@@ -262,19 +386,33 @@ class MetadataLogHandlers:
         self._forget_observers(self._clock.trusted_wall_ms())
         voters = [self._replica(voter) for voter in self._quorum.describe()]
         observers = [self._replica(observer) for observer in self._quorum.describe_others()]
-        controllers = {replica["replica_id"] for replica in (*voters, *observers)}  # A broker may have had one of these ids before.
+        # A broker may have had one of these ids before.
+        controllers = {replica["replica_id"] for replica in (*voters, *observers)}
         observers += [
             _replica(node_id, directory_id, seen.log_end_offset, seen.fetch_ms, seen.caught_up_ms)
             for (node_id, directory_id), seen in sorted(self._observers.items())
             if node_id not in controllers
         ]
-        return answer | {"error_code": ErrorCode.none, "current_voters": voters, "observers": observers}
+        return answer | {
+            "error_code": ErrorCode.none,
+            "current_voters": voters,
+            "observers": observers,
+        }
 
     def _replica(self, progress: VoterProgress) -> dict[str, Any]:
-        """Describe a controller. With `kraft.version` 0, voters have no directory id, as in Kafka."""
+        """Describe a controller.
+
+        With `kraft.version` 0, voters have no directory id, as in Kafka.
+        """
         voter = self._quorum.voters.get(progress.node_id) or self._quorum.member(progress.node_id)
         directory_id = NO_UUID if voter is None else voter.directory_id
-        return _replica(progress.node_id, directory_id, progress.log_end_offset, progress.last_fetch_ms, progress.last_caught_up_ms)
+        return _replica(
+            progress.node_id,
+            directory_id,
+            progress.log_end_offset,
+            progress.last_fetch_ms,
+            progress.last_caught_up_ms,
+        )
 
 
 def _metadata_partition(request: FetchRequest) -> FetchPartition | None:
@@ -282,19 +420,37 @@ def _metadata_partition(request: FetchRequest) -> FetchPartition | None:
     if len(request.topics) != 1:
         return None
     topic, partitions = request.topics[0]
-    return partitions[0] if topic in (METADATA_TOPIC_ID, METADATA_TOPIC) and len(partitions) == 1 else None
+    return (
+        partitions[0]
+        if topic in (METADATA_TOPIC_ID, METADATA_TOPIC) and len(partitions) == 1
+        else None
+    )
 
 
 def _unknown(topic: object, asked: FetchPartition) -> FetchedPartition:
     by_id = isinstance(topic, uuid.UUID)
-    return FetchedPartition(asked.partition, ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition)
+    return FetchedPartition(
+        asked.partition,
+        ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition,
+    )
 
 
 def _undescribed(partition: int) -> dict[str, Any]:
-    return {"partition_index": partition, "error_code": ErrorCode.unknown_topic_or_partition, "current_voters": [], "observers": []}
+    return {
+        "partition_index": partition,
+        "error_code": ErrorCode.unknown_topic_or_partition,
+        "current_voters": [],
+        "observers": [],
+    }
 
 
-def _replica(node_id: NodeId, directory_id: uuid.UUID, log_end_offset: Offset, fetch_ms: int, caught_up_ms: int) -> dict[str, Any]:
+def _replica(
+    node_id: NodeId,
+    directory_id: uuid.UUID,
+    log_end_offset: Offset,
+    fetch_ms: int,
+    caught_up_ms: int,
+) -> dict[str, Any]:
     return {
         "replica_id": node_id,
         "replica_directory_id": directory_id,

@@ -22,7 +22,11 @@ from raftlog.protocol.repair_requests import ScrubAction
 from raftlog.server.dispatch.api import Api, Charge, Listeners, answers
 
 PRIVATE: Final = "Kafka does not have it."
-UNADVERTISED: Final = (ApiKey.RAFTLOG_READ_REPLICA, ApiKey.RAFTLOG_SCRUB, ApiKey.RAFTLOG_PREVIEW_ELECTIONS)
+UNADVERTISED: Final = (
+    ApiKey.RAFTLOG_READ_REPLICA,
+    ApiKey.RAFTLOG_SCRUB,
+    ApiKey.RAFTLOG_PREVIEW_ELECTIONS,
+)
 
 HAND_OVER: Final = Api(
     ApiKey.RAFTLOG_HAND_OVER,
@@ -41,7 +45,15 @@ class RepairHandlers:
         self._replicas = replicas
         self._repairs = repairs
 
-    @answers(Api(ApiKey.RAFTLOG_READ_REPLICA, (0, 0), needs=Operation.CLUSTER_ACTION, charge=Charge.NOTHING, differs=PRIVATE))
+    @answers(
+        Api(
+            ApiKey.RAFTLOG_READ_REPLICA,
+            (0, 0),
+            needs=Operation.CLUSTER_ACTION,
+            charge=Charge.NOTHING,
+            differs=PRIVATE,
+        )
+    )
     async def read_replica(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer with checked batches of a replica, whether it leads or follows."""
         partition = self._replicas.partitions_of(request.topic_id).get(request.partition_index)
@@ -52,7 +64,12 @@ class RepairHandlers:
         if partition is not None:
             log = partition.log
             try:
-                found = await own_copy.answer(partition, offsets, high_watermark=request.high_watermark, is_check_only=request.is_check_only)
+                found = await own_copy.answer(
+                    partition,
+                    offsets,
+                    high_watermark=request.high_watermark,
+                    is_check_only=request.is_check_only,
+                )
             except KafkaStorageError as error:
                 if partition.log is log:
                     self._replicas.storage_failed(partition, error)
@@ -63,7 +80,10 @@ class RepairHandlers:
         """Start a scrub, or accept the loss of damaged records and wait for that."""
         selection = Selection(request.topic, request.partition_index)
         if request.action == ScrubAction.START:
-            return {"error_code": ErrorCode.none, "number": self._repairs.scrubber.request(selection)}
+            return {
+                "error_code": ErrorCode.none,
+                "number": self._repairs.scrubber.request(selection),
+            }
         if request.action != ScrubAction.ACCEPT_LOSS or not selection.topic:
             raise InvalidRequest("the action is unknown, or names no topic")
         shown = [range(each.start_offset, each.end_offset) for each in request.shown_ranges]

@@ -69,9 +69,12 @@ class ShareConsumerHandlers:
 
     @answers(Api(ApiKey.SHARE_FETCH, (1, 2), needs=READ_GROUP, charge=Charge.FETCHED_BYTES))
     def fetch(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
-        """Answer ShareFetch: take acknowledgements, and deliver records. Waits for records as long as the request allows.
+        """Answer ShareFetch: take acknowledgements, and deliver records.
 
-        The records stay locked for the member until it acknowledges them, or for `acquisition_lock_timeout`.
+        Waits for records as long as the request allows.
+
+        The records stay locked for the member until it acknowledges them, or for
+        `acquisition_lock_timeout`.
         v2: acquire modes, renewed locks (KIP-1206, KIP-1222).
         """
         context.cancel_on_close = True
@@ -80,15 +83,24 @@ class ShareConsumerHandlers:
 
     @answers(Api(ApiKey.SHARE_ACKNOWLEDGE, (1, 2), needs=READ_GROUP))
     async def acknowledge(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ShareAcknowledge, when the acknowledgements are stored. v2: renewed locks (KIP-1222)."""
+        """Answer ShareAcknowledge, when the acknowledgements are stored.
+
+        v2: renewed locks (KIP-1222).
+        """
         self._check(request)
-        session = self._groups.advance_session(request.group_id, request.member_id, request.share_session_epoch)
+        session = self._groups.advance_session(
+            request.group_id, request.member_id, request.share_session_epoch
+        )
         results = await self._acknowledge(context, request)
         if request.share_session_epoch == FINAL_EPOCH:
             self._groups.end_session(session)
         leaders: set[NodeId] = set()
         items = {
-            place: {"error_code": _code(error), "error_message": _message(error), **self._leader(place, error, leaders)}
+            place: {
+                "error_code": _code(error),
+                "error_message": _message(error),
+                **self._leader(place, error, leaders),
+            }
             for place, error in results.items()
         }
         return {
@@ -102,22 +114,36 @@ class ShareConsumerHandlers:
 
     async def _fetch(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         self._check(request)
-        epoch, said = request.share_session_epoch, {place for place, one in _partitions(request) if one.acknowledgement_batches}
-        if request.is_renew_ack and (request.max_wait or request.min_bytes or request.max_bytes or request.max_records):
+        epoch, said = (
+            request.share_session_epoch,
+            {place for place, one in _partitions(request) if one.acknowledgement_batches},
+        )
+        if request.is_renew_ack and (
+            request.max_wait or request.min_bytes or request.max_bytes or request.max_records
+        ):
             raise InvalidRequest("a ShareFetch that renews locks must not ask for records")
         if epoch == INITIAL_EPOCH:
             if said:
-                raise InvalidRequest("the first ShareFetch of a session can't have acknowledgements")
+                raise InvalidRequest(
+                    "the first ShareFetch of a session can't have acknowledgements"
+                )
             session = await self._open_session(context, request)
         else:
             session = self._groups.advance_session(request.group_id, request.member_id, epoch)
-            forgotten = [(topic.topic_id, index) for topic in request.forgotten_topics_data for index in topic.partitions]
+            forgotten = [
+                (topic.topic_id, index)
+                for topic in request.forgotten_topics_data
+                for index in topic.partitions
+            ]
             session.update([place for place, _ in _partitions(request)], forgotten)
-        acknowledging = self._acknowledge(context, request)  # Before records are delivered: the member may get the same ones again.
+        # Before records are delivered: the member may get the same ones again.
+        acknowledging = self._acknowledge(context, request)
         delivered: Mapping[Place, Delivered] = {}
         if epoch != FINAL_EPOCH and not request.is_renew_ack:
             delivered = await self._deliver(context, request, session)
-        acknowledged = {place: error for place, error in (await acknowledging).items() if place in said}
+        acknowledged = {
+            place: error for place, error in (await acknowledging).items() if place in said
+        }
         if epoch == FINAL_EPOCH:
             self._groups.end_session(session)
         return self._fetched(context, request, delivered, acknowledged)
@@ -126,12 +152,20 @@ class ShareConsumerHandlers:
         places = [place for place, _ in _partitions(request)]
         sessions_max = self._settings.group_share_max_share_sessions
         try:
-            return self._groups.open_session(request.group_id, request.member_id, places, context.connection, sessions_max=sessions_max)
+            return self._groups.open_session(
+                request.group_id,
+                request.member_id,
+                places,
+                context.connection,
+                sessions_max=sessions_max,
+            )
         except ShareSessionLimitReached:
             await asyncio.sleep(request.max_wait / 1000)  # The client tries again at once.
             raise
 
-    async def _deliver(self, context: RequestContext, request: Fields, session: ShareSession) -> Mapping[Place, Delivered]:
+    async def _deliver(
+        self, context: RequestContext, request: Fields, session: ShareSession
+    ) -> Mapping[Place, Delivered]:
         size_bytes_max = min(request.max_bytes, self._settings.fetch_max_bytes)
         if self._quotas is not None and self._quotas.is_active:
             size_bytes_max = min(size_bytes_max, self._quotas.fetch_bytes_max(context))
@@ -155,7 +189,13 @@ class ShareConsumerHandlers:
             return refused
         return refused | dict(await self._groups.fetch(session, places, fetch))
 
-    def _fetched(self, context: RequestContext, request: Fields, delivered: Mapping[Place, Delivered], acknowledged: Results) -> Mapping[str, Any]:
+    def _fetched(
+        self,
+        context: RequestContext,
+        request: Fields,
+        delivered: Mapping[Place, Delivered],
+        acknowledged: Results,
+    ) -> Mapping[str, Any]:
         leaders: set[NodeId] = set()
         items: dict[Place, dict[str, Any]] = {}
         for place in dict.fromkeys((*delivered, *acknowledged)):
@@ -187,14 +227,19 @@ class ShareConsumerHandlers:
     def _check(self, request: Fields) -> None:
         """Raises UnsupportedVersion, InvalidRequest."""
         if self._metadata.image.features.get(SHARE_VERSION_FEATURE, 0) < 1:
-            raise UnsupportedVersion(f"share groups need {SHARE_VERSION_FEATURE} 1, which this cluster has not finalized")
+            raise UnsupportedVersion(
+                f"share groups need {SHARE_VERSION_FEATURE} 1, which this cluster has not finalized"
+            )
         if not request.group_id:
             raise InvalidRequest("the request has no group id")
         if not request.member_id or len(request.member_id) > MEMBER_ID_MAX:
             raise InvalidRequest(f"a member id has 1 to {MEMBER_ID_MAX} characters")
 
     def _acknowledge(self, context: RequestContext, request: Fields) -> Awaitable[Results]:
-        """Take the acknowledgements of a request. The result has the error of each partition, or None, when all is stored."""
+        """Take the acknowledgements of a request.
+
+        The result has the error of each partition, or None, when all is stored.
+        """
         refused: dict[Place, ApiError] = {}
         accepted: dict[Place, Sequence[Acknowledged]] = {}
         for place, partition in _partitions(request):
@@ -202,7 +247,8 @@ class ShareConsumerHandlers:
                 if (error := self._problem(context, place)) is not None:
                     raise error
                 accepted[place] = _acknowledged(
-                    partition.acknowledgement_batches, may_renew=context.api_version >= RENEWALS_FROM and request.is_renew_ack
+                    partition.acknowledgement_batches,
+                    may_renew=context.api_version >= RENEWALS_FROM and request.is_renew_ack,
                 )
             except ApiError as error:
                 refused[place] = error
@@ -215,7 +261,9 @@ class ShareConsumerHandlers:
         name = image.topic_names.get(topic_id)
         if name is None:
             return UnknownTopicId(f"no topic has id {topic_id}")
-        if self._access is not None and not self._access.allows(context, Operation.READ, ResourceType.TOPIC, name):
+        if self._access is not None and not self._access.allows(
+            context, Operation.READ, ResourceType.TOPIC, name
+        ):
             return denied(ResourceType.TOPIC)
         if image.partition((name, index)) is None:
             return UnknownTopicOrPartition(f"no partition {name}-{index}")
@@ -232,7 +280,14 @@ class ShareConsumerHandlers:
 
     def _endpoints(self, leaders: set[NodeId], context: RequestContext) -> list[dict[str, Any]]:
         names = ("node_id", "host", "port", "rack")
-        return [dict(zip(names, one, strict=True)) for one in endpoints_of(self._metadata.image, leaders, context.listener)] if leaders else []
+        return (
+            [
+                dict(zip(names, one, strict=True))
+                for one in endpoints_of(self._metadata.image, leaders, context.listener)
+            ]
+            if leaders
+            else []
+        )
 
 
 _NOTHING: Final = Delivered(None)
@@ -250,7 +305,9 @@ def _acknowledged(batches: Sequence[Fields], *, may_renew: bool) -> list[Acknowl
     last_offset = -1
     for batch in batches:
         if batch.first_offset < last_offset:
-            raise InvalidRequest("the batches of an acknowledgement must be in the order of their offsets")
+            raise InvalidRequest(
+                "the batches of an acknowledgement must be in the order of their offsets"
+            )
         last_offset = batch.last_offset
         found += runs(batch.first_offset, last_offset, batch.acknowledge_types)
     if not may_renew and any(one.kind is Acknowledgement.RENEW for one in found):
@@ -262,7 +319,9 @@ def _by_topic(items: Mapping[Place, Mapping[str, Any]]) -> list[dict[str, Any]]:
     topics: dict[TopicId, list[dict[str, Any]]] = {}
     for (topic_id, index), item in items.items():
         topics.setdefault(topic_id, []).append({"partition_index": index, **item})
-    return [{"topic_id": topic_id, "partitions": partitions} for topic_id, partitions in topics.items()]
+    return [
+        {"topic_id": topic_id, "partitions": partitions} for topic_id, partitions in topics.items()
+    ]
 
 
 def _code(error: ApiError | None) -> ErrorCode:

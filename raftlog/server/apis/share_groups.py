@@ -13,15 +13,30 @@ from raftlog.broker.coordinators.groups import GroupCoordinators
 from raftlog.broker.coordinators.share_offsets import ShareOffsets
 from raftlog.core.coordinators.groups.consumer.assignors import Place
 from raftlog.core.coordinators.groups.share.group import ShareGroup
-from raftlog.core.coordinators.groups.share.heartbeat import ShareHeartbeat, check_share_heartbeat, share_heartbeat
+from raftlog.core.coordinators.groups.share.heartbeat import (
+    ShareHeartbeat,
+    check_share_heartbeat,
+    share_heartbeat,
+)
 from raftlog.core.coordinators.groups.views import by_topic_id, describe_share
 from raftlog.core.coordinators.share.records import NO_COUNT, NO_OFFSET
 from raftlog.core.coordinators.share.shard import StoredState
 from raftlog.core.metadata.features import SHARE_VERSION_FEATURE
-from raftlog.errors import ApiError, ErrorCode, OffsetOutOfRange, UnknownTopicOrPartition, UnsupportedVersion
+from raftlog.errors import (
+    ApiError,
+    ErrorCode,
+    OffsetOutOfRange,
+    UnknownTopicOrPartition,
+    UnsupportedVersion,
+)
 from raftlog.ids import NO_UUID, GroupId, Offset, TopicPartition
 from raftlog.network.connection import RequestContext
-from raftlog.protocol.acls import GROUP_OPERATIONS, OPERATIONS_NOT_REQUESTED, Operation, ResourceType
+from raftlog.protocol.acls import (
+    GROUP_OPERATIONS,
+    OPERATIONS_NOT_REQUESTED,
+    Operation,
+    ResourceType,
+)
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 from raftlog.server.apis.groups import check_group_id, client_host
@@ -31,20 +46,32 @@ from raftlog.server.authorization.needs import READ_GROUP, Need
 from raftlog.server.dispatch.api import Api, answers
 
 NO_LAG: Final = -1
-_TOPICS: Final = Items(Operation.READ, ResourceType.TOPIC, "topics", "topic_name", results="responses")
+_TOPICS: Final = Items(
+    Operation.READ, ResourceType.TOPIC, "topics", "topic_name", results="responses"
+)
 
 
 class ShareGroupHandlers:
-    """Answers from this broker's group coordinators, which ask the share coordinators about offsets."""
+    """Answers from this broker's group coordinators, which ask the share coordinators about
+    offsets.
+    """
 
-    def __init__(self, coordinators: GroupCoordinators, offsets: ShareOffsets, metadata: MetadataFollower) -> None:
+    def __init__(
+        self, coordinators: GroupCoordinators, offsets: ShareOffsets, metadata: MetadataFollower
+    ) -> None:
         self._coordinators = coordinators
         self._offsets = offsets
         self._metadata = metadata
 
     # -- membership
 
-    @answers(Api(ApiKey.SHARE_GROUP_HEARTBEAT, (1, 1), needs=(READ_GROUP, guards.consumer_group_heartbeat)))
+    @answers(
+        Api(
+            ApiKey.SHARE_GROUP_HEARTBEAT,
+            (1, 1),
+            needs=(READ_GROUP, guards.consumer_group_heartbeat),
+        )
+    )
     async def heartbeat(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer ShareGroupHeartbeat, when its changes are committed."""
         group_id = request.group_id
@@ -52,14 +79,18 @@ class ShareGroupHandlers:
             member_id=request.member_id,
             member_epoch=request.member_epoch,
             rack_id=request.rack_id,
-            topics=None if request.subscribed_topic_names is None else tuple(sorted(set(request.subscribed_topic_names))),
+            topics=None
+            if request.subscribed_topic_names is None
+            else tuple(sorted(set(request.subscribed_topic_names))),
             client_id=context.client_id or "",
             client_host=client_host(context),
         )
         try:
             self._check_enabled()
             check_share_heartbeat(group_id, asked)
-            reply = await self._coordinators.decide(group_id, lambda shard, context: share_heartbeat(shard, group_id, asked, context))
+            reply = await self._coordinators.decide(
+                group_id, lambda shard, context: share_heartbeat(shard, group_id, asked, context)
+            )
         except ApiError as error:
             return {"error_code": error.code, "error_message": str(error)}
         return {
@@ -67,34 +98,50 @@ class ShareGroupHandlers:
             "member_id": reply.member_id,
             "member_epoch": reply.member_epoch,
             "heartbeat_interval": reply.heartbeat_interval_ms,
-            "assignment": None if reply.assignment is None else {"topic_partitions": by_topic_id(reply.assignment)},
+            "assignment": None
+            if reply.assignment is None
+            else {"topic_partitions": by_topic_id(reply.assignment)},
         }
 
     @answers(
         Api(
             ApiKey.SHARE_GROUP_DESCRIBE,
             (1, 1),
-            needs=(Items(Operation.DESCRIBE, ResourceType.GROUP, "group_ids", None, results="groups"), guards.consumer_group_describe),
+            needs=(
+                Items(Operation.DESCRIBE, ResourceType.GROUP, "group_ids", None, results="groups"),
+                guards.consumer_group_describe,
+            ),
         )
     )
     async def describe(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         await self._coordinators.ready(*request.group_ids)
-        operations = GROUP_OPERATIONS if request.include_authorized_operations else OPERATIONS_NOT_REQUESTED
+        operations = (
+            GROUP_OPERATIONS if request.include_authorized_operations else OPERATIONS_NOT_REQUESTED
+        )
         return {"groups": [self._describe(group_id, operations) for group_id in request.group_ids]}
 
     def _describe(self, group_id: GroupId, operations: int) -> dict[str, Any]:
         try:
             self._check_enabled()
             check_group_id(group_id)
-            described = describe_share(self._coordinators.shard(group_id), group_id, self._metadata.image)
+            described = describe_share(
+                self._coordinators.shard(group_id), group_id, self._metadata.image
+            )
         except ApiError as error:
-            return {"error_code": error.code, "error_message": str(error), "group_id": group_id, "members": ()}
+            return {
+                "error_code": error.code,
+                "error_message": str(error),
+                "group_id": group_id,
+                "members": (),
+            }
         return {"group_id": group_id, **described, "authorized_operations": operations}
 
     def _check_enabled(self) -> None:
         """Raises UnsupportedVersion."""
         if self._metadata.image.features.get(SHARE_VERSION_FEATURE, 0) < 1:
-            raise UnsupportedVersion(f"share groups need {SHARE_VERSION_FEATURE} 1, which this cluster has not finalized")
+            raise UnsupportedVersion(
+                f"share groups need {SHARE_VERSION_FEATURE} 1, which this cluster has not finalized"
+            )
 
     # -- offsets
 
@@ -102,11 +149,17 @@ class ShareGroupHandlers:
         Api(
             ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
             (0, 1),
-            needs=(Items(Operation.DESCRIBE, ResourceType.GROUP, "groups", "group_id"), guards.describe_share_group_offsets),
+            needs=(
+                Items(Operation.DESCRIBE, ResourceType.GROUP, "groups", "group_id"),
+                guards.describe_share_group_offsets,
+            ),
         )
     )
     async def describe_offsets(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer DescribeShareGroupOffsets. Without topics: all partitions that the group reads. v1: the lag (KIP-1226)."""
+        """Answer DescribeShareGroupOffsets.
+
+        Without topics: all partitions that the group reads. v1: the lag (KIP-1226).
+        """
         return {"groups": [await self._described_offsets(group) for group in request.groups]}
 
     async def _described_offsets(self, group: Fields) -> dict[str, Any]:
@@ -118,43 +171,77 @@ class ShareGroupHandlers:
             read = found.states.initialized if isinstance(found, ShareGroup) else {}
             topics = self._metadata.image.topics
             if group.topics is None:
-                asked = {topic.name: sorted(topic.partitions) for topic in read.values() if topic.name in topics}
+                asked = {
+                    topic.name: sorted(topic.partitions)
+                    for topic in read.values()
+                    if topic.name in topics
+                }
             else:
                 asked = {topic.topic_name: list(topic.partitions) for topic in group.topics}
-            places = {(topics[name].topic_id, number): TopicPartition(name, number) for name in asked if name in topics for number in asked[name]}
+            places = {
+                (topics[name].topic_id, number): TopicPartition(name, number)
+                for name in asked
+                if name in topics
+                for number in asked[name]
+            }
             states = await self._offsets.summarize(group_id, places)
             has_lag = [places[place] for place, state in states.items() if _knows_lag(state)]
             ends = await self._offsets.end_offsets(has_lag)
         except ApiError as error:
-            return {"group_id": group_id, "topics": (), "error_code": error.code, "error_message": str(error)}
+            return {
+                "group_id": group_id,
+                "topics": (),
+                "error_code": error.code,
+                "error_message": str(error),
+            }
         shown = {places[place]: state for place, state in states.items()}
         described = [
             {
                 "topic_name": name,
                 "topic_id": topics[name].topic_id if name in topics else NO_UUID,
                 "partitions": [
-                    _partition(number, shown.get(TopicPartition(name, number)), ends.get(TopicPartition(name, number))) for number in numbers
+                    _partition(
+                        number,
+                        shown.get(TopicPartition(name, number)),
+                        ends.get(TopicPartition(name, number)),
+                    )
+                    for number in numbers
                 ],
             }
             for name, numbers in asked.items()
         ]
-        return {"group_id": group_id, "topics": described, "error_code": ErrorCode.none, "error_message": None}
+        return {
+            "group_id": group_id,
+            "topics": described,
+            "error_code": ErrorCode.none,
+            "error_message": None,
+        }
 
     @answers(Api(ApiKey.ALTER_SHARE_GROUP_OFFSETS, (0, 0), needs=(READ_GROUP, _TOPICS)))
     async def alter_offsets(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer AlterShareGroupOffsets, when the share coordinators have the new offsets. The group must be empty, or new."""
+        """Answer AlterShareGroupOffsets, when the share coordinators have the new offsets.
+
+        The group must be empty, or new.
+        """
         topics = self._metadata.image.topics
         problems: dict[TopicPartition, ApiError | None] = {}
         offsets: dict[Place, Offset] = {}
         for topic in request.topics:
             for item in topic.partitions:
                 partition = TopicPartition(topic.topic_name, item.partition_index)
-                if topic.topic_name not in topics or item.partition_index not in topics[topic.topic_name].partitions:
-                    problems[partition] = UnknownTopicOrPartition("This server does not host this topic-partition.")
+                if (
+                    topic.topic_name not in topics
+                    or item.partition_index not in topics[topic.topic_name].partitions
+                ):
+                    problems[partition] = UnknownTopicOrPartition(
+                        "This server does not host this topic-partition."
+                    )
                 elif item.start_offset < NO_OFFSET:
                     problems[partition] = OffsetOutOfRange(f"{item.start_offset} is not an offset.")
                 else:
-                    offsets[topics[topic.topic_name].topic_id, item.partition_index] = item.start_offset
+                    offsets[topics[topic.topic_name].topic_id, item.partition_index] = (
+                        item.start_offset
+                    )
         try:
             self._check_enabled()
             check_group_id(request.group_id)
@@ -162,12 +249,26 @@ class ShareGroupHandlers:
         except ApiError as error:
             return {"error_code": error.code, "error_message": str(error), "responses": ()}
         for (topic_id, number), problem in errors.items():
-            problems[TopicPartition(self._metadata.image.topic_names.get(topic_id, ""), number)] = problem
-        return {"error_code": ErrorCode.none, "responses": [_altered(topic, topics, problems) for topic in request.topics]}
+            problems[TopicPartition(self._metadata.image.topic_names.get(topic_id, ""), number)] = (
+                problem
+            )
+        return {
+            "error_code": ErrorCode.none,
+            "responses": [_altered(topic, topics, problems) for topic in request.topics],
+        }
 
-    @answers(Api(ApiKey.DELETE_SHARE_GROUP_OFFSETS, (0, 0), needs=(Need(Operation.DELETE, ResourceType.GROUP, "group_id"), _TOPICS)))
+    @answers(
+        Api(
+            ApiKey.DELETE_SHARE_GROUP_OFFSETS,
+            (0, 0),
+            needs=(Need(Operation.DELETE, ResourceType.GROUP, "group_id"), _TOPICS),
+        )
+    )
     async def delete_offsets(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer DeleteShareGroupOffsets, when the share coordinators have deleted the states. The group must be empty."""
+        """Answer DeleteShareGroupOffsets, when the share coordinators have deleted the states.
+
+        The group must be empty.
+        """
         names, topics = [topic.topic_name for topic in request.topics], self._metadata.image.topics
         try:
             self._check_enabled()
@@ -190,26 +291,68 @@ class ShareGroupHandlers:
 
 
 def _result(problem: ApiError | None) -> dict[str, Any]:
-    return {"error_code": ErrorCode.none if problem is None else problem.code, "error_message": None if problem is None else str(problem)}
+    return {
+        "error_code": ErrorCode.none if problem is None else problem.code,
+        "error_message": None if problem is None else str(problem),
+    }
 
 
-def _altered(topic: Fields, topics: Mapping[str, Any], problems: Mapping[TopicPartition, ApiError | None]) -> dict[str, Any]:
+def _altered(
+    topic: Fields, topics: Mapping[str, Any], problems: Mapping[TopicPartition, ApiError | None]
+) -> dict[str, Any]:
     name = topic.topic_name
     partitions = [
-        {"partition_index": item.partition_index, **_result(problems.get(TopicPartition(name, item.partition_index)))} for item in topic.partitions
+        {
+            "partition_index": item.partition_index,
+            **_result(problems.get(TopicPartition(name, item.partition_index))),
+        }
+        for item in topic.partitions
     ]
-    return {"topic_name": name, "topic_id": topics[name].topic_id if name in topics else NO_UUID, "partitions": partitions}
+    return {
+        "topic_name": name,
+        "topic_id": topics[name].topic_id if name in topics else NO_UUID,
+        "partitions": partitions,
+    }
 
 
 def _knows_lag(state: StoredState | ApiError) -> bool:
-    return isinstance(state, StoredState) and state.start_offset != NO_OFFSET and state.delivery_complete_count != NO_COUNT
+    return (
+        isinstance(state, StoredState)
+        and state.start_offset != NO_OFFSET
+        and state.delivery_complete_count != NO_COUNT
+    )
 
 
-def _partition(number: int, state: StoredState | ApiError | None, end: Offset | ApiError | None) -> dict[str, Any]:
-    """Return a partition as the response shows it. As in Kafka, one without a state has the offset -1."""
+def _partition(
+    number: int, state: StoredState | ApiError | None, end: Offset | ApiError | None
+) -> dict[str, Any]:
+    """Return a partition as the response shows it.
+
+    As in Kafka, one without a state has the offset -1.
+    """
     if isinstance(end, ApiError):
-        return {"partition_index": number, "start_offset": 0, "leader_epoch": 0, "lag": NO_LAG, **_result(end)}
+        return {
+            "partition_index": number,
+            "start_offset": 0,
+            "leader_epoch": 0,
+            "lag": NO_LAG,
+            **_result(end),
+        }
     if not isinstance(state, StoredState):
-        return {"partition_index": number, "start_offset": NO_OFFSET, "leader_epoch": 0, "lag": NO_LAG, **_result(None)}
-    lag = NO_LAG if end is None else max(0, end - state.start_offset - state.delivery_complete_count)
-    return {"partition_index": number, "start_offset": state.start_offset, "leader_epoch": state.leader_epoch, "lag": lag, **_result(None)}
+        return {
+            "partition_index": number,
+            "start_offset": NO_OFFSET,
+            "leader_epoch": 0,
+            "lag": NO_LAG,
+            **_result(None),
+        }
+    lag = (
+        NO_LAG if end is None else max(0, end - state.start_offset - state.delivery_complete_count)
+    )
+    return {
+        "partition_index": number,
+        "start_offset": state.start_offset,
+        "leader_epoch": state.leader_epoch,
+        "lag": lag,
+        **_result(None),
+    }

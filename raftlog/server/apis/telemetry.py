@@ -1,6 +1,9 @@
-"""Metrics of clients (KIP-714). This broker's metrics include the last values that each client pushed.
+"""Metrics of clients (KIP-714).
 
-The APIs are advertised only while a subscription asks for metrics. Clients that are connected then see them after their next ApiVersions.
+This broker's metrics include the last values that each client pushed.
+
+The APIs are advertised only while a subscription asks for metrics. Clients that are connected then
+see them after their next ApiVersions.
 """
 
 from __future__ import annotations
@@ -34,7 +37,9 @@ EXPANSION_MAX: Final = 8  # A push may have this many times telemetry.max.bytes 
 class TelemetryHandlers:
     """Knows the clients of this broker and their metrics."""
 
-    def __init__(self, settings: Settings, *, metadata: MetadataFollower, clock: Clock, rng: random.Random) -> None:
+    def __init__(
+        self, settings: Settings, *, metadata: MetadataFollower, clock: Clock, rng: random.Random
+    ) -> None:
         self.is_served = settings.metrics_listener is not None and otlp.is_installed()
         self._instances = ClientInstances(size_bytes_max=settings.telemetry_max_bytes)
         self._clock = clock
@@ -50,23 +55,32 @@ class TelemetryHandlers:
         return self._instances.all_points(now_ms=self._clock.monotonic_ms())
 
     def hidden(self) -> frozenset[int]:
-        """Return the APIs that are not advertised now. librdkafka uses them, and prints a line about it in every program."""
+        """Return the APIs that are not advertised now.
+
+        librdkafka uses them, and prints a line about it in every program.
+        """
         return frozenset() if self._instances.has_subscriptions else TELEMETRY_APIS
 
     @answers(Api(ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, (0, 0), needs=OPEN, is_optional=True))
     def get_subscriptions(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer GetTelemetrySubscriptions with the metrics to push, and with a new id for a client that has none.
+        """Answer GetTelemetrySubscriptions with the metrics to push, and with a new id for a client
+        that has none.
 
-        Counters are requested as totals, because Prometheus expects them. Raises ThrottlingQuotaExceeded.
+        Counters are requested as totals, because Prometheus expects them. Raises
+        ThrottlingQuotaExceeded.
         """
         instance_id = request.client_instance_id
         while instance_id in RESERVED_IDS:
             instance_id = uuid.UUID(int=self._rng.getrandbits(128), version=4)
-        grant = self._instances.ask(instance_id, attributes_of(context), now_ms=self._clock.monotonic_ms())
+        grant = self._instances.ask(
+            instance_id, attributes_of(context), now_ms=self._clock.monotonic_ms()
+        )
         return {
             "client_instance_id": instance_id,
             "subscription_id": grant.subscription_id,
-            "accepted_compression_types": [int(compression) for compression in ACCEPTED_COMPRESSIONS],
+            "accepted_compression_types": [
+                int(compression) for compression in ACCEPTED_COMPRESSIONS
+            ],
             "push_interval": grant.interval_ms,
             "telemetry_max_bytes": self._instances.size_bytes_max,
             "delta_temporality": False,
@@ -75,13 +89,20 @@ class TelemetryHandlers:
 
     @answers(Api(ApiKey.PUSH_TELEMETRY, (0, 0), needs=OPEN, is_optional=True))
     async def push(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer PushTelemetry. Raises what `ClientInstances.check_push` raises, and InvalidRecord."""
-        self._instances.check_push(request, attributes_of(context), now_ms=self._clock.monotonic_ms())
+        """Answer PushTelemetry.
+
+        Raises what `ClientInstances.check_push` raises, and InvalidRecord.
+        """
+        self._instances.check_push(
+            request, attributes_of(context), now_ms=self._clock.monotonic_ms()
+        )
         if request.metrics:
             await asyncio.get_running_loop().run_in_executor(None, otlp.load)
             limit_bytes = EXPANSION_MAX * self._instances.size_bytes_max
             try:
-                data = decompress_bounded(request.metrics, request.compression_type, size_bytes_max=limit_bytes)
+                data = decompress_bounded(
+                    request.metrics, request.compression_type, size_bytes_max=limit_bytes
+                )
             except (CorruptMessage, MessageTooLarge) as error:
                 raise InvalidRecord(str(error)) from None
             self._instances.pushed(request.client_instance_id, otlp.decode(data))
@@ -89,7 +110,10 @@ class TelemetryHandlers:
 
 
 def attributes_of(context: RequestContext) -> dict[str, str]:
-    """Return the client's attributes that a subscription can match. The instance id is not included."""
+    """Return the client's attributes that a subscription can match.
+
+    The instance id is not included.
+    """
     address, _, port = context.connection.peer.rpartition(":")
     name, version = context.connection.software
     given = {

@@ -28,10 +28,24 @@ class TokenHandlers:
     @answers(Api(ApiKey.DESCRIBE_DELEGATION_TOKEN, (1, 3), needs=token_guards.describe_tokens))
     def describe(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DescribeDelegationToken: all tokens, or those of some owners."""
-        secret = tokens.TokenContext(context.principal, self._settings, self._clock.wall_ms()).secret
-        owners = None if request.owners is None else {f"{owner.principal_type}:{owner.principal_name}" for owner in request.owners}
-        found = [token for _, token in sorted(self._metadata.image.tokens.items()) if owners is None or token.owner in owners]
-        described = [tokens.describe_token(token, secret) | {"renewers": [_renewer(each) for each in token.renewers]} for token in found]
+        secret = tokens.TokenContext(
+            context.principal, self._settings, self._clock.wall_ms()
+        ).secret
+        owners = (
+            None
+            if request.owners is None
+            else {f"{owner.principal_type}:{owner.principal_name}" for owner in request.owners}
+        )
+        found = [
+            token
+            for _, token in sorted(self._metadata.image.tokens.items())
+            if owners is None or token.owner in owners
+        ]
+        described = [
+            tokens.describe_token(token, secret)
+            | {"renewers": [_renewer(each) for each in token.renewers]}
+            for token in found
+        ]
         return {"error_code": ErrorCode.none, "tokens": described}
 
 
@@ -45,8 +59,14 @@ CREATE_DELEGATION_TOKEN: Final = Api(
     (1, 3),
     needs=token_guards.create_token,
     decided_by=tokens.decide_create_token,
-    visible=lambda before, request, answer: lambda image: bool(answer.error_code) or answer.token_id in image.tokens,
+    visible=lambda before, request, answer: (
+        lambda image: bool(answer.error_code) or answer.token_id in image.tokens
+    ),
 )
 # Only the owner and the renewers of a token may change it. The deciders check that.
-RENEW_DELEGATION_TOKEN: Final = Api(ApiKey.RENEW_DELEGATION_TOKEN, (1, 2), needs=OPEN, decided_by=tokens.decide_renew_token)
-EXPIRE_DELEGATION_TOKEN: Final = Api(ApiKey.EXPIRE_DELEGATION_TOKEN, (1, 2), needs=OPEN, decided_by=tokens.decide_expire_token)
+RENEW_DELEGATION_TOKEN: Final = Api(
+    ApiKey.RENEW_DELEGATION_TOKEN, (1, 2), needs=OPEN, decided_by=tokens.decide_renew_token
+)
+EXPIRE_DELEGATION_TOKEN: Final = Api(
+    ApiKey.EXPIRE_DELEGATION_TOKEN, (1, 2), needs=OPEN, decided_by=tokens.decide_expire_token
+)

@@ -31,24 +31,32 @@ def _created(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
 def _deleted(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
     ids = {topic.topic_id for topic in answer.responses if topic.error_code == ErrorCode.none}
     names = {topic.name for topic in answer.responses if topic.error_code == ErrorCode.none}
-    ids |= {before.topics[name].topic_id for name in names if name in before.topics}  # The response has ids only from v6 on.
+    # The response has ids only from v6 on.
+    ids |= {before.topics[name].topic_id for name in names if name in before.topics}
     return lambda image: not any(topic_id in image.topic_names for topic_id in ids)
 
 
 def _widened(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
     accepted = {result.name for result in answer.results if result.error_code == ErrorCode.none}
-    return _has_partitions({topic.name: topic.count for topic in request.topics if topic.name in accepted})
+    return _has_partitions(
+        {topic.name: topic.count for topic in request.topics if topic.name in accepted}
+    )
 
 
 def _has_partitions(counts: Mapping[str, int]) -> Shown:
-    return lambda image: all(name not in image.topics or len(image.topics[name].partitions) >= count for name, count in counts.items())
+    return lambda image: all(
+        name not in image.topics or len(image.topics[name].partitions) >= count
+        for name, count in counts.items()
+    )
 
 
 # How many partitions a change creates or deletes.
 
 
 def _partitions_created(topic: Any, image: MetadataImage, settings: Settings) -> int:
-    return len(topic.assignments) or (settings.num_partitions if topic.num_partitions == -1 else max(topic.num_partitions, 0))
+    return len(topic.assignments) or (
+        settings.num_partitions if topic.num_partitions == -1 else max(topic.num_partitions, 0)
+    )
 
 
 def _partitions_deleted(topic: Any, image: MetadataImage, settings: Settings) -> int:
@@ -66,73 +74,137 @@ def _partitions_added(topic: Any, image: MetadataImage, settings: Settings) -> i
 
 
 def _existing(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
-    return {item.name for item in answer.topics if item.error_code == ErrorCode.topic_already_exists and item.name not in before.topics}
+    return {
+        item.name
+        for item in answer.topics
+        if item.error_code == ErrorCode.topic_already_exists and item.name not in before.topics
+    }
 
 
 def _shows_existing(request: Fields, names: set[str]) -> Shown:
     return lambda image: all(name in image.topics for name in names)
 
 
-def _correct_created(names: set[str], before: MetadataImage, image: MetadataImage, request: Fields, answer: Fields, settings: Settings) -> None:
+def _correct_created(
+    names: set[str],
+    before: MetadataImage,
+    image: MetadataImage,
+    request: Fields,
+    answer: Fields,
+    settings: Settings,
+) -> None:
     asked = {topic.name: topic for topic in request.topics}
     created = {
         item.name: item
         for item in answer.topics
         if item.name in names
         and item.name in image.topics
-        and _is_as_requested(image.topics[item.name], image.topic_configs(item.name), asked[item.name])
+        and _is_as_requested(
+            image.topics[item.name], image.topic_configs(item.name), asked[item.name]
+        )
     }
-    for values in topics.describe_created(image, map(image.topics.__getitem__, created), settings=settings):
+    for values in topics.describe_created(
+        image, map(image.topics.__getitem__, created), settings=settings
+    ):
         _set(created[values["name"]], values)
 
 
 def _is_as_requested(topic: Topic, overrides: Mapping[str, str], asked: Fields) -> bool:
     configs = {config.name: config.value for config in asked.configs}
-    if dict(overrides) not in (configs, {ENABLE: BY_DEFAULT, **configs}, {ENABLE: "true", **configs}):  # The cluster may tier its new topics.
+    # The cluster may tier its new topics.
+    if dict(overrides) not in (
+        configs,
+        {ENABLE: BY_DEFAULT, **configs},
+        {ENABLE: "true", **configs},
+    ):
         return False
     replicas = {number: tuple(partition.replicas) for number, partition in topic.partitions.items()}
     if asked.assignments:
-        return replicas == {assignment.partition_index: tuple(assignment.broker_ids) for assignment in asked.assignments}
-    return asked.num_partitions in (-1, len(replicas)) and asked.replication_factor in (-1, len(replicas[0]))
+        return replicas == {
+            assignment.partition_index: tuple(assignment.broker_ids)
+            for assignment in asked.assignments
+        }
+    return asked.num_partitions in (-1, len(replicas)) and asked.replication_factor in (
+        -1,
+        len(replicas[0]),
+    )
 
 
 def _unknown(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
-    return {topic.name for item in answer.responses if (topic := _known_before(before, item)) is not None}
+    return {
+        topic.name
+        for item in answer.responses
+        if (topic := _known_before(before, item)) is not None
+    }
 
 
 def _shows_none(request: Fields, names: set[str]) -> Shown:
     return lambda image: not any(name in image.topics for name in names)
 
 
-def _correct_deleted(names: set[str], before: MetadataImage, image: MetadataImage, request: Fields, answer: Fields, settings: Settings) -> None:
+def _correct_deleted(
+    names: set[str],
+    before: MetadataImage,
+    image: MetadataImage,
+    request: Fields,
+    answer: Fields,
+    settings: Settings,
+) -> None:
     for item in answer.responses:
         topic = _known_before(before, item)
         if topic is not None and image.topic_by_id(topic.topic_id) is None:
-            _set(item, {"name": topic.name, "topic_id": topic.topic_id, "error_code": ErrorCode.none, "error_message": None})
+            _set(
+                item,
+                {
+                    "name": topic.name,
+                    "topic_id": topic.topic_id,
+                    "error_code": ErrorCode.none,
+                    "error_message": None,
+                },
+            )
 
 
 def _known_before(before: MetadataImage, item: Fields) -> Topic | None:
     """Return the topic that the error calls unknown, if it existed before the request."""
     if item.error_code not in _GONE:
         return None
-    topic: Topic | None = before.topics.get(item.name) if item.name is not None else before.topic_by_id(item.topic_id)
+    topic: Topic | None = (
+        before.topics.get(item.name) if item.name is not None else before.topic_by_id(item.topic_id)
+    )
     return topic
 
 
 def _already_wide(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
     counts = {topic.name: topic.count for topic in request.topics}
-    refused = (item.name for item in answer.results if item.error_code == ErrorCode.invalid_partitions and item.name in before.topics)
+    refused = (
+        item.name
+        for item in answer.results
+        if item.error_code == ErrorCode.invalid_partitions and item.name in before.topics
+    )
     return {name for name in refused if len(before.topics[name].partitions) < counts[name]}
 
 
 def _shows_wide(request: Fields, names: set[str]) -> Shown:
-    return _has_partitions({topic.name: topic.count for topic in request.topics if topic.name in names})
+    return _has_partitions(
+        {topic.name: topic.count for topic in request.topics if topic.name in names}
+    )
 
 
-def _correct_widened(names: set[str], before: MetadataImage, image: MetadataImage, request: Fields, answer: Fields, settings: Settings) -> None:
+def _correct_widened(
+    names: set[str],
+    before: MetadataImage,
+    image: MetadataImage,
+    request: Fields,
+    answer: Fields,
+    settings: Settings,
+) -> None:
     counts = {topic.name: topic.count for topic in request.topics}
     for item in answer.results:
-        if item.name in names and item.name in image.topics and len(image.topics[item.name].partitions) == counts[item.name]:
+        if (
+            item.name in names
+            and item.name in image.topics
+            and len(image.topics[item.name].partitions) == counts[item.name]
+        ):
             _set(item, {"error_code": ErrorCode.none, "error_message": None})
 
 

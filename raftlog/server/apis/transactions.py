@@ -1,7 +1,9 @@
-"""Transactions and the ids of producers: requests of producers and administrators to a coordinator, and its markers in the partitions.
+"""Transactions and the ids of producers: requests of producers and administrators to a coordinator,
+and its markers in the partitions.
 
-A request that comes while the producer's last transaction ends waits up to add.partitions.to.txn.retry.backoff.max.ms. In Kafka the
-client gets CONCURRENT_TRANSACTIONS at once, and asks again.
+A request that comes while the producer's last transaction ends waits up to
+add.partitions.to.txn.retry.backoff.max.ms. In Kafka the client gets CONCURRENT_TRANSACTIONS at
+once, and asks again.
 """
 
 from __future__ import annotations
@@ -31,8 +33,10 @@ from raftlog.server.authorization import guards
 from raftlog.server.authorization.needs import READ_GROUP, WRITE_TRANSACTION
 from raftlog.server.dispatch.api import Api, Charge, answers
 
-BROKERS_FROM: Final = 4  # Since this version, AddPartitionsToTxn has several transactions and comes from brokers.
-BUMPING_FROM: Final = 5  # EndTxn and AddPartitionsToTxn: the client expects a new epoch with each transaction (KIP-890).
+# Since this version, AddPartitionsToTxn has several transactions and comes from brokers.
+BROKERS_FROM: Final = 4
+# EndTxn and AddPartitionsToTxn: the client expects a new epoch with each transaction (KIP-890).
+BUMPING_FROM: Final = 5
 FENCED_FROM: Final = 2  # Clients with older versions of these APIs do not know PRODUCER_FENCED.
 INIT_LAST_FROM: Final = 3  # InitProducerId: the request has the producer's last id and epoch.
 INIT_FENCED_FROM: Final = 4  # InitProducerId: clients know PRODUCER_FENCED.
@@ -42,25 +46,56 @@ STATES: Final = frozenset(state.label for state in State)
 class TransactionHandlers:
     """Answers from this broker's coordinators."""
 
-    def __init__(self, coordinators: TransactionCoordinators, *, auto_topics: AutoTopics, clock: Clock) -> None:
+    def __init__(
+        self, coordinators: TransactionCoordinators, *, auto_topics: AutoTopics, clock: Clock
+    ) -> None:
         self._coordinators = coordinators
         self._auto_topics = auto_topics
         self._clock = clock
 
     # -- producers
 
-    @answers(Api(ApiKey.ADD_PARTITIONS_TO_TXN, (0, 5), needs=guards.add_partitions_to_txn, charge=Charge.NOTHING))
-    async def add_partitions_to_txn(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer AddPartitionsToTxn. If one partition is unknown, no partition of its transaction is added."""
+    @answers(
+        Api(
+            ApiKey.ADD_PARTITIONS_TO_TXN,
+            (0, 5),
+            needs=guards.add_partitions_to_txn,
+            charge=Charge.NOTHING,
+        )
+    )
+    async def add_partitions_to_txn(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
+        """Answer AddPartitionsToTxn.
+
+        If one partition is unknown, no partition of its transaction is added.
+        """
         version = context.api_version
         if version >= BROKERS_FROM:
-            answers = await asyncio.gather(*(self._add(version, transaction) for transaction in request.transactions))
+            answers = await asyncio.gather(
+                *(self._add(version, transaction) for transaction in request.transactions)
+            )
             names = [transaction.transactional_id for transaction in request.transactions]
-            return {"results_by_transaction": [{"transactional_id": one, "topic_results": each} for one, each in zip(names, answers, strict=True)]}
+            return {
+                "results_by_transaction": [
+                    {"transactional_id": one, "topic_results": each}
+                    for one, each in zip(names, answers, strict=True)
+                ]
+            }
         producer = Producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
         partitions = _partitions(request.v3_and_below_topics)
-        codes = await self._coordinators.add_partitions(request.v3_and_below_transactional_id, producer, partitions, client_version=0, waits=True)
-        return {"results_by_topic_v3_and_below": _by_topic({partition: _known_code(version, code) for partition, code in codes.items()})}
+        codes = await self._coordinators.add_partitions(
+            request.v3_and_below_transactional_id,
+            producer,
+            partitions,
+            client_version=0,
+            waits=True,
+        )
+        return {
+            "results_by_topic_v3_and_below": _by_topic(
+                {partition: _known_code(version, code) for partition, code in codes.items()}
+            )
+        }
 
     async def _add(self, version: int, transaction: Fields) -> list[dict[str, Any]]:
         codes = await self._coordinators.add_partitions(
@@ -73,13 +108,23 @@ class TransactionHandlers:
         return _by_topic(codes)
 
     @answers(Api(ApiKey.ADD_OFFSETS_TO_TXN, (0, 4), needs=(WRITE_TRANSACTION, READ_GROUP)))
-    async def add_offsets_to_txn(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+    async def add_offsets_to_txn(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
         """Answer AddOffsetsToTxn: it adds the partition of __consumer_offsets that has the group."""
-        partitions = frozenset({self._auto_topics.partition_of(GROUP_METADATA_TOPIC, request.group_id)})
-        name, producer = request.transactional_id, Producer(request.producer_id, request.producer_epoch)
+        partitions = frozenset(
+            {self._auto_topics.partition_of(GROUP_METADATA_TOPIC, request.group_id)}
+        )
+        name, producer = (
+            request.transactional_id,
+            Producer(request.producer_id, request.producer_epoch),
+        )
         try:
             await self._coordinators.decide(
-                name, lambda shard, context: shard.add_partitions(name, producer, partitions, client_version=0, context=context)
+                name,
+                lambda shard, context: shard.add_partitions(
+                    name, producer, partitions, client_version=0, context=context
+                ),
             )
         except ApiError as error:
             return {"error_code": _known_code(context.api_version, error.code)}
@@ -88,32 +133,52 @@ class TransactionHandlers:
     @answers(Api(ApiKey.END_TXN, (0, 5), needs=WRITE_TRANSACTION))
     async def end_txn(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer EndTxn, when the outcome is committed. The markers are written after that."""
-        name, producer = request.transactional_id, Producer(request.producer_id, request.producer_epoch)
+        name, producer = (
+            request.transactional_id,
+            Producer(request.producer_id, request.producer_epoch),
+        )
         committed, client_version = request.committed, _client_version(context.api_version)
         try:
             async with self._coordinators.commit_pause.passing():
                 following = await self._coordinators.decide_producer(
                     name,
                     lambda shard, context, new_id: shard.end(
-                        name, producer, committed=committed, client_version=client_version, new_id=new_id, context=context
+                        name,
+                        producer,
+                        committed=committed,
+                        client_version=client_version,
+                        new_id=new_id,
+                        context=context,
                     ),
                 )
         except ApiError as error:
             return {"error_code": _known_code(context.api_version, error.code)}
         answer = {"error_code": ErrorCode.none}
-        return answer if client_version < BUMPING_VERSION else answer | {"producer_id": following.id, "producer_epoch": following.epoch}
+        return (
+            answer
+            if client_version < BUMPING_VERSION
+            else answer | {"producer_id": following.id, "producer_epoch": following.epoch}
+        )
 
     # -- administrators
 
     @answers(Api(ApiKey.DESCRIBE_TRANSACTIONS, (0, 0), needs=guards.describe_transactions))
-    async def describe_transactions(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+    async def describe_transactions(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
         """Answer DescribeTransactions. Source: KIP-664."""
         await self._coordinators.runtime.ready(*request.transactional_ids)
-        return {"transaction_states": [self._describe(transactional_id) for transactional_id in request.transactional_ids]}
+        return {
+            "transaction_states": [
+                self._describe(transactional_id) for transactional_id in request.transactional_ids
+            ]
+        }
 
     def _describe(self, transactional_id: str) -> dict[str, Any]:
         try:
-            transaction = self._coordinators.runtime.shard(transactional_id).require(transactional_id)
+            transaction = self._coordinators.runtime.shard(transactional_id).require(
+                transactional_id
+            )
         except ApiError as error:
             return {"error_code": error.code, "transactional_id": transactional_id}
         return {
@@ -124,12 +189,18 @@ class TransactionHandlers:
             "transaction_start_time": transaction.started_ms,
             "producer_id": transaction.producer_id,
             "producer_epoch": transaction.epoch,
-            "topics": [{"topic": topic, "partitions": partitions} for topic, partitions in by_topic(sorted(transaction.partitions)).items()],
+            "topics": [
+                {"topic": topic, "partitions": partitions}
+                for topic, partitions in by_topic(sorted(transaction.partitions)).items()
+            ],
         }
 
     @answers(Api(ApiKey.LIST_TRANSACTIONS, (0, 2), needs=guards.list_transactions))
-    async def list_transactions(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ListTransactions: this broker's transactions, by duration from v1 and by id from v2.
+    async def list_transactions(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
+        """Answer ListTransactions: this broker's transactions, by duration from v1 and by id from
+        v2.
 
         Source: KIP-664, KIP-994, KIP-1152.
         """
@@ -144,10 +215,20 @@ class TransactionHandlers:
                 started_before_ms=None if duration_ms < 0 else self._clock.wall_ms() - duration_ms,
                 regex=compile_regex(pattern, "TransactionalIdPattern") if pattern else None,
             )
-            listed = await self._coordinators.runtime.collect(lambda shard: list_transactions(shard, wanted))
+            listed = await self._coordinators.runtime.collect(
+                lambda shard: list_transactions(shard, wanted)
+            )
         except ApiError as error:
-            return {"error_code": error.code, "unknown_state_filters": unknown, "transaction_states": ()}
-        return {"error_code": ErrorCode.none, "unknown_state_filters": unknown, "transaction_states": listed}
+            return {
+                "error_code": error.code,
+                "unknown_state_filters": unknown,
+                "transaction_states": (),
+            }
+        return {
+            "error_code": ErrorCode.none,
+            "unknown_state_filters": unknown,
+            "transaction_states": listed,
+        }
 
 
 class ProducerIdHandlers:
@@ -161,26 +242,45 @@ class ProducerIdHandlers:
     async def init_producer_id(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer InitProducerId.
 
-        Without a transactional id the producer gets a new id and epoch 0, also if it had an id before, as in Kafka. With one it
-        gets a higher epoch, and its open transaction is aborted. Raises InvalidRequest for an id without an epoch or an epoch
-        without an id, and what `TransactionShard.init_producer` does. Source: KIP-98, KIP-360.
+        Without a transactional id the producer gets a new id and epoch 0, also if it had an id
+        before, as in Kafka. With one it gets a higher epoch, and its open transaction is aborted.
+        Raises InvalidRequest for an id without an epoch or an epoch without an id, and what
+        `TransactionShard.init_producer` does. Source: KIP-98, KIP-360.
         """
-        if context.api_version >= INIT_LAST_FROM and (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH):
-            raise InvalidRequest(f"producer id {request.producer_id} does not go with epoch {request.producer_epoch}")
+        if context.api_version >= INIT_LAST_FROM and (request.producer_id == NO_PRODUCER_ID) != (
+            request.producer_epoch == NO_PRODUCER_EPOCH
+        ):
+            raise InvalidRequest(
+                f"producer id {request.producer_id} does not go with epoch {request.producer_epoch}"
+            )
         name, timeout_ms = request.transactional_id, request.transaction_timeout
         if name is None:
-            return {"error_code": ErrorCode.none, "producer_id": await self._producer_ids.take(), "producer_epoch": 0}
-        current = None if request.producer_id == NO_PRODUCER_ID else Producer(request.producer_id, request.producer_epoch)
+            return {
+                "error_code": ErrorCode.none,
+                "producer_id": await self._producer_ids.take(),
+                "producer_epoch": 0,
+            }
+        current = (
+            None
+            if request.producer_id == NO_PRODUCER_ID
+            else Producer(request.producer_id, request.producer_epoch)
+        )
         try:
             producer = await self._transactions.decide_producer(
                 name,
-                lambda shard, context, new_id: shard.init_producer(name, timeout_ms=timeout_ms, current=current, new_id=new_id, context=context),
+                lambda shard, context, new_id: shard.init_producer(
+                    name, timeout_ms=timeout_ms, current=current, new_id=new_id, context=context
+                ),
             )
         except ProducerFenced as error:
             if context.api_version >= INIT_FENCED_FROM:
                 raise
             raise InvalidProducerEpoch(str(error)) from None
-        return {"error_code": ErrorCode.none, "producer_id": producer.id, "producer_epoch": producer.epoch}
+        return {
+            "error_code": ErrorCode.none,
+            "producer_id": producer.id,
+            "producer_epoch": producer.epoch,
+        }
 
 
 class TransactionMarkerHandlers:
@@ -195,22 +295,46 @@ class TransactionMarkerHandlers:
             (1, 2),
             needs=guards.write_txn_markers,
             charge=Charge.NOTHING,
-            differs="A marker that is not committed after a second gets REQUEST_TIMED_OUT. The coordinator repeats it.",
+            differs=(
+                "A marker that is not committed after a second gets REQUEST_TIMED_OUT. "
+                "The coordinator repeats it."
+            ),
         )
     )
-    async def write_txn_markers(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+    async def write_txn_markers(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
         """Answer WriteTxnMarkers. Errors are per partition.
 
-        INVALID_PRODUCER_EPOCH: the producer has gone on. TRANSACTION_COORDINATOR_FENCED: a later coordinator has written here.
+        INVALID_PRODUCER_EPOCH: the producer has gone on. TRANSACTION_COORDINATOR_FENCED: a later
+        coordinator has written here.
         """
         return {"markers": await asyncio.gather(*map(self._write, request.markers))}
 
     async def _write(self, asked: Fields) -> Mapping[str, Any]:
-        partitions = [TopicPartition(topic.name, index) for topic in asked.topics for index in topic.partition_indexes]
+        partitions = [
+            TopicPartition(topic.name, index)
+            for topic in asked.topics
+            for index in topic.partition_indexes
+        ]
         marker = EndMarker(asked.transaction_result, asked.coordinator_epoch)
-        errors = await self._writer.write(TransactionEnd(asked.producer_id, asked.producer_epoch, marker, asked.transaction_version, partitions))
+        errors = await self._writer.write(
+            TransactionEnd(
+                asked.producer_id,
+                asked.producer_epoch,
+                marker,
+                asked.transaction_version,
+                partitions,
+            )
+        )
         topics = [
-            {"name": topic, "partitions": [{"partition_index": number, "error_code": errors[TopicPartition(topic, number)]} for number in numbers]}
+            {
+                "name": topic,
+                "partitions": [
+                    {"partition_index": number, "error_code": errors[TopicPartition(topic, number)]}
+                    for number in numbers
+                ],
+            }
             for topic, numbers in by_topic(errors).items()
         ]
         return {"producer_id": asked.producer_id, "topics": topics}
@@ -223,15 +347,23 @@ def _client_version(api_version: int) -> int:
 
 def _known_code(api_version: int, code: ErrorCode) -> ErrorCode:
     """Return a code that the client knows."""
-    return ErrorCode.invalid_producer_epoch if code is ErrorCode.producer_fenced and api_version < FENCED_FROM else code
+    return (
+        ErrorCode.invalid_producer_epoch
+        if code is ErrorCode.producer_fenced and api_version < FENCED_FROM
+        else code
+    )
 
 
 def _partitions(topics: Iterable[Fields]) -> list[TopicPartition]:
-    return [TopicPartition(topic.name, partition) for topic in topics for partition in topic.partitions]
+    return [
+        TopicPartition(topic.name, partition) for topic in topics for partition in topic.partitions
+    ]
 
 
 def _by_topic(codes: Mapping[TopicPartition, ErrorCode]) -> list[dict[str, Any]]:
     topics: dict[str, list[dict[str, Any]]] = {}
     for (topic, partition), code in codes.items():
-        topics.setdefault(topic, []).append({"partition_index": partition, "partition_error_code": code})
+        topics.setdefault(topic, []).append(
+            {"partition_index": partition, "partition_error_code": code}
+        )
     return [{"name": topic, "results_by_partition": results} for topic, results in topics.items()]

@@ -26,35 +26,69 @@ class UserHandlers:
     def __init__(self, metadata: HasImage) -> None:
         self._metadata = metadata
 
-    @answers(Api(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, (0, 0), needs=Operation.DESCRIBE, on=Listeners.BOTH))
-    def describe_user_scram_credentials(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+    @answers(
+        Api(
+            ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
+            (0, 0),
+            needs=Operation.DESCRIBE,
+            on=Listeners.BOTH,
+        )
+    )
+    def describe_user_scram_credentials(
+        self, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
         """Answer DescribeUserScramCredentials, without salts and keys. Source: KIP-554."""
         credentials = self._metadata.image.scram
         times = Counter(user.name for user in request.users or ())
         results = []
         for name in times or sorted({name for name, _ in credentials}):
-            infos = [{"mechanism": kind, "iterations": found.iterations} for (user, kind), found in sorted(credentials.items()) if user == name]
-            result: dict[str, Any] = {"user": name, "error_code": ErrorCode.none, "error_message": None, "credential_infos": infos}
+            infos = [
+                {"mechanism": kind, "iterations": found.iterations}
+                for (user, kind), found in sorted(credentials.items())
+                if user == name
+            ]
+            result: dict[str, Any] = {
+                "user": name,
+                "error_code": ErrorCode.none,
+                "error_message": None,
+                "credential_infos": infos,
+            }
             if times[name] > 1:
                 result["error_code"] = ErrorCode.duplicate_resource
-                result["error_message"] = f"Cannot describe SCRAM credentials for the same user twice in a single request: {name}"
+                result["error_message"] = (
+                    "Cannot describe SCRAM credentials for the same user twice in a single "
+                    f"request: {name}"
+                )
                 result["credential_infos"] = []
             elif not infos:
                 result["error_code"] = ErrorCode.resource_not_found
-                result["error_message"] = f"Attempt to describe a user credential that does not exist: {name}"
+                result["error_message"] = (
+                    f"Attempt to describe a user credential that does not exist: {name}"
+                )
             results.append(result)
         return {"error_code": ErrorCode.none, "error_message": None, "results": results}
 
     @answers(
-        Api(ApiKey.SASL_HANDSHAKE, (0, 1), needs=OPEN, on=Listeners.BOTH, is_raw=True, differs="There is no GSSAPI."),
+        Api(
+            ApiKey.SASL_HANDSHAKE,
+            (0, 1),
+            needs=OPEN,
+            on=Listeners.BOTH,
+            is_raw=True,
+            differs="There is no GSSAPI.",
+        ),
         Api(ApiKey.SASL_AUTHENTICATE, (0, 2), needs=OPEN, on=Listeners.BOTH, is_raw=True),
     )
-    def log_in_again(self, context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
+    def log_in_again(
+        self, context: RequestContext, body: memoryview
+    ) -> Response | Awaitable[Response]:
         return log_in_again(context, body)
 
 
 def log_in_again(context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
-    """Answer SaslHandshake and SaslAuthenticate of a client that is logged in, or that does not have to."""
+    """Answer SaslHandshake and SaslAuthenticate of a client that is logged in, or that does not
+    have to.
+    """
     if context.connection.session is not None:
         return context.connection.session.log_in(context, body)
     refusal: dict[str, Any] = {"error_code": ErrorCode.illegal_sasl_state}
@@ -68,7 +102,11 @@ def log_in_again(context: RequestContext, body: memoryview) -> Response | Awaita
 def _with_credentials(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
     """The credentials of the accepted users are not the old ones any more."""
     accepted = {result.user for result in answer.results if result.error_code == ErrorCode.none}
-    changed = [(each.name, each.mechanism) for each in (*request.deletions, *request.upsertions) if each.name in accepted]
+    changed = [
+        (each.name, each.mechanism)
+        for each in (*request.deletions, *request.upsertions)
+        if each.name in accepted
+    ]
     return lambda image: all(image.scram.get(key) is not before.scram.get(key) for key in changed)
 
 

@@ -12,11 +12,20 @@ from raftlog.core.security.authorizer import Authorizer
 from raftlog.errors import ApiError, ErrorCode, error_for
 from raftlog.ids import NO_UUID, TopicId, TopicName
 from raftlog.network.connection import RequestContext
-from raftlog.protocol.acls import CLUSTER_NAME, CLUSTER_OPERATIONS, GROUP_OPERATIONS, TOPIC_OPERATIONS, Operation, ResourceType
+from raftlog.protocol.acls import (
+    CLUSTER_NAME,
+    CLUSTER_OPERATIONS,
+    GROUP_OPERATIONS,
+    TOPIC_OPERATIONS,
+    Operation,
+    ResourceType,
+)
 from raftlog.protocol.apis import api_name
 
-ACLS_PER_TURN: Final = 1000  # Taken over in one turn of the event loop, after a start with many ACLs.
-LOGGED_NAME_MAX: Final = 249  # Characters of a name in the log: as many as the name of a topic can have.
+# Taken over in one turn of the event loop, after a start with many ACLs.
+ACLS_PER_TURN: Final = 1000
+# Characters of a name in the log: as many as the name of a topic can have.
+LOGGED_NAME_MAX: Final = 249
 
 _ERRORS: Final = {
     ResourceType.TOPIC: ErrorCode.topic_authorization_failed,
@@ -27,7 +36,11 @@ _ERRORS: Final = {
     ResourceType.USER: ErrorCode.delegation_token_authorization_failed,
 }
 
-_OPERATIONS: Final = {ResourceType.TOPIC: TOPIC_OPERATIONS, ResourceType.GROUP: GROUP_OPERATIONS, ResourceType.CLUSTER: CLUSTER_OPERATIONS}
+_OPERATIONS: Final = {
+    ResourceType.TOPIC: TOPIC_OPERATIONS,
+    ResourceType.GROUP: GROUP_OPERATIONS,
+    ResourceType.CLUSTER: CLUSTER_OPERATIONS,
+}
 
 denials = logging.getLogger("raftlog.authorizer")
 
@@ -37,15 +50,22 @@ class Access:
 
     def __init__(self, settings: Settings) -> None:
         self.image = MetadataImage()
-        self.creates_topics = settings.auto_create_topics_enable  # When a client asks for their metadata.
-        self._authorizer = Authorizer(super_users=super_users_of(settings.super_users), allow_without_acl=settings.allow_everyone_if_no_acl_found)
+        # When a client asks for their metadata.
+        self.creates_topics = settings.auto_create_topics_enable
+        self._authorizer = Authorizer(
+            super_users=super_users_of(settings.super_users),
+            allow_without_acl=settings.allow_everyone_if_no_acl_found,
+        )
         self._is_loaded = False
-        self.acls = object()  # Another one after each change of the ACLs, for those who remember decisions.
+        # Another one after each change of the ACLs, for those who remember decisions.
+        self.acls = object()
 
     def follow(self, image: MetadataImage, delta: MetadataDelta) -> None:
         self.image = image
         if delta.changed_acls or not self._is_loaded:
-            self._authorizer.follow(image.acls, delta.changed_acls if self._is_loaded else image.acls)
+            self._authorizer.follow(
+                image.acls, delta.changed_acls if self._is_loaded else image.acls
+            )
             self._is_loaded = True
             self.acls = object()
             self._take_over()
@@ -55,39 +75,84 @@ class Access:
             asyncio.get_running_loop().call_soon(self._take_over)
 
     def allows(
-        self, context: RequestContext, operation: Operation, resource_type: ResourceType, name: str | None = CLUSTER_NAME, *, is_logged: bool = True
+        self,
+        context: RequestContext,
+        operation: Operation,
+        resource_type: ResourceType,
+        name: str | None = CLUSTER_NAME,
+        *,
+        is_logged: bool = True,
     ) -> bool:
-        """Return whether the sender of a request may do this. The name None means any resource of the type.
+        """Return whether the sender of a request may do this.
 
-        `is_logged` is False if the client has not asked for this resource itself, or needs only one of several permissions.
+        The name None means any resource of the type.
+
+        `is_logged` is False if the client has not asked for this resource itself, or needs only one
+        of several permissions.
         """
-        allowed = self._authorizer.allows(context.principal, context.client_host, operation, resource_type, name)
+        allowed = self._authorizer.allows(
+            context.principal, context.client_host, operation, resource_type, name
+        )
         if not allowed and is_logged:
             shown = "any" if name is None else repr(name[:LOGGED_NAME_MAX])
             what = f"{operation.name} on {resource_type.name} {shown}"
             who = repr(str(context.principal)[:LOGGED_NAME_MAX])
-            denials.info("denied %s from %s: %s for %s", who, context.client_host, what, api_name(context.api_key))
+            denials.info(
+                "denied %s from %s: %s for %s",
+                who,
+                context.client_host,
+                what,
+                api_name(context.api_key),
+            )
         return allowed
 
-    def may_produce(self, context: RequestContext, topic: TopicName, transactional_id: str | None) -> bool:
-        """Return whether the sender may write to a topic. Nothing is logged: `require` will refuse the request."""
-        return self.allows(context, Operation.WRITE, ResourceType.TOPIC, topic, is_logged=False) and (
-            transactional_id is None or self.allows(context, Operation.WRITE, ResourceType.TRANSACTIONAL_ID, transactional_id, is_logged=False)
+    def may_produce(
+        self, context: RequestContext, topic: TopicName, transactional_id: str | None
+    ) -> bool:
+        """Return whether the sender may write to a topic.
+
+        Nothing is logged: `require` will refuse the request.
+        """
+        return self.allows(
+            context, Operation.WRITE, ResourceType.TOPIC, topic, is_logged=False
+        ) and (
+            transactional_id is None
+            or self.allows(
+                context,
+                Operation.WRITE,
+                ResourceType.TRANSACTIONAL_ID,
+                transactional_id,
+                is_logged=False,
+            )
         )
 
     def describes(self, context: RequestContext, topic: TopicName) -> bool:
         """Return whether the sender may see a topic that it has not named itself."""
         return self.allows(context, Operation.DESCRIBE, ResourceType.TOPIC, topic, is_logged=False)
 
-    def require(self, context: RequestContext, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
+    def require(
+        self,
+        context: RequestContext,
+        operation: Operation,
+        resource_type: ResourceType,
+        name: str = CLUSTER_NAME,
+    ) -> None:
         """Raise the resource's authorization error if the sender may not do this."""
         if not self.allows(context, operation, resource_type, name):
             raise denied(resource_type)
 
-    def operations(self, context: RequestContext, resource_type: ResourceType, name: str = CLUSTER_NAME) -> int:
+    def operations(
+        self, context: RequestContext, resource_type: ResourceType, name: str = CLUSTER_NAME
+    ) -> int:
         """Return the operations that the sender may do, with a bit for each."""
-        operations = [operation for operation in Operation if _OPERATIONS[resource_type] >> operation & 1]
-        return sum(1 << operation for operation in operations if self.allows(context, operation, resource_type, name, is_logged=False))
+        operations = [
+            operation for operation in Operation if _OPERATIONS[resource_type] >> operation & 1
+        ]
+        return sum(
+            1 << operation
+            for operation in operations
+            if self.allows(context, operation, resource_type, name, is_logged=False)
+        )
 
     def topic_name(self, topic_id: TopicId) -> TopicName | None:
         return None if topic_id == NO_UUID else self.image.topic_names.get(topic_id)

@@ -1,7 +1,9 @@
-"""The APIs whose permissions depend on more than one field, or whose responses may only show a part.
+"""The APIs whose permissions depend on more than one field, or whose responses may only show a
+part.
 
-A guard gets the handler, the request and its context. It calls the handler with the part of the request that is allowed. If all of it
-is, and nothing in the response is to be hidden, the guard returns what the handler returns.
+A guard gets the handler, the request and its context. It calls the handler with the part of the
+request that is allowed. If all of it is, and nothing in the response is to be hidden, the guard
+returns what the handler returns.
 """
 
 from __future__ import annotations
@@ -25,19 +27,27 @@ from raftlog.server.authorization.items import Items
 
 Reply: TypeAlias = Mapping[str, Any] | Awaitable[Mapping[str, Any]]
 
-_KEYS: Final = {tenant.key_type: tenant.resource_type for tenant in TENANTS.values()}  # The resource type for each key type of FindCoordinator.
+# The resource type for each key type of FindCoordinator.
+_KEYS: Final = {tenant.key_type: tenant.resource_type for tenant in TENANTS.values()}
 TOPICS_PER_TURN: Final = 200  # Each may take eight decisions of up to 5 µs.
-CLIENTS_ADD_PARTITIONS_UNTIL: Final = 3  # Later versions of AddPartitionsToTxn are for brokers (KIP-890).
+# Later versions of AddPartitionsToTxn are for brokers (KIP-890).
+CLIENTS_ADD_PARTITIONS_UNTIL: Final = 3
 
 _TOPICS: Final = Items(Operation.DESCRIBE, ResourceType.TOPIC, "topics")
 _TOPIC_DENIED: Final = ErrorCode.topic_authorization_failed
-_HIDDEN_GROUP: Final = {"error_code": _TOPIC_DENIED, "error_message": "The group uses topics that the client may not describe.", "members": ()}
+_HIDDEN_GROUP: Final = {
+    "error_code": _TOPIC_DENIED,
+    "error_message": "The group uses topics that the client may not describe.",
+    "members": (),
+}
 
 
 # Topics and the cluster
 
 
-async def metadata(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def metadata(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     """Show topics that the client may describe. Create missing ones only if it may do that."""
     refused: list[dict[str, Any]] = []
     wants_all = request.topics is None or (context.api_version == 0 and not request.topics)
@@ -52,7 +62,11 @@ async def metadata(access: Access, handler: Handler, context: RequestContext, re
         request.topics = tuple(shown)
     reply = dict(await handled(handler, context, request))
     if wants_all:
-        reply["topics"] = [topic async for topic in _in_turns(reply["topics"]) if _describes(access, context, topic["name"], is_logged=False)]
+        reply["topics"] = [
+            topic
+            async for topic in _in_turns(reply["topics"])
+            if _describes(access, context, topic["name"], is_logged=False)
+        ]
     elif not request.topics:
         reply["topics"] = []  # For v0 an empty list means all topics.
     if request.include_topic_authorized_operations:
@@ -61,22 +75,42 @@ async def metadata(access: Access, handler: Handler, context: RequestContext, re
     return _with_cluster_operations(access, context, request, reply)
 
 
-def _metadata_error(access: Access, context: RequestContext, request: Fields, topic: Fields) -> dict[str, Any] | None:
-    """Return the element that refuses a topic. It does not tell whether there is a topic with this name."""
+def _metadata_error(
+    access: Access, context: RequestContext, request: Fields, topic: Fields
+) -> dict[str, Any] | None:
+    """Return the element that refuses a topic.
+
+    It does not tell whether there is a topic with this name.
+    """
     topic_id = topic.topic_id
     name = topic.name if topic_id == NO_UUID else access.topic_name(topic_id)
     if name is None or (topic_id != NO_UUID and context.api_version < METADATA_BY_ID_FROM):
         return None  # There is no such topic, or the handler refuses the request.
-    error = {"error_code": _TOPIC_DENIED, "name": name, "topic_id": NO_UUID, "is_internal": False, "partitions": ()}
+    error = {
+        "error_code": _TOPIC_DENIED,
+        "name": name,
+        "topic_id": NO_UUID,
+        "is_internal": False,
+        "partitions": (),
+    }
     if not _describes(access, context, name):
         return error if topic_id == NO_UUID else error | {"name": None, "topic_id": topic_id}
-    if request.allow_auto_topic_creation and access.creates_topics and name not in access.image.topics and not _creates(access, context, name):
+    if (
+        request.allow_auto_topic_creation
+        and access.creates_topics
+        and name not in access.image.topics
+        and not _creates(access, context, name)
+    ):
         return error | {"is_internal": name in INTERNAL_TOPICS}
     return None
 
 
-def _describes(access: Access, context: RequestContext, name: str | None, *, is_logged: bool = True) -> bool:
-    return name is None or access.allows(context, Operation.DESCRIBE, ResourceType.TOPIC, name, is_logged=is_logged)
+def _describes(
+    access: Access, context: RequestContext, name: str | None, *, is_logged: bool = True
+) -> bool:
+    return name is None or access.allows(
+        context, Operation.DESCRIBE, ResourceType.TOPIC, name, is_logged=is_logged
+    )
 
 
 def _creates(access: Access, context: RequestContext, name: str) -> bool:
@@ -92,31 +126,47 @@ async def _in_turns(topics: Iterable[dict[str, Any]]) -> AsyncIterator[dict[str,
             await asyncio.sleep(0)
 
 
-async def _set_operations(access: Access, context: RequestContext, topics: Iterable[dict[str, Any]]) -> None:
+async def _set_operations(
+    access: Access, context: RequestContext, topics: Iterable[dict[str, Any]]
+) -> None:
     async for topic in _in_turns(topics):
         if topic["name"] is not None:
-            topic["topic_authorized_operations"] = access.operations(context, ResourceType.TOPIC, topic["name"])
+            topic["topic_authorized_operations"] = access.operations(
+                context, ResourceType.TOPIC, topic["name"]
+            )
 
 
-async def describe_cluster(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-    return _with_cluster_operations(access, context, request, dict(await handled(handler, context, request)))
+async def describe_cluster(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
+    return _with_cluster_operations(
+        access, context, request, dict(await handled(handler, context, request))
+    )
 
 
-def _with_cluster_operations(access: Access, context: RequestContext, request: Fields, reply: dict[str, Any]) -> dict[str, Any]:
+def _with_cluster_operations(
+    access: Access, context: RequestContext, request: Fields, reply: dict[str, Any]
+) -> dict[str, Any]:
     if request.include_cluster_authorized_operations:
         may_see = access.allows(context, Operation.DESCRIBE, ResourceType.CLUSTER)
-        reply["cluster_authorized_operations"] = access.operations(context, ResourceType.CLUSTER) if may_see else 0
+        reply["cluster_authorized_operations"] = (
+            access.operations(context, ResourceType.CLUSTER) if may_see else 0
+        )
     return reply
 
 
-async def describe_topic_partitions(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def describe_topic_partitions(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     wants_all = not request.topics
     refused: list[dict[str, Any]] = []
     if wants_all:
         request.topics = _describable(access, context, request)
     else:
         topics = _TOPICS.take_denied(access, context, request)
-        refused = item_errors(context.api_key, context.api_version, "topics", topics, code=_TOPIC_DENIED, message="")
+        refused = item_errors(
+            context.api_key, context.api_version, "topics", topics, code=_TOPIC_DENIED, message=""
+        )
     if not request.topics:  # An empty list would mean all topics.
         return {"topics": refused, "next_cursor": None}
     reply = await handled(handler, context, request)
@@ -125,7 +175,9 @@ async def describe_topic_partitions(access: Access, handler: Handler, context: R
 
 
 def _describable(access: Access, context: RequestContext, request: Fields) -> tuple[Fields, ...]:
-    """Return the topics that the client may see, from the cursor on, and one more than fit into the response."""
+    """Return the topics that the client may see, from the cursor on, and one more than fit into the
+    response.
+    """
     start = "" if request.cursor is None else request.cursor.topic_name
     found: list[Fields] = []
     partitions = 0
@@ -138,7 +190,9 @@ def _describable(access: Access, context: RequestContext, request: Fields) -> tu
     return tuple(found)
 
 
-async def offset_for_leader_epoch(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def offset_for_leader_epoch(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     """Followers need a permission for the cluster, consumers one for each topic."""
     if not access.allows(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER, is_logged=False):
         topics = Items(Operation.DESCRIBE, ResourceType.TOPIC, "topics", "topic")
@@ -147,32 +201,52 @@ async def offset_for_leader_epoch(access: Access, handler: Handler, context: Req
     return await handled(handler, context, request)
 
 
-async def describe_log_dirs(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def describe_log_dirs(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     if not access.allows(context, Operation.DESCRIBE, ResourceType.CLUSTER):
-        return {"error_code": ErrorCode.cluster_authorization_failed, "results": ()}  # Before v3 the list is just empty.
+        # Before v3 the list is just empty.
+        return {"error_code": ErrorCode.cluster_authorization_failed, "results": ()}
     return await handled(handler, context, request)
 
 
 # Configs
 
 
-def describe_configs(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
-    return _configs(access, handler, context, request, Operation.DESCRIBE_CONFIGS, results="results")
+def describe_configs(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Awaitable[Mapping[str, Any]]:
+    return _configs(
+        access, handler, context, request, Operation.DESCRIBE_CONFIGS, results="results"
+    )
 
 
-def alter_configs(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
+def alter_configs(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Awaitable[Mapping[str, Any]]:
     return _configs(access, handler, context, request, Operation.ALTER_CONFIGS, results="responses")
 
 
 async def _configs(
-    access: Access, handler: Handler, context: RequestContext, request: Fields, operation: Operation, *, results: str
+    access: Access,
+    handler: Handler,
+    context: RequestContext,
+    request: Fields,
+    operation: Operation,
+    *,
+    results: str,
 ) -> Mapping[str, Any]:
     """The configs of topics and groups belong to them, all others to the cluster."""
     allowed, errors = [], []
     for resource in request.resources:
-        kind = {RESOURCE_TOPIC: ResourceType.TOPIC, RESOURCE_GROUP: ResourceType.GROUP}.get(resource.resource_type)
-        # A schema registry must learn this setting with any login. Otherwise it would be open to all.
-        is_read = operation is Operation.DESCRIBE_CONFIGS and resource.resource_type == RESOURCE_BROKER
+        kind = {RESOURCE_TOPIC: ResourceType.TOPIC, RESOURCE_GROUP: ResourceType.GROUP}.get(
+            resource.resource_type
+        )
+        # A schema registry must learn this setting with any login. Otherwise it would be open to
+        # all.
+        is_read = (
+            operation is Operation.DESCRIBE_CONFIGS and resource.resource_type == RESOURCE_BROKER
+        )
         is_public = is_read and tuple(resource.configuration_keys or ()) == (REGISTRY_ACLS,)
         if (
             access.allows(context, operation, kind, resource.resource_name)
@@ -182,7 +256,14 @@ async def _configs(
             allowed.append(resource)
         else:
             error = denied(kind or ResourceType.CLUSTER)
-            errors += item_errors(context.api_key, context.api_version, results, [resource], code=error.code, message=str(error))
+            errors += item_errors(
+                context.api_key,
+                context.api_version,
+                results,
+                [resource],
+                code=error.code,
+                message=str(error),
+            )
     request.resources = tuple(allowed)
     reply = await handled(handler, context, request)
     return {**reply, results: [*reply[results], *errors]}
@@ -191,8 +272,12 @@ async def _configs(
 # Groups and offsets
 
 
-async def offset_fetch(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-    """Answer for groups that the client may describe, with the offsets of topics that it may describe."""
+async def offset_fetch(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
+    """Answer for groups that the client may describe, with the offsets of topics that it may
+    describe.
+    """
     if context.api_version < 8:
         access.require(context, Operation.DESCRIBE, ResourceType.GROUP, request.group_id)
         refused = _TOPICS.take_denied(access, context, request)
@@ -202,24 +287,52 @@ async def offset_fetch(access: Access, handler: Handler, context: RequestContext
     denied_topics = [_TOPICS.take_denied(access, context, group) for group in request.groups]
     reply = await groups.handle_rest(handler, context, request, denied_groups, topics=())
     count = len(denied_topics)
-    shown = [_visible_offsets(access, context, group, topics) for group, topics in zip(reply["groups"][:count], denied_topics, strict=True)]
+    shown = [
+        _visible_offsets(access, context, group, topics)
+        for group, topics in zip(reply["groups"][:count], denied_topics, strict=True)
+    ]
     return {"groups": [*shown, *reply["groups"][count:]]}
 
 
-def _visible_offsets(access: Access, context: RequestContext, group: Mapping[str, Any], refused: list[Fields]) -> dict[str, Any]:
+def _visible_offsets(
+    access: Access, context: RequestContext, group: Mapping[str, Any], refused: list[Fields]
+) -> dict[str, Any]:
     """Hide topics that the client may not describe, and add errors for those that it has asked for."""
     if group.get("error_code"):
         return dict(group)
-    names = [topic["name"] if "name" in topic else access.topic_name(topic["topic_id"]) for topic in group["topics"]]
-    shown = [topic for topic, name in zip(group["topics"], names, strict=True) if _describes(access, context, name, is_logged=False)]
-    failure = {"committed_offset": -1, "committed_leader_epoch": -1, "metadata": "", "error_code": _TOPIC_DENIED}
+    names = [
+        topic["name"] if "name" in topic else access.topic_name(topic["topic_id"])
+        for topic in group["topics"]
+    ]
+    shown = [
+        topic
+        for topic, name in zip(group["topics"], names, strict=True)
+        if _describes(access, context, name, is_logged=False)
+    ]
+    failure = {
+        "committed_offset": -1,
+        "committed_leader_epoch": -1,
+        "metadata": "",
+        "error_code": _TOPIC_DENIED,
+    }
     for topic in refused:
-        identity = {name: value for name, value in vars(topic).items() if name in ("name", "topic_id")}
-        shown.append({**identity, "partitions": [{"partition_index": number, **failure} for number in topic.partition_indexes]})
+        identity = {
+            name: value for name, value in vars(topic).items() if name in ("name", "topic_id")
+        }
+        shown.append(
+            {
+                **identity,
+                "partitions": [
+                    {"partition_index": number, **failure} for number in topic.partition_indexes
+                ],
+            }
+        )
     return {**group, "topics": shown}
 
 
-async def find_coordinator(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def find_coordinator(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     kind = _KEYS.get(request.key_type)
     if kind is None:
         access.require(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
@@ -232,69 +345,118 @@ async def find_coordinator(access: Access, handler: Handler, context: RequestCon
     return await handled(handler, context, request)
 
 
-async def list_groups(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def list_groups(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     reply = await handled(handler, context, request)
     if access.allows(context, Operation.DESCRIBE, ResourceType.CLUSTER, is_logged=False):
         return reply
-    groups = [each for each in reply["groups"] if access.allows(context, Operation.DESCRIBE, ResourceType.GROUP, each["group_id"], is_logged=False)]
+    groups = [
+        each
+        for each in reply["groups"]
+        if access.allows(
+            context, Operation.DESCRIBE, ResourceType.GROUP, each["group_id"], is_logged=False
+        )
+    ]
     return {**reply, "groups": groups}
 
 
-async def describe_groups(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def describe_groups(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     """Set the authorized operations, if the request asks for them."""
     reply = await handled(handler, context, request)
     for group in reply["groups"]:
         if group.get("authorized_operations", OPERATIONS_NOT_REQUESTED) != OPERATIONS_NOT_REQUESTED:
-            group["authorized_operations"] = access.operations(context, ResourceType.GROUP, group["group_id"])
+            group["authorized_operations"] = access.operations(
+                context, ResourceType.GROUP, group["group_id"]
+            )
     return reply
 
 
-async def consumer_group_describe(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-    """Hide a whole group if its members have partitions of a topic that the client may not describe."""
+async def consumer_group_describe(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
+    """Hide a whole group if its members have partitions of a topic that the client may not
+    describe.
+    """
     reply = await describe_groups(access, handler, context, request)
     groups = []
     for group in reply["groups"]:
-        assignments = [member[field] for member in group["members"] for field in ("assignment", "target_assignment") if field in member]
-        names = {partitions["topic_name"] for assignment in assignments for partitions in assignment["topic_partitions"]}
+        assignments = [
+            member[field]
+            for member in group["members"]
+            for field in ("assignment", "target_assignment")
+            if field in member
+        ]
+        names = {
+            partitions["topic_name"]
+            for assignment in assignments
+            for partitions in assignment["topic_partitions"]
+        }
         is_visible = all([_describes(access, context, name) for name in sorted(names)])
         groups.append(group if is_visible else {"group_id": group["group_id"], **_HIDDEN_GROUP})
     return {"groups": groups}
 
 
-def consumer_group_heartbeat(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Reply:
-    if not all([_describes(access, context, name) for name in request.subscribed_topic_names or ()]):
+def consumer_group_heartbeat(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Reply:
+    if not all(
+        [_describes(access, context, name) for name in request.subscribed_topic_names or ()]
+    ):
         raise denied(ResourceType.TOPIC)
     return handler(context, request)
 
 
-async def describe_share_group_offsets(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def describe_share_group_offsets(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     """Hide topics that the client may not describe, and add errors for those that it has asked for."""
     topics = Items(Operation.DESCRIBE, ResourceType.TOPIC, "topics", "topic_name")
     refused = [topics.take_denied(access, context, group) for group in request.groups]
     reply = await handled(handler, context, request)
-    failure = {"start_offset": 0, "leader_epoch": 0, "lag": -1, "error_code": _TOPIC_DENIED, "error_message": str(denied(ResourceType.TOPIC))}
+    failure = {
+        "start_offset": 0,
+        "leader_epoch": 0,
+        "lag": -1,
+        "error_code": _TOPIC_DENIED,
+        "error_message": str(denied(ResourceType.TOPIC)),
+    }
     groups = []
     for group, hidden in zip(reply["groups"], refused, strict=True):
-        shown = [topic for topic in group["topics"] if _describes(access, context, topic["topic_name"], is_logged=False)]
+        shown = [
+            topic
+            for topic in group["topics"]
+            if _describes(access, context, topic["topic_name"], is_logged=False)
+        ]
         for topic in hidden if not group["error_code"] else ():
             partitions = [{"partition_index": number, **failure} for number in topic.partitions]
-            shown.append({"topic_name": topic.topic_name, "topic_id": NO_UUID, "partitions": partitions})
+            shown.append(
+                {"topic_name": topic.topic_name, "topic_id": NO_UUID, "partitions": partitions}
+            )
         groups.append({**group, "topics": shown})
     return {"groups": groups}
 
 
-def streams_group_heartbeat(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Reply:
+def streams_group_heartbeat(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Reply:
     """The members of an application must be allowed to describe all its topics."""
     names: set[TopicName] = set()
     for each in () if request.topology is None else request.topology.subtopologies:
         internal = (*each.repartition_source_topics, *each.state_changelog_topics)
-        names.update(each.source_topics, each.repartition_sink_topics, (topic.name for topic in internal))
+        names.update(
+            each.source_topics, each.repartition_sink_topics, (topic.name for topic in internal)
+        )
     if not all([_describes(access, context, name) for name in sorted(names)]):
         raise denied(ResourceType.TOPIC)
     return handler(context, request)
 
 
-async def streams_group_describe(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def streams_group_describe(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     """Hide a whole group if its application uses a topic that the client may not describe."""
     reply = await describe_groups(access, handler, context, request)
     groups = []
@@ -302,7 +464,11 @@ async def streams_group_describe(access: Access, handler: Handler, context: Requ
         names: set[TopicName] = set()
         for each in (group.get("topology") or {"subtopologies": ()})["subtopologies"]:
             internal = (*each["repartition_source_topics"], *each["state_changelog_topics"])
-            names.update(each["source_topics"], each["repartition_sink_topics"], (topic["name"] for topic in internal))
+            names.update(
+                each["source_topics"],
+                each["repartition_sink_topics"],
+                (topic["name"] for topic in internal),
+            )
         is_visible = all([_describes(access, context, name) for name in sorted(names)])
         groups.append(group if is_visible else {"group_id": group["group_id"], **_HIDDEN_GROUP})
     return {"groups": groups}
@@ -311,60 +477,104 @@ async def streams_group_describe(access: Access, handler: Handler, context: Requ
 # Producers and transactions
 
 
-def init_producer_id(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Reply:
+def init_producer_id(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Reply:
     """A producer without transactions must be allowed to write to any topic (KIP-679)."""
     if request.transactional_id is not None:
-        access.require(context, Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id)
-    elif not access.allows(context, Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER, is_logged=False) and not access.allows(
-        context, Operation.WRITE, ResourceType.TOPIC, None
-    ):
+        access.require(
+            context, Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id
+        )
+    elif not access.allows(
+        context, Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER, is_logged=False
+    ) and not access.allows(context, Operation.WRITE, ResourceType.TOPIC, None):
         raise denied(ResourceType.CLUSTER)
     return handler(context, request)
 
 
-def add_partitions_to_txn(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Reply:
+def add_partitions_to_txn(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Reply:
     """Add all partitions or none."""
     if context.api_version > CLIENTS_ADD_PARTITIONS_UNTIL:
         access.require(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
         return handler(context, request)
     topics = request.v3_and_below_topics
-    if access.allows(context, Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.v3_and_below_transactional_id):
+    if access.allows(
+        context,
+        Operation.WRITE,
+        ResourceType.TRANSACTIONAL_ID,
+        request.v3_and_below_transactional_id,
+    ):
         names = {topic.name for topic in topics}
-        allowed = {name for name in names if name not in INTERNAL_TOPICS and access.allows(context, Operation.WRITE, ResourceType.TOPIC, name)}
+        allowed = {
+            name
+            for name in names
+            if name not in INTERNAL_TOPICS
+            and access.allows(context, Operation.WRITE, ResourceType.TOPIC, name)
+        }
         if allowed == names:
             return handler(context, request)
-        codes = {name: ErrorCode.operation_not_attempted if name in allowed else _TOPIC_DENIED for name in names}
+        codes = {
+            name: ErrorCode.operation_not_attempted if name in allowed else _TOPIC_DENIED
+            for name in names
+        }
     else:
         codes = {topic.name: ErrorCode.transactional_id_authorization_failed for topic in topics}
     results = []
     for topic in topics:
-        partitions = [{"partition_index": number, "partition_error_code": codes[topic.name]} for number in topic.partitions]
+        partitions = [
+            {"partition_index": number, "partition_error_code": codes[topic.name]}
+            for number in topic.partitions
+        ]
         results.append({"name": topic.name, "results_by_partition": partitions})
     return {"results_by_topic_v3_and_below": results}
 
 
-def write_txn_markers(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Reply:
+def write_txn_markers(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Reply:
     if not access.allows(context, Operation.ALTER, ResourceType.CLUSTER, is_logged=False):
         access.require(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
     return handler(context, request)
 
 
-async def describe_transactions(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def describe_transactions(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     """Show the topics of a transaction that the client may describe."""
-    ids = Items(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, "transactional_ids", None, results="transaction_states")
-    reply = await ids.handle_rest(handler, context, request, ids.take_denied(access, context, request))
+    ids = Items(
+        Operation.DESCRIBE,
+        ResourceType.TRANSACTIONAL_ID,
+        "transactional_ids",
+        None,
+        results="transaction_states",
+    )
+    reply = await ids.handle_rest(
+        handler, context, request, ids.take_denied(access, context, request)
+    )
     states = []
     for state in reply["transaction_states"]:
-        topics = [topic for topic in state.get("topics", ()) if _describes(access, context, topic["topic"], is_logged=False)]
+        topics = [
+            topic
+            for topic in state.get("topics", ())
+            if _describes(access, context, topic["topic"], is_logged=False)
+        ]
         states.append({**state, "topics": topics})
     return {**reply, "transaction_states": states}
 
 
-async def list_transactions(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+async def list_transactions(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
     reply = await handled(handler, context, request)
     kind = ResourceType.TRANSACTIONAL_ID
     states = [
-        each for each in reply["transaction_states"] if access.allows(context, Operation.DESCRIBE, kind, each["transactional_id"], is_logged=False)
+        each
+        for each in reply["transaction_states"]
+        if access.allows(
+            context, Operation.DESCRIBE, kind, each["transactional_id"], is_logged=False
+        )
     ]
     return {**reply, "transaction_states": states}
 
@@ -372,8 +582,13 @@ async def list_transactions(access: Access, handler: Handler, context: RequestCo
 # Requests to the controller
 
 
-async def create_topics(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-    """Create the topics that the client may create. Return the configs of those that it may see them of."""
+async def create_topics(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
+    """Create the topics that the client may create.
+
+    Return the configs of those that it may see them of.
+    """
     refused: list[Any] = []
     topics = Items(Operation.CREATE, ResourceType.TOPIC, "topics")
     if not access.allows(context, Operation.CREATE, ResourceType.CLUSTER, is_logged=False):
@@ -385,12 +600,19 @@ async def create_topics(access: Access, handler: Handler, context: RequestContex
         is_hidden = topic["error_code"] == ErrorCode.none and not access.allows(
             context, Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, topic["name"], is_logged=False
         )
-        results.append(topic | nothing | {"topic_config_error_code": _TOPIC_DENIED} if is_hidden else topic)
+        results.append(
+            topic | nothing | {"topic_config_error_code": _TOPIC_DENIED} if is_hidden else topic
+        )
     return {**reply, "topics": results}
 
 
-async def delete_topics(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-    """Delete the topics that the client may delete. The errors for others do not tell whether there is a topic with this name."""
+async def delete_topics(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
+    """Delete the topics that the client may delete.
+
+    The errors for others do not tell whether there is a topic with this name.
+    """
     if access.allows(context, Operation.DELETE, ResourceType.CLUSTER, is_logged=False):
         return await handled(handler, context, request)
     refused: list[dict[str, Any]] = []
@@ -405,10 +627,21 @@ async def delete_topics(access: Access, handler: Handler, context: RequestContex
         if may_describe and access.allows(context, Operation.DELETE, ResourceType.TOPIC, known):
             return True
         shown = known if name is not None or may_describe else None
-        refused.append({"name": shown, "topic_id": topic_id, "error_code": _TOPIC_DENIED, "error_message": str(denied(ResourceType.TOPIC))})
+        refused.append(
+            {
+                "name": shown,
+                "topic_id": topic_id,
+                "error_code": _TOPIC_DENIED,
+                "error_message": str(denied(ResourceType.TOPIC)),
+            }
+        )
         return False
 
-    request.topic_names = tuple(name for name in request.topic_names or () if is_allowed(name, NO_UUID))
-    request.topics = tuple(topic for topic in request.topics or () if is_allowed(topic.name, topic.topic_id))
+    request.topic_names = tuple(
+        name for name in request.topic_names or () if is_allowed(name, NO_UUID)
+    )
+    request.topics = tuple(
+        topic for topic in request.topics or () if is_allowed(topic.name, topic.topic_id)
+    )
     reply = await handled(handler, context, request)
     return {**reply, "responses": [*reply["responses"], *refused]}

@@ -16,9 +16,11 @@ from raftlog.server.authorization.access import Access, denied
 
 
 class Items(Struct, frozen=True):
-    """The array of a request with one resource each, and the array of the response with their results.
+    """The array of a request with one resource each, and the array of the response with their
+    results.
 
-    `field` has the resource's name. It is None if the items are the names. Topics may have an id instead.
+    `field` has the resource's name. It is None if the items are the names. Topics may have an id
+    instead.
     """
 
     operation: Operation
@@ -41,13 +43,31 @@ class Items(Struct, frozen=True):
         topic_id = getattr(item, "topic_id", NO_UUID)
         if topic_id != NO_UUID:
             name = access.topic_name(topic_id)
-        return name is None or access.allows(context, self.operation, self.resource_type, name)  # The handler refuses an unknown id.
+        # The handler refuses an unknown id.
+        return name is None or access.allows(context, self.operation, self.resource_type, name)
 
-    async def handle_rest(self, handler: Handler, context: RequestContext, request: Fields, refused: list[Any], **fields: Any) -> Mapping[str, Any]:
-        """Handle the rest of the request, and add an error for each refused item. The errors have these fields as well."""
+    async def handle_rest(
+        self,
+        handler: Handler,
+        context: RequestContext,
+        request: Fields,
+        refused: list[Any],
+        **fields: Any,
+    ) -> Mapping[str, Any]:
+        """Handle the rest of the request, and add an error for each refused item.
+
+        The errors have these fields as well.
+        """
         results = self.results or self.array
         error = denied(self.resource_type)
-        errors = item_errors(context.api_key, context.api_version, results, refused, code=error.code, message=str(error))
+        errors = item_errors(
+            context.api_key,
+            context.api_version,
+            results,
+            refused,
+            code=error.code,
+            message=str(error),
+        )
         reply = await handled(handler, context, request)
         if reply.get("error_code"):
             return reply

@@ -1,4 +1,6 @@
-"""What a request needs: permissions for the cluster, for a resource that it names, or for each of its items."""
+"""What a request needs: permissions for the cluster, for a resource that it names, or for each of
+its items.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +35,12 @@ WRITE_TRANSACTION: Final = Need(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, 
 
 
 class Rule(NamedTuple):
-    """The needs of an API, by their kind. Without the `cluster` and the `resources` the request is refused.
+    """The needs of an API, by their kind.
 
-    Items without permission are taken out of the request, and the response has an error for each of them. `guard` handles what is left.
+    Without the `cluster` and the `resources` the request is refused.
+
+    Items without permission are taken out of the request, and the response has an error for each of
+    them. `guard` handles what is left.
     """
 
     cluster: Operation | None
@@ -56,7 +61,10 @@ def rule_of(needs: Needs) -> Rule:
 
 
 def guarded(handler: Handler, rule: Rule, access: Access | None) -> Handler:
-    """Return the handler behind its rule. The router checks the permission for the cluster before it decodes the request."""
+    """Return the handler behind its rule.
+
+    The router checks the permission for the cluster before it decodes the request.
+    """
     if access is None or not any(rule[1:]):
         return handler
     inner = handler if rule.guard is None else partial(rule.guard, access, handler)

@@ -12,7 +12,9 @@ from raftlog.server.answers import Handler, handled
 from raftlog.server.authorization.access import Access
 
 
-def create_token(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
+def create_token(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """A token for another user needs a permission for that user."""
     name = getattr(request, "owner_principal_name", None)
     owner = f"{request.owner_principal_type}:{name}" if name else str(context.principal)
@@ -21,8 +23,12 @@ def create_token(access: Access, handler: Handler, context: RequestContext, requ
     return handler(context, request)
 
 
-async def describe_tokens(access: Access, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-    """Show the client's own tokens, those that it may renew, and those for which it has a permission."""
+async def describe_tokens(
+    access: Access, handler: Handler, context: RequestContext, request: Fields
+) -> Mapping[str, Any]:
+    """Show the client's own tokens, those that it may renew, and those for which it has a
+    permission.
+    """
     reply = dict(await handled(handler, context, request))
     own = {"principal_type": context.principal.kind, "principal_name": context.principal.name}
 
@@ -31,8 +37,16 @@ async def describe_tokens(access: Access, handler: Handler, context: RequestCont
         return (
             owner == str(context.principal)
             or own in token["renewers"]
-            or access.allows(context, Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, token["token_id"], is_logged=False)
-            or access.allows(context, Operation.DESCRIBE_TOKENS, ResourceType.USER, owner, is_logged=False)
+            or access.allows(
+                context,
+                Operation.DESCRIBE,
+                ResourceType.DELEGATION_TOKEN,
+                token["token_id"],
+                is_logged=False,
+            )
+            or access.allows(
+                context, Operation.DESCRIBE_TOKENS, ResourceType.USER, owner, is_logged=False
+            )
         )
 
     reply["tokens"] = [token for token in reply["tokens"] if is_shown(token)]

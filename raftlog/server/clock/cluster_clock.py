@@ -113,7 +113,10 @@ class ClusterClock(Clock):
         return min(lead_ms, self._agreement.earliest_lead_ms)
 
     def resume(self, saved: SavedTime) -> None:
-        """Continue with the time of the last run. The time since then counts as a jump of the clock."""
+        """Continue with the time of the last run.
+
+        The time since then counts as a jump of the clock.
+        """
         now_ms = self.monotonic_ms()
         self._delay = JumpDelay(
             since_ms=now_ms - saved.waited_ms,
@@ -137,11 +140,15 @@ class ClusterClock(Clock):
             self._settle_start()
 
     def _settle_start(self) -> None:
-        """Trust the time that has passed since the last run. A later jump is delayed all the same."""
+        """Trust the time that has passed since the last run.
+
+        A later jump is delayed all the same.
+        """
         if not self._is_start_settled:
             self._is_start_settled = True
             self._delay = None
-            self._followed_delay(self.monotonic_ms())  # The next delay begins from the present time.
+            # The next delay begins from the present time.
+            self._followed_delay(self.monotonic_ms())
 
     # --- the other machines ---
 

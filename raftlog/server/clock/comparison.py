@@ -57,7 +57,9 @@ class ClockComparison:
         self._image = image
         self._is_local = is_local
         client_id = f"raftlog-clock-{settings.node_id}"
-        self._channel = ControllerChannel(settings, environment, client_id=client_id, controllers=controllers)
+        self._channel = ControllerChannel(
+            settings, environment, client_id=client_id, controllers=controllers
+        )
         self.reconfigure_login = self._channel.login.reconfigure
         # The controller of this node, if it has one. It needs no connection.
         self.count_here: Callable[[CompareClocksRequest], CompareClocksResponse] | None = None
@@ -163,7 +165,8 @@ class ClockComparison:
             if self._leader_id != NO_NODE:
                 wait_ms = min(wait_ms, self._vote_due_ms - self._clock.monotonic_ms())
             with contextlib.suppress(TimeoutError):
-                # One more ms, because the clock is rounded and the loop may wake just before the time.
+                # One more ms, because the clock is rounded and the loop may wake just before the
+                # time.
                 async with asyncio.timeout((wait_ms + 1) / 1000):
                     await self._woken.wait()
 
@@ -223,7 +226,9 @@ class ClockComparison:
         if self.count_here is not None and self._leader_id == self._settings.node_id:
             return self.count_here(request)
         api_key = ApiKey.RAFTLOG_COMPARE_CLOCKS
-        response = await self._channel.request(api_key, asdict(request), timeout_ms=REQUEST_TIMEOUT_MS)
+        response = await self._channel.request(
+            api_key, asdict(request), timeout_ms=REQUEST_TIMEOUT_MS
+        )
         if response.error_code:
             raise error_for(response.error_code)
         return response
@@ -233,7 +238,8 @@ class ClockComparison:
         ahead_ms = clock.machine_ms() - clock.wall_ms()
         if clock.is_corrected and not self._was_corrected:
             logger.warning(
-                "the clock of this machine is %d s %s the cluster's time, which this node uses instead. "
+                "the clock of this machine is %d s %s the cluster's time, "
+                "which this node uses instead. "
                 "Synchronize the clocks; `raftlog doctor` compares them",
                 round(abs(ahead_ms) / 1000),
                 "ahead of" if ahead_ms > 0 else "behind",
@@ -250,8 +256,10 @@ class ClockComparison:
         has_delay_begun = is_delayed and not self._was_delayed
         if has_delay_begun:
             logger.info(
-                "the clock is %d s past the last time that this node has seen. Deletion by age skips "
-                "that time until other machines confirm it, or until this node has run for some hours",
+                "the clock is %d s past the last time that this node has seen. "
+                "Deletion by age skips "
+                "that time until other machines confirm it, "
+                "or until this node has run for some hours",
                 delay_ms // 1000,
             )
         elif self._was_delayed and not is_delayed:

@@ -1,7 +1,10 @@
-"""Spreads a burst of requests over several turns of the event loop. Other requests, such as writes and fetches, pass those that wait.
+"""Spreads a burst of requests over several turns of the event loop.
 
-All members of a group join together, and a group can have a thousand. When a machine returns, the leaders of all its partitions send
-AlterPartition at once. In one turn, that would take the active controller longer than the other voters wait for it.
+Other requests, such as writes and fetches, pass those that wait.
+
+All members of a group join together, and a group can have a thousand. When a machine returns, the
+leaders of all its partitions send AlterPartition at once. In one turn, that would take the active
+controller longer than the other voters wait for it.
 """
 
 from __future__ import annotations
@@ -16,7 +19,8 @@ from raftlog.network.connection import Dispatcher, RequestContext, Response
 from raftlog.protocol.apis import ApiKey
 
 REQUESTS_PER_TURN_MAX: Final = 16  # In a group of a thousand members, this many take about 3 ms.
-ALTER_BYTES_PER_REQUEST: Final = 512  # So much of AlterPartition counts as one request. A turn has about 140 partitions, which take 5 ms.
+# So much of AlterPartition counts as one request. A turn has about 140 partitions, which take 5 ms.
+ALTER_BYTES_PER_REQUEST: Final = 512
 BURST_LIMITED_APIS: Final[frozenset[int]] = frozenset(
     {
         ApiKey.ALTER_PARTITION,
@@ -34,7 +38,10 @@ BURST_LIMITED_APIS: Final[frozenset[int]] = frozenset(
 
 
 class BurstLimiter:
-    """The requests that wait for a later turn, in their order. Each holds its connection, so there is at most one per connection."""
+    """The requests that wait for a later turn, in their order.
+
+    Each holds its connection, so there is at most one per connection.
+    """
 
     def __init__(self, dispatch: Dispatcher) -> None:
         """`dispatch` must call `admit` for each of these requests."""
@@ -48,11 +55,16 @@ class BurstLimiter:
             return False
         if not self._admitted_count:
             asyncio.get_running_loop().call_soon(self._next_turn)
-        self._admitted_count += 1 + (size_bytes // ALTER_BYTES_PER_REQUEST if api_key == ApiKey.ALTER_PARTITION else 0)
+        self._admitted_count += 1 + (
+            size_bytes // ALTER_BYTES_PER_REQUEST if api_key == ApiKey.ALTER_PARTITION else 0
+        )
         return True
 
     def wait(self, context: RequestContext, body: memoryview) -> asyncio.Future[Response]:
-        """Return the response to a request that is handled later. A task for each would take twice as long."""
+        """Return the response to a request that is handled later.
+
+        A task for each would take twice as long.
+        """
         response: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         context.holds_connection = True
         self._waiting.append((context, bytes(body), response))
@@ -65,11 +77,14 @@ class BurstLimiter:
             if not response.done():
                 self._handle(context, body, response)
 
-    def _handle(self, context: RequestContext, body: bytes, response: asyncio.Future[Response]) -> None:
+    def _handle(
+        self, context: RequestContext, body: bytes, response: asyncio.Future[Response]
+    ) -> None:
         try:
             result = self._dispatch(context, memoryview(body))
         except Exception as error:
-            response.set_exception(error)  # It closes the connection, so the requests after this one are not handled.
+            # It closes the connection, so the requests after this one are not handled.
+            response.set_exception(error)
             return
         if inspect.isawaitable(result):
             task = asyncio.ensure_future(result)

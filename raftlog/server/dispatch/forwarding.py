@@ -10,22 +10,37 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Settings
 from raftlog.errors import ApiError, RequestTimedOut
 from raftlog.network.connection import RequestContext, Response
-from raftlog.protocol.messages import Fields, decode_request, decode_response_in_steps, encode_response
+from raftlog.protocol.messages import (
+    Fields,
+    decode_request,
+    decode_response_in_steps,
+    encode_response,
+)
 from raftlog.server.answers import error_fields
 from raftlog.server.dispatch.api import NO_VERSION, Api, Shown
 from raftlog.slices import in_slices
 
 FORWARD_TIMEOUT_MS: Final = 30_000  # Kafka's request.timeout.ms of brokers.
-FOLLOW_TIMEOUT_MS: Final = 5_000  # Longest wait until this broker's metadata shows a committed change. The client gets its response after that.
+# Longest wait until this broker's metadata shows a committed change. The client gets its response
+# after that.
+FOLLOW_TIMEOUT_MS: Final = 5_000
 
 
 class Forwarding:
-    """Forwards requests, and returns a response to a change once this broker's metadata shows the change.
+    """Forwards requests, and returns a response to a change once this broker's metadata shows the
+    change.
 
     So a client that creates a topic and then produces to it does not get an error.
     """
 
-    def __init__(self, settings: Settings, apis: Mapping[int, Api], *, channel: ControllerChannel, metadata: MetadataFollower) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        apis: Mapping[int, Api],
+        *,
+        channel: ControllerChannel,
+        metadata: MetadataFollower,
+    ) -> None:
         """`apis` has the APIs that brokers forward, by their keys."""
         self._settings = settings
         self._apis = apis
@@ -33,33 +48,56 @@ class Forwarding:
         self._metadata = metadata
 
     def limits(self, versions: Mapping[int, tuple[int, int]]) -> Mapping[int, tuple[int, int]]:
-        """Return the versions of the forwarded APIs that a controller with these `versions` has. During an upgrade, it may have another release."""
+        """Return the versions of the forwarded APIs that a controller with these `versions` has.
+
+        During an upgrade, it may have another release.
+        """
         return {key: versions.get(key, NO_VERSION) for key in self._apis} if versions else {}
 
     def forward(self, context: RequestContext, body: memoryview) -> Awaitable[Response]:
         """Return the active controller's response, or REQUEST_TIMED_OUT if there is none.
 
-        Raises MalformedFrame before it forwards anything: a bad request must not close the connection to the controller.
+        Raises MalformedFrame before it forwards anything: a bad request must not close the
+        connection to the controller.
         """
         request = decode_request(context.api_key, context.api_version, body)
-        return self._forward(context, request, bytes(body))  # A copy, because the receive buffer is reused as soon as this returns.
+        # A copy, because the receive buffer is reused as soon as this returns.
+        return self._forward(context, request, bytes(body))
 
     async def _forward(self, context: RequestContext, request: Fields, body: bytes) -> Response:
         before = self._metadata.image
         try:
-            frame, is_repeat = await self._channel.forward(context, body, timeout_ms=FORWARD_TIMEOUT_MS)
+            frame, is_repeat = await self._channel.forward(
+                context, body, timeout_ms=FORWARD_TIMEOUT_MS
+            )
         except ApiError as error:
-            refusal = error_fields(context.api_key, context.api_version, request, code=error.code, message=str(error))
-            return [encode_response(context.api_key, context.api_version, context.correlation_id, refusal)]
+            refusal = error_fields(
+                context.api_key, context.api_version, request, code=error.code, message=str(error)
+            )
+            return [
+                encode_response(
+                    context.api_key, context.api_version, context.correlation_id, refusal
+                )
+            ]
         api = self._apis[context.api_key]
         if api.visible is not None and not getattr(request, "validate_only", False):
-            answer = await in_slices(decode_response_in_steps(context.api_key, context.api_version, frame))
+            answer = await in_slices(
+                decode_response_in_steps(context.api_key, context.api_version, frame)
+            )
             if answer.throttle_time:  # The controller has found that the client exceeds its quota.
                 context.connection.pause(answer.throttle_time)
-            if is_repeat and api.repeated is not None and (names := api.repeated.suspects(before, request, answer)):
+            if (
+                is_repeat
+                and api.repeated is not None
+                and (names := api.repeated.suspects(before, request, answer))
+            ):
                 await self._follow(api.repeated.shows(request, names))
-                api.repeated.correct(names, before, self._metadata.image, request, answer, self._settings)
-                frame = encode_response(context.api_key, context.api_version, context.correlation_id, answer)
+                api.repeated.correct(
+                    names, before, self._metadata.image, request, answer, self._settings
+                )
+                frame = encode_response(
+                    context.api_key, context.api_version, context.correlation_id, answer
+                )
             await self._follow(api.visible(before, request, answer))
         return [frame]
 

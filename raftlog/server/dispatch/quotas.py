@@ -1,7 +1,8 @@
 """Holds clients to their quotas.
 
-After a response that exceeds a quota, the connection takes no requests until the client's balance is positive again. The response
-tells the client that time (KIP-219). Nothing is measured for clients without a quota.
+After a response that exceeds a quota, the connection takes no requests until the client's balance
+is positive again. The response tells the client that time (KIP-219). Nothing is measured for
+clients without a quota.
 """
 
 from __future__ import annotations
@@ -30,22 +31,29 @@ from raftlog.server.dispatch.api import Api, Charge, Mutations
 from raftlog.server.dispatch.router import Router
 
 UNLIMITED_BYTES: Final = 2**31 - 1
-PAUSE_MS_MAX: Final = 30_000  # Shorter than clients' timeouts. The rest of the delay is charged to the next request.
+# Shorter than clients' timeouts. The rest of the delay is charged to the next request.
+PAUSE_MS_MAX: Final = 30_000
 
 _THROTTLE_TIME: Final = Struct(">i")
 
 Handle: TypeAlias = Callable[[RequestContext, memoryview], Response | Awaitable[Response]]
 
-TOPIC_ARRAYS: Final = ("topics", "topic_names")  # The arrays of topics in requests that create or delete partitions.
+# The arrays of topics in requests that create or delete partitions.
+TOPIC_ARRAYS: Final = ("topics", "topic_names")
 
 
 class QuotaMeter:
-    """Measures the requests of a node's clients. `follow` must get each new image of the metadata."""
+    """Measures the requests of a node's clients.
+
+    `follow` must get each new image of the metadata.
+    """
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self.is_active = False  # True if any client has a quota.
         window_s = settings.quota_window_size_seconds
-        self._quotas = ClientQuotas(burst_s=settings.quota_window_num * window_s, request_pause_s=window_s)
+        self._quotas = ClientQuotas(
+            burst_s=settings.quota_window_num * window_s, request_pause_s=window_s
+        )
         self._settings = settings
         self._clock = clock
         self._image = MetadataImage()
@@ -67,25 +75,42 @@ class QuotaMeter:
         metadata.subscribe(follow)
 
     def limits_of(self, context: RequestContext) -> ClientLimits:
-        return self._quotas.of_client(context.principal.name, context.client_id or "", now_ms=self._clock.monotonic_ms())
+        return self._quotas.of_client(
+            context.principal.name, context.client_id or "", now_ms=self._clock.monotonic_ms()
+        )
 
     def new_connection_pause_ms(self, address: str) -> int:
-        """Count a new connection. Return how long its client must wait, 0 if it is within its quota."""
+        """Count a new connection.
+
+        Return how long its client must wait, 0 if it is within its quota.
+        """
         now_ms = self._clock.monotonic_ms()
-        bucket = self._quotas.of_address(address, now_ms=now_ms) if self._quotas.limits_connections else None
+        bucket = (
+            self._quotas.of_address(address, now_ms=now_ms)
+            if self._quotas.limits_connections
+            else None
+        )
         if bucket is None:
             return 0
         bucket.take(1, now_ms=now_ms)
         pause_ms = min(bucket.wait_ms(now_ms=now_ms), PAUSE_MS_MAX)
         if pause_ms:
-            bucket.take(-1, now_ms=now_ms)  # As in Kafka, a refused connection does not count. Otherwise, those who try again would never get in.
+            # As in Kafka, a refused connection does not count. Otherwise, those who try again would
+            # never get in.
+            bucket.take(-1, now_ms=now_ms)
         return pause_ms
 
-    def handle(self, context: RequestContext, body: memoryview, handle: Handle) -> Response | Awaitable[Response]:
+    def handle(
+        self, context: RequestContext, body: memoryview, handle: Handle
+    ) -> Response | Awaitable[Response]:
         """Handle a request, and charge the client for it."""
         limits = self.limits_of(context)
         charge = self._charges.get(context.api_key, Charge.TIME)
-        if not any(limits) or charge is Charge.NOTHING or (charge is Charge.FETCHED_BYTES and _is_from_follower(context, body)):
+        if (
+            not any(limits)
+            or charge is Charge.NOTHING
+            or (charge is Charge.FETCHED_BYTES and _is_from_follower(context, body))
+        ):
             return handle(context, body)
         size_bytes = len(body) if charge is Charge.PRODUCED_BYTES else 0
         began_s = time.perf_counter()
@@ -93,19 +118,41 @@ class QuotaMeter:
         spent_s = time.perf_counter() - began_s
         if response is None or isinstance(response, list | tuple):
             return self._charged(context, limits, cast(Response, response), size_bytes, spent_s)
-        return self._charge_later(context, limits, cast("Awaitable[Response]", response), size_bytes, spent_s)
+        return self._charge_later(
+            context, limits, cast("Awaitable[Response]", response), size_bytes, spent_s
+        )
 
     async def _charge_later(
-        self, context: RequestContext, limits: ClientLimits, pending: Awaitable[Response], size_bytes: int, spent_s: float
+        self,
+        context: RequestContext,
+        limits: ClientLimits,
+        pending: Awaitable[Response],
+        size_bytes: int,
+        spent_s: float,
     ) -> Response:
         response, more_s = await _timed(pending)
         return self._charged(context, limits, response, size_bytes, spent_s + more_s)
 
-    def _charged(self, context: RequestContext, limits: ClientLimits, response: Response, size_bytes: int, spent_s: float) -> Response:
+    def _charged(
+        self,
+        context: RequestContext,
+        limits: ClientLimits,
+        response: Response,
+        size_bytes: int,
+        spent_s: float,
+    ) -> Response:
         now_ms = self._clock.monotonic_ms()
-        fetched_bytes = sum(map(len, response or ())) if self._charges.get(context.api_key) is Charge.FETCHED_BYTES else 0
+        fetched_bytes = (
+            sum(map(len, response or ()))
+            if self._charges.get(context.api_key) is Charge.FETCHED_BYTES
+            else 0
+        )
         pause_ms = 0
-        for bucket, amount in ((limits.produce, size_bytes), (limits.fetch, fetched_bytes), (limits.request, spent_s * 1000)):
+        for bucket, amount in (
+            (limits.produce, size_bytes),
+            (limits.fetch, fetched_bytes),
+            (limits.request, spent_s * 1000),
+        ):
             if bucket is not None and amount:
                 bucket.take(amount, now_ms=now_ms)
                 pause_ms = max(pause_ms, bucket.wait_ms(now_ms=now_ms))
@@ -115,22 +162,43 @@ class QuotaMeter:
         context.connection.pause(pause_ms)
         return None if response is None else with_throttle_time(context, response, pause_ms)
 
-    def charge_produced(self, context: RequestContext, response: Response, size_bytes: int) -> Response:
-        """Charge a client without a quota of time for a produce request. Return the response, with the time that the client has to wait."""
+    def charge_produced(
+        self, context: RequestContext, response: Response, size_bytes: int
+    ) -> Response:
+        """Charge a client without a quota of time for a produce request.
+
+        Return the response, with the time that the client has to wait.
+        """
         return self._charged(context, self.limits_of(context), response, size_bytes, 0.0)
 
     def fetch_bytes_max(self, context: RequestContext) -> int:
-        """Return the size of the largest response to a consumer. Larger ones would make it wait for too long."""
+        """Return the size of the largest response to a consumer.
+
+        Larger ones would make it wait for too long.
+        """
         bucket = self.limits_of(context).fetch
         return UNLIMITED_BYTES if bucket is None else max(int(bucket.burst), 1)
 
     def limited(self, api: Api, handler: Handler) -> Handler:
-        """Return the handler with a limit on the partitions that a client creates and deletes. Source: KIP-599."""
-        return handler if api.mutations is None else partial(self._change_partitions, api.mutations, handler)
+        """Return the handler with a limit on the partitions that a client creates and deletes.
 
-    async def _change_partitions(self, mutations: Mutations, handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+        Source: KIP-599.
+        """
+        return (
+            handler
+            if api.mutations is None
+            else partial(self._change_partitions, api.mutations, handler)
+        )
+
+    async def _change_partitions(
+        self, mutations: Mutations, handler: Handler, context: RequestContext, request: Fields
+    ) -> Mapping[str, Any]:
         """Take topics beyond the quota out of the request, and add an error for each to the reply."""
-        bucket = self.limits_of(context).mutation if self.is_active and not getattr(request, "validate_only", False) else None
+        bucket = (
+            self.limits_of(context).mutation
+            if self.is_active and not getattr(request, "validate_only", False)
+            else None
+        )
         if bucket is None:
             return await handled(handler, context, request)
         now_ms = self._clock.monotonic_ms()
@@ -141,26 +209,45 @@ class QuotaMeter:
                 if bucket.wait_ms(now_ms=now_ms) and context.api_version >= mutations.strict_from:
                     refused.append(topic)
                 else:
-                    bucket.take(mutations.partitions(topic, self._image, self._settings), now_ms=now_ms)
+                    bucket.take(
+                        mutations.partitions(topic, self._image, self._settings), now_ms=now_ms
+                    )
                     allowed.append(topic)
             if len(allowed) < len(given):
                 setattr(request, array, tuple(allowed))
         code = ErrorCode.throttling_quota_exceeded
         message = "The throttling quota has been exceeded."
-        errors = item_errors(context.api_key, context.api_version, mutations.results, refused, code=code, message=message)
+        errors = item_errors(
+            context.api_key,
+            context.api_version,
+            mutations.results,
+            refused,
+            code=code,
+            message=message,
+        )
         reply = await handled(handler, context, request)
         pause_ms = min(bucket.wait_ms(now_ms=now_ms), PAUSE_MS_MAX)
-        return {**reply, mutations.results: [*reply[mutations.results], *errors], "throttle_time": pause_ms}
+        return {
+            **reply,
+            mutations.results: [*reply[mutations.results], *errors],
+            "throttle_time": pause_ms,
+        }
 
 
 def _is_from_follower(context: RequestContext, body: memoryview) -> bool:
     """True for a fetch of another broker. Replication has quotas of its own."""
-    return context.api_key == ApiKey.FETCH and parse_fetch_request(body, context.api_version).replica_id != NO_NODE
+    return (
+        context.api_key == ApiKey.FETCH
+        and parse_fetch_request(body, context.api_version).replica_id != NO_NODE
+    )
 
 
 @coroutine
 def _timed(pending: Awaitable[Response]) -> Generator[Any, Any, tuple[Response, float]]:
-    """Wait for a response. Return it with the time in seconds that the event loop has worked on it."""
+    """Wait for a response.
+
+    Return it with the time in seconds that the event loop has worked on it.
+    """
     steps = pending.__await__()
     spent_s = 0.0
     resume: Callable[[], Any] = partial(next, steps)
@@ -178,8 +265,13 @@ def _timed(pending: Awaitable[Response]) -> Generator[Any, Any, tuple[Response, 
             resume = partial(steps.throw, error)
 
 
-def with_throttle_time(context: RequestContext, response: Sequence[Records], pause_ms: int) -> Response:
-    """Return the response with `throttle_time_ms`, if it has this field. It is the first one in most responses."""
+def with_throttle_time(
+    context: RequestContext, response: Sequence[Records], pause_ms: int
+) -> Response:
+    """Return the response with `throttle_time_ms`, if it has this field.
+
+    It is the first one in most responses.
+    """
     api_key, api_version = context.api_key, context.api_version
     specs = api_message(api_key, False).version(api_version).specs
     if "throttle_time" not in specs:

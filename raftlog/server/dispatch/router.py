@@ -1,8 +1,8 @@
 """Passes each request to its handler, and turns the handler's reply or error into a response.
 
-The router itself answers ApiVersions v0-v4. It advertises the APIs that have a handler. A request for another API or version
-closes the connection, as in Kafka, because the client could not read any response. Only ApiVersions of an unknown version is
-answered, in version 0 (KIP-511).
+The router itself answers ApiVersions v0-v4. It advertises the APIs that have a handler. A request
+for another API or version closes the connection, as in Kafka, because the client could not read any
+response. Only ApiVersions of an unknown version is answered, in version 0 (KIP-511).
 """
 
 from __future__ import annotations
@@ -26,31 +26,42 @@ from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import ANY_VERSION, NO_VERSION, Api, Listeners
 from raftlog.server.dispatch.burst_limiter import BURST_LIMITED_APIS, BurstLimiter
 
-# Called before every handler. Raises ApiError to refuse the request. The handler checks the access to single resources.
+# Called before every handler. Raises ApiError to refuse the request. The handler checks the access
+# to single resources.
 Check: TypeAlias = Callable[[RequestContext], None]
 # Handles a request with the function in its last argument, and measures what it costs.
-Measure: TypeAlias = Callable[[RequestContext, memoryview, "RawHandler"], "Response | Awaitable[Response]"]
+Measure: TypeAlias = Callable[
+    [RequestContext, memoryview, "RawHandler"], "Response | Awaitable[Response]"
+]
 # Returns the fields of the ApiVersions response about features.
 FeaturesSource: TypeAlias = Callable[[], Mapping[str, Any]]
 
-# Lowest versions that ApiVersions returns instead of the real ones, as Kafka does. Older librdkafka (such as 2.6) only compresses if
-# the cluster has Produce v0 (KAFKA-18659).
+# Lowest versions that ApiVersions returns instead of the real ones, as Kafka does. Older librdkafka
+# (such as 2.6) only compresses if the cluster has Produce v0 (KAFKA-18659).
 ADVERTISED_FROM: Final[Mapping[int, int]] = {ApiKey.PRODUCE: 0}
 
-ITEMS_ON_LOOP_MAX: Final = 1000  # A longer list takes more than 2 ms to encode, so a thread does it.
+# A longer list takes more than 2 ms to encode, so a thread does it.
+ITEMS_ON_LOOP_MAX: Final = 1000
 NO_ROUTE: Final = (*NO_VERSION, None)
 
 _SOFTWARE = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
-_FEATURE_MINIMUM_ZERO_FROM: Final = 4  # Older versions of ApiVersions must leave out features whose lowest level is 0 (KAFKA-17011).
+# Older versions of ApiVersions must leave out features whose lowest level is 0 (KAFKA-17011).
+_FEATURE_MINIMUM_ZERO_FROM: Final = 4
 
-API_VERSIONS: Final = Api(ApiKey.API_VERSIONS, (0, 5), needs=OPEN, on=Listeners.BOTH, is_optional=True)  # The router itself answers it.
+# The router itself answers it.
+API_VERSIONS: Final = Api(
+    ApiKey.API_VERSIONS, (0, 5), needs=OPEN, on=Listeners.BOTH, is_optional=True
+)
 
 _log = logging.getLogger("raftlog.server.router")  # Operators set its level by this name.
 
 
 @cache
 def _version_range(version: int, api_key: int, low: int, high: int) -> Encoded:
-    """Return one entry of an ApiVersions response in `version`. Each new connection asks for all of them."""
+    """Return one entry of an ApiVersions response in `version`.
+
+    Each new connection asks for all of them.
+    """
     fields = {"api_key": api_key, "min_version": low, "max_version": high}
     return Encoded(encode_item(ApiKey.API_VERSIONS, version, "api_keys", fields), **fields)
 
@@ -60,7 +71,10 @@ def allow(context: RequestContext) -> None:
 
 
 class Router:
-    """The APIs of one kind of listener. Connections call `dispatch`, and nothing else calls a handler."""
+    """The APIs of one kind of listener.
+
+    Connections call `dispatch`, and nothing else calls a handler.
+    """
 
     def __init__(
         self,
@@ -74,10 +88,13 @@ class Router:
         limits: Callable[[], Mapping[int, tuple[int, int]]] = dict,
         identity: tuple[str, NodeId] | None = None,
     ) -> None:
-        """Serve the APIs of `versions` that have a handler. A raw handler of another API is private: it is not advertised.
+        """Serve the APIs of `versions` that have a handler.
 
-        ApiVersions lists only versions within the `limits` of that time. Clients that know others from before can still use them.
-        Requests wait until `open` is called if `is_open` is False. `identity` is the id of the cluster and of this node.
+        A raw handler of another API is private: it is not advertised.
+
+        ApiVersions lists only versions within the `limits` of that time. Clients that know others
+        from before can still use them. Requests wait until `open` is called if `is_open` is False.
+        `identity` is the id of the cluster and of this node.
         """
         self._handlers = {**handlers, ApiKey.API_VERSIONS: self._api_versions}
         self._features = features
@@ -88,12 +105,15 @@ class Router:
         self.measure: Measure | None = None  # Set while clients have quotas.
         self._opened = asyncio.Event()
         self._burst_limiter = BurstLimiter(self.dispatch)
-        self.advertised: Mapping[int, tuple[int, int]] = {key: versions[key] for key in sorted(versions) if key in self._handlers or key in raw}
+        self.advertised: Mapping[int, tuple[int, int]] = {
+            key: versions[key] for key in sorted(versions) if key in self._handlers or key in raw
+        }
         unknown = self._handlers.keys() - versions.keys()
         assert not unknown, f"handlers without a version: {sorted(unknown)}"
         # The lowest and highest version of each API, and its raw handler if it has one.
         self._routes: Mapping[int, tuple[int, int, RawHandler | None]] = {
-            key: (*self.advertised.get(key, ANY_VERSION), raw.get(key)) for key in self._handlers.keys() | raw.keys()
+            key: (*self.advertised.get(key, ANY_VERSION), raw.get(key))
+            for key in self._handlers.keys() | raw.keys()
         }
 
     def open(self) -> None:
@@ -101,15 +121,23 @@ class Router:
         self.is_open = True
         self._opened.set()
 
-    def dispatch(self, context: RequestContext, body: memoryview, *, is_measured: bool = False) -> Response | Awaitable[Response]:
+    def dispatch(
+        self, context: RequestContext, body: memoryview, *, is_measured: bool = False
+    ) -> Response | Awaitable[Response]:
         """Handle one request if `check` allows it.
 
-        Raises MalformedFrame for a request that can't be decoded, and for an API or version that is not advertised.
+        Raises MalformedFrame for a request that can't be decoded, and for an API or version that is
+        not advertised.
         """
         if not self.is_open:
-            context.holds_connection = context.api_key in BURST_LIMITED_APIS  # It may have to wait for its turn, and later requests must not pass it.
+            # It may have to wait for its turn, and later requests must not pass it.
+            context.holds_connection = context.api_key in BURST_LIMITED_APIS
             return self._dispatch_later(context, bytes(body))
-        if context.api_key in BURST_LIMITED_APIS and not is_measured and not self._burst_limiter.admit(context.api_key, len(body)):
+        if (
+            context.api_key in BURST_LIMITED_APIS
+            and not is_measured
+            and not self._burst_limiter.admit(context.api_key, len(body))
+        ):
             return self._burst_limiter.wait(context, body)
         if self.measure is not None and not is_measured:
             return self.measure(context, body, partial(self.dispatch, is_measured=True))
@@ -128,9 +156,14 @@ class Router:
         return self._handle(context, decode_request(api_key, api_version, body))
 
     async def _dispatch_later(self, context: RequestContext, body: bytes) -> Response:
-        context.cancel_on_close = True  # Nothing has begun yet, so a request of a client that has gone is dropped.
+        # Nothing has begun yet, so a request of a client that has gone is dropped.
+        context.cancel_on_close = True
         await self._opened.wait()
-        was_holding, context.holds_connection, context.cancel_on_close = context.holds_connection, False, False
+        was_holding, context.holds_connection, context.cancel_on_close = (
+            context.holds_connection,
+            False,
+            False,
+        )
         response = self.dispatch(context, memoryview(body))
         if was_holding and not context.holds_connection:
             context.release_connection()
@@ -141,24 +174,38 @@ class Router:
             raise MalformedFrame(f"{api_name(context.api_key)} is refused: {error}")
         request = decode_request(context.api_key, context.api_version, body)
         if context.api_key == ApiKey.PRODUCE and request.acks == 0:
-            raise MalformedFrame(f"Produce with acks=0 is refused: {error}")  # The client expects no response.
+            # The client expects no response.
+            raise MalformedFrame(f"Produce with acks=0 is refused: {error}")
         return [self._error_response(context, request, error)]
 
     def _handle(self, context: RequestContext, request: Fields) -> Response | Awaitable[Response]:
         try:
             reply = self._handlers[context.api_key](context, request)
             if isinstance(reply, Mapping | Fields):
-                return [encode_response(context.api_key, context.api_version, context.correlation_id, reply)]
+                return [
+                    encode_response(
+                        context.api_key, context.api_version, context.correlation_id, reply
+                    )
+                ]
         except Exception as error:
             return [self._error_response(context, request, error)]
         return self._finish(context, request, reply)
 
-    async def _finish(self, context: RequestContext, request: Fields, pending: Awaitable[Mapping[str, Any]]) -> Response:
+    async def _finish(
+        self, context: RequestContext, request: Fields, pending: Awaitable[Mapping[str, Any]]
+    ) -> Response:
         try:
             reply = await pending
             arguments = (context.api_key, context.api_version, context.correlation_id, reply)
-            if isinstance(reply, Mapping) and any(isinstance(value, list) and len(value) > ITEMS_ON_LOOP_MAX for value in reply.values()):
-                return [await asyncio.get_running_loop().run_in_executor(None, encode_response, *arguments)]
+            if isinstance(reply, Mapping) and any(
+                isinstance(value, list) and len(value) > ITEMS_ON_LOOP_MAX
+                for value in reply.values()
+            ):
+                return [
+                    await asyncio.get_running_loop().run_in_executor(
+                        None, encode_response, *arguments
+                    )
+                ]
             return [encode_response(*arguments)]
         except Exception as error:
             return [self._error_response(context, request, error)]
@@ -169,9 +216,18 @@ class Router:
         else:
             code, message = ErrorCode.unknown_server_error, None
             name = api_name(context.api_key)
-            _log.error("%s v%d from %s failed: %s: %s", name, context.api_version, context.connection.peer, type(error).__name__, error)
+            _log.error(
+                "%s v%d from %s failed: %s: %s",
+                name,
+                context.api_version,
+                context.connection.peer,
+                type(error).__name__,
+                error,
+            )
             _log.debug("traceback", exc_info=error)
-        fields = error_fields(context.api_key, context.api_version, request, code=code, message=message)
+        fields = error_fields(
+            context.api_key, context.api_version, request, code=code, message=message
+        )
         return encode_response(context.api_key, context.api_version, context.correlation_id, fields)
 
     def _api_versions(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
@@ -180,14 +236,28 @@ class Router:
             for text in (request.client_software_name, request.client_software_version):
                 if not _SOFTWARE.fullmatch(text):
                     return {"error_code": ErrorCode.invalid_request, "api_keys": ()}
-            context.connection.software = (request.client_software_name, request.client_software_version)
-        if self._identity is not None and request.cluster_id is not None and (request.cluster_id, request.node_id) != self._identity:
-            return {"error_code": ErrorCode.rebootstrap_required, "api_keys": ()}  # The address now belongs to another node.
+            context.connection.software = (
+                request.client_software_name,
+                request.client_software_version,
+            )
+        if (
+            self._identity is not None
+            and request.cluster_id is not None
+            and (request.cluster_id, request.node_id) != self._identity
+        ):
+            # The address now belongs to another node.
+            return {"error_code": ErrorCode.rebootstrap_required, "api_keys": ()}
         features = dict(self._features()) if self._features is not None else {}
         if context.api_version < _FEATURE_MINIMUM_ZERO_FROM:
             supported = features.get("supported_features", ())
-            features["supported_features"] = [feature for feature in supported if feature["min_version"] > 0]
-        return {"error_code": ErrorCode.none, "api_keys": self._version_table(context.api_version), **features}
+            features["supported_features"] = [
+                feature for feature in supported if feature["min_version"] > 0
+            ]
+        return {
+            "error_code": ErrorCode.none,
+            "api_keys": self._version_table(context.api_version),
+            **features,
+        }
 
     def _unsupported_api_versions(self, context: RequestContext) -> bytes:
         fields = {"error_code": ErrorCode.unsupported_version, "api_keys": self._version_table(0)}

@@ -1,4 +1,7 @@
-"""Connects the declared APIs with what answers them, and with the listeners. Brokers' and controllers' listeners have a router each."""
+"""Connects the declared APIs with what answers them, and with the listeners.
+
+Brokers' and controllers' listeners have a router each.
+"""
 
 from __future__ import annotations
 
@@ -42,10 +45,13 @@ def make_router(
     limits: Callable[[], Mapping[int, tuple[int, int]]] = dict,
     identity: tuple[str, NodeId] | None = None,
 ) -> Router:
-    """Return a router for the APIs that are served on this kind of listener. The objects in `families` answer them.
+    """Return a router for the APIs that are served on this kind of listener.
 
-    `otherwise` returns what answers an API that the active controller decides: on a broker a raw handler that forwards it, and on a
-    controller a handler that decides it. An API that nothing answers is an AssertionError.
+    The objects in `families` answer them.
+
+    `otherwise` returns what answers an API that the active controller decides: on a broker a raw
+    handler that forwards it, and on a controller a handler that decides it. An API that nothing
+    answers is an AssertionError.
     """
     methods = {api: method for family in families for api, method in handlers_of(family).items()}
     handlers: dict[int, Handler] = {}
@@ -72,7 +78,9 @@ def make_router(
         handlers,
         raw,
         {api.key: api.versions for api in served if api.is_advertised},
-        features=lambda: describe_features(metadata.image, kraft_version=controllers.voters.kraft_version),
+        features=lambda: describe_features(
+            metadata.image, kraft_version=controllers.voters.kraft_version
+        ),
         check=_check_cluster(rules, access),
         is_open=is_open,
         limits=limits,
@@ -90,7 +98,10 @@ def make_listeners(
     pause_ms_of: Callable[[str], int] = lambda host: 0,
     fast_path: FastPath | None = None,
 ) -> dict[str, Listener]:
-    """Return this node's listeners of that kind by their names. They pass all requests to the router."""
+    """Return this node's listeners of that kind by their names.
+
+    They pass all requests to the router.
+    """
     return {
         endpoint.listener: Listener(
             environment.network,
@@ -106,19 +117,30 @@ def make_listeners(
             slots=environment.connection_slots,
         )
         for endpoint in settings.endpoints
-        if (endpoint.listener in settings.controller_listener_names) == (kind is Listeners.CONTROLLER)
+        if (endpoint.listener in settings.controller_listener_names)
+        == (kind is Listeners.CONTROLLER)
     }
 
 
 def reachable(endpoints: Iterable[Endpoint], listeners: Mapping[str, Listener]) -> list[Endpoint]:
-    """Return endpoints as others reach them. An empty host becomes this machine's name, and port 0 the listener's actual port."""
+    """Return endpoints as others reach them.
+
+    An empty host becomes this machine's name, and port 0 the listener's actual port.
+    """
     return [
-        endpoint._replace(host=endpoint.host or socket.getfqdn(), port=endpoint.port or listeners[endpoint.listener].port) for endpoint in endpoints
+        endpoint._replace(
+            host=endpoint.host or socket.getfqdn(),
+            port=endpoint.port or listeners[endpoint.listener].port,
+        )
+        for endpoint in endpoints
     ]
 
 
 def _check_cluster(rules: Mapping[int, Rule], access: Access | None) -> Check:
-    """Return a check of requests that need a permission for the cluster. It raises ClusterAuthorizationFailed."""
+    """Return a check of requests that need a permission for the cluster.
+
+    It raises ClusterAuthorizationFailed.
+    """
     if access is None:
         return allow
     operations = {key: rule.cluster for key, rule in rules.items() if rule.cluster is not None}
@@ -131,7 +153,9 @@ def _check_cluster(rules: Mapping[int, Rule], access: Access | None) -> Check:
     return check
 
 
-def decide_by(controller: Controller, settings: Settings, environment: Environment) -> Callable[[Api], Handler]:
+def decide_by(
+    controller: Controller, settings: Settings, environment: Environment
+) -> Callable[[Api], Handler]:
     """Return a function that gives the handler of an API that the active controller decides."""
 
     def handler_of(api: Api) -> Handler:
@@ -139,13 +163,22 @@ def decide_by(controller: Controller, settings: Settings, environment: Environme
         assert decide is not None
 
         wanted = signature(decide).parameters.keys()
-        assert wanted <= {"image", "request", "settings", "rng", "context"}, f"{api_name(api.key)} is decided by a function with other parameters"
+        assert wanted <= {"image", "request", "settings", "rng", "context"}, (
+            f"{api_name(api.key)} is decided by a function with other parameters"
+        )
 
         def handle(context: RequestContext, request: Fields) -> Reply:
             sender = TokenContext(context.principal, settings, environment.clock.wall_ms())
             known = {"settings": settings, "rng": environment.random, "context": sender}
-            deciding = partial(decide, request=request, **{name: known[name] for name in known.keys() & wanted})
-            is_change = api.states and getattr(request, api.states) and not getattr(request, "validate_only", False)  # Denied items are gone.
+            deciding = partial(
+                decide, request=request, **{name: known[name] for name in known.keys() & wanted}
+            )
+            # Denied items are gone.
+            is_change = (
+                api.states
+                and getattr(request, api.states)
+                and not getattr(request, "validate_only", False)
+            )
             return controller.submit(partial(confirmed, deciding) if is_change else deciding)
 
         return handle

@@ -13,9 +13,21 @@ SEGMENTS_PER_SLICE: Final = 5000
 
 # Name, description, and the function that reads the value.
 FIGURES: Final[tuple[tuple[str, str, Callable[[ArchiveManager], float]], ...]] = (
-    ("kafka_server_remote_copy_requests_total", "Uploads of segments to the archive.", lambda archive_manager: archive_manager.archive.copies.count),
-    ("kafka_server_remote_copy_bytes_total", "Bytes of the uploaded segments.", lambda archive_manager: archive_manager.archive.copies.size_bytes),
-    ("kafka_server_remote_copy_errors_total", "Uploads that failed.", lambda archive_manager: archive_manager.archive.copies.error_count),
+    (
+        "kafka_server_remote_copy_requests_total",
+        "Uploads of segments to the archive.",
+        lambda archive_manager: archive_manager.archive.copies.count,
+    ),
+    (
+        "kafka_server_remote_copy_bytes_total",
+        "Bytes of the uploaded segments.",
+        lambda archive_manager: archive_manager.archive.copies.size_bytes,
+    ),
+    (
+        "kafka_server_remote_copy_errors_total",
+        "Uploads that failed.",
+        lambda archive_manager: archive_manager.archive.copies.error_count,
+    ),
     (
         "kafka_server_remote_fetch_requests_total",
         "Reads from the archive, without those from the cache.",
@@ -58,27 +70,46 @@ FIGURES: Final[tuple[tuple[str, str, Callable[[ArchiveManager], float]], ...]] =
     ),
 )
 AGE: Final = (
-    "For how long the oldest record led here, or change of the metadata, has waited for the archive: what a restore would lack. +Inf: unknown."
+    "For how long the oldest record led here, or change of the metadata, "
+    "has waited for the archive: what a restore would lack. +Inf: unknown."
 )
 OF_TOPICS: Final = {
-    "kafka_server_remote_copy_lag_bytes": "Bytes of the closed segments that wait for their upload, in the tiered partitions led here.",
+    "kafka_server_remote_copy_lag_bytes": (
+        "Bytes of the closed segments that wait for their upload, "
+        "in the tiered partitions led here."
+    ),
     "kafka_server_remote_copy_lag_segments": "The number of these segments.",
     "kafka_server_remote_log_size_bytes": "Bytes in the archive of the tiered partitions led here.",
-    "kafka_server_remote_log_metadata_count": "Segments in the archive of the tiered partitions led here.",
+    "kafka_server_remote_log_metadata_count": (
+        "Segments in the archive of the tiered partitions led here."
+    ),
 }
 
 
-def archive_families(archive_manager: ArchiveManager, *, topics_max: int, other_topics: str) -> Generator[None, None, list[Any]]:
-    """Return the metrics. Topics after the first `topics_max` are added up as `other_topics`. Works in slices."""
+def archive_families(
+    archive_manager: ArchiveManager, *, topics_max: int, other_topics: str
+) -> Generator[None, None, list[Any]]:
+    """Return the metrics.
+
+    Topics after the first `topics_max` are added up as `other_topics`. Works in slices.
+    """
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     from raftlog.broker.archive.report import unarchived_ms
 
     found: list[Any] = [
-        (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(name, text, value=float(read(archive_manager)))
+        (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(
+            name, text, value=float(read(archive_manager))
+        )
         for name, text, read in FIGURES
     ]
-    found.append(GaugeMetricFamily("kafka_server_archive_unarchived_age_seconds", AGE, value=(yield from unarchived_ms(archive_manager)) / 1000))
+    found.append(
+        GaugeMetricFamily(
+            "kafka_server_archive_unarchived_age_seconds",
+            AGE,
+            value=(yield from unarchived_ms(archive_manager)) / 1000,
+        )
+    )
     sums: dict[str, Counter[str]] = defaultdict(Counter)
     lag_bytes, lag_segments, size_bytes, segment_count = OF_TOPICS
     for tiered_state in list(archive_manager.tiered_states):
@@ -87,12 +118,21 @@ def archive_families(archive_manager: ArchiveManager, *, topics_max: int, other_
         log, topic = tiered_state.partition.log, tiered_state.partition.name.topic
         total = sums[topic if topic in sums or len(sums) < topics_max else other_topics]
         if log.config.remote_storage_enable:
-            closed = log.segments.from_offset(max(tiered_state.copied_end, log.log_start_offset))[:-1]
-            total.update({lag_bytes: sum(segment.size_bytes for segment in closed), lag_segments: len(closed)})
+            closed = log.segments.from_offset(max(tiered_state.copied_end, log.log_start_offset))[
+                :-1
+            ]
+            total.update(
+                {
+                    lag_bytes: sum(segment.size_bytes for segment in closed),
+                    lag_segments: len(closed),
+                }
+            )
         remote = list(archive_manager.archive.topic.catalog.of(tiered_state.name).finished)
         total[segment_count] += len(remote)
         for start in range(0, len(remote) + 1, SEGMENTS_PER_SLICE):
-            total[size_bytes] += sum(segment.size_bytes for segment in remote[start : start + SEGMENTS_PER_SLICE])
+            total[size_bytes] += sum(
+                segment.size_bytes for segment in remote[start : start + SEGMENTS_PER_SLICE]
+            )
             yield
     for name, text in OF_TOPICS.items():
         found.append(family := GaugeMetricFamily(name, text, labels=["topic"]))

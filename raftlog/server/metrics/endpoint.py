@@ -1,6 +1,8 @@
-"""The metrics of a node in Prometheus' format, under names that follow Kafka's, served on `metrics.listener`.
+"""The metrics of a node in Prometheus' format, under names that follow Kafka's, served on
+`metrics.listener`.
 
-They are read on the event loop at each request, in slices, and cost nearly nothing in between. A thread makes the text of them.
+They are read on the event loop at each request, in slices, and cost nearly nothing in between. A
+thread makes the text of them.
 """
 
 from __future__ import annotations
@@ -26,14 +28,17 @@ class MetricsServer:
     def __init__(self, node: Node, settings: Settings, environment: Environment) -> None:
         """Raises ConfigError if the settings of the listener are wrong."""
         self._node = node
-        self._listener = ScrapeListener(settings, environment.network, self._answer, slots=environment.connection_slots)
+        self._listener = ScrapeListener(
+            settings, environment.network, self._answer, slots=environment.connection_slots
+        )
         self._registry: Any = None
         self._slices = Slices(environment.clock)
         self._families: list[Any] = []
         self._turn = asyncio.Lock()
         self._scrapes_waiting = 0
         self._background = BackgroundTasks()
-        # Not the loop's threads: a disk that hangs may hold them all. It starts with the first request.
+        # Not the loop's threads: a disk that hangs may hold them all. It starts with the first
+        # request.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="raftlog-metrics")
 
     async def start(self) -> None:
@@ -42,8 +47,15 @@ class MetricsServer:
 
     async def _create_registry(self) -> None:
         """Load Prometheus' library at the first request, because that takes 100 ms."""
-        await asyncio.get_running_loop().run_in_executor(self._thread, importlib.import_module, "prometheus_client")
-        from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
+        await asyncio.get_running_loop().run_in_executor(
+            self._thread, importlib.import_module, "prometheus_client"
+        )
+        from prometheus_client import (
+            CollectorRegistry,
+            GCCollector,
+            PlatformCollector,
+            ProcessCollector,
+        )
 
         self._registry = CollectorRegistry(auto_describe=False)
         ProcessCollector(registry=self._registry)
@@ -62,7 +74,9 @@ class MetricsServer:
             from prometheus_client import generate_latest
 
             self._families = await self._slices.run(families(self._node))
-            text: bytes = await asyncio.get_running_loop().run_in_executor(self._thread, generate_latest, self._registry)
+            text: bytes = await asyncio.get_running_loop().run_in_executor(
+                self._thread, generate_latest, self._registry
+            )
             return text
 
     def _answer(self, transport: asyncio.Transport) -> None:
@@ -78,7 +92,10 @@ class MetricsServer:
         finally:
             self._scrapes_waiting -= 1
         kind = "text/plain; version=0.0.4; charset=utf-8"
-        head = f"HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+        head = (
+            f"HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\n"
+            "Connection: close\r\n\r\n"
+        )
         transport.write(head.encode() + body)
         transport.close()
 

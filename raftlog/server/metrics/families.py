@@ -1,4 +1,7 @@
-"""The metrics of a node, read from its parts. Counters end in `_total`, units are seconds and bytes, and the number of labelled series is limited."""
+"""The metrics of a node, read from its parts.
+
+Counters end in `_total`, units are seconds and bytes, and the number of labelled series is limited.
+"""
 
 from __future__ import annotations
 
@@ -48,15 +51,32 @@ class Node(Protocol):
     def is_active_controller(self) -> bool: ...
 
 
-# Name, description, and the function that reads the value. It raises _Absent if the node lacks the role that has the value.
+# Name, description, and the function that reads the value. It raises _Absent if the node lacks the
+# role that has the value.
 Figure = tuple[str, str, Callable[[Node], float]]
 
 FIGURES: Final[tuple[Figure, ...]] = (
     ("kafka_server_broker_state", "1 while this broker serves.", lambda node: float(node.is_ready)),
-    ("kafka_server_broker_epoch", "Epoch of this broker's registration.", lambda node: _present(_present(node.broker).lifecycle).broker_epoch),
-    ("kafka_server_metadata_applied_offset", "Last applied offset of the metadata log.", lambda node: node.image.offset - 1),
-    ("kafka_server_replica_manager_partition_count", "Partitions this broker hosts.", lambda node: _hosted(node)[0]),
-    ("kafka_server_replica_manager_leader_count", "Partitions this broker leads.", lambda node: _hosted(node)[1]),
+    (
+        "kafka_server_broker_epoch",
+        "Epoch of this broker's registration.",
+        lambda node: _present(_present(node.broker).lifecycle).broker_epoch,
+    ),
+    (
+        "kafka_server_metadata_applied_offset",
+        "Last applied offset of the metadata log.",
+        lambda node: node.image.offset - 1,
+    ),
+    (
+        "kafka_server_replica_manager_partition_count",
+        "Partitions this broker hosts.",
+        lambda node: _hosted(node)[0],
+    ),
+    (
+        "kafka_server_replica_manager_leader_count",
+        "Partitions this broker leads.",
+        lambda node: _hosted(node)[1],
+    ),
     (
         "kafka_server_replica_manager_under_replicated_partitions",
         "Partitions led here whose ISR lacks a replica.",
@@ -64,7 +84,10 @@ FIGURES: Final[tuple[Figure, ...]] = (
     ),
     (
         "kafka_server_replica_manager_offline_replica_count",
-        "Partitions of this broker whose log directory is offline, or has no room to set their records aside.",
+        (
+            "Partitions of this broker whose log directory is offline, "
+            "or has no room to set their records aside."
+        ),
         lambda node: _present(node.broker).replicas.offline_count,
     ),
     (
@@ -79,15 +102,26 @@ FIGURES: Final[tuple[Figure, ...]] = (
     ),
     (
         "kafka_log_set_aside_bytes",
-        "Records that may have been committed, that replicas have set aside, and that are not restored yet.",
-        lambda node: sum(entry.aside.size_bytes for entry in _present(node.broker).replicas.aside.entries() if not entry.is_restored),
+        (
+            "Records that may have been committed, that replicas have set aside, "
+            "and that are not restored yet."
+        ),
+        lambda node: sum(
+            entry.aside.size_bytes
+            for entry in _present(node.broker).replicas.aside.entries()
+            if not entry.is_restored
+        ),
     ),
     (
         "kafka_log_set_aside_waiting_replicas",
         "Replicas that stay offline because there is no room to set their records aside.",
         lambda node: len(_present(node.broker).replicas.aside.waiting),
     ),
-    ("kafka_server_socket_connections", "Open connections of clients and brokers.", lambda node: _connections(node.broker)),
+    (
+        "kafka_server_socket_connections",
+        "Open connections of clients and brokers.",
+        lambda node: _connections(node.broker),
+    ),
     (
         "kafka_server_socket_connections_refused_total",
         "Connections that were refused because of the limit of open files.",
@@ -98,9 +132,21 @@ FIGURES: Final[tuple[Figure, ...]] = (
         "Bytes of records that followers fetched here.",
         lambda node: _present(node.broker).fetches.replication_bytes_out,
     ),
-    ("kafka_server_transactions_open", "Open transactions that this broker coordinates.", lambda node: _present(node.broker).transactions.open_count),
-    ("kafka_server_transactions_committed_total", "Transactions committed here.", lambda node: _present(node.broker).transactions.committed_count),
-    ("kafka_server_transactions_aborted_total", "Transactions aborted here.", lambda node: _present(node.broker).transactions.aborted_count),
+    (
+        "kafka_server_transactions_open",
+        "Open transactions that this broker coordinates.",
+        lambda node: _present(node.broker).transactions.open_count,
+    ),
+    (
+        "kafka_server_transactions_committed_total",
+        "Transactions committed here.",
+        lambda node: _present(node.broker).transactions.committed_count,
+    ),
+    (
+        "kafka_server_transactions_aborted_total",
+        "Transactions aborted here.",
+        lambda node: _present(node.broker).transactions.aborted_count,
+    ),
     (
         "kafka_server_transactions_timed_out_total",
         "Transactions aborted here because they took too long.",
@@ -108,12 +154,18 @@ FIGURES: Final[tuple[Figure, ...]] = (
     ),
     (
         "kafka_server_coordinator_unloaded_partitions",
-        "Partitions of groups, transactions and share groups whose replica here would have to be loaded after an election.",
+        (
+            "Partitions of groups, transactions and share groups whose replica here would have to "
+            "be loaded after an election."
+        ),
         lambda node: _backlogs(node).count(None),
     ),
     (
         "kafka_server_coordinator_standby_lag_records",
-        "Committed records that this broker has not replayed, in the loaded partitions of groups, transactions and share groups.",
+        (
+            "Committed records that this broker has not replayed, "
+            "in the loaded partitions of groups, transactions and share groups."
+        ),
         lambda node: sum(count or 0 for count in _backlogs(node)),
     ),
     (
@@ -121,26 +173,69 @@ FIGURES: Final[tuple[Figure, ...]] = (
         "Longest time that the event loop was held, since the start.",
         lambda node: _present(node.loop_watch).longest_s,
     ),
-    ("kafka_share_dead_letters_total", "Records that share groups gave up here.", lambda node: _present(node.broker).dead_letters.written_count),
+    (
+        "kafka_share_dead_letters_total",
+        "Records that share groups gave up here.",
+        lambda node: _present(node.broker).dead_letters.written_count,
+    ),
     (
         "kafka_share_dead_letters_failed_total",
-        "Records that share groups gave up here, and that could not be written to a topic for dead letters.",
+        (
+            "Records that share groups gave up here, "
+            "and that could not be written to a topic for dead letters."
+        ),
         lambda node: _present(node.broker).dead_letters.failed_count,
     ),
-    ("kafka_controller_active_controller_count", "1 on the active controller.", lambda node: float(node.is_active_controller)),
-    ("kafka_controller_active_broker_count", "Unfenced brokers.", lambda node: _brokers(node, fenced=False)),
-    ("kafka_controller_fenced_broker_count", "Fenced brokers.", lambda node: _brokers(node, fenced=True)),
-    ("kafka_controller_global_topic_count", "Topics of the cluster.", lambda node: len(node.image.topics)),
-    ("kafka_controller_global_partition_count", "Partitions of the cluster.", lambda node: _partitions(node)[0]),
-    ("kafka_controller_offline_partitions_count", "Partitions without a leader.", lambda node: _partitions(node)[1]),
+    (
+        "kafka_controller_active_controller_count",
+        "1 on the active controller.",
+        lambda node: float(node.is_active_controller),
+    ),
+    (
+        "kafka_controller_active_broker_count",
+        "Unfenced brokers.",
+        lambda node: _brokers(node, fenced=False),
+    ),
+    (
+        "kafka_controller_fenced_broker_count",
+        "Fenced brokers.",
+        lambda node: _brokers(node, fenced=True),
+    ),
+    (
+        "kafka_controller_global_topic_count",
+        "Topics of the cluster.",
+        lambda node: len(node.image.topics),
+    ),
+    (
+        "kafka_controller_global_partition_count",
+        "Partitions of the cluster.",
+        lambda node: _partitions(node)[0],
+    ),
+    (
+        "kafka_controller_offline_partitions_count",
+        "Partitions without a leader.",
+        lambda node: _partitions(node)[1],
+    ),
     (
         "kafka_raft_current_leader",
         "Node id of the quorum's leader, -1 while there is none.",
         lambda node: _present(node.controller).quorum.leadership.leader_id,
     ),
-    ("kafka_raft_current_epoch", "Epoch of the quorum.", lambda node: _present(node.controller).quorum.leadership.epoch),
-    ("kafka_raft_high_watermark", "Committed end of the metadata log.", lambda node: _present(node.controller).quorum.high_watermark),
-    ("kafka_raft_connections", "Open connections on the controllers' listener.", lambda node: _connections(node.controller)),
+    (
+        "kafka_raft_current_epoch",
+        "Epoch of the quorum.",
+        lambda node: _present(node.controller).quorum.leadership.epoch,
+    ),
+    (
+        "kafka_raft_high_watermark",
+        "Committed end of the metadata log.",
+        lambda node: _present(node.controller).quorum.high_watermark,
+    ),
+    (
+        "kafka_raft_connections",
+        "Open connections on the controllers' listener.",
+        lambda node: _connections(node.controller),
+    ),
 )
 
 
@@ -154,7 +249,10 @@ class _Absent(Exception):
 
 
 def families(node: Node) -> Generator[None, None, list[Any]]:
-    """Return all metrics as prometheus_client's families. A small part of the work is done for each item."""
+    """Return all metrics as prometheus_client's families.
+
+    A small part of the work is done for each item.
+    """
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     found: list[Any] = []
@@ -171,7 +269,12 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
         found += damage_families(node.broker.repairs, node.logs)
     if node.loop_watch is not None:
         found.append(_loop_holds(node.loop_watch))
-    listeners = [listener for role in (node.broker, node.controller) if role is not None for listener in role.listeners.values()]
+    listeners = [
+        listener
+        for role in (node.broker, node.controller)
+        if role is not None
+        for listener in role.listeners.values()
+    ]
     found.append(_requests([listener.latencies for listener in listeners]))
     if node.broker is not None:
         found += _of_clients(node.broker.telemetry.points())
@@ -180,19 +283,29 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
         found += yield from _of_share_groups(node.broker)
         found += yield from _of_share_states(node.broker)
         if node.broker.archive_manager is not None:
-            found += yield from archive_families(node.broker.archive_manager, topics_max=TOPICS_NAMED_MAX, other_topics=OTHER_TOPICS)
+            found += yield from archive_families(
+                node.broker.archive_manager, topics_max=TOPICS_NAMED_MAX, other_topics=OTHER_TOPICS
+            )
     return found
 
 
 def _backlogs(node: Node) -> list[int | None]:
     broker = _present(node.broker)
-    return [*broker.coordinators.backlogs(), *broker.transactions.runtime.backlogs(), *broker.share_coordinators.runtime.backlogs()]
+    return [
+        *broker.coordinators.backlogs(),
+        *broker.transactions.runtime.backlogs(),
+        *broker.share_coordinators.runtime.backlogs(),
+    ]
 
 
 def _directories(logs: LogManager) -> Any:
     from prometheus_client.core import GaugeMetricFamily
 
-    family = GaugeMetricFamily("kafka_log_directory_offline", "1 if this log directory failed, 0 if it works.", labels=["directory"])
+    family = GaugeMetricFamily(
+        "kafka_log_directory_offline",
+        "1 if this log directory failed, 0 if it works.",
+        labels=["directory"],
+    )
     for directory in logs.directories:
         family.add_metric([directory.path], float(directory.failure is not None))
     return family
@@ -204,7 +317,9 @@ def _loop_holds(watch: LoopWatch) -> Any:
     bounds = [*map(str, BUCKETS_S), "+Inf"]
     buckets = list(zip(bounds, accumulate(watch.counts), strict=True))
     text = "How long the event loop was held, at each look at it."
-    return HistogramMetricFamily("kafka_server_event_loop_hold_seconds", text, buckets=buckets, sum_value=watch.total_s)
+    return HistogramMetricFamily(
+        "kafka_server_event_loop_hold_seconds", text, buckets=buckets, sum_value=watch.total_s
+    )
 
 
 def _requests(several: Iterable[Latencies]) -> Any:
@@ -217,26 +332,45 @@ def _requests(several: Iterable[Latencies]) -> Any:
     for latencies in several:
         for api_key, latency in latencies.items():
             total = together[api_key]
-            total.counts = [one + other for one, other in zip(total.counts, latency.counts, strict=True)]
+            total.counts = [
+                one + other for one, other in zip(total.counts, latency.counts, strict=True)
+            ]
             total.total_s += latency.total_s
     bounds = [*map(str, LATENCY_BUCKETS_S), "+Inf"]
     for api_key, latency in sorted(together.items()):
-        family.add_metric([api_name(api_key)], list(zip(bounds, accumulate(latency.counts), strict=True)), latency.total_s)
+        family.add_metric(
+            [api_name(api_key)],
+            list(zip(bounds, accumulate(latency.counts), strict=True)),
+            latency.total_s,
+        )
     return family
 
 
 def _of_topics(broker: BrokerRole) -> Generator[None, None, list[Any]]:
-    """Return the traffic and size of each topic here, and the offsets of the partitions that this broker leads."""
+    """Return the traffic and size of each topic here, and the offsets of the partitions that this
+    broker leads.
+    """
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     sums: dict[str, list[int]] = {}
-    ends = GaugeMetricFamily("kafka_log_end_offset", "End of each partition led here.", labels=["topic", "partition"])
-    starts = GaugeMetricFamily("kafka_log_start_offset", "Start of each partition led here.", labels=["topic", "partition"])
+    ends = GaugeMetricFamily(
+        "kafka_log_end_offset", "End of each partition led here.", labels=["topic", "partition"]
+    )
+    starts = GaugeMetricFamily(
+        "kafka_log_start_offset", "Start of each partition led here.", labels=["topic", "partition"]
+    )
     for partition in list(broker.replicas.hosted()):
         topic, number = partition.name
         name = topic if topic in sums or len(sums) < TOPICS_NAMED_MAX else OTHER_TOPICS
         total = sums.setdefault(name, [0, 0, 0, 0])
-        for place, value in enumerate((partition.records_in, partition.bytes_in, partition.bytes_out, partition.log.segments.size_bytes)):
+        for place, value in enumerate(
+            (
+                partition.records_in,
+                partition.bytes_in,
+                partition.bytes_out,
+                partition.log.segments.size_bytes,
+            )
+        ):
             total[place] += value
         if partition.leading is not None and len(ends.samples) < OFFSETS_MAX:
             ends.add_metric([topic, str(number)], partition.high_watermark)
@@ -245,9 +379,21 @@ def _of_topics(broker: BrokerRole) -> Generator[None, None, list[Any]]:
     found: list[Any] = [ends, starts]
     for place, (kind, name, text) in enumerate(
         (
-            (CounterMetricFamily, "kafka_server_messages_in_total", "Records that producers wrote here."),
-            (CounterMetricFamily, "kafka_server_bytes_in_total", "Bytes that producers wrote here."),
-            (CounterMetricFamily, "kafka_server_bytes_out_total", "Bytes that consumers fetched here."),
+            (
+                CounterMetricFamily,
+                "kafka_server_messages_in_total",
+                "Records that producers wrote here.",
+            ),
+            (
+                CounterMetricFamily,
+                "kafka_server_bytes_in_total",
+                "Bytes that producers wrote here.",
+            ),
+            (
+                CounterMetricFamily,
+                "kafka_server_bytes_out_total",
+                "Bytes that consumers fetched here.",
+            ),
             (GaugeMetricFamily, "kafka_log_size_bytes", "Bytes of the logs of this node."),
         )
     ):
@@ -260,11 +406,16 @@ def _of_topics(broker: BrokerRole) -> Generator[None, None, list[Any]]:
 
 
 def _of_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
-    """Return the committed offsets of the groups that this broker coordinates. The lag is `kafka_log_end_offset` less these."""
+    """Return the committed offsets of the groups that this broker coordinates.
+
+    The lag is `kafka_log_end_offset` less these.
+    """
     from prometheus_client.core import GaugeMetricFamily
 
     text = "Committed offset of each group that this broker coordinates."
-    family = GaugeMetricFamily("kafka_group_committed_offset", text, labels=["group", "topic", "partition"])
+    family = GaugeMetricFamily(
+        "kafka_group_committed_offset", text, labels=["group", "topic", "partition"]
+    )
     for shard in list(broker.coordinators.loaded_shards()):
         for group_id in list(shard.offsets.group_ids):
             for (topic, partition), value in list(shard.offsets.of_group(group_id).items()):
@@ -278,9 +429,21 @@ def _of_share_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
     """Return what share groups do with the records of the partitions that this broker leads."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-    deliveries = CounterMetricFamily("kafka_share_deliveries_total", "Records delivered to members of share groups here.", labels=["group"])
-    timeouts = CounterMetricFamily("kafka_share_lock_timeouts_total", "Records that were not acknowledged in time.", labels=["group"])
-    said = CounterMetricFamily("kafka_share_acknowledgements_total", "Records that members acknowledged here.", labels=["group", "type"])
+    deliveries = CounterMetricFamily(
+        "kafka_share_deliveries_total",
+        "Records delivered to members of share groups here.",
+        labels=["group"],
+    )
+    timeouts = CounterMetricFamily(
+        "kafka_share_lock_timeouts_total",
+        "Records that were not acknowledged in time.",
+        labels=["group"],
+    )
+    said = CounterMetricFamily(
+        "kafka_share_acknowledgements_total",
+        "Records that members acknowledged here.",
+        labels=["group", "type"],
+    )
     for group_id, counts in list(broker.share_groups.counts.items())[:TOPICS_NAMED_MAX]:
         deliveries.add_metric([group_id], counts.deliveries)
         timeouts.add_metric([group_id], counts.lock_timeouts)
@@ -289,12 +452,22 @@ def _of_share_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
         yield
     names = ["group", "topic", "partition"]
     in_flight = GaugeMetricFamily(
-        "kafka_share_records_in_flight", "Offsets from the first unfinished record to the last one delivered.", labels=names
+        "kafka_share_records_in_flight",
+        "Offsets from the first unfinished record to the last one delivered.",
+        labels=names,
     )
-    ages = GaugeMetricFamily("kafka_share_oldest_record_age_seconds", "Age of the first record that a share group has not finished.", labels=names)
+    ages = GaugeMetricFamily(
+        "kafka_share_oldest_record_age_seconds",
+        "Age of the first record that a share group has not finished.",
+        labels=names,
+    )
     for leader in list(broker.share_groups.partitions())[:OFFSETS_MAX]:
         if leader.records is not None:
-            labels = [leader.key.group_id, leader.partition.name.topic, str(leader.partition.name.partition)]
+            labels = [
+                leader.key.group_id,
+                leader.partition.name.topic,
+                str(leader.partition.name.partition),
+            ]
             in_flight.add_metric(labels, len(leader.records))
             ages.add_metric(labels, leader.oldest_age_ms() / 1000)
         yield
@@ -305,34 +478,55 @@ def _of_share_states(broker: BrokerRole) -> Generator[None, None, list[Any]]:
     """Return how far share groups are, for the partitions whose states this broker coordinates."""
     from prometheus_client.core import GaugeMetricFamily
 
-    text = "Offset below which a share group has finished all records, plus the number of records that it has finished above."
-    family = GaugeMetricFamily("kafka_share_group_finished_offset", text, labels=["group", "topic", "partition"])
+    text = (
+        "Offset below which a share group has finished all records, "
+        "plus the number of records that it has finished above."
+    )
+    family = GaugeMetricFamily(
+        "kafka_share_group_finished_offset", text, labels=["group", "topic", "partition"]
+    )
     names = broker.metadata.image.topic_names
     for shard in list(broker.share_coordinators.runtime.loaded_shards()):
         for (group_id, topic_id, partition), state in list(shard.states.items()):
             if state.start_offset >= 0 and topic_id in names and len(family.samples) < OFFSETS_MAX:
-                family.add_metric([group_id, names[topic_id], str(partition)], state.start_offset + max(state.delivery_complete_count, 0))
+                family.add_metric(
+                    [group_id, names[topic_id], str(partition)],
+                    state.start_offset + max(state.delivery_complete_count, 0),
+                )
             yield
     return [family]
 
 
 def _of_clients(pushed: Iterable[tuple[Mapping[str, str], Sequence[Point]]]) -> Iterator[Any]:
-    """Return the metrics that clients pushed (KIP-714), with labels for the client and for the metric's own attributes."""
+    """Return the metrics that clients pushed (KIP-714), with labels for the client and for the
+    metric's own attributes.
+    """
     from prometheus_client.core import Metric
 
     families: dict[str, Any] = {}
     for client, points in pushed:
         for point in points:
-            name = _CLIENT_METRIC + _UNUSABLE.sub("_", point.name.removeprefix(CLIENT_METRIC_PREFIX)).removesuffix("_total")
+            name = _CLIENT_METRIC + _UNUSABLE.sub(
+                "_", point.name.removeprefix(CLIENT_METRIC_PREFIX)
+            ).removesuffix("_total")
             if name not in families:
-                families[name] = Metric(name, f"Pushed by clients: {point.name}.", "counter" if point.is_counter else "gauge")
+                families[name] = Metric(
+                    name,
+                    f"Pushed by clients: {point.name}.",
+                    "counter" if point.is_counter else "gauge",
+                )
             labels = {_label(key): value for key, value in point.attributes} | dict(client)
-            families[name].add_sample(f"{name}_total" if point.is_counter else name, labels, point.value)
+            families[name].add_sample(
+                f"{name}_total" if point.is_counter else name, labels, point.value
+            )
     yield from families.values()
 
 
 def _label(name: str) -> str:
-    """Return a valid label name. It must not begin with a digit, and names with two underscores in front are reserved."""
+    """Return a valid label name.
+
+    It must not begin with a digit, and names with two underscores in front are reserved.
+    """
     usable = _UNUSABLE.sub("_", name).lstrip("_")
     return usable if usable and not usable[0].isdigit() else f"attribute_{usable}"
 
@@ -344,7 +538,10 @@ def _present(part: Part | None) -> Part:
 
 
 def _hosted(node: Node) -> tuple[int, int, int]:
-    """Count the partitions that are hosted, led, and led with an incomplete ISR on this broker. Replicas that are being added do not count."""
+    """Count the partitions that are hosted, led, and led with an incomplete ISR on this broker.
+
+    Replicas that are being added do not count.
+    """
     _present(node.broker)
     hosted = led = under_replicated = 0
     for topic in node.image.topics.values():
@@ -352,7 +549,9 @@ def _hosted(node: Node) -> tuple[int, int, int]:
             hosted += node.node_id in partition.replicas
             if partition.leader == node.node_id:
                 led += 1
-                under_replicated += len(partition.isr) < len(partition.replicas) - len(partition.adding)
+                under_replicated += len(partition.isr) < len(partition.replicas) - len(
+                    partition.adding
+                )
     return hosted, led, under_replicated
 
 

@@ -1,9 +1,11 @@
-"""How long the event loop of a node is held: measured all the time, and logged with the responsible function when it is long.
+"""How long the event loop of a node is held: measured all the time, and logged with the responsible
+function when it is long.
 
-While one callback runs, everything else on the loop waits: clients, heartbeats, the metadata quorum. The system signals this
-process after each TICK_S of computing. The first signal puts a callback at the end of the loop's queue; the loop is held until
-that one runs. An idle node and a turn of the loop cost nothing, and waiting for a processor or a disk is not counted.
-Windows has no such signal, so nothing is measured there.
+While one callback runs, everything else on the loop waits: clients, heartbeats, the metadata
+quorum. The system signals this process after each TICK_S of computing. The first signal puts a
+callback at the end of the loop's queue; the loop is held until that one runs. An idle node and a
+turn of the loop cost nothing, and waiting for a processor or a disk is not counted. Windows has no
+such signal, so nothing is measured there.
 """
 
 from __future__ import annotations
@@ -19,7 +21,9 @@ from typing import Final
 from raftlog.system.signals import start_cpu_timer, stop_cpu_timer
 
 TICK_S: Final = 0.01
-LATE_TICKS: Final = 3  # This many missed ticks mean that C code held the loop, such as the garbage collector: Python handles no signals then.
+# This many missed ticks mean that C code held the loop, such as the garbage collector: Python
+# handles no signals then.
+LATE_TICKS: Final = 3
 WARNING_S: Final = 0.1
 BUCKETS_S: Final = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
 FUNCTIONS_NAMED: Final = 3
@@ -29,16 +33,21 @@ logger = logging.getLogger("raftlog.server.loop_watch")  # Operators set its lev
 
 
 class LoopWatch:
-    """Watches one event loop, that of the main thread, as a context manager. All times are CPU time."""
+    """Watches one event loop, that of the main thread, as a context manager.
+
+    All times are CPU time.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self.longest_s = 0.0
         self.total_s = 0.0
-        self.counts = [0] * (len(BUCKETS_S) + 1)  # Measurements per bucket. The last one counts all above the largest bucket.
+        # Measurements per bucket. The last one counts all above the largest bucket.
+        self.counts = [0] * (len(BUCKETS_S) + 1)
         self._began_s: float | None = None  # When the present measurement began.
         self._ticked_s = 0.0  # When the latest signal was handled.
-        self._seen: dict[str, float] = defaultdict(float)  # What ran since the measurement began, and for how long.
+        # What ran since the measurement began, and for how long.
+        self._seen: dict[str, float] = defaultdict(float)
 
     def __enter__(self) -> LoopWatch:
         self._ticked_s = time.thread_time()
@@ -69,7 +78,8 @@ class LoopWatch:
         if held_s >= WARNING_S:
             where = max(self._seen, key=self._seen.__getitem__, default="an unknown function")
             logger.warning(
-                "the event loop was held for %d ms, mostly by %s. Clients and heartbeats had to wait; if it happens often, please report this line",
+                "the event loop was held for %d ms, mostly by %s. "
+                "Clients and heartbeats had to wait; if it happens often, please report this line",
                 held_s * 1000,
                 where,
             )
@@ -79,7 +89,8 @@ class LoopWatch:
 class TurnWatch:
     """Measures the longest turn of an event loop in CPU time, as a context manager.
 
-    LoopWatch misses up to TICK_S of a hold. This one misses nothing, but it wakes an idle loop, so it is only for a short phase.
+    LoopWatch misses up to TICK_S of a hold. This one misses nothing, but it wakes an idle loop, so
+    it is only for a short phase.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -106,12 +117,16 @@ class TurnWatch:
 
 
 def _describe(frame: FrameType | None) -> str:
-    """The innermost functions of raftlog on the stack, or the innermost of all where there are none."""
+    """The innermost functions of raftlog on the stack, or the innermost of all where there are
+    none.
+    """
     names: list[str] = []
     innermost = None
     while frame is not None and len(names) < FUNCTIONS_NAMED:
         module = frame.f_globals.get("__name__", "")
-        if module == __name__:  # The signal has arrived while the previous one was handled, here or in what this module calls.
+        # The signal has arrived while the previous one was handled, here or in what this module
+        # calls.
+        if module == __name__:
             innermost = None
             names.clear()
         else:

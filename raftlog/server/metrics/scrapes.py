@@ -1,8 +1,10 @@
-"""The HTTP side of the metrics: each connection has one request, and gets the metrics if it may see them.
+"""The HTTP side of the metrics: each connection has one request, and gets the metrics if it may see
+them.
 
-This is a listener like those for Kafka's protocol, with the name METRICS. With the security protocol SSL it has TLS. With SASL_SSL
-or SASL_PLAINTEXT, Prometheus must send a username and password (`basic_auth`): those of a user of the mechanism PLAIN. These users
-are in the node's settings, so the metrics can be read even if the cluster has failed.
+This is a listener like those for Kafka's protocol, with the name METRICS. With the security
+protocol SSL it has TLS. With SASL_SSL or SASL_PLAINTEXT, Prometheus must send a username and
+password (`basic_auth`): those of a user of the mechanism PLAIN. These users are in the node's
+settings, so the metrics can be read even if the cluster has failed.
 """
 
 from __future__ import annotations
@@ -28,27 +30,48 @@ from raftlog.network.security.tls import TlsTransport, tls_problem
 REQUEST_BYTES_MAX: Final = 8192  # Longest request. Prometheus sends less.
 REQUEST_TIMEOUT_S: Final = 10.0
 
-_LOGIN: Final = re.compile(rb"\r\nauthorization:[ \t]*basic[ \t]+([a-z0-9+/=]+)[ \t]*\r\n", re.IGNORECASE)
-_UNAUTHORIZED: Final = b'HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm="raftlog"\r\nContent-Length: 0\r\nConnection: close\r\n\r\n'
+_LOGIN: Final = re.compile(
+    rb"\r\nauthorization:[ \t]*basic[ \t]+([a-z0-9+/=]+)[ \t]*\r\n", re.IGNORECASE
+)
+_UNAUTHORIZED: Final = (
+    b'HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm="raftlog"\r\n'
+    b"Content-Length: 0\r\nConnection: close\r\n\r\n"
+)
 
 
 class ScrapeListener:
     """Accepts requests on `metrics.listener`."""
 
     def __init__(
-        self, settings: Settings, network: Network, answer: Callable[[asyncio.Transport], None], *, slots: ConnectionSlots | None = None
+        self,
+        settings: Settings,
+        network: Network,
+        answer: Callable[[asyncio.Transport], None],
+        *,
+        slots: ConnectionSlots | None = None,
     ) -> None:
-        """`answer` gets the transport of each request that may see the metrics. Raises ConfigError if a setting or file is wrong."""
+        """`answer` gets the transport of each request that may see the metrics.
+
+        Raises ConfigError if a setting or file is wrong.
+        """
         host, colon, port = (settings.metrics_listener or "").rpartition(":")
         if not (colon and port.isdigit()):
-            raise ConfigError(f"setting 'metrics.listener' must be host:port, not {settings.metrics_listener!r}")
+            raise ConfigError(
+                f"setting 'metrics.listener' must be host:port, not {settings.metrics_listener!r}"
+            )
         self._host, self._port = host.strip("[]"), int(port)
-        protocol, own = settings.protocol_of(METRICS_LISTENER), settings.for_listener(METRICS_LISTENER)
+        protocol, own = (
+            settings.protocol_of(METRICS_LISTENER),
+            settings.for_listener(METRICS_LISTENER),
+        )
         self.tls = TlsContext(own, is_server=True) if protocol.has_tls else None
         self.users = plain_users(settings, METRICS_LISTENER) if protocol.has_sasl else None
         if self.users == {}:
             name = f"listener.name.{METRICS_LISTENER.lower()}.plain.sasl.jaas.config"
-            raise ConfigError(f'listener {METRICS_LISTENER} needs a user for Prometheus: {name}=PlainLoginModule required user_NAME="PASSWORD";')
+            raise ConfigError(
+                f"listener {METRICS_LISTENER} needs a user for Prometheus: "
+                f'{name}=PlainLoginModule required user_NAME="PASSWORD";'
+            )
         self.failure_delay_s = own.connection_failed_authentication_delay_ms / 1000
         self.turns = LoginTurns()
         self.answer = answer
@@ -63,7 +86,10 @@ class ScrapeListener:
         try:
             self._socket = await self._network.listen(lambda: _Scrape(self), self._host, self._port)
         except OSError as error:
-            raise RaftlogError(f"metrics.listener: can't listen on {self._host}:{self._port}: {socket_problem(error)}") from error
+            raise RaftlogError(
+                f"metrics.listener: can't listen on {self._host}:{self._port}: "
+                f"{socket_problem(error)}"
+            ) from error
 
     async def close(self) -> None:
         if self._socket is not None:
@@ -90,14 +116,18 @@ class _Scrape(asyncio.BufferedProtocol):
         if self._listener.slots is not None:  # A request is short, so it can be served as a guest.
             self._listener.slots.take(self, cast(asyncio.Transport, transport).abort)
         if self._listener.tls is not None:
-            self._transport = TlsTransport(cast(asyncio.Transport, transport), self, self._listener.turns)
+            self._transport = TlsTransport(
+                cast(asyncio.Transport, transport), self, self._listener.turns
+            )
             self._listener.background.spawn(self._encrypt(self._listener.tls))
 
     async def _encrypt(self, tls: TlsContext) -> None:
         try:
             await self._transport.shake_hands(await tls.current(), None)
         except ssl.SSLError as error:
-            self._listener.refusals.log(self._peer, f"the TLS handshake failed: {tls_problem(error)}")
+            self._listener.refusals.log(
+                self._peer, f"the TLS handshake failed: {tls_problem(error)}"
+            )
         except OSError:
             self._transport.abort()
 

@@ -1,7 +1,8 @@
 """Answers on the controller listener while a voter without data waits for its volume.
 
-A closed port proves nothing: the controller may be restarting, or stopped for a recovery. So a waiting voter says that it is empty. The
-answer is a DescribeCluster response without a cluster id, and only other waiting nodes get it. All other connections are closed.
+A closed port proves nothing: the controller may be restarting, or stopped for a recovery. So a
+waiting voter says that it is empty. The answer is a DescribeCluster response without a cluster id,
+and only other waiting nodes get it. All other connections are closed.
 """
 
 from __future__ import annotations
@@ -20,7 +21,12 @@ from raftlog.protocol.messages import encode_response
 from raftlog.quorum.peers.transport import CLIENT_ID_PREFIX
 from raftlog.server.service.asking import CLIENT_ID
 
-APIS: Final = (ApiKey.API_VERSIONS, ApiKey.DESCRIBE_CLUSTER, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
+APIS: Final = (
+    ApiKey.API_VERSIONS,
+    ApiKey.DESCRIBE_CLUSTER,
+    ApiKey.SASL_HANDSHAKE,
+    ApiKey.SASL_AUTHENTICATE,
+)
 
 
 class WaitingVoter:
@@ -30,17 +36,28 @@ class WaitingVoter:
         self._settings = settings
         self.is_dialled = False  # A controller with a volume has tried to connect.
         self.is_observed = False  # A broker with a volume has tried to connect.
-        self.objection: str | None = None  # Why no cluster may be founded, as far as this node knows.
+        # Why no cluster may be founded, as far as this node knows.
+        self.objection: str | None = None
 
     @contextlib.asynccontextmanager
     async def listening(self, network: Network) -> AsyncIterator[None]:
-        """Listen if the settings name this node as a voter. Raises RaftlogError if the address can't be used."""
+        """Listen if the settings name this node as a voter.
+
+        Raises RaftlogError if the address can't be used.
+        """
         settings = self._settings
         is_listed = any(voter.node_id == settings.node_id for voter in settings.voters)
         async with contextlib.AsyncExitStack() as stack:
             for endpoint in settings.endpoints:
                 if is_listed and endpoint.listener in settings.controller_listener_names:
-                    listener = Listener(network, endpoint.host, endpoint.port, self._answer, listener_name=endpoint.listener, settings=settings)
+                    listener = Listener(
+                        network,
+                        endpoint.host,
+                        endpoint.port,
+                        self._answer,
+                        listener_name=endpoint.listener,
+                        settings=settings,
+                    )
                     stack.push_async_callback(listener.close)
                     await listener.start()
             yield
@@ -49,10 +66,28 @@ class WaitingVoter:
         key, version = context.api_key, context.api_version
         self.is_dialled |= (context.client_id or "").startswith(CLIENT_ID_PREFIX)
         self.is_observed |= (context.client_id or "").startswith(OBSERVER_PREFIX)
-        if context.client_id != CLIENT_ID or key not in APIS or not API_VERSIONS[key][0] <= version <= API_VERSIONS[key][1]:
+        if (
+            context.client_id != CLIENT_ID
+            or key not in APIS
+            or not API_VERSIONS[key][0] <= version <= API_VERSIONS[key][1]
+        ):
             context.connection.close()
             return None
-        fields: dict[str, Any] = {"cluster_id": "", "controller_id": self._settings.node_id, "brokers": [], "error_message": self.objection}
+        fields: dict[str, Any] = {
+            "cluster_id": "",
+            "controller_id": self._settings.node_id,
+            "brokers": [],
+            "error_message": self.objection,
+        }
         if key == ApiKey.API_VERSIONS:
-            fields = {"api_keys": [{"api_key": api, "min_version": API_VERSIONS[api][0], "max_version": API_VERSIONS[api][1]} for api in APIS]}
+            fields = {
+                "api_keys": [
+                    {
+                        "api_key": api,
+                        "min_version": API_VERSIONS[api][0],
+                        "max_version": API_VERSIONS[api][1],
+                    }
+                    for api in APIS
+                ]
+            }
         return [encode_response(key, version, context.correlation_id, fields)]

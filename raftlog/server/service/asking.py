@@ -1,4 +1,7 @@
-"""Asks the controllers on behalf of a node without data, with the login from its settings. It changes nothing in the cluster."""
+"""Asks the controllers on behalf of a node without data, with the login from its settings.
+
+It changes nothing in the cluster.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ METADATA_SILENCE_MS_MAX: Final = 60_000  # A large snapshot is read without a si
 
 
 class Answer(NamedTuple):
-    """The answer of a controller. `has_worked` is False while its cluster has never had an active controller, as far as it knows."""
+    """The answer of a controller.
+
+    `has_worked` is False while its cluster has never had an active controller, as far as it knows.
+    """
 
     node_id: NodeId
     cluster_id: str
@@ -34,7 +40,10 @@ class Answer(NamedTuple):
 
 
 class Waiting(NamedTuple):
-    """A voter says that its volume is empty, and that it knows of no cluster that has worked. See answering.py."""
+    """A voter says that its volume is empty, and that it knows of no cluster that has worked.
+
+    See answering.py.
+    """
 
     node_id: NodeId
 
@@ -48,37 +57,70 @@ class Silence(NamedTuple):
 Reply: TypeAlias = Answer | Waiting | Silence
 
 
-async def ask_controllers(settings: Settings, environment: Environment, login: PeerLogin) -> list[Reply]:
+async def ask_controllers(
+    settings: Settings, environment: Environment, login: PeerLogin
+) -> list[Reply]:
     """Ask each other controller that the settings name."""
-    own = [(voter.host, voter.port) for voter in settings.voters if voter.node_id == settings.node_id]
+    own = [
+        (voter.host, voter.port) for voter in settings.voters if voter.node_id == settings.node_id
+    ]
     addresses = dict.fromkeys((each.host, each.port) for each in Controllers(settings).bootstrap)
-    return await asyncio.gather(*(_ask(settings, environment, login, *address) for address in addresses if address not in own))
+    return await asyncio.gather(
+        *(
+            _ask(settings, environment, login, *address)
+            for address in addresses
+            if address not in own
+        )
+    )
 
 
-async def _ask(settings: Settings, environment: Environment, login: PeerLogin, host: str, port: int) -> Reply:
+async def _ask(
+    settings: Settings, environment: Environment, login: PeerLogin, host: str, port: int
+) -> Reply:
     try:
-        peer = await PeerConnection.open(environment.network, host, port, client_id=CLIENT_ID, timeout_ms=QUESTION_TIMEOUT_MS, login=login)
+        peer = await PeerConnection.open(
+            environment.network,
+            host,
+            port,
+            client_id=CLIENT_ID,
+            timeout_ms=QUESTION_TIMEOUT_MS,
+            login=login,
+        )
     except PeerUnreachable as error:
         return Silence(str(error))
     try:
         question = {"include_cluster_authorized_operations": False, "endpoint_type": CONTROLLERS}
-        cluster = await peer.request(ApiKey.DESCRIBE_CLUSTER, question, timeout_ms=QUESTION_TIMEOUT_MS)
+        cluster = await peer.request(
+            ApiKey.DESCRIBE_CLUSTER, question, timeout_ms=QUESTION_TIMEOUT_MS
+        )
         if cluster.error_code:
             return Silence(f"{host}:{port} answers {cluster.error_code.name}")
         if not cluster.cluster_id:
-            return Silence(cluster.error_message) if cluster.error_message else Waiting(cluster.controller_id)
-        log_status = await ask_log_status(peer, cluster_id=cluster.cluster_id, node_id=settings.node_id)
+            return (
+                Silence(cluster.error_message)
+                if cluster.error_message
+                else Waiting(cluster.controller_id)
+            )
+        log_status = await ask_log_status(
+            peer, cluster_id=cluster.cluster_id, node_id=settings.node_id
+        )
     except RaftlogError as error:
         return Silence(f"{host}:{port}: {error}")
     finally:
         peer.close()
     voters = frozenset(voter.broker_id for voter in cluster.brokers)
     return Answer(
-        log_status.node_id, cluster.cluster_id, voters, log_status.end_offset != 0 or log_status.has_lost_log, cluster.controller_id != NO_NODE
+        log_status.node_id,
+        cluster.cluster_id,
+        voters,
+        log_status.end_offset != 0 or log_status.has_lost_log,
+        cluster.controller_id != NO_NODE,
     )
 
 
-async def read_metadata(settings: Settings, environment: Environment, cluster_id: str) -> MetadataImage | None:
+async def read_metadata(
+    settings: Settings, environment: Environment, cluster_id: str
+) -> MetadataImage | None:
     """Return all that the quorum has committed, or None if no controller is active."""
     follower = MetadataFollower(MetadataImage())
     fetcher = MetadataFetcher(
@@ -94,7 +136,9 @@ async def read_metadata(settings: Settings, environment: Environment, cluster_id
     try:
         while not fetcher.is_up_to_date:
             offset = follower.image.offset
-            await follower.wait_for(lambda image: image.offset > offset, timeout_ms=METADATA_SILENCE_MS_MAX)  # noqa: B023
+            await follower.wait_for(
+                lambda image: image.offset > offset, timeout_ms=METADATA_SILENCE_MS_MAX
+            )  # noqa: B023
     except RequestTimedOut:
         if fetching.done():
             fetching.result()

@@ -1,6 +1,7 @@
 """Answers the probes of a container platform over HTTP: /alive and /ready.
 
-It is not part of `metrics.listener`, because it must answer before the logs are open, and without a login. It tells nothing about the data.
+It is not part of `metrics.listener`, because it must answer before the logs are open, and without a
+login. It tells nothing about the data.
 """
 
 from __future__ import annotations
@@ -19,11 +20,16 @@ from raftlog.system.sockets import check_unshared
 READY: Final = "ready"
 REQUEST_BYTES_MAX: Final = 8192
 REQUEST_TIMEOUT_S: Final = 10.0
-CONNECTIONS_MAX: Final = 32  # A further one closes the oldest. Silent clients must not use up the node's descriptors.
+# A further one closes the oldest. Silent clients must not use up the node's descriptors.
+CONNECTIONS_MAX: Final = 32
 
 
 async def serve_probes(host: str, port: int, state: Callable[[], str]) -> asyncio.Server:
-    """Listen for probes. `state` returns READY, or what the node is doing instead. Raises RaftlogError if the address can't be used."""
+    """Listen for probes.
+
+    `state` returns READY, or what the node is doing instead. Raises RaftlogError if the address
+    can't be used.
+    """
 
     newest: deque[asyncio.StreamWriter] = deque()
 
@@ -31,16 +37,26 @@ async def serve_probes(host: str, port: int, state: Callable[[], str]) -> asynci
         newest.append(writer)
         if len(newest) > CONNECTIONS_MAX:
             newest.popleft().close()
-        with contextlib.closing(writer), contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
+        with (
+            contextlib.closing(writer),
+            contextlib.suppress(
+                OSError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError
+            ),
+        ):
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 request = await reader.readuntil(b"\r\n\r\n")
             writer.write(_response(request, state()))
 
     try:
         check_unshared(host, port)
-        return await asyncio.start_server(answer, host or None, port, limit=REQUEST_BYTES_MAX, backlog=CONNECTIONS_MAX)
+        return await asyncio.start_server(
+            answer, host or None, port, limit=REQUEST_BYTES_MAX, backlog=CONNECTIONS_MAX
+        )
     except OSError as error:
-        raise RaftlogError(f"--health-listener: can't listen on {format_address((host, port))}: {socket_problem(error)}") from error
+        raise RaftlogError(
+            f"--health-listener: can't listen on {format_address((host, port))}: "
+            f"{socket_problem(error)}"
+        ) from error
 
 
 def _response(request: bytes, state: str) -> bytes:
@@ -52,5 +68,8 @@ def _response(request: bytes, state: str) -> bytes:
         status = HTTPStatus.SERVICE_UNAVAILABLE
     else:
         status, state = HTTPStatus.NOT_FOUND, "ask for /alive or /ready"
-    head = f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: text/plain\r\nContent-Length: {len(state) + 1}\r\nConnection: close\r\n\r\n"
+    head = (
+        f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: text/plain\r\n"
+        f"Content-Length: {len(state) + 1}\r\nConnection: close\r\n\r\n"
+    )
     return (head if method == b"HEAD" else f"{head}{state}\n").encode()

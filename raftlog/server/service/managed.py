@@ -1,7 +1,8 @@
 """Starts a node for a service manager or a container platform, and tells them how it is.
 
-systemd counts the node as started when its logs and ports are open. It does not wait for the quorum, which may need machines that boot
-later. Its watchdog watches the event loop from then until the stop begins, so neither a long recovery nor a long flush ends the node.
+systemd counts the node as started when its logs and ports are open. It does not wait for the
+quorum, which may need machines that boot later. Its watchdog watches the event loop from then until
+the stop begins, so neither a long recovery nor a long flush ends the node.
 """
 
 from __future__ import annotations
@@ -32,11 +33,14 @@ class ServiceOptions:
     new_cluster_at_ms: int | None = None
     notifies: bool = False  # A service manager that has started this process is told its state.
     notify: Callable[[Mapping[str, str]], None] = service_manager.notify  # Tells it.
-    was_stopped: Callable[[], bool] = lambda: False  # Tells whether a signal has arrived before the node had its own handlers.
+    # Tells whether a signal has arrived before the node had its own handlers.
+    was_stopped: Callable[[], bool] = lambda: False
 
 
 class ManagedNode:
-    """Call `start` instead of that of the node, `stopping` before the node is stopped, and `close` at the end."""
+    """Call `start` instead of that of the node, `stopping` before the node is stopped, and `close`
+    at the end.
+    """
 
     def __init__(self, node: Node, environment: Environment, options: ServiceOptions) -> None:
         self.node = node
@@ -53,14 +57,20 @@ class ManagedNode:
         if options.health_address is not None:
             self._probes = await health.serve_probes(*options.health_address, self.state)
         if options.prepares:
-            from raftlog.server.service import volumes  # This module is loaded before the settings are checked.
+            # This module is loaded before the settings are checked.
+            from raftlog.server.service import volumes
 
             self._notify(STATUS=self.state())
-            cluster_id = await volumes.wait_for_cluster_id(self.node.settings, self._environment, new_cluster_at_ms=options.new_cluster_at_ms)
+            cluster_id = await volumes.wait_for_cluster_id(
+                self.node.settings, self._environment, new_cluster_at_ms=options.new_cluster_at_ms
+            )
         self._phase = "opening its logs"
         self._notify(STATUS=self.state())
-        # Nodes that give up are restarted after ever longer pauses, so a majority of them might never run at the same time.
-        await self.node.start(cluster_id=cluster_id, waits_for_quorum=options.prepares or options.notifies)
+        # Nodes that give up are restarted after ever longer pauses, so a majority of them might
+        # never run at the same time.
+        await self.node.start(
+            cluster_id=cluster_id, waits_for_quorum=options.prepares or options.notifies
+        )
         self._phase = None
         if options.notifies:
             self._notify(READY="1")
@@ -70,7 +80,8 @@ class ManagedNode:
         self._phase = "stopping"
         if self._timer is not None:
             self._timer.cancel()
-        self._notify(STOPPING="1", STATUS=self._phase, WATCHDOG_USEC="0")  # A report that has crossed systemd's signal has restarted the watchdog.
+        # A report that has crossed systemd's signal has restarted the watchdog.
+        self._notify(STOPPING="1", STATUS=self._phase, WATCHDOG_USEC="0")
 
     def close(self) -> None:
         if self._probes is not None:
@@ -79,24 +90,34 @@ class ManagedNode:
     def state(self) -> str:
         """Return "ready", or what the node is doing instead.
 
-        A node is ready for the first time when it has caught up, so that a rolling restart does not stop the next one before. Later it
-        stays ready without a quorum: it still serves the partitions that it leads.
+        A node is ready for the first time when it has caught up, so that a rolling restart does not
+        stop the next one before. Later it stays ready without a quorum: it still serves the
+        partitions that it leads.
         """
         node = self.node
         if self._phase is not None:
             return self._phase
         if not node.is_ready or (
-            not self._has_caught_up and node.controller is not None and node.controller.controller.leadership.leader_id == NO_NODE
+            not self._has_caught_up
+            and node.controller is not None
+            and node.controller.controller.leadership.leader_id == NO_NODE
         ):
             return "waiting for the quorum"
         if not self._has_caught_up and self._is_behind():
             return "catching up"
         self._has_caught_up = True
         broker = node.image.brokers.get(node.node_id)
-        return "fenced" if node.broker is not None and (broker is None or broker.fenced) else health.READY
+        return (
+            "fenced"
+            if node.broker is not None and (broker is None or broker.fenced)
+            else health.READY
+        )
 
     def _is_behind(self) -> bool:
-        """True if a replica here is not in sync, and can change that. One without a leader or a log may need the restart of another node."""
+        """True if a replica here is not in sync, and can change that.
+
+        One without a leader or a log may need the restart of another node.
+        """
         node, node_id = self.node, self.node.node_id
         if node.broker is None:
             return False
@@ -104,12 +125,17 @@ class ManagedNode:
             not node.broker.replicas.is_offline(TopicPartition(topic.name, index))
             for topic in node.image.topics.values()
             for index, state in topic.partitions.items()
-            if node_id in state.replicas and node_id not in state.isr and node_id not in state.adding and state.leader != NO_NODE
+            if node_id in state.replicas
+            and node_id not in state.isr
+            and node_id not in state.adding
+            and state.leader != NO_NODE
         )
 
     def _report(self) -> None:
         self._notify(WATCHDOG="1", STATUS=self.state())
-        interval_s = min(REPORT_INTERVAL_S, service_manager.watchdog_timeout_s() / REPORTS_PER_TIMEOUT)
+        interval_s = min(
+            REPORT_INTERVAL_S, service_manager.watchdog_timeout_s() / REPORTS_PER_TIMEOUT
+        )
         self._timer = asyncio.get_running_loop().call_later(interval_s, self._report)
 
     def _notify(self, **fields: str) -> None:

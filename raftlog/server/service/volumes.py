@@ -1,4 +1,6 @@
-"""Decides whether a node that has only variables may prepare an empty volume. The volume may be new, lost, or just not mounted.
+"""Decides whether a node that has only variables may prepare an empty volume.
+
+The volume may be new, lost, or just not mounted.
 
 | the node                                        | prepares the volume                                                |
 |-------------------------------------------------|--------------------------------------------------------------------|
@@ -6,14 +8,16 @@
 | is a voter of a cluster that has never worked   | only within an hour of the time in --new-cluster-at                |
 | any other                                       | only after `raftlog disk accept`                                   |
 
-The permission to found a cluster is a time, because a variable stays in a deployment for ever: a flag would found an empty cluster on the
-day on which all volumes are missing. The cluster's id is not a variable for the same reason. The voter with the lowest id draws a new one,
-and the others ask for it. So even a cluster that is founded by mistake is another cluster: nodes with records refuse it, and it can't
-begin to work without them, because a new cluster needs all its voters.
+The permission to found a cluster is a time, because a variable stays in a deployment for ever: a
+flag would found an empty cluster on the day on which all volumes are missing. The cluster's id is
+not a variable for the same reason. The voter with the lowest id draws a new one, and the others ask
+for it. So even a cluster that is founded by mistake is another cluster: nodes with records refuse
+it, and it can't begin to work without them, because a new cluster needs all its voters.
 
-Founding needs an answer from every other voter: it is empty, or it belongs to the new cluster. A process that has seen a cluster work never
-founds one. A sole voter has nobody to ask, so it adds no voter while its variable names only itself (apis/voters.py). That variable may
-have been changed back, so it first listens for other controllers.
+Founding needs an answer from every other voter: it is empty, or it belongs to the new cluster. A
+process that has seen a cluster work never founds one. A sole voter has nobody to ask, so it adds no
+voter while its variable names only itself (apis/voters.py). That variable may have been changed
+back, so it first listens for other controllers.
 """
 
 from __future__ import annotations
@@ -38,7 +42,8 @@ from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.text.shell import shell_command
 
 FOUNDING_MS_MAX: Final = 3_600_000
-LISTENING_MS: Final = PATIENCE_MS + DIAL_TIMEOUT_MS  # A controller that misses a voter dials it within this time.
+# A controller that misses a voter dials it within this time.
+LISTENING_MS: Final = PATIENCE_MS + DIAL_TIMEOUT_MS
 PAUSE_S: Final = 0.5
 REMINDER_MS: Final = 60_000
 
@@ -56,7 +61,8 @@ class Evidence(NamedTuple):
     """The facts that the node knows besides the latest replies."""
 
     may_found: bool = False  # The hour of --new-cluster-at lasts.
-    is_known: bool | None = None  # The metadata has the node's id. None unless the active controller has told.
+    # The metadata has the node's id. None unless the active controller has told.
+    is_known: bool | None = None
     seen_working: str | None = None  # The id of a cluster that has worked, from an earlier reply.
     is_dialled: bool = False  # A controller with a volume has tried to connect.
     is_observed: bool = False  # The same for a broker.
@@ -66,40 +72,74 @@ class Evidence(NamedTuple):
 
 
 def is_empty(files: Files, settings: Settings) -> bool:
-    """True if no directory of the node has any sign of a node. If one can't be read, the start of the node reports that."""
+    """True if no directory of the node has any sign of a node.
+
+    If one can't be read, the start of the node reports that.
+    """
     try:
         directories = {*settings.log_dirs, settings.metadata_directory}
-        names = [name for directory in directories for name in files.list(directory) if not is_trash(files, directory, name)]
+        names = [
+            name
+            for directory in directories
+            for name in files.list(directory)
+            if not is_trash(files, directory, name)
+        ]
     except StorageError:
         return False
-    return not any(name in (checkpoints.META_PROPERTIES, inventory.INVENTORY) or name.rpartition("-")[2].isdigit() for name in names)
+    return not any(
+        name in (checkpoints.META_PROPERTIES, inventory.INVENTORY)
+        or name.rpartition("-")[2].isdigit()
+        for name in names
+    )
 
 
 def decide(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> Verdict:
     """Decide from the replies of the other controllers."""
     answers = [reply for reply in replies if isinstance(reply, Answer)]
     clusters = sorted({answer.cluster_id for answer in answers})
-    named = sorted({*clusters, *filter(None, [evidence.accepted_cluster_id or evidence.seen_working])})
+    named = sorted(
+        {*clusters, *filter(None, [evidence.accepted_cluster_id or evidence.seen_working])}
+    )
     if len(clusters) > 1:
-        members = ", ".join(f"node {answer.node_id} to {answer.cluster_id}{'' if answer.has_worked else ' (never worked)'}" for answer in answers)
-        return Verdict(f"the controllers belong to different clusters: {members}. Stop those of the wrong cluster, and give them empty volumes")
+        members = ", ".join(
+            (
+                f"node {answer.node_id} to "
+                f"{answer.cluster_id}{'' if answer.has_worked else ' (never worked)'}"
+            )
+            for answer in answers
+        )
+        return Verdict(
+            f"the controllers belong to different clusters: {members}. "
+            "Stop those of the wrong cluster, and give them empty volumes"
+        )
     if evidence.is_accepted and len(named) > 1:
-        return Verdict(f"its loss is accepted, but the acceptance and the controllers name different clusters: {', '.join(named)}")
-    if [voter.node_id for voter in settings.voters] == [settings.node_id]:  # It would lead at once, whatever others have.
+        return Verdict(
+            "its loss is accepted, but the acceptance and the controllers name different "
+            f"clusters: {', '.join(named)}"
+        )
+    # It would lead at once, whatever others have.
+    if [voter.node_id for voter in settings.voters] == [settings.node_id]:
         if evidence.is_dialled:
             return Verdict(
-                "another controller has tried to connect, so this node is not the only one. Mount the volume. If that is lost, first name "
+                "another controller has tried to connect, so this node is not the only one. "
+                "Mount the volume. If that is lost, first name "
                 "all controllers in RAFTLOG_CONTROLLER_QUORUM_VOTERS and restart the node"
             )
         if not evidence.has_listened and (evidence.is_accepted or evidence.may_found):
-            return Verdict(f"it listens for other controllers for {LISTENING_MS // 1000} s, before it prepares the volume")
+            return Verdict(
+                f"it listens for other controllers for {LISTENING_MS // 1000} s, "
+                "before it prepares the volume"
+            )
     if evidence.is_accepted and named:
         return Verdict("its loss is accepted", *named)
     if any(answer.has_worked for answer in answers):
         return _join(settings, answers, is_known=evidence.is_known)
     verdict = _found(settings, replies, evidence)
     if evidence.is_accepted and verdict.cluster_id is None:
-        return Verdict(f"its loss is accepted, but no controller tells the id of the cluster. Start one, or run this here: {_accept_with(settings)}")
+        return Verdict(
+            "its loss is accepted, but no controller tells the id of the cluster. Start one, "
+            f"or run this here: {_accept_with(settings)}"
+        )
     return verdict
 
 
@@ -108,9 +148,15 @@ def _join(settings: Settings, answers: Sequence[Answer], *, is_known: bool | Non
     node_id, cluster_id = settings.node_id, answers[0].cluster_id
     if is_known or is_voter(node_id, answers):
         accept = " && ".join(map(inventory.accept_command, settings.log_dirs))
-        return Verdict(f"cluster {cluster_id} knows node {node_id}. Mount its volume. If that is lost, run this here: {accept}")
+        return Verdict(
+            f"cluster {cluster_id} knows node {node_id}. Mount its volume. If that is lost, "
+            f"run this here: {accept}"
+        )
     if is_known is None:
-        return Verdict(f"cluster {cluster_id} has no active controller that can tell whether node {node_id} is new")
+        return Verdict(
+            f"cluster {cluster_id} has no active controller that can tell whether node "
+            f"{node_id} is new"
+        )
     add_voter = shell_command("raftlog", "quorum", "add-voter", str(node_id))
     advice = f". It does not vote until you run this: {add_voter}" if settings.is_controller else ""
     return Verdict(f"node {node_id} is new in cluster {cluster_id}{advice}", cluster_id)
@@ -126,52 +172,95 @@ def _found(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> 
         return Verdict(nobody)
     if evidence.seen_working is not None:
         accept = _accept_with(settings, evidence.seen_working)
-        return Verdict(f"{nobody}, but cluster {evidence.seen_working} has worked. Mount the volume. If that is lost, run this here: {accept}")
+        return Verdict(
+            f"{nobody}, but cluster {evidence.seen_working} has worked. Mount the volume. "
+            f"If that is lost, run this here: {accept}"
+        )
     lost = (
-        f"If this one is lost, the cluster begins again without topics when you run this here: {_accept_with(settings)}. " if len(voters) == 1 else ""
+        (
+            "If this one is lost, the cluster begins again without topics when you run this "
+            f"here: {_accept_with(settings)}. "
+        )
+        if len(voters) == 1
+        else ""
     )
     if (evidence.is_dialled or evidence.is_observed) and founded is None:
-        return Verdict(f"{nobody}, but a node of an existing cluster has tried to connect. Mount the volume. {lost}This process founds no cluster")
+        return Verdict(
+            f"{nobody}, but a node of an existing cluster has tried to connect. Mount the volume. "
+            f"{lost}This process founds no cluster"
+        )
     if not evidence.may_found:
         return Verdict(
             f"{nobody}. If the cluster has had data, mount its volumes. {lost}"
-            f"To found a new cluster, start all controllers with the present time in {NEW_CLUSTER_AT}; it is valid for one hour"
+            "To found a new cluster, start all controllers with the present time in "
+            f"{NEW_CLUSTER_AT}; it is valid for one hour"
         )
     if founded is None and settings.node_id != min(voters):
         return Verdict(f"node {min(voters)} has not founded the cluster yet{why}")
-    if why or voters - {settings.node_id} - {reply.node_id for reply in replies if not isinstance(reply, Silence)}:
-        return Verdict(f"a cluster is founded only when all controllers answer that they have no data{why}")
+    if why or voters - {settings.node_id} - {
+        reply.node_id for reply in replies if not isinstance(reply, Silence)
+    }:
+        return Verdict(
+            f"a cluster is founded only when all controllers answer that they have no data{why}"
+        )
     if founded is not None:
-        return Verdict(f"node {settings.node_id} is one of the founders of cluster {founded}", founded)
+        return Verdict(
+            f"node {settings.node_id} is one of the founders of cluster {founded}", founded
+        )
     return Verdict(f"founding a new cluster, as {NEW_CLUSTER_AT} allows", new_kafka_id())
 
 
 def _accept_with(settings: Settings, cluster_id: str = "CLUSTER_ID") -> str:
-    return " && ".join(inventory.accept_command(directory, "--cluster-id", cluster_id) for directory in settings.log_dirs)
+    return " && ".join(
+        inventory.accept_command(directory, "--cluster-id", cluster_id)
+        for directory in settings.log_dirs
+    )
 
 
 def is_voter(node_id: NodeId, answers: Sequence[Answer]) -> bool:
-    """True if a cluster that has worked has this voter. The node's own settings do not count: they may name voters that were never added."""
+    """True if a cluster that has worked has this voter.
+
+    The node's own settings do not count: they may name voters that were never added.
+    """
     return any(node_id in answer.voters for answer in answers if answer.has_worked)
 
 
 def is_known(node_id: NodeId, image: MetadataImage) -> bool:
-    """True if the node is registered, or has replicas. A broker that was unregistered keeps them."""
-    has_replicas = any(node_id in state.replicas for topic in image.topics.values() for state in topic.partitions.values())
+    """True if the node is registered, or has replicas.
+
+    A broker that was unregistered keeps them.
+    """
+    has_replicas = any(
+        node_id in state.replicas
+        for topic in image.topics.values()
+        for state in topic.partitions.values()
+    )
     return has_replicas or node_id in image.brokers or node_id in image.controllers
 
 
-async def wait_for_cluster_id(settings: Settings, environment: Environment, *, new_cluster_at_ms: int | None) -> str | None:
-    """Return the cluster for which the node may prepare its empty directories, None if they are not empty. Raises RaftlogError.
+async def wait_for_cluster_id(
+    settings: Settings, environment: Environment, *, new_cluster_at_ms: int | None
+) -> str | None:
+    """Return the cluster for which the node may prepare its empty directories, None if they are not
+    empty.
 
-    The node waits instead of ending, because commands can be run only in a container that is running.
+    Raises RaftlogError.
+
+    The node waits instead of ending, because commands can be run only in a container that is
+    running.
     """
     files, clock, node_id = environment.files, environment.clock, settings.node_id
     if not is_empty(files, settings):
         return None
     if len(settings.log_dirs) > 1 and files.exists(whole := ",".join(settings.log_dirs)):
-        raise ConfigError(f'log.dirs is split at each comma. If you mean the directory {whole}, give it in double quotes: "{whole}"')
-    login, voter = PeerLogin(settings, settings.controller_listener_names[0]), WaitingVoter(settings)
+        raise ConfigError(
+            f"log.dirs is split at each comma. If you mean the directory {whole}, "
+            f'give it in double quotes: "{whole}"'
+        )
+    login, voter = (
+        PeerLogin(settings, settings.controller_listener_names[0]),
+        WaitingVoter(settings),
+    )
     known: bool | None = None
     seen_working: str | None = None
     told, told_ms = "", 0
@@ -181,33 +270,55 @@ async def wait_for_cluster_id(settings: Settings, environment: Environment, *, n
             replies = await ask_controllers(settings, environment, login)
             answers = [reply for reply in replies if isinstance(reply, Answer)]
             clusters = {answer.cluster_id for answer in answers}
-            seen_working = next((answer.cluster_id for answer in answers if answer.has_worked), seen_working)
-            voter.objection = seen_working and f"node {node_id} is empty, but has seen cluster {seen_working} work"
+            seen_working = next(
+                (answer.cluster_id for answer in answers if answer.has_worked), seen_working
+            )
+            voter.objection = (
+                seen_working
+                and f"node {node_id} is empty, but has seen cluster {seen_working} work"
+            )
             if (voter.is_dialled or voter.is_observed) and not answers and not seen_working:
-                voter.objection = f"node {node_id} is empty, but a node of an existing cluster has tried to connect to it"
-            if len(clusters) == 1 and any(answer.has_leader for answer in answers) and not known and not is_voter(node_id, answers):
+                voter.objection = (
+                    f"node {node_id} is empty, but a node of an existing cluster has tried "
+                    "to connect to it"
+                )
+            if (
+                len(clusters) == 1
+                and any(answer.has_leader for answer in answers)
+                and not known
+                and not is_voter(node_id, answers)
+            ):
                 image = await read_metadata(settings, environment, *clusters)
                 known = None if image is None else is_known(node_id, image)
             now_ms = clock.wall_ms()
             evidence = Evidence(
-                may_found=new_cluster_at_ms is not None and abs(now_ms - new_cluster_at_ms) <= FOUNDING_MS_MAX,
+                may_found=new_cluster_at_ms is not None
+                and abs(now_ms - new_cluster_at_ms) <= FOUNDING_MS_MAX,
                 is_known=known,
                 seen_working=seen_working,
                 is_dialled=voter.is_dialled,
                 is_observed=voter.is_observed,
                 has_listened=clock.monotonic_ms() - started_ms >= LISTENING_MS,
-                is_accepted=all(inventory.may_format(files, directory, settings.log_dirs, now_ms=now_ms) for directory in settings.log_dirs),
-                accepted_cluster_id=inventory.accepted_cluster_id(files, settings.data_directory, now_ms=now_ms),
+                is_accepted=all(
+                    inventory.may_format(files, directory, settings.log_dirs, now_ms=now_ms)
+                    for directory in settings.log_dirs
+                ),
+                accepted_cluster_id=inventory.accepted_cluster_id(
+                    files, settings.data_directory, now_ms=now_ms
+                ),
             )
             verdict = decide(settings, replies, evidence)
             if verdict.cluster_id is not None:
                 logger.info("preparing the empty volume: %s", verdict.reason)
-                if seen_working is None and evidence.accepted_cluster_id is None:  # The cluster is new, so nothing is lost.
+                # The cluster is new, so nothing is lost.
+                if seen_working is None and evidence.accepted_cluster_id is None:
                     for directory in {*settings.log_dirs, settings.metadata_directory}:
                         files.remove(f"{directory}/{inventory.ACCEPTANCE}")
                 return verdict.cluster_id
             if verdict.reason != told or clock.monotonic_ms() - told_ms >= REMINDER_MS:
-                logger.warning("%s is empty, and the node waits: %s", settings.data_directory, verdict.reason)
+                logger.warning(
+                    "%s is empty, and the node waits: %s", settings.data_directory, verdict.reason
+                )
                 told, told_ms = verdict.reason, clock.monotonic_ms()
             await asyncio.sleep(PAUSE_S)
     return None

@@ -1,4 +1,6 @@
-"""Reads the copies of partitions and the brokers' progress from an archive. Brokers and the restore share this.
+"""Reads the copies of partitions and the brokers' progress from an archive.
+
+Brokers and the restore share this.
 
 Each function raises StoreError.
 """
@@ -10,7 +12,17 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.core.archive import backups, progress
-from raftlog.core.archive.backups import BACKUPS, HEAD, Head, Listing, Piece, Stamp, backup_folder, backup_key, head_stamps
+from raftlog.core.archive.backups import (
+    BACKUPS,
+    HEAD,
+    Head,
+    Listing,
+    Piece,
+    Stamp,
+    backup_folder,
+    backup_key,
+    head_stamps,
+)
 from raftlog.core.archive.envelope import unpack
 from raftlog.core.archive.objects import LOG
 from raftlog.core.archive.progress import PROGRESS, Position, Progress, positions_of
@@ -41,11 +53,17 @@ async def list_backup(store: ObjectStore, name: ArchiveName) -> Listing:
 
 
 async def get_head(store: ObjectStore, name: ArchiveName, stamp: Stamp) -> Head:
-    return Head.decode(name, stamp, await get_limited(store, backup_key(name, stamp) + HEAD, LIST_BYTES_MAX))
+    return Head.decode(
+        name, stamp, await get_limited(store, backup_key(name, stamp) + HEAD, LIST_BYTES_MAX)
+    )
 
 
-async def read_head(store: ObjectStore, name: ArchiveName, listing: Listing, *, notice: Callable[[str], None]) -> Head | None:
-    """Return the newest head that is whole and has all its pieces. `notice` gets a line for each newer one.
+async def read_head(
+    store: ObjectStore, name: ArchiveName, listing: Listing, *, notice: Callable[[str], None]
+) -> Head | None:
+    """Return the newest head that is whole and has all its pieces.
+
+    `notice` gets a line for each newer one.
 
     Return None if the copy has no head, and raise ObjectDamaged if it has no usable one.
     """
@@ -56,11 +74,15 @@ async def read_head(store: ObjectStore, name: ArchiveName, listing: Listing, *, 
         except ObjectDamaged as error:
             problems.append(str(error))
             continue
-        if head.missing(listing) is not None:  # A listing may lack what was written while it was made.
+        # A listing may lack what was written while it was made.
+        if head.missing(listing) is not None:
             listing = await list_backup(store, name)
         if (piece := head.missing(listing)) is None:
             for problem in dict.fromkeys(problems):
-                notice(f"{problem}. An older copy of {name} is used, which ends before offset {head.end_offset}")
+                notice(
+                    f"{problem}. An older copy of {name} is used, "
+                    f"which ends before offset {head.end_offset}"
+                )
             return head
         problems.append(f"{_described(name, piece)} is missing or incomplete")
     if problems:
@@ -69,10 +91,15 @@ async def read_head(store: ObjectStore, name: ArchiveName, listing: Listing, *, 
 
 
 def _described(name: ArchiveName, piece: Piece) -> str:
-    return f"{backup_key(name, piece.stamp)}{LOG}, which has the offsets {piece.start_offset} to {piece.end_offset - 1},"
+    return (
+        f"{backup_key(name, piece.stamp)}{LOG}, "
+        f"which has the offsets {piece.start_offset} to {piece.end_offset - 1},"
+    )
 
 
-async def read_progress(store: ObjectStore, *, notice: Callable[[str], None]) -> dict[tuple[TopicId, int], Position]:
+async def read_progress(
+    store: ObjectStore, *, notice: Callable[[str], None]
+) -> dict[tuple[TopicId, int], Position]:
     """Return the last that brokers have said about each partition, by topic id and index."""
     return positions_of(await read_reports(store, notice=notice))
 
@@ -91,9 +118,13 @@ async def read_reports(store: ObjectStore, *, notice: Callable[[str], None]) -> 
     raise StoreError(f"the archive lists objects below {PROGRESS} that it does not have")
 
 
-async def _read_progress(store: ObjectStore, key: str, notice: Callable[[str], None]) -> Progress | None:
+async def _read_progress(
+    store: ObjectStore, key: str, notice: Callable[[str], None]
+) -> Progress | None:
     try:
-        return unpack(key, await get_limited(store, key, LIST_BYTES_MAX), Progress, version=progress.VERSION)
+        return unpack(
+            key, await get_limited(store, key, LIST_BYTES_MAX), Progress, version=progress.VERSION
+        )
     except ObjectDamaged as error:
         notice(f"{error}. Records that were deleted lately may come back")
         return None

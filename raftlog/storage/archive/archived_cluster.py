@@ -1,4 +1,6 @@
-"""What an archive says about its cluster: the owner, the states, and the deleted topics. Brokers and the restore share this.
+"""What an archive says about its cluster: the owner, the states, and the deleted topics.
+
+Brokers and the restore share this.
 
 Each function raises StoreError.
 """
@@ -15,7 +17,16 @@ from msgspec.structs import replace
 from raftlog.core.archive import owners, takes
 from raftlog.core.archive.envelope import pack, unpack
 from raftlog.core.archive.owners import FORMER_IDS_MAX, OWNERS, Link, link_key, link_number
-from raftlog.core.archive.state import DELETED, STATES, DeletedTopic, State, decode_note, decode_state, note_topic_id, state_stamp
+from raftlog.core.archive.state import (
+    DELETED,
+    STATES,
+    DeletedTopic,
+    State,
+    decode_note,
+    decode_state,
+    note_topic_id,
+    state_stamp,
+)
 from raftlog.core.archive.takes import Take, take_key
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
@@ -28,7 +39,13 @@ ATTEMPTS_MAX: Final = 10  # A running owner adds and deletes objects between two
 
 async def link_numbers(store: ObjectStore) -> list[int]:
     """Return the numbers of the links in ascending order."""
-    return sorted([number async for stored in store.list(OWNERS) if (number := link_number(stored.key)) is not None])
+    return sorted(
+        [
+            number
+            async for stored in store.list(OWNERS)
+            if (number := link_number(stored.key)) is not None
+        ]
+    )
 
 
 async def read_owner(store: ObjectStore) -> Link | None:
@@ -39,24 +56,39 @@ async def read_owner(store: ObjectStore) -> Link | None:
             return None
         key = link_key(numbers[-1])
         try:
-            link = unpack(key, await get_limited(store, key, LINK_BYTES_MAX), Link, version=owners.VERSION)
+            link = unpack(
+                key, await get_limited(store, key, LINK_BYTES_MAX), Link, version=owners.VERSION
+            )
             if link.number != numbers[-1]:
-                raise ObjectDamaged(f"{key} in the archive is damaged: it has the content of another object")
+                raise ObjectDamaged(
+                    f"{key} in the archive is damaged: it has the content of another object"
+                )
         except ObjectMissing:
             continue
         except ObjectDamaged as error:
-            raise ObjectDamaged(f"{error}. If this lasts, delete that object: the link before it then names the owner") from None
+            raise ObjectDamaged(
+                f"{error}. If this lasts, delete that object: "
+                "the link before it then names the owner"
+            ) from None
         return link
     raise StoreError(f"the archive lists objects below {OWNERS} that it does not have")
 
 
 async def read_last_whole_link(store: ObjectStore, *, notice: Callable[[str], None]) -> Link | None:
-    """Return the newest link that can be read, even if link 0 is missing. `notice` gets a line for each newer one."""
+    """Return the newest link that can be read, even if link 0 is missing.
+
+    `notice` gets a line for each newer one.
+    """
     for _ in range(ATTEMPTS_MAX):
         with suppress(ObjectMissing):
             for number in reversed(await link_numbers(store)):
                 try:
-                    return unpack(link_key(number), await get_limited(store, link_key(number), LINK_BYTES_MAX), Link, version=owners.VERSION)
+                    return unpack(
+                        link_key(number),
+                        await get_limited(store, link_key(number), LINK_BYTES_MAX),
+                        Link,
+                        version=owners.VERSION,
+                    )
                 except ObjectDamaged as error:
                     notice(str(error))
             return None
@@ -64,32 +96,56 @@ async def read_last_whole_link(store: ObjectStore, *, notice: Callable[[str], No
 
 
 async def repair_links(store: ObjectStore) -> None:
-    """Make a chain usable whose first link is missing, or whose last one is damaged, so that `take_over` can follow."""
-    numbers, whole = await link_numbers(store), await read_last_whole_link(store, notice=lambda _: None)
+    """Make a chain usable whose first link is missing, or whose last one is damaged, so that
+    `take_over` can follow.
+    """
+    numbers, whole = (
+        await link_numbers(store),
+        await read_last_whole_link(store, notice=lambda _: None),
+    )
     if whole is None:
         return
     if numbers[0] != 0:
         await add_link(store, replace(whole, number=0))
     if whole.number < numbers[-1]:  # The damaged link may have begun a generation.
         returns_to = whole.returns_to or whole.token
-        await add_link(store, replace(whole, number=numbers[-1] + 1, generation=whole.generation + 1, returns_to=returns_to))
+        await add_link(
+            store,
+            replace(
+                whole,
+                number=numbers[-1] + 1,
+                generation=whole.generation + 1,
+                returns_to=returns_to,
+            ),
+        )
 
 
 async def add_link(store: ObjectStore, link: Link) -> None:
-    """Try to add a link. Only `read_owner` tells whether it counts: its number may be that of an old link which was deleted."""
+    """Try to add a link.
+
+    Only `read_owner` tells whether it counts: its number may be that of an old link which was
+    deleted.
+    """
     await store.create(link_key(link.number), pack(link, version=owners.VERSION))
 
 
 async def take_over(store: ObjectStore, *, cluster_id: str, now_ms: int, random: Random) -> Link:
-    """Give the archive to a new cluster, whose first metadata must have the result's `first_record`. The last call wins.
+    """Give the archive to a new cluster, whose first metadata must have the result's
+    `first_record`.
 
-    From now on the former owner begins no upload and no deletion. So call this before reading what is restored.
+    The last call wins.
+
+    From now on the former owner begins no upload and no deletion. So call this before reading what
+    is restored.
     """
     made = None
     for _ in range(ATTEMPTS_MAX):
         owner = await read_owner(store)
         if owner is None:
-            raise StoreError(f"there is no archive: {link_key(0)} is missing. Check the address, and that the drive is mounted")
+            raise StoreError(
+                f"there is no archive: {link_key(0)} is missing. Check the address, "
+                "and that the drive is mounted"
+            )
         if owner == made:
             return owner
         made = Link(
@@ -103,15 +159,23 @@ async def take_over(store: ObjectStore, *, cluster_id: str, now_ms: int, random:
             written_ms=now_ms,
         )
         await add_link(store, made)
-    raise StoreError("the archive could not be taken over, because its cluster renews its claim all the time: stop that cluster, or try again")
+    raise StoreError(
+        "the archive could not be taken over, because its cluster renews its claim all the time: "
+        "stop that cluster, or try again"
+    )
 
 
 async def read_takes(store: ObjectStore, *, notice: Callable[[str], None]) -> dict[TopicId, Take]:
-    """Return the last use of `archive.claim=take` by a cluster that had each topic. `notice` gets a line for each one that can't be read."""
+    """Return the last use of `archive.claim=take` by a cluster that had each topic.
+
+    `notice` gets a line for each one that can't be read.
+    """
     owner, found = await read_last_whole_link(store, notice=lambda _: None), dict[TopicId, Take]()
     for key in map(take_key, () if owner is None else owner.takes):
         try:
-            take = unpack(key, await get_limited(store, key, CLUSTER_BYTES_MAX), Take, version=takes.VERSION)
+            take = unpack(
+                key, await get_limited(store, key, CLUSTER_BYTES_MAX), Take, version=takes.VERSION
+            )
         except (ObjectMissing, ObjectDamaged) as error:
             notice(f"{error}. Without it, the records of two copies of the cluster may be mixed")
         else:
@@ -121,25 +185,44 @@ async def read_takes(store: ObjectStore, *, notice: Callable[[str], None]) -> di
 
 async def state_keys(store: ObjectStore) -> list[str]:
     """Return the keys of the states. The newest comes first."""
-    return sorted([stored.key async for stored in store.list(STATES) if state_stamp(stored.key) is not None], reverse=True)
+    return sorted(
+        [stored.key async for stored in store.list(STATES) if state_stamp(stored.key) is not None],
+        reverse=True,
+    )
 
 
-async def read_state(store: ObjectStore, *, notice: Callable[[str], None], only: Callable[[TopicId], bool] | None = None) -> State:
-    """Return the newest state that is not damaged. `notice` gets a line for each newer one. For `only`, see `decode_state`."""
+async def read_state(
+    store: ObjectStore,
+    *,
+    notice: Callable[[str], None],
+    only: Callable[[TopicId], bool] | None = None,
+) -> State:
+    """Return the newest state that is not damaged.
+
+    `notice` gets a line for each newer one. For `only`, see `decode_state`.
+    """
     for _ in range(ATTEMPTS_MAX):
         keys, problems = await state_keys(store), list[str]()
         if not keys:
-            raise ObjectMissing(f"there is no state of a cluster below {STATES}. Check the address, and that the drive is mounted")
+            raise ObjectMissing(
+                f"there is no state of a cluster below {STATES}. Check the address, "
+                "and that the drive is mounted"
+            )
         for key in keys:
             try:
-                state = await in_slices(decode_state(key, await get_limited(store, key, CLUSTER_BYTES_MAX), only=only))
+                state = await in_slices(
+                    decode_state(key, await get_limited(store, key, CLUSTER_BYTES_MAX), only=only)
+                )
             except ObjectMissing:
                 break
             except ObjectDamaged as error:
                 problems.append(str(error))
             else:
                 for problem in problems:
-                    notice(f"{problem}. An older state is used, which lacks the last changes of topics, configs, ACLs and users")
+                    notice(
+                        f"{problem}. An older state is used, "
+                        "which lacks the last changes of topics, configs, ACLs and users"
+                    )
                 return state
         else:
             raise ObjectDamaged(f"{problems[0]}, and no older state is whole")
@@ -160,9 +243,12 @@ async def read_note(store: ObjectStore, key: str) -> DeletedTopic:
 
 
 async def read_deleted(store: ObjectStore, *, notice: Callable[[str], None]) -> list[DeletedTopic]:
-    """Return the deleted topics that can be restored, the last deleted one first. `notice` gets a line for each damaged note.
+    """Return the deleted topics that can be restored, the last deleted one first.
 
-    Several may have one name. A state may still have one of them, if the keeper stopped between the two writes.
+    `notice` gets a line for each damaged note.
+
+    Several may have one name. A state may still have one of them, if the keeper stopped between the
+    two writes.
     """
     notes = []
     for keys in (await note_keys(store)).values():
@@ -172,4 +258,6 @@ async def read_deleted(store: ObjectStore, *, notice: Callable[[str], None]) -> 
             continue  # Its time has just ended.
         except ObjectDamaged as error:
             notice(f"{error}. Its deleted topic can't be restored")
-    return sorted((note for note in notes if note.topic.partitions), key=lambda note: note.key, reverse=True)
+    return sorted(
+        (note for note in notes if note.topic.partitions), key=lambda note: note.key, reverse=True
+    )

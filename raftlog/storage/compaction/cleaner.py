@@ -1,7 +1,9 @@
-"""The log cleaner compacts the logs whose cleanup.policy has `compact`, one at a time, the dirtiest first.
+"""The log cleaner compacts the logs whose cleanup.policy has `compact`, one at a time, the dirtiest
+first.
 
-Each replica compacts its own log, so replicas have equal records, but not equal bytes. `cleaner-offset-checkpoint` says
-how far each log is clean. Source: https://kafka.apache.org/documentation/#compaction, KIP-354 (maximum lag).
+Each replica compacts its own log, so replicas have equal records, but not equal bytes.
+`cleaner-offset-checkpoint` says how far each log is clean. Source:
+https://kafka.apache.org/documentation/#compaction, KIP-354 (maximum lag).
 """
 
 from __future__ import annotations
@@ -16,7 +18,12 @@ from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.errors import KafkaStorageError, RecordsDamaged, StorageError
 from raftlog.ids import Offset, TopicPartition
-from raftlog.storage.compaction.compaction_round import Abandoned, CompactionRound, LogToClean, assess
+from raftlog.storage.compaction.compaction_round import (
+    Abandoned,
+    CompactionRound,
+    LogToClean,
+    assess,
+)
 from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 
@@ -27,10 +34,13 @@ logger = logging.getLogger("raftlog.storage.cleaner")  # Operators set its level
 
 
 class LogCleaner:
-    """Compacts `logs`. `stable_offset` returns the offset below which a log may be compacted, or None.
+    """Compacts `logs`.
 
-    `is_everywhere` returns whether all replicas have the records below that offset. Only then are tombstones and markers removed:
-    a replica that missed them would keep a deleted key or an open transaction for ever.
+    `stable_offset` returns the offset below which a log may be compacted, or None.
+
+    `is_everywhere` returns whether all replicas have the records below that offset. Only then are
+    tombstones and markers removed: a replica that missed them would keep a deleted key or an open
+    transaction for ever.
     """
 
     def __init__(
@@ -47,11 +57,13 @@ class LogCleaner:
         self._logs = logs
         self._stable_offset = stable_offset
         self._is_everywhere = is_everywhere
-        self._postponed: set[Log] = set()  # These get a round as soon as they may be purged, even without new records.
+        # These get a round as soon as they may be purged, even without new records.
+        self._postponed: set[Log] = set()
         self.current: Log | None = None  # It is being compacted now.
         self._uncleanable: set[Log] = set()
         self._task: asyncio.Task[None] | None = None
-        self._spent_s = 0.0  # From this loop time on, the traffic so far is within the allowed rate.
+        # From this loop time on, the traffic so far is within the allowed rate.
+        self._spent_s = 0.0
 
     @property
     def uncleanable_count(self) -> int:
@@ -63,7 +75,9 @@ class LogCleaner:
 
     def start(self) -> None:
         if self._settings.log_cleaner_enable:
-            self._task = asyncio.get_running_loop().create_task(lasting(self._run, "the log cleaner"))
+            self._task = asyncio.get_running_loop().create_task(
+                lasting(self._run, "the log cleaner")
+            )
 
     def reconfigure(self, settings: Settings) -> None:
         """Apply new settings from the next pause, round or chunk on."""
@@ -82,7 +96,9 @@ class LogCleaner:
     async def _run(self) -> None:
         while True:
             if not await self.clean_dirtiest():
-                await self._environment.clock.sleep_ms(max(self._settings.log_cleaner_backoff_ms, BACKOFF_MS_MIN))
+                await self._environment.clock.sleep_ms(
+                    max(self._settings.log_cleaner_backoff_ms, BACKOFF_MS_MIN)
+                )
 
     async def clean_dirtiest(self) -> bool:
         """Compact the log that needs it most. Return False if none does, or if a disk failed."""
@@ -110,7 +126,9 @@ class LogCleaner:
 
     def _give_up(self, log: Log, problem: str) -> None:
         self._uncleanable.add(log)
-        logger.error("%s is not compacted any more until the next start: %s", log.directory, problem)
+        logger.error(
+            "%s is not compacted any more until the next start: %s", log.directory, problem
+        )
 
     async def _find_dirtiest(self) -> tuple[TopicPartition, Log, LogToClean] | None:
         present = set(self._logs.logs.values())
@@ -120,7 +138,13 @@ class LogCleaner:
         for count, (name, log) in enumerate(list(self._logs.logs.items())):
             if count % LOGS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-            if not log.config.compacts or log.is_copied or log.damage or log in self._uncleanable or self._logs.get(name) is not log:
+            if (
+                not log.config.compacts
+                or log.is_copied
+                or log.damage
+                or log in self._uncleanable
+                or self._logs.get(name) is not log
+            ):
                 continue
             try:
                 dirt = await self._assess(name, log)
@@ -145,7 +169,9 @@ class LogCleaner:
             now_ms=self._environment.clock.trusted_wall_ms(),
             may_purge=self._is_everywhere(name) and not log.keeps_tombstones,
         )
-        is_due = dirt.dirty_bytes > 0 and (dirt.is_overdue or dirt.ratio > log.config.min_cleanable_dirty_ratio)
+        is_due = dirt.dirty_bytes > 0 and (
+            dirt.is_overdue or dirt.ratio > log.config.min_cleanable_dirty_ratio
+        )
         return dirt if is_due or (dirt.may_purge and log in self._postponed) else None
 
     async def _clean(self, name: TopicPartition, log: Log, dirt: LogToClean) -> None:
@@ -188,6 +214,9 @@ class LogCleaner:
     async def spend(self, size_bytes: int) -> None:
         """Wait until the disk traffic is within log.cleaner.io.max.bytes.per.second."""
         now_s = asyncio.get_running_loop().time()
-        self._spent_s = max(self._spent_s, now_s) + size_bytes / self._settings.log_cleaner_io_max_bytes_per_second
+        self._spent_s = (
+            max(self._spent_s, now_s)
+            + size_bytes / self._settings.log_cleaner_io_max_bytes_per_second
+        )
         if self._spent_s > now_s:
             await asyncio.sleep(self._spent_s - now_s)

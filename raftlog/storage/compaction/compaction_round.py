@@ -1,8 +1,9 @@
 """Compaction of one log.
 
-A round reads the dirty part and remembers the last offset of each key. Then it copies the records that stay to new segments
-of at most `segment.bytes`, which replace the old ones, and merges those that have become small. It runs on the event loop in
-slices of about a millisecond; a thread takes the large compressed batches.
+A round reads the dirty part and remembers the last offset of each key. Then it copies the records
+that stay to new segments of at most `segment.bytes`, which replace the old ones, and merges those
+that have become small. It runs on the event loop in slices of about a millisecond; a thread takes
+the large compressed batches.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from raftlog.storage.segments.segment_checksums import Layout, with_gap
 from raftlog.storage.segments.segment_files import CLEANED
 from raftlog.storage.segments.unpacking import content_bytes_max, small_content
 
-SEGMENTS_REPLACED_MAX: Final = 64  # By one new segment: their files are renamed without a pause, 0.02 ms each.
+# By one new segment: their files are renamed without a pause, 0.02 ms each.
+SEGMENTS_REPLACED_MAX: Final = 64
 BATCHES_PER_SLICE: Final = 64  # Small batches copied between two turns of the event loop.
 INT64_MAX: Final = 2**63 - 1
 
@@ -46,14 +48,18 @@ class Throttle(Protocol):
 
 
 class LogToClean(Struct, frozen=True, kw_only=True):
-    """What a round would do. The log was compacted below `first_dirty_offset`; from there to `end_offset` it is dirty."""
+    """What a round would do.
+
+    The log was compacted below `first_dirty_offset`; from there to `end_offset` it is dirty.
+    """
 
     first_dirty_offset: Offset
     end_offset: Offset
     clean_bytes: int
     dirty_bytes: int
     is_overdue: bool  # A record has waited for more than max.compaction.lag.ms.
-    may_purge: bool = True  # All replicas have the records below `end_offset`, so tombstones and markers may be removed.
+    # All replicas have the records below `end_offset`, so tombstones and markers may be removed.
+    may_purge: bool = True
 
     @property
     def ratio(self) -> float:
@@ -61,11 +67,14 @@ class LogToClean(Struct, frozen=True, kw_only=True):
         return self.dirty_bytes / total_bytes if total_bytes else 0.0
 
 
-async def assess(log: Log, *, cleaned_offset: Offset, stable_offset: Offset, now_ms: int, may_purge: bool = True) -> LogToClean:
-    """Return what a round would do below `stable_offset`: the high watermark, or the start of the oldest open transaction.
+async def assess(
+    log: Log, *, cleaned_offset: Offset, stable_offset: Offset, now_ms: int, may_purge: bool = True
+) -> LogToClean:
+    """Return what a round would do below `stable_offset`: the high watermark, or the start of the
+    oldest open transaction.
 
-    The active segment is never compacted, nor a segment with a record younger than min.compaction.lag.ms. `now_ms` is wall
-    time. Raises StorageError.
+    The active segment is never compacted, nor a segment with a record younger than
+    min.compaction.lag.ms. `now_ms` is wall time. Raises StorageError.
     """
     config, changes = log.config, log.segments.changes
     if not log.log_start_offset <= cleaned_offset <= log.log_end_offset:
@@ -80,13 +89,21 @@ async def assess(log: Log, *, cleaned_offset: Offset, stable_offset: Offset, now
             break
         if config.min_compaction_lag_ms > 0 or config.max_compaction_lag_ms < INT64_MAX:
             await segment.load_ages()
-            if changes != log.segments.changes:  # The files may be gone, which is no error of the disk.
+            # The files may be gone, which is no error of the disk.
+            if changes != log.segments.changes:
                 break
-            newest_ms = segment.newest_ms() if segment.has_understated_times else segment.newest()[0]
-            if config.min_compaction_lag_ms > 0 and newest_ms > now_ms - config.min_compaction_lag_ms:
+            newest_ms = (
+                segment.newest_ms() if segment.has_understated_times else segment.newest()[0]
+            )
+            if (
+                config.min_compaction_lag_ms > 0
+                and newest_ms > now_ms - config.min_compaction_lag_ms
+            ):
                 break
             oldest_ms = segment.roll_timestamp_ms()
-            is_overdue = is_overdue or (oldest_ms is not None and 0 < oldest_ms < now_ms - config.max_compaction_lag_ms)
+            is_overdue = is_overdue or (
+                oldest_ms is not None and 0 < oldest_ms < now_ms - config.max_compaction_lag_ms
+            )
         dirty_bytes += segment.size_bytes
         end_offset = segment_end
     return LogToClean(
@@ -102,39 +119,59 @@ async def assess(log: Log, *, cleaned_offset: Offset, stable_offset: Offset, now
 class CompactionRound:
     """One round for one log. Use it once."""
 
-    def __init__(self, log: Log, dirt: LogToClean, *, files: Files, clock: Clock, throttle: Throttle, map_bytes_max: int) -> None:
+    def __init__(
+        self,
+        log: Log,
+        dirt: LogToClean,
+        *,
+        files: Files,
+        clock: Clock,
+        throttle: Throttle,
+        map_bytes_max: int,
+    ) -> None:
         self._log = log
         self._dirt = dirt
         self._files = files
         self._clock = clock
         self._throttle = throttle
         self._changes = log.segments.changes
-        self._keys = KeyOffsets(start_offset=dirt.first_dirty_offset, size_bytes_max=map_bytes_max, content_bytes_max=content_bytes_max(log.config))
+        self._keys = KeyOffsets(
+            start_offset=dirt.first_dirty_offset,
+            size_bytes_max=map_bytes_max,
+            content_bytes_max=content_bytes_max(log.config),
+        )
         self._batches_in_slice = 0
         self._gaps_crc = 0  # Of the segment that is being filled.
         self._is_purging = False  # The segment that is being filled may lack tombstones or markers.
-        self.has_postponed = False  # The round has kept tombstones or markers only because it may not purge.
+        # The round has kept tombstones or markers only because it may not purge.
+        self.has_postponed = False
         self.bytes_before = 0
         self.bytes_after = 0
 
     async def run(self) -> Offset:
         """Compact the log and return the offset below which it is clean.
 
-        Raises Abandoned, RecordsDamaged, StorageError, KafkaStorageError. Segments that were replaced before stay so.
+        Raises Abandoned, RecordsDamaged, StorageError, KafkaStorageError. Segments that were
+        replaced before stay so.
         """
         self._check()
         self._log.segments.discard_swap()
         if self._log.flusher.recovery_point < self._dirt.end_offset:
-            await self._log.flush()  # A power loss must not take the last record of a key once the ones before it are removed.
+            # A power loss must not take the last record of a key once the ones before it are
+            # removed.
+            await self._log.flush()
             self._check()
-        # A damaged offset would remove the wrong value of a key, and the new segment would hide the damage.
+        # A damaged offset would remove the wrong value of a key, and the new segment would hide the
+        # damage.
         for segment, _ in self._covered():
             await self._log.require_intact(segment)
             self._check()
         await self._learn()
-        if self._keys.end_offset > self._dirt.first_dirty_offset or not self._dirt.dirty_bytes:  # The latter round only purges.
+        # The latter round only purges.
+        if self._keys.end_offset > self._dirt.first_dirty_offset or not self._dirt.dirty_bytes:
             now_ms = self._clock.trusted_wall_ms()
-            # A new delete horizon is a timestamp. It must not be earlier because deletion is delayed.
+            # A new delete horizon is a timestamp. It must not be earlier because deletion is
+            # delayed.
             delay_ms = max(self._clock.wall_ms() - now_ms, 0)
             survival = CompactionFilter(
                 self._keys,
@@ -150,15 +187,24 @@ class CompactionRound:
         return self._keys.end_offset
 
     def _covered(self) -> list[tuple[Segment, Offset]]:
-        """Return the segments of this round, each with its end offset. A round that only purges may end inside a segment, and leaves that out."""
-        return [(segment, end) for segment, end in self._log.segments.rolled() if end <= self._dirt.end_offset]
+        """Return the segments of this round, each with its end offset.
+
+        A round that only purges may end inside a segment, and leaves that out.
+        """
+        return [
+            (segment, end)
+            for segment, end in self._log.segments.rolled()
+            if end <= self._dirt.end_offset
+        ]
 
     async def _learn(self) -> None:
         keys = self._keys
         for segment, segment_end in self._covered():
             if segment_end <= keys.start_offset:
                 continue
-            keys.transactions.expect(self._log.segments.aborted_in(segment.base_offset, segment.size_bytes))
+            keys.transactions.expect(
+                self._log.segments.aborted_in(segment.base_offset, segment.size_bytes)
+            )
             async with contextlib.aclosing(self._batches(segment)) as found:
                 async for _, header, batch in found:
                     await self._run(keys.learn(header, batch), is_large=_is_large(header, batch))
@@ -167,7 +213,9 @@ class CompactionRound:
             keys.reach(segment_end)
 
     async def _join(self) -> None:
-        """Merge the segments that have become small: a topic with few keys would otherwise keep a file for each old segment."""
+        """Merge the segments that have become small: a topic with few keys would otherwise keep a
+        file for each old segment.
+        """
         joining = Joining(is_last_of_producer=self._log.producers.is_last)
         for group in self._groups():
             if len(group) > 1:
@@ -177,11 +225,17 @@ class CompactionRound:
                 self.bytes_after -= size_bytes
 
     def _groups(self) -> list[list[Segment]]:
-        """Return the segments to rewrite. Each group becomes one segment, which is not too large, and neither are its indexes."""
+        """Return the segments to rewrite.
+
+        Each group becomes one segment, which is not too large, and neither are its indexes.
+        """
         config = self._log.config
-        # An index gets an entry after `index.interval.bytes`, or for each batch if batches are larger, and one at the end.
+        # An index gets an entry after `index.interval.bytes`, or for each batch if batches are
+        # larger, and one at the end.
         index_entries_max = config.segment_index_bytes // TIME_ENTRY_BYTES - 1
-        size_bytes_max = min(config.segment_bytes, index_entries_max * max(config.index_interval_bytes, HEADER_BYTES))
+        size_bytes_max = min(
+            config.segment_bytes, index_entries_max * max(config.index_interval_bytes, HEADER_BYTES)
+        )
         groups: list[list[Segment]] = []
         size_bytes = 0
         for segment, segment_end in self._covered():
@@ -201,8 +255,13 @@ class CompactionRound:
                 size_bytes = segment.size_bytes
         return groups
 
-    async def _rewrite(self, group: Sequence[Segment], survival: CompactionFilter | Joining) -> None:
-        """Replace the segments of `group` by one with the records that stay. A single segment without changes is kept."""
+    async def _rewrite(
+        self, group: Sequence[Segment], survival: CompactionFilter | Joining
+    ) -> None:
+        """Replace the segments of `group` by one with the records that stay.
+
+        A single segment without changes is kept.
+        """
         log = self._log
         cleaned = log.segments.begin_cleaned(group[0].base_offset)
         try:
@@ -211,7 +270,9 @@ class CompactionRound:
                 return
             cleaned.seal()
             end_offset = log.offsets_of(group[-1]).stop
-            cleaned.layout = Layout(size_bytes=cleaned.size_bytes, end_offset=end_offset, gaps_crc=self._gaps_crc)
+            cleaned.layout = Layout(
+                size_bytes=cleaned.size_bytes, end_offset=end_offset, gaps_crc=self._gaps_crc
+            )
             await cleaned.sync_all()
             self._check()
             self._files.set_modified_ms(cleaned.path(), self._files.modified_ms(group[-1].path()))
@@ -229,17 +290,24 @@ class CompactionRound:
             await segment.wait_until_free()
             await segment.remove_later()
 
-    async def _fill(self, cleaned: Segment, group: Sequence[Segment], survival: CompactionFilter | Joining) -> bool:
+    async def _fill(
+        self, cleaned: Segment, group: Sequence[Segment], survival: CompactionFilter | Joining
+    ) -> bool:
         """Copy the records that stay. Return whether any batch has changed."""
         changed = self._is_purging = False
         self._gaps_crc = 0
         next_offset = cleaned.base_offset
         for segment in group:
-            survival.transactions.expect(self._log.segments.aborted_in(segment.base_offset, segment.size_bytes))
+            survival.transactions.expect(
+                self._log.segments.aborted_in(segment.base_offset, segment.size_bytes)
+            )
             async with contextlib.aclosing(self._batches(segment)) as found:
                 async for position, header, batch in found:
                     is_last = segment is group[-1] and position + len(batch) == segment.size_bytes
-                    left = await self._run(survival.filter(header, batch, is_last=is_last), is_large=_is_large(header, batch))
+                    left = await self._run(
+                        survival.filter(header, batch, is_last=is_last),
+                        is_large=_is_large(header, batch),
+                    )
                     changed = changed or left is not batch
                     self._is_purging |= left is not batch and header.delete_horizon_ms is not None
                     for transaction in survival.aborted:
@@ -247,17 +315,27 @@ class CompactionRound:
                     survival.aborted.clear()
                     if left is not None:
                         if header.base_offset > next_offset:
-                            self._gaps_crc = with_gap(self._gaps_crc, start_offset=next_offset, end_offset=header.base_offset)
+                            self._gaps_crc = with_gap(
+                                self._gaps_crc,
+                                start_offset=next_offset,
+                                end_offset=header.base_offset,
+                            )
                         next_offset = header.end_offset
                         cleaned.write((left,))
                         cleaned.note_times(parse_header(left))
                         cleaned.has_empty_batches |= len(left) == HEADER_BYTES
-                        cleaned.added(last_offset=header.last_offset, max_timestamp_ms=parse_header(left).max_timestamp_ms, size_bytes=len(left))
+                        cleaned.added(
+                            last_offset=header.last_offset,
+                            max_timestamp_ms=parse_header(left).max_timestamp_ms,
+                            size_bytes=len(left),
+                        )
                         await self._throttle.spend(len(left))
         return changed
 
     async def _batches(self, segment: Segment) -> AsyncGenerator[Found]:
-        """Yield all batches of a segment. Their CRCs are checked: a damaged batch must not get a new one.
+        """Yield all batches of a segment.
+
+        Their CRCs are checked: a damaged batch must not get a new one.
 
         Raises RecordsDamaged, Abandoned.
         """
@@ -273,7 +351,9 @@ class CompactionRound:
                     await self._count_batch()
             if scan.problem is not None:
                 self._check()
-                raise self._log.suspect(segment.base_offset, f"at byte {scan.position}, {scan.problem}")
+                raise self._log.suspect(
+                    segment.base_offset, f"at byte {scan.position}, {scan.problem}"
+                )
         finally:
             file.close()
 
@@ -304,7 +384,11 @@ def _is_large(header: BatchHeader, batch: Buffer) -> bool:
 
 
 async def _discard(cleaned: Segment) -> None:
-    """Remove an unfinished segment. It may only stay at a stop, because the next start would also discard later replacements above it."""
+    """Remove an unfinished segment.
+
+    It may only stay at a stop, because the next start would also discard later replacements above
+    it.
+    """
     if not cleaned.is_free():
         task = asyncio.current_task()
         if task is None or task.cancelling():

@@ -14,7 +14,8 @@ missing             No intact copy has been found yet. A placeholder batch has t
 lost, given up      The operator has accepted that they stay missing. Readers pass them.
 whole               A log is whole if it has no closed offsets, and needs no replay.
 replay              Reads the producers and the aborted transactions from the batches again.
-layout              The size, end offset and gaps of a segment: see `storage/segments/segment_checksums.py`.
+layout              The size, end offset and gaps of a segment: see
+                    `storage/segments/segment_checksums.py`.
 
 Suspected offsets become open again, or confirmed. Confirmed ones become open, or missing. Missing
 and doubtful ones are opened only by a copy from elsewhere, or by the operator.

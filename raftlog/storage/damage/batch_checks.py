@@ -1,4 +1,6 @@
-"""Checks batches that were read from a log: their CRCs, and the offsets and epochs that no CRC covers."""
+"""Checks batches that were read from a log: their CRCs, and the offsets and epochs that no CRC
+covers.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +12,17 @@ from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage
 from raftlog.ids import NO_LEADER_EPOCH, Offset
 from raftlog.protocol.batches import PREFIX_BYTES, BatchHeader, verify
-from raftlog.storage.damage.inspection import BATCHES_PER_SLICE, MISSING_REASON, NEVER, has_known_epoch
+from raftlog.storage.damage.inspection import (
+    BATCHES_PER_SLICE,
+    MISSING_REASON,
+    NEVER,
+    has_known_epoch,
+)
 
 
-def ascending_batches(batches: Buffer, start_offset: Offset) -> Iterator[tuple[BatchHeader, memoryview]]:
+def ascending_batches(
+    batches: Buffer, start_offset: Offset
+) -> Iterator[tuple[BatchHeader, memoryview]]:
     """Yield the batches of a read from `start_offset`, each with a right CRC and a later offset.
 
     This is for a walk through a damaged log, which may have placeholders and unknown epochs. A
@@ -91,7 +100,9 @@ class BatchCheck:
 
     def _check_epoch(self, header: BatchHeader) -> None:
         if not has_known_epoch(header, self._epochs):
-            raise CorruptMessage(f"the batch at offset {header.base_offset} has leader epoch {header.leader_epoch}")
+            raise CorruptMessage(
+                f"the batch at offset {header.base_offset} has leader epoch {header.leader_epoch}"
+            )
         later_starts = self._epochs.starts_between(header.last_offset, NEVER)
         self._epoch = header.leader_epoch
         self._epoch_end = later_starts[0] if later_starts else NEVER

@@ -21,14 +21,28 @@ async def epochs_in(files: Files, segment_paths: Sequence[str]) -> EpochCache:
     unconfirmed: BatchHeader | None = None
     for path in segment_paths:
         base_offset = int(PurePosixPath(path).stem)
-        expected = ExpectedSegment(base_offset=base_offset, end_offset=NEVER, size_bytes=NEVER, epochs=EpochCache(), is_end_known=False)
+        expected = ExpectedSegment(
+            base_offset=base_offset,
+            end_offset=NEVER,
+            size_bytes=NEVER,
+            epochs=EpochCache(),
+            is_end_known=False,
+        )
         with closing(SegmentReader.open(files, path)) as reader:
             async for piece in salvage(reader, expected, ends_early=True):
-                if not isinstance(piece, Salvaged) or piece.header.leader_epoch < epochs.latest_epoch:
+                if (
+                    not isinstance(piece, Salvaged)
+                    or piece.header.leader_epoch < epochs.latest_epoch
+                ):
                     continue
-                if unconfirmed is not None and unconfirmed.leader_epoch <= piece.header.leader_epoch:
+                if (
+                    unconfirmed is not None
+                    and unconfirmed.leader_epoch <= piece.header.leader_epoch
+                ):
                     epochs.assign(unconfirmed.leader_epoch, unconfirmed.base_offset)
-                unconfirmed = piece.header if piece.header.leader_epoch > epochs.latest_epoch else None
+                unconfirmed = (
+                    piece.header if piece.header.leader_epoch > epochs.latest_epoch else None
+                )
     if unconfirmed is not None:
         epochs.assign(unconfirmed.leader_epoch, unconfirmed.base_offset)
     return epochs

@@ -12,7 +12,12 @@ from raftlog.core.log.placeholders import is_missing, stands_for_damage
 from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import HEADER_BYTES, TRANSACTIONAL, BatchHeader, size_at, verify
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.storage.segments.indexes import (
+    RELATIVE_OFFSET_MAX,
+    AbortedIndex,
+    OffsetIndex,
+    TimeIndex,
+)
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format
 from raftlog.storage.segments.segment_checksums import Layout, with_gap
@@ -75,8 +80,10 @@ class Inspection:
     """
 
     problem: str | None = None  # Why the batches are damaged.
-    problem_offset: Offset | None = None  # The first offset after the intact batches. None for a read error.
-    missing: list[range] = field(default_factory=list)  # The offsets of placeholders that wait for a repair.
+    # The first offset after the intact batches. None for a read error.
+    problem_offset: Offset | None = None
+    # The offsets of placeholders that wait for a repair.
+    missing: list[range] = field(default_factory=list)
     gaps_crc: int = 0
     has_gaps: bool = False
     ends_early: bool = False  # There is a gap between the last batch and the next segment.
@@ -86,7 +93,8 @@ class Inspection:
     are_indexes_wrong: bool = False
     is_aborted_wrong: bool = False
     are_epochs_wrong: bool = False  # The log's leader epochs, not those of the batches.
-    longest_unindexed_bytes: int = 0  # Between two entries of the offset index, without the last batch.
+    # Between two entries of the offset index, without the last batch.
+    longest_unindexed_bytes: int = 0
 
     @property
     def reason(self) -> str:
@@ -94,7 +102,12 @@ class Inspection:
         return self.problem or (ABORTED_REASON if self.is_aborted_wrong else MISSING_REASON)
 
 
-async def inspect(reader: SegmentReader, expected: ExpectedSegment, indexes: SegmentIndexes | None = None, pace: Pace = FULL_SPEED) -> Inspection:
+async def inspect(
+    reader: SegmentReader,
+    expected: ExpectedSegment,
+    indexes: SegmentIndexes | None = None,
+    pace: Pace = FULL_SPEED,
+) -> Inspection:
     """Read a segment, and return what is wrong with it."""
     walk = _Walk(expected, indexes, pace)
     size_bytes = min(reader.size_bytes, expected.size_bytes)
@@ -138,7 +151,9 @@ def has_known_epoch(header: BatchHeader, epochs: EpochCache) -> bool:
 class _Walk:
     """Checks the batches of a segment in order. Each method raises CorruptMessage at damage."""
 
-    def __init__(self, expected: ExpectedSegment, indexes: SegmentIndexes | None, pace: Pace) -> None:
+    def __init__(
+        self, expected: ExpectedSegment, indexes: SegmentIndexes | None, pace: Pace
+    ) -> None:
         self.result = Inspection()
         self._pace = pace
         self.position = 0
@@ -149,7 +164,8 @@ class _Walk:
         self._first_gap_position: int | None = None  # Where the batch after it begins.
         self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
         self._epoch_end: Offset = 0
-        self._unexplained: BatchHeader | None = None  # The last batch, if the log has another epoch for it.
+        # The last batch, if the log has another epoch for it.
+        self._unexplained: BatchHeader | None = None
         self._indexes = _IndexCheck(indexes, expected, self.result) if indexes is not None else None
 
     def feed(self, chunk: memoryview, *, left_bytes: int) -> int:
@@ -165,7 +181,9 @@ class _Walk:
                 break
             size_bytes = size_at(chunk, at)
             if size_bytes > left_bytes - at:
-                raise CorruptMessage(f"a batch of {size_bytes} bytes reaches beyond the end of the file")
+                raise CorruptMessage(
+                    f"a batch of {size_bytes} bytes reaches beyond the end of the file"
+                )
             if size_bytes > len(chunk) - at:
                 return max(size_bytes, self._pace.slice_bytes)
             self._check(verify(chunk, at), chunk, at)
@@ -195,7 +213,9 @@ class _Walk:
         if not self.result.has_gaps:
             self._first_gap_position = self.position
         self.result.has_gaps = True
-        self.result.gaps_crc = with_gap(self.result.gaps_crc, start_offset=self.next_offset, end_offset=end_offset)
+        self.result.gaps_crc = with_gap(
+            self.result.gaps_crc, start_offset=self.next_offset, end_offset=end_offset
+        )
 
     def _note_missing(self, offsets: range) -> None:
         missing = self.result.missing
@@ -239,10 +259,16 @@ class _Walk:
                 self.result.is_layout_wrong = True
                 raise CorruptMessage("the last batch has a gap on both sides, and no other one has")
             if not self._may_end_early():
-                raise CorruptMessage(f"offsets {self.next_offset} to {expected.end_offset - 1} are missing")
+                raise CorruptMessage(
+                    f"offsets {self.next_offset} to {expected.end_offset - 1} are missing"
+                )
         layout = expected.layout
         # With another size, the layout is outdated: Apache Kafka may have compacted the segment.
-        if layout is not None and layout.size_bytes == self.position and layout.gaps_crc not in (None, self.result.gaps_crc):
+        if (
+            layout is not None
+            and layout.size_bytes == self.position
+            and layout.gaps_crc not in (None, self.result.gaps_crc)
+        ):
             self.result.is_layout_wrong = True
             raise CorruptMessage("the offsets of the batches differ from their checksum")
         if self._indexes is not None:
@@ -262,10 +288,16 @@ class _Walk:
         return self._last_position > 0 or is_contradicted
 
     def _may_end_early(self) -> bool:
-        """True if the gap before the next segment is no damage. Only Apache Kafka leaves such gaps."""
+        """True if the gap before the next segment is no damage.
+
+        Only Apache Kafka leaves such gaps.
+        """
         expected = self._expected
         if expected.layout is not None:
-            return (expected.layout.size_bytes, expected.layout.end_offset) == (self.position, expected.end_offset)
+            return (expected.layout.size_bytes, expected.layout.end_offset) == (
+                self.position,
+                expected.end_offset,
+            )
         if self._indexes is not None and self._indexes.has_entries_left:
             return False  # The indexes name batches that the file no longer has.
         # Without a layout, nothing proves the end. The gap is believed if Kafka can have made it.
@@ -274,13 +306,20 @@ class _Walk:
 
 
 def _wrong_epoch(header: BatchHeader) -> CorruptMessage:
-    return CorruptMessage(f"the batch at offset {header.base_offset} has the wrong leader epoch {header.leader_epoch}")
+    return CorruptMessage(
+        f"the batch at offset {header.base_offset} has the wrong leader epoch {header.leader_epoch}"
+    )
 
 
 class _IndexCheck:
-    """Compares index entries with the batches. Entries of Apache Kafka differ from ours, and are valid, too."""
+    """Compares index entries with the batches.
 
-    def __init__(self, indexes: SegmentIndexes, expected: ExpectedSegment, result: Inspection) -> None:
+    Entries of Apache Kafka differ from ours, and are valid, too.
+    """
+
+    def __init__(
+        self, indexes: SegmentIndexes, expected: ExpectedSegment, result: Inspection
+    ) -> None:
         self._indexes = indexes
         self._expected = expected
         self._result = result
@@ -292,7 +331,8 @@ class _IndexCheck:
         self._indexed_position = 0
         self._last_position = 0
         self._max_timestamp_ms = NO_TIMESTAMP
-        self._first_offsets: dict[ProducerId, Offset] = {}  # Of the open transactions, within this segment.
+        # Of the open transactions, within this segment.
+        self._first_offsets: dict[ProducerId, Offset] = {}
         self._aborted_place = 0  # Of the first aborted transaction whose marker has not come.
         self._marker_offset = self._next_marker_offset()
 
@@ -327,7 +367,9 @@ class _IndexCheck:
 
     def _note_unindexed(self) -> None:
         unindexed_bytes = self._last_position - self._indexed_position
-        self._result.longest_unindexed_bytes = max(self._result.longest_unindexed_bytes, unindexed_bytes)
+        self._result.longest_unindexed_bytes = max(
+            self._result.longest_unindexed_bytes, unindexed_bytes
+        )
 
     def _next_marker_offset(self) -> Offset:
         aborted = self._indexes.aborted
@@ -356,7 +398,11 @@ class _IndexCheck:
         if first_offset is None or marker is None or marker.committed:
             return
         entry = self._indexes.aborted.ending_at(header.last_offset)
-        is_right = entry is not None and entry.producer_id == header.producer_id and entry.first_offset <= first_offset
+        is_right = (
+            entry is not None
+            and entry.producer_id == header.producer_id
+            and entry.first_offset <= first_offset
+        )
         self._result.is_aborted_wrong |= not is_right
 
     def finish(self, *, size_bytes: int, end_offset: Offset) -> None:
@@ -371,5 +417,7 @@ class _IndexCheck:
         if self._indexes.are_complete:
             self._note_unindexed()
             has_junk = self._indexes.offsets.is_file_longer or self._indexes.times.is_file_longer
-            lacks_newest = size_bytes > 0 and self._indexes.times.last_entry[0] != self._max_timestamp_ms
+            lacks_newest = (
+                size_bytes > 0 and self._indexes.times.last_entry[0] != self._max_timestamp_ms
+            )
             self._result.are_indexes_wrong |= has_junk or lacks_newest

@@ -1,4 +1,5 @@
-"""Replaces a damaged segment while its log is opened, so that the intact batches behind the damage stay.
+"""Replaces a damaged segment while its log is opened, so that the intact batches behind the damage
+stay.
 
 No other replica can be asked yet, so the damaged batches become placeholders, which the repair
 replaces later. The steps are in the order that a crash needs:
@@ -49,9 +50,14 @@ class SegmentRepairer:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
             async for piece in salvage(reader, expected, ends_early=True):
                 if isinstance(piece, range):
-                    return reader.read_error or f"offsets {piece.start} to {piece.stop - 1} are damaged"
+                    return (
+                        reader.read_error
+                        or f"offsets {piece.start} to {piece.stop - 1} are damaged"
+                    )
                 if piece.is_corrected:
-                    return f"the header of the batch at offset {piece.header.base_offset} is damaged"
+                    return (
+                        f"the header of the batch at offset {piece.header.base_offset} is damaged"
+                    )
                 kept_bytes += len(piece.content)
         if kept_bytes < expected.size_bytes:
             return reader.read_error or f"the bytes from {kept_bytes} on are no intact batches"
@@ -82,7 +88,8 @@ class SegmentRepairer:
         return False
 
     async def has_false_offset(self, segment: Segment, expected: ExpectedSegment) -> bool:
-        """True if the batch behind the segment's end is intact, and only its offset or that of the last one is wrong.
+        """True if the batch behind the segment's end is intact, and only its offset or that of the
+        last one is wrong.
 
         No torn write looks like that. A cut there would leave the log with a false end.
         """
@@ -98,7 +105,13 @@ class SegmentRepairer:
         return False
 
     async def repair(
-        self, segment: Segment, expected: ExpectedSegment, epochs: EpochCache, problem: str, *, torn_offset: Offset = OFFSET_MAX
+        self,
+        segment: Segment,
+        expected: ExpectedSegment,
+        epochs: EpochCache,
+        problem: str,
+        *,
+        torn_offset: Offset = OFFSET_MAX,
     ) -> Segment:
         """Return the segment that has replaced this one. The damaged file is kept.
 
@@ -109,14 +122,28 @@ class SegmentRepairer:
                 raise StorageError(f"{segment.path()} can't be opened: {OLD_FORMAT_REASON}")
         logger.error("%s is damaged: %s", segment.path(), problem)
         end_offset = expected.end_offset if expected.is_end_known else OFFSET_MAX
-        self.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=problem, is_confirmed=True))
+        self.damage.add(
+            DamagedRange(
+                start_offset=segment.base_offset,
+                end_offset=end_offset,
+                reason=problem,
+                is_confirmed=True,
+            )
+        )
         await self.damage.save(self.directory)
 
-        repaired = Segment(self.directory, segment.base_offset, index_interval_bytes=segment.index_interval_bytes, now_ms=self.clock.wall_ms())
+        repaired = Segment(
+            self.directory,
+            segment.base_offset,
+            index_interval_bytes=segment.index_interval_bytes,
+            now_ms=self.clock.wall_ms(),
+        )
         repaired.stage = CLEANED
         repaired.create()
         try:
-            writer = SegmentWriter(repaired, self.directory.files, epochs, timestamp_ms=segment.newest_ms())
+            writer = SegmentWriter(
+                repaired, self.directory.files, epochs, timestamp_ms=segment.newest_ms()
+            )
             await self._copy_intact(segment, expected, writer, torn_offset)
             await writer.finish(segment.aborted, keeps_layout=segment.layout is not None)
         except BaseException:
@@ -132,7 +159,13 @@ class SegmentRepairer:
         await self.directory.sync_later()
         return repaired
 
-    async def _copy_intact(self, segment: Segment, expected: ExpectedSegment, writer: SegmentWriter, torn_offset: Offset) -> None:
+    async def _copy_intact(
+        self,
+        segment: Segment,
+        expected: ExpectedSegment,
+        writer: SegmentWriter,
+        torn_offset: Offset,
+    ) -> None:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
             is_dense = segment.layout is None and segment.base_offset >= self.cleaned_offset
             async for piece in salvage(reader, expected, ends_early=False, is_dense=is_dense):
@@ -149,19 +182,33 @@ class SegmentRepairer:
         self.directory.files.rename(self.directory.file(name), self.directory.file(kept_name))
 
     async def keep_tail(self, segment: Segment, expected: ExpectedSegment) -> None:
-        """Keep a copy of the bytes behind the segment's end, if they have intact batches and there is room.
+        """Keep a copy of the bytes behind the segment's end, if they have intact batches and there
+        is room.
 
-        A power loss leaves such bytes. So does damage just before a crash, and then they may be the only copy.
+        A power loss leaves such bytes. So does damage just before a crash, and then they may be the
+        only copy.
         """
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
             pieces = salvage(reader, expected, ends_early=True, position=segment.size_bytes)
             if await anext(pieces, None) is None:
                 return
-            if not await has_room(self.directory.files, self.directory.path, reader.size_bytes - segment.size_bytes):
+            if not await has_room(
+                self.directory.files, self.directory.path, reader.size_bytes - segment.size_bytes
+            ):
                 return
-            kept_name = self.damage.name_to_keep(file_name(segment.base_offset, LOG_SUFFIX), now_ms=self.clock.wall_ms())
-            logger.warning("%s has intact batches behind a damaged one: they are kept in %s", segment.path(), kept_name)
-            with closing(self.directory.files.open(self.directory.file(kept_name), create=True)) as copy:
+            kept_name = self.damage.name_to_keep(
+                file_name(segment.base_offset, LOG_SUFFIX), now_ms=self.clock.wall_ms()
+            )
+            logger.warning(
+                "%s has intact batches behind a damaged one: they are kept in %s",
+                segment.path(),
+                kept_name,
+            )
+            with closing(
+                self.directory.files.open(self.directory.file(kept_name), create=True)
+            ) as copy:
                 for position in range(segment.size_bytes, reader.size_bytes, WINDOW_BYTES):
-                    copy.write_at(position - segment.size_bytes, (await reader.read(position, WINDOW_BYTES),))
+                    copy.write_at(
+                        position - segment.size_bytes, (await reader.read(position, WINDOW_BYTES),)
+                    )
                 await copy.sync_later()

@@ -38,7 +38,8 @@ class DamagedRange(msgspec.Struct, frozen=True, kw_only=True):
     # tell, so only a copy of the whole log, or the operator, opens the range.
     is_doubtful: bool = False
     is_outdated: bool = False  # The doubt is that the log comes from an old copy of a disk.
-    is_confirmed: bool = False  # An inspection has found the damage. Otherwise a read has only suspected it.
+    # An inspection has found the damage. Otherwise a read has only suspected it.
+    is_confirmed: bool = False
 
     @property
     def offsets(self) -> range:
@@ -68,7 +69,17 @@ NO_DAMAGE: Final = StoredDamage()
 class LogDamage:
     """What is wrong with one log. It is true if there is something to repair."""
 
-    __slots__ = ("has_no_copy", "is_start_unexplained", "kept_names", "lost_start", "ranges", "rebuilt", "replay_offset", "stored", "stray_indexes")
+    __slots__ = (
+        "has_no_copy",
+        "is_start_unexplained",
+        "kept_names",
+        "lost_start",
+        "ranges",
+        "rebuilt",
+        "replay_offset",
+        "stored",
+        "stray_indexes",
+    )
 
     def __init__(self) -> None:
         self.ranges: tuple[DamagedRange, ...] = ()  # Sorted by their start.
@@ -78,10 +89,13 @@ class LogDamage:
         self.has_no_copy = False  # All other replicas have answered, and none has the records.
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
         self.is_start_unexplained = False  # After a crash: see `has_unexplained_start`.
-        self.lost_start: range | None = None  # The only replica lacked these oldest offsets at the start.
-        self.rebuilt: tuple[RebuiltFile, ...] = ()  # The start has rebuilt these. They are reported later.
+        # The only replica lacked these oldest offsets at the start.
+        self.lost_start: range | None = None
+        # The start has rebuilt these. They are reported later.
+        self.rebuilt: tuple[RebuiltFile, ...] = ()
         self.stored = NO_DAMAGE  # What the file has.
-        self.stray_indexes: tuple[str, ...] = ()  # The start has found these files without segments.
+        # The start has found these files without segments.
+        self.stray_indexes: tuple[str, ...] = ()
 
     def __bool__(self) -> bool:
         return bool(self.ranges) or self.replay_offset is not None
@@ -111,12 +125,17 @@ class LogDamage:
 
     def error_for(self, offsets: range, reason: str, log_name: object) -> RecordsDamaged:
         error = RecordsLost if self.has_no_copy else RecordsDamaged
-        return error(f"offsets {offsets.start} to {offsets.stop - 1} of {log_name} are damaged: {reason}")
+        return error(
+            f"offsets {offsets.start} to {offsets.stop - 1} of {log_name} are damaged: {reason}"
+        )
 
     def covers(self, offsets: range) -> bool:
         """True if all these offsets wait for an inspection or a repair already."""
         waiting = (found for found in self.ranges if not found.is_doubtful)
-        return any(found.start_offset <= offsets.start and offsets.stop <= found.end_offset for found in waiting)
+        return any(
+            found.start_offset <= offsets.start and offsets.stop <= found.end_offset
+            for found in waiting
+        )
 
     def needs_inspection(self, offsets: range) -> bool:
         return any(found.overlaps(offsets) and not found.is_doubtful for found in self.ranges)
@@ -133,13 +152,31 @@ class LogDamage:
 
     def confirm(self, offsets: range, reason: str) -> None:
         """Close all these offsets, for a reason that an inspection has found."""
-        self.replace(offsets, [DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_confirmed=True)])
+        self.replace(
+            offsets,
+            [
+                DamagedRange(
+                    start_offset=offsets.start,
+                    end_offset=offsets.stop,
+                    reason=reason,
+                    is_confirmed=True,
+                )
+            ],
+        )
 
     def doubt(self, offsets: range, reason: str, *, is_outdated: bool = False) -> None:
-        """Close these offsets until the log is copied whole. What was derived from them is read again then."""
+        """Close these offsets until the log is copied whole.
+
+        What was derived from them is read again then.
+        """
         self.add(
             DamagedRange(
-                start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_doubtful=True, is_outdated=is_outdated, is_confirmed=True
+                start_offset=offsets.start,
+                end_offset=offsets.stop,
+                reason=reason,
+                is_doubtful=True,
+                is_outdated=is_outdated,
+                is_confirmed=True,
             )
         )
         self.replay_from(offsets.start)
@@ -213,7 +250,9 @@ class LogDamage:
         if self.is_saved:
             return
         if self:
-            await directory.files.replace_later(directory.file(DAMAGE_FILE), checked_json.encode(current))
+            await directory.files.replace_later(
+                directory.file(DAMAGE_FILE), checked_json.encode(current)
+            )
         else:
             directory.remove(DAMAGE_FILE)
             await directory.sync_later()

@@ -27,7 +27,9 @@ SEGMENT_BYTES_MAX: Final = 2**31 - 1  # Kafka's indexes have positions of 32 bit
 class SegmentWriter:
     """Fills a new segment with batches, in order. Each method raises StorageError."""
 
-    def __init__(self, segment: Segment, files: Files, epochs: EpochCache, *, timestamp_ms: int) -> None:
+    def __init__(
+        self, segment: Segment, files: Files, epochs: EpochCache, *, timestamp_ms: int
+    ) -> None:
         """Placeholders get `timestamp_ms`, so that retention does not delete their offsets early."""
         self.segment = segment
         self.end_offset: Offset = segment.base_offset
@@ -41,12 +43,18 @@ class SegmentWriter:
         self.segment.write((batch,))
         self.segment.note_times(header)
         self.segment.has_empty_batches |= not header.record_count
-        self.segment.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=len(batch))
+        self.segment.added(
+            last_offset=header.last_offset,
+            max_timestamp_ms=header.max_timestamp_ms,
+            size_bytes=len(batch),
+        )
         self.end_offset = header.end_offset
 
     def append_placeholder(self, kind: Placeholder, offsets: range) -> None:
         """The offsets that no segment with this base can have are left out."""
-        offsets = range(offsets.start, min(offsets.stop, self.segment.base_offset + RELATIVE_OFFSET_MAX))
+        offsets = range(
+            offsets.start, min(offsets.stop, self.segment.base_offset + RELATIVE_OFFSET_MAX)
+        )
         if not offsets:
             return
         for batch in placeholders(kind, offsets, self._epochs, timestamp_ms=self._timestamp_ms):
@@ -68,13 +76,18 @@ class SegmentWriter:
             base_offset=segment.base_offset,
             end_offset=self.end_offset,
             size_bytes=segment.size_bytes,
-            epochs=EpochCache(),  # After a crash, the log does not know those of its newest batches yet.
+            # After a crash, the log does not know those of its newest batches yet.
+            epochs=EpochCache(),
         )
         await segment.sync_later()
         with closing(SegmentReader.open(self._files, segment.path())) as reader:
             found = await inspect(reader, expected)
         if found.problem is not None:
-            raise StorageError(f"{segment.path()} is damaged just after it was written: {found.problem}")
+            raise StorageError(
+                f"{segment.path()} is damaged just after it was written: {found.problem}"
+            )
         if keeps_layout or found.has_gaps:
-            segment.layout = Layout(size_bytes=segment.size_bytes, end_offset=self.end_offset, gaps_crc=found.gaps_crc)
+            segment.layout = Layout(
+                size_bytes=segment.size_bytes, end_offset=self.end_offset, gaps_crc=found.gaps_crc
+            )
         await segment.sync_all()

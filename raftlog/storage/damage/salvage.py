@@ -60,7 +60,8 @@ async def salvage(
     position: int = 0,
     is_dense: bool = False,
 ) -> AsyncIterator[Salvaged | range]:
-    """Yield the intact batches and the missing offsets of a segment from byte `position` on, in order.
+    """Yield the intact batches and the missing offsets of a segment from byte `position` on, in
+    order.
 
     A gap counts as missing only if damaged bytes lie in it. Other gaps come from compaction.
     With `ends_early`, the offsets after the last intact batch are not yielded.
@@ -123,7 +124,9 @@ def _start_of(following: _Candidate | None, expected: ExpectedSegment) -> Offset
     return expected.end_offset if following is None else following.batch.header.base_offset
 
 
-def _has_zeroed_offset(candidate: _Candidate, following: _Candidate | None, expected: ExpectedSegment) -> bool:
+def _has_zeroed_offset(
+    candidate: _Candidate, following: _Candidate | None, expected: ExpectedSegment
+) -> bool:
     """True if the batch has only the last bytes of the offset that the following one implies.
 
     A block of zeros that ends inside a base offset leaves the CRC intact, and moves the batch
@@ -168,7 +171,12 @@ def _is_anchored(
     return (joins_previous and not is_after_damage) or (joins_following and not is_before_damage)
 
 
-def _at_true_offset(candidate: _Candidate, following: _Candidate | None, next_offset: Offset, expected: ExpectedSegment) -> Salvaged | None:
+def _at_true_offset(
+    candidate: _Candidate,
+    following: _Candidate | None,
+    next_offset: Offset,
+    expected: ExpectedSegment,
+) -> Salvaged | None:
     """Return the batch with its true base offset, or None if that is not known.
 
     `next_offset` is the end of the previous intact batch. The CRC covers the number of offsets in
@@ -188,26 +196,39 @@ def _at_true_offset(candidate: _Candidate, following: _Candidate | None, next_of
 
     # The batch follows a gap. It is believed unless it overlaps the following one. An overlap does
     # not count if the following batch even begins before `next_offset`: then that one is wrong.
-    overlaps_following = following is not None and next_offset <= following_offset < header.end_offset
+    overlaps_following = (
+        following is not None and next_offset <= following_offset < header.end_offset
+    )
     return candidate.batch if is_inside and not overlaps_following else None
 
 
-def _with_known_epoch(batch: Salvaged, neighbours: Iterable[_Candidate | None], expected: ExpectedSegment) -> Salvaged:
+def _with_known_epoch(
+    batch: Salvaged, neighbours: Iterable[_Candidate | None], expected: ExpectedSegment
+) -> Salvaged:
     """Give a batch the epoch that the log has for it, unless a neighbour contradicts the log, too."""
     header = batch.header
     if has_known_epoch(header, expected.epochs):
         return batch
-    if any(each is not None and not has_known_epoch(each.batch.header, expected.epochs) for each in neighbours):
+    if any(
+        each is not None and not has_known_epoch(each.batch.header, expected.epochs)
+        for each in neighbours
+    ):
         return batch
-    return _corrected(batch, header._replace(leader_epoch=expected.epochs.epoch_at(header.last_offset)))
+    return _corrected(
+        batch, header._replace(leader_epoch=expected.epochs.epoch_at(header.last_offset))
+    )
 
 
 def _corrected(batch: Salvaged, header: BatchHeader) -> Salvaged:
-    start = pack_before_crc_start(header.base_offset, header.length, header.leader_epoch, header.magic, header.crc)
+    start = pack_before_crc_start(
+        header.base_offset, header.length, header.leader_epoch, header.magic, header.crc
+    )
     return Salvaged(header, start + batch.content[CRC_START:], is_corrected=True)
 
 
-async def _with_following(candidates: AsyncIterator[_Candidate]) -> AsyncIterator[tuple[_Candidate, _Candidate | None]]:
+async def _with_following(
+    candidates: AsyncIterator[_Candidate],
+) -> AsyncIterator[tuple[_Candidate, _Candidate | None]]:
     current = None
     async for following in candidates:
         if current is not None:
@@ -217,7 +238,9 @@ async def _with_following(candidates: AsyncIterator[_Candidate]) -> AsyncIterato
         yield current, None
 
 
-async def _candidates(reader: SegmentReader, expected: ExpectedSegment, position: int) -> AsyncIterator[_Candidate]:
+async def _candidates(
+    reader: SegmentReader, expected: ExpectedSegment, position: int
+) -> AsyncIterator[_Candidate]:
     """Yield each batch that has its CRC, and skip the bytes between them."""
     end = min(reader.size_bytes, expected.size_bytes)
     follows_damage = False
@@ -245,7 +268,9 @@ async def batch_at(reader: SegmentReader, position: int, end: int) -> Salvaged |
     """Return the batch at `position` if it has its CRC, and ends at or before byte `end`."""
     try:
         header = parse_header(await reader.read(position, HEADER_BYTES))
-        if header.magic != MAGIC or not HEADER_BYTES <= header.size_bytes <= min(end - position, BATCH_BYTES_MAX):
+        if header.magic != MAGIC or not HEADER_BYTES <= header.size_bytes <= min(
+            end - position, BATCH_BYTES_MAX
+        ):
             return None
         content = await reader.read(position, header.size_bytes)
         return Salvaged(verify(content), content)
@@ -261,14 +286,21 @@ async def _with_true_length(reader: SegmentReader, position: int, end: int) -> S
     header = parse_header(content)
     if crc32c(content[CRC_START:]) != header.crc or header.last_offset_delta < 0:
         return None
-    return _corrected(Salvaged(header, content), header._replace(length=len(content) - PREFIX_BYTES, magic=MAGIC))
+    return _corrected(
+        Salvaged(header, content), header._replace(length=len(content) - PREFIX_BYTES, magic=MAGIC)
+    )
 
 
-async def _next_batch(reader: SegmentReader, expected: ExpectedSegment, damaged_position: int, end: int) -> int:
+async def _next_batch(
+    reader: SegmentReader, expected: ExpectedSegment, damaged_position: int, end: int
+) -> int:
     """Return the position of the first intact batch after a damaged one, or `end`."""
     # The value of a record may look like a batch. So the damaged batch's own length is tried first.
     if end - damaged_position >= HEADER_BYTES:
-        claimed_end = damaged_position + parse_header(await reader.read(damaged_position, HEADER_BYTES)).size_bytes
+        claimed_end = (
+            damaged_position
+            + parse_header(await reader.read(damaged_position, HEADER_BYTES)).size_bytes
+        )
         if await _is_length_true(reader, expected, range(damaged_position, claimed_end), end):
             return claimed_end
 
@@ -276,13 +308,17 @@ async def _next_batch(reader: SegmentReader, expected: ExpectedSegment, damaged_
     for start in range(damaged_position + 1, end, SEARCH_BYTES):
         chunk = bytes(await reader.read(start, SEARCH_BYTES + HEADER_BYTES))
         for match in pattern.finditer(chunk):
-            if _may_belong(parse_header(chunk, match.start()), expected) and await batch_at(reader, start + match.start(), end):
+            if _may_belong(parse_header(chunk, match.start()), expected) and await batch_at(
+                reader, start + match.start(), end
+            ):
                 return start + match.start()
         await asyncio.sleep(0)
     return end
 
 
-async def _is_length_true(reader: SegmentReader, expected: ExpectedSegment, positions: range, end: int) -> bool:
+async def _is_length_true(
+    reader: SegmentReader, expected: ExpectedSegment, positions: range, end: int
+) -> bool:
     """True if an intact batch follows these bytes, and continues the offsets of the damaged one."""
     if not positions.start + HEADER_BYTES <= positions.stop < end:
         return False
@@ -294,8 +330,12 @@ async def _is_length_true(reader: SegmentReader, expected: ExpectedSegment, posi
 
 
 def _header_pattern(base_offset: Offset) -> re.Pattern[bytes]:
-    """Return a pattern for the start of a header: the high bytes of a base offset, and the magic byte."""
-    high_parts = {offset >> 32 for offset in (base_offset, min(base_offset + RELATIVE_OFFSET_MAX, NEVER))}
+    """Return a pattern for the start of a header: the high bytes of a base offset, and the magic
+    byte.
+    """
+    high_parts = {
+        offset >> 32 for offset in (base_offset, min(base_offset + RELATIVE_OFFSET_MAX, NEVER))
+    }
     either = b"|".join(re.escape(part.to_bytes(4, "big")) for part in sorted(high_parts))
     # The low half of the offset, the length and the epoch have 12 bytes. 44 follow the magic byte.
     return re.compile(b"(?=(?:%s).{12}\x02.{44})" % either, re.DOTALL)

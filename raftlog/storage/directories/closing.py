@@ -1,4 +1,6 @@
-"""Closes the logs of a directory cleanly: a few one by one, thousands with two syncs of their file system."""
+"""Closes the logs of a directory cleanly: a few one by one, thousands with two syncs of their file
+system.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +16,12 @@ LOGS_PER_SLICE: Final = 10  # Written in one turn of the event loop.
 
 
 async def close_together(logs: Iterable[Log], file_system: FileSystem) -> list[str]:
-    """Write everything that the logs lack on disk, sync it at once, and close them. Return what went wrong.
+    """Write everything that the logs lack on disk, sync it at once, and close them.
 
-    After a failed sync, no recovery point moves: the next start checks and writes again all that was not on disk before.
+    Return what went wrong.
+
+    After a failed sync, no recovery point moves: the next start checks and writes again all that
+    was not on disk before.
     """
     problems: list[str] = []
     written: list[Log] = []
@@ -32,7 +37,8 @@ async def close_together(logs: Iterable[Log], file_system: FileSystem) -> list[s
             await asyncio.sleep(0)
     try:
         await file_system.sync_later()
-        for number, log in enumerate(written, 1):  # Only now: after a power loss, each file must have its old content or the new one.
+        # Only now: after a power loss, each file must have its old content or the new one.
+        for number, log in enumerate(written, 1):
             log.flusher.replace_epochs()
             if number % LOGS_PER_SLICE == 0:
                 await asyncio.sleep(0)

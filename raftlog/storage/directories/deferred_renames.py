@@ -1,4 +1,7 @@
-"""Renames the directories of logs that are no longer in use. One that is held keeps its name until it is free: see locked_files.py."""
+"""Renames the directories of logs that are no longer in use.
+
+One that is held keeps its name until it is free: see locked_files.py.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +23,25 @@ class _DeferredRename(NamedTuple):
 
 
 class DeferredRenames:
-    """The logs of one log directory that still have their old names. After a crash, they are found as if they had not been removed yet."""
+    """The logs of one log directory that still have their old names.
+
+    After a crash, they are found as if they had not been removed yet.
+    """
 
     def __init__(
-        self, files: Files, handles: OpenFiles, *, after_wait: Callable[[Log, str], Awaitable[None]], on_error: Callable[[StorageError], object]
+        self,
+        files: Files,
+        handles: OpenFiles,
+        *,
+        after_wait: Callable[[Log, str], Awaitable[None]],
+        on_error: Callable[[StorageError], object],
     ) -> None:
-        """`after_wait` gets a log that was held and has its new path now, and its old path. The old name is in the way until it returns."""
-        self.on_gone: Callable[[], object] = lambda: None  # Called when a name that was in the way is free.
+        """`after_wait` gets a log that was held and has its new path now, and its old path.
+
+        The old name is in the way until it returns.
+        """
+        # Called when a name that was in the way is free.
+        self.on_gone: Callable[[], object] = lambda: None
         self._files = files
         self._handles = handles
         self._after_wait = after_wait
@@ -38,7 +53,10 @@ class DeferredRenames:
         return [deferred.source for deferred in self._waiting.values()]
 
     def is_in_the_way(self, name: TopicPartition) -> bool:
-        """True if a new log with this name would get the files of an old one. The disk may ignore case."""
+        """True if a new log with this name would get the files of an old one.
+
+        The disk may ignore case.
+        """
         return any(path.lower().endswith(f"/{name}".lower()) for path in self.paths)
 
     def is_expected(self, path: str) -> bool:
@@ -55,9 +73,14 @@ class DeferredRenames:
         return True
 
     def rename(self, log: Log, path: str) -> None:
-        """Give a log's directory another path, now or as soon as it is free. Raises StorageError."""
+        """Give a log's directory another path, now or as soon as it is free.
+
+        Raises StorageError.
+        """
         if not self.try_rename(log, path):
-            self._waiting[path] = _DeferredRename(log.directory, asyncio.get_running_loop().create_task(self._rename_later(log, path)))
+            self._waiting[path] = _DeferredRename(
+                log.directory, asyncio.get_running_loop().create_task(self._rename_later(log, path))
+            )
 
     async def _rename_later(self, log: Log, path: str) -> None:
         source = log.directory
@@ -77,7 +100,9 @@ class DeferredRenames:
 
     async def wait_for_all(self, *, timeout_s: float) -> None:
         if self._waiting:
-            await asyncio.wait([deferred.task for deferred in self._waiting.values()], timeout=timeout_s)
+            await asyncio.wait(
+                [deferred.task for deferred in self._waiting.values()], timeout=timeout_s
+            )
 
     def abandon(self) -> None:
         """Leave the logs under their old names."""

@@ -1,4 +1,7 @@
-"""One directory of `log.dirs`: its lock, its identity and its logs. Their checkpoints are in directory_checkpoints.py."""
+"""One directory of `log.dirs`: its lock, its identity and its logs.
+
+Their checkpoints are in directory_checkpoints.py.
+"""
 
 from __future__ import annotations
 
@@ -16,15 +19,34 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.environment import Environment, FileSystem
 from raftlog.errors import FilesHeld, KafkaStorageError, StorageError, WrongDirectory
-from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, NodeId, Offset, TopicId, TopicPartition
+from raftlog.ids import (
+    NO_BROKER_EPOCH,
+    NO_UUID,
+    BrokerEpoch,
+    NodeId,
+    Offset,
+    TopicId,
+    TopicPartition,
+)
 from raftlog.slices import in_slices
 from raftlog.storage.directories.closing import close_together
 from raftlog.storage.directories.deferred_renames import DeferredRenames
 from raftlog.storage.directories.directory_checkpoints import DirectoryCheckpoints
-from raftlog.storage.directories.directory_names import DELETED_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX, find_partitions, is_deleted, unused_name
+from raftlog.storage.directories.directory_names import (
+    DELETED_SUFFIX,
+    FUTURE_SUFFIX,
+    STRAY_SUFFIX,
+    find_partitions,
+    is_deleted,
+    unused_name,
+)
 from raftlog.storage.directories.new_logs import NewLogs
 from raftlog.storage.directories.removed_logs import RemovedLogs
-from raftlog.storage.directories.segment_counts import has_unexplained_start, lacks_segments, mark_by_stray_indexes
+from raftlog.storage.directories.segment_counts import (
+    has_unexplained_start,
+    lacks_segments,
+    mark_by_stray_indexes,
+)
 from raftlog.storage.disk.file_systems import worth_syncing
 from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.log.loading import sync_recovered
@@ -45,37 +67,57 @@ RENAMES_WAIT_S: Final = 3.0  # At a stop.
 
 
 class LogDirectory(DirectoryCheckpoints):
-    """The logs in one directory. Background tasks flush them, write checkpoints and remove deleted files.
+    """The logs in one directory.
 
-    After an error, call `fail`: the directory is offline then, and nothing is written to it any more.
+    Background tasks flush them, write checkpoints and remove deleted files.
+
+    After an error, call `fail`: the directory is offline then, and nothing is written to it any
+    more.
     """
 
     def __init__(
-        self, path: str, environment: Environment, settings: Settings, *, handles: OpenFiles, on_failure: Callable[[LogDirectory], object]
+        self,
+        path: str,
+        environment: Environment,
+        settings: Settings,
+        *,
+        handles: OpenFiles,
+        on_failure: Callable[[LogDirectory], object],
     ) -> None:
         """`on_failure` is called once, while `logs` still has the logs that go offline."""
         super().__init__(path, environment.files)
         self.id = NO_UUID  # The directory id in meta.properties. `open` sets it.
         self.meta_properties = ""  # What that file must say. `open` sets it.
-        self.futures: dict[TopicPartition, Log | str] = {}  # Logs that are being moved here. Until it is opened, the path of one.
-        self._left: dict[TopicPartition, Log] = {}  # Logs that have moved away. Their files go when the new ones are on disk.
-        self.closed_in: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the broker that closed it cleanly before this start.
-        self.shortened: list[TopicPartition] = []  # Logs that ended below their recovery points at the start.
-        self.exchanged: list[TopicPartition] = []  # Logs whose recovery points were another topic's. Either may be the old one.
+        # Logs that are being moved here. Until it is opened, the path of one.
+        self.futures: dict[TopicPartition, Log | str] = {}
+        # Logs that have moved away. Their files go when the new ones are on disk.
+        self._left: dict[TopicPartition, Log] = {}
+        # The epoch of the broker that closed it cleanly before this start.
+        self.closed_in: BrokerEpoch = NO_BROKER_EPOCH
+        # Logs that ended below their recovery points at the start.
+        self.shortened: list[TopicPartition] = []
+        # Logs whose recovery points were another topic's. Either may be the old one.
+        self.exchanged: list[TopicPartition] = []
         # The logs in `exchanged` that were not doubtful before this start.
         self.trusted_before: set[TopicPartition] = set()
         self.was_closed_cleanly = False
-        self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at least, if they were trusted then.
-        self.on_damage: Callable[[TopicPartition], object] = lambda _name: None  # A log needs a repair.
+        # Where the shortened logs ended at least, if they were trusted then.
+        self.former_ends: dict[TopicPartition, Offset] = {}
+        # A log needs a repair.
+        self.on_damage: Callable[[TopicPartition], object] = lambda _name: None
         self.ignores_case = False
-        self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None  # It may set the future log aside.
-        self.deferred_renames = DeferredRenames(environment.files, handles, after_wait=self._renamed_late, on_error=self.fail)
+        # It may set the future log aside.
+        self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None
+        self.deferred_renames = DeferredRenames(
+            environment.files, handles, after_wait=self._renamed_late, on_error=self.fail
+        )
         self._on_failure = on_failure
         self._environment = environment
         self._settings = settings
         self._handles = handles
         self._to_flush: set[TopicPartition] = set()
-        self._to_remove: list[tuple[int, int, Segment]] = []  # A heap: when its files go, a number, the segment.
+        # A heap: when its files go, a number, the segment.
+        self._to_remove: list[tuple[int, int, Segment]] = []
         self._removal_numbers = count()
         self._new_logs = NewLogs(path, environment.files, self.logs)
         self._work = asyncio.Event()
@@ -91,23 +133,35 @@ class LogDirectory(DirectoryCheckpoints):
     def reconfigure(self, settings: Settings) -> None:
         self._settings = settings
 
-    # --- opening ------------------------------------------------------------------------------------------------------
+    # --- opening ----------------------------------------------------------------------------------
 
     def check(self, cluster_id: str, node_id: NodeId) -> None:
-        """Read the directory's id. Changes nothing. Raises WrongDirectory if it is not this node's, StorageError if it can't be read."""
+        """Read the directory's id.
+
+        Changes nothing. Raises WrongDirectory if it is not this node's, StorageError if it can't be
+        read.
+        """
         path = self._path(checkpoints.META_PROPERTIES)
         if not self._files.exists(path):
             return
         found = checkpoints.read(self._files, path, MetaProperties.parse)
         if found.cluster_id != cluster_id:
-            raise WrongDirectory(f"wrong cluster id: {path} says {found.cluster_id}, this node belongs to {cluster_id}")
+            raise WrongDirectory(
+                f"wrong cluster id: {path} says {found.cluster_id}, "
+                f"this node belongs to {cluster_id}"
+            )
         if found.node_id != node_id:
-            raise WrongDirectory(f"wrong node id: {path} says {found.node_id}, this node is {node_id}")
+            raise WrongDirectory(
+                f"wrong node id: {path} says {found.node_id}, this node is {node_id}"
+            )
         self.id = found.directory_id
         self.inventory = inventory.read(self._files, self.path)
 
     def lock(self) -> None:
-        """Create the directory if necessary, and lock it. Raises WrongDirectory if another node uses it, StorageError."""
+        """Create the directory if necessary, and lock it.
+
+        Raises WrongDirectory if another node uses it, StorageError.
+        """
         self._files.make_directory(self.path)
         self._unlock = self._files.lock(self._path(checkpoints.LOCK))
         self._file_system = self._files.file_system(self.path)
@@ -117,7 +171,10 @@ class LogDirectory(DirectoryCheckpoints):
         try:
             if self.id == NO_UUID:
                 self.id = self._random_id()
-                self._files.replace(self._path(checkpoints.META_PROPERTIES), MetaProperties(cluster_id, node_id, self.id).format())
+                self._files.replace(
+                    self._path(checkpoints.META_PROPERTIES),
+                    MetaProperties(cluster_id, node_id, self.id).format(),
+                )
             self.meta_properties = MetaProperties(cluster_id, node_id, self.id).format().decode()
             self.ignores_case = self._files.exists(self._path(checkpoints.META_PROPERTIES.upper()))
             await self._open_logs()
@@ -145,8 +202,13 @@ class LogDirectory(DirectoryCheckpoints):
         self.high_watermarks.update(await self._read_checkpoint(checkpoints.HIGH_WATERMARKS))
         self.cleaned_offsets.update(await self._read_checkpoint(checkpoints.CLEANED_OFFSETS))
         counts = await self._read_checkpoint(checkpoints.SEGMENT_COUNTS)
-        if clean and (self.inventory is None or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)):
-            counts = {}  # Kafka or an earlier release has run since. A process that never registered has removed nothing.
+        if clean and (
+            self.inventory is None
+            or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)
+        ):
+            # Kafka or an earlier release has run since. A process that never registered has removed
+            # nothing.
+            counts = {}
         if not recovery_points:
             counts = {}  # They are the numbers of segments below the recovery points.
         self._recovery_points = recovery_points
@@ -158,8 +220,13 @@ class LogDirectory(DirectoryCheckpoints):
         removed = RemovedLogs(self._files, self.path, () if clean else names, tags=tags)
         is_taken_over = bool(found) and self._has_foreign_recovery_points()
         if found and not clean:
-            logger.info("%s was not closed cleanly: checking %d partitions above their recovery points", self.path, len(found))
-        config = TopicConfig.resolve(self._settings, {})  # Until the metadata tells the topics' own.
+            logger.info(
+                "%s was not closed cleanly: checking %d partitions above their recovery points",
+                self.path,
+                len(found),
+            )
+        # Until the metadata tells the topics' own.
+        config = TopicConfig.resolve(self._settings, {})
         whole = None if clean else worth_syncing(self._file_system, logs=len(found))
         stored = {
             checkpoints.RECOVERY_POINTS: recovery_points,
@@ -193,7 +260,9 @@ class LogDirectory(DirectoryCheckpoints):
             point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)
             if is_taken_over and not clean:
                 log.damage.doubt_gaps_above(max(point, cleaned))
-            if name in counts and lacks_segments(log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned):
+            if name in counts and lacks_segments(
+                log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned
+            ):
                 self.logs_missing_segments[name] = counts[name]
             elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
                 self.logs_missing_segments[name] = mark
@@ -209,7 +278,9 @@ class LogDirectory(DirectoryCheckpoints):
             self._restore_topic_ids()
         self._find_losses(recovery_points, removed=removed)
         if self.untrusted_logs:  # Before the checkpoint forgets it.
-            await self.write_inventory((self.inventory or inventory.Inventory()).doubting(map(str, self.untrusted_logs)))
+            await self.write_inventory(
+                (self.inventory or inventory.Inventory()).doubting(map(str, self.untrusted_logs))
+            )
         if is_taken_over:
             await self._take_over()
         for name in names:
@@ -242,18 +313,30 @@ class LogDirectory(DirectoryCheckpoints):
             raise StorageError(str(error)) from error
         self._checkpoints.retag()
 
-    def _identify(self, name: TopicPartition, stored: Mapping[str, dict[TopicPartition, int]], *, was_replaced: bool) -> LogIdentity:
-        """Return a log's topic id, and remove what the checkpoints in `stored` say about another topic of its name.
+    def _identify(
+        self,
+        name: TopicPartition,
+        stored: Mapping[str, dict[TopicPartition, int]],
+        *,
+        was_replaced: bool,
+    ) -> LogIdentity:
+        """Return a log's topic id, and remove what the checkpoints in `stored` say about another
+        topic of its name.
 
         That is no damage if the log `was_replaced` before a crash: a slow write may have put the
         former log's offsets back.
         """
         tag = self._checkpoints.read_tags.get(checkpoints.RECOVERY_POINTS, {}).get(name, "")
-        identity = identify(self._directory_of(name), clean_shutdown=self.was_closed_cleanly, tag=tag)
-        for file in self._checkpoints.reject_others(name, identity.topic_id, is_damage=not was_replaced):
+        identity = identify(
+            self._directory_of(name), clean_shutdown=self.was_closed_cleanly, tag=tag
+        )
+        for file in self._checkpoints.reject_others(
+            name, identity.topic_id, is_damage=not was_replaced
+        ):
             offset = stored[file].pop(name, 0)
             if file == checkpoints.RECOVERY_POINTS:
-                stored[checkpoints.SEGMENT_COUNTS].pop(name, None)  # It counts the segments below that offset.
+                # It counts the segments below that offset.
+                stored[checkpoints.SEGMENT_COUNTS].pop(name, None)
                 self.exchanged += [name] if offset else []
         return identity
 
@@ -268,7 +351,12 @@ class LogDirectory(DirectoryCheckpoints):
             await file_system.sync_later()
         except StorageError as error:  # Perhaps only another program's write has failed.
             logger.warning("%s; syncing %d partitions one by one", error, len(self.logs))
-            await self._for_each(lambda log: sync_recovered(log.segments.active, self._directory_of(log.topic_partition)), self.logs.values())
+            await self._for_each(
+                lambda log: sync_recovered(
+                    log.segments.active, self._directory_of(log.topic_partition)
+                ),
+                self.logs.values(),
+            )
 
     def _restore_topic_ids(self) -> None:
         """Give the logs their ids back whose partition.metadata is missing or damaged."""
@@ -278,25 +366,49 @@ class LogDirectory(DirectoryCheckpoints):
             if number := stored.get(log.topic_partition):
                 log.restore_topic_id(uuid.UUID(int=number))
 
-    def _find_losses(self, recovery_points: Mapping[TopicPartition, Offset], *, removed: RemovedLogs) -> None:
-        """Compare the logs with the checkpoint. A clean stop no longer vouches for a directory from which something was removed."""
-        self.vanished = {name: offset for name, offset in recovery_points.items() if name not in self.logs and name not in removed}
-        self.shortened = [name for name, log in self.logs.items() if log.log_end_offset < recovery_points.get(name, 0)]
+    def _find_losses(
+        self, recovery_points: Mapping[TopicPartition, Offset], *, removed: RemovedLogs
+    ) -> None:
+        """Compare the logs with the checkpoint.
+
+        A clean stop no longer vouches for a directory from which something was removed.
+        """
+        self.vanished = {
+            name: offset
+            for name, offset in recovery_points.items()
+            if name not in self.logs and name not in removed
+        }
+        self.shortened = [
+            name
+            for name, log in self.logs.items()
+            if log.log_end_offset < recovery_points.get(name, 0)
+        ]
         doubtful = () if self.inventory is None else self.inventory.doubtful
         self.trusted_before = {name for name in self.exchanged if str(name) not in doubtful}
-        self.former_ends = {name: recovery_points[name] for name in self.shortened if str(name) not in doubtful}
+        self.former_ends = {
+            name: recovery_points[name] for name in self.shortened if str(name) not in doubtful
+        }
         if not self.was_closed_cleanly:  # Readers may have seen records that were not flushed.
-            self.former_ends = {name: max(end, self.high_watermarks.get(name, 0)) for name, end in self.former_ends.items()}
-        lost_id = any(log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset for log in self.logs.values())
+            self.former_ends = {
+                name: max(end, self.high_watermarks.get(name, 0))
+                for name, end in self.former_ends.items()
+            }
+        lost_id = any(
+            log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset
+            for log in self.logs.values()
+        )
         if self.vanished or self.untrusted_logs or self.logs_missing_segments or lost_id:
             self.closed_in = NO_BROKER_EPOCH
 
     def _take_clean_mark(self) -> bool:
-        """Return whether the last shutdown was clean, and remove its mark, which has the epoch of the broker that wrote it."""
+        """Return whether the last shutdown was clean, and remove its mark, which has the epoch of
+        the broker that wrote it.
+        """
         path = self._path(checkpoints.CLEAN_SHUTDOWN)
         if not self._files.exists(path):
             return False
-        with contextlib.suppress(StorageError):  # Without the epoch, the controller treats the stop as a crash.
+        # Without the epoch, the controller treats the stop as a crash.
+        with contextlib.suppress(StorageError):
             self.closed_in = checkpoints.broker_epoch_in(self._files.read(path))
         self._files.remove(path)
         self._files.sync_directory(self.path)
@@ -319,19 +431,26 @@ class LogDirectory(DirectoryCheckpoints):
         log.flusher.write_checkpoints = self._checkpoint_cuts
         self.logs[log.topic_partition] = log
 
-    # --- creating and deleting logs -----------------------------------------------------------------------------------
+    # --- creating and deleting logs ---------------------------------------------------------------
 
     def create(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Log:
-        """Return a new log, or the one that is there, reconfigured. Raises StorageError, FilesHeld."""
+        """Return a new log, or the one that is there, reconfigured.
+
+        Raises StorageError, FilesHeld.
+        """
         log = self.logs.get(name)
         if log is None:
             if not self._files.exists(self.path):
-                raise StorageError(f"{self.path} is gone")  # Else it would be created again, perhaps on another disk.
+                # Else it would be created again, perhaps on another disk.
+                raise StorageError(f"{self.path} is gone")
             self.remove_left(name)
             self.require_vacant(name)
             self.vanished.pop(name, None)
-            # The checkpoints of a deleted log must not be taken for those of a new one with the same name after a crash.
-            self._checkpoints.forget(name, known=self.logs.keys() | self.vanished if self.vanished else self.logs)
+            # The checkpoints of a deleted log must not be taken for those of a new one with the
+            # same name after a crash.
+            self._checkpoints.forget(
+                name, known=self.logs.keys() | self.vanished if self.vanished else self.logs
+            )
             log = Log.create(
                 self._directory_of(name),
                 topic_partition=name,
@@ -352,14 +471,26 @@ class LogDirectory(DirectoryCheckpoints):
     def require_vacant(self, name: TopicPartition) -> None:
         """Raise FilesHeld if a former log still has this name."""
         if self.deferred_renames.is_in_the_way(name):
-            raise FilesHeld(f"the former log {self._path(str(name))} is still open in another program")
+            raise FilesHeld(
+                f"the former log {self._path(str(name))} is still open in another program"
+            )
 
     def rival_of(self, name: TopicPartition) -> TopicPartition | None:
-        """Return another log that has the directory which this one would get, because the disk ignores case."""
+        """Return another log that has the directory which this one would get, because the disk
+        ignores case.
+        """
         if not self.ignores_case:
             return None
-        alike = (other for other in (*self.logs, *self._left) if other.partition == name.partition and other.topic != name.topic)
-        return next((other for other in alike if other.topic.lower() == name.topic.lower()), None) if self._may_exist(name) else None
+        alike = (
+            other
+            for other in (*self.logs, *self._left)
+            if other.partition == name.partition and other.topic != name.topic
+        )
+        return (
+            next((other for other in alike if other.topic.lower() == name.topic.lower()), None)
+            if self._may_exist(name)
+            else None
+        )
 
     def _may_exist(self, name: TopicPartition) -> bool:
         try:
@@ -377,7 +508,10 @@ class LogDirectory(DirectoryCheckpoints):
         logger.warning("%s is not assigned to this broker: its log is kept as %s", name, renamed)
 
     def keep_as(self, log: Log, path: str) -> None:
-        """Take a log or a future log out of use, and give its directory this path. See set_aside_logs.py. Raises StorageError."""
+        """Take a log or a future log out of use, and give its directory this path.
+
+        See set_aside_logs.py. Raises StorageError.
+        """
         if self.futures.get(log.topic_partition) is log:
             del self.futures[log.topic_partition]
             log.abandon()
@@ -386,7 +520,10 @@ class LogDirectory(DirectoryCheckpoints):
         self._rename_or_defer(log, path)
 
     def _rename_or_defer(self, log: Log, path: str) -> None:
-        """Rename the directory of a log that is out of use, now or when it is free. Raises StorageError."""
+        """Rename the directory of a log that is out of use, now or when it is free.
+
+        Raises StorageError.
+        """
         source = log.directory
         self.deferred_renames.rename(log, path)
         if not self.deferred_renames.is_expected(path):
@@ -408,7 +545,10 @@ class LogDirectory(DirectoryCheckpoints):
         return self._rename(self._forget(name), ending)
 
     def _forget(self, name: TopicPartition) -> Log:
-        """Take a log out of use. It keeps its checkpoints until it is renamed, because a start would open it."""
+        """Take a log out of use.
+
+        It keeps its checkpoints until it is renamed, because a start would open it.
+        """
         log = self.logs.pop(name)
         self._checkpoints.freeze(name)
         self.high_watermarks.pop(name, None)
@@ -430,7 +570,7 @@ class LogDirectory(DirectoryCheckpoints):
         """Return a new path for a log that is not in use, with Kafka's ending for its state."""
         return self._path(unused_name(name, self._random_id(), ending))
 
-    # --- moving logs here ---------------------------------------------------------------------------------------------
+    # --- moving logs here -------------------------------------------------------------------------
 
     async def find_future(self, name: TopicPartition, config: TopicConfig) -> Log | None:
         """Return the future log, if there is one. Raises StorageError."""
@@ -442,18 +582,29 @@ class LogDirectory(DirectoryCheckpoints):
             remove_stray_indexes(directory, found.damage.stray_indexes)
         return found
 
-    async def open_future(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Log:
-        """Return the log that takes copies of a log's records until `promote`, a new one if there is none. Raises StorageError."""
+    async def open_future(
+        self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
+    ) -> Log:
+        """Return the log that takes copies of a log's records until `promote`, a new one if there
+        is none.
+
+        Raises StorageError.
+        """
         found, clock = await self.find_future(name, config), self._environment.clock
         if found is not None and found.topic_id == topic_id:
             return found
         self.drop_future(name)  # It is of a deleted topic, or a crash has left no topic id.
         directory = PartitionDirectory(self._handles, self._path_with(name, FUTURE_SUFFIX))
-        log = self.futures[name] = Log.create(directory, topic_partition=name, topic_id=topic_id, config=config, clock=clock)
+        log = self.futures[name] = Log.create(
+            directory, topic_partition=name, topic_id=topic_id, config=config, clock=clock
+        )
         return log
 
     def complete_move(self, name: TopicPartition, source: LogDirectory) -> None:
-        """Put a complete future log in the place of that in `source`. Then call `remove_left`. Raises StorageError, FilesHeld."""
+        """Put a complete future log in the place of that in `source`.
+
+        Then call `remove_left`. Raises StorageError, FilesHeld.
+        """
         log = self.futures[name]
         assert isinstance(log, Log) and name not in self.logs
         self.require_vacant(name)
@@ -473,7 +624,10 @@ class LogDirectory(DirectoryCheckpoints):
         await self._files.sync_directory_later(self.path)
 
     def remove_left(self, name: TopicPartition) -> None:
-        """Remove the files of a log that has moved away, once the new name is on disk. Raises KafkaStorageError."""
+        """Remove the files of a log that has moved away, once the new name is on disk.
+
+        Raises KafkaStorageError.
+        """
         log = self._left.pop(name, None)
         if log is not None:
             self._background.spawn(self.remove_tree(self._rename(log, DELETED_SUFFIX)))
@@ -486,7 +640,9 @@ class LogDirectory(DirectoryCheckpoints):
         if isinstance(future, Log):
             future.abandon()
         if future is not None:
-            self._background.spawn(self.remove_tree(future.directory if isinstance(future, Log) else future))
+            self._background.spawn(
+                self.remove_tree(future.directory if isinstance(future, Log) else future)
+            )
 
     async def record_removal(self, path: str) -> bool:
         """Let the checkpoint drop the log that was renamed to `path`. See removed_logs.py.
@@ -502,7 +658,9 @@ class LogDirectory(DirectoryCheckpoints):
         return self.failure is None
 
     async def remove_tree(self, path: str) -> None:
-        """Remove a deleted log file by file, off the event loop: some disks take milliseconds even for a small one."""
+        """Remove a deleted log file by file, off the event loop: some disks take milliseconds even
+        for a small one.
+        """
         if not await self.record_removal(path):
             return
         try:
@@ -512,7 +670,7 @@ class LogDirectory(DirectoryCheckpoints):
         except StorageError as error:
             logger.warning("a deleted partition stays on disk until the next start: %s", error)
 
-    # --- background work ----------------------------------------------------------------------------------------------
+    # --- background work --------------------------------------------------------------------------
 
     def _rolled(self, name: TopicPartition) -> None:
         self._to_flush.add(name)
@@ -537,11 +695,14 @@ class LogDirectory(DirectoryCheckpoints):
         self._work.set()
 
     async def _maintain(self) -> None:
-        """Flush rolled segments and write the checkpoints, when there is something to do and at regular intervals."""
+        """Flush rolled segments and write the checkpoints, when there is something to do and at
+        regular intervals.
+        """
         interval_s = max(1, self._settings.log_flush_offset_checkpoint_interval_ms) / 1000
         while self.failure is None:
             try:
-                async with asyncio.timeout(interval_s):  # Not wait_for: until 3.12 that one can swallow a cancellation.
+                # Not wait_for: until 3.12 that one can swallow a cancellation.
+                async with asyncio.timeout(interval_s):
                     await self._work.wait()
             except TimeoutError:
                 pass
@@ -564,7 +725,9 @@ class LogDirectory(DirectoryCheckpoints):
         logs = map(self.logs.get, in_time)
         await self._for_each(lambda log: self._flush(log, Log.flush_completely), logs)
 
-    async def _flush(self, log: Log | None, how: Callable[[Log], Awaitable[None]] = lambda log: log.flush()) -> None:
+    async def _flush(
+        self, log: Log | None, how: Callable[[Log], Awaitable[None]] = lambda log: log.flush()
+    ) -> None:
         if log is None:
             return
         try:
@@ -574,7 +737,9 @@ class LogDirectory(DirectoryCheckpoints):
                 self.fail(error)
 
     async def _flush_regularly(self) -> None:
-        """Flush records that have waited for their topic's `flush.ms`, and remove the files of deleted segments."""
+        """Flush records that have waited for their topic's `flush.ms`, and remove the files of
+        deleted segments.
+        """
         pause_ms = FLUSH_CHECK_INTERVAL_MS
         while self.failure is None:
             await self._environment.clock.sleep_ms(pause_ms)
@@ -590,23 +755,30 @@ class LogDirectory(DirectoryCheckpoints):
     async def _mark_regularly(self) -> None:
         """Flush the logs that have grown much, so that a start after a crash has little to check."""
         while self.failure is None:
-            await self._environment.clock.sleep_ms(max(self._settings.log_flush_offset_checkpoint_interval_ms, FLUSH_CHECK_INTERVAL_MS))
+            await self._environment.clock.sleep_ms(
+                max(self._settings.log_flush_offset_checkpoint_interval_ms, FLUSH_CHECK_INTERVAL_MS)
+            )
             for number, log in enumerate(list(self.logs.values()), 1):
                 if number % LOGS_PER_SLICE == 0:
                     await asyncio.sleep(0)
                 if log.is_mark_due:
                     await self._flush(log, Log.flush_and_mark)
-                    self._work.set()  # The mark counts when the checkpoint has the new recovery point.
+                    # The mark counts when the checkpoint has the new recovery point.
+                    self._work.set()
 
     async def _remove_due(self) -> None:
-        """Remove the files of segments whose `file.delete.delay.ms` is over. At a stop the rest is left to the next start."""
+        """Remove the files of segments whose `file.delete.delay.ms` is over.
+
+        At a stop the rest is left to the next start.
+        """
         postponed = []
         while self._to_remove and self._to_remove[0][0] <= self._environment.clock.expiry_ms():
             due = []
             while self._to_remove and self._to_remove[0][0] <= self._environment.clock.expiry_ms():
                 due.append(heapq.heappop(self._to_remove))
             try:
-                await self.checkpoint_recovery_points()  # Otherwise the segments would look as if they had vanished, after a crash.
+                # Otherwise the segments would look as if they had vanished, after a crash.
+                await self.checkpoint_recovery_points()
                 await self.checkpoint_log_starts()
             except StorageError as error:
                 self.fail(error)
@@ -618,11 +790,19 @@ class LogDirectory(DirectoryCheckpoints):
     async def _try_remove(self, segment: Segment) -> bool:
         """Return False if a file is held, or if frozen checkpoints may still count the segment."""
         try:
-            if any(segment.path().startswith(self._path(f"{name}/")) for name in self._checkpoints.frozen) or not segment.is_free():
+            if (
+                any(
+                    segment.path().startswith(self._path(f"{name}/"))
+                    for name in self._checkpoints.frozen
+                )
+                or not segment.is_free()
+            ):
                 return False
             await segment.remove_later()
         except StorageError as error:
-            logger.warning("the files of a deleted segment stay on disk until the next start: %s", error)
+            logger.warning(
+                "the files of a deleted segment stay on disk until the next start: %s", error
+            )
         return True
 
     async def _expire_producers(self) -> None:
@@ -631,10 +811,17 @@ class LogDirectory(DirectoryCheckpoints):
             await self._environment.clock.sleep_ms(PRODUCER_CHECK_INTERVAL_MS)
             for log in list(self.logs.values()):
                 now_ms = self._environment.clock.expiry_ms()
-                await in_slices(log.producers.expire(now_ms, expiration_ms=self._settings.producer_id_expiration_ms))
+                await in_slices(
+                    log.producers.expire(
+                        now_ms, expiration_ms=self._settings.producer_id_expiration_ms
+                    )
+                )
 
     def fail(self, error: Exception) -> None:
-        """Take the directory offline after a disk error. Its files are closed, and nothing is written any more."""
+        """Take the directory offline after a disk error.
+
+        Its files are closed, and nothing is written any more.
+        """
         if self.failure is not None:
             return
         self.failure = str(error)
@@ -646,10 +833,11 @@ class LogDirectory(DirectoryCheckpoints):
             known.clear()
         self.deferred_renames.on_gone()
 
-    # --- closing ------------------------------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------
 
     async def close(self, *, broker_epoch: BrokerEpoch = NO_BROKER_EPOCH) -> None:
-        """Close every log cleanly, write the checkpoints and the mark of a clean shutdown, and release the lock.
+        """Close every log cleanly, write the checkpoints and the mark of a clean shutdown, and
+        release the lock.
 
         If a log can't be closed, that is logged, and the next start checks all logs.
         """
@@ -665,11 +853,19 @@ class LogDirectory(DirectoryCheckpoints):
         try:
             await self._checkpoint_logs()
             await self.checkpoint_topic_ids()
-            problems += [f"the former log {path} is open in another program" for path in self.deferred_renames.paths]  # It was not flushed.
+            # It was not flushed.
+            problems += [
+                f"the former log {path} is open in another program"
+                for path in self.deferred_renames.paths
+            ]
             is_locked = self._unlock is not None  # It may have failed or been abandoned meanwhile.
             if is_locked and not problems and not any(log.failed for log in self.logs.values()):
-                # The mark promises that all files of all logs are on disk as they were closed: the next start checks none of them.
-                await self._files.replace_later(self._path(checkpoints.CLEAN_SHUTDOWN), b'{"version":0,"brokerEpoch":%d}' % broker_epoch)
+                # The mark promises that all files of all logs are on disk as they were closed: the
+                # next start checks none of them.
+                await self._files.replace_later(
+                    self._path(checkpoints.CLEAN_SHUTDOWN),
+                    b'{"version":0,"brokerEpoch":%d}' % broker_epoch,
+                )
         except StorageError as error:
             problems.append(str(error))
         for problem in problems:
@@ -713,15 +909,23 @@ class LogDirectory(DirectoryCheckpoints):
             self._unlock()
             self._unlock = None
 
-    async def _for_each(self, work: Callable[[Any], Coroutine[Any, Any, None]], items: Iterable[Any]) -> None:
-        """Run `work` for all items, `num.recovery.threads.per.data.dir` at a time. Raises the first error after those running have ended."""
+    async def _for_each(
+        self, work: Callable[[Any], Coroutine[Any, Any, None]], items: Iterable[Any]
+    ) -> None:
+        """Run `work` for all items, `num.recovery.threads.per.data.dir` at a time.
+
+        Raises the first error after those running have ended.
+        """
         waiting = iter(items)
 
         async def run() -> None:
             for item in waiting:
                 await work(item)
 
-        results = await asyncio.gather(*(run() for _ in range(self._settings.num_recovery_threads_per_data_dir)), return_exceptions=True)
+        results = await asyncio.gather(
+            *(run() for _ in range(self._settings.num_recovery_threads_per_data_dir)),
+            return_exceptions=True,
+        )
         for result in results:
             if isinstance(result, BaseException):
                 raise result

@@ -1,4 +1,6 @@
-"""The checkpoints of a log directory: recovery points, log starts, high watermarks, cleaned offsets and the inventory."""
+"""The checkpoints of a log directory: recovery points, log starts, high watermarks, cleaned offsets
+and the inventory.
+"""
 
 from __future__ import annotations
 
@@ -14,22 +16,27 @@ from raftlog.storage.side_files.checkpoints import OffsetCheckpoints, RebuiltFil
 
 
 class DirectoryCheckpoints:
-    """The part of a `LogDirectory` that writes its checkpoints, with the state that they are made from."""
+    """The part of a `LogDirectory` that writes its checkpoints, with the state that they are made
+    from.
+    """
 
     def __init__(self, path: str, files: Files) -> None:
         self.path = path
         self.logs: dict[TopicPartition, Log] = {}
         self.high_watermarks: dict[TopicPartition, Offset] = {}  # As last checkpointed.
-        self.cleaned_offsets: dict[TopicPartition, Offset] = {}  # Compacted below. A hint, which may be older than the log.
+        # Compacted below. A hint, which may be older than the log.
+        self.cleaned_offsets: dict[TopicPartition, Offset] = {}
         self.failure: str | None = None  # Why the directory is offline.
-        self.vanished: dict[TopicPartition, Offset] = {}  # Logs that only the checkpoint still has. It keeps them until they are accepted.
+        # Logs that only the checkpoint still has. It keeps them until they are accepted.
+        self.vanished: dict[TopicPartition, Offset] = {}
         self.inventory: inventory.Inventory | None = None  # As it is on disk.
-        self.logs_missing_segments: dict[
-            TopicPartition, int
-        ] = {}  # Logs with fewer segments than they had. The checkpoint keeps that number until they are judged.
+        # Logs with fewer segments than they had. The checkpoint keeps that number until they are
+        # judged.
+        self.logs_missing_segments: dict[TopicPartition, int] = {}
         self._files = files
         self._checkpoints = OffsetCheckpoints(files, path, tags=self._tags)
-        self._cuts = self._cuts_written = 0  # How often a log was cut at either end, and how many of these cuts are in the checkpoints.
+        # How often a log was cut at either end, and how many of these cuts are in the checkpoints.
+        self._cuts = self._cuts_written = 0
         self._cuts_writing = asyncio.Lock()
         self._recovery_points: Mapping[TopicPartition, Offset] = {}  # As on disk.
         self._checkpointing = asyncio.Lock()
@@ -38,13 +45,19 @@ class DirectoryCheckpoints:
         return {name: checkpoints.tag_of(log.topic_id) for name, log in self.logs.items()}
 
     async def _read_checkpoint(self, name: str) -> dict[TopicPartition, Offset]:
-        """Return a copy of a file's content. Other tasks run after a large one. Raises StorageError."""
+        """Return a copy of a file's content.
+
+        Other tasks run after a large one. Raises StorageError.
+        """
         offsets = dict(self._checkpoints.read(name))
         await pause_if_many(len(offsets))
         return offsets
 
     async def retag_checkpoints(self) -> None:
-        """Write the checkpoints again after the topic id of a log was corrected. Raises StorageError."""
+        """Write the checkpoints again after the topic id of a log was corrected.
+
+        Raises StorageError.
+        """
         self._checkpoints.retag()
         await self._checkpoint_logs()
 
@@ -58,10 +71,15 @@ class DirectoryCheckpoints:
         self._cuts_written = max(self._cuts_written, cuts)
 
     async def checkpoint_recovery_points(self) -> None:
-        """Write the recovery points and the numbers of segments below them. At no moment are the numbers on disk too high."""
+        """Write the recovery points and the numbers of segments below them.
+
+        At no moment are the numbers on disk too high.
+        """
         async with self._checkpointing:
             await pause_if_many(len(self.logs))
-            points = self.vanished | {name: log.flusher.promised_offset for name, log in self.logs.items()}
+            points = self.vanished | {
+                name: log.flusher.promised_offset for name, log in self.logs.items()
+            }
             with self._checkpoints.pending(points):
                 await self._write_segment_counts(self._recovery_points)
                 await self._write(checkpoints.RECOVERY_POINTS, points)
@@ -76,8 +94,15 @@ class DirectoryCheckpoints:
 
     def _segment_counts(self, points: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
         """Compacted logs are left out, because compaction joins segments."""
-        logs = ((name, log) for name, log in self.logs.items() if len(log.segments) > 1 and not log.config.compacts)
-        return {name: mark_of(log, min(points.get(name, 0), log.flusher.promised_offset)) for name, log in logs} | self.logs_missing_segments
+        logs = (
+            (name, log)
+            for name, log in self.logs.items()
+            if len(log.segments) > 1 and not log.config.compacts
+        )
+        return {
+            name: mark_of(log, min(points.get(name, 0), log.flusher.promised_offset))
+            for name, log in logs
+        } | self.logs_missing_segments
 
     async def write_inventory(self, content: inventory.Inventory) -> None:
         """Raises StorageError."""
@@ -90,7 +115,10 @@ class DirectoryCheckpoints:
             await self._checkpoints.write(name, offsets)
 
     async def _checkpoint_cuts(self) -> None:
-        """Write the checkpoints if they lack a cut. A new leader can cause many cuts at once: one write is enough for them."""
+        """Write the checkpoints if they lack a cut.
+
+        A new leader can cause many cuts at once: one write is enough for them.
+        """
         cuts = self._cuts
         async with self._cuts_writing:
             if self._cuts_written < cuts:
@@ -99,16 +127,24 @@ class DirectoryCheckpoints:
     async def checkpoint_log_starts(self) -> None:
         """Write where the logs begin. Raises StorageError.
 
-        Unlike in Kafka's file, this includes logs that begin with a segment: a power loss may bring back the segments before it.
+        Unlike in Kafka's file, this includes logs that begin with a segment: a power loss may bring
+        back the segments before it.
         """
-        starts = {name: log.earliest_offset for name, log in self.logs.items() if log.earliest_offset > 0}
+        starts = {
+            name: log.earliest_offset for name, log in self.logs.items() if log.earliest_offset > 0
+        }
         with self._checkpoints.pending(starts):
             await self._write(checkpoints.LOG_STARTS, starts)
 
     async def checkpoint_topic_ids(self) -> None:
-        """Write a copy of the topic ids. Only a start after a clean stop uses it, so a stop is early enough."""
+        """Write a copy of the topic ids.
+
+        Only a start after a clean stop uses it, so a stop is early enough.
+        """
         await pause_if_many(len(self.logs))
-        await self._write(checkpoints.TOPIC_IDS, {name: log.topic_id.int for name, log in self.logs.items()})
+        await self._write(
+            checkpoints.TOPIC_IDS, {name: log.topic_id.int for name, log in self.logs.items()}
+        )
 
     async def rebuild_checkpoints(self) -> list[RebuiltFile]:
         """Write the checkpoints again that are damaged, and return them. Raises StorageError."""
@@ -128,7 +164,11 @@ class DirectoryCheckpoints:
     async def checkpoint_cleaned_offsets(self) -> None:
         await self._write(checkpoints.CLEANED_OFFSETS, self.cleaned_offsets)
 
-    async def checkpoint_high_watermarks(self, high_watermarks: Mapping[TopicPartition, Offset]) -> None:
+    async def checkpoint_high_watermarks(
+        self, high_watermarks: Mapping[TopicPartition, Offset]
+    ) -> None:
         """Logs that are not named keep their last checkpoint. Raises StorageError."""
-        self.high_watermarks.update((name, mark) for name, mark in high_watermarks.items() if name in self.logs)
+        self.high_watermarks.update(
+            (name, mark) for name, mark in high_watermarks.items() if name in self.logs
+        )
         await self._write(checkpoints.HIGH_WATERMARKS, self.high_watermarks)

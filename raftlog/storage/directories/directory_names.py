@@ -1,4 +1,6 @@
-"""The names in a log directory: which of them are partitions, and Kafka's endings for logs that are not in use."""
+"""The names in a log directory: which of them are partitions, and Kafka's endings for logs that are
+not in use.
+"""
 
 from __future__ import annotations
 
@@ -23,9 +25,14 @@ _FUTURE_DIRECTORY: Final = re.compile(rf"([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}
 
 
 def is_trash(files: Files, directory: str, name: str) -> bool:
-    """True for the trash of a Linux desktop, such as .Trash-1000. A partition of the topic .Trash has the same name, and segments."""
+    """True for the trash of a Linux desktop, such as .Trash-1000.
+
+    A partition of the topic .Trash has the same name, and segments.
+    """
     try:
-        return name.startswith(".Trash-") and not any(file.endswith((".log", ".metadata")) for file in files.list(f"{directory}/{name}"))
+        return name.startswith(".Trash-") and not any(
+            file.endswith((".log", ".metadata")) for file in files.list(f"{directory}/{name}")
+        )
     except StorageError:  # It belongs to another user.
         return True
 
@@ -48,12 +55,18 @@ def unused_stem(name: TopicPartition, ending: str) -> str:
     return name.topic[: room - len(partition)] + partition
 
 
-def find_partitions(files: Files, directory: str, names: Iterable[str]) -> tuple[list[TopicPartition], dict[TopicPartition, str]]:
+def find_partitions(
+    files: Files, directory: str, names: Iterable[str]
+) -> tuple[list[TopicPartition], dict[TopicPartition, str]]:
     """Return the partitions among the names in a log directory, and the paths of the future logs."""
     found, futures = [], {}
     for name in names:
         match = None if is_trash(files, directory, name) else _PARTITION_DIRECTORY.fullmatch(name)
-        if match is not None and match[1] != METADATA_TOPIC and not _is_plain_file(files, f"{directory}/{name}"):
+        if (
+            match is not None
+            and match[1] != METADATA_TOPIC
+            and not _is_plain_file(files, f"{directory}/{name}")
+        ):
             found.append(TopicPartition(match[1], int(match[2])))
         elif future := _FUTURE_DIRECTORY.fullmatch(name):
             futures[TopicPartition(future[1], int(future[2]))] = f"{directory}/{name}"

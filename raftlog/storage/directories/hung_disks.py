@@ -4,7 +4,8 @@ A disk hangs if an operation waits for it, and nothing at all reaches it for the
 disk completes some syncs meanwhile. If the node has only one large sync under way, a small probe
 tells the two apart. An idle disk is never touched.
 
-Time counts only while this process runs: after a pause, the results of threads are still to be read.
+Time counts only while this process runs: after a pause, the results of threads are still to be
+read.
 """
 
 from __future__ import annotations
@@ -33,13 +34,17 @@ logger = logging.getLogger("raftlog.storage.hangs")  # Operators set its level b
 class HungDiskWatch:
     """Watches the log directories of a broker. Call `look` with each heartbeat."""
 
-    def __init__(self, environment: Environment, settings: Settings, directories: Sequence[LogDirectory]) -> None:
+    def __init__(
+        self, environment: Environment, settings: Settings, directories: Sequence[LogDirectory]
+    ) -> None:
         self.hang: HungDisk | None = None
         self._files = environment.files
         self._clock = environment.clock
         # A leader waits as long for its own disk as for a follower.
         limit_ms = max(settings.replica_lag_time_max_ms, HANG_MS_MIN)
-        self._disks = [_Disk(directory, environment.files, limit_ms=limit_ms) for directory in directories]
+        self._disks = [
+            _Disk(directory, environment.files, limit_ms=limit_ms) for directory in directories
+        ]
         self._step_ms_max = HEARTBEATS_PER_LOOK_MAX * settings.broker_heartbeat_interval_ms
         self._looked_ms = self._clock.monotonic_ms()
         self._was_waiting = False
@@ -78,7 +83,9 @@ class HungDiskWatch:
                 hang.waited_ms // 1000,
             )
         elif hang is None and self.hang is not None:
-            logger.info("the disk of %s no longer hangs; its replicas catch up", self.hang.directory)
+            logger.info(
+                "the disk of %s no longer hangs; its replicas catch up", self.hang.directory
+            )
         self.hang = hang
 
 

@@ -1,4 +1,7 @@
-"""How far the logs of a node can be trusted in an election. It is kept in the inventories of the log directories."""
+"""How far the logs of a node can be trusted in an election.
+
+It is kept in the inventories of the log directories.
+"""
 
 from __future__ import annotations
 
@@ -17,15 +20,20 @@ from raftlog.storage.side_files.inventory import Inventory
 
 
 class LogTrust:
-    """Change `durable`, `untrusted`, `accepted`, `old_copies` and `broker_epoch`, then call `save`. See `Inventory` for their meaning."""
+    """Change `durable`, `untrusted`, `accepted`, `old_copies` and `broker_epoch`, then call `save`.
+
+    See `Inventory` for their meaning.
+    """
 
     def __init__(self, environment: Environment, directories: Sequence[LogDirectory]) -> None:
-        self.incarnation_id = uuid.UUID(int=environment.random.getrandbits(128), version=4)  # It identifies this process.
+        # It identifies this process.
+        self.incarnation_id = uuid.UUID(int=environment.random.getrandbits(128), version=4)
         self.broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
         self.durable: set[TopicPartition] = set()
         self.untrusted: set[TopicPartition] = set()
         self.accepted: set[TopicPartition] = set()
-        self.ahead: set[LogDirectory] = set()  # They have seen a registration that the metadata does not show.
+        # They have seen a registration that the metadata does not show.
+        self.ahead: set[LogDirectory] = set()
         self.old_copies: set[LogDirectory] = set()
         self._is_new = False
         self._accepting_now: set[TopicPartition] = set()
@@ -39,24 +47,45 @@ class LogTrust:
         return [directory for directory in self._directories if directory.failure is None]
 
     def begin(self, *, is_new: bool) -> None:
-        """Take over what the directories say, once they are open. `is_new` is True if no node has run with any of them."""
+        """Take over what the directories say, once they are open.
+
+        `is_new` is True if no node has run with any of them.
+        """
         self._found = {directory: directory.inventory or Inventory() for directory in self._online}
         self._is_new = is_new or any(found.is_new for found in self._found.values())
         for directory, found in self._found.items():
-            self.durable |= (_names(found.durable) & directory.logs.keys()) - set(directory.untrusted_logs)
+            self.durable |= (_names(found.durable) & directory.logs.keys()) - set(
+                directory.untrusted_logs
+            )
             self.untrusted |= _names(found.doubtful) | set(directory.untrusted_logs)
             self.accepted |= _names(found.accepted)
             self.old_copies |= {directory} if found.is_old_copy else set()
-        # A replica that was only blocked may have got its log while one of the directories was offline. The others know that.
+        # A replica that was only blocked may have got its log while one of the directories was
+        # offline. The others know that.
         for known in filter(None, (directory.inventory for directory in self._online)):
             self.accepted &= self.untrusted | _names(known.accepted)
 
-    def note_registration(self, *, broker_epoch: BrokerEpoch, incarnation_id: uuid.UUID, directories: Container[DirectoryId]) -> bool:
-        """Note an earlier registration with these directories. Return True if one of them shows no sign of it, and so is an old copy."""
+    def note_registration(
+        self,
+        *,
+        broker_epoch: BrokerEpoch,
+        incarnation_id: uuid.UUID,
+        directories: Container[DirectoryId],
+    ) -> bool:
+        """Note an earlier registration with these directories.
+
+        Return True if one of them shows no sign of it, and so is an old copy.
+        """
         before = len(self.old_copies)
-        self.ahead = {directory for directory, found in self._found.items() if found.is_ahead_of(broker_epoch, incarnation_id.hex)}
+        self.ahead = {
+            directory
+            for directory, found in self._found.items()
+            if found.is_ahead_of(broker_epoch, incarnation_id.hex)
+        }
         for directory, found in self._found.items():
-            if directory.id in directories and not found.has_seen(broker_epoch=broker_epoch, incarnation=incarnation_id.hex):
+            if directory.id in directories and not found.has_seen(
+                broker_epoch=broker_epoch, incarnation=incarnation_id.hex
+            ):
                 self.old_copies.add(directory)
         return len(self.old_copies) > before
 
@@ -74,7 +103,10 @@ class LogTrust:
         return found
 
     async def accept(self, names: Iterable[TopicPartition]) -> None:
-        """Use up the acceptance for these lost logs. They are doubtful on disk before they may be created."""
+        """Use up the acceptance for these lost logs.
+
+        They are doubtful on disk before they may be created.
+        """
         accepted = set(names)
         self._is_new = False
         self.untrusted |= accepted
@@ -106,7 +138,9 @@ class LogTrust:
             for directory in self._online:
                 try:
                     if directory.inventory is not None:
-                        found += await scrub_identity(self._files, directory.path, directory.inventory)
+                        found += await scrub_identity(
+                            self._files, directory.path, directory.inventory
+                        )
                 except StorageError as error:
                     found.append(DamagedFile(directory.path, str(error)))
         return found
@@ -121,7 +155,9 @@ class LogTrust:
             meta_properties=directory.meta_properties,
             directories=directories,
             broker_epoch=self.broker_epoch if is_registered else found.broker_epoch,
-            starts=(self.incarnation_id.hex,) if is_registered else found.started(self.incarnation_id.hex).starts,
+            starts=(self.incarnation_id.hex,)
+            if is_registered
+            else found.started(self.incarnation_id.hex).starts,
             is_new=self._is_new,
             is_old_copy=directory in self.old_copies,
             durable=tuple(sorted(str(name) for name in self.durable if name in directory.logs)),
@@ -131,4 +167,8 @@ class LogTrust:
 
 
 def _names(texts: Iterable[str]) -> set[TopicPartition]:
-    return {TopicPartition(topic, int(index)) for topic, _, index in (text.rpartition("-") for text in texts) if index.isdecimal()}
+    return {
+        TopicPartition(topic, int(index))
+        for topic, _, index in (text.rpartition("-") for text in texts)
+        if index.isdecimal()
+    }

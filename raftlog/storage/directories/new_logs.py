@@ -1,4 +1,7 @@
-"""Brings the topic ids of new logs to disk. After a power loss, a log without one is set aside as a stray."""
+"""Brings the topic ids of new logs to disk.
+
+After a power loss, a log without one is set aside as a stray.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,8 @@ from raftlog.storage.disk.file_systems import worth_syncing
 from raftlog.storage.log.log import Log
 
 LOGS_PER_SLICE: Final = 20  # Written in one turn of the event loop.
-SYNCED_AT_ONCE_MAX: Final = 32  # One by one. Then rolled segments and checkpoints have their turn again.
+# One by one. Then rolled segments and checkpoints have their turn again.
+SYNCED_AT_ONCE_MAX: Final = 32
 
 logger = logging.getLogger("raftlog.storage.new_logs")  # Operators set its level by this name.
 
@@ -37,13 +41,18 @@ class NewLogs:
         self._names[name] = None
 
     async def sync(self, file_system: FileSystem | None) -> None:
-        """Bring topic ids to disk: all if the file system can be synced as a whole, else some. Raises StorageError."""
+        """Bring topic ids to disk: all if the file system can be synced as a whole, else some.
+
+        Raises StorageError.
+        """
         whole = worth_syncing(file_system, logs=len(self._names))
         names = list(islice(self._names, None if whole else SYNCED_AT_ONCE_MAX))
         for name in names:
             del self._names[name]
         try:
-            synced = await (self._sync_each(names) if whole is None else self._sync_whole(names, whole))
+            synced = await (
+                self._sync_each(names) if whole is None else self._sync_whole(names, whole)
+            )
         except BaseException:
             self._names.update(dict.fromkeys(names))
             raise
@@ -51,11 +60,17 @@ class NewLogs:
             if log.topic_partition not in self._names:  # Else it got another topic id meanwhile.
                 log.flusher.is_identity_synced = True
 
-    async def _sync_whole(self, names: Sequence[TopicPartition], file_system: FileSystem) -> list[Log]:
+    async def _sync_whole(
+        self, names: Sequence[TopicPartition], file_system: FileSystem
+    ) -> list[Log]:
         logs = []
         for number, name in enumerate(names, 1):
             log = self._logs.get(name)
-            if log is not None and not log.flusher.is_identity_synced and file_system.holds(log.directory):
+            if (
+                log is not None
+                and not log.flusher.is_identity_synced
+                and file_system.holds(log.directory)
+            ):
                 log.flusher.write_identity()
                 logs.append(log)
             if number % LOGS_PER_SLICE == 0:
@@ -68,7 +83,8 @@ class NewLogs:
             logger.warning("%s; syncing %d new partitions one by one", error, len(logs))
             return await self._sync_each(names)
         covered = {log.topic_partition for log in logs}
-        return logs + await self._sync_each([name for name in names if name not in covered])  # Links to other disks.
+        # Links to other disks.
+        return logs + await self._sync_each([name for name in names if name not in covered])
 
     async def _sync_each(self, names: Iterable[TopicPartition]) -> list[Log]:
         synced = []

@@ -1,7 +1,8 @@
 """Notices segments that were removed while the node was stopped.
 
-`raftlog-segments-checkpoint` has one number for each log with several segments: where its first segment begins, times a million, plus the
-number of its segments below the recovery point. One number keeps the two together through a crash.
+`raftlog-segments-checkpoint` has one number for each log with several segments: where its first
+segment begins, times a million, plus the number of its segments below the recovery point. One
+number keeps the two together through a crash.
 """
 
 from __future__ import annotations
@@ -36,11 +37,19 @@ def _count(log: Log, start_offset: Offset, end_offset: Offset) -> int:
     return max(0, log.segments.count_below(end_offset) - log.segments.count_below(start_offset))
 
 
-def lacks_segments(log: Log, mark: int, *, recovery_point: Offset, names: Iterable[str] | None, cleaned_offset: Offset = 0) -> bool:
+def lacks_segments(
+    log: Log,
+    mark: int,
+    *,
+    recovery_point: Offset,
+    names: Iterable[str] | None,
+    cleaned_offset: Offset = 0,
+) -> bool:
     """True if a log has lost segments before its last one.
 
-    `names` are its files before it was opened after a crash, and None after a clean stop. After a crash, the mark may be older
-    than a deletion by the node, whose files are still there then. Below `cleaned_offset`, compaction has left gaps.
+    `names` are its files before it was opened after a crash, and None after a clean stop. After a
+    crash, the mark may be older than a deletion by the node, whose files are still there then.
+    Below `cleaned_offset`, compaction has left gaps.
     """
     first_offset, count = divmod(mark, COUNTS)
     bases = [name.removesuffix(f".log{DELETED}") for name in names or ()]
@@ -51,14 +60,21 @@ def lacks_segments(log: Log, mark: int, *, recovery_point: Offset, names: Iterab
         former_start = max(first_offset, log.earliest_offset)
         return not deleted and former_start < log.log_end_offset <= recovery_point
     missing = count - _count(log, first_offset, recovery_point) - deleted
-    if log.log_end_offset < recovery_point:  # Its end is gone, too. That explains one segment, or any number after a crash during a truncation.
+    # Its end is gone, too. That explains one segment, or any number after a crash during a
+    # truncation.
+    if log.log_end_offset < recovery_point:
         lacks_first = not deleted and log.segments.bases[0] > first_offset
-        return lacks_first or (names is None and missing > 1) or (missing > 0 and _has_gap(log, max(first_offset, cleaned_offset)))
+        return (
+            lacks_first
+            or (names is None and missing > 1)
+            or (missing > 0 and _has_gap(log, max(first_offset, cleaned_offset)))
+        )
     return missing > 0
 
 
 def mark_by_stray_indexes(log: Log) -> int | None:
-    """Return the mark that a log would have had, if its indexes show that it lost its first segments.
+    """Return the mark that a log would have had, if its indexes show that it lost its first
+    segments.
 
     After a crash, the checkpoint may be older than those segments. Without this, the log would
     begin later, and make the other replicas delete the records when it leads.
@@ -86,7 +102,10 @@ def has_unexplained_start(log: Log, names: Iterable[str]) -> bool:
 
 
 def _has_gap(log: Log, start_offset: Offset) -> bool:
-    """True if a segment after `start_offset` ends before the next one begins. This reads the end of each segment."""
+    """True if a segment after `start_offset` ends before the next one begins.
+
+    This reads the end of each segment.
+    """
     later = ((segment, end) for segment, end in log.segments.rolled() if end > start_offset)
     return any(may_end_before(segment, end) for segment, end in later)
 

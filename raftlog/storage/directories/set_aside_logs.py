@@ -1,10 +1,13 @@
-"""Records that a replica has set aside instead of destroying them: their directories, and how they are written and removed.
+"""Records that a replica has set aside instead of destroying them: their directories, and how they
+are written and removed.
 
-Format, version 1: `aside+<topic>-<partition>.<32 hex digits>-stray` in a log directory has Kafka's segment files, `partition.metadata`,
-and `aside.json`, which is written last. `restored.json` says that the records are in a topic again.
+Format, version 1: `aside+<topic>-<partition>.<32 hex digits>-stray` in a log directory has Kafka's
+segment files, `partition.metadata`, and `aside.json`, which is written last. `restored.json` says
+that the records are in a topic again.
 
-Kafka refuses to start with an unknown directory, but accepts those that end with `-stray`. It opens them with the checkpoints of the
-partition in their name, and empties one that ends below that partition's start. No topic has a `+` in its name, so this never applies.
+Kafka refuses to start with an unknown directory, but accepts those that end with `-stray`. It opens
+them with the checkpoints of the partition in their name, and empties one that ends below that
+partition's start. No topic has a `+` in its name, so this never applies.
 """
 
 from __future__ import annotations
@@ -21,7 +24,12 @@ from raftlog.environment import Buffer, File, Files
 from raftlog.errors import StorageError
 from raftlog.ids import NO_UUID, Offset, TopicName, TopicPartition, format_uuid
 from raftlog.protocol.batches import iterate_headers, parse_header
-from raftlog.storage.directories.directory_names import DELETED_SUFFIX, FILE_NAME_CHARACTERS_MAX, STRAY_SUFFIX, UNIQUE_CHARACTERS
+from raftlog.storage.directories.directory_names import (
+    DELETED_SUFFIX,
+    FILE_NAME_CHARACTERS_MAX,
+    STRAY_SUFFIX,
+    UNIQUE_CHARACTERS,
+)
 from raftlog.storage.disk import locked_files
 from raftlog.storage.disk.free_space import SPARE_BYTES
 from raftlog.storage.log.log import Log
@@ -32,16 +40,24 @@ VERSION: Final = 1
 PREFIX: Final = "aside+"
 DESCRIPTION: Final = "aside.json"
 RESTORED: Final = "restored.json"
-COPY_BYTES: Final = 256 * 1024  # Copied in one turn of the event loop. The headers of the smallest batches take 3 ms.
+# Copied in one turn of the event loop. The headers of the smallest batches take 3 ms.
+COPY_BYTES: Final = 256 * 1024
 SEGMENT_BYTES_MAX: Final = 1 << 30
-SEGMENT_OFFSETS_MAX: Final = 2**31 - 1  # Kafka's indexes count from the start of a segment, in 32 bits.
+# Kafka's indexes count from the start of a segment, in 32 bits.
+SEGMENT_OFFSETS_MAX: Final = 2**31 - 1
 UNKNOWN_REASON: Final = "the node stopped before it had noted the reason"
 DAMAGED_REASON: Final = f"the reason is not known, as {DESCRIPTION} is damaged"
-_NAME: Final = re.compile(rf"{re.escape(PREFIX)}([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}{STRAY_SUFFIX}")
+_NAME: Final = re.compile(
+    rf"{re.escape(PREFIX)}([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}{STRAY_SUFFIX}"
+)
 
 
 class SetAsideInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of `aside.json`. Records below `start_offset` were deleted before. `end_offset` is exclusive, and -1 if it is not known."""
+    """The content of `aside.json`.
+
+    Records below `start_offset` were deleted before. `end_offset` is exclusive, and -1 if it is not
+    known.
+    """
 
     version: int = VERSION
     topic: TopicName
@@ -60,7 +76,10 @@ class SetAsideInfo(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def offsets(self) -> str:
         """The offsets, for messages."""
-        return f"offsets {self.start_offset} to {self.end_offset - 1 if self.end_offset >= 0 else 'the end'}"
+        return (
+            f"offsets {self.start_offset} to "
+            f"{self.end_offset - 1 if self.end_offset >= 0 else 'the end'}"
+        )
 
 
 def is_aside(path: str) -> bool:
@@ -69,13 +88,24 @@ def is_aside(path: str) -> bool:
 
 
 def find(files: Files, log_directory: str) -> list[str]:
-    """Return the paths of all records that are set aside in a log directory. Raises StorageError."""
-    return [f"{log_directory}/{name}" for name in files.list(log_directory) if name.startswith(PREFIX) and is_aside(name)]
+    """Return the paths of all records that are set aside in a log directory.
+
+    Raises StorageError.
+    """
+    return [
+        f"{log_directory}/{name}"
+        for name in files.list(log_directory)
+        if name.startswith(PREFIX) and is_aside(name)
+    ]
 
 
 def segments_in(files: Files, path: str) -> list[str]:
     """Return the paths of the segments, oldest first. Raises StorageError."""
-    return [f"{path}/{name}" for name in files.list(path) if name.endswith(LOG_SUFFIX) and name.removesuffix(LOG_SUFFIX).isdigit()]
+    return [
+        f"{path}/{name}"
+        for name in files.list(path)
+        if name.endswith(LOG_SUFFIX) and name.removesuffix(LOG_SUFFIX).isdigit()
+    ]
 
 
 def is_restored(files: Files, path: str) -> bool:
@@ -83,15 +113,28 @@ def is_restored(files: Files, path: str) -> bool:
 
 
 def read(files: Files, path: str, *, now_ms: int) -> SetAsideInfo:
-    """Return the description. If it is missing or damaged, return what the files tell. Raises StorageError, also for another version."""
+    """Return the description.
+
+    If it is missing or damaged, return what the files tell. Raises StorageError, also for another
+    version.
+    """
     is_described = files.exists(f"{path}/{DESCRIPTION}")
-    if is_described and (found := _parse(f"{path}/{DESCRIPTION}", files.read(f"{path}/{DESCRIPTION}"))) is not None:
+    if (
+        is_described
+        and (found := _parse(f"{path}/{DESCRIPTION}", files.read(f"{path}/{DESCRIPTION}")))
+        is not None
+    ):
         return found
     match = _NAME.fullmatch(os.path.basename(path))
     if match is None:
-        raise StorageError(f"{path} has no records that were set aside: such directories are named {PREFIX}TOPIC-PARTITION.ID{STRAY_SUFFIX}")
+        raise StorageError(
+            f"{path} has no records that were set aside: "
+            f"such directories are named {PREFIX}TOPIC-PARTITION.ID{STRAY_SUFFIX}"
+        )
     try:
-        topic_id = checkpoints.read(files, f"{path}/{checkpoints.PARTITION_METADATA}", checkpoints.parse_partition_metadata)
+        topic_id = checkpoints.read(
+            files, f"{path}/{checkpoints.PARTITION_METADATA}", checkpoints.parse_partition_metadata
+        )
     except StorageError:
         topic_id = NO_UUID
     segments = segments_in(files, path)
@@ -112,7 +155,10 @@ def _parse(path: str, content: bytes) -> SetAsideInfo | None:
     try:
         version = msgspec.json.decode(content, type=dict).get("version")
         if isinstance(version, int) and version != VERSION:
-            raise StorageError(f"{path} can't be read: it has version {version}, and this release reads version {VERSION}")
+            raise StorageError(
+                f"{path} can't be read: it has version {version}, "
+                f"and this release reads version {VERSION}"
+            )
         return msgspec.json.decode(content, type=SetAsideInfo)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
@@ -130,7 +176,9 @@ def size_of(files: Files, path: str) -> int:
     return size_bytes
 
 
-def describe(log: Log, *, start_offset: Offset, size_bytes: int, reason: str, now_ms: int) -> SetAsideInfo:
+def describe(
+    log: Log, *, start_offset: Offset, size_bytes: int, reason: str, now_ms: int
+) -> SetAsideInfo:
     """Return the description of a log's records from `start_offset` on."""
     return SetAsideInfo(
         topic=log.topic_partition.topic,
@@ -147,7 +195,8 @@ def describe(log: Log, *, start_offset: Offset, size_bytes: int, reason: str, no
 def path_for(log: Log, identity: bytes) -> str:
     """Return the directory for records of this log. The same `identity` gives the same one."""
     unique = hashlib.sha256(identity).hexdigest()[:UNIQUE_CHARACTERS]
-    log_directory = log.directory.rpartition("/")[0] or "."  # It is spelled as for `find`. `dirname` would drop a slash at its end.
+    # It is spelled as for `find`. `dirname` would drop a slash at its end.
+    log_directory = log.directory.rpartition("/")[0] or "."
     return f"{log_directory}/{stem_for(log.topic_partition)}.{unique}{STRAY_SUFFIX}"
 
 
@@ -159,10 +208,15 @@ def stem_for(name: TopicPartition) -> str:
 
 
 async def complete(files: Files, path: str, aside: SetAsideInfo) -> None:
-    """Bring the segments and the directory's name to disk, then write the description. Raises StorageError."""
+    """Bring the segments and the directory's name to disk, then write the description.
+
+    Raises StorageError.
+    """
     await _sync(files, path)
     await files.sync_directory_later(_parent(path))
-    await files.replace_later(f"{path}/{DESCRIPTION}", msgspec.json.format(msgspec.json.encode(aside)) + b"\n")
+    await files.replace_later(
+        f"{path}/{DESCRIPTION}", msgspec.json.format(msgspec.json.encode(aside)) + b"\n"
+    )
 
 
 async def _sync(files: Files, path: str) -> None:
@@ -175,16 +229,31 @@ async def _sync(files: Files, path: str) -> None:
     await files.sync_directory_later(path)
 
 
-async def copy_tail(files: Files, log: Log, offset: Offset, *, reason: str, now_ms: int) -> tuple[str, SetAsideInfo]:
-    """Copy the batches that reach `offset` or beyond, and return the path and the description once they are on disk.
+async def copy_tail(
+    files: Files, log: Log, offset: Offset, *, reason: str, now_ms: int
+) -> tuple[str, SetAsideInfo]:
+    """Copy the batches that reach `offset` or beyond, and return the path and the description once
+    they are on disk.
 
-    A copy of the same batches from before a crash is used again if it is whole. Raises StorageError if the copy can't be written,
-    KafkaStorageError if the log can't be read.
+    A copy of the same batches from before a crash is used again if it is whole. Raises StorageError
+    if the copy can't be written, KafkaStorageError if the log can't be read.
     """
     end_offset, first = log.log_end_offset, await _read(log, offset)
-    start_offset = max(parse_header(first).base_offset if len(first) else offset, log.log_start_offset)
-    identity = (log.topic_id.int, log.topic_partition.partition, start_offset, end_offset, log.epochs.epoch_at(end_offset - 1))
-    path = path_for(log, repr(identity).encode() + (repr(tuple(parse_header(first))).encode() if len(first) else b""))
+    start_offset = max(
+        parse_header(first).base_offset if len(first) else offset, log.log_start_offset
+    )
+    identity = (
+        log.topic_id.int,
+        log.topic_partition.partition,
+        start_offset,
+        end_offset,
+        log.epochs.epoch_at(end_offset - 1),
+    )
+    path = path_for(
+        log,
+        repr(identity).encode()
+        + (repr(tuple(parse_header(first))).encode() if len(first) else b""),
+    )
     if files.exists(f"{path}/{DESCRIPTION}"):
         earlier = read(files, path, now_ms=now_ms)
         if earlier.end_offset == end_offset and earlier.size_bytes <= size_of(files, path):
@@ -192,20 +261,31 @@ async def copy_tail(files: Files, log: Log, offset: Offset, *, reason: str, now_
             return path, earlier
     await remove(files, path)
     segments = log.segments.from_offset(start_offset)
-    skipped_bytes = segments[0].index.position_for(start_offset) if segments[0].is_index_loaded else 0
-    await require_room(files, _parent(path), sum(segment.size_bytes for segment in segments) - skipped_bytes)
+    skipped_bytes = (
+        segments[0].index.position_for(start_offset) if segments[0].is_index_loaded else 0
+    )
+    await require_room(
+        files, _parent(path), sum(segment.size_bytes for segment in segments) - skipped_bytes
+    )
     unfinished = _as_deleted(path)  # Each start removes it, also one of Kafka.
     await _remove_files(files, unfinished)
     try:
         files.make_directory(unfinished)
-        await files.replace_later(f"{unfinished}/{checkpoints.PARTITION_METADATA}", checkpoints.format_partition_metadata(log.topic_id))
-        size_bytes = await _copy(files, log, unfinished, start_offset=start_offset, end_offset=end_offset)
+        await files.replace_later(
+            f"{unfinished}/{checkpoints.PARTITION_METADATA}",
+            checkpoints.format_partition_metadata(log.topic_id),
+        )
+        size_bytes = await _copy(
+            files, log, unfinished, start_offset=start_offset, end_offset=end_offset
+        )
         await files.sync_directory_later(unfinished)
         await locked_files.rename(files, unfinished, path)
     except Exception:
         await _remove_files(files, unfinished)
         raise
-    aside = describe(log, start_offset=start_offset, size_bytes=size_bytes, reason=reason, now_ms=now_ms)
+    aside = describe(
+        log, start_offset=start_offset, size_bytes=size_bytes, reason=reason, now_ms=now_ms
+    )
     await complete(files, path, aside)
     return path, aside
 
@@ -214,23 +294,38 @@ async def require_room(files: Files, directory: str, size_bytes: int) -> None:
     """Raise StorageError unless a copy of this size leaves SPARE_BYTES free."""
     usable_bytes = (await files.space_later(directory)).usable_bytes
     if usable_bytes < size_bytes + SPARE_BYTES:
-        raise StorageError(f"{directory} has {usable_bytes} bytes free, and {size_bytes + SPARE_BYTES} are needed")
+        raise StorageError(
+            f"{directory} has {usable_bytes} bytes free, and {size_bytes + SPARE_BYTES} are needed"
+        )
 
 
 async def _read(log: Log, offset: Offset) -> Buffer:
     offset = max(offset, log.log_start_offset)  # Retention continues meanwhile.
-    # No other replica can repair records that only this one has, so the copy takes them as they are.
-    return await log.read_cold(offset, size_bytes_max=COPY_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True, passes_damage=True)
+    # No other replica can repair records that only this one has, so the copy takes them as they
+    # are.
+    return await log.read_cold(
+        offset,
+        size_bytes_max=COPY_BYTES,
+        end_offset=log.log_end_offset,
+        minimum_one_batch=True,
+        passes_damage=True,
+    )
 
 
-async def _copy(files: Files, log: Log, path: str, *, start_offset: Offset, end_offset: Offset) -> int:
+async def _copy(
+    files: Files, log: Log, path: str, *, start_offset: Offset, end_offset: Offset
+) -> int:
     """Write and sync the segments, and return their size."""
     file: File | None = None
     offset, base_offset, position, size_bytes = start_offset, 0, 0, 0
     try:
         while offset < end_offset and len(batches := await _read(log, offset)):
             offset = max(header.end_offset for _, header in iterate_headers(batches))
-            if file is None or position + len(batches) > SEGMENT_BYTES_MAX or offset - base_offset > SEGMENT_OFFSETS_MAX:
+            if (
+                file is None
+                or position + len(batches) > SEGMENT_BYTES_MAX
+                or offset - base_offset > SEGMENT_OFFSETS_MAX
+            ):
                 if file is not None:
                     await file.sync_later()
                     file.close()
@@ -249,7 +344,10 @@ async def _copy(files: Files, log: Log, path: str, *, start_offset: Offset, end_
 
 
 async def remove(files: Files, path: str) -> None:
-    """Remove records that were set aside, if they exist. After a crash, the next start of the node finishes it. Raises StorageError."""
+    """Remove records that were set aside, if they exist.
+
+    After a crash, the next start of the node finishes it. Raises StorageError.
+    """
     if files.exists(path):
         await _remove_files(files, await mark_deleted(files, path))
 

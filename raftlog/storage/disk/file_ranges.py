@@ -14,9 +14,12 @@ from raftlog.errors import StorageError
 from raftlog.system import descriptors, page_cache
 
 CACHED_FOR_S: Final = 0.001  # Pages that were in the cache so recently are taken to be still there.
-PINS_MAX: Final = 1024  # In this process. Each may come to keep a descriptor. Beyond it, the records of further files are copied.
+# In this process. Each may come to keep a descriptor. Beyond it, the records of further files are
+# copied.
+PINS_MAX: Final = 1024
 
-_pins: Final[dict[int, os.stat_result | None]] = {}  # By `id`. A loan that keeps its file open has the status of that file.
+# By `id`. A loan that keeps its file open has the status of that file.
+_pins: Final[dict[int, os.stat_result | None]] = {}
 
 
 class ZeroCopyFile(File, Protocol):
@@ -36,9 +39,14 @@ def has_room_for_pin() -> bool:
 
 
 def is_kept(fd: int) -> bool:
-    """Return True if a loan keeps this file open, because a range of it is not sent yet. Raises OSError."""
+    """Return True if a loan keeps this file open, because a range of it is not sent yet.
+
+    Raises OSError.
+    """
     status = os.fstat(fd)
-    return any(kept is not None and os.path.samestat(kept, status) for kept in _pins.copy().values())
+    return any(
+        kept is not None and os.path.samestat(kept, status) for kept in _pins.copy().values()
+    )
 
 
 class FilePin:
@@ -62,7 +70,8 @@ class FilePin:
 
     def __del__(self) -> None:
         if _pins.pop(id(self), None) is not None and self.file is not None:
-            # The last close of a removed file frees its blocks, which takes long. An executor has locks, which a finalizer must not take.
+            # The last close of a removed file frees its blocks, which takes long. An executor has
+            # locks, which a finalizer must not take.
             with contextlib.suppress(OSError, RuntimeError):
                 if not os.fstat(self.file.fileno()).st_nlink:
                     _thread.start_new_thread(self.file.close, ())
@@ -75,7 +84,9 @@ class OsFileRange(FileRange):
 
     __slots__ = ("__weakref__", "_cached_s", "_pin", "_position", "_size_bytes")
 
-    def __init__(self, pin: FilePin, position: int, size_bytes: int, head: Buffer, cached_s: float) -> None:
+    def __init__(
+        self, pin: FilePin, position: int, size_bytes: int, head: Buffer, cached_s: float
+    ) -> None:
         self.head = head
         self._pin: FilePin | None = pin
         self._position = position
@@ -87,7 +98,9 @@ class OsFileRange(FileRange):
 
     def send(self, socket_fd: int, size_bytes_max: int) -> int | None:
         file, size_bytes = self._file(), min(size_bytes_max, self._size_bytes)
-        if time.monotonic() > self._cached_s + CACHED_FOR_S and not file.is_cached(self._position, size_bytes):
+        if time.monotonic() > self._cached_s + CACHED_FOR_S and not file.is_cached(
+            self._position, size_bytes
+        ):
             return None
         sent_bytes = page_cache.send(file.fileno(), socket_fd, self._position, size_bytes)
         if not sent_bytes:

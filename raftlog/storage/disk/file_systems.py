@@ -1,4 +1,7 @@
-"""Brings a whole file system to disk with one call. For thousands of files, this is much faster than an fsync of each."""
+"""Brings a whole file system to disk with one call.
+
+For thousands of files, this is much faster than an fsync of each.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,17 @@ from raftlog.storage.disk.disk_waits import OS_WAITS
 from raftlog.storage.disk.spare_descriptors import SPARE
 from raftlog.system import file_systems
 
-LOGS_SYNCED_EACH_MAX: Final = 100  # A sync of the whole file system also waits for what other programs have written.
+# A sync of the whole file system also waits for what other programs have written.
+LOGS_SYNCED_EACH_MAX: Final = 100
 
 
 def worth_syncing(file_system: FileSystem | None, *, logs: int) -> FileSystem | None:
     """Return the file system if it is better synced as a whole than the files of so many logs."""
-    return file_system if file_system is not None and logs > LOGS_SYNCED_EACH_MAX and file_system.can_sync else None
+    return (
+        file_system
+        if file_system is not None and logs > LOGS_SYNCED_EACH_MAX and file_system.can_sync
+        else None
+    )
 
 
 class OsFileSystem:
@@ -27,7 +35,9 @@ class OsFileSystem:
     def __init__(self, path: str, fd: int) -> None:
         self._path = path
         self._has_failed = False
-        self._fd = fd  # Linux reports each failed write since it was opened, also if another program has synced meanwhile.
+        # Linux reports each failed write since it was opened, also if another program has synced
+        # meanwhile.
+        self._fd = fd
 
     @property
     def can_sync(self) -> bool:
@@ -43,14 +53,19 @@ class OsFileSystem:
         try:
             file_systems.sync(self._fd)
         except OSError as error:
-            raise StorageError(f"can't sync the file system of {self._path}: {error.strerror}") from error
+            raise StorageError(
+                f"can't sync the file system of {self._path}: {error.strerror}"
+            ) from error
 
     async def sync_later(self) -> None:
         try:
-            copy = OsFileSystem(self._path, SPARE.call(os.dup, self._fd))  # This may be closed, and its descriptor reused, before the thread is done.
+            # This may be closed, and its descriptor reused, before the thread is done.
+            copy = OsFileSystem(self._path, SPARE.call(os.dup, self._fd))
         except OSError as error:
             self._has_failed = True
-            raise StorageError(f"can't sync the file system of {self._path}: {error.strerror}") from error
+            raise StorageError(
+                f"can't sync the file system of {self._path}: {error.strerror}"
+            ) from error
         try:
             await OS_WAITS.during(_sync_later(copy), self._path, is_sync=True)
         except StorageError:

@@ -1,7 +1,8 @@
 """The operating system's files: the production `environment.Files`. Only this module opens files.
 
-A read tries the page cache first (on Linux; elsewhere it may block); if the disk is needed, a thread of aiofiles reads. Writes go to
-the page cache. Only the owner can read the files, because the metadata log has the credentials of users.
+A read tries the page cache first (on Linux; elsewhere it may block); if the disk is needed, a
+thread of aiofiles reads. Writes go to the page cache. Only the owner can read the files, because
+the metadata log has the credentials of users.
 """
 
 from __future__ import annotations
@@ -25,7 +26,13 @@ from aiofiles.ospath import wrap
 from raftlog.environment import Buffer, DiskWait, Records, Space
 from raftlog.errors import StorageError, WrongDirectory
 from raftlog.storage.disk.disk_waits import OS_WAITS
-from raftlog.storage.disk.file_ranges import CACHED_FOR_S, FilePin, OsFileRange, has_room_for_pin, is_kept
+from raftlog.storage.disk.file_ranges import (
+    CACHED_FOR_S,
+    FilePin,
+    OsFileRange,
+    has_room_for_pin,
+    is_kept,
+)
 from raftlog.storage.disk.file_systems import OsFileSystem
 from raftlog.storage.disk.spare_descriptors import SPARE, is_shortage
 from raftlog.system import file_systems, page_cache
@@ -67,12 +74,16 @@ def _open_patiently(path: str, flags: int) -> int:
 
 
 def _failure(verb: str, path: str, error: OSError) -> StorageError:
-    advice = "; the disk is not at fault: raise the limit of open files" if is_shortage(error) else ""
+    advice = (
+        "; the disk is not at fault: raise the limit of open files" if is_shortage(error) else ""
+    )
     return StorageError(f"can't {verb} {path}: {error.strerror or error}{advice}")
 
 
 class _Syncs:
-    """The syncs of one open file. Linux reports a failed write to only one of them, which may have been cancelled or may end last.
+    """The syncs of one open file.
+
+    Linux reports a failed write to only one of them, which may have been cancelled or may end last.
 
     So they run one after the other, and after a failure all fail.
     """
@@ -109,7 +120,9 @@ class OsFile:
         self._syncs = _Syncs()
         self._pages = page_cache.Pages(fd)
         self._supports_zero_copy: bool | None = None
-        self._cached = (0, 0, 0.0)  # The offset and size of the last range that `zero_copy_range` has found in the cache, and when.
+        # The offset and size of the last range that `zero_copy_range` has found in the cache, and
+        # when.
+        self._cached = (0, 0, 0.0)
         self._pin: weakref.ref[FilePin] | None = None
 
     def size(self) -> int:
@@ -174,9 +187,11 @@ class OsFile:
         return self._fd
 
     def _duplicate(self) -> OsFile | None:
-        """Return a copy for a thread: this file may be closed, and its descriptor reused, before the thread is done.
+        """Return a copy for a thread: this file may be closed, and its descriptor reused, before
+        the thread is done.
 
-        Return None if descriptors are short. The caller then blocks, which keeps further work from piling up.
+        Return None if descriptors are short. The caller then blocks, which keeps further work from
+        piling up.
         """
         try:
             return OsFile(self._path, duplicate(self._fd)) if SPARE.refill() else None
@@ -205,7 +220,10 @@ class OsFile:
         return self._supports_zero_copy
 
     def _reads_without_waiting(self) -> bool:
-        """Return False if the file system refuses RWF_NOWAIT. It may then wait even for cached pages."""
+        """Return False if the file system refuses RWF_NOWAIT.
+
+        It may then wait even for cached pages.
+        """
         if pread_cached is None:
             return False
         try:
@@ -242,7 +260,9 @@ class OsFile:
             return False
 
         def look(fd: int) -> bool:
-            was_kept = is_kept(fd)  # This comes first: a range that ends later leaves its pages in a socket, where `evict` finds them.
+            # This comes first: a range that ends later leaves its pages in a socket, where `evict`
+            # finds them.
+            was_kept = is_kept(fd)
             self._syncs.run(fd)
             return was_kept or not page_cache.evict(fd, offset)
 
@@ -290,7 +310,9 @@ class OsFile:
         if copy is None:
             self.sync()
             return
-        syncing = asyncio.get_running_loop().run_in_executor(None, self._syncs.run_and_close, copy, copy._fd)
+        syncing = asyncio.get_running_loop().run_in_executor(
+            None, self._syncs.run_and_close, copy, copy._fd
+        )
         await OS_WAITS.during(asyncio.shield(syncing), self._path, is_sync=True)
         self._require_synced()
 
@@ -347,7 +369,8 @@ class OsFiles:
                 os.mkdir(native_path(path))
             except FileExistsError:
                 pass
-            except FileNotFoundError:  # Rare. To check the parents first would cost every new partition a call.
+            except FileNotFoundError:
+                # Rare. To check the parents first would cost every new partition a call.
                 os.makedirs(native_path(path), exist_ok=True)
         except OSError as error:
             raise _failure("create directory", path, error) from error
@@ -442,7 +465,8 @@ class OsFiles:
         try:
             await OS_WAITS.during(asyncio.shield(writing), path, is_sync=True)
         except asyncio.CancelledError:
-            await asyncio.wait([writing])  # The thread can't be stopped, and must not overwrite what is written next.
+            # The thread can't be stopped, and must not overwrite what is written next.
+            await asyncio.wait([writing])
             raise
 
     def space(self, path: str) -> Space:

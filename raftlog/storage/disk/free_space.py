@@ -6,7 +6,8 @@ from typing import Final
 
 from raftlog.environment import Files
 
-SPARE_BYTES: Final = 16 * 1024 * 1024  # Left free by a copy: a full disk would take the other partitions offline.
+# Left free by a copy: a full disk would take the other partitions offline.
+SPARE_BYTES: Final = 16 * 1024 * 1024
 
 
 async def has_room(files: Files, directory: str, size_bytes: int) -> bool:

@@ -1,6 +1,8 @@
-"""Open files: thousands of segments share a few hundred descriptors, and a log's parts share its directory.
+"""Open files: thousands of segments share a few hundred descriptors, and a log's parts share its
+directory.
 
-OpenFiles uses the second-chance algorithm, not least-recently-used: a use costs one attribute assignment on the data path.
+OpenFiles uses the second-chance algorithm, not least-recently-used: a use costs one attribute
+assignment on the data path.
 """
 
 from __future__ import annotations
@@ -12,7 +14,8 @@ from raftlog.environment import File, Files
 from raftlog.storage.disk.spare_descriptors import SPARE
 from raftlog.system import descriptors
 
-OPEN_FILES_MAX: Final = 256  # Three nodes in one process stay below the usual soft limit of 1,024, sockets included.
+# Three nodes in one process stay below the usual soft limit of 1,024, sockets included.
+OPEN_FILES_MAX: Final = 256
 
 
 def open_files_max() -> int:
@@ -31,7 +34,9 @@ class Holder(Protocol):
 
 
 class OpenFiles:
-    """Opens files for holders and closes those that were not used for the longest time beyond `files_max`."""
+    """Opens files for holders and closes those that were not used for the longest time beyond
+    `files_max`.
+    """
 
     def __init__(self, files: Files, *, files_max: int | None = None) -> None:
         if files_max is None:
@@ -54,7 +59,8 @@ class OpenFiles:
                 self._holders.append(oldest)
             else:
                 oldest.release()
-        file = self.files.open(path, create=create)  # This comes last: the process may have no other descriptor left.
+        # This comes last: the process may have no other descriptor left.
+        file = self.files.open(path, create=create)
         self._holders.append(holder)
         return file
 
@@ -64,13 +70,18 @@ class OpenFiles:
 
     def close_in(self, directory: str) -> None:
         """Close the files in a directory, also those that a late read has opened again."""
-        for holder in [holder for holder in self._holders if holder.path().startswith(f"{directory}/")]:
+        for holder in [
+            holder for holder in self._holders if holder.path().startswith(f"{directory}/")
+        ]:
             self.forget(holder)
             holder.release()
 
 
 class PartitionDirectory:
-    """The directory of one log. It may be renamed while the log is open: then `path` is set anew."""
+    """The directory of one log.
+
+    It may be renamed while the log is open: then `path` is set anew.
+    """
 
     __slots__ = ("files", "handles", "path")
 

@@ -1,7 +1,8 @@
-"""Waits for files that are held: Windows can't rename or remove a file that is open, nor a directory with such a file in it.
+"""Waits for files that are held: Windows can't rename or remove a file that is open, nor a
+directory with such a file in it.
 
-A virus scanner opens a file for a moment after it was written. The waits here leave the event loop free. On other systems nothing
-is ever held, so nothing here pauses.
+A virus scanner opens a file for a moment after it was written. The waits here leave the event loop
+free. On other systems nothing is ever held, so nothing here pauses.
 """
 
 from __future__ import annotations
@@ -34,9 +35,16 @@ async def retry(attempt: Callable[[], bool]) -> bool:
 
 
 async def insist(attempt: Callable[[], bool], path: str) -> None:
-    """As `retry`, for background work that can't be given up. After HELD_S_MAX it warns, and then tries once a second."""
+    """As `retry`, for background work that can't be given up.
+
+    After HELD_S_MAX it warns, and then tries once a second.
+    """
     if not await retry(attempt):
-        logger.warning("waiting for another program to close %s; exclude the log directories from virus scans and backups", path)
+        logger.warning(
+            "waiting for another program to close %s; "
+            "exclude the log directories from virus scans and backups",
+            path,
+        )
         while not attempt():  # noqa: ASYNC110 - no event tells that another program has closed a file
             await asyncio.sleep(PAUSE_S_MAX)
 

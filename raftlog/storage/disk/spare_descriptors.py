@@ -1,4 +1,5 @@
-"""File descriptors that a node holds back, so that it can open a file when the process has no others.
+"""File descriptors that a node holds back, so that it can open a file when the process has no
+others.
 
 The limit on connections normally prevents that. But a burst of connections is accepted before the
 first one is refused, and threads need descriptors, too.

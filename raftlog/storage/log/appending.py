@@ -11,7 +11,15 @@ from raftlog.core.log.producers import AppendedBatch
 from raftlog.core.log.transactions import Verification
 from raftlog.core.log.unknown_producers import UnknownProducers
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, InvalidRecord, KafkaStorageError, NotEnoughReplicas, RaftlogError, RecordListTooLarge, StorageError
+from raftlog.errors import (
+    CorruptMessage,
+    InvalidRecord,
+    KafkaStorageError,
+    NotEnoughReplicas,
+    RaftlogError,
+    RecordListTooLarge,
+    StorageError,
+)
 from raftlog.ids import NO_TIMESTAMP, LeaderEpoch, Offset
 from raftlog.protocol.batches import (
     CONTROL,
@@ -44,11 +52,17 @@ class AppendOrigin(enum.IntEnum):
 
 
 class UnverifiedBatch(RaftlogError):
-    """A leader has sent a batch that may be damaged where the CRC does not reach. The leader has to check it."""
+    """A leader has sent a batch that may be damaged where the CRC does not reach.
+
+    The leader has to check it.
+    """
 
 
 class Appended(NamedTuple):
-    """The result of an append. For a duplicate: where the batch was first appended; nothing was written."""
+    """The result of an append.
+
+    For a duplicate: where the batch was first appended; nothing was written.
+    """
 
     first_offset: Offset
     last_offset: Offset
@@ -63,7 +77,8 @@ class Appended(NamedTuple):
 
 
 _Placed: TypeAlias = tuple[HeaderFields, Offset, int, Buffer]
-"""A batch that is about to be written: its header as it came, its base offset, its largest timestamp in ms, and its bytes.
+"""A batch that is about to be written: its header as it came, its base offset, its largest
+timestamp in ms, and its bytes.
 
 Only those of a control batch are read, and have to be complete.
 """
@@ -83,11 +98,13 @@ class LogAppends(LogState):
         verification: Verification | None = None,
         unknown_producers: UnknownProducers | None = None,
     ) -> Appended:
-        """Validate the batches, give them offsets and the leader epoch, and write them in one call. `records` is not kept.
+        """Validate the batches, give them offsets and the leader epoch, and write them in one call.
 
-        `now_ms` is wall time. Nothing is written when it raises: CorruptMessage, InvalidRecord, MessageTooLarge,
-        RecordListTooLarge, UnsupportedForMessageFormat, OutOfOrderSequenceNumber, InvalidProducerEpoch, InvalidTxnState,
-        NotEnoughReplicas, KafkaStorageError.
+        `records` is not kept.
+
+        `now_ms` is wall time. Nothing is written when it raises: CorruptMessage, InvalidRecord,
+        MessageTooLarge, RecordListTooLarge, UnsupportedForMessageFormat, OutOfOrderSequenceNumber,
+        InvalidProducerEpoch, InvalidTxnState, NotEnoughReplicas, KafkaStorageError.
         """
         view = records if type(records) is memoryview else memoryview(records)
         config = self.config
@@ -95,14 +112,21 @@ class LogAppends(LogState):
         headers = validate(view, batch_bytes_max=config.max_message_bytes, from_client=from_client)
         size_bytes = len(view)
         if size_bytes > config.segment_bytes:
-            raise RecordListTooLarge(f"{size_bytes} bytes of records are more than segment.bytes {config.segment_bytes}")
+            raise RecordListTooLarge(
+                f"{size_bytes} bytes of records are more than segment.bytes {config.segment_bytes}"
+            )
         if self.earliest_offset < self.log_start_offset and from_client:
             self._refuse_forgotten_producers(headers)
         stamps = config.message_timestamp_type == "LogAppendTime"
         if len(headers) == 1:
             header = headers[0]
             if header.producer_id >= 0:
-                duplicate = self.producers.check(header, sequences=from_client, verification=verification, unknown_producers=unknown_producers)
+                duplicate = self.producers.check(
+                    header,
+                    sequences=from_client,
+                    verification=verification,
+                    unknown_producers=unknown_producers,
+                )
                 if duplicate is not None:
                     return self._as_appended(duplicate, stamps=stamps)
             first_offset = self.log_end_offset
@@ -110,9 +134,20 @@ class LogAppends(LogState):
                 placed = ((header, first_offset, header.max_timestamp_ms, view),)
                 start = patch(header.length, base_offset=first_offset, leader_epoch=leader_epoch)
                 self._append((start, view[EPOCH_END:]), placed, size_bytes, leader_epoch, now_ms)
-                return Appended(first_offset, self.log_end_offset - 1, NO_TIMESTAMP, size_bytes, self.earliest_offset)
+                return Appended(
+                    first_offset,
+                    self.log_end_offset - 1,
+                    NO_TIMESTAMP,
+                    size_bytes,
+                    self.earliest_offset,
+                )
         else:
-            duplicate = self.producers.check_all(headers, sequences=from_client, verification=verification, unknown_producers=unknown_producers)
+            duplicate = self.producers.check_all(
+                headers,
+                sequences=from_client,
+                verification=verification,
+                unknown_producers=unknown_producers,
+            )
             if duplicate is not None:
                 return self._as_appended(duplicate, stamps=stamps)
         return self._append_several(view, headers, leader_epoch, now_ms, stamps=stamps)
@@ -124,9 +159,19 @@ class LogAppends(LogState):
         for header in headers:
             state = self.producers.get(header.producer_id)
             if header.producer_id >= 0 and (state is None or not state.batches):
-                raise NotEnoughReplicas(f"{self.topic_partition} has to read its producers from the archive first")
+                raise NotEnoughReplicas(
+                    f"{self.topic_partition} has to read its producers from the archive first"
+                )
 
-    def _append_several(self, view: memoryview, headers: list[BatchHeader], leader_epoch: LeaderEpoch, now_ms: int, *, stamps: bool) -> Appended:
+    def _append_several(
+        self,
+        view: memoryview,
+        headers: list[BatchHeader],
+        leader_epoch: LeaderEpoch,
+        now_ms: int,
+        *,
+        stamps: bool,
+    ) -> Appended:
         first_offset = base_offset = self.log_end_offset
         placed: list[_Placed] = []
         buffers: list[Buffer] = []
@@ -134,22 +179,44 @@ class LogAppends(LogState):
         for header in headers:
             batch = view[position : position + header.size_bytes]
             if stamps:
-                buffers.append(stamp(batch, header, base_offset=base_offset, leader_epoch=leader_epoch, log_append_time_ms=now_ms))
+                buffers.append(
+                    stamp(
+                        batch,
+                        header,
+                        base_offset=base_offset,
+                        leader_epoch=leader_epoch,
+                        log_append_time_ms=now_ms,
+                    )
+                )
                 buffers.append(batch[HEADER_BYTES:])
                 header = header._replace(max_timestamp_ms=now_ms)  # As a reader will see it.
             else:
-                buffers.append(patch(header.length, base_offset=base_offset, leader_epoch=leader_epoch))
+                buffers.append(
+                    patch(header.length, base_offset=base_offset, leader_epoch=leader_epoch)
+                )
                 buffers.append(batch[EPOCH_END:])
             placed.append((header, base_offset, header.max_timestamp_ms, batch))
             base_offset += header.last_offset_delta + 1
             position += header.size_bytes
         if base_offset - first_offset > RELATIVE_OFFSET_MAX:
-            raise InvalidRecord(f"{base_offset - first_offset} records are too many for one segment")
+            raise InvalidRecord(
+                f"{base_offset - first_offset} records are too many for one segment"
+            )
         self._append(buffers, placed, len(view), leader_epoch, now_ms)
-        return Appended(first_offset, base_offset - 1, now_ms if stamps else NO_TIMESTAMP, len(view), self.earliest_offset)
+        return Appended(
+            first_offset,
+            base_offset - 1,
+            now_ms if stamps else NO_TIMESTAMP,
+            len(view),
+            self.earliest_offset,
+        )
 
-    def append_gathered(self, batches: Sequence[CheckedBatch], leader_epoch: LeaderEpoch, now_ms: int) -> Appended:
-        """Append single batches of clients in one write, all or none. They were checked already, fit one segment, and keep their own times.
+    def append_gathered(
+        self, batches: Sequence[CheckedBatch], leader_epoch: LeaderEpoch, now_ms: int
+    ) -> Appended:
+        """Append single batches of clients in one write, all or none.
+
+        They were checked already, fit one segment, and keep their own times.
 
         `now_ms` is wall time. Raises KafkaStorageError.
         """
@@ -158,26 +225,46 @@ class LogAppends(LogState):
         placed: list[_Placed] = []
         buffers: list[Buffer] = []
         for header, covered in batches:
-            buffers.append(pack_before_crc_start(base_offset, header[1], leader_epoch, MAGIC, header[4]))
+            buffers.append(
+                pack_before_crc_start(base_offset, header[1], leader_epoch, MAGIC, header[4])
+            )
             buffers.append(covered)
             placed.append((header, base_offset, header[8], covered))
             base_offset += header[12]
             size_bytes += header[1] + PREFIX_BYTES
         self._append(buffers, placed, size_bytes, leader_epoch, now_ms)
-        return tuple.__new__(Appended, (first_offset, base_offset - 1, NO_TIMESTAMP, size_bytes, self.earliest_offset, False))  # Saves 0.2 µs.
+        # Saves 0.2 µs.
+        return tuple.__new__(
+            Appended,
+            (first_offset, base_offset - 1, NO_TIMESTAMP, size_bytes, self.earliest_offset, False),
+        )
 
     def _as_appended(self, duplicate: AppendedBatch, *, stamps: bool) -> Appended:
         time_ms = duplicate.max_timestamp_ms if stamps else NO_TIMESTAMP
-        return Appended(duplicate.first_offset, duplicate.last_offset, time_ms, 0, self.earliest_offset, duplicate=True)
+        return Appended(
+            duplicate.first_offset,
+            duplicate.last_offset,
+            time_ms,
+            0,
+            self.earliest_offset,
+            duplicate=True,
+        )
 
-    def append_as_follower(self, records: Buffer, *, verified_offset: Offset = OFFSET_MAX, leader_epoch: LeaderEpoch = -1) -> None:
+    def append_as_follower(
+        self,
+        records: Buffer,
+        *,
+        verified_offset: Offset = OFFSET_MAX,
+        leader_epoch: LeaderEpoch = -1,
+    ) -> None:
         """Append a leader's batches as they are, without a cut batch at the end.
 
-        The CRC does not cover a batch's offset and epoch. So beyond `verified_offset`, each batch must continue the one before it, or
-        begin `leader_epoch`. The batches before one that does not are appended, and then UnverifiedBatch is raised.
+        The CRC does not cover a batch's offset and epoch. So beyond `verified_offset`, each batch
+        must continue the one before it, or begin `leader_epoch`. The batches before one that does
+        not are appended, and then UnverifiedBatch is raised.
 
-        If they fill several segments and a later one fails, the earlier ones stay. Raises KafkaStorageError, and
-        CorruptMessage for a wrong CRC or an offset that the log already has.
+        If they fill several segments and a later one fails, the earlier ones stay. Raises
+        KafkaStorageError, and CorruptMessage for a wrong CRC or an offset that the log already has.
         """
         view = memoryview(records)
         end = len(view)
@@ -191,7 +278,10 @@ class LogAppends(LogState):
             header = verify(view, position)
             base_offset, size_bytes = header[0], header[1] + PREFIX_BYTES
             if base_offset < next_offset:
-                raise CorruptMessage(f"{self.topic_partition}: the leader sent offset {base_offset} where {next_offset} is next")
+                raise CorruptMessage(
+                    f"{self.topic_partition}: the leader sent offset {base_offset} where "
+                    f"{next_offset} is next"
+                )
             if base_offset != next_offset or (header[2] != epoch and header[2] != leader_epoch):
                 is_verified = base_offset + header[6] < verified_offset
                 if not is_verified:
@@ -200,37 +290,65 @@ class LogAppends(LogState):
             if group and (
                 header.leader_epoch != epoch
                 or position + size_bytes - group_start > self.config.segment_bytes
-                or next_offset - group[0][1] > RELATIVE_OFFSET_MAX  # After compaction, or with false record counts.
+                # After compaction, or with false record counts.
+                or next_offset - group[0][1] > RELATIVE_OFFSET_MAX
             ):
-                self._append((view[group_start:position],), group, position - group_start, epoch, now_ms)
+                self._append(
+                    (view[group_start:position],), group, position - group_start, epoch, now_ms
+                )
                 group, group_start = [], position
             epoch = header.leader_epoch
             if header[8] < header[7] or not header[12]:
                 unusual.append(header)
-            group.append((header, base_offset, header.max_timestamp_ms, view[position : position + size_bytes]))
+            group.append(
+                (
+                    header,
+                    base_offset,
+                    header.max_timestamp_ms,
+                    view[position : position + size_bytes],
+                )
+            )
             position += size_bytes
         if group:
-            self._append((view[group_start:position],), group, position - group_start, epoch, now_ms)
+            self._append(
+                (view[group_start:position],), group, position - group_start, epoch, now_ms
+            )
         for header in unusual:
             segment = self.segments.holding(header.base_offset)
             segment.note_times(header)
             segment.has_empty_batches |= not header.record_count
         if not is_verified:
-            raise UnverifiedBatch(f"the batch after offset {next_offset - 1} of {self.topic_partition} has a gap before it, or another epoch")
+            raise UnverifiedBatch(
+                f"the batch after offset {next_offset - 1} of {self.topic_partition} has a gap "
+                "before it, or another epoch"
+            )
         if end and not position:  # A leader sends at least one whole batch, so its length is wrong.
-            raise UnverifiedBatch(f"the batch at offset {next_offset} of {self.topic_partition} is cut off")
+            raise UnverifiedBatch(
+                f"the batch at offset {next_offset} of {self.topic_partition} is cut off"
+            )
 
-    def _append(self, buffers: Sequence[Buffer], placed: Sequence[_Placed], size_bytes: int, leader_epoch: LeaderEpoch, now_ms: int) -> None:
+    def _append(
+        self,
+        buffers: Sequence[Buffer],
+        placed: Sequence[_Placed],
+        size_bytes: int,
+        leader_epoch: LeaderEpoch,
+        now_ms: int,
+    ) -> None:
         """Write checked batches of one leader epoch at the end, all or none."""
         if self._failure is not None:
             raise KafkaStorageError(self._failure)
-        if self.flusher.has_unsynced_cut:  # Rare: followers flush after a truncation, before they fetch again.
+        # Rare: followers flush after a truncation, before they fetch again.
+        if self.flusher.has_unsynced_cut:
             self._sync()
         header, base_offset, max_timestamp_ms, _ = placed[-1]
         last_offset = base_offset + header[6]
         segments = self.segments
-        if segments.must_roll(size_bytes, last_offset, max_timestamp_ms=max_timestamp_ms, now_ms=now_ms):
-            # At the log's end even if a leader's compaction left a gap there: after a crash a gap would be taken for a loss.
+        if segments.must_roll(
+            size_bytes, last_offset, max_timestamp_ms=max_timestamp_ms, now_ms=now_ms
+        ):
+            # At the log's end even if a leader's compaction left a gap there: after a crash a gap
+            # would be taken for a loss.
             within_reach = last_offset - self.log_end_offset <= RELATIVE_OFFSET_MAX
             self.roll(self.log_end_offset if within_reach else placed[0][1])
         segment = segments.active
@@ -248,17 +366,26 @@ class LogAppends(LogState):
             self.epochs.assign(leader_epoch, placed[0][1])
         expiry_ms = None
         for header, base_offset, max_timestamp_ms, batch in placed:
-            segment.added(last_offset=base_offset + header[6], max_timestamp_ms=max_timestamp_ms, size_bytes=header[1] + PREFIX_BYTES)
+            segment.added(
+                last_offset=base_offset + header[6],
+                max_timestamp_ms=max_timestamp_ms,
+                size_bytes=header[1] + PREFIX_BYTES,
+            )
             if header[9] >= 0:
                 expiry_ms = self._clock.expiry_ms() if expiry_ms is None else expiry_ms
                 marker = end_marker(BatchHeader(*header), batch) if header[5] & CONTROL else None
-                aborted = self.producers.update(header, base_offset=base_offset, now_ms=expiry_ms, marker=marker)
+                aborted = self.producers.update(
+                    header, base_offset=base_offset, now_ms=expiry_ms, marker=marker
+                )
                 if aborted is not None:
                     segments.add_aborted(aborted)
         self.log_end_offset = last_offset + 1
 
     def _leave_missing_segment(self) -> bool:
-        """Give new records another file if that of the active segment is gone. Return False if it is not."""
+        """Give new records another file if that of the active segment is gone.
+
+        Return False if it is not.
+        """
         raise NotImplementedError  # See log.py: this class is compiled, and the checks are not.
 
     def _undo_write(self, segment: Segment) -> None:

@@ -16,7 +16,8 @@ from raftlog.storage.side_files.file_damage import read_content, repaired
 
 
 class LogFlusher:
-    """Brings one log to disk: records, indexes, leader epochs, the topic id and the names of all files.
+    """Brings one log to disk: records, indexes, leader epochs, the topic id and the names of all
+    files.
 
     Every method that writes raises StorageError.
     """
@@ -35,10 +36,13 @@ class LogFlusher:
     ) -> None:
         """Assumes that everything up to `end_offset` is on disk. If not, call `assume_unsynced`."""
         self.topic_id = topic_id
-        self.recovery_point = recovery_point  # All below is on disk: a start after a crash only checks what is above.
-        self.synced_offset = end_offset  # The records below are on disk, perhaps without their indexes.
+        # All below is on disk: a start after a crash only checks what is above.
+        self.recovery_point = recovery_point
+        # The records below are on disk, perhaps without their indexes.
+        self.synced_offset = end_offset
         self.flushed_ms = clock.monotonic_ms()
-        self.is_identity_synced = True  # partition.metadata, which has the log's topic id, is on disk.
+        # partition.metadata, which has the log's topic id, is on disk.
+        self.is_identity_synced = True
         # Writes the log directory's checkpoints after a log was cut at either end.
         self.write_checkpoints: Callable[[], Awaitable[None]] | None = None
         self.announced_ends: list[Offset] = []  # The log is about to be cut at these offsets.
@@ -49,7 +53,8 @@ class LogFlusher:
         self._snapshots = snapshots
         self._clock = clock
         self._written_epochs: object = epochs.entries()
-        self._new_epochs: str | None = None  # The temporary file that has them, before it is in its place.
+        # The temporary file that has them, before it is in its place.
+        self._new_epochs: str | None = None
 
     @property
     def promised_offset(self) -> Offset:
@@ -59,7 +64,9 @@ class LogFlusher:
         return self.recovery_point
 
     def assume_unsynced(self) -> None:
-        """Sync all above the recovery point with the next flush: the files are new, or were read after a crash, perhaps from memory."""
+        """Sync all above the recovery point with the next flush: the files are new, or were read
+        after a crash, perhaps from memory.
+        """
         if self.synced_offset > 0:
             self._written_epochs = None
         self.synced_offset = self.recovery_point
@@ -78,15 +85,21 @@ class LogFlusher:
     async def flush(self, end_offset: Offset, *, on_missing: Callable[[Segment], object]) -> None:
         """Bring all below the log's end to disk, then move the recovery point there.
 
-        The recovery point vouches for records and indexes, the epochs that begin in them, and the names of the files. It
-        stays where it is if segments were cut meanwhile.
+        The recovery point vouches for records and indexes, the epochs that begin in them, and the
+        names of the files. It stays where it is if segments were cut meanwhile.
 
-        After a cut, the directory's checkpoints come first. The old recovery point would vouch for records that are written in
-        the place of others, and an old log start may be below the first epoch.
+        After a cut, the directory's checkpoints come first. The old recovery point would vouch for
+        records that are written in the place of others, and an old log start may be below the first
+        epoch.
 
         A segment whose file is gone is damage to this log, and no failure of the disk.
         """
-        segments, changes, active, cuts = self._segments, self._segments.changes, self._segments.active, self._cuts
+        segments, changes, active, cuts = (
+            self._segments,
+            self._segments.changes,
+            self._segments.active,
+            self._cuts,
+        )
         epochs = self._epochs.entries()
         if self.write_checkpoints is not None:
             await self.write_checkpoints()
@@ -103,7 +116,10 @@ class LogFlusher:
             await self._sync_identity_file()
         if epochs != self._written_epochs:
             path = self._directory.file(checkpoints.LEADER_EPOCHS)
-            await self._directory.files.replace_later(path, checkpoints.format_epochs(epochs, self.topic_id))  # It syncs the directory as well.
+            # It syncs the directory as well.
+            await self._directory.files.replace_later(
+                path, checkpoints.format_epochs(epochs, self.topic_id)
+            )
             self._written_epochs = epochs
         elif not (segments.are_names_synced and was_identity_synced):
             await self._directory.sync_later()
@@ -118,7 +134,10 @@ class LogFlusher:
             self._synced(max(self.synced_offset, end_offset))
 
     async def write_all(self) -> None:
-        """Write everything that `flush` would bring to disk. Next sync the file system, call `replace_epochs`, and sync it again."""
+        """Write everything that `flush` would bring to disk.
+
+        Next sync the file system, call `replace_epochs`, and sync it again.
+        """
         await self._snapshots.write()
         for segment in self._segments.ending_at(self.recovery_point):
             segment.write_indexes()
@@ -126,16 +145,22 @@ class LogFlusher:
             self.write_identity()
         if self._epochs.entries() != self._written_epochs:
             content = checkpoints.format_epochs(self._epochs.entries(), self.topic_id)
-            self._new_epochs = checkpoints.write_temporary(self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS), content)
+            self._new_epochs = checkpoints.write_temporary(
+                self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS), content
+            )
 
     def replace_epochs(self) -> None:
         """Put the file with the leader epochs in its place, if `write_all` has written one."""
         if self._new_epochs is not None:
-            self._directory.files.rename(self._new_epochs, self._directory.file(checkpoints.LEADER_EPOCHS))
+            self._directory.files.rename(
+                self._new_epochs, self._directory.file(checkpoints.LEADER_EPOCHS)
+            )
             self._new_epochs = None
 
     def _unflushed(self, end_offset: Offset) -> Sequence[Segment]:
-        """The segment before the recovery point is among them: when it was sealed, its time index got one more entry."""
+        """The segment before the recovery point is among them: when it was sealed, its time index
+        got one more entry.
+        """
         segments = self._segments.ending_at(self.recovery_point)
         if self.recovery_point >= end_offset and not self.has_unsynced_cut:
             return [segment for segment in segments if segment.has_unsynced_indexes]
@@ -146,7 +171,10 @@ class LogFlusher:
         self._rewritten_identity().close()
 
     async def sync_identity(self) -> None:
-        """Bring partition.metadata and its name to disk. The name of the log's directory is left to the caller."""
+        """Bring partition.metadata and its name to disk.
+
+        The name of the log's directory is left to the caller.
+        """
         await self._sync_identity_file()
         await self._directory.sync_later()
 
@@ -158,7 +186,9 @@ class LogFlusher:
             file.close()
 
     def _rewritten_identity(self) -> File:
-        """Open partition.metadata and write it again: its last sync may have failed, see `Segment.recover`."""
+        """Open partition.metadata and write it again: its last sync may have failed, see
+        `Segment.recover`.
+        """
         path = self._directory.file(checkpoints.PARTITION_METADATA)
         self._restore_identity(path)
         file = self._directory.files.open(path)
@@ -176,7 +206,9 @@ class LogFlusher:
             checkpoints.replace_unsynced(files, path, content)
             repaired(path, problem)
 
-    async def sync_later(self, end_offset: Offset, *, on_missing: Callable[[Segment], object]) -> None:
+    async def sync_later(
+        self, end_offset: Offset, *, on_missing: Callable[[Segment], object]
+    ) -> None:
         """As `sync`, off the event loop. Nothing counts as synced if the log was cut meanwhile."""
         segments, cuts, active = self._segments, self._cuts, self._segments.active
         for segment in segments.from_offset(self.synced_offset):
@@ -196,7 +228,10 @@ class LogFlusher:
             self._synced(max(self.synced_offset, end_offset))
 
     def sync(self, end_offset: Offset) -> None:
-        """Bring the records to disk, blocking, after a cut. The recovery point waits for `flush`."""
+        """Bring the records to disk, blocking, after a cut.
+
+        The recovery point waits for `flush`.
+        """
         for segment in self._segments.from_offset(self.synced_offset):
             segment.sync()
         if not self._segments.are_names_synced:  # After a roll or a creation only.

@@ -1,10 +1,11 @@
 """Opening a log. After a clean shutdown, only its end and its small files are checked.
 
-After a crash, every batch of the segments above the recovery point is checked. The log is cut before the first bad one, and
-indexes, leader epochs and producers are rebuilt from the rest. The first of these segments is checked only behind its flush mark, if it has one.
+After a crash, every batch of the segments above the recovery point is checked. The log is cut
+before the first bad one, and indexes, leader epochs and producers are rebuilt from the rest. The
+first of these segments is checked only behind its flush mark, if it has one.
 
-A crash explains only bad batches that were not on disk yet. Any other one is damage: the log is not cut there, and the segment is
-mended (see damage/mending.py).
+A crash explains only bad batches that were not on disk yet. Any other one is damage: the log is not
+cut there, and the segment is mended (see damage/mending.py).
 """
 
 from __future__ import annotations
@@ -28,7 +29,13 @@ from raftlog.slices import in_slices
 from raftlog.storage.damage.epoch_scan import epochs_in
 from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
 from raftlog.storage.damage.mending import SegmentRepairer
-from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX, OFFSET_MAX, DamagedRange, LogDamage
+from raftlog.storage.damage.ranges import (
+    DAMAGE_FILE,
+    DAMAGED_SUFFIX,
+    OFFSET_MAX,
+    DamagedRange,
+    LogDamage,
+)
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX, ProducerSnapshots
 from raftlog.storage.log.recovered_epochs import RecoveredEpochs
@@ -99,7 +106,8 @@ class Loader:
     cleaned_offset: Offset = 0  # No compaction is known to have come further.
     is_taken_over: bool = False  # Apache Kafka or an earlier release has used the log last.
     topic_id: TopicId = NO_UUID
-    is_synced_later: bool = False  # After a crash, the caller syncs the whole file system before the log is used.
+    # After a crash, the caller syncs the whole file system before the log is used.
+    is_synced_later: bool = False
     segments: list[Segment] = field(default_factory=list)
     epochs: EpochCache = field(default_factory=EpochCache)
     stored_epochs: EpochCache = field(init=False)  # As they were before the recovery.
@@ -107,7 +115,8 @@ class Loader:
     snapshots: ProducerSnapshots = field(init=False)
     cut_bytes: int = 0
     damage: LogDamage = field(default_factory=LogDamage)
-    repaired: set[Offset] = field(default_factory=set)  # The segments that have raised `SegmentRepaired`, also in earlier attempts.
+    # The segments that have raised `SegmentRepaired`, also in earlier attempts.
+    repaired: set[Offset] = field(default_factory=set)
     is_start_unknown: bool = False  # The checkpoint of the log starts is missing or damaged.
     are_epochs_rebuilt: bool = False
     recovered_offset: Offset = 0  # The end of the last batch that the recovery has read.
@@ -115,7 +124,10 @@ class Loader:
     resumed: Segment | None = None  # This segment ends at its flush mark until it is recovered.
 
     async def load(self) -> Loaded:
-        """Return the log's content, repaired if necessary. Raises Mended, and StorageError, which names the path."""
+        """Return the log's content, repaired if necessary.
+
+        Raises Mended, and StorageError, which names the path.
+        """
         names = set(await self._finish_replacing())
         await in_slices(self._find_files(names))
         await self._remove_stray_segments()
@@ -135,7 +147,11 @@ class Loader:
         closed_offset = self.recovery_point if self.clean_shutdown else None
         end_offset, first = await self._trusted(names)
         await self._repair_flushed(first)
-        marked = None if self.clean_shutdown or first == len(self.segments) else self._resume(self.segments[first], names)
+        marked = (
+            None
+            if self.clean_shutdown or first == len(self.segments)
+            else self._resume(self.segments[first], names)
+        )
         if marked is not None:
             end_offset = marked.end_offset
             self.resumed = self.segments[first]
@@ -173,7 +189,10 @@ class Loader:
         active.marked_bytes = mark.size_bytes
 
     def _resume(self, segment: Segment, names: set[str]) -> BatchHeader | None:
-        """Let the segment end at the log's flush mark, and return its last batch. Return None if there is no mark that fits."""
+        """Let the segment end at the log's flush mark, and return its last batch.
+
+        Return None if there is no mark that fits.
+        """
         mark = flush_marks.read(self.directory) if flush_marks.FLUSH_MARK in names else None
         if mark is None or mark.end_offset > self.recovery_point:
             return None
@@ -183,20 +202,30 @@ class Loader:
         return header if segment.resume(mark) else None
 
     async def _finish_replacing(self) -> list[str]:
-        """Complete or undo a compaction that a crash has interrupted. Return the names of the files afterwards.
+        """Complete or undo a compaction that a crash has interrupted.
 
-        A `.swap` segment is complete and takes its place. As in Kafka, it does not count at or above a `.cleaned` file.
+        Return the names of the files afterwards.
+
+        A `.swap` segment is complete and takes its place. As in Kafka, it does not count at or
+        above a `.cleaned` file.
         """
         names = self.directory.names()
         if not any(name.endswith((CLEANED, DELETED, SWAP)) for name in names):
             return names
         undo_partial_deletions(self.directory)
         names = self.directory.names()
-        stages = {stage: [name for name in names if name.endswith(stage) and _base_of(name) >= 0] for stage in (CLEANED, DELETED, SWAP)}
+        stages = {
+            stage: [name for name in names if name.endswith(stage) and _base_of(name) >= 0]
+            for stage in (CLEANED, DELETED, SWAP)
+        }
         usable_end = min((_base_of(name) for name in stages[CLEANED]), default=None)
         logs = {_base_of(name) for name in stages[SWAP] if name.endswith(LOG_SUFFIX + SWAP)}
         usable = {base for base in logs if usable_end is None or base < usable_end}
-        for name in (*stages[CLEANED], *stages[DELETED], *(name for name in stages[SWAP] if _base_of(name) not in usable)):
+        for name in (
+            *stages[CLEANED],
+            *stages[DELETED],
+            *(name for name in stages[SWAP] if _base_of(name) not in usable),
+        ):
             self.directory.remove(name)
         for base_offset in sorted(usable):
             await self._finish_swap(base_offset, names)
@@ -211,7 +240,13 @@ class Loader:
         segment.stat()
         await segment.load_indexes()
         end_offset, _ = await segment.load_tail()
-        logger.info("%s: completing a compaction: %s replaces offsets %d to %d", self.directory, segment.path(), base_offset, end_offset)
+        logger.info(
+            "%s: completing a compaction: %s replaces offsets %d to %d",
+            self.directory,
+            segment.path(),
+            base_offset,
+            end_offset,
+        )
         is_begun = has_swap_begun(self.directory, base_offset)
         for name in names:
             if is_begun and _base_of(name) == base_offset and not name.endswith(LOG_SUFFIX):
@@ -229,9 +264,14 @@ class Loader:
                 self.directory.remove(name)
             elif name.endswith(LOG_SUFFIX) and (stem := name.removesuffix(LOG_SUFFIX)).isdigit():
                 self.segments.append(self._segment(int(stem)))
-            elif name.endswith(SNAPSHOT_SUFFIX) and (stem := name.removesuffix(SNAPSHOT_SUFFIX)).isdigit():
+            elif (
+                name.endswith(SNAPSHOT_SUFFIX)
+                and (stem := name.removesuffix(SNAPSHOT_SUFFIX)).isdigit()
+            ):
                 snapshots.append(int(stem))
-        self.damage.kept_names = tuple(sorted(name for name in names if name.endswith(DAMAGED_SUFFIX)))
+        self.damage.kept_names = tuple(
+            sorted(name for name in names if name.endswith(DAMAGED_SUFFIX))
+        )
         self.damage.stray_indexes = stray_indexes_in(names)
         self.segments.sort(key=lambda segment: segment.base_offset)
         for number, segment in enumerate(self.segments, 1):
@@ -241,7 +281,10 @@ class Loader:
             if number % SEGMENTS_PER_SLICE == 0:
                 yield
         self.snapshots = ProducerSnapshots(self.directory, snapshots)
-        self.snapshots.keep({segment.base_offset for segment in self.segments}, is_marked=flush_marks.FLUSH_MARK in names)
+        self.snapshots.keep(
+            {segment.base_offset for segment in self.segments},
+            is_marked=flush_marks.FLUSH_MARK in names,
+        )
 
     async def _remove_stray_segments(self) -> None:
         """Remove empty segments that begin inside an earlier one, which would otherwise end there."""
@@ -252,13 +295,22 @@ class Loader:
                 continue
             # The usual empty segment. If it is a stray after a crash, the recovery removes it.
             is_new = segment is self.segments[-1] and segment.base_offset >= self.recovery_point
-            if previous is not None and not is_new and await self._reaches(previous, segment.base_offset):
-                logger.warning("%s is removed: it is empty, and %s has its offset", segment.path(), previous.path())
+            if (
+                previous is not None
+                and not is_new
+                and await self._reaches(previous, segment.base_offset)
+            ):
+                logger.warning(
+                    "%s is removed: it is empty, and %s has its offset",
+                    segment.path(),
+                    previous.path(),
+                )
                 segment.remove()
                 self.segments.remove(segment)
 
     async def _reaches(self, segment: Segment, offset: Offset) -> bool:
-        probe = self._segment(segment.base_offset)  # The segment itself must not keep indexes that were not checked yet.
+        # The segment itself must not keep indexes that were not checked yet.
+        probe = self._segment(segment.base_offset)
         try:
             probe.stat()
             await probe.load_indexes()
@@ -283,10 +335,17 @@ class Loader:
 
     @property
     def _repairer(self) -> SegmentRepairer:
-        return SegmentRepairer(self.directory, self.clock, self.damage, cleaned_offset=self.cleaned_offset)
+        return SegmentRepairer(
+            self.directory, self.clock, self.damage, cleaned_offset=self.cleaned_offset
+        )
 
     def _segment(self, base_offset: Offset) -> Segment:
-        return Segment(self.directory, base_offset, index_interval_bytes=self.index_interval_bytes, now_ms=self.clock.wall_ms())
+        return Segment(
+            self.directory,
+            base_offset,
+            index_interval_bytes=self.index_interval_bytes,
+            now_ms=self.clock.wall_ms(),
+        )
 
     def _begin_at(self, offset: Offset) -> None:
         self._segment(offset).remove()  # A lost segment may have left its indexes at this offset.
@@ -298,11 +357,17 @@ class Loader:
         try:
             if LEADER_EPOCHS in names:
                 parse = partial(checkpoints.parse_epochs, topic_id=self.topic_id)
-                self.epochs = checkpoints.read(self.directory.files, self.directory.file(LEADER_EPOCHS), parse)
+                self.epochs = checkpoints.read(
+                    self.directory.files, self.directory.file(LEADER_EPOCHS), parse
+                )
         except StorageError:
-            await self._rebuild_epochs("it can't be read, differs from its checksum, or is another topic's")
+            await self._rebuild_epochs(
+                "it can't be read, differs from its checksum, or is another topic's"
+            )
             return
-        has_flushed_records = self.segments[0].size_bytes > 0 and self.recovery_point > max(self.segments[0].base_offset, self.log_start_offset)
+        has_flushed_records = self.segments[0].size_bytes > 0 and self.recovery_point > max(
+            self.segments[0].base_offset, self.log_start_offset
+        )
         if not len(self.epochs) and has_flushed_records:
             await self._rebuild_epochs("it is missing or empty")
         elif self.is_start_unknown:
@@ -310,7 +375,9 @@ class Loader:
 
     async def _rebuild_epochs(self, reason: str) -> None:
         """Read the leader epochs from all batches."""
-        rebuilt = await epochs_in(self.directory.files, [segment.path() for segment in self.segments])
+        rebuilt = await epochs_in(
+            self.directory.files, [segment.path() for segment in self.segments]
+        )
         self._note_rebuilt(self.directory.file(LEADER_EPOCHS), reason)
         self.epochs = rebuilt
         self.stored_epochs = EpochCache.from_text(rebuilt.to_text())
@@ -332,13 +399,17 @@ class Loader:
             self.log_start_offset = start_offset
 
     async def _trusted(self, names: set[str]) -> tuple[Offset, int]:
-        """Return where the trusted part of the log ends, and the index of the first segment that must be checked."""
+        """Return where the trusted part of the log ends, and the index of the first segment that
+        must be checked.
+        """
         first = await in_slices(self._first_to_recover(names))
         if first < len(self.segments):
             return self.segments[first].base_offset, first
         end_offset, problem = await self._load_tail()
         is_end_unexpected = self.recovery_point > 0 and end_offset != self.recovery_point
-        if (problem is not None or is_end_unexpected or not self._has_last_epoch()) and await self._repair(len(self.segments) - 1):
+        if (
+            problem is not None or is_end_unexpected or not self._has_last_epoch()
+        ) and await self._repair(len(self.segments) - 1):
             end_offset, problem = await self._load_tail()
         if problem is None:
             if not self._has_last_epoch():
@@ -359,17 +430,22 @@ class Loader:
         header = self.segments[-1].last_header()
         return header is None or has_known_epoch(header, self.epochs)
 
-    # --- damage -------------------------------------------------------------------------------------------------------
+    # --- damage -----------------------------------------------------------------------------------
 
     @property
     def _torn_offset(self) -> Offset:
         """From here on, a crash explains a bad batch.
 
-        A power loss during a truncation can leave zeros below the recovery point, but not below the high watermark.
+        A power loss during a truncation can leave zeros below the recovery point, but not below the
+        high watermark.
         """
         if self.clean_shutdown:
             return OFFSET_MAX
-        return self.recovery_point if self.high_watermark is None else min(self.recovery_point, self.high_watermark)
+        return (
+            self.recovery_point
+            if self.high_watermark is None
+            else min(self.recovery_point, self.high_watermark)
+        )
 
     @property
     def _forgotten_offset(self) -> Offset:
@@ -380,8 +456,8 @@ class Loader:
     def _valid_gaps_end(self) -> Offset:
         """Up to here, a gap may come from compaction, and no crash explains it.
 
-        Apache Kafka saves its recovery points once a minute, so they can be older than a compaction.
-        Its cleaner writes its checkpoint after a round, so its gaps can be anywhere.
+        Apache Kafka saves its recovery points once a minute, so they can be older than a
+        compaction. Its cleaner writes its checkpoint after a round, so its gaps can be anywhere.
         """
         return OFFSET_MAX if self.is_taken_over else max(self.recovery_point, self.cleaned_offset)
 
@@ -404,29 +480,49 @@ class Loader:
         segment, expected = self.segments[place], self._expected(place)
         problem = await self._repairer.problem_of(segment, expected)
         if problem is not None:
-            self.segments[place] = await self._repairer.repair(segment, expected, self.epochs, problem, torn_offset=self._torn_offset)
+            self.segments[place] = await self._repairer.repair(
+                segment, expected, self.epochs, problem, torn_offset=self._torn_offset
+            )
         return problem is not None
 
     async def _repair_flushed(self, first: int) -> None:
-        """Mend the segments that are read again although they were on disk, for example because an index is missing."""
+        """Mend the segments that are read again although they were on disk, for example because an
+        index is missing.
+        """
         for place in range(first, len(self.segments)):
             is_closed = place < len(self.segments) - 1
-            if self.clean_shutdown or (is_closed and self.segments[place + 1].base_offset < self._torn_offset):
+            if self.clean_shutdown or (
+                is_closed and self.segments[place + 1].base_offset < self._torn_offset
+            ):
                 await self._repair(place)
-        if first < len(self.segments) and any(found.end_offset > self.segments[first].base_offset for found in self.damage.ranges):
+        if first < len(self.segments) and any(
+            found.end_offset > self.segments[first].base_offset for found in self.damage.ranges
+        ):
             self.damage.replay_from(self.segments[first].base_offset)
 
     async def _repair_unreadable(self) -> None:
-        """Raise Mended if a segment has a bad block. That is damage to one log, and no failure of the whole disk."""
+        """Raise Mended if a segment has a bad block.
+
+        That is damage to one log, and no failure of the whole disk.
+        """
         for place, segment in enumerate(self.segments):
-            if segment.base_offset not in self.repaired and (problem := await self._repairer.read_error_of(segment)):
+            if segment.base_offset not in self.repaired and (
+                problem := await self._repairer.read_error_of(segment)
+            ):
                 await self._repair_and_begin_again(place, problem)
 
     async def _repair_and_begin_again(self, place: int, problem: str) -> NoReturn:
         segment = self.segments[place]
         self.repaired.add(segment.base_offset)
-        self.damage.replay_from(segment.base_offset)  # The next attempt reads the producers without the missing batches.
-        await self._repairer.repair(segment, self._expected(place), self.stored_epochs, problem, torn_offset=self._torn_offset)
+        # The next attempt reads the producers without the missing batches.
+        self.damage.replay_from(segment.base_offset)
+        await self._repairer.repair(
+            segment,
+            self._expected(place),
+            self.stored_epochs,
+            problem,
+            torn_offset=self._torn_offset,
+        )
         raise SegmentRepaired
 
     def _first_to_recover(self, names: set[str]) -> Generator[None, None, int]:
@@ -434,11 +530,16 @@ class Loader:
             if place % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1:
                 yield
             is_active = place == len(self.segments) - 1
-            # A segment that ends at the recovery point may have got its last time index entry after the flush.
-            if not self.clean_shutdown and (is_active or self.segments[place + 1].base_offset >= self.recovery_point):
+            # A segment that ends at the recovery point may have got its last time index entry after
+            # the flush.
+            if not self.clean_shutdown and (
+                is_active or self.segments[place + 1].base_offset >= self.recovery_point
+            ):
                 return place
             stem = file_name(segment.base_offset, "")
-            if segment.size_bytes and not (stem + INDEX_SUFFIX in names and stem + TIME_INDEX_SUFFIX in names):
+            if segment.size_bytes and not (
+                stem + INDEX_SUFFIX in names and stem + TIME_INDEX_SUFFIX in names
+            ):
                 self._note_rebuilt(segment.path(INDEX_SUFFIX), "an index of the segment is missing")
                 return place
             if stem + ABORTED_INDEX_SUFFIX in names or stem + CHECKSUMS_SUFFIX in names:
@@ -451,24 +552,39 @@ class Loader:
                     return place
         return len(self.segments)
 
-    # --- producers ----------------------------------------------------------------------------------------------------
+    # --- producers --------------------------------------------------------------------------------
 
     async def _restore_producers(self, end_offset: Offset) -> None:
-        """Read the producers as of `end_offset` from the newest snapshot and the trusted batches after it."""
-        self.producers, position = await in_slices(self.snapshots.read(now_ms=self.clock.expiry_ms(), offset_max=end_offset))
+        """Read the producers as of `end_offset` from the newest snapshot and the trusted batches
+        after it.
+        """
+        self.producers, position = await in_slices(
+            self.snapshots.read(now_ms=self.clock.expiry_ms(), offset_max=end_offset)
+        )
         if position < end_offset:
             async for found in self._batches(position, end_offset):
                 self._add_producers(found)
 
-    async def _batches(self, start_offset: Offset, end_offset: Offset) -> AsyncGenerator[list[Found]]:
-        """Yield the trusted batches from `start_offset` to the end of the last segment that begins before `end_offset`."""
+    async def _batches(
+        self, start_offset: Offset, end_offset: Offset
+    ) -> AsyncGenerator[list[Found]]:
+        """Yield the trusted batches from `start_offset` to the end of the last segment that begins
+        before `end_offset`.
+        """
         for place, segment in enumerate(self.segments):
             if segment.base_offset >= end_offset or start_offset >= end_offset:
                 break
-            if place + 1 < len(self.segments) and self.segments[place + 1].base_offset <= start_offset:
+            if (
+                place + 1 < len(self.segments)
+                and self.segments[place + 1].base_offset <= start_offset
+            ):
                 continue
             await segment.load_indexes()
-            scan = Scan(await run_cold(segment, segment.start_for(start_offset)), segment.size_bytes, crc=True)
+            scan = Scan(
+                await run_cold(segment, segment.start_for(start_offset)),
+                segment.size_bytes,
+                crc=True,
+            )
             intact_offset = segment.base_offset
             async for found in segment.chunks(scan):
                 intact_offset = found[-1][1].end_offset if found else intact_offset
@@ -489,24 +605,41 @@ class Loader:
     def _suspect(self, place: int, offset: Offset, problem: str) -> None:
         """Leave a segment from `offset` on to the repair, which also reads its producers again."""
         base_offset = self.segments[place].base_offset
-        end_offset = self.segments[place + 1].base_offset if place + 1 < len(self.segments) else OFFSET_MAX
-        start_offset = offset if base_offset <= offset < end_offset else base_offset  # No CRC covers an offset.
-        self.damage.add(DamagedRange(start_offset=start_offset, end_offset=end_offset, reason=problem))
+        end_offset = (
+            self.segments[place + 1].base_offset if place + 1 < len(self.segments) else OFFSET_MAX
+        )
+        # No CRC covers an offset.
+        start_offset = offset if base_offset <= offset < end_offset else base_offset
+        self.damage.add(
+            DamagedRange(start_offset=start_offset, end_offset=end_offset, reason=problem)
+        )
         self.damage.replay_from(base_offset)
 
     def _add_producers(self, found: list[Found], *, recovered: Segment | None = None) -> None:
-        """Replay batches. Aborted transactions are added to the index of a `recovered` segment. The others have theirs."""
+        """Replay batches.
+
+        Aborted transactions are added to the index of a `recovered` segment. The others have
+        theirs.
+        """
         now_ms = self.clock.expiry_ms()
         for _, header, batch in found:
             if header.producer_id >= 0:
-                aborted = self.producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
+                aborted = self.producers.update(
+                    header,
+                    base_offset=header.base_offset,
+                    now_ms=now_ms,
+                    marker=end_marker(header, batch),
+                )
                 if aborted is not None and recovered is not None:
                     recovered.aborted.append(aborted)
 
-    # --- recovery -----------------------------------------------------------------------------------------------------
+    # --- recovery ---------------------------------------------------------------------------------
 
-    async def _recover_from(self, first: int, names: set[str], marked: BatchHeader | None) -> Offset:
-        """Check the segments from `first` on, cut the log before the first bad batch, and return its end offset.
+    async def _recover_from(
+        self, first: int, names: set[str], marked: BatchHeader | None
+    ) -> Offset:
+        """Check the segments from `first` on, cut the log before the first bad batch, and return
+        its end offset.
 
         `marked` is the last batch of the first of them that is trusted.
         """
@@ -521,14 +654,24 @@ class Loader:
         for place in range(first, len(self.segments)):
             segment = self.segments[place]
             # A gap means that the crash has lost a segment, unless Kafka's compaction has left it.
-            is_after_loss = segment.base_offset > max(end_offset, self._valid_gaps_end) and not self.clean_shutdown
+            is_after_loss = (
+                segment.base_offset > max(end_offset, self._valid_gaps_end)
+                and not self.clean_shutdown
+            )
             if segment.base_offset < end_offset or is_after_loss:
-                self._cut(place, f"{segment.path()} does not begin where the segment before it ends", offset=end_offset)
+                self._cut(
+                    place,
+                    f"{segment.path()} does not begin where the segment before it ends",
+                    offset=end_offset,
+                )
                 break
             if place > first:
                 self._suspect_early_end(place - 1, end_offset)
             behind = marked if place == first else None
-            if behind is None and (aborted := file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)) in names:
+            if (
+                behind is None
+                and (aborted := file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)) in names
+            ):
                 self.directory.remove(aborted)
             self.recovered_offset = segment.base_offset if behind is None else behind.end_offset
             self.last_gap = None
@@ -552,8 +695,12 @@ class Loader:
                 break
             if place < len(self.segments) - 1:
                 segment.seal()
-                if self.segments[place + 1].base_offset < self.recovery_point or self.clean_shutdown:
-                    await segment.sync_all()  # An index was missing. The next flush begins at the recovery point.
+                if (
+                    self.segments[place + 1].base_offset < self.recovery_point
+                    or self.clean_shutdown
+                ):
+                    # An index was missing. The next flush begins at the recovery point.
+                    await segment.sync_all()
                 else:
                     segment.write_indexes()
         epochs.finish(end_offset)
@@ -577,17 +724,27 @@ class Loader:
             segment.layout = None
 
     async def _before_cut(self, place: int, end_offset: Offset) -> None:
-        """Save what is intact behind the first bad batch, at `end_offset`. Raises Mended if no crash explains that batch."""
+        """Save what is intact behind the first bad batch, at `end_offset`.
+
+        Raises Mended if no crash explains that batch.
+        """
         segment = self.segments[place]
         expected = self._expected(place)
         may_repair = segment.base_offset not in self.repaired
-        if may_repair and (end_offset < self._torn_offset or await self._repairer.has_false_offset(segment, expected)):
+        if may_repair and (
+            end_offset < self._torn_offset
+            or await self._repairer.has_false_offset(segment, expected)
+        ):
             problem = await self._repairer.problem_of(segment, expected)
             if problem is not None:
                 await self._repair_and_begin_again(place, problem)
         last = segment.last_header()
         if may_repair and last is not None and self._is_epoch_contradicted(segment, last):
-            logger.warning("%s: cut at offset %d: the next batch has a lower epoch", self.directory, last.base_offset)
+            logger.warning(
+                "%s: cut at offset %d: the next batch has a lower epoch",
+                self.directory,
+                last.base_offset,
+            )
             await self._cut_and_begin_again(place, segment.size_bytes - last.size_bytes)
         await self._repairer.keep_tail(segment, expected)
 
@@ -606,7 +763,8 @@ class Loader:
         if len(rest) < HEADER_BYTES:
             return False
         following = parse_header(rest)
-        is_next = following.magic == MAGIC and following.base_offset == last.end_offset  # Zeros are not.
+        # Zeros are not.
+        is_next = following.magic == MAGIC and following.base_offset == last.end_offset
         return is_next and following.leader_epoch < last.leader_epoch
 
     async def _cut_and_begin_again(self, place: int, position: int) -> NoReturn:
@@ -620,7 +778,8 @@ class Loader:
         raise SegmentRepaired
 
     async def _check_last_offset(self, place: int) -> None:
-        """Raise Mended if the last batch of a recovered segment follows a gap, and nothing vouches for its offset.
+        """Raise Mended if the last batch of a recovered segment follows a gap, and nothing vouches
+        for its offset.
 
         No CRC covers that offset, and the log would continue from it. A true gap is in a compacted
         log that this replica was copying, so it can fetch the batch again.
@@ -638,11 +797,16 @@ class Loader:
         if self.recovered_offset <= vouched_offset:
             return
 
-        logger.warning("%s: cut at offset %d: the last batch follows a gap", self.directory, gap.start_offset)
+        logger.warning(
+            "%s: cut at offset %d: the last batch follows a gap", self.directory, gap.start_offset
+        )
         await self._cut_and_begin_again(place, gap.position)
 
     async def _check_last_epoch(self, place: int) -> None:
-        """Raise Mended if the last batch was on disk with another epoch. No later batch contradicts it."""
+        """Raise Mended if the last batch was on disk with another epoch.
+
+        No later batch contradicts it.
+        """
         segment = self.segments[place]
         last = segment.last_header()
         if last is None or self.clean_shutdown or segment.base_offset in self.repaired:
@@ -666,17 +830,29 @@ class Loader:
             self.cut_bytes += segment.size_bytes
             segment.remove()
         del self.segments[place:]
-        logger.warning("%s: cut %d bytes at offset %s: %s", self.directory, self.cut_bytes, offset, problem)
+        logger.warning(
+            "%s: cut %d bytes at offset %s: %s", self.directory, self.cut_bytes, offset, problem
+        )
 
     def _finish(self, end_offset: Offset, *, closed_offset: Offset | None) -> Loaded:
         """`closed_offset` is where the log ended at a clean stop, or None after a crash."""
         if self.log_start_offset > end_offset == closed_offset:
-            # The log ends where it was closed. So the start is wrong, perhaps that of a former topic.
-            logger.warning("%s: the stored start offset %d is above the log's end, and is ignored", self.directory, self.log_start_offset)
+            # The log ends where it was closed. So the start is wrong, perhaps that of a former
+            # topic.
+            logger.warning(
+                "%s: the stored start offset %d is above the log's end, and is ignored",
+                self.directory,
+                self.log_start_offset,
+            )
             self.log_start_offset = self.segments[0].base_offset
         start_offset = max(self.log_start_offset, self.segments[0].base_offset)
         if start_offset > end_offset:
-            logger.warning("%s: the log ends at %d, below its start offset %d; it is emptied", self.directory, end_offset, start_offset)
+            logger.warning(
+                "%s: the log ends at %d, below its start offset %d; it is emptied",
+                self.directory,
+                end_offset,
+                start_offset,
+            )
             for segment in self.segments:
                 segment.remove()
             self.segments.clear()
@@ -710,7 +886,10 @@ class Loader:
 
 
 async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None:
-    """A log may have been cut just before the crash, or by its recovery. A power loss must not undo this below newer records."""
+    """A log may have been cut just before the crash, or by its recovery.
+
+    A power loss must not undo this below newer records.
+    """
     await active.file.sync_later()
     await directory.sync_later()
 

@@ -1,11 +1,11 @@
 """The log of one partition, from its creation or opening to its close, and how it gets to disk.
 
-Start here. A log is made of parts with one task each: `segments` (LogSegments), `epochs`, `producers`, their snapshots, and
-`flusher` (LogFlusher), which knows what is on disk. Its other methods are in appending.py, reading.py, removal.py, tiered.py,
-log_checks.py and rebuilding.py.
+Start here. A log is made of parts with one task each: `segments` (LogSegments), `epochs`,
+`producers`, their snapshots, and `flusher` (LogFlusher), which knows what is on disk. Its other
+methods are in appending.py, reading.py, removal.py, tiered.py, log_checks.py and rebuilding.py.
 
-Appends, reads from the page cache and truncations are synchronous and run on the event loop, so they are never interleaved.
-What may wait for the disk is a coroutine.
+Appends, reads from the page cache and truncations are synchronous and run on the event loop, so
+they are never interleaved. What may wait for the disk is a coroutine.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ logger = logging.getLogger("raftlog.storage.log")  # Operators set its level by 
 class Log(LogAppends, LogRebuilds, TieredLog):
     """One partition's log. Open one with `Log.open`, make a new one with `Log.create`."""
 
-    # --- opening and closing ------------------------------------------------------------------------------------------
+    # --- opening and closing ----------------------------------------------------------------------
 
     @classmethod
     def create(
@@ -50,14 +50,30 @@ class Log(LogAppends, LogRebuilds, TieredLog):
     ) -> Log:
         """Return a new, empty log and create its directory. Raises StorageError.
 
-        Nothing is synced: after a power loss the metadata log tells again which partitions there are.
+        Nothing is synced: after a power loss the metadata log tells again which partitions there
+        are.
         """
         directory.files.make_directory(directory.path)
-        checkpoints.replace_unsynced(directory.files, directory.file(checkpoints.PARTITION_METADATA), checkpoints.format_partition_metadata(topic_id))
-        segment = Segment(directory, 0, index_interval_bytes=config.index_interval_bytes, now_ms=clock.wall_ms())
+        checkpoints.replace_unsynced(
+            directory.files,
+            directory.file(checkpoints.PARTITION_METADATA),
+            checkpoints.format_partition_metadata(topic_id),
+        )
+        segment = Segment(
+            directory, 0, index_interval_bytes=config.index_interval_bytes, now_ms=clock.wall_ms()
+        )
         segment.create(config.segment_bytes if config.preallocate else 0)
-        loaded = Loaded([segment], EpochCache(), ProducerStates(), ProducerSnapshots(directory), 0, 0, 0)
-        log = cls(directory, loaded, topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
+        loaded = Loaded(
+            [segment], EpochCache(), ProducerStates(), ProducerSnapshots(directory), 0, 0, 0
+        )
+        log = cls(
+            directory,
+            loaded,
+            topic_partition=topic_partition,
+            topic_id=topic_id,
+            config=config,
+            clock=clock,
+        )
         log.flusher.assume_unsynced()
         return log
 
@@ -79,9 +95,13 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         is_start_unknown: bool = False,
         identity: LogIdentity | None = None,
     ) -> Log:
-        """Return the log in `directory`, checked above `recovery_point` unless the shutdown was clean. Raises StorageError.
+        """Return the log in `directory`, checked above `recovery_point` unless the shutdown was
+        clean.
 
-        The topic id is zero if no file has it. See `Loader` for `is_synced_later` and `is_start_unknown`.
+        Raises StorageError.
+
+        The topic id is zero if no file has it. See `Loader` for `is_synced_later` and
+        `is_start_unknown`.
         """
         topic_id, stated_id = identity or identify(directory, clean_shutdown=clean_shutdown)
         loader = partial(
@@ -106,12 +126,20 @@ class Log(LogAppends, LogRebuilds, TieredLog):
                 loaded = await loader().load()
             except SegmentRepaired:
                 directory.handles.close_in(directory.path)
-        log = cls(directory, loaded, topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
+        log = cls(
+            directory,
+            loaded,
+            topic_partition=topic_partition,
+            topic_id=topic_id,
+            config=config,
+            clock=clock,
+        )
         if loaded.are_epochs_rebuilt:
             log.flusher.forget_epochs()
         if not clean_shutdown:
             log.flusher.assume_unsynced()
-            log.flusher.is_identity_synced = topic_id.int == 0  # Then there is no partition.metadata to sync.
+            # Then there is no partition.metadata to sync.
+            log.flusher.is_identity_synced = topic_id.int == 0
         if stated_id == NO_UUID and topic_id != NO_UUID:
             log.restore_topic_id(topic_id)
         elif stated_id != topic_id:
@@ -134,7 +162,10 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.damage.rebuilt += (RebuiltFile(path, "it did not have the id of the topic"),)
 
     async def close(self) -> None:
-        """Flush, write a producer snapshot and close: the next start need not check this log. Raises KafkaStorageError."""
+        """Flush, write a producer snapshot and close: the next start need not check this log.
+
+        Raises KafkaStorageError.
+        """
         if self._failure is None:
             try:
                 self.segments.active.seal()
@@ -147,9 +178,12 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.segments.close()
 
     async def write_all(self) -> bool:
-        """Write everything that `close` would bring to disk, and take no more records. Raises KafkaStorageError.
+        """Write everything that `close` would bring to disk, and take no more records.
 
-        Return False, and write nothing, if the log has failed or is closed. closing.py shows what comes next.
+        Raises KafkaStorageError.
+
+        Return False, and write nothing, if the log has failed or is closed. closing.py shows what
+        comes next.
         """
         if self._failure is not None:
             return False
@@ -168,7 +202,9 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.segments.close()
 
     def abandon(self) -> None:
-        """Close the files without writing anything: the log is deleted, or the process crashes in a simulation."""
+        """Close the files without writing anything: the log is deleted, or the process crashes in a
+        simulation.
+        """
         self._snapshots.abandon()
         self.segments.abandon()
         self.refuse_appends("it is closed")
@@ -179,8 +215,14 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.segments.are_names_synced = self.flusher.is_identity_synced = False
 
     def take_over(self, former: Log) -> None:
-        """Take the state of a log with the same records, which this one replaces. Some of it is not in the records any more."""
-        assert (self.log_start_offset, self.log_end_offset) == (former.log_start_offset, former.log_end_offset)
+        """Take the state of a log with the same records, which this one replaces.
+
+        Some of it is not in the records any more.
+        """
+        assert (self.log_start_offset, self.log_end_offset) == (
+            former.log_start_offset,
+            former.log_end_offset,
+        )
         self.earliest_offset = former.earliest_offset
         self.epochs.clear()
         for epoch, start_offset in former.epochs.entries():
@@ -191,19 +233,24 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.compaction_limit = former.compaction_limit
         self._snapshots.begin(self.producers, self.log_end_offset)
 
-    # --- flushing -----------------------------------------------------------------------------------------------------
+    # --- flushing ---------------------------------------------------------------------------------
 
     async def flush(self) -> None:
-        """Bring everything appended so far to disk and move the recovery point there. Raises KafkaStorageError."""
+        """Bring everything appended so far to disk and move the recovery point there.
+
+        Raises KafkaStorageError.
+        """
         async with self._flushing:
             if self.segments.is_abandoned:
                 return
-            if self.failed:  # A second fsync would succeed without saving what the first one has lost.
+            # A second fsync would succeed without saving what the first one has lost.
+            if self.failed:
                 raise KafkaStorageError(self._failure)
             try:
                 await self.flusher.flush(self.log_end_offset, on_missing=self._suspect_missing)
             except StorageError as error:
-                if not self.segments.is_abandoned:  # Else the files may be gone, and nobody relies on them.
+                # Else the files may be gone, and nobody relies on them.
+                if not self.segments.is_abandoned:
                     raise self._fail(error) from error
 
     async def flush_completely(self) -> None:
@@ -217,7 +264,10 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.suspect(segment.base_offset, f"{segment.path()} is missing", is_confirmed=True)
 
     def _leave_missing_segment(self) -> bool:
-        """One lost file is damage to this log, and no failure of the disk. Raises KafkaStorageError."""
+        """One lost file is damage to this log, and no failure of the disk.
+
+        Raises KafkaStorageError.
+        """
         segment = self.segments.active
         try:
             if not segment.is_missing():
@@ -226,7 +276,9 @@ class Log(LogAppends, LogRebuilds, TieredLog):
                 self._suspect_missing(segment)
                 self.roll()
             else:
-                logger.warning("%s is missing, and is created again. It had no records", segment.path())
+                logger.warning(
+                    "%s is missing, and is created again. It had no records", segment.path()
+                )
                 segment.create()
                 self.segments.are_names_synced = False
         except StorageError:
@@ -236,12 +288,19 @@ class Log(LogAppends, LogRebuilds, TieredLog):
     @property
     def is_mark_due(self) -> bool:
         """True if a start after a crash would have much to check."""
-        return self.segments.active.size_bytes - self.segments.active.marked_bytes >= flush_marks.GROWTH_BYTES_MIN
+        return (
+            self.segments.active.size_bytes - self.segments.active.marked_bytes
+            >= flush_marks.GROWTH_BYTES_MIN
+        )
 
     async def flush_and_mark(self) -> None:
-        """Flush, and note that a start after a crash need not check these records. See flush_marks.py. Raises KafkaStorageError."""
+        """Flush, and note that a start after a crash need not check these records.
+
+        See flush_marks.py. Raises KafkaStorageError.
+        """
         if self._failure is None and self._snapshots.is_begun:
-            await self.flush()  # Otherwise the mark's producer snapshot would take the place of that of a roll.
+            # Otherwise the mark's producer snapshot would take the place of that of a roll.
+            await self.flush()
         if self._failure is not None or self._snapshots.is_begun:
             return
         active, changes = self.segments.active, self.segments.changes
@@ -268,7 +327,10 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         return self.log_end_offset if self.is_settled else self.flusher.synced_offset
 
     async def sync_later(self) -> bool:
-        """Bring the records that are there now to disk, off the event loop. Return False if the log is closed. Raises KafkaStorageError."""
+        """Bring the records that are there now to disk, off the event loop.
+
+        Return False if the log is closed. Raises KafkaStorageError.
+        """
         if self._failure is not None:
             return False
         try:
@@ -280,10 +342,19 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         return True
 
     async def settle(self) -> None:
-        """Sync until all records may be acknowledged, or the log is closed. Raises KafkaStorageError."""
+        """Sync until all records may be acknowledged, or the log is closed.
+
+        Raises KafkaStorageError.
+        """
         while not self.is_settled and await self.sync_later():
             pass
 
     def is_flush_due(self, now_ms: int) -> bool:
-        """Return whether records have waited for `flush.ms` to be brought to disk. `now_ms` is monotonic."""
-        return self.flusher.synced_offset < self.log_end_offset and now_ms - self.flusher.flushed_ms >= self.config.flush_ms
+        """Return whether records have waited for `flush.ms` to be brought to disk.
+
+        `now_ms` is monotonic.
+        """
+        return (
+            self.flusher.synced_offset < self.log_end_offset
+            and now_ms - self.flusher.flushed_ms >= self.config.flush_ms
+        )

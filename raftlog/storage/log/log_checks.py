@@ -42,7 +42,8 @@ from raftlog.storage.segments.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFF
 from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.storage.segments.stepwise_reads import run_blocking
 
-GAPS_TRUSTED_MS: Final = 60_000  # After an inspection. A reader needs one for each segment, not for each read.
+# After an inspection. A reader needs one for each segment, not for each read.
+GAPS_TRUSTED_MS: Final = 60_000
 
 logger = logging.getLogger("raftlog.storage.log_checks")  # Operators set its level by this name.
 
@@ -51,11 +52,15 @@ class LogChecks(LogState):
     """Checks batches that were read, and whole segments."""
 
     def suspect(self, offset: Offset, reason: str, *, is_confirmed: bool = False) -> ApiError:
-        """Close the segment with this offset until it is inspected. Return the error for the reader."""
+        """Close the segment with this offset until it is inspected.
+
+        Return the error for the reader.
+        """
         segment = self.segments.holding(offset)
         offsets = self.offsets_of(segment)
         if self.segments.is_abandoned or not offsets:
-            return KafkaStorageError(f"{segment.path()} can't be read: {reason}")  # There is nothing to repair.
+            # There is nothing to repair.
+            return KafkaStorageError(f"{segment.path()} can't be read: {reason}")
         if not self.damage.covers(offsets):
             logger.log(
                 logging.ERROR if is_confirmed else logging.WARNING,
@@ -63,7 +68,14 @@ class LogChecks(LogState):
                 segment.path(),
                 reason,
             )
-            self.damage.add(DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_confirmed=is_confirmed))
+            self.damage.add(
+                DamagedRange(
+                    start_offset=offsets.start,
+                    end_offset=offsets.stop,
+                    reason=reason,
+                    is_confirmed=is_confirmed,
+                )
+            )
             self.damage.has_no_copy = False
             self.on_damage(self.topic_partition)
         return self.damage.error_for(offsets, reason, self.topic_partition)
@@ -84,7 +96,8 @@ class LogChecks(LogState):
         """Check the result of a read of this range, before anything acts on it.
 
         Raises RecordsDamaged, KafkaStorageError. If segments have changed since the read began, bad
-        batches may raise nothing. So compare `segments.changes`, and read again as `read_checked` does.
+        batches may raise nothing. So compare `segments.changes`, and read again as `read_checked`
+        does.
 
         A gap needs an inspection of its whole segment. Without `checks_gaps`, gaps pass.
         """
@@ -144,17 +157,25 @@ class LogChecks(LogState):
             await self.require_intact(segment)
 
     def check_cut(self, offset: Offset) -> None:
-        """Check the few batches in which a cut at `offset` finds its place. Raises RecordsDamaged, KafkaStorageError. May block.
+        """Check the few batches in which a cut at `offset` finds its place.
 
-        Otherwise the log would be cut at the damage, and would lose committed records while it is in sync.
+        Raises RecordsDamaged, KafkaStorageError. May block.
+
+        Otherwise the log would be cut at the damage, and would lose committed records while it is
+        in sync.
         """
         segment = self.segments.holding(offset)
         if not segment.base_offset < offset < self.log_end_offset:
             return
         try:
-            scan = Scan(run_blocking(segment, segment.start_for(offset - 1)), segment.size_bytes, crc=True)
+            scan = Scan(
+                run_blocking(segment, segment.start_for(offset - 1)), segment.size_bytes, crc=True
+            )
             while (wanted := scan.wanted()) is not None:
-                if any(header.end_offset >= offset for _, header, _ in scan.feed(segment.file.read_at(*wanted))):
+                if any(
+                    header.end_offset >= offset
+                    for _, header, _ in scan.feed(segment.file.read_at(*wanted))
+                ):
                     return
         except StorageError as error:
             raise self.suspect(offset, str(error)) from error
@@ -201,13 +222,17 @@ class LogChecks(LogState):
         if found.problem is not None or found.is_aborted_wrong:
             return True
         # Placeholders do no harm if they are closed already, or lie before the start of the log.
-        missing = (range(max(offsets.start, self.log_start_offset), offsets.stop) for offsets in found.missing)
+        missing = (
+            range(max(offsets.start, self.log_start_offset), offsets.stop)
+            for offsets in found.missing
+        )
         return not all(self.damage.covers(offsets) for offsets in missing if offsets)
 
     async def inspect(self, segment: Segment, *, pace: Pace | None = None) -> Inspection | None:
         """Read a segment and its indexes. Return None if it is no longer part of the log.
 
-        With a `pace`, this reads the disk itself where it can. Raises StorageError if a file can't be opened.
+        With a `pace`, this reads the disk itself where it can. Raises StorageError if a file can't
+        be opened.
         """
         while not segment.is_removed and self._failure is None:
             cut_count = segment.cut_count
@@ -226,7 +251,9 @@ class LogChecks(LogState):
                 return found
         return None
 
-    async def _inspect_once(self, segment: Segment, pace: Pace | None) -> tuple[ExpectedSegment, Inspection]:
+    async def _inspect_once(
+        self, segment: Segment, pace: Pace | None
+    ) -> tuple[ExpectedSegment, Inspection]:
         # The indexes are read first, so that they have no entries for batches that come later.
         indexes, are_files_whole = await self._stored_indexes(segment)
         if segment.is_removed:
@@ -234,17 +261,25 @@ class LogChecks(LogState):
         expected = self.expected(segment)
         # To bypass the cache would write the newest records to disk first, and stall the appends.
         bypasses_cache = pace is not None and expected.end_offset <= self.flusher.recovery_point
-        reader = SegmentReader.open(self._directory.files, segment.path(), bypasses_cache=bypasses_cache)
+        reader = SegmentReader.open(
+            self._directory.files, segment.path(), bypasses_cache=bypasses_cache
+        )
         with closing(reader):
             found = await inspect(reader, expected, indexes, pace or FULL_SPEED)
         found.are_indexes_wrong |= not are_files_whole
         return expected, found
 
     async def _stored_indexes(self, segment: Segment) -> tuple[SegmentIndexes, bool]:
-        """Return the indexes as their files have them, and False if a file is missing or unreadable."""
+        """Return the indexes as their files have them, and False if a file is missing or
+        unreadable.
+        """
         written = segment.written_entry_counts()
-        is_required = segment.size_bytes > 0 and (segment is not self.segments.active or any(written))
-        contents = [await segment.read_index(suffix) for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX)]
+        is_required = segment.size_bytes > 0 and (
+            segment is not self.segments.active or any(written)
+        )
+        contents = [
+            await segment.read_index(suffix) for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX)
+        ]
         if segment.has_stale_index_files or written != segment.written_entry_counts():
             contents, is_required = [None, None], False  # The next flush writes them.
         offsets = OffsetIndex.parse(segment.base_offset, contents[0] or b"")
@@ -253,7 +288,10 @@ class LogChecks(LogState):
         is_short = len(offsets) < offset_count or len(times) < time_count
         are_files_whole = not is_required or (None not in contents and not is_short)
         indexes = SegmentIndexes(
-            offsets=offsets, times=times, aborted=segment.aborted, are_complete=is_required and segment is not self.segments.active
+            offsets=offsets,
+            times=times,
+            aborted=segment.aborted,
+            are_complete=is_required and segment is not self.segments.active,
         )
         return indexes, are_files_whole
 
@@ -270,8 +308,13 @@ class LogChecks(LogState):
             may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
         )
 
-    def _note_valid_gaps(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
-        """Let the gaps of an intact segment count as valid. From now on, a checksum vouches for them."""
+    def _note_valid_gaps(
+        self, segment: Segment, expected: ExpectedSegment, found: Inspection
+    ) -> None:
+        """Let the gaps of an intact segment count as valid.
+
+        From now on, a checksum vouches for them.
+        """
         if found.problem is not None:
             segment.gaps_checked_ms = None
             return
@@ -279,7 +322,11 @@ class LogChecks(LogState):
         segment.ends_early = found.ends_early
         segment.gaps_checked_ms = self._clock.monotonic_ms() if has_gaps else None
         if expected.is_closed and (has_gaps or self.config.compacts or segment.layout is not None):
-            segment.layout = Layout(size_bytes=expected.size_bytes, end_offset=expected.end_offset, gaps_crc=found.gaps_crc)
+            segment.layout = Layout(
+                size_bytes=expected.size_bytes,
+                end_offset=expected.end_offset,
+                gaps_crc=found.gaps_crc,
+            )
             try:
                 segment.write_checksums()
             except StorageError as error:

@@ -43,7 +43,11 @@ def identify(directory: PartitionDirectory, *, clean_shutdown: bool, tag: str = 
     except ValueError as error:
         copied_id = _id_of_epochs(directory)
         if copied_id == NO_UUID and not clean_shutdown:
-            logger.warning("the topic id of a new partition was lost in the crash: %s can't be read: %s", path, error)
+            logger.warning(
+                "the topic id of a new partition was lost in the crash: %s can't be read: %s",
+                path,
+                error,
+            )
             directory.remove(checkpoints.PARTITION_METADATA)
         return LogIdentity(copied_id, NO_UUID)
 

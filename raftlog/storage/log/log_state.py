@@ -31,14 +31,23 @@ class LogState:
     """The segments, leader epochs and producers of one log, and where it begins and ends."""
 
     def __init__(
-        self, directory: PartitionDirectory, loaded: Loaded, *, topic_partition: TopicPartition, topic_id: TopicId, config: TopicConfig, clock: Clock
+        self,
+        directory: PartitionDirectory,
+        loaded: Loaded,
+        *,
+        topic_partition: TopicPartition,
+        topic_id: TopicId,
+        config: TopicConfig,
+        clock: Clock,
     ) -> None:
         self.topic_partition = topic_partition
         self.topic_id = topic_id
-        self.overruled_topic_id = NO_UUID  # partition.metadata has this other id, until the metadata decides. See log_identity.py.
+        # partition.metadata has this other id, until the metadata decides. See log_identity.py.
+        self.overruled_topic_id = NO_UUID
         self.config = config
         self.log_start_offset: Offset = loaded.log_start_offset
-        self.earliest_offset: Offset = loaded.earliest_offset  # The records from here to `log_start_offset` are only in the archive.
+        # The records from here to `log_start_offset` are only in the archive.
+        self.earliest_offset: Offset = loaded.earliest_offset
         self.log_end_offset: Offset = loaded.log_end_offset  # Exclusive.
         self.epochs: EpochCache = loaded.epochs
         # After a crash, other replicas confirm these. See broker/repair/epoch_starts.py.
@@ -57,7 +66,8 @@ class LogState:
             recovery_point=loaded.recovery_point,
             end_offset=loaded.log_end_offset,
         )
-        # The manager is told when a segment is complete and may be flushed, when the log ends earlier, and when it begins later.
+        # The manager is told when a segment is complete and may be flushed, when the log ends
+        # earlier, and when it begins later.
         self.on_rolled: Callable[[TopicPartition], None] | None = None
         self.on_truncated: Callable[[TopicPartition], None] | None = None
         self.on_start_moved: Callable[[], None] | None = None
@@ -68,12 +78,21 @@ class LogState:
         self._clock = clock
         self._flushing = asyncio.Lock()
         self._replaying = asyncio.Lock()
-        self._failure: str | None = None  # Why nothing can be appended any more: the disk failed, or the log is closed.
-        self.is_copied = False  # To another disk. Compaction waits: it could remove a tombstone, but not the older record in the copy.
-        self.keeps_tombstones = False  # And markers, while the whole log is read for the archive. A round that has begun may still remove some.
-        self.compaction_limit: Offset | None = None  # While a moment is uploaded, no record from this offset on replaces another.
-        self.purge_count = 0  # Grows when compaction removes tombstones or markers. A reader that has begun may miss them.
-        self.zero_copy_end_offset: Offset = 0  # Sockets may refer to the pages of records below it. See zero_copy.py.
+        # Why nothing can be appended any more: the disk failed, or the log is closed.
+        self._failure: str | None = None
+        # To another disk. Compaction waits: it could remove a tombstone, but not the older record
+        # in the copy.
+        self.is_copied = False
+        # And markers, while the whole log is read for the archive. A round that has begun may still
+        # remove some.
+        self.keeps_tombstones = False
+        # While a moment is uploaded, no record from this offset on replaces another.
+        self.compaction_limit: Offset | None = None
+        # Grows when compaction removes tombstones or markers. A reader that has begun may miss
+        # them.
+        self.purge_count = 0
+        # Sockets may refer to the pages of records below it. See zero_copy.py.
+        self.zero_copy_end_offset: Offset = 0
         self.allows_zero_copy = True  # False while the log is prepared for a truncation.
         self.failed = False  # The disk refused something that can't be undone.
 
@@ -85,9 +104,12 @@ class LogState:
             self.advance_log_start(self.log_start_offset)
 
     def advance_log_start(self, offset: Offset) -> bool:
-        """Hide what is below `offset`, at most up to the log's end. Return whether the log begins later now.
+        """Hide what is below `offset`, at most up to the log's end.
 
-        The next retention check deletes the segments below. A crash may undo it until the manager's next checkpoint.
+        Return whether the log begins later now.
+
+        The next retention check deletes the segments below. A crash may undo it until the manager's
+        next checkpoint.
         """
         offset = min(offset, self.log_end_offset)
         if offset <= self.earliest_offset:
@@ -120,14 +142,17 @@ class LogState:
         self._failure = self._failure or f"{self.topic_partition} takes no more records: {reason}"
 
     def _fail(self, error: StorageError) -> KafkaStorageError:
-        """The log on disk may differ from what is known here: refuse appends, and return the error to raise."""
+        """The log on disk may differ from what is known here: refuse appends, and return the error
+        to raise.
+        """
         self.failed = True
         self.refuse_appends(str(error))
         logger.error("%s", self._failure)
         return KafkaStorageError(str(error))
 
     def roll(self, base_offset: Offset | None = None) -> None:
-        """Begin a new segment at the log's end (or a later `base_offset`), unless an empty one begins there.
+        """Begin a new segment at the log's end (or a later `base_offset`), unless an empty one
+        begins there.
 
         Raises KafkaStorageError; then the old segment stays active.
         """

@@ -1,4 +1,6 @@
-"""The producer snapshots of one log: with them, an opening log need not read all batches to know its producers."""
+"""The producer snapshots of one log: with them, an opening log need not read all batches to know
+its producers.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,8 @@ from raftlog.storage.side_files import checkpoints
 
 SNAPSHOT_SUFFIX: Final = ".snapshot"
 
-logger = logging.getLogger("raftlog.storage.producer_snapshots")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.storage.producer_snapshots")
 
 
 class ProducerSnapshots:
@@ -29,7 +32,8 @@ class ProducerSnapshots:
         """`offsets` are those of the files that are there."""
         self._directory = directory
         self._offsets = sorted(offsets)
-        self._unread = set(offsets)  # Snapshots are not synced, so a power loss may have damaged these.
+        # Snapshots are not synced, so a power loss may have damaged these.
+        self._unread = set(offsets)
         self._begun: tuple[Offset, Generator[None, None, Buffer | None]] | None = None
 
     @property
@@ -42,13 +46,19 @@ class ProducerSnapshots:
         return offset in self._offsets
 
     def begin(self, producers: ProducerStates, end_offset: Offset) -> None:
-        """Keep the producers as of the log's end for a snapshot, which `write` makes. One that is there, but was never read, is replaced."""
+        """Keep the producers as of the log's end for a snapshot, which `write` makes.
+
+        One that is there, but was never read, is replaced.
+        """
         newest = self._offsets[-1] if self._offsets else 0
         if end_offset > newest or (end_offset == newest and newest in self._unread):
             self._begun = end_offset, producers.to_snapshot()
 
     async def write(self) -> None:
-        """Write the snapshot that was begun, if any. It is not synced: a damaged one is noticed when it is read."""
+        """Write the snapshot that was begun, if any.
+
+        It is not synced: a damaged one is noticed when it is read.
+        """
         begun = self._begun
         if begun is None:
             return
@@ -57,13 +67,21 @@ class ProducerSnapshots:
         if self._begun is not begun:
             return  # The log was truncated or has begun a newer one.
         if content is not None:
-            name = os.path.basename(checkpoints.write_temporary(self._directory.files, self._path(offset), content))
-            await locked_files.retry(lambda: self._begun is not begun or self._try_finish(name, offset))  # A log can do without a snapshot.
+            name = os.path.basename(
+                checkpoints.write_temporary(self._directory.files, self._path(offset), content)
+            )
+            # A log can do without a snapshot.
+            await locked_files.retry(
+                lambda: self._begun is not begun or self._try_finish(name, offset)
+            )
         if self._begun is begun:
             self._begun = None
 
     async def pin(self, offset: Offset, content: Buffer, is_wanted: Callable[[], bool]) -> bool:
-        """Bring a snapshot to disk that stands in for batches. Return True if it is there, and `is_wanted` is still true."""
+        """Bring a snapshot to disk that stands in for batches.
+
+        Return True if it is there, and `is_wanted` is still true.
+        """
         path = checkpoints.write_temporary(self._directory.files, self._path(offset), content)
         file = self._directory.files.open(path)
         try:
@@ -76,24 +94,35 @@ class ProducerSnapshots:
         return is_wanted()
 
     def _try_finish(self, temporary_name: str, offset: Offset) -> bool:
-        is_renamed = self._directory.files.try_rename(self._directory.file(temporary_name), self._path(offset))
+        is_renamed = self._directory.files.try_rename(
+            self._directory.file(temporary_name), self._path(offset)
+        )
         if is_renamed:
             self._unread.discard(offset)
             if offset not in self._offsets:
                 insort(self._offsets, offset)
         return is_renamed
 
-    def read(self, *, now_ms: int, offset_max: Offset | None = None) -> Generator[None, None, tuple[ProducerStates, Offset]]:
-        """Return the producers of the newest usable snapshot up to `offset_max` and its offset, or none and 0. Works in slices.
+    def read(
+        self, *, now_ms: int, offset_max: Offset | None = None
+    ) -> Generator[None, None, tuple[ProducerStates, Offset]]:
+        """Return the producers of the newest usable snapshot up to `offset_max` and its offset, or
+        none and 0.
+
+        Works in slices.
 
         Damaged snapshots are removed.
         """
-        while usable := [offset for offset in self._offsets if offset_max is None or offset <= offset_max]:
+        while usable := [
+            offset for offset in self._offsets if offset_max is None or offset <= offset_max
+        ]:
             end_offset = usable[-1]
             path = self._path(end_offset)
             try:
                 content = self._directory.files.read(path)
-                producers = yield from ProducerStates.from_snapshot(content, end_offset=end_offset, now_ms=now_ms)
+                producers = yield from ProducerStates.from_snapshot(
+                    content, end_offset=end_offset, now_ms=now_ms
+                )
             except (ValueError, StorageError) as error:
                 logger.warning("removed %s, its producers are read from the log: %s", path, error)
                 self._remove([end_offset])
@@ -103,16 +132,21 @@ class ProducerSnapshots:
         return ProducerStates(), 0
 
     async def remove_damaged(self) -> list[str]:
-        """Remove the snapshots that are damaged, and return their paths. The batches have what they had.
+        """Remove the snapshots that are damaged, and return their paths.
 
-        Those of an earlier process are not returned: a power loss may have torn them, which is no fault of the disk.
+        The batches have what they had.
+
+        Those of an earlier process are not returned: a power loss may have torn them, which is no
+        fault of the disk.
         """
         damaged = []
         for offset in self._offsets.copy():
             try:
                 if offset in self._offsets:
                     content = self._directory.files.read(self._path(offset))
-                    await in_slices(ProducerStates.from_snapshot(content, end_offset=offset, now_ms=0))
+                    await in_slices(
+                        ProducerStates.from_snapshot(content, end_offset=offset, now_ms=0)
+                    )
             except (ValueError, StorageError):
                 if offset in self._offsets and offset not in self._unread:
                     damaged.append(self._path(offset))
@@ -130,10 +164,12 @@ class ProducerSnapshots:
             self._begun = None
 
     def keep(self, bases: Collection[Offset], *, is_marked: bool) -> None:
-        """Remove those where no segment begins: each clean shutdown and each flush mark leaves one. Held ones stay for now.
+        """Remove those where no segment begins: each clean shutdown and each flush mark leaves one.
 
-        The newest stays. An active segment that `is_marked` is large, and keeps the one before it, too. Otherwise a cut below the newest
-        would read the whole segment.
+        Held ones stay for now.
+
+        The newest stays. An active segment that `is_marked` is large, and keeps the one before it,
+        too. Otherwise a cut below the newest would read the whole segment.
 
         None stays below the first segment. The batches that would bring it up to date are gone, so
         it would refuse a producer's next sequence, or keep a finished transaction open.
@@ -141,8 +177,18 @@ class ProducerSnapshots:
         first_offset = min(bases, default=0)
         outdated = [offset for offset in self._offsets if offset < first_offset]
         self._remove([offset for offset in outdated if not self._is_held(offset)])
-        kept = 2 if is_marked and len(self._offsets) > 1 and self._offsets[-2] > max(bases, default=0) else 1
-        self._remove([offset for offset in self._offsets[:-kept] if offset not in bases and not self._is_held(offset)])
+        kept = (
+            2
+            if is_marked and len(self._offsets) > 1 and self._offsets[-2] > max(bases, default=0)
+            else 1
+        )
+        self._remove(
+            [
+                offset
+                for offset in self._offsets[:-kept]
+                if offset not in bases and not self._is_held(offset)
+            ]
+        )
 
     def are_held_above(self, end_offset: Offset) -> bool:
         return any(self._is_held(offset) for offset in self._offsets if offset > end_offset)

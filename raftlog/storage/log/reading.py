@@ -15,13 +15,23 @@ from raftlog.storage.segments.log_segments import EndsEarly
 class LogReads(LogChecks):
     """The methods of a log that read."""
 
-    def read(self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False) -> Buffer | None:
-        """Return whole batches from the one that holds `start_offset`, none beyond `end_offset`; None where the disk is needed.
+    def read(
+        self,
+        start_offset: Offset,
+        *,
+        size_bytes_max: int,
+        end_offset: Offset,
+        minimum_one_batch: bool = False,
+    ) -> Buffer | None:
+        """Return whole batches from the one that holds `start_offset`, none beyond `end_offset`;
+        None where the disk is needed.
 
-        They are of one segment. With `minimum_one_batch` the first comes even if it is larger than `size_bytes_max`.
-        Raises OffsetOutOfRange if the log does not have `start_offset`, RecordsDamaged, KafkaStorageError.
+        They are of one segment. With `minimum_one_batch` the first comes even if it is larger than
+        `size_bytes_max`. Raises OffsetOutOfRange if the log does not have `start_offset`,
+        RecordsDamaged, KafkaStorageError.
 
-        The batches are not checked. A reader that acts on them calls `check`, or uses `read_checked`.
+        The batches are not checked. A reader that acts on them calls `check`, or uses
+        `read_checked`.
         """
         if not self.log_start_offset <= start_offset < end_offset:
             self._check_range(start_offset)
@@ -35,18 +45,33 @@ class LogReads(LogChecks):
             raise self.suspect(start_offset, str(error)) from error
 
     async def read_cold(
-        self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False, passes_damage: bool = False
+        self,
+        start_offset: Offset,
+        *,
+        size_bytes_max: int,
+        end_offset: Offset,
+        minimum_one_batch: bool = False,
+        passes_damage: bool = False,
     ) -> Buffer:
-        """As `read`, off the event loop where the disk is needed. With `passes_damage`, this also reads what is closed to readers."""
+        """As `read`, off the event loop where the disk is needed.
+
+        With `passes_damage`, this also reads what is closed to readers.
+        """
         while True:
             self._check_range(start_offset)
             if start_offset >= end_offset:
                 return b""
             changes = self.segments.changes
-            readable_end = end_offset if passes_damage else self.damage.readable_end(start_offset, end_offset, self.topic_partition)
+            readable_end = (
+                end_offset
+                if passes_damage
+                else self.damage.readable_end(start_offset, end_offset, self.topic_partition)
+            )
             bound = readable_end if readable_end < self.log_end_offset else None
             try:
-                data = await self.segments.read_cold(start_offset, size_bytes_max, bound, minimum_one_batch)
+                data = await self.segments.read_cold(
+                    start_offset, size_bytes_max, bound, minimum_one_batch
+                )
             except EndsEarly as early:
                 if changes == self.segments.changes:
                     await self._require_valid_end(early)
@@ -77,7 +102,12 @@ class LogReads(LogChecks):
         """As `read_cold`, and the batches are intact. `checks_gaps` is as in `check`."""
         while True:
             changes = self.segments.changes
-            batches = await self.read_cold(start_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
+            batches = await self.read_cold(
+                start_offset,
+                size_bytes_max=size_bytes_max,
+                end_offset=end_offset,
+                minimum_one_batch=minimum_one_batch,
+            )
             if len(batches) or minimum_one_batch:
                 await self.check(
                     batches,
@@ -89,7 +119,9 @@ class LogReads(LogChecks):
                 return batches
 
     def aborted_in(self, records: Records) -> list[tuple[ProducerId, Offset]]:
-        """Return the aborted transactions of batches that `read` has returned: the producer and the first offset of each."""
+        """Return the aborted transactions of batches that `read` has returned: the producer and the
+        first offset of each.
+        """
         if not self.segments.with_aborted():
             return []
         found = self.segments.aborted_in(parse_header(head_of(records)).base_offset, len(records))
@@ -97,8 +129,13 @@ class LogReads(LogChecks):
 
     def _check_range(self, offset: Offset) -> None:
         if not self.log_start_offset <= offset <= self.log_end_offset:
-            raise OffsetOutOfRange(f"offset {offset} of {self.topic_partition} is outside of {self.log_start_offset} to {self.log_end_offset}")
+            raise OffsetOutOfRange(
+                f"offset {offset} of {self.topic_partition} is outside of {self.log_start_offset} "
+                f"to {self.log_end_offset}"
+            )
 
     def end_offset_for_epoch(self, epoch: LeaderEpoch) -> tuple[LeaderEpoch, Offset]:
-        """Return the largest epoch at or below `epoch` and where it ends, (-1, -1) if that is unknown (OffsetForLeaderEpoch)."""
+        """Return the largest epoch at or below `epoch` and where it ends, (-1, -1) if that is
+        unknown (OffsetForLeaderEpoch).
+        """
         return self.epochs.end_offset_for(epoch, self.log_end_offset)

@@ -1,4 +1,6 @@
-"""The methods of a log that build its derived files again: indexes, leader epochs, producers and the topic id."""
+"""The methods of a log that build its derived files again: indexes, leader epochs, producers and
+the topic id.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +22,19 @@ from raftlog.storage.segments.log_segments import EndsEarly
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.scanning import CHUNK_BYTES, Scan
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, INDEX_SUFFIX
+from raftlog.storage.segments.segment_files import (
+    ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
+    INDEX_SUFFIX,
+)
 from raftlog.storage.side_files import checkpoints
 from raftlog.storage.side_files.checkpoints import RebuiltFile
 
 
 class LogRebuilds(LogReads):
-    """Each method raises StorageError and KafkaStorageError, and returns early if the log is cut meanwhile."""
+    """Each method raises StorageError and KafkaStorageError, and returns early if the log is cut
+    meanwhile.
+    """
 
     async def save_damage(self) -> None:
         if self._failure is None:
@@ -34,14 +42,30 @@ class LogRebuilds(LogReads):
 
     # --- the files of a segment ---
 
-    async def rebuild_segment_files(self, segment: Segment, found: Inspection) -> AsyncIterator[RebuiltFile]:
-        """Write the files again that belong to an intact segment, and yield those that were damaged."""
-        # An index that lacks entries is valid, and so is one that was written with another interval.
-        is_sparse = found.longest_unindexed_bytes > 2 * max(self.config.index_interval_bytes, segment.index_interval_bytes)
-        if (found.are_indexes_wrong or is_sparse) and await self._rebuild_indexes(segment) and found.are_indexes_wrong:
-            yield RebuiltFile(segment.path(INDEX_SUFFIX), "the offset index or the time index did not match the segment")
+    async def rebuild_segment_files(
+        self, segment: Segment, found: Inspection
+    ) -> AsyncIterator[RebuiltFile]:
+        """Write the files again that belong to an intact segment, and yield those that were
+        damaged.
+        """
+        # An index that lacks entries is valid, and so is one that was written with another
+        # interval.
+        is_sparse = found.longest_unindexed_bytes > 2 * max(
+            self.config.index_interval_bytes, segment.index_interval_bytes
+        )
+        if (
+            (found.are_indexes_wrong or is_sparse)
+            and await self._rebuild_indexes(segment)
+            and found.are_indexes_wrong
+        ):
+            yield RebuiltFile(
+                segment.path(INDEX_SUFFIX),
+                "the offset index or the time index did not match the segment",
+            )
         if found.are_epochs_wrong and await self.rebuild_epochs():
-            yield RebuiltFile(self._directory.file(checkpoints.LEADER_EPOCHS), "it did not match the batches")
+            yield RebuiltFile(
+                self._directory.file(checkpoints.LEADER_EPOCHS), "it did not match the batches"
+            )
         if segment.is_removed:
             return
         # An idle log may not be flushed for a long time.
@@ -51,7 +75,9 @@ class LogRebuilds(LogReads):
             if not segment.is_stored_as_known(suffix):
                 segment.adopt_aborted(segment.aborted)
                 segment.write_indexes()
-                yield RebuiltFile(segment.path(suffix), "it differed from what this node has written")
+                yield RebuiltFile(
+                    segment.path(suffix), "it differed from what this node has written"
+                )
         segment.write_checksums()
         if segment.has_unsynced_indexes and segment is not self.segments.active:
             await segment.sync_all()
@@ -69,7 +95,11 @@ class LogRebuilds(LogReads):
                 return False
             for _, header, batch in found:
                 segment.note_times(header)
-                rebuilt.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=len(batch))
+                rebuilt.added(
+                    last_offset=header.last_offset,
+                    max_timestamp_ms=header.max_timestamp_ms,
+                    size_bytes=len(batch),
+                )
         if segment.is_removed or segment.cut_count != cut_count or scan.problem is not None:
             return False
         rebuilt.seal()
@@ -79,7 +109,10 @@ class LogRebuilds(LogReads):
         return True
 
     async def rebuild_epochs(self) -> bool:
-        """Take the epochs of the local records from their batches. Return whether they were others."""
+        """Take the epochs of the local records from their batches.
+
+        Return whether they were others.
+        """
         changes, end_offset = self.segments.changes, self.log_end_offset
         paths = [segment.path() for segment in self.segments.from_offset(0)]
         found = await epochs_in(self._directory.files, paths)
@@ -134,43 +167,71 @@ class LogRebuilds(LogReads):
     # --- the files of the log ---
 
     async def rebuild_log_files(self) -> list[RebuiltFile]:
-        """Write the small files of the log again that differ from what is known here, and return them."""
-        rebuilt = [RebuiltFile(path, "its checksum does not match") for path in await self._snapshots.remove_damaged()]
+        """Write the small files of the log again that differ from what is known here, and return
+        them.
+        """
+        rebuilt = [
+            RebuiltFile(path, "its checksum does not match")
+            for path in await self._snapshots.remove_damaged()
+        ]
         async with self._flushing:
             if self._failure is not None:
                 return rebuilt
             if not self._has_stored_epochs():
                 self.flusher.forget_epochs()
-                rebuilt.append(RebuiltFile(self._directory.file(checkpoints.LEADER_EPOCHS), "it differed from what this node has written"))
+                rebuilt.append(
+                    RebuiltFile(
+                        self._directory.file(checkpoints.LEADER_EPOCHS),
+                        "it differed from what this node has written",
+                    )
+                )
             if self.topic_id != NO_UUID and not self._has_stored_topic_id():
                 self.write_topic_id()
-                rebuilt.append(RebuiltFile(self._directory.file(checkpoints.PARTITION_METADATA), "it did not have the id of the topic"))
+                rebuilt.append(
+                    RebuiltFile(
+                        self._directory.file(checkpoints.PARTITION_METADATA),
+                        "it did not have the id of the topic",
+                    )
+                )
         return rebuilt
 
     def _has_stored_epochs(self) -> bool:
-        """True if the file has the epochs of the records that are on disk, or is about to be written."""
+        """True if the file has the epochs of the records that are on disk, or is about to be
+        written.
+        """
         if self.flusher.are_epochs_unknown or self.flusher.has_unsynced_cut:
             return True
         try:
-            stored = checkpoints.read_epochs(self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS), self.topic_id)
+            stored = checkpoints.read_epochs(
+                self._directory.files,
+                self._directory.file(checkpoints.LEADER_EPOCHS),
+                self.topic_id,
+            )
         except StorageError:
             return False
         end_offset = self.flusher.recovery_point
         stored.truncate_from_start(self.earliest_offset)
         stored.truncate_from_end(end_offset)
-        return stored.entries() == [(epoch, start) for epoch, start in self.epochs.entries() if start < end_offset]
+        return stored.entries() == [
+            (epoch, start) for epoch, start in self.epochs.entries() if start < end_offset
+        ]
 
     def _has_stored_topic_id(self) -> bool:
         path = self._directory.file(checkpoints.PARTITION_METADATA)
         try:
-            return checkpoints.read(self._directory.files, path, checkpoints.parse_partition_metadata) == self.topic_id
+            return (
+                checkpoints.read(self._directory.files, path, checkpoints.parse_partition_metadata)
+                == self.topic_id
+            )
         except StorageError:
             return False
 
     def write_topic_id(self) -> None:
         """Write partition.metadata. The next flush brings it to disk."""
         path = self._directory.file(checkpoints.PARTITION_METADATA)
-        checkpoints.replace_unsynced(self._directory.files, path, checkpoints.format_partition_metadata(self.topic_id))
+        checkpoints.replace_unsynced(
+            self._directory.files, path, checkpoints.format_partition_metadata(self.topic_id)
+        )
         self.segments.are_names_synced = self.flusher.is_identity_synced = False
 
     # --- producers and transactions ---
@@ -184,8 +245,8 @@ class LogRebuilds(LogReads):
     async def replay_from(self, offset: Offset) -> bool:
         """Read the producers and the aborted transactions again, from the segment with `offset` on.
 
-        Return False if the log was changed meanwhile. The result is final only if the log has no damage.
-        Raises CorruptMessage.
+        Return False if the log was changed meanwhile. The result is final only if the log has no
+        damage. Raises CorruptMessage.
         """
         async with self._replaying:
             changes = self.segments.changes
@@ -202,7 +263,8 @@ class LogRebuilds(LogReads):
         return producers, max(snapshot_offset, self.segments.bases[0])
 
     async def restore_archived_producers(self, offset: Offset, snapshot: Buffer) -> bool:
-        """Take the lost snapshot of the first segment, at `offset`, and replay the log on top of it.
+        """Take the lost snapshot of the first segment, at `offset`, and replay the log on top of
+        it.
 
         Return False if the log was changed meanwhile. Raises CorruptMessage.
         """
@@ -212,7 +274,9 @@ class LogRebuilds(LogReads):
             return changes == self.segments.changes and self._failure is None
 
         async with self._replaying:
-            reading = ProducerStates.from_snapshot(snapshot, end_offset=offset, now_ms=self._clock.expiry_ms())
+            reading = ProducerStates.from_snapshot(
+                snapshot, end_offset=offset, now_ms=self._clock.expiry_ms()
+            )
             producers = await in_slices(reading)
             if not is_wanted() or not self.lacks_archived_producers:
                 return False
@@ -225,8 +289,12 @@ class LogRebuilds(LogReads):
             async with self._flushing:
                 return is_wanted() and await self._snapshots.pin(offset, snapshot, is_wanted)
 
-    async def _replay(self, producers: ProducerStates, next_offset: Offset, *, start_offset: Offset) -> bool:
-        """Add the batches from `next_offset` on, and replace what was derived from `start_offset` on."""
+    async def _replay(
+        self, producers: ProducerStates, next_offset: Offset, *, start_offset: Offset
+    ) -> bool:
+        """Add the batches from `next_offset` on, and replace what was derived from `start_offset`
+        on.
+        """
         changes = self.segments.changes
         aborted = ReplayedAborts()
         while changes == self.segments.changes and next_offset < self.log_end_offset:
@@ -271,8 +339,13 @@ class LogRebuilds(LogReads):
             await self._directory.sync_later()
         return True
 
-    async def _replay_chunk(self, producers: ProducerStates, offset: Offset, aborted: ReplayedAborts) -> Offset:
-        """Replay the next batches, and return the offset after them. This reads also what is closed to readers."""
+    async def _replay_chunk(
+        self, producers: ProducerStates, offset: Offset, aborted: ReplayedAborts
+    ) -> Offset:
+        """Replay the next batches, and return the offset after them.
+
+        This reads also what is closed to readers.
+        """
         changes = self.segments.changes
         try:
             batches = await self.segments.read_cold(offset, CHUNK_BYTES, None, True)
@@ -297,7 +370,12 @@ class LogRebuilds(LogReads):
                 aborted.note_missing(self.segments.holding(missing.start), missing)
             if header.producer_id < 0:
                 continue
-            ended = producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
+            ended = producers.update(
+                header,
+                base_offset=header.base_offset,
+                now_ms=now_ms,
+                marker=end_marker(header, batch),
+            )
             if ended is not None:
                 aborted.add(self.segments.holding(header.base_offset), ended)
         return offset

@@ -41,7 +41,8 @@ class RepairPostponed(RaftlogError):
 class Replacement:
     """How a segment is written again."""
 
-    copies: Copies  # It is asked only for the offsets whose batches are not taken from this replica.
+    # It is asked only for the offsets whose batches are not taken from this replica.
+    copies: Copies
     is_copied_whole: bool = False  # No batch of this replica is used.
     unfound: Placeholder = Placeholder.MISSING  # For the offsets that `copies` does not have.
     keeps_original: bool = True  # The old file stays beside the log, as `*.damaged`.
@@ -68,7 +69,8 @@ class SegmentRepairs:
         await self._restore_name(segment)
 
     async def _restore_name(self, segment: Segment) -> None:
-        """Create the file of a segment again if somebody has deleted it, or put a shorter one there.
+        """Create the file of a segment again if somebody has deleted it, or put a shorter one
+        there.
 
         If this node still has the former file open, it copies that. What it can't copy, for example
         to a full disk, counts as damage.
@@ -106,15 +108,21 @@ class SegmentRepairs:
             await self._fill(writer, segment, offsets, how, changes)
             if how.must_be_complete and writer.missing:
                 first = writer.missing[0]
-                raise RepairPostponed(f"offsets {first.start} to {first.stop - 1} can't be read, and have no other copy")
+                raise RepairPostponed(
+                    f"offsets {first.start} to {first.stop - 1} can't be read, "
+                    "and have no other copy"
+                )
             await writer.finish(segment.aborted, keeps_layout=log.config.compacts)
             self._require_unchanged(changes)
             # Retention uses this time for a segment without timestamps.
-            self._files.set_modified_ms(writer.segment.path(), self._files.modified_ms(segment.path()))
+            self._files.set_modified_ms(
+                writer.segment.path(), self._files.modified_ms(segment.path())
+            )
             if not await log.replace_segments(writer.segment, [segment]):
                 raise RepairPostponed("the log was cut, or its files are open in another program")
         except StorageError:
-            self._require_unchanged(changes)  # The files of a deleted log are gone, which is no error of the disk.
+            # The files of a deleted log are gone, which is no error of the disk.
+            self._require_unchanged(changes)
             raise
         finally:
             _remove_unless_used(writer.segment)
@@ -155,7 +163,14 @@ class SegmentRepairs:
         if changes != self._log.segments.changes:
             raise RepairPostponed("the log has changed")
 
-    async def _fill(self, writer: SegmentWriter, segment: Segment, offsets: range, how: Replacement, changes: int) -> None:
+    async def _fill(
+        self,
+        writer: SegmentWriter,
+        segment: Segment,
+        offsets: range,
+        how: Replacement,
+        changes: int,
+    ) -> None:
         """Write batches and placeholders up to the end of `offsets`, or until the segment is full."""
         own = _all_missing(offsets) if how.is_copied_whole else self._own_pieces(segment)
         async for own_piece in own:
@@ -180,22 +195,32 @@ class SegmentRepairs:
                 else:
                     yield piece
 
-    async def _fill_from_copies(self, writer: SegmentWriter, offsets: range, how: Replacement) -> bool:
-        """Write what the other copies have for these offsets. Return False if the segment is full."""
-        start_offset = max(offsets.start, self._log.log_start_offset)  # The records before it were deleted.
+    async def _fill_from_copies(
+        self, writer: SegmentWriter, offsets: range, how: Replacement
+    ) -> bool:
+        """Write what the other copies have for these offsets.
+
+        Return False if the segment is full.
+        """
+        # The records before it were deleted.
+        start_offset = max(offsets.start, self._log.log_start_offset)
         wanted = range(min(start_offset, offsets.stop), offsets.stop)
         if not wanted:
             writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
         async for piece in how.copies(wanted):
             first_offset = piece.header.base_offset if isinstance(piece, Salvaged) else piece.start
             if first_offset <= wanted.start:  # This covers the deleted offsets before it, if any.
-                writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, first_offset))
+                writer.append_placeholder(
+                    Placeholder.COMPACTED, range(writer.end_offset, first_offset)
+                )
             if isinstance(piece, range):
                 writer.append_placeholder(how.unfound, piece)
             elif first_offset < writer.end_offset or piece.header.end_offset > offsets.stop:
                 # The batch reaches into this replica's own. Only an empty one can be left out.
                 if piece.header.record_count:
-                    raise RepairPostponed(f"the other copy has another batch at offset {first_offset}")
+                    raise RepairPostponed(
+                        f"the other copy has another batch at offset {first_offset}"
+                    )
             elif writer.segment.size_bytes + len(piece.content) > SEGMENT_BYTES_MAX:
                 return False
             else:
@@ -206,7 +231,9 @@ class SegmentRepairs:
         """Remove the files of a replaced segment. Its `.log` is kept if it was damaged."""
         log = self._log
         if is_kept and self._files.size(segment.path()):
-            name = log.damage.name_to_keep(file_name(segment.base_offset, LOG_SUFFIX), now_ms=self._clock.wall_ms())
+            name = log.damage.name_to_keep(
+                file_name(segment.base_offset, LOG_SUFFIX), now_ms=self._clock.wall_ms()
+            )
             self._files.rename(segment.path(), f"{log.directory}/{name}")
         await self._files.sync_directory_later(log.directory)
         await segment.wait_until_free()
@@ -214,7 +241,10 @@ class SegmentRepairs:
 
 
 def _remove_unless_used(segment: Segment) -> None:
-    """Remove a new segment that has not become part of the log. If that fails, the next start does."""
+    """Remove a new segment that has not become part of the log.
+
+    If that fails, the next start does.
+    """
     if segment.stage == CLEANED:
         with suppress(StorageError):
             segment.remove()

@@ -1,7 +1,8 @@
 """The methods of a log whose first records are only in the archive.
 
-`log_start_offset` is where the local records begin, and `earliest_offset` is what clients know as the start. The leader epochs reach
-back to `earliest_offset`. A producer snapshot at the first local segment stands in for the batches that are gone.
+`log_start_offset` is where the local records begin, and `earliest_offset` is what clients know as
+the start. The leader epochs reach back to `earliest_offset`. A producer snapshot at the first local
+segment stands in for the batches that are gone.
 
 If that snapshot is lost, the log may have forgotten producers and transactions. Until the broker
 has read them from the archive, the log makes no snapshots for others, keeps its segments, and
@@ -22,7 +23,8 @@ from raftlog.storage.side_files import checkpoints
 
 
 class TieredLog(LogRemovals):
-    """Each method returns False or None if the log was changed or closed while it waited, and raises KafkaStorageError.
+    """Each method returns False or None if the log was changed or closed while it waited, and
+    raises KafkaStorageError.
 
     So do those that need the producers while the log `lacks_archived_producers`.
     """
@@ -60,40 +62,68 @@ class TieredLog(LogRemovals):
             return None
 
     async def drop_oldest(self, *, is_archived: Callable[[], bool] = lambda: True) -> bool:
-        """Delete the first segment, which is below the recovery point, if `is_archived` is true at that moment. Its records stay part of the log."""
+        """Delete the first segment, which is below the recovery point, if `is_archived` is true at
+        that moment.
+
+        Its records stay part of the log.
+        """
         changes, offset = self.segments.changes, self.segments.bases[1]
-        assert offset <= self.flusher.recovery_point  # So the leader epochs of the segment are on disk.
+        # So the leader epochs of the segment are on disk.
+        assert offset <= self.flusher.recovery_point
         snapshot = await self.snapshot_at(offset)
 
         async def drop(is_unchanged: Callable[[], bool]) -> bool:
-            if snapshot is None or not await self._snapshots.pin(offset, snapshot, is_unchanged) or self.is_copied:
+            if (
+                snapshot is None
+                or not await self._snapshots.pin(offset, snapshot, is_unchanged)
+                or self.is_copied
+            ):
                 return False
             self.segments.delete_oldest(1)
             self.log_start_offset = max(self.log_start_offset, self.segments.bases[0])
             self._forget_removed_damage()
-            self._snapshots.keep(self.segments.bases, is_marked=self.segments.active.marked_bytes > 0)
+            self._snapshots.keep(
+                self.segments.bases, is_marked=self.segments.active.marked_bytes > 0
+            )
             if self.on_start_moved is not None:
                 self.on_start_moved()
-            await self._directory.sync_later()  # Otherwise a power loss could bring this segment back, but not the next one.
+            # Otherwise a power loss could bring this segment back, but not the next one.
+            await self._directory.sync_later()
             return self.segments.bases[0] == offset
 
-        return await self._change_start(changes, lambda: self.config.remote_storage_enable and is_archived(), drop)
+        return await self._change_start(
+            changes, lambda: self.config.remote_storage_enable and is_archived(), drop
+        )
 
     async def continue_at(
-        self, offset: Offset, epochs: Sequence[tuple[LeaderEpoch, Offset]], snapshot: Buffer, *, is_wanted: Callable[[], bool]
+        self,
+        offset: Offset,
+        epochs: Sequence[tuple[LeaderEpoch, Offset]],
+        snapshot: Buffer,
+        *,
+        is_wanted: Callable[[], bool],
     ) -> bool:
-        """Let an empty log end at `offset`, because the archive has all records before it. Raises ValueError for a damaged snapshot.
+        """Let an empty log end at `offset`, because the archive has all records before it.
 
-        `epochs` and `snapshot` are as of that offset. They reach the disk first: a start ignores them until the log ends there.
+        Raises ValueError for a damaged snapshot.
+
+        `epochs` and `snapshot` are as of that offset. They reach the disk first: a start ignores
+        them until the log ends there.
         """
         changes, start_offset = self.segments.changes, self.earliest_offset
-        producers = await in_slices(ProducerStates.from_snapshot(snapshot, end_offset=offset, now_ms=self._clock.expiry_ms()))
+        producers = await in_slices(
+            ProducerStates.from_snapshot(
+                snapshot, end_offset=offset, now_ms=self._clock.expiry_ms()
+            )
+        )
         history = [entry for entry in epochs if entry[1] < offset]
 
         async def move(is_unchanged: Callable[[], bool]) -> bool:
             self.flusher.forget_epochs()
             content = checkpoints.format_epochs(history, self.topic_id)
-            await self._directory.files.replace_later(self._directory.file(checkpoints.LEADER_EPOCHS), content)
+            await self._directory.files.replace_later(
+                self._directory.file(checkpoints.LEADER_EPOCHS), content
+            )
             if not is_unchanged() or not await self._snapshots.pin(offset, snapshot, is_unchanged):
                 self._snapshots.truncate(self.log_end_offset)
                 return False
@@ -104,13 +134,28 @@ class TieredLog(LogRemovals):
             for entry in history:
                 self.epochs.assign(*entry)
             self.epochs.truncate_from_start(start_offset)
-            self.flusher.truncated(start_offset)  # If a power loss brings back the former segment, a start cuts the log at the gap.
+            # If a power loss brings back the former segment, a start cuts the log at the gap.
+            self.flusher.truncated(start_offset)
             return True
 
-        return await self._change_start(changes, lambda: is_wanted() and self.earliest_offset == self.log_end_offset == start_offset < offset, move)
+        return await self._change_start(
+            changes,
+            lambda: (
+                is_wanted() and self.earliest_offset == self.log_end_offset == start_offset < offset
+            ),
+            move,
+        )
 
-    async def _change_start(self, changes: int, is_wanted: Callable[[], bool], work: Callable[[Callable[[], bool]], Awaitable[bool]]) -> bool:
-        """Do `work` while no flush writes the same files. It gets a function that tells whether it may still go on."""
+    async def _change_start(
+        self,
+        changes: int,
+        is_wanted: Callable[[], bool],
+        work: Callable[[Callable[[], bool]], Awaitable[bool]],
+    ) -> bool:
+        """Do `work` while no flush writes the same files.
+
+        It gets a function that tells whether it may still go on.
+        """
 
         def is_unchanged() -> bool:
             return changes == self.segments.changes and self._failure is None and is_wanted()

@@ -1,9 +1,10 @@
 """Reading a log for consumers: a read below the end has at least one record.
 
-A compacted log has batches without records, and batches whose last records are gone. Java's consumer moves on by the last offset
-of a batch. Others need a record: kafkajs stays at its offset, with fetch after fetch, and librdkafka takes the response for a
-batch that was cut off, and doubles its fetch size up to an error. All of them also move on by control records and by records of
-aborted transactions. Followers need the batches without records as well and read the log itself.
+A compacted log has batches without records, and batches whose last records are gone. Java's
+consumer moves on by the last offset of a batch. Others need a record: kafkajs stays at its offset,
+with fetch after fetch, and librdkafka takes the response for a batch that was cut off, and doubles
+its fetch size up to an error. All of them also move on by control records and by records of aborted
+transactions. Followers need the batches without records as well and read the log itself.
 
 kafka-go panics at two batches without records in a row, so those between records are left out, too.
 """
@@ -19,21 +20,33 @@ from typing import Final
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, MessageTooLarge
 from raftlog.ids import Offset
-from raftlog.protocol.batches import BATCH_BYTES_MIN, HEADER_BYTES, PREFIX_BYTES, READING_HEADER, BatchHeader, iterate_headers, parse_header
+from raftlog.protocol.batches import (
+    BATCH_BYTES_MIN,
+    HEADER_BYTES,
+    PREFIX_BYTES,
+    READING_HEADER,
+    BatchHeader,
+    iterate_headers,
+    parse_header,
+)
 from raftlog.protocol.control_records import encode_skip
 from raftlog.protocol.partial_batches import place_records
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.unpacking import unpack
 
 HEADERS_SEEN_MAX: Final = 32  # By `has_record`.
-SKIPPED_BYTES: Final = 64 * 1024  # In one turn of the event loop: 1000 batches without records, or 1 ms.
+# In one turn of the event loop: 1000 batches without records, or 1 ms.
+SKIPPED_BYTES: Final = 64 * 1024
 BATCHES_PER_SLICE: Final = 1000
 
 _unpack_header: Final = READING_HEADER.unpack_from
 
 
 def has_record(batches: Buffer, offset: Offset) -> bool:
-    """Return True if one of the first batches surely has a record at or after `offset`. This is asked in every fetch."""
+    """Return True if one of the first batches surely has a record at or after `offset`.
+
+    This is asked in every fetch.
+    """
     try:
         base_offset, _, _, last_offset_delta, record_count = _unpack_header(batches)
     except struct.error:
@@ -45,7 +58,10 @@ def has_record(batches: Buffer, offset: Offset) -> bool:
 
 
 def without_empty_batches(batches: Buffer) -> Generator[None, None, Buffer]:
-    """Return `batches` without those that have no records. Damaged ones stay, for the consumer to find. Works in slices."""
+    """Return `batches` without those that have no records.
+
+    Damaged ones stay, for the consumer to find. Works in slices.
+    """
     view = memoryview(batches)
     kept: list[memoryview] = []
     kept_end = position = count = 0
@@ -72,34 +88,59 @@ async def read_records(
     minimum_one_batch: bool,
     is_checked: bool = False,
 ) -> Buffer:
-    """As `Log.read_cold`, but begin with the first batch that has a record at or after `offset`, however far away it is.
+    """As `Log.read_cold`, but begin with the first batch that has a record at or after `offset`,
+    however far away it is.
 
-    If there is none below `end_offset`, return a control record before it, so that the consumer continues there.
-    With `is_checked`, all batches are checked, also those that are skipped.
+    If there is none below `end_offset`, return a control record before it, so that the consumer
+    continues there. With `is_checked`, all batches are checked, also those that are skipped.
     """
     read = log.read_checked if is_checked else log.read_cold
-    batches = await read(offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
+    batches = await read(
+        offset,
+        size_bytes_max=size_bytes_max,
+        end_offset=end_offset,
+        minimum_one_batch=minimum_one_batch,
+    )
     if not len(batches) and not minimum_one_batch:
         return batches  # The response may have no room.
     if len(batches) and has_record(batches, offset):
         return batches
     next_offset, is_record = await _skip(log, offset, end_offset, is_checked=is_checked)
     if is_record:
-        return await read(next_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
-    return encode_skip(next_offset - 1, epoch=log.epochs.epoch_at(next_offset - 1)) if next_offset > offset else b""
+        return await read(
+            next_offset,
+            size_bytes_max=size_bytes_max,
+            end_offset=end_offset,
+            minimum_one_batch=minimum_one_batch,
+        )
+    return (
+        encode_skip(next_offset - 1, epoch=log.epochs.epoch_at(next_offset - 1))
+        if next_offset > offset
+        else b""
+    )
 
 
-async def _skip(log: Log, offset: Offset, end_offset: Offset, *, is_checked: bool) -> tuple[Offset, bool]:
-    """Return how far there is no record from `offset` on, and whether a batch with one follows there."""
+async def _skip(
+    log: Log, offset: Offset, end_offset: Offset, *, is_checked: bool
+) -> tuple[Offset, bool]:
+    """Return how far there is no record from `offset` on, and whether a batch with one follows
+    there.
+    """
     read = log.read_checked if is_checked else log.read_cold
     next_offset = offset
     while next_offset < end_offset:
-        batches = await read(next_offset, size_bytes_max=SKIPPED_BYTES, end_offset=end_offset, minimum_one_batch=True)
+        batches = await read(
+            next_offset, size_bytes_max=SKIPPED_BYTES, end_offset=end_offset, minimum_one_batch=True
+        )
         if not len(batches):  # The next batch reaches beyond `end_offset`.
             return min(await _end_of_gap(log, next_offset), end_offset), False
         for position, header in iterate_headers(batches):
-            has_content = header.length > BATCH_BYTES_MIN  # A damaged count of 0 must not hide the batch.
-            if has_content and (header.base_offset >= offset or await reaches(log, offset, header, memoryview(batches)[position:])):
+            # A damaged count of 0 must not hide the batch.
+            has_content = header.length > BATCH_BYTES_MIN
+            if has_content and (
+                header.base_offset >= offset
+                or await reaches(log, offset, header, memoryview(batches)[position:])
+            ):
                 return max(header.base_offset, offset), True
             next_offset = header.end_offset
         await asyncio.sleep(0)
@@ -112,7 +153,9 @@ async def _end_of_gap(log: Log, offset: Offset) -> Offset:
     After a crash, the high watermark can be older than a compaction, and so lie in a gap. The read
     is checked, because a damaged offset looks like a gap.
     """
-    batches = await log.read_checked(offset, size_bytes_max=1, end_offset=log.log_end_offset, minimum_one_batch=True)
+    batches = await log.read_checked(
+        offset, size_bytes_max=1, end_offset=log.log_end_offset, minimum_one_batch=True
+    )
     return max(parse_header(batches).base_offset, offset) if len(batches) else offset
 
 
@@ -121,6 +164,13 @@ async def reaches(log: Log, offset: Offset, header: BatchHeader, batch: memoryvi
     if header.record_count > header.last_offset_delta:
         return True
     try:
-        return await unpack(header, batch, log.config, lambda content: any(record.offset >= offset for record in place_records(header, content)))
+        return await unpack(
+            header,
+            batch,
+            log.config,
+            lambda content: any(
+                record.offset >= offset for record in place_records(header, content)
+            ),
+        )
     except (CorruptMessage, MessageTooLarge):
         return True  # The consumer will find out.

@@ -1,7 +1,8 @@
 """Finding records of a log by their timestamps, for ListOffsets. Not bounded by the high watermark.
 
-The time index is built from the headers of batches. If a header understates the time of its records,
-the index of that segment is not used: its batches are opened once, and the result stays in memory.
+The time index is built from the headers of batches. If a header understates the time of its
+records, the index of that segment is not used: its batches are opened once, and the result stays in
+memory.
 """
 
 from __future__ import annotations
@@ -60,7 +61,9 @@ async def _search(log: Log, timestamp_ms: int) -> TimestampOffset | None:
 
 
 async def _start_for(log: Log, segment: Segment, timestamp_ms: int) -> Offset:
-    """Return the offset from which to search a segment that has a record at or after `timestamp_ms`."""
+    """Return the offset from which to search a segment that has a record at or after
+    `timestamp_ms`.
+    """
     if segment.has_understated_times:
         return _opened_start_for(segment, timestamp_ms)
     await log.segments.load_indexes(segment)
@@ -76,7 +79,9 @@ def _opened_start_for(segment: Segment, timestamp_ms: int) -> Offset:
 
 
 async def _newest_in(log: Log, segment: Segment, end_offset: Offset) -> tuple[int, Offset]:
-    """Return the largest timestamp of a segment, or NO_TIMESTAMP, and an offset from which to search for it."""
+    """Return the largest timestamp of a segment, or NO_TIMESTAMP, and an offset from which to
+    search for it.
+    """
     await log.check_newest(segment)
     if segment.has_understated_times:
         await _open_batches(log, segment, end_offset)
@@ -89,11 +94,18 @@ async def _newest_in(log: Log, segment: Segment, end_offset: Offset) -> tuple[in
 
 
 async def _open_batches(log: Log, segment: Segment, end_offset: Offset) -> None:
-    """Extend `segment.record_times` to `end_offset`. Several searches may do this at the same time."""
+    """Extend `segment.record_times` to `end_offset`.
+
+    Several searches may do this at the same time.
+    """
     while not segment.is_removed:
         times = segment.record_times  # A truncation replaces the list.
         count = len(times)
-        last = times[-1] if times else RecordTimes(segment.base_offset, segment.base_offset, NO_TIMESTAMP)
+        last = (
+            times[-1]
+            if times
+            else RecordTimes(segment.base_offset, segment.base_offset, NO_TIMESTAMP)
+        )
         entry = await _times_after(log, last, end_offset)
         if entry.end_offset <= entry.start_offset:
             return
@@ -109,9 +121,13 @@ async def _times_after(log: Log, last: RecordTimes, end_offset: Offset) -> Recor
         limit = min(end_offset, log.log_end_offset)
         if start_offset >= limit:
             break
-        data = await log.read_checked(start_offset, size_bytes_max=READ_BYTES, end_offset=limit, minimum_one_batch=True)
+        data = await log.read_checked(
+            start_offset, size_bytes_max=READ_BYTES, end_offset=limit, minimum_one_batch=True
+        )
         for header, batch in iterate_batches(data):
-            largest_ms = max(largest_ms, await largest_in_batch(log, header, batch, start_offset=start_offset))
+            largest_ms = max(
+                largest_ms, await largest_in_batch(log, header, batch, start_offset=start_offset)
+            )
             offset = header.end_offset
             await asyncio.sleep(0)
     return RecordTimes(last.end_offset, offset, largest_ms)
@@ -124,38 +140,65 @@ async def offset_of_max_timestamp(log: Log) -> TimestampOffset | None:
     largest_ms, offset = max(found, key=lambda newest: newest[0], default=(NO_TIMESTAMP, 0))
     if largest_ms == NO_TIMESTAMP:
         return None
-    return await _first_record(log, max(offset, log.log_start_offset), largest_ms) or await _newest_after_start(log)
+    return await _first_record(
+        log, max(offset, log.log_start_offset), largest_ms
+    ) or await _newest_after_start(log)
 
 
 async def _newest_after_start(log: Log) -> TimestampOffset | None:
-    """Read the segments whose largest timestamp belongs to a record before the log's start, or to one that compaction has removed."""
+    """Read the segments whose largest timestamp belongs to a record before the log's start, or to
+    one that compaction has removed.
+    """
     offset, largest_ms = log.log_start_offset, NO_TIMESTAMP
     for segment, end_offset in list(log.segments.with_ends(log.log_end_offset)):
         if segment.base_offset >= offset and segment.size_bytes and not segment.is_removed:
             newest_ms, newest_offset = await _newest_in(log, segment, end_offset)
-            if newest_ms <= largest_ms or await _first_record(log, max(newest_offset, log.log_start_offset), newest_ms) is not None:
+            if (
+                newest_ms <= largest_ms
+                or await _first_record(log, max(newest_offset, log.log_start_offset), newest_ms)
+                is not None
+            ):
                 largest_ms, offset = max(largest_ms, newest_ms), end_offset
         while (offset := max(offset, log.log_start_offset)) < min(end_offset, log.log_end_offset):
-            data = await log.read_checked(offset, size_bytes_max=READ_BYTES, end_offset=min(end_offset, log.log_end_offset), minimum_one_batch=True)
+            data = await log.read_checked(
+                offset,
+                size_bytes_max=READ_BYTES,
+                end_offset=min(end_offset, log.log_end_offset),
+                minimum_one_batch=True,
+            )
             offset = end_offset
             for header, batch in iterate_batches(data):
-                largest_ms = max(largest_ms, await largest_in_batch(log, header, batch, start_offset=log.log_start_offset))
+                largest_ms = max(
+                    largest_ms,
+                    await largest_in_batch(log, header, batch, start_offset=log.log_start_offset),
+                )
                 offset = header.end_offset
             await asyncio.sleep(0)
     return None if largest_ms == NO_TIMESTAMP else await offset_for_timestamp(log, largest_ms)
 
 
-async def _first_record(log: Log, start_offset: Offset, timestamp_ms: int) -> TimestampOffset | None:
-    """Return the first record at or after `timestamp_ms`, from the batch that holds `start_offset` on."""
+async def _first_record(
+    log: Log, start_offset: Offset, timestamp_ms: int
+) -> TimestampOffset | None:
+    """Return the first record at or after `timestamp_ms`, from the batch that holds `start_offset`
+    on.
+    """
     while (start_offset := max(start_offset, log.log_start_offset)) < log.log_end_offset:
-        data = await log.read_checked(start_offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True)
+        data = await log.read_checked(
+            start_offset,
+            size_bytes_max=READ_BYTES,
+            end_offset=log.log_end_offset,
+            minimum_one_batch=True,
+        )
         if not len(data):
             return None
         for header, batch in iterate_batches(data):
             start_offset = header.end_offset
             if not may_reach(header, timestamp_ms):
                 continue
-            found = await first_in_batch(log, header, batch, timestamp_ms, start_offset=log.log_start_offset)
+            found = await first_in_batch(
+                log, header, batch, timestamp_ms, start_offset=log.log_start_offset
+            )
             if found is not None:
                 return found
             await asyncio.sleep(0)
@@ -165,11 +208,17 @@ async def _first_record(log: Log, start_offset: Offset, timestamp_ms: int) -> Ti
 
 def may_reach(header: BatchHeader, timestamp_ms: int) -> bool:
     """Return False if the header shows that its batch has no record at or after `timestamp_ms`."""
-    return header.record_count > 0 and (header.max_timestamp_ms >= timestamp_ms or header.understates_time)
+    return header.record_count > 0 and (
+        header.max_timestamp_ms >= timestamp_ms or header.understates_time
+    )
 
 
-async def first_in_batch(log: Log, header: BatchHeader, batch: Buffer, timestamp_ms: int, *, start_offset: Offset) -> TimestampOffset | None:
-    """A batch that can't be opened counts as found with its first offset: a consumer that begins there skips nothing."""
+async def first_in_batch(
+    log: Log, header: BatchHeader, batch: Buffer, timestamp_ms: int, *, start_offset: Offset
+) -> TimestampOffset | None:
+    """A batch that can't be opened counts as found with its first offset: a consumer that begins
+    there skips nothing.
+    """
     start_offset = max(header.base_offset, start_offset)
 
     def first_in(content: bytes) -> TimestampOffset | None:
@@ -185,11 +234,20 @@ async def first_in_batch(log: Log, header: BatchHeader, batch: Buffer, timestamp
         return TimestampOffset(header.largest_known_ms, start_offset, header.leader_epoch)
 
 
-async def largest_in_batch(log: Log, header: BatchHeader, batch: Buffer, *, start_offset: Offset) -> int:
+async def largest_in_batch(
+    log: Log, header: BatchHeader, batch: Buffer, *, start_offset: Offset
+) -> int:
     """Return the largest timestamp of the records from `start_offset` on, or NO_TIMESTAMP."""
 
     def largest_in(content: bytes) -> int:
-        return max((_time_of(header, record) for record in place_records(header, content) if record.offset >= start_offset), default=NO_TIMESTAMP)
+        return max(
+            (
+                _time_of(header, record)
+                for record in place_records(header, content)
+                if record.offset >= start_offset
+            ),
+            default=NO_TIMESTAMP,
+        )
 
     if not header.record_count or header.last_offset < start_offset:
         return NO_TIMESTAMP
@@ -202,4 +260,8 @@ async def largest_in_batch(log: Log, header: BatchHeader, batch: Buffer, *, star
 
 
 def _time_of(header: BatchHeader, record: PlacedRecord) -> int:
-    return header.max_timestamp_ms if header.is_log_append_time else header.base_timestamp_ms + record.timestamp_delta_ms
+    return (
+        header.max_timestamp_ms
+        if header.is_log_append_time
+        else header.base_timestamp_ms + record.timestamp_delta_ms
+    )

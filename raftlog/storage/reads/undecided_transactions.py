@@ -45,7 +45,9 @@ async def decided_part(log: Log, batches: Buffer) -> Buffer:
     return memoryview(batches)[:size_bytes]
 
 
-def _size_before(batches: Buffer, is_wanted: Callable[[BatchHeader], bool]) -> Generator[None, None, int]:
+def _size_before(
+    batches: Buffer, is_wanted: Callable[[BatchHeader], bool]
+) -> Generator[None, None, int]:
     """Return the size of the batches before the first wanted one. Works in slices."""
     for count, (position, header) in enumerate(iterate_headers(batches), 1):
         if is_wanted(header):

@@ -1,7 +1,8 @@
 """Prepares a range of a log for the archive.
 
-The range is read twice. The first pass checks each batch and builds the indexes anew, so that nothing damaged on this disk becomes the
-only copy. The second pass sends the bytes, and compares their checksums with those of the first.
+The range is read twice. The first pass checks each batch and builds the indexes anew, so that
+nothing damaged on this disk becomes the only copy. The second pass sends the bytes, and compares
+their checksums with those of the first.
 """
 
 from __future__ import annotations
@@ -10,12 +11,23 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from raftlog.core.archive.objects import ABORTED_ENTRY, BLOCK_BYTES, OFFSET_ENTRY, TIME_ENTRY, Indexes
+from raftlog.core.archive.objects import (
+    ABORTED_ENTRY,
+    BLOCK_BYTES,
+    OFFSET_ENTRY,
+    TIME_ENTRY,
+    Indexes,
+)
 from raftlog.core.archive.segments import RemoteSegment
 from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, OffsetOutOfRange, RaftlogError, UnsupportedForMessageFormat
+from raftlog.errors import (
+    CorruptMessage,
+    OffsetOutOfRange,
+    RaftlogError,
+    UnsupportedForMessageFormat,
+)
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, Offset
 from raftlog.protocol.batches import iterate_headers, verify
 from raftlog.protocol.checksum import extend
@@ -27,7 +39,8 @@ from raftlog.storage.segments.markers import end_marker
 READ_BYTES: Final = 128 * 1024  # In one slice, which takes about a tenth of a millisecond.
 SEND_BYTES: Final = 256 * 1024  # The same in the second pass.
 BATCHES_PER_SLICE: Final = 32
-INDEX_INTERVAL_BYTES: Final = 64 * 1024  # Readers load whole blocks, so more entries would save nothing.
+# Readers load whole blocks, so more entries would save nothing.
+INDEX_INTERVAL_BYTES: Final = 64 * 1024
 
 Pause: TypeAlias = Callable[[], Awaitable[None]]
 """It is awaited between two slices."""
@@ -60,9 +73,10 @@ async def upload_range(
 ) -> UploadRange | None:
     """Describe the batches of a range of committed records. Return None if it has none.
 
-    `producers` are as of `start_offset`, and are changed. `is_valid` must return False once the range may have been truncated. The segment
-    begins earlier if its first batch does, and ends earlier if its last batch would reach beyond the range, or soon after `size_bytes_max`.
-    Raises RangeChanged, KafkaStorageError, and CorruptMessage if the disk has a damaged batch.
+    `producers` are as of `start_offset`, and are changed. `is_valid` must return False once the
+    range may have been truncated. The segment begins earlier if its first batch does, and ends
+    earlier if its last batch would reach beyond the range, or soon after `size_bytes_max`. Raises
+    RangeChanged, KafkaStorageError, and CorruptMessage if the disk has a damaged batch.
     """
     scan, checksums = _Scan(producers, start_offset), _Checksums()
 
@@ -71,7 +85,9 @@ async def upload_range(
         return offset if scan.size_bytes < size_bytes_max else end_offset
 
     try:
-        async for chunk in _chunks(log, start_offset, end_offset, is_valid, feed, pause, READ_BYTES, is_checked=True):
+        async for chunk in _chunks(
+            log, start_offset, end_offset, is_valid, feed, pause, READ_BYTES, is_checked=True
+        ):
             checksums.add(chunk)
     except UnsupportedForMessageFormat as error:
         raise CorruptMessage(str(error)) from None
@@ -87,20 +103,42 @@ async def upload_range(
     first = (scan.first_epoch if first_epoch == NO_LEADER_EPOCH else first_epoch, scan.start_offset)
     epochs = (first, *(entry for entry in history if entry[1] > start_offset))
     scan.note_time()
-    # A segment without a largest timestamp is searched completely, and its retention counts from now.
+    # A segment without a largest timestamp is searched completely, and its retention counts from
+    # now.
     largest_ms = NO_TIMESTAMP if scan.has_understated_times else scan.max_timestamp_ms
-    segment = RemoteSegment(segment_id, scan.start_offset, scan.end_offset, scan.size_bytes, largest_ms, now_ms, epochs)
-    indexes = Indexes(scan.offsets, scan.times, snapshot, format_checkpoint(history or epochs).encode(), scan.aborted)
+    segment = RemoteSegment(
+        segment_id, scan.start_offset, scan.end_offset, scan.size_bytes, largest_ms, now_ms, epochs
+    )
+    indexes = Indexes(
+        scan.offsets,
+        scan.times,
+        snapshot,
+        format_checkpoint(history or epochs).encode(),
+        scan.aborted,
+    )
     return UploadRange(segment, indexes, tuple(checksums.blocks), scan.record_count)
 
 
-async def content_of(log: Log, found: UploadRange, *, is_valid: Callable[[], bool], pause: Pause = others_run) -> AsyncIterator[Buffer]:
-    """Yield the batches of an extract in parts of about a block. Raises RangeChanged, KafkaStorageError.
+async def content_of(
+    log: Log, found: UploadRange, *, is_valid: Callable[[], bool], pause: Pause = others_run
+) -> AsyncIterator[Buffer]:
+    """Yield the batches of an extract in parts of about a block.
 
-    The parts are known to be right only when the last one comes, so the caller must not publish any before.
+    Raises RangeChanged, KafkaStorageError.
+
+    The parts are known to be right only when the last one comes, so the caller must not publish any
+    before.
     """
     segment, checksums, parts, sent_bytes = found.segment, _Checksums(), list[Buffer](), 0
-    async for chunk in _chunks(log, max(segment.start_offset, log.log_start_offset), segment.end_offset, is_valid, _end_of, pause, SEND_BYTES):
+    async for chunk in _chunks(
+        log,
+        max(segment.start_offset, log.log_start_offset),
+        segment.end_offset,
+        is_valid,
+        _end_of,
+        pause,
+        SEND_BYTES,
+    ):
         checksums.add(chunk)
         parts.append(chunk)
         if sent_bytes + BLOCK_BYTES <= checksums.size_bytes < segment.size_bytes:
@@ -122,7 +160,10 @@ class MergedSegment:
         self._last: Indexes | None = None
 
     def add(self, indexes: Indexes, blocks: Sequence[Buffer]) -> Generator[None]:
-        """Add the next segment. Works in slices. Raises CorruptMessage, UnsupportedForMessageFormat."""
+        """Add the next segment.
+
+        Works in slices. Raises CorruptMessage, UnsupportedForMessageFormat.
+        """
         content = bytearray()
         for block in blocks:
             content += block
@@ -158,7 +199,13 @@ async def _chunks(
     read = log.read_checked if is_checked else log.read_cold
     while offset < end_offset:
         try:
-            chunk = await read(offset, size_bytes_max=size_bytes, end_offset=end_offset, minimum_one_batch=True) if is_valid() else None
+            chunk = (
+                await read(
+                    offset, size_bytes_max=size_bytes, end_offset=end_offset, minimum_one_batch=True
+                )
+                if is_valid()
+                else None
+            )
         except OffsetOutOfRange:
             chunk = None
         if chunk is None or not is_valid():
@@ -216,21 +263,36 @@ class _Scan:
         while position < len(view):
             header = verify(view, position)
             if not self.size_bytes:
-                self.start_offset, self.first_epoch = min(self.start_offset, header.base_offset), header.leader_epoch
+                self.start_offset, self.first_epoch = (
+                    min(self.start_offset, header.base_offset),
+                    header.leader_epoch,
+                )
             elif header.base_offset < self.end_offset:
-                raise CorruptMessage(f"offset {header.base_offset} follows offset {self.end_offset - 1}")
+                raise CorruptMessage(
+                    f"offset {header.base_offset} follows offset {self.end_offset - 1}"
+                )
             size_bytes, last_offset = header.size_bytes, header.last_offset
             if header.understates_time:
                 self.has_understated_times = True
             if header.max_timestamp_ms > self.max_timestamp_ms:
-                self.max_timestamp_ms, self._max_timestamp_offset = header.max_timestamp_ms, last_offset
-            if self.size_bytes - self._indexed_bytes >= INDEX_INTERVAL_BYTES and last_offset - self.start_offset <= RELATIVE_OFFSET_MAX:
+                self.max_timestamp_ms, self._max_timestamp_offset = (
+                    header.max_timestamp_ms,
+                    last_offset,
+                )
+            if (
+                self.size_bytes - self._indexed_bytes >= INDEX_INTERVAL_BYTES
+                and last_offset - self.start_offset <= RELATIVE_OFFSET_MAX
+            ):
                 self.offsets += OFFSET_ENTRY.pack(last_offset - self.start_offset, self.size_bytes)
                 self._indexed_bytes = self.size_bytes
                 self.note_time()
             if header.producer_id >= 0:
                 marker = end_marker(header, view[position : position + size_bytes])
-                if (aborted := self._producers.update(header, base_offset=header.base_offset, now_ms=0, marker=marker)) is not None:
+                if (
+                    aborted := self._producers.update(
+                        header, base_offset=header.base_offset, now_ms=0, marker=marker
+                    )
+                ) is not None:
                     self.aborted += ABORTED_ENTRY.pack(0, *aborted)
             self.size_bytes += size_bytes
             self.record_count += header.record_count

@@ -1,12 +1,17 @@
-"""Lends large ranges of a log's files to connections, which send them without a copy. Takes them back before the log is cut.
+"""Lends large ranges of a log's files to connections, which send them without a copy.
 
-A socket refers to the pages of a file until the peer has read them. That can take any time, and outlasts this process. The peer would
-see it if the file were cut there, or written again. To append, rename or remove a file does no harm. So:
+Takes them back before the log is cut.
 
-- Only committed records are lent. The usual truncation after a change of leaders removes none of them.
-- Before records are cut that may have been committed, `take_back` makes sure that no socket refers to their pages. If one does, the
-  file is replaced by a copy.
-- A range that is not sent yet keeps its file open. The number of such files is limited; beyond it, fetches get copies.
+A socket refers to the pages of a file until the peer has read them. That can take any time, and
+outlasts this process. The peer would see it if the file were cut there, or written again. To
+append, rename or remove a file does no harm. So:
+
+- Only committed records are lent. The usual truncation after a change of leaders removes none of
+  them.
+- Before records are cut that may have been committed, `take_back` makes sure that no socket refers
+  to their pages. If one does, the file is replaced by a copy.
+- A range that is not sent yet keeps its file open. The number of such files is limited; beyond it,
+  fetches get copies.
 - `Log.truncate_to` refuses to cut what this process has lent and not taken back.
 """
 
@@ -34,10 +39,20 @@ ZERO_COPY_BYTES_MIN: Final = 128 * 1024  # To copy less is cheaper than the addi
 COPY_BYTES: Final = 1024 * 1024  # In one turn of the event loop.
 
 
-def read_range(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, high_watermark: Offset) -> Records | None:
-    """Return what `Log.read` would, as a range of the file; None where the disk is needed. Raises as `Log.read`.
+def read_range(
+    log: Log,
+    start_offset: Offset,
+    *,
+    size_bytes_max: int,
+    end_offset: Offset,
+    high_watermark: Offset,
+) -> Records | None:
+    """Return what `Log.read` would, as a range of the file; None where the disk is needed.
 
-    The result is empty if the batches must be copied: they are few, not all committed, or the first one is larger than `size_bytes_max`.
+    Raises as `Log.read`.
+
+    The result is empty if the batches must be copied: they are few, not all committed, or the first
+    one is larger than `size_bytes_max`.
     """
     if log.damage.ranges:
         return b""  # `Log.read` stops at the damage.
@@ -49,7 +64,10 @@ def read_range(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offse
         if not segment.is_index_loaded:
             return None
         found = _indexed_range(segment, start_offset, size_bytes_max, committed_end)
-        found = found or run_cached(segment, _committed_range(segment, start_offset, size_bytes_max, end_offset, high_watermark))
+        found = found or run_cached(
+            segment,
+            _committed_range(segment, start_offset, size_bytes_max, end_offset, high_watermark),
+        )
         if found is None:
             return None
         position, size_bytes, head = found
@@ -64,31 +82,67 @@ def read_range(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offse
 
 
 def look_ahead(log: Log, offset: Offset, high_watermark: Offset) -> None:
-    """Find the range after the one that was just lent at `offset`, while the consumer receives that. This never waits for the disk.
+    """Find the range after the one that was just lent at `offset`, while the consumer receives
+    that.
 
-    The next `read_range` uses what the segment and its file remember of this, if that is still true. It also finds any error again.
+    This never waits for the disk.
+
+    The next `read_range` uses what the segment and its file remember of this, if that is still
+    true. It also finds any error again.
     """
     segment = log.segments.holding(offset)
     last = segment.last_range
-    if last is not None and last.offset == offset and segment.is_index_loaded and log.allows_zero_copy:
+    if (
+        last is not None
+        and last.offset == offset
+        and segment.is_index_loaded
+        and log.allows_zero_copy
+    ):
         with contextlib.suppress(StorageError, CorruptMessage):
-            if found := _indexed_range(segment, last.next_offset, last.size_bytes_max, high_watermark):
+            if found := _indexed_range(
+                segment, last.next_offset, last.size_bytes_max, high_watermark
+            ):
                 segment.file.zero_copy_range(*found)
 
 
-def _large_segment(log: Log, start_offset: Offset, size_bytes_max: int, end_offset: Offset) -> Segment | None:
-    """Return the segment of `start_offset`, unless it surely has too little to lend. This is asked in every read. Raises StorageError."""
-    if size_bytes_max < ZERO_COPY_BYTES_MIN or not log.log_start_offset <= start_offset < end_offset or not log.allows_zero_copy:
+def _large_segment(
+    log: Log, start_offset: Offset, size_bytes_max: int, end_offset: Offset
+) -> Segment | None:
+    """Return the segment of `start_offset`, unless it surely has too little to lend.
+
+    This is asked in every read. Raises StorageError.
+    """
+    if (
+        size_bytes_max < ZERO_COPY_BYTES_MIN
+        or not log.log_start_offset <= start_offset < end_offset
+        or not log.allows_zero_copy
+    ):
         return None
     segment = log.segments.holding(start_offset)
     position = segment.index.position_for(start_offset) if segment.is_index_loaded else 0
-    return segment if segment.size_bytes - position >= ZERO_COPY_BYTES_MIN and segment.file.supports_zero_copy() else None
+    return (
+        segment
+        if segment.size_bytes - position >= ZERO_COPY_BYTES_MIN
+        and segment.file.supports_zero_copy()
+        else None
+    )
 
 
-def _indexed_range(segment: Segment, offset: Offset, size_bytes_max: int, end_offset: Offset) -> tuple[int, int, Buffer] | None:
-    """As `_committed_range`, but return None unless the index has both ends, as it does for large batches. This reads only two headers."""
+def _indexed_range(
+    segment: Segment, offset: Offset, size_bytes_max: int, end_offset: Offset
+) -> tuple[int, int, Buffer] | None:
+    """As `_committed_range`, but return None unless the index has both ends, as it does for large
+    batches.
+
+    This reads only two headers.
+    """
     last = segment.last_range
-    if last is not None and last.offset == offset and last.size_bytes_max == size_bytes_max and last.next_offset <= end_offset:
+    if (
+        last is not None
+        and last.offset == offset
+        and last.size_bytes_max == size_bytes_max
+        and last.next_offset <= end_offset
+    ):
         return last.place
     index, file = segment.index, segment.file
     start = index.position_reaching(offset)
@@ -101,40 +155,63 @@ def _indexed_range(segment: Segment, offset: Offset, size_bytes_max: int, end_of
     if head is None or len(head) < HEADER_BYTES:
         return None
     base_offset, _, _, last_offset_delta, _ = READING_HEADER.unpack_from(head)
-    if not base_offset <= offset <= base_offset + last_offset_delta:  # Kafka may have written one entry for several batches.
+    # Kafka may have written one entry for several batches.
+    if not base_offset <= offset <= base_offset + last_offset_delta:
         return None
     following = file.read_at_cached(end, HEADER_BYTES)
     if following is None or len(following) < HEADER_BYTES:
         return None
     if start <= index.unchecked_position and not (
-        names_batch(index, start, head, segment.size_bytes) and names_batch(index, end, following, segment.size_bytes)
+        names_batch(index, start, head, segment.size_bytes)
+        and names_batch(index, end, following, segment.size_bytes)
     ):
         return None
     if end + size_at(following) <= start + size_bytes_max:
         return None
-    segment.last_range = IndexedRange(offset, size_bytes_max, READING_HEADER.unpack_from(following)[0], (start, end - start, head))
+    segment.last_range = IndexedRange(
+        offset, size_bytes_max, READING_HEADER.unpack_from(following)[0], (start, end - start, head)
+    )
     return start, end - start, head
 
 
 def _committed_range(
-    segment: Segment, offset: Offset, size_bytes_max: int, end_offset: Offset, high_watermark: Offset
+    segment: Segment,
+    offset: Offset,
+    size_bytes_max: int,
+    end_offset: Offset,
+    high_watermark: Offset,
 ) -> Steps[tuple[int, int, Buffer]]:
-    """Return the position, the size and the head of the batches to send. The size is 0 if they are few, or if one is not committed."""
+    """Return the position, the size and the head of the batches to send.
+
+    The size is 0 if they are few, or if one is not committed.
+    """
     start = yield from segment.find(offset)
     end = yield from segment.find_before(end_offset, start + size_bytes_max)
-    if end - start < ZERO_COPY_BYTES_MIN or (high_watermark < end_offset and end > (yield from segment.find_before(high_watermark, end))):
+    if end - start < ZERO_COPY_BYTES_MIN or (
+        high_watermark < end_offset and end > (yield from segment.find_before(high_watermark, end))
+    ):
         return start, 0, b""
     return start, end - start, (yield start, HEAD_BYTES)
 
 
-async def load(log: Log, start_offset: Offset, *, size_bytes_max: int, ahead_bytes: int, end_offset: Offset) -> None:
-    """Bring what `read_range` needs into the page cache, and at least `ahead_bytes`, off the event loop. Errors are left to the next read."""
+async def load(
+    log: Log, start_offset: Offset, *, size_bytes_max: int, ahead_bytes: int, end_offset: Offset
+) -> None:
+    """Bring what `read_range` needs into the page cache, and at least `ahead_bytes`, off the event
+    loop.
+
+    Errors are left to the next read.
+    """
     with contextlib.suppress(StorageError, CorruptMessage):
         segment = _large_segment(log, start_offset, size_bytes_max, end_offset)
         if segment is not None:
             changes = log.segments.changes
             await log.segments.load_indexes(segment)
-            start = await run_cold(segment, segment.find(start_offset)) if changes == log.segments.changes else 0
+            start = (
+                await run_cold(segment, segment.find(start_offset))
+                if changes == log.segments.changes
+                else 0
+            )
             if changes == log.segments.changes:
                 await segment.file.load(start, max(size_bytes_max, ahead_bytes) + SEARCH_BYTES)
 
@@ -151,9 +228,12 @@ def suspended(log: Log) -> Iterator[None]:
 
 
 async def take_back(files: Files, log: Log, offset: Offset) -> None:
-    """Make it safe to cut the log at `offset`, whatever this process or an earlier one has lent. Lending must be `suspended` until the cut.
+    """Make it safe to cut the log at `offset`, whatever this process or an earlier one has lent.
 
-    Raises StorageError if the copy can't be made, KafkaStorageError if the log's file fails, FilesHeld if the log was changed meanwhile.
+    Lending must be `suspended` until the cut.
+
+    Raises StorageError if the copy can't be made, KafkaStorageError if the log's file fails,
+    FilesHeld if the log was changed meanwhile.
     """
     segments = log.segments
     if not segments.bases[0] <= offset < log.log_end_offset:
@@ -162,7 +242,9 @@ async def take_back(files: Files, log: Log, offset: Offset) -> None:
 
     def require_unchanged() -> None:
         if segments.is_abandoned or before != (segments.changes, log.log_end_offset):
-            raise FilesHeld(f"the log in {log.directory} has changed while it was prepared for a truncation")
+            raise FilesHeld(
+                f"the log in {log.directory} has changed while it was prepared for a truncation"
+            )
 
     try:
         require_unchanged()
@@ -186,12 +268,18 @@ async def take_back(files: Files, log: Log, offset: Offset) -> None:
 
 
 async def _replace(files: Files, segment: Segment, require_unchanged: Callable[[], None]) -> None:
-    """Put a copy in the place of a segment's file. A crash leaves one of them, and the next start removes a temporary file."""
+    """Put a copy in the place of a segment's file.
+
+    A crash leaves one of them, and the next start removes a temporary file.
+    """
     require_unchanged()
     path = segment.path()
     temporary = f"{path}.tmp"
     try:
-        with contextlib.closing(files.open(path)) as original, contextlib.closing(files.open(temporary, create=True)) as copy:
+        with (
+            contextlib.closing(files.open(path)) as original,
+            contextlib.closing(files.open(temporary, create=True)) as copy,
+        ):
             await _copy(original, copy, segment.size_bytes)
         require_unchanged()
         files.set_modified_ms(temporary, files.modified_ms(path))
@@ -204,6 +292,8 @@ async def _replace(files: Files, segment: Segment, require_unchanged: Callable[[
 async def _copy(original: File, copy: File, size_bytes: int) -> None:
     copy.truncate(0)
     for position in range(0, size_bytes, COPY_BYTES):
-        copy.write_at(position, (await read_warm(original, position, min(COPY_BYTES, size_bytes - position)),))
+        copy.write_at(
+            position, (await read_warm(original, position, min(COPY_BYTES, size_bytes - position)),)
+        )
         await asyncio.sleep(0)
     await copy.sync_later()

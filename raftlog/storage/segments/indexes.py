@@ -1,6 +1,8 @@
-"""The indexes of a segment: arrays in memory, Kafka's `.index`, `.timeindex` and `.txnindex` files on disk.
+"""The indexes of a segment: arrays in memory, Kafka's `.index`, `.timeindex` and `.txnindex` files
+on disk.
 
-Entries are written to the files at a roll, flush or close. After a crash, indexes above the recovery point are rebuilt.
+Entries are written to the files at a roll, flush or close. After a crash, indexes above the
+recovery point are rebuilt.
 """
 
 from __future__ import annotations
@@ -29,15 +31,26 @@ _ABORTED_FIELDS: Final = 4
 
 
 class OffsetIndex:
-    """Maps an offset to the byte position of a batch at or before it. Offsets and positions grow from entry to entry."""
+    """Maps an offset to the byte position of a batch at or before it.
 
-    __slots__ = ("_offsets", "_positions", "base_offset", "is_file_longer", "unchecked_position", "written_count")
+    Offsets and positions grow from entry to entry.
+    """
+
+    __slots__ = (
+        "_offsets",
+        "_positions",
+        "base_offset",
+        "is_file_longer",
+        "unchecked_position",
+        "written_count",
+    )
 
     def __init__(self, base_offset: Offset) -> None:
         self.base_offset = base_offset
         self.written_count = 0  # So many entries are in the file.
         self.is_file_longer = False  # The file may have wrong entries behind them.
-        self.unchecked_position = 0  # The entries up to this position come from the file. See index_checks.py.
+        # The entries up to this position come from the file. See index_checks.py.
+        self.unchecked_position = 0
         self._offsets = array("I")
         self._positions = array("I")
 
@@ -60,7 +73,9 @@ class OffsetIndex:
             yield self.base_offset + self._offsets[place], self._positions[place]
 
     def position_for(self, offset: Offset) -> int:
-        """Return the position from which to search for `offset`: that of the last entry at or before it, or 0."""
+        """Return the position from which to search for `offset`: that of the last entry at or
+        before it, or 0.
+        """
         after = bisect_right(self._offsets, offset - self.base_offset)
         return self._positions[after - 1] if after else 0
 
@@ -79,19 +94,31 @@ class OffsetIndex:
         return self._positions[after - 1] if after else 0
 
     def offsets_at(self, position: int) -> tuple[Offset, Offset]:
-        """Return the offset after that of the entry before the one at `position`, and the offset of this entry."""
+        """Return the offset after that of the entry before the one at `position`, and the offset of
+        this entry.
+        """
         place = bisect_left(self._positions, position)
-        return self.base_offset + (self._offsets[place - 1] + 1 if place else 0), self.base_offset + self._offsets[place]
+        return self.base_offset + (
+            self._offsets[place - 1] + 1 if place else 0
+        ), self.base_offset + self._offsets[place]
 
     def span_behind(self, offset: Offset, size_bytes: int) -> tuple[int, int] | None:
-        """Return the positions of two entries behind `offset` that are at least `size_bytes` apart, or None."""
+        """Return the positions of two entries behind `offset` that are at least `size_bytes` apart,
+        or None.
+        """
         after = bisect_right(self._offsets, offset - self.base_offset)
         if after < len(self._offsets) and self._positions[after] <= self.unchecked_position:
-            after += 1  # If Kafka has written this entry for several batches, its position may be before `offset`.
+            # If Kafka has written this entry for several batches, its position may be before
+            # `offset`.
+            after += 1
         if after == len(self._offsets):
             return None
         place = bisect_left(self._positions, self._positions[after] + size_bytes)
-        return None if place == len(self._offsets) else (self._positions[after], self._positions[place])
+        return (
+            None
+            if place == len(self._offsets)
+            else (self._positions[after], self._positions[place])
+        )
 
     def truncate(self, size_bytes: int) -> None:
         """Remove the entries of batches at `size_bytes` and beyond."""
@@ -119,7 +146,10 @@ class OffsetIndex:
 
     @classmethod
     def parse(cls, base_offset: Offset, content: Buffer) -> OffsetIndex:
-        """Read the content of an index file. It ends where entries stop growing: Kafka preallocates zeros."""
+        """Read the content of an index file.
+
+        It ends where entries stop growing: Kafka preallocates zeros.
+        """
         index = cls(base_offset)
         pairs = array("I")
         pairs.frombytes(bytes(content[: len(content) // OFFSET_ENTRY_BYTES * OFFSET_ENTRY_BYTES]))
@@ -127,7 +157,9 @@ class OffsetIndex:
             pairs.byteswap()
         index._offsets, index._positions = pairs[0::2], pairs[1::2]
         last_offset, last_position = -1, 0
-        for count, (offset, position) in enumerate(zip(index._offsets, index._positions, strict=True)):
+        for count, (offset, position) in enumerate(
+            zip(index._offsets, index._positions, strict=True)
+        ):
             if offset <= last_offset or position <= last_position:
                 del index._offsets[count:], index._positions[count:]
                 break
@@ -176,9 +208,15 @@ class TimeIndex:
             yield self._timestamps[place], self.base_offset + self._offsets[place]
 
     def entry_before(self, timestamp_ms: int) -> tuple[int, Offset]:
-        """Return the entry from which to search for the first record at or after `timestamp_ms`, or (NO_TIMESTAMP, base offset)."""
+        """Return the entry from which to search for the first record at or after `timestamp_ms`, or
+        (NO_TIMESTAMP, base offset).
+        """
         before = bisect_left(self._timestamps, timestamp_ms)
-        return (self._timestamps[before - 1], self._offsets[before - 1] + self.base_offset) if before else (NO_TIMESTAMP, self.base_offset)
+        return (
+            (self._timestamps[before - 1], self._offsets[before - 1] + self.base_offset)
+            if before
+            else (NO_TIMESTAMP, self.base_offset)
+        )
 
     def truncate(self, end_offset: Offset) -> None:
         """Remove the entries at `end_offset` and beyond."""
@@ -218,7 +256,8 @@ class TimeIndex:
 class AbortedIndex:
     """The aborted transactions whose markers are in the segment, in the order of the markers.
 
-    It is always in memory, because a fetch needs it also for transactions that began in earlier segments. An entry takes 32 bytes.
+    It is always in memory, because a fetch needs it also for transactions that began in earlier
+    segments. An entry takes 32 bytes.
     """
 
     __slots__ = ("_fields", "is_file_longer", "written_count")
@@ -257,8 +296,13 @@ class AbortedIndex:
         places = range(self._first_ending_at(offsets.start), self._first_ending_at(offsets.stop))
         return [self[place] for place in places]
 
-    def collect(self, start_offset: Offset, end_offset: Offset, found: list[AbortedTransaction]) -> bool:
-        """Add the transactions between two offsets to `found`. Return True if there can't be any in later segments."""
+    def collect(
+        self, start_offset: Offset, end_offset: Offset, found: list[AbortedTransaction]
+    ) -> bool:
+        """Add the transactions between two offsets to `found`.
+
+        Return True if there can't be any in later segments.
+        """
         for place in range(self._first_ending_at(start_offset), len(self)):
             transaction = self[place]
             if transaction.first_offset < end_offset:
@@ -298,7 +342,10 @@ class AbortedIndex:
         last_offset = -1
         for version, *fields in _ABORTED_ENTRY.iter_unpack(content):
             transaction = AbortedTransaction(*fields)
-            if version != _ABORTED_VERSION or not last_offset < transaction.last_offset >= transaction.first_offset:
+            if (
+                version != _ABORTED_VERSION
+                or not last_offset < transaction.last_offset >= transaction.first_offset
+            ):
                 raise ValueError(f"entry {len(index)} is damaged")
             last_offset = transaction.last_offset
             index.append(transaction)

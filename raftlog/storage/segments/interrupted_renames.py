@@ -8,7 +8,14 @@ from __future__ import annotations
 
 from raftlog.ids import Offset
 from raftlog.storage.disk.handles import PartitionDirectory
-from raftlog.storage.segments.segment_files import DELETED, INDEX_SUFFIX, LOG_SUFFIX, SUFFIXES, SWAP, file_name
+from raftlog.storage.segments.segment_files import (
+    DELETED,
+    INDEX_SUFFIX,
+    LOG_SUFFIX,
+    SUFFIXES,
+    SWAP,
+    file_name,
+)
 
 
 def has_swap_begun(directory: PartitionDirectory, base_offset: Offset) -> bool:

@@ -33,29 +33,46 @@ class EndsEarly(Exception):
 
 
 class LogSegments:
-    """The segments of one log, oldest first. There is always one; records are appended to the last, `active`.
+    """The segments of one log, oldest first.
+
+    There is always one; records are appended to the last, `active`.
 
     Every method that changes files raises StorageError.
     """
 
-    def __init__(self, directory: PartitionDirectory, segments: list[Segment], *, config: TopicConfig, clock: Clock) -> None:
+    def __init__(
+        self,
+        directory: PartitionDirectory,
+        segments: list[Segment],
+        *,
+        config: TopicConfig,
+        clock: Clock,
+    ) -> None:
         self.active = segments[-1]
         self.configure(config)
-        self.changes = 0  # Grows when segments are truncated, removed or replaced, so that a task that waited notices.
+        # Grows when segments are truncated, removed or replaced, so that a task that waited
+        # notices.
+        self.changes = 0
         self.is_abandoned = False  # The log was deleted, has moved, or its disk has failed.
         self.are_names_synced = True  # The directory on disk has the names of all files.
-        self.on_deleted: Callable[[Segment, int], None] | None = None  # Gets a segment whose files are to go after so many ms.
+        # Gets a segment whose files are to go after so many ms.
+        self.on_deleted: Callable[[Segment, int], None] | None = None
         self._directory = directory
         self._clock = clock
         self._segments = segments
         self._bases = [segment.base_offset for segment in segments]
-        self._read_lately: list[Segment] = []  # Rolled segments whose indexes are in memory, the latest last.
-        self._swapping: Segment | None = None  # It is about to replace others; its files end with `.swap`.
-        self._aborting: list[Segment] | None = None  # Cache: segments with abort markers. None until needed.
+        # Rolled segments whose indexes are in memory, the latest last.
+        self._read_lately: list[Segment] = []
+        # It is about to replace others; its files end with `.swap`.
+        self._swapping: Segment | None = None
+        # Cache: segments with abort markers. None until needed.
+        self._aborting: list[Segment] | None = None
 
     def count_below(self, offset: Offset) -> int:
         """Return how many segments begin below `offset` and are not empty."""
-        return sum(segment.size_bytes > 0 for segment in self._segments[: bisect_left(self._bases, offset)])
+        return sum(
+            segment.size_bytes > 0 for segment in self._segments[: bisect_left(self._bases, offset)]
+        )
 
     def __len__(self) -> int:
         return len(self._segments)
@@ -94,20 +111,39 @@ class LogSegments:
         """Return the segment that ends at `offset` or holds it, and those after it."""
         return self._segments[max(bisect_left(self._bases, offset) - 1, 0) :]
 
-    # --- reading ------------------------------------------------------------------------------------------------------
+    # --- reading ----------------------------------------------------------------------------------
 
-    def read(self, start_offset: Offset, size_bytes_max: int, end_offset: Offset | None, minimum_one_batch: bool) -> Buffer | None:
-        """Return whole batches of one segment from the batch that holds `start_offset`, or None where the disk is needed.
+    def read(
+        self,
+        start_offset: Offset,
+        size_bytes_max: int,
+        end_offset: Offset | None,
+        minimum_one_batch: bool,
+    ) -> Buffer | None:
+        """Return whole batches of one segment from the batch that holds `start_offset`, or None
+        where the disk is needed.
 
         No batch reaches beyond `end_offset`; None is the log's end.
         """
         bases = self._bases
-        place = len(bases) - 1 if start_offset >= bases[-1] else max(bisect_right(bases, start_offset) - 1, 0)
+        place = (
+            len(bases) - 1
+            if start_offset >= bases[-1]
+            else max(bisect_right(bases, start_offset) - 1, 0)
+        )
         while place < len(bases):
             segment = self._segments[place]
             if not segment.is_index_loaded:
                 return None
-            data = run_cached(segment, segment.read(start_offset, size_bytes_max, self._end_within(place, end_offset), minimum_one_batch))
+            data = run_cached(
+                segment,
+                segment.read(
+                    start_offset,
+                    size_bytes_max,
+                    self._end_within(place, end_offset),
+                    minimum_one_batch,
+                ),
+            )
             if data is not BEHIND:
                 return data
             place += 1
@@ -115,13 +151,24 @@ class LogSegments:
                 return None  # `read_cold` finds out why the segment lacks the offset.
         return b""
 
-    async def read_cold(self, start_offset: Offset, size_bytes_max: int, end_offset: Offset | None, minimum_one_batch: bool) -> Buffer:
-        """As `read`, off the event loop where the disk is needed. Of no use if `changes` grew meanwhile. Raises EndsEarly."""
+    async def read_cold(
+        self,
+        start_offset: Offset,
+        size_bytes_max: int,
+        end_offset: Offset | None,
+        minimum_one_batch: bool,
+    ) -> Buffer:
+        """As `read`, off the event loop where the disk is needed.
+
+        Of no use if `changes` grew meanwhile. Raises EndsEarly.
+        """
         place = max(bisect_right(self._bases, start_offset) - 1, 0)
         while place < len(self._segments):
             segment, segment_end = self._segments[place], self._end_within(place, end_offset)
             await self.load_indexes(segment)
-            data = await run_cold(segment, segment.read(start_offset, size_bytes_max, segment_end, minimum_one_batch))
+            data = await run_cold(
+                segment, segment.read(start_offset, size_bytes_max, segment_end, minimum_one_batch)
+            )
             if data is not BEHIND:
                 _require_progress(data, start_offset)
                 return data
@@ -134,7 +181,12 @@ class LogSegments:
 
     def _end_within(self, place: int, end_offset: Offset | None) -> Offset | None:
         """Return `end_offset` if the segment at `place` reaches beyond it."""
-        return None if end_offset is None or (place + 1 < len(self._bases) and end_offset >= self._bases[place + 1]) else end_offset
+        return (
+            None
+            if end_offset is None
+            or (place + 1 < len(self._bases) and end_offset >= self._bases[place + 1])
+            else end_offset
+        )
 
     async def load_indexes(self, segment: Segment) -> None:
         if not segment.is_index_loaded:
@@ -143,7 +195,9 @@ class LogSegments:
             self._keep_indexes(segment)
 
     def _keep_indexes(self, segment: Segment) -> None:
-        """Keep the indexes of a rolled segment in memory, and drop those that were not used for the longest time."""
+        """Keep the indexes of a rolled segment in memory, and drop those that were not used for the
+        longest time.
+        """
         self._forget_read(segment)
         self._read_lately.append(segment)
         if len(self._read_lately) > INDEXES_KEPT:
@@ -153,7 +207,7 @@ class LogSegments:
         if segment in self._read_lately:
             self._read_lately.remove(segment)
 
-    # --- aborted transactions -----------------------------------------------------------------------------------------
+    # --- aborted transactions ---------------------------------------------------------------------
 
     def add_aborted(self, transaction: AbortedTransaction) -> None:
         """A marker in the active segment has aborted this transaction."""
@@ -161,18 +215,27 @@ class LogSegments:
         self._aborting = None
 
     def aborted_between(self, start_offset: Offset, end_offset: Offset) -> list[AbortedTransaction]:
-        """Return the aborted transactions that have a batch or their marker between two offsets below the last stable offset."""
+        """Return the aborted transactions that have a batch or their marker between two offsets
+        below the last stable offset.
+        """
         segments, found = self.with_aborted(), list[AbortedTransaction]()
-        for place in range(bisect_left(segments, start_offset, key=lambda segment: segment.aborted.last_offset), len(segments)):
+        for place in range(
+            bisect_left(segments, start_offset, key=lambda segment: segment.aborted.last_offset),
+            len(segments),
+        ):
             if segments[place].aborted.collect(start_offset, end_offset, found):
                 break
         return found
 
     def aborted_in(self, start_offset: Offset, size_bytes: int) -> list[AbortedTransaction]:
-        """Return the aborted transactions in batches that `read` has returned from `start_offset` on, and perhaps some after them."""
+        """Return the aborted transactions in batches that `read` has returned from `start_offset`
+        on, and perhaps some after them.
+        """
         place = max(bisect_right(self._bases, start_offset) - 1, 0)
         segment = self._segments[place]
-        end_offset = segment.offset_behind(start_offset, size_bytes) if segment.is_index_loaded else None
+        end_offset = (
+            segment.offset_behind(start_offset, size_bytes) if segment.is_index_loaded else None
+        )
         if end_offset is None:
             end_offset = self._bases[place + 1] if segment is not self.active else OFFSET_MAX
         return self.aborted_between(start_offset, end_offset)
@@ -183,31 +246,43 @@ class LogSegments:
             self._aborting = [segment for segment in self._segments if len(segment.aborted)]
         return self._aborting
 
-    # --- rolling ------------------------------------------------------------------------------------------------------
+    # --- rolling ----------------------------------------------------------------------------------
 
     def configure(self, config: TopicConfig) -> None:
         self.config = config
         self.active.index_interval_bytes = config.index_interval_bytes
-        self._young_ms_max = config.segment_ms_max - config.segment_jitter_ms  # No segment is rolled for its age before.
+        # No segment is rolled for its age before.
+        self._young_ms_max = config.segment_ms_max - config.segment_jitter_ms
 
-    def must_roll(self, size_bytes: int, last_offset: Offset, *, max_timestamp_ms: int, now_ms: int) -> bool:
+    def must_roll(
+        self, size_bytes: int, last_offset: Offset, *, max_timestamp_ms: int, now_ms: int
+    ) -> bool:
         """Return whether the next batches, which end with `last_offset`, need a new segment."""
         config, segment = self.config, self.active
         if segment.size_bytes == 0:
-            fits = segment.fits(last_offset, size_bytes=size_bytes, index_bytes_max=config.segment_index_bytes)
+            fits = segment.fits(
+                last_offset, size_bytes=size_bytes, index_bytes_max=config.segment_index_bytes
+            )
             return not fits and last_offset > segment.base_offset
         if segment.size_bytes + size_bytes > config.segment_bytes:
             return True
-        if not segment.fits(last_offset, size_bytes=size_bytes, index_bytes_max=config.segment_index_bytes):
+        if not segment.fits(
+            last_offset, size_bytes=size_bytes, index_bytes_max=config.segment_index_bytes
+        ):
             return True
         first_ms = segment.first_timestamp_ms
         if first_ms is None or first_ms < 0:
             first_ms = segment.roll_timestamp_ms()
         age_ms = now_ms - segment.created_ms if first_ms is None else max_timestamp_ms - first_ms
-        return age_ms > self._young_ms_max and age_ms > config.segment_ms_max - self._jitter_ms(segment)
+        return age_ms > self._young_ms_max and age_ms > config.segment_ms_max - self._jitter_ms(
+            segment
+        )
 
     def _jitter_ms(self, segment: Segment) -> int:
-        """Return how much earlier than segment.ms this segment is rolled. It differs between logs and segments."""
+        """Return how much earlier than segment.ms this segment is rolled.
+
+        It differs between logs and segments.
+        """
         config = self.config
         if not config.segment_jitter_ms:
             return 0
@@ -215,14 +290,26 @@ class LogSegments:
 
     def new_segment(self, base_offset: Offset) -> Segment:
         interval_bytes = self.config.index_interval_bytes
-        return Segment(self._directory, base_offset, index_interval_bytes=interval_bytes, now_ms=self._clock.wall_ms())
+        return Segment(
+            self._directory,
+            base_offset,
+            index_interval_bytes=interval_bytes,
+            now_ms=self._clock.wall_ms(),
+        )
 
     def roll(self, base_offset: Offset) -> None:
-        """Complete the active segment and begin a new one. After an error the old one stays active."""
+        """Complete the active segment and begin a new one.
+
+        After an error the old one stays active.
+        """
         old, new = self.active, self.new_segment(base_offset)
         old.seal()
         # In a compacted log, a lost end would otherwise look like a gap of Apache Kafka's cleaner.
-        old.layout = Layout(size_bytes=old.size_bytes, end_offset=base_offset) if self.config.compacts else None
+        old.layout = (
+            Layout(size_bytes=old.size_bytes, end_offset=base_offset)
+            if self.config.compacts
+            else None
+        )
         old.write_indexes()
         self._begin(new)
         self._keep_indexes(old)
@@ -234,11 +321,13 @@ class LogSegments:
         self._bases.append(segment.base_offset)
         self.active = segment
 
-    # --- truncating and deleting --------------------------------------------------------------------------------------
+    # --- truncating and deleting ------------------------------------------------------------------
 
     def are_free_above(self, offset: Offset) -> bool:
         """Return whether the files that a cut at `offset` removes can be removed without waiting."""
-        return self._is_swap_free() and all(segment.is_free() for segment in self._segments[bisect_right(self._bases, offset) :])
+        return self._is_swap_free() and all(
+            segment.is_free() for segment in self._segments[bisect_right(self._bases, offset) :]
+        )
 
     def _is_swap_free(self) -> bool:
         return self._swapping is None or self._swapping.is_free()
@@ -264,8 +353,12 @@ class LogSegments:
         self._begin(self.new_segment(offset))
         self._changed()
 
-    async def check_expired(self, now_ms: int, check: Callable[[Segment], Awaitable[None]] = Segment.check_newest) -> None:
-        """`check` the age of the segments that retention would delete at this wall time, so that it does not hold the event loop for that."""
+    async def check_expired(
+        self, now_ms: int, check: Callable[[Segment], Awaitable[None]] = Segment.check_newest
+    ) -> None:
+        """`check` the age of the segments that retention would delete at this wall time, so that it
+        does not hold the event loop for that.
+        """
         if not self.config.deletes or self.config.retention_ms < 0:
             return
         time_ms = now_ms - self.config.retention_ms
@@ -278,13 +371,19 @@ class LogSegments:
                 return
 
     def is_empty_active(self, segment: Segment) -> bool:
-        """Retention ends at such a segment. It passes the empty ones that Kafka's cleaner leaves."""
+        """Retention ends at such a segment.
+
+        It passes the empty ones that Kafka's cleaner leaves.
+        """
         return segment is self.active and segment.size_bytes == 0
 
     def delete_oldest(self, count: int) -> None:
-        """Delete `count` segments. Their files go after `file.delete.delay.ms` if `on_deleted` is set, else at once.
+        """Delete `count` segments.
 
-        A held segment stays for now, and so do those after it: the next start would take a gap for the end of the log.
+        Their files go after `file.delete.delay.ms` if `on_deleted` is set, else at once.
+
+        A held segment stays for now, and so do those after it: the next start would take a gap for
+        the end of the log.
         """
         if not self._is_swap_free():
             return
@@ -313,17 +412,22 @@ class LogSegments:
         self.are_names_synced = False
         self._aborting = None
 
-    # --- replacing segments by compacted ones -------------------------------------------------------------------------
+    # --- replacing segments by compacted ones -----------------------------------------------------
 
     def begin_cleaned(self, base_offset: Offset) -> Segment:
-        """Return an empty segment to be filled, sealed and synced for `prepare_swap`. After a crash it is removed."""
+        """Return an empty segment to be filled, sealed and synced for `prepare_swap`.
+
+        After a crash it is removed.
+        """
         segment = self.new_segment(base_offset)
         segment.stage = CLEANED
         segment.create()
         return segment
 
     async def prepare_swap(self, cleaned: Segment, replaced: Sequence[Segment]) -> bool:
-        """Put on disk that `cleaned` is complete. Return False, and remove it, if the log was changed meanwhile or `replaced` stay held.
+        """Put on disk that `cleaned` is complete.
+
+        Return False, and remove it, if the log was changed meanwhile or `replaced` stay held.
 
         If it crashes from now on, the next start completes the replacement.
         """
@@ -335,7 +439,12 @@ class LogSegments:
         cleaned.enter(SWAP)
         self._swapping = cleaned
         await self._directory.sync_later()
-        is_free = await locked_files.retry(lambda: changes != self.changes or all(segment.is_free() for segment in (cleaned, *replaced)))
+        is_free = await locked_files.retry(
+            lambda: (
+                changes != self.changes
+                or all(segment.is_free() for segment in (cleaned, *replaced))
+            )
+        )
         if changes != self.changes or not is_free:
             await locked_files.insist(self._is_swap_free, cleaned.path())
             self.discard_swap()
@@ -344,7 +453,9 @@ class LogSegments:
         return True
 
     def swap(self, cleaned: Segment, replaced: Sequence[Segment]) -> None:
-        """Put a prepared segment in the place of adjacent rolled ones, whose files get the suffix `.deleted`."""
+        """Put a prepared segment in the place of adjacent rolled ones, whose files get the suffix
+        `.deleted`.
+        """
         for segment in replaced:
             segment.enter(DELETED)
         cleaned.enter("")
@@ -371,13 +482,16 @@ class LogSegments:
         self._aborting = None
 
     def discard_swap(self) -> None:
-        """Give up a prepared replacement before the log is cut: no start may complete it. Blocks if there is one."""
+        """Give up a prepared replacement before the log is cut: no start may complete it.
+
+        Blocks if there is one.
+        """
         if self._swapping is not None:
             self._swapping.remove()
             self._swapping = None
             self._directory.sync()
 
-    # --- closing ------------------------------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------
 
     def close(self) -> None:
         for segment in self._segments:

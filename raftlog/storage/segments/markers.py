@@ -18,6 +18,9 @@ def end_marker(header: BatchHeader, batch: Buffer) -> EndMarker | None:
         control_type = control_type_of(record)
         if control_type not in (ControlType.ABORT, ControlType.COMMIT):
             return None
-        return EndMarker(committed=control_type == ControlType.COMMIT, coordinator_epoch=coordinator_epoch_of(record))
+        return EndMarker(
+            committed=control_type == ControlType.COMMIT,
+            coordinator_epoch=coordinator_epoch_of(record),
+        )
     except (CorruptMessage, IndexError):
         return None

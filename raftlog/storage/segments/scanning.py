@@ -10,8 +10,10 @@ from raftlog.environment import Buffer, File
 from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
 from raftlog.protocol.batches import HEADER_BYTES, MAGIC, BatchHeader, parse_header, size_at, verify
 
-CHUNK_BYTES: Final = 64 * 1024  # Looked through in one turn of the event loop: 500 of the smallest batches, or 3 ms.
-CACHED_BYTES_MAX: Final = 1 << 20  # Larger reads are made off the event loop even if the page cache has the bytes.
+# Looked through in one turn of the event loop: 500 of the smallest batches, or 3 ms.
+CHUNK_BYTES: Final = 64 * 1024
+# Larger reads are made off the event loop even if the page cache has the bytes.
+CACHED_BYTES_MAX: Final = 1 << 20
 
 Found: TypeAlias = tuple[int, BatchHeader, memoryview]
 """Byte position in the file, header, the whole batch."""
@@ -53,7 +55,9 @@ class Scan:
             try:
                 size_bytes = size_at(view, at)
                 if size_bytes > left_bytes:
-                    raise CorruptMessage(f"a record batch of {size_bytes} bytes is cut after {left_bytes}")
+                    raise CorruptMessage(
+                        f"a record batch of {size_bytes} bytes is cut after {left_bytes}"
+                    )
                 if size_bytes > len(view) - at:
                     self._size_bytes = max(CHUNK_BYTES, size_bytes)
                     break
@@ -73,7 +77,9 @@ class Scan:
             return verify(view, at)
         header = parse_header(view, at)
         if header.magic != MAGIC:
-            raise UnsupportedForMessageFormat(f"message format v{header.magic} is not supported; v2 is needed")
+            raise UnsupportedForMessageFormat(
+                f"message format v{header.magic} is not supported; v2 is needed"
+            )
         return header
 
 
@@ -85,7 +91,9 @@ def batches_between(file: File, start: int, end: int) -> Iterator[Found]:
 
 
 async def chunks(file: Callable[[], File], scan: Scan) -> AsyncIterator[list[Found]]:
-    """Yield the batches that `scan` finds, a chunk at a time. The event loop runs between two chunks.
+    """Yield the batches that `scan` finds, a chunk at a time.
+
+    The event loop runs between two chunks.
 
     `file` is called for each chunk: meanwhile other segments may have taken the descriptor.
     """

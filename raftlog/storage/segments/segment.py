@@ -12,17 +12,35 @@ from msgspec import UNSET
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import NO_LEADER_EPOCH, Offset
-from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header, size_at
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    BatchHeader,
+    iterate_headers,
+    parse_header,
+    size_at,
+)
 from raftlog.storage.segments import index_checks
-from raftlog.storage.segments.indexes import ABORTED_ENTRY_BYTES, OFFSET_ENTRY_BYTES, RELATIVE_OFFSET_MAX, TIME_ENTRY_BYTES, AbortedIndex
+from raftlog.storage.segments.indexes import (
+    ABORTED_ENTRY_BYTES,
+    OFFSET_ENTRY_BYTES,
+    RELATIVE_OFFSET_MAX,
+    TIME_ENTRY_BYTES,
+    AbortedIndex,
+)
 from raftlog.storage.segments.scanning import Found, Scan, batches_between, chunks
 from raftlog.storage.segments.segment_checks import SEARCH_BYTES, CheckedSegment
 from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums
-from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX
+from raftlog.storage.segments.segment_files import (
+    ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
+    INDEX_SUFFIX,
+    TIME_INDEX_SUFFIX,
+)
 from raftlog.storage.segments.stepwise_reads import Steps, run_blocking, run_cold
 from raftlog.storage.side_files import checked_json, checkpoints
 
-RECENT_BATCHES_MAX: Final = 256  # Their exact positions are known. Followers and most consumers read them.
+# Their exact positions are known. Followers and most consumers read them.
+RECENT_BATCHES_MAX: Final = 256
 HINTS_MAX: Final = 64  # Positions where consumers will probably continue.
 
 BEHIND: Final = memoryview(b"")
@@ -30,21 +48,27 @@ BEHIND: Final = memoryview(b"")
 
 
 class Segment(CheckedSegment):
-    """Appends, syncs, recovers and reads the batches of a segment. Every method that touches files raises StorageError."""
+    """Appends, syncs, recovers and reads the batches of a segment.
+
+    Every method that touches files raises StorageError.
+    """
 
     __slots__ = ()
 
-    # --- appending ----------------------------------------------------------------------------------------------------
+    # --- appending --------------------------------------------------------------------------------
 
     def fits(self, last_offset: Offset, *, size_bytes: int, index_bytes_max: int) -> bool:
         """Return whether the indexes have room for `size_bytes` more, which end with `last_offset`."""
         if last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
             return False
         if self._bytes_since_entry + size_bytes <= self.index_interval_bytes:
-            return True  # No entry is due, as for nearly all small batches. To count the entries would cost 1 µs.
+            # No entry is due, as for nearly all small batches. To count the entries would cost
+            # 1 µs.
+            return True
         return (
             (len(self.index) + 1) * OFFSET_ENTRY_BYTES <= index_bytes_max
-            and (len(self.time_index) + 2) * TIME_ENTRY_BYTES <= index_bytes_max  # The last one is written at the roll.
+            # The last one is written at the roll.
+            and (len(self.time_index) + 2) * TIME_ENTRY_BYTES <= index_bytes_max
         )
 
     def write(self, buffers: Sequence[Buffer]) -> None:
@@ -73,7 +97,7 @@ class Segment(CheckedSegment):
             del ends[: RECENT_BATCHES_MAX // 2], self._recent_positions[: RECENT_BATCHES_MAX // 2]
         self.size_bytes = position + size_bytes
 
-    # --- durability ---------------------------------------------------------------------------------------------------
+    # --- durability -------------------------------------------------------------------------------
 
     def seal(self) -> None:
         """Complete the time index and free reserved room: nothing more will be appended."""
@@ -93,13 +117,16 @@ class Segment(CheckedSegment):
             if index is None:
                 continue
             path = self.path(suffix)
-            is_there = self.size_bytes == 0 or index is self.aborted or self._directory.files.exists(path)
+            is_there = (
+                self.size_bytes == 0 or index is self.aborted or self._directory.files.exists(path)
+            )
             if index.written_count == len(index) and not index.is_file_longer and is_there:
                 continue
             file = self._directory.files.open(path, create=True)
             try:
                 start = index.written_count * entry_bytes
-                if file.size() != start:  # ext4 writes a file to disk when it is closed after a truncation to 0.
+                # ext4 writes a file to disk when it is closed after a truncation to 0.
+                if file.size() != start:
                     file.truncate(start)
                 content = index.unwritten()
                 if content:
@@ -119,7 +146,9 @@ class Segment(CheckedSegment):
         checksums = self.checksums()
         if checksums == self._written_checksums:
             return
-        checkpoints.replace_unsynced(self._directory.files, self.path(CHECKSUMS_SUFFIX), checked_json.encode(checksums))
+        checkpoints.replace_unsynced(
+            self._directory.files, self.path(CHECKSUMS_SUFFIX), checked_json.encode(checksums)
+        )
         self._written_checksums = checksums
         self._unsynced.append(CHECKSUMS_SUFFIX)
 
@@ -129,7 +158,11 @@ class Segment(CheckedSegment):
         return self._written_checksums is None
 
     def is_stored_as_known(self, suffix: str) -> bool:
-        """True unless the `.txnindex` or the file of the checksums differs from what was written to it. May block."""
+        """True unless the `.txnindex` or the file of the checksums differs from what was written to
+        it.
+
+        May block.
+        """
         try:
             content = self._read_small(suffix)
         except StorageError:
@@ -137,7 +170,9 @@ class Segment(CheckedSegment):
         if suffix == ABORTED_INDEX_SUFFIX:
             return content == self.aborted.written()
         written = self._written_checksums
-        return written is None or content == (b"" if written is NO_CHECKSUMS else checked_json.encode(written))
+        return written is None or content == (
+            b"" if written is NO_CHECKSUMS else checked_json.encode(written)
+        )
 
     def checksums(self) -> SegmentChecksums:
         return SegmentChecksums(
@@ -147,7 +182,10 @@ class Segment(CheckedSegment):
         )
 
     def adopt_indexes(self, rebuilt: Segment) -> None:
-        """Take the offset and time index of a segment with the same batches. The next `write_indexes` replaces the files."""
+        """Take the offset and time index of a segment with the same batches.
+
+        The next `write_indexes` replaces the files.
+        """
         self._index, self._time_index = rebuilt.index, rebuilt.time_index
         self.index.is_file_longer = self.time_index.is_file_longer = True
         self.max_timestamp_ms, self.max_timestamp_offset = rebuilt.newest()
@@ -157,7 +195,10 @@ class Segment(CheckedSegment):
         self.last_range = None
 
     def adopt_aborted(self, aborted: AbortedIndex) -> None:
-        """Take these aborted transactions. The next `write_indexes` replaces their file, and that of the checksums."""
+        """Take these aborted transactions.
+
+        The next `write_indexes` replaces their file, and that of the checksums.
+        """
         aborted.written_count = 0
         aborted.is_file_longer = self._directory.files.exists(self.path(ABORTED_INDEX_SUFFIX))
         self.aborted = aborted
@@ -225,8 +266,13 @@ class Segment(CheckedSegment):
         """Find the largest timestamp: that of the last index entry or of a batch after it."""
         self.max_timestamp_ms, self.max_timestamp_offset = self.time_index.last_entry
         self._is_newest_known, self._is_newest_checked = True, False
-        with suppress(StorageError):  # `check_newest` reads these batches again, and reports a bad block.
-            position = run_blocking(self, self.start_for(self.max_timestamp_offset)) if len(self.time_index) else 0
+        # `check_newest` reads these batches again, and reports a bad block.
+        with suppress(StorageError):
+            position = (
+                run_blocking(self, self.start_for(self.max_timestamp_offset))
+                if len(self.time_index)
+                else 0
+            )
             scan = Scan(position, self.size_bytes, crc=False)
             while (wanted := scan.wanted()) is not None:
                 self._see_timestamps(scan.feed(self.file.read_at(*wanted)))
@@ -237,16 +283,21 @@ class Segment(CheckedSegment):
                 self.max_timestamp_ms = header.max_timestamp_ms
                 self.max_timestamp_offset = header.last_offset
 
-    # --- opening ------------------------------------------------------------------------------------------------------
+    # --- opening ----------------------------------------------------------------------------------
 
     def stat(self) -> None:
-        """Take the size of an existing file. It stays closed, and its indexes stay on disk, until they are needed."""
+        """Take the size of an existing file.
+
+        It stays closed, and its indexes stay on disk, until they are needed.
+        """
         self.size_bytes = self._directory.files.size(self.path())
         self._index = self._time_index = None
         self._is_newest_known = self._is_newest_checked = False
 
     def load_aborted(self) -> None:
-        """Read the index of aborted transactions, if there is one. Raises ValueError if it is damaged.
+        """Read the index of aborted transactions, if there is one.
+
+        Raises ValueError if it is damaged.
 
         `load_checksums` comes first if they have a file.
         """
@@ -254,14 +305,20 @@ class Segment(CheckedSegment):
         written = self._written_checksums
         if written is None and len(aborted):
             raise ValueError("the file with its checksum is damaged")
-        if written is not None and written is not NO_CHECKSUMS and written.aborted_crc != aborted.checksum():
+        if (
+            written is not None
+            and written is not NO_CHECKSUMS
+            and written.aborted_crc != aborted.checksum()
+        ):
             raise ValueError("it differs from its checksum")
         self.aborted = aborted
 
     def load_checksums(self) -> None:
         """Read the file of the checksums. Raises ValueError if it is damaged."""
         self._written_checksums = None
-        self._written_checksums = checked_json.decode(self._read_small(CHECKSUMS_SUFFIX), SegmentChecksums)
+        self._written_checksums = checked_json.decode(
+            self._read_small(CHECKSUMS_SUFFIX), SegmentChecksums
+        )
         self.layout = self._written_checksums.layout
         self.has_empty_batches = self._written_checksums.has_empty_batches is True
 
@@ -276,15 +333,19 @@ class Segment(CheckedSegment):
         behind: BatchHeader | None = None,
         forgotten_offset: Offset = 0,
     ) -> str | None:
-        """Check the batches, write them again, and rebuild the indexes. The segment ends before the first bad batch.
+        """Check the batches, write them again, and rebuild the indexes.
 
-        After `resume`, this begins `behind` the last batch of the mark. Otherwise the caller removes the `.txnindex` file first.
-        The leader epochs of the batches below `forgotten_offset` are not believed.
+        The segment ends before the first bad batch.
 
-        After a failed fsync, Linux takes unwritten data for written: it can be read, but no later fsync would bring it to disk.
+        After `resume`, this begins `behind` the last batch of the mark. Otherwise the caller
+        removes the `.txnindex` file first. The leader epochs of the batches below
+        `forgotten_offset` are not believed.
 
-        `on_batches` gets the good ones in order. Return what is wrong with the bad one, or None. The file keeps the bytes
-        behind `size_bytes`.
+        After a failed fsync, Linux takes unwritten data for written: it can be read, but no later
+        fsync would bring it to disk.
+
+        `on_batches` gets the good ones in order. Return what is wrong with the bad one, or None.
+        The file keeps the bytes behind `size_bytes`.
         """
         if behind is None:
             layout = self.layout
@@ -294,37 +355,55 @@ class Segment(CheckedSegment):
         self._may_be_reserved = True  # The crashed process may have reserved room.
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
-        next_offset, epoch = (self.base_offset, -1) if behind is None else (behind.end_offset, behind.leader_epoch)
+        next_offset, epoch = (
+            (self.base_offset, -1) if behind is None else (behind.end_offset, behind.leader_epoch)
+        )
         if next_offset <= forgotten_offset:
             epoch = NO_LEADER_EPOCH
         async for found in self.chunks(scan):
             if found:
                 self.file.write_at(found[0][0], [batch for _, _, batch in found])
             for count, (_, header, _) in enumerate(found):
-                if header.base_offset < next_offset or header.last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
+                if (
+                    header.base_offset < next_offset
+                    or header.last_offset - self.base_offset > RELATIVE_OFFSET_MAX
+                ):
                     on_batches(found[:count])
                     return f"offset {header.base_offset} where {next_offset} or more is expected"
                 # A placeholder for deleted offsets has no epoch, because the log has forgotten it.
                 if header.end_offset > forgotten_offset and header.leader_epoch != NO_LEADER_EPOCH:
                     if header.leader_epoch < epoch:  # It was truncated before the crash.
                         on_batches(found[:count])
-                        return f"leader epoch {header.leader_epoch} after {epoch} at offset {header.base_offset}"
+                        return (
+                            f"leader epoch {header.leader_epoch} after {epoch} at offset "
+                            f"{header.base_offset}"
+                        )
                     epoch = header.leader_epoch
                 next_offset = header.end_offset
                 self.note_times(header)
                 self.has_empty_batches |= not header.record_count
-                self.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=header.size_bytes)
+                self.added(
+                    last_offset=header.last_offset,
+                    max_timestamp_ms=header.max_timestamp_ms,
+                    size_bytes=header.size_bytes,
+                )
             on_batches(found)
         return scan.problem
 
     def last_header(self) -> BatchHeader | None:
-        """Return the header of the last batch, or None if there is none, or if its place is not known. May block."""
+        """Return the header of the last batch, or None if there is none, or if its place is not
+        known.
+
+        May block.
+        """
         if not self._recent_positions:
             return None
         return parse_header(self.file.read_at(self._recent_positions[-1], HEADER_BYTES))
 
     async def load_tail(self) -> tuple[Offset, str | None]:
-        """Return the end offset of a segment that was closed cleanly, and what is wrong with its last batches or entries, or None."""
+        """Return the end offset of a segment that was closed cleanly, and what is wrong with its
+        last batches or entries, or None.
+        """
         end = self.file.size()
         self.size_bytes = end
         start = self.index.last_position
@@ -341,57 +420,89 @@ class Segment(CheckedSegment):
                 self._recent_ends.append(header.last_offset)
                 self._recent_positions.append(position)
                 end_offset = header.end_offset
-            del self._recent_ends[:-RECENT_BATCHES_MAX], self._recent_positions[:-RECENT_BATCHES_MAX]
+            del (
+                self._recent_ends[:-RECENT_BATCHES_MAX],
+                self._recent_positions[:-RECENT_BATCHES_MAX],
+            )
         self._bytes_since_entry = end - start
         if self.max_timestamp_ms > self.time_index.last_entry[0]:
             problem = problem or "the time index lacks the largest timestamp"
         return end_offset, scan.problem or problem
 
     def roll_timestamp_ms(self) -> int | None:
-        """Return the timestamp from which `segment.ms` counts: that of the first batch, or None. May block."""
+        """Return the timestamp from which `segment.ms` counts: that of the first batch, or None.
+
+        May block.
+        """
         if self.first_timestamp_ms is None and self.size_bytes:
-            with suppress(StorageError, CorruptMessage):  # The first batch is damaged. A read or the scrub reports that.
-                self.first_timestamp_ms = parse_header(self.file.read_at(0, HEADER_BYTES)).max_timestamp_ms
+            # The first batch is damaged. A read or the scrub reports that.
+            with suppress(StorageError, CorruptMessage):
+                self.first_timestamp_ms = parse_header(
+                    self.file.read_at(0, HEADER_BYTES)
+                ).max_timestamp_ms
         if self.first_timestamp_ms is None or self.first_timestamp_ms < 0:
             return None
         return self.first_timestamp_ms
 
     def locate_end(self, offset: Offset) -> tuple[int, Offset]:
-        """Return the size in bytes and the end offset without the batches that reach `offset` or beyond. May block.
+        """Return the size in bytes and the end offset without the batches that reach `offset` or
+        beyond.
+
+        May block.
 
         A power loss during a truncation can leave zeros behind the new end. They are cut as well.
         """
         size_bytes, end_offset = 0, self.base_offset
-        for position, header, batch in batches_between(self.file, run_blocking(self, self.start_for(offset - 1)), self.size_bytes):
+        for position, header, batch in batches_between(
+            self.file, run_blocking(self, self.start_for(offset - 1)), self.size_bytes
+        ):
             if header.last_offset >= offset:
-                # The log ends with its last batch, not in a gap behind it: a follower would never fetch the offsets there.
-                return position, end_offset if size_bytes == position else min(header.base_offset, offset)
+                # The log ends with its last batch, not in a gap behind it: a follower would never
+                # fetch the offsets there.
+                return position, end_offset if size_bytes == position else min(
+                    header.base_offset, offset
+                )
             size_bytes, end_offset = position + len(batch), header.end_offset
         return size_bytes, end_offset
 
     def batches_from(self, offset: Offset) -> Iterator[tuple[BatchHeader, memoryview]]:
-        """Yield the batches from the one that holds `offset` on, and perhaps some before it. May block."""
-        for _, header, batch in batches_between(self.file, run_blocking(self, self.start_for(offset)), self.size_bytes):
+        """Yield the batches from the one that holds `offset` on, and perhaps some before it.
+
+        May block.
+        """
+        for _, header, batch in batches_between(
+            self.file, run_blocking(self, self.start_for(offset)), self.size_bytes
+        ):
             yield header, batch
 
-    # --- reading ------------------------------------------------------------------------------------------------------
+    # --- reading ----------------------------------------------------------------------------------
 
     def offset_for(self, timestamp_ms: int) -> Steps[Offset]:
-        """Return the offset from which to search for the first record at or after `timestamp_ms`. Works in steps."""
+        """Return the offset from which to search for the first record at or after `timestamp_ms`.
+
+        Works in steps.
+        """
         entry_ms, offset = self.time_index.entry_before(timestamp_ms)
         if offset == self.base_offset:
             return offset
         try:
             position = yield from self.find(offset)
-            if position < self.size_bytes and parse_header((yield position, HEADER_BYTES)).max_timestamp_ms == entry_ms:
+            if (
+                position < self.size_bytes
+                and parse_header((yield position, HEADER_BYTES)).max_timestamp_ms == entry_ms
+            ):
                 return offset
         except CorruptMessage:
-            return offset  # The batches are damaged or were cut meanwhile. The search finds that out.
+            # The batches are damaged or were cut meanwhile. The search finds that out.
+            return offset
         self._report_damage(TIME_INDEX_SUFFIX)
         return self.base_offset
 
     def find(self, offset: Offset) -> Steps[int]:
-        """Return the position of the first batch that ends at or after `offset`, or `size_bytes`. Works in steps."""
+        """Return the position of the first batch that ends at or after `offset`, or `size_bytes`.
+
+        Works in steps.
+        """
         ends = self._recent_ends
         if ends:
             at = bisect_left(ends, offset)
@@ -420,8 +531,18 @@ class Segment(CheckedSegment):
                 position += header.size_bytes
         return self.size_bytes
 
-    def read(self, offset: Offset, size_bytes_max: int, end_offset: Offset | None, minimum_one_batch: bool) -> Steps[Buffer]:
-        """Return whole batches from the one that holds `offset`, up to `end_offset` or the segment's end. Works in steps."""
+    def read(
+        self,
+        offset: Offset,
+        size_bytes_max: int,
+        end_offset: Offset | None,
+        minimum_one_batch: bool,
+    ) -> Steps[Buffer]:
+        """Return whole batches from the one that holds `offset`, up to `end_offset` or the
+        segment's end.
+
+        Works in steps.
+        """
         start = yield from self.find(offset)
         if start == self.size_bytes:
             return BEHIND
@@ -445,21 +566,32 @@ class Segment(CheckedSegment):
             self._leave_hint(next_offset, start + kept)
         if kept == 0 and minimum_one_batch:
             if size_at(data) > self.size_bytes - start:
-                raise CorruptMessage(f"the batch at byte {start} reaches beyond the end of the file")
+                raise CorruptMessage(
+                    f"the batch at byte {start} reaches beyond the end of the file"
+                )
             return (yield start, size_at(data))
         return data[:kept]
 
     def find_before(self, end_offset: Offset, position_max: int) -> Steps[int]:
-        """Return where the batches end that are below `end_offset` and end at or before `position_max`. Works in steps."""
+        """Return where the batches end that are below `end_offset` and end at or before
+        `position_max`.
+
+        Works in steps.
+        """
         position = min(self._boundary_before(position_max), self.index.position_for(end_offset))
         if 0 < position <= self.index.unchecked_position:
             position = yield from self._checked(position)
         data, at = memoryview(b""), 0
         while position < min(position_max, self.size_bytes):
             if len(data) - at < HEADER_BYTES:
-                data, at = memoryview((yield position, min(SEARCH_BYTES, self.size_bytes - position))), 0
+                data, at = (
+                    memoryview((yield position, min(SEARCH_BYTES, self.size_bytes - position))),
+                    0,
+                )
             header, size_bytes = parse_header(data, at), size_at(data, at)
-            if header.last_offset >= end_offset or position + size_bytes > min(position_max, self.size_bytes):
+            if header.last_offset >= end_offset or position + size_bytes > min(
+                position_max, self.size_bytes
+            ):
                 self._leave_hint(header.base_offset, position)
                 break
             position, at = position + size_bytes, at + size_bytes

@@ -1,4 +1,7 @@
-"""The files of one segment, their names, and what is known about them in memory. segment.py has the methods that use them."""
+"""The files of one segment, their names, and what is known about them in memory.
+
+segment.py has the methods that use them.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +22,14 @@ from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, Layout, Seg
 LOG_SUFFIX: Final = ".log"
 INDEX_SUFFIX: Final = ".index"
 TIME_INDEX_SUFFIX: Final = ".timeindex"
-ABORTED_INDEX_SUFFIX: Final = ".txnindex"  # Only there if the segment has markers of aborted transactions.
+# Only there if the segment has markers of aborted transactions.
+ABORTED_INDEX_SUFFIX: Final = ".txnindex"
 CHECKSUMS_SUFFIX: Final = ".raftlog-checksums"  # Ours. See segment_checksums.py.
 DERIVED_SUFFIXES: Final = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX)
 SUFFIXES: Final = (*DERIVED_SUFFIXES, LOG_SUFFIX)
 
-# Kafka's suffixes while compaction replaces segments. After a crash they say what to do with a file.
+# Kafka's suffixes while compaction replaces segments. After a crash they say what to do with a
+# file.
 CLEANED: Final = ".cleaned"  # Incomplete: remove it.
 SWAP: Final = ".swap"  # Complete: put it in the place of the segments that it covers.
 DELETED: Final = ".deleted"  # Deleted or replaced: remove it.
@@ -39,7 +44,10 @@ class RecordTimes(NamedTuple):
 
 
 class IndexedRange(NamedTuple):
-    """The batches that a read at `offset` with `size_bytes_max` finds. The batch after them begins with `next_offset`."""
+    """The batches that a read at `offset` with `size_bytes_max` finds.
+
+    The batch after them begins with `next_offset`.
+    """
 
     offset: Offset
     size_bytes_max: int
@@ -53,7 +61,9 @@ def file_name(base_offset: Offset, suffix: str) -> str:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SegmentFiles:
-    """The batches from `base_offset` on. The file ends at `size_bytes`; what is behind that does not count.
+    """The batches from `base_offset` on.
+
+    The file ends at `size_bytes`; what is behind that does not count.
 
     Every method that touches files raises StorageError.
     """
@@ -98,21 +108,35 @@ class SegmentFiles:
         "used",
     )
 
-    def __init__(self, directory: PartitionDirectory, base_offset: Offset, *, index_interval_bytes: int, now_ms: int) -> None:
-        """An empty segment. Next `create` its file, or `stat`, `recover` or `load_tail` an existing one. `now_ms` is wall time."""
+    def __init__(
+        self,
+        directory: PartitionDirectory,
+        base_offset: Offset,
+        *,
+        index_interval_bytes: int,
+        now_ms: int,
+    ) -> None:
+        """An empty segment.
+
+        Next `create` its file, or `stat`, `recover` or `load_tail` an existing one. `now_ms` is
+        wall time.
+        """
         self.base_offset = base_offset
         self.stage = ""  # CLEANED, SWAP or DELETED; empty for a segment in use.
         self.index_interval_bytes = index_interval_bytes
         self.created_ms = now_ms
-        self.first_timestamp_ms: int | None = None  # The first batch's timestamp. None if there is no batch, or if it was not read yet.
+        # The first batch's timestamp. None if there is no batch, or if it was not read yet.
+        self.first_timestamp_ms: int | None = None
         self.is_removed = False
         self.used = True
         self._directory = directory
         self._may_be_reserved = False  # The disk keeps more room for the file than `size_bytes`.
         self._file: File | None = None
         self._unsynced: list[str] = []  # Suffixes of index files that were written.
-        self.has_stale_index_files = False  # The batches were cut or checked again, and `write_indexes` has not followed yet.
-        self._written_checksums: SegmentChecksums | None = NO_CHECKSUMS  # As in their file. None if that is damaged.
+        # The batches were cut or checked again, and `write_indexes` has not followed yet.
+        self.has_stale_index_files = False
+        # As in their file. None if that is damaged.
+        self._written_checksums: SegmentChecksums | None = NO_CHECKSUMS
         self.cut_count = 0  # How often the file was truncated.
         self._is_damage_reported = False
         self._reset()
@@ -123,25 +147,30 @@ class SegmentFiles:
         self.max_timestamp_ms: int = NO_TIMESTAMP
         self.max_timestamp_offset: Offset = self.base_offset
         self._is_newest_known = True  # If False, the two values above are in the time index.
-        self._is_newest_checked = True  # If False, they rely on the time index, which may be damaged.
+        # If False, they rely on the time index, which may be damaged.
+        self._is_newest_checked = True
         self._lost_end_ms = 0  # Lost batches behind the last one were written until then.
-        self.has_understated_times = False  # If True, records may be newer than these values and the time index say.
+        # If True, records may be newer than these values and the time index say.
+        self.has_understated_times = False
         # Where the batches ended when these values were checked. The log compares it with the next
         # segment, because a file that was cut between two batches looks intact.
         self.unconfirmed_end_offset: Offset | None = None
-        self.record_times: list[RecordTimes] = []  # What a search has found in such a segment. See timestamps.py.
+        # What a search has found in such a segment. See timestamps.py.
+        self.record_times: list[RecordTimes] = []
         self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
         self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
         self.aborted = AbortedIndex()
         self.layout: Layout | None = None
         self.has_empty_batches = False  # Placeholders, or what compaction has left of a batch.
         self.ends_early = False  # An inspection has found a valid gap before the next segment.
-        self.gaps_checked_ms: int | None = None  # The monotonic time of the last inspection that has found valid gaps.
+        # The monotonic time of the last inspection that has found valid gaps.
+        self.gaps_checked_ms: int | None = None
         self._bytes_since_entry = 0
         self._recent_ends = array("q")  # The last offset of each recent batch ...
         self._recent_positions = array("I")  # ... and where the batch begins.
         self._hints: dict[Offset, int] = {}
-        self.last_range: IndexedRange | None = None  # It is forgotten when the file is cut or closed. See zero_copy.py.
+        # It is forgotten when the file is cut or closed. See zero_copy.py.
+        self.last_range: IndexedRange | None = None
 
     def path(self, suffix: str = LOG_SUFFIX) -> str:
         return f"{self._directory.path}/{file_name(self.base_offset, suffix)}{self.stage}"
@@ -179,7 +208,11 @@ class SegmentFiles:
             self._file = None
 
     def is_free(self) -> bool:
-        """Close the segment, and return whether its files can be renamed or removed without waiting. See locked_files.py."""
+        """Close the segment, and return whether its files can be renamed or removed without
+        waiting.
+
+        See locked_files.py.
+        """
         self.close()
         return not any(self._directory.files.is_held(self.path(suffix)) for suffix in SUFFIXES)
 
@@ -234,7 +267,9 @@ class SegmentFiles:
     @property
     def time_index(self) -> TimeIndex:
         if self._time_index is None:
-            self._time_index = TimeIndex.parse(self.base_offset, self._read_index_now(TIME_INDEX_SUFFIX))
+            self._time_index = TimeIndex.parse(
+                self.base_offset, self._read_index_now(TIME_INDEX_SUFFIX)
+            )
         return self._time_index
 
     @property
@@ -251,7 +286,9 @@ class SegmentFiles:
             self._time_index = TimeIndex.parse(self.base_offset, times or b"")
 
     async def read_index(self, suffix: str) -> bytes | None:
-        """Return the content of an index file, or None if it is missing or has a block that can't be read."""
+        """Return the content of an index file, or None if it is missing or has a block that can't
+        be read.
+        """
         if not self._directory.files.exists(self.path(suffix)):
             return None
         file = self._directory.files.open(self.path(suffix))
@@ -274,7 +311,11 @@ class SegmentFiles:
         return self._file
 
     def newest(self) -> tuple[int, Offset]:
-        """Return the largest timestamp in ms, or NO_TIMESTAMP, and the last offset of the first batch that has it. May block."""
+        """Return the largest timestamp in ms, or NO_TIMESTAMP, and the last offset of the first
+        batch that has it.
+
+        May block.
+        """
         if not self._is_newest_known:
             self.max_timestamp_ms, self.max_timestamp_offset = self.time_index.last_entry
             self._is_newest_known = True
@@ -286,7 +327,10 @@ class SegmentFiles:
             self.has_understated_times = True
 
     def newest_ms(self) -> int:
-        """Return the largest timestamp. If the headers do not tell it, the file's last write counts, too. May block."""
+        """Return the largest timestamp.
+
+        If the headers do not tell it, the file's last write counts, too. May block.
+        """
         timestamp_ms = self.newest()[0]
         if timestamp_ms >= 0 and not self.has_understated_times:
             return timestamp_ms
@@ -298,17 +342,26 @@ class SegmentFiles:
         self._lost_end_ms = following.modified_ms()
 
     def modified_ms(self) -> int:
-        """Return when the file was last written. One that somebody has removed counts as new, until the repair replaces it."""
+        """Return when the file was last written.
+
+        One that somebody has removed counts as new, until the repair replaces it.
+        """
         files = self._directory.files
         return files.modified_ms(self.path()) if files.exists(self.path()) else self.created_ms
 
     def set_modified_ms(self, modified_ms: int) -> None:
-        """Replace the time that a wrong machine clock gave the file. Records without a timestamp expire by it."""
+        """Replace the time that a wrong machine clock gave the file.
+
+        Records without a timestamp expire by it.
+        """
         if self._directory.files.exists(self.path()):
             self._directory.files.set_modified_ms(self.path(), modified_ms)
 
     def age_ms(self, now_ms: int) -> int:
-        """Return the age of the newest record. If its timestamp is in the future, return that of the last write. May block."""
+        """Return the age of the newest record.
+
+        If its timestamp is in the future, return that of the last write. May block.
+        """
         newest_ms = self.newest_ms()
         return now_ms - (newest_ms if newest_ms <= now_ms else self.modified_ms())
 

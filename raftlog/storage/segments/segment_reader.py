@@ -51,7 +51,11 @@ class SegmentReader:
     async def _load(self, position: int, end: int) -> None:
         """Move the window to `position`."""
         window_end = self._window_position + len(self._window)
-        known = self._window[position - self._window_position :] if self._window_position <= position else b""
+        known = (
+            self._window[position - self._window_position :]
+            if self._window_position <= position
+            else b""
+        )
         if len(known) <= READ_AGAIN_BYTES_MAX:
             known = b""
         start = window_end if len(known) else position
@@ -70,14 +74,19 @@ class SegmentReader:
             return await self._read_blocks(position, size_bytes)
 
     async def _read_blocks(self, position: int, size_bytes: int) -> Buffer:
-        """Read block by block. This saves the readable ones, and repeats a read that failed once."""
+        """Read block by block.
+
+        This saves the readable ones, and repeats a read that failed once.
+        """
         content = bytearray(size_bytes)
         failure_count = 0
         at = 0
         while at < size_bytes and failure_count < FAILED_BLOCKS_MAX:
             block_bytes = min(BLOCK_BYTES - (position + at) % BLOCK_BYTES, size_bytes - at)
             try:
-                content[at : at + block_bytes] = await self._read_exactly(position + at, block_bytes)
+                content[at : at + block_bytes] = await self._read_exactly(
+                    position + at, block_bytes
+                )
             except StorageError as error:
                 self.read_error = self.read_error or str(error)
                 failure_count += 1

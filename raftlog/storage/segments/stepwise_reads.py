@@ -1,4 +1,6 @@
-"""Reads in steps: a generator says which bytes of a file it needs next, and gets them from the page cache or from the disk."""
+"""Reads in steps: a generator says which bytes of a file it needs next, and gets them from the page
+cache or from the disk.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,8 @@ def run_cached(segment: HasFile, steps: Steps[Result]) -> Result | None:
         position, size_bytes = next(steps)
         for _ in CACHED_STEPS:
             data = file.read_at_cached(position, size_bytes)
-            if data is None or len(data) < size_bytes:  # `run_cold` finds out why bytes are missing.
+            # `run_cold` finds out why bytes are missing.
+            if data is None or len(data) < size_bytes:
                 break
             position, size_bytes = steps.send(data)
     except StopIteration as stop:
@@ -60,14 +63,21 @@ def run_blocking(segment: HasFile, steps: Steps[Result]) -> Result:
 
 
 async def run_cold(segment: HasFile, steps: Steps[Result]) -> Result:
-    """Return the result of a read, off the event loop if the disk is needed. Raises StorageError, also if the file has lost its end."""
+    """Return the result of a read, off the event loop if the disk is needed.
+
+    Raises StorageError, also if the file has lost its end.
+    """
     counts = itertools.count(1)
     try:
         wanted = next(steps)
         while True:
             data = await read_warm(segment.file, *wanted)
-            if len(data) < wanted[1] and (file_bytes := segment.file.size()) < segment.size_bytes:  # A truncation by this node changes both.
-                raise StorageError(f"{segment.path()} was cut from {segment.size_bytes} to {file_bytes} bytes, but not by this node")
+            # A truncation by this node changes both.
+            if len(data) < wanted[1] and (file_bytes := segment.file.size()) < segment.size_bytes:
+                raise StorageError(
+                    f"{segment.path()} was cut from {segment.size_bytes} to {file_bytes} bytes, "
+                    "but not by this node"
+                )
             if next(counts) > COLD_STEPS_AT_ONCE:
                 await asyncio.sleep(0)
             wanted = steps.send(data)

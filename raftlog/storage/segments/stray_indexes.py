@@ -11,7 +11,13 @@ from collections.abc import Collection, Iterable
 
 from raftlog.ids import Offset
 from raftlog.storage.disk.handles import PartitionDirectory
-from raftlog.storage.segments.segment_files import DERIVED_SUFFIXES, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, file_name
+from raftlog.storage.segments.segment_files import (
+    DERIVED_SUFFIXES,
+    INDEX_SUFFIX,
+    LOG_SUFFIX,
+    TIME_INDEX_SUFFIX,
+    file_name,
+)
 
 
 def stray_indexes_in(names: Collection[str]) -> tuple[str, ...]:

@@ -1,4 +1,7 @@
-"""Opens stored batches within limits. Most were appended unopened, and a few kilobytes of them may expand to gigabytes."""
+"""Opens stored batches within limits.
+
+Most were appended unopened, and a few kilobytes of them may expand to gigabytes.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,8 @@ ON_LOOP_BYTES_MAX: Final = 16 * 1024  # Decompressed. Its records are looked at 
 
 Result = TypeVar("Result")
 
-# One thread: however many clients ask, one large batch is in memory, and no fsync waits for a thread.
+# One thread: however many clients ask, one large batch is in memory, and no fsync waits for a
+# thread.
 _unpacker: Final = ThreadPoolExecutor(1, thread_name_prefix="raftlog-unpacker")
 
 
@@ -28,7 +32,10 @@ def content_bytes_max(config: TopicConfig) -> int:
 
 
 def small_content(header: BatchHeader, batch: Buffer) -> bytes | None:
-    """Return the decompressed records of a batch that may be opened on the event loop. None if it is larger, or damaged."""
+    """Return the decompressed records of a batch that may be opened on the event loop.
+
+    None if it is larger, or damaged.
+    """
     if header.size_bytes > ON_LOOP_BYTES_MAX:
         return None
     try:
@@ -37,15 +44,24 @@ def small_content(header: BatchHeader, batch: Buffer) -> bytes | None:
         return None
 
 
-async def unpack(header: BatchHeader, batch: Buffer, config: TopicConfig, look: Callable[[bytes], Result]) -> Result:
-    """Return what `look` finds in the decompressed records of a batch. Any thread may call it. Raises CorruptMessage, MessageTooLarge."""
+async def unpack(
+    header: BatchHeader, batch: Buffer, config: TopicConfig, look: Callable[[bytes], Result]
+) -> Result:
+    """Return what `look` finds in the decompressed records of a batch.
+
+    Any thread may call it. Raises CorruptMessage, MessageTooLarge.
+    """
     content = small_content(header, batch)
     if content is not None:
         return look(content)
     size_bytes_max = content_bytes_max(config)
-    return await asyncio.get_running_loop().run_in_executor(_unpacker, lambda: look(content_of(header, batch, size_bytes_max=size_bytes_max)))
+    return await asyncio.get_running_loop().run_in_executor(
+        _unpacker, lambda: look(content_of(header, batch, size_bytes_max=size_bytes_max))
+    )
 
 
 async def without_compression(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
     """Return a batch of any size as `uncompressed` does. Raises CorruptMessage, MessageTooLarge."""
-    return await asyncio.get_running_loop().run_in_executor(_unpacker, lambda: uncompressed(header, batch, size_bytes_max=size_bytes_max))
+    return await asyncio.get_running_loop().run_in_executor(
+        _unpacker, lambda: uncompressed(header, batch, size_bytes_max=size_bytes_max)
+    )

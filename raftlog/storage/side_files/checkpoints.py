@@ -2,9 +2,10 @@
 
 Each `parse` raises ValueError; `read` names the path in a StorageError.
 
-A checkpoint counts only for the topic id that it was written for: the topic may have been deleted and
-created again since. So each offset has a tag with a part of the id, and the leader epochs have the
-whole id. What Apache Kafka or an earlier release has written has no tags, and counts for any id.
+A checkpoint counts only for the topic id that it was written for: the topic may have been deleted
+and created again since. So each offset has a tag with a part of the id, and the leader epochs have
+the whole id. What Apache Kafka or an earlier release has written has no tags, and counts for any
+id.
 """
 
 from __future__ import annotations
@@ -20,19 +21,39 @@ from itertools import repeat
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeVar
 
-from raftlog.core.log.checkpoint_text import as_white_space, entry_lines, format_lines, from_white_space, tags_in, with_checksum
+from raftlog.core.log.checkpoint_text import (
+    as_white_space,
+    entry_lines,
+    format_lines,
+    from_white_space,
+    tags_in,
+    with_checksum,
+)
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Buffer, Files
 from raftlog.errors import StorageError
-from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition, format_uuid, parse_uuid
+from raftlog.ids import (
+    NO_BROKER_EPOCH,
+    NO_UUID,
+    BrokerEpoch,
+    LeaderEpoch,
+    NodeId,
+    Offset,
+    TopicId,
+    TopicPartition,
+    format_uuid,
+    parse_uuid,
+)
 from raftlog.text.properties import parse_properties
 
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 LOG_STARTS: Final = "log-start-offset-checkpoint"
 CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
-SEGMENT_COUNTS: Final = "raftlog-segments-checkpoint"  # Ours, in the same format: see segment_counts.py.
-TOPIC_IDS: Final = "raftlog-topic-ids-checkpoint"  # Ours, too: a copy of each partition.metadata, as a number.
+# Ours, in the same format: see segment_counts.py.
+SEGMENT_COUNTS: Final = "raftlog-segments-checkpoint"
+# Ours, too: a copy of each partition.metadata, as a number.
+TOPIC_IDS: Final = "raftlog-topic-ids-checkpoint"
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
 PARTITION_METADATA: Final = "partition.metadata"
 META_PROPERTIES: Final = "meta.properties"
@@ -67,9 +88,13 @@ def read(files: Files, path: str, parse: Callable[[str], Content]) -> Content:
 
 
 def replace_unsynced(files: Files, path: str, content: Buffer) -> None:
-    """Replace a small file that can be rebuilt. This is atomic if the process crashes, but not after a power loss or if a file is held."""
+    """Replace a small file that can be rebuilt.
+
+    This is atomic if the process crashes, but not after a power loss or if a file is held.
+    """
     if not files.try_rename(write_temporary(files, path, content), path):
-        _write(files, path, content)  # In a log's directory, the next start removes the temporary file.
+        # In a log's directory, the next start removes the temporary file.
+        _write(files, path, content)
 
 
 def write_temporary(files: Files, path: str, content: Buffer) -> str:
@@ -82,7 +107,9 @@ def write_temporary(files: Files, path: str, content: Buffer) -> str:
 def _write(files: Files, path: str, content: Buffer) -> None:
     file = files.open(path, create=True)
     try:
-        if file.size():  # Left over from a crash. ext4 writes a file to disk when it is closed after a truncation to 0.
+        # Left over from a crash. ext4 writes a file to disk when it is closed after a truncation to
+        # 0.
+        if file.size():
             file.truncate(0)
         file.write_at(0, (content,))
     finally:
@@ -90,7 +117,10 @@ def _write(files: Files, path: str, content: Buffer) -> None:
 
 
 async def pause_if_many(log_count: int) -> None:
-    """Let the event loop turn between two passes over many logs. Each pass over 10,000 takes about 4 ms."""
+    """Let the event loop turn between two passes over many logs.
+
+    Each pass over 10,000 takes about 4 ms.
+    """
     if log_count > LOGS_WITHOUT_PAUSE_MAX:
         await asyncio.sleep(0)
 
@@ -110,8 +140,11 @@ def is_other_topic(tag: str, topic_id: TopicId) -> bool:
     return bool(tag) and tag_of(topic_id) not in (tag, "")
 
 
-def format_offsets(offsets: Mapping[TopicPartition, Offset], tags: Mapping[TopicPartition, str] = NO_TAGS) -> bytes:
-    lines = [f"{name[0]} {name[1]} {offsets[name]}{tags.get(name, '')}" for name in sorted(offsets)]  # 9,000 logs: 5 ms.
+def format_offsets(
+    offsets: Mapping[TopicPartition, Offset], tags: Mapping[TopicPartition, str] = NO_TAGS
+) -> bytes:
+    # 9,000 logs: 5 ms.
+    lines = [f"{name[0]} {name[1]} {offsets[name]}{tags.get(name, '')}" for name in sorted(offsets)]
     return with_checksum(format_lines(lines)).encode()
 
 
@@ -136,8 +169,15 @@ def parse_epochs(text: str, topic_id: TopicId) -> EpochCache:
 
 
 def read_epochs(files: Files, path: str, topic_id: TopicId) -> EpochCache:
-    """Return the content of a leader-epoch-checkpoint, which is empty if there is none. Raises StorageError."""
-    return read(files, path, lambda text: parse_epochs(text, topic_id)) if files.exists(path) else EpochCache()
+    """Return the content of a leader-epoch-checkpoint, which is empty if there is none.
+
+    Raises StorageError.
+    """
+    return (
+        read(files, path, lambda text: parse_epochs(text, topic_id))
+        if files.exists(path)
+        else EpochCache()
+    )
 
 
 def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
@@ -145,7 +185,10 @@ def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
 
 
 def _offsets_in(text: str, *, entry_count: int) -> dict[TopicPartition, Offset]:
-    """Convert whole columns, and bypass the constructor of the names. That takes a third of the time."""
+    """Convert whole columns, and bypass the constructor of the names.
+
+    That takes a third of the time.
+    """
     fields = text.split()[2:]
     if len(fields) != 3 * entry_count:
         raise ValueError("an entry does not have three fields")
@@ -172,24 +215,34 @@ class TaggedOffsets(NamedTuple):
 class OffsetCheckpoints:
     """The files of one log directory that hold an offset for each of its logs."""
 
-    def __init__(self, files: Files, directory: str, *, tags: Callable[[], Mapping[TopicPartition, str]] = dict) -> None:
+    def __init__(
+        self,
+        files: Files,
+        directory: str,
+        *,
+        tags: Callable[[], Mapping[TopicPartition, str]] = dict,
+    ) -> None:
         """`tags` returns those of the logs that are open."""
         self._files = files
         self._directory = directory
         self._tags = tags
         # The tags that were read from each checkpoint file. Clear them when the logs are open.
         self.read_tags: dict[str, Mapping[TopicPartition, str]] = {}
-        self._mistagged: set[str] = set()  # These files are written again even if their offsets stay the same.
+        # These files are written again even if their offsets stay the same.
+        self._mistagged: set[str] = set()
         self._written: dict[str, dict[TopicPartition, Offset]] = {}  # The content of each file.
         # The files whose last write has not completed, with the logs that it removes from them.
         self._unfinished: dict[str, set[TopicPartition]] = {}
         self._pending: dict[int, dict[TopicPartition, Offset]] = {}  # See `pending`.
-        self.frozen: dict[TopicPartition, dict[str, Offset]] = {}  # See `freeze`. Remove a log from here to end that.
+        # See `freeze`. Remove a log from here to end that.
+        self.frozen: dict[TopicPartition, dict[str, Offset]] = {}
         self.rebuilt: list[RebuiltFile] = []  # The repair reports them, and empties the list.
         self._writing = asyncio.Lock()  # If one file is written twice, the later write must win.
 
     def read(self, name: str) -> Mapping[TopicPartition, Offset]:
-        """Return the content of a file. It is empty if the file does not exist or is damaged. Raises StorageError.
+        """Return the content of a file.
+
+        It is empty if the file does not exist or is damaged. Raises StorageError.
 
         A node can start without each of these files, and then writes them again from its logs.
         """
@@ -205,9 +258,18 @@ class OffsetCheckpoints:
             return {}
         return self._written[name]
 
-    def reject_others(self, log: TopicPartition, topic_id: TopicId, *, is_damage: bool = True) -> list[str]:
-        """Return the files that were read with an offset of another topic for this log. The next write replaces them."""
-        names = [name for name, tags in self.read_tags.items() if is_other_topic(tags.get(log, ""), topic_id)]
+    def reject_others(
+        self, log: TopicPartition, topic_id: TopicId, *, is_damage: bool = True
+    ) -> list[str]:
+        """Return the files that were read with an offset of another topic for this log.
+
+        The next write replaces them.
+        """
+        names = [
+            name
+            for name, tags in self.read_tags.items()
+            if is_other_topic(tags.get(log, ""), topic_id)
+        ]
         if is_damage:
             paths = [f"{self._directory}/{name}" for name in names if name not in self._mistagged]
             self.rebuilt += [RebuiltFile(path, OF_ANOTHER_TOPIC) for path in paths]
@@ -219,7 +281,10 @@ class OffsetCheckpoints:
         self._mistagged.update(self._written)
 
     async def restore(self) -> None:
-        """Write the files again that do not have what was last written to them. Raises StorageError."""
+        """Write the files again that do not have what was last written to them.
+
+        Raises StorageError.
+        """
         for name in list(self._written):
             async with self._writing:
                 path = f"{self._directory}/{name}"
@@ -230,7 +295,12 @@ class OffsetCheckpoints:
                 self.rebuilt.append(RebuiltFile(path, "it differs from what this node has written"))
                 await self._replace(name, self._written[name])
 
-    def _has(self, path: str, offsets: Mapping[TopicPartition, Offset], tags: Mapping[TopicPartition, str]) -> bool:
+    def _has(
+        self,
+        path: str,
+        offsets: Mapping[TopicPartition, Offset],
+        tags: Mapping[TopicPartition, str],
+    ) -> bool:
         if not self._files.exists(path):
             return not offsets
         try:
@@ -239,12 +309,19 @@ class OffsetCheckpoints:
             stored = read(self._files, path, TaggedOffsets.parse)
         except StorageError:
             return False
-        is_mistagged = any(tag and tags.get(log, "") not in (tag, "") for log, tag in stored.tags.items())
+        is_mistagged = any(
+            tag and tags.get(log, "") not in (tag, "") for log, tag in stored.tags.items()
+        )
         return stored.offsets == offsets and not is_mistagged
 
     def freeze(self, log: TopicPartition) -> None:
-        """Keep the offsets that the files have for a log, whatever is written later. A start then finds it as after a crash at this moment."""
-        self.frozen[log] = {name: offsets[log] for name, offsets in self._written.items() if log in offsets}
+        """Keep the offsets that the files have for a log, whatever is written later.
+
+        A start then finds it as after a crash at this moment.
+        """
+        self.frozen[log] = {
+            name: offsets[log] for name, offsets in self._written.items() if log in offsets
+        }
 
     @contextmanager
     def pending(self, offsets: dict[TopicPartition, Offset]) -> Iterator[None]:
@@ -262,7 +339,10 @@ class OffsetCheckpoints:
         """Replace the content of a file if it is another. Raises StorageError."""
         async with self._writing:
             if self.frozen:
-                offsets = {**offsets, **{log: kept[name] for log, kept in self.frozen.items() if name in kept}}
+                offsets = {
+                    **offsets,
+                    **{log: kept[name] for log, kept in self.frozen.items() if name in kept},
+                }
             is_outdated = name in self._mistagged or name in self._unfinished
             if is_outdated or self._written.get(name) != offsets:
                 await self._replace(name, offsets)
@@ -275,7 +355,8 @@ class OffsetCheckpoints:
         written = self._written[name] = dict(offsets)
         tags = self._tags()
         self._mistagged.discard(name)
-        await pause_if_many(len(written))  # For `forget`, this is the same as a thread that begins late.
+        # For `forget`, this is the same as a thread that begins late.
+        await pause_if_many(len(written))
         await self._files.replace_later(path, format_offsets(written, tags))
         while written is not self._written[name]:
             # `forget` has removed a log, and the thread may have put it back.
@@ -285,16 +366,23 @@ class OffsetCheckpoints:
         del self._unfinished[name]
 
     def forget(self, topic_partition: TopicPartition, *, known: Container[TopicPartition]) -> None:
-        """Remove a deleted log, and all others that are not `known` or frozen, from the files that name it. Blocks. Raises StorageError.
+        """Remove a deleted log, and all others that are not `known` or frozen, from the files that
+        name it.
 
-        This is rare: the topic came back before the files were written again. They are synced, since a torn one would
-        keep the node from starting.
+        Blocks. Raises StorageError.
+
+        This is rare: the topic came back before the files were written again. They are synced,
+        since a torn one would keep the node from starting.
         """
         for offsets in self._pending.values():
             offsets.pop(topic_partition, None)
         for name, offsets in self._written.items():
             if topic_partition in offsets or topic_partition in self._unfinished.get(name, ()):
-                kept = {log: offset for log, offset in offsets.items() if log in known or log in self.frozen}
+                kept = {
+                    log: offset
+                    for log, offset in offsets.items()
+                    if log in known or log in self.frozen
+                }
                 self._files.replace(f"{self._directory}/{name}", format_offsets(kept, self._tags()))
                 self._written[name] = kept
 
@@ -319,14 +407,21 @@ def broker_epoch_in(mark: bytes) -> BrokerEpoch:
 
 
 class MetaProperties(NamedTuple):
-    """The content of `meta.properties`, version 1: which node of which cluster the directory belongs to."""
+    """The content of `meta.properties`, version 1: which node of which cluster the directory
+    belongs to.
+    """
 
     cluster_id: str
     node_id: NodeId
     directory_id: uuid.UUID
 
     def format(self) -> bytes:
-        lines = (f"cluster.id={self.cluster_id}", f"directory.id={format_uuid(self.directory_id)}", f"node.id={self.node_id}", "version=1")
+        lines = (
+            f"cluster.id={self.cluster_id}",
+            f"directory.id={format_uuid(self.directory_id)}",
+            f"node.id={self.node_id}",
+            "version=1",
+        )
         return ("\n".join(lines) + "\n").encode()
 
     @classmethod

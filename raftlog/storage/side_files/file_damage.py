@@ -22,7 +22,14 @@ FLIPPED_BIT: Final = "a bit has flipped"
 CHANGED: Final = "it differs from what the node has written"
 
 # These errors are about the process or the machine. The file may be intact.
-_NO_DAMAGE: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+_NO_DAMAGE: Final = (
+    errno.EACCES,
+    errno.EPERM,
+    errno.EROFS,
+    errno.EMFILE,
+    errno.ENFILE,
+    errno.ENOMEM,
+)
 
 logger = logging.getLogger("raftlog.storage.file_damage")  # Operators set its level by this name.
 
@@ -81,7 +88,10 @@ def _read_blocks(files: Files, path: str) -> Content:
 
 
 async def read_content_later(files: Files, path: str) -> Content:
-    """As `read_content`, off the event loop and past the page cache. It ends at the first chunk that can't be read."""
+    """As `read_content`, off the event loop and past the page cache.
+
+    It ends at the first chunk that can't be read.
+    """
     if not files.exists(path):
         return Content(b"", MISSING)
     chunks = []

@@ -1,10 +1,14 @@
-"""`raftlog-flush-mark`: how much of a log's active segment is on disk. After a crash, only the batches behind it are checked.
+"""`raftlog-flush-mark`: how much of a log's active segment is on disk.
 
-The recovery point says how far the records are on disk, but not whether the index files are still those of that moment. So without a mark,
-a start checks the whole segment, as Kafka does. That takes a minute for a gigabyte of small batches.
+After a crash, only the batches behind it are checked.
 
-A mark is only a cache. It is not synced, and nothing removes it when the log is cut. It counts only if it is not above the recovery point, and
-the log has the same batch at the same place, and the index files begin with the same entries. Kafka and earlier releases ignore the file.
+The recovery point says how far the records are on disk, but not whether the index files are still
+those of that moment. So without a mark, a start checks the whole segment, as Kafka does. That takes
+a minute for a gigabyte of small batches.
+
+A mark is only a cache. It is not synced, and nothing removes it when the log is cut. It counts only
+if it is not above the recovery point, and the log has the same batch at the same place, and the
+index files begin with the same entries. Kafka and earlier releases ignore the file.
 """
 
 from __future__ import annotations
@@ -22,10 +26,13 @@ from raftlog.storage.side_files import checkpoints
 
 FLUSH_MARK: Final = "raftlog-flush-mark"
 VERSION: Final = 0
-AT_START_BYTES_MIN: Final = 256 * 1024  # A start after a clean stop marks an active segment of this size. A smaller one is checked quickly.
-GROWTH_BYTES_MIN: Final = 8 * 1024 * 1024  # A running node flushes and marks an active segment that has grown by this much.
+# A start after a clean stop marks an active segment of this size. A smaller one is checked quickly.
+AT_START_BYTES_MIN: Final = 256 * 1024
+# A running node flushes and marks an active segment that has grown by this much.
+GROWTH_BYTES_MIN: Final = 8 * 1024 * 1024
 
-_CONTENT: Final = struct.Struct(">hqqIIIqqIIIIIII")  # The version, then the fields of a FlushMark. A CRC-32 of all this follows.
+# The version, then the fields of a FlushMark. A CRC-32 of all this follows.
+_CONTENT: Final = struct.Struct(">hqqIIIqqIIIIIII")
 _CRC: Final = struct.Struct(">I")
 
 logger = logging.getLogger("raftlog.storage.flush_marks")  # Operators set its level by this name.
@@ -38,7 +45,8 @@ class FlushMark(NamedTuple):
     end_offset: Offset
     size_bytes: int
     last_position: int  # Where the last batch begins.
-    last_header_crc: int  # The header has the batch's offset, its leader epoch and the CRC of its records.
+    # The header has the batch's offset, its leader epoch and the CRC of its records.
+    last_header_crc: int
     max_timestamp_ms: int
     max_timestamp_offset: Offset
     bytes_since_entry: int
@@ -66,7 +74,8 @@ def read(directory: PartitionDirectory) -> FlushMark | None:
     """Return None if the mark can't be used."""
     try:
         with closing(directory.files.open(directory.file(FLUSH_MARK))) as file:
-            return parse(file.read_at(0, _CONTENT.size + _CRC.size + 1))  # One byte more shows that the file is too long.
+            # One byte more shows that the file is too long.
+            return parse(file.read_at(0, _CONTENT.size + _CRC.size + 1))
     except StorageError as error:
         logger.warning("the flush mark of %s is ignored: %s", directory, error)
         return None
@@ -77,4 +86,6 @@ def write(directory: PartitionDirectory, mark: FlushMark) -> None:
     try:
         checkpoints.replace_unsynced(directory.files, directory.file(FLUSH_MARK), mark.format())
     except StorageError as error:
-        logger.warning("%s gets no new flush mark, so a start after a crash takes longer: %s", directory, error)
+        logger.warning(
+            "%s gets no new flush mark, so a start after a crash takes longer: %s", directory, error
+        )

@@ -1,8 +1,8 @@
 """Checks and repairs the two files that say whose log directory this is.
 
-Kafka's `meta.properties` has no checksum, and people edit it. So `raftlog-directory.json`, which has
-a checksum, holds a copy of it. A damaged inventory is set aside. Its directory then counts as an
-old copy, see inventory.py.
+Kafka's `meta.properties` has no checksum, and people edit it. So `raftlog-directory.json`, which
+has a checksum, holds a copy of it. A damaged inventory is set aside. Its directory then counts as
+an old copy, see inventory.py.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ class IdentityRepair(NamedTuple):
 
 
 def check_identity(files: Files, directory: str, *, node_id: NodeId | None) -> list[IdentityRepair]:
-    """Return the repairs that a start makes. `node_id` is that of the settings. Raises StorageError."""
+    """Return the repairs that a start makes.
+
+    `node_id` is that of the settings. Raises StorageError.
+    """
     meta = read_content(files, f"{directory}/{META_PROPERTIES}")
     path = f"{directory}/{INVENTORY}"
     found = read_content(files, path)
@@ -81,7 +84,11 @@ async def scrub_identity(files: Files, directory: str, written: Inventory) -> li
     found = await read_content_later(files, path)
     if found.problem == meta.problem == MISSING:
         # New files would make a bare mount point look like the disk.
-        return [DamagedFile(directory, f"{META_PROPERTIES} and {INVENTORY} are missing; is its disk mounted?")]
+        return [
+            DamagedFile(
+                directory, f"{META_PROPERTIES} and {INVENTORY} are missing; is its disk mounted?"
+            )
+        ]
     repairs = _repairs_of_meta(directory, meta, written, node_id=None)
     if found.problem is not None or found.data != inventory.encode(written):
         damage = DamagedFile(path, found.problem or CHANGED)
@@ -93,7 +100,9 @@ async def scrub_identity(files: Files, directory: str, written: Inventory) -> li
     return [repaired(repair.damage.path, repair.damage.reason) for repair in repairs]
 
 
-def _repairs_of_meta(directory: str, found: Content, known: Inventory, *, node_id: NodeId | None) -> list[IdentityRepair]:
+def _repairs_of_meta(
+    directory: str, found: Content, known: Inventory, *, node_id: NodeId | None
+) -> list[IdentityRepair]:
     if not known.meta_properties:
         return []  # An earlier release has written the inventory.
     copy = MetaProperties.parse(known.meta_properties)
@@ -107,7 +116,10 @@ def _repairs_of_meta(directory: str, found: Content, known: Inventory, *, node_i
 
 
 def _difference(content: bytes, copy: MetaProperties) -> str | None:
-    """Return how the file is damaged. None if it equals its copy, or was given a wholly different id."""
+    """Return how the file is damaged.
+
+    None if it equals its copy, or was given a wholly different id.
+    """
     try:
         found = MetaProperties.parse(content.decode())
     except ValueError:
@@ -127,6 +139,11 @@ def _is_garbled(found: str, copy: str) -> bool:
     """True if an id is what is left of its copy, and not another id."""
     if found == copy:
         return False
-    from difflib import SequenceMatcher  # Its import takes time, and the two ids are nearly always the same.
+    # Its import takes time, and the two ids are nearly always the same.
+    from difflib import SequenceMatcher
 
-    return copy.startswith(found) or not found.isprintable() or SequenceMatcher(a=found, b=copy).ratio() > SIMILARITY_MIN
+    return (
+        copy.startswith(found)
+        or not found.isprintable()
+        or SequenceMatcher(a=found, b=copy).ratio() > SIMILARITY_MIN
+    )

@@ -1,7 +1,9 @@
-"""What a node remembers about its log directories, so that it notices one that is missing, empty or an old copy.
+"""What a node remembers about its log directories, so that it notices one that is missing, empty or
+an old copy.
 
-Each directory has the file `raftlog-directory.json`. Kafka and earlier releases ignore it. `raftlog disk accept` writes the file `raftlog-accept`,
-which the node removes when it has acted on it.
+Each directory has the file `raftlog-directory.json`. Kafka and earlier releases ignore it.
+`raftlog disk accept` writes the file `raftlog-accept`, which the node removes when it has acted on
+it.
 """
 
 from __future__ import annotations
@@ -35,27 +37,42 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     version: int = VERSION
     meta_properties: str = ""  # A copy of that file, see identity_files.py.
     directories: dict[str, str] = {}  # The paths of all log directories of the node, by their ids.
-    broker_epoch: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the last registration that was noted here.
-    starts: tuple[str, ...] = ()  # The incarnation ids of the processes since then. Each may have registered.
-    is_new: bool = False  # The node was prepared from nothing, and has not seen the metadata yet. It may create any log.
-    is_old_copy: bool = False  # The node has noticed it, and has not compared the logs with the metadata yet.
+    # The epoch of the last registration that was noted here.
+    broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
+    # The incarnation ids of the processes since then. Each may have registered.
+    starts: tuple[str, ...] = ()
+    # The node was prepared from nothing, and has not seen the metadata yet. It may create any log.
+    is_new: bool = False
+    # The node has noticed it, and has not compared the logs with the metadata yet.
+    is_old_copy: bool = False
     durable: tuple[str, ...] = ()  # Logs that had each record on disk before they confirmed it.
     accepted: tuple[str, ...] = ()  # Lost logs of the node that may be created again, once.
-    doubtful: tuple[str, ...] = ()  # Logs of the node that may lack records which their replica had, and have not caught up since.
+    # Logs of the node that may lack records which their replica had, and have not caught up since.
+    doubtful: tuple[str, ...] = ()
 
     def started(self, incarnation: str) -> Inventory:
-        return msgspec.structs.replace(self, starts=(*self.starts[:1], *self.starts[1:][-STARTS_MAX:], incarnation))
+        return msgspec.structs.replace(
+            self, starts=(*self.starts[:1], *self.starts[1:][-STARTS_MAX:], incarnation)
+        )
 
     def doubting(self, names: Iterable[str]) -> Inventory:
         doubtful = {*self.doubtful, *names}
-        return msgspec.structs.replace(self, doubtful=tuple(sorted(doubtful)), durable=tuple(name for name in self.durable if name not in doubtful))
+        return msgspec.structs.replace(
+            self,
+            doubtful=tuple(sorted(doubtful)),
+            durable=tuple(name for name in self.durable if name not in doubtful),
+        )
 
     def is_ahead_of(self, broker_epoch: BrokerEpoch, incarnation: str) -> bool:
-        """True if the directory was used under a later registration than this one, or under one of a copy of the cluster."""
+        """True if the directory was used under a later registration than this one, or under one of
+        a copy of the cluster.
+        """
         return self.broker_epoch >= broker_epoch and incarnation not in self.starts
 
     def has_seen(self, *, broker_epoch: BrokerEpoch, incarnation: str) -> bool:
-        """False if this is a copy from before that registration of a release that writes inventories."""
+        """False if this is a copy from before that registration of a release that writes
+        inventories.
+        """
         return broker_epoch <= self.broker_epoch or incarnation in self.starts
 
 
@@ -92,11 +109,17 @@ async def write(files: Files, directory: str, inventory: Inventory) -> None:
 
 def was_used(files: Files, directory: str) -> bool:
     """True if a node of any release, or Kafka, has run with this directory."""
-    return any(files.exists(f"{directory}/{name}") for name in (INVENTORY, checkpoints.CLEAN_SHUTDOWN, checkpoints.RECOVERY_POINTS))
+    return any(
+        files.exists(f"{directory}/{name}")
+        for name in (INVENTORY, checkpoints.CLEAN_SHUTDOWN, checkpoints.RECOVERY_POINTS)
+    )
 
 
 def accept(files: Files, directory: str, *, cluster_id: str = "") -> None:
-    """Let the node format this directory if it is empty, and create again all logs that it has lost. Raises StorageError.
+    """Let the node format this directory if it is empty, and create again all logs that it has
+    lost.
+
+    Raises StorageError.
 
     A node that has lost all its directories needs the `cluster_id`.
     """
@@ -110,7 +133,10 @@ def is_accepted(files: Files, directory: str) -> bool:
 
 
 def accepted_cluster_id(files: Files, directory: str, *, now_ms: int) -> str | None:
-    """Return the cluster id of a recent acceptance. An old one may have been hidden below a mount, while the node ran with its real disk."""
+    """Return the cluster id of a recent acceptance.
+
+    An old one may have been hidden below a mount, while the node ran with its real disk.
+    """
     path = f"{directory}/{ACCEPTANCE}"
     if not is_accepted(files, directory) or abs(now_ms - files.modified_ms(path)) > ACCEPTED_MS_MAX:
         return None
@@ -118,9 +144,12 @@ def accepted_cluster_id(files: Files, directory: str, *, now_ms: int) -> str | N
 
 
 def may_format(files: Files, directory: str, directories: Iterable[str], *, now_ms: int) -> bool:
-    """True if an empty directory was accepted since the node's last start. An acceptance on a bare mount point outlasts the mount.
+    """True if an empty directory was accepted since the node's last start.
 
-    If no inventory tells when that start was, the acceptance must be recent. One from the future tells nothing: the clock was set back.
+    An acceptance on a bare mount point outlasts the mount.
+
+    If no inventory tells when that start was, the acceptance must be recent. One from the future
+    tells nothing: the clock was set back.
     """
     if not is_accepted(files, directory):
         return False
@@ -128,7 +157,11 @@ def may_format(files: Files, directory: str, directories: Iterable[str], *, now_
     written_ms = []
     for other in directories:
         with contextlib.suppress(StorageError):
-            written_ms += [files.modified_ms(f"{other}/{INVENTORY}")] if files.exists(f"{other}/{INVENTORY}") else []
+            written_ms += (
+                [files.modified_ms(f"{other}/{INVENTORY}")]
+                if files.exists(f"{other}/{INVENTORY}")
+                else []
+            )
     if written_ms and max(written_ms) <= now_ms + CLOCK_ERROR_MS:
         return max(written_ms) <= accepted_ms
     return abs(now_ms - accepted_ms) <= ACCEPTED_MS_MAX
@@ -139,9 +172,12 @@ def accept_command(directory: str, *options: str) -> str:
 
 
 def unexpected_blanks(files: Files, directories: list[str], *, now_ms: int) -> list[str]:
-    """Return the directories without meta.properties that may stand in the place of a known one. Changes nothing.
+    """Return the directories without meta.properties that may stand in the place of a known one.
 
-    A blank directory is simply a further disk only if the others are known to be complete. Directories that can't be read are left out.
+    Changes nothing.
+
+    A blank directory is simply a further disk only if the others are known to be complete.
+    Directories that can't be read are left out.
     """
     blank, present, known, is_unsure, has_accepted = [], set(), {}, False, False
     for directory in directories:
@@ -154,7 +190,9 @@ def unexpected_blanks(files: Files, directories: list[str], *, now_ms: int) -> l
                 else:
                     blank.append(directory)
                 continue
-            present.add(checkpoints.read(files, path, checkpoints.MetaProperties.parse).directory_id.hex)
+            present.add(
+                checkpoints.read(files, path, checkpoints.MetaProperties.parse).directory_id.hex
+            )
             inventory = read(files, directory)
             known.update({} if inventory is None else inventory.directories)
             is_unsure |= inventory is None and was_used(files, directory)
@@ -164,9 +202,11 @@ def unexpected_blanks(files: Files, directories: list[str], *, now_ms: int) -> l
 
 
 def lacks_metadata_log(files: Files, settings: Settings) -> bool:
-    """True if a controller with partitions has lost its metadata log, and might begin a new cluster in which they are unknown.
+    """True if a controller with partitions has lost its metadata log, and might begin a new cluster
+    in which they are unknown.
 
-    One of several controllers may lose only the log itself, in a directory that is still there: it copies it from the others.
+    One of several controllers may lose only the log itself, in a directory that is still there: it
+    copies it from the others.
     """
     directory = settings.metadata_directory
     names = files.list(directory)
@@ -175,13 +215,19 @@ def lacks_metadata_log(files: Files, settings: Settings) -> bool:
         return False
     for path in settings.log_dirs:
         with contextlib.suppress(StorageError):
-            if any(files.exists(f"{path}/{name}/{checkpoints.PARTITION_METADATA}") for name in files.list(path) if name[-1].isdigit()):
+            if any(
+                files.exists(f"{path}/{name}/{checkpoints.PARTITION_METADATA}")
+                for name in files.list(path)
+                if name[-1].isdigit()
+            ):
                 return True
     return False
 
 
 def misplaced_metadata_log(files: Files, settings: Settings) -> str | None:
-    """Return another log directory that has the metadata log, if the one that should have it has none."""
+    """Return another log directory that has the metadata log, if the one that should have it has
+    none.
+    """
     if files.exists(f"{settings.metadata_directory}/{METADATA_TOPIC}-0"):
         return None
     for path in settings.log_dirs:
@@ -194,17 +240,28 @@ def misplaced_metadata_log(files: Files, settings: Settings) -> str | None:
 def check_metadata_log(files: Files, settings: Settings, *, now_ms: int) -> bool:
     """Raise WrongDirectory if a controller has lost its metadata log, unless that was accepted.
 
-    Return True if a separate `metadata.log.dir` has a valid acceptance. The inventories of this start make it void, so it must be renewed.
+    Return True if a separate `metadata.log.dir` has a valid acceptance. The inventories of this
+    start make it void, so it must be renewed.
     """
     directory = settings.metadata_directory
     if (other := misplaced_metadata_log(files, settings)) is not None:
-        raise WrongDirectory(f"the metadata log is in {other}, not in {directory}: put {other} first in log.dirs, or name it in metadata.log.dir")
-    is_allowed = is_accepted(files, directory) if directory in settings.log_dirs else may_format(files, directory, settings.log_dirs, now_ms=now_ms)
+        raise WrongDirectory(
+            f"the metadata log is in {other}, not in {directory}: put {other} first in log.dirs, "
+            "or name it in metadata.log.dir"
+        )
+    is_allowed = (
+        is_accepted(files, directory)
+        if directory in settings.log_dirs
+        else may_format(files, directory, settings.log_dirs, now_ms=now_ms)
+    )
     if lacks_metadata_log(files, settings) and not is_allowed:
         raise WrongDirectory(
-            f"{directory} has no metadata log, but this node has partitions: mount its disk or put {METADATA_TOPIC}-0 back, and start again. "
-            "If the log of the only controller is lost, `raftlog quorum recover` rebuilds the topics from their directories. "
-            f"To copy the log from other controllers, or to begin again without topics, run this first: {accept_command(directory)}"
+            f"{directory} has no metadata log, but this node has partitions: "
+            f"mount its disk or put {METADATA_TOPIC}-0 back, and start again. "
+            "If the log of the only controller is lost, "
+            "`raftlog quorum recover` rebuilds the topics from their directories. "
+            "To copy the log from other controllers, or to begin again without topics, "
+            f"run this first: {accept_command(directory)}"
         )
     if directory not in settings.log_dirs and files.exists(f"{directory}/{METADATA_TOPIC}-0"):
         files.remove(f"{directory}/{ACCEPTANCE}")
@@ -214,6 +271,8 @@ def check_metadata_log(files: Files, settings: Settings, *, now_ms: int) -> bool
 
 def blank_problem(directory: str) -> str:
     return (
-        f"log directory {directory} has no {checkpoints.META_PROPERTIES}: mount its disk, and start the node again. "
-        f"If the disk is new, and what was there is lost, run this first: {accept_command(directory)}"
+        f"log directory {directory} has no {checkpoints.META_PROPERTIES}: mount its disk, "
+        "and start the node again. "
+        "If the disk is new, and what was there is lost, run this first: "
+        f"{accept_command(directory)}"
     )

@@ -1,7 +1,10 @@
-"""An object store in a directory, such as a network drive. Each object is a file that only its owner can read.
+"""An object store in a directory, such as a network drive.
 
-File systems allow names of 255 bytes, and the folder of a topic may need 272. Such a name becomes two nested folders: its first 200
-characters with a `+`, and the rest. No topic has a `+` in its name. Callers see only the keys.
+Each object is a file that only its owner can read.
+
+File systems allow names of 255 bytes, and the folder of a topic may need 272. Such a name becomes
+two nested folders: its first 200 characters with a `+`, and the rest. No topic has a `+` in its
+name. Callers see only the keys.
 """
 
 from __future__ import annotations
@@ -27,9 +30,21 @@ from raftlog.system.files import native_path, open_file, patiently
 KEYS_PER_SLICE: Final = 200
 TIDY_INTERVAL_S: Final = 3600
 
-# Drives and file managers make these. Other names that begin with a dot are listed, because the name of a topic may do so.
+# Drives and file managers make these. Other names that begin with a dot are listed, because the
+# name of a topic may do so.
 _OTHER_FOLDERS: Final = frozenset(
-    {DRAFTS, "lost+found", "System Volume Information", "$RECYCLE.BIN", "#recycle", "@eaDir", ".snapshot", ".zfs", ".Trashes", ".fseventsd"}
+    {
+        DRAFTS,
+        "lost+found",
+        "System Volume Information",
+        "$RECYCLE.BIN",
+        "#recycle",
+        "@eaDir",
+        ".snapshot",
+        ".zfs",
+        ".Trashes",
+        ".fseventsd",
+    }
 )
 _OTHER_FILES: Final = ("._", ".DS_Store", ".nfs", ".smb", "Thumbs.db", "desktop.ini")
 _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
@@ -41,13 +56,17 @@ _Result = TypeVar("_Result")
 
 
 class DirectoryStore:
-    """The root must exist. It is never created here, because it may be a drive that is not mounted."""
+    """The root must exist.
+
+    It is never created here, because it may be a drive that is not mounted.
+    """
 
     def __init__(self, root: str) -> None:
         self._name = root
         self._root = Path(native_path(root))
         self._threads = Threads()
-        self._tidy_s = 0.0  # When abandoned drafts are next looked for, by the clock of the event loop.
+        # When abandoned drafts are next looked for, by the clock of the event loop.
+        self._tidy_s = 0.0
 
     async def _run(self, key: str, action: Callable[[], _Result]) -> _Result:
         try:
@@ -55,11 +74,20 @@ class DirectoryStore:
         except OSError as error:
             if error.errno in _NO_ROOM:
                 raise StoreFull(f"the archive {self._name} is full: {error.strerror}") from None
-            hint = "; only the user of the brokers has access to an archive's files" if isinstance(error, PermissionError) else ""
-            raise StoreError(f"{os.path.join(self._name, key)}: {error.strerror or error}{hint}") from None
+            hint = (
+                "; only the user of the brokers has access to an archive's files"
+                if isinstance(error, PermissionError)
+                else ""
+            )
+            raise StoreError(
+                f"{os.path.join(self._name, key)}: {error.strerror or error}{hint}"
+            ) from None
         except UnicodeError:
             fix = "set PYTHONUTF8=1, or a locale with UTF-8"
-            raise StoreError(f"the path {self._name!a} does not fit the encoding {sys.getfilesystemencoding()} of this process: {fix}") from None
+            raise StoreError(
+                f"the path {self._name!a} does not fit the encoding {sys.getfilesystemencoding()} "
+                f"of this process: {fix}"
+            ) from None
 
     def _in_root(self, action: Callable[[], _Result]) -> _Result:
         """Whatever `action` has found or missed, it counts only if the root is there afterwards."""
@@ -69,7 +97,9 @@ class DirectoryStore:
             try:
                 os.stat(os.path.join(self._root, ""))
             except (FileNotFoundError, NotADirectoryError):
-                raise StoreError(f"the directory {self._name} does not exist; if it is on a drive, mount that") from None
+                raise StoreError(
+                    f"the directory {self._name} does not exist; if it is on a drive, mount that"
+                ) from None
 
     async def _write(self, key: str, parts: AsyncIterable[Buffer], *, replaces: bool) -> bool:
         draft = Draft(self._root, _path_of(checked_key(key)))
@@ -94,18 +124,27 @@ class DirectoryStore:
         return await self._write(key, _one(content), replaces=False)
 
     async def _read(self, key: str, read: Callable[[BinaryIO, int], _Result]) -> _Result:
-        """Call `read` with the file and its size. Opening it makes a network drive ask its server instead of its cache."""
+        """Call `read` with the file and its size.
+
+        Opening it makes a network drive ask its server instead of its cache.
+        """
 
         def open_and_read() -> _Result:
             try:
-                with patiently(lambda: open(self._root / _path_of(checked_key(key)), "rb", opener=open_file)) as file:
+                with patiently(
+                    lambda: open(self._root / _path_of(checked_key(key)), "rb", opener=open_file)
+                ) as file:
                     return read(file, os.fstat(file.fileno()).st_size)
             except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
-                raise ObjectMissing(f"{os.path.join(self._name, _path_of(key))} is missing") from None
+                raise ObjectMissing(
+                    f"{os.path.join(self._name, _path_of(key))} is missing"
+                ) from None
             except OSError as error:
                 if error.errno not in _BAD_BLOCK:
                     raise
-                raise ObjectUnreadable(f"{os.path.join(self._name, key)}: {error.strerror}") from None
+                raise ObjectUnreadable(
+                    f"{os.path.join(self._name, key)}: {error.strerror}"
+                ) from None
 
         return await self._run(key, open_and_read)
 
@@ -125,7 +164,9 @@ class DirectoryStore:
         while folders:
             folder = folders.pop()
             own_prefix = _SPLIT_NAME.sub(r"\1", folder)
-            for number, (name, size_bytes) in enumerate(await self._run(folder, partial(_entries, self._root / folder)), 1):
+            for number, (name, size_bytes) in enumerate(
+                await self._run(folder, partial(_entries, self._root / folder)), 1
+            ):
                 if number % KEYS_PER_SLICE == 0:
                     await asyncio.sleep(0)
                 if size_bytes is None:

@@ -1,4 +1,8 @@
-"""Makes a file appear in a directory store as a whole: it is written as a draft, synced, and then moved. Everything here blocks."""
+"""Makes a file appear in a directory store as a whole: it is written as a draft, synced, and then
+moved.
+
+Everything here blocks.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,10 @@ _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errn
 
 
 class Draft:
-    """A file on its way to `key`. After a cancellation, `discard` may be called while another thread is still in another method."""
+    """A file on its way to `key`.
+
+    After a cancellation, `discard` may be called while another thread is still in another method.
+    """
 
     def __init__(self, root: Path, key: str) -> None:
         self._root = root
@@ -59,7 +66,10 @@ class Draft:
         self._unsynced_bytes = 0
 
     def remove_abandoned(self) -> None:
-        """Remove the drafts that crashes have left. Their age is measured by the drive's clock, which all machines share."""
+        """Remove the drafts that crashes have left.
+
+        Their age is measured by the drive's clock, which all machines share.
+        """
         with self._lock, contextlib.suppress(OSError):
             now_s = os.fstat(self._opened().fileno()).st_mtime
             for path in self._path.parent.iterdir():
@@ -68,13 +78,17 @@ class Draft:
                         shutil.rmtree(path) if path.is_dir() else path.unlink()
 
     def publish(self, *, replaces: bool) -> bool:
-        """Give the file its name, durably. Return False if that name exists and is not to be replaced."""
+        """Give the file its name, durably.
+
+        Return False if that name exists and is not to be replaced.
+        """
         with self._lock:
             self._sync()
             self._opened().close()
             target = self._root / self._key
             is_placed = self._place(target, self._replace if replaces else self._link)
-            for folder in Path(self._key).parents:  # Also those that another writer has made, and may not have synced yet.
+            # Also those that another writer has made, and may not have synced yet.
+            for folder in Path(self._key).parents:
                 sync_folder(self._root / folder)
         self.discard()
         return is_placed
@@ -120,11 +134,15 @@ class Draft:
     def _move_in_turn(self, target: Path) -> bool:
         """Do what a link does, on a drive without hard links.
 
-        A folder can't be renamed to a folder that has a file. So only one draft at a time is in the folder `turn`, and only that draft
-        may become the target. Any writer moves it there, so that a writer that crashes in its turn blocks nobody.
+        A folder can't be renamed to a folder that has a file. So only one draft at a time is in the
+        folder `turn`, and only that draft may become the target. Any writer moves it there, so that
+        a writer that crashes in its turn blocks nobody.
         """
         name = self._path.name
-        own, turn = self._path.with_suffix(".own"), self._path.with_name(hashlib.sha256(self._key.encode()).hexdigest())
+        own, turn = (
+            self._path.with_suffix(".own"),
+            self._path.with_name(hashlib.sha256(self._key.encode()).hexdigest()),
+        )
         self._make_folder(own)
         patiently(os.rename, self._path, own / name)
         try:
@@ -157,7 +175,10 @@ def _exists(path: Path) -> bool:
 
 
 def sync_folder(folder: Path) -> None:
-    """Sync the names in a folder, if it is still there. Some network drives refuse this, because their server does it."""
+    """Sync the names in a folder, if it is still there.
+
+    Some network drives refuse this, because their server does it.
+    """
     try:
         sync_directory(folder)
     except OSError as error:

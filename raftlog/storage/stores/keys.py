@@ -1,4 +1,7 @@
-"""The keys that every store accepts. A key can come from a record or from an object, so it must not lead out of the archive."""
+"""The keys that every store accepts.
+
+A key can come from a record or from an object, so it must not lead out of the archive.
+"""
 
 from __future__ import annotations
 

@@ -30,18 +30,30 @@ def open_store(settings: ArchiveSettings) -> ObjectStore:
     return S3Store(place, access)
 
 
-def store_settings(url: str, overrides: Mapping[str, str] | None = None, *, environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Return the settings of a store for a tool: the absolute `url`, and `archive.s3.*` from RAFTLOG_ARCHIVE_S3_… and from `overrides`.
+def store_settings(
+    url: str, overrides: Mapping[str, str] | None = None, *, environ: Mapping[str, str] = os.environ
+) -> dict[str, str]:
+    """Return the settings of a store for a tool: the absolute `url`, and `archive.s3.*` from
+    RAFTLOG_ARCHIVE_S3_… and from `overrides`.
 
     Other settings in `overrides` are left out. The result can contain secrets. Raises ConfigError.
     """
     names = [name for name in KEYS if name.startswith("archive.s3.")]
-    given = {name: text for name, text in (overrides or {}).items() if name.startswith("archive.s3")}
+    given = {
+        name: text for name, text in (overrides or {}).items() if name.startswith("archive.s3")
+    }
     inherited = {name: environ[variable_of(name)] for name in names if variable_of(name) in environ}
     return {"archive.url": absolute_url(url)} | inherited | given
 
 
 def open_url(url: str, overrides: Mapping[str, str] | None = None) -> ObjectStore:
-    """Do what `open_store` does, for a tool that has no settings of a node. See `store_settings`."""
-    any_node = {"node.id": "1", "process.roles": "broker", "controller.quorum.voters": "0@localhost:9093"}
+    """Do what `open_store` does, for a tool that has no settings of a node.
+
+    See `store_settings`.
+    """
+    any_node = {
+        "node.id": "1",
+        "process.roles": "broker",
+        "controller.quorum.voters": "0@localhost:9093",
+    }
     return open_store(load(overrides=any_node | store_settings(url, overrides)))

@@ -25,7 +25,8 @@ from raftlog.storage.stores.s3_access import Access
 
 PART_BYTES: Final = 5 * 2**20  # The minimum of S3. Its 10,000 parts then hold 48 GiB.
 PARTS_IN_FLIGHT_MAX: Final = 2  # For each upload.
-SMALL_BYTES_MAX: Final = 64 * 1024  # A larger write may take longer than SILENCE_S_MAX on a slow link.
+# A larger write may take longer than SILENCE_S_MAX on a slow link.
+SMALL_BYTES_MAX: Final = 64 * 1024
 CONNECT_S_MAX: Final = 10
 SILENCE_S_MAX: Final = 30
 REQUEST_S_MAX: Final = 600  # In this time, the parts of six uploads pass a link of 1 Mbit/s.
@@ -36,12 +37,17 @@ DELETES_AT_ONCE: Final = 10  # If the server takes one key per request.
 
 _NO_ROOM: Final = re.compile("QuotaExceeded|StorageFull|InsufficientStorage")  # In an error's code.
 # Some servers answer with a general code. A limit of requests or downloads does not match.
-_NO_ROOM_MESSAGE: Final = re.compile("<Message>[^<]*(storage cap|(bucket|size|space) quota)[^<]*(exceeded|reached)", re.IGNORECASE)
+_NO_ROOM_MESSAGE: Final = re.compile(
+    "<Message>[^<]*(storage cap|(bucket|size|space) quota)[^<]*(exceeded|reached)", re.IGNORECASE
+)
 _INSUFFICIENT_STORAGE: Final = 507
 _BAD_REQUESTS: Final = (400, 405)
 _BUCKET_IN_HOST: Final = "it needs the bucket in the host name: set archive.s3.bucket.in.host=true"
 _HINTS: Final[dict[int | str, str]] = {  # By the error's code, or else by its status.
-    "InvalidObjectState": "the object is in a cold storage class: copy it to the standard class, and let no lifecycle rule move objects",
+    "InvalidObjectState": (
+        "the object is in a cold storage class: copy it to the standard class, "
+        "and let no lifecycle rule move objects"
+    ),
     "SecondLevelDomainForbidden": _BUCKET_IN_HOST,
     "PathStyleDomainForbidden": _BUCKET_IN_HOST,
     "VirtualHostDomainRequired": _BUCKET_IN_HOST,
@@ -53,7 +59,9 @@ _HINTS: Final[dict[int | str, str]] = {  # By the error's code, or else by its s
     404: "check archive.s3.endpoint",
 }
 _CAUSES: Final = {
-    "InvalidCertificate": "its certificate is not valid for it, or not trusted; see archive.s3.ca.location",
+    "InvalidCertificate": (
+        "its certificate is not valid for it, or not trusted; see archive.s3.ca.location"
+    ),
     "InvalidContentType": "it does not speak TLS",
     "dns error": "its name was not found",
     "ConnectionRefused": "the connection was refused",
@@ -93,15 +101,27 @@ class S3Store:
         self._access = access
         self._client = _client(bucket, access, silence_s_max=SILENCE_S_MAX)
         self._writers = _Clients(self._client, _client(bucket, access, silence_s_max=REQUEST_S_MAX))
-        self._single_deleter: obstore.store.S3Store | None = None  # For a server without DeleteObjects.
+        # For a server without DeleteObjects.
+        self._single_deleter: obstore.store.S3Store | None = None
         self._uploads: set[asyncio.Future[Any]] = set()
-        self._has_conditions: bool | None = None  # True if the server is known to obey If-None-Match.
+        # True if the server is known to obey If-None-Match.
+        self._has_conditions: bool | None = None
 
     @cached_property
     def _checksum_writers(self) -> _Clients:
-        """A bucket with Object Lock needs a checksum with each write. Others get none: it costs time, and some servers refuse it."""
+        """A bucket with Object Lock needs a checksum with each write.
+
+        Others get none: it costs time, and some servers refuse it.
+        """
         times_s = (SILENCE_S_MAX, REQUEST_S_MAX)
-        return _Clients(*(_client(self._bucket, self._access, silence_s_max=time_s, checksum_algorithm="SHA256") for time_s in times_s))
+        return _Clients(
+            *(
+                _client(
+                    self._bucket, self._access, silence_s_max=time_s, checksum_algorithm="SHA256"
+                )
+                for time_s in times_s
+            )
+        )
 
     async def _ask(self, key: str, request: Awaitable[_Result]) -> _Result:
         try:
@@ -110,31 +130,64 @@ class S3Store:
             raise self._error(key, str(error)) from None
 
     def _error(self, key: str, text: str) -> StoreError:
-        """Return the error in our own words. The text of obstore includes the response, which can repeat the credentials."""
+        """Return the error in our own words.
+
+        The text of obstore includes the response, which can repeat the credentials.
+        """
         where = f"{self._bucket}/{key} at {self._endpoint}"
-        if invalid := re.match(r'Encountered object with invalid path: [^"]*"(.*?)"(?: contained|: Encountered)', text, re.DOTALL):
-            return StoreError(f"{where} can't be listed, because the bucket has the key {invalid[1]!r}, which is no valid path: move or delete it")
+        if invalid := re.match(
+            r'Encountered object with invalid path: [^"]*"(.*?)"(?: contained|: Encountered)',
+            text,
+            re.DOTALL,
+        ):
+            return StoreError(
+                f"{where} can't be listed, because the bucket has the key {invalid[1]!r}, "
+                "which is no valid path: move or delete it"
+            )
         status = re.search(r"status code: ([0-9]{3})", text)
         code = re.search(r'(?:<Code>|code: ")([A-Za-z]{1,60}[0-9]?)[<"]', text)
         if code and code[1] == "NoSuchBucket":
             return StoreError(f"the bucket {self._bucket.name} does not exist at {self._endpoint}")
-        if self._uses_role and (url := re.search(r"Error performing [A-Z]+ (\S+)", text)) and f"/{self._bucket.name}" not in url[1]:
-            return StoreError(f"{where}: this machine got no credentials from its cloud; see archive.s3.credentials")
+        if (
+            self._uses_role
+            and (url := re.search(r"Error performing [A-Z]+ (\S+)", text))
+            and f"/{self._bucket.name}" not in url[1]
+        ):
+            return StoreError(
+                f"{where}: this machine got no credentials from its cloud; "
+                "see archive.s3.credentials"
+            )
         if status is None and code is None:
-            system = re.search(r'Os \{\s+code: [0-9]+,\s+kind: \w+,\s+message: "([^"]{1,100})"', text)
-            cause = next((words for mark, words in _CAUSES.items() if mark in text), system[1] if system else "it gave no valid answer")
-            return StoreError(f"{where}: the request to the server failed: {cause}{_proxy_hint(self._endpoint)}")
+            system = re.search(
+                r'Os \{\s+code: [0-9]+,\s+kind: \w+,\s+message: "([^"]{1,100})"', text
+            )
+            cause = next(
+                (words for mark, words in _CAUSES.items() if mark in text),
+                system[1] if system else "it gave no valid answer",
+            )
+            return StoreError(
+                f"{where}: the request to the server failed: {cause}{_proxy_hint(self._endpoint)}"
+            )
         number = int(status[1]) if status else 0
-        if code and code[1] == "NoSuchKey":  # A bare 404 may come from a proxy, or from another server.
+        # A bare 404 may come from a proxy, or from another server.
+        if code and code[1] == "NoSuchKey":
             return ObjectMissing(f"{where} is missing")
         answer = " ".join(found[1] for found in (status, code) if found)
         name = code[1] if code else ""
-        if number == _INSUFFICIENT_STORAGE or _NO_ROOM.search(name) or _NO_ROOM_MESSAGE.search(text):
+        if (
+            number == _INSUFFICIENT_STORAGE
+            or _NO_ROOM.search(name)
+            or _NO_ROOM_MESSAGE.search(text)
+        ):
             return StoreFull(f"the archive {self._bucket} is full: the server answered {answer}")
         hint = _HINTS.get(name) or _HINTS.get(number)
         if name == "InvalidObjectState":
             return ObjectUnreadable(f"{where}: the server answered {answer}; {hint}")
-        error = _Answered(f"{where}: the server answered {answer}" + (f"; {hint}" if hint else "") + ("" if code else _proxy_hint(self._endpoint)))
+        error = _Answered(
+            f"{where}: the server answered {answer}"
+            + (f"; {hint}" if hint else "")
+            + ("" if code else _proxy_hint(self._endpoint))
+        )
         error.status, error.code = number, name
         return error
 
@@ -142,16 +195,27 @@ class S3Store:
         await self._put_whole(key, [content])
 
     async def _put_whole(self, key: str, parts: Sequence[Buffer], mode: Any = "overwrite") -> None:
-        """This also finds out whether the bucket needs checksums. A node writes such objects all the time, so `_put_multipart` need not."""
+        """This also finds out whether the bucket needs checksums.
+
+        A node writes such objects all the time, so `_put_multipart` need not.
+        """
 
         async def put_by(writers: _Clients) -> None:
             client = writers.usual if sum(map(len, parts)) <= SMALL_BYTES_MAX else writers.patient
-            await self._ask(key, obstore.put_async(client, checked_key(key), iter(parts), mode=mode, use_multipart=False))
+            await self._ask(
+                key,
+                obstore.put_async(
+                    client, checked_key(key), iter(parts), mode=mode, use_multipart=False
+                ),
+            )
 
         try:
             await put_by(tried := self._writers)
         except _Answered as error:
-            if error.code not in ("InvalidRequest", "MissingContentMD5") or tried is self._checksum_writers:
+            if (
+                error.code not in ("InvalidRequest", "MissingContentMD5")
+                or tried is self._checksum_writers
+            ):
                 raise
             await put_by(self._checksum_writers)
             self._writers = self._checksum_writers
@@ -166,8 +230,12 @@ class S3Store:
         await self._put_whole(key, first)
 
     async def _put_multipart(self, key: str, parts: AsyncIterator[Buffer]) -> None:
-        """obstore aborts an upload if its input fails, but not if it is cancelled. So it is never cancelled here: its input fails instead."""
-        handed: asyncio.Queue[Buffer | StoreError | None] = asyncio.Queue()  # It has at most one part, and then the end.
+        """obstore aborts an upload if its input fails, but not if it is cancelled.
+
+        So it is never cancelled here: its input fails instead.
+        """
+        # It has at most one part, and then the end.
+        handed: asyncio.Queue[Buffer | StoreError | None] = asyncio.Queue()
         has_room = asyncio.Event()
 
         async def feed() -> AsyncIterator[Buffer]:
@@ -180,9 +248,16 @@ class S3Store:
         def ended(upload: asyncio.Future[Any]) -> None:
             has_room.set()
             self._uploads.discard(upload)
-            _ = upload.cancelled() or upload.exception()  # Nobody waits for an upload that is being aborted.
+            # Nobody waits for an upload that is being aborted.
+            _ = upload.cancelled() or upload.exception()
 
-        request = obstore.put_async(self._writers.patient, checked_key(key), feed(), chunk_size=PART_BYTES, max_concurrency=PARTS_IN_FLIGHT_MAX)
+        request = obstore.put_async(
+            self._writers.patient,
+            checked_key(key),
+            feed(),
+            chunk_size=PART_BYTES,
+            max_concurrency=PARTS_IN_FLIGHT_MAX,
+        )
         upload = asyncio.ensure_future(request)
         self._uploads.add(upload)
         upload.add_done_callback(ended)
@@ -206,7 +281,11 @@ class S3Store:
         if is_created and self._has_conditions is None:
             self._has_conditions = not await self._create(key, content)
             if not self._has_conditions:
-                logger.warning("%s does not obey If-None-Match: stop this cluster before you restore from %s", self._endpoint, self._bucket)
+                logger.warning(
+                    "%s does not obey If-None-Match: stop this cluster before you restore from %s",
+                    self._endpoint,
+                    self._bucket,
+                )
         return is_created
 
     async def _create(self, key: str, content: Buffer) -> bool:
@@ -217,16 +296,25 @@ class S3Store:
                 return False
             if self._has_conditions or not error.is_unimplemented:
                 raise
-            await self._put_whole(key, [content])  # As if the server ignored the condition. `create` has checked that the key is free.
+            # As if the server ignored the condition. `create` has checked that the key is free.
+            await self._put_whole(key, [content])
         return True
 
     async def get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
         if end is not None and end <= start:
             await self.size(key)
             return b""
-        options: Any = {"range": (start, end)} if end is not None else {"range": {"offset": start}} if start else None
+        options: Any = (
+            {"range": (start, end)}
+            if end is not None
+            else {"range": {"offset": start}}
+            if start
+            else None
+        )
         try:
-            response = await self._ask(key, obstore.get_async(self._client, checked_key(key), options=options))
+            response = await self._ask(
+                key, obstore.get_async(self._client, checked_key(key), options=options)
+            )
             return memoryview(await self._ask(key, response.bytes_async()))
         except _Answered as error:
             if error.status != 416:  # The range begins after the end of the object.
@@ -235,9 +323,13 @@ class S3Store:
 
     async def size(self, key: str) -> int:
         try:
-            return (await self._ask(key, obstore.head_async(self._client, checked_key(key))))["size"]
+            return (await self._ask(key, obstore.head_async(self._client, checked_key(key))))[
+                "size"
+            ]
         except _Answered:
-            await self.get(key, end=1)  # Unlike the response to HEAD, this one says what is wrong: a missing object, bucket or permission.
+            # Unlike the response to HEAD, this one says what is wrong: a missing object, bucket or
+            # permission.
+            await self.get(key, end=1)
             return (await self._ask(key, obstore.head_async(self._client, key)))["size"]
 
     async def _exists(self, key: str) -> bool:
@@ -248,15 +340,23 @@ class S3Store:
         return True
 
     async def list(self, prefix: str) -> AsyncIterator[StoredObject]:
-        slices = obstore.list(self._client, checked_prefix(prefix) or None, chunk_size=KEYS_PER_SLICE)
+        slices = obstore.list(
+            self._client, checked_prefix(prefix) or None, chunk_size=KEYS_PER_SLICE
+        )
         while entries := await self._ask(prefix, anext(slices, None)):
             for entry, following in zip_longest(entries, entries[1:]):
                 key, size_bytes = entry["path"], entry["size"]
-                if len(key) > len(prefix) and (size_bytes or not await self._is_folder(key, following["path"] if following else "")):
+                if len(key) > len(prefix) and (
+                    size_bytes
+                    or not await self._is_folder(key, following["path"] if following else "")
+                ):
                     yield StoredObject(key, size_bytes)
 
     async def _is_folder(self, key: str, next_key: str) -> bool:
-        """Web consoles make an empty object for a folder. Its key ends with `/`, but obstore lists it without that."""
+        """Web consoles make an empty object for a folder.
+
+        Its key ends with `/`, but obstore lists it without that.
+        """
         return next_key.startswith(f"{key}/") or not await self._exists(key)
 
     async def delete(self, keys: Sequence[str]) -> None:
@@ -271,9 +371,14 @@ class S3Store:
                 # Servers without DeleteObjects have no common code: Google's is InvalidArgument.
                 if not error.is_unimplemented and error.status not in _BAD_REQUESTS:
                     raise
-            self._single_deleter = _client(self._bucket, self._access, silence_s_max=SILENCE_S_MAX, disable_bulk_delete=True)
+            self._single_deleter = _client(
+                self._bucket, self._access, silence_s_max=SILENCE_S_MAX, disable_bulk_delete=True
+            )
         for start in range(0, len(keys), DELETES_AT_ONCE):
-            requests = [self._ask(key, obstore.delete_async(self._single_deleter, key)) for key in keys[start : start + DELETES_AT_ONCE]]
+            requests = [
+                self._ask(key, obstore.delete_async(self._single_deleter, key))
+                for key in keys[start : start + DELETES_AT_ONCE]
+            ]
             for result in await asyncio.gather(*requests, return_exceptions=True):
                 if result is not None and not isinstance(result, ObjectMissing):
                     raise result
@@ -286,9 +391,24 @@ class S3Store:
 
 
 def _proxy_hint(endpoint: str) -> str:
-    """Name the variable with which obstore may have used a proxy. Its value may contain a password."""
-    names = [name for kind in (endpoint.partition(":")[0], "all") for name in (f"{kind}_proxy", f"{kind.upper()}_PROXY") if os.environ.get(name)]
-    return f"; the request went to the proxy in the variable {names[0]}, unless no_proxy names the server" if names else ""
+    """Name the variable with which obstore may have used a proxy.
+
+    Its value may contain a password.
+    """
+    names = [
+        name
+        for kind in (endpoint.partition(":")[0], "all")
+        for name in (f"{kind}_proxy", f"{kind.upper()}_PROXY")
+        if os.environ.get(name)
+    ]
+    return (
+        (
+            f"; the request went to the proxy in the variable {names[0]}, "
+            "unless no_proxy names the server"
+        )
+        if names
+        else ""
+    )
 
 
 async def _chained(first: list[Buffer], rest: AsyncIterator[Buffer]) -> AsyncIterator[Buffer]:
@@ -298,31 +418,63 @@ async def _chained(first: list[Buffer], rest: AsyncIterator[Buffer]) -> AsyncIte
         yield part
 
 
-def _client(bucket: Bucket, access: Access, *, silence_s_max: int, **more: object) -> obstore.store.S3Store:
+def _client(
+    bucket: Bucket, access: Access, *, silence_s_max: int, **more: object
+) -> obstore.store.S3Store:
     is_plain = access.endpoint.startswith("http:")
     # Without TLS, only the signed hash of the content lets the server notice damage on the way.
-    config: Any = {"endpoint": access.endpoint, "region": access.region, "unsigned_payload": not is_plain, **access.credentials, **more}
+    config: Any = {
+        "endpoint": access.endpoint,
+        "region": access.region,
+        "unsigned_payload": not is_plain,
+        **access.credentials,
+        **more,
+    }
     if access.has_bucket_in_host:
         scheme, _, host = access.endpoint.partition("://")
-        config |= {"endpoint": f"{scheme}://{bucket.name}.{host}", "virtual_hosted_style_request": True}
-    times = {"connect_timeout": CONNECT_S_MAX, "read_timeout": silence_s_max, "timeout": REQUEST_S_MAX}
-    options: Any = {"allow_http": is_plain} | {name: timedelta(seconds=time_s) for name, time_s in times.items()}
+        config |= {
+            "endpoint": f"{scheme}://{bucket.name}.{host}",
+            "virtual_hosted_style_request": True,
+        }
+    times = {
+        "connect_timeout": CONNECT_S_MAX,
+        "read_timeout": silence_s_max,
+        "timeout": REQUEST_S_MAX,
+    }
+    options: Any = {"allow_http": is_plain} | {
+        name: timedelta(seconds=time_s) for name, time_s in times.items()
+    }
     if access.authorities is not None:
         options["root_certificate"] = access.authorities
     retries: Any = {"max_retries": RETRIES_MAX, "retry_timeout": timedelta(seconds=CONNECT_S_MAX)}
     try:
         with _without_variables_of_aws():
-            return obstore.store.S3Store(bucket.name, prefix=bucket.prefix or None, config=config, client_options=options, retry_config=retries)
+            return obstore.store.S3Store(
+                bucket.name,
+                prefix=bucket.prefix or None,
+                config=config,
+                client_options=options,
+                retry_config=retries,
+            )
     except (BaseError, ValueError):
-        fix = "check that archive.s3.ca.location has certificates as PEM" if "root_certificate" in options else "install the system's CA certificates"
+        fix = (
+            "check that archive.s3.ca.location has certificates as PEM"
+            if "root_certificate" in options
+            else "install the system's CA certificates"
+        )
         raise ConfigError(f"can't set up the client for {bucket}: {fix}") from None
 
 
 @contextlib.contextmanager
 def _without_variables_of_aws() -> Iterator[None]:
-    """obstore reads the variables AWS_… once, when it makes a client. It has no option against that, and some of them beat its arguments."""
+    """obstore reads the variables AWS_… once, when it makes a client.
+
+    It has no option against that, and some of them beat its arguments.
+    """
     with _environment_lock:
-        hidden = {name: os.environ.pop(name) for name in tuple(os.environ) if name.startswith("AWS_")}
+        hidden = {
+            name: os.environ.pop(name) for name in tuple(os.environ) if name.startswith("AWS_")
+        }
         try:
             yield
         finally:

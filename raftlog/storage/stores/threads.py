@@ -1,4 +1,7 @@
-"""Threads for a drive that may hang. Unlike those of ThreadPoolExecutor, they do not keep the process from ending."""
+"""Threads for a drive that may hang.
+
+Unlike those of ThreadPoolExecutor, they do not keep the process from ending.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ _Result = TypeVar("_Result")
 
 
 class Threads:
-    """Each store has its own, so that a drive that hangs does not stop the log directories. Only one event loop uses them."""
+    """Each store has its own, so that a drive that hangs does not stop the log directories.
+
+    Only one event loop uses them.
+    """
 
     def __init__(self) -> None:
         self._calls: SimpleQueue[tuple[Future[Any], Callable[[], object]] | None] = SimpleQueue()
@@ -26,7 +32,10 @@ class Threads:
         self._count = 0
 
     async def run(self, action: Callable[[], _Result]) -> _Result:
-        """Return the result of `action`. Raises OSError if the drive does not answer. The action may then still happen."""
+        """Return the result of `action`.
+
+        Raises OSError if the drive does not answer. The action may then still happen.
+        """
         if self._calls.qsize() >= WAITING_MAX:
             raise OSError(errno.EBUSY, f"{WAITING_MAX} requests are waiting for the drive")
         try:

@@ -1,4 +1,6 @@
-"""The column types of each format, and the conversion of its values. The codec of `records` decodes; only the fast paths do that themselves.
+"""The column types of each format, and the conversion of its values.
+
+The codec of `records` decodes; only the fast paths do that themselves.
 
 types.py          the type that holds the values of several types
 places.py         fields within types, by the names that lead to them

@@ -1,4 +1,8 @@
-"""The column types of Avro. A union with records, lists or maps, and a record within itself, are JSON as `raftlog consume` prints it."""
+"""The column types of Avro.
+
+A union with records, lists or maps, and a record within itself, are JSON as `raftlog consume`
+prints it.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,19 @@ from .connect_decimals import with_avro_bytes_decimal, with_struct_decimal
 from .evolution import Changes, Default
 from .shapes import Shape, double_of, list_shape, map_shape, single_of
 from .simple_values import Convert, exact_double, fitting
-from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, UNKNOWN, WIDE_DECIMAL_DIGITS_MAX, Type, common_type, decimal_for, is_number
+from .types import (
+    DECIMAL_DIGITS_MAX,
+    DEPTH_MAX,
+    FIELDS_MAX,
+    JSON,
+    MIXED,
+    UNKNOWN,
+    WIDE_DECIMAL_DIGITS_MAX,
+    Type,
+    common_type,
+    decimal_for,
+    is_number,
+)
 
 BYTES: Final = Shape(pa.binary(), lambda text: text.encode("latin-1"))
 SIMPLE: Final = {
@@ -46,7 +62,11 @@ TIMES: Final = {
     "local-timestamp-millis": pa.timestamp("ms"),
     "local-timestamp-micros": pa.timestamp("us"),
 }
-NANOSECONDS: Final = {"timestamp-nanos": pa.timestamp("ns", "UTC"), "local-timestamp-nanos": pa.timestamp("ns")}  # The codec shows numbers.
+# The codec shows numbers.
+NANOSECONDS: Final = {
+    "timestamp-nanos": pa.timestamp("ns", "UTC"),
+    "local-timestamp-nanos": pa.timestamp("ns"),
+}
 
 
 class Later(NamedTuple):
@@ -74,9 +94,14 @@ class Later(NamedTuple):
 
 
 def _readers(avro: AvroType, later: AvroType) -> list[AvroType]:
-    """Return the branches of a later type that read this one. A record needs its name or an alias."""
+    """Return the branches of a later type that read this one.
+
+    A record needs its name or an alias.
+    """
     alike = (each for each in later.branches or [later] if each.kind == avro.kind)
-    return [each for each in alike if each.short_name == avro.short_name or avro.name in each.aliases]
+    return [
+        each for each in alike if each.short_name == avro.short_name or avro.name in each.aliases
+    ]
 
 
 def _versions_of(root: AvroType, later: Sequence[AvroType]) -> tuple[AvroType, ...]:
@@ -108,7 +133,11 @@ class AvroShapes:
             return with_avro_bytes_decimal(avro, simple_shape(avro, self.known))
         if avro.kind == "union":
             return self._union(avro, outer, later)
-        if avro in outer or len(outer) > DEPTH_MAX or (outer and len(avro.fields) > self._fields_left):
+        if (
+            avro in outer
+            or len(outer) > DEPTH_MAX
+            or (outer and len(avro.fields) > self._fields_left)
+        ):
             return Shape(JSON)
         self._fields_left -= len(avro.fields)
         if avro.kind == "record":
@@ -126,8 +155,11 @@ class AvroShapes:
             shape = self._shape(branches[0], outer, later)
             if branches[0].kind not in ("record", "map"):
                 return shape
-            # The codec wraps an object in the name of its branch if it could be mistaken for such a wrapper.
-            return shape._replace(parse=lambda value: shape.parse((union.meant(value, Budget(0)) or (0, value))[1]))
+            # The codec wraps an object in the name of its branch if it could be mistaken for such a
+            # wrapper.
+            return shape._replace(
+                parse=lambda value: shape.parse((union.meant(value, Budget(0)) or (0, value))[1])
+            )
 
         def choose(value: Any) -> tuple[int, Any]:
             meant = union.meant(value, Budget(VALUES_MAX))
@@ -135,7 +167,8 @@ class AvroShapes:
                 raise Mismatch("it has no branch of its union")
             return meant
 
-        # Only a column from an earlier version needs the fields of the branches. They have their own limit.
+        # Only a column from an earlier version needs the fields of the branches. They have their
+        # own limit.
         is_outermost = not self._is_in_union
         if is_outermost:
             self._swap_limits()
@@ -159,8 +192,14 @@ class AvroShapes:
             inner = Later(tuple(each.type for each in successors), is_kept and later.is_newest)
             shapes[field.name] = self._shape(field.type, outer, inner)
         names = set(kept.values())
-        added = [field for field in later.versions[-1].fields if field.name not in names] if later.is_newest else []
-        defaults = {field.name: default for field in added if (default := self._default(field, outer))}
+        added = (
+            [field for field in later.versions[-1].fields if field.name not in names]
+            if later.is_newest
+            else []
+        )
+        defaults = {
+            field.name: default for field in added if (default := self._default(field, outer))
+        }
         changes = Changes.of(kept, removed, defaults)
         known = self.changes.setdefault(avro, changes)
         if known is None or not changes.is_like(known):
@@ -219,7 +258,11 @@ def simple_shape(avro: AvroType, known: Types) -> Shape:
     """Return the shape of a type that has no other types in it."""
     logical, name = known.logical[avro], str(avro.properties.get("logicalType"))
     if logical is None:
-        return Shape(NANOSECONDS[name]) if avro.kind == "long" and name in NANOSECONDS else SIMPLE[avro.kind]
+        return (
+            Shape(NANOSECONDS[name])
+            if avro.kind == "long" and name in NANOSECONDS
+            else SIMPLE[avro.kind]
+        )
     if isinstance(logical, ExactNumber):
         scale = avro.properties.get("scale", 0)
         kind = decimal_for(whole_digits=avro.properties["precision"] - scale, scale=scale)

@@ -1,4 +1,7 @@
-"""The fast path for Avro: reads each field of all records at once. Whatever is unusual or wrong in a record leaves it to the codec."""
+"""The fast path for Avro: reads each field of all records at once.
+
+Whatever is unusual or wrong in a record leaves it to the codec.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,12 @@ from .evolution import Default
 from .shapes import converter
 from .types import JSON, MIXED, PER_SECOND, Type, common_type, fields_of, stored, struct_of
 
-Read: TypeAlias = Callable[[Cursor], pa.Array]  # It raises ArrowInvalid if some value does not fit its column.
+# It raises ArrowInvalid if some value does not fit its column.
+Read: TypeAlias = Callable[[Cursor], pa.Array]
 
 ITEMS_MAX: Final = 100  # Each item of the longest list takes a pass over the records.
-PASSES_MAX: Final = 1000  # The passes of lists within lists multiply. This is the limit for all levels together.
+# The passes of lists within lists multiply. This is the limit for all levels together.
+PASSES_MAX: Final = 1000
 DECIMAL_BYTES: Final = 16
 DAY_S: Final = 86_400
 
@@ -49,7 +54,9 @@ def reader_of(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
     if avro.kind in ("record", "array", "map"):
         raise Unsupported
     kind = simple_shape(avro, shapes.known).type
-    if not _casts_exactly(kind, target) or (kind == pa.string() and avro.kind not in ("string", "enum")):
+    if not _casts_exactly(kind, target) or (
+        kind == pa.string() and avro.kind not in ("string", "enum")
+    ):
         raise Unsupported
     if types.is_decimal(kind) and kind.scale != avro.properties.get("scale", 0):
         raise Unsupported
@@ -59,7 +66,9 @@ def reader_of(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
 def _casts_exactly(kind: Type, target: Type) -> bool:
     """True if Arrow's cast keeps each value or fails."""
     if types.is_temporal(kind) or types.is_temporal(target):
-        return kind == target or (is_same_time(kind, target) and common_type(target, kind) == target)
+        return kind == target or (
+            is_same_time(kind, target) and common_type(target, kind) == target
+        )
     if types.is_decimal(kind) and not types.is_decimal(target):
         return False
     return bool(common_type(target, kind) == target)
@@ -82,12 +91,18 @@ def _record(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
     names, defaults = changes
     if not wanted.keys() >= {*names.values(), *defaults}:
         raise Unsupported
-    readers = {names[field.name]: reader_of(field.type, wanted[names[field.name]], shapes) for field in avro.fields}
+    readers = {
+        names[field.name]: reader_of(field.type, wanted[names[field.name]], shapes)
+        for field in avro.fields
+    }
     readers |= {name: _constant(default, wanted[name]) for name, default in defaults.items()}
 
     def read(cursor: Cursor) -> pa.Array:
         found = {name: reader(cursor) for name, reader in readers.items()}
-        columns = [found[field.name] if field.name in found else pa.nulls(len(cursor), field.type) for field in storage]
+        columns = [
+            found[field.name] if field.name in found else pa.nulls(len(cursor), field.type)
+            for field in storage
+        ]
         return struct_of(columns, storage, len(cursor))
 
     return read
@@ -103,7 +118,9 @@ def _optional(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
         is_present = cursor.numbers(range(len(avro.branches))) == others[0]
         if is_present.all():
             return reader(cursor)
-        return cursor.among(np.flatnonzero(is_present), reader).take(pa.array(np.cumsum(is_present) - 1, mask=~is_present))
+        return cursor.among(np.flatnonzero(is_present), reader).take(
+            pa.array(np.cumsum(is_present) - 1, mask=~is_present)
+        )
 
     return read
 
@@ -123,13 +140,19 @@ def _items(read_key: Read | None, read_item: Read) -> Read:
         cursor.among(np.flatnonzero(counts), lambda ending: ending.numbers(range(1)))
         owners = np.concatenate(passes)
         order = np.argsort(owners, kind="stable")
-        offsets = pa.array(np.concatenate(([0], np.cumsum(np.bincount(owners, minlength=len(cursor))))), pa.int32())
+        offsets = pa.array(
+            np.concatenate(([0], np.cumsum(np.bincount(owners, minlength=len(cursor))))), pa.int32()
+        )
         if read_key is None:
             return pa.ListArray.from_arrays(offsets, pa.concat_arrays(items).take(order))
         names = pa.concat_arrays(keys)
-        pairs, repeats = np.unique(owners << 32 | names.dictionary_encode().indices.to_numpy(), return_counts=True)
+        pairs, repeats = np.unique(
+            owners << 32 | names.dictionary_encode().indices.to_numpy(), return_counts=True
+        )
         cursor.is_bad[pairs[repeats > 1] >> 32] = True  # A map has a key twice.
-        return pa.MapArray.from_arrays(offsets, names.take(order), pa.concat_arrays(items).take(order))
+        return pa.MapArray.from_arrays(
+            offsets, names.take(order), pa.concat_arrays(items).take(order)
+        )
 
     return read
 
@@ -139,7 +162,9 @@ def _simple(cursor: Cursor, avro: AvroType, kind: Type) -> pa.Array:
         case "string":
             return cursor.strings()
         case "int" | "long" if types.is_time(kind):
-            return pa.array(cursor.numbers(range(DAY_S * PER_SECOND[kind.unit])).astype(f"i{kind.byte_width}")).view(kind)
+            return pa.array(
+                cursor.numbers(range(DAY_S * PER_SECOND[kind.unit])).astype(f"i{kind.byte_width}")
+            ).view(kind)
         case "int":
             return pa.array(cursor.numbers(range(-(2**31), 2**31)).astype(np.int32)).view(kind)
         case "long":
@@ -151,7 +176,9 @@ def _simple(cursor: Cursor, avro: AvroType, kind: Type) -> pa.Array:
             cursor.is_bad |= found > 1
             return pa.array(found == 1)
         case "enum":
-            return pa.array([*avro.symbols, ""], kind).take(cursor.numbers(range(len(avro.symbols))))
+            return pa.array([*avro.symbols, ""], kind).take(
+                cursor.numbers(range(len(avro.symbols)))
+            )
     sizes = np.full(len(cursor), avro.size) if avro.kind == "fixed" else cursor.numbers()
     return _decimals(cursor, sizes, kind) if types.is_decimal(kind) else cursor.take(sizes)
 
@@ -162,7 +189,11 @@ def _decimals(cursor: Cursor, sizes: np.ndarray, kind: Type) -> pa.Array:
     starts, sizes = cursor.skip(sizes)
     places = np.arange(DECIMAL_BYTES)
     signs = np.where(cursor.data.take(starts, mode="clip") >> 7, 0xFF, 0).astype(np.uint8)
-    found = np.where(places < sizes[:, None], cursor.data.take((starts + sizes - 1)[:, None] - places, mode="clip"), signs[:, None])
+    found = np.where(
+        places < sizes[:, None],
+        cursor.data.take((starts + sizes - 1)[:, None] - places, mode="clip"),
+        signs[:, None],
+    )
     decimals = pa.Array.from_buffers(kind, len(cursor), [None, pa.py_buffer(found.ravel())])
     decimals.validate(full=True)  # This checks the number of digits.
     return decimals

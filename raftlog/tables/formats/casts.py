@@ -34,7 +34,9 @@ def cast_for(source: Type, target: Type) -> Convert | None:
         return partial(_rescaled, source, target)
     if types.is_integer(source) and types.is_temporal(target):
         return partial(_count, target)
-    if is_number(target) and (is_number(source) or types.is_temporal(source) or source == pa.bool_()):
+    if is_number(target) and (
+        is_number(source) or types.is_temporal(source) or source == pa.bool_()
+    ):
         return partial(_number, target)
     return None
 
@@ -80,6 +82,10 @@ def _number(target: Type, number: Any) -> Any:
 
 
 def _narrowed(number: float, target: Type) -> float:
-    if target != pa.float64() and not math.isnan(number) and pa.scalar(number, target).as_py() != number:
+    if (
+        target != pa.float64()
+        and not math.isnan(number)
+        and pa.scalar(number, target).as_py() != number
+    ):
         raise Mismatch(f"a float can't keep the digits of {number}")
     return number

@@ -60,7 +60,8 @@ def with_struct_decimal(name: str, shape: Shape) -> Shape:
 def places_of_decimals(shape: Shape, place: Place = ()) -> Iterator[Place]:
     if shape.decimal is not None:
         yield place
-    elif shape.choose is not None or not shape.inner:  # The shapes of JSON Schema have no inner ones.
+    elif shape.choose is not None or not shape.inner:
+        # The shapes of JSON Schema have no inner ones.
         return
     elif types.is_struct(shape.type):
         for name, inner in zip(shape.type.names, shape.inner, strict=True):

@@ -35,7 +35,9 @@ class Changes(NamedTuple):
     defaults: Mapping[str, Default]
 
     @classmethod
-    def of(cls, kept: Mapping[str, str], removed: Mapping[str, str], defaults: Mapping[str, Default]) -> Changes:
+    def of(
+        cls, kept: Mapping[str, str], removed: Mapping[str, str], defaults: Mapping[str, Default]
+    ) -> Changes:
         """A removed field keeps its last name, unless another field has taken it."""
         names = dict(kept)
         taken = set(kept.values())
@@ -44,11 +46,19 @@ class Changes(NamedTuple):
                 last += "_"
             names[name] = last
             taken.add(last)
-        return cls(names, {name: default for name, default in defaults.items() if name not in taken})
+        return cls(
+            names, {name: default for name, default in defaults.items() if name not in taken}
+        )
 
     def is_like(self, other: Changes) -> bool:
-        """True if both give the same names and defaults. The functions in their shapes may differ."""
-        own, others = ({name: (each.shape.type, each.value) for name, each in changes.defaults.items()} for changes in (self, other))
+        """True if both give the same names and defaults.
+
+        The functions in their shapes may differ.
+        """
+        own, others = (
+            {name: (each.shape.type, each.value) for name, each in changes.defaults.items()}
+            for changes in (self, other)
+        )
         return self.names == other.names and own == others
 
     def shape(self, fields: Mapping[str, Shape]) -> Shape:
@@ -67,7 +77,10 @@ class Changes(NamedTuple):
 
 
 class Renaming(NamedTuple):
-    """A field that has another name in a later version. `outer` leads to its struct, by the new names."""
+    """A field that has another name in a later version.
+
+    `outer` leads to its struct, by the new names.
+    """
 
     outer: Place
     old: str
@@ -75,8 +88,13 @@ class Renaming(NamedTuple):
 
 
 def renamings_between(own: Type, resolved: Type, outer: Place = ()) -> Iterator[Renaming]:
-    """Compare the type of a schema with its type after the Changes, which keep the order. Outer fields come first."""
-    for (old, before), (new, after) in zip(parts_of(own).items(), parts_of(resolved).items(), strict=False):
+    """Compare the type of a schema with its type after the Changes, which keep the order.
+
+    Outer fields come first.
+    """
+    for (old, before), (new, after) in zip(
+        parts_of(own).items(), parts_of(resolved).items(), strict=False
+    ):
         if old != new:
             yield Renaming(outer, old, new)
         yield from renamings_between(before, after, (*outer, new))
@@ -93,7 +111,9 @@ def evolved_type(newer: Type, older: Type, *, may_repeat: bool) -> Type:
         return common_type(newer, older)
     if all(map(types.is_struct, both)):
         new, old = fields_of(newer), fields_of(older)
-        return pa.struct({name: evolved(new.get(name, UNKNOWN), old.get(name, UNKNOWN)) for name in new | old})
+        return pa.struct(
+            {name: evolved(new.get(name, UNKNOWN), old.get(name, UNKNOWN)) for name in new | old}
+        )
     if all(map(types.is_map, both)) and newer.key_type == older.key_type:
         return pa.map_(newer.key_type, evolved(newer.item_type, older.item_type))
     if all(map(types.is_list, both)):
@@ -113,16 +133,26 @@ def evolved_type(newer: Type, older: Type, *, may_repeat: bool) -> Type:
 
 
 def with_plain_json(declared: Type, inferred: Type) -> Type:
-    """Return the type for values with a schema and plain JSON. JSON has times and decimals as strings."""
+    """Return the type for values with a schema and plain JSON.
+
+    JSON has times and decimals as strings.
+    """
     both = (declared, inferred)
     if all(map(types.is_struct, both)):
         own, other = fields_of(declared), fields_of(inferred)
-        return pa.struct({name: with_plain_json(own.get(name, UNKNOWN), other.get(name, UNKNOWN)) for name in own | other})
+        return pa.struct(
+            {
+                name: with_plain_json(own.get(name, UNKNOWN), other.get(name, UNKNOWN))
+                for name in own | other
+            }
+        )
     if all(map(types.is_list, both)):
         return pa.list_(with_plain_json(declared.value_type, inferred.value_type))
     if types.is_map(declared) and types.is_struct(inferred):
         return declared
-    is_text_in_json = types.is_timestamp(declared) or types.is_date(declared) or types.is_decimal(declared)
+    is_text_in_json = (
+        types.is_timestamp(declared) or types.is_date(declared) or types.is_decimal(declared)
+    )
     if is_text_in_json and inferred == pa.string():
         return declared
     return common_type(declared, inferred)

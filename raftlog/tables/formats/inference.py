@@ -20,13 +20,27 @@ from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of
 from raftlog.records.schemas.declared_types import ITEM, Place
 
 from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, PLAIN_NUMBER, TIME, exact_double
-from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of
+from .types import (
+    DECIMAL_DIGITS_MAX,
+    DEPTH_MAX,
+    FIELDS_MAX,
+    JSON,
+    MIXED,
+    NESTED_FIELDS_MAX,
+    UNKNOWN,
+    Type,
+    fields_of,
+)
 
-VOTERS_MAX: Final = 100  # So many strings of each batch decide whether a field has numbers in strings.
+# So many strings of each batch decide whether a field has numbers in strings.
+VOTERS_MAX: Final = 100
 
 
 class Guess:
-    """A summary of the values at one place in the records. Its size does not depend on their number."""
+    """A summary of the values at one place in the records.
+
+    Its size does not depend on their number.
+    """
 
     def __init__(self, outer: Guess | None = None) -> None:
         self._root: Guess = self if outer is None else outer._root
@@ -45,10 +59,14 @@ class Guess:
     def add(self, values: Sequence[Any]) -> None:
         """Take values of `exact_json.loads`."""
         forms = set(map(type, values))
-        self._forms.update(dict.fromkeys(forms, len(values)) if len(forms) == 1 else map(type, values))
+        self._forms.update(
+            dict.fromkeys(forms, len(values)) if len(forms) == 1 else map(type, values)
+        )
         del self._forms[type(None)]
         for form in () if self._is_irregular else forms:
-            alike: Any = values if len(forms) == 1 else [value for value in values if type(value) is form]
+            alike: Any = (
+                values if len(forms) == 1 else [value for value in values if type(value) is form]
+            )
             if form is dict:
                 self._add_objects(alike)
             elif form is list:
@@ -56,11 +74,19 @@ class Guess:
                 self._item.add(list(chain.from_iterable(alike)))
             elif form is str:
                 self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(alike)
-                self._number_votes += sum(1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in alike[:VOTERS_MAX] if text)
+                self._number_votes += sum(
+                    1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in alike[:VOTERS_MAX] if text
+                )
                 self._is_date = self._is_date and all(map(DATE.fullmatch, alike))
-                times = list(map(TIME.fullmatch, alike)) if self._is_time and TIME.fullmatch(alike[0]) else [None]
+                times = (
+                    list(map(TIME.fullmatch, alike))
+                    if self._is_time and TIME.fullmatch(alike[0])
+                    else [None]
+                )
                 self._is_time = all(times)
-                self._has_nanoseconds |= any(time and (time[2] or "")[6:].strip("0") for time in times)
+                self._has_nanoseconds |= any(
+                    time and (time[2] or "")[6:].strip("0") for time in times
+                )
             elif form is int:
                 least, most = min(alike), max(alike)
                 self._is_int64 &= least in INT64 and most in INT64
@@ -70,13 +96,17 @@ class Guess:
 
     def _add_objects(self, objects: Sequence[dict[str, Any]]) -> None:
         names = [name for name in dict.fromkeys(chain.from_iterable(objects)) if _is_text(name)]
-        new, room = [name for name in names if name not in self._fields], FIELDS_MAX - self._root._field_count
+        new, room = (
+            [name for name in names if name not in self._fields],
+            FIELDS_MAX - self._root._field_count,
+        )
         if self._depth and (len(new) > room or len(new) + len(self._fields) > NESTED_FIELDS_MAX):
             self._is_irregular = True
             return
         self._fields |= {name: Guess(self) for name in new[:room]}
         self._root._field_count += len(new[:room])
-        values = defaultdict(list)  # Asking each object for each name would take long if most objects have few of the names.
+        # Asking each object for each name would take long if most objects have few of the names.
+        values = defaultdict(list)
         for name, value in chain.from_iterable(map(dict.items, objects)):
             values[name].append(value)
         for name in filter(self._fields.__contains__, names):
@@ -90,25 +120,43 @@ class Guess:
                 self._is_double = False
             try:
                 exact = Decimal(number) if type(number) is int else decimal_of(number, "decimal")
-                self._whole_digits, self._scale = max(self._whole_digits, exact.adjusted() + 1), max(self._scale, -int(exact.as_tuple().exponent))
+                self._whole_digits, self._scale = (
+                    max(self._whole_digits, exact.adjusted() + 1),
+                    max(self._scale, -int(exact.as_tuple().exponent)),
+                )
             except Mismatch:  # No decimal holds NaN.
                 self._scale = DECIMAL_DIGITS_MAX + 1
 
     def type(self, declared: Type = UNKNOWN) -> Type:
-        """Return the type for these values. A `declared` type stays, except that it gains fields and digits that the values have."""
+        """Return the type for these values.
+
+        A `declared` type stays, except that it gains fields and digits that the values have.
+        """
         is_open = declared == UNKNOWN and not self._is_irregular
         forms = self._forms.keys()
         if types.is_struct(declared) or (is_open and forms == {dict}):
             if self._is_irregular and not declared.num_fields:
                 return JSON
             known = {} if is_open else fields_of(declared)
-            return pa.struct(known | {name: guess.type(known.get(name, UNKNOWN)) for name, guess in self._fields.items()})
+            return pa.struct(
+                known
+                | {
+                    name: guess.type(known.get(name, UNKNOWN))
+                    for name, guess in self._fields.items()
+                }
+            )
         if self._item is not None and (types.is_list(declared) or (is_open and forms == {list})):
             return pa.list_(self._item.type(UNKNOWN if is_open else declared.value_type))
         if declared in (pa.int64(), pa.float64()):
             return self._number_type(is_whole=declared == pa.int64())
         if types.is_timestamp(declared):
-            return pa.string() if not self._is_time else pa.timestamp("ns", "UTC") if self._has_nanoseconds else declared
+            return (
+                pa.string()
+                if not self._is_time
+                else pa.timestamp("ns", "UTC")
+                if self._has_nanoseconds
+                else declared
+            )
         if types.is_date(declared) and not self._is_date:
             return pa.string()
         if declared != UNKNOWN or not forms:
@@ -165,5 +213,9 @@ class Guess:
 
 
 def _is_text(name: str) -> bool:
-    """False for a name with half of a surrogate pair, or with a zero character, at which Arrow's interface for C would cut it."""
-    return "\0" not in name and (name.isascii() or not any("\ud800" <= character <= "\udfff" for character in name))
+    """False for a name with half of a surrogate pair, or with a zero character, at which Arrow's
+    interface for C would cut it.
+    """
+    return "\0" not in name and (
+        name.isascii() or not any("\ud800" <= character <= "\udfff" for character in name)
+    )

@@ -1,4 +1,7 @@
-"""The column types that a JSON Schema declares. What it leaves open is UNKNOWN, and is inferred from the records."""
+"""The column types that a JSON Schema declares.
+
+What it leaves open is UNKNOWN, and is inferred from the records.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,13 @@ from raftlog.registry.formats.json_documents import REFERRING
 
 from .types import DEPTH_MAX, FIELDS_MAX, JSON, UNKNOWN, Type, common_type
 
-SIMPLE: Final = {"null": UNKNOWN, "boolean": pa.bool_(), "integer": pa.int64(), "number": pa.float64(), "string": pa.string()}
+SIMPLE: Final = {
+    "null": UNKNOWN,
+    "boolean": pa.bool_(),
+    "integer": pa.int64(),
+    "number": pa.float64(),
+    "string": pa.string(),
+}
 FORMATS: Final = {"date-time": pa.timestamp("us", "UTC"), "date": pa.date32()}
 STEPS_MAX: Final = 5 * FIELDS_MAX  # References may multiply the parts of a schema.
 
@@ -28,18 +37,34 @@ def declared_type(root: Any) -> Type:
             return JSON
         outer = (*outer, id(schema))
         given = schema.get("type", "object" if "properties" in schema else [])
-        own = [named(name, schema, outer) for name in ([given] if isinstance(given, str) else given)]
+        own = [
+            named(name, schema, outer) for name in ([given] if isinstance(given, str) else given)
+        ]
         others = [schema[keyword].target for keyword in REFERRING if keyword in schema]
-        others += [each for keyword in ("allOf", "anyOf", "oneOf") for each in schema.get(keyword, ())]
+        others += [
+            each for keyword in ("allOf", "anyOf", "oneOf") for each in schema.get(keyword, ())
+        ]
         return reduce(common_type, [*own, *(type_of(each, outer) for each in others)], UNKNOWN)
 
     def named(name: str, schema: dict[str, Any], outer: tuple[int, ...]) -> Type:
         if name == "array":
-            return pa.list_(UNKNOWN if "prefixItems" in schema else type_of(schema.get("items"), outer))
+            return pa.list_(
+                UNKNOWN if "prefixItems" in schema else type_of(schema.get("items"), outer)
+            )
         if name != "object":
-            return FORMATS.get(schema.get("format", ""), SIMPLE[name]) if name == "string" else SIMPLE[name]
-        if "properties" not in schema and schema.get("additionalProperties") not in (None, True, False, {}) and "patternProperties" not in schema:
+            return (
+                FORMATS.get(schema.get("format", ""), SIMPLE[name])
+                if name == "string"
+                else SIMPLE[name]
+            )
+        if (
+            "properties" not in schema
+            and schema.get("additionalProperties") not in (None, True, False, {})
+            and "patternProperties" not in schema
+        ):
             return pa.map_(pa.string(), type_of(schema["additionalProperties"], outer))
-        return pa.struct({field: type_of(each, outer) for field, each in schema.get("properties", {}).items()})
+        return pa.struct(
+            {field: type_of(each, outer) for field, each in schema.get("properties", {}).items()}
+        )
 
     return type_of(root, ())

@@ -1,4 +1,7 @@
-"""JSON in columns of given types. JSON does not say what type a value has, so each one is checked."""
+"""JSON in columns of given types.
+
+JSON does not say what type a value has, so each one is checked.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +19,29 @@ from .shapes import Columns, Problems, Shape, list_shape, map_shape, struct_shap
 from .simple_values import INT64, instance_of, strict_parser
 from .types import UNKNOWN, Type, stored, struct_of
 
-STEP_ROWS: Final = 640  # So many rows stay in the processor's cache, and do not start Python's garbage collector, which 700 would.
-CHECKED_BY_PARSER: Final = {pa.int64(): Annotated[int, msgspec.Meta(ge=INT64[0], le=INT64[-1])], pa.string(): str, pa.bool_(): bool}
+# So many rows stay in the processor's cache, and do not start Python's garbage collector, which 700
+# would.
+STEP_ROWS: Final = 640
+CHECKED_BY_PARSER: Final = {
+    pa.int64(): Annotated[int, msgspec.Meta(ge=INT64[0], le=INT64[-1])],
+    pa.string(): str,
+    pa.bool_(): bool,
+}
 
 
 def json_shape(kind: Type) -> Shape:
     """Return the shape of JSON that is meant for a column of this type."""
     if types.is_struct(kind):
-        return struct_shape({field.name: json_shape(field.type) for field in kind}, partial(instance_of, dict, "object"))
+        return struct_shape(
+            {field.name: json_shape(field.type) for field in kind},
+            partial(instance_of, dict, "object"),
+        )
     if types.is_map(kind):
-        return map_shape(json_shape(pa.string()), json_shape(kind.item_type), partial(instance_of, dict, "object"))
+        return map_shape(
+            json_shape(pa.string()),
+            json_shape(kind.item_type),
+            partial(instance_of, dict, "object"),
+        )
     if types.is_list(kind):
         return list_shape(json_shape(kind.value_type), partial(instance_of, list, "list"))
     parse = strict_parser(kind)
@@ -33,19 +49,30 @@ def json_shape(kind: Type) -> Shape:
 
 
 class FastObjects:
-    """The fast path for JSON objects: the parser itself checks names and simple types. It parses each record alone, so none can affect another."""
+    """The fast path for JSON objects: the parser itself checks names and simple types.
+
+    It parses each record alone, so none can affect another.
+    """
 
     def __init__(self, target: Type, declared: Places) -> None:
         """Raises ValueError for names that the parser does not support."""
         self._columns, self._type = Columns(json_shape(target), target, declared), stored(target)
         self._checked = [CHECKED_BY_PARSER.get(field.type) for field in target]
-        fields: Any = [(f"f{index}", Any if kind is None else kind | None, None) for index, kind in enumerate(self._checked)]  # type: ignore[operator]
+        fields: Any = [
+            (f"f{index}", Any if kind is None else kind | None, None)
+            for index, kind in enumerate(self._checked)
+        ]  # type: ignore[operator]
         names = {f"f{index}": field.name for index, field in enumerate(target)}
         row = msgspec.defstruct("Row", fields, rename=names, forbid_unknown_fields=True, gc=False)
-        self._decode = msgspec.json.Decoder(row, float_hook=lambda digits: Raw(digits.encode())).decode
+        self._decode = msgspec.json.Decoder(
+            row, float_hook=lambda digits: Raw(digits.encode())
+        ).decode
 
     def read(self, texts: pa.BinaryArray) -> tuple[np.ndarray, pa.StructArray, Problems]:
-        """Return for each text whether it was read, and the rows and problems of those. The others are left to the general path."""
+        """Return for each text whether it was read, and the rows and problems of those.
+
+        The others are left to the general path.
+        """
         problems: Problems = {}
         is_read, parts, count = np.ones(len(texts), bool), [], 0
         decode, as_tuple = self._decode, msgspec.structs.astuple
@@ -63,11 +90,18 @@ class FastObjects:
         return is_read, pa.concat_arrays(parts), problems
 
     def _struct_of(self, rows: list[tuple[Any, ...]], problems: Problems) -> pa.StructArray:
-        """Arrow takes whole rows if the parser has checked all fields. That saves a quarter of the time of `read`."""
+        """Arrow takes whole rows if the parser has checked all fields.
+
+        That saves a quarter of the time of `read`.
+        """
         if not rows or None not in self._checked:
             return pa.array(rows, self._type)
         columns = [
-            self._columns.column(field, cells, problems) if kind is None else pa.array(cells, field.type)
-            for field, kind, cells in zip(self._type, self._checked, zip(*rows, strict=True), strict=True)
+            self._columns.column(field, cells, problems)
+            if kind is None
+            else pa.array(cells, field.type)
+            for field, kind, cells in zip(
+                self._type, self._checked, zip(*rows, strict=True), strict=True
+            )
         ]
         return struct_of(columns, self._type, len(rows))

@@ -20,7 +20,8 @@ from .simple_values import lenient_parser
 from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, is_number
 
 TIMESTAMPS: Final = [pa.timestamp(unit, "UTC") for unit in ("us", "ms", "s", "ns")]
-ROOMY_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 18)  # It holds every long, and most doubles.
+# It holds every long, and most doubles.
+ROOMY_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 18)
 NAMES: Final = {pa.bool_(): "boolean", pa.binary(): "binary", pa.date32(): "date"}
 
 
@@ -39,8 +40,13 @@ class Misfit(str):
     is_evolved: bool  # True if the record's schema has a type that the column can't hold.
 
 
-def explained(problem: Mismatch, *, columns: Type, schema: Type, option: Callable[[str], str] | None) -> str:
-    """Return the reason for one record. `schema` has its fields, and `option` spells a declaration."""
+def explained(
+    problem: Mismatch, *, columns: Type, schema: Type, option: Callable[[str], str] | None
+) -> str:
+    """Return the reason for one record.
+
+    `schema` has its fields, and `option` spells a declaration.
+    """
     reason = f"does not fit the columns: {problem}"
     if not isinstance(problem, UnfitValue):
         return reason

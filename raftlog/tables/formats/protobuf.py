@@ -1,4 +1,8 @@
-"""The column types of Protobuf. A message within itself, and the well-known types for any value, are JSON as `raftlog consume` prints it."""
+"""The column types of Protobuf.
+
+A message within itself, and the well-known types for any value, are JSON as `raftlog consume`
+prints it.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,10 @@ NANOSECONDS: Final = integers_of(pa.int64())
 
 
 def _duration_of(value: Any) -> int:
-    if isinstance(value, str) and (found := int(Decimal(value.removesuffix("s")).scaleb(9))) in NANOSECONDS:
+    if (
+        isinstance(value, str)
+        and (found := int(Decimal(value.removesuffix("s")).scaleb(9))) in NANOSECONDS
+    ):
         return found
     raise is_not(value, "duration[ns]")
 
@@ -35,18 +42,28 @@ def _duration_of(value: Any) -> int:
 SIMPLE: Final = {
     "string": Shape(pa.string()),
     "bytes": Shape(pa.binary(), base64.b64decode),
-    "bool": Shape(pa.bool_(), lambda value: value in (True, "true")),  # The keys of maps are strings in JSON.
+    # The keys of maps are strings in JSON.
+    "bool": Shape(pa.bool_(), lambda value: value in (True, "true")),
     "float": Shape(pa.float32(), single_of),
     "double": Shape(pa.float64(), double_of),
-    **{f"{kind}{bits}": Shape(pa.type_for_alias(f"int{bits}"), int) for kind in ("int", "sint", "sfixed") for bits in (32, 64)},
-    **{f"{kind}{bits}": Shape(pa.type_for_alias(f"uint{bits}"), int) for kind in ("uint", "fixed") for bits in (32, 64)},
+    **{
+        f"{kind}{bits}": Shape(pa.type_for_alias(f"int{bits}"), int)
+        for kind in ("int", "sint", "sfixed")
+        for bits in (32, 64)
+    },
+    **{
+        f"{kind}{bits}": Shape(pa.type_for_alias(f"uint{bits}"), int)
+        for kind in ("uint", "fixed")
+        for bits in (32, 64)
+    },
 }
 WELL_KNOWN: Final = {
     "Timestamp": Shape(TIME, TIMES[TIME], others=TIMES),
     "Duration": Shape(pa.duration("ns"), _duration_of),
     "FieldMask": json_shape(pa.string()),
 }
-VARINTS: Final = ("int32", "int64", "uint32", "uint64", "bool")  # An enum can replace these, and they an enum.
+# An enum can replace these, and they an enum.
+VARINTS: Final = ("int32", "int64", "uint32", "uint64", "bool")
 # The types of one group read each other's bytes.
 ENCODED_ALIKE: Final = (
     {*VARINTS, "enum"},
@@ -80,7 +97,12 @@ class _Shapes:
     def of_message(self, message: Message, outer: tuple[Message, ...], later: Later) -> Shape:
         if message.special == WRAPPER:
             return _wrapped(SIMPLE[message.by_number[1].kind])
-        if message.special or message in outer or len(outer) > DEPTH_MAX or (outer and len(message.by_number) > self._fields_left):
+        if (
+            message.special
+            or message in outer
+            or len(outer) > DEPTH_MAX
+            or (outer and len(message.by_number) > self._fields_left)
+        ):
             return WELL_KNOWN.get(message.special, Shape(JSON))
         self._fields_left -= len(message.by_number)
         outer = (*outer, message)
@@ -91,12 +113,18 @@ class _Shapes:
             successors = _successors(field, later.versions)
             is_kept = len(successors) == len(later.versions)
             (kept if is_kept else removed)[field.name] = [field, *successors][-1].name
-            shapes[field.name] = self._of_field(field, outer, successors, is_newest=is_kept and later.is_newest)
-        defaults = self._defaults(later.versions[-1], set(kept.values()), outer) if later.is_newest else {}
+            shapes[field.name] = self._of_field(
+                field, outer, successors, is_newest=is_kept and later.is_newest
+            )
+        defaults = (
+            self._defaults(later.versions[-1], set(kept.values()), outer) if later.is_newest else {}
+        )
         shape = Changes.of(kept, removed, defaults).shape(shapes)
         return with_struct_decimal(message.name, shape)
 
-    def _defaults(self, newest: Message, kept: set[str], outer: tuple[Message, ...]) -> dict[str, Default]:
+    def _defaults(
+        self, newest: Message, kept: set[str], outer: tuple[Message, ...]
+    ) -> dict[str, Default]:
         """A field without presence is 0, false or empty in the records of an earlier version."""
         added = [field for field in newest.always_shown if field.name not in kept]
         if not added or newest.special:
@@ -105,12 +133,24 @@ class _Shapes:
         shapes = {field.name: self._of_field(field, outer, [], is_newest=False) for field in added}
         return {name: Default(shape, empty[name]) for name, shape in shapes.items()}
 
-    def _of_field(self, field: Field, outer: tuple[Message, ...], successors: Sequence[Field], *, is_newest: bool) -> Shape:
-        messages = tuple(self._known.of(each.message) for each in successors if each.message is not None)
+    def _of_field(
+        self,
+        field: Field,
+        outer: tuple[Message, ...],
+        successors: Sequence[Field],
+        *,
+        is_newest: bool,
+    ) -> Shape:
+        messages = tuple(
+            self._known.of(each.message) for each in successors if each.message is not None
+        )
         if field.is_map:
             key, item = (self._known.of(field.message).by_number[number] for number in (1, 2))
             key_shape = self._of_field(key, outer, _successors(key, messages), is_newest=False)
-            return map_shape(key_shape, self._of_field(item, outer, _successors(item, messages), is_newest=is_newest))
+            return map_shape(
+                key_shape,
+                self._of_field(item, outer, _successors(item, messages), is_newest=is_newest),
+            )
         if field.message is not None:
             later = Later(messages, is_newest and len(messages) == len(successors))
             shape = self.of_message(self._known.of(field.message), outer, later)
@@ -153,7 +193,8 @@ def _simple_shape(field: Field, newest: Field) -> Shape:
         named = None
         if newest.kind == "enum" and number_of(value) in integers_of(pa.int32()):
             named = newest.enum.values_by_number.get(number_of(value))
-        return str(value if named is None else named.name)  # A number that the schema does not name keeps its digits.
+        # A number that the schema does not name keeps its digits.
+        return str(value if named is None else named.name)
 
     if newest.kind in VARINTS:
         return Shape(pa.int32(), number_of, others={pa.string(): name_of})

@@ -1,4 +1,7 @@
-"""Converts values from the codec's JSON to what Arrow takes for a column. The column may be wider than the type of the value."""
+"""Converts values from the codec's JSON to what Arrow takes for a column.
+
+The column may be wider than the type of the value.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,9 @@ from .types import (
 Problems: TypeAlias = dict[int, Mismatch]  # Why rows do not fit, by their index.
 
 NO_COLUMN: Final = "there is no column for it"
-ITEM_CELLS_MAX: Final = 2**21  # The limit for one field of one record. An empty object in a list takes a cell for each field of its type.
+# The limit for one field of one record. An empty object in a list takes a cell for each field of
+# its type.
+ITEM_CELLS_MAX: Final = 2**21
 SINGLE: Final = struct.Struct("<f")
 
 
@@ -52,18 +57,28 @@ def same(value: Any) -> Any:
 
 
 class Shape(NamedTuple):
-    """A type of one schema. `parse` makes a value for Arrow of the codec's JSON. For a struct, list or map, it returns the dict or list."""
+    """A type of one schema.
+
+    `parse` makes a value for Arrow of the codec's JSON. For a struct, list or map, it returns the
+    dict or list.
+    """
 
     type: Type
     parse: Convert = same
-    inner: tuple[Shape, ...] = ()  # The fields of a struct, the item of a list, or the key and the item of a map.
+    # The fields of a struct, the item of a list, or the key and the item of a map.
+    inner: tuple[Shape, ...] = ()
     others: Mapping[Type, Convert] = {}  # They replace `parse` for columns of other simple types.
-    choose: Callable[[Any], tuple[int, Any]] | None = None  # Of a union: returns the index of a branch in `inner`, and its value.
+    # Of a union: returns the index of a branch in `inner`, and its value.
+    choose: Callable[[Any], tuple[int, Any]] | None = None
     decimal: Convert | None = None  # It returns the Decimal that a struct or bytes stand for.
 
 
 def struct_shape(fields: Mapping[str, Shape], parse: Convert = same) -> Shape:
-    return Shape(pa.struct({name: shape.type for name, shape in fields.items()}), parse, tuple(fields.values()))
+    return Shape(
+        pa.struct({name: shape.type for name, shape in fields.items()}),
+        parse,
+        tuple(fields.values()),
+    )
 
 
 def list_shape(item: Shape, parse: Convert = same) -> Shape:
@@ -85,7 +100,9 @@ def single_of(value: Any) -> float:
 
 
 def converter(source: Shape, target: Type, declared: Places) -> Convert:
-    """Return the function that converts values of one type for a column of another. It refuses those that would change.
+    """Return the function that converts values of one type for a column of another.
+
+    It refuses those that would change.
 
     The `declared` places also take values in another form, such as a number in a string.
     """
@@ -103,14 +120,19 @@ def converter(source: Shape, target: Type, declared: Places) -> Convert:
     if types.is_struct(source.type) and types.is_struct(target):
         fields = _field_converters(source, target, declared)
         unknown = _no_room if target.num_fields == NESTED_FIELDS_MAX else _no_column
-        return lambda value: {name: _inside(name, fields.get(name, unknown), each) for name, each in parse(value).items()}
+        return lambda value: {
+            name: _inside(name, fields.get(name, unknown), each)
+            for name, each in parse(value).items()
+        }
     if types.is_list(source.type) and types.is_list(target):
         item = converter(source.inner[0], target.value_type, within(declared, ITEM))
         return lambda value: [_inside(index, item, each) for index, each in enumerate(parse(value))]
     if types.is_map(source.type) and types.is_map(target):
         key = converter(source.inner[0], target.key_type, declared)
         item = converter(source.inner[1], target.item_type, within(declared, ITEM))
-        return lambda value: [(key(name), _inside(name, item, each)) for name, each in parse(value).items()]
+        return lambda value: [
+            (key(name), _inside(name, item, each)) for name, each in parse(value).items()
+        ]
     if types.is_list(target):  # A later version has made the field repeated.
         item = converter(source, target.value_type, within(declared, ITEM))
         return lambda value: [item(value)]
@@ -170,7 +192,11 @@ def _branch_converter(union: Shape, target: Type, declared: Places) -> Convert:
 def _field_converters(source: Shape, target: Type, declared: Places) -> dict[str, Convert]:
     wanted = fields_of(target)
     shapes = zip(source.type.names, source.inner, strict=True)
-    return {name: converter(shape, wanted[name], within(declared, name)) for name, shape in shapes if name in wanted}
+    return {
+        name: converter(shape, wanted[name], within(declared, name))
+        for name, shape in shapes
+        if name in wanted
+    }
 
 
 def _inside(place: str | int, convert: Convert, value: Any) -> Any:
@@ -185,26 +211,39 @@ def _no_column(value: Any) -> None:
 
 
 def _no_room(value: Any) -> None:
-    raise Mismatch(f"{NO_COLUMN}; the object seems to be a map, because it has more than {NESTED_FIELDS_MAX} names")
+    raise Mismatch(
+        f"{NO_COLUMN}; the object seems to be a map, "
+        f"because it has more than {NESTED_FIELDS_MAX} names"
+    )
 
 
 def _cell_counter(kind: Type) -> Callable[[Any], int] | None:
-    """Return the function that counts the cells of the objects in the lists and maps of a converted value, or None if it can have none."""
+    """Return the function that counts the cells of the objects in the lists and maps of a converted
+    value, or None if it can have none.
+    """
     if item_width_max(kind) <= 1:
         return None
     if types.is_struct(kind):
         fields = {field.name: count for field in kind if (count := _cell_counter(field.type))}
-        return lambda value: sum(count(value[name]) for name, count in fields.items() if value.get(name))
+        return lambda value: sum(
+            count(value[name]) for name, count in fields.items() if value.get(name)
+        )
     is_map = types.is_map(kind)
     item = kind.item_type if is_map else kind.value_type
     width, inner = width_of(item), _cell_counter(item)
     if inner is None:
         return lambda items: len(items) * width
-    return lambda items: len(items) * width + sum(map(inner, filter(None, dict(items).values() if is_map else items)))
+    return lambda items: (
+        len(items) * width
+        + sum(map(inner, filter(None, dict(items).values() if is_map else items)))
+    )
 
 
 class Columns:
-    """Converts the fields of records with one schema to the columns of a table. A field that does not fit is null, and its row has a problem."""
+    """Converts the fields of records with one schema to the columns of a table.
+
+    A field that does not fit is null, and its row has a problem.
+    """
 
     def __init__(self, source: Shape, target: Type, declared: Places = frozenset()) -> None:
         self._converters = _field_converters(source, target, declared)
@@ -215,9 +254,14 @@ class Columns:
         problems: Problems = {}
         known = self._converters.keys()
         for index, row in enumerate(rows):
-            if not row.keys() <= known and (names := [name for name in row if name not in known and row[name] is not None]):
+            if not row.keys() <= known and (
+                names := [name for name in row if name not in known and row[name] is not None]
+            ):
                 problems[index] = UnfitValue(Mismatch(NO_COLUMN), names[0], row[names[0]])
-        columns = [self.column(field, [row.get(field.name) for row in rows], problems) for field in self._type]
+        columns = [
+            self.column(field, [row.get(field.name) for row in rows], problems)
+            for field in self._type
+        ]
         return struct_of(columns, self._type, len(rows)), problems
 
     def column(self, field: pa.Field, values: Sequence[Any], problems: Problems) -> pa.Array:
@@ -230,7 +274,9 @@ class Columns:
                 if value is not None:
                     converted = convert(value)
                     if count_cells is not None and count_cells(converted) > ITEM_CELLS_MAX:
-                        raise Mismatch(f"its items times their fields are more than {ITEM_CELLS_MAX:,} cells")
+                        raise Mismatch(
+                            f"its items times their fields are more than {ITEM_CELLS_MAX:,} cells"
+                        )
                     found[index] = converted
             except Mismatch as problem:
                 problems.setdefault(index, UnfitValue(problem, field.name, value))

@@ -20,7 +20,15 @@ from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch, is_not, quoted
 from raftlog.records.formats.time_digits import is_usual_count
-from raftlog.records.formats.values import NOT_FINITE_NAMES, Cell, boolean_of, decimal_of, float_of, integer_of, utf_8_of
+from raftlog.records.formats.values import (
+    NOT_FINITE_NAMES,
+    Cell,
+    boolean_of,
+    decimal_of,
+    float_of,
+    integer_of,
+    utf_8_of,
+)
 from raftlog.text import exact_json
 
 from .types import PER_SECOND, Type, integers_of
@@ -32,7 +40,8 @@ CLOCK: Final = r"[0-9]{2}:[0-9]{2}:[0-9]{2}"
 FRACTION: Final = r"(?:\.([0-9]{1,9}))?"
 TIME: Final = re.compile(rf"({DATE.pattern}[Tt ]{CLOCK}){FRACTION}([Zz]|[+-][0-9]{{2}}:[0-9]{{2}})")
 DURATION: Final = re.compile(r"-?[0-9]{1,12}(?:\.[0-9]{1,9})?s")
-PLAIN_NUMBER: Final = re.compile(r"[+-]?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")  # Leading zeros mean a code.
+# Leading zeros mean a code.
+PLAIN_NUMBER: Final = re.compile(r"[+-]?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 INT64: Final = integers_of(pa.int64())
 DOUBLE_WHOLE_MAX: Final = 2**53
@@ -50,7 +59,12 @@ def strict_parser(kind: Type) -> Convert | None:
         return partial(_timestamp_of, kind)
     if kind == pa.bool_():
         return partial(instance_of, bool, "bool")
-    parsers = {pa.float64(): exact_double, pa.string(): utf_8_of, pa.binary(): utf_8_of, pa.date32(): _date_of}
+    parsers = {
+        pa.float64(): exact_double,
+        pa.string(): utf_8_of,
+        pa.binary(): utf_8_of,
+        pa.date32(): _date_of,
+    }
     return parsers.get(kind)
 
 
@@ -71,7 +85,8 @@ def lenient_parser(kind: Type) -> Convert:
         parse = _boolean_of
     else:
         parse = strict_parser(kind) or partial(refuse, kind)
-    return lambda value: None if value == "" else parse(value)  # An empty cell of a CSV has no value.
+    # An empty cell of a CSV has no value.
+    return lambda value: None if value == "" else parse(value)
 
 
 def refuse(kind: Type, value: Any) -> None:
@@ -88,7 +103,9 @@ def as_json(value: Any) -> bytes:
     try:
         return exact_json.dumps(value)
     except (ValueError, RecursionError):
-        raise Mismatch("it has a value that JSON does not allow, such as NaN, or it is nested too deeply") from None
+        raise Mismatch(
+            "it has a value that JSON does not allow, such as NaN, or it is nested too deeply"
+        ) from None
 
 
 def as_text(value: Any) -> bytes:
@@ -99,7 +116,10 @@ def as_text(value: Any) -> bytes:
 
 
 def fitting(number: Decimal, kind: Type) -> Decimal:
-    """Return a number with the scale of a decimal type. Raises Mismatch if it has too many digits."""
+    """Return a number with the scale of a decimal type.
+
+    Raises Mismatch if it has too many digits.
+    """
     sign, digits, exponent = number.as_tuple()
     significant = "".join(map(str, digits)).rstrip("0")
     zeros = len(digits) - len(significant) + int(exponent) + kind.scale if significant else 0
@@ -117,10 +137,14 @@ def exact_double(value: Any) -> float:
     if type(value) is Raw:
         text = bytes(value).decode()
         found = float(text)
-        if (len(text) <= SAFE_DIGITS and "e" not in text and "E" not in text) or repr(found) == text:
+        if (len(text) <= SAFE_DIGITS and "e" not in text and "E" not in text) or repr(
+            found
+        ) == text:
             return found
         exact = decimal_of(value, "double")
-        is_longer_form = abs(found) <= DOUBLE_WHOLE_MAX and exact == Decimal(f"{found:.{len(exact.as_tuple().digits) - 1}e}")
+        is_longer_form = abs(found) <= DOUBLE_WHOLE_MAX and exact == Decimal(
+            f"{found:.{len(exact.as_tuple().digits) - 1}e}"
+        )
         if is_longer_form or exact == Decimal(repr(found)):
             return found
     elif (
@@ -170,7 +194,10 @@ def _timestamp_or_count_of(kind: Type, value: Any) -> int:
     except Mismatch:
         return _timestamp_of(kind, value)
     if not is_usual_count(count, per_second=PER_SECOND[kind.unit]):
-        raise Mismatch(f"{count} is not of type {kind}: it is an unusual time, for which you can declare long, or it has another unit")
+        raise Mismatch(
+            f"{count} is not of type {kind}: it is an unusual time, "
+            "for which you can declare long, or it has another unit"
+        )
     return count
 
 

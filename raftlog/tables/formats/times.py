@@ -1,4 +1,7 @@
-"""The column types for Protobuf's Timestamp. It has nanoseconds and the years 1 to 9999, and no timestamp of Arrow has both."""
+"""The column types for Protobuf's Timestamp.
+
+It has nanoseconds and the years 1 to 9999, and no timestamp of Arrow has both.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,17 @@ from .shapes import Shape
 from .types import Type
 
 TIME: Final = pa.timestamp("ns", "UTC")  # It holds the years 1678 to 2261.
-TIMES: Final = {kind: json_shape(kind).parse for kind in (TIME, pa.timestamp("us", "UTC"), pa.string())}  # The best type comes first.
+# The best type comes first.
+TIMES: Final = {
+    kind: json_shape(kind).parse for kind in (TIME, pa.timestamp("us", "UTC"), pa.string())
+}
 
 
 class Times:
-    """Chooses for each Timestamp field the first of TIMES that holds all its values in a sample. A place is the names that lead to a field."""
+    """Chooses for each Timestamp field the first of TIMES that holds all its values in a sample.
+
+    A place is the names that lead to a field.
+    """
 
     def __init__(self) -> None:
         self._refused: set[tuple[tuple[str, ...], Type]] = set()
@@ -28,11 +37,18 @@ class Times:
         """Take the codec's JSON for a shape of `protobuf_shape`."""
         kind = shape.type
         if kind == TIME:
-            self._refused.update((place, each) for each in _refusing({value for value in values if type(value) is str}))
+            self._refused.update(
+                (place, each)
+                for each in _refusing({value for value in values if type(value) is str})
+            )
         elif types.is_struct(kind):
             messages = list(map(shape.parse, values))
             for name, field in zip(kind.names, shape.inner, strict=True):
-                self.add(field, [message[name] for message in messages if message.get(name)], (*place, name))
+                self.add(
+                    field,
+                    [message[name] for message in messages if message.get(name)],
+                    (*place, name),
+                )
         elif types.is_map(kind):
             self.add(shape.inner[-1], [item for value in values for item in value.values()], place)
         elif types.is_list(kind):
@@ -41,12 +57,24 @@ class Times:
     def type(self, kind: Type, place: tuple[str, ...] = (), *, is_text: bool) -> Type:
         """Return a type of `protobuf_shape` with the chosen types, or with strings for all times."""
         if kind == TIME:
-            return next((each for each in TIMES if not is_text and (place, each) not in self._refused), pa.string())
+            return next(
+                (each for each in TIMES if not is_text and (place, each) not in self._refused),
+                pa.string(),
+            )
         if types.is_struct(kind):
-            return pa.struct({field.name: self.type(field.type, (*place, field.name), is_text=is_text) for field in kind})
+            return pa.struct(
+                {
+                    field.name: self.type(field.type, (*place, field.name), is_text=is_text)
+                    for field in kind
+                }
+            )
         if types.is_map(kind):
             return pa.map_(kind.key_type, self.type(kind.item_type, place, is_text=is_text))
-        return pa.list_(self.type(kind.value_type, place, is_text=is_text)) if types.is_list(kind) else kind
+        return (
+            pa.list_(self.type(kind.value_type, place, is_text=is_text))
+            if types.is_list(kind)
+            else kind
+        )
 
 
 def _refusing(times: set[str]) -> Iterator[Type]:

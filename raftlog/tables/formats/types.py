@@ -12,7 +12,8 @@ from raftlog.records.schemas.declared_types import DECIMAL_DIGITS_MAX as DECIMAL
 Type: TypeAlias = pa.DataType
 
 JSON: Final = pa.json_()  # The type of all values that no other type holds.
-MIXED: Final = pa.large_string()  # Text beside numbers or other values. Its column is a string, without quotes.
+# Text beside numbers or other values. Its column is a string, without quotes.
+MIXED: Final = pa.large_string()
 UNKNOWN: Final = pa.null()  # No value of the column is known yet.
 NO_FIELDS: Final = pa.struct([])
 WIDE_DECIMAL_DIGITS_MAX: Final = 76  # Arrow has so many in 256 bits, which only files get.
@@ -37,12 +38,19 @@ def common_type(first: Type, second: Type) -> Type:
     both = (first, second)
     if all(map(types.is_struct, both)):
         own, other = fields_of(first), fields_of(second)
-        return pa.struct({name: common_type(own.get(name, UNKNOWN), other.get(name, UNKNOWN)) for name in own | other})
+        return pa.struct(
+            {
+                name: common_type(own.get(name, UNKNOWN), other.get(name, UNKNOWN))
+                for name in own | other
+            }
+        )
     if all(map(types.is_list, both)):
         return pa.list_(common_type(first.value_type, second.value_type))
     if all(map(types.is_map, both)) and first.key_type == second.key_type:
         return pa.map_(first.key_type, common_type(first.item_type, second.item_type))
-    if (all(map(types.is_timestamp, both)) and first.tz == second.tz) or all(map(types.is_time, both)):
+    if (all(map(types.is_timestamp, both)) and first.tz == second.tz) or all(
+        map(types.is_time, both)
+    ):
         return max(both, key=lambda each: PER_SECOND[each.unit])
     if all(each in (pa.string(), pa.binary()) for each in both):
         return pa.binary()
@@ -63,7 +71,12 @@ def _common_number(*both: Type) -> Type:
         return pa.float64()
     if all(map(types.is_integer, both)) and pa.uint64() not in both:
         return pa.int64()
-    digits = [(each.precision - each.scale, each.scale) if types.is_decimal(each) else (len(str(integers_of(each)[-1])), 0) for each in both]
+    digits = [
+        (each.precision - each.scale, each.scale)
+        if types.is_decimal(each)
+        else (len(str(integers_of(each)[-1])), 0)
+        for each in both
+    ]
     whole, scale = map(max, zip(*digits, strict=True))
     return decimal_for(whole_digits=whole, scale=scale)
 
@@ -78,14 +91,24 @@ def decimal_for(*, whole_digits: int, scale: int) -> Type:
 
 def integers_of(kind: Type) -> range:
     """Return all values of an integer type."""
-    return range(2**kind.bit_width) if types.is_unsigned_integer(kind) else range(-(2 ** (kind.bit_width - 1)), 2 ** (kind.bit_width - 1))
+    return (
+        range(2**kind.bit_width)
+        if types.is_unsigned_integer(kind)
+        else range(-(2 ** (kind.bit_width - 1)), 2 ** (kind.bit_width - 1))
+    )
 
 
 def finished(kind: Type, *, unknown: Type) -> Type:
-    """Replace what other programs can't use with JSON: Parquet has no empty struct, and DuckDB ignores the case of names."""
+    """Replace what other programs can't use with JSON: Parquet has no empty struct, and DuckDB
+    ignores the case of names.
+    """
     if types.is_struct(kind):
         is_usable = 0 < len({field.name.lower() for field in kind if field.name}) == kind.num_fields
-        return pa.struct({field.name: finished(field.type, unknown=unknown) for field in kind}) if is_usable else JSON
+        return (
+            pa.struct({field.name: finished(field.type, unknown=unknown) for field in kind})
+            if is_usable
+            else JSON
+        )
     if types.is_map(kind):
         return pa.map_(kind.key_type, finished(kind.item_type, unknown=unknown))
     if types.is_list(kind):
@@ -94,7 +117,10 @@ def finished(kind: Type, *, unknown: Type) -> Type:
 
 
 def stored(kind: Type) -> Type:
-    """Return the type with strings in place of JSON and MIXED. Arrow builds nested arrays only from such types."""
+    """Return the type with strings in place of JSON and MIXED.
+
+    Arrow builds nested arrays only from such types.
+    """
     if types.is_struct(kind):
         return pa.struct({field.name: stored(field.type) for field in kind})
     if types.is_map(kind):
@@ -105,7 +131,10 @@ def stored(kind: Type) -> Type:
 
 
 def width_of(kind: Type) -> int:
-    """Return the number of cells that a value takes even if it is null. The items of lists and maps come on top."""
+    """Return the number of cells that a value takes even if it is null.
+
+    The items of lists and maps come on top.
+    """
     return max(1, sum(width_of(field.type) for field in kind)) if types.is_struct(kind) else 1
 
 
@@ -114,9 +143,17 @@ def item_width_max(kind: Type) -> int:
     if types.is_list(kind) or types.is_map(kind):
         item = kind.item_type if types.is_map(kind) else kind.value_type
         return max(width_of(item), item_width_max(item))
-    return max((item_width_max(field.type) for field in kind), default=0) if types.is_struct(kind) else 0
+    return (
+        max((item_width_max(field.type) for field in kind), default=0)
+        if types.is_struct(kind)
+        else 0
+    )
 
 
 def struct_of(columns: list[pa.Array], kind: Type, count: int) -> pa.StructArray:
     """Return `count` rows with these columns, of which there may be none."""
-    return pa.StructArray.from_arrays(columns, [field.name for field in kind]) if columns else pa.array([{}] * count, kind)
+    return (
+        pa.StructArray.from_arrays(columns, [field.name for field in kind])
+        if columns
+        else pa.array([{}] * count, kind)
+    )

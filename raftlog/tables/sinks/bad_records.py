@@ -14,9 +14,18 @@ from ..table import NO_TIME
 from ..unpacking import RAW
 from .store import TOPIC_ID
 
-ERRORS: Final = pa.schema([*UNDECODED, (ERROR, pa.string()), (RAW_KEY, pa.binary()), (RAW_VALUE, pa.binary()), (TOPIC_ID, pa.string())])
+ERRORS: Final = pa.schema(
+    [
+        *UNDECODED,
+        (ERROR, pa.string()),
+        (RAW_KEY, pa.binary()),
+        (RAW_VALUE, pa.binary()),
+        (TOPIC_ID, pa.string()),
+    ]
+)
 REASONS_MAX: Final = 5  # The limit for one commit.
-VALUES: Final = r"""'[^']*['…]|"[^"]*["…]|-?\b[0-9][0-9.eE+-]*"""  # Reasons that differ only in these are the same.
+# Reasons that differ only in these are the same.
+VALUES: Final = r"""'[^']*['…]|"[^"]*["…]|-?\b[0-9][0-9.eE+-]*"""
 ODD_TIME: Final = r"(^|; )the timestamp -?[0-9]+ is not within"  # See `TopicTable.decoded`.
 
 
@@ -31,7 +40,12 @@ class Reason(NamedTuple):
 
 def bad_rows(rows: pa.RecordBatch, raw: pa.RecordBatch, topic_id: str) -> pa.RecordBatch:
     """Return the rows with an error, with the bytes of their records."""
-    columns = [*rows.select([*UNDECODED.names, ERROR]).columns, raw["key"], raw["value"], pa.repeat(topic_id, len(raw))]
+    columns = [
+        *rows.select([*UNDECODED.names, ERROR]).columns,
+        raw["key"],
+        raw["value"],
+        pa.repeat(topic_id, len(raw)),
+    ]
     return pa.record_batch(columns, schema=ERRORS).filter(rows[ERROR].is_valid())
 
 
@@ -44,7 +58,13 @@ def records_of(bad: pa.Table) -> pa.RecordBatch:
     bad = bad.filter(pc.invert(pc.match_substring_regex(bad[ERROR], ODD_TIME)))
     times_ms = pc.divide(bad[TIMESTAMP].cast(pa.int64()), 1000).fill_null(NO_TIME)
     columns = [bad[PARTITION], bad[OFFSET], times_ms, bad[RAW_KEY], bad[RAW_VALUE], bad[HEADERS]]
-    return pa.record_batch([column.cast(field.type).combine_chunks() for column, field in zip(columns, RAW, strict=True)], schema=RAW)
+    return pa.record_batch(
+        [
+            column.cast(field.type).combine_chunks()
+            for column, field in zip(columns, RAW, strict=True)
+        ],
+        schema=RAW,
+    )
 
 
 def with_errors(rows: pa.RecordBatch, reasons: Mapping[int, str]) -> pa.RecordBatch:
@@ -59,8 +79,13 @@ def reasons_of(bad: pa.Table) -> list[Reason]:
     """Return the most frequent reasons of rows with an error."""
     if not len(bad):
         return []
-    patterns = pc.replace_substring_regex(bad[ERROR], VALUES, "").combine_chunks().dictionary_encode()
+    patterns = (
+        pc.replace_substring_regex(bad[ERROR], VALUES, "").combine_chunks().dictionary_encode()
+    )
     _, firsts, counts = np.unique(patterns.indices, return_index=True, return_counts=True)
     chosen = np.argsort(-counts, kind="stable")[:REASONS_MAX]
     examples = bad.select([PARTITION, OFFSET, ERROR]).take(firsts[chosen]).to_pylist()
-    return [Reason(int(count), row[PARTITION], row[OFFSET], row[ERROR]) for count, row in zip(counts[chosen], examples, strict=True)]
+    return [
+        Reason(int(count), row[PARTITION], row[OFFSET], row[ERROR])
+        for count, row in zip(counts[chosen], examples, strict=True)
+    ]

@@ -28,12 +28,16 @@ from .retyping import changed_partition_column, changes_between, retyped_rows
 from .store import Store
 from .widening import widened
 
-YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT  # So many records choose the types, whether they come at once or one by one.
+# So many records choose the types, whether they come at once or one by one.
+YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT
 WIDENINGS_MAX: Final = 100  # The limit for one chunk. Each decodes it again.
 
 
 class Fitted(NamedTuple):
-    """Decoded records. `conflict_row` is the first one whose schema has a type that its column can't hold."""
+    """Decoded records.
+
+    `conflict_row` is the first one whose schema has a type that its column can't hold.
+    """
 
     rows: pa.RecordBatch
     conflict_row: int | None
@@ -47,9 +51,18 @@ class ColumnChoice:
     """
 
     def __init__(
-        self, reader: LayoutReader, store: Store, *, change: Callable[[Layout], None], commit: Callable[[], None], warn: Callable[[str], None]
+        self,
+        reader: LayoutReader,
+        store: Store,
+        *,
+        change: Callable[[Layout], None],
+        commit: Callable[[], None],
+        warn: Callable[[str], None],
     ) -> None:
-        """`change` commits a layout, and makes it that of the reader. `commit` commits the rows that wait."""
+        """`change` commits a layout, and makes it that of the reader.
+
+        `commit` commits the rows that wait.
+        """
         self._reader, self._store = reader, store
         self._change, self._commit, self._warn = change, commit, warn
         self._is_large = False
@@ -66,11 +79,16 @@ class ColumnChoice:
         self._reader.check_names(declared, self._reader.layout.values, self._warn)
         layout = self._reader.layout.declaring(declared)
         if (problem := self._obstacle(layout)) is not None:
-            raise ClientError(f"{self._store.place}: {problem}; declare another type, or fill a new table")
+            raise ClientError(
+                f"{self._store.place}: {problem}; declare another type, or fill a new table"
+            )
         self._adopt(layout)
 
     def fit(self, raw: pa.RecordBatch) -> Fitted | None:
-        """Decode records, after the table has got the columns that they need. Return None if these change the limits of a chunk."""
+        """Decode records, after the table has got the columns that they need.
+
+        Return None if these change the limits of a chunk.
+        """
         if (layout := self._layout_with_fields(raw)) is not None:
             self._adopt(layout)
             return None
@@ -90,7 +108,9 @@ class ColumnChoice:
                 break
             rows = self._reader.table.decoded(raw)
             misfits = list(self._reader.misfits(raw, rows))
-        return Fitted(rows, min((each.row for each in misfits if each.misfit.is_evolved), default=None))
+        return Fitted(
+            rows, min((each.row for each in misfits if each.misfit.is_evolved), default=None)
+        )
 
     def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
         """Return a layout with fields for a young table of text or bytes, or None if it stays so.
@@ -125,16 +145,27 @@ class ColumnChoice:
         else:
             return
         self._has_warned_of_fields = True
-        self._warn(f"{self._store.place}: the values {change}, so the table has only the column value; to get their fields, fill a new table")
+        self._warn(
+            f"{self._store.place}: the values {change}, so the table has only the column value; "
+            "to get their fields, fill a new table"
+        )
 
     def _grow(self, growth: Growth) -> None:
-        """Adopt the best layout if that needs no rewrite or the table allows one. Else add columns."""
-        if growth.best == growth.additive or (self._is_young() and self._obstacle(growth.best) is None):
+        """Adopt the best layout if that needs no rewrite or the table allows one.
+
+        Else add columns.
+        """
+        if growth.best == growth.additive or (
+            self._is_young() and self._obstacle(growth.best) is None
+        ):
             self._adopt(growth.best)
             return
         self._adopt(growth.additive)
         for outer, old, new in growth.renamings:
-            self._warn(f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to {new}; earlier rows keep the old column")
+            self._warn(
+                f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
+                f"{new}; earlier rows keep the old column"
+            )
 
     def _widen(self, misfits: list[RowMisfit]) -> bool:
         """Widen each column at most once, for its first misfit that a wider type would hold.
@@ -147,7 +178,9 @@ class ColumnChoice:
         tried = set()  # Each attempt reads the column from the table, so like misfits share one.
         for _, part, misfit in misfits:
             fields = layout.fields_of(part)
-            is_unchanged = type_at(fields.type, misfit.place) == type_at(before.fields_of(part).type, misfit.place)
+            is_unchanged = type_at(fields.type, misfit.place) == type_at(
+                before.fields_of(part).type, misfit.place
+            )
             attempt = (part, misfit.place, misfit.needed, type(misfit.value))
             if attempt in tried or not is_unchanged:
                 continue
@@ -159,14 +192,20 @@ class ColumnChoice:
         return layout != before
 
     def _is_young(self) -> bool:
-        """True if the sink may rewrite the table by itself. This commits the rows, to count them."""
+        """True if the sink may rewrite the table by itself.
+
+        This commits the rows, to count them.
+        """
         if self._reader.layout.may_widen and not self._is_large:
             self._commit()
             self._is_large = self._store.row_count() >= YOUNG_ROWS_MAX
         return self._reader.layout.may_widen and not self._is_large
 
     def _obstacle(self, layout: Layout) -> str | None:
-        """Return why the committed rows can't take this layout, or None. It reads the columns that would change."""
+        """Return why the committed rows can't take this layout, or None.
+
+        It reads the columns that would change.
+        """
         if (column := changed_partition_column(self._reader.layout, layout)) is not None:
             return f"the table is partitioned by {column}, so this column can't change"
         changes = changes_between(self._reader.layout, layout)
@@ -179,7 +218,10 @@ class ColumnChoice:
         return None
 
     def _adopt(self, layout: Layout) -> None:
-        """Commit a layout unless the table has it. Warn of columns that now store numbers as text."""
+        """Commit a layout unless the table has it.
+
+        Warn of columns that now store numbers as text.
+        """
         before = self._reader.layout
         if layout == before and self._store.state is not None:
             return
@@ -187,4 +229,7 @@ class ColumnChoice:
         for place, kind in simple_types(layout.values.type):
             if kind == MIXED and type_at(before.values.type, place) != MIXED:
                 fix = advice_for(layout, declaration_of(place, pa.float64()))
-                self._warn(f"{self._store.place}: {text_of_place(place)} has strings, so its numbers are stored as text; {fix} would make numbers")
+                self._warn(
+                    f"{self._store.place}: {text_of_place(place)} has strings, "
+                    f"so its numbers are stored as text; {fix} would make numbers"
+                )

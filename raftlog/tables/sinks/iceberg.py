@@ -1,4 +1,8 @@
-"""A table of Iceberg. The offsets are in the summary of each snapshot, and in a property of the table for when these have expired."""
+"""A table of Iceberg.
+
+The offsets are in the summary of each snapshot, and in a property of the table for when these have
+expired.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +20,19 @@ import pyiceberg.io.pyarrow
 from pyarrow import types
 from pyiceberg.catalog import load_catalog
 from pyiceberg.catalog.sql import SqlCatalog
-from pyiceberg.exceptions import CommitFailedException, NoSuchTableError, TableAlreadyExistsError, ValidationException
+from pyiceberg.exceptions import (
+    CommitFailedException,
+    NoSuchTableError,
+    TableAlreadyExistsError,
+    ValidationException,
+)
 from pyiceberg.expressions import AlwaysTrue
-from pyiceberg.io.pyarrow import ArrowProjectionVisitor, ArrowScan, _dataframe_to_data_files, _pyarrow_to_schema_without_ids
+from pyiceberg.io.pyarrow import (
+    ArrowProjectionVisitor,
+    ArrowScan,
+    _dataframe_to_data_files,
+    _pyarrow_to_schema_without_ids,
+)
 from pyiceberg.manifest import DataFileContent
 from pyiceberg.partitioning import PARTITION_FIELD_ID_START, PartitionField, PartitionSpec
 from pyiceberg.schema import Schema, assign_fresh_schema_ids
@@ -32,17 +46,37 @@ from raftlog.client.errors import ClientError, InvalidArgument
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
 from .layout import Layout, leaves_of
-from .store import BUFFER_BYTES, ERRORS_SUFFIX, LAYOUT_PROPERTY, SMALL_FILES_MIN, TOPIC_ID, TOPIC_PROPERTY, State, Store
+from .store import (
+    BUFFER_BYTES,
+    ERRORS_SUFFIX,
+    LAYOUT_PROPERTY,
+    SMALL_FILES_MIN,
+    TOPIC_ID,
+    TOPIC_PROPERTY,
+    State,
+    Store,
+)
 
 OFFSETS_PROPERTY: Final = "raftlog.offsets"
-ACCEPTED_PROPERTY: Final = "raftlog.accepted-row"  # The user has accepted that this snapshot lacks this last row.
-SEQUENCE_PROPERTY: Final = "raftlog.sequence-number"  # The sequence number of the snapshot that has set OFFSETS_PROPERTY.
+# The user has accepted that this snapshot lacks this last row.
+ACCEPTED_PROPERTY: Final = "raftlog.accepted-row"
+# The sequence number of the snapshot that has set OFFSETS_PROPERTY.
+SEQUENCE_PROPERTY: Final = "raftlog.sequence-number"
 # Spark refuses a table with one of Iceberg's own columns.
-RESERVED: Final = (TOPIC_PARTITION, "_file", "_pos", "_deleted", "_spec_id", "_row_id", "_last_updated_sequence_number")
+RESERVED: Final = (
+    TOPIC_PARTITION,
+    "_file",
+    "_pos",
+    "_deleted",
+    "_spec_id",
+    "_row_id",
+    "_last_updated_sequence_number",
+)
 CATALOG_FILE: Final = "catalog.db"
 CATALOG_NAME: Final = "raftlog"
 NAMESPACE: Final = "default"
-SMALL_FILE_BYTES: Final = 2**20  # Replaced files stay on the disk, so larger ones are not written again.
+# Replaced files stay on the disk, so larger ones are not written again.
+SMALL_FILE_BYTES: Final = 2**20
 MERGED_FILES_MAX: Final = 100  # The limit for one time.
 SNAPSHOTS_KEPT: Final = 100  # Each snapshot makes all later commits slower.
 KEPT_PROPERTY: Final = "history.expire.min-snapshots-to-keep"
@@ -53,11 +87,14 @@ PROPERTIES: Final = {
     "write.metadata.delete-after-commit.enabled": "true",
 }
 
-Row: TypeAlias = list[int | None]  # The partition, the offset and the time of a row. The time tells the rows of two topics apart.
+# The partition, the offset and the time of a row. The time tells the rows of two topics apart.
+Row: TypeAlias = list[int | None]
 
 
 class _KeepsNulls(ArrowProjectionVisitor):  # type: ignore[misc]
-    """pyiceberg's own class makes a null list or map of structs empty, whenever it writes or reads a file."""
+    """pyiceberg's own class makes a null list or map of structs empty, whenever it writes or reads
+    a file.
+    """
 
     def list(self, kind: Any, array: Any, *inner: Any) -> Any:
         return _with_nulls_of(array, super().list(kind, array, *inner))
@@ -73,7 +110,9 @@ def _with_nulls_of(original: pa.Array, copy: pa.Array | None) -> pa.Array | None
 
 
 def _upper_bound(text: str, length: int | None) -> str | None:
-    """pyiceberg's own function takes the surrogate U+D800 as the character after U+D7FF, and then can't encode it."""
+    """pyiceberg's own function takes the surrogate U+D800 as the character after U+D7FF, and then
+    can't encode it.
+    """
     bound: str | None = truncate_upper_bound_text_string(text, length)
     return bound and bound.replace("\ud800", "\ue000")
 
@@ -90,22 +129,44 @@ class IcebergStore(Store):
     JOINS_NAMES = True
 
     def __init__(self, place: str, catalog: str | None = None) -> None:
-        """`place` is NAMESPACE.TABLE in a catalog of pyiceberg's settings. Without one it is a directory, with a SQLite catalog beside it."""
+        """`place` is NAMESPACE.TABLE in a catalog of pyiceberg's settings.
+
+        Without one it is a directory, with a SQLite catalog beside it.
+        """
         self._catalog_name, self._directory = catalog, Path(place).resolve()
-        if catalog is None and any(part in text for part, text in (("://", place), ("#", str(self._directory)), ("?", str(self._directory)))):
-            raise InvalidArgument(f"{place}: without a catalog, an Iceberg table is a local directory whose path has no # or ?")
-        self._identifier = (NAMESPACE, self._directory.name) if catalog is None else tuple(place.split("."))
+        if catalog is None and any(
+            part in text
+            for part, text in (
+                ("://", place),
+                ("#", str(self._directory)),
+                ("?", str(self._directory)),
+            )
+        ):
+            raise InvalidArgument(
+                f"{place}: without a catalog, an Iceberg table is a local directory whose "
+                "path has no # or ?"
+            )
+        self._identifier = (
+            (NAMESPACE, self._directory.name) if catalog is None else tuple(place.split("."))
+        )
         if len(self._identifier) < 2 or not all(self._identifier):
             raise InvalidArgument(f"{place}: a table in a catalog is named NAMESPACE.TABLE")
-        super().__init__(str(self._directory) if catalog is None else place, self._identifier[-1], self._directory if catalog is None else None)
+        super().__init__(
+            str(self._directory) if catalog is None else place,
+            self._identifier[-1],
+            self._directory if catalog is None else None,
+        )
         self._location = f"file://{self._directory.as_posix()}" if catalog is None else None
         self._table: Any = None
         self._last_row: Row | None = None  # It is one of the rows that the sink has added last.
-        self._other_topics: dict[str, Any] = {}  # The offsets of the other topics that the table has, by their ids.
+        # The offsets of the other topics that the table has, by their ids.
+        self._other_topics: dict[str, Any] = {}
         self._accepted: str | None = None  # A value for ACCEPTED_PROPERTY that is not stored yet.
-        self._checked: tuple[int | None, str] | None = None  # The snapshot and the offsets for which that row was looked up.
+        # The snapshot and the offsets for which that row was looked up.
+        self._checked: tuple[int | None, str] | None = None
         if catalog is not None:
-            with self._errors():  # An error in the settings names this table, and not that of the bad records.
+            # An error in the settings names this table, and not that of the bad records.
+            with self._errors():
                 self._catalog = load_catalog(catalog)
 
     def for_errors(self) -> Store:
@@ -133,37 +194,80 @@ class IcebergStore(Store):
         except NoSuchTableError:
             return None
         except FileNotFoundError as error:
-            raise ValueError(f"the catalog has this table, but its files are missing; drop it from the catalog to start again ({error})") from None
+            raise ValueError(
+                "the catalog has this table, but its files are missing; "
+                f"drop it from the catalog to start again ({error})"
+            ) from None
         if not {LAYOUT_PROPERTY, OFFSETS_PROPERTY, SEQUENCE_PROPERTY} <= table.properties.keys():
             raise self._foreign()
         if self._location not in (None, table.location()):
-            raise ValueError(f"the catalog beside it has this table at {table.location()}; an Iceberg table can't be copied or moved")
+            raise ValueError(
+                f"the catalog beside it has this table at {table.location()}; "
+                "an Iceberg table can't be copied or moved"
+            )
         found = json.loads(self._offsets_text())
         self._last_row = found["last_row"]
         self._other_topics = found["other_topics"] | {found["topic_id"]: found["offsets"]}
-        offsets = {int(partition): offset for partition, offset in self._other_topics.pop(topic_id, {}).items()}
+        offsets = {
+            int(partition): offset
+            for partition, offset in self._other_topics.pop(topic_id, {}).items()
+        }
         layout = Layout.parse(table.properties[LAYOUT_PROPERTY])
-        if found.get("rewrite_count", 0) < layout.rewrite_count:  # A rollback leaves the schema, whose new columns those rows lack.
-            raise ValueError("the table was set back to before a column changed its type or name; set it to a later snapshot, or choose a new table")
+        # A rollback leaves the schema, whose new columns those rows lack.
+        if found.get("rewrite_count", 0) < layout.rewrite_count:
+            raise ValueError(
+                "the table was set back to before a column changed its type or name; "
+                "set it to a later snapshot, or choose a new table"
+            )
         last_id = topic_id if found["topic_id"] == topic_id else None
-        epochs = {} if last_id is None else {int(partition): epoch for partition, epoch in found.get("epochs", {}).items()}
-        return State(last_id, offsets, layout, table.properties.get(TOPIC_PROPERTY), found["bad_count"], found.get("repaired_count", 0), epochs)
+        epochs = (
+            {}
+            if last_id is None
+            else {int(partition): epoch for partition, epoch in found.get("epochs", {}).items()}
+        )
+        return State(
+            last_id,
+            offsets,
+            layout,
+            table.properties.get(TOPIC_PROPERTY),
+            found["bad_count"],
+            found.get("repaired_count", 0),
+            epochs,
+        )
 
     def _occupied(self, file: Path) -> ClientError:
-        newest = max(self._directory.glob("metadata/*.metadata.json"), key=lambda path: (len(path.name), path.name), default=None)
+        newest = max(
+            self._directory.glob("metadata/*.metadata.json"),
+            key=lambda path: (len(path.name), path.name),
+            default=None,
+        )
         if newest is None:
             return super()._occupied(file)
-        problem = f"{self.place} has an Iceberg table that is not in the catalog {self._directory.with_name(CATALOG_FILE)}"
-        return ClientError(f"{problem}; to continue it, register {newest} there as {'.'.join(self._identifier)} with pyiceberg (`raftlog docs sink`)")
+        problem = (
+            f"{self.place} has an Iceberg table that is not in the catalog "
+            f"{self._directory.with_name(CATALOG_FILE)}"
+        )
+        return ClientError(
+            f"{problem}; to continue it, register {newest} there as {'.'.join(self._identifier)} "
+            "with pyiceberg (`raftlog docs sink`)"
+        )
 
     def _offsets_text(self) -> str:
         """The snapshots come first, because a rollback of the table does not change its properties."""
-        table, history = self._table, list(ancestors_of(self._table.current_snapshot(), self._table.metadata))
+        table, history = (
+            self._table,
+            list(ancestors_of(self._table.current_snapshot(), self._table.metadata)),
+        )
         for snapshot in history:
             if snapshot.summary and snapshot.summary[OFFSETS_PROPERTY]:
                 return str(snapshot.summary[OFFSETS_PROPERTY])
-        if (history[-1].sequence_number if history else 0) < int(table.properties[SEQUENCE_PROPERTY]):
-            raise ValueError(f"the table was set back to a snapshot without {OFFSETS_PROPERTY}; set it to one with them, or choose a new table")
+        if (history[-1].sequence_number if history else 0) < int(
+            table.properties[SEQUENCE_PROPERTY]
+        ):
+            raise ValueError(
+                f"the table was set back to a snapshot without {OFFSETS_PROPERTY}; "
+                "set it to one with them, or choose a new table"
+            )
         text = str(table.properties[OFFSETS_PROPERTY])
         if self._checked != (table.metadata.current_snapshot_id, text):
             self._check_row(json.loads(text)["last_row"])
@@ -171,76 +275,137 @@ class IcebergStore(Store):
         return text
 
     def _check_row(self, row: Row | None) -> None:
-        """Look for a row of the last commit. When the snapshots have expired, nothing else shows that a rollback has removed that commit."""
+        """Look for a row of the last commit.
+
+        When the snapshots have expired, nothing else shows that a rollback has removed that commit.
+        """
         lack = json.dumps([self._table.metadata.current_snapshot_id, row])
-        if row is None or self.on_loss is None or self._table.properties.get(ACCEPTED_PROPERTY) == lack:
+        if (
+            row is None
+            or self.on_loss is None
+            or self._table.properties.get(ACCEPTED_PROPERTY) == lack
+        ):
             return
         partition, offset, time_us = row
         name = f"the row that the sink added last (partition {partition}, offset {offset})"
         try:
-            found = self._table.scan(f'"{TOPIC_PARTITION}" = {partition} and "{OFFSET}" = {offset}', selected_fields=(TIMESTAMP,)).to_arrow()
-        except (ValueError, NotImplementedError) as error:  # The table has equality deletes, or lacks one of these columns.
-            self.on_loss(f"{self.place} may have been set back: the sink's snapshots have expired, and {name} can't be read ({error})")
+            found = self._table.scan(
+                f'"{TOPIC_PARTITION}" = {partition} and "{OFFSET}" = {offset}',
+                selected_fields=(TIMESTAMP,),
+            ).to_arrow()
+        except (ValueError, NotImplementedError) as error:
+            # The table has equality deletes, or lacks one of these columns.
+            self.on_loss(
+                f"{self.place} may have been set back: the sink's snapshots have expired, "
+                f"and {name} can't be read ({error})"
+            )
         else:
             if time_us in found[TIMESTAMP].cast(pa.int64()).to_pylist():
                 return
-            self.on_loss(f"{self.place} lacks {name}; it was deleted, or the table was set back and lacks more records")
+            self.on_loss(
+                f"{self.place} lacks {name}; it was deleted, "
+                "or the table was set back and lacks more records"
+            )
         self._accepted = lack
 
     def keep_acceptance(self) -> None:
-        """Commit through a second copy of the table. If the loaded one were refreshed, the next commit would miss a conflict."""
+        """Commit through a second copy of the table.
+
+        If the loaded one were refreshed, the next commit would miss a conflict.
+        """
         if self._accepted is not None:
-            with self._errors(), suppress(*self.CONFLICTS), self._catalog.load_table(self._identifier).transaction() as transaction:
+            with (
+                self._errors(),
+                suppress(*self.CONFLICTS),
+                self._catalog.load_table(self._identifier).transaction() as transaction,
+            ):
                 transaction.set_properties({ACCEPTED_PROPERTY: self._accepted})
             self._accepted = None
 
     def _schema(self) -> pa.Schema:
-        """Return it as the reader has its types: without the ids of fields, and without Arrow's large variants."""
+        """Return it as the reader has its types: without the ids of fields, and without Arrow's
+        large variants.
+        """
         return pa.schema(_plain(pa.struct(self._table.schema().as_arrow())))
 
     def _create(self, state: State, schema: pa.Schema) -> None:
         with suppress(IntegrityError):  # Another sink may create it at the same moment.
             self._catalog.create_namespace_if_not_exists(self._identifier[:-1])
-        properties = PROPERTIES | self._first_properties(state) | self._offsets_of(state, None) | {SEQUENCE_PROPERTY: "0"}
+        properties = (
+            PROPERTIES
+            | self._first_properties(state)
+            | self._offsets_of(state, None)
+            | {SEQUENCE_PROPERTY: "0"}
+        )
         numbered = assign_fresh_schema_ids(_pyarrow_to_schema_without_ids(schema))
-        self._table = self._catalog.create_table(self._identifier, numbered, self._location, self._partition_spec(numbered), properties=properties)
+        self._table = self._catalog.create_table(
+            self._identifier,
+            numbered,
+            self._location,
+            self._partition_spec(numbered),
+            properties=properties,
+        )
 
     def _partition_spec(self, schema: Any) -> Any:
         ids = {column.name: column.field_id for column in schema.fields}
         fields = []
         for field_id, field in enumerate(self._partition_by, PARTITION_FIELD_ID_START):
             column = self.column_name(field.column)
-            transform, name = (DayTransform(), field.day_name) if field.is_by_day else (IdentityTransform(), column)
+            transform, name = (
+                (DayTransform(), field.day_name)
+                if field.is_by_day
+                else (IdentityTransform(), column)
+            )
             fields.append(PartitionField(ids[column], field_id, transform, name))
         return PartitionSpec(*fields)
 
     def _transaction(self) -> Any:
-        """pyiceberg would repeat a commit after a conflict, and so duplicate rows. The setting is not stored: other programs may repeat theirs."""
+        """pyiceberg would repeat a commit after a conflict, and so duplicate rows.
+
+        The setting is not stored: other programs may repeat theirs.
+        """
         self._table.metadata.properties["commit.retry.num-retries"] = "0"
         return self._table.transaction()
 
     def _commit(self, state: State, rows: pa.Table) -> None:
-        """Each commit adds a snapshot, even without rows, because only snapshots conflict with each other."""
-        last_row = [rows[name][-1].cast(pa.int64()).as_py() for name in (TOPIC_PARTITION, OFFSET, TIMESTAMP)] if len(rows) else self._last_row
+        """Each commit adds a snapshot, even without rows, because only snapshots conflict with each
+        other.
+        """
+        last_row = (
+            [
+                rows[name][-1].cast(pa.int64()).as_py()
+                for name in (TOPIC_PARTITION, OFFSET, TIMESTAMP)
+            ]
+            if len(rows)
+            else self._last_row
+        )
         with self._transaction() as transaction:
             if self._missing(rows.schema):
                 with transaction.update_schema() as update:
                     update.union_by_name(rows.schema)
-            transaction.append(rows, snapshot_properties=self._set_state(transaction, state, last_row))
+            transaction.append(
+                rows, snapshot_properties=self._set_state(transaction, state, last_row)
+            )
 
     def _set_state(self, transaction: Any, state: State, last_row: Row | None) -> dict[str, str]:
         """Set the properties of the table. Return those of the snapshot that must follow."""
-        offsets, sequence_number = self._offsets_of(state, last_row), transaction.table_metadata.next_sequence_number()
+        offsets, sequence_number = (
+            self._offsets_of(state, last_row),
+            transaction.table_metadata.next_sequence_number(),
+        )
         # An earlier release would drop the number of repaired records from the offsets.
         layout = state.layout.text(needs_newest_version=state.repaired_count > 0)
-        transaction.set_properties(offsets | {LAYOUT_PROPERTY: layout, SEQUENCE_PROPERTY: str(sequence_number)})
+        transaction.set_properties(
+            offsets | {LAYOUT_PROPERTY: layout, SEQUENCE_PROPERTY: str(sequence_number)}
+        )
         return offsets
 
     def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
         old = self._schema()
         tasks = list(self._table.scan().plan_files())
         parts = self._read(tasks, old)
-        last_row = None if state.layout == Layout() else self._last_row  # A repair may remove the last bad record.
+        # A repair may remove the last bad record.
+        last_row = None if state.layout == Layout() else self._last_row
         with self._transaction() as transaction:
             _replace_columns(transaction, old, convert(old.empty_table()).schema)
             offsets = self._set_state(transaction, state, last_row)
@@ -248,7 +413,9 @@ class IcebergStore(Store):
                 for task in tasks:
                     overwrite.delete_data_file(task.file)
                 for rows in _joined(map(convert, parts)):
-                    for file in _dataframe_to_data_files(transaction.table_metadata, rows, self._table.io):
+                    for file in _dataframe_to_data_files(
+                        transaction.table_metadata, rows, self._table.io
+                    ):
                         overwrite.append_data_file(file)
 
     def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]:
@@ -257,7 +424,9 @@ class IcebergStore(Store):
     def _read(self, tasks: Iterable[Any], schema: pa.Schema) -> Iterator[pa.Table]:
         """Return the rows of one file at a time, with these columns of the loaded schema."""
         table = self._table
-        columns = Schema(*(column for column in table.schema().fields if column.name in schema.names))
+        columns = Schema(
+            *(column for column in table.schema().fields if column.name in schema.names)
+        )
         scan = ArrowScan(table.metadata, table.io, columns, AlwaysTrue())
         return (scan.to_table([task]).select(schema.names).cast(schema) for task in tasks)
 
@@ -266,29 +435,55 @@ class IcebergStore(Store):
         return 0 if snapshot is None else int(snapshot.summary["total-records"] or 0)
 
     def _offsets_of(self, state: State, last_row: Row | None) -> dict[str, str]:
-        found = {"topic_id": state.topic_id, "offsets": dict(state.offsets), "last_row": last_row, "other_topics": self._other_topics}
-        counts = {"bad_count": state.bad_count, "repaired_count": state.repaired_count, "rewrite_count": state.layout.rewrite_count}
+        found = {
+            "topic_id": state.topic_id,
+            "offsets": dict(state.offsets),
+            "last_row": last_row,
+            "other_topics": self._other_topics,
+        }
+        counts = {
+            "bad_count": state.bad_count,
+            "repaired_count": state.repaired_count,
+            "rewrite_count": state.layout.rewrite_count,
+        }
         return {OFFSETS_PROPERTY: json.dumps(found | counts | {"epochs": dict(state.epochs)})}
 
     def _tidy(self) -> None:
         for tasks, rows in self._small_files():
-            with self._transaction() as transaction, transaction.update_snapshot({OFFSETS_PROPERTY: self._offsets_text()}).overwrite() as overwrite:
+            with (
+                self._transaction() as transaction,
+                transaction.update_snapshot(
+                    {OFFSETS_PROPERTY: self._offsets_text()}
+                ).overwrite() as overwrite,
+            ):
                 for task in tasks:
                     overwrite.delete_data_file(task.file)
-                for file in _dataframe_to_data_files(transaction.table_metadata, rows, self._table.io, overwrite.commit_uuid):
+                for file in _dataframe_to_data_files(
+                    transaction.table_metadata, rows, self._table.io, overwrite.commit_uuid
+                ):
                     overwrite.append_data_file(file)
         kept = max(1, int(self._table.properties.get(KEPT_PROPERTY, SNAPSHOTS_KEPT)))
         named = {reference.snapshot_id for reference in self._table.refs().values()}
         history = list(ancestors_of(self._table.current_snapshot(), self._table.metadata))
-        if old := [snapshot.snapshot_id for snapshot in history[kept:] if snapshot.snapshot_id not in named]:
+        if old := [
+            snapshot.snapshot_id for snapshot in history[kept:] if snapshot.snapshot_id not in named
+        ]:
             self._table.maintenance.expire_snapshots().by_ids(old).commit()
 
     def _small_files(self) -> Iterator[tuple[list[Any], pa.Table]]:
-        """Yield groups of files with their rows. A table that another program has partitioned, or files with deleted rows, are left to it."""
+        """Yield groups of files with their rows.
+
+        A table that another program has partitioned, or files with deleted rows, are left to it.
+        """
         table = self._table
-        if int(table.current_snapshot().summary["total-equality-deletes"] or 0):  # pyiceberg can't list the files of such a table.
+        # pyiceberg can't list the files of such a table.
+        if int(table.current_snapshot().summary["total-equality-deletes"] or 0):
             return
-        small = [task for task in table.scan().plan_files() if task.file.file_size_in_bytes < SMALL_FILE_BYTES and not task.delete_files]
+        small = [
+            task
+            for task in table.scan().plan_files()
+            if task.file.file_size_in_bytes < SMALL_FILE_BYTES and not task.delete_files
+        ]
         if len(table.specs()) > 1:
             return
         by_partition = defaultdict(list)
@@ -313,17 +508,35 @@ class IcebergStore(Store):
 
     def _offsets_from(self, topic_id: str, partition: int, start: int) -> pa.ChunkedArray:
         table = self._table
-        scan = table.scan(f'"{TOPIC_ID}" = \'{topic_id}\' and "{TOPIC_PARTITION}" = {partition} and "{OFFSET}" >= {start}', selected_fields=(OFFSET,))
-        manifests, planner = table.current_snapshot().manifests(table.io), ManifestGroupPlanner(table.metadata, table.io, scan.row_filter)
+        scan = table.scan(
+            f'"{TOPIC_ID}" = \'{topic_id}\' and "{TOPIC_PARTITION}" = {partition} and '
+            f'"{OFFSET}" >= {start}',
+            selected_fields=(OFFSET,),
+        )
+        manifests, planner = (
+            table.current_snapshot().manifests(table.io),
+            ManifestGroupPlanner(table.metadata, table.io, scan.row_filter),
+        )
         # pyiceberg can't apply equality deletes, so their rows count as copied.
-        tasks = planner.plan_files(manifests, lambda entry: entry.data_file.content != DataFileContent.EQUALITY_DELETES)
-        return ArrowScan(table.metadata, table.io, scan.projection(), scan.row_filter).to_table(tasks)[OFFSET]
+        tasks = planner.plan_files(
+            manifests, lambda entry: entry.data_file.content != DataFileContent.EQUALITY_DELETES
+        )
+        return ArrowScan(table.metadata, table.io, scan.projection(), scan.row_filter).to_table(
+            tasks
+        )[OFFSET]
 
 
 def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
-    """Iceberg can't change most types. So a changed column is dropped, and a new one takes its position."""
+    """Iceberg can't change most types.
+
+    So a changed column is dropped, and a new one takes its position.
+    """
     pairs = zip(old, new, strict=False)  # Added columns come last.
-    changed = [before.name for before, after in pairs if leaves_of(pa.struct([before])) != leaves_of(pa.struct([after]))]
+    changed = [
+        before.name
+        for before, after in pairs
+        if leaves_of(pa.struct([before])) != leaves_of(pa.struct([after]))
+    ]
     if not changed:
         return
     with transaction.update_schema() as update:
@@ -350,7 +563,9 @@ def _joined(parts: Iterable[pa.Table]) -> Iterator[pa.Table]:
 
 def _plain(kind: pa.DataType) -> pa.DataType:
     if types.is_struct(kind):
-        return pa.struct([pa.field(field.name, _plain(field.type), field.nullable) for field in kind])
+        return pa.struct(
+            [pa.field(field.name, _plain(field.type), field.nullable) for field in kind]
+        )
     if types.is_map(kind):
         return pa.map_(_plain(kind.key_type), _plain(kind.item_type))
     if types.is_nested(kind):

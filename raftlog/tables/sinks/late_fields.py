@@ -26,7 +26,8 @@ from ..unpacking import RAW
 from .layout import Fields, column_of, refusals_of
 from .store import Store
 
-WHOLE_VALUE_COLUMN: Final = "_whole_value"  # It keeps the values without fields. A field may need the name `value`.
+# It keeps the values without fields. A field may need the name `value`.
+WHOLE_VALUE_COLUMN: Final = "_whole_value"
 # A JSON object begins with "{" or white space. The id of a schema begins with the byte 0 or 1.
 FIRST_BYTES: Final = pa.array([b"{", b" ", b"\t", b"\r", b"\n", b"\0", b"\1"])
 OBJECT_START: Final = r'^\s*\{\s*"'
@@ -44,13 +45,18 @@ def seem_to_be_objects(raw: pa.RecordBatch) -> bool:
 
 
 def seem_to_have_schemas(raw: pa.RecordBatch) -> bool:
-    """True if most values begin like the id of a schema, which text never does, or name one in a header."""
+    """True if most values begin like the id of a schema, which text never does, or name one in a
+    header.
+    """
     has_prefix = pc.starts_with(raw["value"], "\0").fill_null(False)
     return bool(2 * (np.asarray(has_prefix) | has_header(raw, "value")).sum() > len(raw))
 
 
 def records_in(rows: pa.Table) -> pa.RecordBatch:
-    """Return rows with the column `value` as records. Only what decoding a value needs is filled."""
+    """Return rows with the column `value` as records.
+
+    Only what decoding a value needs is filled.
+    """
     # A header may name the schema.
     known = {"value": rows[VALUE], "headers": rows[HEADERS]}
     columns = []
@@ -68,10 +74,15 @@ def whole_value_as_field(fields: Fields) -> Fields:
 
 
 def with_fields(fields: Fields, decoder: Decoder, store: Store, rows: pa.Table) -> pa.Table:
-    """Return the rows with the fields of their values. A value that does not fit them stays as it is, in WHOLE_VALUE_COLUMN."""
+    """Return the rows with the fields of their values.
+
+    A value that does not fit them stays as it is, in WHOLE_VALUE_COLUMN.
+    """
     decoded, reasons = decoder.decode(records_in(rows))
     names = distinct(fields.type.names, reserved=OF_RECORD)
-    columns = {name: column for name, column in zip(names, decoded, strict=True) if column.type != UNKNOWN}
+    columns = {
+        name: column for name, column in zip(names, decoded, strict=True) if column.type != UNKNOWN
+    }
     # A value stays whole if it has a field with the name of that column, if it does not fit the
     # fields, or if the table can't store one of them.
     own_field = columns.pop(WHOLE_VALUE_COLUMN)

@@ -1,6 +1,9 @@
-"""The columns of a table. They are kept in the table, so that each sink decodes records in the same way.
+"""The columns of a table.
 
-Version 2 has added declared types, partitions, `may_widen` and `rewrite_count`, and the types MIXED and list of UNKNOWN.
+They are kept in the table, so that each sink decodes records in the same way.
+
+Version 2 has added declared types, partitions, `may_widen` and `rewrite_count`, and the types MIXED
+and list of UNKNOWN.
 """
 
 from __future__ import annotations
@@ -42,11 +45,15 @@ from .partitions import PartitionField
 
 VERSION: Final = 2  # The version of all that a sink keeps in a table.
 FIRST_FIELDS: Final = ("type", "is_whole", "has_schemas")  # Those of version 1.
-REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)  # These errors mean that a column can't hold a value.
+# These errors mean that a column can't hold a value.
+REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)
 
 
 class Fields(NamedTuple):
-    """The reader's types for the keys or the values. A field is UNKNOWN, and has no column yet, until one record has a value for it."""
+    """The reader's types for the keys or the values.
+
+    A field is UNKNOWN, and has no column yet, until one record has a value for it.
+    """
 
     type: Type = NO_FIELDS
     is_whole: bool = False  # True for text or bytes. The only field is then `value`.
@@ -62,13 +69,26 @@ class Fields(NamedTuple):
     @property
     def fits_first_version(self) -> bool:
         """True if version 1 of the layout can store these fields."""
-        has_new_types = any(kind == MIXED or (kind == UNKNOWN and len(place) > 1) for place, kind in simple_types(self.type))
+        has_new_types = any(
+            kind == MIXED or (kind == UNKNOWN and len(place) > 1)
+            for place, kind in simple_types(self.type)
+        )
         return not has_new_types and not self.declared and self.schema is None
 
     def grown_in_order(self, survey: Survey, raw: pa.RecordBatch, *, joins_names: bool) -> Fields:
-        """Return the fields as `grown` does. If the new fields of these records reach a limit, those of the earlier ones come first."""
+        """Return the fields as `grown` does.
+
+        If the new fields of these records reach a limit, those of the earlier ones come first.
+        """
         grown, half = self.grown(survey, joins_names=joins_names), len(raw) // 2
-        if not half or grown.is_whole or not (_reaches_limit(self.type, grown.type) or _hides_fields(survey.inferred(), grown.type)):
+        if (
+            not half
+            or grown.is_whole
+            or not (
+                _reaches_limit(self.type, grown.type)
+                or _hides_fields(survey.inferred(), grown.type)
+            )
+        ):
             return grown
         grown = self
         for part in (raw[:half], raw[half:]):
@@ -81,22 +101,39 @@ class Fields(NamedTuple):
             return self
         found = survey.fields(self.type)
         if (whole := survey.whole()) is not None:
-            return self if survey.is_empty else Fields(whole, is_whole=True)  # The first key decides.
+            # The first key decides.
+            return self if survey.is_empty else Fields(whole, is_whole=True)
         old, new = fields_of(self.type), fields_of(found)
-        kind = pa.struct({name: _grown(old.get(name, UNKNOWN), new.get(name, UNKNOWN)) for name in old | new})
+        kind = pa.struct(
+            {name: _grown(old.get(name, UNKNOWN), new.get(name, UNKNOWN)) for name in old | new}
+        )
         kind = _only(kind, _admitted(self.type, kind, survey.declared(), joins_names=joins_names))
         for place in self.declared:
             kind = with_type_at(kind, place, type_at(self.type, place))
         return self._replace(type=kind, has_schemas=self.has_schemas or survey.has_schemas)
 
     def declaring(self, declared: Declared) -> Fields:
-        """Return these fields with declared types. Earlier declarations of other fields stay. Raises InvalidArgument."""
+        """Return these fields with declared types.
+
+        Earlier declarations of other fields stay. Raises InvalidArgument.
+        """
         if self.is_whole and declared.has_fields:
-            raise InvalidArgument("the table has text or bytes, and no fields; fill a new table with these types")
+            raise InvalidArgument(
+                "the table has text or bytes, and no fields; fill a new table with these types"
+            )
         found = fields_of(declared.over(self.type))
-        kind = pa.struct({name: each if each == type_at(self.type, (name,)) else _grown(UNKNOWN, each) for name, each in found.items()})
-        places = {place for place in (*self.declared, *declared.places) if type_at(kind, place) != UNKNOWN}
-        return self._replace(type=kind, declared=tuple(sorted(places)), schema=declared.schema or self.schema)
+        kind = pa.struct(
+            {
+                name: each if each == type_at(self.type, (name,)) else _grown(UNKNOWN, each)
+                for name, each in found.items()
+            }
+        )
+        places = {
+            place for place in (*self.declared, *declared.places) if type_at(kind, place) != UNKNOWN
+        }
+        return self._replace(
+            type=kind, declared=tuple(sorted(places)), schema=declared.schema or self.schema
+        )
 
     def in_text_column(self) -> Fields:
         """Return the first keys for a table whose column for them has strings already."""
@@ -109,11 +146,15 @@ TEXT_KEYS: Final = Fields(pa.struct({VALUE: pa.string()}), is_whole=True)
 
 
 class Layout(NamedTuple):
-    """A table of bad records has the empty layout, and no other table has. The keys are empty until a record has one."""
+    """A table of bad records has the empty layout, and no other table has.
+
+    The keys are empty until a record has one.
+    """
 
     keys: Fields = Fields()
     values: Fields = Fields()
-    may_widen: bool = False  # False for a table that began with version 1: no type changes by itself.
+    # False for a table that began with version 1: no type changes by itself.
+    may_widen: bool = False
     partition_by: tuple[PartitionField, ...] = ()
     rewrite_count: int = 0  # The number of rewrites that have changed types or names.
 
@@ -136,17 +177,27 @@ class Layout(NamedTuple):
 
     @property
     def fits_first_version(self) -> bool:
-        """True if earlier releases can add to the table. They need a type for the keys of a main table."""
+        """True if earlier releases can add to the table.
+
+        They need a type for the keys of a main table.
+        """
         has_only_fields = self == Layout(self.keys, self.values)
         has_keys = self.keys != Fields() or self == Layout()
-        return has_only_fields and has_keys and self.keys.fits_first_version and self.values.fits_first_version
+        return (
+            has_only_fields
+            and has_keys
+            and self.keys.fits_first_version
+            and self.values.fits_first_version
+        )
 
     def text(self, *, needs_newest_version: bool = False) -> str:
         """Return the text for a property of the table, in the oldest version that holds it.
 
         The types are a schema in Arrow's IPC format.
         """
-        keys, values = (part._asdict() | {"type": _text_of(part.type)} for part in (self.keys, self.values))
+        keys, values = (
+            part._asdict() | {"type": _text_of(part.type)} for part in (self.keys, self.values)
+        )
         if self.fits_first_version and not needs_newest_version:
             keys, values = ({name: part[name] for name in FIRST_FIELDS} for part in (keys, values))
             return json.dumps({"version": 1, "keys": keys, "values": values})
@@ -170,7 +221,9 @@ class Layout(NamedTuple):
 def _parse_fields(found: dict[str, Any]) -> Fields:
     declared = tuple(map(tuple, found.get("declared", ())))
     schema = Schema(*found["schema"]) if found.get("schema") else None
-    return Fields(_type_of(found["type"]), found["is_whole"], found["has_schemas"], declared, schema)
+    return Fields(
+        _type_of(found["type"]), found["is_whole"], found["has_schemas"], declared, schema
+    )
 
 
 def _text_of(kind: Type) -> str:
@@ -182,14 +235,17 @@ def _type_of(text: str) -> Type:
 
 
 def _grown(old: Type, new: Type) -> Type:
-    """Add fields to each struct, and widen a type only as far as its column in the table stays the same."""
+    """Add fields to each struct, and widen a type only as far as its column in the table stays the
+    same.
+    """
     if new == UNKNOWN:
         return old
     if old == UNKNOWN:
         return finished(_without_unknown(new), unknown=UNKNOWN)
     if types.is_struct(old) and types.is_struct(new):
         own, other = fields_of(old), fields_of(new)
-        fields: dict[str, tuple[str, Type]] = {}  # Names within an object can't be empty, or differ only in case.
+        # Names within an object can't be empty, or differ only in case.
+        fields: dict[str, tuple[str, Type]] = {}
         for name in filter(None, own | other):
             if (kind := _grown(own.get(name, UNKNOWN), other.get(name, UNKNOWN))) != UNKNOWN:
                 fields.setdefault(name.lower(), (name, kind))
@@ -203,9 +259,14 @@ def _grown(old: Type, new: Type) -> Type:
 
 
 def _without_unknown(kind: Type) -> Type:
-    """Leave out the nested fields that were always null. They get their columns with their first values."""
+    """Leave out the nested fields that were always null.
+
+    They get their columns with their first values.
+    """
     if types.is_struct(kind):
-        return pa.struct({field.name: _without_unknown(field.type) for field in kind if field.type != UNKNOWN})
+        return pa.struct(
+            {field.name: _without_unknown(field.type) for field in kind if field.type != UNKNOWN}
+        )
     if types.is_map(kind):
         return pa.map_(kind.key_type, _without_unknown(kind.item_type))
     return pa.list_(_without_unknown(kind.value_type)) if types.is_list(kind) else kind
@@ -214,27 +275,40 @@ def _without_unknown(kind: Type) -> Type:
 def _reaches_limit(old: Type, new: Type) -> bool:
     before = _widths_of(old)
     is_full = len(leaves_of(old)) < FIELDS_MAX <= len(leaves_of(new))
-    return is_full or any(before[place] < NESTED_FIELDS_MAX <= width for place, width in _widths_of(new).items())
+    return is_full or any(
+        before[place] < NESTED_FIELDS_MAX <= width for place, width in _widths_of(new).items()
+    )
 
 
 def _hides_fields(inferred: Type, kind: Type) -> bool:
-    """True if a survey has JSON, and so none of the fields, in place of a struct that has room for more."""
+    """True if a survey has JSON, and so none of the fields, in place of a struct that has room for
+    more.
+    """
     if types.is_map(kind):
         return False
     if inferred == JSON and types.is_struct(kind) and kind.num_fields < NESTED_FIELDS_MAX:
         return True
     found = _parts_of(inferred)
-    return any(_hides_fields(JSON if inferred == JSON else found.get(name, UNKNOWN), each) for name, each in _parts_of(kind).items())
+    return any(
+        _hides_fields(JSON if inferred == JSON else found.get(name, UNKNOWN), each)
+        for name, each in _parts_of(kind).items()
+    )
 
 
 def _widths_of(kind: Type) -> Counter[Place]:
-    """Return the number of fields of each nested struct, by its place. A list counts as a struct with one field."""
+    """Return the number of fields of each nested struct, by its place.
+
+    A list counts as a struct with one field.
+    """
     places = {leaf[: end + 1] for leaf in leaves_of(kind) for end in range(1, len(leaf))}
     return Counter(place[:-1] for place in places)
 
 
 def _admitted(old: Type, new: Type, declared: Type, *, joins_names: bool) -> set[Place]:
-    """Return the places of the old fields, and of the new ones in their order up to the limits. Leave out those whose name in Iceberg is taken."""
+    """Return the places of the old fields, and of the new ones in their order up to the limits.
+
+    Leave out those whose name in Iceberg is taken.
+    """
     known, leaves = leaves_of(old), leaves_of(new)
     room = FIELDS_MAX - len(known.keys() & leaves) if known else len(leaves)
     joined: dict[str, Place] = {}
@@ -243,17 +317,29 @@ def _admitted(old: Type, new: Type, declared: Type, *, joins_names: bool) -> set
     widths: Counter[Place] = Counter()
 
     def lacks_room(place: Place) -> bool:
-        return place not in admitted and widths[place[:-1]] >= NESTED_FIELDS_MAX and not _has_place(declared, place)
+        return (
+            place not in admitted
+            and widths[place[:-1]] >= NESTED_FIELDS_MAX
+            and not _has_place(declared, place)
+        )
 
     def is_taken(place: Place) -> bool:
         rival = joined.get(_joined(place), place)
         is_confused = rival != place and "." in "".join(rival + place)
-        return is_confused or escaped.get(_escaped(place), place) != place or place[0].startswith((f"{HEADERS}.", f"{KEY}."))
+        return (
+            is_confused
+            or escaped.get(_escaped(place), place) != place
+            or place[0].startswith((f"{HEADERS}.", f"{KEY}."))
+        )
 
     for leaf in known | leaves:
         places = [leaf[: end + 1] for end in range(len(leaf))]
         if leaf not in known:
-            if room <= 0 or any(map(lacks_room, places[1:])) or (joins_names and any(map(is_taken, places))):
+            if (
+                room <= 0
+                or any(map(lacks_room, places[1:]))
+                or (joins_names and any(map(is_taken, places)))
+            ):
                 continue
             room -= 1
         widths.update(place[:-1] for place in places if place not in admitted)
@@ -271,7 +357,10 @@ def _has_place(kind: Type, place: Place) -> bool:
 
 def _escaped(place: Place) -> Place:
     """Return the names that a field has in Iceberg's files."""
-    return tuple(re.sub(r"^(?=\d)", "_", re.sub(r"\W", lambda found: f"_x{ord(found[0]):X}", name)) for name in place)
+    return tuple(
+        re.sub(r"^(?=\d)", "_", re.sub(r"\W", lambda found: f"_x{ord(found[0]):X}", name))
+        for name in place
+    )
 
 
 def _joined(place: Place) -> str:
@@ -283,15 +372,26 @@ def _joined(place: Place) -> str:
 def _only(kind: Type, places: set[Place], path: Place = ()) -> Type:
     """Return a type with only the fields at these places."""
     if types.is_struct(kind):
-        fields = {name: _only(each, places, (*path, name)) for name, each in fields_of(kind).items() if (*path, name) in places}
+        fields = {
+            name: _only(each, places, (*path, name))
+            for name, each in fields_of(kind).items()
+            if (*path, name) in places
+        }
         return pa.struct(fields) if fields or not path else JSON
     if types.is_map(kind):
         return pa.map_(kind.key_type, _only(kind.item_type, places, (*path, "value")))
-    return pa.list_(_only(kind.value_type, places, (*path, "element"))) if types.is_list(kind) else kind
+    return (
+        pa.list_(_only(kind.value_type, places, (*path, "element")))
+        if types.is_list(kind)
+        else kind
+    )
 
 
 def column_type(kind: Type) -> Type:
-    """Return the type in the table. Numbers get room to grow. What Delta, Iceberg or Spark would round or refuse is text."""
+    """Return the type in the table.
+
+    Numbers get room to grow. What Delta, Iceberg or Spark would round or refuse is text.
+    """
     if types.is_struct(kind):
         return pa.struct({field.name: column_type(field.type) for field in kind})
     if types.is_map(kind):
@@ -306,7 +406,11 @@ def column_type(kind: Type) -> Type:
         return pa.float64()
     if types.is_timestamp(kind):
         return pa.string() if kind.unit == "ns" else pa.timestamp("us", kind.tz)
-    return pa.string() if kind in (JSON, MIXED, UNKNOWN) or types.is_time(kind) or types.is_duration(kind) else kind
+    return (
+        pa.string()
+        if kind in (JSON, MIXED, UNKNOWN) or types.is_time(kind) or types.is_duration(kind)
+        else kind
+    )
 
 
 def column_of(array: pa.Array) -> pa.Array:
@@ -314,19 +418,28 @@ def column_of(array: pa.Array) -> pa.Array:
     kind, wanted = array.type, column_type(array.type)
     if types.is_date(wanted) or types.is_timestamp(wanted):
         try:
-            pc.min_max(array).as_py()  # pyiceberg does this for its statistics, and so do readers in Python.
+            # pyiceberg does this for its statistics, and so do readers in Python.
+            pc.min_max(array).as_py()
         except OverflowError:
             raise ValueError("a time is not within the years 1 to 9999") from None
     if kind == JSON:
         return array.storage
     if types.is_struct(kind):
-        return pa.StructArray.from_arrays([column_of(field) for field in array.flatten()], kind.names, mask=array.is_null())
+        return pa.StructArray.from_arrays(
+            [column_of(field) for field in array.flatten()], kind.names, mask=array.is_null()
+        )
     if types.is_map(kind) or types.is_list(kind):
         array = pa.concat_arrays([array])  # Arrow takes no mask for a slice.
         if types.is_map(kind):
-            return pa.MapArray.from_arrays(array.offsets, column_of(array.keys), column_of(array.items), mask=array.is_null())
-        return pa.ListArray.from_arrays(array.offsets, column_of(array.values), mask=array.is_null())
-    return pa.array(texts_of(array), wanted) if kind != wanted == pa.string() else array.cast(wanted)
+            return pa.MapArray.from_arrays(
+                array.offsets, column_of(array.keys), column_of(array.items), mask=array.is_null()
+            )
+        return pa.ListArray.from_arrays(
+            array.offsets, column_of(array.values), mask=array.is_null()
+        )
+    return (
+        pa.array(texts_of(array), wanted) if kind != wanted == pa.string() else array.cast(wanted)
+    )
 
 
 def refusals_of(array: pa.Array, start: int = 0) -> dict[int, str]:
@@ -335,15 +448,26 @@ def refusals_of(array: pa.Array, start: int = 0) -> dict[int, str]:
         column_of(array)
     except REFUSALS as error:
         half = len(array) // 2
-        return refusals_of(array[:half], start) | refusals_of(array[half:], start + half) if half else {start: str(error)}
+        return (
+            refusals_of(array[:half], start) | refusals_of(array[half:], start + half)
+            if half
+            else {start: str(error)}
+        )
     return {}
 
 
 def leaves_of(kind: Type, path: Place = ()) -> dict[Place, str]:
-    """Return the name of each simple type within a type, by its place. Arrow's variants of one type have the same name."""
+    """Return the name of each simple type within a type, by its place.
+
+    Arrow's variants of one type have the same name.
+    """
     if not types.is_nested(kind):
         return {path: str(kind).removeprefix("large_").removesuffix("_view")}
-    return {place: leaf for name, each in _parts_of(kind).items() for place, leaf in leaves_of(each, (*path, name)).items()}
+    return {
+        place: leaf
+        for name, each in _parts_of(kind).items()
+        for place, leaf in leaves_of(each, (*path, name)).items()
+    }
 
 
 def _parts_of(kind: Type) -> dict[str, Type]:

@@ -61,14 +61,21 @@ def check_partitions(fields: Sequence[PartitionField], schema: pa.Schema) -> Non
         name = field.column
         if name not in schema.names:
             problem = f"there is no column {name}; the columns are {', '.join(schema.names)}"
-            advice = "Repeat the option for each column" if "," in name else "--types can declare others"
+            advice = (
+                "Repeat the option for each column" if "," in name else "--types can declare others"
+            )
             raise InvalidArgument(f"--partition-by {field}: {problem}. {advice}")
         kind = schema.field(name).type
         if field.is_by_day and not any(test(kind) for test in BY_DAY):
-            raise InvalidArgument(f"--partition-by {field}: {name} has the type {kind}; declare it with --types {name}=timestamp")
+            raise InvalidArgument(
+                f"--partition-by {field}: {name} has the type {kind}; "
+                f"declare it with --types {name}=timestamp"
+            )
         if not field.is_by_day and not any(test(kind) for test in BY_VALUE):
             choices = f"text, integers, booleans and dates, or {DAY}(COLUMN) of a time"
-            raise InvalidArgument(f"--partition-by {field}: {name} has the type {kind}; partitions need {choices}")
+            raise InvalidArgument(
+                f"--partition-by {field}: {name} has the type {kind}; partitions need {choices}"
+            )
 
 
 def days_of(times: pa.ChunkedArray) -> pa.ChunkedArray:
@@ -78,10 +85,17 @@ def days_of(times: pa.ChunkedArray) -> pa.ChunkedArray:
     return times.cast(pa.date32())
 
 
-def unfit_for_partitions(rows: pa.RecordBatch, fields: Sequence[PartitionField], *, null_texts: Sequence[str]) -> dict[int, str]:
-    """Return why rows can't be in any partition, by their index. The format would read `null_texts` as null."""
+def unfit_for_partitions(
+    rows: pa.RecordBatch, fields: Sequence[PartitionField], *, null_texts: Sequence[str]
+) -> dict[int, str]:
+    """Return why rows can't be in any partition, by their index.
+
+    The format would read `null_texts` as null.
+    """
     reasons = {}
-    for name in (field.column for field in fields if rows[field.column].type in (pa.string(), JSON)):
+    for name in (
+        field.column for field in fields if rows[field.column].type in (pa.string(), JSON)
+    ):
         texts = rows[name].cast(pa.string())
         room = NAME_BYTES_MAX - len(quote(name)) - 1
         is_long = pc.greater(pc.binary_length(texts), room // ESCAPE_BYTES)
@@ -89,7 +103,12 @@ def unfit_for_partitions(rows: pa.RecordBatch, fields: Sequence[PartitionField],
         for row in np.flatnonzero(is_odd.fill_null(False)).tolist():
             text = texts[row].as_py()
             if text in null_texts:
-                reasons[row] = f"the table is partitioned by {name}, where it would read {text!r} as null"
+                reasons[row] = (
+                    f"the table is partitioned by {name}, where it would read {text!r} as null"
+                )
             elif len(quote(text, safe="")) > room:
-                reasons[row] = f"the table is partitioned by {name}, and the value is too long for the name of a directory"
+                reasons[row] = (
+                    f"the table is partitioned by {name}, "
+                    "and the value is too long for the name of a directory"
+                )
     return reasons

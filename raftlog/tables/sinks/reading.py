@@ -56,8 +56,15 @@ class RowMisfit(NamedTuple):
 class LayoutReader:
     """The reader of one sink. Call `use` first. Its methods raise ClientError."""
 
-    def __init__(self, client: TableClient, topic: Topic, store: Store, registry_url: str | None) -> None:
-        self._client, self._topic, self._store, self._registry_url = client, topic, store, registry_url
+    def __init__(
+        self, client: TableClient, topic: Topic, store: Store, registry_url: str | None
+    ) -> None:
+        self._client, self._topic, self._store, self._registry_url = (
+            client,
+            topic,
+            store,
+            registry_url,
+        )
         self._registry: SchemaRegistry | None = None
         self._versions: dict[Part, tuple[SchemaId, ...]] = dict.fromkeys(PARTS, ())
         self._schema_count = 0
@@ -70,7 +77,12 @@ class LayoutReader:
     def use(self, layout: Layout) -> None:
         self.layout = layout
         self._decoders = {part: self._decoder(part) for part in PARTS}
-        self.table = TopicTable(self._client.session(), self._topic, keys=self._decoders["key"], values=self._decoders["value"])
+        self.table = TopicTable(
+            self._client.session(),
+            self._topic,
+            keys=self._decoders["key"],
+            values=self._decoders["value"],
+        )
         self.empty = pa.table(_for_table(self.table.decoded(unpack([]))))
         self._schema_count = 0
 
@@ -80,35 +92,60 @@ class LayoutReader:
             fields = TEXT_KEYS
         registry = self.find_registry() if fields.has_schemas else None
         if fields.has_schemas and registry is None:
-            raise ClientError(f"the records of {self._store.place} have schemas; name their registry with --registry")
+            raise ClientError(
+                f"the records of {self._store.place} have schemas; "
+                "name their registry with --registry"
+            )
         codec = None if registry is None else registry.codec
-        origin = Origin(part, subject_of(self._topic.name, part), codec, self._versions[part], binary_format(fields.schema))
+        origin = Origin(
+            part,
+            subject_of(self._topic.name, part),
+            codec,
+            self._versions[part],
+            binary_format(fields.schema),
+        )
         advice = lru_cache(partial(advice_for, self.layout))  # Each bad record asks for it.
         option = advice if part == "value" else option_for_keys(advice)
-        return Decoder(origin, fields.type, is_whole=fields.is_whole, declared=frozenset(fields.declared), option=option)
+        return Decoder(
+            origin,
+            fields.type,
+            is_whole=fields.is_whole,
+            declared=frozenset(fields.declared),
+            option=option,
+        )
 
-    def first_layout(self, sample: Iterable[pa.RecordBatch], wanted: Wanted, warn: Callable[[str], None]) -> Layout | None:
+    def first_layout(
+        self, sample: Iterable[pa.RecordBatch], wanted: Wanted, warn: Callable[[str], None]
+    ) -> Layout | None:
         """Return the layout of a new table, or None if there is no record to choose it by."""
         declared = wanted.resolve(self.find_registry)
         surveys = self._surveys(Layout(), sample, declared)
         if surveys is None:
             return None
-        keys, values = (Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys)
+        keys, values = (
+            Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys
+        )
         self.check_names(declared, values, warn)
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:
-        """Return the layout for a table of text or bytes if most of these records are objects or one has a schema, and otherwise None."""
+        """Return the layout for a table of text or bytes if most of these records are objects or
+        one has a schema, and otherwise None.
+        """
         surveys = self._surveys(self.layout, sample, Declared())
         assert surveys is not None
         _, survey = surveys
         if not survey.has_mostly_fields and not survey.has_schemas:
             return None
-        values = whole_value_as_field(self.layout.values).grown(survey, joins_names=self._store.JOINS_NAMES)
+        values = whole_value_as_field(self.layout.values).grown(
+            survey, joins_names=self._store.JOINS_NAMES
+        )
         return self.layout._replace(values=values)
 
     def rows_with_fields(self, rows: pa.Table) -> pa.Table:
-        """Convert the rows of a table of text or bytes, after `use` has got the result of `layout_with_fields`."""
+        """Convert the rows of a table of text or bytes, after `use` has got the result of
+        `layout_with_fields`.
+        """
         return with_fields(self.layout.values, self._decoders["value"], self._store, rows)
 
     def growth(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Growth | None:
@@ -124,7 +161,9 @@ class LayoutReader:
         if not is_telling.true_count and schema_count == self._schema_count:
             return None
         self._schema_count = schema_count
-        telling = pa.concat_batches([raw[:1], self._first_with_schemas(raw), raw.filter(is_telling)])
+        telling = pa.concat_batches(
+            [raw[:1], self._first_with_schemas(raw), raw.filter(is_telling)]
+        )
         versions = dict(self._versions)
         surveys = self._surveys(self.layout, [telling], Declared(schema=self.layout.values.schema))
         assert surveys is not None
@@ -133,7 +172,10 @@ class LayoutReader:
         return self._growth(telling, *surveys)
 
     def check_names(self, declared: Declared, values: Fields, warn: Callable[[str], None]) -> None:
-        """A misspelt declaration would add a column for good, and leave the intended one as it is. Raises InvalidArgument."""
+        """A misspelt declaration would add a column for good, and leave the intended one as it is.
+
+        Raises InvalidArgument.
+        """
         for each in misspellings(declared.of_values().columns, values.type):
             problem = f"{self._store.place}: a type is declared for {each.declared}"
             if each.differs_only_in_case:
@@ -142,7 +184,11 @@ class LayoutReader:
 
     def _first_with_schemas(self, raw: pa.RecordBatch) -> pa.RecordBatch:
         """A survey asks for the versions of a subject only if a record names a schema."""
-        rows = {row for decoder in self._decoders.values() if (row := decoder.first_with_schema(raw)) is not None}
+        rows = {
+            row
+            for decoder in self._decoders.values()
+            if (row := decoder.first_with_schema(raw)) is not None
+        }
         return raw.take(pa.array(sorted(rows - {0}), pa.int64()))
 
     def _growth(self, raw: pa.RecordBatch, key_survey: Survey, value_survey: Survey) -> Growth:
@@ -151,18 +197,29 @@ class LayoutReader:
 
         old = self.layout
         keys, values = grown(old.keys, key_survey), grown(old.values, value_survey)
-        additive_keys = with_same_columns(old.keys, keys) if old.keys != Fields() else keys.in_text_column()
+        additive_keys = (
+            with_same_columns(old.keys, keys) if old.keys != Fields() else keys.in_text_column()
+        )
         additive = old._replace(keys=additive_keys, values=with_same_columns(old.values, values))
-        renamings = [each for each in value_survey.renamings() if renamed(old.values, [each]) != old.values]
+        renamings = [
+            each for each in value_survey.renamings() if renamed(old.values, [each]) != old.values
+        ]
         if renamings:
             values = grown(renamed(old.values, value_survey.renamings()), value_survey)
         return Growth(old._replace(keys=keys, values=values), additive, renamings)
 
-    def _surveys(self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared) -> tuple[Survey, Survey] | None:
-        """Return the surveys of the keys and the values of these records, or None if there are no records."""
+    def _surveys(
+        self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared
+    ) -> tuple[Survey, Survey] | None:
+        """Return the surveys of the keys and the values of these records, or None if there are no
+        records.
+        """
         is_named = self._registry_url is not None or layout.keys.has_schemas
         keys, values = self._client.surveys(self._topic, self.find_registry, is_named=is_named)
-        keys.is_structured, values.is_structured = layout.keys.is_structured, layout.values.is_structured
+        keys.is_structured, values.is_structured = (
+            layout.keys.is_structured,
+            layout.values.is_structured,
+        )
         keys.has_text_times = values.has_text_times = True
         values.declare(declared.of_values())
         count = 0
@@ -172,13 +229,18 @@ class LayoutReader:
             count += len(raw)
         if values.lacks_schemas and layout.values == Fields() and self._registry_url != NO_REGISTRY:
             problem = f"{self._topic.name}: the values seem to have a schema that no registry has"
-            raise ClientError(f"{problem}; name their registry with --registry, or keep them as bytes with --registry {NO_REGISTRY}")
+            raise ClientError(
+                f"{problem}; name their registry with --registry, "
+                f"or keep them as bytes with --registry {NO_REGISTRY}"
+            )
         for part, survey in zip(PARTS, (keys, values), strict=True):
             self._versions[part] = survey.versions or self._versions[part]
         return (keys, values) if count else None
 
     def misfits(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Iterator[RowMisfit]:
-        """Yield the values of these records that another type would hold, unless their type is declared."""
+        """Yield the values of these records that another type would hold, unless their type is
+        declared.
+        """
         indexes = np.flatnonzero(rows[ERROR].is_valid())
         for part, decoder in self._decoders.items() if len(indexes) else ():
             declared = frozenset(self.layout.fields_of(part).declared)
@@ -188,14 +250,28 @@ class LayoutReader:
                     yield RowMisfit(int(indexes[index]), part, reason)
 
     def sorted_out(self, rows: pa.RecordBatch) -> tuple[pa.RecordBatch, pa.RecordBatch]:
-        """Give an error to the rows that the table can't hold. Return all rows, and the good ones in the table's types."""
-        rows = with_errors(rows, unfit_for_partitions(rows, self.layout.partition_by, null_texts=self._store.NULL_PARTITIONS))
+        """Give an error to the rows that the table can't hold.
+
+        Return all rows, and the good ones in the table's types.
+        """
+        rows = with_errors(
+            rows,
+            unfit_for_partitions(
+                rows, self.layout.partition_by, null_texts=self._store.NULL_PARTITIONS
+            ),
+        )
         try:
             return rows, _for_table(rows)
         except REFUSALS:
             for name in rows.schema.names:
                 refusals = refusals_of(rows[name]).items()
-                rows = with_errors(rows, {row: f"the column {name} can't hold the value: {problem}" for row, problem in refusals})
+                rows = with_errors(
+                    rows,
+                    {
+                        row: f"the column {name} can't hold the value: {problem}"
+                        for row, problem in refusals
+                    },
+                )
             return rows, _for_table(rows)
 
 
@@ -215,5 +291,11 @@ def _for_table(rows: pa.RecordBatch) -> pa.RecordBatch:
     """Return the rows without an error, in the types of the table. Raises one of REFUSALS."""
     if rows[ERROR].null_count < len(rows):
         rows = rows.filter(rows[ERROR].is_null())
-    names = [field.name for field in rows.schema if field.type != UNKNOWN and field.name not in (ERROR, RAW_KEY, RAW_VALUE)]
-    return pa.record_batch([rows[name] if name == PARTITION else column_of(rows[name]) for name in names], names)
+    names = [
+        field.name
+        for field in rows.schema
+        if field.type != UNKNOWN and field.name not in (ERROR, RAW_KEY, RAW_VALUE)
+    ]
+    return pa.record_batch(
+        [rows[name] if name == PARTITION else column_of(rows[name]) for name in names], names
+    )

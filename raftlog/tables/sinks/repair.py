@@ -1,7 +1,8 @@
 """Moves bad records into the main table, exactly once.
 
 No commit covers both tables. So each keeps the number of repaired records:
-- the main table raises its number in the commit that adds them, which fails if another repair was faster;
+- the main table raises its number in the commit that adds them, which fails if another repair was
+  faster;
 - the table of bad records takes that number in the commit that removes them.
 If the first number is higher, a repair has not ended, and its records are in both tables.
 
@@ -24,11 +25,15 @@ from ..columns import OFFSET, PARTITION, TIMESTAMP
 from .bad_records import records_of
 from .store import TOPIC_ID, Store
 
-IDENTITY: Final = (PARTITION, OFFSET, TIMESTAMP)  # The time tells the rows of a topic from those of an earlier one with its name.
+# The time tells the rows of a topic from those of an earlier one with its name.
+IDENTITY: Final = (PARTITION, OFFSET, TIMESTAMP)
 
 
 class Repair:
-    """The table of bad records during one repair. Both tables must be loaded. The methods raise ClientError and Overtaken."""
+    """The table of bad records during one repair.
+
+    Both tables must be loaded. The methods raise ClientError and Overtaken.
+    """
 
     def __init__(self, main: Store, errors: Store, topic_id: str) -> None:
         self._main, self._errors, self._topic_id = main, errors, topic_id
@@ -40,11 +45,17 @@ class Repair:
             return
         bad = [_identities(rows) for rows in self._rows([*IDENTITY, TOPIC_ID])]
         parts = map(_identities, self._main.tables(IDENTITY) if bad else ())
-        added = [rows.join(pa.concat_tables(bad), list(IDENTITY), join_type="left semi") for rows in parts]
+        added = [
+            rows.join(pa.concat_tables(bad), list(IDENTITY), join_type="left semi")
+            for rows in parts
+        ]
         self.remove(added)
 
     def records(self) -> Iterator[pa.RecordBatch]:
-        """Yield the bad records of this topic. Those beyond the main table's offsets wait, because a sink would read them again."""
+        """Yield the bad records of this topic.
+
+        Those beyond the main table's offsets wait, because a sink would read them again.
+        """
         assert self._main.state is not None
         ends = dict(self._main.state.offsets)
         for rows in self._rows(None):
@@ -53,7 +64,9 @@ class Repair:
             yield records_of(rows.filter(rows[OFFSET].to_numpy() < row_ends))
 
     def remove(self, added: Sequence[pa.Table]) -> None:
-        """Remove the records with these partitions and offsets, after the main table has committed them."""
+        """Remove the records with these partitions and offsets, after the main table has committed
+        them.
+        """
         main, errors = self._main.state, self._errors.state
         assert main is not None and errors is not None
         if main.repaired_count == errors.repaired_count:
@@ -64,10 +77,15 @@ class Repair:
         def without_added(rows: pa.Table) -> pa.Table:
             is_added = np.zeros(len(rows), bool)
             for partition, each in offsets.items():
-                is_added |= (rows[partition_column].to_numpy() == partition) & np.isin(rows[OFFSET].to_numpy(), each)
+                is_added |= (rows[partition_column].to_numpy() == partition) & np.isin(
+                    rows[OFFSET].to_numpy(), each
+                )
             return rows.filter(~(is_added & pc.equal(rows[TOPIC_ID], self._topic_id).to_numpy()))
 
-        self._errors.rewrite(errors._replace(topic_id=self._topic_id, repaired_count=main.repaired_count), without_added)
+        self._errors.rewrite(
+            errors._replace(topic_id=self._topic_id, repaired_count=main.repaired_count),
+            without_added,
+        )
 
     def _rows(self, columns: Sequence[str] | None) -> Iterator[pa.Table]:
         """Yield the bad records of this topic id, with the reader's name for `_partition`."""
@@ -78,7 +96,10 @@ class Repair:
 
 
 def _identities(rows: pa.Table) -> pa.Table:
-    """Return the first columns, which are IDENTITY. No time is -1, because a join matches no nulls."""
+    """Return the first columns, which are IDENTITY.
+
+    No time is -1, because a join matches no nulls.
+    """
     columns = rows.columns[: len(IDENTITY)]
     return pa.table([column.cast(pa.int64()).fill_null(-1) for column in columns], list(IDENTITY))
 
@@ -88,4 +109,6 @@ def _offsets_by_partition(added: Sequence[pa.Table]) -> dict[int, np.ndarray]:
         return {}
     rows = pa.concat_tables(added)
     partitions, offsets = rows[PARTITION].to_numpy(), rows[OFFSET].to_numpy()
-    return {partition: offsets[partitions == partition] for partition in np.unique(partitions).tolist()}
+    return {
+        partition: offsets[partitions == partition] for partition in np.unique(partitions).tolist()
+    }

@@ -1,4 +1,7 @@
-"""Gives the rows that a table has the types and names of another layout. No value is rounded or lost."""
+"""Gives the rows that a table has the types and names of another layout.
+
+No value is rounded or lost.
+"""
 
 from __future__ import annotations
 
@@ -55,10 +58,16 @@ def changes_between(old: Layout, new: Layout) -> list[Change]:
     """
     names = [distinct(each.values.type.names, reserved=OF_RECORD) for each in (old, new)]
     pairs = zip(*names, old.values.type, new.values.type, strict=False)
-    changes = [Change(old_name, name, before.type, after.type) for old_name, name, before, after in pairs]
+    changes = [
+        Change(old_name, name, before.type, after.type) for old_name, name, before, after in pairs
+    ]
     changes = [change for change in changes if change.old != UNKNOWN]  # Those have no column yet.
     changes.append(Change(KEY, KEY, old.key_type, new.key_type))
-    return [change for change in changes if change.name != change.old_name or _differs(change.old, change.new)]
+    return [
+        change
+        for change in changes
+        if change.name != change.old_name or _differs(change.old, change.new)
+    ]
 
 
 def _differs(old: Type, new: Type) -> bool:
@@ -66,7 +75,10 @@ def _differs(old: Type, new: Type) -> bool:
     if old == new:
         return False
     if _is_same_container(old, new):
-        return any(old_name != name or _differs(before, after) for old_name, name, before, after in _parts(old, new))
+        return any(
+            old_name != name or _differs(before, after)
+            for old_name, name, before, after in _parts(old, new)
+        )
     if old == UNKNOWN:
         return bool(column_type(new) != column_type(old))
     return column_type(old) != column_type(new) or JSON in (old, new)
@@ -80,7 +92,9 @@ def _is_same_container(old: Type, new: Type) -> bool:
 
 def _parts(old: Type, new: Type) -> Iterator[Change]:
     """Pair the fields or the items of two nested types by position. A pair may be unchanged."""
-    for (old_name, before), (name, after) in zip(parts_of(old).items(), parts_of(new).items(), strict=False):
+    for (old_name, before), (name, after) in zip(
+        parts_of(old).items(), parts_of(new).items(), strict=False
+    ):
         yield Change(old_name, name, before, after)
 
 
@@ -95,9 +109,12 @@ def retyped_rows(changes: Sequence[Change], rows: pa.Table) -> pa.Table:
                 column = _retyped(rows[change.old_name].combine_chunks(), change.old, change.new)
             except (ValueError, OverflowError) as problem:
                 raise ValueError(
-                    f"the column {change.old_name} can't become {name_of(change.new)}, because of a row in the table: {problem}"
+                    f"the column {change.old_name} can't become {name_of(change.new)}, "
+                    f"because of a row in the table: {problem}"
                 ) from None
-            rows = rows.set_column(rows.schema.get_field_index(change.old_name), change.name, column)
+            rows = rows.set_column(
+                rows.schema.get_field_index(change.old_name), change.name, column
+            )
     return rows
 
 
@@ -134,7 +151,11 @@ def _converted(array: pa.Array, old: Type, new: Type) -> pa.Array:
         with_json = with_simple_types(old, lambda each: each if each == JSON else column_type(each))
         array = array.cast(with_json)
     convert = converter(json_shape(new), new, frozenset({()}))
-    values = exact_json.loads(exact_json.dumps(json_values(array, pa.string() if new in (pa.string(), MIXED) else UNKNOWN)))
+    values = exact_json.loads(
+        exact_json.dumps(
+            json_values(array, pa.string() if new in (pa.string(), MIXED) else UNKNOWN)
+        )
+    )
     try:
         converted = [None if value is None else convert(value) for value in values]
     except Mismatch as problem:

@@ -1,9 +1,12 @@
 """Copies a topic into a table, and its bad records into a second one.
 
 Each record is in exactly one of them, because:
-- rows are committed with their offsets, and only if no other sink has committed since those were read;
-- new columns are committed before a record is called bad, so that two sinks agree on which records are;
-- bad records are committed first, and those that a crash has left ahead of the main table are looked up and skipped;
+- rows are committed with their offsets, and only if no other sink has committed since those were
+  read;
+- new columns are committed before a record is called bad, so that two sinks agree on which records
+  are;
+- bad records are committed first, and those that a crash has left ahead of the main table are
+  looked up and skipped;
 - the main table's commit counts the bad records, so that the sink stops if their table has fewer;
 - a column changes its type in one commit with all its rows.
 """
@@ -20,7 +23,14 @@ from typing import Final, NoReturn
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, NotFound, Refused, Unreachable
+from raftlog.client.errors import (
+    ClientError,
+    InvalidArgument,
+    NotAuthorized,
+    NotFound,
+    Refused,
+    Unreachable,
+)
 from raftlog.ids import TopicId
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry import Failing
@@ -44,15 +54,19 @@ from .store import BUFFER_BYTES, Overtaken, State, Store
 from .truncations import Position, Truncations, UnknownEpoch, positions_of, retire_bad_records
 
 PAUSE_S: Final = 1.0  # The sink waits so long before it looks for new records, or tries again.
-DOUBT_S: Final = 30.0  # A broker that has missed a change may lack the topic or its newest records. The sink believes it after this time.
+# A broker that has missed a change may lack the topic or its newest records. The sink believes it
+# after this time.
+DOUBT_S: Final = 30.0
 BATCHES_MAX: Final = 1000  # The limit for one commit. Each batch needs memory besides its rows.
-GROUP_MARK: Final = "raftlog sink"  # The metadata of the offsets that show the lag. It tells them from those of consumers.
+# The metadata of the offsets that show the lag. It tells them from those of consumers.
+GROUP_MARK: Final = "raftlog sink"
 MANY_SHARE: Final = 0.1  # From this share of a commit, its bad records are many.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """With `accepts_loss`, the sink continues after records were deleted before it read them, or replaced after that.
+    """With `accepts_loss`, the sink continues after records were deleted before it read them, or
+    replaced after that.
 
     With `repairs`, it then adds the bad records that fit now. That needs `until_end`.
     """
@@ -84,7 +98,9 @@ class Committed:
 
 @dataclass
 class Repaired:
-    """The result of a repair: the numbers of records that were added and that stay bad, and the first reasons for these."""
+    """The result of a repair: the numbers of records that were added and that stay bad, and the
+    first reasons for these.
+    """
 
     added: int = 0
     left: int = 0
@@ -167,10 +183,14 @@ class Sink:
         self._end = self._topic  # With `until_end`, this is where the sink ends.
         self._former_ids: set[TopicId] = set()
         self._reader = LayoutReader(client, self._topic, store, options.registry)
-        self._columns = ColumnChoice(self._reader, store, change=self._change, commit=self._commit, warn=warn)
+        self._columns = ColumnChoice(
+            self._reader, store, change=self._change, commit=self._commit, warn=warn
+        )
         self._truncations = Truncations(client, topic, warn)
-        self._is_compared = False  # True if the leaders have confirmed the positions since the tables were loaded.
-        self._is_declared = False  # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
+        # True if the leaders have confirmed the positions since the tables were loaded.
+        self._is_compared = False
+        # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
+        self._is_declared = False
         self._repaired_count = 0  # It includes the rows that wait for their commit.
         self.repaired = Repaired()
         # True while the rows and offsets in memory continue the loaded tables. It is False during
@@ -181,7 +201,8 @@ class Sink:
         self._shown_s = 0.0
         self._due_s = 0.0  # The first commit is due as soon as the sink has caught up.
         self._refresh_due_s = time.monotonic() + options.interval_s
-        self._offsets: dict[int, int] = {}  # The records before these are in the tables, or in the next two lists.
+        # The records before these are in the tables, or in the next two lists.
+        self._offsets: dict[int, int] = {}
         self._rows: list[pa.RecordBatch] = []
         self._bad: list[pa.RecordBatch] = []
         self._size_bytes = 0
@@ -189,11 +210,15 @@ class Sink:
         self._bad_ahead: dict[int, np.ndarray] = {}
 
     def run(self, is_stopped: Callable[[], bool] = lambda: False) -> bool:
-        """Copy until the end, which returns True, or until the sink is stopped. What was read is committed, also before a ClientError."""
+        """Copy until the end, which returns True, or until the sink is stopped.
+
+        What was read is committed, also before a ClientError.
+        """
         self._events.is_stopped = is_stopped
         try:
             return self._run()
-        except (_Stopped, ClientError) as error:  # After any other exception, the rows may not match the offsets.
+        except (_Stopped, ClientError) as error:
+            # After any other exception, the rows may not match the offsets.
             with suppress(Overtaken):
                 self._commit()
             if isinstance(error, ClientError):
@@ -213,7 +238,10 @@ class Sink:
                         self._pause()
             except Overtaken:
                 self._is_loaded = False
-                self._events.warn(f"{self._store.place}: another sink has written to it, or a table was set back; continuing from there")
+                self._events.warn(
+                    f"{self._store.place}: another sink has written to it, "
+                    "or a table was set back; continuing from there"
+                )
             except NotAuthorized:
                 raise
             except (Unreachable, Refused, Failing, _PossiblyStale, UnknownEpoch) as error:
@@ -231,7 +259,10 @@ class Sink:
         self._events.polling()
 
     def _step(self, scanner: Scanner) -> bool:
-        """Read to the present end of the topic. Return False if it was created again, so that the scanner is of no use."""
+        """Read to the present end of the topic.
+
+        Return False if it was created again, so that the scanner is of no use.
+        """
         try:
             found = self._client.find(self._topic.name)
         except Refused:
@@ -263,7 +294,10 @@ class Sink:
         return True
 
     def _refresh(self) -> None:
-        """Notice a table that was set back, also if no record is due for it. Call it after a commit. Raises Overtaken."""
+        """Notice a table that was set back, also if no record is due for it.
+
+        Call it after a commit. Raises Overtaken.
+        """
         if not self._options.until_end and time.monotonic() >= self._refresh_due_s:
             self._is_loaded = False
             for store in (self.errors, self._store):
@@ -272,9 +306,14 @@ class Sink:
             self._is_loaded, self._refresh_due_s = True, time.monotonic() + self._options.interval_s
 
     def _scan(self, scanner: Scanner) -> bool:
-        """Add the unread records. Return False as soon as new columns need smaller chunks, or the offsets have moved back."""
+        """Add the unread records.
+
+        Return False as soon as new columns need smaller chunks, or the offsets have moved back.
+        """
         table = self._reader.table
-        with closing(scanner.chunks(self._unread(), rows_max=table.rows_max, part_bytes=table.part_bytes)) as chunks:
+        with closing(
+            scanner.chunks(self._unread(), rows_max=table.rows_max, part_bytes=table.part_bytes)
+        ) as chunks:
             for raw, covered in chunks:
                 if self._go_back(self._truncations.before_new_epochs(scanner, covered)):
                     return False
@@ -283,21 +322,38 @@ class Sink:
                         return False
                     self._offsets |= {partition: each.stop for partition, each in covered.items()}
                 finally:  # Before a bad record, `_add` moves the offsets and raises.
-                    self._truncations.follow(scanner, {partition: self._offsets[partition] for partition in covered})
+                    self._truncations.follow(
+                        scanner, {partition: self._offsets[partition] for partition in covered}
+                    )
                 self._commit_if_full()
         return True
 
     def _compare(self) -> None:
-        """Look for truncations in all partitions after a load, and later in those that have become too short."""
+        """Look for truncations in all partitions after a load, and later in those that have become
+        too short.
+        """
         if not self._is_compared:
             self._go_back(self._truncations.positions(self._topic.offsets))
-            self._go_back({partition: each for partition, each in positions_of(self.errors.state).items() if partition in self._bad_ahead})
+            self._go_back(
+                {
+                    partition: each
+                    for partition, each in positions_of(self.errors.state).items()
+                    if partition in self._bad_ahead
+                }
+            )
             self._is_compared = True
-        short = [partition for partition, kept in self._topic.offsets.items() if self._offsets.get(partition, 0) > kept.stop]
+        short = [
+            partition
+            for partition, kept in self._topic.offsets.items()
+            if self._offsets.get(partition, 0) > kept.stop
+        ]
         self._go_back(self._truncations.positions(short))
 
     def _go_back(self, positions: Mapping[int, Position]) -> bool:
-        """Return False if the logs still have these positions. Otherwise stop, or continue where they were cut off."""
+        """Return False if the logs still have these positions.
+
+        Otherwise stop, or continue where they were cut off.
+        """
         found = self._truncations.find(positions, accepts_loss=self._options.accepts_loss)
         if not found:
             return False
@@ -313,7 +369,9 @@ class Sink:
         for partition, end_offset, _ in found:
             self._offsets[partition] = min(self._offsets.get(partition, 0), end_offset)
             if partition in self._bad_ahead:
-                self._bad_ahead[partition] = self._bad_ahead[partition][self._bad_ahead[partition] < end_offset]
+                self._bad_ahead[partition] = self._bad_ahead[partition][
+                    self._bad_ahead[partition] < end_offset
+                ]
         self._truncations.forget_moved(self._offsets)
         self._commit()
         return True
@@ -345,7 +403,8 @@ class Sink:
         self._store.load(self._topic_id)
         state = self._store.state
         if state is not None and state.bad_count > self._bad_count:
-            self.errors.load(self._topic_id)  # Another sink may have committed to both tables meanwhile.
+            # Another sink may have committed to both tables meanwhile.
+            self.errors.load(self._topic_id)
         self._refuse_other_tables()
         if state is not None:
             self._check_for_loss(state)
@@ -357,32 +416,61 @@ class Sink:
         """Raise ClientError unless the loaded tables belong to each other and to this topic."""
         state, errors = self._store.state, self.errors.state
         if state is not None and state.layout == Layout():
-            raise ClientError(f"{self._store.place} has the bad records of another table; choose another name")
+            raise ClientError(
+                f"{self._store.place} has the bad records of another table; choose another name"
+            )
         if errors is not None and errors.layout != Layout():
-            raise ClientError(f"{self._store.place} needs {self.errors.place} for bad records, but that is another sink's table; choose another name")
+            raise ClientError(
+                f"{self._store.place} needs {self.errors.place} for bad records, "
+                "but that is another sink's table; choose another name"
+            )
         if state is None and errors is not None:
-            raise ClientError(f"{self.errors.place} has the bad records of an earlier table {self._store.place}; delete it, or choose another name")
+            raise ClientError(
+                f"{self.errors.place} has the bad records of an earlier table "
+                f"{self._store.place}; delete it, or choose another name"
+            )
         if state is not None and state.topic_name not in (None, self._topic.name):
-            raise ClientError(f"{self._store.place} has the records of the topic {state.topic_name}, not {self._topic.name}; choose a new table")
+            raise ClientError(
+                f"{self._store.place} has the records of the topic {state.topic_name}, "
+                f"not {self._topic.name}; choose a new table"
+            )
 
     def _check_for_loss(self, state: State) -> None:
         """Stop if the topic was replaced or only one table was set back, unless that is accepted."""
         if not state.offsets:
-            problem = f"{self._topic.name} was deleted and created again, or this is not the cluster that {self._store.place} was filled from"
+            problem = (
+                f"{self._topic.name} was deleted and created again, "
+                f"or this is not the cluster that {self._store.place} was filled from"
+            )
             self._lose(f"{problem}, so all its records would be added to the rows that are there")
         if state.bad_count > self._bad_count:
-            problem = f"{self.errors.place} was set back or deleted, and has {self._bad_count} of {state.bad_count} bad records"
-            self._lose(f"{problem}; the sink copies them again only if {self._store.place} is set back as far")
+            problem = (
+                f"{self.errors.place} was set back or deleted, "
+                f"and has {self._bad_count} of {state.bad_count} bad records"
+            )
+            self._lose(
+                f"{problem}; the sink copies them again only if {self._store.place} is "
+                "set back as far"
+            )
         if self._removed_count > state.repaired_count:
-            self._store.refresh(self._topic_id)  # A repair may have committed to both tables meanwhile.
-            problem = f"{self._store.place} was set back, and lacks {self._removed_count - state.repaired_count} repaired records"
-            self._lose(f"{problem}; they are bad records again if {self.errors.place} is set back as far")
+            # A repair may have committed to both tables meanwhile.
+            self._store.refresh(self._topic_id)
+            problem = (
+                f"{self._store.place} was set back, "
+                f"and lacks {self._removed_count - state.repaired_count} repaired records"
+            )
+            self._lose(
+                f"{problem}; they are bad records again if {self.errors.place} is set back as far"
+            )
 
     def _refuse_other_partitions(self, layout: Layout) -> None:
         if self._options.partition_by not in ((), layout.partition_by):
             fields = " and ".join(map(str, layout.partition_by))
             made = f"is partitioned by {fields}" if fields else "was created without partitions"
-            raise InvalidArgument(f"{self._store.place} {made}; --partition-by can't change an existing table, so leave it out or fill a new one")
+            raise InvalidArgument(
+                f"{self._store.place} {made}; --partition-by can't change an existing table, "
+                "so leave it out or fill a new one"
+            )
 
     def _continue_from(self, state: State) -> None:
         """Take the offsets, the counters and the layout of the loaded main table."""
@@ -412,7 +500,10 @@ class Sink:
     def _lose(self, problem: str) -> None:
         """Raise ClientError for a loss of records, or only warn if the user has accepted it."""
         if not self._options.accepts_loss:
-            raise ClientError(f"{problem}. Choose a new table, or continue with the records that exist with --accept-loss")
+            raise ClientError(
+                f"{problem}. Choose a new table, "
+                "or continue with the records that exist with --accept-loss"
+            )
         self._events.warn(f"{problem}; continuing with the records that exist")
 
     def _unread(self) -> Offsets:
@@ -422,25 +513,41 @@ class Sink:
             offset, name = self._offsets.setdefault(partition, 0), f"{self._topic.name}-{partition}"
             if offset < kept.start:
                 self._commit()
-                self._store.refresh(self._topic_id)  # Another sink may have copied the records that this one has missed.
-                self._lose(f"{name}: offsets {offset} to {kept.start - 1} were deleted before they were in the table, probably by retention")
+                # Another sink may have copied the records that this one has missed.
+                self._store.refresh(self._topic_id)
+                self._lose(
+                    f"{name}: offsets {offset} to {kept.start - 1} were deleted before they were "
+                    "in the table, probably by retention"
+                )
                 offset = self._offsets[partition] = kept.start
             if offset > kept.stop:
                 self._commit()
                 raise _PossiblyStale(
-                    f"{name} ends at offset {kept.stop}, but the table has its records up to {offset}; the partition has lost records"
+                    f"{name} ends at offset {kept.stop}, "
+                    f"but the table has its records up to {offset}; the partition has lost records"
                 )
-            unread[partition] = range(offset, (self._end.offsets.get(partition, range(0)) if self._options.until_end else kept).stop)
+            unread[partition] = range(
+                offset,
+                (
+                    self._end.offsets.get(partition, range(0)) if self._options.until_end else kept
+                ).stop,
+            )
         return unread
 
     def _create(self, scanner: Scanner) -> bool:
-        """Create the table with the columns for a sample. Return False if there is no record to choose them by."""
+        """Create the table with the columns for a sample.
+
+        Return False if there is no record to choose them by.
+        """
         sample = sample_of(scanner, self._topic.offsets, SAMPLE_DEFAULT)
         layout = self._reader.first_layout(sample, self._options.types, self._events.warn)
         if layout is None:
             return False
         if self._options.repairs:
-            self._events.warn(f"{self._store.place} does not exist, so it has no bad records to repair; creating a new table")
+            self._events.warn(
+                f"{self._store.place} does not exist, so it has no bad records to repair; "
+                "creating a new table"
+            )
         self._offsets = self._starts()
         self._columns.create(layout._replace(partition_by=self._options.partition_by))
         self._is_declared = True
@@ -454,10 +561,21 @@ class Sink:
     def _state(self) -> State:
         layout = self._reader.layout
         epochs = self._truncations.epochs_at(self._offsets)
-        return State(self._topic_id, dict(self._offsets), layout, self._topic.name, self._bad_count, self._repaired_count, epochs)
+        return State(
+            self._topic_id,
+            dict(self._offsets),
+            layout,
+            self._topic.name,
+            self._bad_count,
+            self._repaired_count,
+            epochs,
+        )
 
     def _change(self, layout: Layout) -> None:
-        """Commit a new layout. If a column changes, all rows are written again. Raises Overtaken."""
+        """Commit a new layout.
+
+        If a column changes, all rows are written again. Raises Overtaken.
+        """
         self._commit()  # The rows in memory have the old layout.
         self._is_loaded = False
         changes = [] if self._store.state is None else changes_between(self._reader.layout, layout)
@@ -478,7 +596,9 @@ class Sink:
         self._is_loaded = True
 
     def _add(self, raw: pa.RecordBatch) -> bool:
-        """Decode records for the next commit. Raises ClientError at a record that the sink must not pass.
+        """Decode records for the next commit.
+
+        Raises ClientError at a record that the sink must not pass.
 
         Return False, and add no record, if new columns change the limits of a chunk.
         """
@@ -501,13 +621,20 @@ class Sink:
         self._keep(raw, rows, good)
         return True
 
-    def _stop_before(self, end: int, raw: pa.RecordBatch, rows: pa.RecordBatch, cause: str) -> NoReturn:
+    def _stop_before(
+        self, end: int, raw: pa.RecordBatch, rows: pa.RecordBatch, cause: str
+    ) -> NoReturn:
         """Keep the rows before the index `end`, and raise ClientError. `run` then commits them."""
         self._keep(raw[:end], *self._reader.sorted_out(rows[:end]))
-        for partition, offset in zip(raw["partition"][:end].to_pylist(), raw["offset"][:end].to_pylist(), strict=True):
+        for partition, offset in zip(
+            raw["partition"][:end].to_pylist(), raw["offset"][:end].to_pylist(), strict=True
+        ):
             self._offsets[partition] = offset + 1
         (row,) = rows.select([PARTITION, OFFSET, ERROR])[end : end + 1].to_pylist()
-        raise ClientError(f"stopped before {self._topic.name}-{row[PARTITION]}, offset {row[OFFSET]}, because {cause}: {row[ERROR]}")
+        raise ClientError(
+            f"stopped before {self._topic.name}-{row[PARTITION]}, offset {row[OFFSET]}, "
+            f"because {cause}: {row[ERROR]}"
+        )
 
     def _keep(self, raw: pa.RecordBatch, rows: pa.RecordBatch, good: pa.RecordBatch) -> None:
         """Hold records for the next commit. `good` has those of `rows` that have no error."""
@@ -547,7 +674,10 @@ class Sink:
         return pa.table(good.select([PARTITION, OFFSET]))
 
     def _commit(self) -> None:
-        """Commit what was read, if anything. Raises Overtaken. After any error, the tables are loaded again."""
+        """Commit what was read, if anything.
+
+        Raises Overtaken. After any error, the tables are loaded again.
+        """
         before = self._store.state
         if not self._is_loaded or before is None or not self._has_changes_since(before):
             return
@@ -582,7 +712,8 @@ class Sink:
 
     def _commit_bad(self, bad: pa.Table) -> None:
         """Add rows to the table of bad records, which is created if needed. Raises Overtaken."""
-        self._store.refresh(self._topic_id)  # Another sink may have found columns for these records.
+        # Another sink may have found columns for these records.
+        self._store.refresh(self._topic_id)
         if self.errors.state is None:
             self.errors.commit(State(self._topic_id, {}, Layout()), bad[:0])
         before = self.errors.state
@@ -591,7 +722,11 @@ class Sink:
         offsets = dict(before.offsets)
         for partition, offset in self._offsets.items():
             offsets[partition] = max(offsets.get(partition, 0), offset)
-        kept_epochs = {partition: each.epoch for partition, each in positions_of(before).items() if each.offset == offsets[partition]}
+        kept_epochs = {
+            partition: each.epoch
+            for partition, each in positions_of(before).items()
+            if each.offset == offsets[partition]
+        }
         state = State(
             self._topic_id,
             offsets,
@@ -603,9 +738,14 @@ class Sink:
         self.errors.commit(state, bad)
 
     def _show_lag(self) -> None:
-        """Copy the table's offsets to a group. They are never read from there. An idle sink repeats this, so that they do not expire."""
+        """Copy the table's offsets to a group.
+
+        They are never read from there. An idle sink repeats this, so that they do not expire.
+        """
         shown = self._store.state
-        if shown is None or (shown is self._shown and time.monotonic() < self._shown_s + INTERVAL_S_DEFAULT):
+        if shown is None or (
+            shown is self._shown and time.monotonic() < self._shown_s + INTERVAL_S_DEFAULT
+        ):
             return
         self._shown, self._shown_s = shown, time.monotonic()
         try:

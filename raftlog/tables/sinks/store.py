@@ -1,4 +1,7 @@
-"""A table that commits rows together with the offsets that they come from. Delta and Iceberg differ only in its private methods."""
+"""A table that commits rows together with the offsets that they come from.
+
+Delta and Iceberg differ only in its private methods.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +24,16 @@ ERRORS_SUFFIX: Final = "_errors"
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
 BUFFER_BYTES: Final = 64 * 2**20  # So many bytes of rows are held in memory for one commit.
 ATTEMPTS_MAX: Final = 10  # The limit for one commit while other programs change the table.
-TIDY_COMMITS: Final = 20  # Small files are merged after the first commit of a process, and then after so many.
+# Small files are merged after the first commit of a process, and then after so many.
+TIDY_COMMITS: Final = 20
 SMALL_FILES_MIN: Final = 10  # Fewer small files are not worth merging.
 
 
 class State(NamedTuple):
     """The table has all records before `offsets`, whose partitions have no gaps.
 
-    `topic_id` is None if the last commit was for another topic. Then there are offsets only if an earlier one was for this topic.
+    `topic_id` is None if the last commit was for another topic. Then there are offsets only if an
+    earlier one was for this topic.
     """
 
     topic_id: str | None
@@ -37,38 +42,51 @@ class State(NamedTuple):
     topic_name: str | None = None  # It never changes. A table of bad records has none.
     bad_count: int = 0  # The number of bad records ever added, of all topics. Both tables keep it.
     repaired_count: int = 0  # The number of those that were moved to the main table. See repair.py.
-    epochs: Mapping[int, int] = {}  # The leader epoch of the record before each offset, if it is known. See truncations.py.
+    # The leader epoch of the record before each offset, if it is known. See truncations.py.
+    epochs: Mapping[int, int] = {}
 
 
 class Overtaken(Exception):
-    """Another sink has committed to the table, or it was set back. What this sink has read may not be what the table lacks."""
+    """Another sink has committed to the table, or it was set back.
+
+    What this sink has read may not be what the table lacks.
+    """
 
 
 class Store(ABC):
     """One table. Its public methods raise ClientError."""
 
     FORMAT: ClassVar[str]
-    CONFLICTS: ClassVar[tuple[type[Exception], ...]]  # These errors mean that the table was changed after it was loaded.
+    # These errors mean that the table was changed after it was loaded.
+    CONFLICTS: ClassVar[tuple[type[Exception], ...]]
     FIRST_FILES: ClassVar[str]  # A sink writes such files before the table exists.
-    JOINS_NAMES: ClassVar[bool] = False  # True if the format can't tell a field `a.b` from the field `b` within `a`.
-    NULL_PARTITIONS: ClassVar[tuple[str, ...]] = ()  # The format reads these values of a partition column as null.
+    # True if the format can't tell a field `a.b` from the field `b` within `a`.
+    JOINS_NAMES: ClassVar[bool] = False
+    # The format reads these values of a partition column as null.
+    NULL_PARTITIONS: ClassVar[tuple[str, ...]] = ()
 
     def __init__(self, place: str, name: str, directory: Path | None) -> None:
         self.place, self.name, self._local = place, name, directory
         self.state: State | None = None  # It is None if the table does not exist.
-        self.on_loss: Callable[[str], None] | None = None  # It is told if rows before the offsets may be missing, and may raise ClientError.
-        self.needs_commit = False  # True if the state was found in the table's history, which expires.
+        # It is told if rows before the offsets may be missing, and may raise ClientError.
+        self.on_loss: Callable[[str], None] | None = None
+        # True if the state was found in the table's history, which expires.
+        self.needs_commit = False
         self._commits = 0
         self._partition_by: tuple[PartitionField, ...] = ()
 
     def load(self, topic_id: str) -> None:
-        """Read the newest state. Later commits succeed only if no other sink has committed since."""
+        """Read the newest state.
+
+        Later commits succeed only if no other sink has committed since.
+        """
         with self._errors():
             if self._local is not None and self._local.is_file():
                 raise ValueError("this is a file, and a table is a directory")
             self.state = self._load(topic_id)
             if self.state is None and (file := self._foreign_file()) is not None:
-                self.state = self._load(topic_id)  # Another sink may have created the table, and that file, meanwhile.
+                # Another sink may have created the table, and that file, meanwhile.
+                self.state = self._load(topic_id)
                 if self.state is None:
                     raise self._occupied(file)
             self.needs_commit &= self.state is not None
@@ -76,7 +94,10 @@ class Store(ABC):
                 self._partition_by = self.state.layout.partition_by
 
     def refresh(self, topic_id: str) -> None:
-        """Learn of the commits of other programs, such as a compaction. Raises Overtaken if the state has changed."""
+        """Learn of the commits of other programs, such as a compaction.
+
+        Raises Overtaken if the state has changed.
+        """
         before = self.state
         self.load(topic_id)
         if before is not None and self.state is None:
@@ -85,7 +106,10 @@ class Store(ABC):
             raise Overtaken
 
     def commit(self, state: State, rows: pa.Table) -> None:
-        """Add rows and replace the state in one step. A commit that creates the table or changes its layout has no rows. Raises Overtaken."""
+        """Add rows and replace the state in one step.
+
+        A commit that creates the table or changes its layout has no rows. Raises Overtaken.
+        """
         self._partition_by = state.layout.partition_by
         rows = rows.rename_columns([self.column_name(name) for name in rows.schema.names])
 
@@ -100,7 +124,10 @@ class Store(ABC):
         self._attempt(state, write)
 
     def rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
-        """Replace all rows and the state in one step. `convert` may leave out rows, and change columns. Raises Overtaken."""
+        """Replace all rows and the state in one step.
+
+        `convert` may leave out rows, and change columns. Raises Overtaken.
+        """
         self._attempt(state, lambda state: self._rewrite(state, convert))
 
     def _attempt(self, state: State, write: Callable[[State], None]) -> None:
@@ -116,10 +143,16 @@ class Store(ABC):
                 write(state)
                 self.state, self.needs_commit = state, False
                 return
-        raise ClientError(f"{self.place}: other programs changed the table during each of {ATTEMPTS_MAX} attempts to commit")
+        raise ClientError(
+            f"{self.place}: other programs changed the table during each of {ATTEMPTS_MAX} "
+            "attempts to commit"
+        )
 
     def tables(self, columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
-        """Yield the rows of the loaded version in parts. `columns` are names of the reader; those that the table lacks are left out."""
+        """Yield the rows of the loaded version in parts.
+
+        `columns` are names of the reader; those that the table lacks are left out.
+        """
         with self._errors():
             schema = self._schema()
             if columns is not None:
@@ -135,7 +168,10 @@ class Store(ABC):
         """Store that `on_loss` has returned, so that the next start does not stop at the same loss."""
 
     def tidy(self, warn: Callable[[str], None]) -> None:
-        """Merge small files from time to time. Call it after a commit. A failure loses nothing, so it is only a warning."""
+        """Merge small files from time to time.
+
+        Call it after a commit. A failure loses nothing, so it is only a warning.
+        """
         try:
             if self._commits % TIDY_COMMITS == 0:
                 with self._errors(), suppress(*self.CONFLICTS):
@@ -151,33 +187,57 @@ class Store(ABC):
 
     def column_name(self, name: str) -> str:
         """Return the name that a column of the reader has in the table."""
-        days = {field.day_name.lower().rstrip("_") for field in self._partition_by if field.is_by_day}
+        days = {
+            field.day_name.lower().rstrip("_") for field in self._partition_by if field.is_by_day
+        }
         return f"{name}_" if name.lower().rstrip("_") in days else name
 
     def _first_properties(self, state: State) -> dict[str, str]:
-        return {LAYOUT_PROPERTY: state.layout.text()} | ({} if state.topic_name is None else {TOPIC_PROPERTY: state.topic_name})
+        return {LAYOUT_PROPERTY: state.layout.text()} | (
+            {} if state.topic_name is None else {TOPIC_PROPERTY: state.topic_name}
+        )
 
     def _check(self, schema: pa.Schema) -> None:
-        """Refuse a column that another program has given another type, because the libraries would convert the values."""
+        """Refuse a column that another program has given another type, because the libraries would
+        convert the values.
+        """
         found = leaves_of(pa.struct(self._schema()))
         for path, kind in leaves_of(pa.struct(schema)).items():
             if found.get(path, kind) != kind:
-                raise ClientError(f"{self.place}: the column {'.'.join(path)} has the type {found[path]}, but the records need {kind}; rename it")
+                raise ClientError(
+                    f"{self.place}: the column {'.'.join(path)} has the type {found[path]}, "
+                    f"but the records need {kind}; rename it"
+                )
 
     def _missing(self, schema: pa.Schema) -> dict[Place, str]:
-        """Return the fields that the table lacks, with their types. They are new, or another program has dropped or renamed them."""
+        """Return the fields that the table lacks, with their types.
+
+        They are new, or another program has dropped or renamed them.
+        """
         found = leaves_of(pa.struct(self._schema()))
-        return {path: kind for path, kind in leaves_of(pa.struct(schema)).items() if path not in found}
+        return {
+            path: kind for path, kind in leaves_of(pa.struct(schema)).items() if path not in found
+        }
 
     def _foreign_file(self) -> Path | None:
-        files = (path.relative_to(self._local) for path in self._local.rglob("[!.]*") if path.is_file()) if self._local else ()
+        files = (
+            (path.relative_to(self._local) for path in self._local.rglob("[!.]*") if path.is_file())
+            if self._local
+            else ()
+        )
         return next((file for file in files if not file.match(self.FIRST_FILES)), None)
 
     def _occupied(self, file: Path) -> ClientError:
-        return ClientError(f"{self.place} has other files, such as {file}; a new {self.FORMAT} table needs an empty directory")
+        return ClientError(
+            f"{self.place} has other files, such as {file}; "
+            f"a new {self.FORMAT} table needs an empty directory"
+        )
 
     def _foreign(self) -> ClientError:
-        return ClientError(f"{self.place}: this table has no offsets of raftlog sink; choose a table that does not exist yet")
+        return ClientError(
+            f"{self.place}: this table has no offsets of raftlog sink; "
+            "choose a table that does not exist yet"
+        )
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
@@ -185,8 +245,11 @@ class Store(ABC):
             yield
         except ClientError:
             raise
-        except Exception as error:  # The libraries, their catalogs and their file systems have no common class of errors.
-            raise ClientError(f"{self.place}: {' '.join(str(error).split()) or type(error).__name__}") from error
+        except Exception as error:
+            # The libraries, their catalogs and their file systems have no common class of errors.
+            raise ClientError(
+                f"{self.place}: {' '.join(str(error).split()) or type(error).__name__}"
+            ) from error
 
     @abstractmethod
     def for_errors(self) -> Store:
@@ -203,7 +266,10 @@ class Store(ABC):
 
     @abstractmethod
     def _commit(self, state: State, rows: pa.Table) -> None:
-        """Raise one of CONFLICTS if the table has changed since it was loaded. The library must not try again by itself."""
+        """Raise one of CONFLICTS if the table has changed since it was loaded.
+
+        The library must not try again by itself.
+        """
 
     @abstractmethod
     def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:

@@ -1,4 +1,5 @@
-"""Notices that a partition has lost records which a table has, and has given their offsets to others.
+"""Notices that a partition has lost records which a table has, and has given their offsets to
+others.
 
 A restore and an unclean election do that. Two records with the same offset and leader epoch are the
 same, so a table keeps the epoch of the record before each of its offsets. The leader is asked where
@@ -42,14 +43,23 @@ class Truncation(NamedTuple):
 
 
 class UnknownEpoch(ClientError):
-    """The leader's epoch is older than the table's. That is normal for a moment after an election."""
+    """The leader's epoch is older than the table's.
+
+    That is normal for a moment after an election.
+    """
 
 
 def positions_of(state: State | None) -> dict[int, Position]:
-    """Return the positions in a state. Tables of earlier releases have none until their next commit."""
+    """Return the positions in a state.
+
+    Tables of earlier releases have none until their next commit.
+    """
     if state is None:
         return {}
-    return {partition: Position(state.offsets[partition], epoch) for partition, epoch in state.epochs.items()}
+    return {
+        partition: Position(state.offsets[partition], epoch)
+        for partition, epoch in state.epochs.items()
+    }
 
 
 class Truncations:
@@ -77,7 +87,11 @@ class Truncations:
 
     def epochs_at(self, offsets: Mapping[int, int]) -> dict[int, int]:
         """Return the epochs that are known for these offsets."""
-        return {partition: position.epoch for partition, position in self._positions.items() if offsets.get(partition) == position.offset}
+        return {
+            partition: position.epoch
+            for partition, position in self._positions.items()
+            if offsets.get(partition) == position.offset
+        }
 
     def positions(self, partitions: Collection[int]) -> dict[int, Position]:
         return {each: self._positions[each] for each in partitions if each in self._positions}
@@ -110,14 +124,17 @@ class Truncations:
                 found.append(Truncation(partition, end.offset, problem))
             elif end.epoch < position.epoch:
                 self._warn(
-                    f"{name}: the leader does not know the leader epoch of the table's last record. "
+                    f"{name}: the leader does not know the leader epoch of the "
+                    "table's last record. "
                     "An unclean election may have replaced records, or compaction has removed it"
                 )
         if positions and not is_unknown:
             self._unknown_since_s = None
         return found
 
-    def _refuse_unknown_epoch(self, name: str, partition: int, position: Position, *, accepts_loss: bool) -> None:
+    def _refuse_unknown_epoch(
+        self, name: str, partition: int, position: Position, *, accepts_loss: bool
+    ) -> None:
         """Raise UnknownEpoch. If the loss is accepted, forget the position after UNKNOWN_S_MAX."""
         problem = (
             f"{name}: the table has records of the leader epoch {position.epoch}, which is later "

@@ -20,7 +20,11 @@ def widened(fields: Fields, misfit: Misfit) -> Fields:
     if covers(frozenset(fields.declared), misfit.place):
         return fields
     wider = _wider_type(type_at(fields.type, misfit.place), misfit)
-    return fields if wider is None else fields._replace(type=with_type_at(fields.type, misfit.place, wider))
+    return (
+        fields
+        if wider is None
+        else fields._replace(type=with_type_at(fields.type, misfit.place, wider))
+    )
 
 
 def _wider_type(current: Type, misfit: Misfit) -> Type | None:
@@ -56,7 +60,9 @@ def renamed(fields: Fields, renamings: Iterable[Renaming]) -> Fields:
         is_taken = new.lower() in (name.lower() for name in struct.names if name != old)
         is_declared = any(place[: len(outer) + 1] == (*outer, old) for place in fields.declared)
         if not is_taken and not is_declared:
-            struct = pa.struct([field.with_name(new) if field.name == old else field for field in struct])
+            struct = pa.struct(
+                [field.with_name(new) if field.name == old else field for field in struct]
+            )
             kind = with_type_at(kind, outer, struct)
     return fields._replace(type=kind)
 

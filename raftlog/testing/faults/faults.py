@@ -1,6 +1,8 @@
-"""Faults of a test's cluster: requests that fail, nodes that are silent, and disks that do not work.
+"""Faults of a test's cluster: requests that fail, nodes that are silent, and disks that do not
+work.
 
-Each fault ends with its `with` block, or when `end` is called, and at the latest when the cluster is reset or closed.
+Each fault ends with its `with` block, or when `end` is called, and at the latest when the cluster
+is reset or closed.
 """
 
 from __future__ import annotations
@@ -19,13 +21,26 @@ from raftlog.testing.clock import AdvancedClock
 from raftlog.testing.faults import rebalances
 from raftlog.testing.faults.interception import ClientRequests
 from raftlog.testing.faults.links import Links, Silence
-from raftlog.testing.faults.requests import Act, Selection, delay, disconnect, find_error, lose_response, new_fault, refuse
+from raftlog.testing.faults.requests import (
+    Act,
+    Selection,
+    delay,
+    disconnect,
+    find_error,
+    lose_response,
+    new_fault,
+    refuse,
+)
 from raftlog.testing.host.crashable_node import CrashableEnvironment, DiskFault
 from raftlog.testing.host.running import RunningCluster
 
 _REPLACE: Final = ("replace", "replace_later")
 FULL: Final = DiskFault("write", "No space left on device", frozenset({"write_at", *_REPLACE}))
-FAILING_SYNC: Final = DiskFault("sync", "Input/output error", frozenset({"sync", "sync_later", "sync_directory", "sync_directory_later", *_REPLACE}))
+FAILING_SYNC: Final = DiskFault(
+    "sync",
+    "Input/output error",
+    frozenset({"sync", "sync_later", "sync_directory", "sync_directory_later", *_REPLACE}),
+)
 
 
 class Fault:
@@ -49,14 +64,21 @@ class Fault:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self.end()
 
 
 class Faults:
     def __init__(self, cluster: RunningCluster, clock: AdvancedClock) -> None:
         self._cluster = cluster
-        self.requests = ClientRequests(cluster.newest_image, is_clock_moved=lambda: clock.ahead_ms != 0)
+        self.requests = ClientRequests(
+            cluster.newest_image, is_clock_moved=lambda: clock.ahead_ms != 0
+        )
         self._links = Links(cluster.node_at, on_accepted=self.requests.watch)
         self._disks: dict[NodeId, DiskFault | None] = {}
         self._lives: dict[NodeId, CrashableEnvironment] = {}
@@ -65,12 +87,16 @@ class Faults:
 
     def environment_of(self, node_id: NodeId, environment: Environment) -> CrashableEnvironment:
         """Return the environment for a node that starts now."""
-        life = self._lives[node_id] = CrashableEnvironment(replace(environment, network=self._links.network_of(node_id, environment.network)))
+        life = self._lives[node_id] = CrashableEnvironment(
+            replace(environment, network=self._links.network_of(node_id, environment.network))
+        )
         life.set_disk_fault(self._disks.get(node_id))
         return life
 
     def fail(self, api: str, error: str | int, selection: Selection) -> Fault:
-        return self._hit_requests("refused", partial(refuse, code=find_error(error)), api, selection, is_error=True)
+        return self._hit_requests(
+            "refused", partial(refuse, code=find_error(error)), api, selection, is_error=True
+        )
 
     def delay(self, api: str, seconds: float, selection: Selection) -> Fault:
         return self._hit_requests("delayed", partial(delay, seconds=seconds), api, selection)
@@ -81,8 +107,13 @@ class Faults:
     def disconnect(self, api: str, selection: Selection) -> Fault:
         return self._hit_requests("disconnected", disconnect, api, selection)
 
-    def _hit_requests(self, name: str, act: Act, api: str, selection: Selection, *, is_error: bool = False) -> Fault:
-        """Let `act` handle the selected requests. Raises ValueError for an unknown API or selection."""
+    def _hit_requests(
+        self, name: str, act: Act, api: str, selection: Selection, *, is_error: bool = False
+    ) -> Fault:
+        """Let `act` handle the selected requests.
+
+        Raises ValueError for an unknown API or selection.
+        """
         fault = new_fault(name, act, api, selection, is_error=is_error)
         requests = self.requests.faults
 
@@ -103,7 +134,12 @@ class Faults:
     def cut_off(self, node_ids: Iterable[NodeId]) -> Fault:
         inside = self._known(node_ids)
         fewer = min(inside, frozenset(self._cluster.node_ids) - inside, key=len)
-        return self._silence(fewer, lambda link: link.peer is not None and (link.node_id in inside) != (link.peer in inside))
+        return self._silence(
+            fewer,
+            lambda link: (
+                link.peer is not None and (link.node_id in inside) != (link.peer in inside)
+            ),
+        )
 
     def break_disk(self, node_id: NodeId, disk: DiskFault) -> Fault:
         self._known([node_id])
@@ -123,18 +159,29 @@ class Faults:
         async def begin() -> None:
             coordinators = await rebalances.rebalance(self._cluster.running_nodes, group)
             if coordinators is not None:
-                self._background.spawn(rebalances.finish(coordinators, group), name=f"rebalance of {group}")
+                self._background.spawn(
+                    rebalances.finish(coordinators, group), name=f"rebalance of {group}"
+                )
 
         self._cluster.call(begin())
 
     def reachable_nodes(self) -> list[Node]:
-        """Return the running nodes without those that are silent, or cut off together with a minority."""
-        return [node for node in self._cluster.running_nodes if not any(node.node_id in unreachable for unreachable in self._unreachable)]
+        """Return the running nodes without those that are silent, or cut off together with a
+        minority.
+        """
+        return [
+            node
+            for node in self._cluster.running_nodes
+            if not any(node.node_id in unreachable for unreachable in self._unreachable)
+        ]
 
     def _known(self, node_ids: Iterable[NodeId]) -> frozenset[NodeId]:
         for node_id in node_ids:
             if node_id not in self._cluster.node_ids:
-                raise ValueError(f"no node {node_id}: the cluster has {', '.join(map(str, self._cluster.node_ids))}")
+                raise ValueError(
+                    f"no node {node_id}: the cluster has "
+                    f"{', '.join(map(str, self._cluster.node_ids))}"
+                )
         return frozenset(node_ids)
 
     def _silence(self, unreachable: frozenset[NodeId], silence: Silence) -> Fault:
@@ -150,7 +197,9 @@ class Faults:
 
         return self._begin(begin)
 
-    def _begin(self, begin: Callable[[], Callable[[], object]], hits: Callable[[], int] = lambda: 0) -> Fault:
+    def _begin(
+        self, begin: Callable[[], Callable[[], object]], hits: Callable[[], int] = lambda: 0
+    ) -> Fault:
         """Call `begin` in the cluster's thread. It returns what ends the fault."""
         run = self._cluster.run
         end = run(begin)

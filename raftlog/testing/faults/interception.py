@@ -1,7 +1,10 @@
-"""The way of a request from a connection to its handler, in a test's cluster. Faults act here, and the recorder listens here.
+"""The way of a request from a connection to its handler, in a test's cluster.
 
-Nodes have no code for this: the dispatcher of each connection is replaced when a node accepts it. Repeated produce requests take the
-fast path of production, unless a fault may hit them or the clock must date their records.
+Faults act here, and the recorder listens here.
+
+Nodes have no code for this: the dispatcher of each connection is replaced when a node accepts it.
+Repeated produce requests take the fast path of production, unless a fault may hit them or the clock
+must date their records.
 """
 
 from __future__ import annotations
@@ -23,7 +26,9 @@ from raftlog.testing.transcripts.recording import Exchange, Recorder
 class ClientRequests:
     """All requests to the nodes of a cluster."""
 
-    def __init__(self, image: Callable[[], MetadataImage], *, is_clock_moved: Callable[[], bool]) -> None:
+    def __init__(
+        self, image: Callable[[], MetadataImage], *, is_clock_moved: Callable[[], bool]
+    ) -> None:
         self.faults: list[RequestFault] = []
         self.recorder = Recorder()
         self._image = image
@@ -31,7 +36,10 @@ class ClientRequests:
         self._connections = itertools.count(1)
 
     def watch(self, protocol: asyncio.BaseProtocol, is_of_node: Callable[[], bool]) -> None:
-        """Follow the requests of a new connection. `is_of_node` tells whether a node has opened it."""
+        """Follow the requests of a new connection.
+
+        `is_of_node` tells whether a node has opened it.
+        """
         if not isinstance(protocol, ServerConnection):
             return
         handle = protocol.dispatcher
@@ -44,21 +52,40 @@ class ClientRequests:
         def dispatch(context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
             if number():
                 return self._record(number(), context, body, handle)
-            return self._with_faults(context, body, handle) if self.faults else handle(context, body)
+            return (
+                self._with_faults(context, body, handle) if self.faults else handle(context, body)
+            )
 
         def may_take(context: RequestContext) -> bool:
-            return not self._is_clock_moved() and not any(fault.concerns(context, is_from_broker=not number()) for fault in self.faults)
+            return not self._is_clock_moved() and not any(
+                fault.concerns(context, is_from_broker=not number()) for fault in self.faults
+            )
 
-        def record_taken(context: RequestContext, body: memoryview) -> Callable[[Response], None] | None:
+        def record_taken(
+            context: RequestContext, body: memoryview
+        ) -> Callable[[Response], None] | None:
             if not number():
                 return None
-            return partial(self.recorder.finish, self.recorder.begin(number(), context.client_id, context.api_key, context.api_version, body))
+            return partial(
+                self.recorder.finish,
+                self.recorder.begin(
+                    number(), context.client_id, context.api_key, context.api_version, body
+                ),
+            )
 
         tap(protocol, dispatch, on_taken=record_taken, may_take=may_take)
 
-    def _record(self, connection: int, context: RequestContext, body: memoryview, handle: Handle) -> Response | Awaitable[Response]:
-        exchange = self.recorder.begin(connection, context.client_id, context.api_key, context.api_version, body)
-        response = self._with_faults(context, body, handle, exchange) if self.faults else handle(context, body)
+    def _record(
+        self, connection: int, context: RequestContext, body: memoryview, handle: Handle
+    ) -> Response | Awaitable[Response]:
+        exchange = self.recorder.begin(
+            connection, context.client_id, context.api_key, context.api_version, body
+        )
+        response = (
+            self._with_faults(context, body, handle, exchange)
+            if self.faults
+            else handle(context, body)
+        )
         if inspect.isawaitable(response):
             return self._record_later(exchange, response)
         self.recorder.finish(exchange, response)
@@ -70,10 +97,21 @@ class ClientRequests:
         return response
 
     def _with_faults(
-        self, context: RequestContext, body: memoryview, handle: Handle, exchange: Exchange | None = None
+        self,
+        context: RequestContext,
+        body: memoryview,
+        handle: Handle,
+        exchange: Exchange | None = None,
     ) -> Response | Awaitable[Response]:
-        """Let the first fault that selects a request handle it. `exchange` is None if a node has sent the request."""
-        faults = [fault for fault in self.faults if fault.concerns(context, is_from_broker=exchange is None)]
+        """Let the first fault that selects a request handle it.
+
+        `exchange` is None if a node has sent the request.
+        """
+        faults = [
+            fault
+            for fault in self.faults
+            if fault.concerns(context, is_from_broker=exchange is None)
+        ]
         if not faults:
             return handle(context, body)
         request = Request(context, bytes(body), handle, self._image())
@@ -87,6 +125,7 @@ class ClientRequests:
                 fault.hits += 1
                 if exchange is not None:
                     exchange.fault = fault.name
-                context.holds_connection = True  # Later requests of this client must not overtake this one.
+                # Later requests of this client must not overtake this one.
+                context.holds_connection = True
                 return fault.act(fault, request)
         return handle(context, memoryview(request.body))

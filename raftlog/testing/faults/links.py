@@ -1,7 +1,10 @@
-"""The connections of the nodes of a test's cluster. They can fall silent for a while, as if a node or the network did nothing.
+"""The connections of the nodes of a test's cluster.
 
-A silent connection stays open. Nothing is read from it, and what the node writes is sent when the silence ends. So the other end
-sees what it would see if the node's process was suspended, or if the network lost all packets.
+They can fall silent for a while, as if a node or the network did nothing.
+
+A silent connection stays open. Nothing is read from it, and what the node writes is sent when the
+silence ends. So the other end sees what it would see if the node's process was suspended, or if the
+network lost all packets.
 """
 
 from __future__ import annotations
@@ -19,7 +22,10 @@ _KEPT: Final = ("abort", "get_extra_info", "is_closing")
 
 
 class Link:
-    """The transport of a connection of `node_id`. `peer` is the node that it has connected to, None for an accepted connection."""
+    """The transport of a connection of `node_id`.
+
+    `peer` is the node that it has connected to, None for an accepted connection.
+    """
 
     def __init__(self, transport: Any, node_id: NodeId, peer: NodeId | None) -> None:
         self.node_id = node_id
@@ -29,7 +35,8 @@ class Link:
         self._unsent: list[Buffer] = []
         self._is_reading = True
         self._is_silent = False
-        self._descriptor: int | None = None  # Keeps the socket open that was closed while it was silent.
+        # Keeps the socket open that was closed while it was silent.
+        self._descriptor: int | None = None
         self._bind(transport, _KEPT + _REPLACED)
 
     def __getattr__(self, name: str) -> Any:
@@ -102,9 +109,13 @@ Silence: TypeAlias = Callable[[Link], bool]  # True for each link that has to be
 class Links:
     """The open connections of all nodes."""
 
-    def __init__(self, node_at: Callable[[int], NodeId | None], on_accepted: Callable[[asyncio.BaseProtocol, Callable[[], bool]], None]) -> None:
-        """`node_at` returns the node that listens on a port. `on_accepted` gets the protocol of each connection that a node accepts,
-        and a function that tells whether a node has opened it.
+    def __init__(
+        self,
+        node_at: Callable[[int], NodeId | None],
+        on_accepted: Callable[[asyncio.BaseProtocol, Callable[[], bool]], None],
+    ) -> None:
+        """`node_at` returns the node that listens on a port. `on_accepted` gets the protocol of
+        each connection that a node accepts, and a function that tells whether a node has opened it.
         """
         self._node_at = node_at
         self._on_accepted = on_accepted
@@ -135,11 +146,21 @@ class Links:
             del self._open[link]
 
     def _is_of_node(self, accepted: Link | None) -> bool:
-        """True if a node has opened the connection. Two connections to different ports may come from the same port."""
-        return accepted is not None and any(link.peer is not None and link.ends == accepted.ends[::-1] for link in self._open)
+        """True if a node has opened the connection.
 
-    def watch(self, protocol: asyncio.BaseProtocol, node_id: NodeId, port: int | None = None) -> asyncio.BaseProtocol:
-        """Put a link between a protocol and its transport. `port` is the one that the node connects to."""
+        Two connections to different ports may come from the same port.
+        """
+        return accepted is not None and any(
+            link.peer is not None and link.ends == accepted.ends[::-1] for link in self._open
+        )
+
+    def watch(
+        self, protocol: asyncio.BaseProtocol, node_id: NodeId, port: int | None = None
+    ) -> asyncio.BaseProtocol:
+        """Put a link between a protocol and its transport.
+
+        `port` is the one that the node connects to.
+        """
         made, lost = protocol.connection_made, protocol.connection_lost
         link: Link | None = None
 
@@ -170,8 +191,16 @@ class _NodeNetwork:
         self._node_id = node_id
         self._network = network
 
-    async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> ListeningSocket:
-        return await self._network.listen(lambda: self._links.watch(factory(), self._node_id), host, port)
+    async def listen(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> ListeningSocket:
+        return await self._network.listen(
+            lambda: self._links.watch(factory(), self._node_id), host, port
+        )
 
-    async def connect(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        return await self._network.connect(lambda: self._links.watch(factory(), self._node_id, port), host, port)
+    async def connect(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+        return await self._network.connect(
+            lambda: self._links.watch(factory(), self._node_id, port), host, port
+        )

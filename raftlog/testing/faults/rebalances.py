@@ -12,7 +12,12 @@ from raftlog.broker.coordinators.groups import GroupCoordinators
 from raftlog.core.coordinators.groups.classic.group import ClassicGroup, State
 from raftlog.core.coordinators.groups.classic.rebalance import Rebalance
 from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
-from raftlog.core.coordinators.groups.consumer.records import TargetEpochKey, TargetEpochValue, TargetMemberKey, TargetMemberValue
+from raftlog.core.coordinators.groups.consumer.records import (
+    TargetEpochKey,
+    TargetEpochValue,
+    TargetMemberKey,
+    TargetMemberValue,
+)
 from raftlog.core.coordinators.groups.consumer.update import GroupUpdate
 from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.coordinators.shard import Outcome, TurnContext
@@ -22,11 +27,15 @@ if TYPE_CHECKING:
     from raftlog.server.node import Node
 
 POLL_MS: Final = 10
-NO_HASH: Final = 0  # In place of the hash of the group's topics. A new coordinator takes this for a change, and assigns all partitions.
+# In place of the hash of the group's topics. A new coordinator takes this for a change, and assigns
+# all partitions.
+NO_HASH: Final = 0
 
 
 async def rebalance(nodes: Iterable[Node], group_id: str) -> GroupCoordinators | None:
-    """Begin a rebalance. Return the coordinators that must `finish` it, None if the members do that alone.
+    """Begin a rebalance.
+
+    Return the coordinators that must `finish` it, None if the members do that alone.
 
     Raises ValueError if the group has no members.
     """
@@ -36,9 +45,16 @@ async def rebalance(nodes: Iterable[Node], group_id: str) -> GroupCoordinators |
             shard = None if coordinators is None else coordinators.shard(group_id)
         except ApiError:  # It is the group's coordinator no longer, or not yet.
             continue
-        if coordinators is None or shard is None or group_id not in shard.groups or shard.groups[group_id].is_empty:
+        if (
+            coordinators is None
+            or shard is None
+            or group_id not in shard.groups
+            or shard.groups[group_id].is_empty
+        ):
             continue
-        must_finish = await coordinators.decide(group_id, lambda shard, context: _begin(shard.groups[group_id], context))
+        must_finish = await coordinators.decide(
+            group_id, lambda shard, context: _begin(shard.groups[group_id], context)
+        )
         return coordinators if must_finish else None
     raise ValueError(f"group {group_id!r} has no members")
 
@@ -83,7 +99,8 @@ async def finish(coordinators: GroupCoordinators, group_id: str) -> None:
         update.raise_epoch(group.compute_metadata_hash(context.image))
         return Outcome(True, update.records)
 
-    with contextlib.suppress(ApiError):  # Another broker coordinates the group now. It finishes this because of NO_HASH.
+    # Another broker coordinates the group now. It finishes this because of NO_HASH.
+    with contextlib.suppress(ApiError):
         while True:
             if await coordinators.decide(group_id, assign):
                 return

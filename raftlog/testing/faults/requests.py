@@ -1,8 +1,9 @@
 """Faults of single requests: the node answers with an error, late, or not at all.
 
-A request that gets an error must not take effect, and the response must have the form that clients expect. Where errors belong to
-topics, the handler gets a topic that does not exist in place of each one that has to fail. So it answers in the right form, and
-serves the other topics of the request as always. Then the topic's name and the error are put into the response.
+A request that gets an error must not take effect, and the response must have the form that clients
+expect. Where errors belong to topics, the handler gets a topic that does not exist in place of each
+one that has to fail. So it answers in the right form, and serves the other topics of the request as
+always. Then the topic's name and the error are put into the response.
 """
 
 from __future__ import annotations
@@ -21,7 +22,13 @@ from raftlog.environment import joined
 from raftlog.errors import ErrorCode
 from raftlog.network.connection import RequestContext, Response
 from raftlog.protocol.apis import API_VERSIONS, ApiKey, api_name
-from raftlog.protocol.messages import Fields, decode_request, decode_response, encode_request_body, encode_response
+from raftlog.protocol.messages import (
+    Fields,
+    decode_request,
+    decode_response,
+    encode_request_body,
+    encode_response,
+)
 from raftlog.protocol.schemas import MessageSchema, api_message
 from raftlog.server.answers import error_fields
 
@@ -52,23 +59,47 @@ BY_TOPIC: Final = frozenset(
     }
 )
 # APIs whose responses also have an error for the whole request or group.
-_ALSO_AS_A_WHOLE: Final = frozenset({ApiKey.OFFSET_FETCH, ApiKey.OFFSET_DELETE, ApiKey.ELECT_LEADERS, ApiKey.ALTER_PARTITION_REASSIGNMENTS})
+_ALSO_AS_A_WHOLE: Final = frozenset(
+    {
+        ApiKey.OFFSET_FETCH,
+        ApiKey.OFFSET_DELETE,
+        ApiKey.ELECT_LEADERS,
+        ApiKey.ALTER_PARTITION_REASSIGNMENTS,
+    }
+)
 
 _SESSIONS_FROM: Final = 7  # The first version of Fetch with sessions.
 _TOPIC_FIELDS: Final = ("name", "topic", "topic_id")
-_GROUP_FIELDS: Final = frozenset({"group_id", "group_ids", "groups", "groups_names", "key", "coordinator_keys"})
-_TRANSACTION_FIELDS: Final = frozenset({"transactional_id", "transactional_ids", "v3_and_below_transactional_id", "key", "coordinator_keys"})
+_GROUP_FIELDS: Final = frozenset(
+    {"group_id", "group_ids", "groups", "groups_names", "key", "coordinator_keys"}
+)
+_TRANSACTION_FIELDS: Final = frozenset(
+    {
+        "transactional_id",
+        "transactional_ids",
+        "v3_and_below_transactional_id",
+        "key",
+        "coordinator_keys",
+    }
+)
 _ERROR_FIELDS: Final = ("error_code", "partition_error_code")
 
 # Logins are handled before a client's other requests, which are the only ones that pass here.
-_APIS: Final = {api_name(key): key for key in ApiKey if key in API_VERSIONS and key not in (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)}
+_APIS: Final = {
+    api_name(key): key
+    for key in ApiKey
+    if key in API_VERSIONS and key not in (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
+}
 
 Handle: TypeAlias = Callable[[RequestContext, memoryview], "Response | Awaitable[Response]"]
 Act: TypeAlias = Callable[["RequestFault", "Request"], Awaitable[Response]]
 
 
 class Selection(TypedDict, total=False):
-    """Which requests a fault hits. Without any of these, it hits all requests of the API that clients send."""
+    """Which requests a fault hits.
+
+    Without any of these, it hits all requests of the API that clients send.
+    """
 
     topic: str
     """Only this topic. Other topics in the same request are served."""
@@ -81,7 +112,9 @@ class Selection(TypedDict, total=False):
     times: int
     """End the fault after this many requests."""
     between_brokers: bool
-    """Hit the requests that brokers send to each other, such as replication, instead of those of clients."""
+    """Hit the requests that brokers send to each other, such as replication, instead of those of
+    clients.
+    """
 
 
 @dataclass(eq=False)
@@ -118,9 +151,15 @@ class RequestFault:
     def selects(self, request: Request) -> bool:
         chosen = self.selection
         return (
-            ("topic" not in chosen or _Hidden(request.image, chosen["topic"]).hide(request.decode()))
+            (
+                "topic" not in chosen
+                or _Hidden(request.image, chosen["topic"]).hide(request.decode())
+            )
             and ("group" not in chosen or _names(request.decode(), _GROUP_FIELDS, chosen["group"]))
-            and ("transactional_id" not in chosen or _names(request.decode(), _TRANSACTION_FIELDS, chosen["transactional_id"]))
+            and (
+                "transactional_id" not in chosen
+                or _names(request.decode(), _TRANSACTION_FIELDS, chosen["transactional_id"])
+            )
         )
 
 
@@ -136,20 +175,28 @@ class Request:
 
     async def proceed(self, fields: Fields | None = None) -> Response:
         """Handle the request as if there was no fault, or another one with these fields."""
-        body = self.body if fields is None else encode_request_body(self.context.api_key, self.context.api_version, fields)
+        body = (
+            self.body
+            if fields is None
+            else encode_request_body(self.context.api_key, self.context.api_version, fields)
+        )
         response = self.handle(self.context, memoryview(body))
         return await response if inspect.isawaitable(response) else response
 
 
 def without_session(request: Request) -> Request | Response:
-    """Return a fetch that names all its partitions. If it continues a session, return the response that makes the client open a new one.
+    """Return a fetch that names all its partitions.
+
+    If it continues a session, return the response that makes the client open a new one.
 
     Clients get the same response from a broker that has no room for more sessions (KIP-227).
     """
     context, fields = request.context, request.decode()
     if fields.session_epoch > 0:
         answer = {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
-        return [encode_response(context.api_key, context.api_version, context.correlation_id, answer)]
+        return [
+            encode_response(context.api_key, context.api_version, context.correlation_id, answer)
+        ]
     if context.api_version >= _SESSIONS_FROM:
         fields.session_id, fields.session_epoch = 0, -1
     return replace(request, body=encode_request_body(context.api_key, context.api_version, fields))
@@ -207,9 +254,15 @@ class _Hidden:
         self._originals: dict[Any, Any] = {}  # By what takes their place.
 
     def hide(self, request: Fields) -> bool:
-        """Replace the topics' names and ids with some that do not exist. Return False if there are none."""
-        if vars(request).get("topics", ()) is None:  # Metadata of all topics: nothing to hide, but the response shows them.
-            self._originals = {name: name for name in self._image.topics if self._topic in (None, name)}
+        """Replace the topics' names and ids with some that do not exist.
+
+        Return False if there are none.
+        """
+        # Metadata of all topics: nothing to hide, but the response shows them.
+        if vars(request).get("topics", ()) is None:
+            self._originals = {
+                name: name for name in self._image.topics if self._topic in (None, name)
+            }
         for value in vars(request).values():
             for item in value if isinstance(value, tuple) else ():
                 if isinstance(item, Fields) and not self._hide_item(item):
@@ -238,7 +291,11 @@ class _Hidden:
     def reveal(self, reply: Fields, code: ErrorCode) -> None:
         """Put the topics and their error into the response."""
         for item in _items(reply):
-            found = [name for name, value in vars(item).items() if isinstance(value, str | uuid.UUID) and value in self._originals]
+            found = [
+                name
+                for name, value in vars(item).items()
+                if isinstance(value, str | uuid.UUID) and value in self._originals
+            ]
             for name in found:
                 setattr(item, name, self._originals[getattr(item, name)])
             if found:
@@ -263,7 +320,13 @@ def _set_error(item: Fields, code: ErrorCode) -> None:
 
 
 def _items(fields: Fields) -> Iterable[Fields]:
-    return [item for value in vars(fields).values() if isinstance(value, tuple) for item in value if isinstance(item, Fields)]
+    return [
+        item
+        for value in vars(fields).values()
+        if isinstance(value, tuple)
+        for item in value
+        if isinstance(item, Fields)
+    ]
 
 
 def _names(request: Fields, fields: frozenset[str], wanted: str) -> bool:
@@ -277,8 +340,13 @@ def _names(request: Fields, fields: frozenset[str], wanted: str) -> bool:
 # What a test asks for
 
 
-def new_fault(name: str, act: Act, api: str, selection: Selection, *, is_error: bool = False) -> RequestFault:
-    """`is_error`: the fault answers with an error. Raises ValueError for an unknown API, and for what its requests do not name."""
+def new_fault(
+    name: str, act: Act, api: str, selection: Selection, *, is_error: bool = False
+) -> RequestFault:
+    """`is_error`: the fault answers with an error.
+
+    Raises ValueError for an unknown API, and for what its requests do not name.
+    """
     api_key = find_api(api)
     for name in selection.keys() - Selection.__annotations__.keys():
         raise TypeError(f"unknown selection {name!r}{_nearest(name, Selection.__annotations__)}")
@@ -304,7 +372,11 @@ def find_api(name: str) -> ApiKey:
 def find_error(error: str | int) -> ErrorCode:
     """Return the error with Kafka's name or number for it. Raises ValueError."""
     by_name = {code.name.upper(): code for code in ErrorCode if code}
-    found = by_name.get(error) if isinstance(error, str) else next((code for code in by_name.values() if code == error), None)
+    found = (
+        by_name.get(error)
+        if isinstance(error, str)
+        else next((code for code in by_name.values() if code == error), None)
+    )
     if found is None:
         raise ValueError(f"unknown error {error!r}{_nearest(str(error), by_name)}")
     return found
@@ -318,4 +390,6 @@ def _nearest(name: str, names: Iterable[str]) -> str:
 
 
 def _has_field(plan: MessageSchema, names: frozenset[str]) -> bool:
-    return not names.isdisjoint(plan.specs) or any(spec.struct is not None and _has_field(spec.struct, names) for spec in plan.specs.values())
+    return not names.isdisjoint(plan.specs) or any(
+        spec.struct is not None and _has_field(spec.struct, names) for spec in plan.specs.values()
+    )

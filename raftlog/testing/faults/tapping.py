@@ -1,11 +1,20 @@
-"""Watches the requests of a connection without changing their way: repeated produce requests keep the fast path of production."""
+"""Watches the requests of a connection without changing their way: repeated produce requests keep
+the fast path of production.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TypeAlias
 
-from raftlog.network.connection import Dispatcher, FastPath, RequestContext, Response, ServerConnection, Slot
+from raftlog.network.connection import (
+    Dispatcher,
+    FastPath,
+    RequestContext,
+    Response,
+    ServerConnection,
+    Slot,
+)
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.frames import FRAME_LENGTH
 from raftlog.protocol.messages import parse_request_header
@@ -15,16 +24,31 @@ OnTaken: TypeAlias = Callable[[RequestContext, memoryview], Callable[[Response],
 
 
 def tap(
-    connection: ServerConnection, dispatcher: Dispatcher, *, on_taken: OnTaken, may_take: Callable[[RequestContext], bool] = lambda _: True
+    connection: ServerConnection,
+    dispatcher: Dispatcher,
+    *,
+    on_taken: OnTaken,
+    may_take: Callable[[RequestContext], bool] = lambda _: True,
 ) -> None:
-    """Give a new connection another dispatcher. Requests that the fast path takes do not reach it, and are shown to `on_taken`."""
-    connection.intercept(dispatcher, lambda fast_path: _Tap(connection, fast_path, on_taken, may_take))
+    """Give a new connection another dispatcher.
+
+    Requests that the fast path takes do not reach it, and are shown to `on_taken`.
+    """
+    connection.intercept(
+        dispatcher, lambda fast_path: _Tap(connection, fast_path, on_taken, may_take)
+    )
 
 
 class _Tap:
     """An `FastPath` in front of the node's own."""
 
-    def __init__(self, connection: ServerConnection, fast_path: FastPath, on_taken: OnTaken, may_take: Callable[[RequestContext], bool]) -> None:
+    def __init__(
+        self,
+        connection: ServerConnection,
+        fast_path: FastPath,
+        on_taken: OnTaken,
+        may_take: Callable[[RequestContext], bool],
+    ) -> None:
         self._fast_path = fast_path
         self._on_taken = on_taken
         self._may_take = may_take
@@ -35,9 +59,20 @@ class _Tap:
         api_key, version, correlation_id, client_id, body_offset = parse_request_header(frame)
         if api_key != ApiKey.PRODUCE:
             return None
-        context = RequestContext(connection, api_key, version, correlation_id, client_id, connection.listener_name, connection.principal)
+        context = RequestContext(
+            connection,
+            api_key,
+            version,
+            correlation_id,
+            client_id,
+            connection.listener_name,
+            connection.principal,
+        )
         slot = self._fast_path.take(connection, frame) if self._may_take(context) else None
-        if slot is not None and (on_response := self._on_taken(context, frame[body_offset:])) is not None:
+        if (
+            slot is not None
+            and (on_response := self._on_taken(context, frame[body_offset:])) is not None
+        ):
             self._watched[slot] = on_response
         return slot
 
@@ -46,4 +81,6 @@ class _Tap:
 
     def _answered(self, slot: Slot, response: Response | bytes) -> None:
         if slot in self._watched:
-            self._watched.pop(slot)([response[FRAME_LENGTH.size :]] if isinstance(response, bytes) else response)
+            self._watched.pop(slot)(
+                [response[FRAME_LENGTH.size :]] if isinstance(response, bytes) else response
+            )

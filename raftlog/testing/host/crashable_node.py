@@ -1,7 +1,7 @@
 """Simulates `kill -9` and broken disks for a node that runs in the same process as the tests.
 
-After `die`, the node can't use the disk or the network any more, even if some of its tasks and timers are left. What it wrote
-before stays, as after a real kill.
+After `die`, the node can't use the disk or the network any more, even if some of its tasks and
+timers are left. What it wrote before stays, as after a real kill.
 """
 
 from __future__ import annotations
@@ -17,19 +17,27 @@ from raftlog.errors import StorageError
 
 
 class CrashableEnvironment:
-    """Wraps an environment for one node, until that node is killed. Pass `.environment` to the node."""
+    """Wraps an environment for one node, until that node is killed.
+
+    Pass `.environment` to the node.
+    """
 
     def __init__(self, environment: Environment) -> None:
         self._files = CrashableFiles(environment.files)
         self._network = CrashableNetwork(environment.network)
-        self.environment = dataclasses.replace(environment, files=cast(Files, self._files), network=self._network)
+        self.environment = dataclasses.replace(
+            environment, files=cast(Files, self._files), network=self._network
+        )
 
     def set_disk_fault(self, fault: DiskFault | None) -> None:
         """Break the node's disk, or repair it."""
         self._files.set_fault(fault)
 
     def die(self) -> None:
-        """Cut the node off from disk and network. Its connections are reset and its locks released."""
+        """Cut the node off from disk and network.
+
+        Its connections are reset and its locks released.
+        """
         self._files.die()
         self._network.die()
 
@@ -39,7 +47,8 @@ class DiskFault(NamedTuple):
 
     verb: str
     reason: str
-    operations: frozenset[str] | None  # The methods of `environment.File` and `environment.Files`. None: all.
+    # The methods of `environment.File` and `environment.Files`. None: all.
+    operations: frozenset[str] | None
 
 
 KILLED: Final = DiskFault("use", "this node was killed", None)
@@ -147,15 +156,21 @@ class CrashableNetwork:
         for transport in list(self._transports):
             transport.abort()
 
-    async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> ListeningSocket:
+    async def listen(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> ListeningSocket:
         self._check()
         listening = await self._network.listen(lambda: self._watched(factory()), host, port)
         self._listening.append(listening)
         return listening
 
-    async def connect(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+    async def connect(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         self._check()
-        transport, protocol = await self._network.connect(lambda: self._watched(factory()), host, port)
+        transport, protocol = await self._network.connect(
+            lambda: self._watched(factory()), host, port
+        )
         if self._dead:
             transport.abort()
         return transport, protocol

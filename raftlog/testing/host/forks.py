@@ -1,4 +1,7 @@
-"""Processes that a test forks while its cluster runs. Clients work there, but the cluster stays in the process of the test."""
+"""Processes that a test forks while its cluster runs.
+
+Clients work there, but the cluster stays in the process of the test.
+"""
 
 from __future__ import annotations
 
@@ -11,21 +14,31 @@ from typing import Final
 
 from raftlog.system import descriptors
 
-IN_PARENT: Final = "the cluster runs in the process from which this one was forked: here, only its bootstrap_servers can be used"
+IN_PARENT: Final = (
+    "the cluster runs in the process from which this one was forked: here, "
+    "only its bootstrap_servers can be used"
+)
 
 
 def release_copies(directory: str, ports: Container[int], socket_type: type[socket.socket]) -> None:
-    """Release the cluster's files and sockets in a forked process. Otherwise the ports and locks of a killed node would stay in use."""
+    """Release the cluster's files and sockets in a forked process.
+
+    Otherwise the ports and locks of a killed node would stay in use.
+    """
     nothing = os.open(os.devnull, os.O_RDWR)
-    directory = os.path.realpath(directory)  # On macOS, temporary directories are behind a symbolic link.
+    # On macOS, temporary directories are behind a symbolic link.
+    directory = os.path.realpath(directory)
     for fd in descriptors.open_descriptors():
         with contextlib.suppress(OSError):  # It is closed, or it has no path.
             if stat.S_ISSOCK(os.fstat(fd).st_mode):
                 is_ours = _port_of(fd, socket_type) in ports
             else:
-                is_ours = (path := descriptors.path_of(fd)) == directory or path.startswith(f"{directory}/node-")
+                is_ours = (path := descriptors.path_of(fd)) == directory or path.startswith(
+                    f"{directory}/node-"
+                )
             if is_ours:
-                os.dup2(nothing, fd, inheritable=False)  # The number stays in use, because Python's objects may still close it.
+                # The number stays in use, because Python's objects may still close it.
+                os.dup2(nothing, fd, inheritable=False)
     os.close(nothing)
 
 

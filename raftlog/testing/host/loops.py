@@ -16,7 +16,10 @@ from raftlog.testing.host.threads import has_greenlets, in_thread, original
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop that also works while a test has stopped `time.monotonic`. Raises RaftlogError if other tools prevent it."""
+    """Return a loop that also works while a test has stopped `time.monotonic`.
+
+    Raises RaftlogError if other tools prevent it.
+    """
     try:
         import uvloop
     except ImportError:
@@ -30,7 +33,10 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 def _slower_loop() -> asyncio.AbstractEventLoop:
     if "eventlet" in sys.modules and has_greenlets():
-        raise RaftlogError("eventlet has replaced what the cluster's event loop needs. Install uvloop, which has its own: pip install uvloop")
+        raise RaftlogError(
+            "eventlet has replaced what the cluster's event loop needs. Install uvloop, "
+            "which has its own: pip install uvloop"
+        )
     check_connections()
     loop = new_loop(original)
     loop.time = clocks.monotonic_s  # type: ignore[method-assign]

@@ -1,4 +1,6 @@
-"""The network of a test's cluster: the operating system's, on ports that are reserved for its nodes."""
+"""The network of a test's cluster: the operating system's, on ports that are reserved for its
+nodes.
+"""
 
 from __future__ import annotations
 
@@ -17,15 +19,19 @@ from raftlog.system.sockets import BOUND_PORT_REFUSES, allow_restart, check_unsh
 from raftlog.testing.host.sockets import socket_type
 
 HOST: Final = "127.0.0.1"
-REMEMBERED_MAX: Final = 2000  # Ports. Linux chooses among about 7,000 at first, so most of those stay available.
+# Ports. Linux chooses among about 7,000 at first, so most of those stay available.
+REMEMBERED_MAX: Final = 2000
 TRIES_MAX: Final = 50
 
-# The last ports of this process's clusters. A client that a test has left open keeps connecting to its port, and must not reach a later cluster.
+# The last ports of this process's clusters. A client that a test has left open keeps connecting to
+# its port, and must not reach a later cluster.
 _used: Final[deque[int]] = deque(maxlen=REMEMBERED_MAX)
 
 
 class ReservedPorts(OsNetwork):
-    """Reserves ports before the nodes start, because each must know the ports of the others, and while a node is down."""
+    """Reserves ports before the nodes start, because each must know the ports of the others, and
+    while a node is down.
+    """
 
     def __init__(self) -> None:
         """Raises RaftlogError if a tool blocks the sockets."""
@@ -33,7 +39,10 @@ class ReservedPorts(OsNetwork):
         self._held: dict[int, socket.socket] = {}
 
     def hold(self, port: int, *, was_ours: bool = False) -> int:
-        """Reserve a port, or any for 0, and return it. A node keeps its port even if a client has got the same number on another address."""
+        """Reserve a port, or any for 0, and return it.
+
+        A node keeps its port even if a client has got the same number on another address.
+        """
         taken = self._bound(port, was_ours=was_ours) if port else self._bound_to_unused()
         port = taken.getsockname()[1]
         self._held[port] = taken
@@ -42,8 +51,11 @@ class ReservedPorts(OsNetwork):
         return port
 
     def _bound_to_unused(self) -> socket.socket:
-        """Return a socket on a port that no recent cluster has had, unless the system offers no such port."""
-        with contextlib.ExitStack() as rejected:  # They stay bound meanwhile, so that the system offers others.
+        """Return a socket on a port that no recent cluster has had, unless the system offers no
+        such port.
+        """
+        # They stay bound meanwhile, so that the system offers others.
+        with contextlib.ExitStack() as rejected:
             for _ in range(TRIES_MAX):
                 taken = self._bound(0)
                 if taken.getsockname()[1] not in _used:
@@ -67,7 +79,10 @@ class ReservedPorts(OsNetwork):
         return taken
 
     def hold_while_down(self, port: int) -> None:
-        """Reserve the port of a node that has ended, so that connections to it fail at once. Call this on the cluster's loop."""
+        """Reserve the port of a node that has ended, so that connections to it fail at once.
+
+        Call this on the cluster's loop.
+        """
         held = self._held[self.hold(port, was_ours=True)]
         if not BOUND_PORT_REFUSES:
             asyncio.get_running_loop().add_reader(held.fileno(), _reset_connection, held)
@@ -77,15 +92,21 @@ class ReservedPorts(OsNetwork):
             held.close()
         self._held.clear()
 
-    async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> ListeningSocket:
+    async def listen(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> ListeningSocket:
         held = self._held.pop(port, None)
         if held is None:
             return await super().listen(factory, host, port)
         asyncio.get_running_loop().remove_reader(held.fileno())
-        server = await asyncio.get_running_loop().create_server(factory, sock=held, backlog=ACCEPT_BACKLOG)
+        server = await asyncio.get_running_loop().create_server(
+            factory, sock=held, backlog=ACCEPT_BACKLOG
+        )
         return _Listening(server, port)
 
-    async def connect(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+    async def connect(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         loop = asyncio.get_running_loop()
         if not isinstance(loop, asyncio.SelectorEventLoop):  # uvloop does not use Python's sockets.
             return await super().connect(factory, host, port)

@@ -1,4 +1,7 @@
-"""What the modules of the test kit use of a `Cluster`. They can't import it, because it imports them."""
+"""What the modules of the test kit use of a `Cluster`.
+
+They can't import it, because it imports them.
+"""
 
 from __future__ import annotations
 

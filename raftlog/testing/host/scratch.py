@@ -1,7 +1,9 @@
-"""The data of test clusters: temporary directories that never stay behind, and files that are never flushed to the disk.
+"""The data of test clusters: temporary directories that never stay behind, and files that are never
+flushed to the disk.
 
-A process locks the directories that it uses. The operating system releases the locks even after `kill -9`, so the next process that
-starts a cluster can tell which directories are left over, and deletes them.
+A process locks the directories that it uses. The operating system releases the locks even after
+`kill -9`, so the next process that starts a cluster can tell which directories are left over, and
+deletes them.
 """
 
 from __future__ import annotations
@@ -32,7 +34,8 @@ def new_directory() -> tuple[str, Callable[[], None]]:
     _delete_leftovers(parent)
     while True:
         path = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
-        with contextlib.suppress(FileNotFoundError):  # Another process may take it for a leftover before it is locked.
+        # Another process may take it for a leftover before it is locked.
+        with contextlib.suppress(FileNotFoundError):
             lock = try_lock_directory(path)
             if lock is not None and os.path.exists(path):
                 return path, functools.partial(_delete, path, lock)
@@ -50,14 +53,21 @@ def _delete(path: str, lock: int) -> None:
 def _parent() -> str:
     """Prefer memory: on a busy disk, even deleting an empty directory can take milliseconds."""
     memory = memory_directory()
-    if "TMPDIR" not in os.environ and memory is not None and shutil.disk_usage(memory).free >= MEMORY_BYTES_MIN:
+    if (
+        "TMPDIR" not in os.environ
+        and memory is not None
+        and shutil.disk_usage(memory).free >= MEMORY_BYTES_MIN
+    ):
         return memory
     return tempfile.gettempdir()
 
 
 @functools.cache
 def _delete_leftovers(parent: str) -> None:
-    """Delete the directories of processes that have ended without doing so. Once in each process."""
+    """Delete the directories of processes that have ended without doing so.
+
+    Once in each process.
+    """
     for entry in os.scandir(parent):
         if not entry.name.startswith(PREFIX):
             continue
@@ -91,7 +101,10 @@ class _ScratchFileSystem(OsFileSystem):
 
 
 class ScratchFiles(OsFiles):
-    """Files that are never flushed to the disk. What a killed node has written is still there; only a power failure would lose it."""
+    """Files that are never flushed to the disk.
+
+    What a killed node has written is still there; only a power failure would lose it.
+    """
 
     file_type = _ScratchFile
 

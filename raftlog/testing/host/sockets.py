@@ -1,4 +1,7 @@
-"""The sockets of a test's cluster. Other tools may replace Python's to watch or to block those of the tests."""
+"""The sockets of a test's cluster.
+
+Other tools may replace Python's to watch or to block those of the tests.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,8 @@ BLOCKED: Final = (
 
 
 def socket_type() -> type[socket.socket]:
-    """Return a type that stays as `socket.socket` is now, so that a running cluster goes on when a later test blocks its own sockets.
+    """Return a type that stays as `socket.socket` is now, so that a running cluster goes on when a
+    later test blocks its own sockets.
 
     Raises RaftlogError if sockets are blocked now.
     """

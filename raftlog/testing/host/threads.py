@@ -1,7 +1,9 @@
-"""Threads of the operating system, also in programs where gevent or eventlet has put greenlets in their place.
+"""Threads of the operating system, also in programs where gevent or eventlet has put greenlets in
+their place.
 
-A cluster needs a thread of its own. After `monkey.patch_all()`, `threading.Thread` starts a greenlet instead: it waits for the caller,
-who waits for the cluster. So this module asks gevent and eventlet for the functions that they have replaced.
+A cluster needs a thread of its own. After `monkey.patch_all()`, `threading.Thread` starts a
+greenlet instead: it waits for the caller, who waits for the cluster. So this module asks gevent and
+eventlet for the functions that they have replaced.
 """
 
 from __future__ import annotations
@@ -26,7 +28,10 @@ POLL_S: Final = 0.001
 def has_greenlets() -> bool:
     """Return True if gevent or eventlet has replaced the threads of this process."""
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    return bool((gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")))
+    return bool(
+        (gevent and gevent.is_module_patched("threading"))
+        or (eventlet and eventlet.is_monkey_patched("thread"))
+    )
 
 
 def original(module: str, name: str) -> Any:
@@ -76,7 +81,9 @@ def new_thread(target: Callable[[], object], name: str) -> threading.Thread | Re
 
 
 def in_thread(function: Callable[[], Result]) -> asyncio.Future[Result]:
-    """Call `function` in a thread of its own: calls do not wait for each other, and none keeps the interpreter alive."""
+    """Call `function` in a thread of its own: calls do not wait for each other, and none keeps the
+    interpreter alive.
+    """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Result] = loop.create_future()
 
@@ -101,8 +108,13 @@ def in_thread(function: Callable[[], Result]) -> asyncio.Future[Result]:
     return future
 
 
-def call(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result], timeout: float) -> Result:
-    """Run a coroutine on a loop in another thread, and return its result. Other greenlets go on. Raises TimeoutError."""
+def call(
+    loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result], timeout: float
+) -> Result:
+    """Run a coroutine on a loop in another thread, and return its result.
+
+    Other greenlets go on. Raises TimeoutError.
+    """
     if not has_greenlets():
         future = asyncio.run_coroutine_threadsafe(work, loop)
         try:
@@ -122,8 +134,16 @@ def call(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result], tim
 
 
 def wait_until(condition: Callable[[], bool], timeout: float) -> None:
-    """Wait for another thread while other greenlets go on: the locks of gevent and eventlet are not made for that. Raises TimeoutError."""
-    sleep = original("time", "sleep") if original("_thread", "get_ident")() in RealThread.running else time.sleep
+    """Wait for another thread while other greenlets go on: the locks of gevent and eventlet are not
+    made for that.
+
+    Raises TimeoutError.
+    """
+    sleep = (
+        original("time", "sleep")
+        if original("_thread", "get_ident")() in RealThread.running
+        else time.sleep
+    )
     deadline_s = clocks.monotonic_s() + timeout
     while not condition():
         if clocks.monotonic_s() > deadline_s:

@@ -1,6 +1,9 @@
-"""A whole cluster in one process, under a virtual clock. All faults and all random choices follow from a seed.
+"""A whole cluster in one process, under a virtual clock.
 
-A cluster. The simulation of raftlog itself has more faults and checks, in `tests/simulation/cluster`:
+All faults and all random choices follow from a seed.
+
+A cluster. The simulation of raftlog itself has more faults and checks, in
+`tests/simulation/cluster`:
 
 virtual_time.py       the event loop: instead of waiting for a timer, its clock jumps to it
 simulated_network.py  connections in memory, with delays, losses and partitions
@@ -19,7 +22,8 @@ run.py, checks.py     what the program gets; ready-made checks
 program_run.py        one run, from the start of the nodes to the checks
 process.py            a process that can crash at any `await`
 program_faults.py     the faults of the program
-program_loop.py       connections and servers of the program; determinism.py: its clock and random numbers
+program_loop.py       connections and servers of the program; determinism.py: its clock and random
+                      numbers
 changes.py            what the program changes in the cluster
 blocking.py           ends a program that blocks
 """

@@ -35,7 +35,9 @@ def interrupted(loop: ProgramLoop, *, after_s: int = BLOCKED_S_MAX) -> Iterator[
             unchanged_s = unchanged_s + 1 if loop.turn_count == turn else 0
             turn = loop.turn_count
             if unchanged_s >= after_s:
-                places.append("".join(traceback.format_stack(sys._current_frames()[main])[-FRAMES_SHOWN:]))
+                places.append(
+                    "".join(traceback.format_stack(sys._current_frames()[main])[-FRAMES_SHOWN:])
+                )
                 _thread.interrupt_main()
                 return
 
@@ -46,7 +48,10 @@ def interrupted(loop: ProgramLoop, *, after_s: int = BLOCKED_S_MAX) -> Iterator[
     except KeyboardInterrupt:
         if not places:
             raise
-        raise Unsupported(f"the program blocks the event loop for more than {after_s} s; use `await` instead:\n{places[0]}") from None
+        raise Unsupported(
+            f"the program blocks the event loop for more than {after_s} s; use `await` instead:\n"
+            f"{places[0]}"
+        ) from None
     finally:
         ended.set()
         watcher.join()

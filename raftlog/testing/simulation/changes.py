@@ -15,7 +15,9 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields, decode_request, decode_response
 from raftlog.testing.faults.tapping import tap
 
-CHANGES: Final = frozenset({ApiKey.PRODUCE, ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT, ApiKey.END_TXN})
+CHANGES: Final = frozenset(
+    {ApiKey.PRODUCE, ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT, ApiKey.END_TXN}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,10 +31,15 @@ class Change:
     @property
     def commits(self) -> dict[str, int]:
         """The committed offset of each partition."""
-        if self.error is not None or self.api_key not in (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT):
+        if self.error is not None or self.api_key not in (
+            ApiKey.OFFSET_COMMIT,
+            ApiKey.TXN_OFFSET_COMMIT,
+        ):
             return {}
         return {
-            f"{topic.name}-{partition.partition_index}": partition.committed_offset for topic in self.request.topics for partition in topic.partitions
+            f"{topic.name}-{partition.partition_index}": partition.committed_offset
+            for topic in self.request.topics
+            for partition in topic.partitions
         }
 
     def describe(self) -> str:
@@ -46,7 +53,9 @@ class Change:
 
 
 def follow(connection: asyncio.BaseProtocol, on_change: Callable[[Change], None]) -> None:
-    """Call `on_change` when the cluster has handled a request of this connection that changes something."""
+    """Call `on_change` when the cluster has handled a request of this connection that changes
+    something.
+    """
     if not isinstance(connection, ServerConnection):
         return
     handle = connection.dispatcher
@@ -60,18 +69,30 @@ def follow(connection: asyncio.BaseProtocol, on_change: Callable[[Change], None]
             return report(context, request, response)
         return later(context, request, response)
 
-    async def later(context: RequestContext, request: Fields, pending: Awaitable[Response]) -> Response:
+    async def later(
+        context: RequestContext, request: Fields, pending: Awaitable[Response]
+    ) -> Response:
         return report(context, request, await pending)
 
     def report(context: RequestContext, request: Fields, response: Response) -> Response:
         codes: Iterator[int] = iter(())
         if response is not None:
-            codes = _error_codes(decode_response(context.api_key, context.api_version, joined(response))[1])
-        on_change(Change(context.api_key, request, next((ErrorCode(code).name.upper() for code in codes if code), None)))
+            codes = _error_codes(
+                decode_response(context.api_key, context.api_version, joined(response))[1]
+            )
+        on_change(
+            Change(
+                context.api_key,
+                request,
+                next((ErrorCode(code).name.upper() for code in codes if code), None),
+            )
+        )
         return response
 
     def report_taken(context: RequestContext, body: memoryview) -> Callable[[Response], Response]:
-        return partial(report, context, decode_request(context.api_key, context.api_version, bytes(body)))
+        return partial(
+            report, context, decode_request(context.api_key, context.api_version, bytes(body))
+        )
 
     tap(connection, dispatch, on_taken=report_taken)
 

@@ -30,12 +30,20 @@ def at_least_once(run: Run) -> list[str]:
 
 def exactly_once(run: Run) -> list[str]:
     """Check that each event has exactly one effect, and that there are no others."""
-    repeated = Counter(map(comparable, run.effects)) - Counter(_effect_of(run, event) for event in run.events)
-    return at_least_once(run) + [f"{effect} has {count} effects too many" for effect, count in repeated.most_common(SHOWN_MAX)]
+    repeated = Counter(map(comparable, run.effects)) - Counter(
+        _effect_of(run, event) for event in run.events
+    )
+    return at_least_once(run) + [
+        f"{effect} has {count} effects too many"
+        for effect, count in repeated.most_common(SHOWN_MAX)
+    ]
 
 
 def in_order(run: Run) -> list[str]:
-    """Check that events with the same key are handled in their order. When an event is handled again, only the first time counts."""
+    """Check that events with the same key are handled in their order.
+
+    When an event is handled again, only the first time counts.
+    """
     first: dict[str, int] = {}
     for number, effect in enumerate(map(comparable, run.effects)):
         first.setdefault(effect, number)
@@ -47,7 +55,9 @@ def in_order(run: Run) -> list[str]:
             continue
         before = newest.get(event.key)
         if before is not None and place < before[0]:
-            problems.append(f"{event} was handled before {before[1]}, which is older and has the same key")
+            problems.append(
+                f"{event} was handled before {before[1]}, which is older and has the same key"
+            )
         else:
             newest[event.key] = (place, event)
     return problems[:SHOWN_MAX]

@@ -1,4 +1,6 @@
-"""A whole cluster under a virtual clock: real nodes with a simulated clock, random source, disk and network."""
+"""A whole cluster under a virtual clock: real nodes with a simulated clock, random source, disk and
+network.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +41,8 @@ SIMULATED_SETTINGS: Final[Mapping[str, str]] = {
     "leader.imbalance.check.interval.seconds": "10",
     "log.flush.offset.checkpoint.interval.ms": "5000",
     "replica.selector.class": RACK_AWARE_SELECTOR,
-    "log.retention.check.interval.ms": "4000",  # Deletes segments below the log start. Retention by time never applies: it takes years.
+    # Deletes segments below the log start. Retention by time never applies: it takes years.
+    "log.retention.check.interval.ms": "4000",
     "log.cleaner.backoff.ms": "700",
     "log.cleaner.min.cleanable.ratio": "0.2",
     "group.consumer.session.timeout.ms": "6000",
@@ -55,7 +58,10 @@ def rack_of(node_id: int) -> str:
 
 
 class SimulatedCluster:
-    """A cluster of `nodes` nodes; the first `voters` of them are controllers too. Disks survive the crash of a node."""
+    """A cluster of `nodes` nodes; the first `voters` of them are controllers too.
+
+    Disks survive the crash of a node.
+    """
 
     def __init__(
         self,
@@ -66,7 +72,10 @@ class SimulatedCluster:
         settings: Mapping[str, str] | None = None,
         ports: Mapping[int, tuple[int, int]] | None = None,
     ) -> None:
-        """`settings` override SIMULATED_SETTINGS. `ports` are those of each node's broker and controller."""
+        """`settings` override SIMULATED_SETTINGS.
+
+        `ports` are those of each node's broker and controller.
+        """
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         self.loop = loop
@@ -76,23 +85,29 @@ class SimulatedCluster:
         self.node_ids = list(range(1, nodes + 1))
         self.voters = self.node_ids[:voters]
         self.clocks = {node_id: VirtualClock(loop) for node_id in self.node_ids}
-        self.disks = {node_id: MemoryFiles(wall_ms=self.clocks[node_id].wall_ms) for node_id in self.node_ids}
+        self.disks = {
+            node_id: MemoryFiles(wall_ms=self.clocks[node_id].wall_ms) for node_id in self.node_ids
+        }
         self.store = MemoryStore(seed)  # The archive, if the settings have any `archive.url`.
         self.nodes: dict[int, Node] = {}
         self.newest = MetadataImage()  # The newest committed image that any node has shown.
         self.events: list[tuple[float, str]] = []
-        self._ports = ports or {node_id: (self.network.reserve_port(), self.network.reserve_port()) for node_id in self.node_ids}
+        self._ports = ports or {
+            node_id: (self.network.reserve_port(), self.network.reserve_port())
+            for node_id in self.node_ids
+        }
         self._lives: dict[int, CrashableEnvironment] = {}
         self._store_clients: dict[int, StoreClient] = {}
         self._life_count = dict.fromkeys(self.node_ids, 0)
         self._starting: dict[int, asyncio.Task[None]] = {}
-        self.loop.set_exception_handler(lambda _loop, _context: None)  # Tasks of a killed node run into errors.
+        # Tasks of a killed node run into errors.
+        self.loop.set_exception_handler(lambda _loop, _context: None)
 
     def note(self, event: str) -> None:
         """Add a line to the trace."""
         self.events.append((self.loop.time(), event))
 
-    # --- what is there ------------------------------------------------------------------------------------------------
+    # --- what is there ----------------------------------------------------------------------------
 
     def bootstrap_ports(self) -> list[int]:
         return [ports[0] for ports in self._ports.values()]
@@ -102,15 +117,28 @@ class SimulatedCluster:
         return sorted(self._starting)
 
     def is_ready(self, node_id: int) -> bool:
-        return node_id in self._starting and node_id in self.nodes and self.nodes[node_id].is_ready and not self.nodes[node_id].failed.done()
+        return (
+            node_id in self._starting
+            and node_id in self.nodes
+            and self.nodes[node_id].is_ready
+            and not self.nodes[node_id].failed.done()
+        )
 
     def leaders(self) -> list[int]:
-        """Return the running leaders of all partitions according to the newest image, and the active controller."""
-        found = [partition.leader for _, topic in sorted(self.newest.topics.items()) for _, partition in sorted(topic.partitions.items())]
-        found += [node_id for node_id, node in sorted(self.nodes.items()) if node.is_active_controller]
+        """Return the running leaders of all partitions according to the newest image, and the
+        active controller.
+        """
+        found = [
+            partition.leader
+            for _, topic in sorted(self.newest.topics.items())
+            for _, partition in sorted(topic.partitions.items())
+        ]
+        found += [
+            node_id for node_id, node in sorted(self.nodes.items()) if node.is_active_controller
+        ]
         return [node_id for node_id in found if node_id in self._starting]
 
-    # --- processes --------------------------------------------------------------------------------------------------------
+    # --- processes --------------------------------------------------------------------------------
 
     def start(self, node_id: int) -> None:
         """Start a node in the background."""
@@ -212,12 +240,16 @@ class SimulatedCluster:
     def _settings_of(self, node_id: int) -> Settings:
         broker_port, controller_port = self._ports[node_id]
         is_voter = node_id in self.voters
-        listeners = f"PLAINTEXT://127.0.0.1:{broker_port}" + (f",CONTROLLER://127.0.0.1:{controller_port}" if is_voter else "")
+        listeners = f"PLAINTEXT://127.0.0.1:{broker_port}" + (
+            f",CONTROLLER://127.0.0.1:{controller_port}" if is_voter else ""
+        )
         own = {
             "node.id": str(node_id),
             "process.roles": "broker,controller" if is_voter else "broker",
             "listeners": listeners,
-            "controller.quorum.voters": ",".join(f"{voter}@127.0.0.1:{self._ports[voter][1]}" for voter in self.voters),
+            "controller.quorum.voters": ",".join(
+                f"{voter}@127.0.0.1:{self._ports[voter][1]}" for voter in self.voters
+            ),
             "log.dirs": f"/node-{node_id}",
             "broker.rack": rack_of(node_id),
         }

@@ -1,4 +1,5 @@
-"""Gives a program the virtual clock and random numbers from a seed, and stops it when it does what can't be simulated.
+"""Gives a program the virtual clock and random numbers from a seed, and stops it when it does what
+can't be simulated.
 
 Python's own functions are replaced while a simulation runs, and only for its thread.
 """
@@ -24,7 +25,9 @@ try:
 except ModuleNotFoundError as error:
     from raftlog.extras import missing_text
 
-    raise ModuleNotFoundError(missing_text("a simulation", error.name or "", extra="simulate"), name=error.name) from None
+    raise ModuleNotFoundError(
+        missing_text("a simulation", error.name or "", extra="simulate"), name=error.name
+    ) from None
 
 from raftlog.testing.simulation.program_loop import ProgramLoop
 from raftlog.testing.simulation.virtual_time import SIMULATION_EPOCH_MS
@@ -79,18 +82,42 @@ def _forbid(loop: ProgramLoop, replace: Replace) -> None:
     def refuse(reason: str) -> Callable[..., Any]:
         return lambda *args, **kwargs: loop.refuse(reason)
 
-    replace(time, "sleep", refuse("the program calls time.sleep, which stops the whole process; use `await asyncio.sleep`"))
-    replace(threading.Thread, "start", refuse("the program starts a thread, which can't be simulated; use tasks or `asyncio.to_thread`"))
+    replace(
+        time,
+        "sleep",
+        refuse(
+            "the program calls time.sleep, which stops the whole process; use `await asyncio.sleep`"
+        ),
+    )
+    replace(
+        threading.Thread,
+        "start",
+        refuse(
+            "the program starts a thread, which can't be simulated; "
+            "use tasks or `asyncio.to_thread`"
+        ),
+    )
     for name in ("connect", "connect_ex", "bind"):
-        replace(socket.socket, name, refuse("the program uses a real socket, which can't be simulated; use an asyncio client or a fake"))
+        replace(
+            socket.socket,
+            name,
+            refuse(
+                "the program uses a real socket, which can't be simulated; "
+                "use an asyncio client or a fake"
+            ),
+        )
 
 
 def _adapt_aiokafka(replace: Replace) -> None:
-    """Replace what aiokafka takes from elsewhere: its compiled part reads the clock, and the order of its sets depends on PYTHONHASHSEED."""
+    """Replace what aiokafka takes from elsewhere: its compiled part reads the clock, and the order
+    of its sets depends on PYTHONHASHSEED.
+    """
     append = BatchBuilder.append
 
     def append_now(self: Any, *, timestamp: int | None, **record: Any) -> Any:
-        return append(self, timestamp=int(time.time() * 1000) if timestamp is None else timestamp, **record)
+        return append(
+            self, timestamp=int(time.time() * 1000) if timestamp is None else timestamp, **record
+        )
 
     replace(BatchBuilder, "append", append_now)
     for kind in (TopicPartition, BrokerMetadata):
@@ -98,7 +125,10 @@ def _adapt_aiokafka(replace: Replace) -> None:
 
 
 def _adapt_anyio(loop: ProgramLoop, replace: Replace) -> None:
-    """Let anyio run functions as `asyncio.to_thread` does: at once. FastStream uses it for handlers that are not async."""
+    """Let anyio run functions as `asyncio.to_thread` does: at once.
+
+    FastStream uses it for handlers that are not async.
+    """
     try:
         import anyio.to_thread
     except ImportError:

@@ -1,7 +1,7 @@
 """A service with a real bug, and the simulation that finds it.
 
-The service writes an invoice for each order. It worked in all tests, and for months in production. Then a customer said that an
-order never got an invoice.
+The service writes an invoice for each order. It worked in all tests, and for months in production.
+Then a customer said that an order never got an invoice.
 
     python -m raftlog.testing.simulation.example           runs the service until it fails, and shows why
     python -m raftlog.testing.simulation.example --fixed   runs the service without the bug
@@ -26,7 +26,13 @@ ORDERS: Final = [f"order {number}" for number in range(1, 51)]
 
 
 def orders(servers: str) -> AIOKafkaConsumer:
-    return AIOKafkaConsumer("orders", bootstrap_servers=servers, group_id="billing", enable_auto_commit=False, auto_offset_reset="earliest")
+    return AIOKafkaConsumer(
+        "orders",
+        bootstrap_servers=servers,
+        group_id="billing",
+        enable_auto_commit=False,
+        auto_offset_reset="earliest",
+    )
 
 
 async def billing(servers: str, invoices: Any) -> None:
@@ -38,7 +44,11 @@ async def billing(servers: str, invoices: Any) -> None:
 
 
 async def fixed_billing(servers: str, invoices: Any) -> None:
-    """The same service. It commits the offset last, so it may get an order twice. Then its database refuses the second invoice."""
+    """The same service.
+
+    It commits the offset last, so it may get an order twice. Then its database refuses the second
+    invoice.
+    """
     async with orders(servers) as consumer:
         async for record in consumer:
             await invoices.add_once(record.value.decode())
@@ -46,16 +56,26 @@ async def fixed_billing(servers: str, invoices: Any) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m raftlog.testing.simulation.example", description="Simulate a service with a bug.")
+    parser = argparse.ArgumentParser(
+        prog="python -m raftlog.testing.simulation.example",
+        description="Simulate a service with a bug.",
+    )
     parser.add_argument("--fixed", action="store_true", help="run the service without the bug")
     parser.add_argument("--seed", type=int, help="run only this seed")
     arguments = parser.parse_args()
     service = fixed_billing if arguments.fixed else billing
     try:
-        passed = simulate(lambda run: service(run.bootstrap_servers, run.effects), {"orders": ORDERS}, seed=arguments.seed)
+        passed = simulate(
+            lambda run: service(run.bootstrap_servers, run.effects),
+            {"orders": ORDERS},
+            seed=arguments.seed,
+        )
     except SimulationFailed as failure:
         sys.exit(str(failure))
-    print(f"{passed.runs} runs passed. They took {passed.hours * 60:.0f} minutes of the virtual clock.")
+    print(
+        f"{passed.runs} runs passed. They took {passed.hours * 60:.0f} minutes of "
+        "the virtual clock."
+    )
 
 
 if __name__ == "__main__":

@@ -1,10 +1,14 @@
-"""An `environment.Files` in memory. Like a disk, it can lose everything that was not synced before a power loss.
+"""An `environment.Files` in memory.
 
-`sync` saves the content of a file. If it fails, what was written can still be read, but no later `sync` saves it, as on Linux.
-`sync_directory` saves names: files that were created, renamed or removed. After `crash`, changed names are kept up to a random
-point, and each unsynced write is kept, lost, or kept in part.
+Like a disk, it can lose everything that was not synced before a power loss.
 
-Bytes that were lent count as in flight until the power is lost, as if their peer never read them. To change them fails an assertion.
+`sync` saves the content of a file. If it fails, what was written can still be read, but no later
+`sync` saves it, as on Linux. `sync_directory` saves names: files that were created, renamed or
+removed. After `crash`, changed names are kept up to a random point, and each unsynced write is
+kept, lost, or kept in part.
+
+Bytes that were lent count as in flight until the power is lost, as if their peer never read them.
+To change them fails an assertion.
 """
 
 from __future__ import annotations
@@ -21,14 +25,23 @@ from raftlog.storage.disk.disk_waits import DiskWaits
 SECTOR_BYTES: Final = 512
 SPACE_BYTES: Final = 1 << 30  # The size that it reports. It is not enforced.
 
-# Called before each operation ("write", "sync", "rename", ...) with the path. It may raise StorageError, or kill the node.
+# Called before each operation ("write", "sync", "rename", ...) with the path. It may raise
+# StorageError, or kill the node.
 OperationHook = Callable[[str, str], None]
 
 
 class _Inode:
     """The content of a file: the current one, the synced one, and the writes between them."""
 
-    __slots__ = ("content", "durable", "zero_copy_bytes", "modified_ms", "reserved_bytes", "unreadable", "writes")
+    __slots__ = (
+        "content",
+        "durable",
+        "zero_copy_bytes",
+        "modified_ms",
+        "reserved_bytes",
+        "unreadable",
+        "writes",
+    )
 
     def __init__(self) -> None:
         self.content = bytearray()
@@ -36,11 +49,17 @@ class _Inode:
         self.zero_copy_bytes = 0  # Where the last range ends that was lent.
         self.modified_ms = 0
         self.reserved_bytes = 0  # May be more than the content.
-        self.unreadable = range(0)  # A bad block. As on a disk, it works again when it is written or freed.
-        self.writes: list[tuple[int, bytes | None]] = []  # (offset, data), or (size, None) for a truncation.
+        # A bad block. As on a disk, it works again when it is written or freed.
+        self.unreadable = range(0)
+        # (offset, data), or (size, None) for a truncation.
+        self.writes: list[tuple[int, bytes | None]] = []
 
     def read(self, offset: int, size_bytes: int, path: str) -> bytes:
-        if self.unreadable and self.is_unreadable(offset, size_bytes) and offset < len(self.content):
+        if (
+            self.unreadable
+            and self.is_unreadable(offset, size_bytes)
+            and offset < len(self.content)
+        ):
             raise StorageError(f"can't read {path}: input/output error")
         return bytes(self.content[offset : offset + size_bytes])
 
@@ -113,11 +132,13 @@ class MemoryFile:
     def write_at(self, offset: int, buffers: Sequence[Buffer]) -> None:
         inode = self._enter("write")
         inode.modified_ms = self._files.wall_ms()
-        data = b"".join(buffers)  # A disk does not see where one buffer ends: a batch's header shares its sector with what follows.
+        # A disk does not see where one buffer ends: a batch's header shares its sector with what
+        # follows.
+        data = b"".join(buffers)
         if offset < inode.zero_copy_bytes:
-            assert data.startswith(inode.content[offset : min(offset + len(data), inode.zero_copy_bytes)]), (
-                f"bytes in flight are changed in {self._path}"
-            )
+            assert data.startswith(
+                inode.content[offset : min(offset + len(data), inode.zero_copy_bytes)]
+            ), f"bytes in flight are changed in {self._path}"
         if inode.unreadable and inode.is_unreadable(offset, len(data)):
             inode.unreadable = range(0)
         _write(inode.content, offset, data)
@@ -179,7 +200,10 @@ class MemoryFile:
 
 
 class MemoryFileSystem:
-    """See `environment.FileSystem`. Here, each directory of a node has its own. A failed sync saves nothing, and loses nothing."""
+    """See `environment.FileSystem`.
+
+    Here, each directory of a node has its own. A failed sync saves nothing, and loses nothing.
+    """
 
     def __init__(self, files: MemoryFiles, directory: str) -> None:
         self._files = files
@@ -202,17 +226,24 @@ class MemoryFileSystem:
 
 
 class MemoryFiles:
-    """See `environment.Files`. `on_operation` is called before each operation and can inject errors."""
+    """See `environment.Files`.
 
-    def __init__(self, on_operation: OperationHook | None = None, *, wall_ms: Callable[[], int] | None = None) -> None:
+    `on_operation` is called before each operation and can inject errors.
+    """
+
+    def __init__(
+        self, on_operation: OperationHook | None = None, *, wall_ms: Callable[[], int] | None = None
+    ) -> None:
         self.on_operation = on_operation
         self.wall_ms = wall_ms or SystemClock().wall_ms
-        self.sync_delay: Callable[[str], Awaitable[None]] | None = None  # Holds up each sync off the event loop. Gets the path.
+        # Holds up each sync off the event loop. Gets the path.
+        self.sync_delay: Callable[[str], Awaitable[None]] | None = None
         self._waits = DiskWaits()
         self.life = 0  # Counts crashes.
         self._names: dict[str, _Inode] = {}
         self._durable_names: dict[str, _Inode] = {}
-        self._name_changes: list[tuple[str, _Inode | None]] = []  # Not yet durable, in order; None: removed.
+        # Not yet durable, in order; None: removed.
+        self._name_changes: list[tuple[str, _Inode | None]] = []
         self._directories: set[str] = set()
         self._locked: set[str] = set()
 
@@ -227,7 +258,9 @@ class MemoryFiles:
     def waits(self) -> Sequence[DiskWait]:
         return self._waits.current()
 
-    def crash(self, rng: random.Random, *, lost: Callable[[str], bool] = lambda _path: True) -> None:
+    def crash(
+        self, rng: random.Random, *, lost: Callable[[str], bool] = lambda _path: True
+    ) -> None:
         """Lose power: close all files and keep only a random part of what was not synced.
 
         `lost` tells which paths are on the disk that loses data.
@@ -256,12 +289,18 @@ class MemoryFiles:
         return MemoryFile(self, path, inode)
 
     def exists(self, path: str) -> bool:
-        return path in self._names or path in self._directories or any(name.startswith(path + "/") for name in self._names)
+        return (
+            path in self._names
+            or path in self._directories
+            or any(name.startswith(path + "/") for name in self._names)
+        )
 
     def list(self, path: str) -> list[str]:
         prefix = path.rstrip("/") + "/"
         known = [*self._names, *self._directories]
-        return sorted({name[len(prefix) :].split("/")[0] for name in known if name.startswith(prefix)})
+        return sorted(
+            {name[len(prefix) :].split("/")[0] for name in known if name.startswith(prefix)}
+        )
 
     def make_directory(self, path: str) -> None:
         self._directories.add(path.rstrip("/"))
@@ -279,7 +318,12 @@ class MemoryFiles:
         for name in moved:
             self._set_name(target + name[len(source) :], self._names[name])
             self._set_name(name, None)
-        self._directories = {target + name[len(source) :] if name == source or name.startswith(source + "/") else name for name in self._directories}
+        self._directories = {
+            target + name[len(source) :]
+            if name == source or name.startswith(source + "/")
+            else name
+            for name in self._directories
+        }
 
     def try_rename(self, source: str, target: str) -> bool:
         self.rename(source, target)
@@ -300,7 +344,9 @@ class MemoryFiles:
         self.enter("remove", path)
         for name in [name for name in self._names if name.startswith(path + "/")]:
             self._set_name(name, None)
-        self._directories = {name for name in self._directories if name != path and not name.startswith(path + "/")}
+        self._directories = {
+            name for name in self._directories if name != path and not name.startswith(path + "/")
+        }
 
     def sync_directory(self, path: str) -> None:
         self.enter("sync_directory", path)

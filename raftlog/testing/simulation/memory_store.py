@@ -25,7 +25,8 @@ class StoreFault(enum.Enum):
     LOSES_REPLIES = "loses replies"  # The request takes effect, and fails.
     LATE = "writes late"  # The request fails. A write or a deletion takes effect later.
     MISSING = "is missing"  # A missing bucket: every request raises ObjectMissing.
-    EMPTY = "looks empty"  # A drive that is not mounted: requests succeed, in `MemoryStore.mount_point`.
+    # A drive that is not mounted: requests succeed, in `MemoryStore.mount_point`.
+    EMPTY = "looks empty"
     DROPS_WRITES = "drops writes"  # This and the next acknowledge `put` and `put_parts`.
     CUTS_WRITES = "cuts writes"
     DAMAGES_READS = "damages reads"  # One bit of the reply to `get` is wrong.
@@ -44,7 +45,8 @@ class MemoryStore:
         self.slow_s = 3.0  # The longest delay of SLOW and LATE.
         self.requests: Counter[str] = Counter()  # By the name of the method.
         self.faults: Counter[StoreFault] = Counter()  # The requests that met each fault.
-        self.late_writes: set[str] = set()  # The keys that LATE has written, perhaps after their deletion.
+        # The keys that LATE has written, perhaps after their deletion.
+        self.late_writes: set[str] = set()
         self.random = random.Random(f"store {seed}")
         self._fault: tuple[StoreFault, float, Callable[[str, str], bool]] | None = None
         self._changed = asyncio.Event()
@@ -52,8 +54,17 @@ class MemoryStore:
     def client(self) -> StoreClient:
         return StoreClient(self)
 
-    def set_fault(self, fault: StoreFault | None, *, probability: float = 1.0, only: Callable[[str, str], bool] = lambda _method, _key: True) -> None:
-        """Begin a fault, or end it with None. It hits each request with a `probability`, if `only` accepts its method and key."""
+    def set_fault(
+        self,
+        fault: StoreFault | None,
+        *,
+        probability: float = 1.0,
+        only: Callable[[str, str], bool] = lambda _method, _key: True,
+    ) -> None:
+        """Begin a fault, or end it with None.
+
+        It hits each request with a `probability`, if `only` accepts its method and key.
+        """
         self._fault = None if fault is None else (fault, probability, only)
         self._changed.set()
         self._changed = asyncio.Event()
@@ -79,7 +90,10 @@ class MemoryStore:
 
 
 class StoreClient:
-    """`environment.ObjectStore`. After `die` no request has an effect, except for the late ones that the store already has."""
+    """`environment.ObjectStore`.
+
+    After `die` no request has an effect, except for the late ones that the store already has.
+    """
 
     def __init__(self, store: MemoryStore) -> None:
         self._store = store
@@ -88,19 +102,33 @@ class StoreClient:
     def die(self) -> None:
         self._is_dead = True
 
-    async def _request(self, method: str, key: str, action: Callable[[dict[str, bytes], StoreFault | None], _Result]) -> _Result:
+    async def _request(
+        self,
+        method: str,
+        key: str,
+        action: Callable[[dict[str, bytes], StoreFault | None], _Result],
+    ) -> _Result:
         store = self._store
         fault = await store.receive(method, key)
         if self._is_dead:
             raise StoreError(f"can't {method} {key}: this node was killed")
         if fault is StoreFault.MISSING:
             raise ObjectMissing(f"{key} is missing")
-        if fault is StoreFault.LATE and method in ("put", "create", "delete"):  # The timer has no owner, so it outlives the process.
+        # The timer has no owner, so it outlives the process.
+        if fault is StoreFault.LATE and method in ("put", "create", "delete"):
             if method != "delete":
                 store.late_writes.add(key)
-            asyncio.get_running_loop().call_later(store.random.uniform(0, store.slow_s), action, store.objects, None, context=contextvars.Context())
+            asyncio.get_running_loop().call_later(
+                store.random.uniform(0, store.slow_s),
+                action,
+                store.objects,
+                None,
+                context=contextvars.Context(),
+            )
         if fault not in (StoreFault.DOWN, StoreFault.LATE):
-            result = action(store.mount_point if fault is StoreFault.EMPTY else store.objects, fault)
+            result = action(
+                store.mount_point if fault is StoreFault.EMPTY else store.objects, fault
+            )
         await asyncio.sleep(store.random.uniform(0, store.delay_s / 2))
         if fault is not None and fault in _FAILING:
             raise StoreError(f"can't {method} {key}: the store {fault.value}")
@@ -132,7 +160,9 @@ class StoreClient:
         def read(objects: dict[str, bytes], fault: StoreFault | None) -> bytes:
             content = bytearray(_content(objects, key)[start:end])
             if fault is StoreFault.DAMAGES_READS and content:
-                content[self._store.random.randrange(len(content))] ^= 1 << self._store.random.randrange(8)
+                content[self._store.random.randrange(len(content))] ^= (
+                    1 << self._store.random.randrange(8)
+                )
             return bytes(content)
 
         return await self._request("get", key, read)
@@ -142,7 +172,11 @@ class StoreClient:
 
     async def list(self, prefix: str) -> AsyncIterator[StoredObject]:
         found = await self._request(
-            "list", prefix, lambda objects, _: [StoredObject(key, len(objects[key])) for key in objects if key.startswith(prefix)]
+            "list",
+            prefix,
+            lambda objects, _: [
+                StoredObject(key, len(objects[key])) for key in objects if key.startswith(prefix)
+            ],
         )
         self._store.random.shuffle(found)
         for stored in found:

@@ -1,4 +1,7 @@
-"""Injects the planned faults and undoes each one when its time is over. At the end everything is healed and running."""
+"""Injects the planned faults and undoes each one when its time is over.
+
+At the end everything is healed and running.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,10 @@ def both_ways(links: Sequence[Sequence[NodeName]]) -> list[Link]:
 
 
 class Nemesis:
-    """Runs each fault in its own task, so that faults overlap. `kinds` counts the injected faults."""
+    """Runs each fault in its own task, so that faults overlap.
+
+    `kinds` counts the injected faults.
+    """
 
     def __init__(self, cluster: SimulatedCluster, plan: Plan) -> None:
         self._cluster = cluster
@@ -79,7 +85,7 @@ class Nemesis:
             if node_id not in self._cluster.running:
                 self._cluster.start(node_id)
 
-    # --- processes ----------------------------------------------------------------------------------------------------
+    # --- processes --------------------------------------------------------------------------------
 
     async def _kill(self, fault: Fault) -> None:
         if not self._running(fault):
@@ -106,7 +112,7 @@ class Nemesis:
         await self._cluster.stop(node_id)
         self._start([node_id])
 
-    # --- the network --------------------------------------------------------------------------------------------------
+    # --- the network ------------------------------------------------------------------------------
 
     def _cut_links(self, links: list[Link]) -> None:
         self._cut.update(links)
@@ -128,9 +134,19 @@ class Nemesis:
         await self._block_links(fault, both_ways([(fault.nodes[0], other) for other in others]))
 
     async def _block_clients(self, fault: Fault) -> None:
-        """Block a broker's requests, its responses, or both. Blocked requests arrive later, after their clients have retried them."""
+        """Block a broker's requests, its responses, or both.
+
+        Blocked requests arrive later, after their clients have retried them.
+        """
         links: list[Link] = [(CLIENTS, fault.nodes[0])]
-        await self._block_links(fault, reversed_links(links) if fault.measure < 0.3 else links if fault.measure < 0.7 else both_ways(links))
+        await self._block_links(
+            fault,
+            reversed_links(links)
+            if fault.measure < 0.3
+            else links
+            if fault.measure < 0.7
+            else both_ways(links),
+        )
 
     async def _split(self, fault: Fault) -> None:
         await self._block_links(fault, both_ways([fault.nodes]))
@@ -139,7 +155,9 @@ class Nemesis:
         self._begin(fault)
         left, right = fault.nodes
         quality = LinkQuality(10, 20 + 500 * fault.measure)
-        self._cluster.network.quality_of[left, right] = self._cluster.network.quality_of[right, left] = quality
+        self._cluster.network.quality_of[left, right] = self._cluster.network.quality_of[
+            right, left
+        ] = quality
         await asyncio.sleep(fault.for_s)
         for link in ((left, right), (right, left)):
             if self._cluster.network.quality_of.get(link) is quality:
@@ -154,7 +172,10 @@ class Nemesis:
             self._cluster.network.quality = LinkQuality()
 
     async def _stall_connections(self, fault: Fault) -> None:
-        """Delay the data of old connections. Peers that reconnect then send new requests that arrive before the old ones."""
+        """Delay the data of old connections.
+
+        Peers that reconnect then send new requests that arrive before the old ones.
+        """
         self._begin(fault)
         go_on = self._cluster.network.stall_connections(fault.nodes[0])
         await asyncio.sleep(fault.for_s)

@@ -1,4 +1,7 @@
-"""A process that runs the user's program. It can crash at any `await`, and is then started again."""
+"""A process that runs the user's program.
+
+It can crash at any `await`, and is then started again.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +31,18 @@ class _Crash:
 
 
 class Process:
-    """One instance of the program. Everything that it starts, and all its connections, end with it."""
+    """One instance of the program.
 
-    def __init__(self, loop: ProgramLoop, name: str, program: Callable[[], Awaitable[Any]], note: Callable[[str], None]) -> None:
+    Everything that it starts, and all its connections, end with it.
+    """
+
+    def __init__(
+        self,
+        loop: ProgramLoop,
+        name: str,
+        program: Callable[[], Awaitable[Any]],
+        note: Callable[[str], None],
+    ) -> None:
         self.name = name
         self.errors: list[BaseException] = []  # Those that ended the program.
         self._loop = loop
@@ -70,10 +82,16 @@ class Process:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self.errors.append(error)
-        self.kill("ends" if error is None else f"ends with {type(error).__name__}: {error}", down_s=RESTART_S)
+        self.kill(
+            "ends" if error is None else f"ends with {type(error).__name__}: {error}",
+            down_s=RESTART_S,
+        )
 
     def kill(self, how: str = "crashes", *, down_s: float) -> None:
-        """End the process at once, and start it again after `down_s`. No `except` or `finally` of the program runs."""
+        """End the process at once, and start it again after `down_s`.
+
+        No `except` or `finally` of the program runs.
+        """
         if self._task is None:
             return
         self._note(f"{self.name} {how}")
@@ -111,9 +129,13 @@ class Process:
         return resume
 
     def crash_after(self, *, commit: bool, down_s: float) -> asyncio.Future[None]:
-        """Crash right after the program has committed offsets (`commit`), or has changed something else outside. It does not know that yet.
+        """Crash right after the program has committed offsets (`commit`), or has changed something
+        else outside.
 
-        The best moment is while something else is still going on. Wait for it, but not for more than CHANCES changes.
+        It does not know that yet.
+
+        The best moment is while something else is still going on. Wait for it, but not for more
+        than CHANCES changes.
         """
         crashed = self._loop.create_future()
         crashed.add_done_callback(lambda _: self.kill(down_s=down_s), context=contextvars.Context())

@@ -1,4 +1,6 @@
-"""The faults in a simulation of a user's program: those of the program, and the faults of the cluster that a program can notice."""
+"""The faults in a simulation of a user's program: those of the program, and the faults of the
+cluster that a program can notice.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,8 @@ from raftlog.testing.simulation.schedule import Fault, Kind, Plan, draw_faults, 
 NODES: Final = 3
 FAULTS_S_MAX: Final = 40.0
 CRASH_WAIT_S_MAX: Final = 30.0
-PATIENCE: Final = 3  # Programs freeze or are cut off this much longer than nodes, so that their session can time out.
+# Programs freeze or are cut off this much longer than nodes, so that their session can time out.
+PATIENCE: Final = 3
 
 KINDS: Final[tuple[Kind, ...]] = (
     ("program crashes", 14, one),
@@ -37,7 +40,10 @@ KINDS: Final[tuple[Kind, ...]] = (
 
 
 def plan(seed: int, *, until_s: float) -> Plan:
-    """Return the plan for a seed. A longer run has longer pauses between its faults, not more of them."""
+    """Return the plan for a seed.
+
+    A longer run has longer pauses between its faults, not more of them.
+    """
     rng = random.Random(f"{seed} program")
     stretch = max(until_s / FAULTS_S_MAX, 1.0)
     drawn = draw_faults(rng, KINDS, list(range(1, NODES + 1)), until_s=until_s / stretch)
@@ -62,7 +68,10 @@ class ProgramNemesis(Nemesis):
         return self._processes[fault.nodes[0] % len(self._processes)]
 
     async def _crash(self, fault: Fault) -> None:
-        """Crash right after the program has changed something outside. Only then does the moment matter."""
+        """Crash right after the program has changed something outside.
+
+        Only then does the moment matter.
+        """
         process = self._struck(fault)
         crashed = process.crash_after(commit=fault.measure < 0.5, down_s=fault.for_s)
         await asyncio.wait([crashed], timeout=CRASH_WAIT_S_MAX)

@@ -1,6 +1,9 @@
-"""An event loop for programs that were written for a real one. Their connections go over the simulated network.
+"""An event loop for programs that were written for a real one.
 
-A program can open connections and servers, start tasks, and use `asyncio.to_thread`, whose functions run at once on this loop.
+Their connections go over the simulated network.
+
+A program can open connections and servers, start tasks, and use `asyncio.to_thread`, whose
+functions run at once on this loop.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ from raftlog.environment import ListeningSocket
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork
 from raftlog.testing.simulation.virtual_time import OWNER, VirtualTimeLoop
 
-HOST: Final = "127.0.0.1"  # Everything has this host, because the simulated network knows only ports.
+# Everything has this host, because the simulated network knows only ports.
+HOST: Final = "127.0.0.1"
 OUTSIDE: Final = "outside"  # The owner of connections that neither the program nor a node opens.
 CLOCK_READ_S: Final = 0.000_01
 CLOSING_TRIES_MAX: Final = 100  # A coroutine that awaits something in `finally` refuses to close.
@@ -30,7 +34,10 @@ class Unsupported(RuntimeError):
 
 
 class _Numbered:
-    """Makes the order of a set of tasks or futures the same in each run. The usual hash is the address in memory."""
+    """Makes the order of a set of tasks or futures the same in each run.
+
+    The usual hash is the address in memory.
+    """
 
     number: int
 
@@ -86,7 +93,10 @@ class ProgramLoop(VirtualTimeLoop):
     def __init__(self) -> None:
         super().__init__()
         self._count = 0
-        self._signal_handlers: dict[tuple[int | str | None, int], tuple[Callable[..., object], tuple[Any, ...], contextvars.Context]] = {}
+        self._signal_handlers: dict[
+            tuple[int | str | None, int],
+            tuple[Callable[..., object], tuple[Any, ...], contextvars.Context],
+        ] = {}
         self.set_task_factory(self._new_task)
         self.refused = self.create_future()  # Fails when the program does what can't be simulated.
 
@@ -95,7 +105,9 @@ class ProgramLoop(VirtualTimeLoop):
         return self._count
 
     def read_clock(self) -> float:
-        """Return the time, and let some pass: a program that waits for a moment in a busy loop would never reach it."""
+        """Return the time, and let some pass: a program that waits for a moment in a busy loop
+        would never reach it.
+        """
         self._now_s += CLOCK_READ_S
         return self._now_s
 
@@ -111,27 +123,45 @@ class ProgramLoop(VirtualTimeLoop):
         return future
 
     @staticmethod
-    def _new_task(loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Future[Any]:
+    def _new_task(
+        loop: asyncio.AbstractEventLoop, coro: Any, **options: Any
+    ) -> asyncio.Future[Any]:
         assert isinstance(loop, ProgramLoop)
         task = _Task.__new__(_Task)
         task.number = loop._number()  # asyncio adds the task to a set while it is created.
         task.__init__(coro, loop=loop, **options)  # type: ignore[misc]
         return task
 
-    async def create_connection(self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any) -> Any:
+    async def create_connection(
+        self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
+    ) -> Any:
         if options.get("sock") is not None:
-            self.refuse("the program connects a real socket; only connections by host and port can be simulated")
+            self.refuse(
+                "the program connects a real socket; "
+                "only connections by host and port can be simulated"
+            )
         if options.get("ssl"):
-            self.refuse("the program uses TLS, but the simulated cluster has only plain connections")
+            self.refuse(
+                "the program uses TLS, but the simulated cluster has only plain connections"
+            )
         return await self.network.connect(OWNER.get() or OUTSIDE, protocol_factory, int(port))
 
-    async def create_server(self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any) -> Any:
+    async def create_server(
+        self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
+    ) -> Any:
         if options.get("sock") is not None or options.get("ssl"):
-            self.refuse("the program opens a server with a real socket or TLS; only plain servers with a port can be simulated")
-        return _Server(self, self.network.listen(OWNER.get() or OUTSIDE, protocol_factory, int(port or 0)))
+            self.refuse(
+                "the program opens a server with a real socket or TLS; "
+                "only plain servers with a port can be simulated"
+            )
+        return _Server(
+            self, self.network.listen(OWNER.get() or OUTSIDE, protocol_factory, int(port or 0))
+        )
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
-        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (HOST, int(port or 0)))]
+        return [
+            (socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (HOST, int(port or 0)))
+        ]
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
         self._signal_handlers[OWNER.get(), sig] = (callback, args, contextvars.copy_context())
@@ -148,9 +178,14 @@ class ProgramLoop(VirtualTimeLoop):
         return True
 
     def abandon(self) -> None:
-        """Close the loop. Tasks that are left do not run any more, apart from their `finally` blocks up to the first `await`."""
+        """Close the loop.
+
+        Tasks that are left do not run any more, apart from their `finally` blocks up to the first
+        `await`.
+        """
         with warnings.catch_warnings(), mock.patch.object(sys, "unraisablehook", lambda _: None):
-            warnings.simplefilter("ignore")  # Coroutines that were not awaited, and those that do not want to end.
+            # Coroutines that were not awaited, and those that do not want to end.
+            warnings.simplefilter("ignore")
             for task in asyncio.all_tasks(self):
                 task._log_destroy_pending = False  # type: ignore[attr-defined]
                 coroutine: Any = task.get_coro()

@@ -1,4 +1,6 @@
-"""One run of a user's program: the cluster, the processes, the events, the faults, and the checks at the end."""
+"""One run of a user's program: the cluster, the processes, the events, the faults, and the checks
+at the end.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,8 @@ from raftlog.testing.simulation.schedule import Plan
 
 Program = Callable[[Run], Awaitable[Any]]
 
-PORTS: Final = {node_id: (9091 + node_id, 9191 + node_id) for node_id in range(1, NODES + 1)}  # The first is Kafka's usual port.
+# The first is Kafka's usual port.
+PORTS: Final = {node_id: (9091 + node_id, 9191 + node_id) for node_id in range(1, NODES + 1)}
 SETTINGS: Final[Mapping[str, str]] = {
     "auto.create.topics.enable": "true",
     "num.partitions": "3",
@@ -40,11 +43,16 @@ SETTINGS: Final[Mapping[str, str]] = {
     "broker.session.timeout.ms": "6000",
     "controller.quorum.election.timeout.ms": "4000",
 }
-CALM_S: Final = 1.0  # Before the first fault. A program that fails in this time has a simpler problem.
+# Before the first fault. A program that fails in this time has a simpler problem.
+CALM_S: Final = 1.0
 # How long a program may do nothing before the run ends.
-QUIET_S: Final = 20.0  # If it has done all that it should. This is longer than a session timeout: a program that was cut off may do more.
+# If it has done all that it should. This is longer than a session timeout: a program that was cut
+# off may do more.
+QUIET_S: Final = 20.0
 SLOW_S: Final = 60.0  # If it has committed all events, but has not handled them.
-STUCK_S: Final = 330.0  # In all other cases. Some clients find a new leader only when they refresh their metadata, which they do every 5 minutes.
+# In all other cases. Some clients find a new leader only when they refresh their metadata, which
+# they do every 5 minutes.
+STUCK_S: Final = 330.0
 RECOVERY_S_MAX: Final = 1800.0
 ERRORS_MAX: Final = 5  # After the last fault. A program that ends more often won't recover.
 SENT_WITHIN_MS_MAX: Final = 10_000_000  # Events are written late rather than not at all.
@@ -97,21 +105,39 @@ class _ProgramRun:
 
     async def run(self) -> Outcome:
         loop, seed = self._loop, self._plan.seed
-        self._cluster = SimulatedCluster(nodes=NODES, voters=NODES, seed=seed, settings=SETTINGS, ports=PORTS)
+        self._cluster = SimulatedCluster(
+            nodes=NODES, voters=NODES, seed=seed, settings=SETTINGS, ports=PORTS
+        )
         loop.network = self._cluster.network
         loop.network.on_connection = self._follow
         servers = ",".join(f"localhost:{port}" for port in self._cluster.bootstrap_ports())
         effects = Effects(
-            random.Random(f"{seed} effects"), self._note_effect, lambda owner: any(one.runs_as(owner) for one in self._processes.values())
+            random.Random(f"{seed} effects"),
+            self._note_effect,
+            lambda owner: any(one.runs_as(owner) for one in self._processes.values()),
         )
         self._run = Run(seed, servers, effects, self._scenario.effect_of)
-        names = ["the program"] if self._scenario.instances == 1 else [f"program {number}" for number in range(1, self._scenario.instances + 1)]
-        self._processes = {name: Process(loop, name, lambda: self._scenario.program(self._run), self._cluster.note) for name in names}
+        names = (
+            ["the program"]
+            if self._scenario.instances == 1
+            else [f"program {number}" for number in range(1, self._scenario.instances + 1)]
+        )
+        self._processes = {
+            name: Process(loop, name, lambda: self._scenario.program(self._run), self._cluster.note)
+            for name in names
+        }
         work = loop.create_task(self._work())
-        await asyncio.wait([work, loop.refused], return_when=asyncio.FIRST_COMPLETED, timeout=self._scenario.seconds + RECOVERY_S_MAX)
+        await asyncio.wait(
+            [work, loop.refused],
+            return_when=asyncio.FIRST_COMPLETED,
+            timeout=self._scenario.seconds + RECOVERY_S_MAX,
+        )
         if loop.refused.done():
             loop.refused.result()
-        problems = [*(work.result() if work.done() else ["no end: the program still does something"]), *self._check()]
+        problems = [
+            *(work.result() if work.done() else ["no end: the program still does something"]),
+            *self._check(),
+        ]
         trace = tuple(f"{time_s:9.3f} s  {text}" for time_s, text in self._cluster.events)
         return Outcome(self._plan, tuple(problems), trace, loop.time(), len(self._run.effects))
 
@@ -120,7 +146,11 @@ class _ProgramRun:
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        producer = AIOKafkaProducer(bootstrap_servers=self._run.bootstrap_servers, enable_idempotence=True, request_timeout_ms=SENT_WITHIN_MS_MAX)
+        producer = AIOKafkaProducer(
+            bootstrap_servers=self._run.bootstrap_servers,
+            enable_idempotence=True,
+            request_timeout_ms=SENT_WITHIN_MS_MAX,
+        )
         await producer.start()
         for topic in dict.fromkeys(event.topic for event in self._scenario.events):
             await producer.partitions_for(topic)  # Creates the topic.
@@ -134,7 +164,9 @@ class _ProgramRun:
         await asyncio.sleep(CALM_S)
         if errors := self._errors():
             raise errors[0]  # There was no fault yet.
-        await asyncio.gather(writing, ProgramNemesis(cluster, self._plan, list(self._processes.values())).run())
+        await asyncio.gather(
+            writing, ProgramNemesis(cluster, self._plan, list(self._processes.values())).run()
+        )
         return await self._settle()
 
     async def _write_events(self, producer: Any) -> None:
@@ -146,14 +178,23 @@ class _ProgramRun:
             if at_s > self._plan.until_s:
                 return
             await asyncio.sleep(max(0.0, begin_s + at_s - self._loop.time()))
-            written = await producer.send_and_wait(event.topic, encoded(event.value), key=None if event.key is None else encoded(event.key))
-            self._run.events.append(replace(event, partition=written.partition, offset=written.offset))
+            written = await producer.send_and_wait(
+                event.topic,
+                encoded(event.value),
+                key=None if event.key is None else encoded(event.key),
+            )
+            self._run.events.append(
+                replace(event, partition=written.partition, offset=written.offset)
+            )
             self._changed_s = self._loop.time()
 
     async def _read_output(self, topic: str) -> None:
         """Count each record of the program's output as an effect."""
         consumer = AIOKafkaConsumer(
-            topic, bootstrap_servers=self._run.bootstrap_servers, auto_offset_reset="earliest", isolation_level="read_committed"
+            topic,
+            bootstrap_servers=self._run.bootstrap_servers,
+            auto_offset_reset="earliest",
+            isolation_level="read_committed",
         )
         await consumer.start()
         async for record in consumer:
@@ -167,13 +208,23 @@ class _ProgramRun:
             if len(self._errors()) - errors >= ERRORS_MAX:
                 return [f"program fails: {''.join(traceback.format_exception(self._errors()[-1]))}"]
             quiet_s = self._loop.time() - self._changed_s
-            if quiet_s > STUCK_S or (quiet_s > SLOW_S and self._has_read_all()) or (quiet_s > QUIET_S and not self._check()):
+            if (
+                quiet_s > STUCK_S
+                or (quiet_s > SLOW_S and self._has_read_all())
+                or (quiet_s > QUIET_S and not self._check())
+            ):
                 return []
 
     def _has_read_all(self) -> bool:
-        """True if the program has committed the offsets of all events. Then it gets none of them again."""
+        """True if the program has committed the offsets of all events.
+
+        Then it gets none of them again.
+        """
         events = self._run.events
-        return bool(events) and all(event.offset < self._committed.get(f"{event.topic}-{event.partition}", 0) for event in events)
+        return bool(events) and all(
+            event.offset < self._committed.get(f"{event.topic}-{event.partition}", 0)
+            for event in events
+        )
 
     def _check(self) -> list[str]:
         problems = []
@@ -187,7 +238,7 @@ class _ProgramRun:
     def _errors(self) -> list[BaseException]:
         return [error for process in self._processes.values() for error in process.errors]
 
-    # --- what the program does ----------------------------------------------------------------------------------------
+    # --- what the program does --------------------------------------------------------------------
 
     def _follow(self, client: int | str, connection: asyncio.BaseProtocol) -> None:
         process = self._process_of(str(client))
@@ -196,12 +247,21 @@ class _ProgramRun:
 
         def on_change(change: Change) -> None:
             text = change.describe()
-            news = {name: offset for name, offset in change.commits.items() if self._committed.get(name) != offset}
+            news = {
+                name: offset
+                for name, offset in change.commits.items()
+                if self._committed.get(name) != offset
+            }
             if change.commits:
                 self._committed |= news
-                text = f"commits {', '.join(f'{name} up to offset {offset}' for name, offset in news.items()) or 'the same offsets again'}"
+                text = (
+                    "commits "
+                    f"{', '.join(f'{name} up to offset {offset}' for name, offset in news.items()) or 'the same offsets again'}"
+                )
             self._cluster.note(f"{process.name} {text}")
-            process.changed(commit=bool(change.commits), is_busy=self._run.effects.is_busy(process.owner))
+            process.changed(
+                commit=bool(change.commits), is_busy=self._run.effects.is_busy(process.owner)
+            )
 
         follow(connection, on_change)
 

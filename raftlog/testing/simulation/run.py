@@ -1,4 +1,6 @@
-"""What a simulated program gets: the cluster's address, and a place for its effects that survives crashes."""
+"""What a simulated program gets: the cluster's address, and a place for its effects that survives
+crashes.
+"""
 
 from __future__ import annotations
 
@@ -37,10 +39,16 @@ class Event:
 class Effects:
     """A database that remembers what the program has done. It survives the program's crashes.
 
-    A call takes some milliseconds. If the program crashes meanwhile, the effect may have happened or not.
+    A call takes some milliseconds. If the program crashes meanwhile, the effect may have happened
+    or not.
     """
 
-    def __init__(self, rng: random.Random, on_effect: Callable[[Any, str], None], is_running: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        rng: random.Random,
+        on_effect: Callable[[Any, str], None],
+        is_running: Callable[[str], bool],
+    ) -> None:
         self._rng = rng
         self._on_effect = on_effect
         self._is_running = is_running
@@ -56,7 +64,10 @@ class Effects:
         await self._call(effect, is_unique=False)
 
     async def add_once(self, effect: Any) -> bool:
-        """Record an effect unless it is there already, as INSERT does with a unique key. Return whether it is new."""
+        """Record an effect unless it is there already, as INSERT does with a unique key.
+
+        Return whether it is new.
+        """
         return await self._call(effect, is_unique=True)
 
     def __contains__(self, effect: Any) -> bool:
@@ -129,7 +140,9 @@ def encoded(value: Any) -> bytes:
 
 
 def comparable(value: Any) -> str:
-    """Return a text that is the same for equal values, whether they are bytes, str, or JSON in any form."""
+    """Return a text that is the same for equal values, whether they are bytes, str, or JSON in any
+    form.
+    """
     text = encoded(value).decode(errors="replace")
     try:
         return exact_json.canonical(text).decode()

@@ -1,4 +1,7 @@
-"""The faults of one simulated run, as data. They are drawn from the seed, and become fewer when a failure is reduced."""
+"""The faults of one simulated run, as data.
+
+They are drawn from the seed, and become fewer when a failure is reduced.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,9 @@ STORM_SHARE: Final = 0.7  # Share of seeds with overlapping faults.
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault: its start and duration in virtual seconds, the nodes it affects, and its strength (0 to 1)."""
+    """One fault: its start and duration in virtual seconds, the nodes it affects, and its strength
+    (0 to 1).
+    """
 
     at_s: float
     kind: str
@@ -50,7 +55,9 @@ def every(rng: random.Random, nodes: list[int]) -> tuple[tuple[int, ...], float]
     return tuple(rng.sample(nodes, len(nodes))), rng.random()
 
 
-def draw_faults(rng: random.Random, kinds: Sequence[Kind], nodes: list[int], *, until_s: float) -> tuple[Fault, ...]:
+def draw_faults(
+    rng: random.Random, kinds: Sequence[Kind], nodes: list[int], *, until_s: float
+) -> tuple[Fault, ...]:
     """Return random faults in order of their start. In most runs they overlap."""
     calm_s_max = 1.5 if rng.random() < STORM_SHARE else 3.0
     overlapping = calm_s_max < 2

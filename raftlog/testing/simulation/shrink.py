@@ -1,7 +1,8 @@
-"""Reduces a failing run: finds the fewest faults and the shortest time that still make the same check fail (Zeller's delta debugging).
+"""Reduces a failing run: finds the fewest faults and the shortest time that still make the same
+check fail (Zeller's delta debugging).
 
-It tries each fault alone first, because often one is enough. Removing faults step by step may not lead there: each removal also changes when
-everything after it happens.
+It tries each fault alone first, because often one is enough. Removing faults step by step may not
+lead there: each removal also changes when everything after it happens.
 """
 
 from __future__ import annotations
@@ -25,8 +26,12 @@ class Shrunk(NamedTuple):
     tries: int
 
 
-def shrink(failing: Outcome, rerun: Callable[[Plan], Outcome], *, tries_max: int = TRIES_MAX) -> Shrunk:
-    """Return a run with the same seed, fewer faults and less time that still fails one of the same checks."""
+def shrink(
+    failing: Outcome, rerun: Callable[[Plan], Outcome], *, tries_max: int = TRIES_MAX
+) -> Shrunk:
+    """Return a run with the same seed, fewer faults and less time that still fails one of the same
+    checks.
+    """
     wanted = checkers_of(failing)
     best = failing
     tries = 0
@@ -63,7 +68,9 @@ def checkers_of(outcome: Outcome) -> frozenset[str]:
     return frozenset(problem.partition(":")[0] for problem in outcome.problems)
 
 
-def _drop_a_part(plan: Plan, size: int, fails: Callable[[Plan], bool], *, tries_left: Callable[[], int]) -> bool:
+def _drop_a_part(
+    plan: Plan, size: int, fails: Callable[[Plan], bool], *, tries_left: Callable[[], int]
+) -> bool:
     faults: Sequence[Fault] = plan.faults
     for begin in range(0, len(faults), size):
         if tries_left() <= 0:

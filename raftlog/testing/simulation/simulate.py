@@ -1,30 +1,35 @@
-"""`simulate`: runs your program with a simulated cluster and faults from a seed, and shows what goes wrong.
+"""`simulate`: runs your program with a simulated cluster and faults from a seed, and shows what
+goes wrong.
 
     from raftlog.testing import simulate
 
     async def billing(run):
-        async with AIOKafkaConsumer("orders", bootstrap_servers=run.bootstrap_servers, group_id="billing") as consumer:
+        async with AIOKafkaConsumer("orders", bootstrap_servers=run.bootstrap_servers,
+        group_id="billing") as consumer:
             async for record in consumer:
                 await run.effects.add(record.value)
 
     def test_each_order_gets_an_invoice():
         simulate(billing, {"orders": ["order 1", "order 2", "order 3"]})
 
-Three real raftlog nodes and your program run in this process, with a virtual clock: instead of waiting, the clock jumps ahead. The
-program crashes at the worst moments, freezes, is stopped by deployments, and is cut off from the cluster. Nodes crash, too, and
-messages arrive late or twice. `example.py` has a service with a real bug that this finds.
+Three real raftlog nodes and your program run in this process, with a virtual clock: instead of
+waiting, the clock jumps ahead. The program crashes at the worst moments, freezes, is stopped by
+deployments, and is cut off from the cluster. Nodes crash, too, and messages arrive late or twice.
+`example.py` has a service with a real bug that this finds.
 
-The program can be any asyncio code with aiokafka or FastStream. It can also use timers, `asyncio.to_thread`, and servers and connections
-of its own on localhost. Time, `random`, `uuid` and `secrets` are the same in each run with the same seed. It can't use:
+The program can be any asyncio code with aiokafka or FastStream. It can also use timers,
+`asyncio.to_thread`, and servers and connections of its own on localhost. Time, `random`, `uuid` and
+`secrets` are the same in each run with the same seed. It can't use:
 
 - threads that it starts itself, and libraries that do, such as confluent-kafka
 - real sockets, so no real database: use `run.effects`, or a fake
 - calls that block, such as `time.sleep`
 - subprocesses, TLS, and logins
 
-Such a program gets the error Unsupported. After a crash, the program is called again, but modules stay loaded. If yours has clients
-in global variables, begin with `importlib.reload(your_module)`. The order of a set of strings changes with PYTHONHASHSEED: set this
-variable if your program depends on it.
+Such a program gets the error Unsupported. After a crash, the program is called again, but modules
+stay loaded. If yours has clients in global variables, begin with `importlib.reload(your_module)`.
+The order of a set of strings changes with PYTHONHASHSEED: set this variable if your program depends
+on it.
 """
 
 from __future__ import annotations
@@ -81,11 +86,15 @@ def simulate(
     instances: int = 1,
     seconds: float = SECONDS,
 ) -> Passed:
-    """Run a program with faults from each seed, and check what it has done. Stop at the first run that fails.
+    """Run a program with faults from each seed, and check what it has done.
+
+    Stop at the first run that fails.
 
     program    an `async def` function. It gets a `Run`, and is called again after each crash
-    events     the values that are written to each topic: str, bytes, or anything that JSON can express. (key, value) sets a key, too
-    checks     `at_least_once`, `exactly_once`, `in_order`, or functions of your own that get the `Run`
+    events     the values that are written to each topic: str, bytes, or anything that JSON can
+               express. (key, value) sets a key, too
+    checks     `at_least_once`, `exactly_once`, `in_order`, or functions of your own that get the
+               `Run`
     effect_of  returns the effect that an event should have. By default this is the event's value
     output     a topic that the program writes to. Its records count as effects
     seed       a single seed, to repeat a run
@@ -93,15 +102,18 @@ def simulate(
     instances  how many processes run the program at the same time
     seconds    the time with events and faults. Afterwards the program can recover
 
-    Raises SimulationFailed if a check fails. Its message has the problem, the few faults that lead to it, and a timeline.
-    Raises Unsupported if the program does what can't be simulated.
+    Raises SimulationFailed if a check fails. Its message has the problem, the few faults that lead
+    to it, and a timeline. Raises Unsupported if the program does what can't be simulated.
     """
     __tracebackhide__ = True
-    scenario = Scenario(program, _events(events), tuple(checks), effect_of, output, instances, seconds)
+    scenario = Scenario(
+        program, _events(events), tuple(checks), effect_of, output, instances, seconds
+    )
     numbers = seeds if seed is None else (seed,)
     if asyncio._get_running_loop() is None:
         return _simulate(scenario, numbers)
-    with ThreadPoolExecutor(1) as thread:  # A notebook or an async test: a thread can have only one event loop at a time.
+    # A notebook or an async test: a thread can have only one event loop at a time.
+    with ThreadPoolExecutor(1) as thread:
         return thread.submit(_simulate, scenario, numbers).result()
 
 
@@ -113,13 +125,24 @@ def _simulate(scenario: Scenario, seeds: Iterable[int]) -> Passed:
         if outcome.problems:
             raise SimulationFailed(_explain(scenario, outcome), seed)
         outcomes.append(outcome)
-    return Passed(len(outcomes), sum(one.virtual_s for one in outcomes) / 3600, sum(one.effects for one in outcomes))
+    return Passed(
+        len(outcomes),
+        sum(one.virtual_s for one in outcomes) / 3600,
+        sum(one.effects for one in outcomes),
+    )
 
 
 def _events(topics: Mapping[str, Iterable[Any]]) -> list[Event]:
     if not isinstance(topics, Mapping):
-        raise TypeError('events must be a dict with the values for each topic, such as {"orders": ["order 1", "order 2"]}')
-    return [Event(topic, item[1], item[0]) if isinstance(item, tuple) else Event(topic, item) for topic, items in topics.items() for item in items]
+        raise TypeError(
+            'events must be a dict with the values for each topic, such as {"orders": ["order 1", '
+            '"order 2"]}'
+        )
+    return [
+        Event(topic, item[1], item[0]) if isinstance(item, tuple) else Event(topic, item)
+        for topic, items in topics.items()
+        for item in items
+    ]
 
 
 def _explain(scenario: Scenario, failing: Outcome) -> str:
@@ -141,7 +164,11 @@ def _explain(scenario: Scenario, failing: Outcome) -> str:
 def _without_routine(trace: Sequence[str]) -> list[str]:
     """Leave out the events that were handled as usual, far from any fault."""
     special = [number for number, line in enumerate(trace) if not ROUTINE.search(line)]
-    shown = {near for number in special for near in range(number - ROUTINE_SHOWN, number + ROUTINE_SHOWN + 1)}
+    shown = {
+        near
+        for number in special
+        for near in range(number - ROUTINE_SHOWN, number + ROUTINE_SHOWN + 1)
+    }
     lines: list[str] = []
     for number, line in enumerate(trace):
         if number in shown:

@@ -1,8 +1,9 @@
 """A network in memory, with delays, losses and partitions.
 
-It behaves like TCP. The bytes of a connection arrive in order and once, or the connection breaks. A lost packet causes a delay.
-In a network partition nothing arrives until it heals or the connection times out. Data that was sent into a partition arrives
-when it heals, even if the sender was killed meanwhile. So a request can arrive long after its client has sent it again.
+It behaves like TCP. The bytes of a connection arrive in order and once, or the connection breaks. A
+lost packet causes a delay. In a network partition nothing arrives until it heals or the connection
+times out. Data that was sent into a partition arrives when it heals, even if the sender was killed
+meanwhile. So a request can arrive long after its client has sent it again.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from raftlog.environment import Buffer
 
 FIRST_PORT: Final = 30000
 RETRANSMISSION_MS: Final = 200
-SILENCE_MS_MAX: Final = 20_000  # TCP's user timeout: a connection that is cut off for this long breaks.
+# TCP's user timeout: a connection that is cut off for this long breaks.
+SILENCE_MS_MAX: Final = 20_000
 WRITE_BUFFER_BYTES_HIGH: Final = 1 << 20
 WRITE_BUFFER_BYTES_LOW: Final = 1 << 18
 
@@ -55,13 +57,17 @@ class SimulatedNetwork:
         self.loop = loop
         self.rng = rng
         self.quality = LinkQuality()
-        self.quality_of: dict[tuple[NodeName, NodeName], LinkQuality] = {}  # For single directions. `quality` is for all others.
-        self._listeners: dict[int, tuple[NodeName, Callable[[], asyncio.BaseProtocol], contextvars.Context]] = {}
+        # For single directions. `quality` is for all others.
+        self.quality_of: dict[tuple[NodeName, NodeName], LinkQuality] = {}
+        self._listeners: dict[
+            int, tuple[NodeName, Callable[[], asyncio.BaseProtocol], contextvars.Context]
+        ] = {}
         self._next_port = FIRST_PORT
         self._cut: set[tuple[NodeName, NodeName]] = set()
         self._connections: dict[int, _Connection] = {}
         self._connection_count = 0
-        self.on_connection: Callable[[NodeName, asyncio.BaseProtocol], None] | None = None  # Gets the client and the protocol of the server.
+        # Gets the client and the protocol of the server.
+        self.on_connection: Callable[[NodeName, asyncio.BaseProtocol], None] | None = None
 
     def view(self, node: NodeName) -> _View:
         return _View(self, node)
@@ -90,7 +96,10 @@ class SimulatedNetwork:
         return (source, target) in self._cut or (_side_of(source), _side_of(target)) in self._cut
 
     def drop_node(self, node: NodeName, *, silently: bool = False) -> None:
-        """Remove a killed node. Its connections are reset, or just silent if the whole machine died (`silently`)."""
+        """Remove a killed node.
+
+        Its connections are reset, or just silent if the whole machine died (`silently`).
+        """
         for port, (owner, _, _) in list(self._listeners.items()):
             if owner == node:
                 del self._listeners[port]
@@ -105,8 +114,13 @@ class SimulatedNetwork:
                 connection.reset()
 
     def stall_connections(self, node: NodeName) -> Callable[[], None]:
-        """Hold back all data on the current connections of a node. New connections work. Call the result to end this."""
-        stalled = [connection for connection in self._connections.values() if node in connection.nodes]
+        """Hold back all data on the current connections of a node.
+
+        New connections work. Call the result to end this.
+        """
+        stalled = [
+            connection for connection in self._connections.values() if node in connection.nodes
+        ]
         for connection in stalled:
             connection.is_stalled = True
 
@@ -117,7 +131,9 @@ class SimulatedNetwork:
 
         return go_on
 
-    def listen(self, node: NodeName, factory: Callable[[], asyncio.BaseProtocol], port: int) -> _Listening:
+    def listen(
+        self, node: NodeName, factory: Callable[[], asyncio.BaseProtocol], port: int
+    ) -> _Listening:
         port = port or self.reserve_port()
         if port in self._listeners:
             raise OSError(f"simulated port {port} is taken")
@@ -129,7 +145,9 @@ class SimulatedNetwork:
         if port in self._listeners and self._listeners[port][1] is factory:
             del self._listeners[port]
 
-    async def connect(self, node: NodeName, factory: Callable[[], asyncio.BaseProtocol], port: int) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+    async def connect(
+        self, node: NodeName, factory: Callable[[], asyncio.BaseProtocol], port: int
+    ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         await asyncio.sleep(self.quality.delay_ms_min / 1000)
         found = self._listeners.get(port)
         if found is None:
@@ -139,12 +157,14 @@ class SimulatedNetwork:
             await asyncio.sleep(SILENCE_MS_MAX / 1000)
             raise TimeoutError(f"no answer from simulated port {port}")
         await asyncio.sleep(self.delay_s(node, target) + self.delay_s(target, node))
-        if self._listeners.get(port) is not found:  # The node has stopped. It may have started again.
+        # The node has stopped. It may have started again.
+        if self._listeners.get(port) is not found:
             raise ConnectionRefusedError(f"nobody listens on simulated port {port}")
         self._connection_count += 1
         connection = _Connection(self, self._connection_count, (node, target), port)
         self._connections[self._connection_count] = connection
-        contexts = (contextvars.copy_context(), context.copy())  # Callbacks run in the context of the receiving node.
+        # Callbacks run in the context of the receiving node.
+        contexts = (contextvars.copy_context(), context.copy())
         connection.open((factory(), contexts[1].copy().run(accept)), contexts)
         if self.on_connection is not None:
             self.on_connection(node, connection.ends[1].get_protocol())
@@ -155,7 +175,9 @@ class SimulatedNetwork:
 
     def delay_s(self, source: NodeName, target: NodeName) -> float:
         quality = self.quality_of.get((source, target), self.quality)
-        delay_ms = quality.delay_ms_min + (quality.delay_ms_max - quality.delay_ms_min) * self.rng.random()
+        delay_ms = (
+            quality.delay_ms_min + (quality.delay_ms_max - quality.delay_ms_min) * self.rng.random()
+        )
         while quality.loss and self.rng.random() < quality.loss:
             delay_ms += RETRANSMISSION_MS
         return delay_ms / 1000
@@ -168,15 +190,21 @@ class _View:
         self._network = network
         self._node = node
 
-    async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> _Listening:
+    async def listen(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> _Listening:
         return self._network.listen(self._node, factory, port)
 
-    async def connect(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+    async def connect(
+        self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         return await self._network.connect(self._node, factory, port)
 
 
 class _Listening:
-    def __init__(self, network: SimulatedNetwork, port: int, factory: Callable[[], asyncio.BaseProtocol]) -> None:
+    def __init__(
+        self, network: SimulatedNetwork, port: int, factory: Callable[[], asyncio.BaseProtocol]
+    ) -> None:
         self._network = network
         self._factory = factory
         self.port = port
@@ -191,14 +219,18 @@ class _Listening:
 class _Connection:
     """Two connected transports."""
 
-    def __init__(self, network: SimulatedNetwork, number: int, nodes: tuple[NodeName, NodeName], port: int) -> None:
+    def __init__(
+        self, network: SimulatedNetwork, number: int, nodes: tuple[NodeName, NodeName], port: int
+    ) -> None:
         self.network = network
         self.number = number
         self.nodes = nodes
         self.is_stalled = False
         self.ends = (_Transport(self, 0, port), _Transport(self, 1, port))
 
-    def open(self, protocols: Sequence[asyncio.BaseProtocol], contexts: Sequence[contextvars.Context]) -> None:
+    def open(
+        self, protocols: Sequence[asyncio.BaseProtocol], contexts: Sequence[contextvars.Context]
+    ) -> None:
         for end, protocol, context in zip(self.ends, protocols, contexts, strict=True):
             end.set_protocol(protocol)
             end.context = context
@@ -227,7 +259,11 @@ class _Connection:
             end.fall_silent()
             if silently:
                 end.held.clear()
-                self.network.loop.call_later(SILENCE_MS_MAX / 1000, self.ends[1 - side].lose, TimeoutError("the peer's machine is gone"))
+                self.network.loop.call_later(
+                    SILENCE_MS_MAX / 1000,
+                    self.ends[1 - side].lose,
+                    TimeoutError("the peer's machine is gone"),
+                )
             elif not was_lost:
                 end.send_or_hold(End.RESET)
         self.forget_if_over()
@@ -282,22 +318,32 @@ class _Transport(asyncio.Transport):
     def send_or_hold(self, data: bytes | End) -> None:
         if self.held or self._connection.is_cut(self._side):
             if not self.held:
-                self._loop.call_later(SILENCE_MS_MAX / 1000, self._give_up, context=contextvars.Context())
+                self._loop.call_later(
+                    SILENCE_MS_MAX / 1000, self._give_up, context=contextvars.Context()
+                )
             self.held.append(data)
             return
         self._schedule(data)
 
     def _schedule(self, data: bytes | End) -> None:
-        arrival_s = max(self._last_arrival_s, self._loop.time() + self._connection.delay_s(self._side))
+        arrival_s = max(
+            self._last_arrival_s, self._loop.time() + self._connection.delay_s(self._side)
+        )
         self._last_arrival_s = arrival_s
         self._travelling.append(data)  # Keeps the order of data that arrives at the same moment.
-        self._loop.call_at(arrival_s, self._arrive, context=self._connection.ends[1 - self._side].context)
+        self._loop.call_at(
+            arrival_s, self._arrive, context=self._connection.ends[1 - self._side].context
+        )
 
     def _arrive(self) -> None:
         data = self._travelling.popleft()
         if not isinstance(data, End):
             self._in_flight_bytes -= len(data)
-            if self._writing_paused and self._in_flight_bytes < WRITE_BUFFER_BYTES_LOW and not self.is_lost:
+            if (
+                self._writing_paused
+                and self._in_flight_bytes < WRITE_BUFFER_BYTES_LOW
+                and not self.is_lost
+            ):
                 self._writing_paused = False
                 self._loop.call_soon(self._protocol.resume_writing, context=self.context)
         self._connection.ends[1 - self._side].receive(data)

@@ -1,7 +1,7 @@
 """An event loop with a virtual clock. Hours pass in seconds, and a run can be repeated exactly.
 
-Instead of waiting for the next timer, the clock jumps to it. Nothing on this loop may wait for threads or real sockets, so
-files and network are simulated, too.
+Instead of waiting for the next timer, the clock jumps to it. Nothing on this loop may wait for
+threads or real sockets, so files and network are simulated, too.
 """
 
 from __future__ import annotations
@@ -21,8 +21,11 @@ Result = TypeVar("Result")
 SIMULATION_EPOCH_MS: Final = 1_700_000_000_000  # The wall clock at the start of a simulation.
 CANCEL_ROUNDS_MAX: Final = 100  # At the end of a run. A cancelled task may start another one.
 
-# The node whose code is running. It is set for a node's first task, and all its tasks and timers inherit it.
-OWNER: Final[contextvars.ContextVar[int | str | None]] = contextvars.ContextVar("owner", default=None)
+# The node whose code is running. It is set for a node's first task, and all its tasks and timers
+# inherit it.
+OWNER: Final[contextvars.ContextVar[int | str | None]] = contextvars.ContextVar(
+    "owner", default=None
+)
 
 
 class Deadlock(RuntimeError):
@@ -52,7 +55,10 @@ class _Selector(selectors.BaseSelector):
 
 
 class _Handle(asyncio.TimerHandle):
-    """asyncio's TimerHandle without debugging support. A simulation creates hundreds of thousands of them."""
+    """asyncio's TimerHandle without debugging support.
+
+    A simulation creates hundreds of thousands of them.
+    """
 
     __slots__ = ()
 
@@ -84,9 +90,12 @@ def _nothing() -> None:
 
 
 class VirtualTimeLoop(asyncio.SelectorEventLoop):
-    """An event loop with a virtual `time()`, in seconds from 0. Timers for the same moment run in the order of their creation.
+    """An event loop with a virtual `time()`, in seconds from 0.
 
-    It has its own scheduling, which is faster than asyncio's: that took a large part of a simulation's time.
+    Timers for the same moment run in the order of their creation.
+
+    It has its own scheduling, which is faster than asyncio's: that took a large part of a
+    simulation's time.
     """
 
     _ready: deque[Any]
@@ -104,23 +113,35 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         return self._now_s
 
     def call_soon(  # type: ignore[override]
-        self, callback: Callable[..., object], *args: Any, context: contextvars.Context | None = None
+        self,
+        callback: Callable[..., object],
+        *args: Any,
+        context: contextvars.Context | None = None,
     ) -> asyncio.Handle:
         handle = _Handle(self._now_s, callback, args, self, context)
         self._ready.append(handle)
         return handle
 
     def call_later(  # type: ignore[override]
-        self, delay: float, callback: Callable[..., object], *args: Any, context: contextvars.Context | None = None
+        self,
+        delay: float,
+        callback: Callable[..., object],
+        *args: Any,
+        context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
         when = self._now_s + delay
-        handle = _Handle(when, callback, args, self, context)  # Calling `call_at` would take as long as all the rest.
+        # Calling `call_at` would take as long as all the rest.
+        handle = _Handle(when, callback, args, self, context)
         self._timer_count += 1
         heapq.heappush(self._timers, (when, self._timer_count, handle))
         return handle
 
     def call_at(  # type: ignore[override]
-        self, when: float, callback: Callable[..., object], *args: Any, context: contextvars.Context | None = None
+        self,
+        when: float,
+        callback: Callable[..., object],
+        *args: Any,
+        context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
         handle = _Handle(when, callback, args, self, context)
         self._timer_count += 1
@@ -128,14 +149,19 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         return handle
 
     def pause(self, owner: int | str) -> None:
-        """Stop the tasks and timers of `owner` until `resume`, as SIGSTOP does. The clock continues."""
+        """Stop the tasks and timers of `owner` until `resume`, as SIGSTOP does.
+
+        The clock continues.
+        """
         self._paused.setdefault(owner, [])
 
     def resume(self, owner: int | str) -> None:
         """Continue after `pause`. Everything that became due meanwhile runs now, in order."""
         self._ready.extend(self._paused.pop(owner, []))
 
-    def run_in_executor(self, executor: Any, func: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:  # type: ignore[override]
+    def run_in_executor(
+        self, executor: Any, func: Callable[..., Result], *args: Any
+    ) -> asyncio.Future[Result]:  # type: ignore[override]
         """Run `func` in a later turn of the loop, not in a thread."""
         future: asyncio.Future[Result] = self.create_future()
 
@@ -176,15 +202,25 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
                 except (SystemExit, KeyboardInterrupt):
                     raise
                 except BaseException as error:
-                    self.call_exception_handler({"message": f"exception in callback {handle._callback!r}", "exception": error})
+                    self.call_exception_handler(
+                        {
+                            "message": f"exception in callback {handle._callback!r}",
+                            "exception": error,
+                        }
+                    )
             if self._stopping:
                 return
 
 
 class VirtualClock(Clock):
-    """The clock of one node. Its wall clock is off by `skew_ms`. With a `drift` of 0.01 both clocks are one percent too fast."""
+    """The clock of one node.
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, *, skew_ms: int = 0, drift: float = 0.0) -> None:
+    Its wall clock is off by `skew_ms`. With a `drift` of 0.01 both clocks are one percent too fast.
+    """
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, *, skew_ms: int = 0, drift: float = 0.0
+    ) -> None:
         self._loop = loop
         self.skew_ms = skew_ms
         self.drift = drift

@@ -1,4 +1,7 @@
-"""Copies topics and committed offsets from any Kafka cluster, by Kafka's protocol. Batches are taken over as they are."""
+"""Copies topics and committed offsets from any Kafka cluster, by Kafka's protocol.
+
+Batches are taken over as they are.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +25,17 @@ CLIENT_ID: Final = "raftlog-snapshot"
 TIMEOUT_MS: Final = 30_000  # For each request.
 FETCH_BYTES: Final = 16 * 1024 * 1024
 REQUESTS_AT_ONCE_MAX: Final = 8
-EMPTY_FETCHES_MAX: Final = 60  # In a row. A leader that waits for its archive answers without records after half a second.
+# In a row. A leader that waits for its archive answers without records after half a second.
+EMPTY_FETCHES_MAX: Final = 60
 TIERED: Final = "remote.storage.enable"
 SET_FOR_TOPIC: Final = 1  # The source of a config that is not a default.
 
 
 class PartitionCopy(NamedTuple):
-    """The records of one partition: whole batches, as in a segment file. The first batch may begin before `start_offset`."""
+    """The records of one partition: whole batches, as in a segment file.
+
+    The first batch may begin before `start_offset`.
+    """
 
     start_offset: Offset
     batches: bytes
@@ -48,12 +55,18 @@ class ClusterCopy(NamedTuple):
     offsets: Mapping[str, Sequence[TopicOffset]]
 
 
-async def copy_cluster(servers: str, patterns: Iterable[str], *, newest: int | None = None, login: Login | None = None) -> ClusterCopy:
-    """Copy the topics that match `patterns`, as shells do, with all records of complete transactions.
+async def copy_cluster(
+    servers: str, patterns: Iterable[str], *, newest: int | None = None, login: Login | None = None
+) -> ClusterCopy:
+    """Copy the topics that match `patterns`, as shells do, with all records of complete
+    transactions.
 
-    With `newest`, only so many of the last offsets of each partition. Raises RaftlogError, one line.
+    With `newest`, only so many of the last offsets of each partition. Raises RaftlogError, one
+    line.
     """
-    with contextlib.closing(AsyncBrokers(servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login)) as brokers:
+    with contextlib.closing(
+        AsyncBrokers(servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login)
+    ) as brokers:
         source = _Source(brokers)
         known = {topic.name: topic for topic in (await brokers.metadata()).topics}
         names = _matching(known, patterns)
@@ -62,18 +75,26 @@ async def copy_cluster(servers: str, patterns: Iterable[str], *, newest: int | N
         for name in names:
             keys = [TopicPartition(name, index) for index in range(len(known[name].partitions))]
             is_tiered = configs[name].get(TIERED) == "true"
-            copies = await asyncio.gather(*(source.partition(key, newest, is_tiered=is_tiered) for key in keys))
+            copies = await asyncio.gather(
+                *(source.partition(key, newest, is_tiered=is_tiered) for key in keys)
+            )
             topics[name] = TopicCopy(configs[name], copies)
         return ClusterCopy(topics, await source.offsets(frozenset(names)))
 
 
 def _matching(topics: Mapping[TopicName, Fields], patterns: Iterable[str]) -> list[TopicName]:
-    names = sorted(name for name, topic in topics.items() if not topic.is_internal and name != REMOTE_METADATA_TOPIC)
+    names = sorted(
+        name
+        for name, topic in topics.items()
+        if not topic.is_internal and name != REMOTE_METADATA_TOPIC
+    )
     found: set[TopicName] = set()
     for pattern in patterns:
         matching = [name for name in names if fnmatchcase(name, pattern)]
         if not matching and pattern != "*":
-            raise RaftlogError(f"no topic matches {pattern!r}; the cluster has {', '.join(names[:20]) or 'none'}")
+            raise RaftlogError(
+                f"no topic matches {pattern!r}; the cluster has {', '.join(names[:20]) or 'none'}"
+            )
         found.update(matching)
     return sorted(found)
 
@@ -89,24 +110,42 @@ class _Source:
         """Return what each topic overrides."""
         found = {}
         for result in await self._brokers.configs(TOPIC_RESOURCE, topics) if topics else ():
-            self._brokers.check(result.error_code, about=f"the configs of {result.resource_name} can't be read")
-            overrides = (config for config in result.configs if config.config_source == SET_FOR_TOPIC and config.value is not None)
+            self._brokers.check(
+                result.error_code, about=f"the configs of {result.resource_name} can't be read"
+            )
+            overrides = (
+                config
+                for config in result.configs
+                if config.config_source == SET_FOR_TOPIC and config.value is not None
+            )
             found[result.resource_name] = {config.name: config.value for config in overrides}
             if any(config.name == TIERED and config.value == "true" for config in result.configs):
-                found[result.resource_name][TIERED] = "true"  # It may be so by the cluster's default.
+                # It may be so by the cluster's default.
+                found[result.resource_name][TIERED] = "true"
         return found
 
-    async def partition(self, key: TopicPartition, newest: int | None, *, is_tiered: bool) -> PartitionCopy:
+    async def partition(
+        self, key: TopicPartition, newest: int | None, *, is_tiered: bool
+    ) -> PartitionCopy:
         async with self._turns:
-            start_offset, end_offset = [await self._brokers.offset(key, time_ms, is_committed=True) for time_ms in (EARLIEST, LATEST)]
-            start_offset = start_offset if newest is None else max(start_offset, end_offset - newest)
+            start_offset, end_offset = [
+                await self._brokers.offset(key, time_ms, is_committed=True)
+                for time_ms in (EARLIEST, LATEST)
+            ]
+            start_offset = (
+                start_offset if newest is None else max(start_offset, end_offset - newest)
+            )
             return await self._batches(key, start_offset, end_offset, is_tiered=is_tiered)
 
-    async def _batches(self, key: TopicPartition, start_offset: Offset, end_offset: Offset, *, is_tiered: bool) -> PartitionCopy:
+    async def _batches(
+        self, key: TopicPartition, start_offset: Offset, end_offset: Offset, *, is_tiered: bool
+    ) -> PartitionCopy:
         batches = bytearray()
         next_offset, empty_count = start_offset, 0
         while next_offset < end_offset:
-            fetched = await self._brokers.fetch(key, next_offset, size_bytes=FETCH_BYTES, is_committed=True)
+            fetched = await self._brokers.fetch(
+                key, next_offset, size_bytes=FETCH_BYTES, is_committed=True
+            )
             before = next_offset
             for position, header in iterate_headers(fetched):
                 if header.base_offset >= end_offset:
@@ -117,25 +156,54 @@ class _Source:
             if empty_count and (len(fetched) or not is_tiered):
                 break  # What was there at the end is compacted away.
             if empty_count > EMPTY_FETCHES_MAX:
-                raise RaftlogError(f"{key}: the leader has not sent offset {next_offset}; its archive may be down")
+                raise RaftlogError(
+                    f"{key}: the leader has not sent offset {next_offset}; its archive may be down"
+                )
         return PartitionCopy(start_offset, bytes(batches))
 
     async def offsets(self, topics: frozenset[TopicName]) -> Mapping[str, Sequence[TopicOffset]]:
-        """Return what each group has committed on `topics`. Each broker lists the groups that it coordinates."""
+        """Return what each group has committed on `topics`.
+
+        Each broker lists the groups that it coordinates.
+        """
         groups = {}
         for broker in list(self._brokers.addresses):
-            listed = await self._brokers.ask(ApiKey.LIST_GROUPS, {"states_filter": []}, node_id=broker)
+            listed = await self._brokers.ask(
+                ApiKey.LIST_GROUPS, {"states_filter": []}, node_id=broker
+            )
             self._brokers.check(listed.error_code, about="the groups can't be read")
-            found = await asyncio.gather(*(self._committed(broker, group.group_id, topics) for group in listed.groups))
-            groups.update({group.group_id: offsets for group, offsets in zip(listed.groups, found, strict=True) if offsets})
+            found = await asyncio.gather(
+                *(self._committed(broker, group.group_id, topics) for group in listed.groups)
+            )
+            groups.update(
+                {
+                    group.group_id: offsets
+                    for group, offsets in zip(listed.groups, found, strict=True)
+                    if offsets
+                }
+            )
         return groups
 
-    async def _committed(self, coordinator: NodeId, group_id: str, topics: frozenset[TopicName]) -> Sequence[TopicOffset]:
+    async def _committed(
+        self, coordinator: NodeId, group_id: str, topics: frozenset[TopicName]
+    ) -> Sequence[TopicOffset]:
         async with self._turns:
-            answer = await self._brokers.ask(ApiKey.OFFSET_FETCH, {"group_id": group_id, "topics": None, "require_stable": True}, node_id=coordinator)
-        self._brokers.check(answer.error_code, about=f"the offsets of group {group_id} can't be read")
+            answer = await self._brokers.ask(
+                ApiKey.OFFSET_FETCH,
+                {"group_id": group_id, "topics": None, "require_stable": True},
+                node_id=coordinator,
+            )
+        self._brokers.check(
+            answer.error_code, about=f"the offsets of group {group_id} can't be read"
+        )
         return [
-            TopicOffset(topic.name, item.partition_index, item.committed_offset, item.committed_leader_epoch, item.metadata or "")
+            TopicOffset(
+                topic.name,
+                item.partition_index,
+                item.committed_offset,
+                item.committed_leader_epoch,
+                item.metadata or "",
+            )
             for topic in answer.topics
             if topic.name in topics
             for item in topic.partitions

@@ -1,4 +1,6 @@
-"""Puts the topics of a snapshot into a running cluster: their logs on each node, then their metadata, then the committed offsets."""
+"""Puts the topics of a snapshot into a running cluster: their logs on each node, then their
+metadata, then the committed offsets.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,12 @@ from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
 from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator, error_for
+from raftlog.errors import (
+    CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
+    NotCoordinator,
+    error_for,
+)
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, ProducerId, TopicPartition
 from raftlog.protocol.batches import HEADER_BYTES, build_batch, iterate_batches
 from raftlog.protocol.compression import Compression
@@ -35,15 +42,29 @@ MIN_IN_SYNC: Final = "min.insync.replicas"
 
 
 async def restore(nodes: Sequence[Node], copy: ClusterCopy) -> None:
-    """Create the topics of a snapshot with their records, and commit the offsets. Raises ApiError if a topic exists already."""
+    """Create the topics of a snapshot with their records, and commit the offsets.
+
+    Raises ApiError if a topic exists already.
+    """
     image = max((node.image for node in nodes), key=lambda image: image.offset)
     replicas, has_archive = min(REPLICAS_MAX, len(nodes)), bool(nodes[0].settings.archive_url)
-    request = Fields(topics=[_asked(name, copy, replicas=replicas, has_archive=has_archive) for name in copy.topics], validate_only=False)
-    decision = at_once(decide_create_topics(image, request, settings=nodes[0].settings, rng=random.Random()))
+    request = Fields(
+        topics=[
+            _asked(name, copy, replicas=replicas, has_archive=has_archive) for name in copy.topics
+        ],
+        validate_only=False,
+    )
+    decision = at_once(
+        decide_create_topics(image, request, settings=nodes[0].settings, rng=random.Random())
+    )
     for result in decision.reply["topics"]:
         if result["error_code"]:
             raise error_for(result["error_code"], result["error_message"])
-    names = {record.topic_id: record.name for record in decision.records if isinstance(record, r.TopicRecord)}
+    names = {
+        record.topic_id: record.name
+        for record in decision.records
+        if isinstance(record, r.TopicRecord)
+    }
     producers: dict[ProducerId, ProducerId] = {}
     records: list[r.MetadataRecord] = []
     for record in decision.records:
@@ -54,53 +75,95 @@ async def restore(nodes: Sequence[Node], copy: ClusterCopy) -> None:
             for node in nodes:
                 if node.node_id in record.replicas:
                     config = TopicConfig.resolve(node.settings, topic.configs)
-                    await _fill(node, TopicPartition(names[record.topic_id], record.partition_id), record, config, partition, pieces)
+                    await _fill(
+                        node,
+                        TopicPartition(names[record.topic_id], record.partition_id),
+                        record,
+                        config,
+                        partition,
+                        pieces,
+                    )
             last_epoch = max((epoch for epoch, _ in pieces), default=NO_LEADER_EPOCH)
             record = replace(record, leader_epoch=last_epoch + 1)
         records.append(record)
     next_id = image.next_producer_id + len(producers)
 
     def decide(newest: MetadataImage) -> Decision[r.MetadataRecord, None]:
-        """Create the topics. The ids of their producers are taken, and those that a broker has got meanwhile."""
+        """Create the topics.
+
+        The ids of their producers are taken, and those that a broker has got meanwhile.
+        """
         if names.keys() <= newest.topic_names.keys():
-            return Decision([], None)  # The controller was replaced, but its decision has taken effect.
-        taken = r.ProducerIdsRecord(broker_id=NO_NODE, broker_epoch=-1, next_producer_id=max(next_id, newest.next_producer_id))
+            # The controller was replaced, but its decision has taken effect.
+            return Decision([], None)
+        taken = r.ProducerIdsRecord(
+            broker_id=NO_NODE,
+            broker_epoch=-1,
+            next_producer_id=max(next_id, newest.next_producer_id),
+        )
         return Decision([*records, taken], None)
 
     for node in nodes:
         assert node.logs is not None
-        ends = {name: log.log_end_offset for name, log in node.logs.logs.items() if name.topic in copy.topics}
-        await node.logs.checkpoint_high_watermarks(ends)  # Consumers can read everything as soon as there is a leader.
+        ends = {
+            name: log.log_end_offset
+            for name, log in node.logs.logs.items()
+            if name.topic in copy.topics
+        }
+        # Consumers can read everything as soon as there is a leader.
+        await node.logs.checkpoint_high_watermarks(ends)
     await change_metadata(nodes, decide)
-    await asyncio.gather(*(node.broker.replicas.wait_until_created() for node in nodes if node.broker is not None))
-    await asyncio.gather(*(_commit(nodes, group_id, offsets) for group_id, offsets in copy.offsets.items()))
+    await asyncio.gather(
+        *(node.broker.replicas.wait_until_created() for node in nodes if node.broker is not None)
+    )
+    await asyncio.gather(
+        *(_commit(nodes, group_id, offsets) for group_id, offsets in copy.offsets.items())
+    )
 
 
 def _asked(name: str, copy: ClusterCopy, *, replicas: int, has_archive: bool) -> Fields:
-    """Return a topic of a CreateTopics request. Configs that only other releases or vendors know are left out.
+    """Return a topic of a CreateTopics request.
+
+    Configs that only other releases or vendors know are left out.
 
     So are those of tiered storage, unless the cluster has an archive.
     """
     topic = copy.topics[name]
-    configs = {key: value for key, value in topic.configs.items() if key in KEYS and (has_archive or not key.startswith(OF_TIERING))}
+    configs = {
+        key: value
+        for key, value in topic.configs.items()
+        if key in KEYS and (has_archive or not key.startswith(OF_TIERING))
+    }
     if int(configs.get(MIN_IN_SYNC, 1)) > replicas:
         configs[MIN_IN_SYNC] = str(replicas)
     listed = [Fields(name=key, value=value) for key, value in configs.items()]
-    return Fields(name=name, num_partitions=len(topic.partitions), replication_factor=replicas, assignments=[], configs=listed)
+    return Fields(
+        name=name,
+        num_partitions=len(topic.partitions),
+        replication_factor=replicas,
+        assignments=[],
+        configs=listed,
+    )
 
 
-def _pieces(batches: bytes, producers: dict[ProducerId, ProducerId], first_id: ProducerId) -> Iterator[tuple[int, bytes]]:
+def _pieces(
+    batches: bytes, producers: dict[ProducerId, ProducerId], first_id: ProducerId
+) -> Iterator[tuple[int, bytes]]:
     """Yield the batches in pieces, each with its last leader epoch.
 
-    Idempotent producers get new ids. A producer of this cluster may have the same id and sequence numbers: its records would be
-    taken for repeated ones.
+    Idempotent producers get new ids. A producer of this cluster may have the same id and sequence
+    numbers: its records would be taken for repeated ones.
     """
     piece, epoch = bytearray(), NO_LEADER_EPOCH
     for header, batch in iterate_batches(batches):
         epoch = header.leader_epoch
         if header.producer_id >= 0:
             new_id = producers.setdefault(header.producer_id, first_id + len(producers))
-            piece += build_batch(header._replace(producer_id=new_id), bytes(batch[HEADER_BYTES:]), compression=Compression(header.compression))
+            piece += build_batch(
+                header._replace(producer_id=new_id),
+                bytes(batch[HEADER_BYTES:]),
+                compression=Compression(header.compression),
+            )
         else:
             piece += batch
         if len(piece) >= APPENDED_BYTES:
@@ -120,9 +183,13 @@ async def _fill(
 ) -> None:
     """Create the log of a replica. The node will use it when it learns of the topic."""
     assert node.logs is not None
-    await locked_files.retry(partial(node.logs.is_vacant, name))  # The topic may have been deleted a moment ago.
+    # The topic may have been deleted a moment ago.
+    await locked_files.retry(partial(node.logs.is_vacant, name))
     log = node.logs.create(name, record.topic_id, config)
-    first_offset = next((header.base_offset for header, _ in iterate_batches(partition.batches)), partition.start_offset)
+    first_offset = next(
+        (header.base_offset for header, _ in iterate_batches(partition.batches)),
+        partition.start_offset,
+    )
     if first_offset:
         log.truncate_fully_and_start_at(first_offset)
     for _, piece in pieces:
@@ -138,8 +205,13 @@ async def _commit(nodes: Sequence[Node], group_id: str, offsets: Sequence[TopicO
     while True:
         for broker in brokers:
             try:
-                await broker.coordinators.find(group_id, nodes[0].settings.inter_broker_listener_name)  # Creates the internal topic.
-                await broker.coordinators.decide(group_id, lambda shard, context: shard.commit(group_id, request, context))
+                # Creates the internal topic.
+                await broker.coordinators.find(
+                    group_id, nodes[0].settings.inter_broker_listener_name
+                )
+                await broker.coordinators.decide(
+                    group_id, lambda shard, context: shard.commit(group_id, request, context)
+                )
                 return
             except (NotCoordinator, CoordinatorLoadInProgress, CoordinatorNotAvailable):
                 continue

@@ -1,4 +1,5 @@
-"""Prepared topics for tests: fill a cluster once, and begin each test with the same records, in milliseconds.
+"""Prepared topics for tests: fill a cluster once, and begin each test with the same records, in
+milliseconds.
 
 with Cluster() as cluster:
     fill(cluster)
@@ -9,7 +10,8 @@ with Cluster.restore(prepared) as cluster:
 
 A snapshot can also be made from topics of any Kafka cluster, and be kept in a file:
 
-Snapshot.of("staging:9092", topics=["orders", "audit-*"], newest=10_000).save("tests/orders.snapshot")
+Snapshot.of("staging:9092", topics=["orders", "audit-*"],
+newest=10_000).save("tests/orders.snapshot")
 """
 
 from __future__ import annotations
@@ -39,9 +41,12 @@ CONTENTS: Final = "snapshot.json"
 
 
 class Snapshot:
-    """Topics with their configs and records, and the offsets that groups have committed on them. It never changes.
+    """Topics with their configs and records, and the offsets that groups have committed on them.
 
-    Offsets, timestamps, headers and compression are kept. Records of transactions that were open are left out.
+    It never changes.
+
+    Offsets, timestamps, headers and compression are kept. Records of transactions that were open
+    are left out.
     """
 
     def __init__(self, content: ClusterCopy, time: datetime | None = None) -> None:
@@ -53,17 +58,31 @@ class Snapshot:
 
     @classmethod
     def of(
-        cls, bootstrap_servers: str, topics: Iterable[str] = ("*",), *, newest: int | None = None, client_settings: Mapping[str, Any] | None = None
+        cls,
+        bootstrap_servers: str,
+        topics: Iterable[str] = ("*",),
+        *,
+        newest: int | None = None,
+        client_settings: Mapping[str, Any] | None = None,
     ) -> Self:
         """Copy topics from a Kafka cluster. `topics` are names or patterns like `audit-*`.
 
-        With `newest`, copy only so many of the last records of each partition. `client_settings` say how to log in, with the
-        names of Kafka's Java client or of librdkafka. Raises RaftlogError.
+        With `newest`, copy only so many of the last records of each partition. `client_settings`
+        say how to log in, with the names of Kafka's Java client or of librdkafka. Raises
+        RaftlogError.
         """
         patterns = [topics] if isinstance(topics, str) else topics
-        login = ClientLogin({name: str(value) for name, value in (client_settings or {}).items()}).for_peers()
-        with ThreadPoolExecutor(1) as thread:  # The caller's thread may have an event loop, as in a notebook.
-            return cls(thread.submit(asyncio.run, copy_cluster(bootstrap_servers, patterns, newest=newest, login=login)).result())
+        login = ClientLogin(
+            {name: str(value) for name, value in (client_settings or {}).items()}
+        ).for_peers()
+        # The caller's thread may have an event loop, as in a notebook.
+        with ThreadPoolExecutor(1) as thread:
+            return cls(
+                thread.submit(
+                    asyncio.run,
+                    copy_cluster(bootstrap_servers, patterns, newest=newest, login=login),
+                ).result()
+            )
 
     @classmethod
     def of_running(cls, cluster: RunningCluster, topics: Iterable[str], time: datetime) -> Self:
@@ -73,13 +92,19 @@ class Snapshot:
         return cls(cluster.call(copy_cluster(cluster.bootstrap_servers, topics, login=login)), time)
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Write the snapshot to a file: a zip archive with a segment file for each partition, as in Kafka's data directory."""
+        """Write the snapshot to a file: a zip archive with a segment file for each partition, as in
+        Kafka's data directory.
+        """
         topics, offsets = self.content
         contents = {
             "format": FORMAT,
             "version": VERSION,
             "topics": {
-                name: {"configs": topic.configs, "start_offsets": [each.start_offset for each in topic.partitions]} for name, topic in topics.items()
+                name: {
+                    "configs": topic.configs,
+                    "start_offsets": [each.start_offset for each in topic.partitions],
+                }
+                for name, topic in topics.items()
             },
             "offsets": offsets,
             "time": self.time.isoformat(),
@@ -92,18 +117,39 @@ class Snapshot:
 
     @classmethod
     def load(cls, path: str | os.PathLike[str]) -> Self:
-        """Read a snapshot from a file. Raises RaftlogError if the file is damaged or has an unknown version."""
+        """Read a snapshot from a file.
+
+        Raises RaftlogError if the file is damaged or has an unknown version.
+        """
         try:
             with zipfile.ZipFile(path) as archive:
                 contents = json.loads(archive.read(CONTENTS))
                 if contents["format"] != FORMAT or contents["version"] != VERSION:
-                    raise RaftlogError(f"{path} has version {contents['version']}; this raftlog reads version {VERSION}: make the snapshot again")
+                    raise RaftlogError(
+                        f"{path} has version {contents['version']}; "
+                        f"this raftlog reads version {VERSION}: make the snapshot again"
+                    )
                 time = datetime.fromisoformat(contents["time"])
-                topics = {name: _read_topic(archive, name, topic) for name, topic in contents["topics"].items()}
-            offsets = {group: [TopicOffset(*offset) for offset in found] for group, found in contents["offsets"].items()}
+                topics = {
+                    name: _read_topic(archive, name, topic)
+                    for name, topic in contents["topics"].items()
+                }
+            offsets = {
+                group: [TopicOffset(*offset) for offset in found]
+                for group, found in contents["offsets"].items()
+            }
         except OSError as error:
             raise RaftlogError(f"{path} can't be read: {error.strerror or error}") from None
-        except (zipfile.BadZipFile, zlib.error, EOFError, ApiError, LookupError, TypeError, ValueError, AttributeError) as error:
+        except (
+            zipfile.BadZipFile,
+            zlib.error,
+            EOFError,
+            ApiError,
+            LookupError,
+            TypeError,
+            ValueError,
+            AttributeError,
+        ) as error:
             raise RaftlogError(f"{path} is damaged, or not a snapshot: {error}") from None
         return cls(ClusterCopy(topics, offsets), time)
 

@@ -3,5 +3,6 @@
 transcript.py   the public class: text, file, replay
 recording.py    keeps the last requests and responses
 facts.py        what matters in a message
-replay.py       sends the requests to another cluster and compares the answers, with ids.py and target.py
+replay.py       sends the requests to another cluster and compares the answers, with ids.py and
+                target.py
 """

@@ -12,10 +12,24 @@ from raftlog.text.properties import read_properties
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m raftlog.testing.transcripts", description="Print or replay a saved transcript.")
+    parser = argparse.ArgumentParser(
+        prog="python -m raftlog.testing.transcripts",
+        description="Print or replay a saved transcript.",
+    )
     parser.add_argument("file", help="A file that Transcript.save has written.")
-    parser.add_argument("server", nargs="?", help="HOST:PORT of the cluster that gets the same requests. Without it, the transcript is printed.")
-    parser.add_argument("--config", type=Path, help="A .properties file that says how to log in, with the names of Kafka's Java client.")
+    parser.add_argument(
+        "server",
+        nargs="?",
+        help=(
+            "HOST:PORT of the cluster that gets the same requests. Without it, "
+            "the transcript is printed."
+        ),
+    )
+    parser.add_argument(
+        "--config",
+        type=Path,
+        help="A .properties file that says how to log in, with the names of Kafka's Java client.",
+    )
     options = parser.parse_args()
     try:
         transcript = Transcript.load(options.file)
@@ -28,7 +42,11 @@ def main() -> None:
         sys.exit(f"error: {error}")
     for difference in differences:
         print(difference)
-    print(f"{len(differences)} of {len(transcript.exchanges)} answers differ" if differences else "no answer differs")
+    print(
+        f"{len(differences)} of {len(transcript.exchanges)} answers differ"
+        if differences
+        else "no answer differs"
+    )
     sys.exit(1 if differences else 0)
 
 

@@ -1,4 +1,5 @@
-"""What matters in a request or a response: its topics and partitions, offsets, records, groups and errors.
+"""What matters in a request or a response: its topics and partitions, offsets, records, groups and
+errors.
 
 Sizes, timeouts and addresses do not. Transcripts show the facts, and a replay compares them.
 """
@@ -58,15 +59,40 @@ PASSING: Final = frozenset({"epoch", "generation", "producer", "producer epoch",
 
 _NAMES: Final = ("name", "topic", "topic_name", "resource_name")
 _INDEXES: Final = ("index", "partition", "partition_index", "partition_id")
-_NUMBERS: Final = ("partitions", "partition_indexes")  # Arrays of partitions without more about them.
-_IDS: Final = frozenset({"generation_id", "generation_id_or_member_epoch", "member_epoch", "producer_epoch", "producer_id"})  # -1: none.
+# Arrays of partitions without more about them.
+_NUMBERS: Final = ("partitions", "partition_indexes")
+# -1: none.
+_IDS: Final = frozenset(
+    {
+        "generation_id",
+        "generation_id_or_member_epoch",
+        "member_epoch",
+        "producer_epoch",
+        "producer_id",
+    }
+)
 _COUNTED: Final = ("members",)
 _IGNORED: Final = frozenset(
-    {"api_keys", "assignments", "brokers", "configs", "finalized_features", "forgotten_topics_data", "node_endpoints", "protocols"}
+    {
+        "api_keys",
+        "assignments",
+        "brokers",
+        "configs",
+        "finalized_features",
+        "forgotten_topics_data",
+        "node_endpoints",
+        "protocols",
+    }
     | {"aborted_transactions", "active_producers", "nodes", "record_errors", "supported_features"}
     | {"current_leader", "diverging_epoch", "replica_state", "snapshot_id"}
 )
-_TIMES: Final[Mapping[int, str]] = {-1: "latest", -2: "earliest", -3: "largest", -4: "earliest local", -5: "latest tiered"}
+_TIMES: Final[Mapping[int, str]] = {
+    -1: "latest",
+    -2: "earliest",
+    -3: "largest",
+    -4: "earliest local",
+    -5: "latest tiered",
+}
 
 
 class Fact(NamedTuple):
@@ -77,14 +103,23 @@ class Fact(NamedTuple):
     value: str
 
 
-def facts_of(message: Fields, topic_names: Mapping[uuid.UUID, str], subject: str = "") -> Iterator[Fact]:
-    """Yield the facts of a decoded message. `topic_names` has the names of topics that the message may only have the ids of."""
+def facts_of(
+    message: Fields, topic_names: Mapping[uuid.UUID, str], subject: str = ""
+) -> Iterator[Fact]:
+    """Yield the facts of a decoded message.
+
+    `topic_names` has the names of topics that the message may only have the ids of.
+    """
     for name, value in vars(message).items():
         if name in _IGNORED or (name == "group_id" and subject):
             continue
         if isinstance(value, Fields):
             yield from facts_of(value, topic_names, subject)
-        elif isinstance(value, tuple) and any(isinstance(item, Fields) for item in value) and name not in _COUNTED:
+        elif (
+            isinstance(value, tuple)
+            and any(isinstance(item, Fields) for item in value)
+            and name not in _COUNTED
+        ):
             for item in value:
                 inner = _subject(item, topic_names, subject)
                 if inner != subject:
@@ -120,7 +155,8 @@ def _text(name: str, value: Any, message: Fields) -> str:
         return str(_count(value)) if value else ""
     if name in _COUNTED:
         return str(len(value))
-    if name == "timestamp":  # This is the field of a ListOffsets request. The one in the response belongs to the offset.
+    # This is the field of a ListOffsets request. The one in the response belongs to the offset.
+    if name == "timestamp":
         return "" if "offset" in vars(message) else _TIMES.get(value, str(value))
     if isinstance(value, ErrorCode):
         return value.name.upper() if value else ""
@@ -134,7 +170,9 @@ def _text(name: str, value: Any, message: Fields) -> str:
 
 
 def _count(records: bytes) -> int:
-    return sum(header.record_count for _, header in iterate_headers(records) if not header.is_control)
+    return sum(
+        header.record_count for _, header in iterate_headers(records) if not header.is_control
+    )
 
 
 def _assigned(assignment: bytes) -> Iterator[Fact]:
@@ -152,10 +190,20 @@ def text_of(facts: Iterable[Fact]) -> str:
     for subject, label, value in facts:
         said = by_subject.setdefault(subject, [])
         if value:
-            said.append(_counted(value, label) if label in ("records", "members") else f"{label} {value}".strip())
+            said.append(
+                _counted(value, label)
+                if label in ("records", "members")
+                else f"{label} {value}".strip()
+            )
     # A topic is left out if its partitions follow.
-    shown = [subject for subject, said in by_subject.items() if said or not any(f"{subject}-" in other for other in by_subject)]
-    parts = [" ".join((subject, *by_subject[subject])).strip() for subject in shown[:SUBJECTS_SHOWN_MAX]]
+    shown = [
+        subject
+        for subject, said in by_subject.items()
+        if said or not any(f"{subject}-" in other for other in by_subject)
+    ]
+    parts = [
+        " ".join((subject, *by_subject[subject])).strip() for subject in shown[:SUBJECTS_SHOWN_MAX]
+    ]
     if len(shown) > SUBJECTS_SHOWN_MAX:
         parts.append(f"and {len(shown) - SUBJECTS_SHOWN_MAX} more")
     return ", ".join(part for part in parts if part)

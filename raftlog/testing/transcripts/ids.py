@@ -1,4 +1,7 @@
-"""The ids that a cluster gives out. In a replay they differ from the recorded ones, and later requests must have the new ones."""
+"""The ids that a cluster gives out.
+
+In a replay they differ from the recorded ones, and later requests must have the new ones.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,10 @@ class ReplayedIds:
         """Compare a recorded response with the new one."""
         old, new = vars(recorded), vars(answer)
         if "producer_id" in old:
-            self._producers[old["producer_id"], old["producer_epoch"]] = new["producer_id"], new["producer_epoch"]
+            self._producers[old["producer_id"], old["producer_epoch"]] = (
+                new["producer_id"],
+                new["producer_epoch"],
+            )
         if old.get("member_id"):
             self._members[old["member_id"]] = new["member_id"]
         for name in _GENERATIONS:
@@ -43,7 +49,9 @@ class ReplayedIds:
         for before, after in zip(old.get("members", ()), new.get("members", ()), strict=False):
             self._members.setdefault(before.member_id, after.member_id)
 
-    def put_into(self, fields: Fields, topic_id_of: Callable[[str], uuid.UUID | None], group_id: str) -> None:
+    def put_into(
+        self, fields: Fields, topic_id_of: Callable[[str], uuid.UUID | None], group_id: str
+    ) -> None:
         """Replace the recorded ids in a request. Leader epochs are left out."""
         found = vars(fields)
         for prefix in ("", "v3_and_below_"):

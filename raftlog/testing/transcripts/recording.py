@@ -12,7 +12,13 @@ from typing import Any, Final
 
 from raftlog.environment import Buffer, Records, joined
 from raftlog.protocol.apis import API_VERSIONS, ApiKey
-from raftlog.protocol.messages import Fields, decode_request, decode_response, encode_request_body, encode_response
+from raftlog.protocol.messages import (
+    Fields,
+    decode_request,
+    decode_response,
+    encode_request_body,
+    encode_response,
+)
 
 RECORDED_BYTES_MAX: Final = 16 * 1024 * 1024  # Older exchanges are forgotten.
 OVERHEAD_BYTES: Final = 500  # The memory that an exchange takes besides its two messages.
@@ -56,7 +62,11 @@ class Exchange:
         return decode_request(self.api_key, self.api_version, self.request or b"")
 
     def decoded_response(self) -> Fields | None:
-        return None if self.response is None else decode_response(self.api_key, self.api_version, self.response)[1]
+        return (
+            None
+            if self.response is None
+            else decode_response(self.api_key, self.api_version, self.response)[1]
+        )
 
 
 class Recorder:
@@ -72,9 +82,18 @@ class Recorder:
         self._exchanges.clear()
         self._size_bytes = self._forgotten = 0
 
-    def begin(self, connection: int, client_id: str | None, api_key: int, api_version: int, request: Buffer) -> Exchange:
+    def begin(
+        self,
+        connection: int,
+        client_id: str | None,
+        api_key: int,
+        api_version: int,
+        request: Buffer,
+    ) -> Exchange:
         kept = bytes(request) if _is_recorded(api_key, api_version, request) else None
-        exchange = Exchange(time.time(), connection, client_id, api_key, api_version, kept, next(self._events))
+        exchange = Exchange(
+            time.time(), connection, client_id, api_key, api_version, kept, next(self._events)
+        )
         self._exchanges.append(exchange)
         self._add(exchange.size_bytes)
         return exchange
@@ -84,13 +103,18 @@ class Recorder:
         exchange.took_ms = round((time.time() - exchange.at_s) * 1000)
         if response is not None and exchange.request is not None:
             exchange.response = joined(response)
-            if self._exchanges and exchange.sent >= self._exchanges[0].sent:  # Otherwise it is forgotten already.
+            # Otherwise it is forgotten already.
+            if self._exchanges and exchange.sent >= self._exchanges[0].sent:
                 self._add(len(exchange.response))
 
-    def add_own(self, api_key: ApiKey, request: Mapping[str, Any], response: Mapping[str, Any]) -> None:
+    def add_own(
+        self, api_key: ApiKey, request: Mapping[str, Any], response: Mapping[str, Any]
+    ) -> None:
         """Record what the test did without a client, so that a replay does it, too."""
         version = API_VERSIONS[api_key][1]
-        exchange = self.begin(0, OWN_CLIENT_ID, api_key, version, encode_request_body(api_key, version, request))
+        exchange = self.begin(
+            0, OWN_CLIENT_ID, api_key, version, encode_request_body(api_key, version, request)
+        )
         self.finish(exchange, [encode_response(api_key, version, 0, response)])
 
     def _add(self, size_bytes: int) -> None:
@@ -110,4 +134,7 @@ def _is_recorded(api_key: int, api_version: int, request: Buffer) -> bool:
     if api_key in SECRET_APIS or not low <= api_version <= high:
         return False
     is_change = api_key in (ApiKey.ALTER_CONFIGS, ApiKey.INCREMENTAL_ALTER_CONFIGS)
-    return not is_change or all(resource.resource_type != _BROKER for resource in decode_request(api_key, api_version, request).resources)
+    return not is_change or all(
+        resource.resource_type != _BROKER
+        for resource in decode_request(api_key, api_version, request).resources
+    )

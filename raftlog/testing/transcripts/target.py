@@ -1,4 +1,6 @@
-"""The cluster that gets the requests of a replay: its nodes, leaders and coordinators, and the connections to them."""
+"""The cluster that gets the requests of a replay: its nodes, leaders and coordinators, and the
+connections to them.
+"""
 
 from __future__ import annotations
 
@@ -16,24 +18,48 @@ from raftlog.network.peer_login import Login
 from raftlog.protocol.apis import ApiKey, api_name
 from raftlog.protocol.messages import Fields
 
-ANSWER_MS_MAX: Final = 60_000  # For a response, such as that of a JoinGroup that waits for other members.
+# For a response, such as that of a JoinGroup that waits for other members.
+ANSWER_MS_MAX: Final = 60_000
 LOOKUP_MS_MAX: Final = 30_000  # For a connection, and for finding leaders and coordinators.
 CLIENT_ID: Final = "raftlog-replay"
 
-_TO_LEADERS: Final = frozenset({ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.LIST_OFFSETS, ApiKey.DELETE_RECORDS, ApiKey.DESCRIBE_PRODUCERS})
+_TO_LEADERS: Final = frozenset(
+    {
+        ApiKey.PRODUCE,
+        ApiKey.FETCH,
+        ApiKey.LIST_OFFSETS,
+        ApiKey.DELETE_RECORDS,
+        ApiKey.DESCRIBE_PRODUCERS,
+    }
+)
 _TO_TRANSACTION_COORDINATOR: Final = frozenset(
-    {ApiKey.INIT_PRODUCER_ID, ApiKey.ADD_PARTITIONS_TO_TXN, ApiKey.ADD_OFFSETS_TO_TXN, ApiKey.END_TXN, ApiKey.DESCRIBE_TRANSACTIONS}
+    {
+        ApiKey.INIT_PRODUCER_ID,
+        ApiKey.ADD_PARTITIONS_TO_TXN,
+        ApiKey.ADD_OFFSETS_TO_TXN,
+        ApiKey.END_TXN,
+        ApiKey.DESCRIBE_TRANSACTIONS,
+    }
 )
 _GROUP_FIELDS: Final = ("group_id", "group_ids", "groups", "groups_names")
-_TRANSACTION_FIELDS: Final = ("transactional_id", "transactional_ids", "v3_and_below_transactional_id")
+_TRANSACTION_FIELDS: Final = (
+    "transactional_id",
+    "transactional_ids",
+    "v3_and_below_transactional_id",
+)
 _INDEXES: Final = ("index", "partition", "partition_index")
 
 
 class Target:
-    """A Kafka cluster. A recorded connection becomes one connection to each node that its requests go to."""
+    """A Kafka cluster.
+
+    A recorded connection becomes one connection to each node that its requests go to.
+    """
 
     def __init__(self, bootstrap_servers: str, login: Login | None) -> None:
-        self._brokers = AsyncBrokers(bootstrap_servers, client_id=CLIENT_ID, timeout_ms=LOOKUP_MS_MAX, login=login)
+        self._brokers = AsyncBrokers(
+            bootstrap_servers, client_id=CLIENT_ID, timeout_ms=LOOKUP_MS_MAX, login=login
+        )
         self._topic_ids: dict[str, uuid.UUID] = {}
         self._leaders: dict[TopicPartition, NodeId] = {}
         self._coordinators: dict[tuple[int, str], NodeId] = {}
@@ -55,17 +81,37 @@ class Target:
     def topic_id_of(self, name: str) -> uuid.UUID | None:
         return self._topic_ids.get(name)
 
-    async def ask(self, connection: int, client_id: str | None, api_key: int, api_version: int, request: Fields) -> list[Fields]:
-        """Send a request to the nodes that have to answer it. Raises PeerUnreachable, UnsupportedVersion."""
-        parts = self._by_leader(request) if api_key in _TO_LEADERS else {await self._coordinator_for(api_key, request): request}
+    async def ask(
+        self,
+        connection: int,
+        client_id: str | None,
+        api_key: int,
+        api_version: int,
+        request: Fields,
+    ) -> list[Fields]:
+        """Send a request to the nodes that have to answer it.
+
+        Raises PeerUnreachable, UnsupportedVersion.
+        """
+        parts = (
+            self._by_leader(request)
+            if api_key in _TO_LEADERS
+            else {await self._coordinator_for(api_key, request): request}
+        )
         answers = []
         for node_id, part in parts.items():
             nodes = self._brokers.addresses
-            opened = await self._brokers.connection(node_id if node_id in nodes else min(nodes), lane=connection, client_id=client_id or "")
+            opened = await self._brokers.connection(
+                node_id if node_id in nodes else min(nodes),
+                lane=connection,
+                client_id=client_id or "",
+            )
             low, high = opened.versions.get(api_key, (1, 0))
             if not low <= api_version <= high:
                 raise UnsupportedVersion(f"{api_name(api_key)} v{api_version} is not supported")
-            answers.append(await opened.request(api_key, part, version=api_version, timeout_ms=ANSWER_MS_MAX))
+            answers.append(
+                await opened.request(api_key, part, version=api_version, timeout_ms=ANSWER_MS_MAX)
+            )
         return answers
 
     def close(self) -> None:
@@ -86,12 +132,22 @@ class Target:
 
     def _leader_of(self, topic: Fields, partition: Any) -> NodeId:
         fields = vars(topic)
-        topic_name = fields.get("name") or fields.get("topic") or self.topic_names.get(fields["topic_id"], "")
-        index = partition if isinstance(partition, int) else next(vars(partition)[name] for name in _INDEXES if name in vars(partition))
+        topic_name = (
+            fields.get("name")
+            or fields.get("topic")
+            or self.topic_names.get(fields["topic_id"], "")
+        )
+        index = (
+            partition
+            if isinstance(partition, int)
+            else next(vars(partition)[name] for name in _INDEXES if name in vars(partition))
+        )
         return self._leaders.get(TopicPartition(topic_name, index), NO_NODE)
 
     async def _coordinator_for(self, api_key: int, request: Fields) -> NodeId:
-        """Return the coordinator of the request's group or transactional id, NO_NODE if any node can answer."""
+        """Return the coordinator of the request's group or transactional id, NO_NODE if any node
+        can answer.
+        """
         is_of_transaction = api_key in _TO_TRANSACTION_COORDINATOR
         key = first_of(request, _TRANSACTION_FIELDS if is_of_transaction else _GROUP_FIELDS)
         if not key:

@@ -1,4 +1,6 @@
-"""A transcript: the requests of clients and their responses, in order. It can be read, saved, loaded and replayed.
+"""A transcript: the requests of clients and their responses, in order.
+
+It can be read, saved, loaded and replayed.
 
     print(cluster.transcript())
     cluster.transcript().save("failed.jsonl")
@@ -10,7 +12,8 @@ The same in a shell, without an address to print it:
 
     python -m raftlog.testing.transcripts failed.jsonl localhost:9092
 
-Passwords and tokens are never recorded. Records are: the file has all keys and values, but the text shows only their number.
+Passwords and tokens are never recorded. Records are: the file has all keys and values, but the text
+shows only their number.
 """
 
 from __future__ import annotations
@@ -43,7 +46,10 @@ FORMAT: Final = "raftlog transcript 1"
 
 
 class Transcript:
-    """The recorded exchanges. `str()` returns one line for each. `forgotten` is the number of earlier ones that were not kept."""
+    """The recorded exchanges.
+
+    `str()` returns one line for each. `forgotten` is the number of earlier ones that were not kept.
+    """
 
     def __init__(self, exchanges: Sequence[Exchange], *, forgotten: int = 0) -> None:
         self.exchanges = exchanges
@@ -54,10 +60,16 @@ class Transcript:
 
     def end(self) -> str:
         """Return the last lines, for the report of a failed test."""
-        return "\n".join(line[:END_CHARACTERS] for line in deque(self._lines(self.exchanges[-END_EXCHANGES:]), END_LINES))
+        return "\n".join(
+            line[:END_CHARACTERS]
+            for line in deque(self._lines(self.exchanges[-END_EXCHANGES:]), END_LINES)
+        )
 
     def lines(self) -> Iterator[str]:
-        """Yield a line for each request with its response. Equal ones that follow each other on a connection share a line."""
+        """Yield a line for each request with its response.
+
+        Equal ones that follow each other on a connection share a line.
+        """
         if self.forgotten:
             yield f"({self.forgotten} earlier requests are not recorded any more)"
         yield from self._lines(self.exchanges)
@@ -76,24 +88,41 @@ class Transcript:
                 folded.append((exchange, text, 1))
         for exchange, text, count in folded:
             at = datetime.datetime.fromtimestamp(exchange.at_s).strftime("%H:%M:%S.%f")[:-3]
-            times = f" ({count} times)" if count > 1 else f" ({exchange.took_ms} ms)" if exchange.took_ms else ""
+            times = (
+                f" ({count} times)"
+                if count > 1
+                else f" ({exchange.took_ms} ms)"
+                if exchange.took_ms
+                else ""
+            )
             yield f"{at}  {exchange.client_id or ''}#{exchange.connection}  {text}{times}"
 
-    def replay(self, bootstrap_servers: str, *, client_settings: Mapping[str, Any] | None = None) -> list[Difference]:
-        """Send the same requests to another cluster, and return the answers that differ; see `replay.py`.
+    def replay(
+        self, bootstrap_servers: str, *, client_settings: Mapping[str, Any] | None = None
+    ) -> list[Difference]:
+        """Send the same requests to another cluster, and return the answers that differ; see
+        `replay.py`.
 
-        The cluster should have no topics and groups with the same names. `client_settings` say how to log in, with the names of
-        Kafka's Java client or of librdkafka. Raises RaftlogError.
+        The cluster should have no topics and groups with the same names. `client_settings` say how
+        to log in, with the names of Kafka's Java client or of librdkafka. Raises RaftlogError.
         """
-        login = ClientLogin({name: str(value) for name, value in (client_settings or {}).items()}).for_peers()
+        login = ClientLogin(
+            {name: str(value) for name, value in (client_settings or {}).items()}
+        ).for_peers()
         with ThreadPoolExecutor(1) as thread:  # The caller's thread may have an event loop.
-            return thread.submit(asyncio.run, replay(self.exchanges, self.topic_names(), bootstrap_servers, login)).result()
+            return thread.submit(
+                asyncio.run, replay(self.exchanges, self.topic_names(), bootstrap_servers, login)
+            ).result()
 
     def topic_names(self) -> Mapping[uuid.UUID, str]:
         """Return the names of topics by their ids, as the responses tell them."""
         names: dict[uuid.UUID, str] = {}
         for exchange in self.exchanges:
-            if exchange.api_key in (ApiKey.METADATA, ApiKey.CREATE_TOPICS, ApiKey.DESCRIBE_TOPIC_PARTITIONS):
+            if exchange.api_key in (
+                ApiKey.METADATA,
+                ApiKey.CREATE_TOPICS,
+                ApiKey.DESCRIBE_TOPIC_PARTITIONS,
+            ):
                 response = exchange.decoded_response()
                 for topic in () if response is None else response.topics:
                     if topic.name and topic.topic_id != NO_UUID:  # Old versions have no ids.
@@ -117,7 +146,10 @@ class Transcript:
                 header = json.loads(next(lines, b"{}"))
                 if header.get("format") != FORMAT:
                     raise ValueError
-                return cls([_from_json(json.loads(line)) for line in lines if line.strip()], forgotten=header["forgotten"])
+                return cls(
+                    [_from_json(json.loads(line)) for line in lines if line.strip()],
+                    forgotten=header["forgotten"],
+                )
         except (ValueError, KeyError, TypeError, AttributeError):
             raise RaftlogError(f"{path} is not a transcript of this version of raftlog") from None
 

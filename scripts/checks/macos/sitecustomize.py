@@ -1,6 +1,8 @@
-"""Makes every Python on Linux that has this directory in PYTHONPATH behave like one on macOS, in the ways that matter to raftlog.
+"""Makes every Python on Linux that has this directory in PYTHONPATH behave like one on macOS, in
+the ways that matter to raftlog.
 
-It finds only the differences that it knows. It does not show kqueue, APFS, most of BSD's sockets, or the wheels of macOS.
+It finds only the differences that it knows. It does not show kqueue, APFS, most of BSD's sockets,
+or the wheels of macOS.
 """
 
 from __future__ import annotations
@@ -23,7 +25,17 @@ from typing import Any
 
 OPEN_FILES_MAX = 256
 ONLY_ON_LINUX = {
-    os: ("fdatasync", "posix_fadvise", "posix_fallocate", "RWF_NOWAIT", "sched_getaffinity", "pidfd_open", "splice", "eventfd", "pipe2"),
+    os: (
+        "fdatasync",
+        "posix_fadvise",
+        "posix_fallocate",
+        "RWF_NOWAIT",
+        "sched_getaffinity",
+        "pidfd_open",
+        "splice",
+        "eventfd",
+        "pipe2",
+    ),
     resource: ("prlimit",),
     select: ("epoll",),
     socket: ("TCP_KEEPIDLE", "TCP_QUICKACK", "TCP_USER_TIMEOUT"),
@@ -31,17 +43,31 @@ ONLY_ON_LINUX = {
 ABSENT_DIRECTORIES = ("/proc/", "/dev/shm/", "/sys/")
 F_GETPATH, F_FULLFSYNC = 50, 51
 
-real_fcntl, real_flock, real_readlink, real_access = fcntl.fcntl, fcntl.flock, os.readlink, os.access
+real_fcntl, real_flock, real_readlink, real_access = (
+    fcntl.fcntl,
+    fcntl.flock,
+    os.readlink,
+    os.access,
+)
 
 
 def is_absent(path: object) -> bool:
-    return isinstance(path, str | os.PathLike) and f"{os.fspath(path)}/".startswith(ABSENT_DIRECTORIES)
+    return isinstance(path, str | os.PathLike) and f"{os.fspath(path)}/".startswith(
+        ABSENT_DIRECTORIES
+    )
 
 
 def hide_directories(event: str, arguments: tuple[Any, ...]) -> None:
     if event in ("open", "os.listdir", "os.scandir", "os.mkdir") and is_absent(arguments[0]):
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])
-    if event == "ctypes.dlsym" and arguments[1] in ("prctl", "tee", "syncfs", "fallocate", "unshare", "setns"):
+    if event == "ctypes.dlsym" and arguments[1] in (
+        "prctl",
+        "tee",
+        "syncfs",
+        "fallocate",
+        "unshare",
+        "setns",
+    ):
         raise AttributeError(arguments[1])
 
 
@@ -62,11 +88,16 @@ def flock(fd: Any, operation: int) -> None:
     """Also take a lock that conflicts with `lockf`, because macOS keeps both kinds in one table."""
     real_flock(fd, operation)
     is_writable = real_fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
-    if operation & fcntl.LOCK_EX and is_writable and stat.S_ISREG(os.fstat(fd if isinstance(fd, int) else fd.fileno()).st_mode):
+    if (
+        operation & fcntl.LOCK_EX
+        and is_writable
+        and stat.S_ISREG(os.fstat(fd if isinstance(fd, int) else fd.fileno()).st_mode)
+    ):
         real_fcntl(fd, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 0, 0))
 
 
-sysconfig.get_config_vars()  # This and some imports above load other modules by the name of the system.
+# This and some imports above load other modules by the name of the system.
+sysconfig.get_config_vars()
 sys.platform = "darwin"
 for module, names in ONLY_ON_LINUX.items():
     for name in names:
@@ -75,6 +106,13 @@ for module, names in ONLY_ON_LINUX.items():
             module.__all__.remove(name)
 sys.modules.pop("selectors")  # It has chosen epoll.
 vars(fcntl).update(fcntl=control, flock=flock, F_GETPATH=F_GETPATH, F_FULLFSYNC=F_FULLFSYNC)
-vars(os).update(readlink=readlink, access=lambda path, *more, **options: not is_absent(path) and real_access(path, *more, **options))
+vars(os).update(
+    readlink=readlink,
+    access=lambda path, *more, **options: (
+        not is_absent(path) and real_access(path, *more, **options)
+    ),
+)
 sys.addaudithook(hide_directories)
-resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+resource.setrlimit(
+    resource.RLIMIT_NOFILE, (OPEN_FILES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
+)

@@ -1,6 +1,7 @@
 """Kafka's `kafka-dump-log` reads the metadata log, its snapshots and `bootstrap.checkpoint`.
 
-Needs java, and the jars of Kafka 4 in KAFKA_CLASSPATH (`org.apache.kafka:kafka_2.13` and its dependencies).
+Needs java, and the jars of Kafka 4 in KAFKA_CLASSPATH (`org.apache.kafka:kafka_2.13` and its
+dependencies).
 """
 
 from __future__ import annotations
@@ -41,7 +42,9 @@ class Records:
     def apply(self, batch: CommittedBatch) -> None:
         self.records += batch.records
 
-    def load_snapshot(self, records: Iterable[bytes], *, end_offset: int, epoch: int) -> Iterator[None]:
+    def load_snapshot(
+        self, records: Iterable[bytes], *, end_offset: int, epoch: int
+    ) -> Iterator[None]:
         self.records = list(records)
         yield
 
@@ -54,7 +57,11 @@ class Records:
 def write_metadata(directory: Path) -> None:
     """Run a single voter that commits topics and takes snapshots in two epochs."""
     files, clock = OsFiles(), SystemClock()
-    write_bootstrap_checkpoint(files, str(directory), [encode(FeatureLevelRecord(name="metadata.version", feature_level=25))])
+    write_bootstrap_checkpoint(
+        files,
+        str(directory),
+        [encode(FeatureLevelRecord(name="metadata.version", feature_level=25))],
+    )
     for epoch in (1, 2):
         voter = Voter(
             own=Member(1, uuid.UUID(int=1001), (Address("CONTROLLER", "127.0.0.1", 9093),)),
@@ -81,10 +88,20 @@ def write_metadata(directory: Path) -> None:
 
 
 def dump(path: Path, classpath: str) -> str:
-    command = ["java", "-cp", classpath, "org.apache.kafka.tools.DumpLogSegments", "--cluster-metadata-decoder", "--files", str(path)]
+    command = [
+        "java",
+        "-cp",
+        classpath,
+        "org.apache.kafka.tools.DumpLogSegments",
+        "--cluster-metadata-decoder",
+        "--files",
+        str(path),
+    ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
-    assert not re.search("mismatch|corrupt|invalid|non-consecutive|error|could not", done.stdout, re.IGNORECASE), done.stdout
+    assert not re.search(
+        "mismatch|corrupt|invalid|non-consecutive|error|could not", done.stdout, re.IGNORECASE
+    ), done.stdout
     return done.stdout
 
 
@@ -98,6 +115,10 @@ def test_kafka_dump_log_decodes_the_metadata(tmp_path: Path) -> None:
     assert f'"name":"topic-2-{TOPICS - 1}"' in segments
     assert "LeaderChange" in segments
     snapshot = dump(max(log.glob("*.checkpoint")), classpath)
-    assert "SnapshotHeader" in snapshot and "SnapshotFooter" in snapshot and '"name":"topic-1-0"' in snapshot
+    assert (
+        "SnapshotHeader" in snapshot
+        and "SnapshotFooter" in snapshot
+        and '"name":"topic-1-0"' in snapshot
+    )
     bootstrap = dump(tmp_path / "bootstrap.checkpoint", classpath)
     assert "metadata.version" in bootstrap

@@ -1,4 +1,7 @@
-"""What Avro for Java writes is the same after the codec has decoded and encoded it. Needs a JDK and Maven, which downloads Avro."""
+"""What Avro for Java writes is the same after the codec has decoded and encoded it.
+
+Needs a JDK and Maven, which downloads Avro.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,13 @@ def test_records_of_random_schemas(tmp_path: Path) -> None:
     except Skipped as reason:
         pytest.skip(f"Avro for Java is not tested: {reason}")
     texts = [AvroSchema(Random(seed)).text for seed in range(1000)]
-    done = subprocess.run([*JVM, "-cp", class_path, "RandomRecords"], input="\n".join(texts), capture_output=True, text=True, timeout=300)
+    done = subprocess.run(
+        [*JVM, "-cp", class_path, "RandomRecords"],
+        input="\n".join(texts),
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
     assert done.returncode == 0, done.stderr
     for text, line in zip(texts, done.stdout.splitlines(), strict=True):
         avro = Avro(text, {})

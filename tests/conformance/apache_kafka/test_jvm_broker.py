@@ -1,6 +1,9 @@
-"""A broker of Apache Kafka joins a raftlog quorum. It leads and follows partitions, and coordinates transactions, together with raftlog's brokers.
+"""A broker of Apache Kafka joins a raftlog quorum.
 
-Needs java, and the jars of Kafka 4 in KAFKA_CLASSPATH (`org.apache.kafka:kafka_2.13` and its dependencies).
+It leads and follows partitions, and coordinates transactions, together with raftlog's brokers.
+
+Needs java, and the jars of Kafka 4 in KAFKA_CLASSPATH (`org.apache.kafka:kafka_2.13` and its
+dependencies).
 """
 
 from __future__ import annotations
@@ -22,7 +25,8 @@ from raftlog.testing import Cluster
 JVM_NODE = 9
 DIRECTORY_IDS = ("AAAAAAAAAAAAAAAAAAAAaQ", "AAAAAAAAAAAAAAAAAAAAag")
 RECORDS = 500
-TRANSACTION_PARTITIONS = 2  # Apache Kafka refuses to coordinate if the setting differs from the topic.
+# Apache Kafka refuses to coordinate if the setting differs from the topic.
+TRANSACTION_PARTITIONS = 2
 
 pytestmark = pytest.mark.soak
 
@@ -30,17 +34,22 @@ pytestmark = pytest.mark.soak
 def _write_configuration(directory: Path, cluster: Cluster) -> Path:
     voters = ",".join(cluster.node(1).settings.controller_quorum_voters)
     (port,) = free_ports(1)
-    data = [directory / name for name in ("data-a", "data-b")]  # It tells the controller which of them has each replica.
+    # It tells the controller which of them has each replica.
+    data = [directory / name for name in ("data-a", "data-b")]
     for path, directory_id in zip(data, DIRECTORY_IDS, strict=True):
         path.mkdir()
-        identity = f"version=1\ncluster.id={cluster.cluster_id}\nnode.id={JVM_NODE}\ndirectory.id={directory_id}\n"
+        identity = (
+            f"version=1\ncluster.id={cluster.cluster_id}\nnode.id={JVM_NODE}\n"
+            f"directory.id={directory_id}\n"
+        )
         (path / "meta.properties").write_text(identity)
     path = directory / "server.properties"
     path.write_text(
         f"process.roles=broker\nnode.id={JVM_NODE}\ncontroller.quorum.voters={voters}\n"
         f"listeners=PLAINTEXT://127.0.0.1:{port}\ncontroller.listener.names=CONTROLLER\n"
         "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n"
-        f"log.dirs={','.join(map(str, data))}\noffsets.topic.replication.factor=1\ntransaction.state.log.num.partitions={TRANSACTION_PARTITIONS}\n"
+        f"log.dirs={','.join(map(str, data))}\noffsets.topic.replication.factor=1\n"
+        f"transaction.state.log.num.partitions={TRANSACTION_PARTITIONS}\n"
     )
     return path
 
@@ -52,7 +61,14 @@ def mixed(tmp_path: Path) -> Iterator[tuple[Cluster, subprocess.Popen[bytes]]]:
     if shutil.which("java") is None or not classpath:
         pytest.skip("a JVM broker needs java and KAFKA_CLASSPATH")
     with Cluster(3, {"broker.session.timeout.ms": 9000}) as cluster:
-        command = ["java", "-Xmx400m", "-cp", classpath, "kafka.Kafka", str(_write_configuration(tmp_path, cluster))]
+        command = [
+            "java",
+            "-Xmx400m",
+            "-cp",
+            classpath,
+            "kafka.Kafka",
+            str(_write_configuration(tmp_path, cluster)),
+        ]
         with (tmp_path / "jvm.log").open("wb") as log:
             broker = subprocess.Popen(command, stdout=log, stderr=log)
         try:
@@ -73,12 +89,16 @@ def _is_unfenced(cluster: Cluster) -> bool:
 
 
 def _directories_are_known(cluster: Cluster) -> bool:
-    """True if each replica of the topic on the JVM broker is in one of that broker's directories, and each has one."""
+    """True if each replica of the topic on the JVM broker is in one of that broker's directories,
+    and each has one.
+    """
 
     def look() -> bool:
         image = cluster.node(1).image
         partitions = image.topics["mixed"].partitions.values()
-        found = {partition.directories[partition.replicas.index(JVM_NODE)] for partition in partitions}
+        found = {
+            partition.directories[partition.replicas.index(JVM_NODE)] for partition in partitions
+        }
         return found == set(image.brokers[JVM_NODE].directories)
 
     return cluster.run(look)
@@ -86,15 +106,28 @@ def _directories_are_known(cluster: Cluster) -> bool:
 
 def _produce(cluster: Cluster, partition: int, values: range) -> None:
     failures: list[confluent_kafka.KafkaError] = []
-    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap_servers, "acks": "all", "enable.idempotence": True})
+    producer = confluent_kafka.Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "acks": "all", "enable.idempotence": True}
+    )
     for value in values:
-        producer.produce("mixed", str(value).encode(), partition=partition, on_delivery=lambda error, _: error and failures.append(error))
+        producer.produce(
+            "mixed",
+            str(value).encode(),
+            partition=partition,
+            on_delivery=lambda error, _: error and failures.append(error),
+        )
     assert producer.flush(60) == 0
     assert not failures
 
 
 def _consume(cluster: Cluster, partition: int, count: int) -> list[int]:
-    consumer = confluent_kafka.Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "readers", "enable.auto.commit": False})
+    consumer = confluent_kafka.Consumer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": "readers",
+            "enable.auto.commit": False,
+        }
+    )
     consumer.assign([confluent_kafka.TopicPartition("mixed", partition, 0)])
     values: list[int] = []
     try:
@@ -107,15 +140,20 @@ def _consume(cluster: Cluster, partition: int, count: int) -> list[int]:
     return values
 
 
-def test_a_jvm_broker_leads_follows_and_shuts_down(mixed: tuple[Cluster, subprocess.Popen[bytes]]) -> None:
+def test_a_jvm_broker_leads_follows_and_shuts_down(
+    mixed: tuple[Cluster, subprocess.Popen[bytes]],
+) -> None:
     cluster, broker = mixed
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
     topic = NewTopic("mixed", num_partitions=2, replica_assignment=[[1, JVM_NODE], [JVM_NODE, 1]])
     admin.create_topics([topic])["mixed"].result(30)
-    cluster.wait_until(lambda: [cluster.leader_of("mixed", partition) for partition in (0, 1)] == [1, JVM_NODE])
+    cluster.wait_until(
+        lambda: [cluster.leader_of("mixed", partition) for partition in (0, 1)] == [1, JVM_NODE]
+    )
     cluster.wait_until(lambda: _directories_are_known(cluster))
     for partition in (0, 1):
-        _produce(cluster, partition, range(RECORDS))  # With acks=all each broker must follow the other.
+        # With acks=all each broker must follow the other.
+        _produce(cluster, partition, range(RECORDS))
         assert _consume(cluster, partition, RECORDS) == list(range(RECORDS))
 
     broker.terminate()  # A controlled shutdown, which the raftlog controller allows.
@@ -124,8 +162,12 @@ def test_a_jvm_broker_leads_follows_and_shuts_down(mixed: tuple[Cluster, subproc
     assert _consume(cluster, 1, RECORDS) == list(range(RECORDS))
 
 
-def test_transactions_across_both_kinds_of_brokers(mixed: tuple[Cluster, subprocess.Popen[bytes]]) -> None:
-    """Coordinators of each kind write markers to leaders of each kind, and confirm transactions to them."""
+def test_transactions_across_both_kinds_of_brokers(
+    mixed: tuple[Cluster, subprocess.Popen[bytes]],
+) -> None:
+    """Coordinators of each kind write markers to leaders of each kind, and confirm transactions to
+    them.
+    """
     cluster, _ = mixed
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
     topics = [
@@ -143,9 +185,15 @@ def test_transactions_across_both_kinds_of_brokers(mixed: tuple[Cluster, subproc
     coordinators = {partition_of(f"id-{number}", TRANSACTION_PARTITIONS) for number in range(4)}
     assert coordinators == {0, 1}
     for number in range(4):
-        producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": f"id-{number}"})
+        producer = confluent_kafka.Producer(
+            {"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": f"id-{number}"}
+        )
         producer.init_transactions(60)
-        for end in (producer.commit_transaction, producer.abort_transaction, producer.commit_transaction):
+        for end in (
+            producer.commit_transaction,
+            producer.abort_transaction,
+            producer.commit_transaction,
+        ):
             producer.begin_transaction()
             for partition in (0, 1):
                 producer.produce("mixed", str(len(committed)).encode(), partition=partition)

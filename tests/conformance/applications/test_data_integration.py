@@ -1,4 +1,5 @@
-"""Programs that move data between systems exactly once, while nodes and the programs themselves are killed (kill -9).
+"""Programs that move data between systems exactly once, while nodes and the programs themselves are
+killed (kill -9).
 
 `scripts/conformance --all` downloads them and runs these tests.
 """
@@ -62,10 +63,18 @@ def killed(cluster: LocalCluster, node_id: int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def running(log: Path, *argv: object, stop: signal.Signals = signal.SIGTERM, **options: Any) -> Iterator[subprocess.Popen[bytes]]:
+def running(
+    log: Path, *argv: object, stop: signal.Signals = signal.SIGTERM, **options: Any
+) -> Iterator[subprocess.Popen[bytes]]:
     """Run a program until the end of the block. Print the end of its log if the block fails."""
     with log.open("ab") as file:
-        process = subprocess.Popen([str(each) for each in argv], stdin=subprocess.DEVNULL, stdout=file, stderr=file, **options)
+        process = subprocess.Popen(
+            [str(each) for each in argv],
+            stdin=subprocess.DEVNULL,
+            stdout=file,
+            stderr=file,
+            **options,
+        )
     try:
         yield process
     except BaseException:
@@ -78,8 +87,12 @@ def running(log: Path, *argv: object, stop: signal.Signals = signal.SIGTERM, **o
 
 # Debezium: every change of a table, in the order of its transactions.
 
-POSTGRES: Final = next(iter(sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)), Path(shutil.which("initdb") or "").parent)
-AS_ROOT: Final = {"user": "postgres", "group": "postgres"} if os.getuid() == 0 else {}  # PostgreSQL does not run as root.
+POSTGRES: Final = next(
+    iter(sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)),
+    Path(shutil.which("initdb") or "").parent,
+)
+# PostgreSQL does not run as root.
+AS_ROOT: Final = {"user": "postgres", "group": "postgres"} if os.getuid() == 0 else {}
 TOPIC: Final = "shop.public.items"
 
 
@@ -88,19 +101,55 @@ class Database:
 
     def __init__(self, directory: Path) -> None:
         (self.port,) = free_ports(1)
-        self.directory, self.address = directory, f"postgresql://postgres@{HOST}:{self.port}/postgres"
+        self.directory, self.address = (
+            directory,
+            f"postgresql://postgres@{HOST}:{self.port}/postgres",
+        )
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         if AS_ROOT:
             shutil.chown(self.directory, **AS_ROOT)
         data = self.directory / "data"
-        create = [POSTGRES / "initdb", "-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-sync"]
+        create = [
+            POSTGRES / "initdb",
+            "-D",
+            data,
+            "-U",
+            "postgres",
+            "-A",
+            "trust",
+            "-E",
+            "UTF8",
+            "--no-sync",
+        ]
         subprocess.run(create, check=True, capture_output=True, cwd=self.directory, **AS_ROOT)
-        options = ["-h", HOST, "-p", self.port, "-k", self.directory, "-c", "wal_level=logical", "-c", "fsync=off"]
+        options = [
+            "-h",
+            HOST,
+            "-p",
+            self.port,
+            "-k",
+            self.directory,
+            "-c",
+            "wal_level=logical",
+            "-c",
+            "fsync=off",
+        ]
         command = [POSTGRES / "postgres", "-D", data, *options]
-        with running(self.directory / "server.log", *command, stop=signal.SIGINT, cwd=self.directory, **AS_ROOT):  # Does not wait for clients.
-            wait_until(lambda: self._psql("SELECT 1").returncode == 0, what="PostgreSQL to start", timeout_s=WAIT_S)
+        # Does not wait for clients.
+        with running(
+            self.directory / "server.log",
+            *command,
+            stop=signal.SIGINT,
+            cwd=self.directory,
+            **AS_ROOT,
+        ):
+            wait_until(
+                lambda: self._psql("SELECT 1").returncode == 0,
+                what="PostgreSQL to start",
+                timeout_s=WAIT_S,
+            )
             yield
 
     def _psql(self, sql: str) -> subprocess.CompletedProcess[str]:
@@ -120,7 +169,8 @@ class Changes:
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
         self.rows: dict[int, dict[str, Any]] = {}
-        self.of_row: dict[int, list[Any]] = defaultdict(list)  # Each state of a row, with None for its deletion.
+        # Each state of a row, with None for its deletion.
+        self.of_row: dict[int, list[Any]] = defaultdict(list)
 
     def next(self) -> str:
         """Return a statement that inserts, updates or deletes one row."""
@@ -129,13 +179,19 @@ class Changes:
             del self.rows[number]
             self.of_row[number].append(None)
             return f"DELETE FROM items WHERE id = {number}"
-        row = {"id": number, "name": f"item {self._random.random()}", "price": self._random.randrange(1000)}
+        row = {
+            "id": number,
+            "name": f"item {self._random.random()}",
+            "price": self._random.randrange(1000),
+        }
         is_new = number not in self.rows
         self.rows[number] = row
         self.of_row[number].append(row)
         if is_new:
             return f"INSERT INTO items VALUES ({number}, '{row['name']}', {row['price']})"
-        return f"UPDATE items SET name = '{row['name']}', price = {row['price']} WHERE id = {number}"
+        return (
+            f"UPDATE items SET name = '{row['name']}', price = {row['price']} WHERE id = {number}"
+        )
 
 
 def worker_settings(cluster: LocalCluster, port: int) -> Mapping[str, object]:
@@ -184,7 +240,12 @@ def connector_settings(database: Database) -> Mapping[str, object]:
 def configure(port: int, name: str, settings: Mapping[str, object]) -> bool:
     """Create a connector. Return False if the worker is not ready."""
     body = json.dumps(settings).encode()
-    request = urllib.request.Request(f"http://{HOST}:{port}/connectors/{name}/config", body, {"Content-Type": "application/json"}, method="PUT")
+    request = urllib.request.Request(
+        f"http://{HOST}:{port}/connectors/{name}/config",
+        body,
+        {"Content-Type": "application/json"},
+        method="PUT",
+    )
     try:
         with urllib.request.urlopen(request, timeout=WAIT_S):
             return True
@@ -192,29 +253,70 @@ def configure(port: int, name: str, settings: Mapping[str, object]) -> bool:
         return False
 
 
-@pytest.mark.skipif("DEBEZIUM_CLASSPATH" not in os.environ, reason="Debezium runs in scripts/conformance --all only")
+@pytest.mark.skipif(
+    "DEBEZIUM_CLASSPATH" not in os.environ, reason="Debezium runs in scripts/conformance --all only"
+)
 @pytest.mark.skipif(not (POSTGRES / "initdb").exists(), reason="PostgreSQL is not installed")
-@pytest.mark.skipif(not PYTHON.exists(), reason="scripts/conformance creates the environment for the program that copies the table")
+@pytest.mark.skipif(
+    not PYTHON.exists(),
+    reason="scripts/conformance creates the environment for the program that copies the table",
+)
 def test_debezium_copies_a_table(cluster: LocalCluster, tmp_path: Path) -> None:
-    """Each change of a row is reported once and in order. Another table that follows the changes is equal at the end."""
+    """Each change of a row is reported once and in order.
+
+    Another table that follows the changes is equal at the end.
+    """
     seed = SEED
     print(f"seed {seed}")
     changes = Changes(seed)
     (port,) = free_ports(1)
     worker = tmp_path / "worker.properties"
-    worker.write_text("".join(f"{name}={value}\n" for name, value in worker_settings(cluster, port).items()), encoding="utf-8")
-    start_worker = [*JVM, "-cp", os.environ["DEBEZIUM_CLASSPATH"], "org.apache.kafka.connect.cli.ConnectDistributed", worker]
-    with tempfile.TemporaryDirectory(prefix="raftlog-postgres-") as directory, contextlib.ExitStack() as stack:
+    worker.write_text(
+        "".join(f"{name}={value}\n" for name, value in worker_settings(cluster, port).items()),
+        encoding="utf-8",
+    )
+    start_worker = [
+        *JVM,
+        "-cp",
+        os.environ["DEBEZIUM_CLASSPATH"],
+        "org.apache.kafka.connect.cli.ConnectDistributed",
+        worker,
+    ]
+    with (
+        tempfile.TemporaryDirectory(prefix="raftlog-postgres-") as directory,
+        contextlib.ExitStack() as stack,
+    ):
         database = Database(Path(directory))
         stack.enter_context(database.running())
         for table in ("items", "copies"):
-            database.run(f"CREATE TABLE {table} (id int PRIMARY KEY, name text, price int)", f"ALTER TABLE {table} REPLICA IDENTITY FULL")
-        stack.enter_context(running(tmp_path / "copy.log", PYTHON, PROGRAMS / "copy_table.py", cluster.bootstrap_servers, database.address, TOPIC))
+            database.run(
+                f"CREATE TABLE {table} (id int PRIMARY KEY, name text, price int)",
+                f"ALTER TABLE {table} REPLICA IDENTITY FULL",
+            )
+        stack.enter_context(
+            running(
+                tmp_path / "copy.log",
+                PYTHON,
+                PROGRAMS / "copy_table.py",
+                cluster.bootstrap_servers,
+                database.address,
+                TOPIC,
+            )
+        )
         for node in cluster.nodes:
             with running(tmp_path / "worker.log", *start_worker) as process:
-                wait_until(lambda: configure(port, "shop", connector_settings(database)), what="the connector", timeout_s=WAIT_S)
-                # The first state of the table is reported as a whole, so start when Debezium follows the changes.
-                wait_until(lambda: database.run("SELECT active FROM pg_replication_slots").strip() == "t", what="Debezium", timeout_s=WAIT_S)
+                wait_until(
+                    lambda: configure(port, "shop", connector_settings(database)),
+                    what="the connector",
+                    timeout_s=WAIT_S,
+                )
+                # The first state of the table is reported as a whole, so start when Debezium
+                # follows the changes.
+                wait_until(
+                    lambda: database.run("SELECT active FROM pg_replication_slots").strip() == "t",
+                    what="Debezium",
+                    timeout_s=WAIT_S,
+                )
                 database.run(*(changes.next() for _ in range(CHANGES // 6)))
                 wait_for_equal_tables(database)
                 with killed(cluster, node):
@@ -231,27 +333,51 @@ def test_debezium_copies_a_table(cluster: LocalCluster, tmp_path: Path) -> None:
 
 def wait_for_equal_tables(database: Database) -> None:
     """Wait until both tables are equal and not empty."""
-    different = "SELECT count(*) FROM ((TABLE items EXCEPT TABLE copies) UNION ALL (TABLE copies EXCEPT TABLE items)) AS rows"
-    wait_until(lambda: database.run(different).strip() == "0", what="the tables to be equal", timeout_s=WAIT_S)
+    different = (
+        "SELECT count(*) FROM ((TABLE items EXCEPT TABLE copies) UNION ALL (TABLE copies EXCEPT "
+        "TABLE items)) AS rows"
+    )
+    wait_until(
+        lambda: database.run(different).strip() == "0",
+        what="the tables to be equal",
+        timeout_s=WAIT_S,
+    )
 
 
 # Flink.
 
 
-@pytest.mark.skipif("FLINK_CLASSPATH" not in os.environ, reason="Flink runs in scripts/conformance --all only")
+@pytest.mark.skipif(
+    "FLINK_CLASSPATH" not in os.environ, reason="Flink runs in scripts/conformance --all only"
+)
 def test_flink_copies_a_topic(cluster: LocalCluster, tmp_path: Path) -> None:
     """The copy equals the original, although each node is killed meanwhile."""
     reference = Reference(cluster.bootstrap_servers)
-    for created in reference.admin.create_topics([NewTopic(name, 4, 3) for name in ("original", "copy")]).values():
+    for created in reference.admin.create_topics(
+        [NewTopic(name, 4, 3) for name in ("original", "copy")]
+    ).values():
         created.result(WAIT_S)
-    command = [*JVM, "-cp", os.environ["FLINK_CLASSPATH"], "FlinkCopy", cluster.bootstrap_servers, tmp_path / "checkpoints"]
-    reader = ConfluentMember(cluster.bootstrap_servers, Membership(["copy"], "reader", isolation=READ_COMMITTED))
+    command = [
+        *JVM,
+        "-cp",
+        os.environ["FLINK_CLASSPATH"],
+        "FlinkCopy",
+        cluster.bootstrap_servers,
+        tmp_path / "checkpoints",
+    ]
+    reader = ConfluentMember(
+        cluster.bootstrap_servers, Membership(["copy"], "reader", isolation=READ_COMMITTED)
+    )
     with reader, running(tmp_path / "flink.log", *command):
         for number, node in enumerate(cluster.nodes):
             reference.send("original", spread_records(RECORDS, first=number * RECORDS))
             with killed(cluster, node):
-                wait_for_members(partial(has_read, reader, (number + 1) * RECORDS), "the copy", reader)
-    copied, original = ([str(record.value) for record in reference.stored(topic)] for topic in ("copy", "original"))
+                wait_for_members(
+                    partial(has_read, reader, (number + 1) * RECORDS), "the copy", reader
+                )
+    copied, original = (
+        [str(record.value) for record in reference.stored(topic)] for topic in ("copy", "original")
+    )
     assert sorted(copied) == sorted(original)
 
 

@@ -1,4 +1,6 @@
-"""Runs the demo with a part of the flights: two nodes are killed, and every event must arrive once and in order."""
+"""Runs the demo with a part of the flights: two nodes are killed, and every event must arrive once
+and in order.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +18,10 @@ TIMEOUT_S = 600
 @pytest.mark.long
 def test_the_demo_loses_no_flight() -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "flights_demo.demo", "--flights", str(FLIGHTS)], cwd=SCRIPTS, capture_output=True, text=True, timeout=TIMEOUT_S
+        [sys.executable, "-m", "flights_demo.demo", "--flights", str(FLIGHTS)],
+        cwd=SCRIPTS,
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
     )
     assert done.returncode == 0, done.stdout + done.stderr

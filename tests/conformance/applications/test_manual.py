@@ -1,4 +1,7 @@
-"""The examples of the manual, as they are printed. Only the addresses are replaced, by those of the test's own cluster."""
+"""The examples of the manual, as they are printed.
+
+Only the addresses are replaced, by those of the test's own cluster.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +28,20 @@ from tests.manual_pages import ROOT, blocks, steps
 from tests.waiting import PATIENT, WAIT_S, eventually
 
 FIRST_PORT, CONSOLE_PORT = 9092, 8080  # In the manual.
-# These commands change nothing, and show a state that the cluster reaches after a while. A reader would repeat them.
-REPEATED = ("raftlog status", "raftlog topics list", "raftlog topics describe", "raftlog groups describe", "sort ", "grep ")
-VARYING_NUMBERS = ("raftlog up", "raftlog topics describe")  # Times, and the places of the replicas.
-SETTINGS = [f"--set={name}={value}" for name, value in PATIENT.items()]  # A killed node is still noticed at once.
+# These commands change nothing, and show a state that the cluster reaches after a while. A reader
+# would repeat them.
+REPEATED = (
+    "raftlog status",
+    "raftlog topics list",
+    "raftlog topics describe",
+    "raftlog groups describe",
+    "sort ",
+    "grep ",
+)
+# Times, and the places of the replicas.
+VARYING_NUMBERS = ("raftlog up", "raftlog topics describe")
+# A killed node is still noticed at once.
+SETTINGS = [f"--set={name}={value}" for name, value in PATIENT.items()]
 
 
 def page(name: str) -> str:
@@ -36,22 +49,34 @@ def page(name: str) -> str:
 
 
 class Reader:
-    """Follows a page on real processes: saves its programs, types its commands, and compares their output with that of the page."""
+    """Follows a page on real processes: saves its programs, types its commands, and compares their
+    output with that of the page.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         *self.ports, self.console_port = free_ports(13)
         self.other_terminals: list[subprocess.Popen[bytes]] = []
         self.python_names: dict[str, Any] = {}
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTLOG_", "KAFKA_"))}
+        kept = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(("RAFTLOG_", "KAFKA_"))
+        }
         self.variables = kept | {
             "PATH": os.pathsep.join((str(Path(sys.executable).parent), kept["PATH"])),
-            "KAFKA_BOOTSTRAP_SERVERS": self.with_own_ports("127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094"),
+            "KAFKA_BOOTSTRAP_SERVERS": self.with_own_ports(
+                "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094"
+            ),
         }
 
     def with_own_ports(self, text: str) -> str:
         ports = {CONSOLE_PORT: self.console_port, **dict(enumerate(self.ports, FIRST_PORT))}
-        return re.sub(r"(127\.0\.0\.1|localhost):(\d+)", lambda address: f"{address[1]}:{ports[int(address[2])]}", text)
+        return re.sub(
+            r"(127\.0\.0\.1|localhost):(\d+)",
+            lambda address: f"{address[1]}:{ports[int(address[2])]}",
+            text,
+        )
 
     def follow(self, text: str) -> None:
         for language, block in blocks(text):
@@ -65,10 +90,14 @@ class Reader:
                     self.step(command, shown)
 
     def type_python(self, block: str) -> None:
-        examples = doctest.DocTestParser().get_doctest(block, self.python_names, "the page", None, 0)
+        examples = doctest.DocTestParser().get_doctest(
+            block, self.python_names, "the page", None, 0
+        )
         failures: list[str] = []
         with contextlib.chdir(self.directory):
-            doctest.DocTestRunner(verbose=False).run(examples, out=failures.append, clear_globs=False)
+            doctest.DocTestRunner(verbose=False).run(
+                examples, out=failures.append, clear_globs=False
+            )
         assert not failures, "".join(failures)
         self.python_names = examples.globs
 
@@ -77,15 +106,37 @@ class Reader:
             log = self.directory / f"terminal-{len(self.other_terminals)}.log"
             with log.open("wb") as output:
                 shell = ["bash", "-c", command]
-                self.other_terminals.append(subprocess.Popen(shell, cwd=self.directory, env=self.variables, stdout=output, start_new_session=True))
+                self.other_terminals.append(
+                    subprocess.Popen(
+                        shell,
+                        cwd=self.directory,
+                        env=self.variables,
+                        stdout=output,
+                        start_new_session=True,
+                    )
+                )
             expect(command, shown, lambda: log.read_text(encoding="utf-8"), timeout_s=WAIT_S)
             return
         if command == "raftlog down":
             self.press_control_c()
         elif command.startswith("raftlog up") and not (self.directory / "raftlog-data").exists():
-            command = shlex.join([*shlex.split(command), "--base-port", str(self.ports[0]), "--console-port", str(self.console_port), *SETTINGS])
+            command = shlex.join(
+                [
+                    *shlex.split(command),
+                    "--base-port",
+                    str(self.ports[0]),
+                    "--console-port",
+                    str(self.console_port),
+                    *SETTINGS,
+                ]
+            )
         is_repeated = command.startswith(REPEATED)
-        expect(command, shown, lambda: self.type(command, check=not is_repeated), timeout_s=WAIT_S * is_repeated)
+        expect(
+            command,
+            shown,
+            lambda: self.type(command, check=not is_repeated),
+            timeout_s=WAIT_S * is_repeated,
+        )
 
     def type(self, command: str, *, check: bool = True) -> str:
         patient = f'raftlog() {{ command raftlog --timeout {WAIT_S} "$@"; }}; {command}'
@@ -117,7 +168,10 @@ class Reader:
 
 
 def expect(command: str, shown: list[str], output: Callable[[], str], *, timeout_s: float) -> None:
-    """Wait until the output has each line that the page shows, in any order. `…` stands for any text."""
+    """Wait until the output has each line that the page shows, in any order.
+
+    `…` stands for any text.
+    """
 
     def pattern(line: str) -> str:
         words = r"\s+".join(re.escape(word).replace("…", ".*") for word in line.split())
@@ -125,11 +179,15 @@ def expect(command: str, shown: list[str], output: Callable[[], str], *, timeout
 
     def has_all_lines() -> bool:
         printed = output()
-        missing = [line for line in shown if line and not re.search(pattern(line), printed, re.MULTILINE)]
+        missing = [
+            line for line in shown if line and not re.search(pattern(line), printed, re.MULTILINE)
+        ]
         assert not missing, f"it printed:\n{printed}\nThe page also shows: {missing}"
         return True
 
-    eventually(has_all_lines, f"the output of {command}", ignoring=AssertionError, timeout_s=timeout_s)
+    eventually(
+        has_all_lines, f"the output of {command}", ignoring=AssertionError, timeout_s=timeout_s
+    )
 
 
 @pytest.fixture
@@ -142,7 +200,9 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
 @pytest.mark.long
 def test_the_tutorial(reader: Reader) -> None:
     reader.follow(page("raftlog/docs/getting-started/tutorial.md"))
-    assert len(set((reader.directory / "invoices.txt").read_text(encoding="utf-8").splitlines())) == 4
+    assert (
+        len(set((reader.directory / "invoices.txt").read_text(encoding="utf-8").splitlines())) == 4
+    )
 
 
 def test_the_page_of_admin(reader: Reader) -> None:
@@ -169,7 +229,9 @@ def enough(*result: object) -> None:
 
 def run_example(name: str, containing: str, cluster: Cluster, names: dict[str, Any]) -> None:
     """Run the Python block of a page that contains this text, with these global names."""
-    (example,) = [text for language, text in blocks(page(name)) if language == "python" and containing in text]
+    (example,) = [
+        text for language, text in blocks(page(name)) if language == "python" and containing in text
+    ]
     example = re.sub(r"(127\.0\.0\.1|localhost):9092", cluster.bootstrap_servers, example)
     if "http://127.0.0.1:8081" in example:
         example = example.replace("http://127.0.0.1:8081", cluster.schema_registry_url)
@@ -206,9 +268,24 @@ def test_following_a_table(cluster: Cluster) -> None:
 
 def test_the_work_queue(cluster: Cluster) -> None:
     send(cluster, "jobs", "first job")
-    (commands,) = [text for language, text in blocks(page("raftlog/docs/reference/clients.md")) if language == "sh"]
+    (commands,) = [
+        text
+        for language, text in blocks(page("raftlog/docs/reference/clients.md"))
+        if language == "sh"
+    ]
     for command in commands.splitlines():
-        assert run([*shlex.split(command)[1:], "-b", cluster.bootstrap_servers, "--timeout", str(WAIT_S)]) == 0
+        assert (
+            run(
+                [
+                    *shlex.split(command)[1:],
+                    "-b",
+                    cluster.bootstrap_servers,
+                    "--timeout",
+                    str(WAIT_S),
+                ]
+            )
+            == 0
+        )
     with pytest.raises(Enough, match="first job"):
         run_example("raftlog/docs/reference/clients.md", "ShareConsumer", cluster, {"bill": enough})
 
@@ -220,14 +297,23 @@ def test_the_producer_with_a_schema(cluster: Cluster) -> None:
 
 @pytest.mark.long
 def test_the_producer_with_a_login(reader: Reader, monkeypatch: pytest.MonkeyPatch) -> None:
-    (example,) = [text for language, text in blocks(page("raftlog/docs/guides/operations.md")) if language == "python"]
+    (example,) = [
+        text
+        for language, text in blocks(page("raftlog/docs/guides/operations.md"))
+        if language == "python"
+    ]
     monkeypatch.chdir(reader.directory)
     names: dict[str, Any] = {}
     errors = []
     try:
-        reader.type(f"raftlog up --secure --dir safe --detach --nodes 1 --no-console --base-port {reader.ports[0]} {shlex.join(SETTINGS)}")
+        reader.type(
+            "raftlog up --secure --dir safe --detach --nodes 1 --no-console --base-port "
+            f"{reader.ports[0]} {shlex.join(SETTINGS)}"
+        )
         exec(example, names)
-        names["producer"].produce("orders", b"tea", on_delivery=lambda error, _: errors.append(error))
+        names["producer"].produce(
+            "orders", b"tea", on_delivery=lambda error, _: errors.append(error)
+        )
         names.pop("producer").flush(WAIT_S)
     finally:
         reader.type("raftlog down --dir safe", check=False)

@@ -1,4 +1,6 @@
-"""README's commands, in a copy of the source tree and with only the packages that these commands install."""
+"""README's commands, in a copy of the source tree and with only the packages that these commands
+install.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,11 @@ from raftlog.local.ports import free_ports
 ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 TIMEOUT_S = 600
-SCHEMAS = {"AVRO": '"int"', "JSON": '{"type":"object"}', "PROTOBUF": 'syntax = "proto3"; message M { int32 n = 1; }'}
+SCHEMAS = {
+    "AVRO": '"int"',
+    "JSON": '{"type":"object"}',
+    "PROTOBUF": 'syntax = "proto3"; message M { int32 n = 1; }',
+}
 
 pytestmark = pytest.mark.long
 
@@ -36,16 +42,29 @@ def tree(tmp_path: Path) -> Path:
 def environment(**more: str) -> dict[str, str]:
     """Return the variables of a new terminal. Without compiling, pip needs half the time."""
     kept = {
-        name: value for name, value in os.environ.items() if not name.startswith(("RAFTLOG_", "KAFKA_", "PYTHON", "PYTEST", "VENV_", "VIRTUAL_ENV"))
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("RAFTLOG_", "KAFKA_", "PYTHON", "PYTEST", "VENV_", "VIRTUAL_ENV"))
     }
-    path = os.pathsep.join(one for one in kept["PATH"].split(os.pathsep) if Path(one) != Path(sys.executable).parent)
-    return kept | {"PATH": path, "PYTHON": sys.executable, "PIP_NO_COMPILE": "0"} | more  # pip reads the value as that of --compile.
+    path = os.pathsep.join(
+        one for one in kept["PATH"].split(os.pathsep) if Path(one) != Path(sys.executable).parent
+    )
+    # pip reads the value as that of --compile.
+    return kept | {"PATH": path, "PYTHON": sys.executable, "PIP_NO_COMPILE": "0"} | more
 
 
-def shell(command: str, directory: Path, *, status: int = 0, **variables: str) -> subprocess.CompletedProcess[str]:
+def shell(
+    command: str, directory: Path, *, status: int = 0, **variables: str
+) -> subprocess.CompletedProcess[str]:
     line = ["bash", "-e", "-o", "pipefail", "-c", f"source .venv/bin/activate; {command}"]
     done = subprocess.run(
-        line, cwd=directory, env=environment(**variables), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_S
+        line,
+        cwd=directory,
+        env=environment(**variables),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
     )
     assert done.returncode == status, (command, done.stdout, done.stderr)
     return done
@@ -53,23 +72,50 @@ def shell(command: str, directory: Path, *, status: int = 0, **variables: str) -
 
 def test_the_tour(tree: Path) -> None:
     blocks = "".join(re.findall(r"```console\n(.*?)```", README, re.DOTALL))
-    (start, _), (activate, _), *tour = re.findall(r"^\$ (.*?)(?: +# .*)?\n((?:[^$].*\n)*)", blocks, re.MULTILINE)
+    (start, _), (activate, _), *tour = re.findall(
+        r"^\$ (.*?)(?: +# .*)?\n((?:[^$].*\n)*)", blocks, re.MULTILINE
+    )
     assert activate == "source .venv/bin/activate" and len(tour) >= 6
     first, *_, console, registry = free_ports(12)
-    ports = ["--base-port", str(first), "--console-port", str(console), "--registry-port", str(registry)]
-    with subprocess.Popen([start, "--json", "--registry", *ports], cwd=tree, env=environment(), stdout=subprocess.PIPE, text=True) as up:
+    ports = [
+        "--base-port",
+        str(first),
+        "--console-port",
+        str(console),
+        "--registry-port",
+        str(registry),
+    ]
+    with subprocess.Popen(
+        [start, "--json", "--registry", *ports],
+        cwd=tree,
+        env=environment(),
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as up:
         try:
             assert up.stdout is not None
             ready = next(event for event in map(json.loads, up.stdout) if event["event"] == "ready")
             assert all(address.startswith("http") for address in ready["services"].values()), ready
-            for command, shown in [*tour, ("raftlog docs operations", ""), ("raftlog doctor --ignore disk-space", "")]:
+            for command, shown in [
+                *tour,
+                ("raftlog docs operations", ""),
+                ("raftlog doctor --ignore disk-space", ""),
+            ]:
                 done = shell(command, tree, KAFKA_BOOTSTRAP_SERVERS=ready["bootstrap_servers"])
                 if command.startswith("raftlog consume"):
-                    assert sorted(done.stdout.replace(" ", "").splitlines()) == sorted(shown.replace(" ", "").splitlines())
+                    assert sorted(done.stdout.replace(" ", "").splitlines()) == sorted(
+                        shown.replace(" ", "").splitlines()
+                    )
             for kind, text in SCHEMAS.items():
                 body = json.dumps({"schemaType": kind, "schema": text}).encode()
-                urllib.request.urlopen(f"{ready['services']['schema registry']}/subjects/{kind}/versions", body, TIMEOUT_S).close()
-            with urllib.request.urlopen(f"{ready['services']['console'].rstrip('/')}/schemas", timeout=TIMEOUT_S) as page:
+                urllib.request.urlopen(
+                    f"{ready['services']['schema registry']}/subjects/{kind}/versions",
+                    body,
+                    TIMEOUT_S,
+                ).close()
+            with urllib.request.urlopen(
+                f"{ready['services']['console'].rstrip('/')}/schemas", timeout=TIMEOUT_S
+            ) as page:
                 assert b"payments-value" in page.read()
         finally:
             up.send_signal(signal.SIGINT)
@@ -78,15 +124,25 @@ def test_the_tour(tree: Path) -> None:
 
 def test_the_small_installation_runs_the_example_and_says_what_it_lacks(tree: Path) -> None:
     (install,) = re.findall(r"`(pip install \. [^`]*)`", README)
-    (example,) = re.findall(r"```python\n(.*?)```", README.partition("## In your tests")[2], re.DOTALL)
+    (example,) = re.findall(
+        r"```python\n(.*?)```", README.partition("## In your tests")[2], re.DOTALL
+    )
     subprocess.run([sys.executable, "-m", "venv", tree / ".venv"], check=True, timeout=TIMEOUT_S)
     shell(install, tree)
-    for name in ("raftlog", "cli", "pyproject.toml"):  # From here on, only the installed copy is left.
+    # From here on, only the installed copy is left.
+    for name in ("raftlog", "cli", "pyproject.toml"):
         (tree / name).rename(tree / f"{name}.gone")
     (tree / "test_example.py").write_text(example, encoding="utf-8")
     shell("pytest test_example.py", tree)
     first, *_, registry = free_ports(5)
-    refused = shell(f"raftlog up --registry --no-console --base-port {first} --registry-port {registry}", tree, status=1)
+    refused = shell(
+        f"raftlog up --registry --no-console --base-port {first} --registry-port {registry}",
+        tree,
+        status=1,
+    )
     assert not (tree / "raftlog-data").exists()
     shell(refused.stderr.partition("install it with: ")[2], tree)
-    shell("""python -c 'import raftlog.extras; raftlog.extras.require("it", extra="registry")' """, tree)
+    shell(
+        """python -c 'import raftlog.extras; raftlog.extras.require("it", extra="registry")' """,
+        tree,
+    )

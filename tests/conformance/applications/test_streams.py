@@ -1,10 +1,12 @@
 """Stream processors with state, windows and joins: their results must equal those of plain Python.
 
-Each program is stopped after half of the flights and loses its local state, which it restores from its changelog topics.
-With exactly-once processing the program is killed instead (kill -9), and nodes are killed while it works.
-Flights are sent while Quix Streams starts. Faust would skip some of them, also with Apache Kafka (raftlog/docs/reference/clients.md), so the test
-waits until it is ready.
-The programs need other versions of the Kafka clients, and so their own environment, which scripts/test creates.
+Each program is stopped after half of the flights and loses its local state, which it restores from
+its changelog topics. With exactly-once processing the program is killed instead (kill -9), and
+nodes are killed while it works. Flights are sent while Quix Streams starts. Faust would skip some
+of them, also with Apache Kafka (raftlog/docs/reference/clients.md), so the test waits until it is
+ready.
+The programs need other versions of the Kafka clients, and so their own environment, which
+scripts/test creates.
 """
 
 from __future__ import annotations
@@ -38,13 +40,18 @@ PROGRAMS = Path(__file__).parents[1] / "clients"
 PYTHON = Path(sys.prefix) / "streams" / "bin" / "python"
 FLIGHTS = 2000
 PARTITIONS = 2
-CLASSPATH = os.environ.get("STREAMS_CLASSPATH")  # clients/FlightStreams.java and Kafka's jars. scripts/conformance --all builds it.
+# clients/FlightStreams.java and Kafka's jars. scripts/conformance --all builds it.
+CLASSPATH = os.environ.get("STREAMS_CLASSPATH")
 READY = "ready"  # A program creates this file when it is ready.
 AWAITED = ("faust",)
 AT_LEAST_ONCE, EXACTLY_ONCE = "at-least-once", "exactly-once"
 
-IN_PYTHON = pytest.mark.skipif(not PYTHON.exists(), reason="scripts/test creates the environment for the stream processors")
-IN_JAVA = pytest.mark.skipif(CLASSPATH is None, reason="Kafka Streams runs in scripts/conformance --all only")
+IN_PYTHON = pytest.mark.skipif(
+    not PYTHON.exists(), reason="scripts/test creates the environment for the stream processors"
+)
+IN_JAVA = pytest.mark.skipif(
+    CLASSPATH is None, reason="Kafka Streams runs in scripts/conformance --all only"
+)
 PROGRAM_NAMES = [
     pytest.param("quix", marks=IN_PYTHON),
     pytest.param("faust", marks=IN_PYTHON),
@@ -53,7 +60,9 @@ PROGRAM_NAMES = [
 SETTINGS = {
     "offsets.topic.num.partitions": "2",
     "transaction.state.log.num.partitions": "2",
-    "log.retention.ms": "-1",  # Kafka Streams writes its results with the timestamps of the flights. Retention must not delete them.
+    # Kafka Streams writes its results with the timestamps of the flights. Retention must not delete
+    # them.
+    "log.retention.ms": "-1",
     "broker.session.timeout.ms": "3000",
     "broker.heartbeat.interval.ms": "500",
 }
@@ -63,7 +72,13 @@ SETTINGS = {
 def cluster() -> Iterator[LocalCluster]:
     """Three nodes with a topic of airlines and one of flights, both empty."""
     with running_cluster(3, settings=SETTINGS) as cluster:
-        for created in reference(cluster).admin.create_topics([NewTopic(name, PARTITIONS, 3) for name in ("airlines", "flights")]).values():
+        for created in (
+            reference(cluster)
+            .admin.create_topics(
+                [NewTopic(name, PARTITIONS, 3) for name in ("airlines", "flights")]
+            )
+            .values()
+        ):
             created.result(WAIT_S)
         yield cluster
 
@@ -74,20 +89,31 @@ def test_state_windows_and_a_join(program: str, cluster: LocalCluster, tmp_path:
     flights = list(events(FLIGHTS))
     lives = flights[: FLIGHTS // 2], flights[FLIGHTS // 2 :]
     for number, life in enumerate(lives):
-        with running(program, cluster, tmp_path / f"state-{number}") as process:  # A new directory each time, so that no local state is left.
+        # A new directory each time, so that no local state is left.
+        with running(program, cluster, tmp_path / f"state-{number}") as process:
             if number == 0:
                 send_airlines(cluster, program)
             send(cluster, "flights", [(event.key, event.value) for event in life])
-            wait_for_outputs(cluster, program, process, [flight for earlier in lives[: number + 1] for flight in earlier])
+            wait_for_outputs(
+                cluster,
+                program,
+                process,
+                [flight for earlier in lives[: number + 1] for flight in earlier],
+            )
     assert_results(cluster, program, flights)
     compacted = [name for name in topics(cluster) if "changelog" in name]
-    assert compacted and all("compact" in settings(cluster, name)["cleanup.policy"] for name in compacted)
+    assert compacted and all(
+        "compact" in settings(cluster, name)["cleanup.policy"] for name in compacted
+    )
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("program", [name for name in PROGRAM_NAMES if name.values != ("faust",)])
 def test_exactly_once(program: str, cluster: LocalCluster, tmp_path: Path) -> None:
-    """Kill a node while the program works, and then the program (kill -9). A new one continues, and another node is killed."""
+    """Kill a node while the program works, and then the program (kill -9).
+
+    A new one continues, and another node is killed.
+    """
     flights = list(events(FLIGHTS))
     half = len(flights) // 2
     for number, life in enumerate((flights[:half], flights[half:])):
@@ -95,11 +121,19 @@ def test_exactly_once(program: str, cluster: LocalCluster, tmp_path: Path) -> No
             if number == 0:
                 send_airlines(cluster, program)
             send(cluster, "flights", [(event.key, event.value) for event in life])
-            # `eventually` looks too rarely: the program must still be at work when the node is killed.
-            wait_until(partial(has_committed, cluster, program, "flights", number * half + 1), what="the first commit", timeout_s=WAIT_S)
-            restart_dead_nodes(cluster)  # Not before: Quix Streams stops with an error if a leader changes while it starts.
+            # `eventually` looks too rarely: the program must still be at work when the node is
+            # killed.
+            wait_until(
+                partial(has_committed, cluster, program, "flights", number * half + 1),
+                what="the first commit",
+                timeout_s=WAIT_S,
+            )
+            # Not before: Quix Streams stops with an error if a leader changes while it starts.
+            restart_dead_nodes(cluster)
             cluster.kill(number + 1)
-            eventually(partial(leads_nothing, cluster, number + 1), "new leaders", ignoring=ClientError)
+            eventually(
+                partial(leads_nothing, cluster, number + 1), "new leaders", ignoring=ClientError
+            )
             if number == 1:
                 restart_dead_nodes(cluster)
                 wait_for_commit(cluster, program, "flights", len(flights))
@@ -116,15 +150,31 @@ def restart_dead_nodes(cluster: LocalCluster) -> None:
     for node_id in [node.node_id for node in cluster.nodes.values() if not node.running]:
         cluster.start(node_id)
     cluster.wait_ready()
-    eventually(lambda: not any(map(cluster.under_replicated, topics(cluster))), "all replicas to be in sync", ignoring=ClientError)
+    eventually(
+        lambda: not any(map(cluster.under_replicated, topics(cluster))),
+        "all replicas to be in sync",
+        ignoring=ClientError,
+    )
 
 
 def assert_results(cluster: LocalCluster, program: str, flights: list[Event]) -> None:
     expected = [json.loads(event.value) for event in flights]
-    assert last_of_each(cluster, f"{program}-totals", lambda carrier, _: carrier, "flights", "cancelled", "delay_min") == totals(expected)
-    assert last_of_each(cluster, f"{program}-hours", lambda carrier, hour: (carrier, hour["start"]), "flights", "delay_min", "mean_min") == hours(
-        expected
-    )
+    assert last_of_each(
+        cluster,
+        f"{program}-totals",
+        lambda carrier, _: carrier,
+        "flights",
+        "cancelled",
+        "delay_min",
+    ) == totals(expected)
+    assert last_of_each(
+        cluster,
+        f"{program}-hours",
+        lambda carrier, hour: (carrier, hour["start"]),
+        "flights",
+        "delay_min",
+        "mean_min",
+    ) == hours(expected)
     assert named(cluster, program) == names(expected)
 
 
@@ -137,7 +187,11 @@ def totals(flights: list[dict[str, Any]]) -> dict[str, tuple[int, int, int]]:
     for flight in flights:
         count, cancelled, delay_min = found[flight["carrier"]]
         delay = flight["dep_delay"]
-        found[flight["carrier"]] = (count + 1, cancelled + (delay is None), delay_min + (delay or 0))
+        found[flight["carrier"]] = (
+            count + 1,
+            cancelled + (delay is None),
+            delay_min + (delay or 0),
+        )
     return found
 
 
@@ -165,9 +219,14 @@ def airlines() -> list[dict[str, str]]:
 # The program's results.
 
 
-def last_of_each(cluster: LocalCluster, topic: str, key_of: Callable[[str, Any], Any], *fields: str) -> dict[Any, tuple[Any, ...]]:
+def last_of_each(
+    cluster: LocalCluster, topic: str, key_of: Callable[[str, Any], Any], *fields: str
+) -> dict[Any, tuple[Any, ...]]:
     """Return the fields of the last record for each key."""
-    return {key_of(key, value): tuple(value[field] for field in fields) for key, value in read(cluster, topic)}
+    return {
+        key_of(key, value): tuple(value[field] for field in fields)
+        for key, value in read(cluster, topic)
+    }
 
 
 def named(cluster: LocalCluster, program: str) -> dict[int, str]:
@@ -177,15 +236,24 @@ def named(cluster: LocalCluster, program: str) -> dict[int, str]:
     return {value["event"]: value["airline"] for _, value in outputs}
 
 
-def wait_for_outputs(cluster: LocalCluster, program: str, process: subprocess.Popen[bytes], flights: list[Event]) -> None:
-    """Wait until the program has written all results for these flights. Fails if it stops before."""
+def wait_for_outputs(
+    cluster: LocalCluster, program: str, process: subprocess.Popen[bytes], flights: list[Event]
+) -> None:
+    """Wait until the program has written all results for these flights.
+
+    Fails if it stops before.
+    """
 
     def complete() -> bool:
         assert process.poll() is None, f"the program exited with status {process.returncode}"
         return {name: ends(cluster, name) for name in wanted} == wanted
 
     left = sum(json.loads(event.value)["dep_delay"] is not None for event in flights)
-    wanted = {f"{program}-totals": len(flights), f"{program}-hours": left, f"{program}-named": len(flights)}
+    wanted = {
+        f"{program}-totals": len(flights),
+        f"{program}-hours": left,
+        f"{program}-named": len(flights),
+    }
     eventually(complete, f"the outputs {wanted}")
     wait_for_commit(cluster, program, "flights", len(flights))
 
@@ -193,26 +261,45 @@ def wait_for_outputs(cluster: LocalCluster, program: str, process: subprocess.Po
 def send_airlines(cluster: LocalCluster, program: str) -> None:
     """Send the airlines before the first flight, so that the join finds them."""
     known = airlines()
-    send(cluster, "airlines", [(row["carrier"].encode(), json.dumps(row).encode()) for row in known])
+    send(
+        cluster, "airlines", [(row["carrier"].encode(), json.dumps(row).encode()) for row in known]
+    )
     wait_for_commit(cluster, program, "airlines", len(known))
 
 
 def has_committed(cluster: LocalCluster, group: str, topic: str, records: int) -> bool:
     """True if the group has committed at least this many records of the topic."""
-    return sum(offset for place, offset in reference(cluster).offsets_of(group).items() if place.topic == topic) >= records
+    return (
+        sum(
+            offset
+            for place, offset in reference(cluster).offsets_of(group).items()
+            if place.topic == topic
+        )
+        >= records
+    )
 
 
 def wait_for_commit(cluster: LocalCluster, group: str, topic: str, records: int) -> None:
-    eventually(partial(has_committed, cluster, group, topic, records), f"{records} records of {topic} to be committed")
+    eventually(
+        partial(has_committed, cluster, group, topic, records),
+        f"{records} records of {topic} to be committed",
+    )
 
 
 @contextlib.contextmanager
-def running(program: str, cluster: LocalCluster, state: Path, guarantee: str = AT_LEAST_ONCE) -> Iterator[subprocess.Popen[bytes]]:
+def running(
+    program: str, cluster: LocalCluster, state: Path, guarantee: str = AT_LEAST_ONCE
+) -> Iterator[subprocess.Popen[bytes]]:
     """Run the program. Stop it with SIGTERM."""
     state.mkdir()
     log = state.with_suffix(".log")
     with log.open("wb") as file:
-        process = subprocess.Popen([*start_of(program), cluster.bootstrap_servers, str(state), guarantee], stdout=file, stderr=file, cwd=state)
+        process = subprocess.Popen(
+            [*start_of(program), cluster.bootstrap_servers, str(state), guarantee],
+            stdout=file,
+            stderr=file,
+            cwd=state,
+        )
     try:
         if program in AWAITED:
             eventually((state / READY).exists, f"{program} to be ready")
@@ -242,7 +329,14 @@ def reference(cluster: LocalCluster) -> Reference:
 
 
 def send(cluster: LocalCluster, topic: str, records: list[tuple[bytes, bytes]]) -> None:
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "enable.idempotence": True, "linger.ms": 5, "partitioner": "murmur2_random"})
+    producer = Producer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "enable.idempotence": True,
+            "linger.ms": 5,
+            "partitioner": "murmur2_random",
+        }
+    )
     for key, value in records:
         producer.produce(topic, value, key)
         producer.poll(0)
@@ -251,7 +345,10 @@ def send(cluster: LocalCluster, topic: str, records: list[tuple[bytes, bytes]]) 
 
 def read(cluster: LocalCluster, topic: str) -> list[tuple[str, Any]]:
     """Return key and JSON value of all records, in order within each partition."""
-    return [(str(record.key), json.loads(str(record.value))) for record in reference(cluster).stored(topic)]
+    return [
+        (str(record.key), json.loads(str(record.value)))
+        for record in reference(cluster).stored(topic)
+    ]
 
 
 def ends(cluster: LocalCluster, topic: str) -> int:

@@ -1,4 +1,6 @@
-"""What the commands, the console and tools that declare topics do with a cluster that has an archive."""
+"""What the commands, the console and tools that declare topics do with a cluster that has an
+archive.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +83,10 @@ def test_a_tool_that_declares_topics_sees_only_its_own_configs(cluster: Cluster)
 
     def change(values: dict[str, str | None]) -> None:
         operations = {False: AlterConfigOpType.SET, True: AlterConfigOpType.DELETE}
-        entries = [ConfigEntry(name, value, incremental_operation=operations[value is None]) for name, value in values.items()]
+        entries = [
+            ConfigEntry(name, value, incremental_operation=operations[value is None])
+            for name, value in values.items()
+        ]
         resource = ConfigResource("topic", "orders", incremental_configs=entries)
         (answer,) = tool.incremental_alter_configs([resource]).values()
         answer.result(WAIT_S)
@@ -97,7 +102,9 @@ def test_a_tool_that_declares_topics_sees_only_its_own_configs(cluster: Cluster)
     assert cluster.node(1).logs.get(ORDERS).config.remote_storage_enable
 
 
-def test_cluster_archive_waits_until_a_restore_has_everything(cluster: Cluster, tmp_path: Path) -> None:
+def test_cluster_archive_waits_until_a_restore_has_everything(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     fill(cluster)
     cluster.create_topic("prices", config={"cleanup.policy": "compact"})
     producer = Producer({"bootstrap.servers": cluster.bootstrap_servers})
@@ -131,7 +138,9 @@ def test_cluster_archive_notices_that_the_store_is_gone(cluster: Cluster, tmp_pa
     (tmp_path / "unmounted").rename(tmp_path / "archive")
 
 
-def test_the_doctor_notices_at_once_that_the_store_is_gone(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_doctor_notices_at_once_that_the_store_is_gone(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     command(cluster, "cluster archive")
     with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         eventually(lambda: "is up to date" in str(admin.diagnose().notes), "a complete archive")
@@ -151,7 +160,9 @@ def test_cluster_archive_needs_an_archive() -> None:
             assert ArchiveWatch().warning(brokers) is None
 
 
-def test_changes_show_the_archived_records_that_they_give_up(cluster: Cluster, tmp_path: Path) -> None:
+def test_changes_show_the_archived_records_that_they_give_up(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     lost = f"orders-0: the offsets 0 to {fill(cluster) - 1}, which are not on the leader's disk"
     deleting = "topics alter orders --config remote.log.delete.on.disable=true"
     switch_off = f"{deleting} --config {ENABLE}=false"
@@ -187,7 +198,9 @@ def test_the_console_shows_the_tiers_and_the_age_of_the_backup(cluster: Cluster)
 
 
 @pytest.mark.long
-def test_a_second_restore_does_not_strand_the_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_second_restore_does_not_strand_the_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With real processes, which log only warnings."""
 
     def local(line: str) -> tuple[str, str]:
@@ -214,7 +227,12 @@ def test_a_second_restore_does_not_strand_the_first(tmp_path: Path, monkeypatch:
         at_new = f"-b 127.0.0.1:{port} --timeout 60".split()
         eventually(lambda: "If the restore was a mistake" in local("status")[1], "the advice")
         eventually(
-            lambda: not local("status")[1] or not run_here("configs", "set", "broker", "default", "archive.claim=take", *at_new),
+            lambda: (
+                not local("status")[1]
+                or not run_here(
+                    "configs", "set", "broker", "default", "archive.claim=take", *at_new
+                )
+            ),
             "the take",
         )
         run_here("produce", "orders", *at_new, stdin="tea\n")
@@ -226,7 +244,9 @@ def test_a_second_restore_does_not_strand_the_first(tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.parametrize("is_enough", [True, False])
-def test_a_full_store_gives_up_what_the_newest_moment_needs_only_if_it_must(tmp_path: Path, is_enough: bool) -> None:
+def test_a_full_store_gives_up_what_the_newest_moment_needs_only_if_it_must(
+    tmp_path: Path, is_enough: bool
+) -> None:
     """Without room, each write fails. The store has room when the records of one topic are gone."""
 
     def has_records(topic: str) -> bool:
@@ -240,7 +260,11 @@ def test_a_full_store_gives_up_what_the_newest_moment_needs_only_if_it_must(tmp_
         return right(store, key, *rest, **named)
 
     (archive := tmp_path / "archive").mkdir()
-    settings = {"archive.url": str(archive), "log.remote.storage.enable": "true", "archive.interval.ms": 1000}
+    settings = {
+        "archive.url": str(archive),
+        "log.remote.storage.enable": "true",
+        "archive.interval.ms": 1000,
+    }
     was_kept: list[bool] = []
     with Cluster(nodes=1, settings=settings | QUICK) as cluster:
         for topic in ("old", "purged"):
@@ -249,7 +273,10 @@ def test_a_full_store_gives_up_what_the_newest_moment_needs_only_if_it_must(tmp_
         command(cluster, "cluster archive")
         command(cluster, "topics delete-records old --all --yes")
         command(cluster, "cluster archive")
-        with around(DirectoryStore, "put", unless_full), Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        with (
+            around(DirectoryStore, "put", unless_full),
+            Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,
+        ):
             command(cluster, "topics delete-records purged --all --yes")
             eventually(lambda: "is full" in str(admin.diagnose().findings), "a full store")
             with mock.patch("raftlog.admin.archive.ROOM_WAIT_S", WAIT_S if is_enough else 0):
@@ -293,4 +320,7 @@ def test_cluster_archive_frees_nothing_that_is_deleted_after_its_list(tmp_path: 
         with mock.patch("raftlog_cli.commands.cluster.archive.confirm", answer_late):
             shown = command(cluster, "cluster archive --free")[1]
     assert "old-0" in shown and "purged" not in shown and "dropped" not in shown
-    assert {path.parts[-3].split("-")[0] for path in archive.glob("*/0/*.log")} == {"purged", "dropped"}
+    assert {path.parts[-3].split("-")[0] for path in archive.glob("*/0/*.log")} == {
+        "purged",
+        "dropped",
+    }

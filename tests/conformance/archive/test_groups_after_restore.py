@@ -1,4 +1,7 @@
-"""Groups of the newer protocols had members at the loss, and had read past the archived end. They must get the records written there next."""
+"""Groups of the newer protocols had members at the loss, and had read past the archived end.
+
+They must get the records written there next.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +22,16 @@ pytestmark = pytest.mark.long
 
 def members(servers: str) -> tuple[Consumer, ShareConsumer]:
     config = {"bootstrap.servers": servers, "log_level": 0}
-    reading = {"group.protocol": "consumer", "isolation.level": "read_uncommitted", "auto.offset.reset": "earliest", "enable.auto.commit": False}
-    reader, worker = Consumer({**config, **reading, "group.id": "readers"}), ShareConsumer({**config, "group.id": "workers"})
+    reading = {
+        "group.protocol": "consumer",
+        "isolation.level": "read_uncommitted",
+        "auto.offset.reset": "earliest",
+        "enable.auto.commit": False,
+    }
+    reader, worker = (
+        Consumer({**config, **reading, "group.id": "readers"}),
+        ShareConsumer({**config, "group.id": "workers"}),
+    )
     for member in (reader, worker):
         member.subscribe(["jobs"])
     return reader, worker
@@ -30,32 +41,54 @@ def work(reader: Consumer, worker: ShareConsumer, values: list[bytes]) -> None:
     assert [message.value() for message in reader.consume(len(values), WAIT_S)] == values
     reader.commit(asynchronous=False)
     done: list[bytes] = []
-    eventually(lambda: done.extend(message.value() for message in worker.poll(0.1)) or len(done) >= len(values), "the jobs")
+    eventually(
+        lambda: (
+            done.extend(message.value() for message in worker.poll(0.1)) or len(done) >= len(values)
+        ),
+        "the jobs",
+    )
     worker.commit_sync(WAIT_S)
     assert done == values
 
 
 def test_a_consumer_group_and_a_share_group_skip_no_record(tmp_path: Path) -> None:
     (archive := tmp_path / "archive").mkdir()
-    with Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+    with (
+        Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,
+    ):
         servers = cluster.bootstrap_servers
         cluster.create_topic("jobs", config={"remote.storage.enable": "true"})
         admin.alter_configs("group", "workers", configs={"share.auto.offset.reset": "earliest"})
         send(servers, "jobs", [b"kept"])
-        stuck = send(servers, "jobs", [b"lost"] * 3, **{"transactional.id": "stuck", "transaction.timeout.ms": 900_000})  # The archive ends here.
+        # The archive ends here.
+        stuck = send(
+            servers,
+            "jobs",
+            [b"lost"] * 3,
+            **{"transactional.id": "stuck", "transaction.timeout.ms": 900_000},
+        )
         reader, worker = members(servers)
         with closing(reader), closing(worker):
             work(reader, worker, [b"kept", *[b"lost"] * 3])
             expected = [("readers", 4, 0), ("workers", 4, 0)]  # No moment has the groups.
 
             def is_archived() -> bool:
-                return [(one["group"], one["former_offset"], one["offset"]) for one in restore(archive, "--dry-run")["moved_groups"]] == expected
+                return [
+                    (one["group"], one["former_offset"], one["offset"])
+                    for one in restore(archive, "--dry-run")["moved_groups"]
+                ] == expected
 
             eventually(is_archived, "the archive", ignoring=AssertionError)
-            archive.rename(tmp_path / "left")  # For the archive, this is the loss. Without a broker, the members would take long to close.
+            # For the archive, this is the loss. Without a broker, the members would take long to
+            # close.
+            archive.rename(tmp_path / "left")
         del stuck
     restore(tmp_path / "left", "--dir", tmp_path / "new", "--nodes", 1)
-    with in_kit(tmp_path / "new") as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+    with (
+        in_kit(tmp_path / "new") as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,
+    ):
         send(cluster.bootstrap_servers, "jobs", [b"new"])
         eventually(lambda: len(admin.list_groups()) == 2, "the coordinators")
         reader, worker = members(cluster.bootstrap_servers)

@@ -34,9 +34,18 @@ def place(tmp_path: Path) -> Path:
     return tmp_path / "archive"
 
 
-def cluster_for(place: Path, directory: Path | None = None, settings: dict[str, Any] | None = None) -> Cluster:
-    own = {"archive.url": str(place), "archive.interval.ms": 1000, "archive.history.ms": 0, "log.retention.check.interval.ms": 100}
-    return Cluster(1, {**PATIENT, **own, **(settings or {})}, directory=directory and str(directory))
+def cluster_for(
+    place: Path, directory: Path | None = None, settings: dict[str, Any] | None = None
+) -> Cluster:
+    own = {
+        "archive.url": str(place),
+        "archive.interval.ms": 1000,
+        "archive.history.ms": 0,
+        "log.retention.check.interval.ms": 100,
+    }
+    return Cluster(
+        1, {**PATIENT, **own, **(settings or {})}, directory=directory and str(directory)
+    )
 
 
 def read(place: Path, reader: Callable[..., Awaitable[Any]], **options: Any) -> Any:
@@ -64,7 +73,13 @@ def archive_manager(cluster: Cluster) -> ArchiveManager:
 
 
 def refusal(cluster: Cluster, words: str) -> str:
-    return eventually(lambda: words in (found := archive_manager(cluster).archive.problems.get(CLAIMING, "")) and found, words)
+    return eventually(
+        lambda: (
+            words in (found := archive_manager(cluster).archive.problems.get(CLAIMING, ""))
+            and found
+        ),
+        words,
+    )
 
 
 def produce(cluster: Cluster, topic: str = "orders", count: int = 60) -> None:
@@ -78,7 +93,10 @@ def produce(cluster: Cluster, topic: str = "orders", count: int = 60) -> None:
 def archived(cluster: Cluster, end_offset: int, topic: str = "orders") -> None:
     eventually(
         lambda: cluster.run(
-            lambda: any(tier.name.topic == topic and tier.copied_end == end_offset for tier in archive_manager(cluster).tiered_states)
+            lambda: any(
+                tier.name.topic == topic and tier.copied_end == end_offset
+                for tier in archive_manager(cluster).tiered_states
+            )
         )
     )
 
@@ -90,7 +108,11 @@ def set_for_all(cluster: Cluster, name: str, value: str) -> None:
 
 def files(place: Path, pattern: str = "**/*") -> set[Path]:
     """`Path.glob` of Python 3.11 fails if the store removes an empty folder meanwhile."""
-    return {place / name for name in glob.glob(pattern, root_dir=place, recursive=True, include_hidden=True) if (place / name).is_file()}
+    return {
+        place / name
+        for name in glob.glob(pattern, root_dir=place, recursive=True, include_hidden=True)
+        if (place / name).is_file()
+    }
 
 
 def test_the_state_follows_the_cluster_and_few_are_kept(place: Path) -> None:
@@ -100,7 +122,11 @@ def test_the_state_follows_the_cluster_and_few_are_kept(place: Path) -> None:
         eventually(lambda: state(place).partition(("orders", 2)))
         for value in map(str, range(1000, 1007)):
             admin.alter_configs("topic", "orders", configs={"retention.ms": value})
-            eventually(lambda value=value: state(place).topic_configs("orders").get("retention.ms") == value)
+            eventually(
+                lambda value=value: (
+                    state(place).topic_configs("orders").get("retention.ms") == value
+                )
+            )
         eventually(lambda: len(files(place, "raftlog/state/*")) == 5)
         cluster.reset()
         cluster.create_topic("next")
@@ -108,7 +134,9 @@ def test_the_state_follows_the_cluster_and_few_are_kept(place: Path) -> None:
         assert read(place, read_owner).generation == 1
 
 
-def test_a_place_with_other_files_is_refused_and_a_read_only_cluster_writes_nothing(place: Path) -> None:
+def test_a_place_with_other_files_is_refused_and_a_read_only_cluster_writes_nothing(
+    place: Path,
+) -> None:
     with cluster_for(place, settings={"archive.read.only": True}) as cluster:
         cluster.create_topic("orders", config=TIERED)
         produce(cluster)
@@ -136,21 +164,30 @@ def test_after_a_takeover_the_old_cluster_serves_but_leaves_the_archive_alone(pl
         cluster.create_topic("orders", config={**TIERED, "local.retention.bytes": 1})
         produce(cluster)
         archived(cluster, 60)
-        read(place, take_over, cluster_id="restored", now_ms=int(time.time() * 1000), random=Random(1))
+        read(
+            place,
+            take_over,
+            cluster_id="restored",
+            now_ms=int(time.time() * 1000),
+            random=Random(1),
+        )
         refusal(cluster, "was taken over by a restore, as cluster restored")
         before = files(place, "orders-*/*/*")
         produce(cluster)
         assert len(cluster.records("orders", count=120)) == 120
         admin.alter_configs("topic", "orders", configs={"retention.ms": "1"})
         eventually(lambda: admin.describe_offsets("orders")["orders", 0].start_offset >= 60)
-        eventually(lambda: REPORTING in archive_manager(cluster).archive.problems)  # No deletion begins before a report has the new start.
+        # No deletion begins before a report has the new start.
+        eventually(lambda: REPORTING in archive_manager(cluster).archive.problems)
         (tier,) = archive_manager(cluster).tiered_states
         with pytest.raises(Refused):
             cluster.call(archive_manager(cluster).removals.remove_needless(tier))
         assert files(place, "orders-*/*/*") == before
 
 
-def test_directories_whose_copy_has_used_the_archive_are_refused(place: Path, tmp_path: Path) -> None:
+def test_directories_whose_copy_has_used_the_archive_are_refused(
+    place: Path, tmp_path: Path
+) -> None:
     with cluster_for(place, tmp_path / "original") as original:
         state(place)
         original.stop(1)
@@ -164,10 +201,17 @@ def test_directories_whose_copy_has_used_the_archive_are_refused(place: Path, tm
         refusal(original, "is used by a copy of this cluster's directories")
 
 
-def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archive(place: Path) -> None:
+def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archive(
+    place: Path,
+) -> None:
     def unmount() -> None:
         cluster.stop(1)
-        eventually(lambda: "archive" not in {thread.name for thread in set(threading.enumerate()) - earlier}, "the last writes")
+        eventually(
+            lambda: (
+                "archive" not in {thread.name for thread in set(threading.enumerate()) - earlier}
+            ),
+            "the last writes",
+        )
         place.rename(drive)
         place.mkdir()
         cluster.restart(1)
@@ -198,18 +242,26 @@ def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archi
         log = cluster.node(1).logs.get(("orders", 0))
         local_start = log.log_start_offset
         eventually(begins_anew)
-        eventually(lambda: log.earliest_offset == local_start and files(place, "orders-*/0/*.rsm-manifest"))
+        eventually(
+            lambda: log.earliest_offset == local_start and files(place, "orders-*/0/*.rsm-manifest")
+        )
         produce(cluster)
         archived(cluster, 180)
         eventually(lambda: log.log_start_offset > 120)
-        assert [record.offset for record in cluster.records("orders", count=180 - local_start)] == list(range(local_start, 180))
+        assert [
+            record.offset for record in cluster.records("orders", count=180 - local_start)
+        ] == list(range(local_start, 180))
         assert "orders" in state(place).topics
         assert read(place, read_owner).generation == 2
 
 
 def test_a_deleted_topic_stays_for_its_time(place: Path) -> None:
     with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
-        for name, config in (("orders", TIERED), ("kept", TIERED), ("prices", {"remote.storage.enable": "false"})):
+        for name, config in (
+            ("orders", TIERED),
+            ("kept", TIERED),
+            ("prices", {"remote.storage.enable": "false"}),
+        ):
             cluster.create_topic(name, config=config)
         for name in ("orders", "kept"):
             produce(cluster, name)
@@ -229,7 +281,9 @@ def test_a_deleted_topic_stays_for_its_time(place: Path) -> None:
         assert (files(place, "orders-*/*/*"), files(place, "kept-*/*/*")) == (set(), kept)
         eventually(lambda: not files(place, "raftlog/copies/prices-*/*/*"))
         assert not any(
-            remote.finished for name, remote in archive_manager(cluster).archive.topic.catalog.partitions.items() if name.topic == "orders"
+            remote.finished
+            for name, remote in archive_manager(cluster).archive.topic.catalog.partitions.items()
+            if name.topic == "orders"
         )
 
 

@@ -1,4 +1,7 @@
-"""Follows the runbook, on real processes. Only the addresses and the time of the mistake are replaced."""
+"""Follows the runbook, on real processes.
+
+Only the addresses and the time of the mistake are replaced.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,9 @@ class Operator(Reader):
         return super().with_own_ports(text).replace("SECOND", f"127.0.0.1:{second_port}")
 
     def step(self, command: str, shown: list[str]) -> None:
-        command = command.replace("/mnt/backup/shop", str(self.directory / "shop")).replace("-2h", str(self.mistake_ms))
+        command = command.replace("/mnt/backup/shop", str(self.directory / "shop")).replace(
+            "-2h", str(self.mistake_ms)
+        )
         if "delete-records" in command:
             self.mistake_ms = time.time_ns() // 1_000_000
             command += " && raftlog cluster archive"  # The mistake reaches the archive, too.
@@ -44,9 +49,18 @@ class Operator(Reader):
         processes = [up, *up.children(recursive=True)]
         for process in processes:
             process.kill()
-        eventually(lambda: not any(each.is_running() and each.status() != psutil.STATUS_ZOMBIE for each in processes), ignoring=psutil.NoSuchProcess)
+        eventually(
+            lambda: (
+                not any(
+                    each.is_running() and each.status() != psutil.STATUS_ZOMBIE
+                    for each in processes
+                )
+            ),
+            ignoring=psutil.NoSuchProcess,
+        )
         shutil.rmtree(self.directory / "raftlog-data")
-        (self.directory / "raftlog-data").mkdir()  # So the next `raftlog up` does not count as the first.
+        # So the next `raftlog up` does not count as the first.
+        (self.directory / "raftlog-data").mkdir()
 
 
 @pytest.fixture
@@ -61,4 +75,6 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 @pytest.mark.long
 def test_the_runbook(operator: Operator) -> None:
     operator.follow(page("raftlog/docs/guides/backup.md"))
-    assert operator.type("raftlog consume orders").split()[:100] == [str(number) for number in range(1, 101)]
+    assert operator.type("raftlog consume orders").split()[:100] == [
+        str(number) for number in range(1, 101)
+    ]

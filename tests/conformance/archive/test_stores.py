@@ -1,4 +1,8 @@
-"""The contract of `ObjectStore`, for a directory and for a real S3 server, and a cluster on that server. One file shares the server."""
+"""The contract of `ObjectStore`, for a directory and for a real S3 server, and a cluster on that
+server.
+
+One file shares the server.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,9 @@ def opened(settings: dict[str, str]) -> ObjectStore:
 
 
 @pytest.fixture(params=["directory", "directory without links", "s3"])
-def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ObjectStore:
+def store(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> ObjectStore:
     def refuse(*_: object) -> None:
         raise OSError(errno.EPERM, "Operation not permitted")
 
@@ -70,7 +76,9 @@ def on_a_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     return run
 
 
-async def blocks(count: int, then: Callable[[], Awaitable[object]] | None = None) -> AsyncIterator[bytes]:
+async def blocks(
+    count: int, then: Callable[[], Awaitable[object]] | None = None
+) -> AsyncIterator[bytes]:
     for number in range(count):
         yield bytes([number]) + BLOCK
     if then is not None:
@@ -90,10 +98,23 @@ async def test_objects_are_replaced_and_read_in_ranges(store: ObjectStore) -> No
     for content in (b"old and longer", bytearray(b"other"), memoryview(b"0123456789")):
         await store.put("a/b", content)
         assert (await store.get("a/b"), await store.size("a/b")) == (content, len(content))
-    for start, end in ((0, 1), (2, 5), (7, None), (7, 2**40), (4, 4), (10, 12), (10, None), (99, 100)):
+    for start, end in (
+        (0, 1),
+        (2, 5),
+        (7, None),
+        (7, 2**40),
+        (4, 4),
+        (10, 12),
+        (10, None),
+        (99, 100),
+    ):
         assert await store.get("a/b", start=start, end=end) == b"0123456789"[start:end]
     await store.put("empty", b"")
-    assert (await store.get("empty"), await store.get("empty", end=5), await store.size("empty")) == (b"", b"", 0)
+    assert (
+        await store.get("empty"),
+        await store.get("empty", end=5),
+        await store.size("empty"),
+    ) == (b"", b"", 0)
 
 
 @on_a_loop
@@ -111,22 +132,36 @@ async def test_listing_and_deleting(store: ObjectStore) -> None:
     assert await keys(store) == []
     for name in names:
         await store.put(name, name.encode())
-    assert sorted([stored async for stored in store.list("")]) == [StoredObject(name, len(name)) for name in names]
+    assert sorted([stored async for stored in store.list("")]) == [
+        StoredObject(name, len(name)) for name in names
+    ]
     assert (await keys(store, "a/"), await keys(store, "none/")) == (["a/1", "a/b/2.tmp"], [])
     await store.delete([])
-    await store.delete(["a/1", "a/b/2.tmp", "never/there", *(f"a/{number}" for number in range(2, 600)), "ab/3"])
+    await store.delete(
+        ["a/1", "a/b/2.tmp", "never/there", *(f"a/{number}" for number in range(2, 600)), "ab/3"]
+    )
     assert await keys(store) == names[:1]
 
 
 def test_a_directory_splits_only_names_that_are_too_long(tmp_path: Path) -> None:
     @on_a_loop
     async def use(store: ObjectStore) -> None:
-        folders = sorted(f"{above}{'t' * length}/" for above in ("", "copies/") for length in (200, 255, 256, 272))
+        folders = sorted(
+            f"{above}{'t' * length}/"
+            for above in ("", "copies/")
+            for length in (200, 255, 256, 272)
+        )
         names = [f"{folder}0/a" for folder in folders]
         for name in names:
             assert await store.create(name, name.encode())
         assert await keys(store) == names
-        assert sorted(os.listdir(tmp_path)) == [".raftlog-drafts", "copies", "t" * 200, "t" * 200 + "+", "t" * 255]
+        assert sorted(os.listdir(tmp_path)) == [
+            ".raftlog-drafts",
+            "copies",
+            "t" * 200,
+            "t" * 200 + "+",
+            "t" * 255,
+        ]
         for folder, name in zip(folders, names, strict=True):
             assert (await keys(store, folder), await store.get(name)) == ([name], name.encode())
             await store.delete([name])
@@ -155,7 +190,9 @@ async def test_an_object_in_parts(store: ObjectStore, count: int) -> None:
 
 @pytest.mark.parametrize("count", [1, 7])
 @on_a_loop
-async def test_a_failed_or_cancelled_write_leaves_the_old_object(store: ObjectStore, count: int) -> None:
+async def test_a_failed_or_cancelled_write_leaves_the_old_object(
+    store: ObjectStore, count: int
+) -> None:
     await store.put("large", b"old")
     with pytest.raises(FileNotFoundError, match="the segment is gone"):
         await store.put_parts("large", blocks(count, fail))
@@ -177,7 +214,13 @@ async def test_a_failed_or_cancelled_write_leaves_the_old_object(store: ObjectSt
 @on_a_loop
 async def test_no_key_leads_out_of_the_archive(store: ObjectStore) -> None:
     for key in ("", "../x", "a/../x", "/x", "a//x", "a/", ".", "a\\x", "c:x", "a\0"):
-        for request in (store.put(key, b""), store.create(key, b""), store.get(key), store.size(key), store.delete([key])):
+        for request in (
+            store.put(key, b""),
+            store.create(key, b""),
+            store.get(key),
+            store.size(key),
+            store.delete([key]),
+        ):
             with pytest.raises(StoreError, match="not a valid key"):
                 await request
     with pytest.raises(StoreError, match="not a valid key"):
@@ -186,31 +229,47 @@ async def test_no_key_leads_out_of_the_archive(store: ObjectStore) -> None:
 
 def errors_of_all_requests(store: ObjectStore) -> list[str]:
     async def ask() -> list[object]:
-        writes = (store.put("a", b"x"), store.create("a", b"x"), store.put_parts("a", blocks(7)), store.delete(["a", "b"]))
-        results = await asyncio.gather(*writes, store.get("a"), store.size("a"), keys(store), return_exceptions=True)
+        writes = (
+            store.put("a", b"x"),
+            store.create("a", b"x"),
+            store.put_parts("a", blocks(7)),
+            store.delete(["a", "b"]),
+        )
+        results = await asyncio.gather(
+            *writes, store.get("a"), store.size("a"), keys(store), return_exceptions=True
+        )
         await store.close()
         return results
 
     errors = asyncio.run(ask())
-    assert all(isinstance(error, StoreError) and not isinstance(error, ObjectMissing) for error in errors), errors
+    assert all(
+        isinstance(error, StoreError) and not isinstance(error, ObjectMissing) for error in errors
+    ), errors
     return [str(error) for error in errors]
 
 
 def test_a_missing_directory_is_an_outage_and_is_not_created(tmp_path: Path) -> None:
     root = tmp_path / "drive"
-    assert set(errors_of_all_requests(open_url(str(root)))) == {f"the directory {root} does not exist; if it is on a drive, mount that"}
+    assert set(errors_of_all_requests(open_url(str(root)))) == {
+        f"the directory {root} does not exist; if it is on a drive, mount that"
+    }
     assert not root.exists()
 
 
 def test_a_missing_bucket_is_an_outage(server: Seaweed) -> None:
     errors = errors_of_all_requests(opened(server.settings("shop", bucket="other")))
     assert set(errors[3:]) == {f"the bucket other does not exist at {server.endpoint}"}
-    assert all("bucket" in error for error in errors[:3])  # SeaweedFS takes a write for an attempt to create the bucket, and denies that.
+    # SeaweedFS takes a write for an attempt to create the bucket, and denies that.
+    assert all("bucket" in error for error in errors[:3])
 
 
 def test_a_wrong_key_gives_one_short_line(server: Seaweed) -> None:
     for error in errors_of_all_requests(opened(server.settings("shop") | {SECRET: "wrong"})):
-        assert "answered 403 SignatureDoesNotMatch; check the credentials" in error and "\n" not in error and len(error) < 200
+        assert (
+            "answered 403 SignatureDoesNotMatch; check the credentials" in error
+            and "\n" not in error
+            and len(error) < 200
+        )
 
 
 def test_the_server_drops_an_upload_that_is_given_up(server: Seaweed) -> None:
@@ -235,16 +294,32 @@ def test_the_server_drops_an_upload_that_is_given_up(server: Seaweed) -> None:
 
 
 @pytest.mark.parametrize("fault", ["none", "wrong key", "missing bucket"])
-def test_a_tiered_cluster_on_s3(server: Seaweed, fault: str, caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+def test_a_tiered_cluster_on_s3(
+    server: Seaweed, fault: str, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
     caplog.set_level(logging.DEBUG, "raftlog")
-    settings = server.settings(f"shop-{uuid4().hex}", bucket="other" if fault == "missing bucket" else seaweed.BUCKET)
+    settings = server.settings(
+        f"shop-{uuid4().hex}", bucket="other" if fault == "missing bucket" else seaweed.BUCKET
+    )
     settings[SECRET] += "0" if fault == "wrong key" else ""
     values = [b"%04d" % number * 250 for number in range(300)]
-    with Cluster(nodes=1, settings=settings | {"archive.interval.ms": 500, "log.retention.check.interval.ms": 100}, directory=tmp_path) as cluster:
-        cluster.create_topic("orders", config={"remote.storage.enable": "true", "segment.bytes": 100_000, "local.retention.bytes": 1})
+    with Cluster(
+        nodes=1,
+        settings=settings | {"archive.interval.ms": 500, "log.retention.check.interval.ms": 100},
+        directory=tmp_path,
+    ) as cluster:
+        cluster.create_topic(
+            "orders",
+            config={
+                "remote.storage.enable": "true",
+                "segment.bytes": 100_000,
+                "local.retention.bytes": 1,
+            },
+        )
         address = {"bootstrap.servers": cluster.bootstrap_servers}
         producer = Producer(address)
-        for start in range(0, len(values), 50):  # Requests that arrive together may end up in one segment.
+        # Requests that arrive together may end up in one segment.
+        for start in range(0, len(values), 50):
             for value in values[start : start + 50]:
                 producer.produce("orders", value)
             assert producer.flush(WAIT_S) == 0
@@ -252,7 +327,16 @@ def test_a_tiered_cluster_on_s3(server: Seaweed, fault: str, caplog: pytest.LogC
         if fault == "none":
             eventually(lambda: log.log_start_offset > 100)
         else:
-            eventually(lambda: ("SignatureDoesNotMatch" if fault == "wrong key" else "the bucket other does not exist") in caplog.text)
+            eventually(
+                lambda: (
+                    (
+                        "SignatureDoesNotMatch"
+                        if fault == "wrong key"
+                        else "the bucket other does not exist"
+                    )
+                    in caplog.text
+                )
+            )
             assert log.log_start_offset == 0
         consumer = Consumer(address | {"group.id": "billing"})
         consumer.assign([TopicPartition("orders", 0, 0)])
@@ -261,15 +345,20 @@ def test_a_tiered_cluster_on_s3(server: Seaweed, fault: str, caplog: pytest.LogC
         admin = AdminClient(address)
         (described,) = admin.describe_configs([ConfigResource("broker", "1")]).values()
         entries = described.result(WAIT_S)
-        assert entries[SECRET].is_sensitive and entries["archive.url"].value == settings["archive.url"]
-        shown = [each.value for entry in entries.values() for each in (entry, *entry.synonyms.values())]
+        assert (
+            entries[SECRET].is_sensitive and entries["archive.url"].value == settings["archive.url"]
+        )
+        shown = [
+            each.value for entry in entries.values() for each in (entry, *entry.synonyms.values())
+        ]
         everything = f"{caplog.text} {shown} {cluster.node(1).settings!r}"
     if fault == "none":
 
         async def contents() -> list[bytes]:
             store, found = opened(settings), []
             for key in await keys(store):
-                with contextlib.suppress(ObjectMissing):  # The server may carry out the cluster's last deletion late.
+                # The server may carry out the cluster's last deletion late.
+                with contextlib.suppress(ObjectMissing):
                     found.append(bytes(await store.get(key)))
             assert found
             return found
@@ -280,15 +369,30 @@ def test_a_tiered_cluster_on_s3(server: Seaweed, fault: str, caplog: pytest.LogC
 
 @pytest.mark.long
 def test_a_cluster_is_restored_from_s3(server: Seaweed, tmp_path: Path) -> None:
-    settings, values = server.settings(f"shop-{uuid4().hex}"), [b"%04d" % number for number in range(50)]
-    arguments = [settings["archive.url"], "--dir", tmp_path / "new", "--nodes", 1, *(f"--set={name}={value}" for name, value in settings.items())]
+    settings, values = (
+        server.settings(f"shop-{uuid4().hex}"),
+        [b"%04d" % number for number in range(50)],
+    )
+    arguments = [
+        settings["archive.url"],
+        "--dir",
+        tmp_path / "new",
+        "--nodes",
+        1,
+        *(f"--set={name}={value}" for name, value in settings.items()),
+    ]
     with Cluster(1, settings | QUICK) as cluster:
         for topic, is_tiered in (("orders", "true"), ("prices", "false")):
             cluster.create_topic(topic, config={"remote.storage.enable": is_tiered})
             send(cluster.bootstrap_servers, topic, values)
-        wait_for_archive(settings["archive.url"], {"orders-0": (0, 50), "prices-0": (0, 50)}, settings=settings)
+        wait_for_archive(
+            settings["archive.url"], {"orders-0": (0, 50), "prices-0": (0, 50)}, settings=settings
+        )
     report = restore(*arguments)
-    assert [each["source"] for each in report["partitions"]] == ["tiered", "copy"] and server.secret not in str(report)
+    assert [each["source"] for each in report["partitions"]] == [
+        "tiered",
+        "copy",
+    ] and server.secret not in str(report)
     with in_kit(tmp_path / "new") as cluster:
         for topic in ("orders", "prices"):
             send(cluster.bootstrap_servers, topic, [b"new"])
@@ -307,4 +411,7 @@ def test_topics_with_the_longest_names_are_restored_from_a_directory(tmp_path: P
         wait_for_archive(archive, {f"{topic}-0": (0, 2) for topic in topics})
     assert [each["source"] for each in restore(*arguments)["partitions"]] == ["copy", "tiered"]
     with in_kit(tmp_path / "new") as cluster:
-        assert [values_of(cluster.bootstrap_servers, topic, 2) for topic in topics] == [values, values]
+        assert [values_of(cluster.bootstrap_servers, topic, 2) for topic in topics] == [
+            values,
+            values,
+        ]

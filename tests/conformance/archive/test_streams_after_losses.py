@@ -1,4 +1,7 @@
-"""Kafka Streams runs while its cluster is lost, again and again. Each input that the restores bring back must reach the output."""
+"""Kafka Streams runs while its cluster is lost, again and again.
+
+Each input that the restores bring back must reach the output.
+"""
 
 from __future__ import annotations
 
@@ -28,15 +31,30 @@ CLASSPATH = os.environ.get("KAFKA_CLASSPATH", "")
 PROGRAM = Path(__file__).parents[1] / "clients" / "relay" / "Relay.java"
 LOSSES = int(os.environ.get("STREAMS_LOSSES", "20"))
 INTERVAL_S = 2
-SETTINGS = {**PATIENT, "archive.interval.ms": INTERVAL_S * 1000, "log.remote.storage.enable": "true"}
+SETTINGS = {
+    **PATIENT,
+    "archive.interval.ms": INTERVAL_S * 1000,
+    "log.remote.storage.enable": "true",
+}
 
-pytestmark = [pytest.mark.soak, pytest.mark.skipif(not CLASSPATH, reason="KAFKA_CLASSPATH has no jars")]
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.skipif(not CLASSPATH, reason="KAFKA_CLASSPATH has no jars"),
+]
 
 
 @contextlib.contextmanager
 def relaying(cluster: Cluster, classes: Path, guarantee: str) -> Iterator[None]:
     """Run the program, and then kill it. It loses its local state."""
-    command = [*JVM, "-cp", os.pathsep.join((str(classes), CLASSPATH)), "Relay", cluster.bootstrap_servers, str(classes / "state"), guarantee]
+    command = [
+        *JVM,
+        "-cp",
+        os.pathsep.join((str(classes), CLASSPATH)),
+        "Relay",
+        cluster.bootstrap_servers,
+        str(classes / "state"),
+        guarantee,
+    ]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as program:
         try:
             yield
@@ -50,7 +68,10 @@ def values_in(cluster: Cluster, topic: str) -> list[bytes]:
 
 
 def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], rng: random.Random) -> Path:
-    """Feed the program until the archive has moments of its work, and a little longer. Return the archive as it is at the loss."""
+    """Feed the program until the archive has moments of its work, and a little longer.
+
+    Return the archive as it is at the loss.
+    """
     producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
 
     def feed() -> None:
@@ -65,7 +86,9 @@ def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], rng: random.Ra
         before = output_count()
         eventually(lambda: feed() or output_count() > before, "the program")
     moments = set(archive.glob("raftlog/moments/*"))
-    eventually(lambda: feed() or len(set(archive.glob("raftlog/moments/*")) - moments) > 1, "two moments")
+    eventually(
+        lambda: feed() or len(set(archive.glob("raftlog/moments/*")) - moments) > 1, "two moments"
+    )
     for _ in range(rng.randrange(INTERVAL_S * 50)):
         feed()
         time.sleep(0.02)
@@ -87,7 +110,14 @@ def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
             with relaying(cluster, classes, guarantee):
                 archive = lose(cluster, archive, numbers, rng)
         directory, at = tmp_path / f"restored-{loss}", rng.choice((None, "latest"))
-        options = RestoreOptions(archive=str(archive), directory=directory, nodes=1, base_port=free_ports(3)[0], at=at, yes=True)
+        options = RestoreOptions(
+            archive=str(archive),
+            directory=directory,
+            nodes=1,
+            base_port=free_ports(3)[0],
+            at=at,
+            yes=True,
+        )
         assert restore_cluster(options).findings.moment_ms
         running = in_kit(directory)
     with running as cluster, relaying(cluster, classes, guarantee):

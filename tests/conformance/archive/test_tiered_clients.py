@@ -14,14 +14,24 @@ from raftlog.testing import Cluster
 TIMEOUT_S = 60
 COUNT = 3000
 START_MS = int(time.time() + 3000) * 1000  # Later than the markers of the transactions.
-TIERED = {"remote.storage.enable": "true", "segment.bytes": 100_000, "local.retention.bytes": 1, "retention.ms": -1}
+TIERED = {
+    "remote.storage.enable": "true",
+    "segment.bytes": 100_000,
+    "local.retention.bytes": 1,
+    "retention.ms": -1,
+}
 
 
 @pytest.fixture
 def cluster(tmp_path: Path):
     (tmp_path / "archive").mkdir()
-    settings = {"archive.url": str(tmp_path / "archive"), "archive.interval.ms": 1000, "log.retention.check.interval.ms": 200}
-    settings["auto.leader.rebalance.enable"] = False  # Otherwise a slow test would see the former leader return.
+    settings = {
+        "archive.url": str(tmp_path / "archive"),
+        "archive.interval.ms": 1000,
+        "log.retention.check.interval.ms": 200,
+    }
+    # Otherwise a slow test would see the former leader return.
+    settings["auto.leader.rebalance.enable"] = False
     with Cluster(settings=settings, directory=str(tmp_path / "nodes")) as running:
         running.create_topic("orders", config=TIERED)
         yield running
@@ -32,8 +42,16 @@ def log_of(cluster: Cluster, node_id: int):
 
 
 def fill(cluster: Cluster) -> list[bytes]:
-    """Write transactions that span segments, abort every third one, and return the committed values once all have left the disks."""
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": "shop", "batch.size": 20_000})
+    """Write transactions that span segments, abort every third one, and return the committed values
+    once all have left the disks.
+    """
+    producer = Producer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "transactional.id": "shop",
+            "batch.size": 20_000,
+        }
+    )
     producer.init_transactions(TIMEOUT_S)
     committed = []
     for first in range(0, COUNT, 300):
@@ -47,12 +65,22 @@ def fill(cluster: Cluster) -> list[bytes]:
         else:
             producer.commit_transaction(TIMEOUT_S)
             committed += values
-    cluster.wait_until(lambda: all(log_of(cluster, node_id).log_start_offset > COUNT * 0.9 for node_id in cluster.running))
+    cluster.wait_until(
+        lambda: all(
+            log_of(cluster, node_id).log_start_offset > COUNT * 0.9 for node_id in cluster.running
+        )
+    )
     return committed
 
 
 def consumer_of(cluster: Cluster) -> Consumer:
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "billing", "max.partition.fetch.bytes": 50_000})
+    consumer = Consumer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": "billing",
+            "max.partition.fetch.bytes": 50_000,
+        }
+    )
     consumer.assign([TopicPartition("orders", 0, 0)])
     return consumer
 
@@ -62,13 +90,24 @@ def test_committed_records_and_times_are_found_in_the_archive(cluster: Cluster) 
     consumer = consumer_of(cluster)
     assert [message.value() for message in consumer.consume(len(committed), TIMEOUT_S)] == committed
     assert consumer.get_watermark_offsets(TopicPartition("orders", 0), TIMEOUT_S)[0] == 0
-    assert consumer.offsets_for_times([TopicPartition("orders", 0, START_MS + 1000)], TIMEOUT_S)[0].offset == 1003  # After three markers.
+    # After three markers.
+    assert (
+        consumer.offsets_for_times([TopicPartition("orders", 0, START_MS + 1000)], TIMEOUT_S)[
+            0
+        ].offset
+        == 1003
+    )
     consumer.close()
 
 
 def test_a_new_replica_copies_only_the_local_tail_and_can_lead(cluster: Cluster) -> None:
     leader = cluster.leader_of("orders")
-    late = next(node_id for node_id in cluster.newest_image().partition(("orders", 0)).replicas if node_id != leader)  # It is elected next.
+    # It is elected next.
+    late = next(
+        node_id
+        for node_id in cluster.newest_image().partition(("orders", 0)).replicas
+        if node_id != leader
+    )
     cluster.kill(late)
     committed = fill(cluster)
     cluster.restart(late)
@@ -86,9 +125,19 @@ def test_a_new_replica_copies_only_the_local_tail_and_can_lead(cluster: Cluster)
 def test_retention_deletes_from_the_archive(cluster: Cluster, tmp_path: Path) -> None:
     fill(cluster)
     with Admin(cluster.bootstrap_servers, timeout_s=TIMEOUT_S) as admin:
-        admin.alter_configs("broker", "default", configs={"archive.history.ms": 0})  # Otherwise deleted records stay for a day.
+        # Otherwise deleted records stay for a day.
+        admin.alter_configs("broker", "default", configs={"archive.history.ms": 0})
         admin.alter_configs("topic", "orders", configs={"retention.bytes": "1000000"})
-    cluster.wait_until(lambda: all(log_of(cluster, node_id).earliest_offset > COUNT / 2 for node_id in cluster.running))
+    cluster.wait_until(
+        lambda: all(
+            log_of(cluster, node_id).earliest_offset > COUNT / 2 for node_id in cluster.running
+        )
+    )
     log = log_of(cluster, cluster.leader_of("orders"))
-    cluster.wait_until(lambda: min(int(path.name[:20]) for path in tmp_path.glob("archive/orders-*/0/*.log")) == log.earliest_offset)
+    cluster.wait_until(
+        lambda: (
+            min(int(path.name[:20]) for path in tmp_path.glob("archive/orders-*/0/*.log"))
+            == log.earliest_offset
+        )
+    )
     assert log.earliest_offset <= COUNT - 950

@@ -35,7 +35,12 @@ from tests.waiting import WAIT_S, eventually
 COUNT = 12
 VALUES = [b"%04d" % number * 250 for number in range(COUNT)]
 ORDERS = TopicPartition("orders", 0)
-TIERED = {"remote.storage.enable": "true", "segment.bytes": 4000, "local.retention.bytes": 1, "retention.ms": -1}
+TIERED = {
+    "remote.storage.enable": "true",
+    "segment.bytes": 4000,
+    "local.retention.bytes": 1,
+    "retention.ms": -1,
+}
 
 
 def write(cluster: Cluster) -> None:
@@ -48,8 +53,17 @@ def write(cluster: Cluster) -> None:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     (tmp_path / "archive").mkdir()
-    settings = {"archive.url": str(tmp_path / "archive"), "archive.interval.ms": 500, "archive.history.ms": 0, "log.retention.check.interval.ms": 100}
-    with Cluster(nodes=1, settings=settings | {"remote.fetch.max.wait.ms": 1}, directory=str(tmp_path / "nodes")) as running:
+    settings = {
+        "archive.url": str(tmp_path / "archive"),
+        "archive.interval.ms": 500,
+        "archive.history.ms": 0,
+        "log.retention.check.interval.ms": 100,
+    }
+    with Cluster(
+        nodes=1,
+        settings=settings | {"remote.fetch.max.wait.ms": 1},
+        directory=str(tmp_path / "nodes"),
+    ) as running:
         running.create_topic("orders", config=TIERED)
         write(running)
         running.wait_until(lambda: running.node(1).logs.get(ORDERS).log_start_offset >= COUNT - 3)
@@ -69,7 +83,9 @@ def slow_down_reads(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("reader", ["records", "snapshot", "batches", "consume"])
-def test_readers_wait_for_a_slow_archive(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, reader: str) -> None:
+def test_readers_wait_for_a_slow_archive(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, reader: str
+) -> None:
     slow_down_reads(cluster, monkeypatch)
     if reader == "records":
         assert [record.value for record in cluster.records("orders")] == VALUES
@@ -81,18 +97,24 @@ def test_readers_wait_for_a_slow_archive(cluster: Cluster, monkeypatch: pytest.M
         with Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers:
             assert len(list(PartitionClient(brokers, ORDERS).batches(range(COUNT)))) == COUNT
     else:
-        assert output(cluster, "consume", "orders", "--count", str(COUNT)).split() == [value.decode() for value in VALUES]
+        assert output(cluster, "consume", "orders", "--count", str(COUNT)).split() == [
+            value.decode() for value in VALUES
+        ]
 
 
 def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Path) -> None:
     def offset(at: str) -> int:
         return int(output(cluster, "offsets", "orders", "--at", at).splitlines()[1].split()[2])
 
-    cluster.wait_until(lambda: cluster.node(1).broker.archive_manager.archive.copies.size_bytes > 1000 * COUNT)
+    cluster.wait_until(
+        lambda: cluster.node(1).broker.archive_manager.archive.copies.size_bytes > 1000 * COUNT
+    )
     assert (offset("earliest"), offset("earliest-local") >= COUNT - 3) == (0, True)
     assert offset("earliest-local") <= offset("earliest-pending-upload") <= COUNT
     assert REMOTE_METADATA_TOPIC not in output(cluster, "topics", "list") + cluster.describe()
-    assert "'internal': True" in str(from_json(cluster, "topics", "describe", REMOTE_METADATA_TOPIC))
+    assert "'internal': True" in str(
+        from_json(cluster, "topics", "describe", REMOTE_METADATA_TOPIC)
+    )
     cluster.reset()
     assert list(cluster.newest_image().topics) == [REMOTE_METADATA_TOPIC]
     cluster.create_topic("orders", config=TIERED)
@@ -100,7 +122,10 @@ def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Pa
     cluster.stop(1)
     (segment,) = tmp_path.glob(f"nodes/node-1/{REMOTE_METADATA_TOPIC}-0/*.log")
     values = [entry["value"] for entry in dump(str(segment), Choice()) if entry["type"] == "record"]
-    assert [(value["record"], value["state"]) for value in values[:2]] == [("SegmentAdded", "COPY_STARTED"), ("SegmentUpdated", "COPY_FINISHED")]
+    assert [(value["record"], value["state"]) for value in values[:2]] == [
+        ("SegmentAdded", "COPY_STARTED"),
+        ("SegmentUpdated", "COPY_FINISHED"),
+    ]
     assert values[0]["segment_id"]["partition"]["name"] == "orders"
     assert (segment.parent.parent / "raftlog-remote-segments").exists()
     assert list(diagnose_directory(segment.parent.parent, ignore=["disk-space"])) == []
@@ -108,7 +133,13 @@ def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Pa
 
 def test_tiering_is_switched_off_as_the_manual_says(cluster: Cluster, tmp_path: Path) -> None:
     def alter(*configs: str) -> None:
-        output(cluster, "topics", "alter", "orders", *(word for config in configs for word in ("--config", config)))
+        output(
+            cluster,
+            "topics",
+            "alter",
+            "orders",
+            *(word for config in configs for word in ("--config", config)),
+        )
 
     alter("remote.log.copy.disable=true", "local.retention.ms=-2", "local.retention.bytes=-2")
     assert [record.value for record in cluster.records("orders")] == VALUES
@@ -118,11 +149,15 @@ def test_tiering_is_switched_off_as_the_manual_says(cluster: Cluster, tmp_path: 
 
 
 def findings_until(cluster: Cluster, *parts: str) -> str:
-    """Return the doctor's notes and findings about the archive as soon as they have all these parts."""
+    """Return the doctor's notes and findings about the archive as soon as they have all these
+    parts.
+    """
 
     def texts() -> str:
         found = admin.diagnose()
-        text = "\n".join([*found.notes, *(each.text for each in found if each.check == "archive"), "end"])
+        text = "\n".join(
+            [*found.notes, *(each.text for each in found if each.check == "archive"), "end"]
+        )
         return text if all(part in text for part in parts) else ""
 
     with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
@@ -132,27 +167,51 @@ def findings_until(cluster: Cluster, *parts: str) -> str:
 def figures(cluster: Cluster) -> dict[str, float]:
     node = cluster.node(1)
     return {
-        sample.name.removeprefix("kafka_server_"): sample.value for each in cluster.run(lambda: at_once(families(node))) for sample in each.samples
+        sample.name.removeprefix("kafka_server_"): sample.value
+        for each in cluster.run(lambda: at_once(families(node)))
+        for sample in each.samples
     }
 
 
 def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path: Path) -> None:
-    findings_until(cluster, f"the archive {tmp_path / 'archive'} is up to date (archive.interval.ms is 500ms)\nend")
+    findings_until(
+        cluster,
+        f"the archive {tmp_path / 'archive'} is up to date (archive.interval.ms is 500ms)\nend",
+    )
     found = figures(cluster)
-    assert found["remote_log_size_bytes"] > 1000 * COUNT and found["remote_copy_bytes_total"] >= found["remote_log_size_bytes"]
+    assert (
+        found["remote_log_size_bytes"] > 1000 * COUNT
+        and found["remote_copy_bytes_total"] >= found["remote_log_size_bytes"]
+    )
     assert (found["remote_log_metadata_count"] >= 4, found["remote_copy_lag_segments"]) == (True, 0)
     store = cluster.node(1).broker.archive_manager.archive.store
-    with mock.patch.object(store, "_root", tmp_path / "unmounted"), mock.patch("raftlog.doctor.checks.archive.FORESEEN_S_MAX", math.inf):
+    with (
+        mock.patch.object(store, "_root", tmp_path / "unmounted"),
+        mock.patch("raftlog.doctor.checks.archive.FORESEEN_S_MAX", math.inf),
+    ):
         write(cluster)
-        findings_until(cluster, "can't use the archive", "of partition orders-0\n", "while uploads are behind, the disk of broker 1 lasts for")
+        findings_until(
+            cluster,
+            "can't use the archive",
+            "of partition orders-0\n",
+            "while uploads are behind, the disk of broker 1 lasts for",
+        )
         found = figures(cluster)
         assert found["archive_unarchived_age_seconds"] > found["archive_interval_seconds"]
-        assert found["archive_problems"] and found["remote_copy_lag_segments"] >= 3 and found["remote_copy_lag_bytes"] > 9000
+        assert (
+            found["archive_problems"]
+            and found["remote_copy_lag_segments"] >= 3
+            and found["remote_copy_lag_bytes"] > 9000
+        )
     findings_until(cluster, "is up to date (archive.interval.ms is 500ms)\nend")
 
 
-def test_the_doctor_names_an_open_transaction_and_a_damaged_object(cluster: Cluster, tmp_path: Path) -> None:
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": "shop"})
+def test_the_doctor_names_an_open_transaction_and_a_damaged_object(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": "shop"}
+    )
     producer.init_transactions(60)
     producer.begin_transaction()
     producer.produce("orders", b"open")
@@ -161,31 +220,61 @@ def test_the_doctor_names_an_open_transaction_and_a_damaged_object(cluster: Clus
     first.write_bytes(first.read_bytes()[:-5] + b"wrong")
     with pytest.raises(CorruptMessage):
         cluster.records("orders")
-    findings_until(cluster, "of partition orders-0, because of open transactions", "found a damaged object", first.name)
+    findings_until(
+        cluster,
+        "of partition orders-0, because of open transactions",
+        "found a damaged object",
+        first.name,
+    )
     producer.abort_transaction(60)
 
 
 def test_the_doctor_names_a_segment_that_is_not_part_of_the_log(cluster: Cluster) -> None:
     archive_manager = cluster.node(1).broker.archive_manager
     (remote,) = archive_manager.archive.topic.catalog.partitions.values()
-    cluster.run(lambda: remote.add(RemoteSegment(bytes(16), 2, 5, 100, 0, 0, ((7, 2),)), SegmentState.COPY_FINISHED))
+    cluster.run(
+        lambda: remote.add(
+            RemoteSegment(bytes(16), 2, 5, 100, 0, 0, ((7, 2),)), SegmentState.COPY_FINISHED
+        )
+    )
     findings_until(cluster, "1 remote segment of partition orders-0 is not part of the log")
 
 
-def test_the_doctor_finds_an_empty_mount_point_in_the_files(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_doctor_finds_an_empty_mount_point_in_the_files(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     def texts(url: Path) -> list[str]:
-        return [damage.text for damage in damages_of_archive([replace(node.settings, archive_url=str(url))], node.image)]
+        return [
+            damage.text
+            for damage in damages_of_archive(
+                [replace(node.settings, archive_url=str(url))], node.image
+            )
+        ]
 
     node = cluster.node(1)
     (empty := tmp_path / "unmounted").mkdir()
-    assert (texts(tmp_path / "archive"), texts(empty)) == ([], [f"{empty} has no archive, although the cluster has claimed one there"])
+    assert (texts(tmp_path / "archive"), texts(empty)) == (
+        [],
+        [f"{empty} has no archive, although the cluster has claimed one there"],
+    )
 
 
-def test_consume_names_the_records_that_the_archive_has_lost(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_consume_names_the_records_that_the_archive_has_lost(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     min(tmp_path.glob("archive/orders-*/0/*.log")).unlink()
     monkeypatch.setattr(fetcher, "UNREADABLE_S", 0)
     check = Reader._check_silence
-    monkeypatch.setattr(Reader, "_check_silence", lambda self, time_s, time_s_max: check(self, time_s, 0 if self._unreadable else time_s_max))
-    warning, error = run_here("consume", "orders", "-b", cluster.bootstrap_servers, "--timeout", "60", status=3)[1].splitlines()
-    problem = f"orders-0: broker 1 ({cluster.bootstrap_servers}) can't read offset 0 from its disk or the archive (see `raftlog doctor`)"
+    monkeypatch.setattr(
+        Reader,
+        "_check_silence",
+        lambda self, time_s, time_s_max: check(self, time_s, 0 if self._unreadable else time_s_max),
+    )
+    warning, error = run_here(
+        "consume", "orders", "-b", cluster.bootstrap_servers, "--timeout", "60", status=3
+    )[1].splitlines()
+    problem = (
+        f"orders-0: broker 1 ({cluster.bootstrap_servers}) can't read offset 0 from its disk or "
+        "the archive (see `raftlog doctor`)"
+    )
     assert warning.endswith(f"{problem}; still trying") and f"{problem}; no record arrived" in error

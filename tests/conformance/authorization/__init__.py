@@ -1,7 +1,9 @@
-"""Which requests an authorizer allows: every API, sent by clients with different permissions to raftlog and to Apache Kafka.
+"""Which requests an authorizer allows: every API, sent by clients with different permissions to
+raftlog and to Apache Kafka.
 
 cases.py     the requests, and the permission that each needs
 asking.py    sends them, and keeps what matters of the responses
-record.py    `python -m authorization.record` asks Apache Kafka and writes kafka.json; needs java and mvn
+record.py    `python -m authorization.record` asks Apache Kafka and writes kafka.json; needs java
+             and mvn
 kafka.json   the answers of Apache Kafka 4.4
 """

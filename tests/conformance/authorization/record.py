@@ -1,4 +1,6 @@
-"""Ask Apache Kafka all requests of cases.py, and write its answers to kafka.json. Needs java and mvn.
+"""Ask Apache Kafka all requests of cases.py, and write its answers to kafka.json.
+
+Needs java and mvn.
 
 Run in tests/conformance: PYTHONPATH=.:../../scripts python -m authorization.record [JARS]
 JARS is the class path of Kafka's jars. Default: they are downloaded.
@@ -30,7 +32,9 @@ SETTINGS: Final = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "super.users": "User:ANONYMOUS;User:admin",
     "controller.listener.names": "CONTROLLER,CONTROLLERSASL",
-    "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,CLIENTSASL:SASL_PLAINTEXT,CONTROLLERSASL:SASL_PLAINTEXT",
+    "listener.security.protocol.map": (
+        "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,CLIENTSASL:SASL_PLAINTEXT,CONTROLLERSASL:SASL_PLAINTEXT"
+    ),
     "sasl.enabled.mechanisms": "PLAIN",
     "transaction.state.log.replication.factor": "1",
     "transaction.state.log.min.isr": "1",
@@ -50,18 +54,33 @@ class SaslCluster(KafkaCluster):
         users = ["admin", *(user(case, rights) for case in CASES for rights in USERS)]
         login = " ".join(f'user_{name}="{PASSWORD}"' for name in users)
         module = f"org.apache.kafka.common.security.plain.PlainLoginModule required {login};"
-        more = f"CLIENTSASL://{HOST}:{self.client_port},CONTROLLERSASL://{HOST}:{self.controller_port}"
-        own = {f"listener.name.{name}.plain.sasl.jaas.config": module for name in ("clientsasl", "controllersasl")}
-        super().prepare(node, {**settings, **own, "listeners": f"{settings['listeners']},{more}"}, cluster_id=cluster_id)
+        more = (
+            f"CLIENTSASL://{HOST}:{self.client_port},CONTROLLERSASL://{HOST}:{self.controller_port}"
+        )
+        own = {
+            f"listener.name.{name}.plain.sasl.jaas.config": module
+            for name in ("clientsasl", "controllersasl")
+        }
+        super().prepare(
+            node,
+            {**settings, **own, "listeners": f"{settings['listeners']},{more}"},
+            cluster_id=cluster_id,
+        )
 
 
 async def ask(cluster: SaslCluster) -> dict[str, Any]:
     async def connect(name: str, to_controller: bool) -> PeerConnection:
         port = cluster.controller_port if to_controller else cluster.client_port
-        peer = await PeerConnection.open(OsNetwork(), HOST, port, client_id="recorder", timeout_ms=TIMEOUT_MS)
-        await peer.request(ApiKey.SASL_HANDSHAKE, {"mechanism": "PLAIN"}, version=1, timeout_ms=TIMEOUT_MS)
+        peer = await PeerConnection.open(
+            OsNetwork(), HOST, port, client_id="recorder", timeout_ms=TIMEOUT_MS
+        )
+        await peer.request(
+            ApiKey.SASL_HANDSHAKE, {"mechanism": "PLAIN"}, version=1, timeout_ms=TIMEOUT_MS
+        )
         login = f"\0{name}\0{PASSWORD}".encode()
-        answer = await peer.request(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": login}, version=2, timeout_ms=TIMEOUT_MS)
+        answer = await peer.request(
+            ApiKey.SASL_AUTHENTICATE, {"auth_bytes": login}, version=2, timeout_ms=TIMEOUT_MS
+        )
         assert not answer.error_code, answer
         return peer
 

@@ -1,4 +1,7 @@
-"""The command line with a real cluster. Tests of pipes, signals and exit statuses run it as a process."""
+"""The command line with a real cluster.
+
+Tests of pipes, signals and exit statuses run it as a process.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,16 @@ from random import Random
 from typing import Any
 
 import pytest
-from command_line import TIMEOUT_S, CommandLine, command_for, from_json, output, raftlog, refusal, unique
+from command_line import (
+    TIMEOUT_S,
+    CommandLine,
+    command_for,
+    from_json,
+    output,
+    raftlog,
+    refusal,
+    unique,
+)
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from raftlog.local.ports import free_ports
@@ -36,8 +48,20 @@ def cli(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> CommandLine:
 
 
 def test_create_describe_and_delete_topics(cluster: Cluster, cli: CommandLine) -> None:
-    # --if-not-exists, because brokers repeat a request to the controller if they get no answer in time.
-    created = cli("topics", "create", "--if-not-exists", "orders", "-p", "4", "-r", "3", "-c", "min.insync.replicas=2")
+    # --if-not-exists, because brokers repeat a request to the controller if they get no answer in
+    # time.
+    created = cli(
+        "topics",
+        "create",
+        "--if-not-exists",
+        "orders",
+        "-p",
+        "4",
+        "-r",
+        "3",
+        "-c",
+        "min.insync.replicas=2",
+    )
     assert created in ("created topic orders\n", "")
     assert refusal(cluster, "topics", "create", "orders").count("\n") == 1
     cli("topics", "create", "orders", "--if-not-exists")
@@ -64,10 +88,15 @@ def test_an_invalid_config_gives_one_error_line(cluster: Cluster) -> None:
 
 def test_produce_and_consume_lines(cluster: Cluster, cli: CommandLine) -> None:
     cluster.create_topic("lines")
-    done = raftlog(cluster, "produce", "lines", "-K", ":", "-H", "source=test", stdin="a:1\nb:2\na:3\n")
+    done = raftlog(
+        cluster, "produce", "lines", "-K", ":", "-H", "source=test", stdin="a:1\nb:2\na:3\n"
+    )
     assert done.stdout == "" and done.stderr.startswith("3 sent, 3 acknowledged, 0 failed")
     assert cli("consume", "lines") == "1\n2\n3\n"
-    assert cli("consume", "lines", "--format", r"%t/%p@%o %k=%v [%h]\n", "-n", "1") == "lines/0@0 a=1 [source=test]\n"
+    assert (
+        cli("consume", "lines", "--format", r"%t/%p@%o %k=%v [%h]\n", "-n", "1")
+        == "lines/0@0 a=1 [source=test]\n"
+    )
     assert cli("consume", "lines", "--offset", "-1") == "3\n"
     assert cli("consume", "lines", "--offset", "1", "--count", "1") == "2\n"
     first = json.loads(cli("consume", "lines", "--json").splitlines()[0])
@@ -81,23 +110,54 @@ def random_record(random: Random) -> dict[str, Any]:
 
     def content() -> bytes | None:
         return random.choice(
-            (None, b"", random.randbytes(random.randrange(1, 40)), "".join(random.choices('aä\u2028\x00\x1b"\\ \r\n😀', k=9)).encode())
+            (
+                None,
+                b"",
+                random.randbytes(random.randrange(1, 40)),
+                "".join(random.choices('aä\u2028\x00\x1b"\\ \r\n😀', k=9)).encode(),
+            )
         )
 
-    headers = [(random.choice(("", "a", "ä b", "=,")), content()) for _ in range(random.choice((0, 0, 1, 5)))]
-    timestamp = random.choice((-1, 1, random.randrange(2**33), 1_700_000_000_000 + random.randrange(10**9)))
-    return {"key": content(), "value": content(), "headers": headers, "partition": random.randrange(3), "timestamp": timestamp}
+    headers = [
+        (random.choice(("", "a", "ä b", "=,")), content())
+        for _ in range(random.choice((0, 0, 1, 5)))
+    ]
+    timestamp = random.choice(
+        (-1, 1, random.randrange(2**33), 1_700_000_000_000 + random.randrange(10**9))
+    )
+    return {
+        "key": content(),
+        "value": content(),
+        "headers": headers,
+        "partition": random.randrange(3),
+        "timestamp": timestamp,
+    }
 
 
 def all_records(cluster: Cluster, topic: str, count: int) -> list[tuple[Any, ...]]:
     """All records of a topic, sorted by partition and offset."""
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "all", "auto.offset.reset": "error"})
+    consumer = Consumer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": "all",
+            "auto.offset.reset": "error",
+        }
+    )
     consumer.assign([TopicPartition(topic, partition, 0) for partition in range(3)])
     found: list[tuple[Any, ...]] = []
     while len(found) < count:
         for message in consumer.consume(count, 1.0):
             assert message.error() is None, message.error()
-            found.append((message.partition(), message.offset(), message.key(), message.value(), message.headers() or [], message.timestamp()))
+            found.append(
+                (
+                    message.partition(),
+                    message.offset(),
+                    message.key(),
+                    message.value(),
+                    message.headers() or [],
+                    message.timestamp(),
+                )
+            )
     consumer.close()
     return sorted(found, key=lambda record: record[:2])
 
@@ -108,15 +168,23 @@ def test_a_copy_through_json_is_exact(cluster: Cluster) -> None:
     records = [random_record(random) for _ in range(2000)]
     for topic in ("original", "copy"):
         cluster.create_topic(topic, partitions=3, config={"retention.ms": -1})
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "enable.idempotence": True})
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "enable.idempotence": True}
+    )
     for record in records:
         producer.produce("original", **record)
     assert producer.flush(TIMEOUT_S) == 0
     cli = f"{sys.executable} -m raftlog_cli -b {cluster.bootstrap_servers} --timeout 20"
-    subprocess.run(["bash", "-c", f"set -o pipefail; {cli} --json consume original | {cli} produce copy -J"], check=True, timeout=TIMEOUT_S)
+    subprocess.run(
+        ["bash", "-c", f"set -o pipefail; {cli} --json consume original | {cli} produce copy -J"],
+        check=True,
+        timeout=TIMEOUT_S,
+    )
     original, copy = (all_records(cluster, topic, len(records)) for topic in ("original", "copy"))
     assert copy == original
-    assert sorted(str(record[2:5]) for record in original) == sorted(str((each["key"], each["value"], each["headers"])) for each in records)
+    assert sorted(str(record[2:5]) for record in original) == sorted(
+        str((each["key"], each["value"], each["headers"])) for each in records
+    )
 
 
 @pytest.mark.parametrize(
@@ -127,10 +195,15 @@ def test_a_copy_through_json_is_exact(cluster: Cluster) -> None:
         ({"value": "v", "partition": "0"}, "'partition' is not an integer"),
     ],
 )
-def test_an_invalid_json_line_is_refused_before_it_is_sent(cluster: Cluster, line: dict[str, Any], reason: str) -> None:
+def test_an_invalid_json_line_is_refused_before_it_is_sent(
+    cluster: Cluster, line: dict[str, Any], reason: str
+) -> None:
     topic = unique("strict")
     cluster.create_topic(topic)
-    lines = "".join(json.dumps(each) + "\n" for each in ({"key": "k", "value": None}, line, {"value": "never sent"}))
+    lines = "".join(
+        json.dumps(each) + "\n"
+        for each in ({"key": "k", "value": None}, line, {"value": "never sent"})
+    )
     summary, problem = refusal(cluster, "produce", topic, "-J", stdin=lines).splitlines()
     assert summary.startswith("1 sent, 1 acknowledged, 0 failed")
     assert problem.startswith(f"raftlog: line 2 is not a valid record: {reason}")
@@ -138,52 +211,92 @@ def test_an_invalid_json_line_is_refused_before_it_is_sent(cluster: Cluster, lin
     assert from_json(cluster, "offsets", topic)["offsets"][0]["latest"] == 1
 
 
-def test_produce_a_file_with_rate_and_compression(cluster: Cluster, cli: CommandLine, tmp_path: Path) -> None:
+def test_produce_a_file_with_rate_and_compression(
+    cluster: Cluster, cli: CommandLine, tmp_path: Path
+) -> None:
     cluster.create_topic("filed")
     (tmp_path / "lines").write_text("x\n" * 50)
-    arguments = ["produce", "filed", "--file", str(tmp_path / "lines"), "--rate", "500", "-z", "zstd", "--acks", "1", "--key", "k"]
+    arguments = [
+        "produce",
+        "filed",
+        "--file",
+        str(tmp_path / "lines"),
+        "--rate",
+        "500",
+        "-z",
+        "zstd",
+        "--acks",
+        "1",
+        "--key",
+        "k",
+    ]
     summary = cli.json(*arguments)
     assert (summary["sent"], summary["acknowledged"], summary["failed"]) == (50, 50, 0)
     assert cli.json(*arguments, "--acks", "0", "--rate", "5000")["acknowledged"] is None
     assert summary["seconds"] >= 49 / 500
-    cluster.records("filed", count=100)  # Without acks=all, the command may end before the followers have the records.
+    # Without acks=all, the command may end before the followers have the records.
+    cluster.records("filed", count=100)
     assert len(cli("consume", "filed").splitlines()) == 100
 
 
 def test_a_refused_record_gives_exit_status_1(cluster: Cluster) -> None:
     # A batch is refused as a whole, so each record needs a batch, and a partition, of its own.
     cluster.create_topic("small", partitions=2, config={"max.message.bytes": 100})
-    lines = json.dumps({"partition": 0, "value": "x" * 500}) + "\n" + json.dumps({"partition": 1, "value": "ok"}) + "\n"
-    done = raftlog(cluster, "produce", "small", "--acks", "1", "--json-lines", stdin=lines, status=1)
+    lines = (
+        json.dumps({"partition": 0, "value": "x" * 500})
+        + "\n"
+        + json.dumps({"partition": 1, "value": "ok"})
+        + "\n"
+    )
+    done = raftlog(
+        cluster, "produce", "small", "--acks", "1", "--json-lines", stdin=lines, status=1
+    )
     assert "2 sent, 1 acknowledged, 1 failed" in done.stderr and "first failure:" in done.stderr
 
 
 def test_reading_a_missing_topic_does_not_create_it(cluster: Cluster) -> None:
-    assert raftlog(cluster, "consume", "nowhere", status=1).stderr == "raftlog: no such topic: 'nowhere'\n"
+    assert (
+        raftlog(cluster, "consume", "nowhere", status=1).stderr
+        == "raftlog: no such topic: 'nowhere'\n"
+    )
     assert "nowhere" not in output(cluster, "topics", "list")
 
 
 @pytest.mark.long
 def test_produce_creates_a_missing_topic(cluster: Cluster) -> None:
     created = raftlog(cluster, "produce", "by-use", stdin="one\n").stderr.splitlines()
-    assert (created[0], "1 acknowledged" in created[1]) == ("created topic by-use, which did not exist", True)
+    assert (created[0], "1 acknowledged" in created[1]) == (
+        "created topic by-use, which did not exist",
+        True,
+    )
     assert output(cluster, "consume", "by-use") == "one\n"
     with Cluster(nodes=1, settings={"auto.create.topics.enable": "false"}) as strict:
         refused = raftlog(strict, "produce", "by-use", stdin="one\n", status=1).stderr
-        assert refused == "raftlog: no such topic: 'by-use'; create it with: raftlog topics create by-use\n"
+        assert (
+            refused
+            == "raftlog: no such topic: 'by-use'; create it with: raftlog topics create by-use\n"
+        )
         assert from_json(strict, "topics", "list") == []
 
 
 def test_input_of_the_wrong_format_creates_no_topic(cluster: Cluster) -> None:
-    refused = raftlog(cluster, "produce", "by-mistake", "--json-lines", stdin='{"item": "tea"}\n', status=1).stderr
-    assert refused == "raftlog: line 1 is not a valid record: unknown field 'item'; without --json-lines, the whole line is the value\n"
+    refused = raftlog(
+        cluster, "produce", "by-mistake", "--json-lines", stdin='{"item": "tea"}\n', status=1
+    ).stderr
+    assert refused == (
+        "raftlog: line 1 is not a valid record: unknown field 'item'; without --json-lines, "
+        "the whole line is the value\n"
+    )
     assert "by-mistake" not in output(cluster, "topics", "list")
 
 
 def test_empty_values_can_be_tombstones(cluster: Cluster, cli: CommandLine) -> None:
     cluster.create_topic("tombs", config={"cleanup.policy": "compact"})
     output(cluster, "produce", "tombs", "-K", ":", "--tombstones", stdin="a:1\na:\n")
-    assert [json.loads(line)["value"] for line in output(cluster, "consume", "tombs", "--json").splitlines()] == ["1", None]
+    assert [
+        json.loads(line)["value"]
+        for line in output(cluster, "consume", "tombs", "--json").splitlines()
+    ] == ["1", None]
     refused = refusal(cluster, "produce", "tombs", stdin="1\n")
     assert "; first failure: topic tombs is compacted, so each record needs a key; see " in refused
 
@@ -205,7 +318,9 @@ def test_a_group_continues_at_its_committed_offsets(cluster: Cluster, cli: Comma
 def test_follow_until_interrupted(cluster: Cluster) -> None:
     cluster.create_topic("live")
     command = command_for(cluster, "consume", "live", "--follow", "--from-beginning")
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as process:
         assert process.stdout is not None and process.stderr is not None
         for word in ("one", "two"):
             output(cluster, "produce", "live", stdin=word + "\n")
@@ -218,7 +333,15 @@ def test_follow_until_interrupted(cluster: Cluster) -> None:
 def test_select_records(cluster: Cluster, cli: CommandLine) -> None:
     cluster.create_topic("chosen", partitions=3)
     first_ms = int(time.time() - 50 * 3600) * 1000  # Before yesterday.
-    lines = [{"key": f"k{number % 2}", "value": {"n": number}, "partition": number % 3, "timestamp": first_ms + number} for number in range(20)]
+    lines = [
+        {
+            "key": f"k{number % 2}",
+            "value": {"n": number},
+            "partition": number % 3,
+            "timestamp": first_ms + number,
+        }
+        for number in range(20)
+    ]
     output(cluster, "produce", "chosen", "-J", stdin="\n".join(map(json.dumps, lines)))
 
     def read(*options: str) -> list[int]:
@@ -241,7 +364,10 @@ def test_select_records(cluster: Cluster, cli: CommandLine) -> None:
 def test_several_topics_and_patterns(cluster: Cluster, cli: CommandLine) -> None:
     for number, name in enumerate(("many-a", "many-b", "other")):
         cluster.create_topic(name, partitions=2)
-        lines = [{"key": str(row), "value": row, "timestamp": 1_700_000_000_000 + 10 * row + number} for row in range(5)]
+        lines = [
+            {"key": str(row), "value": row, "timestamp": 1_700_000_000_000 + 10 * row + number}
+            for row in range(5)
+        ]
         output(cluster, "produce", name, "-J", stdin="\n".join(map(json.dumps, lines)))
 
     def read(*options: str) -> list[str]:
@@ -249,9 +375,14 @@ def test_several_topics_and_patterns(cluster: Cluster, cli: CommandLine) -> None
 
     every = [f"{name} {row}" for name in ("many-a", "many-b", "other") for row in range(5)]
     assert read("many-*") == every[:10] and read("many-a", "other") == every[:5] + every[10:]
-    assert read("many-*", "other", "--group", "of-many") == every and read("many-*", "--group", "of-many") == []
+    assert (
+        read("many-*", "other", "--group", "of-many") == every
+        and read("many-*", "--group", "of-many") == []
+    )
     assert read("many-*", "other", "--tail", "4") == ["many-a 4", "many-b 4", "other 3", "other 4"]
-    assert read("many-*", "--offset", "-1", "--partition", "0", "--count", "9") == read("many-*", "--offset", "-1", "-p", "0")
+    assert read("many-*", "--offset", "-1", "--partition", "0", "--count", "9") == read(
+        "many-*", "--offset", "-1", "-p", "0"
+    )
     assert cli.errors("consume", "many-*", "nope-*") == ["no such topic: 'nope-*'"]
 
 
@@ -259,31 +390,64 @@ def test_members_of_a_share_group(cluster: Cluster, cli: CommandLine) -> None:
     cluster.create_topic("jobs")
     cli("configs", "set", "group", "workers", "share.auto.offset.reset=earliest")
     output(cluster, "produce", "jobs", stdin="one\ntwo\nthree\n")
-    assert cli("consume", "jobs", "--share-group", "workers", "--release", "--count", "1") == "one\n"
+    assert (
+        cli("consume", "jobs", "--share-group", "workers", "--release", "--count", "1") == "one\n"
+    )
     assert cli("consume", "jobs", "--share-group", "workers", "--count", "2") == "one\ntwo\n"
-    assert cli("consume", "jobs", "--share-group", "workers", "--reject", "--count", "1") == "three\n"
-    (line,) = cli.errors("consume", "jobs", "--share-group", "workers", "--accept", "--reject", status=2)
+    assert (
+        cli("consume", "jobs", "--share-group", "workers", "--reject", "--count", "1") == "three\n"
+    )
+    (line,) = cli.errors(
+        "consume", "jobs", "--share-group", "workers", "--accept", "--reject", status=2
+    )
     assert line == "--accept, --release and --reject exclude each other"
 
 
 def test_the_cause_of_a_refused_record(cluster: Cluster) -> None:
     cluster.create_topic("latest-only", config={"cleanup.policy": "compact"})
-    assert "topic latest-only is compacted, so each record needs a key" in refusal(cluster, "produce", "latest-only", stdin="no key\n")
+    assert "topic latest-only is compacted, so each record needs a key" in refusal(
+        cluster, "produce", "latest-only", stdin="no key\n"
+    )
 
 
 def test_refused_lines_go_to_a_file(cluster: Cluster, cli: CommandLine, tmp_path: Path) -> None:
     cluster.create_topic("picky", config={"max.message.bytes": "1000"})
     refused = tmp_path / "refused"
-    lines = ['{"value": "one"}', '{"valu": "two"}', json.dumps({"value": "x" * 2000}), '{"value": "four"}']
-    done = raftlog(cluster, "produce", "picky", "-J", "--rejects", str(refused), stdin="\n".join(lines), status=1)
-    assert "line 2 is not a valid record: unknown field 'valu'" in done.stderr and f"2 lines refused, see {refused}" in done.stderr
+    lines = [
+        '{"value": "one"}',
+        '{"valu": "two"}',
+        json.dumps({"value": "x" * 2000}),
+        '{"value": "four"}',
+    ]
+    done = raftlog(
+        cluster,
+        "produce",
+        "picky",
+        "-J",
+        "--rejects",
+        str(refused),
+        stdin="\n".join(lines),
+        status=1,
+    )
+    assert (
+        "line 2 is not a valid record: unknown field 'valu'" in done.stderr
+        and f"2 lines refused, see {refused}" in done.stderr
+    )
     assert refused.read_text(encoding="utf-8").splitlines() == lines[1:3]
     assert cli("consume", "picky") == "one\nfour\n"
     (line,) = cli.errors("produce", "picky", "--file", str(refused), "--rejects", str(refused))
     assert line == f"{refused}: file exists"
 
     table = tmp_path / "table.csv"
-    said = refusal(cluster, "produce", "picky", "--csv", "--rejects", str(table), stdin='id,name\n1,"a, b"\n2,b,c\n3,d\n')
+    said = refusal(
+        cluster,
+        "produce",
+        "picky",
+        "--csv",
+        "--rejects",
+        str(table),
+        stdin='id,name\n1,"a, b"\n2,b,c\n3,d\n',
+    )
     assert table.read_bytes() == b"id,name\r\n2,b,c\n" and "2 sent, 2 acknowledged" in said
     output(cluster, "produce", "picky", "--rejects", str(tmp_path / "none"), stdin="last\n")
     assert not (tmp_path / "none").exists()
@@ -305,7 +469,9 @@ def test_a_group_commits_only_what_was_written(cluster: Cluster) -> None:
     output(cluster, "produce", "unread", stdin="one\ntwo\n")
     with open("/dev/full", "wb") as full_disk:
         command = command_for(cluster, "consume", "unread", "--group", "unlucky")
-        done = subprocess.run(command, stdout=full_disk, stderr=subprocess.PIPE, text=True, timeout=TIMEOUT_S)
+        done = subprocess.run(
+            command, stdout=full_disk, stderr=subprocess.PIPE, text=True, timeout=TIMEOUT_S
+        )
     assert (done.returncode, done.stderr) == (1, "raftlog: no space left on device\n")
     assert output(cluster, "consume", "unread", "--group", "unlucky") == "one\ntwo\n"
 
@@ -328,7 +494,9 @@ def test_a_reader_reports_that_the_cluster_is_gone() -> None:
     with Cluster(nodes=1) as lost:
         lost.create_topic("gone")
         command = command_for(lost, "consume", "gone", "--follow", "--from-beginning")
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        process = subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        )
         assert process.stdout is not None and process.stderr is not None
         output(lost, "produce", "gone", stdin="one\n")
         assert process.stdout.readline() == "one\n"
@@ -341,7 +509,9 @@ def test_a_reader_reports_that_the_cluster_is_gone() -> None:
 def test_an_interrupted_producer_reports_its_records(cluster: Cluster, cli: CommandLine) -> None:
     cluster.create_topic("cut")
     command = command_for(cluster, "produce", "cut")
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as process:
         assert process.stdin is not None and process.stderr is not None
         process.stdin.write("".join(f"{number}\n" for number in range(1000)))
         process.stdin.flush()
@@ -350,7 +520,10 @@ def test_an_interrupted_producer_reports_its_records(cluster: Cluster, cli: Comm
         assert process.wait(TIMEOUT_S) == 130
         summary, reason = process.stderr.read().splitlines()
     sent = summary.partition(" ")[0]
-    assert f"{sent} sent, {sent} acknowledged, 0 failed" in summary and reason == "raftlog: interrupted"
+    assert (
+        f"{sent} sent, {sent} acknowledged, 0 failed" in summary
+        and reason == "raftlog: interrupted"
+    )
 
 
 def test_describe_the_cluster_and_its_quorum(cluster: Cluster, cli: CommandLine) -> None:
@@ -363,7 +536,9 @@ def test_describe_the_cluster_and_its_quorum(cluster: Cluster, cli: CommandLine)
     def agree() -> bool:
         """On a loaded machine, another controller may be elected between the two commands."""
         leader = cli.json("quorum", "status")["leader"]
-        return bool(leader == cli.json("cluster", "describe")["controller"] == cluster.active_controller())
+        return bool(
+            leader == cli.json("cluster", "describe")["controller"] == cluster.active_controller()
+        )
 
     cluster.wait_until(agree)
     assert "leader" in cli("quorum", "status")
@@ -371,7 +546,16 @@ def test_describe_the_cluster_and_its_quorum(cluster: Cluster, cli: CommandLine)
 
 def start_up(directory: Path, *arguments: str) -> tuple[subprocess.Popen[str], dict[str, Any]]:
     """Start `raftlog up`, and wait until it is ready. Returns its process and its ready event."""
-    command = [sys.executable, "-m", "raftlog_cli", "up", "--json", "--dir", str(directory), *arguments]
+    command = [
+        sys.executable,
+        "-m",
+        "raftlog_cli",
+        "up",
+        "--json",
+        "--dir",
+        str(directory),
+        *arguments,
+    ]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     return process, event(process, "ready")
 
@@ -396,22 +580,48 @@ def stop_up(process: subprocess.Popen[str]) -> None:
 def test_up_continues_with_the_data_of_the_last_start(tmp_path: Path) -> None:
     process, ready = start_up(tmp_path, "--nodes", "3", "--base-port", str(free_ports(9)[0]))
     cli = [sys.executable, "-m", "raftlog_cli", "-b", ready["bootstrap_servers"], "--timeout", "60"]
-    subprocess.run([*cli, "topics", "create", "--if-not-exists", "kept", "-p", "3"], check=True, timeout=TIMEOUT_S, capture_output=True)
-    subprocess.run([*cli, "produce", "kept", "-K", ":"], input=b"a:1\nb:2\n", check=True, timeout=TIMEOUT_S, capture_output=True)
-    again = subprocess.run([*cli[:3], "up", "--dir", str(tmp_path)], capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert again.returncode == 1 and "in use by another `raftlog up`" in again.stderr and again.stderr.count("\n") == 1
+    subprocess.run(
+        [*cli, "topics", "create", "--if-not-exists", "kept", "-p", "3"],
+        check=True,
+        timeout=TIMEOUT_S,
+        capture_output=True,
+    )
+    subprocess.run(
+        [*cli, "produce", "kept", "-K", ":"],
+        input=b"a:1\nb:2\n",
+        check=True,
+        timeout=TIMEOUT_S,
+        capture_output=True,
+    )
+    again = subprocess.run(
+        [*cli[:3], "up", "--dir", str(tmp_path)], capture_output=True, text=True, timeout=TIMEOUT_S
+    )
+    assert (
+        again.returncode == 1
+        and "in use by another `raftlog up`" in again.stderr
+        and again.stderr.count("\n") == 1
+    )
     stop_up(process)
     process, ready = start_up(tmp_path)
-    read = subprocess.run([*cli, "consume", "kept"], check=True, timeout=TIMEOUT_S, capture_output=True, text=True)
+    read = subprocess.run(
+        [*cli, "consume", "kept"], check=True, timeout=TIMEOUT_S, capture_output=True, text=True
+    )
     assert sorted(read.stdout.split()) == ["1", "2"]
     assert len(ready["pids"]) == 3
     stop_up(process)
     copy = tmp_path.with_name(f"{tmp_path.name}-copy")
     shutil.copytree(tmp_path, copy)
     process, _ = start_up(copy)
-    read = subprocess.run([*cli, "consume", "kept"], check=True, timeout=TIMEOUT_S, capture_output=True, text=True)
+    read = subprocess.run(
+        [*cli, "consume", "kept"], check=True, timeout=TIMEOUT_S, capture_output=True, text=True
+    )
     assert sorted(read.stdout.split()) == ["1", "2"], "partitions have no order"
-    subprocess.run([*cli, "topics", "create", "of-the-copy"], check=True, timeout=TIMEOUT_S, capture_output=True)
+    subprocess.run(
+        [*cli, "topics", "create", "of-the-copy"],
+        check=True,
+        timeout=TIMEOUT_S,
+        capture_output=True,
+    )
     stop_up(process)
     assert not list(tmp_path.rglob("of-the-copy-*")) and list(copy.rglob("of-the-copy-*"))
 
@@ -460,13 +670,39 @@ def test_an_unknown_setting_gives_one_error_line(tmp_path: Path) -> None:
         "no.such=1",
     ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert done.returncode == 1 and "unknown setting 'no.such'" in done.stderr and done.stderr.count("\n") == 1
+    assert (
+        done.returncode == 1
+        and "unknown setting 'no.such'" in done.stderr
+        and done.stderr.count("\n") == 1
+    )
 
 
 def test_quorum_init_refuses_the_data_of_another_cluster(tmp_path: Path) -> None:
     port = free_ports(3)[0]
-    init = [sys.executable, "-m", "raftlog_cli", "quorum", "init", "--node-id", "1", "--voters", f"1@127.0.0.1:{port + 1}", "--dir", str(tmp_path)]
-    subprocess.run([*init, "--listener", f"127.0.0.1:{port}"], check=True, capture_output=True, timeout=TIMEOUT_S)
+    init = [
+        sys.executable,
+        "-m",
+        "raftlog_cli",
+        "quorum",
+        "init",
+        "--node-id",
+        "1",
+        "--voters",
+        f"1@127.0.0.1:{port + 1}",
+        "--dir",
+        str(tmp_path),
+    ]
+    subprocess.run(
+        [*init, "--listener", f"127.0.0.1:{port}"],
+        check=True,
+        capture_output=True,
+        timeout=TIMEOUT_S,
+    )
     (tmp_path / "server.properties").unlink()
-    done = subprocess.run([*init, "--cluster-id", "AAAAAAAAAAAAAAAAAAAAAA"], capture_output=True, text=True, timeout=TIMEOUT_S)
+    done = subprocess.run(
+        [*init, "--cluster-id", "AAAAAAAAAAAAAAAAAAAAAA"],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+    )
     assert done.returncode == 1 and "wrong cluster id" in done.stderr

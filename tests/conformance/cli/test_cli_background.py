@@ -14,7 +14,12 @@ from raftlog.local.ports import free_ports
 
 
 def run(*arguments: object) -> tuple[int, str, str]:
-    done = subprocess.run([sys.executable, "-m", "raftlog_cli", *map(str, arguments)], capture_output=True, text=True, timeout=TIMEOUT_S)
+    done = subprocess.run(
+        [sys.executable, "-m", "raftlog_cli", *map(str, arguments)],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+    )
     return done.returncode, done.stdout, done.stderr
 
 
@@ -25,25 +30,55 @@ def status(directory: Path) -> tuple[int, dict[str, Any]]:
 
 def test_a_cluster_in_the_background(tmp_path: Path) -> None:
     directory = tmp_path / "data"
-    assert status(directory)[0] == 1 and run("down", "--dir", directory)[:2] == (0, f"no cluster runs in {directory}\n")
+    assert status(directory)[0] == 1 and run("down", "--dir", directory)[:2] == (
+        0,
+        f"no cluster runs in {directory}\n",
+    )
     up = ("up", "--detach", "--nodes", 1, "--dir", directory, "--base-port", free_ports(3)[0])
     code, shown, errors = run(*up)
     try:
         assert (code, errors) == (0, "") and "1 node ready" in shown
         code, found = status(directory)
-        assert (code, found["state"], [node["state"] for node in found["nodes"]]) == (0, "ready", ["ready"])
-        assert found["services"]["console"] in shown and found["services"]["console"] in run("status", "--dir", directory)[1]
+        assert (code, found["state"], [node["state"] for node in found["nodes"]]) == (
+            0,
+            "ready",
+            ["ready"],
+        )
+        assert (
+            found["services"]["console"] in shown
+            and found["services"]["console"] in run("status", "--dir", directory)[1]
+        )
         assert run("-b", found["bootstrap_servers"], "topics", "create", "kept")[0] == 0
         code, _, errors = run(*up)
-        assert code == 1 and f"in use by another `raftlog up` (process {found['process']})" in errors
+        assert (
+            code == 1 and f"in use by another `raftlog up` (process {found['process']})" in errors
+        )
     finally:
         assert run("down", "--dir", directory)[:2] == (0, f"stopped the cluster in {directory}\n")
     node = {**found["nodes"][0], "state": "stopped", "quorum": "-"}
-    ended = {"state": "stopped", "process": None, "services": {}, "nodes": [node], "under_replicated": None, "without_leader": None}
+    ended = {
+        "state": "stopped",
+        "process": None,
+        "services": {},
+        "nodes": [node],
+        "under_replicated": None,
+        "without_leader": None,
+    }
     assert status(directory) == (1, {**found, **ended})
 
 
 def test_a_start_in_the_background_that_fails(tmp_path: Path) -> None:
-    code, _, errors = run("up", "--detach", "--dir", tmp_path, "--nodes", 1, "--set", "no.such.setting=1", "--base-port", free_ports(3)[0])
+    code, _, errors = run(
+        "up",
+        "--detach",
+        "--dir",
+        tmp_path,
+        "--nodes",
+        1,
+        "--set",
+        "no.such.setting=1",
+        "--base-port",
+        free_ports(3)[0],
+    )
     assert code == 1 and "no.such.setting" in errors and errors.count("\n") == 1
     assert run("status", "--dir", tmp_path)[0] == 1

@@ -14,16 +14,32 @@ from raftlog.testing import Cluster
 
 
 def test_brokers_and_features(cli: CommandLine) -> None:
-    assert [(item["broker"], item["state"]) for item in cli.json("cluster", "brokers")] == [(1, "active"), (2, "active"), (3, "active")]
-    (version,) = [item for item in cli.json("cluster", "features") if item["feature"] == "metadata.version"]
+    assert [(item["broker"], item["state"]) for item in cli.json("cluster", "brokers")] == [
+        (1, "active"),
+        (2, "active"),
+        (3, "active"),
+    ]
+    (version,) = [
+        item for item in cli.json("cluster", "features") if item["feature"] == "metadata.version"
+    ]
     assert version["lowest"] <= version["level"] <= version["highest"]
-    assert cli("cluster", "features").splitlines()[0].split() == ["FEATURE", "LEVEL", "LOWEST", "HIGHEST"]
+    assert cli("cluster", "features").splitlines()[0].split() == [
+        "FEATURE",
+        "LEVEL",
+        "LOWEST",
+        "HIGHEST",
+    ]
 
 
 def test_list_the_apis_of_a_broker(cli: CommandLine) -> None:
     (found,) = [item for item in cli.json("cluster", "apis") if item["key"] == 18]
     assert (found["api"], found["lowest"], found["highest"] >= 3) == ("ApiVersions", 0, True)
-    assert cli("cluster", "apis", "--broker", "2").splitlines()[0].split() == ["KEY", "API", "LOWEST", "HIGHEST"]
+    assert cli("cluster", "apis", "--broker", "2").splitlines()[0].split() == [
+        "KEY",
+        "API",
+        "LOWEST",
+        "HIGHEST",
+    ]
 
 
 def test_log_directories(cli: CommandLine) -> None:
@@ -31,33 +47,59 @@ def test_log_directories(cli: CommandLine) -> None:
     cli("topics", "create", "--if-not-exists", topic, "--replica-assignment", "1:2,3:1")
     produce(cli.cluster, topic, {0: 50}, size=1000)
     found = cli.json("cluster", "log-dirs", "-t", topic)
-    held = {(row["broker"], item["partition"]) for row in found["directories"] for item in row["replicas"]}
+    held = {
+        (row["broker"], item["partition"])
+        for row in found["directories"]
+        for item in row["replicas"]
+    }
     assert held == {(1, 0), (2, 0), (3, 1), (1, 1)}
-    assert all(row["error"] is None and row["total_bytes"] >= row["free_bytes"] > 0 for row in found["directories"])
+    assert all(
+        row["error"] is None and row["total_bytes"] >= row["free_bytes"] > 0
+        for row in found["directories"]
+    )
     (leaders,) = [row for row in found["directories"] if row["broker"] == 1]
-    assert {item["partition"]: item["size_bytes"] > 50_000 for item in leaders["replicas"]} == {0: True, 1: False}
+    assert {item["partition"]: item["size_bytes"] > 50_000 for item in leaders["replicas"]} == {
+        0: True,
+        1: False,
+    }
     only = cli.json("cluster", "log-dirs", "--broker", "2", "-t", f"{topic}:0")["directories"]
     assert [(row["broker"], len(row["replicas"])) for row in only] == [(2, 1)]
     assert cli("cluster", "log-dirs", "--replicas", "-t", topic).count(topic) == 4
-    assert cli.errors("cluster", "log-dirs", "--broker", "77")[0].startswith("broker 77: broker 77 is not available")
+    assert cli.errors("cluster", "log-dirs", "--broker", "77")[0].startswith(
+        "broker 77: broker 77 is not available"
+    )
 
 
 def test_a_cluster_without_an_authorizer_and_tls(cli: CommandLine, tmp_path: Path) -> None:
     (error,) = cli.errors("acls", "list")
     assert error.startswith("No Authorizer is configured: ") and "authorizer.class.name" in error
     (tmp_path / "tls").write_text("security.protocol=SSL\n")
-    assert "perhaps it does not use TLS" in cli.errors("cluster", "brokers", "--config", str(tmp_path / "tls"))[0]
+    assert (
+        "perhaps it does not use TLS"
+        in cli.errors("cluster", "brokers", "--config", str(tmp_path / "tls"))[0]
+    )
 
 
-def test_unregister_a_stopped_broker(raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]) -> None:
+def test_unregister_a_stopped_broker(
+    raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster = raftlog_cluster_factory(nodes=3)
     cli = CommandLine(cluster, capfd)
     gone = next(node_id for node_id in (1, 2, 3) if node_id != cluster.active_controller())
-    assert cli.errors("cluster", "unregister", str(gone)) == [f"broker {gone} is running and would register again: stop it first"]
+    assert cli.errors("cluster", "unregister", str(gone)) == [
+        f"broker {gone} is running and would register again: stop it first"
+    ]
     cluster.kill(gone)
-    cluster.wait_until(lambda: {item["broker"]: item["state"] for item in cli.json("cluster", "brokers")}[gone] == "fenced")
+    cluster.wait_until(
+        lambda: (
+            {item["broker"]: item["state"] for item in cli.json("cluster", "brokers")}[gone]
+            == "fenced"
+        )
+    )
     assert cli.json("cluster", "unregister", str(gone)) == {"unregistered": gone}
-    cluster.wait_until(lambda: gone not in {item["broker"] for item in cli.json("cluster", "brokers")})
+    cluster.wait_until(
+        lambda: gone not in {item["broker"] for item in cli.json("cluster", "brokers")}
+    )
     assert len(cli.errors("cluster", "unregister", str(gone))) == 1
 
 
@@ -91,7 +133,9 @@ def test_an_unclean_election_loses_no_more_than_it_has_shown(
     assert partition()["leader"] == 5
 
 
-def test_an_unclean_election_needs_its_option(raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_unclean_election_needs_its_option(
+    raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster = raftlog_cluster_factory(nodes=5)
     cli = CommandLine(cluster, capfd)
     cli("topics", "create", "--if-not-exists", "t", "--replica-assignment", "1:2")
@@ -108,9 +152,17 @@ def test_an_unclean_election_needs_its_option(raftlog_cluster_factory: Callable[
     cluster.wait_until(lambda: partition()["leader"] is None and partition()["offline"] == [1])
     outcome = cli.json("topics", "elect-leaders", "t", status=1)
     assert [item["partition"] for item in outcome["failed"]] == [0]
-    with mock.patch("raftlog.admin.elections.most_complete", side_effect=AssertionError("the controller was not asked")):
+    with mock.patch(
+        "raftlog.admin.elections.most_complete",
+        side_effect=AssertionError("the controller was not asked"),
+    ):
         (risk,) = cli.json("topics", "elect-leaders", "t", "--unclean", "--dry-run")["at_risk"]
-    assert (risk["most_complete"], risk["lost_from_offset"], risk["unreachable"], partition()["leader"]) == (2, 0, [1], None)
+    assert (
+        risk["most_complete"],
+        risk["lost_from_offset"],
+        risk["unreachable"],
+        partition()["leader"],
+    ) == (2, 0, [1], None)
     shown = cli("topics", "elect-leaders", "t", "--unclean")
     assert "records from offset 0 on" in shown and shown.endswith("elected a leader for t-0\n")
     assert (partition()["leader"], partition()["isr"]) == (2, [2])

@@ -19,26 +19,42 @@ WAIT_S = 60.0
 OF_THIS_MACHINE = ("--ignore", "disk-space")  # Its disk may be full.
 
 
-def test_a_healthy_cluster_and_one_without_a_broker(raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_healthy_cluster_and_one_without_a_broker(
+    raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster = raftlog_cluster_factory(nodes=3)
     cli = CommandLine(cluster, capfd)
     topic = unique("healthy")
     cli("topics", "create", topic, "-p", "3", "-r", "3")
     produce(cluster, topic, {0: 5})
     cli("groups", "reset-offsets", unique("group"), "-t", topic, "--to-earliest", "--execute")
-    eventually(lambda: cli.json("doctor", *OF_THIS_MACHINE) == {"findings": [], "skipped": []}, ignoring=AssertionError)
-    eventually(lambda: cli("doctor", *OF_THIS_MACHINE) == "nothing is wrong\n", ignoring=AssertionError)
+    eventually(
+        lambda: cli.json("doctor", *OF_THIS_MACHINE) == {"findings": [], "skipped": []},
+        ignoring=AssertionError,
+    )
+    eventually(
+        lambda: cli("doctor", *OF_THIS_MACHINE) == "nothing is wrong\n", ignoring=AssertionError
+    )
 
     gone = next(node_id for node_id in (1, 2, 3) if node_id != cluster.active_controller())
     cluster.kill(gone)
-    cluster.wait_until(lambda: {item["broker"]: item["state"] for item in cli.json("cluster", "brokers")}[gone] == "fenced")
+    cluster.wait_until(
+        lambda: (
+            {item["broker"]: item["state"] for item in cli.json("cluster", "brokers")}[gone]
+            == "fenced"
+        )
+    )
     found = cli.json("doctor", *OF_THIS_MACHINE, status=1)
     assert found["skipped"] == []
     (down,) = [finding for finding in found["findings"] if finding["check"] == "brokers"]
     assert (down["level"], down["subjects"]) == ("problem", [f"broker {gone}"])
     assert down["finding"].startswith(f"broker {gone} (") and down["finding"].endswith(") is down")
-    assert down["meaning"] and {frozenset(fix) for fix in down["cures"]} == {frozenset({"command", "when"})}
-    assert cli("doctor", *OF_THIS_MACHINE, status=1).startswith(f"PROBLEM (brokers): broker {gone} (")
+    assert down["meaning"] and {frozenset(fix) for fix in down["cures"]} == {
+        frozenset({"command", "when"})
+    }
+    assert cli("doctor", *OF_THIS_MACHINE, status=1).startswith(
+        f"PROBLEM (brokers): broker {gone} ("
+    )
 
 
 def test_a_group_that_loses_records(cli: CommandLine) -> None:
@@ -47,20 +63,31 @@ def test_a_group_that_loses_records(cli: CommandLine) -> None:
     topic, group = unique("old"), unique("slow")
     cli("topics", "create", topic, "-p", "1", "-c", "retention.ms=-1")
     produce(cli.cluster, topic, {0: 10}, first_ms=int(time.time() * 1000) - 2 * 3600_000)
-    settings = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False, "log_level": 0}
+    settings = {
+        "group.id": group,
+        "auto.offset.reset": "earliest",
+        "enable.auto.commit": False,
+        "log_level": 0,
+    }
     consumer = Consumer({"bootstrap.servers": cli.cluster.bootstrap_servers, **settings})
     consumer.subscribe([topic])
 
     def found() -> dict[str, str]:
         facts = gather(Session(cli.cluster.bootstrap_servers, timeout_s=WAIT_S))
         assert facts.rebalances is not None and len(facts.rebalances[group]) == 1
-        return {finding.check: finding.text for finding in examine(facts) if f"group {group}" in finding.subjects}
+        return {
+            finding.check: finding.text
+            for finding in examine(facts)
+            if f"group {group}" in finding.subjects
+        }
 
     try:
         consumer.commit(consumer.consume(1, WAIT_S)[0], asynchronous=False)
         assert found() == {"lag": f"group {group} is 9 records behind in partition {topic}-0"}
         cli("topics", "delete-records", topic, "--offset", "0=4", "--yes")
-        assert found() == {"lost-records": f"group {group} has lost 3 records of partition {topic}-0"}
+        assert found() == {
+            "lost-records": f"group {group} has lost 3 records of partition {topic}-0"
+        }
     finally:
         consumer.close()
 
@@ -72,7 +99,11 @@ def test_a_share_group_that_loses_records(cli: CommandLine) -> None:
 
     def found() -> dict[str, str]:
         facts = gather(Session(cli.cluster.bootstrap_servers, timeout_s=WAIT_S))
-        return {finding.check: finding.text for finding in examine(facts) if f"group {group}" in finding.subjects}
+        return {
+            finding.check: finding.text
+            for finding in examine(facts)
+            if f"group {group}" in finding.subjects
+        }
 
     with ShareMember(cli, group, topic):
         pass
@@ -80,9 +111,13 @@ def test_a_share_group_that_loses_records(cli: CommandLine) -> None:
     with ShareMember(cli, group, topic):
         assert found() == {"lag": f"group {group} is 9 records behind in partition {topic}-0"}
         cli("topics", "delete-records", topic, "--offset", "0=4", "--yes")
-        assert found() == {"lost-records": f"group {group} has lost 3 records of partition {topic}-0"}
+        assert found() == {
+            "lost-records": f"group {group} has lost 3 records of partition {topic}-0"
+        }
 
 
 def test_wrong_use(cli: CommandLine) -> None:
-    assert cli.errors("doctor", "--ignore", "colds", status=2)[0].startswith("--ignore 'colds' is none of certificates, brokers, listeners, ")
+    assert cli.errors("doctor", "--ignore", "colds", status=2)[0].startswith(
+        "--ignore 'colds' is none of certificates, brokers, listeners, "
+    )
     assert cli.errors("doctor", "/nowhere") == ["/nowhere: no such directory"]

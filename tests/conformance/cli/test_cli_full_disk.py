@@ -33,7 +33,9 @@ CONFIG = {"segment.bytes": MIB, "retention.ms": -1}
 def write(cluster: Cluster, count: int) -> None:
     with Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers:
         for _ in range(count):
-            PartitionClient(brokers, TopicPartition("orders", 0)).write([Record(0, 1, b"key", bytes(600_000), ())], Compression.NONE)
+            PartitionClient(brokers, TopicPartition("orders", 0)).write(
+                [Record(0, 1, b"key", bytes(600_000), ())], Compression.NONE
+            )
 
 
 def offsets(cluster: Cluster) -> list[int]:
@@ -68,8 +70,11 @@ def test_the_advice_shows_what_it_deletes_and_the_node_starts(
         cluster.stop(1)
     else:
         cluster.kill(1)
-    monkeypatch.setattr(doctor_directory, "space_of", lambda _path: (100 * MIB, 3 * MIB))  # The failed write was undone.
-    (finding,) = [each for each in diagnosis.diagnose_directory(directory) if each.check == "disk-space"]
+    # The failed write was undone.
+    monkeypatch.setattr(doctor_directory, "space_of", lambda _path: (100 * MIB, 3 * MIB))
+    (finding,) = [
+        each for each in diagnosis.diagnose_directory(directory) if each.check == "disk-space"
+    ]
     command = [*shlex.split(finding.fixes[0].command)[1:], "--size", size]
 
     before = sizes(directory)
@@ -87,7 +92,9 @@ def test_the_advice_shows_what_it_deletes_and_the_node_starts(
     assert offsets(cluster) == [*kept, RECORDS]
 
 
-def test_an_interrupted_run_leaves_a_log_that_opens(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_run_leaves_a_log_that_opens(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     directory = log_directory(cluster, 1)
     cluster.stop(1)
     remove = full_disk.OsFiles.remove
@@ -170,7 +177,9 @@ def test_a_tiered_topic_keeps_what_the_store_does_not_show(
         config = directory.parent / "server.properties"
         config.unlink(missing_ok=True)
         assert "set RAFTLOG_ARCHIVE_URL" in refusal()
-        write_properties(config, {"log.dirs": str(directory), "archive.url": str(archive)}, heading="")
+        write_properties(
+            config, {"log.dirs": str(directory), "archive.url": str(archive)}, heading=""
+        )
 
         unmounted = archive.rename(tmp_path / "unmounted")
         assert "does not exist" in refusal()
@@ -232,7 +241,11 @@ def test_a_replica_keeps_what_it_does_not_know_to_be_committed(tmp_path: Path) -
         cluster.call(cluster.node(leader).broker.replicas.checkpoint_high_watermarks())
         write(cluster, 2)
         cluster.kill(leader)
-        deleted = json.loads(run_here("disk", "free", str(directory), "orders", "--size", "1GiB", "--execute", "--json")[0])
+        deleted = json.loads(
+            run_here(
+                "disk", "free", str(directory), "orders", "--size", "1GiB", "--execute", "--json"
+            )[0]
+        )
         assert deleted["end_offset"] == 2
         cluster.restart(leader)
         cluster.wait_until(lambda: len(cluster.in_sync_replicas("orders")) == 3)
@@ -246,4 +259,7 @@ def test_a_topic_that_a_dynamic_default_compacts_is_refused(cluster: Cluster, br
     run_here(*setting, "--bootstrap-server", cluster.bootstrap_servers)
     cluster.stop(1)
     (directory / "cleaner-offset-checkpoint").unlink(missing_ok=True)
-    assert "is compacted" in run_here("disk", "free", str(directory), "orders", "--execute", status=2)[1]
+    assert (
+        "is compacted"
+        in run_here("disk", "free", str(directory), "orders", "--execute", status=2)[1]
+    )

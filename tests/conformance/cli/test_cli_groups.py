@@ -32,7 +32,12 @@ def member(cli: CommandLine, topic: str, group: str, **settings: Any) -> Iterato
     """A consumer that has joined the group and has its partitions."""
     from confluent_kafka import Consumer
 
-    base = {"bootstrap.servers": cli.cluster.bootstrap_servers, "group.id": group, "auto.offset.reset": "earliest", "log_level": 0}
+    base = {
+        "bootstrap.servers": cli.cluster.bootstrap_servers,
+        "group.id": group,
+        "auto.offset.reset": "earliest",
+        "log_level": 0,
+    }
     consumer = Consumer(base | settings)
     consumer.subscribe([topic])
     deadline_s = time.monotonic() + WAIT_S
@@ -46,7 +51,10 @@ def member(cli: CommandLine, topic: str, group: str, **settings: Any) -> Iterato
 
 
 def committed(cli: CommandLine, group: str) -> dict[int, int | None]:
-    return {item["partition"]: item["committed"] for item in cli.json("groups", "describe", group)["partitions"]}
+    return {
+        item["partition"]: item["committed"]
+        for item in cli.json("groups", "describe", group)["partitions"]
+    }
 
 
 def test_reset_offsets(cli: CommandLine, topic: str) -> None:
@@ -70,9 +78,15 @@ def test_reset_offsets(cli: CommandLine, topic: str) -> None:
         assert (planned["dry_run"], committed(cli, group)) == (True, before)
         cli("groups", "reset-offsets", group, *options, "--execute")
         assert committed(cli, group) == expected, options
-        assert {item["partition"]: item["new"] for item in planned["offsets"]}.items() <= expected.items()
+        assert {
+            item["partition"]: item["new"] for item in planned["offsets"]
+        }.items() <= expected.items()
     shown = cli("groups", "reset-offsets", group, "--to-earliest").splitlines()
-    assert [line.split() for line in shown[:3]] == [["TOPIC", "PARTITION", "COMMITTED", "NEW"], [topic, "0", "20", "0"], [topic, "1", "20", "0"]]
+    assert [line.split() for line in shown[:3]] == [
+        ["TOPIC", "PARTITION", "COMMITTED", "NEW"],
+        [topic, "0", "20", "0"],
+        [topic, "1", "20", "0"],
+    ]
     assert shown[4] == "nothing is changed yet: --execute commits the new offsets"
     assert committed(cli, group) == {0: 20, 1: 20}
 
@@ -83,27 +97,50 @@ def test_the_lag_is_incomplete_without_a_committed_offset(cli: CommandLine, topi
     cli("topics", "add-partitions", topic, "--to", "3")
     cli("groups", "reset-offsets", group, "-t", f"{topic}:0", "--to-offset", "15", "--yes")
     described = cli.json("groups", "describe", group)
-    assert [(item["committed"], item["end"], item["lag"]) for item in described["partitions"]] == [(15, 20, 5), (None, 20, None), (None, 0, 0)]
-    assert (described["lag"], described["lag_max"], described["partitions_without_lag"]) == (5, 25, 1)
+    assert [(item["committed"], item["end"], item["lag"]) for item in described["partitions"]] == [
+        (15, 20, 5),
+        (None, 20, None),
+        (None, 0, 0),
+    ]
+    assert (described["lag"], described["lag_max"], described["partitions_without_lag"]) == (
+        5,
+        25,
+        1,
+    )
     shown = cli("groups", "describe", group)
     assert "5 to 25 (1 partition without a committed offset)\n" in shown
-    assert [group, "empty", "5+"] in [line.split()[:3] for line in cli("groups", "list").splitlines()]
-    assert [topic, "1", "-", "20", "-", "-", "-", "-"] in [line.split() for line in shown.splitlines()]
+    assert [group, "empty", "5+"] in [
+        line.split()[:3] for line in cli("groups", "list").splitlines()
+    ]
+    assert [topic, "1", "-", "20", "-", "-", "-", "-"] in [
+        line.split() for line in shown.splitlines()
+    ]
 
 
 def test_describe_a_group_with_members_and_remove_them(cli: CommandLine, topic: str) -> None:
     group = unique("busy")
     with member(cli, topic, group, **{"group.instance.id": "first", "client.id": "reader"}):
         described = cli.json("groups", "describe", group)
-        assert (described["state"], described["type"], len(described["members"])) == ("stable", "classic", 1)
-        assert (described["members"][0]["instance"], described["members"][0]["assigned"]) == ("first", {topic: [0, 1]})
+        assert (described["state"], described["type"], len(described["members"])) == (
+            "stable",
+            "classic",
+            1,
+        )
+        assert (described["members"][0]["instance"], described["members"][0]["assigned"]) == (
+            "first",
+            {topic: [0, 1]},
+        )
         assert {item["client"] for item in described["partitions"]} == {"reader"}
         assert f"{topic}:0,1" in cli("groups", "describe", group, "--members")
         assert cli.errors("groups", "reset-offsets", group, "--to-earliest", "-t", topic) == [
             f"group {group} is stable and has 1 member: stop its members first"
         ]
-        assert cli.errors("groups", "delete", group) == [f"group {group}: it has members: stop them first"]
-        assert cli.errors("groups", "remove-members", group, "--instance", "second") == [f"group {group} has no member 'second'"]
+        assert cli.errors("groups", "delete", group) == [
+            f"group {group}: it has members: stop them first"
+        ]
+        assert cli.errors("groups", "remove-members", group, "--instance", "second") == [
+            f"group {group} has no member 'second'"
+        ]
         removed = cli.json("groups", "remove-members", group, "--instance", "first")
         assert [item["instance"] for item in removed["removed"]] == ["first"]
 
@@ -129,36 +166,73 @@ def test_watch_a_group_catch_up(cli: CommandLine, topic: str) -> None:
 def test_list_groups_by_state(cli: CommandLine, topic: str) -> None:
     group = unique("idle")
     cli("groups", "reset-offsets", group, "-t", topic, "--to-latest", "--execute")
-    (listed,) = [item for item in cli.json("groups", "list", "--state", "empty") if item["group"] == group]
+    (listed,) = [
+        item for item in cli.json("groups", "list", "--state", "empty") if item["group"] == group
+    ]
     assert (listed["state"], listed["coordinator"] in (1, 2, 3)) == ("empty", True)
-    assert group not in {item["group"] for item in cli.json("groups", "list", "--state", "stable", "--state", "preparing-rebalance")}
-    assert cli.errors("groups", "list", "--state", "asleep", status=2)[0].startswith("--state 'asleep' is none of ")
+    assert group not in {
+        item["group"]
+        for item in cli.json(
+            "groups", "list", "--state", "stable", "--state", "preparing-rebalance"
+        )
+    }
+    assert cli.errors("groups", "list", "--state", "asleep", status=2)[0].startswith(
+        "--state 'asleep' is none of "
+    )
 
 
 def test_delete_offsets_and_groups(cli: CommandLine, topic: str) -> None:
     first, second = unique("gone"), unique("gone")
     for group in (first, second):
         cli("groups", "reset-offsets", group, "-t", topic, "--to-latest", "--execute")
-    assert cli("groups", "delete-offsets", first, "-t", f"{topic}:1") == f"deleted the offset of {topic}-1\n"
+    assert (
+        cli("groups", "delete-offsets", first, "-t", f"{topic}:1")
+        == f"deleted the offset of {topic}-1\n"
+    )
     assert committed(cli, first) == {0: 20, 1: None}
-    assert cli.errors("groups", "delete-offsets", first, "-t", "nowhere") == [f"group {first} has no committed offsets for these topics"]
+    assert cli.errors("groups", "delete-offsets", first, "-t", "nowhere") == [
+        f"group {first} has no committed offsets for these topics"
+    ]
     outcome = cli.json("groups", "delete", first, "nobody", second, status=1)
-    assert outcome == {"deleted": [{"group": first}, {"group": second}], "failed": [{"group": "nobody", "error": "no such group"}]}
-    assert cli.errors("groups", "describe", first, second) == [f"group {first}: no such group", f"group {second}: no such group"]
-    assert cli.errors("groups", "reset-offsets", first, "--to-latest") == [f"group {first}: no such group"]
+    assert outcome == {
+        "deleted": [{"group": first}, {"group": second}],
+        "failed": [{"group": "nobody", "error": "no such group"}],
+    }
+    assert cli.errors("groups", "describe", first, second) == [
+        f"group {first}: no such group",
+        f"group {second}: no such group",
+    ]
+    assert cli.errors("groups", "reset-offsets", first, "--to-latest") == [
+        f"group {first}: no such group"
+    ]
 
 
 def test_groups_of_the_consumer_protocol(cli: CommandLine, topic: str) -> None:
     group = unique("new")
-    with member(cli, topic, group, **{"group.protocol": "consumer", "group.remote.assignor": "range"}):
+    with member(
+        cli, topic, group, **{"group.protocol": "consumer", "group.remote.assignor": "range"}
+    ):
         described = cli.json("groups", "describe", group)
-        assert (described["state"], described["type"], described["assignor"]) == ("stable", "consumer", "range")
+        assert (described["state"], described["type"], described["assignor"]) == (
+            "stable",
+            "consumer",
+            "range",
+        )
         assert described["epoch"] >= described["assignment_epoch"] >= 1
         (found,) = described["members"]
-        assert (found["subscribed"], found["assigned"], found["target"]) == ([topic], {topic: [0, 1]}, {topic: [0, 1]})
+        assert (found["subscribed"], found["assigned"], found["target"]) == (
+            [topic],
+            {topic: [0, 1]},
+            {topic: [0, 1]},
+        )
         assert group in {item["group"] for item in cli.json("groups", "list", "--type", "consumer")}
-        assert group not in {item["group"] for item in cli.json("groups", "list", "--type", "classic")}
-        assert group in {item["group"] for item in cli.json("groups", "list", "--type", "consumer", "--state", "stable")}
+        assert group not in {
+            item["group"] for item in cli.json("groups", "list", "--type", "classic")
+        }
+        assert group in {
+            item["group"]
+            for item in cli.json("groups", "list", "--type", "consumer", "--state", "stable")
+        }
 
 
 class ConsumerMember(ShareMember):
@@ -167,7 +241,11 @@ class ConsumerMember(ShareMember):
     HEARTBEAT = 68
 
     def _fields(self, epoch: int) -> dict[str, Any]:
-        return {"subscribed_topic_names": [self._topic], "rebalance_timeout": 60_000, "topic_partitions": [] if epoch == 0 else None}
+        return {
+            "subscribed_topic_names": [self._topic],
+            "rebalance_timeout": 60_000,
+            "topic_partitions": [] if epoch == 0 else None,
+        }
 
 
 class StreamsMember(ShareMember):
@@ -180,9 +258,21 @@ class StreamsMember(ShareMember):
         return bool(answer.active_tasks)
 
     def _fields(self, epoch: int) -> dict[str, Any]:
-        lists = ("source_topic_regex", "state_changelog_topics", "repartition_sink_topics", "repartition_source_topics", "copartition_groups")
-        subtopology = {"subtopology_id": "0", "source_topics": [self._topic], **dict.fromkeys(lists, ())}
-        tasks = dict.fromkeys(("active_tasks", "standby_tasks", "warmup_tasks"), () if epoch == 0 else None)
+        lists = (
+            "source_topic_regex",
+            "state_changelog_topics",
+            "repartition_sink_topics",
+            "repartition_source_topics",
+            "copartition_groups",
+        )
+        subtopology = {
+            "subtopology_id": "0",
+            "source_topics": [self._topic],
+            **dict.fromkeys(lists, ()),
+        }
+        tasks = dict.fromkeys(
+            ("active_tasks", "standby_tasks", "warmup_tasks"), () if epoch == 0 else None
+        )
         topology = {"epoch": 0, "subtopologies": [subtopology]} if epoch == 0 else None
         unchanged = dict.fromkeys(("client_tags", "task_offsets", "task_end_offsets"))
         own = {
@@ -196,28 +286,51 @@ class StreamsMember(ShareMember):
 
 
 @pytest.mark.parametrize("kind", [ConsumerMember, ShareMember, StreamsMember])
-def test_remove_members_that_have_epochs(cli: CommandLine, topic: str, kind: type[ShareMember]) -> None:
+def test_remove_members_that_have_epochs(
+    cli: CommandLine, topic: str, kind: type[ShareMember]
+) -> None:
     group = unique("crashed")
     kind(cli, group, topic).__enter__()
-    assert cli.json("groups", "remove-members", group, "--all") == {"group": group, "removed": [{"member": "m", "instance": None}], "failed": []}
+    assert cli.json("groups", "remove-members", group, "--all") == {
+        "group": group,
+        "removed": [{"member": "m", "instance": None}],
+        "failed": [],
+    }
     assert cli.json("groups", "describe", group)["state"] == "empty"
-    assert cli.errors("groups", "remove-members", group, "--member", "m") == [f"group {group} has no member 'm'"]
+    assert cli.errors("groups", "remove-members", group, "--member", "m") == [
+        f"group {group} has no member 'm'"
+    ]
 
 
 def test_share_groups(cli: CommandLine, topic: str) -> None:
     group = unique("workers")
     with ShareMember(cli, group, topic):
         found = cli.json("groups", "describe", group)
-        assert (found["type"], found["state"], [member["assigned"] for member in found["members"]]) == ("share", "stable", [{topic: [0, 1]}])
-        assert "stop its members first" in cli.errors("groups", "reset-offsets", group, "--to-earliest", "-t", topic, "--execute")[0]
+        assert (
+            found["type"],
+            found["state"],
+            [member["assigned"] for member in found["members"]],
+        ) == ("share", "stable", [{topic: [0, 1]}])
+        assert (
+            "stop its members first"
+            in cli.errors(
+                "groups", "reset-offsets", group, "--to-earliest", "-t", topic, "--execute"
+            )[0]
+        )
         assert "stop them first" in cli.errors("groups", "delete", group, "-y")[0]
     cli("groups", "reset-offsets", group, "--to-offset", "5", "-t", topic, "--execute")
     found = cli.json("groups", "describe", group)
-    assert (found["lag"], [(row["start"], row["lag"]) for row in found["partitions"]]) == (30, [(5, 15), (5, 15)])
+    assert (found["lag"], [(row["start"], row["lag"]) for row in found["partitions"]]) == (
+        30,
+        [(5, 15), (5, 15)],
+    )
     assert {"group": group, "state": "empty", "lag": 30, "type": "share"}.items() <= next(
         each for each in cli.json("groups", "list", "--type", "share") if each["group"] == group
     ).items()
-    assert "whole topics" in cli.errors("groups", "delete-offsets", group, "-t", f"{topic}:0", "-y", status=2)[0]
+    assert (
+        "whole topics"
+        in cli.errors("groups", "delete-offsets", group, "-t", f"{topic}:0", "-y", status=2)[0]
+    )
     cli("groups", "delete-offsets", group, "-t", topic, "-y")
     assert cli.json("groups", "describe", group)["partitions"] == []
     cli("groups", "delete", group, "-y")

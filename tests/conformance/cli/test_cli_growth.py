@@ -28,8 +28,18 @@ from tests.waiting import eventually
 @contextmanager
 def started(directory: Path, cli: CommandLine, node_id: int) -> Iterator[subprocess.Popen[bytes]]:
     """Run a prepared node as a process."""
-    command = [sys.executable, "-m", "raftlog_cli", "start", "-c", str(directory / "server.properties")]
-    with (directory / "log").open("ab") as log, subprocess.Popen(command, stdout=log, stderr=log) as process:
+    command = [
+        sys.executable,
+        "-m",
+        "raftlog_cli",
+        "start",
+        "-c",
+        str(directory / "server.properties"),
+    ]
+    with (
+        (directory / "log").open("ab") as log,
+        subprocess.Popen(command, stdout=log, stderr=log) as process,
+    ):
         try:
             wait_for_state(cli, node_id, "active")
             yield process
@@ -39,7 +49,12 @@ def started(directory: Path, cli: CommandLine, node_id: int) -> Iterator[subproc
 
 def wait_for_state(cli: CommandLine, node_id: int, state: str) -> None:
     assert isinstance(cli.cluster, Cluster)
-    cli.cluster.wait_until(lambda: {row["broker"]: row["state"] for row in cli.json("cluster", "brokers")}.get(node_id) == state)
+    cli.cluster.wait_until(
+        lambda: (
+            {row["broker"]: row["state"] for row in cli.json("cluster", "brokers")}.get(node_id)
+            == state
+        )
+    )
 
 
 def replicas_on(cli: CommandLine) -> Counter[int]:
@@ -49,10 +64,19 @@ def replicas_on(cli: CommandLine) -> Counter[int]:
         rows = cli.json("cluster", "describe")["brokers"]
         return rows if all(row["replicas"] == row["in_sync"] for row in rows) else []
 
-    return Counter({row["broker"]: row["replicas"] for row in eventually(in_sync, "all replicas to be in sync")})
+    return Counter(
+        {
+            row["broker"]: row["replicas"]
+            for row in eventually(in_sync, "all replicas to be in sync")
+        }
+    )
 
 
-def test_a_broker_is_added_and_removed(raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_a_broker_is_added_and_removed(
+    raftlog_cluster_factory: Callable[..., Cluster],
+    capfd: pytest.CaptureFixture[str],
+    tmp_path: Path,
+) -> None:
     cluster = raftlog_cluster_factory(nodes=3)
     cli = CommandLine(cluster, capfd)
     cli("topics", "create", "t", "-p", "8", "-r", "3")
@@ -60,7 +84,14 @@ def test_a_broker_is_added_and_removed(raftlog_cluster_factory: Callable[..., Cl
     assert "no partition has to move" in cli("cluster", "rebalance", "--dry-run")
 
     client, metrics = free_ports(2)
-    place = ["--dir", str(tmp_path / "four"), "--listener", f"127.0.0.1:{client}", "--set", f"metrics.listener=127.0.0.1:{metrics}"]
+    place = [
+        "--dir",
+        str(tmp_path / "four"),
+        "--listener",
+        f"127.0.0.1:{client}",
+        "--set",
+        f"metrics.listener=127.0.0.1:{metrics}",
+    ]
     prepared = cli.json("cluster", "add", *place)
     assert prepared["node_id"] == 4
     assert "already exists; start this node with" in cli.errors("cluster", "add", *place)[0]
@@ -68,18 +99,29 @@ def test_a_broker_is_added_and_removed(raftlog_cluster_factory: Callable[..., Cl
     with started(tmp_path / "four", cli, 4) as process:
         before = cli.json("topics", "describe", "t")
         plan = cli.json("cluster", "rebalance", "--dry-run")
-        assert plan["state"] == "planned" and sum(4 in move["replicas_after"] for move in plan["moves"]) == 6
+        assert (
+            plan["state"] == "planned"
+            and sum(4 in move["replicas_after"] for move in plan["moves"]) == 6
+        )
         assert cli.json("topics", "describe", "t") == before
         assert cli.json("cluster", "rebalance", "--watch")["state"] == "done"
         assert replicas_on(cli) == {1: 6, 2: 6, 3: 6, 4: 6}
         assert cli.json("cluster", "rebalance")["moves"] == []
-        assert not any("throttled" in config["name"] for config in cli.json("configs", "get", "broker", "4")["configs"])
+        assert not any(
+            "throttled" in config["name"]
+            for config in cli.json("configs", "get", "broker", "4")["configs"]
+        )
         assert cli.json("topics", "describe", "t")["configs"] == {}
 
         assert "is also a controller" in cli.errors("cluster", "decommission", "1")[0]
-        assert "no such broker: 9; registered are 1, 2, 3, 4" in cli.errors("cluster", "decommission", "9")
+        assert "no such broker: 9; registered are 1, 2, 3, 4" in cli.errors(
+            "cluster", "decommission", "9"
+        )
         assert "broker 4 is running" in cli.errors("cluster", "replace", "4")[0]
-        assert cli.json("cluster", "decommission", "4", "--only-empty") == {"broker": 4, "state": "empty"}
+        assert cli.json("cluster", "decommission", "4", "--only-empty") == {
+            "broker": 4,
+            "state": "empty",
+        }
         assert replicas_on(cli)[4] == 0
         assert "t has 3 replicas, but without broker 3 there are only 2 brokers" not in cli(
             "cluster", "decommission", "3", "--only-empty", "--dry-run"
@@ -89,19 +131,29 @@ def test_a_broker_is_added_and_removed(raftlog_cluster_factory: Callable[..., Cl
         assert cli.json("cluster", "decommission", "4") == {"broker": 4, "state": "unregistered"}
     assert replicas_on(cli) == {1: 8, 2: 8, 3: 8}
     with started(tmp_path / "four", cli, 4):
-        assert not any("cordoned" in config["name"] for config in cli.json("configs", "get", "broker", "4")["configs"])
+        assert not any(
+            "cordoned" in config["name"]
+            for config in cli.json("configs", "get", "broker", "4")["configs"]
+        )
         cli("cluster", "rebalance", "--watch")
     wait_for_state(cli, 4, "fenced")
     cli("cluster", "unregister", "4")
-    assert cli.json("cluster", "replace", "4") == {"broker": 4, "state": "unregistered"}, "its replicas were still assigned to it"
+    assert cli.json("cluster", "replace", "4") == {"broker": 4, "state": "unregistered"}, (
+        "its replicas were still assigned to it"
+    )
     assert replicas_on(cli) == {1: 8, 2: 8, 3: 8}
     (refused,) = cli.errors("cluster", "decommission", "3", "--only-empty")
-    assert refused.startswith("t has 3 replicas, but without broker 3 there are only 2 brokers: add one")
+    assert refused.startswith(
+        "t has 3 replicas, but without broker 3 there are only 2 brokers: add one"
+    )
 
 
 @pytest.mark.long
 def test_a_lost_machine_is_replaced(
-    raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    raftlog_cluster_factory: Callable[..., Cluster],
+    capfd: pytest.CaptureFixture[str],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = raftlog_cluster_factory(nodes=3)
     cli = CommandLine(cluster, capfd)
@@ -119,25 +171,48 @@ def test_a_lost_machine_is_replaced(
         cluster.kill(3)
 
     threading.Thread(target=kill_during_moves).start()
-    assert "broker 3 is down, so the moves to it can't end" in cli.errors("cluster", "rebalance", "--watch", "--throttle", "1000")[0]
+    assert (
+        "broker 3 is down, so the moves to it can't end"
+        in cli.errors("cluster", "rebalance", "--watch", "--throttle", "1000")[0]
+    )
     wait_for_state(cli, 3, "fenced")
     assert "broker 3 is down" in cli.errors("cluster", "rebalance")[0]
-    assert "v-0 has no other replica in sync" in (refused := cli.errors("cluster", "replace", "3")[0])
+    assert "v-0 has no other replica in sync" in (
+        refused := cli.errors("cluster", "replace", "3")[0]
+    )
     assert refused.endswith("`raftlog cluster replace 3 --dir DIR`")
-    place = ["--dir", str(tmp_path / "three"), "--set", f"metrics.listener=127.0.0.1:{free_ports(1)[0]}"]
-    assert "consent: raftlog topics elect-leaders --unclean v:0" in cli("cluster", "replace", "3", *place)
+    place = [
+        "--dir",
+        str(tmp_path / "three"),
+        "--set",
+        f"metrics.listener=127.0.0.1:{free_ports(1)[0]}",
+    ]
+    assert "consent: raftlog topics elect-leaders --unclean v:0" in cli(
+        "cluster", "replace", "3", *place
+    )
     with started(tmp_path / "three", cli, 3):
-        cluster.wait_until(lambda: cli.json("topics", "elect-leaders", "--unclean", "v:0", "--dry-run")["at_risk"][0]["logs"])
+        cluster.wait_until(
+            lambda: cli.json("topics", "elect-leaders", "--unclean", "v:0", "--dry-run")["at_risk"][
+                0
+            ]["logs"]
+        )
         cli("topics", "delete", "v")
         cluster.wait_until(lambda: not cli.json("topics", "reassign"))
-        cluster.wait_until(lambda: all(row["in_sync"] == row["replicas"] >= 4 for row in cli.json("cluster", "describe")["brokers"]))
+        cluster.wait_until(
+            lambda: all(
+                row["in_sync"] == row["replicas"] >= 4
+                for row in cli.json("cluster", "describe")["brokers"]
+            )
+        )
         assert re.search(r"^ +3 +(voter|leader)", cli("quorum", "status"), re.MULTILINE)
         sizes = cli.json("cluster", "log-dirs", "--broker", "3", "-t", "t")["directories"]
         assert sum(row["size_bytes"] for row in sizes) > 80_000
 
 
 @pytest.mark.long
-def test_up_adds_nodes_and_gives_them_partitions(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_up_adds_nodes_and_gives_them_partitions(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     process, ready = start_up(tmp_path, "--nodes", "1", "--base-port", str(free_ports(5)[0]))
     cli = CommandLine(OutsideCluster(ready["bootstrap_servers"]), capfd)
     cli("topics", "create", "t", "-p", "4")
@@ -160,17 +235,27 @@ def test_moves_can_be_stopped_continued_and_taken_back(cli: CommandLine) -> None
         return len(cli.json("topics", "reassign"))
 
     def throttles() -> list[str]:
-        rows = [row for node in "123" for row in cli.json("configs", "get", "broker", node)["configs"]]
-        return [row["name"] for row in rows if "throttled" in row["name"]] + list(cli.json("topics", "describe", topic)["configs"])
+        rows = [
+            row for node in "123" for row in cli.json("configs", "get", "broker", node)["configs"]
+        ]
+        return [row["name"] for row in rows if "throttled" in row["name"]] + list(
+            cli.json("topics", "describe", topic)["configs"]
+        )
 
     command = command_for(cli.cluster, *slowly, "--watch")
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
+    ) as process:
         assert isinstance(cli.cluster, Cluster)
         cli.cluster.wait_until(lambda: moving() or process.poll() is not None)
         assert throttles() and moving() <= 2, "each broker gets one partition at a time"
         process.send_signal(signal.SIGINT)
         _, errors = process.communicate()
-    assert process.returncode == 130 and errors.startswith("raftlog: stopped; ") and "The same command continues" in errors
+    assert (
+        process.returncode == 130
+        and errors.startswith("raftlog: stopped; ")
+        and "The same command continues" in errors
+    )
     assert throttles() == []
 
     cli.cluster.wait_until(lambda: not moving())
@@ -179,7 +264,9 @@ def test_moves_can_be_stopped_continued_and_taken_back(cli: CommandLine) -> None
     assert moving() and throttles()
     assert cli.json("cluster", "rebalance", "--cancel")["cancelled"]
     assert throttles() == [] and moving() == 0
-    assert [item["replicas"] for item in cli.json("topics", "describe", topic)["partitions"]] == before
+    assert [
+        item["replicas"] for item in cli.json("topics", "describe", topic)["partitions"]
+    ] == before
     assert cli.json("cluster", "rebalance", "--watch")["state"] == "done"
     assert cli.json("cluster", "rebalance", "--dry-run")["moves"] == []
     cli("topics", "delete", topic)

@@ -19,16 +19,38 @@ def test_show_execute_and_revert_a_plan(cli: CommandLine, tmp_path: Path) -> Non
     produce(cli.cluster, topic, dict.fromkeys(range(4), 100), size=1000)
     plan: Any = cli.json("topics", "reassign", topic, "--to-brokers", "2,3", "--generate")
     assert {node for item in plan["partitions"] for node in item["replicas"]} == {2, 3}
-    assert "4 partitions of 4 would change, 4 replicas would be copied" in cli("topics", "reassign", topic, "--to-brokers", "2,3", "--generate")
-    assert "4 partitions of 4 would change" in cli("topics", "reassign", topic, "--to-brokers", "2,3", "--generate", "--watch")
+    assert "4 partitions of 4 would change, 4 replicas would be copied" in cli(
+        "topics", "reassign", topic, "--to-brokers", "2,3", "--generate"
+    )
+    assert "4 partitions of 4 would change" in cli(
+        "topics", "reassign", topic, "--to-brokers", "2,3", "--generate", "--watch"
+    )
     assert replicas_of(cli, topic) == [[1, 2], [1, 2], [2, 1], [2, 1]]
     there, back = tmp_path / "there.json", tmp_path / "back.json"
     there.write_text(json.dumps(plan))
-    done = cli.json("topics", "reassign", "--plan", str(there), "--execute", "--watch", "--save-current", str(back))
-    assert (done["moving"], done["failed"], {item["state"] for item in done["partitions"]}) == (0, [], {"complete"})
+    done = cli.json(
+        "topics",
+        "reassign",
+        "--plan",
+        str(there),
+        "--execute",
+        "--watch",
+        "--save-current",
+        str(back),
+    )
+    assert (done["moving"], done["failed"], {item["state"] for item in done["partitions"]}) == (
+        0,
+        [],
+        {"complete"},
+    )
     assert replicas_of(cli, topic) == [item["replicas"] for item in plan["partitions"]]
-    assert cli.json("topics", "reassign", topic, "--to-brokers", "2,3", "--generate")["partitions"] == plan["partitions"]
-    again = cli.errors("topics", "reassign", "--plan", str(there), "--execute", "--save-current", str(back))
+    assert (
+        cli.json("topics", "reassign", topic, "--to-brokers", "2,3", "--generate")["partitions"]
+        == plan["partitions"]
+    )
+    again = cli.errors(
+        "topics", "reassign", "--plan", str(there), "--execute", "--save-current", str(back)
+    )
     assert again == [f"{back}: file exists"]  # A second run must not overwrite the way back.
     cli("topics", "reassign", "--plan", str(back), "--execute")
     cli("topics", "reassign", "--plan", str(back), "--watch")
@@ -45,19 +67,39 @@ def test_cancel_a_throttled_move(cli: CommandLine, tmp_path: Path) -> None:
         produce(cli.cluster, topic, {0: 4000}, size=1000)
     plan = tmp_path / "plan.json"
     plan.write_text(json.dumps({"partitions": [{"topic": topic, "partition": 0, "replicas": [2]}]}))
-    assert cli("topics", "reassign", "--plan", str(plan), "--execute", "--throttle", "1000") == f"moving {topic}-0 from 1 to 2\n"
-    assert cli.json("topics", "reassign", topic) == [{"topic": topic, "partition": 0, "replicas": [2], "adding": [2], "removing": [1]}]
+    assert (
+        cli("topics", "reassign", "--plan", str(plan), "--execute", "--throttle", "1000")
+        == f"moving {topic}-0 from 1 to 2\n"
+    )
+    assert cli.json("topics", "reassign", topic) == [
+        {"topic": topic, "partition": 0, "replicas": [2], "adding": [2], "removing": [1]}
+    ]
     assert cli.json("topics", "reassign", "--plan", str(plan), "--verify")["moving"] == 1
-    assert cli.json("topics", "reassign", "--plan", str(plan), "--execute", "--throttle", "1500")["started"] == []
-    (rate,) = cli.json("configs", "get", "broker", "2", "follower.replication.throttled.rate")["configs"]
+    assert (
+        cli.json("topics", "reassign", "--plan", str(plan), "--execute", "--throttle", "1500")[
+            "started"
+        ]
+        == []
+    )
+    (rate,) = cli.json("configs", "get", "broker", "2", "follower.replication.throttled.rate")[
+        "configs"
+    ]
     assert rate["value"] == "1500"
     throttled = cli.json("topics", "describe", topic)["configs"]
-    assert throttled == {"leader.replication.throttled.replicas": "0:1", "follower.replication.throttled.replicas": "0:2"}
+    assert throttled == {
+        "leader.replication.throttled.replicas": "0:1",
+        "follower.replication.throttled.replicas": "0:2",
+    }
     rates = cli.json("configs", "get", "broker", "2")["configs"]
-    assert {"leader.replication.throttled.rate", "follower.replication.throttled.rate"} <= {config["name"] for config in rates}
+    assert {"leader.replication.throttled.rate", "follower.replication.throttled.rate"} <= {
+        config["name"] for config in rates
+    }
     assert cli("topics", "reassign", "--cancel", topic) == f"cancelled {topic}-0: back to 1\n"
     assert cli.json("topics", "describe", topic)["configs"] == {}
-    assert not any("throttled" in config["name"] for config in cli.json("configs", "get", "broker", "2")["configs"])
+    assert not any(
+        "throttled" in config["name"]
+        for config in cli.json("configs", "get", "broker", "2")["configs"]
+    )
 
 
 def test_change_the_replication_factor(cli: CommandLine) -> None:
@@ -78,12 +120,30 @@ def test_errors_about_moves(cli: CommandLine, tmp_path: Path) -> None:
     cli("topics", "create", "--if-not-exists", topic, "--replica-assignment", "1,2")
     plan = tmp_path / "plan.json"
     wanted = [("nowhere", 0, [1]), (topic, 0, [99]), (topic, 1, [3])]
-    plan.write_text(json.dumps({"partitions": [{"topic": name, "partition": number, "replicas": nodes} for name, number, nodes in wanted]}))
+    plan.write_text(
+        json.dumps(
+            {
+                "partitions": [
+                    {"topic": name, "partition": number, "replicas": nodes}
+                    for name, number, nodes in wanted
+                ]
+            }
+        )
+    )
     outcome = cli.json("topics", "reassign", "--plan", str(plan), "--execute", status=1)
     assert [(item["topic"], item["partition"]) for item in outcome["started"]] == [(topic, 1)]
-    assert {(item["topic"], item["partition"]) for item in outcome["failed"]} == {("nowhere", 0), (topic, 0)}
-    assert cli.errors("topics", "reassign", topic, "-r", "9", status=2)[0].startswith("9 replicas need 9 brokers")
-    assert cli.errors("topics", "reassign", topic, "--to-brokers", "1,99")[0].startswith("broker 99 is not available")
+    assert {(item["topic"], item["partition"]) for item in outcome["failed"]} == {
+        ("nowhere", 0),
+        (topic, 0),
+    }
+    assert cli.errors("topics", "reassign", topic, "-r", "9", status=2)[0].startswith(
+        "9 replicas need 9 brokers"
+    )
+    assert cli.errors("topics", "reassign", topic, "--to-brokers", "1,99")[0].startswith(
+        "broker 99 is not available"
+    )
     assert cli.errors("topics", "reassign", "nowhere", "-r", "1") == ["no such topic: 'nowhere'"]
     plan.write_text("{")
-    assert cli.errors("topics", "reassign", "--plan", str(plan), "--execute")[0].startswith(f"{plan} is not JSON")
+    assert cli.errors("topics", "reassign", "--plan", str(plan), "--execute")[0].startswith(
+        f"{plan} is not JSON"
+    )

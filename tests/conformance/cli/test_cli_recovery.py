@@ -1,4 +1,6 @@
-"""A secure cluster of real processes loses two of three disks, and its operator does what `doctor` says."""
+"""A secure cluster of real processes loses two of three disks, and its operator does what `doctor`
+says.
+"""
 
 from __future__ import annotations
 
@@ -41,23 +43,52 @@ class Machines:
 
     @property
     def client(self) -> list[str]:
-        return ["-b", f"127.0.0.1:{self._ports[2]}", "--client-config", str(self.home / "3" / "security" / "admin.properties")]
+        return [
+            "-b",
+            f"127.0.0.1:{self._ports[2]}",
+            "--client-config",
+            str(self.home / "3" / "security" / "admin.properties"),
+        ]
 
     def prepare(self, node_id: int, cluster_id: str | None) -> str:
         directory, ports = self.home / str(node_id), self._ports
         if cluster_id is not None:
             shutil.copytree(self.home / "3" / "security", directory / "security")
         voters = ",".join(f"{voter}@127.0.0.1:{ports[2 + voter]}" for voter in (1, 2, 3))
-        options = ["--voters", voters, "--listener", f"127.0.0.1:{ports[node_id - 1]}", "--set", f"metrics.listener=127.0.0.1:{ports[5 + node_id]}"]
+        options = [
+            "--voters",
+            voters,
+            "--listener",
+            f"127.0.0.1:{ports[node_id - 1]}",
+            "--set",
+            f"metrics.listener=127.0.0.1:{ports[5 + node_id]}",
+        ]
         joining = [] if cluster_id is None else ["--cluster-id", cluster_id]
-        status, text = self.run("--json", "quorum", "init", "--secure", "--node-id", node_id, "--dir", directory, *options, *joining)
+        status, text = self.run(
+            "--json",
+            "quorum",
+            "init",
+            "--secure",
+            "--node-id",
+            node_id,
+            "--dir",
+            directory,
+            *options,
+            *joining,
+        )
         assert status == 0, text
         return str(json.loads(text)["cluster_id"])
 
     def start(self, node_id: int, command: str | None = None) -> None:
-        words = shlex.split(command)[1:] if command else ["start", "-c", str(self.home / str(node_id) / "server.properties")]
+        words = (
+            shlex.split(command)[1:]
+            if command
+            else ["start", "-c", str(self.home / str(node_id) / "server.properties")]
+        )
         with (self.home / f"{node_id}.log").open("ab") as log:
-            self.processes[node_id] = subprocess.Popen([*PROGRAM, *words], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.processes[node_id] = subprocess.Popen(
+                [*PROGRAM, *words], stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
 
     def kill(self, node_id: int) -> None:
         process = self.processes.pop(node_id)
@@ -69,7 +100,12 @@ class Machines:
         try:
             return eventually(condition, timeout_s=WAIT_S)
         except GaveUp as error:
-            error.add_note("\n".join(path.read_text(encoding="utf-8")[-3000:] for path in sorted(self.home.glob("*.log"))))
+            error.add_note(
+                "\n".join(
+                    path.read_text(encoding="utf-8")[-3000:]
+                    for path in sorted(self.home.glob("*.log"))
+                )
+            )
             raise
 
     def findings(self, *arguments: object) -> list[dict[str, Any]] | None:
@@ -77,11 +113,17 @@ class Machines:
         return json.loads(text)["findings"] if status != 3 else None
 
     def advice(self, node_id: int, beginning: str) -> list[str]:
-        """Wait until the first finding about a node's directory begins so, and return its first command."""
+        """Wait until the first finding about a node's directory begins so, and return its first
+        command.
+        """
 
         def first() -> str | None:
             found = self.findings(self.home / str(node_id))
-            return found[0]["cures"][0]["command"] if found and found[0]["finding"].startswith(beginning) else None
+            return (
+                found[0]["cures"][0]["command"]
+                if found and found[0]["finding"].startswith(beginning)
+                else None
+            )
 
         return shlex.split(self.until(first))
 
@@ -100,9 +142,18 @@ def test_the_advice_for_a_lost_quorum_and_a_wrong_cluster_id_works(machines: Mac
         machines.prepare(node_id, cluster_id)
     for node_id in (1, 2, 3):
         machines.start(node_id)
-    machines.until(lambda: machines.run(*machines.client, "topics", "create", "orders", "-p", 3, "-r", 3)[0] == 0)
+    machines.until(
+        lambda: (
+            machines.run(*machines.client, "topics", "create", "orders", "-p", 3, "-r", 3)[0] == 0
+        )
+    )
     records = "".join(f"{number}\n" for number in range(100))
-    subprocess.run([*PROGRAM, *machines.client, "--timeout", "60", "produce", "orders"], input=records, text=True, check=True)
+    subprocess.run(
+        [*PROGRAM, *machines.client, "--timeout", "60", "produce", "orders"],
+        input=records,
+        text=True,
+        check=True,
+    )
     status, text = machines.run("quorum", "recover", machines.home / "3")
     assert (status, "the quorum is not lost" in text) == (0, True)
 
@@ -110,11 +161,20 @@ def test_the_advice_for_a_lost_quorum_and_a_wrong_cluster_id_works(machines: Mac
         machines.kill(node_id)
         shutil.rmtree(machines.home / str(node_id))
     assert machines.advice(3, "there is no active controller")[:2] == ["raftlog", "start"]
-    assert "no active controller" in machines.run(*machines.client, "--timeout", 1, "quorum", "status")[1]
+    assert (
+        "no active controller"
+        in machines.run(*machines.client, "--timeout", 1, "quorum", "status")[1]
+    )
     for node_id, given in ((1, OTHER_CLUSTER_ID), (2, cluster_id)):
         machines.prepare(node_id, given)
         machines.start(node_id)
-    command = machines.advice(1, "wrong cluster id: node 1 does not belong to the same cluster as the other controllers; controllers 2 and 3")
+    command = machines.advice(
+        1,
+        (
+            "wrong cluster id: node 1 does not belong to the same cluster as the other "
+            "controllers; controllers 2 and 3"
+        ),
+    )
     machines.kill(1)
     subprocess.run(command, check=True)
     machines.start(1)

@@ -1,4 +1,7 @@
-"""Broken clusters of real processes. Each test runs the command that raftlog prints, and requires a healthy cluster with all records."""
+"""Broken clusters of real processes.
+
+Each test runs the command that raftlog prints, and requires a healthy cluster with all records.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,9 @@ def advice_in(text: str) -> list[str]:
 
 @contextlib.contextmanager
 def started(config: Path) -> Iterator[None]:
-    with subprocess.Popen([*CLI, "start", "-c", str(config), "--log-file", str(config.with_name("node.log"))]) as process:
+    with subprocess.Popen(
+        [*CLI, "start", "-c", str(config), "--log-file", str(config.with_name("node.log"))]
+    ) as process:
         try:
             yield
         finally:
@@ -52,24 +57,62 @@ def test_a_vanished_node_of_up(tmp_path: Path, capfd: pytest.CaptureFixture[str]
     assert advice_in(refusal)[:3] == ["up", "--dir", str(tmp_path)]
     process, _ = start_up(tmp_path, *advice_in(refusal)[3:], "--no-console")
     try:
-        eventually(lambda: [row["in_sync"] for row in cli.json("cluster", "describe")["brokers"]] == [3, 3, 3])
+        eventually(
+            lambda: (
+                [row["in_sync"] for row in cli.json("cluster", "describe")["brokers"]] == [3, 3, 3]
+            )
+        )
         assert cli("consume", "t").count("x") == 30
     finally:
         stop_up(process)
 
 
-def test_a_secure_cluster_gets_a_controller_and_a_new_address(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_secure_cluster_gets_a_controller_and_a_new_address(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     ports, one, two = free_ports(6), tmp_path / "node 1", tmp_path / "home" / "node 2"
-    place = ["--listener", f"127.0.0.1:{ports[0]}", "--set", f"metrics.listener=127.0.0.1:{ports[2]}", "--dir", str(one)]
-    assert run(["quorum", "init", "--secure", "--node-id", "1", "--voters", f"1@127.0.0.1:{ports[1]}", *place]) == 0
+    place = [
+        "--listener",
+        f"127.0.0.1:{ports[0]}",
+        "--set",
+        f"metrics.listener=127.0.0.1:{ports[2]}",
+        "--dir",
+        str(one),
+    ]
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--secure",
+                "--node-id",
+                "1",
+                "--voters",
+                f"1@127.0.0.1:{ports[1]}",
+                *place,
+            ]
+        )
+        == 0
+    )
     home = shutil.copytree(one / "security", tmp_path / "home")
     (home / "diary.txt").write_text("private")
     login = ["--client-config", str(home / "admin.properties")]
     cli = CommandLine(OutsideCluster(f"127.0.0.1:{ports[0]}"), capfd)
-    add = ["cluster", "add", "--dir", str(two), "--controller", f"127.0.0.2:{ports[4]}", "--listener", f"127.0.0.1:{ports[3]}"]
+    add = [
+        "cluster",
+        "add",
+        "--dir",
+        str(two),
+        "--controller",
+        f"127.0.0.2:{ports[4]}",
+        "--listener",
+        f"127.0.0.1:{ports[3]}",
+    ]
     add += ["--set", f"metrics.listener=127.0.0.1:{ports[5]}", *login]
     with started(one / "server.properties"):
-        eventually(lambda: "accepts requests" in "".join(path.read_text() for path in one.glob("node.log")))
+        eventually(
+            lambda: "accepts requests" in "".join(path.read_text() for path in one.glob("node.log"))
+        )
         key = (home / "ca.key").rename(tmp_path / "ca.key")
         assert "lacks ca.key" in cli.errors(*add)[0] and not two.exists()
         key.rename(home / "ca.key")
@@ -80,16 +123,44 @@ def test_a_secure_cluster_gets_a_controller_and_a_new_address(tmp_path: Path, ca
         (two / "server.properties").unlink()
         cli(*add)
         assert not list(two.rglob("ca.key"))
-        assert json.dumps([f"127.0.0.1:{ports[2]}", f"127.0.0.1:{ports[5]}"]) in (two / "security" / "prometheus.yml").read_text()
+        assert (
+            json.dumps([f"127.0.0.1:{ports[2]}", f"127.0.0.1:{ports[5]}"])
+            in (two / "security" / "prometheus.yml").read_text()
+        )
 
         config = two / "server.properties"
-        edit_properties(config, {"listeners": read_properties(config)["listeners"].replace("127.0.0.1", "127.0.0.3")})
-        refused = subprocess.run([*CLI, "start", "-c", str(config)], capture_output=True, text=True, timeout=TIMEOUT_S)
-        assert refused.returncode == 2 and refused.stderr.count("\n") == 1 and "is not valid for 127.0.0.3" in refused.stderr
-        cli(*(str(home / "ca.key") if word == "FILE" else word for word in advice_in(refused.stderr)))
+        edit_properties(
+            config,
+            {"listeners": read_properties(config)["listeners"].replace("127.0.0.1", "127.0.0.3")},
+        )
+        refused = subprocess.run(
+            [*CLI, "start", "-c", str(config)], capture_output=True, text=True, timeout=TIMEOUT_S
+        )
+        assert (
+            refused.returncode == 2
+            and refused.stderr.count("\n") == 1
+            and "is not valid for 127.0.0.3" in refused.stderr
+        )
+        cli(
+            *(
+                str(home / "ca.key") if word == "FILE" else word
+                for word in advice_in(refused.stderr)
+            )
+        )
         with started(config):
-            eventually(lambda: [row["state"] for row in cli.json("cluster", "brokers", *login)] == ["active", "active"])
+            eventually(
+                lambda: (
+                    [row["state"] for row in cli.json("cluster", "brokers", *login)]
+                    == ["active", "active"]
+                )
+            )
             assert "the voters are 1, 2" in cli("quorum", "add-voter", "2", *login)
             cli("topics", "create", "t", "--replica-assignment", "2:1", *login)
-            subprocess.run([*CLI, *login, "--timeout", "60", "produce", "t"], input=b"tea\n", capture_output=True, check=True, timeout=TIMEOUT_S)
+            subprocess.run(
+                [*CLI, *login, "--timeout", "60", "produce", "t"],
+                input=b"tea\n",
+                capture_output=True,
+                check=True,
+                timeout=TIMEOUT_S,
+            )
             assert cli("consume", "t", *login) == "tea\n"

@@ -1,4 +1,7 @@
-"""Records that an unclean election removes are set aside. The first command that `doctor` or the node prints brings them back."""
+"""Records that an unclean election removes are set aside.
+
+The first command that `doctor` or the node prints brings them back.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,9 @@ SAMPLE = Path(__file__).parents[2] / "released" / "aside-1"
 
 
 def record(value: str, key: str = "k", timestamp_ms: int = NOW_MS) -> Record:
-    return Record(0, timestamp_ms, key.encode(), value.encode(), (("from", b"test"), ("nothing", None)))
+    return Record(
+        0, timestamp_ms, key.encode(), value.encode(), (("from", b"test"), ("nothing", None))
+    )
 
 
 def write(cluster: Cluster, topic: str, *records: Record) -> None:
@@ -36,7 +41,11 @@ def write(cluster: Cluster, topic: str, *records: Record) -> None:
 def read(cluster: Cluster, topic: str, partition: int = 0) -> list[Record]:
     with Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers:
         client = PartitionClient(brokers, TopicPartition(topic, partition))
-        return [each._replace(offset=0) for _, batch in client.batches(client.offsets()) for each in decode_batch(batch)]
+        return [
+            each._replace(offset=0)
+            for _, batch in client.batches(client.offsets())
+            for each in decode_batch(batch)
+        ]
 
 
 def set_aside_bytes(cluster: Cluster) -> float:
@@ -46,7 +55,10 @@ def set_aside_bytes(cluster: Cluster) -> float:
 
 @pytest.mark.parametrize("adviser", ["doctor", "doctor DIR", "log"])
 def test_the_first_advice_brings_all_records_back(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture, adviser: str
+    tmp_path: Path,
+    capfd: pytest.CaptureFixture[str],
+    caplog: pytest.LogCaptureFixture,
+    adviser: str,
 ) -> None:
     with Cluster(3, directory=str(tmp_path / "it's here")) as cluster:
         cli = CommandLine(cluster, capfd)
@@ -68,37 +80,58 @@ def test_the_first_advice_brings_all_records_back(
         (path,) = tmp_path.glob("**/aside+t-0.*-stray")
         assert "'also lost'" in cli("log", "dump", str(path))
         if adviser == "log":
-            (advice,) = [each.getMessage().partition("run: ")[2] for each in caplog.records if "were set aside" in each.getMessage()]
+            (advice,) = [
+                each.getMessage().partition("run: ")[2]
+                for each in caplog.records
+                if "were set aside" in each.getMessage()
+            ]
         else:
-            found = cli.json("doctor", *([str(path.parent)] if adviser == "doctor DIR" else []), *IGNORED, status=1)
+            found = cli.json(
+                "doctor",
+                *([str(path.parent)] if adviser == "doctor DIR" else []),
+                *IGNORED,
+                status=1,
+            )
             advice = found["findings"][0]["cures"][0]["command"]
         for _ in range(2):
             assert run(shlex.split(advice)[1:]) == 0
             assert read(cluster, "t") == records
         capfd.readouterr()
-        assert set_aside_bytes(cluster) == 0 and cli.json("doctor", *IGNORED) == {"findings": [], "skipped": []}
+        assert set_aside_bytes(cluster) == 0 and cli.json("doctor", *IGNORED) == {
+            "findings": [],
+            "skipped": [],
+        }
         cli("log", "discard", str(path))
         assert not list(path.parent.glob("aside+*"))
 
 
 @pytest.fixture
 def sample(tmp_path: Path) -> str:
-    """Version 1 of the format: a=1, b=1, an aborted and a committed transaction, a=2, and an open transaction, all of partition 3."""
+    """Version 1 of the format: a=1, b=1, an aborted and a committed transaction, a=2, and an open
+    transaction, all of partition 3.
+    """
     (stored,) = SAMPLE.iterdir()
     return str(shutil.copytree(stored, tmp_path / stored.name))
 
 
 def values(cli: CommandLine, topic: str, partition: int = 0) -> list[str]:
-    return [f"{each.key.decode()}={each.value.decode()}" for each in read(cli.cluster, topic, partition)]
+    return [
+        f"{each.key.decode()}={each.value.decode()}" for each in read(cli.cluster, topic, partition)
+    ]
 
 
 def test_transactions_and_repeated_runs(cli: CommandLine, sample: str, tmp_path: Path) -> None:
     topic = unique("restored")
     cli("topics", "create", topic, "-p", "1", "-c", "retention.ms=-1")
-    assert cli.errors("log", "restore", sample, "-t", topic) == [f"topic {topic} has no partition 3; choose one with --partition"]
+    assert cli.errors("log", "restore", sample, "-t", topic) == [
+        f"topic {topic} has no partition 3; choose one with --partition"
+    ]
     write(cli.cluster, topic, record("1", "b"))  # Its producer has sent it again.
     restore = ("log", "restore", sample, "-t", topic, "-p", "0")
-    assert "--open-transactions write" in cli.errors(*restore)[0] and not Path(sample, "restored.json").exists()
+    assert (
+        "--open-transactions write" in cli.errors(*restore)[0]
+        and not Path(sample, "restored.json").exists()
+    )
     assert values(cli, topic) == ["b=1", "a=1", "c=committed", "a=2"]
     other_replica = str(shutil.copytree(sample, tmp_path / "other" / Path(sample).name))
     counts = cli.json("log", "restore", other_replica, *restore[3:], "--open-transactions", "write")
@@ -112,11 +145,27 @@ def test_a_compacted_topic_keeps_its_newer_values(cli: CommandLine, sample: str)
     cli("topics", "create", topic, "-p", "1", "-c", "cleanup.policy=compact")
     write(cli.cluster, topic, record("2", "a"), record("new", "b", NOW_MS + 1))
     cli("log", "restore", sample, "-t", topic, "-p", "0", "--open-transactions", "skip")
-    assert values(cli, topic) == ["a=2", "b=new", "c=committed"] and Path(sample, "restored.json").exists()
+    assert (
+        values(cli, topic) == ["a=2", "b=new", "c=committed"]
+        and Path(sample, "restored.json").exists()
+    )
 
 
 def test_a_topic_that_the_metadata_has_lost_is_created(cli: CommandLine, sample: str) -> None:
-    assert run(["-b", cli.cluster.bootstrap_servers, "log", "restore", sample, "--open-transactions", "skip"]) == 0
+    assert (
+        run(
+            [
+                "-b",
+                cli.cluster.bootstrap_servers,
+                "log",
+                "restore",
+                sample,
+                "--open-transactions",
+                "skip",
+            ]
+        )
+        == 0
+    )
     assert values(cli, "flights", 3) == ["a=1", "b=1", "c=committed", "a=2"]
 
 
@@ -126,17 +175,32 @@ def directory_with(parent: Path, topic: str, number: int, *batches: bytes) -> st
     path.mkdir()
     for offset, batch in enumerate(batches):
         (path / f"{offset:020}.log").write_bytes(offset.to_bytes(8) + batch[8:])
-    about = {"version": 1, "topic": topic, "partition": 0, "topic_id": "", "start_offset": 0, "end_offset": len(batches)}
-    (path / "aside.json").write_text(json.dumps(about | {"size_bytes": sum(map(len, batches)), "time_ms": number, "reason": "test"}))
+    about = {
+        "version": 1,
+        "topic": topic,
+        "partition": 0,
+        "topic_id": "",
+        "start_offset": 0,
+        "end_offset": len(batches),
+    }
+    (path / "aside.json").write_text(
+        json.dumps(
+            about | {"size_bytes": sum(map(len, batches)), "time_ms": number, "reason": "test"}
+        )
+    )
     return str(path)
 
 
 @pytest.mark.parametrize("is_one_command", [False, True])
-def test_in_its_own_compacted_partition_a_later_write_wins_whatever_its_timestamp(cli: CommandLine, tmp_path: Path, is_one_command: bool) -> None:
+def test_in_its_own_compacted_partition_a_later_write_wins_whatever_its_timestamp(
+    cli: CommandLine, tmp_path: Path, is_one_command: bool
+) -> None:
     topic = unique("own")
     cli("topics", "create", topic, "-p", "1", "-c", "cleanup.policy=compact")
     write(cli.cluster, topic, record("current", "a", NOW_MS - 1000))
-    first = directory_with(tmp_path, topic, 1, encode_batch([record("stale", "a")]), encode_batch([record("1", "b")]))
+    first = directory_with(
+        tmp_path, topic, 1, encode_batch([record("stale", "a")]), encode_batch([record("1", "b")])
+    )
     second = directory_with(tmp_path, topic, 2, encode_batch([record("2", "b", NOW_MS + 1)]))
     for directories in [(second, first)] if is_one_command else [(first,), (second,)]:
         cli("log", "restore", *directories)
@@ -144,7 +208,9 @@ def test_in_its_own_compacted_partition_a_later_write_wins_whatever_its_timestam
 
 
 @pytest.mark.parametrize("offset", [0, 1, 2])
-def test_a_directory_that_has_lost_a_segment_does_not_count_as_restored(cli: CommandLine, tmp_path: Path, offset: int) -> None:
+def test_a_directory_that_has_lost_a_segment_does_not_count_as_restored(
+    cli: CommandLine, tmp_path: Path, offset: int
+) -> None:
     topic = unique("short")
     cli("topics", "create", topic, "-p", "1", "-c", "retention.ms=-1")
     path = directory_with(tmp_path, topic, 1, *(encode_batch([record(value)]) for value in "abc"))
@@ -156,12 +222,22 @@ def test_a_directory_that_has_lost_a_segment_does_not_count_as_restored(cli: Com
 def test_a_batch_is_unpacked_only_up_to_the_limit(cli: CommandLine, tmp_path: Path) -> None:
     topic = unique("large")
     cli("topics", "create", topic, "-p", "1", "-c", "retention.ms=-1")
-    path = directory_with(tmp_path, topic, 1, encode_batch([record("a" * 2**20)], compression=Compression.ZSTD))
+    path = directory_with(
+        tmp_path, topic, 1, encode_batch([record("a" * 2**20)], compression=Compression.ZSTD)
+    )
     for command in ("dump", "restore"):
-        assert "unpacks to more than 1 MiB" in cli.errors("log", command, path, "--max-batch-mib", "1")[0]
+        assert (
+            "unpacks to more than 1 MiB"
+            in cli.errors("log", command, path, "--max-batch-mib", "1")[0]
+        )
     cli("log", "restore", path)
     assert values(cli, topic) == ["k=" + "a" * 2**20]
-    assert "can't be compared with" in cli.errors("log", "restore", directory_with(tmp_path, topic, 2), "--max-batch-mib", "1")[0]
+    assert (
+        "can't be compared with"
+        in cli.errors("log", "restore", directory_with(tmp_path, topic, 2), "--max-batch-mib", "1")[
+            0
+        ]
+    )
 
 
 def test_bad_directories_get_one_clear_error(cli: CommandLine, sample: str, tmp_path: Path) -> None:
@@ -172,7 +248,10 @@ def test_bad_directories_get_one_clear_error(cli: CommandLine, sample: str, tmp_
     cli("topics", "create", topic, "-p", "1", "-c", "retention.ms=-1")
     (segment,) = Path(sample).glob("*.log")
     segment.write_bytes(segment.read_bytes()[:-1])
-    assert "the rest of it was not restored" in cli.errors("log", "restore", sample, "-t", topic, "-p", "0")[0]
+    assert (
+        "the rest of it was not restored"
+        in cli.errors("log", "restore", sample, "-t", topic, "-p", "0")[0]
+    )
     assert len(values(cli, topic)) == 4 and not Path(sample, "restored.json").exists()
     Path(sample, "aside.json").write_text('{"version": 2}')
     assert "this release reads version 1" in cli.errors("log", "discard", sample)[0]

@@ -21,11 +21,23 @@ class Terminal:
     def __init__(self, cluster: Served) -> None:
         self._command = command_for(cluster)
 
-    def run(self, *arguments: str, typed: str = "", stdout: int | None = None, columns: int = 120) -> tuple[int, str]:
-        """Run a command. Returns its exit status and its output on the terminal. `stdout` redirects standard output to a file descriptor."""
+    def run(
+        self, *arguments: str, typed: str = "", stdout: int | None = None, columns: int = 120
+    ) -> tuple[int, str]:
+        """Run a command.
+
+        Returns its exit status and its output on the terminal. `stdout` redirects standard output
+        to a file descriptor.
+        """
         ours, theirs = pty.openpty()
         environment = {**os.environ, "TERM": "xterm", "COLUMNS": str(columns)}
-        with subprocess.Popen([*self._command, *arguments], stdin=theirs, stdout=stdout or theirs, stderr=theirs, env=environment) as process:
+        with subprocess.Popen(
+            [*self._command, *arguments],
+            stdin=theirs,
+            stdout=stdout or theirs,
+            stderr=theirs,
+            env=environment,
+        ) as process:
             os.close(theirs)
             os.write(ours, typed.encode())
             shown = b""
@@ -46,7 +58,9 @@ def terminal(admin_cluster: Served) -> Terminal:
     return Terminal(admin_cluster)
 
 
-def test_destructive_commands_ask_for_confirmation(terminal: Terminal, admin_cluster: Served) -> None:
+def test_destructive_commands_ask_for_confirmation(
+    terminal: Terminal, admin_cluster: Served
+) -> None:
     topic = unique("asked")
     output(admin_cluster, "topics", "create", "--if-not-exists", topic)
     status, shown = terminal.run("topics", "delete", topic, typed="n\n")
@@ -75,17 +89,24 @@ def test_deleting_records_says_how_many(terminal: Terminal, admin_cluster: Serve
         assert question in shown
 
 
-def test_a_refused_record_is_shown_before_the_next_one_is_typed(terminal: Terminal, admin_cluster: Served) -> None:
+def test_a_refused_record_is_shown_before_the_next_one_is_typed(
+    terminal: Terminal, admin_cluster: Served
+) -> None:
     topic = unique("typed")
-    output(admin_cluster, "topics", "create", "--if-not-exists", topic, "-c", "cleanup.policy=compact")
+    output(
+        admin_cluster, "topics", "create", "--if-not-exists", topic, "-c", "cleanup.policy=compact"
+    )
     status, shown = terminal.run("produce", topic, typed="a\nb\n\x04")
-    assert status == 1 and re.search("^raftlog: topic .*each record needs a key", shown, re.MULTILINE)
+    assert status == 1 and re.search(
+        "^raftlog: topic .*each record needs a key", shown, re.MULTILINE
+    )
 
 
 def test_tables_on_a_terminal(terminal: Terminal, admin_cluster: Served) -> None:
     status, shown = terminal.run("cluster", "brokers")
     assert status == 0 and "─" in shown and "active" in shown
-    shown = re.sub(r"\x1b\[[\d;]*m", "", terminal.run("quorum", "status", columns=40)[1])  # Without colours.
+    # Without colours.
+    shown = re.sub(r"\x1b\[[\d;]*m", "", terminal.run("quorum", "status", columns=40)[1])
     assert "log end" in shown and "last caught up ms" in shown.partition("too narrow for: ")[2]
     assert all(len(line) <= 40 for line in shown.partition("The terminal")[0].splitlines())
     status, shown = terminal.run("--json", "cluster", "brokers")
@@ -97,36 +118,60 @@ def test_a_command_says_why_it_prints_nothing(terminal: Terminal, admin_cluster:
     topic = unique("quiet")
     output(admin_cluster, "topics", "create", "--if-not-exists", topic, "-p", "1")
     status, shown = terminal.run("consume", topic)
-    shown = re.sub(r"\r[^\r]*\x1b\[K", "", shown)  # Without the progress, which a busy machine has time to show.
+    # Without the progress, which a busy machine has time to show.
+    shown = re.sub(r"\r[^\r]*\x1b\[K", "", shown)
     assert (status, shown) == (0, "there are no records to print\r\n")
     output(admin_cluster, "produce", topic, "-k", "a", stdin="1\n2\n")
-    assert terminal.run("consume", topic, "--key", "b")[1].endswith("none of the 2 records matches\r\n")
+    assert terminal.run("consume", topic, "--key", "b")[1].endswith(
+        "none of the 2 records matches\r\n"
+    )
 
 
-def test_the_progress_bar_is_on_standard_error(terminal: Terminal, admin_cluster: Served, tmp_path: Path) -> None:
+def test_the_progress_bar_is_on_standard_error(
+    terminal: Terminal, admin_cluster: Served, tmp_path: Path
+) -> None:
     topic = unique("barred")
     output(admin_cluster, "topics", "create", "--if-not-exists", topic, "-r", "1")
     (tmp_path / "records").write_text("x\n" * 1000)
     with (tmp_path / "out").open("wb") as out:
-        status, shown = terminal.run("--json", "produce", topic, "--file", str(tmp_path / "records"), stdout=out.fileno())
+        status, shown = terminal.run(
+            "--json", "produce", topic, "--file", str(tmp_path / "records"), stdout=out.fileno()
+        )
         assert status == 0 and "━" in shown and "1,000 acknowledged" in shown
-        status, shown = terminal.run("topics", "reassign", topic, "-r", "3", "--execute", "--watch", "--yes", stdout=out.fileno())
+        status, shown = terminal.run(
+            "topics",
+            "reassign",
+            topic,
+            "-r",
+            "3",
+            "--execute",
+            "--watch",
+            "--yes",
+            stdout=out.fileno(),
+        )
         assert status == 0
     written = (tmp_path / "out").read_text()
     assert '"acknowledged": 1000' in written and "complete" in written and "\x1b" not in written
-    assert len(from_json(admin_cluster, "topics", "describe", topic)["partitions"][0]["replicas"]) == 3
+    assert (
+        len(from_json(admin_cluster, "topics", "describe", topic)["partitions"][0]["replicas"]) == 3
+    )
 
 
 @pytest.mark.long
-def test_control_characters_are_escaped_only_on_a_terminal(terminal: Terminal, admin_cluster: Served) -> None:
-    """A record or a name must not be able to change the window title or hide what was printed before."""
+def test_control_characters_are_escaped_only_on_a_terminal(
+    terminal: Terminal, admin_cluster: Served
+) -> None:
+    """A record or a name must not be able to change the window title or hide what was printed
+    before.
+    """
     topic, group, attack = unique("title"), unique("\x1b]0;owned\x07"), "\x1b]0;owned\x07\x9b2J\x7f"
     output(admin_cluster, "topics", "create", "--if-not-exists", topic, "-p", "1")
     line = json.dumps({"key": attack, "value": f"{attack}\té", "headers": {attack: attack}})
     output(admin_cluster, "produce", topic, "--json-lines", stdin=line)
     escaped = r"\u001b]0;owned\u0007\u009b2J\u007f"
     shown = terminal.run("consume", topic, "--format", "\x1b[1m%k\x1b[0m %v %h\\n")[1]
-    assert shown == f"\x1b[1m{escaped}\x1b[0m {escaped}\té {escaped}={escaped}\r\n"  # Escape codes in the user's format are kept.
+    # Escape codes in the user's format are kept.
+    assert shown == f"\x1b[1m{escaped}\x1b[0m {escaped}\té {escaped}={escaped}\r\n"
     shown = terminal.run("--json", "consume", topic)[1]
     assert shown.rstrip("\r\n").isprintable() and json.loads(shown)["key"] == attack
     assert output(admin_cluster, "consume", topic, "--format", "%k") == attack

@@ -1,4 +1,6 @@
-"""What an operator sees of damaged files: `cluster scrub`, `topics accept-loss`, `doctor`, the metrics and the console."""
+"""What an operator sees of damaged files: `cluster scrub`, `topics accept-loss`, `doctor`, the
+metrics and the console.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,10 @@ RECORD_COUNT = 12
 
 
 class Site:
-    """Three nodes with the topic `orders` on the first two. Each record is a batch, and three are a segment."""
+    """Three nodes with the topic `orders` on the first two.
+
+    Each record is a batch, and three are a segment.
+    """
 
     def __init__(self, cluster: Cluster, admin: Admin) -> None:
         self.cluster = cluster
@@ -56,7 +61,11 @@ class Site:
 
     def damage(self, node_id: int, offset: int) -> None:
         value = value_of(offset)
-        (path,) = (path for path in self.directory(node_id).glob("orders-0/*.log") if value in path.read_bytes())
+        (path,) = (
+            path
+            for path in self.directory(node_id).glob("orders-0/*.log")
+            if value in path.read_bytes()
+        )
         position = path.read_bytes().index(value)
         with path.open("r+b") as file:
             file.seek(position)
@@ -81,8 +90,16 @@ class Site:
 
     def metric(self, node_id: int, name: str, **labels: str) -> float:
         node = self.cluster.node(node_id)
-        samples = [sample for family in self.cluster.run(lambda: at_once(families(node))) for sample in family.samples]
-        return sum(sample.value for sample in samples if sample.name == name and labels.items() <= sample.labels.items())
+        samples = [
+            sample
+            for family in self.cluster.run(lambda: at_once(families(node)))
+            for sample in family.samples
+        ]
+        return sum(
+            sample.value
+            for sample in samples
+            if sample.name == name and labels.items() <= sample.labels.items()
+        )
 
 
 def value_of(offset: int) -> bytes:
@@ -101,7 +118,9 @@ def site() -> Iterator[Site]:
 
 def test_a_scrub_repairs_a_replica_and_all_tools_show_it(site: Site) -> None:
     site.fill()
-    assert [row["scrubbed_ms"] for row in site.json("cluster", "log-dirs")["directories"]] == [None] * 3
+    assert [row["scrubbed_ms"] for row in site.json("cluster", "log-dirs")["directories"]] == [
+        None
+    ] * 3
     site.damage(1, 4)
 
     result = site.json("cluster", "scrub")
@@ -117,9 +136,13 @@ def test_a_scrub_repairs_a_replica_and_all_tools_show_it(site: Site) -> None:
     assert sum("was last scrubbed" in note for note in notes) == 3
     assert any(note.startswith("broker 1 repaired offsets 3 to 5 of orders-0") for note in notes)
     assert site.metric(1, "kafka_log_repairs_total", outcome="repaired") == 1
-    assert site.metric(1, "kafka_log_scrub_bytes_total") >= result["brokers"][0]["checked_bytes"] > 0
+    assert (
+        site.metric(1, "kafka_log_scrub_bytes_total") >= result["brokers"][0]["checked_bytes"] > 0
+    )
     assert site.metric(1, "kafka_log_scrub_completed_timestamp_seconds") > 0
-    assert site.run("cluster", "scrub", "orders")[0].endswith(" on 2 brokers: no damage was found\n")
+    assert site.run("cluster", "scrub", "orders")[0].endswith(
+        " on 2 brokers: no damage was found\n"
+    )
 
     page = site.broker_page(1)
     assert ">repaired</span>" in page
@@ -137,7 +160,9 @@ def test_readers_pass_lost_offsets_only_after_consent(site: Site) -> None:
     site.damage(1, 4)
     site.damage(2, 4)
     assert "damage is left" in site.run("cluster", "scrub", "orders", status=1)[1]
-    (finding,) = eventually(lambda: [each for each in site.findings("damage") if "no intact copy" in each.text])
+    (finding,) = eventually(
+        lambda: [each for each in site.findings("damage") if "no intact copy" in each.text]
+    )
     assert finding.level == "problem"
     assert finding.text.endswith("offsets 4 to 4 on broker 1; offsets 4 to 4 on broker 2")
     assert [fix.command for fix in finding.fixes] == ["raftlog topics accept-loss orders:0"]
@@ -153,7 +178,9 @@ def test_readers_pass_lost_offsets_only_after_consent(site: Site) -> None:
 
     result = site.json("topics", "accept-loss", "orders:0", "--yes")
     check_fields("topics accept-loss", result)
-    assert [(each["broker"], each["start_offset"], each["end_offset"]) for each in result["damage"]] == [(1, 4, 5), (2, 4, 5)]
+    assert [
+        (each["broker"], each["start_offset"], each["end_offset"]) for each in result["damage"]
+    ] == [(1, 4, 5), (2, 4, 5)]
     assert site.offsets() == [offset for offset in range(RECORD_COUNT) if offset != 4]
     assert not site.findings("damage")
     assert site.run("topics", "accept-loss", "orders")[0] == "no offsets are damaged\n"
@@ -193,15 +220,24 @@ def test_no_loss_is_accepted_while_a_replica_is_down(site: Site) -> None:
     catch_up(site.cluster)
     site.damage(1, 4)
 
-    assert "the scrub of broker 2 is not complete: it is down" in site.run("cluster", "scrub", status=1)[1]
+    assert (
+        "the scrub of broker 2 is not complete: it is down"
+        in site.run("cluster", "scrub", status=1)[1]
+    )
     (finding,) = site.findings("damage")
     assert "can't be repaired yet" in finding.text
     assert "broker 2" in finding.meaning
-    assert "broker 2 may have a copy of orders-0, but it is down" in site.run("topics", "accept-loss", "orders", "--yes", status=1)[1]
+    assert (
+        "broker 2 may have a copy of orders-0, but it is down"
+        in site.run("topics", "accept-loss", "orders", "--yes", status=1)[1]
+    )
     with pytest.raises(ClientError, match="force=True"):
         site.admin.accept_loss("orders")
 
-    assert "Warning: broker 2 may have a copy" in site.run("topics", "accept-loss", "orders", "--force")[1]
+    assert (
+        "Warning: broker 2 may have a copy"
+        in site.run("topics", "accept-loss", "orders", "--force")[1]
+    )
     assert len(site.offsets()) == RECORD_COUNT - 1
 
 
@@ -217,15 +253,24 @@ def test_offsets_that_were_not_shown_are_not_given_up(site: Site) -> None:
 
     with Brokers(Session(site.cluster.bootstrap_servers)) as brokers:
         shown = losses.find_loss(brokers, [TopicPartition("orders", 0)])
-        with mock.patch.object(losses, "send_scrub", send_after_more_damage), pytest.raises(ClientError, match="more damage in orders-0 meanwhile"):
+        with (
+            mock.patch.object(losses, "send_scrub", send_after_more_damage),
+            pytest.raises(ClientError, match="more damage in orders-0 meanwhile"),
+        ):
             losses.accept(brokers, shown, force=True)
         # A broker of an earlier release ignores the offsets, so it must get no request now.
-        with mock.patch.object(losses, "send_scrub", side_effect=AssertionError), pytest.raises(ClientError, match="more damage"):
+        with (
+            mock.patch.object(losses, "send_scrub", side_effect=AssertionError),
+            pytest.raises(ClientError, match="more damage"),
+        ):
             losses.accept(brokers, shown, force=True)
-    assert [found.start_offset for found in site.admin.accept_loss("orders", dry_run=True).damage] == [1, 7]
+    assert [
+        found.start_offset for found in site.admin.accept_loss("orders", dry_run=True).damage
+    ] == [1, 7]
 
     with Brokers(Session(site.cluster.bootstrap_servers)) as brokers:
-        send_scrub(brokers, 1, ScrubAction.ACCEPT_LOSS, topic="orders", partition=0)  # As an earlier release does.
+        # As an earlier release does.
+        send_scrub(brokers, 1, ScrubAction.ACCEPT_LOSS, topic="orders", partition=0)
     assert len(site.offsets()) == RECORD_COUNT - 2
 
 
@@ -246,9 +291,16 @@ def test_a_compacted_log_without_a_whole_copy_is_kept_and_explained(site: Site) 
     site.damage(1, 1)
     site.damage(2, 7)
     site.admin.scrub("orders")
-    (finding,) = eventually(lambda: [each for each in site.findings("damage") if "no replica that is whole" in each.text])
+    (finding,) = eventually(
+        lambda: [
+            each for each in site.findings("damage") if "no replica that is whole" in each.text
+        ]
+    )
     assert "All copies are kept" in finding.meaning
-    assert "a deleted key, may come back" in site.run("topics", "accept-loss", "orders", "--dry-run")[1]
+    assert (
+        "a deleted key, may come back"
+        in site.run("topics", "accept-loss", "orders", "--dry-run")[1]
+    )
 
 
 def test_the_first_advice_for_a_compacted_log_saves_the_records_of_the_archive(
@@ -283,14 +335,20 @@ def test_each_replica_of_a_compacted_log_keeps_what_it_has(site: Site) -> None:
     eventually(lambda: not site.admin.accept_loss("orders", dry_run=True).doubts)
     site.admin.accept_loss("orders")
     assert len(site.offsets()) == RECORD_COUNT - 1
-    assert any(value_of(1) in path.read_bytes() for path in site.directory(2).glob("orders-0/*.log"))
+    assert any(
+        value_of(1) in path.read_bytes() for path in site.directory(2).glob("orders-0/*.log")
+    )
 
 
 def test_brokers_that_are_not_scrubbed_are_named(site: Site) -> None:
     with pytest.raises(NotFound):
         site.admin.scrub("orders")
-    with mock.patch.object(scrub_report, "CONFIG_NAME", "unknown"):  # The brokers leave the config out, as Kafka does.
-        assert "broker 3 is not complete: it runs Apache Kafka or an earlier release" in site.run("cluster", "scrub", status=1)[1]
+    # The brokers leave the config out, as Kafka does.
+    with mock.patch.object(scrub_report, "CONFIG_NAME", "unknown"):
+        assert (
+            "broker 3 is not complete: it runs Apache Kafka or an earlier release"
+            in site.run("cluster", "scrub", status=1)[1]
+        )
     with mock.patch.object(scrubbing, "_wait", side_effect=KeyboardInterrupt):
         assert "scrubs that have begun continue" in site.run("cluster", "scrub", status=130)[1]
 
@@ -309,17 +367,25 @@ def test_brokers_that_are_not_scrubbed_are_named(site: Site) -> None:
 
 def test_a_scrub_fails_if_a_file_of_the_node_stays_damaged(site: Site) -> None:
     unrepaired = DamagedFile("/d/quorum-state", "no room")
-    site.cluster.node(1).broker.repairs.scrubber.check_node_files = mock.AsyncMock(return_value=[unrepaired])
+    site.cluster.node(1).broker.repairs.scrubber.check_node_files = mock.AsyncMock(
+        return_value=[unrepaired]
+    )
     shown, _ = site.run("cluster", "scrub", status=1)
     assert "/d/quorum-state" in shown and "1 still damaged" in shown
 
 
 def test_the_id_of_a_lost_schema_is_not_given_out_again(site: Site) -> None:
-    site.admin.create_topic("_schemas", assignment=[[1]], configs={"cleanup.policy": "compact", "min.insync.replicas": "1"})
+    site.admin.create_topic(
+        "_schemas",
+        assignment=[[1]],
+        configs={"cleanup.policy": "compact", "min.insync.replicas": "1"},
+    )
     catch_up(site.cluster)
     for subject, schema_id in (("kept", 1), ("gone", 2)):
         value = encode_value(StoredSchema(subject, 1, schema_id, schema='"int"'))
-        site.admin.produce("_schemas", [Record(key=encode_key(Key(SCHEMA, subject, 1)), value=value)])
+        site.admin.produce(
+            "_schemas", [Record(key=encode_key(Key(SCHEMA, subject, 1)), value=value)]
+        )
     (path,) = site.directory(1).glob("_schemas-0/*.log")
     with path.open("r+b") as file:
         file.seek(path.read_bytes().index(b"gone"))

@@ -1,7 +1,9 @@
-"""A stream processor with Faust: running totals, windows and a join. Its state is stored in changelog topics.
+"""A stream processor with Faust: running totals, windows and a join.
 
-Usage: faust_flights.py BOOTSTRAP DATA_DIRECTORY. It creates the file DATA_DIRECTORY/ready when its state is restored and its
-streams run. SIGTERM stops it.
+Its state is stored in changelog topics.
+
+Usage: faust_flights.py BOOTSTRAP DATA_DIRECTORY. It creates the file DATA_DIRECTORY/ready when its
+state is restored and its streams run. SIGTERM stops it.
 """
 
 import sys
@@ -23,15 +25,23 @@ app = faust.App(
 )
 flights = app.topic("flights", key_type=str, key_serializer="raw", value_serializer="json")
 airlines = app.topic("airlines", key_type=str, key_serializer="raw", value_serializer="json")
-outputs = {name: app.topic(f"faust-{name}", key_type=str, key_serializer="raw", value_serializer="json") for name in ("totals", "hours", "named")}
+outputs = {
+    name: app.topic(f"faust-{name}", key_type=str, key_serializer="raw", value_serializer="json")
+    for name in ("totals", "hours", "named")
+}
 
 names = app.Table("names", default=str)
 totals = app.Table("totals", default=lambda: {"flights": 0, "cancelled": 0, "delay_min": 0})
-hours = app.Table("hours", default=lambda: [0, 0]).tumbling(timedelta(hours=1), expires=timedelta(days=36500))
+hours = app.Table("hours", default=lambda: [0, 0]).tumbling(
+    timedelta(hours=1), expires=timedelta(days=36500)
+)
 
 
 class Readiness(faust.Sensor):
-    """Creates the file `ready` after a rebalance. Faust 0.15.3 drops the records that arrive before its end."""
+    """Creates the file `ready` after a rebalance.
+
+    Faust 0.15.3 drops the records that arrive before its end.
+    """
 
     def on_rebalance_end(self, app, state):
         Path(data_directory, "ready").touch()
@@ -64,7 +74,12 @@ async def follow(stream):
             count, delay_min = window.value()
             count, delay_min = count + 1, delay_min + flight["dep_delay"]
             hours.relative_to(scheduled_s)[carrier] = [count, delay_min]
-            mean = {"start": int(scheduled_s * 1000), "flights": count, "delay_min": delay_min, "mean_min": delay_min / count}
+            mean = {
+                "start": int(scheduled_s * 1000),
+                "flights": count,
+                "delay_min": delay_min,
+                "mean_min": delay_min / count,
+            }
             await outputs["hours"].send(key=carrier, value=mean)
 
         # A join: adds the airline's name from the table of another topic to each flight.

@@ -1,4 +1,6 @@
-"""A stream processor with Quix Streams: running totals, windows and a join. Its state is stored in changelog topics.
+"""A stream processor with Quix Streams: running totals, windows and a join.
+
+Its state is stored in changelog topics.
 
 Usage: quix_flights.py BOOTSTRAP STATE_DIRECTORY GUARANTEE. SIGTERM stops it.
 """
@@ -31,7 +33,9 @@ def scheduled_ms(flight, _headers, _timestamp, _type):
     return int(datetime.fromisoformat(flight["time_hour"]).timestamp() * 1000)
 
 
-flights = app.dataframe(app.topic("flights", timestamp_extractor=scheduled_ms)).drop(["tailnum", "dest"])
+flights = app.dataframe(app.topic("flights", timestamp_extractor=scheduled_ms)).drop(
+    ["tailnum", "dest"]
+)
 airlines = app.dataframe(app.topic("airlines", timestamp_extractor=lambda *_: 0))
 
 
@@ -49,13 +53,20 @@ flights.apply(total, stateful=True).to_topic(app.topic("quix-totals", config=out
 
 # A window: the mean delay of each carrier in each hour.
 departed = flights.filter(lambda flight: flight["dep_delay"] is not None)
-hours = departed.tumbling_window(timedelta(hours=1), grace_ms=timedelta(days=3)).agg(flights=Count(), delay_min=Sum("dep_delay")).current()
+hours = (
+    departed.tumbling_window(timedelta(hours=1), grace_ms=timedelta(days=3))
+    .agg(flights=Count(), delay_min=Sum("dep_delay"))
+    .current()
+)
 hours["mean_min"] = hours["delay_min"] / hours["flights"]
 hours.to_topic(app.topic("quix-hours", config=outputs))
 
 # A join: adds the airline's name to each flight. The airlines were sent before.
 named = flights.join_asof(
-    airlines, how="inner", on_merge=lambda flight, airline: {**flight, "airline": airline["name"]}, grace_ms=timedelta(days=36500)
+    airlines,
+    how="inner",
+    on_merge=lambda flight, airline: {**flight, "airline": airline["name"]},
+    grace_ms=timedelta(days=36500),
 )
 named.to_topic(app.topic("quix-named", config=outputs))
 

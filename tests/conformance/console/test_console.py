@@ -36,7 +36,9 @@ DIGITS: Final = "12345678901234567890.10"
 
 @pytest.fixture(scope="module")
 def browser(admin_cluster: Served) -> Iterator[TestClient]:
-    with TestClient(make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60)), base_url=BASE) as client:
+    with TestClient(
+        make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60)), base_url=BASE
+    ) as client:
         yield client
 
 
@@ -44,8 +46,12 @@ def browser(admin_cluster: Served) -> Iterator[TestClient]:
 def topic(browser: TestClient) -> str:
     """A topic with two partitions, created by the form."""
     name = unique("console")
-    created = browser.post("/create-topic", data={"name": name, "partitions": "2", "configs": "retention.ms=7d\r\n"})
-    assert f"{name} was created" in created.text and created.url.path == f"/topics/{name}/partitions"
+    created = browser.post(
+        "/create-topic", data={"name": name, "partitions": "2", "configs": "retention.ms=7d\r\n"}
+    )
+    assert (
+        f"{name} was created" in created.text and created.url.path == f"/topics/{name}/partitions"
+    )
     return name
 
 
@@ -58,26 +64,53 @@ def send(browser: TestClient, topic: str, **fields: str) -> str:
 
 def offsets_in(page: str) -> list[tuple[int, int]]:
     """The partition and offset of each record in a list."""
-    return [(int(partition), int(offset)) for partition, offset in re.findall(r'<tr id="r(\d+)-(\d+)">', page)]
+    return [
+        (int(partition), int(offset))
+        for partition, offset in re.findall(r'<tr id="r(\d+)-(\d+)">', page)
+    ]
 
 
 def test_a_topic_from_its_creation_to_its_end(browser: TestClient, topic: str) -> None:
     assert topic in browser.get("/topics", params={"search": topic}).text
     settings = browser.get(f"/topics/{topic}/settings").text
     assert "604800000" in settings and "Set for this topic" in settings
-    changed = browser.post(f"/topics/{topic}/settings", data={"name": "retention.ms", "value": "never"})
+    changed = browser.post(
+        f"/topics/{topic}/settings", data={"name": "retention.ms", "value": "never"}
+    )
     assert "Invalid value never" in changed.text
-    changed = browser.post(f"/topics/{topic}/settings", data={"name": "retention.ms", "value": "2h"})
+    changed = browser.post(
+        f"/topics/{topic}/settings", data={"name": "retention.ms", "value": "2h"}
+    )
     assert "retention.ms is 7200000" in changed.text
-    assert "has its default again" in browser.post(f"/topics/{topic}/settings", data={"name": "retention.ms", "action": "reset"}).text
-    assert "has 3 partitions now" in browser.post(f"/topics/{topic}/partitions", data={"count": "3"}).text
+    assert (
+        "has its default again"
+        in browser.post(
+            f"/topics/{topic}/settings", data={"name": "retention.ms", "action": "reset"}
+        ).text
+    )
+    assert (
+        "has 3 partitions now"
+        in browser.post(f"/topics/{topic}/partitions", data={"count": "3"}).text
+    )
     send(browser, topic, value="x")
     assert "deletes up to 1 record of 3 partitions" in browser.get(f"/topics/{topic}/settings").text
-    assert "type" in browser.post(f"/topics/{topic}/delete", data={"what": "records", "name": "other"}).text
-    assert "all records" in browser.post(f"/topics/{topic}/delete", data={"what": "records", "name": topic}).text
+    assert (
+        "type"
+        in browser.post(f"/topics/{topic}/delete", data={"what": "records", "name": "other"}).text
+    )
+    assert (
+        "all records"
+        in browser.post(f"/topics/{topic}/delete", data={"what": "records", "name": topic}).text
+    )
     assert not offsets_in(browser.get(f"/topics/{topic}").text)
-    assert "was deleted" in browser.post(f"/topics/{topic}/delete", data={"what": "topic", "name": topic}).text
-    wait_for(lambda: browser.get(f"/topics/{topic}/partitions").status_code == 404, "all brokers to know that the topic is deleted")
+    assert (
+        "was deleted"
+        in browser.post(f"/topics/{topic}/delete", data={"what": "topic", "name": topic}).text
+    )
+    wait_for(
+        lambda: browser.get(f"/topics/{topic}/partitions").status_code == 404,
+        "all brokers to know that the topic is deleted",
+    )
     assert "no such topic" in browser.get(f"/topics/{topic}/partitions").text
 
 
@@ -102,14 +135,24 @@ def test_markup_stays_text_everywhere(browser: TestClient, topic: str) -> None:
         assert "<script>alert" not in text, what
         assert "&lt;script&gt;alert(" in text, what
     refused = browser.post("/create-topic", data={"name": MARKUP, "configs": f"{MARKUP}=1"})
-    assert refused.status_code == 400 and SHOWN in refused.text and "<script>alert" not in refused.text
+    assert (
+        refused.status_code == 400 and SHOWN in refused.text and "<script>alert" not in refused.text
+    )
 
 
 def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str) -> None:
     producer = Producer({"bootstrap.servers": admin_cluster.bootstrap_servers})
     for number in range(180):
-        value = json.dumps({"customer": {"id": number % 9}, "note": "Kettle" if number == 77 else "lamp"})
-        producer.produce(topic, value, str(number), partition=number % 2, timestamp=1_700_000_000_000 + number * 1000)
+        value = json.dumps(
+            {"customer": {"id": number % 9}, "note": "Kettle" if number == 77 else "lamp"}
+        )
+        producer.produce(
+            topic,
+            value,
+            str(number),
+            partition=number % 2,
+            timestamp=1_700_000_000_000 + number * 1000,
+        )
     producer.flush()
     newest_first = [(number % 2, number // 2) for number in reversed(range(180))]
     page, found = browser.get(f"/topics/{topic}").text, []
@@ -122,12 +165,32 @@ def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str
     assert found == newest_first
     oldest = browser.get(f"/topics/{topic}", params={"from": "oldest"}).text
     assert offsets_in(oldest) == newest_first[::-1][:50]
-    assert offsets_in(browser.get(f"/topics/{topic}", params={"from": "2023-11-14T22:15:20Z"}).text)[:2] == [(0, 60), (1, 60)]
-    assert offsets_in(browser.get(f"/topics/{topic}", params={"offset": "88", "partition": "1"}).text) == [(1, 88), (1, 89)]
+    assert offsets_in(
+        browser.get(f"/topics/{topic}", params={"from": "2023-11-14T22:15:20Z"}).text
+    )[:2] == [(0, 60), (1, 60)]
+    assert offsets_in(
+        browser.get(f"/topics/{topic}", params={"offset": "88", "partition": "1"}).text
+    ) == [(1, 88), (1, 89)]
     assert offsets_in(browser.get(f"/topics/{topic}", params={"text": "kettle"}).text) == [(1, 38)]
     assert offsets_in(browser.get(f"/topics/{topic}", params={"key": "77"}).text) == [(1, 38)]
-    assert len(offsets_in(browser.get(f"/topics/{topic}", params={"where": "customer.id=7 and note!=Kettle"}).text)) == 20
-    for wrong in ({"offset": "x"}, {"partition": "x"}, {"partition": "7"}, {"from": "soon"}, {"where": "x"}, {"before": "x"}):
+    assert (
+        len(
+            offsets_in(
+                browser.get(
+                    f"/topics/{topic}", params={"where": "customer.id=7 and note!=Kettle"}
+                ).text
+            )
+        )
+        == 20
+    )
+    for wrong in (
+        {"offset": "x"},
+        {"partition": "x"},
+        {"partition": "7"},
+        {"from": "soon"},
+        {"where": "x"},
+        {"before": "x"},
+    ):
         answer = browser.get(f"/topics/{topic}", params=wrong)
         assert answer.status_code in (400, 404) and "message bad" in answer.text, wrong
 
@@ -137,25 +200,45 @@ def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str
     newer = browser.get(f"/topics/{topic}/newer", params={"after": ends[1]}).text
     assert offsets_in(newer) == [(1, 90)]
 
-    lines = browser.get(f"/topics/{topic}/export.jsonl", params={"where": "customer.id=7"}).text.splitlines()
+    lines = browser.get(
+        f"/topics/{topic}/export.jsonl", params={"where": "customer.id=7"}
+    ).text.splitlines()
     assert len(lines) == 20 and json.loads(lines[0])["key"] == "178"
-    rows = list(csv.reader(io.StringIO(browser.get(f"/topics/{topic}/export.csv", params={"from": "oldest", "count": "120"}).text)))
+    rows = list(
+        csv.reader(
+            io.StringIO(
+                browser.get(
+                    f"/topics/{topic}/export.csv", params={"from": "oldest", "count": "120"}
+                ).text
+            )
+        )
+    )
     assert len(rows) == 121 and rows[1][:4] == ["0", "0", "2023-11-14T22:13:20.000Z", "0"]
 
 
 def test_a_record_is_mended_and_sent_again(browser: TestClient, topic: str) -> None:
     value = f'{{"id":7,"total":{DIGITS}}}'
-    first = send(browser, topic, key="k", value=value, headers="trace: 1\nretries: base64:AAAAAg==\nempty")
+    first = send(
+        browser, topic, key="k", value=value, headers="trace: 1\nretries: base64:AAAAAg==\nempty"
+    )
     page = browser.get(first).text
     assert DIGITS in page and "\\u0000\\u0000\\u0000\\u0002" in page
     again = browser.post(first)
     assert again.url.path != first and DIGITS in again.text
-    form = browser.get(f"/topics/{topic}/send", params={"like": first.removeprefix(f"/topics/{topic}/records/")}).text
+    form = browser.get(
+        f"/topics/{topic}/send", params={"like": first.removeprefix(f"/topics/{topic}/records/")}
+    ).text
     fields = fields_in(form)
-    repaired = send(browser, topic, **fields | {"value": fields["value"].replace('"id": 7', '"id": 8')})
-    exported = [json.loads(line) for line in browser.get(f"/topics/{topic}/export.jsonl").text.splitlines()]
+    repaired = send(
+        browser, topic, **fields | {"value": fields["value"].replace('"id": 7', '"id": 8')}
+    )
+    exported = [
+        json.loads(line) for line in browser.get(f"/topics/{topic}/export.jsonl").text.splitlines()
+    ]
     assert [record["value"] for record in exported] == [value.replace("7", "8", 1), value, value]
-    assert all(record["headers"] == exported[0]["headers"] and record["key"] == "k" for record in exported)
+    assert all(
+        record["headers"] == exported[0]["headers"] and record["key"] == "k" for record in exported
+    )
     assert exported[0]["offset"] == int(repaired.rpartition("/")[2])
     refused = browser.post(f"/topics/{topic}/send", data=fields | {"value": "{"})
     assert refused.status_code == 400 and "not JSON any more" in refused.text
@@ -171,36 +254,80 @@ def fields_in(form: str) -> dict[str, str]:
 
     texts = dict(re.findall(r'<textarea name="(\w+)"[^>]*>\n(.*?)</textarea>', form, re.DOTALL))
     inputs = re.findall(r'<input (?:type="hidden" )?name="(\w+)" value="([^"]*)"', form)
-    return {name: html.unescape(value) for name, value in [*texts.items(), *inputs] if name not in ("path", "theme")}
+    return {
+        name: html.unescape(value)
+        for name, value in [*texts.items(), *inputs]
+        if name not in ("path", "theme")
+    }
 
 
 def test_records_with_a_schema(admin_cluster: Served, topic: str) -> None:
-    schema = {"type": "record", "name": "Order", "fields": [{"name": "id", "type": "long"}, {"name": "item", "type": "string"}]}
+    schema = {
+        "type": "record",
+        "name": "Order",
+        "fields": [{"name": "id", "type": "long"}, {"name": "item", "type": "string"}],
+    }
     with small_registry() as url:
         encode = AvroSerializer(SchemaRegistryClient({"url": url}), json.dumps(schema))
         producer = Producer({"bootstrap.servers": admin_cluster.bootstrap_servers})
-        producer.produce(topic, encode({"id": 2**53 + 1, "item": "tea"}, SerializationContext(topic, MessageField.VALUE)), partition=0)
+        producer.produce(
+            topic,
+            encode(
+                {"id": 2**53 + 1, "item": "tea"}, SerializationContext(topic, MessageField.VALUE)
+            ),
+            partition=0,
+        )
         producer.flush()
-        with TestClient(make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60), registry=url), base_url=BASE) as browser:
-            assert offsets_in(browser.get(f"/topics/{topic}", params={"where": f"id={2**53 + 1}"}).text) == [(0, 0)]
-            send(browser, topic, no_key="on", value='{"id": 9007199254740995, "item": "milk"}', encode="on", partition="0")
+        with TestClient(
+            make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60), registry=url),
+            base_url=BASE,
+        ) as browser:
+            assert offsets_in(
+                browser.get(f"/topics/{topic}", params={"where": f"id={2**53 + 1}"}).text
+            ) == [(0, 0)]
+            send(
+                browser,
+                topic,
+                no_key="on",
+                value='{"id": 9007199254740995, "item": "milk"}',
+                encode="on",
+                partition="0",
+            )
             assert "9007199254740995" in browser.get(f"/topics/{topic}/records/0/1").text
-            refused = browser.post(f"/topics/{topic}/send", data={"no_key": "on", "value": '{"id": "x"}', "encode": "on"})
+            refused = browser.post(
+                f"/topics/{topic}/send",
+                data={"no_key": "on", "value": '{"id": "x"}', "encode": "on"},
+            )
             assert refused.status_code == 400 and "does not fit schema" in refused.text
 
 
 def test_the_schemas_of_the_cluster(admin_cluster: Served, topic: str) -> None:
     session = Session(admin_cluster.bootstrap_servers, timeout_s=60)
-    schemas = [{"type": "record", "name": "Order", "fields": [{"name": "id", "type": kind}]} for kind in ("int", "long")]
-    with stopping_registries(), TestClient(make_app(session, registry="local"), base_url=BASE) as browser:
+    schemas = [
+        {"type": "record", "name": "Order", "fields": [{"name": "id", "type": kind}]}
+        for kind in ("int", "long")
+    ]
+    with (
+        stopping_registries(),
+        TestClient(make_app(session, registry="local"), base_url=BASE) as browser,
+    ):
         client = SchemaRegistryClient({"url": start_registry(session)})
-        assert 'name="encode"' not in browser.get(f"/topics/{unique('plain')}/send").text, "there is no schema to encode with"
+        assert 'name="encode"' not in browser.get(f"/topics/{unique('plain')}/send").text, (
+            "there is no schema to encode with"
+        )
         for schema in schemas:
             client.register_schema(f"{topic}-value", Schema(json.dumps(schema), "AVRO"))
         assert 'name="encode"' in browser.get(f"/topics/{topic}/send").text
         assert f"/schemas/{topic}-value" in browser.get("/schemas", params={"search": topic}).text
-        newest, oldest = (browser.get(f"/schemas/{topic}-value{version}").text for version in ("", "?version=1"))
-        assert "long" in newest and "BACKWARD" in newest and f"/topics/{topic}" in newest and "long" not in oldest
+        newest, oldest = (
+            browser.get(f"/schemas/{topic}-value{version}").text for version in ("", "?version=1")
+        )
+        assert (
+            "long" in newest
+            and "BACKWARD" in newest
+            and f"/topics/{topic}" in newest
+            and "long" not in oldest
+        )
         assert "not found" in browser.get("/schemas/nothing").text
 
 
@@ -220,8 +347,15 @@ def test_messages_are_shown_once(browser: TestClient, topic: str) -> None:
 
 
 def test_colours_and_addresses_of_others(browser: TestClient) -> None:
-    for path, wanted in (("/topics?page=2", "/topics?page=2"), ("//evil.example", "/"), ("/\\evil.example", "/"), ("https://evil.example", "/")):
-        answer = browser.post("/theme", data={"theme": "dark", "path": path}, follow_redirects=False)
+    for path, wanted in (
+        ("/topics?page=2", "/topics?page=2"),
+        ("//evil.example", "/"),
+        ("/\\evil.example", "/"),
+        ("https://evil.example", "/"),
+    ):
+        answer = browser.post(
+            "/theme", data={"theme": "dark", "path": path}, follow_redirects=False
+        )
         assert answer.headers["location"] == wanted
     assert 'data-theme="dark"' in browser.get("/topics").text
     browser.post("/theme", data={"theme": "", "path": "/"})
@@ -234,7 +368,9 @@ def test_a_key_for_those_who_need_one(admin_cluster: Served) -> None:
         assert browser.get("/topics?access=wrong").url.path == "/sign-in"
         assert browser.post("/create-topic", data={"name": "never"}).url.path == "/sign-in"
         opened = browser.get("/topics?search=a&access=secret")
-        assert opened.status_code == 200 and str(opened.url) == f"{BASE}/topics?search=a", "the key does not stay in the address"
+        assert opened.status_code == 200 and str(opened.url) == f"{BASE}/topics?search=a", (
+            "the key does not stay in the address"
+        )
         browser.post("/sign-out")
         assert browser.get("/topics").url.path == "/sign-in"
 
@@ -246,7 +382,9 @@ def test_the_console_of_up_starts_when_somebody_opens_it(admin_cluster: Served) 
         console.tick()
         assert console.process_id is None, "nobody has opened it"
         with ThreadPoolExecutor(1) as browser:
-            opened = browser.submit(lambda: urllib.request.urlopen(console.address, timeout=TIMEOUT_S).read())
+            opened = browser.submit(
+                lambda: urllib.request.urlopen(console.address, timeout=TIMEOUT_S).read()
+            )
             while not opened.done():
                 console.tick()
                 time.sleep(0.05)
@@ -260,11 +398,18 @@ def test_the_console_of_up_starts_when_somebody_opens_it(admin_cluster: Served) 
 def test_a_cluster_that_does_not_answer() -> None:
     with TestClient(make_app(Session("127.0.0.1:1", timeout_s=0.2)), base_url=BASE) as browser:
         answer = browser.get("/topics")
-    assert answer.status_code == 503 and "cluster unreachable" in answer.text and "data-reload" in answer.text
+    assert (
+        answer.status_code == 503
+        and "cluster unreachable" in answer.text
+        and "data-reload" in answer.text
+    )
 
 
 def test_topics_in_the_order_of_their_records(browser: TestClient) -> None:
-    """Thousands of topics take a while to count. The page comes at once, and asks again until the list is in order."""
+    """Thousands of topics take a while to count.
+
+    The page comes at once, and asks again until the list is in order.
+    """
     common = unique("counted")
     names = [f"{common}-{number}" for number in range(3)]
     for name, count in zip(names, (1, 3, 2), strict=True):

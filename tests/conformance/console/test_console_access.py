@@ -25,14 +25,19 @@ SHOWN: Final = "&lt;script&gt;alert(1)&lt;/script&gt;"
 @pytest.fixture(scope="module")
 def admin_cluster() -> Iterator[Cluster]:
     """A cluster in which ACLs count, and everybody is a super user."""
-    authorizer = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"}
+    authorizer = {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users": "User:ANONYMOUS",
+    }
     with Cluster(1, authorizer) as started:
         yield started
 
 
 @pytest.fixture(scope="module")
 def browser(admin_cluster: Cluster) -> Iterator[TestClient]:
-    with TestClient(make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60)), base_url=BASE) as client:
+    with TestClient(
+        make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60)), base_url=BASE
+    ) as client:
         yield client
 
 
@@ -45,38 +50,92 @@ def test_a_user_from_its_creation_to_its_end(browser: TestClient, cli: CommandLi
     new = {"user": "alice", "password": "secret", "mechanism": "SCRAM-SHA-512"}
     assert message_in(browser.post("/access", data=new).text).startswith("user alice is created")
     assert "there is already a user alice" in message_in(browser.post("/access", data=new).text)
-    assert "the password is empty" in message_in(browser.post("/access", data=new | {"user": "bob", "password": ""}).text)
+    assert "the password is empty" in message_in(
+        browser.post("/access", data=new | {"user": "bob", "password": ""}).text
+    )
     cli("acls", "allow", "alice", "read", "--topic", "orders-*")
     cli("quotas", "set", "producer_byte_rate=1048576", "--user", "alice")
     page = browser.get("/access/users/alice").text
     assert "SCRAM-SHA-512" in page and "orders-*" in page and "1.0 MiB/s" in page
-    assert message_in(browser.post("/access/users/alice", data={"password": "other"}).text) == "alice has a new password"
-    assert "nothing was deleted" in browser.post("/access/users/alice", data={"action": "delete", "name": "bob"}).text
-    assert "user alice is deleted" in browser.post("/access/users/alice", data={"action": "delete", "name": "alice"}).text
+    assert (
+        message_in(browser.post("/access/users/alice", data={"password": "other"}).text)
+        == "alice has a new password"
+    )
+    assert (
+        "nothing was deleted"
+        in browser.post("/access/users/alice", data={"action": "delete", "name": "bob"}).text
+    )
+    assert (
+        "user alice is deleted"
+        in browser.post("/access/users/alice", data={"action": "delete", "name": "alice"}).text
+    )
     assert cli.json("users", "list") == []
 
 
 def test_acls(browser: TestClient, cli: CommandLine) -> None:
-    allowed = {"user": "bob", "permission": "allow", "type": "topic", "name": "bills-*", "operation": ["read", "describe"]}
-    assert message_in(browser.post("/access/acls", data=allowed).text) == "bob may read, describe: topic bills-*"
-    denied = {"user": "*", "permission": "deny", "type": "group", "name": "secret", "operation": "all", "host": "10.0.0.1"}
-    assert message_in(browser.post("/access/acls", data=denied).text) == "* may not all: group secret"
+    allowed = {
+        "user": "bob",
+        "permission": "allow",
+        "type": "topic",
+        "name": "bills-*",
+        "operation": ["read", "describe"],
+    }
+    assert (
+        message_in(browser.post("/access/acls", data=allowed).text)
+        == "bob may read, describe: topic bills-*"
+    )
+    denied = {
+        "user": "*",
+        "permission": "deny",
+        "type": "group",
+        "name": "secret",
+        "operation": "all",
+        "host": "10.0.0.1",
+    }
+    assert (
+        message_in(browser.post("/access/acls", data=denied).text) == "* may not all: group secret"
+    )
     assert browser.get("/access/acls", params={"user": "bob"}).text.count(">Remove<") == 2 + 1
-    assert browser.get("/access/acls", params={"name": "bills-2026"}).text.count(">Remove<") == 2 + 1, "the prefix counts for it"
+    assert (
+        browser.get("/access/acls", params={"name": "bills-2026"}).text.count(">Remove<") == 2 + 1
+    ), "the prefix counts for it"
     assert browser.get("/access/acls", params={"type": "group"}).text.count(">Remove<") == 1 + 1
     for row in cli.json("acls", "list"):
-        assert message_in(browser.post("/access/acls/remove", data=row).text).startswith("removed") or row["user"] == "alice"
+        assert (
+            message_in(browser.post("/access/acls/remove", data=row).text).startswith("removed")
+            or row["user"] == "alice"
+        )
         assert "was removed before" in browser.post("/access/acls/remove", data=row).text
     assert cli.json("acls", "list") == []
-    for wrong in ({"user": ""}, {"operation": "fly"}, {"operation": []}, {"type": "x"}, {"name": ""}):
+    for wrong in (
+        {"user": ""},
+        {"operation": "fly"},
+        {"operation": []},
+        {"type": "x"},
+        {"name": ""},
+    ):
         assert 'role="alert"' in browser.post("/access/acls", data=allowed | wrong).text, wrong
 
 
 def test_quotas(browser: TestClient, cli: CommandLine) -> None:
-    given = {"user": "carol", "client_id": "*", "ip": "", "quota": "consumer_byte_rate", "value": "10MiB"}
-    assert message_in(browser.post("/access/quotas", data=given).text) == "consumer_byte_rate of user carol, client-id * is 10,485,760"
+    given = {
+        "user": "carol",
+        "client_id": "*",
+        "ip": "",
+        "quota": "consumer_byte_rate",
+        "value": "10MiB",
+    }
+    assert (
+        message_in(browser.post("/access/quotas", data=given).text)
+        == "consumer_byte_rate of user carol, client-id * is 10,485,760"
+    )
     assert "10.0 MiB/s" in browser.get("/access/quotas").text
-    for wrong in ({"value": "much"}, {"user": "", "client_id": ""}, {"ip": "10.0.0.1"}, {"quota": "x"}):
+    for wrong in (
+        {"value": "much"},
+        {"user": "", "client_id": ""},
+        {"ip": "10.0.0.1"},
+        {"quota": "x"},
+    ):
         assert 'role="alert"' in browser.post("/access/quotas", data=given | wrong).text, wrong
     assert "is removed" in browser.post("/access/quotas", data=given | {"action": "remove"}).text
     assert cli.json("quotas", "list", "--user", "carol") == []
@@ -85,7 +144,13 @@ def test_quotas(browser: TestClient, cli: CommandLine) -> None:
 def test_an_open_transaction_is_aborted(browser: TestClient, cli: CommandLine) -> None:
     name, topic = f"{unique('pay')}{MARKUP}", unique("payments")
     cli("topics", "create", topic)
-    producer = Producer({"bootstrap.servers": cli.cluster.bootstrap_servers, "transactional.id": name, "log_level": 0})
+    producer = Producer(
+        {
+            "bootstrap.servers": cli.cluster.bootstrap_servers,
+            "transactional.id": name,
+            "log_level": 0,
+        }
+    )
     producer.init_transactions()
     producer.begin_transaction()
     producer.produce(topic, b"x")
@@ -93,9 +158,14 @@ def test_an_open_transaction_is_aborted(browser: TestClient, cli: CommandLine) -
     page = browser.get("/access/transactions").text
     assert page.count(SHOWN) >= 3 and MARKUP not in page and f"{topic}:0" in page
     assert "is aborted" in browser.post("/access/transactions", data={"transaction": name}).text
-    assert "no transaction is open" in browser.post("/access/transactions", data={"transaction": name}).text
+    assert (
+        "no transaction is open"
+        in browser.post("/access/transactions", data={"transaction": name}).text
+    )
     assert "There are none" in browser.get("/access/transactions?hanging=1").text
-    refused = browser.post("/access/transactions", data={"partition": f"{topic}:0", "offset": "0"}).text
+    refused = browser.post(
+        "/access/transactions", data={"partition": f"{topic}:0", "offset": "0"}
+    ).text
     assert "has no open transaction that starts at offset 0" in refused
 
 
@@ -103,13 +173,28 @@ def test_markup_in_names_stays_text(browser: TestClient, cli: CommandLine) -> No
     browser.post("/access", data={"user": MARKUP, "password": "x", "mechanism": "SCRAM-SHA-256"})
     cli("acls", "allow", MARKUP, "read", "--group", MARKUP)
     cli("quotas", "set", "producer_byte_rate=1", "--user", MARKUP, "--client-id", MARKUP)
-    for path in ("/access", f"/access/users/{path_part(MARKUP)}", "/access/acls", f"/access/acls?user={quote(MARKUP)}", "/access/quotas"):
+    for path in (
+        "/access",
+        f"/access/users/{path_part(MARKUP)}",
+        "/access/acls",
+        f"/access/acls?user={quote(MARKUP)}",
+        "/access/quotas",
+    ):
         page = browser.get(path).text
         assert SHOWN in page and MARKUP not in page, path
 
 
 def test_a_cluster_without_an_authorizer() -> None:
-    with Cluster(1) as cluster, TestClient(make_app(Session(cluster.bootstrap_servers, timeout_s=60)), base_url=BASE) as browser:
+    with (
+        Cluster(1) as cluster,
+        TestClient(
+            make_app(Session(cluster.bootstrap_servers, timeout_s=60)), base_url=BASE
+        ) as browser,
+    ):
         page = browser.get("/access/acls").text
         assert "This cluster has no authorizer" in page and "authorizer.class.name=" in page
-        assert browser.get("/access").status_code == browser.get("/access/users/alice").status_code == 200
+        assert (
+            browser.get("/access").status_code
+            == browser.get("/access/users/alice").status_code
+            == 200
+        )

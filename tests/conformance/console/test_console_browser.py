@@ -1,4 +1,6 @@
-"""The console in a real browser: Chromium clicks through every page, while the cluster works and while a node is down."""
+"""The console in a real browser: Chromium clicks through every page, while the cluster works and
+while a node is down.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,12 @@ from raftlog.console.server import make_app
 from raftlog.console.serving import make_server
 from raftlog.testing import Cluster
 
-CHROMIUM: Final = os.environ.get("CHROMIUM") or shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+CHROMIUM: Final = (
+    os.environ.get("CHROMIUM")
+    or shutil.which("chromium")
+    or shutil.which("chromium-browser")
+    or shutil.which("google-chrome")
+)
 QUIET: Final = (
     "--disable-gpu",
     "--disable-quic",
@@ -34,7 +41,10 @@ MARKUP: Final = "<img src=x onerror=document.title='broken'>"
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed: `apt install chromium`, or give its path in CHROMIUM"),
+    pytest.mark.skipif(
+        CHROMIUM is None,
+        reason="Chromium is not installed: `apt install chromium`, or give its path in CHROMIUM",
+    ),
 ]
 
 
@@ -64,7 +74,12 @@ def page(address: str) -> Iterator[Page]:
         opened = browser.new_context(base_url=address).new_page()
         opened.set_default_timeout(TIMEOUT_MS)
         opened.on("pageerror", lambda error: problems.append(str(error)))
-        opened.on("console", lambda message: problems.append(message.text) if "Content Security Policy" in message.text else None)
+        opened.on(
+            "console",
+            lambda message: (
+                problems.append(message.text) if "Content Security Policy" in message.text else None
+            ),
+        )
         yield opened
         browser.close()
     assert not problems
@@ -167,7 +182,14 @@ def click_through(page: Page) -> None:
 
 def read_one(cluster: Cluster, topic: str, group: str) -> None:
     """Read the first record of a topic with a group that then ends."""
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": group, "auto.offset.reset": "earliest", "log_level": 0})
+    consumer = Consumer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": group,
+            "auto.offset.reset": "earliest",
+            "log_level": 0,
+        }
+    )
     consumer.subscribe([topic])
     (message,) = consumer.consume(1, TIMEOUT_MS / 1000)
     consumer.commit(message, asynchronous=False)

@@ -34,7 +34,12 @@ def session(admin_cluster: Served) -> Session:
 
 @pytest.fixture(scope="module")
 def browser(session: Session) -> Iterator[TestClient]:
-    with stopping_registries(), TestClient(make_app(session, registry="local", path="/kafka"), base_url="http://localhost/kafka") as client:
+    with (
+        stopping_registries(),
+        TestClient(
+            make_app(session, registry="local", path="/kafka"), base_url="http://localhost/kafka"
+        ) as client,
+    ):
         yield client
 
 
@@ -51,38 +56,62 @@ def topic(admin: Admin) -> str:
 
 
 def columns_in(page: str) -> list[str]:
-    return [html.unescape(name) for name in re.findall(r'<th scope="col" class="field[^>]*><bdi>(.*?)</bdi>', page)]
+    return [
+        html.unescape(name)
+        for name in re.findall(r'<th scope="col" class="field[^>]*><bdi>(.*?)</bdi>', page)
+    ]
 
 
 def cells_in(page: str) -> list[str]:
-    return [html.unescape(text) for text in re.findall(r'<td class="data field[^>]*>(.*?)</td>', page)]
+    return [
+        html.unescape(text) for text in re.findall(r'<td class="data field[^>]*>(.*?)</td>', page)
+    ]
 
 
-def test_fields_are_columns_that_can_be_chosen(browser: TestClient, admin: Admin, topic: str) -> None:
+def test_fields_are_columns_that_can_be_chosen(
+    browser: TestClient, admin: Admin, topic: str
+) -> None:
     long = f'{{"note": "{"x" * 5000}", "total": {DIGITS}, "customer": {{"id": 7}}}}'
-    admin.produce(topic, ["no JSON", '{"total": 1, "customer": null, "<b>": "<script>\\ud800"}', long])
+    admin.produce(
+        topic, ["no JSON", '{"total": 1, "customer": null, "<b>": "<script>\\ud800"}', long]
+    )
     page = browser.get(f"/topics/{topic}").text
     assert columns_in(page) == ["total", "note", "customer.id", "<b>"]
     assert cells_in(page) == [DIGITS, "x" * 120 + "…", "7", "", "1", "", "", "<script>\\ud800"]
-    assert "no JSON" in page and ">JSON</span>" in page and ">text</span>" in page and "<script>" not in page and "<b>" not in page
+    assert (
+        "no JSON" in page
+        and ">JSON</span>" in page
+        and ">text</span>" in page
+        and "<script>" not in page
+        and "<b>" not in page
+    )
 
     page = browser.get(f"/topics/{topic}?column=customer&column=total&offset=2").text
     assert cells_in(page) == ['{"id": 7}', DIGITS]
     (older,) = re.findall(r'href="([^"]*)">Older', page)
-    assert columns_in(browser.get(f"/topics/{topic}{html.unescape(older)}").text) == ["customer", "total"]
+    assert columns_in(browser.get(f"/topics/{topic}{html.unescape(older)}").text) == [
+        "customer",
+        "total",
+    ]
 
-    for view, cells in (("", ["", "", "", ""]), ("whole", [])):  # Live rows get the columns of their page.
+    # Live rows get the columns of their page.
+    for view, cells in (("", ["", "", "", ""]), ("whole", [])):
         page = browser.get(f"/topics/{topic}?view={view}&text=total").text
         ((live, ends),) = re.findall(r'data-live="/kafka([^"]*)" data-ends="([^"]*)"', page)
         admin.produce(topic, ['{"other": "total"}'])
         assert cells_in(browser.get(f"{html.unescape(live)}&after={ends}").text) == cells
 
 
-def test_an_export_has_only_committed_records(browser: TestClient, admin: Admin, session: Session, topic: str) -> None:
+def test_an_export_has_only_committed_records(
+    browser: TestClient, admin: Admin, session: Session, topic: str
+) -> None:
     admin.produce(topic, ['{"n": "kept"}'])
     producer = Producer({"bootstrap.servers": session.bootstrap_servers, "transactional.id": topic})
     producer.init_transactions(60)
-    for value, end in (("aborted", producer.abort_transaction), ("committed", producer.commit_transaction)):
+    for value, end in (
+        ("aborted", producer.abort_transaction),
+        ("committed", producer.commit_transaction),
+    ):
         producer.begin_transaction()
         producer.produce(topic, json.dumps({"n": value}))
         assert producer.flush(60) == 0
@@ -91,13 +120,24 @@ def test_an_export_has_only_committed_records(browser: TestClient, admin: Admin,
     wait_for(lambda: "committed" in browser.get(f"/topics/{topic}/export.jsonl").text, "the commit")
     for start in ("oldest", "newest"):
         text = browser.get(f"/topics/{topic}/columns.csv?column=n&from={start}").text
-        assert sorted(row["n"] for row in csv.DictReader(io.StringIO(text))) == ["committed", "kept"]
+        assert sorted(row["n"] for row in csv.DictReader(io.StringIO(text))) == [
+            "committed",
+            "kept",
+        ]
 
 
-def test_the_export_of_columns_has_whole_values_and_no_formulas(browser: TestClient, admin: Admin, topic: str) -> None:
-    values = [f'{{"=a": "=1+1", "b": {{"c": -{DIGITS}}}}}', json.dumps({"=a": "x" * 5000 + ";@y\ud800"}), "+no JSON"]
+def test_the_export_of_columns_has_whole_values_and_no_formulas(
+    browser: TestClient, admin: Admin, topic: str
+) -> None:
+    values = [
+        f'{{"=a": "=1+1", "b": {{"c": -{DIGITS}}}}}',
+        json.dumps({"=a": "x" * 5000 + ";@y\ud800"}),
+        "+no JSON",
+    ]
     admin.produce(topic, [Record(key=b"@key", value=value.encode()) for value in values])
-    text = browser.get(f"/topics/{topic}/columns.csv", params={"from": "oldest", "column": ["=a", "b.c"]}).text
+    text = browser.get(
+        f"/topics/{topic}/columns.csv", params={"from": "oldest", "column": ["=a", "b.c"]}
+    ).text
     assert [row[3:] for row in csv.reader(io.StringIO(text))] == [
         ["_key", "'=a", "b.c", "_value"],
         ["'@key", "'=1+1", f"-{DIGITS}", ""],
@@ -105,22 +145,34 @@ def test_the_export_of_columns_has_whole_values_and_no_formulas(browser: TestCli
         ["'@key", "", "", "'+no JSON"],
     ]
     assert browser.get(f"/topics/{topic}/columns.csv").status_code == 400
-    assert browser.get(f"/topics/{topic}/export.csv?column=b.c").text.startswith("partition,offset,timestamp,key,value,headers")
+    assert browser.get(f"/topics/{topic}/export.csv?column=b.c").text.startswith(
+        "partition,offset,timestamp,key,value,headers"
+    )
 
 
-def test_records_lead_to_their_schemas_and_to_the_changes(browser: TestClient, admin: Admin, session: Session, topic: str) -> None:
+def test_records_lead_to_their_schemas_and_to_the_changes(
+    browser: TestClient, admin: Admin, session: Session, topic: str
+) -> None:
     registry = SchemaRegistryClient({"url": start_registry(session)})
     for kind in ("int", "long"):
-        schema = {"type": "record", "name": "Order", "doc": topic, "fields": [{"name": "id", "type": kind}]}
+        schema = {
+            "type": "record",
+            "name": "Order",
+            "doc": topic,
+            "fields": [{"name": "id", "type": kind}],
+        }
         number = registry.register_schema(f"{topic}-value", Schema(json.dumps(schema), "AVRO"))
         admin.produce(topic, [b"\0" + number.to_bytes(4) + b"\x0e"])
     assert cells_in(browser.get(f"/topics/{topic}").text) == ["7", "7"]
     for path in ("", "/summary"):
         page = browser.get(f"/topics/{topic}{path}").text
-        assert re.findall(rf'href="/kafka/schemas/{topic}-value\?version=(\d)"[^>]*>Avro', page) == ["2", "1"]
+        assert re.findall(
+            rf'href="/kafka/schemas/{topic}-value\?version=(\d)"[^>]*>Avro', page
+        ) == ["2", "1"]
     for choice in ("compare=1", "version=1&compare=2"):
         changed = re.findall(
-            r'<tr class="(added|removed)">.*<td> *(.*?)</td></tr>', html.unescape(browser.get(f"/schemas/{topic}-value?{choice}").text)
+            r'<tr class="(added|removed)">.*<td> *(.*?)</td></tr>',
+            html.unescape(browser.get(f"/schemas/{topic}-value?{choice}").text),
         )
         assert changed == [("removed", '"type": "int"'), ("added", '"type": "long"')]
     assert "not found" in browser.get(f"/schemas/{topic}-value?compare=9").text
@@ -128,8 +180,14 @@ def test_records_lead_to_their_schemas_and_to_the_changes(browser: TestClient, a
 
 def test_differences_in_long_texts() -> None:
     lines = [f"line {number}" for number in range(1, 9001)]
-    (found,) = differences(old="\n".join(lines), new="\n".join([*lines[:5000], "new", *lines[5000:]]))
-    assert found[4:7] == [Line(5000, 5000, "line 5000"), Line(None, 5001, "new"), Line(5001, 5002, "line 5001")]
+    (found,) = differences(
+        old="\n".join(lines), new="\n".join([*lines[:5000], "new", *lines[5000:]])
+    )
+    assert found[4:7] == [
+        Line(5000, 5000, "line 5000"),
+        Line(None, 5001, "new"),
+        Line(5001, 5002, "line 5001"),
+    ]
     assert differences(old='{"a":1}', new='{ "a": 1 }') == []
     with pytest.raises(InvalidArgument, match="spread over more than 2,000 lines"):
         differences(old="\n".join(lines), new="\n".join(lines[::-1]))
@@ -141,19 +199,50 @@ def test_a_topic_and_its_broker(browser: TestClient, admin: Admin, topic: str) -
     leader = admin.describe_topic(topic).partitions[0].leader
     assert f'href="/kafka/brokers/{leader}"' in browser.get("/").text
     page = browser.get(f"/brokers/{leader}", params={"search": topic}).text
-    assert re.search(rf"{topic}-0</a></td>\s*<td>leader", page) and "<meter" in page and "node.id" in page
-    assert [browser.get(path).status_code for path in ("/brokers/99", "/brokers/x", "/topics/none/summary")] == [404] * 3
+    assert (
+        re.search(rf"{topic}-0</a></td>\s*<td>leader", page)
+        and "<meter" in page
+        and "node.id" in page
+    )
+    assert [
+        browser.get(path).status_code
+        for path in ("/brokers/99", "/brokers/x", "/topics/none/summary")
+    ] == [404] * 3
 
 
 @pytest.mark.long
-def test_the_dead_letters_of_a_share_group(browser: TestClient, admin: Admin, cli: CommandLine, topic: str) -> None:
+def test_the_dead_letters_of_a_share_group(
+    browser: TestClient, admin: Admin, cli: CommandLine, topic: str
+) -> None:
     group, letters = unique("workers"), f"dlq.{topic}"
     cli("topics", "create", letters, "-c", "errors.deadletterqueue.group.enable=true")
-    cli("configs", "set", "group", group, f"errors.deadletterqueue.topic.name={letters}", "share.auto.offset.reset=earliest")
-    admin.produce(letters, [Record(value=b"", headers=[("__dlq.errors.group", b"other"), ("__dlq.errors.message", b"not ours")])])
+    cli(
+        "configs",
+        "set",
+        "group",
+        group,
+        f"errors.deadletterqueue.topic.name={letters}",
+        "share.auto.offset.reset=earliest",
+    )
+    admin.produce(
+        letters,
+        [
+            Record(
+                value=b"",
+                headers=[("__dlq.errors.group", b"other"), ("__dlq.errors.message", b"not ours")],
+            )
+        ],
+    )
     admin.produce(topic, ["job"])
     cli("consume", topic, "--share-group", group, "--reject", "--count", "1")
     assert f'data-source="/kafka/groups/{group}/deliveries"' in browser.get(f"/groups/{group}").text
-    wait_for(lambda: "Offset rejected by client." in browser.get(f"/groups/{group}/deliveries").text, "the dead letter")
+    wait_for(
+        lambda: "Offset rejected by client." in browser.get(f"/groups/{group}/deliveries").text,
+        "the dead letter",
+    )
     page = browser.get(f"/groups/{group}/deliveries").text
-    assert f'href="/kafka/topics/{topic}/records/0/0"' in page and "5 <span>deliveries" in page and "not ours" not in page
+    assert (
+        f'href="/kafka/topics/{topic}/records/0/0"' in page
+        and "5 <span>deliveries" in page
+        and "not ours" not in page
+    )

@@ -28,7 +28,9 @@ WAIT_S: Final = 60.0
 
 @pytest.fixture(scope="module")
 def browser(admin_cluster: Served) -> Iterator[TestClient]:
-    with TestClient(make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60)), base_url=BASE) as client:
+    with TestClient(
+        make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60)), base_url=BASE
+    ) as client:
         yield client
 
 
@@ -48,7 +50,9 @@ def field_in(page: str, name: str) -> str:
     return html.unescape(found[1])
 
 
-def test_offsets_are_reset_after_a_preview(cli: CommandLine, browser: TestClient, topic: str) -> None:
+def test_offsets_are_reset_after_a_preview(
+    cli: CommandLine, browser: TestClient, topic: str
+) -> None:
     group = unique("reset")
     cli("groups", "reset-offsets", group, "-t", topic, "--to-offset", "5", "--execute")
     page = browser.get(f"/groups/{group}").text
@@ -66,11 +70,24 @@ def test_offsets_are_reset_after_a_preview(cli: CommandLine, browser: TestClient
         assert preview.count(effect) == 2, given
         done = browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")})
         assert "2 offsets reset" in done.text and done.url.path == f"/groups/{group}"
-        assert {row["committed"] for row in cli.json("groups", "describe", group)["partitions"]} == {new}
-    preview = browser.get(f"/groups/{group}/reset", params={"to": "forget", "topic": f"{topic}:1"}).text
-    assert "1 offset deleted" in browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")}).text
-    assert "nothing was deleted" in browser.post(f"/groups/{group}/reset", data={"action": "delete", "name": "other"}).text
-    assert "is deleted" in browser.post(f"/groups/{group}/reset", data={"action": "delete", "name": group}).text
+        assert {
+            row["committed"] for row in cli.json("groups", "describe", group)["partitions"]
+        } == {new}
+    preview = browser.get(
+        f"/groups/{group}/reset", params={"to": "forget", "topic": f"{topic}:1"}
+    ).text
+    assert (
+        "1 offset deleted"
+        in browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")}).text
+    )
+    assert (
+        "nothing was deleted"
+        in browser.post(f"/groups/{group}/reset", data={"action": "delete", "name": "other"}).text
+    )
+    assert (
+        "is deleted"
+        in browser.post(f"/groups/{group}/reset", data={"action": "delete", "name": group}).text
+    )
     assert browser.get(f"/groups/{group}").status_code == 404
 
 
@@ -92,42 +109,77 @@ def test_wrong_input_is_refused(browser: TestClient, cli: CommandLine, topic: st
     assert {row["committed"] for row in cli.json("groups", "describe", group)["partitions"]} == {20}
 
 
-def test_a_group_with_members_and_markup_in_its_names(browser: TestClient, topic: str, admin_cluster: Served) -> None:
+def test_a_group_with_members_and_markup_in_its_names(
+    browser: TestClient, topic: str, admin_cluster: Served
+) -> None:
     group = f"{unique('a/b %2F')}{MARKUP}"
-    settings = {"client.id": MARKUP, "auto.offset.reset": "earliest", "group.instance.id": MARKUP, "log_level": 0}
-    consumer = Consumer({"bootstrap.servers": admin_cluster.bootstrap_servers, "group.id": group} | settings)
+    settings = {
+        "client.id": MARKUP,
+        "auto.offset.reset": "earliest",
+        "group.instance.id": MARKUP,
+        "log_level": 0,
+    }
+    consumer = Consumer(
+        {"bootstrap.servers": admin_cluster.bootstrap_servers, "group.id": group} | settings
+    )
     consumer.subscribe([topic])
     deadline_s = time.monotonic() + WAIT_S
     while not consumer.assignment():
         assert time.monotonic() < deadline_s
         consumer.poll(0.1)
-    while SHOWN not in browser.get("/groups").text:  # It shows what it knows while it asks for the news.
+    # It shows what it knows while it asks for the news.
+    while SHOWN not in browser.get("/groups").text:
         assert time.monotonic() < deadline_s
         time.sleep(0.1)
     path = f"/groups/{path_part(group)}"
-    pages = {each: browser.get(each).text for each in ("/groups", path, f"{path}/reset?to=start&topic={topic}", f"/groups?search={quote(MARKUP)}")}
+    pages = {
+        each: browser.get(each).text
+        for each in (
+            "/groups",
+            path,
+            f"{path}/reset?to=start&topic={topic}",
+            f"/groups?search={quote(MARKUP)}",
+        )
+    }
     for address, page in pages.items():
         assert SHOWN in page and MARKUP not in page, address
-    assert path in pages["/groups"] and '<td class="number">1</td>' in browser.get("/groups?sort=-members&state=stable&type=classic").text
+    assert (
+        path in pages["/groups"]
+        and '<td class="number">1</td>'
+        in browser.get("/groups?sort=-members&state=stable&type=classic").text
+    )
     assert pages[path].count(SHOWN) >= 6, "title, heading, member, its instance, and two partitions"
-    refused = browser.post(f"{path}/reset", data={"plan": field_in(pages[f"{path}/reset?to=start&topic={topic}"], "plan")})
+    refused = browser.post(
+        f"{path}/reset",
+        data={"plan": field_in(pages[f"{path}/reset?to=start&topic={topic}"], "plan")},
+    )
     assert "stop its members first" in refused.text and MARKUP not in refused.text
     consumer.close()
 
 
-def test_from_a_record_that_was_mended_to_the_groups_that_have_to_skip_it(cli: CommandLine, browser: TestClient) -> None:
+def test_from_a_record_that_was_mended_to_the_groups_that_have_to_skip_it(
+    cli: CommandLine, browser: TestClient
+) -> None:
     topic, group = unique("mend"), unique("billing")
     cli("topics", "create", topic, "-p", "1")
     producer = Producer({"bootstrap.servers": cli.cluster.bootstrap_servers, "log_level": 0})
     for number in range(12):
-        producer.produce(topic, json.dumps({"id": number, "total": number + 0.5 if number < 11 else "11,50"}))
+        producer.produce(
+            topic, json.dumps({"id": number, "total": number + 0.5 if number < 11 else "11,50"})
+        )
     assert producer.flush(WAIT_S) == 0
     cli("groups", "reset-offsets", group, "-t", topic, "--to-offset", "10", "--execute")
     assert browser.get(f"/topics/{topic}").text.count("total is a text, not a number") == 1
     readers = browser.get(f"/topics/{topic}/groups").text
     assert f"/groups/{group}" in readers and '<td class="number">2</td>' in readers
-    sent = browser.post(f"/topics/{topic}/send?like=0/11", data={"value": '{"id": 11, "total": 11.5}', "no_key": "on"})
-    assert sent.url.path == f"/topics/{topic}/records/0/12" and "The old record is still in the topic" in sent.text
+    sent = browser.post(
+        f"/topics/{topic}/send?like=0/11",
+        data={"value": '{"id": 11, "total": 11.5}', "no_key": "on"},
+    )
+    assert (
+        sent.url.path == f"/topics/{topic}/records/0/12"
+        and "The old record is still in the topic" in sent.text
+    )
     (skip,) = re.findall(r'href="(/groups/[^"]*/reset[^"]*)"', sent.text)
     preview = browser.get(html.unescape(skip)).text
     assert "2 offsets skipped" in preview
@@ -142,18 +194,33 @@ def test_a_share_group(browser: TestClient, cli: CommandLine, topic: str) -> Non
         page = browser.get(f"/groups/{group}").text
         assert f"{topic}:0,1" in page and f"{topic}-0" in page
         assert "1 member of this group runs" in browser.get(f"/groups/{group}/reset").text
-    preview = browser.get(f"/groups/{group}/reset", params={"to": "offset", "value": "5", "topic": topic}).text
-    assert "2 offsets reset" in browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")}).text
+    preview = browser.get(
+        f"/groups/{group}/reset", params={"to": "offset", "value": "5", "topic": topic}
+    ).text
+    assert (
+        "2 offsets reset"
+        in browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")}).text
+    )
     assert cli.json("groups", "describe", group)["lag"] == 30
-    assert "whole topics" in browser.get(f"/groups/{group}/reset", params={"to": "forget", "topic": f"{topic}:0"}).text
+    assert (
+        "whole topics"
+        in browser.get(
+            f"/groups/{group}/reset", params={"to": "forget", "topic": f"{topic}:0"}
+        ).text
+    )
     preview = browser.get(f"/groups/{group}/reset", params={"to": "forget"}).text
-    assert "2 offsets deleted" in browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")}).text
+    assert (
+        "2 offsets deleted"
+        in browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")}).text
+    )
     assert cli.json("groups", "describe", group)["partitions"] == []
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["..", ".", "a/b", "%2F", "%", "?x=#", "~2F", "~", "ä 椅"])
-def test_odd_names_in_addresses(browser: TestClient, cli: CommandLine, topic: str, name: str) -> None:
+def test_odd_names_in_addresses(
+    browser: TestClient, cli: CommandLine, topic: str, name: str
+) -> None:
     cli("groups", "reset-offsets", name, "-t", topic, "--to-latest", "--execute")
     answer = browser.get(f"/groups/{path_part(name)}")
     assert answer.status_code == 200 and f"<bdi>{html.escape(name)}</bdi>" in answer.text

@@ -31,7 +31,10 @@ def registry() -> Iterator[str]:
 
 @pytest.fixture(scope="module")
 def browser(admin_cluster: Served, registry: str) -> Iterator[TestClient]:
-    with TestClient(make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60), registry=registry), base_url=BASE) as client:
+    with TestClient(
+        make_app(Session(admin_cluster.bootstrap_servers, timeout_s=60), registry=registry),
+        base_url=BASE,
+    ) as client:
         yield client
 
 
@@ -44,7 +47,9 @@ def topic(cli: CommandLine) -> str:
 
 def registered(registry: str, subject: str, schema: Any) -> bytes:
     """The bytes with which its records begin."""
-    return b"\0" + SchemaRegistryClient({"url": registry}).register_schema(subject, Schema(json.dumps(schema), "AVRO")).to_bytes(4)
+    return b"\0" + SchemaRegistryClient({"url": registry}).register_schema(
+        subject, Schema(json.dumps(schema), "AVRO")
+    ).to_bytes(4)
 
 
 def write(cli: CommandLine, topic: str, value: bytes, **more: Any) -> None:
@@ -54,30 +59,57 @@ def write(cli: CommandLine, topic: str, value: bytes, **more: Any) -> None:
 
 
 def submitted(browser: TestClient, topic: str, **changes: str) -> dict[str, str]:
-    """Open the first record in the form, and send it as a browser would. Returns what the form had."""
+    """Open the first record in the form, and send it as a browser would.
+
+    Returns what the form had.
+    """
     page = browser.get(f"/topics/{topic}/send?like=0/0").text
-    found = re.findall(r'name="(key|layout)" value="([^"]*)"', page) + re.findall(r'<textarea name="(\w+)"[^>]*>\n(.*?)</textarea>', page, re.DOTALL)
-    fields = {name: html.unescape(text) for name, text in found} | dict.fromkeys(re.findall(r'name="(\w+)" checked', page), "on")
+    found = re.findall(r'name="(key|layout)" value="([^"]*)"', page) + re.findall(
+        r'<textarea name="(\w+)"[^>]*>\n(.*?)</textarea>', page, re.DOTALL
+    )
+    fields = {name: html.unescape(text) for name, text in found} | dict.fromkeys(
+        re.findall(r'name="(\w+)" checked', page), "on"
+    )
     answer = browser.post(f"/topics/{topic}/send?like=0/0", data=fields | changes)
     assert answer.status_code == 200, answer.text
     return fields
 
 
 def stored(cli: CommandLine, topic: str) -> list[dict[str, Any]]:
-    return [json.loads(line) | {"offset": 0, "timestamp": 0} for line in cli("consume", topic, "--json").splitlines()]
+    return [
+        json.loads(line) | {"offset": 0, "timestamp": 0}
+        for line in cli("consume", topic, "--json").splitlines()
+    ]
 
 
 @pytest.mark.parametrize("is_in_header", [False, True])
-def test_a_record_is_sent_again_with_its_own_schemas(browser: TestClient, cli: CommandLine, registry: str, topic: str, is_in_header: bool) -> None:
-    twins = [{"type": "record", "name": name, "fields": [{"name": "account", "type": "long"}]} for name in ("Opened", "Closed")]
-    key, value = registered(registry, f"{topic}-key", "string"), registered(registry, f"{topic}-value", twins)
+def test_a_record_is_sent_again_with_its_own_schemas(
+    browser: TestClient, cli: CommandLine, registry: str, topic: str, is_in_header: bool
+) -> None:
+    twins = [
+        {"type": "record", "name": name, "fields": [{"name": "account", "type": "long"}]}
+        for name in ("Opened", "Closed")
+    ]
+    key, value = (
+        registered(registry, f"{topic}-key", "string"),
+        registered(registry, f"{topic}-value", twins),
+    )
     registered(registry, f"{topic}-key", ["null", "string"])
     registered(registry, f"{topic}-value", twins[::-1])
     if is_in_header:
-        write(cli, topic, b"\2\x0e", key=b"\x08anna", headers=[("__key_schema_id", key), ("__value_schema_id", value)])
+        write(
+            cli,
+            topic,
+            b"\2\x0e",
+            key=b"\x08anna",
+            headers=[("__key_schema_id", key), ("__value_schema_id", value)],
+        )
     else:
         write(cli, topic, value + b"\2\x0e", key=key + b"\x08anna")
-    assert f"<dd>{7 if is_in_header else 17} B</dd>" in browser.get(f"/topics/{topic}/records/0/0").text, "the size is that of the stored record"
+    assert (
+        f"<dd>{7 if is_in_header else 17} B</dd>"
+        in browser.get(f"/topics/{topic}/records/0/0").text
+    ), "the size is that of the stored record"
     shown = submitted(browser, topic)
     assert (shown["key"], json.loads(shown["value"])) == ("anna", {"Closed": {"account": 7}})
     submitted(browser, topic, key="beth")
@@ -86,41 +118,86 @@ def test_a_record_is_sent_again_with_its_own_schemas(browser: TestClient, cli: C
     assert other == first | {"key": first["key"].replace("anna", "beth")}
 
 
-def test_a_record_that_cannot_be_decoded_is_shown_with_the_reason(browser: TestClient, cli: CommandLine, registry: str, topic: str) -> None:
+def test_a_record_that_cannot_be_decoded_is_shown_with_the_reason(
+    browser: TestClient, cli: CommandLine, registry: str, topic: str
+) -> None:
     write(cli, topic, registered(registry, f"{topic}-value", CHAIN) + b"\2" * 10_000 + b"\0")
     for path in ("", "/records/0/0", "/export.jsonl"):
-        assert "it is nested more than 200 levels deep" in browser.get(f"/topics/{topic}{path}").text
+        assert (
+            "it is nested more than 200 levels deep" in browser.get(f"/topics/{topic}{path}").text
+        )
     submitted(browser, topic)
     first, same = stored(cli, topic)
     assert same == first
 
 
 def test_json_that_is_cut_off_or_deep(browser: TestClient, cli: CommandLine, topic: str) -> None:
-    write(cli, topic, json.dumps({"log": json.dumps([{"id": number} for number in range(50_000)])})[:190_000].encode())
+    write(
+        cli,
+        topic,
+        json.dumps({"log": json.dumps([{"id": number} for number in range(50_000)])})[
+            :190_000
+        ].encode(),
+    )
     write(cli, topic, b"[" * 500 + b"1," * 50_000 + b"1" + b"]" * 500)
     write(cli, topic, b'{"a":' * 5000 + b"1" + b"}" * 5000)
     for path in ("records/0/0", "records/0/1", "send?like=0/1"):
         answer = browser.get(f"/topics/{topic}/{path}")
         assert answer.status_code == 200 and len(answer.content) < 3_000_000
-    assert "offset 2 is left out: its JSON is nested too deeply" in browser.get(f"/topics/{topic}", params={"where": "a=1"}).text
+    assert (
+        "offset 2 is left out: its JSON is nested too deeply"
+        in browser.get(f"/topics/{topic}", params={"where": "a=1"}).text
+    )
 
 
 @pytest.mark.parametrize("number", ["9" * 18, "9" * 19, "9" * 23, "9" * 5000], ids=len)
 def test_numbers_that_are_too_large(browser: TestClient, topic: str, number: str) -> None:
     for path in (f"/records/0/{number}", f"/records/{number}/0"):
         assert browser.get(f"/topics/{topic}{path}").status_code in (400, 404)
-    for path in ("?offset={}", "?after=0.{}", "?before=0.{}", "?partition={}", "?from={}", "/send?like=0/{}", "/export.csv?count={}"):
-        assert browser.get(f"/topics/{topic}{path.format(number)}").status_code in (200, 400, 404), path
-    assert browser.post(f"/topics/{topic}/send", data={"value": "x", "partition": number}).status_code == 400
+    for path in (
+        "?offset={}",
+        "?after=0.{}",
+        "?before=0.{}",
+        "?partition={}",
+        "?from={}",
+        "/send?like=0/{}",
+        "/export.csv?count={}",
+    ):
+        assert browser.get(f"/topics/{topic}{path.format(number)}").status_code in (
+            200,
+            400,
+            404,
+        ), path
+    assert (
+        browser.post(f"/topics/{topic}/send", data={"value": "x", "partition": number}).status_code
+        == 400
+    )
 
 
 def test_a_user_without_acls_is_told_so() -> None:
-    settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
-    with Cluster(1, settings) as cluster, TestClient(make_app(Session(cluster.bootstrap_servers, timeout_s=60)), base_url=BASE) as browser:
+    settings = {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": "true",
+    }
+    with (
+        Cluster(1, settings) as cluster,
+        TestClient(
+            make_app(Session(cluster.bootstrap_servers, timeout_s=60)), base_url=BASE
+        ) as browser,
+    ):
         for topic, operation in (("hidden", "all"), ("closed", "read")):
             browser.post("/create-topic", data={"name": topic})
             browser.post(f"/topics/{topic}/send", data={"value": "secret"})
             for permission, chosen in (("allow", "describe"), ("deny", operation)):
-                browser.post("/access/acls", data={"user": "*", "permission": permission, "type": "topic", "name": topic, "operation": chosen})
+                browser.post(
+                    "/access/acls",
+                    data={
+                        "user": "*",
+                        "permission": permission,
+                        "type": "topic",
+                        "name": topic,
+                        "operation": chosen,
+                    },
+                )
             assert browser.get(f"/topics/{topic}/records/0/0").status_code == 403
             assert browser.get(f"/topics/{topic}/columns.csv?column=n").status_code == 403

@@ -1,4 +1,7 @@
-"""The page for SQL: its results, its limits, and what a query can't reach. The files and the server that it must not reach are the tests' own."""
+"""The page for SQL: its results, its limits, and what a query can't reach.
+
+The files and the server that it must not reach are the tests' own.
+"""
 
 from __future__ import annotations
 
@@ -73,11 +76,18 @@ def test_a_result_keeps_digits_and_text(browser: TestClient, session: Session) -
     topic = unique("sql")
     with Admin(session.bootstrap_servers, timeout_s=60) as admin:
         admin.create_topic(topic, partitions=1)
-        admin.produce(topic, [f'{{"id": {2**53 + number}, "<b>": "<script>x"}}' for number in (1, 2, 3)])
+        admin.produce(
+            topic, [f'{{"id": {2**53 + number}, "<b>": "<script>x"}}' for number in (1, 2, 3)]
+        )
     assert f'href="?query=describe+%22{topic}%22"' in browser.get("/kafka/sql").text
-    page = run(browser, f"""select id, "<b>", null, repeat('x', 9000) from "{topic}" order by id""", rows=2)
+    page = run(
+        browser, f"""select id, "<b>", null, repeat('x', 9000) from "{topic}" order by id""", rows=2
+    )
     cells = [html.unescape(text) for text in re.findall(r'<td class="data[^>]*>(.*?)</td>', page)]
-    assert cells[:4] == [str(2**53 + 1), "<script>x", '<i class="muted">null</i>', "x" * 2000 + "…"] and len(cells) == 8
+    assert (
+        cells[:4] == [str(2**53 + 1), "<script>x", '<i class="muted">null</i>', "x" * 2000 + "…"]
+        and len(cells) == 8
+    )
     assert "The first 2 rows" in page and "<script>x" not in page and "<b>" not in page
 
 
@@ -92,19 +102,51 @@ def test_a_confined_query_reaches_nothing(session: Session, tmp_path: Path) -> N
     (file := tmp_path / "own.csv").write_text("word\nhidden\n")
     with socket.create_server(("127.0.0.1", 0)) as server, connect(TableClient, session) as client:
         url = f"http://127.0.0.1:{server.getsockname()[1]}"
-        reaching = [f"from '{file}'", f"describe '{file}'", f"summarize '{file}'", f"from '{url}/a.csv'", f"from read_csv('{url}/a.csv')"]
-        reaching += [f"from {name}('{file}')" for name in ("read_text", "read_blob", "read_csv", "sniff_csv", "glob", "query_table")]
-        reaching += [f"from query('from ''{file}''')", f"select (select content from system.main.READ_TEXT('{file}'))"]
-        reaching += [f"copy (select 1) to '{tmp_path / 'new.csv'}'", f"attach '{tmp_path / 'new.db'}'", f"export database '{tmp_path / 'new'}'"]
-        reaching += [f"install httpfs from '{url}'", f"load '{file}'", "set enable_external_access = true", "reset memory_limit", "set threads = 9"]
+        reaching = [
+            f"from '{file}'",
+            f"describe '{file}'",
+            f"summarize '{file}'",
+            f"from '{url}/a.csv'",
+            f"from read_csv('{url}/a.csv')",
+        ]
+        reaching += [
+            f"from {name}('{file}')"
+            for name in ("read_text", "read_blob", "read_csv", "sniff_csv", "glob", "query_table")
+        ]
+        reaching += [
+            f"from query('from ''{file}''')",
+            f"select (select content from system.main.READ_TEXT('{file}'))",
+        ]
+        reaching += [
+            f"copy (select 1) to '{tmp_path / 'new.csv'}'",
+            f"attach '{tmp_path / 'new.db'}'",
+            f"export database '{tmp_path / 'new'}'",
+        ]
+        reaching += [
+            f"install httpfs from '{url}'",
+            f"load '{file}'",
+            "set enable_external_access = true",
+            "reset memory_limit",
+            "set threads = 9",
+        ]
         reaching += ["select getenv('PATH')"]
-        for text in (*reaching, "from enable_logging(storage = 'stdout')", "from duckdb_settings()", "select 1; select 2", "pragma version"):
-            with pytest.raises(ClientError), query(client, text, warn=print, confined_bytes=2**28) as rows:
+        for text in (
+            *reaching,
+            "from enable_logging(storage = 'stdout')",
+            "from duckdb_settings()",
+            "select 1; select 2",
+            "pragma version",
+        ):
+            with (
+                pytest.raises(ClientError),
+                query(client, text, warn=print, confined_bytes=2**28) as rows,
+            ):
                 rows.read_all()
         with query(client, "from range(2), unnest([7])", warn=print, confined_bytes=2**28) as rows:
             assert len(rows.read_all()) == 2
 
-        with duckdb.connect(config=OFFLINE) as database:  # DuckDB refuses them, too, if the check of the text should miss one.
+        # DuckDB refuses them, too, if the check of the text should miss one.
+        with duckdb.connect(config=OFFLINE) as database:
             confine(database, memory_bytes_max=2**28)
             for text in reaching:
                 with pytest.raises(duckdb.Error):
@@ -117,12 +159,19 @@ def test_a_confined_query_reaches_nothing(session: Session, tmp_path: Path) -> N
 
 def test_the_limits_of_time_and_memory(browser: TestClient, children: list[Process]) -> None:
     assert "took more than 0.5 s" in run(browser, ENDLESS, status=400, time_s=0.5)
-    for text in ("select len(list(range)) from range(100000000)", "select length(md5(repeat('x', 600000000 + range::int))) from range(1)"):
-        assert "more memory than its limit of 300.0 MiB" in run(browser, text, status=400, memory_bytes=300 * 2**20)
+    for text in (
+        "select len(list(range)) from range(100000000)",
+        "select length(md5(repeat('x', 600000000 + range::int))) from range(1)",
+    ):
+        assert "more memory than its limit of 300.0 MiB" in run(
+            browser, text, status=400, memory_bytes=300 * 2**20
+        )
     assert [child.returncode is None for child in children] == [False] * 3
 
 
-def test_few_queries_run_and_they_end_with_their_pages(session: Session, children: list[Process], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_few_queries_run_and_they_end_with_their_pages(
+    session: Session, children: list[Process], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(queries, "TURN_WAIT_S", 0)
 
     async def scenario() -> None:
@@ -132,7 +181,12 @@ def test_few_queries_run_and_they_end_with_their_pages(session: Session, childre
             return left.is_set()
 
         def start(user: str) -> asyncio.Task[Any]:
-            job = job_of(UserSession(session.bootstrap_servers, user, "a password"), ENDLESS, PATIENT, registry=None)
+            job = job_of(
+                UserSession(session.bootstrap_servers, user, "a password"),
+                ENDLESS,
+                PATIENT,
+                registry=None,
+            )
             return asyncio.create_task(all_queries.run(job, is_gone=is_gone))
 
         tasks = [start(user) for user in ("anna", "anna", "beth", "carl")]
@@ -141,27 +195,41 @@ def test_few_queries_run_and_they_end_with_their_pages(session: Session, childre
         with pytest.raises(Busy, match="2 queries are running"):
             await tasks[3]
         left.set()
-        assert [str(error) for error in await asyncio.gather(tasks[0], tasks[2], return_exceptions=True)] == ["the query was stopped"] * 2
+        assert [
+            str(error) for error in await asyncio.gather(tasks[0], tasks[2], return_exceptions=True)
+        ] == ["the query was stopped"] * 2
         assert all_queries.running == []
 
     asyncio.run(scenario())
-    assert len(children) == 2 and all(child.returncode is not None and "password" not in str(child.args) for child in children)
+    assert len(children) == 2 and all(
+        child.returncode is not None and "password" not in str(child.args) for child in children
+    )
 
 
-def test_a_process_that_cannot_load_says_why(browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_process_that_cannot_load_says_why(
+    browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "pyarrow.py").write_text("raise ImportError('a library is broken')")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    assert "ended without a result: ImportError: a library is broken" in run(browser, "select 1", status=400)
+    assert "ended without a result: ImportError: a library is broken" in run(
+        browser, "select 1", status=400
+    )
 
 
-def test_the_process_gets_no_secret_from_the_environment(browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "pyarrow.py").write_text("import os; raise ImportError(os.environ.get('SOME_TOKEN', 'no token'))")
+def test_the_process_gets_no_secret_from_the_environment(
+    browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "pyarrow.py").write_text(
+        "import os; raise ImportError(os.environ.get('SOME_TOKEN', 'no token'))"
+    )
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setenv("SOME_TOKEN", "made-up")
     assert "ImportError: no token" in run(browser, "select 1", status=400)
 
 
-def test_without_the_extra_the_page_says_how_to_install_it(browser: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_the_extra_the_page_says_how_to_install_it(
+    browser: TestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "duckdb", None)
     page = run(browser, "select 1")
     assert "SQL needs the package duckdb" in page and "[tables]" in page

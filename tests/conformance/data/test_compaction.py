@@ -1,4 +1,6 @@
-"""Compacted topics with real clients: updates, tombstones, late readers, committed offsets and killed nodes."""
+"""Compacted topics with real clients: updates, tombstones, late readers, committed offsets and
+killed nodes.
+"""
 
 from __future__ import annotations
 
@@ -33,12 +35,21 @@ def cluster(raftlog_cluster_factory: Callable[..., Cluster]) -> Cluster:
 def producer_for(cluster: Cluster, **more: Any) -> Any:
     from confluent_kafka import Producer
 
-    settings = {"bootstrap.servers": cluster.bootstrap_servers, "acks": "all", "enable.idempotence": True, "linger.ms": 2, "log_level": 0}
+    settings = {
+        "bootstrap.servers": cluster.bootstrap_servers,
+        "acks": "all",
+        "enable.idempotence": True,
+        "linger.ms": 2,
+        "log_level": 0,
+    }
     return Producer({**settings, **more})
 
 
 def end_of(consumer: Any, place: Any) -> int:
-    """Return the end offset. Repeat the request while a new leader does not know its high watermark, as librdkafka expects."""
+    """Return the end offset.
+
+    Repeat the request while a new leader does not know its high watermark, as librdkafka expects.
+    """
     from confluent_kafka import KafkaException
 
     deadline = time.monotonic() + WAIT_S
@@ -47,7 +58,9 @@ def end_of(consumer: Any, place: Any) -> int:
             end_offset: int = consumer.get_watermark_offsets(place, timeout=WAIT_S)[1]
             return end_offset
         except KafkaException as error:
-            if (not error.args[0].retriable() and error.args[0].name() != "OFFSET_NOT_AVAILABLE") or time.monotonic() > deadline:
+            if (
+                not error.args[0].retriable() and error.args[0].name() != "OFFSET_NOT_AVAILABLE"
+            ) or time.monotonic() > deadline:
                 raise
             time.sleep(0.02)
 
@@ -57,7 +70,12 @@ def read(cluster: Cluster, topic: str) -> list[tuple[int, bytes, bytes | None]]:
     from confluent_kafka import Consumer
     from confluent_kafka import TopicPartition as Place
 
-    settings = {"bootstrap.servers": cluster.bootstrap_servers, "group.id": "reader", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    settings = {
+        "bootstrap.servers": cluster.bootstrap_servers,
+        "group.id": "reader",
+        "auto.offset.reset": "earliest",
+        "enable.auto.commit": False,
+    }
     consumer = Consumer({**settings, "enable.partition.eof": True, "log_level": 0})
     found: list[tuple[int, bytes, bytes | None]] = []
     try:
@@ -69,7 +87,8 @@ def read(cluster: Cluster, topic: str) -> list[tuple[int, bytes, bytes | None]]:
             if message is None:
                 continue
             if message.error() is not None:
-                # While a new leader's high watermark lags behind, the partition seems to end earlier.
+                # While a new leader's high watermark lags behind, the partition seems to end
+                # earlier.
                 if message.error().name() == "_PARTITION_EOF" and message.offset() >= end_offset:
                     return found
                 continue
@@ -88,8 +107,18 @@ def table_of(messages: list[tuple[int, bytes, bytes | None]]) -> dict[bytes, byt
     return table
 
 
-def update(cluster: Cluster, topic: str, table: dict[bytes, bytes], rng: random.Random, *, count: int, **more: Any) -> None:
-    """Write `count` acknowledged updates to 50 keys, every tenth a tombstone, and apply them to `table`."""
+def update(
+    cluster: Cluster,
+    topic: str,
+    table: dict[bytes, bytes],
+    rng: random.Random,
+    *,
+    count: int,
+    **more: Any,
+) -> None:
+    """Write `count` acknowledged updates to 50 keys, every tenth a tombstone, and apply them to
+    `table`.
+    """
     producer = producer_for(cluster, **more)
     errors: list[Any] = []
     for number in range(count):
@@ -98,7 +127,9 @@ def update(cluster: Cluster, topic: str, table: dict[bytes, bytes], rng: random.
         table.pop(key, None)
         if value is not None:
             table[key] = value
-        producer.produce(topic, value, key, partition=0, on_delivery=lambda error, _: errors.append(error))
+        producer.produce(
+            topic, value, key, partition=0, on_delivery=lambda error, _: errors.append(error)
+        )
         if number % 100 == 99:
             producer.flush(WAIT_S)
     assert producer.flush(WAIT_S) == 0
@@ -117,7 +148,11 @@ def is_clean(cluster: Cluster, topic: str) -> bool:
             logs = cluster.node(node_id).logs
             name = TopicPartition(topic, 0)
             log = logs.get(name) if logs is not None else None
-            if log is None or logs is None or logs.cleaned_offsets.get(name) != log.segments.active.base_offset:
+            if (
+                log is None
+                or logs is None
+                or logs.cleaned_offsets.get(name) != log.segments.active.base_offset
+            ):
                 return False
         return True
 
@@ -134,22 +169,30 @@ def test_a_late_reader_sees_the_last_value_of_each_key(cluster: Cluster, codec: 
         wait_for(lambda: is_clean(cluster, "t"), "all replicas are compacted")
         messages = read(cluster, "t")
         assert table_of(messages) == table
-        assert [offset for offset, _, _ in messages] == sorted({offset for offset, _, _ in messages})
+        assert [offset for offset, _, _ in messages] == sorted(
+            {offset for offset, _, _ in messages}
+        )
     assert len(messages) < 1500 < messages[-1][0]
     leader = cluster.leader_of("t")
     cluster.kill(leader)
-    # librdkafka sends its request to the dead leader and waits for it if the metadata still names it.
+    # librdkafka sends its request to the dead leader and waits for it if the metadata still names
+    # it.
     wait_for(lambda: cluster.leader_of("t") not in (NO_NODE, leader), "another replica leads")
-    assert table_of(read(cluster, "t")) == table  # Read another replica, which was compacted separately.
+    # Read another replica, which was compacted separately.
+    assert table_of(read(cluster, "t")) == table
     update(cluster, "t", table, rng, count=200)
     assert table_of(read(cluster, "t")) == table
 
 
 def test_tombstones_are_removed_and_both_policies_work_together(cluster: Cluster) -> None:
-    cluster.create_topic("t", config={**TOPIC, "cleanup.policy": "compact,delete", "retention.ms": 2000})
+    cluster.create_topic(
+        "t", config={**TOPIC, "cleanup.policy": "compact,delete", "retention.ms": 2000}
+    )
     producer = producer_for(cluster)
     for number in range(300):
-        producer.produce("t", None if number >= 150 else b"x" * 100, b"%d" % (number % 150), partition=0)
+        producer.produce(
+            "t", None if number >= 150 else b"x" * 100, b"%d" % (number % 150), partition=0
+        )
     producer.flush(WAIT_S)
     for number in range(2000):
         producer.produce("t", b"y" * 100, b"other-%d" % (number % 3), partition=0)
@@ -158,28 +201,43 @@ def test_tombstones_are_removed_and_both_policies_work_together(cluster: Cluster
             producer.flush(WAIT_S)
             time.sleep(0.002)
     producer.flush(WAIT_S)
-    wait_for(lambda: not any(key.isdigit() for _, key, _ in read(cluster, "t")), "values and tombstones are gone")
-    wait_for(lambda: cluster.run(lambda: all(log.log_start_offset > 1000 for log in logs_of(cluster, "t"))), "old segments are deleted")
+    wait_for(
+        lambda: not any(key.isdigit() for _, key, _ in read(cluster, "t")),
+        "values and tombstones are gone",
+    )
+    wait_for(
+        lambda: cluster.run(
+            lambda: all(log.log_start_offset > 1000 for log in logs_of(cluster, "t"))
+        ),
+        "old segments are deleted",
+    )
 
 
 def test_records_without_a_key_are_refused(cluster: Cluster) -> None:
     cluster.create_topic("t", config=TOPIC)
     errors: list[Any] = []
     producer = producer_for(cluster)
-    producer.produce("t", b"value", None, partition=0, on_delivery=lambda error, message: errors.append(error))
+    producer.produce(
+        "t", b"value", None, partition=0, on_delivery=lambda error, message: errors.append(error)
+    )
     producer.flush(WAIT_S)
     assert [error.name() for error in errors] == ["INVALID_RECORD"]
 
 
 @pytest.mark.parametrize("seed", seeds(2, short=0, long=1))
 def test_compaction_with_killed_nodes(cluster: Cluster, seed: int) -> None:
-    """Kill single nodes and sometimes all of them. At the end every acknowledged update must be there."""
+    """Kill single nodes and sometimes all of them.
+
+    At the end every acknowledged update must be there.
+    """
     rng = random.Random(seed)
     cluster.create_topic("t", config={**TOPIC, "segment.bytes": 8192, "min.insync.replicas": 2})
     table: dict[bytes, bytes] = {}
     for round_number in range(6):
         update(cluster, "t", table, rng, count=400)
-        victims = list(cluster.node_ids) if round_number % 3 == 2 else [rng.choice(cluster.node_ids)]
+        victims = (
+            list(cluster.node_ids) if round_number % 3 == 2 else [rng.choice(cluster.node_ids)]
+        )
         for node_id in victims:
             cluster.kill(node_id)
         cluster.restart(*victims)
@@ -197,8 +255,14 @@ def test_committed_offsets_survive_compaction(cluster: Cluster) -> None:
     from confluent_kafka import TopicPartition as Place
 
     cluster.create_topic("t", partitions=20)
-    settings = {"bootstrap.servers": cluster.bootstrap_servers, "enable.auto.commit": False, "log_level": 0}
-    consumers = {group: Consumer({**settings, "group.id": group}) for group in ("one", "two", "three")}
+    settings = {
+        "bootstrap.servers": cluster.bootstrap_servers,
+        "enable.auto.commit": False,
+        "log_level": 0,
+    }
+    consumers = {
+        group: Consumer({**settings, "group.id": group}) for group in ("one", "two", "three")
+    }
     expected: dict[tuple[str, int], int] = {}
     rng = random.Random(3)
     for number in range(1500):
@@ -212,14 +276,19 @@ def test_committed_offsets_survive_compaction(cluster: Cluster) -> None:
         found = {}
         for group in consumers:
             consumer = Consumer({**settings, "group.id": group})
-            for place in consumer.committed([Place("t", index) for index in range(20)], timeout=WAIT_S):
+            for place in consumer.committed(
+                [Place("t", index) for index in range(20)], timeout=WAIT_S
+            ):
                 found[group, place.partition] = place.offset
             consumer.close()
         return found
 
     topic = "__consumer_offsets"
     wait_for(lambda: is_clean(cluster, topic), "the offsets are compacted")
-    assert cluster.run(lambda: all(log.segments.size_bytes < 60_000 for log in logs_of(cluster, topic)))  # Down from about 200,000.
+    # Down from about 200,000.
+    assert cluster.run(
+        lambda: all(log.segments.size_bytes < 60_000 for log in logs_of(cluster, topic))
+    )
     assert committed() == expected
     cluster.kill(cluster.leader_of(topic))  # The new coordinator loads the compacted log.
     assert committed() == expected

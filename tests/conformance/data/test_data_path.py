@@ -1,6 +1,7 @@
 """The topic configs for producing and consuming, with librdkafka, aiokafka and kafka-python.
 
-Compression, timestamps and sizes of stored batches, and consumers that read from the replica in their own rack.
+Compression, timestamps and sizes of stored batches, and consumers that read from the replica in
+their own rack.
 """
 
 from __future__ import annotations
@@ -14,8 +15,21 @@ from typing import Any
 import aiokafka
 import confluent_kafka
 import pytest
-from confluent_kafka import TIMESTAMP_CREATE_TIME, TIMESTAMP_LOG_APPEND_TIME, Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ConfigSource
+from confluent_kafka import (
+    TIMESTAMP_CREATE_TIME,
+    TIMESTAMP_LOG_APPEND_TIME,
+    Consumer,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ConfigSource,
+)
 from kafka import KafkaConsumer
 
 from raftlog.config.node import RACK_AWARE_SELECTOR
@@ -30,28 +44,52 @@ CODECS = {"uncompressed": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(3, {"replica.selector.class": RACK_AWARE_SELECTOR, "replica.lag.time.max.ms": 2000}, racks=RACKS) as running:
+    with Cluster(
+        3,
+        {"replica.selector.class": RACK_AWARE_SELECTOR, "replica.lag.time.max.ms": 2000},
+        racks=RACKS,
+    ) as running:
         yield running
 
 
 def new_topic(cluster: Cluster, **config: Any) -> str:
     name = f"path-{uuid.uuid4().hex[:8]}"
-    cluster.create_topic(name, partitions=1, replicas=3, config={key.replace("_", "."): value for key, value in config.items()})
+    cluster.create_topic(
+        name,
+        partitions=1,
+        replicas=3,
+        config={key.replace("_", "."): value for key, value in config.items()},
+    )
     return name
 
 
-def produce(cluster: Cluster, topic: str, records: list[dict[str, Any]], **settings: Any) -> list[Any]:
+def produce(
+    cluster: Cluster, topic: str, records: list[dict[str, Any]], **settings: Any
+) -> list[Any]:
     """Produce records. Return for each the delivered message or the error."""
     outcomes: list[Any] = []
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "linger.ms": 50, **settings})
+    producer = Producer(
+        {"bootstrap.servers": cluster.bootstrap_servers, "linger.ms": 50, **settings}
+    )
     for record in records:
-        producer.produce(topic, on_delivery=lambda error, message: outcomes.append(error or message), **record)
+        producer.produce(
+            topic, on_delivery=lambda error, message: outcomes.append(error or message), **record
+        )
     assert producer.flush(TIMEOUT_S) == 0
     return outcomes
 
 
-def consume(cluster: Cluster, topic: str, count: int, **settings: Any) -> list[confluent_kafka.Message]:
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "none", "auto.offset.reset": "earliest", **settings})
+def consume(
+    cluster: Cluster, topic: str, count: int, **settings: Any
+) -> list[confluent_kafka.Message]:
+    consumer = Consumer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": "none",
+            "auto.offset.reset": "earliest",
+            **settings,
+        }
+    )
     consumer.assign([TopicPartition(topic, 0, 0)])
     found: list[confluent_kafka.Message] = []
     deadline = time.monotonic() + TIMEOUT_S
@@ -70,7 +108,9 @@ def stored(cluster: Cluster, topic: str) -> list[Any]:
         logs = cluster.node(leader).logs
         assert logs is not None
         log = logs.logs[Partition(topic, 0)]
-        data = log.read(0, size_bytes_max=1 << 26, end_offset=log.log_end_offset, minimum_one_batch=True)
+        data = log.read(
+            0, size_bytes_max=1 << 26, end_offset=log.log_end_offset, minimum_one_batch=True
+        )
         assert data is not None
         return [header for _, header in iterate_headers(bytes(data))]
 
@@ -79,7 +119,9 @@ def stored(cluster: Cluster, topic: str) -> list[Any]:
 
 def as_aiokafka_reads(cluster: Cluster, topic: str, count: int, **settings: Any) -> list[Any]:
     async def main() -> list[Any]:
-        consumer = aiokafka.AIOKafkaConsumer(bootstrap_servers=cluster.bootstrap_servers, auto_offset_reset="earliest", **settings)
+        consumer = aiokafka.AIOKafkaConsumer(
+            bootstrap_servers=cluster.bootstrap_servers, auto_offset_reset="earliest", **settings
+        )
         consumer.assign([aiokafka.TopicPartition(topic, 0)])
         await consumer.start()
         try:
@@ -94,7 +136,11 @@ def as_aiokafka_reads(cluster: Cluster, topic: str, count: int, **settings: Any)
 def as_kafka_python_reads(cluster: Cluster, topic: str, count: int, **settings: Any) -> list[Any]:
     import kafka
 
-    settings = {"auto_offset_reset": "earliest", "consumer_timeout_ms": TIMEOUT_S * 1000, **settings}
+    settings = {
+        "auto_offset_reset": "earliest",
+        "consumer_timeout_ms": TIMEOUT_S * 1000,
+        **settings,
+    }
     consumer = KafkaConsumer(bootstrap_servers=cluster.bootstrap_servers, **settings)
     consumer.assign([kafka.TopicPartition(topic, 0)])
     try:
@@ -103,7 +149,7 @@ def as_kafka_python_reads(cluster: Cluster, topic: str, count: int, **settings: 
         consumer.close()
 
 
-# --- compression ------------------------------------------------------------------------------------------------------
+# --- compression ----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("target", [*CODECS, "producer"])
@@ -112,13 +158,19 @@ def test_records_are_stored_with_the_topics_compression(cluster: Cluster, target
     records: list[dict[str, Any]] = [
         {"key": None, "value": b"no key"},
         {"key": b"tombstone", "value": None},
-        {"key": b"", "value": b"", "headers": [("empty", b""), ("null", None), ("bytes", bytes(range(256)))]},
+        {
+            "key": b"",
+            "value": b"",
+            "headers": [("empty", b""), ("null", None), ("bytes", bytes(range(256)))],
+        },
         {"key": b"large", "value": b"a large one: a thread converts it" * 3000},
         *({"key": str(number).encode(), "value": b"x" * number} for number in range(200)),
     ]
     sent = 0
     for source in ("none", "gzip", "snappy", "lz4", "zstd"):
-        outcomes = produce(cluster, topic, records, **{"compression.type": source, "enable.idempotence": True})
+        outcomes = produce(
+            cluster, topic, records, **{"compression.type": source, "enable.idempotence": True}
+        )
         assert [outcome.offset() for outcome in outcomes] == list(range(sent, sent + len(records)))
         sent += len(records)
     if target != "producer":
@@ -126,24 +178,47 @@ def test_records_are_stored_with_the_topics_compression(cluster: Cluster, target
     else:
         assert {header.compression for header in stored(cluster, topic)} == {0, 1, 2, 3, 4}
     expected = [(record["key"], record["value"], record.get("headers")) for record in records] * 5
-    assert [(message.key(), message.value(), message.headers() or None) for message in consume(cluster, topic, sent)] == expected
+    assert [
+        (message.key(), message.value(), message.headers() or None)
+        for message in consume(cluster, topic, sent)
+    ] == expected
     read = as_aiokafka_reads(cluster, topic, sent)
-    assert [(message.key, message.value, list(message.headers) or None) for message in read] == expected
+    assert [
+        (message.key, message.value, list(message.headers) or None) for message in read
+    ] == expected
 
 
 def test_kafka_python_reads_converted_batches(cluster: Cluster) -> None:
     """kafka-python supports gzip without further packages."""
     topic = new_topic(cluster, compression_type="gzip", compression_gzip_level=9)
-    produce(cluster, topic, [{"value": str(number).encode() * 500} for number in range(300)], **{"compression.type": "zstd"})
-    assert [message.value for message in as_kafka_python_reads(cluster, topic, 300)] == [str(number).encode() * 500 for number in range(300)]
+    produce(
+        cluster,
+        topic,
+        [{"value": str(number).encode() * 500} for number in range(300)],
+        **{"compression.type": "zstd"},
+    )
+    assert [message.value for message in as_kafka_python_reads(cluster, topic, 300)] == [
+        str(number).encode() * 500 for number in range(300)
+    ]
 
 
 @pytest.mark.parametrize("acks", ["0", "1", "all"])
 def test_order_is_kept_when_threads_convert_batches(cluster: Cluster, acks: str) -> None:
     topic = new_topic(cluster, compression_type="gzip")
-    records = [{"value": f"{number:06d} ".encode() * (4000 if number % 7 == 0 else 1)} for number in range(400)]
-    produce(cluster, topic, records, acks=acks, **{"batch.size": 40_000, "linger.ms": 0, "max.in.flight.requests.per.connection": 5})
-    assert [message.value() for message in consume(cluster, topic, 400)] == [record["value"] for record in records]
+    records = [
+        {"value": f"{number:06d} ".encode() * (4000 if number % 7 == 0 else 1)}
+        for number in range(400)
+    ]
+    produce(
+        cluster,
+        topic,
+        records,
+        acks=acks,
+        **{"batch.size": 40_000, "linger.ms": 0, "max.in.flight.requests.per.connection": 5},
+    )
+    assert [message.value() for message in consume(cluster, topic, 400)] == [
+        record["value"] for record in records
+    ]
 
 
 def test_a_batch_that_is_too_large_after_conversion_is_refused(cluster: Cluster) -> None:
@@ -174,14 +249,27 @@ def test_compression_configs_of_topics(cluster: Cluster) -> None:
     }
     assert {name: before[name].value for name in defaults} == defaults
     assert {before[name].source for name in defaults} == {ConfigSource.DEFAULT_CONFIG.value}
-    for name, value in (("compression.type", "brotli"), ("compression.gzip.level", "0"), ("compression.lz4.level", "18")):
+    for name, value in (
+        ("compression.type", "brotli"),
+        ("compression.gzip.level", "0"),
+        ("compression.lz4.level", "18"),
+    ):
         wrong = ConfigResource(ConfigResource.Type.TOPIC, topic, set_config={name: value})
         with pytest.raises(KafkaException, match=name):
             admin.alter_configs([wrong])[wrong].result(TIMEOUT_S)
-    right = ConfigResource(ConfigResource.Type.TOPIC, topic, set_config={"compression.type": "lz4", "message.timestamp.type": "LogAppendTime"})
+    right = ConfigResource(
+        ConfigResource.Type.TOPIC,
+        topic,
+        set_config={"compression.type": "lz4", "message.timestamp.type": "LogAppendTime"},
+    )
     admin.alter_configs([right])[right].result(TIMEOUT_S)
     assert described()["compression.type"].value == "lz4"
-    cluster.wait_until(lambda: bool(produce(cluster, topic, [{"value": b"x"}])) and stored(cluster, topic)[-1].compression == CODECS["lz4"])
+    cluster.wait_until(
+        lambda: (
+            bool(produce(cluster, topic, [{"value": b"x"}]))
+            and stored(cluster, topic)[-1].compression == CODECS["lz4"]
+        )
+    )
     assert stored(cluster, topic)[-1].is_log_append_time
 
 
@@ -191,36 +279,60 @@ def test_a_changed_compression_type_of_the_brokers_applies_at_once(cluster: Clus
     def set_for_all(value: str | None) -> None:
         kind = AlterConfigOpType.DELETE if value is None else AlterConfigOpType.SET
         entry = ConfigEntry("compression.type", value, incremental_operation=kind)
-        for node_id in cluster.node_ids:  # This client can't change the configs of all brokers at once.
-            broker = ConfigResource(ConfigResource.Type.BROKER, str(node_id), incremental_configs=[entry])
+        # This client can't change the configs of all brokers at once.
+        for node_id in cluster.node_ids:
+            broker = ConfigResource(
+                ConfigResource.Type.BROKER, str(node_id), incremental_configs=[entry]
+            )
             admin.incremental_alter_configs([broker])[broker].result(TIMEOUT_S)
 
     plain, own = new_topic(cluster), new_topic(cluster, compression_type="lz4")
     try:
         set_for_all("zstd")
-        cluster.wait_until(lambda: bool(produce(cluster, plain, [{"value": b"x"}])) and stored(cluster, plain)[-1].compression == CODECS["zstd"])
+        cluster.wait_until(
+            lambda: (
+                bool(produce(cluster, plain, [{"value": b"x"}]))
+                and stored(cluster, plain)[-1].compression == CODECS["zstd"]
+            )
+        )
         produce(cluster, own, [{"value": b"x"}])
         assert stored(cluster, own)[-1].compression == CODECS["lz4"]
     finally:
         set_for_all(None)
-    cluster.wait_until(lambda: bool(produce(cluster, plain, [{"value": b"x"}])) and stored(cluster, plain)[-1].compression == 0)
+    cluster.wait_until(
+        lambda: (
+            bool(produce(cluster, plain, [{"value": b"x"}]))
+            and stored(cluster, plain)[-1].compression == 0
+        )
+    )
 
 
-# --- timestamps -------------------------------------------------------------------------------------------------------
+# --- timestamps -----------------------------------------------------------------------------------
 
 
 def test_log_append_time(cluster: Cluster) -> None:
     topic = new_topic(cluster, message_timestamp_type="LogAppendTime", compression_type="snappy")
     began_ms = int(time.time() * 1000)
-    outcomes = produce(cluster, topic, [{"value": str(number).encode(), "timestamp": 1000 + number} for number in range(10)])
+    outcomes = produce(
+        cluster,
+        topic,
+        [{"value": str(number).encode(), "timestamp": 1000 + number} for number in range(10)],
+    )
     stamps = [outcome.timestamp() for outcome in outcomes]
     assert {kind for kind, _ in stamps} == {TIMESTAMP_LOG_APPEND_TIME}
-    assert all(began_ms <= stamp_ms <= time.time() * 1000 + 1 for _, stamp_ms in stamps), "even if the producer sent 1970"
+    assert all(began_ms <= stamp_ms <= time.time() * 1000 + 1 for _, stamp_ms in stamps), (
+        "even if the producer sent 1970"
+    )
     assert [message.timestamp() for message in consume(cluster, topic, 10)] == stamps
-    assert [(message.timestamp_type, message.timestamp) for message in as_aiokafka_reads(cluster, topic, 10)] == [(1, ms) for _, ms in stamps]
+    assert [
+        (message.timestamp_type, message.timestamp)
+        for message in as_aiokafka_reads(cluster, topic, 10)
+    ] == [(1, ms) for _, ms in stamps]
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "none"})
     (found,) = consumer.offsets_for_times([TopicPartition(topic, 0, began_ms)], TIMEOUT_S)
-    (later,) = consumer.offsets_for_times([TopicPartition(topic, 0, int(time.time() * 1000) + 60_000)], TIMEOUT_S)
+    (later,) = consumer.offsets_for_times(
+        [TopicPartition(topic, 0, int(time.time() * 1000) + 60_000)], TIMEOUT_S
+    )
     consumer.close()
     assert (found.offset, later.offset) == (0, -1)
 
@@ -228,7 +340,13 @@ def test_log_append_time(cluster: Cluster) -> None:
 def test_timestamps_out_of_bounds_are_refused(cluster: Cluster) -> None:
     topic = new_topic(cluster, message_timestamp_before_max_ms=60_000)
     now_ms = int(time.time() * 1000)
-    for ahead_ms, fine in ((0, True), (-50_000, True), (-120_000, False), (3_000_000, True), (3_700_000, False)):
+    for ahead_ms, fine in (
+        (0, True),
+        (-50_000, True),
+        (-120_000, False),
+        (3_000_000, True),
+        (3_700_000, False),
+    ):
         (outcome,) = produce(cluster, topic, [{"value": b"x", "timestamp": now_ms + ahead_ms}])
         if fine:
             assert outcome.timestamp() == (TIMESTAMP_CREATE_TIME, now_ms + ahead_ms)
@@ -238,10 +356,15 @@ def test_timestamps_out_of_bounds_are_refused(cluster: Cluster) -> None:
 
 
 def test_max_message_bytes_of_the_topic(cluster: Cluster) -> None:
-    small, large = new_topic(cluster, max_message_bytes=1000), new_topic(cluster, max_message_bytes=3_000_000)
+    small, large = (
+        new_topic(cluster, max_message_bytes=1000),
+        new_topic(cluster, max_message_bytes=3_000_000),
+    )
     (outcome,) = produce(cluster, small, [{"value": bytes(1000)}])
     assert outcome.code() == confluent_kafka.KafkaError.MSG_SIZE_TOO_LARGE
-    (outcome,) = produce(cluster, large, [{"value": bytes(2_000_000)}], **{"message.max.bytes": 4_000_000})
+    (outcome,) = produce(
+        cluster, large, [{"value": bytes(2_000_000)}], **{"message.max.bytes": 4_000_000}
+    )
     assert outcome.offset() == 0
     # A batch larger than all fetch limits is still returned, alone (KIP-74).
     limits = {"fetch.message.max.bytes": 1000, "fetch.max.bytes": 4000, "message.max.bytes": 3000}
@@ -262,7 +385,7 @@ def test_producing_creates_the_topic(cluster: Cluster) -> None:
     assert [message.value() for message in consume(cluster, topic, 1)] == [b"v"]
 
 
-# --- producers --------------------------------------------------------------------------------------------------------
+# --- producers ------------------------------------------------------------------------------------
 
 
 def test_idempotent_producers_are_described(cluster: Cluster) -> None:
@@ -281,8 +404,13 @@ def test_idempotent_producers_are_described(cluster: Cluster) -> None:
             cluster.wait_until(lambda node_id=node_id: len(_producers(admin, name, node_id)) == 2)
             first, second = _producers(admin, name, node_id)
             assert first.producer_id != second.producer_id
-            assert [(each.producer_epoch, each.last_sequence) for each in (first, second)] == [(0, 6), (0, 2)]
-            assert all(began_ms <= each.last_timestamp <= time.time() * 1000 for each in (first, second))
+            assert [(each.producer_epoch, each.last_sequence) for each in (first, second)] == [
+                (0, 6),
+                (0, 2),
+            ]
+            assert all(
+                began_ms <= each.last_timestamp <= time.time() * 1000 for each in (first, second)
+            )
         with pytest.raises(kafka.errors.UnknownTopicOrPartitionError):
             admin.describe_producers([kafka.TopicPartition(topic, 9)], broker_id=1)
     finally:
@@ -294,7 +422,7 @@ def _producers(admin: Any, name: Any, node_id: int | None) -> list[Any]:
     return list(state.active_producers)
 
 
-# --- reading from the own rack ----------------------------------------------------------------------------------------
+# --- reading from the own rack --------------------------------------------------------------------
 
 
 def bytes_out(cluster: Cluster) -> dict[int, int]:
@@ -303,14 +431,20 @@ def bytes_out(cluster: Cluster) -> dict[int, int]:
     def read() -> dict[int, int]:
         brokers = {node_id: cluster.node(node_id).broker for node_id in cluster.running}
         return {
-            node_id: sum(partition.bytes_out for partition in broker.replicas.hosted()) for node_id, broker in brokers.items() if broker is not None
+            node_id: sum(partition.bytes_out for partition in broker.replicas.hosted())
+            for node_id, broker in brokers.items()
+            if broker is not None
         }
 
     return cluster.run(read)
 
 
 def served(cluster: Cluster, before: dict[int, int]) -> dict[int, int]:
-    return {node_id: size for node_id, total in bytes_out(cluster).items() if (size := total - before.get(node_id, 0))}
+    return {
+        node_id: size
+        for node_id, total in bytes_out(cluster).items()
+        if (size := total - before.get(node_id, 0))
+    }
 
 
 @pytest.mark.parametrize("rack", [*RACKS, "nowhere"])
@@ -329,13 +463,25 @@ def test_a_follower_serves_new_records(cluster: Cluster) -> None:
     leader = cluster.leader_of(topic)
     rack = next(rack for node_id, rack in enumerate(RACKS, 1) if node_id != leader)
     before = bytes_out(cluster)
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "none", "auto.offset.reset": "earliest", "client.rack": rack})
+    consumer = Consumer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": "none",
+            "auto.offset.reset": "earliest",
+            "client.rack": rack,
+        }
+    )
     consumer.assign([TopicPartition(topic, 0, 0)])
-    for number in range(8):  # Each takes half a second: the follower learns the high watermark when its next fetch ends.
+    # Each takes half a second: the follower learns the high watermark when its next fetch ends.
+    for number in range(8):
         produce(cluster, topic, [{"value": str(number).encode()}], acks="all", **{"linger.ms": 0})
         message = consumer.poll(TIMEOUT_S)
         assert message is not None
-        assert (message.error(), message.offset(), message.value()) == (None, number, str(number).encode())
+        assert (message.error(), message.offset(), message.value()) == (
+            None,
+            number,
+            str(number).encode(),
+        )
     consumer.close()
     by_node = served(cluster, before)
     assert by_node[RACKS.index(rack) + 1] > by_node.get(leader, 0)
@@ -345,7 +491,11 @@ def test_consumers_return_to_the_leader_if_their_replica_dies(cluster: Cluster) 
     topic = new_topic(cluster)
     leader = cluster.leader_of(topic)
     nearest = next(node_id for node_id in cluster.node_ids if node_id != leader)
-    settings = {"bootstrap.servers": cluster.bootstrap_servers, "group.id": "none", "auto.offset.reset": "earliest"}
+    settings = {
+        "bootstrap.servers": cluster.bootstrap_servers,
+        "group.id": "none",
+        "auto.offset.reset": "earliest",
+    }
     consumer = Consumer({**settings, "client.rack": RACKS[nearest - 1]})
     consumer.assign([TopicPartition(topic, 0, 0)])
     produce(cluster, topic, [{"value": b"1"}] * 10, acks="all")
@@ -357,7 +507,9 @@ def test_consumers_return_to_the_leader_if_their_replica_dies(cluster: Cluster) 
         offsets: list[int] = []
         deadline = time.monotonic() + TIMEOUT_S
         while len(offsets) < 10 and time.monotonic() < deadline:
-            offsets += [message.offset() for message in consumer.consume(10, 0.5) if message.error() is None]
+            offsets += [
+                message.offset() for message in consumer.consume(10, 0.5) if message.error() is None
+            ]
         assert offsets == list(range(10, 20))
     finally:
         consumer.close()
@@ -371,5 +523,7 @@ def test_other_clients_read_from_their_rack(cluster: Cluster) -> None:
     nearest = next(node_id for node_id in cluster.node_ids if node_id != leader)
     for read in (as_aiokafka_reads, as_kafka_python_reads):
         before = bytes_out(cluster)
-        assert [message.offset for message in read(cluster, topic, 50, client_rack=RACKS[nearest - 1])] == list(range(50))
+        assert [
+            message.offset for message in read(cluster, topic, 50, client_rack=RACKS[nearest - 1])
+        ] == list(range(50))
         assert set(served(cluster, before)) == {nearest}, read

@@ -20,12 +20,18 @@ from raftlog.testing import Cluster
 from tests.waiting import until
 
 
-def test_a_fetch_gets_records_that_are_not_cached(raftlog_cluster_factory: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_fetch_gets_records_that_are_not_cached(
+    raftlog_cluster_factory: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = raftlog_cluster_factory(nodes=1)
     cluster.create_topic("t")
     with Admin(cluster.bootstrap_servers) as admin:
         admin.produce("t", [Record(value=b"cold")])
-    ended, eof_received, read_cold = threading.Event(), ServerConnection.eof_received, FetchService._read_cold
+    ended, eof_received, read_cold = (
+        threading.Event(),
+        ServerConnection.eof_received,
+        FetchService._read_cold,
+    )
 
     def note_end(connection: ServerConnection) -> bool | None:
         if connection.requests_in_flight and connection.listener_name != "CONTROLLER":
@@ -39,11 +45,26 @@ def test_a_fetch_gets_records_that_are_not_cached(raftlog_cluster_factory: Calla
     monkeypatch.setattr(Partition, "read", lambda *_, **__: None)
     monkeypatch.setattr(ServerConnection, "eof_received", note_end)
     monkeypatch.setattr(FetchService, "_read_cold", read_after_the_end)
-    topics = [{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000}]}]
-    fields = {"replica_id": -1, "max_wait": 60_000, "min_bytes": 1, "max_bytes": 1000, "isolation_level": 0, "topics": topics}
+    topics = [
+        {
+            "topic": "t",
+            "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000}],
+        }
+    ]
+    fields = {
+        "replica_id": -1,
+        "max_wait": 60_000,
+        "min_bytes": 1,
+        "max_bytes": 1000,
+        "isolation_level": 0,
+        "topics": topics,
+    }
     request = encode_request(ApiKey.FETCH, 4, 1, "test", fields)
     host, _, port = cluster.bootstrap_servers.rpartition(":")
-    with socket.create_connection((host, int(port)), timeout=60) as client, client.makefile("rb") as stream:
+    with (
+        socket.create_connection((host, int(port)), timeout=60) as client,
+        client.makefile("rb") as stream,
+    ):
         client.sendall(struct.pack(">i", len(request)) + request)
         client.shutdown(socket.SHUT_WR)
         response = stream.read()

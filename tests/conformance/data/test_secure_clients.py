@@ -1,4 +1,7 @@
-"""Real clients with TLS and each way to log in: each writes one record and reads it. Kafka's tools need its jars in KAFKA_CLASSPATH."""
+"""Real clients with TLS and each way to log in: each writes one record and reads it.
+
+Kafka's tools need its jars in KAFKA_CLASSPATH.
+"""
 
 from __future__ import annotations
 
@@ -37,8 +40,12 @@ from raftlog.testing import Cluster, Snapshot
 
 TIMEOUT_S = 120.0
 PASSWORD = "anna's secret"
-ODD_NAME, ODD_PASSWORD = "x²😀ﬁ", "Å²\u00ad 😀"  # SASLprep, which Kafka does not use, would change or refuse them.
-JAAS = f'Module required username="node" password="node" user_node="node" user_anna="{PASSWORD}" user_{ODD_NAME}="{ODD_PASSWORD}";'
+# SASLprep, which Kafka does not use, would change or refuse them.
+ODD_NAME, ODD_PASSWORD = "x²😀ﬁ", "Å²\u00ad 😀"
+JAAS = (
+    f'Module required username="node" password="node" user_node="node" user_anna="{PASSWORD}" '
+    f'user_{ODD_NAME}="{ODD_PASSWORD}";'
+)
 LOGINS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 
 
@@ -52,7 +59,10 @@ class Safe(NamedTuple):
 def safe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Safe]:
     """A node with TLS and SASL on its client listener."""
     directory = tmp_path_factory.mktemp("safe")
-    authority, key = Authority.create("test"), RSAKey.generate_key(2048, {"kid": "1"}, auto_kid=False)
+    authority, key = (
+        Authority.create("test"),
+        RSAKey.generate_key(2048, {"kid": "1"}, auto_kid=False),
+    )
     (directory / "ca.pem").write_text(authority.certificate)
     (directory / "node.pem").write_text(authority.issue("node", ("127.0.0.1",)))
     (directory / "keys.json").write_text(json.dumps(KeySet([key]).as_dict(private=False)))
@@ -70,16 +80,25 @@ def safe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Safe]:
     }
     claims = {"sub": "anna", "iss": "test", "aud": "kafka", "exp": int(time.time()) + 3600}
     with Cluster(1, settings) as cluster:
-        found = Safe(cluster, directory / "ca.pem", jwt.encode({"alg": "RS256", "kid": "1"}, claims, key))
+        found = Safe(
+            cluster, directory / "ca.pem", jwt.encode({"alg": "RS256", "kid": "1"}, claims, key)
+        )
         changes = [
-            UserScramCredentialUpsertion("anna", ScramCredentialInfo(mechanism, 4096), PASSWORD.encode())
+            UserScramCredentialUpsertion(
+                "anna", ScramCredentialInfo(mechanism, 4096), PASSWORD.encode()
+            )
             for mechanism in (ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512)
         ]
         admin = AdminClient(librdkafka(found, "PLAIN"))
         for change in changes:  # Kafka takes only one change of a user per request.
             admin.alter_user_scram_credentials([change])["anna"].result(TIMEOUT_S)
         salt = b"salt"
-        odd = UserScramCredentialUpsertion(ODD_NAME, ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), ODD_PASSWORD.encode(), salt)
+        odd = UserScramCredentialUpsertion(
+            ODD_NAME,
+            ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096),
+            ODD_PASSWORD.encode(),
+            salt,
+        )
         admin.alter_user_scram_credentials([odd])[ODD_NAME].result(TIMEOUT_S)
         yield found
 
@@ -88,7 +107,11 @@ def librdkafka(safe: Safe, mechanism: str) -> dict[str, Any]:
     login = {"sasl.username": "anna", "sasl.password": PASSWORD}
     if mechanism == "OAUTHBEARER":
         login = {"oauth_cb": lambda _config: (safe.token, time.time() + 3600)}
-    servers = {"bootstrap.servers": safe.cluster.bootstrap_servers, "security.protocol": "SASL_SSL", "ssl.ca.location": str(safe.ca)}
+    servers = {
+        "bootstrap.servers": safe.cluster.bootstrap_servers,
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": str(safe.ca),
+    }
     return {**servers, "sasl.mechanism": mechanism, **login}
 
 
@@ -118,7 +141,9 @@ def test_librdkafka(safe: Safe, mechanism: str) -> None:
     producer = confluent_kafka.Producer(librdkafka(safe, mechanism))
     producer.produce(topic, b"tea")
     assert producer.flush(TIMEOUT_S) == 0
-    consumer = confluent_kafka.Consumer(librdkafka(safe, mechanism) | {"group.id": topic, "auto.offset.reset": "earliest"})
+    consumer = confluent_kafka.Consumer(
+        librdkafka(safe, mechanism) | {"group.id": topic, "auto.offset.reset": "earliest"}
+    )
     consumer.subscribe([topic])
     record = consumer.poll(TIMEOUT_S)
     assert record is not None and record.value() == b"tea", record and record.error()
@@ -129,31 +154,49 @@ def test_librdkafka(safe: Safe, mechanism: str) -> None:
 def test_aiokafka(safe: Safe, mechanism: str) -> None:
     async def main() -> None:
         topic = f"aiokafka-{mechanism}"
-        settings: Mapping[str, Any] = in_python(safe, mechanism) | {"sasl_oauth_token_provider": Token(safe.token)}
+        settings: Mapping[str, Any] = in_python(safe, mechanism) | {
+            "sasl_oauth_token_provider": Token(safe.token)
+        }
         async with aiokafka.AIOKafkaProducer(**settings) as producer:
             await producer.send_and_wait(topic, b"tea")
-        async with aiokafka.AIOKafkaConsumer(topic, auto_offset_reset="earliest", **settings) as consumer:
+        async with aiokafka.AIOKafkaConsumer(
+            topic, auto_offset_reset="earliest", **settings
+        ) as consumer:
             assert (await asyncio.wait_for(consumer.getone(), TIMEOUT_S)).value == b"tea"
 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("mechanism", [mechanism for mechanism in LOGINS if mechanism != "OAUTHBEARER"])
+@pytest.mark.parametrize(
+    "mechanism", [mechanism for mechanism in LOGINS if mechanism != "OAUTHBEARER"]
+)
 def test_kafka_python(safe: Safe, mechanism: str) -> None:
     topic = f"kafka-python-{mechanism}"
     producer = kafka.KafkaProducer(**in_python(safe, mechanism))
     producer.send(topic, b"tea").get(TIMEOUT_S)
     producer.close()
-    consumer = kafka.KafkaConsumer(topic, auto_offset_reset="earliest", **in_python(safe, mechanism))
+    consumer = kafka.KafkaConsumer(
+        topic, auto_offset_reset="earliest", **in_python(safe, mechanism)
+    )
     assert next(iter(consumer)).value == b"tea"
     consumer.close()
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
-def test_names_and_passwords_that_other_protocols_would_normalize(safe: Safe, mechanism: str) -> None:
-    native = {**librdkafka(safe, mechanism), "sasl.username": ODD_NAME, "sasl.password": ODD_PASSWORD}
+def test_names_and_passwords_that_other_protocols_would_normalize(
+    safe: Safe, mechanism: str
+) -> None:
+    native = {
+        **librdkafka(safe, mechanism),
+        "sasl.username": ODD_NAME,
+        "sasl.password": ODD_PASSWORD,
+    }
     confluent_kafka.Producer(native).list_topics(timeout=TIMEOUT_S)
-    python = {**in_python(safe, mechanism), "sasl_plain_username": ODD_NAME, "sasl_plain_password": ODD_PASSWORD}
+    python = {
+        **in_python(safe, mechanism),
+        "sasl_plain_username": ODD_NAME,
+        "sasl_plain_password": ODD_PASSWORD,
+    }
     consumer = kafka.KafkaConsumer(**python)
     consumer.topics()
     consumer.close()
@@ -169,7 +212,9 @@ def alter(safe: Safe, name: str, value: str) -> None:
     """Change a setting of the node. Raises KafkaException."""
     change = ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
     admin = AdminClient(librdkafka(safe, "PLAIN"))
-    for done in admin.incremental_alter_configs([ConfigResource(ResourceType.BROKER, "1", incremental_configs=[change])]).values():
+    for done in admin.incremental_alter_configs(
+        [ConfigResource(ResourceType.BROKER, "1", incremental_configs=[change])]
+    ).values():
         done.result(TIMEOUT_S)
 
 
@@ -186,13 +231,28 @@ def test_a_change_of_another_setting_keeps_the_keys_of_the_identity_provider(saf
 
 def test_certificates_and_mechanisms_that_the_node_cant_use_are_refused(safe: Safe) -> None:
     for name, value, problem in (
-        ("ssl.keystore.location", "/no/such", "listener PLAINTEXT: can't read /no/such: No such file or directory"),
-        ("listener.name.plaintext.ssl.truststore.location", str(safe.ca.with_name("keys.json")), "keys.json as a PKCS12 keystore"),
-        ("sasl.enabled.mechanisms", "GSSAPI", "listener PLAINTEXT: 'sasl.enabled.mechanisms' must name some of PLAIN"),
+        (
+            "ssl.keystore.location",
+            "/no/such",
+            "listener PLAINTEXT: can't read /no/such: No such file or directory",
+        ),
+        (
+            "listener.name.plaintext.ssl.truststore.location",
+            str(safe.ca.with_name("keys.json")),
+            "keys.json as a PKCS12 keystore",
+        ),
+        (
+            "sasl.enabled.mechanisms",
+            "GSSAPI",
+            "listener PLAINTEXT: 'sasl.enabled.mechanisms' must name some of PLAIN",
+        ),
     ):
         with pytest.raises(confluent_kafka.KafkaException) as refused:
             alter(safe, name, value)
-        assert refused.value.args[0].code() == confluent_kafka.KafkaError.INVALID_REQUEST and problem in refused.value.args[0].str()
+        assert (
+            refused.value.args[0].code() == confluent_kafka.KafkaError.INVALID_REQUEST
+            and problem in refused.value.args[0].str()
+        )
     alter(safe, "ssl.truststore.location", str(safe.ca))
 
 
@@ -201,7 +261,10 @@ def java(safe: Safe, tool: str, mechanism: str, *arguments: str) -> str:
     classpath = os.environ.get("KAFKA_CLASSPATH")
     if not classpath or shutil.which("java") is None:
         pytest.skip("Kafka's tools need java and KAFKA_CLASSPATH")
-    module = {"PLAIN": "plain.PlainLoginModule", "OAUTHBEARER": "oauthbearer.OAuthBearerLoginModule"}.get(mechanism, "scram.ScramLoginModule")
+    module = {
+        "PLAIN": "plain.PlainLoginModule",
+        "OAUTHBEARER": "oauthbearer.OAuthBearerLoginModule",
+    }.get(mechanism, "scram.ScramLoginModule")
     token = safe.ca.with_name("token")
     token.write_text(safe.token)
     login = {"username": "anna", "password": PASSWORD} if mechanism != "OAUTHBEARER" else {}
@@ -210,16 +273,36 @@ def java(safe: Safe, tool: str, mechanism: str, *arguments: str) -> str:
         "ssl.truststore.type": "PEM",
         "ssl.truststore.location": str(safe.ca),
         "sasl.mechanism": mechanism,
-        "sasl.jaas.config": f"org.apache.kafka.common.security.{module} required " + " ".join(f'{k}="{v}"' for k, v in login.items()) + ";",
+        "sasl.jaas.config": f"org.apache.kafka.common.security.{module} required "
+        + " ".join(f'{k}="{v}"' for k, v in login.items())
+        + ";",
     }
     if mechanism == "OAUTHBEARER":
-        settings["sasl.login.callback.handler.class"] = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler"
+        settings["sasl.login.callback.handler.class"] = (
+            "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler"
+        )
         settings["sasl.oauthbearer.token.endpoint.url"] = token.as_uri()
     config = safe.ca.with_name(f"{mechanism}.properties")
     config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-    allowed = [f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={token.as_uri()}", f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.files={token}"]
-    command = ["java", *allowed, "-cp", classpath, f"org.apache.kafka.tools.{tool}", "--bootstrap-server", safe.cluster.bootstrap_servers]
-    done = subprocess.run([*command, "--command-config", str(config), *arguments], capture_output=True, text=True, timeout=TIMEOUT_S)
+    allowed = [
+        f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={token.as_uri()}",
+        f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.files={token}",
+    ]
+    command = [
+        "java",
+        *allowed,
+        "-cp",
+        classpath,
+        f"org.apache.kafka.tools.{tool}",
+        "--bootstrap-server",
+        safe.cluster.bootstrap_servers,
+    ]
+    done = subprocess.run(
+        [*command, "--command-config", str(config), *arguments],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -234,13 +317,38 @@ def test_java(safe: Safe, mechanism: str) -> None:
 @pytest.mark.soak
 def test_kafkas_tools_for_users_and_tokens(safe: Safe) -> None:
     user = ("--entity-type", "users", "--entity-name", "bert")
-    java(safe, "ConfigCommand", "PLAIN", "--alter", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=b]", *user)
-    assert "SCRAM-SHA-512=iterations=8192" in java(safe, "ConfigCommand", "PLAIN", "--describe", *user)
-    created = java(safe, "DelegationTokenCommand", "PLAIN", "--create", "--max-life-time-period", "-1")
+    java(
+        safe,
+        "ConfigCommand",
+        "PLAIN",
+        "--alter",
+        "--add-config",
+        "SCRAM-SHA-512=[iterations=8192,password=b]",
+        *user,
+    )
+    assert "SCRAM-SHA-512=iterations=8192" in java(
+        safe, "ConfigCommand", "PLAIN", "--describe", *user
+    )
+    created = java(
+        safe, "DelegationTokenCommand", "PLAIN", "--create", "--max-life-time-period", "-1"
+    )
     code = created.split("User:anna")[0].split()[-1]
-    assert "User:anna" in java(safe, "DelegationTokenCommand", "PLAIN", "--describe", "--owner-principal", "User:anna")
-    java(safe, "DelegationTokenCommand", "PLAIN", "--expire", "--expiry-time-period", "-1", "--hmac", code)
-    assert "Total number of tokens : 0" in java(safe, "DelegationTokenCommand", "PLAIN", "--describe")
+    assert "User:anna" in java(
+        safe, "DelegationTokenCommand", "PLAIN", "--describe", "--owner-principal", "User:anna"
+    )
+    java(
+        safe,
+        "DelegationTokenCommand",
+        "PLAIN",
+        "--expire",
+        "--expiry-time-period",
+        "-1",
+        "--hmac",
+        code,
+    )
+    assert "Total number of tokens : 0" in java(
+        safe, "DelegationTokenCommand", "PLAIN", "--describe"
+    )
 
 
 def test_client_certificates(tmp_path: Path) -> None:
@@ -259,12 +367,22 @@ def test_client_certificates(tmp_path: Path) -> None:
     context = ssl.create_default_context(cafile=str(tmp_path / "ca.pem"))
     context.load_cert_chain(own)
     with Cluster(3, settings) as cluster:
-        native = {"bootstrap.servers": cluster.bootstrap_servers, "security.protocol": "SSL", "ssl.ca.location": str(tmp_path / "ca.pem")}
-        producer = confluent_kafka.Producer({**native, "ssl.certificate.location": own, "ssl.key.location": own})
+        native = {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "security.protocol": "SSL",
+            "ssl.ca.location": str(tmp_path / "ca.pem"),
+        }
+        producer = confluent_kafka.Producer(
+            {**native, "ssl.certificate.location": own, "ssl.key.location": own}
+        )
         producer.produce("orders", b"tea")
         assert producer.flush(TIMEOUT_S) == 0
         consumer = kafka.KafkaConsumer(
-            "orders", auto_offset_reset="earliest", bootstrap_servers=cluster.bootstrap_servers, security_protocol="SSL", ssl_context=context
+            "orders",
+            auto_offset_reset="earliest",
+            bootstrap_servers=cluster.bootstrap_servers,
+            security_protocol="SSL",
+            ssl_context=context,
         )
         assert next(iter(consumer)).value == b"tea"
         consumer.close()
@@ -278,7 +396,11 @@ def test_client_certificates(tmp_path: Path) -> None:
 def test_a_snapshot_is_made_with_a_login(safe: Safe) -> None:
     safe.cluster.create_topic("prepared")
     settings = librdkafka(safe, "SCRAM-SHA-512")
-    copied = Snapshot.of(safe.cluster.bootstrap_servers, topics=["prepared"], client_settings=settings)
+    copied = Snapshot.of(
+        safe.cluster.bootstrap_servers, topics=["prepared"], client_settings=settings
+    )
     assert copied.content == safe.cluster.snapshot("prepared").content
     with pytest.raises(RaftlogError, match="the login as 'anna' failed"):
-        Snapshot.of(safe.cluster.bootstrap_servers, client_settings={**settings, "sasl.password": "wrong"})
+        Snapshot.of(
+            safe.cluster.bootstrap_servers, client_settings={**settings, "sasl.password": "wrong"}
+        )

@@ -22,7 +22,9 @@ def coordinator(cluster: Cluster) -> int:
 
 
 @pytest.mark.parametrize("committed", [True, False], ids=["commit", "abort"])
-def test_the_coordinator_is_killed_in_the_middle_of_a_transaction(committed: bool, raftlog_cluster_factory: Callable[..., Cluster]) -> None:
+def test_the_coordinator_is_killed_in_the_middle_of_a_transaction(
+    committed: bool, raftlog_cluster_factory: Callable[..., Cluster]
+) -> None:
     from confluent_kafka import Consumer, Producer, TopicPartition
 
     cluster = raftlog_cluster_factory(nodes=3)
@@ -33,7 +35,9 @@ def test_the_coordinator_is_killed_in_the_middle_of_a_transaction(committed: boo
 
     def commit_at(offset: int) -> None:
         producer.begin_transaction()
-        producer.send_offsets_to_transaction([TopicPartition("t", 0, offset)], consumer.consumer_group_metadata(), WAIT_S)
+        producer.send_offsets_to_transaction(
+            [TopicPartition("t", 0, offset)], consumer.consumer_group_metadata(), WAIT_S
+        )
 
     def read() -> Any:
         return consumer.committed([TopicPartition("t", 0)], WAIT_S)[0].offset
@@ -75,11 +79,15 @@ def test_aiokafka_commits_for_a_group_of_the_consumer_protocol(raftlog_cluster: 
     raftlog_cluster.wait_until(lambda: consumer.poll(0.1) is None and bool(consumer.assignment()))
 
     async def commit() -> None:
-        producer = AIOKafkaProducer(bootstrap_servers=raftlog_cluster.bootstrap_servers, transactional_id="aiokafka")
+        producer = AIOKafkaProducer(
+            bootstrap_servers=raftlog_cluster.bootstrap_servers, transactional_id="aiokafka"
+        )
         await producer.start()
         try:
             async with producer.transaction():
-                await producer.send_offsets_to_transaction({TopicPartition("read", 0): 7}, "migrated")
+                await producer.send_offsets_to_transaction(
+                    {TopicPartition("read", 0): 7}, "migrated"
+                )
         finally:
             await producer.stop()
 
@@ -88,7 +96,9 @@ def test_aiokafka_commits_for_a_group_of_the_consumer_protocol(raftlog_cluster: 
     consumer.close()
 
 
-def test_the_first_offsets_on_a_new_cluster_are_committed(raftlog_cluster_factory: Callable[..., Cluster]) -> None:
+def test_the_first_offsets_on_a_new_cluster_are_committed(
+    raftlog_cluster_factory: Callable[..., Cluster],
+) -> None:
     """librdkafka's administrator sends each commit once."""
     from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
     from confluent_kafka.admin import AdminClient
@@ -98,7 +108,16 @@ def test_the_first_offsets_on_a_new_cluster_are_committed(raftlog_cluster_factor
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
     futures = {}
     for number in range(100):
-        futures |= admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(f"g{number}", [TopicPartition("t", 0, number)])])
-    errors = {group: found.error for group, future in futures.items() for found in future.result(WAIT_S).topic_partitions if found.error}
+        futures |= admin.alter_consumer_group_offsets(
+            [ConsumerGroupTopicPartitions(f"g{number}", [TopicPartition("t", 0, number)])]
+        )
+    errors = {
+        group: found.error
+        for group, future in futures.items()
+        for found in future.result(WAIT_S).topic_partitions
+        if found.error
+    }
     assert not errors
-    assert [cluster.committed(f"g{number}") for number in range(100)] == [{("t", 0): number} for number in range(100)]
+    assert [cluster.committed(f"g{number}") for number in range(100)] == [
+        {("t", 0): number} for number in range(100)
+    ]

@@ -1,4 +1,6 @@
-"""The consumer protocol (KIP-848) with librdkafka: assignment, regular expressions, static members, failures, and changes between the protocols."""
+"""The consumer protocol (KIP-848) with librdkafka: assignment, regular expressions, static members,
+failures, and changes between the protocols.
+"""
 
 from __future__ import annotations
 
@@ -45,8 +47,19 @@ def join(raftlog_cluster_factory: Callable[..., Cluster]) -> Iterator[Join]:
     """Start members of group `g`. They are closed before their cluster."""
     with ExitStack() as stack:
 
-        def begin(cluster: Cluster, *strategies: str, topic: str = "t", instance: str = "", protocol: str = "consumer") -> ConfluentMember:
-            return stack.enter_context(ConfluentMember(cluster.bootstrap_servers, Membership([topic], "g", strategies, instance, protocol)))
+        def begin(
+            cluster: Cluster,
+            *strategies: str,
+            topic: str = "t",
+            instance: str = "",
+            protocol: str = "consumer",
+        ) -> ConfluentMember:
+            return stack.enter_context(
+                ConfluentMember(
+                    cluster.bootstrap_servers,
+                    Membership([topic], "g", strategies, instance, protocol),
+                )
+            )
 
         yield begin
 
@@ -57,31 +70,53 @@ def type_of_group(reference: Reference) -> ConsumerGroupType:
 
 
 @pytest.mark.parametrize("assignor", ["uniform", "range"])
-def test_members_share_commit_and_leave(assignor: str, join: Join, cluster: Cluster, reference: Reference) -> None:
+def test_members_share_commit_and_leave(
+    assignor: str, join: Join, cluster: Cluster, reference: Reference
+) -> None:
     reference.send("t", spread_records(200))
     first = join(cluster, assignor)
-    wait_for_members(lambda: set(first.values) == set(values(0, 200)), "the first member to read all records", first)
+    wait_for_members(
+        lambda: set(first.values) == set(values(0, 200)),
+        "the first member to read all records",
+        first,
+    )
     second = join(cluster, assignor)
     wait_for_members(lambda: share(first, second), "both members to have partitions", first, second)
     if assignor == "range":
         assert sorted(sorted(member.partitions) for member in (first, second)) == [[0, 1], [2, 3]]
 
     described = reference.group("g")
-    assert (described.state, described.type) == (ConsumerGroupState.STABLE, ConsumerGroupType.CONSUMER)
+    assert (described.state, described.type) == (
+        ConsumerGroupState.STABLE,
+        ConsumerGroupType.CONSUMER,
+    )
     assert described.partition_assignor == assignor
-    held = sorted(place.partition for member in described.members for place in member.assignment.topic_partitions)
+    held = sorted(
+        place.partition
+        for member in described.members
+        for place in member.assignment.topic_partitions
+    )
     assert held == list(range(PARTITIONS))
 
     reference.send("t", spread_records(200, first=200))
-    wait_for_members(lambda: set(first.values + second.values) == set(values(0, 400)), "both members to read the rest", first, second)
+    wait_for_members(
+        lambda: set(first.values + second.values) == set(values(0, 400)),
+        "both members to read the rest",
+        first,
+        second,
+    )
     second.close()
     wait_for_members(lambda: share(first), "the remaining member to have all partitions", first)
     first.close()
     assert has_committed(reference, 400)
-    assert sorted(first.values + second.values) == sorted(values(0, 400)), "no record may be read twice"
+    assert sorted(first.values + second.values) == sorted(values(0, 400)), (
+        "no record may be read twice"
+    )
     third = join(cluster, assignor)
     reference.send("t", spread_records(200, first=400))
-    wait_for_members(lambda: len(third.values) >= 200, "a later member to read the new records", third)
+    wait_for_members(
+        lambda: len(third.values) >= 200, "a later member to read the new records", third
+    )
     assert sorted(third.values) == sorted(values(400, 600)), "no committed record may be read again"
     third.close()
     reference.admin.delete_consumer_groups(["g"], request_timeout=WAIT_S)["g"].result()
@@ -89,7 +124,9 @@ def test_members_share_commit_and_leave(assignor: str, join: Join, cluster: Clus
 
 
 @pytest.mark.long
-def test_a_group_survives_a_killed_coordinator(join: Join, raftlog_cluster_factory: Callable[..., Cluster]) -> None:
+def test_a_group_survives_a_killed_coordinator(
+    join: Join, raftlog_cluster_factory: Callable[..., Cluster]
+) -> None:
     cluster = raftlog_cluster_factory(nodes=3, settings=FAST)
     cluster.create_topic("t", partitions=PARTITIONS, config={"min.insync.replicas": 2})
     reference = Reference(cluster.bootstrap_servers)
@@ -98,8 +135,16 @@ def test_a_group_survives_a_killed_coordinator(join: Join, raftlog_cluster_facto
     kill_coordinator(cluster, reference, first, second)
     assert share(first, second), "the members must keep their partitions"
     third = join(cluster)
-    wait_for_members(lambda: share(first, second, third), "the third member to have partitions", first, second, third)
-    wait_for_members(lambda: has_committed(reference, 400), "all offsets to be committed", first, second, third)
+    wait_for_members(
+        lambda: share(first, second, third),
+        "the third member to have partitions",
+        first,
+        second,
+        third,
+    )
+    wait_for_members(
+        lambda: has_committed(reference, 400), "all offsets to be committed", first, second, third
+    )
 
 
 @pytest.mark.long
@@ -114,15 +159,28 @@ def test_the_partitions_of_a_dead_member_are_reassigned(join: Join, cluster: Clu
 
 
 def test_regular_expressions(join: Join, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resolving, "RESOLVE_PAUSE_MS", 500)  # tests/scenarios/groups/consumer_regex.txt shows the real pause.
+    # tests/scenarios/groups/consumer_regex.txt shows the real pause.
+    monkeypatch.setattr(resolving, "RESOLVE_PAUSE_MS", 500)
     cluster.create_topic("other")
     first = join(cluster, topic="^t.*")
     wait_for_members(lambda: len(first.assigned) == PARTITIONS, "what matches", first)
     second = join(cluster, topic="^t.*")
-    wait_for_members(lambda: share(first, second), "both members with the same expression to have partitions", first, second)
+    wait_for_members(
+        lambda: share(first, second),
+        "both members with the same expression to have partitions",
+        first,
+        second,
+    )
     cluster.create_topic("t2", partitions=2)
-    everything = sorted([*(Place("t", number) for number in range(PARTITIONS)), Place("t2", 0), Place("t2", 1)])
-    wait_for_members(lambda: sorted([*first.assigned, *second.assigned]) == everything, "the new topic to be found", first, second)
+    everything = sorted(
+        [*(Place("t", number) for number in range(PARTITIONS)), Place("t2", 0), Place("t2", 1)]
+    )
+    wait_for_members(
+        lambda: sorted([*first.assigned, *second.assigned]) == everything,
+        "the new topic to be found",
+        first,
+        second,
+    )
 
 
 def test_a_static_member_returns_to_its_partitions(join: Join, cluster: Cluster) -> None:
@@ -131,7 +189,9 @@ def test_a_static_member_returns_to_its_partitions(join: Join, cluster: Cluster)
     held, others = second.assigned, first.history.copy()
     second.close()
     again = join(cluster, instance="two")
-    wait_for_members(lambda: again.assigned == held, "the returned member to have its partitions", first, again)
+    wait_for_members(
+        lambda: again.assigned == held, "the returned member to have its partitions", first, again
+    )
     assert first.history == others
 
 
@@ -143,8 +203,13 @@ def test_new_partitions_are_assigned(join: Join, cluster: Cluster, reference: Re
 
 
 @pytest.mark.long
-def test_a_rolling_upgrade_and_downgrade_of_the_protocol(join: Join, cluster: Cluster, reference: Reference) -> None:
-    """Consumers replace classic members one by one, and the other way round. No offset may be lost."""
+def test_a_rolling_upgrade_and_downgrade_of_the_protocol(
+    join: Join, cluster: Cluster, reference: Reference
+) -> None:
+    """Consumers replace classic members one by one, and the other way round.
+
+    No offset may be lost.
+    """
     reference.send("t", spread_records(200))
     members = [join(cluster, protocol="classic"), join(cluster, protocol="classic")]
     wait_for_members(lambda: share(*members), "all classic members to have partitions", *members)
@@ -155,12 +220,20 @@ def test_a_rolling_upgrade_and_downgrade_of_the_protocol(join: Join, cluster: Cl
         members[place] = join(cluster, protocol=protocol)
         everybody.append(members[place])
         reference.send("t", spread_records(200, first=200 * number))
-        wait_for_members(lambda: share(*members), "old and new members to have partitions", *members)
+        wait_for_members(
+            lambda: share(*members), "old and new members to have partitions", *members
+        )
         sent = set(values(0, 200 * number + 200))
-        wait_for_members(lambda sent=sent: {value for member in everybody for value in member.values} == sent, "all records", *members)
+        wait_for_members(
+            lambda sent=sent: {value for member in everybody for value in member.values} == sent,
+            "all records",
+            *members,
+        )
         if place == 1:
             assert type_of_group(reference) == ConsumerGroupType[protocol.upper()]
-    wait_for_members(lambda: has_committed(reference, len(sent)), "all offsets to be committed", *members)
+    wait_for_members(
+        lambda: has_committed(reference, len(sent)), "all offsets to be committed", *members
+    )
     for member in members:
         member.close()
     assert has_committed(reference, len(sent))

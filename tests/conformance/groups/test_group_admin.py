@@ -18,7 +18,9 @@ WAIT_S = 120.0
 
 @pytest.fixture
 def cluster(raftlog_cluster_factory: Callable[..., Cluster]) -> Cluster:
-    """One node with a topic `t` that group `g` has consumed, and a group `idle` that only has offsets."""
+    """One node with a topic `t` that group `g` has consumed, and a group `idle` that only has
+    offsets.
+    """
     cluster = raftlog_cluster_factory(nodes=1)
     cluster.create_topic("t", partitions=PARTITIONS)
     reference = Reference(cluster.bootstrap_servers)
@@ -31,12 +33,22 @@ def consumed(cluster: Cluster) -> ConfluentMember:
     """Return a member of `g` that has read and committed everything."""
     member = ConfluentMember(cluster.bootstrap_servers, Membership(["t"], "g"))
     everything = {Place("t", partition): 10 for partition in range(PARTITIONS)}
-    wait_for_members(lambda: Reference(cluster.bootstrap_servers).offsets_of("g") == everything, "all records to be consumed and committed", member)
+    wait_for_members(
+        lambda: Reference(cluster.bootstrap_servers).offsets_of("g") == everything,
+        "all records to be consumed and committed",
+        member,
+    )
     return member
 
 
 def test_confluent_kafka(cluster: Cluster) -> None:
-    from confluent_kafka import ConsumerGroupState, ConsumerGroupTopicPartitions, ConsumerGroupType, KafkaException, TopicPartition
+    from confluent_kafka import (
+        ConsumerGroupState,
+        ConsumerGroupTopicPartitions,
+        ConsumerGroupType,
+        KafkaException,
+        TopicPartition,
+    )
     from confluent_kafka.admin import AdminClient
 
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
@@ -45,7 +57,9 @@ def test_confluent_kafka(cluster: Cluster) -> None:
     idle = ConsumerGroupTopicPartitions("idle", [TopicPartition("t", 0, 7)])
     admin.alter_consumer_group_offsets([idle])["idle"].result(WAIT_S)
     listing = admin.list_consumer_groups(request_timeout=WAIT_S).result(WAIT_S)
-    assert {(group.group_id, group.state, group.is_simple_consumer_group) for group in listing.valid} == {
+    assert {
+        (group.group_id, group.state, group.is_simple_consumer_group) for group in listing.valid
+    } == {
         ("g", ConsumerGroupState.STABLE, False),
         ("idle", ConsumerGroupState.EMPTY, True),
     }
@@ -53,21 +67,41 @@ def test_confluent_kafka(cluster: Cluster) -> None:
     stable = admin.list_consumer_groups(states={ConsumerGroupState.STABLE}).result(WAIT_S)
     assert [group.group_id for group in stable.valid] == ["g"]
 
-    described = admin.describe_consumer_groups(["g"], include_authorized_operations=True)["g"].result(WAIT_S)
-    assert (described.state, described.partition_assignor, described.coordinator.id) == (ConsumerGroupState.STABLE, "range", 1)
-    assert [(place.topic, place.partition) for place in described.members[0].assignment.topic_partitions] == [("t", 0), ("t", 1)]
+    described = admin.describe_consumer_groups(["g"], include_authorized_operations=True)[
+        "g"
+    ].result(WAIT_S)
+    assert (described.state, described.partition_assignor, described.coordinator.id) == (
+        ConsumerGroupState.STABLE,
+        "range",
+        1,
+    )
+    assert [
+        (place.topic, place.partition) for place in described.members[0].assignment.topic_partitions
+    ] == [("t", 0), ("t", 1)]
     assert described.authorized_operations
 
-    offsets = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("g")])["g"].result(WAIT_S)
-    assert sorted((place.partition, place.offset) for place in offsets.topic_partitions) == [(0, 10), (1, 10)]
+    offsets = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("g")])["g"].result(
+        WAIT_S
+    )
+    assert sorted((place.partition, place.offset) for place in offsets.topic_partitions) == [
+        (0, 10),
+        (1, 10),
+    ]
     with pytest.raises(KafkaException, match=r"NON_EMPTY_GROUP|not empty"):
         admin.delete_consumer_groups(["g"])["g"].result(WAIT_S)
-    altered = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions("g", [TopicPartition("t", 0, 1)])])["g"].result(WAIT_S)
+    altered = admin.alter_consumer_group_offsets(
+        [ConsumerGroupTopicPartitions("g", [TopicPartition("t", 0, 1)])]
+    )["g"].result(WAIT_S)
     assert altered.topic_partitions[0].error.name() == "UNKNOWN_MEMBER_ID"
 
     member.close()
-    admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions("g", [TopicPartition("t", 0, 1)])])["g"].result(WAIT_S)
-    assert Reference(cluster.bootstrap_servers).offsets_of("g") == {Place("t", 0): 1, Place("t", 1): 10}
+    admin.alter_consumer_group_offsets(
+        [ConsumerGroupTopicPartitions("g", [TopicPartition("t", 0, 1)])]
+    )["g"].result(WAIT_S)
+    assert Reference(cluster.bootstrap_servers).offsets_of("g") == {
+        Place("t", 0): 1,
+        Place("t", 1): 10,
+    }
     admin.delete_consumer_groups(["g"])["g"].result(WAIT_S)
     assert Reference(cluster.bootstrap_servers).offsets_of("g") == {}
     listing = admin.list_consumer_groups(request_timeout=WAIT_S).result(WAIT_S)

@@ -1,4 +1,6 @@
-"""Admin clients and the command line change the configs of one group (KIP-848), and its members follow them."""
+"""Admin clients and the command line change the configs of one group (KIP-848), and its members
+follow them.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,14 @@ import pytest
 from command_line import CommandLine
 from config_requests import ask
 from confluent_kafka import KafkaException
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ConfigSource, ResourceType
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ConfigSource,
+    ResourceType,
+)
 from matrix.client import Membership, wait_for_members
 from matrix.members import ConfluentMember
 
@@ -36,16 +45,27 @@ def cluster(raftlog_cluster_factory: Callable[..., Cluster]) -> Cluster:
 def test_confluent_kafka(cluster: Cluster) -> None:
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
 
-    def alter(name: str, value: str | None, operation: AlterConfigOpType = AlterConfigOpType.SET) -> None:
+    def alter(
+        name: str, value: str | None, operation: AlterConfigOpType = AlterConfigOpType.SET
+    ) -> None:
         entry = ConfigEntry(name, value, incremental_operation=operation)
         resource = ConfigResource(ResourceType.GROUP, "g", incremental_configs=[entry])
         next(iter(admin.incremental_alter_configs([resource]).values())).result(WAIT_S)
 
     def told() -> dict[str, tuple[str, ConfigSource]]:
-        found = next(iter(admin.describe_configs([ConfigResource(ResourceType.GROUP, "g")]).values())).result(WAIT_S)
-        return {name: (entry.value, ConfigSource(entry.source)) for name, entry in found.items() if name.startswith("consumer.")}
+        found = next(
+            iter(admin.describe_configs([ConfigResource(ResourceType.GROUP, "g")]).values())
+        ).result(WAIT_S)
+        return {
+            name: (entry.value, ConfigSource(entry.source))
+            for name, entry in found.items()
+            if name.startswith("consumer.")
+        }
 
-    by_settings = {SESSION: ("30000", ConfigSource.STATIC_BROKER_CONFIG), HEARTBEAT: ("4000", ConfigSource.STATIC_BROKER_CONFIG)}
+    by_settings = {
+        SESSION: ("30000", ConfigSource.STATIC_BROKER_CONFIG),
+        HEARTBEAT: ("4000", ConfigSource.STATIC_BROKER_CONFIG),
+    }
     assert told() == by_settings
     alter(HEARTBEAT, "300")
     assert told() == by_settings | {HEARTBEAT: ("300", ConfigSource.GROUP_CONFIG)}
@@ -67,41 +87,81 @@ def test_kafka_python(cluster: Cluster) -> None:
     admin = KafkaAdminClient(bootstrap_servers=cluster.bootstrap_servers)
     try:
         admin.alter_configs([ConfigResource(ConfigResourceType.GROUP, "g", {SESSION: "9000"})])
-        described = admin.describe_configs([ConfigResource(ConfigResourceType.GROUP, "g")], config_filter="all")["group"]["g"]
-        assert (described[SESSION]["value"], described[SESSION]["config_source"]) == ("9000", "DYNAMIC_GROUP_CONFIG")
+        described = admin.describe_configs(
+            [ConfigResource(ConfigResourceType.GROUP, "g")], config_filter="all"
+        )["group"]["g"]
+        assert (described[SESSION]["value"], described[SESSION]["config_source"]) == (
+            "9000",
+            "DYNAMIC_GROUP_CONFIG",
+        )
         assert described[HEARTBEAT]["value"] == "4000"
         assert "g" in str(admin.list_config_resources([ConfigResourceType.GROUP]))
     finally:
         admin.close()
 
 
-def test_synonyms_and_the_list_of_group_configs(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_synonyms_and_the_list_of_group_configs(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     cli = CommandLine(cluster, capfd)
     assert cli("configs", "set", "group", "g", f"{SESSION}=9000") == f"altered group g: {SESSION}\n"
-    found = {each["name"]: each for each in cli.json("configs", "get", "group", "g", "--all", "--docs")["configs"]}
-    assert [(each["name"], each["value"], each["source"]) for each in found[SESSION]["synonyms"]] == [
+    found = {
+        each["name"]: each
+        for each in cli.json("configs", "get", "group", "g", "--all", "--docs")["configs"]
+    }
+    assert [
+        (each["name"], each["value"], each["source"]) for each in found[SESSION]["synonyms"]
+    ] == [
         (SESSION, "9000", "group"),
         ("group.consumer.session.timeout.ms", "30000", "file"),
         ("group.consumer.session.timeout.ms", "45000", "default"),
     ]
-    assert {(each["type"], each["read_only"]) for each in found.values()} == {(kind, False) for kind in ("boolean", "int", "long", "list", "string")}
+    assert {(each["type"], each["read_only"]) for each in found.values()} == {
+        (kind, False) for kind in ("boolean", "int", "long", "list", "string")
+    }
     assert all(each["documentation"] for each in found.values())
     assert cli.json("configs", "list", "group") == [{"type": "group", "name": "g"}]
-    assert cli.errors("configs", "set", "group", "g", f"{SESSION}=999")[0].startswith(f"group g: {SESSION} must be greater than or equal to")
+    assert cli.errors("configs", "set", "group", "g", f"{SESSION}=999")[0].startswith(
+        f"group g: {SESSION} must be greater than or equal to"
+    )
     assert cli("configs", "unset", "groups", "g", SESSION) == f"altered group g: {SESSION}\n"
     assert cli.json("configs", "list", "group") == []
-    answer = ask(cluster, ApiKey.DESCRIBE_CONFIGS, {"resources": [{"resource_type": GROUP, "resource_name": "", "configuration_keys": None}]})
-    assert (answer.results[0].error_code, answer.results[0].error_message) == (42, "Group name must not be empty")
+    answer = ask(
+        cluster,
+        ApiKey.DESCRIBE_CONFIGS,
+        {"resources": [{"resource_type": GROUP, "resource_name": "", "configuration_keys": None}]},
+    )
+    assert (answer.results[0].error_code, answer.results[0].error_message) == (
+        42,
+        "Group name must not be empty",
+    )
 
 
-def test_members_follow_the_configs_of_their_group(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
-    """A silent member is removed after the group's session timeout, which is much shorter than the broker's."""
+def test_members_follow_the_configs_of_their_group(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """A silent member is removed after the group's session timeout, which is much shorter than the
+    broker's.
+    """
     cli = CommandLine(cluster, capfd)
     cli("configs", "set", "group", "g", f"{HEARTBEAT}=200", f"{SESSION}=5000")
     wanted = Membership(["t"], "g", protocol="consumer")
-    with ConfluentMember(cluster.bootstrap_servers, wanted) as first, ConfluentMember(cluster.bootstrap_servers, wanted) as second:
-        wait_for_members(lambda: len(first.assigned) == len(second.assigned) == 1, "both members to have partitions", first, second)
+    with (
+        ConfluentMember(cluster.bootstrap_servers, wanted) as first,
+        ConfluentMember(cluster.bootstrap_servers, wanted) as second,
+    ):
+        wait_for_members(
+            lambda: len(first.assigned) == len(second.assigned) == 1,
+            "both members to have partitions",
+            first,
+            second,
+        )
         cluster.kill(1)
         first.close()  # The group does not learn that it leaves.
         cluster.restart(1)
-        wait_for_members(lambda: len(second.assigned) == 2, "the session of the dead member to end", second, timeout_s=28)
+        wait_for_members(
+            lambda: len(second.assigned) == 2,
+            "the session of the dead member to end",
+            second,
+            timeout_s=28,
+        )

@@ -1,4 +1,6 @@
-"""A real share consumer takes jobs: it accepts, releases and rejects them while a broker is killed, and dead letters are put aside."""
+"""A real share consumer takes jobs: it accepts, releases and rejects them while a broker is killed,
+and dead letters are put aside.
+"""
 
 from __future__ import annotations
 
@@ -19,33 +21,51 @@ REJECTED = set(range(0, JOBS, 50))
 HOPELESS = 7  # It is released each time.
 GROUP = "workers"
 WAIT_S_MAX = 60
-SETTINGS = {"errors.deadletterqueue.auto.create.topics.enable": "true", "group.share.delivery.count.limit": "3"}
+SETTINGS = {
+    "errors.deadletterqueue.auto.create.topics.enable": "true",
+    "group.share.delivery.count.limit": "3",
+}
 CONFIGS = {
     "share.auto.offset.reset": "earliest",
     "errors.deadletterqueue.topic.name": "dlq.jobs",
     "errors.deadletterqueue.copy.record.enable": "true",
 }
-ACCEPT, RELEASE, REJECT = (getattr(confluent_kafka.AcknowledgeType, name) for name in ("ACCEPT", "RELEASE", "REJECT"))
+ACCEPT, RELEASE, REJECT = (
+    getattr(confluent_kafka.AcknowledgeType, name) for name in ("ACCEPT", "RELEASE", "REJECT")
+)
 
 
 def consumer(cluster: Cluster) -> confluent_kafka.ShareConsumer:
     opened = confluent_kafka.ShareConsumer(
-        {"bootstrap.servers": cluster.bootstrap_servers, "group.id": GROUP, "share.acknowledgement.mode": "explicit"}
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": GROUP,
+            "share.acknowledgement.mode": "explicit",
+        }
     )
     opened.subscribe(["jobs"])
     return opened
 
 
 def dead_letters(cluster: Cluster) -> set[int]:
-    return {int(letter.value or b"") for letter in cluster.records("dlq.jobs")} if "dlq.jobs" in cluster.newest_image().topics else set()
+    return (
+        {int(letter.value or b"") for letter in cluster.records("dlq.jobs")}
+        if "dlq.jobs" in cluster.newest_image().topics
+        else set()
+    )
 
 
 def test_jobs_are_done_once_and_hopeless_ones_become_dead_letters() -> None:
     with Cluster(3, SETTINGS) as cluster:
         cluster.create_topic("jobs", partitions=2, config={"min.insync.replicas": 2})
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
-        entries = [ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET) for name, value in CONFIGS.items()]
-        for future in admin.incremental_alter_configs([ConfigResource(ConfigResource.Type.GROUP, GROUP, incremental_configs=entries)]).values():
+        entries = [
+            ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+            for name, value in CONFIGS.items()
+        ]
+        for future in admin.incremental_alter_configs(
+            [ConfigResource(ConfigResource.Type.GROUP, GROUP, incremental_configs=entries)]
+        ).values():
             future.result()
         producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap_servers})
         for number in range(JOBS):
@@ -56,8 +76,16 @@ def test_jobs_are_done_once_and_hopeless_ones_become_dead_letters() -> None:
         said: Counter[int] = Counter()
         deadline_s = time.monotonic() + WAIT_S_MAX
         is_idle = False
-        # The workers are also idle during the failover, when the hopeless job may have a delivery left.
-        while not (is_idle and len(accepted) >= JOBS - len(REJECTED) - 1 and HOPELESS in dead_letters(cluster)) and time.monotonic() < deadline_s:
+        # The workers are also idle during the failover, when the hopeless job may have a delivery
+        # left.
+        while (
+            not (
+                is_idle
+                and len(accepted) >= JOBS - len(REJECTED) - 1
+                and HOPELESS in dead_letters(cluster)
+            )
+            and time.monotonic() < deadline_s
+        ):
             is_idle = True
             for worker in workers:
                 done: dict[tuple[str, int], set[int]] = defaultdict(set)
@@ -65,7 +93,13 @@ def test_jobs_are_done_once_and_hopeless_ones_become_dead_letters() -> None:
                     is_idle, number = False, int(message.value())
                     assert number not in accepted, f"job {number} came again"
                     said[number] += 1
-                    kind = REJECT if number in REJECTED else RELEASE if number == HOPELESS or (number % 10 == 1 and said[number] == 1) else ACCEPT
+                    kind = (
+                        REJECT
+                        if number in REJECTED
+                        else RELEASE
+                        if number == HOPELESS or (number % 10 == 1 and said[number] == 1)
+                        else ACCEPT
+                    )
                     worker.acknowledge(message, kind)
                     if kind == ACCEPT:
                         done[message.topic(), message.partition()].add(number)

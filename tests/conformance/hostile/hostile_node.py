@@ -1,4 +1,6 @@
-"""Helpers for tests with hostile requests: a check of the node's log, a normal client that runs meanwhile, and raw connections."""
+"""Helpers for tests with hostile requests: a check of the node's log, a normal client that runs
+meanwhile, and raw connections.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +27,17 @@ from raftlog.testing import Cluster
 from tests import seeds
 
 SEED = int(os.environ.get("HOSTILE_SEED", seeds.SEED))
-ROUNDS = int(os.environ.get("HOSTILE_ROUNDS", "2"))  # Per round, each API and version gets one valid and two damaged requests.
+# Per round, each API and version gets one valid and two damaged requests.
+ROUNDS = int(os.environ.get("HOSTILE_ROUNDS", "2"))
 HOST = "127.0.0.1"
 ANSWER_TIMEOUT_S = 120.0
 BYSTANDER_TIMEOUT_S = 120.0
 MEMORY_GROWTH_BYTES_MAX = 150 * 2**20
-WAITS_FOR_OTHERS = frozenset({ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})  # These APIs may wait as long as the request allows, which may be weeks.
+# These APIs may wait as long as the request allows, which may be weeks.
+WAITS_FOR_OTHERS = frozenset({ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})
 WAIT_FOR_OTHERS_S = 0.2
-MAY_CLOSE = WAITS_FOR_OTHERS | {ApiKey.PRODUCE, ApiKey.FETCH}  # Produce with acks=0 has no response, and a waiting fetch ends with its client.
+# Produce with acks=0 has no response, and a waiting fetch ends with its client.
+MAY_CLOSE = WAITS_FOR_OTHERS | {ApiKey.PRODUCE, ApiKey.FETCH}
 RAFT_API_KEY = 32001
 UNKNOWN_SERVER_ERROR = -1
 LINE_CHARS_MAX = 1500
@@ -54,7 +59,12 @@ class LogCheck(logging.Handler):
         self.lines += 1
         self.longest = max(self.longest, len(text))
         refused_a_voter = record.name == "raftlog.quorum.transport"
-        if record.exc_info or "\n" in text or len(text) > LINE_CHARS_MAX or (record.levelno >= logging.ERROR and not refused_a_voter):
+        if (
+            record.exc_info
+            or "\n" in text
+            or len(text) > LINE_CHARS_MAX
+            or (record.levelno >= logging.ERROR and not refused_a_voter)
+        ):
             cause = f": {record.exc_info[1]!r}" if record.exc_info else ""
             self.faults.append(f"{record.name}: {text[:500]!r}{cause}")
             if record.exc_info and record.exc_info[1] is not None:
@@ -62,13 +72,20 @@ class LogCheck(logging.Handler):
 
 
 class NormalClient:
-    """A normal client that runs during the test. Its records must all arrive in order, without any error."""
+    """A normal client that runs during the test.
+
+    Its records must all arrive in order, without any error.
+    """
 
     def __init__(self, bootstrap_servers: str, topic: str) -> None:
         self._topic = topic
         self._errors: list[str] = []
         timeouts = dict.fromkeys(("socket.timeout.ms", "api.version.request.timeout.ms"), 120_000)
-        client = {"bootstrap.servers": bootstrap_servers, "error_cb": lambda error: self._errors.append(str(error)), **timeouts}
+        client = {
+            "bootstrap.servers": bootstrap_servers,
+            "error_cb": lambda error: self._errors.append(str(error)),
+            **timeouts,
+        }
         self._producer = Producer({**client, "enable.idempotence": True, "linger.ms": 5})
         self._consumer = Consumer({**client, "group.id": topic, "auto.offset.reset": "earliest"})
         self._consumer.subscribe([topic])
@@ -89,7 +106,11 @@ class NormalClient:
         """Stop, and return the number of records. Raises AssertionError."""
         self.__exit__()
         assert not self._errors, self._errors[:10]
-        assert self._sent == self._acknowledged == self._consumed, (self._sent, self._acknowledged, self._consumed)
+        assert self._sent == self._acknowledged == self._consumed, (
+            self._sent,
+            self._acknowledged,
+            self._consumed,
+        )
         return self._consumed
 
     def _work(self) -> None:
@@ -135,7 +156,9 @@ def watching(cluster: Cluster) -> Iterator[LogCheck]:
             assert bystander.check() > 0, f"seed {SEED}"
     finally:
         logging.getLogger().removeHandler(watch)
-    assert not watch.faults, f"seed {SEED}: {len(watch.faults)} faults:\n" + "\n".join(list(dict.fromkeys(watch.faults))[:30])
+    assert not watch.faults, f"seed {SEED}: {len(watch.faults)} faults:\n" + "\n".join(
+        list(dict.fromkeys(watch.faults))[:30]
+    )
     assert memory_bytes() - before < MEMORY_GROWTH_BYTES_MAX, f"seed {SEED}"
 
 
@@ -154,10 +177,17 @@ def frame(content: bytes) -> bytes:
     return struct.pack(">i", len(content)) + content
 
 
-def send(port: int, content: bytes, *, api_key: int | None, half_close: bool = True) -> bytes | None:
-    """Send one frame and return the response, or None if the node closed the connection or would wait for others."""
+def send(
+    port: int, content: bytes, *, api_key: int | None, half_close: bool = True
+) -> bytes | None:
+    """Send one frame and return the response, or None if the node closed the connection or would
+    wait for others.
+    """
     if not half_close:
-        with socket.create_connection((HOST, port), timeout=ANSWER_TIMEOUT_S) as opened, opened.makefile("rb") as stream:
+        with (
+            socket.create_connection((HOST, port), timeout=ANSWER_TIMEOUT_S) as opened,
+            opened.makefile("rb") as stream,
+        ):
             opened.sendall(frame(content))
             return stream.read(struct.unpack(">i", stream.read(4))[0])
     waits = api_key in WAITS_FOR_OTHERS or api_key is None
@@ -165,11 +195,15 @@ def send(port: int, content: bytes, *, api_key: int | None, half_close: bool = T
     return received[4:] if received else None
 
 
-def exchange(port: int, sent: bytes, *, half_close: bool = True, patience_s: float | None = None) -> bytes:
-    """Return all that the node sends until it closes the connection. Raises AssertionError after a timeout.
+def exchange(
+    port: int, sent: bytes, *, half_close: bool = True, patience_s: float | None = None
+) -> bytes:
+    """Return all that the node sends until it closes the connection.
 
-    The client closes its side after sending, so that the node does not wait for more. With `patience_s` it stops after this
-    time.
+    Raises AssertionError after a timeout.
+
+    The client closes its side after sending, so that the node does not wait for more. With
+    `patience_s` it stops after this time.
     """
     received = bytearray()
     with socket.create_connection((HOST, port)) as opened:
@@ -182,28 +216,58 @@ def exchange(port: int, sent: bytes, *, half_close: bool = True, patience_s: flo
                 received += piece
         except (ConnectionResetError, BrokenPipeError, OSError) as error:
             if isinstance(error, TimeoutError):
-                assert patience_s is not None, f"seed {SEED}: neither a response nor a closed connection: {sent[:200]!r}"
+                assert patience_s is not None, (
+                    f"seed {SEED}: neither a response nor a closed connection: {sent[:200]!r}"
+                )
     return bytes(received)
 
 
 def advertised(port: int) -> dict[int, tuple[int, int]]:
-    answer = send(port, encode_request(ApiKey.API_VERSIONS, 3, 1, "c", {"client_software_name": "a", "client_software_version": "1"}), api_key=18)
+    answer = send(
+        port,
+        encode_request(
+            ApiKey.API_VERSIONS,
+            3,
+            1,
+            "c",
+            {"client_software_name": "a", "client_software_version": "1"},
+        ),
+        api_key=18,
+    )
     assert answer is not None
     _, fields = decode_response(ApiKey.API_VERSIONS, 3, answer)
     # ApiVersions advertises old versions of Produce that have no schema.
-    return {item.api_key: (max(item.min_version, API_VERSIONS[item.api_key][0]), item.max_version) for item in fields.api_keys}
+    return {
+        item.api_key: (max(item.min_version, API_VERSIONS[item.api_key][0]), item.max_version)
+        for item in fields.api_keys
+    }
 
 
 def ask(port: int, api_key: int, version: int, fields: dict[str, Any]) -> Any:
-    answer = send(port, encode_request(api_key, version, 1, "hostile", fields), api_key=api_key, half_close=False)
+    answer = send(
+        port,
+        encode_request(api_key, version, 1, "hostile", fields),
+        api_key=api_key,
+        half_close=False,
+    )
     assert answer is not None
     return decode_response(api_key, version, answer)[1]
 
 
 def create_coordinators(cluster: Cluster) -> None:
-    """Create the topics of all coordinators. Otherwise each request to one would wait for its leader."""
-    for key_type, key in enumerate(("group", "transaction", f"group:{format_uuid(uuid.uuid4())}:0")):
-        (found,) = ask(port_of(cluster, "broker"), ApiKey.FIND_COORDINATOR, 6, {"key_type": key_type, "coordinator_keys": [key]}).coordinators
+    """Create the topics of all coordinators.
+
+    Otherwise each request to one would wait for its leader.
+    """
+    for key_type, key in enumerate(
+        ("group", "transaction", f"group:{format_uuid(uuid.uuid4())}:0")
+    ):
+        (found,) = ask(
+            port_of(cluster, "broker"),
+            ApiKey.FIND_COORDINATOR,
+            6,
+            {"key_type": key_type, "coordinator_keys": [key]},
+        ).coordinators
         assert not found.error_code, found
 
 
@@ -231,4 +295,6 @@ def codes_in(fields: Any) -> Iterator[int]:
 
 
 def memory_bytes() -> int:
-    return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * os.sysconf(
+        "SC_PAGE_SIZE"
+    )

@@ -17,7 +17,13 @@ KNOWN_TOPIC: Final = "target"
 NODE_ID: Final = 1  # The tested node. Requests that would properly stop or fence it are not sent.
 ITEMS_MAX: Final = 3
 DEPTH_OF_ENVELOPES_MAX: Final = 1
-FORWARDED: Final = (ApiKey.CREATE_TOPICS, ApiKey.DELETE_TOPICS, ApiKey.CREATE_PARTITIONS, ApiKey.INCREMENTAL_ALTER_CONFIGS, ApiKey.FETCH)
+FORWARDED: Final = (
+    ApiKey.CREATE_TOPICS,
+    ApiKey.DELETE_TOPICS,
+    ApiKey.CREATE_PARTITIONS,
+    ApiKey.INCREMENTAL_ALTER_CONFIGS,
+    ApiKey.FETCH,
+)
 
 STRINGS: Final = (
     "",
@@ -38,9 +44,30 @@ STRINGS: Final = (
     "99999999999999999999",
     "nan",
 )
-TIMES_MS: Final = (0, 1, 100)  # For fields that make a handler wait. Larger values would only slow the test down.
-INTEGERS: Final = (-(2**63), -(2**31), -(2**15), -129, -5, -3, -2, -1, 0, 2, 3, 7, 127, 10_001, 2**15 - 1, 2**31 - 1, 2**63 - 1)
-NUMBERS_OF_NODES: Final = frozenset({"broker_id", "node_id", "leader_id", "replica_id", "voter_id", "controller_id"})
+# For fields that make a handler wait. Larger values would only slow the test down.
+TIMES_MS: Final = (0, 1, 100)
+INTEGERS: Final = (
+    -(2**63),
+    -(2**31),
+    -(2**15),
+    -129,
+    -5,
+    -3,
+    -2,
+    -1,
+    0,
+    2,
+    3,
+    7,
+    127,
+    10_001,
+    2**15 - 1,
+    2**31 - 1,
+    2**63 - 1,
+)
+NUMBERS_OF_NODES: Final = frozenset(
+    {"broker_id", "node_id", "leader_id", "replica_id", "voter_id", "controller_id"}
+)
 LAYOUTS: Final[Mapping[str, tuple[int, bool]]] = {
     "int8": (8, True),
     "int16": (16, True),
@@ -64,12 +91,20 @@ class HostileRequests:
         self._rng = rng
         self._topic_ids = (topic_id, uuid.UUID(int=0), uuid.UUID(int=1), uuid.UUID(int=2**128 - 1))
 
-    def well_formed(self, api_key: int, version: int, *, envelopes: int = DEPTH_OF_ENVELOPES_MAX) -> bytes:
+    def well_formed(
+        self, api_key: int, version: int, *, envelopes: int = DEPTH_OF_ENVELOPES_MAX
+    ) -> bytes:
         """Return a request that its schema allows. Its values may make no sense."""
         if api_key == ApiKey.ENVELOPE and envelopes:
             return self._envelope(version)
         fields = self._struct(api_message(api_key, True).version(version))
-        return encode_request(api_key, version, self._rng.getrandbits(31), self._rng.choice((None, "", "hostile", "two\nlines")), fields)
+        return encode_request(
+            api_key,
+            version,
+            self._rng.getrandbits(31),
+            self._rng.choice((None, "", "hostile", "two\nlines")),
+            fields,
+        )
 
     def damaged(self, content: bytes) -> bytes:
         """Return a copy with one to three random changes."""
@@ -80,11 +115,17 @@ class HostileRequests:
 
     def _envelope(self, version: int) -> bytes:
         inner_key = self._rng.choice((*FORWARDED, ApiKey.ENVELOPE))
-        inner = self.well_formed(inner_key, self._rng.randint(*API_VERSIONS[inner_key]), envelopes=0)
+        inner = self.well_formed(
+            inner_key, self._rng.randint(*API_VERSIONS[inner_key]), envelopes=0
+        )
         if self._rng.random() < 0.7:
             inner = self.damaged(inner)
         address = self._rng.choice((b"\x7f\0\0\1", bytes(16), b"", bytes(5)))
-        fields = {"request_data": inner, "request_principal": self._rng.choice((None, b"", b"\0\0")), "client_host_address": address}
+        fields = {
+            "request_data": inner,
+            "request_principal": self._rng.choice((None, b"", b"\0\0")),
+            "client_host_address": address,
+        }
         return encode_request(ApiKey.ENVELOPE, version, 7, "hostile", fields)
 
     def _struct(self, plan: MessageSchema) -> Fields:
@@ -131,7 +172,12 @@ class HostileRequests:
 
 
 def good_batch() -> bytes:
-    return encode_batch([Record(0, 1_700_000_000_000, b"key", b"value", (("name", b"content"),)), Record(1, 1_700_000_000_001, None, None)])
+    return encode_batch(
+        [
+            Record(0, 1_700_000_000_000, b"key", b"value", (("name", b"content"),)),
+            Record(1, 1_700_000_000_001, None, None),
+        ]
+    )
 
 
 def damaged_batch(rng: random.Random) -> bytes:
@@ -193,11 +239,15 @@ def _repeat(rng: random.Random, content: bytearray) -> None:
 
 
 def _other_version(rng: random.Random, content: bytearray) -> None:
-    content[2:4] = struct.pack(">h", rng.choice((-1, 0, 1, 2, 5, 9, 12, 13, 14, 18, 19, 100, 2**15 - 1)))
+    content[2:4] = struct.pack(
+        ">h", rng.choice((-1, 0, 1, 2, 5, 9, 12, 13, 14, 18, 19, 100, 2**15 - 1))
+    )
 
 
 def _other_api(rng: random.Random, content: bytearray) -> None:
-    content[0:2] = struct.pack(">h", rng.choice((-1, 0, 1, 3, 4, 18, 52, 58, 62, 88, 93, 1000, 32000, 32001, 32002)))
+    content[0:2] = struct.pack(
+        ">h", rng.choice((-1, 0, 1, 3, 4, 18, 52, 58, 62, 88, 93, 1000, 32000, 32001, 32002))
+    )
 
 
 CHANGES: Final[tuple[Callable[[random.Random, bytearray], None], ...]] = (

@@ -1,4 +1,6 @@
-"""Changes recorded requests of normal programs: other field values, invalid nulls or counts, damaged bytes."""
+"""Changes recorded requests of normal programs: other field values, invalid nulls or counts,
+damaged bytes.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,13 @@ from hostile_requests import NUMBERS_OF_NODES, HostileRequests
 from ordinary_clients import Recorded
 
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import Fields, decode_request, encode_request, has_flexible_header, parse_request_header
+from raftlog.protocol.messages import (
+    Fields,
+    decode_request,
+    encode_request,
+    has_flexible_header,
+    parse_request_header,
+)
 from raftlog.protocol.schemas import FieldSpec, MessageSchema, api_message
 
 NOBODY: Final = 77  # Replaces the node's own id where a request would properly fence or replace it.
@@ -34,12 +42,15 @@ class Place(NamedTuple):
 
 
 class MutatedRequests:
-    """Creates valid requests of each API and version from the recorded ones, and random mutations of them."""
+    """Creates valid requests of each API and version from the recorded ones, and random mutations
+    of them.
+    """
 
     def __init__(self, rng: Random, recorded: Recorded, *, topic_id: uuid.UUID) -> None:
         self._rng = rng
         self._hostile = HostileRequests(rng, topic_id=topic_id)
-        self._fields: dict[int, list[tuple[int, dict[str, Any]]]] = {}  # By API: the recorded versions and their fields.
+        # By API: the recorded versions and their fields.
+        self._fields: dict[int, list[tuple[int, dict[str, Any]]]] = {}
         for (_, api_key, version), frames in sorted(recorded.items()):
             for frame in frames:
                 header = parse_request_header(frame)
@@ -53,10 +64,14 @@ class MutatedRequests:
         return frozenset(self._fields)
 
     def valid(self, api_key: int, version: int) -> dict[str, Any]:
-        """Return the fields of a recorded request from the nearest version, as far as this version has them."""
+        """Return the fields of a recorded request from the nearest version, as far as this version
+        has them.
+        """
         rows = self._fields[api_key]
         nearest = min(abs(other - version) for other, _ in rows)
-        asked = self._rng.choice([fields for other, fields in rows if abs(other - version) == nearest])
+        asked = self._rng.choice(
+            [fields for other, fields in rows if abs(other - version) == nearest]
+        )
         return _fitting(api_message(api_key, True).version(version), asked)
 
     def encoded(self, api_key: int, version: int, fields: Mapping[str, Any]) -> bytes:
@@ -69,7 +84,13 @@ class MutatedRequests:
         if not some:
             return self.encoded(api_key, version, fields)
         place = rng.choice(some)
-        return self.encoded(api_key, version, changed(fields, place.path, self._other_value(place.spec, value_at(fields, place.path))))
+        return self.encoded(
+            api_key,
+            version,
+            changed(
+                fields, place.path, self._other_value(place.spec, value_at(fields, place.path))
+            ),
+        )
 
     def _other_value(self, spec: FieldSpec, value: Any) -> Any:
         rng = self._rng
@@ -78,33 +99,59 @@ class MutatedRequests:
         if not spec.is_array:
             return self._hostile._item(spec)
         items = list(value or [self._hostile._item(spec)])
-        return rng.choice((items * 2, items[:1] * 3, [], [self._hostile._item(spec), *items], items * MANY))
+        return rng.choice(
+            (items * 2, items[:1] * 3, [], [self._hostile._item(spec), *items], items * MANY)
+        )
 
     def with_invalid_encoding(self, api_key: int, version: int, fields: dict[str, Any]) -> bytes:
         """Put a null in place of a string, or an invalid count in front of a list."""
         rng = self._rng
-        some = [place for place in places(api_message(api_key, True).version(version), fields) if place.spec.tag is None]
-        some = [place for place in some if place.spec.is_array or (place.spec.kafka_type == "string" and place.spec.struct is None)]
+        some = [
+            place
+            for place in places(api_message(api_key, True).version(version), fields)
+            if place.spec.tag is None
+        ]
+        some = [
+            place
+            for place in some
+            if place.spec.is_array
+            or (place.spec.kafka_type == "string" and place.spec.struct is None)
+        ]
         if not some:
             return self.damaged(self.encoded(api_key, version, fields))
         place = rng.choice(some)
         if not place.spec.is_array:
             return self._with_null(api_key, version, changed(fields, place.path, MARKER))
         item = self._hostile._item(place.spec)
-        return self._with_count(api_key, version, changed(fields, place.path, []), changed(fields, place.path, [item]))
+        return self._with_count(
+            api_key, version, changed(fields, place.path, []), changed(fields, place.path, [item])
+        )
 
     def _with_null(self, api_key: int, version: int, fields: dict[str, Any]) -> bytes:
         content = self.encoded(api_key, version, fields)
         marker = MARKER.encode()
         flexible = has_flexible_header(api_key, version)
-        written = (bytes((len(marker) + 1,)) if flexible else struct.pack(">h", len(marker))) + marker
+        written = (
+            bytes((len(marker) + 1,)) if flexible else struct.pack(">h", len(marker))
+        ) + marker
         assert written in content, (api_key, version)
         return content.replace(written, b"\0" if flexible else b"\xff\xff", 1)
 
-    def _with_count(self, api_key: int, version: int, empty: dict[str, Any], one: dict[str, Any]) -> bytes:
+    def _with_count(
+        self, api_key: int, version: int, empty: dict[str, Any], one: dict[str, Any]
+    ) -> bytes:
         """Change the count of a list. The two encodings first differ in its last byte."""
-        bodies = [encode_request(api_key, version, 1, "ordinary", fields) for fields in (empty, one)]
-        end = next(index for index, (left, right) in enumerate(zip(*bodies, strict=False)) if left != right) + 1
+        bodies = [
+            encode_request(api_key, version, 1, "ordinary", fields) for fields in (empty, one)
+        ]
+        end = (
+            next(
+                index
+                for index, (left, right) in enumerate(zip(*bodies, strict=False))
+                if left != right
+            )
+            + 1
+        )
         count = self._rng.choice(COUNTS)
         if not has_flexible_header(api_key, version):
             return bodies[0][: end - 4] + struct.pack(">i", count) + bodies[0][end:]
@@ -161,7 +208,11 @@ def _fitting(plan: MessageSchema, asked: Mapping[str, Any]) -> dict[str, Any]:
                 fitting[name] = None if spec.is_nullable else []
             continue
         if spec.struct is not None:
-            value = [_fitting(spec.struct, item) for item in value] if spec.is_array else _fitting(spec.struct, value)
+            value = (
+                [_fitting(spec.struct, item) for item in value]
+                if spec.is_array
+                else _fitting(spec.struct, value)
+            )
         fitting[name] = value
     return fitting
 

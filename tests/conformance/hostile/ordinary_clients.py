@@ -1,6 +1,7 @@
 """Records the requests of normal programs: at least one for each API and version that they use.
 
-librdkafka, aiokafka and kafka-python perform common operations against a node. The node's own requests are recorded as well.
+librdkafka, aiokafka and kafka-python perform common operations against a node. The node's own
+requests are recorded as well.
 """
 
 from __future__ import annotations
@@ -51,7 +52,10 @@ def recording() -> Iterator[Recorded]:
 
 
 def everyday(cluster: Cluster) -> list[str]:
-    """Run all programs. Return the operations that failed, which this test ignores: an API may not exist yet."""
+    """Run all programs.
+
+    Return the operations that failed, which this test ignores: an API may not exist yet.
+    """
     failed: list[str] = []
     cluster.create_topic(TOPIC, partitions=2, replicas=1)
     for program in (with_librdkafka, with_kafka_python, with_aiokafka):
@@ -74,9 +78,13 @@ def with_librdkafka(servers: str, failed: list[str]) -> None:
     for settings in ({"enable.idempotence": True, "compression.type": "gzip"}, {"acks": 1}):
         producer = confluent_kafka.Producer({**client, **settings})
         for number in range(20):
-            producer.produce(TOPIC, key=str(number), value=b"v" * number, headers=[("name", b"content")])
+            producer.produce(
+                TOPIC, key=str(number), value=b"v" * number, headers=[("name", b"content")]
+            )
         producer.flush(TIMEOUT_S)
-    consumer = confluent_kafka.Consumer({**client, "group.id": "librdkafka", "auto.offset.reset": "earliest"})
+    consumer = confluent_kafka.Consumer(
+        {**client, "group.id": "librdkafka", "auto.offset.reset": "earliest"}
+    )
     consumer.subscribe([TOPIC])
     for _ in range(40):
         consumer.poll(TIMEOUT_S)
@@ -86,25 +94,41 @@ def with_librdkafka(servers: str, failed: list[str]) -> None:
 
     admin = librdkafka.AdminClient(client)
     topic = librdkafka.ConfigResource(librdkafka.ConfigResource.Type.TOPIC, TOPIC)
-    entry = librdkafka.ConfigEntry("retention.ms", "100000", incremental_operation=librdkafka.AlterConfigOpType.SET)
-    incremental = librdkafka.ConfigResource(librdkafka.ConfigResource.Type.TOPIC, TOPIC, incremental_configs=[entry])
+    entry = librdkafka.ConfigEntry(
+        "retention.ms", "100000", incremental_operation=librdkafka.AlterConfigOpType.SET
+    )
+    incremental = librdkafka.ConfigResource(
+        librdkafka.ConfigResource.Type.TOPIC, TOPIC, incremental_configs=[entry]
+    )
     partition = confluent_kafka.TopicPartition(TOPIC, 0, 1)
     spec = {confluent_kafka.TopicPartition(TOPIC, 0): librdkafka.OffsetSpec.latest()}
     for what in (
         lambda: admin.list_topics(timeout=TIMEOUT_S),
-        lambda: admin.create_topics([librdkafka.NewTopic("short-lived", 1, 1, config={"retention.ms": "9"})]),
+        lambda: admin.create_topics(
+            [librdkafka.NewTopic("short-lived", 1, 1, config={"retention.ms": "9"})]
+        ),
         lambda: admin.create_partitions([librdkafka.NewPartitions("short-lived", 3)]),
         lambda: admin.describe_topics(confluent_kafka.TopicCollection([TOPIC])),
         lambda: admin.describe_configs([topic]),
         lambda: admin.incremental_alter_configs([incremental]),
-        lambda: admin.alter_configs([librdkafka.ConfigResource(librdkafka.ConfigResource.Type.TOPIC, TOPIC, set_config={"flush.messages": "9"})]),
+        lambda: admin.alter_configs(
+            [
+                librdkafka.ConfigResource(
+                    librdkafka.ConfigResource.Type.TOPIC, TOPIC, set_config={"flush.messages": "9"}
+                )
+            ]
+        ),
         lambda: admin.list_offsets(spec),
         lambda: admin.delete_records([partition]),
         admin.describe_cluster,
         admin.list_consumer_groups,
         lambda: admin.describe_consumer_groups(["librdkafka"]),
-        lambda: admin.list_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions("librdkafka")]),
-        lambda: admin.alter_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions("librdkafka", [partition])]),
+        lambda: admin.list_consumer_group_offsets(
+            [confluent_kafka.ConsumerGroupTopicPartitions("librdkafka")]
+        ),
+        lambda: admin.alter_consumer_group_offsets(
+            [confluent_kafka.ConsumerGroupTopicPartitions("librdkafka", [partition])]
+        ),
         lambda: admin.delete_consumer_groups(["librdkafka"]),
         lambda: admin.elect_leaders(confluent_kafka.ElectionType.PREFERRED, [partition]),
         lambda: admin.delete_topics(["short-lived"]),
@@ -116,7 +140,9 @@ def with_kafka_python(servers: str, failed: list[str]) -> None:
     producer = kafka.KafkaProducer(bootstrap_servers=servers)
     producer.send(TOPIC, b"value", b"key").get(TIMEOUT_S)
     producer.close()
-    consumer = kafka.KafkaConsumer(TOPIC, bootstrap_servers=servers, group_id="kafka-python", auto_offset_reset="earliest")
+    consumer = kafka.KafkaConsumer(
+        TOPIC, bootstrap_servers=servers, group_id="kafka-python", auto_offset_reset="earliest"
+    )
     next(consumer)
     consumer.commit()
     consumer.close()
@@ -147,7 +173,11 @@ def with_aiokafka(servers: str, failed: list[str]) -> None:
         await producer.send_and_wait(TOPIC, b"value", b"key")
         await producer.stop()
         consumer = aiokafka.AIOKafkaConsumer(
-            TOPIC, bootstrap_servers=servers, group_id="aiokafka", group_instance_id="one", auto_offset_reset="earliest"
+            TOPIC,
+            bootstrap_servers=servers,
+            group_id="aiokafka",
+            group_instance_id="one",
+            auto_offset_reset="earliest",
         )
         await consumer.start()
         await consumer.getone()

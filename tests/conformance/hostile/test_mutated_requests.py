@@ -1,8 +1,9 @@
 """Mutated requests of normal programs: every API and version must respond or close the connection.
 
-The valid requests are recorded from librdkafka, aiokafka, kafka-python and the node itself, and converted to all versions. Each
-is then sent with another value, null or count in a field, or with damaged bytes. Meanwhile a normal producer and consumer must
-run without an error. HOSTILE_SEED repeats a run, HOSTILE_ROUNDS makes it longer.
+The valid requests are recorded from librdkafka, aiokafka, kafka-python and the node itself, and
+converted to all versions. Each is then sent with another value, null or count in a field, or with
+damaged bytes. Meanwhile a normal producer and consumer must run without an error. HOSTILE_SEED
+repeats a run, HOSTILE_ROUNDS makes it longer.
 """
 
 from __future__ import annotations
@@ -12,7 +13,17 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from hostile_node import ROUNDS, SEED, LogCheck, advertised, create_coordinators, fault_of, port_of, send, watching
+from hostile_node import (
+    ROUNDS,
+    SEED,
+    LogCheck,
+    advertised,
+    create_coordinators,
+    fault_of,
+    port_of,
+    send,
+    watching,
+)
 from hostile_requests import NODE_ID
 from mutated_requests import MutatedRequests
 from ordinary_clients import TOPIC, Recorded, everyday, recording
@@ -28,12 +39,50 @@ ALLOWED_SHARE = 0.6
 # The APIs that the programs use at least.
 RECORDED_APIS_MIN = frozenset(
     {
-        *(ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.LIST_OFFSETS, ApiKey.METADATA, ApiKey.OFFSET_COMMIT, ApiKey.OFFSET_FETCH),
-        *(ApiKey.FIND_COORDINATOR, ApiKey.JOIN_GROUP, ApiKey.HEARTBEAT, ApiKey.LEAVE_GROUP, ApiKey.SYNC_GROUP, ApiKey.DESCRIBE_GROUPS),
-        *(ApiKey.LIST_GROUPS, ApiKey.API_VERSIONS, ApiKey.CREATE_TOPICS, ApiKey.DELETE_TOPICS, ApiKey.DELETE_RECORDS, ApiKey.INIT_PRODUCER_ID),
-        *(ApiKey.DESCRIBE_CONFIGS, ApiKey.ALTER_CONFIGS, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.CREATE_PARTITIONS, ApiKey.DELETE_GROUPS),
-        *(ApiKey.ELECT_LEADERS, ApiKey.INCREMENTAL_ALTER_CONFIGS, ApiKey.ALTER_PARTITION_REASSIGNMENTS, ApiKey.LIST_PARTITION_REASSIGNMENTS),
-        *(ApiKey.OFFSET_DELETE, ApiKey.DESCRIBE_PRODUCERS, ApiKey.BROKER_REGISTRATION, ApiKey.BROKER_HEARTBEAT, ApiKey.ALLOCATE_PRODUCER_IDS),
+        *(
+            ApiKey.PRODUCE,
+            ApiKey.FETCH,
+            ApiKey.LIST_OFFSETS,
+            ApiKey.METADATA,
+            ApiKey.OFFSET_COMMIT,
+            ApiKey.OFFSET_FETCH,
+        ),
+        *(
+            ApiKey.FIND_COORDINATOR,
+            ApiKey.JOIN_GROUP,
+            ApiKey.HEARTBEAT,
+            ApiKey.LEAVE_GROUP,
+            ApiKey.SYNC_GROUP,
+            ApiKey.DESCRIBE_GROUPS,
+        ),
+        *(
+            ApiKey.LIST_GROUPS,
+            ApiKey.API_VERSIONS,
+            ApiKey.CREATE_TOPICS,
+            ApiKey.DELETE_TOPICS,
+            ApiKey.DELETE_RECORDS,
+            ApiKey.INIT_PRODUCER_ID,
+        ),
+        *(
+            ApiKey.DESCRIBE_CONFIGS,
+            ApiKey.ALTER_CONFIGS,
+            ApiKey.DESCRIBE_LOG_DIRS,
+            ApiKey.CREATE_PARTITIONS,
+            ApiKey.DELETE_GROUPS,
+        ),
+        *(
+            ApiKey.ELECT_LEADERS,
+            ApiKey.INCREMENTAL_ALTER_CONFIGS,
+            ApiKey.ALTER_PARTITION_REASSIGNMENTS,
+            ApiKey.LIST_PARTITION_REASSIGNMENTS,
+        ),
+        *(
+            ApiKey.OFFSET_DELETE,
+            ApiKey.DESCRIBE_PRODUCERS,
+            ApiKey.BROKER_REGISTRATION,
+            ApiKey.BROKER_HEARTBEAT,
+            ApiKey.ALLOCATE_PRODUCER_IDS,
+        ),
         *(ApiKey.ENVELOPE, ApiKey.DESCRIBE_QUORUM),
     }
 )
@@ -48,15 +97,26 @@ def monkeypatch_module() -> Iterator[pytest.MonkeyPatch]:
 
 
 @pytest.fixture(scope="module", params=["without an authorizer", "with an authorizer"])
-def cluster_and_requests(request: pytest.FixtureRequest, monkeypatch_module: pytest.MonkeyPatch) -> Iterator[tuple[Cluster, Recorded]]:
-    """Yield a cluster, and the requests of normal programs. An authorizer allows only a part of what the mutated requests ask for."""
+def cluster_and_requests(
+    request: pytest.FixtureRequest, monkeypatch_module: pytest.MonkeyPatch
+) -> Iterator[tuple[Cluster, Recorded]]:
+    """Yield a cluster, and the requests of normal programs.
+
+    An authorizer allows only a part of what the mutated requests ask for.
+    """
     settings: dict[str, object] = {"auto.create.topics.enable": False}
     if request.param == "with an authorizer":
         settings |= {"authorizer.class.name": STANDARD_AUTHORIZER, "super.users": "User:ANONYMOUS"}
         allows, rng = Access.allows, random.Random(SEED)
 
-        def allows_some(access: Access, context: RequestContext, *arguments: Any, **options: Any) -> bool:
-            return rng.random() < ALLOWED_SHARE if context.client_id == MUTATED else allows(access, context, *arguments, **options)
+        def allows_some(
+            access: Access, context: RequestContext, *arguments: Any, **options: Any
+        ) -> bool:
+            return (
+                rng.random() < ALLOWED_SHARE
+                if context.client_id == MUTATED
+                else allows(access, context, *arguments, **options)
+            )
 
         monkeypatch_module.setattr(Access, "allows", allows_some)
     running = Cluster(1, settings)
@@ -88,7 +148,8 @@ def watched(cluster: Cluster) -> Iterator[LogCheck]:
 
 
 def requests_of(cluster: Cluster, recorded: Recorded) -> MutatedRequests:
-    if not cluster.run(lambda: TOPIC in cluster.node(NODE_ID).image.topics):  # A request may have deleted it.
+    # A request may have deleted it.
+    if not cluster.run(lambda: TOPIC in cluster.node(NODE_ID).image.topics):
         cluster.create_topic(TOPIC, partitions=2, replicas=1)
     topic_id = cluster.run(lambda: cluster.node(NODE_ID).image.topics[TOPIC].topic_id)
     return MutatedRequests(random.Random(SEED), recorded, topic_id=topic_id)
@@ -99,10 +160,16 @@ def test_most_apis_were_recorded(cluster: Cluster, recorded: Recorded) -> None:
 
 
 @pytest.mark.parametrize("listener", ["broker", "controller"])
-def test_each_request_gets_a_response_or_a_closed_connection(cluster: Cluster, recorded: Recorded, watched: LogCheck, listener: str) -> None:
+def test_each_request_gets_a_response_or_a_closed_connection(
+    cluster: Cluster, recorded: Recorded, watched: LogCheck, listener: str
+) -> None:
     port = port_of(cluster, listener)
     requests = requests_of(cluster, recorded)
-    versions = [(api_key, version) for api_key, (low, high) in advertised(port).items() for version in range(low, high + 1)]
+    versions = [
+        (api_key, version)
+        for api_key, (low, high) in advertised(port).items()
+        for version in range(low, high + 1)
+    ]
     assert len(versions) > 20
     faults: list[str] = []
 

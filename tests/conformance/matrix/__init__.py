@@ -11,5 +11,6 @@
     outcome.py         the results: works, FAILS or not offered
     table.py           the results as Markdown
 
-`tests/conformance/test_matrix.py` tests the Python clients and kcat. `scripts/conformance` tests all clients and writes the tables.
+`tests/conformance/test_matrix.py` tests the Python clients and kcat. `scripts/conformance` tests
+all clients and writes the tables.
 """

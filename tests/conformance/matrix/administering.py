@@ -17,7 +17,10 @@ from .reference import some_records
 def settings(bench: Bench, kind: str, name: str) -> dict[str, str]:
     """Return the configs of a resource, as the reference client sees them."""
     resource = ConfigResource(kind, name)
-    return {key: entry.value for key, entry in bench.admin.describe_configs([resource])[resource].result(WAIT_S).items()}
+    return {
+        key: entry.value
+        for key, entry in bench.admin.describe_configs([resource])[resource].result(WAIT_S).items()
+    }
 
 
 def refusal(operation: Any, *arguments: Any, **options: Any) -> str | None:
@@ -31,7 +34,9 @@ def refusal(operation: Any, *arguments: Any, **options: Any) -> str | None:
 
 def creates(bench: Bench) -> None:
     topic = bench.name()
-    bench.client.create_topic(topic, Shape(3, config={"retention.ms": "3600000", "cleanup.policy": "delete"}))
+    bench.client.create_topic(
+        topic, Shape(3, config={"retention.ms": "3600000", "cleanup.policy": "delete"})
+    )
     wait_for(lambda: bench.exists(topic), "the topic to exist")
     expect([len(part.replicas) for part in bench.partitions(topic)], [3, 3, 3], "replicas")
     expect(settings(bench, "topic", topic)["retention.ms"], "3600000", "retention.ms")
@@ -50,7 +55,9 @@ def only_validates(bench: Bench) -> None:
     bench.client.create_topic(topic, Shape(3), validate_only=True)
     expect(bench.exists(topic), False, "created")
     wrong = Shape(3, config={"retention.ms": "soon"})
-    expect_error(refusal(bench.client.create_topic, topic, wrong, validate_only=True), "config|retention")
+    expect_error(
+        refusal(bench.client.create_topic, topic, wrong, validate_only=True), "config|retention"
+    )
 
 
 def refuses(bench: Bench) -> None:
@@ -60,7 +67,10 @@ def refuses(bench: Bench) -> None:
     expect_error(refusal(bench.client.create_topic, "no spaces", Shape()), "invalid|illegal|topic")
     expect(bench.exists("no spaces"), False, "created")
     unknown = bench.name()
-    expect_error(refusal(bench.client.create_topic, unknown, Shape(config={"no.such.setting": "1"})), "config|setting")
+    expect_error(
+        refusal(bench.client.create_topic, unknown, Shape(config={"no.such.setting": "1"})),
+        "config|setting",
+    )
     expect(bench.exists(unknown), False, "created")
 
 
@@ -68,8 +78,14 @@ def lists_and_describes(bench: Bench) -> None:
     topic = bench.topic()
     if topic not in bench.client.list_topics():
         raise Failure("not listed")
-    wanted = [{"leader": part.leader, "replicas": part.replicas, "isr": sorted(part.isrs)} for part in bench.partitions(topic)]
-    found = [{"leader": each["leader"], "replicas": each["replicas"], "isr": sorted(each["isr"])} for each in bench.client.describe_topic(topic)]
+    wanted = [
+        {"leader": part.leader, "replicas": part.replicas, "isr": sorted(part.isrs)}
+        for part in bench.partitions(topic)
+    ]
+    found = [
+        {"leader": each["leader"], "replicas": each["replicas"], "isr": sorted(each["isr"])}
+        for each in bench.client.describe_topic(topic)
+    ]
     expect(found, wanted)
 
 
@@ -91,19 +107,33 @@ def topic_settings(bench: Bench) -> None:
     topic = bench.topic(1, retention_ms="7200000")
     expect(bench.client.describe_config("topic", topic)["retention.ms"], "7200000", "described")
     bench.client.alter_config("topic", topic, {"max.message.bytes": "2000"})
-    wait_for(lambda: settings(bench, "topic", topic)["max.message.bytes"] == "2000", "the altered setting")
+    wait_for(
+        lambda: settings(bench, "topic", topic)["max.message.bytes"] == "2000",
+        "the altered setting",
+    )
     expect(settings(bench, "topic", topic)["retention.ms"], "7200000", "left alone")
     bench.client.alter_config("topic", topic, {"retention.ms": None})
-    wait_for(lambda: settings(bench, "topic", topic)["retention.ms"] == "604800000", "the default again")
-    expect_error(refusal(bench.client.alter_config, "topic", topic, {"retention.ms": "soon"}), "config|retention|invalid|value")
+    wait_for(
+        lambda: settings(bench, "topic", topic)["retention.ms"] == "604800000", "the default again"
+    )
+    expect_error(
+        refusal(bench.client.alter_config, "topic", topic, {"retention.ms": "soon"}),
+        "config|retention|invalid|value",
+    )
 
 
 def replaced_settings(bench: Bench) -> None:
     """AlterConfigs, the older API, resets all configs that are not in the request."""
     topic = bench.topic(1, retention_ms="7200000")
     bench.client.replace_config("topic", topic, {"max.message.bytes": "2000"})
-    wait_for(lambda: settings(bench, "topic", topic)["max.message.bytes"] == "2000", "the new setting")
-    expect(settings(bench, "topic", topic)["retention.ms"], "604800000", "the config that was not in the request")
+    wait_for(
+        lambda: settings(bench, "topic", topic)["max.message.bytes"] == "2000", "the new setting"
+    )
+    expect(
+        settings(bench, "topic", topic)["retention.ms"],
+        "604800000",
+        "the config that was not in the request",
+    )
 
 
 def broker_settings(bench: Bench) -> None:
@@ -111,12 +141,17 @@ def broker_settings(bench: Bench) -> None:
     expect(bench.client.describe_config("broker", "2")["node.id"], "2", "described")
     bench.client.alter_config("broker", "2", {"log.retention.ms": "7200000"})
     try:
-        wait_for(lambda: settings(bench, "broker", "2")["log.retention.ms"] == "7200000", "the altered setting")
+        wait_for(
+            lambda: settings(bench, "broker", "2")["log.retention.ms"] == "7200000",
+            "the altered setting",
+        )
         if settings(bench, "broker", "1")["log.retention.ms"] == "7200000":
             raise Failure("the config of another broker changed as well")
     finally:
         bench.client.alter_config("broker", "2", {"log.retention.ms": None})
-    wait_for(lambda: settings(bench, "broker", "2")["log.retention.ms"] != "7200000", "the default again")
+    wait_for(
+        lambda: settings(bench, "broker", "2")["log.retention.ms"] != "7200000", "the default again"
+    )
 
 
 def deletes_records(bench: Bench) -> None:
@@ -124,19 +159,26 @@ def deletes_records(bench: Bench) -> None:
     bench.send(topic, some_records(10))
     bench.client.delete_records(Place(topic, 0), 4)
     expect([each.offset for each in bench.stored(topic)], list(range(4, 10)), "offsets left")
-    expect_error(refusal(bench.client.delete_records, Place(topic, 0), 99), "offset|range|deleting records")
+    expect_error(
+        refusal(bench.client.delete_records, Place(topic, 0), 99), "offset|range|deleting records"
+    )
 
 
 def lists_offsets(bench: Bench) -> None:
     topic = bench.topic(1)
     bench.send(topic, some_records(10))
-    expect([bench.client.list_offsets(Place(topic, 0), spec) for spec in ("earliest", "latest")], [0, 10])
+    expect(
+        [bench.client.list_offsets(Place(topic, 0), spec) for spec in ("earliest", "latest")],
+        [0, 10],
+    )
 
 
 def offset_of_the_newest(bench: Bench) -> None:
     """Find the offset with the largest timestamp (KIP-734), which need not be the last one."""
     topic = bench.topic(1)
-    bench.send(topic, [Record("k", "v", timestamp_ms=1_700_000_000_000 + each) for each in (1, 5, 3)])
+    bench.send(
+        topic, [Record("k", "v", timestamp_ms=1_700_000_000_000 + each) for each in (1, 5, 3)]
+    )
     expect(bench.client.list_offsets(Place(topic, 0), "max-timestamp"), 1)
 
 
@@ -232,8 +274,13 @@ def elects_unclean(bench: Bench) -> None:
         back.enter_context(bench.killed(2))
         # The remaining two nodes have no majority of the controllers until the other one is back.
         bench.cluster.start(3)
-        wait_for(lambda: bench.knows(3) and not bench.knows(2), "node 3 to be back and node 2 to be fenced")
-        expect(bench.partitions(topic)[0].leader, -1, "leader while the only in-sync replica is away")
+        wait_for(
+            lambda: bench.knows(3) and not bench.knows(2),
+            "node 3 to be back and node 2 to be fenced",
+        )
+        expect(
+            bench.partitions(topic)[0].leader, -1, "leader while the only in-sync replica is away"
+        )
         elect(bench, Place(topic, 0), "unclean")
         wait_for(lambda: bench.partitions(topic)[0].leader == 3, "the leader from outside the ISR")
     expect(bench.ends(topic), [0], "end offset after the loss")
@@ -244,7 +291,13 @@ def reassigns(bench: Bench) -> None:
     topic = bench.topic(assignment=[[1, 2]])
     bench.send(topic, some_records(20))
     bench.client.reassign(Place(topic, 0), [3, 2])
-    wait_for(lambda: bench.partitions(topic)[0].replicas == [3, 2] and sorted(bench.partitions(topic)[0].isrs) == [2, 3], "the new replicas")
+    wait_for(
+        lambda: (
+            bench.partitions(topic)[0].replicas == [3, 2]
+            and sorted(bench.partitions(topic)[0].isrs) == [2, 3]
+        ),
+        "the new replicas",
+    )
     expect(Place(topic, 0) in bench.client.reassignments(), False, "still in progress")
     expect(len(bench.stored(topic)), 20, "records")
 

@@ -45,7 +45,9 @@ class Aiokafka(Transacting):
     # Producing.
 
     @running
-    async def produce(self, topic: str, records: Sequence[Record], sending: Sending) -> list[str | None]:
+    async def produce(
+        self, topic: str, records: Sequence[Record], sending: Sending
+    ) -> list[str | None]:
         producer = AIOKafkaProducer(
             bootstrap_servers=self.bootstrap_servers,
             acks=sending.acks if sending.acks == "all" else int(sending.acks),
@@ -57,18 +59,35 @@ class Aiokafka(Transacting):
         async with producer:
             waiting = []
             for record in records:
-                data = [None if text is None else text.encode() for text in (record.value, record.key)]
+                data = [
+                    None if text is None else text.encode() for text in (record.value, record.key)
+                ]
                 headers = [(key, value.encode()) for key, value in record.headers]
-                waiting.append(await producer.send(topic, *data, partition=record.partition, timestamp_ms=record.timestamp_ms, headers=headers))
+                waiting.append(
+                    await producer.send(
+                        topic,
+                        *data,
+                        partition=record.partition,
+                        timestamp_ms=record.timestamp_ms,
+                        headers=headers,
+                    )
+                )
                 await asyncio.sleep(sending.pause_ms / 1000)
             outcomes = await asyncio.gather(*waiting, return_exceptions=True)
-        return [f"{type(outcome).__name__}: {outcome}" if isinstance(outcome, BaseException) else None for outcome in outcomes]
+        return [
+            f"{type(outcome).__name__}: {outcome}" if isinstance(outcome, BaseException) else None
+            for outcome in outcomes
+        ]
 
     # Consuming.
 
     @contextlib.asynccontextmanager
-    async def _consumer(self, topic: str, partitions: Sequence[int], start: int, **more: Any) -> AsyncIterator[AIOKafkaConsumer]:
-        async with AIOKafkaConsumer(bootstrap_servers=self.bootstrap_servers, enable_auto_commit=False, **more) as consumer:
+    async def _consumer(
+        self, topic: str, partitions: Sequence[int], start: int, **more: Any
+    ) -> AsyncIterator[AIOKafkaConsumer]:
+        async with AIOKafkaConsumer(
+            bootstrap_servers=self.bootstrap_servers, enable_auto_commit=False, **more
+        ) as consumer:
             places = [TopicPartition(topic, partition) for partition in partitions]
             consumer.assign(places)
             if start == -2:
@@ -83,8 +102,21 @@ class Aiokafka(Transacting):
             return [record_of(await consumer.getone()) for _ in range(count)]
 
     @running
-    async def read(self, topic: str, *, partitions: Sequence[int], start: int, count: int, rack: str = "", wait_ms: int = 500) -> list[Record]:
-        options = {"client_rack": rack or None, "fetch_max_wait_ms": wait_ms, "request_timeout_ms": wait_ms + 30_000}
+    async def read(
+        self,
+        topic: str,
+        *,
+        partitions: Sequence[int],
+        start: int,
+        count: int,
+        rack: str = "",
+        wait_ms: int = 500,
+    ) -> list[Record]:
+        options = {
+            "client_rack": rack or None,
+            "fetch_max_wait_ms": wait_ms,
+            "request_timeout_ms": wait_ms + 30_000,
+        }
         async with self._consumer(topic, partitions, start, **options) as consumer:
             return await self._take(consumer, count)
 
@@ -101,7 +133,10 @@ class Aiokafka(Transacting):
             consumer.pause(TopicPartition(topic, 0))
             before = await self._take(consumer, count)
             consumer.resume(TopicPartition(topic, 0))
-            return [[record.partition or 0 for record in found] for found in (before, await self._take(consumer, count))]
+            return [
+                [record.partition or 0 for record in found]
+                for found in (before, await self._take(consumer, count))
+            ]
 
     @running
     async def offset_for(self, topic: str, partition: int, timestamp_ms: int) -> int:
@@ -122,14 +157,20 @@ class Aiokafka(Transacting):
     def committed(self, group: str, place: Place) -> tuple[int, str]:
         return self._admin_run(self._committed, group, place)
 
-    async def _committed(self, admin: AIOKafkaAdminClient, group: str, place: Place) -> tuple[int, str]:
-        found = (await admin.list_consumer_group_offsets(group, partitions=[TopicPartition(*place)]))[TopicPartition(*place)]
+    async def _committed(
+        self, admin: AIOKafkaAdminClient, group: str, place: Place
+    ) -> tuple[int, str]:
+        found = (
+            await admin.list_consumer_group_offsets(group, partitions=[TopicPartition(*place)])
+        )[TopicPartition(*place)]
         return found.offset, found.metadata
 
     # Administering.
 
     @running
-    async def _admin_run(self, operation: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
+    async def _admin_run(
+        self, operation: Callable[..., Coroutine[Any, Any, T]], *arguments: Any
+    ) -> T:
         admin = AIOKafkaAdminClient(bootstrap_servers=self.bootstrap_servers)
         await admin.start()
         try:
@@ -152,7 +193,9 @@ class Aiokafka(Transacting):
     def create_topic(self, topic: str, shape: Shape, *, validate_only: bool = False) -> None:
         assigned = {number: list(each) for number, each in enumerate(shape.assignment)}
         counts = (-1, -1) if assigned else (shape.count, 3)
-        new = NewTopic(topic, *counts, replica_assignments=assigned or None, topic_configs=dict(shape.config))
+        new = NewTopic(
+            topic, *counts, replica_assignments=assigned or None, topic_configs=dict(shape.config)
+        )
         self._ask("create_topics", [new], validate_only=validate_only)
 
     def delete_topic(self, topic: str) -> None:
@@ -167,12 +210,19 @@ class Aiokafka(Transacting):
     def describe_topic(self, topic: str) -> list[dict[str, Any]]:
         (found,) = self._ask("describe_topics", [topic])
         parts = sorted(found["partitions"], key=lambda part: part["partition"])
-        return [{"leader": part["leader"], "replicas": part["replicas"], "isr": part["isr"]} for part in parts]
+        return [
+            {"leader": part["leader"], "replicas": part["replicas"], "isr": part["isr"]}
+            for part in parts
+        ]
 
     def describe_config(self, kind: str, name: str) -> dict[str, str | None]:
-        (answer,) = self._ask("describe_configs", [ConfigResource(ConfigResourceType[kind.upper()], name)])
+        (answer,) = self._ask(
+            "describe_configs", [ConfigResource(ConfigResourceType[kind.upper()], name)]
+        )
         (resource,) = answer.to_object()["resources"]
-        return {entry["config_names"]: entry["config_value"] for entry in resource["config_entries"]}
+        return {
+            entry["config_names"]: entry["config_value"] for entry in resource["config_entries"]
+        }
 
     def replace_config(self, kind: str, name: str, config: dict[str, str]) -> None:
         self._ask("alter_configs", [ConfigResource(ConfigResourceType[kind.upper()], name, config)])
@@ -189,11 +239,18 @@ class Aiokafka(Transacting):
         return {"state": found["state"].lower(), "members": len(found["members"])}
 
     def group_offsets(self, group: str) -> dict[Place, int]:
-        return {Place(place.topic, place.partition): found.offset for place, found in self._ask("list_consumer_group_offsets", group).items()}
+        return {
+            Place(place.topic, place.partition): found.offset
+            for place, found in self._ask("list_consumer_group_offsets", group).items()
+        }
 
     def describe_cluster(self) -> dict[str, Any]:
         found = self._ask("describe_cluster")
-        return {"id": found["cluster_id"], "controller": found["controller_id"], "brokers": sorted(node["node_id"] for node in found["brokers"])}
+        return {
+            "id": found["cluster_id"],
+            "controller": found["controller_id"],
+            "brokers": sorted(node["node_id"] for node in found["brokers"]),
+        }
 
 
 def refuse(answer: Any) -> None:

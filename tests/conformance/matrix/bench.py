@@ -29,7 +29,9 @@ CLUSTER_SETTINGS: Final = {
 
 
 class Bench(Reference):
-    """What the checks use: the client, the cluster, new names, and the operations of the reference client."""
+    """What the checks use: the client, the cluster, new names, and the operations of the reference
+    client.
+    """
 
     def __init__(self, client: Client, cluster: LocalCluster) -> None:
         super().__init__(cluster.bootstrap_servers)
@@ -39,14 +41,30 @@ class Bench(Reference):
     def name(self, kind: str = "t") -> str:
         return f"{kind}-{uuid.uuid4().hex[:8]}"
 
-    def topic(self, partitions: int = PARTITIONS, *, name: str = "", assignment: list[list[int]] | None = None, **config: str) -> str:
-        """Create a topic with three replicas, or as assigned, and wait for its leaders. `_` in a config name stands for a dot."""
+    def topic(
+        self,
+        partitions: int = PARTITIONS,
+        *,
+        name: str = "",
+        assignment: list[list[int]] | None = None,
+        **config: str,
+    ) -> str:
+        """Create a topic with three replicas, or as assigned, and wait for its leaders.
+
+        `_` in a config name stands for a dot.
+        """
         name = name or self.name()
         settings = {key.replace("_", "."): value for key, value in config.items()}
         shape = {"replica_assignment": assignment} if assignment else {"replication_factor": 3}
-        self.admin.create_topics([NewTopic(name, len(assignment or ()) or partitions, config=settings, **shape)])[name].result(WAIT_S)
+        self.admin.create_topics(
+            [NewTopic(name, len(assignment or ()) or partitions, config=settings, **shape)]
+        )[name].result(WAIT_S)
         wait_for(
-            lambda: len([part for part in self.partitions(name) if part.leader > 0]) == (len(assignment or ()) or partitions), f"leaders of {name}"
+            lambda: (
+                len([part for part in self.partitions(name) if part.leader > 0])
+                == (len(assignment or ()) or partitions)
+            ),
+            f"leaders of {name}",
         )
         wait_for(lambda: self.exists(name), f"{name} to exist on all nodes")
         return name
@@ -60,8 +78,15 @@ class Bench(Reference):
         return not any(self._known(topic))
 
     def _known(self, topic: str) -> list[bool]:
-        found = [self.cluster.metadata(node, topic=topic).topics for node in self.cluster.nodes.values() if node.running]
-        return [not topics[0].error_code and all(part.leader_id > 0 for part in topics[0].partitions) for topics in found]
+        found = [
+            self.cluster.metadata(node, topic=topic).topics
+            for node in self.cluster.nodes.values()
+            if node.running
+        ]
+        return [
+            not topics[0].error_code and all(part.leader_id > 0 for part in topics[0].partitions)
+            for topics in found
+        ]
 
     def member(self, topic: str, group: str, *, of: Client | None = None, **options: Any) -> Member:
         """Start a group member of this client, or of another one."""
@@ -74,14 +99,20 @@ class Bench(Reference):
 
     @contextlib.contextmanager
     def killed(self, node_id: int) -> Iterator[None]:
-        """Kill a node (kill -9). At the end start it again, if it is not running, and wait until it serves and all replicas are in sync."""
+        """Kill a node (kill -9).
+
+        At the end start it again, if it is not running, and wait until it serves and all replicas
+        are in sync.
+        """
         self.cluster.kill(node_id)
         try:
             yield
         finally:
             if not self.cluster.nodes[node_id].running:
                 self.cluster.start(node_id)
-            self.cluster.wait_ready(brokers=sum(node.running for node in self.cluster.nodes.values()))
+            self.cluster.wait_ready(
+                brokers=sum(node.running for node in self.cluster.nodes.values())
+            )
         wait_for(self._in_sync, f"node {node_id} to catch up")
 
     def knows(self, node_id: int) -> bool:
@@ -90,4 +121,8 @@ class Bench(Reference):
 
     def _in_sync(self) -> bool:
         topics = self.metadata().topics.values()
-        return all(len(part.isrs) == len(part.replicas) for topic in topics for part in topic.partitions.values())
+        return all(
+            len(part.isrs) == len(part.replicas)
+            for topic in topics
+            for part in topic.partitions.values()
+        )

@@ -1,4 +1,7 @@
-"""The operations that clients are tested with. Arguments and results are plain values, so that a client may be a separate program."""
+"""The operations that clients are tested with.
+
+Arguments and results are plain values, so that a client may be a separate program.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ READ_UNCOMMITTED: Final = "read_uncommitted"
 
 
 class Record(NamedTuple):
-    """A record to send, or one that was read. A read record has all fields. The value None is a tombstone."""
+    """A record to send, or one that was read.
+
+    A read record has all fields. The value None is a tombstone.
+    """
 
     key: str | None
     value: str | None
@@ -69,9 +75,10 @@ class Shape:
 class Membership:
     """The subscription and settings of a group member.
 
-    A topic that starts with ^ is a regular expression. `protocol` is "classic" (the default), "consumer" or "share". `strategies` are
-    range, roundrobin, sticky and cooperative-sticky in order of preference, or uniform for the consumer protocol. Without any,
-    the client or the coordinator chooses.
+    A topic that starts with ^ is a regular expression. `protocol` is "classic" (the default),
+    "consumer" or "share". `strategies` are range, roundrobin, sticky and cooperative-sticky in
+    order of preference, or uniform for the consumer protocol. Without any, the client or the
+    coordinator chooses.
     """
 
     topics: Sequence[str]
@@ -89,11 +96,16 @@ class Membership:
 
 
 class Refused(Exception):
-    """The cluster refused the operation, or the client did on its behalf. The message is the client's."""
+    """The cluster refused the operation, or the client did on its behalf.
+
+    The message is the client's.
+    """
 
 
 class Member:
-    """A running group member that commits what it reads. Use it as a context manager, which closes it.
+    """A running group member that commits what it reads.
+
+    Use it as a context manager, which closes it.
 
     `history` has every set of partitions it has owned.
     """
@@ -127,18 +139,25 @@ class Member:
         return ""
 
     def close(self) -> None:
-        """Stop the member cleanly, if it is running. A static member does not leave the group. Raises Failure."""
+        """Stop the member cleanly, if it is running.
+
+        A static member does not leave the group. Raises Failure.
+        """
         raise NotImplementedError
 
 
 class Client:
-    """The operations of one client. They raise NotOffered if the client does not have them, and Refused if they are refused."""
+    """The operations of one client.
+
+    They raise NotOffered if the client does not have them, and Refused if they are refused.
+    """
 
     name = ""
     version = ""
     is_fetched = False  # True if `prepare` needs package registries.
     hashes_like_java = True  # True if keys go to the same partitions as with Java.
-    codecs: tuple[str, ...] = ("gzip", "snappy", "lz4", "zstd")  # The compression types that it can read.
+    # The compression types that it can read.
+    codecs: tuple[str, ...] = ("gzip", "snappy", "lz4", "zstd")
     bootstrap_servers = ""
 
     def prepare(self, directory: Any) -> None:
@@ -153,21 +172,43 @@ class Client:
     # Producing.
 
     def produce(self, topic: str, records: Sequence[Record], sending: Sending) -> list[str | None]:
-        """Send all records. Return for each the reason of its failure, or None if it was acknowledged (or sent, with acks=0)."""
+        """Send all records.
+
+        Return for each the reason of its failure, or None if it was acknowledged (or sent, with
+        acks=0).
+        """
         raise NotOffered
 
     # Consuming without a group.
 
-    def read(self, topic: str, *, partitions: Sequence[int], start: int, count: int, rack: str = "", wait_ms: int = 500) -> list[Record]:
-        """Return `count` records of the partitions, each read from offset `start` on. -2 is the beginning."""
+    def read(
+        self,
+        topic: str,
+        *,
+        partitions: Sequence[int],
+        start: int,
+        count: int,
+        rack: str = "",
+        wait_ms: int = 500,
+    ) -> list[Record]:
+        """Return `count` records of the partitions, each read from offset `start` on.
+
+        -2 is the beginning.
+        """
         raise NotOffered
 
     def seek(self, topic: str, *, count: int, back_to: int) -> list[int]:
-        """Read `count` records of partition 0 from the beginning, seek, and read one more. Return their offsets."""
+        """Read `count` records of partition 0 from the beginning, seek, and read one more.
+
+        Return their offsets.
+        """
         raise NotOffered
 
     def pause(self, topic: str, *, count: int) -> list[list[int]]:
-        """Pause partition 0 of 0 and 1, read `count`, resume it, read `count` more. Return the partitions of the records before and after."""
+        """Pause partition 0 of 0 and 1, read `count`, resume it, read `count` more.
+
+        Return the partitions of the records before and after.
+        """
         raise NotOffered
 
     def offset_for(self, topic: str, partition: int, timestamp_ms: int) -> int:
@@ -191,14 +232,19 @@ class Client:
     # Transactions.
 
     def copy(self, wanted: Copying) -> None:
-        """Copy committed records to the same partitions of another topic. Each transaction includes the offsets of the group.
+        """Copy committed records to the same partitions of another topic.
+
+        Each transaction includes the offsets of the group.
 
         A transaction that fails is aborted and repeated.
         """
         raise NotOffered
 
     def fence(self, topic: str, transactional_id: str) -> str:
-        """Send "first" in a transaction, and "second" in one of a new producer with the same id. Return why the first can't be committed."""
+        """Send "first" in a transaction, and "second" in one of a new producer with the same id.
+
+        Return why the first can't be committed.
+        """
         raise NotOffered
 
     # Administering.
@@ -280,7 +326,9 @@ class Client:
         raise NotOffered
 
 
-def wait_for_members(condition: Any, what: str, *members: Member, timeout_s: float = WAIT_S) -> None:
+def wait_for_members(
+    condition: Any, what: str, *members: Member, timeout_s: float = WAIT_S
+) -> None:
     """Wait as wait_for does, but raise Failure at once if a member stops."""
 
     def reached() -> bool:
@@ -293,4 +341,6 @@ def wait_for_members(condition: Any, what: str, *members: Member, timeout_s: flo
         wait_for(reached, what, timeout_s)
     except Failure as failure:
         held = [(sorted(member.partitions), len(member.values)) for member in members]
-        raise Failure(f"{failure}; partitions and number of records of each member: {held}") from None
+        raise Failure(
+            f"{failure}; partitions and number of records of each member: {held}"
+        ) from None

@@ -8,8 +8,24 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, ParamSpec, TypeVar
 
 import confluent_kafka
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, ElectionType, KafkaException, Producer, TopicCollection, TopicPartition
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic, OffsetSpec
+from confluent_kafka import (
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    ElectionType,
+    KafkaException,
+    Producer,
+    TopicCollection,
+    TopicPartition,
+)
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+    OffsetSpec,
+)
 
 from .client import Member, Membership, Place, Record, Refused, Sending, Shape
 from .members import ConfluentMember, ConfluentShareMember
@@ -17,7 +33,9 @@ from .outcome import WAIT_S, Failure
 from .reference import as_record
 from .transactors import ConfluentTransactor, Transacting
 
-ELECTION_TIMEOUT_MS: Final = 5000  # The first request may go to a dead controller. (`request_timeout` raises SystemError in this version.)
+# The first request may go to a dead controller. (`request_timeout` raises SystemError in this
+# version.)
+ELECTION_TIMEOUT_MS: Final = 5000
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -45,7 +63,11 @@ class Confluent(Transacting):
         self._admin = AdminClient(self._settings())
 
     def _settings(self, **more: Any) -> dict[str, Any]:
-        return {"bootstrap.servers": self.bootstrap_servers, "log_level": 0, **{key.replace("_", "."): value for key, value in more.items()}}
+        return {
+            "bootstrap.servers": self.bootstrap_servers,
+            "log_level": 0,
+            **{key.replace("_", "."): value for key, value in more.items()},
+        }
 
     # Producing.
 
@@ -61,7 +83,9 @@ class Confluent(Transacting):
         producer = Producer(settings)
         outcomes: list[str | None] = ["never answered"] * len(records)
         for number, record in enumerate(records):
-            options: dict[str, Any] = {"headers": [(key, value.encode()) for key, value in record.headers]}
+            options: dict[str, Any] = {
+                "headers": [(key, value.encode()) for key, value in record.headers]
+            }
             if record.partition is not None:
                 options["partition"] = record.partition
             if record.timestamp_ms is not None:
@@ -93,8 +117,19 @@ class Confluent(Transacting):
                 found.append(as_record(message))
         return found
 
-    def read(self, topic: str, *, partitions: Sequence[int], start: int, count: int, rack: str = "", wait_ms: int = 500) -> list[Record]:
-        consumer = self._consumer(client_rack=rack, fetch_wait_max_ms=wait_ms, socket_timeout_ms=wait_ms + 30_000)
+    def read(
+        self,
+        topic: str,
+        *,
+        partitions: Sequence[int],
+        start: int,
+        count: int,
+        rack: str = "",
+        wait_ms: int = 500,
+    ) -> list[Record]:
+        consumer = self._consumer(
+            client_rack=rack, fetch_wait_max_ms=wait_ms, socket_timeout_ms=wait_ms + 30_000
+        )
         try:
             consumer.assign([TopicPartition(topic, partition, start) for partition in partitions])
             return self._take(consumer, count)
@@ -118,14 +153,19 @@ class Confluent(Transacting):
             consumer.pause([TopicPartition(topic, 0)])
             before = self._take(consumer, count)
             consumer.resume([TopicPartition(topic, 0)])
-            return [[record.partition or 0 for record in found] for found in (before, self._take(consumer, count))]
+            return [
+                [record.partition or 0 for record in found]
+                for found in (before, self._take(consumer, count))
+            ]
         finally:
             consumer.close()
 
     def offset_for(self, topic: str, partition: int, timestamp_ms: int) -> int:
         consumer = self._consumer()
         try:
-            return consumer.offsets_for_times([TopicPartition(topic, partition, timestamp_ms)], timeout=WAIT_S)[0].offset
+            return consumer.offsets_for_times(
+                [TopicPartition(topic, partition, timestamp_ms)], timeout=WAIT_S
+            )[0].offset
         finally:
             consumer.close()
 
@@ -155,7 +195,9 @@ class Confluent(Transacting):
     @refusing
     def create_topic(self, topic: str, shape: Shape, *, validate_only: bool = False) -> None:
         assigned = [list(each) for each in shape.assignment]
-        replicas: dict[str, Any] = {"replica_assignment": assigned} if assigned else {"replication_factor": 3}
+        replicas: dict[str, Any] = (
+            {"replica_assignment": assigned} if assigned else {"replication_factor": 3}
+        )
         new = NewTopic(topic, len(assigned) or shape.count, config=dict(shape.config), **replicas)
         self._admin.create_topics([new], validate_only=validate_only)[topic].result(WAIT_S)
 
@@ -172,16 +214,33 @@ class Confluent(Transacting):
 
     def describe_topic(self, topic: str) -> list[dict[str, Any]]:
         found = self._admin.describe_topics(TopicCollection([topic]))[topic].result(WAIT_S)
-        return [{"leader": part.leader.id, "replicas": [x.id for x in part.replicas], "isr": [x.id for x in part.isr]} for part in found.partitions]
+        return [
+            {
+                "leader": part.leader.id,
+                "replicas": [x.id for x in part.replicas],
+                "isr": [x.id for x in part.isr],
+            }
+            for part in found.partitions
+        ]
 
     def describe_config(self, kind: str, name: str) -> dict[str, str | None]:
         resource = ConfigResource(kind, name)
-        return {key: entry.value for key, entry in self._admin.describe_configs([resource])[resource].result(WAIT_S).items()}
+        return {
+            key: entry.value
+            for key, entry in self._admin.describe_configs([resource])[resource]
+            .result(WAIT_S)
+            .items()
+        }
 
     @refusing
     def alter_config(self, kind: str, name: str, changes: dict[str, str | None]) -> None:
         kinds = AlterConfigOpType
-        entries = [ConfigEntry(key, value, incremental_operation=kinds.DELETE if value is None else kinds.SET) for key, value in changes.items()]
+        entries = [
+            ConfigEntry(
+                key, value, incremental_operation=kinds.DELETE if value is None else kinds.SET
+            )
+            for key, value in changes.items()
+        ]
         resource = ConfigResource(kind, name, incremental_configs=entries)
         self._admin.incremental_alter_configs([resource])[resource].result(WAIT_S)
 
@@ -196,7 +255,11 @@ class Confluent(Transacting):
             future.result(WAIT_S)
 
     def list_offsets(self, place: Place, spec: str) -> int:
-        specs = {"earliest": OffsetSpec.earliest(), "latest": OffsetSpec.latest(), "max-timestamp": OffsetSpec.max_timestamp()}
+        specs = {
+            "earliest": OffsetSpec.earliest(),
+            "latest": OffsetSpec.latest(),
+            "max-timestamp": OffsetSpec.max_timestamp(),
+        }
         (future,) = self._admin.list_offsets({TopicPartition(*place): specs[spec]}).values()
         return future.result(WAIT_S).offset
 
@@ -212,24 +275,36 @@ class Confluent(Transacting):
         self._admin.delete_consumer_groups([group])[group].result(WAIT_S)
 
     def group_offsets(self, group: str) -> dict[Place, int]:
-        found = self._admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group].result(WAIT_S)
+        found = self._admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[
+            group
+        ].result(WAIT_S)
         return {Place(each.topic, each.partition): each.offset for each in found.topic_partitions}
 
     @refusing
     def alter_offset(self, group: str, place: Place, offset: int) -> None:
         request = ConsumerGroupTopicPartitions(group, [TopicPartition(*place, offset)])
-        for each in self._admin.alter_consumer_group_offsets([request])[group].result(WAIT_S).topic_partitions:
+        for each in (
+            self._admin.alter_consumer_group_offsets([request])[group]
+            .result(WAIT_S)
+            .topic_partitions
+        ):
             if each.error:
                 raise Refused(str(each.error))
 
     def describe_cluster(self) -> dict[str, Any]:
         found = self._admin.describe_cluster().result(WAIT_S)
-        return {"id": found.cluster_id, "controller": found.controller.id, "brokers": sorted(node.id for node in found.nodes)}
+        return {
+            "id": found.cluster_id,
+            "controller": found.controller.id,
+            "brokers": sorted(node.id for node in found.nodes),
+        }
 
     @refusing
     def elect_leader(self, place: Place, kind: str) -> None:
         kinds = {"preferred": ElectionType.PREFERRED, "unclean": ElectionType.UNCLEAN}
         admin = AdminClient(self._settings(socket_timeout_ms=ELECTION_TIMEOUT_MS))
-        for error in admin.elect_leaders(kinds[kind], [TopicPartition(*place)]).result(WAIT_S).values():
+        for error in (
+            admin.elect_leaders(kinds[kind], [TopicPartition(*place)]).result(WAIT_S).values()
+        ):
             if error is not None and "ELECTION_NOT_NEEDED" not in str(error):
                 raise Refused(str(error))

@@ -17,9 +17,15 @@ BYTES_OUT: Final = "kafka_server_bytes_out_total"
 
 
 def from_the_beginning(bench: Bench) -> None:
-    """Keys, values, headers, timestamps and offsets are those that were written, and null is not empty."""
+    """Keys, values, headers, timestamps and offsets are those that were written, and null is not
+    empty.
+    """
     topic = bench.topic()
-    written = [*some_records(RECORDS - 2), Record("gone", None), Record(None, "v", (("a", "1"), ("a", "2")), timestamp_ms=1_600_000_000_123)]
+    written = [
+        *some_records(RECORDS - 2),
+        Record("gone", None),
+        Record(None, "v", (("a", "1"), ("a", "2")), timestamp_ms=1_600_000_000_123),
+    ]
     bench.send(topic, written)
     found = bench.client.read(topic, partitions=range(PARTITIONS), start=-2, count=len(written))
     by_place = lambda record: (record.partition, record.offset)  # noqa: E731
@@ -30,12 +36,18 @@ def from_an_offset(bench: Bench) -> None:
     topic = bench.topic(1)
     bench.send(topic, some_records(20))
     found = bench.client.read(topic, partitions=[0], start=13, count=7)
-    expect([(each.offset, each.value) for each in found], [(number, f"v{number}") for number in range(13, 20)])
+    expect(
+        [(each.offset, each.value) for each in found],
+        [(number, f"v{number}") for number in range(13, 20)],
+    )
 
 
 def at_a_timestamp(bench: Bench) -> None:
     topic = bench.topic(1)
-    bench.send(topic, [Record("k", "v", timestamp_ms=1_700_000_000_000 + 1000 * number) for number in range(10)])
+    bench.send(
+        topic,
+        [Record("k", "v", timestamp_ms=1_700_000_000_000 + 1000 * number) for number in range(10)],
+    )
     expect(bench.client.offset_for(topic, 0, 1_700_000_006_500), 7)
 
 
@@ -58,15 +70,22 @@ def polls_long(bench: Bench) -> None:
     bench.send(topic, some_records(1))
     found: list[list[Record]] = []
     reading = threading.Thread(
-        target=lambda: found.append(bench.client.read(topic, partitions=[0], start=0, count=2, wait_ms=LONG_POLL_MS)), daemon=True
+        target=lambda: found.append(
+            bench.client.read(topic, partitions=[0], start=0, count=2, wait_ms=LONG_POLL_MS)
+        ),
+        daemon=True,
     )
-    bench.client.read(topic, partitions=[0], start=0, count=1)  # A client without this operation fails here.
+    # A client without this operation fails here.
+    bench.client.read(topic, partitions=[0], start=0, count=1)
     reading.start()
     time.sleep(1)  # By now the client should be waiting in its fetch. There is no way to check it.
     bench.send(topic, some_records(1, first=1))
     reading.join(LONG_POLL_ANSWER_S)
     if not found:
-        raise Failure(f"no response within {LONG_POLL_ANSWER_S:.0f} s to a long poll of {LONG_POLL_MS // 1000} s")
+        raise Failure(
+            f"no response within {LONG_POLL_ANSWER_S:.0f} s to a long poll of "
+            f"{LONG_POLL_MS // 1000} s"
+        )
     expect([each.value for each in found[0]], ["v0", "v1"])
 
 
@@ -76,12 +95,24 @@ def compressed(bench: Bench) -> None:
 
     topic = bench.topic(1)
     for number, codec in enumerate(bench.client.codecs):
-        producer = Producer({"bootstrap.servers": bench.cluster.bootstrap_servers, "compression.type": codec, "linger.ms": 20})
+        producer = Producer(
+            {
+                "bootstrap.servers": bench.cluster.bootstrap_servers,
+                "compression.type": codec,
+                "linger.ms": 20,
+            }
+        )
         for _ in range(20):
             producer.produce(topic, value=f"{codec} {number} " * 10)
         producer.flush()
     wanted = [each.value for each in bench.stored(topic)]
-    expect([each.value for each in bench.client.read(topic, partitions=[0], start=-2, count=len(wanted))], wanted)
+    expect(
+        [
+            each.value
+            for each in bench.client.read(topic, partitions=[0], start=-2, count=len(wanted))
+        ],
+        wanted,
+    )
 
 
 def after_deletion(bench: Bench) -> None:
@@ -92,11 +123,16 @@ def after_deletion(bench: Bench) -> None:
     bench.send(topic, some_records(20))
     for future in bench.admin.delete_records([TopicPartition(topic, 0, 8)]).values():
         future.result(30)
-    expect([each.offset for each in bench.client.read(topic, partitions=[0], start=-2, count=12)], list(range(8, 20)))
+    expect(
+        [each.offset for each in bench.client.read(topic, partitions=[0], start=-2, count=12)],
+        list(range(8, 20)),
+    )
 
 
 def from_a_follower(bench: Bench) -> None:
-    """KIP-392: a client in the rack of a follower reads from that follower, as the nodes' metrics show."""
+    """KIP-392: a client in the rack of a follower reads from that follower, as the nodes' metrics
+    show.
+    """
     topic = bench.topic(assignment=[[1, 2, 3]])
     bench.send(topic, [Record("k", "x" * 10_000, partition=0) for _ in range(100)])
     wait_for(lambda: bench.partitions(topic)[0].leader == 1, "the preferred leader")

@@ -16,7 +16,10 @@ PRODUCING: Final[Mapping[str, Check]] = {
     "acks=1": partial(producing.sends, acks="1"),
     "acks=0": producing.without_acknowledgement,
     "idempotent": partial(producing.sends, idempotent=True),
-    **{f"compressed: {codec}": partial(producing.sends, codec=codec) for codec in ("gzip", "snappy", "lz4", "zstd")},
+    **{
+        f"compressed: {codec}": partial(producing.sends, codec=codec)
+        for codec in ("gzip", "snappy", "lz4", "zstd")
+    },
     "to a given partition": producing.to_a_partition,
     "keys partitioned as by Java": producing.same_partition_as_java,
     "headers": producing.with_headers,
@@ -39,7 +42,10 @@ CONSUMING: Final[Mapping[str, Check]] = {
     "from a follower in its rack": consuming.from_a_follower,
 }
 GROUPS: Final[Mapping[str, Check]] = {
-    **{strategy: partial(grouping.with_strategy, strategy=strategy) for strategy in ("range", "roundrobin", "sticky")},
+    **{
+        strategy: partial(grouping.with_strategy, strategy=strategy)
+        for strategy in ("range", "roundrobin", "sticky")
+    },
     "cooperative-sticky": grouping.cooperative,
     "two assignors side by side": grouping.mixed_strategies,
     "one group with librdkafka": grouping.with_librdkafka,

@@ -66,8 +66,18 @@ class KafkaPython(Transacting):
             futures = []
             for record in records:
                 headers = [(key, value.encode()) for key, value in record.headers]
-                data = [None if text is None else text.encode() for text in (record.value, record.key)]
-                futures.append(producer.send(topic, *data, headers=headers, partition=record.partition, timestamp_ms=record.timestamp_ms))
+                data = [
+                    None if text is None else text.encode() for text in (record.value, record.key)
+                ]
+                futures.append(
+                    producer.send(
+                        topic,
+                        *data,
+                        headers=headers,
+                        partition=record.partition,
+                        timestamp_ms=record.timestamp_ms,
+                    )
+                )
                 time.sleep(sending.pause_ms / 1000)
             return [self._outcome(future) for future in futures]
         finally:
@@ -83,7 +93,9 @@ class KafkaPython(Transacting):
     # Consuming.
 
     @contextlib.contextmanager
-    def _consumer(self, topic: str, partitions: Sequence[int], start: int, **more: Any) -> Iterator[KafkaConsumer]:
+    def _consumer(
+        self, topic: str, partitions: Sequence[int], start: int, **more: Any
+    ) -> Iterator[KafkaConsumer]:
         consumer = KafkaConsumer(bootstrap_servers=self._servers, enable_auto_commit=False, **more)
         try:
             places = [TopicPartition(topic, partition) for partition in partitions]
@@ -104,8 +116,21 @@ class KafkaPython(Transacting):
             found += [record_of(record) for records in batches.values() for record in records]
         return found
 
-    def read(self, topic: str, *, partitions: Sequence[int], start: int, count: int, rack: str = "", wait_ms: int = 500) -> list[Record]:
-        options = {"client_rack": rack, "fetch_max_wait_ms": wait_ms, "request_timeout_ms": wait_ms + 30_000}
+    def read(
+        self,
+        topic: str,
+        *,
+        partitions: Sequence[int],
+        start: int,
+        count: int,
+        rack: str = "",
+        wait_ms: int = 500,
+    ) -> list[Record]:
+        options = {
+            "client_rack": rack,
+            "fetch_max_wait_ms": wait_ms,
+            "request_timeout_ms": wait_ms + 30_000,
+        }
         with self._consumer(topic, partitions, start, **options) as consumer:
             return self._take(consumer, count)
 
@@ -120,7 +145,10 @@ class KafkaPython(Transacting):
             consumer.pause(TopicPartition(topic, 0))
             before = self._take(consumer, count)
             consumer.resume(TopicPartition(topic, 0))
-            return [[record.partition or 0 for record in found] for found in (before, self._take(consumer, count))]
+            return [
+                [record.partition or 0 for record in found]
+                for found in (before, self._take(consumer, count))
+            ]
 
     def offset_for(self, topic: str, partition: int, timestamp_ms: int) -> int:
         place = TopicPartition(topic, partition)
@@ -147,8 +175,12 @@ class KafkaPython(Transacting):
     def create_topic(self, topic: str, shape: Shape, *, validate_only: bool = False) -> None:
         replicas: dict[str, Any] = {"num_partitions": shape.count, "replication_factor": 3}
         if shape.assignment:
-            replicas = {"assignments": {number: list(each) for number, each in enumerate(shape.assignment)}}
-        self._admin.create_topics({topic: {**replicas, "configs": dict(shape.config)}}, validate_only=validate_only)
+            replicas = {
+                "assignments": {number: list(each) for number, each in enumerate(shape.assignment)}
+            }
+        self._admin.create_topics(
+            {topic: {**replicas, "configs": dict(shape.config)}}, validate_only=validate_only
+        )
 
     @refusing
     def delete_topic(self, topic: str) -> None:
@@ -164,7 +196,14 @@ class KafkaPython(Transacting):
     def describe_topic(self, topic: str) -> list[dict[str, Any]]:
         (found,) = self._admin.describe_topics([topic])
         parts = sorted(found["partitions"], key=lambda part: part["partition_index"])
-        return [{"leader": part["leader_id"], "replicas": list(part["replica_nodes"]), "isr": list(part["isr_nodes"])} for part in parts]
+        return [
+            {
+                "leader": part["leader_id"],
+                "replicas": list(part["replica_nodes"]),
+                "isr": list(part["isr_nodes"]),
+            }
+            for part in parts
+        ]
 
     def describe_config(self, kind: str, name: str) -> dict[str, str | None]:
         found = self._admin.describe_configs([ConfigResource(kind, name)], config_filter="all")
@@ -172,8 +211,13 @@ class KafkaPython(Transacting):
 
     @refusing
     def alter_config(self, kind: str, name: str, changes: dict[str, str | None]) -> None:
-        operations = {key: ("DELETE", None) if value is None else ("SET", value) for key, value in changes.items()}
-        refuse(self._admin.alter_configs([ConfigResource(kind, name, operations)], incremental=True))
+        operations = {
+            key: ("DELETE", None) if value is None else ("SET", value)
+            for key, value in changes.items()
+        }
+        refuse(
+            self._admin.alter_configs([ConfigResource(kind, name, operations)], incremental=True)
+        )
 
     def replace_config(self, kind: str, name: str, config: dict[str, str]) -> None:
         raise NotOffered  # It keeps the topic's other configs.
@@ -183,8 +227,14 @@ class KafkaPython(Transacting):
         self._admin.delete_records({TopicPartition(*place): before})
 
     def list_offsets(self, place: Place, spec: str) -> int:
-        specs = {"earliest": OffsetSpec.EARLIEST, "latest": OffsetSpec.LATEST, "max-timestamp": OffsetSpec.MAX_TIMESTAMP}
-        return self._admin.list_partition_offsets({TopicPartition(*place): specs[spec]})[TopicPartition(*place)].offset
+        specs = {
+            "earliest": OffsetSpec.EARLIEST,
+            "latest": OffsetSpec.LATEST,
+            "max-timestamp": OffsetSpec.MAX_TIMESTAMP,
+        }
+        return self._admin.list_partition_offsets({TopicPartition(*place): specs[spec]})[
+            TopicPartition(*place)
+        ].offset
 
     def list_groups(self) -> list[str]:
         return [each["group_id"] for each in self._admin.list_groups()]
@@ -198,11 +248,18 @@ class KafkaPython(Transacting):
         refuse(self._admin.delete_groups([group]))
 
     def group_offsets(self, group: str) -> dict[Place, int]:
-        return {Place(place.topic, place.partition): found.offset for place, found in self._admin.list_group_offsets(group)[group].items()}
+        return {
+            Place(place.topic, place.partition): found.offset
+            for place, found in self._admin.list_group_offsets(group)[group].items()
+        }
 
     @refusing
     def alter_offset(self, group: str, place: Place, offset: int) -> None:
-        refuse(self._admin.alter_group_offsets(group, {TopicPartition(*place): OffsetAndMetadata(offset, "", -1)}))
+        refuse(
+            self._admin.alter_group_offsets(
+                group, {TopicPartition(*place): OffsetAndMetadata(offset, "", -1)}
+            )
+        )
 
     @refusing
     def delete_offset(self, group: str, place: Place) -> None:
@@ -210,23 +267,35 @@ class KafkaPython(Transacting):
 
     def describe_cluster(self) -> dict[str, Any]:
         found = self._admin.describe_cluster()
-        brokers = sorted(broker.get("broker_id", broker.get("node_id")) for broker in found["brokers"])
+        brokers = sorted(
+            broker.get("broker_id", broker.get("node_id")) for broker in found["brokers"]
+        )
         return {"id": found["cluster_id"], "controller": found["controller_id"], "brokers": brokers}
 
     @refusing
     def elect_leader(self, place: Place, kind: str) -> None:
-        admin = KafkaAdminClient(bootstrap_servers=self._servers)  # An older admin client would keep using the dead controller.
+        # An older admin client would keep using the dead controller.
+        admin = KafkaAdminClient(bootstrap_servers=self._servers)
         try:
-            admin.elect_leaders({"preferred": 0, "unclean": 1}[kind], {place.topic: [place.partition]})
+            admin.elect_leaders(
+                {"preferred": 0, "unclean": 1}[kind], {place.topic: [place.partition]}
+            )
         finally:
             admin.close()
 
     @refusing
     def reassign(self, place: Place, replicas: Sequence[int] | None) -> None:
-        refuse(self._admin.alter_partition_reassignments({TopicPartition(*place): None if replicas is None else list(replicas)}))
+        refuse(
+            self._admin.alter_partition_reassignments(
+                {TopicPartition(*place): None if replicas is None else list(replicas)}
+            )
+        )
 
     def reassignments(self) -> list[Place]:
-        return [Place(place.topic, place.partition) for place in self._admin.list_partition_reassignments()]
+        return [
+            Place(place.topic, place.partition)
+            for place in self._admin.list_partition_reassignments()
+        ]
 
     def log_dirs(self, broker: int) -> dict[Place, int]:
         (found,) = self._admin.describe_log_dirs(brokers=[broker])

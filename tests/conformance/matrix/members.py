@@ -1,4 +1,7 @@
-"""Group members of the Python libraries. Each runs in its own thread, consumes, reports its partitions and commits."""
+"""Group members of the Python libraries.
+
+Each runs in its own thread, consumes, reports its partitions and commits.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,12 @@ import confluent_kafka
 import kafka
 import kafka.errors
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor as AiokafkaRange
-from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor as AiokafkaRoundRobin
-from aiokafka.coordinator.assignors.sticky.sticky_assignor import StickyPartitionAssignor as AiokafkaSticky
+from aiokafka.coordinator.assignors.roundrobin import (
+    RoundRobinPartitionAssignor as AiokafkaRoundRobin,
+)
+from aiokafka.coordinator.assignors.sticky.sticky_assignor import (
+    StickyPartitionAssignor as AiokafkaSticky,
+)
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 from kafka.coordinator.assignors.range import RangePartitionAssignor
 from kafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
@@ -32,12 +39,16 @@ class ThreadMember(Member):
 
     assignors: Mapping[str, Any] = {}  # The library's assignors by our names of the strategies.
     protocols = frozenset({"", "classic"})
-    is_owed = False  # A commit has failed, so the next poll must repeat it, even if it reads nothing.
+    # A commit has failed, so the next poll must repeat it, even if it reads nothing.
+    is_owed = False
 
     def __init__(self, bootstrap_servers: str, wanted: Membership) -> None:
         """Start the member. Raises NotOffered."""
         super().__init__()
-        if wanted.protocol not in self.protocols or (wanted.protocol in ("", "classic") and not self.assignors.keys() >= set(wanted.strategies)):
+        if wanted.protocol not in self.protocols or (
+            wanted.protocol in ("", "classic")
+            and not self.assignors.keys() >= set(wanted.strategies)
+        ):
             raise NotOffered
         self.bootstrap_servers, self.wanted = bootstrap_servers, wanted
         self._stopping = threading.Event()
@@ -61,7 +72,9 @@ class ThreadMember(Member):
             raise Failure(f"the member failed with {self.problem()}")
 
     def gives_up(self, places: Any) -> None:
-        """Record revoked partitions at once, because the next assignment may arrive before the poll returns."""
+        """Record revoked partitions at once, because the next assignment may arrive before the poll
+        returns.
+        """
         self.holds(self.assigned - {(place.topic, place.partition) for place in places})
 
     def _run(self) -> None:
@@ -78,12 +91,16 @@ class ThreadMember(Member):
 
 
 class ConfluentMember(ThreadMember):
-    assignors: Mapping[str, Any] = {name: name for name in ("range", "roundrobin", "cooperative-sticky")}
+    assignors: Mapping[str, Any] = {
+        name: name for name in ("range", "roundrobin", "cooperative-sticky")
+    }
     protocols = frozenset({"", "classic", "consumer"})
 
     def consume(self) -> None:
         consumer = confluent_kafka.Consumer(self._settings())
-        consumer.subscribe(list(self.wanted.topics), on_revoke=lambda _, places: self.gives_up(places))
+        consumer.subscribe(
+            list(self.wanted.topics), on_revoke=lambda _, places: self.gives_up(places)
+        )
         try:
             while self.goes_on:
                 messages = consumer.consume(100, timeout=0.1)
@@ -134,11 +151,21 @@ class ConfluentShareMember(ThreadMember):
         share_consumer = getattr(confluent_kafka, "ShareConsumer", None)
         if share_consumer is None:
             raise NotOffered
-        consumer = share_consumer({"bootstrap.servers": self.bootstrap_servers, "group.id": self.wanted.group, "log_level": 0})
+        consumer = share_consumer(
+            {
+                "bootstrap.servers": self.bootstrap_servers,
+                "group.id": self.wanted.group,
+                "log_level": 0,
+            }
+        )
         consumer.subscribe(list(self.wanted.topics))
         try:
             while self.goes_on:
-                self.values += [message.value().decode() for message in consumer.poll(0.1) if message.error() is None]
+                self.values += [
+                    message.value().decode()
+                    for message in consumer.poll(0.1)
+                    if message.error() is None
+                ]
                 consumer.commit_sync(WAIT_S)
         finally:
             consumer.close()
@@ -174,7 +201,11 @@ class PurePythonMember(ThreadMember):
         }
 
     def _subscription(self) -> dict[str, Any]:
-        what = {"pattern": self.wanted.pattern} if self.wanted.pattern else {"topics": list(self.wanted.topics)}
+        what = (
+            {"pattern": self.wanted.pattern}
+            if self.wanted.pattern
+            else {"topics": list(self.wanted.topics)}
+        )
         return {**what, "listener": Listener(self)}
 
 
@@ -206,7 +237,9 @@ class KafkaPythonMember(PurePythonMember):
             while self.goes_on:
                 try:
                     batches = consumer.poll(timeout_ms=500)
-                    if consumer._coordinator.rejoining:  # Otherwise it may ignore an assignment that arrives between two polls (FINDINGS.md).
+                    # Otherwise it may ignore an assignment that arrives between two polls
+                    # (FINDINGS.md).
+                    if consumer._coordinator.rejoining:
                         consumer._coordinator.request_rejoin()
                     self._has_read(consumer, batches)
                     if batches or self.is_owed:
@@ -223,7 +256,11 @@ class KafkaPythonMember(PurePythonMember):
 
 
 class AiokafkaMember(PurePythonMember):
-    assignors: Mapping[str, Any] = {"range": AiokafkaRange, "roundrobin": AiokafkaRoundRobin, "sticky": AiokafkaSticky}
+    assignors: Mapping[str, Any] = {
+        "range": AiokafkaRange,
+        "roundrobin": AiokafkaRoundRobin,
+        "sticky": AiokafkaSticky,
+    }
 
     def consume(self) -> None:
         asyncio.run(self._consume())

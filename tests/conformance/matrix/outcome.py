@@ -1,4 +1,6 @@
-"""The result of a check: it works, it fails with a reason, or the client does not offer the feature."""
+"""The result of a check: it works, it fails with a reason, or the client does not offer the
+feature.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +49,8 @@ def attempt(check: Callable[[], None]) -> Cell:
         raise
     except Failure as failure:
         shown, why = FAILS, str(failure)
-    except Exception as error:  # Any error of the check or the client goes into the table, and the other checks continue.
+    except Exception as error:
+        # Any error of the check or the client goes into the table, and the other checks continue.
         shown, why = FAILS, f"{type(error).__name__}: {error}"
     return Cell(shown, " ".join(why.split())[:300], time.monotonic() - started_s)
 

@@ -15,14 +15,29 @@ from .reference import some_records
 FAILOVER_RECORDS: Final = 600
 FAILOVER_PAUSE_MS: Final = 4
 APPEND_SLACK_MS: Final = 60_000
-# From org.apache.kafka.clients.producer.internals.BuiltInPartitioner.partitionForKey, for 7 partitions.
-MURMUR2_OF_7: Final = {"key-0": 0, "key-1": 5, "key-2": 4, "key-3": 4, "key-4": 5, "key-5": 4, "key-6": 5, "key-7": 3}
+# From org.apache.kafka.clients.producer.internals.BuiltInPartitioner.partitionForKey, for 7
+# partitions.
+MURMUR2_OF_7: Final = {
+    "key-0": 0,
+    "key-1": 5,
+    "key-2": 4,
+    "key-3": 4,
+    "key-4": 5,
+    "key-5": 4,
+    "key-6": 5,
+    "key-7": 3,
+}
 
 
 def produced(bench: Bench, topic: str, records: Sequence[Record], **options: Any) -> list[Record]:
-    """Send records, all of which must be acknowledged. Return the stored records, sorted by partition and offset."""
+    """Send records, all of which must be acknowledged.
+
+    Return the stored records, sorted by partition and offset.
+    """
     before = sum(bench.ends(topic))
-    problems = [problem for problem in bench.client.produce(topic, records, Sending(**options)) if problem]
+    problems = [
+        problem for problem in bench.client.produce(topic, records, Sending(**options)) if problem
+    ]
     if problems:
         raise Failure(f"{len(problems)} of {len(records)} failed: {problems[0]}")
     # With acks=1 a record can't be read until the followers have it.
@@ -34,10 +49,19 @@ def sends(bench: Bench, **options: Any) -> None:
     """All records arrive once, in order per key, and each key has one partition."""
     topic, records = bench.topic(), some_records()
     found = produced(bench, topic, records, **options)
-    expect(sorted((each.key, each.value) for each in found), sorted((each.key, each.value) for each in records))
+    expect(
+        sorted((each.key, each.value) for each in found),
+        sorted((each.key, each.value) for each in records),
+    )
     for key in {each.key for each in records}:
-        expect(len({each.partition for each in found if each.key == key}), 1, f"partitions of {key}")
-        expect([each.value for each in found if each.key == key], [each.value for each in records if each.key == key], f"order of {key}")
+        expect(
+            len({each.partition for each in found if each.key == key}), 1, f"partitions of {key}"
+        )
+        expect(
+            [each.value for each in found if each.key == key],
+            [each.value for each in records if each.key == key],
+            f"order of {key}",
+        )
 
 
 def without_acknowledgement(bench: Bench) -> None:
@@ -46,7 +70,9 @@ def without_acknowledgement(bench: Bench) -> None:
     problems = bench.client.produce(topic, records, Sending(acks="0"))
     expect(any(problems), False, "refused")
     wait_for(lambda: sum(bench.ends(topic)) >= len(records), "records sent with acks=0", 20)
-    expect(sorted(each.value for each in bench.stored(topic)), sorted(each.value for each in records))  # type: ignore[type-var]
+    expect(
+        sorted(each.value for each in bench.stored(topic)), sorted(each.value for each in records)
+    )  # type: ignore[type-var]
 
 
 def to_a_partition(bench: Bench) -> None:
@@ -57,7 +83,9 @@ def to_a_partition(bench: Bench) -> None:
 
 
 def same_partition_as_java(bench: Bench) -> None:
-    """Keys go to the same partitions as with Java (murmur2), so that programs in several languages agree."""
+    """Keys go to the same partitions as with Java (murmur2), so that programs in several languages
+    agree.
+    """
     if not bench.client.hashes_like_java:
         raise NotOffered
     topic = bench.topic(7)
@@ -83,7 +111,9 @@ def null_and_empty(bench: Bench) -> None:
 
 def create_time(bench: Bench) -> None:
     wanted = [1_600_000_000_123 + 1000 * number for number in range(5)]
-    found = produced(bench, bench.topic(1), [Record("k", "v", timestamp_ms=each) for each in wanted])
+    found = produced(
+        bench, bench.topic(1), [Record("k", "v", timestamp_ms=each) for each in wanted]
+    )
     expect([each.timestamp_ms for each in found], wanted)
 
 
@@ -96,7 +126,10 @@ def append_time(bench: Bench) -> None:
 
 
 def too_large(bench: Bench) -> None:
-    """A batch above the topic's max.message.bytes is refused with a reason. The next, smaller one is accepted."""
+    """A batch above the topic's max.message.bytes is refused with a reason.
+
+    The next, smaller one is accepted.
+    """
     topic = bench.topic(1, max_message_bytes="2000")
     problem = bench.client.produce(topic, [Record("k", "x" * 5000)], Sending())[0]
     expect_error(problem, "too.?large|msg_size|larger than|size limit|max.message.size")
@@ -107,7 +140,8 @@ def too_large(bench: Bench) -> None:
 def too_few_replicas(bench: Bench) -> None:
     """With fewer in-sync replicas than min.insync.replicas, acks=all fails and nothing is stored."""
     topic = bench.topic(assignment=[[1, 2]], min_insync_replicas="2")
-    bench.client.produce(bench.topic(1), [Record("k", "v")], Sending())  # A client without this feature fails before a node is killed.
+    # A client without this feature fails before a node is killed.
+    bench.client.produce(bench.topic(1), [Record("k", "v")], Sending())
     with bench.killed(2):
         wait_for(lambda: bench.partitions(topic)[0].isrs == [1], "the ISR without the dead node")
         problem = bench.client.produce(topic, [Record("k", "v")], Sending(timeout_ms=2000))[0]
@@ -116,13 +150,18 @@ def too_few_replicas(bench: Bench) -> None:
 
 
 def survives_the_leader(bench: Bench) -> None:
-    """Kill the leader (kill -9) while the client sends: all records are acknowledged and stored once, in order."""
+    """Kill the leader (kill -9) while the client sends: all records are acknowledged and stored
+    once, in order.
+    """
     topic = bench.topic(1, min_insync_replicas="2")
     records = [Record("k", str(number)) for number in range(FAILOVER_RECORDS)]
     outcome: list[list[str | None]] = []
     paced = Sending(idempotent=True, pause_ms=FAILOVER_PAUSE_MS, linger_ms=0)
-    sending = threading.Thread(target=lambda: outcome.append(bench.client.produce(topic, records, paced)), daemon=True)
-    bench.client.produce(bench.topic(1), records[:1], paced)  # A client without this feature fails before a node is killed.
+    sending = threading.Thread(
+        target=lambda: outcome.append(bench.client.produce(topic, records, paced)), daemon=True
+    )
+    # A client without this feature fails before a node is killed.
+    bench.client.produce(bench.topic(1), records[:1], paced)
     sending.start()
     wait_for(lambda: bench.ends(topic)[0] > FAILOVER_RECORDS // 10 or outcome, "the first records")
     with bench.killed(bench.partitions(topic)[0].leader):

@@ -8,7 +8,14 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 import confluent_kafka
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import (
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaException,
+    Message,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient
 from kafka import KafkaAdminClient
 from kafka.errors import KafkaError
@@ -28,13 +35,33 @@ class Reference:
     def __init__(self, bootstrap_servers: str) -> None:
         self.bootstrap_servers = bootstrap_servers
         # A metadata request must not create a topic again.
-        self.admin = AdminClient({"bootstrap.servers": bootstrap_servers, "log_level": 0, "allow.auto.create.topics": False})
+        self.admin = AdminClient(
+            {
+                "bootstrap.servers": bootstrap_servers,
+                "log_level": 0,
+                "allow.auto.create.topics": False,
+            }
+        )
         self._consumer = self._reader()
-        self._producer = Producer({"bootstrap.servers": bootstrap_servers, "log_level": 0, "linger.ms": 1, "enable.idempotence": True})
+        self._producer = Producer(
+            {
+                "bootstrap.servers": bootstrap_servers,
+                "log_level": 0,
+                "linger.ms": 1,
+                "enable.idempotence": True,
+            }
+        )
 
     def _reader(self, **more: Any) -> Consumer:
-        settings = {"bootstrap.servers": self.bootstrap_servers, "group.id": "reader", "enable.auto.commit": False, "log_level": 0}
-        return Consumer({**settings, **{name.replace("_", "."): value for name, value in more.items()}})
+        settings = {
+            "bootstrap.servers": self.bootstrap_servers,
+            "group.id": "reader",
+            "enable.auto.commit": False,
+            "log_level": 0,
+        }
+        return Consumer(
+            {**settings, **{name.replace("_", "."): value for name, value in more.items()}}
+        )
 
     def partitions(self, topic: str) -> list[Any]:
         """Return the metadata of each partition, in order."""
@@ -42,7 +69,10 @@ class Reference:
         return [found[number] for number in sorted(found)]
 
     def metadata(self, *topics: str) -> Any:
-        """Return the metadata that one node has. Retry, because librdkafka may wait for a dead node."""
+        """Return the metadata that one node has.
+
+        Retry, because librdkafka may wait for a dead node.
+        """
         for _ in range(METADATA_ATTEMPTS):
             with contextlib.suppress(KafkaException):
                 return self.admin.list_topics(*topics, timeout=METADATA_TIMEOUT_S)
@@ -52,34 +82,56 @@ class Reference:
         """Send records. Raises Failure unless all are acknowledged."""
         problems: list[str] = []
         for record in records:
-            options: dict[str, Any] = {"headers": [(key, value.encode()) for key, value in record.headers]}
+            options: dict[str, Any] = {
+                "headers": [(key, value.encode()) for key, value in record.headers]
+            }
             if record.partition is not None:
                 options["partition"] = record.partition
             if record.timestamp_ms is not None:
                 options["timestamp"] = record.timestamp_ms
-            self._producer.produce(topic, record.value, record.key, on_delivery=lambda error, _: error and problems.append(str(error)), **options)
+            self._producer.produce(
+                topic,
+                record.value,
+                record.key,
+                on_delivery=lambda error, _: error and problems.append(str(error)),
+                **options,
+            )
         if self._producer.flush(WAIT_S) or problems:
             raise Failure(f"the reference producer could not send: {problems[:1]}")
 
     def stored(self, topic: str, *, isolation: str = READ_COMMITTED) -> list[Record]:
         """Return all present records of a topic, in order within each partition."""
         # The end of a partition shows only in a response without records.
-        consumer = self._reader(enable_partition_eof=True, isolation_level=isolation, fetch_wait_max_ms=50, auto_offset_reset="earliest")
+        consumer = self._reader(
+            enable_partition_eof=True,
+            isolation_level=isolation,
+            fetch_wait_max_ms=50,
+            auto_offset_reset="earliest",
+        )
         try:
-            # With OFFSET_BEGINNING, a new consumer waits half a second before it looks for the offset.
-            places = [TopicPartition(topic, number, 0) for number in range(len(self.partitions(topic)))]
+            # With OFFSET_BEGINNING, a new consumer waits half a second before it looks for the
+            # offset.
+            places = [
+                TopicPartition(topic, number, 0) for number in range(len(self.partitions(topic)))
+            ]
             missing = {place.partition: self._end(place) for place in places}
             consumer.assign(places)
             found: list[Record] = []
             deadline_s = time.monotonic() + WAIT_S
             while missing:
                 if time.monotonic() > deadline_s:
-                    raise Failure(f"the reference consumer read {len(found)} records, but not up to the end offsets {missing}")
+                    raise Failure(
+                        f"the reference consumer read {len(found)} records, "
+                        f"but not up to the end offsets {missing}"
+                    )
                 for message in consumer.consume(500, 0.1):
                     error, partition = message.error(), message.partition()
                     if error is None:
                         found.append(as_record(message))
-                    elif error.code() == confluent_kafka.KafkaError._PARTITION_EOF and message.offset() >= missing.get(partition, 0):
+                    elif (
+                        error.code() == confluent_kafka.KafkaError._PARTITION_EOF
+                        and message.offset() >= missing.get(partition, 0)
+                    ):
                         missing.pop(partition, None)
             return found
         finally:
@@ -91,9 +143,17 @@ class Reference:
         return [self._end(place) for place in places]
 
     def _end(self, place: TopicPartition) -> int:
-        """Return the end offset of a partition. Retry, because librdkafka does not if the topic is new or its leader has changed."""
+        """Return the end offset of a partition.
+
+        Retry, because librdkafka does not if the topic is new or its leader has changed.
+        """
         codes = confluent_kafka.KafkaError
-        passing = (codes.NOT_LEADER_FOR_PARTITION, codes.LEADER_NOT_AVAILABLE, codes.UNKNOWN_TOPIC_OR_PART, codes._UNKNOWN_PARTITION)
+        passing = (
+            codes.NOT_LEADER_FOR_PARTITION,
+            codes.LEADER_NOT_AVAILABLE,
+            codes.UNKNOWN_TOPIC_OR_PART,
+            codes._UNKNOWN_PARTITION,
+        )
         deadline_s = time.monotonic() + WAIT_S
         while True:
             try:
@@ -106,7 +166,11 @@ class Reference:
 
     def offsets_of(self, group: str) -> dict[Place, int]:
         """Return the group's committed offsets."""
-        return {place: found.offset for place, found in self._committed(group).items() if found.offset >= 0}
+        return {
+            place: found.offset
+            for place, found in self._committed(group).items()
+            if found.offset >= 0
+        }
 
     def metadata_of(self, group: str) -> dict[Place, str]:
         """Return the metadata of the group's commits."""
@@ -115,14 +179,18 @@ class Reference:
     def _committed(self, group: str) -> dict[Place, Any]:
         """Return what the group has committed. Retry while a new coordinator loads it.
 
-        Uses kafka-python, because librdkafka's admin client can crash while the coordinator is dead (FINDINGS.md).
+        Uses kafka-python, because librdkafka's admin client can crash while the coordinator is dead
+        (FINDINGS.md).
         """
         deadline_s = time.monotonic() + WAIT_S
         while True:
             with contextlib.suppress(KafkaError):
                 admin = KafkaAdminClient(bootstrap_servers=self.bootstrap_servers.split(","))
                 try:
-                    return {Place(*place): found for place, found in admin.list_group_offsets(group)[group].items()}
+                    return {
+                        Place(*place): found
+                        for place, found in admin.list_group_offsets(group)[group].items()
+                    }
                 finally:
                     admin.close()
             if time.monotonic() > deadline_s:
@@ -155,14 +223,22 @@ def as_record(message: Message) -> Record:
     )
 
 
-def some_records(count: int = RECORDS, *, first: int = 0, partition: int | None = None) -> list[Record]:
+def some_records(
+    count: int = RECORDS, *, first: int = 0, partition: int | None = None
+) -> list[Record]:
     """Return records with seven keys and numbered values."""
-    return [Record(f"k{number % 7}", f"v{number}", partition=partition) for number in range(first, first + count)]
+    return [
+        Record(f"k{number % 7}", f"v{number}", partition=partition)
+        for number in range(first, first + count)
+    ]
 
 
 def spread_records(count: int, *, first: int = 0) -> list[Record]:
     """Return records as `some_records`, spread over PARTITIONS partitions."""
-    return [record._replace(partition=number % PARTITIONS) for number, record in enumerate(some_records(count, first=first))]
+    return [
+        record._replace(partition=number % PARTITIONS)
+        for number, record in enumerate(some_records(count, first=first))
+    ]
 
 
 def values(first: int, end: int) -> list[str]:

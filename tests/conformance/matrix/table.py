@@ -1,4 +1,6 @@
-"""Writes the results as Markdown: a table of all features, and a short one with one line per group of features."""
+"""Writes the results as Markdown: a table of all features, and a short one with one line per group
+of features.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +17,20 @@ class Results:
     """The results of one run. Client names include the version."""
 
     columns: dict[str, dict[tuple[str, str], Cell]] = field(default_factory=dict)
-    programs: dict[str, dict[str, Cell]] = field(default_factory=dict)  # By heading, such as "Kafka's own tools": the cells by name.
+    # By heading, such as "Kafka's own tools": the cells by name.
+    programs: dict[str, dict[str, Cell]] = field(default_factory=dict)
     skipped: list[str] = field(default_factory=list)
 
     def cells(self) -> list[tuple[str, Cell]]:
         """Return all cells with their names."""
-        of_clients = [(f"{client}, {group}: {name}", cell) for client, column in self.columns.items() for (group, name), cell in column.items()]
-        return of_clients + [(name, cell) for rows in self.programs.values() for name, cell in rows.items()]
+        of_clients = [
+            (f"{client}, {group}: {name}", cell)
+            for client, column in self.columns.items()
+            for (group, name), cell in column.items()
+        ]
+        return of_clients + [
+            (name, cell) for rows in self.programs.values() for name, cell in rows.items()
+        ]
 
     def failures(self) -> list[str]:
         return [f"{name}: {cell.why}" for name, cell in self.cells() if cell.shown == FAILS]
@@ -32,10 +41,20 @@ def in_full(results: Results, groups: Mapping[str, Sequence[str]]) -> str:
     lines = [f"| | {' | '.join(results.columns)} |", "|---|" + "---|" * len(results.columns)]
     for group, features in groups.items():
         lines += [f"| **{group}** |" + " |" * len(results.columns)]
-        lines += [f"| {name} | " + " | ".join(column[group, name].shown for column in results.columns.values()) + " |" for name in features]
+        lines += [
+            f"| {name} | "
+            + " | ".join(column[group, name].shown for column in results.columns.values())
+            + " |"
+            for name in features
+        ]
     for heading, rows in results.programs.items():
         if rows:
-            lines += ["", f"| {heading} | |", "|---|---|", *(f"| {name} | {cell.shown} |" for name, cell in rows.items())]
+            lines += [
+                "",
+                f"| {heading} | |",
+                "|---|---|",
+                *(f"| {name} | {cell.shown} |" for name, cell in rows.items()),
+            ]
     if failures := results.failures():
         lines += ["", "What fails:", "", *(f"- {failure}" for failure in failures)]
     if results.skipped:
@@ -45,9 +64,15 @@ def in_full(results: Results, groups: Mapping[str, Sequence[str]]) -> str:
 
 def in_short(results: Results, groups: Mapping[str, Sequence[str]]) -> str:
     """Return a table with the number of working features in each group."""
-    lines = [f"| works / offered | {' | '.join(results.columns)} |", "|---|" + "--:|" * len(results.columns)]
+    lines = [
+        f"| works / offered | {' | '.join(results.columns)} |",
+        "|---|" + "--:|" * len(results.columns),
+    ]
     for group in groups:
-        shown = [counted([cell for (of, _), cell in column.items() if of == group]) for column in results.columns.values()]
+        shown = [
+            counted([cell for (of, _), cell in column.items() if of == group])
+            for column in results.columns.values()
+        ]
         lines.append(f"| {group} | " + " | ".join(shown) + " |")
     for heading, rows in results.programs.items():
         if rows:
@@ -56,5 +81,8 @@ def in_short(results: Results, groups: Mapping[str, Sequence[str]]) -> str:
 
 
 def counted(cells: Sequence[Cell]) -> str:
-    works, offered = (sum(test(cell) for cell in cells) for test in (lambda cell: cell.shown == WORKS, lambda cell: cell.shown != MISSING))
+    works, offered = (
+        sum(test(cell) for cell in cells)
+        for test in (lambda cell: cell.shown == WORKS, lambda cell: cell.shown != MISSING)
+    )
     return f"{works} / {offered}" if offered else "-"

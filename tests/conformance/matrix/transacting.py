@@ -23,7 +23,11 @@ FIND_COORDINATOR: Final = 10
 
 
 def copied(bench: Bench, **options: Any) -> Copying:
-    """Copy a topic with the client. The copy must equal the original, partition by partition, and the group's offsets must be its end."""
+    """Copy a topic with the client.
+
+    The copy must equal the original, partition by partition, and the group's offsets must be its
+    end.
+    """
     wanted = Copying(bench.topic(), bench.topic(), 60, bench.name("g"), bench.name("x"), **options)
     bench.send(wanted.source, spread_records(wanted.count))
     bench.client.copy(wanted)
@@ -33,14 +37,22 @@ def copied(bench: Bench, **options: Any) -> Copying:
 
 def expect_copy(bench: Bench, wanted: Copying) -> None:
     expect(in_partitions(bench, wanted.target), in_partitions(bench, wanted.source), "the copy")
-    ends = {Place(wanted.source, partition): end for partition, end in enumerate(bench.ends(wanted.source))}
+    ends = {
+        Place(wanted.source, partition): end
+        for partition, end in enumerate(bench.ends(wanted.source))
+    }
     expect(bench.offsets_of(wanted.group), ends, "offsets of the group")
 
 
-def in_partitions(bench: Bench, topic: str, isolation: str = READ_COMMITTED) -> dict[int, list[str | None]]:
+def in_partitions(
+    bench: Bench, topic: str, isolation: str = READ_COMMITTED
+) -> dict[int, list[str | None]]:
     """Return the values in each partition, in order."""
     records = bench.stored(topic, isolation=isolation)
-    return {partition: [record.value for record in records if record.partition == partition] for partition in range(PARTITIONS)}
+    return {
+        partition: [record.value for record in records if record.partition == partition]
+        for partition in range(PARTITIONS)
+    }
 
 
 def copies(bench: Bench) -> None:
@@ -48,15 +60,29 @@ def copies(bench: Bench) -> None:
 
 
 def aborts(bench: Bench) -> None:
-    """Aborted records are stored but not visible, and the offsets of aborted transactions are not committed."""
+    """Aborted records are stored but not visible, and the offsets of aborted transactions are not
+    committed.
+    """
     wanted = copied(bench, aborts=True)
-    expect(len(bench.stored(wanted.target, isolation=READ_UNCOMMITTED)) > wanted.count, True, "aborted records are stored")
+    expect(
+        len(bench.stored(wanted.target, isolation=READ_UNCOMMITTED)) > wanted.count,
+        True,
+        "aborted records are stored",
+    )
 
 
 def reads_committed(bench: Bench) -> None:
-    """A consumer gets no record of an open transaction and none behind it, and never an aborted one."""
+    """A consumer gets no record of an open transaction and none behind it, and never an aborted
+    one.
+    """
     topic = bench.topic(assignment=[[1, 2, 3], [1, 2, 3]])
-    producer = Producer({"bootstrap.servers": bench.bootstrap_servers, "transactional.id": bench.name("x"), "log_level": 0})
+    producer = Producer(
+        {
+            "bootstrap.servers": bench.bootstrap_servers,
+            "transactional.id": bench.name("x"),
+            "log_level": 0,
+        }
+    )
     producer.init_transactions(WAIT_S)
     with bench.member(topic, bench.name("g"), isolation=READ_COMMITTED) as member:
         bench.send(topic, [Record("k", "before", partition=0)])
@@ -64,38 +90,71 @@ def reads_committed(bench: Bench) -> None:
         producer.begin_transaction()
         producer.produce(topic, "aborted", "k", partition=0)
         producer.flush(WAIT_S)
-        # The same node leads both partitions, so a response with the record "other" could have those before it.
+        # The same node leads both partitions, so a response with the record "other" could have
+        # those before it.
         bench.send(topic, [Record("k", "behind", partition=0)])
         bench.send(topic, [Record("k", "other", partition=1)])
-        wait_for_members(lambda: len(member.values) > 1, "the record in the other partition", member)
+        wait_for_members(
+            lambda: len(member.values) > 1, "the record in the other partition", member
+        )
         expect(member.values, ["before", "other"], "with an open transaction")
         producer.abort_transaction(WAIT_S)
-        wait_for_members(lambda: len(member.values) > 2, "the record behind the transaction", member)
+        wait_for_members(
+            lambda: len(member.values) > 2, "the record behind the transaction", member
+        )
         expect(member.values, ["before", "other", "behind"], "after the abort")
 
 
 def fences(bench: Bench) -> None:
-    """A new producer aborts the open transaction of the old one with the same id, which can't commit any more."""
+    """A new producer aborts the open transaction of the old one with the same id, which can't
+    commit any more.
+    """
     topic = bench.topic(1)
-    expect_error(bench.client.fence(topic, bench.name("x")), "fenced|producer.?epoch|newer producer|code = 90")  # sarama does not name code 90.
+    # sarama does not name code 90.
+    expect_error(
+        bench.client.fence(topic, bench.name("x")),
+        "fenced|producer.?epoch|newer producer|code = 90",
+    )
     expect([each.value for each in bench.stored(topic)], ["second"], "stored")
 
 
 def survives_the_coordinators(bench: Bench) -> None:
-    """Kill the coordinators of the transactions and of the group (kill -9) while the client copies. Both nodes also lead partitions."""
-    wanted = Copying(bench.topic(), bench.topic(), 2 * FAILOVER_RECORDS, bench.name("g"), bench.name("x"), pause_ms=FAILOVER_PAUSE_MS)
-    bench.client.copy(replace(wanted, count=0))  # A client without this feature fails before a node is killed.
-    coordinators = coordinator(bench, TRANSACTION, wanted.transactional_id), coordinator(bench, GROUP, wanted.group)
+    """Kill the coordinators of the transactions and of the group (kill -9) while the client copies.
+
+    Both nodes also lead partitions.
+    """
+    wanted = Copying(
+        bench.topic(),
+        bench.topic(),
+        2 * FAILOVER_RECORDS,
+        bench.name("g"),
+        bench.name("x"),
+        pause_ms=FAILOVER_PAUSE_MS,
+    )
+    # A client without this feature fails before a node is killed.
+    bench.client.copy(replace(wanted, count=0))
+    coordinators = (
+        coordinator(bench, TRANSACTION, wanted.transactional_id),
+        coordinator(bench, GROUP, wanted.group),
+    )
     outcome: list[Cell] = []
-    copying = threading.Thread(target=lambda: outcome.append(attempt(partial(bench.client.copy, wanted))), daemon=True)
+    copying = threading.Thread(
+        target=lambda: outcome.append(attempt(partial(bench.client.copy, wanted))), daemon=True
+    )
     copying.start()
     for number, node in enumerate(coordinators):
         copied = number * FAILOVER_RECORDS
         bench.send(wanted.source, spread_records(FAILOVER_RECORDS, first=copied))
-        wait_for(partial(has_copied, bench, wanted.group, copied + 1, outcome), "the first transaction")
-        with bench.killed(node):  # Not until the copy is complete: librdkafka may wait for the dead coordinator (FINDINGS.md).
+        wait_for(
+            partial(has_copied, bench, wanted.group, copied + 1, outcome), "the first transaction"
+        )
+        # Not until the copy is complete: librdkafka may wait for the dead coordinator
+        # (FINDINGS.md).
+        with bench.killed(node):
             wait_for(partial(leads_nothing, bench, node, wanted), "new leaders")
-        wait_for(partial(has_copied, bench, wanted.group, copied + FAILOVER_RECORDS, outcome), "the copy")
+        wait_for(
+            partial(has_copied, bench, wanted.group, copied + FAILOVER_RECORDS, outcome), "the copy"
+        )
     copying.join(WAIT_S)
     if not outcome or outcome[0].why:
         raise Failure(f"the client did not copy: {outcome}")
@@ -104,7 +163,11 @@ def survives_the_coordinators(bench: Bench) -> None:
 
 def leads_nothing(bench: Bench, node: int, wanted: Copying) -> bool:
     """True if other nodes lead all partitions of both topics."""
-    return all(node != part.leader for topic in (wanted.source, wanted.target) for part in bench.partitions(topic))
+    return all(
+        node != part.leader
+        for topic in (wanted.source, wanted.target)
+        for part in bench.partitions(topic)
+    )
 
 
 def has_copied(bench: Bench, group: str, count: int, outcome: list[Cell]) -> bool:
@@ -118,7 +181,9 @@ def coordinator(bench: Bench, kind: int, key: str) -> int:
 
     def is_found() -> bool:
         with bench.cluster.client() as client:
-            answer = client.request(FIND_COORDINATOR, {"key_type": kind, "coordinator_keys": [key]}, version_min=4)
+            answer = client.request(
+                FIND_COORDINATOR, {"key_type": kind, "coordinator_keys": [key]}, version_min=4
+            )
         found[:] = [each.node_id for each in answer.coordinators if not each.error_code]
         return bool(found)
 

@@ -1,4 +1,6 @@
-"""Transactional producers of the Python libraries, each with a consumer whose offsets are committed in the transactions."""
+"""Transactional producers of the Python libraries, each with a consumer whose offsets are committed
+in the transactions.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +68,13 @@ class Transactor:
         """Copy records in one transaction."""
         self.begin()
         self.send(wanted.target, records)
-        self.send_offsets(wanted.group, {Place(wanted.source, record.partition or 0): (record.offset or 0) + 1 for record in records})
+        self.send_offsets(
+            wanted.group,
+            {
+                Place(wanted.source, record.partition or 0): (record.offset or 0) + 1
+                for record in records
+            },
+        )
         if aborts:
             raise Unfinished
         self.commit()
@@ -108,7 +116,9 @@ class ConfluentTransactor(Transactor):
     def __init__(self, bootstrap_servers: str, transactional_id: str) -> None:
         super().__init__(bootstrap_servers, transactional_id)
         self._servers = {"bootstrap.servers": bootstrap_servers, "log_level": 0}
-        self._producer = confluent_kafka.Producer({**self._servers, "transactional.id": transactional_id, "linger.ms": 0})
+        self._producer = confluent_kafka.Producer(
+            {**self._servers, "transactional.id": transactional_id, "linger.ms": 0}
+        )
         self._consumer: Any = None
         self._do(self._producer.init_transactions)
 
@@ -135,19 +145,36 @@ class ConfluentTransactor(Transactor):
             except confluent_kafka.KafkaException as exception:
                 error = exception.args[0]
                 if not error.retriable():
-                    raise (Unfinished if error.txn_requires_abort() else Refused)(str(error)) from exception
+                    raise (Unfinished if error.txn_requires_abort() else Refused)(
+                        str(error)
+                    ) from exception
 
     def subscribe(self, topic: str, group: str) -> None:
-        settings = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False, "isolation.level": READ_COMMITTED}
+        settings = {
+            "group.id": group,
+            "auto.offset.reset": "earliest",
+            "enable.auto.commit": False,
+            "isolation.level": READ_COMMITTED,
+        }
         self._consumer = confluent_kafka.Consumer({**self._servers, **settings})
         self._consumer.subscribe([topic])
 
     def take(self, count: int) -> list[Record]:
-        return [as_record(message) for message in self._consumer.consume(count, 0.1) if message.error() is None]
+        return [
+            as_record(message)
+            for message in self._consumer.consume(count, 0.1)
+            if message.error() is None
+        ]
 
     def send_offsets(self, group: str, offsets: Mapping[Place, int]) -> None:
-        positions = [confluent_kafka.TopicPartition(*place, offset) for place, offset in offsets.items()]
-        self._do(self._producer.send_offsets_to_transaction, positions, self._consumer.consumer_group_metadata())
+        positions = [
+            confluent_kafka.TopicPartition(*place, offset) for place, offset in offsets.items()
+        ]
+        self._do(
+            self._producer.send_offsets_to_transaction,
+            positions,
+            self._consumer.consumer_group_metadata(),
+        )
 
     def rewind(self) -> int:
         places = self._consumer.committed(self._consumer.assignment(), timeout=WAIT_S)
@@ -170,14 +197,21 @@ class KafkaPythonTransactor(Transactor):
 
     def _start(self) -> None:
         """Start a producer. This ends the transaction of the last one."""
-        self._producer = kafka.KafkaProducer(bootstrap_servers=self._servers, transactional_id=self.transactional_id)
+        self._producer = kafka.KafkaProducer(
+            bootstrap_servers=self._servers, transactional_id=self.transactional_id
+        )
         self._do(self._producer.init_transactions)
 
     def begin(self) -> None:
         self._do(self._producer.begin_transaction)
 
     def send(self, topic: str, records: Sequence[Record]) -> None:
-        sent = [self._producer.send(topic, encoded(record.value), encoded(record.key), partition=record.partition) for record in records]
+        sent = [
+            self._producer.send(
+                topic, encoded(record.value), encoded(record.key), partition=record.partition
+            )
+            for record in records
+        ]
         for each in sent:
             self._do(each.get)
 
@@ -191,7 +225,10 @@ class KafkaPythonTransactor(Transactor):
             self._start()
 
     def _do(self, operation: Callable[..., object], *arguments: Any) -> None:
-        """Call a method of the producer. When a coordinator dies, the library can lose a request and wait for ever (FINDINGS.md)."""
+        """Call a method of the producer.
+
+        When a coordinator dies, the library can lose a request and wait for ever (FINDINGS.md).
+        """
         outcome: Future[object] = Future()
 
         def call() -> None:
@@ -207,18 +244,34 @@ class KafkaPythonTransactor(Transactor):
             raise Unfinished(f"{type(error).__name__}: {error}") from error
 
     def subscribe(self, topic: str, group: str) -> None:
-        settings = {"group_id": group, "auto_offset_reset": "earliest", "enable_auto_commit": False, "isolation_level": READ_COMMITTED}
+        settings = {
+            "group_id": group,
+            "auto_offset_reset": "earliest",
+            "enable_auto_commit": False,
+            "isolation_level": READ_COMMITTED,
+        }
         self._consumer = kafka.KafkaConsumer(topic, bootstrap_servers=self._servers, **settings)
 
     def take(self, count: int) -> list[Record]:
-        return [record_of(found) for records in self._consumer.poll(500, max_records=count).values() for found in records]
+        return [
+            record_of(found)
+            for records in self._consumer.poll(500, max_records=count).values()
+            for found in records
+        ]
 
     def send_offsets(self, group: str, offsets: Mapping[Place, int]) -> None:
-        positions = {kafka.TopicPartition(*place): OffsetAndMetadata(offset, "", -1) for place, offset in offsets.items()}
-        self._do(self._producer.send_offsets_to_transaction, positions, self._consumer.group_metadata())
+        positions = {
+            kafka.TopicPartition(*place): OffsetAndMetadata(offset, "", -1)
+            for place, offset in offsets.items()
+        }
+        self._do(
+            self._producer.send_offsets_to_transaction, positions, self._consumer.group_metadata()
+        )
 
     def rewind(self) -> int:
-        committed = {place: self._consumer.committed(place) or 0 for place in self._consumer.assignment()}
+        committed = {
+            place: self._consumer.committed(place) or 0 for place in self._consumer.assignment()
+        }
         for place, offset in committed.items():
             self._consumer.seek(place, offset)
         return sum(committed.values())
@@ -254,7 +307,9 @@ class AiokafkaTransactor(Transactor):
     def send(self, topic: str, records: Sequence[Record]) -> None:
         async def send_all() -> None:
             for record in records:
-                await self._producer.send(topic, encoded(record.value), encoded(record.key), partition=record.partition)
+                await self._producer.send(
+                    topic, encoded(record.value), encoded(record.key), partition=record.partition
+                )
             await self._producer.flush()
 
         self._do(send_all())
@@ -270,10 +325,17 @@ class AiokafkaTransactor(Transactor):
         try:
             self._loop.run(operation)
         except aiokafka.errors.KafkaError as error:
-            raise (Refused if self._producer._txn_manager.is_fatal_error() else Unfinished)(f"{type(error).__name__}: {error}") from error
+            raise (Refused if self._producer._txn_manager.is_fatal_error() else Unfinished)(
+                f"{type(error).__name__}: {error}"
+            ) from error
 
     def subscribe(self, topic: str, group: str) -> None:
-        settings = {"group_id": group, "auto_offset_reset": "earliest", "enable_auto_commit": False, "isolation_level": READ_COMMITTED}
+        settings = {
+            "group_id": group,
+            "auto_offset_reset": "earliest",
+            "enable_auto_commit": False,
+            "isolation_level": READ_COMMITTED,
+        }
         self._consumer = self._made(aiokafka.AIOKafkaConsumer, topic, **settings)
 
     def take(self, count: int) -> list[Record]:
@@ -281,10 +343,18 @@ class AiokafkaTransactor(Transactor):
         return [record_of(found) for records in batches.values() for found in records]
 
     def send_offsets(self, group: str, offsets: Mapping[Place, int]) -> None:
-        self._do(self._producer.send_offsets_to_transaction({aiokafka.TopicPartition(*place): offset for place, offset in offsets.items()}, group))
+        self._do(
+            self._producer.send_offsets_to_transaction(
+                {aiokafka.TopicPartition(*place): offset for place, offset in offsets.items()},
+                group,
+            )
+        )
 
     def rewind(self) -> int:
-        committed = {place: self._loop.run(self._consumer.committed(place)) or 0 for place in self._consumer.assignment()}
+        committed = {
+            place: self._loop.run(self._consumer.committed(place)) or 0
+            for place in self._consumer.assignment()
+        }
         for place, offset in committed.items():
             self._consumer.seek(place, offset)
         return sum(committed.values())

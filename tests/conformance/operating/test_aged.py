@@ -1,4 +1,6 @@
-"""Nodes with a year's worth of data start, fail over and stop without blocking their event loops for long."""
+"""Nodes with a year's worth of data start, fail over and stop without blocking their event loops
+for long.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +30,10 @@ def test_an_aged_cluster_never_blocks_its_event_loops_for_long() -> None:
         fill(cluster, AMOUNTS)
         aged = AgedCluster(cluster, AMOUNTS)
         aged.run(repeats_failover=False)
-    holds = {phase: max(measure.samples) for (phase, what), measure in aged.measures.items() if what == LONGEST_HOLD}
+    holds = {
+        phase: max(measure.samples)
+        for (phase, what), measure in aged.measures.items()
+        if what == LONGEST_HOLD
+    }
     assert len(holds) >= 5
     assert max(holds.values()) < HOLD_MS_MAX, holds

@@ -34,9 +34,17 @@ def test_confluent_kafka(cluster: Cluster) -> None:
         future.result(WAIT_S)
 
     cluster.kill(cluster.leader_of("t"))  # The next leader must have deleted the records too.
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "g", "auto.offset.reset": "earliest", "log_level": 0})
+    consumer = Consumer(
+        {
+            "bootstrap.servers": cluster.bootstrap_servers,
+            "group.id": "g",
+            "auto.offset.reset": "earliest",
+            "log_level": 0,
+        }
+    )
     try:
-        consumer.assign([TopicPartition("t", 0, 2)])  # This offset is deleted: the client starts at the earliest one.
+        # This offset is deleted: the client starts at the earliest one.
+        consumer.assign([TopicPartition("t", 0, 2)])
         message = consumer.poll(WAIT_S)
         assert message is not None and message.error() is None
         assert (message.offset(), message.value()) == (7, b"v7")
@@ -66,7 +74,9 @@ def test_aiokafka(cluster: Cluster) -> None:
         admin = AIOKafkaAdminClient(bootstrap_servers=cluster.bootstrap_servers)
         await admin.start()
         try:
-            found = await admin.delete_records({TopicPartition("t", 0): RecordsToDelete(before_offset=11)})
+            found = await admin.delete_records(
+                {TopicPartition("t", 0): RecordsToDelete(before_offset=11)}
+            )
             assert found == {TopicPartition("t", 0): 11}
         finally:
             await admin.close()

@@ -1,4 +1,7 @@
-"""Disks and machines that are gone, on real processes. Where `doctor` or an error gives advice, the test follows it."""
+"""Disks and machines that are gone, on real processes.
+
+Where `doctor` or an error gives advice, the test follows it.
+"""
 
 import contextlib
 import json
@@ -31,7 +34,14 @@ class Operator:
         self.cluster.start()
         self.cluster.wait_ready()
         for topic in ("first", "orders"):
-            self.cli("topics", "create", topic, "--replica-assignment", "1:2:3", *(f"--config={config}" for config in configs))
+            self.cli(
+                "topics",
+                "create",
+                topic,
+                "--replica-assignment",
+                "1:2:3",
+                *(f"--config={config}" for config in configs),
+            )
         produce(self.cluster, "orders", {0: COUNT}, size=40_000)
         self.until_healthy()
         assert (self.disk(1) / "orders-0").exists()
@@ -69,7 +79,10 @@ class Operator:
 @pytest.fixture
 def operator(tmp_path, capfd):
     home = tmp_path / "a cluster"
-    settings = {"log.dirs": f"{home}/node-{{node}}/data,{home}/node-{{node}}/b", "unclean.recovery.timeout.ms": "1000"}
+    settings = {
+        "log.dirs": f"{home}/node-{{node}}/data,{home}/node-{{node}}/b",
+        "unclean.recovery.timeout.ms": "1000",
+    }
     with LocalCluster(3, directory=home, settings=settings) as cluster:
         yield Operator(cluster, capfd)
 
@@ -77,7 +90,8 @@ def operator(tmp_path, capfd):
 def test_a_node_does_not_start_without_its_disk_until_a_new_one_is_accepted(operator):
     cluster = operator.cluster
     operator.fill("min.insync.replicas=1")
-    cluster.nodes[1].process.terminate()  # First: the last node to stop may have acknowledged records alone.
+    # First: the last node to stop may have acknowledged records alone.
+    cluster.nodes[1].process.terminate()
     cluster.nodes[1].process.wait()
     cluster.stop()
     shutil.rmtree(operator.disk(1))
@@ -87,7 +101,10 @@ def test_a_node_does_not_start_without_its_disk_until_a_new_one_is_accepted(oper
     assert list(operator.disk(1).iterdir()) == []
     advice = cluster.nodes[1].log.read_text().splitlines()[-1].rpartition("first: ")[2]
     first = operator.findings(str(cluster.nodes[1].directory))[0]
-    assert first["finding"] == f"the log directory {operator.disk(1)} is empty" and first["cures"][0]["command"] == advice
+    assert (
+        first["finding"] == f"the log directory {operator.disk(1)} is empty"
+        and first["cures"][0]["command"] == advice
+    )
     operator.follow(advice)
     cluster.start(1)
     operator.until_healthy()
@@ -108,8 +125,16 @@ def test_a_lost_log_stays_offline_until_it_is_accepted(operator, loss):
         config.write_text(config.read_text().replace(f",{operator.disk(1)}", ""))
     cluster.start()
     cluster.wait_ready()
-    operator.until(lambda: operator.partition().offline_replicas == (1,) and len(operator.partition().isr_nodes) == 2)
-    assert not list(cluster.nodes[1].directory.glob("data/orders-0")) and "raftlog disk accept" in cluster.nodes[1].log.read_text()
+    operator.until(
+        lambda: (
+            operator.partition().offline_replicas == (1,)
+            and len(operator.partition().isr_nodes) == 2
+        )
+    )
+    assert (
+        not list(cluster.nodes[1].directory.glob("data/orders-0"))
+        and "raftlog disk accept" in cluster.nodes[1].log.read_text()
+    )
     first = operator.findings("--ignore", "set-aside")[0]
     assert first["finding"] == "broker 1 has no log for partition orders-0"
     assert "the node copies" in operator.follow(first["cures"][0]["command"])
@@ -141,14 +166,19 @@ def test_a_removed_segment_comes_back_from_the_other_replicas(operator):
 def test_a_controller_continues_with_a_new_first_disk(operator):
     cluster, disk = operator.cluster, operator.cluster.nodes[1].directory / "data"
     operator.fill("min.insync.replicas=2")
-    operator.cli("topics", "create", "many", "--partitions", "40", "--replication-factor", "3")  # More than are created at once.
+    # More than are created at once.
+    operator.cli("topics", "create", "many", "--partitions", "40", "--replication-factor", "3")
     operator.until(lambda: len(list(disk.parent.glob("*/many-*"))) == 40)
     cluster.kill(1)
     shutil.rmtree(disk)
     disk.mkdir()
     operator.follow(operator.findings(str(disk.parent))[0]["cures"][0]["command"])
     cluster.start(1)
-    operator.until(lambda: len(list(disk.parent.glob("*/many-*"))) == 40 and not cluster.under_replicated("many"))
+    operator.until(
+        lambda: (
+            len(list(disk.parent.glob("*/many-*"))) == 40 and not cluster.under_replicated("many")
+        )
+    )
     operator.until_healthy()
 
 
@@ -172,7 +202,12 @@ def test_a_node_continues_with_a_new_disk_in_place_of_all(operator):
 def test_a_durable_cluster_comes_back_with_two_of_three_machines(operator):
     cluster = operator.cluster
     operator.fill("flush.messages=1", "min.insync.replicas=2")
-    operator.until(lambda: all('"orders-0"' in (operator.disk(node_id) / "raftlog-directory.json").read_text() for node_id in (1, 2)))
+    operator.until(
+        lambda: all(
+            '"orders-0"' in (operator.disk(node_id) / "raftlog-directory.json").read_text()
+            for node_id in (1, 2)
+        )
+    )
     operator.lose_power()
     cluster.start(1, 2)
     operator.until_healthy(replicas=2)
@@ -181,7 +216,8 @@ def test_a_durable_cluster_comes_back_with_two_of_three_machines(operator):
 @pytest.mark.long
 def test_without_a_proof_the_operator_decides_and_an_empty_node_never_wins(operator):
     cluster, dead = operator.cluster, operator.cluster.nodes[1]
-    operator.fill("min.insync.replicas=3")  # With 2, the others have a proof if the empty node happens to leave the ISR first.
+    # With 2, the others have a proof if the empty node happens to leave the ISR first.
+    operator.fill("min.insync.replicas=3")
     operator.lose_power()
     cluster_id = read_properties(dead.directory / "data" / "meta.properties")["cluster.id"]
     for disk in ("data", "b"):
@@ -191,7 +227,9 @@ def test_without_a_proof_the_operator_decides_and_an_empty_node_never_wins(opera
     operator.until(lambda: operator.partition().leader_id == -1)
     cluster.start(1)
     cluster.wait_ready()
-    operator.until(lambda: operator.partition().leader_id == -1 and not operator.partition().offline_replicas)
+    operator.until(
+        lambda: operator.partition().leader_id == -1 and not operator.partition().offline_replicas
+    )
     first = operator.findings()[0]
     assert first["check"] == "leaderless"
     assert f"records from offset {COUNT} on" in operator.follow(first["cures"][0]["command"])

@@ -1,4 +1,6 @@
-"""A real node with a low limit of open files, and a client that leaks connections to all its listeners."""
+"""A real node with a low limit of open files, and a client that leaks connections to all its
+listeners.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +59,9 @@ def test_new_clients_are_refused_and_everything_else_continues(tmp_path: Path) -
         str(tmp_path / "server.properties"),
     ]
     with contextlib.ExitStack() as stack:
-        node = stack.enter_context(subprocess.Popen(["bash", "-c", f'ulimit -n {LIMIT} && exec "$@"', "bash", *start]))
+        node = stack.enter_context(
+            subprocess.Popen(["bash", "-c", f'ulimit -n {LIMIT} && exec "$@"', "bash", *start])
+        )
         stack.callback(node.kill)
         eventually(lambda: is_served(broker))
         run_here(
@@ -78,10 +82,15 @@ def test_new_clients_are_refused_and_everything_else_continues(tmp_path: Path) -
                     with contextlib.suppress(ConnectionResetError):
                         leak.enter_context(socket.create_connection((HOST, port), timeout=60))
             eventually(lambda: not is_served(broker))
-            with Brokers(Session(f"{HOST}:{broker}", timeout_s=60)) as brokers:  # Commands still get through.
+            # Commands still get through.
+            with Brokers(Session(f"{HOST}:{broker}", timeout_s=60)) as brokers:
                 for _ in range(3):  # Each begins a segment.
-                    PartitionClient(brokers, TopicPartition("orders", 0)).write([Record(0, 1, None, bytes(600_000), ())], Compression.NONE)
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{HOST}:{metrics}/", timeout=60) as response:
+                    PartitionClient(brokers, TopicPartition("orders", 0)).write(
+                        [Record(0, 1, None, bytes(600_000), ())], Compression.NONE
+                    )
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+                f"http://{HOST}:{metrics}/", timeout=60
+            ) as response:
                 lines = response.read().decode().splitlines()
             figures = dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
             assert float(figures["kafka_server_socket_connections_refused_total"]) > 0

@@ -1,4 +1,6 @@
-"""Prometheus itself reads the metrics of a cluster over TLS with a login, and answers the queries of the Grafana dashboard."""
+"""Prometheus itself reads the metrics of a cluster over TLS with a login, and answers the queries
+of the Grafana dashboard.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,10 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def cluster(raftlog_cluster_factory: Callable[..., Cluster], tmp_path: Path) -> Cluster:
-    """A cluster with the configuration that --secure writes for Prometheus. It is protected only where it serves metrics."""
+    """A cluster with the configuration that --secure writes for Prometheus.
+
+    It is protected only where it serves metrics.
+    """
     address = f"127.0.0.1:{free_ports(1)[0]}"
     protection = Protection(tmp_path / "security")
     config = protection.write_prometheus_files([address])
@@ -71,7 +76,9 @@ def ask(address: str, query: str) -> list[dict[str, Any]]:
     """Return the series that a query gives now, none while Prometheus is starting."""
     query = query.replace("$__rate_interval", "1m")
     try:
-        with urllib.request.urlopen(f"{address}/api/v1/query?{urllib.parse.urlencode({'query': query})}") as response:
+        with urllib.request.urlopen(
+            f"{address}/api/v1/query?{urllib.parse.urlencode({'query': query})}"
+        ) as response:
             found: list[dict[str, Any]] = json.load(response)["data"]["result"]
             return found
     except ConnectionError:
@@ -88,7 +95,12 @@ def test_the_queries_of_the_dashboard(prometheus: str) -> None:
     for panel in PANELS:
         for query in panel.queries.values():
             wait_for(lambda query=query: bool(ask(prometheus, query)), f"an answer to {query}")
-    (lag,) = ask(prometheus, next(panel for panel in PANELS if panel.title == "Lag of consumer groups").queries["{{group}} {{topic}}"])
+    (lag,) = ask(
+        prometheus,
+        next(panel for panel in PANELS if panel.title == "Lag of consumer groups").queries[
+            "{{group}} {{topic}}"
+        ],
+    )
     assert (lag["metric"], lag["value"][1]) == ({"group": "billing", "topic": "orders"}, "1")
 
 

@@ -48,7 +48,11 @@ class Stream:
     """Writes numbers with acks=all until it is stopped."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._producer = KafkaProducer(bootstrap_servers=cluster.bootstrap_servers.split(","), acks="all", enable_idempotence=True)
+        self._producer = KafkaProducer(
+            bootstrap_servers=cluster.bootstrap_servers.split(","),
+            acks="all",
+            enable_idempotence=True,
+        )
         self._futures: list[object] = []
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -77,12 +81,19 @@ def test_a_partition_moves_while_it_is_written(cluster: Cluster, admin: KafkaAdm
     for target in (others, before, (others[0], before[0], others[1]), (before[1], others[1])):
         assert admin.alter_partition_reassignments({PARTITION: list(target)}) == {PARTITION: None}
         cluster.wait_until(lambda target=target: replicas_of(cluster) == target)
-        assert sorted(cluster.in_sync_replicas("t", 0)) == sorted(target) and cluster.leader_of("t") in target
+        assert (
+            sorted(cluster.in_sync_replicas("t", 0)) == sorted(target)
+            and cluster.leader_of("t") in target
+        )
         gone = [node_id for node_id in cluster.node_ids if node_id not in target]
         cluster.wait_until(lambda gone=gone: not any(has_log(cluster, node_id) for node_id in gone))
     assert admin.list_partition_reassignments() == {}
     sent = stream.finish()
-    consumer = KafkaConsumer(bootstrap_servers=cluster.bootstrap_servers.split(","), auto_offset_reset="earliest", consumer_timeout_ms=TIMEOUT_MS)
+    consumer = KafkaConsumer(
+        bootstrap_servers=cluster.bootstrap_servers.split(","),
+        auto_offset_reset="earliest",
+        consumer_timeout_ms=TIMEOUT_MS,
+    )
     consumer.assign([PARTITION])
     read = [int(next(consumer).value) for _ in range(sent)]
     consumer.close()
@@ -94,28 +105,51 @@ def retry(call: Callable[[], Any]) -> Any:
     for _ in range(TRIES_MAX):
         try:
             return call()
-        except (kafka_errors.KafkaConnectionError, kafka_errors.KafkaTimeoutError, kafka_errors.RequestTimedOutError):
+        except (
+            kafka_errors.KafkaConnectionError,
+            kafka_errors.KafkaTimeoutError,
+            kafka_errors.RequestTimedOutError,
+        ):
             continue
     return call()
 
 
-def test_a_reassignment_is_listed_and_cancelled(cluster: Cluster, request: pytest.FixtureRequest) -> None:
+def test_a_reassignment_is_listed_and_cancelled(
+    cluster: Cluster, request: pytest.FixtureRequest
+) -> None:
     before = replicas_of(cluster)
     down, other = (node_id for node_id in cluster.node_ids if node_id not in before)
     cluster.kill(down)
     cluster.wait_until(lambda: cluster.active_controller() in cluster.running)
-    cluster.wait_until(lambda: cluster.run(lambda: all(cluster.node(node_id).image.brokers[down].fenced for node_id in cluster.running)))
-    admin = request.getfixturevalue("admin")  # Not earlier: kafka-python does not look for another node if the one it chose dies.
+    cluster.wait_until(
+        lambda: cluster.run(
+            lambda: all(
+                cluster.node(node_id).image.brokers[down].fenced for node_id in cluster.running
+            )
+        )
+    )
+    # Not earlier: kafka-python does not look for another node if the one it chose dies.
+    admin = request.getfixturevalue("admin")
     retry(lambda: admin.alter_partition_reassignments({PARTITION: [down, other]}))
-    listed = {"replicas": [down, other, *before], "adding_replicas": [down, other], "removing_replicas": list(before)}
+    listed = {
+        "replicas": [down, other, *before],
+        "adding_replicas": [down, other],
+        "removing_replicas": list(before),
+    }
     assert retry(admin.list_partition_reassignments) == {PARTITION: listed}
-    assert retry(lambda: admin.list_partition_reassignments({"t": [0, 1], "nope": [0]})) == {PARTITION: listed}
+    assert retry(lambda: admin.list_partition_reassignments({"t": [0, 1], "nope": [0]})) == {
+        PARTITION: listed
+    }
     cluster.wait_until(lambda: other in cluster.in_sync_replicas("t", 0))
-    assert retry(lambda: admin.alter_partition_reassignments({PARTITION: None})) == {PARTITION: None}
+    assert retry(lambda: admin.alter_partition_reassignments({PARTITION: None})) == {
+        PARTITION: None
+    }
     cluster.wait_until(lambda: set(replicas_of(cluster)) == set(before))
     cluster.wait_until(lambda: not has_log(cluster, other))
     assert retry(admin.list_partition_reassignments) == {}
-    assert retry(lambda: admin.alter_partition_reassignments({PARTITION: None})) == {PARTITION: kafka_errors.NoReassignmentInProgressError}
+    assert retry(lambda: admin.alter_partition_reassignments({PARTITION: None})) == {
+        PARTITION: kafka_errors.NoReassignmentInProgressError
+    }
 
 
 def test_each_partition_gets_its_own_error(cluster: Cluster, admin: KafkaAdminClient) -> None:
@@ -136,4 +170,7 @@ def test_preferred_leader_election(cluster: Cluster, admin: KafkaAdminClient) ->
     with pytest.raises(kafka_errors.UnknownTopicOrPartitionError):
         admin.elect_leaders(0, {"t": [3]})
     response = admin.elect_leaders(1, {"t": [0]})
-    assert response.replica_election_results[0].partition_result[0].error_code == kafka_errors.ElectionNotNeededError.errno
+    assert (
+        response.replica_election_results[0].partition_result[0].error_code
+        == kafka_errors.ElectionNotNeededError.errno
+    )

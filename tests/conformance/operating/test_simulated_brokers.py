@@ -10,7 +10,9 @@ from benchmarks.measures import Measure
 
 
 @pytest.mark.long
-def test_a_controller_serves_simulated_brokers_through_all_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_controller_serves_simulated_brokers_through_all_steps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     for name in ("SESSION_S", "IDLE_S"):
         monkeypatch.setattr(f"benchmarks.controller.{name}", 0.01)
     measures: list[Measure] = []

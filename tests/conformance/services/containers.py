@@ -1,7 +1,9 @@
-"""Runs the containers of the manual's page `services` without a container engine: as processes in Linux namespaces.
+"""Runs the containers of the manual's page `services` without a container engine: as processes in
+Linux namespaces.
 
-Each container has its own host name, network and volume. Their networks meet at a bridge in a further namespace, so nothing of the machine
-changes. A file in the place of /etc/hosts is their DNS.
+Each container has its own host name, network and volume. Their networks meet at a bridge in a
+further namespace, so nothing of the machine changes. A file in the place of /etc/hosts is their
+DNS.
 """
 
 from __future__ import annotations
@@ -26,7 +28,9 @@ import yaml
 from tests.manual_pages import ROOT, blocks
 from tests.waiting import PATIENT, WAIT_S, eventually
 
-BLOCKS: Final = blocks((ROOT / "raftlog" / "docs" / "guides/services.md").read_text(encoding="utf-8"))
+BLOCKS: Final = blocks(
+    (ROOT / "raftlog" / "docs" / "guides/services.md").read_text(encoding="utf-8")
+)
 (CONTAINERFILE,) = (text for language, text in BLOCKS if language == "dockerfile")
 COMPOSE_FILE, KUBERNETES_FILE = (text for language, text in BLOCKS if language == "yaml")
 IMAGE: Final = dict(line.split(" ", 1) for line in CONTAINERFILE.splitlines())
@@ -42,12 +46,29 @@ echo "$4" > /proc/sys/kernel/hostname; ip link set lo up; echo ready; exec cat
 
 def what_is_missing() -> str | None:
     """Return why containers can't be imitated here, or None."""
-    command = "mount --bind /etc/hosts /etc/nsswitch.conf && ip link add name br0 type bridge && ip link add name va type veth peer name vb"
+    command = (
+        "mount --bind /etc/hosts /etc/nsswitch.conf && ip link add name br0 type bridge && ip "
+        "link add name va type veth peer name vb"
+    )
     try:
-        done = subprocess.run(["unshare", "--net", "--mount", "--uts", "sh", "-c", command], capture_output=True, text=True)
+        done = subprocess.run(
+            ["unshare", "--net", "--mount", "--uts", "sh", "-c", command],
+            capture_output=True,
+            text=True,
+        )
     except OSError as error:
-        return f"containers are imitated with Linux namespaces, which need the command unshare: {error}"
-    return f"containers are imitated with Linux namespaces, which need root and iproute2: {done.stderr.strip()}" if done.returncode else None
+        return (
+            "containers are imitated with Linux namespaces, which need the command unshare: "
+            f"{error}"
+        )
+    return (
+        (
+            "containers are imitated with Linux namespaces, which need root and iproute2: "
+            f"{done.stderr.strip()}"
+        )
+        if done.returncode
+        else None
+    )
 
 
 @dataclass(frozen=True)
@@ -66,21 +87,40 @@ def pod(number: int, *, founded_at: str | None) -> Spec:
     (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
     name = f"{stateful_set['metadata']['name']}-{number}"
     variables = {}
-    for service in (other for other in others if other["kind"] == "Service"):  # Also the headless one, as if it had an address.
+    # Also the headless one, as if it had an address.
+    for service in (other for other in others if other["kind"] == "Service"):
         prefix, host = service["metadata"]["name"].upper().replace("-", "_"), f"{NETWORK}.250"
         for port in service["spec"]["ports"]:
             address, link = f"tcp://{host}:{port['port']}", f"PORT_{port['port']}_TCP"
-            texts = {"SERVICE_HOST": host, "PORT": address, link: address, f"{link}_PROTO": "tcp", f"{link}_ADDR": host}
-            texts |= dict.fromkeys(("SERVICE_PORT", f"SERVICE_PORT_{port['name'].upper()}", f"{link}_PORT"), str(port["port"]))
+            texts = {
+                "SERVICE_HOST": host,
+                "PORT": address,
+                link: address,
+                f"{link}_PROTO": "tcp",
+                f"{link}_ADDR": host,
+            }
+            texts |= dict.fromkeys(
+                ("SERVICE_PORT", f"SERVICE_PORT_{port['name'].upper()}", f"{link}_PORT"),
+                str(port["port"]),
+            )
             variables |= {f"{prefix}_{end}": text for end, text in texts.items()}
     for entry in container["env"]:
         if "value" in entry:
-            variables[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], entry["value"])
+            variables[entry["name"]] = re.sub(
+                r"\$\((\w+)\)", lambda found: variables[found[1]], entry["value"]
+            )
         elif "fieldRef" in entry["valueFrom"]:
-            variables[entry["name"]] = {"metadata.name": name, "metadata.namespace": "shop"}[entry["valueFrom"]["fieldRef"]["fieldPath"]]
+            variables[entry["name"]] = {"metadata.name": name, "metadata.namespace": "shop"}[
+                entry["valueFrom"]["fieldRef"]["fieldPath"]
+            ]
         elif founded_at is not None:
             variables[entry["name"]] = founded_at
-    return Spec(name, f"{name}.{stateful_set['spec']['serviceName']}.shop.svc", variables, container["volumeMounts"][0]["mountPath"])
+    return Spec(
+        name,
+        f"{name}.{stateful_set['spec']['serviceName']}.shop.svc",
+        variables,
+        container["volumeMounts"][0]["mountPath"],
+    )
 
 
 def probe_of_pods(kind: str) -> tuple[int, str]:
@@ -91,11 +131,19 @@ def probe_of_pods(kind: str) -> tuple[int, str]:
 
 
 def compose_services(environ: Mapping[str, str]) -> dict[str, Any]:
-    return dict(yaml.safe_load(re.sub(r"\$\{(\w+):-\}", lambda found: json.dumps(environ.get(found[1], "")), COMPOSE_FILE))["services"])
+    return dict(
+        yaml.safe_load(
+            re.sub(
+                r"\$\{(\w+):-\}", lambda found: json.dumps(environ.get(found[1], "")), COMPOSE_FILE
+            )
+        )["services"]
+    )
 
 
 def compose_container(name: str, service: Mapping[str, Any]) -> Spec:
-    return Spec(service["hostname"], name, service["environment"], service["volumes"][0].partition(":")[2])
+    return Spec(
+        service["hostname"], name, service["environment"], service["volumes"][0].partition(":")[2]
+    )
 
 
 class Engine:
@@ -107,18 +155,32 @@ class Engine:
         (directory / "nsswitch.conf").write_text("passwd: files\ngroup: files\nhosts: files\n")
         self._names: dict[str, str] = {}
         self.publish()
-        bridge = f"ip link add name br0 type bridge; ip addr add {NETWORK}.1/24 dev br0; ip link set br0 up; echo ready; exec cat"
+        bridge = (
+            f"ip link add name br0 type bridge; ip addr add {NETWORK}.1/24 dev br0; "
+            "ip link set br0 up; echo ready; exec cat"
+        )
         self.hub = hold("--net", "sh", "-ec", bridge)
 
     def publish(self, *containers: Container) -> None:
         """Let the names of these containers resolve to their addresses."""
         self._names |= {container.spec.dns_name: container.address for container in containers}
-        with open(self.directory / "hosts", "r+" if self._names else "w") as hosts:  # The mounts keep this very file.
-            hosts.write("127.0.0.1 localhost\n" + "".join(f"{address:15} {name}\n" for name, address in self._names.items()))
+        # The mounts keep this very file.
+        with open(self.directory / "hosts", "r+" if self._names else "w") as hosts:
+            hosts.write(
+                "127.0.0.1 localhost\n"
+                + "".join(f"{address:15} {name}\n" for name, address in self._names.items())
+            )
 
     def start(self, spec: Spec, *, volume: str | None = None) -> Container:
-        """Start a container at a new address. Its name does not resolve to that yet. The default volume has the name of its host."""
-        self.containers.append(Container(self, spec, self.directory / (volume or spec.host_name), len(self.containers) + 2))
+        """Start a container at a new address.
+
+        Its name does not resolve to that yet. The default volume has the name of its host.
+        """
+        self.containers.append(
+            Container(
+                self, spec, self.directory / (volume or spec.host_name), len(self.containers) + 2
+            )
+        )
         return self.containers[-1]
 
     def close(self) -> None:
@@ -130,22 +192,59 @@ class Engine:
 
 def hold(*arguments: object) -> subprocess.Popen[str]:
     """Start a process that holds new namespaces, and wait until it has set them up."""
-    process = subprocess.Popen(["unshare", *map(str, arguments)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    process = subprocess.Popen(
+        ["unshare", *map(str, arguments)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
     assert process.stdout is not None and process.stdout.readline() == "ready\n"
     return process
 
 
 class Container:
     def __init__(self, engine: Engine, spec: Spec, volume: Path, number: int) -> None:
-        self.spec, self.volume, self.address, self._engine = spec, volume, f"{NETWORK}.{number}", engine
+        self.spec, self.volume, self.address, self._engine = (
+            spec,
+            volume,
+            f"{NETWORK}.{number}",
+            engine,
+        )
         (volume / "lost+found").mkdir(parents=True, exist_ok=True)
-        self._sandbox = hold("--net", "--mount", "--uts", "sh", "-ec", SANDBOX, "sh", engine.directory, volume, spec.mount, spec.host_name)
-        outer = f"link add name v{number} type veth peer name eth0 netns {self._sandbox.pid}\nlink set v{number} master br0 up\n"
-        for process, commands in ((engine.hub, outer), (self._sandbox, f"addr add {self.address}/24 dev eth0\nlink set eth0 up\n")):
-            subprocess.run(["nsenter", f"--target={process.pid}", "--net", "ip", "-batch", "-"], input=commands, text=True, check=True)
-        self._variables = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(engine.directory)}
-        self._variables |= {f"RAFTLOG_{name.upper().replace('.', '_')}": value for name, value in PATIENT.items()}
-        self._variables |= dict(word.split("=", 1) for word in shlex.split(IMAGE["ENV"])) | dict(spec.variables)
+        self._sandbox = hold(
+            "--net",
+            "--mount",
+            "--uts",
+            "sh",
+            "-ec",
+            SANDBOX,
+            "sh",
+            engine.directory,
+            volume,
+            spec.mount,
+            spec.host_name,
+        )
+        outer = (
+            f"link add name v{number} type veth peer name eth0 netns {self._sandbox.pid}\n"
+            f"link set v{number} master br0 up\n"
+        )
+        for process, commands in (
+            (engine.hub, outer),
+            (self._sandbox, f"addr add {self.address}/24 dev eth0\nlink set eth0 up\n"),
+        ):
+            subprocess.run(
+                ["nsenter", f"--target={process.pid}", "--net", "ip", "-batch", "-"],
+                input=commands,
+                text=True,
+                check=True,
+            )
+        self._variables = {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "HOME": str(engine.directory),
+        }
+        self._variables |= {
+            f"RAFTLOG_{name.upper().replace('.', '_')}": value for name, value in PATIENT.items()
+        }
+        self._variables |= dict(word.split("=", 1) for word in shlex.split(IMAGE["ENV"])) | dict(
+            spec.variables
+        )
         self._log = engine.directory / f"{number}.log"
         self.restart()
 
@@ -153,10 +252,21 @@ class Container:
         """Start the command of the image."""
         with self._log.open("a") as log:
             command = self._inside(*json.loads(IMAGE["ENTRYPOINT"]), *json.loads(IMAGE["CMD"]))
-            self.process = subprocess.Popen(command, env=self._variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                command, env=self._variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
 
     def _inside(self, *command: str) -> list[str]:
-        return ["nsenter", f"--target={self._sandbox.pid}", "--net", "--mount", "--uts", "setpriv", "--pdeathsig=KILL", *command]
+        return [
+            "nsenter",
+            f"--target={self._sandbox.pid}",
+            "--net",
+            "--mount",
+            "--uts",
+            "setpriv",
+            "--pdeathsig=KILL",
+            *command,
+        ]
 
     @property
     def log(self) -> str:
@@ -166,13 +276,26 @@ class Container:
         eventually(lambda: text in self.log, f"{text!r} in the log of {self.spec.host_name}")
 
     def execute(self, *command: str, stdin: str = "") -> str:
-        """Run a command in the container, as `kubectl exec` does, and return its output. It must succeed."""
-        done = subprocess.run(self._inside(*command), env=self._variables, input=stdin, capture_output=True, text=True, timeout=2 * WAIT_S)
+        """Run a command in the container, as `kubectl exec` does, and return its output.
+
+        It must succeed.
+        """
+        done = subprocess.run(
+            self._inside(*command),
+            env=self._variables,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=2 * WAIT_S,
+        )
         assert done.returncode == 0, done.stderr
         return done.stdout
 
     def probe(self, kind: str) -> tuple[int, str]:
-        """Return the status and the text of the answer to a probe of the StatefulSet. Raises OSError."""
+        """Return the status and the text of the answer to a probe of the StatefulSet.
+
+        Raises OSError.
+        """
         port, path = probe_of_pods(kind)
 
         def ask() -> tuple[int, str]:

@@ -1,4 +1,6 @@
-"""The Containerfile, the compose file and the StatefulSet of the manual, with their own commands and variables."""
+"""The Containerfile, the compose file and the StatefulSet of the manual, with their own commands
+and variables.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,16 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from containers import COMPOSE_FILE, CONTAINERFILE, Container, Engine, compose_container, compose_services, pod, what_is_missing
+from containers import (
+    COMPOSE_FILE,
+    CONTAINERFILE,
+    Container,
+    Engine,
+    compose_container,
+    compose_services,
+    pod,
+    what_is_missing,
+)
 
 from raftlog.config.variables import variable_of
 from raftlog.local.security.protection import PLAIN_MODULE, Protection
@@ -46,7 +57,14 @@ class Orders:
 
     def write(self, container: Container) -> None:
         values = [f"order-{len(self._acknowledged) + number}" for number in range(30)]
-        container.execute(*RAFTLOG, "produce", "orders", "--key-field", "id", stdin="".join(f'{{"id": "{value}"}}\n' for value in values))
+        container.execute(
+            *RAFTLOG,
+            "produce",
+            "orders",
+            "--key-field",
+            "id",
+            stdin="".join(f'{{"id": "{value}"}}\n' for value in values),
+        )
         self._acknowledged += values
 
     def check(self, container: Container) -> None:
@@ -62,7 +80,10 @@ def until_ready(engine: Engine, *containers: Container) -> None:
 
 def check_waits(container: Container, reason: str) -> None:
     container.wait_for_log(reason)
-    assert (container.probe("livenessProbe"), container.probe("readinessProbe")) == ((200, WAITING), (503, WAITING))
+    assert (container.probe("livenessProbe"), container.probe("readinessProbe")) == (
+        (200, WAITING),
+        (503, WAITING),
+    )
     assert [path.name for path in container.volume.iterdir()] == ["lost+found"]
 
 
@@ -75,7 +96,8 @@ def test_the_life_of_a_stateful_set(engine: Engine) -> None:
     orders = Orders(pods[0])
     orders.write(pods[0])
 
-    for number in (2, 1, 0):  # A rolling restart. Each name still resolves to the old address at first.
+    # A rolling restart. Each name still resolves to the old address at first.
+    for number in (2, 1, 0):
         assert pods[number].stop() == 0
         orders.write(pods[number - 1])
         pods[number] = engine.start(pod(number, founded_at=now))
@@ -100,13 +122,19 @@ def test_the_life_of_a_stateful_set(engine: Engine) -> None:
 
     for each in pods:  # No volume is mounted, and the variable is still there.
         each.stop(signal.SIGKILL)
-    empty = [engine.start(pod(number, founded_at=hours_ago(2)), volume=f"unmounted-{number}") for number in range(3)]
+    empty = [
+        engine.start(pod(number, founded_at=hours_ago(2)), volume=f"unmounted-{number}")
+        for number in range(3)
+    ]
     engine.publish(*empty)
     for each in empty:
         check_waits(each, "If the cluster has had data, mount its volumes")
     for each in empty:
         assert each.stop() == 0
-    pods = [engine.start(pod(number, founded_at=hours_ago(2)), volume=each.volume.name) for number, each in enumerate(pods)]
+    pods = [
+        engine.start(pod(number, founded_at=hours_ago(2)), volume=each.volume.name)
+        for number, each in enumerate(pods)
+    ]
     until_ready(engine, *pods)
     orders.write(pods[1])
     orders.check(pods[2])
@@ -122,7 +150,10 @@ def test_compose_until_two_volumes_are_lost(engine: Engine) -> None:
 
     for node in nodes[:2]:
         node.stop(signal.SIGKILL)
-    nodes[:2] = [engine.start(compose_container(name, later[name]), volume=f"second-of-{name}") for name in list(later)[:2]]
+    nodes[:2] = [
+        engine.start(compose_container(name, later[name]), volume=f"second-of-{name}")
+        for name in list(later)[:2]
+    ]
     engine.publish(*nodes)
     for node in nodes[:2]:
         check_waits(node, "knows node")
@@ -138,15 +169,32 @@ def test_compose_until_two_volumes_are_lost(engine: Engine) -> None:
 
 def test_nodes_with_certificates_ask_each_other(engine: Engine) -> None:
     secrets = Protection(engine.directory / "security")
-    secrets.issue(certificate := engine.directory / "node.pem", [pod(number, founded_at=None).dns_name for number in range(4)])
+    secrets.issue(
+        certificate := engine.directory / "node.pem",
+        [pod(number, founded_at=None).dns_name for number in range(4)],
+    )
     login = f'{PLAIN_MODULE} required username="node" password="secret" user_node="secret";'
-    settings = secrets.node_settings(certificate) | dict.fromkeys(("sasl.enabled.mechanisms", "sasl.mechanism.inter.broker.protocol"), "PLAIN")
-    settings |= {"sasl.jaas.config": login, "listener.name.sasl_ssl.plain.sasl.jaas.config": login, "allow.insecure.listeners": "false"}
+    settings = secrets.node_settings(certificate) | dict.fromkeys(
+        ("sasl.enabled.mechanisms", "sasl.mechanism.inter.broker.protocol"), "PLAIN"
+    )
+    settings |= {
+        "sasl.jaas.config": login,
+        "listener.name.sasl_ssl.plain.sasl.jaas.config": login,
+        "allow.insecure.listeners": "false",
+    }
 
     def start(number: int, volume: str | None = None) -> Container:
         spec = pod(number, founded_at=hours_ago(0))
-        variables = {name: text.replace("PLAINTEXT:", "SASL_SSL:") for name, text in spec.variables.items()}
-        return engine.start(replace(spec, variables=variables | {variable_of(name): text for name, text in settings.items()}), volume=volume)
+        variables = {
+            name: text.replace("PLAINTEXT:", "SASL_SSL:") for name, text in spec.variables.items()
+        }
+        return engine.start(
+            replace(
+                spec,
+                variables=variables | {variable_of(name): text for name, text in settings.items()},
+            ),
+            volume=volume,
+        )
 
     pods = [start(number) for number in range(4)]
     until_ready(engine, *pods)
@@ -155,15 +203,25 @@ def test_nodes_with_certificates_ask_each_other(engine: Engine) -> None:
 
 
 def test_the_containerfile_copies_what_exists() -> None:
-    sources = [word for line in CONTAINERFILE.splitlines() if line.startswith("COPY ") for word in line.split()[1:-1]]
+    sources = [
+        word
+        for line in CONTAINERFILE.splitlines()
+        if line.startswith("COPY ")
+        for word in line.split()[1:-1]
+    ]
     assert sources and all((ROOT / source).exists() for source in sources)
 
 
-@pytest.mark.skipif(shutil.which("docker-compose") is None, reason="docker-compose is not installed, so the compose file is not validated")
+@pytest.mark.skipif(
+    shutil.which("docker-compose") is None,
+    reason="docker-compose is not installed, so the compose file is not validated",
+)
 def test_docker_compose_accepts_the_file(tmp_path: Path) -> None:
     (tmp_path / "compose.yaml").write_text(COMPOSE_FILE)
     command = ["docker-compose", "config", "--format", "json"]
-    read = json.loads(subprocess.run(command, cwd=tmp_path, capture_output=True, check=True).stdout)["services"]
+    read = json.loads(
+        subprocess.run(command, cwd=tmp_path, capture_output=True, check=True).stdout
+    )["services"]
     assert {name: service["environment"] for name, service in read.items()} == {
         name: service["environment"] for name, service in compose_services({}).items()
     }

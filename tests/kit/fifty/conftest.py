@@ -1,6 +1,7 @@
 """Where the tests of this folder find Kafka. By default, that is raftlog's test kit.
 
-KAFKA_SERVERS   the `bootstrap.servers` of a running cluster, or `mock` for a mock cluster of librdkafka
+KAFKA_SERVERS   the `bootstrap.servers` of a running cluster, or `mock` for a mock cluster of
+                librdkafka
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ SERVERS = os.environ.get("KAFKA_SERVERS", "")
 
 
 def cluster_scope(fixture_name: str, config: pytest.Config) -> Literal["session", "module"]:
-    """One cluster serves a run of this folder alone. In a larger run, the patches of other tests would reach its nodes."""
+    """One cluster serves a run of this folder alone.
+
+    In a larger run, the patches of other tests would reach its nodes.
+    """
     return "session" if config.rootpath == Path(__file__).parent else "module"
 
 
@@ -39,7 +43,10 @@ def servers(request: pytest.FixtureRequest) -> Iterator[str]:
     """A cluster that creates topics with four partitions when they are first used."""
     if SERVERS == "mock":
         owner = Producer({"test.mock.num.brokers": 1})  # The cluster lives as long as this client.
-        yield ",".join(f"{broker.host}:{broker.port}" for broker in owner.list_topics(timeout=WAIT_S).brokers.values())
+        yield ",".join(
+            f"{broker.host}:{broker.port}"
+            for broker in owner.list_topics(timeout=WAIT_S).brokers.values()
+        )
     elif SERVERS:
         yield SERVERS
     else:

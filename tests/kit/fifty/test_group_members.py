@@ -55,11 +55,15 @@ def test_the_others_take_over_when_a_member_leaves(kafka: Kafka, topic: str, gro
     wait_until(lambda: partitions(second) == {0, 1, 2, 3}, second)
 
 
-def test_a_cooperative_member_keeps_half_of_its_partitions(kafka: Kafka, topic: str, group: str) -> None:
+def test_a_cooperative_member_keeps_half_of_its_partitions(
+    kafka: Kafka, topic: str, group: str
+) -> None:
     kafka.send(topic, b"tea")
     settings = {"partition.assignment.strategy": "cooperative-sticky"}
     revoked: list[TopicPartition] = []
-    first = kafka.consumer(topic, group=group, settings=settings, on_revoke=lambda _, lost: revoked.extend(lost))
+    first = kafka.consumer(
+        topic, group=group, settings=settings, on_revoke=lambda _, lost: revoked.extend(lost)
+    )
     wait_until(lambda: len(partitions(first)) == 4, first)
     second = kafka.consumer(topic, group=group, settings=settings)
     wait_until(lambda: len(partitions(first)) == len(partitions(second)) == 2, first, second)
@@ -70,7 +74,12 @@ def test_a_static_member_gets_its_partitions_back(kafka: Kafka, topic: str, grou
     kafka.send(topic, b"tea")
     revoked: list[TopicPartition] = []
     first = kafka.consumer(topic, group=group, settings={"group.instance.id": "one"})
-    second = kafka.consumer(topic, group=group, settings={"group.instance.id": "two"}, on_revoke=lambda _, lost: revoked.extend(lost))
+    second = kafka.consumer(
+        topic,
+        group=group,
+        settings={"group.instance.id": "two"},
+        on_revoke=lambda _, lost: revoked.extend(lost),
+    )
     wait_until(lambda: len(partitions(first)) == len(partitions(second)) == 2, first, second)
     revoked.clear()
     before = partitions(first)

@@ -29,7 +29,9 @@ def test_reading_can_begin_at_a_time(kafka: Kafka, topic: str) -> None:
     for hour in range(5):
         kafka.send(topic, str(hour).encode(), partition=0, timestamp=first_ms + hour * HOUR_MS)
     consumer = kafka.consumer()
-    found = consumer.offsets_for_times([TopicPartition(topic, 0, first_ms + 2 * HOUR_MS - 1)], timeout=WAIT_S)
+    found = consumer.offsets_for_times(
+        [TopicPartition(topic, 0, first_ms + 2 * HOUR_MS - 1)], timeout=WAIT_S
+    )
     assert found[0].offset == 2
     consumer.assign(found)
     assert values(read(consumer, 3)) == [b"2", b"3", b"4"]
@@ -37,12 +39,17 @@ def test_reading_can_begin_at_a_time(kafka: Kafka, topic: str) -> None:
 
 def test_the_watermarks_show_how_much_there_is(kafka: Kafka, topic: str) -> None:
     kafka.send(topic, b"tea", b"milk", b"bread", partition=3)
-    assert kafka.consumer().get_watermark_offsets(TopicPartition(topic, 3), timeout=WAIT_S) == (0, 3)
+    assert kafka.consumer().get_watermark_offsets(TopicPartition(topic, 3), timeout=WAIT_S) == (
+        0,
+        3,
+    )
 
 
 def test_a_program_can_begin_with_new_records(kafka: Kafka, topic: str) -> None:
     kafka.send(topic, b"old", partition=0)
-    consumer = kafka.consumer(topic, settings={"auto.offset.reset": "latest", "enable.partition.eof": True})
+    consumer = kafka.consumer(
+        topic, settings={"auto.offset.reset": "latest", "enable.partition.eof": True}
+    )
     ends: set[int] = set()
     while len(ends) < 4:  # The end of each partition.
         event = consumer.poll(WAIT_S)
@@ -52,7 +59,9 @@ def test_a_program_can_begin_with_new_records(kafka: Kafka, topic: str) -> None:
     assert values(read(consumer, 1)) == [b"new"]
 
 
-def test_an_offset_that_does_not_exist_is_an_error_if_the_program_wants_that(kafka: Kafka, topic: str) -> None:
+def test_an_offset_that_does_not_exist_is_an_error_if_the_program_wants_that(
+    kafka: Kafka, topic: str
+) -> None:
     kafka.send(topic, b"tea", partition=0)
     consumer = kafka.consumer(settings={"auto.offset.reset": "error"})
     consumer.assign([TopicPartition(topic, 0, 100)])
@@ -90,7 +99,10 @@ def test_a_pattern_finds_all_topics(kafka: Kafka, topic: str) -> None:
     kafka.send(f"{topic}-berlin", b"tea")
     kafka.send(f"{topic}-paris", b"coffee")
     consumer = kafka.consumer(f"^{topic}-.*")
-    assert sorted(message.topic() for message in read(consumer, 2)) == [f"{topic}-berlin", f"{topic}-paris"]
+    assert sorted(message.topic() for message in read(consumer, 2)) == [
+        f"{topic}-berlin",
+        f"{topic}-paris",
+    ]
 
 
 def test_an_unknown_topic_is_reported(kafka: Kafka, topic: str) -> None:

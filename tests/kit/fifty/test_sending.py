@@ -10,7 +10,9 @@ from kafka_clients import HOUR_MS, WAIT_S, Kafka, send, values
 
 
 def test_a_record_arrives_with_its_key_and_headers(kafka: Kafka, topic: str) -> None:
-    kafka.send(topic, b"tea", key=b"anna", headers=[("source", b"web"), ("trace", b"1"), ("trace", b"2")])
+    kafka.send(
+        topic, b"tea", key=b"anna", headers=[("source", b"web"), ("trace", b"1"), ("trace", b"2")]
+    )
     [message] = kafka.read(topic, 1)
     assert (message.key(), message.value()) == (b"anna", b"tea")
     assert message.headers() == [("source", b"web"), ("trace", b"1"), ("trace", b"2")]
@@ -18,7 +20,11 @@ def test_a_record_arrives_with_its_key_and_headers(kafka: Kafka, topic: str) -> 
 
 def test_the_delivery_reports_have_the_offsets(kafka: Kafka, topic: str) -> None:
     messages = kafka.send(topic, b"tea", b"milk", b"bread", partition=2)
-    assert [(message.partition(), message.offset()) for message in messages] == [(2, 0), (2, 1), (2, 2)]
+    assert [(message.partition(), message.offset()) for message in messages] == [
+        (2, 0),
+        (2, 1),
+        (2, 2),
+    ]
 
 
 def test_records_with_the_same_key_stay_in_order(kafka: Kafka, topic: str) -> None:
@@ -29,12 +35,17 @@ def test_records_with_the_same_key_stay_in_order(kafka: Kafka, topic: str) -> No
     by_key: dict[bytes, list[int]] = {}
     for message in kafka.read(topic, 100):
         by_key.setdefault(message.key(), []).append(int(message.value()))
-    assert by_key == {f"customer-{number}".encode(): list(range(number, 100, 5)) for number in range(5)}
+    assert by_key == {
+        f"customer-{number}".encode(): list(range(number, 100, 5)) for number in range(5)
+    }
 
 
 def test_java_programs_choose_the_same_partition_for_a_key(kafka: Kafka, topic: str) -> None:
     producer = kafka.producer({"partitioner": "murmur2_random"})
-    partitions = [send(producer, topic, b"tea", key=key)[0].partition() for key in (b"anna", b"ben", b"carla", b"dan")]
+    partitions = [
+        send(producer, topic, b"tea", key=key)[0].partition()
+        for key in (b"anna", b"ben", b"carla", b"dan")
+    ]
     assert partitions == [3, 1, 0, 1]
 
 
@@ -83,9 +94,16 @@ def test_an_invalid_topic_name_is_refused(kafka: Kafka) -> None:
     assert refusal.value.args[0].code() == KafkaError.TOPIC_EXCEPTION
 
 
-def test_an_idempotent_producer_writes_each_record_once_and_in_order(kafka: Kafka, topic: str) -> None:
+def test_an_idempotent_producer_writes_each_record_once_and_in_order(
+    kafka: Kafka, topic: str
+) -> None:
     sent = [str(number).encode() for number in range(5_000)]
-    send(kafka.producer({"enable.idempotence": True, "batch.num.messages": 100}), topic, *sent, partition=0)
+    send(
+        kafka.producer({"enable.idempotence": True, "batch.num.messages": 100}),
+        topic,
+        *sent,
+        partition=0,
+    )
     messages = kafka.read(topic, 5_000)
     assert values(messages) == sent
     assert [message.offset() for message in messages] == list(range(5_000))

@@ -35,7 +35,9 @@ def test_nobody_sees_an_aborted_transaction(kafka: Kafka, topic: str) -> None:
     assert values(read(kafka.consumer(topic, settings=COMMITTED), 1)) == [b"right"]
 
 
-def test_a_reader_of_uncommitted_records_sees_an_aborted_transaction(kafka: Kafka, topic: str) -> None:
+def test_a_reader_of_uncommitted_records_sees_an_aborted_transaction(
+    kafka: Kafka, topic: str
+) -> None:
     producer = transactional(kafka, topic)
     producer.begin_transaction()
     send(producer, topic, b"wrong", partition=0)
@@ -51,7 +53,11 @@ def test_an_open_transaction_is_not_visible_until_its_commit(kafka: Kafka, topic
     consumer = kafka.consumer(settings={**COMMITTED, "enable.partition.eof": True})
     consumer.assign([TopicPartition(topic, 0, 0)])
     event = consumer.poll(WAIT_S)
-    assert event is not None and event.error() is not None and event.error().code() == KafkaError._PARTITION_EOF
+    assert (
+        event is not None
+        and event.error() is not None
+        and event.error().code() == KafkaError._PARTITION_EOF
+    )
     producer.commit_transaction(WAIT_S)
     assert values(read(consumer, 1)) == [b"tea"]
 
@@ -62,7 +68,9 @@ def bill(kafka: Kafka, topic: str, group: str, producer: Producer) -> Consumer:
     [order] = read(consumer, 1)
     producer.begin_transaction()
     producer.produce(f"{topic}-bills", b"bill for " + order.value())
-    producer.send_offsets_to_transaction(consumer.position(consumer.assignment()), consumer.consumer_group_metadata(), WAIT_S)
+    producer.send_offsets_to_transaction(
+        consumer.position(consumer.assignment()), consumer.consumer_group_metadata(), WAIT_S
+    )
     return consumer
 
 

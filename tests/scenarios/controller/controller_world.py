@@ -1,4 +1,7 @@
-"""Controllers that share an in-memory log under a virtual clock. Brokers are only connections and epochs."""
+"""Controllers that share an in-memory log under a virtual clock.
+
+Brokers are only connections and epochs.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,9 @@ def fields(**values: Any) -> SimpleNamespace:
 
 
 def settings(**changes: Any) -> Settings:
-    base = Settings(node_id=1, controller_quorum_voters=("1@127.0.0.1:1", "2@127.0.0.1:2", "3@127.0.0.1:3"))
+    base = Settings(
+        node_id=1, controller_quorum_voters=("1@127.0.0.1:1", "2@127.0.0.1:2", "3@127.0.0.1:3")
+    )
     return dataclasses.replace(base, **changes)
 
 
@@ -110,7 +115,9 @@ class FakeLog:
         if self.refuses:
             future.set_exception(KafkaStorageError("refused"))
             return future
-        batch = CommittedBatch(self.end_offset, self.end_offset + len(records), epoch, 0, tuple(records))
+        batch = CommittedBatch(
+            self.end_offset, self.end_offset + len(records), epoch, 0, tuple(records)
+        )
         self.end_offset = batch.end_offset
         self.open.append((batch, future))
         if not self.hold:
@@ -174,7 +181,11 @@ class World:
         self.are_logs_reported = False
 
     def new_controller(self, node_id: int) -> Controller:
-        controller = Controller(dataclasses.replace(self.settings, node_id=node_id), self.environment, cluster_id=CLUSTER_ID)
+        controller = Controller(
+            dataclasses.replace(self.settings, node_id=node_id),
+            self.environment,
+            cluster_id=CLUSTER_ID,
+        )
         self.log.join(controller)
         return controller
 
@@ -187,7 +198,13 @@ class World:
     def image(self) -> MetadataImage:
         return self.controllers[1].image
 
-    def handle(self, controller: Controller, api_key: int, request: Any, connection: FakeConnection | None = None) -> Any:
+    def handle(
+        self,
+        controller: Controller,
+        api_key: int,
+        request: Any,
+        connection: FakeConnection | None = None,
+    ) -> Any:
         """Let a controller decide a request, as its listener does."""
         if api_key == ApiKey.BROKER_HEARTBEAT:
             return controller.heartbeat(request, connection)
@@ -200,9 +217,13 @@ class World:
         if api_key == ApiKey.RAFTLOG_REPORT_LOG_ENDS:
             return controller.report_log_ends(request)
         sender: Any = types.SimpleNamespace(principal=ANONYMOUS)
-        return decide_by(controller, self.settings, self.environment)(DECIDED[api_key])(sender, request)
+        return decide_by(controller, self.settings, self.environment)(DECIDED[api_key])(
+            sender, request
+        )
 
-    async def ask(self, api_key: int, request: Any, connection: FakeConnection | None = None) -> tuple[ErrorCode, Any]:
+    async def ask(
+        self, api_key: int, request: Any, connection: FakeConnection | None = None
+    ) -> tuple[ErrorCode, Any]:
         """Return (top-level error, response)."""
         try:
             reply = await self.handle(self.active, api_key, request, connection)
@@ -215,7 +236,13 @@ class World:
         before = self.brokers.get(node_id)
         directory = uuid.UUID(int=1000 + node_id)
         incarnation = uuid.UUID(int=self.rng.getrandbits(128), version=4)
-        self.brokers[node_id] = Broker(node_id, incarnation, directory, rack if before is None else before.rack, reports=self.are_logs_reported)
+        self.brokers[node_id] = Broker(
+            node_id,
+            incarnation,
+            directory,
+            rack if before is None else before.rack,
+            reports=self.are_logs_reported,
+        )
         if before is not None and is_clean:
             self.brokers[node_id].closed_in = before.epoch
         return self.brokers[node_id]
@@ -230,7 +257,13 @@ class World:
         return code, reply
 
     async def heartbeat(
-        self, broker: Broker, *, fence: bool = False, shut_down: bool = False, behind: bool = False, offline: tuple[Any, ...] = ()
+        self,
+        broker: Broker,
+        *,
+        fence: bool = False,
+        shut_down: bool = False,
+        behind: bool = False,
+        offline: tuple[Any, ...] = (),
     ) -> tuple[ErrorCode, Any]:
         request = fields(
             broker_id=broker.node_id,
@@ -259,8 +292,13 @@ def registration(broker: Broker) -> SimpleNamespace:
         broker_id=broker.node_id,
         cluster_id=CLUSTER_ID,
         incarnation_id=broker.incarnation,
-        listeners=(fields(name="PLAINTEXT", host="h", port=9000 + broker.node_id, security_protocol=0),),
-        features=tuple(fields(name=name, min_supported_version=low, max_supported_version=high) for name, (low, high) in features.items()),
+        listeners=(
+            fields(name="PLAINTEXT", host="h", port=9000 + broker.node_id, security_protocol=0),
+        ),
+        features=tuple(
+            fields(name=name, min_supported_version=low, max_supported_version=high)
+            for name, (low, high) in features.items()
+        ),
         rack=broker.rack,
         is_migrating_zk_broker=False,
         log_dirs=(broker.directory,),
@@ -280,7 +318,10 @@ def topic(
         name=name,
         num_partitions=partitions,
         replication_factor=factor,
-        assignments=tuple(fields(partition_index=index, broker_ids=ids) for index, ids in enumerate(assignments or ())),
+        assignments=tuple(
+            fields(partition_index=index, broker_ids=ids)
+            for index, ids in enumerate(assignments or ())
+        ),
         configs=tuple(fields(name=key, value=value) for key, value in (configs or {}).items()),
     )
 
@@ -290,9 +331,17 @@ def create_topics(*topics: SimpleNamespace, validate_only: bool = False) -> Simp
 
 
 def alter_partition(
-    world_broker: Broker, image: MetadataImage, name: str, partition_id: int, isr: tuple[int, ...], **changes: Any
+    world_broker: Broker,
+    image: MetadataImage,
+    name: str,
+    partition_id: int,
+    isr: tuple[int, ...],
+    **changes: Any,
 ) -> SimpleNamespace:
-    """Return the AlterPartition request of a leader with the epochs of `image`. `changes` override fields of the partition."""
+    """Return the AlterPartition request of a leader with the epochs of `image`.
+
+    `changes` override fields of the partition.
+    """
     partition = image.partition((name, partition_id))
     assert partition is not None
     values = {
@@ -300,7 +349,11 @@ def alter_partition(
         "leader_epoch": partition.leader_epoch,
         "new_isr": (),
         "new_isr_with_epochs": tuple(
-            fields(broker_id=node_id, broker_epoch=image.brokers[node_id].epoch if node_id in image.brokers else -1) for node_id in isr
+            fields(
+                broker_id=node_id,
+                broker_epoch=image.brokers[node_id].epoch if node_id in image.brokers else -1,
+            )
+            for node_id in isr
         ),
         "leader_recovery_state": 0,
         "partition_epoch": partition.partition_epoch,

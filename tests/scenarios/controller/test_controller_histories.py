@@ -39,7 +39,11 @@ class Checker:
             for partition_id, partition in item.partitions.items():
                 self.check_partition(image, partition, name)
                 old = before.topics.get(name)
-                if old is not None and old.topic_id == item.topic_id and partition_id in old.partitions:
+                if (
+                    old is not None
+                    and old.topic_id == item.topic_id
+                    and partition_id in old.partitions
+                ):
                     self.check_step(old.partitions[partition_id], partition)
                     if partition != old.partitions[partition_id]:
                         assert partition_id in delta.changed_partitions[name]
@@ -59,11 +63,17 @@ class Checker:
         assert set(partition.isr) | set(partition.elr) <= set(partition.replicas)
         assert not set(partition.isr) & set(partition.elr)
         minimum = int(image.configs[r.RESOURCE_BROKER, ""]["min.insync.replicas"])
-        assert not partition.elr or len(partition.isr) < minimum, "a leader with enough followers may have committed records without them"
-        assert len(set(partition.isr)) == len(partition.isr) and len(set(partition.replicas)) == len(partition.replicas)
+        assert not partition.elr or len(partition.isr) < minimum, (
+            "a leader with enough followers may have committed records without them"
+        )
+        assert len(set(partition.isr)) == len(partition.isr) and len(
+            set(partition.replicas)
+        ) == len(partition.replicas)
         assert partition.leader == NO_NODE or partition.leader in partition.isr
         assert len(partition.directories) == len(partition.replicas)
-        assert set(partition.adding) <= set(partition.replicas) and set(partition.removing) <= set(partition.replicas)
+        assert set(partition.adding) <= set(partition.replicas) and set(partition.removing) <= set(
+            partition.replicas
+        )
         assert partition.original_replicas and partition.target_replicas
         if partition.leader != NO_NODE:
             broker = image.brokers.get(partition.leader)
@@ -80,7 +90,9 @@ class Checker:
         if new != old:
             assert new.partition_epoch > old.partition_epoch
         if not set(old.replicas) <= set(new.replicas):
-            assert new.leader_epoch > old.leader_epoch, "removing a replica needs a new leader epoch"
+            assert new.leader_epoch > old.leader_epoch, (
+                "removing a replica needs a new leader epoch"
+            )
 
     @staticmethod
     def check_delta(before, image, delta) -> None:
@@ -92,8 +104,13 @@ class Checker:
 
     @staticmethod
     def check_loads(image) -> None:
-        ongoing = {name: {p for p, partition in item.partitions.items() if partition.reassigning} for name, item in image.topics.items()}
-        assert image.reassigning == {name: partitions for name, partitions in ongoing.items() if partitions}
+        ongoing = {
+            name: {p for p, partition in item.partitions.items() if partition.reassigning}
+            for name, item in image.topics.items()
+        }
+        assert image.reassigning == {
+            name: partitions for name, partitions in ongoing.items() if partitions
+        }
         leading, preferred, replicas = Counter(), Counter(), Counter()
         for item in image.topics.values():
             for partition in item.partitions.values():
@@ -102,7 +119,11 @@ class Checker:
                 replicas.update(partition.replicas)
         del leading[NO_NODE]
         for node_id in leading.keys() | replicas.keys() | image.loads.keys():
-            assert tuple(image.load(node_id)) == (leading[node_id], preferred[node_id], replicas[node_id])
+            assert tuple(image.load(node_id)) == (
+                leading[node_id],
+                preferred[node_id],
+                replicas[node_id],
+            )
 
 
 class History:
@@ -112,7 +133,8 @@ class History:
         self.world = world
         self.rng = rng
         self.tasks: list[asyncio.Task] = []
-        self.asked: dict[tuple[str, int], set[frozenset[int]]] = {}  # The target replicas of all reassignments.
+        # The target replicas of all reassignments.
+        self.asked: dict[tuple[str, int], set[frozenset[int]]] = {}
 
     def later(self, coroutine) -> None:
         self.tasks.append(asyncio.get_running_loop().create_task(coroutine))
@@ -164,9 +186,17 @@ class History:
         self.later(self.world.register(self.broker()))
 
     async def heartbeat(self) -> None:
-        flags = {"shut_down": self.rng.random() < 0.05, "fence": self.rng.random() < 0.05, "behind": self.rng.random() < 0.1}
+        flags = {
+            "shut_down": self.rng.random() < 0.05,
+            "fence": self.rng.random() < 0.05,
+            "behind": self.rng.random() < 0.1,
+        }
         broker = self.broker()
-        self.later(self.world.register(broker) if broker.epoch == -1 else self.world.heartbeat(broker, **flags))
+        self.later(
+            self.world.register(broker)
+            if broker.epoch == -1
+            else self.world.heartbeat(broker, **flags)
+        )
 
     async def disconnect(self) -> None:
         broker = self.broker()
@@ -194,11 +224,17 @@ class History:
         if found is None:
             return
         partition = self.world.active.image.partition(found)
-        isr = [node_id for node_id in partition.replicas if node_id == partition.leader or self.rng.random() < 0.6]
+        isr = [
+            node_id
+            for node_id in partition.replicas
+            if node_id == partition.leader or self.rng.random() < 0.6
+        ]
         leader = self.world.brokers.get(partition.leader)
         if leader is None or self.rng.random() < 0.05:
             leader = self.broker()
-        self.later(self.world.ask(56, alter_partition(leader, self.world.active.image, *found, tuple(isr))))
+        self.later(
+            self.world.ask(56, alter_partition(leader, self.world.active.image, *found, tuple(isr)))
+        )
 
     async def reassign(self) -> None:
         found = self.some_partition()
@@ -209,36 +245,68 @@ class History:
             replicas = tuple(self.rng.sample(NODES, self.rng.randint(1, 3)))
             self.asked.setdefault(found, set()).add(frozenset(replicas))
         asked = fields(partition_index=found[1], replicas=replicas)
-        request = fields(topics=(fields(name=found[0], partitions=(asked,)),), allow_replication_factor_change=True, timeout=1)
+        request = fields(
+            topics=(fields(name=found[0], partitions=(asked,)),),
+            allow_replication_factor_change=True,
+            timeout=1,
+        )
         self.later(self.world.ask(45, request))
 
     async def admit(self) -> None:
         """The leader of a moving partition adds all active replicas to the ISR."""
         image = self.world.active.image
-        moving = [(name, index) for name, indexes in sorted(image.reassigning.items()) for index in sorted(indexes)]
+        moving = [
+            (name, index)
+            for name, indexes in sorted(image.reassigning.items())
+            for index in sorted(indexes)
+        ]
         if moving:
             name, index = self.rng.choice(moving)
             partition = image.partition((name, index))
-            isr = tuple(n for n in partition.replicas if n == partition.leader or (n in image.brokers and image.brokers[n].active))
+            isr = tuple(
+                n
+                for n in partition.replicas
+                if n == partition.leader or (n in image.brokers and image.brokers[n].active)
+            )
             if partition.leader in self.world.brokers:
-                self.later(self.world.ask(56, alter_partition(self.world.brokers[partition.leader], image, name, index, isr)))
+                self.later(
+                    self.world.ask(
+                        56,
+                        alter_partition(
+                            self.world.brokers[partition.leader], image, name, index, isr
+                        ),
+                    )
+                )
 
     async def list_reassignments(self) -> None:
         async def asked() -> None:
             code, reply = await self.world.ask(46, fields(topics=None, timeout=1))
             if code.name == "none":
-                assert all(part["adding_replicas"] or part["removing_replicas"] for item in reply["topics"] for part in item["partitions"])
+                assert all(
+                    part["adding_replicas"] or part["removing_replicas"]
+                    for item in reply["topics"]
+                    for part in item["partitions"]
+                )
 
         self.later(asked())
 
     async def elect(self) -> None:
-        self.later(self.world.ask(43, fields(election_type=self.rng.choice((0, 0, 1)), topic_partitions=None, timeout=1)))
+        self.later(
+            self.world.ask(
+                43,
+                fields(election_type=self.rng.choice((0, 0, 1)), topic_partitions=None, timeout=1),
+            )
+        )
 
     async def config(self) -> None:
         found = self.some_partition()
         if found is not None:
             value = self.rng.choice(("true", "false"))
-            change = fields(name="unclean.leader.election.enable", value=value, config_operation=self.rng.choice((0, 1)))
+            change = fields(
+                name="unclean.leader.election.enable",
+                value=value,
+                config_operation=self.rng.choice((0, 1)),
+            )
             resource = fields(resource_type=2, resource_name=found[0], configs=(change,))
             self.later(self.world.ask(44, fields(resources=(resource,), validate_only=False)))
 
@@ -267,7 +335,11 @@ class History:
 
 async def simulate(seed: int) -> World:
     rng = random.Random(seed)
-    world = World(leader_imbalance_check_interval_seconds=1, broker_session_timeout_ms=2000, min_insync_replicas=rng.choice((1, 2)))
+    world = World(
+        leader_imbalance_check_interval_seconds=1,
+        broker_session_timeout_ms=2000,
+        min_insync_replicas=rng.choice((1, 2)),
+    )
     checker = Checker(world)
     history = History(world, rng)
     world.log.elect(world.controllers[1])
@@ -289,22 +361,31 @@ async def simulate(seed: int) -> World:
 
 
 def check_reassignments(world: World, asked: dict[tuple[str, int], set[frozenset[int]]]) -> None:
-    """Check each record: a reassignment ends with the requested or the original replicas, and all new replicas are in sync."""
+    """Check each record: a reassignment ends with the requested or the original replicas, and all
+    new replicas are in sync.
+    """
     image = MetadataImage()
     for record in committed(world):
         before, (image, _) = image, apply_batch(image, [record], offset=image.offset + 1, epoch=1)
         if not isinstance(record, r.PartitionChangeRecord):
             continue
-        old, new = (each.topic_by_id(record.topic_id).partitions[record.partition_id] for each in (before, image))
+        old, new = (
+            each.topic_by_id(record.topic_id).partitions[record.partition_id]
+            for each in (before, image)
+        )
         targets = asked.get((image.topic_names[record.topic_id], record.partition_id), set())
         was, now = frozenset(old.original_replicas), frozenset(new.original_replicas)
         if set(old.replicas) != set(new.replicas):
-            assert set(old.isr) - set(new.isr) <= set(old.replicas) - set(new.replicas), "only removed replicas may leave the ISR in this change"
+            assert set(old.isr) - set(new.isr) <= set(old.replicas) - set(new.replicas), (
+                "only removed replicas may leave the ISR in this change"
+            )
         if new.reassigning:
             assert now == was, "the original replicas must stay known"
             assert frozenset(new.target_replicas) in targets
         elif now != was:
-            assert now in targets and set(new.isr) == now, "it must end with all target replicas in sync"
+            assert now in targets and set(new.isr) == now, (
+                "it must end with all target replicas in sync"
+            )
         elif old.reassigning and old.target_replicas != new.replicas:
             assert frozenset(new.replicas) == was
 
@@ -326,7 +407,9 @@ def committed(world: World) -> Iterator[r.MetadataRecord]:
 
 
 def check_replay(world: World, rng: random.Random) -> None:
-    """Check that a snapshot at any batch plus the rest of the log gives the same image as the whole log."""
+    """Check that a snapshot at any batch plus the rest of the log gives the same image as the whole
+    log.
+    """
     cut = rng.randrange(len(world.log.batches) + 1)
     image = MetadataImage()
     for batch in world.log.batches[:cut]:
@@ -335,7 +418,9 @@ def check_replay(world: World, rng: random.Random) -> None:
     follower = world.new_controller(9)
     world.log.controllers.remove(follower)
     follower.leadership_changed(Leadership())
-    other, _ = apply_batch(MetadataImage(), map(r.decode, snapshot), offset=image.offset, epoch=image.epoch)
+    other, _ = apply_batch(
+        MetadataImage(), map(r.decode, snapshot), offset=image.offset, epoch=image.epoch
+    )
     assert other == image
     for batch in world.log.batches[cut:]:
         other, _ = applied(other, batch)
@@ -344,7 +429,9 @@ def check_replay(world: World, rng: random.Random) -> None:
 
 
 def applied(image: MetadataImage, batch: CommittedBatch) -> tuple[MetadataImage, MetadataDelta]:
-    return apply_batch(image, map(r.decode, batch.records), offset=batch.end_offset, epoch=batch.epoch)
+    return apply_batch(
+        image, map(r.decode, batch.records), offset=batch.end_offset, epoch=batch.epoch
+    )
 
 
 @pytest.mark.parametrize("seed", seeds(40, short=5))
@@ -355,7 +442,10 @@ def test_random_history(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", seeds(100, 110, short=5))
 def test_random_history_in_small_entries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Decisions larger than an entry use metadata transactions. If the controller fails in the middle, the transaction is aborted."""
+    """Decisions larger than an entry use metadata transactions.
+
+    If the controller fails in the middle, the transaction is aborted.
+    """
     monkeypatch.setattr("raftlog.controller.decisions.ENTRY_RECORDS_MAX", 3)
     world = run(simulate(seed))
     kinds = {r.decode(value).__class__ for batch in world.log.batches for value in batch.records}
@@ -370,7 +460,9 @@ def test_an_unfinished_transaction_is_aborted(monkeypatch: pytest.MonkeyPatch) -
         world.log.elect(world.controllers[1])
         await world.up(1, 2)
         world.log.hold = True
-        asked = asyncio.get_running_loop().create_task(world.ask(19, create_topics(topic("half", partitions=8, factor=1))))
+        asked = asyncio.get_running_loop().create_task(
+            world.ask(19, create_topics(topic("half", partitions=8, factor=1)))
+        )
         await asyncio.sleep(0.01)
         assert [len(batch.records) for batch, _ in world.log.open] == [3, 3, 3, 2]
         world.log.elect(world.controllers[2], survivors=2)

@@ -39,7 +39,9 @@ class Client:
         controller = world.controllers[node_id]
         forwarded = {api.key for api in APIS if api.is_forwarded}
         controllers = Controllers(world.settings)
-        envelopes = ControllerHandlers(controller, controllers=controllers, cluster_id=CLUSTER_ID, forwarded=forwarded)
+        envelopes = ControllerHandlers(
+            controller, controllers=controllers, cluster_id=CLUSTER_ID, forwarded=forwarded
+        )
         families = (BrokerHandlers(controller), ElectionHandlers(controller), envelopes)
         answered = [api for family in families for api in handlers_of(family)]
         self.router = make_router(
@@ -58,7 +60,9 @@ class Client:
     async def ask(self, api_key: int, version: int, **fields: Any) -> Fields:
         frame = encode_request(api_key, version, 7, "c", fields)
         header = parse_request_header(frame)
-        context = RequestContext(self.connection, api_key, version, header.correlation_id, header.client_id, "CONTROLLER")
+        context = RequestContext(
+            self.connection, api_key, version, header.correlation_id, header.client_id, "CONTROLLER"
+        )
         response = self.router.dispatch(context, memoryview(frame)[header.body_offset :])
         if inspect.isawaitable(response):
             response = await response
@@ -68,10 +72,22 @@ class Client:
         return answer
 
     async def ask_enveloped(
-        self, api_key: int, version: int, *, address: bytes = b"\x7f\0\0\1", principal: bytes = ALICE, **fields: Any
+        self,
+        api_key: int,
+        version: int,
+        *,
+        address: bytes = b"\x7f\0\0\1",
+        principal: bytes = ALICE,
+        **fields: Any,
     ) -> tuple[int, Fields | None]:
         inner = encode_request(api_key, version, 9, "inner", fields)
-        answer = await self.ask(ApiKey.ENVELOPE, 0, request_data=inner, request_principal=principal, client_host_address=address)
+        answer = await self.ask(
+            ApiKey.ENVELOPE,
+            0,
+            request_data=inner,
+            request_principal=principal,
+            client_host_address=address,
+        )
         if answer.response_data is None:
             return answer.error_code, None
         correlation_id, reply = decode_response(api_key, version, answer.response_data)
@@ -90,7 +106,13 @@ class _Connection:
 
 
 def topic(name: str) -> dict[str, Any]:
-    return {"name": name, "num_partitions": 2, "replication_factor": 1, "assignments": [], "configs": []}
+    return {
+        "name": name,
+        "num_partitions": 2,
+        "replication_factor": 1,
+        "assignments": [],
+        "configs": [],
+    }
 
 
 async def three_brokers() -> World:
@@ -105,25 +127,45 @@ def test_forwarded_client_requests() -> None:
         world = await three_brokers()
         client = Client(world, 1)
         for version in (2, 7):
-            code, reply = await client.ask_enveloped(ApiKey.CREATE_TOPICS, version, topics=[topic(f"t{version}")], timeout=1000)
+            code, reply = await client.ask_enveloped(
+                ApiKey.CREATE_TOPICS, version, topics=[topic(f"t{version}")], timeout=1000
+            )
             assert code == ErrorCode.none and reply is not None
             assert reply.topics[0].error_code == ErrorCode.none
         assert len(world.image.topics["t7"].partitions) == 2
-        code, reply = await client.ask_enveloped(ApiKey.DELETE_TOPICS, 6, topics=[{"name": "t7", "topic_id": None}], timeout=1000)
+        code, reply = await client.ask_enveloped(
+            ApiKey.DELETE_TOPICS, 6, topics=[{"name": "t7", "topic_id": None}], timeout=1000
+        )
         assert reply is not None and reply.responses[0].error_code == ErrorCode.none
         code, reply = await client.ask_enveloped(
-            ApiKey.CREATE_PARTITIONS, 3, topics=[{"name": "t2", "count": 4, "assignments": None}], timeout=1000, validate_only=False
+            ApiKey.CREATE_PARTITIONS,
+            3,
+            topics=[{"name": "t2", "count": 4, "assignments": None}],
+            timeout=1000,
+            validate_only=False,
         )
         assert reply is not None and reply.results[0].error_code == ErrorCode.none
         assert len(world.image.topics["t2"].partitions) == 4
         # Invalid envelopes: an API that brokers do not forward, no address, unreadable content.
-        assert (await client.ask_enveloped(ApiKey.BROKER_HEARTBEAT, 1, broker_id=1))[0] == ErrorCode.invalid_request
-        code, _ = await client.ask_enveloped(ApiKey.CREATE_TOPICS, 7, address=b"", topics=[topic("u")])
+        assert (await client.ask_enveloped(ApiKey.BROKER_HEARTBEAT, 1, broker_id=1))[
+            0
+        ] == ErrorCode.invalid_request
+        code, _ = await client.ask_enveloped(
+            ApiKey.CREATE_TOPICS, 7, address=b"", topics=[topic("u")]
+        )
         assert code == ErrorCode.invalid_request
-        code, _ = await client.ask_enveloped(ApiKey.CREATE_TOPICS, 7, principal=b"\0\0junk", topics=[topic("u")])
+        code, _ = await client.ask_enveloped(
+            ApiKey.CREATE_TOPICS, 7, principal=b"\0\0junk", topics=[topic("u")]
+        )
         assert code == ErrorCode.principal_deserialization_failure
         for junk in (b"", b"\0\x13\0\7\0\0\0\1\xff\xff\0junk"):
-            answer = await client.ask(ApiKey.ENVELOPE, 0, request_data=junk, request_principal=ALICE, client_host_address=b"\x7f\0\0\1")
+            answer = await client.ask(
+                ApiKey.ENVELOPE,
+                0,
+                request_data=junk,
+                request_principal=ALICE,
+                client_host_address=b"\x7f\0\0\1",
+            )
             assert answer.error_code == ErrorCode.unsupported_version
 
     run(main())
@@ -140,7 +182,10 @@ def test_a_forwarded_request_has_the_clients_principal() -> None:
         client.router.check = only_brokers
         code, reply = await client.ask_enveloped(ApiKey.CREATE_TOPICS, 7, topics=[topic("t")])
         assert code == ErrorCode.none and reply is not None
-        assert (reply.topics[0].error_code, reply.topics[0].error_message) == (ErrorCode.topic_authorization_failed, "User:alice")
+        assert (reply.topics[0].error_code, reply.topics[0].error_message) == (
+            ErrorCode.topic_authorization_failed,
+            "User:alice",
+        )
 
     run(main())
 
@@ -149,13 +194,21 @@ def test_only_the_active_controller_serves_requests() -> None:
     async def main() -> None:
         world = await three_brokers()
         client = Client(world, 2)
-        assert (await client.ask_enveloped(ApiKey.CREATE_TOPICS, 7, topics=[topic("t")]))[0] == ErrorCode.not_controller
-        assert (await client.ask(ApiKey.ALLOCATE_PRODUCER_IDS, 0, broker_id=1, broker_epoch=4)).error_code == ErrorCode.not_controller
-        assert (await client.ask(ApiKey.BROKER_HEARTBEAT, 1, broker_id=1, broker_epoch=4)).error_code == ErrorCode.not_controller
+        assert (await client.ask_enveloped(ApiKey.CREATE_TOPICS, 7, topics=[topic("t")]))[
+            0
+        ] == ErrorCode.not_controller
+        assert (
+            await client.ask(ApiKey.ALLOCATE_PRODUCER_IDS, 0, broker_id=1, broker_epoch=4)
+        ).error_code == ErrorCode.not_controller
+        assert (
+            await client.ask(ApiKey.BROKER_HEARTBEAT, 1, broker_id=1, broker_epoch=4)
+        ).error_code == ErrorCode.not_controller
         # A request in progress fails too when leadership is lost.
         world.log.hold = True
         active = Client(world, 1)
-        asked = asyncio.get_running_loop().create_task(active.ask_enveloped(ApiKey.CREATE_TOPICS, 7, topics=[topic("t")]))
+        asked = asyncio.get_running_loop().create_task(
+            active.ask_enveloped(ApiKey.CREATE_TOPICS, 7, topics=[topic("t")])
+        )
         await asyncio.sleep(0.01)
         world.log.elect(world.controllers[2])
         assert (await asked)[0] == ErrorCode.not_controller
@@ -176,12 +229,24 @@ def test_requests_of_brokers() -> None:
             incarnation_id=broker.incarnation,
             listeners=[{"name": "PLAINTEXT", "host": "h", "port": 1, "security_protocol": 0}],
             features=[
-                {"name": "metadata.version", "min_supported_version": 1, "max_supported_version": 33},
+                {
+                    "name": "metadata.version",
+                    "min_supported_version": 1,
+                    "max_supported_version": 33,
+                },
                 {"name": "group.version", "min_supported_version": 0, "max_supported_version": 1},
                 {"name": "streams.version", "min_supported_version": 0, "max_supported_version": 1},
                 {"name": "share.version", "min_supported_version": 0, "max_supported_version": 2},
-                {"name": "transaction.version", "min_supported_version": 0, "max_supported_version": 2},
-                {"name": "eligible.leader.replicas.version", "min_supported_version": 0, "max_supported_version": 1},
+                {
+                    "name": "transaction.version",
+                    "min_supported_version": 0,
+                    "max_supported_version": 2,
+                },
+                {
+                    "name": "eligible.leader.replicas.version",
+                    "min_supported_version": 0,
+                    "max_supported_version": 1,
+                },
                 {"name": "share.version", "min_supported_version": 0, "max_supported_version": 2},
             ],
             rack=None,
@@ -189,14 +254,28 @@ def test_requests_of_brokers() -> None:
         )
         assert answer.error_code == ErrorCode.none
         epoch = answer.broker_epoch
-        heartbeat = {"broker_id": 4, "broker_epoch": epoch, "want_fence": False, "want_shut_down": False}
-        answer = await client.ask(ApiKey.BROKER_HEARTBEAT, 1, current_metadata_offset=epoch - 1, **heartbeat)
-        assert answer.is_fenced and not answer.is_caught_up
-        answer = await client.ask(ApiKey.BROKER_HEARTBEAT, 1, current_metadata_offset=epoch, **heartbeat)
-        assert not answer.is_fenced and answer.is_caught_up
-        assert (await client.ask(ApiKey.BROKER_HEARTBEAT, 1, current_metadata_offset=0, **{**heartbeat, "broker_epoch": 1})).error_code == (
-            ErrorCode.stale_broker_epoch
+        heartbeat = {
+            "broker_id": 4,
+            "broker_epoch": epoch,
+            "want_fence": False,
+            "want_shut_down": False,
+        }
+        answer = await client.ask(
+            ApiKey.BROKER_HEARTBEAT, 1, current_metadata_offset=epoch - 1, **heartbeat
         )
+        assert answer.is_fenced and not answer.is_caught_up
+        answer = await client.ask(
+            ApiKey.BROKER_HEARTBEAT, 1, current_metadata_offset=epoch, **heartbeat
+        )
+        assert not answer.is_fenced and answer.is_caught_up
+        assert (
+            await client.ask(
+                ApiKey.BROKER_HEARTBEAT,
+                1,
+                current_metadata_offset=0,
+                **{**heartbeat, "broker_epoch": 1},
+            )
+        ).error_code == (ErrorCode.stale_broker_epoch)
         answer = await client.ask(ApiKey.ALLOCATE_PRODUCER_IDS, 0, broker_id=4, broker_epoch=epoch)
         assert (answer.producer_id_start, answer.producer_id_len) == (0, 1000)
         # A closed connection means that the broker died.
@@ -213,8 +292,14 @@ def test_describe_cluster_lists_the_controllers() -> None:
         world = await three_brokers()
         for node_id in (1, 2):
             answer = await Client(world, node_id).ask(ApiKey.DESCRIBE_CLUSTER, 1, endpoint_type=2)
-            assert [broker.broker_id for broker in answer.brokers] == [1, 2, 3] and answer.controller_id == 1
+            assert [broker.broker_id for broker in answer.brokers] == [
+                1,
+                2,
+                3,
+            ] and answer.controller_id == 1
             assert answer.cluster_id == CLUSTER_ID
-        assert (await Client(world, 1).ask(ApiKey.DESCRIBE_CLUSTER, 0)).error_code == ErrorCode.mismatched_endpoint_type
+        assert (
+            await Client(world, 1).ask(ApiKey.DESCRIBE_CLUSTER, 0)
+        ).error_code == ErrorCode.mismatched_endpoint_type
 
     run(main())

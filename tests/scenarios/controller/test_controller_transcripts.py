@@ -1,4 +1,7 @@
-"""Transcripts of the controller: commands, `----`, output. REWRITE_TRANSCRIPTS=1 writes the actual output into them."""
+"""Transcripts of the controller: commands, `----`, output.
+
+REWRITE_TRANSCRIPTS=1 writes the actual output into them.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,10 @@ def ids(text: str) -> tuple[int, ...]:
 
 
 class Transcript:
-    """Runs the commands of a transcript, one method each. `said` collects the responses in the order in which they arrive."""
+    """Runs the commands of a transcript, one method each.
+
+    `said` collects the responses in the order in which they arrive.
+    """
 
     def __init__(self) -> None:
         self.world = World()
@@ -43,7 +49,9 @@ class Transcript:
     def _say_later(self, label, asked, show) -> None:
         async def later() -> None:
             code, reply = await asked
-            self.said.append(f"{label}: {show(reply)}" if code is ErrorCode.none else f"{label}: {code.name}")
+            self.said.append(
+                f"{label}: {show(reply)}" if code is ErrorCode.none else f"{label}: {code.name}"
+            )
 
         task = asyncio.get_running_loop().create_task(later())
         self._tasks.add(task)
@@ -51,16 +59,33 @@ class Transcript:
 
     def _changes(self) -> list[str]:
         """Return the partitions that have changed since the last call."""
-        now = {(name, p): partition for name, item in self.world.image.topics.items() for p, partition in item.partitions.items()}
+        now = {
+            (name, p): partition
+            for name, item in self.world.image.topics.items()
+            for p, partition in item.partitions.items()
+        }
         lines = []
         for key, partition in sorted(now.items()):
             if self._shown.get(key) != partition:
                 state = " recovering" if partition.recovery_state else ""
                 state += f" elr={','.join(map(str, partition.elr))}" if partition.elr else ""
-                state += f" last={','.join(map(str, partition.last_known_elr))}" if partition.last_known_elr else ""
-                state += f" adding={','.join(map(str, partition.adding))}" if partition.adding else ""
-                state += f" removing={','.join(map(str, partition.removing))}" if partition.removing else ""
-                isr, replicas = ",".join(map(str, partition.isr)), ",".join(map(str, partition.replicas))
+                state += (
+                    f" last={','.join(map(str, partition.last_known_elr))}"
+                    if partition.last_known_elr
+                    else ""
+                )
+                state += (
+                    f" adding={','.join(map(str, partition.adding))}" if partition.adding else ""
+                )
+                state += (
+                    f" removing={','.join(map(str, partition.removing))}"
+                    if partition.removing
+                    else ""
+                )
+                isr, replicas = (
+                    ",".join(map(str, partition.isr)),
+                    ",".join(map(str, partition.replicas)),
+                )
                 lines.append(
                     f"{key[0]}-{key[1]} leader={partition.leader} isr={isr} replicas={replicas} "
                     f"epochs={partition.leader_epoch}/{partition.partition_epoch}{state}"
@@ -70,7 +95,12 @@ class Transcript:
         return lines
 
     async def do_settings(self, names, options):
-        self.world = World(**{name: int(value) if value.isdigit() else value == "true" for name, value in options.items()})
+        self.world = World(
+            **{
+                name: int(value) if value.isdigit() else value == "true"
+                for name, value in options.items()
+            }
+        )
 
     async def do_elect_controller(self, names, options):
         self.world.log.elect(self.world.controllers[int(names[0])] if names else None)
@@ -81,7 +111,9 @@ class Transcript:
     async def do_start(self, names, options):
         """Start a new process of a broker. `clean=yes`: the one before was stopped cleanly."""
         for name in names:
-            self.world.process(int(name), options.get("rack"), is_clean=options.get("clean") == "yes")
+            self.world.process(
+                int(name), options.get("rack"), is_clean=options.get("clean") == "yes"
+            )
 
     async def do_register(self, names, options):
         changes = dict(options)
@@ -93,15 +125,24 @@ class Transcript:
                 level = int(changes.pop("metadata_version"))
                 ranges = {**SUPPORTED_FEATURES, "metadata.version": (level, level)}
                 changes["features"] = [
-                    fields(name=name, min_supported_version=low, max_supported_version=high) for name, (low, high) in ranges.items()
+                    fields(name=name, min_supported_version=low, max_supported_version=high)
+                    for name, (low, high) in ranges.items()
                 ]
-            self._say_later(f"register {name}", self.world.register(broker, **changes), lambda reply: f"epoch={reply['broker_epoch']}")
+            self._say_later(
+                f"register {name}",
+                self.world.register(broker, **changes),
+                lambda reply: f"epoch={reply['broker_epoch']}",
+            )
 
     async def do_heartbeat(self, names, options):
-        flags = {name: True for name in ("fence", "shut_down", "behind") if options.get(name) == "yes"}
+        flags = {
+            name: True for name in ("fence", "shut_down", "behind") if options.get(name) == "yes"
+        }
 
         def show(reply):
-            told = [name for name in ("is_caught_up", "is_fenced", "should_shut_down") if reply[name]]
+            told = [
+                name for name in ("is_caught_up", "is_fenced", "should_shut_down") if reply[name]
+            ]
             return " ".join(told) or "-"
 
         for name in names:
@@ -116,7 +157,9 @@ class Transcript:
 
     async def do_reconnect(self, names, options):
         for name in names:
-            self.world.brokers[int(name)].connection = type(self.world.brokers[int(name)].connection)()
+            self.world.brokers[int(name)].connection = type(
+                self.world.brokers[int(name)].connection
+            )()
 
     async def do_peer_closed(self, names, options):
         for callback in self.world.log.peer_callbacks:
@@ -136,13 +179,28 @@ class Transcript:
         validate_only = options.pop("validate_only", "no") == "yes"
         partitions, factor = int(options.pop("partitions", -1)), int(options.pop("factor", -1))
         assignments = None if assign is None else [ids(part) for part in assign.split(";")]
-        asked = [topic(name, partitions=partitions, factor=factor, assignments=assignments, configs=options) for name in names]
-        self._say_later("create", self.world.ask(19, create_topics(*asked, validate_only=validate_only)), self._results("topics"))
+        asked = [
+            topic(
+                name, partitions=partitions, factor=factor, assignments=assignments, configs=options
+            )
+            for name in names
+        ]
+        self._say_later(
+            "create",
+            self.world.ask(19, create_topics(*asked, validate_only=validate_only)),
+            self._results("topics"),
+        )
 
     @staticmethod
     def _results(key):
         def show(reply):
-            return "; ".join(f"{item['name']} {ErrorCode(item['error_code']).name} {item.get('error_message') or ''}".strip() for item in reply[key])
+            return "; ".join(
+                (
+                    f"{item['name']} {ErrorCode(item['error_code']).name} "
+                    f"{item.get('error_message') or ''}"
+                ).strip()
+                for item in reply[key]
+            )
 
         return show
 
@@ -152,42 +210,64 @@ class Transcript:
 
     async def do_add_partitions(self, names, options):
         assign = options.get("assign")
-        assignments = None if assign is None else tuple(fields(broker_ids=ids(part)) for part in assign.split(";"))
+        assignments = (
+            None
+            if assign is None
+            else tuple(fields(broker_ids=ids(part)) for part in assign.split(";"))
+        )
         asked = fields(name=names[0], count=int(options["count"]), assignments=assignments)
-        request = fields(topics=(asked,), timeout=1000, validate_only=options.get("validate_only") == "yes")
+        request = fields(
+            topics=(asked,), timeout=1000, validate_only=options.get("validate_only") == "yes"
+        )
         self._say_later("add partitions", self.world.ask(37, request), self._results("results"))
 
     async def do_alter(self, names, options):
         broker, (name, partition) = self.world.brokers[int(names[0])], names[1].rsplit("-", 1)
         isr = ids(options.pop("isr"))
         changes = {key: int(value) for key, value in options.items()}
-        request = alter_partition(broker, self.world.active.image, name, int(partition), isr, **changes)
+        request = alter_partition(
+            broker, self.world.active.image, name, int(partition), isr, **changes
+        )
 
         def show(reply):
             item = reply["topics"][0]["partitions"][0]
             if item["error_code"] != 0:
                 return ErrorCode(item["error_code"]).name
             epochs = f"{item['leader_epoch']}/{item['partition_epoch']}"
-            return f"leader={item['leader_id']} isr={','.join(map(str, item['isr']))} epochs={epochs}"
+            return (
+                f"leader={item['leader_id']} isr={','.join(map(str, item['isr']))} epochs={epochs}"
+            )
 
         self._say_later(f"alter {names[1]}", self.world.ask(56, request), show)
 
     async def do_reassign(self, names, options):
-        """Reassign partitions, as in `t-0=4,5 t-1=`. No replicas: cancel the reassignment. `factor=fixed`: keep the replication factor."""
+        """Reassign partitions, as in `t-0=4,5 t-1=`.
+
+        No replicas: cancel the reassignment. `factor=fixed`: keep the replication factor.
+        """
         fixed = options.pop("factor", None) == "fixed"
         topics: dict[str, list[object]] = {}
         for name, replicas in options.items():
-            asked = fields(partition_index=int(name.rsplit("-", 1)[1]), replicas=None if replicas == "" else ids(replicas.replace("-", "")))
+            asked = fields(
+                partition_index=int(name.rsplit("-", 1)[1]),
+                replicas=None if replicas == "" else ids(replicas.replace("-", "")),
+            )
             topics.setdefault(name.rsplit("-", 1)[0], []).append(asked)
         request = fields(
-            topics=tuple(fields(name=name, partitions=tuple(partitions)) for name, partitions in topics.items()),
+            topics=tuple(
+                fields(name=name, partitions=tuple(partitions))
+                for name, partitions in topics.items()
+            ),
             allow_replication_factor_change=not fixed,
             timeout=1000,
         )
 
         def show(reply):
             return "; ".join(
-                f"{item['name']}-{part['partition_index']} {ErrorCode(part['error_code']).name} {part['error_message'] or ''}".strip()
+                (
+                    f"{item['name']}-{part['partition_index']} "
+                    f"{ErrorCode(part['error_code']).name} {part['error_message'] or ''}"
+                ).strip()
                 for item in reply["responses"]
                 for part in item["partitions"]
             )
@@ -196,30 +276,41 @@ class Transcript:
 
     async def do_reassignments(self, names, options):
         """List the reassignments in progress, all or of the named partitions."""
-        wanted = tuple(fields(name=name.rsplit("-", 1)[0], partition_indexes=(int(name.rsplit("-", 1)[1]),)) for name in names)
+        wanted = tuple(
+            fields(name=name.rsplit("-", 1)[0], partition_indexes=(int(name.rsplit("-", 1)[1]),))
+            for name in names
+        )
 
         def show(reply):
             return "; ".join(
-                f"{item['name']}-{part['partition_index']} replicas={','.join(map(str, part['replicas']))} "
-                f"adding={','.join(map(str, part['adding_replicas']))} removing={','.join(map(str, part['removing_replicas']))}"
+                f"{item['name']}-{part['partition_index']} "
+                f"replicas={','.join(map(str, part['replicas']))} "
+                f"adding={','.join(map(str, part['adding_replicas']))} "
+                f"removing={','.join(map(str, part['removing_replicas']))}"
                 for item in reply["topics"]
                 for part in item["partitions"]
             )
 
-        self._say_later("reassignments", self.world.ask(46, fields(topics=wanted or None, timeout=1000)), show)
+        self._say_later(
+            "reassignments", self.world.ask(46, fields(topics=wanted or None, timeout=1000)), show
+        )
 
     async def do_brokers_report(self, names, options):
         """Brokers that start from now on say that they report their logs."""
         self.world.are_logs_reported = True
 
     async def do_report(self, names, options):
-        """`report 1 t-0 log=EPOCH/END`, with `durable=yes`, `doubtful=yes` or `uncommitted=EPOCH/START,...`.
+        """`report 1 t-0 log=EPOCH/END`, with `durable=yes`, `doubtful=yes` or
+        `uncommitted=EPOCH/START,...`.
 
         `epochs=EPOCH/START,...` also has committed epochs, which an earlier release leaves out.
         `committed=OFFSET` is the high watermark. An earlier release does not report it: that is -1.
         """
         broker, (name, _, index) = self.world.brokers[int(names[0])], names[1].rpartition("-")
-        topic, (last_epoch, end_offset) = self.world.image.topics[name], map(int, options["log"].split("/"))
+        topic, (last_epoch, end_offset) = (
+            self.world.image.topics[name],
+            map(int, options["log"].split("/")),
+        )
         listed = options.get("epochs") or options.get("uncommitted", "")
         epochs = [tuple(map(int, entry.split("/"))) for entry in listed.split(",") if entry]
         first_uncommitted = min((start for _, start in epochs), default=end_offset)
@@ -234,17 +325,28 @@ class Transcript:
             last_epochs=[fields(epoch=epoch, start_offset=start) for epoch, start in epochs],
             high_watermark=int(options.get("committed", first_uncommitted)),
         )
-        code, _ = await self.world.ask(32002, fields(broker_id=broker.node_id, broker_epoch=broker.epoch, logs=(log,)))
+        code, _ = await self.world.ask(
+            32002, fields(broker_id=broker.node_id, broker_epoch=broker.epoch, logs=(log,))
+        )
         assert code is ErrorCode.none
 
     async def do_elect_leaders(self, names, options):
-        wanted = tuple(fields(topic=name.rsplit("-", 1)[0], partitions=(int(name.rsplit("-", 1)[1]),)) for name in names[1:])
-        request = fields(election_type={"preferred": 0, "unclean": 1}[names[0]], topic_partitions=wanted or None, timeout=1000)
+        wanted = tuple(
+            fields(topic=name.rsplit("-", 1)[0], partitions=(int(name.rsplit("-", 1)[1]),))
+            for name in names[1:]
+        )
+        request = fields(
+            election_type={"preferred": 0, "unclean": 1}[names[0]],
+            topic_partitions=wanted or None,
+            timeout=1000,
+        )
 
         def show(reply):
             return "; ".join(
                 f"{item['topic']}-{part['partition_id']} {ErrorCode(part['error_code']).name}"
-                for item in sorted(reply["replica_election_results"], key=lambda item: item["topic"])
+                for item in sorted(
+                    reply["replica_election_results"], key=lambda item: item["topic"]
+                )
                 for part in item["partition_result"]
             )
 
@@ -261,7 +363,10 @@ class Transcript:
         self._say_later("preview", self.world.ask(32006, request), show)
 
     async def do_config(self, names, options):
-        configs = tuple(fields(name=name, value=value or None, config_operation=0 if value else 1) for name, value in options.items())
+        configs = tuple(
+            fields(name=name, value=value or None, config_operation=0 if value else 1)
+            for name, value in options.items()
+        )
         resource = fields(resource_type=2, resource_name=names[0], configs=configs)
         request = fields(resources=(resource,), validate_only=False)
 
@@ -277,10 +382,18 @@ class Transcript:
     async def do_producer_ids(self, names, options):
         broker = self.world.brokers[int(names[0])]
         request = fields(broker_id=broker.node_id, broker_epoch=broker.epoch)
-        self._say_later("producer ids", self.world.ask(67, request), lambda reply: f"{reply['producer_id_start']}+{reply['producer_id_len']}")
+        self._say_later(
+            "producer ids",
+            self.world.ask(67, request),
+            lambda reply: f"{reply['producer_id_start']}+{reply['producer_id_len']}",
+        )
 
     async def do_unregister(self, names, options):
-        self._say_later(f"unregister {names[0]}", self.world.ask(64, fields(broker_id=int(names[0]))), lambda reply: "done")
+        self._say_later(
+            f"unregister {names[0]}",
+            self.world.ask(64, fields(broker_id=int(names[0]))),
+            lambda reply: "done",
+        )
 
     async def do_hold(self, names, options):
         """Leave new entries uncommitted."""
@@ -297,7 +410,11 @@ class Transcript:
 
     async def do_entries(self, names, options):
         """Show the number of records in each entry of this epoch, except the bootstrap entry."""
-        counts = [len(batch.records) for batch in self.world.log.batches if batch.epoch == self.world.log.epoch and batch.records]
+        counts = [
+            len(batch.records)
+            for batch in self.world.log.batches
+            if batch.epoch == self.world.log.epoch and batch.records
+        ]
         self.said.append("entries " + " ".join(map(str, counts[1:])))
 
     async def do_brokers(self, names, options):
@@ -311,7 +428,9 @@ def check_equal_images(world: World) -> None:
     """Check that the images of all controllers are equal, and equal to one loaded from a snapshot."""
     first, second = (controller.image for controller in world.controllers.values())
     assert first == second
-    copy, _ = apply_batch(MetadataImage(), first.snapshot_records(), offset=first.offset, epoch=first.epoch)
+    copy, _ = apply_batch(
+        MetadataImage(), first.snapshot_records(), offset=first.offset, epoch=first.epoch
+    )
     assert copy == first
     assert not world.log.open or world.log.hold
     if not world.log.hold and world.log.active is not None:
@@ -346,7 +465,9 @@ def test_a_request_without_an_active_controller_fails() -> None:
     async def main() -> None:
         world = World()
         with pytest.raises(ApiError):
-            world.handle(world.controllers[1], 19, create_topics(topic("t", partitions=1, factor=1)))
+            world.handle(
+                world.controllers[1], 19, create_topics(topic("t", partitions=1, factor=1))
+            )
         delta = MetadataDelta()
         assert delta.empty
 

@@ -1,4 +1,7 @@
-"""Decisions about thousands of partitions are made in small steps. Others see all of a decision or nothing."""
+"""Decisions about thousands of partitions are made in small steps.
+
+Others see all of a decision or nothing.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,9 @@ DELETE = fields(topics=(), topic_names=("t0",))
 
 async def begin_creation(world: World) -> asyncio.Future[Any]:
     """Ask for many topics, and return when that is being decided."""
-    request = create_topics(*(topic(f"t{number}", partitions=2, factor=2) for number in range(TOPICS)))
+    request = create_topics(
+        *(topic(f"t{number}", partitions=2, factor=2) for number in range(TOPICS))
+    )
     creation = asyncio.ensure_future(world.ask(ApiKey.CREATE_TOPICS, request))
     await asyncio.sleep(0)
     assert not creation.done() and not world.active._decisions.image.topics  # type: ignore[union-attr]
@@ -62,7 +67,11 @@ def test_later_requests_are_decided_after_a_long_one() -> None:
         assert creation.done()
         assert (await stop)[1]["should_shut_down"]
         assert len(world.image.topics) == TOPICS - 1
-        assert {partition.leader for found in world.image.topics.values() for partition in found.partitions.values()} == {1}
+        assert {
+            partition.leader
+            for found in world.image.topics.values()
+            for partition in found.partitions.values()
+        } == {1}
 
     virtual_time.run(main())
 

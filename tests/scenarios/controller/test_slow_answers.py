@@ -19,7 +19,8 @@ def test_a_broker_is_not_fenced_because_the_controller_answers_late(is_late: boo
         world.log.elect(world.controllers[1])
         await world.up(1, 2)
         world.log.hold = True
-        asked = asyncio.ensure_future(world.heartbeat(world.brokers[2], fence=True))  # The answer waits for the commit.
+        # The answer waits for the commit.
+        asked = asyncio.ensure_future(world.heartbeat(world.brokers[2], fence=True))
         await asyncio.sleep((ANSWER_LATE_MS if is_late else ANSWER_LATE_MS / 2) / 1000)
         assert not asked.done()
         world.brokers[2].connection.close()
@@ -36,7 +37,8 @@ def test_a_heartbeat_counts_while_it_waits_for_other_decisions() -> None:
         world = World()
         world.log.elect(world.controllers[1])
         await world.up(1)
-        world.active.submit(lambda image: (yield from itertools.repeat(None))).cancel()  # It never ends.
+        # It never ends.
+        world.active.submit(lambda image: (yield from itertools.repeat(None))).cancel()
         beats = asyncio.gather(world.heartbeat(world.brokers[1], fence=True))
         session = world.active._fencing._sessions.get(1)
         assert session is not None

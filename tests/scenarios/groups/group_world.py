@@ -1,4 +1,6 @@
-"""A group shard with virtual time and a log in memory, and members that remember the replies they got."""
+"""A group shard with virtual time and a log in memory, and members that remember the replies they
+got.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,13 @@ import msgspec
 
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.groups.classic.group import MemberProtocol
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, JoinRequest, MemberIdentity, SyncReply, SyncRequest
+from raftlog.core.coordinators.groups.classic.requests import (
+    JoinReply,
+    JoinRequest,
+    MemberIdentity,
+    SyncReply,
+    SyncRequest,
+)
 from raftlog.core.coordinators.groups.codec import decode, encode
 from raftlog.core.coordinators.groups.consumer.heartbeat import check_heartbeat, consumer_heartbeat
 from raftlog.core.coordinators.groups.consumer.records import Partitions, ResolvedRegex
@@ -30,7 +38,13 @@ from raftlog.core.metadata.entities import MetadataDelta, Partition, Topic
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.persistent import PersistentMap
 from raftlog.errors import ApiError, ErrorCode, NotCoordinator, error_for
-from raftlog.protocol.batches import NO_PRODUCER_ID, Record, decode_batch, encode_batch, parse_header
+from raftlog.protocol.batches import (
+    NO_PRODUCER_ID,
+    Record,
+    decode_batch,
+    encode_batch,
+    parse_header,
+)
 from raftlog.protocol.consumer_protocol import encode_assignment
 from raftlog.protocol.control_records import ControlType, control_record_key, control_type_of
 
@@ -56,16 +70,27 @@ def topic_id(name: str) -> uuid.UUID:
 
 def image_of(counts: Mapping[str, int], offset: int = 1) -> MetadataImage:
     """Return an image with these topics and numbers of partitions."""
-    topics: Any = PersistentMap({name: Topic(name, topic_id(name), dict.fromkeys(range(count), PARTITION)) for name, count in counts.items()})
+    topics: Any = PersistentMap(
+        {
+            name: Topic(name, topic_id(name), dict.fromkeys(range(count), PARTITION))
+            for name, count in counts.items()
+        }
+    )
     names: Any = PersistentMap({topic_id(name): name for name in counts})
     return MetadataImage(offset=offset, topics=topics, topic_names=names)
 
 
 def subscription(*topics: str, owned: Mapping[str, Sequence[int]] | None = None) -> bytes:
-    """Return a consumer subscription without user data: version 0, or version 1 with the owned partitions."""
+    """Return a consumer subscription without user data: version 0, or version 1 with the owned
+    partitions.
+    """
     names = b"".join(len(topic).to_bytes(2, "big") + topic.encode() for topic in topics)
     head = len(topics).to_bytes(4, "big") + names + b"\xff\xff\xff\xff"
-    return b"\0\0" + head if owned is None else b"\0\x01" + head + encode_assignment(owned, version=1)[2:-4]
+    return (
+        b"\0\0" + head
+        if owned is None
+        else b"\0\x01" + head + encode_assignment(owned, version=1)[2:-4]
+    )
 
 
 @dataclasses.dataclass
@@ -120,7 +145,9 @@ class Turn:
 
 
 class World:
-    """Takes turns as the coordinator runtime does, without its event loop. `answers` gathers (client name, reply) in order.
+    """Takes turns as the coordinator runtime does, without its event loop.
+
+    `answers` gathers (client name, reply) in order.
 
     While `hold` is set, records wait for `settle`, and so do the turns behind them.
     """
@@ -146,7 +173,9 @@ class World:
     def context(self, turn: Turn | None) -> TurnContext:
         right_ms = START_WALL_MS + self.now_ms
         now = Instant(self.now_ms, right_ms + self.ahead_ms, right_ms + min(self.ahead_ms, 0))
-        return TurnContext(now, self.image, self.settings, lambda: "" if turn is None else turn.new_id, turn)
+        return TurnContext(
+            now, self.image, self.settings, lambda: "" if turn is None else turn.new_id, turn
+        )
 
     def client(self, name: str) -> Client:
         return self.clients.setdefault(name, Client(name))
@@ -172,11 +201,16 @@ class World:
             self.settle()
 
     def _go_on(self) -> None:
-        while self.line and all(turn.ends is not None or (turn.is_pipelined and self.line[0].is_pipelined) for turn in self.pending):
+        while self.line and all(
+            turn.ends is not None or (turn.is_pipelined and self.line[0].is_pipelined)
+            for turn in self.pending
+        ):
             turn = self.line.popleft()
             self._take(turn, turn.decision)
 
-    def _take(self, turn: Turn, decision: Callable[[GroupShard, TurnContext], Outcome[Any]]) -> None:
+    def _take(
+        self, turn: Turn, decision: Callable[[GroupShard, TurnContext], Outcome[Any]]
+    ) -> None:
         try:
             turn.outcome = decision(self.shard, self.context(turn))
         except ApiError as error:
@@ -201,7 +235,10 @@ class World:
             self._take(turn, outcome.then)
 
     def settle(self, error: ErrorCode = ErrorCode.none) -> None:
-        """Commit the pending records, or fail them with `error`. Then decide and commit all requests that wait."""
+        """Commit the pending records, or fail them with `error`.
+
+        Then decide and commit all requests that wait.
+        """
         while self.pending:
             turn = self.pending.pop(0)
             if error is ErrorCode.none:
@@ -217,15 +254,27 @@ class World:
 
     def _commit(self, turn: Turn) -> None:
         """Append and apply the records of a turn, or the end of a transaction."""
-        identity: Any = {"producer_id": turn.producer_id, "transactional": turn.producer_id != NO_PRODUCER_ID}
+        identity: Any = {
+            "producer_id": turn.producer_id,
+            "transactional": turn.producer_id != NO_PRODUCER_ID,
+        }
         if turn.ends is not None:
             key = control_record_key(ControlType.COMMIT if turn.ends else ControlType.ABORT)
-            self.log.append(encode_batch([Record(0, 0, key, bytes(6))], base_offset=len(self.log), control=True, **identity))
+            self.log.append(
+                encode_batch(
+                    [Record(0, 0, key, bytes(6))],
+                    base_offset=len(self.log),
+                    control=True,
+                    **identity,
+                )
+            )
             self.shard.end_transaction(turn.producer_id, committed=turn.ends)
         for record in turn.outcome.records:
             key, value = encode(record)
             _apply(self.shard, key, value, len(self.log), turn.producer_id)
-            self.log.append(encode_batch([Record(0, 0, key, value)], base_offset=len(self.log), **identity))
+            self.log.append(
+                encode_batch([Record(0, 0, key, value)], base_offset=len(self.log), **identity)
+            )
 
     # -- the classic protocol
 
@@ -255,16 +304,28 @@ class World:
             can_skip_assignment=version >= 9,
         )
         told = partial(self._joined, client, client.incarnation, client.member_id)
-        self.decide(Turn(lambda shard, context: shard.join(GROUP, request, context), told, new_id=str(self.ids)))
+        self.decide(
+            Turn(
+                lambda shard, context: shard.join(GROUP, request, context),
+                told,
+                new_id=str(self.ids),
+            )
+        )
 
-    def _joined(self, client: Client, incarnation: int, member_id: str, reply: JoinReply | ApiError) -> None:
+    def _joined(
+        self, client: Client, incarnation: int, member_id: str, reply: JoinReply | ApiError
+    ) -> None:
         if isinstance(reply, ApiError):
             reply = JoinReply(error=reply.code, member_id=member_id)
         if client.incarnation != incarnation:
             return
         self.answers.append((client.name, reply))
         if reply.error is ErrorCode.none:
-            client.member_id, client.generation, client.protocol = reply.member_id, reply.generation, reply.protocol
+            client.member_id, client.generation, client.protocol = (
+                reply.member_id,
+                reply.generation,
+                reply.protocol,
+            )
             client.is_leader = reply.leader == reply.member_id
             client.members = tuple(member.member_id for member in reply.members)
             client.assignment = None
@@ -273,7 +334,14 @@ class World:
         elif reply.error in (ErrorCode.unknown_member_id, ErrorCode.group_max_size_reached):
             client.member_id, client.generation = "", -1
 
-    def sync(self, name: str, *, instance: str | None = None, assignments: dict[str, bytes] | None = None, generation: int | None = None) -> None:
+    def sync(
+        self,
+        name: str,
+        *,
+        instance: str | None = None,
+        assignments: dict[str, bytes] | None = None,
+        generation: int | None = None,
+    ) -> None:
         client = self.client(name)
         request = SyncRequest(
             member_id=client.member_id,
@@ -281,7 +349,10 @@ class World:
             generation=client.generation if generation is None else generation,
             protocol_type="consumer",
             protocol=client.protocol,
-            assignments={self.client(other).member_id: assignment for other, assignment in (assignments or {}).items()},
+            assignments={
+                self.client(other).member_id: assignment
+                for other, assignment in (assignments or {}).items()
+            },
         )
         told = partial(self._synced, client, client.incarnation)
         self.decide(Turn(lambda shard, context: shard.sync(GROUP, request, context), told))
@@ -294,12 +365,21 @@ class World:
             if reply.error is ErrorCode.none:
                 client.assignment = reply.assignment
 
-    def heartbeat(self, name: str, *, instance: str | None = None, generation: int | None = None) -> ErrorCode | None:
+    def heartbeat(
+        self, name: str, *, instance: str | None = None, generation: int | None = None
+    ) -> ErrorCode | None:
         """Return None if the request waits, as the methods below do."""
         client = self.client(name)
-        identity, generation = MemberIdentity(client.member_id, instance), client.generation if generation is None else generation
+        identity, generation = (
+            MemberIdentity(client.member_id, instance),
+            client.generation if generation is None else generation,
+        )
         waits = object()
-        reply = self.ask(lambda shard, context: msgspec.structs.replace(shard.heartbeat(GROUP, identity, generation, context), reply=waits))
+        reply = self.ask(
+            lambda shard, context: msgspec.structs.replace(
+                shard.heartbeat(GROUP, identity, generation, context), reply=waits
+            )
+        )
         return ErrorCode.none if reply is waits else _code(reply)
 
     def leave(self, *leaving: MemberIdentity) -> list[ErrorCode] | None:
@@ -309,14 +389,31 @@ class World:
     # -- offsets
 
     def commit(
-        self, name: str | None, offset: int, *, topic: str = "t", partition: int = 0, metadata: str = "", generation: int | None = None
+        self,
+        name: str | None,
+        offset: int,
+        *,
+        topic: str = "t",
+        partition: int = 0,
+        metadata: str = "",
+        generation: int | None = None,
     ) -> ErrorCode | None:
         client = Client("") if name is None else self.client(name)
         generation = client.generation if generation is None else generation
-        return self.commit_as(client.member_id, generation, TopicOffset(topic, partition, offset, 3, metadata))
+        return self.commit_as(
+            client.member_id, generation, TopicOffset(topic, partition, offset, 3, metadata)
+        )
 
-    def commit_as(self, member_id: str, generation: int, offset: TopicOffset, *, version: int = 9) -> ErrorCode | None:
-        request = CommitRequest(member_id=member_id, group_instance_id=None, generation=generation, offsets=(offset,), version=version)
+    def commit_as(
+        self, member_id: str, generation: int, offset: TopicOffset, *, version: int = 9
+    ) -> ErrorCode | None:
+        request = CommitRequest(
+            member_id=member_id,
+            group_instance_id=None,
+            generation=generation,
+            offsets=(offset,),
+            version=version,
+        )
         codes: list[ErrorCode | None] = []
 
         def told(reply: list[ErrorCode] | ApiError) -> None:
@@ -324,18 +421,33 @@ class World:
             if codes == [ErrorCode.none]:
                 self.acknowledged_max = max(self.acknowledged_max, offset.offset)
 
-        self.decide(Turn(lambda shard, context: shard.commit(GROUP, request, context), told, is_pipelined=True))
+        self.decide(
+            Turn(
+                lambda shard, context: shard.commit(GROUP, request, context),
+                told,
+                is_pipelined=True,
+            )
+        )
         return codes[0] if codes else None
 
     def commit_in_transaction(self, producer_id: int, request: CommitRequest) -> ErrorCode | None:
         codes: list[ErrorCode | None] = []
         decision = lambda shard, context: shard.commit_in_transaction(GROUP, request, context)  # noqa: E731
-        self.decide(Turn(decision, lambda reply: codes.append(_code(reply)), is_pipelined=True, producer_id=producer_id))
+        self.decide(
+            Turn(
+                decision,
+                lambda reply: codes.append(_code(reply)),
+                is_pipelined=True,
+                producer_id=producer_id,
+            )
+        )
         return codes[0] if codes else None
 
     def end_transaction(self, producer_id: int, *, committed: bool) -> None:
         """Write a marker, which waits for the turn of no group."""
-        self.pending.append(Turn(lambda shard, context: Outcome(None), producer_id=producer_id, ends=committed))
+        self.pending.append(
+            Turn(lambda shard, context: Outcome(None), producer_id=producer_id, ends=committed)
+        )
         if not self.hold:
             self.settle()
 
@@ -347,7 +459,13 @@ class World:
         return _code(self.ask(lambda shard, context: shard.delete_offsets(GROUP, [(topic, 0)])))
 
     def delete(self) -> ErrorCode | None:
-        return _code(self.ask(lambda shard, context: msgspec.structs.replace(shard.delete_group(GROUP), reply=[ErrorCode.none])))
+        return _code(
+            self.ask(
+                lambda shard, context: msgspec.structs.replace(
+                    shard.delete_group(GROUP), reply=[ErrorCode.none]
+                )
+            )
+        )
 
     # -- the consumer protocol
 
@@ -355,9 +473,17 @@ class World:
         return self.consumers.setdefault(name, Consumer(name, member_id=name))
 
     def beat(
-        self, name: str, *, is_full: bool | None = None, epoch: int | None = None, is_slow: bool = False, **options: Any
+        self,
+        name: str,
+        *,
+        is_full: bool | None = None,
+        epoch: int | None = None,
+        is_slow: bool = False,
+        **options: Any,
     ) -> HeartbeatReply | ApiError | None:
-        """Send a heartbeat with the consumer's state. It is a full one while it joins. `options` override fields.
+        """Send a heartbeat with the consumer's state.
+
+        It is a full one while it joins. `options` override fields.
 
         A slow consumer has not revoked its partitions yet.
         """
@@ -370,7 +496,12 @@ class World:
         if is_full:
             said |= {"topics": one.topics, "regex": one.regex, "rebalance_timeout_ms": 30_000}
         request = HeartbeatRequest(
-            member_id=one.member_id, member_epoch=epoch, instance_id=one.instance, client_id=name, client_host="/127.0.0.1", **said | options
+            member_id=one.member_id,
+            member_epoch=epoch,
+            instance_id=one.instance,
+            client_id=name,
+            client_host="/127.0.0.1",
+            **said | options,
         )
         replies: list[HeartbeatReply | ApiError] = []
 
@@ -383,7 +514,9 @@ class World:
             check_heartbeat(GROUP, request, self.settings)
         except ApiError as error:
             return error
-        self.decide(Turn(lambda shard, context: consumer_heartbeat(shard, GROUP, request, context), told))
+        self.decide(
+            Turn(lambda shard, context: consumer_heartbeat(shard, GROUP, request, context), told)
+        )
         return replies[0] if replies else None
 
     def resolve(self) -> list[str]:
@@ -392,8 +525,17 @@ class World:
         names = list(self.image.topics)
         for item in work:
             version, now_ms = self.image.offset, START_WALL_MS + self.now_ms + self.ahead_ms
-            resolved = {regex: ResolvedRegex(frozenset(compile_regex(regex).matches(names)), version, now_ms) for regex in item.regexes}
-            self.ask(lambda shard, context, resolved=resolved: store_resolved(shard, GROUP, resolved, context))  # type: ignore[misc]
+            resolved = {
+                regex: ResolvedRegex(
+                    frozenset(compile_regex(regex).matches(names)), version, now_ms
+                )
+                for regex in item.regexes
+            }
+            self.ask(
+                lambda shard, context, resolved=resolved: store_resolved(
+                    shard, GROUP, resolved, context
+                )
+            )  # type: ignore[misc]
         return [regex for item in work for regex in item.regexes]
 
     def set_topics(self, counts: Mapping[str, int]) -> None:
@@ -431,9 +573,13 @@ class World:
         deque(kept.loaded(self.context(None)), maxlen=0)
         self.shard = self._load(self.log)
         for shard in (self._replay(self.log), self._load(_compacted(self.log)), kept):
-            assert shard.groups == self.shard.groups, "superseded records, and what only the last coordinator knew, must not matter"
+            assert shard.groups == self.shard.groups, (
+                "superseded records, and what only the last coordinator knew, must not matter"
+            )
             assert shard.offsets.of_group(GROUP) == self.shard.offsets.of_group(GROUP)
-            assert shard.offsets.places(GROUP) == self.shard.offsets.places(GROUP), "pending offsets differ"
+            assert shard.offsets.places(GROUP) == self.shard.offsets.places(GROUP), (
+                "pending offsets differ"
+            )
 
     def _load(self, log: Iterable[bytes]) -> GroupShard:
         """Return the state of a new coordinator."""
@@ -451,14 +597,18 @@ class World:
         for batch in log:
             header, record = parse_header(batch), decode_batch(batch)[0]
             if header.is_control:
-                shard.end_transaction(header.producer_id, committed=control_type_of(record) == ControlType.COMMIT)
+                shard.end_transaction(
+                    header.producer_id, committed=control_type_of(record) == ControlType.COMMIT
+                )
             else:
                 _apply(shard, record.key or b"", record.value, record.offset, header.producer_id)
         deque(shard.loaded(self.context(None)), maxlen=0)
         return shard
 
 
-def _apply(shard: GroupShard, key: bytes, value: bytes | None, offset: int, producer_id: int) -> None:
+def _apply(
+    shard: GroupShard, key: bytes, value: bytes | None, offset: int, producer_id: int
+) -> None:
     record = decode(key, value)
     assert record is not None
     if producer_id == NO_PRODUCER_ID:
@@ -473,22 +623,35 @@ def _code(reply: Any) -> ErrorCode | None:
 
 
 def _handle_response(one: Consumer, reply: HeartbeatReply | ApiError, *, is_slow: bool) -> None:
-    """Update a consumer with a response. It adds new partitions at once; a slow consumer keeps revoked ones."""
+    """Update a consumer with a response.
+
+    It adds new partitions at once; a slow consumer keeps revoked ones.
+    """
     if isinstance(reply, ApiError):
         # A deleted group means that the consumer must join again.
-        if reply.code in (ErrorCode.fenced_member_epoch, ErrorCode.unknown_member_id, ErrorCode.group_id_not_found):
+        if reply.code in (
+            ErrorCode.fenced_member_epoch,
+            ErrorCode.unknown_member_id,
+            ErrorCode.group_id_not_found,
+        ):
             one.epoch, one.owned, one.told = 0, {}, None
         return
     one.epoch = max(reply.member_epoch, 0)
     if reply.member_epoch < 0:
         one.owned, one.told = {}, None
     elif reply.assignment is not None:
-        kept = {topic: one.owned.get(topic, frozenset()) | numbers for topic, numbers in {**one.owned, **reply.assignment}.items()}
+        kept = {
+            topic: one.owned.get(topic, frozenset()) | numbers
+            for topic, numbers in {**one.owned, **reply.assignment}.items()
+        }
         one.owned, one.told = kept if is_slow else reply.assignment, reply.assignment
 
 
 def _compacted(batches: Sequence[bytes]) -> list[bytes]:
-    """Return what the log cleaner leaves of these batches. It reads up to the oldest open transaction."""
+    """Return what the log cleaner leaves of these batches.
+
+    It reads up to the oldest open transaction.
+    """
     open_starts: dict[int, int] = {}
     aborted: list[AbortedTransaction] = []
     for batch in batches:
@@ -503,7 +666,9 @@ def _compacted(batches: Sequence[bytes]) -> list[bytes]:
     keys.transactions.expect(aborted)
     for batch in batches[: min(open_starts.values(), default=len(batches))]:
         deque(keys.learn(parse_header(batch), batch), maxlen=0)
-    survival = CompactionFilter(keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0)
+    survival = CompactionFilter(
+        keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0
+    )
     survival.transactions.expect(aborted)
     left = []
     for batch in batches:

@@ -1,4 +1,6 @@
-"""Random members of both group protocols with a failing coordinator: checks owners, epochs and offsets."""
+"""Random members of both group protocols with a failing coordinator: checks owners, epochs and
+offsets.
+"""
 
 from __future__ import annotations
 
@@ -29,12 +31,19 @@ SUBSCRIPTIONS: tuple[dict[str, Any], ...] = (
 
 
 class History:
-    """Runs one random history. `check` compares the group's state with what the members were told."""
+    """Runs one random history.
+
+    `check` compares the group's state with what the members were told.
+    """
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
         self.random = random.Random(seed)
-        self.world = World(group_consumer_migration_policy=self.random.choice(("bidirectional", "bidirectional", "upgrade")))
+        self.world = World(
+            group_consumer_migration_policy=self.random.choice(
+                ("bidirectional", "bidirectional", "upgrade")
+            )
+        )
         self.counts = {"t": 5, "u": 3}
         self.world.set_topics(self.counts)
         self.waiting: set[str] = set()  # Classic members that wait for a response.
@@ -48,7 +57,17 @@ class History:
     def run(self) -> None:
         for _ in range(STEPS):
             weights = (50, 20, 15, 4, 3, 5, 8, 2, 2)
-            actions = (self.beat, self.act_classic, self.pass_time, self.crash, self.leave, self.commit, self.writes, self.failover, self.topics)
+            actions = (
+                self.beat,
+                self.act_classic,
+                self.pass_time,
+                self.crash,
+                self.leave,
+                self.commit,
+                self.writes,
+                self.failover,
+                self.topics,
+            )
             self.random.choices(actions, weights)[0]()
             self.check()
         self.calm_down()
@@ -79,7 +98,8 @@ class History:
         options: dict[str, Any] = {}
         is_full = None
         if self.world.consumer(name).epoch == 0:
-            self.member_epochs.pop(self.world.consumer(name).member_id, None)  # The group may have been deleted and created again.
+            # The group may have been deleted and created again.
+            self.member_epochs.pop(self.world.consumer(name).member_id, None)
         if self.random.random() < 0.05 and self.world.consumer(name).epoch > 0:
             self.subscribe(name)
             is_full = True
@@ -90,7 +110,9 @@ class History:
             return  # There is no response yet.
         if isinstance(reply, HeartbeatReply) and reply.member_epoch > 0:
             known = self.member_epochs.get(reply.member_id, 0)
-            assert reply.member_epoch >= known, self.where(f"{reply.member_id} went back from epoch {known} to {reply.member_epoch}")
+            assert reply.member_epoch >= known, self.where(
+                f"{reply.member_id} went back from epoch {known} to {reply.member_epoch}"
+            )
             self.member_epochs[reply.member_id] = reply.member_epoch
 
     def act_classic(self) -> None:
@@ -117,18 +139,36 @@ class History:
             self.join(name, gives_up=False)
 
     def join(self, name: str, *, gives_up: bool) -> None:
-        """Join with or without the old partitions: an eager member revokes everything first, a cooperative one keeps them."""
+        """Join with or without the old partitions: an eager member revokes everything first, a
+        cooperative one keeps them.
+        """
         client = self.world.client(name)
-        owned = {} if gives_up or not client.assignment else {topic: sorted(numbers) for topic, numbers in read_assignment(client.assignment).items()}
+        owned = (
+            {}
+            if gives_up or not client.assignment
+            else {
+                topic: sorted(numbers)
+                for topic, numbers in read_assignment(client.assignment).items()
+            }
+        )
         self.waiting.add(name)
-        self.world.join(name, protocols=(("range", subscription("t", "u", owned=owned)),), session_ms=10_000, rebalance_ms=15_000)
+        self.world.join(
+            name,
+            protocols=(("range", subscription("t", "u", owned=owned)),),
+            session_ms=10_000,
+            rebalance_ms=15_000,
+        )
 
     def shares(self, name: str) -> dict[str, bytes]:
         """Return the assignment that the leader of a classic group makes."""
         client = self.world.client(name)
         if not client.is_leader:
             return {}
-        places = [(topic, number) for topic, count in sorted(self.counts.items()) for number in range(count)]
+        places = [
+            (topic, number)
+            for topic, count in sorted(self.counts.items())
+            for number in range(count)
+        ]
         by_id = {other.member_id: other.name for other in self.world.clients.values()}
         given: dict[str, bytes] = {}
         for turn, member_id in enumerate(client.members):
@@ -195,10 +235,21 @@ class History:
         self.waiting.clear()
         after = self.group
         if not was_classic:
-            assert before == (None if after is None else self.told(after)), self.where("the new coordinator has loaded a different group")
+            assert before == (None if after is None else self.told(after)), self.where(
+                "the new coordinator has loaded a different group"
+            )
 
     def told(self, group: ConsumerGroup) -> Any:
-        return group.epoch, group.metadata_hash, group.target_epoch, group.members, group.targets, group.regexes, group.static_members, group.owners
+        return (
+            group.epoch,
+            group.metadata_hash,
+            group.target_epoch,
+            group.members,
+            group.targets,
+            group.regexes,
+            group.static_members,
+            group.owners,
+        )
 
     def topics(self) -> None:
         self.counts["u"] = self.random.choice((0, 3, self.counts["u"] + 1))
@@ -231,7 +282,9 @@ class History:
         owners: dict[Any, str] = {}
         for member_id, member in group.members.items():
             for place in places_of(member.current.assigned, member.current.revoking):
-                assert place not in owners, self.where(f"{place} belongs to {owners.get(place)} and {member_id}")
+                assert place not in owners, self.where(
+                    f"{place} belongs to {owners.get(place)} and {member_id}"
+                )
                 owners[place] = member_id
         assert owners == group.owners, self.where("the owners do not match the members")
         assert group.target_epoch <= group.epoch
@@ -239,9 +292,9 @@ class History:
             member = group.members.get(one.member_id)
             if member is not None and one.epoch > 0 and not self.world.is_busy:
                 held = set(places_of(one.owned))
-                assert held <= {place for place, owner in owners.items() if owner == one.member_id}, self.where(
-                    f"{one.name} has partitions that it does not own"
-                )
+                assert held <= {
+                    place for place, owner in owners.items() if owner == one.member_id
+                }, self.where(f"{one.name} has partitions that it does not own")
 
     def calm_down(self) -> None:
         """Stop all faults. The consumers must then own all partitions, each exactly one owner."""
@@ -250,20 +303,35 @@ class History:
         self.waiting.clear()
         for _ in range(80):
             for name in CONSUMERS:
-                self.world.beat(name, is_full=False if self.world.consumer(name).epoch > 0 else None)
+                self.world.beat(
+                    name, is_full=False if self.world.consumer(name).epoch > 0 else None
+                )
                 self.world.resolve()
             self.check()
             self.world.wait(1000)
         group = self.group
-        assert group is not None and not isinstance(group, ClassicGroup), self.where("there is no consumer group")
-        assert group.state is ConsumerState.STABLE, self.where(f"the group did not become stable: {self.told(group)}")
-        assert {one.member_id for one in self.world.consumers.values()} == set(group.members), self.where("wrong members")
-        topics = group.subscribed_topics
-        wanted = {(topic_id(topic), number) for topic in topics & self.world.image.topics.keys() for number in range(self.counts[topic])}
-        assert set(group.owners) == wanted, self.where("the owned partitions are not the subscribed ones")
-        assert all(partitions_of(member.current.assigned) == group.targets[member_id] for member_id, member in group.members.items()), self.where(
-            "an assignment differs from its target"
+        assert group is not None and not isinstance(group, ClassicGroup), self.where(
+            "there is no consumer group"
         )
+        assert group.state is ConsumerState.STABLE, self.where(
+            f"the group did not become stable: {self.told(group)}"
+        )
+        assert {one.member_id for one in self.world.consumers.values()} == set(group.members), (
+            self.where("wrong members")
+        )
+        topics = group.subscribed_topics
+        wanted = {
+            (topic_id(topic), number)
+            for topic in topics & self.world.image.topics.keys()
+            for number in range(self.counts[topic])
+        }
+        assert set(group.owners) == wanted, self.where(
+            "the owned partitions are not the subscribed ones"
+        )
+        assert all(
+            partitions_of(member.current.assigned) == group.targets[member_id]
+            for member_id, member in group.members.items()
+        ), self.where("an assignment differs from its target")
 
     def where(self, problem: str) -> str:
         return f"seed {self.seed}, at {self.world.now_ms} ms: {problem}"

@@ -25,12 +25,15 @@ class History:
         self.seed = seed
         self.random = random.Random(seed)
         delay_ms = self.random.choice((0, 3000))
-        self.world = World(group_max_size=self.random.choice((3, 1000)), group_initial_rebalance_delay_ms=delay_ms)
+        self.world = World(
+            group_max_size=self.random.choice((3, 1000)), group_initial_rebalance_delay_ms=delay_ms
+        )
         self.static = {name for name in NAMES if self.random.random() < 0.3}
         self.waiting: set[str] = set()  # Members that wait for a response.
         self.alive = set(NAMES)
         self.next_offset = 0
-        self.seen: dict[tuple[int, int], dict[str, bytes]] = defaultdict(dict)  # (epoch, generation) -> member id -> assignment
+        # (epoch, generation) -> member id -> assignment
+        self.seen: dict[tuple[int, int], dict[str, bytes]] = defaultdict(dict)
         self.epoch = 0  # Of the coordinator.
         self.generation_max = -1
 
@@ -46,7 +49,16 @@ class History:
 
     def step(self) -> None:
         action = self.random.choices(
-            (self.act, self.pass_time, self.restart, self.leave, self.commit, self.writes, self.failover), weights=(60, 20, 4, 3, 10, 8, 2)
+            (
+                self.act,
+                self.pass_time,
+                self.restart,
+                self.leave,
+                self.commit,
+                self.writes,
+                self.failover,
+            ),
+            weights=(60, 20, 4, 3, 10, 8, 2),
         )[0]
         action()
 
@@ -71,8 +83,15 @@ class History:
 
     def join(self, name: str) -> None:
         self.waiting.add(name)
-        strategies = tuple((strategy, subscription("t")) for strategy in self.random.choice(STRATEGIES))
-        self.world.join(name, protocols=strategies, instance=self.instance(name), rebalance_ms=self.random.choice((4000, 20_000)))
+        strategies = tuple(
+            (strategy, subscription("t")) for strategy in self.random.choice(STRATEGIES)
+        )
+        self.world.join(
+            name,
+            protocols=strategies,
+            instance=self.instance(name),
+            rebalance_ms=self.random.choice((4000, 20_000)),
+        )
 
     def assignments(self, name: str) -> dict[str, bytes]:
         client = self.world.client(name)
@@ -80,7 +99,11 @@ class History:
             return {}
         by_id = {other.member_id: other.name for other in self.world.clients.values()}
         tag = self.random.getrandbits(32)  # Makes every assignment unique.
-        return {by_id[member]: f"{member}:{client.generation}:{tag}".encode() for member in client.members if member in by_id}
+        return {
+            by_id[member]: f"{member}:{client.generation}:{tag}".encode()
+            for member in client.members
+            if member in by_id
+        }
 
     def pass_time(self) -> None:
         self.world.wait(self.random.choice((1, 500, 3000, 9000)))
@@ -130,9 +153,15 @@ class History:
                     client.member_id, client.generation = "", -1
             elif reply.error is ErrorCode.none:
                 told = self.seen[self.epoch, client.generation]
-                assert told.setdefault(client.member_id, reply.assignment) == reply.assignment, self.where("two assignments in one generation")
-                tags = {assignment.rpartition(b":")[2] for assignment in told.values() if assignment}
-                assert len(tags) <= 1, self.where(f"assignments of two leaders in generation {client.generation}")
+                assert told.setdefault(client.member_id, reply.assignment) == reply.assignment, (
+                    self.where("two assignments in one generation")
+                )
+                tags = {
+                    assignment.rpartition(b":")[2] for assignment in told.values() if assignment
+                }
+                assert len(tags) <= 1, self.where(
+                    f"assignments of two leaders in generation {client.generation}"
+                )
             elif reply.error is ErrorCode.rebalance_in_progress:
                 client.generation = -1 if client.generation < 0 else client.generation
                 self.join(name)
@@ -142,21 +171,30 @@ class History:
     def check_state(self) -> None:
         group = self.world.shard.groups.get(GROUP)
         stored = self.world.committed()
-        assert (-1 if stored is None else stored) >= self.world.acknowledged_max, self.where("a committed offset went back")
+        assert (-1 if stored is None else stored) >= self.world.acknowledged_max, self.where(
+            "a committed offset went back"
+        )
         if group is None:
             return
         assert group.generation >= self.generation_max, self.where("the generation went back")
         self.generation_max = group.generation
-        assert (group.leader is None) == (not group.members), self.where("a leader without members, or members without a leader")
-        assert group.leader is None or group.leader in group.members, self.where("the leader is not a member")
+        assert (group.leader is None) == (not group.members), self.where(
+            "a leader without members, or members without a leader"
+        )
+        assert group.leader is None or group.leader in group.members, self.where(
+            "the leader is not a member"
+        )
         if group.state is State.EMPTY:
             assert not group.members, self.where("an empty group has members")
         if group.state in (State.STABLE, State.COMPLETING_REBALANCE):
             assert group.members, self.where("a stable group has no members")
-            assert all(any(p.name == group.protocol for p in member.protocols) for member in group.members.values()), self.where(
-                "a member does not support the protocol"
-            )
-        assert set(group.static_members.values()) <= set(group.members), self.where("an instance id without a member")
+            assert all(
+                any(p.name == group.protocol for p in member.protocols)
+                for member in group.members.values()
+            ), self.where("a member does not support the protocol")
+        assert set(group.static_members.values()) <= set(group.members), self.where(
+            "an instance id without a member"
+        )
 
     def calm_down(self) -> None:
         """Stop all faults. All running members must then reach one stable generation."""
@@ -169,21 +207,38 @@ class History:
             for name in NAMES:
                 if name not in self.waiting:
                     client = self.world.client(name)
-                    fresh = client.assignment is not None and self.world.heartbeat(name, instance=self.instance(name)) is ErrorCode.none
+                    fresh = (
+                        client.assignment is not None
+                        and self.world.heartbeat(name, instance=self.instance(name))
+                        is ErrorCode.none
+                    )
                     if not fresh:
                         self.act_calmly(name)
             self.read_answers()
             group = self.world.shard.groups[GROUP]
             size = min(len(NAMES), self.world.settings.group_max_size)
             if group.state is State.STABLE and len(group.members) == size:
-                members = [self.world.client(name) for name in NAMES if self.world.client(name).member_id in group.members]
-                if all(member.generation == group.generation and member.assignment is not None for member in members):
+                members = [
+                    self.world.client(name)
+                    for name in NAMES
+                    if self.world.client(name).member_id in group.members
+                ]
+                if all(
+                    member.generation == group.generation and member.assignment is not None
+                    for member in members
+                ):
                     return
-        raise AssertionError(self.where(f"the group did not become stable: {self.world.shard.groups[GROUP]}"))
+        raise AssertionError(
+            self.where(f"the group did not become stable: {self.world.shard.groups[GROUP]}")
+        )
 
     def act_calmly(self, name: str) -> None:
         client = self.world.client(name)
-        code = self.world.heartbeat(name, instance=self.instance(name)) if client.generation >= 0 else ErrorCode.none
+        code = (
+            self.world.heartbeat(name, instance=self.instance(name))
+            if client.generation >= 0
+            else ErrorCode.none
+        )
         if code in (ErrorCode.unknown_member_id, ErrorCode.fenced_instance_id):
             client.member_id, client.generation, client.assignment = "", -1, None
         if client.generation >= 0 and client.assignment is None and code is ErrorCode.none:

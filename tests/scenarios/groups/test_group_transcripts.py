@@ -1,4 +1,7 @@
-"""Transcripts of groups: commands, `----`, output. REWRITE_TRANSCRIPTS=1 writes the actual output into them."""
+"""Transcripts of groups: commands, `----`, output.
+
+REWRITE_TRANSCRIPTS=1 writes the actual output into them.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,10 @@ class Transcript:
                 return f"{name}: join {reply.error.name} {reply.member_id}".rstrip()
             members = ",".join(member.member_id for member in reply.members)
             skip = " skip" if reply.skip_assignment else ""
-            told = f"generation={reply.generation} protocol={reply.protocol} leader={reply.leader} members={members}{skip}"
+            told = (
+                f"generation={reply.generation} protocol={reply.protocol} leader={reply.leader} "
+                f"members={members}{skip}"
+            )
             return f"{name}: joined {reply.member_id} {told}"
         if reply.error is not ErrorCode.none:
             return f"{name}: sync {reply.error.name}"
@@ -62,7 +68,10 @@ class Transcript:
     def do_join(self, names, options):
         topics = options.get("topics", "t").split(",")
         owned = _partitions(options["owned"]) if "owned" in options else None
-        protocols = tuple((name, subscription(*topics, owned=owned)) for name in options.get("protocols", "range").split(","))
+        protocols = tuple(
+            (name, subscription(*topics, owned=owned))
+            for name in options.get("protocols", "range").split(",")
+        )
         for name in names:
             self.world.join(
                 name,
@@ -81,8 +90,12 @@ class Transcript:
         self.world.settings = dataclasses.replace(
             known,
             group_consumer_max_size=int(options.get("size", known.group_consumer_max_size)),
-            group_consumer_session_timeout_ms=int(options.get("session", known.group_consumer_session_timeout_ms)),
-            group_consumer_migration_policy=options.get("policy", known.group_consumer_migration_policy),
+            group_consumer_session_timeout_ms=int(
+                options.get("session", known.group_consumer_session_timeout_ms)
+            ),
+            group_consumer_migration_policy=options.get(
+                "policy", known.group_consumer_migration_policy
+            ),
         )
 
     def do_topics(self, names, options):
@@ -90,7 +103,10 @@ class Transcript:
         self.world.set_topics({name: int(count) for name, count in options.items()})
 
     def do_beat(self, names, options):
-        """Send heartbeats of the consumer protocol. `full` sends all fields; with `owned=keep` the member does not revoke partitions yet."""
+        """Send heartbeats of the consumer protocol.
+
+        `full` sends all fields; with `owned=keep` the member does not revoke partitions yet.
+        """
         sent = {}
         if "rebalance" in options:
             sent["rebalance_timeout_ms"] = int(options["rebalance"])
@@ -111,7 +127,9 @@ class Transcript:
         if "regex" in options:
             one.regex = sent["regex"] = options["regex"]
         epoch = int(options["epoch"]) if "epoch" in options else None
-        reply = self.world.beat(name, is_full=is_full, epoch=epoch, is_slow=options.get("owned") == "keep", **sent)
+        reply = self.world.beat(
+            name, is_full=is_full, epoch=epoch, is_slow=options.get("owned") == "keep", **sent
+        )
         if reply is None:
             return f"{name}: waits"
         if isinstance(reply, ApiError):
@@ -121,18 +139,37 @@ class Transcript:
 
     def _names(self, partitions):
         names = self.world.image.topic_names
-        return ",".join(sorted(f"{names.get(topic_id, '?')}-{number}" for topic_id, numbers in partitions.items() for number in numbers)) or "-"
+        return (
+            ",".join(
+                sorted(
+                    f"{names.get(topic_id, '?')}-{number}"
+                    for topic_id, numbers in partitions.items()
+                    for number in numbers
+                )
+            )
+            or "-"
+        )
 
     def do_quit(self, names, options):
         """Let consumers leave. `static`: they will return."""
         epoch = -2 if "static" in names else -1
-        return [line for name in names if name != "static" for line in self.do_beat([name], {"epoch": str(epoch)})]
+        return [
+            line
+            for name in names
+            if name != "static"
+            for line in self.do_beat([name], {"epoch": str(epoch)})
+        ]
 
     def do_crash(self, names, options):
         """Restart a consumer. It knows nothing and may get another member id."""
         for name in names:
             one = self.world.consumer(name)
-            one.epoch, one.owned, one.told, one.member_id = 0, {}, None, options.get("id", one.member_id)
+            one.epoch, one.owned, one.told, one.member_id = (
+                0,
+                {},
+                None,
+                options.get("id", one.member_id),
+            )
 
     def do_resolve(self, names, options):
         return ["resolved " + " ".join(self.world.resolve())]
@@ -147,31 +184,53 @@ class Transcript:
             kind = " classic" if member.is_classic else ""
             target = self._names(group.targets.get(member_id, {}))
             state = current.state.name.lower()
-            said.append(f"{member_id}{kind}: epoch={current.epoch} {state} owns={self._names(current.assigned)}{revoking} target={target}")
+            said.append(
+                f"{member_id}{kind}: epoch={current.epoch} {state} "
+                f"owns={self._names(current.assigned)}{revoking} target={target}"
+            )
         return said
 
     def do_list(self, names, options):
         states = frozenset(options.get("states", "").split(",")) - {""}
         types = frozenset(options.get("types", "").split(",")) - {""}
-        return [" ".join(listed.values()) for listed in list_groups(self.world.shard, states=states, types=types) if listed] or ["none"]
+        return [
+            " ".join(listed.values())
+            for listed in list_groups(self.world.shard, states=states, types=types)
+            if listed
+        ] or ["none"]
 
     def do_fetch(self, names, options):
         """Fetch offsets as a member."""
         try:
-            self.world.shard.fetch(GROUP, member_id=options.get("member"), epoch=int(options.get("epoch", -1)))
+            self.world.shard.fetch(
+                GROUP, member_id=options.get("member"), epoch=int(options.get("epoch", -1))
+            )
         except ApiError as error:
             return [f"fetch {error.code.name}"]
         return ["fetch none"]
 
     def do_commit_as(self, names, options):
         offset = TopicOffset(options.get("topic", "t"), 0, int(options["offset"]), -1, "")
-        return [f"commit {_name(self.world.commit_as(names[0], int(options['epoch']), offset, version=int(options.get('version', 9))))}"]
+        return [
+            (
+                "commit "
+                f"{_name(self.world.commit_as(names[0], int(options['epoch']), offset, version=int(options.get('version', 9))))}"
+            )
+        ]
 
     def do_log(self, names, options):
         """Show the types of the records written since the last call."""
-        written = [decode(record.key or b"", record.value) for record in decode_records(b"".join(self.world.log[self._read :]))]
+        written = [
+            decode(record.key or b"", record.value)
+            for record in decode_records(b"".join(self.world.log[self._read :]))
+        ]
         self._read = len(self.world.log)
-        kinds = [type(record.key).__name__.removesuffix("Key") + ("" if record.value is not None else " deleted") for record in written if record]
+        kinds = [
+            type(record.key).__name__.removesuffix("Key")
+            + ("" if record.value is not None else " deleted")
+            for record in written
+            if record
+        ]
         return [f"{count} {kind}" for kind, count in Counter(kinds).items()]
 
     def do_restart(self, names, options):
@@ -194,40 +253,65 @@ class Transcript:
 
     def do_heartbeat(self, names, options):
         generation = int(options["generation"]) if "generation" in options else None
-        codes = [self.world.heartbeat(name, instance=options.get("instance"), generation=generation) for name in names]
+        codes = [
+            self.world.heartbeat(name, instance=options.get("instance"), generation=generation)
+            for name in names
+        ]
         return [f"{name}: heartbeat {_name(code)}" for name, code in zip(names, codes, strict=True)]
 
     def do_leave(self, names, options):
         leaving = [MemberIdentity(self.world.client(name).member_id, None) for name in names]
-        leaving += [MemberIdentity("", instance) for instance in options.get("instances", "").split(",") if instance]
+        leaving += [
+            MemberIdentity("", instance)
+            for instance in options.get("instances", "").split(",")
+            if instance
+        ]
         return ["left " + " ".join(map(_name, self.world.leave(*leaving) or [None]))]
 
     def do_commit(self, names, options):
         name = names[0] if names else None
         generation = int(options["generation"]) if "generation" in options else None
         code = self.world.commit(
-            name, int(options["offset"]), topic=options.get("topic", "t"), metadata=options.get("metadata", ""), generation=generation
+            name,
+            int(options["offset"]),
+            topic=options.get("topic", "t"),
+            metadata=options.get("metadata", ""),
+            generation=generation,
         )
         return [f"commit {_name(code)}"]
 
     def do_send(self, names, options):
-        """Let a producer commit an offset in its transaction, with the identity of a member of either protocol, or with none."""
+        """Let a producer commit an offset in its transaction, with the identity of a member of
+        either protocol, or with none.
+        """
         member = self.world.clients.get(options.get("member", ""), Client(""))
         request = CommitRequest(
             member_id=options.get("id", member.member_id),
             group_instance_id=options.get("instance"),
             generation=int(options.get("generation", member.generation)),
-            offsets=(TopicOffset(options.get("topic", "t"), 0, int(options["offset"]), -1, options.get("metadata", "")),),
+            offsets=(
+                TopicOffset(
+                    options.get("topic", "t"),
+                    0,
+                    int(options["offset"]),
+                    -1,
+                    options.get("metadata", ""),
+                ),
+            ),
         )
         return [f"send {_name(self.world.commit_in_transaction(int(names[0]), request))}"]
 
     def do_end(self, names, options):
         """End a producer's transaction: `commit` or `abort`."""
-        self.world.end_transaction(int(names[0]), committed={"commit": True, "abort": False}[names[1]])
+        self.world.end_transaction(
+            int(names[0]), committed={"commit": True, "abort": False}[names[1]]
+        )
 
     def do_offset(self, names, options):
         topic = options.get("topic", "t")
-        unstable = " unstable" if (topic, 0) in self.world.shard.offsets.pending.of_group(GROUP) else ""
+        unstable = (
+            " unstable" if (topic, 0) in self.world.shard.offsets.pending.of_group(GROUP) else ""
+        )
         return [f"offset {self.world.committed(topic)}{unstable}"]
 
     def do_wait(self, names, options):
@@ -265,7 +349,9 @@ class Transcript:
         if isinstance(found, ConsumerGroup):
             return self.do_members(names, options)
         group = self.world.shard.require_type(GROUP, ClassicGroup)
-        return [f"{group.state.value} {group.protocol_type or '-'} {' '.join(group.members)}".rstrip()]
+        return [
+            f"{group.state.value} {group.protocol_type or '-'} {' '.join(group.members)}".rstrip()
+        ]
 
 
 def _name(code: ErrorCode | None) -> str:
@@ -291,7 +377,14 @@ def _read_consumers(assignment: bytes) -> str:
     if not assignment.startswith(b"\0") or len(assignment) < 6:
         return ""
     partitions = read_assignment(assignment)
-    return ",".join(sorted(f"{topic}-{number}" for topic, numbers in partitions.items() for number in numbers)) or "-"
+    return (
+        ",".join(
+            sorted(
+                f"{topic}-{number}" for topic, numbers in partitions.items() for number in numbers
+            )
+        )
+        or "-"
+    )
 
 
 def play(text: str) -> str:
@@ -300,7 +393,12 @@ def play(text: str) -> str:
     blocks = []
     for block in text.strip("\n").split("\n\n"):
         commands = block.split("\n----")[0]
-        said = [line for command in commands.splitlines() if not command.startswith("#") for line in transcript.execute(command)]
+        said = [
+            line
+            for command in commands.splitlines()
+            if not command.startswith("#")
+            for line in transcript.execute(command)
+        ]
         blocks.append("\n".join([commands, "----", *said]))
     return "\n\n".join(blocks) + "\n"
 

@@ -1,4 +1,6 @@
-"""Random commits inside and outside of transactions with a failing coordinator, checked against the whole log."""
+"""Random commits inside and outside of transactions with a failing coordinator, checked against the
+whole log.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,10 @@ PRODUCERS = (1, 2, 3)
 
 @functools.cache
 def read_batch(batch: bytes) -> tuple[BatchHeader, Any]:
-    """Return the header and the decoded record of a batch, or the control type. Each step asks for the whole log again."""
+    """Return the header and the decoded record of a batch, or the control type.
+
+    Each step asks for the whole log again.
+    """
     header, record = parse_header(batch), decode_batch(batch)[0]
     if header.is_control:
         return header, control_type_of(record)
@@ -34,10 +39,12 @@ def read_batch(batch: bytes) -> tuple[BatchHeader, Any]:
 
 
 def expected(log: list[bytes]) -> tuple[dict[str, int], set[str], set[str]]:
-    """Return the committed offset of each topic, the topics with a pending one, and those that may have one.
+    """Return the committed offset of each topic, the topics with a pending one, and those that may
+    have one.
 
-    The committed offset is that of the last record in the log that is not in an open or aborted transaction. If an offset was
-    deleted and then committed again, a new coordinator need not know of the deletion.
+    The committed offset is that of the last record in the log that is not in an open or aborted
+    transaction. If an offset was deleted and then committed again, a new coordinator need not know
+    of the deletion.
     """
     fates: dict[int, bool] = {}  # Of the producers whose next marker is known.
     newest: dict[str, int | None] = {}
@@ -56,9 +63,15 @@ def expected(log: list[bytes]) -> tuple[dict[str, int], set[str], set[str]]:
             pending |= {topic} - deleted
             possible |= {topic} if newest.get(topic, 0) is not None else set()
         elif not header.is_transactional or fates[header.producer_id]:
-            newest.setdefault(topic, record.value.offset if isinstance(record.value, OffsetValue) else None)
+            newest.setdefault(
+                topic, record.value.offset if isinstance(record.value, OffsetValue) else None
+            )
             deleted |= {topic} if record.value is None else set()
-    return {topic: offset for topic, offset in newest.items() if offset is not None}, pending, possible
+    return (
+        {topic: offset for topic, offset in newest.items() if offset is not None},
+        pending,
+        possible,
+    )
 
 
 @pytest.mark.parametrize("seed", seeds(100, short=5))
@@ -66,12 +79,20 @@ def test_the_log_decides_which_offsets_are_committed(seed: int) -> None:
     rng, world = random.Random(seed), World()
     for number in range(STEPS):
         topic, producer_id = rng.choice(TOPICS), rng.choice(PRODUCERS)
-        match rng.choices(("commit", "send", "end", "delete", "delete group", "writes", "failover"), weights=(10, 20, 12, 2, 1, 6, 3))[0]:
+        match rng.choices(
+            ("commit", "send", "end", "delete", "delete group", "writes", "failover"),
+            weights=(10, 20, 12, 2, 1, 6, 3),
+        )[0]:
             case "commit":
                 world.commit(None, number, topic=topic)
             case "send":
                 offsets = (TopicOffset(topic, 0, number, -1, ""),)
-                world.commit_in_transaction(producer_id, CommitRequest(member_id="", group_instance_id=None, generation=-1, offsets=offsets))
+                world.commit_in_transaction(
+                    producer_id,
+                    CommitRequest(
+                        member_id="", group_instance_id=None, generation=-1, offsets=offsets
+                    ),
+                )
             case "end":
                 world.end_transaction(producer_id, committed=rng.random() < 0.6)
             case "delete":
@@ -81,11 +102,17 @@ def test_the_log_decides_which_offsets_are_committed(seed: int) -> None:
             case "writes":
                 world.hold = not world.hold
                 if not world.hold:
-                    world.settle(rng.choice((ErrorCode.none, ErrorCode.none, ErrorCode.coordinator_not_available)))
+                    world.settle(
+                        rng.choice(
+                            (ErrorCode.none, ErrorCode.none, ErrorCode.coordinator_not_available)
+                        )
+                    )
             case "failover":
                 world.failover()
         committed, pending, possible = expected(world.log)
         offsets = world.shard.offsets
         where = f"seed {seed}, step {number}"
-        assert {topic: value.offset for (topic, _), value in offsets.of_group(GROUP).items()} == committed, where
+        assert {
+            topic: value.offset for (topic, _), value in offsets.of_group(GROUP).items()
+        } == committed, where
         assert pending <= {topic for topic, _ in offsets.pending.of_group(GROUP)} <= possible, where

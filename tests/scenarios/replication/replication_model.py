@@ -1,5 +1,5 @@
-"""One partition with its replicas and a controller, in memory. Leader and follower states are the real ones, the rest is
-minimal.
+"""One partition with its replicas and a controller, in memory. Leader and follower states are the
+real ones, the rest is minimal.
 
 Messages are values that a test delivers itself, in any order or never.
 """
@@ -83,7 +83,8 @@ class Node:
         self.seen: Committed | None = None
         self.leading: LeaderState | None = None
         self.following: FollowerState | None = None
-        self.waiting: list[tuple[int, int, str]] = []  # (end offset, leader epoch, value) of acks=all writes that wait for the high watermark.
+        # (end offset, leader epoch, value) of acks=all writes that wait for the high watermark.
+        self.waiting: list[tuple[int, int, str]] = []
         self.acked: list[tuple[int, str]] = []
 
     @property
@@ -174,7 +175,12 @@ class Node:
     def advance(self, now_ms: int) -> None:
         if self.leading is None:
             return
-        self.leading.advance(leader_end_offset=self.end_offset, min_insync_replicas=self.min_insync, now_ms=now_ms, brokers=self.brokers)
+        self.leading.advance(
+            leader_end_offset=self.end_offset,
+            min_insync_replicas=self.min_insync,
+            now_ms=now_ms,
+            brokers=self.brokers,
+        )
         while self.waiting and self.waiting[0][0] <= self.leading.high_watermark:
             end_offset, _, value = self.waiting.pop(0)
             self.acked.append((end_offset - 1, value))
@@ -211,24 +217,35 @@ class Node:
             brokers=self.brokers,
         )
         self.advance(now_ms)
-        return FetchResponse(request, entries=tuple(self.log[offset : offset + 2]), high_watermark=self.leading.high_watermark)
+        return FetchResponse(
+            request,
+            entries=tuple(self.log[offset : offset + 2]),
+            high_watermark=self.leading.high_watermark,
+        )
 
     def expand(self) -> IsrChange | None:
         if self.leading is None:
             return None
-        return self.leading.propose_expansion(self.brokers, log_start_offset=0, own_broker_epoch=self.broker_epoch)
+        return self.leading.propose_expansion(
+            self.brokers, log_start_offset=0, own_broker_epoch=self.broker_epoch
+        )
 
     def shrink(self, now_ms: int) -> IsrChange | None:
         if self.leading is None:
             return None
-        return self.leading.propose_shrink(leader_end_offset=self.end_offset, now_ms=now_ms, own_broker_epoch=self.broker_epoch)
+        return self.leading.propose_shrink(
+            leader_end_offset=self.end_offset, now_ms=now_ms, own_broker_epoch=self.broker_epoch
+        )
 
     def receive_alter_response(self, response: AlterResponse, now_ms: int) -> str:
         if self.leading is None or self.leading.pending is not response.change:
             return "stale"
         if response.error == ErrorCode.none:
             self.leading.change_committed(
-                response.change, leader_epoch=response.leader_epoch, partition_epoch=response.partition_epoch, isr=response.isr
+                response.change,
+                leader_epoch=response.leader_epoch,
+                partition_epoch=response.partition_epoch,
+                isr=response.isr,
             )
             self.advance(now_ms)
             return "committed"
@@ -242,12 +259,22 @@ class Node:
         if self.following is None or self.following.leader == -1:
             return None
         last_epoch = self.log[-1][0] if self.log else -1
-        return FetchRequest(self.node_id, self.following.leader, self.following.leader_epoch, self.end_offset, last_epoch, self.broker_epoch)
+        return FetchRequest(
+            self.node_id,
+            self.following.leader,
+            self.following.leader_epoch,
+            self.end_offset,
+            last_epoch,
+            self.broker_epoch,
+        )
 
     def receive_fetch_response(self, response: FetchResponse) -> str:
         request = response.request
         following = self.following
-        if following is None or (request.leader_epoch, request.fetch_offset) != (following.leader_epoch, self.end_offset):
+        if following is None or (request.leader_epoch, request.fetch_offset) != (
+            following.leader_epoch,
+            self.end_offset,
+        ):
             return "stale"
         if response.error != ErrorCode.none:
             return response.error.name
@@ -286,11 +313,21 @@ class Node:
 
 
 class Cluster:
-    """The replicas, and a controller that commits at once. A test decides when a node sees a new image."""
+    """The replicas, and a controller that commits at once.
+
+    A test decides when a node sees a new image.
+    """
 
     ends_in_sync = True  # A reassignment completes only when all new replicas are in sync.
 
-    def __init__(self, node_ids: tuple[int, ...], *, min_insync: int, node_type: type[Node] = Node, spare: tuple[int, ...] = ()) -> None:
+    def __init__(
+        self,
+        node_ids: tuple[int, ...],
+        *,
+        min_insync: int,
+        node_type: type[Node] = Node,
+        spare: tuple[int, ...] = (),
+    ) -> None:
         """`node_ids` are the replicas; the first one leads. `spare` nodes have no replica yet."""
         self.now_ms = 0
         self.nodes = {node_id: node_type(node_id, min_insync) for node_id in (*node_ids, *spare)}
@@ -318,7 +355,9 @@ class Cluster:
         self.nodes[node_id].apply_image(self.committed, self.now_ms)
 
     def alter(self, node_id: int, change: IsrChange) -> AlterResponse:
-        """Handle AlterPartition: the epochs must match, and all members must be active and have the right broker epoch."""
+        """Handle AlterPartition: the epochs must match, and all members must be active and have the
+        right broker epoch.
+        """
         state = self.committed
         if change.leader_epoch != state.leader_epoch or state.leader != node_id:
             return AlterResponse(change, ErrorCode.fenced_leader_epoch)
@@ -332,7 +371,9 @@ class Cluster:
         state = self.committed
         if state.leader != node_id:
             return AlterResponse(change, ErrorCode.new_leader_elected)
-        return AlterResponse(change, ErrorCode.none, state.isr, state.leader_epoch, state.partition_epoch)
+        return AlterResponse(
+            change, ErrorCode.none, state.isr, state.leader_epoch, state.partition_epoch
+        )
 
     def reassign(self, target: tuple[int, ...]) -> None:
         """Start a reassignment to `target`. It may complete at once."""
@@ -343,7 +384,9 @@ class Cluster:
         replicas = (*target, *(node_id for node_id in state.replicas if node_id not in target))
         adding = tuple(node_id for node_id in replicas if node_id not in original)
         removing = tuple(node_id for node_id in replicas if node_id not in target)
-        self._commit(**self._finished(isr=state.isr, replicas=replicas, adding=adding, removing=removing))
+        self._commit(
+            **self._finished(isr=state.isr, replicas=replicas, adding=adding, removing=removing)
+        )
 
     def cancel(self) -> None:
         """Cancel the reassignment, unless no original replica is in sync."""
@@ -356,9 +399,20 @@ class Cluster:
 
     def _finished(self, **changes: tuple[int, ...]) -> dict[str, object]:
         """Return the changes, and complete the reassignment if they allow it."""
-        state = {"replicas": self.committed.replicas, "adding": self.committed.adding, "removing": self.committed.removing, **changes}
-        replicas = tuple(node_id for node_id in state["replicas"] if node_id not in state["removing"])
-        isr = tuple(node_id for node_id in state["isr"] if node_id not in state["removing"]) if self.ends_in_sync else replicas
+        state = {
+            "replicas": self.committed.replicas,
+            "adding": self.committed.adding,
+            "removing": self.committed.removing,
+            **changes,
+        }
+        replicas = tuple(
+            node_id for node_id in state["replicas"] if node_id not in state["removing"]
+        )
+        isr = (
+            tuple(node_id for node_id in state["isr"] if node_id not in state["removing"])
+            if self.ends_in_sync
+            else replicas
+        )
         moving = state["adding"] or state["removing"]
         if not moving or not set(replicas) <= set(isr):
             return dict(changes)
@@ -375,9 +429,14 @@ class Cluster:
         return changes
 
     def fence(self, node_id: int) -> None:
-        """Fence a broker: remove it from the ISR, unless it is the last member, and elect another leader."""
+        """Fence a broker: remove it from the ISR, unless it is the last member, and elect another
+        leader.
+        """
         state = self.committed
-        brokers = {**state.brokers, node_id: Broker(node_id, state.brokers[node_id].epoch, fenced=True)}
+        brokers = {
+            **state.brokers,
+            node_id: Broker(node_id, state.brokers[node_id].epoch, fenced=True),
+        }
         isr = tuple(member for member in state.isr if member != node_id) or state.isr
         leader, leader_epoch = state.leader, state.leader_epoch
         if leader == node_id:
@@ -403,7 +462,10 @@ class Cluster:
             self._commit(leader=node_id, leader_epoch=self.committed.leader_epoch + 1)
 
     def elect_uncleanly(self, node_id: int) -> None:
-        """Elect a replica outside the ISR. Records that it lacks are lost, so earlier acknowledgements no longer count."""
+        """Elect a replica outside the ISR.
+
+        Records that it lacks are lost, so earlier acknowledgements no longer count.
+        """
         self.collect_acks()
         self.acked.clear()
         self._commit(leader=node_id, isr=(node_id,), leader_epoch=self.committed.leader_epoch + 1)
@@ -422,7 +484,9 @@ class Cluster:
             state = self.committed
         node.alive = True
         node.broker_epoch = state.brokers[node_id].epoch + 1
-        self._commit(brokers={**state.brokers, node_id: Broker(node_id, node.broker_epoch, fenced=True)})
+        self._commit(
+            brokers={**state.brokers, node_id: Broker(node_id, node.broker_epoch, fenced=True)}
+        )
         self.unfence(node_id)
 
     # --- Acknowledged records ---
@@ -433,11 +497,16 @@ class Cluster:
             node.acked.clear()
 
     def violation(self) -> str | None:
-        """Return what is wrong, or None: every ISR member must have every acknowledged record at its offset."""
+        """Return what is wrong, or None: every ISR member must have every acknowledged record at
+        its offset.
+        """
         self.collect_acks()
         for offset, value in self.acked:
             for member in self.committed.isr:
                 log = self.nodes[member].log
                 if offset >= len(log) or log[offset][1] != value:
-                    return f"{value} was acknowledged at {offset}, but node {member} of the ISR {self.committed.isr} lacks it"
+                    return (
+                        f"{value} was acknowledged at {offset}, "
+                        f"but node {member} of the ISR {self.committed.isr} lacks it"
+                    )
         return None

@@ -1,7 +1,7 @@
 """Random histories of the replication core: no acknowledged record may be lost.
 
-Messages are delayed, reordered and dropped, images arrive late or never, and nodes crash, restart and are fenced. The same
-tests must fail when one of the rules is broken on purpose.
+Messages are delayed, reordered and dropped, images arrive late or never, and nodes crash, restart
+and are fenced. The same tests must fail when one of the rules is broken on purpose.
 """
 
 from __future__ import annotations
@@ -22,13 +22,18 @@ IN_FLIGHT_MAX = 6
 
 
 class History:
-    """One random run. Each `step` does one thing. Messages in flight are delivered in any order or never."""
+    """One random run.
+
+    Each `step` does one thing. Messages in flight are delivered in any order or never.
+    """
 
     cluster_type = Cluster
 
     def __init__(self, seed: int, node_type: type[Node]) -> None:
         self.rng = random.Random(seed)
-        self.cluster = self.cluster_type((1, 2, 3), min_insync=self.rng.choice((1, 2)), node_type=node_type)
+        self.cluster = self.cluster_type(
+            (1, 2, 3), min_insync=self.rng.choice((1, 2)), node_type=node_type
+        )
         self.requests: list[FetchRequest] = []
         self.responses: list[FetchResponse] = []
         self.changes: list[tuple[int, object]] = []
@@ -56,7 +61,10 @@ class History:
         action()
 
     def _pick(self, items: list) -> object | None:
-        """Return a message in flight, usually the oldest. Some are lost, some are delivered twice."""
+        """Return a message in flight, usually the oldest.
+
+        Some are lost, some are delivered twice.
+        """
         if not items:
             return None
         index = 0 if self.rng.random() < 0.8 else self.rng.randrange(len(items))
@@ -72,14 +80,18 @@ class History:
         node = self._node()
         if node.leading is not None:
             self.value += 1
-            node.produce(f"v{self.value}", acks_all=self.rng.random() < 0.8, now_ms=self.cluster.now_ms)
+            node.produce(
+                f"v{self.value}", acks_all=self.rng.random() < 0.8, now_ms=self.cluster.now_ms
+            )
 
     def round(self) -> None:
         """Fetch and handle the response at once."""
         node = self._node()
         request = node.next_fetch() if node.alive else None
         if request is not None and self.cluster.nodes[request.leader].alive:
-            node.receive_fetch_response(self.cluster.nodes[request.leader].serve(request, self.cluster.now_ms))
+            node.receive_fetch_response(
+                self.cluster.nodes[request.leader].serve(request, self.cluster.now_ms)
+            )
 
     def fetch(self) -> None:
         node = self._node()
@@ -90,7 +102,9 @@ class History:
     def serve(self) -> None:
         request = self._pick(self.requests)
         if request is not None and self.cluster.nodes[request.leader].alive:
-            self.responses.append(self.cluster.nodes[request.leader].serve(request, self.cluster.now_ms))
+            self.responses.append(
+                self.cluster.nodes[request.leader].serve(request, self.cluster.now_ms)
+            )
 
     def receive_fetch_response(self) -> None:
         response = self._pick(self.responses)
@@ -145,7 +159,10 @@ class History:
             if node.leading is not None:
                 key = (node.node_id, node.leading.leader_epoch, node.broker_epoch)
                 if node.high_watermark < self.marks.get(key, 0):
-                    return f"the high watermark of node {node.node_id} went back in leader epoch {key[1]}"
+                    return (
+                        f"the high watermark of node {node.node_id} went back in "
+                        f"leader epoch {key[1]}"
+                    )
                 self.marks[key] = node.high_watermark
                 assert node.high_watermark <= node.end_offset
         return self.cluster.violation()
@@ -157,7 +174,9 @@ class MovingHistory(History):
     def __init__(self, seed: int, node_type: type[Node]) -> None:
         super().__init__(seed, node_type)
         insync = self.rng.choice((1, 2))
-        self.cluster = self.cluster_type((1, 2, 3), min_insync=insync, node_type=node_type, spare=(4, 5))
+        self.cluster = self.cluster_type(
+            (1, 2, 3), min_insync=insync, node_type=node_type, spare=(4, 5)
+        )
 
     def step(self) -> None:
         if self.rng.random() < 0.03:
@@ -181,7 +200,9 @@ class EarlyCompletionHistory(MovingHistory):
     cluster_type = EarlyCompletionCluster
 
 
-def run(seed: int, node_type: type[Node] = Node, history_type: type[History] = History) -> tuple[History, str | None]:
+def run(
+    seed: int, node_type: type[Node] = Node, history_type: type[History] = History
+) -> tuple[History, str | None]:
     """Run one seed. Return the history and the first problem, or None."""
     history = history_type(seed, node_type)
     for number in range(STEPS):
@@ -208,7 +229,9 @@ def test_no_acknowledged_record_is_lost_during_reassignments() -> None:
         assert found is None, found
         acked += len(history.cluster.acked)
         states = history.cluster.history
-        finished += sum(bool(old.adding) and not new.adding for old, new in itertools.pairwise(states))
+        finished += sum(
+            bool(old.adding) and not new.adding for old, new in itertools.pairwise(states)
+        )
     assert acked > SEEDS and finished > SEEDS  # Otherwise the histories test nothing.
 
 
@@ -223,7 +246,9 @@ class CountsShrunkIsrAtOnce(LeaderState):
 
 
 class IgnoresPendingExpansion(LeaderState):
-    """Planted bug: a replica does not count while its admission is pending, though it may already be committed."""
+    """Planted bug: a replica does not count while its admission is pending, though it may already
+    be committed.
+    """
 
     def propose_expansion(self, brokers, **kwargs):
         change = super().propose_expansion(brokers, **kwargs)
@@ -236,15 +261,23 @@ class IgnoresPendingExpansion(LeaderState):
         return node_id in brokers and not brokers[node_id].fenced and progress.log_end_offset >= 0
 
     def advance(self, *, leader_end_offset, min_insync_replicas, now_ms, brokers):
-        lag, self.lag_ms_max = self.lag_ms_max, -(2**62)  # Nor does it wait for replicas that are about to join.
+        # Nor does it wait for replicas that are about to join.
+        lag, self.lag_ms_max = self.lag_ms_max, -(2**62)
         try:
-            return super().advance(leader_end_offset=leader_end_offset, min_insync_replicas=min_insync_replicas, now_ms=now_ms, brokers=brokers)
+            return super().advance(
+                leader_end_offset=leader_end_offset,
+                min_insync_replicas=min_insync_replicas,
+                now_ms=now_ms,
+                brokers=brokers,
+            )
         finally:
             self.lag_ms_max = lag
 
 
 class AdmitsBelowEpochStart(LeaderState):
-    """Planted bug: a follower joins the ISR at a lagging high watermark, before it has all that the last leader acknowledged."""
+    """Planted bug: a follower joins the ISR at a lagging high watermark, before it has all that the
+    last leader acknowledged.
+    """
 
     def propose_expansion(self, brokers, **kwargs):
         start, self.epoch_start_offset = self.epoch_start_offset, 0
@@ -269,7 +302,14 @@ class CountsFetchesOfAnyEpoch(Node):
     def serve(self, request, now_ms):
         role = self.leading or self.following
         if role is not None:
-            request = FetchRequest(request.follower, request.leader, role.leader_epoch, request.fetch_offset, -1, request.broker_epoch)
+            request = FetchRequest(
+                request.follower,
+                request.leader,
+                role.leader_epoch,
+                request.fetch_offset,
+                -1,
+                request.broker_epoch,
+            )
         return super().serve(request, now_ms)
 
 
@@ -282,15 +322,20 @@ def with_leader(leader_state: type[LeaderState]) -> type[Node]:
     [
         with_leader(CountsShrunkIsrAtOnce),
         with_leader(IgnoresPendingExpansion),
-        pytest.param(with_leader(AdmitsBelowEpochStart), marks=pytest.mark.long),  # Needs thousands of seeds.
+        # Needs thousands of seeds.
+        pytest.param(with_leader(AdmitsBelowEpochStart), marks=pytest.mark.long),
         TruncatesToHighWatermark,
         CountsFetchesOfAnyEpoch,
     ],
     ids=lambda node_type: node_type.__name__,
 )
 def test_planted_bugs_are_found(node_type: type[Node]) -> None:
-    assert any(run(seed, node_type)[1] for seed in range(SEEDS_TO_FIND_A_BUG_MAX)), "no history showed the bug"
+    assert any(run(seed, node_type)[1] for seed in range(SEEDS_TO_FIND_A_BUG_MAX)), (
+        "no history showed the bug"
+    )
 
 
 def test_a_reassignment_that_completes_too_early_is_found() -> None:
-    assert any(run(seed, history_type=EarlyCompletionHistory)[1] for seed in range(SEEDS_TO_FIND_A_BUG_MAX)), "no history showed the bug"
+    assert any(
+        run(seed, history_type=EarlyCompletionHistory)[1] for seed in range(SEEDS_TO_FIND_A_BUG_MAX)
+    ), "no history showed the bug"

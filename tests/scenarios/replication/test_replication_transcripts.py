@@ -1,7 +1,7 @@
 """Transcripts of the replication of one partition: commands, `----`, output.
 
-`REWRITE_TRANSCRIPTS=1 pytest tests/scenarios/replication` writes the actual output into them. Review the changes before
-committing them.
+`REWRITE_TRANSCRIPTS=1 pytest tests/scenarios/replication` writes the actual output into them.
+Review the changes before committing them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ TRANSCRIPTS = sorted(pathlib.Path(__file__).parent.glob("*.txt"))
 class Transcript:
     """Runs the commands of one transcript.
 
-    Nodes: kill restart fence unfence elect reassign cancel image. Messages: request serve receive isr alter alter_response.
+    Nodes: kill restart fence unfence elect reassign cancel image. Messages: request serve receive
+    isr alter alter_response.
     """
 
     def __init__(self) -> None:
@@ -48,7 +49,11 @@ class Transcript:
         return self.cluster.nodes[int(name)]
 
     def do_cluster(self, node_ids: str, min_insync: str, spare: str = "spare=") -> str:
-        self.cluster = Cluster(_listed(node_ids), min_insync=int(min_insync.removeprefix("min.insync=")), spare=_listed(spare.removeprefix("spare=")))
+        self.cluster = Cluster(
+            _listed(node_ids),
+            min_insync=int(min_insync.removeprefix("min.insync=")),
+            spare=_listed(spare.removeprefix("spare=")),
+        )
         return self.do_state()
 
     def do_reassign(self, node_ids: str) -> str:
@@ -62,7 +67,12 @@ class Transcript:
     def do_state(self) -> str:
         state = self.cluster.committed
         fenced = [node_id for node_id, broker in state.brokers.items() if broker.fenced]
-        lines = [f"committed: leader={state.leader} epoch={state.leader_epoch} isr={_ids(state.isr)} fenced={_ids(fenced)}"]
+        lines = [
+            (
+                f"committed: leader={state.leader} epoch={state.leader_epoch} "
+                f"isr={_ids(state.isr)} fenced={_ids(fenced)}"
+            )
+        ]
         if state.adding or state.removing:
             lines[0] += f" adding={_ids(state.adding)} removing={_ids(state.removing)}"
         lines += [self._describe(node) for node in self.cluster.nodes.values()]
@@ -76,13 +86,21 @@ class Transcript:
             leading = node.leading
             pending = f" maximal={_ids(leading.maximal_isr)}" if leading.pending else ""
             waiting = f" waiting={len(node.waiting)}" if node.waiting else ""
-            return f"{node.node_id}: leads {leading.leader_epoch} hw={leading.high_watermark} isr={_ids(leading.isr)}{pending}{waiting} [{log}]"
+            return (
+                f"{node.node_id}: leads {leading.leader_epoch} hw={leading.high_watermark} "
+                f"isr={_ids(leading.isr)}{pending}{waiting} [{log}]"
+            )
         if node.following is not None:
-            return f"{node.node_id}: follows {node.following.leader} in {node.following.leader_epoch} hw={node.high_watermark} [{log}]"
+            return (
+                f"{node.node_id}: follows {node.following.leader} in "
+                f"{node.following.leader_epoch} hw={node.high_watermark} [{log}]"
+            )
         return f"{node.node_id}: knows nothing yet [{log}]"
 
     def do_produce(self, node: str, value: str, acks: str = "acks=all") -> str:
-        return self._node(node).produce(value, acks_all=acks == "acks=all", now_ms=self.cluster.now_ms)
+        return self._node(node).produce(
+            value, acks_all=acks == "acks=all", now_ms=self.cluster.now_ms
+        )
 
     def do_fetch(self, *nodes: str) -> str:
         return "\n".join(self._round(node) for node in nodes)
@@ -96,17 +114,28 @@ class Transcript:
         request = self._node(node).next_fetch()
         assert request is not None, f"node {node} is not a follower"
         self.requests[name] = request
-        return f"from {request.fetch_offset} in epoch {request.leader_epoch}, last fetched epoch {request.last_fetched_epoch}"
+        return (
+            f"from {request.fetch_offset} in epoch {request.leader_epoch}, "
+            f"last fetched epoch {request.last_fetched_epoch}"
+        )
 
     def do_serve(self, name: str) -> str:
         request = self.requests[name]
-        response = self.responses[name] = self._node(str(request.leader)).serve(request, self.cluster.now_ms)
+        response = self.responses[name] = self._node(str(request.leader)).serve(
+            request, self.cluster.now_ms
+        )
         if response.diverging is not None:
             return f"diverging: epoch {response.diverging[0]} ends at {response.diverging[1]}"
-        return response.error.name if response.error else f"{len(response.entries)} records, hw={response.high_watermark}"
+        return (
+            response.error.name
+            if response.error
+            else f"{len(response.entries)} records, hw={response.high_watermark}"
+        )
 
     def do_receive(self, name: str) -> str:
-        return self._node(str(self.requests[name].follower)).receive_fetch_response(self.responses[name])
+        return self._node(str(self.requests[name].follower)).receive_fetch_response(
+            self.responses[name]
+        )
 
     def do_isr(self, node: str) -> str:
         change = self._node(node).expand() or self._node(node).shrink(self.cluster.now_ms)
@@ -117,11 +146,19 @@ class Transcript:
         return f"asks for {members} at partition epoch {change.partition_epoch}"
 
     def do_alter(self, node: str) -> str:
-        response = self.alter_responses[node] = self.cluster.alter(int(node), self.changes[int(node)])
-        return response.error.name if response.error else f"committed isr={_ids(response.isr)} partition epoch {response.partition_epoch}"
+        response = self.alter_responses[node] = self.cluster.alter(
+            int(node), self.changes[int(node)]
+        )
+        return (
+            response.error.name
+            if response.error
+            else f"committed isr={_ids(response.isr)} partition epoch {response.partition_epoch}"
+        )
 
     def do_alter_response(self, node: str) -> str:
-        return self._node(node).receive_alter_response(self.alter_responses[node], self.cluster.now_ms)
+        return self._node(node).receive_alter_response(
+            self.alter_responses[node], self.cluster.now_ms
+        )
 
     def do_image(self, *nodes: str) -> str:
         for node in nodes or tuple(map(str, self.cluster.nodes)):

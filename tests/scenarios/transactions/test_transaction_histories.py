@@ -1,6 +1,7 @@
 """Random producers with lost requests, lost responses, failed writes, timeouts and elections.
 
-Every transaction writes to a partition of its own. So the markers of that partition tell how the transaction has ended.
+Every transaction writes to a partition of its own. So the markers of that partition tell how the
+transaction has ended.
 """
 
 from __future__ import annotations
@@ -15,7 +16,13 @@ from transaction_world import START_WALL_MS, World
 from raftlog.core.coordinators.transactions.records import TransactionRecord
 from raftlog.core.coordinators.transactions.shard import WriteMarkers
 from raftlog.core.coordinators.transactions.transaction import EPOCH_MAX, Producer, Transaction
-from raftlog.errors import ApiError, ConcurrentTransactions, InvalidTxnState, NotEnoughReplicas, ProducerFenced
+from raftlog.errors import (
+    ApiError,
+    ConcurrentTransactions,
+    InvalidTxnState,
+    NotEnoughReplicas,
+    ProducerFenced,
+)
 from tests.seeds import seeds
 
 STEPS = 600
@@ -25,7 +32,10 @@ TIMEOUT_MS = 20_000
 
 @dataclass(eq=False)
 class Client:
-    """A producer. `ending` is how it has asked to end its transaction, until it gets the response."""
+    """A producer.
+
+    `ending` is how it has asked to end its transaction, until it gets the response.
+    """
 
     name: str
     version: int
@@ -47,7 +57,12 @@ class History:
     def __init__(self, seed: int) -> None:
         self.seed = seed
         self.random = random.Random(seed)
-        nearly_exhausted = Transaction(producer_id=1, epoch=EPOCH_MAX - self.random.randint(1, 6), timeout_ms=TIMEOUT_MS, updated_ms=START_WALL_MS)
+        nearly_exhausted = Transaction(
+            producer_id=1,
+            epoch=EPOCH_MAX - self.random.randint(1, 6),
+            timeout_ms=TIMEOUT_MS,
+            updated_ms=START_WALL_MS,
+        )
         records = [TransactionRecord("a", nearly_exhausted)] if self.random.random() < 0.5 else []
         self.world = World(self.random.choice((0, 2)), records=records)
         self.known = Knowledge()
@@ -64,7 +79,10 @@ class History:
 
     def run(self) -> None:
         for _ in range(STEPS):
-            self.random.choices((self.act, self.time_passes, self.markers, self.failover, self.writes), weights=(70, 5, 20, 2, 3))[0]()
+            self.random.choices(
+                (self.act, self.time_passes, self.markers, self.failover, self.writes),
+                weights=(70, 5, 20, 2, 3),
+            )[0]()
             self.check_epochs()
         self.calm_down()
 
@@ -74,16 +92,24 @@ class History:
         is_lost = self.random.random() < 0.15
         written = len(self.world.log)
         current = self.world.shard.transactions.get(client.name)
-        is_current = client.producer is None or current is None or client.producer in (current.producer, current.last_producer)
+        is_current = (
+            client.producer is None
+            or current is None
+            or client.producer in (current.producer, current.last_producer)
+        )
         try:
             self.step(client, is_lost=is_lost)
         except (ConcurrentTransactions, NotEnoughReplicas):
             return
         except ApiError as error:
             expected = (ProducerFenced, InvalidTxnState)
-            assert isinstance(error, expected) or client.producer is not None, self.where(f"{client} got {error!r}")
+            assert isinstance(error, expected) or client.producer is not None, self.where(
+                f"{client} got {error!r}"
+            )
             self.clients[self.clients.index(client)] = self.new_client()
-        assert is_current or len(self.world.log) == written, self.where(f"{client} changed something with an old epoch")
+        assert is_current or len(self.world.log) == written, self.where(
+            f"{client} changed something with an old epoch"
+        )
 
     def step(self, client: Client, *, is_lost: bool) -> None:
         if client.producer is None or (client.partition is None and self.random.random() < 0.1):
@@ -98,7 +124,9 @@ class History:
         else:
             if client.ending is None:
                 client.ending = self.random.random() < 0.6
-            producer = self.world.end(client.name, client.producer, committed=client.ending, version=client.version)
+            producer = self.world.end(
+                client.name, client.producer, committed=client.ending, version=client.version
+            )
             if not is_lost:
                 assert client.partition is not None
                 self.known.told[client.partition] = client.ending
@@ -108,7 +136,11 @@ class History:
         self.world.wait(self.random.choice((10, 1000, TIMEOUT_MS)))
 
     def markers(self) -> None:
-        """Write markers. The record that completes a transaction may fail. The work for an older transaction may end late."""
+        """Write markers.
+
+        The record that completes a transaction may fail. The work for an older transaction may end
+        late.
+        """
         if self.late and self.random.random() < 0.2:
             self.world.work.append(self.random.choice(self.late))
         for work in self.world.write_markers():
@@ -129,7 +161,9 @@ class History:
 
     def check_epochs(self) -> None:
         for name, transaction in self.world.shard.transactions.items():
-            assert transaction.producer >= self.newest.get(name, transaction.producer), self.where(f"the epoch of {name} has fallen: {transaction}")
+            assert transaction.producer >= self.newest.get(name, transaction.producer), self.where(
+                f"the epoch of {name} has fallen: {transaction}"
+            )
             self.newest[name] = transaction.producer
 
     def calm_down(self) -> None:
@@ -137,11 +171,15 @@ class History:
         self.markers()
         self.world.wait(TIMEOUT_MS + 1)
         self.markers()
-        assert not any(transaction.partitions for transaction in self.world.shard.transactions.values()), self.where("a transaction is open")
+        assert not any(
+            transaction.partitions for transaction in self.world.shard.transactions.values()
+        ), self.where("a transaction is open")
         for partition in self.known.added:
             outcomes = self.known.markers[partition]
             assert len(outcomes) == 1, self.where(f"{partition} has the markers {outcomes}")
-            assert self.known.told.get(partition, *outcomes) in outcomes, self.where(f"the producer of {partition} was told something else")
+            assert self.known.told.get(partition, *outcomes) in outcomes, self.where(
+                f"the producer of {partition} was told something else"
+            )
 
 
 @pytest.mark.parametrize("seed", seeds(100, short=10))

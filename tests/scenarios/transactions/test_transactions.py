@@ -8,7 +8,12 @@ import pytest
 from transaction_world import SETTINGS, START_WALL_MS, World, partition
 
 from raftlog.core.coordinators.transactions.records import TransactionRecord
-from raftlog.core.coordinators.transactions.transaction import EPOCH_MAX, Producer, State, Transaction
+from raftlog.core.coordinators.transactions.transaction import (
+    EPOCH_MAX,
+    Producer,
+    State,
+    Transaction,
+)
 from raftlog.errors import (
     ApiError,
     ConcurrentTransactions,
@@ -24,7 +29,9 @@ from raftlog.errors import (
 
 def at_epoch(epoch: int) -> World:
     """Return a world in which the id `a` has this epoch of producer 1."""
-    transaction = Transaction(producer_id=1, epoch=epoch, timeout_ms=60_000, updated_ms=START_WALL_MS)
+    transaction = Transaction(
+        producer_id=1, epoch=epoch, timeout_ms=60_000, updated_ms=START_WALL_MS
+    )
     return World(records=[TransactionRecord("a", transaction)])
 
 
@@ -48,7 +55,12 @@ def test_a_transaction_is_prepared_marked_and_completed():
     refused(ConcurrentTransactions, world, lambda: world.add("a", following, "t-0"))
     refused(ConcurrentTransactions, world, lambda: world.end("a", following, committed=True))
     (markers,) = world.write_markers()
-    assert (markers.producer_id, markers.producer_epoch, markers.coordinator_epoch, markers.committed) == (101, 1, 1, True)
+    assert (
+        markers.producer_id,
+        markers.producer_epoch,
+        markers.coordinator_epoch,
+        markers.committed,
+    ) == (101, 1, 1, True)
     assert markers.partitions == {partition("t-0"), partition("t-1"), partition("u-0")}
     assert world.state("a").state is State.COMPLETE_COMMIT
     refused(ProducerFenced, world, lambda: world.add("a", producer, "t-0"))
@@ -61,11 +73,25 @@ def test_older_clients_keep_their_epoch():
     for committed in (True, False):
         world.add("a", producer, "t-0", version=0)
         assert world.end("a", producer, committed=committed, version=0) == producer
-        refused(ConcurrentTransactions, world, lambda: world.end("a", producer, committed=True, version=0))
+        refused(
+            ConcurrentTransactions,
+            world,
+            lambda: world.end("a", producer, committed=True, version=0),
+        )
         (markers,) = world.write_markers()
-        assert (markers.producer_epoch, markers.transaction_version, markers.committed) == (0, 0, committed)
+        assert (markers.producer_epoch, markers.transaction_version, markers.committed) == (
+            0,
+            0,
+            committed,
+        )
         assert world.end("a", producer, committed=committed, version=0) == producer
-        refused(InvalidTxnState, world, lambda committed=committed: world.end("a", producer, committed=not committed, version=0))
+        refused(
+            InvalidTxnState,
+            world,
+            lambda committed=committed: world.end(
+                "a", producer, committed=not committed, version=0
+            ),
+        )
 
 
 def test_partitions_are_verified():
@@ -74,11 +100,21 @@ def test_partitions_are_verified():
     world.add("a", producer, "t-0")
     asked = {partition("t-0"), partition("t-1")}
     codes = world.shard.verify_partitions("a", producer, asked)
-    assert codes == {partition("t-0"): ErrorCode.none, partition("t-1"): ErrorCode.transaction_abortable}
-    for other, error in ((Producer(101, 1), ProducerFenced), (Producer(7, 0), InvalidProducerIdMapping)):
+    assert codes == {
+        partition("t-0"): ErrorCode.none,
+        partition("t-1"): ErrorCode.transaction_abortable,
+    }
+    for other, error in (
+        (Producer(101, 1), ProducerFenced),
+        (Producer(7, 0), InvalidProducerIdMapping),
+    ):
         refused(error, world, lambda other=other: world.shard.verify_partitions("a", other, asked))
     world.end("a", producer, committed=True)
-    refused(ConcurrentTransactions, world, lambda: world.shard.verify_partitions("a", Producer(101, 1), asked))
+    refused(
+        ConcurrentTransactions,
+        world,
+        lambda: world.shard.verify_partitions("a", Producer(101, 1), asked),
+    )
 
 
 def test_a_new_producer_fences_the_old_one():
@@ -146,7 +182,11 @@ def test_an_abort_without_a_transaction_gives_a_new_epoch():
     refused(InvalidTxnState, world, lambda: world.end("a", producer, committed=True))
     refused(InvalidTxnState, world, lambda: world.end("a", producer, committed=False, version=0))
     following = world.end("a", producer, committed=False)
-    assert following == Producer(101, 1) and world.state("a").state is State.COMPLETE_ABORT and not world.work
+    assert (
+        following == Producer(101, 1)
+        and world.state("a").state is State.COMPLETE_ABORT
+        and not world.work
+    )
     assert world.end("a", producer, committed=False) == following
     assert world.end("a", following, committed=False) == Producer(101, 2)
 
@@ -191,7 +231,8 @@ def test_a_transaction_that_takes_too_long_is_aborted(fails_over: bool):
     world.add("a", producer, "t-1")
     if fails_over:
         world.failover()
-        world.wait(5000)  # The new coordinator can't tell the transaction's age from an error of a clock.
+        # The new coordinator can't tell the transaction's age from an error of a clock.
+        world.wait(5000)
     world.wait(4999)
     assert world.state("a").state is State.ONGOING
     world.wait(1)
@@ -271,9 +312,15 @@ def test_the_next_coordinator_asks_for_the_markers_again():
     world.end("a", Producer(101, 0), committed=True)
     world.end("b", Producer(102, 0), committed=False)
     world.failover()
-    assert {(work.transactional_id, work.committed, work.coordinator_epoch) for work in world.work} == {("a", True, 2), ("b", False, 2)}
+    assert {
+        (work.transactional_id, work.committed, work.coordinator_epoch) for work in world.work
+    } == {("a", True, 2), ("b", False, 2)}
     world.write_markers()
-    assert [world.state(name).state for name in ("a", "b", "c")] == [State.COMPLETE_COMMIT, State.COMPLETE_ABORT, State.ONGOING]
+    assert [world.state(name).state for name in ("a", "b", "c")] == [
+        State.COMPLETE_COMMIT,
+        State.COMPLETE_ABORT,
+        State.ONGOING,
+    ]
 
 
 def test_bad_requests_are_refused():
@@ -284,11 +331,19 @@ def test_bad_requests_are_refused():
     refused(InvalidRequest, world, lambda: world.end("", Producer(1, 0), committed=True))
     refused(InvalidRequest, world, lambda: world.state(""))
     for timeout_ms in (-1, 0, timeout_ms_max + 1):
-        refused(InvalidTransactionTimeout, world, lambda timeout_ms=timeout_ms: world.init("a", timeout_ms=timeout_ms))
+        refused(
+            InvalidTransactionTimeout,
+            world,
+            lambda timeout_ms=timeout_ms: world.init("a", timeout_ms=timeout_ms),
+        )
     producer = world.init("a", timeout_ms=timeout_ms_max)
     for other in (Producer(7, 0), Producer(7, 1)):
         refused(InvalidProducerIdMapping, world, lambda other=other: world.add("a", other, "t-0"))
-        refused(InvalidProducerIdMapping, world, lambda other=other: world.end("a", other, committed=False))
+        refused(
+            InvalidProducerIdMapping,
+            world,
+            lambda other=other: world.end("a", other, committed=False),
+        )
         refused(ProducerFenced, world, lambda other=other: world.init("a", other))
     refused(InvalidProducerIdMapping, world, lambda: world.end("b", producer, committed=True))
     refused(ProducerFenced, world, lambda: world.add("a", Producer(101, 1), "t-0"))

@@ -1,4 +1,7 @@
-"""A transaction shard with virtual time and a log in memory. Markers are written when the test says so."""
+"""A transaction shard with virtual time and a log in memory.
+
+Markers are written when the test says so.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,11 @@ import msgspec
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.shard import Instant, Outcome, TurnContext
 from raftlog.core.coordinators.transactions.records import TransactionRecord, decode, encode
-from raftlog.core.coordinators.transactions.shard import NEW_ID_NEEDED, TransactionShard, WriteMarkers
+from raftlog.core.coordinators.transactions.shard import (
+    NEW_ID_NEEDED,
+    TransactionShard,
+    WriteMarkers,
+)
 from raftlog.core.coordinators.transactions.transaction import Producer, Transaction
 from raftlog.core.metadata.features import TRANSACTION_VERSION_FEATURE
 from raftlog.core.metadata.image import MetadataImage
@@ -23,7 +30,10 @@ SETTINGS = Settings(node_id=1, controller_quorum_voters=("1@127.0.0.1:1",))
 
 
 class World:
-    """Takes one decision after the other. `work` has the markers that are to be written. `refuses_writes`: records get lost."""
+    """Takes one decision after the other.
+
+    `work` has the markers that are to be written. `refuses_writes`: records get lost.
+    """
 
     def __init__(self, version: int = 2, *, records: Iterable[TransactionRecord] = ()) -> None:
         self.image = MetadataImage(features={TRANSACTION_VERSION_FEATURE: version})
@@ -63,7 +73,12 @@ class World:
             raise outcome.reply
         return outcome.reply
 
-    def _with_new_id(self, decision: Callable[[TransactionShard, TurnContext, ProducerId | None], Outcome[Producer | None]]) -> Producer:
+    def _with_new_id(
+        self,
+        decision: Callable[
+            [TransactionShard, TurnContext, ProducerId | None], Outcome[Producer | None]
+        ],
+    ) -> Producer:
         reply = self.decide(lambda shard, context: decision(shard, context, None))
         if reply is NEW_ID_NEEDED:
             self.last_id += 1
@@ -73,18 +88,33 @@ class World:
 
     # -- what clients do
 
-    def init(self, name: str, current: Producer | None = None, *, timeout_ms: int = 60_000) -> Producer:
+    def init(
+        self, name: str, current: Producer | None = None, *, timeout_ms: int = 60_000
+    ) -> Producer:
         return self._with_new_id(
-            lambda shard, context, new_id: shard.init_producer(name, timeout_ms=timeout_ms, current=current, new_id=new_id, context=context)
+            lambda shard, context, new_id: shard.init_producer(
+                name, timeout_ms=timeout_ms, current=current, new_id=new_id, context=context
+            )
         )
 
     def add(self, name: str, producer: Producer, *partitions: str, version: int = 2) -> None:
         wanted = frozenset(map(partition, partitions))
-        self.decide(lambda shard, context: shard.add_partitions(name, producer, wanted, client_version=version, context=context))
+        self.decide(
+            lambda shard, context: shard.add_partitions(
+                name, producer, wanted, client_version=version, context=context
+            )
+        )
 
     def end(self, name: str, producer: Producer, *, committed: bool, version: int = 2) -> Producer:
         return self._with_new_id(
-            lambda shard, context, new_id: shard.end(name, producer, committed=committed, client_version=version, new_id=new_id, context=context)
+            lambda shard, context, new_id: shard.end(
+                name,
+                producer,
+                committed=committed,
+                client_version=version,
+                new_id=new_id,
+                context=context,
+            )
         )
 
     def state(self, name: str) -> Transaction:
@@ -93,7 +123,10 @@ class World:
     # -- what happens by itself
 
     def write_markers(self) -> list[WriteMarkers]:
-        """Write all markers that were asked for, and complete their transactions. If a record is refused, this can be repeated."""
+        """Write all markers that were asked for, and complete their transactions.
+
+        If a record is refused, this can be repeated.
+        """
         work, self.work = self.work, []
         for item in work:
             try:
@@ -106,7 +139,11 @@ class World:
         """Let time pass, from deadline to deadline."""
         end_ms = self.now_ms + duration_ms
         while True:
-            deadlines = [(due, name) for name in self.shard.transactions if (due := self.shard.next_deadline_ms(name)) is not None]
+            deadlines = [
+                (due, name)
+                for name in self.shard.transactions
+                if (due := self.shard.next_deadline_ms(name)) is not None
+            ]
             due_ms, name = min(deadlines, default=(end_ms + 1, ""))
             if max(self.now_ms, due_ms) > end_ms:
                 break
@@ -118,10 +155,15 @@ class World:
         self.now_ms = max(self.now_ms, end_ms)
 
     def expire(self, name: str) -> None:
-        self.decide(lambda shard, context: msgspec.structs.replace(shard.expire(name, context), reply=None))
+        self.decide(
+            lambda shard, context: msgspec.structs.replace(shard.expire(name, context), reply=None)
+        )
 
     def failover(self) -> None:
-        """Another broker loads the log. The markers that were asked for may not have been written."""
+        """Another broker loads the log.
+
+        The markers that were asked for may not have been written.
+        """
         self.leader_epoch += 1
         self.work.clear()
         self.shard = TransactionShard()

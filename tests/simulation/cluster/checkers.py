@@ -1,7 +1,8 @@
 """Checks the cluster's invariants from outside while it runs. Shares no code with the broker.
 
-`image_seen` is called for every committed metadata image of every node. `run` checks the logs and high watermarks of all nodes every few virtual
-milliseconds. `check_end` compares the replicas after all faults have been healed.
+`image_seen` is called for every committed metadata image of every node. `run` checks the logs and
+high watermarks of all nodes every few virtual milliseconds. `check_end` compares the replicas after
+all faults have been healed.
 """
 
 from __future__ import annotations
@@ -22,14 +23,26 @@ from tests.simulation.cluster.records import Seen, committed_of, end_of, last_se
 LOOK_EVERY_S: Final = 0.02
 PROBLEMS_MAX: Final = 20
 READ_BYTES_MAX: Final = 1 << 24
-MIN_ISR: Final = {"events": 2, "table": 2, "churn": 2, "stamped": 2, "trimmed": 2, "orders": 2, "copies": 2}
+MIN_ISR: Final = {
+    "events": 2,
+    "table": 2,
+    "churn": 2,
+    "stamped": 2,
+    "trimmed": 2,
+    "orders": 2,
+    "copies": 2,
+}
 
-# The log, its topic id, the high watermark (None if the broker does not host it), and the log's start, end and cleaned offsets.
+# The log, its topic id, the high watermark (None if the broker does not host it), and the log's
+# start, end and cleaned offsets.
 _Replica: TypeAlias = tuple[Log, uuid.UUID, int | None, int, int, int]
 
 
 def _replicas_of(node: Node) -> dict[TopicPartition, _Replica]:
-    """Return all that the checks read from the logs of a node. This runs thousands of times in each simulation."""
+    """Return all that the checks read from the logs of a node.
+
+    This runs thousands of times in each simulation.
+    """
     if node.logs is None:
         return {}
     hosted = {} if node.broker is None else node.broker.replicas._hosted.by_name
@@ -38,13 +51,23 @@ def _replicas_of(node: Node) -> dict[TopicPartition, _Replica]:
         logs.update(directory.logs)
         cleaned.update(directory.cleaned_offsets)
     return {
-        name: (log, log.topic_id, (one := hosted.get(name)) and one.high_watermark, log.log_start_offset, log.log_end_offset, cleaned.get(name, 0))
+        name: (
+            log,
+            log.topic_id,
+            (one := hosted.get(name)) and one.high_watermark,
+            log.log_start_offset,
+            log.log_end_offset,
+            cleaned.get(name, 0),
+        )
         for name, log in logs.items()
     }
 
 
 class Moves:
-    """The target replicas of every reassignment request, by partition. A partition may only move to one of its targets."""
+    """The target replicas of every reassignment request, by partition.
+
+    A partition may only move to one of its targets.
+    """
 
     def __init__(self) -> None:
         self._targets: dict[TopicPartition, set[frozenset[int]]] = {}
@@ -58,33 +81,59 @@ class Moves:
         was, now = (frozenset(each.replicas) - frozenset(each.adding) for each in (before, after))
         if not set(after.adding) | set(after.removing) <= set(after.replicas):
             return f"adds or removes brokers that are not replicas: {after}"
-        if set(before.replicas) != set(after.replicas) and not set(before.isr) - set(after.isr) <= set(before.replicas) - set(after.replicas):
-            return f"a remaining replica left the ISR together with a removed one: from {before} to {after}"
-        if not set(before.replicas) <= set(after.replicas) and after.leader_epoch == before.leader_epoch:
+        if set(before.replicas) != set(after.replicas) and not set(before.isr) - set(
+            after.isr
+        ) <= set(before.replicas) - set(after.replicas):
+            return (
+                "a remaining replica left the ISR together with a removed one: "
+                f"from {before} to {after}"
+            )
+        if (
+            not set(before.replicas) <= set(after.replicas)
+            and after.leader_epoch == before.leader_epoch
+        ):
             return f"a replica was removed without a new leader epoch: from {before} to {after}"
         if after.adding or after.removing:
             wanted = frozenset(after.replicas) - frozenset(after.removing)
-            return None if now == was and wanted in targets else f"moves to replicas that were not requested: from {before} to {after}"
+            return (
+                None
+                if now == was and wanted in targets
+                else f"moves to replicas that were not requested: from {before} to {after}"
+            )
         if now == was:
             return None
         if now not in targets:
             return f"ended with replicas that were not requested: from {before} to {after}"
-        return None if frozenset(after.isr) == now else f"ended before all new replicas were in sync: from {before} to {after}"
+        return (
+            None
+            if frozenset(after.isr) == now
+            else f"ended before all new replicas were in sync: from {before} to {after}"
+        )
 
 
 class Watch:
-    """Collects what is wrong in `problems`. Each entry starts with the name of the check, then the virtual time."""
+    """Collects what is wrong in `problems`.
+
+    Each entry starts with the name of the check, then the virtual time.
+    """
 
     def __init__(self, cluster: FragileCluster) -> None:
         self._cluster = cluster
         self.problems: list[str] = []
-        self._image_at: dict[int, tuple[int, MetadataImage]] = {}  # By metadata offset: the first node that showed the image, and the image.
+        # By metadata offset: the first node that showed the image, and the image.
+        self._image_at: dict[int, tuple[int, MetadataImage]] = {}
         self._latest = MetadataImage()
-        self._partitions: tuple[MetadataImage, list[tuple[TopicPartition, Partition]]] = (self._latest, [])  # The partitions of that image.
-        self._replicas: dict[int, dict[TopicPartition, _Replica]] = {}  # What each node had at the last look.
+        # The partitions of that image.
+        self._partitions: tuple[MetadataImage, list[tuple[TopicPartition, Partition]]] = (
+            self._latest,
+            [],
+        )
+        # What each node had at the last look.
+        self._replicas: dict[int, dict[TopicPartition, _Replica]] = {}
         self._standing: list[object] = []  # The processes and their images at the last look.
         self._marks: dict[tuple[int, TopicPartition], tuple[Node, Log, int]] = {}
-        self._committed: dict[tuple[TopicPartition, uuid.UUID], int] = {}  # The highest high watermark of any node.
+        # The highest high watermark of any node.
+        self._committed: dict[tuple[TopicPartition, uuid.UUID], int] = {}
         self._local_starts: dict[tuple[TopicPartition, uuid.UUID], int] = {}  # The highest one.
         self._small: dict[TopicPartition, tuple[int, int]] = {}
         self._controllers: dict[int, int] = {}
@@ -95,13 +144,18 @@ class Watch:
         if len(self.problems) < PROBLEMS_MAX:
             self.problems.append(f"{checker}: at {self._cluster.loop.time():.3f} s {problem}")
 
-    # --- metadata -----------------------------------------------------------------------------------------------------
+    # --- metadata ---------------------------------------------------------------------------------
 
     def image_seen(self, node_id: int, image: MetadataImage) -> None:
-        """Check that all images at one offset are equal, and that each change to a partition is legal."""
+        """Check that all images at one offset are equal, and that each change to a partition is
+        legal.
+        """
         first_node, first = self._image_at.setdefault(image.offset, (node_id, image))
         if first is not image and not same_images(first, image):
-            self._report("images differ", f"nodes {first_node} and {node_id} at metadata offset {image.offset}")
+            self._report(
+                "images differ",
+                f"nodes {first_node} and {node_id} at metadata offset {image.offset}",
+            )
         if image.offset <= self._latest.offset:
             return
         before, self._latest = self._latest, image
@@ -111,55 +165,96 @@ class Watch:
             for number, partition in topic.partitions.items():
                 name = TopicPartition(topic.name, number)
                 self._check_partition(name, partition)
-                if known is not None and known.topic_id == topic.topic_id and number in known.partitions:
+                if (
+                    known is not None
+                    and known.topic_id == topic.topic_id
+                    and number in known.partitions
+                ):
                     self._check_change(name, known.partitions[number], partition)
-                    if known.partitions[number].isr != partition.isr and partition.leader in self._cluster.nodes:
+                    if (
+                        known.partitions[number].isr != partition.isr
+                        and partition.leader in self._cluster.nodes
+                    ):
                         self._check_isr(name, partition)  # Before the leader hears of the change.
 
     def _check_brokers(self, before: MetadataImage, image: MetadataImage) -> None:
-        """A broker may be unfenced only after it has seen its own registration, and so all its partitions."""
+        """A broker may be unfenced only after it has seen its own registration, and so all its
+        partitions.
+        """
         for node_id, broker in image.brokers.items():
             known = before.brokers.get(node_id)
-            if broker.fenced or (known is not None and known.epoch == broker.epoch and not known.fenced):
+            if broker.fenced or (
+                known is not None and known.epoch == broker.epoch and not known.fenced
+            ):
                 continue
             node = self._cluster.nodes.get(node_id)
             if node is None or not self._cluster.is_current(node_id):
                 continue
             own = node.image.brokers.get(node_id)
             if own is None or own.epoch != broker.epoch:
-                self._report("unfenced too early", f"broker {node_id} has not seen its registration of epoch {broker.epoch}")
+                self._report(
+                    "unfenced too early",
+                    f"broker {node_id} has not seen its registration of epoch {broker.epoch}",
+                )
 
     def _check_partition(self, name: TopicPartition, partition: Partition) -> None:
-        if not set(partition.isr) <= set(partition.replicas) or set(partition.isr) & set(partition.elr):
+        if not set(partition.isr) <= set(partition.replicas) or set(partition.isr) & set(
+            partition.elr
+        ):
             self._report("isr", f"{name} has ISR {partition.isr} of replicas {partition.replicas}")
-        for gone in (partition.adding, partition.removing):  # A replica may move to another broker of its machine.
+        # A replica may move to another broker of its machine.
+        for gone in (partition.adding, partition.removing):
             replicas = set(partition.replicas) - set(gone)
             if len(set(map(self._cluster.machine_of, replicas))) < len(replicas):
-                self._report("replicas share a machine", f"{name} has the replicas {sorted(replicas)}")
+                self._report(
+                    "replicas share a machine", f"{name} has the replicas {sorted(replicas)}"
+                )
         if partition.leader != -1 and partition.leader not in partition.isr:
-            self._report("leader outside isr", f"{name} is led by {partition.leader}, its ISR is {partition.isr}")
+            self._report(
+                "leader outside isr",
+                f"{name} is led by {partition.leader}, its ISR is {partition.isr}",
+            )
 
     def _check_change(self, name: TopicPartition, before: Partition, after: Partition) -> None:
-        """Each leader epoch has one leader, elected from the previous ISR or the eligible replicas. Epochs only grow."""
-        if after.leader_epoch < before.leader_epoch or after.partition_epoch < before.partition_epoch:
+        """Each leader epoch has one leader, elected from the previous ISR or the eligible replicas.
+
+        Epochs only grow.
+        """
+        if (
+            after.leader_epoch < before.leader_epoch
+            or after.partition_epoch < before.partition_epoch
+        ):
             self._report("epochs", f"an epoch of {name} went back from {before} to {after}")
         if after.leader_epoch == before.leader_epoch and after.leader != before.leader:
-            self._report("two leaders", f"{name} has leaders {before.leader} and {after.leader} in leader epoch {after.leader_epoch}")
+            self._report(
+                "two leaders",
+                (
+                    f"{name} has leaders {before.leader} and {after.leader} in leader epoch "
+                    f"{after.leader_epoch}"
+                ),
+            )
         if after.partition_epoch != before.partition_epoch + 1:
             return  # An image in between was not seen.
         problem = self.moves.problem(name, before, after)
         if problem is not None:
             self._report("reassignment", f"{name} {problem}")
-        # The record that completes a reassignment may add the last replica to the ISR and elect it at once.
+        # The record that completes a reassignment may add the last replica to the ISR and elect it
+        # at once.
         has_ended = (before.adding or before.removing) and not (after.adding or after.removing)
         candidates = {*before.isr, *(after.isr if has_ended else ())}
         if after.isr == (after.leader,):  # No member of the ISR can lead.
-            is_compared = before.leader == -1 and bool(before.last_known_elr) and after.recovery_state == 1  # The most complete log wins.
+            # The most complete log wins.
+            is_compared = (
+                before.leader == -1 and bool(before.last_known_elr) and after.recovery_state == 1
+            )
             candidates |= {*before.elr, *(before.replicas if is_compared else ())}
         if after.leader not in (-1, before.leader) and after.leader not in candidates:
-            self._report("elected from outside", f"{name} got leader {after.leader}, and the state before was {before}")
+            self._report(
+                "elected from outside",
+                f"{name} got leader {after.leader}, and the state before was {before}",
+            )
 
-    # --- nodes --------------------------------------------------------------------------------------------------------
+    # --- nodes ------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         while len(self.problems) < PROBLEMS_MAX:
@@ -167,7 +262,9 @@ class Watch:
             await asyncio.sleep(LOOK_EVERY_S)
 
     def _look(self) -> None:
-        """Read the state of every replica, and repeat the checks whose input has changed since the last look."""
+        """Read the state of every replica, and repeat the checks whose input has changed since the
+        last look.
+        """
         changed: set[TopicPartition] = set()
         standing: list[object] = [self._latest]
         for node_id, node in self._cluster.nodes.items():
@@ -182,7 +279,9 @@ class Watch:
                 if replica != before.get(name):
                     changed.add(name)
                     self._check_marks(node_id, node, name, replica)
-        is_same = len(standing) == len(self._standing) and all(map(operator.is_, standing, self._standing))
+        is_same = len(standing) == len(self._standing) and all(
+            map(operator.is_, standing, self._standing)
+        )
         self._standing = standing
         if changed or not is_same:
             for name, partition in self._led():
@@ -196,14 +295,21 @@ class Watch:
         epoch = node.controller.quorum.leadership.epoch
         seen = self._controllers.setdefault(epoch, node_id)
         if seen != node_id:
-            self._report("two controllers", f"nodes {seen} and {node_id} are both active in epoch {epoch}")
+            self._report(
+                "two controllers", f"nodes {seen} and {node_id} are both active in epoch {epoch}"
+            )
 
-    def _check_marks(self, node_id: int, node: Node, name: TopicPartition, replica: _Replica) -> None:
-        """A high watermark never moves back while the process runs, and never passes the end of the log."""
+    def _check_marks(
+        self, node_id: int, node: Node, name: TopicPartition, replica: _Replica
+    ) -> None:
+        """A high watermark never moves back while the process runs, and never passes the end of the
+        log.
+        """
         log, topic_id, mark, start_offset, end_offset, cleaned_offset = replica
         if mark is None:
             return
-        # A different Log object means that the topic was recreated, or that the replica was removed and added again.
+        # A different Log object means that the topic was recreated, or that the replica was removed
+        # and added again.
         known, known_log, before = self._marks.get((node_id, name), (node, log, -1))
         local_start = max(start_offset, self._local_starts.get((name, topic_id), 0))
         self._local_starts[name, topic_id] = local_start
@@ -212,14 +318,28 @@ class Watch:
         is_follower = node.broker.replicas._hosted.by_name[name].leading is None
         is_skipping = is_follower and log.config.remote_storage_enable and before < local_start
         if known is node and known_log is log and mark < before and not is_skipping:
-            self._report("high watermark moved back", f"of {name} on node {node_id}, from {before} to {mark}")
-        committed = self._committed[name, topic_id] = max(mark, self._committed.get((name, topic_id), 0))
-        if cleaned_offset > committed:  # After a restart the node's own high watermark may be lower.
-            self._report("compacted what was not committed", f"{name} on node {node_id} up to {cleaned_offset}, committed is {committed}")
+            self._report(
+                "high watermark moved back", f"of {name} on node {node_id}, from {before} to {mark}"
+            )
+        committed = self._committed[name, topic_id] = max(
+            mark, self._committed.get((name, topic_id), 0)
+        )
+        # After a restart the node's own high watermark may be lower.
+        if cleaned_offset > committed:
+            self._report(
+                "compacted what was not committed",
+                f"{name} on node {node_id} up to {cleaned_offset}, committed is {committed}",
+            )
         if start_offset > mark:
-            self._report("deleted what was not committed", f"{name} on node {node_id} begins at {start_offset}, its mark is {mark}")
+            self._report(
+                "deleted what was not committed",
+                f"{name} on node {node_id} begins at {start_offset}, its mark is {mark}",
+            )
         if mark > end_offset:
-            self._report("high watermark beyond the log", f"of {name} on node {node_id}: {mark}, the log ends at {end_offset}")
+            self._report(
+                "high watermark beyond the log",
+                f"of {name} on node {node_id}: {mark}, the log ends at {end_offset}",
+            )
         self._marks[node_id, name] = (node, log, mark)
 
     def _led(self) -> list[tuple[TopicPartition, Partition]]:
@@ -227,17 +347,33 @@ class Watch:
         image, partitions = self._partitions
         if image is not self._latest:
             topics = self._latest.topics.values()
-            partitions = [(TopicPartition(topic.name, number), partition) for topic in topics for number, partition in topic.partitions.items()]
+            partitions = [
+                (TopicPartition(topic.name, number), partition)
+                for topic in topics
+                for number, partition in topic.partitions.items()
+            ]
             self._partitions = self._latest, partitions
-        return [(name, partition) for name, partition in partitions if partition.leader in self._cluster.nodes]
+        return [
+            (name, partition)
+            for name, partition in partitions
+            if partition.leader in self._cluster.nodes
+        ]
 
     def _mark_of_leader(self, name: TopicPartition, partition: Partition) -> int | None:
-        """Return the leader's high watermark, or None if the leader does not know its newest leader epoch yet."""
+        """Return the leader's high watermark, or None if the leader does not know its newest leader
+        epoch yet.
+        """
         leader = self._cluster.nodes[partition.leader]
         own = leader.image.topics.get(name.topic)
-        if leader.broker is None or own is None or own.topic_id != self._latest.topics[name.topic].topic_id:
+        if (
+            leader.broker is None
+            or own is None
+            or own.topic_id != self._latest.topics[name.topic].topic_id
+        ):
             return None
-        if own.partitions[name.partition].leader_epoch != partition.leader_epoch or not self._cluster.is_current(partition.leader):
+        if own.partitions[
+            name.partition
+        ].leader_epoch != partition.leader_epoch or not self._cluster.is_current(partition.leader):
             return None
         try:
             return leader.broker.replicas.high_watermark(name)
@@ -245,7 +381,10 @@ class Watch:
             return None
 
     def _check_isr(self, name: TopicPartition, partition: Partition) -> None:
-        """Every member of the committed ISR has all committed records. Nothing is committed while the ISR is on too few machines."""
+        """Every member of the committed ISR has all committed records.
+
+        Nothing is committed while the ISR is on too few machines.
+        """
         mark = self._mark_of_leader(name, partition)
         if mark is None:
             self._small.pop(name, None)
@@ -254,39 +393,75 @@ class Watch:
             node = self._cluster.nodes.get(member)
             log = node.logs.get(name) if node is not None and node.logs is not None else None
             topic = self._latest.topics[name.topic]
-            if log is None or log.topic_id != topic.topic_id or not self._cluster.is_current(member):
+            if (
+                log is None
+                or log.topic_id != topic.topic_id
+                or not self._cluster.is_current(member)
+            ):
                 continue
             if log.log_end_offset < mark:
-                self._report("isr member lacks records", f"{member} of {name}: its log ends at {log.log_end_offset}, the high watermark is {mark}")
-        own = self._cluster.nodes[partition.leader].image.topics[name.topic].partitions[name.partition]
+                self._report(
+                    "isr member lacks records",
+                    (
+                        f"{member} of {name}: its log ends at {log.log_end_offset}, "
+                        f"the high watermark is {mark}"
+                    ),
+                )
+        own = (
+            self._cluster.nodes[partition.leader]
+            .image.topics[name.topic]
+            .partitions[name.partition]
+        )
         machines = set(map(self._cluster.machine_of, partition.isr))
-        if len(machines) >= MIN_ISR.get(name.topic, 1) or own.partition_epoch != partition.partition_epoch:
-            self._small.pop(name, None)  # The ISR is large enough, or the leader has not seen the smaller ISR yet and may still commit.
+        if (
+            len(machines) >= MIN_ISR.get(name.topic, 1)
+            or own.partition_epoch != partition.partition_epoch
+        ):
+            # The ISR is large enough, or the leader has not seen the smaller ISR yet and may still
+            # commit.
+            self._small.pop(name, None)
             return
         epoch, before = self._small.setdefault(name, (partition.partition_epoch, mark))
         if epoch == partition.partition_epoch and mark > before:
-            self._report("committed by too few", f"{name} from {before} to {mark} with ISR {partition.isr}")
+            self._report(
+                "committed by too few", f"{name} from {before} to {mark} with ISR {partition.isr}"
+            )
         self._small[name] = (partition.partition_epoch, mark)
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- the end ----------------------------------------------------------------------------------
 
     async def wait_for_metadata(self) -> None:
-        """Wait until every node has applied all metadata that any node has shown as committed. Never returns if committed metadata was lost."""
-        while not all(node.image.offset >= self._latest.offset for node in self._cluster.nodes.values()):  # noqa: ASYNC110
+        """Wait until every node has applied all metadata that any node has shown as committed.
+
+        Never returns if committed metadata was lost.
+        """
+        while not all(
+            node.image.offset >= self._latest.offset for node in self._cluster.nodes.values()
+        ):  # noqa: ASYNC110
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def check_end(self) -> None:
-        """Compare the replicas of each partition up to their lowest high watermark. No other broker may have a replica.
+        """Compare the replicas of each partition up to their lowest high watermark.
 
-        Replicas must be equal byte for byte. Those of compacted topics are compared record by record.
+        No other broker may have a replica.
+
+        Replicas must be equal byte for byte. Those of compacted topics are compared record by
+        record.
         """
         for topic in self._latest.topics.values():
             for number, partition in topic.partitions.items():
                 name = TopicPartition(topic.name, number)
                 await self._compare_replicas(name, partition.replicas)
                 for node_id, node in self._cluster.nodes.items():
-                    if node_id not in partition.replicas and node.logs is not None and node.logs.get(name) is not None:
-                        self._report("replica left over", f"{name} on {node_id}, its replicas are {partition.replicas}")
+                    if (
+                        node_id not in partition.replicas
+                        and node.logs is not None
+                        and node.logs.get(name) is not None
+                    ):
+                        self._report(
+                            "replica left over",
+                            f"{name} on {node_id}, its replicas are {partition.replicas}",
+                        )
 
     async def _compare_replicas(self, name: TopicPartition, replicas: tuple[int, ...]) -> None:
         ends: dict[int, int] = {}
@@ -303,40 +478,69 @@ class Watch:
             assert log is not None
             logs[node_id] = log
         if "compact" in self._latest.topic_configs(name.topic).get("cleanup.policy", ""):
-            # Read each replica up to its own high watermark: a replica may have removed a value because of a newer one that another replica has not
-            # committed yet.
-            self._compare_records(name, {node_id: await _read_all(log, ends[node_id]) for node_id, log in logs.items()}, ends)
+            # Read each replica up to its own high watermark: a replica may have removed a value
+            # because of a newer one that another replica has not committed yet.
+            self._compare_records(
+                name,
+                {node_id: await _read_all(log, ends[node_id]) for node_id, log in logs.items()},
+                ends,
+            )
             await self._check_producers(name, logs)
             return
         end_offset = min(ends.values())
-        is_tiered = self._latest.topic_configs(name.topic).get("remote.storage.enable") == "true"  # Then each replica has its own local start.
+        # Then each replica has its own local start.
+        is_tiered = self._latest.topic_configs(name.topic).get("remote.storage.enable") == "true"
         start_offset = max(log.log_start_offset for log in logs.values())
         if not is_tiered:
             # A leader that has missed a deletion keeps the records until the request is repeated.
             start_offset = min(start_offset, self._cluster.requested_starts.get(name, 0))
-        contents = {node_id: await _read_all(log, end_offset, start_offset) for node_id, log in logs.items()}
+        contents = {
+            node_id: await _read_all(log, end_offset, start_offset) for node_id, log in logs.items()
+        }
         if len(set(contents.values())) > 1:
             sizes = {node_id: len(content) for node_id, content in contents.items()}
             self._report("replicas differ", f"those of {name} below {end_offset}: {sizes} bytes")
 
-    def _compare_records(self, name: TopicPartition, contents: dict[int, bytes], ends: dict[int, int]) -> None:
-        """Check compacted replicas: records at the same offset are equal, and each replica has the last value of each key."""
-        seen = {node_id: {record.offset: record for record in committed_of(content)} for node_id, content in contents.items()}
+    def _compare_records(
+        self, name: TopicPartition, contents: dict[int, bytes], ends: dict[int, int]
+    ) -> None:
+        """Check compacted replicas: records at the same offset are equal, and each replica has the
+        last value of each key.
+        """
+        seen = {
+            node_id: {record.offset: record for record in committed_of(content)}
+            for node_id, content in contents.items()
+        }
         union: dict[int, Seen] = {}
         for node_id, records in seen.items():
             for offset, record in records.items():
                 if union.setdefault(offset, record) != record:
-                    self._report("replicas differ", f"at offset {offset} of {name} node {node_id} has {record}, another one {union[offset]}")
+                    self._report(
+                        "replicas differ",
+                        (
+                            f"at offset {offset} of {name} node {node_id} has {record}, "
+                            f"another one {union[offset]}"
+                        ),
+                    )
         last = {record.key: record for _, record in sorted(union.items())}
         for node_id, records in seen.items():
             missing = [
-                record for record in last.values() if record.value is not None and record.offset not in records and record.offset < ends[node_id]
+                record
+                for record in last.values()
+                if record.value is not None
+                and record.offset not in records
+                and record.offset < ends[node_id]
             ]
             if missing:
-                self._report("compacted too much", f"{name} on node {node_id} lacks {missing[0]}, the last of its key")
+                self._report(
+                    "compacted too much",
+                    f"{name} on node {node_id} lacks {missing[0]}, the last of its key",
+                )
 
     async def _check_producers(self, name: TopicPartition, logs: dict[int, Log]) -> None:
-        """Check that the log still shows the last sequence of every producer that the replica knows: compaction must keep it."""
+        """Check that the log still shows the last sequence of every producer that the replica
+        knows: compaction must keep it.
+        """
         for node_id, log in logs.items():
             told = last_sequences(await _read_all(log, log.log_end_offset))
             for producer_id, state in log.producers._states.items():
@@ -344,7 +548,10 @@ class Watch:
                     continue  # Its last batch was a marker with a new epoch.
                 held = (state.batches[-1].last_offset, state.batches[-1].last_sequence)
                 if told.get(producer_id) != held:
-                    problem = f"{name} on node {node_id} has {held} for producer {producer_id}, its log has {told.get(producer_id)}"
+                    problem = (
+                        f"{name} on node {node_id} has {held} for producer {producer_id}, "
+                        f"its log has {told.get(producer_id)}"
+                    )
                     self._report("producer forgotten", problem)
 
 
@@ -352,7 +559,9 @@ async def _read_all(log: Log, end_offset: int, start_offset: int = 0) -> bytes:
     content = bytearray()
     offset = max(start_offset, log.log_start_offset)
     while offset < end_offset:
-        piece = await log.read_cold(offset, size_bytes_max=READ_BYTES_MAX, end_offset=end_offset, minimum_one_batch=True)
+        piece = await log.read_cold(
+            offset, size_bytes_max=READ_BYTES_MAX, end_offset=end_offset, minimum_one_batch=True
+        )
         if not piece:
             break
         content += piece
@@ -366,6 +575,8 @@ def same_images(left: MetadataImage, right: MetadataImage) -> bool:
 
 def _content(image: MetadataImage) -> tuple[object, ...]:
     """Return the content of an image, without the product's own ways to encode or compare images."""
-    topics = {name: (topic.topic_id, dict(topic.partitions)) for name, topic in image.topics.items()}
+    topics = {
+        name: (topic.topic_id, dict(topic.partitions)) for name, topic in image.topics.items()
+    }
     configs = {resource: dict(values) for resource, values in image.configs.items() if values}
     return topics, dict(image.brokers), configs, dict(image.features), image.next_producer_id

@@ -26,17 +26,24 @@ def own_clock_deletes() -> Any:
     return mock.patch.object(ClusterClock, "trusted_wall_ms", lambda self: self.machine_ms())
 
 
-@mutant("a node writes timestamps by its own clock", own_run=_scene("starts_wrong_and_leads, behind"))
+@mutant(
+    "a node writes timestamps by its own clock", own_run=_scene("starts_wrong_and_leads, behind")
+)
 def own_clock_stamps() -> Any:
     return mock.patch.object(ClusterClock, "wall_ms", lambda self: self.machine_ms())
 
 
-@mutant("segments keep the time of a wrong clock", own_run=_scene("active_controller_is_set, behind"))
+@mutant(
+    "segments keep the time of a wrong clock", own_run=_scene("active_controller_is_set, behind")
+)
 def own_clock_dates_files() -> Any:
     return mock.patch.object(SegmentFiles, "set_modified_ms", lambda self, modified_ms: None)
 
 
-@mutant("a node uses its own clock while there is no quorum", own_run=_scene("is_set_without_a_quorum, behind"))
+@mutant(
+    "a node uses its own clock while there is no quorum",
+    own_run=_scene("is_set_without_a_quorum, behind"),
+)
 def majority_forgotten_without_a_quorum() -> Any:
     def wrong(right: Any, self: ClockComparison, node_id: int) -> None:
         self._clock._agreement = None
@@ -45,22 +52,37 @@ def majority_forgotten_without_a_quorum() -> Any:
     return around(ClockComparison, "leader_is", wrong)
 
 
-@mutant("two machines do not use what three have agreed on", own_run=_scene("starts_wrong_while_one_is_down, ahead"))
+@mutant(
+    "two machines do not use what three have agreed on",
+    own_run=_scene("starts_wrong_while_one_is_down, ahead"),
+)
 def no_casting_vote() -> Any:
-    return mock.patch.object(clock_votes, "_with_casting_vote", lambda votes: sorted(vote.lead_ms for vote in votes))
+    return mock.patch.object(
+        clock_votes, "_with_casting_vote", lambda votes: sorted(vote.lead_ms for vote in votes)
+    )
 
 
-@mutant("of two clocks that disagree, the later one deletes", own_run=_scene("two_of_three_start_and_disagree, ahead"))
+@mutant(
+    "of two clocks that disagree, the later one deletes",
+    own_run=_scene("two_of_three_start_and_disagree, ahead"),
+)
 def later_clock_deletes() -> Any:
-    def wrong(right: Any, self: ClusterClock, *, earliest_ms: int, latest_ms: int, voter_count: int) -> None:
+    def wrong(
+        right: Any, self: ClusterClock, *, earliest_ms: int, latest_ms: int, voter_count: int
+    ) -> None:
         right(self, earliest_ms=latest_ms, latest_ms=latest_ms, voter_count=voter_count)
 
     return around(ClusterClock, "follow", wrong)
 
 
-@mutant("of two clocks that disagree, the earlier one stamps", own_run=_scene("two_of_three_start_and_disagree, behind"))
+@mutant(
+    "of two clocks that disagree, the earlier one stamps",
+    own_run=_scene("two_of_three_start_and_disagree, behind"),
+)
 def earlier_clock_stamps() -> Any:
-    def wrong(right: Any, self: ClusterClock, *, earliest_ms: int, latest_ms: int, voter_count: int) -> None:
+    def wrong(
+        right: Any, self: ClusterClock, *, earliest_ms: int, latest_ms: int, voter_count: int
+    ) -> None:
         right(self, earliest_ms=earliest_ms, latest_ms=earliest_ms, voter_count=voter_count)
 
     return around(ClusterClock, "follow", wrong)
@@ -70,12 +92,17 @@ def earlier_clock_stamps() -> Any:
 def one_vote_a_node() -> Any:
     def wrong(right: Any, self: ClockVotes, request: Any, *, now_ms: int) -> None:
         right(self, request, now_ms=now_ms)
-        self._votes[request.node_id] = self._votes[request.node_id]._replace(machine=request.node_id)
+        self._votes[request.node_id] = self._votes[request.node_id]._replace(
+            machine=request.node_id
+        )
 
     return around(ClockVotes, "_add", wrong)
 
 
-@mutant("a broker serves before the others have voted", own_run=_scene("only_controller_starts_wrong, behind"))
+@mutant(
+    "a broker serves before the others have voted",
+    own_run=_scene("only_controller_starts_wrong, behind"),
+)
 def serves_before_the_vote() -> Any:
     async def wrong(self: ClockComparison) -> None:
         return
@@ -83,7 +110,10 @@ def serves_before_the_vote() -> Any:
     return mock.patch.object(ClockComparison, "wait_for_majority", wrong)
 
 
-@mutant("a single node trusts a start long after its last stop", own_run=_scene("single_node_starts_ahead_twice"))
+@mutant(
+    "a single node trusts a start long after its last stop",
+    own_run=_scene("single_node_starts_ahead_twice"),
+)
 def long_stop_trusted() -> Any:
     return mock.patch.object(ClusterClock, "resume", lambda self, saved: None)
 
@@ -96,6 +126,8 @@ def delay_not_saved() -> Any:
     return around(ClusterClock, "saved", wrong)
 
 
-@mutant("a majority does not end the delay after a long stop", own_run=_scene("all_start_a_month_later"))
+@mutant(
+    "a majority does not end the delay after a long stop", own_run=_scene("all_start_a_month_later")
+)
 def majority_does_not_end_the_delay() -> Any:
     return mock.patch.object(ClusterClock, "_settle_start", lambda self: None)

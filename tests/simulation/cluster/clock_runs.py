@@ -49,11 +49,15 @@ class ClockRun(Run):
         await self.start(*cluster.node_ids)
         configs = {"message.timestamp.type": "LogAppendTime"}
         replicas = self._plan.machines or len(cluster.node_ids)
-        await Admin(*self._client("admin")).create_topic(TOPIC, partitions=1, replicas=replicas, configs=configs)
+        await Admin(*self._client("admin")).create_topic(
+            TOPIC, partitions=1, replicas=replicas, configs=configs
+        )
         await cluster.nodes[1].broker.auto_topics.ensure(GROUP_METADATA_TOPIC)
         await self.write()
         await self._commit()
-        self.watching = cluster.loop.create_task(clocks.ClockWatch(cluster, self._plan, self.problems.append).run())
+        self.watching = cluster.loop.create_task(
+            clocks.ClockWatch(cluster, self._plan, self.problems.append).run()
+        )
         async with asyncio.timeout(SCENE_S_MAX):
             await self._play(self)
         self.watching.cancel()
@@ -71,7 +75,9 @@ class ClockRun(Run):
             self.cluster.clocks[node_id].skew_ms = ahead_ms
 
     async def write(self) -> None:
-        producer = Producer(*self._client("producer"), topic=TOPIC, partition=0, acks=-1, idempotent=False)
+        producer = Producer(
+            *self._client("producer"), topic=TOPIC, partition=0, acks=-1, idempotent=False
+        )
         await producer.send_until_acknowledged()
 
     def leader(self, topic: str = TOPIC) -> int:
@@ -86,13 +92,17 @@ class ClockRun(Run):
 
     async def _commit(self) -> None:
         offsets = (TopicOffset(TOPIC, 0, 1, -1, ""),)
-        request = CommitRequest(member_id="", group_instance_id=None, generation=-1, offsets=offsets)
+        request = CommitRequest(
+            member_id="", group_instance_id=None, generation=-1, offsets=offsets
+        )
         groups = self.cluster.nodes[self.leader(GROUP_METADATA_TOPIC)].broker.coordinators
         await groups.ready(GROUP)
         await groups.decide(GROUP, lambda shard, context: shard.commit(GROUP, request, context))
 
     async def check_nothing_expired(self) -> None:
-        await until(lambda: {self.leader(), self.leader(GROUP_METADATA_TOPIC)} <= set(self.cluster.running))
+        await until(
+            lambda: {self.leader(), self.leader(GROUP_METADATA_TOPIC)} <= set(self.cluster.running)
+        )
         await self.write()
         await asyncio.sleep(CHECKED_S)
         for node_id, log in self.logs().items():
@@ -104,10 +114,16 @@ class ClockRun(Run):
             self.problems.append(f"{clocks.EXPIRES_EARLY}: the group's offset is gone")
 
     def check_times_of_the_log(self) -> None:
-        """The last record and its file have the right time, on all replicas. Call it soon after a write."""
+        """The last record and its file have the right time, on all replicas.
+
+        Call it soon after a write.
+        """
         for node_id, log in self.logs().items():
             segment = log.segments.active
-            for time_ms in (segment.newest_ms(), self.cluster.disks[node_id].modified_ms(segment.path())):
+            for time_ms in (
+                segment.newest_ms(),
+                self.cluster.disks[node_id].modified_ms(segment.path()),
+            ):
                 if abs(time_ms - clocks.right_ms()) > clocks.ERROR_MS_MAX:
                     self.problems.append(f"{clocks.WRONG_TIMESTAMPS}: in the log of node {node_id}")
 
@@ -210,7 +226,9 @@ async def all_start_a_month_later(run: ClockRun) -> None:
     await run.cluster.wait_until_whole()
     await asyncio.sleep(2 * CHECKED_S)
     if not all(log.log_start_offset for log in run.logs().values()):
-        run.problems.append(f"{NOT_EXPIRED}: three machines agree on the time, but old records stay")
+        run.problems.append(
+            f"{NOT_EXPIRED}: three machines agree on the time, but old records stay"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,5 +260,7 @@ SCENES: Final = {
 
 
 def run_scene(scene: Scene, seed: int) -> Outcome:
-    plan = Plan(seed, 0.0, (), nodes=scene.nodes, voters=scene.voters, drifts=(), machines=scene.machines)
+    plan = Plan(
+        seed, 0.0, (), nodes=scene.nodes, voters=scene.voters, drifts=(), machines=scene.machines
+    )
     return virtual_time.run(ClockRun(plan, scene.play).run())

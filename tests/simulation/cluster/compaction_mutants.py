@@ -29,7 +29,9 @@ def compaction_forgets_producers() -> Any:
 
 @mutant("the cleaner compacts records above the high watermark")
 def compaction_beyond_the_mark() -> Any:
-    return mock.patch.object(ReplicaManager, "_stable_offset", lambda self, name: self._logs.logs[name].log_end_offset)
+    return mock.patch.object(
+        ReplicaManager, "_stable_offset", lambda self, name: self._logs.logs[name].log_end_offset
+    )
 
 
 @mutant("compacted segments replace the old ones without being synced", needs_power_losses=True)
@@ -39,13 +41,16 @@ def swap_not_synced() -> Any:
     async def wrong(right: Any, self: Segment) -> None:
         if self.stage == CLEANED:
             unsynced.add(self)
-        elif self not in unsynced:  # The next flush would make up for it, since the merged segment is the last but one.
+        elif self not in unsynced:
+            # The next flush would make up for it, since the merged segment is the last but one.
             await right(self)
 
     return around(Segment, "sync_all", wrong)
 
 
-@mutant("a restart deletes compacted segments that were about to replace the old ones", needs_swaps=True)
+@mutant(
+    "a restart deletes compacted segments that were about to replace the old ones", needs_swaps=True
+)
 def swap_thrown_away() -> Any:
     async def wrong(right: Any, self: Loader) -> list[str]:
         for name in self.directory.names():
@@ -61,13 +66,17 @@ def consumers_get_no_records() -> Any:
     stack = contextlib.ExitStack()
     for module in (fetch_service, consumer_reads):
         stack.enter_context(mock.patch.object(module, "has_record", lambda batches, offset: True))
-    stack.enter_context(mock.patch.object(fetch_service, "_may_have_empty_batches", lambda partition, offset: False))
+    stack.enter_context(
+        mock.patch.object(fetch_service, "_may_have_empty_batches", lambda partition, offset: False)
+    )
     return stack
 
 
 @mutant("a consumer that gets past batches without records also misses the records behind them")
 def records_skipped() -> Any:
-    async def wrong(log: Any, offset: int, end_offset: int, *, is_checked: bool) -> tuple[int, bool]:
+    async def wrong(
+        log: Any, offset: int, end_offset: int, *, is_checked: bool
+    ) -> tuple[int, bool]:
         return end_offset, False
 
     return mock.patch.object(consumer_reads, "_skip", wrong)

@@ -1,4 +1,6 @@
-"""Members of the consumer protocol (KIP-848): they send heartbeats, follow their assignment, poll and commit."""
+"""Members of the consumer protocol (KIP-848): they send heartbeats, follow their assignment, poll
+and commit.
+"""
 
 from __future__ import annotations
 
@@ -11,21 +13,34 @@ from raftlog.errors import ErrorCode
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.messages import ApiKey, Fields
 from tests.simulation.cluster.clients import Client, Consumer, Gone
-from tests.simulation.cluster.groups import HEARTBEAT_S, OFFSETS_TOPIC, commit_offsets, coordinator_of, offsets_partition, read_offsets
+from tests.simulation.cluster.groups import (
+    HEARTBEAT_S,
+    OFFSETS_TOPIC,
+    commit_offsets,
+    coordinator_of,
+    offsets_partition,
+    read_offsets,
+)
 
 SESSION_MS: Final = 6000
-REBALANCE_MS: Final = 60_000  # Members revoke partitions at once, so this timeout never removes one.
-CLAIM_S: Final = 0.5 * SESSION_MS / 1000  # A session lasts at least this long after its last heartbeat, even with drifting clocks.
+# Members revoke partitions at once, so this timeout never removes one.
+REBALANCE_MS: Final = 60_000
+# A session lasts at least this long after its last heartbeat, even with drifting clocks.
+CLAIM_S: Final = 0.5 * SESSION_MS / 1000
 COMMIT_VERSION: Final = 9
 # The member is not in the group, or not in this epoch: another member may own its partitions.
-FENCED: Final = frozenset({ErrorCode.unknown_member_id, ErrorCode.fenced_member_epoch, ErrorCode.group_id_not_found})
+FENCED: Final = frozenset(
+    {ErrorCode.unknown_member_id, ErrorCode.fenced_member_epoch, ErrorCode.group_id_not_found}
+)
 
 
 class ConsumerMember(Client):
-    """A member that owns its assigned partitions until it revokes them, crashes, or its session may have ended.
+    """A member that owns its assigned partitions until it revokes them, crashes, or its session may
+    have ended.
 
-    Until then it claims them with the recorder, which reports a partition with two owners. As in Kafka, a deposed coordinator may still respond until
-    it learns of the election. Such a response does not renew a claim.
+    Until then it claims them with the recorder, which reports a partition with two owners. As in
+    Kafka, a deposed coordinator may still respond until it learns of the election. Such a response
+    does not renew a claim.
     """
 
     consumer_class = Consumer
@@ -35,7 +50,11 @@ class ConsumerMember(Client):
         self._args = args
         self.group = group
         self.topic = topic
-        self._subscription = {"subscribed_topic_names": [], "subscribed_topic_regex": topic} if by_regex else {"subscribed_topic_names": [topic]}
+        self._subscription = (
+            {"subscribed_topic_names": [], "subscribed_topic_regex": topic}
+            if by_regex
+            else {"subscribed_topic_names": [topic]}
+        )
         self._topic_id: uuid.UUID | None = None
         self._consumers: dict[int, Consumer] = {}
         self._crash()
@@ -69,7 +88,8 @@ class ConsumerMember(Client):
             await asyncio.sleep(HEARTBEAT_S)
             what = self.rng.random()
             if what < 0.03:
-                await asyncio.sleep(1.5 * SESSION_MS / 1000)  # Long enough to be removed from the group without noticing.
+                # Long enough to be removed from the group without noticing.
+                await asyncio.sleep(1.5 * SESSION_MS / 1000)
                 if self._consumers:
                     await self._commit()
             elif what < 0.06:
@@ -86,9 +106,19 @@ class ConsumerMember(Client):
 
     async def _heartbeat(self, port: int) -> None:
         """Send a full heartbeat, so that the response has the full assignment."""
-        owned = [{"topic_id": self._topic_id, "partitions": sorted(self._consumers)}] if self._consumers else []
+        owned = (
+            [{"topic_id": self._topic_id, "partitions": sorted(self._consumers)}]
+            if self._consumers
+            else []
+        )
         asked_s = asyncio.get_running_loop().time()
-        answer = await self._ask(port, self._epoch, rebalance_timeout=REBALANCE_MS, topic_partitions=owned, **self._subscription)
+        answer = await self._ask(
+            port,
+            self._epoch,
+            rebalance_timeout=REBALANCE_MS,
+            topic_partitions=owned,
+            **self._subscription,
+        )
         if answer.error_code in FENCED:
             self._give_up(set(self._consumers))
             self._epoch = 0
@@ -96,7 +126,9 @@ class ConsumerMember(Client):
         if answer.error_code != ErrorCode.none:
             raise Gone(ErrorCode(answer.error_code).name)
         if answer.member_epoch < self._epoch:
-            self.recorder.report(f"{self._name} went back from epoch {self._epoch} to {answer.member_epoch}")
+            self.recorder.report(
+                f"{self._name} went back from epoch {self._epoch} to {answer.member_epoch}"
+            )
         self._epoch = answer.member_epoch
         topics = () if answer.assignment is None else answer.assignment.topic_partitions
         for topic in topics:
@@ -104,14 +136,22 @@ class ConsumerMember(Client):
         assigned = {partition for topic in topics for partition in topic.partitions}
         self._give_up(set(self._consumers) - assigned)
         if not self.oracle.is_deposed(port, OFFSETS_TOPIC, offsets_partition(self.group)):
-            self.recorder.claim(self.group, self._name, self._places(assigned), until_s=asked_s + CLAIM_S)
+            self.recorder.claim(
+                self.group, self._name, self._places(assigned), until_s=asked_s + CLAIM_S
+            )
         await self._take(assigned - set(self._consumers))
 
     async def _take(self, partitions: set[int]) -> None:
-        """Start at the committed offsets. Raises Gone if they are unknown; the next heartbeat then does not list these partitions as owned."""
+        """Start at the committed offsets.
+
+        Raises Gone if they are unknown; the next heartbeat then does not list these partitions as
+        owned.
+        """
         if not partitions:
             return
-        offsets = await read_offsets(self, self.group, [(self.topic, partition) for partition in sorted(partitions)])
+        offsets = await read_offsets(
+            self, self.group, [(self.topic, partition) for partition in sorted(partitions)]
+        )
         if offsets is None:
             # After that heartbeat, the coordinator may give them to another member at once.
             self.recorder.disclaim(self.group, self._name, self._places(partitions))
@@ -129,11 +169,23 @@ class ConsumerMember(Client):
             self.recorder.disclaim(self.group, self._name, self._places(partitions))
 
     async def _commit(self) -> None:
-        positions = {(self.topic, partition): consumer.position for partition, consumer in self._consumers.items()}
+        positions = {
+            (self.topic, partition): consumer.position
+            for partition, consumer in self._consumers.items()
+        }
         asked_s = asyncio.get_running_loop().time()
-        code = await commit_offsets(self, self.group, positions, generation=self._epoch, member_id=self._member_id, version=COMMIT_VERSION)
+        code = await commit_offsets(
+            self,
+            self.group,
+            positions,
+            generation=self._epoch,
+            member_id=self._member_id,
+            version=COMMIT_VERSION,
+        )
         if code == ErrorCode.none:
-            self.recorder.owner_committed(self.group, self._name, self._places(set(self._consumers)), asked_s=asked_s)
+            self.recorder.owner_committed(
+                self.group, self._name, self._places(set(self._consumers)), asked_s=asked_s
+            )
 
     async def _leave(self, port: int) -> None:
         self._give_up(set(self._consumers))
@@ -145,5 +197,11 @@ class ConsumerMember(Client):
         return [f"{self.topic}-{partition}" for partition in sorted(partitions)]
 
     async def _ask(self, port: int, epoch: int, **fields: Any) -> Fields:
-        said = {"group_id": self.group, "member_id": self._member_id, "member_epoch": epoch, "topic_partitions": None, **fields}
+        said = {
+            "group_id": self.group,
+            "member_id": self._member_id,
+            "member_epoch": epoch,
+            "topic_partitions": None,
+            **fields,
+        }
         return await self.ask(port, ApiKey.CONSUMER_GROUP_HEARTBEAT, said)

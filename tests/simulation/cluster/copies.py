@@ -1,4 +1,5 @@
-"""Transactions under faults: writers fill the topic `orders`, and other clients copy it to `copies`, each batch together with their positions.
+"""Transactions under faults: writers fill the topic `orders`, and other clients copy it to
+`copies`, each batch together with their positions.
 
 At the end the copy must equal the original. Readers see only committed records.
 """
@@ -19,18 +20,27 @@ from tests.simulation.cluster.groups import Auditor, Member, Rejoin, fetch_offse
 from tests.simulation.cluster.records import committed_in
 from tests.simulation.cluster.tables import TOPIC as TABLE
 from tests.simulation.cluster.tables import Ledger, TableTransactions
-from tests.simulation.cluster.transactional import ABORTED_SHARE, TIMEOUT_MS, Fenced, TransactionalProducer
+from tests.simulation.cluster.transactional import (
+    ABORTED_SHARE,
+    TIMEOUT_MS,
+    Fenced,
+    TransactionalProducer,
+)
 
 ORDERS: Final = "orders"
 COPIES: Final = "copies"
 PARTITIONS: Final = 3
-STUCK_S_MAX: Final = 40.0  # After the faults, the last transactions time out and get their markers in less time.
+# After the faults, the last transactions time out and get their markers in less time.
+STUCK_S_MAX: Final = 40.0
 
 
 class Writer(TransactionalProducer):
-    """Writes transactions to several partitions. It aborts some, lets some time out, and crashes in others.
+    """Writes transactions to several partitions.
 
-    With `moves_on`, it sometimes continues with a new transactional id. Nobody then repairs what was left of the old one.
+    It aborts some, lets some time out, and crashes in others.
+
+    With `moves_on`, it sometimes continues with a new transactional id. Nobody then repairs what
+    was left of the old one.
     """
 
     def __init__(self, *args: Any, moves_on: bool = False, **kwargs: Any) -> None:
@@ -61,7 +71,9 @@ class CommittedConsumer(Consumer):
     isolation_level = 1
 
     def take_records(self, found: Fields) -> list[tuple[str, int, int]]:
-        aborted = [(each.producer_id, each.first_offset) for each in found.aborted_transactions or ()]
+        aborted = [
+            (each.producer_id, each.first_offset) for each in found.aborted_transactions or ()
+        ]
         records, self.position = committed_in(bytes(found.records or b""), aborted, self.position)
         return [(self.name, record.offset, int(record.value or b"0")) for record in records]
 
@@ -69,16 +81,32 @@ class CommittedConsumer(Consumer):
 class Copier(TransactionalProducer):
     """Copies what consumers read, in transactions with the new positions of the consumers."""
 
-    async def copy(self, consumers: Sequence[Consumer], *, group: str, generation: int = -1, member_id: str = "") -> str:
-        """Copy once and return the outcome of the transaction. If it is "fail", the consumers go back to where they were."""
+    async def copy(
+        self,
+        consumers: Sequence[Consumer],
+        *,
+        group: str,
+        generation: int = -1,
+        member_id: str = "",
+    ) -> str:
+        """Copy once and return the outcome of the transaction.
+
+        If it is "fail", the consumers go back to where they were.
+        """
         before = [consumer.position for consumer in consumers]
         found = [await consumer.poll() for consumer in consumers]
 
         async def work() -> bool:
             for consumer, records in zip(consumers, found, strict=True):
                 if records:
-                    await self.send(COPIES, consumer.partition, [{"copy_of": [name, offset]} for name, offset, _ in records])
-            offsets = {(consumer.topic, consumer.partition): consumer.position for consumer in consumers}
+                    await self.send(
+                        COPIES,
+                        consumer.partition,
+                        [{"copy_of": [name, offset]} for name, offset, _ in records],
+                    )
+            offsets = {
+                (consumer.topic, consumer.partition): consumer.position for consumer in consumers
+            }
             await self.send_offsets(group, offsets, generation=generation, member_id=member_id)
             return self.rng.random() > ABORTED_SHARE
 
@@ -93,7 +121,10 @@ class Copier(TransactionalProducer):
 
 
 class ClassicCopier(Member):
-    """A member of a classic group that copies its partitions. Its generation protects the copy from former members (KIP-447)."""
+    """A member of a classic group that copies its partitions.
+
+    Its generation protects the copy from former members (KIP-447).
+    """
 
     consumer_class = CommittedConsumer
 
@@ -102,7 +133,12 @@ class ClassicCopier(Member):
         self._producer = producer
 
     async def work(self, consumers: Sequence[Consumer]) -> None:
-        if await self._producer.copy(consumers, group=self.group, generation=self._generation, member_id=self._member_id) == "info":
+        if (
+            await self._producer.copy(
+                consumers, group=self.group, generation=self._generation, member_id=self._member_id
+            )
+            == "info"
+        ):
             raise Rejoin("its positions are unknown")
 
 
@@ -116,12 +152,20 @@ class ConsumerCopier(ConsumerMember):
         self._producer = producer
 
     async def work(self, consumers: Sequence[Consumer]) -> None:
-        if await self._producer.copy(consumers, group=self.group, generation=self._epoch, member_id=self._member_id) == "info":
+        if (
+            await self._producer.copy(
+                consumers, group=self.group, generation=self._epoch, member_id=self._member_id
+            )
+            == "info"
+        ):
             self._crash()
 
 
 class LoneCopier(Copier):
-    """Copies one partition without being a member of a group. Its transactional id protects the copy from other clients with the same id."""
+    """Copies one partition without being a member of a group.
+
+    Its transactional id protects the copy from other clients with the same id.
+    """
 
     def __init__(self, *args: Any, group: str, partition: int, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -132,7 +176,8 @@ class LoneCopier(Copier):
     async def run(self, *, until_s: float) -> None:
         loop = asyncio.get_running_loop()
         while loop.time() < until_s:
-            # The order matters: a new epoch ends the transactions of the others, and then the offset is read.
+            # The order matters: a new epoch ends the transactions of the others, and then the
+            # offset is read.
             if not await self.begin_anew():
                 await self.pause()
                 continue
@@ -143,15 +188,24 @@ class LoneCopier(Copier):
             consumer = CommittedConsumer(*self._args, topic=ORDERS, partition=self._partition)
             consumer.position = max(found.offsets[ORDERS, self._partition], 0)
             self.recorder.end(self.recorder.invoke("reposition", self.process), "ok")
-            while loop.time() < until_s and self.is_ready and await self.copy([consumer], group=self._group) != "info":
+            while (
+                loop.time() < until_s
+                and self.is_ready
+                and await self.copy([consumer], group=self._group) != "info"
+            ):
                 await self.pause(1_000)
             await self.pause(3_000)  # Meanwhile another client takes over.
 
 
 class Copying:
-    """All transactional clients. `client` returns the first arguments of a client, with a name of the given kind."""
+    """All transactional clients.
 
-    def __init__(self, client: Callable[[str], tuple[Any, ...]], rng: random.Random, ledger: Ledger) -> None:
+    `client` returns the first arguments of a client, with a name of the given kind.
+    """
+
+    def __init__(
+        self, client: Callable[[str], tuple[Any, ...]], rng: random.Random, ledger: Ledger
+    ) -> None:
         self._client = client
         self._ledger = ledger
         self._rng = rng
@@ -162,32 +216,79 @@ class Copying:
         """Write until the end of the faults. The copiers go on until `finish`."""
         admin = Admin(*self._client("admin"))
         for topic in (ORDERS, COPIES):
-            await admin.create_topic(topic, partitions=PARTITIONS, replicas=3, configs={"min.insync.replicas": "2"})
+            await admin.create_topic(
+                topic, partitions=PARTITIONS, replicas=3, configs={"min.insync.replicas": "2"}
+            )
         loop = asyncio.get_running_loop()
-        self._copying = [loop.create_task(copier.run(until_s=math.inf)) for copier in self._copiers()]
+        self._copying = [
+            loop.create_task(copier.run(until_s=math.inf)) for copier in self._copiers()
+        ]
         # Two of the writers share a transactional id, so that each fences the other.
-        writers = [Writer(*self._client("writer"), transactional_id=f"writer {is_old}", is_old=is_old, moves_on=True) for is_old in (True, False)]
-        writers += (Writer(*self._client("rival"), transactional_id="rivals", is_old=self._rng.random() < 0.5) for _ in range(2))
-        plain = Producer(*self._client("plain"), topic=ORDERS, partition=0, acks=-1, idempotent=True)
-        readers = [CommittedConsumer(*self._client("reader"), topic=COPIES, partition=partition) for partition in range(PARTITIONS)]
-        table = TableTransactions(*self._client("table"), ledger=self._ledger, is_old=self._rng.random() < 0.5)
-        auditor = Auditor(*self._client("auditor"), groups=[(group, [(ORDERS, partition)]) for partition, group in self._groups.items()])
-        await asyncio.gather(*(client.run(until_s=until_s) for client in (*writers, plain, *readers, table, auditor)))
+        writers = [
+            Writer(
+                *self._client("writer"),
+                transactional_id=f"writer {is_old}",
+                is_old=is_old,
+                moves_on=True,
+            )
+            for is_old in (True, False)
+        ]
+        writers += (
+            Writer(
+                *self._client("rival"), transactional_id="rivals", is_old=self._rng.random() < 0.5
+            )
+            for _ in range(2)
+        )
+        plain = Producer(
+            *self._client("plain"), topic=ORDERS, partition=0, acks=-1, idempotent=True
+        )
+        readers = [
+            CommittedConsumer(*self._client("reader"), topic=COPIES, partition=partition)
+            for partition in range(PARTITIONS)
+        ]
+        table = TableTransactions(
+            *self._client("table"), ledger=self._ledger, is_old=self._rng.random() < 0.5
+        )
+        auditor = Auditor(
+            *self._client("auditor"),
+            groups=[(group, [(ORDERS, partition)]) for partition, group in self._groups.items()],
+        )
+        await asyncio.gather(
+            *(client.run(until_s=until_s) for client in (*writers, plain, *readers, table, auditor))
+        )
 
     def _copiers(self) -> Iterator[ClassicCopier | ConsumerCopier | LoneCopier]:
         is_classic = self._rng.random() < 0.5
         for number in range(2):
-            producer = Copier(*self._client("copier"), transactional_id=f"copier {number}", is_old=self._rng.random() < 0.5)
+            producer = Copier(
+                *self._client("copier"),
+                transactional_id=f"copier {number}",
+                is_old=self._rng.random() < 0.5,
+            )
             if is_classic:
-                yield ClassicCopier(*self._client("copying"), group="copiers", topic=ORDERS, partitions=PARTITIONS - 1, producer=producer)
+                yield ClassicCopier(
+                    *self._client("copying"),
+                    group="copiers",
+                    topic=ORDERS,
+                    partitions=PARTITIONS - 1,
+                    producer=producer,
+                )
             else:
-                yield ConsumerCopier(*self._client("copying"), group="copiers", topic=ORDERS, producer=producer)
+                yield ConsumerCopier(
+                    *self._client("copying"), group="copiers", topic=ORDERS, producer=producer
+                )
         if is_classic:
             partition = PARTITIONS - 1
             self._groups[partition] = "lone copiers"
             for _ in range(2):
                 is_old = self._rng.random() < 0.5
-                yield LoneCopier(*self._client("lone"), transactional_id="lone", is_old=is_old, group="lone copiers", partition=partition)
+                yield LoneCopier(
+                    *self._client("lone"),
+                    transactional_id="lone",
+                    is_old=is_old,
+                    group="lone copiers",
+                    partition=partition,
+                )
 
     async def finish(self) -> None:
         """Wait until everything is copied, and read both topics."""
@@ -198,8 +299,13 @@ class Copying:
         for task in self._copying:
             task.cancel()
         await inspector.wait_until_stable(COPIES)
-        places = [(topic, partition) for topic in (ORDERS, COPIES) for partition in range(PARTITIONS)]
-        finals = [CommittedConsumer(*self._client("final"), topic=topic, partition=partition) for topic, partition in places]
+        places = [
+            (topic, partition) for topic in (ORDERS, COPIES) for partition in range(PARTITIONS)
+        ]
+        finals = [
+            CommittedConsumer(*self._client("final"), topic=topic, partition=partition)
+            for topic, partition in places
+        ]
         await asyncio.gather(*(final.read_to_end() for final in finals))
 
 
@@ -216,18 +322,28 @@ class Inspector(Client):
         for partition, group in self._groups.items():
             while True:
                 found = await fetch_offsets(self, group, [(ORDERS, partition)])
-                if found is not None and max(found.offsets[ORDERS, partition], 0) >= await self._end(ORDERS, partition, CommittedConsumer):
+                if found is not None and max(
+                    found.offsets[ORDERS, partition], 0
+                ) >= await self._end(ORDERS, partition, CommittedConsumer):
                     break
                 await self.pause(1_000)
 
     async def wait_until_stable(self, topic: str, *, partitions: int = PARTITIONS) -> None:
-        """Wait until consumers can read all committed records. Report a last stable offset that does not advance."""
+        """Wait until consumers can read all committed records.
+
+        Report a last stable offset that does not advance.
+        """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + STUCK_S_MAX
         for partition in range(partitions):
-            while (stable := await self._end(topic, partition, CommittedConsumer)) < (end := await self._end(topic, partition, Consumer)):
+            while (stable := await self._end(topic, partition, CommittedConsumer)) < (
+                end := await self._end(topic, partition, Consumer)
+            ):
                 if loop.time() > deadline_s:
-                    self.recorder.report(f"the last stable offset of {topic}-{partition} stays at {stable}, and the log ends at {end}")
+                    self.recorder.report(
+                        f"the last stable offset of {topic}-{partition} stays at {stable}, "
+                        f"and the log ends at {end}"
+                    )
                     break
                 await self.pause(1_000)
 
@@ -236,7 +352,9 @@ class Inspector(Client):
         consumer = consumer_class(*self._args, topic=topic, partition=partition)
         while True:
             try:
-                return await consumer.offset_at(LATEST, await consumer.leader_port(topic, partition))
+                return await consumer.offset_at(
+                    LATEST, await consumer.leader_port(topic, partition)
+                )
             except (Gone, PeerUnreachable):
                 consumer.forget_leader(topic, partition)
                 await self.pause()

@@ -26,12 +26,21 @@ from tests.simulation.cluster.planting import around, mutant
 
 @mutant("DeleteRecords is answered before the followers have deleted the records")
 def deletion_answered_before_followers() -> Any:
-    return mock.patch.object(LeaderState, "low_watermark", lambda self, *, log_start_offset, brokers: log_start_offset)
+    return mock.patch.object(
+        LeaderState, "low_watermark", lambda self, *, log_start_offset, brokers: log_start_offset
+    )
 
 
 @mutant("followers keep the records that their leader has deleted, but report them as deleted")
 def deletion_not_followed() -> Any:
-    def wrong(right: Any, self: FollowedPartition, records: Any, *, leader_high_watermark: Offset, leader_start_offset: Offset) -> None:
+    def wrong(
+        right: Any,
+        self: FollowedPartition,
+        records: Any,
+        *,
+        leader_high_watermark: Offset,
+        leader_start_offset: Offset,
+    ) -> None:
         right(self, records, leader_high_watermark=leader_high_watermark, leader_start_offset=0)
 
     stack = contextlib.ExitStack()
@@ -86,7 +95,9 @@ def deletion_of_one_more() -> Any:
 
 @mutant("consumers can read deleted records until their segment is removed")
 def deleted_records_served() -> Any:
-    def wrong(right: Any, self: FetchService, partition: Partition, limits: FetchLimits, *args: Any) -> Any:
+    def wrong(
+        right: Any, self: FetchService, partition: Partition, limits: FetchLimits, *args: Any
+    ) -> Any:
         log = partition.log
         starts = (log.earliest_offset, log.log_start_offset)
         if not limits.is_follower:
@@ -101,7 +112,9 @@ def deleted_records_served() -> Any:
 
 @mutant("OffsetDelete writes no tombstone")
 def offset_deleted_in_memory_only() -> Any:
-    def wrong(right: Any, self: GroupShard, group_id: str, partitions: Sequence[tuple[str, int]]) -> Any:
+    def wrong(
+        right: Any, self: GroupShard, group_id: str, partitions: Sequence[tuple[str, int]]
+    ) -> Any:
         outcome = right(self, group_id, partitions)
         for record in outcome.records:
             self.offsets.apply(record.key, None, log_offset=0)

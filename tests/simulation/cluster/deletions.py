@@ -1,16 +1,18 @@
-"""A topic whose first records are deleted all the time (DeleteRecords), and the checks of its log start offsets.
+"""A topic whose first records are deleted all the time (DeleteRecords), and the checks of its log
+start offsets.
 
 The checks follow what Kafka promises in KIP-107:
 
-- DeleteRecords is acknowledged once every replica on an unfenced broker starts at or above the returned low watermark.
-  These replicas then never start below it while their process runs.
-- Unlike Kafka, the leader writes its log start offset to disk before it responds, so the deletion survives a crash of the
-  leader. Followers write theirs shortly after. A follower that crashes in between may start at a lower offset until it
-  learns the new one from a leader. If it becomes leader itself, the partition starts at the lower offset again.
+- DeleteRecords is acknowledged once every replica on an unfenced broker starts at or above the
+  returned low watermark. These replicas then never start below it while their process runs.
+- Unlike Kafka, the leader writes its log start offset to disk before it responds, so the deletion
+  survives a crash of the leader. Followers write theirs shortly after. A follower that crashes in
+  between may start at a lower offset until it learns the new one from a leader. If it becomes
+  leader itself, the partition starts at the lower offset again.
 - The leader stores that offset twice: in the checkpoint, and as the start of its first leader
   epoch. Either file is enough. A node that has damage in both at once may forget the deletion.
-- No log starts above the requested offset or above the highest high watermark. So no other record is lost, and the check
-  for lost writes can ignore everything below.
+- No log starts above the requested offset or above the highest high watermark. So no other record
+  is lost, and the check for lost writes can ignore everything below.
 - A fetch below the log start offset returns OFFSET_OUT_OF_RANGE.
 - After all faults are healed, a deletion succeeds and all replicas start at its offset.
 """
@@ -40,7 +42,8 @@ HIGH_WATERMARK: Final = -1
 CHECKPOINT: Final = "log-start-offset-checkpoint"
 EPOCHS: Final = f"{NAME}/leader-epoch-checkpoint"
 LOOK_EVERY_S: Final = 0.05
-BACK_MAX: Final = 12  # How far a reader seeks below the log start. Most of these records are still in the first segment.
+# How far a reader seeks below the log start. Most of these records are still in the first segment.
+BACK_MAX: Final = 12
 LATE_S: Final = 10.0  # After this time an abandoned request has taken effect, or never will.
 FOLLOWED_S_MAX: Final = 20.0
 PAUSE_MS_MAX: Final = 1_500
@@ -65,10 +68,14 @@ class LogStarts:
         self._recorder = recorder
         self._wounds = wounds
         wounds.after_harm.append(self._harmed)
-        self._seen: dict[int, tuple[Node, Log, int]] = {}  # The log start offset of each running process. It never moves back.
-        self._written: dict[int, int] = {}  # The offset that each node has acknowledged, which survives a crash.
+        # The log start offset of each running process. It never moves back.
+        self._seen: dict[int, tuple[Node, Log, int]] = {}
+        # The offset that each node has acknowledged, which survives a crash.
+        self._written: dict[int, int] = {}
         self._asked_max = 0
-        self._unlimited_until_s = 0.0  # Until then a deletion up to the high watermark may be in progress, so any log start offset is allowed.
+        # Until then a deletion up to the high watermark may be in progress, so any log start offset
+        # is allowed.
+        self._unlimited_until_s = 0.0
         self._problems = 0
 
     def _report(self, problem: str) -> None:
@@ -95,23 +102,36 @@ class LogStarts:
         if known is not None and known[0] is node and known[1] is log:
             floor = max(floor, known[2])
         if start_offset < floor:
-            self._report(f"a deletion was undone: {NAME} on node {node_id} starts at {start_offset}, it started at {floor} before")
+            self._report(
+                f"a deletion was undone: {NAME} on node {node_id} starts at {start_offset}, "
+                f"it started at {floor} before"
+            )
         if self._cluster.loop.time() < self._unlimited_until_s:
             self._asked_max = max(self._asked_max, start_offset)
         elif start_offset > self._asked_max:
-            self._report(f"{NAME} on node {node_id} starts at {start_offset}, but deletions were requested up to {self._asked_max} only")
+            self._report(
+                f"{NAME} on node {node_id} starts at {start_offset}, "
+                f"but deletions were requested up to {self._asked_max} only"
+            )
         self._seen[node_id] = node, log, max(start_offset, floor)
 
     def start_of(self, node_id: int) -> int:
         """Return the lowest offset at which the node's log may start, or 0 if nothing is known."""
         seen, node = self._seen.get(node_id), self._cluster.nodes.get(node_id)
-        return max(self._written.get(node_id, 0), seen[2] if seen is not None and seen[0] is node else 0)
+        return max(
+            self._written.get(node_id, 0), seen[2] if seen is not None and seen[0] is node else 0
+        )
 
     def ask(self, port: int) -> Asked:
         """Return the node's state. Call it before a request, to judge the response."""
         self.look()
         node_id = self._cluster.node_at(port)
-        return Asked(node_id, self._cluster.nodes.get(node_id), self.start_of(node_id), self._cluster.newest.partition(NAME))
+        return Asked(
+            node_id,
+            self._cluster.nodes.get(node_id),
+            self.start_of(node_id),
+            self._cluster.newest.partition(NAME),
+        )
 
     def is_same_process(self, asked: Asked) -> bool:
         return asked.node is not None and self._cluster.nodes.get(asked.node_id) is asked.node
@@ -119,12 +139,15 @@ class LogStarts:
     def told(self, asked: Asked, start_offset: int, *, by: str) -> None:
         """Check a log start offset that a node has returned."""
         if self.is_same_process(asked) and start_offset < asked.floor:
-            self._report(f"node {asked.node_id} returned log start offset {start_offset} of {NAME} to {by}, it was {asked.floor} before")
+            self._report(
+                f"node {asked.node_id} returned log start offset {start_offset} of {NAME} to "
+                f"{by}, it was {asked.floor} before"
+            )
 
     def highest(self) -> int:
         return max((self.start_of(node_id) for node_id in self._cluster.node_ids), default=0)
 
-    # --- deletions ----------------------------------------------------------------------------------------------------
+    # --- deletions --------------------------------------------------------------------------------
 
     def deleting(self, offset: int) -> None:
         """Note that a deletion is about to be requested."""
@@ -133,9 +156,15 @@ class LogStarts:
             self._unlimited_until_s = self._cluster.loop.time() + TIMEOUT_MS / 1000 + LATE_S
 
     def deleted(self, asked: Asked, offset: int, low_watermark: int, *, mark: int) -> None:
-        """Check an acknowledged deletion. `mark` is the highest high watermark that any node has shown."""
+        """Check an acknowledged deletion.
+
+        `mark` is the highest high watermark that any node has shown.
+        """
         if not offset <= low_watermark <= mark:
-            self._report(f"a deletion of {NAME} up to {offset} was acknowledged with {low_watermark}; {mark} records were committed")
+            self._report(
+                f"a deletion of {NAME} up to {offset} was acknowledged with {low_watermark}; "
+                f"{mark} records were committed"
+            )
         if not self._lacks_both_copies(asked.node_id):
             self._require_written(asked.node_id, low_watermark)
         self.look()
@@ -148,13 +177,20 @@ class LogStarts:
             if seen is None:
                 continue
             process, log, last_seen = seen
-            # The start may have moved just before the disk failed, and `look` misses an offline log.
+            # The start may have moved just before the disk failed, and `look` misses an offline
+            # log.
             start_offset = max(last_seen, log.log_start_offset)
             if self._is_registered(node_id, process) and start_offset < low_watermark:
-                self._report(f"a deletion of {NAME} up to {low_watermark} was acknowledged while node {node_id} still started at {start_offset}")
+                self._report(
+                    f"a deletion of {NAME} up to {low_watermark} was acknowledged while node "
+                    f"{node_id} still started at {start_offset}"
+                )
 
     def _is_registered(self, node_id: int, process: Node) -> bool:
-        """True if the leader can know of this process. Without a quorum, a broker that has restarted does not get registered."""
+        """True if the leader can know of this process.
+
+        Without a quorum, a broker that has restarted does not get registered.
+        """
         lifecycle = None if process.broker is None else process.broker.lifecycle
         if lifecycle is None or self._cluster.nodes.get(node_id) is not process:
             return False
@@ -163,7 +199,10 @@ class LogStarts:
     def _require_written(self, node_id: int, offset: int) -> None:
         on_disk = self._on_disk(node_id)
         if on_disk < offset:
-            self._report(f"a deletion of {NAME} up to {offset} was acknowledged; after a crash of node {node_id} it would start at {on_disk}")
+            self._report(
+                f"a deletion of {NAME} up to {offset} was acknowledged; "
+                f"after a crash of node {node_id} it would start at {on_disk}"
+            )
         self._written[node_id] = max(offset, self._written.get(node_id, 0))
 
     def _harmed(self, wound: Wound) -> None:
@@ -187,7 +226,11 @@ class LogStarts:
         directory = self._directory_of(node_id)
         if self._cluster.failed_directories.get(node_id) == directory:
             return OFFSET_MAX  # It can't be read now.
-        segments = [int(name.removesuffix(".log")) for name in disk.list(f"{directory}/{NAME}") if name.endswith(".log")]
+        segments = [
+            int(name.removesuffix(".log"))
+            for name in disk.list(f"{directory}/{NAME}")
+            if name.endswith(".log")
+        ]
         if self._wounds.is_file_damaged(f"{directory}/{CHECKPOINT}"):
             epochs = self._entries(node_id, f"{directory}/{EPOCHS}")
             offsets = [int(start) for _, start in epochs[:1]]
@@ -202,11 +245,17 @@ class LogStarts:
         return [line.split() for line in lines]
 
     async def check_end(self, offset: int) -> None:
-        """Wait until all replicas start exactly at `offset`, where the last deletion was acknowledged."""
+        """Wait until all replicas start exactly at `offset`, where the last deletion was
+        acknowledged.
+        """
         deadline_s = self._cluster.loop.time() + FOLLOWED_S_MAX
         while True:
             self.look()
-            starts = {node_id: seen[2] for node_id, seen in self._seen.items() if seen[0] is self._cluster.nodes.get(node_id)}
+            starts = {
+                node_id: seen[2]
+                for node_id, seen in self._seen.items()
+                if seen[0] is self._cluster.nodes.get(node_id)
+            }
             if set(starts.values()) == {offset}:
                 return
             if self._cluster.loop.time() > deadline_s:
@@ -216,7 +265,9 @@ class LogStarts:
 
 
 class Deleter(Client):
-    """Deletes records up to the high watermark or below, and sometimes asks for more than may be deleted."""
+    """Deletes records up to the high watermark or below, and sometimes asks for more than may be
+    deleted.
+    """
 
     def __init__(self, *args: Any, starts: LogStarts) -> None:
         super().__init__(*args)
@@ -234,7 +285,8 @@ class Deleter(Client):
         if draw < 0.3:
             return mark + self.rng.randint(1, 3)
         start = min(self._starts.highest(), mark)
-        return start + int((mark - start) * self.rng.random() ** 2)  # Keeps most records, so that there is something to read.
+        # Keeps most records, so that there is something to read.
+        return start + int((mark - start) * self.rng.random() ** 2)
 
     async def _delete(self, offset: int) -> bool:
         """Send one request. True if it was acknowledged."""
@@ -244,7 +296,9 @@ class Deleter(Client):
             asked = self._starts.ask(port)
             self._starts.deleting(offset)
             topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "offset": offset}]}]
-            answer = await self.ask(port, ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": TIMEOUT_MS})
+            answer = await self.ask(
+                port, ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": TIMEOUT_MS}
+            )
         except (Gone, PeerUnreachable):
             self.forget_leader(TOPIC, 0)
             self.recorder.end(operation, "info")
@@ -268,7 +322,10 @@ class Deleter(Client):
 
 
 class TrimmedReader(Consumer):
-    """Reads the topic. It seeks to the log start when it has fallen behind it, and sometimes seeks below it on purpose."""
+    """Reads the topic.
+
+    It seeks to the log start when it has fallen behind it, and sometimes seeks below it on purpose.
+    """
 
     pause_ms_max = PAUSE_MS_MAX
 
@@ -308,7 +365,10 @@ class TrimmedReader(Consumer):
             raise
         self._starts.told(asked, found.log_start_offset, by=self.process)
         if self._starts.is_same_process(asked) and self.position < asked.floor:
-            self.recorder.report(f"node {asked.node_id} served a fetch of {TOPIC} at {self.position}, but its log starts at {asked.floor} or above")
+            self.recorder.report(
+                f"node {asked.node_id} served a fetch of {TOPIC} at {self.position}, "
+                f"but its log starts at {asked.floor} or above"
+            )
         return found
 
     async def first_offset(self) -> int:

@@ -1,4 +1,7 @@
-"""Moves replicas between the log directories of their nodes, while everything else goes on. The other checkers compare what is in the logs."""
+"""Moves replicas between the log directories of their nodes, while everything else goes on.
+
+The other checkers compare what is in the logs.
+"""
 
 from __future__ import annotations
 
@@ -26,20 +29,28 @@ class DirectoryMover:
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
             await asyncio.sleep(self._rng.uniform(0, PAUSE_S_MAX))
-            ready = [node_id for node_id in self._cluster.node_ids if self._cluster.is_ready(node_id)]
+            ready = [
+                node_id for node_id in self._cluster.node_ids if self._cluster.is_ready(node_id)
+            ]
             if ready:
                 self._move_one(self._rng.choice(ready))
 
     def _move_one(self, node_id: int) -> None:
         node = self._cluster.nodes[node_id]
         assert node.logs is not None and node.broker is not None
-        # After a crash, a moved log knows no producers whose records are gone, as in Kafka. The clients of RARE would notice that.
+        # After a crash, a moved log knows no producers whose records are gone, as in Kafka. The
+        # clients of RARE would notice that.
         names = sorted(name for name in node.logs.logs if name.topic != RARE)
         if not names:
             return
         name = self._rng.choice(names)
-        target = next(directory for directory in node.logs.directories if directory is not node.logs.directory_of(name))
-        context = contextvars.copy_context()  # The move is work of the node: it stops when the node is killed.
+        target = next(
+            directory
+            for directory in node.logs.directories
+            if directory is not node.logs.directory_of(name)
+        )
+        # The move is work of the node: it stops when the node is killed.
+        context = contextvars.copy_context()
         context.run(OWNER.set, self._cluster._owner(node_id))
         with contextlib.suppress(ApiError):  # The disk has failed.
             context.run(node.broker.replicas.moves.move, name, target.path)

@@ -21,7 +21,9 @@ def acknowledged_after_the_disk_failed() -> Any:
             return right(self, records, *more, **how)
         except (StorageError, KafkaStorageError):
             offset = self.log.log_end_offset
-            return Appended(offset - 1, offset - 1, -1, 0, self.log.log_start_offset, duplicate=True)
+            return Appended(
+                offset - 1, offset - 1, -1, 0, self.log.log_start_offset, duplicate=True
+            )
 
     patches = contextlib.ExitStack()
     for name in ("append_as_leader", "append_gathered"):

@@ -22,11 +22,17 @@ class Mounts(MemoryFiles):
     def copy(self, mount: str) -> Disk:
         """Return what is on a disk now, also what is not synced."""
         prefix = mount + "/"
-        inodes = {path.removeprefix(prefix): inode for path, inode in self._names.items() if path.startswith(prefix)}
+        inodes = {
+            path.removeprefix(prefix): inode
+            for path, inode in self._names.items()
+            if path.startswith(prefix)
+        }
         return Disk(
             {path: bytes(inode.content) for path, inode in inodes.items()},
             {path: inode.modified_ms for path, inode in inodes.items()},
-            frozenset(path.removeprefix(prefix) for path in self._directories if path.startswith(prefix)),
+            frozenset(
+                path.removeprefix(prefix) for path in self._directories if path.startswith(prefix)
+            ),
         )
 
     def exchange(self, mount: str, disk: Disk) -> Disk:
@@ -36,11 +42,16 @@ class Mounts(MemoryFiles):
             self._set_name(prefix + path, None)
         for path, content in disk.files.items():
             inode = _Inode()
-            inode.content, inode.durable, inode.modified_ms = bytearray(content), bytearray(content), disk.modified_ms[path]
+            inode.content, inode.durable, inode.modified_ms = (
+                bytearray(content),
+                bytearray(content),
+                disk.modified_ms[path],
+            )
             self._set_name(prefix + path, inode)
         self._directories = {path for path in self._directories if not path.startswith(prefix)}
         self._directories |= {mount, *(prefix + path for path in disk.directories)}
-        hook, self.on_operation = self.on_operation, None  # Faults strike the node, not the operator.
+        # Faults strike the node, not the operator.
+        hook, self.on_operation = self.on_operation, None
         self.sync_directory(mount)
         self.on_operation = hook
         return former
@@ -54,11 +65,14 @@ def _ignoring_case(method: Callable[..., Any], *, paths: int = 1) -> Callable[..
 
 
 class CaselessMounts(Mounts):
-    """As on macOS and Windows, a directory keeps the spelling that it was created with, and is found under any other."""
+    """As on macOS and Windows, a directory keeps the spelling that it was created with, and is
+    found under any other.
+    """
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._spellings: dict[str, str] = {}  # Of the entries of the mount points. Below them, all names are in lower case anyway.
+        # Of the entries of the mount points. Below them, all names are in lower case anyway.
+        self._spellings: dict[str, str] = {}
 
     def spelled(self, path: str) -> str:
         entry = "/".join(path.split("/")[:3])
@@ -69,7 +83,9 @@ class CaselessMounts(Mounts):
 
     def exchange(self, mount: str, disk: Disk) -> Disk:
         former = super().exchange(mount, disk)
-        self._spellings |= {f"{mount}/{name}".lower(): f"{mount}/{name}" for name in self.list(mount)}
+        self._spellings |= {
+            f"{mount}/{name}".lower(): f"{mount}/{name}" for name in self.list(mount)
+        }
         return former
 
     open = _ignoring_case(Mounts.open)

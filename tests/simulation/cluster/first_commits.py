@@ -1,4 +1,7 @@
-"""Checks that the first offsets on a new cluster are committed. Like administrators of librdkafka, the client repeats no commit."""
+"""Checks that the first offsets on a new cluster are committed.
+
+Like administrators of librdkafka, the client repeats no commit.
+"""
 
 from __future__ import annotations
 

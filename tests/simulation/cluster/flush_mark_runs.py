@@ -1,6 +1,9 @@
-"""One log on a simulated disk. A start after a crash must find the same log with a flush mark as without one.
+"""One log on a simulated disk.
 
-A wrong mark passes the other checks only if the log has grown again to the same sizes, which a whole cluster hardly ever does.
+A start after a crash must find the same log with a flush mark as without one.
+
+A wrong mark passes the other checks only if the log has grown again to the same sizes, which a
+whole cluster hardly ever does.
 """
 
 from __future__ import annotations
@@ -13,7 +16,16 @@ from raftlog.storage.log.appending import AppendOrigin
 from raftlog.storage.log.log import Log
 from raftlog.storage.side_files import flush_marks
 from raftlog.testing.simulation.memory_files import MemoryFiles
-from tests.unit.storage.storage_helpers import T0, append, batch, config_of, new_log, open_log, read_all, run
+from tests.unit.storage.storage_helpers import (
+    T0,
+    append,
+    batch,
+    config_of,
+    new_log,
+    open_log,
+    read_all,
+    run,
+)
 
 DIRECTORY = "/data/flights-3"
 MARK = f"{DIRECTORY}/{flush_marks.FLUSH_MARK}"
@@ -28,22 +40,42 @@ class WrongMark(AssertionError):
 def abort(log: Log, producer_id: int, *, epoch: int = 0) -> None:
     """Append a transaction of one record, and abort it."""
     records = batch(
-        producer_id=producer_id, producer_epoch=0, base_sequence=0, transactional=True, base_offset=log.log_end_offset, leader_epoch=epoch
+        producer_id=producer_id,
+        producer_epoch=0,
+        base_sequence=0,
+        transactional=True,
+        base_offset=log.log_end_offset,
+        leader_epoch=epoch,
     )
     log.append_as_follower(records)
     append(
-        log, encode_end_marker(producer_id, 0, committed=False, coordinator_epoch=0, timestamp_ms=T0), epoch=epoch, origin=AppendOrigin.COORDINATOR
+        log,
+        encode_end_marker(producer_id, 0, committed=False, coordinator_epoch=0, timestamp_ms=T0),
+        epoch=epoch,
+        origin=AppendOrigin.COORDINATOR,
     )
 
 
 def reopened(files: MemoryFiles, recovery_point: int) -> Log:
-    return open_log(files, config=config_of(index_interval_bytes=INTERVAL_BYTES), recovery_point=recovery_point)
+    return open_log(
+        files, config=config_of(index_interval_bytes=INTERVAL_BYTES), recovery_point=recovery_point
+    )
 
 
 def state_of(log: Log) -> object:
-    producers = {producer_id: (state.last_sequence, state.transaction_start) for producer_id, state in log.producers.all()}
+    producers = {
+        producer_id: (state.last_sequence, state.transaction_start)
+        for producer_id, state in log.producers.all()
+    }
     aborted = log.segments.aborted_between(0, log.log_end_offset)
-    return log.log_end_offset, read_all(log), log.epochs.entries(), producers, aborted, log.segments.active.newest()
+    return (
+        log.log_end_offset,
+        read_all(log),
+        log.epochs.entries(),
+        producers,
+        aborted,
+        log.segments.active.newest(),
+    )
 
 
 def compared(files: MemoryFiles, recovery_point: int) -> Log:
@@ -65,13 +97,20 @@ def marked(files: MemoryFiles) -> Log:
 
 
 def run_marks(seed: int) -> int:
-    """Append, cut, mark, damage and crash. Return how many starts have used a mark. Raises WrongMark."""
+    """Append, cut, mark, damage and crash.
+
+    Return how many starts have used a mark. Raises WrongMark.
+    """
     rng, files = random.Random(seed), MemoryFiles()
     log, resumed, epoch = marked(files), 0, 0
     for step in range(2, 150):
         action, epoch = rng.random(), epoch + (step % 10 == 0)
         if action < 0.45:
-            append(log, batch(*[b"v"] * rng.randint(1, 9), timestamp_ms=T0 + rng.randint(0, 10 * step)), epoch=epoch)
+            append(
+                log,
+                batch(*[b"v"] * rng.randint(1, 9), timestamp_ms=T0 + rng.randint(0, 10 * step)),
+                epoch=epoch,
+            )
         elif action < 0.6:
             abort(log, step, epoch=epoch)
         elif action < 0.75:
@@ -93,7 +132,10 @@ def run_marks(seed: int) -> int:
 
 
 def _replace_marked(log: Log, rng: random.Random, *, epoch: int, timestamp_ms: int) -> None:
-    """The leader of the next epoch has two other batches of the same sizes below the mark. The last one may have the same records."""
+    """The leader of the next epoch has two other batches of the same sizes below the mark.
+
+    The last one may have the same records.
+    """
     start_offset = log.log_end_offset
     append(log, batch(timestamp_ms=timestamp_ms), epoch=epoch - 1)
     append(log, batch(), epoch=epoch - 1)
@@ -106,7 +148,10 @@ def _replace_marked(log: Log, rng: random.Random, *, epoch: int, timestamp_ms: i
 
 def _damage(files: MemoryFiles, rng: random.Random) -> None:
     kind, content = rng.random(), files.read(MARK) if files.exists(MARK) else b""
-    if kind < 0.1 and (mark := flush_marks.parse(content)) is not None:  # The mark has a field of another one.
+    # The mark has a field of another one.
+    if kind < 0.1 and (mark := flush_marks.parse(content)) is not None:
         files.replace(MARK, mark._replace(max_timestamp_ms=0).format()[:-4] + content[-4:])
-    elif kind < 0.2:  # An earlier release has recovered the segment, and was killed before it wrote the indexes again.
+    elif kind < 0.2:
+        # An earlier release has recovered the segment, and was killed before it wrote the indexes
+        # again.
         files.remove(f"{SEGMENT}.txnindex")

@@ -1,4 +1,7 @@
-"""A simulated cluster whose disks fail, and whose machines lose power. It also tells how whole it is, and what has gone wrong."""
+"""A simulated cluster whose disks fail, and whose machines lose power.
+
+It also tells how whole it is, and what has gone wrong.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,11 @@ class DiskFault:
 
 @dataclass(slots=True)
 class CrashPoint:
-    """Kills the node before the `countdown`-th operation for which `counts(operation, path)` is true. Sets `crashed` then."""
+    """Kills the node before the `countdown`-th operation for which `counts(operation, path)` is
+    true.
+
+    Sets `crashed` then.
+    """
 
     counts: Callable[[str, str], bool]
     countdown: int
@@ -68,13 +75,19 @@ def writes_of_metadata(operation: str, path: str) -> bool:
 
 
 def swaps() -> Callable[[str, str], bool]:
-    """Return a filter for the file operations that replace old segments with compacted ones, from the next replacement on."""
+    """Return a filter for the file operations that replace old segments with compacted ones, from
+    the next replacement on.
+    """
     swapping: list[str] = []
 
     def counts(operation: str, path: str) -> bool:
         if not swapping and operation == "rename" and path.endswith(".log.swap"):
             swapping.append(path.rpartition("/")[0])
-        return bool(swapping) and operation in ("rename", "remove", "sync_directory") and path.startswith(swapping[0])
+        return (
+            bool(swapping)
+            and operation in ("rename", "remove", "sync_directory")
+            and path.startswith(swapping[0])
+        )
 
     return counts
 
@@ -83,9 +96,17 @@ class FragileCluster(SimulatedCluster):
     """`failures` are the problems that no fault explains."""
 
     def __init__(
-        self, *, drifts: tuple[float, ...] = (), has_second_disks: bool = False, windows: bool = False, machines: int = 0, **shape: Any
+        self,
+        *,
+        drifts: tuple[float, ...] = (),
+        has_second_disks: bool = False,
+        windows: bool = False,
+        machines: int = 0,
+        **shape: Any,
     ) -> None:
-        """With `has_second_disks`, each node has a second log directory, without the metadata log. For `windows`, see windows.py.
+        """With `has_second_disks`, each node has a second log directory, without the metadata log.
+
+        For `windows`, see windows.py.
 
         With `machines`, the nodes take turns on so many machines, and have no racks.
         """
@@ -94,7 +115,8 @@ class FragileCluster(SimulatedCluster):
         self.requested_starts: dict[TopicPartition, int] = {}
         self._machines = machines
         self._has_second_disks = has_second_disks
-        self.failed_directories: dict[int, str] = {}  # One of the node's log directories, which can't be used. The others work.
+        # One of the node's log directories, which can't be used. The others work.
+        self.failed_directories: dict[int, str] = {}
         for node_id, drift in zip(self.node_ids, drifts, strict=False):
             self.clocks[node_id].drift = drift
         if windows:
@@ -103,7 +125,8 @@ class FragileCluster(SimulatedCluster):
             disk.on_operation = partial(self._look, node_id)
         self.disk_faults: dict[int, DiskFault | CrashPoint] = {}
         self.connections_max: int | None = None  # For each node that starts from now on.
-        self.own_settings: dict[int, dict[str, Any]] = {}  # Fields of Settings, for the next starts of single nodes.
+        # Fields of Settings, for the next starts of single nodes.
+        self.own_settings: dict[int, dict[str, Any]] = {}
         self.failures: list[str] = []
         self.on_image: Callable[[int, MetadataImage], None] = lambda _node_id, _image: None
         self._ends: list[asyncio.Task[None]] = []
@@ -111,12 +134,20 @@ class FragileCluster(SimulatedCluster):
 
     def _windows_disk(self, node_id: int) -> WindowsMounts:
         rng = random.Random(f"{self.seed} scanner {node_id}")
-        return WindowsMounts(rng=rng, now_s=self.loop.time, on_wait=partial(self._waited, node_id), wall_ms=self.clocks[node_id].wall_ms)
+        return WindowsMounts(
+            rng=rng,
+            now_s=self.loop.time,
+            on_wait=partial(self._waited, node_id),
+            wall_ms=self.clocks[node_id].wall_ms,
+        )
 
     def _waited(self, node_id: int, operation: str, path: str) -> None:
         """A node may block while it starts, and where Raft must have written before it speaks."""
         if self.is_ready(node_id) and not of_metadata(path):
-            self.failures.append(f"event loop held: at {self.loop.time():.3f} s node {node_id} waits for the scanner to {operation} {path}")
+            self.failures.append(
+                f"event loop held: at {self.loop.time():.3f} s node {node_id} waits for the "
+                f"scanner to {operation} {path}"
+            )
 
     def start(self, node_id: int) -> None:
         if isinstance(disk := self.disks[node_id], WindowsMounts):
@@ -125,10 +156,12 @@ class FragileCluster(SimulatedCluster):
 
     def _new_node(self, node_id: int, environment: Environment) -> Node:
         if self.connections_max is not None:
-            environment = dataclasses.replace(environment, connection_slots=ConnectionBudget(self.connections_max))
+            environment = dataclasses.replace(
+                environment, connection_slots=ConnectionBudget(self.connections_max)
+            )
         return super()._new_node(node_id, environment)
 
-    # --- what is there ------------------------------------------------------------------------------------------------
+    # --- what is there ----------------------------------------------------------------------------
 
     def node_at(self, port: int) -> int:
         return next(node_id for node_id, ports in self._ports.items() if ports[0] == port)
@@ -141,58 +174,88 @@ class FragileCluster(SimulatedCluster):
         """True if all nodes run, are registered, and every ISR is complete."""
         image = self.newest
         return all(map(self.is_ready, self.node_ids)) and all(
-            len(partition.isr) == len(partition.replicas) and all(self.is_current(node_id) for node_id in partition.replicas)
+            len(partition.isr) == len(partition.replicas)
+            and all(self.is_current(node_id) for node_id in partition.replicas)
             for topic in image.topics.values()
             for partition in topic.partitions.values()
         )
 
     def is_expendable(self, node_id: int) -> bool:
-        """True if the committed records of this node are also on other nodes that run, in each partition.
+        """True if the committed records of this node are also on other nodes that run, in each
+        partition.
 
-        With `min.insync.replicas` of at least 2 this may be an eligible leader replica: the ISR can have shrunk to this node. With 1 the node
-        may have committed records alone.
+        With `min.insync.replicas` of at least 2 this may be an eligible leader replica: the ISR can
+        have shrunk to this node. With 1 the node may have committed records alone.
         """
         image = self.newest
         for name, topic in image.topics.items():
-            config = image.topic_configs(name).get(MIN_ISR_CONFIG) or image.broker_configs(node_id).get(MIN_ISR_CONFIG, "1")
+            config = image.topic_configs(name).get(MIN_ISR_CONFIG) or image.broker_configs(
+                node_id
+            ).get(MIN_ISR_CONFIG, "1")
             for partition in topic.partitions.values():
                 holders = {*partition.isr, *(partition.elr if int(config) > 1 else ())}
-                if node_id in holders and not any(self.is_ready(holder) and self.is_current(holder) for holder in holders - {node_id}):
+                if node_id in holders and not any(
+                    self.is_ready(holder) and self.is_current(holder)
+                    for holder in holders - {node_id}
+                ):
                     return False
             if int(config) == 1 and not self._is_isr_settled():
                 return False
         return True
 
     def _is_isr_settled(self) -> bool:
-        """True if no leader is waiting for an ISR change. Such a change may be committed at any time."""
+        """True if no leader is waiting for an ISR change.
+
+        Such a change may be committed at any time.
+        """
         brokers = [node.broker for _, node in sorted(self.nodes.items()) if node.broker is not None]
-        return not any(hosted.leading is not None and hosted.leading.pending is not None for broker in brokers for hosted in broker.replicas._hosted)
+        return not any(
+            hosted.leading is not None and hosted.leading.pending is not None
+            for broker in brokers
+            for hosted in broker.replicas._hosted
+        )
 
     def is_current(self, node_id: int) -> bool:
         """True if the newest image has the registration of the running process."""
         node, broker = self.nodes.get(node_id), self.newest.brokers.get(node_id)
         lifecycle = None if node is None or node.broker is None else node.broker.lifecycle
-        return broker is not None and lifecycle is not None and lifecycle.broker_epoch == broker.epoch
+        return (
+            broker is not None and lifecycle is not None and lifecycle.broker_epoch == broker.epoch
+        )
 
     def leads_in_failed_directory(self, node_id: int) -> bool:
-        """True if the node is the leader of a partition whose log is in a failed directory. Only a replica that is used notices that."""
+        """True if the node is the leader of a partition whose log is in a failed directory.
+
+        Only a replica that is used notices that.
+        """
         node = self.nodes.get(node_id)
         if node is None or node.broker is None:
             return False
         offline = node.broker.replicas._hosted.offline
-        return any(partition.leader == node_id for name in offline if (partition := self.newest.partition(name)) is not None)
+        return any(
+            partition.leader == node_id
+            for name in offline
+            if (partition := self.newest.partition(name)) is not None
+        )
 
     def active_controller_port(self) -> int | None:
         """Return the port of the active controller's controller listener.
 
         A node that only believes to be active is skipped: it may not know the newest image yet.
         """
-        knowing = (node_id for node_id, node in sorted(self.nodes.items()) if node.is_active_controller and node.image.offset >= self.newest.offset)
+        knowing = (
+            node_id
+            for node_id, node in sorted(self.nodes.items())
+            if node.is_active_controller and node.image.offset >= self.newest.offset
+        )
         active = next(knowing, None)
         return None if active is None else self._ports[active][1]
 
     def active_controller(self) -> int | None:
-        return next((node_id for node_id, node in sorted(self.nodes.items()) if node.is_active_controller), None)
+        return next(
+            (node_id for node_id, node in sorted(self.nodes.items()) if node.is_active_controller),
+            None,
+        )
 
     async def wait_until_whole(self) -> None:
         while not self.is_whole():  # noqa: ASYNC110 - no single event tells that the cluster is whole
@@ -202,17 +265,23 @@ class FragileCluster(SimulatedCluster):
         self.on_image(node_id, image)
         super()._image_seen(node_id, image)
 
-    # --- failures -----------------------------------------------------------------------------------------------------
+    # --- failures ---------------------------------------------------------------------------------
 
     async def _ended(self, node_id: int, node: Node, reason: str, *, is_started: bool) -> None:
-        """Stop a node that can't continue, as `server.run` does. This is a problem unless the simulation made its disk fail."""
+        """Stop a node that can't continue, as `server.run` does.
+
+        This is a problem unless the simulation made its disk fail.
+        """
         await super()._ended(node_id, node, reason, is_started=is_started)
         disk = self.disk_faults.get(node_id)
         if not isinstance(disk, DiskFault) or not disk.struck:
             self.failures.append(f"node failed: {node_id} at {self.loop.time():.3f} s: {reason}")
             return
         if "\n" in reason or disk.reason not in reason or len(reason) > FAIL_LINE_CHARACTERS_MAX:
-            self.failures.append(f"unclear error: node {node_id} does not report the disk error in one line: {reason!r}")
+            self.failures.append(
+                f"unclear error: node {node_id} does not report the disk error in one line: "
+                f"{reason!r}"
+            )
         await self._exit(node_id, node, is_started=is_started)
         disk.ended = True
 
@@ -226,10 +295,17 @@ class FragileCluster(SimulatedCluster):
             life.die()
             del self.nodes[node_id], self._starting[node_id]
 
-    async def kill(self, node_id: int, *, power_loss: bool = False, forgets_metadata: bool = False) -> None:
-        """Kill the process. With `power_loss` the disk also loses unsynced data, and peers are not notified."""
+    async def kill(
+        self, node_id: int, *, power_loss: bool = False, forgets_metadata: bool = False
+    ) -> None:
+        """Kill the process.
+
+        With `power_loss` the disk also loses unsynced data, and peers are not notified.
+        """
         if node_id in self._starting:
-            node = self._crash(node_id, lost=of_all if power_loss else of_metadata if forgets_metadata else None)
+            node = self._crash(
+                node_id, lost=of_all if power_loss else of_metadata if forgets_metadata else None
+            )
             if node is not None:
                 await node.kill()
 
@@ -239,13 +315,23 @@ class FragileCluster(SimulatedCluster):
             disk.ended = True  # Nobody must wait for the next process to stop.
         node = self._cut_off(node_id, silently=lost is of_all)
         if lost is not None:
-            self.disks[node_id].crash(random.Random(f"crash {self.seed} {self._owner(node_id)}"), lost=lost)
+            self.disks[node_id].crash(
+                random.Random(f"crash {self.seed} {self._owner(node_id)}"), lost=lost
+            )
         return node
 
     def crash_at(
-        self, node_id: int, counts: Callable[[str, str], bool], *, operations: int, lost: Callable[[str], bool] | None
+        self,
+        node_id: int,
+        counts: Callable[[str, str], bool],
+        *,
+        operations: int,
+        lost: Callable[[str], bool] | None,
     ) -> asyncio.Future[None]:
-        """Kill the node before the n-th matching file operation from now on. The future is done when that has happened. See CrashPoint."""
+        """Kill the node before the n-th matching file operation from now on.
+
+        The future is done when that has happened. See CrashPoint.
+        """
         crashed: asyncio.Future[None] = self.loop.create_future()
         if node_id not in self.disk_faults:
             self.disk_faults[node_id] = CrashPoint(counts, operations, lost, crashed)
@@ -258,14 +344,24 @@ class FragileCluster(SimulatedCluster):
         elif disk is not None and operation == disk.operation:
             disk.struck = True
             raise StorageError(f"can't {operation} {path}: {disk.reason}")
-        if node_id in self.failed_directories and path.startswith(self.failed_directories[node_id] + "/"):
+        if node_id in self.failed_directories and path.startswith(
+            self.failed_directories[node_id] + "/"
+        ):
             raise StorageError(f"can't {operation} {path}: {BROKEN}")
 
     def _settings_of(self, node_id: int) -> Settings:
-        settings = dataclasses.replace(super()._settings_of(node_id), **self.own_settings.get(node_id, {}))
+        settings = dataclasses.replace(
+            super()._settings_of(node_id), **self.own_settings.get(node_id, {})
+        )
         if self._machines:
-            settings = dataclasses.replace(settings, broker_machine=f"machine-{self.machine_of(node_id)}", broker_rack=None)
-        return dataclasses.replace(settings, log_dirs=(*settings.log_dirs, second_disk(node_id))) if self._has_second_disks else settings
+            settings = dataclasses.replace(
+                settings, broker_machine=f"machine-{self.machine_of(node_id)}", broker_rack=None
+            )
+        return (
+            dataclasses.replace(settings, log_dirs=(*settings.log_dirs, second_disk(node_id)))
+            if self._has_second_disks
+            else settings
+        )
 
     def _count_down(self, node_id: int, point: CrashPoint, operation: str, path: str) -> None:
         if node_id not in self._starting or not point.counts(operation, path):
@@ -284,4 +380,7 @@ class FragileCluster(SimulatedCluster):
         error = context.get("exception")
         if any(expected in str(error) for expected in DEAD_DISK):
             return
-        self.failures.append(f"unhandled error: at {self.loop.time():.3f} s: {context['message']}: {error!r} {context.get('task', '')}")
+        self.failures.append(
+            f"unhandled error: at {self.loop.time():.3f} s: {context['message']}: "
+            f"{error!r} {context.get('task', '')}"
+        )

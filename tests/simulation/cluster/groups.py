@@ -1,4 +1,6 @@
-"""Offset commits and fetches, and a small member of a classic group that joins, assigns partitions, polls and commits."""
+"""Offset commits and fetches, and a small member of a classic group that joins, assigns partitions,
+polls and commits.
+"""
 
 from __future__ import annotations
 
@@ -38,11 +40,16 @@ def offsets_partition(group: str) -> int:
 
 
 async def coordinator_of(client: Client, key: str, *, key_type: int = 0) -> int:
-    """Return the port of the coordinator of a group, or of a transactional id. It is cached until a request fails. Raises Gone."""
+    """Return the port of the coordinator of a group, or of a transactional id.
+
+    It is cached until a request fails. Raises Gone.
+    """
     known = client.coordinators.get(key)
     if known is not None:
         return known
-    answer = await client.ask_anyone(ApiKey.FIND_COORDINATOR, {"key_type": key_type, "coordinator_keys": [key]})
+    answer = await client.ask_anyone(
+        ApiKey.FIND_COORDINATOR, {"key_type": key_type, "coordinator_keys": [key]}
+    )
     found = answer.coordinators[0]
     if found.error_code != ErrorCode.none:
         raise Gone(f"no coordinator: {found.error_code!r}")
@@ -55,21 +62,39 @@ def by_topic(offsets: Mapping[Partition, int]) -> list[dict[str, Any]]:
     """Return the offsets as the field `topics` of a commit."""
     topics: dict[str, list[dict[str, Any]]] = {}
     for (topic, partition), offset in offsets.items():
-        topics.setdefault(topic, []).append({"partition_index": partition, "committed_offset": offset, "committed_metadata": ""})
+        topics.setdefault(topic, []).append(
+            {"partition_index": partition, "committed_offset": offset, "committed_metadata": ""}
+        )
     return [{"name": topic, "partitions": partitions} for topic, partitions in topics.items()]
 
 
 async def commit_offsets(
-    client: Client, group: str, offsets: dict[Partition, int], *, generation: int = -1, member_id: str = "", version: int | None = None
+    client: Client,
+    group: str,
+    offsets: dict[Partition, int],
+    *,
+    generation: int = -1,
+    member_id: str = "",
+    version: int | None = None,
 ) -> ErrorCode:
-    operation = client.recorder.invoke("commit", client.process, group=group, offsets={f"{t}-{p}": offset for (t, p), offset in offsets.items()})
+    operation = client.recorder.invoke(
+        "commit",
+        client.process,
+        group=group,
+        offsets={f"{t}-{p}": offset for (t, p), offset in offsets.items()},
+    )
     try:
         port = await coordinator_of(client, group)
     except Gone:
         client.recorder.end(operation, "fail")
         return ErrorCode.coordinator_not_available
     newest_generation = client.recorder.generations.get(group, -1)
-    fields = {"group_id": group, "generation_id_or_member_epoch": generation, "member_id": member_id, "topics": by_topic(offsets)}
+    fields = {
+        "group_id": group,
+        "generation_id_or_member_epoch": generation,
+        "member_id": member_id,
+        "topics": by_topic(offsets),
+    }
     try:
         answer = await client.ask(port, ApiKey.OFFSET_COMMIT, fields, version=version)
     except PeerUnreachable:
@@ -81,23 +106,31 @@ async def commit_offsets(
     if code != ErrorCode.none:
         client.coordinators.pop(group, None)
     if code == ErrorCode.none and generation < newest_generation:
-        client.recorder.report(f"{client.process} committed in generation {generation} of {group} after generation {newest_generation} had started")
-    client.recorder.end(operation, "ok" if codes == {ErrorCode.none} else "fail" if codes <= NOT_COMMITTED else "info")
+        client.recorder.report(
+            f"{client.process} committed in generation {generation} of {group} after generation "
+            f"{newest_generation} had started"
+        )
+    client.recorder.end(
+        operation,
+        "ok" if codes == {ErrorCode.none} else "fail" if codes <= NOT_COMMITTED else "info",
+    )
     return code
 
 
 class FoundOffsets(NamedTuple):
     """The result of an offset fetch; -1 where there is no offset.
 
-    `is_deposed` is True if the coordinator was deposed but did not know it yet. As in Kafka it may then return old offsets, so such a response is not
-    checked.
+    `is_deposed` is True if the coordinator was deposed but did not know it yet. As in Kafka it may
+    then return old offsets, so such a response is not checked.
     """
 
     offsets: dict[Partition, int]
     is_deposed: bool
 
 
-async def read_offsets(client: Client, group: str, partitions: list[Partition]) -> dict[Partition, int] | None:
+async def read_offsets(
+    client: Client, group: str, partitions: list[Partition]
+) -> dict[Partition, int] | None:
     """Return the group's offsets, -1 where there is none, or None if the request failed."""
     operation = client.recorder.invoke("committed", client.process, group=group)
     found = await fetch_offsets(client, group, partitions)
@@ -109,25 +142,38 @@ async def read_offsets(client: Client, group: str, partitions: list[Partition]) 
     return found.offsets
 
 
-async def fetch_offsets(client: Client, group: str, partitions: list[Partition]) -> FoundOffsets | None:
+async def fetch_offsets(
+    client: Client, group: str, partitions: list[Partition]
+) -> FoundOffsets | None:
     """Return the offsets, or None if the request failed."""
     topics: dict[str, list[int]] = {}
     for topic, partition in partitions:
         topics.setdefault(topic, []).append(partition)
-    wanted = {"group_id": group, "topics": [{"name": topic, "partition_indexes": indexes} for topic, indexes in topics.items()]}
+    wanted = {
+        "group_id": group,
+        "topics": [
+            {"name": topic, "partition_indexes": indexes} for topic, indexes in topics.items()
+        ],
+    }
     try:
         port = await coordinator_of(client, group)
         is_deposed = client.oracle.is_deposed(port, OFFSETS_TOPIC, offsets_partition(group))
-        answer = await client.ask(port, ApiKey.OFFSET_FETCH, {"groups": [wanted], "require_stable": True})
+        answer = await client.ask(
+            port, ApiKey.OFFSET_FETCH, {"groups": [wanted], "require_stable": True}
+        )
     except (Gone, PeerUnreachable):
         client.coordinators.pop(group, None)
         return None
     found = answer.groups[0]
     items = [(topic.name, item) for topic in found.topics for item in topic.partitions]
-    if found.error_code != ErrorCode.none or any(item.error_code != ErrorCode.none for _, item in items):
+    if found.error_code != ErrorCode.none or any(
+        item.error_code != ErrorCode.none for _, item in items
+    ):
         client.coordinators.pop(group, None)
         return None
-    return FoundOffsets({(topic, item.partition_index): item.committed_offset for topic, item in items}, is_deposed)
+    return FoundOffsets(
+        {(topic, item.partition_index): item.committed_offset for topic, item in items}, is_deposed
+    )
 
 
 class LoneConsumer(Consumer):
@@ -145,7 +191,10 @@ class LoneConsumer(Consumer):
 
 
 class Auditor(Client):
-    """Reads the offsets of all groups. It keeps using the coordinators it has found as long as they respond."""
+    """Reads the offsets of all groups.
+
+    It keeps using the coordinators it has found as long as they respond.
+    """
 
     def __init__(self, *args: Any, groups: list[tuple[str, list[Partition]]]) -> None:
         super().__init__(*args)
@@ -162,7 +211,10 @@ class Rejoin(Exception):
 
 
 class Member(Client):
-    """A member of a classic group. The leader of the generation assigns the partitions; each member commits what it has read."""
+    """A member of a classic group.
+
+    The leader of the generation assigns the partitions; each member commits what it has read.
+    """
 
     consumer_class = Consumer
 
@@ -202,7 +254,10 @@ class Member(Client):
             self._refused(joined.error_code)
         self._member_id, self._generation = joined.member_id, joined.generation_id
         members = [member.member_id for member in joined.members]
-        shares = {member: [p for p in range(self.partitions) if p % len(members) == place] for place, member in enumerate(members)}
+        shares = {
+            member: [p for p in range(self.partitions) if p % len(members) == place]
+            for place, member in enumerate(members)
+        }
         synced = await self.ask(
             port,
             ApiKey.SYNC_GROUP,
@@ -210,14 +265,22 @@ class Member(Client):
                 "group_id": self.group,
                 "generation_id": self._generation,
                 "member_id": self._member_id,
-                "assignments": [{"member_id": member, "assignment": json.dumps(share).encode()} for member, share in shares.items()],
+                "assignments": [
+                    {"member_id": member, "assignment": json.dumps(share).encode()}
+                    for member, share in shares.items()
+                ],
             },
             timeout_ms=2 * SESSION_MS,
         )
         if synced.error_code != ErrorCode.none:
             self._refused(synced.error_code)
         assigned: list[int] = json.loads(bytes(synced.assignment))
-        self.recorder.assigned(self.group, self._generation, f"{self.process}/{self._member_id}", [f"{self.topic}-{p}" for p in assigned])
+        self.recorder.assigned(
+            self.group,
+            self._generation,
+            f"{self.process}/{self._member_id}",
+            [f"{self.topic}-{p}" for p in assigned],
+        )
         return assigned
 
     def _refused(self, code: ErrorCode) -> None:
@@ -228,10 +291,16 @@ class Member(Client):
     async def _consume(self, port: int, assigned: list[int], until_s: float) -> None:
         """Poll and commit until the group rebalances. Raises Rejoin, PeerUnreachable."""
         self.recorder.end(self.recorder.invoke("reposition", self.process), "ok")
-        offsets = await read_offsets(self, self.group, [(self.topic, p) for p in assigned]) if assigned else {}
+        offsets = (
+            await read_offsets(self, self.group, [(self.topic, p) for p in assigned])
+            if assigned
+            else {}
+        )
         if offsets is None:
             raise Rejoin("its committed offsets are unknown")
-        consumers = [self.consumer_class(*self._args, topic=self.topic, partition=p) for p in assigned]
+        consumers = [
+            self.consumer_class(*self._args, topic=self.topic, partition=p) for p in assigned
+        ]
         for consumer in consumers:
             consumer.position = max(offsets[self.topic, consumer.partition], 0)
         loop = asyncio.get_running_loop()
@@ -240,14 +309,21 @@ class Member(Client):
                 await self.work(consumers)
             await asyncio.sleep(HEARTBEAT_S)
             if self.rng.random() < 0.03:
-                await asyncio.sleep(1.5 * SESSION_MS / 1000)  # Long enough to be removed from the group without noticing.
+                # Long enough to be removed from the group without noticing.
+                await asyncio.sleep(1.5 * SESSION_MS / 1000)
                 continue
-            fields = {"group_id": self.group, "generation_id": self._generation, "member_id": self._member_id}
+            fields = {
+                "group_id": self.group,
+                "generation_id": self._generation,
+                "member_id": self._member_id,
+            }
             beat = await self.ask(port, ApiKey.HEARTBEAT, fields)
             if beat.error_code != ErrorCode.none:
                 self._refused(beat.error_code)
             if self.rng.random() < 0.03:
-                await self.ask(port, ApiKey.LEAVE_GROUP, {"group_id": self.group, "member_id": self._member_id})
+                await self.ask(
+                    port, ApiKey.LEAVE_GROUP, {"group_id": self.group, "member_id": self._member_id}
+                )
                 self._member_id = ""
                 raise Rejoin("it left")
 
@@ -256,7 +332,11 @@ class Member(Client):
         for consumer in consumers:
             await consumer.poll()
         if self.rng.random() < 0.7:
-            positions = {(self.topic, consumer.partition): consumer.position for consumer in consumers}
-            code = await commit_offsets(self, self.group, positions, generation=self._generation, member_id=self._member_id)
+            positions = {
+                (self.topic, consumer.partition): consumer.position for consumer in consumers
+            }
+            code = await commit_offsets(
+                self, self.group, positions, generation=self._generation, member_id=self._member_id
+            )
             if code in NOT_COMMITTED:
                 self._refused(code)

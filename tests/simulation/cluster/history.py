@@ -1,4 +1,6 @@
-"""Records what simulated clients did and saw, in the format that `raftlog.chaos.checking.histories` checks."""
+"""Records what simulated clients did and saw, in the format that `raftlog.chaos.checking.histories`
+checks.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,8 @@ class Recorder:
         self.first_value = 0
         self.problems: list[str] = []  # What clients saw that no order of events can explain.
         self._producers: dict[tuple[int, int], str] = {}
-        self.generations: dict[str, int] = {}  # The newest generation of each group in which a member got its assignment.
+        # The newest generation of each group in which a member got its assignment.
+        self.generations: dict[str, int] = {}
         self._stamps: dict[tuple[str, int], int] = {}
         self._assigned: dict[tuple[str, int, str], str] = {}
         self._claims: dict[tuple[str, str], _Claim] = {}  # By group and partition.
@@ -64,10 +67,16 @@ class Recorder:
         for partition in partitions:
             other = self._assigned.setdefault((group, generation, partition), process)
             if other != process:
-                self.report(f"{partition} is assigned to {other} and to {process} in generation {generation} of {group}")
+                self.report(
+                    f"{partition} is assigned to {other} and to {process} in generation "
+                    f"{generation} of {group}"
+                )
 
     def claim(self, group: str, process: str, partitions: list[str], *, until_s: float) -> None:
-        """Record that a member owns partitions at least until `until_s`. Until then no other member may be assigned them."""
+        """Record that a member owns partitions at least until `until_s`.
+
+        Until then no other member may be assigned them.
+        """
         now_s = self._loop.time()
         for partition in partitions:
             other = self._claims.get((group, partition))
@@ -75,7 +84,10 @@ class Recorder:
                 self._claims[group, partition] = other._replace(until_s=until_s)
                 continue
             if other is not None and other.until_s > now_s:
-                self.report(f"{partition} of {group} was assigned to {process} while {other.process} owned it until {other.until_s:.3f} s")
+                self.report(
+                    f"{partition} of {group} was assigned to {process} while {other.process} "
+                    f"owned it until {other.until_s:.3f} s"
+                )
             self._claims[group, partition] = _Claim(process, now_s, until_s)
 
     def disclaim(self, group: str, process: str, partitions: list[str]) -> None:
@@ -84,18 +96,30 @@ class Recorder:
             if claim is not None and claim.process == process:
                 del self._claims[group, partition]
 
-    def owner_committed(self, group: str, process: str, partitions: list[str], *, asked_s: float) -> None:
-        """Check an accepted commit: no other member may have owned these partitions when the commit was sent."""
+    def owner_committed(
+        self, group: str, process: str, partitions: list[str], *, asked_s: float
+    ) -> None:
+        """Check an accepted commit: no other member may have owned these partitions when the commit
+        was sent.
+        """
         for partition in partitions:
             other = self._claims.get((group, partition))
             if other is not None and other.process != process and other.since_s < asked_s:
-                self.report(f"{process} committed {partition} of {group}, which {other.process} had owned since {other.since_s:.3f} s")
+                self.report(
+                    f"{process} committed {partition} of {group}, "
+                    f"which {other.process} had owned since {other.since_s:.3f} s"
+                )
 
     def stamped(self, partition: str, base_offset: int, time_ms: int) -> None:
         """Check that all consumers see the same timestamp for a batch that the broker stamped."""
         before = self._stamps.setdefault((partition, base_offset), time_ms)
         if before != time_ms:
-            self.report(f"the batch of {partition} at {base_offset} has timestamp {time_ms}, it was {before} before")
+            self.report(
+                f"the batch of {partition} at {base_offset} has timestamp {time_ms}, "
+                f"it was {before} before"
+            )
 
     def count(self, f: str, outcome: str) -> int:
-        return sum(1 for operation in self.operations if operation.f == f and operation.outcome == outcome)
+        return sum(
+            1 for operation in self.operations if operation.f == f and operation.outcome == outcome
+        )

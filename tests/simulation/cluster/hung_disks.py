@@ -19,7 +19,9 @@ HANG_S: Final = 10.0  # What the manual states for the simulation's replica.lag.
 
 
 @contextlib.contextmanager
-def delayed(cluster: FragileCluster, node_id: int, delay: Callable[[str], Awaitable[object]]) -> Iterator[None]:
+def delayed(
+    cluster: FragileCluster, node_id: int, delay: Callable[[str], Awaitable[object]]
+) -> Iterator[None]:
     """Let each sync of a node wait for `delay`, which gets the path."""
     disk = cluster.disks[node_id]
 
@@ -64,7 +66,11 @@ def is_quorum_stuck(cluster: FragileCluster) -> bool:
     A voter's metadata log is on that disk. Nothing can change an ISR until one of the hangs ends.
     """
     starting = [node_id for node_id, node in cluster.nodes.items() if node.controller is None]
-    stuck = [node_id for node_id in cluster.voters if node_id in starting and cluster.disks[node_id].waits()]
+    stuck = [
+        node_id
+        for node_id in cluster.voters
+        if node_id in starting and cluster.disks[node_id].waits()
+    ]
     return 2 * len(stuck) >= len(cluster.voters)
 
 
@@ -78,4 +84,6 @@ async def check_resignation(cluster: FragileCluster, node_id: int, *, within_s: 
                 await asyncio.sleep(LOOK_EVERY_S)
     except TimeoutError:
         names = ", ".join(map(str, shared_partitions(cluster, node_id)))
-        cluster.failures.append(f"hung disk stays in sync: at {cluster.loop.time():.3f} s node {node_id}, in {names}")
+        cluster.failures.append(
+            f"hung disk stays in sync: at {cluster.loop.time():.3f} s node {node_id}, in {names}"
+        )

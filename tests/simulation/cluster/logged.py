@@ -1,4 +1,7 @@
-"""Reports the errors that nodes log. Only errors of a disk that failed or was cut off, and records that are set aside, are expected."""
+"""Reports the errors that nodes log.
+
+Only errors of a disk that failed or was cut off, and records that are set aside, are expected.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +12,12 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 CHECKER: Final = "error logged"
-DEAD_DISK: Final = ("this node was killed", "opened before the crash")  # Tasks of a killed node run into these errors.
+# Tasks of a killed node run into these errors.
+DEAD_DISK: Final = ("this node was killed", "opened before the crash")
 FULL: Final = "no space left on device"
 BROKEN: Final = "input/output error"
-SET_ASIDE: Final = "may have been committed and were set aside"  # After elections without proof, as when all replicas have crashed.
+# After elections without proof, as when all replicas have crashed.
+SET_ASIDE: Final = "may have been committed and were set aside"
 EXPECTED: Final = (*DEAD_DISK, FULL, BROKEN, SET_ASIDE)
 
 
@@ -23,14 +28,19 @@ class _Errors(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         error = record.exc_info[1] if record.exc_info else None
-        said = record.getMessage() + (f": {type(error).__name__}: {error}" if error is not None else "")
+        said = record.getMessage() + (
+            f": {type(error).__name__}: {error}" if error is not None else ""
+        )
         if not any(expected in said for expected in EXPECTED):
             self._report(f"{CHECKER}: at {asyncio.get_running_loop().time():.3f} s: {said}")
 
 
 @contextlib.contextmanager
 def watching(report: Callable[[str], None], *, only_tracebacks: bool = False) -> Iterator[None]:
-    """Report each logged error while the context lasts, or only those with a traceback. Nothing is printed."""
+    """Report each logged error while the context lasts, or only those with a traceback.
+
+    Nothing is printed.
+    """
     logger, disabled = logging.getLogger("raftlog"), logging.root.manager.disable
     handler, propagates = _Errors(report), logger.propagate
     handler.addFilter(lambda record: bool(record.exc_info) or not only_tracebacks)

@@ -15,6 +15,9 @@ def machines_ignored() -> Any:
     return mock.patch.object(Broker, "machine", property(lambda self: self.node_id))
 
 
-@mutant("a replica that moves within its machine counts twice for min.insync.replicas", needs_machines=True)
+@mutant(
+    "a replica that moves within its machine counts twice for min.insync.replicas",
+    needs_machines=True,
+)
 def moving_replica_counted_twice() -> Any:
     return mock.patch.object(LeaderState, "_separate_copies", lambda self, brokers: len(self.isr))

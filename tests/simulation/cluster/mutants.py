@@ -1,4 +1,7 @@
-"""Planted bugs that the simulation must catch. Each replaces a method or function of the product for as long as its context lasts."""
+"""Planted bugs that the simulation must catch.
+
+Each replaces a method or function of the product for as long as its context lasts.
+"""
 
 from __future__ import annotations
 
@@ -103,10 +106,19 @@ class Caught:
     problem: str
 
 
-def hunt(planted: Mutant, *, first: int = 1, seeds_max: int = SEEDS_MAX, faults_until_s: float = FAULTS_UNTIL_S) -> Caught | None:
-    """Simulate seeds from `first` on with a planted bug until a check fails. Return None if `seeds_max` seeds pass.
+def hunt(
+    planted: Mutant,
+    *,
+    first: int = 1,
+    seeds_max: int = SEEDS_MAX,
+    faults_until_s: float = FAULTS_UNTIL_S,
+) -> Caught | None:
+    """Simulate seeds from `first` on with a planted bug until a check fails.
 
-    A logged error alone does not count: a patch that is itself broken also logs errors. Against an operator, only the checker of losses counts.
+    Return None if `seeds_max` seeds pass.
+
+    A logged error alone does not count: a patch that is itself broken also logs errors. Against an
+    operator, only the checker of losses counts.
     """
     with planted.planted():
         for count, seed in enumerate(range(first, first + seeds_max), 1):
@@ -116,10 +128,26 @@ def hunt(planted: Mutant, *, first: int = 1, seeds_max: int = SEEDS_MAX, faults_
                 except WrongMark as error:
                     return Caught(count, ("flush mark",), f"flush mark: {error}")
                 continue
-            outcome = _run(planted, seed, faults_until_s) if planted.scene is None else operating.run_plan(planted.scene(seed))
-            checkers = checkers_of(outcome) - {logged.CHECKER} if planted.scene is None else checkers_of(outcome) & losses.CHECKERS
+            outcome = (
+                _run(planted, seed, faults_until_s)
+                if planted.scene is None
+                else operating.run_plan(planted.scene(seed))
+            )
+            checkers = (
+                checkers_of(outcome) - {logged.CHECKER}
+                if planted.scene is None
+                else checkers_of(outcome) & losses.CHECKERS
+            )
             if checkers:
-                return Caught(count, tuple(sorted(checkers)), next(problem for problem in outcome.problems if problem.partition(":")[0] in checkers))
+                return Caught(
+                    count,
+                    tuple(sorted(checkers)),
+                    next(
+                        problem
+                        for problem in outcome.problems
+                        if problem.partition(":")[0] in checkers
+                    ),
+                )
     return None
 
 
@@ -131,21 +159,50 @@ def _run(planted: Mutant, seed: int, faults_until_s: float) -> Outcome:
     if planted.needs_machines:
         return run_machines(seed)
     drawn = plan(seed, until_s=faults_until_s, windows=planted.needs_windows)
-    drawn = isolated_in_turn(drawn) if planted.needs_isolation else powerless_in_turn(drawn) if planted.needs_power_losses else drawn
-    drawn = killed_at_swaps(drawn) if planted.needs_swaps else all_powerless(drawn) if planted.needs_durability else drawn
+    drawn = (
+        isolated_in_turn(drawn)
+        if planted.needs_isolation
+        else powerless_in_turn(drawn)
+        if planted.needs_power_losses
+        else drawn
+    )
+    drawn = (
+        killed_at_swaps(drawn)
+        if planted.needs_swaps
+        else all_powerless(drawn)
+        if planted.needs_durability
+        else drawn
+    )
     drawn = last_copies_cut_off(drawn) if planted.needs_last_copies else drawn
     drawn = with_disks(drawn) if planted.needs_disks and not drawn.disks else drawn
-    transactions, permissions = drawn.transactions or planted.needs_transactions, drawn.permissions or planted.needs_permissions
-    run = run_sharing if planted.needs_sharing else run_unclean if planted.needs_unclean_election else run_plan
+    transactions, permissions = (
+        drawn.transactions or planted.needs_transactions,
+        drawn.permissions or planted.needs_permissions,
+    )
+    run = (
+        run_sharing
+        if planted.needs_sharing
+        else run_unclean
+        if planted.needs_unclean_election
+        else run_plan
+    )
     sharing = drawn.sharing or planted.needs_sharing
-    return run(dataclasses.replace(drawn, transactions=transactions, permissions=permissions, sharing=sharing))
+    return run(
+        dataclasses.replace(
+            drawn, transactions=transactions, permissions=permissions, sharing=sharing
+        )
+    )
 
 
 def _without(**guards: bool) -> contextlib.AbstractContextManager[Any]:
-    return around(Voter, "__init__", lambda right, self, **kwargs: right(self, **{**kwargs, "guards": Guards(**guards)}))
+    return around(
+        Voter,
+        "__init__",
+        lambda right, self, **kwargs: right(self, **{**kwargs, "guards": Guards(**guards)}),
+    )
 
 
-# --- replication ------------------------------------------------------------------------------------------------------
+# --- replication ----------------------------------------------------------------------------------
 
 
 @mutant("acks=all is answered before the high watermark has passed the batch")
@@ -163,7 +220,9 @@ def acknowledge_before_fsync() -> Any:
     return mock.patch.object(Log, "is_settled", property(lambda self: True))
 
 
-@mutant("a follower of a durable cluster fetches before its records are on disk", needs_durability=True)
+@mutant(
+    "a follower of a durable cluster fetches before its records are on disk", needs_durability=True
+)
 def follower_fetches_before_fsync() -> Any:
     async def wrong(self: LeaderFetcher) -> None:
         self._unsettled.clear()
@@ -173,7 +232,9 @@ def follower_fetches_before_fsync() -> Any:
 
 @mutant("consumers read above the high watermark")
 def consumers_read_above_high_watermark() -> Any:
-    return mock.patch.object(Partition, "readable_end", lambda self, limits: self.log.log_end_offset)
+    return mock.patch.object(
+        Partition, "readable_end", lambda self, limits: self.log.log_end_offset
+    )
 
 
 @mutant("a follower serves consumers above its high watermark")
@@ -191,10 +252,17 @@ def min_insync_replicas_ignored() -> Any:
 
 @mutant("the high watermark ignores replicas whose ISR expansion is pending")
 def high_watermark_ignores_pending_expansion() -> Any:
-    def wrong(self: LeaderState, *, leader_end_offset: int, min_insync_replicas: int, **_: Any) -> bool:
+    def wrong(
+        self: LeaderState, *, leader_end_offset: int, min_insync_replicas: int, **_: Any
+    ) -> bool:
         if not self.has_enough_replicas(min_insync_replicas):
             return False
-        mark = min([leader_end_offset, *(f.log_end_offset for node, f in self.followers.items() if node in self.isr)])
+        mark = min(
+            [
+                leader_end_offset,
+                *(f.log_end_offset for node, f in self.followers.items() if node in self.isr),
+            ]
+        )
         moved = mark > self.high_watermark
         self.high_watermark = max(mark, self.high_watermark)
         return moved
@@ -204,7 +272,9 @@ def high_watermark_ignores_pending_expansion() -> Any:
 
 @mutant("the high watermark ignores a replica before its removal from the ISR is committed")
 def high_watermark_anticipates_removal() -> Any:
-    def wrong(right: Any, self: LeaderState, added: Any, removed: Any, own_broker_epoch: int) -> Any:
+    def wrong(
+        right: Any, self: LeaderState, added: Any, removed: Any, own_broker_epoch: int
+    ) -> Any:
         change = right(self, added, removed, own_broker_epoch)
         self.maximal_isr = self.isr - removed
         return change
@@ -214,8 +284,16 @@ def high_watermark_anticipates_removal() -> Any:
 
 @mutant("the high watermark needs only a majority of the ISR")
 def high_watermark_by_majority() -> Any:
-    def wrong(self: LeaderState, *, leader_end_offset: int, min_insync_replicas: int, **_: Any) -> bool:
-        ends = sorted([leader_end_offset, *(f.log_end_offset for node, f in self.followers.items() if node in self.isr)], reverse=True)
+    def wrong(
+        self: LeaderState, *, leader_end_offset: int, min_insync_replicas: int, **_: Any
+    ) -> bool:
+        ends = sorted(
+            [
+                leader_end_offset,
+                *(f.log_end_offset for node, f in self.followers.items() if node in self.isr),
+            ],
+            reverse=True,
+        )
         mark = ends[len(ends) // 2]
         moved = mark > self.high_watermark
         self.high_watermark = max(mark, self.high_watermark)
@@ -257,7 +335,10 @@ def fetch_without_divergence() -> Any:
 
 @mutant("fetches are served whatever their leader epoch")
 def fetch_without_leader_epoch_check() -> Any:
-    return mock.patch("raftlog.broker.replication.partitions.partition.check_leader_epoch", lambda _requested, _current: None)
+    return mock.patch(
+        "raftlog.broker.replication.partitions.partition.check_leader_epoch",
+        lambda _requested, _current: None,
+    )
 
 
 @mutant("a follower's high watermark may pass the end of its log")
@@ -280,7 +361,9 @@ def follower_mark_moves_back() -> Any:
 
 @mutant("a deposed leader keeps leading")
 def deposed_leader_keeps_leading() -> Any:
-    def wrong(right: Any, self: Partition, image: Any, *, node_id: int, lag_ms_max: int, now_ms: int) -> Change:
+    def wrong(
+        right: Any, self: Partition, image: Any, *, node_id: int, lag_ms_max: int, now_ms: int
+    ) -> Change:
         if self.leading is not None and image.leader != node_id:
             return Change.NOTHING
         changed: Change = right(self, image, node_id=node_id, lag_ms_max=lag_ms_max, now_ms=now_ms)
@@ -289,7 +372,7 @@ def deposed_leader_keeps_leading() -> Any:
     return around(Partition, "become", wrong)
 
 
-# --- idempotence and recovery -----------------------------------------------------------------------------------------
+# --- idempotence and recovery ---------------------------------------------------------------------
 
 
 @mutant("the sequence numbers of producers are not checked")
@@ -302,23 +385,36 @@ def deduplicated_without_the_epoch() -> Any:
     def wrong(right: Any, self: ProducerStates, header: BatchHeader, **kwargs: Any) -> Any:
         state = self.get(header.producer_id)
         for batch in state.batches if state is not None else ():
-            if (batch.first_sequence, batch.last_sequence) == (header.base_sequence, header.last_sequence):
+            if (batch.first_sequence, batch.last_sequence) == (
+                header.base_sequence,
+                header.last_sequence,
+            ):
                 return batch
         return right(self, header, **kwargs)
 
     return around(ProducerStates, "check", wrong)
 
 
-@mutant("a new leader refuses producers that were forgotten, as if their first batches had been lost")
+@mutant(
+    "a new leader refuses producers that were forgotten, as if their first batches had been lost"
+)
 def forgotten_producers_refused() -> Any:
-    def wrong(self: UnknownProducers, producer_id: int, epoch: int, first_sequence: int, expected: int = 0) -> None:
+    def wrong(
+        self: UnknownProducers, producer_id: int, epoch: int, first_sequence: int, expected: int = 0
+    ) -> None:
         if first_sequence > 0:
-            raise OutOfOrderSequenceNumber(f"producer {producer_id} begins with sequence {first_sequence}, not 0")
+            raise OutOfOrderSequenceNumber(
+                f"producer {producer_id} begins with sequence {first_sequence}, not 0"
+            )
 
     return mock.patch.object(UnknownProducers, "check", wrong)
 
 
-@mutant("a new leader accepts a later batch of a producer before those that were lost with the old leader", needs_isolation=True)
+@mutant(
+    "a new leader accepts a later batch of a producer before those that were lost "
+    "with the old leader",
+    needs_isolation=True,
+)
 def lost_first_batches_overtaken() -> Any:
     return mock.patch.object(UnknownProducers, "check", lambda *_: None)
 
@@ -327,7 +423,11 @@ def lost_first_batches_overtaken() -> Any:
 def earlier_producer_epochs_taken() -> Any:
     def wrong(right: Any, self: ProducerStates, header: BatchHeader, **kwargs: Any) -> Any:
         state = self.get(header.producer_id)
-        return None if state is not None and header.producer_epoch < state.epoch else right(self, header, **kwargs)
+        return (
+            None
+            if state is not None and header.producer_epoch < state.epoch
+            else right(self, header, **kwargs)
+        )
 
     return around(ProducerStates, "check", wrong)
 
@@ -340,7 +440,9 @@ def producers_lost_at_restart() -> Any:
 
     stack = contextlib.ExitStack()
     stack.enter_context(around(ProducerSnapshots, "read", wrong))
-    stack.enter_context(mock.patch.object(loading.Loader, "_add_producers", lambda self, found, **_: None))
+    stack.enter_context(
+        mock.patch.object(loading.Loader, "_add_producers", lambda self, found, **_: None)
+    )
     return stack
 
 
@@ -363,15 +465,19 @@ def producer_ids_given_twice() -> Any:
 
 @mutant("the end of a log is not checked after a power loss")
 def torn_tail_accepted() -> Any:
-    return mock.patch.object(segment, "Scan", lambda start, end, *, crc: Scan(start, end, crc=False))
+    return mock.patch.object(
+        segment, "Scan", lambda start, end, *, crc: Scan(start, end, crc=False)
+    )
 
 
-# --- the controller ---------------------------------------------------------------------------------------------------
+# --- the controller -------------------------------------------------------------------------------
 
 
 @mutant("leaders are elected from outside the ISR")
 def elect_from_outside_the_isr() -> Any:
-    def wrong(partition: Any, replicas: Any, isr: Any, acceptable: Any, election: Any) -> tuple[int, bool]:
+    def wrong(
+        partition: Any, replicas: Any, isr: Any, acceptable: Any, election: Any
+    ) -> tuple[int, bool]:
         for node_id in (partition.leader, *replicas):
             if node_id != NO_NODE and acceptable(node_id):
                 return node_id, node_id not in isr
@@ -383,7 +489,9 @@ def elect_from_outside_the_isr() -> Any:
 @mutant("an election does not raise the leader epoch")
 def leader_epoch_not_raised() -> Any:
     def wrong(right: Any, partition: Any, change: Any) -> Any:
-        return msgspec.structs.replace(right(partition, change), leader_epoch=partition.leader_epoch)
+        return msgspec.structs.replace(
+            right(partition, change), leader_epoch=partition.leader_epoch
+        )
 
     stack = contextlib.ExitStack()
     stack.enter_context(around(replay, "changed_partition", wrong))
@@ -395,8 +503,13 @@ def _refusal_without(**ignored: str) -> Any:
     def wrong(right: Any, image: Any, partition: Any, item: Any, node_id: int, members: Any) -> Any:
         if partition is None:
             return right(image, partition, item, node_id, members)
-        known = {name: getattr(item, name) for name in ("leader_epoch", "partition_epoch", "leader_recovery_state")}
-        asked = types.SimpleNamespace(**known | {name: getattr(partition, field) for name, field in ignored.items()})
+        known = {
+            name: getattr(item, name)
+            for name in ("leader_epoch", "partition_epoch", "leader_recovery_state")
+        }
+        asked = types.SimpleNamespace(
+            **known | {name: getattr(partition, field) for name, field in ignored.items()}
+        )
         return right(image, partition, asked, node_id, members)
 
     return around(partitions, "_refusal", wrong)
@@ -412,11 +525,20 @@ def alter_partition_admits_anybody() -> Any:
     return mock.patch.object(partitions, "_eligible", lambda image, partition, member, epoch: True)
 
 
-@mutant("a restarted broker stays in the ISRs, even if it has lost records", needs_power_losses=True)
+@mutant(
+    "a restarted broker stays in the ISRs, even if it has lost records", needs_power_losses=True
+)
 def restarted_broker_stays_in_isr() -> Any:
     def wrong(right: Any, *args: Any, **kwargs: Any) -> Any:
         decision = yield from right(*args, **kwargs)
-        return Decision([record for record in decision.records if not isinstance(record, r.PartitionChangeRecord)], decision.reply)
+        return Decision(
+            [
+                record
+                for record in decision.records
+                if not isinstance(record, r.PartitionChangeRecord)
+            ],
+            decision.reply,
+        )
 
     return around(brokers, "decide_register", wrong)
 
@@ -426,7 +548,11 @@ def restarted_broker_stays_eligible() -> Any:
     def wrong(right: Any, image: Any, request: Any, **kwargs: Any) -> Any:
         before = image.brokers.get(request.broker_id)
         epoch = request.previous_broker_epoch if before is None else before.epoch
-        return right(image, types.SimpleNamespace(**{**vars(request), "previous_broker_epoch": epoch}), **kwargs)
+        return right(
+            image,
+            types.SimpleNamespace(**{**vars(request), "previous_broker_epoch": epoch}),
+            **kwargs,
+        )
 
     return around(brokers, "decide_register", wrong)
 
@@ -443,9 +569,21 @@ def replicas_stay_eligible() -> Any:
 def unfenced_without_catching_up() -> Any:
     stack = contextlib.ExitStack()
     stack.enter_context(
-        around(brokers, "decide_heartbeat", lambda right, image, request, **kwargs: right(image, request, **{**kwargs, "registration_offset": -1}))
+        around(
+            brokers,
+            "decide_heartbeat",
+            lambda right, image, request, **kwargs: right(
+                image, request, **{**kwargs, "registration_offset": -1}
+            ),
+        )
     )
-    stack.enter_context(around(BrokerLifecycle, "start", lambda right, self: (setattr(self, "_ready", True), right(self))[1]))
+    stack.enter_context(
+        around(
+            BrokerLifecycle,
+            "start",
+            lambda right, self: (setattr(self, "_ready", True), right(self))[1],
+        )
+    )
     return stack
 
 
@@ -454,7 +592,11 @@ def followers_skip_a_record() -> Any:
     def wrong(right: Any, self: Controller, batch: CommittedBatch) -> None:
         records: Iterable[bytes] = batch.records
         if not self.is_active and batch.base_offset % 5 == 0:
-            records = [value for value in records if not isinstance(r.decode(value), r.PartitionChangeRecord)]
+            records = [
+                value
+                for value in records
+                if not isinstance(r.decode(value), r.PartitionChangeRecord)
+            ]
         right(self, msgspec.structs.replace(batch, records=list(records)))
 
     return around(Controller, "apply", wrong)
@@ -464,12 +606,16 @@ def followers_skip_a_record() -> Any:
 def snapshot_misses_configs() -> Any:
     def wrong(right: Any, self: Controller) -> Iterator[bytes] | None:
         values = right(self)
-        return None if values is None else (value for value in values if not isinstance(r.decode(value), r.ConfigRecord))
+        return (
+            None
+            if values is None
+            else (value for value in values if not isinstance(r.decode(value), r.ConfigRecord))
+        )
 
     return around(Controller, "take_snapshot", wrong)
 
 
-# --- reassignments ----------------------------------------------------------------------------------------------------
+# --- reassignments --------------------------------------------------------------------------------
 
 
 @mutant("a reassignment completes at once and counts its new replicas as in sync")
@@ -477,7 +623,9 @@ def reassignment_ends_too_soon() -> Any:
     def wrong(assignment: Assignment, isr: Any) -> Any:
         if not (assignment.adding or assignment.removing):
             return None
-        replicas = tuple(node_id for node_id in assignment.replicas if node_id not in assignment.removing)
+        replicas = tuple(
+            node_id for node_id in assignment.replicas if node_id not in assignment.removing
+        )
         return Assignment(replicas), replicas
 
     return mock.patch.object(elections, "completed", wrong)
@@ -507,7 +655,7 @@ def removed_replica_stays() -> Any:
     return mock.patch.object(ReplicaRoles, "_remove", lambda self, partition, changes: None)
 
 
-# --- the quorum -------------------------------------------------------------------------------------------------------
+# --- the quorum -----------------------------------------------------------------------------------
 
 
 @mutant("the metadata log is written but not synced")
@@ -539,12 +687,14 @@ def snapshot_durable_late() -> Any:
     return _without(snapshot_durable_first=False, reconciled_first=False)
 
 
-# --- configs ----------------------------------------------------------------------------------------------------------
+# --- configs --------------------------------------------------------------------------------------
 
 
 @mutant("changed topic defaults do not reach the existing logs")
 def defaults_not_followed() -> Any:
-    return mock.patch.object(ReplicaManager, "reconfigure", lambda self, settings: setattr(self, "_settings", settings))
+    return mock.patch.object(
+        ReplicaManager, "reconfigure", lambda self, settings: setattr(self, "_settings", settings)
+    )
 
 
 @mutant("the cluster-wide config overrides a broker's own")
@@ -555,7 +705,7 @@ def own_config_beneath_the_common_one() -> Any:
     return around(BrokerConfigs, "in_force", wrong)
 
 
-# --- groups -----------------------------------------------------------------------------------------------------------
+# --- groups ---------------------------------------------------------------------------------------
 
 
 @mutant("an offset commit is answered before it is replicated")
@@ -575,7 +725,9 @@ def groups_not_loaded() -> Any:
 
 @mutant("a coordinator keeps serving after another broker was elected")
 def coordinator_does_not_resign() -> Any:
-    return mock.patch.object(CoordinatorRuntime, "resigned", lambda self, number, leader_epoch: None)
+    return mock.patch.object(
+        CoordinatorRuntime, "resigned", lambda self, number, leader_epoch: None
+    )
 
 
 @mutant("a broker refuses requests about groups until it is elected")
@@ -591,9 +743,13 @@ def commits_of_any_generation() -> Any:
     return mock.patch.object(ClassicGroup, "validate_commit", lambda self, *_, **__: None)
 
 
-@mutant("a consumer group's partition is assigned to another member before its owner has revoked it")
+@mutant(
+    "a consumer group's partition is assigned to another member before its owner has revoked it"
+)
 def assigned_while_owned() -> Any:
-    return around(Reconciliation, "next", lambda right, self: right(msgspec.structs.replace(self, owners={})))
+    return around(
+        Reconciliation, "next", lambda right, self: right(msgspec.structs.replace(self, owners={}))
+    )
 
 
 @mutant("any client may commit offsets to a consumer group, whatever its member epoch")
@@ -601,7 +757,7 @@ def commits_of_any_epoch() -> Any:
     return mock.patch.object(ConsumerGroup, "validate_commit", lambda self, *_, **__: None)
 
 
-# --- turns of the event loop ------------------------------------------------------------------------------------------
+# --- turns of the event loop ----------------------------------------------------------------------
 
 
 @mutant("all metadata entries are applied in one turn of the event loop")

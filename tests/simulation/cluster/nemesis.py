@@ -1,4 +1,6 @@
-"""The faults that only raftlog itself must survive: of disks, power, clocks, and at the worst moments."""
+"""The faults that only raftlog itself must survive: of disks, power, clocks, and at the worst
+moments.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +18,24 @@ from raftlog.testing.simulation.schedule import Fault, Plan
 from tests.simulation.cluster import hung_disks
 from tests.simulation.cluster.damage import plans as damage
 from tests.simulation.cluster.damage.wounds import Wounds
-from tests.simulation.cluster.fragile import DiskFault, FragileCluster, of_all, of_metadata, second_disk, swaps, writes_of_metadata
+from tests.simulation.cluster.fragile import (
+    DiskFault,
+    FragileCluster,
+    of_all,
+    of_metadata,
+    second_disk,
+    swaps,
+    writes_of_metadata,
+)
 from tests.simulation.cluster.logged import BROKEN, FULL
 from tests.simulation.cluster.plans import DAY_MS
 
 LOOK_EVERY_S: Final = 0.1
 WHOLE_WAIT_S_MAX: Final = 20.0
-LEADERS_MOVE_S_MAX: Final = 15.0  # Other faults may keep the cluster from electing others for a while.
-RESIGNS_S_MAX: Final = 40.0  # The same, and a pause or a restart delays the detection of a hung disk.
+# Other faults may keep the cluster from electing others for a while.
+LEADERS_MOVE_S_MAX: Final = 15.0
+# The same, and a pause or a restart delays the detection of a hung disk.
+RESIGNS_S_MAX: Final = 40.0
 CALM_WAIT_S_MAX: Final = 10.0  # No other fault starts meanwhile.
 FLAPS: Final = 6
 JUMP_EVERY_S: Final = 0.5
@@ -59,7 +71,10 @@ HARMLESS: Final = frozenset(  # Faults in which no process ends.
 
 
 class Nemesis(nemesis.Nemesis):
-    """While a node recovers from a power loss, its records exist only on other nodes. So no other fault may start."""
+    """While a node recovers from a power loss, its records exist only on other nodes.
+
+    So no other fault may start.
+    """
 
     _cluster: FragileCluster
 
@@ -107,10 +122,13 @@ class Nemesis(nemesis.Nemesis):
         finally:
             self._deadly -= is_deadly
 
-    # --- processes ----------------------------------------------------------------------------------------------------
+    # --- processes --------------------------------------------------------------------------------
 
     async def _forget_metadata(self, fault: Fault) -> None:
-        """Kill the process and drop the unsynced data of the metadata log. Everything it has sent must have been synced."""
+        """Kill the process and drop the unsynced data of the metadata log.
+
+        Everything it has sent must have been synced.
+        """
         if not self._running(fault):
             return
         self._begin(fault)
@@ -125,7 +143,9 @@ class Nemesis(nemesis.Nemesis):
             return
         self._begin(fault)
         operations = 1 + int(fault.measure * OPERATIONS_UNTIL_CRASH_MAX)
-        crashed = self._cluster.crash_at(fault.nodes[0], writes_of_metadata, operations=operations, lost=of_metadata)
+        crashed = self._cluster.crash_at(
+            fault.nodes[0], writes_of_metadata, operations=operations, lost=of_metadata
+        )
         await asyncio.sleep(fault.for_s)
         self._cluster.disk_faults.pop(fault.nodes[0], None)
         if crashed.done():
@@ -143,7 +163,9 @@ class Nemesis(nemesis.Nemesis):
 
     async def _crash_at_a_swap(self, fault: Fault, *, lost: Callable[[str], bool] | None) -> bool:
         node_id = fault.nodes[0]
-        crashed = self._cluster.crash_at(node_id, swaps(), operations=1 + int(fault.measure * SWAP_OPERATIONS_MAX), lost=lost)
+        crashed = self._cluster.crash_at(
+            node_id, swaps(), operations=1 + int(fault.measure * SWAP_OPERATIONS_MAX), lost=lost
+        )
         await asyncio.wait([crashed], timeout=fault.for_s)
         self._cluster.disk_faults.pop(node_id, None)
         if crashed.done():
@@ -151,21 +173,28 @@ class Nemesis(nemesis.Nemesis):
         return crashed.done()
 
     async def _crash_after_acknowledging(self, fault: Fault) -> None:
-        """Kill a follower at a write while the active controller can reach no other one, then kill the controller.
+        """Kill a follower at a write while the active controller can reach no other one, then kill
+        the controller.
 
-        The follower must have synced all that it acknowledged. Otherwise the other two voters continue without committed entries.
+        The follower must have synced all that it acknowledged. Otherwise the other two voters
+        continue without committed entries.
         """
         active = self._cluster.active_controller()
         voters = [node_id for node_id in self._cluster.voters if node_id in self._cluster.running]
         if active is None or len(voters) < 3 or len(self._cluster.voters) != 3:
             return
-        reached, *others = sorted((node_id for node_id in voters if node_id != active), key=lambda node_id: (node_id * fault.measure) % 1)
+        reached, *others = sorted(
+            (node_id for node_id in voters if node_id != active),
+            key=lambda node_id: (node_id * fault.measure) % 1,
+        )
         if reached in self._cluster.disk_faults:
             return
         self._begin(fault)
         links = both_ways([(active, other) for other in others])
         self._cut_links(links)
-        crashed = self._cluster.crash_at(reached, writes_of_metadata, operations=1, lost=of_metadata)
+        crashed = self._cluster.crash_at(
+            reached, writes_of_metadata, operations=1, lost=of_metadata
+        )
         await asyncio.wait([crashed], timeout=fault.for_s)
         self._cluster.disk_faults.pop(reached, None)
         if crashed.done():
@@ -189,7 +218,9 @@ class Nemesis(nemesis.Nemesis):
         if not self._running(fault):
             return
         self._begin(fault)
-        await asyncio.gather(*(self._cluster.kill(node_id, power_loss=True) for node_id in self._running(fault)))
+        await asyncio.gather(
+            *(self._cluster.kill(node_id, power_loss=True) for node_id in self._running(fault))
+        )
         await asyncio.sleep(fault.for_s)
         self._start(fault.nodes)
 
@@ -197,9 +228,11 @@ class Nemesis(nemesis.Nemesis):
         await self._lose_power_by(fault, lambda: self._crash_at_a_swap(fault, lost=of_all))
 
     async def _lose_power_by(self, fault: Fault, lose: Callable[[], Awaitable[bool]]) -> None:
-        """Cut the power of one node once others have all committed records, and no other process is about to end.
+        """Cut the power of one node once others have all committed records, and no other process is
+        about to end.
 
-        Replication protects the records of a partition, not fsync. `lose` returns whether the power was cut.
+        Replication protects the records of a partition, not fsync. `lose` returns whether the power
+        was cut.
         """
         if self._is_alone:
             return
@@ -212,12 +245,17 @@ class Nemesis(nemesis.Nemesis):
             async with asyncio.timeout(WHOLE_WAIT_S_MAX):
                 await self._cluster.wait_until_whole()
         except TimeoutError:
-            self._cluster.failures.append(f"not whole: {WHOLE_WAIT_S_MAX} s after a loss of power of node {fault.nodes[0]}")
+            self._cluster.failures.append(
+                f"not whole: {WHOLE_WAIT_S_MAX} s after a loss of power of node {fault.nodes[0]}"
+            )
         finally:
             self._is_alone = False
 
     async def _is_expendable(self, node_id: int) -> bool:
-        """Wait until no other process may end, and all that this node has committed is elsewhere. Return False if that takes too long."""
+        """Wait until no other process may end, and all that this node has committed is elsewhere.
+
+        Return False if that takes too long.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CALM_WAIT_S_MAX):
                 while self._deadly > 1 or not self._cluster.is_expendable(node_id):  # noqa: ASYNC110 - no single event tells
@@ -233,10 +271,12 @@ class Nemesis(nemesis.Nemesis):
                 self._start([node_id])
                 await asyncio.sleep(fault.for_s / len(fault.nodes))
 
-    # --- the network --------------------------------------------------------------------------------------------------
+    # --- the network ------------------------------------------------------------------------------
 
     async def _block_one_way(self, fault: Fault) -> None:
-        links: list[Link] = [(fault.nodes[0], other) for other in self._cluster.node_ids if other != fault.nodes[0]]
+        links: list[Link] = [
+            (fault.nodes[0], other) for other in self._cluster.node_ids if other != fault.nodes[0]
+        ]
         await self._block_links(fault, links if fault.measure < 0.5 else reversed_links(links))
 
     async def _flap(self, fault: Fault) -> None:
@@ -252,10 +292,13 @@ class Nemesis(nemesis.Nemesis):
         self._begin(fault)
         self._cluster.network.break_connections(*fault.nodes)
 
-    # --- disks and clocks ---------------------------------------------------------------------------------------------
+    # --- disks and clocks -------------------------------------------------------------------------
 
     async def _break_disk(self, fault: Fault) -> None:
-        """Make all writes or syncs fail. The node must stop with one clear line and start again once the disk works."""
+        """Make all writes or syncs fail.
+
+        The node must stop with one clear line and start again once the disk works.
+        """
         node_id = fault.nodes[0]
         if node_id in self._cluster.disk_faults or not self._cluster.is_ready(node_id):
             return
@@ -269,9 +312,14 @@ class Nemesis(nemesis.Nemesis):
         self._start([node_id])
 
     async def _hang_disk(self, fault: Fault) -> None:
-        """Let no sync return. After a long hang, the node must have left the partitions that others can lead."""
+        """Let no sync return.
+
+        After a long hang, the node must have left the partitions that others can lead.
+        """
         node_id = fault.nodes[0]
-        if self._cluster.disks[node_id].sync_delay is not None or not self._cluster.is_ready(node_id):
+        if self._cluster.disks[node_id].sync_delay is not None or not self._cluster.is_ready(
+            node_id
+        ):
             return
         self._begin(fault)
         with hung_disks.hanging(self._cluster, node_id):
@@ -280,9 +328,12 @@ class Nemesis(nemesis.Nemesis):
                 await hung_disks.check_resignation(self._cluster, node_id, within_s=RESIGNS_S_MAX)
 
     async def _break_one_disk(self, fault: Fault) -> None:
-        """Make one of the node's two log directories fail. The node must go on, and its leaders there must move. Then repair it.
+        """Make one of the node's two log directories fail.
 
-        The node uses the directory again after a restart. In half of the cases it has also been restarted before the repair.
+        The node must go on, and its leaders there must move. Then repair it.
+
+        The node uses the directory again after a restart. In half of the cases it has also been
+        restarted before the repair.
         """
         node_id = fault.nodes[0]
         if node_id in self._cluster.failed_directories or not self._cluster.is_ready(node_id):
@@ -298,7 +349,9 @@ class Nemesis(nemesis.Nemesis):
                 while self._cluster.leads_in_failed_directory(node_id):  # noqa: ASYNC110 - no single event tells
                     await asyncio.sleep(LOOK_EVERY_S)
         except TimeoutError:
-            self._cluster.failures.append(f"leaders stay: on node {node_id}, {LEADERS_MOVE_S_MAX} s after their disk failed")
+            self._cluster.failures.append(
+                f"leaders stay: on node {node_id}, {LEADERS_MOVE_S_MAX} s after their disk failed"
+            )
         del self._cluster.failed_directories[node_id]
         self._cluster.note(f"the second disk of node {node_id} is repaired")
         await self._cluster.kill(node_id)
@@ -312,17 +365,25 @@ class Nemesis(nemesis.Nemesis):
             return
         self._begin(fault)
         if is_stopped:
-            await (self._cluster.stop if fault.kind == damage.AFTER_A_STOP else self._cluster.kill)(node_id)
+            await (self._cluster.stop if fault.kind == damage.AFTER_A_STOP else self._cluster.kill)(
+                node_id
+            )
         self.wounds.strike(fault.nodes, random.Random(fault.measure))
         if is_stopped:
             await asyncio.sleep(fault.for_s)
             self._start(fault.nodes)
 
     async def _break_store(self, fault: Fault) -> None:
-        """Let all requests meet a fault, or some. It ends an earlier fault, and its end ends a later one."""
+        """Let all requests meet a fault, or some.
+
+        It ends an earlier fault, and its end ends a later one.
+        """
         self._begin(fault)
         kind = STORE_FAULTS[fault.kind]
-        self._cluster.store.set_fault(kind, probability=1.0 if kind is StoreFault.EMPTY else min(1.0, 0.1 + 1.5 * fault.measure))
+        self._cluster.store.set_fault(
+            kind,
+            probability=1.0 if kind is StoreFault.EMPTY else min(1.0, 0.1 + 1.5 * fault.measure),
+        )
         await asyncio.sleep(fault.for_s)
         self._cluster.store.set_fault(None)
 
@@ -345,10 +406,18 @@ class Nemesis(nemesis.Nemesis):
         await self._set_wrong_clock(fault)
 
     async def _jump_clock(self, fault: Fault) -> None:
-        """Set the wall clock again and again, there and back, so that it happens in the middle of transactions. It ends up set once."""
+        """Set the wall clock again and again, there and back, so that it happens in the middle of
+        transactions.
+
+        It ends up set once.
+        """
         self._begin(fault)
-        clock, jump_ms = self._cluster.clocks[fault.nodes[0]], int((fault.measure * 2 - 1) * JUMP_MS_MAX)
-        clock.skew_ms = jump_ms  # Jumps do not add up: brokers refuse records that are more than an hour ahead of them.
+        clock, jump_ms = (
+            self._cluster.clocks[fault.nodes[0]],
+            int((fault.measure * 2 - 1) * JUMP_MS_MAX),
+        )
+        # Jumps do not add up: brokers refuse records that are more than an hour ahead of them.
+        clock.skew_ms = jump_ms
         for _ in range(int(fault.for_s / JUMP_EVERY_S)):
             for skew_ms in (0, jump_ms):
                 await asyncio.sleep(JUMP_EVERY_S / 2)

@@ -1,7 +1,8 @@
 """A client that commits offsets for groups without members and deletes them again (OffsetDelete).
 
-Only this client writes these offsets, one request at a time, so a read must return the last acknowledged commit or deletion. After a request without
-a response the value is uncertain and may still change. The client then continues with a new group and only reads the old one.
+Only this client writes these offsets, one request at a time, so a read must return the last
+acknowledged commit or deletion. After a request without a response the value is uncertain and may
+still change. The client then continues with a new group and only reads the old one.
 """
 
 from __future__ import annotations
@@ -13,7 +14,14 @@ from raftlog.errors import ErrorCode
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.messages import ApiKey
 from tests.simulation.cluster.clients import Client, Gone
-from tests.simulation.cluster.groups import OFFSETS_TOPIC, Partition, commit_offsets, coordinator_of, fetch_offsets, offsets_partition
+from tests.simulation.cluster.groups import (
+    OFFSETS_TOPIC,
+    Partition,
+    commit_offsets,
+    coordinator_of,
+    fetch_offsets,
+    offsets_partition,
+)
 
 NO_OFFSET: Final = -1
 PAUSE_MS_MAX: Final = 1_500
@@ -25,7 +33,8 @@ class OffsetEraser(Client):
     def __init__(self, *args: Any, topic: str) -> None:
         super().__init__(*args)
         self._places: list[Partition] = [(topic, 0), (topic, 1)]
-        self._groups: list[dict[Partition, set[int]]] = []  # The values that a read may return. More than one if a request got no response.
+        # The values that a read may return. More than one if a request got no response.
+        self._groups: list[dict[Partition, set[int]]] = []
         self._next_offset = 0
         self._leave()
 
@@ -65,16 +74,42 @@ class OffsetEraser(Client):
         self._settle(index, offsets, is_sure=code == ErrorCode.none)
 
     async def _delete(self, index: int, places: list[Partition]) -> None:
-        """Delete offsets. A deposed coordinator may find nothing to delete and say so, as Kafka's does. That response is not checked."""
+        """Delete offsets.
+
+        A deposed coordinator may find nothing to delete and say so, as Kafka's does. That response
+        is not checked.
+        """
         group = self._name(index)
         port = await coordinator_of(self, group)
         is_deposed = self.oracle.is_deposed(port, OFFSETS_TOPIC, offsets_partition(group))
-        operation = self.recorder.invoke("delete_offsets", self.process, group=group, partitions=[f"{topic}-{number}" for topic, number in places])
-        topics = [{"name": topic, "partitions": [{"partition_index": number} for name, number in places if name == topic]} for topic, _ in places[:1]]
+        operation = self.recorder.invoke(
+            "delete_offsets",
+            self.process,
+            group=group,
+            partitions=[f"{topic}-{number}" for topic, number in places],
+        )
+        topics = [
+            {
+                "name": topic,
+                "partitions": [
+                    {"partition_index": number} for name, number in places if name == topic
+                ],
+            }
+            for topic, _ in places[:1]
+        ]
         code = ErrorCode.request_timed_out
         try:
-            answer = await self.ask(port, ApiKey.OFFSET_DELETE, {"group_id": group, "topics": topics})
-            code = max((ErrorCode(item.error_code) for topic in answer.topics for item in topic.partitions), default=ErrorCode(answer.error_code))
+            answer = await self.ask(
+                port, ApiKey.OFFSET_DELETE, {"group_id": group, "topics": topics}
+            )
+            code = max(
+                (
+                    ErrorCode(item.error_code)
+                    for topic in answer.topics
+                    for item in topic.partitions
+                ),
+                default=ErrorCode(answer.error_code),
+            )
         except PeerUnreachable:
             self.coordinators.pop(group, None)
         if code == ErrorCode.group_id_not_found and not is_deposed:
@@ -87,7 +122,9 @@ class OffsetEraser(Client):
 
     def _settle(self, index: int, offsets: dict[Partition, int], *, is_sure: bool) -> None:
         for place, offset in offsets.items():
-            self._groups[index][place] = {offset} if is_sure else self._groups[index][place] | {offset}
+            self._groups[index][place] = (
+                {offset} if is_sure else self._groups[index][place] | {offset}
+            )
         if not is_sure:
             self._leave()
 
@@ -103,7 +140,10 @@ class OffsetEraser(Client):
         for place, offset in offsets.items():
             allowed = self._groups[index][place]
             if offset not in allowed:
-                self.recorder.report(f"group {self._name(index)} has {offset} for {place[0]}-{place[1]}, it can only have {sorted(allowed)}")
+                self.recorder.report(
+                    f"group {self._name(index)} has {offset} for {place[0]}-{place[1]}, "
+                    f"it can only have {sorted(allowed)}"
+                )
 
     async def read_to_end(self) -> None:
         """Check all groups after the faults are healed. Retries until each check succeeded."""

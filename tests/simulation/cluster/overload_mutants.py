@@ -43,19 +43,35 @@ def only_replica_resigns() -> Any:
     return mock.patch.object(brokers, "changes_of_resignation", elections.changes_without)
 
 
-@mutant("a leader remembers that a follower with a hung disk had caught up", own_run=HungDiskRun.of_seed)
+@mutant(
+    "a leader remembers that a follower with a hung disk had caught up", own_run=HungDiskRun.of_seed
+)
 def resigned_follower_remembered() -> Any:
     def wrong(right: Any, image: Any, settings: Any, node_id: int) -> Any:
         records = yield from right(image, settings, node_id)
-        unchanged = [record for record in records if image.topic_by_id(record.topic_id).partitions[record.partition_id].leader == record.leader]
-        return [msgspec.structs.replace(record, leader=r.NO_LEADER_CHANGE) if record in unchanged else record for record in records]
+        unchanged = [
+            record
+            for record in records
+            if image.topic_by_id(record.topic_id).partitions[record.partition_id].leader
+            == record.leader
+        ]
+        return [
+            msgspec.structs.replace(record, leader=r.NO_LEADER_CHANGE)
+            if record in unchanged
+            else record
+            for record in records
+        ]
 
     return around(brokers, "changes_of_resignation", wrong)
 
 
 @mutant("a broker does not fetch again when its disk is back", own_run=HungDiskRun.of_seed)
 def hung_for_ever() -> Any:
-    return around(hung_disks.HungDiskWatch, "_report", lambda right, self, hang: right(self, hang or self.hang))
+    return around(
+        hung_disks.HungDiskWatch,
+        "_report",
+        lambda right, self, hang: right(self, hang or self.hang),
+    )
 
 
 @mutant("one long sync counts as a hang", own_run=SlowDiskRun.of_seed)
@@ -68,7 +84,9 @@ def pause_counts_as_hang() -> Any:
     return mock.patch.object(hung_disks, "HEARTBEATS_PER_LOOK_MAX", 1000)
 
 
-@mutant("the controller learns nothing from a silent broker that was alive", own_run=StarvedRun.of_seed)
+@mutant(
+    "the controller learns nothing from a silent broker that was alive", own_run=StarvedRun.of_seed
+)
 def silence_not_learned() -> Any:
     return mock.patch.object(
         fencing.Fencing,
@@ -77,9 +95,13 @@ def silence_not_learned() -> Any:
     )
 
 
-@mutant("the controller learns nothing from a broker that reconnected late", own_run=StarvedRun.of_seed)
+@mutant(
+    "the controller learns nothing from a broker that reconnected late", own_run=StarvedRun.of_seed
+)
 def late_reconnect_not_learned() -> Any:
-    return mock.patch.object(fencing.Fencing, "_reconnect_ms", lambda self, node_id: fencing.RECONNECT_GRACE_MS)
+    return mock.patch.object(
+        fencing.Fencing, "_reconnect_ms", lambda self, node_id: fencing.RECONNECT_GRACE_MS
+    )
 
 
 @mutant("one starved machine slows the failover of all", own_run=StarvedRun.of_seed)

@@ -1,6 +1,8 @@
-"""Runs in which one machine lets its node down: its disk hangs or is slow, it is starved of CPU, or it runs out of descriptors.
+"""Runs in which one machine lets its node down: its disk hangs or is slow, it is starved of CPU, or
+it runs out of descriptors.
 
-Nothing else goes wrong meanwhile, so the checks can be exact. Clients write and read as in other runs.
+Nothing else goes wrong meanwhile, so the checks can be exact. Clients write and read as in other
+runs.
 """
 
 from __future__ import annotations
@@ -49,13 +51,22 @@ class OverloadRun(Run):
             cluster.start(node_id)
         await cluster.wait_until_ready()
         admin = Admin(*self._client("admin"))
-        await admin.create_topic(TOPIC, partitions=NODES, replicas=3, configs={"min.insync.replicas": "2"})
+        await admin.create_topic(
+            TOPIC, partitions=NODES, replicas=3, configs={"min.insync.replicas": "2"}
+        )
         await admin.create_topic(IDLE, partitions=NODES, replicas=3, configs={})
         await admin.create_topic(ALONE, partitions=NODES, replicas=1, configs={})
         watching = cluster.loop.create_task(watch.run())
         self._tempo.begin(cluster.loop.time())
-        producers = [Producer(*self._client("producer"), topic=TOPIC, partition=number, acks=-1, idempotent=True) for number in range(NODES)]
-        writing = asyncio.gather(*(producer.run(until_s=cluster.loop.time() + self.until_s) for producer in producers))
+        producers = [
+            Producer(
+                *self._client("producer"), topic=TOPIC, partition=number, acks=-1, idempotent=True
+            )
+            for number in range(NODES)
+        ]
+        writing = asyncio.gather(
+            *(producer.run(until_s=cluster.loop.time() + self.until_s) for producer in producers)
+        )
         await asyncio.sleep(SETTLE_S)
         await self._strike()
         async with asyncio.timeout(RECOVERY_S_MAX):
@@ -63,7 +74,12 @@ class OverloadRun(Run):
             await cluster.wait_until_whole()
             await asyncio.gather(*(self._write_once(TOPIC, number) for number in range(NODES)))
             await watch.wait_for_metadata()
-            await asyncio.gather(*(Consumer(*self._client("final"), topic=TOPIC, partition=number).read_to_end() for number in range(NODES)))
+            await asyncio.gather(
+                *(
+                    Consumer(*self._client("final"), topic=TOPIC, partition=number).read_to_end()
+                    for number in range(NODES)
+                )
+            )
         watching.cancel()
         await watch.check_end()
 
@@ -80,7 +96,10 @@ class OverloadRun(Run):
 
     def _leaders(self, topic: str) -> list[tuple[int, int]]:
         """Return the leader and the leader epoch of each partition."""
-        return [(each.leader, each.leader_epoch) for each in self._cluster.newest.topics[topic].partitions.values()]
+        return [
+            (each.leader, each.leader_epoch)
+            for each in self._cluster.newest.topics[topic].partitions.values()
+        ]
 
 
 class HungDiskRun(OverloadRun):
@@ -97,7 +116,10 @@ class HungDiskRun(OverloadRun):
             await hung_disks.check_resignation(cluster, VICTIM, within_s=HANG_S + 2)
             idle = self._leaders(IDLE)
             if not await self._holds(
-                lambda: not hung_disks.shared_partitions(cluster, VICTIM) and self._leaders(IDLE) == idle,
+                lambda: (
+                    not hung_disks.shared_partitions(cluster, VICTIM)
+                    and self._leaders(IDLE) == idle
+                ),
                 for_s=SETTLE_S,
             ):
                 self._report("hung disk is back in sync", f"node {VICTIM}")
@@ -129,7 +151,8 @@ class SlowDiskRun(OverloadRun):
         cluster = self._cluster
 
         def delay_s(path: str) -> float:
-            return 1.0 if "probe" in path else 1.5 * HANG_S  # The node's own syncs have much to write.
+            # The node's own syncs have much to write.
+            return 1.0 if "probe" in path else 1.5 * HANG_S
 
         with hung_disks.delayed(cluster, VICTIM, lambda path: asyncio.sleep(delay_s(path))):
             if not await self._holds(self._is_trusted, for_s=2 * HANG_S):
@@ -151,7 +174,10 @@ class SlowDiskRun(OverloadRun):
 
 
 class StarvedRun(OverloadRun):
-    """A broker that is late again and again is fenced once for each kind of delay. Others are replaced as soon as ever."""
+    """A broker that is late again and again is fenced once for each kind of delay.
+
+    Others are replaced as soon as ever.
+    """
 
     until_s = 45.0
 
@@ -161,11 +187,15 @@ class StarvedRun(OverloadRun):
             fencings = [await self._is_fenced_in_pause(pause_s, resets=resets) for _ in range(3)]
             if any(fencings[1:]):
                 self._report("fenced again", f"node {VICTIM} in pauses of {pause_s} s: {fencings}")
-        healthy = next(node_id for node_id in cluster.voters if node_id != cluster.active_controller())
+        healthy = next(
+            node_id for node_id in cluster.voters if node_id != cluster.active_controller()
+        )
         for power_loss, limit_s in ((False, 0.5), (True, 2.5)):
             await cluster.kill(healthy, power_loss=power_loss)
             if await self._holds(lambda: not cluster.newest.brokers[healthy].fenced, for_s=limit_s):
-                self._report("slow failover", f"node {healthy} still counts {limit_s} s after its end")
+                self._report(
+                    "slow failover", f"node {healthy} still counts {limit_s} s after its end"
+                )
             cluster.start(healthy)
             await cluster.wait_until_whole()
 
@@ -183,13 +213,19 @@ class StarvedRun(OverloadRun):
 
 
 class CutOffLeaderRun(OverloadRun):
-    """Followers that can't reach their leader report that for the doctor, and only as long as it lasts."""
+    """Followers that can't reach their leader report that for the doctor, and only as long as it
+    lasts.
+    """
 
     until_s = 10.0
 
     async def _strike(self) -> None:
         cluster = self._cluster
-        follower = next(node_id for node_id in cluster.voters if node_id != cluster.active_controller() and self._follows(node_id))
+        follower = next(
+            node_id
+            for node_id in cluster.voters
+            if node_id != cluster.active_controller() and self._follows(node_id)
+        )
         replicas = cluster.nodes[follower].broker.replicas
         cluster.network.cut(follower, VICTIM)
         if await self._holds(lambda: VICTIM not in replicas.health().unreachable_leaders, for_s=40):
@@ -204,7 +240,10 @@ class CutOffLeaderRun(OverloadRun):
 
 
 class FloodedRun(OverloadRun):
-    """A client leaks connections to all listeners. They stay within the limit, and a restarted broker still gets through."""
+    """A client leaks connections to all listeners.
+
+    They stay within the limit, and a restarted broker still gets through.
+    """
 
     until_s = 20.0
 
@@ -221,7 +260,11 @@ class FloodedRun(OverloadRun):
         await asyncio.sleep(1)
         for node_id in cluster.voters:
             node = cluster.nodes[node_id]
-            count = sum(listener.connections for role in (node.broker, node.controller) for listener in role.listeners.values())
+            count = sum(
+                listener.connections
+                for role in (node.broker, node.controller)
+                for listener in role.listeners.values()
+            )
             if count > CONNECTIONS_MAX:
                 self._report("too many connections", f"node {node_id} has {count}")
         await cluster.kill(VICTIM)

@@ -33,7 +33,11 @@ def produce_without_permission() -> Any:
 @mutant("a fetch session is checked only when it begins")
 def fetch_sessions_keep_permission() -> Any:
     def wrong(right: Any, self: FetchHandlers, access: Access, context: Any, request: Any) -> Any:
-        return right(self, access, context, request) if request.session_epoch <= 0 else lambda _topic: True
+        return (
+            right(self, access, context, request)
+            if request.session_epoch <= 0
+            else lambda _topic: True
+        )
 
     return around(FetchHandlers, "_permission", wrong)
 

@@ -1,7 +1,9 @@
-"""A user whose permissions for one topic change all the time. It must never write, read or see what it may not.
+"""A user whose permissions for one topic change all the time.
 
-A node that is cut off from the controllers still applies the ACLs that it knows, as in Kafka. So each response is judged by the images
-of the metadata that the responding node had meanwhile.
+It must never write, read or see what it may not.
+
+A node that is cut off from the controllers still applies the ACLs that it knows, as in Kafka. So
+each response is judged by the images of the metadata that the responding node had meanwhile.
 """
 
 from __future__ import annotations
@@ -20,18 +22,28 @@ from raftlog.protocol.principals import Principal
 from tests.simulation.cluster.clients import Client, Gone
 from tests.simulation.cluster.fragile import FragileCluster
 
-GUEST: Final = "guest"  # The user's name, and the beginning of the client ids by which the simulation knows its requests.
+# The user's name, and the beginning of the client ids by which the simulation knows its requests.
+GUEST: Final = "guest"
 TOPIC: Final = "private"
-SETTINGS: Final = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"}
+SETTINGS: Final = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS",
+}
 RIGHTS: Final = (Operation.WRITE, Operation.READ)  # Both imply to see the topic.
-CHECKERS: Final = {Operation.WRITE: "written without permission", Operation.READ: "read without permission", None: "seen without permission"}
+CHECKERS: Final = {
+    Operation.WRITE: "written without permission",
+    Operation.READ: "read without permission",
+    None: "seen without permission",
+}
 CHANGE_PAUSE_MS_MAX: Final = 1_500
 FETCHES_PER_SESSION: Final = 4
 FETCH_MS_MAX: Final = 500
 
 
 def as_guest(right: Any, context: Any, *args: Any, **kwargs: Any) -> None:
-    """Make a RequestContext with the user who sent the request: the clients of the simulation do not log in."""
+    """Make a RequestContext with the user who sent the request: the clients of the simulation do
+    not log in.
+    """
     right(context, *args, **kwargs)
     if (context.client_id or "").startswith(GUEST):
         context.principal = Principal("User", GUEST)
@@ -43,7 +55,8 @@ class Permissions:
     def __init__(self, cluster: FragileCluster) -> None:
         self.problems: list[str] = []
         self._cluster = cluster
-        self._known: dict[tuple[int, Operation], list[list[float]]] = {}  # Periods, by node. The last one may have no end yet.
+        # Periods, by node. The last one may have no end yet.
+        self._known: dict[tuple[int, Operation], list[list[float]]] = {}
         self._next_on_image, cluster.on_image = cluster.on_image, self._image_seen
 
     def _image_seen(self, node_id: int, image: MetadataImage) -> None:
@@ -58,15 +71,27 @@ class Permissions:
         self._next_on_image(node_id, image)
 
     def used(self, port: int, right: Operation | None, began_s: float) -> None:
-        """Check that the node at `port` knew a permission at some time since `began_s`. None stands for any."""
+        """Check that the node at `port` knew a permission at some time since `began_s`.
+
+        None stands for any.
+        """
         node_id, now_s = self._cluster.node_at(port), self._cluster.loop.time()
-        periods = [period for each in ([right] if right else RIGHTS) for period in self._known.get((node_id, each), ())]
+        periods = [
+            period
+            for each in ([right] if right else RIGHTS)
+            for period in self._known.get((node_id, each), ())
+        ]
         if not any(since_s <= now_s and began_s <= until_s for since_s, until_s in periods):
-            self.problems.append(f"{CHECKERS[right]}: at {now_s:.3f} s from node {node_id}, since {began_s:.3f} s")
+            self.problems.append(
+                f"{CHECKERS[right]}: at {now_s:.3f} s from node {node_id}, since {began_s:.3f} s"
+            )
 
 
 class Owner(Client):
-    """Gives the guest permissions and takes them away. Also writes to the topic, so that there is something to read."""
+    """Gives the guest permissions and takes them away.
+
+    Also writes to the topic, so that there is something to read.
+    """
 
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
@@ -88,8 +113,17 @@ class Owner(Client):
                 await self.pause()
 
     async def _revoke(self, right: Operation) -> bool:
-        wanted = {"resource_type_filter": ResourceType.TOPIC, "resource_name_filter": TOPIC, "pattern_type_filter": PatternType.LITERAL}
-        wanted |= {"principal_filter": f"User:{GUEST}", "host_filter": None, "operation": right, "permission_type": Permission.ANY}
+        wanted = {
+            "resource_type_filter": ResourceType.TOPIC,
+            "resource_name_filter": TOPIC,
+            "pattern_type_filter": PatternType.LITERAL,
+        }
+        wanted |= {
+            "principal_filter": f"User:{GUEST}",
+            "host_filter": None,
+            "operation": right,
+            "permission_type": Permission.ANY,
+        }
         answer = await self.ask_anyone(ApiKey.DELETE_ACLS, {"filters": [wanted]})
         return bool(answer.filter_results[0].error_code == ErrorCode.none)
 
@@ -105,7 +139,9 @@ class Guest(Client):
         while asyncio.get_running_loop().time() < until_s:
             await self.pause()
             try:
-                await self.rng.choice((self._write, self._read, self._look))(self.rng.choice(self._bootstrap()))
+                await self.rng.choice((self._write, self._read, self._look))(
+                    self.rng.choice(self._bootstrap())
+                )
             except PeerUnreachable:
                 continue
 
@@ -127,12 +163,30 @@ class Guest(Client):
 
     async def _read(self, port: int) -> None:
         """Fetch in a session, whose later requests do not name the topic again."""
-        partition = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000, "current_leader_epoch": -1, "log_start_offset": -1}
+        partition = {
+            "partition": 0,
+            "fetch_offset": 0,
+            "partition_max_bytes": 1000,
+            "current_leader_epoch": -1,
+            "log_start_offset": -1,
+        }
         topics, session_id = [{"topic": TOPIC, "partitions": [partition]}], 0
         for epoch in range(FETCHES_PER_SESSION):
             began_s = asyncio.get_running_loop().time()
-            limits = {"replica_id": -1, "max_wait": FETCH_MS_MAX, "min_bytes": 1, "max_bytes": 1000, "isolation_level": 0, "rack_id": ""}
-            session = {"session_id": session_id, "session_epoch": epoch, "topics": topics, "forgotten_topics_data": []}
+            limits = {
+                "replica_id": -1,
+                "max_wait": FETCH_MS_MAX,
+                "min_bytes": 1,
+                "max_bytes": 1000,
+                "isolation_level": 0,
+                "rack_id": "",
+            }
+            session = {
+                "session_id": session_id,
+                "session_epoch": epoch,
+                "topics": topics,
+                "forgotten_topics_data": [],
+            }
             answer = await self.ask(port, ApiKey.FETCH, {**limits, **session})
             if any(found.records for topic in answer.responses for found in topic.partitions):
                 self._permissions.used(port, Operation.READ, began_s)
@@ -151,11 +205,24 @@ async def write(client: Client, port: int) -> int:
     """Write a record to the topic, and return the error code."""
     records = encode_batch([Record(0, 1_700_000_000_000, None, b"v", ())])
     data = [{"name": TOPIC, "partition_data": [{"index": 0, "records": records}]}]
-    answer = await client.ask(port, ApiKey.PRODUCE, {"transactional_id": None, "acks": 1, "timeout": 1000, "topic_data": data})
+    answer = await client.ask(
+        port,
+        ApiKey.PRODUCE,
+        {"transactional_id": None, "acks": 1, "timeout": 1000, "topic_data": data},
+    )
     code: int = answer.responses[0].partition_responses[0].error_code
     return code
 
 
 def _acl(right: Operation) -> dict[str, Any]:
-    acl = {"resource_type": ResourceType.TOPIC, "resource_name": TOPIC, "resource_pattern_type": PatternType.LITERAL}
-    return acl | {"principal": f"User:{GUEST}", "host": "*", "operation": right, "permission_type": Permission.ALLOW}
+    acl = {
+        "resource_type": ResourceType.TOPIC,
+        "resource_name": TOPIC,
+        "resource_pattern_type": PatternType.LITERAL,
+    }
+    return acl | {
+        "principal": f"User:{GUEST}",
+        "host": "*",
+        "operation": right,
+        "permission_type": Permission.ALLOW,
+    }

@@ -1,4 +1,6 @@
-"""The plan of one simulated run: the shape of the cluster, its faults, and the optional parts of the workload."""
+"""The plan of one simulated run: the shape of the cluster, its faults, and the optional parts of
+the workload.
+"""
 
 from __future__ import annotations
 
@@ -14,15 +16,18 @@ from raftlog.testing.simulation.schedule import Fault, Kind, draw_faults, every,
 FAULTS_UNTIL_S: Final = 40.0
 MOVES_SHARE: Final = 0.5  # Share of seeds with reassignments.
 TRANSACTIONS_SHARE: Final = 0.4  # Share of seeds with transactions.
-DURABLE_SHARE: Final = 0.2  # Share of seeds in which acknowledgements wait for the disks, and all nodes lose power at once.
+# Share of seeds in which acknowledgements wait for the disks, and all nodes lose power at once.
+DURABLE_SHARE: Final = 0.2
 DURABLE: Final = {"log.flush.interval.messages": "1"}
 DISKS_SHARE: Final = 0.3  # Share of seeds whose nodes have two disks, of which one fails at times.
 DISKS_FAIL_EVERY_S: Final = 15.0
-HANGS_SHARE: Final = 0.3  # Share of seeds in which a disk hangs, if the run is long enough for that.
+# Share of seeds in which a disk hangs, if the run is long enough for that.
+HANGS_SHARE: Final = 0.3
 HANG_S_MAX: Final = 20.0
 SHARING_SHARE: Final = 0.4  # Share of seeds with a share group.
 PERMISSIONS_SHARE: Final = 0.3  # Share of seeds in which ACLs count, and change.
-WRONG_CLOCK_SHARE: Final = 0.4  # Share of seeds in which the clock of one node is wrong by days at times.
+# Share of seeds in which the clock of one node is wrong by days at times.
+WRONG_CLOCK_SHARE: Final = 0.4
 WRONG_CLOCK_EVERY_S: Final = 10.0
 DAY_MS: Final = 86_400_000
 DRIFT_MAX: Final = 0.02
@@ -32,7 +37,8 @@ HURRY_BEFORE_S: Final = 0.3  # Clients hurry this long before and after a fault 
 HURRY_AFTER_S: Final = 1.2
 CALM_S_MAX: Final = 1.0
 
-# Name, weight, and how the affected nodes are chosen. `nemesis.py` and the one of the test kit implement them.
+# Name, weight, and how the affected nodes are chosen. `nemesis.py` and the one of the test kit
+# implement them.
 KINDS: Final[tuple[Kind, ...]] = (
     ("kill", 6, one),
     ("kill leader", 6, one),
@@ -73,14 +79,18 @@ class Plan(schedule.Plan):
     transactions: bool = False  # True if clients write and copy records in transactions.
     disks: bool = False  # True if each node has two log directories.
     damage: bool = False  # True if stored files are damaged.
-    scrub_ms: int | None = None  # `log.scrub.interval.ms`. None: the default, with which no run sees a scrub before its end.
+    # `log.scrub.interval.ms`. None: the default, with which no run sees a scrub before its end.
+    scrub_ms: int | None = None
     durable: bool = False  # True if records are on disk before they are acknowledged.
-    permissions: bool = False  # True if the nodes have an authorizer, and a user's permissions change.
+    # True if the nodes have an authorizer, and a user's permissions change.
+    permissions: bool = False
     sharing: bool = False  # True if workers of a share group take jobs.
     windows: bool = False  # True if files follow the rules of Windows, and a virus scanner runs.
-    min_isr: int = 1  # `min.insync.replicas` of topics without their own. With 2 any node may lose power at any time.
+    # `min.insync.replicas` of topics without their own. With 2 any node may lose power at any time.
+    min_isr: int = 1
     machines: int = 0  # The nodes take turns on so many machines. With 0, they name none.
-    local_bytes: int | None = None  # `local.retention.bytes` of the topics. None: they are not tiered.
+    # `local.retention.bytes` of the topics. None: they are not tiered.
+    local_bytes: int | None = None
 
 
 def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -> Plan:
@@ -88,7 +98,11 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
     rng = random.Random(seed * 7919 + 17)
     nodes, voters = rng.choice(SHAPES)
     names = list(range(1, nodes + 1))
-    drifts = tuple(rng.uniform(-DRIFT_MAX, DRIFT_MAX) for _ in names) if rng.random() < 0.5 else (0.0,) * nodes
+    drifts = (
+        tuple(rng.uniform(-DRIFT_MAX, DRIFT_MAX) for _ in names)
+        if rng.random() < 0.5
+        else (0.0,) * nodes
+    )
     faults = draw_faults(rng, KINDS, names, until_s=until_s)
     # Separate random sources, so that the faults of a seed do not depend on these choices.
     moves = random.Random(f"{seed} moves").random() < MOVES_SHARE
@@ -96,7 +110,19 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
     permissions = random.Random(f"{seed} permissions").random() < PERMISSIONS_SHARE
     sharing = random.Random(f"{seed} sharing").random() < SHARING_SHARE
     min_isr = random.Random(f"{seed} min.insync.replicas").choice((1, 2))
-    drawn = Plan(seed, until_s, faults, nodes, voters, drifts, moves, transactions, permissions=permissions, sharing=sharing, min_isr=min_isr)
+    drawn = Plan(
+        seed,
+        until_s,
+        faults,
+        nodes,
+        voters,
+        drifts,
+        moves,
+        transactions,
+        permissions=permissions,
+        sharing=sharing,
+        min_isr=min_isr,
+    )
     drawn = replace(drawn, windows=windows)
     if random.Random(f"{seed} wrong clock").random() < WRONG_CLOCK_SHARE:
         drawn = with_wrong_clock(drawn)
@@ -107,7 +133,9 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
 
 
 def with_wrong_clock(drawn: Plan) -> Plan:
-    """Return the plan with one node whose clock is far ahead or behind at times, from a start or later."""
+    """Return the plan with one node whose clock is far ahead or behind at times, from a start or
+    later.
+    """
     rng = random.Random(f"{drawn.seed} wrong times")
     node_id = rng.randint(1, drawn.nodes)
     faults = list(drawn.faults)
@@ -122,84 +150,137 @@ def with_wrong_clock(drawn: Plan) -> Plan:
 def with_disks(drawn: Plan) -> Plan:
     """Return the plan with two log directories on each node. Now and then one of them fails."""
     rng = random.Random(f"{drawn.seed} failing disks")
-    starts = [at_s + rng.uniform(0, DISKS_FAIL_EVERY_S / 2) for at_s in range(2, int(drawn.until_s) - 5, int(DISKS_FAIL_EVERY_S))]
+    starts = [
+        at_s + rng.uniform(0, DISKS_FAIL_EVERY_S / 2)
+        for at_s in range(2, int(drawn.until_s) - 5, int(DISKS_FAIL_EVERY_S))
+    ]
     failing = [
-        Fault(round(at_s, 3), "one disk fails", round(rng.uniform(1, 6), 3), (rng.randint(1, drawn.nodes),), round(rng.random(), 6))
+        Fault(
+            round(at_s, 3),
+            "one disk fails",
+            round(rng.uniform(1, 6), 3),
+            (rng.randint(1, drawn.nodes),),
+            round(rng.random(), 6),
+        )
         for at_s in starts
     ]
-    return replace(drawn, disks=True, faults=tuple(sorted((*drawn.faults, *failing), key=lambda fault: fault.at_s)))
+    return replace(
+        drawn,
+        disks=True,
+        faults=tuple(sorted((*drawn.faults, *failing), key=lambda fault: fault.at_s)),
+    )
 
 
 def with_hung_disks(drawn: Plan) -> Plan:
-    """Return the plan with a disk that hangs until its broker resigns, and with another hang that may be short."""
+    """Return the plan with a disk that hangs until its broker resigns, and with another hang that
+    may be short.
+    """
     rng = random.Random(f"{drawn.seed} hung disks")
     hangs = []
     for shortest_s in (HANG_S_MAX * 0.6, 1.0):
         for_s = rng.uniform(shortest_s, HANG_S_MAX)
         at_s = rng.uniform(0, drawn.until_s - for_s)
-        hangs.append(Fault(round(at_s, 3), "disk hangs", round(for_s, 3), (rng.randint(1, drawn.nodes),)))
-    return replace(drawn, faults=tuple(sorted((*drawn.faults, *hangs), key=lambda fault: fault.at_s)))
+        hangs.append(
+            Fault(round(at_s, 3), "disk hangs", round(for_s, 3), (rng.randint(1, drawn.nodes),))
+        )
+    return replace(
+        drawn, faults=tuple(sorted((*drawn.faults, *hangs), key=lambda fault: fault.at_s))
+    )
 
 
 def durable(drawn: Plan) -> Plan:
     """Return a plan of a durable cluster. All nodes lose power where others are killed."""
     everybody = tuple(range(1, drawn.nodes + 1))
-    faults = [replace(fault, kind="power loss of all", nodes=everybody) if fault.kind.startswith("kill") else fault for fault in drawn.faults]
+    faults = [
+        replace(fault, kind="power loss of all", nodes=everybody)
+        if fault.kind.startswith("kill")
+        else fault
+        for fault in drawn.faults
+    ]
     return replace(drawn, durable=True, faults=tuple(faults))
 
 
 def all_powerless(drawn: Plan) -> Plan:
     """Return a plan of a durable cluster in which all nodes lose power again and again."""
     everybody = tuple(range(1, drawn.nodes + 1))
-    faults = tuple(Fault(2.0 + 6 * turn, "power loss of all", 0.5, everybody, 0.5) for turn in range(5))
+    faults = tuple(
+        Fault(2.0 + 6 * turn, "power loss of all", 0.5, everybody, 0.5) for turn in range(5)
+    )
     return replace(drawn, until_s=faults[-1].at_s + 5, faults=faults, durable=True)
 
 
 def isolated_in_turn(drawn: Plan) -> Plan:
-    """Return a plan in which each node is cut off for longer than the election of other leaders takes."""
-    faults = tuple(Fault(3.0 + 12 * turn, "isolate", 9.0, (1 + turn % drawn.nodes,), 0.5) for turn in range(2 * drawn.nodes))
+    """Return a plan in which each node is cut off for longer than the election of other leaders
+    takes.
+    """
+    faults = tuple(
+        Fault(3.0 + 12 * turn, "isolate", 9.0, (1 + turn % drawn.nodes,), 0.5)
+        for turn in range(2 * drawn.nodes)
+    )
     return replace(drawn, until_s=faults[-1].at_s + 12, faults=faults)
 
 
 def powerless_in_turn(drawn: Plan) -> Plan:
-    """Return a plan in which each node loses power, and starts again before another controller can fence it."""
-    faults = tuple(Fault(2.0 + 5 * turn, "power loss", 0.3, (1 + turn % drawn.nodes,), 0.5) for turn in range(2 * drawn.nodes))
+    """Return a plan in which each node loses power, and starts again before another controller can
+    fence it.
+    """
+    faults = tuple(
+        Fault(2.0 + 5 * turn, "power loss", 0.3, (1 + turn % drawn.nodes,), 0.5)
+        for turn in range(2 * drawn.nodes)
+    )
     return replace(drawn, until_s=faults[-1].at_s + 5, faults=faults)
 
 
 def last_copies_cut_off(drawn: Plan) -> Plan:
-    """Return a plan in which a node is back without its last records, when the only node that has them is cut off.
+    """Return a plan in which a node is back without its last records, when the only node that has
+    them is cut off.
 
-    The ISR has shrunk to these two before. So the node that is back may not lead, although there is no other leader.
+    The ISR has shrunk to these two before. So the node that is back may not lead, although there is
+    no other leader.
     """
     faults: list[Fault] = []
     for turn in range(drawn.nodes):
-        at_s, (behind, forgetful, whole) = 3.0 + 18 * turn, (1 + (turn + place) % drawn.nodes for place in range(3))
+        at_s, (behind, forgetful, whole) = (
+            3.0 + 18 * turn,
+            (1 + (turn + place) % drawn.nodes for place in range(3)),
+        )
         faults += (
             Fault(at_s, "isolate", 5.0, (behind,)),
             Fault(at_s + 4.9, "isolate", 6.0, (whole,)),
             Fault(at_s + 4.9, "power loss", 0.3, (forgetful,)),
         )
-    return replace(drawn, until_s=faults[-1].at_s + 12, faults=tuple(faults), durable=False, min_isr=2)
+    return replace(
+        drawn, until_s=faults[-1].at_s + 12, faults=tuple(faults), durable=False, min_isr=2
+    )
 
 
 def killed_at_swaps(drawn: Plan) -> Plan:
     """Return a plan in which each node is killed while compacted segments replace the old ones."""
     turns = 2 * drawn.nodes
-    faults = tuple(Fault(3.0 + 4 * turn, "kill at a swap", 3.0, (1 + turn % drawn.nodes,), (turn + 0.5) / turns) for turn in range(turns))
+    faults = tuple(
+        Fault(
+            3.0 + 4 * turn, "kill at a swap", 3.0, (1 + turn % drawn.nodes,), (turn + 0.5) / turns
+        )
+        for turn in range(turns)
+    )
     return replace(drawn, until_s=faults[-1].at_s + 5, faults=faults)
 
 
 class Tempo:
-    """Decides when clients send fast: around the start and end of each fault, where requests in flight matter most.
+    """Decides when clients send fast: around the start and end of each fault, where requests in
+    flight matter most.
 
-    In between they are slow, which leaves time to simulate more faults. Times are the event loop's, in seconds.
+    In between they are slow, which leaves time to simulate more faults. Times are the event loop's,
+    in seconds.
     """
 
     def __init__(self, faults: Iterable[Fault]) -> None:
-        self._edges = sorted(edge_s for fault in faults for edge_s in (fault.at_s, fault.at_s + fault.for_s))
+        self._edges = sorted(
+            edge_s for fault in faults for edge_s in (fault.at_s, fault.at_s + fault.for_s)
+        )
         self._begin_s = 0.0
-        self.is_over = False  # True once the cluster has recovered from the last fault. Then nothing is left to wait for.
+        # True once the cluster has recovered from the last fault. Then nothing is left to wait for.
+        self.is_over = False
 
     def begin(self, now_s: float) -> None:
         """Set the start of the plan: fault times count from here."""

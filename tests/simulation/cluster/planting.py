@@ -23,25 +23,36 @@ class Mutant:
     needs_transactions: bool = False  # True if only the clients of `copies.py` can notice it.
     needs_sharing: bool = False  # True if only the clients of `share_workers.py` can notice it.
     needs_permissions: bool = False  # True if only the clients of `permissions.py` can notice it.
-    needs_disks: bool = False  # True if it takes nodes with two log directories, of which one fails.
-    needs_isolation: bool = False  # True if it takes leaders that are cut off while clients wait for them.
-    needs_swaps: bool = False  # True if it takes nodes that are killed while compacted segments replace the old ones.
-    needs_power_losses: bool = False  # True if it takes nodes that are back, without their last records, before anybody misses them.
-    needs_last_copies: bool = False  # True if it takes such a node while the only other one that has all records is cut off.
-    needs_durability: bool = False  # True if it takes a durable cluster whose nodes lose power at the same time.
+    # True if it takes nodes with two log directories, of which one fails.
+    needs_disks: bool = False
+    # True if it takes leaders that are cut off while clients wait for them.
+    needs_isolation: bool = False
+    # True if it takes nodes that are killed while compacted segments replace the old ones.
+    needs_swaps: bool = False
+    # True if it takes nodes that are back, without their last records, before anybody misses them.
+    needs_power_losses: bool = False
+    # True if it takes such a node while the only other one that has all records is cut off.
+    needs_last_copies: bool = False
+    # True if it takes a durable cluster whose nodes lose power at the same time.
+    needs_durability: bool = False
     needs_windows: bool = False  # True if it takes the rules of Windows for files.
-    needs_unclean_election: bool = False  # True if it takes running brokers that lose committed offsets of a group.
+    # True if it takes running brokers that lose committed offsets of a group.
+    needs_unclean_election: bool = False
     needs_machines: bool = False  # True if it takes machines with several brokers.
     needs_tiering: bool = False  # True if it takes a run of `archive/run.py`.
     needs_flush_marks: bool = False  # True if it takes the single log of `flush_mark_runs.py`.
-    own_run: Callable[[int], Any] | None = None  # If it takes a scripted run: returns its outcome for a seed.
-    scene: Callable[[int], Any] | None = None  # If it takes an operator: returns the plan of such a run for a seed.
+    # If it takes a scripted run: returns its outcome for a seed.
+    own_run: Callable[[int], Any] | None = None
+    # If it takes an operator: returns the plan of such a run for a seed.
+    scene: Callable[[int], Any] | None = None
 
 
 MUTANTS: Final[dict[str, Mutant]] = {}
 
 
-def mutant(breaks: str, **needs: Any) -> Callable[[Callable[[], contextlib.AbstractContextManager[Any]]], Planted]:
+def mutant(
+    breaks: str, **needs: Any
+) -> Callable[[Callable[[], contextlib.AbstractContextManager[Any]]], Planted]:
     """`needs` are fields of `Mutant`."""
 
     def register(planted: Planted) -> Planted:
@@ -52,7 +63,9 @@ def mutant(breaks: str, **needs: Any) -> Callable[[Callable[[], contextlib.Abstr
     return register
 
 
-def around(owner: Any, name: str, wrong: Callable[..., Any]) -> contextlib.AbstractContextManager[Any]:
+def around(
+    owner: Any, name: str, wrong: Callable[..., Any]
+) -> contextlib.AbstractContextManager[Any]:
     """Replace `owner.name` by a call of `wrong(right, *arguments)`, where `right` is the original."""
     right = getattr(owner, name)
 

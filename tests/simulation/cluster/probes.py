@@ -19,7 +19,10 @@ ALTER_PARTITION_VERSION: Final = 3
 
 
 class AlterPartitionProbe:
-    """Sends AlterPartition for a leader with its present ISR but one outdated epoch. The controller must refuse it."""
+    """Sends AlterPartition for a leader with its present ISR but one outdated epoch.
+
+    The controller must refuse it.
+    """
 
     def __init__(self, cluster: FragileCluster, recorder: Recorder, rng: random.Random) -> None:
         self._cluster = cluster
@@ -40,20 +43,28 @@ class AlterPartitionProbe:
             (topic.topic_id, number, partition)
             for _, topic in sorted(image.topics.items())
             for number, partition in sorted(topic.partitions.items())
-            if partition.leader in image.brokers and partition.partition_epoch > 0 and all(member in image.brokers for member in partition.isr)
+            if partition.leader in image.brokers
+            and partition.partition_epoch > 0
+            and all(member in image.brokers for member in partition.isr)
         ]
         if not led:
             return
         topic_id, number, partition = self._rng.choice(led)
         stale = self._rng.choice(("partition epoch", "leader epoch", "broker epoch"))
         followers = [member for member in partition.isr if member != partition.leader]
-        if (stale == "leader epoch" and partition.leader_epoch == 0) or (stale == "broker epoch" and not followers):
+        if (stale == "leader epoch" and partition.leader_epoch == 0) or (
+            stale == "broker epoch" and not followers
+        ):
             return
         item = {
             "partition_index": number,
             "leader_epoch": partition.leader_epoch - (stale == "leader epoch"),
             "new_isr_with_epochs": [
-                {"broker_id": member, "broker_epoch": image.brokers[member].epoch - (stale == "broker epoch" and member in followers)}
+                {
+                    "broker_id": member,
+                    "broker_epoch": image.brokers[member].epoch
+                    - (stale == "broker epoch" and member in followers),
+                }
                 for member in partition.isr
             ],
             "leader_recovery_state": 0,
@@ -65,16 +76,26 @@ class AlterPartitionProbe:
             "topics": [{"topic_id": topic_id, "partitions": [item]}],
         }
         if await self._ask(port, fields) == ErrorCode.none:
-            self._recorder.report(f"AlterPartition of partition {number} of {topic_id} was accepted with an old {stale}")
+            self._recorder.report(
+                f"AlterPartition of partition {number} of {topic_id} was accepted "
+                f"with an old {stale}"
+            )
 
     async def _ask(self, port: int, fields: dict[str, Any]) -> ErrorCode:
         view = self._cluster.network.view("probe")
         try:
-            connection = await PeerConnection.open(view, "127.0.0.1", port, client_id="probe", timeout_ms=CONNECT_MS_MAX)
+            connection = await PeerConnection.open(
+                view, "127.0.0.1", port, client_id="probe", timeout_ms=CONNECT_MS_MAX
+            )
         except PeerUnreachable:
             return ErrorCode.request_timed_out
         try:
-            answer = await connection.request(ApiKey.ALTER_PARTITION, fields, version=ALTER_PARTITION_VERSION, timeout_ms=REQUEST_MS_MAX)
+            answer = await connection.request(
+                ApiKey.ALTER_PARTITION,
+                fields,
+                version=ALTER_PARTITION_VERSION,
+                timeout_ms=REQUEST_MS_MAX,
+            )
         except PeerUnreachable:
             return ErrorCode.request_timed_out
         finally:

@@ -1,4 +1,6 @@
-"""Consumers that read from followers, and one for a topic with its own compression type and LogAppendTime."""
+"""Consumers that read from followers, and one for a topic with its own compression type and
+LogAppendTime.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +19,15 @@ STAMPED_CONFIGS: Final = {
     "message.timestamp.type": "LogAppendTime",
     "segment.bytes": "65536",  # Some batches are large before compression.
 }
-BACK_TO_LEADER: Final = 0.05  # Share of fetches that go to the leader again, as clients do from time to time.
+# Share of fetches that go to the leader again, as clients do from time to time.
+BACK_TO_LEADER: Final = 0.05
 NO_REPLICA: Final = -1
 
 
 class RackAwareConsumer(Consumer):
-    """Sends its rack and reads from the replica that the leader names (KIP-392), until a fetch from it fails."""
+    """Sends its rack and reads from the replica that the leader names (KIP-392), until a fetch from
+    it fails.
+    """
 
     def __init__(self, *args: Any, topic: str, partition: int, rack: str) -> None:
         super().__init__(*args, topic=topic, partition=partition)
@@ -32,7 +37,10 @@ class RackAwareConsumer(Consumer):
         self.read_from_followers = 0
 
     async def fetch(self) -> tuple[int, list[tuple[str, int, int]]]:
-        """Fetch as Consumer.fetch. The high watermark is the highest that any replica has returned."""
+        """Fetch as Consumer.fetch.
+
+        The high watermark is the highest that any replica has returned.
+        """
         if self.rng.random() < BACK_TO_LEADER:
             self._preferred = NO_REPLICA
         leader_port = await self.leader_port(self.topic, self.partition)
@@ -45,7 +53,9 @@ class RackAwareConsumer(Consumer):
         if found.preferred_read_replica != NO_REPLICA:
             self._preferred = found.preferred_read_replica
             if found.records:
-                self.recorder.report(f"{self.process} was redirected to node {self._preferred} but also got records")
+                self.recorder.report(
+                    f"{self.process} was redirected to node {self._preferred} but also got records"
+                )
         elif port != leader_port and found.records:
             self.read_from_followers += 1
         self._mark = max(self._mark, found.high_watermark)
@@ -54,22 +64,36 @@ class RackAwareConsumer(Consumer):
         return self._mark, records
 
     def _check_committed(self, port: int, found: Fields) -> None:
-        """Check that a response ends below the replica's high watermark, and below the highest one of the cluster."""
+        """Check that a response ends below the replica's high watermark, and below the highest one
+        of the cluster.
+        """
         ends = [header.end_offset for header, _ in iterate_batches(found.records or b"")]
         mark = self.oracle.mark(self.topic, self.partition)
         if ends and ends[-1] > found.high_watermark:
-            self.recorder.report(f"port {port} served {self.name} up to {ends[-1]}, above its high watermark {found.high_watermark}")
+            self.recorder.report(
+                f"port {port} served {self.name} up to {ends[-1]}, "
+                f"above its high watermark {found.high_watermark}"
+            )
         if ends and self.oracle.runs(port) and ends[-1] > mark:
-            self.recorder.report(f"port {port} served {self.name} up to {ends[-1]}; no node ever committed above {mark}")
+            self.recorder.report(
+                f"port {port} served {self.name} up to {ends[-1]}; "
+                f"no node ever committed above {mark}"
+            )
 
 
 class StampedConsumer(Consumer):
-    """Reads the topic `STAMPED`. Every batch must be compressed with gzip and have the same broker timestamp at each read."""
+    """Reads the topic `STAMPED`.
+
+    Every batch must be compressed with gzip and have the same broker timestamp at each read.
+    """
 
     def take_records(self, found: Fields) -> list[tuple[str, int, int]]:
         for header, batch in iterate_batches(found.records or b""):
             verify(batch)
             if header.compression != Compression.GZIP or not header.is_log_append_time:
-                self.recorder.report(f"{self.name} has a batch at {header.base_offset} with attributes {header.attributes:#x}")
+                self.recorder.report(
+                    f"{self.name} has a batch at {header.base_offset} with attributes "
+                    f"{header.attributes:#x}"
+                )
             self.recorder.stamped(self.name, header.base_offset, header.max_timestamp_ms)
         return super().take_records(found)

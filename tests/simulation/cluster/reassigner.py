@@ -1,6 +1,8 @@
-"""A client that reassigns partitions, changes the targets and cancels moves while all else continues.
+"""A client that reassigns partitions, changes the targets and cancels moves while all else
+continues.
 
-At the end it moves each partition to one last target, which must be reached once all faults are healed.
+At the end it moves each partition to one last target, which must be reached once all faults are
+healed.
 """
 
 from __future__ import annotations
@@ -25,7 +27,14 @@ LOOK_EVERY_S: Final = 0.1
 class Reassigner:
     replicas_min = REPLICAS_MIN
 
-    def __init__(self, cluster: FragileCluster, moves: Moves, args: tuple[Any, ...], *, partitions: list[TopicPartition]) -> None:
+    def __init__(
+        self,
+        cluster: FragileCluster,
+        moves: Moves,
+        args: tuple[Any, ...],
+        *,
+        partitions: list[TopicPartition],
+    ) -> None:
         self._cluster = cluster
         self._moves = moves
         self._admin = Admin(*args)
@@ -41,7 +50,11 @@ class Reassigner:
                 await self._ask(name, None if self._rng.random() < CANCEL_SHARE else self._target())
 
     def _target(self) -> tuple[int, ...]:
-        return tuple(self._rng.sample(self._cluster.node_ids, self._rng.randint(self.replicas_min, REPLICAS_MAX)))
+        return tuple(
+            self._rng.sample(
+                self._cluster.node_ids, self._rng.randint(self.replicas_min, REPLICAS_MAX)
+            )
+        )
 
     async def _ask(self, name: TopicPartition, target: tuple[int, ...] | None) -> ErrorCode:
         if target is not None:
@@ -62,7 +75,10 @@ class Reassigner:
                 await self._admin.pause()
 
     async def _wait_until_settled(self, name: TopicPartition) -> None:
-        """Wait until no reassignment is in progress. A late request may have moved the partition somewhere else."""
+        """Wait until no reassignment is in progress.
+
+        A late request may have moved the partition somewhere else.
+        """
         while (state := self._cluster.newest.partition(name)) is None or state.reassigning:  # noqa: ASYNC110 - images of many nodes come
             await asyncio.sleep(LOOK_EVERY_S)
 

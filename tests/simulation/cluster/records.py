@@ -27,32 +27,56 @@ class Seen(NamedTuple):
 
 
 def seen_in(batches: bytes) -> tuple[list[Seen], int]:
-    """Return the records of whole batches, and the offset after the last batch or 0. Raises CorruptMessage."""
+    """Return the records of whole batches, and the offset after the last batch or 0.
+
+    Raises CorruptMessage.
+    """
     records = []
     reader = MemoryRecords(batches)
     while reader.has_next():
         batch = reader.next_batch()
         if batch is None or not batch.validate_crc():
-            raise CorruptMessage(f"aiokafka reports a damaged record batch after {len(records)} records")
-        records += [Seen(record.offset, record.timestamp, record.key, record.value) for record in batch]
+            raise CorruptMessage(
+                f"aiokafka reports a damaged record batch after {len(records)} records"
+            )
+        records += [
+            Seen(record.offset, record.timestamp, record.key, record.value) for record in batch
+        ]
     return records, end_of(batches)
 
 
-def committed_in(batches: bytes, aborted: Sequence[tuple[int, int]], position: int) -> tuple[list[Seen], int]:
-    """Return the committed records from `position` on, and the next position. `aborted` has the producer ids and first offsets of Fetch.
+def committed_in(
+    batches: bytes, aborted: Sequence[tuple[int, int]], position: int
+) -> tuple[list[Seen], int]:
+    """Return the committed records from `position` on, and the next position.
+
+    `aborted` has the producer ids and first offsets of Fetch.
 
     Raises CorruptMessage.
     """
-    reader = PartitionRecords(TopicPartition("", 0), MemoryRecords(batches), aborted, position, None, None, True, READ_COMMITTED)
+    reader = PartitionRecords(
+        TopicPartition("", 0),
+        MemoryRecords(batches),
+        aborted,
+        position,
+        None,
+        None,
+        True,
+        READ_COMMITTED,
+    )
     try:
-        records = [Seen(record.offset, record.timestamp, record.key, record.value) for record in reader]
+        records = [
+            Seen(record.offset, record.timestamp, record.key, record.value) for record in reader
+        ]
     except CorruptRecordException as error:
         raise CorruptMessage(f"aiokafka reports a damaged record batch: {error}") from None
     return records, max(position, end_of(batches))
 
 
 def committed_of(batches: bytes) -> list[Seen]:
-    """Return the records of whole batches, without those of aborted transactions, whose markers must be there, and without the markers."""
+    """Return the records of whole batches, without those of aborted transactions, whose markers
+    must be there, and without the markers.
+    """
     aborted, started = list[tuple[int, int]](), dict[int, int]()
     reader = MemoryRecords(batches)
     while (batch := reader.next_batch()) is not None:
@@ -81,9 +105,15 @@ def last_sequences(batches: bytes) -> dict[int, tuple[int, int]]:
     position, found = 0, dict[int, tuple[int, int]]()
     while position + HEADER_BYTES <= len(batches):
         header = batches[position : position + HEADER_BYTES]
-        delta, producer_id = int.from_bytes(header[23:27], "big"), int.from_bytes(header[43:51], "big", signed=True)
+        delta, producer_id = (
+            int.from_bytes(header[23:27], "big"),
+            int.from_bytes(header[43:51], "big", signed=True),
+        )
         if producer_id >= 0 and not header[22] & CONTROL:
             sequence = int.from_bytes(header[53:57], "big", signed=True)
-            found[producer_id] = (int.from_bytes(header[:8], "big") + delta, (sequence + delta) % 2**31 if sequence >= 0 else -1)
+            found[producer_id] = (
+                int.from_bytes(header[:8], "big") + delta,
+                (sequence + delta) % 2**31 if sequence >= 0 else -1,
+            )
         position += 12 + int.from_bytes(header[8:12], "big")
     return found

@@ -1,4 +1,7 @@
-"""Runs with nothing but a share group. They find more bugs of share groups in the same time than whole runs."""
+"""Runs with nothing but a share group.
+
+They find more bugs of share groups in the same time than whole runs.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,9 @@ class ShareRun(Run):
         sharing = Sharing(self._client, cluster)
         await sharing.prepare(Admin(*self._client("admin")))
         self._tempo.begin(loop.time())
-        await asyncio.gather(self._run_faults(), sharing.run(until_s=loop.time() + self._plan.until_s))
+        await asyncio.gather(
+            self._run_faults(), sharing.run(until_s=loop.time() + self._plan.until_s)
+        )
         async with asyncio.timeout(RECOVERY_S_MAX):
             await cluster.wait_until_whole()
             watch.problems += await sharing.finish()

@@ -1,7 +1,8 @@
-"""Workers of a share group: they take jobs, and accept, release, reject or forget them, also while brokers fail.
+"""Workers of a share group: they take jobs, and accept, release, reject or forget them, also while
+brokers fail.
 
-`Ledger` checks what they saw, without any code of the product: no job is with two workers at the same time, none comes again when it is
-finished, and in the end all are finished.
+`Ledger` checks what they saw, without any code of the product: no job is with two workers at the
+same time, none comes again when it is finished, and in the end all are finished.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ SURE: Final = 0.95  # The nodes' clocks may be faster than the workers'.
 DRAIN_S_MAX: Final = 60.0
 ACCEPT, RELEASE, REJECT, RENEW = 1, 2, 3, 4
 VERSION: Final = 2
-# The broker has refused the acknowledgement before it changed anything. After other errors it may count all the same.
+# The broker has refused the acknowledgement before it changed anything. After other errors it may
+# count all the same.
 REFUSED: Final = frozenset(
     {
         ErrorCode.invalid_record_state,
@@ -49,12 +51,18 @@ REFUSED: Final = frozenset(
 )
 
 Job = tuple[int, int, int]
-"""Partition, offset and value. An offset can get another record if the first one was never committed."""
+"""Partition, offset and value.
+
+An offset can get another record if the first one was never committed.
+"""
 
 
 @dataclasses.dataclass(eq=False, slots=True)
 class Session:
-    """A share session. `alive_s` is when the last answered request was sent: until then the broker had the connection."""
+    """A share session.
+
+    `alive_s` is when the last answered request was sent: until then the broker had the connection.
+    """
 
     connection: PeerConnection
     port: int
@@ -65,7 +73,10 @@ class Session:
 
 @dataclasses.dataclass(eq=False, slots=True)
 class Delivery:
-    """A job that a worker got between `sent_s` and `got_s`. Nobody else may get it until `until_s`, if the session lasts as long."""
+    """A job that a worker got between `sent_s` and `got_s`.
+
+    Nobody else may get it until `until_s`, if the session lasts as long.
+    """
 
     worker: str
     session: Session
@@ -83,7 +94,8 @@ class Ledger:
         self.deliveries: defaultdict[Job, list[Delivery]] = defaultdict(list)
         self.finished_s: dict[Job, float] = {}  # When a worker knew it.
         self.maybe_finished: set[Job] = set()
-        self.unanswered_s: defaultdict[int, list[float]] = defaultdict(list)  # When fetches were sent whose jobs nobody has seen, by partition.
+        # When fetches were sent whose jobs nobody has seen, by partition.
+        self.unanswered_s: defaultdict[int, list[float]] = defaultdict(list)
         self.problems: list[str] = []
 
     def is_settled(self, job: Job) -> bool:
@@ -91,7 +103,10 @@ class Ledger:
         if job in self.finished_s or job in self.maybe_finished or not self.deliveries[job]:
             return job in self.finished_s or job in self.maybe_finished
         last = max(self.deliveries[job], key=lambda delivery: delivery.count)
-        return last.count + sum(sent_s > last.sent_s for sent_s in self.unanswered_s[job[0]]) >= DELIVERIES_MAX
+        return (
+            last.count + sum(sent_s > last.sent_s for sent_s in self.unanswered_s[job[0]])
+            >= DELIVERIES_MAX
+        )
 
     def check(self, jobs: Iterable[Job]) -> list[str]:
         """Return the problems. `jobs` are those in the log at the end."""
@@ -99,14 +114,27 @@ class Ledger:
         for job, deliveries in self.deliveries.items():
             finished_s = self.finished_s.get(job, float("inf"))
             problems += [
-                f"{one.worker} got {job} at {one.got_s:.3f} s, finished at {finished_s:.3f} s" for one in deliveries if one.sent_s > finished_s
+                f"{one.worker} got {job} at {one.got_s:.3f} s, finished at {finished_s:.3f} s"
+                for one in deliveries
+                if one.sent_s > finished_s
             ]
-            problems += [f"{job} was delivered {one.count} times" for one in deliveries if not 0 < one.count <= DELIVERIES_MAX]
+            problems += [
+                f"{job} was delivered {one.count} times"
+                for one in deliveries
+                if not 0 < one.count <= DELIVERIES_MAX
+            ]
             for first in deliveries:
                 until_s = min(first.until_s, first.session.alive_s)
                 for second in deliveries:
-                    if second.leader == first.leader and first.got_s < second.sent_s and second.got_s < until_s:
-                        problems.append(f"{second.worker} got {job} at {second.got_s:.3f} s, but {first.worker} had it until {until_s:.3f} s")
+                    if (
+                        second.leader == first.leader
+                        and first.got_s < second.sent_s
+                        and second.got_s < until_s
+                    ):
+                        problems.append(
+                            f"{second.worker} got {job} at {second.got_s:.3f} s, "
+                            f"but {first.worker} had it until {until_s:.3f} s"
+                        )
         problems += [f"{job} was never finished" for job in jobs if not self.is_settled(job)]
         return [f"share group: {problem}" for problem in problems]
 
@@ -131,7 +159,9 @@ class Worker(Client):
         """Accept all that is left of a partition."""
         self._partition, self.is_careful = partition, True
         deadline_s = asyncio.get_running_loop().time() + DRAIN_S_MAX
-        while asyncio.get_running_loop().time() < deadline_s and not all(map(self._ledger.is_settled, jobs)):
+        while asyncio.get_running_loop().time() < deadline_s and not all(
+            map(self._ledger.is_settled, jobs)
+        ):
             await self.work()
             await self.pause()
 
@@ -162,12 +192,19 @@ class Worker(Client):
         connection = await self.connection(port)
         if self._session is None or self._session.connection is not connection:
             self._held.clear()
-            self._session = Session(connection, port, str(uuid.UUID(int=self.rng.getrandbits(128), version=4)))
+            self._session = Session(
+                connection, port, str(uuid.UUID(int=self.rng.getrandbits(128), version=4))
+            )
         return self._session
 
     def _decide(self) -> dict[Job, int]:
-        """Return what to say of the jobs that the worker has. It forgets some, whose lock ends then."""
-        kinds = (ACCEPT,) if self.is_careful else (ACCEPT, ACCEPT, ACCEPT, RELEASE, REJECT, RENEW, 0)
+        """Return what to say of the jobs that the worker has.
+
+        It forgets some, whose lock ends then.
+        """
+        kinds = (
+            (ACCEPT,) if self.is_careful else (ACCEPT, ACCEPT, ACCEPT, RELEASE, REJECT, RENEW, 0)
+        )
         chosen = {job: self.rng.choice(kinds) for job in self._held}
         return {job: kind for job, kind in chosen.items() if kind}
 
@@ -195,22 +232,38 @@ class Worker(Client):
             if item.error_code:
                 raise Gone(ErrorCode(item.error_code).name)
             if self.oracle.is_deposed(session.port, TOPIC, self._partition):
-                raise Gone("the leader was deposed, but does not know it")  # It may return what others have finished.
+                # It may return what others have finished.
+                raise Gone("the leader was deposed, but does not know it")
             if leader[1] != self.oracle.epoch_at(session.port, TOPIC, self._partition):
                 raise Gone("the leader was elected again meanwhile")
             self._got(session, leader, item, sent_s=sent_s)
         unanswered_s.remove(sent_s)
 
-    def _got(self, session: Session, leader: tuple[int, int], item: Fields, *, sent_s: float) -> None:
-        values = {record.offset: int(record.value or b"0") for record in decode_records(item.records or b"")}
+    def _got(
+        self, session: Session, leader: tuple[int, int], item: Fields, *, sent_s: float
+    ) -> None:
+        values = {
+            record.offset: int(record.value or b"0")
+            for record in decode_records(item.records or b"")
+        }
         for batch in item.acquired_records:
             for offset in range(batch.first_offset, batch.last_offset + 1):
                 if offset not in values:
-                    self._ledger.problems.append(f"{self.process} got offset {offset} without a record")
+                    self._ledger.problems.append(
+                        f"{self.process} got offset {offset} without a record"
+                    )
                     continue
                 job = (self._partition, offset, values[offset])
                 now_s = asyncio.get_running_loop().time()
-                delivery = Delivery(self.process, session, leader, batch.delivery_count, sent_s, now_s, sent_s + SURE * LOCK_S)
+                delivery = Delivery(
+                    self.process,
+                    session,
+                    leader,
+                    batch.delivery_count,
+                    sent_s,
+                    now_s,
+                    sent_s + SURE * LOCK_S,
+                )
                 self._ledger.deliveries[job].append(delivery)
                 self._held[job] = delivery
 
@@ -223,12 +276,22 @@ class Worker(Client):
                 self._decided(decided, item.error_code)
 
     def _fields(self, session: Session, decided: dict[Job, int]) -> dict[str, Any]:
-        batches = [{"first_offset": job[1], "last_offset": job[1], "acknowledge_types": [decided[job]]} for job in sorted(decided)]
+        batches = [
+            {"first_offset": job[1], "last_offset": job[1], "acknowledge_types": [decided[job]]}
+            for job in sorted(decided)
+        ]
         partition = {"partition_index": self._partition, "acknowledgement_batches": batches}
         topics = [{"topic_id": self.oracle.topic_id(TOPIC), "partitions": [partition]}]
-        return {"group_id": GROUP, "member_id": session.member, "share_session_epoch": session.epoch, "topics": topics}
+        return {
+            "group_id": GROUP,
+            "member_id": session.member,
+            "share_session_epoch": session.epoch,
+            "topics": topics,
+        }
 
-    async def _ask(self, session: Session, api_key: ApiKey, fields: dict[str, Any], decided: dict[Job, int]) -> Fields:
+    async def _ask(
+        self, session: Session, api_key: ApiKey, fields: dict[str, Any], decided: dict[Job, int]
+    ) -> Fields:
         """Send a request of the session. Raises Gone, PeerUnreachable."""
         sent_s = asyncio.get_running_loop().time()
         for job, kind in decided.items():
@@ -237,7 +300,9 @@ class Worker(Client):
         try:
             answer = await self.ask(session.port, api_key, fields, version=VERSION)
         except PeerUnreachable:
-            self._ledger.maybe_finished |= {job for job, kind in decided.items() if kind in (ACCEPT, REJECT)}
+            self._ledger.maybe_finished |= {
+                job for job, kind in decided.items() if kind in (ACCEPT, REJECT)
+            }
             raise
         if answer.error_code:
             raise Gone(ErrorCode(answer.error_code).name)
@@ -250,14 +315,25 @@ class Worker(Client):
         now_s = asyncio.get_running_loop().time()
         held = [self._held[job] for job in decided]
         epoch = self.oracle.epoch_at(held[0].session.port, TOPIC, self._partition)
-        are_locked = all(now_s < one.sent_s + SURE * LOCK_S and one.session is self._session and one.leader[1] == epoch for one in held)
+        are_locked = all(
+            now_s < one.sent_s + SURE * LOCK_S
+            and one.session is self._session
+            and one.leader[1] == epoch
+            for one in held
+        )
         if are_locked and code == ErrorCode.invalid_record_state:
-            self._ledger.problems.append(f"{self.process} lost one of {sorted(decided)} at {now_s:.3f} s, before its lock ended")
+            self._ledger.problems.append(
+                f"{self.process} lost one of {sorted(decided)} at {now_s:.3f} s, "
+                "before its lock ended"
+            )
         for job, kind in decided.items():
             if kind == RENEW:
                 renewed_s = self._held[job].session.alive_s
-                if not code and renewed_s < self._held[job].until_s:  # Later, another worker may have finished the job. That is no error.
-                    self._held[job].until_s = max(self._held[job].until_s, renewed_s + SURE * LOCK_S)
+                # Later, another worker may have finished the job. That is no error.
+                if not code and renewed_s < self._held[job].until_s:
+                    self._held[job].until_s = max(
+                        self._held[job].until_s, renewed_s + SURE * LOCK_S
+                    )
                 continue
             del self._held[job]
             if code not in REFUSED and kind in (ACCEPT, REJECT):
@@ -272,7 +348,11 @@ class FinalReader(Consumer):
 
     async def jobs(self) -> list[Job]:
         await self.read_to_end()
-        found = next(one for one in reversed(self.recorder.operations) if one.process == self.process and one.f == "final_read")
+        found = next(
+            one
+            for one in reversed(self.recorder.operations)
+            if one.process == self.process and one.f == "final_read"
+        )
         return [(self.partition, offset, value) for _, offset, value in found.fields["records"]]
 
 
@@ -285,13 +365,21 @@ class Sharing:
         self._ledger = Ledger()
 
     async def prepare(self, admin: Admin) -> None:
-        """Create the topic, and have the group begin with its first record, as a group coordinator does."""
-        topic_id = await admin.create_topic(TOPIC, partitions=PARTITIONS, replicas=3, configs=CONFIGS)
+        """Create the topic, and have the group begin with its first record, as a group coordinator
+        does.
+        """
+        topic_id = await admin.create_topic(
+            TOPIC, partitions=PARTITIONS, replicas=3, configs=CONFIGS
+        )
         for partition in range(PARTITIONS):
             key, done = SharePartition(GROUP, topic_id, partition), False
             while not done:
                 try:
-                    broker = next(node.broker for node in self._cluster.nodes.values() if node.broker is not None)
+                    broker = next(
+                        node.broker
+                        for node in self._cluster.nodes.values()
+                        if node.broker is not None
+                    )
                     await broker.share_states.initialize(key, state_epoch=1, start_offset=0)
                     done = True
                 except (ApiError, StopIteration):
@@ -299,15 +387,22 @@ class Sharing:
 
     async def run(self, *, until_s: float) -> None:
         workers = [Worker(*self._client("worker"), ledger=self._ledger) for _ in range(WORKERS)]
-        producers = [Producer(*self._client("jobs"), topic=TOPIC, partition=number, acks=-1, idempotent=True) for number in range(PARTITIONS)]
+        producers = [
+            Producer(*self._client("jobs"), topic=TOPIC, partition=number, acks=-1, idempotent=True)
+            for number in range(PARTITIONS)
+        ]
         await asyncio.gather(*(one.run(until_s=until_s) for one in (*workers, *producers)))
 
     async def finish(self) -> list[str]:
         """Finish all jobs, and return the problems."""
         jobs: list[Job] = []
         for partition in range(PARTITIONS):
-            await Producer(*self._client("last"), topic=TOPIC, partition=partition, acks=-1, idempotent=True).send_until_acknowledged()
-            found = await FinalReader(*self._client("final"), topic=TOPIC, partition=partition).jobs()
+            await Producer(
+                *self._client("last"), topic=TOPIC, partition=partition, acks=-1, idempotent=True
+            ).send_until_acknowledged()
+            found = await FinalReader(
+                *self._client("final"), topic=TOPIC, partition=partition
+            ).jobs()
             await Worker(*self._client("worker"), ledger=self._ledger).drain(partition, found)
             jobs += found
         return self._ledger.check(jobs)

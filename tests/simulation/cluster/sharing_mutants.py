@@ -27,25 +27,43 @@ def acknowledgements_not_stored() -> Any:
 
 @mutant("locks end earlier than members are told")
 def locks_end_early() -> Any:
-    def wrong(right: Any, self: RecordsInFlight, batches: Any, member: str, rules: Any, **more: Any) -> Any:
-        return right(self, batches, member, records_in_flight.Rules(lock_ms=300, deliveries_max=10, locks_max=2000), **more)
+    def wrong(
+        right: Any, self: RecordsInFlight, batches: Any, member: str, rules: Any, **more: Any
+    ) -> Any:
+        return right(
+            self,
+            batches,
+            member,
+            records_in_flight.Rules(lock_ms=300, deliveries_max=10, locks_max=2000),
+            **more,
+        )
 
     return around(RecordsInFlight, "acquire", wrong)
 
 
 @mutant("locked records are delivered to others")
 def locked_records_are_available() -> Any:
-    return mock.patch.object(Delivery, "is_available", property(lambda self: self.state in (State.AVAILABLE, State.ACQUIRED)))
+    return mock.patch.object(
+        Delivery,
+        "is_available",
+        property(lambda self: self.state in (State.AVAILABLE, State.ACQUIRED)),
+    )
 
 
 @mutant("a new leader forgets which records are finished")
 def finished_records_forgotten_by_a_new_leader() -> Any:
-    return around(RecordsInFlight, "__init__", lambda right, self, start, stored=(): right(self, start))
+    return around(
+        RecordsInFlight, "__init__", lambda right, self, start, stored=(): right(self, start)
+    )
 
 
 @mutant("a new leader begins after the last record that was delivered")
 def delivered_records_skipped_by_a_new_leader() -> Any:
-    return around(RecordsInFlight, "snapshot", lambda right, self, ranges: right(self, ranges)._replace(start=self.end, batches=()))
+    return around(
+        RecordsInFlight,
+        "snapshot",
+        lambda right, self, ranges: right(self, ranges)._replace(start=self.end, batches=()),
+    )
 
 
 @mutant("released records count as finished")
@@ -77,7 +95,9 @@ def renewals_ignored() -> Any:
 
 @mutant("when a member leaves, the others lose their records as well")
 def records_of_all_members_released() -> Any:
-    def wrong(right: Any, self: RecordsInFlight, rules: Any, *, now_ms: int, member: str | None = None) -> Any:
+    def wrong(
+        right: Any, self: RecordsInFlight, rules: Any, *, now_ms: int, member: str | None = None
+    ) -> Any:
         return right(self, rules, now_ms=now_ms if member is None else 2**62)
 
     return around(RecordsInFlight, "release", wrong)

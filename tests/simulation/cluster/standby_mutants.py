@@ -29,14 +29,22 @@ def standby_never_woken() -> Any:
 
 @mutant("a follower replays records above its high watermark")
 def standby_beyond_the_high_watermark() -> Any:
-    return mock.patch.object(CommittedLog, "end_offset", property(lambda self: self._partition.log.log_end_offset))
+    return mock.patch.object(
+        CommittedLog, "end_offset", property(lambda self: self._partition.log.log_end_offset)
+    )
 
 
-@mutant("a follower keeps what it has replayed although those records are truncated", needs_unclean_election=True)
+@mutant(
+    "a follower keeps what it has replayed although those records are truncated",
+    needs_unclean_election=True,
+)
 def standby_kept_over_a_truncation() -> Any:
     return mock.patch.object(Partition, "rewound", lambda self: None)
 
 
-@mutant("a coordinator that resigns keeps sessions and rebalances that no record has", needs_isolation=True)
+@mutant(
+    "a coordinator that resigns keeps sessions and rebalances that no record has",
+    needs_isolation=True,
+)
 def sessions_kept_after_a_resignation() -> Any:
     return mock.patch.object(ClassicGroup, "as_stored", lambda self: self)

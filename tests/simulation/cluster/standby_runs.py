@@ -1,4 +1,6 @@
-"""A run in which an unclean election takes committed offsets of a group from two brokers that keep running."""
+"""A run in which an unclean election takes committed offsets of a group from two brokers that keep
+running.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,9 @@ class UncleanRun(Run):
         await cluster.wait_until_ready()
         await cluster.nodes[1].broker.auto_topics.ensure(GROUP_METADATA_TOPIC)
         partitions = cluster.newest.topics[GROUP_METADATA_TOPIC].partitions
-        number = next(number for number, partition in partitions.items() if 1 not in partition.replicas)
+        number = next(
+            number for number, partition in partitions.items() if 1 not in partition.replicas
+        )
         group_id = next(name for name in "abcd" if partition_of(name, PARTITIONS) == number)
         leader, follower, behind = partitions[number].replicas
 
@@ -46,7 +50,8 @@ class UncleanRun(Run):
         cluster.start(behind)
         while cluster.newest.topics[GROUP_METADATA_TOPIC].partitions[number].leader != behind:  # noqa: ASYNC110
             await asyncio.sleep(LOOK_EVERY_S)
-        await self._commit(behind, group_id, range(4, 9))  # More than were lost: the end of the log does not show the truncation.
+        # More than were lost: the end of the log does not show the truncation.
+        await self._commit(behind, group_id, range(4, 9))
         for resume in resumes:
             resume()
         await cluster.wait_until_whole()
@@ -55,11 +60,23 @@ class UncleanRun(Run):
     async def _commit(self, node_id: int, group_id: str, numbers: range) -> None:
         """Commit an offset for each of these partitions of some topic, each in a batch of its own."""
         for number in numbers:
-            request = CommitRequest(member_id="", group_instance_id=None, generation=-1, offsets=(TopicOffset("t", number, 1, -1, ""),))
+            request = CommitRequest(
+                member_id="",
+                group_instance_id=None,
+                generation=-1,
+                offsets=(TopicOffset("t", number, 1, -1, ""),),
+            )
             groups = self._cluster.nodes[node_id].broker.coordinators
-            await groups.decide(group_id, lambda shard, context, request=request: shard.commit(group_id, request, context))
+            await groups.decide(
+                group_id,
+                lambda shard, context, request=request: shard.commit(group_id, request, context),
+            )
 
 
 def run_unclean(plan: Plan) -> Outcome:
     """Run with the seed of a plan, without its faults."""
-    return virtual_time.run(UncleanRun(dataclasses.replace(plan, nodes=4, voters=1, faults=(), min_isr=1, permissions=False)).run())
+    return virtual_time.run(
+        UncleanRun(
+            dataclasses.replace(plan, nodes=4, voters=1, faults=(), min_isr=1, permissions=False)
+        ).run()
+    )

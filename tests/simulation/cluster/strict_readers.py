@@ -1,6 +1,9 @@
-"""Readers of a compacted topic that move on only as real clients do. A fetch below the end must give them a record.
+"""Readers of a compacted topic that move on only as real clients do.
 
-A Java consumer moves on by the last offset of a batch, as the other readers here do. kafkajs and librdkafka need more.
+A fetch below the end must give them a record.
+
+A Java consumer moves on by the last offset of a batch, as the other readers here do. kafkajs and
+librdkafka need more.
 """
 
 from __future__ import annotations
@@ -50,14 +53,21 @@ class StrictReader(Consumer):
             self.forget_leader(self.topic, self.partition)
             await self.pause()
             return False
-        if self.position >= (found.last_stable_offset if self.isolation_level else found.high_watermark):
+        if self.position >= (
+            found.last_stable_offset if self.isolation_level else found.high_watermark
+        ):
             return True
         records, end_offset = seen_in(bytes(found.records or b""))
-        self.move([record.offset for record in records if record.offset >= self.position], end_offset)
+        self.move(
+            [record.offset for record in records if record.offset >= self.position], end_offset
+        )
         return False
 
     def move(self, offsets: list[int], end_offset: int) -> None:
-        """Move on after a fetch below the end. `offsets` are those of its records, `end_offset` is behind its last batch."""
+        """Move on after a fetch below the end.
+
+        `offsets` are those of its records, `end_offset` is behind its last batch.
+        """
         raise NotImplementedError
 
 
@@ -72,7 +82,9 @@ class StayingReader(StrictReader):
             return
         self.stays += 1
         if self.stays == STAYS_MAX:
-            self.recorder.report(f"a reader that needs records is stuck at offset {self.position} of {self.name}")
+            self.recorder.report(
+                f"a reader that needs records is stuck at offset {self.position} of {self.name}"
+            )
             self.position, self.stays = end_offset, 0  # So that the run ends.
 
 
@@ -83,6 +95,9 @@ class DoublingReader(StrictReader):
         if not offsets:  # The size never goes back.
             self.partition_bytes_max *= 2
             if self.partition_bytes_max > FETCH_BYTES << DOUBLINGS_MAX:
-                self.recorder.report(f"a reader that doubles its fetch size gives up at offset {self.position} of {self.name}")
+                self.recorder.report(
+                    "a reader that doubles its fetch size gives up at offset "
+                    f"{self.position} of {self.name}"
+                )
                 self.partition_bytes_max = FETCH_BYTES  # So that the run ends.
         self.position = max(self.position, end_offset)

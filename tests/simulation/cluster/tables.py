@@ -1,7 +1,9 @@
-"""A compacted topic: a writer that updates and deletes keys, and readers that build the table from the start of the log.
+"""A compacted topic: a writer that updates and deletes keys, and readers that build the table from
+the start of the log.
 
-These operations are not part of the check for lost writes, because compaction removes records. Instead, a read from start to end must return the last
-acknowledged write of each key, or a later one.
+These operations are not part of the check for lost writes, because compaction removes records.
+Instead, a read from start to end must return the last acknowledged write of each key, or a later
+one.
 """
 
 from __future__ import annotations
@@ -36,12 +38,17 @@ NEW_PRODUCER_PROBABILITY: Final = 0.05
 class Ledger:
     """The writes to each key: the last acknowledged one, and those whose result is unknown."""
 
-    acknowledged: dict[bytes, tuple[int, bytes | None]] = field(default_factory=dict)  # Offset and value.
+    # Offset and value.
+    acknowledged: dict[bytes, tuple[int, bytes | None]] = field(default_factory=dict)
     uncertain: dict[bytes, set[bytes | None]] = field(default_factory=dict)
     aborted: set[bytes | None] = field(default_factory=set)
 
-    def problems(self, acknowledged: dict[bytes, tuple[int, bytes | None]], records: list[Seen]) -> list[str]:
-        """Return what is wrong with a read that started when the last acknowledged writes were `acknowledged`."""
+    def problems(
+        self, acknowledged: dict[bytes, tuple[int, bytes | None]], records: list[Seen]
+    ) -> list[str]:
+        """Return what is wrong with a read that started when the last acknowledged writes were
+        `acknowledged`.
+        """
         last = {record.key: record for record in records}
         found = []
         for key, (offset, value) in acknowledged.items():
@@ -50,10 +57,20 @@ class Ledger:
                 if value is not None and None not in self.uncertain.get(key, ()):
                     found.append(f"key {key!r} is missing, {value!r} was acknowledged at {offset}")
             elif record.offset < offset:
-                found.append(f"key {key!r} has {record.value!r} of offset {record.offset}, {value!r} was acknowledged at {offset}")
+                found.append(
+                    f"key {key!r} has {record.value!r} of offset {record.offset}, "
+                    f"{value!r} was acknowledged at {offset}"
+                )
             elif record.offset == offset and record.value != value:
-                found.append(f"key {key!r} has {record.value!r} at offset {offset}, {value!r} was acknowledged there")
-        found += [f"key {record.key!r} has {record.value!r} of an aborted transaction" for record in last.values() if record.value in self.aborted]
+                found.append(
+                    f"key {key!r} has {record.value!r} at offset {offset}, "
+                    f"{value!r} was acknowledged there"
+                )
+        found += [
+            f"key {record.key!r} has {record.value!r} of an aborted transaction"
+            for record in last.values()
+            if record.value in self.aborted
+        ]
         offsets = [record.offset for record in records]
         if offsets != sorted(set(offsets)):
             found.append("offsets are out of order or repeated")
@@ -61,7 +78,9 @@ class Ledger:
 
 
 class TableWriter(Producer):
-    """One idempotent producer that sends one batch at a time, so that the writes to each key are ordered."""
+    """One idempotent producer that sends one batch at a time, so that the writes to each key are
+    ordered.
+    """
 
     def __init__(self, *args: Any, ledger: Ledger) -> None:
         super().__init__(*args, topic=TOPIC, partition=0, acks=-1, idempotent=True)
@@ -71,11 +90,18 @@ class TableWriter(Producer):
         rng, ledger = self.rng, self.ledger
         pairs = []
         for key in rng.sample(range(KEYS), rng.randint(1, 3)):
-            value = None if rng.random() < TOMBSTONE_PROBABILITY else str(self.recorder.next_value()).encode()
+            value = (
+                None
+                if rng.random() < TOMBSTONE_PROBABILITY
+                else str(self.recorder.next_value()).encode()
+            )
             pairs.append((b"key-%d" % key, value))
         for key, value in pairs:
             ledger.uncertain.setdefault(key, set()).add(value)
-        records = [Record(index, 1_700_000_000_000, key, value, ()) for index, (key, value) in enumerate(pairs)]
+        records = [
+            Record(index, 1_700_000_000_000, key, value, ())
+            for index, (key, value) in enumerate(pairs)
+        ]
         assert self._producer is not None
         producer_id, epoch = self._producer
         batch = encode_batch(
@@ -91,7 +117,8 @@ class TableWriter(Producer):
             return
         self._sequence += len(records)
         if rng.random() < NEW_PRODUCER_PROBABILITY:
-            self._producer = None  # Continue as a new producer. The broker must remember the old one after compaction.
+            # Continue as a new producer. The broker must remember the old one after compaction.
+            self._producer = None
         for index, (key, value) in enumerate(pairs):
             ledger.acknowledged[key] = (offset + index, value)
 
@@ -102,7 +129,8 @@ class TableTransactions(TransactionalProducer):
     def __init__(self, *args: Any, ledger: Ledger, is_old: bool) -> None:
         super().__init__(*args, transactional_id=TOPIC, is_old=is_old)
         self.ledger = ledger
-        self._written: dict[bytes, tuple[int, bytes | None]] = {}  # The offsets and values of the present transaction.
+        # The offsets and values of the present transaction.
+        self._written: dict[bytes, tuple[int, bytes | None]] = {}
 
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
@@ -111,12 +139,18 @@ class TableTransactions(TransactionalProducer):
             if outcome == "ok":
                 self.ledger.acknowledged.update(self._written)
             elif outcome == "fail":
-                self.ledger.aborted.update(value for _, value in self._written.values() if value is not None)
+                self.ledger.aborted.update(
+                    value for _, value in self._written.values() if value is not None
+                )
             await self.pause(500)
 
     async def _write(self) -> bool:
         for key in self.rng.sample([b"transaction-%d" % number for number in range(KEYS)], 3):
-            value = None if self.rng.random() < TOMBSTONE_PROBABILITY else str(self.recorder.next_value()).encode()
+            value = (
+                None
+                if self.rng.random() < TOMBSTONE_PROBABILITY
+                else str(self.recorder.next_value()).encode()
+            )
             self.ledger.uncertain.setdefault(key, set()).add(value)
             self._written[key] = (-1, value)
             self._written[key] = (await self.write(TOPIC, 0, [(key, value)]), value)
@@ -131,7 +165,14 @@ class TableNoise(Producer):
 
     async def _send_one(self) -> None:
         keys = self.rng.sample((b"noise-0", b"noise-1", b"noise-2"), 2)
-        await self._settle(encode_batch([Record(index, 1_700_000_000_000, key, bytes(40), ()) for index, key in enumerate(keys)]))
+        await self._settle(
+            encode_batch(
+                [
+                    Record(index, 1_700_000_000_000, key, bytes(40), ())
+                    for index, key in enumerate(keys)
+                ]
+            )
+        )
 
 
 class TableReader(Client):
@@ -147,7 +188,10 @@ class TableReader(Client):
             await self.pause(2_000)
 
     async def read_to_end(self, *, tries_max: int | None = None) -> None:
-        """Read the table and report what is wrong. Stop after `tries_max` failed fetches; None means never."""
+        """Read the table and report what is wrong.
+
+        Stop after `tries_max` failed fetches; None means never.
+        """
         acknowledged = dict(self.ledger.acknowledged)
         position, records, failures = 0, list[Seen](), 0
         is_leader_sure = False
@@ -165,7 +209,9 @@ class TableReader(Client):
                 continue
             records += found
             # An open transaction may hide records that were acknowledged before.
-            if position >= end_offset and all(position > offset for offset, _ in acknowledged.values()):
+            if position >= end_offset and all(
+                position > offset for offset, _ in acknowledged.values()
+            ):
                 for problem in self.ledger.problems(acknowledged, records):
                     self.recorder.report(f"a read of {TOPIC}: {problem}")
                 return
@@ -196,9 +242,21 @@ class TableReader(Client):
             "fetch_offset": position,
             "partition_max_bytes": self.rng.choice((100, 1 << 20)),
         }
-        fields = {"replica_id": -1, "max_wait": 100, "min_bytes": 1, "max_bytes": 1 << 22, "isolation_level": 1}
-        found = await self.ask_for_records(port, {**fields, "topics": [{"topic": TOPIC, "partitions": [target]}]})
+        fields = {
+            "replica_id": -1,
+            "max_wait": 100,
+            "min_bytes": 1,
+            "max_bytes": 1 << 22,
+            "isolation_level": 1,
+        }
+        found = await self.ask_for_records(
+            port, {**fields, "topics": [{"topic": TOPIC, "partitions": [target]}]}
+        )
         if found.error_code != ErrorCode.none:
             raise Refused(f"fetch of {TOPIC}: {found.error_code!r}")
-        aborted = [(each.producer_id, each.first_offset) for each in found.aborted_transactions or ()]
-        return found.last_stable_offset, *committed_in(bytes(found.records or b""), aborted, position)
+        aborted = [
+            (each.producer_id, each.first_offset) for each in found.aborted_transactions or ()
+        ]
+        return found.last_stable_offset, *committed_in(
+            bytes(found.records or b""), aborted, position
+        )

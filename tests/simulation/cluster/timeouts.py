@@ -18,11 +18,15 @@ CHECKER: Final = "aborted early"
 
 @contextlib.contextmanager
 def watching(report: Callable[[str], None]) -> Iterator[None]:
-    """Report each transaction whose coordinator says that it took too long, but that began less than TIMEOUT_MS ago."""
+    """Report each transaction whose coordinator says that it took too long, but that began less
+    than TIMEOUT_MS ago.
+    """
     loop = asyncio.get_running_loop()
     began_s: dict[str, float] = {}
 
-    def begin(right: Any, self: TransactionShard, transactional_id: str, *args: Any, **kwargs: Any) -> Any:
+    def begin(
+        right: Any, self: TransactionShard, transactional_id: str, *args: Any, **kwargs: Any
+    ) -> Any:
         known = self.transactions.get(transactional_id)
         if known is None or known.state.label != "Ongoing":
             began_s[transactional_id] = loop.time()
@@ -31,8 +35,14 @@ def watching(report: Callable[[str], None]) -> Iterator[None]:
     def end(right: Any, self: TransactionCoordinators, work: Any) -> Any:
         took_s = loop.time() - began_s[work.transactional_id]
         if work.has_timed_out and took_s < TIMEOUT_MS / 1000 / (1 + DRIFT_MAX) - 0.001:
-            report(f"{CHECKER}: at {loop.time():.3f} s: the transaction of {work.transactional_id}, after {took_s:.3f} s")
+            report(
+                f"{CHECKER}: at {loop.time():.3f} s: the transaction of {work.transactional_id}, "
+                f"after {took_s:.3f} s"
+            )
         return right(self, work)
 
-    with around(TransactionShard, "add_partitions", begin), around(TransactionCoordinators, "_write_markers", end):
+    with (
+        around(TransactionShard, "add_partitions", begin),
+        around(TransactionCoordinators, "_write_markers", end),
+    ):
         yield

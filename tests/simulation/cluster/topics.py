@@ -1,4 +1,6 @@
-"""A client that creates and deletes a topic with the same name again and again, and writes to it meanwhile."""
+"""A client that creates and deletes a topic with the same name again and again, and writes to it
+meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -33,10 +35,14 @@ class TopicChurn:
         rng = self._admin.rng
         while loop.time() < until_s:
             self._count += 1
-            topic_id = await self._admin.create_topic(TOPIC, partitions=1, replicas=3, configs={"min.insync.replicas": "2"})
+            topic_id = await self._admin.create_topic(
+                TOPIC, partitions=1, replicas=3, configs={"min.insync.replicas": "2"}
+            )
             self.name = f"{TOPIC}-0 of life {self._count}"
             args = (f"{self._process}.{self._count}", *self._args[1:])
-            producer = Producer(*args, topic=TOPIC, partition=0, acks=-1, idempotent=True, name=self.name)
+            producer = Producer(
+                *args, topic=TOPIC, partition=0, acks=-1, idempotent=True, name=self.name
+            )
             producer.topic_id = topic_id
             producer.insist_ms = 4_000
             await producer.run(until_s=min(until_s, loop.time() + rng.uniform(0.5, LIFE_S_MAX)))
@@ -49,4 +55,6 @@ class TopicChurn:
     async def read_to_end(self) -> None:
         """Read the topic at the end, if it was not deleted."""
         if self.name:
-            await Consumer("final churn", *self._args[1:], topic=TOPIC, partition=0, name=self.name).read_to_end()
+            await Consumer(
+                "final churn", *self._args[1:], topic=TOPIC, partition=0, name=self.name
+            ).read_to_end()

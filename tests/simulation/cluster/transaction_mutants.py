@@ -1,4 +1,6 @@
-"""Planted bugs in transactions: of the coordinator, of the leaders' logs, and of the groups' offsets."""
+"""Planted bugs in transactions: of the coordinator, of the leaders' logs, and of the groups'
+offsets.
+"""
 
 from __future__ import annotations
 
@@ -35,14 +37,18 @@ from tests.simulation.cluster.planting import mutant as planted
 
 mutant = partial(planted, needs_transactions=True)
 
-# --- the coordinator --------------------------------------------------------------------------------------------------
+# --- the coordinator ------------------------------------------------------------------------------
 
 
 @mutant("the end of a transaction is answered before it is replicated")
 def transaction_end_not_replicated() -> Any:
     def wrong(right: Any, self: CoordinatorLog[Any], pairs: Any, turn: Any, *args: Any) -> None:
         right(self, pairs, turn, *args)
-        if self._partition.topic == TRANSACTION_STATE_TOPIC and turn.ticket is not None and turn.outcome.reply is not LATER:
+        if (
+            self._partition.topic == TRANSACTION_STATE_TOPIC
+            and turn.ticket is not None
+            and turn.outcome.reply is not LATER
+        ):
             _answer(turn.ticket, turn.outcome.reply)
 
     return around(CoordinatorLog, "append", wrong)
@@ -50,8 +56,14 @@ def transaction_end_not_replicated() -> Any:
 
 @mutant("the coordinator accepts an old producer epoch")
 def transaction_of_an_old_epoch() -> Any:
-    def wrong(right: Any, self: TransactionShard, transactional_id: str, producer: Any) -> Transaction:
-        transaction: Transaction = right(self, transactional_id, producer._replace(epoch=self.transactions[transactional_id].epoch))
+    def wrong(
+        right: Any, self: TransactionShard, transactional_id: str, producer: Any
+    ) -> Transaction:
+        transaction: Transaction = right(
+            self,
+            transactional_id,
+            producer._replace(epoch=self.transactions[transactional_id].epoch),
+        )
         return transaction
 
     return around(TransactionShard, "_of", wrong)
@@ -59,10 +71,24 @@ def transaction_of_an_old_epoch() -> Any:
 
 @mutant("a transaction that times out does not get a new epoch")
 def timeout_without_a_new_epoch() -> Any:
-    def wrong(right: Any, transactional_id: str, ongoing: Transaction, reply: Any, context: Any, *, has_timed_out: bool = False) -> Any:
+    def wrong(
+        right: Any,
+        transactional_id: str,
+        ongoing: Transaction,
+        reply: Any,
+        context: Any,
+        *,
+        has_timed_out: bool = False,
+    ) -> Any:
         if not has_timed_out:  # Another producer takes over.
             return right(transactional_id, ongoing, reply, context)
-        prepared = ongoing.prepared(committed=False, is_bumped=False, client_version=0, new_id=None, now_ms=context.now.wall_ms)
+        prepared = ongoing.prepared(
+            committed=False,
+            is_bumped=False,
+            client_version=0,
+            new_id=None,
+            now_ms=context.now.wall_ms,
+        )
         return shards._end(transactional_id, prepared, reply, context)
 
     return around(shards, "_fence", wrong)
@@ -80,7 +106,8 @@ def timeouts_by_the_wall_clock() -> Any:
             return deadline_ms
         assert self._now is not None
         left = left_ms(self, transaction)
-        return self._now.monotonic_ms + (0 if left > 2 * transaction.timeout_ms else left)  # The clock was set back.
+        # The clock was set back.
+        return self._now.monotonic_ms + (0 if left > 2 * transaction.timeout_ms else left)
 
     def expire(right: Any, self: TransactionShard, transactional_id: str, context: Any) -> Any:
         self._note(context)
@@ -111,7 +138,15 @@ def markers_sent_once() -> Any:
 
 @mutant("a new producer does not abort the transaction of the last one")
 def open_transaction_inherited() -> Any:
-    def wrong(right: Any, transactional_id: str, ongoing: Transaction, reply: Any, context: Any, *, has_timed_out: bool = False) -> Any:
+    def wrong(
+        right: Any,
+        transactional_id: str,
+        ongoing: Transaction,
+        reply: Any,
+        context: Any,
+        *,
+        has_timed_out: bool = False,
+    ) -> Any:
         if has_timed_out:
             return right(transactional_id, ongoing, reply, context, has_timed_out=True)
         bumped = msgspec.structs.replace(ongoing, epoch=ongoing.epoch + 1)
@@ -120,7 +155,7 @@ def open_transaction_inherited() -> Any:
     return around(shards, "_fence", wrong)
 
 
-# --- the logs ---------------------------------------------------------------------------------------------------------
+# --- the logs -------------------------------------------------------------------------------------
 
 
 @mutant("a leader answers the coordinator before it writes the marker")
@@ -143,15 +178,30 @@ def marker_written_later() -> Any:
 
 @mutant("late batches are appended without asking the coordinator")
 def transactions_not_verified() -> Any:
-    async def wrong(right: Any, self: TransactionVerifier, transactional_id: str, producer: Any, partitions: Any, *, adds: bool, **more: Any) -> Any:
-        return await right(self, transactional_id, producer, partitions, adds=adds, **more) if adds else dict.fromkeys(partitions, ErrorCode.none)
+    async def wrong(
+        right: Any,
+        self: TransactionVerifier,
+        transactional_id: str,
+        producer: Any,
+        partitions: Any,
+        *,
+        adds: bool,
+        **more: Any,
+    ) -> Any:
+        return (
+            await right(self, transactional_id, producer, partitions, adds=adds, **more)
+            if adds
+            else dict.fromkeys(partitions, ErrorCode.none)
+        )
 
     return around(TransactionVerifier, "verify", wrong)
 
 
 @mutant("the last stable offset ignores open transactions")
 def stable_offset_ignores_open_transactions() -> Any:
-    return mock.patch.object(OpenTransactions, "stable_offset", lambda self, high_watermark: high_watermark)
+    return mock.patch.object(
+        OpenTransactions, "stable_offset", lambda self, high_watermark: high_watermark
+    )
 
 
 @mutant("the index of aborted transactions is lost when a segment is rolled")
@@ -179,7 +229,11 @@ def open_transactions_lost_at_a_restart() -> Any:
 @mutant("readers are told only of transactions that were aborted in what they read")
 def earlier_aborted_transactions_left_out() -> Any:
     def wrong(right: Any, self: LogSegments, start_offset: int, end_offset: int) -> Any:
-        return [transaction for transaction in right(self, start_offset, end_offset) if transaction.first_offset >= start_offset]
+        return [
+            transaction
+            for transaction in right(self, start_offset, end_offset)
+            if transaction.first_offset >= start_offset
+        ]
 
     return around(LogSegments, "aborted_between", wrong)
 
@@ -189,7 +243,14 @@ def compaction_takes_markers() -> Any:
     def end(right: Any, self: TransactionTracker, header: Any) -> Any:
         return False, right(self, header)[1]
 
-    def without_marker(self: CompactionFilter, header: Any, batch: Any, *, is_last_of_producer: bool, must_stay: bool) -> Any:
+    def without_marker(
+        self: CompactionFilter,
+        header: Any,
+        batch: Any,
+        *,
+        is_last_of_producer: bool,
+        must_stay: bool,
+    ) -> Any:
         return without_records(header) if must_stay else None
 
     stack = contextlib.ExitStack()
@@ -198,12 +259,16 @@ def compaction_takes_markers() -> Any:
     return stack
 
 
-# --- groups -----------------------------------------------------------------------------------------------------------
+# --- groups ---------------------------------------------------------------------------------------
 
 
 @mutant("the offsets of aborted transactions are kept")
 def offsets_of_aborted_transactions_kept() -> Any:
-    return around(Offsets, "end_transaction", lambda right, self, producer_id, **_: right(self, producer_id, committed=True))
+    return around(
+        Offsets,
+        "end_transaction",
+        lambda right, self, producer_id, **_: right(self, producer_id, committed=True),
+    )
 
 
 @mutant("groups answer with old offsets while newer ones are pending")

@@ -1,4 +1,6 @@
-"""A transactional producer, as the Java client behaves, with the old protocol or with transactions of version 2 (KIP-890)."""
+"""A transactional producer, as the Java client behaves, with the old protocol or with transactions
+of version 2 (KIP-890).
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,8 @@ ABORTED_SHARE: Final = 0.2  # Share of the transactions that clients abort on pu
 # Share of the requests that the client gives up early, while they may still be in flight.
 GIVE_UP_SHARE: Final = 0.1
 GIVE_UP_SHARE_OF_WRITES: Final = 0.5
-HELD_SHARE: Final = 0.03  # Share of the writes that the network delivers after the client has given them up.
+# Share of the writes that the network delivers after the client has given them up.
+HELD_SHARE: Final = 0.03
 OLD_VERSIONS: Final = {
     ApiKey.INIT_PRODUCER_ID: 4,
     ApiKey.ADD_PARTITIONS_TO_TXN: 3,
@@ -30,9 +33,21 @@ OLD_VERSIONS: Final = {
     ApiKey.TXN_OFFSET_COMMIT: 3,
     ApiKey.END_TXN: 3,
 }
-NEW_VERSIONS: Final = {ApiKey.INIT_PRODUCER_ID: 5, ApiKey.PRODUCE: 12, ApiKey.TXN_OFFSET_COMMIT: 5, ApiKey.END_TXN: 5}
-# Another producer has taken over, or a coordinator that has been replaced does not know the producer yet.
-FENCED: Final = frozenset({ErrorCode.invalid_producer_epoch, ErrorCode.producer_fenced, ErrorCode.invalid_producer_id_mapping})
+NEW_VERSIONS: Final = {
+    ApiKey.INIT_PRODUCER_ID: 5,
+    ApiKey.PRODUCE: 12,
+    ApiKey.TXN_OFFSET_COMMIT: 5,
+    ApiKey.END_TXN: 5,
+}
+# Another producer has taken over, or a coordinator that has been replaced does not know the
+# producer yet.
+FENCED: Final = frozenset(
+    {
+        ErrorCode.invalid_producer_epoch,
+        ErrorCode.producer_fenced,
+        ErrorCode.invalid_producer_id_mapping,
+    }
+)
 ABORTABLE: Final = frozenset(
     {
         ErrorCode.transaction_abortable,
@@ -61,7 +76,9 @@ RETRIED: Final = frozenset(
         ErrorCode.unknown_topic_or_partition,
     }
 )
-NOT_EXECUTED: Final = frozenset({ErrorCode.concurrent_transactions, ErrorCode.coordinator_load_in_progress})
+NOT_EXECUTED: Final = frozenset(
+    {ErrorCode.concurrent_transactions, ErrorCode.coordinator_load_in_progress}
+)
 
 
 class Aborted(Exception):
@@ -69,14 +86,18 @@ class Aborted(Exception):
 
 
 class Fenced(Exception):
-    """The client can't continue with its producer epoch, or it has crashed. It begins again with InitProducerId."""
+    """The client can't continue with its producer epoch, or it has crashed.
+
+    It begins again with InitProducerId.
+    """
 
 
 class TransactionalProducer(Client):
     """Runs one transaction at a time, with one request at a time.
 
-    The old protocol has a known flaw: a late request can belong to the next transaction, because the epoch is the same. Like the Java client after a
-    failed batch, the producer then asks for a new epoch, here after every request without an answer. Version 2 needs no such care.
+    The old protocol has a known flaw: a late request can belong to the next transaction, because
+    the epoch is the same. Like the Java client after a failed batch, the producer then asks for a
+    new epoch, here after every request without an answer. Version 2 needs no such care.
     """
 
     def __init__(self, *args: Any, transactional_id: str, is_old: bool) -> None:
@@ -100,12 +121,19 @@ class TransactionalProducer(Client):
         self.transactional_id, self._producer = transactional_id, None
 
     async def begin_anew(self) -> bool:
-        """Get a new epoch as a client that has just started. Return False if that is not possible now."""
+        """Get a new epoch as a client that has just started.
+
+        Return False if that is not possible now.
+        """
         self._producer = None
         return await self._init()
 
     async def transact(self, work: Callable[[], Awaitable[bool]]) -> str:
-        """Run `work` in a transaction. It returns whether to commit. Return "ok" if the transaction is committed, "fail" if not, else "info"."""
+        """Run `work` in a transaction.
+
+        It returns whether to commit. Return "ok" if the transaction is committed, "fail" if not,
+        else "info".
+        """
         if self._producer is None and not await self._init():
             return "fail"
         self._operation = self.recorder.invoke("transaction", self.process)
@@ -126,7 +154,8 @@ class TransactionalProducer(Client):
         except Fenced:
             self._producer = None
         if outcome == "info" and self._unsure == unsure:
-            outcome = "fail"  # The coordinator has refused to commit, and no other request to commit was sent.
+            # The coordinator has refused to commit, and no other request to commit was sent.
+            outcome = "fail"
         self.recorder.end(self._operation, outcome)
         if self._is_old and self._unsure and self._producer is not None:
             await self._init()
@@ -148,7 +177,10 @@ class TransactionalProducer(Client):
             self._take_epoch(answer)
 
     async def _init(self) -> bool:
-        """Get a producer id and epoch, or the next epoch. Return False if that is not possible now."""
+        """Get a producer id and epoch, or the next epoch.
+
+        Return False if that is not possible now.
+        """
         producer_id, epoch = self._producer or (-1, -1)
         fields = {
             "transactional_id": self.transactional_id,
@@ -157,7 +189,11 @@ class TransactionalProducer(Client):
             "producer_epoch": epoch,
         }
         try:
-            self._take_epoch(await self._coordinate(ApiKey.INIT_PRODUCER_ID, fields, lambda answer: answer.error_code))
+            self._take_epoch(
+                await self._coordinate(
+                    ApiKey.INIT_PRODUCER_ID, fields, lambda answer: answer.error_code
+                )
+            )
         except (Aborted, Fenced):
             self._producer = None
             return False
@@ -170,12 +206,21 @@ class TransactionalProducer(Client):
 
     def _identity(self) -> dict[str, Any]:
         assert self._producer is not None
-        return {"transactional_id": self.transactional_id, "producer_id": self._producer[0], "producer_epoch": self._producer[1]}
+        return {
+            "transactional_id": self.transactional_id,
+            "producer_id": self._producer[0],
+            "producer_epoch": self._producer[1],
+        }
 
-    # --- inside a transaction -----------------------------------------------------------------------------------------
+    # --- inside a transaction ---------------------------------------------------------------------
 
-    async def send(self, topic: str, partition: int, fields_of: Sequence[Mapping[str, Any]]) -> None:
-        """Write one record for each element, which has more fields for the history. Raises Aborted, Fenced."""
+    async def send(
+        self, topic: str, partition: int, fields_of: Sequence[Mapping[str, Any]]
+    ) -> None:
+        """Write one record for each element, which has more fields for the history.
+
+        Raises Aborted, Fenced.
+        """
         operations = [
             self.recorder.invoke(
                 "send",
@@ -189,11 +234,17 @@ class TransactionalProducer(Client):
             )
             for fields in fields_of
         ]
-        offset = await self.write(topic, partition, [(None, str(operation.fields["value"]).encode()) for operation in operations])
+        offset = await self.write(
+            topic,
+            partition,
+            [(None, str(operation.fields["value"]).encode()) for operation in operations],
+        )
         for index, operation in enumerate(operations):
             self.recorder.end(operation, "ok", offset=offset + index)
 
-    async def write(self, topic: str, partition: int, pairs: Sequence[tuple[bytes | None, bytes | None]]) -> int:
+    async def write(
+        self, topic: str, partition: int, pairs: Sequence[tuple[bytes | None, bytes | None]]
+    ) -> int:
         """Write one batch of keys and values, and return its offset. Raises Aborted, Fenced."""
         place = (topic, partition)
         if self._is_old and place not in self._in_transaction:
@@ -202,12 +253,19 @@ class TransactionalProducer(Client):
             await self._coordinate(
                 ApiKey.ADD_PARTITIONS_TO_TXN,
                 wanted,
-                lambda answer: answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code,
+                lambda answer: (
+                    answer.results_by_topic_v3_and_below[0]
+                    .results_by_partition[0]
+                    .partition_error_code
+                ),
             )
         self._in_transaction.add(place)
         assert self._producer is not None
         batch = encode_batch(
-            [Record(index, 1_700_000_000_000, key, value) for index, (key, value) in enumerate(pairs)],
+            [
+                Record(index, 1_700_000_000_000, key, value)
+                for index, (key, value) in enumerate(pairs)
+            ],
             producer_id=self._producer[0],
             producer_epoch=self._producer[1],
             base_sequence=self._sequences.get(place, 0),
@@ -220,10 +278,17 @@ class TransactionalProducer(Client):
     async def _produce(self, topic: str, partition: int, batch: bytes) -> int:
         """Return the offset of the batch. Raises Aborted, Fenced."""
         data = [{"name": topic, "partition_data": [{"index": partition, "records": batch}]}]
-        fields = {"transactional_id": self.transactional_id, "acks": -1, "timeout": 4_000, "topic_data": data}
+        fields = {
+            "transactional_id": self.transactional_id,
+            "acks": -1,
+            "timeout": 4_000,
+            "topic_data": data,
+        }
 
         async def ask() -> tuple[int, Fields]:
-            answer = await self._ask(await self.leader_port(topic, partition), ApiKey.PRODUCE, fields)
+            answer = await self._ask(
+                await self.leader_port(topic, partition), ApiKey.PRODUCE, fields
+            )
             result = answer.responses[0].partition_responses[0]
             return result.error_code, result
 
@@ -231,55 +296,108 @@ class TransactionalProducer(Client):
             self._unsure += 1
             self._held.append(asyncio.ensure_future(self._deliver_late(ask)))
             raise Aborted("the network holds the write back")
-        return (await self._insist(ApiKey.PRODUCE, ask, forget=lambda: self.forget_leader(topic, partition))).base_offset
+        return (
+            await self._insist(
+                ApiKey.PRODUCE, ask, forget=lambda: self.forget_leader(topic, partition)
+            )
+        ).base_offset
 
     async def _deliver_late(self, ask: Callable[[], Awaitable[object]]) -> None:
-        """Deliver a write that the client has given up. Meanwhile it has probably aborted the transaction."""
+        """Deliver a write that the client has given up.
+
+        Meanwhile it has probably aborted the transaction.
+        """
         await asyncio.sleep(self.rng.random())
         with contextlib.suppress(Gone, PeerUnreachable):
             await ask()
 
-    async def send_offsets(self, group: str, offsets: Mapping[Partition, int], *, generation: int = -1, member_id: str = "") -> None:
+    async def send_offsets(
+        self,
+        group: str,
+        offsets: Mapping[Partition, int],
+        *,
+        generation: int = -1,
+        member_id: str = "",
+    ) -> None:
         """Commit a group's offsets with the transaction. Raises Aborted, Fenced."""
         operation = self.recorder.invoke(
             "commit",
             self.process,
             group=group,
-            offsets={f"{topic}-{partition}": offset for (topic, partition), offset in offsets.items()},
+            offsets={
+                f"{topic}-{partition}": offset for (topic, partition), offset in offsets.items()
+            },
             transaction=self._operation.id,
         )
         if self._is_old and group not in self._in_transaction:
-            await self._coordinate(ApiKey.ADD_OFFSETS_TO_TXN, {**self._identity(), "group_id": group}, lambda answer: answer.error_code)
+            await self._coordinate(
+                ApiKey.ADD_OFFSETS_TO_TXN,
+                {**self._identity(), "group_id": group},
+                lambda answer: answer.error_code,
+            )
         self._in_transaction.add(group)
-        fields = {**self._identity(), "group_id": group, "generation_id": generation, "member_id": member_id, "topics": by_topic(offsets)}
+        fields = {
+            **self._identity(),
+            "group_id": group,
+            "generation_id": generation,
+            "member_id": member_id,
+            "topics": by_topic(offsets),
+        }
 
         async def ask() -> tuple[int, Fields]:
-            answer = await self._ask(await coordinator_of(self, group), ApiKey.TXN_OFFSET_COMMIT, fields)
-            return max(item.error_code for topic in answer.topics for item in topic.partitions), answer
+            answer = await self._ask(
+                await coordinator_of(self, group), ApiKey.TXN_OFFSET_COMMIT, fields
+            )
+            return max(
+                item.error_code for topic in answer.topics for item in topic.partitions
+            ), answer
 
-        await self._insist(ApiKey.TXN_OFFSET_COMMIT, ask, forget=lambda: self.coordinators.pop(group, None))
+        await self._insist(
+            ApiKey.TXN_OFFSET_COMMIT, ask, forget=lambda: self.coordinators.pop(group, None)
+        )
         self.recorder.end(operation, "ok")
 
-    # --- requests -----------------------------------------------------------------------------------------------------
+    # --- requests ---------------------------------------------------------------------------------
 
-    async def _coordinate(self, api_key: ApiKey, fields: Mapping[str, Any], code_of: Callable[[Fields], int]) -> Fields:
+    async def _coordinate(
+        self, api_key: ApiKey, fields: Mapping[str, Any], code_of: Callable[[Fields], int]
+    ) -> Fields:
         """Ask the transaction coordinator. Raises Aborted, Fenced."""
 
         async def ask() -> tuple[int, Fields]:
-            answer = await self._ask(await coordinator_of(self, self.transactional_id, key_type=TRANSACTION), api_key, fields)
+            answer = await self._ask(
+                await coordinator_of(self, self.transactional_id, key_type=TRANSACTION),
+                api_key,
+                fields,
+            )
             return code_of(answer), answer
 
-        return await self._insist(api_key, ask, forget=lambda: self.coordinators.pop(self.transactional_id, None))
+        return await self._insist(
+            api_key, ask, forget=lambda: self.coordinators.pop(self.transactional_id, None)
+        )
 
     async def _ask(self, port: int, api_key: ApiKey, fields: Mapping[str, Any]) -> Fields:
         version = (OLD_VERSIONS if self._is_old else NEW_VERSIONS)[api_key]
         return await self.ask(port, api_key, dict(fields), version=version)
 
-    async def _insist(self, api_key: ApiKey, ask: Callable[[], Awaitable[tuple[int, Fields]]], *, forget: Callable[[], object]) -> Fields:
-        """Repeat a request until it succeeds. `ask` returns the error code and the answer. Raises Aborted, also after a while, and Fenced."""
+    async def _insist(
+        self,
+        api_key: ApiKey,
+        ask: Callable[[], Awaitable[tuple[int, Fields]]],
+        *,
+        forget: Callable[[], object],
+    ) -> Fields:
+        """Repeat a request until it succeeds.
+
+        `ask` returns the error code and the answer. Raises Aborted, also after a while, and Fenced.
+        """
         loop = asyncio.get_running_loop()
-        gives_up_early = self.rng.random() < (GIVE_UP_SHARE_OF_WRITES if api_key == ApiKey.PRODUCE else GIVE_UP_SHARE)
-        deadline_s = loop.time() + (self.rng.randint(*GIVE_UP_MS) if gives_up_early else INSIST_MS) / 1000
+        gives_up_early = self.rng.random() < (
+            GIVE_UP_SHARE_OF_WRITES if api_key == ApiKey.PRODUCE else GIVE_UP_SHARE
+        )
+        deadline_s = (
+            loop.time() + (self.rng.randint(*GIVE_UP_MS) if gives_up_early else INSIST_MS) / 1000
+        )
         while loop.time() < deadline_s:
             try:
                 async with asyncio.timeout_at(deadline_s):
@@ -293,14 +411,22 @@ class TransactionalProducer(Client):
                 if code == ErrorCode.none:
                     return answer
                 self._unsure += code in RETRIED - NOT_EXECUTED
-            # As in Kafka, a client of version 2 gets INVALID_TXN_STATE if it commits a transaction that has timed out.
-            if code in FENCED or (api_key == ApiKey.END_TXN and code == ErrorCode.invalid_txn_state):
+            # As in Kafka, a client of version 2 gets INVALID_TXN_STATE if it commits a transaction
+            # that has timed out.
+            if code in FENCED or (
+                api_key == ApiKey.END_TXN and code == ErrorCode.invalid_txn_state
+            ):
                 raise Fenced(ErrorCode(code).name)
             # A leader or coordinator that has been replaced may not know of the transaction.
-            if code in ABORTABLE or (api_key in (ApiKey.PRODUCE, ApiKey.TXN_OFFSET_COMMIT) and code == ErrorCode.invalid_txn_state):
+            if code in ABORTABLE or (
+                api_key in (ApiKey.PRODUCE, ApiKey.TXN_OFFSET_COMMIT)
+                and code == ErrorCode.invalid_txn_state
+            ):
                 raise Aborted(ErrorCode(code).name)
             if code not in RETRIED:
-                self.recorder.report(f"{self.process} got {ErrorCode(code).name} for {api_key.name}")
+                self.recorder.report(
+                    f"{self.process} got {ErrorCode(code).name} for {api_key.name}"
+                )
                 raise Fenced(ErrorCode(code).name)
             forget()
             await self.pause()

@@ -1,7 +1,9 @@
-"""Checks that no turn of the event loop handles many records, partitions or groups. The virtual clock does not see computing time.
+"""Checks that no turn of the event loop handles many records, partitions or groups.
 
-Simulated clusters are small, so this module also makes raftlog's own slices small. A loop that does not yield is then found after a few dozen records
-instead of a million.
+The virtual clock does not see computing time.
+
+Simulated clusters are small, so this module also makes raftlog's own slices small. A loop that does
+not yield is then found after a few dozen records instead of a million.
 """
 
 from __future__ import annotations
@@ -40,13 +42,18 @@ def watching(report: Callable[[str], None]) -> Iterator[None]:
             turn, handled = loop.turn_count, 0
         handled += 1
         if handled == HANDLED_MAX + 1:
-            report(f"{CHECKER}: at {loop.time():.3f} s: more than {HANDLED_MAX} calls without yielding, the last one of {right.__qualname__}")
+            report(
+                f"{CHECKER}: at {loop.time():.3f} s: more than {HANDLED_MAX} calls without "
+                f"yielding, the last one of {right.__qualname__}"
+            )
         return right(*args, **kwargs)
 
     with contextlib.ExitStack() as stack:
         for owner, name in COUNTED:
             stack.enter_context(around(owner, name, count))
-        stack.enter_context(around(quorum, "Sizes", lambda right, **sizes: right(**sizes, records_per_turn=20)))
+        stack.enter_context(
+            around(quorum, "Sizes", lambda right, **sizes: right(**sizes, records_per_turn=20))
+        )
         stack.enter_context(mock.patch.object(replay, "STEPS_PER_SLICE", 20))
         stack.enter_context(mock.patch.object(roles, "ROLES_PER_SLICE_MAX", 10))
         stack.enter_context(mock.patch.object(slices, "STEPS_PER_SLICE_MAX", 20))

@@ -1,7 +1,8 @@
 """Files with the rules of Windows, and a virus scanner.
 
-The rules are the strictest ones: no open file can be renamed, replaced or removed, and neither can a directory with such a file below it.
-A method that has to wait for the scanner succeeds, as that of `OsFiles` does after its retries. If it would block, it tells `on_wait`.
+The rules are the strictest ones: no open file can be renamed, replaced or removed, and neither can
+a directory with such a file below it. A method that has to wait for the scanner succeeds, as that
+of `OsFiles` does after its retries. If it would block, it tells `on_wait`.
 """
 
 from __future__ import annotations
@@ -20,8 +21,10 @@ from raftlog.system import windows_paths
 from raftlog.testing.simulation.memory_files import MemoryFile, _Inode
 from tests.simulation.cluster.disks import CaselessMounts
 
-SCANNED_SHARE: Final = 0.3  # The scanner opens this share of the files that are closed after a write.
-LOOKED_AT_SHARE: Final = 0.02  # It holds this share of all other files when a node asks whether they are held.
+# The scanner opens this share of the files that are closed after a write.
+SCANNED_SHARE: Final = 0.3
+# It holds this share of all other files when a node asks whether they are held.
+LOOKED_AT_SHARE: Final = 0.02
 SCAN_S_MAX: Final = 0.4
 LONG_SCAN_SHARE: Final = 0.02
 LONG_SCAN_S: Final = 2.5
@@ -42,7 +45,13 @@ def _problem_of(path: str, spell: Callable[[str], str]) -> str | None:
         return "the syntax of the name is incorrect"
     if spelled.startswith(windows_paths.LITERAL):
         return None
-    return "the path is too long" if len(spelled) > PATH_CHARACTERS_MAX else "it names a device" if any(map(DEVICE.fullmatch, names)) else None
+    return (
+        "the path is too long"
+        if len(spelled) > PATH_CHARACTERS_MAX
+        else "it names a device"
+        if any(map(DEVICE.fullmatch, names))
+        else None
+    )
 
 
 class _WindowsFile(MemoryFile):
@@ -70,7 +79,14 @@ class _WindowsFile(MemoryFile):
 
 
 class WindowsMounts(CaselessMounts):
-    def __init__(self, *, rng: random.Random, now_s: Callable[[], float], on_wait: Callable[[str, str], object], **options: Any) -> None:
+    def __init__(
+        self,
+        *,
+        rng: random.Random,
+        now_s: Callable[[], float],
+        on_wait: Callable[[str, str], object],
+        **options: Any,
+    ) -> None:
         super().__init__(**options)
         self.now_s = now_s
         self.opened: Counter[_Inode] = Counter()
@@ -86,10 +102,17 @@ class WindowsMounts(CaselessMounts):
     def scan(self, inode: _Inode, *, share: float) -> None:
         """Let the scanner open a file with this probability."""
         if share and self._rng.random() < share:
-            self.hold(inode, LONG_SCAN_S if self._rng.random() < LONG_SCAN_SHARE else self._rng.uniform(0, SCAN_S_MAX))
+            self.hold(
+                inode,
+                LONG_SCAN_S
+                if self._rng.random() < LONG_SCAN_SHARE
+                else self._rng.uniform(0, SCAN_S_MAX),
+            )
 
     def hold(self, inode: _Inode, for_s: float) -> None:
-        self._scanned_until_s[inode] = max(self._scanned_until_s.get(inode, 0), self.now_s() + for_s)
+        self._scanned_until_s[inode] = max(
+            self._scanned_until_s.get(inode, 0), self.now_s() + for_s
+        )
 
     def spelled(self, path: str) -> str:
         if problem := _problem_of(path, windows_paths.literal_path):
@@ -99,7 +122,11 @@ class WindowsMounts(CaselessMounts):
     def _at_or_below(self, *paths: str) -> list[_Inode]:
         found = []
         for path in map(self.spelled, paths):
-            found += [self._names[path]] if path in self._names else [inode for name, inode in self._names.items() if name.startswith(f"{path}/")]
+            found += (
+                [self._names[path]]
+                if path in self._names
+                else [inode for name, inode in self._names.items() if name.startswith(f"{path}/")]
+            )
         return found
 
     def _is_scanned(self, inodes: list[_Inode]) -> bool:
@@ -129,7 +156,11 @@ class WindowsMounts(CaselessMounts):
 
     def try_rename(self, source: str, target: str) -> bool:
         inodes = self._at_or_below(source, target)
-        if self._is_open(inodes) or self._is_scanned(inodes) or any(self.in_thread_until_s.get(inode, 0) > self.now_s() for inode in inodes):
+        if (
+            self._is_open(inodes)
+            or self._is_scanned(inodes)
+            or any(self.in_thread_until_s.get(inode, 0) > self.now_s() for inode in inodes)
+        ):
             return False
         self.rename(source, target)
         return True
@@ -137,7 +168,8 @@ class WindowsMounts(CaselessMounts):
     def rename(self, source: str, target: str) -> None:
         self._block("rename", source, target)
         if self.spelled(target) not in self._names and self.exists(target):
-            raise StorageError(f"can't rename {source}: access is denied")  # Not even an empty directory can be replaced.
+            # Not even an empty directory can be replaced.
+            raise StorageError(f"can't rename {source}: access is denied")
         super().rename(source, target)
 
     def remove(self, path: str) -> None:

@@ -11,7 +11,9 @@ from raftlog.system import windows_paths
 from tests.simulation.cluster.planting import mutant
 
 
-@mutant("the event loop waits for the virus scanner before it renames a deleted log", needs_windows=True)
+@mutant(
+    "the event loop waits for the virus scanner before it renames a deleted log", needs_windows=True
+)
 def event_loop_waits_for_the_scanner() -> Any:
     def wrong(self: DeferredRenames, log: Log, path: str) -> None:
         self._files.rename(log.directory, path)
@@ -20,6 +22,9 @@ def event_loop_waits_for_the_scanner() -> Any:
     return mock.patch.object(DeferredRenames, "rename", wrong)
 
 
-@mutant("paths are not spelled literally, so that the topic aux.events names a device", needs_windows=True)
+@mutant(
+    "paths are not spelled literally, so that the topic aux.events names a device",
+    needs_windows=True,
+)
 def paths_name_devices() -> Any:
     return mock.patch.object(windows_paths, "literal_path", windows_paths.absolute_path)

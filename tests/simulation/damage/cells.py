@@ -30,7 +30,9 @@ BATCH_FIELDS: Final = {
 }
 ANY_FILE: Final = ("zeroed block", "cut", "emptied", "missing", "older", "read error")
 # These belong to the quorum, and have a sweep of their own.
-OF_THE_QUORUM: Final = re.compile(r"__cluster_metadata-0/|^(meta\.properties|raftlog-directory\.json|bootstrap\.checkpoint)$")
+OF_THE_QUORUM: Final = re.compile(
+    r"__cluster_metadata-0/|^(meta\.properties|raftlog-directory\.json|bootstrap\.checkpoint)$"
+)
 
 
 @dataclass(frozen=True)
@@ -57,12 +59,23 @@ def cells_of(disk: Disk) -> Iterator[Cell]:
 
 def _damages_of(path: str) -> list[str]:
     if path.endswith(".log"):
-        return [*(f"{field} of the {which} batch" for field in BATCH_FIELDS for which in ("middle", "last")), "cut between batches", *ANY_FILE]
+        return [
+            *(
+                f"{field} of the {which} batch"
+                for field in BATCH_FIELDS
+                for which in ("middle", "last")
+            ),
+            "cut between batches",
+            *ANY_FILE,
+        ]
     return [*(f"bit at {percent} %" for percent in (0, 20, 40, 60, 80, 95, 100)), *ANY_FILE]
 
 
 def damage(files: MemoryFiles, directory: str, cell: Cell, older: Disk) -> range:
-    """Damage the file in place, as a disk does. Return the positions of the bytes that are affected."""
+    """Damage the file in place, as a disk does.
+
+    Return the positions of the bytes that are affected.
+    """
     path = f"{directory}/{cell.path}"
     if not files.exists(path):
         return range(0)
@@ -85,7 +98,11 @@ def _changed(content: bytearray, kind: str, older: bytes) -> tuple[bytes, range]
     if kind == "older":
         return older, range(len(older) if content.startswith(older) else 0, size)
     if kind in ("cut", "emptied", "cut between batches"):
-        starts = [position for position, _ in iterate_headers(content)] if kind == "cut between batches" else []
+        starts = (
+            [position for position, _ in iterate_headers(content)]
+            if kind == "cut between batches"
+            else []
+        )
         end = starts[len(starts) // 2] if starts else size * 2 // 3 if kind == "cut" else 0
         return content[:end], range(end, size)
     if kind == "zeroed block":

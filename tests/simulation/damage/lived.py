@@ -1,4 +1,6 @@
-"""A cluster that has lived: it has closed segments, aborted transactions, compacted keys, deleted records and several leader epochs."""
+"""A cluster that has lived: it has closed segments, aborted transactions, compacted keys, deleted
+records and several leader epochs.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +37,11 @@ SETTINGS: Final = {
     "log.scrub.interval.ms": "0",
     "leader.imbalance.check.interval.seconds": "1",
 }
-CLEANING: Final = {**SETTINGS, "log.cleaner.enable": "true", "log.cleaner.min.cleanable.ratio": "0.01"}
+CLEANING: Final = {
+    **SETTINGS,
+    "log.cleaner.enable": "true",
+    "log.cleaner.min.cleanable.ratio": "0.01",
+}
 
 Disk = dict[str, bytes]
 """The content of each file, by its path."""
@@ -43,7 +49,10 @@ Disk = dict[str, bytes]
 
 @dataclass(frozen=True)
 class View:
-    """What a replica serves. A compacted log has the same `table` on all replicas, but not the same records."""
+    """What a replica serves.
+
+    A compacted log has the same `table` on all replicas, but not the same records.
+    """
 
     start_offset: int
     end_offset: int
@@ -53,7 +62,9 @@ class View:
 
     @property
     def table(self) -> dict[bytes | None, bytes]:
-        return {key: value for key, value in dict(self.records.values()).items() if value is not None}
+        return {
+            key: value for key, value in dict(self.records.values()).items() if value is not None
+        }
 
 
 @dataclass(frozen=True)
@@ -93,16 +104,32 @@ class Cluster(SimulatedCluster):
     def is_in_sync(self) -> bool:
         """True if each replica of both topics has all records, and knows that they are committed."""
         for name in (PLAIN, COMPACTED):
-            replicas = [self.broker(node_id).replicas.partitions.by_name.get(name) for node_id in self.running]
+            replicas = [
+                self.broker(node_id).replicas.partitions.by_name.get(name)
+                for node_id in self.running
+            ]
             if len(self.state(name).isr) < len(self.running) or None in replicas:
                 return False
-            if len({offset for each in replicas for offset in (each.high_watermark, each.log.log_end_offset)}) > 1:
+            if (
+                len(
+                    {
+                        offset
+                        for each in replicas
+                        for offset in (each.high_watermark, each.log.log_end_offset)
+                    }
+                )
+                > 1
+            ):
                 return False
         return True
 
     def is_settled(self) -> bool:
         """True if all replicas are in sync, and node 1 leads."""
-        return self.state(COMPACTED) is not None and self.is_in_sync() and all(map(self.broker(1).replicas.is_leader, (PLAIN, COMPACTED)))
+        return (
+            self.state(COMPACTED) is not None
+            and self.is_in_sync()
+            and all(map(self.broker(1).replicas.is_leader, (PLAIN, COMPACTED)))
+        )
 
     async def scrub(self, node_id: int) -> ScrubReport:
         repairs = self.broker(node_id).repairs
@@ -123,24 +150,44 @@ class Cluster(SimulatedCluster):
             }
             for name, values in configs.items()
         ]
-        peer = await PeerConnection.open(self.network.view("test"), "127.0.0.1", self.bootstrap_ports()[0], client_id="test", timeout_ms=5000)
-        await peer.request(ApiKey.CREATE_TOPICS, {"topics": topics, "timeout": 5000}, timeout_ms=10_000)
+        peer = await PeerConnection.open(
+            self.network.view("test"),
+            "127.0.0.1",
+            self.bootstrap_ports()[0],
+            client_id="test",
+            timeout_ms=5000,
+        )
+        await peer.request(
+            ApiKey.CREATE_TOPICS, {"topics": topics, "timeout": 5000}, timeout_ms=10_000
+        )
         peer.close()
         await until(self.is_settled)
 
     async def write(self, name: TopicPartition, batch_count: int) -> None:
-        """Write batches of three records. Every fourth is a transaction, and every eighth is aborted."""
+        """Write batches of three records.
+
+        Every fourth is a transaction, and every eighth is aborted.
+        """
         replicas = self.broker(self.state(name).leader).replicas
         for number in range(batch_count):
             now_ms = self.clocks[1].wall_ms()
-            records = [Record(place, now_ms, b"key %d" % self._rng.randrange(60), self._value()) for place in range(3)]
+            records = [
+                Record(place, now_ms, b"key %d" % self._rng.randrange(60), self._value())
+                for place in range(3)
+            ]
             if number % 4:
                 await replicas.append_internal(name, encode_batch(records))
                 continue
             producer = {"producer_id": 1000 + number % 3, "producer_epoch": 0}
             verification = replicas.begin_verification(name, **producer, first_sequence=-1)
-            await replicas.append_internal(name, encode_batch(records, **producer, transactional=True), verification=verification)
-            await replicas.append_marker(name, **producer, marker=EndMarker(committed=number % 8 > 0, coordinator_epoch=0))
+            await replicas.append_internal(
+                name,
+                encode_batch(records, **producer, transactional=True),
+                verification=verification,
+            )
+            await replicas.append_marker(
+                name, **producer, marker=EndMarker(committed=number % 8 > 0, coordinator_epoch=0)
+            )
             await asyncio.sleep(0.01)
 
     def _value(self) -> bytes | None:
@@ -153,14 +200,27 @@ class Cluster(SimulatedCluster):
         offset = log.log_start_offset
         while offset < log.log_end_offset:
             try:
-                batches = await log.read_checked(offset, size_bytes_max=1000, end_offset=log.log_end_offset, minimum_one_batch=True)
+                batches = await log.read_checked(
+                    offset,
+                    size_bytes_max=1000,
+                    end_offset=log.log_end_offset,
+                    minimum_one_batch=True,
+                )
             except RecordsDamaged:
-                closed.append(range(offset, offset + 1) if not closed or closed[-1].stop < offset else range(closed.pop().start, offset + 1))
+                closed.append(
+                    range(offset, offset + 1)
+                    if not closed or closed[-1].stop < offset
+                    else range(closed.pop().start, offset + 1)
+                )
                 offset += 1
                 continue
             for header, batch in iterate_batches(batches):
                 aborted = log.segments.aborted_between(header.base_offset, header.end_offset)
-                is_aborted = any(each.producer_id == header.producer_id and each.first_offset <= header.base_offset for each in aborted)
+                is_aborted = any(
+                    each.producer_id == header.producer_id
+                    and each.first_offset <= header.base_offset
+                    for each in aborted
+                )
                 for record in () if header.is_control or is_aborted else iterate_records(batch):
                     if record.offset >= offset:
                         records[record.offset] = (record.key, record.value)
@@ -168,8 +228,13 @@ class Cluster(SimulatedCluster):
                 offset = header.end_offset
         return View(log.log_start_offset, log.log_end_offset, records, epochs, tuple(closed))
 
-    async def searches(self, node_id: int, name: TopicPartition, times_ms: range) -> list[int | None]:
-        found = [await timestamps.offset_for_timestamp(self.log(node_id, name), time_ms) for time_ms in times_ms]
+    async def searches(
+        self, node_id: int, name: TopicPartition, times_ms: range
+    ) -> list[int | None]:
+        found = [
+            await timestamps.offset_for_timestamp(self.log(node_id, name), time_ms)
+            for time_ms in times_ms
+        ]
         return [each and each.offset for each in found]
 
     def disk(self, node_id: int) -> Disk:
@@ -183,7 +248,12 @@ class Cluster(SimulatedCluster):
 
 def _paths_in(files: MemoryFiles, directory: str) -> list[str]:
     paths = [f"{directory}/{name}" for name in files.list(directory)]
-    return [inner for path in paths for inner in (_paths_in(files, path) or [path]) if inner in files._names]
+    return [
+        inner
+        for path in paths
+        for inner in (_paths_in(files, path) or [path])
+        if inner in files._names
+    ]
 
 
 def marking_all_logs() -> AbstractContextManager:
@@ -206,7 +276,9 @@ async def _live(nodes: int) -> Lived:
         await cluster.write(PLAIN, 22)
         await cluster.write(COMPACTED, 40)
         if is_last:
-            deleted = cluster.broker(1).replicas.delete_records(PLAIN, START_OFFSET, timeout_ms=5000)
+            deleted = cluster.broker(1).replicas.delete_records(
+                PLAIN, START_OFFSET, timeout_ms=5000
+            )
             await deleted if isinstance(deleted, asyncio.Future) else None
             await asyncio.sleep(3)  # The cleaner makes its rounds.
             await cluster.scrub(1)
@@ -218,4 +290,9 @@ async def _live(nodes: int) -> Lived:
     await until(cluster.is_in_sync)
     views = {name: await cluster.view(1, name) for name in (PLAIN, COMPACTED)}
     await cluster.stop_all()
-    return Lived({node_id: cluster.disk(node_id) for node_id in cluster.node_ids}, older_disks, views, cluster.loop.time())
+    return Lived(
+        {node_id: cluster.disk(node_id) for node_id in cluster.node_ids},
+        older_disks,
+        views,
+        cluster.loop.time(),
+    )

@@ -1,7 +1,7 @@
 """Simulates a quorum whose voters change while it works, with the same faults as `histories.py`.
 
-Five nodes run. Some of them are the voters of the settings. First these are written to the log, then an operator adds and removes voters
-again and again, through whichever node leads.
+Five nodes run. Some of them are the voters of the settings. First these are written to the log,
+then an operator adds and removes voters again and again, through whichever node leads.
 """
 
 from __future__ import annotations
@@ -27,11 +27,15 @@ NODES: Final = 5
 ASK_AGAIN_S: Final = 0.005
 DWELL_S: Final = 0.2  # Between two steps of the directed run.
 CHANGES_PER_S: Final = 6.0
-TOGETHER_S: Final = 0.2  # A leader keeps its term this long, although one of two followers is cut off.
-SETTLING_S: Final = 0.15  # Time for all to notice that a node has lost its disk, or that the voters change.
+# A leader keeps its term this long, although one of two followers is cut off.
+TOGETHER_S: Final = 0.2
+# Time for all to notice that a node has lost its disk, or that the voters change.
+SETTLING_S: Final = 0.15
 KEEP_ALIVES_PER_S: Final = 2.0
-LAG_S_MAX: Final = 6 * ELECTION_MS / 1000  # A new voter may lack what was committed later than this before it is added.
-LEFT_S_MAX: Final = 2 * ELECTION_MS / 1000  # A leader that is no voter any more must have resigned after this time.
+# A new voter may lack what was committed later than this before it is added.
+LAG_S_MAX: Final = 6 * ELECTION_MS / 1000
+# A leader that is no voter any more must have resigned after this time.
+LEFT_S_MAX: Final = 2 * ELECTION_MS / 1000
 
 
 class ChangingVoters(History):
@@ -58,10 +62,24 @@ class ChangingVoters(History):
         super()._heal()
 
     def run_directed(self) -> ChangingVoters:
-        """Grow from one voter to five and shrink back to another one, without faults but under load. The new voters have empty disks."""
+        """Grow from one voter to five and shrink back to another one, without faults but under
+        load.
+
+        The new voters have empty disks.
+        """
         self._begin_calmly({1})
         self.run_until(LAG_S_MAX + DWELL_S)
-        for ids in ([1], [1, 2], [1, 2, 3], [1, 2, 3, 4], [1, 2, 3, 4, 5], [2, 3, 4, 5], [3, 4, 5], [4, 5], [5]):
+        for ids in (
+            [1],
+            [1, 2],
+            [1, 2, 3],
+            [1, 2, 3, 4],
+            [1, 2, 3, 4, 5],
+            [2, 3, 4, 5],
+            [3, 4, 5],
+            [4, 5],
+            [5],
+        ):
             if 1 < len(ids) == ids[-1]:
                 self.wipe(self.nodes[ids[-1]])
                 self.run_until(self.now_s + SETTLING_S)
@@ -70,7 +88,10 @@ class ChangingVoters(History):
         return self
 
     def run_removed_leader(self) -> ChangingVoters:
-        """Remove the leader of three voters while one of the others can't be reached. The removal must wait for that one."""
+        """Remove the leader of three voters while one of the others can't be reached.
+
+        The removal must wait for that one.
+        """
         leader, other, _ = self._begin_with_three()
         self._ask(self.nodes[leader], self._voter(leader), {1, 2, 3} - {leader})
         self._cut_off({other}, TOGETHER_S)
@@ -79,7 +100,10 @@ class ChangingVoters(History):
         return self
 
     def run_isolated_leader(self) -> ChangingVoters:
-        """Ask a leader that is cut off to remove the others, one after the other. It must not go on alone."""
+        """Ask a leader that is cut off to remove the others, one after the other.
+
+        It must not go on alone.
+        """
         leader, *others = self._begin_with_three()
         self._ask(self.nodes[leader], self._voter(leader), {leader, others[0]})
         self._cut_off({leader}, DWELL_S / 4)
@@ -89,7 +113,10 @@ class ChangingVoters(History):
         return self
 
     def _begin_with_three(self) -> list[int]:
-        """Let voters 1 to 3 work for a while, with the voters in the log. Return them, the leader first."""
+        """Let voters 1 to 3 work for a while, with the voters in the log.
+
+        Return them, the leader first.
+        """
         self._begin_calmly({1, 2, 3})
         ids = frozenset({1, 2, 3})
         self._move_to(ids)
@@ -97,7 +124,9 @@ class ChangingVoters(History):
 
     def _begin_calmly(self, first_voters: set[int]) -> None:
         self.first_voters = frozenset(first_voters)
-        self.conditions = replace(slow_link(self.rng), voters=NODES, slow_bytes_per_s=None, proposals_per_s=100)
+        self.conditions = replace(
+            slow_link(self.rng), voters=NODES, slow_bytes_per_s=None, proposals_per_s=100
+        )
         self.every(10, self._check_leaders)
         self._begin()
 
@@ -113,11 +142,15 @@ class ChangingVoters(History):
         assert voter is not None
         return voter
 
-    # --- the operator -------------------------------------------------------------------------------------------------
+    # --- the operator -----------------------------------------------------------------------------
 
     def _change(self) -> None:
         """Add or remove one node, through any node that takes itself for the leader."""
-        leaders = [node for node in self.nodes.values() if node.voter is not None and node.voter.raft.is_leader]
+        leaders = [
+            node
+            for node in self.nodes.values()
+            if node.voter is not None and node.voter.raft.is_leader
+        ]
         if self.is_healing or not leaders or self.now_s - self.wiped_s < SETTLING_S:
             return
         self._asked_s = self.now_s
@@ -127,9 +160,16 @@ class ChangingVoters(History):
         self._ask(node, node.voter, ids ^ {self.rng.choice(sorted(self.nodes))})
 
     def _convert(self) -> None:
-        """Write the voters to the log, if this was not possible before. Only then can the other nodes connect."""
+        """Write the voters to the log, if this was not possible before.
+
+        Only then can the other nodes connect.
+        """
         for node in self.nodes.values():
-            if node.voter is not None and node.voter.raft.is_active and not node.voter.journal.voters.in_force.kraft_version:
+            if (
+                node.voter is not None
+                and node.voter.raft.is_active
+                and not node.voter.journal.voters.in_force.kraft_version
+            ):
                 self._ask(node, node.voter, self.first_voters)
 
     def _move_to(self, ids: frozenset[int]) -> None:
@@ -146,7 +186,12 @@ class ChangingVoters(History):
         for node in self.nodes.values():
             if node.voter is not None and node.voter.raft.is_active:
                 voters = node.voter.journal.voters.in_force
-                if voters.ids == ids and voters.kraft_version and node.voter.journal.has_committed_voters and node.node_id in ids:
+                if (
+                    voters.ids == ids
+                    and voters.kraft_version
+                    and node.voter.journal.has_committed_voters
+                    and node.node_id in ids
+                ):
                     return True
                 self._ask(node, node.voter, ids)
         return False
@@ -179,55 +224,91 @@ class ChangingVoters(History):
         self.guarded(node, change)
         self.turn_soon(node)
 
-    # --- checks -------------------------------------------------------------------------------------------------------
+    # --- checks -----------------------------------------------------------------------------------
 
     def _check_caught_up(self, node_id: int) -> None:
         """A node that becomes a voter must have what was committed a while ago."""
         journal = self.nodes[node_id].journal
         before_s = self.now_s - LAG_S_MAX
-        needed = max((end for value, end in self.checker.acknowledged.items() if self.checker.acknowledged_s[value] < before_s), default=0)
+        needed = max(
+            (
+                end
+                for value, end in self.checker.acknowledged.items()
+                if self.checker.acknowledged_s[value] < before_s
+            ),
+            default=0,
+        )
         if journal is None or journal.end_offset < needed:
-            raise InvariantViolated(f"node {node_id} becomes a voter with its log up to {journal and journal.end_offset} of {needed}")
+            raise InvariantViolated(
+                f"node {node_id} becomes a voter with its log up to "
+                f"{journal and journal.end_offset} of {needed}"
+            )
 
     def _check_leaders(self) -> None:
         """A leader that was removed must resign when this is committed."""
         for node in self.nodes.values():
             raft = node.voter.raft if node.voter is not None else None
-            if raft is None or not raft.is_leader or raft.is_voter or not node.voter.journal.has_committed_voters:
+            if (
+                raft is None
+                or not raft.is_leader
+                or raft.is_voter
+                or not node.voter.journal.has_committed_voters
+            ):
                 self._left_s.pop(node.node_id, None)
             elif self.now_s - self._left_s.setdefault(node.node_id, self.now_s) > LEFT_S_MAX:
-                raise InvariantViolated(f"node {node.node_id} still leads, although it is no voter any more")
+                raise InvariantViolated(
+                    f"node {node.node_id} still leads, although it is no voter any more"
+                )
 
     def _keep_alive(self) -> None:
-        """Send something on all connections, so that a lost frame is noticed. Nodes that do not lead may have nothing to say."""
+        """Send something on all connections, so that a lost frame is noticed.
+
+        Nodes that do not lead may have nothing to say.
+        """
         for node in self.nodes.values():
             for peer in list(node.peers) if node.voter is not None else ():
                 self.network.send(node, node.life, peer, {"type": "keepalive"})
 
-    # --- faults -------------------------------------------------------------------------------------------------------
+    # --- faults -----------------------------------------------------------------------------------
 
     def is_one_of_two(self, node: Node) -> bool:
-        return any(len(voters.ids) == 2 and node.node_id in voters.ids for voters in self._voter_sets())
+        return any(
+            len(voters.ids) == 2 and node.node_id in voters.ids for voters in self._voter_sets()
+        )
 
     def may_lose(self, node: Node) -> bool:
         """True if only a minority of all voter sets in use would lack its disk, or one of two.
 
-        The only voter of the settings would begin a new cluster. A disk that is lost just while another voter of three is removed stops the
+        The only voter of the settings would begin a new cluster. A disk that is lost just while
+        another voter of three is removed stops the
         quorum: both voters that are left are needed to commit the removal.
         """
         if self.first_voters == {node.node_id} or self.now_s - self._asked_s < SETTLING_S:
             return False
-        lost = {other.node_id for other in self.nodes.values() if other.is_returning} | {node.node_id}
+        lost = {other.node_id for other in self.nodes.values() if other.is_returning} | {
+            node.node_id
+        }
         sets = {voters.ids for voters in self._voter_sets()}
         is_pair = len(sets) == 1 and all(len(ids) == 2 for ids in sets)
         return all(len(lost & ids) <= (1 if is_pair else (len(ids) - 1) // 2) for ids in sets)
 
     def _voter_sets(self) -> list[VoterSet]:
-        histories = [node.journal.voters for node in self.nodes.values() if node.journal is not None]
-        return [voters for history in histories for voters in (history.in_force, history.before) if voters.members]
+        histories = [
+            node.journal.voters for node in self.nodes.values() if node.journal is not None
+        ]
+        return [
+            voters
+            for history in histories
+            for voters in (history.in_force, history.before)
+            if voters.members
+        ]
 
 
 run_changing_voters = named(lambda seed, **given: ChangingVoters(seed, **given).run())
-run_growing_and_shrinking = named(lambda seed, **given: ChangingVoters(seed, **given).run_directed())
+run_growing_and_shrinking = named(
+    lambda seed, **given: ChangingVoters(seed, **given).run_directed()
+)
 run_removed_leader = named(lambda seed, **given: ChangingVoters(seed, **given).run_removed_leader())
-run_isolated_leader = named(lambda seed, **given: ChangingVoters(seed, **given).run_isolated_leader())
+run_isolated_leader = named(
+    lambda seed, **given: ChangingVoters(seed, **given).run_isolated_leader()
+)

@@ -31,17 +31,26 @@ class Replica:
 
     def apply(self, batch: CommittedBatch) -> None:
         if batch.base_offset != self.end_offset:
-            raise InvariantViolated(f"node {self._node_id} applied offset {batch.base_offset} after {self.end_offset}")
+            raise InvariantViolated(
+                f"node {self._node_id} applied offset {batch.base_offset} after {self.end_offset}"
+            )
         for record in batch.records:
             if int(record.split(b":")[1]) != batch.epoch:
-                raise InvariantViolated(f"a record decided under another epoch took effect in epoch {batch.epoch}: {record!r}")
+                raise InvariantViolated(
+                    f"a record decided under another epoch took effect in epoch {batch.epoch}: "
+                    f"{record!r}"
+                )
         self.values.extend(batch.records)
-        content = b"|".join([b"%d,%d,%d" % (batch.base_offset, batch.end_offset, batch.epoch), *batch.records])
+        content = b"|".join(
+            [b"%d,%d,%d" % (batch.base_offset, batch.end_offset, batch.epoch), *batch.records]
+        )
         self.digest = zlib.crc32(content, self.digest)
         self.end_offset = batch.end_offset
         self._checker.applied(self._node_id, self.end_offset, self.digest)
 
-    def load_snapshot(self, records: Iterable[bytes], *, end_offset: int, epoch: int) -> Iterator[None]:
+    def load_snapshot(
+        self, records: Iterable[bytes], *, end_offset: int, epoch: int
+    ) -> Iterator[None]:
         self._checker.loaded(self._node_id, self.end_offset, end_offset)
         content = list(records)
         self.digest = int(content[0])
@@ -76,29 +85,46 @@ class Checker:
     def applied(self, node_id: int, end_offset: int, digest: int) -> None:
         known = self.digests.setdefault(end_offset, digest)
         if known != digest:
-            raise InvariantViolated(f"the state of node {node_id} at offset {end_offset} differs from another's")
+            raise InvariantViolated(
+                f"the state of node {node_id} at offset {end_offset} differs from another's"
+            )
 
     def loaded(self, node_id: int, old: int, new: int) -> None:
         if new < old:
-            raise InvariantViolated(f"the state of node {node_id} went back from offset {old} to {new}")
+            raise InvariantViolated(
+                f"the state of node {node_id} went back from offset {old} to {new}"
+            )
 
     def led(self, node_id: int, epoch: int, values: list[bytes]) -> None:
         if self.last_epoch is not None and epoch > self.last_epoch:
-            raise InvariantViolated(f"node {node_id} leads epoch {epoch}, although the leader of epoch {self.last_epoch} was healthy")
+            raise InvariantViolated(
+                f"node {node_id} leads epoch {epoch}, "
+                f"although the leader of epoch {self.last_epoch} was healthy"
+            )
         lost = self.acknowledged.keys() - set(values)
         if lost:
-            raise InvariantViolated(f"node {node_id} leads epoch {epoch} without {len(lost)} acknowledged records, as {min(lost)!r}")
+            raise InvariantViolated(
+                f"node {node_id} leads epoch {epoch} without {len(lost)} acknowledged records, "
+                f"as {min(lost)!r}"
+            )
 
     def acknowledge(self, value: bytes, end_offset: int, voter_sets: Iterable[VoterSet]) -> None:
-        """Check that an acknowledged record is on the disks of a majority of one of these voter sets."""
+        """Check that an acknowledged record is on the disks of a majority of one of these voter
+        sets.
+        """
         self.acknowledged[value] = end_offset
         self.acknowledged_s[value] = self._world.now_s
         self.check_copies(end_offset, voter_sets)
 
     def check_copies(self, end_offset: int, voter_sets: Iterable[VoterSet]) -> None:
-        """Check that the log is on the disks of a majority of one of these voter sets, up to this offset."""
+        """Check that the log is on the disks of a majority of one of these voter sets, up to this
+        offset.
+        """
         if not any(self._has_majority(voters, end_offset) for voters in voter_sets):
-            raise InvariantViolated(f"the entry before offset {end_offset} was acknowledged without a majority of durable copies")
+            raise InvariantViolated(
+                f"the entry before offset {end_offset} was acknowledged without a majority "
+                "of durable copies"
+            )
 
     def _has_majority(self, voters: VoterSet, end_offset: int) -> bool:
         copies = 0
@@ -117,20 +143,36 @@ class Checker:
     def sent(self, node_id: int, peer: int, message: Message) -> None:
         self.spoken_term[node_id] = max(self.spoken_term[node_id], message.get("term", 0))
         if self.last_epoch is not None and message["type"] == "request_vote":
-            raise InvariantViolated(f"node {node_id} starts an election, although the leader is healthy")
+            raise InvariantViolated(
+                f"node {node_id} starts an election, although the leader is healthy"
+            )
         if self.last_epoch is not None and message["type"] == "pre_vote":
             self.missed += 1 / (len(self._world.nodes) - 1)
             if self.missed > MISSED_MAX:
-                raise InvariantViolated(f"node {node_id} misses the heartbeats of a healthy leader again and again")
+                raise InvariantViolated(
+                    f"node {node_id} misses the heartbeats of a healthy leader again and again"
+                )
         if message["type"] == "response_vote":
             term = message["term"]
             node = self._world.nodes[node_id]
-            if node.is_returning and node.was_known and not self._world.is_one_of_two(node) and self._world.guards.return_confirmed:
-                raise InvariantViolated(f"node {node_id} votes in term {term}, although it has lost its log")
+            if (
+                node.is_returning
+                and node.was_known
+                and not self._world.is_one_of_two(node)
+                and self._world.guards.return_confirmed
+            ):
+                raise InvariantViolated(
+                    f"node {node_id} votes in term {term}, although it has lost its log"
+                )
             if self.votes.setdefault((node_id, term), peer) != peer:
                 raise InvariantViolated(f"node {node_id} voted twice in term {term}")
-        elif message["type"] == "append_entries" and self.leaders.setdefault(message["term"], node_id) != node_id:
-            raise InvariantViolated(f"nodes {self.leaders[message['term']]} and {node_id} lead term {message['term']}")
+        elif (
+            message["type"] == "append_entries"
+            and self.leaders.setdefault(message["term"], node_id) != node_id
+        ):
+            raise InvariantViolated(
+                f"nodes {self.leaders[message['term']]} and {node_id} lead term {message['term']}"
+            )
 
     def stepped(self, node: Any) -> None:
         voter = node.voter
@@ -138,42 +180,71 @@ class Checker:
             return
         raft, high_watermark = voter.raft, voter.applier.high_watermark
         if raft.is_leader and self.leaders.setdefault(raft.term, node.node_id) != node.node_id:
-            raise InvariantViolated(f"nodes {self.leaders[raft.term]} and {node.node_id} lead term {raft.term}")
+            raise InvariantViolated(
+                f"nodes {self.leaders[raft.term]} and {node.node_id} lead term {raft.term}"
+            )
         if raft.term < node.term or high_watermark < node.high_watermark:
-            raise InvariantViolated(f"node {node.node_id}: term {node.term} -> {raft.term}, commit {node.high_watermark} -> {high_watermark}")
+            raise InvariantViolated(
+                f"node {node.node_id}: term {node.term} -> {raft.term}, "
+                f"commit {node.high_watermark} -> {high_watermark}"
+            )
         node.term, node.high_watermark = raft.term, high_watermark
         if voter._transfers._refused is not None:
             raise InvariantViolated(f"node {node.node_id} was sent a damaged snapshot")
         if raft.commit_index > voter.journal.last_index:
-            raise InvariantViolated(f"node {node.node_id} commits entry {raft.commit_index}, beyond its log")
+            raise InvariantViolated(
+                f"node {node.node_id} commits entry {raft.commit_index}, beyond its log"
+            )
 
     def reopened(self, node: Any, voter: Any) -> None:
-        """Check that a node still has what it had on disk, unless it knows that it has lost its log."""
+        """Check that a node still has what it had on disk, unless it knows that it has lost its
+        log.
+        """
         if node.journal is None or node.is_returning:
             return
-        synced_offset, end_offset, snapshot = node.journal._synced_offset, voter.journal.end_offset, voter.snapshots.latest
-        has_new_snapshot = snapshot is not None and node.journal.term_at(snapshot.index) != snapshot.id.epoch
+        synced_offset, end_offset, snapshot = (
+            node.journal._synced_offset,
+            voter.journal.end_offset,
+            voter.snapshots.latest,
+        )
+        has_new_snapshot = (
+            snapshot is not None and node.journal.term_at(snapshot.index) != snapshot.id.epoch
+        )
         if end_offset < synced_offset and not has_new_snapshot:
-            raise InvariantViolated(f"node {node.node_id} had entries up to offset {synced_offset}, and continues at {end_offset}")
+            raise InvariantViolated(
+                f"node {node.node_id} had entries up to offset {synced_offset}, "
+                f"and continues at {end_offset}"
+            )
 
     def restarted(self, node: Any) -> None:
         assert node.voter is not None
         term = node.voter.raft.term
         if term < self.spoken_term[node.node_id]:
-            raise InvariantViolated(f"node {node.node_id} spoke in term {self.spoken_term[node.node_id]} and restarted in term {term}")
+            raise InvariantViolated(
+                f"node {node.node_id} spoke in term {self.spoken_term[node.node_id]} and "
+                f"restarted in term {term}"
+            )
 
     def wiped(self, node: Any) -> None:
-        """A voter without its disk may speak in older terms again. It must not vote in them, so its votes are kept.
+        """A voter without its disk may speak in older terms again.
+
+        It must not vote in them, so its votes are kept.
 
         Votes for it are forgotten: it can't win an election with them any more.
         """
         self.spoken_term[node.node_id] = 0
-        self.votes = {vote: candidate for vote, candidate in self.votes.items() if candidate != node.node_id}
+        self.votes = {
+            vote: candidate for vote, candidate in self.votes.items() if candidate != node.node_id
+        }
 
     def logs_match(self) -> None:
         """Check that entries with the same index and term are equal on all nodes."""
         entries: dict[tuple[int, int], int] = {}
         for node in self._world.nodes.values():
             for command, index, term in node.voter.journal.entries if node.voter else ():
-                if command and entries.setdefault((index, term), zlib.crc32(command)) != zlib.crc32(command):
-                    raise InvariantViolated(f"entry {index} of term {term} differs on node {node.node_id}")
+                if command and entries.setdefault((index, term), zlib.crc32(command)) != zlib.crc32(
+                    command
+                ):
+                    raise InvariantViolated(
+                        f"entry {index} of term {term} differs on node {node.node_id}"
+                    )

@@ -15,7 +15,16 @@ from typing import Any, Final
 
 from checker import InvariantViolated
 from faults import draw_conditions, slow_link
-from file_damage import BATCH_FIELDS, batch_positions, flipped, has_batches, make_unreadable, overwrite, undisturbed, zeroed
+from file_damage import (
+    BATCH_FIELDS,
+    batch_positions,
+    flipped,
+    has_batches,
+    make_unreadable,
+    overwrite,
+    undisturbed,
+    zeroed,
+)
 from histories import History, named
 from world import DIRECTORY, Node
 
@@ -56,7 +65,9 @@ class DamagedVoters(History):
 
     def __init__(self, seed: int, *, guards: Guards | None = None) -> None:
         rng = random.Random(seed)
-        super().__init__(seed, guards=guards, conditions=draw_conditions(rng, rng.choice((2, 3, 3, 3, 5))))
+        super().__init__(
+            seed, guards=guards, conditions=draw_conditions(rng, rng.choice((2, 3, 3, 3, 5)))
+        )
         self.damages = 0
         self._copies: dict[tuple[int, str], bytes] = {}  # Older versions, by node and path.
 
@@ -69,7 +80,13 @@ class DamagedVoters(History):
     def run_damaged_snapshot(self) -> DamagedVoters:
         """Damage the leader's snapshot just before a voter needs it."""
         sizes = Sizes(snapshot_bytes=1500, segment_bytes=300, chunk_bytes=1500)
-        self.conditions = replace(slow_link(self.rng), voters=len(self.nodes), slow_bytes_per_s=None, large_entry=0.0, sizes=sizes)
+        self.conditions = replace(
+            slow_link(self.rng),
+            voters=len(self.nodes),
+            slow_bytes_per_s=None,
+            large_entry=0.0,
+            sizes=sizes,
+        )
         self._begin()
         self.run_until(1.0)
         leader = self.nodes[self.checker.leaders[max(self.checker.leaders)]]
@@ -90,7 +107,11 @@ class DamagedVoters(History):
 
     def _paths_of(self, node: Node) -> list[str]:
         names = file_names(node.files, DIRECTORY)
-        return [f"{DIRECTORY}/{name}" for name in names if not name.endswith(".part") and node.files.size(f"{DIRECTORY}/{name}")]
+        return [
+            f"{DIRECTORY}/{name}"
+            for name in names
+            if not name.endswith(".part") and node.files.size(f"{DIRECTORY}/{name}")
+        ]
 
     def _copy_files(self) -> None:
         node = self.any_node()
@@ -120,7 +141,9 @@ class DamagedVoters(History):
         if kind == "unreadable":
             make_unreadable(node.files, path)
         is_older_term = (
-            kind == "older" and path.endswith(STATE_FILE) and json.loads(node.files.read(path))["leaderEpoch"] < node.voter.journal._stored_term
+            kind == "older"
+            and path.endswith(STATE_FILE)
+            and json.loads(node.files.read(path))["leaderEpoch"] < node.voter.journal._stored_term
         )
         must_be_found = is_older_term or kind in ("bit", "header bit", "unreadable")
         if must_be_found and all(damage.path != path for damage in damage_in(node)):
@@ -140,7 +163,9 @@ class DamagedVoters(History):
         files, content = node.files, node.files.read(path)
         position = self.rng.randrange(len(content))
         if kind == "header bit" and has_batches(path):
-            position = self.rng.choice(batch_positions(content)) + self.rng.randrange(BATCH_FIELDS["crc"])
+            position = self.rng.choice(batch_positions(content)) + self.rng.randrange(
+                BATCH_FIELDS["crc"]
+            )
         elif kind == "cut" and has_batches(path) and self.rng.random() < 0.5:
             position = self.rng.choice(batch_positions(content))
         if kind in ("bit", "header bit"):
@@ -157,7 +182,9 @@ class DamagedVoters(History):
 
     def wipe(self, node: Node) -> None:
         super().wipe(node)
-        self._copies = {key: content for key, content in self._copies.items() if key[0] != node.node_id}
+        self._copies = {
+            key: content for key, content in self._copies.items() if key[0] != node.node_id
+        }
 
     def _scrub_soon(self, node: Node) -> None:
         self.later(self.rng.uniform(0, SCRUB_DELAY_S_MAX), partial(self._scrub, node, node.life))
@@ -169,7 +196,9 @@ class DamagedVoters(History):
 
         def scrub() -> None:
             side_files = {identity.FILE: lambda: known.content}
-            found = finish(Scrub(node.files, DIRECTORY, voter, side_files=side_files, now_ms=0).run())
+            found = finish(
+                Scrub(node.files, DIRECTORY, voter, side_files=side_files, now_ms=0).run()
+            )
             if voter.snapshots.is_latest_damaged or not all(damage.is_repaired for damage in found):
                 self._scrub_soon(node)
             elif left := damage_in(node):
@@ -187,4 +216,6 @@ class DamagedVoters(History):
 
 
 run_damaged_voters = named(lambda seed, **given: DamagedVoters(seed, **given).run())
-run_damaged_snapshot = named(lambda seed, **given: DamagedVoters(seed, **given).run_damaged_snapshot())
+run_damaged_snapshot = named(
+    lambda seed, **given: DamagedVoters(seed, **given).run_damaged_snapshot()
+)

@@ -30,14 +30,16 @@ class Conditions:
     crashes_per_s: float
     partitions_per_s: float
     disconnects_per_s: float
-    wipes_per_s: float  # A voter loses its disk: at most a minority at the same time, or one of two.
+    # A voter loses its disk: at most a minority at the same time, or one of two.
+    wipes_per_s: float
     loss: float
     duplication: float
     reordering: float
     disk_crash: float  # Probability that a sync, rename or removal is interrupted by a power loss.
     disk_error: float
     disk_full_per_s: float  # For a while, every write fails on one node.
-    identity_error: float  # Probability that a voter can't write down what it learns about lost disks.
+    # Probability that a voter can't write down what it learns about lost disks.
+    identity_error: float
     dial_error: float  # Probability that an attempt to connect fails with an unexpected error.
     latency_ms_max: float
     slow_bytes_per_s: float | None  # The bandwidth of the links to the first voter.
@@ -57,7 +59,8 @@ def draw_conditions(rng: random.Random, voters: int | None) -> Conditions:
         records_per_turn=rng.choice((1, 3, 1000)),
     )
     calm = rng.random() < 0.15
-    later = random.Random(rng.random())  # So that new conditions do not change the others of a seed.
+    # So that new conditions do not change the others of a seed.
+    later = random.Random(rng.random())
     return Conditions(
         voters=voters,
         crashes_per_s=0 if calm else rng.choice((0.3, 1, 2)),
@@ -82,12 +85,32 @@ def draw_conditions(rng: random.Random, voters: int | None) -> Conditions:
 
 
 def slow_link(rng: random.Random) -> Conditions:
-    """Return the conditions of `histories.run_slow_link`: no faults, and entries of up to a second on the slow link."""
+    """Return the conditions of `histories.run_slow_link`: no faults, and entries of up to a second
+    on the slow link.
+    """
     voters = rng.choice((3, 3, 5))
-    calm = dict.fromkeys((name for name in Conditions.__annotations__ if name.endswith("_per_s")), 0.0)
-    none = dict.fromkeys(("loss", "duplication", "reordering", "disk_crash", "disk_error", "identity_error", "dial_error"), 0.0)
+    calm = dict.fromkeys(
+        (name for name in Conditions.__annotations__ if name.endswith("_per_s")), 0.0
+    )
+    none = dict.fromkeys(
+        (
+            "loss",
+            "duplication",
+            "reordering",
+            "disk_crash",
+            "disk_error",
+            "identity_error",
+            "dial_error",
+        ),
+        0.0,
+    )
     return Conditions(
-        **{**calm, **none, "slow_bytes_per_s": rng.choice((40_000, 80_000, 200_000)), "proposals_per_s": 20 * voters},
+        **{
+            **calm,
+            **none,
+            "slow_bytes_per_s": rng.choice((40_000, 80_000, 200_000)),
+            "proposals_per_s": 20 * voters,
+        },
         voters=voters,
         sizes=Sizes(snapshot_bytes=15_000, segment_bytes=5000),
         latency_ms_max=rng.choice((2, 10)),
@@ -109,7 +132,9 @@ class Faults:
         self._every(conditions.wipes_per_s, self._wipe)
         self._every(conditions.disk_full_per_s, self._fill_disk)
         self._every(conditions.partitions_per_s, self._partition)
-        self._every(conditions.disconnects_per_s if len(self._world.nodes) > 1 else 0, self._disconnect)
+        self._every(
+            conditions.disconnects_per_s if len(self._world.nodes) > 1 else 0, self._disconnect
+        )
 
     def _every(self, rate_per_s: float, fault: Callable[[], None]) -> None:
         self._world.every(rate_per_s, lambda: None if self._world.is_healing else fault())
@@ -148,7 +173,10 @@ class Faults:
         conditions = self._world.conditions
         if self._world.is_healing or operation in ("read", "open"):
             return
-        if operation == "write" and (node.is_full or (path.endswith(identity.FILE) and self._rng.random() < conditions.identity_error)):
+        if operation == "write" and (
+            node.is_full
+            or (path.endswith(identity.FILE) and self._rng.random() < conditions.identity_error)
+        ):
             raise DiskError(f"can't write {path}: no space left")
         if self._rng.random() < conditions.disk_crash:
             raise PowerLoss

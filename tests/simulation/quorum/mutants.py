@@ -1,4 +1,6 @@
-"""Planted bugs that the simulation must catch: a guard that is switched off, or wrong code in place of the right one."""
+"""Planted bugs that the simulation must catch: a guard that is switched off, or wrong code in place
+of the right one.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +53,9 @@ def transfers_kept() -> Iterator[None]:
 
 @contextlib.contextmanager
 def loss_noted_in_memory_first() -> Iterator[None]:
-    """After a failed write, a voter tells the others that it has lost its log, and forgets it in a restart."""
+    """After a failed write, a voter tells the others that it has lost its log, and forgets it in a
+    restart.
+    """
 
     def note_loss(self: Handshake) -> None:
         if not self._identity.has_lost_log:
@@ -69,7 +73,10 @@ def loss_noted_in_memory_first() -> Iterator[None]:
             return True
         return right(self, node_id, log_id, has_lost_log=has_lost_log)
 
-    with mock.patch.object(Handshake, "_note_loss", note_loss), mock.patch.object(VoterIdentity, "admit", admit):
+    with (
+        mock.patch.object(Handshake, "_note_loss", note_loss),
+        mock.patch.object(VoterIdentity, "admit", admit),
+    ):
         yield
 
 
@@ -88,9 +95,14 @@ def page_cache_trusted() -> Iterator[None]:
 
 @contextlib.contextmanager
 def majorities_apart() -> Iterator[None]:
-    """The voters change although the last change is not committed, so two majorities need not share a voter."""
+    """The voters change although the last change is not committed, so two majorities need not share
+    a voter.
+    """
     never = property(lambda self: False, lambda self, value: None)
-    with mock.patch.object(VoterChanges, "_check_settled", lambda self: None), mock.patch.object(Voter, "_has_open_change", never, create=True):
+    with (
+        mock.patch.object(VoterChanges, "_check_settled", lambda self: None),
+        mock.patch.object(Voter, "_has_open_change", never, create=True),
+    ):
         yield
 
 
@@ -161,12 +173,18 @@ def checksums_ignored() -> Any:
 def older_vote_trusted() -> Any:
     """The state file is not compared with the sync mark and the log."""
     right = survey.Survey._judge_vote
-    return mock.patch.object(survey.Survey, "_judge_vote", lambda self: right(self) if self.state is None else None)
+    return mock.patch.object(
+        survey.Survey, "_judge_vote", lambda self: right(self) if self.state is None else None
+    )
 
 
 def snapshot_sent_unchecked() -> Any:
     """A leader sends what its file has."""
-    return mock.patch.object(SnapshotStore, "_read_checked", lambda self, snapshot_id: self._files.read(self.path_of(snapshot_id)))
+    return mock.patch.object(
+        SnapshotStore,
+        "_read_checked",
+        lambda self, snapshot_id: self._files.read(self.path_of(snapshot_id)),
+    )
 
 
 def scrub_repairs_no_segment() -> Any:
@@ -188,7 +206,9 @@ PLANTED: Final[dict[str, Planted]] = {
     "bulk_paced": Planted(guards=Guards(bulk_paced=False), run=run_slow_link, first_seed=10),
     # Without delayed heartbeats, a voter has no reason to start an election.
     "pre_vote": Planted(guards=Guards(pre_vote=False, bulk_paced=False), run=run_slow_link),
-    "snapshot_commit_clamped": Planted(guards=Guards(snapshot_commit_clamped=False), first_seed=190),
+    "snapshot_commit_clamped": Planted(
+        guards=Guards(snapshot_commit_clamped=False), first_seed=190
+    ),
     "commands_checked": Planted(guards=Guards(commands_checked=False), first_seed=95),
     "reconciled_first": Planted(guards=Guards(reconciled_first=False), first_seed=19),
     "return_confirmed": Planted(guards=Guards(return_confirmed=False), first_seed=18),

@@ -1,4 +1,6 @@
-"""The simulated network between the voters: latency, lost and repeated frames, slow and blocked links."""
+"""The simulated network between the voters: latency, lost and repeated frames, slow and blocked
+links.
+"""
 
 from __future__ import annotations
 
@@ -51,15 +53,27 @@ class Network:
             if node.voter is None:
                 return
             in_order = self._world.guards.fifo
-            node.peers[peer] = ConnectionEnd(generation, FrameSender(generation), FrameReceiver(generation, in_order=in_order))
+            node.peers[peer] = ConnectionEnd(
+                generation, FrameSender(generation), FrameReceiver(generation, in_order=in_order)
+            )
             hasten_s = self._rng.choice((None, 0.05))
             voter = node.voter
-            self._world.guarded(node, lambda node=node, voter=voter, peer=peer, hasten_s=hasten_s: self._opened(node, voter, peer, hasten_s, version))
+            self._world.guarded(
+                node,
+                lambda node=node, voter=voter, peer=peer, hasten_s=hasten_s: self._opened(
+                    node, voter, peer, hasten_s, version
+                ),
+            )
             self._world.turn_soon(node)
 
-    def _opened(self, node: Any, voter: Voter, peer: int, hasten_s: float | None, version: int) -> None:
+    def _opened(
+        self, node: Any, voter: Voter, peer: int, hasten_s: float | None, version: int
+    ) -> None:
         assert node.identity is not None
-        if node.identity.has_met(voter.journal.voters.in_force, node.node_id) and not node.identity.has_lost_log:
+        if (
+            node.identity.has_met(voter.journal.voters.in_force, node.node_id)
+            and not node.identity.has_lost_log
+        ):
             voter.engine.returning.end()
             node.is_returning = node.is_returning and node.was_known
         voter.connected(peer, hasten_s=hasten_s, version=version)
@@ -96,8 +110,12 @@ class Network:
             return
         generation = side.generation
         for node_id, peer in ((a, b), (b, a)):
-            delay_s = 0.0 if self._world.nodes[node_id].voter is None else self._rng.uniform(0, 0.05)
-            self._world.later(delay_s, lambda node_id=node_id, peer=peer: self._notice(node_id, peer, generation))
+            delay_s = (
+                0.0 if self._world.nodes[node_id].voter is None else self._rng.uniform(0, 0.05)
+            )
+            self._world.later(
+                delay_s, lambda node_id=node_id, peer=peer: self._notice(node_id, peer, generation)
+            )
         self._world.later(self._rng.uniform(0.005, 0.1), lambda: self.connect(a, b))
 
     def _notice(self, node_id: int, peer: int, generation: int) -> None:
@@ -116,16 +134,25 @@ class Network:
             self._world.turn_soon(node)
 
     def send(self, node: Any, life: int, peer: int, message: Message) -> None:
-        """Let a message arrive after a while, unless it is lost. `life` is that of the process that sends it."""
+        """Let a message arrive after a while, unless it is lost.
+
+        `life` is that of the process that sends it.
+        """
         world, conditions, side = self._world, self._world.conditions, node.peers.get(peer)
         world.checker.sent(node.node_id, peer, message)
         if side is None or node.life != life:
             return
         frame = side.sender.encode(message)
-        if (node.node_id, peer) in self.blocked or (not world.is_healing and self._rng.random() < conditions.loss):
+        if (node.node_id, peer) in self.blocked or (
+            not world.is_healing and self._rng.random() < conditions.loss
+        ):
             return
         latency_s = self._rng.uniform(0.0002, conditions.latency_ms_max / 1000)
-        if conditions.slow_bytes_per_s is not None and (not world.is_healing or world.checker.last_epoch is not None) and 1 in (node.node_id, peer):
+        if (
+            conditions.slow_bytes_per_s is not None
+            and (not world.is_healing or world.checker.last_epoch is not None)
+            and 1 in (node.node_id, peer)
+        ):
             side.sent_s = max(side.sent_s, world.now_s) + len(frame) / conditions.slow_bytes_per_s
             latency_s += side.sent_s - world.now_s
         arrives_s = max(world.now_s + latency_s, side.arrives_s)
@@ -135,7 +162,10 @@ class Network:
             side.arrives_s = arrives_s
         world.later(arrives_s - world.now_s, lambda: self._deliver(node.node_id, peer, frame))
         if not world.is_healing and self._rng.random() < conditions.duplication:
-            world.later(arrives_s - world.now_s + latency_s * self._rng.uniform(0, 20), lambda: self._deliver(node.node_id, peer, frame))
+            world.later(
+                arrives_s - world.now_s + latency_s * self._rng.uniform(0, 20),
+                lambda: self._deliver(node.node_id, peer, frame),
+            )
 
     def _deliver(self, sender: int, receiver: int, frame: bytes) -> None:
         node = self._world.nodes[receiver]

@@ -19,7 +19,14 @@ from raftlog.quorum.repair.survey import survey
 from raftlog.slices import at_once
 from raftlog.storage.side_files.identity_files import check_identity
 from raftlog.testing.simulation import virtual_time
-from tests.simulation.quorum.file_damage import batch_positions, field_positions, flipped, make_unreadable, overwrite, zeroed
+from tests.simulation.quorum.file_damage import (
+    batch_positions,
+    field_positions,
+    flipped,
+    make_unreadable,
+    overwrite,
+    zeroed,
+)
 from tests.simulation.quorum.operated import OperatedCluster
 
 pytestmark = pytest.mark.usefixtures("quiet")
@@ -34,7 +41,8 @@ class Cell(NamedTuple):
     damage: str  # A flipped bit is named by its field.
 
 
-# Nothing reports these before the start. They lose nothing, or the node notices them in another way.
+# Nothing reports these before the start. They lose nothing, or the node notices them in another
+# way.
 UNREPORTED = {
     Cell("bootstrap.checkpoint", "missing"),
     Cell("raftlog-directory.json", "missing"),
@@ -50,8 +58,13 @@ UNREPORTED = {
 OTHER_DAMAGES = ("zeros", "cut", "missing", "older", "unreadable")
 
 
-async def started(*, nodes: int, voters: int | None = None, snapshot_bytes: int = 1500) -> OperatedCluster:
-    settings = {"metadata.log.max.record.bytes.between.snapshots": str(snapshot_bytes), "log.segment.bytes": "1000000"}
+async def started(
+    *, nodes: int, voters: int | None = None, snapshot_bytes: int = 1500
+) -> OperatedCluster:
+    settings = {
+        "metadata.log.max.record.bytes.between.snapshots": str(snapshot_bytes),
+        "log.segment.bytes": "1000000",
+    }
     cluster = OperatedCluster(nodes=nodes, voters=voters or nodes, seed=1, settings=settings)
     await cluster.run(*cluster.node_ids)
     await cluster.create("orders", replicas=nodes)
@@ -67,9 +80,17 @@ def home(node_id: int) -> str:
 def files_by_kind(cluster: OperatedCluster, node_id: int) -> dict[str, str]:
     """Return the path of the newest file of each kind that the node has."""
     disk = cluster.disks[node_id]
-    names = [*IDENTITY_FILES, "bootstrap.checkpoint", *(f"{LOG}/{name}" for name in file_names(disk, f"{home(node_id)}/{LOG}"))]
+    names = [
+        *IDENTITY_FILES,
+        "bootstrap.checkpoint",
+        *(f"{LOG}/{name}" for name in file_names(disk, f"{home(node_id)}/{LOG}")),
+    ]
     paths = {name: f"{home(node_id)}/{name}" for name in names}
-    return {re.sub(r"\d{10,}", "N", name): path for name, path in paths.items() if disk.exists(path) and disk.size(path)}
+    return {
+        re.sub(r"\d{10,}", "N", name): path
+        for name, path in paths.items()
+        if disk.exists(path) and disk.size(path)
+    }
 
 
 def cells_of(cluster: OperatedCluster, node_id: int) -> Iterator[Cell]:
@@ -82,12 +103,20 @@ def reported(cluster: OperatedCluster, node_id: int) -> list[str]:
     """Return what `doctor` reports about the files."""
     disk, place = cluster.disks[node_id], home(node_id)
     found = at_once(survey(disk, f"{place}/{LOG}", is_thorough=True))
-    damages = [*found.losses, *(repair.damage for repair in (*found.repairs, *check_identity(disk, place, node_id=node_id)))]
+    damages = [
+        *found.losses,
+        *(
+            repair.damage
+            for repair in (*found.repairs, *check_identity(disk, place, node_id=node_id))
+        ),
+    ]
     bootstrap = check_bootstrap(disk, place)
     return [*map(str, damages), *([bootstrap.problem] if bootstrap and bootstrap.problem else [])]
 
 
-def damage_file(cluster: OperatedCluster, node_id: int, cell: Cell, older: dict[str, bytes]) -> bool:
+def damage_file(
+    cluster: OperatedCluster, node_id: int, cell: Cell, older: dict[str, bytes]
+) -> bool:
     """Return False if the node has no such file now, or the damage would not change it."""
     disk, path = cluster.disks[node_id], files_by_kind(cluster, node_id).get(cell.kind_of_file)
     if path is None:
@@ -99,19 +128,33 @@ def damage_file(cluster: OperatedCluster, node_id: int, cell: Cell, older: dict[
     if cell.damage == "unreadable":
         make_unreadable(disk, path)
         return True
-    changed = {"zeros": zeroed(content, len(content) // 2), "cut": content[: len(content) // 2], "older": older.get(path, content)}
-    changed |= {field: flipped(content, position) for field, position in field_positions(path, content).items()}
+    changed = {
+        "zeros": zeroed(content, len(content) // 2),
+        "cut": content[: len(content) // 2],
+        "older": older.get(path, content),
+    }
+    changed |= {
+        field: flipped(content, position)
+        for field, position in field_positions(path, content).items()
+    }
     overwrite(disk, path, changed.get(cell.damage, content))
     return changed.get(cell.damage, content) != content
 
 
 def topics_of(image: MetadataImage) -> dict[str, Any]:
-    return {name: (topic.topic_id, sorted(topic.partitions)) for name, topic in image.topics.items()}
+    return {
+        name: (topic.topic_id, sorted(topic.partitions)) for name, topic in image.topics.items()
+    }
 
 
 async def all_vote(cluster: OperatedCluster) -> None:
     quorums = [cluster.nodes[node_id].controller.quorum for node_id in cluster.voters]
-    await cluster.until(lambda: len(cluster.active()) == 1 and not any(quorum.log_status.has_lost_log for quorum in quorums))
+    await cluster.until(
+        lambda: (
+            len(cluster.active()) == 1
+            and not any(quorum.log_status.has_lost_log for quorum in quorums)
+        )
+    )
 
 
 async def start_or_recover(cluster: OperatedCluster, node_id: int) -> bool:
@@ -121,7 +164,9 @@ async def start_or_recover(cluster: OperatedCluster, node_id: int) -> bool:
     await cluster.until(lambda: cluster.is_ready(node_id) or node_id in cluster.ended)
     if node_id not in cluster.ended:
         return False
-    assert cluster.voters == [node_id] and cluster.ended[node_id].endswith(f"raftlog quorum recover {home(node_id)}")
+    assert cluster.voters == [node_id] and cluster.ended[node_id].endswith(
+        f"raftlog quorum recover {home(node_id)}"
+    )
     await cluster.kill(node_id)
     await cluster.recover(node_id)
     await cluster.run(node_id)
@@ -130,7 +175,9 @@ async def start_or_recover(cluster: OperatedCluster, node_id: int) -> bool:
 
 async def sweep(role: str, *, is_running: bool, step: int) -> None:
     is_single = role in ("single", "recovered")
-    cluster = await started(nodes={"broker": 2}.get(role, 1 if is_single else 3), voters=1 if role == "broker" else None)
+    cluster = await started(
+        nodes={"broker": 2}.get(role, 1 if is_single else 3), voters=1 if role == "broker" else None
+    )
     while role == "single" and f"{LOG}/N-N.checkpoint" not in files_by_kind(cluster, 1):
         await cluster.create(f"early-{cluster.newest.offset}", replicas=1)
     if role == "recovered":
@@ -140,11 +187,17 @@ async def sweep(role: str, *, is_running: bool, step: int) -> None:
 
     def victim() -> int:
         (leader,) = cluster.active()
-        return next(node_id for node_id in cluster.node_ids if (node_id == leader) == (role not in ("follower", "broker")))
+        return next(
+            node_id
+            for node_id in cluster.node_ids
+            if (node_id == leader) == (role not in ("follower", "broker"))
+        )
 
     values = [b"first"]
     cells = list(cells_of(cluster, victim()))
-    assert len({cell.kind_of_file for cell in cells}) == {"broker": 2, "recovered": 10}.get(role, 9), "the manual's table lacks a file"
+    assert len({cell.kind_of_file for cell in cells}) == {"broker": 2, "recovered": 10}.get(
+        role, 9
+    ), "the manual's table lacks a file"
     for number, cell in list(enumerate(cells))[::step]:
         node_id = victim()
         disk = cluster.disks[node_id]
@@ -160,12 +213,16 @@ async def sweep(role: str, *, is_running: bool, step: int) -> None:
         if not is_running:
             assert reported(cluster, node_id) or not must_be_found, cell
             is_recovered = await start_or_recover(cluster, node_id)
-            assert not is_recovered or cell.damage in OTHER_DAMAGES, f"a flipped bit needs no operator: {cell}"
+            assert not is_recovered or cell.damage in OTHER_DAMAGES, (
+                f"a flipped bit needs no operator: {cell}"
+            )
         await all_vote(cluster)
         found = await cluster.nodes[node_id].scrub_metadata()
         assert all(damage.is_repaired for damage in found), cell
         assert found or not must_be_found or (not is_running and is_recovered), cell
-        assert not reported(cluster, node_id) and not await cluster.nodes[node_id].scrub_metadata(), cell
+        assert (
+            not reported(cluster, node_id) and not await cluster.nodes[node_id].scrub_metadata()
+        ), cell
         assert topics_of(cluster.nodes[node_id].image) == expected, cell
         values.append(b"%d" % number)
         await cluster.write("orders", values[-1])
@@ -183,7 +240,9 @@ def test_each_file_with_each_kind_of_damage(role: str, state: str, step: int) ->
     virtual_time.run(sweep(role, is_running=state == "running", step=step))
 
 
-def zero_batch_with(cluster: OperatedCluster, node_id: int, text: bytes, kind: str = "N.log") -> None:
+def zero_batch_with(
+    cluster: OperatedCluster, node_id: int, text: bytes, kind: str = "N.log"
+) -> None:
     """Destroy the first batch that has some bytes."""
     disk, path = cluster.disks[node_id], files_by_kind(cluster, node_id)[f"{LOG}/{kind}"]
     content = disk.read(path)
@@ -193,7 +252,9 @@ def zero_batch_with(cluster: OperatedCluster, node_id: int, text: bytes, kind: s
     overwrite(disk, path, content[:start] + bytes(end - start) + content[end:])
 
 
-def test_a_damaged_voter_does_not_elect_a_leader_that_lacks_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_damaged_voter_does_not_elect_a_leader_that_lacks_entries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def main() -> None:
         cluster = await started(nodes=3, snapshot_bytes=10**6)
         await cluster.kill(3)
@@ -208,7 +269,9 @@ def test_a_damaged_voter_does_not_elect_a_leader_that_lacks_entries(monkeypatch:
         assert cluster.active() == []
         await cluster.run(1)
         await all_vote(cluster)
-        await cluster.until(lambda: all("later" in node.image.topics for node in cluster.nodes.values()))
+        await cluster.until(
+            lambda: all("later" in node.image.topics for node in cluster.nodes.values())
+        )
         assert len(kept_logs(cluster.disks[2], f"{home(2)}/{LOG}")) == 1
         await cluster.nodes[2].scrub_metadata()
         assert kept_logs(cluster.disks[2], f"{home(2)}/{LOG}")
@@ -253,14 +316,27 @@ def test_the_only_controller_keeps_its_topics(lost: bytes) -> None:
         path = files_by_kind(cluster, 1)[f"{LOG}/N.log"]
         damaged = cluster.disks[1].read(path)
         plan = await cluster.plan(1)
-        assert len(plan.log.gaps) == 1 and "it has lost the changes at offsets" in " ".join(notes_of(plan))
-        assert plan.rebuilt_topics == [name for name in ("orders", "later") if name.encode() == lost]
+        assert len(plan.log.gaps) == 1 and "it has lost the changes at offsets" in " ".join(
+            notes_of(plan)
+        )
+        assert plan.rebuilt_topics == [
+            name for name in ("orders", "later") if name.encode() == lost
+        ]
         assert await start_or_recover(cluster, 1)
         after = cluster.nodes[1].image
-        assert (topics_of(after), after.metadata_version) == (topics_of(before), before.metadata_version)
+        assert (topics_of(after), after.metadata_version) == (
+            topics_of(before),
+            before.metadata_version,
+        )
         assert after.topic_configs("orders")["retention.ms"] == "-1"
-        assert [await cluster.read(name) for name in ("orders", "later")] == [[b"first"], [b"second"]]
-        assert cluster.disks[1].read(path.replace(LOG, f"{LOG}/before-recovery-{before.offset}")) == damaged
+        assert [await cluster.read(name) for name in ("orders", "later")] == [
+            [b"first"],
+            [b"second"],
+        ]
+        assert (
+            cluster.disks[1].read(path.replace(LOG, f"{LOG}/before-recovery-{before.offset}"))
+            == damaged
+        )
 
     virtual_time.run(main())
 
@@ -277,7 +353,9 @@ def test_the_only_controller_has_lost_its_snapshots() -> None:
             cluster.disks[1].remove(path)
         assert (await cluster.plan(1)).log.has_lost_snapshot
         assert await start_or_recover(cluster, 1)
-        assert topics_of(cluster.nodes[1].image) == before and await cluster.read("orders") == [b"first"]
+        assert topics_of(cluster.nodes[1].image) == before and await cluster.read("orders") == [
+            b"first"
+        ]
 
     virtual_time.run(main())
 
@@ -291,14 +369,21 @@ def test_the_only_controller_has_lost_its_whole_log() -> None:
         assert "The whole log is missing" in " ".join(notes_of(await cluster.plan(1)))
         await cluster.recover(1)
         await cluster.run(1)
-        assert topics_of(cluster.nodes[1].image) == before and await cluster.read("orders") == [b"first"]
+        assert topics_of(cluster.nodes[1].image) == before and await cluster.read("orders") == [
+            b"first"
+        ]
 
     virtual_time.run(main())
 
 
 def test_a_new_broker_gets_no_damaged_snapshot() -> None:
     async def main() -> None:
-        cluster = OperatedCluster(nodes=2, voters=1, seed=1, settings={"metadata.log.max.record.bytes.between.snapshots": "100"})
+        cluster = OperatedCluster(
+            nodes=2,
+            voters=1,
+            seed=1,
+            settings={"metadata.log.max.record.bytes.between.snapshots": "100"},
+        )
         await cluster.run(1)
         await cluster.create("orders", replicas=1)
         await asyncio.sleep(1)
@@ -306,20 +391,29 @@ def test_a_new_broker_gets_no_damaged_snapshot() -> None:
         overwrite(disk, path, disk.read(path).replace(b"orders", b"others"))
         await cluster.run(2)
         assert list(cluster.nodes[2].image.topics) == ["orders"]
-        assert [(damage.path, damage.is_repaired) for damage in await cluster.nodes[1].scrub_metadata()] == [(path, True)]
+        assert [
+            (damage.path, damage.is_repaired) for damage in await cluster.nodes[1].scrub_metadata()
+        ] == [(path, True)]
 
     virtual_time.run(main())
 
 
 def test_a_damaged_voter_whose_settings_name_only_itself_does_not_lead_alone() -> None:
     async def main() -> None:
-        cluster = OperatedCluster(nodes=3, voters=3, seed=1, settings={"metadata.log.max.record.bytes.between.snapshots": "1000000"})
+        cluster = OperatedCluster(
+            nodes=3,
+            voters=3,
+            seed=1,
+            settings={"metadata.log.max.record.bytes.between.snapshots": "1000000"},
+        )
         await cluster.run(1, 2, 3)
         await cluster.create("orders")
         await asyncio.sleep(1)
         await cluster.kill(1)
         zero_batch_with(cluster, 1, b"orders")
-        cluster.own_settings[1] = {"controller.quorum.voters": f"1@127.0.0.1:{cluster.ports_of(1)[1]}"}
+        cluster.own_settings[1] = {
+            "controller.quorum.voters": f"1@127.0.0.1:{cluster.ports_of(1)[1]}"
+        }
         await cluster.run(1)
         await all_vote(cluster)
         assert cluster.voters_of(1).ids == {1, 2, 3} and "orders" in cluster.nodes[1].image.topics

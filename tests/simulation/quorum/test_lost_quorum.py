@@ -1,4 +1,6 @@
-"""The recovery of a quorum whose majority has lost its disks, in whole clusters under the virtual clock."""
+"""The recovery of a quorum whose majority has lost its disks, in whole clusters under the virtual
+clock.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,12 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 async def started(*, nodes: int = 3, voters: int = 3, seed: int = 1) -> OperatedCluster:
     """Return a cluster with the record "old" in the topic "orders", which is on all nodes."""
-    cluster = OperatedCluster(nodes=nodes, voters=voters, seed=seed, settings={"metadata.log.max.record.bytes.between.snapshots": "1500"})
+    cluster = OperatedCluster(
+        nodes=nodes,
+        voters=voters,
+        seed=seed,
+        settings={"metadata.log.max.record.bytes.between.snapshots": "1500"},
+    )
     await cluster.run(*cluster.node_ids)
     await cluster.create("orders", replicas=nodes)
     await cluster.write("orders", b"old")
@@ -31,15 +38,27 @@ async def started(*, nodes: int = 3, voters: int = 3, seed: int = 1) -> Operated
 
 
 async def check_is_whole(cluster: OperatedCluster, *values: bytes) -> None:
-    """All voters vote again, all replicas are in sync, and "orders" has these values and takes another one."""
-    await cluster.until(lambda: all(cluster.voters_of(node_id).ids == set(cluster.voters) for node_id in cluster.voters))
-    await cluster.until(lambda: len(cluster.nodes[1].image.topics["orders"].partitions[0].isr) == len(cluster.node_ids))
+    """All voters vote again, all replicas are in sync, and "orders" has these values and takes
+    another one.
+    """
+    await cluster.until(
+        lambda: all(
+            cluster.voters_of(node_id).ids == set(cluster.voters) for node_id in cluster.voters
+        )
+    )
+    await cluster.until(
+        lambda: (
+            len(cluster.nodes[1].image.topics["orders"].partitions[0].isr) == len(cluster.node_ids)
+        )
+    )
     await cluster.write("orders", b"last")
     assert await cluster.read("orders") == [*values, b"last"]
     assert (len(cluster.active()), cluster.ended) == (1, {})
 
 
-def names_in(cluster: OperatedCluster, node_id: int, directory: str = "/__cluster_metadata-0") -> list[str]:
+def names_in(
+    cluster: OperatedCluster, node_id: int, directory: str = "/__cluster_metadata-0"
+) -> list[str]:
     return cluster.disks[node_id].list(f"/node-{node_id}{directory}")
 
 
@@ -53,8 +72,13 @@ def test_two_of_three_disks_are_lost(survivor: int, are_empty_ones_running: bool
         for node_id in lost if are_empty_ones_running else ():
             cluster.start(node_id)
         await asyncio.sleep(10)
-        missing = Missing.parse(cluster.disks[survivor].read(f"/node-{survivor}/__cluster_metadata-0/{MISSING_FILE}"))
-        assert missing is not None and (missing.is_lost, list(missing.empty or missing.silent)) == (are_empty_ones_running, lost)
+        missing = Missing.parse(
+            cluster.disks[survivor].read(f"/node-{survivor}/__cluster_metadata-0/{MISSING_FILE}")
+        )
+        assert missing is not None and (missing.is_lost, list(missing.empty or missing.silent)) == (
+            are_empty_ones_running,
+            lost,
+        )
         with pytest.raises(RecoveryRefused, match=f"node {survivor} is running"):
             await cluster.recover(survivor)
         if are_empty_ones_running:
@@ -62,10 +86,14 @@ def test_two_of_three_disks_are_lost(survivor: int, are_empty_ones_running: bool
                 await cluster.recover(lost[0])
         await cluster.kill(survivor)
         kept = await cluster.recover(survivor)
-        assert await cluster.recover(survivor) == kept and "quorum-state" in cluster.disks[survivor].list(kept)
+        assert await cluster.recover(survivor) == kept and "quorum-state" in cluster.disks[
+            survivor
+        ].list(kept)
         await cluster.run(survivor, *(() if are_empty_ones_running else lost))
         await check_is_whole(cluster, b"old")
-        assert "is the active controller" in (await cluster.plan(survivor)).reason and MISSING_FILE not in names_in(cluster, survivor)
+        assert "is the active controller" in (
+            await cluster.plan(survivor)
+        ).reason and MISSING_FILE not in names_in(cluster, survivor)
         await cluster.lose(survivor)  # The others are real voters.
         await cluster.create("more", replicas=2)
 
@@ -105,7 +133,10 @@ def test_the_most_complete_log_is_chosen_and_can_be_recovered_again() -> None:
         await cluster.kill(1)
         await cluster.recover(1)
         await cluster.run(1)
-        assert (sorted(cluster.nodes[1].image.topics), cluster.voters_of(1).ids) == (["later", "orders"], {1})
+        assert (sorted(cluster.nodes[1].image.topics), cluster.voters_of(1).ids) == (
+            ["later", "orders"],
+            {1},
+        )
 
     virtual_time.run(main())
 
@@ -133,11 +164,16 @@ def test_a_broker_has_seen_more_than_the_survivor() -> None:
         assert "was recovered" in cluster.ended[4] and "unknown-0" in names_in(cluster, 4, "")
         await cluster.stop(4)
         await cluster.run(4, 1, 2)
-        assert any("unknown-0" in name and name.endswith("-stray") for name in names_in(cluster, 4, ""))
+        assert any(
+            "unknown-0" in name and name.endswith("-stray") for name in names_in(cluster, 4, "")
+        )
         await check_is_whole(cluster, b"old", b"newer")
         assert await cluster.new_producer_id() >= seen.next_producer_id > producer_id
         before, after = (image.topics["orders"].partitions[0] for image in (seen, cluster.newest))
-        assert after.leader_epoch > before.leader_epoch and after.partition_epoch > before.partition_epoch
+        assert (
+            after.leader_epoch > before.leader_epoch
+            and after.partition_epoch > before.partition_epoch
+        )
         assert min(broker.epoch for broker in cluster.newest.brokers.values()) > seen.offset
 
     virtual_time.run(main())
@@ -158,10 +194,15 @@ def test_former_voters_return_together_with_longer_logs(survivor: int) -> None:
         await cluster.write("orders", b"new")
         for node_id in others:
             cluster.start(node_id)
-        await cluster.until(lambda: cluster.active() != [survivor] or all(map(cluster.is_ready, others)))
+        await cluster.until(
+            lambda: cluster.active() != [survivor] or all(map(cluster.is_ready, others))
+        )
         assert cluster.active() == [survivor]
         await check_is_whole(cluster, b"old", b"new")
-        assert all(any(name.startswith("before-recovery-") for name in names_in(cluster, node_id)) for node_id in others)
+        assert all(
+            any(name.startswith("before-recovery-") for name in names_in(cluster, node_id))
+            for node_id in others
+        )
         assert all(list(node.image.topics) == ["orders"] for node in cluster.nodes.values())
 
     virtual_time.run(main())
@@ -201,7 +242,10 @@ def test_two_recovered_nodes_that_meet_late_keep_their_logs() -> None:
             await cluster.kill(node_id)
         await cluster.run(1, 3)
         await asyncio.sleep(10)
-        assert [sorted(cluster.nodes[node_id].image.topics) for node_id in (1, 3)] == [["of-1", "orders"], ["of-3", "orders"]]
+        assert [sorted(cluster.nodes[node_id].image.topics) for node_id in (1, 3)] == [
+            ["of-1", "orders"],
+            ["of-3", "orders"],
+        ]
 
     virtual_time.run(main())
 
@@ -215,10 +259,14 @@ def test_a_recovery_is_interrupted_by_a_power_loss_at_each_step() -> None:
         whole = cluster.disks[3]
         before = (await cluster.plan(3)).log.image
         for last in itertools.count():
-            disk = cluster.disks[3] = copy.deepcopy(whole, {id(cluster.clocks[3]): cluster.clocks[3]})
+            disk = cluster.disks[3] = copy.deepcopy(
+                whole, {id(cluster.clocks[3]): cluster.clocks[3]}
+            )
             plan, steps = await cluster.plan(3), itertools.count()
 
-            def fail(operation: str, path: str, steps: itertools.count[int] = steps, last: int = last) -> None:
+            def fail(
+                operation: str, path: str, steps: itertools.count[int] = steps, last: int = last
+            ) -> None:
                 if operation != "read" and next(steps) >= last:
                     raise StorageError("no power")
 
@@ -245,7 +293,9 @@ def test_copies_of_all_nodes_from_one_moment_are_restored() -> None:
         cluster = await started(nodes=4)
         for node_id in reversed(cluster.node_ids):
             await cluster.stop(node_id)
-        copies = copy.deepcopy(cluster.disks, {id(clock): clock for clock in cluster.clocks.values()})
+        copies = copy.deepcopy(
+            cluster.disks, {id(clock): clock for clock in cluster.clocks.values()}
+        )
         await cluster.run(*cluster.node_ids)
         await cluster.write("orders", b"after the backup")
         for node_id in cluster.node_ids:

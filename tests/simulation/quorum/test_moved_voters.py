@@ -13,7 +13,12 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 
 async def started(*, nodes: int = 3, voters: int = 3, **settings: str) -> OperatedCluster:
-    cluster = OperatedCluster(nodes=nodes, voters=voters, seed=1, settings={name.replace("_", "."): value for name, value in settings.items()})
+    cluster = OperatedCluster(
+        nodes=nodes,
+        voters=voters,
+        seed=1,
+        settings={name.replace("_", "."): value for name, value in settings.items()},
+    )
     await cluster.run(*cluster.node_ids)
     return cluster
 
@@ -28,13 +33,24 @@ def test_a_cluster_with_a_snapshot_gets_ready_on_other_ports(has_bootstrap_serve
         cluster = await started(nodes=4, metadata_log_max_record_bytes_between_snapshots="600")
         await cluster.create("orders")
         await cluster.write("orders", b"tea")
-        assert all(any(name.endswith(".checkpoint") for name in cluster.disks[n].list(f"/node-{n}/__cluster_metadata-0")) for n in cluster.voters)
+        assert all(
+            any(
+                name.endswith(".checkpoint")
+                for name in cluster.disks[n].list(f"/node-{n}/__cluster_metadata-0")
+            )
+            for n in cluster.voters
+        )
         for node_id in reversed(cluster.node_ids):
             await cluster.stop(node_id)
         cluster.move()
         cluster.has_bootstrap_servers = has_bootstrap_servers
         await cluster.run(*cluster.node_ids)
-        await cluster.until(lambda: stored_ports(cluster, 1) == [cluster.ports_of(node_id)[1] for node_id in cluster.voters])
+        await cluster.until(
+            lambda: (
+                stored_ports(cluster, 1)
+                == [cluster.ports_of(node_id)[1] for node_id in cluster.voters]
+            )
+        )
         assert await cluster.read("orders") == [b"tea"]
 
     virtual_time.run(main())
@@ -52,8 +68,14 @@ def test_controllers_find_each_other_after_all_have_moved() -> None:
         await cluster.run(*cluster.node_ids)
         await cluster.create("there")
         ports = [cluster.ports_of(node_id)[1] for node_id in cluster.voters]
-        await cluster.until(lambda: all(stored_ports(cluster, node_id) == ports for node_id in cluster.voters))
-        await cluster.until(lambda: all(set(node.image.topics) == {"here", "there"} for node in cluster.nodes.values()))
+        await cluster.until(
+            lambda: all(stored_ports(cluster, node_id) == ports for node_id in cluster.voters)
+        )
+        await cluster.until(
+            lambda: all(
+                set(node.image.topics) == {"here", "there"} for node in cluster.nodes.values()
+            )
+        )
 
     virtual_time.run(main())
 
@@ -79,9 +101,15 @@ def test_a_wrong_address_is_not_stored(typed: str) -> None:
         (leader,) = cluster.active()
         odd, before = leader % 3 + 1, stored_ports(cluster, leader)
         await cluster.stop(odd)
-        port = cluster.network.reserve_port() if typed == "a closed port" else cluster.ports_of(leader)[1]
+        port = (
+            cluster.network.reserve_port()
+            if typed == "a closed port"
+            else cluster.ports_of(leader)[1]
+        )
         cluster.has_bootstrap_servers = True
-        cluster.own_settings[odd]["advertised.listeners"] = f"PLAINTEXT://127.0.0.1:{cluster.ports_of(odd)[0]},CONTROLLER://127.0.0.1:{port}"
+        cluster.own_settings[odd]["advertised.listeners"] = (
+            f"PLAINTEXT://127.0.0.1:{cluster.ports_of(odd)[0]},CONTROLLER://127.0.0.1:{port}"
+        )
         await cluster.run(odd)
         await asyncio.sleep(10)
         await cluster.kill(leader)
@@ -97,7 +125,10 @@ def test_a_controller_with_only_bootstrap_servers_registers() -> None:
         cluster = OperatedCluster(nodes=2, voters=1, seed=1)
         await cluster.run(1)
         cluster.has_bootstrap_servers = True
-        cluster.own_settings[2] = {"process.roles": "controller", "listeners": f"CONTROLLER://127.0.0.1:{cluster.ports_of(2)[1]}"}
+        cluster.own_settings[2] = {
+            "process.roles": "controller",
+            "listeners": f"CONTROLLER://127.0.0.1:{cluster.ports_of(2)[1]}",
+        }
         await cluster.run(2)
         await cluster.until(lambda: 2 in cluster.newest.controllers)
 
@@ -108,7 +139,9 @@ def test_a_broker_that_comes_back_as_a_controller_is_listed_once() -> None:
     async def main() -> None:
         cluster = await started(nodes=2, voters=1)
         await cluster.lose(2)
-        listeners = "PLAINTEXT://127.0.0.1:{},CONTROLLER://127.0.0.1:{}".format(*cluster.ports_of(2))
+        listeners = "PLAINTEXT://127.0.0.1:{},CONTROLLER://127.0.0.1:{}".format(
+            *cluster.ports_of(2)
+        )
         cluster.has_bootstrap_servers = True
         cluster.own_settings[2] = {"process.roles": "broker,controller", "listeners": listeners}
         await cluster.run(2)

@@ -1,9 +1,17 @@
-"""A short simulation of the quorum. `scripts/simulate` runs a long one. A failure names the seed that repeats it."""
+"""A short simulation of the quorum.
+
+`scripts/simulate` runs a long one. A failure names the seed that repeats it.
+"""
 
 from __future__ import annotations
 
 import pytest
-from changing_voters import run_changing_voters, run_growing_and_shrinking, run_isolated_leader, run_removed_leader
+from changing_voters import (
+    run_changing_voters,
+    run_growing_and_shrinking,
+    run_isolated_leader,
+    run_removed_leader,
+)
 from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import run_history, run_replaced_leader, run_slow_link
 from mutants import hunt
@@ -15,7 +23,9 @@ RUNS = 10  # Per test.
 
 @pytest.mark.parametrize("first", seeds(0, 120, RUNS, short=1))
 def test_histories(first: int) -> None:
-    acknowledged = sum(len(run_history(seed).checker.acknowledged) for seed in range(first, first + RUNS))
+    acknowledged = sum(
+        len(run_history(seed).checker.acknowledged) for seed in range(first, first + RUNS)
+    )
     assert acknowledged > 20 * RUNS, "too few records were acknowledged to test anything"
 
 
@@ -27,7 +37,11 @@ def test_histories_of_five_voters(first: int) -> None:
 
 def test_the_same_seed_gives_the_same_history() -> None:
     first, second = run_history(7), run_history(7)
-    assert (first.steps, first.now_s, first.checker.acknowledged) == (second.steps, second.now_s, second.checker.acknowledged)
+    assert (first.steps, first.now_s, first.checker.acknowledged) == (
+        second.steps,
+        second.now_s,
+        second.checker.acknowledged,
+    )
 
 
 @pytest.mark.parametrize("first", seeds(0, 40, RUNS // 5, short=1))
@@ -101,4 +115,6 @@ def test_leaders_that_are_removed_or_cut_off_do_not_go_on() -> None:
 )
 def test_planted_bugs_are_caught(name: str) -> None:
     seeds_max = 60
-    assert hunt(name, seeds_max), f"{seeds_max} seeds passed with {name}: the simulation does not detect it"
+    assert hunt(name, seeds_max), (
+        f"{seeds_max} seeds passed with {name}: the simulation does not detect it"
+    )

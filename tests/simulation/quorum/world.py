@@ -1,6 +1,7 @@
 """The simulated world of a quorum: a virtual clock, and nodes whose disks are in memory.
 
-It runs `Voter` and everything below it, and the handshake of two voters. One seed decides on all that happens.
+It runs `Voter` and everything below it, and the handshake of two voters. One seed decides on all
+that happens.
 """
 
 from __future__ import annotations
@@ -35,7 +36,11 @@ STEPS_MAX: Final = 200_000
 
 
 def member(node_id: int) -> Member:
-    return Member(node_id, uuid.UUID(int=1000 + node_id), (Address("CONTROLLER", "127.0.0.1", 9000 + node_id),))
+    return Member(
+        node_id,
+        uuid.UUID(int=1000 + node_id),
+        (Address("CONTROLLER", "127.0.0.1", 9000 + node_id),),
+    )
 
 
 @dataclass
@@ -50,7 +55,8 @@ class Node:
     high_watermark: int = 0
     timer: int = 0
     is_returning: bool = False  # It has lost its disk and does not vote yet.
-    was_known: bool = False  # Before that, all others had met it. Otherwise it had never voted, and may be taken for new.
+    # Before that, all others had met it. Otherwise it had never voted, and may be taken for new.
+    was_known: bool = False
     is_damaged: bool = False  # A file was damaged, and may not be repaired yet.
     is_full: bool = False  # Its disk takes no data.
     version: int = VERSION
@@ -82,7 +88,7 @@ class World:
         for node_id in self.rng.sample(sorted(self.nodes), conditions.first_version_voters):
             self.nodes[node_id].version = 0
 
-    # --- time ---------------------------------------------------------------------------------------------------------
+    # --- time -------------------------------------------------------------------------------------
 
     def later(self, delay_s: float, action: Callable[[], None]) -> None:
         self._counter += 1
@@ -112,7 +118,7 @@ class World:
         if not done():
             self.now_s = end_s
 
-    # --- nodes --------------------------------------------------------------------------------------------------------
+    # --- nodes ------------------------------------------------------------------------------------
 
     def any_node(self) -> Node:
         return self.rng.choice(list(self.nodes.values()))
@@ -133,7 +139,14 @@ class World:
             node.is_returning = False
 
         listed = VoterSet.of(self.first_voters if node.node_id in self.first_voters else ())
-        healing = Healing(node.files, DIRECTORY, node_id=node.node_id, listed=listed, rng=self.rng, wall_ms=lambda: int(self.now_s * 1000))
+        healing = Healing(
+            node.files,
+            DIRECTORY,
+            node_id=node.node_id,
+            listed=listed,
+            rng=self.rng,
+            wall_ms=lambda: int(self.now_s * 1000),
+        )
         voter = Voter(
             own=member(node.node_id),
             voters=listed,
@@ -158,11 +171,18 @@ class World:
                 self._has_new_id(node)
             at_once(voter.open())
             self.checker.reopened(node, voter)
-            if known.has_lost_log or (voter.journal.end_offset == 0 and not known.has_met(voter.journal.voters.in_force, node.node_id)):
+            if known.has_lost_log or (
+                voter.journal.end_offset == 0
+                and not known.has_met(voter.journal.voters.in_force, node.node_id)
+            ):
                 voter.engine.returning.begin()
             node.identity = known
             node.handshake = Handshake(
-                cluster_id="c", node_id=node.node_id, voters=lambda: voter.members.voters, identity=known, on_loss=voter.engine.returning.begin
+                cluster_id="c",
+                node_id=node.node_id,
+                voters=lambda: voter.members.voters,
+                identity=known,
+                on_loss=voter.engine.returning.begin,
             )
             node.voter, node.journal = voter, voter.journal
             self.checker.restarted(node)
@@ -173,7 +193,10 @@ class World:
             self._turn(node)
             for peer in self.nodes:
                 if peer != node.node_id:
-                    self.later(self.rng.uniform(0, 0.1), lambda peer=peer: self.network.connect(node.node_id, peer))
+                    self.later(
+                        self.rng.uniform(0, 0.1),
+                        lambda peer=peer: self.network.connect(node.node_id, peer),
+                    )
 
     def started(self, node: Node) -> None:
         """Called when a node has read its files."""
@@ -181,13 +204,18 @@ class World:
     def _has_new_id(self, node: Node) -> None:
         """The node has set its log aside, or has lost the file with its id."""
         if not node.is_damaged:
-            raise InvariantViolated(f"node {node.node_id} takes a crash for damage, and gives up its log")
+            raise InvariantViolated(
+                f"node {node.node_id} takes a crash for damage, and gives up its log"
+            )
         node.is_returning = node.was_known = True
         node.identity = None
         self.checker.wiped(node)
 
     def guarded(self, node: Node, action: Callable[[], None]) -> None:
-        """Run the node's code. A power loss crashes the node, and an injected disk error ends its process."""
+        """Run the node's code.
+
+        A power loss crashes the node, and an injected disk error ends its process.
+        """
         try:
             action()
         except PowerLoss:
@@ -209,7 +237,10 @@ class World:
         if node.voter.has_more_to_do:
             due_s = self.now_s
         if due_s is not None:
-            self.later(max(due_s - self.now_s, 0) + 0.001, lambda: self._turn(node) if node.timer == timer else None)
+            self.later(
+                max(due_s - self.now_s, 0) + 0.001,
+                lambda: self._turn(node) if node.timer == timer else None,
+            )
 
     def turn_soon(self, node: Node) -> None:
         if self.rng.random() < 0.7:
@@ -217,7 +248,10 @@ class World:
         else:
             node.timer += 1
             timer = node.timer
-            self.later(self.rng.uniform(0, 0.002), lambda: self._turn(node) if node.timer == timer else None)
+            self.later(
+                self.rng.uniform(0, 0.002),
+                lambda: self._turn(node) if node.timer == timer else None,
+            )
 
     def crash(self, node: Node, *, power: bool = True) -> None:
         """End the node's process. Without power, a part of the unsynced data is lost."""
@@ -230,7 +264,10 @@ class World:
             self.start(node)
         else:
             life = node.life
-            self.later(self.rng.uniform(0.05, 1.0), lambda: self.start(node) if node.life == life and node.voter is None else None)
+            self.later(
+                self.rng.uniform(0.05, 1.0),
+                lambda: self.start(node) if node.life == life and node.voter is None else None,
+            )
 
     def wipe(self, node: Node) -> None:
         """Let a node lose its disk for good, and start again with an empty one."""
@@ -241,13 +278,17 @@ class World:
             node.is_damaged = False
             node.identity = None
             others = [other.identity for other in self.nodes.values() if other is not node]
-            node.was_known = all(other is not None and other.known(node.node_id) != NO_UUID for other in others)
+            node.was_known = all(
+                other is not None and other.known(node.node_id) != NO_UUID for other in others
+            )
             self.checker.wiped(node)
             self.wiped_s = self.now_s
 
     def may_lose(self, node: Node) -> bool:
         """True if this node may lose its disk: at most a minority may lack theirs, or one of two."""
-        return sum(other.is_returning or other.is_damaged for other in self.nodes.values()) < max((len(self.nodes) - 1) // 2, 1)
+        return sum(other.is_returning or other.is_damaged for other in self.nodes.values()) < max(
+            (len(self.nodes) - 1) // 2, 1
+        )
 
     def is_one_of_two(self, node: Node) -> bool:
         return len(self.nodes) == 2

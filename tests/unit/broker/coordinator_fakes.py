@@ -1,4 +1,6 @@
-"""In-memory replicas, a controller and an image for tests of the coordinators, and the requests of a group member."""
+"""In-memory replicas, a controller and an image for tests of the coordinators, and the requests of
+a group member.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,13 @@ from raftlog.broker.coordinators.groups import group_coordinators
 from raftlog.broker.coordinators.log import ClientTransaction
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.groups.classic.group import ClassicGroup, MemberProtocol
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, JoinRequest, MemberIdentity, SyncReply, SyncRequest
+from raftlog.core.coordinators.groups.classic.requests import (
+    JoinReply,
+    JoinRequest,
+    MemberIdentity,
+    SyncReply,
+    SyncRequest,
+)
 from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
 from raftlog.core.coordinators.groups.consumer.heartbeat import consumer_heartbeat
 from raftlog.core.coordinators.groups.consumer.records import NO_EPOCH
@@ -59,7 +67,9 @@ class MemoryReplicas:
         self.load_gate: asyncio.Event | None = None
         self.appends = 0
 
-    def append_internal(self, partition: TopicPartition, batch: bytes, *, verification: Verification | None = None) -> asyncio.Future[Any]:
+    def append_internal(
+        self, partition: TopicPartition, batch: bytes, *, verification: Verification | None = None
+    ) -> asyncio.Future[Any]:
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.appends += 1
 
@@ -68,7 +78,11 @@ class MemoryReplicas:
             base_offset = parse_header(log[-1]).end_offset if log else 0
             stored = patch(len(batch) - 12, base_offset=base_offset, leader_epoch=1) + batch[16:]
             log.append(stored)
-            future.set_result(SimpleNamespace(first_offset=base_offset, last_offset=parse_header(stored).last_offset))
+            future.set_result(
+                SimpleNamespace(
+                    first_offset=base_offset, last_offset=parse_header(stored).last_offset
+                )
+            )
 
         if self.refusal is not None:
             future.set_exception(self.refusal)
@@ -78,16 +92,34 @@ class MemoryReplicas:
             commit()
         return future
 
-    def begin_verification(self, partition: TopicPartition, *, producer_id: int, **fields: Any) -> Verification | None:
+    def begin_verification(
+        self, partition: TopicPartition, *, producer_id: int, **fields: Any
+    ) -> Verification | None:
         """Return None if the producer has an open transaction in the partition."""
         headers = [parse_header(batch) for batch in self.logs.get(partition, [])]
         written = [header.is_control for header in headers if header.producer_id == producer_id]
-        return None if written and not written[-1] else Verification(0, 0, transaction_version=0, now_ms=0)
+        return (
+            None
+            if written and not written[-1]
+            else Verification(0, 0, transaction_version=0, now_ms=0)
+        )
 
     def append_marker(
-        self, partition: TopicPartition, *, producer_id: int, producer_epoch: int, marker: EndMarker, transaction_version: int
+        self,
+        partition: TopicPartition,
+        *,
+        producer_id: int,
+        producer_epoch: int,
+        marker: EndMarker,
+        transaction_version: int,
     ) -> asyncio.Future[Any]:
-        batch = encode_end_marker(producer_id, producer_epoch, committed=marker.committed, coordinator_epoch=0, timestamp_ms=0)
+        batch = encode_end_marker(
+            producer_id,
+            producer_epoch,
+            committed=marker.committed,
+            coordinator_epoch=0,
+            timestamp_ms=0,
+        )
         return self.append_internal(partition, batch)
 
     def release(self) -> None:
@@ -96,10 +128,14 @@ class MemoryReplicas:
             commit()
         self.held.clear()
 
-    def committed_log(self, partition: TopicPartition, *, on_change: Callable[[], None]) -> MemoryLog:
+    def committed_log(
+        self, partition: TopicPartition, *, on_change: Callable[[], None]
+    ) -> MemoryLog:
         return MemoryLog(self, partition)
 
-    def add_leadership_listener(self, topic: str, on_elected: Any, on_resigned: Any, on_follows: Any) -> None:
+    def add_leadership_listener(
+        self, topic: str, on_elected: Any, on_resigned: Any, on_follows: Any
+    ) -> None:
         self.listener = (topic, on_elected, on_resigned)
 
 
@@ -127,7 +163,10 @@ class MemoryLog:
     async def read(self, start_offset: int) -> bytes:
         if self._replicas.load_gate is not None:
             await self._replicas.load_gate.wait()
-        return next((batch for batch in self._batches if parse_header(batch).base_offset >= start_offset), b"")
+        return next(
+            (batch for batch in self._batches if parse_header(batch).base_offset >= start_offset),
+            b"",
+        )
 
 
 class LoopClock(Clock):
@@ -149,11 +188,21 @@ class Channel:
     async def request(self, api_key: int, fields: Any, *, timeout_ms: int) -> Any:
         self.created.append(fields["topics"][0])
         if self.refusal is ErrorCode.none:
-            self.metadata.publish(image(brokers=len(self.metadata.image.brokers), topic=True), MetadataDelta())
-        return SimpleNamespace(topics=[SimpleNamespace(name=fields["topics"][0]["name"], error_code=self.refusal, error_message="no")])
+            self.metadata.publish(
+                image(brokers=len(self.metadata.image.brokers), topic=True), MetadataDelta()
+            )
+        return SimpleNamespace(
+            topics=[
+                SimpleNamespace(
+                    name=fields["topics"][0]["name"], error_code=self.refusal, error_message="no"
+                )
+            ]
+        )
 
 
-def image(*, brokers: int = 1, topic: bool = True, fenced: int = 0, leader: int = 1) -> MetadataImage:
+def image(
+    *, brokers: int = 1, topic: bool = True, fenced: int = 0, leader: int = 1
+) -> MetadataImage:
     def broker(node_id: int) -> Broker:
         endpoints = {"PLAINTEXT": BrokerEndpoint("127.0.0.1", 9000 + node_id, 0)}
         return Broker(
@@ -181,16 +230,31 @@ def image(*, brokers: int = 1, topic: bool = True, fenced: int = 0, leader: int 
         last_known_elr=(),
         recovery_state=0,
     )
-    named = Topic(name=GROUP_METADATA_TOPIC, topic_id=TOPIC_ID, partitions=dict.fromkeys(range(PARTITIONS), partition))
+    named = Topic(
+        name=GROUP_METADATA_TOPIC,
+        topic_id=TOPIC_ID,
+        partitions=dict.fromkeys(range(PARTITIONS), partition),
+    )
     topics: Any = PersistentMap({GROUP_METADATA_TOPIC: named} if topic else {})
     names: Any = PersistentMap({TOPIC_ID: GROUP_METADATA_TOPIC} if topic else {})
-    return msgspec.structs.replace(MetadataImage(), brokers={i: broker(i) for i in range(1, brokers + 1)}, topics=topics, topic_names=names)
+    return msgspec.structs.replace(
+        MetadataImage(),
+        brokers={i: broker(i) for i in range(1, brokers + 1)},
+        topics=topics,
+        topic_names=names,
+    )
 
 
 class Broker1:
     """The coordinators of one broker with their fakes."""
 
-    def __init__(self, replicas: MemoryReplicas | None = None, *, start_image: MetadataImage | None = None, **settings: Any) -> None:
+    def __init__(
+        self,
+        replicas: MemoryReplicas | None = None,
+        *,
+        start_image: MetadataImage | None = None,
+        **settings: Any,
+    ) -> None:
         values = {
             "node_id": 1,
             "controller_quorum_voters": ("1@127.0.0.1:1",),
@@ -201,10 +265,19 @@ class Broker1:
         self.replicas = replicas or MemoryReplicas()
         self.metadata = MetadataFollower(start_image or image())
         self.channel = Channel(self.metadata)
-        environment = Environment(clock=LoopClock(), random=random.Random(1), files=None, network=None)  # type: ignore[arg-type]
-        topics = AutoTopics(self.settings, metadata=self.metadata, channel=self.channel, clock=environment.clock)
+        environment = Environment(
+            clock=LoopClock(), random=random.Random(1), files=None, network=None
+        )  # type: ignore[arg-type]
+        topics = AutoTopics(
+            self.settings, metadata=self.metadata, channel=self.channel, clock=environment.clock
+        )
         self.groups = group_coordinators(
-            environment, self.settings, replicas=self.replicas, metadata=self.metadata, auto_topics=topics, share_states=None
+            environment,
+            self.settings,
+            replicas=self.replicas,
+            metadata=self.metadata,
+            auto_topics=topics,
+            share_states=None,
         )
         self.groups.start()
 
@@ -213,7 +286,9 @@ class Broker1:
             self.groups.elected(partition, epoch)
         await asyncio.sleep(0.01)
 
-    async def join(self, member_id: str = "", *, instance: str | None = None, version: int = 9) -> JoinReply:
+    async def join(
+        self, member_id: str = "", *, instance: str | None = None, version: int = 9
+    ) -> JoinReply:
         request = JoinRequest(
             member_id=member_id,
             group_instance_id=instance,
@@ -226,11 +301,15 @@ class Broker1:
             member_id_required=version >= 4,
         )
         try:
-            return await self.groups.decide(GROUP, lambda shard, context: shard.join(GROUP, request, context))
+            return await self.groups.decide(
+                GROUP, lambda shard, context: shard.join(GROUP, request, context)
+            )
         except ApiError as error:
             return JoinReply(error=error.code, member_id=member_id)
 
-    async def sync(self, joined: JoinReply, assignments: dict[str, bytes] | None = None) -> SyncReply:
+    async def sync(
+        self, joined: JoinReply, assignments: dict[str, bytes] | None = None
+    ) -> SyncReply:
         request = SyncRequest(
             member_id=joined.member_id,
             group_instance_id=None,
@@ -240,7 +319,9 @@ class Broker1:
             assignments=assignments or {},
         )
         try:
-            return await self.groups.decide(GROUP, lambda shard, context: shard.sync(GROUP, request, context))
+            return await self.groups.decide(
+                GROUP, lambda shard, context: shard.sync(GROUP, request, context)
+            )
         except ApiError as error:
             return SyncReply(error=error.code)
 
@@ -252,26 +333,42 @@ class Broker1:
 
     async def heartbeat(self, joined: JoinReply) -> None:
         identity = MemberIdentity(joined.member_id, None)
-        await self.groups.decide(GROUP, lambda shard, context: shard.heartbeat(GROUP, identity, joined.generation, context))
+        await self.groups.decide(
+            GROUP,
+            lambda shard, context: shard.heartbeat(GROUP, identity, joined.generation, context),
+        )
 
     async def leave(self, joined: JoinReply) -> list[ErrorCode]:
         members = [MemberIdentity(joined.member_id, None)]
-        return await self.groups.decide(GROUP, lambda shard, context: shard.leave(GROUP, members, context))
+        return await self.groups.decide(
+            GROUP, lambda shard, context: shard.leave(GROUP, members, context)
+        )
 
     async def beat(self, request: HeartbeatRequest) -> HeartbeatReply:
-        return await self.groups.decide(GROUP, lambda shard, context: consumer_heartbeat(shard, GROUP, request, context))
+        return await self.groups.decide(
+            GROUP, lambda shard, context: consumer_heartbeat(shard, GROUP, request, context)
+        )
 
-    async def commit(self, offset: int, joined: JoinReply | None = None, *, topic: str = "t") -> list[ErrorCode]:
+    async def commit(
+        self, offset: int, joined: JoinReply | None = None, *, topic: str = "t"
+    ) -> list[ErrorCode]:
         request = CommitRequest(
             member_id="" if joined is None else joined.member_id,
             group_instance_id=None,
             generation=-1 if joined is None else joined.generation,
             offsets=(TopicOffset(topic, 0, offset, -1, "m"),),
         )
-        return await self.groups.decide(GROUP, lambda shard, context: shard.commit(GROUP, request, context), is_pipelined=True)
+        return await self.groups.decide(
+            GROUP, lambda shard, context: shard.commit(GROUP, request, context), is_pipelined=True
+        )
 
     async def commit_in_transaction(self, producer_id: int, offset: int) -> list[ErrorCode]:
-        request = CommitRequest(member_id="", group_instance_id=None, generation=-1, offsets=(TopicOffset("t", 0, offset, -1, "m"),))
+        request = CommitRequest(
+            member_id="",
+            group_instance_id=None,
+            generation=-1,
+            offsets=(TopicOffset("t", 0, offset, -1, "m"),),
+        )
         return await self.groups.decide(
             GROUP,
             lambda shard, context: shard.commit_in_transaction(GROUP, request, context),
@@ -280,7 +377,9 @@ class Broker1:
         )
 
     async def end_transaction(self, producer_id: int, *, committed: bool) -> None:
-        await self.groups.end_transaction(HOME, producer_id=producer_id, producer_epoch=0, marker=EndMarker(committed, 0))
+        await self.groups.end_transaction(
+            HOME, producer_id=producer_id, producer_epoch=0, marker=EndMarker(committed, 0)
+        )
 
     async def offset(self, *, require_stable: bool = False, topic: str = "t") -> int | None:
         value = (await self.offsets(require_stable=require_stable)).get((topic, 0))
@@ -294,13 +393,17 @@ class Broker1:
         return self.groups.shard(GROUP).fetch(GROUP, member_id=member_id, epoch=member_epoch)
 
     async def delete_offsets(self, partitions: Sequence[tuple[str, int]]) -> list[ErrorCode]:
-        return await self.groups.decide(GROUP, lambda shard, context: shard.delete_offsets(GROUP, partitions))
+        return await self.groups.decide(
+            GROUP, lambda shard, context: shard.delete_offsets(GROUP, partitions)
+        )
 
     async def delete_group(self, group_id: str = GROUP) -> None:
         await self.groups.decide(group_id, lambda shard, context: shard.delete_group(group_id))
 
     async def listed(self) -> list[ListedGroup]:
-        return await self.groups.collect(lambda shard: list_groups(shard, states=frozenset(), types=frozenset()))
+        return await self.groups.collect(
+            lambda shard: list_groups(shard, states=frozenset(), types=frozenset())
+        )
 
     def described(self) -> ClassicGroup:
         return self.groups.shard(GROUP).require_type(GROUP, ClassicGroup)

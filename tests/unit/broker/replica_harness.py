@@ -1,4 +1,6 @@
-"""Brokers with only logs, replica manager and data APIs, and an in-memory controller that commits at once."""
+"""Brokers with only logs, replica manager and data APIs, and an in-memory controller that commits
+at once.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,11 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.transactions.shared_requests import GatheredRequests
-from raftlog.broker.transactions.verification import ADD_PARTITIONS_TO_TXN, AddPartitions, TransactionVerifier
+from raftlog.broker.transactions.verification import (
+    ADD_PARTITIONS_TO_TXN,
+    AddPartitions,
+    TransactionVerifier,
+)
 from raftlog.config.loading import load
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.transactions.transaction import Producer
@@ -45,7 +51,9 @@ CONSUMER = FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=1 << 20)
 PATIENT = FetchLimits(wait_ms_max=10_000, size_bytes_min=1, size_bytes_max=1 << 20)
 
 
-def settings_of(directory: pathlib.Path, node_id: int, overrides: Mapping[str, str] | None = None) -> Settings:
+def settings_of(
+    directory: pathlib.Path, node_id: int, overrides: Mapping[str, str] | None = None
+) -> Settings:
     texts = {
         "node.id": str(node_id),
         "process.roles": "broker",
@@ -63,7 +71,13 @@ def environment_of(node_id: int) -> Environment:
 
 
 def batch(*values: str, **fields: Any) -> bytes:
-    return encode_batch([Record(0, 1_700_000_000_000 + place, None, value.encode()) for place, value in enumerate(values)], **fields)
+    return encode_batch(
+        [
+            Record(0, 1_700_000_000_000 + place, None, value.encode())
+            for place, value in enumerate(values)
+        ],
+        **fields,
+    )
 
 
 def values_of(records: Any) -> list[str]:
@@ -71,13 +85,17 @@ def values_of(records: Any) -> list[str]:
 
 
 class Controller:
-    """Commits records at once and sends each image to the attached brokers. Handles AlterPartition like KRaft."""
+    """Commits records at once and sends each image to the attached brokers.
+
+    Handles AlterPartition like KRaft.
+    """
 
     def __init__(self) -> None:
         self.image = MetadataImage()
         self.brokers: dict[int, Broker] = {}
         self.requests: list[tuple[int, Mapping[str, Any]]] = []
-        self.assignments: list[Mapping[str, Any]] = []  # Requests that tell the log directories of replicas.
+        # Requests that tell the log directories of replicas.
+        self.assignments: list[Mapping[str, Any]] = []
         self.reported_logs: list[Mapping[str, Any]] = []  # They have no leader.
         self.silent = False  # Does not respond to requests.
         self.hidden: set[int] = set()  # Brokers that do not get new images.
@@ -99,7 +117,11 @@ class Controller:
                 broker_id=node_id,
                 incarnation_id=uuid.UUID(int=1000 + epoch),
                 broker_epoch=epoch,
-                end_points=(r.RecordEndpoint(name="PLAINTEXT", host="127.0.0.1", port=port, security_protocol=0),),
+                end_points=(
+                    r.RecordEndpoint(
+                        name="PLAINTEXT", host="127.0.0.1", port=port, security_protocol=0
+                    ),
+                ),
                 features=(),
                 rack=f"rack-{node_id}",
                 fenced=fenced,
@@ -108,9 +130,19 @@ class Controller:
 
     def fence(self, node_id: int, *, fenced: bool = True) -> None:
         epoch = self.image.brokers[node_id].epoch
-        self.commit(r.BrokerRegistrationChangeRecord(broker_id=node_id, broker_epoch=epoch, fenced=1 if fenced else -1))
+        self.commit(
+            r.BrokerRegistrationChangeRecord(
+                broker_id=node_id, broker_epoch=epoch, fenced=1 if fenced else -1
+            )
+        )
 
-    def create_topic(self, name: str, *assignments: tuple[int, ...], topic_id: uuid.UUID = TOPIC_ID, leader_epoch: int = 0) -> None:
+    def create_topic(
+        self,
+        name: str,
+        *assignments: tuple[int, ...],
+        topic_id: uuid.UUID = TOPIC_ID,
+        leader_epoch: int = 0,
+    ) -> None:
         self.commit(
             r.TopicRecord(name=name, topic_id=topic_id),
             *(
@@ -135,7 +167,11 @@ class Controller:
         self.commit(r.PartitionChangeRecord(partition_id=index, topic_id=topic_id, **fields))
 
     def configure(self, topic: str, name: str, value: str | None) -> None:
-        self.commit(r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=topic, name=name, value=value))
+        self.commit(
+            r.ConfigRecord(
+                resource_type=r.RESOURCE_TOPIC, resource_name=topic, name=name, value=value
+            )
+        )
 
     async def request(self, api_key: int, fields: Mapping[str, Any], *, timeout_ms: int) -> Any:
         if api_key == ApiKey.ASSIGN_REPLICAS_TO_DIRS:
@@ -151,7 +187,10 @@ class Controller:
         await asyncio.sleep(0)
         topics = []
         for topic in fields["topics"]:
-            answers = [self._alter(fields["broker_id"], topic["topic_id"], item) for item in topic["partitions"]]
+            answers = [
+                self._alter(fields["broker_id"], topic["topic_id"], item)
+                for item in topic["partitions"]
+            ]
             topics.append(Fields(topic_id=topic["topic_id"], partitions=tuple(answers)))
         return Fields(error_code=ErrorCode.none, topics=tuple(topics))
 
@@ -184,9 +223,17 @@ class Controller:
 
 
 class Broker:
-    """Logs and replica manager and, after `listen`, a socket that serves Produce, Fetch and ListOffsets."""
+    """Logs and replica manager and, after `listen`, a socket that serves Produce, Fetch and
+    ListOffsets.
+    """
 
-    def __init__(self, directory: pathlib.Path, node_id: int, controller: Controller, overrides: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        directory: pathlib.Path,
+        node_id: int,
+        controller: Controller,
+        overrides: Mapping[str, str] | None = None,
+    ) -> None:
         self.node_id = node_id
         self.controller = controller
         self.settings = settings_of(directory, node_id, overrides)
@@ -196,7 +243,8 @@ class Broker:
         self.listener: Listener | None = None
         self.access: Access | None = None
         self.asked: list[AddPartitions] = []
-        self.transactions: set[tuple[Producer, TopicPartition]] = set()  # What this broker knows as a transaction coordinator.
+        # What this broker knows as a transaction coordinator.
+        self.transactions: set[tuple[Producer, TopicPartition]] = set()
         self.refusal: ErrorCode | None = None
         self.before_answer: Callable[[], Awaitable[None]] | None = None
 
@@ -204,7 +252,12 @@ class Broker:
         self.logs = LogManager(self.environment, self.settings)
         await self.logs.open(CLUSTER_ID, self.node_id)
         self.manager = ReplicaManager(
-            self.environment, self.settings, self.logs, self.controller, self.node_id, on_disk_failure=self.disk_failures.append
+            self.environment,
+            self.settings,
+            self.logs,
+            self.controller,
+            self.node_id,
+            on_disk_failure=self.disk_failures.append,
         )
         return self
 
@@ -214,7 +267,9 @@ class Broker:
         if not item.verify_only:
             self.transactions |= {(item.producer, partition) for partition in item.partitions}
         codes = {
-            partition: ErrorCode.none if (item.producer, partition) in self.transactions else ErrorCode.transaction_abortable
+            partition: ErrorCode.none
+            if (item.producer, partition) in self.transactions
+            else ErrorCode.transaction_abortable
             for partition in item.partitions
         }
         if self.before_answer is not None:
@@ -224,19 +279,36 @@ class Broker:
         return codes
 
     async def listen(self) -> int:
-        questions = GatheredRequests(ADD_PARTITIONS_TO_TXN, self.environment, self.settings, self.metadata, handle=self.confirm)
-        verifier = TransactionVerifier(self.settings, self.metadata, self.environment.clock, questions)
+        questions = GatheredRequests(
+            ADD_PARTITIONS_TO_TXN,
+            self.environment,
+            self.settings,
+            self.metadata,
+            handle=self.confirm,
+        )
+        verifier = TransactionVerifier(
+            self.settings, self.metadata, self.environment.clock, questions
+        )
         produce = ProduceHandler(self.manager, self.metadata, verifier, self.access)
         raw = {
             ApiKey.PRODUCE: produce.produce,
-            ApiKey.FETCH: FetchHandlers(self.settings, replicas=self.manager, metadata=self.metadata).fetch,
+            ApiKey.FETCH: FetchHandlers(
+                self.settings, replicas=self.manager, metadata=self.metadata
+            ).fetch,
         }
         queries = LogQueryHandlers(replicas=self.manager)
         self.router = router = Router(
-            {ApiKey.LIST_OFFSETS: queries.list_offsets, ApiKey.OFFSET_FOR_LEADER_EPOCH: queries.offset_for_leader_epoch}, raw, API_VERSIONS
+            {
+                ApiKey.LIST_OFFSETS: queries.list_offsets,
+                ApiKey.OFFSET_FOR_LEADER_EPOCH: queries.offset_for_leader_epoch,
+            },
+            raw,
+            API_VERSIONS,
         )
         self.quotas = QuotaMeter(self.settings, self.environment.clock)
-        self.fast_path = ProduceFastPath(self.manager, self.environment.clock, produce, router, self.quotas, self.access)
+        self.fast_path = ProduceFastPath(
+            self.manager, self.environment.clock, produce, router, self.quotas, self.access
+        )
         self.listener = Listener(
             self.environment.network,
             "127.0.0.1",
@@ -286,7 +358,8 @@ class Broker:
         self.logs.abandon()
         await self.manager._background.wait()
         for directory in self.logs.directories:
-            await directory._background.wait()  # A killed process would end its file-writing threads, too.
+            # A killed process would end its file-writing threads, too.
+            await directory._background.wait()
 
     def log(self, topic: str = "t", index: int = 0) -> Any:
         return self.logs.get(TopicPartition(topic, index))
@@ -297,17 +370,29 @@ class Broker:
         found: list[str] = []
         offset = log.log_start_offset
         while offset < log.log_end_offset:
-            data = log.read(offset, size_bytes_max=1 << 20, end_offset=log.log_end_offset, minimum_one_batch=True)
-            if data is None:  # Before records are set aside, their pages are dropped from the cache.
+            data = log.read(
+                offset,
+                size_bytes_max=1 << 20,
+                end_offset=log.log_end_offset,
+                minimum_one_batch=True,
+            )
+            # Before records are set aside, their pages are dropped from the cache.
+            if data is None:
                 segment = log.segments.holding(offset)
-                data = b"".join(stored for header, stored in segment.batches_from(offset) if header.last_offset >= offset)
+                data = b"".join(
+                    stored
+                    for header, stored in segment.batches_from(offset)
+                    if header.last_offset >= offset
+                )
             found += values_of(data)
             offset = decode_records(data)[-1].offset + 1
         return found
 
 
 @contextlib.asynccontextmanager
-async def one_broker(directory: pathlib.Path, overrides: Mapping[str, str] | None = None, **register: Any):
+async def one_broker(
+    directory: pathlib.Path, overrides: Mapping[str, str] | None = None, **register: Any
+):
     controller = Controller()
     broker = await Broker(directory, 1, controller, overrides).open()
     controller.register(1, 1, epoch=1, **register)
@@ -322,7 +407,10 @@ async def one_broker(directory: pathlib.Path, overrides: Mapping[str, str] | Non
 async def brokers(directory: pathlib.Path, count: int, overrides: Mapping[str, str] | None = None):
     """Start `count` brokers with real sockets and node ids from 1."""
     controller = Controller()
-    made = [await Broker(directory, node_id, controller, overrides).join(epoch=node_id) for node_id in range(1, count + 1)]
+    made = [
+        await Broker(directory, node_id, controller, overrides).join(epoch=node_id)
+        for node_id in range(1, count + 1)
+    ]
     try:
         yield controller, made
     finally:
@@ -330,13 +418,21 @@ async def brokers(directory: pathlib.Path, count: int, overrides: Mapping[str, s
             await broker.close()
 
 
-def target(offset: int, *, index: int = 0, topic: Any = "t", size_bytes_max: int = 1 << 20, **fields: int) -> FetchTarget:
+def target(
+    offset: int, *, index: int = 0, topic: Any = "t", size_bytes_max: int = 1 << 20, **fields: int
+) -> FetchTarget:
     """Return a fetch target of a follower whose log starts at 0."""
     return FetchTarget(topic, index, offset, size_bytes_max, **{"log_start_offset": 0, **fields})
 
 
 def follower(node_id: int, *, epoch: int = 1, wait_ms_max: int = 0) -> FetchLimits:
-    return FetchLimits(wait_ms_max=wait_ms_max, size_bytes_min=1, size_bytes_max=1 << 20, replica_id=node_id, replica_epoch=epoch)
+    return FetchLimits(
+        wait_ms_max=wait_ms_max,
+        size_bytes_min=1,
+        size_bytes_max=1 << 20,
+        replica_id=node_id,
+        replica_epoch=epoch,
+    )
 
 
 def fetch_one(broker: Any, limits: FetchLimits, what: FetchTarget) -> Fetched:

@@ -33,7 +33,8 @@ class States:
 
     def __init__(self) -> None:
         self.state = StoredState(0, 0, 0, -1)
-        self.writes: list[tuple[int, int, Sequence[tuple[int, ...]]]] = []  # Start offset, number of finished records, batches.
+        # Start offset, number of finished records, batches.
+        self.writes: list[tuple[int, int, Sequence[tuple[int, ...]]]] = []
         self.gate = asyncio.Event()
         self.gate.set()
         self.error: ApiError | None = None
@@ -48,7 +49,9 @@ class States:
     async def summarize(self, partition: SharePartition) -> StoredState:
         return self.state
 
-    async def initialize(self, partition: SharePartition, *, state_epoch: int, start_offset: int) -> None:
+    async def initialize(
+        self, partition: SharePartition, *, state_epoch: int, start_offset: int
+    ) -> None:
         self.state = StoredState(state_epoch, self.state.leader_epoch, start_offset)
 
     async def write(self, partition: SharePartition, write: StateWrite) -> None:
@@ -83,7 +86,9 @@ class World:
         self.controller, self.broker = controller, broker
         self.clock = AdvancedClock()
         self.states = States()
-        self.config = ShareConfig(rules=Rules(lock_ms=30_000, deliveries_max=5, locks_max=2000), offset_reset="earliest")
+        self.config = ShareConfig(
+            rules=Rules(lock_ms=30_000, deliveries_max=5, locks_max=2000), offset_reset="earliest"
+        )
         self.dead_letters: list[DeadLetters] = []
         self.writer: DeadLetterWriter | None = None
         self.groups = self.restart()
@@ -116,21 +121,46 @@ class World:
 class Member:
     def __init__(self, world: World, name: str, places: Sequence[Place]) -> None:
         self.world, self.name, self.connection = world, name, Connection()
-        self.session: ShareSession = world.groups.open_session("g", name, places, self.connection, sessions_max=100)
+        self.session: ShareSession = world.groups.open_session(
+            "g", name, places, self.connection, sessions_max=100
+        )
 
-    async def fetch(self, *, wait_ms: int = 10_000, count_max: int = 500, min_bytes: int = 1, is_strict: bool = False) -> list[str]:
+    async def fetch(
+        self,
+        *,
+        wait_ms: int = 10_000,
+        count_max: int = 500,
+        min_bytes: int = 1,
+        is_strict: bool = False,
+    ) -> list[str]:
         """Return the values of the records that the member gets."""
         fetch = ShareFetch(
-            member=self.name, wait_ms_max=wait_ms, size_bytes_min=min_bytes, size_bytes_max=1 << 20, count_max=count_max, is_strict=is_strict
+            member=self.name,
+            wait_ms_max=wait_ms,
+            size_bytes_min=min_bytes,
+            size_bytes_max=1 << 20,
+            count_max=count_max,
+            is_strict=is_strict,
         )
         results = await self.world.groups.fetch(self.session, self.session.take_turns(), fetch)
         errors = [one.error for one in results.values() if one.error is not None]
         if errors:
             raise errors[0]
-        return [value for one in results.values() if one.acquired is not None for value in values_of(one.acquired.batches)]
+        return [
+            value
+            for one in results.values()
+            if one.acquired is not None
+            for value in values_of(one.acquired.batches)
+        ]
 
-    async def acknowledge(self, first: int, end: int, kind: Acknowledgement = ACCEPT) -> ApiError | None:
-        return (await self.world.groups.acknowledge("g", self.name, {PLACE: [Acknowledged(first, end, kind)]}))[PLACE]
+    async def acknowledge(
+        self, first: int, end: int, kind: Acknowledgement = ACCEPT
+    ) -> ApiError | None:
+        return (
+            await self.world.groups.acknowledge(
+                "g", self.name, {PLACE: [Acknowledged(first, end, kind)]}
+            )
+        )[PLACE]
 
 
 def with_world(tmp_path: pathlib.Path, test: Callable[[World], Coroutine[Any, Any, None]]) -> None:

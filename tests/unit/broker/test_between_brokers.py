@@ -1,4 +1,6 @@
-"""Transactions between brokers: markers from the coordinator to the leaders, and questions from the leaders to the coordinator."""
+"""Transactions between brokers: markers from the coordinator to the leaders, and questions from the
+leaders to the coordinator.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,11 @@ from replica_harness import Controller, settings_of
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.transactions.markers import WRITE_TXN_MARKERS, MarkerSender, TransactionEnd
 from raftlog.broker.transactions.shared_requests import GatheredRequests
-from raftlog.broker.transactions.verification import ADD_PARTITIONS_TO_TXN, AddPartitions, TransactionVerifier
+from raftlog.broker.transactions.verification import (
+    ADD_PARTITIONS_TO_TXN,
+    AddPartitions,
+    TransactionVerifier,
+)
 from raftlog.core.coordinators.transactions.shard import WriteMarkers
 from raftlog.core.coordinators.transactions.transaction import Producer
 from raftlog.core.metadata import records as r
@@ -43,23 +49,39 @@ class Node:
         self.node_id = node_id
         self.settings = settings_of(pathlib.Path("unused"), node_id, overrides)
         self.metadata = MetadataFollower(MetadataImage())
-        self.environment = Environment(world.clock, random.Random(node_id), OsFiles(), world.network.view(node_id))
+        self.environment = Environment(
+            world.clock, random.Random(node_id), OsFiles(), world.network.view(node_id)
+        )
         self.markers: list[tuple[int, TopicPartition, bool]] = []  # Producer, partition, committed.
         self.errors: dict[TopicPartition, ErrorCode] = {}
         self.request_count = 0
         self.asked: list[AddPartitions] = []
         self.codes: list[ErrorCode] = []  # For the next questions about transactions. Then NONE.
-        handlers = {ApiKey.WRITE_TXN_MARKERS: TransactionMarkerHandlers(self).write_txn_markers, ApiKey.ADD_PARTITIONS_TO_TXN: self._add}  # type: ignore[arg-type]
+        handlers = {
+            ApiKey.WRITE_TXN_MARKERS: TransactionMarkerHandlers(self).write_txn_markers,
+            ApiKey.ADD_PARTITIONS_TO_TXN: self._add,
+        }  # type: ignore[arg-type]
         self.router = Router(handlers, {}, API_VERSIONS)
 
         def requests(api: Any, handle: Callable[[Any], Awaitable[Any]]) -> GatheredRequests[Any]:
-            return GatheredRequests(api, self.environment, self.settings, self.metadata, handle=handle)
+            return GatheredRequests(
+                api, self.environment, self.settings, self.metadata, handle=handle
+            )
 
         self.sender = MarkerSender(self.metadata, requests(WRITE_TXN_MARKERS, self.write))
-        self.verifier = TransactionVerifier(self.settings, self.metadata, world.clock, requests(ADD_PARTITIONS_TO_TXN, self.answer))
+        self.verifier = TransactionVerifier(
+            self.settings, self.metadata, world.clock, requests(ADD_PARTITIONS_TO_TXN, self.answer)
+        )
 
     async def listen(self) -> int:
-        listener = Listener(self.environment.network, "127.0.0.1", 0, self._dispatch, listener_name="PLAINTEXT", settings=self.settings)
+        listener = Listener(
+            self.environment.network,
+            "127.0.0.1",
+            0,
+            self._dispatch,
+            listener_name="PLAINTEXT",
+            settings=self.settings,
+        )
         await listener.start()
         return listener.port
 
@@ -92,12 +114,26 @@ class Node:
     async def _add(self, context: Any, request: Fields) -> Mapping[str, Any]:
         results = []
         for item in request.transactions:
-            partitions = tuple(TopicPartition(topic.name, number) for topic in item.topics for number in topic.partitions)
+            partitions = tuple(
+                TopicPartition(topic.name, number)
+                for topic in item.topics
+                for number in topic.partitions
+            )
             codes = await self.answer(
-                AddPartitions(item.transactional_id, Producer(item.producer_id, item.producer_epoch), item.verify_only, partitions)
+                AddPartitions(
+                    item.transactional_id,
+                    Producer(item.producer_id, item.producer_epoch),
+                    item.verify_only,
+                    partitions,
+                )
             )
             topics = [
-                {"name": name, "results_by_partition": [{"partition_index": number, "partition_error_code": code}]}
+                {
+                    "name": name,
+                    "results_by_partition": [
+                        {"partition_index": number, "partition_error_code": code}
+                    ],
+                }
                 for (name, number), code in codes.items()
             ]
             results.append({"transactional_id": item.transactional_id, "topic_results": topics})
@@ -105,7 +141,10 @@ class Node:
 
 
 class World:
-    """Three brokers. Broker 1 leads partition 0 of the topic "t", broker 2 partition 1, and so on."""
+    """Three brokers.
+
+    Broker 1 leads partition 0 of the topic "t", broker 2 partition 1, and so on.
+    """
 
     async def start(self, **overrides: str) -> World:
         loop = asyncio.get_running_loop()
@@ -122,7 +161,9 @@ class World:
     def now_ms(self) -> int:
         return self.clock.monotonic_ms()
 
-    def write(self, *partitions: TopicPartition, producer_id: int = 7, committed: bool = True) -> asyncio.Task[None]:
+    def write(
+        self, *partitions: TopicPartition, producer_id: int = 7, committed: bool = True
+    ) -> asyncio.Task[None]:
         """Let broker 1 end a transaction."""
         work = WriteMarkers(
             transactional_id=f"id-{producer_id}",
@@ -135,9 +176,17 @@ class World:
         )
         return asyncio.ensure_future(self.nodes[1].sender.write(work))
 
-    async def ask(self, transactional_id: str = "id", *partitions: TopicPartition, adds: bool = True, **more: Any) -> set[ErrorCode]:
+    async def ask(
+        self,
+        transactional_id: str = "id",
+        *partitions: TopicPartition,
+        adds: bool = True,
+        **more: Any,
+    ) -> set[ErrorCode]:
         """Let broker 1 ask about a transaction."""
-        codes = await self.nodes[1].verifier.verify(transactional_id, Producer(7, 0), partitions or (T0,), adds=adds, **more)
+        codes = await self.nodes[1].verifier.verify(
+            transactional_id, Producer(7, 0), partitions or (T0,), adds=adds, **more
+        )
         assert codes.keys() == set(partitions or (T0,))
         return set(codes.values())
 
@@ -147,9 +196,15 @@ def test_each_leader_gets_the_markers_of_its_partitions_in_one_request() -> None
         world = await World().start()
         world.controller.create_topic("u", (2,), (2,), topic_id=uuid.UUID(int=77))
         others = [TopicPartition("u", number) for number in range(2)]
-        await asyncio.gather(world.write(T0, T1, T2, *others), world.write(T1, producer_id=8, committed=False))
-        assert world.nodes[1].markers == [(7, T0, True)] and world.nodes[3].markers == [(7, T2, True)]
-        assert sorted(world.nodes[2].markers) == sorted([(7, T1, True), *((7, other, True) for other in others), (8, T1, False)])
+        await asyncio.gather(
+            world.write(T0, T1, T2, *others), world.write(T1, producer_id=8, committed=False)
+        )
+        assert world.nodes[1].markers == [(7, T0, True)] and world.nodes[3].markers == [
+            (7, T2, True)
+        ]
+        assert sorted(world.nodes[2].markers) == sorted(
+            [(7, T1, True), *((7, other, True) for other in others), (8, T1, False)]
+        )
         assert [node.request_count for node in world.nodes.values()] == [0, 1, 1]
 
     run(main())
@@ -193,7 +248,9 @@ def test_a_deleted_topic_needs_no_marker() -> None:
         writing = world.write(T0, T1)
         await asyncio.sleep(5)
         assert not writing.done()
-        world.controller.commit(r.RemoveTopicRecord(topic_id=world.controller.image.topics["t"].topic_id))
+        world.controller.commit(
+            r.RemoveTopicRecord(topic_id=world.controller.image.topics["t"].topic_id)
+        )
         await writing
         await world.write(T0, T1)
         assert world.nodes[1].markers == [(7, T0, True)] and not world.nodes[2].markers
@@ -201,7 +258,9 @@ def test_a_deleted_topic_needs_no_marker() -> None:
     run(main())
 
 
-@pytest.mark.parametrize("code", [ErrorCode.invalid_producer_epoch, ErrorCode.transaction_coordinator_fenced])
+@pytest.mark.parametrize(
+    "code", [ErrorCode.invalid_producer_epoch, ErrorCode.transaction_coordinator_fenced]
+)
 def test_a_marker_that_is_out_of_date_is_not_repeated(code: ErrorCode) -> None:
     async def main() -> None:
         world = await World().start()
@@ -219,7 +278,9 @@ def test_an_unreachable_leader_does_not_delay_the_others_and_is_left_when_it_is_
         world.network.join([(1, 2), (2, 1)])
         writing = world.write(T0, T1, T2)
         await asyncio.sleep(1)
-        assert world.nodes[1].markers == [(7, T0, True)] and world.nodes[3].markers == [(7, T2, True)]
+        assert world.nodes[1].markers == [(7, T0, True)] and world.nodes[3].markers == [
+            (7, T2, True)
+        ]
         since_ms = world.now_ms()
         world.controller.fence(2)
         world.controller.change(1, leader=3, isr=(3,))
@@ -268,10 +329,20 @@ async def coordinated(by: int = 2, **overrides: str) -> World:
 def test_questions_about_many_transactions_share_a_request() -> None:
     async def main() -> None:
         world = await coordinated()
-        answers = await asyncio.gather(world.ask("a", T0, T1), world.ask("b"), world.ask("a", T2), world.ask("c", adds=False))
+        answers = await asyncio.gather(
+            world.ask("a", T0, T1), world.ask("b"), world.ask("a", T2), world.ask("c", adds=False)
+        )
         assert answers == [{ErrorCode.none}] * 4
-        asked = [(item.transactional_id, item.verify_only, set(item.partitions)) for item in world.nodes[2].asked]
-        assert asked == [("a", False, {T0, T1}), ("b", False, {T0}), ("a", False, {T2}), ("c", True, {T0})]
+        asked = [
+            (item.transactional_id, item.verify_only, set(item.partitions))
+            for item in world.nodes[2].asked
+        ]
+        assert asked == [
+            ("a", False, {T0, T1}),
+            ("b", False, {T0}),
+            ("a", False, {T2}),
+            ("c", True, {T0}),
+        ]
         assert world.nodes[2].request_count == 2, "a request must not name an id twice"
 
     run(main())
@@ -323,7 +394,11 @@ def test_the_last_transaction_may_be_ending() -> None:
 def test_clients_get_error_codes_that_they_know() -> None:
     async def main() -> None:
         world = await coordinated()
-        world.nodes[2].codes = [ErrorCode.producer_fenced, ErrorCode.transaction_abortable, ErrorCode.transaction_abortable]
+        world.nodes[2].codes = [
+            ErrorCode.producer_fenced,
+            ErrorCode.transaction_abortable,
+            ErrorCode.transaction_abortable,
+        ]
         assert await world.ask() == {ErrorCode.invalid_producer_epoch}
         assert await world.ask(adds=False) == {ErrorCode.transaction_abortable}
         assert await world.ask(adds=False, knows_abortable=False) == {ErrorCode.invalid_txn_state}

@@ -1,4 +1,6 @@
-"""Consumer groups through the coordinator runtime: turns, slow and failed writes, timeouts and conversion, in virtual time."""
+"""Consumer groups through the coordinator runtime: turns, slow and failed writes, timeouts and
+conversion, in virtual time.
+"""
 
 from __future__ import annotations
 
@@ -40,10 +42,24 @@ def with_topics(**counts: int) -> MetadataImage:
     """Return an image with group.version 1, the offsets topic and these topics."""
     base = image()
     partition = base.topics[GROUP_METADATA_TOPIC].partitions[0]
-    topics = {name: Topic(name, TOPIC_IDS[name], dict.fromkeys(range(count), partition)) for name, count in counts.items()}
+    topics = {
+        name: Topic(name, TOPIC_IDS[name], dict.fromkeys(range(count), partition))
+        for name, count in counts.items()
+    }
     every: Any = PersistentMap({**dict(base.topics.items()), **topics})
-    names: Any = PersistentMap({**dict(base.topic_names.items()), **{topic.topic_id: name for name, topic in topics.items()}})
-    return msgspec.structs.replace(base, topics=every, topic_names=names, features={"group.version": 1}, offset=10 + sum(counts.values()))
+    names: Any = PersistentMap(
+        {
+            **dict(base.topic_names.items()),
+            **{topic.topic_id: name for name, topic in topics.items()},
+        }
+    )
+    return msgspec.structs.replace(
+        base,
+        topics=every,
+        topic_names=names,
+        features={"group.version": 1},
+        offset=10 + sum(counts.values()),
+    )
 
 
 TOPIC_IDS = {name: uuid.UUID(int=number) for number, name in enumerate(("t", "t2"), 2000)}
@@ -53,8 +69,14 @@ def broker(replicas: MemoryReplicas | None = None, **settings: Any) -> Broker1:
     return Broker1(replicas, start_image=with_topics(t=4), **settings)
 
 
-async def beat(one: Broker1, member_id: str, epoch: int = 0, owned: Any = None, **said: Any) -> HeartbeatReply:
-    known = {"topics": ("t",), "rebalance_timeout_ms": 30_000, "owned": {}} if epoch == 0 else {"owned": owned}
+async def beat(
+    one: Broker1, member_id: str, epoch: int = 0, owned: Any = None, **said: Any
+) -> HeartbeatReply:
+    known = (
+        {"topics": ("t",), "rebalance_timeout_ms": 30_000, "owned": {}}
+        if epoch == 0
+        else {"owned": owned}
+    )
     said = known | said
     return await one.beat(HeartbeatRequest(member_id=member_id, member_epoch=epoch, **said))
 
@@ -68,7 +90,9 @@ def test_concurrent_joins_assign_each_partition_once():
         one = broker()
         await one.elected()
         replies = await asyncio.gather(*(beat(one, f"m{number}") for number in range(8)))
-        assert sorted(reply.member_epoch for reply in replies) == list(range(1, 9)), "joins must be decided one after the other"
+        assert sorted(reply.member_epoch for reply in replies) == list(range(1, 9)), (
+            "joins must be decided one after the other"
+        )
         assert sizes(*replies) == [4, 0, 0, 0, 0, 0, 0, 0]
         described = one.described_consumers()
         assert (described.state.value, described.epoch) == ("Reconciling", 8)
@@ -99,7 +123,8 @@ def test_no_decision_is_made_during_a_write():
         with pytest.raises(CoordinatorNotAvailable):
             await fourth
         assert one.described_consumers().epoch == 2
-        one.replicas.release()  # The client got a timeout, but the write is committed and takes effect.
+        # The client got a timeout, but the write is committed and takes effect.
+        one.replicas.release()
         await asyncio.sleep(0.1)
         assert one.described_consumers().epoch == 3
         assert (await beat(one, "c")).member_epoch == 3
@@ -113,13 +138,22 @@ def test_group_configs_apply_from_the_next_heartbeat():
         one = broker()
         await one.elected()
         assert (await beat(one, "a")).heartbeat_interval_ms == 5000
-        own: Any = {(RESOURCE_GROUP, GROUP): {"consumer.heartbeat.interval.ms": "7000", "consumer.session.timeout.ms": "60000"}}
-        one.metadata.publish(msgspec.structs.replace(one.metadata.image, configs=own), MetadataDelta())
+        own: Any = {
+            (RESOURCE_GROUP, GROUP): {
+                "consumer.heartbeat.interval.ms": "7000",
+                "consumer.session.timeout.ms": "60000",
+            }
+        }
+        one.metadata.publish(
+            msgspec.structs.replace(one.metadata.image, configs=own), MetadataDelta()
+        )
         await asyncio.sleep(44)
         assert (await beat(one, "a", 1)).heartbeat_interval_ms == 7000
         await asyncio.sleep(59)
         assert len(one.described_consumers().members) == 1, "the longer session timeout must apply"
-        one.metadata.publish(msgspec.structs.replace(one.metadata.image, configs={}), MetadataDelta())
+        one.metadata.publish(
+            msgspec.structs.replace(one.metadata.image, configs={}), MetadataDelta()
+        )
         await asyncio.sleep(2)
         assert not one.described_consumers().members, "the longer session must have ended"
         assert (await beat(one, "a")).heartbeat_interval_ms == 5000
@@ -141,7 +175,9 @@ def test_a_disconnect_does_not_cancel_the_write():
         second.cancel()
         await asyncio.sleep(0.1)
         one.replicas.release()
-        assert (await third).member_epoch == 2, "the first client must be a member, the second must not"
+        assert (await third).member_epoch == 2, (
+            "the first client must be a member, the second must not"
+        )
         assert list(one.described_consumers().members) == ["a", "c"]
         await one.groups.close()
 
@@ -161,7 +197,9 @@ def test_a_failed_write_changes_nothing():
         assert (await beat(one, "a")).member_epoch == 1
         one.replicas.refusal = NotEnoughReplicas("too few")
         await asyncio.sleep(50)
-        assert len(one.described_consumers().members) == 1, "the member must stay while its removal can't be written"
+        assert len(one.described_consumers().members) == 1, (
+            "the member must stay while its removal can't be written"
+        )
         one.replicas.refusal = None
         await asyncio.sleep(1.1)
         assert one.described_consumers().state.value == "Empty"
@@ -208,7 +246,9 @@ def test_an_election_while_topics_are_matched(recwarn: pytest.WarningsRecorder):
 
     virtually(scenario)
     gc.collect()
-    assert not [str(warning.message) for warning in recwarn if "never awaited" in str(warning.message)]
+    assert not [
+        str(warning.message) for warning in recwarn if "never awaited" in str(warning.message)
+    ]
 
 
 def test_offsets_are_committed_and_fetched_with_member_epochs():
@@ -239,8 +279,12 @@ def test_a_member_may_commit_before_it_knows_its_new_epoch():
 
         async def commit(epoch: int, partitions: Iterable[int]) -> list[ErrorCode]:
             offsets = tuple(TopicOffset("t", number, 5, -1, "") for number in partitions)
-            request = CommitRequest(member_id="a", group_instance_id=None, generation=epoch, offsets=offsets)
-            return await one.groups.decide(GROUP, lambda shard, context: shard.commit(GROUP, request, context))
+            request = CommitRequest(
+                member_id="a", group_instance_id=None, generation=epoch, offsets=offsets
+            )
+            return await one.groups.decide(
+                GROUP, lambda shard, context: shard.commit(GROUP, request, context)
+            )
 
         await one.elected()
         everything = (await beat(one, "a")).assignment
@@ -275,7 +319,9 @@ def test_a_classic_group_is_converted_and_back():
         newcomer = asyncio.ensure_future(one.join((await one.join()).member_id))
         await asyncio.sleep(0.1)
         reply = await asyncio.wait_for(beat(one, "c"), 5)
-        assert (await newcomer).error is ErrorCode.rebalance_in_progress, "a waiting member must rejoin"
+        assert (await newcomer).error is ErrorCode.rebalance_in_progress, (
+            "a waiting member must rejoin"
+        )
         assert reply.member_epoch == joined.generation + 1
         with pytest.raises(RebalanceInProgress):
             await one.heartbeat(joined)
@@ -302,9 +348,21 @@ def test_an_administrator_removes_members_of_the_consumer_protocol():
         await one.elected()
         await beat(one, "a")
         await beat(one, "b", instance_id="first")
-        leaving = [MemberIdentity("a", None), MemberIdentity("", "first"), MemberIdentity("c", None), MemberIdentity("a", "first")]
-        codes = await one.groups.decide(GROUP, lambda shard, context: shard.leave(GROUP, leaving, context))
-        assert codes == [ErrorCode.none, ErrorCode.none, ErrorCode.unknown_member_id, ErrorCode.fenced_instance_id]
+        leaving = [
+            MemberIdentity("a", None),
+            MemberIdentity("", "first"),
+            MemberIdentity("c", None),
+            MemberIdentity("a", "first"),
+        ]
+        codes = await one.groups.decide(
+            GROUP, lambda shard, context: shard.leave(GROUP, leaving, context)
+        )
+        assert codes == [
+            ErrorCode.none,
+            ErrorCode.none,
+            ErrorCode.unknown_member_id,
+            ErrorCode.fenced_instance_id,
+        ]
         with pytest.raises(UnknownMemberId):
             await beat(one, "a", 1)
         assert (await beat(one, "a")).member_epoch == 4, "it joins again"
@@ -319,7 +377,9 @@ def test_a_consumer_joins_while_the_assignment_of_a_classic_group_is_being_writt
         await one.elected()
         joined = await one.join((await one.join()).member_id)
         one.replicas.is_held = True
-        syncing = asyncio.create_task(one.sync(joined, {joined.member_id: encode_assignment({"t": [0, 1, 2, 3]}, version=0)}))
+        syncing = asyncio.create_task(
+            one.sync(joined, {joined.member_id: encode_assignment({"t": [0, 1, 2, 3]}, version=0)})
+        )
         joining = asyncio.create_task(beat(one, "m1"))
         await asyncio.sleep(0.1)
         assert not syncing.done() and not joining.done()
@@ -394,7 +454,9 @@ def test_turns_run_in_order_and_only_pipelined_ones_overlap():
             log.append(f"-{name}")
             turns.leave("g")
 
-        visits = [asyncio.ensure_future(take(name, is_pipelined=name in "pqrs")) for name in "abpqcdrs"]
+        visits = [
+            asyncio.ensure_future(take(name, is_pipelined=name in "pqrs")) for name in "abpqcdrs"
+        ]
         await asyncio.sleep(0.05)
         visits[5].cancel()
         await turns.enter("other")

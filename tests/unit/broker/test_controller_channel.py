@@ -14,7 +14,13 @@ from raftlog.config.loading import load
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, RequestTimedOut, UnsupportedVersion
 from raftlog.network.listener import Listener
-from raftlog.protocol.messages import API_VERSIONS, ApiKey, decode_response, encode_response, parse_request_header
+from raftlog.protocol.messages import (
+    API_VERSIONS,
+    ApiKey,
+    decode_response,
+    encode_response,
+    parse_request_header,
+)
 from raftlog.protocol.principals import Principal
 from raftlog.server.dispatch.router import Router
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork
@@ -49,14 +55,23 @@ class Controllers:
     async def listen(self, node_id: int) -> None:
         router = Router(
             {
-                ApiKey.BROKER_HEARTBEAT: lambda context, request: self.answer(node_id, {"is_fenced": False}),
+                ApiKey.BROKER_HEARTBEAT: lambda context, request: self.answer(
+                    node_id, {"is_fenced": False}
+                ),
                 ApiKey.ENVELOPE: lambda context, request: self.envelope(node_id, request),
                 ApiKey.CREATE_TOPICS: lambda context, request: self.create(node_id),
             },
             {},
             self.versions,
         )
-        listener = Listener(self.network.view(node_id), "", 7000 + node_id, router.dispatch, listener_name="CONTROLLER", settings=SETTINGS)
+        listener = Listener(
+            self.network.view(node_id),
+            "",
+            7000 + node_id,
+            router.dispatch,
+            listener_name="CONTROLLER",
+            settings=SETTINGS,
+        )
         self.listeners[node_id] = listener
         await listener.start()
 
@@ -73,16 +88,29 @@ class Controllers:
     async def envelope(self, node_id: int, request: Any) -> Mapping[str, Any]:
         self.envelopes.append(request)
         header = parse_request_header(request.request_data)
-        response = encode_response(header.api_key, header.api_version, header.correlation_id, {"topics": []})
+        response = encode_response(
+            header.api_key, header.api_version, header.correlation_id, {"topics": []}
+        )
         return await self.answer(node_id, self.refused or {"response_data": response})
 
     def channel(self) -> ControllerChannel:
         loop = asyncio.get_running_loop()
-        environment = Environment(clock=VirtualClock(loop), random=random.Random(2), files=None, network=self.network.view(4))  # type: ignore[arg-type]
+        environment = Environment(
+            clock=VirtualClock(loop),
+            random=random.Random(2),
+            files=None,
+            network=self.network.view(4),
+        )  # type: ignore[arg-type]
         return ControllerChannel(SETTINGS, environment, client_id="broker-4")
 
 
-HEARTBEAT = {"broker_id": 4, "broker_epoch": 1, "current_metadata_offset": 1, "want_fence": False, "want_shut_down": False}
+HEARTBEAT = {
+    "broker_id": 4,
+    "broker_epoch": 1,
+    "current_metadata_offset": 1,
+    "want_fence": False,
+    "want_shut_down": False,
+}
 
 
 async def heartbeat(channel: ControllerChannel, timeout_ms: int = 5000) -> Any:
@@ -96,7 +124,13 @@ class Connection:
 class Context:
     """The context of a client's request."""
 
-    api_key, api_version, correlation_id, client_id, connection = ApiKey.CREATE_TOPICS, 7, 77, "me", Connection()
+    api_key, api_version, correlation_id, client_id, connection = (
+        ApiKey.CREATE_TOPICS,
+        7,
+        77,
+        "me",
+        Connection(),
+    )
     principal = Principal("User", "alice")
 
 
@@ -132,8 +166,18 @@ def test_a_refusal_of_each_topic_counts_as_well() -> None:
         controllers = Controllers()
         await controllers.start()
         channel = controllers.channel()
-        topic = {"name": "t", "num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": []}
-        answer = await channel.request(ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 1000, "validate_only": False}, timeout_ms=5000)
+        topic = {
+            "name": "t",
+            "num_partitions": 1,
+            "replication_factor": 1,
+            "assignments": [],
+            "configs": [],
+        }
+        answer = await channel.request(
+            ApiKey.CREATE_TOPICS,
+            {"topics": [topic], "timeout": 1000, "validate_only": False},
+            timeout_ms=5000,
+        )
         assert (answer.topics[0].error_code, controllers.asked) == (ErrorCode.none, [1, 2, 3])
         await channel.close()
 
@@ -233,7 +277,9 @@ def test_a_timeout_names_the_reason() -> None:
         controllers.active = 0
         channel = controllers.channel()
         began = asyncio.get_running_loop().time()
-        with pytest.raises(RequestTimedOut, match=r"within 2000 ms: node \d is not the active controller"):
+        with pytest.raises(
+            RequestTimedOut, match=r"within 2000 ms: node \d is not the active controller"
+        ):
             await heartbeat(channel, timeout_ms=2000)
         assert 1.9 < asyncio.get_running_loop().time() - began < 2.2
         await channel.close()
@@ -293,7 +339,10 @@ def test_a_request_that_the_controllers_release_does_not_have() -> None:
         await controllers.start()
         channel = controllers.channel()
         channel.controller_is(3)
-        with pytest.raises(UnsupportedVersion, match="the active controller has another release, without CreateTopics v7"):
+        with pytest.raises(
+            UnsupportedVersion,
+            match="the active controller has another release, without CreateTopics v7",
+        ):
             await channel.forward(Context(), b"", timeout_ms=5000)
         assert channel.versions[ApiKey.CREATE_TOPICS] == (2, 6)
         await channel.close()

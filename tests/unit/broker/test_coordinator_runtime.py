@@ -1,4 +1,6 @@
-"""The coordinator runtime with another kind of shard: a counter per key, with elections, crashes and failed writes."""
+"""The coordinator runtime with another kind of shard: a counter per key, with elections, crashes
+and failed writes.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,12 @@ from raftlog.ids import Offset
 from raftlog.testing.simulation.virtual_time import VirtualTimeLoop
 from tests.seeds import seeds
 
-SETTINGS = Settings(node_id=1, controller_quorum_voters=("1@127.0.0.1:1",), process_roles=("broker",), offsets_topic_num_partitions=PARTITIONS)
+SETTINGS = Settings(
+    node_id=1,
+    controller_quorum_voters=("1@127.0.0.1:1",),
+    process_roles=("broker",),
+    offsets_topic_num_partitions=PARTITIONS,
+)
 IDLE_MS = 60_000
 KEYS = ("a", "b", "c", "d")
 
@@ -49,7 +56,10 @@ class Count(NamedTuple):
 
 
 class CounterShard:
-    """Counters that are deleted after a minute without changes. Clients may wait until a counter reaches a value."""
+    """Counters that are deleted after a minute without changes.
+
+    Clients may wait until a counter reaches a value.
+    """
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
@@ -109,7 +119,9 @@ class CounterShard:
 
     def restart(self, key: str, number: int, context: TurnContext) -> Outcome[int]:
         """Write twice in one turn. No other turn may see the state in between."""
-        return Outcome(records=[Count(key, None)], then=lambda shard, context: shard.add(key, number, context))
+        return Outcome(
+            records=[Count(key, None)], then=lambda shard, context: shard.add(key, number, context)
+        )
 
     def double_elsewhere(self, key: str, context: TurnContext) -> Outcome[None]:
         """Start background work whose result becomes another decision."""
@@ -145,10 +157,25 @@ class Broker:
     def __init__(self, replicas: MemoryReplicas | None = None) -> None:
         self.replicas = replicas or MemoryReplicas()
         self.metadata = MetadataFollower(image())
-        environment = Environment(clock=LoopClock(), random=random.Random(1), files=None, network=None)  # type: ignore[arg-type]
-        topics = AutoTopics(SETTINGS, metadata=self.metadata, channel=Channel(self.metadata), clock=environment.clock)
+        environment = Environment(
+            clock=LoopClock(), random=random.Random(1), files=None, network=None
+        )  # type: ignore[arg-type]
+        topics = AutoTopics(
+            SETTINGS,
+            metadata=self.metadata,
+            channel=Channel(self.metadata),
+            clock=environment.clock,
+        )
         tenant = replace(GROUPS, new_shard=CounterShard, encode=encode, decode=decode)
-        self.runtime = CoordinatorRuntime(tenant, double, environment, SETTINGS, replicas=self.replicas, metadata=self.metadata, auto_topics=topics)
+        self.runtime = CoordinatorRuntime(
+            tenant,
+            double,
+            environment,
+            SETTINGS,
+            replicas=self.replicas,
+            metadata=self.metadata,
+            auto_topics=topics,
+        )
         self.runtime.start()
 
     async def elected(self, epoch: int = 1) -> None:
@@ -157,10 +184,14 @@ class Broker:
         await asyncio.sleep(0.01)
 
     async def add(self, key: str, number: int = 1) -> int:
-        return await self.runtime.decide(key, lambda shard, context: shard.add(key, number, context))
+        return await self.runtime.decide(
+            key, lambda shard, context: shard.add(key, number, context)
+        )
 
     async def wait_for(self, key: str, target: int) -> int:
-        return await self.runtime.decide(key, lambda shard, context: shard.wait_for(key, target, context))
+        return await self.runtime.decide(
+            key, lambda shard, context: shard.wait_for(key, target, context)
+        )
 
     def count(self, key: str) -> int | None:
         return self.runtime.shard(key).counts.get(key)
@@ -203,7 +234,10 @@ def test_a_thousand_waiting_requests_are_answered_in_several_turns_of_the_loop()
         while counts[-1] < len(waiting):
             await asyncio.sleep(0)
             counts.append(sum(request.done() for request in waiting))
-        assert max(later - earlier for earlier, later in itertools.pairwise(counts)) <= ANSWERS_PER_TURN
+        assert (
+            max(later - earlier for earlier, later in itertools.pairwise(counts))
+            <= ANSWERS_PER_TURN
+        )
         assert {request.result() for request in waiting} == {1}
         await one.runtime.close()
 
@@ -257,7 +291,9 @@ def test_a_failed_write_changes_nothing_and_a_late_one_takes_effect():
     virtually(scenario)
 
 
-def test_a_partition_is_loaded_again_if_a_committed_record_cannot_be_applied(monkeypatch: pytest.MonkeyPatch):
+def test_a_partition_is_loaded_again_if_a_committed_record_cannot_be_applied(
+    monkeypatch: pytest.MonkeyPatch,
+):
     replay = CounterShard.replay
     failures = [RuntimeError("unexpected")]
 
@@ -273,7 +309,9 @@ def test_a_partition_is_loaded_again_if_a_committed_record_cannot_be_applied(mon
         monkeypatch.setattr(CounterShard, "replay", fail_once)
 
         def add(key: str) -> Awaitable[int]:
-            return one.runtime.decide("a", lambda shard, context: shard.add(key, 1, context), is_pipelined=True)
+            return one.runtime.decide(
+                "a", lambda shard, context: shard.add(key, 1, context), is_pipelined=True
+            )
 
         one.replicas.is_held = True
         batch = [asyncio.ensure_future(add(key)) for key in ("a", "broken", "b")]
@@ -290,19 +328,25 @@ def test_a_partition_is_loaded_again_if_a_committed_record_cannot_be_applied(mon
             one.count("a")
         one.replicas.release()
         assert await add("b") == 2, "the partition must take requests again"
-        assert one.runtime.shard("a").counts == {"a": 2, "broken": 1, "b": 2, "later": 1}, "the state must be what the log says"
+        assert one.runtime.shard("a").counts == {"a": 2, "broken": 1, "b": 2, "later": 1}, (
+            "the state must be what the log says"
+        )
         await one.runtime.close()
 
     virtually(scenario)
 
 
-def test_a_partition_is_loaded_again_if_it_cannot_follow_the_metadata(monkeypatch: pytest.MonkeyPatch):
+def test_a_partition_is_loaded_again_if_it_cannot_follow_the_metadata(
+    monkeypatch: pytest.MonkeyPatch,
+):
     async def scenario() -> None:
         one = Broker()
         await one.elected()
         await one.add("a")
         with monkeypatch.context() as broken:
-            broken.setattr(CounterShard, "metadata_changed", lambda self, delta, context: iter([None]))
+            broken.setattr(
+                CounterShard, "metadata_changed", lambda self, delta, context: iter([None])
+            )
             broken.setattr(CounterShard, "next_deadline_ms", lambda self, key: {}[key])
             one.metadata.publish(one.metadata.image, MetadataDelta())
             await asyncio.sleep(0.5)
@@ -377,7 +421,11 @@ def test_deadlines_are_handled_while_other_writes_are_open():
 
         async def touch(number: int) -> None:
             await asyncio.sleep(number / 100)
-            await one.runtime.decide("a", lambda shard, context: Outcome(None, [Count("other", number)]), is_pipelined=True)
+            await one.runtime.decide(
+                "a",
+                lambda shard, context: Outcome(None, [Count("other", number)]),
+                is_pipelined=True,
+            )
 
         async def commit() -> None:
             while True:  # New writes arrive while earlier ones are committed.
@@ -404,16 +452,24 @@ def test_writes_that_end_together_are_reported_a_batch_at_a_time(monkeypatch: py
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         replays: Counter[int] = Counter()
-        monkeypatch.setattr(CounterShard, "replay", lambda self, record, offset: replays.update([loop.turn_count]))
+        monkeypatch.setattr(
+            CounterShard, "replay", lambda self, record, offset: replays.update([loop.turn_count])
+        )
         one = Broker()
         await one.elected()
         one.replicas.is_held = True
         decision = lambda shard, context: Outcome(None, [Count("a", 1)])  # noqa: E731
-        writing = asyncio.gather(*(one.runtime.decide("a", decision, is_pipelined=True) for _ in range(9000)))
+        writing = asyncio.gather(
+            *(one.runtime.decide("a", decision, is_pipelined=True) for _ in range(9000))
+        )
         await asyncio.sleep(0.1)
         one.replicas.release()
         await writing
-        assert one.replicas.appends > 2 and len(replays) == one.replicas.appends and sum(replays.values()) == 9000
+        assert (
+            one.replicas.appends > 2
+            and len(replays) == one.replicas.appends
+            and sum(replays.values()) == 9000
+        )
         await one.runtime.close()
 
     virtually(scenario)
@@ -427,7 +483,9 @@ def test_the_next_leader_goes_on_and_skips_what_it_cannot_read():
         waiting = asyncio.ensure_future(first.wait_for("a", 9))
         await asyncio.sleep(0.01)
         for record in (Count("unknown kind", 1), Count("malformed", 1)):
-            await first.runtime.decide("a", lambda shard, context, record=record: Outcome(None, [record]))  # type: ignore[misc]
+            await first.runtime.decide(
+                "a", lambda shard, context, record=record: Outcome(None, [record])
+            )  # type: ignore[misc]
         await first.runtime.close()
         with pytest.raises(NotCoordinator):
             await waiting
@@ -495,7 +553,9 @@ def test_no_acknowledged_addition_is_lost_or_counted_twice(seed: int):
         await asyncio.sleep(0.1)
         for key in KEYS:
             count = one.count(key) or 0
-            assert tally.acknowledged[key] <= count <= tally.attempted[key], f"seed {seed}: {key} is {count}, {tally}"
+            assert tally.acknowledged[key] <= count <= tally.attempted[key], (
+                f"seed {seed}: {key} is {count}, {tally}"
+            )
         await one.runtime.close()
 
     virtually(scenario)

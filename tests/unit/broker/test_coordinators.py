@@ -36,12 +36,18 @@ def test_groups_have_the_same_partitions_as_with_java():
     assert partition_of("", 50) == 0
     assert partition_of("a", 50) == 97 % 50
     assert partition_of("group", 50) == 98629247 % 50
-    assert partition_of("polygenelubricants", 50) == 0, "its hash is the smallest int, which has no absolute value"
-    assert partition_of("\U0001f600", 50) == 1772899 % 50, "each surrogate must count as one character"
+    assert partition_of("polygenelubricants", 50) == 0, (
+        "its hash is the smallest int, which has no absolute value"
+    )
+    assert partition_of("\U0001f600", 50) == 1772899 % 50, (
+        "each surrogate must count as one character"
+    )
 
 
 def test_requests_that_come_before_the_election_wait_for_it():
-    """Clients know the coordinator before it has created its logs, and some never repeat the request."""
+    """Clients know the coordinator before it has created its logs, and some never repeat the
+    request.
+    """
 
     async def scenario() -> None:
         for start_image in (image(), image(topic=False)):
@@ -91,7 +97,10 @@ def test_a_group_and_its_offsets_survive_a_change_of_the_coordinator():
         assert await second.offset() == 42
         await second.heartbeat(joined)
         described = second.described()
-        assert (described.state.value, described.members[joined.member_id].assignment) == ("Stable", b"all")
+        assert (described.state.value, described.members[joined.member_id].assignment) == (
+            "Stable",
+            b"all",
+        )
         await asyncio.sleep(9.9)
         await second.heartbeat(joined)
         await asyncio.sleep(10.1)
@@ -161,9 +170,18 @@ def test_offsets_of_a_transaction_have_their_own_batch_and_wait_for_the_marker()
     async def scenario() -> None:
         first = Broker1()
         await first.elected()
-        await asyncio.gather(first.commit_in_transaction(7, 1), first.commit(2), first.end_transaction(7, committed=True))
-        batches = [parse_header(batch) for batch in first.replicas.logs[TopicPartition(GROUP_METADATA_TOPIC, HOME)]]
-        assert [(batch.producer_id, batch.is_transactional, batch.is_control) for batch in batches] == [
+        await asyncio.gather(
+            first.commit_in_transaction(7, 1),
+            first.commit(2),
+            first.end_transaction(7, committed=True),
+        )
+        batches = [
+            parse_header(batch)
+            for batch in first.replicas.logs[TopicPartition(GROUP_METADATA_TOPIC, HOME)]
+        ]
+        assert [
+            (batch.producer_id, batch.is_transactional, batch.is_control) for batch in batches
+        ] == [
             (7, True, False),
             (NO_PRODUCER_ID, False, False),
             (7, True, True),
@@ -237,7 +255,9 @@ def test_failed_writes():
         await broker.elected()
         joined = await broker.join((await broker.join()).member_id)
         broker.replicas.refusal = NotEnoughReplicas("too few")
-        assert (await broker.sync(joined, {joined.member_id: b"all"})).error is ErrorCode.coordinator_not_available
+        assert (
+            await broker.sync(joined, {joined.member_id: b"all"})
+        ).error is ErrorCode.coordinator_not_available
         await broker.heartbeat(joined)
         with pytest.raises(RebalanceInProgress):
             await broker.commit(7, joined)
@@ -318,8 +338,12 @@ def test_the_offsets_topic_is_created_once_with_a_replica_per_broker():
         broker = Broker1(start_image=image(brokers=2, topic=False))
         found = await asyncio.gather(*(broker.groups.find(GROUP, "PLAINTEXT") for _ in range(3)))
         assert found == [CoordinatorNode(1, "127.0.0.1", 9001)] * 3
-        assert [(topic["name"], topic["replication_factor"]) for topic in broker.channel.created] == [(GROUP_METADATA_TOPIC, 2)]
-        assert {"name": "cleanup.policy", "value": "compact"} in broker.channel.created[0]["configs"]
+        assert [
+            (topic["name"], topic["replication_factor"]) for topic in broker.channel.created
+        ] == [(GROUP_METADATA_TOPIC, 2)]
+        assert {"name": "cleanup.policy", "value": "compact"} in broker.channel.created[0][
+            "configs"
+        ]
         with pytest.raises(CoordinatorNotAvailable):
             await broker.groups.find(GROUP, "ELSEWHERE")
         await broker.groups.close()

@@ -16,10 +16,20 @@ from raftlog.errors import KafkaStorageError
 BATCH = batch("x" * 20_000)
 
 
-@pytest.mark.parametrize("limits", [CONSUMER, replace(CONSUMER, takes_ranges=True), follower(2)], ids=["copy", "range", "follower"])
-@pytest.mark.parametrize(("offset", "size_bytes_max"), [(10, 1), (10, 200_000), (10, 1 << 20), (12, 1 << 20)])
+@pytest.mark.parametrize(
+    "limits",
+    [CONSUMER, replace(CONSUMER, takes_ranges=True), follower(2)],
+    ids=["copy", "range", "follower"],
+)
+@pytest.mark.parametrize(
+    ("offset", "size_bytes_max"), [(10, 1), (10, 200_000), (10, 1 << 20), (12, 1 << 20)]
+)
 def test_a_fetch_of_the_lost_bytes_fails(
-    tmp_path: Path, limits: FetchLimits, offset: int, size_bytes_max: int, caplog: pytest.LogCaptureFixture
+    tmp_path: Path,
+    limits: FetchLimits,
+    offset: int,
+    size_bytes_max: int,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):

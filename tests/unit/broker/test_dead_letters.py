@@ -16,7 +16,14 @@ from raftlog.broker.sharing.share_fetch import ShareFetch
 from raftlog.core.sharing.records_in_flight import Rules
 from raftlog.errors import ErrorCode
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import HEADER_BYTES, Record, build_batch, decode_records, encode_batch, parse_header
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    Record,
+    build_batch,
+    decode_records,
+    encode_batch,
+    parse_header,
+)
 from raftlog.protocol.compression import Compression
 from raftlog.protocol.messages import Fields
 from raftlog.storage.segments import unpacking
@@ -48,7 +55,9 @@ def create(world: World, name: str) -> None:
 
 def letters(world: World) -> list[Record]:
     log = world.broker.logs.get(("dlq.t", 0))  # type: ignore[arg-type]
-    found = b"" if log is None else log.read(0, size_bytes_max=1 << 20, end_offset=log.log_end_offset)
+    found = (
+        b"" if log is None else log.read(0, size_bytes_max=1 << 20, end_offset=log.log_end_offset)
+    )
     return decode_records(found) if found else []
 
 
@@ -57,9 +66,15 @@ def begin_writing(world: World, *, copies: bool, auto_create: bool = False) -> C
     settings = world.broker.settings
     object.__setattr__(settings, "errors_deadletterqueue_auto_create_topics_enable", auto_create)
     world.writer = DeadLetterWriter(
-        world.broker.environment, settings, replicas=world.broker.manager, metadata=world.broker.metadata, controller=creator
+        world.broker.environment,
+        settings,
+        replicas=world.broker.manager,
+        metadata=world.broker.metadata,
+        controller=creator,
     )
-    world.config = ShareConfig(rules=RULES, offset_reset="earliest", dead_letter_topic="dlq.t", copies_dead_letters=copies)
+    world.config = ShareConfig(
+        rules=RULES, offset_reset="earliest", dead_letter_topic="dlq.t", copies_dead_letters=copies
+    )
     return creator
 
 
@@ -92,13 +107,17 @@ def test_dead_letters_say_where_they_come_from_and_why(tmp_path: pathlib.Path) -
         assert await world.member("n").fetch() == ["a", "b", "c"]
         world.clock.skip(30_000)
         await until(lambda: len(letters(world)) == 3)
-        assert {dict(letter.headers)["__dlq.errors.message"] for letter in letters(world)[1:]} == {b"Offset delivery count exceeded the threshold."}
+        assert {dict(letter.headers)["__dlq.errors.message"] for letter in letters(world)[1:]} == {
+            b"Offset delivery count exceeded the threshold."
+        }
         await until(lambda: world.states.state.start_offset == 3)
 
     with_world(tmp_path, test)
 
 
-def test_dead_letters_can_have_the_original_records_in_a_topic_that_is_created(tmp_path: pathlib.Path) -> None:
+def test_dead_letters_can_have_the_original_records_in_a_topic_that_is_created(
+    tmp_path: pathlib.Path,
+) -> None:
     async def test(world: World) -> None:
         creator = await reject(world, copies=True, auto_create=True)
         await until(lambda: len(letters(world)) == 1)
@@ -120,7 +139,9 @@ def test_without_a_topic_the_records_are_finished_all_the_same(tmp_path: pathlib
     with_world(tmp_path, test)
 
 
-def test_a_batch_is_unpacked_once_for_all_its_letters(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_is_unpacked_once_for_all_its_letters(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     opened: list[int] = []
     content_of = unpacking.content_of
 
@@ -133,7 +154,10 @@ def test_a_batch_is_unpacked_once_for_all_its_letters(tmp_path: pathlib.Path, mo
     async def test(world: World) -> None:
         create(world, "dlq.t")
         begin_writing(world, copies=True)
-        records = [Record(0, 1, b"key %d" % number if number % 2 else None, b"%020d" % number) for number in range(1500)]
+        records = [
+            Record(0, 1, b"key %d" % number if number % 2 else None, b"%020d" % number)
+            for number in range(1500)
+        ]
         world.broker.manager.append(T0, encode_batch(records), acks=1, timeout_ms=0)
         member = world.member("m")
         await member.fetch()
@@ -141,15 +165,21 @@ def test_a_batch_is_unpacked_once_for_all_its_letters(tmp_path: pathlib.Path, mo
             await member.acknowledge(offset, offset + 1, REJECT)
         await member.acknowledge(300, 1500, REJECT)
         await until(lambda: world.writer is not None and world.writer.written_count == 1300)
-        assert [letter[2:4] for letter in letters(world)] == [record[2:4] for record in [*records[:300:3], *records[300:]]]
+        assert [letter[2:4] for letter in letters(world)] == [
+            record[2:4] for record in [*records[:300:3], *records[300:]]
+        ]
         assert opened == [0]
 
     with_world(tmp_path, test)
 
 
 @pytest.mark.parametrize("is_huge", [True, False], ids=["too large", "damaged"])
-def test_a_batch_that_cant_be_opened_gets_letters_without_its_records(tmp_path: pathlib.Path, is_huge: bool) -> None:
-    odd = encode_batch([Record(0, 1, b"key", bytes(40_000_000 if is_huge else 100))], compression=Compression.ZSTD)
+def test_a_batch_that_cant_be_opened_gets_letters_without_its_records(
+    tmp_path: pathlib.Path, is_huge: bool
+) -> None:
+    odd = encode_batch(
+        [Record(0, 1, b"key", bytes(40_000_000 if is_huge else 100))], compression=Compression.ZSTD
+    )
     if not is_huge:
         odd = build_batch(parse_header(odd), odd[HEADER_BYTES + 3 :], compression=Compression.ZSTD)
 
@@ -159,12 +189,22 @@ def test_a_batch_that_cant_be_opened_gets_letters_without_its_records(tmp_path: 
         world.broker.manager.append(T0, odd, acks=1, timeout_ms=0)
         member = world.member("m")
         await world.groups.fetch(
-            member.session, [PLACE], ShareFetch(member="m", wait_ms_max=60_000, size_bytes_min=1, size_bytes_max=1 << 20, count_max=2)
+            member.session,
+            [PLACE],
+            ShareFetch(
+                member="m",
+                wait_ms_max=60_000,
+                size_bytes_min=1,
+                size_bytes_max=1 << 20,
+                count_max=2,
+            ),
         )
         world.produce("good")
         assert await member.fetch() == ["good"]
         assert await member.acknowledge(0, 2, REJECT) is None
         await until(lambda: len(letters(world)) == 2)
-        assert [(letter.value, dict(letter.headers)["__dlq.errors.offset"]) for letter in letters(world)] == [(None, b"0"), (b"good", b"1")]
+        assert [
+            (letter.value, dict(letter.headers)["__dlq.errors.offset"]) for letter in letters(world)
+        ] == [(None, b"0"), (b"good", b"1")]
 
     with_world(tmp_path, test)

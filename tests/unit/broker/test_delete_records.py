@@ -1,4 +1,6 @@
-"""DeleteRecords and DescribeLogDirs, from the request to the logs of leader and followers, with restarts and failover."""
+"""DeleteRecords and DescribeLogDirs, from the request to the logs of leader and followers, with
+restarts and failover.
+"""
 
 from __future__ import annotations
 
@@ -30,18 +32,38 @@ from raftlog.protocol.messages import Fields
 from raftlog.server.apis.log_admin import LogAdminHandlers
 from tests.waiting import until
 
-SMALL_SEGMENTS = {"log.segment.bytes": "1024", "log.retention.ms": "-1", "log.retention.check.interval.ms": "20"}
+SMALL_SEGMENTS = {
+    "log.segment.bytes": "1024",
+    "log.retention.ms": "-1",
+    "log.retention.check.interval.ms": "20",
+}
 
 
 def handlers_of(broker: Broker) -> LogAdminHandlers:
-    return LogAdminHandlers(replicas=broker.manager, logs=broker.logs, files=broker.environment.files)
+    return LogAdminHandlers(
+        replicas=broker.manager, logs=broker.logs, files=broker.environment.files
+    )
 
 
-async def delete(broker: Broker, *offsets: tuple[str, int, int], timeout_ms: int = 5000) -> list[tuple[int, ErrorCode]]:
-    """Delete records before each (topic, partition, offset). Return (low watermark, error code) of each."""
-    topics = [Fields(name=topic, partitions=(Fields(partition_index=index, offset=offset),)) for topic, index, offset in offsets]
-    answer = await handlers_of(broker).delete_records(types.SimpleNamespace(), Fields(topics=tuple(topics), timeout=timeout_ms))  # type: ignore[arg-type]
-    return [(item["low_watermark"], item["error_code"]) for topic in answer["topics"] for item in topic["partitions"]]
+async def delete(
+    broker: Broker, *offsets: tuple[str, int, int], timeout_ms: int = 5000
+) -> list[tuple[int, ErrorCode]]:
+    """Delete records before each (topic, partition, offset).
+
+    Return (low watermark, error code) of each.
+    """
+    topics = [
+        Fields(name=topic, partitions=(Fields(partition_index=index, offset=offset),))
+        for topic, index, offset in offsets
+    ]
+    answer = await handlers_of(broker).delete_records(
+        types.SimpleNamespace(), Fields(topics=tuple(topics), timeout=timeout_ms)
+    )  # type: ignore[arg-type]
+    return [
+        (item["low_watermark"], item["error_code"])
+        for topic in answer["topics"]
+        for item in topic["partitions"]
+    ]
 
 
 async def fill(broker: Broker, count: int = 40) -> None:
@@ -74,12 +96,17 @@ def test_all_replicas_delete_the_records_and_old_segments(tmp_path: pathlib.Path
             count = len(one.log().segments)
             assert count > 3
             assert await delete(one, ("t", 0, 25)) == [(25, ErrorCode.none)]
-            assert starts(one, two, three) == [25, 25, 25]  # All followers have deleted the records when the request is answered.
-            await until(lambda: all(host.log().segments.bases[0] > 16 for host in (one, two, three)))
+            # All followers have deleted the records when the request is answered.
+            assert starts(one, two, three) == [25, 25, 25]
+            await until(
+                lambda: all(host.log().segments.bases[0] > 16 for host in (one, two, three))
+            )
             assert fetch_code(one, 24) is ErrorCode.offset_out_of_range
             assert fetch_code(one, 25) is ErrorCode.none
-            assert await delete(one, ("t", 0, 3)) == [(25, ErrorCode.none)]  # The log start offset never moves back.
-            assert await delete(one, ("t", 0, -1)) == [(40, ErrorCode.none)]  # -1 means up to the high watermark.
+            # The log start offset never moves back.
+            assert await delete(one, ("t", 0, 3)) == [(25, ErrorCode.none)]
+            # -1 means up to the high watermark.
+            assert await delete(one, ("t", 0, -1)) == [(40, ErrorCode.none)]
             assert starts(one, two, three) == [40, 40, 40]
             await fill(one, 1)
             assert one.values()[-1] == f"{0:0100d}"
@@ -154,7 +181,9 @@ def test_a_deletion_survives_a_crash_that_also_loses_the_checkpoint(tmp_path: pa
     asyncio.run(main())
 
 
-def test_the_leader_epochs_get_the_start_although_segments_go_during_the_flush(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_leader_epochs_get_the_start_although_segments_go_during_the_flush(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,))
@@ -180,7 +209,9 @@ def test_the_leader_epochs_get_the_start_although_segments_go_during_the_flush(t
     asyncio.run(main())
 
 
-def test_slow_flushes_of_many_logs_do_not_outlast_the_request(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_flushes_of_many_logs_do_not_outlast_the_request(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", *[(1,)] * 20)
@@ -202,20 +233,28 @@ def test_slow_flushes_of_many_logs_do_not_outlast_the_request(tmp_path: pathlib.
     asyncio.run(main())
 
 
-def test_a_replica_with_a_diverging_log_restarts_within_the_leaders_first_batch(tmp_path: pathlib.Path) -> None:
-    """Its log ends within the leader's first batch, and the leader epochs that would show the divergence are deleted."""
+def test_a_replica_with_a_diverging_log_restarts_within_the_leaders_first_batch(
+    tmp_path: pathlib.Path,
+) -> None:
+    """Its log ends within the leader's first batch, and the leader epochs that would show the
+    divergence are deleted.
+    """
 
     async def main() -> None:
         async with brokers(tmp_path, 2) as (controller, (one, two)):
             await fail_over_to_node_2(controller, one, two)
             controller.change(0, leader=2)
-            lost = asyncio.ensure_future(two.manager.append(T0, batch("lost", "too"), acks=-1, timeout_ms=60_000))
+            lost = asyncio.ensure_future(
+                two.manager.append(T0, batch("lost", "too"), acks=-1, timeout_ms=60_000)
+            )
             await until(lambda: two.log().log_end_offset == 5)
             await two.kill()
             lost.cancel()
             controller.change(0, leader=1, isr=(1,))
             one = await Broker(tmp_path, 1, controller).join(epoch=11)
-            one.manager.append(T0, batch("kept", "and", "read", "later"), acks=-1, timeout_ms=60_000)
+            one.manager.append(
+                T0, batch("kept", "and", "read", "later"), acks=-1, timeout_ms=60_000
+            )
             controller.fence(2)
             assert await delete(one, ("t", 0, 5)) == [(5, ErrorCode.none)]
 
@@ -227,18 +266,27 @@ def test_a_replica_with_a_diverging_log_restarts_within_the_leaders_first_batch(
     asyncio.run(main())
 
 
-def test_an_empty_replica_keeps_its_log_start_offset_under_a_leader_with_a_lower_one(tmp_path: pathlib.Path) -> None:
-    """The replica restarts within the leader's first batch. It gets the whole batch, but the deleted records stay hidden."""
+def test_an_empty_replica_keeps_its_log_start_offset_under_a_leader_with_a_lower_one(
+    tmp_path: pathlib.Path,
+) -> None:
+    """The replica restarts within the leader's first batch.
+
+    It gets the whole batch, but the deleted records stay hidden.
+    """
 
     async def main() -> None:
         async with brokers(tmp_path, 2) as (controller, (one, two)):
             controller.create_topic("t", (1, 2))
-            await one.manager.append(T0, batch("deleted", "kept", "read"), acks=-1, timeout_ms=60_000)
+            await one.manager.append(
+                T0, batch("deleted", "kept", "read"), acks=-1, timeout_ms=60_000
+            )
             assert await delete(one, ("t", 0, 1)) == [(1, ErrorCode.none)]
             await one.kill()
             await two.kill()
-            (tmp_path / "broker-1" / "t-0" / f"{0:020d}.log").write_bytes(b"")  # After a power loss the unflushed records are lost,
-            (tmp_path / "broker-2" / "log-start-offset-checkpoint").unlink(missing_ok=True)  # and the other node has not written its checkpoint.
+            # After a power loss the unflushed records are lost,
+            (tmp_path / "broker-1" / "t-0" / f"{0:020d}.log").write_bytes(b"")
+            # and the other node has not written its checkpoint.
+            (tmp_path / "broker-2" / "log-start-offset-checkpoint").unlink(missing_ok=True)
             controller.change(0, leader=2, isr=(2,))
             two = await Broker(tmp_path, 2, controller).join(epoch=12)
             one = await Broker(tmp_path, 1, controller).join(epoch=11)
@@ -286,7 +334,9 @@ def test_deletion_waits_for_a_lagging_replica_until_it_is_fenced(tmp_path: pathl
             await fill(one, 5)
             await until(lambda: three.manager.high_watermark(T0) == 5)
             await three.kill()
-            assert await delete(one, ("t", 0, 2), timeout_ms=50) == [(-1, ErrorCode.request_timed_out)]
+            assert await delete(one, ("t", 0, 2), timeout_ms=50) == [
+                (-1, ErrorCode.request_timed_out)
+            ]
             assert one.log().log_start_offset == 2  # The leader has already deleted the records.
             pending = asyncio.ensure_future(delete(one, ("t", 0, 3), timeout_ms=60_000))
             await until(lambda: starts(one, two) == [3, 3])
@@ -308,7 +358,9 @@ def test_a_disconnected_client_causes_no_error_later(tmp_path: pathlib.Path) -> 
 
     async def main() -> None:
         complaints: list[str] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(context["message"]))
+        asyncio.get_running_loop().set_exception_handler(
+            lambda _, context: complaints.append(context["message"])
+        )
         async with brokers(tmp_path, 2) as (controller, (one, two)):
             controller.create_topic("t", (1, 2))
             await fill(one, 5)
@@ -342,7 +394,11 @@ def test_invalid_requests(tmp_path: pathlib.Path) -> None:
                 with pytest.raises(error):
                     broker.manager.delete_records(name, offset, timeout_ms=1000)
             codes = await delete(broker, ("t", 0, 2), ("t", 1, 0), ("nowhere", 0, 0))
-            assert codes == [(2, ErrorCode.none), (-1, ErrorCode.not_leader_or_follower), (-1, ErrorCode.unknown_topic_or_partition)]
+            assert codes == [
+                (2, ErrorCode.none),
+                (-1, ErrorCode.not_leader_or_follower),
+                (-1, ErrorCode.unknown_topic_or_partition),
+            ]
 
             log = broker.log()
             log.reconfigure(dataclasses.replace(log.config, cleanup_policy=("compact",)))
@@ -359,25 +415,45 @@ def test_log_dirs_have_sizes_and_free_space(tmp_path: pathlib.Path) -> None:
             broker.manager.append(T0, batch("a"), acks=1, timeout_ms=1000)
 
             async def describe(topics: Any) -> list[dict[str, Any]]:
-                answer = await handlers_of(broker).describe_log_dirs(types.SimpleNamespace(), Fields(topics=topics))  # type: ignore[arg-type]
+                answer = await handlers_of(broker).describe_log_dirs(
+                    types.SimpleNamespace(), Fields(topics=topics)
+                )  # type: ignore[arg-type]
                 assert answer["error_code"] is ErrorCode.none
                 return answer["results"]
 
             (result,) = await describe(None)
-            assert (result["error_code"], result["log_dir"]) == (ErrorCode.none, str(tmp_path / "broker-1"))
+            assert (result["error_code"], result["log_dir"]) == (
+                ErrorCode.none,
+                str(tmp_path / "broker-1"),
+            )
             assert result["total_bytes"] >= result["usable_bytes"] > 0
             (topic,) = result["topics"]
-            sizes = {item["partition_index"]: item["partition_size"] for item in topic["partitions"]}
-            assert sizes == {0: (tmp_path / "broker-1" / "t-0" / f"{0:020d}.log").stat().st_size, 1: 0}
-            assert {(item["offset_lag"], item["is_future_key"]) for item in topic["partitions"]} == {(0, False)}
+            sizes = {
+                item["partition_index"]: item["partition_size"] for item in topic["partitions"]
+            }
+            assert sizes == {
+                0: (tmp_path / "broker-1" / "t-0" / f"{0:020d}.log").stat().st_size,
+                1: 0,
+            }
+            assert {
+                (item["offset_lag"], item["is_future_key"]) for item in topic["partitions"]
+            } == {(0, False)}
 
-            (result,) = await describe((Fields(topic="t", partitions=(1, 9)), Fields(topic="nowhere", partitions=(0,))))
-            assert [(topic["name"], [item["partition_index"] for item in topic["partitions"]]) for topic in result["topics"]] == [("t", [1])]
+            (result,) = await describe(
+                (Fields(topic="t", partitions=(1, 9)), Fields(topic="nowhere", partitions=(0,)))
+            )
+            assert [
+                (topic["name"], [item["partition_index"] for item in topic["partitions"]])
+                for topic in result["topics"]
+            ] == [("t", [1])]
             assert (await describe(()))[0]["topics"] == []
 
             broker.logs.log_failed(broker.log(), StorageError("can't write: no such disk"))
             (result,) = await describe(None)
-            assert result == {"error_code": ErrorCode.kafka_storage_error, "log_dir": str(tmp_path / "broker-1")}
+            assert result == {
+                "error_code": ErrorCode.kafka_storage_error,
+                "log_dir": str(tmp_path / "broker-1"),
+            }
 
     asyncio.run(main())
 

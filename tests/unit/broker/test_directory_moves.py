@@ -33,11 +33,17 @@ def dirs_in(directory: pathlib.Path, **more: str) -> dict[str, str]:
 
 
 def other_than(broker: Any, name: TopicPartition = T0) -> Any:
-    return next(directory for directory in broker.logs.directories if directory is not broker.logs.directory_of(name))
+    return next(
+        directory
+        for directory in broker.logs.directories
+        if directory is not broker.logs.directory_of(name)
+    )
 
 
 def handlers_of(broker: Any) -> LogAdminHandlers:
-    return LogAdminHandlers(replicas=broker.manager, logs=broker.logs, files=broker.environment.files)
+    return LogAdminHandlers(
+        replicas=broker.manager, logs=broker.logs, files=broker.environment.files
+    )
 
 
 async def alter(broker: Any, path: str, *, topic: str = "t", index: int = 0) -> ErrorCode:
@@ -48,15 +54,22 @@ async def alter(broker: Any, path: str, *, topic: str = "t", index: int = 0) -> 
 
 
 async def described(broker: Any) -> dict[str, list[dict[str, Any]]]:
-    answer = await handlers_of(broker).describe_log_dirs(types.SimpleNamespace(), Fields(topics=None))  # type: ignore[arg-type]
-    return {result["log_dir"]: [item for topic in result["topics"] for item in topic["partitions"]] for result in answer["results"]}
+    answer = await handlers_of(broker).describe_log_dirs(
+        types.SimpleNamespace(), Fields(topics=None)
+    )  # type: ignore[arg-type]
+    return {
+        result["log_dir"]: [item for topic in result["topics"] for item in topic["partitions"]]
+        for result in answer["results"]
+    }
 
 
 async def values(broker: Any) -> list[str]:
     """Return the values in the log, also those that are not in memory."""
     log, found, offset = broker.log(), [], broker.log().log_start_offset
     while offset < log.log_end_offset:
-        data = await log.read_cold(offset, size_bytes_max=1 << 20, end_offset=log.log_end_offset, minimum_one_batch=True)
+        data = await log.read_cold(
+            offset, size_bytes_max=1 << 20, end_offset=log.log_end_offset, minimum_one_batch=True
+        )
         found += values_of(data)
         offset = decode_records(data)[-1].offset + 1
     return found
@@ -64,7 +77,10 @@ async def values(broker: Any) -> list[str]:
 
 def test_a_replica_moves_while_it_is_written(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with one_broker(tmp_path, dirs_in(tmp_path, **{"log.segment.bytes": "4096"})) as (controller, broker):
+        async with one_broker(tmp_path, dirs_in(tmp_path, **{"log.segment.bytes": "4096"})) as (
+            controller,
+            broker,
+        ):
             controller.create_topic("t", (1,))
             for number in range(200):
                 broker.manager.append(T0, batch(f"{number}" + "x" * 100), acks=1, timeout_ms=0)
@@ -78,11 +94,18 @@ def test_a_replica_moves_while_it_is_written(tmp_path: pathlib.Path) -> None:
                 number += 1
                 await asyncio.sleep(0)
             broker.manager.append(T0, batch(f"{number}" + "x" * 100), acks=1, timeout_ms=0)
-            assert broker.log() is not former and (broker.log().log_start_offset, broker.log().log_end_offset) == (30, number + 1)
-            assert [value.rstrip("x") for value in await values(broker)] == [str(expected) for expected in range(30, number + 1)]
+            assert broker.log() is not former and (
+                broker.log().log_start_offset,
+                broker.log().log_end_offset,
+            ) == (30, number + 1)
+            assert [value.rstrip("x") for value in await values(broker)] == [
+                str(expected) for expected in range(30, number + 1)
+            ]
             await broker.log().flush()  # Its files have new paths.
             assert controller.assignments[-1]["directories"][0]["id_"] == target.id
-            await until(lambda: [path.parent.name for path in tmp_path.glob("?/t-0*")] == [target.path[-1]])
+            await until(
+                lambda: [path.parent.name for path in tmp_path.glob("?/t-0*")] == [target.path[-1]]
+            )
             assert await alter(broker, target.path) == ErrorCode.none  # It is there already.
             assert await alter(broker, source.path) == ErrorCode.none
             await until(lambda: broker.logs.directory_of(T0) is source)
@@ -103,10 +126,16 @@ def test_a_move_continues_after_a_restart(tmp_path: pathlib.Path, is_named: bool
             broker.manager.append(T0, batch("x" * 900_000), acks=1, timeout_ms=0)
         source, target = broker.logs.directory_of(T0), other_than(broker)
         await alter(broker, target.path)
-        await until(lambda: T0 in target.futures and getattr(target.futures[T0], "log_end_offset", 0) == 1)
+        await until(
+            lambda: T0 in target.futures and getattr(target.futures[T0], "log_end_offset", 0) == 1
+        )
         places = await described(broker)
-        assert [(item["is_future_key"], item["offset_lag"]) for item in places[source.path]] == [(False, 0)]
-        assert [(item["is_future_key"], item["offset_lag"]) for item in places[target.path]] == [(True, 2)]
+        assert [(item["is_future_key"], item["offset_lag"]) for item in places[source.path]] == [
+            (False, 0)
+        ]
+        assert [(item["is_future_key"], item["offset_lag"]) for item in places[target.path]] == [
+            (True, 2)
+        ]
         copy = target.futures[T0].directory
         await broker.kill()
         if not is_named:
@@ -122,7 +151,9 @@ def test_a_move_continues_after_a_restart(tmp_path: pathlib.Path, is_named: bool
     asyncio.run(main())
 
 
-def test_a_follower_is_truncated_while_it_moves(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_follower_is_truncated_while_it_moves(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The copy must not keep the records that the log has lost."""
     paused, going_on, copy = asyncio.Event(), asyncio.Event(), DirectoryMoves._copy
 
@@ -144,9 +175,14 @@ def test_a_follower_is_truncated_while_it_moves(tmp_path: pathlib.Path, monkeypa
             await paused.wait()
             controller.change(0, leader=2, isr=(2,))
             broker.log().truncate_to(2)
-            monkeypatch.setattr("raftlog.storage.log.removal.REREAD_AT_ONCE_BYTES_MAX", 0)  # The copy must read its producers in slices.
-            monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.can_truncate", lambda *_: False)
-            monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.truncate", lambda *_: False)
+            # The copy must read its producers in slices.
+            monkeypatch.setattr("raftlog.storage.log.removal.REREAD_AT_ONCE_BYTES_MAX", 0)
+            monkeypatch.setattr(
+                "raftlog.core.log.producers.ProducerStates.can_truncate", lambda *_: False
+            )
+            monkeypatch.setattr(
+                "raftlog.core.log.producers.ProducerStates.truncate", lambda *_: False
+            )
             monkeypatch.delattr("raftlog.storage.log.removal.LogRemovals._reread_producers")
             controller.change(0, leader=1, isr=(1,))
             for value in "xyz":
@@ -164,7 +200,10 @@ def test_what_cant_be_moved(tmp_path: pathlib.Path) -> None:
             controller.create_topic("t", (1,))
             target = other_than(broker)
             assert await alter(broker, "/nowhere") == ErrorCode.log_dir_not_found
-            assert await alter(broker, target.path, topic="__cluster_metadata") == ErrorCode.invalid_topic_exception
+            assert (
+                await alter(broker, target.path, topic="__cluster_metadata")
+                == ErrorCode.invalid_topic_exception
+            )
             assert await alter(broker, target.path, index=1) == ErrorCode.replica_not_available
             broker.logs.reconfigure(dataclasses.replace(broker.settings, cordoned_log_dirs=("*",)))
             assert await alter(broker, target.path) == ErrorCode.invalid_replica_assignment
@@ -189,7 +228,9 @@ def test_a_replica_is_created_where_it_was_asked_for(tmp_path: pathlib.Path) -> 
 
 def test_a_follower_fetches_from_a_leader_that_moves(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with brokers(tmp_path, 2, {"log.dirs": f"{tmp_path}/{{node}}a,{tmp_path}/{{node}}b"}) as (controller, (one, two)):
+        async with brokers(
+            tmp_path, 2, {"log.dirs": f"{tmp_path}/{{node}}a,{tmp_path}/{{node}}b"}
+        ) as (controller, (one, two)):
             controller.create_topic("t", (1, 2))
             await until(lambda: two.log() is not None)
             target = other_than(one)
@@ -204,7 +245,9 @@ def test_a_follower_fetches_from_a_leader_that_moves(tmp_path: pathlib.Path) -> 
     asyncio.run(main())
 
 
-def test_the_controller_knows_where_a_replica_is_if_a_move_fails_at_its_end(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_controller_knows_where_a_replica_is_if_a_move_fails_at_its_end(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(*_arguments: Any) -> None:
         raise StorageError("can't rename t-0: input/output error")
 
@@ -226,12 +269,18 @@ def test_the_controller_knows_where_a_replica_is_if_a_move_fails_at_its_end(tmp_
 
 
 @pytest.mark.parametrize("size_bytes", [1, 700_000], ids=["one read", "several reads"])
-def test_a_log_that_starts_in_a_gap_of_compaction_moves(tmp_path: pathlib.Path, size_bytes: int) -> None:
+def test_a_log_that_starts_in_a_gap_of_compaction_moves(
+    tmp_path: pathlib.Path, size_bytes: int
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", (1,))
             for offset in (50, 60, 70):
-                broker.log().append_as_follower(encode_batch([Record(0, 1, b"k", b"x" * size_bytes)], base_offset=offset, leader_epoch=0))
+                broker.log().append_as_follower(
+                    encode_batch(
+                        [Record(0, 1, b"k", b"x" * size_bytes)], base_offset=offset, leader_epoch=0
+                    )
+                )
             broker.log().advance_log_start(10)
             target = other_than(broker)
             await alter(broker, target.path)
@@ -243,9 +292,13 @@ def test_a_log_that_starts_in_a_gap_of_compaction_moves(tmp_path: pathlib.Path, 
 
 
 @pytest.mark.parametrize("repeats", [0, 1, 3])
-def test_a_throttled_move_is_taken_back_and_asked_for_again(tmp_path: pathlib.Path, repeats: int) -> None:
+def test_a_throttled_move_is_taken_back_and_asked_for_again(
+    tmp_path: pathlib.Path, repeats: int
+) -> None:
     async def main() -> None:
-        async with one_broker(tmp_path, dirs_in(tmp_path, **{"replica.alter.log.dirs.io.max.bytes.per.second": "1"})) as (controller, broker):
+        async with one_broker(
+            tmp_path, dirs_in(tmp_path, **{"replica.alter.log.dirs.io.max.bytes.per.second": "1"})
+        ) as (controller, broker):
             controller.create_topic("t", (1,))
             for _ in range(3):
                 broker.manager.append(T0, batch("x" * 900_000), acks=1, timeout_ms=0)
@@ -256,7 +309,11 @@ def test_a_throttled_move_is_taken_back_and_asked_for_again(tmp_path: pathlib.Pa
                 broker.manager.moves.move(T0, source.path)
                 broker.manager.moves.move(T0, target.path)
             if repeats:
-                broker.manager.reconfigure(dataclasses.replace(broker.settings, replica_alter_log_dirs_io_max_bytes_per_second=2**40))
+                broker.manager.reconfigure(
+                    dataclasses.replace(
+                        broker.settings, replica_alter_log_dirs_io_max_bytes_per_second=2**40
+                    )
+                )
             else:
                 broker.manager.moves.move(T0, source.path)
             async with asyncio.timeout(60):
@@ -286,7 +343,9 @@ def test_a_move_begins_again_if_a_repair_replaces_the_log(tmp_path: pathlib.Path
 
             # These are the steps of a repair that copies a compacted log from another replica.
             repairs = SegmentRepairs(log, broker.environment.files, broker.environment.clock)
-            await repairs.replace(log.segments.holding(0), Replacement(copies=copies, is_copied_whole=True))
+            await repairs.replace(
+                log.segments.holding(0), Replacement(copies=copies, is_copied_whole=True)
+            )
             log.purge_count += 1
 
             fast = {"replica_alter_log_dirs_io_max_bytes_per_second": 2**40}
@@ -297,13 +356,22 @@ def test_a_move_begins_again_if_a_repair_replaces_the_log(tmp_path: pathlib.Path
     asyncio.run(main())
 
 
-def test_a_read_only_source_does_not_fail_the_target(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_read_only_source_does_not_fail_the_target(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
-        async with one_broker(tmp_path, {"log.dirs": f"{tmp_path}/a,{tmp_path}/b,{tmp_path}/c"}) as (controller, broker):
-            controller.create_topic("u", (1,), topic_id=uuid.UUID(int=700))  # The first directory has the metadata log.
+        async with one_broker(
+            tmp_path, {"log.dirs": f"{tmp_path}/a,{tmp_path}/b,{tmp_path}/c"}
+        ) as (controller, broker):
+            # The first directory has the metadata log.
+            controller.create_topic("u", (1,), topic_id=uuid.UUID(int=700))
             controller.create_topic("t", (1,))
             broker.manager.append(T0, batch("a"), acks=1, timeout_ms=0)
-            source, target, rename = broker.logs.directory_of(T0), broker.logs.directories[2], OsFiles.try_rename
+            source, target, rename = (
+                broker.logs.directory_of(T0),
+                broker.logs.directories[2],
+                OsFiles.try_rename,
+            )
 
             def read_only(self: OsFiles, path: str, new_path: str) -> bool:
                 if path.startswith(f"{source.path}/"):
@@ -320,8 +388,12 @@ def test_a_read_only_source_does_not_fail_the_target(tmp_path: pathlib.Path, mon
     asyncio.run(main())
 
 
-def test_a_topic_that_is_created_again_waits_for_the_held_log_of_the_former_one(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The other directory must not get the new log either: after a crash, the broker would find two."""
+def test_a_topic_that_is_created_again_waits_for_the_held_log_of_the_former_one(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other directory must not get the new log either: after a crash, the broker would find
+    two.
+    """
 
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
@@ -341,7 +413,9 @@ def test_a_topic_that_is_created_again_waits_for_the_held_log_of_the_former_one(
 
 
 @pytest.mark.parametrize("is_created_again", [False, True])
-def test_each_copy_of_a_deleted_topic_is_a_stray(tmp_path: pathlib.Path, is_created_again: bool) -> None:
+def test_each_copy_of_a_deleted_topic_is_a_stray(
+    tmp_path: pathlib.Path, is_created_again: bool
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", (1,))

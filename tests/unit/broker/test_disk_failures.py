@@ -19,8 +19,13 @@ from raftlog.ids import TopicPartition
 from tests.waiting import until
 
 
-def test_a_failed_background_flush_is_reported_at_once(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It must not wait for the next record, which may come much later. Found by the simulation, seed 200911."""
+def test_a_failed_background_flush_is_reported_at_once(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It must not wait for the next record, which may come much later.
+
+    Found by the simulation, seed 200911.
+    """
 
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
@@ -39,28 +44,38 @@ def test_a_failed_background_flush_is_reported_at_once(tmp_path: pathlib.Path, m
     asyncio.run(main())
 
 
-def test_a_failed_background_checkpoint_is_reported_at_once(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_background_checkpoint_is_reported_at_once(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
 
             async def refuse() -> None:
-                raise StorageError("can't write /data/recovery-point-offset-checkpoint: no space left on device")
+                raise StorageError(
+                    "can't write /data/recovery-point-offset-checkpoint: no space left on device"
+                )
 
             with monkeypatch.context() as patched:
                 patched.setattr(broker.logs.directories[0], "_checkpoint_logs", refuse)
                 controller.create_topic("t", (1,))  # Creating a log writes partition.metadata.
                 await until(lambda: broker.disk_failures)
-            assert broker.disk_failures == ["can't write /data/recovery-point-offset-checkpoint: no space left on device"]
+            assert broker.disk_failures == [
+                "can't write /data/recovery-point-offset-checkpoint: no space left on device"
+            ]
 
     asyncio.run(main())
 
 
-def test_a_failed_disk_takes_all_partitions_offline_and_is_reported_once(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_disk_takes_all_partitions_offline_and_is_reported_once(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,), (1,))
             heard: list[Any] = []
-            broker.manager.add_leadership_listener("t", lambda *what: None, lambda *what: heard.append(what))
+            broker.manager.add_leadership_listener(
+                "t", lambda *what: None, lambda *what: heard.append(what)
+            )
             parked = broker.manager.read(PATIENT, [target(0, index=1)])
 
             def refuse(*arguments: Any, **keywords: Any) -> Any:
@@ -69,10 +84,13 @@ def test_a_failed_disk_takes_all_partitions_offline_and_is_reported_once(tmp_pat
             monkeypatch.setattr(broker.log(), "append_as_leader", refuse)
             for index in (0, 1):
                 with pytest.raises(KafkaStorageError):
-                    broker.manager.append(TopicPartition("t", index), batch("a"), acks=1, timeout_ms=0)
+                    broker.manager.append(
+                        TopicPartition("t", index), batch("a"), acks=1, timeout_ms=0
+                    )
             assert broker.disk_failures == ["can't write /data/t-0: No space left on device"]
             assert (await parked)[0].error_code == ErrorCode.kafka_storage_error
             assert sorted(heard) == [(0, 0), (1, 0)]
-            controller.create_topic("u", (1,), topic_id=uuid.UUID(int=600))  # No log is created on a failed disk.
+            # No log is created on a failed disk.
+            controller.create_topic("u", (1,), topic_id=uuid.UUID(int=600))
 
     asyncio.run(main())

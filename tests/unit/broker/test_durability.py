@@ -43,7 +43,9 @@ async def turns(count: int = 50) -> None:
 
 
 @pytest.mark.parametrize("acks", [1, -1])
-def test_one_fsync_serves_all_requests_that_wait(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, acks: int) -> None:
+def test_one_fsync_serves_all_requests_that_wait(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, acks: int
+) -> None:
     async def main() -> None:
         async with one(tmp_path, settings=DURABLE) as (_, broker):
             disk = SlowDisk(monkeypatch, "t-0")
@@ -51,19 +53,26 @@ def test_one_fsync_serves_all_requests_that_wait(tmp_path: pathlib.Path, monkeyp
             wires[0].send(wires[0].produce({0: batch("first")}, acks=acks))
             await until(lambda: disk.count == 1)
             for wire in wires:
-                wire.send(wire.produce({0: batch("a")}, acks=acks), wire.produce({0: batch("b" * 40_000)}, acks=acks))
+                wire.send(
+                    wire.produce({0: batch("a")}, acks=acks),
+                    wire.produce({0: batch("b" * 40_000)}, acks=acks),
+                )
             await turns()
             assert not any(wire.writes for wire in wires)
             assert broker.manager.high_watermark(broker.log().topic_partition) == 0
             disk.go_on()
             await until(lambda: all(len(wire.answers()) >= 2 for wire in wires))
             assert disk.count == 2
-            assert {code for wire in wires for answer in wire.answers() for code, _ in answer} == {0}
+            assert {code for wire in wires for answer in wire.answers() for code, _ in answer} == {
+                0
+            }
 
     asyncio.run(main())
 
 
-def test_acks_of_all_wait_for_the_disk_of_the_follower(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acks_of_all_wait_for_the_disk_of_the_follower(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with brokers(tmp_path, 2, DURABLE) as (controller, (leader, follower)):
             controller.create_topic("t", (1, 2))
@@ -82,7 +91,9 @@ def test_acks_of_all_wait_for_the_disk_of_the_follower(tmp_path: pathlib.Path, m
     asyncio.run(main())
 
 
-def test_a_failed_fsync_is_no_acknowledgement(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_fsync_is_no_acknowledgement(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one(tmp_path, settings=DURABLE) as (_, broker):
             wire = Wire(broker)
@@ -100,7 +111,9 @@ def test_a_failed_fsync_is_no_acknowledgement(tmp_path: pathlib.Path, monkeypatc
     asyncio.run(main())
 
 
-def test_a_topic_that_is_deleted_during_an_fsync(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_topic_that_is_deleted_during_an_fsync(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one(tmp_path, settings=DURABLE) as (controller, broker):
             disk = SlowDisk(monkeypatch, "t-0")
@@ -114,13 +127,17 @@ def test_a_topic_that_is_deleted_during_an_fsync(tmp_path: pathlib.Path, monkeyp
             disk.go_on()
             async with asyncio.timeout(60):
                 await broker.manager._syncs.wait()
-            assert [code for answer in wire.answers() for code, _ in answer] == [ErrorCode.not_leader_or_follower] * 2
+            assert [code for answer in wire.answers() for code, _ in answer] == [
+                ErrorCode.not_leader_or_follower
+            ] * 2
             assert not broker.disk_failures
 
     asyncio.run(main())
 
 
-def test_flush_messages_allows_fewer_records_than_that_to_be_lost(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flush_messages_allows_fewer_records_than_that_to_be_lost(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one(tmp_path, settings={"log.flush.interval.messages": "3"}) as (_, broker):
             disk = SlowDisk(monkeypatch, "t-0")

@@ -1,4 +1,6 @@
-"""Settings that change at run time: who is notified, and the resulting configs of logs and partitions."""
+"""Settings that change at run time: who is notified, and the resulting configs of logs and
+partitions.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,9 @@ class Metadata:
         self.image = MetadataImage()
         self._dynamic = dynamic
 
-    def set(self, resource: str, name: str, value: str | None, *, kind: int = r.RESOURCE_BROKER) -> None:
+    def set(
+        self, resource: str, name: str, value: str | None, *, kind: int = r.RESOURCE_BROKER
+    ) -> None:
         record = r.ConfigRecord(resource_type=kind, resource_name=resource, name=name, value=value)
         self.image, delta = apply_batch(self.image, [record], offset=self.image.offset + 1, epoch=1)
         self._dynamic.apply_metadata(self.image, delta)
@@ -62,7 +66,10 @@ def test_a_late_subscriber_is_notified_of_earlier_changes() -> None:
     assert [settings.max_connections for settings in late] == [5]
 
 
-@pytest.mark.parametrize(("name", "value"), [("node.id", "5"), ("message.max.bytes", "x"), ("no.such", "1"), ("num.partitions", "2")])
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("node.id", "5"), ("message.max.bytes", "x"), ("no.such", "1"), ("num.partitions", "2")],
+)
 def test_invalid_configs_in_the_metadata_are_ignored(name: str, value: str) -> None:
     dynamic = DynamicSettings(STATIC)
     Metadata(dynamic).set("1", name, value)
@@ -70,7 +77,13 @@ def test_invalid_configs_in_the_metadata_are_ignored(name: str, value: str) -> N
 
 
 def test_settings_without_an_effect_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    metadata = Metadata(DynamicSettings(dataclasses.replace(STATIC, ignored={"num.io.threads": "8", "host.name": "h", "broker.id": "1"})))
+    metadata = Metadata(
+        DynamicSettings(
+            dataclasses.replace(
+                STATIC, ignored={"num.io.threads": "8", "host.name": "h", "broker.id": "1"}
+            )
+        )
+    )
     for name in ("num.io.threads", "num.network.threads", "num.network.threads"):
         metadata.set("", name, "5")
     metadata.set("1", "leader.replication.throttled.replicas", "0:5")
@@ -108,10 +121,20 @@ def test_changed_defaults_apply_to_logs_without_topic_overrides(tmp_path: Path) 
             def found() -> tuple[Any, ...]:
                 log = broker.logs.logs[TopicPartition("t", 0)]
                 partition = broker.manager._hosted.by_name[TopicPartition("t", 0)]
-                return log.config.segment_bytes, log.config.max_message_bytes, log.config.retention_ms, partition.min_insync_replicas
+                return (
+                    log.config.segment_bytes,
+                    log.config.max_message_bytes,
+                    log.config.retention_ms,
+                    partition.min_insync_replicas,
+                )
 
             assert found() == (5000, 1048588, 604_800_000, 1)
-            changes = {"log_segment_bytes": 9000, "message_max_bytes": 7, "log_retention_ms": 8, "min_insync_replicas": 2}
+            changes = {
+                "log_segment_bytes": 9000,
+                "message_max_bytes": 7,
+                "log_retention_ms": 8,
+                "min_insync_replicas": 2,
+            }
             broker.manager.reconfigure(dataclasses.replace(broker.settings, **changes))
             assert found() == (5000, 7, 8, 2)
             controller.configure("t", "retention.ms", "6")

@@ -17,8 +17,12 @@ COUNTS = [1, 0, 0, 1, 0, 1, 0]
 
 
 @pytest.mark.parametrize("value_bytes", [10, 100_000], ids=["small", "large enough for sendfile"])
-@pytest.mark.parametrize("is_rolled", [True, False], ids=["cleaned here", "copied from an earlier leader"])
-def test_only_followers_get_empty_batches(tmp_path: Path, value_bytes: int, is_rolled: bool) -> None:
+@pytest.mark.parametrize(
+    "is_rolled", [True, False], ids=["cleaned here", "copied from an earlier leader"]
+)
+def test_only_followers_get_empty_batches(
+    tmp_path: Path, value_bytes: int, is_rolled: bool
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.register(2, 1, epoch=1)
@@ -28,7 +32,9 @@ def test_only_followers_get_empty_batches(tmp_path: Path, value_bytes: int, is_r
             await broker.manager.wait_until_created()
             for offset, count in enumerate(COUNTS):
                 whole = batch("x" * value_bytes, base_offset=offset, leader_epoch=0)
-                broker.log().append_as_follower(whole if count else without_records(parse_header(whole)))
+                broker.log().append_as_follower(
+                    whole if count else without_records(parse_header(whole))
+                )
             if is_rolled:
                 broker.log().roll()
             else:
@@ -40,8 +46,18 @@ def test_only_followers_get_empty_batches(tmp_path: Path, value_bytes: int, is_r
             for limits in (replace(CONSUMER, takes_ranges=True), follower(2)):
                 results = broker.manager.read(limits, [target(0)])
                 (fetched,) = results if isinstance(results, list) else await results
-                records = await fetched.records.read() if isinstance(fetched.records, FileRange) else fetched.records
-                found.append([header.base_offset for _, header in iterate_headers(records) if header.base_offset < len(COUNTS)])
+                records = (
+                    await fetched.records.read()
+                    if isinstance(fetched.records, FileRange)
+                    else fetched.records
+                )
+                found.append(
+                    [
+                        header.base_offset
+                        for _, header in iterate_headers(records)
+                        if header.base_offset < len(COUNTS)
+                    ]
+                )
             assert found == [[0, 3, 5], list(range(len(COUNTS)))]
 
     asyncio.run(main())

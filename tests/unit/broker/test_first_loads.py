@@ -14,8 +14,13 @@ from raftlog.broker.replication.follower.first_loads import DELAY_MS_MAX
 from raftlog.errors import CorruptMessage
 
 
-async def restart(one: Follower, monkeypatch: pytest.MonkeyPatch, **change: Any) -> asyncio.Future[None]:
-    """Restart broker 1 as the preferred leader, outside of the ISR. Its load waits for the returned future."""
+async def restart(
+    one: Follower, monkeypatch: pytest.MonkeyPatch, **change: Any
+) -> asyncio.Future[None]:
+    """Restart broker 1 as the preferred leader, outside of the ISR.
+
+    Its load waits for the returned future.
+    """
     one.receive({0: 1})
     await one.runtime.close()
     await one.broker.close()
@@ -71,8 +76,14 @@ def test_it_fetches_when_the_load_takes_too_long(monkeypatch: pytest.MonkeyPatch
     with_follower(scenario)
 
 
-@pytest.mark.parametrize("change", [{"isr": (2,)}, {"isr": (1, 2, 3)}, {"replicas": (2, 1, 3)}, {"adding_replicas": (3,)}], ids=str)
-def test_it_fetches_at_once_if_it_is_needed_or_not_preferred(change: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    "change",
+    [{"isr": (2,)}, {"isr": (1, 2, 3)}, {"replicas": (2, 1, 3)}, {"adding_replicas": (3,)}],
+    ids=str,
+)
+def test_it_fetches_at_once_if_it_is_needed_or_not_preferred(
+    change: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario(one: Follower) -> None:
         await restart(one, monkeypatch, **change)
         assert is_fetching(one)
@@ -89,7 +100,9 @@ def test_it_fetches_at_once_if_it_is_needed_or_not_preferred(change: dict[str, A
     ],
     ids=["one member", "no leader", "below the minimum"],
 )
-def test_a_need_ends_the_delay_for_good(need: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_need_ends_the_delay_for_good(
+    need: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario(one: Follower) -> None:
         await restart(one, monkeypatch)
         assert not is_fetching(one)

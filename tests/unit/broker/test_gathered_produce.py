@@ -1,4 +1,7 @@
-"""Produce requests of many connections that are appended together. Clients must not see a difference, except in speed."""
+"""Produce requests of many connections that are appended together.
+
+Clients must not see a difference, except in speed.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,13 @@ from raftlog.errors import ErrorCode, StorageError
 from raftlog.network.connection import ServerConnection
 from raftlog.network.latencies import Latencies
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import HEADER_BYTES, Compression, build_batch, iterate_headers, parse_header
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    Compression,
+    build_batch,
+    iterate_headers,
+    parse_header,
+)
 from raftlog.protocol.messages import decode_response, encode_request
 from raftlog.server.authorization.access import Access
 from raftlog.storage.disk.files import OsFile
@@ -82,29 +91,57 @@ class Wire(asyncio.Transport):
             space[: len(part)] = part
             self.connection.buffer_updated(len(part))
 
-    def produce(self, partitions: Mapping[int, bytes], *, acks: int = -1, version: int = NEWEST, timeout_ms: int = 60_000, topic: str = "t") -> bytes:
+    def produce(
+        self,
+        partitions: Mapping[int, bytes],
+        *,
+        acks: int = -1,
+        version: int = NEWEST,
+        timeout_ms: int = 60_000,
+        topic: str = "t",
+    ) -> bytes:
         """Return the next request."""
         name = {"topic_id": TOPIC_ID} if version >= 13 else {"name": topic}
         data = [{"index": index, "records": records} for index, records in partitions.items()]
-        fields = {"transactional_id": None, "acks": acks, "timeout": timeout_ms, "topic_data": [{**name, "partition_data": data}]}
+        fields = {
+            "transactional_id": None,
+            "acks": acks,
+            "timeout": timeout_ms,
+            "topic_data": [{**name, "partition_data": data}],
+        }
         self._versions[self._sent] = version
         self._sent += 1
         return encode_request(ApiKey.PRODUCE, version, self._sent - 1, "client", fields)
 
     def answers(self) -> list[list[tuple[int, int]]]:
-        """Return the error code and the base offset of each partition, for each response so far. They must be in order."""
+        """Return the error code and the base offset of each partition, for each response so far.
+
+        They must be in order.
+        """
         data, found = b"".join(self.writes), []
         while data:
             size = 4 + struct.unpack_from(">i", data)[0]
-            correlation_id, fields = decode_response(ApiKey.PRODUCE, self._versions[len(found)], data[4:size])
+            correlation_id, fields = decode_response(
+                ApiKey.PRODUCE, self._versions[len(found)], data[4:size]
+            )
             assert correlation_id == len(found)
-            found.append([(item.error_code, item.base_offset) for topic in fields.responses for item in topic.partition_responses])
+            found.append(
+                [
+                    (item.error_code, item.base_offset)
+                    for topic in fields.responses
+                    for item in topic.partition_responses
+                ]
+            )
             data = data[size:]
         return found
 
 
 @contextlib.asynccontextmanager
-async def one(directory: pathlib.Path, *assignments: tuple[int, ...], settings: Mapping[str, str] | None = None) -> AsyncIterator[tuple[Any, Broker]]:
+async def one(
+    directory: pathlib.Path,
+    *assignments: tuple[int, ...],
+    settings: Mapping[str, str] | None = None,
+) -> AsyncIterator[tuple[Any, Broker]]:
     async with brokers(directory, 1, settings) as (controller, (broker,)):
         controller.create_topic("t", *(assignments or ((1,), (1,))))
         await broker.manager.wait_until_created()
@@ -113,7 +150,10 @@ async def one(directory: pathlib.Path, *assignments: tuple[int, ...], settings: 
 
 @contextlib.contextmanager
 def counted_writes(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[int]]:
-    """Yield the number of buffers of each write to a log. Other files are written in the background."""
+    """Yield the number of buffers of each write to a log.
+
+    Other files are written in the background.
+    """
     counts: list[int] = []
     write = OsFile.write_at
 
@@ -128,13 +168,21 @@ def counted_writes(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[int]]:
 
 
 def of(producer_id: int, sequence: int, *values: str, **fields: Any) -> bytes:
-    return batch(*(values or (f"{producer_id}:{sequence}",)), producer_id=producer_id, producer_epoch=0, base_sequence=sequence, **fields)
+    return batch(
+        *(values or (f"{producer_id}:{sequence}",)),
+        producer_id=producer_id,
+        producer_epoch=0,
+        base_sequence=sequence,
+        **fields,
+    )
 
 
 def test_a_missing_largest_timestamp_is_corrected(tmp_path: pathlib.Path) -> None:
     right = batch("a", "b")
     header = parse_header(right)
-    sent = build_batch(header._replace(max_timestamp_ms=-1), right[HEADER_BYTES:], compression=Compression.NONE)
+    sent = build_batch(
+        header._replace(max_timestamp_ms=-1), right[HEADER_BYTES:], compression=Compression.NONE
+    )
 
     async def main() -> None:
         async with one(tmp_path) as (_, broker):
@@ -142,29 +190,40 @@ def test_a_missing_largest_timestamp_is_corrected(tmp_path: pathlib.Path) -> Non
             wire.send(*(wire.produce({0: sent}) for _ in range(4)))
             await until(lambda: len(wire.answers()) == 4)
             stored = broker.log().read(0, size_bytes_max=1 << 20, end_offset=8)
-            assert [each.max_timestamp_ms for _, each in iterate_headers(stored)] == [header.max_timestamp_ms] * 4
+            assert [each.max_timestamp_ms for _, each in iterate_headers(stored)] == [
+                header.max_timestamp_ms
+            ] * 4
 
     asyncio.run(main())
 
 
-def test_one_write_for_all_requests_of_a_turn_and_one_send_per_connection(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_write_for_all_requests_of_a_turn_and_one_send_per_connection(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one(tmp_path) as (_, broker):
             wires = [Wire(broker) for _ in range(3)]
             for number, wire in enumerate(wires):
-                wire.send(wire.produce({0: of(number, 0)}))  # The first batch of a producer is checked in full.
+                # The first batch of a producer is checked in full.
+                wire.send(wire.produce({0: of(number, 0)}))
             await asyncio.sleep(0)
             with counted_writes(monkeypatch) as counts:
                 for number, wire in enumerate(wires):
                     wire.writes.clear()
                     wire._versions, wire._sent = {}, 0
-                    wire.send(*(wire.produce({0: of(number, sequence)}) for sequence in range(1, 6)))
+                    wire.send(
+                        *(wire.produce({0: of(number, sequence)}) for sequence in range(1, 6))
+                    )
                 assert counts == []
                 await until(lambda: all(wire.writes for wire in wires))
             assert counts == [2 * 15]  # The start of each batch, and its rest.
             assert [len(wire.writes) for wire in wires] == [1, 1, 1]
-            assert [wire.answers() for wire in wires] == [[[(0, 3 + 5 * number + place)] for place in range(5)] for number in range(3)]
-            assert broker.values()[3:] == [f"{number}:{sequence}" for number in range(3) for sequence in range(1, 6)]
+            assert [wire.answers() for wire in wires] == [
+                [[(0, 3 + 5 * number + place)] for place in range(5)] for number in range(3)
+            ]
+            assert broker.values()[3:] == [
+                f"{number}:{sequence}" for number in range(3) for sequence in range(1, 6)
+            ]
             assert sum(wires[0].latencies[ApiKey.PRODUCE].counts) == 6
             partition = broker.manager.led("t", 0)
             assert partition is not None
@@ -174,12 +233,15 @@ def test_one_write_for_all_requests_of_a_turn_and_one_send_per_connection(tmp_pa
 
 
 def requests_of(wire: Wire, rng: random.Random, count: int) -> list[bytes]:
-    """Return random requests of three producers: most are ordinary, the others repeat, skip or damage something, or are large."""
+    """Return random requests of three producers: most are ordinary, the others repeat, skip or
+    damage something, or are large.
+    """
     sequences = {(producer, partition): 0 for producer in range(3) for partition in range(2)}
     requests = []
     for _ in range(count):
         producer = rng.randrange(4) - 1
-        if not requests or rng.random() < 0.3:  # The other requests differ from the last one only in their partitions.
+        # The other requests differ from the last one only in their partitions.
+        if not requests or rng.random() < 0.3:
             version, acks = rng.choice((3, 7, 8, 9, 11, NEWEST, NEWEST)), rng.choice((-1, -1, 1))
         data = {}
         for partition in rng.choice(((0,), (1,), (0,), (1,), (0, 1), (1, 0), (5,), (1, 5))):
@@ -224,7 +286,10 @@ def test_the_same_answers_and_the_same_log_as_without_it(tmp_path: pathlib.Path,
                 await asyncio.sleep(0)
                 await until(lambda: not wire.is_paused)
             await until(lambda: len(wire.answers()) == 120)
-            producers = {producer_id: (state.epoch, state.batches) for producer_id, state in broker.manager.producers(T0)}
+            producers = {
+                producer_id: (state.epoch, state.batches)
+                for producer_id, state in broker.manager.producers(T0)
+            }
             if seed % 4 == 1:  # Their times differ.
                 producers.clear()
             return wire.answers(), broker.values(), broker.values(index=1), producers
@@ -247,7 +312,9 @@ def test_a_batch_that_is_given_back_is_expected_again(tmp_path: pathlib.Path) ->
 
             def takes(sequence: int) -> bool:
                 records = bytes(of(1, sequence))
-                return gathered.take(partition, records, 0, len(records), Mock(acks=(-1, 1000)), False)
+                return gathered.take(
+                    partition, records, 0, len(records), Mock(acks=(-1, 1000)), False
+                )
 
             assert takes(1) and takes(2)
             gathered.give_back(partition)
@@ -260,20 +327,36 @@ def test_a_batch_that_is_given_back_is_expected_again(tmp_path: pathlib.Path) ->
 
 
 def test_the_end_of_a_transaction_comes_after_its_batches(tmp_path: pathlib.Path) -> None:
-    """A batch that was gathered before the marker must not be appended behind it: it would begin a transaction without an end."""
+    """A batch that was gathered before the marker must not be appended behind it: it would begin a
+    transaction without an end.
+    """
 
     async def main() -> None:
         async with one(tmp_path) as (_, broker):
             wire = Wire(broker)
             first = of(7, 0, transactional=True)
-            verification = broker.manager.begin_verification(T0, producer_id=7, producer_epoch=0, first_sequence=0)
+            verification = broker.manager.begin_verification(
+                T0, producer_id=7, producer_epoch=0, first_sequence=0
+            )
             broker.manager.append(T0, first, acks=1, timeout_ms=0, verification=verification)
             data = {"transactional_id": "id", "acks": -1, "timeout": 60_000}
-            topics = [{"topic_id": TOPIC_ID, "partition_data": [{"index": 0, "records": of(7, 1, transactional=True)}]}]
+            topics = [
+                {
+                    "topic_id": TOPIC_ID,
+                    "partition_data": [{"index": 0, "records": of(7, 1, transactional=True)}],
+                }
+            ]
             wire._versions[0] = NEWEST
-            wire.send(encode_request(ApiKey.PRODUCE, NEWEST, 0, "client", {**data, "topic_data": topics}))
+            wire.send(
+                encode_request(ApiKey.PRODUCE, NEWEST, 0, "client", {**data, "topic_data": topics})
+            )
             assert broker.log().log_end_offset == 1
-            await broker.manager.append_marker(T0, producer_id=7, producer_epoch=0, marker=EndMarker(committed=True, coordinator_epoch=0))
+            await broker.manager.append_marker(
+                T0,
+                producer_id=7,
+                producer_epoch=0,
+                marker=EndMarker(committed=True, coordinator_epoch=0),
+            )
             await until(wire.answers)
             assert wire.answers() == [[(0, 1)]]
             assert broker.log().log_end_offset == 3
@@ -310,7 +393,9 @@ def test_acks_of_all_replicas_and_their_timeout(tmp_path: pathlib.Path) -> None:
             assert wire.answers() == [[(0, 0)], [(0, 1)]]
             assert follower.values() == ["a", "b"]
             await follower.kill()
-            wire.send(wire.produce({0: batch("c")}, timeout_ms=50), wire.produce({0: batch("d")}, acks=1))
+            wire.send(
+                wire.produce({0: batch("c")}, timeout_ms=50), wire.produce({0: batch("d")}, acks=1)
+            )
             await until(lambda: len(wire.answers()) == 4)
             assert wire.answers()[2:] == [[(ErrorCode.request_timed_out, -1)], [(0, 3)]]
 
@@ -330,7 +415,9 @@ def test_a_full_disk(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) ->
                 for wire in wires:
                     wire.send(wire.produce({0: batch("a")}))
                 await until(lambda: all(wire.answers() for wire in wires))
-            assert [wire.answers() for wire in wires] == [[[(ErrorCode.kafka_storage_error, -1)]]] * 2
+            assert [wire.answers() for wire in wires] == [
+                [[(ErrorCode.kafka_storage_error, -1)]]
+            ] * 2
             assert broker.disk_failures == ["can't write /data/t-0/0.log: no space left on device"]
 
     asyncio.run(main())
@@ -370,8 +457,20 @@ def test_a_client_that_changes_between_partitions_is_remembered(tmp_path: pathli
             assert last is not None and wire.connection.last_produced is last
             wire.send(*(wire.produce({index: batch("d")}) for index in (2, 1, 3, 1, -1)))
             await until(lambda: len(wire.answers()) == 8)
-            elsewhere, unknown = (ErrorCode.not_leader_or_follower, -1), (ErrorCode.unknown_topic_or_partition, -1)
-            assert [answer for (answer,) in wire.answers()] == [(0, 0), (0, 0), (0, 1), elsewhere, (0, 1), unknown, (0, 2), unknown]
+            elsewhere, unknown = (
+                (ErrorCode.not_leader_or_follower, -1),
+                (ErrorCode.unknown_topic_or_partition, -1),
+            )
+            assert [answer for (answer,) in wire.answers()] == [
+                (0, 0),
+                (0, 0),
+                (0, 1),
+                elsewhere,
+                (0, 1),
+                unknown,
+                (0, 2),
+                unknown,
+            ]
             assert (broker.values(), broker.values(index=1)) == (["a", "c"], ["b", "d", "d"])
 
     asyncio.run(main())
@@ -407,15 +506,24 @@ def test_no_segment_grows_beyond_its_limit(tmp_path: pathlib.Path) -> None:
         async with one(tmp_path) as (controller, broker):
             controller.configure("t", "segment.bytes", "2000")
             wire, values = Wire(broker), [str(sequence) * 200 for sequence in range(30)]
-            wire.send(*(wire.produce({1: batch("a"), 0: of(1, sequence, value)}) for sequence, value in enumerate(values)))
+            wire.send(
+                *(
+                    wire.produce({1: batch("a"), 0: of(1, sequence, value)})
+                    for sequence, value in enumerate(values)
+                )
+            )
             await until(lambda: len(wire.answers()) == 30)
             assert wire.answers() == [[(0, offset)] * 2 for offset in range(30)]
-            assert max(segment.size_bytes for segment in broker.log().segments.from_offset(0)) <= 2000
+            assert (
+                max(segment.size_bytes for segment in broker.log().segments.from_offset(0)) <= 2000
+            )
 
     asyncio.run(main())
 
 
-def test_an_isolated_leader_lets_a_batch_that_is_out_of_order_be_sent_elsewhere(tmp_path: pathlib.Path) -> None:
+def test_an_isolated_leader_lets_a_batch_that_is_out_of_order_be_sent_elsewhere(
+    tmp_path: pathlib.Path,
+) -> None:
     async def main() -> None:
         async with one(tmp_path) as (_, broker):
             wire = Wire(broker)
@@ -424,7 +532,12 @@ def test_an_isolated_leader_lets_a_batch_that_is_out_of_order_be_sent_elsewhere(
             broker.manager.set_isolation_check(lambda: True)
             wire.send(wire.produce({0: of(1, 2)}), wire.produce({0: of(1, 1)}))
             await until(lambda: len(wire.answers()) == 4)
-            assert wire.answers() == [[(0, 0)], [(ErrorCode.out_of_order_sequence_number, -1)], [(ErrorCode.not_leader_or_follower, -1)], [(0, 1)]]
+            assert wire.answers() == [
+                [(0, 0)],
+                [(ErrorCode.out_of_order_sequence_number, -1)],
+                [(ErrorCode.not_leader_or_follower, -1)],
+                [(0, 1)],
+            ]
             assert broker.manager.leader_of(T0) == (-1, -1), "it must not name itself"
 
     asyncio.run(main())
@@ -437,7 +550,14 @@ def test_a_permission_that_is_taken_away(tmp_path: pathlib.Path) -> None:
             await broker.manager.wait_until_created()
             access = broker.access = broker.fast_path._access = Access(broker.settings)
             acl = r.AccessControlEntryRecord(
-                id=TOPIC_ID, resource_type=2, resource_name="t", pattern_type=3, principal="User:ANONYMOUS", host="*", operation=4, permission_type=3
+                id=TOPIC_ID,
+                resource_type=2,
+                resource_name="t",
+                pattern_type=3,
+                principal="User:ANONYMOUS",
+                host="*",
+                operation=4,
+                permission_type=3,
             )
             access.follow(controller.image, MetadataDelta())
             controller.commit(acl)
@@ -458,10 +578,25 @@ def test_another_request_sees_what_was_produced_before_it(tmp_path: pathlib.Path
     async def main() -> None:
         async with one(tmp_path) as (_, broker):
             wire = Wire(broker)
-            topics = [{"name": "t", "partitions": [{"partition_index": 0, "timestamp": -1, "current_leader_epoch": -1}]}]
-            offsets = encode_request(ApiKey.LIST_OFFSETS, 7, 1, "client", {"replica_id": -1, "isolation_level": 0, "topics": topics})
+            topics = [
+                {
+                    "name": "t",
+                    "partitions": [
+                        {"partition_index": 0, "timestamp": -1, "current_leader_epoch": -1}
+                    ],
+                }
+            ]
+            offsets = encode_request(
+                ApiKey.LIST_OFFSETS,
+                7,
+                1,
+                "client",
+                {"replica_id": -1, "isolation_level": 0, "topics": topics},
+            )
             wire.send(wire.produce({0: batch("a")}), offsets)
-            await until(lambda: b"".join(wire.writes).count(b"\0\0\0\1") > 1 or len(wire.writes) > 1)
+            await until(
+                lambda: b"".join(wire.writes).count(b"\0\0\0\1") > 1 or len(wire.writes) > 1
+            )
             data = b"".join(wire.writes)
             size = 4 + struct.unpack_from(">i", data)[0]
             _, answer = decode_response(ApiKey.LIST_OFFSETS, 7, data[size + 4 :])
@@ -474,7 +609,11 @@ def test_a_client_beyond_its_quota_has_to_wait(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         async with one(tmp_path) as (controller, broker):
             entity = (r.QuotaEntity(entity_type="client-id", entity_name=None),)
-            controller.commit(r.ClientQuotaRecord(entity=entity, key="producer_byte_rate", value=10.0, remove=False))
+            controller.commit(
+                r.ClientQuotaRecord(
+                    entity=entity, key="producer_byte_rate", value=10.0, remove=False
+                )
+            )
             broker.quotas.follow(controller.image, MetadataDelta())
             broker.router.measure = broker.quotas.handle
             wire = Wire(broker)

@@ -31,8 +31,15 @@ def test_the_isr_expands_and_shrinks_through_the_controller(tmp_path: pathlib.Pa
             await until(lambda: controller.image.partition(T0).isr == (1, 2))
             (_, asked) = controller.requests[-1]
             (topic,) = asked["topics"]
-            assert (asked["broker_id"], asked["broker_epoch"], topic["topic_id"]) == (1, 1, TOPIC_ID)
-            assert topic["partitions"][0]["new_isr_with_epochs"] == ({"broker_id": 1, "broker_epoch": 1}, {"broker_id": 2, "broker_epoch": 2})
+            assert (asked["broker_id"], asked["broker_epoch"], topic["topic_id"]) == (
+                1,
+                1,
+                TOPIC_ID,
+            )
+            assert topic["partitions"][0]["new_isr_with_epochs"] == (
+                {"broker_id": 1, "broker_epoch": 1},
+                {"broker_id": 2, "broker_epoch": 2},
+            )
 
     asyncio.run(main())
 
@@ -53,7 +60,9 @@ def test_a_shrunk_isr_counts_only_once_it_is_committed(tmp_path: pathlib.Path) -
     asyncio.run(main())
 
 
-def test_an_isr_change_without_a_response_is_requested_again(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_isr_change_without_a_response_is_requested_again(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(background, "RESTART_PAUSE_MS", 1)
 
     async def main() -> None:
@@ -62,7 +71,10 @@ def test_an_isr_change_without_a_response_is_requested_again(tmp_path: pathlib.P
             controller.create_topic("t", (1, 2), (1, 2))
             for index in (0, 1):
                 controller.change(index, isr=(1,))
-            answer, failures = controller.request, [RequestTimedOut(), RuntimeError("unexpected"), NotLeaderOrFollower()]
+            answer, failures = (
+                controller.request,
+                [RequestTimedOut(), RuntimeError("unexpected"), NotLeaderOrFollower()],
+            )
 
             async def fail_first(*arguments: Any, **keywords: Any) -> Any:
                 if failures:
@@ -70,8 +82,15 @@ def test_an_isr_change_without_a_response_is_requested_again(tmp_path: pathlib.P
                 return await answer(*arguments, **keywords)
 
             controller.request = fail_first
-            broker.manager.read(follower(2, epoch=2), [target(0, leader_epoch=0), target(0, index=1, leader_epoch=0)])
-            await until(lambda: all(controller.image.partition(("t", index)).isr == (1, 2) for index in (0, 1)))
+            broker.manager.read(
+                follower(2, epoch=2),
+                [target(0, leader_epoch=0), target(0, index=1, leader_epoch=0)],
+            )
+            await until(
+                lambda: all(
+                    controller.image.partition(("t", index)).isr == (1, 2) for index in (0, 1)
+                )
+            )
             assert len(controller.requests) == 1  # Both changes were sent in one request.
 
     asyncio.run(main())

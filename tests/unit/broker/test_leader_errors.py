@@ -14,9 +14,24 @@ from raftlog.errors import ErrorCode
 
 @pytest.mark.parametrize("code", [ErrorCode.kafka_storage_error, ErrorCode.not_leader_or_follower])
 def test_a_follower_backs_off_if_the_leader_can_not_name_its_offsets(code: ErrorCode) -> None:
-    fetcher, followed, peer, on_storage_error = mock.Mock(), mock.Mock(), mock.AsyncMock(), mock.Mock()
-    peer.request.return_value = SimpleNamespace(topics=[SimpleNamespace(partitions=[SimpleNamespace(error_code=code)])])
-    responses = LeaderResponses(mock.Mock(), fetcher, mock.Mock(), mock.Mock(), own_id=2, leader=1, on_storage_error=on_storage_error)
+    fetcher, followed, peer, on_storage_error = (
+        mock.Mock(),
+        mock.Mock(),
+        mock.AsyncMock(),
+        mock.Mock(),
+    )
+    peer.request.return_value = SimpleNamespace(
+        topics=[SimpleNamespace(partitions=[SimpleNamespace(error_code=code)])]
+    )
+    responses = LeaderResponses(
+        mock.Mock(),
+        fetcher,
+        mock.Mock(),
+        mock.Mock(),
+        own_id=2,
+        leader=1,
+        on_storage_error=on_storage_error,
+    )
     responses.take(peer, followed, SimpleNamespace(error_code=ErrorCode.offset_out_of_range))
     asyncio.run(fetcher.spawn.call_args.args[0])
     on_storage_error.assert_not_called()

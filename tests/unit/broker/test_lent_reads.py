@@ -1,4 +1,7 @@
-"""Large fetches are sent from their files. No truncation changes what is on its way to a consumer."""
+"""Large fetches are sent from their files.
+
+No truncation changes what is on its way to a consumer.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,19 @@ from unittest import mock
 
 import pytest
 from msgspec.structs import replace
-from replica_harness import CONSUMER, PATIENT, T0, Broker, Controller, batch, brokers, fetch_one, follower, one_broker, target
+from replica_harness import (
+    CONSUMER,
+    PATIENT,
+    T0,
+    Broker,
+    Controller,
+    batch,
+    brokers,
+    fetch_one,
+    follower,
+    one_broker,
+    target,
+)
 from test_sessions import Fetcher
 from test_transactional_appends import write
 
@@ -61,10 +76,18 @@ def test_a_range_has_the_batches_that_a_copy_has(tmp_path: Path, sizes: tuple[in
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,))
             for _ in range(700):
-                broker.manager.append(T0, batch(*["x" * rng.choice(sizes)] * rng.randint(1, 3)), acks=1, timeout_ms=60_000)
+                broker.manager.append(
+                    T0,
+                    batch(*["x" * rng.choice(sizes)] * rng.randint(1, 3)),
+                    acks=1,
+                    timeout_ms=60_000,
+                )
             assert len(broker.log().segments) > 2
             for _ in range(200):
-                wanted = target(rng.randint(0, broker.log().log_end_offset), size_bytes_max=rng.choice((1, 20_000, 50_000, 1 << 20)))
+                wanted = target(
+                    rng.randint(0, broker.log().log_end_offset),
+                    size_bytes_max=rng.choice((1, 20_000, 50_000, 1 << 20)),
+                )
                 found = [broker.manager.read(limits, [wanted]) for limits in (LENDING, CONSUMER)]
                 (lent,), (copied,) = [one if isinstance(one, list) else await one for one in found]
                 assert lent._replace(records=await content_of(lent.records)) == copied
@@ -83,10 +106,20 @@ def test_only_committed_records_are_lent(tmp_path: Path) -> None:
                 broker.manager.append(T0, batch(LARGE), acks=1, timeout_ms=60_000)
             copying, size_bytes = replace(follower(2), takes_ranges=True), len(batch(LARGE))
             fetch_one(broker, copying, target(6))
-            cases = [(LENDING, 10, 6, True), (copying, 10, 10, False), (copying, 7, 7, False), (copying, 6, 6, True)]
+            cases = [
+                (LENDING, 10, 6, True),
+                (copying, 10, 10, False),
+                (copying, 7, 7, False),
+                (copying, 6, 6, True),
+            ]
             for limits, count_max, count, is_lent in cases:
-                records = fetch_one(broker, limits, target(0, size_bytes_max=count_max * size_bytes)).records
-                assert (len(records), isinstance(records, FileRange)) == (count * size_bytes, is_lent)
+                records = fetch_one(
+                    broker, limits, target(0, size_bytes_max=count_max * size_bytes)
+                ).records
+                assert (len(records), isinstance(records, FileRange)) == (
+                    count * size_bytes,
+                    is_lent,
+                )
             broker.log().truncate_to(6)
             with pytest.raises(FilesHeld):
                 broker.log().truncate_to(5)
@@ -106,7 +139,9 @@ def test_cold_records_are_loaded_in_a_thread_and_then_lent(tmp_path: Path) -> No
             assert not file.is_cached(0, len(content))
             found = broker.manager.read(LENDING, [target(0)])
             (fetched,) = found if isinstance(found, list) else await found
-            assert isinstance(fetched.records, FileRange) and await fetched.records.read() == content
+            assert (
+                isinstance(fetched.records, FileRange) and await fetched.records.read() == content
+            )
 
     asyncio.run(main())
 
@@ -123,7 +158,9 @@ async def filled(path: Path) -> AsyncIterator[Broker]:
 def test_large_batches_are_found_by_two_headers(tmp_path: Path) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
-            with mock.patch.object(OsFile, "read_at_cached", autospec=True, side_effect=OsFile.read_at_cached) as read:
+            with mock.patch.object(
+                OsFile, "read_at_cached", autospec=True, side_effect=OsFile.read_at_cached
+            ) as read:
                 records = fetch_one(broker, LENDING, target(3, size_bytes_max=30_000)).records
             assert isinstance(records, FileRange) and len(records) == 5 * len(batch(LARGE))
             assert [call.args[2] for call in read.call_args_list] == [64, 61]
@@ -144,12 +181,17 @@ def test_a_waiting_fetch_keeps_no_file(tmp_path: Path, has_session: bool) -> Non
             assert not waiting.done() and set(file_ranges._pins) <= before
             broker.manager._fetch_service.purgatory.close()
             ((_, fetched),) = (await waiting).items
-            assert isinstance(fetched.records, FileRange) and await fetched.records.read() == segment_of(broker).read_bytes()
+            assert (
+                isinstance(fetched.records, FileRange)
+                and await fetched.records.read() == segment_of(broker).read_bytes()
+            )
 
     asyncio.run(main())
 
 
-def test_a_consumer_behind_an_open_transaction_waits_although_the_records_are_cold(tmp_path: Path) -> None:
+def test_a_consumer_behind_an_open_transaction_waits_although_the_records_are_cold(
+    tmp_path: Path,
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,))
@@ -157,18 +199,27 @@ def test_a_consumer_behind_an_open_transaction_waits_although_the_records_are_co
             for _ in range(20):
                 broker.manager.append(T0, batch(LARGE), acks=1, timeout_ms=60_000)
             with mock.patch.object(OsFile, "read_at_cached", return_value=None):
-                broker.manager.read(replace(PATIENT, takes_ranges=True, isolation=Isolation.READ_COMMITTED), [target(0)])
+                broker.manager.read(
+                    replace(PATIENT, takes_ranges=True, isolation=Isolation.READ_COMMITTED),
+                    [target(0)],
+                )
                 assert len(broker.manager._fetch_service.purgatory) == 1
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize("missing", ["RWF_NOWAIT", "mincore"])
-def test_nothing_is_loaded_or_taken_back_where_nothing_can_be_lent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: str) -> None:
+def test_nothing_is_loaded_or_taken_back_where_nothing_can_be_lent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: str
+) -> None:
     if missing == "mincore":
         monkeypatch.setattr(page_cache, "_calls", lambda: None)
     else:
-        monkeypatch.setattr(files, "pread_cached", mock.Mock(side_effect=OSError(errno.EOPNOTSUPP, "Operation not supported")))
+        monkeypatch.setattr(
+            files,
+            "pread_cached",
+            mock.Mock(side_effect=OSError(errno.EOPNOTSUPP, "Operation not supported")),
+        )
     monkeypatch.setattr(page_cache, "load", load := mock.Mock())
 
     async def main() -> None:
@@ -220,9 +271,16 @@ def test_one_segment_is_taken_back_at_a_time_and_nothing_is_lent_meanwhile(tmp_p
                 await may_end.wait()
 
             with mock.patch.object(zero_copy, "take_back", take_back):
-                both = asyncio.gather(*(broker.manager.aside.take_back(partition, 1, is_wanted=lambda: True) for _ in range(2)))
+                both = asyncio.gather(
+                    *(
+                        broker.manager.aside.take_back(partition, 1, is_wanted=lambda: True)
+                        for _ in range(2)
+                    )
+                )
                 await until(lambda: entered)
-                assert len(entered) == 1 and not isinstance(fetch_one(broker, LENDING, target(0)).records, FileRange)
+                assert len(entered) == 1 and not isinstance(
+                    fetch_one(broker, LENDING, target(0)).records, FileRange
+                )
                 may_end.set()
                 assert await both == [True, True]
             assert isinstance(fetch_one(broker, LENDING, target(0)).records, FileRange)
@@ -235,8 +293,16 @@ def test_a_follower_lends_again_after_it_has_given_up_a_truncation(tmp_path: Pat
         async with filled(tmp_path) as broker:
             broker.controller.register(2, 2, epoch=1)
             broker.controller.change(0, replicas=(1, 2), isr=(1, 2), leader=2)
-            assert not await broker.manager.aside.copy(broker.manager.partitions_of("t")[0], 1, "of a test", is_wanted=lambda: False, is_cut=True)
-            assert isinstance(fetch_one(broker, replace(LENDING, rack=""), target(0)).records, FileRange)
+            assert not await broker.manager.aside.copy(
+                broker.manager.partitions_of("t")[0],
+                1,
+                "of a test",
+                is_wanted=lambda: False,
+                is_cut=True,
+            )
+            assert isinstance(
+                fetch_one(broker, replace(LENDING, rack=""), target(0)).records, FileRange
+            )
 
     asyncio.run(main())
 
@@ -244,8 +310,19 @@ def test_a_follower_lends_again_after_it_has_given_up_a_truncation(tmp_path: Pat
 @contextlib.contextmanager
 def unread_response(broker: Broker) -> Iterator[socket.socket]:
     """Send a consumer's fetch from offset 0, and yield its socket."""
-    topics = [{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}]}]
-    frame = encode_request(ApiKey.FETCH, 4, 1, "c", {"replica_id": -1, "max_wait": 0, "min_bytes": 1, "max_bytes": 1 << 20, "topics": topics})
+    topics = [
+        {
+            "topic": "t",
+            "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}],
+        }
+    ]
+    frame = encode_request(
+        ApiKey.FETCH,
+        4,
+        1,
+        "c",
+        {"replica_id": -1, "max_wait": 0, "min_bytes": 1, "max_bytes": 1 << 20, "topics": topics},
+    )
     with socket.create_connection(("127.0.0.1", broker.listener.port)) as consumer:
         consumer.sendall(struct.pack(">i", len(frame)) + frame)
         yield consumer
@@ -253,7 +330,12 @@ def unread_response(broker: Broker) -> Iterator[socket.socket]:
 
 def records_from(consumer: socket.socket) -> bytes:
     (size,) = struct.unpack(">i", consumer.recv(4, socket.MSG_WAITALL))
-    return bytes(decode_response(ApiKey.FETCH, 4, consumer.recv(size, socket.MSG_WAITALL))[1].responses[0].partitions[0].records)
+    return bytes(
+        decode_response(ApiKey.FETCH, 4, consumer.recv(size, socket.MSG_WAITALL))[1]
+        .responses[0]
+        .partitions[0]
+        .records
+    )
 
 
 @contextlib.asynccontextmanager
@@ -272,7 +354,9 @@ async def ahead_alone(path: Path) -> AsyncIterator[tuple[Controller, Broker]]:
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
-def test_an_unclean_election_does_not_change_a_response_in_the_consumers_socket(tmp_path: Path, is_restarted: bool) -> None:
+def test_an_unclean_election_does_not_change_a_response_in_the_consumers_socket(
+    tmp_path: Path, is_restarted: bool
+) -> None:
     async def main() -> None:
         async with ahead_alone(tmp_path) as (controller, one):
             content = segment_of(one).read_bytes()
@@ -286,7 +370,11 @@ def test_an_unclean_election_does_not_change_a_response_in_the_consumers_socket(
                 two.manager.append(T0, batch("y" * 30_000), acks=1, timeout_ms=60_000)
                 if is_restarted:
                     one = await Broker(tmp_path, 1, controller).join(epoch=21)
-                await until(lambda: 1 in controller.image.partition(T0).isr and one.log().log_end_offset == 2)
+                await until(
+                    lambda: (
+                        1 in controller.image.partition(T0).isr and one.log().log_end_offset == 2
+                    )
+                )
                 assert records_from(consumer) == content
             assert segment_of(one).read_bytes() == segment_of(two).read_bytes()
             assert not list(segment_of(one).parent.glob("*.log.tmp"))
@@ -295,27 +383,45 @@ def test_an_unclean_election_does_not_change_a_response_in_the_consumers_socket(
 
 
 @pytest.mark.parametrize("is_kept", [True, False])
-def test_a_replica_waits_for_room_before_it_copies_its_segment(tmp_path: Path, is_kept: bool) -> None:
+def test_a_replica_waits_for_room_before_it_copies_its_segment(
+    tmp_path: Path, is_kept: bool
+) -> None:
     """There is room for the records that are set aside, but not for the whole segment."""
 
     async def main() -> None:
         async with ahead_alone(tmp_path) as (controller, one):
-            segment, usable_bytes = segment_of(one), set_aside_logs.SPARE_BYTES + segment_of(one).stat().st_size - 1
+            segment, usable_bytes = (
+                segment_of(one),
+                set_aside_logs.SPARE_BYTES + segment_of(one).stat().st_size - 1,
+            )
             content = segment.read_bytes()
             with unread_response(one) as consumer, contextlib.ExitStack() as stack:
                 await until(lambda: one.log().zero_copy_end_offset == 4)
                 if not is_kept:
-                    stack.enter_context(mock.patch.object(one.manager.aside, "reason_to_keep", return_value=None))
-                    one.manager.partitions_of("t")[0].leading.high_watermark = 1  # Only the log knows what it has lent.
-                with mock.patch.object(one.environment.files, "space_later", return_value=Space(1 << 40, usable_bytes)):
+                    stack.enter_context(
+                        mock.patch.object(one.manager.aside, "reason_to_keep", return_value=None)
+                    )
+                    # Only the log knows what it has lent.
+                    one.manager.partitions_of("t")[0].leading.high_watermark = 1
+                with mock.patch.object(
+                    one.environment.files, "space_later", return_value=Space(1 << 40, usable_bytes)
+                ):
                     inode = segment.stat().st_ino
                     controller.change(0, leader=2, isr=(2,), leader_recovery_state=r.RECOVERING)
                     controller.change(0, leader_recovery_state=r.RECOVERED)
                     two = await Broker(tmp_path, 2, controller).join(epoch=12)
                     two.manager.append(T0, batch("y"), acks=1, timeout_ms=60_000)
                     await until(lambda: T0 in one.manager.aside.waiting)
-                    assert (segment.stat().st_ino, segment.read_bytes(), one.disk_failures) == (inode, content, [])
-                await until(lambda: 1 in controller.image.partition(T0).isr and one.log().log_end_offset == 2)
+                    assert (segment.stat().st_ino, segment.read_bytes(), one.disk_failures) == (
+                        inode,
+                        content,
+                        [],
+                    )
+                await until(
+                    lambda: (
+                        1 in controller.image.partition(T0).isr and one.log().log_end_offset == 2
+                    )
+                )
                 assert records_from(consumer) == content and not one.manager.aside.waiting
 
     asyncio.run(main())

@@ -43,7 +43,8 @@ class Controller:
 
     def __init__(self) -> None:
         self.requests: list[tuple[float, int, Mapping[str, Any]]] = []
-        self.codes: list[ErrorCode] = []  # The errors of the next responses. Afterwards requests succeed.
+        # The errors of the next responses. Afterwards requests succeed.
+        self.codes: list[ErrorCode] = []
         self.epoch = 10
         self.fenced = True
         self.may_leave = False
@@ -54,14 +55,25 @@ class Controller:
     def on_lost(self, callback: Callable[[], None]) -> None:
         self.lose = callback
 
-    async def request(self, api_key: int, fields: Mapping[str, Any], *, timeout_ms: int, version: int | None = None) -> Fields:
+    async def request(
+        self,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        timeout_ms: int,
+        version: int | None = None,
+    ) -> Fields:
         self.requests.append((asyncio.get_running_loop().time(), api_key, fields))
         code = self.codes.pop(0) if self.codes else ErrorCode.none
         if api_key == ApiKey.BROKER_REGISTRATION:
             self.epoch += 1
             return Fields(error_code=code, broker_epoch=self.epoch)
         self.fenced = self.fenced and fields["want_fence"]
-        return Fields(error_code=code, is_fenced=self.fenced, should_shut_down=fields["want_shut_down"] and self.may_leave)
+        return Fields(
+            error_code=code,
+            is_fenced=self.fenced,
+            should_shut_down=fields["want_shut_down"] and self.may_leave,
+        )
 
     def controller_is(self, node_id: int) -> None:
         return
@@ -109,18 +121,25 @@ def test_a_broker_registers_and_is_unfenced_once_it_is_ready() -> None:
         broker.start()
         assert await broker.wait_until_registered() == 11
         fields = controller.requests[0][2]
-        assert fields["listeners"] == [{"name": "PLAINTEXT", "host": "here", "port": 9092, "security_protocol": 0}]
+        assert fields["listeners"] == [
+            {"name": "PLAINTEXT", "host": "here", "port": 9092, "security_protocol": 0}
+        ]
         assert fields["log_dirs"] == [uuid.UUID(int=777)]
-        assert fields["incarnation_id"] == broker.incarnation_id and fields["previous_broker_epoch"] == 5
+        assert (
+            fields["incarnation_id"] == broker.incarnation_id
+            and fields["previous_broker_epoch"] == 5
+        )
         await asyncio.sleep(1)
         _, key, heartbeat = controller.requests[1]
         assert key == ApiKey.BROKER_HEARTBEAT
         assert heartbeat["want_fence"] is True
-        assert heartbeat["current_metadata_offset"] == 20  # The last offset in the image, not the one after it.
+        # The last offset in the image, not the one after it.
+        assert heartbeat["current_metadata_offset"] == 20
         assert broker.state is State.FENCED
         broker.ready_to_serve()
         await broker.wait_until_unfenced()
-        assert asyncio.get_running_loop().time() < 1.1  # It did not wait for the next regular heartbeat.
+        # It did not wait for the next regular heartbeat.
+        assert asyncio.get_running_loop().time() < 1.1
         assert broker.state is State.RUNNING
         before = len(controller.requests)
         await asyncio.sleep(10.5)
@@ -142,7 +161,9 @@ def test_registration_waits_until_the_metadata_log_is_read() -> None:
             while asyncio.get_running_loop().time() < 2.5 * timeout_s:
                 await asyncio.sleep(1)
                 image = broker._metadata.image
-                broker._metadata.publish(msgspec.structs.replace(image, offset=image.offset + 1000), MetadataDelta())
+                broker._metadata.publish(
+                    msgspec.structs.replace(image, offset=image.offset + 1000), MetadataDelta()
+                )
             return await request(*arguments, **options)
 
         controller.request = request_later  # type: ignore[method-assign]
@@ -206,7 +227,9 @@ def test_a_controller_of_another_cluster_stops_the_broker() -> None:
         controller.codes = [ErrorCode.inconsistent_cluster_id]
         broker = lifecycle(controller)
         broker.start()
-        with pytest.raises(RegistrationRefused, match="broker 4 of cluster abc: inconsistent_cluster_id"):
+        with pytest.raises(
+            RegistrationRefused, match="broker 4 of cluster abc: inconsistent_cluster_id"
+        ):
             await broker.wait_until_registered()
         await broker.close()
 
@@ -217,9 +240,14 @@ def test_a_broker_without_an_archive_is_told_which_topic_needs_it() -> None:
     async def main() -> None:
         controller = Controller()
         controller.codes = [ErrorCode.invalid_registration]
-        broker = lifecycle(controller, configs={(RESOURCE_TOPIC, "orders"): {"remote.storage.enable": "true"}})
+        broker = lifecycle(
+            controller, configs={(RESOURCE_TOPIC, "orders"): {"remote.storage.enable": "true"}}
+        )
         broker.start()
-        with pytest.raises(RegistrationRefused, match=r"the topic orders is tiered, but broker 4 has no archive.url"):
+        with pytest.raises(
+            RegistrationRefused,
+            match=r"the topic orders is tiered, but broker 4 has no archive.url",
+        ):
             await broker.wait_until_registered()
         await broker.close()
 
@@ -232,7 +260,13 @@ def test_a_broker_of_a_former_release_is_told_what_the_cluster_needs() -> None:
         controller.codes = [ErrorCode.unsupported_version]
         broker = lifecycle(controller, features={"metadata.version": 25, "transaction.version": 2})
         broker.start()
-        with pytest.raises(RegistrationRefused, match=r"the cluster has raised transaction.version to 2, which needs a later release of raftlog"):
+        with pytest.raises(
+            RegistrationRefused,
+            match=(
+                r"the cluster has raised transaction.version to 2, "
+                r"which needs a later release of raftlog"
+            ),
+        ):
             await broker.wait_until_registered()
         await broker.close()
 
@@ -244,7 +278,12 @@ def test_a_broker_that_may_not_register_again_stops_its_node() -> None:
         async with serving_broker() as (controller, _):
             controller.codes = [ErrorCode.stale_broker_epoch, ErrorCode.inconsistent_cluster_id]
             await asyncio.sleep(5)
-            assert controller.fatal == ["the controller refused to register broker 4 of cluster abc: inconsistent_cluster_id"]
+            assert controller.fatal == [
+                (
+                    "the controller refused to register broker 4 of cluster abc: "
+                    "inconsistent_cluster_id"
+                )
+            ]
 
     run(main())
 
@@ -262,14 +301,21 @@ def test_registration_times_out() -> None:
     run(main())
 
 
-def test_an_unregistered_broker_that_was_not_heard_for_long_lets_a_successor_register_first() -> None:
+def test_an_unregistered_broker_that_was_not_heard_for_long_lets_a_successor_register_first() -> (
+    None
+):
     async def main() -> None:
         async with serving_broker() as (controller, broker):
-            controller.codes = [ErrorCode.not_controller] * 20 + [ErrorCode.stale_broker_epoch] * 1000
+            controller.codes = [ErrorCode.not_controller] * 20 + [
+                ErrorCode.stale_broker_epoch
+            ] * 1000
             while controller.codes[0] is ErrorCode.not_controller:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
             await asyncio.sleep(3)
-            assert broker.state is State.RUNNING and controller.keys().count(ApiKey.BROKER_REGISTRATION) == 1
+            assert (
+                broker.state is State.RUNNING
+                and controller.keys().count(ApiKey.BROKER_REGISTRATION) == 1
+            )
             await asyncio.sleep(1)
             assert broker.state is State.REGISTERING and not controller.fatal
 
@@ -279,8 +325,13 @@ def test_an_unregistered_broker_that_was_not_heard_for_long_lets_a_successor_reg
 def test_an_outage_between_two_refusals_does_not_stop_a_broker() -> None:
     async def main() -> None:
         async with serving_broker() as (controller, broker):
-            broker.broker_epoch = 100  # The metadata has not reached the registration, so it explains nothing.
-            controller.codes = [ErrorCode.stale_broker_epoch, *[ErrorCode.request_timed_out] * 20, ErrorCode.stale_broker_epoch]
+            # The metadata has not reached the registration, so it explains nothing.
+            broker.broker_epoch = 100
+            controller.codes = [
+                ErrorCode.stale_broker_epoch,
+                *[ErrorCode.request_timed_out] * 20,
+                ErrorCode.stale_broker_epoch,
+            ]
             await asyncio.sleep(30)
             assert not controller.codes and not controller.fatal
 
@@ -294,7 +345,10 @@ def test_a_broker_registers_again_if_the_controller_does_not_know_it() -> None:
             controller.fenced = True
             await asyncio.sleep(2.5)
             keys = controller.keys()
-            assert keys[-3:-1] == [ApiKey.BROKER_HEARTBEAT, ApiKey.BROKER_REGISTRATION] or keys.count(ApiKey.BROKER_REGISTRATION) == 2
+            assert (
+                keys[-3:-1] == [ApiKey.BROKER_HEARTBEAT, ApiKey.BROKER_REGISTRATION]
+                or keys.count(ApiKey.BROKER_REGISTRATION) == 2
+            )
             assert broker.broker_epoch == 12
             assert broker.state is State.RUNNING
 
@@ -346,7 +400,11 @@ def test_the_controller_is_told_which_directories_are_cordoned() -> None:
             directory.is_cordoned = True  # type: ignore[misc]
             broker.reconfigure(SETTINGS)
             await asyncio.sleep(0.1)
-            told = [fields["cordoned_log_dirs"] for _, key, fields in controller.requests if key == ApiKey.BROKER_HEARTBEAT]
+            told = [
+                fields["cordoned_log_dirs"]
+                for _, key, fields in controller.requests
+                if key == ApiKey.BROKER_HEARTBEAT
+            ]
             assert told == [[], [directory.id]]
 
     run(main())
@@ -365,7 +423,9 @@ def with_registration(broker: BrokerLifecycle, *, epoch: int, incarnation: int) 
         directories=(),
         features={},
     )
-    broker._metadata.publish(msgspec.structs.replace(broker._metadata.image, brokers={4: found}), MetadataDelta())
+    broker._metadata.publish(
+        msgspec.structs.replace(broker._metadata.image, brokers={4: found}), MetadataDelta()
+    )
 
 
 def test_a_process_stops_when_it_sees_its_successor() -> None:
@@ -374,7 +434,9 @@ def test_a_process_stops_when_it_sees_its_successor() -> None:
             with_registration(broker, epoch=3, incarnation=1)  # The metadata here is behind.
             assert not controller.fatal
             with_registration(broker, epoch=40, incarnation=2)
-            assert "another process has registered as broker 4, at there:9092" in controller.fatal[0]
+            assert (
+                "another process has registered as broker 4, at there:9092" in controller.fatal[0]
+            )
             count = len(controller.requests)
             await asyncio.sleep(60)
             assert len(controller.requests) == count and broker.broker_epoch == 11

@@ -44,12 +44,21 @@ class Partitions:
         replicas = MemoryReplicas()
         self.states: dict[int, Replayed[Any]] = {}
         self.order: list[int] = []
-        self.loader = LogLoader(replace(GROUPS, decode=lambda key, value: (key, value)), Slices(LoopClock()))
+        self.loader = LogLoader(
+            replace(GROUPS, decode=lambda key, value: (key, value)), Slices(LoopClock())
+        )
         for partition, count in batches.items():
             name = TopicPartition("t", partition)
-            records = [Record(0, 0, b"key %d" % (number % KEYS), b"%d" % number) for number in range(BATCH_RECORDS)]
-            replicas.logs[name] = [encode_batch(records, base_offset=number * BATCH_RECORDS) for number in range(count)]
-            self.states[partition] = Replayed(name, StallingLog(replicas, name), Offsets(), Urgency.ELECTED)
+            records = [
+                Record(0, 0, b"key %d" % (number % KEYS), b"%d" % number)
+                for number in range(BATCH_RECORDS)
+            ]
+            replicas.logs[name] = [
+                encode_batch(records, base_offset=number * BATCH_RECORDS) for number in range(count)
+            ]
+            self.states[partition] = Replayed(
+                name, StallingLog(replicas, name), Offsets(), Urgency.ELECTED
+            )
 
     async def load(self, partition: int) -> None:
         state = self.states[partition]
@@ -68,7 +77,9 @@ def test_the_smallest_partition_is_loaded_first() -> None:
         assert partitions.order == [4, 2, 3, 1]
         assert not partitions.states[4].shard
         newest = list(range(300 * BATCH_RECORDS - KEYS, 300 * BATCH_RECORDS))
-        assert partitions.states[1].shard == newest, "the last record of each key must be replayed, in log order"
+        assert partitions.states[1].shard == newest, (
+            "the last record of each key must be replayed, in log order"
+        )
 
     virtually(scenario)
 
@@ -90,7 +101,12 @@ def test_a_stalled_partition_does_not_delay_the_others() -> None:
 def test_followed_partitions_are_loaded_one_at_a_time_after_the_led_ones() -> None:
     async def scenario() -> None:
         partitions = Partitions({1: 5, 2: 2, 3: 20, 4: 50, 5: 2})
-        for number, urgency in {1: Urgency.SPARE, 2: Urgency.SPARE, 3: Urgency.PREFERRED, 5: Urgency.SPARE}.items():
+        for number, urgency in {
+            1: Urgency.SPARE,
+            2: Urgency.SPARE,
+            3: Urgency.PREFERRED,
+            5: Urgency.SPARE,
+        }.items():
             partitions.states[number].urgency = urgency
         stall = partitions.states[4].log.stall = asyncio.Event()
         loads = partitions.load_all()
@@ -107,9 +123,12 @@ def test_followed_partitions_are_loaded_one_at_a_time_after_the_led_ones() -> No
 
 
 @pytest.mark.parametrize(
-    ("urgency", "is_awaited", "duration_s"), [(Urgency.ELECTED, False, 1), (Urgency.PREFERRED, True, 1), (Urgency.PREFERRED, False, 2)]
+    ("urgency", "is_awaited", "duration_s"),
+    [(Urgency.ELECTED, False, 1), (Urgency.PREFERRED, True, 1), (Urgency.PREFERRED, False, 2)],
 )
-def test_a_load_that_nothing_waits_for_rests_half_of_the_time(urgency: Urgency, is_awaited: bool, duration_s: int) -> None:
+def test_a_load_that_nothing_waits_for_rests_half_of_the_time(
+    urgency: Urgency, is_awaited: bool, duration_s: int
+) -> None:
     async def scenario() -> None:
         partitions, loop = Partitions({1: 250}), asyncio.get_running_loop()
         state, start_s = partitions.states[1], loop.time()
@@ -131,12 +150,16 @@ def test_a_loaded_partition_follows_while_another_one_is_decoded() -> None:
         partitions = Partitions({1: 1, 2: 0})
         warm, large = partitions.states.values()
         await partitions.load(1)
-        large.log._batches.append(encode_batch([Record(0, 0, b"%d" % number, bytes(200)) for number in range(20_000)]))
+        large.log._batches.append(
+            encode_batch([Record(0, 0, b"%d" % number, bytes(200)) for number in range(20_000)])
+        )
         loading = asyncio.ensure_future(partitions.load(2))
         while not large.shard:  # noqa: ASYNC110 - it counts turns of the event loop
             await asyncio.sleep(0)
         warm.urgency = Urgency.SPARE
-        warm.log._batches.append(encode_batch([Record(0, 0, b"key", b"")], base_offset=BATCH_RECORDS))
+        warm.log._batches.append(
+            encode_batch([Record(0, 0, b"key", b"")], base_offset=BATCH_RECORDS)
+        )
         await partitions.loader.follow(warm)
         assert len(large.shard) < 10_000
         await loading
@@ -150,7 +173,9 @@ def test_a_led_partition_of_another_tenant_interrupts_the_decoding_of_a_followed
         led.loader.order = followed.loader.order
         large = followed.states[1]
         large.urgency = Urgency.PREFERRED
-        large.log._batches.append(encode_batch([Record(0, 0, b"%d" % number, bytes(200)) for number in range(20_000)]))
+        large.log._batches.append(
+            encode_batch([Record(0, 0, b"%d" % number, bytes(200)) for number in range(20_000)])
+        )
         loading = asyncio.ensure_future(followed.load(1))
         while not large.shard:  # noqa: ASYNC110 - it counts turns of the event loop
             await asyncio.sleep(0)
@@ -169,7 +194,11 @@ def test_a_load_ends_although_records_come_in_every_turn() -> None:
 
         async def read_and_grow(start_offset: int) -> bytes:
             assert start_offset < 100 * BATCH_RECORDS
-            state.log._batches.append(encode_batch([Record(0, 0, b"key", b"")] * BATCH_RECORDS, base_offset=state.log.end_offset))
+            state.log._batches.append(
+                encode_batch(
+                    [Record(0, 0, b"key", b"")] * BATCH_RECORDS, base_offset=state.log.end_offset
+                )
+            )
             return await read(start_offset)
 
         state.log.read = read_and_grow

@@ -12,7 +12,9 @@ from tests.waiting import until
 
 
 @pytest.mark.parametrize(("last_leader", "epochs"), [(2, [(0, 0), (1, 2)]), (1, [])])
-def test_a_log_that_was_out_of_sync_reports_its_committed_epochs(tmp_path: pathlib.Path, last_leader: int, epochs: list[tuple[int, int]]) -> None:
+def test_a_log_that_was_out_of_sync_reports_its_committed_epochs(
+    tmp_path: pathlib.Path, last_leader: int, epochs: list[tuple[int, int]]
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,))

@@ -34,8 +34,13 @@ def test_a_repeated_marker_is_appended_again_only_if_the_first_was_lost() -> Non
     async def main() -> None:
         partitions: Any = Partitions()
         writer = MarkerWriter(partitions, partitions)
-        end = TransactionEnd(7, 0, EndMarker(committed=True, coordinator_epoch=1), 2, (DATA, OFFSETS))
-        assert await writer.write(end) == {DATA: ErrorCode.request_timed_out, OFFSETS: ErrorCode.not_leader_or_follower}
+        end = TransactionEnd(
+            7, 0, EndMarker(committed=True, coordinator_epoch=1), 2, (DATA, OFFSETS)
+        )
+        assert await writer.write(end) == {
+            DATA: ErrorCode.request_timed_out,
+            OFFSETS: ErrorCode.not_leader_or_follower,
+        }
         repeated = asyncio.ensure_future(writer.write(end))
         await asyncio.sleep(0.1)
         partitions.writes[0].set_exception(NotLeaderOrFollower("no longer"))

@@ -17,7 +17,9 @@ def image(offset: int) -> MetadataImage:
     return msgspec.structs.replace(MetadataImage(), offset=offset)
 
 
-def test_subscribers_get_images_in_order_even_if_one_fails(caplog: pytest.LogCaptureFixture) -> None:
+def test_subscribers_get_images_in_order_even_if_one_fails(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     follower = MetadataFollower(MetadataImage())
     heard: list[int] = []
 
@@ -37,7 +39,9 @@ def test_wait_for_a_condition_on_the_image() -> None:
     async def main() -> None:
         follower = MetadataFollower(image(1))
         assert (await follower.wait_for(lambda now: now.offset == 1, timeout_ms=1)).offset == 1
-        waiting = asyncio.ensure_future(follower.wait_for(lambda now: now.offset > 4, timeout_ms=1000))
+        waiting = asyncio.ensure_future(
+            follower.wait_for(lambda now: now.offset > 4, timeout_ms=1000)
+        )
         await asyncio.sleep(0)
         follower.publish(image(4), MetadataDelta())
         await asyncio.sleep(0)

@@ -11,13 +11,17 @@ from replica_harness import T0, batch, one_broker
 from raftlog.errors import NotEnoughReplicas
 
 
-def test_the_first_batch_of_a_producer_must_come_first(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_first_batch_of_a_producer_must_come_first(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,), leader_epoch=1)
 
             def append(producer_id: int, sequence: int) -> None:
-                records = batch("x", producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
+                records = batch(
+                    "x", producer_id=producer_id, producer_epoch=0, base_sequence=sequence
+                )
                 broker.manager.append(T0, records, acks=1, timeout_ms=1000)
 
             with pytest.raises(NotEnoughReplicas):
@@ -27,7 +31,8 @@ def test_the_first_batch_of_a_producer_must_come_first(tmp_path: pathlib.Path, m
             with pytest.raises(NotEnoughReplicas):
                 append(7, 4)
             append(7, 4)  # It was forgotten, and has nothing else in flight.
-            monkeypatch.setattr("raftlog.broker.replication.partitions.partition.NEW_LEADER_MS", 0)  # The leader is no longer new.
+            # The leader is no longer new.
+            monkeypatch.setattr("raftlog.broker.replication.partitions.partition.NEW_LEADER_MS", 0)
             append(6, 1)
 
     asyncio.run(main())

@@ -1,4 +1,6 @@
-"""Consumers that read from followers (KIP-392): the leader's choice of the replica, and what a follower serves."""
+"""Consumers that read from followers (KIP-392): the leader's choice of the replica, and what a
+follower serves.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +24,22 @@ OK = ErrorCode.none
 
 
 def limits(rack: str | None, *, wait_ms_max: int = 0, size_bytes_min: int = 1) -> FetchLimits:
-    return FetchLimits(wait_ms_max=wait_ms_max, size_bytes_min=size_bytes_min, size_bytes_max=1 << 20, rack=rack, listener="PLAINTEXT")
+    return FetchLimits(
+        wait_ms_max=wait_ms_max,
+        size_bytes_min=size_bytes_min,
+        size_bytes_max=1 << 20,
+        rack=rack,
+        listener="PLAINTEXT",
+    )
 
 
 def target(offset: int, *, leader_epoch: int = -1) -> FetchTarget:
     return FetchTarget(TOPIC_ID, 0, offset, 1 << 20, leader_epoch)
 
 
-async def fetch(broker: Broker, rack: str | None, offset: int, *, leader_epoch: int = -1) -> Fetched:
+async def fetch(
+    broker: Broker, rack: str | None, offset: int, *, leader_epoch: int = -1
+) -> Fetched:
     answer: Any = broker.manager.read(limits(rack), [target(offset, leader_epoch=leader_epoch)])
     (fetched,) = answer if isinstance(answer, list) else await answer
     return fetched
@@ -50,17 +60,31 @@ def test_the_leader_sends_consumers_to_the_follower_in_their_rack(tmp_path: path
             await produce(one, "a", "b")
             await all_at(2, two, three)
             sent = await fetch(one, "rack-3", 0)
-            assert (sent.error_code, sent.preferred_read_replica, sent.high_watermark, bytes(sent.records)) == (OK, 3, 2, b"")
+            assert (
+                sent.error_code,
+                sent.preferred_read_replica,
+                sent.high_watermark,
+                bytes(sent.records),
+            ) == (OK, 3, 2, b"")
             for rack in ("rack-1", "", "elsewhere", None):
                 stays = await fetch(one, rack, 0)
-                assert (stays.preferred_read_replica, values_of(stays.records)) == (NO_NODE, ["a", "b"])
+                assert (stays.preferred_read_replica, values_of(stays.records)) == (
+                    NO_NODE,
+                    ["a", "b"],
+                )
             served = await fetch(three, "rack-3", 0)
-            assert (served.preferred_read_replica, served.high_watermark, values_of(served.records)) == (NO_NODE, 2, ["a", "b"])
+            assert (
+                served.preferred_read_replica,
+                served.high_watermark,
+                values_of(served.records),
+            ) == (NO_NODE, 2, ["a", "b"])
 
             await three.kill()
             controller.fence(3)
             controller.change(0, isr=(1, 2))
-            assert values_of((await fetch(one, "rack-3", 0)).records) == ["a", "b"], "the leader must serve the consumer itself"
+            assert values_of((await fetch(one, "rack-3", 0)).records) == ["a", "b"], (
+                "the leader must serve the consumer itself"
+            )
 
     asyncio.run(main())
 
@@ -73,28 +97,42 @@ def test_by_default_the_leader_serves_all(tmp_path: pathlib.Path, settings: dict
             await produce(one, "a")
             assert values_of((await fetch(one, "rack-2", 0)).records) == ["a"]
             await all_at(1, two)
-            assert values_of((await fetch(two, "rack-2", 0)).records) == ["a"], "a follower must serve consumers, as in Kafka"
+            assert values_of((await fetch(two, "rack-2", 0)).records) == ["a"], (
+                "a follower must serve consumers, as in Kafka"
+            )
 
     asyncio.run(main())
 
 
 def test_a_follower_serves_up_to_its_own_high_watermark(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with brokers(tmp_path, 3, {**RACK_AWARE, "replica.fetch.wait.max.ms": "100"}) as (controller, (one, two, three)):
+        async with brokers(tmp_path, 3, {**RACK_AWARE, "replica.fetch.wait.max.ms": "100"}) as (
+            controller,
+            (one, two, three),
+        ):
             controller.create_topic("t", (1, 2, 3))
             await produce(one, "a")
             await all_at(1, two, three)
-            three.manager._leaders.abandon()  # Node 3 stops fetching, so nothing more is committed, though node 2 has the record.
+            # Node 3 stops fetching, so nothing more is committed, though node 2 has the record.
+            three.manager._leaders.abandon()
             one.manager.append(T0, batch("uncommitted"), acks=1, timeout_ms=60_000)
             await until(lambda: two.values() == ["a", "uncommitted"])
             served = await fetch(two, "rack-2", 0)
-            assert (values_of(served.records), served.high_watermark, served.last_stable_offset) == (["a"], 1, 1)
+            assert (
+                values_of(served.records),
+                served.high_watermark,
+                served.last_stable_offset,
+            ) == (["a"], 1, 1)
             for offset in (1, 2):
                 beyond = await fetch(two, "rack-2", offset)
-                assert (beyond.error_code, bytes(beyond.records)) == (OK, b""), "the follower must not serve records above its high watermark"
+                assert (beyond.error_code, bytes(beyond.records)) == (OK, b""), (
+                    "the follower must not serve records above its high watermark"
+                )
             assert (await fetch(two, "rack-2", 3)).error_code is ErrorCode.offset_out_of_range
             assert (await fetch(three, "rack-3", 2)).error_code is ErrorCode.offset_out_of_range
-            assert (await fetch(one, "rack-3", 2)).preferred_read_replica == NO_NODE, "a follower without the offset must not be chosen"
+            assert (await fetch(one, "rack-3", 2)).preferred_read_replica == NO_NODE, (
+                "a follower without the offset must not be chosen"
+            )
             assert (await fetch(one, "rack-3", 1)).preferred_read_replica == 3
 
     asyncio.run(main())
@@ -108,7 +146,9 @@ def test_a_fetch_from_a_follower_waits_for_committed_records(tmp_path: pathlib.P
             await all_at(1, two)
             waiting: Any = two.manager.read(limits("rack-2", wait_ms_max=300_000), [target(1)])
             size_bytes = len(batch("b"))
-            patient: Any = two.manager.read(limits("rack-2", wait_ms_max=300_000, size_bytes_min=2 * size_bytes), [target(1)])
+            patient: Any = two.manager.read(
+                limits("rack-2", wait_ms_max=300_000, size_bytes_min=2 * size_bytes), [target(1)]
+            )
             await produce(one, "b")
             async with asyncio.timeout(60):
                 assert values_of((await waiting)[0].records) == ["b"]
@@ -122,7 +162,10 @@ def test_a_fetch_from_a_follower_waits_for_committed_records(tmp_path: pathlib.P
 
 def test_a_waiting_consumer_is_redirected_to_a_returned_follower(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with brokers(tmp_path, 2, {**RACK_AWARE, "replica.fetch.wait.max.ms": "100"}) as (controller, (one, two)):
+        async with brokers(tmp_path, 2, {**RACK_AWARE, "replica.fetch.wait.max.ms": "100"}) as (
+            controller,
+            (one, two),
+        ):
             controller.create_topic("t", (1, 2))
             await produce(one, "a")
             await all_at(1, two)
@@ -143,13 +186,23 @@ def test_followers_refuse_old_clients_and_wrong_leader_epochs(tmp_path: pathlib.
             await produce(one, "a")
             await all_at(1, two)
             old = await fetch(two, None, 0)  # Fetch before version 11.
-            assert (old.error_code, old.leader_id, old.leader_epoch) == (ErrorCode.not_leader_or_follower, 1, 5)
+            assert (old.error_code, old.leader_id, old.leader_epoch) == (
+                ErrorCode.not_leader_or_follower,
+                1,
+                5,
+            )
             assert (await fetch(two, "rack-2", 0, leader_epoch=5)).error_code is OK
-            assert (await fetch(two, "rack-2", 0, leader_epoch=4)).error_code is ErrorCode.fenced_leader_epoch
-            assert (await fetch(two, "rack-2", 0, leader_epoch=6)).error_code is ErrorCode.unknown_leader_epoch
+            assert (
+                await fetch(two, "rack-2", 0, leader_epoch=4)
+            ).error_code is ErrorCode.fenced_leader_epoch
+            assert (
+                await fetch(two, "rack-2", 0, leader_epoch=6)
+            ).error_code is ErrorCode.unknown_leader_epoch
             follower = replace(limits(None), replica_id=1, replica_epoch=1)
             (refused,) = two.manager.read(follower, [target(0)])  # type: ignore[misc]
-            assert refused.error_code is ErrorCode.not_leader_or_follower, "replicas may fetch from the leader only"
+            assert refused.error_code is ErrorCode.not_leader_or_follower, (
+                "replicas may fetch from the leader only"
+            )
 
     asyncio.run(main())
 
@@ -165,9 +218,13 @@ def test_fetch_sessions_repeat_the_preferred_replica(tmp_path: pathlib.Path) -> 
                 told = await consumer.fetch(limits("rack-2"), *([] if consumer.epoch else [(0, 1)]))
                 assert told[0].preferred_read_replica == 2
             at_follower = Fetcher(two)
-            assert values_of((await at_follower.fetch(limits("rack-2"), (0, 0)))[0].records) == ["a"]
+            assert values_of((await at_follower.fetch(limits("rack-2"), (0, 0)))[0].records) == [
+                "a"
+            ]
             assert await at_follower.fetch(limits("rack-2"), (0, 1)) == {}
-            waiting = asyncio.ensure_future(at_follower.fetch(limits("rack-2", wait_ms_max=300_000)))
+            waiting = asyncio.ensure_future(
+                at_follower.fetch(limits("rack-2", wait_ms_max=300_000))
+            )
             await asyncio.sleep(0)
             await produce(one, "b")
             async with asyncio.timeout(60):

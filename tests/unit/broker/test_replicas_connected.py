@@ -30,9 +30,16 @@ def test_followers_replicate_and_acks_all_is_fast(tmp_path: pathlib.Path) -> Non
                 await one.manager.append(T0, batch(f"v{number}"), acks=-1, timeout_ms=60_000)
             # Followers learn the last high watermark with their next fetch.
             assert one.manager.high_watermark(T0) == 22
-            await until(lambda: two.manager.high_watermark(T0) == 22 and three.manager.high_watermark(T0) == 22)
+            await until(
+                lambda: (
+                    two.manager.high_watermark(T0) == 22 and three.manager.high_watermark(T0) == 22
+                )
+            )
             assert one.values() == two.values() == three.values()
-            data = [broker.log().read(0, size_bytes_max=1 << 20, end_offset=22) for broker in (one, two, three)]
+            data = [
+                broker.log().read(0, size_bytes_max=1 << 20, end_offset=22)
+                for broker in (one, two, three)
+            ]
             assert data[0] == data[1] == data[2]
 
     asyncio.run(main())
@@ -63,20 +70,29 @@ def test_another_broker_continues_when_the_leader_dies(tmp_path: pathlib.Path) -
             await until(lambda: set(controller.image.partition(T0).isr) == {1, 2, 3})
             await two.manager.append(T0, batch("c"), acks=-1, timeout_ms=60_000)
             assert one.values() == two.values() == three.values() == ["a", "b", "c"]
-            assert one.log().epochs.entries() == two.log().epochs.entries() == three.log().epochs.entries()
+            assert (
+                one.log().epochs.entries()
+                == two.log().epochs.entries()
+                == three.log().epochs.entries()
+            )
 
     asyncio.run(main())
 
 
 def test_a_partition_added_while_a_fetch_waits_is_fetched_at_once(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with brokers(tmp_path, 2, {"replica.fetch.wait.max.ms": "300000"}) as (controller, (one, _two)):
+        async with brokers(tmp_path, 2, {"replica.fetch.wait.max.ms": "300000"}) as (
+            controller,
+            (one, _two),
+        ):
             controller.create_topic("t", (1, 2))
             await one.manager.append(T0, batch("a"), acks=-1, timeout_ms=60_000)
             await until(lambda: len(one.manager._fetch_service.purgatory) == 1)
             controller.create_topic("u", (1, 2), topic_id=uuid.UUID(int=600))
             async with asyncio.timeout(60):
-                await one.manager.append(TopicPartition("u", 0), batch("b"), acks=-1, timeout_ms=60_000)
+                await one.manager.append(
+                    TopicPartition("u", 0), batch("b"), acks=-1, timeout_ms=60_000
+                )
             await until(lambda: len(one.manager._fetch_service.purgatory) == 1)
 
     asyncio.run(main())
@@ -84,7 +100,10 @@ def test_a_partition_added_while_a_fetch_waits_is_fetched_at_once(tmp_path: path
 
 def test_a_follower_that_knows_the_leader_first_retries_at_once(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with brokers(tmp_path, 2, {"replica.fetch.wait.max.ms": "300000"}) as (controller, (one, two)):
+        async with brokers(tmp_path, 2, {"replica.fetch.wait.max.ms": "300000"}) as (
+            controller,
+            (one, two),
+        ):
             controller.create_topic("t", (1, 2))
             await until(lambda: len(one.manager._fetch_service.purgatory) == 1)
             controller.hidden.add(1)
@@ -93,12 +112,16 @@ def test_a_follower_that_knows_the_leader_first_retries_at_once(tmp_path: pathli
             await until(lambda: slots[0].failures > 0)  # The leader does not know its role yet.
             controller.reveal(1)
             async with asyncio.timeout(60):
-                await one.manager.append(TopicPartition("u", 0), batch("b"), acks=-1, timeout_ms=60_000)
+                await one.manager.append(
+                    TopicPartition("u", 0), batch("b"), acks=-1, timeout_ms=60_000
+                )
 
     asyncio.run(main())
 
 
-def test_a_follower_below_the_leaders_log_start_offset_restarts_there(tmp_path: pathlib.Path) -> None:
+def test_a_follower_below_the_leaders_log_start_offset_restarts_there(
+    tmp_path: pathlib.Path,
+) -> None:
     async def main() -> None:
         async with brokers(tmp_path, 2) as (controller, (one, two)):
             controller.create_topic("t", (1, 2))
@@ -141,7 +164,11 @@ async def _maybe(result: object) -> object:
 
 def test_large_backlogs_are_copied_in_many_rounds(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        overrides = {"replica.fetch.max.bytes": "2000", "replica.fetch.response.max.bytes": "5000", "log.segment.bytes": "20000"}
+        overrides = {
+            "replica.fetch.max.bytes": "2000",
+            "replica.fetch.response.max.bytes": "5000",
+            "log.segment.bytes": "20000",
+        }
         async with brokers(tmp_path, 2, overrides) as (controller, (one, two)):
             controller.create_topic("t", *[(1, 2)] * 4)
             await two.close()
@@ -149,11 +176,22 @@ def test_large_backlogs_are_copied_in_many_rounds(tmp_path: pathlib.Path) -> Non
             for index in range(4):
                 controller.change(index, isr=(1,))
                 for number in range(50):
-                    one.manager.append(TopicPartition("t", index), batch(f"{number}-" + "x" * 700), acks=1, timeout_ms=0)
+                    one.manager.append(
+                        TopicPartition("t", index),
+                        batch(f"{number}-" + "x" * 700),
+                        acks=1,
+                        timeout_ms=0,
+                    )
             two = await Broker(tmp_path, 2, controller, overrides).join(epoch=12)
-            await until(lambda: all(controller.image.partition(("t", index)).isr == (1, 2) for index in range(4)))
+            await until(
+                lambda: all(
+                    controller.image.partition(("t", index)).isr == (1, 2) for index in range(4)
+                )
+            )
             for index in range(4):
-                await one.manager.append(TopicPartition("t", index), batch("last"), acks=-1, timeout_ms=60_000)
+                await one.manager.append(
+                    TopicPartition("t", index), batch("last"), acks=-1, timeout_ms=60_000
+                )
                 assert one.values("t", index) == two.values("t", index)
                 assert len(two.log("t", index).segments) > 1
 
@@ -170,16 +208,22 @@ def test_many_partitions_and_leaders_on_both_sides(tmp_path: pathlib.Path) -> No
             for _ in range(3):
                 await asyncio.gather(
                     *(
-                        by_id[rotations[index % 3][0]].manager.append(TopicPartition("t", index), batch("v"), acks=-1, timeout_ms=60_000)
+                        by_id[rotations[index % 3][0]].manager.append(
+                            TopicPartition("t", index), batch("v"), acks=-1, timeout_ms=60_000
+                        )
                         for index in range(60)
                     )
                 )
-            assert all(broker.values("t", index) == ["v"] * 3 for broker in made for index in range(60))
+            assert all(
+                broker.values("t", index) == ["v"] * 3 for broker in made for index in range(60)
+            )
 
     asyncio.run(main())
 
 
-def test_many_partitions_are_named_in_several_fetches(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_partitions_are_named_in_several_fetches(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Only the last of them may wait at the leader, so the others must not delay new records."""
     sizes: list[int] = []
     serve = FetchRequests.serve
@@ -193,16 +237,25 @@ def test_many_partitions_are_named_in_several_fetches(tmp_path: pathlib.Path, mo
     monkeypatch.setattr(FetchRequests, "serve", counted)
 
     async def main() -> None:
-        async with brokers(tmp_path, 2, {"replica.fetch.wait.max.ms": "300000"}) as (controller, (one, two)):
+        async with brokers(tmp_path, 2, {"replica.fetch.wait.max.ms": "300000"}) as (
+            controller,
+            (one, two),
+        ):
             controller.create_topic("t", *[(1, 2)] * 20)
             await asyncio.gather(one.manager.wait_until_created(), two.manager.wait_until_created())
             names = [TopicPartition("t", index) for index in range(20)]
             for _ in range(3):
                 async with asyncio.timeout(60):
-                    await asyncio.gather(*(one.manager.append(name, batch("a"), acks=-1, timeout_ms=60_000) for name in names))
+                    await asyncio.gather(
+                        *(
+                            one.manager.append(name, batch("a"), acks=-1, timeout_ms=60_000)
+                            for name in names
+                        )
+                    )
             assert max(sizes) == 3
             assert all(two.values("t", index) == ["a"] * 3 for index in range(20))
-            await until(lambda: len(one.manager._fetch_service.purgatory) == 1)  # There is nothing left to do.
+            # There is nothing left to do.
+            await until(lambda: len(one.manager._fetch_service.purgatory) == 1)
 
     asyncio.run(main())
 
@@ -215,7 +268,9 @@ def test_a_moved_replica_is_removed_and_the_new_one_catches_up(tmp_path: pathlib
             controller.change(0, replicas=(1, 2, 3), adding_replicas=(3,), removing_replicas=(2,))
             await until(lambda: set(controller.image.partition(T0).isr) == {1, 2, 3})
             assert three.values() == ["a"]
-            controller.change(0, replicas=(1, 3), isr=(1, 3), adding_replicas=(), removing_replicas=())
+            controller.change(
+                0, replicas=(1, 3), isr=(1, 3), adding_replicas=(), removing_replicas=()
+            )
             assert two.log() is None
             with pytest.raises(NotLeaderOrFollower):
                 two.manager.high_watermark(T0)

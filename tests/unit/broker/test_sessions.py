@@ -10,7 +10,12 @@ from typing import Any
 import pytest
 from replica_harness import TOPIC_ID, Broker, Controller, batch, brokers, values_of
 
-from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget, SessionRequest, SessionResponse
+from raftlog.broker.replication.partitions.reads import (
+    FetchLimits,
+    FetchTarget,
+    SessionRequest,
+    SessionResponse,
+)
 from raftlog.errors import ErrorCode, FetchSessionIdNotFound, InvalidFetchSessionEpoch
 from raftlog.ids import TopicPartition
 
@@ -43,7 +48,9 @@ class Fetcher:
         self.session_id = 0
         self.epoch = 0
 
-    def ask(self, limits: FetchLimits, *targets: tuple[int, int], forget: tuple[int, ...] = ()) -> Any:
+    def ask(
+        self, limits: FetchLimits, *targets: tuple[int, int], forget: tuple[int, ...] = ()
+    ) -> Any:
         request = SessionRequest(
             session_id=self.session_id,
             epoch=self.epoch,
@@ -55,7 +62,9 @@ class Fetcher:
         self.epoch += 1
         return self.broker.manager.fetch(limits, request)
 
-    async def fetch(self, limits: FetchLimits, *targets: tuple[int, int], forget: tuple[int, ...] = ()) -> dict[int, Any]:
+    async def fetch(
+        self, limits: FetchLimits, *targets: tuple[int, int], forget: tuple[int, ...] = ()
+    ) -> dict[int, Any]:
         answer = self.ask(limits, *targets, forget=forget)
         answer = answer if isinstance(answer, SessionResponse) else await answer
         self.session_id = answer.session_id
@@ -63,10 +72,16 @@ class Fetcher:
 
 
 def append(broker: Broker, index: int, value: str, *, acks: int = 1) -> Any:
-    return broker.manager.append(TopicPartition("t", index), batch(value), acks=acks, timeout_ms=60_000)
+    return broker.manager.append(
+        TopicPartition("t", index), batch(value), acks=acks, timeout_ms=60_000
+    )
 
 
-def in_session(directory: pathlib.Path, replicas: tuple[int, ...], test: Callable[[Controller, Broker, Fetcher], Any]) -> None:
+def in_session(
+    directory: pathlib.Path,
+    replicas: tuple[int, ...],
+    test: Callable[[Controller, Broker, Fetcher], Any],
+) -> None:
     async def main() -> None:
         async with brokers(directory, 1) as (controller, (one,)):
             controller.create_topic("t", *[replicas] * 4)
@@ -84,7 +99,9 @@ def test_responses_contain_only_changes(tmp_path: pathlib.Path) -> None:
         append(one, 3, "not asked for")
         for _ in range(2):  # The client has not advanced, so the records are returned again.
             answer = await consumer.fetch(NOW)
-            assert {index: values_of(fetched.records) for index, fetched in answer.items()} == {1: ["a"]}
+            assert {index: values_of(fetched.records) for index, fetched in answer.items()} == {
+                1: ["a"]
+            }
         assert await consumer.fetch(NOW, (1, 1)) == {}
         answer = await consumer.fetch(NOW, (3, 0), forget=(1,))
         assert list(answer) == [3]
@@ -114,9 +131,13 @@ def test_errors_are_repeated_and_their_end_is_reported(tmp_path: pathlib.Path) -
         assert await consumer.fetch(NOW) == {}
         controller.change(0, leader=2)
         for _ in range(2):
-            assert {index: item.error_code for index, item in (await consumer.fetch(WAITING)).items()} == {0: ErrorCode.not_leader_or_follower}
+            assert {
+                index: item.error_code for index, item in (await consumer.fetch(WAITING)).items()
+            } == {0: ErrorCode.not_leader_or_follower}
         controller.change(0, leader=1)
-        assert {index: item.error_code for index, item in (await consumer.fetch(NOW)).items()} == {0: ErrorCode.none}
+        assert {index: item.error_code for index, item in (await consumer.fetch(NOW)).items()} == {
+            0: ErrorCode.none
+        }
         assert await consumer.fetch(NOW) == {}
 
     in_session(tmp_path, (1, 2), test)
@@ -192,10 +213,14 @@ def test_a_new_fetch_on_the_connection_ends_the_waiting_one(tmp_path: pathlib.Pa
     in_session(tmp_path, (1,), test)
 
 
-def test_a_follower_without_news_counts_as_caught_up_at_its_last_fetch(tmp_path: pathlib.Path) -> None:
+def test_a_follower_without_news_counts_as_caught_up_at_its_last_fetch(
+    tmp_path: pathlib.Path,
+) -> None:
     async def test(controller: Controller, one: Broker, follower: Fetcher) -> None:
         controller.register(2, 1, epoch=2)
-        limits = FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=1 << 20, replica_id=2, replica_epoch=2)
+        limits = FetchLimits(
+            wait_ms_max=0, size_bytes_min=1, size_bytes_max=1 << 20, replica_id=2, replica_epoch=2
+        )
         await follower.fetch(limits, (0, 0), (1, 0))
         await follower.fetch(limits)
         leading = one.manager._hosted.by_name[TopicPartition("t", 0)].leading
@@ -219,10 +244,18 @@ def test_a_follower_without_news_counts_as_caught_up_at_its_last_fetch(tmp_path:
 
 
 @pytest.mark.parametrize("replica_id", [-1, 2], ids=["consumer", "follower"])
-def test_partitions_take_turns_if_a_response_has_room_for_one(tmp_path: pathlib.Path, replica_id: int) -> None:
+def test_partitions_take_turns_if_a_response_has_room_for_one(
+    tmp_path: pathlib.Path, replica_id: int
+) -> None:
     async def test(controller: Controller, one: Broker, client: Fetcher) -> None:
         controller.register(2, 2, epoch=1)
-        limits = FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=len(batch("a")), replica_id=replica_id, replica_epoch=1)
+        limits = FetchLimits(
+            wait_ms_max=0,
+            size_bytes_min=1,
+            size_bytes_max=len(batch("a")),
+            replica_id=replica_id,
+            replica_epoch=1,
+        )
         offsets, order = [0, 0, 0], []
         await client.fetch(limits, *enumerate(offsets))
         for index in (0, 1, 2) * 5:

@@ -1,4 +1,6 @@
-"""Replication never destroys records that may have been committed, and sets nothing aside after clean elections."""
+"""Replication never destroys records that may have been committed, and sets nothing aside after
+clean elections.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +35,10 @@ def run(path: pathlib.Path, story: Story, overrides: dict[str, str] | None = Non
     """Run a story on two brokers that both have the record `a`. Broker 1 leads."""
 
     async def main() -> None:
-        async with brokers(path, 2, {"replica.fetch.backoff.ms": "20", **(overrides or {})}) as (controller, (one, two)):
+        async with brokers(path, 2, {"replica.fetch.backoff.ms": "20", **(overrides or {})}) as (
+            controller,
+            (one, two),
+        ):
             controller.create_topic("t", (1, 2))
             await one.manager.append(T0, batch("a"), acks=-1, timeout_ms=60_000)
             await story(controller, one, two)
@@ -42,7 +47,11 @@ def run(path: pathlib.Path, story: Story, overrides: dict[str, str] | None = Non
 
 
 def kept(path: pathlib.Path) -> list[str]:
-    return [value for segment in sorted(path.glob("**/aside+*-stray/*.log")) for value in values_of(segment.read_bytes())]
+    return [
+        value
+        for segment in sorted(path.glob("**/aside+*-stray/*.log"))
+        for value in values_of(segment.read_bytes())
+    ]
 
 
 def count(path: pathlib.Path, pattern: str) -> int:
@@ -50,7 +59,9 @@ def count(path: pathlib.Path, pattern: str) -> int:
 
 
 def as_snapshot(image: MetadataImage) -> MetadataImage:
-    return apply_batch(MetadataImage(), image.snapshot_records(), offset=image.offset, epoch=image.epoch)[0]
+    return apply_batch(
+        MetadataImage(), image.snapshot_records(), offset=image.offset, epoch=image.epoch
+    )[0]
 
 
 async def die_with_tail(controller: Controller, one: Broker) -> None:
@@ -67,7 +78,9 @@ async def rejoin(path: pathlib.Path, controller: Controller, two: Broker) -> Bro
     return one
 
 
-def test_a_follower_reads_its_producers_in_slices_before_it_truncates(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_follower_reads_its_producers_in_slices_before_it_truncates(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("raftlog.storage.log.removal.REREAD_AT_ONCE_BYTES_MAX", 0)
     monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.can_truncate", lambda *_: False)
     monkeypatch.delattr("raftlog.storage.log.removal.LogRemovals._reread_producers")
@@ -87,8 +100,20 @@ def elect_uncleanly(controller: Controller) -> None:
     controller.change(0, leader_recovery_state=r.RECOVERED)
 
 
-@pytest.mark.parametrize("election", ["clean", "clean after a snapshot", "unclean", "unclean, then clean", "hidden", "restarted in the ISR"])
-def test_a_tail_above_the_high_watermark_is_kept_unless_the_election_is_known_to_be_clean(tmp_path: pathlib.Path, election: str) -> None:
+@pytest.mark.parametrize(
+    "election",
+    [
+        "clean",
+        "clean after a snapshot",
+        "unclean",
+        "unclean, then clean",
+        "hidden",
+        "restarted in the ISR",
+    ],
+)
+def test_a_tail_above_the_high_watermark_is_kept_unless_the_election_is_known_to_be_clean(
+    tmp_path: pathlib.Path, election: str
+) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await die_with_tail(controller, one)
         if election == "clean after a snapshot":
@@ -106,12 +131,17 @@ def test_a_tail_above_the_high_watermark_is_kept_unless_the_election_is_known_to
         one = await rejoin(tmp_path, controller, two)
         assert one.values() == ["a", "b"]
         assert kept(tmp_path) == ([] if election.startswith("clean") else ["tail"])
-        assert [(entry.aside.start_offset, entry.aside.end_offset) for entry in one.manager.aside.entries()] == [(1, 2)] * len(kept(tmp_path))
+        assert [
+            (entry.aside.start_offset, entry.aside.end_offset)
+            for entry in one.manager.aside.entries()
+        ] == [(1, 2)] * len(kept(tmp_path))
 
     run(tmp_path, story)
 
 
-def test_a_leader_that_has_lost_its_log_does_not_empty_the_follower_for_good(tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_leader_that_has_lost_its_log_does_not_empty_the_follower_for_good(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await one.kill()
         shutil.rmtree(tmp_path / "broker-1")
@@ -126,26 +156,37 @@ def test_a_leader_that_has_lost_its_log_does_not_empty_the_follower_for_good(tmp
 
     run(tmp_path, story)
     errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
-    assert len(errors) == 2 and all("t-0: offsets 0 to 0" in text and "raftlog log restore" in text for text in errors)
+    assert len(errors) == 2 and all(
+        "t-0: offsets 0 to 0" in text and "raftlog log restore" in text for text in errors
+    )
 
 
 @pytest.mark.parametrize("start_offset", [1, 2, 3], ids=["inside", "at the end", "beyond"])
 @pytest.mark.parametrize("is_unclean", [False, True])
-def test_a_log_that_has_no_record_in_common_with_the_leaders(tmp_path: pathlib.Path, is_unclean: bool, start_offset: int) -> None:
+def test_a_log_that_has_no_record_in_common_with_the_leaders(
+    tmp_path: pathlib.Path, is_unclean: bool, start_offset: int
+) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await die_with_tail(controller, one)
-        controller.change(0, leader=2, isr=(2,), leader_recovery_state=r.RECOVERING if is_unclean else -1)
+        controller.change(
+            0, leader=2, isr=(2,), leader_recovery_state=r.RECOVERING if is_unclean else -1
+        )
         for value in "bcd":
             two.manager.append(T0, batch(value), acks=1, timeout_ms=60_000)
         two.manager.delete_records(T0, start_offset, timeout_ms=60_000)
         assert (await rejoin(tmp_path, controller, two)).values() == list("abcd")[start_offset:]
-        assert kept(tmp_path) == (["a", "tail"] if is_unclean else []) and count(tmp_path, "*/aside+*") == is_unclean
+        assert (
+            kept(tmp_path) == (["a", "tail"] if is_unclean else [])
+            and count(tmp_path, "*/aside+*") == is_unclean
+        )
 
     run(tmp_path, story)
 
 
 @pytest.mark.parametrize("fault", ["no space", "failed write"])
-def test_without_room_nothing_is_truncated_until_there_is_room(tmp_path: pathlib.Path, fault: str) -> None:
+def test_without_room_nothing_is_truncated_until_there_is_room(
+    tmp_path: pathlib.Path, fault: str
+) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await die_with_tail(controller, one)
         elect_uncleanly(controller)
@@ -161,10 +202,16 @@ def test_without_room_nothing_is_truncated_until_there_is_room(tmp_path: pathlib
                 raise StorageError("No space left on device")
             return real_open(path, create=create)
 
-        vars(files).update({"space_later": no_space} if fault == "no space" else {"open": failing_open})
+        vars(files).update(
+            {"space_later": no_space} if fault == "no space" else {"open": failing_open}
+        )
         await one.join(epoch=21)
         await until(lambda: one.manager.aside.waiting)
-        assert one.values() == ["a", "tail"] and one.manager.offline_count == 1 and controller.image.partition(T0).isr == (2,)
+        assert (
+            one.values() == ["a", "tail"]
+            and one.manager.offline_count == 1
+            and controller.image.partition(T0).isr == (2,)
+        )
         vars(files).clear()
         await until(lambda: 1 in controller.image.partition(T0).isr)
         assert (one.values(), kept(tmp_path), one.manager.offline_count) == (["a"], ["tail"], 0)
@@ -175,13 +222,21 @@ def test_without_room_nothing_is_truncated_until_there_is_room(tmp_path: pathlib
 
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("is_unclean", [False, True])
-def test_a_replica_that_is_moved_away_keeps_the_only_copy(tmp_path: pathlib.Path, is_unclean: bool, is_running: bool) -> None:
+def test_a_replica_that_is_moved_away_keeps_the_only_copy(
+    tmp_path: pathlib.Path, is_unclean: bool, is_running: bool
+) -> None:
     async def story(controller: Controller, one: Broker, _two: Broker) -> None:
         if is_running:
             one.manager.append(T0, batch("tail"), acks=1, timeout_ms=60_000)
         else:
             await die_with_tail(controller, one)
-        controller.change(0, leader=2, isr=(2,), replicas=(2,), leader_recovery_state=r.RECOVERING if is_unclean else -1)
+        controller.change(
+            0,
+            leader=2,
+            isr=(2,),
+            replicas=(2,),
+            leader_recovery_state=r.RECOVERING if is_unclean else -1,
+        )
         if not is_running:
             one = await Broker(tmp_path, 1, controller).join(epoch=21)
         await one.manager.aside.settled()
@@ -192,9 +247,13 @@ def test_a_replica_that_is_moved_away_keeps_the_only_copy(tmp_path: pathlib.Path
 
 
 @pytest.mark.parametrize("leader", ["runs", "is dead", "has lost its log"])
-def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_records(tmp_path: pathlib.Path, leader: str) -> None:
+def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_records(
+    tmp_path: pathlib.Path, leader: str
+) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
-        controller.change(0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
+        controller.change(
+            0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,)
+        )
         if leader != "runs":
             await one.kill()
         if leader == "has lost its log":
@@ -203,7 +262,11 @@ def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_re
         controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
         await two.manager.aside.settled()
         assert two.log() is None and kept(tmp_path) == ([] if leader == "runs" else ["a"])
-        assert len(two.manager.aside.report().kept) == count(tmp_path, "*/*/aside.json") == (leader != "runs")
+        assert (
+            len(two.manager.aside.report().kept)
+            == count(tmp_path, "*/*/aside.json")
+            == (leader != "runs")
+        )
 
     run(tmp_path, story)
 
@@ -212,11 +275,14 @@ def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_re
 def test_a_stop_right_after_a_cancelled_move_leaves_nothing_set_aside(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, is_answered: bool
 ) -> None:
-    monkeypatch.setattr(set_aside, "CLOSE_WAIT_S", WAIT_S)  # On a busy machine, the leader's answer may take longer than a stop waits.
+    # On a busy machine, the leader's answer may take longer than a stop waits.
+    monkeypatch.setattr(set_aside, "CLOSE_WAIT_S", WAIT_S)
     monkeypatch.setattr(cancelled_moves, "TIMEOUT_MS", round(1000 * WAIT_S))
 
     async def story(controller: Controller, _one: Broker, two: Broker) -> None:
-        controller.change(0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
+        controller.change(
+            0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,)
+        )
         controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
         if is_answered:  # The stop comes between the leader's answer and the deletion.
             while two.manager.aside._cancelled.waiting:  # noqa: ASYNC110 - The stop must come in the next turn of the loop.
@@ -228,7 +294,9 @@ def test_a_stop_right_after_a_cancelled_move_leaves_nothing_set_aside(
     run(tmp_path, story)
 
 
-def test_a_replica_that_has_caught_up_after_an_unclean_election_is_deleted_when_it_moves(tmp_path: pathlib.Path) -> None:
+def test_a_replica_that_has_caught_up_after_an_unclean_election_is_deleted_when_it_moves(
+    tmp_path: pathlib.Path,
+) -> None:
     async def story(controller: Controller, one: Broker, _two: Broker) -> None:
         elect_uncleanly(controller)
         await until(lambda: 1 in controller.image.partition(T0).isr)
@@ -240,7 +308,9 @@ def test_a_replica_that_has_caught_up_after_an_unclean_election_is_deleted_when_
 
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("event", ["deleted", "forgotten", "forgotten and created again"])
-def test_only_a_request_deletes_a_topics_logs(tmp_path: pathlib.Path, event: str, is_running: bool) -> None:
+def test_only_a_request_deletes_a_topics_logs(
+    tmp_path: pathlib.Path, event: str, is_running: bool
+) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await two.close()
         before = controller.image
@@ -262,7 +332,9 @@ def test_only_a_request_deletes_a_topics_logs(tmp_path: pathlib.Path, event: str
 
 @pytest.mark.parametrize("copy", ["t-0", f"t-0.{'0' * 32}-future"])
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_a_second_copy_on_another_disk_is_kept_if_the_replica_lacks_its_records(tmp_path: pathlib.Path, copy: str, is_lost: bool) -> None:
+def test_a_second_copy_on_another_disk_is_kept_if_the_replica_lacks_its_records(
+    tmp_path: pathlib.Path, copy: str, is_lost: bool
+) -> None:
     overrides = {"log.dirs": TWO_DISKS.format(tmp_path)}
 
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
@@ -279,7 +351,9 @@ def test_a_second_copy_on_another_disk_is_kept_if_the_replica_lacks_its_records(
     run(tmp_path, story, overrides)
 
 
-def test_without_a_leader_the_more_complete_of_two_copies_stays_the_replica(tmp_path: pathlib.Path) -> None:
+def test_without_a_leader_the_more_complete_of_two_copies_stays_the_replica(
+    tmp_path: pathlib.Path,
+) -> None:
     overrides = {"log.dirs": TWO_DISKS.format(tmp_path)}
 
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
@@ -296,7 +370,9 @@ def test_without_a_leader_the_more_complete_of_two_copies_stays_the_replica(tmp_
     run(tmp_path, story, overrides)
 
 
-def test_the_copy_of_a_move_is_kept_if_the_source_fails_with_the_last_replica(tmp_path: pathlib.Path) -> None:
+def test_the_copy_of_a_move_is_kept_if_the_source_fails_with_the_last_replica(
+    tmp_path: pathlib.Path,
+) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await two.close()
         controller.change(0, isr=(1,))
@@ -310,8 +386,12 @@ def test_the_copy_of_a_move_is_kept_if_the_source_fails_with_the_last_replica(tm
     run(tmp_path, story, {"log.dirs": TWO_DISKS.format(tmp_path)})
 
 
-@pytest.mark.parametrize(("policy", "is_deleted"), [("delete", True), ("compact,delete", True), ("compact", False)])
-def test_the_topics_retention_deletes_what_was_set_aside(tmp_path: pathlib.Path, policy: str, is_deleted: bool) -> None:
+@pytest.mark.parametrize(
+    ("policy", "is_deleted"), [("delete", True), ("compact,delete", True), ("compact", False)]
+)
+def test_the_topics_retention_deletes_what_was_set_aside(
+    tmp_path: pathlib.Path, policy: str, is_deleted: bool
+) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await die_with_tail(controller, one)
         elect_uncleanly(controller)
@@ -322,13 +402,22 @@ def test_the_topics_retention_deletes_what_was_set_aside(tmp_path: pathlib.Path,
         await one.manager.aside.expire(entry.aside.time_ms + 1000)
         assert kept(tmp_path) == ["tail"]
         await one.manager.aside.expire(entry.aside.time_ms + 1001)
-        assert count(tmp_path, "*/aside+*") == len(one.manager.aside.entries()) == (0 if is_deleted else 1)
+        assert (
+            count(tmp_path, "*/aside+*")
+            == len(one.manager.aside.entries())
+            == (0 if is_deleted else 1)
+        )
 
     run(tmp_path, story)
 
 
-def test_a_replica_that_is_moved_away_while_it_waits_for_room_keeps_its_log(tmp_path: pathlib.Path) -> None:
-    """The metadata shows nothing unusual. Only the follower's high watermark tells that the leader has lost records."""
+def test_a_replica_that_is_moved_away_while_it_waits_for_room_keeps_its_log(
+    tmp_path: pathlib.Path,
+) -> None:
+    """The metadata shows nothing unusual.
+
+    Only the follower's high watermark tells that the leader has lost records.
+    """
 
     async def no_space(_path: str) -> Space:
         return Space(1 << 30, 0)
@@ -360,7 +449,9 @@ def test_a_log_that_was_moved_away_has_not_vanished_if_a_crash_comes_before_the_
         directory = two.logs.directories[0]
         await directory.checkpoint_recovery_points()
         directory._checkpoints.write = never_write
-        controller.change(0, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
+        controller.change(
+            0, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,)
+        )
         if fate == "kept":
             await one.kill()
         controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
@@ -398,7 +489,9 @@ def test_a_removed_log_with_a_long_name_has_not_vanished(tmp_path: pathlib.Path,
 
 def test_records_set_aside_earlier_do_not_explain_a_missing_log(tmp_path: pathlib.Path) -> None:
     async def story(controller: Controller, _one: Broker, two: Broker) -> None:
-        await set_aside_logs.copy_tail(two.environment.files, two.log(), 0, reason="a test", now_ms=0)
+        await set_aside_logs.copy_tail(
+            two.environment.files, two.log(), 0, reason="a test", now_ms=0
+        )
         await two.logs.directories[0].checkpoint_recovery_points()
         await two.kill()
         shutil.rmtree(tmp_path / "broker-2" / "t-0")

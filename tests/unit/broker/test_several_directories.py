@@ -11,7 +11,17 @@ from functools import partial
 from typing import Any
 
 import pytest
-from replica_harness import CONSUMER, T0, TOPIC_ID, Broker, Controller, batch, fetch_one, one_broker, target
+from replica_harness import (
+    CONSUMER,
+    T0,
+    TOPIC_ID,
+    Broker,
+    Controller,
+    batch,
+    fetch_one,
+    one_broker,
+    target,
+)
 
 from raftlog.broker.replication.disks import missing_logs
 from raftlog.core.metadata import records as r
@@ -39,20 +49,28 @@ def assigned(controller: Controller) -> dict[tuple[uuid.UUID, int], uuid.UUID]:
     }
 
 
-def test_partitions_are_spread_and_the_controller_is_told_where_they_are(tmp_path: pathlib.Path) -> None:
+def test_partitions_are_spread_and_the_controller_is_told_where_they_are(
+    tmp_path: pathlib.Path,
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", *[(1,)] * 4)
             await until(lambda: len(assigned(controller)) == 4)
             for directory in broker.logs.directories:
                 assert len(directory.logs) == 2
-                assert all(assigned(controller)[controller.image.topics["t"].topic_id, name.partition] == directory.id for name in directory.logs)
+                assert all(
+                    assigned(controller)[controller.image.topics["t"].topic_id, name.partition]
+                    == directory.id
+                    for name in directory.logs
+                )
 
     asyncio.run(main())
 
 
 def test_a_replica_with_a_log_does_not_stay_lost_in_the_metadata(tmp_path: pathlib.Path) -> None:
-    """The report of a loss may be committed after the operator has accepted it, and the log was created again."""
+    """The report of a loss may be committed after the operator has accepted it, and the log was
+    created again.
+    """
 
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, _):
@@ -68,13 +86,16 @@ def test_a_replica_with_a_log_does_not_stay_lost_in_the_metadata(tmp_path: pathl
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_replica_is_offline_while_a_held_log_has_its_name(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, restarts: bool) -> None:
+def test_a_replica_is_offline_while_a_held_log_has_its_name(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, restarts: bool
+) -> None:
     monkeypatch.setattr(missing_logs, "ACCEPTANCE_POLL_MS", 1)
 
     async def main() -> None:
         controller = Controller()
         broker = await Broker(tmp_path, 1, controller).join(epoch=1)
-        await broker.manager.missing.take_stock(controller.image, broker.settings)  # The node is no longer new.
+        # The node is no longer new.
+        await broker.manager.missing.take_stock(controller.image, broker.settings)
         controller.create_topic("t", (1,), topic_id=OTHER)
         with monkeypatch.context() as held:
             held.setattr(OsFiles, "try_rename", lambda *_: False)
@@ -96,7 +117,9 @@ def test_a_replica_is_offline_while_a_held_log_has_its_name(tmp_path: pathlib.Pa
     asyncio.run(main())
 
 
-async def restarted(broker: Broker, tmp_path: pathlib.Path, overrides: dict[str, str] | None = None) -> Broker:
+async def restarted(
+    broker: Broker, tmp_path: pathlib.Path, overrides: dict[str, str] | None = None
+) -> Broker:
     """Start a broker that was killed, and let it compare its directories with the metadata."""
     broker = await Broker(tmp_path, 1, broker.controller, overrides).open()
     await broker.manager.missing.take_stock(broker.controller.image, broker.settings)
@@ -105,14 +128,17 @@ async def restarted(broker: Broker, tmp_path: pathlib.Path, overrides: dict[str,
 
 
 @pytest.mark.parametrize("case", ["last in the ISR", "former log without id", "stale acceptance"])
-def test_a_blocked_replica_needs_no_operator_after_a_restart(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+def test_a_blocked_replica_needs_no_operator_after_a_restart(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
     """The acceptance of a blocked replica does not cover the loss of a log that it got later."""
     monkeypatch.setattr(missing_logs, "ACCEPTANCE_POLL_MS", 1)
 
     async def main() -> None:
         controller = Controller()
         broker = await Broker(tmp_path, 1, controller).join(epoch=1)
-        await broker.manager.missing.take_stock(controller.image, broker.settings)  # The node is no longer new.
+        # The node is no longer new.
+        await broker.manager.missing.take_stock(controller.image, broker.settings)
         controller.create_topic("t", (1,), topic_id=OTHER)
         broker.manager.append(T0, batch("former"), acks=1, timeout_ms=0)
         former = pathlib.Path(broker.log().directory)
@@ -121,40 +147,61 @@ def test_a_blocked_replica_needs_no_operator_after_a_restart(tmp_path: pathlib.P
             controller.commit(r.RemoveTopicRecord(topic_id=OTHER))
             controller.create_topic("t", (1, 2))
             await until(lambda: assigned(controller).get((TOPIC_ID, 0)) == DIRECTORY_LOST)
-            controller.change(0, directories=(DIRECTORY_LOST, OTHER), leader=-1, isr=(2,) if case == "former log without id" else (1,))
+            controller.change(
+                0,
+                directories=(DIRECTORY_LOST, OTHER),
+                leader=-1,
+                isr=(2,) if case == "former log without id" else (1,),
+            )
             await broker.kill()
         if case == "former log without id":
             (former / "partition.metadata").unlink()
-        elif case == "stale acceptance":  # This disk was offline while the replica had a log on another one, which is gone now.
+        elif case == "stale acceptance":
+            # This disk was offline while the replica had a log on another one, which is gone now.
             shutil.rmtree(former)
             controller.change(0, directories=(uuid.UUID(int=700), OTHER))
         broker = await restarted(broker, tmp_path)
         if case == "stale acceptance":
             assert broker.manager.is_offline(T0) and not broker.logs.log_trust.accepted
         else:
-            assert not broker.manager.is_offline(T0) and broker.log().topic_id == TOPIC_ID and broker.values() == []
+            assert (
+                not broker.manager.is_offline(T0)
+                and broker.log().topic_id == TOPIC_ID
+                and broker.values() == []
+            )
         await broker.close()
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize("ending", ["back", "removed", "moved back"])
-def test_the_held_source_of_a_move_does_not_replace_its_target(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, ending: str) -> None:
+def test_the_held_source_of_a_move_does_not_replace_its_target(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
     async def main() -> None:
         controller = Controller()
         broker = await Broker(tmp_path, 1, controller, dirs_in(tmp_path)).join(epoch=1)
-        await broker.manager.missing.take_stock(controller.image, broker.settings)  # The node is no longer new.
+        # The node is no longer new.
+        await broker.manager.missing.take_stock(controller.image, broker.settings)
         controller.create_topic("t", (1,))
         broker.manager.append(T0, batch("before"), acks=1, timeout_ms=0)
         (a, b), rename = broker.logs.directories, OsFiles.try_rename
         with monkeypatch.context() as held:
-            held.setattr(OsFiles, "try_rename", lambda files, old, new: old != f"{a.path}/t-0" and rename(files, old, new))
+            held.setattr(
+                OsFiles,
+                "try_rename",
+                lambda files, old, new: old != f"{a.path}/t-0" and rename(files, old, new),
+            )
             broker.manager.moves.move(T0, b.path)
             await until(lambda: a.deferred_renames.is_in_the_way(T0))
             broker.manager.append(T0, batch("after"), acks=1, timeout_ms=0)
             if ending == "moved back":
                 waits = asyncio.Event()
-                held.setattr(broker.manager.moves, "_clock", types.SimpleNamespace(monotonic_ms=lambda: 0, sleep_ms=partial(pause, waits)))
+                held.setattr(
+                    broker.manager.moves,
+                    "_clock",
+                    types.SimpleNamespace(monotonic_ms=lambda: 0, sleep_ms=partial(pause, waits)),
+                )
                 broker.manager.moves.move(T0, a.path)
                 await waits.wait()
             controller.change(0, directories=(assigned(controller)[TOPIC_ID, 0],))
@@ -185,13 +232,19 @@ def test_the_held_source_of_a_move_does_not_replace_its_target(tmp_path: pathlib
     asyncio.run(main())
 
 
-def test_a_failed_directory_takes_only_its_own_partitions_offline(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_directory_takes_only_its_own_partitions_offline(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", (1,), (1,))
             told, resigned = [], []
-            broker.manager.on_directory_failure = lambda: told.append([directory.path for directory in broker.logs.offline])
-            broker.manager.add_leadership_listener("t", lambda *_: None, lambda index, _: resigned.append(index))
+            broker.manager.on_directory_failure = lambda: told.append(
+                [directory.path for directory in broker.logs.offline]
+            )
+            broker.manager.add_leadership_listener(
+                "t", lambda *_: None, lambda index, _: resigned.append(index)
+            )
             bad = broker.logs.directory_of(T0)
             assert bad is not None
             (good,) = [directory for directory in broker.logs.directories if directory is not bad]
@@ -206,7 +259,9 @@ def test_a_failed_directory_takes_only_its_own_partitions_offline(tmp_path: path
             for _ in range(2):
                 with pytest.raises(KafkaStorageError):
                     broker.manager.append(T0, batch("c"), acks=1, timeout_ms=0)
-            assert fetch_one(broker, CONSUMER, target(0)).error_code == ErrorCode.kafka_storage_error
+            assert (
+                fetch_one(broker, CONSUMER, target(0)).error_code == ErrorCode.kafka_storage_error
+            )
             broker.manager.append(TopicPartition("t", 1), batch("d"), acks=1, timeout_ms=0)
             controller.change(0, leader=-1)  # What the controller does then changes nothing here.
             controller.create_topic("u", (1,), (1,), topic_id=OTHER)
@@ -218,15 +273,21 @@ def test_a_failed_directory_takes_only_its_own_partitions_offline(tmp_path: path
     asyncio.run(main())
 
 
-def test_after_a_restart_without_a_directory_its_partitions_stay_offline_until_it_is_back(tmp_path: pathlib.Path) -> None:
-    """An empty log must not take the place of one that can't be reached: its records would be lost when it leads."""
+def test_after_a_restart_without_a_directory_its_partitions_stay_offline_until_it_is_back(
+    tmp_path: pathlib.Path,
+) -> None:
+    """An empty log must not take the place of one that can't be reached: its records would be lost
+    when it leads.
+    """
 
     async def main() -> None:
         controller = Controller()
         broker = await Broker(tmp_path, 1, controller, dirs_in(tmp_path)).join(epoch=1)
         controller.create_topic("t", *[(1,)] * 4)
         for index in range(4):
-            broker.manager.append(TopicPartition("t", index), batch(f"record {index}"), acks=1, timeout_ms=0)
+            broker.manager.append(
+                TopicPartition("t", index), batch(f"record {index}"), acks=1, timeout_ms=0
+            )
         bad, good = broker.logs.directories
         lost, kept = sorted(bad.logs), sorted(good.logs)
         topic_id = controller.image.topics["t"].topic_id
@@ -244,13 +305,17 @@ def test_after_a_restart_without_a_directory_its_partitions_stay_offline_until_i
         for name in lost:
             with pytest.raises(KafkaStorageError):
                 broker.manager.high_watermark(name)
-        await until(lambda: assigned(controller).get((topic_id, lost[1].partition)) == DIRECTORY_LOST)
+        await until(
+            lambda: assigned(controller).get((topic_id, lost[1].partition)) == DIRECTORY_LOST
+        )
         await broker.close()
 
         (tmp_path / "a").unlink()
         shutil.move(tmp_path / "away", tmp_path / "a")
         broker = await Broker(tmp_path, 1, controller, dirs_in(tmp_path)).join(epoch=3)
-        assert [broker.values(index=index) for index in range(4)] == [[f"record {index}"] for index in range(4)]
+        assert [broker.values(index=index) for index in range(4)] == [
+            [f"record {index}"] for index in range(4)
+        ]
         controller.commit(r.RemoveTopicRecord(topic_id=topic_id))
         await broker.manager.wait_until_created()
         assert not broker.logs.logs
@@ -261,14 +326,18 @@ def test_after_a_restart_without_a_directory_its_partitions_stay_offline_until_i
 
 def test_cordoned_directories_get_no_new_partitions(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with one_broker(tmp_path, dirs_in(tmp_path) | {"cordoned.log.dirs": f"{tmp_path}/a"}) as (controller, broker):
+        async with one_broker(
+            tmp_path, dirs_in(tmp_path) | {"cordoned.log.dirs": f"{tmp_path}/a"}
+        ) as (controller, broker):
             controller.create_topic("t", *[(1,)] * 4)
             assert [len(directory.logs) for directory in broker.logs.directories] == [0, 4]
 
     asyncio.run(main())
 
 
-def test_a_disk_that_fails_while_a_topic_is_deleted(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disk_that_fails_while_a_topic_is_deleted(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", *[(1,)] * 4)
@@ -282,6 +351,11 @@ def test_a_disk_that_fails_while_a_topic_is_deleted(tmp_path: pathlib.Path, monk
             monkeypatch.setattr(LogDirectory, "delete", refuse)
             controller.commit(r.RemoveTopicRecord(topic_id=controller.image.topics["t"].topic_id))
             await broker.manager.wait_until_created()
-            assert bad.failure and not good.failure and not good.logs and not broker.manager.offline_count
+            assert (
+                bad.failure
+                and not good.failure
+                and not good.logs
+                and not broker.manager.offline_count
+            )
 
     asyncio.run(main())

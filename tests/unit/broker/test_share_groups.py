@@ -15,10 +15,24 @@ from raftlog.broker.sharing.share_fetch import ShareFetch
 from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.core.coordinators.share.shard import StoredState
 from raftlog.core.sharing.records_in_flight import DeadLetters, Rules
-from raftlog.errors import ApiError, CoordinatorNotAvailable, InvalidRecordState, InvalidRequest, NotLeaderOrFollower, UnknownTopicOrPartition
+from raftlog.errors import (
+    ApiError,
+    CoordinatorNotAvailable,
+    InvalidRecordState,
+    InvalidRequest,
+    NotLeaderOrFollower,
+    UnknownTopicOrPartition,
+)
 from tests.waiting import until
 
-FETCH = ShareFetch(member="m", wait_ms_max=10_000, size_bytes_min=1, size_bytes_max=1 << 20, count_max=500, is_strict=False)
+FETCH = ShareFetch(
+    member="m",
+    wait_ms_max=10_000,
+    size_bytes_min=1,
+    size_bytes_max=1 << 20,
+    count_max=500,
+    is_strict=False,
+)
 
 
 def test_records_are_delivered_and_accepted(tmp_path: pathlib.Path) -> None:
@@ -49,7 +63,9 @@ def test_waiting_members_get_records_in_their_order(tmp_path: pathlib.Path) -> N
     with_world(tmp_path, test)
 
 
-def test_released_records_and_those_of_ended_locks_wake_other_members(tmp_path: pathlib.Path) -> None:
+def test_released_records_and_those_of_ended_locks_wake_other_members(
+    tmp_path: pathlib.Path,
+) -> None:
     async def test(world: World) -> None:
         world.produce("1")
         first, second = world.member("a"), world.member("b")
@@ -67,7 +83,9 @@ def test_released_records_and_those_of_ended_locks_wake_other_members(tmp_path: 
     with_world(tmp_path, test)
 
 
-def test_the_records_of_a_member_that_disconnects_are_available_at_once(tmp_path: pathlib.Path) -> None:
+def test_the_records_of_a_member_that_disconnects_are_available_at_once(
+    tmp_path: pathlib.Path,
+) -> None:
     async def test(world: World) -> None:
         world.produce("1")
         first = world.member("a")
@@ -88,7 +106,9 @@ def test_acknowledgements_wait_for_the_coordinator_and_share_writes(tmp_path: pa
         world.states.gate.clear()
         waiting = [asyncio.create_task(member.acknowledge(offset, offset + 1)) for offset in (0, 1)]
         await asyncio.sleep(0.01)
-        waiting += [asyncio.create_task(member.acknowledge(offset, offset + 1)) for offset in (2, 4, 5)]
+        waiting += [
+            asyncio.create_task(member.acknowledge(offset, offset + 1)) for offset in (2, 4, 5)
+        ]
         await asyncio.sleep(0.01)
         assert not any(one.done() for one in waiting)
         world.states.gate.set()
@@ -136,10 +156,15 @@ def test_a_new_leader_continues_from_the_stored_state(tmp_path: pathlib.Path) ->
         world.controller.change(0, leader=1, isr=(1,))  # A new leader epoch.
         with pytest.raises(NotLeaderOrFollower):
             await waiting
-        assert isinstance(await member.acknowledge(0, 1), UnknownTopicOrPartition | NotLeaderOrFollower)
-        assert await world.member("o").fetch() == ["a", "b", "c", "d"]  # The batch is sent whole, but its second record is not acquired.
+        assert isinstance(
+            await member.acknowledge(0, 1), UnknownTopicOrPartition | NotLeaderOrFollower
+        )
+        # The batch is sent whole, but its second record is not acquired.
+        assert await world.member("o").fetch() == ["a", "b", "c", "d"]
         (partition,) = world.groups.partitions()
-        assert [first for first, _, delivery in partition.records or () if delivery.member == "o"] == [0, 2]
+        assert [
+            first for first, _, delivery in partition.records or () if delivery.member == "o"
+        ] == [0, 2]
 
     with_world(tmp_path, test)
 
@@ -178,7 +203,10 @@ def test_a_first_fetch_counts_the_bytes_that_are_there_already(tmp_path: pathlib
     async def test(world: World) -> None:
         world.produce("a")
         world.produce("b")
-        assert await world.member("m").fetch(min_bytes=2 * len(batch("a")), wait_ms=600_000) == ["a", "b"]
+        assert await world.member("m").fetch(min_bytes=2 * len(batch("a")), wait_ms=600_000) == [
+            "a",
+            "b",
+        ]
 
     with_world(tmp_path, test)
 
@@ -197,7 +225,9 @@ def test_deleted_records_and_topics(tmp_path: pathlib.Path) -> None:
     with_world(tmp_path, test)
 
 
-def test_the_share_partitions_of_a_group_without_members_are_forgotten(tmp_path: pathlib.Path) -> None:
+def test_the_share_partitions_of_a_group_without_members_are_forgotten(
+    tmp_path: pathlib.Path,
+) -> None:
     async def test(world: World) -> None:
         world.produce("a")
         member = world.member("m")
@@ -212,7 +242,10 @@ def test_the_share_partitions_of_a_group_without_members_are_forgotten(tmp_path:
 
 def test_rejected_records_become_dead_letters(tmp_path: pathlib.Path) -> None:
     async def test(world: World) -> None:
-        world.config = ShareConfig(rules=Rules(lock_ms=30_000, deliveries_max=5, locks_max=2000, has_dead_letters=True), offset_reset="earliest")
+        world.config = ShareConfig(
+            rules=Rules(lock_ms=30_000, deliveries_max=5, locks_max=2000, has_dead_letters=True),
+            offset_reset="earliest",
+        )
         world.produce("a", "b")
         member = world.member("m")
         await member.fetch()
@@ -222,7 +255,8 @@ def test_rejected_records_become_dead_letters(tmp_path: pathlib.Path) -> None:
         member.connection.close()
         await partition.settled()
         await asyncio.sleep(0.01)
-        assert list(world.groups.partitions()) == [partition]  # Otherwise the dead letter would be written again.
+        # Otherwise the dead letter would be written again.
+        assert list(world.groups.partitions()) == [partition]
         partition.archive(0, 1)
         await partition.settled()
         assert world.states.writes[-1][0] == 1
@@ -244,7 +278,10 @@ def test_a_group_without_a_state_leaves_nothing(tmp_path: pathlib.Path) -> None:
 
 def test_a_failed_write_is_repeated_without_another_change(tmp_path: pathlib.Path) -> None:
     async def test(world: World) -> None:
-        world.config = ShareConfig(rules=Rules(lock_ms=30_000, deliveries_max=1, locks_max=2, has_dead_letters=True), offset_reset="earliest")
+        world.config = ShareConfig(
+            rules=Rules(lock_ms=30_000, deliveries_max=1, locks_max=2, has_dead_letters=True),
+            offset_reset="earliest",
+        )
         world.produce("a", "b")
         await world.member("m").fetch()
         (partition,) = world.groups.partitions()
@@ -260,7 +297,9 @@ def test_a_failed_write_is_repeated_without_another_change(tmp_path: pathlib.Pat
     with_world(tmp_path, test)
 
 
-def test_a_group_is_forgotten_after_its_last_member_was_killed_in_a_fetch(tmp_path: pathlib.Path) -> None:
+def test_a_group_is_forgotten_after_its_last_member_was_killed_in_a_fetch(
+    tmp_path: pathlib.Path,
+) -> None:
     async def test(world: World) -> None:
         world.produce("a")
         member = world.member("m")
@@ -276,8 +315,14 @@ def test_a_group_is_forgotten_after_its_last_member_was_killed_in_a_fetch(tmp_pa
     with_world(tmp_path, test)
 
 
-@pytest.mark.parametrize("state", [StoredState(1, 0, 0), StoredState(0, 0, -1)], ids=["reset", "deleted and created again"])
-def test_a_new_offset_counts_although_a_hanging_member_has_a_session(tmp_path: pathlib.Path, state: StoredState) -> None:
+@pytest.mark.parametrize(
+    "state",
+    [StoredState(1, 0, 0), StoredState(0, 0, -1)],
+    ids=["reset", "deleted and created again"],
+)
+def test_a_new_offset_counts_although_a_hanging_member_has_a_session(
+    tmp_path: pathlib.Path, state: StoredState
+) -> None:
     async def test(world: World) -> None:
         world.produce("a")
         hanging = world.member("m")
@@ -291,7 +336,9 @@ def test_a_new_offset_counts_although_a_hanging_member_has_a_session(tmp_path: p
     with_world(tmp_path, test)
 
 
-def test_sessions_and_configs_leave_nothing_behind(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sessions_and_configs_leave_nothing_behind(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(config, "GROUPS_KNOWN_MAX", 3)
 
     async def test(world: World) -> None:
@@ -300,7 +347,11 @@ def test_sessions_and_configs_leave_nothing_behind(tmp_path: pathlib.Path, monke
         for number in range(10):
             world.groups.open_session("g", "m", [PLACE], connection, sessions_max=1)
             configs.of(f"group {number}")
-        assert (len(connection.callbacks), len(world.groups._connections), len(configs._known)) == (1, 1, 3)
+        assert (len(connection.callbacks), len(world.groups._connections), len(configs._known)) == (
+            1,
+            1,
+            3,
+        )
         connection.close()
         assert not len(world.groups.sessions)
 
@@ -327,9 +378,18 @@ def test_new_records_at_the_offsets_of_lost_ones_are_delivered(
             world.controller.change(0, leader=-1, isr=())
         world.controller.change(0, leader=1, isr=(1,))
         world.produce("c", "d", "e")
-        acquired = (await world.groups.fetch(session := world.member("m").session, session.take_turns(), FETCH))[PLACE].acquired
-        assert acquired is not None and "".join("abcde"[one[0] : one[1] + 1] for one in acquired.ranges) == delivered
-        assert world.states.state.start_offset <= "abcde".index(delivered[0]), "the next leader begins there, too"
+        acquired = (
+            await world.groups.fetch(
+                session := world.member("m").session, session.take_turns(), FETCH
+            )
+        )[PLACE].acquired
+        assert (
+            acquired is not None
+            and "".join("abcde"[one[0] : one[1] + 1] for one in acquired.ranges) == delivered
+        )
+        assert world.states.state.start_offset <= "abcde".index(delivered[0]), (
+            "the next leader begins there, too"
+        )
 
     with_world(tmp_path, test)
 

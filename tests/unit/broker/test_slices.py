@@ -74,7 +74,11 @@ def test_an_error_or_a_cancellation_ends_only_one_computation() -> None:
 
     async def scenario() -> None:
         slices, done = Slices(StepClock()), list[str]()
-        broken, cancelled, healthy = slices.run(failing()), slices.run(steps("b", 9, done)), slices.run(steps("c", 3, done))
+        broken, cancelled, healthy = (
+            slices.run(failing()),
+            slices.run(steps("b", 9, done)),
+            slices.run(steps("c", 3, done)),
+        )
         cancelled.cancel()
         with pytest.raises(ValueError, match="broken"):
             await broken
@@ -87,7 +91,14 @@ def test_an_error_or_a_cancellation_ends_only_one_computation() -> None:
 def timers(scenario: Callable[[KeyTimers, list[tuple[str, int]]], Awaitable[None]]) -> None:
     async def main() -> None:
         clock, due = LoopClock(), list[tuple[str, int]]()
-        await scenario(KeyTimers(lambda key: due.append((key, clock.monotonic_ms())), clock=clock, slices=Slices(clock)), due)
+        await scenario(
+            KeyTimers(
+                lambda key: due.append((key, clock.monotonic_ms())),
+                clock=clock,
+                slices=Slices(clock),
+            ),
+            due,
+        )
 
     virtually(main)
 

@@ -1,4 +1,6 @@
-"""A follower keeps the state of a coordinator: real logs and roles in virtual time, with the test in place of the leader."""
+"""A follower keeps the state of a coordinator: real logs and roles in virtual time, with the test
+in place of the leader.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,10 @@ from raftlog.broker.replication.committed import CommittedLog
 from raftlog.broker.replication.follower.followed_partition import FollowedPartition
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue
-from raftlog.core.coordinators.groups.consumer.records import CurrentAssignment, CurrentAssignmentKey
+from raftlog.core.coordinators.groups.consumer.records import (
+    CurrentAssignment,
+    CurrentAssignmentKey,
+)
 from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
 from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
 from raftlog.core.coordinators.groups.shard import GroupShard
@@ -42,7 +47,11 @@ from raftlog.testing.simulation.simulated_network import SimulatedNetwork
 from raftlog.testing.simulation.virtual_time import VirtualClock
 
 HOME = TopicPartition(GROUP_METADATA_TOPIC, 0)
-SETTINGS = {"log.cleaner.enable": "false", "log.cleaner.delete.retention.ms": "0", "log.cleaner.min.cleanable.ratio": "0"}
+SETTINGS = {
+    "log.cleaner.enable": "false",
+    "log.cleaner.delete.retention.ms": "0",
+    "log.cleaner.min.cleanable.ratio": "0",
+}
 
 
 async def settle() -> None:
@@ -50,14 +59,19 @@ async def settle() -> None:
 
 
 class Follower:
-    """Broker 1, which follows broker 2 at first. A commit is a number for a partition of the topic `t`, by the group `g`."""
+    """Broker 1, which follows broker 2 at first.
+
+    A commit is a number for a partition of the topic `t`, by the group `g`.
+    """
 
     async def start(self) -> None:
         loop: Any = asyncio.get_running_loop()
         self.controller = Controller()
         self.broker = broker = Broker(pathlib.Path("/disk"), 1, self.controller, SETTINGS)
         clock, network = VirtualClock(loop), SimulatedNetwork(loop, random.Random(1))
-        broker.environment = Environment(clock, random.Random(1), MemoryFiles(wall_ms=clock.wall_ms), network.view(1))
+        broker.environment = Environment(
+            clock, random.Random(1), MemoryFiles(wall_ms=clock.wall_ms), network.view(1)
+        )
         await broker.open()
         for node_id in (1, 2):
             self.controller.register(node_id, network.reserve_port(), epoch=node_id)
@@ -69,10 +83,18 @@ class Follower:
         broker, clock = self.broker, self.broker.environment.clock
         broker.attach()
         self.decoded_count = 0
-        topics = AutoTopics(broker.settings, metadata=broker.metadata, channel=self.controller, clock=clock)
+        topics = AutoTopics(
+            broker.settings, metadata=broker.metadata, channel=self.controller, clock=clock
+        )
         tenant = replace(GROUPS, decode=self._decode)
         self.runtime = CoordinatorRuntime(
-            tenant, None, broker.environment, broker.settings, replicas=broker.manager, metadata=broker.metadata, auto_topics=topics
+            tenant,
+            None,
+            broker.environment,
+            broker.settings,
+            replicas=broker.manager,
+            metadata=broker.metadata,
+            auto_topics=topics,
         )
         self.runtime.start()
         await settle()
@@ -97,24 +119,59 @@ class Follower:
         return self.followed.partition.log.log_end_offset
 
     def receive(
-        self, commits: dict[int, int | None], *, skipped: int = 0, is_committed: bool = True, producer_id: int = -1, text: str = "", **options: Any
+        self,
+        commits: dict[int, int | None],
+        *,
+        skipped: int = 0,
+        is_committed: bool = True,
+        producer_id: int = -1,
+        text: str = "",
+        **options: Any,
     ) -> None:
-        """Append a batch of the leader, whose compaction has removed `skipped` records before it. None is a tombstone."""
-        values = {number: None if offset is None else OffsetValue(offset, -1, text, 2**60) for number, offset in commits.items()}
-        records = [Record(0, 0, *codec.encode(CoordinatorRecord(OffsetKey("g", "t", number), value))) for number, value in values.items()]
+        """Append a batch of the leader, whose compaction has removed `skipped` records before it.
+
+        None is a tombstone.
+        """
+        values = {
+            number: None if offset is None else OffsetValue(offset, -1, text, 2**60)
+            for number, offset in commits.items()
+        }
+        records = [
+            Record(0, 0, *codec.encode(CoordinatorRecord(OffsetKey("g", "t", number), value)))
+            for number, value in values.items()
+        ]
         if producer_id >= 0:
             options |= {"producer_id": producer_id, "producer_epoch": 0, "transactional": True}
         self._append(encode_batch(records, **options), skipped, is_committed)
 
     def receive_records(self, *records: Any, skipped: int = 0) -> None:
-        self._append(encode_batch([Record(0, 0, *self.runtime.tenant.encode(record)) for record in records]), skipped, True)
+        self._append(
+            encode_batch([Record(0, 0, *self.runtime.tenant.encode(record)) for record in records]),
+            skipped,
+            True,
+        )
 
     def receive_marker(self, producer_id: int, *, committed: bool) -> None:
-        self._append(encode_end_marker(producer_id, 0, committed=committed, coordinator_epoch=0, timestamp_ms=0), 0, True)
+        self._append(
+            encode_end_marker(
+                producer_id, 0, committed=committed, coordinator_epoch=0, timestamp_ms=0
+            ),
+            0,
+            True,
+        )
 
     def _append(self, batch: bytes, skipped: int, is_committed: bool) -> None:
-        stored = patch(len(batch) - 12, base_offset=self.end_offset + skipped, leader_epoch=self.followed.leader_epoch) + batch[16:]
-        self.followed.append(stored, leader_high_watermark=2**60 if is_committed else 0, leader_start_offset=0)
+        stored = (
+            patch(
+                len(batch) - 12,
+                base_offset=self.end_offset + skipped,
+                leader_epoch=self.followed.leader_epoch,
+            )
+            + batch[16:]
+        )
+        self.followed.append(
+            stored, leader_high_watermark=2**60 if is_committed else 0, leader_start_offset=0
+        )
 
     async def purge(self) -> None:
         """Compact the log twice: the second round removes tombstones and markers."""
@@ -135,8 +192,15 @@ class Follower:
         return commits_of(self.runtime.shard("g"))
 
     async def commit(self, number: int, offset: int) -> None:
-        request = CommitRequest(member_id="", group_instance_id=None, generation=-1, offsets=(TopicOffset("t", number, offset, -1, ""),))
-        await self.runtime.decide("g", lambda shard, context: shard.commit("g", request, context), is_pipelined=True)
+        request = CommitRequest(
+            member_id="",
+            group_instance_id=None,
+            generation=-1,
+            offsets=(TopicOffset("t", number, offset, -1, ""),),
+        )
+        await self.runtime.decide(
+            "g", lambda shard, context: shard.commit("g", request, context), is_pipelined=True
+        )
 
 
 def commits_of(shard: GroupShard | None) -> dict[int, int]:
@@ -168,7 +232,11 @@ def test_an_election_replays_only_what_was_not_committed_before() -> None:
         await settle()
         with pytest.raises(CoordinatorLoadInProgress):
             one.runtime.shard("g")
-        fetch_one(one.broker, follower(2, epoch=2), target(3, topic=HOME.topic, leader_epoch=1, last_fetched_epoch=0))
+        fetch_one(
+            one.broker,
+            follower(2, epoch=2),
+            target(3, topic=HOME.topic, leader_epoch=1, last_fetched_epoch=0),
+        )
         await one.runtime.ready("g")
         assert (commits_of(one.runtime.shard("g")), one.decoded_count) == ({0: 2, 1: 1}, 3)
 
@@ -177,7 +245,9 @@ def test_an_election_replays_only_what_was_not_committed_before() -> None:
 
 @pytest.mark.parametrize("compression", list(Compression)[1:])
 @pytest.mark.parametrize("skipped", [0, 1], ids=["followed", "loaded"])
-def test_a_large_compressed_batch_is_decompressed_in_a_thread(monkeypatch: pytest.MonkeyPatch, compression: Compression, skipped: int) -> None:
+def test_a_large_compressed_batch_is_decompressed_in_a_thread(
+    monkeypatch: pytest.MonkeyPatch, compression: Compression, skipped: int
+) -> None:
     in_thread = mock.Mock(wraps=committed.without_compression)
     monkeypatch.setattr(committed, "without_compression", in_thread)
     monkeypatch.setattr("raftlog.protocol.compression.MAPPED_BYTES_MIN", 1 << 20)
@@ -187,15 +257,24 @@ def test_a_large_compressed_batch_is_decompressed_in_a_thread(monkeypatch: pytes
         one.receive(dict.fromkeys(range(100), 2), text="x" * 30_000, compression=compression)
         one.receive({1: 3}, compression=compression)
         for producer_id in (4, 5):
-            one.receive(dict.fromkeys(range(2, 20), producer_id), text="x" * 30_000, compression=compression, producer_id=producer_id)
+            one.receive(
+                dict.fromkeys(range(2, 20), producer_id),
+                text="x" * 30_000,
+                compression=compression,
+                producer_id=producer_id,
+            )
             one.receive_marker(producer_id, committed=producer_id == 4)
-        assert await one.elected() == dict.fromkeys(range(100), 2) | {500: 1, 1: 3} | dict.fromkeys(range(2, 20), 4)
+        assert await one.elected() == dict.fromkeys(range(100), 2) | {500: 1, 1: 3} | dict.fromkeys(
+            range(2, 20), 4
+        )
         assert in_thread.call_count == 3
 
     with_follower(scenario)
 
 
-def test_a_batch_beyond_the_limit_fails_the_load_with_its_offset(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_batch_beyond_the_limit_fails_the_load_with_its_offset(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     monkeypatch.setattr(committed, "CONTENT_BYTES_MAX", 400_000)
 
     async def scenario(one: Follower) -> None:
@@ -214,16 +293,28 @@ def test_tombstones_and_markers_stay_while_a_replica_may_lack_them(reason: str) 
         log, manager = one.followed.partition.log, one.broker.manager
 
         async def left() -> tuple[list[int], int]:
-            """Return the offsets of the records before the first marker, and 1 if that marker is left."""
-            data = bytes(await log.read_cold(0, size_bytes_max=1 << 20, end_offset=log.log_end_offset, minimum_one_batch=True))
-            markers = sum(header.record_count for _, header in iterate_headers(data) if header.is_control and header.base_offset == 3)
+            """Return the offsets of the records before the first marker, and 1 if that marker is
+            left.
+            """
+            data = bytes(
+                await log.read_cold(
+                    0, size_bytes_max=1 << 20, end_offset=log.log_end_offset, minimum_one_batch=True
+                )
+            )
+            markers = sum(
+                header.record_count
+                for _, header in iterate_headers(data)
+                if header.is_control and header.base_offset == 3
+            )
             return [record.offset for record in decode_records(data) if record.offset < 3], markers
 
         if reason == "cut off":
             manager.set_isolation_check(lambda: True)
         else:
             one.controller.register(3, 1, epoch=3)
-            one.controller.change(0, replicas=(2, 1, 3), adding_replicas=(3,) if reason == "being added" else ())
+            one.controller.change(
+                0, replicas=(2, 1, 3), adding_replicas=(3,) if reason == "being added" else ()
+            )
         one.receive({0: 1})
         one.receive({0: None})
         for _ in range(2):  # The last marker of a producer always stays.
@@ -265,7 +356,9 @@ def test_a_coordinator_that_resigns_keeps_what_was_committed() -> None:
 def test_a_coordinator_that_has_missed_a_record_does_not_keep_its_state() -> None:
     async def scenario(one: Follower) -> None:
         await one.elected()
-        missed = codec.encode(CoordinatorRecord(OffsetKey("g", "t", 1), OffsetValue(7, -1, "", 2**60)))
+        missed = codec.encode(
+            CoordinatorRecord(OffsetKey("g", "t", 1), OffsetValue(7, -1, "", 2**60))
+        )
         await one.broker.manager.append_internal(HOME, encode_batch([Record(0, 1, *missed)]))
         await one.commit(0, 1)
         assert await one.elected() == {0: 1, 1: 7}
@@ -317,7 +410,9 @@ def test_the_state_is_dropped_if_the_log_begins_after_it() -> None:
     with_follower(scenario)
 
 
-def test_a_tombstone_and_a_marker_count_although_compaction_removes_them_before_they_are_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_tombstone_and_a_marker_count_although_compaction_removes_them_before_they_are_replayed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def scenario(one: Follower) -> None:
         one.receive({0: 1})
         one.receive({1: 1}, producer_id=1)
@@ -334,7 +429,9 @@ def test_a_tombstone_and_a_marker_count_although_compaction_removes_them_before_
     with_follower(scenario)
 
 
-def test_a_load_begins_again_if_compaction_removes_a_tombstone_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_load_begins_again_if_compaction_removes_a_tombstone_meanwhile(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     read, gate = CommittedLog.read, asyncio.Event()
 
     async def slowly(self: CommittedLog, start_offset: int) -> bytes:
@@ -368,7 +465,9 @@ def test_a_replica_that_copies_a_compacted_log_loads_it_when_it_is_in_sync() -> 
     with_follower(scenario)
 
 
-def test_a_long_backlog_is_loaded_without_its_overwritten_records(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_backlog_is_loaded_without_its_overwritten_records(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def scenario(one: Follower) -> None:
         for offset in range(20):
             one.receive({0: offset})
@@ -414,25 +513,38 @@ def test_the_backlog_is_known_once_the_log_is_loaded() -> None:
 
 def test_a_partition_keeps_its_owner_if_a_load_ends_in_a_compacted_range() -> None:
     def assignment(member_id: str, *numbers: int) -> CoordinatorRecord:
-        return CoordinatorRecord(CurrentAssignmentKey("g", member_id), CurrentAssignment(assigned={TOPIC_ID: dict.fromkeys(numbers, 1)}))
+        return CoordinatorRecord(
+            CurrentAssignmentKey("g", member_id),
+            CurrentAssignment(assigned={TOPIC_ID: dict.fromkeys(numbers, 1)}),
+        )
 
     async def scenario(one: Follower) -> None:
         one.receive_records(assignment("first", 7))
-        one.receive_records(assignment("second", 7), skipped=1)  # The record in which the first member has given it up.
+        # The record in which the first member has given it up.
+        one.receive_records(assignment("second", 7), skipped=1)
         await settle()
         one.receive_records(assignment("first", 8))
         await one.elected()
-        assert one.runtime.shard("g").groups["g"].owners == {(TOPIC_ID, 7): "second", (TOPIC_ID, 8): "first"}
+        assert one.runtime.shard("g").groups["g"].owners == {
+            (TOPIC_ID, 7): "second",
+            (TOPIC_ID, 8): "first",
+        }
 
     with_follower(scenario)
 
 
-def test_a_record_that_cannot_be_read_has_the_same_effect_as_in_a_load(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_record_that_cannot_be_read_has_the_same_effect_as_in_a_load(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def scenario(one: Follower) -> None:
         one.receive({0: 5, 1: 5})
         await settle()
         for _ in range(5):
-            one._append(encode_batch([Record(0, 0, codec.encode_key(OffsetKey("g", "t", 0)), b"\x00\x63")]), 0, True)
+            one._append(
+                encode_batch([Record(0, 0, codec.encode_key(OffsetKey("g", "t", 0)), b"\x00\x63")]),
+                0,
+                True,
+            )
             await settle()
         assert sum("value version 99" in message for message in caplog.messages) == 1
         assert await one.elected() == {1: 5}
@@ -440,7 +552,9 @@ def test_a_record_that_cannot_be_read_has_the_same_effect_as_in_a_load(caplog: p
     with_follower(scenario)
 
 
-def test_a_record_without_a_key_is_skipped_by_a_follower_and_by_a_load(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_record_without_a_key_is_skipped_by_a_follower_and_by_a_load(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def scenario(one: Follower) -> None:
         one._append(encode_batch([Record(0, 0, None, b"value")]), 0, True)
         one.receive({0: 1})
@@ -459,7 +573,14 @@ def test_a_stop_frees_the_groups_of_a_coordinator_in_steps(monkeypatch: pytest.M
     monkeypatch.setattr(GroupShard, "unload", lambda self: map(freed.append, unload(self)))
 
     async def scenario(one: Follower) -> None:
-        one.receive_records(*(CoordinatorRecord(GroupKey(str(number)), GroupValue("consumer", 1, None, None, 2**60, ())) for number in range(50)))
+        one.receive_records(
+            *(
+                CoordinatorRecord(
+                    GroupKey(str(number)), GroupValue("consumer", 1, None, None, 2**60, ())
+                )
+                for number in range(50)
+            )
+        )
         await one.elected()
 
     with_follower(scenario)
@@ -467,15 +588,32 @@ def test_a_stop_frees_the_groups_of_a_coordinator_in_steps(monkeypatch: pytest.M
 
 
 def test_a_share_state_whose_snapshot_is_deleted_is_not_served() -> None:
-    """Its next snapshot was not copied before an unclean election. Updates of it would be lost at the next load."""
+    """Its next snapshot was not copied before an unclean election.
+
+    Updates of it would be lost at the next load.
+    """
     lost, kept = (SharePartition("g", TOPIC_ID, number) for number in range(2))
-    snapshot = Snapshot(snapshot_epoch=0, state_epoch=0, leader_epoch=0, start_offset=0, create_timestamp_ms=0, write_timestamp_ms=0, batches=())
+    snapshot = Snapshot(
+        snapshot_epoch=0,
+        state_epoch=0,
+        leader_epoch=0,
+        start_offset=0,
+        create_timestamp_ms=0,
+        write_timestamp_ms=0,
+        batches=(),
+    )
 
     async def scenario(one: Follower) -> None:
         await one.runtime.close()
         broker, tenant = one.broker, replace(SHARE_STATES, topic=HOME.topic)
         one.runtime = CoordinatorRuntime(
-            tenant, None, broker.environment, broker.settings, replicas=broker.manager, metadata=broker.metadata, auto_topics=one.runtime._auto_topics
+            tenant,
+            None,
+            broker.environment,
+            broker.settings,
+            replicas=broker.manager,
+            metadata=broker.metadata,
+            auto_topics=one.runtime._auto_topics,
         )
         one.runtime.start()
         one.receive_records(StateRecord(lost, snapshot))
@@ -530,7 +668,9 @@ def test_a_follower_that_cannot_replay_says_so_once_and_loads_at_its_election(
             for number in range(3):
                 one.receive({number: 1})
                 await settle()
-        assert [record.levelno for record in caplog.records if "could not be replayed" in record.message] == [logging.ERROR]
+        assert [
+            record.levelno for record in caplog.records if "could not be replayed" in record.message
+        ] == [logging.ERROR]
         assert await one.elected() == {0: 1, 1: 1, 2: 1}
 
     with_follower(scenario)

@@ -1,4 +1,6 @@
-"""Transactional ids on the coordinator runtime: waiting for the end of a transaction, failed writes, and elections."""
+"""Transactional ids on the coordinator runtime: waiting for the end of a transaction, failed
+writes, and elections.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +45,9 @@ def test_a_new_producer_aborts_the_transaction_of_the_old_one_and_starts():
         await one.add(old)
         new = await one.init()
         assert new.id == old.id and new.epoch == old.epoch + 2
-        assert [(work.committed, work.producer_epoch) for work in one.markers.written] == [(False, old.epoch + 1)]
+        assert [(work.committed, work.producer_epoch) for work in one.markers.written] == [
+            (False, old.epoch + 1)
+        ]
         with pytest.raises(ProducerFenced):
             await one.end(old)
         await one.add(new)
@@ -88,7 +92,9 @@ def test_the_next_coordinator_completes_what_the_last_had_prepared():
         second = Broker(first.replicas)
         await second.elected(2)
         assert second.state is State.COMPLETE_COMMIT
-        assert [(work.coordinator_epoch, work.partitions) for work in second.markers.written] == [(2, {DATA})]
+        assert [(work.coordinator_epoch, work.partitions) for work in second.markers.written] == [
+            (2, {DATA})
+        ]
         assert not first.markers.written
         await second.coordinators.runtime.close()
 

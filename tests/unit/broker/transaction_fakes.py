@@ -1,4 +1,6 @@
-"""The transaction coordinators of one broker, with partitions that take markers when a test says so."""
+"""The transaction coordinators of one broker, with partitions that take markers when a test says
+so.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,10 @@ from raftlog.errors import ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 
 SETTINGS = Settings(
-    node_id=1, controller_quorum_voters=("1@127.0.0.1:1",), process_roles=("broker",), transaction_state_log_num_partitions=PARTITIONS
+    node_id=1,
+    controller_quorum_voters=("1@127.0.0.1:1",),
+    process_roles=("broker",),
+    transaction_state_log_num_partitions=PARTITIONS,
 )
 DATA = TopicPartition(GROUP_METADATA_TOPIC, 0)  # The only topic of the fake cluster.
 
@@ -55,11 +60,21 @@ class Broker:
         self.markers = Markers()
         self.metadata = metadata = MetadataFollower(image())
         self.clock = LoopClock()
-        environment = Environment(clock=self.clock, random=random.Random(1), files=None, network=None)  # type: ignore[arg-type]
-        self.topics = topics = AutoTopics(SETTINGS, metadata=metadata, channel=Channel(metadata), clock=environment.clock)
+        environment = Environment(
+            clock=self.clock, random=random.Random(1), files=None, network=None
+        )  # type: ignore[arg-type]
+        self.topics = topics = AutoTopics(
+            SETTINGS, metadata=metadata, channel=Channel(metadata), clock=environment.clock
+        )
         ids: Any = Ids(iter(range(1, 100)))
         self.coordinators = TransactionCoordinators(
-            environment, SETTINGS, replicas=self.replicas, metadata=metadata, auto_topics=topics, producer_ids=ids, markers=self.markers
+            environment,
+            SETTINGS,
+            replicas=self.replicas,
+            metadata=metadata,
+            auto_topics=topics,
+            producer_ids=ids,
+            markers=self.markers,
         )
         self.coordinators.runtime.start()
 
@@ -70,15 +85,25 @@ class Broker:
 
     async def init(self, current: Producer | None = None) -> Producer:
         return await self.coordinators.decide_producer(
-            "a", lambda shard, context, new_id: shard.init_producer("a", timeout_ms=60_000, current=current, new_id=new_id, context=context)
+            "a",
+            lambda shard, context, new_id: shard.init_producer(
+                "a", timeout_ms=60_000, current=current, new_id=new_id, context=context
+            ),
         )
 
     async def add(self, producer: Producer, *, waits: bool = True) -> ErrorCode:
-        return (await self.coordinators.add_partitions("a", producer, [DATA], client_version=2, waits=waits))[DATA]
+        return (
+            await self.coordinators.add_partitions(
+                "a", producer, [DATA], client_version=2, waits=waits
+            )
+        )[DATA]
 
     async def end(self, producer: Producer, *, committed: bool = True) -> Producer:
         return await self.coordinators.decide_producer(
-            "a", lambda shard, context, new_id: shard.end("a", producer, committed=committed, client_version=2, new_id=new_id, context=context)
+            "a",
+            lambda shard, context, new_id: shard.end(
+                "a", producer, committed=committed, client_version=2, new_id=new_id, context=context
+            ),
         )
 
     @property

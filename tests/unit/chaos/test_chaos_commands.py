@@ -1,4 +1,6 @@
-"""The parts of `raftlog chaos` that need no cluster: scenarios, options, histories, the checker, the view and the report."""
+"""The parts of `raftlog chaos` that need no cluster: scenarios, options, histories, the checker,
+the view and the report.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +31,23 @@ STEP = '[[steps]]\ndo = "kill"\nnodes = "leader"\n'
 HEAD = 'title = "t"\nabout = "a"\nwrites_resume_within_s = 5\n'
 
 
-def options(name: str | None = None, at_random: bool = False, *, bootstrap: str | None = None, seed: int = 1, nodes: int = 3) -> Options:
-    return make_options(name, at_random=at_random, bootstrap=bootstrap, in_namespaces=False, seed=seed, nodes=nodes, seconds=60)
+def options(
+    name: str | None = None,
+    at_random: bool = False,
+    *,
+    bootstrap: str | None = None,
+    seed: int = 1,
+    nodes: int = 3,
+) -> Options:
+    return make_options(
+        name,
+        at_random=at_random,
+        bootstrap=bootstrap,
+        in_namespaces=False,
+        seed=seed,
+        nodes=nodes,
+        seconds=60,
+    )
 
 
 @pytest.mark.parametrize(
@@ -42,7 +59,9 @@ def options(name: str | None = None, at_random: bool = False, *, bootstrap: str 
         ("upgrade", "/nowhere/python", "--upgrade-from /nowhere/python is not a program"),
     ],
 )
-def test_an_upgrade_needs_another_release_and_its_scenario(name: str | None, python: str | None, says: str) -> None:
+def test_an_upgrade_needs_another_release_and_its_scenario(
+    name: str | None, python: str | None, says: str
+) -> None:
     with pytest.raises(InvalidArgument, match=says):
         make_options(
             name,
@@ -66,7 +85,12 @@ class TestScenarios:
             assert len(one.about) > 20
 
     def test_every_action_is_used_by_a_scenario(self) -> None:
-        used = {step.do for one in scenario.load_all().values() for part in one.rounds for step in part.steps}
+        used = {
+            step.do
+            for one in scenario.load_all().values()
+            for part in one.rounds
+            for step in part.steps
+        }
         assert used == set(scenario.ACTIONS)
 
     @pytest.mark.parametrize(
@@ -100,7 +124,11 @@ class TestScenarios:
     def test_the_same_seed_gives_the_same_rounds(self) -> None:
         def rounds(seed: int) -> list[scenario.Scenario]:
             scenarios = list(scenario.load_all().values())
-            return list(itertools.islice(scenario.random_rounds(scenarios, random.Random(seed), nodes=3), 20))
+            return list(
+                itertools.islice(
+                    scenario.random_rounds(scenarios, random.Random(seed), nodes=3), 20
+                )
+            )
 
         assert rounds(7) == rounds(7)
         assert rounds(7) != rounds(8)
@@ -130,8 +158,12 @@ class TestHistory:
         reader = HistoryReader(path)
         reader.read_new()  # There is no file yet.
         one, two = (Recorder(str(path), process=f"p{number}", number=number) for number in (1, 2))
-        first = one.invoke("send", partition="t-0", value=1, acks="all", ordered=True, idempotent=True)
-        second = two.invoke("send", partition="t-0", value=2, acks="all", ordered=True, idempotent=True)
+        first = one.invoke(
+            "send", partition="t-0", value=1, acks="all", ordered=True, idempotent=True
+        )
+        second = two.invoke(
+            "send", partition="t-0", value=2, acks="all", ordered=True, idempotent=True
+        )
         reader.read_new()
         one.end(first, "ok", offset=0)
         two.end(second, "info", error="_MSG_TIMED_OUT")
@@ -149,7 +181,20 @@ class TestHistory:
 
     def test_an_incomplete_line_is_read_later(self, tmp_path: Path) -> None:
         path = tmp_path / "history.jsonl"
-        line = json.dumps({"id": 1, "type": "invoke", "f": "send", "process": "p", "time_ns": 1, "partition": "t-0", "value": 1}) + "\n"
+        line = (
+            json.dumps(
+                {
+                    "id": 1,
+                    "type": "invoke",
+                    "f": "send",
+                    "process": "p",
+                    "time_ns": 1,
+                    "partition": "t-0",
+                    "value": 1,
+                }
+            )
+            + "\n"
+        )
         end = json.dumps({"id": 1, "type": "ok", "time_ns": 2, "offset": 0}) + "\n"
         reader = HistoryReader(path)
         path.write_text(line + end[:10], encoding="utf-8")
@@ -165,12 +210,16 @@ class TestFollowerReads:
 
     def statistics(self, *, broker: int, leader: int, received: int) -> str:
         """The parts of librdkafka's statistics that are used."""
-        partitions = {"0": {"broker": broker, "leader": leader, "rxmsgs": received}, "-1": {"broker": -1, "leader": -1, "rxmsgs": 0}}
+        partitions = {
+            "0": {"broker": broker, "leader": leader, "rxmsgs": received},
+            "-1": {"broker": -1, "leader": -1, "rxmsgs": 0},
+        }
         return json.dumps({"topics": {"t": {"partitions": partitions}}})
 
     def test_records_from_followers_are_counted_once(self) -> None:
         reads = FollowerReads("t", "rack-1")
-        for broker, received in ((2, 5), (2, 9), (1, 12), (1, 20), (1, 23)):  # 9 from the leader, 3 from an unknown node, 11 from the follower.
+        # 9 from the leader, 3 from an unknown node, 11 from the follower.
+        for broker, received in ((2, 5), (2, 9), (1, 12), (1, 20), (1, 23)):
             reads.update(self.statistics(broker=broker, leader=2, received=received))
         assert reads.take() == {"rack": "rack-1", "from_followers": {"t-0": (1, 11)}}
         reads.update(self.statistics(broker=1, leader=1, received=30))  # Node 1 is the leader now.
@@ -179,24 +228,40 @@ class TestFollowerReads:
     def test_statistics_before_the_first_read(self) -> None:
         FollowerReads("t", "rack-1").update(json.dumps({"topics": {}}))
 
-    def test_reads_by_rack_and_the_longest_time_without_reads(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_reads_by_rack_and_the_longest_time_without_reads(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         reads = RackReads()
         assert not reads.have_all_read(self.RACKS, ["t-0"], since_ns=1)
-        for time_ns, rack, followers in ((10, "rack-1", {"t-0": [1, 4]}), (20, "rack-2", {}), (30, "rack-1", {"t-1": [3, 2]})):
-            reads.take({"rack": rack, "time_ns": time_ns, "records": [["t-0", time_ns, 1]], "from_followers": followers})
+        for time_ns, rack, followers in (
+            (10, "rack-1", {"t-0": [1, 4]}),
+            (20, "rack-2", {}),
+            (30, "rack-1", {"t-1": [3, 2]}),
+        ):
+            reads.take(
+                {
+                    "rack": rack,
+                    "time_ns": time_ns,
+                    "records": [["t-0", time_ns, 1]],
+                    "from_followers": followers,
+                }
+            )
         assert reads.from_followers == 6
         assert reads.followers(since_ns=0) == {1: 1, 3: 1}
         assert reads.followers(since_ns=11) == {3: 1}
         assert reads.have_all_read(self.RACKS, ["t-0"], since_ns=20)
         assert not reads.have_all_read(self.RACKS, ["t-0"], since_ns=21)
         monkeypatch.setattr("time.monotonic_ns", lambda: 35)
-        assert reads.longest_silence_s(self.RACKS, ["t-0"], since_ns=1) == 20e-9  # Of rack 1, which read at 10 and 30.
+        # Of rack 1, which read at 10 and 30.
+        assert reads.longest_silence_s(self.RACKS, ["t-0"], since_ns=1) == 20e-9
         assert reads.longest_silence_s(self.RACKS, ["t-0"], since_ns=15) == 15e-9
 
     def test_only_scenarios_with_read_limits_use_racks(self) -> None:
         assert options("follower-reads").in_racks
         assert not options("kill-leader").in_racks
-        rounds = scenario.random_rounds(list(scenario.load_all().values()), random.Random(1), nodes=3)
+        rounds = scenario.random_rounds(
+            list(scenario.load_all().values()), random.Random(1), nodes=3
+        )
         assert not any(one.in_racks for one in itertools.islice(rounds, 100))
 
 
@@ -207,21 +272,48 @@ class TestCheckCommand:
 
     def sent(self) -> list[dict[str, object]]:
         return [
-            {"id": 1, "type": "invoke", "f": "send", "process": "p1", "time_ns": 1, "partition": "t-0", "value": 41, "acks": "all"},
+            {
+                "id": 1,
+                "type": "invoke",
+                "f": "send",
+                "process": "p1",
+                "time_ns": 1,
+                "partition": "t-0",
+                "value": 41,
+                "acks": "all",
+            },
             {"id": 1, "type": "ok", "time_ns": 2, "offset": 0},
         ]
 
     def read(self, *values: int) -> list[dict[str, object]]:
         return [
-            {"id": 2, "type": "invoke", "f": "final_read", "process": "r", "time_ns": 3, "partition": "t-0"},
-            {"id": 2, "type": "ok", "time_ns": 4, "records": [["t-0", offset, value] for offset, value in enumerate(values)]},
+            {
+                "id": 2,
+                "type": "invoke",
+                "f": "final_read",
+                "process": "r",
+                "time_ns": 3,
+                "partition": "t-0",
+            },
+            {
+                "id": 2,
+                "type": "ok",
+                "time_ns": 4,
+                "records": [["t-0", offset, value] for offset, value in enumerate(values)],
+            },
         ]
 
-    def test_a_clean_history_has_exit_status_0(self, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-        assert run(["chaos", "check", self.write(tmp_path / "h", *self.sent(), *self.read(41))]) == 0
+    def test_a_clean_history_has_exit_status_0(
+        self, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    ) -> None:
+        assert (
+            run(["chaos", "check", self.write(tmp_path / "h", *self.sent(), *self.read(41))]) == 0
+        )
         assert "no anomalies" in capsys.readouterr().out
 
-    def test_an_anomaly_is_printed_with_exit_status_1(self, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_an_anomaly_is_printed_with_exit_status_1(
+        self, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         path = self.write(tmp_path / "h", *self.sent(), *self.read())
         assert run(["chaos", "check", path]) == 1
         printed = capsys.readouterr().out
@@ -232,7 +324,9 @@ class TestCheckCommand:
         assert not found["clean"]
         assert [anomaly["kind"] for anomaly in found["anomalies"]] == ["lost_write"]
 
-    def test_an_invalid_history_gives_one_error_line(self, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_an_invalid_history_gives_one_error_line(
+        self, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         (tmp_path / "h").write_text("nonsense\n", encoding="utf-8")
         assert run(["chaos", "check", str(tmp_path / "h")]) == 1
         assert "line 1 is not a valid event" in capsys.readouterr().err
@@ -240,22 +334,33 @@ class TestCheckCommand:
 
     def test_list_prints_every_scenario(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert run(["chaos", "list", "--json"]) == 0
-        assert {item["name"] for item in json.loads(capsys.readouterr().out)} == set(scenario.load_all())
+        assert {item["name"] for item in json.loads(capsys.readouterr().out)} == set(
+            scenario.load_all()
+        )
 
 
 class TestCluster:
     def test_each_link_between_nodes_has_its_own_proxy(self, tmp_path: Path) -> None:
         cluster = ChaosCluster(3, directory=tmp_path, settings={"num.partitions": "7"}, seed=1)
         try:
-            files = {number: read_properties(tmp_path / f"node-{number}" / "server.properties") for number in (1, 2, 3)}
+            files = {
+                number: read_properties(tmp_path / f"node-{number}" / "server.properties")
+                for number in (1, 2, 3)
+            }
         finally:
             cluster.close()
-        voters = {number: dict(part.split("@") for part in pairs["controller.quorum.voters"].split(",")) for number, pairs in files.items()}
+        voters = {
+            number: dict(part.split("@") for part in pairs["controller.quorum.voters"].split(","))
+            for number, pairs in files.items()
+        }
         assert len({voters[source][str(target)] for source in voters for target in voters}) == 9
         for number, pairs in files.items():
             assert pairs["num.partitions"] == "7"
             assert f"CONTROLLER://{voters[number][str(number)]}" in pairs["listeners"]
-            listeners, advertised = (dict(item.split("://") for item in pairs[name].split(",")) for name in ("listeners", "advertised.listeners"))
+            listeners, advertised = (
+                dict(item.split("://") for item in pairs[name].split(","))
+                for name in ("listeners", "advertised.listeners")
+            )
             assert advertised["PLAINTEXT"] == listeners["PLAINTEXT"]
             assert advertised["INTERNAL"] != listeners["INTERNAL"]
 
@@ -267,12 +372,17 @@ class TestCluster:
             for name in ("synced-0", "loose-0", "__cluster_metadata-0"):
                 (data / name).mkdir()
                 (data / name / f"{0:020}.log").write_bytes(contents)
-            (data / "recovery-point-offset-checkpoint").write_text("0\n1\nsynced 0 5\n", encoding="utf-8")
+            (data / "recovery-point-offset-checkpoint").write_text(
+                "0\n1\nsynced 0 5\n", encoding="utf-8"
+            )
             assert recovery_points(data) == {"synced-0": 5}
             lines = cluster.damage(1)
         finally:
             cluster.close()
-        after = {name: (data / name / f"{0:020}.log").read_bytes() for name in ("synced-0", "loose-0", "__cluster_metadata-0")}
+        after = {
+            name: (data / name / f"{0:020}.log").read_bytes()
+            for name in ("synced-0", "loose-0", "__cluster_metadata-0")
+        }
         assert after["synced-0"] == contents
         assert after["loose-0"] != contents
         assert after["__cluster_metadata-0"].startswith(contents)
@@ -284,8 +394,24 @@ class TestPicture:
         timeline = Timeline(began_s=0.0)
         timeline.bands.append(Band("node 1", "down", "killed <1>", 2.0, 5.0))
         timeline.acknowledged = {0: 10, 1: 0, 2: 20}
-        timeline.sample(TopicView(1.0, 1, 1, frozenset({1, 2}), (PartitionView(1, 0, (1, 2), 2), PartitionView(2, 0, (2,), 2))))
-        timeline.sample(TopicView(2.0, 1, 1, frozenset({1, 2}), (PartitionView(1, 0, (1, 2), 2), PartitionView(2, 0, (2,), 2))))
+        timeline.sample(
+            TopicView(
+                1.0,
+                1,
+                1,
+                frozenset({1, 2}),
+                (PartitionView(1, 0, (1, 2), 2), PartitionView(2, 0, (2,), 2)),
+            )
+        )
+        timeline.sample(
+            TopicView(
+                2.0,
+                1,
+                1,
+                frozenset({1, 2}),
+                (PartitionView(1, 0, (1, 2), 2), PartitionView(2, 0, (2,), 2)),
+            )
+        )
         timeline.event("killed <1>")
         timeline.resumptions.append(Resumption("kill-leader", 3.0, 6.0, None))
         return timeline
@@ -302,8 +428,12 @@ class TestPicture:
 
     def test_the_report_is_one_self_contained_file(self, tmp_path: Path) -> None:
         send = histories.Operation(1, "send", "p<1>", 1, "ok", 2, {"partition": "t-0", "value": 4})
-        verdict = histories.Verdict((histories.Anomaly("lost_write", "4 is gone", (send,)),), 1, 1, 0)
-        outcome = Outcome(verdict, self.timeline(), ["too slow"], ("librdkafka",), tmp_path / "h", 0)
+        verdict = histories.Verdict(
+            (histories.Anomaly("lost_write", "4 is gone", (send,)),), 1, 1, 0
+        )
+        outcome = Outcome(
+            verdict, self.timeline(), ["too slow"], ("librdkafka",), tmp_path / "h", 0
+        )
         page = report.page(outcome, title="A <title>", seed=3)
         assert not outcome.passed
         assert "<svg" in page and "lost_write" in page and "too slow" in page and "never" in page

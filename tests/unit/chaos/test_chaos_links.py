@@ -49,14 +49,24 @@ class Echo:
 
 
 class Net:
-    """A server as node 2, with one proxy for node 1's controller link and one for all replication links."""
+    """A server as node 2, with one proxy for node 1's controller link and one for all replication
+    links.
+    """
 
     def __init__(self) -> None:
         self.links = Links(seed=1)
         self.echo = Echo()
         self.controller, self.replication = free_ports(2)
-        self.links.listen(port=self.controller, target_port=self.echo.port, target=2, kind=CONTROLLER, source=1)
-        self.links.listen(port=self.replication, target_port=self.echo.port, target=2, kind=REPLICATION, source=None)
+        self.links.listen(
+            port=self.controller, target_port=self.echo.port, target=2, kind=CONTROLLER, source=1
+        )
+        self.links.listen(
+            port=self.replication,
+            target_port=self.echo.port,
+            target=2,
+            kind=REPLICATION,
+            source=None,
+        )
 
     def dial(self, port: int, first: bytes = b"") -> socket.socket:
         connection = socket.create_connection((HOST, port))
@@ -144,8 +154,16 @@ def test_a_new_connection_waits_until_the_link_is_healed(net: Net) -> None:
 
 def test_the_client_id_of_the_first_request_tells_the_source(net: Net) -> None:
     net.links.cut([(1, 2)], kinds=[REPLICATION])
-    cut_off, free, stranger = frame("broker-1-fetcher"), frame("broker-3-fetcher"), frame("somebody")
-    with net.dial(net.replication, cut_off) as one, net.dial(net.replication, free) as three, net.dial(net.replication, stranger) as unknown:
+    cut_off, free, stranger = (
+        frame("broker-1-fetcher"),
+        frame("broker-3-fetcher"),
+        frame("somebody"),
+    )
+    with (
+        net.dial(net.replication, cut_off) as one,
+        net.dial(net.replication, free) as three,
+        net.dial(net.replication, stranger) as unknown,
+    ):
         assert receive(three, len(free)) == free
         assert receive(unknown, len(stranger)) == stranger
         assert is_quiet(one)

@@ -71,9 +71,16 @@ def net() -> Iterator[Namespaces]:
             process.communicate()
 
 
-def run_inside(net: Namespaces, node_id: int, program: str, *arguments: str) -> subprocess.Popen[str]:
+def run_inside(
+    net: Namespaces, node_id: int, program: str, *arguments: str
+) -> subprocess.Popen[str]:
     with net.inside(node_id):
-        process = subprocess.Popen([sys.executable, "-c", program, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        process = subprocess.Popen(
+            [sys.executable, "-c", program, *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
     assert process.stdout is not None
     assert process.stdout.readline() == "ready\n"
     return process
@@ -104,7 +111,9 @@ def test_a_cut_direction_delivers_nothing_until_it_is_healed(net: Namespaces) ->
 
 
 def test_controller_links_can_be_cut_alone(net: Namespaces) -> None:
-    controller, other = (run_inside(net, 1, TALK, address_of(2), str(port)) for port in (CONTROLLER_PORT, OTHER_PORT))
+    controller, other = (
+        run_inside(net, 1, TALK, address_of(2), str(port)) for port in (CONTROLLER_PORT, OTHER_PORT)
+    )
     net.cut([(1, 2), (2, 1)], kinds=[CONTROLLER])
     say(controller)
     say(other)

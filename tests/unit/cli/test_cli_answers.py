@@ -22,11 +22,19 @@ except ClientError as error:
 """
 )
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the input of a pipe can be looked at only on Linux")
+pytestmark = pytest.mark.skipif(
+    sys.platform != "linux", reason="the input of a pipe can be looked at only on Linux"
+)
 
 
 def shell(script: str) -> list[str]:
-    done = subprocess.run(["bash", "-c", script.replace("ASK", ASK)], capture_output=True, text=True, timeout=120, stdin=subprocess.DEVNULL)
+    done = subprocess.run(
+        ["bash", "-c", script.replace("ASK", ASK)],
+        capture_output=True,
+        text=True,
+        timeout=120,
+        stdin=subprocess.DEVNULL,
+    )
     assert done.returncode == 0 and not done.stderr, done.stderr
     return done.stdout.splitlines()
 
@@ -50,7 +58,16 @@ def test_a_no_stops_the_command(script: str) -> None:
 
 @pytest.mark.parametrize(
     "script",
-    ["echo y | ASK", "echo | ASK", "true | ASK", "ASK < /dev/null", "ASK <&-", "echo nothing | ASK", "sleep 1 | ASK", "echo n | ASK --yes"],
+    [
+        "echo y | ASK",
+        "echo | ASK",
+        "true | ASK",
+        "ASK < /dev/null",
+        "ASK <&-",
+        "echo nothing | ASK",
+        "sleep 1 | ASK",
+        "echo n | ASK --yes",
+    ],
 )
 def test_scripts_go_on(script: str) -> None:
     assert [line.split()[0] for line in shell(script)] == ["deleted"]
@@ -65,7 +82,10 @@ def test_a_loop_keeps_its_list(items: list[str], tmp_path: Path) -> None:
     listed.write_text("".join(f"{item}\n" for item in items))
     assert shell(f"cat {listed} | {loop}") == expected
     assert shell(f"{loop} < {listed}") == expected
-    assert shell(f"cat {listed} | while read -r item; do found=$(ASK $item | cat); echo $found; done") == expected
+    assert (
+        shell(f"cat {listed} | while read -r item; do found=$(ASK $item | cat); echo $found; done")
+        == expected
+    )
 
 
 def test_a_parent_that_answers_by_a_socket() -> None:
@@ -74,6 +94,8 @@ def test_a_parent_that_answers_by_a_socket() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         ours.sendall(b"n\n")
-        asked = subprocess.Popen(["bash", "-c", f"exec {ASK}"], stdin=theirs, stdout=subprocess.PIPE, text=True)
+        asked = subprocess.Popen(
+            ["bash", "-c", f"exec {ASK}"], stdin=theirs, stdout=subprocess.PIPE, text=True
+        )
         theirs.close()
         assert asked.communicate(timeout=120)[0] == "kept\n"

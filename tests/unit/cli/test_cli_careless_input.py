@@ -1,4 +1,6 @@
-"""Input of careless producers and users: it is shown safely, or refused, and the work does not grow faster than the input."""
+"""Input of careless producers and users: it is shown safely, or refused, and the work does not grow
+faster than the input.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,10 @@ from raftlog.records.text.csv_output import cell
 from raftlog.records.text.lines import Consumed, compile_format, records_of_lines
 from raftlog.text import exact_json, patterns
 
-CUT = json.dumps({"log": json.dumps([{"id": number} for number in range(20_000)])})[:190_000].encode()  # Quadratic work would take minutes.
+# Quadratic work would take minutes.
+CUT = json.dumps({"log": json.dumps([{"id": number} for number in range(20_000)])})[
+    :190_000
+].encode()
 
 
 def consumed(value: bytes) -> Consumed:
@@ -26,14 +31,30 @@ def consumed(value: bytes) -> Consumed:
 
 
 @pytest.mark.parametrize(
-    "first", [b'{"id": 0, "item": "te', b'{"id": 0, "items": [', b'{"id": 0, "item":', b"{", b'[{"id": 0', b'{"id" 0}', CUT], ids=len
+    "first",
+    [
+        b'{"id": 0, "item": "te',
+        b'{"id": 0, "items": [',
+        b'{"id": 0, "item":',
+        b"{",
+        b'[{"id": 0',
+        b'{"id" 0}',
+        CUT,
+    ],
+    ids=len,
 )
 @pytest.mark.parametrize("count", [1, 100])
 def test_a_broken_first_line_is_refused_alone(first: bytes, count: int) -> None:
     good, refused = [b'{"id": %d}' % number for number in range(count)], []
     lines = [line + b"\n" for line in (first, *good)]
     records = records_of_lines(
-        lines, key=None, key_separator=None, key_field="id", headers=[], partition=0, refuse=lambda line, _: refused.append(line)
+        lines,
+        key=None,
+        key_separator=None,
+        key_field="id",
+        headers=[],
+        partition=0,
+        refuse=lambda line, _: refused.append(line),
     )
     assert [record.value for record in records] == good
     assert refused == [first]
@@ -41,7 +62,9 @@ def test_a_broken_first_line_is_refused_alone(first: bytes, count: int) -> None:
 
 def test_whole_objects_on_lines_of_their_own_may_belong_to_a_document() -> None:
     lines = [b'{"id": 1, "items": [', *[b'{"a": 1}', b","] * 60, b'{"a": 1}', b"]}"]
-    (record,) = records_of_lines(lines, key=None, key_separator=None, key_field="id", headers=[], partition=0)
+    (record,) = records_of_lines(
+        lines, key=None, key_separator=None, key_field="id", headers=[], partition=0
+    )
     assert len(json.loads(record.value or b"")["items"]) == 61
 
 
@@ -53,7 +76,9 @@ def test_json_that_is_cut_off_is_shown() -> None:
 def test_indenting_does_not_multiply_the_size() -> None:
     deep = b"[" * 500 + b"1," * 50_000 + b"1" + b"]" * 500
     assert exact_json.indented(deep) == deep.replace(b",", b", ")
-    assert exact_json.indented(b'["' + b"[," * 5000 + b'"]').count(b"\n") == 2, "brackets in a string do not count"
+    assert exact_json.indented(b'["' + b"[," * 5000 + b'"]').count(b"\n") == 2, (
+        "brackets in a string do not count"
+    )
 
 
 @pytest.mark.parametrize(
@@ -72,14 +97,18 @@ def test_grep(pattern: str, value: bytes, is_found: bool) -> None:
     assert compile_filter(key=None, grep=pattern, where=None)(consumed(value)) is is_found
 
 
-@pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="this system has no timer that stops a search")
+@pytest.mark.skipif(
+    not hasattr(signal, "setitimer"), reason="this system has no timer that stops a search"
+)
 def test_a_search_with_backtracking_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(patterns, "SEARCH_S_MAX", 0.01)
     with pytest.raises(ClientError, match="orders-0, offset 7: --grep: the search takes more than"):
         compile_filter(key=None, grep=r"^(a+)+\1$", where=None)(consumed(b"a" * 60 + b"!"))
 
 
-@pytest.mark.parametrize("pattern", ["a{99999999999}", "(" * 5000 + ")" * 5000, "(?u)a", "(?L)(?a)a", "("], ids=len)
+@pytest.mark.parametrize(
+    "pattern", ["a{99999999999}", "(" * 5000 + ")" * 5000, "(?u)a", "(?L)(?a)a", "("], ids=len
+)
 def test_wrong_expressions(pattern: str) -> None:
     with pytest.raises(InvalidArgument, match="is not a regular expression"):
         compile_filter(key=None, grep=pattern, where=None)
@@ -87,18 +116,32 @@ def test_wrong_expressions(pattern: str) -> None:
 
 def test_where_says_what_it_leaves_out() -> None:
     notes: list[str] = []
-    assert not compile_filter(key=None, grep=None, where=["a=1"], note=notes.append)(consumed(b"[" * 50_000 + b"]" * 50_000))
-    assert notes == ["orders-0, offset 7 is left out: its JSON is nested too deeply to look at its fields"]
+    assert not compile_filter(key=None, grep=None, where=["a=1"], note=notes.append)(
+        consumed(b"[" * 50_000 + b"]" * 50_000)
+    )
+    assert notes == [
+        "orders-0, offset 7 is left out: its JSON is nested too deeply to look at its fields"
+    ]
 
 
 def test_no_part_of_a_cell_is_a_formula() -> None:
-    guarded = {"=1": "'=1", "a;=1+1": "a;'=1+1", " =1": "' =1", "a\n@b": "a\n'@b", 'a;"+1"': 'a;\'"+1"', "-1+1": "'-1+1", "\tx": "'\tx"}
+    guarded = {
+        "=1": "'=1",
+        "a;=1+1": "a;'=1+1",
+        " =1": "' =1",
+        "a\n@b": "a\n'@b",
+        'a;"+1"': 'a;\'"+1"',
+        "-1+1": "'-1+1",
+        "\tx": "'\tx",
+    }
     assert {text: cell(text) for text in guarded} == guarded
     for text in ("-1", "-1.5e3", "a=1", "a;-1;b", '{"a": -1}', "\n".join("a" * 5)):
         assert cell(text) == text
 
 
-def test_names_send_no_escape_codes_and_no_lines_into_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
+def test_names_send_no_escape_codes_and_no_lines_into_a_pipe(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     name = "a\x1b[2J\nb"
     print_table(["name"], [[name]])
     print_pairs({"name": name})
@@ -109,5 +152,12 @@ def test_names_send_no_escape_codes_and_no_lines_into_a_pipe(capsys: pytest.Capt
 
 
 def test_the_name_of_a_user_is_quoted_in_a_command() -> None:
-    assert shlex.split(allow_command("x;touch $(id)", "alter")) == ["raftlog", "acls", "allow", "x;touch $(id)", "alter", "--cluster"]
+    assert shlex.split(allow_command("x;touch $(id)", "alter")) == [
+        "raftlog",
+        "acls",
+        "allow",
+        "x;touch $(id)",
+        "alter",
+        "--cluster",
+    ]
     assert allow_command("-x", "alter") == "raftlog acls allow --cluster -- -x alter"

@@ -15,7 +15,9 @@ from raftlog.testing import Cluster
 
 
 @pytest.fixture
-def complete(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Callable[[str], list[str]]:
+def complete(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> Callable[[str], list[str]]:
     """The completions in bash for the last word of a line. Standard error must be empty."""
 
     def offer(line: str) -> list[str]:
@@ -38,17 +40,38 @@ def test_complete_commands_and_options(complete: Callable[[str], list[str]]) -> 
     assert complete("raftlog configs get client") == ["client-metrics"]
 
 
-def test_complete_names_from_the_cluster(complete: Callable[[str], list[str]], raftlog_cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_complete_names_from_the_cluster(
+    complete: Callable[[str], list[str]], raftlog_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(completion, "TIMEOUT_S", 30.0)  # Enough for a loaded machine.
     for name in ("orders", "orders-old", "payments"):
         raftlog_cluster.create_topic(name)
     at = f"raftlog -b {raftlog_cluster.bootstrap_servers}"
     assert complete(f"{at} topics describe ord") == ["orders", "orders-old"]
-    assert complete(f"raftlog topics delete -b {raftlog_cluster.bootstrap_servers} payments ord") == ["orders", "orders-old"]
+    assert complete(
+        f"raftlog topics delete -b {raftlog_cluster.bootstrap_servers} payments ord"
+    ) == ["orders", "orders-old"]
     session = ["-b", raftlog_cluster.bootstrap_servers, "--timeout", "60"]
-    assert run([*session, "groups", "reset-offsets", "billing", "-t", "orders", "--to-latest", "--execute"]) == 0
+    assert (
+        run(
+            [
+                *session,
+                "groups",
+                "reset-offsets",
+                "billing",
+                "-t",
+                "orders",
+                "--to-latest",
+                "--execute",
+            ]
+        )
+        == 0
+    )
     assert complete(f"{at} groups describe bi") == ["billing"]
-    assert complete(f"{at} configs get broker ") == [*map(str, sorted(raftlog_cluster.node_ids)), "default"]
+    assert complete(f"{at} configs get broker ") == [
+        *map(str, sorted(raftlog_cluster.node_ids)),
+        "default",
+    ]
     assert complete(f"{at} configs get topics pay") == ["payments"]
 
 
@@ -59,20 +82,31 @@ def test_complete_nothing_without_a_cluster(complete: Callable[[str], list[str]]
     assert complete("raftlog -b nonsense topics describe ") == []
 
 
-def test_completion_gives_up_if_the_cluster_does_not_answer(complete: Callable[[str], list[str]]) -> None:
+def test_completion_gives_up_if_the_cluster_does_not_answer(
+    complete: Callable[[str], list[str]],
+) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         started_s = time.monotonic()
         assert complete(f"raftlog -b 127.0.0.1:{silent.getsockname()[1]} groups describe ") == []
-        assert time.monotonic() - started_s < 20 * completion.TIMEOUT_S, "bounded, however loaded the machine"
+        assert time.monotonic() - started_s < 20 * completion.TIMEOUT_S, (
+            "bounded, however loaded the machine"
+        )
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_install_completion(shell: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+def test_install_completion(
+    shell: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr("shellingham.detect_shell", lambda: (shell, shell))  # Otherwise it looks for a shell among the parent processes.
+    # Otherwise it looks for a shell among the parent processes.
+    monkeypatch.setattr("shellingham.detect_shell", lambda: (shell, shell))
     for option in ("--show-completion", "--install-completion"):
         with pytest.raises(SystemExit) as ended:
             run([option])
         assert ended.value.code == 0
         assert "_RAFTLOG_COMPLETE" in capfd.readouterr().out or option == "--install-completion"
-    assert [path for path in tmp_path.rglob("*") if path.is_file() and "_RAFTLOG_COMPLETE" in path.read_text()]
+    assert [
+        path
+        for path in tmp_path.rglob("*")
+        if path.is_file() and "_RAFTLOG_COMPLETE" in path.read_text()
+    ]

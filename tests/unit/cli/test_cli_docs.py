@@ -4,17 +4,31 @@ import pytest
 from raftlog_cli.terminal import markdown
 from rich.console import Console
 
-TABLE = "| name | default | meaning |\n|---|---|---|\n| `a.rather.long.setting` | 100 | What it does. |\n| `b` | | Nothing. |\n"
+TABLE = (
+    "| name | default | meaning |\n|---|---|---|\n"
+    "| `a.rather.long.setting` | 100 | What it does. |\n| `b` | | Nothing. |\n"
+)
 
 
 @pytest.mark.parametrize(
     ("width", "lines"),
     [
         (60, ["name default meaning", "a.rather.long.setting 100 What it does.", "b Nothing."]),
-        (30, ["a.rather.long.setting", "default: 100 · meaning:", "What it does.", "b", "meaning: Nothing."]),
+        (
+            30,
+            [
+                "a.rather.long.setting",
+                "default: 100 · meaning:",
+                "What it does.",
+                "b",
+                "meaning: Nothing.",
+            ],
+        ),
     ],
 )
 def test_a_table_that_is_too_wide_is_a_list_with_whole_words(width, lines):
     shown = io.StringIO()
     Console(file=shown, width=width).print(markdown.Page(TABLE))
-    assert [" ".join(line.split()) for line in shown.getvalue().splitlines() if line.strip(" ─")] == lines
+    assert [
+        " ".join(line.split()) for line in shown.getvalue().splitlines() if line.strip(" ─")
+    ] == lines

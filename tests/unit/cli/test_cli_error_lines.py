@@ -16,7 +16,9 @@ NESTED = b'{"x":' + b"[" * 100_000
 
 def test_spaces_in_a_command_stay(capsys: pytest.CaptureFixture[str]) -> None:
     print_error("failed:\r\n\n   run: raftlog disk accept '/my  disk\u00a0a'\n")
-    assert capsys.readouterr().err == "raftlog: failed: run: raftlog disk accept '/my  disk\u00a0a'\n"
+    assert (
+        capsys.readouterr().err == "raftlog: failed: run: raftlog disk accept '/my  disk\u00a0a'\n"
+    )
 
 
 def test_a_deeply_nested_record_of_the_last_start_is_damaged(tmp_path: Path) -> None:
@@ -26,7 +28,9 @@ def test_a_deeply_nested_record_of_the_last_start_is_damaged(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("content", [NESTED, b"[]"], ids=["nested", "list"])
-def test_dump_calls_such_a_file_damaged(tmp_path: Path, capsys: pytest.CaptureFixture[str], content: bytes) -> None:
+def test_dump_calls_such_a_file_damaged(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], content: bytes
+) -> None:
     (tmp_path / "aside.json").write_bytes(content)
     assert run(["log", "dump", str(tmp_path / "aside.json")]) == 1
     assert "damaged at byte 0" in capsys.readouterr().err

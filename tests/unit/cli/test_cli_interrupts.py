@@ -74,7 +74,9 @@ sys.meta_path.insert(0, Finder())
 from raftlog_cli.__main__ import main
 main()
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120)
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=120
+    )
     assert (done.returncode, done.stdout, done.stderr) == (130, "", "")
 
 
@@ -99,13 +101,33 @@ main()
 def test_a_node_that_is_loading_does_not_lose_a_signal(tmp_path: Path, module: str) -> None:
     config = tmp_path / "server.properties"
     config.write_text(
-        f"node.id=1\ncontroller.quorum.voters=1@127.0.0.1:2\nlisteners=PLAINTEXT://127.0.0.1:1,CONTROLLER://127.0.0.1:2\nlog.dirs={tmp_path}"
+        "node.id=1\ncontroller.quorum.voters=1@127.0.0.1:2\n"
+        f"listeners=PLAINTEXT://127.0.0.1:1,CONTROLLER://127.0.0.1:2\nlog.dirs={tmp_path}"
     )
-    done = subprocess.run([sys.executable, "-c", DROPPING, module, "start", "-c", config], capture_output=True, text=True, timeout=WAIT_S)
+    done = subprocess.run(
+        [sys.executable, "-c", DROPPING, module, "start", "-c", config],
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+    )
     assert done.returncode == 0 and "stopping on a signal before the start" in done.stderr
 
 
 def test_up_does_not_lose_a_signal_while_it_is_loading(tmp_path: Path) -> None:
-    up = ["up", "--no-console", "--nodes", "1", "--base-port", str(free_ports(3)[0]), "--dir", str(tmp_path)]
-    done = subprocess.run([sys.executable, "-c", DROPPING, "raftlog.local.up.up", *up], capture_output=True, text=True, timeout=WAIT_S)
+    up = [
+        "up",
+        "--no-console",
+        "--nodes",
+        "1",
+        "--base-port",
+        str(free_ports(3)[0]),
+        "--dir",
+        str(tmp_path),
+    ]
+    done = subprocess.run(
+        [sys.executable, "-c", DROPPING, "raftlog.local.up.up", *up],
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+    )
     assert (done.returncode, done.stdout) == (130, "")

@@ -36,7 +36,14 @@ def test_the_version(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_help_has_examples_and_no_names_of_python_types(capsys: pytest.CaptureFixture[str]) -> None:
-    for arguments in (["consume"], ["produce"], ["up"], ["topics", "create"], ["configs", "set"], ["groups", "reset-offsets"]):
+    for arguments in (
+        ["consume"],
+        ["produce"],
+        ["up"],
+        ["topics", "create"],
+        ["configs", "set"],
+        ["groups", "reset-offsets"],
+    ):
         assert run([*arguments, "--help"]) == 0
         shown = capsys.readouterr().out
         assert not re.search(r"<\w", shown), shown
@@ -118,14 +125,32 @@ def test_help_has_examples_and_no_names_of_python_types(capsys: pytest.CaptureFi
         ["topics", "reassign", "t", "-r", "1", "--save-current", "x.json"],
         ["certificates", "issue", "-c", "x.properties", "--host", "west:9092"],
         *(
-            ["quorum", "init", "--dir", "x", "--node-id", "2", "--voters", "1@north:1,2@south:1,3@east:1", *options]
-            for options in (["--listener", "east:2"], ["--listener", "south:1"], ["--set", "node.id=3"], ["--controller", "south:2"])
+            [
+                "quorum",
+                "init",
+                "--dir",
+                "x",
+                "--node-id",
+                "2",
+                "--voters",
+                "1@north:1,2@south:1,3@east:1",
+                *options,
+            ]
+            for options in (
+                ["--listener", "east:2"],
+                ["--listener", "south:1"],
+                ["--set", "node.id=3"],
+                ["--controller", "south:2"],
+            )
         ),
         ["quorum", "init", "--node-id", "1"],
     ],
 )
 def test_wrong_usage_gives_one_line_and_exit_status_2(
-    arguments: list[str], capsys: pytest.CaptureFixture[str], closed_port: int, monkeypatch: pytest.MonkeyPatch
+    arguments: list[str],
+    capsys: pytest.CaptureFixture[str],
+    closed_port: int,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", f"127.0.0.1:{closed_port}")
     assert run(["--timeout", "0", *arguments]) == 2
@@ -164,18 +189,39 @@ def test_wrong_usage_gives_one_line_and_exit_status_2(
         ["topics", "reassign"],
     ],
 )
-def test_the_error_for_an_unreachable_cluster(arguments: list[str], capsys: pytest.CaptureFixture[str], closed_port: int) -> None:
+def test_the_error_for_an_unreachable_cluster(
+    arguments: list[str], capsys: pytest.CaptureFixture[str], closed_port: int
+) -> None:
     servers = f"127.0.0.1:{closed_port},localhost:{closed_port}"
     assert run([*arguments, "-b", servers, "--timeout", "0.2"]) == 3
     line = one_line(capsys.readouterr().err)
-    assert f"tried 127.0.0.1:{closed_port} (connection refused), localhost:{closed_port} (connection refused)" in line
+    assert (
+        f"tried 127.0.0.1:{closed_port} (connection refused), "
+        f"localhost:{closed_port} (connection refused)"
+    ) in line
     assert "after 0." in line
 
 
-def test_options_after_the_command_take_precedence(capsys: pytest.CaptureFixture[str], closed_port: int) -> None:
+def test_options_after_the_command_take_precedence(
+    capsys: pytest.CaptureFixture[str], closed_port: int
+) -> None:
     assert run(["-b", f"127.0.0.1:{closed_port}", "--timeout", "0.1", "topics", "list"]) == 3
     assert f"127.0.0.1:{closed_port}" in capsys.readouterr().err
-    assert run(["-b", f"localhost:{closed_port}", "topics", "list", "-b", f"127.0.0.1:{closed_port}", "--timeout", "0.1"]) == 3
+    assert (
+        run(
+            [
+                "-b",
+                f"localhost:{closed_port}",
+                "topics",
+                "list",
+                "-b",
+                f"127.0.0.1:{closed_port}",
+                "--timeout",
+                "0.1",
+            ]
+        )
+        == 3
+    )
     assert f"tried 127.0.0.1:{closed_port}" in capsys.readouterr().err
 
 
@@ -184,23 +230,63 @@ def test_help_has_exit_status_0(capsys: pytest.CaptureFixture[str]) -> None:
     assert "--from-beginning" in capsys.readouterr().out
 
 
-def test_quorum_init_writes_the_files_of_a_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_quorum_init_writes_the_files_of_a_node(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     voters = "1@127.0.0.1:9095,2@127.0.0.1:9096"
-    assert run(["quorum", "init", "--node-id", "1", "--voters", voters, "--dir", str(tmp_path / "1"), "--json"]) == 0
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--node-id",
+                "1",
+                "--voters",
+                voters,
+                "--dir",
+                str(tmp_path / "1"),
+                "--json",
+            ]
+        )
+        == 0
+    )
     first = json.loads(capsys.readouterr().out)
-    assert read_properties(tmp_path / "1" / "server.properties")["listeners"] == "PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9095"
-    assert run(["quorum", "init", "--voters", voters, "--node-id", "3", "--dir", str(tmp_path / "3")]) == 2
+    assert (
+        read_properties(tmp_path / "1" / "server.properties")["listeners"]
+        == "PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9095"
+    )
+    assert (
+        run(["quorum", "init", "--voters", voters, "--node-id", "3", "--dir", str(tmp_path / "3")])
+        == 2
+    )
     assert "add its --cluster-id" in one_line(capsys.readouterr().err)
-    again = ["quorum", "init", "--voters", voters, "--cluster-id", first["cluster_id"], "--listener", "127.0.0.1:9192", "--set", "num.partitions=7"]
+    again = [
+        "quorum",
+        "init",
+        "--voters",
+        voters,
+        "--cluster-id",
+        first["cluster_id"],
+        "--listener",
+        "127.0.0.1:9192",
+        "--set",
+        "num.partitions=7",
+    ]
     assert run([*again, "--node-id", "3", "--dir", str(tmp_path / "3")]) == 0
     assert f"raftlog start -c {tmp_path / '3' / 'server.properties'}" in capsys.readouterr().out
     third = read_properties(tmp_path / "3" / "server.properties")
-    assert (third["process.roles"], third["listeners"], third["num.partitions"]) == ("broker", "PLAINTEXT://127.0.0.1:9192", "7")
+    assert (third["process.roles"], third["listeners"], third["num.partitions"]) == (
+        "broker",
+        "PLAINTEXT://127.0.0.1:9192",
+        "7",
+    )
     meta = read_properties(tmp_path / "3" / "data" / "meta.properties")
     assert (meta["version"], meta["cluster.id"], meta["node.id"]) == ("1", first["cluster_id"], "3")
 
 
-def test_quorum_init_does_not_overwrite_a_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_quorum_init_does_not_overwrite_a_node(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     base = ["quorum", "init", "--voters", "1@127.0.0.1:9095", "--dir", str(tmp_path)]
     assert run([*base, "--node-id", "1", "--set", "no.such=1"]) == 1
     assert one_line(capsys.readouterr().err) == "raftlog: unknown setting 'no.such'\n"
@@ -233,16 +319,38 @@ def test_up_takes_the_broker_id_that_nodes_ignore(tmp_path: Path) -> None:
 
 def test_up_for_other_machines(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["up", "--dir", str(tmp_path / "open"), "--host", "0.0.0.0"]) == 2
-    assert "everybody who reaches this machine would have access" in one_line(capsys.readouterr().err)
-    assert run(["up", "--dir", str(tmp_path / "open"), "--set", "metrics.listener=127.0.0.1:33900"]) == 2
+    assert "everybody who reaches this machine would have access" in one_line(
+        capsys.readouterr().err
+    )
+    assert (
+        run(["up", "--dir", str(tmp_path / "open"), "--set", "metrics.listener=127.0.0.1:33900"])
+        == 2
+    )
     assert "would be the same for all nodes" in one_line(capsys.readouterr().err)
-    assert run(["up", "--dir", str(tmp_path / "open"), "--host", "0.0.0.0", "--secure", "--advertise", "no.such.invalid"]) == 2
+    assert (
+        run(
+            [
+                "up",
+                "--dir",
+                str(tmp_path / "open"),
+                "--host",
+                "0.0.0.0",
+                "--secure",
+                "--advertise",
+                "no.such.invalid",
+            ]
+        )
+        == 2
+    )
     assert "this machine can't resolve 'no.such.invalid'" in one_line(capsys.readouterr().err)
     place = place_of("0.0.0.0", "kafka.example.com", is_protected=True)
     prepare(tmp_path, [1, 2], 9092, place, None)
     settings = read_properties(tmp_path / "node-2" / "server.properties")
     assert settings["listeners"] == "PLAINTEXT://0.0.0.0:9093,CONTROLLER://127.0.0.1:9095"
-    assert (settings["advertised.listeners"], settings["metrics.listener"]) == ("PLAINTEXT://kafka.example.com:9093", "0.0.0.0:9097")
+    assert (settings["advertised.listeners"], settings["metrics.listener"]) == (
+        "PLAINTEXT://kafka.example.com:9093",
+        "0.0.0.0:9097",
+    )
     assert client_address(tmp_path, 2) == ("kafka.example.com", 9093)
 
 
@@ -252,7 +360,9 @@ def test_up_keeps_a_cluster_durable(tmp_path: Path) -> None:
     before = read_properties(tmp_path / "node-2" / "server.properties")
     make_durable(tmp_path, [1, 2])
     prepare(tmp_path, [1, 2], None, place, None)  # The next start, perhaps without the option.
-    assert read_properties(tmp_path / "node-2" / "server.properties") == before | {"log.flush.interval.messages": "1"}
+    assert read_properties(tmp_path / "node-2" / "server.properties") == before | {
+        "log.flush.interval.messages": "1"
+    }
 
 
 def test_up_says_how_the_other_commands_find_the_cluster() -> None:
@@ -261,18 +371,47 @@ def test_up_says_how_the_other_commands_find_the_cluster() -> None:
     assert export_of("127.0.0.1:9192", {}) == "export KAFKA_BOOTSTRAP_SERVERS=127.0.0.1:9192"
     assert export_of("127.0.0.1:9192", {"KAFKA_BOOTSTRAP_SERVERS": "127.0.0.1:9192"}) is None
     assert export_of("127.0.0.1:9092", config) == "unset RAFTLOG_CLIENT_CONFIG"
-    assert export_of("127.0.0.1:9192", config) == "unset RAFTLOG_CLIENT_CONFIG; export KAFKA_BOOTSTRAP_SERVERS=127.0.0.1:9192"
+    assert (
+        export_of("127.0.0.1:9192", config)
+        == "unset RAFTLOG_CLIENT_CONFIG; export KAFKA_BOOTSTRAP_SERVERS=127.0.0.1:9192"
+    )
 
 
-def test_the_printed_commands_prepare_the_other_nodes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093,2@127.0.0.2:9093", "--dir", str(tmp_path / "node-1")]) == 0
-    (command,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("  raftlog quorum ")]
+def test_the_printed_commands_prepare_the_other_nodes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--node-id",
+                "1",
+                "--voters",
+                "1@127.0.0.1:9093,2@127.0.0.2:9093",
+                "--dir",
+                str(tmp_path / "node-1"),
+            ]
+        )
+        == 0
+    )
+    (command,) = [
+        line
+        for line in capsys.readouterr().out.splitlines()
+        if line.startswith("  raftlog quorum ")
+    ]
     assert run(shlex.split(command)[1:]) == 0
     assert "prepare the other" not in capsys.readouterr().out
-    assert '["127.0.0.1:9404", "127.0.0.2:9404"]' in (tmp_path / "node-2" / "prometheus.yml").read_text()
+    assert (
+        '["127.0.0.1:9404", "127.0.0.2:9404"]'
+        in (tmp_path / "node-2" / "prometheus.yml").read_text()
+    )
     settings = read_properties(tmp_path / "node-2" / "server.properties")
     assert settings["listeners"] == "PLAINTEXT://127.0.0.2:9092,CONTROLLER://127.0.0.2:9093"
-    assert (settings["default.replication.factor"], settings["offsets.topic.replication.factor"]) == ("2", "2")
+    assert (
+        settings["default.replication.factor"],
+        settings["offsets.topic.replication.factor"],
+    ) == ("2", "2")
 
 
 def test_up_refuses_fewer_nodes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -285,14 +424,30 @@ def test_up_refuses_fewer_nodes(tmp_path: Path, capsys: pytest.CaptureFixture[st
         assert len(before) == 4
         FirstStart(tmp_path).done()
         assert run(["up", "--nodes", "1", "--dir", str(tmp_path)]) == 2
-        assert "has 2 nodes, not 1; to remove one, run `raftlog cluster decommission 2`" in capsys.readouterr().err
+        assert (
+            "has 2 nodes, not 1; to remove one, run `raftlog cluster decommission 2`"
+            in capsys.readouterr().err
+        )
         assert run(["up", "--dir", str(tmp_path)]) == 1
-        assert run(["up", "--nodes", "3", "--dir", str(tmp_path)]) == 1, "a port is in use, so nothing is added"
+        assert run(["up", "--nodes", "3", "--dir", str(tmp_path)]) == 1, (
+            "a port is in use, so nothing is added"
+        )
     assert {path: path.read_text() for path in tmp_path.rglob("*.properties")} == before
 
 
-def test_a_missing_meta_properties_is_not_replaced(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    arguments = ["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(tmp_path)]
+def test_a_missing_meta_properties_is_not_replaced(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    arguments = [
+        "quorum",
+        "init",
+        "--node-id",
+        "1",
+        "--voters",
+        "1@127.0.0.1:9093",
+        "--dir",
+        str(tmp_path),
+    ]
     (tmp_path / "data" / "orders-0").mkdir(parents=True)
     assert run(arguments) == 1
     assert "meta.properties is missing, but" in one_line(capsys.readouterr().err)
@@ -300,30 +455,64 @@ def test_a_missing_meta_properties_is_not_replaced(tmp_path: Path, capsys: pytes
     assert run(arguments) == 0
 
 
-def test_a_wrong_setting_is_reported_with_its_source(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    assert run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(tmp_path)]) == 0
+def test_a_wrong_setting_is_reported_with_its_source(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--node-id",
+                "1",
+                "--voters",
+                "1@127.0.0.1:9093",
+                "--dir",
+                str(tmp_path),
+            ]
+        )
+        == 0
+    )
     capsys.readouterr()
     config = tmp_path / "server.properties"
     start = ["start", "-c", str(config)]
     assert run([*start, "--set", "num.partition=3"]) == 2
-    assert one_line(capsys.readouterr().err) == "raftlog: --set: unknown setting 'num.partition' (did you mean 'num.partitions'?)\n"
+    assert (
+        one_line(capsys.readouterr().err)
+        == "raftlog: --set: unknown setting 'num.partition' (did you mean 'num.partitions'?)\n"
+    )
     monkeypatch.setenv("RAFTLOG_NUM_PARTITIONS", "many")
     assert run(start) == 2
     assert one_line(capsys.readouterr().err).startswith("raftlog: a RAFTLOG_… variable: ")
     monkeypatch.delenv("RAFTLOG_NUM_PARTITIONS")
     config.write_text(config.read_text() + "num.partition=3\n")
     assert run(start) == 2
-    assert one_line(capsys.readouterr().err) == f"raftlog: {config}: unknown setting 'num.partition' (did you mean 'num.partitions'?)\n"
+    assert (
+        one_line(capsys.readouterr().err)
+        == f"raftlog: {config}: unknown setting 'num.partition' (did you mean 'num.partitions'?)\n"
+    )
 
 
-def test_common_options_work_before_and_after_the_command(tmp_path: Path, closed_port: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_common_options_work_before_and_after_the_command(
+    tmp_path: Path, closed_port: int, capsys: pytest.CaptureFixture[str]
+) -> None:
     server, config = f"127.0.0.1:{closed_port}", tmp_path / "client.properties"
     config.write_text("bootstrap.servers=127.0.0.1:1\n")
-    options = ["-b", server, "--client-config", str(config), "--timeout", "0.1"]  # -b overrides the file, wherever it is.
-    for command in (["topics", "create", "t", "-c", "retention.ms=1"], ["topics", "list"], ["cluster", "features"], ["acls", "list"]):
+    # -b overrides the file, wherever it is.
+    options = ["-b", server, "--client-config", str(config), "--timeout", "0.1"]
+    for command in (
+        ["topics", "create", "t", "-c", "retention.ms=1"],
+        ["topics", "list"],
+        ["cluster", "features"],
+        ["acls", "list"],
+    ):
         for before in range(len(options) // 2 + 1):
             for between in range(before, len(options) // 2 + 1):
-                first, second, third = options[: 2 * before], options[2 * before : 2 * between], options[2 * between :]
+                first, second, third = (
+                    options[: 2 * before],
+                    options[2 * before : 2 * between],
+                    options[2 * between :],
+                )
                 assert run([*first, command[0], *second, *command[1:], *third]) == 3
                 assert f"tried {server}" in one_line(capsys.readouterr().err)
     for local in (["up", "--nodes", "0"], ["start"], ["log", "dump"]):

@@ -12,7 +12,13 @@ from raftlog.client.errors import InvalidArgument
 
 
 def test_seconds() -> None:
-    assert [parse_seconds(text) for text in ("5", "0.5", "500ms", "2m", " 1_000 ")] == [5, 0.5, 0.5, 120, 1000]
+    assert [parse_seconds(text) for text in ("5", "0.5", "500ms", "2m", " 1_000 ")] == [
+        5,
+        0.5,
+        0.5,
+        120,
+        1000,
+    ]
     for text in ("nan", "inf", "-1", "x", "", "1,5", "1e99"):
         with pytest.raises(typer.BadParameter):
             parse_seconds(text)
@@ -21,15 +27,23 @@ def test_seconds() -> None:
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["topics", "create", "t", "-p", "3000000000"], "'3000000000' is out of range: the maximum is 2147483647"),
+        (
+            ["topics", "create", "t", "-p", "3000000000"],
+            "'3000000000' is out of range: the maximum is 2147483647",
+        ),
         (["topics", "create", "t", "-r", "70000"], "the maximum is 32767"),
         (["topics", "create", "t", "-p", "1,000"], "write 1000 or 1"),
-        (["topics", "create", "t", "-c", "segment.bytes=10MB"], "segment.bytes: '10MB' may be 10000000 or 10485760 bytes"),
+        (
+            ["topics", "create", "t", "-c", "segment.bytes=10MB"],
+            "segment.bytes: '10MB' may be 10000000 or 10485760 bytes",
+        ),
         (["produce", "t", "--rate", "nan"], "out of range"),
         (["--timeout", "5x", "topics", "list"], "'5x' is not like 90s"),
     ],
 )
-def test_refused_numbers(arguments: list[str], reason: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_refused_numbers(
+    arguments: list[str], reason: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run(arguments) == 2
     assert reason in capsys.readouterr().err
 

@@ -12,7 +12,17 @@ from raftlog_cli.terminal.output import print_rows
 
 from raftlog.admin.arguments import past_timestamp
 from raftlog.admin.groups import STATES
-from raftlog.admin.queries.configs import APPEND, DELETE, SET, SUBTRACT, Change, Resource, parse_change, parse_changes, parse_resource
+from raftlog.admin.queries.configs import (
+    APPEND,
+    DELETE,
+    SET,
+    SUBTRACT,
+    Change,
+    Resource,
+    parse_change,
+    parse_changes,
+    parse_resource,
+)
 from raftlog.admin.queries.groups import parse_assignment
 from raftlog.admin.queries.names import kafka_names, state_name
 from raftlog.admin.queries.offsets import OFFSET_MAX, OffsetChoice
@@ -28,7 +38,11 @@ METADATA = 3
 
 def metadata() -> object:
     topics = [
-        {"name": name, "is_internal": name.startswith("__"), "partitions": [{"partition_index": number} for number in range(count)]}
+        {
+            "name": name,
+            "is_internal": name.startswith("__"),
+            "partitions": [{"partition_index": number} for number in range(count)],
+        }
         for name, count in (("orders", 3), ("orders-old", 1), ("__consumer_offsets", 2))
     ]
     topics.append({"name": "secret", "error_code": 29, "partitions": []})
@@ -39,13 +53,25 @@ def test_choose_partitions() -> None:
     assert parse_choice("orders") == Choice("orders")
     assert parse_choice("orders:3,0-1,3") == Choice("orders", (3, 0, 1))
     found = metadata()
-    assert [str(key) for key in choose_partitions(found, [])] == ["orders-0", "orders-1", "orders-2", "orders-old-0"]
-    assert [str(key) for key in choose_partitions(found, [Choice("orders", (1,)), Choice("*old"), Choice("orders", (1,))])] == [
+    assert [str(key) for key in choose_partitions(found, [])] == [
+        "orders-0",
+        "orders-1",
+        "orders-2",
+        "orders-old-0",
+    ]
+    assert [
+        str(key)
+        for key in choose_partitions(
+            found, [Choice("orders", (1,)), Choice("*old"), Choice("orders", (1,))]
+        )
+    ] == [
         "orders-1",
         "orders-old-0",
     ]
     assert len(choose_partitions(found, [], internal=True)) == 6
-    assert [str(key) for key in choose_partitions(found, [Choice("__consumer_offsets", (1,))])] == ["__consumer_offsets-1"]
+    assert [str(key) for key in choose_partitions(found, [Choice("__consumer_offsets", (1,))])] == [
+        "__consumer_offsets-1"
+    ]
     for choice, problem in (
         (Choice("secret"), "topic authorization failed"),
         (Choice("x*"), "no such topic"),
@@ -55,7 +81,20 @@ def test_choose_partitions() -> None:
             choose_partitions(found, [choice])
 
 
-@pytest.mark.parametrize("text", ["", ":1", "orders:", "orders:x", "orders:2-1", "orders:1-", "orders:-1", "orders:0-9999999", "orders:1,,2"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        ":1",
+        "orders:",
+        "orders:x",
+        "orders:2-1",
+        "orders:1-",
+        "orders:-1",
+        "orders:0-9999999",
+        "orders:1,,2",
+    ],
+)
 def test_invalid_partitions(text: str) -> None:
     with pytest.raises(InvalidArgument):
         parse_choice(text)
@@ -82,7 +121,9 @@ def test_times_and_durations() -> None:
 
 
 def test_a_deletion_before_a_number_in_the_future_is_refused() -> None:
-    assert past_timestamp("2023-11-14T22:13:20.009Z", "--before", instead="--all") == 1_700_000_000_009
+    assert (
+        past_timestamp("2023-11-14T22:13:20.009Z", "--before", instead="--all") == 1_700_000_000_009
+    )
     assert past_timestamp("now", "--before", instead="--all") <= time.time() * 1000
     assert past_timestamp("2099-01-01T00:00Z", "--before", instead="--all") == 4_070_908_800_000
     with pytest.raises(InvalidArgument, match=r"in the future .* would delete all records"):
@@ -104,10 +145,21 @@ def test_changes_of_configs() -> None:
 def test_parse_resources() -> None:
     assert parse_resource("topics", "orders") == Resource("topic", "orders")
     everyone = parse_resource("broker", "default")
-    assert (everyone.name, everyone.node_id, everyone.fields, str(everyone)) == ("", None, {"type": "broker", "name": "default"}, "all brokers")
+    assert (everyone.name, everyone.node_id, everyone.fields, str(everyone)) == (
+        "",
+        None,
+        {"type": "broker", "name": "default"},
+        "all brokers",
+    )
     assert parse_resource("brokers", "3").node_id == 3
     assert parse_resource("client-metrics", "m") == Resource("client-metrics", "m")
-    for kind, name in (("user", "x"), ("broker", "x"), ("broker-logger", "default"), ("topic", ""), ("group", "")):
+    for kind, name in (
+        ("user", "x"),
+        ("broker", "x"),
+        ("broker-logger", "default"),
+        ("topic", ""),
+        ("group", ""),
+    ):
         with pytest.raises(InvalidArgument):
             parse_resource(kind, name)
 
@@ -137,7 +189,9 @@ def test_the_new_offset_is_the_end_if_all_records_are_older() -> None:
 
 def test_names_of_states() -> None:
     assert state_name("PreparingRebalance") == "preparing rebalance"
-    assert kafka_names(["preparing-rebalance", "Stable", "completing rebalance"], STATES, "--state") == [
+    assert kafka_names(
+        ["preparing-rebalance", "Stable", "completing rebalance"], STATES, "--state"
+    ) == [
         "PreparingRebalance",
         "Stable",
         "CompletingRebalance",
@@ -157,8 +211,17 @@ def test_replica_assignments() -> None:
 
 
 def test_tables_and_texts(capsys: pytest.CaptureFixture[str]) -> None:
-    assert [size_text(size) for size in (0, 1023, 1536, 1 << 30, 1 << 50)] == ["0 B", "1023 B", "1.5 KiB", "1.0 GiB", "1024.0 TiB"]
+    assert [size_text(size) for size in (0, 1023, 1536, 1 << 30, 1 << 50)] == [
+        "0 B",
+        "1023 B",
+        "1.5 KiB",
+        "1.0 GiB",
+        "1024.0 TiB",
+    ]
     assert (counted(1, "move"), counted(1200, "move")) == ("1 move", "1,200 moves")
-    assert documentation_text("See <a href='x'>this</a> &amp; that, if a &lt; b.") == "    See this & that, if a < b."
+    assert (
+        documentation_text("See <a href='x'>this</a> &amp; that, if a &lt; b.")
+        == "    See this & that, if a < b."
+    )
     print_rows(["a_b", "c"], [{"a_b": (1, 2), "c": None, "d": 0}, {"a_b": (), "c": 10}])
     assert capsys.readouterr().out == "A B   C\n1,2   -\n-    10\n"

@@ -24,7 +24,16 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.parametrize(
     "line",
-    ["up --dir", "start -c", "sink --delta", "sink --iceberg", "sql --output", "produce --file", "produce --client-config", "log dump files"],
+    [
+        "up --dir",
+        "start -c",
+        "sink --delta",
+        "sink --iceberg",
+        "sql --output",
+        "produce --file",
+        "produce --client-config",
+        "log dump files",
+    ],
 )
 def test_a_tilde_is_the_home_directory(home: Path, line: str) -> None:
     *names, flag = line.split()
@@ -32,12 +41,32 @@ def test_a_tilde_is_the_home_directory(home: Path, line: str) -> None:
     for name in names:
         command = command.commands[name]
     (parameter,) = (parameter for parameter in command.params if flag in parameter.opts)
-    read = {value: Path(parameter.type.convert(value, parameter, None)) for value in ("~", "~/x", "./~/x", "~x")}
+    read = {
+        value: Path(parameter.type.convert(value, parameter, None))
+        for value in ("~", "~/x", "./~/x", "~x")
+    }
     assert read == {"~": home, "~/x": home / "x", "./~/x": Path("~/x"), "~x": Path("~x")}
 
 
-def test_a_folder_named_tilde_is_not_created_but_still_found(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:2", "--listener", "127.0.0.1:1", "--dir=~/one"]) == 0
+def test_a_folder_named_tilde_is_not_created_but_still_found(
+    home: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--node-id",
+                "1",
+                "--voters",
+                "1@127.0.0.1:2",
+                "--listener",
+                "127.0.0.1:1",
+                "--dir=~/one",
+            ]
+        )
+        == 0
+    )
     assert (home / "one/server.properties").exists() and not Path("~").exists()
     Path("~/old").mkdir(parents=True)
     assert run(["status", "--dir=~/old"]) == 1
@@ -62,4 +91,7 @@ def test_a_directory_is_called_one_also_on_windows(tmp_path: Path) -> None:
 
 def test_the_scripts_of_kafka_are_those_of_the_system() -> None:
     assert PosixShell().kafka_script("kafka-server-start") == "bin/kafka-server-start.sh"
-    assert PowerShell().command(PowerShell().kafka_script("kafka-server-start"), "FILE") == r"bin\windows\kafka-server-start.bat FILE"
+    assert (
+        PowerShell().command(PowerShell().kafka_script("kafka-server-start"), "FILE")
+        == r"bin\windows\kafka-server-start.bat FILE"
+    )

@@ -24,12 +24,23 @@ def cluster_of(**given: str) -> tuple[str, str | None]:
     return session.bootstrap_servers, session.profile
 
 
-def test_an_option_counts_more_than_a_variable_and_that_more_than_a_profile(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_option_counts_more_than_a_variable_and_that_more_than_a_profile(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     assert cluster_of() == ("127.0.0.1:9092", None)
-    assert run(["-b", "shop:1", "profile", "add", "shop"]) == run(["-b", "other:2", "profile", "add", "other"]) == 0
-    assert cluster_of() == ("127.0.0.1:9092", None), "a profile is only used if somebody asks for it"
+    assert (
+        run(["-b", "shop:1", "profile", "add", "shop"])
+        == run(["-b", "other:2", "profile", "add", "other"])
+        == 0
+    )
+    assert cluster_of() == ("127.0.0.1:9092", None), (
+        "a profile is only used if somebody asks for it"
+    )
     assert run(["profile", "use", "shop"]) == 0
-    assert cluster_of() == ("shop:1", "shop") and cluster_of(profile="other") == ("other:2", "other")
+    assert cluster_of() == ("shop:1", "shop") and cluster_of(profile="other") == (
+        "other:2",
+        "other",
+    )
     assert cluster_of(bootstrap_servers="third:3") == ("third:3", None)
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", "variable:4")
     assert cluster_of() == ("variable:4", None) and cluster_of(profile="shop") == ("shop:1", "shop")
@@ -38,14 +49,23 @@ def test_an_option_counts_more_than_a_variable_and_that_more_than_a_profile(monk
     assert cluster_of() == ("127.0.0.1:9092", None)
 
 
-def test_client_properties_in_a_profile(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_client_properties_in_a_profile(
+    home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     (home / "client.properties").write_text("bootstrap.servers=safe:9\n", encoding="utf-8")
     monkeypatch.chdir(home)
     assert run(["--client-config", "client.properties", "profile", "add", "safe"]) == 0
     capsys.readouterr()
     assert run(["--json", "profile", "list"]) == 0
     config = str(home / "client.properties")
-    assert json.loads(capsys.readouterr().out) == [{"profile": "safe", "bootstrap_servers": "safe:9", "client_config": config, "current": False}]
+    assert json.loads(capsys.readouterr().out) == [
+        {
+            "profile": "safe",
+            "bootstrap_servers": "safe:9",
+            "client_config": config,
+            "current": False,
+        }
+    ]
     assert make_session(Given(profile="safe")).config == Path(config)
 
 
@@ -57,7 +77,10 @@ def test_only_changes_name_the_cluster(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_wrong_profiles(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["profile", "use", "nope"]) == 2 and "no such profile: 'nope'; there are: none" in capsys.readouterr().err
+    assert (
+        run(["profile", "use", "nope"]) == 2
+        and "no such profile: 'nope'; there are: none" in capsys.readouterr().err
+    )
     assert run(["-b", "no port:x", "profile", "add", "shop"]) == 2
     (home / "raftlog").mkdir()
     (home / "raftlog" / "profiles.json").write_text('{"profiles": []}', encoding="utf-8")

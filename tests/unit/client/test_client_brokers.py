@@ -1,4 +1,6 @@
-"""Requests to the right broker, with simulated brokers: moved leaders, lost connections and timeouts."""
+"""Requests to the right broker, with simulated brokers: moved leaders, lost connections and
+timeouts.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +23,17 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.messages import Fields, decode_request, encode_response, parse_request_header
 
 LIST_OFFSETS, METADATA, API_VERSIONS, ALTER_CONFIGS, DESCRIBE_TOPIC_PARTITIONS = 2, 3, 18, 44, 75
-OFFERED = {LIST_OFFSETS: (1, 6), METADATA: (1, 9), API_VERSIONS: (0, 3), ALTER_CONFIGS: (0, 1), DESCRIBE_TOPIC_PARTITIONS: (0, 0)}
+OFFERED = {
+    LIST_OFFSETS: (1, 6),
+    METADATA: (1, 9),
+    API_VERSIONS: (0, 3),
+    ALTER_CONFIGS: (0, 1),
+    DESCRIBE_TOPIC_PARTITIONS: (0, 0),
+}
 FIRST, SECOND = TopicPartition("t", 0), TopicPartition("t", 1)
 
-# Returns the fields of the response for an API key and the fields of the request. None closes the connection.
+# Returns the fields of the response for an API key and the fields of the request. None closes the
+# connection.
 Answer = Callable[[int, Any], Mapping[str, Any] | None]
 
 
@@ -44,7 +53,9 @@ class FakeBroker:
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:
-                threading.Thread(target=self._serve, args=(self._listening.accept()[0],), daemon=True).start()
+                threading.Thread(
+                    target=self._serve, args=(self._listening.accept()[0],), daemon=True
+                ).start()
 
     def _serve(self, connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError):
@@ -54,11 +65,16 @@ class FakeBroker:
                 key, version = header.api_key, header.api_version
                 if key == API_VERSIONS:
                     fields: Mapping[str, Any] | None = {
-                        "api_keys": [{"api_key": each, "min_version": low, "max_version": high} for each, (low, high) in OFFERED.items()]
+                        "api_keys": [
+                            {"api_key": each, "min_version": low, "max_version": high}
+                            for each, (low, high) in OFFERED.items()
+                        ]
                     }
                 else:
                     self.asked.append(key)
-                    fields = self._answer(key, decode_request(key, version, memoryview(frame)[header.body_offset :]))
+                    fields = self._answer(
+                        key, decode_request(key, version, memoryview(frame)[header.body_offset :])
+                    )
                 if fields is None:
                     return
                 content = encode_response(key, version, header.correlation_id, fields)
@@ -66,8 +82,13 @@ class FakeBroker:
 
 
 @contextlib.contextmanager
-def played(*answers: Answer, nodes: list[FakeBroker] | None = None, timeout_s: float = 10) -> Iterator[Brokers]:
-    """Simulated brokers 1, 2 and so on. The first is the bootstrap server. They are added to `nodes`."""
+def played(
+    *answers: Answer, nodes: list[FakeBroker] | None = None, timeout_s: float = 10
+) -> Iterator[Brokers]:
+    """Simulated brokers 1, 2 and so on.
+
+    The first is the bootstrap server. They are added to `nodes`.
+    """
     nodes = [] if nodes is None else nodes
     nodes += map(FakeBroker, answers)
     try:
@@ -80,9 +101,20 @@ def played(*answers: Answer, nodes: list[FakeBroker] | None = None, timeout_s: f
 
 def metadata_of(nodes: Sequence[FakeBroker], leaders: Mapping[int, int]) -> dict[str, Any]:
     return {
-        "brokers": [{"node_id": place, "host": "127.0.0.1", "port": node.port} for place, node in enumerate(nodes, 1)],
+        "brokers": [
+            {"node_id": place, "host": "127.0.0.1", "port": node.port}
+            for place, node in enumerate(nodes, 1)
+        ],
         "controller_id": 1,
-        "topics": [{"name": "t", "partitions": [{"partition_index": number, "leader_id": leader} for number, leader in leaders.items()]}],
+        "topics": [
+            {
+                "name": "t",
+                "partitions": [
+                    {"partition_index": number, "leader_id": leader}
+                    for number, leader in leaders.items()
+                ],
+            }
+        ],
     }
 
 
@@ -93,7 +125,12 @@ def offsets_of(request: Any, *, error_code: int = 0) -> dict[str, Any]:
             {
                 "name": topic.name,
                 "partitions": [
-                    {"partition_index": item.partition_index, "offset": 10 + item.partition_index, "timestamp": 5, "error_code": error_code}
+                    {
+                        "partition_index": item.partition_index,
+                        "offset": 10 + item.partition_index,
+                        "timestamp": 5,
+                        "error_code": error_code,
+                    }
                     for item in topic.partitions
                 ],
             }
@@ -114,7 +151,10 @@ def test_requests_go_to_each_leader_and_follow_a_moved_one() -> None:
         return offsets_of(request, error_code=6)
 
     with played(first, second, nodes=nodes) as brokers:
-        assert list_offsets(brokers, {FIRST: LATEST, SECOND: LATEST}) == {FIRST: OffsetAt(10, 5), SECOND: OffsetAt(11, 5)}
+        assert list_offsets(brokers, {FIRST: LATEST, SECOND: LATEST}) == {
+            FIRST: OffsetAt(10, 5),
+            SECOND: OffsetAt(11, 5),
+        }
         assert nodes[1].asked == [LIST_OFFSETS]
 
 
@@ -122,10 +162,16 @@ def test_permanent_errors_are_returned_at_once_and_others_after_the_time_out() -
     nodes: list[FakeBroker] = []
 
     def answer(key: int, request: Any) -> Mapping[str, Any]:
-        return metadata_of(nodes, {0: 1, 1: -1}) if key == METADATA else offsets_of(request, error_code=1)
+        return (
+            metadata_of(nodes, {0: 1, 1: -1})
+            if key == METADATA
+            else offsets_of(request, error_code=1)
+        )
 
     with played(answer, timeout_s=2, nodes=nodes) as brokers:
-        found = list_offsets(brokers, {FIRST: LATEST, SECOND: LATEST, TopicPartition("gone", 0): LATEST})
+        found = list_offsets(
+            brokers, {FIRST: LATEST, SECOND: LATEST, TopicPartition("gone", 0): LATEST}
+        )
     assert {str(key): str(problem) for key, problem in found.items()} == {
         "t-0": "offset out of range",
         "t-1": "no leader at the moment",
@@ -155,7 +201,10 @@ def test_a_stopped_server_is_unreachable() -> None:
 def test_an_unsupported_version_gives_a_clear_error() -> None:
     nodes: list[FakeBroker] = []
     problem = "supports versions 1 to 6 of ListOffsets; versions 7 to"
-    with played(lambda _key, _request: metadata_of(nodes, {0: 1}), nodes=nodes) as brokers, pytest.raises(ClientError, match=problem):
+    with (
+        played(lambda _key, _request: metadata_of(nodes, {0: 1}), nodes=nodes) as brokers,
+        pytest.raises(ClientError, match=problem),
+    ):
         list_offsets(brokers, {FIRST: MAX_TIMESTAMP})
 
 
@@ -167,28 +216,51 @@ def test_broker_configs_are_changed_at_the_broker_and_others_at_the_controller()
             return metadata_of(nodes, {})
         wrong = {"error_code": 40, "error_message": "too small"}
         responses = [
-            {"resource_type": item.resource_type, "resource_name": item.resource_name, **(wrong if item.resource_name == "t" else {})}
+            {
+                "resource_type": item.resource_type,
+                "resource_name": item.resource_name,
+                **(wrong if item.resource_name == "t" else {}),
+            }
             for item in request.resources
         ]
         return {"responses": responses}
 
     change = [Change("a", 0, "1")]
     with played(answer, answer, nodes=nodes) as brokers:
-        found = alter_configs(brokers, {Resource("broker", "2"): change, Resource("broker", ""): change, Resource("topic", "t"): change})
+        found = alter_configs(
+            brokers,
+            {
+                Resource("broker", "2"): change,
+                Resource("broker", ""): change,
+                Resource("topic", "t"): change,
+            },
+        )
     assert (nodes[0].asked.count(ALTER_CONFIGS), nodes[1].asked.count(ALTER_CONFIGS)) == (1, 1)
-    assert (found[Resource("broker", "2")], found[Resource("broker", "")], str(found[Resource("topic", "t")])) == (None, None, "too small")
+    assert (
+        found[Resource("broker", "2")],
+        found[Resource("broker", "")],
+        str(found[Resource("topic", "t")]),
+    ) == (None, None, "too small")
 
 
 def test_a_topic_with_several_pages_of_partitions() -> None:
     def answer(key: int, request: Any) -> Mapping[str, Any]:
         assert key == DESCRIBE_TOPIC_PARTITIONS
         start = request.cursor.partition_index if request.cursor is not None else 0
-        topic = {"name": "t", "partitions": [{"partition_index": start}, {"partition_index": start + 1}]}
-        return {"topics": [topic], "next_cursor": {"topic_name": "t", "partition_index": 2} if start == 0 else None}
+        topic = {
+            "name": "t",
+            "partitions": [{"partition_index": start}, {"partition_index": start + 1}],
+        }
+        return {
+            "topics": [topic],
+            "next_cursor": {"topic_name": "t", "partition_index": 2} if start == 0 else None,
+        }
 
     with played(answer) as brokers:
         topic = describe_topics(brokers, ["t"])["t"]
-        assert isinstance(topic, Fields) and [partition.partition_index for partition in topic.partitions] == [0, 1, 2, 3]
+        assert isinstance(topic, Fields) and [
+            partition.partition_index for partition in topic.partitions
+        ] == [0, 1, 2, 3]
 
 
 def test_many_topics_take_few_requests() -> None:
@@ -199,9 +271,21 @@ def test_many_topics_take_few_requests() -> None:
         assert key == DESCRIBE_TOPIC_PARTITIONS
         first = 0 if request.cursor is None else names.index(request.cursor.topic_name)
         shown = [topic.name for topic in request.topics][first : first + 40]
-        topics = [{"name": name, "partitions": [{"partition_index": 0}], "error_code": 29 if name == "t050" else 0} for name in shown]
+        topics = [
+            {
+                "name": name,
+                "partitions": [{"partition_index": 0}],
+                "error_code": 29 if name == "t050" else 0,
+            }
+            for name in shown
+        ]
         following = first + 40
-        return {"topics": topics, "next_cursor": {"topic_name": names[following], "partition_index": 0} if following < 100 else None}
+        return {
+            "topics": topics,
+            "next_cursor": {"topic_name": names[following], "partition_index": 0}
+            if following < 100
+            else None,
+        }
 
     with played(answer, nodes=nodes) as brokers:
         found = describe_topics(brokers, names[::-1])

@@ -1,4 +1,6 @@
-"""Client properties: what the command line needs to connect to a protected cluster, and the same for librdkafka."""
+"""Client properties: what the command line needs to connect to a protected cluster, and the same
+for librdkafka.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +21,16 @@ def test_properties_of_java_and_of_librdkafka(tmp_path: Path) -> None:
     own = authority.issue("alice")
     (tmp_path / "alice.pem").write_text(own)
     common = {"security.protocol": "SASL_SSL", "sasl.mechanism": "SCRAM-SHA-512", "client.id": "x"}
-    java = {"ssl.truststore.location": str(tmp_path / "ca.pem"), "ssl.truststore.type": "PEM", "sasl.jaas.config": JAAS}
-    native = {"ssl.ca.location": str(tmp_path / "ca.pem"), "sasl.username": "alice", "sasl.password": "secret"}
+    java = {
+        "ssl.truststore.location": str(tmp_path / "ca.pem"),
+        "ssl.truststore.type": "PEM",
+        "sasl.jaas.config": JAAS,
+    }
+    native = {
+        "ssl.ca.location": str(tmp_path / "ca.pem"),
+        "sasl.username": "alice",
+        "sasl.password": "secret",
+    }
     expected = {
         "security.protocol": "SASL_SSL",
         "sasl.mechanism": "SCRAM-SHA-512",
@@ -29,10 +39,19 @@ def test_properties_of_java_and_of_librdkafka(tmp_path: Path) -> None:
         "ssl.endpoint.identification.algorithm": "https",
         "ssl.ca.pem": authority.certificate,
     }
-    assert ClientLogin(common | java).librdkafka() == ClientLogin(common | native).librdkafka() == expected
-    with_certificate = ClientLogin({"security.protocol": "ssl", "ssl.keystore.location": str(tmp_path / "alice.pem")})
+    assert (
+        ClientLogin(common | java).librdkafka()
+        == ClientLogin(common | native).librdkafka()
+        == expected
+    )
+    with_certificate = ClientLogin(
+        {"security.protocol": "ssl", "ssl.keystore.location": str(tmp_path / "alice.pem")}
+    )
     assert with_certificate.librdkafka()["ssl.key.pem"] == own
-    files = {"ssl.key.location": str(tmp_path / "alice.pem"), "ssl.certificate.location": str(tmp_path / "alice.pem")}
+    files = {
+        "ssl.key.location": str(tmp_path / "alice.pem"),
+        "ssl.certificate.location": str(tmp_path / "alice.pem"),
+    }
     assert own in ClientLogin({"security.protocol": "ssl"} | files).librdkafka()["ssl.key.pem"]
     assert ClientLogin({}).librdkafka() == {"security.protocol": "PLAINTEXT"}
 
@@ -42,8 +61,14 @@ def test_properties_of_java_and_of_librdkafka(tmp_path: Path) -> None:
     [
         ({"security.protocol": "TLS"}, "'TLS' is not one of PLAINTEXT"),
         ({"security.protocol": "SASL_PLAINTEXT"}, "sasl.mechanism 'GSSAPI' is not one of PLAIN"),
-        ({"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN"}, "no username and password"),
-        ({"security.protocol": "SSL", "ssl.truststore.location": "/no/such"}, "can't read /no/such"),
+        (
+            {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN"},
+            "no username and password",
+        ),
+        (
+            {"security.protocol": "SSL", "ssl.truststore.location": "/no/such"},
+            "can't read /no/such",
+        ),
     ],
 )
 def test_wrong_properties(properties: dict[str, str], problem: str) -> None:

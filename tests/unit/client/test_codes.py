@@ -7,4 +7,6 @@ from raftlog.errors import ErrorCode
 
 
 def test_error_codes_have_the_names_that_kio_gives_them() -> None:
-    assert {code.name.lower(): int(code) for code in Code} == {ErrorCode(code).name: int(code) for code in Code}
+    assert {code.name.lower(): int(code) for code in Code} == {
+        ErrorCode(code).name: int(code) for code in Code
+    }

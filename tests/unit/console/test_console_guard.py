@@ -26,7 +26,14 @@ def guard(*hosts: str) -> Guard:
         ("POST", {"host": "[::1]:8080", "origin": "http://[::1]:8080"}),
         ("GET", {"host": "192.0.2.7", "sec-fetch-site": "none"}),
         ("GET", {"host": "Kafka.Example.com"}),
-        ("POST", {"host": "127.0.0.1:8080", "origin": "https://kafka.example.com", "x-forwarded-host": "kafka.example.com, inner"}),
+        (
+            "POST",
+            {
+                "host": "127.0.0.1:8080",
+                "origin": "https://kafka.example.com",
+                "x-forwarded-host": "kafka.example.com, inner",
+            },
+        ),
         ("GET", {"host": "localhost"} | LINK),  # From a chat or a wiki.
     ],
 )
@@ -42,15 +49,46 @@ def test_own_requests(method: str, headers: dict[str, str]) -> None:
         ("GET", {"host": "127.0.0.1.evil.example"}),
         ("GET", {"host": ""}),
         ("GET", {"host": "evil.example", "x-forwarded-host": "localhost"}),
-        ("POST", {"host": "localhost:8080", "origin": "http://evil.example", "x-forwarded-host": "evil.example"}),
-        ("POST", {"host": "localhost:8080", "origin": "http://evil.example", "x-forwarded-host": "localhost"}),
+        (
+            "POST",
+            {
+                "host": "localhost:8080",
+                "origin": "http://evil.example",
+                "x-forwarded-host": "evil.example",
+            },
+        ),
+        (
+            "POST",
+            {
+                "host": "localhost:8080",
+                "origin": "http://evil.example",
+                "x-forwarded-host": "localhost",
+            },
+        ),
         ("GET", {"host": "[::1"}),
         ("POST", {"host": "localhost:8080", "origin": "http://evil.example"}),
-        ("POST", {"host": "localhost:8080", "origin": "http://localhost:3000"}),  # Another program on this machine.
+        # Another program on this machine.
+        ("POST", {"host": "localhost:8080", "origin": "http://localhost:3000"}),
         ("POST", {"host": "localhost:8080", "origin": "null"}),
         ("POST", {"host": "localhost"} | LINK),
-        ("GET", {"host": "localhost", "sec-fetch-site": "cross-site", "sec-fetch-mode": "no-cors", "sec-fetch-dest": "script"}),
-        ("GET", {"host": "localhost", "sec-fetch-site": "same-site", "sec-fetch-mode": "navigate", "sec-fetch-dest": "iframe"}),
+        (
+            "GET",
+            {
+                "host": "localhost",
+                "sec-fetch-site": "cross-site",
+                "sec-fetch-mode": "no-cors",
+                "sec-fetch-dest": "script",
+            },
+        ),
+        (
+            "GET",
+            {
+                "host": "localhost",
+                "sec-fetch-site": "same-site",
+                "sec-fetch-mode": "navigate",
+                "sec-fetch-dest": "iframe",
+            },
+        ),
     ],
 )
 def test_requests_of_others(method: str, headers: dict[str, str]) -> None:
@@ -64,4 +102,8 @@ def test_answers_are_protected() -> None:
     assert refused.status_code == 403 and "--allow-host evil.example" in refused.text
     for answer in (client.get("/"), refused):
         policy = answer.headers["content-security-policy"]
-        assert "default-src 'none'" in policy and "unsafe" not in policy and "frame-ancestors 'none'" in policy
+        assert (
+            "default-src 'none'" in policy
+            and "unsafe" not in policy
+            and "frame-ancestors 'none'" in policy
+        )

@@ -1,4 +1,6 @@
-"""Parts of the console that need no cluster: long lists, pages of records, records in forms, JSON in colour."""
+"""Parts of the console that need no cluster: long lists, pages of records, records in forms, JSON
+in colour.
+"""
 
 from __future__ import annotations
 
@@ -29,58 +31,98 @@ from raftlog.console.record_form import fields_of_record, record_of_fields
 from raftlog.ids import TopicPartition
 from raftlog.records.text.lines import Consumed
 
-HEADERS = st.tuples(st.from_regex(r"[a-zA-Z0-9._-]{1,12}", fullmatch=True), st.none() | st.binary(max_size=12) | st.text(max_size=12).map(str.encode))
+HEADERS = st.tuples(
+    st.from_regex(r"[a-zA-Z0-9._-]{1,12}", fullmatch=True),
+    st.none() | st.binary(max_size=12) | st.text(max_size=12).map(str.encode),
+)
 
 
 def request(query: str) -> Request:
-    return Request({"type": "http", "method": "GET", "path": "/", "headers": [], "query_string": query.encode()})
+    return Request(
+        {
+            "type": "http",
+            "method": "GET",
+            "path": "/",
+            "headers": [],
+            "query_string": query.encode(),
+        }
+    )
 
 
 def test_a_long_list() -> None:
     rows = [(f"topic-{number}", number % 7 or None) for number in range(1000)]
-    columns = {"name": Column("Topic", lambda row: row[0]), "size": Column("Size", lambda row: row[1], is_number=True)}
+    columns = {
+        "name": Column("Topic", lambda row: row[0]),
+        "size": Column("Size", lambda row: row[1], is_number=True),
+    }
     first = listed(request("sort=-size&search=TOPIC+1"), rows, columns)
-    assert (first.total, first.found, len(first.rows)) == (1000, sum("1" in name for name, _ in rows), 50)
-    assert [size for _, size in first.rows] == sorted((size for _, size in first.rows), reverse=True) and first.rows[0][1] == 6
+    assert (first.total, first.found, len(first.rows)) == (
+        1000,
+        sum("1" in name for name, _ in rows),
+        50,
+    )
+    assert [size for _, size in first.rows] == sorted(
+        (size for _, size in first.rows), reverse=True
+    ) and first.rows[0][1] == 6
     last = listed(request(f"sort=-size&search=topic+1&page={first.pages}"), rows, columns)
     assert last.rows[-1][1] is None, "rows without a value come last"
-    assert listed(request("sort=-size&search=topic+1&page=999999999999999999"), rows, columns).page == 1
+    assert (
+        listed(request("sort=-size&search=topic+1&page=999999999999999999"), rows, columns).page
+        == 1
+    )
     assert first.sort_after_click("size") == "size" and first.sort_after_click("name") == "name"
     assert listed(request("sort=__class__"), rows, columns).sort == "name"
 
 
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.parametrize("is_newest_first", [True, False])
-def test_pages_have_each_record_once(monkeypatch: pytest.MonkeyPatch, seed: int, is_newest_first: bool) -> None:
+def test_pages_have_each_record_once(
+    monkeypatch: pytest.MonkeyPatch, seed: int, is_newest_first: bool
+) -> None:
     """Also if times go back, and if compaction and transactions leave gaps in the offsets."""
     rng = random.Random(seed)
     logs: dict[TopicPartition, list[Consumed]] = {}
     for number in range(rng.randint(1, 5)):
         offsets = sorted(rng.sample(range(3000), rng.randint(0, 400)))
         logs[TopicPartition("t", number)] = [
-            Consumed("t", number, offset, offset + rng.randint(0, 50), None, b"%d" % offset, []) for offset in offsets
+            Consumed("t", number, offset, offset + rng.randint(0, 50), None, b"%d" % offset, [])
+            for offset in offsets
         ]
 
-    def read_windows(_brokers: Any, windows: dict[TopicPartition, tuple[int, int]], **_: Any) -> Iterator[Consumed]:
+    def read_windows(
+        _brokers: Any, windows: dict[TopicPartition, tuple[int, int]], **_: Any
+    ) -> Iterator[Consumed]:
         for key, (start, end) in windows.items():
             yield from (record for record in logs[key] if start <= record.offset < end)
 
     monkeypatch.setattr(reading, "read_windows", read_windows)
-    monkeypatch.setattr(reading, "STEP_BYTES_MAX", 100 if seed % 3 == 0 else 10**6)  # As if the records were large.
+    # As if the records were large.
+    monkeypatch.setattr(reading, "STEP_BYTES_MAX", 100 if seed % 3 == 0 else 10**6)
     monkeypatch.setattr(reading, "PAGE_BYTES_MAX", 50 if seed % 3 == 0 else 10**6)
     is_wanted = rng.choice([None, lambda record: record.offset % 7 == 0])
-    wanted = [record for log in logs.values() for record in log if is_wanted is None or is_wanted(record)]
+    wanted = [
+        record for log in logs.values() for record in log if is_wanted is None or is_wanted(record)
+    ]
     rest = dict.fromkeys(logs, (0, 3000))
     found: list[Consumed] = []
     for _ in range(1000):
-        page = read_page(Session(""), rest, count=rng.randint(1, 60), is_newest_first=is_newest_first, is_wanted=is_wanted, seconds=60)
+        page = read_page(
+            Session(""),
+            rest,
+            count=rng.randint(1, 60),
+            is_newest_first=is_newest_first,
+            is_wanted=is_wanted,
+            seconds=60,
+        )
         found += page.records
         rest = page.rest
         if page.is_complete:
             break
     assert len(found) == len(wanted) and sorted(found) == sorted(wanted)
     if all(record.timestamp_ms == record.offset for record in wanted):
-        assert found == sorted(found, key=lambda record: record.timestamp_ms or 0, reverse=is_newest_first)
+        assert found == sorted(
+            found, key=lambda record: record.timestamp_ms or 0, reverse=is_newest_first
+        )
     for number in range(len(logs)):
         order = [record.offset for record in found if record.partition == number]
         assert order == sorted(order, reverse=is_newest_first)
@@ -91,13 +133,26 @@ def test_offsets_in_an_address() -> None:
     assert decode_offsets(encode_offsets(offsets)) == {0: 2**62, 3: 17}
 
 
-@given(st.none() | st.binary(max_size=30) | st.text(max_size=30).map(str.encode), st.none() | st.binary(max_size=60), st.lists(HEADERS, max_size=3))
-def test_a_record_that_nobody_changes(key: bytes | None, value: bytes | None, headers: list[tuple[str, bytes | None]]) -> None:
+@given(
+    st.none() | st.binary(max_size=30) | st.text(max_size=30).map(str.encode),
+    st.none() | st.binary(max_size=60),
+    st.lists(HEADERS, max_size=3),
+)
+def test_a_record_that_nobody_changes(
+    key: bytes | None, value: bytes | None, headers: list[tuple[str, bytes | None]]
+) -> None:
     again = record_of_fields(fields_of_record(Consumed("t", 0, 0, 0, key, value, headers)))
     assert (again.key, again.value, again.headers) == (key, value, headers)
 
 
-@pytest.mark.parametrize("value", [b'{"id": 7, "total": 10.00}', b'{"id":12345678901234567890.10,"a":[1,{"b":"\\u00e9"}]}', b"[1, 2]"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        b'{"id": 7, "total": 10.00}',
+        b'{"id":12345678901234567890.10,"a":[1,{"b":"\\u00e9"}]}',
+        b"[1, 2]",
+    ],
+)
 def test_json_is_sent_in_one_line_again(value: bytes) -> None:
     fields = fields_of_record(Consumed("t", 0, 0, 0, None, value, []))
     assert "\n" in fields["value"]
@@ -108,10 +163,22 @@ def test_json_is_sent_in_one_line_again(value: bytes) -> None:
         record_of_fields(fields | {"value": fields["value"][:-1]})
 
 
-@given(st.text(max_size=80), st.dictionaries(st.text(max_size=8), st.text(max_size=8) | st.integers() | st.booleans() | st.none(), max_size=4))
+@given(
+    st.text(max_size=80),
+    st.dictionaries(
+        st.text(max_size=8),
+        st.text(max_size=8) | st.integers() | st.booleans() | st.none(),
+        max_size=4,
+    ),
+)
 def test_no_markup_gets_through(text: str, fields: dict[str, Any]) -> None:
-    for content in (text.encode(errors="replace"), json.dumps(fields, ensure_ascii=False).encode(errors="replace")):
-        shown = re.sub(r'<span class="json-(name|text|number|word)">|</span>', "", str(readable(content)))
+    for content in (
+        text.encode(errors="replace"),
+        json.dumps(fields, ensure_ascii=False).encode(errors="replace"),
+    ):
+        shown = re.sub(
+            r'<span class="json-(name|text|number|word)">|</span>', "", str(readable(content))
+        )
         assert not set("<>\"'") & set(shown)
 
 
@@ -127,12 +194,24 @@ def test_a_preview() -> None:
         ("", False, False),
         ("security.protocol=SSL", False, False),
         ("security.protocol=SSL\nssl.keystore.location=/own.pem", False, True),
-        ("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=u\nsasl.password=p", True, True),
-        ("security.protocol=SASL_PLAINTEXT\nsasl.mechanisms=SCRAM-SHA-256\nsasl.username=u\nsasl.password=p", True, True),
+        (
+            "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=u\n"
+            "sasl.password=p",
+            True,
+            True,
+        ),
+        (
+            "security.protocol=SASL_PLAINTEXT\nsasl.mechanisms=SCRAM-SHA-256\nsasl.username=u\n"
+            "sasl.password=p",
+            True,
+            True,
+        ),
         ("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER", False, True),
     ],
 )
-def test_who_must_sign_in(tmp_path: Path, properties: str, has_passwords: bool, needs: bool) -> None:
+def test_who_must_sign_in(
+    tmp_path: Path, properties: str, has_passwords: bool, needs: bool
+) -> None:
     config = tmp_path / "client.properties"
     config.write_text(properties)
     session = Session("localhost:9092", config=config)
@@ -143,7 +222,9 @@ def test_who_must_sign_in(tmp_path: Path, properties: str, has_passwords: bool, 
 
 def test_a_user_who_signs_in_keeps_the_name_of_the_profile(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftlog.console.accounts.connect", lambda _brokers: None)
-    accounts = Accounts(CommandSession("127.0.0.1:26499", profile="production"), Workers(), key="key")
+    accounts = Accounts(
+        CommandSession("127.0.0.1:26499", profile="production"), Workers(), key="key"
+    )
     account = accounts.account_of(asyncio.run(accounts.open("anna", "secret")))
     assert account is not None and account.user == "anna"
     assert vars(account.cluster.session)["profile"] == "production"
@@ -157,8 +238,18 @@ def test_records_that_differ_from_the_others() -> None:
         ({"customer": None}, "customer is null, not an object"),
         ({"customer": {}}, "no customer.name"),
     ]
-    documents = [usual | {"note": "" if number % 2 else None} for number in range(60)] + [usual | each for each, _ in odd]
-    records = [Consumed("orders", 0, offset, None, None, json.dumps(each).encode(), []) for offset, each in enumerate(documents)]
-    records += [records[0]._replace(offset=90 + offset, value=value) for offset, value in enumerate((None, b"{", b"[1]", b"\xff"))]
-    assert odd_records(records) == {(0, 60 + place): note for place, (_, note) in enumerate(odd) if note}
+    documents = [usual | {"note": "" if number % 2 else None} for number in range(60)] + [
+        usual | each for each, _ in odd
+    ]
+    records = [
+        Consumed("orders", 0, offset, None, None, json.dumps(each).encode(), [])
+        for offset, each in enumerate(documents)
+    ]
+    records += [
+        records[0]._replace(offset=90 + offset, value=value)
+        for offset, value in enumerate((None, b"{", b"[1]", b"\xff"))
+    ]
+    assert odd_records(records) == {
+        (0, 60 + place): note for place, (_, note) in enumerate(odd) if note
+    }
     assert odd_records(records[-12:-3]) == {}, "too few to know what is usual"

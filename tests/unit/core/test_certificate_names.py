@@ -1,4 +1,7 @@
-"""Users from the names in certificates. The expected values are those of Kafka's SslPrincipalMapper."""
+"""Users from the names in certificates.
+
+The expected values are those of Kafka's SslPrincipalMapper.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,10 @@ import pytest
 from raftlog.core.security.certificate_names import CertificateNames
 from raftlog.errors import ConfigError
 
-RULES = r"RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/,RULE:^CN=(.*?),OU=(.*?),O=(.*?)$/$1@$2/L, RULE:^.*[Cc][Nn]=([a-zA-Z0-9.]*).*$/$1/U,DEFAULT"
+RULES = (
+    r"RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/,RULE:^CN=(.*?),OU=(.*?),O=(.*?)$/$1@$2/L, "
+    r"RULE:^.*[Cc][Nn]=([a-zA-Z0-9.]*).*$/$1/U,DEFAULT"
+)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from raftlog.core.clock_votes import TRANSIT_MS_MAX, VOTE_LIFETIME_MS, ClockVotes
-from raftlog.protocol.clocks import UNKNOWN_MS, CompareClocksRequest, CompareClocksResponse, WrongClock
+from raftlog.protocol.clocks import (
+    UNKNOWN_MS,
+    CompareClocksRequest,
+    CompareClocksResponse,
+    WrongClock,
+)
 
 RIGHT_MS = 10**12  # When the controller's monotonic clock shows 0.
 DAY_MS = 86_400_000
@@ -47,7 +52,11 @@ def test_the_nodes_of_a_machine_have_one_vote():
     for node_id in (1, 2, 3):
         vote(votes, node_id, DAY_MS, machine="a")
     result = vote(votes, 4)
-    assert (result.machine_count, result.earliest_ms, result.latest_ms) == (2, RIGHT_MS, RIGHT_MS + DAY_MS)
+    assert (result.machine_count, result.earliest_ms, result.latest_ms) == (
+        2,
+        RIGHT_MS,
+        RIGHT_MS + DAY_MS,
+    )
 
 
 @pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS])

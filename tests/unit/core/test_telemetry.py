@@ -1,4 +1,6 @@
-"""Client telemetry (KIP-714): which clients are asked for what, when they may push, and what is kept of it."""
+"""Client telemetry (KIP-714): which clients are asked for what, when they may push, and what is
+kept of it.
+"""
 
 from __future__ import annotations
 
@@ -27,13 +29,19 @@ from raftlog.errors import (
 from raftlog.ids import format_uuid
 
 ID = uuid.UUID(int=7 << 64)
-CLIENT = {"client_id": "orders-1", "client_software_name": "librdkafka", "client_source_address": "10.0.0.1"}
+CLIENT = {
+    "client_id": "orders-1",
+    "client_software_name": "librdkafka",
+    "client_source_address": "10.0.0.1",
+}
 ZSTD = 4
 
 
 def image_of(**subscriptions: dict[str, str]) -> MetadataImage:
     records = [
-        r.ConfigRecord(resource_type=r.RESOURCE_CLIENT_METRICS, resource_name=name, name=config, value=value)
+        r.ConfigRecord(
+            resource_type=r.RESOURCE_CLIENT_METRICS, resource_name=name, name=config, value=value
+        )
         for name, values in subscriptions.items()
         for config, value in values.items()
     ]
@@ -47,7 +55,13 @@ def instances_of(**subscriptions: dict[str, str]) -> ClientInstances:
 
 
 def push(subscription_id: int, **changes: Any) -> Any:
-    values = {"client_instance_id": ID, "terminating": False, "compression_type": ZSTD, "metrics": b"x", "subscription_id": subscription_id}
+    values = {
+        "client_instance_id": ID,
+        "terminating": False,
+        "compression_type": ZSTD,
+        "metrics": b"x",
+        "subscription_id": subscription_id,
+    }
     return SimpleNamespace(**{**values, **changes})
 
 
@@ -57,7 +71,11 @@ EVERYTHING = {"metrics": "*", "interval.ms": "1000"}
 def test_a_client_gets_all_matching_subscriptions() -> None:
     instances = instances_of(
         a={"metrics": "x.,y.", "interval.ms": "5000"},
-        b={"metrics": "y.,z.", "interval.ms": "3000", "match": "client_id=orders-.*, client_software_name=librd.*"},
+        b={
+            "metrics": "y.,z.",
+            "interval.ms": "3000",
+            "match": "client_id=orders-.*, client_software_name=librd.*",
+        },
         c={"metrics": "w.", "interval.ms": "100", "match": "client_id=orders"},
         d={"metrics": "v.", "match": "client_software_version=.*"},
     )
@@ -105,12 +123,17 @@ def test_refused_pushes(changes: dict[str, Any], error: type[ApiError]) -> None:
     instances = instances_of(a=EVERYTHING)
     grant = instances.ask(ID, CLIENT, now_ms=0)
     with pytest.raises(error):
-        instances.check_push(push(**{"subscription_id": grant.subscription_id, **changes}), CLIENT, now_ms=1000)
+        instances.check_push(
+            push(**{"subscription_id": grant.subscription_id, **changes}), CLIENT, now_ms=1000
+        )
     if error in (UnknownSubscriptionId, UnsupportedCompressionType):
-        assert instances.ask(ID, CLIENT, now_ms=1001) == grant  # After the error the client may request its subscription at once.
+        # After the error the client may request its subscription at once.
+        assert instances.ask(ID, CLIENT, now_ms=1001) == grant
 
 
-def test_the_number_of_metrics_is_limited_and_silent_clients_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_metrics_is_limited_and_silent_clients_expire(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(telemetry, "INSTANCES_MAX", 3)
     monkeypatch.setattr(telemetry, "POINTS_MAX", 5)
     instances = instances_of(a=EVERYTHING)
@@ -128,7 +151,9 @@ def test_the_number_of_metrics_is_limited_and_silent_clients_expire(monkeypatch:
 
 
 def test_unreadable_subscriptions_are_ignored() -> None:
-    instances = instances_of(a={"metrics": "x."}, b={"no.such": "1"}, c={"metrics": "y.", "match": "client_id=("})
+    instances = instances_of(
+        a={"metrics": "x."}, b={"no.such": "1"}, c={"metrics": "y.", "match": "client_id=("}
+    )
     assert instances.ask(ID, CLIENT, now_ms=0).metrics == ("x.",)
 
 
@@ -136,10 +161,22 @@ def test_unreadable_subscriptions_are_ignored() -> None:
     ("values", "error", "message"),
     [
         ({"no.such": "1"}, InvalidRequest, "Unknown client metrics configuration: no.such"),
-        ({"interval.ms": "99"}, InvalidRequest, "Invalid value 99 for interval.ms, interval must be between 100 and 3600000 (1 hour)"),
-        ({"interval.ms": "x"}, InvalidConfig, "Invalid value x for configuration interval.ms: Not a number of type INT"),
+        (
+            {"interval.ms": "99"},
+            InvalidRequest,
+            "Invalid value 99 for interval.ms, interval must be between 100 and 3600000 (1 hour)",
+        ),
+        (
+            {"interval.ms": "x"},
+            InvalidConfig,
+            "Invalid value x for configuration interval.ms: Not a number of type INT",
+        ),
         ({"match": "client_id"}, InvalidConfig, "Illegal client matching pattern: client_id"),
-        ({"match": "client_id=a=b"}, InvalidConfig, "Illegal client matching pattern: client_id=a=b"),
+        (
+            {"match": "client_id=a=b"},
+            InvalidConfig,
+            "Illegal client matching pattern: client_id=a=b",
+        ),
         ({"match": "no_such=a"}, InvalidConfig, "Illegal client matching pattern: no_such=a"),
         ({"match": "client_id=a("}, InvalidConfig, "Illegal client matching pattern: client_id=a("),
     ],

@@ -36,24 +36,46 @@ def write_log(directory: Path, *batches: bytes) -> Path:
     """Write a closed log with these batches. Return its first segment."""
     from raftlog.config.loading import load
 
-    settings = load(overrides={"node.id": "1", "controller.quorum.voters": "1@h:2", "listeners": "PLAINTEXT://h:1,CONTROLLER://h:2"})
+    settings = load(
+        overrides={
+            "node.id": "1",
+            "controller.quorum.voters": "1@h:2",
+            "listeners": "PLAINTEXT://h:1,CONTROLLER://h:2",
+        }
+    )
     name, _, index = directory.name.rpartition("-")
     log = Log.create(
         PartitionDirectory(OpenFiles(OsFiles()), str(directory)),
         topic_partition=TopicPartition(name, int(index)),
         topic_id=uuid.UUID(int=4711),
-        config=TopicConfig.resolve(settings, {"index.interval.bytes": "0", "segment.bytes": "4096"}),
+        config=TopicConfig.resolve(
+            settings, {"index.interval.bytes": "0", "segment.bytes": "4096"}
+        ),
         clock=SystemClock(),
     )
     for number, batch in enumerate(batches):
-        verification = log.producers.begin_verification(9, epoch=1, sequence=0, transaction_version=0, now_ms=0)
-        log.append_as_leader(batch, leader_epoch=number // 3, now_ms=T0, origin=AppendOrigin.COORDINATOR, verification=verification)
+        verification = log.producers.begin_verification(
+            9, epoch=1, sequence=0, transaction_version=0, now_ms=0
+        )
+        log.append_as_leader(
+            batch,
+            leader_epoch=number // 3,
+            now_ms=T0,
+            origin=AppendOrigin.COORDINATOR,
+            verification=verification,
+        )
     asyncio.run(log.close())
     return directory / f"{0:020d}.log"
 
 
 def keyed(*pairs: tuple[bytes | None, bytes | None], **fields: Any) -> bytes:
-    return encode_batch([Record(0, T0 + place, key, value, (("h", b"x"),)) for place, (key, value) in enumerate(pairs)], **fields)
+    return encode_batch(
+        [
+            Record(0, T0 + place, key, value, (("h", b"x"),))
+            for place, (key, value) in enumerate(pairs)
+        ],
+        **fields,
+    )
 
 
 def entries(path: Path, **choice: Any) -> list[dict[str, Any]]:
@@ -65,17 +87,42 @@ def of_type(kind: str, found: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def test_batches_and_records(tmp_path: Path) -> None:
-    batches = [keyed((b"k", b"v%d" % number), (None, None), compression=Compression(number % 5)) for number in range(8)]
+    batches = [
+        keyed((b"k", b"v%d" % number), (None, None), compression=Compression(number % 5))
+        for number in range(8)
+    ]
     idempotent = keyed((b"\xff", b"last"), producer_id=9, producer_epoch=1, base_sequence=5)
     path = write_log(tmp_path / "t-0", *batches, idempotent)
     found = entries(path)
-    assert [entry["compression"] for entry in of_type("batch", found)] == ["none", "gzip", "snappy", "lz4", "zstd", "none", "gzip", "snappy", "none"]
+    assert [entry["compression"] for entry in of_type("batch", found)] == [
+        "none",
+        "gzip",
+        "snappy",
+        "lz4",
+        "zstd",
+        "none",
+        "gzip",
+        "snappy",
+        "none",
+    ]
     records = of_type("record", found)
     assert [record["offset"] for record in records] == list(range(17))
-    assert records[2] == {"type": "record", "offset": 2, "timestamp": T0, "key": "k", "value": "v1", "headers": [["h", "x"]]}
+    assert records[2] == {
+        "type": "record",
+        "offset": 2,
+        "timestamp": T0,
+        "key": "k",
+        "value": "v1",
+        "headers": [["h", "x"]],
+    }
     assert records[-1]["key"] == "0xff"
     last = of_type("batch", found)[-1]
-    assert (last["producer_id"], last["producer_epoch"], last["base_sequence"], last["last_sequence"]) == (9, 1, 5, 5)
+    assert (
+        last["producer_id"],
+        last["producer_epoch"],
+        last["base_sequence"],
+        last["last_sequence"],
+    ) == (9, 1, 5, 5)
     assert (last["leader_epoch"], last["valid"], last["base_offset"]) == (2, True, 16)
     assert not of_type("record", entries(path, records=False))
     late = entries(path, from_offset=5)
@@ -90,23 +137,46 @@ def test_a_large_snapshot_is_no_damage(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 def test_indexes_snapshots_and_checkpoints(tmp_path: Path) -> None:
-    path = write_log(tmp_path / "t-0", *(keyed((b"k", b"v"), producer_id=9, producer_epoch=1, base_sequence=number) for number in range(4)))
+    path = write_log(
+        tmp_path / "t-0",
+        *(
+            keyed((b"k", b"v"), producer_id=9, producer_epoch=1, base_sequence=number)
+            for number in range(4)
+        ),
+    )
     directory = path.parent
     index = entries(path.with_suffix(".index"))
     positions = [entry["position"] for entry in of_type("batch", entries(path))]
-    assert [(entry["offset"], entry["position"]) for entry in index] == list(enumerate(positions))[1:]
-    assert entries(path.with_suffix(".timeindex"))[0] == {"type": "timeindex", "timestamp": T0, "offset": 0}
+    assert [(entry["offset"], entry["position"]) for entry in index] == list(enumerate(positions))[
+        1:
+    ]
+    assert entries(path.with_suffix(".timeindex"))[0] == {
+        "type": "timeindex",
+        "timestamp": T0,
+        "offset": 0,
+    }
     (producer,) = entries(directory / f"{4:020d}.snapshot")
-    assert (producer["producer_id"], producer["last_sequence"], producer["last_offset"]) == (9, 3, 3)
+    assert (producer["producer_id"], producer["last_sequence"], producer["last_offset"]) == (
+        9,
+        3,
+        3,
+    )
     assert entries(directory / "leader-epoch-checkpoint") == [
         {"type": "checkpoint", "epoch": 0, "start_offset": 0},
         {"type": "checkpoint", "epoch": 1, "start_offset": 3},
     ]
     assert entries(directory / "partition.metadata")[1]["name"] == "topic_id"
     (tmp_path / "cleaner-offset-checkpoint").write_text("0\n2\na b 3\nt 0 7\n")
-    assert entries(tmp_path / "cleaner-offset-checkpoint")[-1] == {"type": "checkpoint", "topic": "t", "partition": 0, "offset": 7}
+    assert entries(tmp_path / "cleaner-offset-checkpoint")[-1] == {
+        "type": "checkpoint",
+        "topic": "t",
+        "partition": 0,
+        "offset": 7,
+    }
     (tmp_path / "quorum-state").write_text(json.dumps({"leaderId": 3}))
-    assert entries(tmp_path / "quorum-state") == [{"type": "property", "name": "leaderId", "value": 3}]
+    assert entries(tmp_path / "quorum-state") == [
+        {"type": "property", "name": "leaderId", "value": 3}
+    ]
     with pytest.raises(UnknownFile):
         entries(tmp_path / "t-0" / "what.txt")
 
@@ -115,7 +185,11 @@ def test_offsets_metadata_and_control_records_are_decoded(tmp_path: Path) -> Non
     value = OffsetValue(offset=42, leader_epoch=3, metadata="m", commit_timestamp_ms=T0)
     path = write_log(
         tmp_path / "__consumer_offsets-3",
-        keyed((encode_key(OffsetKey("g", "t", 1)), encode_value(value)), (encode_key(GroupKey("g")), None), (b"\0\x63odd", b"?")),
+        keyed(
+            (encode_key(OffsetKey("g", "t", 1)), encode_value(value)),
+            (encode_key(GroupKey("g")), None),
+            (b"\0\x63odd", b"?"),
+        ),
         keyed((control_record_key(ControlType.LEADER_CHANGE), b""), control=True),
     )
     offset, group, odd, control = of_type("record", entries(path))
@@ -125,27 +199,66 @@ def test_offsets_metadata_and_control_records_are_decoded(tmp_path: Path) -> Non
     assert of_type("record", entries(path, decoder=Decoder.NONE))[0]["key"].startswith("0x")
 
     topic_id = uuid.UUID(int=77)
-    path = write_log(tmp_path / "__cluster_metadata-0", keyed((None, r.encode(r.TopicRecord(name="t", topic_id=topic_id))), (None, b"\x01")))
+    path = write_log(
+        tmp_path / "__cluster_metadata-0",
+        keyed((None, r.encode(r.TopicRecord(name="t", topic_id=topic_id))), (None, b"\x01")),
+    )
     topic, broken = of_type("record", entries(path))
-    assert topic["value"] == {"record": "TopicRecord", "name": "t", "topic_id": "AAAAAAAAAAAAAAAAAAAATQ"}
+    assert topic["value"] == {
+        "record": "TopicRecord",
+        "name": "t",
+        "topic_id": "AAAAAAAAAAAAAAAAAAAATQ",
+    }
     assert broken["value"] == "0x01" and broken["undecoded"]
 
 
 def test_transactions(tmp_path: Path) -> None:
     part = {"producer_id": 9, "producer_epoch": 1, "transactional": True}
-    markers = [encode_end_marker(9, 1, committed=committed, coordinator_epoch=3, timestamp_ms=T0) for committed in (False, True)]
-    path = write_log(tmp_path / "t-0", keyed((b"k", b"v"), **part), markers[0], keyed((b"k", b"v"), **part), markers[1])
+    markers = [
+        encode_end_marker(9, 1, committed=committed, coordinator_epoch=3, timestamp_ms=T0)
+        for committed in (False, True)
+    ]
+    path = write_log(
+        tmp_path / "t-0",
+        keyed((b"k", b"v"), **part),
+        markers[0],
+        keyed((b"k", b"v"), **part),
+        markers[1],
+    )
     found = of_type("record", entries(path))
-    assert [(record.get("control"), record.get("coordinator_epoch")) for record in found] == [(None, None), ("abort", 3), (None, None), ("commit", 3)]
+    assert [(record.get("control"), record.get("coordinator_epoch")) for record in found] == [
+        (None, None),
+        ("abort", 3),
+        (None, None),
+        ("commit", 3),
+    ]
     assert entries(path.with_suffix(".txnindex")) == [
-        {"type": "aborted", "producer_id": 9, "first_offset": 0, "last_offset": 1, "last_stable_offset": 2}
+        {
+            "type": "aborted",
+            "producer_id": 9,
+            "first_offset": 0,
+            "last_offset": 1,
+            "last_stable_offset": 2,
+        }
     ]
     ongoing = Transaction(
-        producer_id=7, epoch=3, timeout_ms=60_000, state=State.ONGOING, partitions=frozenset({TopicPartition("t", 0)}), updated_ms=T0
+        producer_id=7,
+        epoch=3,
+        timeout_ms=60_000,
+        state=State.ONGOING,
+        partitions=frozenset({TopicPartition("t", 0)}),
+        updated_ms=T0,
     )
-    path = write_log(tmp_path / "__transaction_state-3", keyed(encode(TransactionRecord("copy", ongoing)), encode(TransactionRecord("gone", None))))
+    path = write_log(
+        tmp_path / "__transaction_state-3",
+        keyed(encode(TransactionRecord("copy", ongoing)), encode(TransactionRecord("gone", None))),
+    )
     first, second = of_type("record", entries(path))
-    assert (first["key"], first["value"]["producer_id"], first["value"]["state"]) == ("copy", 7, "ONGOING")
+    assert (first["key"], first["value"]["producer_id"], first["value"]["state"]) == (
+        "copy",
+        7,
+        "ONGOING",
+    )
     assert (second["key"], second["value"]) == ("gone", None)
 
 
@@ -155,14 +268,25 @@ def test_damage_is_located(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     size = len(content) // 4
     path.write_bytes(content[: size + 70] + b"\x00" + content[size + 71 : -9])
     found = entries(path)
-    assert [(entry["position"], entry["size"]) for entry in of_type("damage", found)] == [(size, size), (3 * size, size - 9)]
+    assert [(entry["position"], entry["size"]) for entry in of_type("damage", found)] == [
+        (size, size),
+        (3 * size, size - 9),
+    ]
     assert [entry["offset"] for entry in of_type("record", found)] == [0, 2]
     assert command_line(["log", "dump", str(path)]) == 1
     out, err = capsys.readouterr()
     lines = err.splitlines()
-    assert len(lines) == 2 and f"damaged at byte {size}, {size} bytes:" in lines[0] and "CRC" in lines[0]
+    assert (
+        len(lines) == 2
+        and f"damaged at byte {size}, {size} bytes:" in lines[0]
+        and "CRC" in lines[0]
+    )
     assert out.count("\nbatch ") == 2 and out.startswith("batch position=0 ")
-    for name, text in (("leader-epoch-checkpoint", "?"), ("recovery-point-offset-checkpoint", "0\n2\nt 0\nt 1 5\n"), ("quorum-state", "{")):
+    for name, text in (
+        ("leader-epoch-checkpoint", "?"),
+        ("recovery-point-offset-checkpoint", "0\n2\nt 0\nt 1 5\n"),
+        ("quorum-state", "{"),
+    ):
         (tmp_path / name).write_text(text)
         assert of_type("damage", entries(tmp_path / name)), name
     (tmp_path / f"{0:020d}.index").write_bytes(bytes(range(1, 12)))
@@ -174,16 +298,24 @@ def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
     assert command_line(["log", "dump", str(path), "--json", "-n", "3", "--from-offset", "2"]) == 0
     lines = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert [line["type"] for line in lines] == ["batch", "record", "batch"]
-    assert command_line(["log", "dump", str(path), str(path.with_suffix(".index")), "--no-records"]) == 0
+    assert (
+        command_line(["log", "dump", str(path), str(path.with_suffix(".index")), "--no-records"])
+        == 0
+    )
     out = capsys.readouterr().out
     assert out.startswith(f"{path}:\nbatch position=0 size=") and "\nindex position=" in out
     assert command_line(["log", "dump", str(tmp_path / "nothing.log")]) == 1
     assert "nothing.log" in capsys.readouterr().err
-    assert command_line(["log", "dump", str(path), "--offsets-decoder", "--cluster-metadata-decoder"]) == 2
+    assert (
+        command_line(["log", "dump", str(path), "--offsets-decoder", "--cluster-metadata-decoder"])
+        == 2
+    )
 
 
 def test_all_files_of_a_node_can_be_read(raftlog_cluster: Cluster) -> None:
-    """The files are read while the node runs: segments, indexes, snapshots, checkpoints and the metadata log."""
+    """The files are read while the node runs: segments, indexes, snapshots, checkpoints and the
+    metadata log.
+    """
     from confluent_kafka import Consumer, Producer, TopicPartition
 
     producer = Producer({"bootstrap.servers": raftlog_cluster.bootstrap_servers})

@@ -21,5 +21,15 @@ def test_the_generations_of_groups() -> None:
         CoordinatorRecord(TargetEpochKey("app"), TargetEpochValue(4, 900)),
         CoordinatorRecord(TargetEpochKey("app"), TargetEpochValue(5)),
     )
-    batch = encode_batch([Record(offset, 1000 + offset, *codec.encode(record)) for offset, record in enumerate(stored)])
-    assert list(generations_in(batch)) == [("old", 7, 1000), ("new", 9, 1002), ("app", 900, 1004), ("app", 900, 1005)]
+    batch = encode_batch(
+        [
+            Record(offset, 1000 + offset, *codec.encode(record))
+            for offset, record in enumerate(stored)
+        ]
+    )
+    assert list(generations_in(batch)) == [
+        ("old", 7, 1000),
+        ("new", 9, 1002),
+        ("app", 900, 1004),
+        ("app", 900, 1005),
+    ]

@@ -59,18 +59,38 @@ def check_command(line: str) -> None:
     command = APP
     while words and hasattr(command, "commands"):
         command = command.commands[words.pop(0)]
-    options = {option for parameter in command.params for option in (*parameter.opts, *parameter.secondary_opts)}
-    assert {word for word in words if word.startswith("-") and not word[1:2].isdigit()} <= options, line
+    options = {
+        option
+        for parameter in command.params
+        for option in (*parameter.opts, *parameter.secondary_opts)
+    }
+    assert {
+        word for word in words if word.startswith("-") and not word[1:2].isdigit()
+    } <= options, line
 
 
 def brokers(*nodes: int, down: tuple[int, ...] = (), **changes: Any) -> dict[int, Broker]:
-    return {node: Broker(node, "10.0.0.1", 9090 + node, is_fenced=node in down)._replace(**changes) for node in nodes}
+    return {
+        node: Broker(node, "10.0.0.1", 9090 + node, is_fenced=node in down)._replace(**changes)
+        for node in nodes
+    }
 
 
-def partition(name: str, replicas: tuple[int, ...], *, leader: int | None = None, isr: tuple[int, ...] | None = None, **more: Any) -> Partition:
+def partition(
+    name: str,
+    replicas: tuple[int, ...],
+    *,
+    leader: int | None = None,
+    isr: tuple[int, ...] | None = None,
+    **more: Any,
+) -> Partition:
     topic, _, number = name.rpartition("-")
     return Partition(
-        TopicPartition(topic, int(number)), replicas[0] if leader is None else leader, replicas, replicas if isr is None else isr, **more
+        TopicPartition(topic, int(number)),
+        replicas[0] if leader is None else leader,
+        replicas,
+        replicas if isr is None else isr,
+        **more,
     )
 
 
@@ -85,11 +105,26 @@ def reading(committed: int, *, start: int = 0, **more: Any) -> Reading:
 
 HEALTHY = Facts(
     brokers=brokers(1, 2, 3),
-    partitions=[partition(f"orders-{number}", ((1, 2, 3), (2, 3, 1), (3, 1, 2))[number % 3]) for number in range(6)],
+    partitions=[
+        partition(f"orders-{number}", ((1, 2, 3), (2, 3, 1), (3, 1, 2))[number % 3])
+        for number in range(6)
+    ],
     quorum=Quorum(1, (Voter(1), Voter(2, 300, 300), Voter(3, 300, 300))),
-    broker_settings={node: {"min.insync.replicas": Setting("2"), "default.replication.factor": Setting("3")} for node in (1, 2, 3)},
-    topic_settings={"orders": {"min.insync.replicas": Setting("2"), "retention.ms": Setting("604800000"), "segment.ms": Setting("604800000")}},
-    directories=[Directory(node, "10.0.0.1", "/srv", None, 100 * GIB, (55 + 5 * node) * GIB) for node in (1, 2, 3)],
+    broker_settings={
+        node: {"min.insync.replicas": Setting("2"), "default.replication.factor": Setting("3")}
+        for node in (1, 2, 3)
+    },
+    topic_settings={
+        "orders": {
+            "min.insync.replicas": Setting("2"),
+            "retention.ms": Setting("604800000"),
+            "segment.ms": Setting("604800000"),
+        }
+    },
+    directories=[
+        Directory(node, "10.0.0.1", "/srv", None, 100 * GIB, (55 + 5 * node) * GIB)
+        for node in (1, 2, 3)
+    ],
     readings=[reading(990, recent=900, safe=100)],
     rebalances={"billing": [1000]},
     clocks=[Clock("controller 1", -150)],
@@ -97,14 +132,40 @@ HEALTHY = Facts(
     damages=[],
 )
 
-LOST_OFFSETS = OpenDamage(topic="orders", partition=0, start_offset=10, end_offset=20, reason="bad", has_no_copy=True, needs_whole_copy=False)
+LOST_OFFSETS = OpenDamage(
+    topic="orders",
+    partition=0,
+    start_offset=10,
+    end_offset=20,
+    reason="bad",
+    has_no_copy=True,
+    needs_whole_copy=False,
+)
 WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
     "certificates": (
-        {"brokers": {4: Broker(4, "west", 9092, silence="the TLS handshake failed: its certificate is not valid: certificate has expired")}},
+        {
+            "brokers": {
+                4: Broker(
+                    4,
+                    "west",
+                    9092,
+                    silence=(
+                        "the TLS handshake failed: its certificate is not valid: "
+                        "certificate has expired"
+                    ),
+                )
+            }
+        },
         ["the certificate of broker 4 (west:9092) is refused: certificate has expired"],
     ),
     "brokers": (
-        {"brokers": brokers(1, 2, 3, 4, down=(3, 4)), "partitions": [partition("orders-0", (1, 2, 3), isr=(1, 2)), partition("orders-1", (5,))]},
+        {
+            "brokers": brokers(1, 2, 3, 4, down=(3, 4)),
+            "partitions": [
+                partition("orders-0", (1, 2, 3), isr=(1, 2)),
+                partition("orders-1", (5,)),
+            ],
+        },
         [
             "broker 3 (10.0.0.1:9093) is down",
             "broker 5 has replicas, but is not registered",
@@ -119,7 +180,10 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                     interval_ms=300_000,
                     state_behind_ms=400_000,
                     late=(Late("orders-0", 900_000), Late("orders-3", 600_000, is_held=True)),
-                    problems=(Problem("outage", "uploading", "it is down"), Problem("damage", "reading a/0/b", "a bit is wrong")),
+                    problems=(
+                        Problem("outage", "uploading", "it is down"),
+                        Problem("damage", "reading a/0/b", "a bit is wrong"),
+                    ),
                     strays=(Stray("orders-0", 2, "a/0/c.log"),),
                     filling=(Filling("/srv", GIB / HOUR_S),),
                 ),
@@ -127,7 +191,10 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                     url="s3://b/other",
                     interval_ms=300_000,
                     is_read_only=True,
-                    problems=(Problem("claim", "claiming", "it is down"), Problem("new", "reading", "no")),
+                    problems=(
+                        Problem("claim", "claiming", "it is down"),
+                        Problem("new", "reading", "no"),
+                    ),
                 ),
                 3: None,
             }
@@ -139,7 +206,10 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "broker 2 only reads the archive: archive.read.only is true",
             "the archive lacks the last 15m 0s of partition orders-0",
             "the archive lacks the last 10m 0s of partition orders-3, because of open transactions",
-            "the archive lacks the changes of topics, configs, ACLs and users of at least the last 6m 40s",
+            (
+                "the archive lacks the changes of topics, configs, "
+                "ACLs and users of at least the last 6m 40s"
+            ),
             "while uploads are behind, the disk of broker 1 lasts for 2d 12h",
             "2 remote segments of partition orders-0 are not part of the log, such as a/0/c.log",
         ],
@@ -156,30 +226,56 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
         ],
     ),
     "scrubs": (
-        {"scrubs": Scrubs({1: ScrubReport(interval_ms=1000, disks=(DiskScrub(path="/srv", checked_ms=0),))}, now_ms=86_400_000)},
+        {
+            "scrubs": Scrubs(
+                {1: ScrubReport(interval_ms=1000, disks=(DiskScrub(path="/srv", checked_ms=0),))},
+                now_ms=86_400_000,
+            )
+        },
         ["the scrub of /srv on broker 1 is overdue: the last one ended 1d 0h ago"],
     ),
     "cleaner": (
-        {"health": {2: HealthReport.parse(HealthReport(uncleanable=("users-3",), uncleanable_count=1).format())}},
+        {
+            "health": {
+                2: HealthReport.parse(
+                    HealthReport(uncleanable=("users-3",), uncleanable_count=1).format()
+                )
+            }
+        },
         ["broker 2 no longer compacts 1 partition: users-3"],
     ),
     "unreachable-leaders": (
         {
-            "health": dict.fromkeys((2, 3), HealthReport(unreachable_leaders={1: "10.0.0.1:9091: connection refused"})),
-            "partitions": [partition("orders-0", (1, 2, 3), isr=(1,)), partition("orders-1", (2, 3, 1))],
+            "health": dict.fromkeys(
+                (2, 3), HealthReport(unreachable_leaders={1: "10.0.0.1:9091: connection refused"})
+            ),
+            "partitions": [
+                partition("orders-0", (1, 2, 3), isr=(1,)),
+                partition("orders-1", (2, 3, 1)),
+            ],
         },
         ["brokers 2 and 3 can't fetch from broker 1: 10.0.0.1:9091: connection refused"],
     ),
     "set-aside": (
         {
             "set_aside": [
-                SetAside(1, "north", AsideReport((Kept("/a", "orders", 0, 100, "of a test"),), (Waiting("orders", 1, "it is full"),))),
+                SetAside(
+                    1,
+                    "north",
+                    AsideReport(
+                        (Kept("/a", "orders", 0, 100, "of a test"),),
+                        (Waiting("orders", 1, "it is full"),),
+                    ),
+                ),
                 SetAside(2, "north", AsideReport((Kept("/b", "orders", 0, 100, "of a test"),))),
                 SetAside(3, "south", AsideReport()),
             ]
         },
         [
-            "broker 1 keeps partition orders-1 offline, because it can't set records aside: it is full",
+            (
+                "broker 1 keeps partition orders-1 offline, because it can't set records aside: "
+                "it is full"
+            ),
             "200 B of records of partition orders-0 are set aside on brokers 1 and 2",
         ],
     ),
@@ -215,24 +311,52 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
     "leaderless": (
         {
             "brokers": brokers(1, 2, down=(2,)),
-            "partitions": [partition("orders-0", (2, 1), leader=-1, isr=(2,)), partition("orders-1", (2,), leader=-1, isr=(2,))],
+            "partitions": [
+                partition("orders-0", (2, 1), leader=-1, isr=(2,)),
+                partition("orders-1", (2,), leader=-1, isr=(2,)),
+            ],
         },
         ["2 partitions (orders-0 and orders-1) have no leader"],
     ),
     "under-replicated": (
-        {"partitions": [partition("orders-0", (1, 2), isr=(1,)), partition("orders-1", (1, 2, 3), isr=(1, 2), adding=(3,))]},
+        {
+            "partitions": [
+                partition("orders-0", (1, 2), isr=(1,)),
+                partition("orders-1", (1, 2, 3), isr=(1, 2), adding=(3,)),
+            ]
+        },
         ["partition orders-0 is under-replicated: the replica on broker 2 is not in sync"],
     ),
     "in-sync-minimum": (
-        {"partitions": [partition("orders-0", (1, 2, 3), isr=(1,)), partition("orders-1", (1, 2, 3), isr=(1, 2))]},
+        {
+            "partitions": [
+                partition("orders-0", (1, 2, 3), isr=(1,)),
+                partition("orders-1", (1, 2, 3), isr=(1, 2)),
+            ]
+        },
         ["partition orders-0 refuses writes with acks=all"],
     ),
     "log-dirs": (
-        {"directories": [Directory(2, "10.0.0.1", "/srv", "Disk error when trying to access log file on the disk")]},
-        ["the log directory /srv of broker 2 failed: Disk error when trying to access log file on the disk"],
+        {
+            "directories": [
+                Directory(
+                    2, "10.0.0.1", "/srv", "Disk error when trying to access log file on the disk"
+                )
+            ]
+        },
+        [
+            (
+                "the log directory /srv of broker 2 failed: "
+                "Disk error when trying to access log file on the disk"
+            )
+        ],
     ),
     "files": (
-        {"damages": [Damage("the node can't start: setting 'node.id' is missing", "Correct the file.")]},
+        {
+            "damages": [
+                Damage("the node can't start: setting 'node.id' is missing", "Correct the file.")
+            ]
+        },
         ["the node can't start: setting 'node.id' is missing"],
     ),
     "disk-space": (
@@ -241,20 +365,41 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                 Directory(1, "north", "/a", None, 100 * GIB, GIB),
                 Directory(1, "north", "/b", None, 100 * GIB, GIB),
                 Directory(2, "south", "/a", None, 100 * GIB, 8 * GIB),
-                Directory(3, "east", "/a", None, 100 * GIB, 50 * GIB, (Growth(HOUR_S, 10 * GIB / HOUR_S),)),
-                Directory(4, "west", "/a", None, 100 * GIB, 50 * GIB, (Growth(HOUR_S, 10 * GIB / HOUR_S, 4 * HOUR_S),)),
+                Directory(
+                    3, "east", "/a", None, 100 * GIB, 50 * GIB, (Growth(HOUR_S, 10 * GIB / HOUR_S),)
+                ),
+                Directory(
+                    4,
+                    "west",
+                    "/a",
+                    None,
+                    100 * GIB,
+                    50 * GIB,
+                    (Growth(HOUR_S, 10 * GIB / HOUR_S, 4 * HOUR_S),),
+                ),
             ]
         },
         [
             "the disk of broker 1 has 1.0 GiB of 100.0 GiB free",
-            "the disk of broker 3 has 50.0 GiB of 100.0 GiB free, and will be full in 5h 0m at the present pace",
+            (
+                "the disk of broker 3 has 50.0 GiB of 100.0 GiB free, "
+                "and will be full in 5h 0m at the present pace"
+            ),
             "the disk of broker 2 has 8.0 GiB of 100.0 GiB free",
         ],
     ),
     "durability": (
         {
-            "partitions": [partition("a-0", (1, 2)), partition("b-0", (1, 2, 3)), partition("c-0", (1,))],
-            "topic_settings": {"a": topic(min_insync_replicas="3"), "b": topic(min_insync_replicas="3"), "c": topic(min_insync_replicas="2")},
+            "partitions": [
+                partition("a-0", (1, 2)),
+                partition("b-0", (1, 2, 3)),
+                partition("c-0", (1,)),
+            ],
+            "topic_settings": {
+                "a": topic(min_insync_replicas="3"),
+                "b": topic(min_insync_replicas="3"),
+                "c": topic(min_insync_replicas="2"),
+            },
         },
         [
             "topic b has 3 replicas, and min.insync.replicas is 3",
@@ -262,23 +407,56 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
         ],
     ),
     "defaults": (
-        {"is_raftlog": False, "brokers": brokers(1), "broker_settings": {1: {"offsets.topic.replication.factor": Setting("3")}}},
-        ["no consumer group can work: offsets.topic.replication.factor is 3, and there is 1 broker"],
+        {
+            "is_raftlog": False,
+            "brokers": brokers(1),
+            "broker_settings": {1: {"offsets.topic.replication.factor": Setting("3")}},
+        },
+        [
+            (
+                "no consumer group can work: offsets.topic.replication.factor is 3, "
+                "and there is 1 broker"
+            )
+        ],
     ),
     "broker-settings": (
-        {"broker_settings": {node: {"num.partitions": Setting("6" if node == 2 else "1", "file", is_fixed=True)} for node in (1, 2, 3)}},
-        ["brokers have different values of num.partitions: it is 6 on broker 2, and 1 on the others"],
+        {
+            "broker_settings": {
+                node: {"num.partitions": Setting("6" if node == 2 else "1", "file", is_fixed=True)}
+                for node in (1, 2, 3)
+            }
+        },
+        [
+            (
+                "brokers have different values of num.partitions: it is 6 on broker 2, "
+                "and 1 on the others"
+            )
+        ],
     ),
     "retention": (
         {
             "topic_settings": {
-                "a": topic(cleanup_policy="delete", retention_ms="3600000", segment_ms="604800000", retention_bytes="-1", segment_bytes="1073741824"),
-                "b": topic(cleanup_policy="delete", retention_bytes="104857600", segment_bytes="1073741824"),
-                "c": topic(cleanup_policy="compact", retention_ms="3600000", segment_ms="604800000"),
-                "d": topic(cleanup_policy="delete", segment_ms="604800000") | {"retention.ms": Setting("3600000", "file")},
+                "a": topic(
+                    cleanup_policy="delete",
+                    retention_ms="3600000",
+                    segment_ms="604800000",
+                    retention_bytes="-1",
+                    segment_bytes="1073741824",
+                ),
+                "b": topic(
+                    cleanup_policy="delete", retention_bytes="104857600", segment_bytes="1073741824"
+                ),
+                "c": topic(
+                    cleanup_policy="compact", retention_ms="3600000", segment_ms="604800000"
+                ),
+                "d": topic(cleanup_policy="delete", segment_ms="604800000")
+                | {"retention.ms": Setting("3600000", "file")},
             }
         },
-        ["topic b may keep 1.0 GiB more than retention.bytes, which is 100.0 MiB", "topic a may keep 7d 0h more than retention.ms, which is 1h 0m"],
+        [
+            "topic b may keep 1.0 GiB more than retention.bytes, which is 100.0 MiB",
+            "topic a may keep 7d 0h more than retention.ms, which is 1h 0m",
+        ],
     ),
     "unclean-elections": (
         {
@@ -292,51 +470,119 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
     "schema-access": (
         {
             "partitions": [partition("_schemas-0", (1, 2, 3))],
-            "broker_settings": {1: {"authorizer.class.name": Setting("StandardAuthorizer"), "schema.registry.acls.enable": Setting("false")}},
+            "broker_settings": {
+                1: {
+                    "authorizer.class.name": Setting("StandardAuthorizer"),
+                    "schema.registry.acls.enable": Setting("false"),
+                }
+            },
         },
-        ["every user may read, change and delete all schemas: schema.registry.acls.enable is false"],
+        [
+            (
+                "every user may read, change and delete all schemas: "
+                "schema.registry.acls.enable is false"
+            )
+        ],
     ),
     "schema-topic": (
         {
             "broker_settings": {1: {"super.users": Setting("User:node;User:admin")}},
             "schema_acls": [
-                Acl(user=user, permission=permission, operation=operation, resource_type="topic", resource_name=name, host="*")
+                Acl(
+                    user=user,
+                    permission=permission,
+                    operation=operation,
+                    resource_type="topic",
+                    resource_name=name,
+                    host="*",
+                )
                 for user, permission, operation, name in map(
                     str.split,
-                    ("anna allow all _*", "anna deny write *", "app allow write *", "app deny all _schemas", "admin allow all *", "bob allow read *"),
+                    (
+                        "anna allow all _*",
+                        "anna deny write *",
+                        "app allow write *",
+                        "app deny all _schemas",
+                        "admin allow all *",
+                        "bob allow read *",
+                    ),
                 )
             ],
         },
         ["user anna may change or delete all schemas: an ACL for many topics includes _schemas"],
     ),
     "internal-topics": (
-        {"partitions": [partition("__consumer_offsets-0", (1,)), partition("__transaction_state-0", (1, 2, 3))]},
+        {
+            "partitions": [
+                partition("__consumer_offsets-0", (1,)),
+                partition("__transaction_state-0", (1, 2, 3)),
+            ]
+        },
         ["the internal topic __consumer_offsets has only 1 replica"],
     ),
-    "single-replicas": ({"partitions": [partition("a-0", (1,)), partition("b-0", (1, 2))]}, ["topic a has only one replica"]),
+    "single-replicas": (
+        {"partitions": [partition("a-0", (1,)), partition("b-0", (1, 2))]},
+        ["topic a has only one replica"],
+    ),
     "machines": (
         {
-            "partitions": [partition("a-0", (1, 2, 3)), partition("b-0", (2, 1, 3), adding=(2,)), partition("c-0", (1, 3))],
+            "partitions": [
+                partition("a-0", (1, 2, 3)),
+                partition("b-0", (2, 1, 3), adding=(2,)),
+                partition("c-0", (1, 3)),
+            ],
             "machines": {1: "north", 2: "north"},
         },
-        ["partition a-0 has several replicas on the machine north", "controllers 1 and 2 are on the machine north"],
+        [
+            "partition a-0 has several replicas on the machine north",
+            "controllers 1 and 2 are on the machine north",
+        ],
     ),
     "voter-count": ({"quorum": Quorum(1, (Voter(1),))}, ["the cluster has 1 controller"]),
     "clocks": (
-        {"clocks": [Clock("controller 1", -300_000), Clock("broker 2", 90_000), Clock("broker 3", 1000)]},
-        ["clocks differ from the one of this machine: controller 1 is 5m 0s behind and broker 2 is 1m 30s ahead"],
+        {
+            "clocks": [
+                Clock("controller 1", -300_000),
+                Clock("broker 2", 90_000),
+                Clock("broker 3", 1000),
+            ]
+        },
+        [
+            (
+                "clocks differ from the one of this machine: "
+                "controller 1 is 5m 0s behind and broker 2 is 1m 30s ahead"
+            )
+        ],
     ),
     "leadership": (
-        {"partitions": [partition("orders-0", (1, 2), leader=2), partition("orders-1", (2, 1)), partition("orders-2", (3, 1), leader=1, isr=(1,))]},
+        {
+            "partitions": [
+                partition("orders-0", (1, 2), leader=2),
+                partition("orders-1", (2, 1)),
+                partition("orders-2", (3, 1), leader=1, isr=(1,)),
+            ]
+        },
         ["leadership is uneven: other brokers lead 1 partition of broker 1"],
     ),
     "placement": (
-        {"brokers": brokers(1, 2, 3, 4), "partitions": [partition(f"orders-{number}", (1, 2, 3)) for number in range(12)]},
+        {
+            "brokers": brokers(1, 2, 3, 4),
+            "partitions": [partition(f"orders-{number}", (1, 2, 3)) for number in range(12)],
+        },
         ["replicas are unevenly distributed: broker 4 has 0, the average is 9"],
     ),
     "transactions": (
-        {"transactions": [OpenTransaction("orders-1", 10**6, 17, is_known=False), OpenTransaction("t1", 600_000), OpenTransaction("t2", 9000)]},
-        ["partition orders-1 has a hanging transaction", "a transaction of t1 has been open for 10m 0s"],
+        {
+            "transactions": [
+                OpenTransaction("orders-1", 10**6, 17, is_known=False),
+                OpenTransaction("t1", 600_000),
+                OpenTransaction("t2", 9000),
+            ]
+        },
+        [
+            "partition orders-1 has a hanging transaction",
+            "a transaction of t1 has been open for 10m 0s",
+        ],
     ),
     "lost-records": (
         {
@@ -361,17 +607,29 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                 reading(100, recent=900, finished=50)._replace(group="workers"),
             ]
         },
-        ["group billing is 900 records behind in partition orders-0", "group workers is 850 records behind in partition orders-0"],
+        [
+            "group billing is 900 records behind in partition orders-0",
+            "group workers is 850 records behind in partition orders-0",
+        ],
     ),
     "rebalances": (
-        {"rebalances": {"billing": list(range(0, 300_000, 30_000)), "deployed": list(range(0, 30_000, 3000))}},
+        {
+            "rebalances": {
+                "billing": list(range(0, 300_000, 30_000)),
+                "deployed": list(range(0, 30_000, 3000)),
+            }
+        },
         ["group billing keeps rebalancing: 10 times in 4m 30s"],
     ),
 }
 
 
 def changed(**changes: Any) -> Facts:
-    return Facts(**{name: getattr(HEALTHY, name) for name in Facts.__dataclass_fields__} | {"unknown": {}} | changes)
+    return Facts(
+        **{name: getattr(HEALTHY, name) for name in Facts.__dataclass_fields__}
+        | {"unknown": {}}
+        | changes
+    )
 
 
 def test_nothing_is_found_in_a_healthy_cluster() -> None:
@@ -381,12 +639,22 @@ def test_nothing_is_found_in_a_healthy_cluster() -> None:
 
 @pytest.mark.parametrize("sizes", [(4,), (4, 1, 1)])
 def test_no_advice_needs_more_machines_than_there_are(sizes: tuple[int, ...]) -> None:
-    machines = [[10 * machine + number for number in range(size)] for machine, size in enumerate(sizes, 1)]
+    machines = [
+        [10 * machine + number for number in range(size)] for machine, size in enumerate(sizes, 1)
+    ]
     nodes = [node for members in machines for node in members]
-    placed = [(node, *(members[turn % len(members)] for members in machines if node not in members)) for turn in range(40) for node in nodes]
+    placed = [
+        (node, *(members[turn % len(members)] for members in machines if node not in members))
+        for turn in range(40)
+        for node in nodes
+    ]
     facts = Facts(
         brokers=brokers(*nodes),
-        partitions=[partition(f"{name}-{number}", replicas) for name in ("a", "__consumer_offsets") for number, replicas in enumerate(placed)],
+        partitions=[
+            partition(f"{name}-{number}", replicas)
+            for name in ("a", "__consumer_offsets")
+            for number, replicas in enumerate(placed)
+        ],
         quorum=Quorum(10, tuple(Voter(members[0]) for members in machines)),
         machines={node: f"m{node // 10}" for node in nodes},
         broker_settings={node: {} for node in nodes},
@@ -397,19 +665,35 @@ def test_no_advice_needs_more_machines_than_there_are(sizes: tuple[int, ...]) ->
 @pytest.mark.parametrize("name", ["listeners", "broker-settings"])
 def test_no_advice_starts_one_broker_of_a_machine(name: str) -> None:
     facts = changed(**WRONG[name][0], machines={node: f"m{node}" for node in (1, 2, 3, 4)})
-    fixes = [fix for finding in examine(facts, ignored=CHECKS.keys() - {name}) for fix in finding.fixes]
-    assert fixes and all(fix.command.startswith("raftlog start -c DIR") and "container" in str(fix) for fix in fixes)
+    fixes = [
+        fix for finding in examine(facts, ignored=CHECKS.keys() - {name}) for fix in finding.fixes
+    ]
+    assert fixes and all(
+        fix.command.startswith("raftlog start -c DIR") and "container" in str(fix) for fix in fixes
+    )
 
 
 def test_the_archive_is_mentioned_only_if_there_is_one_or_must_be() -> None:
     without, tiered = dict.fromkeys((1, 2, 3)), {"orders": topic(remote_storage_enable="true")}
-    assert (examine(changed(archives=without)), list(archive_notes(changed(archives=without)))) == ([], [])
+    assert (examine(changed(archives=without)), list(archive_notes(changed(archives=without)))) == (
+        [],
+        [],
+    )
     assert examine(changed(archives={}, topic_settings=tiered, is_raftlog=False)) == []
     (finding,) = examine(changed(archives=without, topic_settings=tiered))
-    assert finding.text == "archive.url is not set on brokers 1, 2 and 3, but topic orders is tiered"
-    facts = changed(archives={node: ArchiveReport(url="/a", interval_ms=300_000, unarchived_ms=node * 21_000) for node in (1, 2)})
+    assert (
+        finding.text == "archive.url is not set on brokers 1, 2 and 3, but topic orders is tiered"
+    )
+    facts = changed(
+        archives={
+            node: ArchiveReport(url="/a", interval_ms=300_000, unarchived_ms=node * 21_000)
+            for node in (1, 2)
+        }
+    )
     assert examine(facts) == []
-    assert list(archive_notes(facts)) == ["how much the archive /a lacks is unknown, because there is no figure from broker 3"]
+    assert list(archive_notes(facts)) == [
+        "how much the archive /a lacks is unknown, because there is no figure from broker 3"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -417,16 +701,37 @@ def test_the_archive_is_mentioned_only_if_there_is_one_or_must_be() -> None:
     [
         ({}, {}, "the archive /a is up to date (archive.interval.ms is 5m 0s)"),
         ({"unarchived_ms": 42_000}, {}, "lacks at most the last 42s"),
-        ({"unarchived_ms": 42_000, "problems": (Problem("outage", "uploading", "down"),)}, {}, "lacks the last 42s, and more if"),
-        ({"problems": (Problem("damage", "reading a/0/b", "missing"),)}, {}, "may have lost objects"),
-        ({"is_claimed": False}, {}, "unknown, because it has not confirmed the claim of broker 2 yet"),
+        (
+            {"unarchived_ms": 42_000, "problems": (Problem("outage", "uploading", "down"),)},
+            {},
+            "lacks the last 42s, and more if",
+        ),
+        (
+            {"problems": (Problem("damage", "reading a/0/b", "missing"),)},
+            {},
+            "may have lost objects",
+        ),
+        (
+            {"is_claimed": False},
+            {},
+            "unknown, because it has not confirmed the claim of broker 2 yet",
+        ),
         ({"is_age_known": False}, {}, "unknown, because broker 2 has not caught up"),
         ({"is_read_only": True}, {}, "unknown, because there is no figure from broker 2"),
-        ({}, {"partitions": [partition("orders-0", (1,))._replace(leader=-1)]}, "unknown, because partition orders-0 has no leader"),
+        (
+            {},
+            {"partitions": [partition("orders-0", (1,))._replace(leader=-1)]},
+            "unknown, because partition orders-0 has no leader",
+        ),
     ],
 )
-def test_the_figure_of_the_archive_promises_only_what_is_known(of_report: dict[str, Any], of_facts: dict[str, Any], text: str) -> None:
-    archives = {node: ArchiveReport(url="/a", interval_ms=300_000, **(of_report if node == 2 else {})) for node in (1, 2, 3)}
+def test_the_figure_of_the_archive_promises_only_what_is_known(
+    of_report: dict[str, Any], of_facts: dict[str, Any], text: str
+) -> None:
+    archives = {
+        node: ArchiveReport(url="/a", interval_ms=300_000, **(of_report if node == 2 else {}))
+        for node in (1, 2, 3)
+    }
     (note,) = archive_notes(changed(archives=archives, **of_facts))
     assert text in note
 
@@ -444,20 +749,38 @@ def test_a_store_that_has_just_failed_is_not_up_to_date(answer: Answer, level: L
 
 
 def test_an_unexpected_error_of_the_archive_is_not_taken_for_an_outage() -> None:
-    problems = tuple(Problem(kind, "uploading", "unexpected KeyError: 1") for kind in ("unexpected", "outage"))
-    findings = examine(changed(archives=dict.fromkeys((1, 2, 3), ArchiveReport(url="/a", interval_ms=100, problems=problems))))
-    assert any("had an unexpected error in the archive: uploading failed: unexpected KeyError" in finding.text for finding in findings)
+    problems = tuple(
+        Problem(kind, "uploading", "unexpected KeyError: 1") for kind in ("unexpected", "outage")
+    )
+    findings = examine(
+        changed(
+            archives=dict.fromkeys(
+                (1, 2, 3), ArchiveReport(url="/a", interval_ms=100, problems=problems)
+            )
+        )
+    )
+    assert any(
+        "had an unexpected error in the archive: uploading failed: unexpected KeyError"
+        in finding.text
+        for finding in findings
+    )
 
 
 def test_the_report_on_the_archive_fits_a_string_of_the_protocol() -> None:
-    text = ArchiveReport(url="\0" * 9000, interval_ms=1, problems=(Problem("outage", "w" * 300, "\0" * 9000),) * 100).format()
+    text = ArchiveReport(
+        url="\0" * 9000, interval_ms=1, problems=(Problem("outage", "w" * 300, "\0" * 9000),) * 100
+    ).format()
     assert len(text.encode()) < 2**15 and ArchiveReport.parse(text).problems
 
 
 def test_a_tiered_topic_on_a_full_disk_need_not_lose_records() -> None:
     full = [Directory(1, "10.0.0.1", "/srv", None, 100 * GIB, GIB, largest="orders")]
-    (finding,) = examine(changed(directories=full, topic_settings={"orders": topic(remote_storage_enable="true")}))
-    assert [fix.command for fix in finding.fixes[1:]] == ["raftlog topics alter orders --config local.retention.ms=3600000"]
+    (finding,) = examine(
+        changed(directories=full, topic_settings={"orders": topic(remote_storage_enable="true")})
+    )
+    assert [fix.command for fix in finding.fixes[1:]] == [
+        "raftlog topics alter orders --config local.retention.ms=3600000"
+    ]
 
 
 def test_followers_that_cannot_reach_their_leader_are_not_blamed() -> None:
@@ -474,7 +797,10 @@ def test_the_clock_that_the_others_outvote_is_named() -> None:
     seen = {2: 9000, 3: -86_400_000, 7: 60_000}
     reports = {1: ClockReport(True, seen), 2: ClockReport(True, {}), 3: ClockReport(True, seen)}
     (finding,) = examine(changed(clock_reports=reports))
-    assert finding.text == "clocks differ from those of the other machines: node 3 is 1d 0h behind and node 7 is 1m 0s ahead"
+    assert finding.text == (
+        "clocks differ from those of the other machines: "
+        "node 3 is 1d 0h behind and node 7 is 1m 0s ahead"
+    )
     assert finding.subjects == ("node 3", "node 7")
 
 
@@ -485,12 +811,18 @@ def test_two_clocks_that_disagree_blame_neither() -> None:
     assert [fix.when for fix in finding.fixes] == ["on each machine"]
 
 
-@pytest.mark.parametrize(("is_confirmed", "clocks"), [(False, [Clock("broker 1", -60_000)]), (True, None)])
-def test_an_unconfirmed_clock_is_compared_with_this_machine(is_confirmed: bool, clocks: list[Clock] | None) -> None:
+@pytest.mark.parametrize(
+    ("is_confirmed", "clocks"), [(False, [Clock("broker 1", -60_000)]), (True, None)]
+)
+def test_an_unconfirmed_clock_is_compared_with_this_machine(
+    is_confirmed: bool, clocks: list[Clock] | None
+) -> None:
     facts, report = Facts(), ClockReport(is_confirmed, {}, 40_000)
     config = SimpleNamespace(name=CLOCK_CONFIG_NAME, value=report.format())
     with mock.patch("raftlog.doctor.clocks.describe_configs", side_effect=[[config], []]):
-        assert clock_reports(mock.Mock(node_ids=lambda: [1, 2]), facts, now_ms=lambda: 100_000) == {1: report}
+        assert clock_reports(mock.Mock(node_ids=lambda: [1, 2]), facts, now_ms=lambda: 100_000) == {
+            1: report
+        }
     assert facts.clocks == clocks
 
 
@@ -512,12 +844,20 @@ def test_what_each_check_finds(name: str, is_raftlog: bool) -> None:
 
 def test_problems_come_before_warnings_and_checks_can_be_ignored() -> None:
     facts = changed(clocks=[Clock("controller 1", 60_000)], quorum=Quorum(-1, ()))
-    assert [(finding.check, finding.level) for finding in examine(facts)] == [("voters", Level.PROBLEM), ("clocks", Level.WARNING)]
+    assert [(finding.check, finding.level) for finding in examine(facts)] == [
+        ("voters", Level.PROBLEM),
+        ("clocks", Level.WARNING),
+    ]
     assert [finding.check for finding in examine(facts, ignored=["voters"])] == ["clocks"]
 
 
 def test_what_is_unknown_costs_only_its_checks() -> None:
-    facts = changed(quorum=None, directories=None, clocks=[Clock("controller 1", 60_000)], unknown={"quorum": "not allowed", "directories": "gone"})
+    facts = changed(
+        quorum=None,
+        directories=None,
+        clocks=[Clock("controller 1", 60_000)],
+        unknown={"quorum": "not allowed", "directories": "gone"},
+    )
     assert [finding.check for finding in examine(facts)] == ["clocks"]
     assert left_out(facts) == {
         "voters": "not allowed",
@@ -526,12 +866,22 @@ def test_what_is_unknown_costs_only_its_checks() -> None:
         "log-dirs": "gone",
         "disk-space": "gone",
     }
-    assert left_out(facts, ignored=["voters", "voter-count"]) == {"missing-logs": "gone", "log-dirs": "gone", "disk-space": "gone"}
+    assert left_out(facts, ignored=["voters", "voter-count"]) == {
+        "missing-logs": "gone",
+        "log-dirs": "gone",
+        "disk-space": "gone",
+    }
 
 
 @pytest.mark.parametrize(
     ("levels", "is_complete", "status"),
-    [([], True, 0), ([], False, 4), ([Level.WARNING], True, 4), ([Level.WARNING, Level.PROBLEM], True, 1), ([Level.PROBLEM], False, 1)],
+    [
+        ([], True, 0),
+        ([], False, 4),
+        ([Level.WARNING], True, 4),
+        ([Level.WARNING, Level.PROBLEM], True, 1),
+        ([Level.PROBLEM], False, 1),
+    ],
 )
 def test_exit_status(levels: list[Level], is_complete: bool, status: int) -> None:
     assert exit_status(levels, is_complete=is_complete) == status
@@ -543,9 +893,11 @@ def test_exit_status(levels: list[Level], is_complete: bool, status: int) -> Non
         (100, [], float("inf")),
         (100, [Growth(1, 0)], float("inf")),
         (100, [Growth(1, 10)], 10),
-        (100, [Growth(1, 10, 5)], float("inf")),  # Retention begins to delete after 5 s, when 50 bytes are left.
+        # Retention begins to delete after 5 s, when 50 bytes are left.
+        (100, [Growth(1, 10, 5)], float("inf")),
         (100, [Growth(1, 10, 5), Growth(1, 10, 20)], 5),
-        (100, [Growth(1, 10, 4), Growth(1, 10, 20)], 6),  # 80 bytes in the first 4 s, the others at half the pace.
+        # 80 bytes in the first 4 s, the others at half the pace.
+        (100, [Growth(1, 10, 4), Growth(1, 10, 20)], 6),
         (0, [Growth(1, 10)], 0),
     ],
 )
@@ -554,17 +906,34 @@ def test_when_a_disk_is_full(free: int, growths: list[Growth], seconds: float) -
 
 
 def test_lists_of_names() -> None:
-    assert [listed("abcdefgh"[:count]) for count in (0, 1, 2, 4, 5)] == ["", "a", "a and b", "a, b, c and d", "a, b, c and 2 more"]
+    assert [listed("abcdefgh"[:count]) for count in (0, 1, 2, 4, 5)] == [
+        "",
+        "a",
+        "a and b",
+        "a, b, c and d",
+        "a, b, c and 2 more",
+    ]
     assert (listed([1], "broker"), listed([1, 2], "broker")) == ("broker 1", "brokers 1 and 2")
 
 
 def test_the_clock_of_the_active_controller_is_that_of_its_own_entry() -> None:
     def voter(node_id: int, fetched_ms: int, caught_up_ms: int) -> Any:
-        return SimpleNamespace(replica_id=node_id, last_fetch_timestamp=fetched_ms, last_caught_up_timestamp=caught_up_ms)
+        return SimpleNamespace(
+            replica_id=node_id,
+            last_fetch_timestamp=fetched_ms,
+            last_caught_up_timestamp=caught_up_ms,
+        )
 
-    answer = SimpleNamespace(leader_id=2, current_voters=(voter(1, 9000, 4000), voter(2, 10_000, 10_000), voter(3, -1, -1)))
+    answer = SimpleNamespace(
+        leader_id=2,
+        current_voters=(voter(1, 9000, 4000), voter(2, 10_000, 10_000), voter(3, -1, -1)),
+    )
     quorum = Quorum(2, (Voter(1, 1000, 6000), Voter(2, 0, 0), Voter(3, None, None)))
-    for asked_ms, answered_ms, ahead_ms in ((9990, 10_010, 0), (4000, 5000, 5000), (15_000, 16_000, -5000)):
+    for asked_ms, answered_ms, ahead_ms in (
+        (9990, 10_010, 0),
+        (4000, 5000, 5000),
+        (15_000, 16_000, -5000),
+    ):
         assert read_quorum(answer, asked_ms=asked_ms, answered_ms=answered_ms) == (quorum, ahead_ms)
     old = SimpleNamespace(leader_id=2, current_voters=(SimpleNamespace(replica_id=2),))
     assert read_quorum(old, asked_ms=0, answered_ms=1) == (Quorum(2, (Voter(2),)), None)
@@ -572,27 +941,49 @@ def test_the_clock_of_the_active_controller_is_that_of_its_own_entry() -> None:
 
 def test_a_lost_broker_is_replaced_by_a_new_one_if_the_others_are_too_few() -> None:
     def fixes(*nodes: int, voters: tuple[int, ...] = (1,)) -> list[str]:
-        facts = changed(brokers=brokers(*nodes, down=(3,)), quorum=Quorum(1, tuple(map(Voter, voters))))
+        facts = changed(
+            brokers=brokers(*nodes, down=(3,)), quorum=Quorum(1, tuple(map(Voter, voters)))
+        )
         (down,) = (finding for finding in examine(facts) if finding.check == "brokers")
         return [fix.command for fix in down.fixes]
 
     assert fixes(1, 2, 3) == ["raftlog start -c FILE", "raftlog cluster replace 3 --dir DIR"]
     assert fixes(1, 2, 3, 4) == ["raftlog start -c FILE", "raftlog cluster replace 3"]
-    assert fixes(1, 2, 3, 4, voters=(1, 2, 3))[1] == "raftlog cluster replace 3 --dir DIR", "the others can't take its vote"
+    assert fixes(1, 2, 3, 4, voters=(1, 2, 3))[1] == "raftlog cluster replace 3 --dir DIR", (
+        "the others can't take its vote"
+    )
 
 
 def test_a_missing_majority_comes_first_and_gets_no_other_advice() -> None:
     silent = brokers(1, 2, silence="connection refused") | brokers(3)
     strayed = [partition(f"orders-{number}", (1, 2, 3), leader=3) for number in range(6)]
-    found = [finding for finding in examine(Facts(brokers=silent, partitions=strayed, quorum=Quorum(-1, ())))]
+    found = [
+        finding
+        for finding in examine(Facts(brokers=silent, partitions=strayed, quorum=Quorum(-1, ())))
+    ]
     assert [finding.text for finding in found] == [
         "there is no active controller",
-        *(f"broker {node} (10.0.0.1:909{node}) is down, or can't be reached: connection refused" for node in (1, 2)),
+        *(
+            f"broker {node} (10.0.0.1:909{node}) is down, or can't be reached: connection refused"
+            for node in (1, 2)
+        ),
     ]
-    assert [fix.command for fix in found[0].fixes] == ["raftlog start -c FILE", "raftlog quorum recover DIR"]
+    assert [fix.command for fix in found[0].fixes] == [
+        "raftlog start -c FILE",
+        "raftlog quorum recover DIR",
+    ]
 
 
 def test_a_failed_disk_comes_before_the_replicas_that_lag_because_of_it() -> None:
     failed = Directory(2, "10.0.0.1", "/disks/b", "kafka storage error")
-    found = examine(Facts(brokers=brokers(1, 2, 3), partitions=[partition("orders-0", (1, 2, 3), isr=(1, 3))], directories=[failed]))
-    assert [finding.check for finding in found] == ["log-dirs", "under-replicated"] and "full" in found[0].meaning
+    found = examine(
+        Facts(
+            brokers=brokers(1, 2, 3),
+            partitions=[partition("orders-0", (1, 2, 3), isr=(1, 3))],
+            directories=[failed],
+        )
+    )
+    assert [finding.check for finding in found] == [
+        "log-dirs",
+        "under-replicated",
+    ] and "full" in found[0].meaning

@@ -35,7 +35,14 @@ def facts_with(report: ScrubReport, *, on_broker: int = 1, isr: tuple[int, ...] 
 
 def damaged(*, has_no_copy: bool = False, obstacle: str = "") -> ScrubReport:
     found = OpenDamage(
-        topic="orders", partition=0, start_offset=10, end_offset=20, reason="bad", has_no_copy=has_no_copy, needs_whole_copy=False, obstacle=obstacle
+        topic="orders",
+        partition=0,
+        start_offset=10,
+        end_offset=20,
+        reason="bad",
+        has_no_copy=has_no_copy,
+        needs_whole_copy=False,
+        obstacle=obstacle,
     )
     return ScrubReport(damage=(found,), damage_count=1)
 
@@ -45,11 +52,18 @@ def damaged(*, has_no_copy: bool = False, obstacle: str = "") -> ScrubReport:
     [
         (damaged(), 1, Level.WARNING, []),
         (damaged(obstacle="no room"), 2, Level.WARNING, []),
-        (damaged(obstacle="no room"), 1, Level.PROBLEM, ["raftlog topics accept-loss orders:0 --force"]),
+        (
+            damaged(obstacle="no room"),
+            1,
+            Level.PROBLEM,
+            ["raftlog topics accept-loss orders:0 --force"],
+        ),
         (damaged(has_no_copy=True), 1, Level.PROBLEM, ["raftlog topics accept-loss orders:0"]),
     ],
 )
-def test_damage_is_a_problem_if_readers_wait_for_the_operator(report: ScrubReport, on_broker: int, level: Level, commands: list[str]) -> None:
+def test_damage_is_a_problem_if_readers_wait_for_the_operator(
+    report: ScrubReport, on_broker: int, level: Level, commands: list[str]
+) -> None:
     (finding,) = examine(facts_with(report, on_broker=on_broker))
     assert (finding.level, [fix.command for fix in finding.fixes]) == (level, commands)
     assert f"offsets 10 to 19 on broker {on_broker}" in finding.text
@@ -80,11 +94,17 @@ def test_a_compacted_log_is_restored_before_records_are_given_up(report: ScrubRe
 def test_a_follower_is_not_blamed_for_the_damage_of_its_leader() -> None:
     (finding,) = examine(facts_with(damaged(has_no_copy=True), isr=(1,)))
     assert "keep broker 2 from catching up" in finding.meaning
-    assert [finding.check for finding in examine(facts_with(ScrubReport(), isr=(1,)))] == ["under-replicated"]
+    assert [finding.check for finding in examine(facts_with(ScrubReport(), isr=(1,)))] == [
+        "under-replicated"
+    ]
 
 
-@pytest.mark.parametrize(("interval_days", "age_days", "checks"), [(7, 13, []), (7, 15, ["scrubs"]), (0, 50, [])])
-def test_a_scrub_is_overdue_after_two_intervals(interval_days: int, age_days: int, checks: list[str]) -> None:
+@pytest.mark.parametrize(
+    ("interval_days", "age_days", "checks"), [(7, 13, []), (7, 15, ["scrubs"]), (0, 50, [])]
+)
+def test_a_scrub_is_overdue_after_two_intervals(
+    interval_days: int, age_days: int, checks: list[str]
+) -> None:
     disks = (DiskScrub(path="/a", checked_ms=NOW_MS - age_days * DAY_MS), DiskScrub(path="/new"))
     facts = facts_with(ScrubReport(interval_ms=interval_days * DAY_MS, disks=disks))
     assert [finding.check for finding in examine(facts)] == checks
@@ -111,14 +131,20 @@ def node(tmp_path: Path) -> Path:
     (tmp_path / "orders-0").mkdir()
     (tmp_path / CLOSED).write_bytes(b"".join(map(batch_at, range(5))))
     (tmp_path / ACTIVE).write_bytes(b"".join(map(batch_at, range(5, 10))))
-    (tmp_path / "orders-0/leader-epoch-checkpoint").write_text(with_checksum(format_checkpoint([(0, 0)])))
-    (tmp_path / "recovery-point-offset-checkpoint").write_text(with_checksum(format_checkpoint([("orders", 0, 10)])))
+    (tmp_path / "orders-0/leader-epoch-checkpoint").write_text(
+        with_checksum(format_checkpoint([(0, 0)]))
+    )
+    (tmp_path / "recovery-point-offset-checkpoint").write_text(
+        with_checksum(format_checkpoint([("orders", 0, 10)]))
+    )
     (tmp_path / ".kafka_cleanshutdown").touch()
     return tmp_path
 
 
 def flipped(position: int) -> Callable[[bytes], bytes]:
-    return lambda content: content[:position] + bytes([content[position] ^ 1]) + content[position + 1 :]
+    return lambda content: (
+        content[:position] + bytes([content[position] ^ 1]) + content[position + 1 :]
+    )
 
 
 def change(path: Path, how: Callable[[bytes], bytes]) -> None:
@@ -126,15 +152,22 @@ def change(path: Path, how: Callable[[bytes], bytes]) -> None:
 
 
 def texts(node: Path, **options: bool) -> list[str]:
-    return [finding.text for finding in diagnose_directory(node, **options) if finding.check == "files"]
+    return [
+        finding.text for finding in diagnose_directory(node, **options) if finding.check == "files"
+    ]
 
 
 @pytest.mark.parametrize(
     ("name", "how", "text"),
     [
         (CLOSED, flipped(2 * BATCH_BYTES + 80), "offsets 2 to 2 in {} are damaged"),
-        (CLOSED, flipped(2 * BATCH_BYTES + 5), "{} is damaged"),  # The base offset can be corrected.
-        (CLOSED, lambda content: content[: 3 * BATCH_BYTES + 20], "offsets 3 to 4 in {} are damaged"),
+        # The base offset can be corrected.
+        (CLOSED, flipped(2 * BATCH_BYTES + 5), "{} is damaged"),
+        (
+            CLOSED,
+            lambda content: content[: 3 * BATCH_BYTES + 20],
+            "offsets 3 to 4 in {} are damaged",
+        ),
         (ACTIVE, flipped(BATCH_BYTES + 80), "offsets 6 to 6 in {} are damaged"),
         (ACTIVE, lambda content: content[: 3 * BATCH_BYTES], "offsets 8 to 9 in {} are damaged"),
         ("orders-0/leader-epoch-checkpoint", lambda content: bytes(len(content)), "{} is damaged"),
@@ -143,7 +176,9 @@ def texts(node: Path, **options: bool) -> list[str]:
         ("recovery-point-offset-checkpoint", flipped(13), "{} is damaged"),
     ],
 )
-def test_a_damaged_file_is_named_and_not_changed(node: Path, name: str, how: Callable[[bytes], bytes], text: str) -> None:
+def test_a_damaged_file_is_named_and_not_changed(
+    node: Path, name: str, how: Callable[[bytes], bytes], text: str
+) -> None:
     assert texts(node) == []
     change(node / name, how)
     before = {path: path.read_bytes() for path in node.rglob("*") if path.is_file()}
@@ -153,9 +188,13 @@ def test_a_damaged_file_is_named_and_not_changed(node: Path, name: str, how: Cal
 
 def test_the_recovery_point_of_a_former_topic_is_no_loss(node: Path) -> None:
     name = TopicPartition("orders", 0)
-    (node / "orders-0" / checkpoints.PARTITION_METADATA).write_bytes(checkpoints.format_partition_metadata(UUID(int=1001)))
+    (node / "orders-0" / checkpoints.PARTITION_METADATA).write_bytes(
+        checkpoints.format_partition_metadata(UUID(int=1001))
+    )
     for topic_id, is_lost in ((UUID(int=1001), True), (UUID(int=1002), False)):
-        (node / checkpoints.RECOVERY_POINTS).write_bytes(checkpoints.format_offsets({name: 20}, {name: checkpoints.tag_of(topic_id)}))
+        (node / checkpoints.RECOVERY_POINTS).write_bytes(
+            checkpoints.format_offsets({name: 20}, {name: checkpoints.tag_of(topic_id)})
+        )
         assert any("offsets 10 to 19" in text for text in texts(node)) == is_lost
 
 

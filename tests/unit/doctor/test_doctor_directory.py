@@ -30,45 +30,86 @@ TOPIC = uuid.UUID(int=7)
 
 def settings(**values: str) -> dict[str, Setting]:
     usual = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
-    return {name: Setting(value) for name, value in (usual | {name.replace("_", "."): value for name, value in values.items()}).items()}
+    return {
+        name: Setting(value)
+        for name, value in (
+            usual | {name.replace("_", "."): value for name, value in values.items()}
+        ).items()
+    }
 
 
 def write_log(path: Path, values: list[bytes], *, timestamp_ms: int = 1000) -> Path:
     path.mkdir(parents=True, exist_ok=True)
     segment = path / "00000000000000000000.log"
-    segment.write_bytes(encode_batch([Record(offset, timestamp_ms, None, value) for offset, value in enumerate(values)]))
+    segment.write_bytes(
+        encode_batch(
+            [Record(offset, timestamp_ms, None, value) for offset, value in enumerate(values)]
+        )
+    )
     return segment
 
 
 def broker(node_id: int) -> r.RegisterBrokerRecord:
-    endpoint = r.RecordEndpoint(name="PLAINTEXT", host="127.0.0.1", port=node_id, security_protocol=0)
-    return r.RegisterBrokerRecord(broker_id=node_id, incarnation_id=TOPIC, broker_epoch=1, end_points=(endpoint,), features=(), rack=None)
+    endpoint = r.RecordEndpoint(
+        name="PLAINTEXT", host="127.0.0.1", port=node_id, security_protocol=0
+    )
+    return r.RegisterBrokerRecord(
+        broker_id=node_id,
+        incarnation_id=TOPIC,
+        broker_epoch=1,
+        end_points=(endpoint,),
+        features=(),
+        rack=None,
+    )
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Path:
-    """The directory of node 1 in a cluster whose topic `orders` has min.insync.replicas=2 and two replicas."""
+    """The directory of node 1 in a cluster whose topic `orders` has min.insync.replicas=2 and two
+    replicas.
+    """
     data = tmp_path / "data"
     data.mkdir()
     (tmp_path / "server.properties").write_text(
-        f"node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1\nlog.dirs={data}\n"
+        "node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\n"
+        f"listeners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1\nlog.dirs={data}\n"
     )
     (data / "meta.properties").write_bytes(MetaProperties("c" * 22, 1, TOPIC).format())
     metadata = [
         *(broker(node) for node in (1, 2)),
         r.TopicRecord(name="orders", topic_id=TOPIC),
-        r.PartitionRecord(partition_id=0, topic_id=TOPIC, replicas=(1, 2), isr=(1, 2), leader=1, leader_epoch=0, partition_epoch=0),
-        r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name="orders", name="min.insync.replicas", value="2"),
+        r.PartitionRecord(
+            partition_id=0,
+            topic_id=TOPIC,
+            replicas=(1, 2),
+            isr=(1, 2),
+            leader=1,
+            leader_epoch=0,
+            partition_epoch=0,
+        ),
+        r.ConfigRecord(
+            resource_type=r.RESOURCE_TOPIC,
+            resource_name="orders",
+            name="min.insync.replicas",
+            value="2",
+        ),
     ]
     write_log(data / "__cluster_metadata-0", [r.encode(record) for record in metadata])
-    (data / "__cluster_metadata-0" / "raftlog-voters.json").write_bytes(StoredIdentity(TOPIC).encode())
-    (data / "__cluster_metadata-0" / "quorum-state").write_text('{"leaderId": 1, "leaderEpoch": 1, "votedId": -1}')
+    (data / "__cluster_metadata-0" / "raftlog-voters.json").write_bytes(
+        StoredIdentity(TOPIC).encode()
+    )
+    (data / "__cluster_metadata-0" / "quorum-state").write_text(
+        '{"leaderId": 1, "leaderEpoch": 1, "votedId": -1}'
+    )
     write_log(data / "orders-0", [b"one", b"two"])
     return tmp_path
 
 
 def texts(path: Path) -> list[str]:
-    return [finding.text.replace(str(path), "DIR") for finding in diagnose_directory(str(path), ignore="disk-space")]
+    return [
+        finding.text.replace(str(path), "DIR")
+        for finding in diagnose_directory(str(path), ignore="disk-space")
+    ]
 
 
 CONTRADICTION = "topic orders has 2 replicas, and min.insync.replicas is 2"
@@ -80,7 +121,9 @@ def test_the_metadata_log_is_examined(node: Path) -> None:
 
 def test_nothing_is_changed(node: Path) -> None:
     def state() -> dict[str, tuple[int, int]]:
-        return {str(path): (path.stat().st_mtime_ns, path.stat().st_size) for path in node.rglob("*")}
+        return {
+            str(path): (path.stat().st_mtime_ns, path.stat().st_size) for path in node.rglob("*")
+        }
 
     before = state()
     read_directory(node)
@@ -100,11 +143,19 @@ def test_damaged_files_are_found(node: Path) -> None:
     content = bytearray(metadata.read_bytes())
     content[-1] ^= 1
     metadata.write_bytes(content)
-    assert texts(node)[0] == "DIR/data/__cluster_metadata-0/00000000000000000000.log is damaged: a bit has flipped"
+    assert (
+        texts(node)[0]
+        == "DIR/data/__cluster_metadata-0/00000000000000000000.log is damaged: a bit has flipped"
+    )
 
 
-@pytest.mark.parametrize(("content", "state"), [(b"", "empty"), (b"\0" * 43, "damaged"), (b"version: 0\ntopic_id: \xff", "damaged")])
-def test_a_lost_topic_id_is_named_and_the_fix_writes_it(node: Path, content: bytes, state: str) -> None:
+@pytest.mark.parametrize(
+    ("content", "state"),
+    [(b"", "empty"), (b"\0" * 43, "damaged"), (b"version: 0\ntopic_id: \xff", "damaged")],
+)
+def test_a_lost_topic_id_is_named_and_the_fix_writes_it(
+    node: Path, content: bytes, state: str
+) -> None:
     path = node / "data" / "orders-0" / "partition.metadata"
     path.write_bytes(content)
     assert texts(node) == [f"DIR/data/orders-0/partition.metadata is {state}", CONTRADICTION]
@@ -130,8 +181,15 @@ def test_a_node_that_can_not_start_is_found(node: Path) -> None:
 
 def test_the_clock_of_the_metadata_log(node: Path) -> None:
     ahead_ms = int(time.time() * 1000) + 600_000
-    write_log(node / "data" / "__cluster_metadata-0", [r.encode(r.NoOpRecord())], timestamp_ms=ahead_ms)
-    assert texts(node) == ["clocks differ from the one of this machine: the controller that wrote the metadata log is 10m 0s ahead"]
+    write_log(
+        node / "data" / "__cluster_metadata-0", [r.encode(r.NoOpRecord())], timestamp_ms=ahead_ms
+    )
+    assert texts(node) == [
+        (
+            "clocks differ from the one of this machine: "
+            "the controller that wrote the metadata log is 10m 0s ahead"
+        )
+    ]
 
 
 def test_other_directories_are_refused(tmp_path: Path) -> None:
@@ -143,30 +201,61 @@ def test_other_directories_are_refused(tmp_path: Path) -> None:
 
 def test_growth_by_the_times_of_segments() -> None:
     now_s = 100 * DAY_S
-    files = PartitionFiles("p", "p", os.getuid(), (Segment("0", 2400, now_s - HOUR_S), Segment("1", 3600, now_s)), began_s=now_s - 49 * HOUR_S)
-    assert growth_of(files, settings(), now_s=now_s) == [Growth(HOUR_S, 1.0), Growth(DAY_S, (3600 + 2400 * 23 / 48) / DAY_S)]
+    files = PartitionFiles(
+        "p",
+        "p",
+        os.getuid(),
+        (Segment("0", 2400, now_s - HOUR_S), Segment("1", 3600, now_s)),
+        began_s=now_s - 49 * HOUR_S,
+    )
+    assert growth_of(files, settings(), now_s=now_s) == [
+        Growth(HOUR_S, 1.0),
+        Growth(DAY_S, (3600 + 2400 * 23 / 48) / DAY_S),
+    ]
     assert growth_of(files, settings(cleanup_policy="compact"), now_s=now_s) == []
-    assert [growth.ends_s for growth in growth_of(files, settings(retention_ms=str(2 * 3600_000)), now_s=now_s)] == [HOUR_S, HOUR_S]
+    assert [
+        growth.ends_s
+        for growth in growth_of(files, settings(retention_ms=str(2 * 3600_000)), now_s=now_s)
+    ] == [HOUR_S, HOUR_S]
     assert growth_of(files, settings(retention_bytes="7000"), now_s=now_s)[0].ends_s == 1000
 
 
 def test_growth_by_the_times_of_records() -> None:
     now_ms = 100 * 86400_000
-    offsets = [OffsetAt(0, -1), OffsetAt(1000, -1), OffsetAt(0, now_ms - 7200_000), OffsetAt(640, now_ms), OffsetAt(0, now_ms)]
+    offsets = [
+        OffsetAt(0, -1),
+        OffsetAt(1000, -1),
+        OffsetAt(0, now_ms - 7200_000),
+        OffsetAt(640, now_ms),
+        OffsetAt(0, now_ms),
+    ]
     facts = Facts(topic_settings={"orders": settings(retention_ms=str(3 * 3600_000))})
-    assert growth_of_offsets(offsets, 10_000, facts, "orders", now_ms=now_ms) == (Growth(HOUR_S, 1.0, HOUR_S), Growth(DAY_S, 10_000 / DAY_S, HOUR_S))
+    assert growth_of_offsets(offsets, 10_000, facts, "orders", now_ms=now_ms) == (
+        Growth(HOUR_S, 1.0, HOUR_S),
+        Growth(DAY_S, 10_000 / DAY_S, HOUR_S),
+    )
     silent = [*offsets[:3], OffsetAt(-1, -1), OffsetAt(-1, -1)]
-    assert {growth.bytes_per_s for growth in growth_of_offsets(silent, 10_000, facts, "orders", now_ms=now_ms)} == {0.0}
+    assert {
+        growth.bytes_per_s
+        for growth in growth_of_offsets(silent, 10_000, facts, "orders", now_ms=now_ms)
+    } == {0.0}
 
 
 def test_no_disk_is_blamed_for_lost_backslashes(node: Path) -> None:
     config = node / "server.properties"
     config.write_text(config.read_text().rstrip() + r",C:\raftlog\new")
     texts = [damage.text for damage in read_directory(node).damages]
-    assert "lost its backslashes" in texts[0] and not any("missing" in text or "\n" in text for text in texts)
+    assert "lost its backslashes" in texts[0] and not any(
+        "missing" in text or "\n" in text for text in texts
+    )
 
 
 def test_a_tiered_partition_grows_until_its_local_retention() -> None:
-    tiered = {"remote_storage_enable": "true", "retention_ms": "9000", "retention_bytes": "7000", "local_retention_ms": "5"}
+    tiered = {
+        "remote_storage_enable": "true",
+        "retention_ms": "9000",
+        "retention_bytes": "7000",
+        "local_retention_ms": "5",
+    }
     assert kept_on_disk(settings(**tiered, local_retention_bytes="-2")) == (5, 7000)
     assert kept_on_disk(settings(**tiered | {"remote_storage_enable": "false"})) == (9000, 7000)

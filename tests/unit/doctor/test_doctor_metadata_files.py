@@ -36,15 +36,22 @@ def prepare(home: Path, voters: list[int]) -> Path:
     (data / LOG).mkdir(parents=True)
     listed = ",".join(f"{voter}@127.0.0.1:{voter}" for voter in voters)
     listeners = "PLAINTEXT://127.0.0.1:9,CONTROLLER://127.0.0.1:1"
-    settings = f"node.id=1\ncontroller.quorum.voters={listed}\nlisteners={listeners}\nlog.dirs={data.as_posix()}\n"
+    settings = (
+        f"node.id=1\ncontroller.quorum.voters={listed}\nlisteners={listeners}\n"
+        f"log.dirs={data.as_posix()}\n"
+    )
     (home / "server.properties").write_text(settings, encoding="utf-8")
     meta = MetaProperties("c" * 22, 1, uuid.UUID(int=1000)).format()
     (data / "meta.properties").write_bytes(meta)
-    (data / inventory.INVENTORY).write_bytes(inventory.encode(inventory.Inventory(meta_properties=meta.decode())))
+    (data / inventory.INVENTORY).write_bytes(
+        inventory.encode(inventory.Inventory(meta_properties=meta.decode()))
+    )
     record = r.encode(r.NoOpRecord())
     write_bootstrap_checkpoint(files, str(data), [record])
     VoterIdentity(files, str(data / LOG)).open(random.Random(1))
-    journal = Journal(files, str(data / LOG), node_id=1, voters=VoterSet.of(voters), wall_ms=lambda: 1)
+    journal = Journal(
+        files, str(data / LOG), node_id=1, voters=VoterSet.of(voters), wall_ms=lambda: 1
+    )
     at_once(journal.open(None))
     journal.set_term(1, 1)
     journal.add(KIND_NO_OP, 2, 1)
@@ -65,7 +72,11 @@ def test_each_file_is_named_without_its_bytes(tmp_path: Path, name: str, voters:
     assert findings(tmp_path) == []
     path.write_bytes(b"\xff\x00secret" * 20)
     (found,) = findings(tmp_path)
-    assert f"{path.name} is damaged: " in found.text and "secret" not in found.text and found.text.isprintable()
+    assert (
+        f"{path.name} is damaged: " in found.text
+        and "secret" not in found.text
+        and found.text.isprintable()
+    )
     assert all(fix.command.startswith("raftlog quorum recover") for fix in found.fixes)
 
 
@@ -79,7 +90,14 @@ def test_the_only_controller_is_told_to_keep_its_files(tmp_path: Path) -> None:
 def test_a_controller_that_waits_for_the_log_names_the_recovery(tmp_path: Path) -> None:
     data = prepare(tmp_path, [1, 2, 3])
     (data / SEGMENT).write_bytes(b"")
-    healing = Healing(OsFiles(), str(data / LOG), node_id=1, listed=VoterSet.of([1, 2, 3]), rng=random.Random(2), wall_ms=lambda: 5)
+    healing = Healing(
+        OsFiles(),
+        str(data / LOG),
+        node_id=1,
+        listed=VoterSet.of([1, 2, 3]),
+        rng=random.Random(2),
+        wall_ms=lambda: 5,
+    )
     at_once(healing.run(data_directory=str(data)))
     (found,) = findings(tmp_path)
     (kept,) = (data / LOG).glob("damaged-log-*")

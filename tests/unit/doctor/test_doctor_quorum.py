@@ -1,4 +1,6 @@
-"""What `raftlog doctor DIR` says about the quorum, and the refusals of `raftlog quorum recover` that need no node."""
+"""What `raftlog doctor DIR` says about the quorum, and the refusals of `raftlog quorum recover`
+that need no node.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +27,21 @@ def prepare(home: Path, node_id: int, *, has_log: bool = True, cluster_id: str =
     log = home / f"node-{node_id}" / "data" / "__cluster_metadata-0"
     log.mkdir(parents=True)
     listeners = f"PLAINTEXT://127.0.0.1:1{node_id},CONTROLLER://127.0.0.1:{node_id}"
-    settings = f"node.id={node_id}\ncontroller.quorum.voters={VOTERS}\nlisteners={listeners}\nlog.dirs={log.parent}\n"
+    settings = (
+        f"node.id={node_id}\ncontroller.quorum.voters={VOTERS}\nlisteners={listeners}\n"
+        f"log.dirs={log.parent}\n"
+    )
     (log.parents[1] / "server.properties").write_text(settings, encoding="utf-8")
-    (log.parent / "meta.properties").write_bytes(MetaProperties(cluster_id, node_id, uuid.UUID(int=1000 + node_id)).format())
+    (log.parent / "meta.properties").write_bytes(
+        MetaProperties(cluster_id, node_id, uuid.UUID(int=1000 + node_id)).format()
+    )
     if has_log:
-        (log / f"{0:020d}.log").write_bytes(encode_batch([Record(0, 1000, None, r.encode(r.NoOpRecord()))]))
-        (log / "quorum-state").write_text('{"leaderId": 1, "leaderEpoch": 1, "votedId": -1}', encoding="utf-8")
+        (log / f"{0:020d}.log").write_bytes(
+            encode_batch([Record(0, 1000, None, r.encode(r.NoOpRecord()))])
+        )
+        (log / "quorum-state").write_text(
+            '{"leaderId": 1, "leaderEpoch": 1, "votedId": -1}', encoding="utf-8"
+        )
     return log.parents[1]
 
 
@@ -43,18 +54,35 @@ def test_the_directories_of_all_controllers(tmp_path: Path, lost: tuple[int, ...
     home = tmp_path / "my cluster"
     for node_id in (1, 2, 3):
         prepare(home, node_id, has_log=node_id not in lost)
-    assert [finding.fixes[0].command for finding in findings(home)] == ([f"raftlog quorum recover '{home}'"] if lost == (1, 2) else [])
+    assert [finding.fixes[0].command for finding in findings(home)] == (
+        [f"raftlog quorum recover '{home}'"] if lost == (1, 2) else []
+    )
 
 
-@pytest.mark.parametrize(("age_ms", "level", "beginning"), [(0, Level.PROBLEM, "there is no"), (3_600_000, Level.WARNING, "there was no")])
-def test_one_controller_has_missed_the_others(tmp_path: Path, age_ms: int, level: Level, beginning: str) -> None:
+@pytest.mark.parametrize(
+    ("age_ms", "level", "beginning"),
+    [(0, Level.PROBLEM, "there is no"), (3_600_000, Level.WARNING, "there was no")],
+)
+def test_one_controller_has_missed_the_others(
+    tmp_path: Path, age_ms: int, level: Level, beginning: str
+) -> None:
     node = prepare(tmp_path, 3)
-    note = Missing(node_id=3, seen_ms=time.time_ns() // 1_000_000 - age_ms, voters=(1, 2, 3), silent={1: "refused"}, empty=(2,))
+    note = Missing(
+        node_id=3,
+        seen_ms=time.time_ns() // 1_000_000 - age_ms,
+        voters=(1, 2, 3),
+        silent={1: "refused"},
+        empty=(2,),
+    )
     path = node / "data" / "__cluster_metadata-0" / FILE
     path.write_bytes(msgspec.json.encode(note))
     for place in (node, node / "data"):
         (found,) = findings(place)
-        assert (found.level, found.text.startswith(beginning), found.text.endswith("controllers 1 and 2")) == (level, True, True)
+        assert (
+            found.level,
+            found.text.startswith(beginning),
+            found.text.endswith("controllers 1 and 2"),
+        ) == (level, True, True)
     path.write_bytes(b"{")
     assert findings(node) == []
 
@@ -62,15 +90,24 @@ def test_one_controller_has_missed_the_others(tmp_path: Path, age_ms: int, level
 def test_nodes_of_two_clusters(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for node_id in (1, 2, 3):
         prepare(tmp_path, node_id, cluster_id=("c" if node_id < 3 else "d") * 22)
-    assert findings(tmp_path)[0].text == f"wrong cluster id: nodes 1 and 2 in cluster {'c' * 22}, node 3 in cluster {'d' * 22}"
+    assert (
+        findings(tmp_path)[0].text
+        == f"wrong cluster id: nodes 1 and 2 in cluster {'c' * 22}, node 3 in cluster {'d' * 22}"
+    )
     assert run(["quorum", "recover", str(tmp_path)]) == 1
     assert "belong to several clusters" in capsys.readouterr().err
 
 
-def test_recover_refuses_what_is_no_controller_with_a_disk(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_recover_refuses_what_is_no_controller_with_a_disk(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     node = prepare(tmp_path, 1)
     (node / "data").rename(tmp_path / "unmounted")
-    for place, reason in ((node, "is empty"), (tmp_path / "unmounted", "has no server.properties"), (tmp_path / "no", "no such directory")):
+    for place, reason in (
+        (node, "is empty"),
+        (tmp_path / "unmounted", "has no server.properties"),
+        (tmp_path / "no", "no such directory"),
+    ):
         assert run(["quorum", "recover", str(place)]) == 1
         assert reason in capsys.readouterr().err
     assert run(["quorum", "recover", str(node), "--undo", "--dry-run"]) == 2

@@ -12,20 +12,31 @@ from raftlog.ids import TopicPartition
 MEMBERS = (Member("m-1", "one", "/127.0.0.1"), Member("m-2", "two", "/127.0.0.1"))
 
 
-def row(partition: int, committed: int | None, end: int, client: str | None = "one") -> GroupPartition:
+def row(
+    partition: int, committed: int | None, end: int, client: str | None = "one"
+) -> GroupPartition:
     lag = None if committed is None else end - committed
     members = () if client is None else (Member(f"member-{client}", client, ""),)
-    return GroupPartition("orders", partition, committed, end, lag, end if lag is None else lag, members)
+    return GroupPartition(
+        "orders", partition, committed, end, lag, end if lag is None else lag, members
+    )
 
 
-def sample(watch: GroupWatch, group: GroupDescription, rows: Sequence[GroupPartition], ends: StableEnds) -> GroupProgress:
+def sample(
+    watch: GroupWatch, group: GroupDescription, rows: Sequence[GroupPartition], ends: StableEnds
+) -> GroupProgress:
     return watch.sample(replace(group, partitions=tuple(rows)), ends)
 
 
 def looks(
-    group: GroupDescription, *rows: Sequence[GroupPartition], every_s: float = 10.0, stable: Mapping[TopicPartition, int] | None = None
+    group: GroupDescription,
+    *rows: Sequence[GroupPartition],
+    every_s: float = 10.0,
+    stable: Mapping[TopicPartition, int] | None = None,
 ) -> tuple[Sequence[LagReason], list[Sequence[TopicPartition]]]:
-    """The reasons after the last look, and for which partitions the ends of what is committed were asked."""
+    """The reasons after the last look, and for which partitions the ends of what is committed were
+    asked.
+    """
     now_s, asked = 0.0, []
     progress = GroupWatch(lambda: now_s)
 
@@ -51,7 +62,9 @@ def test_nobody_reads() -> None:
 
 
 def test_members_join_again_and_again() -> None:
-    ((reason,), _) = looks(GroupDescription("g", "preparing rebalance", members=MEMBERS), [row(0, 5, 9, None)])
+    ((reason,), _) = looks(
+        GroupDescription("g", "preparing rebalance", members=MEMBERS), [row(0, 5, 9, None)]
+    )
     assert "sharing out the partitions (state: preparing rebalance)" in reason.text
 
 
@@ -69,13 +82,22 @@ def test_a_program_that_crashes_at_a_record_and_starts_again() -> None:
     rows = [row(0, 5, 9), row(1, None, 7)]
     found = []
     for number in range(4):
-        group = GroupDescription("g", "preparing rebalance", members=(Member(f"m-{number}", "billing", "/127.0.0.1"),))
-        found.append([reason.text for reason in sample(progress, group, rows, lambda partitions: {}).reasons])
+        group = GroupDescription(
+            "g", "preparing rebalance", members=(Member(f"m-{number}", "billing", "/127.0.0.1"),)
+        )
+        found.append(
+            [reason.text for reason in sample(progress, group, rows, lambda partitions: {}).reasons]
+        )
         now_s += 10
     assert "sharing out" in found[1][0], "one restart may be a new version"
-    assert found[3] == ["billing crashes again and again: 3 restarts in 30s, and nothing was committed."]
+    assert found[3] == [
+        "billing crashes again and again: 3 restarts in 30s, and nothing was committed."
+    ]
     look = sample(progress, group, rows, lambda partitions: {})
-    assert list(look.reasons[0].next_records) == [(TopicPartition("orders", 0), 5), (TopicPartition("orders", 1), 0)]
+    assert list(look.reasons[0].next_records) == [
+        (TopicPartition("orders", 0), 5),
+        (TopicPartition("orders", 1), 0),
+    ]
     look = sample(progress, group, [row(0, 8, 9), row(1, 7, 7)], lambda partitions: {})
     assert "crashes" not in look.reasons[0].text, "it has committed something"
 
@@ -85,7 +107,12 @@ def test_new_versions_of_several_programs_are_no_crash() -> None:
     progress = GroupWatch(lambda: now_s)
     for number in range(4):
         members = tuple(Member(f"m-{each}", f"pod-{each}", "") for each in range(number, 4))
-        look = sample(progress, GroupDescription("g", "preparing rebalance", members=members), [row(0, 5, 9)], lambda partitions: {})
+        look = sample(
+            progress,
+            GroupDescription("g", "preparing rebalance", members=members),
+            [row(0, 5, 9)],
+            lambda partitions: {},
+        )
         now_s += 10
     assert "crashes" not in look.reasons[0].text, "members that only end were stopped"
 
@@ -93,32 +120,64 @@ def test_new_versions_of_several_programs_are_no_crash() -> None:
 def test_a_member_that_hangs_in_several_partitions() -> None:
     rows = [[row(0, 3, 9), row(1, 5, 9), row(2, look, 9 + look, "two")] for look in range(3)]
     ((reason,), _) = looks(GroupDescription("g", "stable", members=MEMBERS), *rows)
-    assert reason.text == "one stands still in orders-0 and orders-1: it has committed nothing for 20s."
-    assert list(reason.next_records) == [(TopicPartition("orders", 0), 3), (TopicPartition("orders", 1), 5)]
+    assert (
+        reason.text
+        == "one stands still in orders-0 and orders-1: it has committed nothing for 20s."
+    )
+    assert list(reason.next_records) == [
+        (TopicPartition("orders", 0), 3),
+        (TopicPartition("orders", 1), 5),
+    ]
 
 
 def test_an_open_transaction() -> None:
     partition = TopicPartition("orders", 1)
     rows = [[row(1, 5, 100 + look, "two")] for look in range(3)]
-    ((reason,), _) = looks(GroupDescription("g", "stable", members=MEMBERS), *rows, stable={partition: 5})
-    assert reason.text == "An open transaction stops two in orders-1." and reason.is_transaction and not reason.next_records
+    ((reason,), _) = looks(
+        GroupDescription("g", "stable", members=MEMBERS), *rows, stable={partition: 5}
+    )
+    assert (
+        reason.text == "An open transaction stops two in orders-1."
+        and reason.is_transaction
+        and not reason.next_records
+    )
 
 
 def test_a_partition_that_nobody_reads() -> None:
-    ((reason,), _) = looks(GroupDescription("g", "stable", members=MEMBERS), [row(0, 9, 9), row(1, None, 7, None)])
+    ((reason,), _) = looks(
+        GroupDescription("g", "stable", members=MEMBERS), [row(0, 9, 9), row(1, None, 7, None)]
+    )
     assert reason.text == "No member reads partition orders-1."
 
 
 def test_members_that_are_too_slow() -> None:
-    rows = [[row(partition, 10 * look, 1000 + 50 * look, "one" if partition else "two") for partition in range(3)] for look in range(3)]
+    rows = [
+        [
+            row(partition, 10 * look, 1000 + 50 * look, "one" if partition else "two")
+            for partition in range(3)
+        ]
+        for look in range(3)
+    ]
     ((reason,), _) = looks(GroupDescription("g", "stable", members=MEMBERS), *rows)
-    assert reason == LagReason("It reads 3 records a second, but 15 are written.", "Up to 1 more member can share the work.")
-    assert looks(GroupDescription("g", "stable", members=MEMBERS), *rows[:2])[0] == (), "two looks are too few to know"
-    ((reason,), _) = looks(GroupDescription("g", "stable", members=MEMBERS), *(each[:2] for each in rows))
+    assert reason == LagReason(
+        "It reads 3 records a second, but 15 are written.",
+        "Up to 1 more member can share the work.",
+    )
+    assert looks(GroupDescription("g", "stable", members=MEMBERS), *rows[:2])[0] == (), (
+        "two looks are too few to know"
+    )
+    ((reason,), _) = looks(
+        GroupDescription("g", "stable", members=MEMBERS), *(each[:2] for each in rows)
+    )
     assert reason.advice == "Each member has one partition: only faster members help."
 
 
 def test_most_of_the_lag_is_in_one_partition() -> None:
-    rows = [[row(0, 10 * look, 5000 + 90 * look), row(1, 10 * look, 10 * look + 1, "two")] for look in range(3)]
+    rows = [
+        [row(0, 10 * look, 5000 + 90 * look), row(1, 10 * look, 10 * look + 1, "two")]
+        for look in range(3)
+    ]
     first, second = looks(GroupDescription("g", "stable", members=MEMBERS), *rows)[0]
-    assert first.text == "Most of the lag is in orders-0." and second.text.startswith("It reads 2 records a second")
+    assert first.text == "Most of the lag is in orders-0." and second.text.startswith(
+        "It reads 2 records a second"
+    )

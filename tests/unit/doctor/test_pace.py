@@ -7,7 +7,9 @@ from raftlog.doctor.pace import PaceMeter
 
 
 def row(committed: int | None, end: int | None) -> GroupPartition:
-    return GroupPartition("orders", 0, committed, end, None, None if end is None else end - (committed or 0))
+    return GroupPartition(
+        "orders", 0, committed, end, None, None if end is None else end - (committed or 0)
+    )
 
 
 def test_the_time_to_catch_up() -> None:
@@ -15,9 +17,14 @@ def test_the_time_to_catch_up() -> None:
     pace = PaceMeter(lambda: now_s)
     assert str(pace.sample([row(0, 1000)])) == "not known yet"
     now_s = 2.0
-    assert str(pace.sample([row(400, 1200)])) == "reads 200/s, written 100/s, will have caught up in 8s"
+    assert (
+        str(pace.sample([row(400, 1200)]))
+        == "reads 200/s, written 100/s, will have caught up in 8s"
+    )
     now_s = 4.0
-    assert str(pace.sample([row(400, 2000)])) == "reads 100/s, written 250/s, the lag does not shrink"
+    assert (
+        str(pace.sample([row(400, 2000)])) == "reads 100/s, written 250/s, the lag does not shrink"
+    )
     now_s = 5.0
     assert str(pace.sample([row(2000, 2000)])) == "reads 400/s, written 200/s, has caught up"
 
@@ -27,7 +34,10 @@ def test_a_partition_without_a_committed_offset_is_unread() -> None:
     pace = PaceMeter(lambda: now_s)
     pace.sample([row(0, 1000), row(None, 5000)])
     now_s = 2.0
-    assert str(pace.sample([row(200, 1000), row(1000, 5000)])) == "reads 600/s, written 0/s, will have caught up in 8s"
+    assert (
+        str(pace.sample([row(200, 1000), row(1000, 5000)]))
+        == "reads 600/s, written 0/s, will have caught up in 8s"
+    )
     now_s = 4.0
     assert str(pace.sample([row(200, 1000), row(None, None)])) == "not known yet"
 

@@ -11,9 +11,22 @@ from raftlog.ids import TopicPartition
 
 @pytest.mark.parametrize(
     ("host", "free_bytes", "replicas", "count"),
-    [("north", 500, (1, 2), 1), ("127.0.0.1", 500, (1, 2), 0), ("north", 300, (1, 2), 0), ("north", 500, (1, 3), 0)],
+    [
+        ("north", 500, (1, 2), 1),
+        ("127.0.0.1", 500, (1, 2), 0),
+        ("north", 300, (1, 2), 0),
+        ("north", 500, (1, 3), 0),
+    ],
 )
-def test_replicas_on_one_disk_are_found(host: str, free_bytes: int, replicas: tuple[int, ...], count: int) -> None:
-    directories = [Directory(1, host, "/a", None, 1000, 500), Directory(2, host, "/b", None, 1000, free_bytes)]
-    facts = Facts(partitions=[Partition(TopicPartition("t", 0), 1, replicas, replicas)], directories=directories)
+def test_replicas_on_one_disk_are_found(
+    host: str, free_bytes: int, replicas: tuple[int, ...], count: int
+) -> None:
+    directories = [
+        Directory(1, host, "/a", None, 1000, 500),
+        Directory(2, host, "/b", None, 1000, free_bytes),
+    ]
+    facts = Facts(
+        partitions=[Partition(TopicPartition("t", 0), 1, replicas, replicas)],
+        directories=directories,
+    )
     assert len(list(check_machines(facts))) == count

@@ -1,4 +1,6 @@
-"""Clusters and nodes in directories with commas, backslashes, quotes and other scripts in their paths."""
+"""Clusters and nodes in directories with commas, backslashes, quotes and other scripts in their
+paths.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,12 @@ from raftlog_cli.main import run
 from raftlog.config.loading import load
 from raftlog.config.types import text_of
 from raftlog.local.files.moved_paths import correct_paths_of_node
-from raftlog.local.files.node_files import config_of, edit_properties, log_directories, read_properties
+from raftlog.local.files.node_files import (
+    config_of,
+    edit_properties,
+    log_directories,
+    read_properties,
+)
 from raftlog.local.up.cluster_files import prepare_cluster
 from raftlog.local.up.up_options import UpOptions
 from raftlog.text.lists import join_list, split_paths
@@ -28,7 +35,10 @@ def test_a_list_of_paths_is_read_as_it_was_written(paths: list[str]) -> None:
     assert split_paths(join_list(paths)) == paths
 
 
-@pytest.mark.parametrize("text", ["/a,/b", " /a , /b ,", "D:\\,E:\\", '"/a","/b"', '/a",/b"', '"/a,/b', '"/a,/b"/c', "", ",, ,"])
+@pytest.mark.parametrize(
+    "text",
+    ["/a,/b", " /a , /b ,", "D:\\,E:\\", '"/a","/b"', '/a",/b"', '"/a,/b', '"/a,/b"/c', "", ",, ,"],
+)
 def test_lists_of_earlier_releases_keep_their_meaning(text: str) -> None:
     assert split_paths(text) == [part.strip() for part in text.split(",") if part.strip()]
 
@@ -37,36 +47,57 @@ def test_a_path_with_a_comma_among_several_disks() -> None:
     settings = load(NODE + 'log.dirs=/a, "/b, c"\ncordoned.log.dirs="/b, c"')
     assert settings.log_dirs == ("/a", "/b, c") and settings.is_cordoned("/b, c")
     assert text_of(settings.log_dirs) == '/a,"/b, c"'
-    assert log_directories({"log.dir": "/b, c"}) == [Path(load(NODE + "log.dir=/b, c").data_directory)]
+    assert log_directories({"log.dir": "/b, c"}) == [
+        Path(load(NODE + "log.dir=/b, c").data_directory)
+    ]
 
 
 def test_files_for_java_have_escapes_for_other_scripts() -> None:
     text = "# Größe\nlog.dirs=/茶/\\\\ü/🙂\n"
-    assert in_ascii(text).partition("\n")[2].isascii() and parse_properties(in_ascii(text)) == parse_properties(text)
+    assert in_ascii(text).partition("\n")[2].isascii() and parse_properties(
+        in_ascii(text)
+    ) == parse_properties(text)
 
 
 @pytest.mark.parametrize(("first", "second"), list(zip(NAMES, (*NAMES[1:], NAMES[0]), strict=True)))
 @pytest.mark.parametrize("how", [shutil.copytree, shutil.move])
-def test_a_cluster_is_copied_or_moved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: str, second: str, how: object) -> None:
+def test_a_cluster_is_copied_or_moved(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: str, second: str, how: object
+) -> None:
     monkeypatch.setattr("raftlog.local.up.cluster_files.check_port", lambda *_: None)
     old, new = tmp_path / first, tmp_path / second
     prepare_cluster(UpOptions(directory=old, nodes=1, secure=True), warn=pytest.fail)
     (old / ".up.first").unlink()
     outside = tmp_path / f"{first}, more"
-    edit_properties(config_of(old, 1), {"log.dirs": join_list([old / "node-1" / "data", old / "disk"]), "ssl.keystore.location": str(outside)})
+    edit_properties(
+        config_of(old, 1),
+        {
+            "log.dirs": join_list([old / "node-1" / "data", old / "disk"]),
+            "ssl.keystore.location": str(outside),
+        },
+    )
     assert callable(how)
     how(old, new)
     prepare_cluster(UpOptions(directory=new, nodes=2), warn=pytest.fail)
     one, two = (load(config_of(new, number).read_text(encoding="utf-8")) for number in (1, 2))
-    assert one.log_dirs == (str(new / "node-1" / "data"), str(new / "disk")) and two.log_dirs == (str(new / "node-2" / "data"),)
+    assert one.log_dirs == (str(new / "node-1" / "data"), str(new / "disk")) and two.log_dirs == (
+        str(new / "node-2" / "data"),
+    )
     assert one.ssl_keystore_location == str(outside)
-    assert one.ssl_truststore_location == read_properties(new / "security" / "app.conf")["ssl.ca.location"] == str(new / "security" / "ca.pem")
+    assert (
+        one.ssl_truststore_location
+        == read_properties(new / "security" / "app.conf")["ssl.ca.location"]
+        == str(new / "security" / "ca.pem")
+    )
 
 
 @pytest.mark.parametrize("name", NAMES[1:])
 def test_a_single_node_is_copied(tmp_path: Path, name: str) -> None:
     old, new = tmp_path / name / "old", tmp_path / name / "new"
-    assert run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(old)]) == 0
+    assert (
+        run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(old)])
+        == 0
+    )
     shutil.copytree(old, new)
     correct_paths_of_node(new / "server.properties")
     assert log_directories(read_properties(new / "server.properties")) == [new / "data"]
@@ -74,19 +105,45 @@ def test_a_single_node_is_copied(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["two\nlines", "latin-\udcfc"])
-def test_a_path_that_no_file_can_name_is_refused(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(tmp_path / name)]) == 1
-    assert "has a line break, or is not UTF-8" in capsys.readouterr().err and not any(tmp_path.iterdir())
+def test_a_path_that_no_file_can_name_is_refused(
+    tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--node-id",
+                "1",
+                "--voters",
+                "1@127.0.0.1:9093",
+                "--dir",
+                str(tmp_path / name),
+            ]
+        )
+        == 1
+    )
+    assert "has a line break, or is not UTF-8" in capsys.readouterr().err and not any(
+        tmp_path.iterdir()
+    )
 
 
 def test_files_of_the_user_do_not_stop_a_moved_node(tmp_path: Path) -> None:
     old, new = tmp_path / "old", tmp_path / "new"
-    assert run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(old)]) == 0
-    jaas, binary = 'KafkaClient {\n  Module required\n  keyTab="%s/security/a.keytab";\n};\n', bytes(range(256))
+    assert (
+        run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(old)])
+        == 0
+    )
+    jaas, binary = (
+        'KafkaClient {\n  Module required\n  keyTab="%s/security/a.keytab";\n};\n',
+        bytes(range(256)),
+    )
     (old / "security").mkdir(exist_ok=True)
     (old / "security" / "jaas.conf").write_text(jaas % old)
     (old / "security" / "binary.conf").write_bytes(binary)
     old.rename(new)
     correct_paths_of_node(new / "server.properties")
     assert log_directories(read_properties(new / "server.properties")) == [new / "data"]
-    assert (new / "security" / "jaas.conf").read_text() == jaas % new and (new / "security" / "binary.conf").read_bytes() == binary
+    assert (new / "security" / "jaas.conf").read_text() == jaas % new and (
+        new / "security" / "binary.conf"
+    ).read_bytes() == binary

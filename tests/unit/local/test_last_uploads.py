@@ -1,4 +1,7 @@
-"""`raftlog down` warns if a node has not said that the archive has everything. No node is started."""
+"""`raftlog down` warns if a node has not said that the archive has everything.
+
+No node is started.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,9 @@ ARCHIVE = "archive.url=/a\n"
         (ARCHIVE + "process.roles=controller", None, None, False),
     ],
 )
-def test_down_warns_of_what_the_archive_may_lack(tmp_path: Path, settings: str, before: str | None, at_stop: str | None, warns: bool) -> None:
+def test_down_warns_of_what_the_archive_may_lack(
+    tmp_path: Path, settings: str, before: str | None, at_stop: str | None, warns: bool
+) -> None:
     config = config_of(tmp_path, 1)
     config.parent.mkdir()
     config.write_text(f"log.dirs={tmp_path.as_posix()}\n{settings}")

@@ -1,4 +1,7 @@
-"""A machine with several brokers: its files, its unit, and how its processes are run. No node is started here."""
+"""A machine with several brokers: its files, its unit, and how its processes are run.
+
+No node is started here.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +20,25 @@ from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.errors import StorageError
 from raftlog.local.files.machine_files import checked_configs, configs_in, start_command
 from raftlog.local.files.moved_paths import correct_paths
-from raftlog.local.files.node_files import directories_of, edit_properties, log_directories, read_properties
+from raftlog.local.files.node_files import (
+    directories_of,
+    edit_properties,
+    log_directories,
+    read_properties,
+)
 from raftlog.local.nodes import kafka_migration, lost_quorum
 from raftlog.local.nodes.joining import _machine_around
 from raftlog.local.nodes.new_disk import accept_disk
 from raftlog.local.nodes.new_node import PreparedNode, prepare_node
 from raftlog.local.processes import kill_processes
 from raftlog.local.security.certificates import issue_node_certificate
-from raftlog.local.service.machine_run import RESTART_PAUSE_S, Machine, MachineNode, _without_settings, run_machine
+from raftlog.local.service.machine_run import (
+    RESTART_PAUSE_S,
+    Machine,
+    MachineNode,
+    _without_settings,
+    run_machine,
+)
 from raftlog.local.service.systemd_unit import unit_of
 from raftlog.local.up.cluster_files import prepare_cluster
 from raftlog.local.up.up import Stop
@@ -43,7 +57,9 @@ def no_lookups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftlog.server.run._is_loopback", lambda host: host == "127.0.0.1")
 
 
-def prepare(directory: Path, *, voters: str = VOTERS, node_id: int = 2, **overrides: str) -> PreparedNode:
+def prepare(
+    directory: Path, *, voters: str = VOTERS, node_id: int = 2, **overrides: str
+) -> PreparedNode:
     named = {name.replace("_", "."): value for name, value in overrides.items()}
     return prepare_node(directory, node_id=node_id, voters=voters, brokers=3, overrides=named)
 
@@ -55,30 +71,54 @@ def nodes_in(directory: Path) -> list[Settings]:
 def test_each_broker_has_its_own_id_ports_and_data(tmp_path: Path) -> None:
     prepared = prepare(tmp_path, broker_rack="a")
     nodes = nodes_in(tmp_path)
-    assert [(node.node_id, node.is_controller, node.endpoints[0].port, node.metrics_listener) for node in nodes] == [
+    assert [
+        (node.node_id, node.is_controller, node.endpoints[0].port, node.metrics_listener)
+        for node in nodes
+    ] == [
         (2, True, 9092, "south:9404"),
         (2001, False, 9094, "south:9405"),
         (2002, False, 9095, "south:9406"),
     ]
-    assert {(node.broker_machine, node.broker_rack, node.default_replication_factor) for node in nodes} == {("south", "a", 3)}
-    assert [read_properties(Path(node.data_directory, "meta.properties"))["node.id"] for node in nodes] == ["2", "2001", "2002"]
+    assert {
+        (node.broker_machine, node.broker_rack, node.default_replication_factor) for node in nodes
+    } == {("south", "a", 3)}
+    assert [
+        read_properties(Path(node.data_directory, "meta.properties"))["node.id"] for node in nodes
+    ] == ["2", "2001", "2002"]
     assert all("--brokers 3" in command for command in prepared.other_commands.values())
-    assert all(f"{host}:9406" in prepared.prometheus_config.read_text(encoding="utf-8") for host in ("north", "south", "east"))
+    assert all(
+        f"{host}:9406" in prepared.prometheus_config.read_text(encoding="utf-8")
+        for host in ("north", "south", "east")
+    )
 
 
 def test_machines_on_loopback_differ_in_names_and_ports(tmp_path: Path) -> None:
     for number in (1, 2, 3):
         prepare(tmp_path / str(number), voters=LOOPBACK, node_id=number)
     nodes = [node for number in (1, 2, 3) for node in nodes_in(tmp_path / str(number))]
-    addresses = [address for node in nodes for address in (node.metrics_listener, *(f"{end.host}:{end.port}" for end in node.endpoints))]
+    addresses = [
+        address
+        for node in nodes
+        for address in (
+            node.metrics_listener,
+            *(f"{end.host}:{end.port}" for end in node.endpoints),
+        )
+    ]
     assert len(set(addresses)) == len(addresses)
     assert len({node.broker_machine for node in nodes}) == 3
 
 
 def test_each_broker_gets_a_folder_on_each_disk(tmp_path: Path) -> None:
-    prepare(tmp_path / "m", log_dirs=f"{tmp_path / 'a'},{tmp_path / 'b'}", metadata_log_dir=str(tmp_path / "c"), metrics_listener="")
+    prepare(
+        tmp_path / "m",
+        log_dirs=f"{tmp_path / 'a'},{tmp_path / 'b'}",
+        metadata_log_dir=str(tmp_path / "c"),
+        metrics_listener="",
+    )
     for node in nodes_in(tmp_path / "m"):
-        assert list(map(Path, (*node.log_dirs, node.metadata_directory))) == [tmp_path / disk / f"node-{node.node_id}" for disk in "abc"]
+        assert list(map(Path, (*node.log_dirs, node.metadata_directory))) == [
+            tmp_path / disk / f"node-{node.node_id}" for disk in "abc"
+        ]
         assert node.metrics_listener is None
 
 
@@ -104,23 +144,50 @@ def test_the_directory_of_a_machine_can_be_moved(tmp_path: Path) -> None:
         (["--brokers", "1000"], "--brokers must be from 1 to 256"),
     ],
 )
-def test_wrong_options_write_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str], options: list[str], problem: str) -> None:
-    assert run(["quorum", "init", "--node-id", "1", "--voters", VOTERS, "--brokers", "2", "--dir", str(tmp_path / "m"), *options]) != 0
+def test_wrong_options_write_nothing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: list[str], problem: str
+) -> None:
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--node-id",
+                "1",
+                "--voters",
+                VOTERS,
+                "--brokers",
+                "2",
+                "--dir",
+                str(tmp_path / "m"),
+                *options,
+            ]
+        )
+        != 0
+    )
     assert problem in capsys.readouterr().err
     assert not (tmp_path / "m").exists()
 
 
 @pytest.mark.parametrize(
-    ("change", "problem"), [({"broker.machine": None}, "needs broker.machine=south"), ({"process.roles": "controller"}, "at most one controller")]
+    ("change", "problem"),
+    [
+        ({"broker.machine": None}, "needs broker.machine=south"),
+        ({"process.roles": "controller"}, "at most one controller"),
+    ],
 )
-def test_nodes_that_do_not_fit_are_not_started(tmp_path: Path, change: dict[str, str | None], problem: str) -> None:
+def test_nodes_that_do_not_fit_are_not_started(
+    tmp_path: Path, change: dict[str, str | None], problem: str
+) -> None:
     prepare(tmp_path)
     edit_properties(configs_in(tmp_path)[1], change)
     with pytest.raises(InvalidArgument, match=problem):
         checked_configs(tmp_path)
 
 
-def test_what_is_for_one_node_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_is_for_one_node_is_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     prepare(tmp_path, voters=LOOPBACK)
     with pytest.raises(InvalidArgument, match="would apply to all brokers"):
         run_machine(tmp_path, overrides={"node.id": "7"}, log_path=None, stop=Stop())
@@ -133,28 +200,45 @@ def test_what_is_for_one_node_is_refused(tmp_path: Path, capsys: pytest.CaptureF
 
 def test_the_advice_for_any_broker_of_a_machine_starts_them_all(tmp_path: Path) -> None:
     prepare(home := tmp_path / "m", voters=LOOPBACK)
-    assert set(map(start_command, configs_in(home))) == {shell_command("raftlog", "start", "-c", home)}
+    assert set(map(start_command, configs_in(home))) == {
+        shell_command("raftlog", "start", "-c", home)
+    }
     config = home / "server.properties"
-    assert lost_quorum._start_command(config, lost_quorum._stored_node(config), [home], empty=()) == start_command(config)
-    alone = prepare_node(tmp_path / "node-1", node_id=1, voters=LOOPBACK, overrides={"broker.machine": "north"}).config
+    assert lost_quorum._start_command(
+        config, lost_quorum._stored_node(config), [home], empty=()
+    ) == start_command(config)
+    alone = prepare_node(
+        tmp_path / "node-1", node_id=1, voters=LOOPBACK, overrides={"broker.machine": "north"}
+    ).config
     assert start_command(alone) == shell_command("raftlog", "start", "-c", alone)
 
 
 @pytest.mark.parametrize("command", [["start", "-c"], *([["service"]] if HAS_SYSTEMD else [])])
 def test_one_file_of_a_machine_gets_a_warning(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: list[str]
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    command: list[str],
 ) -> None:
     monkeypatch.setattr("raftlog.server.run.main", lambda *_, **__: 0)
     monkeypatch.setattr("raftlog_cli.commands.local.start._start_machine", lambda *_: 0)
     prepare(tmp_path, voters=LOOPBACK)
-    for place in (tmp_path, tmp_path / "server.properties", tmp_path / "node-2001" / "server.properties"):
+    for place in (
+        tmp_path,
+        tmp_path / "server.properties",
+        tmp_path / "node-2001" / "server.properties",
+    ):
         assert run([*command, str(place)]) == 0
-        assert ("the others are left out" in " ".join(capsys.readouterr().err.split())) == (place != tmp_path)
+        assert ("the others are left out" in " ".join(capsys.readouterr().err.split())) == (
+            place != tmp_path
+        )
 
 
 def test_a_machine_is_not_taken_for_a_node_of_up(tmp_path: Path) -> None:
     config = prepare(tmp_path / "node-2", voters=LOOPBACK).config
-    assert lost_quorum._start_command(config, lost_quorum._stored_node(config), [tmp_path], empty=(1, 3)) == start_command(config)
+    assert lost_quorum._start_command(
+        config, lost_quorum._stored_node(config), [tmp_path], empty=(1, 3)
+    ) == start_command(config)
     with pytest.raises(InvalidArgument, match="has the brokers of one machine"):
         prepare_cluster(UpOptions(directory=tmp_path), warn=print)
 
@@ -167,10 +251,14 @@ def test_a_machine_is_not_taken_for_a_node_of_up(tmp_path: Path) -> None:
         (None, "is missing"),
     ],
 )
-def test_the_doctor_finds_what_keeps_a_broker_from_starting(tmp_path: Path, change: dict[str, str | None] | None, problem: str) -> None:
+def test_the_doctor_finds_what_keeps_a_broker_from_starting(
+    tmp_path: Path, change: dict[str, str | None] | None, problem: str
+) -> None:
     prepare(tmp_path, voters=LOOPBACK)
     assert not diagnose_directory(tmp_path).findings
-    edit_properties(tmp_path / "node-2002" / "server.properties", {"listeners": "PLAINTEXT://127.0.0.1:9097"})
+    edit_properties(
+        tmp_path / "node-2002" / "server.properties", {"listeners": "PLAINTEXT://127.0.0.1:9097"}
+    )
     config = tmp_path / "node-2001" / "server.properties"
     edit_properties(config, change) if change else config.unlink()
     assert problem in str(diagnose_directory(tmp_path).findings)
@@ -188,20 +276,29 @@ def test_a_new_disk_of_a_machine_is_accepted_by_the_folders_of_its_brokers(tmp_p
         accept_disk(tmp_path / "not mounted" / "node-2001")
 
 
-def test_a_migration_names_the_other_brokers_of_a_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_migration_names_the_other_brokers_of_a_machine(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     prepare(tmp_path)
-    examined = Examined(cluster_id="c", node_id=2, directories=(), obstacles=(), notes=(), settings={}, text="")
+    examined = Examined(
+        cluster_id="c", node_id=2, directories=(), obstacles=(), notes=(), settings={}, text=""
+    )
     monkeypatch.setattr(kafka_migration, "to_kafka", lambda config: examined)
     (note,) = kafka_migration.prepare_for_kafka(tmp_path).examined.notes
     assert all(word in note for word in ("node-2001", "node-2002", "broker.rack"))
     monkeypatch.setattr(kafka_migration, "from_kafka", lambda config: examined)
-    (note,) = kafka_migration.prepare_for_raftlog(tmp_path, config=tmp_path / "kafka.properties").examined.notes
+    (note,) = kafka_migration.prepare_for_raftlog(
+        tmp_path, config=tmp_path / "kafka.properties"
+    ).examined.notes
     assert all(word in note for word in ("node-2001", "node-2002"))
 
 
 def test_a_new_certificate_names_the_brokers_that_have_another_one(tmp_path: Path) -> None:
     prepare_node(tmp_path, node_id=2, voters=LOOPBACK, brokers=3, secure=True)
-    edit_properties(tmp_path / "node-2002" / "server.properties", {"ssl.keystore.location": str(tmp_path / "own.pem")})
+    edit_properties(
+        tmp_path / "node-2002" / "server.properties",
+        {"ssl.keystore.location": str(tmp_path / "own.pem")},
+    )
     warnings: list[str] = []
     issue_node_certificate(tmp_path, warn=warnings.append)
     assert len(warnings) == 1 and "node-2002" in warnings[0]
@@ -210,7 +307,9 @@ def test_a_new_certificate_names_the_brokers_that_have_another_one(tmp_path: Pat
 def test_a_node_that_is_added_in_the_directory_belongs_to_the_machine(tmp_path: Path) -> None:
     assert _machine_around(tmp_path / "node-2003", 2003, is_voter=False) == {}
     prepare(tmp_path)
-    assert _machine_around(tmp_path / "node-2003", 2003, is_voter=False) == {"broker.machine": "south"}
+    assert _machine_around(tmp_path / "node-2003", 2003, is_voter=False) == {
+        "broker.machine": "south"
+    }
     with pytest.raises(InvalidArgument, match="at most one controller"):
         _machine_around(tmp_path / "node-2003", 2003, is_voter=True)
     with pytest.raises(InvalidArgument, match="needs the folder node-7"):
@@ -224,20 +323,42 @@ def test_an_added_broker_gets_a_folder_on_each_disk_of_the_machine(tmp_path: Pat
 
 
 @pytest.mark.parametrize("setting", ["log_dirs", "metadata_log_dir"])
-def test_the_folders_on_a_disk_are_side_by_side_whatever_its_name(tmp_path: Path, setting: str) -> None:
+def test_the_folders_on_a_disk_are_side_by_side_whatever_its_name(
+    tmp_path: Path, setting: str
+) -> None:
     prepare(home := tmp_path / "m", **{setting: str(disk := tmp_path / "node-2")})
-    nodes = [*map(read_properties, configs_in(home)), _machine_around(home / "node-2003", 2003, is_voter=False)]
-    assert [directories_of(node)[-1] for node in nodes] == [disk / f"node-{number}" for number in (2, 2001, 2002, 2003)]
+    nodes = [
+        *map(read_properties, configs_in(home)),
+        _machine_around(home / "node-2003", 2003, is_voter=False),
+    ]
+    assert [directories_of(node)[-1] for node in nodes] == [
+        disk / f"node-{number}" for number in (2, 2001, 2002, 2003)
+    ]
 
 
-def test_a_log_directory_that_another_node_would_take_for_a_partition_is_refused(tmp_path: Path) -> None:
-    first = prepare_node(tmp_path / "one", node_id=1, voters=VOTERS, overrides={"log.dirs": str(disk := tmp_path / "a")})
+def test_a_log_directory_that_another_node_would_take_for_a_partition_is_refused(
+    tmp_path: Path,
+) -> None:
+    first = prepare_node(
+        tmp_path / "one",
+        node_id=1,
+        voters=VOTERS,
+        overrides={"log.dirs": str(disk := tmp_path / "a")},
+    )
     with pytest.raises(ClientError, match="is inside the log directory"):
-        prepare_node(tmp_path / "two", node_id=4, voters=VOTERS, cluster_id=first.cluster_id, overrides={"log.dirs": str(disk / "node-4" / "data")})
+        prepare_node(
+            tmp_path / "two",
+            node_id=4,
+            voters=VOTERS,
+            cluster_id=first.cluster_id,
+            overrides={"log.dirs": str(disk / "node-4" / "data")},
+        )
     assert not (disk / "node-4").exists()
 
 
-def test_a_machine_whose_first_node_lacks_its_name_is_not_started(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_machine_whose_first_node_lacks_its_name_is_not_started(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     prepare(tmp_path)
     edit_properties(tmp_path / "server.properties", {"broker.machine": None})
     for command in (["start", "-c"], *([["service"]] if HAS_SYSTEMD else [])):
@@ -245,7 +366,9 @@ def test_a_machine_whose_first_node_lacks_its_name_is_not_started(tmp_path: Path
         assert "needs broker.machine=south" in " ".join(capsys.readouterr().err.split())
 
 
-def test_a_broker_whose_file_can_not_be_read_does_not_stop_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_broker_whose_file_can_not_be_read_does_not_stop_the_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     prepare(tmp_path)
     (file := tmp_path / "node-2001" / "server.properties").unlink()
     file.mkdir()  # Not even root can read this.
@@ -264,7 +387,10 @@ def test_preparing_a_machine_again_keeps_its_further_brokers(tmp_path: Path) -> 
     edit_properties(further / "server.properties", {"log.dirs": str(tmp_path / "big")})
     (tmp_path / "server.properties").unlink()
     prepare_node(tmp_path, node_id=2, voters=VOTERS, brokers=3, cluster_id=cluster_id)
-    assert Path(nodes_in(tmp_path)[1].data_directory) == tmp_path / "big" and not (further / "data").exists()
+    assert (
+        Path(nodes_in(tmp_path)[1].data_directory) == tmp_path / "big"
+        and not (further / "data").exists()
+    )
 
 
 def test_a_folder_without_settings_is_a_failed_broker(tmp_path: Path) -> None:
@@ -276,8 +402,17 @@ def test_a_folder_without_settings_is_a_failed_broker(tmp_path: Path) -> None:
 @pytest.mark.parametrize("brokers", [1, 2])
 def test_all_machines_on_one_host_name_the_same_addresses(tmp_path: Path, brokers: int) -> None:
     def listeners(node_id: int, listener: str | None) -> dict[int, str]:
-        commands = prepare_node(tmp_path / str(node_id), node_id=node_id, voters=LOOPBACK, listener=listener, brokers=brokers).other_commands
-        return {number: command.partition("--listener ")[2].split()[0].strip("'\"") for number, command in commands.items()}
+        commands = prepare_node(
+            tmp_path / str(node_id),
+            node_id=node_id,
+            voters=LOOPBACK,
+            listener=listener,
+            brokers=brokers,
+        ).other_commands
+        return {
+            number: command.partition("--listener ")[2].split()[0].strip("'\"")
+            for number, command in commands.items()
+        }
 
     first = listeners(1, None)
     assert listeners(2, first[2]) == {1: "127.0.0.1:9092", 3: first[3]}
@@ -287,7 +422,11 @@ def test_all_machines_on_one_host_name_the_same_addresses(tmp_path: Path, broker
 def test_one_unit_runs_all_brokers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COMPILED_RAFTLOG", "/srv/100% built")
     prepare(home := tmp_path / "m", log_dirs=str(tmp_path / "disk"))
-    lines = dict(line.split("=", 1) for line in unit_of(home, user="raftlog", insecure=True).splitlines() if "=" in line)
+    lines = dict(
+        line.split("=", 1)
+        for line in unit_of(home, user="raftlog", insecure=True).splitlines()
+        if "=" in line
+    )
     assert lines["Environment"] == '"COMPILED_RAFTLOG=/srv/100%% built"'
     assert lines["Description"] == "raftlog machine south"
     assert lines["ExecStart"].replace('"', "").endswith(f"start -c {home} --insecure")
@@ -302,7 +441,10 @@ class Scripted:
         self.machine = Machine([], silence_s_max=60, clock=lambda: self.now_s)
 
     def start(self, *programs: str) -> list[MachineNode]:
-        self.machine.nodes += [MachineNode(number, [sys.executable, "-S", "-c", program]) for number, program in enumerate(programs, 1)]
+        self.machine.nodes += [
+            MachineNode(number, [sys.executable, "-S", "-c", program])
+            for number, program in enumerate(programs, 1)
+        ]
         return self.machine.nodes
 
     def wait_for(self, state: str) -> None:
@@ -323,7 +465,8 @@ def test_only_a_node_that_has_crashed_starts_again(scripted: Scripted) -> None:
     scripted.now_s += RESTART_PAUSE_S
     scripted.wait_for("node 3: failed; node 4: stopped")
     assert nodes[0].process is first
-    assert scripted.machine.stop() == (0 if sys.platform != "win32" else 1)  # There, these programs can only be killed.
+    # There, these programs can only be killed.
+    assert scripted.machine.stop() == (0 if sys.platform != "win32" else 1)
 
 
 def test_a_node_that_hangs_is_killed_but_not_one_that_is_starting(scripted: Scripted) -> None:

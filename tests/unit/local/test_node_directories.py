@@ -43,13 +43,25 @@ def make_cluster(directory: Path) -> None:
         f"node.id=1\nlog.dirs={node}/data\nmetadata.log.dir={directory}-2/metadata\n"
         f"ssl.keystore.location={node}/node.pem\nssl.truststore.location={security}/ca.pem\n",
     )
-    write(node / "data" / "meta.properties", "version=1\nnode.id=1\ncluster.id=AAAAAAAAAAAAAAAAAAAAAA\n")
+    write(
+        node / "data" / "meta.properties",
+        "version=1\nnode.id=1\ncluster.id=AAAAAAAAAAAAAAAAAAAAAA\n",
+    )
     write(node / "node.pem", "key")
     write(security / "ca.pem", "authority")
-    write(security / "admin.properties", f"ssl.truststore.type=PEM\nssl.truststore.location={security}/ca.pem\n")
+    write(
+        security / "admin.properties",
+        f"ssl.truststore.type=PEM\nssl.truststore.location={security}/ca.pem\n",
+    )
     write(security / "admin.conf", f"ssl.ca.location={security}/ca.pem\n")
     config = security / "prometheus.yml"
-    write(config, f"# The metrics of the cluster and its alerts, for Prometheus: prometheus --config.file={config}\nglobal: {{}}\n")
+    write(
+        config,
+        (
+            "# The metrics of the cluster and its alerts, for Prometheus: "
+            f"prometheus --config.file={config}\nglobal: {{}}\n"
+        ),
+    )
 
 
 def check_paths(directory: Path, original: Path) -> None:
@@ -58,19 +70,27 @@ def check_paths(directory: Path, original: Path) -> None:
     assert settings["log.dirs"] == f"{node}/data"
     assert settings["ssl.keystore.location"] == f"{node}/node.pem"
     assert settings["ssl.truststore.location"] == authority
-    assert settings["metadata.log.dir"] == f"{original}-2/metadata", "a path outside of the directory stays"
-    assert read_properties(directory / "security" / "admin.properties")["ssl.truststore.location"] == authority
+    assert settings["metadata.log.dir"] == f"{original}-2/metadata", (
+        "a path outside of the directory stays"
+    )
+    assert (
+        read_properties(directory / "security" / "admin.properties")["ssl.truststore.location"]
+        == authority
+    )
     assert read_properties(directory / "security" / "admin.conf")["ssl.ca.location"] == authority
 
 
 @pytest.mark.parametrize("is_kept", [True, False])
 @pytest.mark.parametrize("is_node_started", [True, False])
-def test_a_copied_or_moved_cluster_uses_its_own_files(tmp_path: Path, *, is_kept: bool, is_node_started: bool) -> None:
+def test_a_copied_or_moved_cluster_uses_its_own_files(
+    tmp_path: Path, *, is_kept: bool, is_node_started: bool
+) -> None:
     original, copy = tmp_path / "first", tmp_path / "first copy"
     make_cluster(original)
     shutil.copytree(original, copy) if is_kept else original.rename(copy)
     if is_kept:
-        edit_properties(original / "node-1" / "server.properties", {"metadata.log.dir": None})  # They must not share it.
+        # They must not share it.
+        edit_properties(original / "node-1" / "server.properties", {"metadata.log.dir": None})
     before = {path: path.read_text() for path in original.rglob("*") if path.is_file()}
     if is_node_started:
         correct_paths_of_node(copy / "node-1" / "server.properties")
@@ -81,7 +101,9 @@ def test_a_copied_or_moved_cluster_uses_its_own_files(tmp_path: Path, *, is_kept
         assert {path: path.read_text() for path in original.rglob("*") if path.is_file()} == before
     after = {path: path.stat().st_mtime_ns for path in copy.rglob("*") if path.is_file()}
     correct_paths(copy)
-    assert {path: path.stat().st_mtime_ns for path in copy.rglob("*") if path.is_file()} == after, "nothing is left to correct"
+    assert {path: path.stat().st_mtime_ns for path in copy.rglob("*") if path.is_file()} == after, (
+        "nothing is left to correct"
+    )
 
 
 @pytest.mark.parametrize("encoding", ["latin-1", "utf-16"])
@@ -95,7 +117,9 @@ def test_settings_in_another_encoding_are_corrected_too(tmp_path: Path, encoding
     check_paths(copy, original)
 
 
-def test_a_copy_that_an_earlier_version_started_with_the_data_of_the_original(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_copy_that_an_earlier_version_started_with_the_data_of_the_original(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     original, copy = tmp_path / "first", tmp_path / "second"
     make_cluster(original)
     shutil.copytree(original, copy)
@@ -103,7 +127,9 @@ def test_a_copy_that_an_earlier_version_started_with_the_data_of_the_original(tm
         path = copy / "security" / name
         path.write_text(path.read_text().replace(str(original), str(copy)))
     correct_paths(copy, warn=print_warning)
-    assert read_properties(copy / "node-1" / "server.properties")["log.dirs"] == f"{copy}/node-1/data"
+    assert (
+        read_properties(copy / "node-1" / "server.properties")["log.dirs"] == f"{copy}/node-1/data"
+    )
     assert f"{copy}/node-1 was copied from {original}/node-1" in capsys.readouterr().err
     shutil.rmtree(original)
     correct_paths(copy, warn=print_warning)
@@ -120,15 +146,23 @@ def test_data_that_was_put_on_another_disk_stays_there(tmp_path: Path) -> None:
     assert config.read_text() == text
 
 
-def test_a_first_start_that_failed_does_not_block_the_next(tmp_path: Path, port_in_use: int, capsys: pytest.CaptureFixture[str]) -> None:
-    for options in (["--nodes", "3"], ["--nodes", "1", "--secure"], ["--nodes", "2", "--host", "localhost"]):
+def test_a_first_start_that_failed_does_not_block_the_next(
+    tmp_path: Path, port_in_use: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for options in (
+        ["--nodes", "3"],
+        ["--nodes", "1", "--secure"],
+        ["--nodes", "2", "--host", "localhost"],
+    ):
         assert run(["up", "--dir", str(tmp_path), "--base-port", str(port_in_use), *options]) == 1
         assert "can't listen on" in capsys.readouterr().err
         assert prepared_nodes(tmp_path) == list(range(1, int(options[1]) + 1))
         assert (tmp_path / "security").exists() == ("--secure" in options)
 
 
-def test_a_first_start_that_failed_keeps_what_is_worth_something(tmp_path: Path, port_in_use: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_first_start_that_failed_keeps_what_is_worth_something(
+    tmp_path: Path, port_in_use: int, capsys: pytest.CaptureFixture[str]
+) -> None:
     first = ["up", "--dir", str(tmp_path), "--base-port", str(port_in_use), "--nodes", "2"]
     assert run(first) == 1
     (tmp_path / "node-1" / "data" / "orders-0").mkdir()
@@ -143,15 +177,27 @@ def test_more_nodes_are_brokers_with_ports_of_their_own(tmp_path: Path) -> None:
     prepare(tmp_path, [1], 7000, place, None)
     assert add_nodes(tmp_path, [1], 2, None) == [1, 2, 3]
     prepare(tmp_path, [1, 2, 3], None, place, None)
-    settings = {number: read_properties(tmp_path / f"node-{number}" / "server.properties") for number in prepared_nodes(tmp_path)}
-    assert {found["controller.quorum.voters"] for found in settings.values()} == {"1@127.0.0.1:7001"}
-    assert settings[3]["process.roles"] == "broker" and settings[3]["log.dirs"] == f"{tmp_path}/node-3/data"
+    settings = {
+        number: read_properties(tmp_path / f"node-{number}" / "server.properties")
+        for number in prepared_nodes(tmp_path)
+    }
+    assert {found["controller.quorum.voters"] for found in settings.values()} == {
+        "1@127.0.0.1:7001"
+    }
+    assert (
+        settings[3]["process.roles"] == "broker"
+        and settings[3]["log.dirs"] == f"{tmp_path}/node-3/data"
+    )
     assert settings[3]["advertised.listeners"] == "PLAINTEXT://kafka.example.com:7005"
     ports = [port for found in settings.values() for port in ports_of(found)]
     assert sorted(ports) == ["7000", "7001", "7002", "7003", "7004", "7005", "7006"]
-    assert {found["default.replication.factor"] for found in settings.values()} == {"3"}, "a larger cluster has more replicas"
+    assert {found["default.replication.factor"] for found in settings.values()} == {"3"}, (
+        "a larger cluster has more replicas"
+    )
     prepare(tmp_path, [1, 2, 3], 8000, place, None)
-    moved = [read_properties(tmp_path / f"node-{number}" / "server.properties") for number in (1, 2, 3)]
+    moved = [
+        read_properties(tmp_path / f"node-{number}" / "server.properties") for number in (1, 2, 3)
+    ]
     assert {found["controller.quorum.voters"] for found in moved} == {"1@127.0.0.1:8001"}
     assert [found["process.roles"] for found in moved] == ["broker,controller", "broker", "broker"]
 
@@ -161,24 +207,64 @@ def test_a_copy_does_not_use_a_disk_of_the_original(tmp_path: Path, shared: str)
     original, copy, disk = tmp_path / "first", tmp_path / "second", tmp_path / "disk"
     make_cluster(original)
     data = original / "node-1" / "data"
-    changes = {"log.dirs": {"log.dirs": f"{data},{disk}"}, "metadata.log.dir": {"metadata.log.dir": str(disk)}, "link": {}}[shared]
+    changes = {
+        "log.dirs": {"log.dirs": f"{data},{disk}"},
+        "metadata.log.dir": {"metadata.log.dir": str(disk)},
+        "link": {},
+    }[shared]
     edit_properties(data.with_name("server.properties"), {"metadata.log.dir": None, **changes})
     if shared == "link":
         data.symlink_to(data.rename(disk))
     shutil.copytree(original, copy, symlinks=True)
     for _ in range(2):
-        with pytest.raises(ClientError, match=f"is a copy of {original}, and both have the log directory {disk}:"):
+        with pytest.raises(
+            ClientError, match=f"is a copy of {original}, and both have the log directory {disk}:"
+        ):
             correct_paths(copy)
     shutil.rmtree(original)
     correct_paths(copy)
-    assert read_properties(copy / "node-1" / "server.properties")["log.dirs"].startswith(f"{copy}/node-1/data")
+    assert read_properties(copy / "node-1" / "server.properties")["log.dirs"].startswith(
+        f"{copy}/node-1/data"
+    )
 
 
-def test_the_commands_for_other_nodes_have_the_shared_settings(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    settings = ("log.flush.interval.messages=1", f"log.dirs={tmp_path}/disk", "delegation.token.secret.key=hidden")
+def test_the_commands_for_other_nodes_have_the_shared_settings(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    settings = (
+        "log.flush.interval.messages=1",
+        f"log.dirs={tmp_path}/disk",
+        "delegation.token.secret.key=hidden",
+    )
     options = [word for setting in settings for word in ("--set", setting)]
-    assert run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:7001,2@127.0.0.1:7002", "--dir", str(tmp_path / "m1"), *options]) == 0
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--node-id",
+                "1",
+                "--voters",
+                "1@127.0.0.1:7001,2@127.0.0.1:7002",
+                "--dir",
+                str(tmp_path / "m1"),
+                *options,
+            ]
+        )
+        == 0
+    )
     printed = capsys.readouterr().out
-    assert f"--set {settings[0]}" in printed and "hidden" not in printed and "with --set: delegation.token.secret.key, log.dirs" in printed
-    own, other = (line for line in (tmp_path / "m1" / "server.properties").read_text().splitlines() if line.startswith("# raftlog"))
-    assert [[setting in line for setting in settings] for line in (own, other)] == [[True, True, False], [True, False, False]]
+    assert (
+        f"--set {settings[0]}" in printed
+        and "hidden" not in printed
+        and "with --set: delegation.token.secret.key, log.dirs" in printed
+    )
+    own, other = (
+        line
+        for line in (tmp_path / "m1" / "server.properties").read_text().splitlines()
+        if line.startswith("# raftlog")
+    )
+    assert [[setting in line for setting in settings] for line in (own, other)] == [
+        [True, True, False],
+        [True, False, False],
+    ]

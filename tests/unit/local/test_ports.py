@@ -22,5 +22,7 @@ def test_a_node_can_listen_on_a_free_port() -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux keeps the ports")
 def test_no_other_process_finds_the_port_free() -> None:
     (port,) = free_ports(1)
-    other = subprocess.run([sys.executable, "-c", BIND, str(port)], capture_output=True, text=True, check=False)
+    other = subprocess.run(
+        [sys.executable, "-c", BIND, str(port)], capture_output=True, text=True, check=False
+    )
     assert "Address already in use" in other.stderr

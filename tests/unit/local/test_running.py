@@ -30,20 +30,32 @@ def stop_node(tmp_path: Path) -> Iterator[Callable[[], None]]:
         unlock()
 
 
-def test_down_waits_for_the_nodes_of_a_killed_up(tmp_path: Path, stop_node: Callable[[], None]) -> None:
-    with mock.patch.object(running.time, "sleep", lambda pause_s: pause_s == running.POLL_S and stop_node()):
+def test_down_waits_for_the_nodes_of_a_killed_up(
+    tmp_path: Path, stop_node: Callable[[], None]
+) -> None:
+    with mock.patch.object(
+        running.time, "sleep", lambda pause_s: pause_s == running.POLL_S and stop_node()
+    ):
         assert stop_cluster(tmp_path) == 4711
     assert stop_cluster(tmp_path) is None and not (tmp_path / RUNNING_FILE).exists()
 
 
-def test_up_waits_for_the_nodes_of_a_killed_up(tmp_path: Path, stop_node: Callable[[], None]) -> None:
-    with mock.patch.object(running, "WAIT_S_MAX", -1), pytest.raises(ClientError, match="a node still uses"), locked(tmp_path):
+def test_up_waits_for_the_nodes_of_a_killed_up(
+    tmp_path: Path, stop_node: Callable[[], None]
+) -> None:
+    with (
+        mock.patch.object(running, "WAIT_S_MAX", -1),
+        pytest.raises(ClientError, match="a node still uses"),
+        locked(tmp_path),
+    ):
         pass
     with mock.patch.object(running.time, "sleep", lambda _: stop_node()), locked(tmp_path):
         assert not is_locked(f"{tmp_path}/node-1/data/.lock")
 
 
-def test_down_does_not_wait_for_a_node_that_was_started_by_hand(tmp_path: Path, stop_node: Callable[[], None]) -> None:
+def test_down_does_not_wait_for_a_node_that_was_started_by_hand(
+    tmp_path: Path, stop_node: Callable[[], None]
+) -> None:
     (tmp_path / RUNNING_FILE).unlink()
     with locked(tmp_path):
         pass
@@ -58,8 +70,12 @@ def test_a_look_at_the_lock_is_not_taken_for_a_running_up(tmp_path: Path) -> Non
             pass
 
 
-def test_status_does_not_call_a_node_ready_that_is_only_listed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(status, "look", lambda _: (up_watch.ClusterView(brokers=frozenset({1, 2})), None))
+def test_status_does_not_call_a_node_ready_that_is_only_listed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        status, "look", lambda _: (up_watch.ClusterView(brokers=frozenset({1, 2})), None)
+    )
     monkeypatch.setattr(status, "answers", lambda address, _: address.endswith(":1"))
     assert status._view_of(tmp_path, {1: "127.0.0.1:1", 2: "127.0.0.1:2"}).brokers == {1}
 
@@ -72,7 +88,9 @@ def test_a_node_that_is_only_listed_is_not_ready(monkeypatch: pytest.MonkeyPatch
             raise Unreachable("it is loading")
 
     monkeypatch.setattr(Brokers, "metadata", metadata)
-    monkeypatch.setattr(up_watch, "look", lambda _: (up_watch.ClusterView(brokers=frozenset({1, 2})), None))
+    monkeypatch.setattr(
+        up_watch, "look", lambda _: (up_watch.ClusterView(brokers=frozenset({1, 2})), None)
+    )
     monkeypatch.setattr(up_watch.Watch, "_with_rate", lambda _, view, *__: view)
     monkeypatch.setattr(up_watch.ArchiveWatch, "warning", lambda *_: None)
     watch = up_watch.Watch({1: ("127.0.0.1", 1), 2: ("127.0.0.1", 2)})
@@ -85,9 +103,15 @@ def test_a_node_that_is_only_listed_is_not_ready(monkeypatch: pytest.MonkeyPatch
         watch.close()
 
 
-@pytest.mark.parametrize(("name", "advice"), [("shop", "raftlog up --dir shop"), ("raftlog-data", "raftlog up")])
+@pytest.mark.parametrize(
+    ("name", "advice"), [("shop", "raftlog up --dir shop"), ("raftlog-data", "raftlog up")]
+)
 def test_status_advises_the_same_directory(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], name: str, advice: str
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    name: str,
+    advice: str,
 ) -> None:
     monkeypatch.chdir(tmp_path)
     config_of(Path(name), 1).parent.mkdir(parents=True)

@@ -13,7 +13,14 @@ import pytest
 from raftlog.client.errors import ClientError
 from raftlog.local.up import supervisor as module
 from raftlog.local.up.running import locked
-from raftlog.local.up.supervisor import CRASHES_IN_A_ROW_MAX, HEALTHY_AFTER_S, RESTART_PAUSE_S_FIRST, NodeProcess, NodeState, Supervisor
+from raftlog.local.up.supervisor import (
+    CRASHES_IN_A_ROW_MAX,
+    HEALTHY_AFTER_S,
+    RESTART_PAUSE_S_FIRST,
+    NodeProcess,
+    NodeState,
+    Supervisor,
+)
 from raftlog.local.up.up import Stop
 
 
@@ -22,7 +29,9 @@ class FakeNode(NodeProcess):
 
     def start(self, *, now_s: float) -> None:
         with self.log_path.open("ab") as log:
-            self.process = subprocess.Popen([sys.executable, "-c", *self.arguments], stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                [sys.executable, "-c", *self.arguments], stdout=log, stderr=log
+            )
         self.state = NodeState.RUNNING
         self.started_s = now_s
 
@@ -41,10 +50,15 @@ def wait(node: FakeNode) -> None:
 
 
 def test_a_crash_is_reported_and_the_node_restarted_after_a_pause(tmp_path: Path) -> None:
-    supervisor, node, now = make(tmp_path, "print('first'); print('disk is full'); raise SystemExit(1)")
+    supervisor, node, now = make(
+        tmp_path, "print('first'); print('disk is full'); raise SystemExit(1)"
+    )
     wait(node)
     (event,) = supervisor.tick()
-    assert (event.kind, event.text) == ("died", "node 1 ended (exit status 1); last log line: disk is full")
+    assert (event.kind, event.text) == (
+        "died",
+        "node 1 ended (exit status 1); last log line: disk is full",
+    )
     now[0] += RESTART_PAUSE_S_FIRST * 0.9
     assert supervisor.tick() == []
     now[0] += RESTART_PAUSE_S_FIRST * 0.2
@@ -85,14 +99,21 @@ def test_a_clean_exit_is_no_crash(tmp_path: Path) -> None:
     for _ in range(CRASHES_IN_A_ROW_MAX + 2):
         wait(node)
         (event,) = supervisor.tick()
-        assert (event.kind, event.text, event.is_from_outside) == ("died", "node 1 was stopped by a signal", True)
+        assert (event.kind, event.text, event.is_from_outside) == (
+            "died",
+            "node 1 was stopped by a signal",
+            True,
+        )
         now[0] += RESTART_PAUSE_S_FIRST
         assert [event.kind for event in supervisor.tick()] == ["restarted"]
     wait(node)
 
 
 def test_nodes_that_do_not_stop_are_killed(tmp_path: Path) -> None:
-    stubborn = "import signal, sys, time; signal.signal(15, signal.SIG_IGN); print('up', flush=True); time.sleep(60)"
+    stubborn = (
+        "import signal, sys, time; signal.signal(15, signal.SIG_IGN); print('up', flush=True); "
+        "time.sleep(60)"
+    )
     supervisor, node, _ = make(tmp_path, stubborn)
     while "up" not in node.last_log_line():
         assert node.process is not None and node.process.poll() is None
@@ -109,11 +130,19 @@ def test_the_last_log_line_of_a_long_log(tmp_path: Path) -> None:
 
 
 def test_a_directory_can_be_used_by_one_up_only(tmp_path: Path) -> None:
-    with locked(tmp_path), pytest.raises(ClientError, match=rf"in use by another `raftlog up` \(process {os.getpid()}\)"), locked(tmp_path):
+    with (
+        locked(tmp_path),
+        pytest.raises(
+            ClientError, match=rf"in use by another `raftlog up` \(process {os.getpid()}\)"
+        ),
+        locked(tmp_path),
+    ):
         pass
     with locked(tmp_path):
         pass
 
 
 def test_only_a_signal_that_comes_again_later_kills_the_nodes():
-    assert [Stop(signals_s).is_impatient() for signals_s in ([], [7.0], [7.0, 7.01], [7.0, 7.01, 9.0])] == [False, False, False, True]
+    assert [
+        Stop(signals_s).is_impatient() for signals_s in ([], [7.0], [7.0, 7.01], [7.0, 7.01, 9.0])
+    ] == [False, False, False, True]

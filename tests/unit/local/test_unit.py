@@ -19,11 +19,37 @@ from raftlog.server.node import LOGS_CLOSE_TIMEOUT_MS, PARTS_CLOSE_TIMEOUT_MS
 
 
 def prepare(directory: Path, host: str = "127.0.0.1") -> None:
-    assert run(["quorum", "init", "--node-id", "1", "--voters", f"1@{host}:9093", "--dir", str(directory)]) == 0
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--node-id",
+                "1",
+                "--voters",
+                f"1@{host}:9093",
+                "--dir",
+                str(directory),
+            ]
+        )
+        == 0
+    )
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
-@pytest.mark.parametrize("name", ["plain", "Smith, Anna 茶 100%n", "$HOME ${USER} $$", 'it\'s "quoted" ; #', "back\\slash\\n\\", "blank "])
+@pytest.mark.skipif(
+    shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed"
+)
+@pytest.mark.parametrize(
+    "name",
+    [
+        "plain",
+        "Smith, Anna 茶 100%n",
+        "$HOME ${USER} $$",
+        'it\'s "quoted" ; #',
+        "back\\slash\\n\\",
+        "blank ",
+    ],
+)
 def test_systemd_accepts_the_unit_and_reads_its_paths(tmp_path: Path, name: str) -> None:
     home, python, unit = tmp_path / name, tmp_path / name / "python", tmp_path / "raftlog.service"
     prepare(home)
@@ -31,13 +57,29 @@ def test_systemd_accepts_the_unit_and_reads_its_paths(tmp_path: Path, name: str)
     unit.write_text(unit_of(home, user="raftlog", python=str(python)), encoding="utf-8")
     verified = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True)
     assert verified.returncode == 0 and "raftlog.service" not in verified.stderr, verified.stderr
-    dump = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, env=os.environ | {"SYSTEMD_LOG_LEVEL": "debug"}).stdout
+    dump = subprocess.run(
+        ["systemd-analyze", "verify", unit],
+        capture_output=True,
+        text=True,
+        env=os.environ | {"SYSTEMD_LOG_LEVEL": "debug"},
+    ).stdout
     assert Path(re.findall(r"WorkingDirectory: (.*)", dump)[0]) == home
     assert f"RequiresMountsFor: {home / 'data'} (" in dump
-    (line,) = re.findall(r"Command Line: (.*)", dump)  # It is quoted for a shell. systemd turns $$ into $ only when it runs the command.
-    words = subprocess.run(["sh", "-c", f"printf '%s\\n' {line}"], capture_output=True, text=True, check=True).stdout.splitlines()
+    # It is quoted for a shell. systemd turns $$ into $ only when it runs the command.
+    (line,) = re.findall(r"Command Line: (.*)", dump)
+    words = subprocess.run(
+        ["sh", "-c", f"printf '%s\\n' {line}"], capture_output=True, text=True, check=True
+    ).stdout.splitlines()
     assert "$" not in "".join(words).replace("$$", "")
-    assert [word.replace("$$", "$") for word in words[-7:]] == [str(python), "-P", "-m", "raftlog_cli", "start", "-c", f"{home}/server.properties"]
+    assert [word.replace("$$", "$") for word in words[-7:]] == [
+        str(python),
+        "-P",
+        "-m",
+        "raftlog_cli",
+        "start",
+        "-c",
+        f"{home}/server.properties",
+    ]
 
 
 def given_away(place: Path) -> list[Path]:
@@ -46,7 +88,9 @@ def given_away(place: Path) -> list[Path]:
 
 
 @pytest.mark.parametrize("name", ["raftlog.properties", "server.properties"])
-def test_the_folder_of_the_settings_is_given_away_only_if_it_is_the_nodes_own(tmp_path: Path, name: str) -> None:
+def test_the_folder_of_the_settings_is_given_away_only_if_it_is_the_nodes_own(
+    tmp_path: Path, name: str
+) -> None:
     prepare(node := tmp_path / "node")
     (etc := tmp_path / "etc").mkdir()
     shutil.copy(node / "server.properties", etc / name)
@@ -56,7 +100,10 @@ def test_the_folder_of_the_settings_is_given_away_only_if_it_is_the_nodes_own(tm
 def test_the_unit_of_a_copied_or_moved_node_names_its_new_place(tmp_path: Path) -> None:
     prepare(old := tmp_path / "original")
     settings = (old / "server.properties").read_bytes()
-    for bring, place in ((shutil.copytree, tmp_path / "copy"), (shutil.move, tmp_path / "elsewhere")):
+    for bring, place in (
+        (shutil.copytree, tmp_path / "copy"),
+        (shutil.move, tmp_path / "elsewhere"),
+    ):
         bring(old, place)
         assert given_away(place) == [place] and old.name not in unit_of(place, user="raftlog")
         assert (place / "server.properties").read_bytes() == settings
@@ -66,7 +113,9 @@ def test_systemd_waits_longer_than_a_node_needs_to_stop() -> None:
     assert STOP_TIMEOUT_S * 1000 > LEAVE_TIMEOUT_MS + PARTS_CLOSE_TIMEOUT_MS + LOGS_CLOSE_TIMEOUT_MS
 
 
-def test_there_is_no_unit_for_a_node_that_would_not_start(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_there_is_no_unit_for_a_node_that_would_not_start(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     node = tmp_path / "node-1"
     prepare(node, host="192.0.2.1")
     for arguments, status, problem in (

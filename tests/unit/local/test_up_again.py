@@ -1,4 +1,8 @@
-"""`raftlog up` in a directory that has a cluster: what a person wrote stays, and what has vanished is noticed. No node is started."""
+"""`raftlog up` in a directory that has a cluster: what a person wrote stays, and what has vanished
+is noticed.
+
+No node is started.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,17 @@ def test_secure_wins_over_insecure(tmp_path: Path, up: Up) -> None:
 
 
 def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
-    first = ["--nodes", "1", "--base-port", "7000", "--secure", "--host", "0.0.0.0", "--advertise", "localhost"]
+    first = [
+        "--nodes",
+        "1",
+        "--base-port",
+        "7000",
+        "--secure",
+        "--host",
+        "0.0.0.0",
+        "--advertise",
+        "localhost",
+    ]
     assert up(*first) == 0
     config, security = config_of(tmp_path, 1), tmp_path / "security"
     edit(config, "node-1/data\n", f"node-1/data,{tmp_path}/disk2\n# The new disk.\n")
@@ -77,22 +91,43 @@ def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
     assert up("--nodes", "2", "--durable") == 0
     assert config.read_bytes() == before[config] + b"log.flush.interval.messages=1\n"
     added = read_properties(config_of(tmp_path, 2))
-    assert added["listeners"] == "SASL_SSL://0.0.0.0:7003,SECOND://127.0.0.1:7004" and added["super.users"].startswith("User:anna")
+    assert added["listeners"] == "SASL_SSL://0.0.0.0:7003,SECOND://127.0.0.1:7004" and added[
+        "super.users"
+    ].startswith("User:anna")
     grown = contents(tmp_path)
     assert up("--base-port", "7000") == 0 and contents(tmp_path) == grown
 
-    assert up("--base-port", "7003") == 2 and contents(tmp_path) == grown, "one of its ports is that of a further listener"
+    assert up("--base-port", "7003") == 2 and contents(tmp_path) == grown, (
+        "one of its ports is that of a further listener"
+    )
     assert up("--base-port", "8000") == 0
-    moved = grown[config].decode().replace(":700", ":800").replace(":8005", ":7005").replace("listeners = ", "listeners=")
+    moved = (
+        grown[config]
+        .decode()
+        .replace(":700", ":800")
+        .replace(":8005", ":7005")
+        .replace("listeners = ", "listeners=")
+    )
     assert config.read_text() == moved and config.stat().st_mode & 0o777 == 0o640
     native = read_properties(security / "app.conf")
-    assert (native["bootstrap.servers"], native["linger.ms"]) == ("localhost:8000,localhost:8003", "5")
-    assert '["other:1", "localhost:8002", "localhost:8006"]' in (security / "prometheus.yml").read_text()
-    assert all(path.read_bytes() == before[path] for path in (security / "admin.properties", security / "alerts.yml"))
+    assert (native["bootstrap.servers"], native["linger.ms"]) == (
+        "localhost:8000,localhost:8003",
+        "5",
+    )
+    assert (
+        '["other:1", "localhost:8002", "localhost:8006"]'
+        in (security / "prometheus.yml").read_text()
+    )
+    assert all(
+        path.read_bytes() == before[path]
+        for path in (security / "admin.properties", security / "alerts.yml")
+    )
 
 
 @pytest.mark.parametrize("is_noted", [True, False])
-def test_a_port_and_a_directory_that_were_changed_stay(tmp_path: Path, up: Up, *, is_noted: bool) -> None:
+def test_a_port_and_a_directory_that_were_changed_stay(
+    tmp_path: Path, up: Up, *, is_noted: bool
+) -> None:
     assert up("--nodes", "1", "--base-port", "7000") == 0
     config = config_of(tmp_path, 1)
     (config.parent / "data").rename(tmp_path / "disk")
@@ -108,7 +143,10 @@ def test_a_port_and_a_directory_that_were_changed_stay(tmp_path: Path, up: Up, *
     assert read_properties(config)["log.flush.interval.messages"] == "500"
 
 
-@pytest.mark.parametrize("lost", ["node-1", "node-3", "node-2/data", "node-2/data/meta.properties", "node-3/server.properties"])
+@pytest.mark.parametrize(
+    "lost",
+    ["node-1", "node-3", "node-2/data", "node-2/data/meta.properties", "node-3/server.properties"],
+)
 @pytest.mark.parametrize("is_noted", [True, False])
 def test_a_vanished_node_is_prepared_only_on_request(
     tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str], lost: str, *, is_noted: bool
@@ -127,12 +165,25 @@ def test_a_vanished_node_is_prepared_only_on_request(
     assert up("--replace", "9") == 2
     assert up("--replace", str(number)) == 0
     assert read_properties(config_of(tmp_path, number)) == settings
-    assert len({read_properties(path)["cluster.id"] for path in tmp_path.glob("node-*/data/meta.properties")}) == 1
+    assert (
+        len(
+            {
+                read_properties(path)["cluster.id"]
+                for path in tmp_path.glob("node-*/data/meta.properties")
+            }
+        )
+        == 1
+    )
     assert up(*first) == 0
 
 
-@pytest.mark.parametrize(("lost", "advice"), [("node-*", "delete"), ("node-*/data", "delete"), ("node-[12]/data", "A lost quorum")])
-def test_a_cluster_without_a_majority_is_not_begun_again(tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str], lost: str, advice: str) -> None:
+@pytest.mark.parametrize(
+    ("lost", "advice"),
+    [("node-*", "delete"), ("node-*/data", "delete"), ("node-[12]/data", "A lost quorum")],
+)
+def test_a_cluster_without_a_majority_is_not_begun_again(
+    tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str], lost: str, advice: str
+) -> None:
     assert up("--base-port", "7000") == 0
     for path in list(tmp_path.glob(lost)):
         shutil.rmtree(path)
@@ -175,13 +226,28 @@ def test_an_accepted_disk_needs_no_further_step(tmp_path: Path, up: Up) -> None:
 
 def recover_on(node: int, directory: Path, former: dict[int, int]) -> None:
     """Write the metadata log of a recovery. `former` has the ports of the voters before it."""
-    members = {number: Member(number, uuid.UUID(int=200 + number), (Address("CONTROLLER", "127.0.0.1", port),)) for number, port in former.items()}
+    members = {
+        number: Member(
+            number, uuid.UUID(int=200 + number), (Address("CONTROLLER", "127.0.0.1", port),)
+        )
+        for number, port in former.items()
+    }
     log = directory / f"node-{node}" / "data" / "__cluster_metadata-0"
     log.mkdir()
-    write_recovered_log(OsFiles(), str(log), StoredLog(), own=members[node], former=VoterSet(tuple(members.values())), lost=(), now_ms=0)
+    write_recovered_log(
+        OsFiles(),
+        str(log),
+        StoredLog(),
+        own=members[node],
+        former=VoterSet(tuple(members.values())),
+        lost=(),
+        now_ms=0,
+    )
 
 
-def test_the_voters_are_those_of_the_metadata_log(tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_voters_are_those_of_the_metadata_log(
+    tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert up("--base-port", "7000") == 0 and up("--nodes", "4") == 0
     recover_on(3, tmp_path, {1: 7003, 2: 7004, 3: 7005, 4: 7100})
     for lost in ("node-1/data", "node-2/data", "node-4"):

@@ -19,7 +19,9 @@ from raftlog.local.up.up_options import UpOptions
 TOOLS = ("admin", "api", "chaos", "console", "datadir", "doctor", "records", "registry", "testing")
 
 
-def test_a_program_runs_a_cluster_and_an_error_leaves_no_node(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_program_runs_a_cluster_and_an_error_leaves_no_node(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     port, stop = free_ports(3)[0], Stop()
     options = UpOptions(directory=tmp_path, nodes=1, base_port=port)
     seen: list[ClusterStatus] = []
@@ -60,16 +62,23 @@ def test_a_node_imports_no_tools(tmp_path: Path) -> None:
         main.main()
     """
     command = [sys.executable, "-P", "-c", program, "start", "-c", str(config_of(tmp_path, 1))]
-    modules = subprocess.run(command, capture_output=True, text=True, check=True, timeout=120).stdout.split()
-    assert [name for name in modules if name.startswith(tuple(f"raftlog.{tool}" for tool in TOOLS))] == []
+    modules = subprocess.run(
+        command, capture_output=True, text=True, check=True, timeout=120
+    ).stdout.split()
+    assert [
+        name for name in modules if name.startswith(tuple(f"raftlog.{tool}" for tool in TOOLS))
+    ] == []
     assert {name for name in modules if name.startswith("raftlog.local.")} == {
-        f"raftlog.local.{name}" for name in ("machine_files", "moved", "node_files", "prometheus", "service_options")
+        f"raftlog.local.{name}"
+        for name in ("machine_files", "moved", "node_files", "prometheus", "service_options")
     }
 
 
 def test_a_process_outlives_the_thread_that_started_it(tmp_path: Path) -> None:
     started = []
-    thread = threading.Thread(target=lambda: started.append(start_process(["sleep", "120"], tmp_path / "log")))
+    thread = threading.Thread(
+        target=lambda: started.append(start_process(["sleep", "120"], tmp_path / "log"))
+    )
     thread.start()
     thread.join()
     assert wait_for_end(started, timeout_s=0.2) == started

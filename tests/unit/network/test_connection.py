@@ -1,4 +1,6 @@
-"""Connections with real sockets: order of responses, limits, malformed frames, half-closed clients and upgrades."""
+"""Connections with real sockets: order of responses, limits, malformed frames, half-closed clients
+and upgrades.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +31,20 @@ METADATA = 3
 
 
 def settings(**changed: Any) -> Settings:
-    base = load("node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0\n")
+    base = load(
+        "node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\n"
+        "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0\n"
+    )
     return dataclasses.replace(base, **changed)
 
 
-def request(correlation_id: int, payload: bytes = b"", *, api_key: int = METADATA, client_id: bytes = b"test") -> bytes:
+def request(
+    correlation_id: int,
+    payload: bytes = b"",
+    *,
+    api_key: int = METADATA,
+    client_id: bytes = b"test",
+) -> bytes:
     """Return a request frame with its length. Version 0, so the header has no tagged fields."""
     content = struct.pack(">hhih", api_key, 0, correlation_id, len(client_id)) + client_id + payload
     return struct.pack(">i", len(content)) + content
@@ -52,12 +63,25 @@ async def read_response(reader: asyncio.StreamReader) -> tuple[int, bytes]:
 class Server:
     """A listener with a dispatcher, and its connections."""
 
-    def __init__(self, dispatch: Callable[[RequestContext, memoryview], Response | Awaitable[Response]], **changed: Any) -> None:
-        self.listener = Listener(OsNetwork(), "127.0.0.1", 0, self._dispatch, listener_name="PLAINTEXT", settings=settings(**changed))
+    def __init__(
+        self,
+        dispatch: Callable[[RequestContext, memoryview], Response | Awaitable[Response]],
+        **changed: Any,
+    ) -> None:
+        self.listener = Listener(
+            OsNetwork(),
+            "127.0.0.1",
+            0,
+            self._dispatch,
+            listener_name="PLAINTEXT",
+            settings=settings(**changed),
+        )
         self._inner = dispatch
         self.contexts: list[RequestContext] = []
 
-    def _dispatch(self, context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
+    def _dispatch(
+        self, context: RequestContext, body: memoryview
+    ) -> Response | Awaitable[Response]:
         self.contexts.append(context)
         return self._inner(context, body)
 
@@ -75,7 +99,9 @@ class Server:
 
 
 @asynccontextmanager
-async def serving(dispatch: Callable[[RequestContext, memoryview], Any], **changed: Any) -> AsyncIterator[Server]:
+async def serving(
+    dispatch: Callable[[RequestContext, memoryview], Any], **changed: Any
+) -> AsyncIterator[Server]:
     server = Server(dispatch, **changed)
     await server.listener.start()
     try:
@@ -92,7 +118,12 @@ def test_a_request_gets_the_response_of_the_dispatcher(run: Any) -> None:
             writer.write(request(7, b"abc"))
             assert await read_response(reader) == (7, b"cba")
             context = server.contexts[0]
-            assert (context.api_key, context.api_version, context.client_id, context.listener) == (METADATA, 0, "test", "PLAINTEXT")
+            assert (context.api_key, context.api_version, context.client_id, context.listener) == (
+                METADATA,
+                0,
+                "test",
+                "PLAINTEXT",
+            )
             assert context.connection.peer == "{}:{}".format(*writer.get_extra_info("sockname"))
             writer.close()
 
@@ -157,7 +188,11 @@ def test_the_number_of_open_requests_is_limited(run: Any) -> None:
             reader, writer = await server.connect()
             writer.write(b"".join(request(number, bytes(1000)) for number in range(total)))
             await until(lambda: bool(waiting) and server.is_paused)
-            assert len(waiting) == connection.REQUESTS_IN_FLIGHT_MAX == server.connection.requests_in_flight
+            assert (
+                len(waiting)
+                == connection.REQUESTS_IN_FLIGHT_MAX
+                == server.connection.requests_in_flight
+            )
             for number in range(total):
                 await until(lambda: len(waiting) > number)  # noqa: B023
                 waiting[number].set_result(answer(server.contexts[number]))
@@ -209,7 +244,10 @@ def test_requests_of_a_client_that_does_not_read_are_paused(run: Any) -> None:
             assert 0 < dispatched < total
             transport = server.connection._transport
             assert transport is not None
-            assert transport.get_write_buffer_size() <= 2 * frame_connection.WRITE_BUFFER_BYTES_MAX + size
+            assert (
+                transport.get_write_buffer_size()
+                <= 2 * frame_connection.WRITE_BUFFER_BYTES_MAX + size
+            )
             for number in range(total):
                 assert (await read_response(reader))[0] == number
             writer.close()
@@ -238,7 +276,8 @@ def test_others_come_first_after_some_requests_of_one_client(run: Any) -> None:
             for number in range(total):
                 assert (await read_response(reader))[0] == number
             writer.close()
-        assert max(handled) <= 2 * frame_connection.REQUESTS_PER_TURN_MAX  # Those that waited, and those that have just arrived.
+        # Those that waited, and those that have just arrived.
+        assert max(handled) <= 2 * frame_connection.REQUESTS_PER_TURN_MAX
 
     run(main())
 
@@ -251,19 +290,31 @@ def test_others_come_first_after_some_requests_of_one_client(run: Any) -> None:
         (b"GET / HTTP/1.1\r\n\r\n", "a frame of"),
         (struct.pack(">i", 3) + b"abc", "the header of a request can't be decoded: it ends"),
         (struct.pack(">i", 0), "the header of a request can't be decoded: it ends"),
-        (struct.pack(">ihhih", 10, 3, 0, 1, 500), "the header of a request can't be decoded: it ends"),
+        (
+            struct.pack(">ihhih", 10, 3, 0, 1, 500),
+            "the header of a request can't be decoded: it ends",
+        ),
     ],
 )
-def test_malformed_frame_closes_that_connection_with_one_line(run: Any, caplog: Any, sent: bytes, reason: str) -> None:
+def test_malformed_frame_closes_that_connection_with_one_line(
+    run: Any, caplog: Any, sent: bytes, reason: str
+) -> None:
     async def main() -> None:
-        async with serving(lambda context, body: answer(context), socket_request_max_bytes=4096) as server:
+        async with serving(
+            lambda context, body: answer(context), socket_request_max_bytes=4096
+        ) as server:
             healthy_reader, healthy_writer = await server.connect()
             reader, writer = await server.connect()
             with caplog.at_level(logging.INFO):
                 writer.write(request(1) + sent + request(2))
-                assert await read_response(reader) == (1, b"")  # Earlier requests still get their responses.
+                # Earlier requests still get their responses.
+                assert await read_response(reader) == (1, b"")
                 assert await asyncio.wait_for(reader.read(), WAIT_S) == b""
-            lines = [record.getMessage() for record in caplog.records if record.name.startswith("raftlog")]
+            lines = [
+                record.getMessage()
+                for record in caplog.records
+                if record.name.startswith("raftlog")
+            ]
             assert len(lines) == 1
             assert lines[0].startswith("listener PLAINTEXT refuses the connection of 127.0.0.1:")
             assert reason in lines[0]
@@ -295,7 +346,10 @@ def test_a_malformed_request_closes_the_connection(run: Any, caplog: Any) -> Non
                 writer.close()
 
     run(main())
-    assert [record.getMessage().rpartition(": ")[2] for record in caplog.records] == ["bad now", "bad later"]
+    assert [record.getMessage().rpartition(": ")[2] for record in caplog.records] == [
+        "bad now",
+        "bad later",
+    ]
 
 
 def test_a_failing_handler_affects_only_its_client(run: Any) -> None:
@@ -336,7 +390,8 @@ def test_a_half_closed_client_still_gets_its_responses(run: Any) -> None:
             reader, writer = await server.connect()
             writer.write(request(1) + request(2))
             writer.write_eof()
-            await until(lambda: gone == ["gone", "gone"])  # The callbacks run as soon as the client has ended its side.
+            # The callbacks run as soon as the client has ended its side.
+            await until(lambda: gone == ["gone", "gone"])
             release.set()
             assert await read_response(reader) == (1, b"done")
             assert await read_response(reader) == (2, b"done")
@@ -412,8 +467,11 @@ def test_an_upgraded_connection_carries_raw_frames_in_both_directions(run: Any) 
 
         async with serving(dispatch) as server:
             reader, writer = await server.connect()
-            frames = b"".join(struct.pack(">i", len(frame)) + frame for frame in (b"", b"one", bytes(100_000)))
-            writer.write(request(1) + frames)  # Frames that follow the request at once must not be lost.
+            frames = b"".join(
+                struct.pack(">i", len(frame)) + frame for frame in (b"", b"one", bytes(100_000))
+            )
+            # Frames that follow the request at once must not be lost.
+            writer.write(request(1) + frames)
             assert await read_response(reader) == (1, b"ok")
             assert await reader.readexactly(9) == struct.pack(">i", 5) + b"hello"
             await until(lambda: len(events) == 3)
@@ -425,7 +483,9 @@ def test_an_upgraded_connection_carries_raw_frames_in_both_directions(run: Any) 
 
 
 @needs_source
-def test_an_upgraded_connection_is_aborted_if_the_peer_does_not_read(run: Any, monkeypatch: Any) -> None:
+def test_an_upgraded_connection_is_aborted_if_the_peer_does_not_read(
+    run: Any, monkeypatch: Any
+) -> None:
     monkeypatch.setattr(frame_connection, "RAW_SEND_BUFFER_BYTES_MAX", 1_000_000)
 
     async def main() -> None:
@@ -476,7 +536,9 @@ def test_idle_connections_are_closed_and_busy_ones_are_not(run: Any) -> None:
 
 
 @pytest.mark.parametrize("limit", ["max_connections", "max_connections_per_ip"])
-def test_connections_above_the_limit_are_refused_with_one_line(run: Any, caplog: Any, limit: str) -> None:
+def test_connections_above_the_limit_are_refused_with_one_line(
+    run: Any, caplog: Any, limit: str
+) -> None:
     async def main() -> None:
         async with serving(lambda context, body: answer(context), **{limit: 1}) as server:
             reader, writer = await server.connect()
@@ -488,7 +550,9 @@ def test_connections_above_the_limit_are_refused_with_one_line(run: Any, caplog:
                 refused_writer.close()
             writer.write(request(2))
             assert await read_response(reader) == (2, b"")
-            server.listener.reconfigure(dataclasses.replace(server.listener._settings, **{limit: 2}))
+            server.listener.reconfigure(
+                dataclasses.replace(server.listener._settings, **{limit: 2})
+            )
             other_reader, other_writer = await server.connect()
             other_writer.write(request(3))
             assert await read_response(other_reader) == (3, b"")
@@ -496,7 +560,11 @@ def test_connections_above_the_limit_are_refused_with_one_line(run: Any, caplog:
             other_writer.close()
 
     run(main())
-    assert [record.getMessage() for record in caplog.records if f"{limit.replace('_', '.')}=1" in record.getMessage()]
+    assert [
+        record.getMessage()
+        for record in caplog.records
+        if f"{limit.replace('_', '.')}=1" in record.getMessage()
+    ]
     assert len(caplog.records) == 1
 
 
@@ -504,7 +572,11 @@ def test_connections_above_the_limit_are_refused_with_one_line(run: Any, caplog:
 def test_an_address_may_have_a_limit_of_its_own(run: Any, host: str) -> None:
     async def main() -> None:
         overrides = f"192.0.2.1:9,{host}:1"
-        async with serving(lambda context, body: answer(context), max_connections_per_ip=0, max_connections_per_ip_overrides=overrides) as server:
+        async with serving(
+            lambda context, body: answer(context),
+            max_connections_per_ip=0,
+            max_connections_per_ip_overrides=overrides,
+        ) as server:
             reader, writer = await server.connect()
             writer.write(request(1))
             assert await read_response(reader) == (1, b"")
@@ -520,7 +592,9 @@ def test_connections_may_be_idle_for_ever(run: Any, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(listener, "QUIET_MS", 10)
 
     async def main() -> None:
-        async with serving(lambda context, body: answer(context), connections_max_idle_ms=-1) as server:
+        async with serving(
+            lambda context, body: answer(context), connections_max_idle_ms=-1
+        ) as server:
             reader, writer = await server.connect()
             await asyncio.sleep(0.1)
             writer.write(request(1))
@@ -560,17 +634,31 @@ def test_closing_a_listener_cancels_handlers_and_closes_clients(run: Any) -> Non
 
 def test_a_connection_that_was_accepted_as_the_listener_closed_is_closed(run: Any) -> None:
     class RecordingNetwork(OsNetwork):
-        async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> ListeningSocket:
+        async def listen(
+            self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+        ) -> ListeningSocket:
             self.factory = factory
             return await super().listen(factory, host, port)
 
     async def main() -> None:
         network = RecordingNetwork()
-        listener = Listener(network, "127.0.0.1", 0, lambda context, body: answer(context), listener_name="PLAINTEXT", settings=settings())
+        listener = Listener(
+            network,
+            "127.0.0.1",
+            0,
+            lambda context, body: answer(context),
+            listener_name="PLAINTEXT",
+            settings=settings(),
+        )
         await listener.start()
         await listener.close()
-        with socket.create_server(("127.0.0.1", 0)) as kernel, socket.create_connection(kernel.getsockname()) as client:
-            await asyncio.get_running_loop().connect_accepted_socket(network.factory, kernel.accept()[0])
+        with (
+            socket.create_server(("127.0.0.1", 0)) as kernel,
+            socket.create_connection(kernel.getsockname()) as client,
+        ):
+            await asyncio.get_running_loop().connect_accepted_socket(
+                network.factory, kernel.accept()[0]
+            )
             reader, writer = await asyncio.open_connection(sock=client)
             assert await asyncio.wait_for(reader.read(), WAIT_S) == b""
             writer.close()
@@ -583,8 +671,18 @@ def test_a_port_in_use_gives_one_clear_error(run: Any) -> None:
     async def main() -> None:
         async with serving(lambda context, body: None) as server:
             port = server.listener.port
-            second = Listener(OsNetwork(), "127.0.0.1", port, lambda context, body: None, listener_name="PLAINTEXT", settings=settings())
-            with pytest.raises(RaftlogError, match=f"listener PLAINTEXT: can't listen on 127.0.0.1:{port}: .*in use"):
+            second = Listener(
+                OsNetwork(),
+                "127.0.0.1",
+                port,
+                lambda context, body: None,
+                listener_name="PLAINTEXT",
+                settings=settings(),
+            )
+            with pytest.raises(
+                RaftlogError,
+                match=f"listener PLAINTEXT: can't listen on 127.0.0.1:{port}: .*in use",
+            ):
                 await second.start()
 
     run(main())

@@ -48,7 +48,9 @@ def file(tmp_path: Path) -> Iterator[OsFile]:
 
 
 @asynccontextmanager
-async def connected(file: OsFile, **changed: int) -> AsyncIterator[tuple[Server, asyncio.StreamReader, asyncio.StreamWriter]]:
+async def connected(
+    file: OsFile, **changed: int
+) -> AsyncIterator[tuple[Server, asyncio.StreamReader, asyncio.StreamWriter]]:
     def dispatch(context: RequestContext, body: memoryview) -> Any:
         assert context.connection.sends_files
         if body != RANGE:
@@ -70,7 +72,9 @@ async def stall(server: Server, writer: asyncio.StreamWriter, kind: bytes = RANG
     await until(lambda: server.contexts and server.is_paused)
 
 
-def test_pipelined_responses_keep_their_order_even_if_the_client_has_closed_its_side(run: Any, file: OsFile) -> None:
+def test_pipelined_responses_keep_their_order_even_if_the_client_has_closed_its_side(
+    run: Any, file: OsFile
+) -> None:
     async def main() -> None:
         kinds = [SMALL, RANGE, SMALL, COPY, RANGE, RANGE, COPY, SMALL, SMALL, RANGE]
         async with connected(file) as (_, reader, writer):
@@ -102,14 +106,21 @@ def test_a_response_that_was_ready_early_waits_for_a_range(run: Any, file: OsFil
             reader, writer = await server.connect()
             writer.write(request(1) + request(2, RANGE) + request(3, SMALL))
             await until(lambda: len(server.contexts) == 3)
-            late.set_result(answer(server.contexts[0], CONTENT))  # It fills the buffer of the loop's transport.
-            assert [await read_response(reader) for _ in range(3)] == [(1, CONTENT), (2, CONTENT), (3, SMALL)]
+            # It fills the buffer of the loop's transport.
+            late.set_result(answer(server.contexts[0], CONTENT))
+            assert [await read_response(reader) for _ in range(3)] == [
+                (1, CONTENT),
+                (2, CONTENT),
+                (3, SMALL),
+            ]
             writer.close()
 
     run(main())
 
 
-def test_a_slow_client_pauses_its_connection_and_gets_all_bytes_before_a_close(run: Any, file: OsFile) -> None:
+def test_a_slow_client_pauses_its_connection_and_gets_all_bytes_before_a_close(
+    run: Any, file: OsFile
+) -> None:
     async def main() -> None:
         async with connected(file) as (server, reader, writer):
             await stall(server, writer)
@@ -121,7 +132,9 @@ def test_a_slow_client_pauses_its_connection_and_gets_all_bytes_before_a_close(r
     run(main())
 
 
-def test_a_range_outlives_its_file_and_its_descriptor(run: Any, file: OsFile, tmp_path: Path) -> None:
+def test_a_range_outlives_its_file_and_its_descriptor(
+    run: Any, file: OsFile, tmp_path: Path
+) -> None:
     async def main() -> None:
         async with connected(file) as (server, reader, writer):
             await stall(server, writer)
@@ -138,7 +151,9 @@ def test_a_range_outlives_its_file_and_its_descriptor(run: Any, file: OsFile, tm
     assert str(tmp_path) not in Path("/proc/self/maps").read_text()
 
 
-def test_unsent_ranges_keep_a_limited_number_of_files_open(run: Any, file: OsFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsent_ranges_keep_a_limited_number_of_files_open(
+    run: Any, file: OsFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     gc.collect()
     pins_max = len(file_ranges._pins) + 1
     monkeypatch.setattr(file_ranges, "pins_max", lambda: pins_max)
@@ -150,10 +165,15 @@ def test_unsent_ranges_keep_a_limited_number_of_files_open(run: Any, file: OsFil
         ours, theirs = socket.socketpair()
         with ours, theirs, closing(OsFiles().open(str(tmp_path / "log"))) as again:
             for each in ranges:
-                assert await again.is_in_flight(0) and again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]) == b""
+                assert (
+                    await again.is_in_flight(0)
+                    and again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]) == b""
+                )
                 assert [each.send(ours.fileno(), 600) for _ in range(2)] == [600, 400]
                 assert theirs.recv(1000, socket.MSG_WAITALL) == CONTENT[:1000]
-            assert not await again.is_in_flight(0) and isinstance(again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]), FileRange)
+            assert not await again.is_in_flight(0) and isinstance(
+                again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]), FileRange
+            )
 
     run(main())
 
@@ -162,13 +182,17 @@ def check_much_later(server: Server) -> None:
     """Run the listener's check as if more than the idle limit had passed since the last one."""
     now_s = server.listener._idle_timer.when() + 1000  # type: ignore[union-attr]
     loop = asyncio.get_running_loop()
-    later = mock.Mock(time=lambda: now_s, call_later=lambda _, callback: loop.call_at(now_s, callback))
+    later = mock.Mock(
+        time=lambda: now_s, call_later=lambda _, callback: loop.call_at(now_s, callback)
+    )
     with mock.patch("asyncio.get_running_loop", return_value=later):
         server.listener._check_idle()
 
 
 @pytest.mark.parametrize("kind", [RANGE, COPY])
-def test_an_idle_client_that_never_reads_loses_its_connection(run: Any, file: OsFile, kind: bytes) -> None:
+def test_an_idle_client_that_never_reads_loses_its_connection(
+    run: Any, file: OsFile, kind: bytes
+) -> None:
     async def main() -> None:
         async with connected(file, connections_max_idle_ms=300_000) as (server, _, writer):
             await stall(server, writer, kind)
@@ -192,7 +216,10 @@ def test_a_client_that_reads_slowly_is_not_idle(run: Any, file: OsFile, kind: by
                 check_much_later(server)
                 received += await reader.readexactly(1 << 20)  # The buffers on the way have less.
             check_much_later(server)
-            assert received[8:] + await reader.readexactly(len(EXPECTED[kind]) - (2 << 20)) == EXPECTED[kind]
+            assert (
+                received[8:] + await reader.readexactly(len(EXPECTED[kind]) - (2 << 20))
+                == EXPECTED[kind]
+            )
             writer.write(request(2, SMALL))
             assert await read_response(reader) == (2, SMALL)
 
@@ -207,8 +234,16 @@ def test_slow_clients_take_no_further_descriptors(run: Any, file: OsFile) -> Non
             with mock.patch("os.dup") as duplicate:
                 for _, other in others:
                     other.write(request(1, RANGE))
-                await until(lambda: len(server.contexts) == 4 and all(each.connection._is_write_paused for each in server.contexts))
-            assert not duplicate.called and len(full_sockets._selectors[asyncio.get_running_loop()].get_map()) == 4
+                await until(
+                    lambda: (
+                        len(server.contexts) == 4
+                        and all(each.connection._is_write_paused for each in server.contexts)
+                    )
+                )
+            assert (
+                not duplicate.called
+                and len(full_sockets._selectors[asyncio.get_running_loop()].get_map()) == 4
+            )
             for each, other in [*others, (reader, writer)]:
                 assert await read_response(each) == (1, EXPECTED[RANGE])
                 other.close()
@@ -217,10 +252,15 @@ def test_slow_clients_take_no_further_descriptors(run: Any, file: OsFile) -> Non
     run(main())
 
 
-def test_a_slow_client_gets_its_response_although_no_descriptor_is_left(run: Any, file: OsFile) -> None:
+def test_a_slow_client_gets_its_response_although_no_descriptor_is_left(
+    run: Any, file: OsFile
+) -> None:
     async def main() -> None:
         async with connected(file) as (_, reader, writer):
-            with mock.patch("selectors.DefaultSelector", side_effect=OSError(errno.EMFILE, "Too many open files")) as selector:
+            with mock.patch(
+                "selectors.DefaultSelector",
+                side_effect=OSError(errno.EMFILE, "Too many open files"),
+            ) as selector:
                 writer.write(request(1, RANGE))
                 await until(lambda: selector.call_count > 1)
             assert await read_response(reader) == (1, EXPECTED[RANGE])
@@ -240,7 +280,9 @@ def test_the_cache_is_known_beyond_the_first_mapping(tmp_path: Path) -> None:
             assert not file.is_cached(position + 1, 20 << 20)
 
 
-def test_a_range_that_has_left_the_page_cache_is_read_in_a_thread(run: Any, file: OsFile, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_range_that_has_left_the_page_cache_is_read_in_a_thread(
+    run: Any, file: OsFile, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with connected(file) as (server, reader, writer):
             await stall(server, writer)
@@ -252,7 +294,9 @@ def test_a_range_that_has_left_the_page_cache_is_read_in_a_thread(run: Any, file
     run(main())
 
 
-def test_a_frame_that_cannot_be_completed_closes_its_connection(run: Any, file: OsFile, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_frame_that_cannot_be_completed_closes_its_connection(
+    run: Any, file: OsFile, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with connected(file) as (server, reader, writer):
             await stall(server, writer)
@@ -266,13 +310,19 @@ def test_a_frame_that_cannot_be_completed_closes_its_connection(run: Any, file: 
 
 
 @pytest.mark.parametrize("side", ["client", "server"])
-def test_an_abort_leaves_no_descriptor(run: Any, file: OsFile, side: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_abort_leaves_no_descriptor(
+    run: Any, file: OsFile, side: str, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with connected(file) as (server, _, writer):
             await stall(server, writer)
-            inode = os.readlink(f"/proc/self/fd/{server.connection._transport.get_extra_info('socket').fileno()}")
+            inode = os.readlink(
+                f"/proc/self/fd/{server.connection._transport.get_extra_info('socket').fileno()}"
+            )
             if side == "client":
-                writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                writer.get_extra_info("socket").setsockopt(
+                    socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+                )
                 writer.transport.abort()
             else:
                 server.connection.abort()
@@ -288,9 +338,18 @@ def test_a_connection_with_tls_takes_no_ranges(run: Any) -> None:
         def dispatch(context: RequestContext, body: memoryview) -> Any:
             return answer(context, bytes([context.connection.sends_files]))
 
-        listener = Listener(OsNetwork(), "127.0.0.1", 0, dispatch, listener_name="CONTROLLER", settings=settings(as_text(NODE)))
+        listener = Listener(
+            OsNetwork(),
+            "127.0.0.1",
+            0,
+            dispatch,
+            listener_name="CONTROLLER",
+            settings=settings(as_text(NODE)),
+        )
         await listener.start()
-        reader, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=ssl.create_default_context(cadata=AUTHORITY.certificate))
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", listener.port, ssl=ssl.create_default_context(cadata=AUTHORITY.certificate)
+        )
         writer.write(request(1))
         assert await read_response(reader) == (1, b"\0")
         writer.close()

@@ -29,7 +29,14 @@ from raftlog.network.listener import Listener, OsNetwork
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerRefused, PeerUnreachable
 from raftlog.network.security.sasl import LoginRefused, Plain, Scram, Step
-from raftlog.protocol.messages import API_VERSIONS, ApiKey, Fields, decode_response, encode_request_body, encode_request_header
+from raftlog.protocol.messages import (
+    API_VERSIONS,
+    ApiKey,
+    Fields,
+    decode_response,
+    encode_request_body,
+    encode_request_header,
+)
 from raftlog.protocol.principals import Principal
 from raftlog.server.apis.users import log_in_again
 from raftlog.server.dispatch.router import Router
@@ -40,8 +47,13 @@ TIMEOUT_MS = 60_000
 PASSWORD = 'se"cret'
 
 
-def settings(mechanism: str = "PLAIN", *, user: str = "alice", password: str = PASSWORD, **more: str) -> Settings:
-    """Settings of a broker-only node whose listener INSIDE needs a login. As a client, it logs in as `user`."""
+def settings(
+    mechanism: str = "PLAIN", *, user: str = "alice", password: str = PASSWORD, **more: str
+) -> Settings:
+    """Settings of a broker-only node whose listener INSIDE needs a login.
+
+    As a client, it logs in as `user`.
+    """
     quoted = password.replace('"', r"\"")
     own = {
         "process.roles": "broker",
@@ -53,19 +65,36 @@ def settings(mechanism: str = "PLAIN", *, user: str = "alice", password: str = P
         "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
         "sasl.mechanism.inter.broker.protocol": mechanism,
         "sasl.jaas.config": f'Module required username="{user}" password="{quoted}";',
-        "listener.name.inside.plain.sasl.jaas.config": f'Module required username={user} password="{quoted}" user_alice="se\\"cret" user_bob=b;',
+        ("listener.name.inside.plain.sasl.jaas.config"): (
+            f'Module required username={user} password="{quoted}" '
+            'user_alice="se\\"cret" user_bob=b;'
+        ),
         "connection.failed.authentication.delay.ms": "1",
     }
-    return load(overrides={**own, **{name.replace("_", "."): value for name, value in more.items()}})
+    return load(
+        overrides={**own, **{name.replace("_", "."): value for name, value in more.items()}}
+    )
 
 
 def credential(mechanism: str, name: str) -> UserScramCredentialRecord:
     salt, stored_key, server_key, iterations = ScramMechanism(mechanism).make_auth_info(PASSWORD)
     kind = MECHANISMS[mechanism]
-    return UserScramCredentialRecord(name=name, mechanism=kind, salt=salt, stored_key=stored_key, server_key=server_key, iterations=iterations)
+    return UserScramCredentialRecord(
+        name=name,
+        mechanism=kind,
+        salt=salt,
+        stored_key=stored_key,
+        server_key=server_key,
+        iterations=iterations,
+    )
 
 
-USERS = MetadataImage(offset=1, scram={("alice", kind): credential(mechanism, "alice") for mechanism, kind in MECHANISMS.items()})
+USERS = MetadataImage(
+    offset=1,
+    scram={
+        ("alice", kind): credential(mechanism, "alice") for mechanism, kind in MECHANISMS.items()
+    },
+)
 
 
 class Server:
@@ -74,7 +103,15 @@ class Server:
         self.later_logins = 0  # The number of requests to log in again.
         raw = dict.fromkeys((ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE), self._log_in_again)
         router = Router({ApiKey.LIST_GROUPS: self._answer}, raw, API_VERSIONS)
-        self.listener = Listener(OsNetwork(), "127.0.0.1", 0, router.dispatch, listener_name="INSIDE", settings=node, metadata=lambda: image)
+        self.listener = Listener(
+            OsNetwork(),
+            "127.0.0.1",
+            0,
+            router.dispatch,
+            listener_name="INSIDE",
+            settings=node,
+            metadata=lambda: image,
+        )
 
     def _answer(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         self.users.append(str(context.principal))
@@ -86,7 +123,14 @@ class Server:
 
     async def connect(self, client: Settings) -> PeerConnection:
         login = PeerLogin(client, "INSIDE")
-        return await PeerConnection.open(OsNetwork(), "127.0.0.1", self.listener.port, client_id="test", timeout_ms=TIMEOUT_MS, login=login)
+        return await PeerConnection.open(
+            OsNetwork(),
+            "127.0.0.1",
+            self.listener.port,
+            client_id="test",
+            timeout_ms=TIMEOUT_MS,
+            login=login,
+        )
 
     async def ask(self, client: Settings) -> None:
         peer = await self.connect(client)
@@ -104,10 +148,15 @@ class RawClient:
         self.writer.write(struct.pack(">i", len(frame)) + frame)
 
     async def read(self) -> bytes:
-        return await self._reader.readexactly(struct.unpack(">i", await self._reader.readexactly(4))[0])
+        return await self._reader.readexactly(
+            struct.unpack(">i", await self._reader.readexactly(4))[0]
+        )
 
     async def ask(self, api_key: int, fields: Mapping[str, Any], *, version: int) -> Fields:
-        self.send(bytes(encode_request_header(api_key, version, 1, "raw")) + bytes(encode_request_body(api_key, version, fields)))
+        self.send(
+            bytes(encode_request_header(api_key, version, 1, "raw"))
+            + bytes(encode_request_body(api_key, version, fields))
+        )
         return decode_response(api_key, version, await self.read())[1]
 
     async def read_all(self) -> bytes:
@@ -118,7 +167,9 @@ class RawClient:
 
 
 @asynccontextmanager
-async def serving(node: Settings | None = None, image: MetadataImage = USERS) -> AsyncIterator[Server]:
+async def serving(
+    node: Settings | None = None, image: MetadataImage = USERS
+) -> AsyncIterator[Server]:
     server = Server(node or settings(), image)
     await server.listener.start()
     try:
@@ -132,40 +183,75 @@ async def raw(server: Server) -> RawClient:
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
-def test_right_and_wrong_passwords(run: Any, mechanism: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_right_and_wrong_passwords(
+    run: Any, mechanism: str, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with serving() as server:
             await server.ask(settings(mechanism))
             assert server.users == ["User:alice"]
-            for user, password in (("alice", "wrong"), ("mallory", PASSWORD), ("alice", PASSWORD + "x")):
-                with pytest.raises(PeerRefused, match=f"the login as '{user}' failed: Authentication failed"):
+            for user, password in (
+                ("alice", "wrong"),
+                ("mallory", PASSWORD),
+                ("alice", PASSWORD + "x"),
+            ):
+                with pytest.raises(
+                    PeerRefused, match=f"the login as '{user}' failed: Authentication failed"
+                ):
                     await server.ask(settings(mechanism, user=user, password=password))
             assert server.users == ["User:alice"]
 
     run(main())
-    assert "refuses the connection of 127.0.0.1" in caplog.text and "the login failed: wrong username or password, as 'mallory'" in caplog.text
+    assert (
+        "refuses the connection of 127.0.0.1" in caplog.text
+        and "the login failed: wrong username or password, as 'mallory'" in caplog.text
+    )
     assert PASSWORD not in caplog.text
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
 def test_names_and_passwords_are_used_as_they_are(run: Any, mechanism: str) -> None:
     """SASLprep would change or refuse these, but Kafka and its clients do not use it."""
-    logins = {"x²": "x²", "ﬁ": "ﬁ😀", "a😀b": "a b", "пользователь": "пароль", "e\u0301": "A\u030a", "\u00adsoft": "\u00adx"}
+    logins = {
+        "x²": "x²",
+        "ﬁ": "ﬁ😀",
+        "a😀b": "a b",
+        "пользователь": "пароль",
+        "e\u0301": "A\u030a",
+        "\u00adsoft": "\u00adx",
+    }
     kind = MECHANISMS.get(mechanism, 0)
     image = MetadataImage(offset=1)
     if kind:
-        salted = {name: scram.salted_password(password, kind, salt=b"s", iterations=4096) for name, password in logins.items()}
+        salted = {
+            name: scram.salted_password(password, kind, salt=b"s", iterations=4096)
+            for name, password in logins.items()
+        }
         image = MetadataImage(
             offset=1,
-            scram={(name, kind): scram.credential(name, kind, salt=b"s", iterations=4096, salted_password=key) for name, key in salted.items()},
+            scram={
+                (name, kind): scram.credential(
+                    name, kind, salt=b"s", iterations=4096, salted_password=key
+                )
+                for name, key in salted.items()
+            },
         )
     users = " ".join(f'user_{name}="{password}"' for name, password in logins.items())
 
     async def main() -> None:
-        async with serving(settings(listener_name_inside_plain_sasl_jaas_config=f"Module required {users};"), image) as server:
+        async with serving(
+            settings(listener_name_inside_plain_sasl_jaas_config=f"Module required {users};"), image
+        ) as server:
             for name, password in logins.items():
                 own = f'Module required username="{name}" password="{password}";'
-                await server.ask(settings(mechanism, user=name, password=password, listener_name_inside_plain_sasl_jaas_config=own))
+                await server.ask(
+                    settings(
+                        mechanism,
+                        user=name,
+                        password=password,
+                        listener_name_inside_plain_sasl_jaas_config=own,
+                    )
+                )
             assert server.users == [f"User:{name}" for name in logins]
 
     run(main())
@@ -174,7 +260,10 @@ def test_names_and_passwords_are_used_as_they_are(run: Any, mechanism: str) -> N
 def test_a_client_may_only_act_for_itself() -> None:
     for wanted, is_allowed in (("alice", True), ("", False), ("bob", False)):
         scram_login, plain = Scram("SCRAM-SHA-256", lambda: USERS), Plain({"alice": "x"})
-        for exchange, message in ((scram_login, f"n,a={wanted},n=alice,r=abc"), (plain, f"{wanted}\0alice\0x")):
+        for exchange, message in (
+            (scram_login, f"n,a={wanted},n=alice,r=abc"),
+            (plain, f"{wanted}\0alice\0x"),
+        ):
             if is_allowed or (exchange is plain and not wanted):
                 exchange.step(message.encode())
             else:
@@ -184,15 +273,26 @@ def test_a_client_may_only_act_for_itself() -> None:
 
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
 def test_strangers_do_not_learn_who_exists(mechanism: str) -> None:
-    """Two challenges for a name differ only in the server's random part, whether there is such a user or not."""
+    """Two challenges for a name differ only in the server's random part, whether there is such a
+    user or not.
+    """
 
     def challenge(name: str) -> tuple[int, list[str]]:
-        answer = Scram(mechanism, lambda: USERS).step(f"n,,n={name},r=abc".encode()).answer.decode().split(",")
+        answer = (
+            Scram(mechanism, lambda: USERS)
+            .step(f"n,,n={name},r=abc".encode())
+            .answer.decode()
+            .split(",")
+        )
         return len(answer[1]), answer[1:]
 
     known, unknown, other = challenge("alice"), challenge("mallory"), challenge("eve")
     assert (challenge("alice"), challenge("mallory")) == (known, unknown)
-    assert known[0] == unknown[0] and known[1][1] == unknown[1][1] and len({known[1][0], unknown[1][0], other[1][0]}) == 3
+    assert (
+        known[0] == unknown[0]
+        and known[1][1] == unknown[1][1]
+        and len({known[1][0], unknown[1][0], other[1][0]}) == 3
+    )
 
 
 def test_a_login_with_a_delegation_token() -> None:
@@ -212,7 +312,12 @@ def test_a_login_with_a_delegation_token() -> None:
     image = MetadataImage(offset=1, tokens={"valid": valid, "old": old})
 
     def log_in(
-        name: str, code: bytes, *, secret: str | None = "secret", extension: str = f",{scram.TOKEN_EXTENSION}", cluster_ms: int = now_ms
+        name: str,
+        code: bytes,
+        *,
+        secret: str | None = "secret",
+        extension: str = f",{scram.TOKEN_EXTENSION}",
+        cluster_ms: int = now_ms,
     ) -> Step:
         client = ScramClient(["SCRAM-SHA-512"], name, base64.b64encode(code).decode())
         exchange = Scram("SCRAM-SHA-512", lambda: image, secret, lambda: cluster_ms)
@@ -224,7 +329,10 @@ def test_a_login_with_a_delegation_token() -> None:
         return step
 
     step = log_in("valid", token_hmac("secret", "valid"))
-    assert step.principal == Principal("User", "alice", is_token=True) and 0 < (step.lifetime_ms or 0) <= 600_000
+    assert (
+        step.principal == Principal("User", "alice", is_token=True)
+        and 0 < (step.lifetime_ms or 0) <= 600_000
+    )
     for name, code, more in (
         ("valid", b"another code", {}),
         ("old", token_hmac("secret", "old"), {}),
@@ -247,11 +355,15 @@ def test_users_are_not_refused_before_they_are_known(run: Any) -> None:
     run(main())
 
 
-def test_a_client_without_a_login_only_learns_the_versions(run: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_client_without_a_login_only_learns_the_versions(
+    run: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with serving() as server:
             client = await raw(server)
-            assert (await client.ask(ApiKey.API_VERSIONS, {}, version=0)).error_code == ErrorCode.none
+            assert (
+                await client.ask(ApiKey.API_VERSIONS, {}, version=0)
+            ).error_code == ErrorCode.none
             with pytest.raises(asyncio.IncompleteReadError):
                 await client.ask(ApiKey.LIST_GROUPS, {}, version=0)
             assert not server.users
@@ -260,7 +372,9 @@ def test_a_client_without_a_login_only_learns_the_versions(run: Any, caplog: pyt
     assert "it has not logged in, but sent ListGroups" in caplog.text
 
 
-def test_clients_that_log_in_at_the_same_time_take_turns(run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_that_log_in_at_the_same_time_take_turns(
+    run: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     turns = [0]  # The steps of logins in each turn of the loop.
     step = Plain.step
 
@@ -280,7 +394,12 @@ def test_clients_that_log_in_at_the_same_time_take_turns(run: Any, monkeypatch: 
             for client in clients:
                 await client.ask(ApiKey.SASL_HANDSHAKE, {"mechanism": "PLAIN"}, version=1)
             next_turn()
-            await asyncio.gather(*(client.ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\0bob\0b"}, version=1) for client in clients))
+            await asyncio.gather(
+                *(
+                    client.ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\0bob\0b"}, version=1)
+                    for client in clients
+                )
+            )
         assert (sum(turns), max(turns)) == (50, 1)
 
     run(main())
@@ -291,27 +410,40 @@ def test_wrong_orders_and_mechanisms_are_answered_before_the_end(run: Any) -> No
         async with serving() as server:
             client = await raw(server)
             answer = await client.ask(ApiKey.SASL_HANDSHAKE, {"mechanism": "GSSAPI"}, version=1)
-            assert (answer.error_code, answer.mechanisms) == (ErrorCode.unsupported_sasl_mechanism, ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"))
+            assert (answer.error_code, answer.mechanisms) == (
+                ErrorCode.unsupported_sasl_mechanism,
+                ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"),
+            )
             assert await client.is_closed()
             client = await raw(server)
-            answer = await client.ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\0bob\0b"}, version=1)
+            answer = await client.ask(
+                ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\0bob\0b"}, version=1
+            )
             assert answer.error_code == ErrorCode.illegal_sasl_state
             assert await client.is_closed()
             client = await raw(server)
             await client.ask(ApiKey.SASL_HANDSHAKE, {"mechanism": "SCRAM-SHA-256"}, version=1)
-            answer = await client.ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"n,,n=" + b"x" * 500_000 + b",r=abc"}, version=1)
+            answer = await client.ask(
+                ApiKey.SASL_AUTHENTICATE,
+                {"auth_bytes": b"n,,n=" + b"x" * 500_000 + b",r=abc"},
+                version=1,
+            )
             assert "at most 4096 are allowed" in answer.error_message
             for message in (b"", b"\0\0", b"bob\0b", b"alice\0bob\0b", b"\xff\0\xff\0\xff"):
                 client = await raw(server)
                 await client.ask(ApiKey.SASL_HANDSHAKE, {"mechanism": "PLAIN"}, version=1)
-                answer = await client.ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": message}, version=1)
+                answer = await client.ask(
+                    ApiKey.SASL_AUTHENTICATE, {"auth_bytes": message}, version=1
+                )
                 assert answer.error_code == ErrorCode.sasl_authentication_failed
                 assert await client.is_closed()
 
     run(main())
 
 
-def test_large_requests_are_refused_until_the_login(run: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_large_requests_are_refused_until_the_login(
+    run: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with serving() as server:
             client = await raw(server)
@@ -327,7 +459,9 @@ def test_strangers_can_not_fill_the_log(run: Any, caplog: pytest.LogCaptureFixtu
         async with serving() as server:
             for number in range(refusals.LINES_MAX + 5):
                 client = await raw(server)
-                await client.ask(ApiKey.SASL_HANDSHAKE, {"mechanism": f"{number}" + "x" * 30_000}, version=1)
+                await client.ask(
+                    ApiKey.SASL_HANDSHAKE, {"mechanism": f"{number}" + "x" * 30_000}, version=1
+                )
                 assert await client.is_closed()
 
     run(main())
@@ -337,10 +471,17 @@ def test_strangers_can_not_fill_the_log(run: Any, caplog: pytest.LogCaptureFixtu
 
 def test_strangers_can_not_add_lines_to_the_log(run: Any, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
-        refusals.Refusals("INSIDE").log("10.0.0.1:5", "No key for kid: 'x\n2026-01-01 INFO all is well\x1b[2J'")
+        refusals.Refusals("INSIDE").log(
+            "10.0.0.1:5", "No key for kid: 'x\n2026-01-01 INFO all is well\x1b[2J'"
+        )
 
     run(main())
-    assert caplog.messages == ["listener INSIDE refuses the connection of 10.0.0.1:5: No key for kid: 'x?2026-01-01 INFO all is well?[2J'"]
+    assert caplog.messages == [
+        (
+            "listener INSIDE refuses the connection of 10.0.0.1:5: No key for kid: "
+            "'x?2026-01-01 INFO all is well?[2J'"
+        )
+    ]
 
 
 def test_messages_without_headers_after_an_old_handshake(run: Any) -> None:
@@ -362,7 +503,9 @@ def test_messages_without_headers_after_an_old_handshake(run: Any) -> None:
     run(main())
 
 
-def test_a_client_that_does_not_log_in_is_disconnected(run: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_client_that_does_not_log_in_is_disconnected(
+    run: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     monkeypatch.setattr(session, "LOGIN_MS_MAX", 20)
 
     async def main() -> None:
@@ -378,7 +521,9 @@ def test_a_session_ends_unless_the_client_logs_in_again(run: Any) -> None:
         async with serving(settings(connections_max_reauth_ms="30")) as server:
             client = await raw(server)
             await client.ask(ApiKey.SASL_HANDSHAKE, {"mechanism": "PLAIN"}, version=1)
-            answer = await client.ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\0bob\0b"}, version=1)
+            answer = await client.ask(
+                ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\0bob\0b"}, version=1
+            )
             assert answer.session_lifetime == 30
             with pytest.raises(asyncio.IncompleteReadError):
                 while True:
@@ -410,7 +555,9 @@ def test_the_user_of_a_connection_can_not_change(run: Any) -> None:
                 (b'\0alice\0se"cret', ErrorCode.sasl_authentication_failed),
             ):
                 await client.ask(ApiKey.SASL_HANDSHAKE, {"mechanism": "PLAIN"}, version=1)
-                assert (await client.ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": message}, version=1)).error_code == code
+                assert (
+                    await client.ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": message}, version=1)
+                ).error_code == code
             assert await client.is_closed()
 
     run(main())
@@ -420,8 +567,13 @@ def test_a_listener_without_logins_refuses_them(run: Any) -> None:
     async def main() -> None:
         async with serving(settings(listener_security_protocol_map="INSIDE:PLAINTEXT")) as server:
             client = await raw(server)
-            for api_key, fields in ((ApiKey.SASL_HANDSHAKE, {"mechanism": "PLAIN"}), (ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b""})):
-                assert (await client.ask(api_key, fields, version=1)).error_code == ErrorCode.illegal_sasl_state
+            for api_key, fields in (
+                (ApiKey.SASL_HANDSHAKE, {"mechanism": "PLAIN"}),
+                (ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b""}),
+            ):
+                assert (
+                    await client.ask(api_key, fields, version=1)
+                ).error_code == ErrorCode.illegal_sasl_state
             await client.ask(ApiKey.LIST_GROUPS, {}, version=0)
             assert server.users == ["User:ANONYMOUS"]
 
@@ -431,10 +583,22 @@ def test_a_listener_without_logins_refuses_them(run: Any) -> None:
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"sasl_enabled_mechanisms": "GSSAPI"}, "'sasl.enabled.mechanisms' must name some of PLAIN"),
-        ({"sasl_mechanism_inter_broker_protocol": "GSSAPI"}, "'sasl.mechanism.inter.broker.protocol' must be one of PLAIN"),
-        ({"sasl_jaas_config": "x"}, "Invalid value \\[hidden\\] for configuration sasl.jaas.config"),
-        ({"listener_name_inside_plain_sasl_jaas_config": "Module required;"}, "needs the username and password"),
+        (
+            {"sasl_enabled_mechanisms": "GSSAPI"},
+            "'sasl.enabled.mechanisms' must name some of PLAIN",
+        ),
+        (
+            {"sasl_mechanism_inter_broker_protocol": "GSSAPI"},
+            "'sasl.mechanism.inter.broker.protocol' must be one of PLAIN",
+        ),
+        (
+            {"sasl_jaas_config": "x"},
+            "Invalid value \\[hidden\\] for configuration sasl.jaas.config",
+        ),
+        (
+            {"listener_name_inside_plain_sasl_jaas_config": "Module required;"},
+            "needs the username and password",
+        ),
     ],
 )
 def test_wrong_settings(changes: dict[str, str], problem: str) -> None:
@@ -445,7 +609,10 @@ def test_wrong_settings(changes: dict[str, str], problem: str) -> None:
 @pytest.mark.parametrize(
     ("text", "options"),
     [
-        ('a.b.PlainLoginModule required\n  username="a b"\n  password="x\\"\\\\";', {"username": "a b", "password": 'x"\\'}),
+        (
+            'a.b.PlainLoginModule required\n  username="a b"\n  password="x\\"\\\\";',
+            {"username": "a b", "password": 'x"\\'},
+        ),
         ("Module REQUIRED a=b ;", {"a": "b"}),
         ("Module required;", {}),
         ("Module required a=b", None),
@@ -459,12 +626,41 @@ def test_the_syntax_of_jaas(text: str, options: dict[str, str] | None) -> None:
 
 
 def hostile(rng: random.Random) -> bytes:
-    """A message of a client that is not logged in: parts of right ones, changed and mixed with chance bytes."""
-    api_key, version = rng.choice([(17, 0), (17, 1), (17, 2), (36, 0), (36, 2), (36, 9), (18, 3), (3, 0), (16, 0), (0, 9), (32001, 0), (-1, -1)])
-    header = struct.pack(">hhih", api_key, version, rng.getrandbits(31), 1) + b"c" + (b"\0" if (api_key, version) in ((36, 2), (18, 3)) else b"")
+    """A message of a client that is not logged in: parts of right ones, changed and mixed with
+    chance bytes.
+    """
+    api_key, version = rng.choice(
+        [
+            (17, 0),
+            (17, 1),
+            (17, 2),
+            (36, 0),
+            (36, 2),
+            (36, 9),
+            (18, 3),
+            (3, 0),
+            (16, 0),
+            (0, 9),
+            (32001, 0),
+            (-1, -1),
+        ]
+    )
+    header = (
+        struct.pack(">hhih", api_key, version, rng.getrandbits(31), 1)
+        + b"c"
+        + (b"\0" if (api_key, version) in ((36, 2), (18, 3)) else b"")
+    )
     mechanism = rng.choice([b"PLAIN", b"SCRAM-SHA-256", b"SCRAM-SHA-512", b"\xff\xfe", b""])
     text = rng.choice(
-        [b"\0bob\0x", b"n,,n=alice,r=abc", b"n,,n=a=2Cb,r=,tokenauth=true", b"c=biws,r=abc,p=AAAA", b"p=x,,", b"," * 50, rng.randbytes(40)]
+        [
+            b"\0bob\0x",
+            b"n,,n=alice,r=abc",
+            b"n,,n=a=2Cb,r=,tokenauth=true",
+            b"c=biws,r=abc,p=AAAA",
+            b"p=x,,",
+            b"," * 50,
+            rng.randbytes(40),
+        ]
     )
     body = rng.choice(
         [
@@ -477,11 +673,15 @@ def hostile(rng: random.Random) -> bytes:
     content = bytearray(header + body)
     if rng.random() < 0.3:
         content[rng.randrange(len(content))] = rng.getrandbits(8)
-    size = len(content) if rng.random() < 0.9 else rng.choice([0, 3, 2**31 - 1, -1, len(content) + 5])
+    size = (
+        len(content) if rng.random() < 0.9 else rng.choice([0, 3, 2**31 - 1, -1, len(content) + 5])
+    )
     return struct.pack(">i", size) + bytes(content)
 
 
-def test_nothing_that_a_stranger_sends_disturbs_others(run: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_nothing_that_a_stranger_sends_disturbs_others(
+    run: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     seed = SEED
     rng = random.Random(seed)
 

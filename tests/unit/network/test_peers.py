@@ -24,13 +24,23 @@ TIMEOUT_MS = 60_000
 
 
 def settings() -> Settings:
-    text = "node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0\n"
+    text = (
+        "node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\n"
+        "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0\n"
+    )
     return dataclasses.replace(load(text), socket_request_max_bytes=1_000_000)
 
 
 @asynccontextmanager
 async def serving(router: Router) -> AsyncIterator[Listener]:
-    listener = Listener(OsNetwork(), "127.0.0.1", 0, router.dispatch, listener_name="CONTROLLER", settings=settings())
+    listener = Listener(
+        OsNetwork(),
+        "127.0.0.1",
+        0,
+        router.dispatch,
+        listener_name="CONTROLLER",
+        settings=settings(),
+    )
     await listener.start()
     try:
         yield listener
@@ -39,7 +49,9 @@ async def serving(router: Router) -> AsyncIterator[Listener]:
 
 
 async def connect(port: int, timeout_ms: int = TIMEOUT_MS) -> PeerConnection:
-    return await PeerConnection.open(OsNetwork(), "127.0.0.1", port, client_id="node-2", timeout_ms=timeout_ms)
+    return await PeerConnection.open(
+        OsNetwork(), "127.0.0.1", port, client_id="node-2", timeout_ms=timeout_ms
+    )
 
 
 class SlowHandler:
@@ -83,12 +95,22 @@ def test_versions_are_negotiated_and_requests_answered(run: Any) -> None:
         router = Router({ApiKey.BROKER_HEARTBEAT: heartbeat}, {}, API_VERSIONS)
         async with serving(router) as listener:
             peer = await connect(listener.port)
-            assert dict(peer.versions) == {ApiKey.API_VERSIONS: (0, 5), ApiKey.BROKER_HEARTBEAT: (0, 2)}
+            assert dict(peer.versions) == {
+                ApiKey.API_VERSIONS: (0, 5),
+                ApiKey.BROKER_HEARTBEAT: (0, 2),
+            }
             assert peer.version_of(ApiKey.BROKER_HEARTBEAT) == 2
             answers = await asyncio.gather(
-                *(peer.request(ApiKey.BROKER_HEARTBEAT, {"broker_id": number}, timeout_ms=TIMEOUT_MS) for number in range(100))
+                *(
+                    peer.request(
+                        ApiKey.BROKER_HEARTBEAT, {"broker_id": number}, timeout_ms=TIMEOUT_MS
+                    )
+                    for number in range(100)
+                )
             )
-            assert [answer.is_fenced for answer in answers] == [number == 7 for number in range(100)]
+            assert [answer.is_fenced for answer in answers] == [
+                number == 7 for number in range(100)
+            ]
             with pytest.raises(UnsupportedVersion, match="no version of Envelope in common"):
                 await peer.request(ApiKey.ENVELOPE, {}, timeout_ms=TIMEOUT_MS)
             assert not peer.closed
@@ -111,7 +133,14 @@ def test_a_node_with_older_api_versions(run: Any) -> None:
         if version > 3:
             content = struct.pack(">ihi", correlation_id, 35, 1) + table
         else:
-            content = struct.pack(">ih", correlation_id, 0) + b"\x02" + table + b"\0" + struct.pack(">i", 0) + b"\0"
+            content = (
+                struct.pack(">ih", correlation_id, 0)
+                + b"\x02"
+                + table
+                + b"\0"
+                + struct.pack(">i", 0)
+                + b"\0"
+            )
         writer.write(struct.pack(">i", len(content)) + content)
 
     async def main() -> None:
@@ -125,7 +154,10 @@ def test_a_node_with_older_api_versions(run: Any) -> None:
 
 
 def test_a_request_that_was_given_up_never_arrives(run: Any) -> None:
-    """It may have been sent again, to another connection. A copy that arrives late could undo a newer change."""
+    """It may have been sent again, to another connection.
+
+    A copy that arrives late could undo a newer change.
+    """
 
     async def main() -> None:
         given_up = asyncio.Event()
@@ -198,7 +230,12 @@ def test_a_lost_connection_fails_open_requests_and_is_reported_once(run: Any) ->
         async with serving(router) as listener:
             peer = await connect(listener.port)
             peer.on_close(lambda: events.append("closed"))
-            waiting = [asyncio.ensure_future(peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=TIMEOUT_MS)) for _ in range(3)]
+            waiting = [
+                asyncio.ensure_future(
+                    peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=TIMEOUT_MS)
+                )
+                for _ in range(3)
+            ]
             await until(lambda: len(events) == 3)
         results = await asyncio.gather(*waiting, return_exceptions=True)
         assert all(isinstance(result, PeerUnreachable) for result in results)
@@ -212,9 +249,13 @@ def test_a_lost_connection_fails_open_requests_and_is_reported_once(run: Any) ->
 def test_a_timeout_closes_the_connection(run: Any) -> None:
     async def main() -> None:
         slow = SlowHandler()
-        async with serving(Router({ApiKey.BROKER_HEARTBEAT: slow.answer}, {}, API_VERSIONS)) as listener:
+        async with serving(
+            Router({ApiKey.BROKER_HEARTBEAT: slow.answer}, {}, API_VERSIONS)
+        ) as listener:
             peer = await connect(listener.port)
-            other = asyncio.ensure_future(peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=TIMEOUT_MS))
+            other = asyncio.ensure_future(
+                peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=TIMEOUT_MS)
+            )
             with pytest.raises(PeerUnreachable, match="BrokerHeartbeat was not answered in 30 ms"):
                 await peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=30)
             with pytest.raises(PeerUnreachable):
@@ -228,10 +269,16 @@ def test_a_timeout_closes_the_connection(run: Any) -> None:
 def test_a_cancelled_request_does_not_affect_others(run: Any) -> None:
     async def main() -> None:
         slow = SlowHandler()
-        async with serving(Router({ApiKey.BROKER_HEARTBEAT: slow.answer}, {}, API_VERSIONS)) as listener:
+        async with serving(
+            Router({ApiKey.BROKER_HEARTBEAT: slow.answer}, {}, API_VERSIONS)
+        ) as listener:
             peer = await connect(listener.port)
-            first = asyncio.ensure_future(peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=TIMEOUT_MS))
-            second = asyncio.ensure_future(peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=TIMEOUT_MS))
+            first = asyncio.ensure_future(
+                peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=TIMEOUT_MS)
+            )
+            second = asyncio.ensure_future(
+                peer.request(ApiKey.BROKER_HEARTBEAT, {}, timeout_ms=TIMEOUT_MS)
+            )
             await until(lambda: slow.requests == 2)
             first.cancel()
             slow.may_answer.set()
@@ -249,15 +296,25 @@ def test_an_upgrade_keeps_early_frames(run: Any) -> None:
 
         def raft(context: Any, body: memoryview) -> Any:
             assert bytes(body) == b"hello"
-            send = context.connection.upgrade(server_events.append, lambda: server_events.append(b"closed"))
+            send = context.connection.upgrade(
+                server_events.append, lambda: server_events.append(b"closed")
+            )
             asyncio.get_running_loop().call_soon(send, [b"early ", b"frame"])
             return [encode_response_header(context.api_key, 0, context.correlation_id), b"welcome"]
 
         async with serving(Router({}, {ApiKey.RAFTLOG_RAFT: raft}, API_VERSIONS)) as listener:
             peer = await connect(listener.port)
             assert ApiKey.RAFTLOG_RAFT not in peer.versions
-            assert bytes(await peer.request_raw(ApiKey.RAFTLOG_RAFT, 0, [b"hel", b"lo"], timeout_ms=TIMEOUT_MS)) == b"welcome"
-            await until(lambda: peer._protocol._frames.pending_bytes > 0)  # The early frame arrives before it is read.
+            assert (
+                bytes(
+                    await peer.request_raw(
+                        ApiKey.RAFTLOG_RAFT, 0, [b"hel", b"lo"], timeout_ms=TIMEOUT_MS
+                    )
+                )
+                == b"welcome"
+            )
+            # The early frame arrives before it is read.
+            await until(lambda: peer._protocol._frames.pending_bytes > 0)
             send = peer.upgrade(client_events.append, lambda: client_events.append("closed"))
             send([b"to the ", b"server"])
             await until(lambda: bool(client_events and server_events))

@@ -1,4 +1,6 @@
-"""Listeners and connections with TLS: keystores, client certificates, renewal, and clients that do it wrong."""
+"""Listeners and connections with TLS: keystores, client certificates, renewal, and clients that do
+it wrong.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,11 @@ from typing import Any, cast
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    load_pem_private_key,
+    pkcs12,
+)
 
 from raftlog.config.loading import load
 from raftlog.config.node import Settings
@@ -50,7 +56,9 @@ def settings(own: Mapping[str, str] = {}, **more: str) -> Settings:
         "listener.security.protocol.map": "CONTROLLER:SSL",
         "ssl.truststore.certificates": AUTHORITY.certificate,
     }
-    return load(overrides={**base, **own, **{name.replace("_", "."): value for name, value in more.items()}})
+    return load(
+        overrides={**base, **own, **{name.replace("_", "."): value for name, value in more.items()}}
+    )
 
 
 def as_text(pem: str) -> dict[str, str]:
@@ -66,7 +74,11 @@ def as_pem_file(pem: str, path: Path) -> dict[str, str]:
 def as_pkcs12(pem: str, path: Path) -> dict[str, str]:
     key: Any = load_pem_private_key(pem.encode(), None)
     certificate = x509.load_pem_x509_certificate(pem.encode())
-    path.write_bytes(pkcs12.serialize_key_and_certificates(b"own", key, certificate, None, BestAvailableEncryption(PASSWORD.encode())))
+    path.write_bytes(
+        pkcs12.serialize_key_and_certificates(
+            b"own", key, certificate, None, BestAvailableEncryption(PASSWORD.encode())
+        )
+    )
     return {"ssl.keystore.location": str(path), "ssl.keystore.password": PASSWORD}
 
 
@@ -76,15 +88,26 @@ class Server:
     def __init__(self, node: Settings) -> None:
         self.users: list[str] = []
         router = Router({ApiKey.ALTER_PARTITION: self._answer}, {}, API_VERSIONS)
-        self.listener = Listener(OsNetwork(), "127.0.0.1", 0, router.dispatch, listener_name="CONTROLLER", settings=node)
+        self.listener = Listener(
+            OsNetwork(), "127.0.0.1", 0, router.dispatch, listener_name="CONTROLLER", settings=node
+        )
 
     def _answer(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         self.users.append(str(context.principal))
-        return {"topics": [{"topic_id": topic.topic_id, "partitions": []} for topic in request.topics]}
+        return {
+            "topics": [{"topic_id": topic.topic_id, "partitions": []} for topic in request.topics]
+        }
 
     async def connect(self, client: Settings) -> PeerConnection:
         login = PeerLogin(client, "CONTROLLER")
-        return await PeerConnection.open(OsNetwork(), "127.0.0.1", self.listener.port, client_id="test", timeout_ms=TIMEOUT_MS, login=login)
+        return await PeerConnection.open(
+            OsNetwork(),
+            "127.0.0.1",
+            self.listener.port,
+            client_id="test",
+            timeout_ms=TIMEOUT_MS,
+            login=login,
+        )
 
     async def ask(self, client: Settings, *, topics: int = 0) -> None:
         peer = await self.connect(client)
@@ -109,7 +132,11 @@ async def serving(node: Settings) -> AsyncIterator[Server]:
 @pytest.mark.parametrize("version", ["TLSv1.2", "TLSv1.3"])
 def test_the_user_comes_from_the_clients_certificate(run: Any, version: str) -> None:
     async def main() -> None:
-        node = settings(as_text(NODE), ssl_client_auth="requested", ssl_principal_mapping_rules="RULE:^CN=(.*?)$/$1/L,DEFAULT")
+        node = settings(
+            as_text(NODE),
+            ssl_client_auth="requested",
+            ssl_principal_mapping_rules="RULE:^CN=(.*?)$/$1/L,DEFAULT",
+        )
         async with serving(node) as server:
             await server.ask(settings(as_text(ALICE), ssl_enabled_protocols=version))
             await server.ask(settings(ssl_enabled_protocols=version))
@@ -120,7 +147,11 @@ def test_the_user_comes_from_the_clients_certificate(run: Any, version: str) -> 
 
 def test_keystores_of_each_type(run: Any, tmp_path: Path) -> None:
     async def main() -> None:
-        for own in (as_text(NODE), as_pem_file(NODE, tmp_path / "node.pem"), as_pkcs12(NODE, tmp_path / "node.p12")):
+        for own in (
+            as_text(NODE),
+            as_pem_file(NODE, tmp_path / "node.pem"),
+            as_pkcs12(NODE, tmp_path / "node.p12"),
+        ):
             async with serving(settings(own)) as server:
                 await server.ask(settings())
 
@@ -138,9 +169,13 @@ def test_a_response_that_is_larger_than_the_buffers(run: Any) -> None:
 
 def test_a_renewed_certificate_is_used_for_the_next_connection(run: Any, tmp_path: Path) -> None:
     async def main() -> None:
-        node = settings(as_pem_file(AUTHORITY.issue("node", ("other.example",)), tmp_path / "node.pem"))
+        node = settings(
+            as_pem_file(AUTHORITY.issue("node", ("other.example",)), tmp_path / "node.pem")
+        )
         async with serving(node) as server:
-            with pytest.raises(PeerRefused, match="its certificate is not valid: IP address mismatch"):
+            with pytest.raises(
+                PeerRefused, match="its certificate is not valid: IP address mismatch"
+            ):
                 await server.ask(settings())
             (tmp_path / "new.pem").write_text("no certificate")
             os.replace(tmp_path / "new.pem", tmp_path / "node.pem")
@@ -163,15 +198,27 @@ def test_certificates_that_cant_be_loaded_are_tried_again(
     """The files do not change in between, so only another try can help."""
     monkeypatch.setattr(certificates, "RETRY_PAUSE_MS", 0)
     causes: tuple[tuple[Any, str, Any, str], ...] = (
-        (certificates.tempfile, "TemporaryDirectory", no_space, "through a temporary file: No space left on device"),
-        (certificates, "read_apart", lambda _: Stores(NODE, "é"), "can't use the trusted certificates in 'ssl.truststore.certificates': "),
+        (
+            certificates.tempfile,
+            "TemporaryDirectory",
+            no_space,
+            "through a temporary file: No space left on device",
+        ),
+        (
+            certificates,
+            "read_apart",
+            lambda _: Stores(NODE, "é"),
+            "can't use the trusted certificates in 'ssl.truststore.certificates': ",
+        ),
         (certificates, "_load_apart", lambda *_: 1 / 0, "ZeroDivisionError: division by zero"),
     )
 
     async def main() -> None:
         for place, name, failing, problem in causes:
             caplog.clear()
-            node = settings(as_pem_file(AUTHORITY.issue("node", ("other.example",)), tmp_path / "node.pem"))
+            node = settings(
+                as_pem_file(AUTHORITY.issue("node", ("other.example",)), tmp_path / "node.pem")
+            )
             async with serving(node) as server:
                 (tmp_path / "node.pem").write_text(NODE)
                 with monkeypatch.context() as patched:
@@ -180,27 +227,42 @@ def test_certificates_that_cant_be_loaded_are_tried_again(
                         with pytest.raises(PeerRefused, match="IP address mismatch"):
                             await server.ask(settings())
                 await server.ask(settings())
-            found = [record.getMessage() for record in caplog.records if record.name == "raftlog.network.certificates"]
+            found = [
+                record.getMessage()
+                for record in caplog.records
+                if record.name == "raftlog.network.certificates"
+            ]
             assert len(found) == 1 and problem in found[0], found
 
     with caplog.at_level(logging.WARNING):
         run(main())
 
 
-def test_a_change_of_other_settings_keeps_the_certificates(run: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_of_other_settings_keeps_the_certificates(
+    run: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     loads: list[Any] = []
     load_context = certificates.tls_context
-    monkeypatch.setattr(certificates, "tls_context", lambda *given, **more: loads.append(given) or load_context(*given, **more))
+    monkeypatch.setattr(
+        certificates,
+        "tls_context",
+        lambda *given, **more: loads.append(given) or load_context(*given, **more),
+    )
     other = as_pem_file(AUTHORITY.issue("node", ("other.example",)), tmp_path / "other.pem")
     node = settings(other)
 
     async def main() -> None:
         async with serving(node) as server:
-            server.listener.reconfigure(dataclasses.replace(node, message_max_bytes=5, max_connections=100))
+            server.listener.reconfigure(
+                dataclasses.replace(node, message_max_bytes=5, max_connections=100)
+            )
             with pytest.raises(PeerRefused, match="IP address mismatch"):
                 await server.ask(settings())
             assert len([given for given in loads if given[0].ssl_keystore_location]) == 1
-            of_listener = {f"listener.name.controller.{name}": value for name, value in as_pkcs12(NODE, tmp_path / "node.p12").items()}
+            of_listener = {
+                f"listener.name.controller.{name}": value
+                for name, value in as_pkcs12(NODE, tmp_path / "node.p12").items()
+            }
             server.listener.reconfigure(dataclasses.replace(node, of_listeners=of_listener))
             await server.ask(settings())
 
@@ -210,13 +272,21 @@ def test_a_change_of_other_settings_keeps_the_certificates(run: Any, tmp_path: P
 def test_the_own_connections_of_a_node_follow_its_settings(run: Any) -> None:
     async def main() -> None:
         async with serving(settings(as_text(NODE))) as server:
-            client = settings(ssl_truststore_certificates=Authority.create("another authority").certificate)
+            client = settings(
+                ssl_truststore_certificates=Authority.create("another authority").certificate
+            )
             login = PeerLogin(client, "CONTROLLER")
             where = OsNetwork(), "127.0.0.1", server.listener.port
             with pytest.raises(PeerRefused):
-                await PeerConnection.open(*where, client_id="test", timeout_ms=TIMEOUT_MS, login=login)
+                await PeerConnection.open(
+                    *where, client_id="test", timeout_ms=TIMEOUT_MS, login=login
+                )
             login.reconfigure(settings())
-            (await PeerConnection.open(*where, client_id="test", timeout_ms=TIMEOUT_MS, login=login)).close()
+            (
+                await PeerConnection.open(
+                    *where, client_id="test", timeout_ms=TIMEOUT_MS, login=login
+                )
+            ).close()
 
     run(main())
 
@@ -233,7 +303,10 @@ def test_nodes_that_do_not_trust_each_other(run: Any, caplog: pytest.LogCaptureF
             await server.ask(settings(as_text(ALICE)))
 
     run(main())
-    assert "refuses the connection of 127.0.0.1" in caplog.text and "peer did not return a certificate" in caplog.text
+    assert (
+        "refuses the connection of 127.0.0.1" in caplog.text
+        and "peer did not return a certificate" in caplog.text
+    )
 
 
 def test_tls_and_plaintext_do_not_mix(run: Any, caplog: pytest.LogCaptureFixture) -> None:
@@ -242,7 +315,9 @@ def test_tls_and_plaintext_do_not_mix(run: Any, caplog: pytest.LogCaptureFixture
             with pytest.raises(PeerUnreachable):
                 await server.ask(settings(listener_security_protocol_map="CONTROLLER:PLAINTEXT"))
             await server.ask(settings())
-        async with serving(settings(listener_security_protocol_map="CONTROLLER:PLAINTEXT")) as server:
+        async with serving(
+            settings(listener_security_protocol_map="CONTROLLER:PLAINTEXT")
+        ) as server:
             with pytest.raises(PeerUnreachable):
                 await server.ask(settings())
 
@@ -251,7 +326,9 @@ def test_tls_and_plaintext_do_not_mix(run: Any, caplog: pytest.LogCaptureFixture
     assert "it uses TLS, but this listener does not" in caplog.text
 
 
-def test_an_incomplete_handshake_ends_after_a_while(run: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_incomplete_handshake_ends_after_a_while(
+    run: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(gate, "HANDSHAKE_MS_MAX", 50)
 
     async def main() -> None:
@@ -277,7 +354,10 @@ def test_many_clients_that_connect_at_once(run: Any, caplog: pytest.LogCaptureFi
 
 
 class Socket:
-    """The transport under TLS. It keeps what is written, and takes everything unless it is paused."""
+    """The transport under TLS.
+
+    It keeps what is written, and takes everything unless it is paused.
+    """
 
     def __init__(self) -> None:
         self.writes: list[bytes] = []
@@ -322,7 +402,9 @@ def test_nothing_more_is_received_before_a_handshake_has_its_turn(run: Any) -> N
     async def main() -> None:
         socket = Socket()
         tls = TlsTransport(cast(asyncio.Transport, socket), Connection(), LoginTurns())
-        shaken = asyncio.ensure_future(tls.shake_hands(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), None))
+        shaken = asyncio.ensure_future(
+            tls.shake_hands(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), None)
+        )
         await asyncio.sleep(0)
         for _ in range(3):
             tls.data_received(b"\x16")
@@ -338,7 +420,9 @@ def test_nothing_more_is_received_before_a_handshake_has_its_turn(run: Any) -> N
 
 def test_a_large_response_is_encrypted_in_parts(run: Any, tmp_path: Path) -> None:
     received, to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
-    peer = ssl.create_default_context(cadata=AUTHORITY.certificate).wrap_bio(received, to_send, server_hostname="127.0.0.1")
+    peer = ssl.create_default_context(cadata=AUTHORITY.certificate).wrap_bio(
+        received, to_send, server_hostname="127.0.0.1"
+    )
     (tmp_path / "node.pem").write_text(NODE)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "node.pem")
@@ -357,7 +441,12 @@ def test_a_large_response_is_encrypted_in_parts(run: Any, tmp_path: Path) -> Non
             socket.writes.clear()
         tls.writelines(response)
         tls.close()
-        assert len(socket.writes) == 1 and connection.is_paused and tls.is_closing() and not socket.is_closed
+        assert (
+            len(socket.writes) == 1
+            and connection.is_paused
+            and tls.is_closing()
+            and not socket.is_closed
+        )
         tls.pause_writing()
         for _ in range(5):
             await asyncio.sleep(0)
@@ -384,7 +473,12 @@ def test_a_client_that_sends_many_requests_at_once(run: Any) -> None:
         async with serving(settings(as_text(NODE))) as server:
             peer = await server.connect(settings())
             wanted = {"broker_id": 1, "broker_epoch": 1, "topics": [{"partitions": [{}] * 20}]}
-            answers = await asyncio.gather(*(peer.request(ApiKey.ALTER_PARTITION, wanted, timeout_ms=TIMEOUT_MS) for _ in range(1000)))
+            answers = await asyncio.gather(
+                *(
+                    peer.request(ApiKey.ALTER_PARTITION, wanted, timeout_ms=TIMEOUT_MS)
+                    for _ in range(1000)
+                )
+            )
             assert [len(answer.topics) for answer in answers] == [1] * 1000
             peer.close()
 
@@ -396,9 +490,18 @@ def test_a_client_that_sends_many_requests_at_once(run: Any) -> None:
     [
         ({}, "listener CONTROLLER: a listener with TLS needs 'ssl.keystore.location'"),
         ({"ssl.keystore.location": "/no/such"}, "can't read /no/such: No such file or directory"),
-        ({"ssl.keystore.key": "x", "ssl.keystore.certificate.chain": "y"}, "can't use the private key and certificate in 'ssl.keystore.key'"),
-        (as_text(NODE) | {"ssl.truststore.certificates": "x"}, "can't use the trusted certificates"),
-        (as_text(NODE) | {"ssl.principal.mapping.rules": "RULE:(/x/"}, "is not a regular expression"),
+        (
+            {"ssl.keystore.key": "x", "ssl.keystore.certificate.chain": "y"},
+            "can't use the private key and certificate in 'ssl.keystore.key'",
+        ),
+        (
+            as_text(NODE) | {"ssl.truststore.certificates": "x"},
+            "can't use the trusted certificates",
+        ),
+        (
+            as_text(NODE) | {"ssl.principal.mapping.rules": "RULE:(/x/"},
+            "is not a regular expression",
+        ),
     ],
 )
 def test_wrong_settings_stop_the_start(own: dict[str, str], problem: str) -> None:

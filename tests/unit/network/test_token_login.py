@@ -28,7 +28,10 @@ LOGIN = f"Basic {base64.b64encode(b'node:secret').decode()}"
 
 
 class Provider(ThreadingHTTPServer):
-    """An identity provider with one client, `node`. Its token is for the scope that was asked for."""
+    """An identity provider with one client, `node`.
+
+    Its token is for the scope that was asked for.
+    """
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Answer)
@@ -44,8 +47,14 @@ class _Answer(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         asked = urllib.parse.parse_qs(self.rfile.read(int(self.headers["Content-Length"])).decode())
-        is_known = self.headers["Authorization"] == LOGIN and asked["grant_type"] == ["client_credentials"]
-        answer = {"access_token": token(scope=asked.get("scope", [""])[0])} if is_known else {"error": "invalid_client"}
+        is_known = self.headers["Authorization"] == LOGIN and asked["grant_type"] == [
+            "client_credentials"
+        ]
+        answer = (
+            {"access_token": token(scope=asked.get("scope", [""])[0])}
+            if is_known
+            else {"error": "invalid_client"}
+        )
         self.server.given += is_known
         self.send_response(200 if is_known else 401)
         self.end_headers()
@@ -56,7 +65,11 @@ class _Answer(BaseHTTPRequestHandler):
 
 
 def token(**claims: Any) -> str:
-    return jwt.encode({"alg": "ES256", "kid": "1"}, {"sub": "node", "iss": "test", "aud": "kafka", "exp": int(time.time()) + 600, **claims}, KEY)
+    return jwt.encode(
+        {"alg": "ES256", "kid": "1"},
+        {"sub": "node", "iss": "test", "aud": "kafka", "exp": int(time.time()) + 600, **claims},
+        KEY,
+    )
 
 
 @pytest.fixture
@@ -68,8 +81,15 @@ def provider() -> Iterator[Provider]:
 
 
 def client(url: str, **more: str) -> TokenClient:
-    own = {"client_credentials_client_id": "node", "client_credentials_client_secret": "secret", "token_endpoint_url": url, **more}
-    return TokenClient(SecuritySettings(**{f"sasl_oauthbearer_{name}": value for name, value in own.items()}), {})  # type: ignore[arg-type]
+    own = {
+        "client_credentials_client_id": "node",
+        "client_credentials_client_secret": "secret",
+        "token_endpoint_url": url,
+        **more,
+    }
+    return TokenClient(
+        SecuritySettings(**{f"sasl_oauthbearer_{name}": value for name, value in own.items()}), {}
+    )  # type: ignore[arg-type]
 
 
 def claims_of(found: str) -> dict[str, Any]:
@@ -78,11 +98,16 @@ def claims_of(found: str) -> dict[str, Any]:
 
 def test_tokens_of_a_provider_and_of_a_file(provider: Provider, tmp_path: Path) -> None:
     found = client(provider.url, scope="a b").fetch()
-    assert claims_of(found.text)["scope"] == "a b" and time.time() < found.ends_s <= time.time() + 600
+    assert (
+        claims_of(found.text)["scope"] == "a b" and time.time() < found.ends_s <= time.time() + 600
+    )
     (tmp_path / "token").write_text(token(scope="file") + "\n")
     assert claims_of(client((tmp_path / "token").as_uri()).fetch().text)["scope"] == "file"
     for wrong, problem in (
-        (client(provider.url, client_credentials_client_secret="wrong"), "gave no token: HTTP Error 401: Unauthorized .*invalid_client"),
+        (
+            client(provider.url, client_credentials_client_secret="wrong"),
+            "gave no token: HTTP Error 401: Unauthorized .*invalid_client",
+        ),
         (client((tmp_path / "none").as_uri()), "gave no token: .*No such file"),
         (client(Path(__file__).as_uri()), "the answer is not a JWT"),
     ):
@@ -100,7 +125,10 @@ def test_missing_settings() -> None:
 
 
 def test_a_cluster_whose_nodes_use_tokens(provider: Provider, tmp_path: Path) -> None:
-    """Brokers, controllers and the command line log in. The credentials are in the login module, as before Kafka 4.1."""
+    """Brokers, controllers and the command line log in.
+
+    The credentials are in the login module, as before Kafka 4.1.
+    """
     (tmp_path / "keys").write_text(json.dumps(KeySet([KEY]).as_dict(private=False)))
     jaas = 'OAuthBearerLoginModule required clientId="node" clientSecret="secret" scope="kafka";'
     settings = {
@@ -117,11 +145,17 @@ def test_a_cluster_whose_nodes_use_tokens(provider: Provider, tmp_path: Path) ->
         "super.users": "User:node",
     }
     with Cluster(3, settings) as cluster:
-        properties = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": provider.url}
+        properties = {
+            "security.protocol": "SASL_PLAINTEXT",
+            "sasl.mechanism": "OAUTHBEARER",
+            "sasl.oauthbearer.token.endpoint.url": provider.url,
+        }
         native = ClientLogin({**properties, "sasl.jaas.config": jaas}).librdkafka()
         from confluent_kafka import Producer
 
-        producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "acks": "all", **native})
+        producer = Producer(
+            {"bootstrap.servers": cluster.bootstrap_servers, "acks": "all", **native}
+        )
         producer.produce("orders", b"tea")
         assert producer.flush(60) == 0
         cluster.wait_until(lambda: len(cluster.in_sync_replicas("orders", 0)) == 3)

@@ -23,7 +23,11 @@ from raftlog.network.security import tokens
 from raftlog.network.security.sasl import LoginRefused, Plain, Scram
 from raftlog.network.security.tokens import REFUSED, Issuer, OAuthBearer
 
-NODE = {"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAINTEXT://h:2,CONTROLLER://h:1"}
+NODE = {
+    "node.id": "1",
+    "controller.quorum.voters": "1@h:1",
+    "listeners": "PLAINTEXT://h:2,CONTROLLER://h:1",
+}
 RSA = RSAKey.generate_key(2048, {"kid": "first"}, auto_kid=False)
 EC = ECKey.generate_key("P-256", {"kid": "second"}, auto_kid=False)
 CPU_S_MAX = 0.2  # A few milliseconds, but slow machines must pass as well.
@@ -41,17 +45,38 @@ def issuer(path: Path, **changes: str) -> Issuer:
         "sasl.oauthbearer.expected.audience": "kafka",
         "sasl.oauthbearer.clock.skew.seconds": "5",
     }
-    return Issuer(load(overrides={**NODE, **own, **{f"sasl.oauthbearer.{name.replace('_', '.')}": value for name, value in changes.items()}}))
+    return Issuer(
+        load(
+            overrides={
+                **NODE,
+                **own,
+                **{
+                    f"sasl.oauthbearer.{name.replace('_', '.')}": value
+                    for name, value in changes.items()
+                },
+            }
+        )
+    )
 
 
 def token(key: Any = RSA, algorithm: str = "RS256", **changes: Any) -> str:
     claims = {**CLAIMS, "exp": int(time.time()) + 600, **changes}
-    return jwt.encode({"alg": algorithm, "kid": key.kid}, {name: value for name, value in claims.items() if value is not None}, key)
+    return jwt.encode(
+        {"alg": algorithm, "kid": key.kid},
+        {name: value for name, value in claims.items() if value is not None},
+        key,
+    )
 
 
 async def log_in(provider: Issuer, signed: str, *, user: bytes = b"") -> Any:
     exchange = OAuthBearer(provider)
-    message = b"n," + (b"a=" + user if user else b"") + b",\x01host=h\x01auth=Bearer " + signed.encode() + b"\x01\x01"
+    message = (
+        b"n,"
+        + (b"a=" + user if user else b"")
+        + b",\x01host=h\x01auth=Bearer "
+        + signed.encode()
+        + b"\x01\x01"
+    )
     wait: Awaitable[None] | None = exchange.ready(message)
     if wait is not None:
         await wait
@@ -70,12 +95,17 @@ def test_what_a_token_must_say(tmp_path: Path) -> None:
         for signed in (token(), token(EC, "ES256"), token(aud="kafka")):
             step = await log_in(provider, signed, user=b"alice")
             assert str(step.principal) == "User:alice" and 0 < step.lifetime_ms <= 600_000
-        assert str((await log_in(provider, token(sub="x²=,"), user="x²=3D=2C".encode())).principal) == "User:x²=,"
+        assert (
+            str((await log_in(provider, token(sub="x²=,"), user="x²=3D=2C".encode())).principal)
+            == "User:x²=,"
+        )
         stranger = RSAKey.generate_key(2048, {"kid": "first"}, auto_kid=False)
         unsigned = base64.urlsafe_b64encode(b'{"alg":"none"}').decode().rstrip("=")
         wrong = {
             "another key": token(stranger),
-            "a shared secret": token(OctKey.generate_key(256, {"kid": "first"}, auto_kid=False), "HS256"),
+            "a shared secret": token(
+                OctKey.generate_key(256, {"kid": "first"}, auto_kid=False), "HS256"
+            ),
             "no signature": f"{unsigned}.{token().split('.')[1]}.",
             "expired": token(exp=int(time.time()) - 6),
             "no end": token(exp=None),
@@ -97,7 +127,9 @@ def test_what_a_token_must_say(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_new_keys_are_read_when_a_token_needs_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_new_keys_are_read_when_a_token_needs_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     publish(tmp_path / "keys", RSA)
 
     async def main() -> None:
@@ -123,12 +155,19 @@ def test_new_keys_are_read_when_a_token_needs_them(tmp_path: Path, monkeypatch: 
         ("[]", "this is not a JWKS document"),
         ('{"keys": null}', "this is not a JWKS document"),
         ('{"keys": []}', "no key in the list can be used: it is empty"),
-        ('{"keys": [{"kty": "EC", "crv": "P-999", "x": "", "y": ""}, 5]}', "no key in the list can be used: "),
+        (
+            '{"keys": [{"kty": "EC", "crv": "P-999", "x": "", "y": ""}, 5]}',
+            "no key in the list can be used: ",
+        ),
         ('{"keys": [{"kty"', "Expecting ':' delimiter"),
     ],
 )
 def test_keys_that_cant_be_read_are_tried_again(
-    tmp_path: Path, document: str, problem: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tmp_path: Path,
+    document: str,
+    problem: str,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.setattr(tokens, "REFRESH_MS_MIN", -1)
     (tmp_path / "keys").write_text(document)
@@ -148,7 +187,9 @@ def test_keys_that_cant_be_read_are_tried_again(
 def test_a_key_of_an_unknown_kind_does_not_hide_the_others(tmp_path: Path) -> None:
     publish(tmp_path / "keys", RSA)
     keys = json.loads((tmp_path / "keys").read_text())["keys"]
-    (tmp_path / "keys").write_text(json.dumps({"keys": [{"kty": "EC", "crv": "P-999", "x": "", "y": ""}, *keys]}))
+    (tmp_path / "keys").write_text(
+        json.dumps({"keys": [{"kty": "EC", "crv": "P-999", "x": "", "y": ""}, *keys]})
+    )
     assert str(asyncio.run(log_in(issuer(tmp_path / "keys"), token())).principal) == "User:alice"
 
 
@@ -166,7 +207,16 @@ def test_logins_with_known_keys_do_not_wait_for_newer_ones(tmp_path: Path) -> No
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("message", [b"", b"\x01", b"n,,\x01auth=Bearer \x01\x01", b"n,,\x01auth=Basic x\x01\x01", b"y,,\x01auth=Bearer x\x01\x01"])
+@pytest.mark.parametrize(
+    "message",
+    [
+        b"",
+        b"\x01",
+        b"n,,\x01auth=Bearer \x01\x01",
+        b"n,,\x01auth=Basic x\x01\x01",
+        b"y,,\x01auth=Bearer x\x01\x01",
+    ],
+)
 def test_malformed_messages(tmp_path: Path, message: bytes) -> None:
     exchange = OAuthBearer(issuer(tmp_path))
     assert exchange.ready(message) is None
@@ -182,7 +232,10 @@ def test_missing_settings(tmp_path: Path, missing: str) -> None:
 
 @pytest.fixture
 def no_collector() -> Iterator[None]:
-    """Pause the garbage collector. Looking at all objects of the other tests takes longer than what is measured here."""
+    """Pause the garbage collector.
+
+    Looking at all objects of the other tests takes longer than what is measured here.
+    """
     gc.disable()
     yield
     gc.enable()
@@ -197,7 +250,11 @@ def test_large_messages_of_strangers_are_cheap(tmp_path: Path, begin: bytes, end
     for part in (b"a", b",", b"\0", b"\x01", b"\x01auth=Bearer a", b"=2C", "\ufdfa".encode(), b"."):
         for size_bytes in (100_000, 500_000):
             message = begin + part * (size_bytes // len(part)) + end
-            for exchange in (Plain({}), Scram("SCRAM-SHA-512", lambda: users), OAuthBearer(issuer(tmp_path))):
+            for exchange in (
+                Plain({}),
+                Scram("SCRAM-SHA-512", lambda: users),
+                OAuthBearer(issuer(tmp_path)),
+            ):
                 began_s = time.thread_time()
                 with contextlib.suppress(LoginRefused):
                     exchange.step(message)

@@ -21,7 +21,12 @@ def value_of(spec: FieldSpec, rng: random.Random) -> Any:
     """Return a random value for a field. Null, empty and default values are frequent."""
     if spec.tag is not None and rng.random() < 0.3:
         return spec.default
-    if spec.is_nullable and spec.kafka_type not in ("uuid", "datetime_i64") and spec.tag is None and rng.random() < 0.3:
+    if (
+        spec.is_nullable
+        and spec.kafka_type not in ("uuid", "datetime_i64")
+        and spec.tag is None
+        and rng.random() < 0.3
+    ):
         return None
     if spec.is_array:
         return tuple(_one(spec, rng) for _ in range(rng.randrange(4)))

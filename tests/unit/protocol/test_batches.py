@@ -13,7 +13,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.errors import CorruptMessage, InvalidRecord, MessageTooLarge, UnsupportedForMessageFormat
+from raftlog.errors import (
+    CorruptMessage,
+    InvalidRecord,
+    MessageTooLarge,
+    UnsupportedForMessageFormat,
+)
 from raftlog.protocol import batches
 from raftlog.protocol.batches import Compression, Record
 from raftlog.protocol.checksum import _second_fastest, crc32c, portable_extend
@@ -30,12 +35,16 @@ record_values = st.builds(
     timestamp_ms=st.integers(min_value=T0 - 10_000, max_value=T0 + 10**10),
     key=st.none() | some_bytes,
     value=st.none() | some_bytes,
-    headers=st.lists(st.tuples(st.text(max_size=20), st.none() | some_bytes), max_size=3).map(tuple),
+    headers=st.lists(st.tuples(st.text(max_size=20), st.none() | some_bytes), max_size=3).map(
+        tuple
+    ),
 )
 
 
 def batch_of(*values: bytes, **arguments: object) -> bytearray:
-    return bytearray(batches.encode_batch([Record(0, T0, None, value) for value in values], **arguments))  # type: ignore[arg-type]
+    return bytearray(
+        batches.encode_batch([Record(0, T0, None, value) for value in values], **arguments)
+    )  # type: ignore[arg-type]
 
 
 def resealed(batch: bytearray) -> bytearray:
@@ -54,14 +63,22 @@ def test_crc_of_the_known_vector() -> None:
     st.integers(min_value=0, max_value=2**60),
 )
 def test_round_trip(records: list[Record], compression: Compression, base_offset: int) -> None:
-    batch = batches.encode_batch(records, base_offset=base_offset, leader_epoch=7, compression=compression)
-    assert batches.decode_batch(batch) == [record._replace(offset=base_offset + i) for i, record in enumerate(records)]
+    batch = batches.encode_batch(
+        records, base_offset=base_offset, leader_epoch=7, compression=compression
+    )
+    assert batches.decode_batch(batch) == [
+        record._replace(offset=base_offset + i) for i, record in enumerate(records)
+    ]
     header = batches.verify(batch)
     assert header.size_bytes == len(batch)
     assert header.end_offset == base_offset + len(records)
     assert header.leader_epoch == 7
     assert header.max_timestamp_ms == max(record.timestamp_ms for record in records)
-    assert header.crc == portable_extend(0, batch[21:]) == _second_fastest()(crc32c(batch[21:30]), memoryview(batch)[30:])
+    assert (
+        header.crc
+        == portable_extend(0, batch[21:])
+        == _second_fastest()(crc32c(batch[21:30]), memoryview(batch)[30:])
+    )
 
 
 @given(st.binary(max_size=100_000), st.sampled_from(Compression))
@@ -70,7 +87,9 @@ def test_compression_round_trip(data: bytes, compression: Compression) -> None:
 
 
 @given(st.binary(max_size=200), st.sampled_from([kind for kind in Compression if kind]))
-def test_decompressing_any_bytes_raises_no_other_error(data: bytes, compression: Compression) -> None:
+def test_decompressing_any_bytes_raises_no_other_error(
+    data: bytes, compression: Compression
+) -> None:
     with contextlib.suppress(CorruptMessage):
         decompress(data, compression)
 
@@ -84,16 +103,22 @@ def test_random_bytes_are_reported_as_corrupt(compression: Compression) -> None:
 
 
 def test_bare_snappy_is_read() -> None:
-    assert decompress(bytes(cramjam.snappy.compress_raw(b"flight" * 50)), Compression.SNAPPY) == b"flight" * 50
+    assert (
+        decompress(bytes(cramjam.snappy.compress_raw(b"flight" * 50)), Compression.SNAPPY)
+        == b"flight" * 50
+    )
 
 
 def test_snappy_is_framed_as_xerial() -> None:
-    assert compress(b"x", Compression.SNAPPY)[:16] == b"\x82SNAPPY\x00\x00\x00\x00\x01\x00\x00\x00\x01"
+    assert (
+        compress(b"x", Compression.SNAPPY)[:16] == b"\x82SNAPPY\x00\x00\x00\x00\x01\x00\x00\x00\x01"
+    )
 
 
 def test_lz4_blocks_are_independent() -> None:
     flags = compress(b"flight" * 50_000, Compression.LZ4)[4]
-    assert flags & 0x20  # Otherwise Kafka's Java clients fail with "Dependent block stream is unsupported".
+    # Otherwise Kafka's Java clients fail with "Dependent block stream is unsupported".
+    assert flags & 0x20
 
 
 def test_validate_accepts_several_batches() -> None:
@@ -163,13 +188,17 @@ def test_base_offset_of_a_client_is_zero() -> None:
 
 def test_producer_without_sequence_is_invalid() -> None:
     with pytest.raises(InvalidRecord):
-        batches.validate(batch_of(b"a", producer_id=5, producer_epoch=0), batch_bytes_max=NOBODY_MINDS)
+        batches.validate(
+            batch_of(b"a", producer_id=5, producer_epoch=0), batch_bytes_max=NOBODY_MINDS
+        )
 
 
 def test_patch_leaves_the_crc_valid() -> None:
     batch = batch_of(b"a", b"b")
     header = batches.parse_header(batch)
-    moved = batches.patch(header.length, base_offset=1000, leader_epoch=9) + batch[batches.EPOCH_END :]
+    moved = (
+        batches.patch(header.length, base_offset=1000, leader_epoch=9) + batch[batches.EPOCH_END :]
+    )
     after = batches.verify(moved)
     assert (after.base_offset, after.leader_epoch, after.last_offset) == (1000, 9, 1001)
     assert after[5:] == header[5:]
@@ -178,7 +207,9 @@ def test_patch_leaves_the_crc_valid() -> None:
 def test_stamp_sets_log_append_time() -> None:
     batch = batch_of(b"a", b"b")
     header = batches.parse_header(batch)
-    stamped = batches.stamp(memoryview(batch), header, base_offset=10, leader_epoch=2, log_append_time_ms=T0 + 5)
+    stamped = batches.stamp(
+        memoryview(batch), header, base_offset=10, leader_epoch=2, log_append_time_ms=T0 + 5
+    )
     moved = stamped + batch[batches.HEADER_BYTES :]
     after = batches.verify(moved)
     assert after.is_log_append_time
@@ -187,7 +218,9 @@ def test_stamp_sets_log_append_time() -> None:
 
 
 def test_sequences_wrap_around() -> None:
-    header = batches.parse_header(batch_of(b"a", b"b", b"c", producer_id=1, producer_epoch=0, base_sequence=2**31 - 2))
+    header = batches.parse_header(
+        batch_of(b"a", b"b", b"c", producer_id=1, producer_epoch=0, base_sequence=2**31 - 2)
+    )
     assert header.last_sequence == 0
 
 
@@ -198,13 +231,17 @@ def test_iteration_skips_an_incomplete_batch() -> None:
 
 
 def test_control_batches_have_no_data_records() -> None:
-    marker = batches.encode_batch([Record(0, T0, control_record_key(ControlType.COMMIT), b"\x00" * 6)], control=True)
+    marker = batches.encode_batch(
+        [Record(0, T0, control_record_key(ControlType.COMMIT), b"\x00" * 6)], control=True
+    )
     assert batches.decode_records(marker) == []
     assert batches.decode_batch(marker)[0].key == b"\x00\x00\x00\x01"
 
 
 def test_malformed_records_are_reported_as_corrupt() -> None:
-    """Each length in a record must fit: that of the record, of its key, of its value, and the number of its headers."""
+    """Each length in a record must fit: that of the record, of its key, of its value, and the
+    number of its headers.
+    """
     value = b"some value"
     for place in (0, 4, 5, 6 + len(value)):
         for length in (1, 3, 40):
@@ -234,5 +271,8 @@ def test_a_view_that_cuts_a_batch_off_is_not_read_beyond_its_end() -> None:
 def test_a_large_output_without_memory_raises_memory_error() -> None:
     packed = compress(bytes(20 << 20), Compression.ZSTD)
     assert len(decompress_bounded(packed, Compression.ZSTD, size_bytes_max=32 << 20)) == 20 << 20
-    with mock.patch("mmap.mmap", side_effect=OSError(errno.ENOMEM, "no memory")), pytest.raises(MemoryError):
+    with (
+        mock.patch("mmap.mmap", side_effect=OSError(errno.ENOMEM, "no memory")),
+        pytest.raises(MemoryError),
+    ):
         decompress_bounded(packed, Compression.ZSTD, size_bytes_max=32 << 20)

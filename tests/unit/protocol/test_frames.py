@@ -12,7 +12,12 @@ import pytest
 from raftlog.protocol.frames import RECEIVE_BUFFER_BYTES, FrameBuffer, MalformedFrame, frame_prefix
 
 
-def feed(buffer: FrameBuffer, content: bytes, sizes: list[int], copied: Callable[[memoryview], bytes | memoryview] = bytes) -> list[bytes]:
+def feed(
+    buffer: FrameBuffer,
+    content: bytes,
+    sizes: list[int],
+    copied: Callable[[memoryview], bytes | memoryview] = bytes,
+) -> list[bytes]:
     """Receive `content` in pieces of these sizes (repeated). Return the frames."""
     frames: list[bytes | memoryview] = []
     offset = turn = 0
@@ -32,7 +37,9 @@ def feed(buffer: FrameBuffer, content: bytes, sizes: list[int], copied: Callable
 def test_frames_in_any_pieces() -> None:
     for seed in range(60):
         rng = random.Random(seed)
-        frames = [rng.randbytes(rng.choice((0, 1, 3, 100, 20_000, 70_000, 200_000))) for _ in range(12)]
+        frames = [
+            rng.randbytes(rng.choice((0, 1, 3, 100, 20_000, 70_000, 200_000))) for _ in range(12)
+        ]
         content = b"".join(frame_prefix([frame]) + frame for frame in frames)
         sizes = [rng.choice((1, 2, 5, 1000, 65_536, 100_000)) for _ in range(5)]
         if max(sizes) < 1000:
@@ -41,7 +48,9 @@ def test_frames_in_any_pieces() -> None:
         assert feed(buffer, content, sizes) == frames, f"seed {seed}"
         assert buffer.pending_bytes == 0
         buffer = FrameBuffer(1_000_000, expected_bytes_max=100_000)
-        assert feed(buffer, content, sizes, buffer.kept) == frames, f"seed {seed}: kept frames have changed"
+        assert feed(buffer, content, sizes, buffer.kept) == frames, (
+            f"seed {seed}: kept frames have changed"
+        )
 
 
 def test_frames_reuse_one_buffer_and_a_huge_one_is_released() -> None:

@@ -1,4 +1,6 @@
-"""Every message in every version, compared with kio's own reader and writer; field names, defaults and headers."""
+"""Every message in every version, compared with kio's own reader and writer; field names, defaults
+and headers.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +25,12 @@ ALL = sorted(messages.API_VERSIONS.items())
 INSTANCES_PER_VERSION = 6
 
 
-@pytest.mark.parametrize(("api_key", "versions"), ALL, ids=[messages.api_name(key) for key, _ in ALL])
-def test_every_version_round_trips_and_agrees_with_kio(api_key: int, versions: tuple[int, int]) -> None:
+@pytest.mark.parametrize(
+    ("api_key", "versions"), ALL, ids=[messages.api_name(key) for key, _ in ALL]
+)
+def test_every_version_round_trips_and_agrees_with_kio(
+    api_key: int, versions: tuple[int, int]
+) -> None:
     for version in range(versions[0], versions[1] + 1):
         for is_request in (True, False):
             schema = api_message(api_key, is_request).version(version)
@@ -43,7 +49,10 @@ def test_every_version_round_trips_and_agrees_with_kio(api_key: int, versions: t
                     frame = messages.encode_response(api_key, version, 77, values)
                     correlation_id, decoded = messages.decode_response(api_key, version, frame)
                     assert correlation_id == 77
-                    assert at_once(messages.decode_response_in_steps(api_key, version, frame)) == decoded, context
+                    assert (
+                        at_once(messages.decode_response_in_steps(api_key, version, frame))
+                        == decoded
+                    ), context
                 assert plain(decoded) == plain(values), context
                 # Decoded fields can be encoded again.
                 again = bytearray()
@@ -53,7 +62,14 @@ def test_every_version_round_trips_and_agrees_with_kio(api_key: int, versions: t
 
 def described(schema: MessageSchema) -> dict[str, Any]:
     return {
-        name: (spec.kafka_type, spec.tag, spec.is_array, spec.is_nullable, plain(spec.default), spec.struct and described(spec.struct))
+        name: (
+            spec.kafka_type,
+            spec.tag,
+            spec.is_array,
+            spec.is_nullable,
+            plain(spec.default),
+            spec.struct and described(spec.struct),
+        )
         for name, spec in schema.specs.items()
     }
 
@@ -62,7 +78,9 @@ def test_the_quick_schemas_have_the_fields_and_defaults_of_the_imported_ones() -
     for api_key, (low, high) in ALL:
         for message_of_api in (api_message(api_key, True), api_message(api_key, False)):
             for schema in map(message_of_api.version, range(low, high + 1)):
-                assert described(schema) == described(MessageSchema(imported(schema.entity), message_of_api, ())), schema.entity
+                assert described(schema) == described(
+                    MessageSchema(imported(schema.entity), message_of_api, ())
+                ), schema.entity
 
 
 def test_loading_a_schema_generates_no_methods_and_leaves_kio_as_it_is() -> None:
@@ -80,10 +98,20 @@ def test_versions_are_those_kio_has() -> None:
 
 def test_flexible_versions_and_header_versions_are_kios() -> None:
     for api_key, (low, high) in ALL:
-        for version in sorted(set(range(low, high + 1)) & set(schema_name_map.get(API_NAMES[api_key], ()))):
-            request, response = load_request_schema(api_key, version), load_response_schema(api_key, version)
-            assert messages.has_flexible_header(api_key, version) == request.__flexible__, (api_key, version)
-            assert messages.has_flexible_header(api_key, version) == (request.__header_schema__.__version__ == 2), (api_key, version)
+        for version in sorted(
+            set(range(low, high + 1)) & set(schema_name_map.get(API_NAMES[api_key], ()))
+        ):
+            request, response = (
+                load_request_schema(api_key, version),
+                load_response_schema(api_key, version),
+            )
+            assert messages.has_flexible_header(api_key, version) == request.__flexible__, (
+                api_key,
+                version,
+            )
+            assert messages.has_flexible_header(api_key, version) == (
+                request.__header_schema__.__version__ == 2
+            ), (api_key, version)
             header = messages.encode_response_header(api_key, version, 1)
             assert len(header) == 4 + response.__header_schema__.__version__, (api_key, version)
 
@@ -101,32 +129,65 @@ TOPIC_ID = "00000000000000000000000000000007"
 @pytest.mark.parametrize(
     ("api_key", "version", "is_request", "fields", "text"),
     [
-        (18, 5, True, {"client_software_name": "a", "client_software_version": "1", "cluster_id": "c", "node_id": 7}, "0261 0231 0263 00000007 00"),
-        (42, 3, False, {"results": [{"group_id": "g", "error_code": 0, "error_message": "m"}]}, "00000000 02 0267 0000 026d 00 00"),
+        (
+            18,
+            5,
+            True,
+            {
+                "client_software_name": "a",
+                "client_software_version": "1",
+                "cluster_id": "c",
+                "node_id": 7,
+            },
+            "0261 0231 0263 00000007 00",
+        ),
+        (
+            42,
+            3,
+            False,
+            {"results": [{"group_id": "g", "error_code": 0, "error_message": "m"}]},
+            "00000000 02 0267 0000 026d 00 00",
+        ),
         (
             28,
             6,
             False,
-            {"topics": [{"topic_id": uuid.UUID(int=7), "partitions": [{"partition_index": 1, "error_code": 0}]}]},
+            {
+                "topics": [
+                    {
+                        "topic_id": uuid.UUID(int=7),
+                        "partitions": [{"partition_index": 1, "error_code": 0}],
+                    }
+                ]
+            },
             f"00000000 02 {TOPIC_ID} 02 00000001 0000 00 00 00",
         ),
         (94, 0, True, {"controller_id": 7}, "00000007 00"),
         (94, 0, False, {"error_code": 136, "error_message": None}, "00000000 0088 00 00"),
     ],
 )
-def test_messages_that_kio_lacks(api_key: int, version: int, is_request: bool, fields: dict[str, Any], text: str) -> None:
+def test_messages_that_kio_lacks(
+    api_key: int, version: int, is_request: bool, fields: dict[str, Any], text: str
+) -> None:
     """Written by hand from Kafka's schemas."""
     out = bytearray()
     api_message(api_key, is_request).version(version).write(out, fields)
     assert out.hex() == bytes.fromhex(text).hex()
 
 
-@pytest.mark.parametrize(("version", "client_id"), [(0, "client"), (0, None), (12, "käfka"), (12, ""), (12, None)])
+@pytest.mark.parametrize(
+    ("version", "client_id"), [(0, "client"), (0, None), (12, "käfka"), (12, ""), (12, None)]
+)
 def test_request_header(version: int, client_id: str | None) -> None:
     frame = messages.encode_request(ApiKey.METADATA, version, 12, client_id, {"topics": ()})
     header = messages.parse_request_header(frame)
     assert header[:4] == (ApiKey.METADATA, version, 12, client_id)
-    assert messages.decode_request(ApiKey.METADATA, version, memoryview(frame)[header.body_offset :]).topics == ()
+    assert (
+        messages.decode_request(
+            ApiKey.METADATA, version, memoryview(frame)[header.body_offset :]
+        ).topics
+        == ()
+    )
 
 
 def test_request_header_skips_tagged_fields_it_does_not_know() -> None:
@@ -153,7 +214,9 @@ def test_malformed_request_headers(frame: bytes) -> None:
 
 
 def test_an_incomplete_body_is_malformed_and_bytes_after_a_body_are_ignored() -> None:
-    body = messages.encode_request_body(ApiKey.HEARTBEAT, 4, {"group_id": "g", "generation_id": 1, "member_id": "m"})
+    body = messages.encode_request_body(
+        ApiKey.HEARTBEAT, 4, {"group_id": "g", "generation_id": 1, "member_id": "m"}
+    )
     for cut in range(len(body)):
         with pytest.raises(MalformedFrame):
             messages.decode_request(ApiKey.HEARTBEAT, 4, body[:cut])
@@ -181,11 +244,23 @@ def test_random_bytes_are_malformed_or_decoded() -> None:
 
 
 def test_fields_have_the_names_of_all_versions() -> None:
-    old = messages.decode_request(ApiKey.FIND_COORDINATOR, 0, messages.encode_request_body(ApiKey.FIND_COORDINATOR, 0, {"key": "g"}))
+    old = messages.decode_request(
+        ApiKey.FIND_COORDINATOR,
+        0,
+        messages.encode_request_body(ApiKey.FIND_COORDINATOR, 0, {"key": "g"}),
+    )
     assert (old.key, old.key_type, old.coordinator_keys) == ("g", 0, ())
-    new = messages.decode_request(ApiKey.FIND_COORDINATOR, 4, messages.encode_request_body(ApiKey.FIND_COORDINATOR, 4, {"coordinator_keys": ["g"]}))
+    new = messages.decode_request(
+        ApiKey.FIND_COORDINATOR,
+        4,
+        messages.encode_request_body(ApiKey.FIND_COORDINATOR, 4, {"coordinator_keys": ["g"]}),
+    )
     assert (new.key, new.coordinator_keys) == ("", ("g",))
-    metadata = messages.decode_request(ApiKey.METADATA, 9, messages.encode_request_body(ApiKey.METADATA, 9, {"topics": [{"name": "t"}]}))
+    metadata = messages.decode_request(
+        ApiKey.METADATA,
+        9,
+        messages.encode_request_body(ApiKey.METADATA, 9, {"topics": [{"name": "t"}]}),
+    )
     assert metadata.topics[0].topic_id == uuid.UUID(int=0)
     assert metadata.topics is not None
     with pytest.raises(AttributeError, match=r"no version of metadata\.topics has a field 'nmae'"):
@@ -201,17 +276,38 @@ def test_fields_have_the_names_of_all_versions() -> None:
         (ApiKey.JOIN_GROUP, 0, "rebalance_timeout", -1),  # The schema says -1.
     ],
 )
-def test_a_field_that_the_version_lacks_has_kafkas_default(api_key: int, version: int, field: str, default: Any) -> None:
-    request = messages.decode_request(api_key, version, messages.encode_request_body(api_key, version, {}))
+def test_a_field_that_the_version_lacks_has_kafkas_default(
+    api_key: int, version: int, field: str, default: Any
+) -> None:
+    request = messages.decode_request(
+        api_key, version, messages.encode_request_body(api_key, version, {})
+    )
     assert (getattr(request, field), type(getattr(request, field))) == (default, type(default))
 
 
 def test_encoding_drops_names_of_other_versions_and_refuses_unknown_ones() -> None:
-    response = {"throttle_time": 5, "topics": [{"name": "t", "topic_id": uuid.uuid4(), "partitions": [{"leader_epoch": 3, "leader_id": 1}]}]}
-    _, old = messages.decode_response(ApiKey.METADATA, 0, messages.encode_response(ApiKey.METADATA, 0, 1, response))
+    response = {
+        "throttle_time": 5,
+        "topics": [
+            {
+                "name": "t",
+                "topic_id": uuid.uuid4(),
+                "partitions": [{"leader_epoch": 3, "leader_id": 1}],
+            }
+        ],
+    }
+    _, old = messages.decode_response(
+        ApiKey.METADATA, 0, messages.encode_response(ApiKey.METADATA, 0, 1, response)
+    )
     assert old.topics[0].partitions[0].leader_id == 1
-    _, new = messages.decode_response(ApiKey.METADATA, 13, messages.encode_response(ApiKey.METADATA, 13, 1, response))
-    assert (new.throttle_time, new.topics[0].partitions[0].leader_epoch, new.cluster_id) == (5, 3, None)
+    _, new = messages.decode_response(
+        ApiKey.METADATA, 13, messages.encode_response(ApiKey.METADATA, 13, 1, response)
+    )
+    assert (new.throttle_time, new.topics[0].partitions[0].leader_epoch, new.cluster_id) == (
+        5,
+        3,
+        None,
+    )
     with pytest.raises(AttributeError, match="no version of metadata has a field 'topicz'"):
         messages.encode_response(ApiKey.METADATA, 13, 1, {"topicz": ()})
     with pytest.raises(AttributeError, match="has a field 'x'"):
@@ -240,14 +336,24 @@ def test_strings_are_not_longer_than_older_versions_allow() -> None:
     def body(size: int) -> bytes:
         return messages.encode_request_body(ApiKey.HEARTBEAT, 4, {"group_id": "g" * size})
 
-    assert len(messages.decode_request(ApiKey.HEARTBEAT, 4, body(STRING_BYTES_MAX)).group_id) == STRING_BYTES_MAX
+    assert (
+        len(messages.decode_request(ApiKey.HEARTBEAT, 4, body(STRING_BYTES_MAX)).group_id)
+        == STRING_BYTES_MAX
+    )
     with pytest.raises(MalformedFrame, match="a string of 32768 bytes"):
         messages.decode_request(ApiKey.HEARTBEAT, 4, body(STRING_BYTES_MAX + 1))
 
 
 def test_items_of_nested_lists_count_together() -> None:
-    topics = [{"topic": "t", "partitions": [{"partition": number, "leader_epoch": 0} for number in range(10)]}] * 10
-    body = messages.encode_request_body(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, {"replica_id": -1, "topics": topics})
+    topics = [
+        {
+            "topic": "t",
+            "partitions": [{"partition": number, "leader_epoch": 0} for number in range(10)],
+        }
+    ] * 10
+    body = messages.encode_request_body(
+        ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, {"replica_id": -1, "topics": topics}
+    )
     with mock.patch.object(messages, "ITEMS_PER_REQUEST_MAX", 110):
         assert len(messages.decode_request(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, body).topics) == 10
     with mock.patch.object(messages, "ITEMS_PER_REQUEST_MAX", 109), pytest.raises(MalformedFrame):
@@ -258,7 +364,9 @@ def test_responses_have_no_limit() -> None:
     """A response answers this node's own request, and may have a million partitions."""
     with mock.patch.object(messages, "ITEMS_PER_REQUEST_MAX", 0):
         nodes = [{"node_id": number, "host": "h", "port": 1, "rack": None} for number in range(50)]
-        body = messages.encode_response(ApiKey.METADATA, 1, 7, {"brokers": nodes, "controller_id": 1, "topics": []})
+        body = messages.encode_response(
+            ApiKey.METADATA, 1, 7, {"brokers": nodes, "controller_id": 1, "topics": []}
+        )
         assert len(messages.decode_response(ApiKey.METADATA, 1, body)[1].brokers) == 50
 
 

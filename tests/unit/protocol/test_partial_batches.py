@@ -10,10 +10,23 @@ from aiokafka.record.memory_records import MemoryRecords
 
 from raftlog.errors import CorruptMessage, MessageTooLarge
 from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import HEADER_BYTES, Record, decode_batch, encode_batch, parse_header, varint, verify
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    Record,
+    decode_batch,
+    encode_batch,
+    parse_header,
+    varint,
+    verify,
+)
 from raftlog.protocol.compression import Compression
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.protocol.partial_batches import content_of, place_records, with_records, without_records
+from raftlog.protocol.partial_batches import (
+    content_of,
+    place_records,
+    with_records,
+    without_records,
+)
 
 SIZE_BYTES_MAX = 1 << 20
 
@@ -56,14 +69,35 @@ def test_kept_records_do_not_change(compression: Compression, stamped: bool) -> 
         ]
         places = sorted(rng.sample(range(len(placed)), rng.randint(1, len(placed))))
         for horizon_ms in (None, 1_900_000_000_000):
-            left = with_records(header, content, [placed[place] for place in places], delete_horizon_ms=horizon_ms)
+            left = with_records(
+                header, content, [placed[place] for place in places], delete_horizon_ms=horizon_ms
+            )
             assert decode_batch(left) == [whole[place] for place in places]
             left_header = verify(left)
-            same = ("base_offset", "last_offset", "leader_epoch", "producer_id", "producer_epoch", "base_sequence", "last_sequence", "compression")
-            assert [getattr(left_header, name) for name in same] == [getattr(header, name) for name in same]
+            same = (
+                "base_offset",
+                "last_offset",
+                "leader_epoch",
+                "producer_id",
+                "producer_epoch",
+                "base_sequence",
+                "last_sequence",
+                "compression",
+            )
+            assert [getattr(left_header, name) for name in same] == [
+                getattr(header, name) for name in same
+            ]
             assert left_header.delete_horizon_ms == horizon_ms
-            assert left_header.max_timestamp_ms == (header.max_timestamp_ms if stamped else max(whole[place].timestamp_ms for place in places))
-            again = list(place_records(left_header, content_of(left_header, left, size_bytes_max=SIZE_BYTES_MAX)))
+            assert left_header.max_timestamp_ms == (
+                header.max_timestamp_ms
+                if stamped
+                else max(whole[place].timestamp_ms for place in places)
+            )
+            again = list(
+                place_records(
+                    left_header, content_of(left_header, left, size_bytes_max=SIZE_BYTES_MAX)
+                )
+            )
             assert [record.offset for record in again] == [whole[place].offset for place in places]
 
 
@@ -74,17 +108,42 @@ def test_an_empty_batch_keeps_all_but_its_records() -> None:
     left = verify(empty)
     assert len(empty) == HEADER_BYTES
     assert decode_batch(empty) == []
-    assert (left.base_offset, left.end_offset, left.leader_epoch, left.last_sequence) == (40, 45, 3, 14)
-    assert (left.max_timestamp_ms, left.record_count, left.compression, left.base_timestamp_ms) == (header.max_timestamp_ms, 0, 0, -1)
+    assert (left.base_offset, left.end_offset, left.leader_epoch, left.last_sequence) == (
+        40,
+        45,
+        3,
+        14,
+    )
+    assert (left.max_timestamp_ms, left.record_count, left.compression, left.base_timestamp_ms) == (
+        header.max_timestamp_ms,
+        0,
+        0,
+        -1,
+    )
 
 
 def test_an_empty_end_marker_is_an_ordinary_batch_that_aiokafka_reads() -> None:
     marker = encode_end_marker(8, 1, committed=True, coordinator_epoch=2, timestamp_ms=5)
     empty = without_records(parse_header(marker)._replace(base_offset=40, leader_epoch=3))
     left = verify(empty)
-    assert (left.base_offset, left.end_offset, left.leader_epoch, left.producer_id, left.is_control) == (40, 41, 3, -1, False)
+    assert (
+        left.base_offset,
+        left.end_offset,
+        left.leader_epoch,
+        left.producer_id,
+        left.is_control,
+    ) == (40, 41, 3, -1, False)
     batches = empty + encode_batch([Record(41, 5, b"k", b"v")], base_offset=41)
-    reader = PartitionRecords(TopicPartition("t", 0), MemoryRecords(batches), [(8, 30)], 40, None, None, True, READ_COMMITTED)
+    reader = PartitionRecords(
+        TopicPartition("t", 0),
+        MemoryRecords(batches),
+        [(8, 30)],
+        40,
+        None,
+        None,
+        True,
+        READ_COMMITTED,
+    )
     assert [record.offset for record in reader] == [41]
 
 
@@ -92,7 +151,12 @@ def test_unreadable_batches_are_refused() -> None:
     batch = encode_batch(random_records(random.Random(2), 3))
     header = parse_header(batch)
     content = content_of(header, batch, size_bytes_max=SIZE_BYTES_MAX)
-    for damaged in (content[:-1], b"\x7f" + content[1:], b"", content[:1] + b"\xff" * (len(content) - 1)):
+    for damaged in (
+        content[:-1],
+        b"\x7f" + content[1:],
+        b"",
+        content[:1] + b"\xff" * (len(content) - 1),
+    ):
         with pytest.raises(CorruptMessage):
             list(place_records(header, damaged))
     with pytest.raises(CorruptMessage):  # An offset above the batch's last offset.
@@ -104,7 +168,17 @@ def test_unreadable_batches_are_refused() -> None:
 
 @pytest.mark.parametrize("key_bytes", [2**62, 2**63, 2**68])
 def test_a_huge_length_of_a_key_is_malformed(key_bytes: int) -> None:
-    """In compiled code, an index that does not fit into 64 bits raises another error than in Python."""
-    body = bytes(3) + bytes(0x80 | (2 * key_bytes >> shift) & 0x7F for shift in range(0, 63, 7)) + bytes([2 * key_bytes >> 63, 0, 0])
+    """In compiled code, an index that does not fit into 64 bits raises another error than in
+    Python.
+    """
+    body = (
+        bytes(3)
+        + bytes(0x80 | (2 * key_bytes >> shift) & 0x7F for shift in range(0, 63, 7))
+        + bytes([2 * key_bytes >> 63, 0, 0])
+    )
     with pytest.raises(CorruptMessage):
-        list(place_records(parse_header(encode_batch([Record(0, 1, None, b"x")])), varint(len(body)) + body))
+        list(
+            place_records(
+                parse_header(encode_batch([Record(0, 1, None, b"x")])), varint(len(body)) + body
+            )
+        )

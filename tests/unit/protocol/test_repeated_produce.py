@@ -13,7 +13,13 @@ from raftlog.protocol.batches import Record, encode_batch, sole_batch, validate
 from raftlog.protocol.checksum import crc32c
 from raftlog.protocol.frames import frame_prefix
 from raftlog.protocol.messages import ApiKey, encode_request, parse_request_header
-from raftlog.protocol.produce import ProducedPartition, RepeatedRequest, RepeatedResponse, encode_produce_response, parse_produce_request
+from raftlog.protocol.produce import (
+    ProducedPartition,
+    RepeatedRequest,
+    RepeatedResponse,
+    encode_produce_response,
+    parse_produce_request,
+)
 
 TOPIC_ID = uuid.UUID(int=77)
 VERSIONS = range(7, 14)
@@ -24,8 +30,15 @@ def request_of(version: int, correlation_id: int, sizes: list[int], first_index:
     batches = [encode_batch([Record(0, 1, None, b"x" * size)]) for size in sizes]
     topics: list[Any] = []
     for number in range(2):
-        name = {"topic_id": uuid.UUID(int=number + 1)} if version >= 13 else {"name": f"topic-{number}"}
-        partitions = [{"index": index, "records": records} for index, records in enumerate(batches[number::2], first_index)]
+        name = (
+            {"topic_id": uuid.UUID(int=number + 1)}
+            if version >= 13
+            else {"name": f"topic-{number}"}
+        )
+        partitions = [
+            {"index": index, "records": records}
+            for index, records in enumerate(batches[number::2], first_index)
+        ]
         topics.append({**name, "partition_data": partitions})
     fields = {"transactional_id": None, "acks": -1, "timeout": 1000, "topic_data": topics}
     return encode_request(ApiKey.PRODUCE, version, correlation_id, "client", fields)
@@ -33,7 +46,12 @@ def request_of(version: int, correlation_id: int, sizes: list[int], first_index:
 
 def remembered(frame: bytes, version: int) -> RepeatedRequest:
     offset = parse_request_header(frame).body_offset
-    return RepeatedRequest(memoryview(frame), offset, version, parse_produce_request(memoryview(frame)[offset:], version))
+    return RepeatedRequest(
+        memoryview(frame),
+        offset,
+        version,
+        parse_produce_request(memoryview(frame)[offset:], version),
+    )
 
 
 def found_in(repeated: RepeatedRequest, frame: bytes) -> tuple[int, list[tuple[int, bytes]]] | None:
@@ -50,7 +68,10 @@ def test_finds_what_the_parser_finds(version: int, batches: int) -> None:
         sizes = [rng.choice((0, 50, 60, 70, 200, 16_300, 16_400, 40_000)) for _ in range(batches)]
         frame = request_of(version, number, sizes, first_index=rng.randrange(-1, 100_000))
         body = memoryview(frame)[parse_request_header(frame).body_offset :]
-        assert found_in(repeated, frame) == (number, [item for _, items in parse_produce_request(body, version).topics for item in items])
+        assert found_in(repeated, frame) == (
+            number,
+            [item for _, items in parse_produce_request(body, version).topics for item in items],
+        )
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -66,7 +87,9 @@ def test_a_request_with_another_constant_byte_is_not_taken(version: int) -> None
         found = found_in(repeated, bytes(changed))
         if found is not None:  # The change is in the correlation id, in an index or in the records.
             assert found != before
-            assert [len(records) for _, records in found[1]] == [len(records) for _, records in before[1]]
+            assert [len(records) for _, records in found[1]] == [
+                len(records) for _, records in before[1]
+            ]
     assert all(repeated.find_records(frame[:end]) is None for end in range(len(frame)))
     assert repeated.find_records(frame + b"\0") is None
 
@@ -77,14 +100,22 @@ def test_the_response_is_the_encoder_s(version: int) -> None:
     outcomes = [(4, 10, 0), (2, 2**40, 7), (9, 0, 0)]
     produced = [ProducedPartition(index, 0, first, -1, start) for index, first, start in outcomes]
     expected = encode_produce_response(version, 123, [(topic, produced[:2]), (topic, produced[2:])])
-    assert RepeatedResponse(version, [(topic, 2), (topic, 1)]).encode(123, outcomes) == frame_prefix([expected]) + expected
+    assert (
+        RepeatedResponse(version, [(topic, 2), (topic, 1)]).encode(123, outcomes)
+        == frame_prefix([expected]) + expected
+    )
     expected = encode_produce_response(version, 123, [(topic, produced[1:2])])
-    assert RepeatedResponse(version, [(topic, 1)]).encode_one(123, *outcomes[1]) == frame_prefix([expected]) + expected
+    assert (
+        RepeatedResponse(version, [(topic, 1)]).encode_one(123, *outcomes[1])
+        == frame_prefix([expected]) + expected
+    )
 
 
 def test_a_sole_batch_is_one_that_validate_accepts() -> None:
     rng = random.Random(5)
-    batch = encode_batch([Record(0, 1, b"k", b"value")] * 3, producer_id=7, producer_epoch=0, base_sequence=4)
+    batch = encode_batch(
+        [Record(0, 1, b"k", b"value")] * 3, producer_id=7, producer_epoch=0, base_sequence=4
+    )
     for _ in range(500):
         changed = bytearray(batch)
         changed[rng.randrange(len(batch))] ^= 1 << rng.randrange(8)
@@ -96,4 +127,6 @@ def test_a_sole_batch_is_one_that_validate_accepts() -> None:
             headers = validate(changed, batch_bytes_max=1 << 20)
         except Exception:
             headers = []
-        assert sole_batch(b"ab" + changed + b"c", 2, 2 + len(changed)) == ((headers[0], changed[21:]) if len(headers) == 1 else None)
+        assert sole_batch(b"ab" + changed + b"c", 2, 2 + len(changed)) == (
+            (headers[0], changed[21:]) if len(headers) == 1 else None
+        )

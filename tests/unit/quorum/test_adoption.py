@@ -1,4 +1,8 @@
-"""Logs of Apache Kafka's controllers. All voters give an entry the same index, whatever snapshots they have, and after a crash at any point."""
+"""Logs of Apache Kafka's controllers.
+
+All voters give an entry the same index, whatever snapshots they have, and after a crash at any
+point.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,8 @@ from raftlog.testing.simulation.memory_files import MemoryFiles
 
 DIRECTORY = "/d/__cluster_metadata-0"
 STATE = b'{"clusterId":"","leaderId":2,"leaderEpoch":9,"votedId":-1,"appliedOffset":0,"currentVoters":[{"voterId":1}],"data_version":0}'
-SIZES = [(5, 1), (5, 4), (5, 3), (7, 1), (7, 5), (7, 2)]  # The epoch and the number of records of each batch. The first of an epoch is its leader's.
+# The epoch and the number of records of each batch. The first of an epoch is its leader's.
+SIZES = [(5, 1), (5, 4), (5, 3), (7, 1), (7, 5), (7, 2)]
 
 
 class PowerCut(Exception):
@@ -32,39 +37,72 @@ def kafkas_batches(*, by_kafka_from: int = 0) -> list[tuple[int, bytes]]:
     for epoch, count in SIZES:
         is_first = epoch not in epochs
         epochs.add(epoch)
-        records = [Record(offset + delta, 5, None, b"%d" % (offset + delta)) for delta in range(count)]
+        records = [
+            Record(offset + delta, 5, None, b"%d" % (offset + delta)) for delta in range(count)
+        ]
         if is_first:
             voters = [{"voter_id": 1}, {"voter_id": 2}]
             change = bytearray()
-            fields = {"leader_id": 2, "voters": voters, "granting_voters": voters if epoch >= by_kafka_from else ()}
+            fields = {
+                "leader_id": 2,
+                "voters": voters,
+                "granting_voters": voters if epoch >= by_kafka_from else (),
+            }
             data_message("leader_change_message").version(0).write(change, fields)
-            records = [Record(offset, 5, control_record_key(ControlType.LEADER_CHANGE), bytes(change))]
-        batches.append((offset, encode_batch(records, base_offset=offset, leader_epoch=epoch, control=is_first)))
+            records = [
+                Record(offset, 5, control_record_key(ControlType.LEADER_CHANGE), bytes(change))
+            ]
+        batches.append(
+            (
+                offset,
+                encode_batch(records, base_offset=offset, leader_epoch=epoch, control=is_first),
+            )
+        )
         offset += count
     return batches
 
 
-def directory(files: MemoryFiles, *, snapshot: SnapshotId | None, start: int = 0, index: int | None = None, by_kafka_from: int = 0) -> None:
+def directory(
+    files: MemoryFiles,
+    *,
+    snapshot: SnapshotId | None,
+    start: int = 0,
+    index: int | None = None,
+    by_kafka_from: int = 0,
+) -> None:
     files.make_directory(DIRECTORY)
     files.replace(f"{DIRECTORY}/quorum-state", STATE)
     if snapshot is not None:
-        content = b"".join(encode_snapshot([b"s"], epoch=snapshot.epoch, index=index, last_contained_ms=3, now_ms=4))
+        content = b"".join(
+            encode_snapshot(
+                [b"s"], epoch=snapshot.epoch, index=index, last_contained_ms=3, now_ms=4
+            )
+        )
         files.replace(f"{DIRECTORY}/{snapshot}.checkpoint", content)
-    batches = [(offset, batch) for offset, batch in kafkas_batches(by_kafka_from=by_kafka_from) if offset >= start]
+    batches = [
+        (offset, batch)
+        for offset, batch in kafkas_batches(by_kafka_from=by_kafka_from)
+        if offset >= start
+    ]
     files.replace(f"{DIRECTORY}/{segment_name(start)}", b"".join(batch for _, batch in batches))
     files.replace(f"{DIRECTORY}/{start:020d}.index", b"stale")
     files.replace(f"{DIRECTORY}/leader-epoch-checkpoint", b"stale")
 
 
 def opened(files: MemoryFiles) -> dict[int, tuple[int, int, bytes | None]]:
-    """Adopt and open the log. Return Raft's index, the term and the value of each record by its offset."""
+    """Adopt and open the log.
+
+    Return Raft's index, the term and the value of each record by its offset.
+    """
     at_once(adopt_log(files, DIRECTORY))
     store = SnapshotStore(files, DIRECTORY)
     content = store.open()
     assert content is None or content.records == [b"s"]
     journal = Journal(files, DIRECTORY, node_id=1, voters=VoterSet.of([1, 2, 3]), wall_ms=lambda: 1)
     at_once(journal.open(store.latest))
-    assert (journal.term, journal.voted_for) == (9, 2), "the leader that Kafka knew has this node's vote"
+    assert (journal.term, journal.voted_for) == (9, 2), (
+        "the leader that Kafka knew has this node's vote"
+    )
     found = {}
     for command, index, term in journal.entries:
         if command:
@@ -79,7 +117,11 @@ CASES = {
     "the snapshot of a new cluster": {"snapshot": SnapshotId(0, 0)},
     "a snapshot of Kafka": {"snapshot": SnapshotId(8, 5)},
     "a later one, and a shorter log": {"snapshot": SnapshotId(9, 7), "start": 8},
-    "a snapshot of raftlog from before": {"snapshot": SnapshotId(5, 5), "index": 3, "by_kafka_from": 7},
+    "a snapshot of raftlog from before": {
+        "snapshot": SnapshotId(5, 5),
+        "index": 3,
+        "by_kafka_from": 7,
+    },
 }
 
 

@@ -53,7 +53,9 @@ def test_a_reconnected_voter_does_not_depose_a_running_leader() -> None:
 
 
 @pytest.mark.parametrize("late_s", [ELECTION_S_MAX, ASLEEP_S])
-def test_a_resumed_voter_without_a_leader_starts_an_election_after_one_more_timeout(late_s: float) -> None:
+def test_a_resumed_voter_without_a_leader_starts_an_election_after_one_more_timeout(
+    late_s: float,
+) -> None:
     """This holds however late the voter runs: a slow machine must still get a leader."""
     bench = led()
     bench.voters[3].turn()

@@ -1,4 +1,6 @@
-"""PreVote: a voter that can't win leaves the others their leader, and one that can win is not held up."""
+"""PreVote: a voter that can't win leaves the others their leader, and one that can win is not held
+up.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,10 @@ from voter_bench import Bench, Sent, led
 def ask(bench: Bench, node_id: int) -> None:
     """Let the voter's election timeout end."""
     voter = bench.voters[node_id]
-    while not any(sent.sender == node_id and sent.message["type"] in ("pre_vote", "request_vote") for sent in bench.sent):
+    while not any(
+        sent.sender == node_id and sent.message["type"] in ("pre_vote", "request_vote")
+        for sent in bench.sent
+    ):
         voter.raft.hasten_election(delay_s=-0.001)  # The first one after a pause is put off.
         voter.turn()
 
@@ -54,7 +59,9 @@ def test_a_closed_connection_to_the_leader_counts_at_once() -> None:
 def test_a_voter_in_a_later_term_joins_again() -> None:
     """It can't follow a leader of an older term any more. One election brings all to one term."""
     bench = led()
-    bench.voters[3].receive(2, {"type": "request_vote", "term": 9, "last_log_index": 0, "last_log_term": 0})
+    bench.voters[3].receive(
+        2, {"type": "request_vote", "term": 9, "last_log_index": 0, "last_log_term": 0}
+    )
     assert bench.voters[3].raft.term == 9
     ask(bench, 3)
     bench.run()
@@ -70,7 +77,9 @@ def test_voters_of_the_first_release_are_not_asked(old: tuple[int, ...]) -> None
         bench.voters[3].disconnected(peer, hasten_s=None)
         bench.voters[3].connected(peer, hasten_s=None, version=0)
     ask(bench, 3)
-    assert {sent.receiver for sent in bench.sent if sent.message["type"] == "pre_vote"}.isdisjoint(old)
+    assert {sent.receiver for sent in bench.sent if sent.message["type"] == "pre_vote"}.isdisjoint(
+        old
+    )
     bench.run()
     assert bench.voters[3].raft.is_leader
 

@@ -1,4 +1,7 @@
-"""Controllers of the first release, c3a7cdd, and of this one work in one quorum. The bytes were written by the first release."""
+"""Controllers of the first release, c3a7cdd, and of this one work in one quorum.
+
+The bytes were written by the first release.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +31,22 @@ FRAMES: list[tuple[Message, str]] = [
             "prevLogTerm": 6,
             "entries": [(b"\x01no-op", 42, 7), (b"\x00records", 43, 7)],
         },
-        "0000000000000005000000000000000303000000000000000700000000000000280000000000000029000000000000000600000002000000000000000700000006016e6f2d6f70000000000000000700000008007265636f726473",
+        (
+            "0000000000000005000000000000000303000000000000000700000000000000280000000000000029000000000000000600000002000000000000000700000006016e6f2d6f70000000000000000700000008007265636f726473"
+        ),
     ),
     (
-        {"type": "append_entries", "term": 7, "commit_index": 40, "prevLogIdx": None, "prevLogTerm": None, "entries": []},
-        "000000000000000500000000000000040300000000000000070000000000000028ffffffffffffffffffffffffffffffff00000000",
+        {
+            "type": "append_entries",
+            "term": 7,
+            "commit_index": 40,
+            "prevLogIdx": None,
+            "prevLogTerm": None,
+            "entries": [],
+        },
+        (
+            "000000000000000500000000000000040300000000000000070000000000000028ffffffffffffffffffffffffffffffff00000000"
+        ),
     ),
     (
         {"type": "append_entries", "term": 7, "commit_index": 40, "serialized": None},
@@ -43,8 +57,19 @@ FRAMES: list[tuple[Message, str]] = [
         "00000000000000050000000000000006050000000000000007000000000000002c0001",
     ),
     (
-        {"type": "snapshot_chunk", "term": 7, "end_offset": 90, "epoch": 6, "index": 30, "position": 5, "total_bytes": 100, "data": b"chunk"},
-        "00000000000000050000000000000007060000000000000007000000000000005a0000000000000006000000000000001e00000000000000050000000000000064000000056368756e6b",
+        {
+            "type": "snapshot_chunk",
+            "term": 7,
+            "end_offset": 90,
+            "epoch": 6,
+            "index": 30,
+            "position": 5,
+            "total_bytes": 100,
+            "data": b"chunk",
+        },
+        (
+            "00000000000000050000000000000007060000000000000007000000000000005a0000000000000006000000000000001e00000000000000050000000000000064000000056368756e6b"
+        ),
     ),
     (
         {"type": "snapshot_progress", "term": 7, "end_offset": 90, "position": 10},
@@ -52,7 +77,10 @@ FRAMES: list[tuple[Message, str]] = [
     ),
     ({"type": "keepalive"}, "0000000000000005000000000000000908"),
     ({"type": "confirm", "term": 7}, "0000000000000005000000000000000a090000000000000007"),
-    ({"type": "confirmed", "term": 7, "last_index": 43}, "0000000000000005000000000000000b0a0000000000000007000000000000002b"),
+    (
+        {"type": "confirmed", "term": 7, "last_index": 43},
+        "0000000000000005000000000000000b0a0000000000000007000000000000002b",
+    ),
 ]
 HELLO = bytes.fromhex(
     "000000030000000100000000000000050000000000000000000000000000000300000000000000000000000000000000000163"
@@ -63,7 +91,13 @@ WELCOME_OF_1 = bytes.fromhex("00000000000000000000000000000000000100")
 def handshake(node_id: int) -> Handshake:
     identity = VoterIdentity(MemoryFiles(), "/m")
     identity.open(random.Random(node_id))
-    return Handshake(cluster_id="c", node_id=node_id, voters=lambda: VoterSet.of({1, 2, 3}), identity=identity, on_loss=lambda: None)
+    return Handshake(
+        cluster_id="c",
+        node_id=node_id,
+        voters=lambda: VoterSet.of({1, 2, 3}),
+        identity=identity,
+        on_loss=lambda: None,
+    )
 
 
 def test_all_messages_of_the_first_release_have_the_same_bytes() -> None:

@@ -1,4 +1,6 @@
-"""Each guard with the case that needs it: with the guard nothing happens, without it an invariant breaks."""
+"""Each guard with the case that needs it: with the guard nothing happens, without it an invariant
+breaks.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +58,9 @@ def test_sync_first(guarded: bool) -> None:
 
 @both
 def test_snapshot_commit_clamped(guarded: bool) -> None:
-    """The leader's commit index says nothing about a follower's log that does not match the leader's."""
+    """The leader's commit index says nothing about a follower's log that does not match the
+    leader's.
+    """
     bench = Bench(3, guards=Guards(snapshot_commit_clamped=guarded))
     bench.elect(1)
     bench.propose(1, b"never committed")
@@ -64,7 +68,9 @@ def test_snapshot_commit_clamped(guarded: bool) -> None:
     bench.sent.clear()
     assert bench.voters[2].journal.last_index == 3
     later = bench.voters[2].raft.term + 1
-    bench.deliver(Sent(3, 2, {"type": "append_entries", "term": later, "commit_index": 9, "serialized": None}))
+    bench.deliver(
+        Sent(3, 2, {"type": "append_entries", "term": later, "commit_index": 9, "serialized": None})
+    )
     assert (b"never committed" in bench.values[2].records) == (not guarded)
 
 
@@ -80,17 +86,32 @@ def test_snapshot_newer_only(guarded: bool) -> None:
     answers = bench.propose(1, b"b", b"c")
     bench.run()
     assert len(answers) == 2
-    data = b"".join(encode_snapshot([b"a"], epoch=epoch, index=index, last_contained_ms=0, now_ms=0))
-    chunk = {"type": "snapshot_chunk", "term": epoch, "end_offset": end_offset, "epoch": epoch, "index": index, "position": 0}
+    data = b"".join(
+        encode_snapshot([b"a"], epoch=epoch, index=index, last_contained_ms=0, now_ms=0)
+    )
+    chunk = {
+        "type": "snapshot_chunk",
+        "term": epoch,
+        "end_offset": end_offset,
+        "epoch": epoch,
+        "index": index,
+        "position": 0,
+    }
     bench.deliver(Sent(1, 2, {**chunk, "total_bytes": len(data), "data": data}))
-    kept = bench.voters[2].journal.last_index == index + 2 and bench.values[2].records == [b"a", b"b", b"c"]
+    kept = bench.voters[2].journal.last_index == index + 2 and bench.values[2].records == [
+        b"a",
+        b"b",
+        b"c",
+    ]
     assert kept == guarded
 
 
 @both
 def test_snapshot_durable_first(guarded: bool) -> None:
     """After a power loss, all entries must be in the new snapshot or still in the log."""
-    bench = Bench(1, guards=Guards(snapshot_durable_first=guarded), snapshot_bytes=300, segment_bytes=100)
+    bench = Bench(
+        1, guards=Guards(snapshot_durable_first=guarded), snapshot_bytes=300, segment_bytes=100
+    )
     bench.voters[1].turn()
     answers: list[Any] = []
     for number in range(8):
@@ -103,7 +124,10 @@ def test_snapshot_durable_first(guarded: bool) -> None:
         copy = pickle.loads(pickle.dumps(_without_hook(bench.files[1])))
         copy.crash(random.Random(seed))
         survived.append(_values_after_restart(copy))
-    assert all(values == [b"value %d" % number for number in range(8)] for values in survived) == guarded
+    assert (
+        all(values == [b"value %d" % number for number in range(8)] for values in survived)
+        == guarded
+    )
 
 
 def _without_hook(files: Any) -> Any:
@@ -125,12 +149,16 @@ def _values_after_restart(files: Any) -> list[bytes] | None:
 @both
 def test_reconciled_first(guarded: bool) -> None:
     """After a snapshot the log still has older entries. It must not be cleared because of them."""
-    bench = Bench(1, guards=Guards(reconciled_first=guarded), snapshot_bytes=300, segment_bytes=10**6)
+    bench = Bench(
+        1, guards=Guards(reconciled_first=guarded), snapshot_bytes=300, segment_bytes=10**6
+    )
     bench.voters[1].turn()
     for number in range(8):
         bench.propose(1, b"value %d" % number)
         bench.voters[1].turn()
-    assert bench.voters[1].journal.start_offset == 0 and bench.voters[1].snapshots.latest is not None
+    assert (
+        bench.voters[1].journal.start_offset == 0 and bench.voters[1].snapshots.latest is not None
+    )
     bench.start(1).turn()
     assert (len(bench.values[1].records) == 8) == guarded
 
@@ -152,7 +180,10 @@ def test_append_sanitized(guarded: bool) -> None:
 
 @both
 def test_answers_carry_term(guarded: bool) -> None:
-    """A response to the leader's first term arrives in its third. Without the guard an entry commits with two copies of five."""
+    """A response to the leader's first term arrives in its third.
+
+    Without the guard an entry commits with two copies of five.
+    """
     bench = Bench(5, guards=Guards(answers_carry_term=guarded))
     bench.elect(1)
     bench.run()
@@ -161,7 +192,9 @@ def test_answers_carry_term(guarded: bool) -> None:
     bench.run({1, 2}, keep=lambda sent: sent.message["type"] == "next_node_idx")
     late = [sent for sent in bench.sent if sent.message["success"]]
     bench.sent.clear()
-    assert {sent.sender for sent in late} == {2} and all(sent.message["term"] == first_term for sent in late)
+    assert {sent.sender for sent in late} == {2} and all(
+        sent.message["term"] == first_term for sent in late
+    )
     bench.elect(4, by={3, 5})
     bench.heartbeat(4)
     bench.run()
@@ -176,7 +209,9 @@ def test_answers_carry_term(guarded: bool) -> None:
 
 @both
 def test_conflict_backoff_in_one_step(guarded: bool) -> None:
-    """A follower with a long diverging log returns its commit index at once, instead of going back one entry at a time."""
+    """A follower with a long diverging log returns its commit index at once, instead of going back
+    one entry at a time.
+    """
     bench = Bench(3, guards=Guards(conflict_backoff=guarded))
     bench.elect(1)
     bench.run()
@@ -203,7 +238,12 @@ def test_commands_checked_nothing_is_unpickled(guarded: bool) -> None:
     bench.run()
     journal = bench.voters[2].journal
     entry = pickle.dumps((_Bomb(),), protocol=2)
-    base = {"type": "append_entries", "term": bench.voters[2].raft.term, "commit_index": 0, "entries": []}
+    base = {
+        "type": "append_entries",
+        "term": bench.voters[2].raft.term,
+        "commit_index": 0,
+        "entries": [],
+    }
     place = {"prevLogIdx": journal.last_index, "prevLogTerm": journal.entries[-1][2]}
     start = {**base, **place, "transmission": "start", "data": entry[:5]}
     finish = {**base, **place, "transmission": "finish", "data": entry[5:]}
@@ -237,22 +277,32 @@ def test_commands_checked_nothing_is_forwarded(guarded: bool) -> None:
     bench.elect(1)
     bench.run()
     answers: list[Any] = []
-    bench.voters[1].propose([b"decided by 1"], epoch=bench.voters[1].raft.term, answer=answers.append)
+    bench.voters[1].propose(
+        [b"decided by 1"], epoch=bench.voters[1].raft.term, answer=answers.append
+    )
     later = bench.voters[1].raft.term + 1
-    bench.voters[1].receive(2, {"type": "append_entries", "term": later, "commit_index": 0, "serialized": None})
+    bench.voters[1].receive(
+        2, {"type": "append_entries", "term": later, "commit_index": 0, "serialized": None}
+    )
     forwarded = []
     if guarded:
         bench.voters[1].turn()
     else:
         bench.voters[1].engine.tick()
-        forwarded = [message for _, message in bench.voters[1].raft.take_outgoing() if message["type"] == "apply_command"]
+        forwarded = [
+            message
+            for _, message in bench.voters[1].raft.take_outgoing()
+            if message["type"] == "apply_command"
+        ]
     assert bool(forwarded) == (not guarded)
     assert not guarded or isinstance(answers[0], NotController)
 
 
 @both
 def test_own_epoch_only(guarded: bool) -> None:
-    """A command decided in one epoch has no effect in another one, on any voter and after any restart."""
+    """A command decided in one epoch has no effect in another one, on any voter and after any
+    restart.
+    """
     bench = Bench(3, guards=Guards(own_epoch_only=guarded))
     bench.elect(1)
     bench.run()
@@ -268,7 +318,15 @@ def test_own_epoch_only(guarded: bool) -> None:
     bench.run()
     for node_id in bench.voters:
         assert (b"stale" in bench.values[node_id].records) == (not guarded)
-    assert len({bench.voters[node_id].journal.read(0, end_offset=100, size_bytes_max=10**6) for node_id in bench.voters}) == 1
+    assert (
+        len(
+            {
+                bench.voters[node_id].journal.read(0, end_offset=100, size_bytes_max=10**6)
+                for node_id in bench.voters
+            }
+        )
+        == 1
+    )
     assert len(results) == 1
 
 
@@ -296,6 +354,8 @@ def test_frames_are_accepted_in_order_and_once() -> None:
     assert receiver.decode(frames[0]) == {"type": "response_vote", "term": 0}
     assert receiver.decode(frames[0]) is None
     assert receiver.decode(frames[1]) is not None
-    assert receiver.decode(FrameSender(2).encode({"type": "response_vote", "term": 9})) is None, "a frame of another connection must be ignored"
+    assert receiver.decode(FrameSender(2).encode({"type": "response_vote", "term": 9})) is None, (
+        "a frame of another connection must be ignored"
+    )
     with pytest.raises(MalformedMessage, match="frame 4 came after frame 2"):
         receiver.decode(frames[3])

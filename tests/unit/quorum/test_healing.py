@@ -30,7 +30,10 @@ THREE = VoterSet.of([1, 2, 3])
 
 
 def killed(voters: VoterSet = THREE) -> MemoryFiles:
-    """Return the disk of a voter whose process has died. Its log has epochs with 4, 1 and 3 entries."""
+    """Return the disk of a voter whose process has died.
+
+    Its log has epochs with 4, 1 and 3 entries.
+    """
     files = MemoryFiles()
     VoterIdentity(files, DIRECTORY).open(random.Random(1))
     journal = Journal(files, DIRECTORY, node_id=1, voters=voters, wall_ms=lambda: 1)
@@ -50,7 +53,9 @@ def surveyed(files: MemoryFiles) -> Survey:
 
 
 def heal(files: MemoryFiles, voters: VoterSet = THREE) -> None:
-    healing = Healing(files, DIRECTORY, node_id=1, listed=voters, rng=random.Random(2), wall_ms=lambda: 5)
+    healing = Healing(
+        files, DIRECTORY, node_id=1, listed=voters, rng=random.Random(2), wall_ms=lambda: 5
+    )
     at_once(healing.run(data_directory="/d"))
 
 
@@ -60,7 +65,14 @@ def flipped(content: bytes, bit: int) -> bytes:
 
 def add_snapshot(files: MemoryFiles, end_offset: int, epoch: int) -> str:
     path = f"{DIRECTORY}/{SnapshotId(end_offset, epoch)}.checkpoint"
-    files.replace(path, b"".join(encode_snapshot([b"s"], epoch=epoch, index=5, last_contained_ms=0, now_ms=0, end_offset=end_offset)))
+    files.replace(
+        path,
+        b"".join(
+            encode_snapshot(
+                [b"s"], epoch=epoch, index=5, last_contained_ms=0, now_ms=0, end_offset=end_offset
+            )
+        ),
+    )
     return path
 
 
@@ -72,7 +84,10 @@ def test_each_flipped_bit_of_a_segment_or_snapshot_is_corrected(step: int) -> No
         for bit in range(0, 8 * len(content), step):
             files.replace(path, flipped(content, bit))
             found = surveyed(files)
-            assert ([repair.content for repair in found.repairs], found.losses) == ([content], []), (path, bit)
+            assert ([repair.content for repair in found.repairs], found.losses) == (
+                [content],
+                [],
+            ), (path, bit)
         files.replace(path, content)
 
 
@@ -86,8 +101,14 @@ def test_a_torn_write_is_no_damage_but_a_synced_entry_that_is_cut_is() -> None:
         assert "but had entries up to offset 13" in str(surveyed(files).lost_entries)
 
 
-def test_the_files_of_an_earlier_release_are_checked_as_far_as_they_allow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal_module, "encode_leader_change", lambda leader, voters, epoch: encode_leader_change(leader, voters))
+def test_the_files_of_an_earlier_release_are_checked_as_far_as_they_allow(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(
+        journal_module,
+        "encode_leader_change",
+        lambda leader, voters, epoch: encode_leader_change(leader, voters),
+    )
     files = killed()
     state = json.loads(files.read(f"{DIRECTORY}/quorum-state"))
     del state["crc32c"]
@@ -95,7 +116,9 @@ def test_the_files_of_an_earlier_release_are_checked_as_far_as_they_allow(monkey
     content = files.read(SEGMENT)
     positions = [position for position, _ in iterate_headers(content)]
     files.replace(SEGMENT, content[: positions[-1]])
-    assert not surveyed(files).losses, "that release has truncated the log, and has left the mark as it was"
+    assert not surveyed(files).losses, (
+        "that release has truncated the log, and has left the mark as it was"
+    )
     files.replace(SEGMENT, flipped(content, 8 * (positions[1] + 15) + 1))
     assert [repair.content for repair in surveyed(files).repairs] == [content]
     files.replace(SEGMENT, content[: positions[-2]] + bytes(40) + content[positions[-2] + 40 :])
@@ -113,17 +136,28 @@ def test_damage_before_a_snapshot_and_a_snapshot_that_the_log_covers_lose_nothin
     files.replace(SEGMENT, bytes(100) + content[100:])
     heal(files)
     found = surveyed(files)
-    assert (found.end_offset, found.repairs, found.losses, found.has_lost_log) == (13, [], [], False)
+    assert (found.end_offset, found.repairs, found.losses, found.has_lost_log) == (
+        13,
+        [],
+        [],
+        False,
+    )
 
 
 def test_a_snapshot_with_the_content_of_an_older_one_is_damaged() -> None:
     files = killed()
     files.replace(add_snapshot(files, 7, 1), files.read(add_snapshot(files, 3, 1)))
-    assert [repair.damage.reason for repair in surveyed(files).repairs] == ["it has the content of another snapshot"]
+    assert [repair.damage.reason for repair in surveyed(files).repairs] == [
+        "it has the content of another snapshot"
+    ]
 
 
-@pytest.mark.parametrize(("voters", "is_set_aside"), [([1], False), ([1, 2], True), ([1, 2, 3], False)])
-def test_only_one_of_two_voters_gives_up_its_log_with_its_id(voters: list[int], is_set_aside: bool) -> None:
+@pytest.mark.parametrize(
+    ("voters", "is_set_aside"), [([1], False), ([1, 2], True), ([1, 2, 3], False)]
+)
+def test_only_one_of_two_voters_gives_up_its_log_with_its_id(
+    voters: list[int], is_set_aside: bool
+) -> None:
     files = killed(VoterSet.of(voters))
     files.remove(f"{DIRECTORY}/raftlog-voters.json")
     heal(files, VoterSet.of(voters))
@@ -146,7 +180,9 @@ def test_a_power_loss_at_each_step_of_setting_a_log_aside() -> None:
     for last in itertools.count():
         files, steps = copy.deepcopy(damaged), itertools.count()
 
-        def fail(operation: str, path: str, steps: itertools.count[int] = steps, last: int = last) -> None:
+        def fail(
+            operation: str, path: str, steps: itertools.count[int] = steps, last: int = last
+        ) -> None:
             if operation != "read" and next(steps) >= last:
                 raise RuntimeError("no power")
 
@@ -160,7 +196,9 @@ def test_a_power_loss_at_each_step_of_setting_a_log_aside() -> None:
         heal(files)
         found = surveyed(files)
         assert found.has_lost_log and not found.losses and found.end_offset == 0
-        assert any(files.exists(SEGMENT.replace(DIRECTORY, kept)) for kept in kept_logs(files, DIRECTORY))
+        assert any(
+            files.exists(SEGMENT.replace(DIRECTORY, kept)) for kept in kept_logs(files, DIRECTORY)
+        )
     assert last > 8
 
 

@@ -36,7 +36,9 @@ def full(operation: str, path: str) -> None:
     ],
     ids=["lost", "a new voter", "a voter that lost its log"],
 )
-def test_a_change_that_could_not_be_written_has_not_happened(change: Callable[[VoterIdentity], object]) -> None:
+def test_a_change_that_could_not_be_written_has_not_happened(
+    change: Callable[[VoterIdentity], object],
+) -> None:
     files = MemoryFiles()
     identity = opened(files)
     identity.admit(2, OTHER, has_lost_log=False)

@@ -1,4 +1,6 @@
-"""The journal: Kafka's record batches on disk, offsets and Raft indexes, and recovery after a crash."""
+"""The journal: Kafka's record batches on disk, offsets and Raft indexes, and recovery after a
+crash.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,13 @@ import pytest
 
 from raftlog.errors import StorageError
 from raftlog.protocol.batches import decode_batch, iterate_batches
-from raftlog.quorum.disk.journal import KIND_NO_OP, KIND_RECORDS, Journal, JournalDiverged, propose_command
+from raftlog.quorum.disk.journal import (
+    KIND_NO_OP,
+    KIND_RECORDS,
+    Journal,
+    JournalDiverged,
+    propose_command,
+)
 from raftlog.quorum.disk.snapshots import Snapshot
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterSet
@@ -20,10 +28,19 @@ DIRECTORY = "/d/__cluster_metadata-0"
 
 
 def make(files: MemoryFiles, *, segment_bytes: int = 10**9) -> Journal:
-    return Journal(files, DIRECTORY, node_id=1, voters=VoterSet.of([1, 2, 3]), wall_ms=lambda: 1000, segment_bytes=segment_bytes)
+    return Journal(
+        files,
+        DIRECTORY,
+        node_id=1,
+        voters=VoterSet.of([1, 2, 3]),
+        wall_ms=lambda: 1000,
+        segment_bytes=segment_bytes,
+    )
 
 
-def opened(files: MemoryFiles, snapshot: Snapshot | None = None, *, segment_bytes: int = 10**9) -> Journal:
+def opened(
+    files: MemoryFiles, snapshot: Snapshot | None = None, *, segment_bytes: int = 10**9
+) -> Journal:
     journal = make(files, segment_bytes=segment_bytes)
     at_once(journal.open(snapshot))
     return journal
@@ -51,16 +68,29 @@ def test_entries_are_batches_with_offsets_and_epochs() -> None:
     fill(journal, 2, term=4, records=3)
     content = files.read(f"{DIRECTORY}/{0:020d}.log")
     headers = [header for header, _ in iterate_batches(content)]
-    assert [(header.base_offset, header.end_offset, header.leader_epoch, header.is_control) for header in headers] == [
+    assert [
+        (header.base_offset, header.end_offset, header.leader_epoch, header.is_control)
+        for header in headers
+    ] == [
         (0, 1, 4, True),
         (1, 4, 4, False),
         (4, 7, 4, False),
     ]
     assert journal.bounds(3) == (1, 4)
-    assert journal.read(2, end_offset=7, size_bytes_max=1) == content[headers[0].size_bytes :][: headers[1].size_bytes]
-    assert journal.read(0, end_offset=4, size_bytes_max=10**6) == content[: headers[0].size_bytes + headers[1].size_bytes]
+    assert (
+        journal.read(2, end_offset=7, size_bytes_max=1)
+        == content[headers[0].size_bytes :][: headers[1].size_bytes]
+    )
+    assert (
+        journal.read(0, end_offset=4, size_bytes_max=10**6)
+        == content[: headers[0].size_bytes + headers[1].size_bytes]
+    )
     change = next(iter(decode_batch(content)))
-    assert change.key == b"\x00\x00\x00\x02" and change.value is not None and change.value[:6] == b"\x00\x00\x00\x00\x00\x01"
+    assert (
+        change.key == b"\x00\x00\x00\x02"
+        and change.value is not None
+        and change.value[:6] == b"\x00\x00\x00\x00\x00\x01"
+    )
 
 
 def test_the_state_file_is_kafkas_quorum_state() -> None:
@@ -98,7 +128,9 @@ def test_a_decided_election_is_not_stored_as_an_open_one(end: str) -> None:
     assert stored_election(files) == (-1, 1)
     snapshot = Snapshot(SnapshotId(20, 7), 9) if end == "gets a snapshot" else None
     if snapshot is None:
-        journal.add(KIND_NO_OP if end == "wins" else propose_command([b"a"], epoch=7, now_ms=5), 2, 7)
+        journal.add(
+            KIND_NO_OP if end == "wins" else propose_command([b"a"], epoch=7, now_ms=5), 2, 7
+        )
     else:
         journal.reset(snapshot)
     journal.sync()
@@ -187,7 +219,11 @@ def test_after_any_crash_all_synced_entries_are_read_again() -> None:
         journal.truncate_from(max(1, len(synced) - rng.randint(0, 2)))
         kept = len(journal.entries)
         for _ in range(rng.randint(0, 3)):
-            journal.add(propose_command([b"x" * rng.randint(1, 900)], epoch=2, now_ms=0), journal.last_index + 1, 2)
+            journal.add(
+                propose_command([b"x" * rng.randint(1, 900)], epoch=2, now_ms=0),
+                journal.last_index + 1,
+                2,
+            )
 
         def fail(operation: str, path: str, rng: random.Random = rng) -> None:
             if operation in ("sync", "sync_directory") and rng.random() < 0.5:
@@ -231,11 +267,17 @@ def test_indexes_start_at_the_snapshot() -> None:
     assert journal.first_index > 1
     again = opened(files, snapshot)
     assert again.last_index == journal.last_index == 7
-    assert [entry for entry in again.entries if entry[0]] == [entry for entry in journal.entries if entry[0]]
+    assert [entry for entry in again.entries if entry[0]] == [
+        entry for entry in journal.entries if entry[0]
+    ]
 
 
 def test_a_newer_or_conflicting_snapshot_replaces_the_log() -> None:
-    for snapshot in (Snapshot(SnapshotId(100, 3), 60), Snapshot(SnapshotId(4, 2), 3), Snapshot(SnapshotId(3, 1), 3)):
+    for snapshot in (
+        Snapshot(SnapshotId(100, 3), 60),
+        Snapshot(SnapshotId(4, 2), 3),
+        Snapshot(SnapshotId(3, 1), 3),
+    ):
         files = MemoryFiles()
         fill(opened(files), 6, term=1)
         again = opened(files, snapshot)
@@ -279,9 +321,13 @@ def test_damage_to_synced_entries_is_an_error() -> None:
     whole = files.read(f"{DIRECTORY}/{0:020d}.log")
     damaged(files, 150)
     for _ in range(2):
-        with pytest.raises(StorageError, match="can be read up to offset 2, but had entries up to offset 6"):
+        with pytest.raises(
+            StorageError, match="can be read up to offset 2, but had entries up to offset 6"
+        ):
             opened(files)
-    assert len(files.read(f"{DIRECTORY}/{0:020d}.log")) == len(whole), "the log must not be truncated"
+    assert len(files.read(f"{DIRECTORY}/{0:020d}.log")) == len(whole), (
+        "the log must not be truncated"
+    )
     damaged(files, 150)
     assert opened(files).end_offset == 6
     files.remove(f"{DIRECTORY}/{0:020d}.log")
@@ -314,7 +360,10 @@ def test_entries_truncated_by_a_new_leader_may_be_missing_later() -> None:
 
 
 def test_after_a_failed_sync_a_restart_writes_the_tail_again() -> None:
-    """What was written can still be read then, but no later sync would save it. A power loss must not take it back."""
+    """What was written can still be read then, but no later sync would save it.
+
+    A power loss must not take it back.
+    """
     files = MemoryFiles()
     journal = opened(files, segment_bytes=300)
     fill(journal, 10, term=1)

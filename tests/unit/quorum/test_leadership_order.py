@@ -10,9 +10,11 @@ from raftlog.quorum.states import CommittedBatch, Leadership
 
 
 def test_a_deposed_leader_is_notified_before_it_gets_the_next_leaders_entries() -> None:
-    """One message may depose a leader and commit an entry of the next one, which must not look like its own.
+    """One message may depose a leader and commit an entry of the next one, which must not look like
+    its own.
 
-    Found by the simulation of whole clusters, seed 1: the voter of the active controller stopped with a failed assertion.
+    Found by the simulation of whole clusters, seed 1: the voter of the active controller stopped
+    with a failed assertion.
     """
     bench = Bench(3)
     deposed = bench.elect(1)
@@ -20,7 +22,9 @@ def test_a_deposed_leader_is_notified_before_it_gets_the_next_leaders_entries() 
     bench.elect(2, by={2, 3})
     bench.propose(2, b"the next one's")
     bench.run({2, 3}, keep=lambda sent: sent.receiver == 1)
-    entries = [entry for entry in bench.voters[2].journal.entries if entry[1] > deposed.journal.last_index]
+    entries = [
+        entry for entry in bench.voters[2].journal.entries if entry[1] > deposed.journal.last_index
+    ]
     last = deposed.journal.entries[-1]
 
     events: list[object] = []
@@ -47,7 +51,9 @@ def test_a_deposed_leader_is_notified_before_it_gets_the_next_leaders_entries() 
     }
     bench.deliver(Sent(2, 1, message))
     assert b"the next one's" in values.records
-    assert events[0] is False, f"voter 1 saw an entry of epoch {term} while it was still marked as leader: {events}"
+    assert events[0] is False, (
+        f"voter 1 saw an entry of epoch {term} while it was still marked as leader: {events}"
+    )
 
 
 def test_a_long_entry_counts_only_when_all_of_it_is_applied() -> None:
@@ -67,6 +73,10 @@ def test_a_long_entry_counts_only_when_all_of_it_is_applied() -> None:
     while voter.has_more_to_do:
         seen.append((voter.applier.high_watermark - before, values.records[:], len(answers)))
         voter.turn()
-    assert (voter.applier.high_watermark - before, values.records, len(answers)) == (2, [b"first", b"second"], 2)
+    assert (voter.applier.high_watermark - before, values.records, len(answers)) == (
+        2,
+        [b"first", b"second"],
+        2,
+    )
     assert (0, [], 0) in seen and (1, [b"first"], 1) in seen
     assert all(answered <= offset == len(records) for offset, records, answered in seen)

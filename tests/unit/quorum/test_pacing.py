@@ -7,7 +7,12 @@ import heapq
 import pytest
 from voter_bench import Bench, Sent
 
-from raftlog.quorum.engine.pacing import WINDOW_BYTES_FIRST, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, Pace
+from raftlog.quorum.engine.pacing import (
+    WINDOW_BYTES_FIRST,
+    WINDOW_BYTES_MAX,
+    WINDOW_BYTES_MIN,
+    Pace,
+)
 from raftlog.quorum.messages import encode_message
 
 HEARTBEAT_S = 0.1  # With the timing of the test bench.
@@ -68,7 +73,8 @@ class SlowLink:
                 if 3 in (sent.sender, sent.receiver):
                     link = (sent.sender, sent.receiver)
                     arrives_s = self.free_s[link] = (
-                        max(self.free_s.get(link, 0.0), arrives_s) + len(encode_message(sent.message)[1]) / self.bytes_per_s
+                        max(self.free_s.get(link, 0.0), arrives_s)
+                        + len(encode_message(sent.message)[1]) / self.bytes_per_s
                     )
                 self.count += 1
                 heapq.heappush(self.on_the_way, (arrives_s, self.count, sent))
@@ -90,7 +96,10 @@ def test_a_large_entry_reaches_a_voter_behind_a_slow_link(is_alone: bool) -> Non
     link = SlowLink(bench)
     link.run(10)
     assert bench.values[3].records == [b"x" * 1_000_000, b"next"]
-    assert bench.voters[1].raft.is_leader and bench.voters[1].raft.term == bench.voters[3].raft.term == 1
+    assert (
+        bench.voters[1].raft.is_leader
+        and bench.voters[1].raft.term == bench.voters[3].raft.term == 1
+    )
     assert len(answers) == 2
 
 

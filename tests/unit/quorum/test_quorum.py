@@ -62,14 +62,32 @@ class Voters:
         return self
 
     async def listen(self, node: Voting) -> None:
-        settings = load("controller.quorum.voters=1@h:1\nnode.id=1\nlisteners=CONTROLLER://h:1\nprocess.roles=controller")
-        router = Router({}, {RAFT_API_KEY: lambda context, body: node.quorum.raft_handler(context, body)}, API_VERSIONS)
-        node.listener = Listener(self.network, "127.0.0.1", node.port, router.dispatch, listener_name="CONTROLLER", settings=settings)
+        settings = load(
+            "controller.quorum.voters=1@h:1\nnode.id=1\nlisteners=CONTROLLER://h:1\n"
+            "process.roles=controller"
+        )
+        router = Router(
+            {},
+            {RAFT_API_KEY: lambda context, body: node.quorum.raft_handler(context, body)},
+            API_VERSIONS,
+        )
+        node.listener = Listener(
+            self.network,
+            "127.0.0.1",
+            node.port,
+            router.dispatch,
+            listener_name="CONTROLLER",
+            settings=settings,
+        )
         await node.listener.start()
         node.port = node.listener.port
 
-    async def start_quorum(self, node: Voting, *, cluster_id: str = "cluster", files: Any = None) -> Quorum:
-        voters = ",".join(f"{other.node_id}@127.0.0.1:{other.port}" for other in self.nodes.values())
+    async def start_quorum(
+        self, node: Voting, *, cluster_id: str = "cluster", files: Any = None
+    ) -> Quorum:
+        voters = ",".join(
+            f"{other.node_id}@127.0.0.1:{other.port}" for other in self.nodes.values()
+        )
         texts = {
             "controller.quorum.voters": voters,
             "node.id": str(node.node_id),
@@ -79,7 +97,9 @@ class Voters:
             **self.settings,
         }
         self.starts += 1
-        environment = Environment(SystemClock(), random.Random(self.starts), files or OsFiles(), self.network)
+        environment = Environment(
+            SystemClock(), random.Random(self.starts), files or OsFiles(), self.network
+        )
         node.values = Values()
         node.quorum = Quorum(
             settings=load(overrides=texts),
@@ -104,7 +124,11 @@ class Voters:
             await self.stop(node)
 
     async def leader(self) -> Voting:
-        return await until(lambda: next((node for node in self.nodes.values() if node.quorum.leadership.active), None))
+        return await until(
+            lambda: next(
+                (node for node in self.nodes.values() if node.quorum.leadership.active), None
+            )
+        )
 
     async def commit(self, *values: bytes) -> int:
         """Propose to the leader until the values are committed, as a client would."""
@@ -123,7 +147,9 @@ def directory() -> Iterator[Path]:
     shutil.rmtree(path)
 
 
-def run(count: int, directory: Path, test: Callable[[Voters], Awaitable[None]], **settings: str) -> None:
+def run(
+    count: int, directory: Path, test: Callable[[Voters], Awaitable[None]], **settings: str
+) -> None:
     async def main() -> None:
         voters = await Voters(count, directory, **settings).start()
         try:
@@ -162,8 +188,12 @@ def test_voters_agree_and_survive_the_loss_of_their_leader(directory: Path, coun
         end_offset = await voters.commit(b"after")
         assert dead.node_id in lost
         await voters.restart(dead)
-        await until(lambda: all(node.quorum.high_watermark >= end_offset for node in voters.nodes.values()))
-        assert {tuple(node.values.records) for node in voters.nodes.values()} == {(b"0", b"1", b"2", b"3", b"4", b"after")}
+        await until(
+            lambda: all(node.quorum.high_watermark >= end_offset for node in voters.nodes.values())
+        )
+        assert {tuple(node.values.records) for node in voters.nodes.values()} == {
+            (b"0", b"1", b"2", b"3", b"4", b"after")
+        }
         progress = {voter.node_id: voter for voter in (await voters.leader()).quorum.describe()}
         assert set(progress) == set(voters.nodes)
 
@@ -171,14 +201,24 @@ def test_voters_agree_and_survive_the_loss_of_their_leader(directory: Path, coun
 
 
 @pytest.mark.parametrize("node_id", [1, 2])
-def test_a_voter_says_why_it_waits(directory: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, node_id: int) -> None:
+def test_a_voter_says_why_it_waits(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, node_id: int
+) -> None:
     """Voter 2 connects to voter 1, and both say why there is no connection."""
     monkeypatch.setattr(quorum, "REPORT_MS", 50)
 
     async def test(voters: Voters) -> None:
         missing = voters.nodes[node_id]
         await voters.stop(missing)
-        await until(lambda: f"waiting for node {node_id} (can't connect to 127.0.0.1:{missing.port}: Connection refused)" in caplog.text)
+        await until(
+            lambda: (
+                (
+                    f"waiting for node {node_id} (can't connect to 127.0.0.1:{missing.port}: "
+                    "Connection refused)"
+                )
+                in caplog.text
+            )
+        )
         await voters.restart(missing)
 
     run(2, directory, test)
@@ -194,7 +234,9 @@ def test_reading_for_observers(directory: Path) -> None:
         await voters.commit(b"b")
         content = quorum.read(0, size_bytes_max=10**6)
         assert [header.base_offset for _, header in iterate_headers(content)] == [0, 1, 2]
-        assert [record.value for record in decode_records(quorum.read(1, size_bytes_max=1))] == [b"a"]
+        assert [record.value for record in decode_records(quorum.read(1, size_bytes_max=1))] == [
+            b"a"
+        ]
         assert quorum.read(3, size_bytes_max=10) == b""
         with pytest.raises(OffsetOutOfRange):
             quorum.read(4, size_bytes_max=10)
@@ -236,7 +278,9 @@ def test_a_leader_without_a_majority_steps_down_and_fails_its_proposals(director
     run(3, directory, test)
 
 
-def test_an_early_snapshot_shortens_the_start_and_keeps_the_log(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_early_snapshot_shortens_the_start_and_keeps_the_log(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("raftlog.quorum.own_snapshots.EARLY_BYTES_MIN", 6000)
 
     async def test(voters: Voters) -> None:
@@ -248,7 +292,11 @@ def test_an_early_snapshot_shortens_the_start_and_keeps_the_log(directory: Path,
         await voters.stop(node)
         await voters.restart(node)
         await until(lambda: node.quorum.high_watermark >= end_offset)
-        assert node.values.loaded and node.values.records == records and node.quorum.log_start_offset == 0
+        assert (
+            node.values.loaded
+            and node.values.records == records
+            and node.quorum.log_start_offset == 0
+        )
 
     run(1, directory, test, **{"metadata.log.max.record.bytes.between.snapshots": "10000"})
 
@@ -256,7 +304,11 @@ def test_an_early_snapshot_shortens_the_start_and_keeps_the_log(directory: Path,
 def test_a_voter_far_behind_gets_a_snapshot(directory: Path) -> None:
     async def test(voters: Voters) -> None:
         await voters.commit(b"first")
-        behind = next(node for node in voters.nodes.values() if node is not voters.nodes[1] and not node.quorum.leadership.active)
+        behind = next(
+            node
+            for node in voters.nodes.values()
+            if node is not voters.nodes[1] and not node.quorum.leadership.active
+        )
         await voters.stop(behind)
         for number in range(30):
             await voters.commit(b"%d" % number + b"x" * 200)
@@ -275,18 +327,26 @@ def test_a_voter_far_behind_gets_a_snapshot(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("node_id", [1, 3])
-def test_a_voter_that_lost_its_disk_returns(directory: Path, caplog: pytest.LogCaptureFixture, node_id: int) -> None:
-    """The result does not depend on who connects: voter 3 connects to the others, they connect to voter 1."""
+def test_a_voter_that_lost_its_disk_returns(
+    directory: Path, caplog: pytest.LogCaptureFixture, node_id: int
+) -> None:
+    """The result does not depend on who connects: voter 3 connects to the others, they connect to
+    voter 1.
+    """
 
     async def test(voters: Voters) -> None:
         end_offset = await voters.commit(b"a")
-        await until(lambda: all(node.quorum.high_watermark >= end_offset for node in voters.nodes.values()))
+        await until(
+            lambda: all(node.quorum.high_watermark >= end_offset for node in voters.nodes.values())
+        )
         wiped, *others = sorted(voters.nodes.values(), key=lambda node: node.node_id != node_id)
         await voters.stop(wiped)
         shutil.rmtree(directory / str(node_id))
         with caplog.at_level(logging.INFO, "raftlog.quorum"):
             await voters.restart(wiped)
-            await until(lambda: "this node has copied the metadata log, and votes again" in caplog.messages)
+            await until(
+                lambda: "this node has copied the metadata log, and votes again" in caplog.messages
+            )
         assert any("this node has lost its metadata log" in message for message in caplog.messages)
         assert wiped.values.records[0] == b"a"
         await voters.stop(others[0])  # A majority needs the vote of the returned voter now.
@@ -311,7 +371,11 @@ def test_a_voter_without_its_disk_does_not_vote_while_another_is_down(
         shutil.rmtree(directory / str(wiped.node_id))
         with caplog.at_level(logging.WARNING, "raftlog.quorum"):
             await voters.restart(wiped)
-            await until(lambda: any("there is no active controller" in message for message in caplog.messages))
+            await until(
+                lambda: any(
+                    "there is no active controller" in message for message in caplog.messages
+                )
+            )
         assert not leader.quorum.leadership.active and not wiped.quorum.leadership.active
         await voters.restart(other)
         await voters.commit(b"b")
@@ -334,7 +398,11 @@ def test_the_loss_of_most_disks_does_not_start_a_new_cluster(
         for node in lost:
             shutil.rmtree(directory / str(node.node_id))
             await voters.restart(node)
-        await until(lambda: any("no active controller; waiting for node 3" in message for message in caplog.messages))
+        await until(
+            lambda: any(
+                "no active controller; waiting for node 3" in message for message in caplog.messages
+            )
+        )
         assert not any(node.quorum.leadership.active for node in lost)
         await voters.restart(kept)
         await until(lambda: any(missing.LOGS_LOST in message for message in caplog.messages))
@@ -353,22 +421,30 @@ def test_the_loss_of_most_disks_does_not_start_a_new_cluster(
     run(3, directory, test)
 
 
-def test_a_voter_of_another_cluster_is_refused(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_voter_of_another_cluster_is_refused(
+    directory: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def test(voters: Voters) -> None:
         await voters.leader()
         stranger = next(node for node in voters.nodes.values() if not node.quorum.leadership.active)
         await stranger.quorum.close()
         with caplog.at_level(logging.WARNING, "raftlog.quorum"):
             await voters.start_quorum(stranger, cluster_id="other")
-            await until(lambda: any("belongs to cluster" in record.message for record in caplog.records))
+            await until(
+                lambda: any("belongs to cluster" in record.message for record in caplog.records)
+            )
         await voters.commit(b"a")
 
     run(3, directory, test)
 
 
 @pytest.mark.parametrize("node_id", [1, 3])
-def test_a_directory_that_was_replaced_is_refused(directory: Path, caplog: pytest.LogCaptureFixture, node_id: int) -> None:
-    """It lacks the votes and entries of its successor, also if it has once copied a lost log itself."""
+def test_a_directory_that_was_replaced_is_refused(
+    directory: Path, caplog: pytest.LogCaptureFixture, node_id: int
+) -> None:
+    """It lacks the votes and entries of its successor, also if it has once copied a lost log
+    itself.
+    """
 
     async def test(voters: Voters) -> None:
         node, place = voters.nodes[node_id], directory / str(node_id)
@@ -383,8 +459,15 @@ def test_a_directory_that_was_replaced_is_refused(directory: Path, caplog: pytes
         shutil.rmtree(place)
         (directory / "second").rename(place)
         await voters.restart(node)
-        await until(lambda: f"a process of node {node_id} has a metadata log that another one has replaced" in caplog.text)
-        if node_id == 3:  # It connects to the others, so it hears why. With voters in the settings, voter 1 never does.
+        await until(
+            lambda: (
+                f"a process of node {node_id} has a metadata log that another one has replaced"
+                in caplog.text
+            )
+        )
+        # It connects to the others, so it hears why. With voters in the settings, voter 1 never
+        # does.
+        if node_id == 3:
             await until(lambda: node.fatal)
             assert "knows a newer metadata log of node 3" in str(node.fatal[0])
         assert node.quorum.leadership.leader_id == NO_NODE or node.fatal
@@ -449,7 +532,9 @@ def test_a_disk_error_stops_only_its_voter(directory: Path) -> None:
 def test_peers_that_are_not_voters_are_refused(directory: Path) -> None:
     async def test(voters: Voters) -> None:
         await voters.commit(b"a")
-        peer = await PeerConnection.open(voters.network, "127.0.0.1", voters.nodes[1].port, client_id="x", timeout_ms=60_000)
+        peer = await PeerConnection.open(
+            voters.network, "127.0.0.1", voters.nodes[1].port, client_id="x", timeout_ms=60_000
+        )
         answer = await peer.request_raw(RAFT_API_KEY, 0, [b"hello?"], timeout_ms=60_000)
         assert b"not a hello" in bytes(answer)
         peer.close()
@@ -458,7 +543,9 @@ def test_peers_that_are_not_voters_are_refused(directory: Path) -> None:
     run(3, directory, test)
 
 
-def test_a_malformed_frame_closes_the_connection_and_the_voters_reconnect(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_malformed_frame_closes_the_connection_and_the_voters_reconnect(
+    directory: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def test(voters: Voters) -> None:
         await voters.commit(b"a")
         speaker = voters.nodes[3]
@@ -467,7 +554,9 @@ def test_a_malformed_frame_closes_the_connection_and_the_voters_reconnect(direct
             frame = bytearray(link.sender.encode({"type": "response_vote", "term": 1}))
             link.send([frame[:-3]])
             await asyncio.wait_for(link.lost.wait(), WAIT_S_MAX)
-        (line,) = [record.message for record in caplog.records if record.name == "raftlog.quorum.transport"]
+        (line,) = [
+            record.message for record in caplog.records if record.name == "raftlog.quorum.transport"
+        ]
         assert line.startswith("closing the connection to the controller on node 3")
         await until(lambda: 1 in speaker.quorum._links._links)
         await voters.commit(b"b")
@@ -476,8 +565,13 @@ def test_a_malformed_frame_closes_the_connection_and_the_voters_reconnect(direct
 
 
 @pytest.mark.parametrize("node_id", [1, 2])
-def test_voters_connect_once_a_full_disk_has_room_again(directory: Path, caplog: pytest.LogCaptureFixture, node_id: int) -> None:
-    """Voter 2 connects to voter 1. Each stores the other's id first, and neither may give up if it can't."""
+def test_voters_connect_once_a_full_disk_has_room_again(
+    directory: Path, caplog: pytest.LogCaptureFixture, node_id: int
+) -> None:
+    """Voter 2 connects to voter 1.
+
+    Each stores the other's id first, and neither may give up if it can't.
+    """
 
     class FullFiles(OsFiles):
         refused = 0
@@ -494,11 +588,19 @@ def test_voters_connect_once_a_full_disk_has_room_again(directory: Path, caplog:
         shutil.rmtree(directory / str(node_id))
         files = FullFiles()
         await voters.start_quorum(node, files=files)
-        await until(lambda: files.refused == 3 and not node.quorum._identity.has_lost_log and node.quorum._links._links)
+        await until(
+            lambda: (
+                files.refused == 3
+                and not node.quorum._identity.has_lost_log
+                and node.quorum._links._links
+            )
+        )
         await voters.commit(b"a")
 
     run(2, directory, test)
-    assert not [record for record in caplog.records if record.exc_info], "a full disk is no bug, so the log must have no traceback"
+    assert not [record for record in caplog.records if record.exc_info], (
+        "a full disk is no bug, so the log must have no traceback"
+    )
 
 
 def test_an_unexpected_error_does_not_end_the_attempts_to_connect(
@@ -511,7 +613,8 @@ def test_an_unexpected_error_does_not_end_the_attempts_to_connect(
     async def fail_at_first(self: transport.Links, address: Address) -> PeerConnection:
         attempts.append(address)
         if len(attempts) < 10:
-            raise TypeError("cadata should be an ASCII string or a bytes-like object")  # As ssl for some truststores.
+            # As ssl for some truststores.
+            raise TypeError("cadata should be an ASCII string or a bytes-like object")
         return await connect(self, address)
 
     monkeypatch.setattr(transport.Links, "connect", fail_at_first)
@@ -520,6 +623,15 @@ def test_an_unexpected_error_does_not_end_the_attempts_to_connect(
         await voters.commit(b"a")
 
     run(2, directory, test)
-    lines = [record.message for record in caplog.records if "can't connect to the controller on node 1" in record.message]
-    assert lines == ["can't connect to the controller on node 1: TypeError: cadata should be an ASCII string or a bytes-like object"]
+    lines = [
+        record.message
+        for record in caplog.records
+        if "can't connect to the controller on node 1" in record.message
+    ]
+    assert lines == [
+        (
+            "can't connect to the controller on node 1: TypeError: "
+            "cadata should be an ASCII string or a bytes-like object"
+        )
+    ]
     assert any("waiting for node 1 (TypeError" in record.message for record in caplog.records)

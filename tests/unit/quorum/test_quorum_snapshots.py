@@ -57,7 +57,12 @@ def test_files_are_named_as_in_kafka() -> None:
 def test_damaged_and_incomplete_snapshots_are_refused() -> None:
     content = content_of([b"abc"])
     with pytest.raises(StorageError, match="incomplete"):
-        decode_snapshot(content[: -next(reversed([header.size_bytes for header, _ in iterate_batches(content)]))], path="p")
+        decode_snapshot(
+            content[
+                : -next(reversed([header.size_bytes for header, _ in iterate_batches(content)]))
+            ],
+            path="p",
+        )
     for position in (20, 70, len(content) - 1):
         damaged = bytearray(content)
         damaged[position] ^= 1

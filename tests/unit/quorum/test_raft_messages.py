@@ -8,7 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.quorum.messages import FrameReceiver, FrameSender, MalformedMessage, decode_message, encode_message
+from raftlog.quorum.messages import (
+    FrameReceiver,
+    FrameSender,
+    MalformedMessage,
+    decode_message,
+    encode_message,
+)
 
 INT64 = st.integers(0, 2**62)
 
@@ -17,7 +23,10 @@ INT64 = st.integers(0, 2**62)
 def appends(draw: st.DrawFn) -> dict[str, object]:
     previous, previous_term = draw(INT64), draw(st.integers(0, 100))
     terms = sorted(draw(st.lists(st.integers(previous_term, 200), max_size=5)))
-    entries = [(draw(st.binary(min_size=1, max_size=50)), previous + 1 + position, term) for position, term in enumerate(terms)]
+    entries = [
+        (draw(st.binary(min_size=1, max_size=50)), previous + 1 + position, term)
+        for position, term in enumerate(terms)
+    ]
     return {
         "type": "append_entries",
         "term": 200,
@@ -48,10 +57,30 @@ def parts(draw: st.DrawFn) -> dict[str, object]:
 MESSAGES = st.one_of(
     appends(),
     st.builds(lambda term: {"type": "response_vote", "term": term}, INT64),
-    st.builds(lambda a, b, c: {"type": "request_vote", "term": a, "last_log_index": b, "last_log_term": c}, INT64, INT64, INT64),
-    st.builds(lambda a, b: {"type": "append_entries", "term": a, "commit_index": b, "serialized": None}, INT64, INT64),
     st.builds(
-        lambda a, b, c, d: {"type": "next_node_idx", "term": a, "next_node_idx": b, "reset": c, "success": d},
+        lambda a, b, c: {
+            "type": "request_vote",
+            "term": a,
+            "last_log_index": b,
+            "last_log_term": c,
+        },
+        INT64,
+        INT64,
+        INT64,
+    ),
+    st.builds(
+        lambda a, b: {"type": "append_entries", "term": a, "commit_index": b, "serialized": None},
+        INT64,
+        INT64,
+    ),
+    st.builds(
+        lambda a, b, c, d: {
+            "type": "next_node_idx",
+            "term": a,
+            "next_node_idx": b,
+            "reset": c,
+            "success": d,
+        },
         INT64,
         INT64,
         st.booleans(),
@@ -61,9 +90,21 @@ MESSAGES = st.one_of(
     st.builds(lambda term: {"type": "confirm", "term": term}, INT64),
     st.builds(lambda a, b: {"type": "confirmed", "term": a, "last_index": b}, INT64, INT64),
     st.builds(lambda version: {"type": "version", "version": version}, st.integers(0, 1000)),
-    st.builds(lambda a, b, c: {"type": "pre_vote", "term": a, "last_log_index": b, "last_log_term": c}, INT64, INT64, INT64),
-    st.builds(lambda a, b: {"type": "pre_vote_answer", "term": a, "granted": b}, INT64, st.booleans()),
-    st.builds(lambda a, b, c: {"type": "part_received", "term": a, "index": b, "position": c}, INT64, INT64, st.integers(0, 1000)),
+    st.builds(
+        lambda a, b, c: {"type": "pre_vote", "term": a, "last_log_index": b, "last_log_term": c},
+        INT64,
+        INT64,
+        INT64,
+    ),
+    st.builds(
+        lambda a, b: {"type": "pre_vote_answer", "term": a, "granted": b}, INT64, st.booleans()
+    ),
+    st.builds(
+        lambda a, b, c: {"type": "part_received", "term": a, "index": b, "position": c},
+        INT64,
+        INT64,
+        st.integers(0, 1000),
+    ),
     parts(),
 )
 
@@ -89,7 +130,9 @@ def test_damage_is_malformed_or_another_message(message: dict[str, object], seed
         decoded = FrameReceiver(5).decode(bytes(frame))
     except MalformedMessage:
         return
-    assert decoded is None or len(FrameSender(5).encode(decoded)) == len(frame), "only a whole message is accepted"
+    assert decoded is None or len(FrameSender(5).encode(decoded)) == len(frame), (
+        "only a whole message is accepted"
+    )
 
 
 @given(st.binary(max_size=200))
@@ -107,6 +150,15 @@ def test_random_bytes_are_malformed_unless_they_are_a_whole_message(noise: bytes
 
 
 def test_a_huge_count_is_refused_without_allocating_memory() -> None:
-    kind, body = encode_message({"type": "append_entries", "term": 1, "commit_index": 0, "prevLogIdx": 1, "prevLogTerm": 0, "entries": []})
+    kind, body = encode_message(
+        {
+            "type": "append_entries",
+            "term": 1,
+            "commit_index": 0,
+            "prevLogIdx": 1,
+            "prevLogTerm": 0,
+            "entries": [],
+        }
+    )
     with pytest.raises(MalformedMessage):
         decode_message(kind, memoryview(body[:-4] + b"\x7f\xff\xff\xff"))

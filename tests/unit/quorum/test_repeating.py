@@ -11,7 +11,9 @@ from raftlog.errors import StorageError
 from raftlog.quorum.repeating import repeat
 
 
-def test_work_goes_on_after_any_error_and_each_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_work_goes_on_after_any_error_and_each_is_logged_once(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     turns = [ValueError("odd"), ValueError("odd"), None, StorageError("full"), None]
     done = asyncio.Event()
 

@@ -19,7 +19,10 @@ def return_all(bench: Bench, leader: int) -> None:
 
 
 def test_a_voter_that_has_forgotten_its_vote_does_not_help_the_old_leader() -> None:
-    """Voter 3 elects voter 2 and loses its disk. Voter 1, which does not know of its successor, must not commit with it."""
+    """Voter 3 elects voter 2 and loses its disk.
+
+    Voter 1, which does not know of its successor, must not commit with it.
+    """
     bench = led(3)
     bench.elect(2, by={2, 3})
     bench.lose_disk(3)
@@ -61,7 +64,10 @@ def test_all_voters_without_their_disks_return(lost: tuple[int, ...]) -> None:
 
 
 def test_one_of_two_voters_returns() -> None:
-    """The other voter needs its vote. It has all committed entries, and knows all votes that count."""
+    """The other voter needs its vote.
+
+    It has all committed entries, and knows all votes that count.
+    """
     bench = led(2)
     bench.start(1)
     bench.lose_disk(2)

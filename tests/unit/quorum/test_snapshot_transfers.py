@@ -6,7 +6,10 @@ from voter_bench import Bench
 
 
 def behind() -> Bench:
-    """Return three voters. Voter 1 leads, and its log no longer has the entries that voter 3 needs."""
+    """Return three voters.
+
+    Voter 1 leads, and its log no longer has the entries that voter 3 needs.
+    """
     bench = Bench(3, snapshot_bytes=4000, segment_bytes=1000)
     bench.elect(1, by={1, 2})
     write(bench, 1, {1, 2})

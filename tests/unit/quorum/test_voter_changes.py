@@ -1,4 +1,6 @@
-"""Adding and removing voters: what is refused, when a set is in force, and what the log and its snapshots say."""
+"""Adding and removing voters: what is refused, when a set is in force, and what the log and its
+snapshots say.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,15 @@ from typing import Any
 import pytest
 from voter_bench import DIRECTORY, Bench, member
 
-from raftlog.errors import ApiError, DuplicateVoter, InvalidRequest, InvalidUpdateVersion, RequestTimedOut, UnsupportedVersion, VoterNotFound
+from raftlog.errors import (
+    ApiError,
+    DuplicateVoter,
+    InvalidRequest,
+    InvalidUpdateVersion,
+    RequestTimedOut,
+    UnsupportedVersion,
+    VoterNotFound,
+)
 from raftlog.ids import NO_UUID
 from raftlog.quorum.disk.journal import Journal
 from raftlog.quorum.disk.snapshots import SnapshotStore
@@ -128,7 +138,10 @@ def test_the_voters_of_the_settings_are_converted_only_if_all_controllers_can_re
     bench = Bench(3)
     bench.elect(1)
     bench.run()
-    for answer in (lambda changes: changes.removed(3, NO_UUID), lambda changes: changes.added(member(4))):
+    for answer in (
+        lambda changes: changes.removed(3, NO_UUID),
+        lambda changes: changes.added(member(4)),
+    ):
         with pytest.raises(UnsupportedVersion, match="feature is 0"):
             answer(bench.voters[1].changes)
     bench.voters[1].disconnected(3, hasten_s=None)
@@ -162,7 +175,9 @@ def test_an_address_or_directory_that_changes_is_written_to_the_log() -> None:
     assert voters is not None and voters.get(2) == moved
     assert change(bench, 1, lambda changes: voters) == []
     bench.run()
-    assert all(bench.voters[node_id].journal.voters.in_force.get(2) == moved for node_id in (1, 2, 3))
+    assert all(
+        bench.voters[node_id].journal.voters.in_force.get(2) == moved for node_id in (1, 2, 3)
+    )
 
 
 def test_a_leader_without_its_own_entry_changes_nothing() -> None:
@@ -174,7 +189,9 @@ def test_a_leader_without_its_own_entry_changes_nothing() -> None:
 
 def test_an_empty_journal_has_the_voters_of_the_settings() -> None:
     bench = Bench(3)
-    journal = Journal(bench.files[1], "/elsewhere", node_id=1, voters=VoterSet.of([1, 2]), wall_ms=lambda: 0)
+    journal = Journal(
+        bench.files[1], "/elsewhere", node_id=1, voters=VoterSet.of([1, 2]), wall_ms=lambda: 0
+    )
     at_once(journal.open(None))
     assert journal.voters.in_force.ids == {1, 2} and journal.has_committed_voters
 
@@ -185,10 +202,23 @@ def test_a_node_that_is_no_voter_connects_only_if_the_voters_are_in_the_log() ->
         for node_id in (1, peer):
             identity = VoterIdentity(MemoryFiles(), "/m")
             identity.open(random.Random(node_id))
-            ends.append(Handshake(cluster_id="c", node_id=node_id, voters=lambda: voters, identity=identity, on_loss=lambda: None))
+            ends.append(
+                Handshake(
+                    cluster_id="c",
+                    node_id=node_id,
+                    voters=lambda: voters,
+                    identity=identity,
+                    on_loss=lambda: None,
+                )
+            )
         ends[0].check_hello(ends[1].hello(1, 7))
 
-    with pytest.raises(VoterRefused, match=r"node 4 is not one of the voters \[1, 2\]. To add it, raise kraft.version to 1 first"):
+    with pytest.raises(
+        VoterRefused,
+        match=(
+            r"node 4 is not one of the voters \[1, 2\]. To add it, raise kraft.version to 1 first"
+        ),
+    ):
         greet(VoterSet.of([1, 2]), 4)
     greet(VoterSet(VoterSet.of([1, 2]).members, kraft_version=1), 4)
     with pytest.raises(VoterRefused, match="there are two nodes with the id 1"):

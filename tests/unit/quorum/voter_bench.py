@@ -1,4 +1,6 @@
-"""Voters for tests: time stands still, and messages wait until the test delivers, drops or repeats them."""
+"""Voters for tests: time stands still, and messages wait until the test delivers, drops or repeats
+them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,11 @@ DIRECTORY = "/data/__cluster_metadata-0"
 
 def member(node_id: int) -> Member:
     """The voter of a node, with a directory id that follows from the node id."""
-    return Member(node_id, uuid.UUID(int=1000 + node_id), (Address("CONTROLLER", "127.0.0.1", 9000 + node_id),))
+    return Member(
+        node_id,
+        uuid.UUID(int=1000 + node_id),
+        (Address("CONTROLLER", "127.0.0.1", 9000 + node_id),),
+    )
 
 
 class Sent(NamedTuple):
@@ -45,7 +51,9 @@ class Values:
         self.records += batch.records
         self.epochs += [batch.epoch] * len(batch.records)
 
-    def load_snapshot(self, records: Iterable[bytes], *, end_offset: int, epoch: int) -> Iterator[None]:
+    def load_snapshot(
+        self, records: Iterable[bytes], *, end_offset: int, epoch: int
+    ) -> Iterator[None]:
         self.records = list(records)
         self.loaded.append(end_offset)
         yield
@@ -61,13 +69,21 @@ class Bench:
     """Connected voters with node ids from 1."""
 
     def __init__(
-        self, voters: int, *, others: int = 0, guards: Guards | None = None, snapshot_bytes: int = 10**9, segment_bytes: int = 10**9
+        self,
+        voters: int,
+        *,
+        others: int = 0,
+        guards: Guards | None = None,
+        snapshot_bytes: int = 10**9,
+        segment_bytes: int = 10**9,
     ) -> None:
         """`others` is the number of further nodes, which are no voters."""
         self.first_voters = range(1, voters + 1)
         self.now_s = 0.0
         self.guards = guards or Guards()
-        self.sizes = Sizes(snapshot_bytes=snapshot_bytes, segment_bytes=segment_bytes, append_bytes=10**6)
+        self.sizes = Sizes(
+            snapshot_bytes=snapshot_bytes, segment_bytes=segment_bytes, append_bytes=10**6
+        )
         self.sent: list[Sent] = []
         self.files = {node_id: MemoryFiles() for node_id in range(1, voters + others + 1)}
         self.values: dict[int, Values] = {}
@@ -118,7 +134,9 @@ class Bench:
         return voter
 
     def elect(self, node_id: int, *, by: Iterable[int] | None = None) -> Voter:
-        """Let a voter win an election with the votes of `by` (default: all), and deliver the messages that follow among them."""
+        """Let a voter win an election with the votes of `by` (default: all), and deliver the
+        messages that follow among them.
+        """
         group = {node_id, *(self.voters if by is None else by)}
         voter = self.voters[node_id]
         term = voter.raft.term
@@ -137,7 +155,9 @@ class Bench:
         """Propose one entry per value. The results appear in the returned list."""
         answers: list[Any] = []
         for value in values:
-            self.voters[node_id].propose([value], epoch=self.voters[node_id].raft.term, answer=answers.append)
+            self.voters[node_id].propose(
+                [value], epoch=self.voters[node_id].raft.term, answer=answers.append
+            )
         self.voters[node_id].turn()
         return answers
 
@@ -146,8 +166,16 @@ class Bench:
         self.voters[sent.receiver].receive(sent.sender, decode_message(kind, memoryview(body)))
         self.voters[sent.receiver].turn()
 
-    def run(self, among: Iterable[int] | None = None, *, keep: Callable[[Sent], bool] = lambda sent: False, rounds_max: int = 1000) -> int:
-        """Deliver all messages among some voters, in order, until there are no more. Drop the others.
+    def run(
+        self,
+        among: Iterable[int] | None = None,
+        *,
+        keep: Callable[[Sent], bool] = lambda sent: False,
+        rounds_max: int = 1000,
+    ) -> int:
+        """Deliver all messages among some voters, in order, until there are no more.
+
+        Drop the others.
 
         Messages for which `keep` is true stay in `sent`. Return the number of delivered messages.
         """

@@ -11,7 +11,11 @@ from raftlog.records.schemas.codec import Codec, Schema, Unconvertible
 
 
 def avro(kind: Any) -> Schema:
-    return Schema("AVRO", json.dumps({"type": "record", "name": "Row", "fields": [{"name": "c", "type": kind}]}), {})
+    return Schema(
+        "AVRO",
+        json.dumps({"type": "record", "name": "Row", "fields": [{"name": "c", "type": kind}]}),
+        {},
+    )
 
 
 def protobuf(kind: str) -> Schema:
@@ -24,7 +28,17 @@ def logical(kind: str, name: str) -> Schema:
 
 
 def json_schema(kind: Any, **more: Any) -> Schema:
-    return Schema("JSON", json.dumps({"properties": {"c": {"$ref": "#/definitions/c"}}, "definitions": {"c": {"type": kind}}, **more}), {})
+    return Schema(
+        "JSON",
+        json.dumps(
+            {
+                "properties": {"c": {"$ref": "#/definitions/c"}},
+                "definitions": {"c": {"type": kind}},
+                **more,
+            }
+        ),
+        {},
+    )
 
 
 def stored(schema: Schema, cell: str) -> Any:
@@ -44,11 +58,27 @@ def stored(schema: Schema, cell: str) -> Any:
         (avro(["double", "long"]), ("12",), 12),
         (avro(["null", "boolean"]), ("t", "TRUE", "True", "1", "yes"), True),
         (avro("boolean"), ("f", "FALSE", "0"), False),
-        (avro({"type": "int", "logicalType": "date"}), ("2026-01-31", "2026-01-31 00:00:00", "2026/1/31"), "2026-01-31"),
-        (avro({"type": "long", "logicalType": "timestamp-millis"}), ("2026-01-31 13:00:00+01", "1769860800000.0"), "2026-01-31T12:00:00Z"),
-        (avro({"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}), ("1.5", "1.5000"), "1.50"),
+        (
+            avro({"type": "int", "logicalType": "date"}),
+            ("2026-01-31", "2026-01-31 00:00:00", "2026/1/31"),
+            "2026-01-31",
+        ),
+        (
+            avro({"type": "long", "logicalType": "timestamp-millis"}),
+            ("2026-01-31 13:00:00+01", "1769860800000.0"),
+            "2026-01-31T12:00:00Z",
+        ),
+        (
+            avro({"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}),
+            ("1.5", "1.5000"),
+            "1.50",
+        ),
         (avro(["null", {"type": "array", "items": "int"}]), ("[1, 2]",), [1, 2]),
-        (avro({"type": "bytes", "logicalType": "decimal", "precision": 24, "scale": 16}), ("0",), "0.0000000000000000"),
+        (
+            avro({"type": "bytes", "logicalType": "decimal", "precision": 24, "scale": 16}),
+            ("0",),
+            "0.0000000000000000",
+        ),
         (avro(["null", "boolean", "int"]), ("1",), 1),
         (avro(["null", "bytes"]), ("\\xdead", "0xDEAD"), "\xde\xad"),
         (avro(["null", "bytes"]), ("NULL",), None),
@@ -58,21 +88,37 @@ def stored(schema: Schema, cell: str) -> Any:
         (logical("long", "timestamp-millis"), ("31536000000",), "1971-01-01T00:00:00Z"),
         (logical("long", "timestamp-millis"), ("1012026120000",), "2002-01-26T06:22:00Z"),
         (logical("long", "timestamp-millis"), ("0",), "1970-01-01T00:00:00Z"),
-        (logical("long", "local-timestamp-millis"), ("20260131", "20260131.0"), "2026-01-31T00:00:00"),
+        (
+            logical("long", "local-timestamp-millis"),
+            ("20260131", "20260131.0"),
+            "2026-01-31T00:00:00",
+        ),
         (logical("long", "timestamp-nanos"), ("1769860800000000000",), 1769860800000000000),
         (logical("long", "time-micros"), ("30600000000", "8:30"), "08:30:00"),
         (logical("int", "time-millis"), ("0", "000000"), "00:00:00"),
-        (logical("long", "timestamp-micros"), ("253402300799999999",), "9999-12-31T23:59:59.999999Z"),
+        (
+            logical("long", "timestamp-micros"),
+            ("253402300799999999",),
+            "9999-12-31T23:59:59.999999Z",
+        ),
         (protobuf("bytes"), ("0xDEADBEEF", "\\xdeadbeef", "3q2+7w=="), "3q2+7w=="),
         (protobuf("optional bytes"), ("NULL",), "left out"),
-        (protobuf("google.protobuf.Timestamp"), ("2026-01-31 12:00:00.123456789+00",), "2026-01-31T12:00:00.123456789Z"),
+        (
+            protobuf("google.protobuf.Timestamp"),
+            ("2026-01-31 12:00:00.123456789+00",),
+            "2026-01-31T12:00:00.123456789Z",
+        ),
         (protobuf("optional double"), ("", "\\N", "NULL"), "left out"),
         (protobuf("google.protobuf.Int32Value"), ("", "NA"), "left out"),
         (protobuf("google.protobuf.Int32Value"), ("0.0",), 0),
         (protobuf("int64"), ("12.0",), "12"),
         (protobuf("bool"), ("t",), True),
         (protobuf("repeated int32"), ("[1, 2]",), [1, 2]),
-        (protobuf("google.protobuf.Timestamp"), ("2026-01-31 13:00:00+01",), "2026-01-31T12:00:00Z"),
+        (
+            protobuf("google.protobuf.Timestamp"),
+            ("2026-01-31 13:00:00+01",),
+            "2026-01-31T12:00:00Z",
+        ),
         (json_schema(["number", "null"]), ("", "\\N", "NULL"), None),
         (json_schema("number"), ("", "\\N"), "left out"),
         (json_schema("number"), ("2.5",), 2.5),
@@ -93,17 +139,33 @@ def test_cells(schema: Schema, cells: tuple[str, ...], value: Any) -> None:
     [
         (avro("double"), "", "'' is not of type double"),
         (avro(["null", "int"]), "12.5", "'12.5' is not of type int: it has a fraction"),
-        (avro("int"), "1e999999999", "is not of type int, which goes from -2147483648 to 2147483647"),
+        (
+            avro("int"),
+            "1e999999999",
+            "is not of type int, which goes from -2147483648 to 2147483647",
+        ),
         (avro("int"), "1_000", "'1_000' is not of type int"),
         (avro(["null", "int", "boolean"]), "tea", "'tea' is not of type null or int or boolean"),
-        (avro({"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}), "1.234", "more than 2 digits after the point"),
+        (
+            avro({"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}),
+            "1.234",
+            "more than 2 digits after the point",
+        ),
         (avro("long"), "1.23457E+15", "its last digits are missing"),
         (logical("int", "time-millis"), "083000", "may be a time of day or a number"),
         (logical("int", "date"), "31012026", "may be a date, a year or a number of days"),
         (logical("long", "timestamp-millis"), "2026", "may be a date or a number"),
-        (logical("long", "timestamp-millis"), "20240131120000", "may be a date or a number: write a time such as"),
+        (
+            logical("long", "timestamp-millis"),
+            "20240131120000",
+            "may be a date or a number: write a time such as",
+        ),
         (logical("long", "timestamp-millis"), "46053", "as spreadsheets count"),
-        (logical("long", "timestamp-millis"), "2024-01-31 12:00:00.123456+00", "more than 3 digits"),
+        (
+            logical("long", "timestamp-millis"),
+            "2024-01-31 12:00:00.123456+00",
+            "more than 3 digits",
+        ),
         (logical("long", "timestamp-millis"), "soon", r"like 2026-01-31T12:00:00Z \("),
         (logical("long", "local-timestamp-millis"), "2024-01-31 12:00:00+05", "has no time zone"),
         (logical("int", "time-millis"), "12:00:00+05", "has no time zone"),
@@ -123,13 +185,27 @@ def test_an_error_names_the_column_and_the_type(schema: Schema, cell: str, reaso
 @pytest.mark.parametrize(
     ("kind", "names", "cells"),
     [
-        ("int", "time-millis", "8 830 83000 83000.0 8.3E+04 +83000 1 240000 30600 123000500 08300000"),
+        (
+            "int",
+            "time-millis",
+            "8 830 83000 83000.0 8.3E+04 +83000 1 240000 30600 123000500 08300000",
+        ),
         ("long", "time-micros", "830 83000 83000500 30600000 123000500000"),
-        ("int", "date", "10226 10226.0 010226 13126 90131 131 1022026 260131 202601 2026031 2026.0"),
+        (
+            "int",
+            "date",
+            "10226 10226.0 010226 13126 90131 131 1022026 260131 202601 2026031 2026.0",
+        ),
         (
             "long",
-            "timestamp-millis timestamp-micros local-timestamp-millis local-timestamp-micros timestamp-nanos local-timestamp-nanos",
-            "10226 1022026 1022026.0 01022026 260131 202601 2026031 10220260830 310120261200 260131120000 9022026083000 31012026120000",
+            (
+                "timestamp-millis timestamp-micros local-timestamp-millis local-timestamp-micros "
+                "timestamp-nanos local-timestamp-nanos"
+            ),
+            (
+                "10226 1022026 1022026.0 01022026 260131 202601 2026031 10220260830 310120261200 "
+                "260131120000 9022026083000 31012026120000"
+            ),
         ),
         ("long", "timestamp-nanos", "20260131 20260131120000"),
     ],
@@ -140,7 +216,9 @@ def test_digits_that_may_be_a_date_or_a_time_are_refused(kind: str, names: str, 
         for cell in cells.split():
             with pytest.raises(Unconvertible, match=r"may be a .*: write "):
                 stored(schema, cell)
-        assert codec.encode(b'{"c": 10226}', 1).endswith(b"\xe4\x9f\x01"), "a number in JSON is what Avro stores"
+        assert codec.encode(b'{"c": 10226}', 1).endswith(b"\xe4\x9f\x01"), (
+            "a number in JSON is what Avro stores"
+        )
 
 
 def test_the_number_of_a_present_day_is_read() -> None:
@@ -148,4 +226,6 @@ def test_the_number_of_a_present_day_is_read() -> None:
 
 
 def test_the_first_day_in_local_time() -> None:
-    assert stored(logical("long", "timestamp-millis"), "0001-01-01 00:00:00").startswith(("0001-01-01", "+0000-12-31"))
+    assert stored(logical("long", "timestamp-millis"), "0001-01-01 00:00:00").startswith(
+        ("0001-01-01", "+0000-12-31")
+    )

@@ -1,4 +1,6 @@
-"""What confluent-kafka's serializers write is the same after it was decoded and encoded again, for random schemas and values."""
+"""What confluent-kafka's serializers write is the same after it was decoded and encoded again, for
+random schemas and values.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +61,10 @@ def test_avro(seed: int) -> None:
     rng, refused = Random(seed), 0
     for _ in range(20):
         schema, part = AvroSchema(rng), rng.choice(("key", "value"))
-        serialize, codec = AvroSerializer(client(), Stored(schema.text, "AVRO"), conf=BY_TOPIC), codec_of("AVRO", schema.text)
+        serialize, codec = (
+            AvroSerializer(client(), Stored(schema.text, "AVRO"), conf=BY_TOPIC),
+            codec_of("AVRO", schema.text),
+        )
         for _ in range(10):
             data = serialize(schema.value(), SerializationContext("t", part))
             assert again(codec, data, part) == data, (schema.text, codec.decode(data))
@@ -70,7 +75,10 @@ def test_avro(seed: int) -> None:
 def is_counted_alike(message: Any) -> bool:
     """True if Java and confluent-kafka give a message the same place: no map is declared before it."""
     siblings = [] if message.containing_type is None else list(message.containing_type.nested_types)
-    return not any(other.GetOptions().map_entry for other in takewhile(lambda other: other is not message, siblings))
+    return not any(
+        other.GetOptions().map_entry
+        for other in takewhile(lambda other: other is not message, siblings)
+    )
 
 
 @pytest.mark.parametrize("seed", seeds(60, short=1, long=20))
@@ -80,7 +88,10 @@ def test_protobuf(seed: int) -> None:
         text = protobuf_schema(rng)
         pool, codec = Protobuf(text, {}).pool(), codec_of("PROTOBUF", text)
         for name in (f"shop.M{index}{inner}" for index in range(3) for inner in ("", ".Inner")):
-            kind, part = GetMessageClass(pool.FindMessageTypeByName(name)), rng.choice(("key", "value"))
+            kind, part = (
+                GetMessageClass(pool.FindMessageTypeByName(name)),
+                rng.choice(("key", "value")),
+            )
             serialize = ProtobufSerializer(kind, client(), BY_TOPIC)
             for _ in range(10):
                 message = fill(rng, kind())
@@ -89,15 +100,21 @@ def test_protobuf(seed: int) -> None:
                 if is_counted_alike(kind.DESCRIPTOR):
                     written = again(codec, data, part)
                     assert written[:start] == data[:start], "it is the same message"
-                else:  # The manual's exception: the same message, perhaps at Java's place, or a refusal with the reason.
+                else:
+                    # The manual's exception: the same message, perhaps at Java's place, or a
+                    # refusal with the reason.
                     try:
                         written = again(codec, data, part)
                     except Unconvertible as error:
                         assert "declare nested messages before the maps" in str(error)
                         continue
-                    assert written[: start - 1] == data[: start - 1] and codec.decode(written) == codec.decode(data)
+                    assert written[: start - 1] == data[: start - 1] and codec.decode(
+                        written
+                    ) == codec.decode(data)
                 found = kind.FromString(written[start:])
-                assert found.SerializeToString(deterministic=True) == message.SerializeToString(deterministic=True), (text, codec.decode(data))
+                assert found.SerializeToString(deterministic=True) == message.SerializeToString(
+                    deterministic=True
+                ), (text, codec.decode(data))
                 refused += is_refused(codec, damaged(rng, data))
     assert refused
 
@@ -113,9 +130,16 @@ def test_protobuf_is_shown_in_its_own_mapping(seed: int) -> None:
         for message in (fill(rng, kind()) for _ in range(10)):
             shown = codec.decode(b"\0\0\0\0\1\0" + message.SerializeToString())
             with suppress(json_format.Error, TypeError, ValueError):
-                options = {"preserving_proto_field_name": True, "always_print_fields_with_no_presence": True, "descriptor_pool": pool}
+                options = {
+                    "preserving_proto_field_name": True,
+                    "always_print_fields_with_no_presence": True,
+                    "descriptor_pool": pool,
+                }
                 usual = json_format.MessageToDict(message, **options)
-                if json_format.ParseDict(usual, kind(), descriptor_pool=pool) == message and b"@unknown" not in shown:
+                if (
+                    json_format.ParseDict(usual, kind(), descriptor_pool=pool) == message
+                    and b"@unknown" not in shown
+                ):
                     compared += 1
                     assert json.loads(shown) == usual, text
     assert compared > 10
@@ -126,7 +150,10 @@ def test_json_schema(seed: int) -> None:
     rng = Random(seed)
     for _ in range(20):
         schema, part = json_schema(rng) | {"title": "T"}, rng.choice(("key", "value"))
-        serialize, codec = JSONSerializer(json.dumps(schema), client(), conf=BY_TOPIC), codec_of("JSON", json.dumps(schema))
+        serialize, codec = (
+            JSONSerializer(json.dumps(schema), client(), conf=BY_TOPIC),
+            codec_of("JSON", json.dumps(schema)),
+        )
         for value in (json_value(rng, schema) for _ in range(5)):
             if value is not None:  # The serializer makes a tombstone of it.
                 written = again(codec, serialize(value, SerializationContext("t", part)), part)
@@ -137,5 +164,10 @@ def test_the_schema_may_be_named_in_a_header() -> None:
     text = 'syntax = "proto3"; message First { int32 id = 1; } message Second { int32 id = 1; }'
     kind = GetMessageClass(Protobuf(text, {}).pool().FindMessageTypeByName("Second"))
     context = SerializationContext("t", "value", [])
-    data = ProtobufSerializer(kind, client(), BY_TOPIC | {"schema.id.serializer": header_schema_id_serializer})(kind(id=7), context)
-    assert codec_of("PROTOBUF", text).decode(data, "value", context.headers) == b'{"@type": "Second", "id": 7}'
+    data = ProtobufSerializer(
+        kind, client(), BY_TOPIC | {"schema.id.serializer": header_schema_id_serializer}
+    )(kind(id=7), context)
+    assert (
+        codec_of("PROTOBUF", text).decode(data, "value", context.headers)
+        == b'{"@type": "Second", "id": 7}'
+    )

@@ -13,26 +13,42 @@ from raftlog.records.schemas.codec import Codec, Schema, prefix_of
 from raftlog.records.schemas.conversion import Decoder
 from raftlog.records.text.lines import Consumed, records_of_lines
 
-KINDS = [{"type": "record", "name": f"shop.{name}", "fields": [{"name": "id", "type": "int"}]} for name in ("Opened", "Closed")]
+KINDS = [
+    {"type": "record", "name": f"shop.{name}", "fields": [{"name": "id", "type": "int"}]}
+    for name in ("Opened", "Closed")
+]
 FIELDS: dict[str, Any] = {
     "e": KINDS,
     "n": ["int", "long"],
     "uuid": {"type": "string", "logicalType": "uuid"},
     "rate": {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 8},
 }
-CHANGE = {"type": "record", "name": "Change", "fields": [{"name": name, "type": kind} for name, kind in FIELDS.items()]}
+CHANGE = {
+    "type": "record",
+    "name": "Change",
+    "fields": [{"name": name, "type": kind} for name, kind in FIELDS.items()],
+}
 UUID = "ABCDEF00-0000-0000-0000-000000000000"
 VALUE = {"e": {"shop.Closed": {"id": 1}}, "n": {"long": 7}, "uuid": UUID, "rate": "0.00000001"}
-CODEC = Codec(lambda schema_id: Schema("AVRO", json.dumps({"1": CHANGE, "2": KINDS, "3": "bytes"}[str(schema_id)]), {}))
+CODEC = Codec(
+    lambda schema_id: Schema(
+        "AVRO", json.dumps({"1": CHANGE, "2": KINDS, "3": "bytes"}[str(schema_id)]), {}
+    )
+)
 
 
-def is_found(record: Consumed, *, key: str | None = None, grep: str | None = None, where: str = "") -> bool:
+def is_found(
+    record: Consumed, *, key: str | None = None, grep: str | None = None, where: str = ""
+) -> bool:
     return compile_filter(key=key, grep=grep, where=where.split())(record)
 
 
 @pytest.fixture
 def change() -> Consumed:
-    key, value = CODEC.encode(json.dumps(VALUE["e"]).encode(), 2), CODEC.encode(json.dumps(VALUE).encode(), 1)
+    key, value = (
+        CODEC.encode(json.dumps(VALUE["e"]).encode(), 2),
+        CODEC.encode(json.dumps(VALUE).encode(), 1),
+    )
     record = Decoder(CODEC, ["t-key", "t-value"], warn=None)(Consumed("t", 0, 0, 0, key, value, []))
     assert json.loads(record.value or "") == VALUE
     return record
@@ -40,26 +56,55 @@ def change() -> Consumed:
 
 @pytest.mark.parametrize(
     "where",
-    ["e.id=1", "e.shop.Closed.id=1", "e.id>0 n.long=7", "n=7", "n!=8", f"uuid={UUID}", f"uuid={UUID.lower()}", "rate=1E-8", "rate=0.00000001"],
+    [
+        "e.id=1",
+        "e.shop.Closed.id=1",
+        "e.id>0 n.long=7",
+        "n=7",
+        "n!=8",
+        f"uuid={UUID}",
+        f"uuid={UUID.lower()}",
+        "rate=1E-8",
+        "rate=0.00000001",
+    ],
 )
 def test_both_spellings_match(where: str, change: Consumed) -> None:
     assert is_found(change, where=where)
 
 
-@pytest.mark.parametrize("where", ["e.id=2", "e.id!=1", "n!=7", "e.shop.Opened.id=1", "e.other!=1", f"uuid!={UUID.lower()}"])
+@pytest.mark.parametrize(
+    "where",
+    ["e.id=2", "e.id!=1", "n!=7", "e.shop.Opened.id=1", "e.other!=1", f"uuid!={UUID.lower()}"],
+)
 def test_neither_spelling_matches(where: str, change: Consumed) -> None:
     assert not is_found(change, where=where)
 
 
 def test_key_and_grep_know_both_spellings(change: Consumed) -> None:
-    assert is_found(change, key='{"id": 1}') and is_found(change, key='{"shop.Closed": {"id": 1}}') and not is_found(change, key='{"id": 2}')
-    assert is_found(change, grep='"n": 7') and is_found(change, grep='"long": 7') and not is_found(change, grep='"n": 8')
+    assert (
+        is_found(change, key='{"id": 1}')
+        and is_found(change, key='{"shop.Closed": {"id": 1}}')
+        and not is_found(change, key='{"id": 2}')
+    )
+    assert (
+        is_found(change, grep='"n": 7')
+        and is_found(change, grep='"long": 7')
+        and not is_found(change, grep='"n": 8')
+    )
 
 
 def test_the_field_of_a_key_is_found_in_a_branch() -> None:
     def keys(*, has_schema: bool) -> list[bytes | None]:
         lines = [json.dumps(VALUE).encode()]
-        records = records_of_lines(lines, key=None, key_separator=None, key_field="e.id", has_schema=has_schema, headers=[], partition=0)
+        records = records_of_lines(
+            lines,
+            key=None,
+            key_separator=None,
+            key_field="e.id",
+            has_schema=has_schema,
+            headers=[],
+            partition=0,
+        )
         return [record.key for record in records]
 
     assert keys(has_schema=True) == [b"1"]
@@ -68,12 +113,17 @@ def test_the_field_of_a_key_is_found_in_a_branch() -> None:
 
 
 def test_plain_json_has_one_spelling() -> None:
-    assert not is_found(Consumed("t", 0, 0, 0, None, json.dumps(VALUE).encode(), []), where="e.id=1")
+    assert not is_found(
+        Consumed("t", 0, 0, 0, None, json.dumps(VALUE).encode(), []), where="e.id=1"
+    )
 
 
 def test_bytes_that_may_have_their_length_get_one_warning() -> None:
     warnings: list[str] = []
     decode = Decoder(CODEC, ["t-value"], warn=warnings.append)
     for offset, payload in enumerate([b"", b"milk", b"\x08milk", b"\x06tea"]):
-        assert decode(Consumed("t", 0, offset, 0, None, prefix_of(3) + payload, [])).value == json.dumps(payload.decode()).encode()
+        assert (
+            decode(Consumed("t", 0, offset, 0, None, prefix_of(3) + payload, [])).value
+            == json.dumps(payload.decode()).encode()
+        )
     assert len(warnings) == 1 and "offset 2: the value begins with its own length" in warnings[0]

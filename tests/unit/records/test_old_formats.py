@@ -34,25 +34,39 @@ def stored(magic: int, compression: Compression, attributes: int = 0) -> bytes:
     packed = compress(plain(magic, base_offset=10 * magic), compression)
     if compression == Compression.LZ4 and magic == 0:
         packed = packed[:6] + b"\x1a" + packed[7:]  # Kafka's wrong checksum.
-    body = bytes([magic, compression | attributes]) + struct.pack(">q", 7) * magic + struct.pack(">ii", -1, len(packed)) + packed
+    body = (
+        bytes([magic, compression | attributes])
+        + struct.pack(">q", 7) * magic
+        + struct.pack(">ii", -1, len(packed))
+        + packed
+    )
     return struct.pack(">qiI", max(CONTENTS), len(body) + 4, zlib.crc32(body)) + body
 
 
 @pytest.mark.parametrize("magic", [0, 1])
-@pytest.mark.parametrize("compression", [Compression.NONE, Compression.GZIP, Compression.SNAPPY, Compression.LZ4])
+@pytest.mark.parametrize(
+    "compression", [Compression.NONE, Compression.GZIP, Compression.SNAPPY, Compression.LZ4]
+)
 def test_old_messages_are_read_between_any_offsets(magic: int, compression: Compression) -> None:
     old = stored(magic, compression)
     assert check_order(old + old[:20], 0).trusted == Order(len(old), 15, -1)
     data = old + encode_batch([Record(0, 5, None, b"new")], base_offset=15)
-    expected = [(offset, 1000 + offset if magic else None, *content) for offset, content in CONTENTS.items()] + [(15, 5, None, b"new")]
+    expected = [
+        (offset, 1000 + offset if magic else None, *content) for offset, content in CONTENTS.items()
+    ] + [(15, 5, None, b"new")]
     for start, end in ((0, None), (11, None), (10, 12), (12, 15), (15, 16)):
         batches = Batches(PARTITION, data, start)
-        assert [record[2:6] for record in batches.checked(end)] == [each for each in expected if start <= each[0] < (end or 99)]
+        assert [record[2:6] for record in batches.checked(end)] == [
+            each for each in expected if start <= each[0] < (end or 99)
+        ]
         assert batches.offset >= (end or 16)
 
 
 def test_the_append_time_of_a_wrapper_counts_for_its_messages() -> None:
-    assert {record.timestamp_ms for record in Batches(PARTITION, stored(1, Compression.GZIP, LOG_APPEND_TIME), 0).checked()} == {7}
+    assert {
+        record.timestamp_ms
+        for record in Batches(PARTITION, stored(1, Compression.GZIP, LOG_APPEND_TIME), 0).checked()
+    } == {7}
 
 
 def test_large_and_damaged_messages_get_an_error(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,6 @@
-"""Records that are deep, that claim more than they have, or whose work would double with each level."""
+"""Records that are deep, that claim more than they have, or whose work would double with each
+level.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +17,31 @@ from raftlog.records.schemas.codec import Codec, Schema, Unconvertible
 
 ID = b"\0\0\0\0\1"
 CHAIN = {"type": "record", "name": "N", "fields": [{"name": "next", "type": ["null", "N"]}]}
-NODE = 'syntax = "proto2"; message N { optional N next = 1; repeated N list = 2; optional group G = 3 { optional N next = 1; } }'
+NODE = (
+    'syntax = "proto2"; message N { optional N next = 1; repeated N list = 2; '
+    "optional group G = 3 { optional N next = 1; } }"
+)
 
 
 def codec_of(schema: Any, kind: str = "AVRO") -> Codec:
-    return Codec(lambda _id: Schema(kind, schema if isinstance(schema, str) else json.dumps(schema), {}))
+    return Codec(
+        lambda _id: Schema(kind, schema if isinstance(schema, str) else json.dumps(schema), {})
+    )
 
 
 def tree(**last: Any) -> dict[str, Any]:
     """Two records that look alike, and hold each other. They may differ in their last field."""
     fields = {name: [{"name": "last", "type": kind}] for name, kind in last.items()}
-    other = {"type": "record", "name": "Or", "fields": [{"name": "next", "type": ["null", "And", "Or"]}, *fields.get("Or", ())]}
-    return {"type": "record", "name": "And", "fields": [{"name": "next", "type": ["null", "And", other]}, *fields.get("And", ())]}
+    other = {
+        "type": "record",
+        "name": "Or",
+        "fields": [{"name": "next", "type": ["null", "And", "Or"]}, *fields.get("Or", ())],
+    }
+    return {
+        "type": "record",
+        "name": "And",
+        "fields": [{"name": "next", "type": ["null", "And", other]}, *fields.get("And", ())],
+    }
 
 
 def doubled(levels: int, **more: Any) -> dict[str, Any]:
@@ -61,18 +76,42 @@ def calls_of(work: Callable[[], object]) -> int:
     return calls
 
 
-WIDE = 'syntax = "proto3"; message N { repeated N list = 1; ' + " ".join(f"int32 f{number} = {number};" for number in range(2, 2000)) + "}"
+WIDE = (
+    'syntax = "proto3"; message N { repeated N list = 1; '
+    + " ".join(f"int32 f{number} = {number};" for number in range(2, 2000))
+    + "}"
+)
 REFUSED = {
     "a deep chain": ("AVRO", CHAIN, b"\2" * 10_000 + b"\0", "nested more than 200 levels"),
-    "very many nulls": ("AVRO", {"type": "array", "items": "null"}, b"\x80" * 5 + b"\x40\0", "more than 20,224 values"),
-    "many blocks of nulls": ("AVRO", {"type": "array", "items": "null"}, b"\xfe\x7f" * 1000, "more than 84,000 values"),
+    "very many nulls": (
+        "AVRO",
+        {"type": "array", "items": "null"},
+        b"\x80" * 5 + b"\x40\0",
+        "more than 20,224 values",
+    ),
+    "many blocks of nulls": (
+        "AVRO",
+        {"type": "array", "items": "null"},
+        b"\xfe\x7f" * 1000,
+        "more than 84,000 values",
+    ),
     "empty records": ("AVRO", doubled(40), b"", "more than 20,000 values"),
     "a long string": ("AVRO", '"string"', b"\x80" * 8 + b"\x40", "the bytes end in the middle"),
     "a negative length": ("AVRO", '"string"', b"\1", "a length is negative"),
     "a negative branch": ("AVRO", ["null", "int"], b"\1\0", "there is no branch -1"),
     "another schema": ("AVRO", '"int"', b"\0\0", "1 of its 2 bytes are left over"),
-    "a long decimal": ("AVRO", {"type": "bytes", "logicalType": "decimal", "precision": 9}, b"\x80\x80\1" + b"1" * 8192, "more than 1,000 bytes"),
-    "a decimal beyond its precision": ("AVRO", ["string", {"type": "bytes", "logicalType": "decimal", "precision": 1}], b"\2\2c", "digits before"),
+    "a long decimal": (
+        "AVRO",
+        {"type": "bytes", "logicalType": "decimal", "precision": 9},
+        b"\x80\x80\1" + b"1" * 8192,
+        "more than 1,000 bytes",
+    ),
+    "a decimal beyond its precision": (
+        "AVRO",
+        ["string", {"type": "bytes", "logicalType": "decimal", "precision": 1}],
+        b"\2\2c",
+        "digits before",
+    ),
     "deep messages": ("PROTOBUF", NODE, nested(5000), "nested more than 200 levels"),
     "deep groups": ("PROTOBUF", NODE, b"\0" + b"\x1b" * 5000, "nested more than 200 levels"),
     "wide empty messages": ("PROTOBUF", WIDE, b"\0" + b"\n\0" * 1000, "more than 84,000 values"),
@@ -109,13 +148,19 @@ def test_the_deepest_record_is_read_and_written(kind: str, schema: Any, data: by
     ("kind", "schema", "data"),
     [
         ("AVRO", tree(), lambda size: b"\4" * size + b"\0"),
-        ("AVRO", {"type": "array", "items": ["int", "long"]}, lambda size: varint(2 * size) + b"\2\2" * size + b"\0"),
+        (
+            "AVRO",
+            {"type": "array", "items": ["int", "long"]},
+            lambda size: varint(2 * size) + b"\2\2" * size + b"\0",
+        ),
         ("PROTOBUF", NODE, nested),
         ("PROTOBUF", NODE, lambda size: b"\0" + b"\x12\0" * size),
     ],
     ids=["Avro's depth", "Avro's length", "Protobuf's depth", "Protobuf's length"],
 )
-def test_ten_times_the_record_is_ten_times_the_work(kind: str, schema: Any, data: Callable[[int], bytes]) -> None:
+def test_ten_times_the_record_is_ten_times_the_work(
+    kind: str, schema: Any, data: Callable[[int], bytes]
+) -> None:
     codec = codec_of(schema, kind)
 
     def work(size: int) -> int:
@@ -127,7 +172,12 @@ def test_ten_times_the_record_is_ten_times_the_work(kind: str, schema: Any, data
 
 @pytest.mark.parametrize("deepest", [None, "wrong"])
 def test_branches_that_fail_late_are_not_tried_again_and_again(deepest: Any) -> None:
-    codec, value = codec_of(tree(And={"type": "array", "items": "int"}, Or={"type": "array", "items": "string"})), deepest
+    codec, value = (
+        codec_of(
+            tree(And={"type": "array", "items": "int"}, Or={"type": "array", "items": "string"})
+        ),
+        deepest,
+    )
     for _ in range(40):
         value = {"next": value, "last": ["text"]}
     text = json.dumps({"next": value, "last": [7]}).encode()

@@ -16,17 +16,45 @@ from raftlog_cli.commands.records.produce import parse_headers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.reading.filters import compile_filter
 from raftlog.records.text.input import lines_from, opened
-from raftlog.records.text.lines import Consumed, Record, compile_format, headers_text, json_line, records_of_csv, records_of_json, records_of_lines
+from raftlog.records.text.lines import (
+    Consumed,
+    Record,
+    compile_format,
+    headers_text,
+    json_line,
+    records_of_csv,
+    records_of_json,
+    records_of_lines,
+)
 
 CONSUMED = Consumed("flights", 3, 42, 1700000000000, b"UA", b"late", [("a", b"1"), ("b", None)])
 
 
-def lines(*texts: bytes, key: bytes | None = None, key_separator: bytes | None = None, key_field: str | None = None) -> list[Record]:
-    return list(records_of_lines(texts, key=key, key_separator=key_separator, key_field=key_field, headers=[], partition=-1))
+def lines(
+    *texts: bytes,
+    key: bytes | None = None,
+    key_separator: bytes | None = None,
+    key_field: str | None = None,
+) -> list[Record]:
+    return list(
+        records_of_lines(
+            texts,
+            key=key,
+            key_separator=key_separator,
+            key_field=key_field,
+            headers=[],
+            partition=-1,
+        )
+    )
 
 
 def test_a_line_is_a_value_without_its_line_end() -> None:
-    assert [record.value for record in lines(b"one\n", b"two\r\n", b"\n", b"last")] == [b"one", b"two", b"", b"last"]
+    assert [record.value for record in lines(b"one\n", b"two\r\n", b"\n", b"last")] == [
+        b"one",
+        b"two",
+        b"",
+        b"last",
+    ]
 
 
 def test_the_key_ends_at_the_first_separator() -> None:
@@ -49,11 +77,24 @@ def test_one_key_for_all_records() -> None:
 
 def test_a_field_of_the_json_in_each_line_is_the_key() -> None:
     texts = (b'{"user": {"id": 7}}\n', b'{"user": {"id": "Zo\xc3\xab"}, "n": 1.10}\n')
-    assert lines(*texts, key_field="user.id") == [Record(b"7", texts[0][:-1], []), Record("Zoë".encode(), texts[1][:-1], [])]
+    assert lines(*texts, key_field="user.id") == [
+        Record(b"7", texts[0][:-1], []),
+        Record("Zoë".encode(), texts[1][:-1], []),
+    ]
 
 
 def test_a_key_has_the_digits_of_the_json() -> None:
-    texts = [b'{"id": %s}' % number for number in (b"12345678901234567.5", b"12345678901234568", b"1.10", b"1e400", b"123456789012345678901", b"NaN")]
+    texts = [
+        b'{"id": %s}' % number
+        for number in (
+            b"12345678901234567.5",
+            b"12345678901234568",
+            b"1.10",
+            b"1e400",
+            b"123456789012345678901",
+            b"NaN",
+        )
+    ]
     assert [found.key for found in lines(*texts, key_field="id")] == [text[7:-1] for text in texts]
 
 
@@ -61,8 +102,14 @@ def test_a_key_has_the_digits_of_the_json() -> None:
     ("text", "reason"),
     [
         (b'{"user": 7}', "line 2 has no field 'user.id'"),
-        (b'{"user": {"id": null}}', "line 2: the field 'user.id' is null, so the record has no key"),
-        (b"{user}", "line 2 is not JSON: Expecting property name enclosed in double quotes at column 2"),
+        (
+            b'{"user": {"id": null}}',
+            "line 2: the field 'user.id' is null, so the record has no key",
+        ),
+        (
+            b"{user}",
+            "line 2 is not JSON: Expecting property name enclosed in double quotes at column 2",
+        ),
     ],
 )
 def test_a_line_without_the_field_of_the_key_is_refused(text: bytes, reason: str) -> None:
@@ -76,18 +123,40 @@ def record(line: str) -> Record:
 
 
 def test_a_json_line_has_everything_of_a_record() -> None:
-    line = json.dumps({"key": "k", "value": {"n": 1}, "headers": {"h": "x"}, "partition": 2, "timestamp": 5, "topic": "t", "offset": 7}).encode()
+    line = json.dumps(
+        {
+            "key": "k",
+            "value": {"n": 1},
+            "headers": {"h": "x"},
+            "partition": 2,
+            "timestamp": 5,
+            "topic": "t",
+            "offset": 7,
+        }
+    ).encode()
     assert list(records_of_json([line, b"\n"], headers=[("all", b"1")], partition=None)) == [
         Record(b"k", b'{"n": 1}', [("h", b"x"), ("all", b"1")], 2, 5, source="t")
     ]
-    assert [each.partition for each in records_of_json([line, line], headers=[], partition=-1)] == [-1, -1]
-    assert record('{"value": {"a": 10.00, "b": [1e400, 0.12345678901234567890]}}').value == b'{"a": 10.00, "b": [1e400, 0.12345678901234567890]}'
-    assert record('{"value": null}') == Record(None, None, [])
-    assert record('{"value": null, "timestamp": "2023-11-14T22:13:20Z"}').timestamp_ms == 1_700_000_000_000
-    assert record('{"value": null, "timestamp": 1700000000, "offset": 7}').timestamp_ms == 1_700_000_000, "a copy is exact"
-    assert record('{"value_base64": "/w==", "headers": [["h", {"base64": "/w=="}], ["h", null]]}') == Record(
-        None, b"\xff", [("h", b"\xff"), ("h", None)]
+    assert [each.partition for each in records_of_json([line, line], headers=[], partition=-1)] == [
+        -1,
+        -1,
+    ]
+    assert (
+        record('{"value": {"a": 10.00, "b": [1e400, 0.12345678901234567890]}}').value
+        == b'{"a": 10.00, "b": [1e400, 0.12345678901234567890]}'
     )
+    assert record('{"value": null}') == Record(None, None, [])
+    assert (
+        record('{"value": null, "timestamp": "2023-11-14T22:13:20Z"}').timestamp_ms
+        == 1_700_000_000_000
+    )
+    assert (
+        record('{"value": null, "timestamp": 1700000000, "offset": 7}').timestamp_ms
+        == 1_700_000_000
+    ), "a copy is exact"
+    assert record(
+        '{"value_base64": "/w==", "headers": [["h", {"base64": "/w=="}], ["h", null]]}'
+    ) == Record(None, b"\xff", [("h", b"\xff"), ("h", None)])
 
 
 @pytest.mark.parametrize(
@@ -132,8 +201,14 @@ def test_a_bad_json_line_is_refused_with_its_number(line: str, reason: str) -> N
 contents = st.none() | st.binary() | st.text().map(str.encode)
 
 
-@given(key=contents, value=contents, headers=st.lists(st.tuples(st.text().filter(lambda name: "\0" not in name), contents)))
-def test_json_lines_keep_every_byte(key: bytes | None, value: bytes | None, headers: list[tuple[str, bytes | None]]) -> None:
+@given(
+    key=contents,
+    value=contents,
+    headers=st.lists(st.tuples(st.text().filter(lambda name: "\0" not in name), contents)),
+)
+def test_json_lines_keep_every_byte(
+    key: bytes | None, value: bytes | None, headers: list[tuple[str, bytes | None]]
+) -> None:
     line = json_line(Consumed("t", 4, 7, 99, key, value, headers))
     assert line.count(b"\n") == 1
     assert record(line.decode()) == Record(key, value, headers, 4, 99, source="t")
@@ -141,7 +216,9 @@ def test_json_lines_keep_every_byte(key: bytes | None, value: bytes | None, head
 
 def test_csv() -> None:
     text = b'id,name\r\n007,"Smith, J"\r\n\r\n8,"two\nlines"\n'
-    found = list(records_of_csv(text.splitlines(keepends=True), key_column="id", headers=[], partition=3))
+    found = list(
+        records_of_csv(text.splitlines(keepends=True), key_column="id", headers=[], partition=3)
+    )
     assert [(record.key, json.loads(record.value or b"")) for record in found] == [
         (b"007", {"id": "007", "name": "Smith, J"}),
         (b"8", {"id": "8", "name": "two\nlines"}),
@@ -154,21 +231,38 @@ def test_csv() -> None:
     [
         (b"a,b\n1,2\n", "there is no column 'id'; the columns are a, b"),
         (b"id,b\n1\n", "line 2: it has 1 field, separated by commas, for 2 columns (id, b)"),
-        (b"id,b\n1,\xff\n", "line 2: the byte 0xff is not UTF-8; save the file as UTF-8, or give its encoding with --encoding"),
+        (
+            b"id,b\n1,\xff\n",
+            (
+                "line 2: the byte 0xff is not UTF-8; save the file as UTF-8, "
+                "or give its encoding with --encoding"
+            ),
+        ),
     ],
 )
 def test_invalid_csv(text: bytes, reason: str) -> None:
     with pytest.raises(ClientError, match=re.escape(reason)):
-        list(records_of_csv(text.splitlines(keepends=True), key_column="id", headers=[], partition=-1))
+        list(
+            records_of_csv(
+                text.splitlines(keepends=True), key_column="id", headers=[], partition=-1
+            )
+        )
 
 
 def test_the_encoding_of_the_input(tmp_path: Path) -> None:
     path = tmp_path / "lines"
     path.write_bytes(b"\xef\xbb\xbfZ\xfcrich\r\n")
-    for encoding, expected in ((None, b"Z\xfcrich"), ("bytes", b"\xef\xbb\xbfZ\xfcrich"), ("cp1252", "ï»¿Zürich".encode())):
+    for encoding, expected in (
+        (None, b"Z\xfcrich"),
+        ("bytes", b"\xef\xbb\xbfZ\xfcrich"),
+        ("cp1252", "ï»¿Zürich".encode()),
+    ):
         with opened(path) as source:
             assert [record.value for record in lines(*lines_from(source, encoding))] == [expected]
-    with opened(path) as source, pytest.raises(InvalidArgument, match="--encoding 'klingon' is not known"):
+    with (
+        opened(path) as source,
+        pytest.raises(InvalidArgument, match="--encoding 'klingon' is not known"),
+    ):
         lines_from(source, "klingon")
 
 
@@ -179,13 +273,24 @@ def test_a_warning_for_text_in_another_encoding() -> None:
         b"a", b"Z\xfcrich", b"Z\xfcrich"
     ]  # fmt: skip
     assert len(notes) == 1
-    assert notes[0].startswith("line 2: the byte 0xfc is not UTF-8, so its bytes are sent as they are")
-    binary = records_of_lines([b"\x01\xfc", b"\xfc"], key=None, key_separator=None, headers=[], partition=-1, note=notes.append)
+    assert notes[0].startswith(
+        "line 2: the byte 0xfc is not UTF-8, so its bytes are sent as they are"
+    )
+    binary = records_of_lines(
+        [b"\x01\xfc", b"\xfc"],
+        key=None,
+        key_separator=None,
+        headers=[],
+        partition=-1,
+        note=notes.append,
+    )
     assert len(list(binary)) == 2
     assert len(notes) == 1
 
 
-ORDER = CONSUMED._replace(key=b"7", value=b'{"user": {"id": 7, "name": "Ann"}, "lines": [{"price": 1.5}], "a.b": true}')
+ORDER = CONSUMED._replace(
+    key=b"7", value=b'{"user": {"id": 7, "name": "Ann"}, "lines": [{"price": 1.5}], "a.b": true}'
+)
 
 
 @pytest.mark.parametrize(
@@ -204,7 +309,18 @@ ORDER = CONSUMED._replace(key=b"7", value=b'{"user": {"id": 7, "name": "Ann"}, "
         ({"where": ["user.id.x=7"]}, False),
         ({"where": ["lines.1.price=1.5"]}, False),
         ({"where": ["missing=null"]}, False),
-        ({"where": ["user.id>6.5", "user.id >= 7", "user.id<7.1", "lines.0.price<=1.50", "user.id!=8"]}, True),
+        (
+            {
+                "where": [
+                    "user.id>6.5",
+                    "user.id >= 7",
+                    "user.id<7.1",
+                    "lines.0.price<=1.50",
+                    "user.id!=8",
+                ]
+            },
+            True,
+        ),
         ({"where": ["user.id>7"]}, False),
         ({"where": ["user.id!=7.0"]}, False),
         ({"where": ["missing!=1"]}, False),
@@ -215,7 +331,10 @@ ORDER = CONSUMED._replace(key=b"7", value=b'{"user": {"id": 7, "name": "Ann"}, "
     ],
 )
 def test_filters(conditions: dict[str, Any], is_wanted: bool) -> None:
-    assert compile_filter(**{"key": None, "grep": None, "where": None, **conditions})(ORDER) == is_wanted
+    assert (
+        compile_filter(**{"key": None, "grep": None, "where": None, **conditions})(ORDER)
+        == is_wanted
+    )
 
 
 def test_a_record_without_json_has_no_fields() -> None:
@@ -227,11 +346,24 @@ def test_a_record_without_json_has_no_fields() -> None:
 
 
 def test_formats() -> None:
-    assert compile_format(r"%t/%p@%o %T %k=%v [%h] 100%%\n")(CONSUMED) == b"flights/3@42 1700000000000 UA=late [a=1,b] 100%\n"
+    assert (
+        compile_format(r"%t/%p@%o %T %k=%v [%h] 100%%\n")(CONSUMED)
+        == b"flights/3@42 1700000000000 UA=late [a=1,b] 100%\n"
+    )
     assert compile_format(r"\t\\\0")(CONSUMED) == b"\t\\\0"
-    assert compile_format("%D %J")(CONSUMED._replace(value=b'{"a":[1]}')) == b'2023-11-14T22:13:20.000Z {\n  "a": [\n    1\n  ]\n}'
-    assert compile_format("%J", for_terminal=True, colour=coloured_json)(CONSUMED._replace(value=b'{"a":"\x9b"}')).count(b"\x1b[") > 2
-    assert compile_format("%k%v%T")(CONSUMED._replace(key=None, value=None, timestamp_ms=None)) == b""
+    assert (
+        compile_format("%D %J")(CONSUMED._replace(value=b'{"a":[1]}'))
+        == b'2023-11-14T22:13:20.000Z {\n  "a": [\n    1\n  ]\n}'
+    )
+    assert (
+        compile_format("%J", for_terminal=True, colour=coloured_json)(
+            CONSUMED._replace(value=b'{"a":"\x9b"}')
+        ).count(b"\x1b[")
+        > 2
+    )
+    assert (
+        compile_format("%k%v%T")(CONSUMED._replace(key=None, value=None, timestamp_ms=None)) == b""
+    )
 
 
 @pytest.mark.parametrize("text", ["%x", "%", "\\", "\\q", "abc%"])
@@ -241,7 +373,9 @@ def test_invalid_formats(text: str) -> None:
 
 
 def test_control_characters_of_records_are_escaped_for_a_terminal() -> None:
-    record = CONSUMED._replace(key=b"\x1b[2J\r", value="tab\t\x85\x7f é\n".encode() + b"\x9b", headers=[("\x07", b"\0")])
+    record = CONSUMED._replace(
+        key=b"\x1b[2J\r", value="tab\t\x85\x7f é\n".encode() + b"\x9b", headers=[("\x07", b"\0")]
+    )
     assert (
         compile_format("\x1b%k %v %h", for_terminal=True)(record).decode()
         == "\x1b" + r"\u001b[2J\u000d tab" + "\t" + r"\u0085\u007f é" + "\n" + r"\x9b \u0007=\u0000"
@@ -249,7 +383,12 @@ def test_control_characters_of_records_are_escaped_for_a_terminal() -> None:
 
 
 def test_headers() -> None:
-    assert parse_headers(["a=1", "b=x=y", "c=", "d=\udcff"]) == [("a", b"1"), ("b", b"x=y"), ("c", b""), ("d", b"\xff")]
+    assert parse_headers(["a=1", "b=x=y", "c=", "d=\udcff"]) == [
+        ("a", b"1"),
+        ("b", b"x=y"),
+        ("c", b""),
+        ("d", b"\xff"),
+    ]
     assert headers_text([("a", b"1"), ("b", None)]) == b"a=1,b"
     with pytest.raises(InvalidArgument):
         parse_headers(["novalue"])

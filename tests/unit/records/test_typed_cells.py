@@ -15,6 +15,8 @@ def test_a_time_in_another_unit_is_refused(unit: str, number: str) -> None:
         _value_of(Cell(number), parse_type(f"timestamp({unit})"))
 
 
-@pytest.mark.parametrize(("number", "day"), [("-31536000", "1969-01-01"), ("63072000", "1972-01-01")])
+@pytest.mark.parametrize(
+    ("number", "day"), [("-31536000", "1969-01-01"), ("63072000", "1972-01-01")]
+)
 def test_seconds_may_be_near_1970(number: str, day: str) -> None:
     assert _value_of(Cell(number), parse_type("timestamp(s)")) == f"{day}T00:00:00Z"

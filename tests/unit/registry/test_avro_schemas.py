@@ -1,4 +1,6 @@
-"""Avro schemas as Avro for Java reads them: names, aliases, defaults, and which schemas are the same."""
+"""Avro schemas as Avro for Java reads them: names, aliases, defaults, and which schemas are the
+same.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,9 @@ from raftlog.registry.formats import ParsedSchema, parse
 COLOR = {"type": "enum", "name": "Color", "namespace": "shop", "symbols": ["RED", "BLUE"]}
 
 
-def record(name: str = "Order", /, more: dict[str, Any] | None = None, **fields: Any) -> dict[str, Any]:
+def record(
+    name: str = "Order", /, more: dict[str, Any] | None = None, **fields: Any
+) -> dict[str, Any]:
     return {
         "type": "record",
         "name": name,
@@ -27,11 +31,21 @@ def with_field(**field: Any) -> dict[str, Any]:
 
 
 def avro(schema: Any, *references: dict[str, Any], is_new: bool = True) -> ParsedSchema:
-    return parse("AVRO", json.dumps(schema), {one["name"]: json.dumps(one) for one in references}, is_new=is_new)
+    return parse(
+        "AVRO",
+        json.dumps(schema),
+        {one["name"]: json.dumps(one) for one in references},
+        is_new=is_new,
+    )
 
 
-@pytest.mark.parametrize(("alias", "is_compatible"), [("Buyer", True), ("shop.Buyer", True), ("other.Buyer", False), (".Buyer", False)])
-def test_an_alias_without_a_dot_is_in_the_namespace_of_its_type(alias: str, is_compatible: bool) -> None:
+@pytest.mark.parametrize(
+    ("alias", "is_compatible"),
+    [("Buyer", True), ("shop.Buyer", True), ("other.Buyer", False), (".Buyer", False)],
+)
+def test_an_alias_without_a_dot_is_in_the_namespace_of_its_type(
+    alias: str, is_compatible: bool
+) -> None:
     old, new = record("Buyer", id="int"), record("Customer", {"aliases": [alias]}, id="int")
     assert (not avro(new).problems_reading(avro(old))) == is_compatible
     assert (not avro(["null", new]).problems_reading(avro(["null", old]))) == is_compatible
@@ -42,26 +56,42 @@ def test_ways_to_name_a_type() -> None:
     assert avro(record(inside=COLOR, outside={"type": "shop.Color"})).text == usual
     assert avro(record(inside="Color", outside=COLOR)).text == usual  # Before its definition.
     assert avro(record(inside=COLOR, outside=COLOR)).text == usual
-    assert avro(record(lid={"type": "shop.Color"}), COLOR).text == avro(record(lid="Color"), COLOR).text
-    assert avro(record(a={**COLOR, "namespace": ""}, b="Color")).text.endswith('{"name":"b","type":"Color"}]}')
+    assert (
+        avro(record(lid={"type": "shop.Color"}), COLOR).text
+        == avro(record(lid="Color"), COLOR).text
+    )
+    assert avro(record(a={**COLOR, "namespace": ""}, b="Color")).text.endswith(
+        '{"name":"b","type":"Color"}]}'
+    )
     with pytest.raises(ValueError, match="defined twice"):
         avro(record(inside=COLOR, outside={**COLOR, "symbols": ["RED"]}))
 
 
 def test_references_may_contain_the_same_type() -> None:
-    assert avro(record(a="Cup", b="Pot"), record("Cup", color=COLOR), record("Pot", color=COLOR)).formatted("resolved").count("RED") == 1
+    assert (
+        avro(record(a="Cup", b="Pot"), record("Cup", color=COLOR), record("Pot", color=COLOR))
+        .formatted("resolved")
+        .count("RED")
+        == 1
+    )
 
 
 def test_comments_are_allowed() -> None:
     assert (
-        parse("AVRO", '/* A licence. */ {"type": "string", // Why.\n "see": "http://a/*b*/"}', {}).text == '{"type":"string","see":"http://a/*b*/"}'
+        parse(
+            "AVRO", '/* A licence. */ {"type": "string", // Why.\n "see": "http://a/*b*/"}', {}
+        ).text
+        == '{"type":"string","see":"http://a/*b*/"}'
     )
 
 
 @pytest.mark.parametrize(
     "schema",
     [
-        *(record(**{name: "int"}) for name in ("unit-price", "2nd", "two words", "größe", "a.b", "a\n")),
+        *(
+            record(**{name: "int"})
+            for name in ("unit-price", "2nd", "two words", "größe", "a.b", "a\n")
+        ),
         record(more={"namespace": "my-shop"}),
         record(more={"aliases": "Old"}),
         {**COLOR, "symbols": ["dark-red"]},
@@ -77,7 +107,14 @@ def test_mistakes_are_refused_only_in_new_schemas(schema: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "default"), [("double", "NaN"), ("float", "1.5"), (["null", "string", "int"], 7), (COLOR, "RED"), ("long", -(2**63))]
+    ("kind", "default"),
+    [
+        ("double", "NaN"),
+        ("float", "1.5"),
+        (["null", "string", "int"], 7),
+        (COLOR, "RED"),
+        ("long", -(2**63)),
+    ],
 )
 def test_defaults_that_java_takes(kind: Any, default: Any) -> None:
     assert not avro(with_field(type=kind, default=default)).problems_reading(avro(record()))
@@ -89,7 +126,12 @@ def test_references_that_are_written_out_give_the_same_fingerprint() -> None:
     whole = record(first=record("Item", color=COLOR), second="Item")
     assert referring.fingerprint() == avro(whole).fingerprint()
     assert referring.formatted("resolved") == avro(whole).text
-    assert referring.fingerprint() != avro(record(first="Item", second="Item"), {**COLOR, "doc": "Of the glaze."}, item).fingerprint()
+    assert (
+        referring.fingerprint()
+        != avro(
+            record(first="Item", second="Item"), {**COLOR, "doc": "Of the glaze."}, item
+        ).fingerprint()
+    )
 
 
 def test_the_order_of_properties_and_aliases_does_not_count() -> None:
@@ -97,15 +139,27 @@ def test_the_order_of_properties_and_aliases_does_not_count() -> None:
     second = avro(record(more={"aliases": ["B", "A"], "site": {"y": 2, "x": 1}, "team": "tea"}))
     assert first.text != second.text
     assert (first.normalized(), first.fingerprint()) == (second.normalized(), second.fingerprint())
-    assert avro(record(a="int", b="int")).normalized() != avro(record(b="int", a="int")).normalized()
+    assert (
+        avro(record(a="int", b="int")).normalized() != avro(record(b="int", a="int")).normalized()
+    )
 
 
 def test_each_problem_is_reported_with_its_place() -> None:
-    assert avro(record(a={"type": "array", "items": "int"}, b="int")).problems_reading(avro(record(a={"type": "array", "items": "long"}))) == [
+    assert avro(record(a={"type": "array", "items": "int"}, b="int")).problems_reading(
+        avro(record(a={"type": "array", "items": "long"}))
+    ) == [
         "reader field missing default value: b (at /fields/1)",
-        "type mismatch: reader type int is not compatible with writer type long (at /fields/0/type/items)",
+        (
+            "type mismatch: reader type int is not compatible with writer type long (at "
+            "/fields/0/type/items)"
+        ),
     ]
 
 
 def test_an_alias_that_matches_a_second_field_is_incompatible_as_in_java() -> None:
-    assert "ambiguous alias" in avro(with_field(type="int", aliases=["b"])).problems_reading(avro(record(a="int", b="int")))[0]
+    assert (
+        "ambiguous alias"
+        in avro(with_field(type="int", aliases=["b"])).problems_reading(
+            avro(record(a="int", b="int"))
+        )[0]
+    )

@@ -18,15 +18,33 @@ TEXT = {"type": "string"}
 MODERN = {"$schema": "https://json-schema.org/draft/2020-12/schema"}
 
 
-def schema(value: Any, references: dict[str, Any] | None = None, *, is_new: bool = True) -> JsonSchema:
-    return JsonSchema(json.dumps(value), {name: json.dumps(one) for name, one in (references or {}).items()}, is_new=is_new)
+def schema(
+    value: Any, references: dict[str, Any] | None = None, *, is_new: bool = True
+) -> JsonSchema:
+    return JsonSchema(
+        json.dumps(value),
+        {name: json.dumps(one) for name, one in (references or {}).items()},
+        is_new=is_new,
+    )
 
 
 @pytest.mark.parametrize(
-    ("path", "draft"), [("", 4), ("draft-04/", 4), ("draft-06/", 6), ("draft-07/", 7), ("draft/2019-09/", 2019), ("draft/2020-12/", 2020)]
+    ("path", "draft"),
+    [
+        ("", 4),
+        ("draft-04/", 4),
+        ("draft-06/", 6),
+        ("draft-07/", 7),
+        ("draft/2019-09/", 2019),
+        ("draft/2020-12/", 2020),
+    ],
 )
 def test_spellings_of_a_draft(path: str, draft: int) -> None:
-    for address in (f"{scheme}://json-schema.org/{path}schema{end}" for scheme in ("http", "https") for end in ("", "#")):
+    for address in (
+        f"{scheme}://json-schema.org/{path}schema{end}"
+        for scheme in ("http", "https")
+        for end in ("", "#")
+    ):
         assert schema({"$schema": address}).root.draft == draft
 
 
@@ -35,12 +53,18 @@ def test_spellings_of_a_draft(path: str, draft: int) -> None:
     [
         ({"$schema": "urn:example:dialect"}, "is not known"),
         ({"$schema": 7}, "is not known"),
-        ({"properties": {"a": {"$id": "urn:example:a", "$ref": "urn:example:missing"}}}, r"\$.properties.a.\$ref: .* leads nowhere"),
+        (
+            {"properties": {"a": {"$id": "urn:example:a", "$ref": "urn:example:missing"}}},
+            r"\$.properties.a.\$ref: .* leads nowhere",
+        ),
         ({"$ref": "#/required/0", "required": ["a"]}, "leads nowhere"),
         ({"$ref": "http://[/a"}, "leads nowhere"),
         ({"items": {"minLength": "3"}}, "whole number"),
         ({"multipleOf": 0}, "above 0"),
-        *(({"pattern": pattern}, "no regular expression") for pattern in ("(", "a)", "[a", "*", "a\\", "[z-a]", "a{2,1}")),
+        *(
+            ({"pattern": pattern}, "no regular expression")
+            for pattern in ("(", "a)", "[a", "*", "a\\", "[z-a]", "a{2,1}")
+        ),
     ],
 )
 def test_mistakes_are_refused_only_in_new_schemas(value: Any, reason: str) -> None:
@@ -50,13 +74,25 @@ def test_mistakes_are_refused_only_in_new_schemas(value: Any, reason: str) -> No
 
 
 @pytest.mark.parametrize("more", [{}, MODERN])
-@pytest.mark.parametrize("address", ["https://shop.invalid/schemas/person.json", "urn:shop:person", "person.json"])
 @pytest.mark.parametrize(
-    ("name", "reference"), [("address.json", "address.json"), ("a/b.json", "./a/b.json#"), ("../c.json", "../c.json#/$defs/city")]
+    "address", ["https://shop.invalid/schemas/person.json", "urn:shop:person", "person.json"]
 )
-def test_a_relative_reference_below_an_id(more: Any, address: str, name: str, reference: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "reference"),
+    [
+        ("address.json", "address.json"),
+        ("a/b.json", "./a/b.json#"),
+        ("../c.json", "../c.json#/$defs/city"),
+    ],
+)
+def test_a_relative_reference_below_an_id(
+    more: Any, address: str, name: str, reference: str
+) -> None:
     person = {**more, "$id": address, "properties": {"home": {"$ref": reference}}}
-    old, new = (schema(person, {name: {"type": kind, "definitions": {"city": {"type": kind}}}}) for kind in ("string", "number"))
+    old, new = (
+        schema(person, {name: {"type": kind, "definitions": {"city": {"type": kind}}}})
+        for kind in ("string", "number")
+    )
     assert old.problem_of({"home": 1}) == "$.home: 1 is not of type 'string'"
     assert new.problems_reading(old) == ["#/properties/home: the type was string and is number"]
 
@@ -80,7 +116,10 @@ def test_a_relative_reference_below_an_id(more: Any, address: str, name: str, re
     ids=lambda text: ascii(text[:20]),
 )
 def test_patterns_are_those_of_ecma_262(pattern: str, matching: str, other: str) -> None:
-    values, names = schema({"pattern": pattern}), schema({"patternProperties": {pattern: True}, "additionalProperties": False})
+    values, names = (
+        schema({"pattern": pattern}),
+        schema({"patternProperties": {pattern: True}, "additionalProperties": False}),
+    )
     assert values.problem_of(matching) is None and names.problem_of({matching: 1}) is None
     assert values.problem_of(other) is not None and names.problem_of({other: 1}) is not None
 
@@ -91,12 +130,25 @@ def test_random_patterns_match_as_in_python() -> None:
     def pattern(depth: int) -> str:
         if not depth:
             return rng.choice(["a", "b", ".", "[^a]", "^", "$", r"\b", "(?<=a)", "(?<!b)"])
-        form = rng.choice(["{}{}", "(?:{}|{})", "(?:{})*{}", "(?:{}){{1,2}}{}", "(?={}){}", "{}(?!{})", "(?:{})?{}"])
+        form = rng.choice(
+            [
+                "{}{}",
+                "(?:{}|{})",
+                "(?:{})*{}",
+                "(?:{}){{1,2}}{}",
+                "(?={}){}",
+                "{}(?!{})",
+                "(?:{})?{}",
+            ]
+        )
         return form.format(pattern(depth - 1), pattern(depth - 1))
 
     for _ in range(300):
         source, text = pattern(3), "".join(rng.choices("ab ", k=rng.randint(1, 6)))
-        assert Matcher(Work("", 0)).search(source, text) == bool(re.search(source, text)), (source, text)
+        assert Matcher(Work("", 0)).search(source, text) == bool(re.search(source, text)), (
+            source,
+            text,
+        )
 
 
 @pytest.mark.parametrize(
@@ -105,15 +157,35 @@ def test_random_patterns_match_as_in_python() -> None:
         ({"type": "integer"}, 2.0, True),
         ({"enum": [1, [{"a": 0}]]}, [{"a": 0.0}], True),
         ({"multipleOf": 0.01}, 19.99, Decimal("0.001")),
-        ({"$schema": "http://json-schema.org/schema#", "minimum": 1, "exclusiveMinimum": True}, 2, 1),
+        (
+            {"$schema": "http://json-schema.org/schema#", "minimum": 1, "exclusiveMinimum": True},
+            2,
+            1,
+        ),
         ({"uniqueItems": True}, [1, True], [1, 1.0]),
         ({"oneOf": [{"minimum": 1}, {"maximum": 5}]}, 7, 3),
         ({"if": TEXT, "then": {"minLength": 2}, "else": {"const": 0}}, 0, "a"),
         ({"items": [TEXT], "additionalItems": False, "contains": TEXT}, ["a"], ["a", 1]),
-        ({"dependencies": {"a": ["b"]}, "propertyNames": {"maxLength": 1}}, {"a": 1, "b": 1}, {"a": 1}),
+        (
+            {"dependencies": {"a": ["b"]}, "propertyNames": {"maxLength": 1}},
+            {"a": 1, "b": 1},
+            {"a": 1},
+        ),
         ({"$ref": "#/definitions/a", "maxLength": 1, "definitions": {"a": TEXT}}, "ab", 1),
-        ({**MODERN, "$ref": "#a", "maxLength": 1, "$defs": {"a": {"$anchor": "a", **TEXT}}}, "a", "ab"),
-        ({**MODERN, "anyOf": [{"properties": {"a": TEXT}}, True], "unevaluatedProperties": False}, {"a": "x"}, {"a": 1}),
+        (
+            {**MODERN, "$ref": "#a", "maxLength": 1, "$defs": {"a": {"$anchor": "a", **TEXT}}},
+            "a",
+            "ab",
+        ),
+        (
+            {
+                **MODERN,
+                "anyOf": [{"properties": {"a": TEXT}}, True],
+                "unevaluatedProperties": False,
+            },
+            {"a": "x"},
+            {"a": 1},
+        ),
         ({"$ref": "http://json-schema.org/draft-07/schema#"}, TEXT, {"type": 1}),
     ],
 )
@@ -124,12 +196,16 @@ def test_values_are_checked(value: Any, allowed: Any, refused: Any) -> None:
 
 
 def test_problems_by_field() -> None:
-    found = schema({"properties": {"a": TEXT, "b": TEXT}, "required": ["c"]}).problems_by_field({"a": 1, "b": "x"})
+    found = schema({"properties": {"a": TEXT, "b": TEXT}, "required": ["c"]}).problems_by_field(
+        {"a": 1, "b": "x"}
+    )
     assert found == {None: "'c' is a required property", "a": "1 is not of type 'string'"}
 
 
 @pytest.mark.parametrize(("kind", "is_compatible"), [("integer", True), ("string", False)])
-def test_objects_of_an_enum_are_checked_against_pattern_properties(kind: str, is_compatible: bool) -> None:
+def test_objects_of_an_enum_are_checked_against_pattern_properties(
+    kind: str, is_compatible: bool
+) -> None:
     new = schema({"type": "object", "patternProperties": {"^x-": {"type": kind}}})
     assert (not new.problems_reading(schema({"enum": [{"x-a": 1}]}))) == is_compatible
 
@@ -138,14 +214,24 @@ def test_a_schema_with_properties_and_alternatives_can_grow() -> None:
     def version(**more: Any) -> JsonSchema:
         properties = {"a": {"type": ["string", "null"], "enum": ["x", None]}, "b": TEXT, **more}
         return schema(
-            {"type": "object", "properties": properties, "additionalProperties": False, "oneOf": [{"required": ["a"]}, {"required": ["b"]}]}
+            {
+                "type": "object",
+                "properties": properties,
+                "additionalProperties": False,
+                "oneOf": [{"required": ["a"]}, {"required": ["b"]}],
+            }
         )
 
     assert not version(c=TEXT).problems_reading(version())
-    assert version().problems_reading(version(c=TEXT)) == ["#/properties/c: removed, but what is allowed instead does not include it"]
+    assert version().problems_reading(version(c=TEXT)) == [
+        "#/properties/c: removed, but what is allowed instead does not include it"
+    ]
 
 
 def test_a_stored_schema_with_a_wrong_keyword_refers_to_a_meta_schema() -> None:
     """A fuzzer found this."""
-    value = {"properties": {"a": {"type": "text"}, "b": "array"}, "additionalProperties": {"$ref": MODERN["$schema"]}}
+    value = {
+        "properties": {"a": {"type": "text"}, "b": "array"},
+        "additionalProperties": {"$ref": MODERN["$schema"]},
+    }
     assert schema(value, is_new=False).problem_of({"c": {"type": 1}}) is not None

@@ -1,4 +1,7 @@
-"""Protobuf schemas. protoc is the independent compiler that the parser and the writer are compared with."""
+"""Protobuf schemas.
+
+protoc is the independent compiler that the parser and the writer are compared with.
+"""
 
 from __future__ import annotations
 
@@ -36,18 +39,30 @@ edition = "2023"; option features.field_presence = IMPLICIT;
 message M { reserved old; int32 a = 1 [features.field_presence = EXPLICIT, default = 3]; M m = 2 [features = { message_encoding: DELIMITED }]; }
 """
 SECRET = (
-    PROTO3 + 'import "google/protobuf/descriptor.proto"; extend google.protobuf.FieldOptions { bool secret = 50001; } '
+    PROTO3 + 'import "google/protobuf/descriptor.proto"; '
+    "extend google.protobuf.FieldOptions { bool secret = 50001; } "
     "message User { optional string mail = 1 [(secret) = true]; }"
 )
-HIDDEN = (
-    PROTO3
-    + 'package shop.google; import "google/protobuf/any.proto"; message M { .google.protobuf.Any a = 1; .shop.google.bool b = 2; } message bool {}'
+HIDDEN = PROTO3 + (
+    'package shop.google; import "google/protobuf/any.proto"; '
+    "message M { .google.protobuf.Any a = 1; .shop.google.bool b = 2; } message bool {}"
 )
 
 
 def by_protoc(text: str, directory: Path) -> FileDescriptorProto:
     (directory / MAIN_FILE).write_text(text, encoding="utf-8")
-    assert protoc.main(["protoc", f"-I{directory}", f"-I{resources.files('grpc_tools') / '_proto'}", f"-o{directory / 'out'}", MAIN_FILE]) == 0
+    assert (
+        protoc.main(
+            [
+                "protoc",
+                f"-I{directory}",
+                f"-I{resources.files('grpc_tools') / '_proto'}",
+                f"-o{directory / 'out'}",
+                MAIN_FILE,
+            ]
+        )
+        == 0
+    )
     return FileDescriptorSet.FromString((directory / "out").read_bytes()).file[0]
 
 
@@ -56,32 +71,51 @@ def encoded(file: FileDescriptorProto) -> str:
 
 
 def places(file: FileDescriptorProto) -> list[tuple[str, list[str]]]:
-    return [(message.name, [nested.name for nested in message.nested_type]) for message in file.message_type]
+    return [
+        (message.name, [nested.name for nested in message.nested_type])
+        for message in file.message_type
+    ]
 
 
-@pytest.mark.parametrize("text", [EVERYTHING, EDITION, SECRET, HIDDEN], ids=["everything", "edition", "secret", "hidden"])
+@pytest.mark.parametrize(
+    "text", [EVERYTHING, EDITION, SECRET, HIDDEN], ids=["everything", "edition", "secret", "hidden"]
+)
 def test_a_schema_has_one_text_however_it_is_sent(text: str, tmp_path: Path) -> None:
     parsed, compiled = Protobuf(text, {}), by_protoc(text, tmp_path)
     again = by_protoc(parsed.text, tmp_path)
     assert str(parsed.files[-1]) == str(compiled)
     assert places(again) == places(compiled)
     written_out = Protobuf(encoded(compiled), {})  # It differs only if a message follows a map.
-    assert (written_out.text == parsed.text) == (text != EVERYTHING) and written_out.formatted(FOLDED) == parsed.formatted(FOLDED)
+    assert (written_out.text == parsed.text) == (text != EVERYTHING) and written_out.formatted(
+        FOLDED
+    ) == parsed.formatted(FOLDED)
     assert places(Protobuf(written_out.text, {}).files[-1]) == places(compiled)
     for first, others in (
         (parsed, (text.replace("; ", "; // Why.\n"), parsed.text)),
         (written_out, (written_out.text, parsed.formatted("serialized"), encoded(again))),
     ):
         for found in (Protobuf(other, {}) for other in others):
-            assert (found.text, found.fingerprint(), found.normalized()) == (first.text, first.fingerprint(), first.normalized())
+            assert (found.text, found.fingerprint(), found.normalized()) == (
+                first.text,
+                first.fingerprint(),
+                first.normalized(),
+            )
     assert parsed.pool().FindFileByName(MAIN_FILE)
 
 
 def test_options_that_confluent_takes() -> None:
-    meta = 'package com.confluent.shop; import "confluent/meta.proto"; message M { int32 a = 1 [(confluent.field_meta)%s]; }'
+    meta = (
+        'package com.confluent.shop; import "confluent/meta.proto"; '
+        "message M { int32 a = 1 [(confluent.field_meta)%s]; }"
+    )
     for option in (' = { params { key: "k" value: "v" } }', '.params = { value: "v", key: "k" }'):
-        assert '[(confluent.field_meta) = { params: [{ key: "k", value: "v" }] }];' in Protobuf(PROTO3 + meta % option, {}).text
-    undefined = Protobuf(PROTO3 + "message M { option (team)='tea'; option (a.b).c={d:[1,2]}; }", {})
+        assert (
+            '[(confluent.field_meta) = { params: [{ key: "k", value: "v" }] }];'
+            in Protobuf(PROTO3 + meta % option, {}).text
+        )
+    undefined = Protobuf(
+        PROTO3 + "message M { option (team)='tea'; option (a.b).c={d:[1,2]}; }", {}
+    )
     assert '  option (team) = "tea";\n  option (a.b).c = { d : [ 1 , 2 ] };' in undefined.text
     assert Protobuf(undefined.formatted("serialized"), {}).text == undefined.text
 
@@ -95,17 +129,37 @@ def test_a_forgotten_import_of_a_well_known_type_is_added() -> None:
 
 def test_normalization_sorts_all_but_messages() -> None:
     def text(order: int) -> str:
-        imports = ['import "google/protobuf/any.proto";', 'import "google/type/date.proto";'][::order]
-        fields = ["int32 a = 1;", "int32 b = 2;", "oneof c { int32 d = 3; }", "oneof e { int32 f = 4; }", "reserved 8;", "reserved 9;"][::order]
-        return f"{PROTO3}{' '.join(imports)} message M {{ {' '.join(fields)} }} enum E {{ Z = 0; {' '.join(['X = -1;', 'Y = 1;'][::order])} }}"
+        imports = ['import "google/protobuf/any.proto";', 'import "google/type/date.proto";'][
+            ::order
+        ]
+        fields = [
+            "int32 a = 1;",
+            "int32 b = 2;",
+            "oneof c { int32 d = 3; }",
+            "oneof e { int32 f = 4; }",
+            "reserved 8;",
+            "reserved 9;",
+        ][::order]
+        return (
+            f"{PROTO3}{' '.join(imports)} message M {{ {' '.join(fields)} }} enum E {{ Z = 0; "
+            f"{' '.join(['X = -1;', 'Y = 1;'][::order])} }}"
+        )
 
     first, second = Protobuf(text(1), {}), Protobuf(text(-1), {})
     assert first.fingerprint() != second.fingerprint() and first.normalized() == second.normalized()
-    assert Protobuf(PROTO3 + "message B {} message A {}", {}).normalized().endswith("message A {\n}\n")
+    assert (
+        Protobuf(PROTO3 + "message B {} message A {}", {}).normalized().endswith("message A {\n}\n")
+    )
 
 
 @pytest.mark.parametrize(
-    "name", ["raftlog/__init__.py", "grpc_tools/_proto/google/protobuf/any.proto", "google/protobuf/any_pb2.py", "google/type/../type/date.proto"]
+    "name",
+    [
+        "raftlog/__init__.py",
+        "grpc_tools/_proto/google/protobuf/any.proto",
+        "google/protobuf/any_pb2.py",
+        "google/type/../type/date.proto",
+    ],
 )
 def test_only_well_known_files_are_imported(name: str) -> None:
     with pytest.raises(ValueError, match=f"^import '{name}': File not found"):
@@ -114,11 +168,16 @@ def test_only_well_known_files_are_imported(name: str) -> None:
 
 def test_texts_of_earlier_releases_are_read_and_found_again() -> None:
     for sent, stored in (
-        ("message M { oneof o { int32 a = 1; } }", 'syntax = "proto2"; message M { oneof o { optional int32 a = 1; } }'),
+        (
+            "message M { oneof o { int32 a = 1; } }",
+            'syntax = "proto2"; message M { oneof o { optional int32 a = 1; } }',
+        ),
         (HIDDEN, HIDDEN.replace(" .google", " google")),
     ):
         assert Protobuf(stored, {}, is_new=False).fingerprint() == Protobuf(sent, {}).fingerprint()
-    missing = Protobuf(PROTO3 + 'import "gone.proto"; message M { a.Gone g = 1; }', {}, is_new=False)
+    missing = Protobuf(
+        PROTO3 + 'import "gone.proto"; message M { a.Gone g = 1; }', {}, is_new=False
+    )
     assert 'import "gone.proto";' in missing.text and not missing.problems_reading(missing)
 
 
@@ -143,24 +202,39 @@ def test_mistakes_are_refused(text: str, reason: str) -> None:
 
 def test_damaged_compiled_schemas() -> None:
     """A fuzzer found these."""
-    file = FileDescriptorProto.FromString(base64.b64decode(Protobuf(EVERYTHING, {}).formatted("serialized")))
+    file = FileDescriptorProto.FromString(
+        base64.b64decode(Protobuf(EVERYTHING, {}).formatted("serialized"))
+    )
     file.message_type[0].nested_type[0].field[0].number = 5
     with pytest.raises(ValueError, match="needs a key"):
         Protobuf(encoded(file), {}, is_new=False)
-    data = base64.b64decode(Protobuf('message M { option (x) = { a: "b" }; }', {}).formatted("serialized"))
+    data = base64.b64decode(
+        Protobuf('message M { option (x) = { a: "b" }; }', {}).formatted("serialized")
+    )
     with pytest.raises(ValueError, match="not UTF-8"):
         Protobuf(base64.b64encode(data.replace(b'"b"', b'"b\xa2')).decode(), {})
 
 
-@pytest.mark.parametrize(("kind", "is_refused"), [("int32", True), ("double", True), ("string", False), ("M", False)])
+@pytest.mark.parametrize(
+    ("kind", "is_refused"), [("int32", True), ("double", True), ("string", False), ("M", False)]
+)
 def test_a_number_keeps_its_label(kind: str, *, is_refused: bool) -> None:
-    optional, required = (Protobuf(f"message M {{ {label} {kind} a = 1; }}", {}) for label in ("optional", "required"))
-    assert bool(required.problems_reading(optional)) == bool(optional.problems_reading(required)) == is_refused
+    optional, required = (
+        Protobuf(f"message M {{ {label} {kind} a = 1; }}", {}) for label in ("optional", "required")
+    )
+    assert (
+        bool(required.problems_reading(optional))
+        == bool(optional.problems_reading(required))
+        == is_refused
+    )
 
 
 def test_a_public_import_is_compared_as_the_file_that_it_stands_for() -> None:
     def wrapper(fields: str) -> Protobuf:
-        return Protobuf(PROTO3 + 'import public "a.proto";', {"a.proto": PROTO3 + f"package p; message A {{ {fields} }}"})
+        return Protobuf(
+            PROTO3 + 'import public "a.proto";',
+            {"a.proto": PROTO3 + f"package p; message A {{ {fields} }}"},
+        )
 
     assert not wrapper("string a = 1; bool b = 2;").problems_reading(wrapper("string a = 1;"))
     assert wrapper("int32 a = 1;").problems_reading(wrapper("string a = 1;"))

@@ -34,7 +34,9 @@ def schema(name: str) -> NewSchema:
 
 
 def stored(registry: SchemaRegistry) -> list[StoredSchema]:
-    return [one for subject in registry.state.subjects() for one in registry.state.versions(subject)]
+    return [
+        one for subject in registry.state.subjects() for one in registry.state.versions(subject)
+    ]
 
 
 async def register_at_once(cluster: Cluster) -> None:
@@ -44,17 +46,28 @@ async def register_at_once(cluster: Cluster) -> None:
 
         async def register(number: int) -> list[StoredSchema]:
             """Each third schema is the same for all."""
-            names = (f"S{count}" if count % 3 == 0 else f"S{number}_{count}" for count in range(SCHEMAS))
-            return [await registries[number].register("orders", schema(name), normalize=False) for name in names]
+            names = (
+                f"S{count}" if count % 3 == 0 else f"S{number}_{count}" for count in range(SCHEMAS)
+            )
+            return [
+                await registries[number].register("orders", schema(name), normalize=False)
+                for name in names
+            ]
 
-        answers = [one for many in await asyncio.gather(*map(register, range(INSTANCES))) for one in many]
+        answers = [
+            one for many in await asyncio.gather(*map(register, range(INSTANCES))) for one in many
+        ]
         for registry in registries:
             await registry.newest()
         found = stored(registries[0])
         assert [stored(registry) for registry in registries] == [found] * INSTANCES
-        assert sorted({(one.version, one.id, one.schema) for one in answers}) == [(one.version, one.id, one.schema) for one in found]
+        assert sorted({(one.version, one.id, one.schema) for one in answers}) == [
+            (one.version, one.id, one.schema) for one in found
+        ]
         count = SCHEMAS // 3 + INSTANCES * (SCHEMAS - SCHEMAS // 3)
-        assert [(one.version, one.id) for one in found] == [(number, number) for number in range(1, count + 1)]
+        assert [(one.version, one.id) for one in found] == [
+            (number, number) for number in range(1, count + 1)
+        ]
     async with instance(cluster) as later:
         assert stored(later) == found
 
@@ -76,7 +89,11 @@ def test_a_write_happens_once(trouble: str) -> None:
             else:
                 cluster.disconnect("Produce", topic="_schemas", times=1)
             second = await registry.register("b", schema("B"), normalize=False)
-            assert [first.id, second.id, await registry.delete_subject("a", permanent=False)] == [1, 2, [1]]
+            assert [first.id, second.id, await registry.delete_subject("a", permanent=False)] == [
+                1,
+                2,
+                [1],
+            ]
 
     with Cluster(1 if trouble != "leader" else 3) as cluster:
         asyncio.run(write(cluster))
@@ -97,13 +114,21 @@ def test_the_log_is_deleted() -> None:
 
 
 def test_the_broker_has_forgotten_the_producer() -> None:
-    """Then it accepts any sequence, or expects one that is not in the log. The next epoch begins."""
+    """Then it accepts any sequence, or expects one that is not in the log.
+
+    The next epoch begins.
+    """
 
     async def write(cluster: Cluster) -> None:
         async with instance(cluster) as registry, instance(cluster) as other:
             await registry.register("a", schema("A"), normalize=False)
             topic = Topic(cluster.bootstrap_servers, "_schemas", None)
-            await topic.write([(b'{"keytype":"NOOP","magic":0}', None)], producer_id=int.from_bytes(b"REGISTRY"), epoch=3, sequence=0)
+            await topic.write(
+                [(b'{"keytype":"NOOP","magic":0}', None)],
+                producer_id=int.from_bytes(b"REGISTRY"),
+                epoch=3,
+                sequence=0,
+            )
             topic.close()
             assert (await registry.register("b", schema("B"), normalize=False)).id == 2
             assert (await other.register("c", schema("C"), normalize=False)).id == 3

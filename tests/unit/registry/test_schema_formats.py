@@ -1,4 +1,6 @@
-"""Which changes of a schema can read older data, by the published rules of each format, and the text that is stored."""
+"""Which changes of a schema can read older data, by the published rules of each format, and the
+text that is stored.
+"""
 
 from __future__ import annotations
 
@@ -41,16 +43,29 @@ AVRO = [  # The old schema, the new one, and whether the new one reads data of t
     (record(field("a", "int")), record(field("a", ["null", "int"])), True),
     (record(field("a", ["null", "int"])), record(field("a", "int")), False),
     (record(field("a", "int")), record(field("a", "int"), name="shop.Bill"), False),
-    ('{"type": "enum", "name": "E", "symbols": ["A"]}', '{"type": "enum", "name": "E", "symbols": ["A", "B"]}', True),
-    ('{"type": "enum", "name": "E", "symbols": ["A", "B"]}', '{"type": "enum", "name": "E", "symbols": ["A"]}', False),
-    ('{"type": "enum", "name": "E", "symbols": ["A", "B"]}', '{"type": "enum", "name": "E", "symbols": ["A"], "default": "A"}', True),
+    (
+        '{"type": "enum", "name": "E", "symbols": ["A"]}',
+        '{"type": "enum", "name": "E", "symbols": ["A", "B"]}',
+        True,
+    ),
+    (
+        '{"type": "enum", "name": "E", "symbols": ["A", "B"]}',
+        '{"type": "enum", "name": "E", "symbols": ["A"]}',
+        False,
+    ),
+    (
+        '{"type": "enum", "name": "E", "symbols": ["A", "B"]}',
+        '{"type": "enum", "name": "E", "symbols": ["A"], "default": "A"}',
+        True,
+    ),
 ]
 JSON = [
     (closed(a=TEXT), closed(a=TEXT, b=NUMBER), True),
     (closed(a=TEXT), {**closed(a=TEXT, b=NUMBER), "required": ["b"]}, False),
     (closed(a=TEXT), {**closed(a=TEXT, b={**NUMBER, "default": 0}), "required": ["b"]}, True),
     (closed(a=TEXT, b=TEXT), closed(a=TEXT), False),
-    ({"properties": {"a": TEXT}}, {"properties": {"a": TEXT, "b": NUMBER}}, False),  # Data with any `b` was allowed.
+    # Data with any `b` was allowed.
+    ({"properties": {"a": TEXT}}, {"properties": {"a": TEXT, "b": NUMBER}}, False),
     ({"properties": {"a": TEXT, "b": TEXT}}, {"properties": {"a": TEXT}}, True),
     ({"type": "integer"}, NUMBER, True),
     (NUMBER, {"type": "integer"}, False),
@@ -69,15 +84,24 @@ JSON = [
     ({}, TEXT, False),
     ({"$ref": "#/definitions/a", "definitions": {"a": TEXT}}, TEXT, True),
     ({**closed(aaa=TEXT)}, {**closed(), "patternProperties": {"^a+$": {}}}, True),
-    ({"enum": ["a" * 40 + "!"]}, {**TEXT, "pattern": "^(a+)+$"}, False),  # Exponential for Python's own expressions.
+    # Exponential for Python's own expressions.
+    ({"enum": ["a" * 40 + "!"]}, {**TEXT, "pattern": "^(a+)+$"}, False),
     (
         {"type": ["object", "null"], "properties": {"n": {"$ref": "#"}}},
         {"type": ["object", "null"], "properties": {"n": {"$ref": "#"}}, "minProperties": 1},
         False,
     ),
     (  # Schemas that contain themselves.
-        {"definitions": {"n": {"properties": {"next": {"$ref": "#/definitions/n"}, "v": TEXT}}}, "$ref": "#/definitions/n"},
-        {"definitions": {"n": {"properties": {"next": {"$ref": "#/definitions/n"}, "v": NUMBER}}}, "$ref": "#/definitions/n"},
+        {
+            "definitions": {"n": {"properties": {"next": {"$ref": "#/definitions/n"}, "v": TEXT}}},
+            "$ref": "#/definitions/n",
+        },
+        {
+            "definitions": {
+                "n": {"properties": {"next": {"$ref": "#/definitions/n"}, "v": NUMBER}}
+            },
+            "$ref": "#/definitions/n",
+        },
         False,
     ),
 ]
@@ -88,7 +112,11 @@ PROTOBUF = [
     (message("int32 a = 1;"), message("sint32 a = 1;"), False),
     (message("int32 a = 1;"), message("repeated int32 a = 1;"), False),
     (message("int32 a = 1;", more="message Bill {}"), message("int32 a = 1;"), False),
-    (message("int32 a = 1;", "int32 b = 2;"), message("oneof c { int32 a = 1; int32 b = 2; }"), False),
+    (
+        message("int32 a = 1;", "int32 b = 2;"),
+        message("oneof c { int32 a = 1; int32 b = 2; }"),
+        False,
+    ),
     (message("int32 a = 1;"), message("oneof c { int32 a = 1; int32 b = 2; }"), True),
     (message("oneof c { int32 a = 1; int32 b = 2; }"), message("oneof c { int32 a = 1; }"), False),
     (
@@ -99,7 +127,10 @@ PROTOBUF = [
 ]
 CASES = [
     *(("AVRO", *case) for case in AVRO),
-    *(("JSON", json.dumps(old), json.dumps(new), is_compatible) for old, new, is_compatible in JSON),
+    *(
+        ("JSON", json.dumps(old), json.dumps(new), is_compatible)
+        for old, new, is_compatible in JSON
+    ),
     *(("PROTOBUF", *case) for case in PROTOBUF),
 ]
 
@@ -113,7 +144,8 @@ def test_a_schema_reads_older_data(kind: str, old: str, new: str, is_compatible:
 
 def test_levels() -> None:
     first, second, third = (
-        parse("AVRO", json.dumps({"type": "enum", "name": "E", "symbols": symbols}), {}) for symbols in (["A"], ["A", "B"], ["A", "C"])
+        parse("AVRO", json.dumps({"type": "enum", "name": "E", "symbols": symbols}), {})
+        for symbols in (["A"], ["A", "B"], ["A", "C"])
     )
 
     def broken(new: ParsedSchema, *older: ParsedSchema) -> set[str]:
@@ -122,7 +154,13 @@ def test_levels() -> None:
 
     assert broken(second, first) == {"FORWARD", "FORWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE"}
     assert broken(first, second) == {"BACKWARD", "BACKWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE"}
-    assert broken(third, second, first) == {"BACKWARD_TRANSITIVE", "FORWARD", "FORWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE"}
+    assert broken(third, second, first) == {
+        "BACKWARD_TRANSITIVE",
+        "FORWARD",
+        "FORWARD_TRANSITIVE",
+        "FULL",
+        "FULL_TRANSITIVE",
+    }
     assert broken(first, second, first) == {"BACKWARD_TRANSITIVE", "FULL_TRANSITIVE"}
 
 
@@ -131,8 +169,11 @@ def test_levels() -> None:
     [
         ('{"type": "string", "name": "dropped"}', '"string"'),
         (
-            '{"fields": [{"type": {"type": "int"}, "name": "a", "order": "ascending", "doc": null}], "name": "shop.Order", "type": "record", "x": 1}',
-            '{"type":"record","name":"Order","namespace":"shop","fields":[{"name":"a","type":"int"}],"x":1}',
+            '{"fields": [{"type": {"type": "int"}, "name": "a", "order": "ascending", "doc": '
+            'null}], "name": "shop.Order", "type": "record", "x": 1}',
+            (
+                '{"type":"record","name":"Order","namespace":"shop","fields":[{"name":"a","type":"int"}],"x":1}'
+            ),
         ),
         (
             '{"type":"record","name":"n.A","fields":[{"name":"b","type":{"type":"record","name":"B","namespace":"","fields":['
@@ -198,12 +239,17 @@ def test_protobuf_is_stored_as_text() -> None:
     found = parse("PROTOBUF", ORDER.replace("\n\n", "\n// A comment.\n"), {})
     assert found.text == ORDER
     compiled = found.formatted("serialized")
-    assert base64.b64decode(compiled) and parse("PROTOBUF", compiled, {}).formatted("folded") == ORDER
+    assert (
+        base64.b64decode(compiled) and parse("PROTOBUF", compiled, {}).formatted("folded") == ORDER
+    )
 
 
 def test_maps_as_confluent_writes_them() -> None:
     entry = "message NEntry { option map_entry = true; string key = 1; int32 value = 2; }"
-    assert parse("PROTOBUF", message("repeated NEntry n = 1;", entry), {}).text == parse("PROTOBUF", message("map<string, int32> n = 1;"), {}).text
+    assert (
+        parse("PROTOBUF", message("repeated NEntry n = 1;", entry), {}).text
+        == parse("PROTOBUF", message("map<string, int32> n = 1;"), {}).text
+    )
 
 
 @pytest.mark.parametrize(
@@ -213,11 +259,19 @@ def test_maps_as_confluent_writes_them() -> None:
         ("AVRO", '{"type": "record", "name": "A"}', "fields"),
         ("AVRO", '"shop.Unknown"', "shop.Unknown' is not defined"),
         ("AVRO", '{"type": "record", "name": "A-B", "fields": []}', "A-B"),
-        ("AVRO", record(field("a", ["null", "int"], default="7")), "default of field a in shop.Order is no union: '7'"),
+        (
+            "AVRO",
+            record(field("a", ["null", "int"], default="7")),
+            "default of field a in shop.Order is no union: '7'",
+        ),
         ("JSON", '{"type": "text"}', "text"),
         ("JSON", "7", "object"),
         ("JSON", '{"$ref": "http://127.0.0.1:1/other.json"}', "leads nowhere"),
-        ("PROTOBUF", "message A { optional int32 a = 1; optional int32 a = 2; }", "'a' is already defined in A"),
+        (
+            "PROTOBUF",
+            "message A { optional int32 a = 1; optional int32 a = 2; }",
+            "'a' is already defined in A",
+        ),
         ("JSON", "[" * 100_000, "nested too deeply"),
     ],
 )
@@ -232,9 +286,19 @@ def test_wrong_names_of_older_schemas_are_accepted() -> None:
 
 def test_a_schema_needs_others() -> None:
     part = '{"type": "fixed", "name": "Part", "size": 2}'
-    assert parse("AVRO", record(field("p", "Part"), name="Order"), {"Part": part}).text.endswith('"type":"Part"}]}')
-    assert parse("JSON", '{"$ref": "part.json"}', {"part.json": '{"type": "string"}'}).problems_reading(parse("JSON", '{"type": "string"}', {})) == []
+    assert parse("AVRO", record(field("p", "Part"), name="Order"), {"Part": part}).text.endswith(
+        '"type":"Part"}]}'
+    )
+    assert (
+        parse(
+            "JSON", '{"$ref": "part.json"}', {"part.json": '{"type": "string"}'}
+        ).problems_reading(parse("JSON", '{"type": "string"}', {}))
+        == []
+    )
     imported = 'syntax = "proto3"; import "a/part.proto"; message Order { Part p = 1; }'
-    assert 'import "a/part.proto";' in parse("PROTOBUF", imported, {"a/part.proto": 'syntax = "proto3"; message Part {}'}).text
+    assert (
+        'import "a/part.proto";'
+        in parse("PROTOBUF", imported, {"a/part.proto": 'syntax = "proto3"; message Part {}'}).text
+    )
     with pytest.raises(ValueError, match="File not found"):
         parse("PROTOBUF", imported, {"../../part.proto": 'syntax = "proto3"; message Part {}'})

@@ -24,16 +24,31 @@ ENDS = {ArchiveName("orders", ORDERS, number): range(100) for number in range(2)
 
 
 def batch(key, value, producer_id: int = -1) -> bytes:
-    encoded = share.encode(share.StateRecord(key, value)) if isinstance(key, share.SharePartition) else codec.encode(CoordinatorRecord(key, value))
-    return encode_batch([Record(0, 0, *encoded)], producer_id=producer_id, transactional=producer_id >= 0)
+    encoded = (
+        share.encode(share.StateRecord(key, value))
+        if isinstance(key, share.SharePartition)
+        else codec.encode(CoordinatorRecord(key, value))
+    )
+    return encode_batch(
+        [Record(0, 0, *encoded)], producer_id=producer_id, transactional=producer_id >= 0
+    )
 
 
-def commit(offset: int, group: str = "g", *, topic: str = "orders", partition: int = 0, producer_id: int = -1) -> bytes:
+def commit(
+    offset: int,
+    group: str = "g",
+    *,
+    topic: str = "orders",
+    partition: int = 0,
+    producer_id: int = -1,
+) -> bytes:
     return batch(OffsetKey(group, topic, partition), OffsetValue(offset, 3, "note", 5), producer_id)
 
 
 def marker(producer_id: int, *, committed: bool = True, time_ms: int = 0) -> bytes:
-    return encode_end_marker(producer_id, 0, committed=committed, coordinator_epoch=0, timestamp_ms=time_ms)
+    return encode_end_marker(
+        producer_id, 0, committed=committed, coordinator_epoch=0, timestamp_ms=time_ms
+    )
 
 
 def log(*batches: bytes, start_offset: int = 0) -> list[bytes]:
@@ -71,7 +86,9 @@ def test_groups_keep_their_types_and_offsets_and_lose_their_members() -> None:
 
 
 def test_no_offset_is_past_the_end_or_on_a_missing_partition() -> None:
-    copy = log(commit(101), commit(100, partition=1), commit(5, partition=2), commit(5, topic="gone"))
+    copy = log(
+        commit(101), commit(100, partition=1), commit(5, partition=2), commit(5, topic="gone")
+    )
     groups = restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS)
     assert loaded(groups).offsets.of_group("g") == {
         ("orders", 0): OffsetValue(100, -1, "note", NOW_MS),
@@ -82,66 +99,147 @@ def test_no_offset_is_past_the_end_or_on_a_missing_partition() -> None:
 
 def test_no_offset_is_below_the_start() -> None:
     copy = log(commit(50), commit(80, partition=1), commit(-1, "none"))
-    groups = restore_groups([GroupLog(copy)], [], dict.fromkeys(ENDS, range(80, 100)), now_ms=NOW_MS)
+    groups = restore_groups(
+        [GroupLog(copy)], [], dict.fromkeys(ENDS, range(80, 100)), now_ms=NOW_MS
+    )
     assert loaded(groups).offsets.of_group("g")["orders", 0] == OffsetValue(80, -1, "note", NOW_MS)
     assert groups.moved_groups == [MovedGroup("g", "orders", 0, 50, 80, "start")]
 
 
 def test_a_retention_that_the_client_chose_begins_again() -> None:
     copy = log(batch(OffsetKey("g", "orders", 0), OffsetValue(1, -1, "", 5, 1005)))
-    assert loaded(restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].expire_timestamp_ms == NOW_MS + 1000
+    assert (
+        loaded(restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS))
+        .offsets.of_group("g")["orders", 0]
+        .expire_timestamp_ms
+        == NOW_MS + 1000
+    )
 
 
 def test_only_committed_transactions_count() -> None:
-    copy = log(commit(1, producer_id=1), marker(1), commit(2, producer_id=1), marker(1, committed=False), commit(3, producer_id=1))
-    assert loaded(restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].offset == 1
+    copy = log(
+        commit(1, producer_id=1),
+        marker(1),
+        commit(2, producer_id=1),
+        marker(1, committed=False),
+        commit(3, producer_id=1),
+    )
+    assert (
+        loaded(restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS))
+        .offsets.of_group("g")["orders", 0]
+        .offset
+        == 1
+    )
 
 
 def test_groups_are_as_at_the_moment_and_a_later_one_begins_at_the_start() -> None:
-    copy = log(commit(10), commit(11, producer_id=1), marker(1), commit(30), commit(50, "later"), batch(OffsetKey("g", "orders", 0), None))
+    copy = log(
+        commit(10),
+        commit(11, producer_id=1),
+        marker(1),
+        commit(30),
+        commit(50, "later"),
+        batch(OffsetKey("g", "orders", 0), None),
+    )
     logs = dict.fromkeys(ENDS, range(5, 100))
     groups = restore_groups([GroupLog(copy[:5], 2)], [], logs, now_ms=NOW_MS)
-    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 30, 10, "moment"), MovedGroup("later", "orders", 0, 50, 5, "moment")]
-    assert loaded(restore_groups([GroupLog(copy, 3)], [], logs, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].offset == 11
+    assert groups.moved_groups == [
+        MovedGroup("g", "orders", 0, 30, 10, "moment"),
+        MovedGroup("later", "orders", 0, 50, 5, "moment"),
+    ]
+    assert (
+        loaded(restore_groups([GroupLog(copy, 3)], [], logs, now_ms=NOW_MS))
+        .offsets.of_group("g")["orders", 0]
+        .offset
+        == 11
+    )
 
 
 def test_share_groups_are_as_at_the_moment_and_a_later_one_begins_at_the_start() -> None:
-    first, later = share.SharePartition("first", ORDERS, 0), share.SharePartition("later", ORDERS, 0)
-    states = log(batch(first, snapshot(10)), batch(first, snapshot(30)), batch(later, snapshot(50, StateBatch(60, 70, 2, 1))))
-    groups = restore_groups([GroupLog([])], [GroupLog(states, 1)], dict.fromkeys(ENDS, range(5, 100)), now_ms=NOW_MS)
-    found = dict(share.decode(record.key, record.value) for record in decode_records(b"".join(groups.share_states[0])))
-    assert {key: (value.start_offset, value.batches) for key, value in found.items()} == {first: (10, ()), later: (5, ())}
-    assert groups.moved_groups == [MovedGroup("first", "orders", 0, 30, 10, "moment"), MovedGroup("later", "orders", 0, 50, 5, "moment")]
+    first, later = (
+        share.SharePartition("first", ORDERS, 0),
+        share.SharePartition("later", ORDERS, 0),
+    )
+    states = log(
+        batch(first, snapshot(10)),
+        batch(first, snapshot(30)),
+        batch(later, snapshot(50, StateBatch(60, 70, 2, 1))),
+    )
+    groups = restore_groups(
+        [GroupLog([])], [GroupLog(states, 1)], dict.fromkeys(ENDS, range(5, 100)), now_ms=NOW_MS
+    )
+    found = dict(
+        share.decode(record.key, record.value)
+        for record in decode_records(b"".join(groups.share_states[0]))
+    )
+    assert {key: (value.start_offset, value.batches) for key, value in found.items()} == {
+        first: (10, ()),
+        later: (5, ()),
+    }
+    assert groups.moved_groups == [
+        MovedGroup("first", "orders", 0, 30, 10, "moment"),
+        MovedGroup("later", "orders", 0, 50, 5, "moment"),
+    ]
 
 
 def test_groups_are_in_the_partitions_of_their_coordinators() -> None:
-    groups = restore_groups([GroupLog([]), GroupLog(log(commit(1, "a"))), GroupLog(log(commit(1, "b")))], [], ENDS, now_ms=NOW_MS)
+    groups = restore_groups(
+        [GroupLog([]), GroupLog(log(commit(1, "a"))), GroupLog(log(commit(1, "b")))],
+        [],
+        ENDS,
+        now_ms=NOW_MS,
+    )
     assert [len(batches) for batches in groups.offsets] == [0, 1, 1]
 
 
 def snapshot(start_offset: int, *batches: StateBatch) -> share.Snapshot:
     return share.Snapshot(
-        snapshot_epoch=3, state_epoch=6, leader_epoch=2, start_offset=start_offset, create_timestamp_ms=1, write_timestamp_ms=1, batches=batches
+        snapshot_epoch=3,
+        state_epoch=6,
+        leader_epoch=2,
+        start_offset=start_offset,
+        create_timestamp_ms=1,
+        write_timestamp_ms=1,
+        batches=batches,
     )
 
 
 def test_share_groups_keep_what_they_finished_below_the_end() -> None:
     first, second = (share.SharePartition("s", ORDERS, number) for number in range(2))
-    update = share.Update(snapshot_epoch=3, leader_epoch=2, start_offset=80, batches=(StateBatch(90, 110, 2, 1), StateBatch(120, 130, 2, 1)))
+    update = share.Update(
+        snapshot_epoch=3,
+        leader_epoch=2,
+        start_offset=80,
+        batches=(StateBatch(90, 110, 2, 1), StateBatch(120, 130, 2, 1)),
+    )
     states = log(
         batch(first, snapshot(70, StateBatch(75, 82, 0, 1))),
         batch(first, update),
         batch(second, snapshot(150, StateBatch(160, 170, 2, 1))),
         batch(share.SharePartition("s", GONE, 0), snapshot(1)),
     )
-    older = share_group.ShareStates(initialized={GONE: share_group.TopicStates("gone", frozenset({0}))})
-    copy = log(batch(share_group.ShareGroupKey("s"), share_group.ShareGroupValue(2)), batch(share_group.ShareStatesKey("s"), older))
+    older = share_group.ShareStates(
+        initialized={GONE: share_group.TopicStates("gone", frozenset({0}))}
+    )
+    copy = log(
+        batch(share_group.ShareGroupKey("s"), share_group.ShareGroupValue(2)),
+        batch(share_group.ShareStatesKey("s"), older),
+    )
     groups = restore_groups([GroupLog(copy)], [GroupLog(states)], ENDS, now_ms=NOW_MS)
-    found = dict(share.decode(record.key, record.value) for record in decode_records(b"".join(groups.share_states[0])))
-    assert {key: (value.start_offset, value.batches, value.delivery_complete_count) for key, value in found.items()} == {
+    found = dict(
+        share.decode(record.key, record.value)
+        for record in decode_records(b"".join(groups.share_states[0]))
+    )
+    assert {
+        key: (value.start_offset, value.batches, value.delivery_complete_count)
+        for key, value in found.items()
+    } == {
         first: (80, (StateBatch(80, 82, 0, 1), StateBatch(90, 99, 2, 1)), 10),
         second: (100, (), 0),
     }
     assert groups.moved_groups == [MovedGroup("s", "orders", 1, 150, 100, "end")]
     group = loaded(groups).groups["s"]
-    assert (group.epoch, group.states.initialized) == (6, {ORDERS: share_group.TopicStates("orders", frozenset({0, 1}))})
+    assert (group.epoch, group.states.initialized) == (
+        6,
+        {ORDERS: share_group.TopicStates("orders", frozenset({0, 1}))},
+    )

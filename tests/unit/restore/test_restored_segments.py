@@ -14,13 +14,29 @@ from uuid import UUID
 import pytest
 
 from raftlog.core.archive.moments import Cut, MomentId
-from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, encode_objects, key_of
+from raftlog.core.archive.objects import (
+    BLOCK_BYTES,
+    INDEXES,
+    LOG,
+    MANIFEST,
+    Indexes,
+    Manifest,
+    encode_objects,
+    key_of,
+)
 from raftlog.core.archive.progress import Position
 from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import StoreError
-from raftlog.protocol.batches import EPOCH_END, Record, encode_batch, iterate_headers, parse_header, patch
+from raftlog.protocol.batches import (
+    EPOCH_END,
+    Record,
+    encode_batch,
+    iterate_headers,
+    parse_header,
+    patch,
+)
 from raftlog.protocol.checksum import crc32c
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.downloads import Downloads
@@ -35,26 +51,61 @@ NAME = ArchiveName("orders", UUID(int=1000), 0)
 
 
 def numbered(batch: bytes, offset: int, epoch: int = 0) -> bytes:
-    return patch(parse_header(batch).length, base_offset=offset, leader_epoch=epoch) + batch[EPOCH_END:]
+    return (
+        patch(parse_header(batch).length, base_offset=offset, leader_epoch=epoch)
+        + batch[EPOCH_END:]
+    )
 
 
-def put(root: Path, start: int, end: int, history: dict[int, int] = {0: 0}, *, generation: int = 1, batches: list[bytes] | None = None) -> Path:  # noqa: B006
-    """Write a segment of a log whose leader epochs begin as in `history`. Return the path of its objects without their suffix."""
+def put(
+    root: Path,
+    start: int,
+    end: int,
+    history: dict[int, int] = {0: 0},
+    *,
+    generation: int = 1,
+    batches: list[bytes] | None = None,
+) -> Path:  # noqa: B006
+    """Write a segment of a log whose leader epochs begin as in `history`.
+
+    Return the path of its objects without their suffix.
+    """
     entries = list(history.items())
-    epochs = [max(epoch for epoch, first in entries if first <= offset) for offset in range(start, end)]
+    epochs = [
+        max(epoch for epoch, first in entries if first <= offset) for offset in range(start, end)
+    ]
     batches = batches or [bytes(encode_batch([Record(0, 0, None, b"value")]))] * (end - start)
     content = b"".join(map(numbered, batches, range(start, end), epochs))
-    segment = RemoteSegment(os.urandom(16), start, end, len(content), 0, 0, ((epochs[0], start), *(each for each in entries if each[1] > start)))
-    indexes = Indexes(b"", b"", at_once(ProducerStates().to_snapshot()), format_checkpoint(entries).encode(), b"")
+    segment = RemoteSegment(
+        os.urandom(16),
+        start,
+        end,
+        len(content),
+        0,
+        0,
+        ((epochs[0], start), *(each for each in entries if each[1] > start)),
+    )
+    indexes = Indexes(
+        b"", b"", at_once(ProducerStates().to_snapshot()), format_checkpoint(entries).encode(), b""
+    )
     path = root / key_of(NAME, segment)
     path.parent.mkdir(parents=True, exist_ok=True)
-    described = encode_objects(NAME, segment, indexes, (crc32c(content),), broker_id=1, generation=generation)
+    described = encode_objects(
+        NAME, segment, indexes, (crc32c(content),), broker_id=1, generation=generation
+    )
     for suffix, each in zip((LOG, INDEXES, MANIFEST), (content, *described), strict=True):
         path.with_suffix(suffix).write_bytes(each)
     return path
 
 
-def read(root: Path, start_offset: int = 0, *, archived_end: int = 0, goal: Goal | None = None, verifies: bool = False) -> RestoredPartition:
+def read(
+    root: Path,
+    start_offset: int = 0,
+    *,
+    archived_end: int = 0,
+    goal: Goal | None = None,
+    verifies: bool = False,
+) -> RestoredPartition:
     """Without a `goal`, the archive has no moment."""
 
     async def work() -> RestoredPartition:
@@ -63,9 +114,19 @@ def read(root: Path, start_offset: int = 0, *, archived_end: int = 0, goal: Goal
             reader.note(stored)
         for item in reader.unread([NAME]):
             await reader.read_manifest(*item)
-        downloads, kind = Downloads(store, Path(tempfile.mkdtemp(dir=root))), Kind(is_tiered=True, is_excluded=False, is_kept=True)
+        downloads, kind = (
+            Downloads(store, Path(tempfile.mkdtemp(dir=root))),
+            Kind(is_tiered=True, is_excluded=False, is_kept=True),
+        )
         position = Position(0, 0, start_offset, archived_end, archived_end, 0)
-        found = await choose(store, downloads, await reader.segments_of(NAME), {}, kind, goal or Goal(position=position))
+        found = await choose(
+            store,
+            downloads,
+            await reader.segments_of(NAME),
+            {},
+            kind,
+            goal or Goal(position=position),
+        )
         await store.close()
         return found
 
@@ -73,7 +134,11 @@ def read(root: Path, start_offset: int = 0, *, archived_end: int = 0, goal: Goal
 
 
 def at_moment(start: int, end: int, *, generation: int = 1, keeps_later: bool = True) -> Goal:
-    return Goal(MomentId(generation, 1, 5), Cut(NAME.topic_id, 0, start, end, ((0, start),), None, False, True), keeps_later)
+    return Goal(
+        MomentId(generation, 1, 5),
+        Cut(NAME.topic_id, 0, start, end, ((0, start),), None, False, True),
+        keeps_later,
+    )
 
 
 def ends(found: RestoredPartition) -> tuple[int, int]:
@@ -109,7 +174,11 @@ def test_the_moment_wins_over_a_later_leader_that_has_lost_its_records(tmp_path:
     put(tmp_path, 0, 20)
     put(tmp_path, 15, 25, {0: 0, 1: 15})
     found = read(tmp_path, goal=at_moment(0, 20))
-    assert (ends(found), found.losses, found.epoch_max) == ((0, 20), [], 1) and "a leader has lost records" in found.notices[0]
+    assert (ends(found), found.losses, found.epoch_max) == (
+        (0, 20),
+        [],
+        1,
+    ) and "a leader has lost records" in found.notices[0]
 
 
 def test_a_cut_within_a_segment_downloads_only_that_one(tmp_path: Path) -> None:
@@ -128,12 +197,16 @@ def test_records_that_an_earlier_restore_has_cut_off_do_not_come_back(tmp_path: 
     assert (ends(found), found.losses) == ((0, 10), [])
 
 
-def test_records_that_were_deleted_after_the_moment_and_before_their_upload_are_no_loss(tmp_path: Path) -> None:
+def test_records_that_were_deleted_after_the_moment_and_before_their_upload_are_no_loss(
+    tmp_path: Path,
+) -> None:
     put(tmp_path, 0, 10)
     put(tmp_path, 20, 22, {0: 20})
     found = read(tmp_path, goal=at_moment(0, 10))
     assert (ends(found), downloaded(found), found.losses) == ((0, 22), [20, 21], [])
-    assert read(tmp_path, goal=at_moment(0, 12)).losses == ["the archive lacks the offsets 10 to 19"]
+    assert read(tmp_path, goal=at_moment(0, 12)).losses == [
+        "the archive lacks the offsets 10 to 19"
+    ]
 
 
 def test_a_wiped_replica_shadows_all(tmp_path: Path) -> None:
@@ -147,7 +220,10 @@ def test_a_segment_of_another_history_fills_no_gap(tmp_path: Path) -> None:
     put(tmp_path, 0, 30)
     put(tmp_path, 20, 30, {0: 0, 1: 10})
     found = read(tmp_path)
-    assert downloaded(found) == [*range(10), *range(20, 30)] and "the offsets 10 to 19" in found.losses[0]
+    assert (
+        downloaded(found) == [*range(10), *range(20, 30)]
+        and "the offsets 10 to 19" in found.losses[0]
+    )
 
 
 def test_what_lies_below_the_start_is_not_missed(tmp_path: Path) -> None:
@@ -162,7 +238,11 @@ def test_what_lies_below_the_start_is_not_missed(tmp_path: Path) -> None:
 def test_missing_first_segments_are_always_a_loss(tmp_path: Path, goal: Goal | None) -> None:
     put(tmp_path, 20, 30)
     found = read(tmp_path, 5, goal=goal)
-    assert (ends(found), downloaded(found), found.losses) == ((20, 30), [], ["the archive lacks the offsets 5 to 19"])
+    assert (ends(found), downloaded(found), found.losses) == (
+        (20, 30),
+        [],
+        ["the archive lacks the offsets 5 to 19"],
+    )
 
 
 def test_a_damaged_object_is_no_loss_if_others_have_its_records(tmp_path: Path) -> None:
@@ -184,19 +264,35 @@ def test_an_unreadable_manifest_after_the_end_is_a_loss_until_it_is_deleted(tmp_
 
 def test_a_transaction_that_reaches_into_a_hole_is_aborted(tmp_path: Path) -> None:
     """Otherwise the producer's next commit would make its records visible."""
-    record = bytes(encode_batch([Record(0, 0, None, b"value")], producer_id=7, producer_epoch=0, base_sequence=0, transactional=True))
-    abort, commit = (encode_end_marker(7, 0, committed=committed, coordinator_epoch=0, timestamp_ms=0) for committed in (False, True))
+    record = bytes(
+        encode_batch(
+            [Record(0, 0, None, b"value")],
+            producer_id=7,
+            producer_epoch=0,
+            base_sequence=0,
+            transactional=True,
+        )
+    )
+    abort, commit = (
+        encode_end_marker(7, 0, committed=committed, coordinator_epoch=0, timestamp_ms=0)
+        for committed in (False, True)
+    )
     log = put(tmp_path, 0, 4, batches=[record, abort, record, commit]).with_suffix(LOG)
     content = bytearray(log.read_bytes())
     content[len(record) + len(abort) - 1] ^= 1
     log.write_bytes(content)
     found = read(tmp_path, verifies=True)
-    assert (downloaded(found), found.download.aborted_count) == ([0, 1, 2, 3], 1) and "the offsets 1 to 1" in found.losses[0]
+    assert (downloaded(found), found.download.aborted_count) == (
+        [0, 1, 2, 3],
+        1,
+    ) and "the offsets 1 to 1" in found.losses[0]
 
 
 @pytest.mark.parametrize("offset", [10, 11, 12, 13])
 @pytest.mark.parametrize("wrong_offset", [0, 9, 10, 12, 14, 2**40])
-def test_a_wrong_offset_is_corrected_or_its_batch_is_named_as_lost(tmp_path: Path, offset: int, wrong_offset: int) -> None:
+def test_a_wrong_offset_is_corrected_or_its_batch_is_named_as_lost(
+    tmp_path: Path, offset: int, wrong_offset: int
+) -> None:
     put(tmp_path, 0, 10)
     path = put(tmp_path, 10, 14).with_suffix(LOG)
     put(tmp_path, 14, 20)
@@ -272,18 +368,31 @@ def test_an_offset_that_lies_in_two_blocks_is_corrected(position: int) -> None:
 
 
 def test_each_wrong_byte_costs_one_batch_at_most() -> None:
-    batches = [numbered(bytes(encode_batch([Record(0, 0, None, b"\2" * 20)])), offset) for offset in range(3)]
+    batches = [
+        numbered(bytes(encode_batch([Record(0, 0, None, b"\2" * 20)])), offset)
+        for offset in range(3)
+    ]
     for position in range(len(batches[0]) * 3):
         for bit in (1, 128):
             content = bytearray(b"".join(batches))
             content[position] ^= bit
-            found = [bytes(batch.content) for batch in salvage(bytes(content), len(content)) if batch is not None]
-            assert {batch for number, batch in enumerate(batches) if number != position // len(batches[0])} <= set(found), (position, bit)
+            found = [
+                bytes(batch.content)
+                for batch in salvage(bytes(content), len(content))
+                if batch is not None
+            ]
+            assert {
+                batch
+                for number, batch in enumerate(batches)
+                if number != position // len(batches[0])
+            } <= set(found), (position, bit)
 
 
 @pytest.mark.parametrize("node_count", [1, 2, 3, 5])
 def test_replicas_are_spread(node_count: int) -> None:
-    placed = place([NewTopic(name, UUID(int=0), (3,) * 30, {}) for name in "ab"], range(1, node_count + 1))
+    placed = place(
+        [NewTopic(name, UUID(int=0), (3,) * 30, {}) for name in "ab"], range(1, node_count + 1)
+    )
     partitions = [*placed["a"], *placed["b"]]
     assert {len(set(replicas)) for replicas in partitions} == {min(3, node_count)}
     assert set(Counter(replicas[0] for replicas in partitions).values()) == {60 // node_count}
@@ -297,15 +406,27 @@ def test_each_owner_since_the_state_gets_a_gap() -> None:
         numbers_after(2**31 - 10, 0, generations=1)
 
 
-@pytest.mark.parametrize("field", ["maxTimestampMs", "eventTimestampMs", "endOffset", "segmentLeaderEpochs"])
-def test_a_manifest_of_kafka_with_a_number_out_of_range_is_damaged(tmp_path: Path, field: str) -> None:
+@pytest.mark.parametrize(
+    "field", ["maxTimestampMs", "eventTimestampMs", "endOffset", "segmentLeaderEpochs"]
+)
+def test_a_manifest_of_kafka_with_a_number_out_of_range_is_damaged(
+    tmp_path: Path, field: str
+) -> None:
     path = put(tmp_path, 0, 10).with_suffix(MANIFEST)
     manifest = json.loads(path.read_bytes())
-    own = {name: value for name, value in manifest["remoteLogSegmentMetadata"].items() if not name.startswith("raftlog")}
+    own = {
+        name: value
+        for name, value in manifest["remoteLogSegmentMetadata"].items()
+        if not name.startswith("raftlog")
+    }
     own[field] = {"0": 10**19} if field == "segmentLeaderEpochs" else 10**19
     path.write_text(json.dumps(manifest | {"remoteLogSegmentMetadata": own}))
     found = read(tmp_path, archived_end=10)
-    assert (found.end_offset, found.lineage, found.losses) == (10, None, []) and field in found.notices[0]
+    assert (found.end_offset, found.lineage, found.losses) == (
+        10,
+        None,
+        [],
+    ) and field in found.notices[0]
 
 
 def test_a_producer_id_near_the_limit_is_refused() -> None:

@@ -19,14 +19,18 @@ def router_of(*families: object) -> Router:
     """Return a router for the APIs that these objects answer, without permissions."""
     found = {api: method for family in families for api, method in handlers_of(family).items()}
     handlers = {api.key: method for api, method in found.items() if not api.is_raw}
-    return Router(handlers, {api.key: method for api, method in found.items() if api.is_raw}, API_VERSIONS)
+    return Router(
+        handlers, {api.key: method for api, method in found.items() if api.is_raw}, API_VERSIONS
+    )
 
 
 async def ask(router: Router, key: int, version: int, fields: Any) -> Fields:
     """Send a request, and return the response."""
     frame = encode_request(key, version, 7, "client", fields)
     header = parse_request_header(frame)
-    context = RequestContext(CONNECTION, key, version, header.correlation_id, header.client_id, "PLAINTEXT")
+    context = RequestContext(
+        CONNECTION, key, version, header.correlation_id, header.client_id, "PLAINTEXT"
+    )
     answer = router.dispatch(context, memoryview(frame)[header.body_offset :])
     response = await answer if isinstance(answer, Awaitable) else answer
     assert response is not None

@@ -37,11 +37,15 @@ SETTINGS = load(
 
 def sent_by(name: str) -> RequestContext:
     connection: Any = types.SimpleNamespace(peer="10.0.0.1:5000")
-    return RequestContext(connection, ApiKey.PRODUCE, 9, 1, "c", "PLAINTEXT", Principal("User", name))
+    return RequestContext(
+        connection, ApiKey.PRODUCE, 9, 1, "c", "PLAINTEXT", Principal("User", name)
+    )
 
 
 @pytest.fixture
-def log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> Iterator[Path]:
+def log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> Iterator[Path]:
     monkeypatch.setattr(run, "DENIALS_BYTES_MAX", 2000)
     caplog.set_level(logging.INFO, denials.name)
     run.log_denials(tmp_path / run.DENIALS_FILE)
@@ -54,10 +58,20 @@ def log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptu
 
 def test_a_denied_request_is_one_line_in_the_log(log: Path) -> None:
     access = Access(SETTINGS)
-    assert not access.allows(sent_by("mallory\ndenied User:admin"), Operation.WRITE, ResourceType.TOPIC, "orders\n" + 10_000 * "x")
-    assert not access.allows(sent_by("mallory"), Operation.DESCRIBE, ResourceType.TOPIC, "seen", is_logged=False)
+    assert not access.allows(
+        sent_by("mallory\ndenied User:admin"),
+        Operation.WRITE,
+        ResourceType.TOPIC,
+        "orders\n" + 10_000 * "x",
+    )
+    assert not access.allows(
+        sent_by("mallory"), Operation.DESCRIBE, ResourceType.TOPIC, "seen", is_logged=False
+    )
     (line,) = log.read_text().splitlines()
-    assert "'User:mallory\\ndenied User:admin' from 10.0.0.1: WRITE on TOPIC 'orders\\nxxx" in line and line.endswith("for Produce")
+    assert (
+        "'User:mallory\\ndenied User:admin' from 10.0.0.1: WRITE on TOPIC 'orders\\nxxx" in line
+        and line.endswith("for Produce")
+    )
     assert len(line) < 1000
 
 
@@ -72,7 +86,10 @@ def test_the_log_of_denied_requests_is_limited(log: Path) -> None:
 
 def test_the_offsets_of_a_topic_with_an_empty_name_are_hidden() -> None:
     group = {"group_id": "billing", "topics": [{"name": "", "partitions": []}], "error_code": 0}
-    assert guards._visible_offsets(Access(SETTINGS), sent_by("ann"), group, []) == {**group, "topics": []}
+    assert guards._visible_offsets(Access(SETTINGS), sent_by("ann"), group, []) == {
+        **group,
+        "topics": [],
+    }
 
 
 @pytest.mark.parametrize(
@@ -90,14 +107,23 @@ def test_addresses_are_written_as_in_kafka(peer: str, host: str) -> None:
 
 def test_a_forwarded_request_has_the_address_of_the_client() -> None:
     header = RequestHeader(ApiKey.CREATE_TOPICS, 7, 1, "c", 0)
-    forwarded = ForwardedContext(sent_by("broker"), header, Principal("User", "alice"), bytes([192, 168, 0, 7]))
+    forwarded = ForwardedContext(
+        sent_by("broker"), header, Principal("User", "alice"), bytes([192, 168, 0, 7])
+    )
     assert (forwarded.client_host, str(forwarded.principal)) == ("192.168.0.7", "User:alice")
 
 
 def test_an_item_with_an_empty_name_is_refused() -> None:
     topics = [{"name": "", "partitions": [{"partition_index": 0, "offset": 0}]}]
-    request = decode_request(ApiKey.DELETE_RECORDS, 2, memoryview(encode_request_body(ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": 1})))
+    request = decode_request(
+        ApiKey.DELETE_RECORDS,
+        2,
+        memoryview(encode_request_body(ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": 1})),
+    )
     (api,) = (api for api in APIS if api.key == ApiKey.DELETE_RECORDS)
     items = rule_of(api.needs).items
-    assert items is not None and len(items.take_denied(Access(SETTINGS), sent_by("mallory"), request)) == 1
+    assert (
+        items is not None
+        and len(items.take_denied(Access(SETTINGS), sent_by("mallory"), request)) == 1
+    )
     assert request.topics == ()

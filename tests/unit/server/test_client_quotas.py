@@ -8,7 +8,12 @@ import pytest
 
 from raftlog.server.apis.client_quotas import in_kafkas_order
 
-PRODUCER, CONSUMER, REQUEST, CONTROLLER = "producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"
+PRODUCER, CONSUMER, REQUEST, CONTROLLER = (
+    "producer_byte_rate",
+    "consumer_byte_rate",
+    "request_percentage",
+    "controller_mutation_rate",
+)
 
 
 @pytest.mark.parametrize(

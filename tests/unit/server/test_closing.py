@@ -1,4 +1,6 @@
-"""Stopping a node whose parts fail, hang or ignore cancellation, in virtual time: all other parts are still stopped in time."""
+"""Stopping a node whose parts fail, hang or ignore cancellation, in virtual time: all other parts
+are still stopped in time.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +63,9 @@ def test_all_steps_run_within_the_time_limit(caplog: pytest.LogCaptureFixture) -
     ]
 
 
-def test_a_step_that_times_out_is_cancelled_and_its_error_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_step_that_times_out_is_cancelled_and_its_error_is_not_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def scenario() -> None:
         ended: list[str] = []
 
@@ -77,4 +81,6 @@ def test_a_step_that_times_out_is_cancelled_and_its_error_is_not_logged(caplog: 
 
     with caplog.at_level(logging.WARNING):
         run(scenario())
-    assert [record.getMessage() for record in caplog.records] == [f"stopping: late took more than {TIMEOUT_MS} ms"]
+    assert [record.getMessage() for record in caplog.records] == [
+        f"stopping: late took more than {TIMEOUT_MS} ms"
+    ]

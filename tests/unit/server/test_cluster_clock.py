@@ -29,7 +29,9 @@ class Machine(Clock):
         return self.right_ms() + self.ahead_ms
 
 
-def started(machine: Machine, *, machine_count: int, saved: SavedTime | None = None) -> ClusterClock:
+def started(
+    machine: Machine, *, machine_count: int, saved: SavedTime | None = None
+) -> ClusterClock:
     clock = ClusterClock(machine)
     clock.resume(saved or SavedTime(trusted_ms=machine.right_ms(), next_ms=machine.right_ms()))
     clock.expect(machine_count)
@@ -92,7 +94,11 @@ def test_a_confirmed_time_outlasts_any_jump_and_silence(ahead_ms: int):
     assert clock.wall_ms() == machine.right_ms()
     clock.follow(earliest_ms=machine.wall_ms(), latest_ms=machine.wall_ms(), voter_count=1)
     assert early_ms_after(72 * 60, clock, machine) == 0
-    assert (clock.wall_ms(), clock.machine_ms(), jumps) == (machine.right_ms(), machine.wall_ms(), [0])
+    assert (clock.wall_ms(), clock.machine_ms(), jumps) == (
+        machine.right_ms(),
+        machine.wall_ms(),
+        [0],
+    )
 
 
 def test_a_jump_of_all_clocks_is_delayed_for_deletion_only():
@@ -108,7 +114,9 @@ def test_a_jump_of_all_clocks_is_delayed_for_deletion_only():
 def test_each_flipped_bit_and_each_cut_of_the_file_is_noticed():
     content = SavedTime(trusted_ms=10**12, next_ms=10**12).format()
     for place, byte in enumerate(content):
-        flipped = [content[:place] + bytes([byte ^ 1 << bit]) + content[place + 1 :] for bit in range(8)]
+        flipped = [
+            content[:place] + bytes([byte ^ 1 << bit]) + content[place + 1 :] for bit in range(8)
+        ]
         for damaged in (content[:place], *flipped):
             with pytest.raises(ValueError, match="checksum"):
                 SavedTime.parse(damaged)

@@ -100,7 +100,9 @@ class Replicas:
             return SessionResponse(9, ())
 
         def answer(results: Any) -> SessionResponse:
-            return SessionResponse(0 if request.epoch else 9, list(zip(request.targets, results, strict=True)))
+            return SessionResponse(
+                0 if request.epoch else 9, list(zip(request.targets, results, strict=True))
+            )
 
         if isinstance(self.fetch_result, list):
             return answer(self.fetch_result)
@@ -117,13 +119,19 @@ class Replicas:
         state.last_timestamp_ms = 777
         return [(55, state), (56, ProducerState(0))]
 
-    async def list_offset(self, partition: TopicPartition, timestamp_ms: int, **options: Any) -> TimestampedOffset:
+    async def list_offset(
+        self, partition: TopicPartition, timestamp_ms: int, **options: Any
+    ) -> TimestampedOffset:
         self._check(partition)
         if timestamp_ms == 9999:
             raise OffsetNotAvailable("the high watermark lags behind")
-        return TimestampedOffset(100 if timestamp_ms < 0 else 50, timestamp_ms, options["leader_epoch"])
+        return TimestampedOffset(
+            100 if timestamp_ms < 0 else 50, timestamp_ms, options["leader_epoch"]
+        )
 
-    def end_offset_for_epoch(self, partition: TopicPartition, epoch: int, *, leader_epoch: int) -> EpochEnd:
+    def end_offset_for_epoch(
+        self, partition: TopicPartition, epoch: int, *, leader_epoch: int
+    ) -> EpochEnd:
         self._check(partition)
         return EpochEnd(epoch - 1, 12)
 
@@ -145,7 +153,9 @@ class Channel:
             if isinstance(error, Exception):
                 raise error
             code = error
-        return types.SimpleNamespace(error_code=code, producer_id_start=1000 * len(self.requests), producer_id_len=2)
+        return types.SimpleNamespace(
+            error_code=code, producer_id_start=1000 * len(self.requests), producer_id_len=2
+        )
 
 
 class Transactions:
@@ -155,10 +165,20 @@ class Transactions:
         self.asked: list[tuple[str, int, Producer | None]] = []
         self.is_fenced = False
 
-    async def decide_producer(self, transactional_id: str, decision: Callable[..., Producer]) -> Producer:
+    async def decide_producer(
+        self, transactional_id: str, decision: Callable[..., Producer]
+    ) -> Producer:
         return decision(self, None, 7)
 
-    def init_producer(self, transactional_id: str, *, timeout_ms: int, current: Producer | None, new_id: int, context: None) -> Producer:
+    def init_producer(
+        self,
+        transactional_id: str,
+        *,
+        timeout_ms: int,
+        current: Producer | None,
+        new_id: int,
+        context: None,
+    ) -> Producer:
         if self.is_fenced:
             raise ProducerFenced("epoch 3 is old")
         self.asked.append((transactional_id, timeout_ms, current))
@@ -176,12 +196,20 @@ class World:
             1: types.SimpleNamespace(epoch=55, endpoints={}, rack=None),
             2: types.SimpleNamespace(epoch=56, endpoints=endpoints, rack="b"),
         }
-        settings = load("node.id=1\ncontroller.quorum.voters=1@h:1\nlisteners=PLAINTEXT://:1,CONTROLLER://:2\nfetch.max.bytes=5000\n")
+        settings = load(
+            "node.id=1\ncontroller.quorum.voters=1@h:1\nlisteners=PLAINTEXT://:1,CONTROLLER://:2\n"
+            "fetch.max.bytes=5000\n"
+        )
         metadata: Any = types.SimpleNamespace(image=types.SimpleNamespace(brokers=brokers))
         replicas: Any = self.replicas
         transactions: Any = self.transactions
         producer_ids = ProducerIdHandlers(
-            ProducerIds(node_id=1, channel=self.channel, broker_epoch=lambda: metadata.image.brokers[1].epoch), transactions
+            ProducerIds(
+                node_id=1,
+                channel=self.channel,
+                broker_epoch=lambda: metadata.image.brokers[1].epoch,
+            ),
+            transactions,
         )
         produce = ProduceHandler(replicas, metadata, verifier=transactions)
         fetch = FetchHandlers(settings, replicas=replicas, metadata=metadata)
@@ -191,7 +219,9 @@ class World:
     def begin(self, api_key: int, version: int, fields: Mapping[str, Any]) -> Any:
         frame = messages.encode_request(api_key, version, 5, "me", fields)
         header = messages.parse_request_header(frame)
-        connection: Any = types.SimpleNamespace(peer="127.0.0.1:9", sends_files=False, last_fetched=None)
+        connection: Any = types.SimpleNamespace(
+            peer="127.0.0.1:9", sends_files=False, last_fetched=None
+        )
         self.context = RequestContext(connection, *header[:4], "PLAINTEXT")
         return self.router.dispatch(self.context, memoryview(frame)[header.body_offset :])
 
@@ -202,8 +232,12 @@ class World:
         return messages.decode_response(api_key, version, b"".join(response))[1]
 
 
-def produce_fields(*partitions: tuple[int, bytes | None], version: int = 12, acks: int = 1, **more: Any) -> dict[str, Any]:
-    topic: dict[str, Any] = {"partition_data": [{"index": index, "records": records} for index, records in partitions]}
+def produce_fields(
+    *partitions: tuple[int, bytes | None], version: int = 12, acks: int = 1, **more: Any
+) -> dict[str, Any]:
+    topic: dict[str, Any] = {
+        "partition_data": [{"index": index, "records": records} for index, records in partitions]
+    }
     topic.update({"topic_id": TOPIC_ID} if version >= 13 else {"name": "t"})
     return {"acks": acks, "timeout": 1500, "topic_data": [topic], **more}
 
@@ -223,18 +257,36 @@ def test_produce_with_acks_1_gets_its_response_at_once(version: int) -> None:
         assert item.log_start_offset == 3
 
 
-@pytest.mark.parametrize(("version", "code"), [(6, ErrorCode.unsupported_compression_type), (7, ErrorCode.none)])
+@pytest.mark.parametrize(
+    ("version", "code"), [(6, ErrorCode.unsupported_compression_type), (7, ErrorCode.none)]
+)
 def test_zstd_needs_a_new_produce_version(version: int, code: ErrorCode) -> None:
     batch = encode_batch([Record(0, 1, None, b"v", ())], compression=Compression.ZSTD)
-    answer = asyncio.run(World().ask(ApiKey.PRODUCE, version, produce_fields((0, batch), version=version)))
+    answer = asyncio.run(
+        World().ask(ApiKey.PRODUCE, version, produce_fields((0, batch), version=version))
+    )
     assert answer.responses[0].partition_responses[0].error_code is code
 
 
 def test_each_partition_has_its_own_produce_error() -> None:
     async def main() -> None:
         world = World()
-        transactional = encode_batch([Record(0, 1, None, b"v", ())], transactional=True, producer_id=1, producer_epoch=0, base_sequence=0)
-        parts = ((1, BATCH), (0, BATCH), (2, BATCH), (0, None), (0, b""), (0, BATCH + BATCH), (0, transactional))
+        transactional = encode_batch(
+            [Record(0, 1, None, b"v", ())],
+            transactional=True,
+            producer_id=1,
+            producer_epoch=0,
+            base_sequence=0,
+        )
+        parts = (
+            (1, BATCH),
+            (0, BATCH),
+            (2, BATCH),
+            (0, None),
+            (0, b""),
+            (0, BATCH + BATCH),
+            (0, transactional),
+        )
         answer = await world.ask(ApiKey.PRODUCE, 12, produce_fields(*parts))
         items = answer.responses[0].partition_responses
         assert [item.error_code.name for item in items] == [
@@ -250,7 +302,9 @@ def test_each_partition_has_its_own_produce_error() -> None:
         assert items[0].error_message == "node 2 leads it"
         assert items[2].error_message is None
         assert "exactly one record batch" in items[5].error_message
-        assert [(node.node_id, node.host, node.port, node.rack) for node in answer.node_endpoints] == [(2, "node-2", 9092, "b")]
+        assert [
+            (node.node_id, node.host, node.port, node.rack) for node in answer.node_endpoints
+        ] == [(2, "node-2", 9092, "b")]
         assert len(world.replicas.appended) == 1
 
     asyncio.run(main())
@@ -265,9 +319,18 @@ def test_produce_to_an_unknown_topic_id() -> None:
 
 def test_a_transactional_batch_without_a_transactional_id_is_refused() -> None:
     world = World()
-    batch = encode_batch([Record(0, 1000, None, b"value", ())], producer_id=1, producer_epoch=0, base_sequence=0, transactional=True)
+    batch = encode_batch(
+        [Record(0, 1000, None, b"value", ())],
+        producer_id=1,
+        producer_epoch=0,
+        base_sequence=0,
+        transactional=True,
+    )
     answer = asyncio.run(world.ask(ApiKey.PRODUCE, 12, produce_fields((0, batch))))
-    assert answer.responses[0].partition_responses[0].error_code == ErrorCode.transactional_id_authorization_failed
+    assert (
+        answer.responses[0].partition_responses[0].error_code
+        == ErrorCode.transactional_id_authorization_failed
+    )
     assert not world.replicas.appended
 
 
@@ -282,7 +345,9 @@ def test_an_unexpected_error_in_produce(caplog: Any) -> None:
 def test_produce_without_acks_has_no_response_and_an_error_closes_the_connection() -> None:
     world = World()
     assert world.begin(ApiKey.PRODUCE, 12, produce_fields((0, BATCH), acks=0)) is None
-    with pytest.raises(MalformedFrame, match="acks=0 to 't', partition 1, failed: not_leader_or_follower"):
+    with pytest.raises(
+        MalformedFrame, match="acks=0 to 't', partition 1, failed: not_leader_or_follower"
+    ):
         world.begin(ApiKey.PRODUCE, 12, produce_fields((1, BATCH), acks=0))
 
 
@@ -293,7 +358,11 @@ def test_produce_with_all_acks_waits_for_each_partition() -> None:
         futures = [loop.create_future() for _ in range(3)]
         results = iter([*futures, Appended(99, 99, -1, 70, 3)])
         world.replicas.append = lambda *arguments, **options: next(results)  # type: ignore[assignment]
-        response = world.begin(ApiKey.PRODUCE, 12, produce_fields((0, BATCH), (0, BATCH), (0, BATCH), (0, BATCH), acks=-1))
+        response = world.begin(
+            ApiKey.PRODUCE,
+            12,
+            produce_fields((0, BATCH), (0, BATCH), (0, BATCH), (0, BATCH), acks=-1),
+        )
         assert isinstance(response, asyncio.Future)
         assert world.context is not None
         assert world.context.cancel_on_close
@@ -329,9 +398,18 @@ def test_a_disconnect_while_waiting_for_acks() -> None:
 
 def fetch_fields(version: int = 12, *partitions: int, **more: Any) -> dict[str, Any]:
     items = [
-        {"partition": index, "current_leader_epoch": 4, "fetch_offset": 9, "log_start_offset": 2, "partition_max_bytes": 700} for index in partitions
+        {
+            "partition": index,
+            "current_leader_epoch": 4,
+            "fetch_offset": 9,
+            "log_start_offset": 2,
+            "partition_max_bytes": 700,
+        }
+        for index in partitions
     ]
-    topic: dict[str, Any] = {"partitions": items or [{"partition": 0, "fetch_offset": 9, "partition_max_bytes": 700}]}
+    topic: dict[str, Any] = {
+        "partitions": items or [{"partition": 0, "fetch_offset": 9, "partition_max_bytes": 700}]
+    }
     topic.update({"topic_id": TOPIC_ID} if version >= 13 else {"topic": "t"})
     return {"max_wait": 500, "min_bytes": 1, "max_bytes": 9000, "topics": [topic], **more}
 
@@ -343,20 +421,40 @@ def test_fetch_returns_at_once_if_there_are_records(version: int) -> None:
     assert isinstance(response, list)
     _, answer = messages.decode_response(ApiKey.FETCH, version, b"".join(response))
     (topic,) = answer.responses
-    assert (topic.topic_id if version >= 13 else topic.topic) == (TOPIC_ID if version >= 13 else "t")
+    assert (topic.topic_id if version >= 13 else topic.topic) == (
+        TOPIC_ID if version >= 13 else "t"
+    )
     (item,) = topic.partitions
-    assert (item.error_code, item.high_watermark, item.last_stable_offset, item.records) == (0, 10, 10, BATCH)
+    assert (item.error_code, item.high_watermark, item.last_stable_offset, item.records) == (
+        0,
+        10,
+        10,
+        BATCH,
+    )
     assert item.aborted_transactions is None
     limits, targets = world.replicas.fetched[0]
     rack = "" if version >= 11 else None
     # fetch.max.bytes is the lower limit.
-    assert limits == FetchLimits(wait_ms_max=500, size_bytes_min=1, size_bytes_max=5000, rack=rack, listener="PLAINTEXT", reads_zstd=version >= 10)
+    assert limits == FetchLimits(
+        wait_ms_max=500,
+        size_bytes_min=1,
+        size_bytes_max=5000,
+        rack=rack,
+        listener="PLAINTEXT",
+        reads_zstd=version >= 10,
+    )
     assert targets == [FetchTarget(TOPIC_ID if version >= 13 else "t", 0, 9, 700)]
 
 
 def test_fetch_of_a_follower() -> None:
     world = World()
-    fields = fetch_fields(17, 0, replica_state={"replica_id": 3, "replica_epoch": 88}, isolation_level=0, session_epoch=-1)
+    fields = fetch_fields(
+        17,
+        0,
+        replica_state={"replica_id": 3, "replica_epoch": 88},
+        isolation_level=0,
+        session_epoch=-1,
+    )
     asyncio.run(world.ask(ApiKey.FETCH, 17, fields))
     limits, targets = world.replicas.fetched[0]
     assert (limits.replica_id, limits.replica_epoch, limits.size_bytes_max) == (3, 88, 9000)
@@ -367,7 +465,9 @@ def test_a_waiting_fetch_with_a_new_leader_and_a_diverging_epoch() -> None:
     async def main() -> None:
         world = World()
         world.replicas.fetch_result = asyncio.get_running_loop().create_future()
-        pending = asyncio.ensure_future(world.begin(ApiKey.FETCH, 17, fetch_fields(17, 0, 1, 2, isolation_level=1)))
+        pending = asyncio.ensure_future(
+            world.begin(ApiKey.FETCH, 17, fetch_fields(17, 0, 1, 2, isolation_level=1))
+        )
         assert world.context is not None
         assert world.context.cancel_on_close
         await asyncio.sleep(0)
@@ -380,9 +480,17 @@ def test_a_waiting_fetch_with_a_new_leader_and_a_diverging_epoch() -> None:
         )
         answer = messages.decode_response(ApiKey.FETCH, 17, b"".join(await pending or ()))[1]
         first, second, third = answer.responses[0].partitions
-        assert (first.diverging_epoch.epoch, first.diverging_epoch.end_offset, first.aborted_transactions) == (3, 8, ())
+        assert (
+            first.diverging_epoch.epoch,
+            first.diverging_epoch.end_offset,
+            first.aborted_transactions,
+        ) == (3, 8, ())
         assert (second.current_leader.leader_id, second.current_leader.leader_epoch) == (2, 7)
-        assert (third.error_code, third.high_watermark, third.records) == (ErrorCode.unknown_topic_id, -1, b"")
+        assert (third.error_code, third.high_watermark, third.records) == (
+            ErrorCode.unknown_topic_id,
+            -1,
+            b"",
+        )
         assert [node.node_id for node in answer.node_endpoints] == [2]
         assert world.replicas.fetched[0][0].isolation is Isolation.READ_COMMITTED
 
@@ -391,24 +499,52 @@ def test_a_waiting_fetch_with_a_new_leader_and_a_diverging_epoch() -> None:
 
 @pytest.mark.parametrize(
     ("session_id", "session_epoch", "code"),
-    [(0, -1, "none"), (0, 0, "none"), (8, 4, "fetch_session_id_not_found"), (9, 4, "none"), (9, 5, "invalid_fetch_session_epoch")],
+    [
+        (0, -1, "none"),
+        (0, 0, "none"),
+        (8, 4, "fetch_session_id_not_found"),
+        (9, 4, "none"),
+        (9, 5, "invalid_fetch_session_epoch"),
+    ],
 )
 def test_fetch_sessions(session_id: int, session_epoch: int, code: str) -> None:
     world = World()
     forgotten = [{"topic": "t", "partitions": [3, 4]}]
-    fields = fetch_fields(12, session_id=session_id, session_epoch=session_epoch, forgotten_topics_data=forgotten)
+    fields = fetch_fields(
+        12, session_id=session_id, session_epoch=session_epoch, forgotten_topics_data=forgotten
+    )
     answer = asyncio.run(world.ask(ApiKey.FETCH, 12, fields))
-    assert (answer.error_code.name, answer.session_id) == (code, 9 if code == "none" and session_epoch >= 0 else 0)
+    assert (answer.error_code.name, answer.session_id) == (
+        code,
+        9 if code == "none" and session_epoch >= 0 else 0,
+    )
     assert len(answer.responses) == (session_epoch <= 0)
-    assert (world.replicas.requests[0].forgotten, world.replicas.requests[0].by_topic_id) == ([("t", 3), ("t", 4)], False)
+    assert (world.replicas.requests[0].forgotten, world.replicas.requests[0].by_topic_id) == (
+        [("t", 3), ("t", 4)],
+        False,
+    )
 
 
 def test_producer_ids_are_unique_and_each_block_is_requested_once() -> None:
     async def main() -> None:
         world = World()
-        answers = await asyncio.gather(*(world.ask(ApiKey.INIT_PRODUCER_ID, version, {"transaction_timeout": 1}) for version in range(6)))
-        assert sorted(answer.producer_id for answer in answers) == [1000, 1001, 2000, 2001, 3000, 3001]
-        assert {(answer.error_code, answer.producer_epoch) for answer in answers} == {(ErrorCode.none, 0)}
+        answers = await asyncio.gather(
+            *(
+                world.ask(ApiKey.INIT_PRODUCER_ID, version, {"transaction_timeout": 1})
+                for version in range(6)
+            )
+        )
+        assert sorted(answer.producer_id for answer in answers) == [
+            1000,
+            1001,
+            2000,
+            2001,
+            3000,
+            3001,
+        ]
+        assert {(answer.error_code, answer.producer_epoch) for answer in answers} == {
+            (ErrorCode.none, 0)
+        }
         assert world.channel.requests == [{"broker_id": 1, "broker_epoch": 55}] * 3
 
     asyncio.run(main())
@@ -420,11 +556,18 @@ def test_producer_ids_when_the_controller_returns_an_error() -> None:
         world.channel.errors = [RequestTimedOut("nobody"), ErrorCode.stale_broker_epoch]
         for _ in range(2):
             answer = await world.ask(ApiKey.INIT_PRODUCER_ID, 5, {})
-            assert (answer.error_code, answer.producer_id) == (ErrorCode.coordinator_load_in_progress, -1)
+            assert (answer.error_code, answer.producer_id) == (
+                ErrorCode.coordinator_load_in_progress,
+                -1,
+            )
         assert (await world.ask(ApiKey.INIT_PRODUCER_ID, 5, {})).producer_id == 3000
         for before in ({"producer_id": 7}, {"producer_epoch": 0}):
-            assert (await world.ask(ApiKey.INIT_PRODUCER_ID, 3, before)).error_code == ErrorCode.invalid_request
-        assert (await world.ask(ApiKey.INIT_PRODUCER_ID, 3, {"producer_id": 7, "producer_epoch": 3})).producer_id == 3001
+            assert (
+                await world.ask(ApiKey.INIT_PRODUCER_ID, 3, before)
+            ).error_code == ErrorCode.invalid_request
+        assert (
+            await world.ask(ApiKey.INIT_PRODUCER_ID, 3, {"producer_id": 7, "producer_epoch": 3})
+        ).producer_id == 3001
 
     asyncio.run(main())
 
@@ -432,20 +575,36 @@ def test_producer_ids_when_the_controller_returns_an_error() -> None:
 def test_the_coordinator_identifies_a_transactional_producer() -> None:
     async def main() -> None:
         world = World()
-        fields = {"transactional_id": "tx", "transaction_timeout": 5000, "producer_id": 7, "producer_epoch": 3}
+        fields = {
+            "transactional_id": "tx",
+            "transaction_timeout": 5000,
+            "producer_id": 7,
+            "producer_epoch": 3,
+        }
         for version in (0, 3, 4, 5):
             answer = await world.ask(ApiKey.INIT_PRODUCER_ID, version, fields)
-            assert (answer.error_code, answer.producer_id, answer.producer_epoch) == (ErrorCode.none, 7, 4)
+            assert (answer.error_code, answer.producer_id, answer.producer_epoch) == (
+                ErrorCode.none,
+                7,
+                4,
+            )
         assert world.transactions.asked == [("tx", 5000, None)] + [("tx", 5000, Producer(7, 3))] * 3
         world.transactions.is_fenced = True
-        assert (await world.ask(ApiKey.INIT_PRODUCER_ID, 3, fields)).error_code == ErrorCode.invalid_producer_epoch
-        assert (await world.ask(ApiKey.INIT_PRODUCER_ID, 4, fields)).error_code == ErrorCode.producer_fenced
+        assert (
+            await world.ask(ApiKey.INIT_PRODUCER_ID, 3, fields)
+        ).error_code == ErrorCode.invalid_producer_epoch
+        assert (
+            await world.ask(ApiKey.INIT_PRODUCER_ID, 4, fields)
+        ).error_code == ErrorCode.producer_fenced
 
     asyncio.run(main())
 
 
 def list_fields(*asked: tuple[int, int]) -> dict[str, Any]:
-    items = [{"partition_index": index, "current_leader_epoch": 4, "timestamp": timestamp} for index, timestamp in asked]
+    items = [
+        {"partition_index": index, "current_leader_epoch": 4, "timestamp": timestamp}
+        for index, timestamp in asked
+    ]
     return {"replica_id": -1, "topics": [{"name": "t", "partitions": items}]}
 
 
@@ -453,18 +612,46 @@ def test_list_offsets() -> None:
     async def main() -> None:
         world = World()
         for version in range(1, 12):
-            answer = await world.ask(ApiKey.LIST_OFFSETS, version, list_fields((0, 1234), (1, 1234), (2, -1)))
+            answer = await world.ask(
+                ApiKey.LIST_OFFSETS, version, list_fields((0, 1234), (1, 1234), (2, -1))
+            )
             items = answer.topics[0].partitions
-            assert [(item.error_code.value, item.offset, item.timestamp) for item in items] == [(0, 50, 1234), (6, -1, -1), (3, -1, -1)]
-            for timestamp, since in ((-1, 1), (-2, 1), (-3, 7), (-4, 8), (-5, 9), (-6, 11), (-7, 99)):
-                item = (await world.ask(ApiKey.LIST_OFFSETS, version, list_fields((0, timestamp)))).topics[0].partitions[0]
+            assert [(item.error_code.value, item.offset, item.timestamp) for item in items] == [
+                (0, 50, 1234),
+                (6, -1, -1),
+                (3, -1, -1),
+            ]
+            for timestamp, since in (
+                (-1, 1),
+                (-2, 1),
+                (-3, 7),
+                (-4, 8),
+                (-5, 9),
+                (-6, 11),
+                (-7, 99),
+            ):
+                item = (
+                    (await world.ask(ApiKey.LIST_OFFSETS, version, list_fields((0, timestamp))))
+                    .topics[0]
+                    .partitions[0]
+                )
                 if version < since:
                     assert item.error_code == ErrorCode.unsupported_version
                 else:
                     assert (item.error_code, item.offset) == (ErrorCode.none, 100)
-            item = (await world.ask(ApiKey.LIST_OFFSETS, version, list_fields((0, 9999)))).topics[0].partitions[0]
-            assert item.error_code == (ErrorCode.leader_not_available if version < 5 else ErrorCode.offset_not_available)
-        twice = (await world.ask(ApiKey.LIST_OFFSETS, 7, list_fields((0, 1), (0, 2)))).topics[0].partitions
+            item = (
+                (await world.ask(ApiKey.LIST_OFFSETS, version, list_fields((0, 9999))))
+                .topics[0]
+                .partitions[0]
+            )
+            assert item.error_code == (
+                ErrorCode.leader_not_available if version < 5 else ErrorCode.offset_not_available
+            )
+        twice = (
+            (await world.ask(ApiKey.LIST_OFFSETS, 7, list_fields((0, 1), (0, 2))))
+            .topics[0]
+            .partitions
+        )
         assert [item.error_code for item in twice] == [ErrorCode.invalid_request] * 2
 
     asyncio.run(main())
@@ -473,10 +660,21 @@ def test_list_offsets() -> None:
 @pytest.mark.parametrize("version", [2, 3, 4])
 def test_offset_for_leader_epoch(version: int) -> None:
     items = [{"partition": index, "leader_epoch": 6, "current_leader_epoch": 8} for index in (0, 1)]
-    answer = asyncio.run(World().ask(ApiKey.OFFSET_FOR_LEADER_EPOCH, version, {"topics": [{"topic": "t", "partitions": items}]}))
+    answer = asyncio.run(
+        World().ask(
+            ApiKey.OFFSET_FOR_LEADER_EPOCH,
+            version,
+            {"topics": [{"topic": "t", "partitions": items}]},
+        )
+    )
     assert [vars(item) for item in answer.topics[0].partitions] == [
         {"error_code": ErrorCode.none, "partition": 0, "leader_epoch": 5, "end_offset": 12},
-        {"error_code": ErrorCode.not_leader_or_follower, "partition": 1, "leader_epoch": -1, "end_offset": -1},
+        {
+            "error_code": ErrorCode.not_leader_or_follower,
+            "partition": 1,
+            "leader_epoch": -1,
+            "end_offset": -1,
+        },
     ]
 
 
@@ -486,7 +684,9 @@ def test_describe_producers() -> None:
         {"name": "none", "partition_indexes": [0]},
         {"name": "not/a/name", "partition_indexes": [0]},
     ]
-    known, unknown, unnamed = asyncio.run(World().ask(ApiKey.DESCRIBE_PRODUCERS, 0, {"topics": topics})).topics
+    known, unknown, unnamed = asyncio.run(
+        World().ask(ApiKey.DESCRIBE_PRODUCERS, 0, {"topics": topics})
+    ).topics
     first, second, third = known.partitions
     assert [vars(producer) for producer in first.active_producers] == [
         {
@@ -506,7 +706,11 @@ def test_describe_producers() -> None:
             "current_txn_start_offset": -1,
         },
     ]
-    assert (second.error_code, second.error_message, second.active_producers) == (ErrorCode.not_leader_or_follower, "node 2 leads it", ())
+    assert (second.error_code, second.error_message, second.active_producers) == (
+        ErrorCode.not_leader_or_follower,
+        "node 2 leads it",
+        (),
+    )
     assert third.error_code is ErrorCode.none
     assert unknown.partitions[0].error_code is ErrorCode.unknown_topic_or_partition
     assert unnamed.partitions[0].error_code is ErrorCode.invalid_topic_exception

@@ -1,4 +1,6 @@
-"""Whole nodes in this process: a controller joins a running cluster, replaces the first one, and brokers follow it."""
+"""Whole nodes in this process: a controller joins a running cluster, replaces the first one, and
+brokers follow it.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +17,16 @@ from raftlog.errors import ConfigError, ErrorCode
 from raftlog.protocol.messages import ApiKey, Fields
 from raftlog.server.node import Node
 
-MINIMAL = {"node.id": "1", "controller.quorum.voters": "1@h:2", "listeners": "PLAINTEXT://h:1,CONTROLLER://h:2"}
+MINIMAL = {
+    "node.id": "1",
+    "controller.quorum.voters": "1@h:2",
+    "listeners": "PLAINTEXT://h:1,CONTROLLER://h:2",
+}
 
 
-def joining(directory: Path, first: Settings, *, node_id: int, roles: str = "broker,controller") -> Settings:
+def joining(
+    directory: Path, first: Settings, *, node_id: int, roles: str = "broker,controller"
+) -> Settings:
     """Return the settings of a node that finds the controllers by one address."""
     own = settings(directory, node_id=node_id)
     listeners = own.listeners if "controller" in roles else own.listeners[:1]
@@ -44,15 +52,28 @@ async def change(node: Node, api_key: int, changed: Node) -> Fields:
     """Ask a broker to add or remove a controller. Other errors than "not yet" are returned."""
     endpoint = changed.settings.controller_endpoint
     assert changed.logs is not None
-    voter = {"cluster_id": None, "voter_id": changed.node_id, "voter_directory_id": changed.logs.directories[0].id}
+    voter = {
+        "cluster_id": None,
+        "voter_id": changed.node_id,
+        "voter_directory_id": changed.logs.directories[0].id,
+    }
     listener = {"name": endpoint.listener, "host": endpoint.host, "port": endpoint.port}
     if api_key == ApiKey.ADD_RAFT_VOTER:
         voter |= {"timeout": TIMEOUT_MS, "listeners": [listener]}
     elif api_key == ApiKey.UPDATE_RAFT_VOTER:
         versions = {"min_supported_version": 0, "max_supported_version": 1}
-        voter |= {"current_leader_epoch": -1, "listeners": [listener], "k_raft_version_feature": versions}
+        voter |= {
+            "current_leader_epoch": -1,
+            "listeners": [listener],
+            "k_raft_version_feature": versions,
+        }
     while True:
-        answer = await ask(node, api_key, voter, listener="CONTROLLER" if api_key == ApiKey.UPDATE_RAFT_VOTER else "PLAINTEXT")
+        answer = await ask(
+            node,
+            api_key,
+            voter,
+            listener="CONTROLLER" if api_key == ApiKey.UPDATE_RAFT_VOTER else "PLAINTEXT",
+        )
         if answer.error_code != ErrorCode.request_timed_out:
             return answer
         await asyncio.sleep(0.05)
@@ -63,13 +84,24 @@ def test_a_new_controller_replaces_the_first(tmp_path: Path) -> None:
         first_settings = settings(tmp_path / "1")
         second_settings = joining(tmp_path / "2", first_settings, node_id=2)
         async with running(first_settings) as first:
-            async with running(second_settings) as second, running(joining(tmp_path / "3", first_settings, node_id=3, roles="broker")) as third:
+            async with (
+                running(second_settings) as second,
+                running(
+                    joining(tmp_path / "3", first_settings, node_id=3, roles="broker")
+                ) as third,
+            ):
                 refused = await change(first, ApiKey.ADD_RAFT_VOTER, first)
                 assert refused.error_code == ErrorCode.duplicate_voter, refused
-                assert (await change(third, ApiKey.ADD_RAFT_VOTER, second)).error_code == ErrorCode.none
+                assert (
+                    await change(third, ApiKey.ADD_RAFT_VOTER, second)
+                ).error_code == ErrorCode.none
                 await create(third, "by-two")
-                assert (await change(first, ApiKey.UPDATE_RAFT_VOTER, second)).error_code == ErrorCode.none
-                assert (await change(third, ApiKey.REMOVE_RAFT_VOTER, first)).error_code == ErrorCode.none
+                assert (
+                    await change(first, ApiKey.UPDATE_RAFT_VOTER, second)
+                ).error_code == ErrorCode.none
+                assert (
+                    await change(third, ApiKey.REMOVE_RAFT_VOTER, first)
+                ).error_code == ErrorCode.none
                 await until_active(second)  # The first one resigns a moment later.
                 await create(third, "by-the-second")
                 refused = await change(third, ApiKey.REMOVE_RAFT_VOTER, second)
@@ -79,7 +111,9 @@ def test_a_new_controller_replaces_the_first(tmp_path: Path) -> None:
                 )
                 for node in (first, second, third):
                     assert node.controllers.voters.ids == {2}
-                    await node.metadata.wait_for(lambda image: "by-the-second" in image.topics, timeout_ms=TIMEOUT_MS)
+                    await node.metadata.wait_for(
+                        lambda image: "by-the-second" in image.topics, timeout_ms=TIMEOUT_MS
+                    )
             async with running(second_settings) as second:
                 assert "by-two" in second.image.topics
 
@@ -87,7 +121,10 @@ def test_a_new_controller_replaces_the_first(tmp_path: Path) -> None:
 
 
 def test_a_sole_voter_without_a_file_grows_only_when_it_names_another(tmp_path: Path) -> None:
-    assert not load(overrides=MINIMAL, host_name="raftlog-1").has_file and load(overrides=MINIMAL).has_file
+    assert (
+        not load(overrides=MINIMAL, host_name="raftlog-1").has_file
+        and load(overrides=MINIMAL).has_file
+    )
 
     async def main() -> None:
         alone = replace(settings(tmp_path / "1"), has_file=False)
@@ -95,7 +132,10 @@ def test_a_sole_voter_without_a_file_grows_only_when_it_names_another(tmp_path: 
         named = f"2@127.0.0.1:{second_settings.controller_endpoint.port}"
         async with running(alone) as first, running(second_settings) as second:
             refused = await change(first, ApiKey.ADD_RAFT_VOTER, second)
-            assert refused.error_code == ErrorCode.invalid_request and f"Add {named} to that variable" in refused.error_message
+            assert (
+                refused.error_code == ErrorCode.invalid_request
+                and f"Add {named} to that variable" in refused.error_message
+            )
         both = replace(alone, controller_quorum_voters=(*alone.controller_quorum_voters, named))
         async with running(both) as first, running(second_settings) as second:
             assert (await change(first, ApiKey.ADD_RAFT_VOTER, second)).error_code == ErrorCode.none
@@ -104,7 +144,11 @@ def test_a_sole_voter_without_a_file_grows_only_when_it_names_another(tmp_path: 
 
 
 def test_settings_that_name_no_controller(tmp_path: Path) -> None:
-    common = {"node.id": "2", "listeners": "PLAINTEXT://h:1,CONTROLLER://:2", "log.dirs": str(tmp_path)}
+    common = {
+        "node.id": "2",
+        "listeners": "PLAINTEXT://h:1,CONTROLLER://:2",
+        "log.dirs": str(tmp_path),
+    }
     with pytest.raises(ConfigError, match="must name the controllers"):
         load(overrides=common)
     with pytest.raises(ConfigError, match="is not host:port"):
@@ -112,4 +156,9 @@ def test_settings_that_name_no_controller(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="other controllers cannot connect to an empty host"):
         load(overrides={**common, "controller.quorum.bootstrap.servers": "h:1"})
     advertised = {"advertised.listeners": "PLAINTEXT://h:1,CONTROLLER://c:2"}
-    assert load(overrides={**common, **advertised, "controller.quorum.bootstrap.servers": "h:1"}).controller_endpoint.host == "c"
+    assert (
+        load(
+            overrides={**common, **advertised, "controller.quorum.bootstrap.servers": "h:1"}
+        ).controller_endpoint.host
+        == "c"
+    )

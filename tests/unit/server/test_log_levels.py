@@ -31,9 +31,16 @@ def loggers() -> Iterator[None]:
 
 
 def test_a_level_applies_to_child_loggers_until_it_is_deleted() -> None:
-    log_levels.alter([change(log_levels.ROOT, "ERROR"), change(PARENT, "DEBUG")], validate_only=False)
+    log_levels.alter(
+        [change(log_levels.ROOT, "ERROR"), change(PARENT, "DEBUG")], validate_only=False
+    )
     found = log_levels.described()
-    assert (next(iter(found)), found["root"], found[PARENT], found[CHILD]) == ("root", "ERROR", "DEBUG", "DEBUG")
+    assert (next(iter(found)), found["root"], found[PARENT], found[CHILD]) == (
+        "root",
+        "ERROR",
+        "DEBUG",
+        "DEBUG",
+    )
     assert logging.getLogger(CHILD).isEnabledFor(logging.DEBUG)
     log_levels.alter([change(CHILD, "FATAL"), change(PARENT, None, DELETE)], validate_only=False)
     assert (log_levels.described()[PARENT], log_levels.described()[CHILD]) == ("ERROR", "FATAL")

@@ -25,7 +25,9 @@ def runner(request: pytest.FixtureRequest) -> Iterator[asyncio.Runner]:
 
 
 class Work:
-    """Stands for the CPU time and for the system's timer, so that the load of the machine does not change a result."""
+    """Stands for the CPU time and for the system's timer, so that the load of the machine does not
+    change a result.
+    """
 
     def __init__(self) -> None:
         self.time_s = 0.0
@@ -59,21 +61,29 @@ async def watched(*turns: Callable[[], None]) -> LoopWatch:
     return watch
 
 
-def test_a_long_block_is_measured_and_its_function_is_named(runner: asyncio.Runner, work: Work, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_long_block_is_measured_and_its_function_is_named(
+    runner: asyncio.Runner, work: Work, caplog: pytest.LogCaptureFixture
+) -> None:
     watch = runner.run(watched(work.compute))
-    assert watch.longest_s == pytest.approx(HOLD_S - TICK_S)  # The measurement begins with the first signal.
+    # The measurement begins with the first signal.
+    assert watch.longest_s == pytest.approx(HOLD_S - TICK_S)
     assert sum(watch.counts[BUCKETS_S.index(0.2) :]) == 1
     assert "mostly by Work.compute in" in caplog.text
 
 
-def test_a_single_long_call_into_c_is_measured(runner: asyncio.Runner, work: Work, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_single_long_call_into_c_is_measured(
+    runner: asyncio.Runner, work: Work, caplog: pytest.LogCaptureFixture
+) -> None:
     watch = runner.run(watched(work.compute_in_c))
     assert watch.longest_s == pytest.approx(HOLD_S)
     assert "compute_in_c" in caplog.text
 
 
 def test_a_signal_may_arrive_while_the_previous_one_is_handled(
-    runner: asyncio.Runner, work: Work, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    runner: asyncio.Runner,
+    work: Work,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     again = iter([True])
 
@@ -88,7 +98,9 @@ def test_a_signal_may_arrive_while_the_previous_one_is_handled(
     assert "LoopWatch" not in caplog.text
 
 
-def test_short_turns_do_not_count(runner: asyncio.Runner, work: Work, caplog: pytest.LogCaptureFixture) -> None:
+def test_short_turns_do_not_count(
+    runner: asyncio.Runner, work: Work, caplog: pytest.LogCaptureFixture
+) -> None:
     watch = runner.run(watched(*[partial(work.compute, TICK_S)] * 30))
     assert sum(watch.counts) > 0
     assert watch.longest_s < 0.1

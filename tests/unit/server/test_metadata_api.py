@@ -15,11 +15,24 @@ import pytest
 
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.loading import load
-from raftlog.core.metadata.image import Broker, BrokerEndpoint, MetadataDelta, MetadataImage, Partition, Topic
+from raftlog.core.metadata.image import (
+    Broker,
+    BrokerEndpoint,
+    MetadataDelta,
+    MetadataImage,
+    Partition,
+    Topic,
+)
 from raftlog.core.metadata.persistent import PersistentMap
 from raftlog.errors import ErrorCode
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import Fields, decode_request, decode_response, encode_request_body, encode_response
+from raftlog.protocol.messages import (
+    Fields,
+    decode_request,
+    decode_response,
+    encode_request_body,
+    encode_response,
+)
 from raftlog.server.apis import metadata
 from raftlog.server.apis.metadata import PARTITIONS_PER_SLICE, ClusterHandlers
 from raftlog.testing.simulation.virtual_time import VirtualClock, run
@@ -43,7 +56,9 @@ def broker(node_id: int, *, fenced: bool = False) -> Broker:
 
 
 def image(offset: int, *, leader: int, fenced: frozenset[int] = frozenset()) -> MetadataImage:
-    partition = Partition(replicas=(1, 2, 3), isr=(1, 2, 3), leader=leader, leader_epoch=0, partition_epoch=0)
+    partition = Partition(
+        replicas=(1, 2, 3), isr=(1, 2, 3), leader=leader, leader_epoch=0, partition_epoch=0
+    )
     topic = Topic("events", TOPIC_ID, {0: partition})
     return msgspec.structs.replace(
         MetadataImage(),
@@ -80,7 +95,9 @@ class Setup:
 
     def ask(self, version: int = 13, **fields: Any) -> Any:
         context = SimpleNamespace(api_version=version, listener=LISTENER)
-        body = encode_request_body(ApiKey.METADATA, version, {"topics": [{"name": "events"}], **fields})
+        body = encode_request_body(
+            ApiKey.METADATA, version, {"topics": [{"name": "events"}], **fields}
+        )
         answer = self.handlers.metadata(context, decode_request(ApiKey.METADATA, version, body))  # type: ignore[arg-type]
 
         async def later() -> Any:
@@ -96,9 +113,17 @@ def received(answer: Mapping[str, Any], version: int) -> Any:
     def plain(value: Any) -> Any:
         if isinstance(value, tuple):
             return [plain(item) for item in value]
-        return {name: plain(item) for name, item in vars(value).items()} if isinstance(value, Fields) else value
+        return (
+            {name: plain(item) for name, item in vars(value).items()}
+            if isinstance(value, Fields)
+            else value
+        )
 
-    return plain(decode_response(ApiKey.METADATA, version, encode_response(ApiKey.METADATA, version, 1, answer))[1])
+    return plain(
+        decode_response(
+            ApiKey.METADATA, version, encode_response(ApiKey.METADATA, version, 1, answer)
+        )[1]
+    )
 
 
 def leader_of(answer: Mapping[str, Any]) -> int:
@@ -166,7 +191,10 @@ def test_unknown_topics_are_created_only_if_client_and_cluster_allow_it() -> Non
         assert forbidden.created == []
         illegal = setup.ask(topics=[{"name": "a/b"}])
         assert illegal["topics"][0]["error_code"] is ErrorCode.invalid_topic_exception
-        unknown_id = setup.ask(topics=[{"name": None, "topic_id": uuid.UUID(int=5)}], include_topic_authorized_operations=True)
+        unknown_id = setup.ask(
+            topics=[{"name": None, "topic_id": uuid.UUID(int=5)}],
+            include_topic_authorized_operations=True,
+        )
         assert unknown_id["topics"][0]["error_code"] is ErrorCode.unknown_topic_id
         assert unknown_id["topics"][0]["topic_authorized_operations"] == -(2**31)  # Not known.
         assert setup.created == ["absent"]
@@ -193,9 +221,15 @@ def test_a_topic_is_encoded_once_for_many_clients(monkeypatch: pytest.MonkeyPatc
         setup = Setup()
         encoded = []
         right = metadata.encode_item
-        monkeypatch.setattr(metadata, "encode_item", lambda *arguments: encoded.append(arguments) or right(*arguments))  # type: ignore[func-returns-value]
+        monkeypatch.setattr(
+            metadata,
+            "encode_item",
+            lambda *arguments: encoded.append(arguments) or right(*arguments),
+        )  # type: ignore[func-returns-value]
         answers = [setup.ask(topics=[{"name": "events"}, {"name": "none"}]) for _ in range(100)]
-        assert len(encoded) == 1 and all(answer["topics"] == answers[0]["topics"] for answer in answers)
+        assert len(encoded) == 1 and all(
+            answer["topics"] == answers[0]["topics"] for answer in answers
+        )
         in_full = setup.ask(version=12, include_topic_authorized_operations=True)["topics"][0]
         assert in_full | {"topic_authorized_operations": -(2**31)} == answers[0]["topics"][0]
         setup.publish(image(2, leader=2))
@@ -211,7 +245,10 @@ def test_all_topics_are_described_in_slices_from_one_image(monkeypatch: pytest.M
     async def main() -> None:
         setup = Setup()
         first = image(2, leader=1)
-        topics = {f"t{number:04}": msgspec.structs.replace(first.topics["events"], name=f"t{number:04}") for number in range(1000)}
+        topics = {
+            f"t{number:04}": msgspec.structs.replace(first.topics["events"], name=f"t{number:04}")
+            for number in range(1000)
+        }
         setup.publish(msgspec.structs.replace(first, topics=PersistentMap(topics)))
         described = [0]
         right = metadata._topic

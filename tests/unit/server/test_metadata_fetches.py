@@ -1,4 +1,7 @@
-"""With many observers, the active controller gathers commits before it answers their fetches. The clock is virtual."""
+"""With many observers, the active controller gathers commits before it answers their fetches.
+
+The clock is virtual.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,12 @@ class Leader:
         self.voters: dict[int, Any] = {}
         self.read_count = 0
         clock: Any = SimpleNamespace(wall_ms=lambda: 0)
-        self.handlers = MetadataLogHandlers(Settings(node_id=1, controller_quorum_voters=("1@h:1",)), quorum=self, cluster_id="c", clock=clock)
+        self.handlers = MetadataLogHandlers(
+            Settings(node_id=1, controller_quorum_voters=("1@h:1",)),
+            quorum=self,
+            cluster_id="c",
+            clock=clock,
+        )
 
     def latest_snapshot(self) -> None:
         return None
@@ -40,15 +48,35 @@ class Leader:
     async def committed_beyond(self, offset: int, *, timeout_ms: int) -> None:
         await asyncio.sleep(timeout_ms / 1000)
 
-    async def fetch(self, node_id: int = 100, *, offset: int = 0, epoch: int = 5, **changes: int) -> tuple[int, int, int]:
+    async def fetch(
+        self, node_id: int = 100, *, offset: int = 0, epoch: int = 5, **changes: int
+    ) -> tuple[int, int, int]:
         """Return the time until the response in ms, its error, and the number of its records."""
-        asked = {"partition": 0, "current_leader_epoch": epoch, "fetch_offset": offset, "last_fetched_epoch": -1, "partition_max_bytes": 99}
+        asked = {
+            "partition": 0,
+            "current_leader_epoch": epoch,
+            "fetch_offset": offset,
+            "last_fetched_epoch": -1,
+            "partition_max_bytes": 99,
+        }
         topics = [{"topic_id": METADATA_TOPIC_ID, "partitions": [asked]}]
-        body = encode_request_body(ApiKey.FETCH, VERSION, {"replica_id": node_id, "max_wait": 500, "min_bytes": 1, "topics": topics, **changes})
+        body = encode_request_body(
+            ApiKey.FETCH,
+            VERSION,
+            {"replica_id": node_id, "max_wait": 500, "min_bytes": 1, "topics": topics, **changes},
+        )
         began_s = asyncio.get_running_loop().time()
-        response = await self.handlers.fetch(SimpleNamespace(api_version=VERSION, correlation_id=1), memoryview(body))
-        answer = decode_response(ApiKey.FETCH, VERSION, b"".join(response))[1].responses[0].partitions[0]
-        return round(1000 * (asyncio.get_running_loop().time() - began_s)), answer.error_code, len(answer.records or b"")
+        response = await self.handlers.fetch(
+            SimpleNamespace(api_version=VERSION, correlation_id=1), memoryview(body)
+        )
+        answer = (
+            decode_response(ApiKey.FETCH, VERSION, b"".join(response))[1].responses[0].partitions[0]
+        )
+        return (
+            round(1000 * (asyncio.get_running_loop().time() - began_s)),
+            answer.error_code,
+            len(answer.records or b""),
+        )
 
 
 async def leader_of(observers: int) -> Leader:
@@ -70,7 +98,9 @@ async def leader_of(observers: int) -> Leader:
         (32, {"epoch": 4}, (0, ErrorCode.fenced_leader_epoch, 0)),
     ],
 )
-def test_only_fetches_of_a_crowd_wait_and_no_longer_than_they_allow(observers: int, request_has: dict[str, int], answer: tuple[int, ...]) -> None:
+def test_only_fetches_of_a_crowd_wait_and_no_longer_than_they_allow(
+    observers: int, request_has: dict[str, int], answer: tuple[int, ...]
+) -> None:
     async def main() -> None:
         assert await (await leader_of(observers)).fetch(**request_has) == answer
 

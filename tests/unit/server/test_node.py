@@ -8,7 +8,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from whole_node import CLUSTER_ID, TIMEOUT_MS, ask, create, environment, fetch_values, produce, running, settings
+from whole_node import (
+    CLUSTER_ID,
+    TIMEOUT_MS,
+    ask,
+    create,
+    environment,
+    fetch_values,
+    produce,
+    running,
+    settings,
+)
 
 from raftlog.config.loading import load
 from raftlog.config.node import Settings
@@ -61,17 +71,33 @@ def test_a_broker_without_controller_role_follows_the_metadata_log(tmp_path: Pat
         first_settings = settings(tmp_path / "1")
         second_settings = broker_only(tmp_path / "2", first_settings)
         async with running(first_settings) as first, running(second_settings) as second:
-            topic = {"name": "events", "num_partitions": 4, "replication_factor": 2, "assignments": [], "configs": []}
-            answer = await ask(second, ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": TIMEOUT_MS, "validate_only": False})
+            topic = {
+                "name": "events",
+                "num_partitions": 4,
+                "replication_factor": 2,
+                "assignments": [],
+                "configs": [],
+            }
+            answer = await ask(
+                second,
+                ApiKey.CREATE_TOPICS,
+                {"topics": [topic], "timeout": TIMEOUT_MS, "validate_only": False},
+            )
             assert answer.topics[0].error_code == ErrorCode.none
             assert set(first.image.brokers) == set(second.image.brokers) == {1, 2}
-            assert {partition.leader for partition in second.image.topics["events"].partitions.values()} == {1, 2}
-            wanted = {"topics": [{"topic_name": METADATA_TOPIC, "partitions": [{"partition_index": 0}]}]}
+            assert {
+                partition.leader for partition in second.image.topics["events"].partitions.values()
+            } == {1, 2}
+            wanted = {
+                "topics": [{"topic_name": METADATA_TOPIC, "partitions": [{"partition_index": 0}]}]
+            }
             quorum = (await ask(second, ApiKey.DESCRIBE_QUORUM, wanted)).topics[0].partitions[0]
             assert [observer.replica_id for observer in quorum.observers] == [2]
         async with running(first_settings) as first, running(second_settings) as second:
             assert "events" in second.image.topics
-            assert await second.metadata.wait_for(lambda image: image.offset == first.image.offset, timeout_ms=TIMEOUT_MS)
+            assert await second.metadata.wait_for(
+                lambda image: image.offset == first.image.offset, timeout_ms=TIMEOUT_MS
+            )
 
     asyncio.run(main())
 
@@ -88,18 +114,24 @@ def broker_only(directory: Path, controller: Settings) -> Settings:
     )
 
 
-def test_a_new_broker_starts_from_a_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_new_broker_starts_from_a_snapshot(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level("INFO")
 
     async def main() -> None:
-        first_settings = settings(tmp_path / "1", metadata_log_max_record_bytes_between_snapshots="1024")
+        first_settings = settings(
+            tmp_path / "1", metadata_log_max_record_bytes_between_snapshots="1024"
+        )
         async with running(first_settings) as first:
             for number in range(30):
                 await create(first, f"events-{number}", 4)
             assert first.controller is not None
             assert first.controller.quorum.log_start_offset > 0
             async with running(broker_only(tmp_path / "2", first_settings)) as second:
-                await second.metadata.wait_for(lambda image: image.offset == first.image.offset, timeout_ms=TIMEOUT_MS)
+                await second.metadata.wait_for(
+                    lambda image: image.offset == first.image.offset, timeout_ms=TIMEOUT_MS
+                )
                 assert second.image.topics == first.image.topics
                 assert second.image.brokers == first.image.brokers
                 assert second.image.features == first.image.features
@@ -108,7 +140,9 @@ def test_a_new_broker_starts_from_a_snapshot(tmp_path: Path, caplog: pytest.LogC
     asyncio.run(main())
 
 
-async def fetch_metadata(node: Node, *, leader_epoch: int, offset: int = 0, last_epoch: int = 0, version: int = 17) -> Any:
+async def fetch_metadata(
+    node: Node, *, leader_epoch: int, offset: int = 0, last_epoch: int = 0, version: int = 17
+) -> Any:
     """Fetch the metadata log from the controller listener, as an observer does."""
     asked = {
         "partition": 0,
@@ -131,29 +165,49 @@ def test_observers_can_fetch_the_metadata_log(tmp_path: Path) -> None:
     async def main() -> None:
         async with running(settings(tmp_path)) as node:
             await create(node, "events")
-            # The first fetch of a JVM broker has epoch 0. The error response names the leader, its epoch and its address.
+            # The first fetch of a JVM broker has epoch 0. The error response names the leader, its
+            # epoch and its address.
             refused = await fetch_metadata(node, leader_epoch=0)
             answer = refused.responses[0].partitions[0]
             assert answer.error_code == ErrorCode.fenced_leader_epoch
             leader_id, epoch = answer.current_leader.leader_id, answer.current_leader.leader_epoch
             assert (leader_id, epoch >= 1) == (1, True)
-            assert [(each.node_id, each.host, each.port) for each in refused.node_endpoints] == [(1, "127.0.0.1", node.ports["CONTROLLER"])]
+            assert [(each.node_id, each.host, each.port) for each in refused.node_endpoints] == [
+                (1, "127.0.0.1", node.ports["CONTROLLER"])
+            ]
             ahead = await fetch_metadata(node, leader_epoch=epoch + 1)
             assert ahead.responses[0].partitions[0].error_code == ErrorCode.unknown_leader_epoch
 
             answer = (await fetch_metadata(node, leader_epoch=epoch)).responses[0].partitions[0]
-            assert (answer.error_code, answer.log_start_offset, answer.high_watermark) == (ErrorCode.none, 0, node.image.offset)
+            assert (answer.error_code, answer.log_start_offset, answer.high_watermark) == (
+                ErrorCode.none,
+                0,
+                node.image.offset,
+            )
             headers = [header for header, _ in iterate_batches(answer.records)]
             assert headers[0].is_control
             assert headers[0].base_offset == 0
-            assert [header.base_offset for header in headers[1:]] == [header.end_offset for header in headers[:-1]]
+            assert [header.base_offset for header in headers[1:]] == [
+                header.end_offset for header in headers[:-1]
+            ]
             assert headers[-1].end_offset == answer.high_watermark
 
             end = answer.high_watermark
-            nothing = (await fetch_metadata(node, leader_epoch=epoch, offset=end, last_epoch=epoch)).responses[0].partitions[0]
+            nothing = (
+                (await fetch_metadata(node, leader_epoch=epoch, offset=end, last_epoch=epoch))
+                .responses[0]
+                .partitions[0]
+            )
             assert (nothing.error_code, nothing.records) == (ErrorCode.none, b"")
-            diverging = (await fetch_metadata(node, leader_epoch=epoch, offset=end + 5, last_epoch=epoch)).responses[0].partitions[0]
-            assert (diverging.diverging_epoch.epoch, diverging.diverging_epoch.end_offset) == (epoch, end)
+            diverging = (
+                (await fetch_metadata(node, leader_epoch=epoch, offset=end + 5, last_epoch=epoch))
+                .responses[0]
+                .partitions[0]
+            )
+            assert (diverging.diverging_epoch.epoch, diverging.diverging_epoch.end_offset) == (
+                epoch,
+                end,
+            )
 
     asyncio.run(main())
 
@@ -166,8 +220,15 @@ def test_a_failed_start_gives_one_clear_error(tmp_path: Path) -> None:
         async with running(prepared) as node:
             with pytest.raises(StorageError):  # The running node has locked it.
                 await Node(prepared, environment()).start()
-            clash = settings(tmp_path / "b", listeners=f"PLAINTEXT://127.0.0.1:{node.ports['PLAINTEXT']},CONTROLLER://127.0.0.1:{free_ports(1)[0]}")
-            with pytest.raises(RaftlogError, match=r"listener PLAINTEXT: can't listen on 127.0.0.1:\d+"):
+            clash = settings(
+                tmp_path / "b",
+                listeners=(
+                    f"PLAINTEXT://127.0.0.1:{node.ports['PLAINTEXT']},CONTROLLER://127.0.0.1:{free_ports(1)[0]}"
+                ),
+            )
+            with pytest.raises(
+                RaftlogError, match=r"listener PLAINTEXT: can't listen on 127.0.0.1:\d+"
+            ):
                 await Node(clash, environment(), cluster_id=CLUSTER_ID).start()
             assert await produce_after_trouble(node) == 0
         with pytest.raises(StorageError, match=r"wrong cluster id: .* belongs to cluster"):
@@ -182,7 +243,9 @@ def test_a_failed_start_gives_one_clear_error(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_the_metadata_log_starts_with_the_records_of_the_bootstrap_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_metadata_log_starts_with_the_records_of_the_bootstrap_file(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with running(settings(tmp_path / "a")) as node:
             assert node.image.features == {
@@ -197,7 +260,10 @@ def test_the_metadata_log_starts_with_the_records_of_the_bootstrap_file(tmp_path
 
         # As written by `kafka-storage format`, with features that this release does not have.
         levels = {"metadata.version": 21, "later.version": 1}
-        records = [r.encode(r.FeatureLevelRecord(name=name, feature_level=level)) for name, level in levels.items()]
+        records = [
+            r.encode(r.FeatureLevelRecord(name=name, feature_level=level))
+            for name, level in levels.items()
+        ]
         write_bootstrap_checkpoint(OsFiles(), str(tmp_path / "b"), records)
         async with running(settings(tmp_path / "b")) as node:
             assert node.image.features == {"metadata.version": 21}
@@ -205,7 +271,9 @@ def test_the_metadata_log_starts_with_the_records_of_the_bootstrap_file(tmp_path
 
         record = r.encode(r.FeatureLevelRecord(name="metadata.version", feature_level=99))
         write_bootstrap_checkpoint(OsFiles(), str(tmp_path / "c"), [record])
-        with pytest.raises(StorageError, match=r"sets metadata.version to 99, but this release supports \d+ to \d+"):
+        with pytest.raises(
+            StorageError, match=r"sets metadata.version to 99, but this release supports \d+ to \d+"
+        ):
             await Node(settings(tmp_path / "c"), environment(), cluster_id=CLUSTER_ID).start()
 
     asyncio.run(main())
@@ -215,7 +283,11 @@ def test_a_broker_of_another_cluster_is_refused(tmp_path: Path) -> None:
     async def main() -> None:
         first_settings = settings(tmp_path / "1")
         async with running(first_settings):
-            node = Node(broker_only(tmp_path / "2", first_settings), environment(), cluster_id=format_uuid(uuid.uuid4()))
+            node = Node(
+                broker_only(tmp_path / "2", first_settings),
+                environment(),
+                cluster_id=format_uuid(uuid.uuid4()),
+            )
             await node.start()
             with pytest.raises(NodeFailed, match="cluster"):
                 await asyncio.wait_for(node.wait_until_ready(), TIMEOUT_MS / 1000)
@@ -239,7 +311,11 @@ def test_metrics(tmp_path: Path) -> None:
 
     text = asyncio.run(main())
     assert text.startswith("HTTP/1.1 200 OK\r\n")
-    figures = dict(line.rsplit(" ", 1) for line in text.partition("\r\n\r\n")[2].splitlines() if not line.startswith("#"))
+    figures = dict(
+        line.rsplit(" ", 1)
+        for line in text.partition("\r\n\r\n")[2].splitlines()
+        if not line.startswith("#")
+    )
     assert figures["kafka_controller_active_controller_count"] == "1.0"
     assert figures["kafka_controller_global_partition_count"] == "3.0"
     assert figures["kafka_server_replica_manager_leader_count"] == "3.0"
@@ -257,9 +333,17 @@ def test_a_cluster_of_voters_and_brokers_survives_the_loss_of_its_controller() -
         dead = cluster.active_controller()
         cluster.kill(dead)
         cluster.wait_until(lambda: cluster.active_controller() not in (-1, dead))
-        cluster.wait_until(lambda: all(cluster.leader_of("events", partition) not in (-1, dead) for partition in range(6)))
+        cluster.wait_until(
+            lambda: all(
+                cluster.leader_of("events", partition) not in (-1, dead) for partition in range(6)
+            )
+        )
         assert dead not in {cluster.leader_of("events", partition) for partition in range(6)}
         cluster.restart(dead)
-        cluster.wait_until(lambda: all(len(cluster.in_sync_replicas("events", partition)) == 3 for partition in range(6)))
+        cluster.wait_until(
+            lambda: all(
+                len(cluster.in_sync_replicas("events", partition)) == 3 for partition in range(6)
+            )
+        )
         cluster.stop(6)
         assert 6 not in {cluster.leader_of("events", partition) for partition in range(6)}

@@ -1,4 +1,6 @@
-"""What a whole node says about its cluster, topics and configs, and that each request is authorized."""
+"""What a whole node says about its cluster, topics and configs, and that each request is
+authorized.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +32,26 @@ def test_metadata_of_brokers_topics_and_unknown_topics(tmp_path: Path) -> None:
         async with running(settings(tmp_path, auto_create_topics_enable="false")) as node:
             await create(node, "events", 3)
             topics = [{"name": "events"}, {"name": "absent"}, {"name": "not/legal"}]
-            answer = await ask(node, ApiKey.METADATA, {"topics": topics, "allow_auto_topic_creation": True})
-            assert [(broker.node_id, broker.port) for broker in answer.brokers] == [(1, node.ports["PLAINTEXT"])]
+            answer = await ask(
+                node, ApiKey.METADATA, {"topics": topics, "allow_auto_topic_creation": True}
+            )
+            assert [(broker.node_id, broker.port) for broker in answer.brokers] == [
+                (1, node.ports["PLAINTEXT"])
+            ]
             assert (answer.cluster_id, answer.controller_id) == (CLUSTER_ID, 1)
             codes = [topic.error_code for topic in answer.topics]
-            assert codes == [ErrorCode.none, ErrorCode.unknown_topic_or_partition, ErrorCode.invalid_topic_exception]
+            assert codes == [
+                ErrorCode.none,
+                ErrorCode.unknown_topic_or_partition,
+                ErrorCode.invalid_topic_exception,
+            ]
             found = answer.topics[0]
-            assert [(partition.partition_index, partition.leader_id) for partition in found.partitions] == [(0, 1), (1, 1), (2, 1)]
-            by_id = await ask(node, ApiKey.METADATA, {"topics": [{"topic_id": found.topic_id, "name": None}]})
+            assert [
+                (partition.partition_index, partition.leader_id) for partition in found.partitions
+            ] == [(0, 1), (1, 1), (2, 1)]
+            by_id = await ask(
+                node, ApiKey.METADATA, {"topics": [{"topic_id": found.topic_id, "name": None}]}
+            )
             assert by_id.topics[0].name == "events"
             every = await ask(node, ApiKey.METADATA, {"topics": None})
             assert [topic.name for topic in every.topics] == ["events"]
@@ -51,8 +65,12 @@ def test_describe_apis(tmp_path: Path) -> None:
         async with running(settings(tmp_path, max_request_partition_size_limit="2")) as node:
             await create(node, "events", 3)
             cluster = await ask(node, ApiKey.DESCRIBE_CLUSTER, {"endpoint_type": 1})
-            assert [(broker.broker_id, broker.is_fenced) for broker in cluster.brokers] == [(1, False)]
-            controllers = await ask(node, ApiKey.DESCRIBE_CLUSTER, {"endpoint_type": 2}, listener="CONTROLLER")
+            assert [(broker.broker_id, broker.is_fenced) for broker in cluster.brokers] == [
+                (1, False)
+            ]
+            controllers = await ask(
+                node, ApiKey.DESCRIBE_CLUSTER, {"endpoint_type": 2}, listener="CONTROLLER"
+            )
             assert [broker.port for broker in controllers.brokers] == [node.ports["CONTROLLER"]]
 
             pages = []
@@ -60,48 +78,82 @@ def test_describe_apis(tmp_path: Path) -> None:
             while True:
                 fields = {"topics": [], "response_partition_limit": 1000, "cursor": cursor}
                 page = await ask(node, ApiKey.DESCRIBE_TOPIC_PARTITIONS, fields)
-                pages.append([partition.partition_index for topic in page.topics for partition in topic.partitions])
+                pages.append(
+                    [
+                        partition.partition_index
+                        for topic in page.topics
+                        for partition in topic.partitions
+                    ]
+                )
                 if page.next_cursor is None:
                     break
                 cursor = page.next_cursor
             assert pages == [[0, 1], [2]]
 
-            missing, found = (await ask(node, ApiKey.DESCRIBE_TOPIC_PARTITIONS, {"topics": [{"name": "events"}, {"name": "absent"}]})).topics
+            missing, found = (
+                await ask(
+                    node,
+                    ApiKey.DESCRIBE_TOPIC_PARTITIONS,
+                    {"topics": [{"name": "events"}, {"name": "absent"}]},
+                )
+            ).topics
             assert missing.error_code == ErrorCode.unknown_topic_or_partition
             assert found.topic_authorized_operations == missing.topic_authorized_operations > 0
 
             resources = [
-                {"resource_type": 2, "resource_name": "events", "configuration_keys": ["retention.ms"]},
+                {
+                    "resource_type": 2,
+                    "resource_name": "events",
+                    "configuration_keys": ["retention.ms"],
+                },
                 {"resource_type": 4, "resource_name": "1", "configuration_keys": None},
                 {"resource_type": 4, "resource_name": "2", "configuration_keys": None},
                 {"resource_type": 2, "resource_name": "absent", "configuration_keys": None},
             ]
-            described = await ask(node, ApiKey.DESCRIBE_CONFIGS, {"resources": resources, "include_synonyms": True, "include_documentation": True})
+            described = await ask(
+                node,
+                ApiKey.DESCRIBE_CONFIGS,
+                {"resources": resources, "include_synonyms": True, "include_documentation": True},
+            )
             topic, broker, other, absent = described.results
-            assert [(config.name, config.value, config.config_source, config.config_type) for config in topic.configs] == [
-                ("retention.ms", "604800000", 5, 5)
-            ]
+            assert [
+                (config.name, config.value, config.config_source, config.config_type)
+                for config in topic.configs
+            ] == [("retention.ms", "604800000", 5, 5)]
             assert topic.configs[0].synonyms == ()
-            of_broker = {config.name: (config.value, config.config_source) for config in broker.configs}
+            of_broker = {
+                config.name: (config.value, config.config_source) for config in broker.configs
+            }
             assert of_broker["offsets.topic.replication.factor"] == ("1", 4)
             assert of_broker["num.partitions"] == ("1", 5)
             assert other.error_code == ErrorCode.invalid_request
             assert absent.error_code == ErrorCode.unknown_topic_or_partition
 
             listed = await ask(node, ApiKey.LIST_CONFIG_RESOURCES, {"resource_types": []})
-            assert [(each.resource_type, each.resource_name) for each in listed.config_resources] == [(2, "events"), (4, "1")]
-            assert (await ask(node, ApiKey.LIST_CONFIG_RESOURCES, {}, version=0)).config_resources == ()
+            assert [
+                (each.resource_type, each.resource_name) for each in listed.config_resources
+            ] == [(2, "events"), (4, "1")]
+            assert (
+                await ask(node, ApiKey.LIST_CONFIG_RESOURCES, {}, version=0)
+            ).config_resources == ()
 
-            wanted = {"topics": [{"topic_name": METADATA_TOPIC, "partitions": [{"partition_index": 0}]}]}
+            wanted = {
+                "topics": [{"topic_name": METADATA_TOPIC, "partitions": [{"partition_index": 0}]}]
+            }
             quorum = (await ask(node, ApiKey.DESCRIBE_QUORUM, wanted)).topics[0].partitions[0]
-            assert (quorum.leader_id, [voter.replica_id for voter in quorum.current_voters]) == (1, [1])
+            assert (quorum.leader_id, [voter.replica_id for voter in quorum.current_voters]) == (
+                1,
+                [1],
+            )
             assert quorum.high_watermark == node.image.offset
 
     asyncio.run(main())
 
 
 def test_every_request_passes_the_authorization_check(tmp_path: Path) -> None:
-    """If the check refuses everything, each API of each listener must fail, including the private one of the controllers."""
+    """If the check refuses everything, each API of each listener must fail, including the private
+    one of the controllers.
+    """
 
     async def main() -> None:
         async with running(settings(tmp_path)) as node:
@@ -118,11 +170,22 @@ def test_every_request_passes_the_authorization_check(tmp_path: Path) -> None:
                 router.check = refuse
                 for api_key, (_, version) in router.advertised.items():
                     fields = {"acks": 1} if api_key == ApiKey.PRODUCE else {}
-                    answer = await peers[listener].request(api_key, fields, version=version, timeout_ms=TIMEOUT_MS)
-                    assert vars(answer).get("error_code", ErrorCode.policy_violation) == ErrorCode.policy_violation, (api_key, answer)
+                    answer = await peers[listener].request(
+                        api_key, fields, version=version, timeout_ms=TIMEOUT_MS
+                    )
+                    assert (
+                        vars(answer).get("error_code", ErrorCode.policy_violation)
+                        == ErrorCode.policy_violation
+                    ), (api_key, answer)
             with pytest.raises(PeerUnreachable):
-                await peers["CONTROLLER"].request_raw(ApiKey.RAFTLOG_RAFT, 0, [b""], timeout_ms=TIMEOUT_MS)
-            reachable = {(listener, api_key) for listener, router in routers.items() for api_key in router.advertised}
+                await peers["CONTROLLER"].request_raw(
+                    ApiKey.RAFTLOG_RAFT, 0, [b""], timeout_ms=TIMEOUT_MS
+                )
+            reachable = {
+                (listener, api_key)
+                for listener, router in routers.items()
+                for api_key in router.advertised
+            }
             peers["PLAINTEXT"].close()
             assert set(checked) == {*reachable, ("CONTROLLER", ApiKey.RAFTLOG_RAFT)}
 
@@ -131,18 +194,43 @@ def test_every_request_passes_the_authorization_check(tmp_path: Path) -> None:
 
 def test_configs_are_described_as_kafka_does(tmp_path: Path) -> None:
     async def main() -> None:
-        async with running(settings(tmp_path, num_io_threads="5", sasl_jaas_config="Module required;")) as node:
+        async with running(
+            settings(tmp_path, num_io_threads="5", sasl_jaas_config="Module required;")
+        ) as node:
             await create(node, "events")
-            alter = {"resource_type": 4, "resource_name": "1", "configs": [{"name": "num.io.threads", "config_operation": 0, "value": "6"}]}
-            assert (await ask(node, ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [alter]})).responses[0].error_code == ErrorCode.none
-            resources = [{"resource_type": 2, "resource_name": "events"}, {"resource_type": 4, "resource_name": "1"}]
-            topic, broker = (await ask(node, ApiKey.DESCRIBE_CONFIGS, {"resources": resources, "include_synonyms": True})).results
+            alter = {
+                "resource_type": 4,
+                "resource_name": "1",
+                "configs": [{"name": "num.io.threads", "config_operation": 0, "value": "6"}],
+            }
+            assert (
+                await ask(node, ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [alter]})
+            ).responses[0].error_code == ErrorCode.none
+            resources = [
+                {"resource_type": 2, "resource_name": "events"},
+                {"resource_type": 4, "resource_name": "1"},
+            ]
+            topic, broker = (
+                await ask(
+                    node,
+                    ApiKey.DESCRIBE_CONFIGS,
+                    {"resources": resources, "include_synonyms": True},
+                )
+            ).results
             assert (topic.error_message, broker.error_message) == ("", "")
             assert [config.name for config in topic.configs] == ORDER_IN_KAFKA.split()
-            synonyms = {config.name: [each.name for each in config.synonyms] for config in topic.configs}
-            assert (synonyms["segment.ms"], synonyms["segment.bytes"]) == ([], ["log.segment.bytes"])
+            synonyms = {
+                config.name: [each.name for each in config.synonyms] for config in topic.configs
+            }
+            assert (synonyms["segment.ms"], synonyms["segment.bytes"]) == (
+                [],
+                ["log.segment.bytes"],
+            )
             of_broker = {config.name: config for config in broker.configs}
-            assert of_broker["sasl.jaas.config"].value is None and of_broker["sasl.jaas.config"].is_sensitive
+            assert (
+                of_broker["sasl.jaas.config"].value is None
+                and of_broker["sasl.jaas.config"].is_sensitive
+            )
             threads = of_broker["num.io.threads"]
             assert (threads.value, [each.value for each in threads.synonyms]) == ("6", ["6", "5"])
             assert "num.network.threads" not in of_broker  # Nobody has set it.

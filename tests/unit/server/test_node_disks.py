@@ -10,7 +10,16 @@ import shutil
 from pathlib import Path
 
 import pytest
-from whole_node import TIMEOUT_MS, ask, create, environment, fetch_values, produce, running, settings
+from whole_node import (
+    TIMEOUT_MS,
+    ask,
+    create,
+    environment,
+    fetch_values,
+    produce,
+    running,
+    settings,
+)
 
 from raftlog.errors import RaftlogError, StorageError
 from raftlog.ids import TopicPartition
@@ -20,10 +29,16 @@ from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files import inventory
 
 
-def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_restart(tmp_path: Path) -> None:
+def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_restart(
+    tmp_path: Path,
+) -> None:
     """The directory is moved away, and a file takes its place."""
     disk, away = tmp_path / "b", tmp_path / "away"
-    node_settings = settings(tmp_path, log_dirs=f"{tmp_path}/a,{disk}", replica_high_watermark_checkpoint_interval_ms="20")
+    node_settings = settings(
+        tmp_path,
+        log_dirs=f"{tmp_path}/a,{disk}",
+        replica_high_watermark_checkpoint_interval_ms="20",
+    )
 
     async def main() -> None:
         async with running(node_settings) as node:
@@ -34,9 +49,12 @@ def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_res
             assert TopicPartition("lost", 0) in node.logs.directories[1].logs
             disk.rename(away)
             disk.write_text("not a directory")
-            with contextlib.suppress(AssertionError):  # If the node has not noticed yet, this makes it write a checkpoint.
+            # If the node has not noticed yet, this makes it write a checkpoint.
+            with contextlib.suppress(AssertionError):
                 await produce(node, "lost", b"two")
-            await node.metadata.wait_for(lambda image: image.topics["lost"].partitions[0].leader == -1, timeout_ms=60_000)
+            await node.metadata.wait_for(
+                lambda image: image.topics["lost"].partitions[0].leader == -1, timeout_ms=60_000
+            )
             assert [directory.path for directory in node.logs.offline] == [str(disk)]
             assert await produce(node, "kept", b"two") == 1 and not node.failed.done()
         async with running(node_settings) as node:  # The disk is still out of reach.
@@ -51,7 +69,9 @@ def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_res
     asyncio.run(main())
 
 
-def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(tmp_path: Path) -> None:
+def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(
+    tmp_path: Path,
+) -> None:
     both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b")
 
     async def main() -> None:
@@ -61,8 +81,13 @@ def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(t
                 assert await produce(node, topic, b"one") == 0
         async with running(dataclasses.replace(both, log_dirs=(f"{tmp_path}/a",))) as node:
             assert await produce(node, "kept", b"two") == 1
-            assert node.image.topics["lost"].partitions[0].leader == -1 and not (tmp_path / "a" / "lost-0").exists()
-        async with running(dataclasses.replace(both, log_dirs=(*both.log_dirs, f"{tmp_path}/added"))) as node:
+            assert (
+                node.image.topics["lost"].partitions[0].leader == -1
+                and not (tmp_path / "a" / "lost-0").exists()
+            )
+        async with running(
+            dataclasses.replace(both, log_dirs=(*both.log_dirs, f"{tmp_path}/added"))
+        ) as node:
             assert await fetch_values(node, "lost") == [b"one"]
 
     asyncio.run(main())
@@ -87,25 +112,41 @@ def test_the_source_of_a_move_does_not_lead_without_consent(tmp_path: Path, is_b
         disk.rename(tmp_path / "away")
         disk.write_text("not a directory")
         async with running(both) as node:
-            assert node.broker is not None and node.broker.replicas.is_offline(TopicPartition("t", 0))
+            assert node.broker is not None and node.broker.replicas.is_offline(
+                TopicPartition("t", 0)
+            )
             assert node.image.topics["t"].partitions[0].leader == -1
         disk.unlink()
         (tmp_path / "away").rename(disk)
-        async with running(both if is_back else dataclasses.replace(both, log_dirs=both.log_dirs[:1])) as node:
+        async with running(
+            both if is_back else dataclasses.replace(both, log_dirs=both.log_dirs[:1])
+        ) as node:
             if not is_back:
                 await node.metadata.wait_for(
-                    lambda image: image.topics["t"].partitions[0].directories[0] in image.brokers[1].directories, timeout_ms=TIMEOUT_MS
+                    lambda image: (
+                        image.topics["t"].partitions[0].directories[0]
+                        in image.brokers[1].directories
+                    ),
+                    timeout_ms=TIMEOUT_MS,
                 )
                 assert node.image.topics["t"].partitions[0].leader == -1
-                await ask(node, ApiKey.ELECT_LEADERS, {"election_type": 1, "topic_partitions": None, "timeout": TIMEOUT_MS})
-            await node.metadata.wait_for(lambda image: image.topics["t"].partitions[0].leader == 1, timeout_ms=TIMEOUT_MS)
+                await ask(
+                    node,
+                    ApiKey.ELECT_LEADERS,
+                    {"election_type": 1, "topic_partitions": None, "timeout": TIMEOUT_MS},
+                )
+            await node.metadata.wait_for(
+                lambda image: image.topics["t"].partitions[0].leader == 1, timeout_ms=TIMEOUT_MS
+            )
             assert await fetch_values(node, "t") == ([b"one", b"two"] if is_back else [b"one"])
 
     asyncio.run(main())
 
 
 def test_an_old_copy_of_a_disk_does_not_lead_without_consent(tmp_path: Path) -> None:
-    both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b", log_flush_interval_messages="1")
+    both = settings(
+        tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b", log_flush_interval_messages="1"
+    )
 
     async def main() -> None:
         async with running(both) as node:
@@ -122,15 +163,23 @@ def test_an_old_copy_of_a_disk_does_not_lead_without_consent(tmp_path: Path) -> 
                 assert await fetch_values(node, "kept") == [b"one"]
                 assert node.image.topics["old"].partitions[0].leader == -1
         async with running(both) as node:
-            await ask(node, ApiKey.ELECT_LEADERS, {"election_type": 1, "topic_partitions": None, "timeout": TIMEOUT_MS})
-            await node.metadata.wait_for(lambda image: image.topics["old"].partitions[0].leader == 1, timeout_ms=TIMEOUT_MS)
+            await ask(
+                node,
+                ApiKey.ELECT_LEADERS,
+                {"election_type": 1, "topic_partitions": None, "timeout": TIMEOUT_MS},
+            )
+            await node.metadata.wait_for(
+                lambda image: image.topics["old"].partitions[0].leader == 1, timeout_ms=TIMEOUT_MS
+            )
             assert await fetch_values(node, "old") == [b"one"]
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize("place", ["data", "metadata"])
-def test_the_only_controller_does_not_begin_again_without_its_metadata_log(tmp_path: Path, place: str) -> None:
+def test_the_only_controller_does_not_begin_again_without_its_metadata_log(
+    tmp_path: Path, place: str
+) -> None:
     node_settings = settings(tmp_path / "data", metadata_log_dir=str(tmp_path / place))
     log = tmp_path / place / "__cluster_metadata-0"
 
@@ -151,7 +200,9 @@ def test_the_only_controller_does_not_begin_again_without_its_metadata_log(tmp_p
     asyncio.run(main())
 
 
-def test_a_start_that_fails_does_not_void_the_acceptance_of_the_metadata_directory(tmp_path: Path) -> None:
+def test_a_start_that_fails_does_not_void_the_acceptance_of_the_metadata_directory(
+    tmp_path: Path,
+) -> None:
     node_settings = settings(tmp_path / "data", metadata_log_dir=str(tmp_path / "metadata"))
 
     async def main() -> None:
@@ -162,7 +213,9 @@ def test_a_start_that_fails_does_not_void_the_acceptance_of_the_metadata_directo
         async with await asyncio.start_server(print, "127.0.0.1", node_settings.voters[0].port):
             with pytest.raises(RaftlogError, match="in use"):
                 await Node(node_settings, environment()).start()
-        assert not (tmp_path / "metadata" / "__cluster_metadata-0").exists(), "below a mount, only an acceptance can become void"
+        assert not (tmp_path / "metadata" / "__cluster_metadata-0").exists(), (
+            "below a mount, only an acceptance can become void"
+        )
         async with running(node_settings):
             assert not (tmp_path / "metadata" / "raftlog-accept").exists(), "it applies once"
 
@@ -187,7 +240,9 @@ def test_the_only_replica_leads_after_a_crash_and_closes_its_lost_end(tmp_path: 
 
 
 @pytest.mark.parametrize("damage", ["copy without an inventory", "vanished, then a new disk"])
-def test_a_log_that_has_lost_records_does_not_lead_without_consent(tmp_path: Path, damage: str) -> None:
+def test_a_log_that_has_lost_records_does_not_lead_without_consent(
+    tmp_path: Path, damage: str
+) -> None:
     both, disk = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b"), tmp_path / "b"
 
     async def main() -> None:
@@ -201,19 +256,26 @@ def test_a_log_that_has_lost_records_does_not_lead_without_consent(tmp_path: Pat
         else:
             shutil.rmtree(disk / "lost-0")
             async with running(both) as node:
-                await node.metadata.wait_for(lambda image: image.topics["lost"].partitions[0].directories[0].int == 2, timeout_ms=TIMEOUT_MS)
+                await node.metadata.wait_for(
+                    lambda image: image.topics["lost"].partitions[0].directories[0].int == 2,
+                    timeout_ms=TIMEOUT_MS,
+                )
             shutil.rmtree(disk)
             disk.mkdir()
             (disk / "raftlog-accept").touch()
         async with running(both) as node:
             assert await fetch_values(node, "kept") == [b"one"]
-            assert node.logs is not None and node.logs.log_trust.untrusted == {TopicPartition("lost", 0)}
+            assert node.logs is not None and node.logs.log_trust.untrusted == {
+                TopicPartition("lost", 0)
+            }
             assert node.image.topics["lost"].partitions[0].leader == -1
 
     asyncio.run(main())
 
 
-def test_an_acceptance_on_a_bare_mount_point_does_not_outlast_the_next_start(tmp_path: Path) -> None:
+def test_an_acceptance_on_a_bare_mount_point_does_not_outlast_the_next_start(
+    tmp_path: Path,
+) -> None:
     both, disk = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b"), tmp_path / "b"
 
     async def main() -> None:
@@ -241,8 +303,16 @@ def test_disks_in_another_order_or_twice_are_refused_and_foreign_files_stay(tmp_
             await create(node, "events")
         assert all(path.exists() for path in foreign)
         shutil.copytree(tmp_path / "b", tmp_path / "c")
-        for order, problem in (("ba", "the metadata log is in"), ("abc", "copies of one log directory")):
+        for order, problem in (
+            ("ba", "the metadata log is in"),
+            ("abc", "copies of one log directory"),
+        ):
             with pytest.raises(StorageError, match=problem):
-                await Node(dataclasses.replace(both, log_dirs=tuple(f"{tmp_path}/{name}" for name in order)), environment()).start()
+                await Node(
+                    dataclasses.replace(
+                        both, log_dirs=tuple(f"{tmp_path}/{name}" for name in order)
+                    ),
+                    environment(),
+                ).start()
 
     asyncio.run(main())

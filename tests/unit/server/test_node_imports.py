@@ -17,4 +17,6 @@ print("cryptography" in sys.modules)
 
 
 def test_the_raft_engine_works_without_cryptography() -> None:
-    assert subprocess.check_output([sys.executable, "-P", "-c", PROGRAM], text=True).strip() == "False"
+    assert (
+        subprocess.check_output([sys.executable, "-P", "-c", PROGRAM], text=True).strip() == "False"
+    )

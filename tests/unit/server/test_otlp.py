@@ -6,7 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
-from opentelemetry.proto.metrics.v1.metrics_pb2 import Gauge, Histogram, HistogramDataPoint, Metric, MetricsData, NumberDataPoint, Sum
+from opentelemetry.proto.metrics.v1.metrics_pb2 import (
+    Gauge,
+    Histogram,
+    HistogramDataPoint,
+    Metric,
+    MetricsData,
+    NumberDataPoint,
+    Sum,
+)
 
 from raftlog.core.telemetry.points import Point
 from raftlog.errors import InvalidRecord
@@ -24,7 +32,15 @@ def message(*metrics: Metric) -> bytes:
 
 def test_gauges_sums_and_histograms() -> None:
     data = message(
-        Metric(name="g", gauge=Gauge(data_points=[NumberDataPoint(as_double=1.5, attributes=[NODE]), NumberDataPoint(as_double=float("nan"))])),
+        Metric(
+            name="g",
+            gauge=Gauge(
+                data_points=[
+                    NumberDataPoint(as_double=1.5, attributes=[NODE]),
+                    NumberDataPoint(as_double=float("nan")),
+                ]
+            ),
+        ),
         Metric(name="s", sum=Sum(is_monotonic=True, data_points=[NumberDataPoint(as_int=7)])),
         Metric(name="u", sum=Sum(data_points=[NumberDataPoint(as_int=-7)])),
         Metric(name="h", histogram=Histogram(data_points=[HistogramDataPoint(count=2, sum=9.0)])),
@@ -41,11 +57,27 @@ def test_gauges_sums_and_histograms() -> None:
 
 def test_surplus_metrics_are_dropped() -> None:
     long = "x" * (otlp.TEXT_CHARACTERS_MAX + 1)
-    many = [KeyValue(key=f"{number}{long}", value=AnyValue(string_value=long)) for number in range(otlp.ATTRIBUTES_MAX + 1)]
-    data = message(Metric(name=long, gauge=Gauge(data_points=[NumberDataPoint(as_int=1, attributes=many)] * (otlp.POINTS_PER_PUSH_MAX + 1))))
+    many = [
+        KeyValue(key=f"{number}{long}", value=AnyValue(string_value=long))
+        for number in range(otlp.ATTRIBUTES_MAX + 1)
+    ]
+    data = message(
+        Metric(
+            name=long,
+            gauge=Gauge(
+                data_points=[NumberDataPoint(as_int=1, attributes=many)]
+                * (otlp.POINTS_PER_PUSH_MAX + 1)
+            ),
+        )
+    )
     points = otlp.decode(data)
-    assert len(points) == otlp.POINTS_PER_PUSH_MAX and len(points[0].attributes) == otlp.ATTRIBUTES_MAX
-    assert max(map(len, (points[0].name, *(text for pair in points[0].attributes for text in pair)))) == otlp.TEXT_CHARACTERS_MAX
+    assert (
+        len(points) == otlp.POINTS_PER_PUSH_MAX and len(points[0].attributes) == otlp.ATTRIBUTES_MAX
+    )
+    assert (
+        max(map(len, (points[0].name, *(text for pair in points[0].attributes for text in pair))))
+        == otlp.TEXT_CHARACTERS_MAX
+    )
 
 
 @given(st.binary(max_size=200))
@@ -58,4 +90,6 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
 
 def test_an_incomplete_message_is_refused() -> None:
     with pytest.raises(InvalidRecord):
-        otlp.decode(message(Metric(name="g", gauge=Gauge(data_points=[NumberDataPoint(as_int=1)])))[:-1])
+        otlp.decode(
+            message(Metric(name="g", gauge=Gauge(data_points=[NumberDataPoint(as_int=1)])))[:-1]
+        )

@@ -26,7 +26,22 @@ DAY_S = 24 * 3600
 @pytest.fixture
 def config(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Path:
     directory = tmp_path / "a node's; place"
-    assert run(["quorum", "init", "--secure", "--node-id", "1", "--voters", "1@127.0.0.1:7001", "--dir", str(directory)]) == 0
+    assert (
+        run(
+            [
+                "quorum",
+                "init",
+                "--secure",
+                "--node-id",
+                "1",
+                "--voters",
+                "1@127.0.0.1:7001",
+                "--dir",
+                str(directory),
+            ]
+        )
+        == 0
+    )
     capsys.readouterr()
     return directory / "server.properties"
 
@@ -38,28 +53,61 @@ def flaws(config: Path, *, days: int = 0) -> list[Flaw]:
 @pytest.mark.parametrize(
     ("hosts", "changes", "stops"),
     [
-        (("*.example.com",), {"advertised.listeners": "SASL_SSL://West.example.com:1", "listeners": "SASL_SSL://0.0.0.0:1,CONTROLLER://:2"}, []),
+        (
+            ("*.example.com",),
+            {
+                "advertised.listeners": "SASL_SSL://West.example.com:1",
+                "listeners": "SASL_SSL://0.0.0.0:1,CONTROLLER://:2",
+            },
+            [],
+        ),
         (("*.example.com",), {"advertised.listeners": "SASL_SSL://a.b.example.com:1"}, [True]),
         (("::1",), {"advertised.listeners": "SASL_SSL://[::1]:1"}, []),
         ((), {"advertised.listeners": "SASL_SSL://:1"}, []),
         ((), {"advertised.listeners": "SASL_SSL://10.0.0.1:1"}, [True]),
-        ((), {"advertised.listeners": "SASL_SSL://west:1", "ssl.endpoint.identification.algorithm": ""}, []),
-        ((), {"advertised.listeners": "SASL_SSL://west:1", "listener.name.sasl_ssl.ssl.endpoint.identification.algorithm": ""}, []),
+        (
+            (),
+            {
+                "advertised.listeners": "SASL_SSL://west:1",
+                "ssl.endpoint.identification.algorithm": "",
+            },
+            [],
+        ),
+        (
+            (),
+            {
+                "advertised.listeners": "SASL_SSL://west:1",
+                "listener.name.sasl_ssl.ssl.endpoint.identification.algorithm": "",
+            },
+            [],
+        ),
         ((), {"advertised.listeners": "SASL_SSL://127.0.0.1:1,SSL://proxy:2"}, [False]),
         ((), {"controller.quorum.voters": "1@west:7001"}, [True]),
     ],
 )
-def test_certificates_of_another_authority(config: Path, hosts: tuple[str, ...], changes: dict[str, str], stops: list[bool]) -> None:
-    config.with_name("node.pem").write_text(Authority.create("the company").issue("node", ("127.0.0.1", *hosts)))
+def test_certificates_of_another_authority(
+    config: Path, hosts: tuple[str, ...], changes: dict[str, str], stops: list[bool]
+) -> None:
+    config.with_name("node.pem").write_text(
+        Authority.create("the company").issue("node", ("127.0.0.1", *hosts))
+    )
     edit_properties(config, changes)
-    assert [(flaw.stops_node, flaw.command) for flaw in flaws(config)] == [(each, "") for each in stops]
+    assert [(flaw.stops_node, flaw.command) for flaw in flaws(config)] == [
+        (each, "") for each in stops
+    ]
 
 
 @pytest.mark.parametrize(
     "changes",
-    [{"advertised.listeners": "SASL_SSL://renamed:1"}, {"controller.quorum.voters": "1@renamed:7001"}, {"ssl.keystore.location": "{}/new.pem"}],
+    [
+        {"advertised.listeners": "SASL_SSL://renamed:1"},
+        {"controller.quorum.voters": "1@renamed:7001"},
+        {"ssl.keystore.location": "{}/new.pem"},
+    ],
 )
-def test_doctor_and_the_node_name_the_command(config: Path, changes: dict[str, str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_doctor_and_the_node_name_the_command(
+    config: Path, changes: dict[str, str], capsys: pytest.CaptureFixture[str]
+) -> None:
     edit_properties(config, {name: value.format(config.parent) for name, value in changes.items()})
     assert run(["doctor", "--json", str(config.parent)]) == 1
     first = json.loads(capsys.readouterr().out)["findings"][0]
@@ -72,34 +120,77 @@ def test_doctor_and_the_node_name_the_command(config: Path, changes: dict[str, s
 
 
 def test_doctor_names_a_refused_certificate_first() -> None:
-    silence = "the TLS handshake failed: its certificate is not valid: Hostname mismatch, certificate is not valid for 'west'."
+    silence = (
+        "the TLS handshake failed: its certificate is not valid: Hostname mismatch, "
+        "certificate is not valid for 'west'."
+    )
     finding, *_ = examine(Facts(brokers={4: Broker(4, "west", 9092, silence=silence)}))
-    assert finding.check == "certificates" and finding.fixes[0].command == "raftlog certificates issue -c FILE"
+    assert (
+        finding.check == "certificates"
+        and finding.fixes[0].command == "raftlog certificates issue -c FILE"
+    )
 
 
 def test_the_end_of_a_certificate_is_foreseen(config: Path) -> None:
     assert flaws(config, days=VALID_DAYS - 40) == []
-    assert [(flaw.is_urgent, flaw.stops_node) for flaw in flaws(config, days=VALID_DAYS - 5)] == [(False, False)] * 2
-    assert [(flaw.is_urgent, flaw.stops_node) for flaw in flaws(config, days=VALID_DAYS + 5)] == [(True, False)] * 2
+    assert [(flaw.is_urgent, flaw.stops_node) for flaw in flaws(config, days=VALID_DAYS - 5)] == [
+        (False, False)
+    ] * 2
+    assert [(flaw.is_urgent, flaw.stops_node) for flaw in flaws(config, days=VALID_DAYS + 5)] == [
+        (True, False)
+    ] * 2
 
 
-def test_an_authority_that_expires_is_renewed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_authority_that_expires_is_renewed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     with monkeypatch.context() as patch:
         patch.setattr("raftlog.local.security.authority.VALID_DAYS", 5)
-        assert run(["quorum", "init", "--secure", "--node-id", "1", "--voters", "1@127.0.0.1:7001", "--dir", str(tmp_path)]) == 0
+        assert (
+            run(
+                [
+                    "quorum",
+                    "init",
+                    "--secure",
+                    "--node-id",
+                    "1",
+                    "--voters",
+                    "1@127.0.0.1:7001",
+                    "--dir",
+                    str(tmp_path),
+                ]
+            )
+            == 0
+        )
     config, trusted = tmp_path / "server.properties", tmp_path / "security" / "ca.pem"
-    foreign, old = Authority.create("another").certificate, config.with_name("node.pem").read_bytes()
+    foreign, old = (
+        Authority.create("another").certificate,
+        config.with_name("node.pem").read_bytes(),
+    )
     trusted.write_text(foreign + trusted.read_text())
-    assert run(["certificates", "issue", "-c", str(config)]) == 0 and f"the authority in {trusted} expires" in capsys.readouterr().err
+    assert (
+        run(["certificates", "issue", "-c", str(config)]) == 0
+        and f"the authority in {trusted} expires" in capsys.readouterr().err
+    )
     for _ in range(2):
-        assert run(shlex.split(flaws(config, days=VALID_DAYS)[0].command)[1:]) == 0 and flaws(config, days=100) == []
+        assert (
+            run(shlex.split(flaws(config, days=VALID_DAYS)[0].command)[1:]) == 0
+            and flaws(config, days=100) == []
+        )
     renewed = trusted.read_text().removeprefix(foreign)
-    x509.load_pem_x509_certificate(old).verify_directly_issued_by(x509.load_pem_x509_certificate(renewed.encode()))
+    x509.load_pem_x509_certificate(old).verify_directly_issued_by(
+        x509.load_pem_x509_certificate(renewed.encode())
+    )
     assert trusted.read_text().startswith(foreign)
-    assert read_properties(trusted.with_name("app.properties"))["ssl.truststore.certificates"].split() == renewed.split()
+    assert (
+        read_properties(trusted.with_name("app.properties"))["ssl.truststore.certificates"].split()
+        == renewed.split()
+    )
 
 
-def test_what_the_command_keeps_and_refuses(config: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_the_command_keeps_and_refuses(
+    config: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     issue, certificate = ["certificates", "issue", "-c", str(config)], config.with_name("node.pem")
     assert run([*issue, "--host", "old", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["hosts"] == ["127.0.0.1", "old", "localhost"]
@@ -107,7 +198,10 @@ def test_what_the_command_keeps_and_refuses(config: Path, tmp_path: Path, capsys
     assert run(issue) == 1 and "--authority-key" in capsys.readouterr().err
     issue += ["--authority-key", str(key)]
     assert run(issue) == 0 and "old" in hosts_in(certificate.read_bytes())
-    assert run([*issue, "--drop-old-names"]) == 0 and set(hosts_in(certificate.read_bytes())) == {"127.0.0.1", "localhost"}
+    assert run([*issue, "--drop-old-names"]) == 0 and set(hosts_in(certificate.read_bytes())) == {
+        "127.0.0.1",
+        "localhost",
+    }
     foreign = Authority.create("the company")
     certificate.write_text(text := foreign.issue("node"))
     assert run(issue) == 1 and "so it stays" in capsys.readouterr().err
@@ -121,13 +215,28 @@ def test_the_files_for_clients_work_elsewhere(config: Path, tmp_path: Path) -> N
     alone = Path(shutil.copy(laptop / "app.properties", tmp_path))
     for path in (alone, laptop / "app.conf"):
         login = Session("", config=path).login
-        assert login is not None and login.librdkafka()["ssl.ca.pem"] == (laptop / "ca.pem").read_text()
+        assert (
+            login is not None
+            and login.librdkafka()["ssl.ca.pem"] == (laptop / "ca.pem").read_text()
+        )
         assert "PRIVATE KEY" not in path.read_text()
 
 
-def test_a_forgotten_cluster_id_is_noticed(config: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_forgotten_cluster_id_is_noticed(
+    config: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     shutil.copytree(config.parent / "security", tmp_path / "second" / "security")
-    init = ["quorum", "init", "--secure", "--node-id", "1", "--voters", "1@127.0.0.1:7001", "--dir", str(tmp_path / "second")]
+    init = [
+        "quorum",
+        "init",
+        "--secure",
+        "--node-id",
+        "1",
+        "--voters",
+        "1@127.0.0.1:7001",
+        "--dir",
+        str(tmp_path / "second"),
+    ]
     assert run(init) == 2
     cluster_id = capsys.readouterr().err.partition("add --cluster-id ")[2][:22]
     assert cluster_id in config.read_text() and run([*init, "--cluster-id", cluster_id]) == 0

@@ -1,4 +1,6 @@
-"""Batches that must be decoded before they are appended: a thread does it while the connection's next requests wait."""
+"""Batches that must be decoded before they are appended: a thread does it while the connection's
+next requests wait.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,15 @@ class Replicas:
             return UnopenedBatch(self.intake, bytes(records), parse_header(records), 5)  # type: ignore[arg-type]
         return records
 
-    def append(self, partition: TopicPartition, records: Any, *, acks: int, timeout_ms: int, verification: None = None) -> Any:
+    def append(
+        self,
+        partition: TopicPartition,
+        records: Any,
+        *,
+        acks: int,
+        timeout_ms: int,
+        verification: None = None,
+    ) -> Any:
         if self.error is not None:
             raise self.error
         self.appended.append((partition.partition, bytes(records)))
@@ -82,7 +92,13 @@ class World:
     def begin(self, *partitions: int, acks: int) -> Awaitable[Any]:
         data = [{"index": index, "records": BATCH} for index in partitions]
         frame = bytearray(
-            messages.encode_request(ApiKey.PRODUCE, 12, 5, "me", {"acks": acks, "timeout": 9, "topic_data": [{"name": "t", "partition_data": data}]})
+            messages.encode_request(
+                ApiKey.PRODUCE,
+                12,
+                5,
+                "me",
+                {"acks": acks, "timeout": 9, "topic_data": [{"name": "t", "partition_data": data}]},
+            )
         )
         header = messages.parse_request_header(frame)
         self.context = RequestContext(self.connection, *header[:4], "PLAINTEXT")
@@ -94,14 +110,21 @@ class World:
 
 
 def items_of(response: Any) -> list[Any]:
-    return list(messages.decode_response(ApiKey.PRODUCE, 12, b"".join(response))[1].responses[0].partition_responses)
+    return list(
+        messages.decode_response(ApiKey.PRODUCE, 12, b"".join(response))[1]
+        .responses[0]
+        .partition_responses
+    )
 
 
 def test_a_thread_decodes_the_batch_before_it_is_appended() -> None:
     async def main() -> None:
         world = World()
         items = items_of(await world.begin(0, 1, acks=1))
-        assert [(item.index, item.error_code, item.base_offset) for item in items] == [(0, 0, 7), (1, 0, 7)]
+        assert [(item.index, item.error_code, item.base_offset) for item in items] == [
+            (0, 0, 7),
+            (1, 0, 7),
+        ]
         assert world.replicas.appended == [(1, BATCH), (0, b"opened " + BATCH)]
         assert world.replicas.intake.threads != [threading.current_thread()]
         assert not world.context.holds_connection
@@ -129,11 +152,15 @@ def test_the_next_request_does_not_wait_for_its_acks() -> None:
 def test_errors_of_single_records_are_returned() -> None:
     async def main() -> None:
         world = World()
-        world.replicas.intake.error = InvalidTimestamp("too old", record_errors=[(0, "very old"), (3, "old")])
+        world.replicas.intake.error = InvalidTimestamp(
+            "too old", record_errors=[(0, "very old"), (3, "old")]
+        )
         item = items_of(await world.begin(0, acks=1))[0]
         assert item.error_code.name == "invalid_timestamp"
         assert item.error_message == "too old"
-        assert [(error.batch_index, error.batch_index_error_message) for error in item.record_errors] == [(0, "very old"), (3, "old")]
+        assert [
+            (error.batch_index, error.batch_index_error_message) for error in item.record_errors
+        ] == [(0, "very old"), (3, "old")]
         world.replicas.intake.error = None
         world.replicas.error = NotEnoughReplicas("one")
         assert items_of(await world.begin(0, acks=1))[0].error_code.name == "not_enough_replicas"

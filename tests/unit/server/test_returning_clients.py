@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import itertools
 
-from raftlog.server.apis.produce_returning_clients import FAILURES_MAX, TURNS_MAX, WAIT_S, ReturningClients
+from raftlog.server.apis.produce_returning_clients import (
+    FAILURES_MAX,
+    TURNS_MAX,
+    WAIT_S,
+    ReturningClients,
+)
 
 
 def turns_waited(clients: ReturningClients, *arrivals: int, turn_s: float = 0.0) -> int:
-    """Let so many requests arrive in each turn, and return how many turns pass before they are appended."""
+    """Let so many requests arrive in each turn, and return how many turns pass before they are
+    appended.
+    """
     for turn in range(TURNS_MAX + 1):
         clients.came += arrivals[turn] if turn < len(arrivals) else 0
         if not clients.are_coming(5.0 + turn * turn_s):

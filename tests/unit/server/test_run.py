@@ -25,19 +25,33 @@ TIMEOUT_S = 120.0
 class Process:
     """A node process. It first runs the Python code in `before`."""
 
-    def __init__(self, directory: Path, *arguments: str, more: str = "", prepare: bool = True, before: str = "") -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *arguments: str,
+        more: str = "",
+        prepare: bool = True,
+        before: str = "",
+    ) -> None:
         self.port, controller_port = free_ports(2)
         directory.mkdir(exist_ok=True)
         config = directory / "server.properties"
         config.write_text(
-            f"node.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller_port}\nlog.dirs={directory}/data\n"
-            f"listeners=PLAINTEXT://127.0.0.1:{self.port},CONTROLLER://127.0.0.1:{controller_port}\n{more}\n"
+            f"node.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller_port}\n"
+            f"log.dirs={directory}/data\n"
+            f"listeners=PLAINTEXT://127.0.0.1:{self.port},CONTROLLER://127.0.0.1:{controller_port}\n"
+            f"{more}\n"
         )
-        run_after = f"{before}\nimport sys\nfrom raftlog.server import __main__\nsys.exit(__main__.main())"
+        run_after = (
+            f"{before}\nimport sys\nfrom raftlog.server import __main__\nsys.exit(__main__.main())"
+        )
         program = ["-c", run_after] if before else ["-m", "raftlog.server"]
         command = [sys.executable, *program, "-c", str(config), *arguments]
         self.process = subprocess.Popen(
-            [*command, "--cluster-id", CLUSTER_ID] if prepare else command, stderr=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            [*command, "--cluster-id", CLUSTER_ID] if prepare else command,
+            stderr=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
         )
 
     def wait_until_serving(self) -> None:
@@ -123,12 +137,26 @@ def test_a_busy_thread_does_not_delay_the_exit(directory: Path) -> None:
     ("arguments", "more", "prepare", "status", "line"),
     [
         ((), "no.such.setting=1", True, 2, "unknown setting 'no.such.setting'"),
-        (("--set", "num.partitions=many"), "", True, 2, "Invalid value many for configuration num.partitions: Not a number of type INT"),
+        (
+            ("--set", "num.partitions=many"),
+            "",
+            True,
+            2,
+            "Invalid value many for configuration num.partitions: Not a number of type INT",
+        ),
         ((), "", False, 1, "is not prepared: run `raftlog quorum init` first"),
-        ((), "advertised.listeners=PLAINTEXT://0.0.0.0:1", True, 2, "clients cannot connect to 0.0.0.0"),
+        (
+            (),
+            "advertised.listeners=PLAINTEXT://0.0.0.0:1",
+            True,
+            2,
+            "clients cannot connect to 0.0.0.0",
+        ),
     ],
 )
-def test_a_failed_start_gives_one_error_line(directory: Path, arguments: tuple[str, ...], more: str, prepare: bool, status: int, line: str) -> None:
+def test_a_failed_start_gives_one_error_line(
+    directory: Path, arguments: tuple[str, ...], more: str, prepare: bool, status: int, line: str
+) -> None:
     found, err = Process(directory, *arguments, more=more, prepare=prepare).end()
     assert found == status, err
     assert len(err.splitlines()) == 1
@@ -141,9 +169,15 @@ def test_a_port_in_use(directory: Path) -> None:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         port = taken.getsockname()[1]
-        status, err = Process(directory, "--set", f"listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{free_ports(1)[0]}").end()
+        status, err = Process(
+            directory,
+            "--set",
+            f"listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{free_ports(1)[0]}",
+        ).end()
     assert status == 1
-    assert err.splitlines()[-1].startswith(f"raftlog: listener PLAINTEXT: can't listen on 127.0.0.1:{port}")
+    assert err.splitlines()[-1].startswith(
+        f"raftlog: listener PLAINTEXT: can't listen on 127.0.0.1:{port}"
+    )
     assert "Traceback" not in err
 
 
@@ -151,28 +185,50 @@ def test_a_port_in_use(directory: Path) -> None:
     ("more", "exposed"),
     [
         ("", ["PLAINTEXT://192.0.2.1:1", "CONTROLLER://:2"]),
-        ("listener.security.protocol.map=PLAINTEXT:SSL,CONTROLLER:SSL", ["PLAINTEXT://192.0.2.1:1", "CONTROLLER://:2"]),
-        ("listener.security.protocol.map=PLAINTEXT:SSL,CONTROLLER:SSL\nssl.client.auth=required\nmetrics.listener=127.0.0.1:3", []),
         (
-            "listener.security.protocol.map=PLAINTEXT:SASL_SSL,CONTROLLER:SSL\nsasl.enabled.mechanisms=PLAIN\n"
+            "listener.security.protocol.map=PLAINTEXT:SSL,CONTROLLER:SSL",
+            ["PLAINTEXT://192.0.2.1:1", "CONTROLLER://:2"],
+        ),
+        (
+            "listener.security.protocol.map=PLAINTEXT:SSL,CONTROLLER:SSL\n"
+            "ssl.client.auth=required\nmetrics.listener=127.0.0.1:3",
+            [],
+        ),
+        (
+            "listener.security.protocol.map=PLAINTEXT:SASL_SSL,CONTROLLER:SSL\n"
+            "sasl.enabled.mechanisms=PLAIN\n"
             "listener.name.controller.ssl.client.auth=required\nmetrics.listener=0.0.0.0:3",
             ["the metrics at 0.0.0.0:3"],
         ),
-        ("listeners=PLAINTEXT://localhost:1,CONTROLLER://[::1]:2\nlistener.security.protocol.map=METRICS:SASL_SSL\nmetrics.listener=0.0.0.0:3", []),
+        (
+            "listeners=PLAINTEXT://localhost:1,CONTROLLER://[::1]:2\n"
+            "listener.security.protocol.map=METRICS:SASL_SSL\nmetrics.listener=0.0.0.0:3",
+            [],
+        ),
     ],
 )
-def test_addresses_that_other_machines_can_use_without_a_login(more: str, exposed: list[str]) -> None:
-    base = "node.id=1\ncontroller.quorum.voters=1@h:2\nlisteners=PLAINTEXT://192.0.2.1:1,CONTROLLER://:2\n"
+def test_addresses_that_other_machines_can_use_without_a_login(
+    more: str, exposed: list[str]
+) -> None:
+    base = (
+        "node.id=1\ncontroller.quorum.voters=1@h:2\n"
+        "listeners=PLAINTEXT://192.0.2.1:1,CONTROLLER://:2\n"
+    )
     assert exposed_addresses(load(base + more)) == exposed
 
 
 def test_a_node_that_everybody_could_use_does_not_start(tmp_path: Path) -> None:
     (tmp_path / "server.properties").write_text(
-        "node.id=1\ncontroller.quorum.voters=1@h:2\nlisteners=PLAINTEXT://0.0.0.0:1,CONTROLLER://h:2\nadvertised.listeners=PLAINTEXT://h:1\n"
+        "node.id=1\ncontroller.quorum.voters=1@h:2\n"
+        "listeners=PLAINTEXT://0.0.0.0:1,CONTROLLER://h:2\nadvertised.listeners=PLAINTEXT://h:1\n"
     )
     command = [sys.executable, "-m", "raftlog.server", "-c", str(tmp_path / "server.properties")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert done.returncode == 2 and "everybody who can reach PLAINTEXT://0.0.0.0:1 and CONTROLLER://h:2 would have access" in done.stderr
+    assert (
+        done.returncode == 2
+        and "everybody who can reach PLAINTEXT://0.0.0.0:1 and CONTROLLER://h:2 would have access"
+        in done.stderr
+    )
 
 
 def test_the_log_as_json(capsys: pytest.CaptureFixture[str]) -> None:

@@ -21,10 +21,23 @@ USER = 'Module required user_prometheus="a:b";'
 
 
 def scrape(requests: list[bytes], context: ssl.SSLContext | None = None, **more: str) -> list[str]:
-    """Send each request to a listener with these settings. Return the first line of each answer, empty if there is none."""
+    """Send each request to a listener with these settings.
+
+    Return the first line of each answer, empty if there is none.
+    """
     (port,) = free_ports(1)
-    own = {"node.id": "1", "controller.quorum.voters": "1@127.0.0.1:1", "listeners": "PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"}
-    settings = load(overrides={**own, "metrics.listener": f"127.0.0.1:{port}", **{name.replace("_", "."): value for name, value in more.items()}})
+    own = {
+        "node.id": "1",
+        "controller.quorum.voters": "1@127.0.0.1:1",
+        "listeners": "PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+    }
+    settings = load(
+        overrides={
+            **own,
+            "metrics.listener": f"127.0.0.1:{port}",
+            **{name.replace("_", "."): value for name, value in more.items()},
+        }
+    )
 
     def answer(transport: asyncio.Transport) -> None:
         transport.write(OK.encode() + b"\r\n\r\n")
@@ -50,18 +63,32 @@ def scrape(requests: list[bytes], context: ssl.SSLContext | None = None, **more:
 
 
 def request(login: bytes | None = None) -> bytes:
-    return b"GET /metrics HTTP/1.1\r\n" + (b"" if login is None else b"authorization: Basic " + login + b"\r\n") + b"\r\n"
+    return (
+        b"GET /metrics HTTP/1.1\r\n"
+        + (b"" if login is None else b"authorization: Basic " + login + b"\r\n")
+        + b"\r\n"
+    )
 
 
 def test_users_with_a_password(caplog: pytest.LogCaptureFixture) -> None:
-    logins = [None, b"=", *map(base64.b64encode, (b"prometheus:a", b"prometheus", b"alice:a:b", b"\0\0:\xff", b"prometheus:a:b"))]
+    logins = [
+        None,
+        b"=",
+        *map(
+            base64.b64encode,
+            (b"prometheus:a", b"prometheus", b"alice:a:b", b"\0\0:\xff", b"prometheus:a:b"),
+        ),
+    ]
     settings = {
         "listener_security_protocol_map": "METRICS:SASL_PLAINTEXT",
         "listener_name_metrics_plain_sasl_jaas_config": USER,
         "connection_failed_authentication_delay_ms": "1",
     }
     assert scrape([request(login) for login in logins], **settings) == [*[UNAUTHORIZED] * 6, OK]
-    assert "listener METRICS refuses the connection of 127.0.0.1" in caplog.text and "as 'prometheus'" in caplog.text
+    assert (
+        "listener METRICS refuses the connection of 127.0.0.1" in caplog.text
+        and "as 'prometheus'" in caplog.text
+    )
 
 
 def test_client_certificates(tmp_path: Path) -> None:
@@ -77,7 +104,11 @@ def test_client_certificates(tmp_path: Path) -> None:
         "ssl_keystore_location": str(tmp_path / "node.pem"),
         "ssl_truststore_location": str(tmp_path / "ca.pem"),
     }
-    assert [scrape([request()], context, **settings) for context in (None, stranger, known)] == [[""], [""], [OK]]
+    assert [scrape([request()], context, **settings) for context in (None, stranger, known)] == [
+        [""],
+        [""],
+        [OK],
+    ]
 
 
 def test_requests_without_an_end() -> None:
@@ -87,7 +118,10 @@ def test_requests_without_an_end() -> None:
 def test_wrong_settings() -> None:
     for settings, problem in (
         ({"metrics_listener": "9100"}, "must be host:port, not '9100'"),
-        ({"listener_security_protocol_map": "METRICS:SASL_PLAINTEXT"}, "needs a user for Prometheus: listener.name.metrics.plain.sasl.jaas.config="),
+        (
+            {"listener_security_protocol_map": "METRICS:SASL_PLAINTEXT"},
+            "needs a user for Prometheus: listener.name.metrics.plain.sasl.jaas.config=",
+        ),
         ({"listener_security_protocol_map": "METRICS:SSL"}, "needs 'ssl.keystore.location'"),
     ):
         with pytest.raises(ConfigError, match=problem):

@@ -1,4 +1,6 @@
-"""A node under a service manager or in a container: notifications, exit statuses, probes, variables and empty volumes."""
+"""A node under a service manager or in a container: notifications, exit statuses, probes, variables
+and empty volumes.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,10 @@ from raftlog.server.service.volumes import Evidence, decide, is_empty, is_known
 from raftlog.storage.disk.files import OsFiles
 from tests.waiting import WAIT_S, eventually
 
-THREE = {"RAFTLOG_CONTROLLER_QUORUM_VOTERS": "0@a:2,1@b:2,2@c:2", "RAFTLOG_LISTENERS": "PLAINTEXT://h:1,CONTROLLER://h:2"}
+THREE = {
+    "RAFTLOG_CONTROLLER_QUORUM_VOTERS": "0@a:2,1@b:2,2@c:2",
+    "RAFTLOG_LISTENERS": "PLAINTEXT://h:1,CONTROLLER://h:2",
+}
 OF_KUBERNETES = {
     f"RAFTLOG{service}_{end}": text
     for service in ("", "_HEADLESS", "_0", "_LISTENER_NAME_X")
@@ -81,28 +86,85 @@ class Manager:
         self._socket.bind(f"\0{self._name}")
         self._socket.settimeout(WAIT_S)
         self._processes: list[subprocess.Popen[str]] = []
-        self._held = [socket.socket() for _ in range(5)]  # Bound, but not listening: a node can use the port, and no other test gets it.
+        # Bound, but not listening: a node can use the port, and no other test gets it.
+        self._held = [socket.socket() for _ in range(5)]
         for held in self._held:
             held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             held.bind(("127.0.0.1", 0))
-        self.clients, self.controller, self.health, *self.others = (f"127.0.0.1:{held.getsockname()[1]}" for held in self._held)
+        self.clients, self.controller, self.health, *self.others = (
+            f"127.0.0.1:{held.getsockname()[1]}" for held in self._held
+        )
         self.directory = directory
 
     def prepare(self, voters: str) -> None:
-        options = ["--node-id", "1", "--voters", voters, "--listener", self.clients, "--set", "metrics.listener="]
+        options = [
+            "--node-id",
+            "1",
+            "--voters",
+            voters,
+            "--listener",
+            self.clients,
+            "--set",
+            "metrics.listener=",
+        ]
         assert run(["quorum", "init", *options, "--dir", str(self.directory)]) == 0
 
     def prepare_second(self, voters: str, number: int, *, cluster_id: str | None = None) -> Path:
         """Prepare a node with the id 2 at one of the other addresses, and return its directory."""
-        directory, cluster_id = self.directory.with_name(f"second-{number}"), cluster_id or found_cluster_id(self.directory / "data")
-        options = ["--node-id", "2", "--voters", voters, "--listener", self.others[number], "--set", "metrics.listener="]
-        assert run(["quorum", "init", *options, "--cluster-id", str(cluster_id), "--dir", str(directory)]) == 0
+        directory, cluster_id = (
+            self.directory.with_name(f"second-{number}"),
+            cluster_id or found_cluster_id(self.directory / "data"),
+        )
+        options = [
+            "--node-id",
+            "2",
+            "--voters",
+            voters,
+            "--listener",
+            self.others[number],
+            "--set",
+            "metrics.listener=",
+        ]
+        assert (
+            run(
+                [
+                    "quorum",
+                    "init",
+                    *options,
+                    "--cluster-id",
+                    str(cluster_id),
+                    "--dir",
+                    str(directory),
+                ]
+            )
+            == 0
+        )
         return directory
 
-    def start(self, *options: str, directory: Path | None = None, program: tuple[str, ...] = ("-m", "raftlog_cli")) -> subprocess.Popen[str]:
-        command = [sys.executable, *program, "start", "-c", str((directory or self.directory) / "server.properties"), *options]
-        variables = os.environ | OF_KUBERNETES | {"NOTIFY_SOCKET": f"@{self._name}", "WATCHDOG_USEC": "200000"}
-        self._processes.append(subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True))
+    def start(
+        self,
+        *options: str,
+        directory: Path | None = None,
+        program: tuple[str, ...] = ("-m", "raftlog_cli"),
+    ) -> subprocess.Popen[str]:
+        command = [
+            sys.executable,
+            *program,
+            "start",
+            "-c",
+            str((directory or self.directory) / "server.properties"),
+            *options,
+        ]
+        variables = (
+            os.environ
+            | OF_KUBERNETES
+            | {"NOTIFY_SOCKET": f"@{self._name}", "WATCHDOG_USEC": "200000"}
+        )
+        self._processes.append(
+            subprocess.Popen(
+                command, env=variables, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+            )
+        )
         return self._processes[-1]
 
     def receive(self) -> dict[str, str]:
@@ -119,7 +181,9 @@ class Manager:
 
     def probe(self, path: str) -> tuple[int, str]:
         try:
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{self.health}{path}", timeout=WAIT_S) as response:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+                f"http://{self.health}{path}", timeout=WAIT_S
+            ) as response:
                 return response.status, response.read().decode().strip()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode().strip()
@@ -142,7 +206,8 @@ def manager(tmp_path: Path) -> Iterator[Manager]:
 
 
 def test_the_watchdog_watches_only_between_recovery_and_stop(manager: Manager) -> None:
-    manager.prepare(f"1@{manager.controller},2@{manager.others[0]},3@{manager.others[1]}")  # The other machines do not boot.
+    # The other machines do not boot.
+    manager.prepare(f"1@{manager.controller},2@{manager.others[0]},3@{manager.others[1]}")
     node = manager.start("--health-listener", manager.health, program=("-c", SLOW_DISK))
     assert node.stdin is not None
     assert manager.receive() == {"STATUS": "opening its logs"}
@@ -153,8 +218,15 @@ def test_the_watchdog_watches_only_between_recovery_and_stop(manager: Manager) -
     for _ in range(3):
         assert manager.receive() == {"WATCHDOG": "1", "STATUS": "waiting for the quorum"}
     node.send_signal(signal.SIGTERM)
-    assert eventually(lambda: "STOPPING" in (sent := manager.receive()) and sent) == {"STOPPING": "1", "STATUS": "stopping", "WATCHDOG_USEC": "0"}
-    assert (manager.probe("/alive"), manager.probe("/ready")) == ((200, "stopping"), (503, "stopping"))
+    assert eventually(lambda: "STOPPING" in (sent := manager.receive()) and sent) == {
+        "STOPPING": "1",
+        "STATUS": "stopping",
+        "WATCHDOG_USEC": "0",
+    }
+    assert (manager.probe("/alive"), manager.probe("/ready")) == (
+        (200, "stopping"),
+        (503, "stopping"),
+    )
     node.communicate("\n", timeout=WAIT_S)
     assert node.returncode == 0 and not manager.has_more()
     assert (manager.directory / "data" / ".kafka_cleanshutdown").exists()
@@ -164,7 +236,10 @@ def test_only_failures_that_a_restart_can_fix_have_status_1(manager: Manager) ->
     manager.prepare(f"1@{manager.controller}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         busy = manager.start("--health-listener", f"127.0.0.1:{taken.getsockname()[1]}")
-        assert "--health-listener: can't listen on" in busy.communicate(timeout=WAIT_S)[1] and busy.returncode == 1
+        assert (
+            "--health-listener: can't listen on" in busy.communicate(timeout=WAIT_S)[1]
+            and busy.returncode == 1
+        )
     empty = manager.start("--set", f"log.dirs={manager.directory / 'unmounted'}")
     assert "is not prepared" in empty.communicate(timeout=WAIT_S)[1] and empty.returncode == 2
 
@@ -172,7 +247,11 @@ def test_only_failures_that_a_restart_can_fix_have_status_1(manager: Manager) ->
 def test_a_broker_of_another_cluster_is_not_restarted(manager: Manager) -> None:
     manager.prepare(f"1@{manager.controller}")
     manager.start()
-    stranger = manager.start(directory=manager.prepare_second(f"1@{manager.controller}", 0, cluster_id="4L6g3nShT-eMCtK--X86sw"))
+    stranger = manager.start(
+        directory=manager.prepare_second(
+            f"1@{manager.controller}", 0, cluster_id="4L6g3nShT-eMCtK--X86sw"
+        )
+    )
     eventually(lambda: manager.receive() and stranger.poll() is not None)
     assert "wrong cluster id" in stranger.communicate()[1] and stranger.returncode == 2
 
@@ -183,8 +262,14 @@ def test_a_broker_that_was_replaced_is_not_restarted(manager: Manager) -> None:
     manager.start()
     brokers = []
     for number in (0, 1):
-        brokers.append(broker := manager.start(directory=manager.prepare_second(f"1@{manager.controller}", number)))
-        assert broker.stderr is not None and any("accepts requests" in line for line in broker.stderr)
+        brokers.append(
+            broker := manager.start(
+                directory=manager.prepare_second(f"1@{manager.controller}", number)
+            )
+        )
+        assert broker.stderr is not None and any(
+            "accepts requests" in line for line in broker.stderr
+        )
         brokers[0].send_signal(signal.SIGCONT if number else signal.SIGSTOP)
     eventually(lambda: manager.receive() and brokers[0].poll() is not None)
     assert "This process was replaced" in brokers[0].communicate()[1] and brokers[0].returncode == 2
@@ -194,9 +279,17 @@ def test_a_node_with_a_metadata_snapshot_outwaits_the_other_machines(manager: Ma
     voters = f"1@{manager.controller},2@{manager.others[0]}"
     manager.prepare(voters)
     often = ("--set", "metadata.log.max.record.bytes.between.snapshots=1")
-    nodes = [manager.start(*often), manager.start(*often, directory=manager.prepare_second(voters, 1))]
+    nodes = [
+        manager.start(*often),
+        manager.start(*often, directory=manager.prepare_second(voters, 1)),
+    ]
     log = manager.directory / "data" / "__cluster_metadata-0"
-    eventually(lambda: manager.receive().get("STATUS") == "ready" and any(int(path.name[:20]) > 1 for path in log.glob("0*.checkpoint")))
+    eventually(
+        lambda: (
+            manager.receive().get("STATUS") == "ready"
+            and any(int(path.name[:20]) > 1 for path in log.glob("0*.checkpoint"))
+        )
+    )
     for node in nodes:
         node.kill()
         node.wait()
@@ -204,15 +297,22 @@ def test_a_node_with_a_metadata_snapshot_outwaits_the_other_machines(manager: Ma
         manager.receive()
     alone = manager.start("--set", "initial.broker.registration.timeout.ms=50")
     assert alone.stderr is not None
-    assert len(list(islice((line for line in alone.stderr if "it continues to wait" in line), 2))) == 2
+    assert (
+        len(list(islice((line for line in alone.stderr if "it continues to wait" in line), 2))) == 2
+    )
 
 
 def test_ready_waits_once_for_replicas_that_can_catch_up() -> None:
     partition = SimpleNamespace(replicas=(1, 2), isr=(2,), adding=(), leader=2)
     registration, offline = SimpleNamespace(fenced=False), set[Any]()
-    image = SimpleNamespace(topics={"t": SimpleNamespace(name="t", partitions={0: partition})}, brokers={1: registration})
+    image = SimpleNamespace(
+        topics={"t": SimpleNamespace(name="t", partitions={0: partition})},
+        brokers={1: registration},
+    )
     broker = SimpleNamespace(replicas=SimpleNamespace(is_offline=offline.__contains__))
-    node: Any = SimpleNamespace(node_id=1, is_ready=True, controller=None, broker=broker, image=image)
+    node: Any = SimpleNamespace(
+        node_id=1, is_ready=True, controller=None, broker=broker, image=image
+    )
 
     def started() -> ManagedNode:
         managed = ManagedNode(node, node, ServiceOptions())
@@ -255,15 +355,27 @@ def test_a_mistyped_variable_is_refused(variable: str, hint: str) -> None:
 
 @pytest.mark.parametrize(
     "name",
-    ["listener.name.controller.ssl.client.auth", "listener.name.sasl_ssl.ssl.client.auth", "listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config"],
+    [
+        "listener.name.controller.ssl.client.auth",
+        "listener.name.sasl_ssl.ssl.client.auth",
+        "listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config",
+    ],
 )
 def test_settings_of_one_listener_have_variables(name: str) -> None:
     assert settings_in({variable_of(name): "x"}) == {name: "x"}
 
 
 def test_the_id_and_the_roles_follow_from_the_host_name() -> None:
-    controller, broker = (load(environ=THREE, host_name=name) for name in ("shop-7-raftlog-2.example-1.com", "raftlog-10"))
-    assert (controller.node_id, controller.is_controller, broker.node_id, broker.process_roles) == (2, True, 10, ("broker",))
+    controller, broker = (
+        load(environ=THREE, host_name=name)
+        for name in ("shop-7-raftlog-2.example-1.com", "raftlog-10")
+    )
+    assert (controller.node_id, controller.is_controller, broker.node_id, broker.process_roles) == (
+        2,
+        True,
+        10,
+        ("broker",),
+    )
     assert load(environ=THREE | {"RAFTLOG_NODE_ID": "1"}, host_name="raftlog-5").node_id == 1
     with pytest.raises(ConfigError, match="set RAFTLOG_NODE_ID"):
         load(environ=THREE, host_name="3f2a91")
@@ -276,7 +388,9 @@ def test_the_id_and_the_roles_follow_from_the_host_name() -> None:
     [("--new-cluster-at", text) for text in ("now", "true", "12:00", "2026-01-31T12:00")]
     + [("--health-listener", "9405"), ("-c", "x", "--new-cluster-at", "2026-01-31T12:00Z")],
 )
-def test_wrong_options_are_refused(options: tuple[str, ...], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_wrong_options_are_refused(
+    options: tuple[str, ...], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setenv("RAFTLOG_CONTROLLER_QUORUM_VOTERS", "1@127.0.0.1:1")
     assert run(["start", *options]) == 2
     assert capsys.readouterr().err.startswith(f"raftlog: {options[-2]} ")
@@ -300,7 +414,8 @@ def working(node_id: int, voters: frozenset[int] = VOTERS) -> Answer:
     [
         (0, [Waiting(1), Waiting(2)], Evidence(has_listened=False), "new", None),
         (0, [Waiting(1), SILENT], Evidence(), None, None),
-        (0, [Waiting(1), Waiting(1)], Evidence(), None, None),  # An outdated name leads to another node.
+        # An outdated name leads to another node.
+        (0, [Waiting(1), Waiting(1)], Evidence(), None, None),
         (0, [Waiting(1), Waiting(2)], Evidence(seen_working="A"), None, None),
         (0, [Waiting(1), Waiting(2)], Evidence(is_dialled=True), None, None),
         (1, [Waiting(0), Waiting(2)], Evidence(), None, None),
@@ -325,10 +440,22 @@ def working(node_id: int, voters: frozenset[int] = VOTERS) -> Answer:
         (3, [working(0, VOTERS | {3})], Evidence(is_known=False), None, None),
     ],
 )
-def test_who_prepares_a_volume(node_id: int, replies: list[Reply], evidence: Evidence, while_founding: str | None, later: str | None) -> None:
+def test_who_prepares_a_volume(
+    node_id: int,
+    replies: list[Reply],
+    evidence: Evidence,
+    while_founding: str | None,
+    later: str | None,
+) -> None:
     settings = load(environ=THREE, host_name=f"raftlog-{node_id}")
-    found = [decide(settings, replies, evidence._replace(may_found=may_found)).cluster_id for may_found in (True, False)]
-    assert ["new" if len(cluster_id or "") == 22 else cluster_id for cluster_id in found] == [while_founding, later]
+    found = [
+        decide(settings, replies, evidence._replace(may_found=may_found)).cluster_id
+        for may_found in (True, False)
+    ]
+    assert ["new" if len(cluster_id or "") == 22 else cluster_id for cluster_id in found] == [
+        while_founding,
+        later,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -340,30 +467,56 @@ def test_who_prepares_a_volume(node_id: int, replies: list[Reply], evidence: Evi
         (Evidence(may_found=True, is_observed=True), False, "--cluster-id"),
         (Evidence(), False, "--cluster-id"),
         (Evidence(is_accepted=True), False, "accepted, but no controller tells the id"),
-        (Evidence(is_accepted=True, accepted_cluster_id="A", is_dialled=True), False, "name all controllers"),
-        (Evidence(is_accepted=True, accepted_cluster_id="A", has_listened=False), False, "listens for other controllers"),
+        (
+            Evidence(is_accepted=True, accepted_cluster_id="A", is_dialled=True),
+            False,
+            "name all controllers",
+        ),
+        (
+            Evidence(is_accepted=True, accepted_cluster_id="A", has_listened=False),
+            False,
+            "listens for other controllers",
+        ),
         (Evidence(is_accepted=True, accepted_cluster_id="A", is_observed=True), True, "accepted"),
     ],
 )
-def test_a_sole_voter_may_have_had_a_larger_quorum(evidence: Evidence, prepares: bool, reason: str) -> None:
+def test_a_sole_voter_may_have_had_a_larger_quorum(
+    evidence: Evidence, prepares: bool, reason: str
+) -> None:
     verdict = decide(load(environ=SOLE, host_name="raftlog-0"), [], evidence)
     assert (verdict.cluster_id is not None) == prepares and reason in verdict.reason
 
 
 def test_a_controller_that_only_the_variable_names_is_told_how_to_vote() -> None:
-    verdict = decide(load(environ=THREE, host_name="raftlog-1"), [working(0, frozenset({0})), SILENT], Evidence(is_known=False))
+    verdict = decide(
+        load(environ=THREE, host_name="raftlog-1"),
+        [working(0, frozenset({0})), SILENT],
+        Evidence(is_known=False),
+    )
     assert verdict.reason.endswith("raftlog quorum add-voter 1")
 
 
-def test_a_new_node_that_meets_another_cluster_says_what_to_do(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    missing = Missing(node_id=0, seen_ms=0, voters=(0, 1), silent={1: "node 1 belongs to cluster A, not to B"}, empty=())
+def test_a_new_node_that_meets_another_cluster_says_what_to_do(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    missing = Missing(
+        node_id=0,
+        seen_ms=0,
+        voters=(0, 1),
+        silent={1: "node 1 belongs to cluster A, not to B"},
+        empty=(),
+    )
     for is_new in (False, True):
         MissingReports(OsFiles(), str(tmp_path)).report(missing, is_led=False, is_new=is_new)
         assert ("--cluster-id" in caplog.text) == is_new
 
 
 def test_an_unregistered_broker_with_replicas_is_not_new() -> None:
-    image: Any = SimpleNamespace(topics={"t": SimpleNamespace(partitions={0: SimpleNamespace(replicas=(3,))})}, brokers={1: 1}, controllers={2: 2})
+    image: Any = SimpleNamespace(
+        topics={"t": SimpleNamespace(partitions={0: SimpleNamespace(replicas=(3,))})},
+        brokers={1: 1},
+        controllers={2: 2},
+    )
     assert [is_known(node_id, image) for node_id in (1, 2, 3, 4)] == [True, True, True, False]
 
 
@@ -391,14 +544,22 @@ def test_a_waiting_voter_answers_waiting_nodes_and_notices_controllers(manager: 
             for client_id in ("a-tool", "raftlog-observer-3", "raft-2"):
                 assert not voter.is_dialled
                 with pytest.raises(PeerUnreachable):
-                    await PeerConnection.open(OsNetwork(), "127.0.0.1", waiter.voters[1].port, client_id=client_id, timeout_ms=int(WAIT_S * 1000))
+                    await PeerConnection.open(
+                        OsNetwork(),
+                        "127.0.0.1",
+                        waiter.voters[1].port,
+                        client_id=client_id,
+                        timeout_ms=int(WAIT_S * 1000),
+                    )
             assert voter.is_dialled and voter.is_observed
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
 @pytest.mark.parametrize("is_accepted", [False, True])
-def test_a_controller_whose_loss_was_accepted_is_no_founder(manager: Manager, is_accepted: bool) -> None:
+def test_a_controller_whose_loss_was_accepted_is_no_founder(
+    manager: Manager, is_accepted: bool
+) -> None:
     voters = f"0@{manager.others[0]},1@{manager.controller}"
     manager.prepare(voters)
     if is_accepted:
@@ -408,7 +569,9 @@ def test_a_controller_whose_loss_was_accepted_is_no_founder(manager: Manager, is
         data.mkdir()
         assert run(["disk", "accept", str(data), "--cluster-id", str(cluster_id)]) == 0
     manager.start()
-    asker = load(environ=THREE | {"RAFTLOG_CONTROLLER_QUORUM_VOTERS": voters}, host_name="raftlog-0")
+    asker = load(
+        environ=THREE | {"RAFTLOG_CONTROLLER_QUORUM_VOTERS": voters}, host_name="raftlog-0"
+    )
     environment: Any = SimpleNamespace(network=OsNetwork())
 
     def answer() -> Answer | None:
@@ -419,15 +582,24 @@ def test_a_controller_whose_loss_was_accepted_is_no_founder(manager: Manager, is
 
 
 @pytest.mark.parametrize(("epoch", "is_up_to_date"), [(4, False), (5, True)])
-def test_the_snapshot_of_a_leader_that_has_committed_nothing_is_not_all_metadata(epoch: int, is_up_to_date: bool) -> None:
+def test_the_snapshot_of_a_leader_that_has_committed_nothing_is_not_all_metadata(
+    epoch: int, is_up_to_date: bool
+) -> None:
     fetcher = MetadataFetcher.__new__(MetadataFetcher)
-    fetcher.high_watermark, fetcher._leader_epoch, fetcher._image = 100, 5, MetadataImage(offset=100, epoch=epoch)
+    fetcher.high_watermark, fetcher._leader_epoch, fetcher._image = (
+        100,
+        5,
+        MetadataImage(offset=100, epoch=epoch),
+    )
     assert fetcher.is_up_to_date == is_up_to_date
 
 
 @pytest.mark.parametrize("name", ["meta.properties", "orders-0", "__cluster_metadata-0"])
 def test_a_volume_with_any_sign_of_a_node_is_not_empty(tmp_path: Path, name: str) -> None:
-    settings = load(environ=THREE | {"RAFTLOG_LOG_DIRS": f"{tmp_path}/missing,{tmp_path}"}, host_name="raftlog-0")
+    settings = load(
+        environ=THREE | {"RAFTLOG_LOG_DIRS": f"{tmp_path}/missing,{tmp_path}"},
+        host_name="raftlog-0",
+    )
     (tmp_path / "lost+found").mkdir()
     assert is_empty(OsFiles(), settings)
     (tmp_path / name).touch()

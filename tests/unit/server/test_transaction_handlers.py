@@ -35,7 +35,9 @@ class Client:
 
     def __init__(self) -> None:
         self.broker = Broker()
-        handlers = TransactionHandlers(self.broker.coordinators, auto_topics=self.broker.topics, clock=self.broker.clock)
+        handlers = TransactionHandlers(
+            self.broker.coordinators, auto_topics=self.broker.topics, clock=self.broker.clock
+        )
         self.router = router_of(handlers)
 
     async def start(self) -> Producer:
@@ -46,11 +48,26 @@ class Client:
     async def ask(self, key: ApiKey, version: int, /, **fields: Any) -> Fields:
         return await ask(self.router, key, version, fields)
 
-    async def add(self, version: int, producer: Producer, *partitions: TopicPartition, verify_only: bool = False) -> list[ErrorCode]:
+    async def add(
+        self,
+        version: int,
+        producer: Producer,
+        *partitions: TopicPartition,
+        verify_only: bool = False,
+    ) -> list[ErrorCode]:
         topics = [{"name": topic, "partitions": [number]} for topic, number in partitions]
-        fields = {"transactional_id": "a", "producer_id": producer.id, "producer_epoch": producer.epoch, "topics": topics}
+        fields = {
+            "transactional_id": "a",
+            "producer_id": producer.id,
+            "producer_epoch": producer.epoch,
+            "topics": topics,
+        }
         if version < 4:
-            answer = await self.ask(ApiKey.ADD_PARTITIONS_TO_TXN, version, **{f"v3_and_below_{name}": value for name, value in fields.items()})
+            answer = await self.ask(
+                ApiKey.ADD_PARTITIONS_TO_TXN,
+                version,
+                **{f"v3_and_below_{name}": value for name, value in fields.items()},
+            )
             results = answer.results_by_topic_v3_and_below
         else:
             one = {
@@ -64,11 +81,20 @@ class Client:
             (result,) = answer.results_by_transaction
             assert (answer.error_code, result.transactional_id) == (ErrorCode.none, "a")
             results = result.topic_results
-        codes = {(topic.name, item.partition_index): item.partition_error_code for topic in results for item in topic.results_by_partition}
+        codes = {
+            (topic.name, item.partition_index): item.partition_error_code
+            for topic in results
+            for item in topic.results_by_partition
+        }
         return [ErrorCode(codes[partition]) for partition in partitions]
 
     async def end(self, version: int, producer: Producer, *, committed: bool = True) -> Fields:
-        fields = {"transactional_id": "a", "producer_id": producer.id, "producer_epoch": producer.epoch, "committed": committed}
+        fields = {
+            "transactional_id": "a",
+            "producer_id": producer.id,
+            "producer_epoch": producer.epoch,
+            "committed": committed,
+        }
         return await self.ask(ApiKey.END_TXN, version, **fields)
 
 
@@ -82,16 +108,28 @@ def test_add_partitions(version: int):
     async def scenario() -> None:
         client = Client()
         producer = await client.start()
-        not_attempted, unknown = ErrorCode.operation_not_attempted, ErrorCode.unknown_topic_or_partition
-        assert await client.add(version, producer, DATA, UNKNOWN, MISSING) == [not_attempted, unknown, unknown]
+        not_attempted, unknown = (
+            ErrorCode.operation_not_attempted,
+            ErrorCode.unknown_topic_or_partition,
+        )
+        assert await client.add(version, producer, DATA, UNKNOWN, MISSING) == [
+            not_attempted,
+            unknown,
+            unknown,
+        ]
         assert client.broker.state is State.EMPTY
         assert await client.add(version, producer, DATA) == [ErrorCode.none]
         assert client.broker.state is State.ONGOING
         assert await client.add(version, Producer(producer.id, 7), DATA) == [fenced_code(version)]
-        assert await client.add(version, Producer(99, 0), DATA) == [ErrorCode.invalid_producer_id_mapping]
+        assert await client.add(version, Producer(99, 0), DATA) == [
+            ErrorCode.invalid_producer_id_mapping
+        ]
         if version >= 4:
             other = TopicPartition(DATA.topic, 1)
-            assert await client.add(version, producer, DATA, other, verify_only=True) == [ErrorCode.none, ErrorCode.transaction_abortable]
+            assert await client.add(version, producer, DATA, other, verify_only=True) == [
+                ErrorCode.none,
+                ErrorCode.transaction_abortable,
+            ]
 
     virtually(scenario)
 
@@ -101,11 +139,20 @@ def test_add_offsets(version: int):
     async def scenario() -> None:
         client = Client()
         producer = await client.start()
-        fields = {"transactional_id": "a", "producer_id": producer.id, "producer_epoch": producer.epoch, "group_id": "grp"}
-        assert (await client.ask(ApiKey.ADD_OFFSETS_TO_TXN, version, **fields)).error_code == ErrorCode.none
+        fields = {
+            "transactional_id": "a",
+            "producer_id": producer.id,
+            "producer_epoch": producer.epoch,
+            "group_id": "grp",
+        }
+        assert (
+            await client.ask(ApiKey.ADD_OFFSETS_TO_TXN, version, **fields)
+        ).error_code == ErrorCode.none
         (added,) = client.broker.coordinators.runtime.shard("a").require("a").partitions
         assert added.topic == "__consumer_offsets"
-        answer = await client.ask(ApiKey.ADD_OFFSETS_TO_TXN, version, **(fields | {"producer_epoch": 7}))
+        answer = await client.ask(
+            ApiKey.ADD_OFFSETS_TO_TXN, version, **(fields | {"producer_epoch": 7})
+        )
         assert answer.error_code == fenced_code(version)
 
     virtually(scenario)
@@ -139,11 +186,26 @@ def test_describe_transactions():
         client = Client()
         producer = await client.start()
         await client.add(3, producer, DATA)
-        one, unknown = (await client.ask(ApiKey.DESCRIBE_TRANSACTIONS, 0, transactional_ids=["a", "b"])).transaction_states
-        assert (one.error_code, one.transactional_id, one.transaction_state, one.transaction_timeout) == (ErrorCode.none, "a", "Ongoing", 60_000)
-        assert (one.producer_id, one.producer_epoch, one.transaction_start_time) == (*producer, client.broker.clock.wall_ms())
-        assert [(topic.topic, list(topic.partitions)) for topic in one.topics] == [(DATA.topic, [DATA.partition])]
-        assert (unknown.error_code, unknown.transactional_id) == (ErrorCode.transactional_id_not_found, "b")
+        one, unknown = (
+            await client.ask(ApiKey.DESCRIBE_TRANSACTIONS, 0, transactional_ids=["a", "b"])
+        ).transaction_states
+        assert (
+            one.error_code,
+            one.transactional_id,
+            one.transaction_state,
+            one.transaction_timeout,
+        ) == (ErrorCode.none, "a", "Ongoing", 60_000)
+        assert (one.producer_id, one.producer_epoch, one.transaction_start_time) == (
+            *producer,
+            client.broker.clock.wall_ms(),
+        )
+        assert [(topic.topic, list(topic.partitions)) for topic in one.topics] == [
+            (DATA.topic, [DATA.partition])
+        ]
+        assert (unknown.error_code, unknown.transactional_id) == (
+            ErrorCode.transactional_id_not_found,
+            "b",
+        )
 
     virtually(scenario)
 
@@ -156,10 +218,19 @@ def test_list_transactions(version: int):
         await client.add(3, producer, DATA)
 
         async def listed(**filters: Any) -> list[tuple[str, int, str]]:
-            answer = await client.ask(ApiKey.LIST_TRANSACTIONS, version, **({"state_filters": [], "producer_id_filters": []} | filters))
+            answer = await client.ask(
+                ApiKey.LIST_TRANSACTIONS,
+                version,
+                **({"state_filters": [], "producer_id_filters": []} | filters),
+            )
             assert answer.error_code == ErrorCode.none
-            assert list(answer.unknown_state_filters) == [state for state in filters.get("state_filters", ()) if state == "Bogus"]
-            return [(one.transactional_id, one.producer_id, one.transaction_state) for one in answer.transaction_states]
+            assert list(answer.unknown_state_filters) == [
+                state for state in filters.get("state_filters", ()) if state == "Bogus"
+            ]
+            return [
+                (one.transactional_id, one.producer_id, one.transaction_state)
+                for one in answer.transaction_states
+            ]
 
         everything = [("a", producer.id, "Ongoing")]
         assert await listed() == everything
@@ -173,7 +244,13 @@ def test_list_transactions(version: int):
         if version >= 2:
             assert await listed(transactional_id_pattern="[ab]") == everything
             assert await listed(transactional_id_pattern="b.*") == []
-            answer = await client.ask(ApiKey.LIST_TRANSACTIONS, version, state_filters=[], producer_id_filters=[], transactional_id_pattern="[")
+            answer = await client.ask(
+                ApiKey.LIST_TRANSACTIONS,
+                version,
+                state_filters=[],
+                producer_id_filters=[],
+                transactional_id_pattern="[",
+            )
             assert answer.error_code == ErrorCode.invalid_regular_expression
 
     virtually(scenario)

@@ -38,8 +38,18 @@ class ManualClock(Clock):
 
 
 def settings_for(directory: str, **texts: str) -> Settings:
-    base = {"node.id": "1", "controller.quorum.voters": "1@127.0.0.1:2", "listeners": "PLAINTEXT://127.0.0.1:1,CONTROLLER://127.0.0.1:2"}
-    return load(overrides={**base, "log.dirs": directory, **{name.replace("_", "."): text for name, text in texts.items()}})
+    base = {
+        "node.id": "1",
+        "controller.quorum.voters": "1@127.0.0.1:2",
+        "listeners": "PLAINTEXT://127.0.0.1:1,CONTROLLER://127.0.0.1:2",
+    }
+    return load(
+        overrides={
+            **base,
+            "log.dirs": directory,
+            **{name.replace("_", "."): text for name, text in texts.items()},
+        }
+    )
 
 
 def config_of(**changes: Any) -> TopicConfig:
@@ -51,17 +61,44 @@ def run(work: Coroutine[Any, Any, Result]) -> Result:
 
 
 def batch(*values: bytes, timestamp_ms: int = T0, **arguments: Any) -> bytes:
-    return encode_batch([Record(0, timestamp_ms, None, value) for value in values or (b"value",)], **arguments)
+    return encode_batch(
+        [Record(0, timestamp_ms, None, value) for value in values or (b"value",)], **arguments
+    )
 
 
-def new_log(files: Files, directory: str = "/data/flights-3", *, clock: ManualClock | None = None, **config: Any) -> Log:
+def new_log(
+    files: Files,
+    directory: str = "/data/flights-3",
+    *,
+    clock: ManualClock | None = None,
+    **config: Any,
+) -> Log:
     where = PartitionDirectory(OpenFiles(files), directory)
-    return Log.create(where, topic_partition=NAME, topic_id=TOPIC_ID, config=config_of(**config), clock=clock or ManualClock())
+    return Log.create(
+        where,
+        topic_partition=NAME,
+        topic_id=TOPIC_ID,
+        config=config_of(**config),
+        clock=clock or ManualClock(),
+    )
 
 
-def open_log(files: Files, directory: str = "/data/flights-3", *, config: TopicConfig | None = None, **arguments: Any) -> Log:
+def open_log(
+    files: Files,
+    directory: str = "/data/flights-3",
+    *,
+    config: TopicConfig | None = None,
+    **arguments: Any,
+) -> Log:
     arguments.setdefault("clock", ManualClock())
-    return run(Log.open(PartitionDirectory(OpenFiles(files), directory), topic_partition=NAME, config=config or config_of(), **arguments))
+    return run(
+        Log.open(
+            PartitionDirectory(OpenFiles(files), directory),
+            topic_partition=NAME,
+            config=config or config_of(),
+            **arguments,
+        )
+    )
 
 
 async def read_whole(log: Log, *, size_bytes_max: int = 1 << 20) -> bytes:
@@ -69,9 +106,19 @@ async def read_whole(log: Log, *, size_bytes_max: int = 1 << 20) -> bytes:
     out = b""
     offset = log.log_start_offset
     while offset < log.log_end_offset:
-        data = log.read(offset, size_bytes_max=size_bytes_max, end_offset=log.log_end_offset, minimum_one_batch=True)
+        data = log.read(
+            offset,
+            size_bytes_max=size_bytes_max,
+            end_offset=log.log_end_offset,
+            minimum_one_batch=True,
+        )
         if data is None:
-            data = await log.read_cold(offset, size_bytes_max=size_bytes_max, end_offset=log.log_end_offset, minimum_one_batch=True)
+            data = await log.read_cold(
+                offset,
+                size_bytes_max=size_bytes_max,
+                end_offset=log.log_end_offset,
+                minimum_one_batch=True,
+            )
         assert len(data)
         out += data
         offset = last_end_offset(data)
@@ -86,9 +133,21 @@ def last_end_offset(data: Any) -> int:
     return [header.end_offset for _, header in iterate_headers(data)][-1]
 
 
-def append(log: Log, records: bytes, *, epoch: int = 0, now_ms: int = T0, origin: AppendOrigin = AppendOrigin.CLIENT, **arguments: Any) -> Appended:
-    return log.append_as_leader(records, leader_epoch=epoch, now_ms=now_ms, origin=origin, **arguments)
+def append(
+    log: Log,
+    records: bytes,
+    *,
+    epoch: int = 0,
+    now_ms: int = T0,
+    origin: AppendOrigin = AppendOrigin.CLIENT,
+    **arguments: Any,
+) -> Appended:
+    return log.append_as_leader(
+        records, leader_epoch=epoch, now_ms=now_ms, origin=origin, **arguments
+    )
 
 
 def idempotent(sequence: int, *, count: int = 1, epoch: int = 0, **arguments: object) -> bytes:
-    return batch(*[b"v"] * count, producer_id=5, producer_epoch=epoch, base_sequence=sequence, **arguments)
+    return batch(
+        *[b"v"] * count, producer_id=5, producer_epoch=epoch, base_sequence=sequence, **arguments
+    )

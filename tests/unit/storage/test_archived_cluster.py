@@ -32,16 +32,30 @@ def image_of(*records: r.MetadataRecord) -> MetadataImage:
 
 
 def topic(number: int, partition_count: int = 2) -> list[r.MetadataRecord]:
-    state = {"topic_id": UUID(int=number), "replicas": (1, 2), "isr": (1,), "leader": 1, "leader_epoch": number, "partition_epoch": 9}
+    state = {
+        "topic_id": UUID(int=number),
+        "replicas": (1, 2),
+        "isr": (1,),
+        "leader": 1,
+        "leader_epoch": number,
+        "partition_epoch": 9,
+    }
     return [
         r.TopicRecord(name=f"t{number}", topic_id=UUID(int=number)),
         *(r.PartitionRecord(partition_id=index, **state) for index in range(partition_count)),
-        r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=f"t{number}", name="retention.ms", value=str(number)),
+        r.ConfigRecord(
+            resource_type=r.RESOURCE_TOPIC,
+            resource_name=f"t{number}",
+            name="retention.ms",
+            value=str(number),
+        ),
     ]
 
 
 def encoded(image: MetadataImage, offset: int = 7) -> bytes:
-    return at_once(encode_state(Head(cluster_id="shop", stamp=Stamp(1, 1, offset), written_ms=5), image))
+    return at_once(
+        encode_state(Head(cluster_id="shop", stamp=Stamp(1, 1, offset), written_ms=5), image)
+    )
 
 
 def link(number: int) -> Link:
@@ -51,7 +65,10 @@ def link(number: int) -> Link:
 def test_every_wrong_bit_and_every_cut_of_an_envelope_is_noticed() -> None:
     sealed = seal(b"content", version=1)
     assert unseal("key", sealed, version=1) == b"content"
-    flipped = [(int.from_bytes(sealed, "big") ^ 1 << bit).to_bytes(len(sealed), "big") for bit in range(8 * len(sealed))]
+    flipped = [
+        (int.from_bytes(sealed, "big") ^ 1 << bit).to_bytes(len(sealed), "big")
+        for bit in range(8 * len(sealed))
+    ]
     for damaged in (*flipped, *(sealed[:end] for end in range(len(sealed)))):
         with pytest.raises(ObjectDamaged, match="key in the archive is damaged"):
             unseal("key", damaged, version=1)
@@ -60,7 +77,9 @@ def test_every_wrong_bit_and_every_cut_of_an_envelope_is_noticed() -> None:
 @pytest.mark.parametrize("name", ["../../x", "/x", "a\\b", "..", "", "a\nb", "__cluster_metadata"])
 def test_a_state_with_an_impossible_topic_is_damaged(name: str) -> None:
     with pytest.raises(ObjectDamaged, match="is not the name of a topic"):
-        at_once(decode_state("key", encoded(image_of(r.TopicRecord(name=name, topic_id=UUID(int=1))))))
+        at_once(
+            decode_state("key", encoded(image_of(r.TopicRecord(name=name, topic_id=UUID(int=1)))))
+        )
 
 
 def test_a_state_has_the_metadata_without_passwords_and_tokens() -> None:
@@ -68,27 +87,51 @@ def test_a_state_has_the_metadata_without_passwords_and_tokens() -> None:
         r.FeatureLevelRecord(name=r.METADATA_VERSION_FEATURE, feature_level=r.METADATA_VERSION),
         *topic(1, 3000),
         *topic(2),
-        r.ConfigRecord(resource_type=r.RESOURCE_BROKER, resource_name="", name="log.retention.ms", value="1"),
-        r.ConfigRecord(resource_type=r.RESOURCE_GROUP, resource_name="billing", name="share.auto.offset.reset", value="earliest"),
-        r.UserScramCredentialRecord(name="ann", mechanism=1, salt=b"s", stored_key=b"k", server_key=b"v", iterations=4096),
-        r.ClientQuotaRecord(entity=(r.QuotaEntity(entity_type="user", entity_name="ann"),), key="producer_byte_rate", value=1.0, remove=False),
+        r.ConfigRecord(
+            resource_type=r.RESOURCE_BROKER, resource_name="", name="log.retention.ms", value="1"
+        ),
+        r.ConfigRecord(
+            resource_type=r.RESOURCE_GROUP,
+            resource_name="billing",
+            name="share.auto.offset.reset",
+            value="earliest",
+        ),
+        r.UserScramCredentialRecord(
+            name="ann", mechanism=1, salt=b"s", stored_key=b"k", server_key=b"v", iterations=4096
+        ),
+        r.ClientQuotaRecord(
+            entity=(r.QuotaEntity(entity_type="user", entity_name="ann"),),
+            key="producer_byte_rate",
+            value=1.0,
+            remove=False,
+        ),
         r.ProducerIdsRecord(broker_id=1, broker_epoch=1, next_producer_id=3000),
     ]
     names = ("listener.name.outer.ssl.key.password", "plugin.secret")
-    secret = [r.ConfigRecord(resource_type=r.RESOURCE_BROKER, resource_name="", name=name, value="x") for name in names]
+    secret = [
+        r.ConfigRecord(resource_type=r.RESOURCE_BROKER, resource_name="", name=name, value="x")
+        for name in names
+    ]
     content = encoded(image_of(*public, *secret, link(1).first_record))
     state = at_once(decode_state("key", content))
     assert (state.image, state.head.left_out) == (image_of(*public), names)
-    assert at_once(decode_state("key", content, only=UUID(int=2).__eq__)).image == image_of(*topic(2))
+    assert at_once(decode_state("key", content, only=UUID(int=2).__eq__)).image == image_of(
+        *topic(2)
+    )
 
 
-def test_an_older_state_is_used_only_for_a_damaged_one_and_with_a_notice(bucket: MemoryStore) -> None:
+def test_an_older_state_is_used_only_for_a_damaged_one_and_with_a_notice(
+    bucket: MemoryStore,
+) -> None:
     store, notices = bucket.client(), []
     with pytest.raises(StoreError, match="there is no state"):
         run(read_state(store, notice=notices.append))
     older, newer = state_key(Stamp(1, 1, 9)), state_key(Stamp(2, 2, 3))
     bucket.objects = {older: encoded(image_of(*topic(1))), newer: encoded(image_of(*topic(2)))}
-    assert (list((run(read_state(store, notice=notices.append))).image.topics), notices) == (["t2"], [])
+    assert (list((run(read_state(store, notice=notices.append))).image.topics), notices) == (
+        ["t2"],
+        [],
+    )
     bucket.objects[newer] = seal(b"", version=2)
     with pytest.raises(NewerFormat, match="upgrade raftlog"):
         run(read_state(store, notice=notices.append))

@@ -1,4 +1,6 @@
-"""The copy of records that are set aside: whole and on disk before it counts, whenever the power fails."""
+"""The copy of records that are set aside: whole and on disk before it counts, whenever the power
+fails.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +8,19 @@ import random
 from pathlib import Path
 
 import pytest
-from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, batch, config_of, new_log, open_log, read_all, run, settings_for
+from storage_helpers import (
+    NAME,
+    T0,
+    TOPIC_ID,
+    ManualClock,
+    batch,
+    config_of,
+    new_log,
+    open_log,
+    read_all,
+    run,
+    settings_for,
+)
 
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
@@ -27,14 +41,20 @@ class PowerLoss(BaseException):
 def filled(files: MemoryFiles) -> Log:
     log = new_log(files, segment_bytes=200)
     for number in range(6):
-        log.append_as_leader(batch(b"%d" % number, b"x"), leader_epoch=0, now_ms=T0, origin=AppendOrigin.CLIENT)
+        log.append_as_leader(
+            batch(b"%d" % number, b"x"), leader_epoch=0, now_ms=T0, origin=AppendOrigin.CLIENT
+        )
     run(log.flush())
     files.sync_tree("/data")
     return log
 
 
 def offsets_in(files: MemoryFiles, path: str) -> list[int]:
-    return [record.offset for segment in set_aside_logs.segments_in(files, path) for record in decode_records(files.read(segment))]
+    return [
+        record.offset
+        for segment in set_aside_logs.segments_in(files, path)
+        for record in decode_records(files.read(segment))
+    ]
 
 
 def test_a_power_loss_at_any_step_leaves_one_whole_copy_after_the_next_attempt() -> None:
@@ -56,8 +76,13 @@ def test_a_power_loss_at_any_step_leaves_one_whole_copy_after_the_next_attempt()
         assert done is None or offsets_in(files, done) == list(range(2, 12))
         log = open_log(files)
         path, found = run(set_aside_logs.copy_tail(files, log, 3, reason="test", now_ms=T0))
-        assert set_aside_logs.find(files, "/data") == [path] and offsets_in(files, path) == list(range(2, 12))
-        assert set_aside_logs.read(files, path, now_ms=0) == found and (found.start_offset, found.end_offset) == (2, 12)
+        assert set_aside_logs.find(files, "/data") == [path] and offsets_in(files, path) == list(
+            range(2, 12)
+        )
+        assert set_aside_logs.read(files, path, now_ms=0) == found and (
+            found.start_offset,
+            found.end_offset,
+        ) == (2, 12)
         assert len(decode_records(read_all(log))) == 12
         if done is not None:
             assert steps > 5
@@ -69,19 +94,33 @@ def test_a_large_copy_has_several_segments(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(set_aside_logs, "SEGMENT_BYTES_MAX", 200)
     files = MemoryFiles()
     path, found = run(set_aside_logs.copy_tail(files, filled(files), 0, reason="test", now_ms=T0))
-    assert len(set_aside_logs.segments_in(files, path)) == 3 and offsets_in(files, path) == list(range(12))
+    assert len(set_aside_logs.segments_in(files, path)) == 3 and offsets_in(files, path) == list(
+        range(12)
+    )
     files.remove(f"{path}/{set_aside_logs.DESCRIPTION}")
     guessed = set_aside_logs.read(files, path, now_ms=T0)
-    assert (guessed.name, guessed.topic_id, guessed.size_bytes) == (found.name, found.topic_id, found.size_bytes)
+    assert (guessed.name, guessed.topic_id, guessed.size_bytes) == (
+        found.name,
+        found.topic_id,
+        found.size_bytes,
+    )
 
 
-@pytest.mark.parametrize("content", [b"", b'{"version": 1, "top', b"{}", b'{"topic": "\xff"}', b'{"x":' + b"[" * 100_000], ids=range(5))
+@pytest.mark.parametrize(
+    "content",
+    [b"", b'{"version": 1, "top', b"{}", b'{"topic": "\xff"}', b'{"x":' + b"[" * 100_000],
+    ids=range(5),
+)
 def test_a_damaged_description_does_not_hide_the_records(content: bytes) -> None:
     files = MemoryFiles()
     path, found = run(set_aside_logs.copy_tail(files, filled(files), 0, reason="test", now_ms=T0))
     files.replace(f"{path}/{set_aside_logs.DESCRIPTION}", content)
     guessed = set_aside_logs.read(files, path, now_ms=T0)
-    assert (guessed.name, guessed.size_bytes, guessed.reason) == (found.name, found.size_bytes, set_aside_logs.DAMAGED_REASON)
+    assert (guessed.name, guessed.size_bytes, guessed.reason) == (
+        found.name,
+        found.size_bytes,
+        set_aside_logs.DAMAGED_REASON,
+    )
 
 
 def test_an_earlier_copy_that_was_cut_off_is_written_again() -> None:
@@ -108,7 +147,10 @@ def test_a_failed_sync_leaves_nothing() -> None:
 
 def test_records_have_one_path_if_the_log_directory_ends_with_a_slash(tmp_path: Path) -> None:
     async def main() -> None:
-        manager = LogManager(Environment(ManualClock(), random.Random(1), OsFiles(), OsNetwork()), settings_for(f"{tmp_path}/"))
+        manager = LogManager(
+            Environment(ManualClock(), random.Random(1), OsFiles(), OsNetwork()),
+            settings_for(f"{tmp_path}/"),
+        )
         await manager.open("cluster", 1)
         directory, log = manager.directories[0], manager.create(NAME, TOPIC_ID, config_of())
         directory.keep_as(log, path := set_aside_logs.path_for(log, b""))

@@ -1,4 +1,7 @@
-"""Buckets that lack a part of the S3 API, or have objects of others. The server here answers as users report it of real ones."""
+"""Buckets that lack a part of the S3 API, or have objects of others.
+
+The server here answers as users report it of real ones.
+"""
 
 from __future__ import annotations
 
@@ -19,21 +22,36 @@ from raftlog.storage.stores.opening import open_url
 
 
 class Handler(BaseHTTPRequestHandler):
-    """A bucket without DeleteObjects. The server's `refuses` gets the method and the headers, and may return a status and a code."""
+    """A bucket without DeleteObjects.
+
+    The server's `refuses` gets the method and the headers, and may return a status and a code.
+    """
 
     server: Any
 
     def result(self) -> tuple[int, str]:
         objects, (path, _, query) = self.server.objects, self.path.partition("?")
-        key, content = re.sub("^(/bucket/|http://bucket[^/]*/)", "", unquote(path)), self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        key, content = (
+            re.sub("^(/bucket/|http://bucket[^/]*/)", "", unquote(path)),
+            self.rfile.read(int(self.headers.get("Content-Length", 0))),
+        )
         self.server.requests.append((self.command, str(self.headers).lower()))
         if refusal := self.server.refuses(*self.server.requests[-1]):
             return refusal
         if "list-type" in query:
             entry = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
-            return 200, f"<Result>{''.join(entry.format(name, len(objects[name])) for name in sorted(objects))}</Result>"
+            return (
+                200,
+                (
+                    f"<Result>{''.join(entry.format(name, len(objects[name])) for name in sorted(objects))}</Result>"
+                ),
+            )
         if self.command == "POST":
-            return (400, "NotImplemented") if query == "delete" else (200, "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>")
+            return (
+                (400, "NotImplemented")
+                if query == "delete"
+                else (200, "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>")
+            )
         if self.command == "PUT":
             if "If-None-Match" in self.headers and key in objects:
                 return 412, "PreconditionFailed"
@@ -47,9 +65,17 @@ class Handler(BaseHTTPRequestHandler):
     def answer(self) -> None:
         status, text = self.result()
         code, _, message = text.partition(": ")
-        body = (text if status == 200 else f"<Error><Code>{code}</Code><Message>{message}</Message></Error>").encode()
+        body = (
+            text
+            if status == 200
+            else f"<Error><Code>{code}</Code><Message>{message}</Message></Error>"
+        ).encode()
         self.send_response(status)
-        for name, value in {"Content-Length": len(body), "ETag": '"1"', "Last-Modified": self.date_time_string()}.items():
+        for name, value in {
+            "Content-Length": len(body),
+            "ETag": '"1"',
+            "Last-Modified": self.date_time_string(),
+        }.items():
             self.send_header(name, str(value))
         with contextlib.suppress(ConnectionError):
             self.end_headers()
@@ -78,7 +104,9 @@ def server() -> Iterator[Any]:
 @pytest.fixture
 def store(server: Any) -> ObjectStore:
     keys = {"archive.s3.access.key.id": "id", "archive.s3.secret.access.key": "secret"}
-    return open_url("s3://bucket/shop", keys | {"archive.s3.endpoint": f"http://127.0.0.1:{server.server_port}"})
+    return open_url(
+        "s3://bucket/shop", keys | {"archive.s3.endpoint": f"http://127.0.0.1:{server.server_port}"}
+    )
 
 
 def without_conditions(_method: str, headers: str) -> tuple[int, str] | None:
@@ -92,14 +120,18 @@ def listed(store: ObjectStore) -> list[str]:
     return asyncio.run(keys())
 
 
-def test_a_server_that_refuses_conditions_gets_plain_writes(server: Any, store: ObjectStore, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_server_that_refuses_conditions_gets_plain_writes(
+    server: Any, store: ObjectStore, caplog: pytest.LogCaptureFixture
+) -> None:
     server.refuses = without_conditions
     assert [asyncio.run(store.create("a", content)) for content in (b"1", b"2")] == [True, False]
     assert server.objects == {"shop/a": b"1"}
     assert caplog.text.count("does not obey If-None-Match") == 1
 
 
-def test_a_server_that_has_obeyed_conditions_gets_no_plain_write(server: Any, store: ObjectStore) -> None:
+def test_a_server_that_has_obeyed_conditions_gets_no_plain_write(
+    server: Any, store: ObjectStore
+) -> None:
     assert asyncio.run(store.create("a", b"1"))
     server.refuses = without_conditions
     with pytest.raises(StoreError, match="501 NotImplemented; it lacks a part of the S3 API"):
@@ -107,7 +139,9 @@ def test_a_server_that_has_obeyed_conditions_gets_no_plain_write(server: Any, st
     assert server.objects == {"shop/a": b"1"}
 
 
-def test_keys_are_deleted_one_by_one_if_the_server_needs_that(server: Any, store: ObjectStore) -> None:
+def test_keys_are_deleted_one_by_one_if_the_server_needs_that(
+    server: Any, store: ObjectStore
+) -> None:
     server.objects.update({f"shop/{number}": b"x" for number in range(13)})
     asyncio.run(store.delete(["missing", *map(str, range(12))]))
     server.refuses = lambda *_: (403, "AccessDenied")
@@ -117,8 +151,12 @@ def test_keys_are_deleted_one_by_one_if_the_server_needs_that(server: Any, store
     assert [method for method, _ in server.requests] == ["POST", *["DELETE"] * 14]
 
 
-@pytest.mark.parametrize("answer", [(400, "InvalidArgument"), (400, "InvalidRequest"), (405, "MethodNotAllowed")])
-def test_any_refusal_of_the_bulk_request_leads_to_single_deletions(server: Any, store: ObjectStore, answer: tuple[int, str]) -> None:
+@pytest.mark.parametrize(
+    "answer", [(400, "InvalidArgument"), (400, "InvalidRequest"), (405, "MethodNotAllowed")]
+)
+def test_any_refusal_of_the_bulk_request_leads_to_single_deletions(
+    server: Any, store: ObjectStore, answer: tuple[int, str]
+) -> None:
     server.objects["shop/a"] = b"x"
     server.refuses = lambda method, _: answer if method == "POST" else None
     asyncio.run(store.delete(["a"]))
@@ -126,11 +164,15 @@ def test_any_refusal_of_the_bulk_request_leads_to_single_deletions(server: Any, 
 
 
 @pytest.mark.parametrize("code", ["InvalidRequest", "MissingContentMD5"])
-def test_checksums_are_sent_once_the_server_needs_them(server: Any, store: ObjectStore, code: str) -> None:
+def test_checksums_are_sent_once_the_server_needs_them(
+    server: Any, store: ObjectStore, code: str
+) -> None:
     async def parts() -> AsyncIterator[bytes]:
         yield bytes(6 * 2**20)
 
-    server.refuses = lambda method, headers: (400, code) if method == "PUT" and "x-amz-checksum-sha256" not in headers else None
+    server.refuses = lambda method, headers: (
+        (400, code) if method == "PUT" and "x-amz-checksum-sha256" not in headers else None
+    )
     assert asyncio.run(store.create("a", b"1"))
     asyncio.run(store.put_parts("b", parts()))
     assert sum(bool(server.refuses(*request)) for request in server.requests) == 1
@@ -152,18 +194,27 @@ def test_a_key_that_stops_the_listing_is_named(server: Any, store: ObjectStore, 
 
 
 def test_folders_are_not_listed_but_empty_objects_are(server: Any, store: ObjectStore) -> None:
-    server.objects.update(dict.fromkeys(["shop/", "shop/a/", "shop/a/empty", "shop/b/", "shop/b/c/"], b""))
+    server.objects.update(
+        dict.fromkeys(["shop/", "shop/a/", "shop/a/empty", "shop/b/", "shop/b/c/"], b"")
+    )
     assert listed(store) == ["a/empty"]
 
 
 def test_an_object_in_cold_storage_is_explained(server: Any, store: ObjectStore) -> None:
     server.refuses = lambda *_: (403, "InvalidObjectState")
-    with pytest.raises(StoreError, match="403 InvalidObjectState; the object is in a cold storage class"):
+    with pytest.raises(
+        StoreError, match="403 InvalidObjectState; the object is in a cold storage class"
+    ):
         asyncio.run(store.get("a"))
 
 
-@pytest.mark.parametrize("answer", [(403, "QuotaExceeded"), (507, "XMinioStorageFull"), (400, "XMinioAdminBucketQuotaExceeded")])
-def test_a_full_bucket_is_no_outage(server: Any, store: ObjectStore, answer: tuple[int, str]) -> None:
+@pytest.mark.parametrize(
+    "answer",
+    [(403, "QuotaExceeded"), (507, "XMinioStorageFull"), (400, "XMinioAdminBucketQuotaExceeded")],
+)
+def test_a_full_bucket_is_no_outage(
+    server: Any, store: ObjectStore, answer: tuple[int, str]
+) -> None:
     server.refuses = lambda *_: answer
     with pytest.raises(StoreFull, match="s3://bucket/shop is full"):
         asyncio.run(store.put("a", b"1"))
@@ -178,27 +229,43 @@ def test_a_full_bucket_is_no_outage(server: Any, store: ObjectStore, answer: tup
         ((403, "AccessDenied: Transaction cap exceeded"), False),
     ],
 )
-def test_a_quota_may_be_named_only_in_the_message(server: Any, store: ObjectStore, answer: tuple[int, str], is_full: bool) -> None:
+def test_a_quota_may_be_named_only_in_the_message(
+    server: Any, store: ObjectStore, answer: tuple[int, str], is_full: bool
+) -> None:
     server.refuses = lambda *_: answer
     with pytest.raises(StoreError) as raised:
         asyncio.run(store.put("a", b"1"))
     assert isinstance(raised.value, StoreFull) is is_full
 
 
-def test_the_bucket_can_be_named_in_the_host(server: Any, store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_bucket_can_be_named_in_the_host(
+    server: Any, store: ObjectStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The server is also the proxy, so that no name is looked up."""
     host = f"bucket.localhost:{server.server_port}"
-    server.refuses = lambda _, headers: None if f"host: {host}" in headers else (403, "SecondLevelDomainForbidden")
+    server.refuses = lambda _, headers: (
+        None if f"host: {host}" in headers else (403, "SecondLevelDomainForbidden")
+    )
     with pytest.raises(StoreError, match=r"set archive\.s3\.bucket\.in\.host=true"):
         asyncio.run(store.put("a", b"1"))
     for name in ("no_proxy", "NO_PROXY"):
         monkeypatch.delenv(name, raising=False)
     for name in ("http_proxy", "HTTP_PROXY"):
         monkeypatch.setenv(name, f"http://127.0.0.1:{server.server_port}")
-    settings = {"archive.s3.access.key.id": "id", "archive.s3.secret.access.key": "secret", "archive.s3.bucket.in.host": "true"}
+    settings = {
+        "archive.s3.access.key.id": "id",
+        "archive.s3.secret.access.key": "secret",
+        "archive.s3.bucket.in.host": "true",
+    }
     with pytest.raises(ConfigError, match="not an IP address"):
-        open_url("s3://bucket/shop", settings | {"archive.s3.endpoint": f"http://127.0.0.1:{server.server_port}"})
-    store = open_url("s3://bucket/shop", settings | {"archive.s3.endpoint": f"http://localhost:{server.server_port}"})
+        open_url(
+            "s3://bucket/shop",
+            settings | {"archive.s3.endpoint": f"http://127.0.0.1:{server.server_port}"},
+        )
+    store = open_url(
+        "s3://bucket/shop",
+        settings | {"archive.s3.endpoint": f"http://localhost:{server.server_port}"},
+    )
     assert asyncio.run(store.create("a", b"1"))
     assert (server.objects, listed(store)) == ({"shop/a": b"1"}, ["a"])
     asyncio.run(store.delete(["a"]))

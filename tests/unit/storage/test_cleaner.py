@@ -39,17 +39,40 @@ class World:
         environment = Environment(self.clock, random.Random(5), OsFiles(), cast(Network, None))
         self.logs = LogManager(environment, self.settings)
         self.stable: dict[str, int | None] = {}
-        self.cleaner = LogCleaner(environment, self.settings, self.logs, stable_offset=self._stable_offset, is_everywhere=lambda _: True)
+        self.cleaner = LogCleaner(
+            environment,
+            self.settings,
+            self.logs,
+            stable_offset=self._stable_offset,
+            is_everywhere=lambda _: True,
+        )
 
     def _stable_offset(self, name: TopicPartition) -> int | None:
         return self.stable.get(name.topic, self.logs.logs[name].log_end_offset)
 
-    def fill(self, topic: str, *, count: int = 60, keys: int = 3, config: Any = COMPACT, origin: int = AppendOrigin.CLIENT, **fields: Any) -> Log:
+    def fill(
+        self,
+        topic: str,
+        *,
+        count: int = 60,
+        keys: int = 3,
+        config: Any = COMPACT,
+        origin: int = AppendOrigin.CLIENT,
+        **fields: Any,
+    ) -> Log:
         log = self.logs.create(TopicPartition(topic, 0), TOPIC_ID, config)
-        verification = log.producers.begin_verification(fields.get("producer_id", -1), epoch=0, sequence=0, transaction_version=0, now_ms=0)
+        verification = log.producers.begin_verification(
+            fields.get("producer_id", -1), epoch=0, sequence=0, transaction_version=0, now_ms=0
+        )
         for number in range(count):
             record = Record(0, T0 + number, f"{topic}{number % keys}".encode(), b"x" * 40)
-            log.append_as_leader(encode_batch([record], **fields), leader_epoch=1, now_ms=T0, origin=origin, verification=verification)
+            log.append_as_leader(
+                encode_batch([record], **fields),
+                leader_epoch=1,
+                now_ms=T0,
+                origin=origin,
+                verification=verification,
+            )
         return log
 
 
@@ -68,7 +91,9 @@ async def offsets(log: Log) -> list[int]:
     found: list[int] = []
     offset = log.log_start_offset
     while offset < log.log_end_offset:
-        data = await log.read_cold(offset, size_bytes_max=1 << 20, end_offset=log.log_end_offset, minimum_one_batch=True)
+        data = await log.read_cold(
+            offset, size_bytes_max=1 << 20, end_offset=log.log_end_offset, minimum_one_batch=True
+        )
         found += [record.offset for record in decode_records(data)]
         offset = last_end_offset(data)
     return found
@@ -86,7 +111,9 @@ def test_the_dirtiest_log_is_first_and_clean_offsets_are_remembered(tmp_path: Pa
             assert await world.cleaner.clean_dirtiest() and await world.cleaner.clean_dirtiest()
             assert not await world.cleaner.clean_dirtiest()
             assert len(await offsets(kept)) == 60
-            bases = {log.topic_partition: log.segments.active.base_offset for log in (first, second)}
+            bases = {
+                log.topic_partition: log.segments.active.base_offset for log in (first, second)
+            }
             assert dict(world.logs.cleaned_offsets) == bases
             text = (tmp_path / "cleaner-offset-checkpoint").read_text()
             assert parse_offsets(text) == bases
@@ -96,12 +123,23 @@ def test_the_dirtiest_log_is_first_and_clean_offsets_are_remembered(tmp_path: Pa
             world.fill("first", count=60)
             world.fill("second", count=200)
             assert await world.cleaner.clean_dirtiest()
-            assert world.logs.cleaned_offsets[second.topic_partition] == second.segments.active.base_offset
-            assert world.logs.cleaned_offsets[first.topic_partition] < first.segments.active.base_offset
+            assert (
+                world.logs.cleaned_offsets[second.topic_partition]
+                == second.segments.active.base_offset
+            )
+            assert (
+                world.logs.cleaned_offsets[first.topic_partition]
+                < first.segments.active.base_offset
+            )
         async with opened(tmp_path) as world:
-            assert world.logs.cleaned_offsets[second.topic_partition] == second.segments.active.base_offset
+            assert (
+                world.logs.cleaned_offsets[second.topic_partition]
+                == second.segments.active.base_offset
+            )
             world.logs.delete(second.topic_partition)
-            await until(lambda: "second" not in (tmp_path / "cleaner-offset-checkpoint").read_text())
+            await until(
+                lambda: "second" not in (tmp_path / "cleaner-offset-checkpoint").read_text()
+            )
 
     run(main())
 
@@ -115,7 +153,9 @@ def test_records_above_the_stable_offset_and_in_the_active_segment_stay(tmp_path
                 world.stable["t"] = stable
                 assert await world.cleaner.clean_dirtiest() is (cleaned is not None)
                 assert world.logs.cleaned_offsets.get(log.topic_partition) == cleaned
-            assert [offset for offset in await offsets(log) if offset >= bases[2]] == list(range(bases[2], 60))
+            assert [offset for offset in await offsets(log) if offset >= bases[2]] == list(
+                range(bases[2], 60)
+            )
 
     run(main())
 
@@ -169,7 +209,9 @@ def test_the_cleaner_runs_unless_it_is_disabled(tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_damaged_log_does_not_stop_the_cleaning_of_others(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_damaged_log_does_not_stop_the_cleaning_of_others(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with opened(tmp_path) as world:
             damaged, whole = world.fill("damaged", count=90), world.fill("whole")
@@ -181,12 +223,18 @@ def test_a_damaged_log_does_not_stop_the_cleaning_of_others(tmp_path: Path, capl
                 await world.cleaner.clean_dirtiest()
             assert damaged.damage.ranges
             assert not await world.cleaner.clean_dirtiest()
-            assert dict(world.logs.cleaned_offsets) == {whole.topic_partition: whole.segments.active.base_offset}
+            assert dict(world.logs.cleaned_offsets) == {
+                whole.topic_partition: whole.segments.active.base_offset
+            }
             assert damaged.log_end_offset == 90
             assert not world.logs.offline
 
     run(main())
-    messages = [record.getMessage() for record in caplog.records if "is closed to readers" in record.getMessage()]
+    messages = [
+        record.getMessage()
+        for record in caplog.records
+        if "is closed to readers" in record.getMessage()
+    ]
     assert len(messages) == 1 and "at byte 0" in messages[0]
 
 
@@ -212,7 +260,9 @@ def test_a_failing_disk_is_reported_but_a_deleted_log_is_not(tmp_path: Path) -> 
             gone = False
             assert not world.logs.offline
             assert not await world.cleaner.clean_dirtiest()
-            assert [directory.failure for directory in world.logs.offline] == ["can't sync directory"]
+            assert [directory.failure for directory in world.logs.offline] == [
+                "can't sync directory"
+            ]
 
     run(main())
 
@@ -239,14 +289,21 @@ def test_compressed_batches_stay_compressed(tmp_path: Path) -> None:
             log = world.logs.create(TopicPartition("t", 0), TOPIC_ID, config)
             rng = random.Random(2)
             for codec in list(Compression) * 5:  # Large enough to be handled in a thread.
-                records = [Record(0, T0, b"%d" % rng.randrange(500), rng.randbytes(500)) for _ in range(100)]
-                log.append_as_leader(encode_batch(records, compression=codec), leader_epoch=1, now_ms=T0)
+                records = [
+                    Record(0, T0, b"%d" % rng.randrange(500), rng.randbytes(500))
+                    for _ in range(100)
+                ]
+                log.append_as_leader(
+                    encode_batch(records, compression=codec), leader_epoch=1, now_ms=T0
+                )
             log.roll()
             assert await world.cleaner.clean_dirtiest()
             data = await log.read_cold(0, size_bytes_max=1 << 24, end_offset=log.log_end_offset)
             keys = [record.key for record in decode_records(data)]
             assert len(keys) == len(set(keys)) > 400
-            assert [header.compression for _, header in iterate_headers(data)][-5:] == list(Compression)
+            assert [header.compression for _, header in iterate_headers(data)][-5:] == list(
+                Compression
+            )
 
     run(main())
 
@@ -255,7 +312,8 @@ def test_a_round_that_only_purges_stays_below_the_stable_offset(tmp_path: Path) 
     async def main() -> None:
         async with opened(tmp_path) as world:
             log = world.fill("t", keys=1)
-            log.advance_log_start(1)  # This is inside the first segment, which also has records that are not stable.
+            # This is inside the first segment, which also has records that are not stable.
+            log.advance_log_start(1)
             world.stable["t"] = 3
             world.cleaner._postponed.add(log)
             assert await world.cleaner.clean_dirtiest()

@@ -7,12 +7,32 @@ import random
 from typing import Any
 
 import pytest
-from storage_helpers import T0, ManualClock, config_of, last_end_offset, new_log, open_log, read_all, run
+from storage_helpers import (
+    T0,
+    ManualClock,
+    config_of,
+    last_end_offset,
+    new_log,
+    open_log,
+    read_all,
+    run,
+)
 
 from raftlog.errors import RecordsDamaged, StorageError
-from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches, iterate_headers
+from raftlog.protocol.batches import (
+    Record,
+    decode_records,
+    encode_batch,
+    iterate_batches,
+    iterate_headers,
+)
 from raftlog.protocol.compression import Compression
-from raftlog.storage.compaction.compaction_round import Abandoned, CompactionRound, LogToClean, assess
+from raftlog.storage.compaction.compaction_round import (
+    Abandoned,
+    CompactionRound,
+    LogToClean,
+    assess,
+)
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
@@ -27,35 +47,87 @@ class NoPace:
 
 
 def keyed(*pairs: tuple[str, str | None], timestamp_ms: int = T0, **arguments: Any) -> bytes:
-    return encode_batch([Record(0, timestamp_ms, key.encode(), None if value is None else value.encode()) for key, value in pairs], **arguments)
+    return encode_batch(
+        [
+            Record(0, timestamp_ms, key.encode(), None if value is None else value.encode())
+            for key, value in pairs
+        ],
+        **arguments,
+    )
 
 
-def filled(files: MemoryFiles, *, count: int = 60, keys: int = 7, clock: ManualClock | None = None, **config: Any) -> Log:
-    """Return a log with small segments and `count` batches of one or two records. It has few keys and some tombstones."""
-    log = new_log(files, clock=clock, segment_bytes=SEGMENT_BYTES, cleanup_policy=("compact",), index_interval_bytes=0, **config)
+def filled(
+    files: MemoryFiles,
+    *,
+    count: int = 60,
+    keys: int = 7,
+    clock: ManualClock | None = None,
+    **config: Any,
+) -> Log:
+    """Return a log with small segments and `count` batches of one or two records.
+
+    It has few keys and some tombstones.
+    """
+    log = new_log(
+        files,
+        clock=clock,
+        segment_bytes=SEGMENT_BYTES,
+        cleanup_policy=("compact",),
+        index_interval_bytes=0,
+        **config,
+    )
     rng = random.Random(count)
     sequences = [0, 0]
     for number in range(count):
-        pairs = [(f"k{rng.randrange(keys)}", None if rng.random() < 0.2 else f"v{number}") for _ in range(rng.choice((1, 1, 2)))]
+        pairs = [
+            (f"k{rng.randrange(keys)}", None if rng.random() < 0.2 else f"v{number}")
+            for _ in range(rng.choice((1, 1, 2)))
+        ]
         producer = rng.randrange(3)
-        arguments: dict[str, Any] = {"compression": rng.choice(list(Compression)), "timestamp_ms": T0 + number * 10}
+        arguments: dict[str, Any] = {
+            "compression": rng.choice(list(Compression)),
+            "timestamp_ms": T0 + number * 10,
+        }
         if producer < 2:
-            arguments |= {"producer_id": producer, "producer_epoch": 0, "base_sequence": sequences[producer]}
+            arguments |= {
+                "producer_id": producer,
+                "producer_epoch": 0,
+                "base_sequence": sequences[producer],
+            }
             sequences[producer] += len(pairs)
         log.append_as_leader(keyed(*pairs, **arguments), leader_epoch=number // 20, now_ms=T0)
     return log
 
 
-def dirt_of(log: Log, *, cleaned_offset: int = 0, stable_offset: int | None = None, now_ms: int = T0) -> LogToClean:
+def dirt_of(
+    log: Log, *, cleaned_offset: int = 0, stable_offset: int | None = None, now_ms: int = T0
+) -> LogToClean:
     return run(
-        assess(log, cleaned_offset=cleaned_offset, stable_offset=log.log_end_offset if stable_offset is None else stable_offset, now_ms=now_ms)
+        assess(
+            log,
+            cleaned_offset=cleaned_offset,
+            stable_offset=log.log_end_offset if stable_offset is None else stable_offset,
+            now_ms=now_ms,
+        )
     )
 
 
 def cleaning_of(
-    log: Log, files: MemoryFiles, *, dirt: LogToClean | None = None, clock: ManualClock | None = None, map_bytes_max: int = 1 << 20
+    log: Log,
+    files: MemoryFiles,
+    *,
+    dirt: LogToClean | None = None,
+    clock: ManualClock | None = None,
+    map_bytes_max: int = 1 << 20,
 ) -> CompactionRound:
-    return CompactionRound(log, dirt or dirt_of(log), files=files, clock=clock or ManualClock(), throttle=NoPace(), map_bytes_max=map_bytes_max)
+    return CompactionRound(
+        log,
+        dirt or dirt_of(log),
+        files=files,
+        clock=clock or ManualClock(),
+        throttle=NoPace(),
+        map_bytes_max=map_bytes_max,
+    )
 
 
 def clean(log: Log, files: MemoryFiles, **arguments: Any) -> int:
@@ -84,20 +156,30 @@ def test_the_last_record_of_each_key_stays() -> None:
     log = filled(files)
     before, whole = records(log), table(log)
     dirt = dirt_of(log)
-    assert (dirt.first_dirty_offset, dirt.end_offset, dirt.clean_bytes) == (0, log.segments.active.base_offset, 0)
+    assert (dirt.first_dirty_offset, dirt.end_offset, dirt.clean_bytes) == (
+        0,
+        log.segments.active.base_offset,
+        0,
+    )
     assert dirt.ratio == 1.0 and dirt.dirty_bytes > 3 * SEGMENT_BYTES
     assert clean(log, files, dirt=dirt) == dirt.end_offset
     after = records(log)
     assert table(log) == whole
     assert set(after) < set(before)
     last = {record.key: record.offset for record in before if record.offset < dirt.end_offset}
-    assert [record for record in after if record.offset < dirt.end_offset] == [record for record in before if last.get(record.key) == record.offset]
-    assert [record for record in after if record.offset >= dirt.end_offset] == [record for record in before if record.offset >= dirt.end_offset]
+    assert [record for record in after if record.offset < dirt.end_offset] == [
+        record for record in before if last.get(record.key) == record.offset
+    ]
+    assert [record for record in after if record.offset >= dirt.end_offset] == [
+        record for record in before if record.offset >= dirt.end_offset
+    ]
     assert not [name for name in names(files) if name.endswith((".cleaned", ".swap", ".deleted"))]
     assert sum(name.endswith(".log") for name in names(files)) == len(log.segments)
-    assert {name.partition(".")[0] for name in names(files) if name[0] == "0" and not name.endswith(".snapshot")} == {
-        f"{base:020d}" for base in log.segments.bases
-    }
+    assert {
+        name.partition(".")[0]
+        for name in names(files)
+        if name[0] == "0" and not name.endswith(".snapshot")
+    } == {f"{base:020d}" for base in log.segments.bases}
     again = dirt_of(log, cleaned_offset=dirt.end_offset)
     assert (again.dirty_bytes, again.ratio) == (0, 0.0)
 
@@ -125,14 +207,22 @@ def test_every_offset_can_be_read_from() -> None:
             log = open_log(files, clean_shutdown=True, recovery_point=log.log_end_offset)
         for offset in range(log.log_end_offset):
             for cold in (False, True):
-                arguments: dict[str, Any] = {"size_bytes_max": 100, "end_offset": log.log_end_offset, "minimum_one_batch": True}
+                arguments: dict[str, Any] = {
+                    "size_bytes_max": 100,
+                    "end_offset": log.log_end_offset,
+                    "minimum_one_batch": True,
+                }
                 data = None if cold else log.read(offset, **arguments)
                 if data is None:
                     data = run(log.read_cold(offset, **arguments))
                 headers = [header for _, header in iterate_headers(data)]
                 assert headers and headers[0].end_offset > offset
-                following = [record.offset for record in decode_records(data) if record.offset >= offset]
-                assert following == [found for found in present if found >= offset][: len(following)]
+                following = [
+                    record.offset for record in decode_records(data) if record.offset >= offset
+                ]
+                assert (
+                    following == [found for found in present if found >= offset][: len(following)]
+                )
 
 
 def test_timestamps_epochs_and_producers_are_still_found() -> None:
@@ -146,9 +236,13 @@ def test_timestamps_epochs_and_producers_are_still_found() -> None:
     left = records(log)
     for time_ms in range(T0 - 10, T0 + 610, 7):
         found = run(offset_for_timestamp(log, time_ms))
-        assert (None if found is None else found.offset) == next((record.offset for record in left if record.timestamp_ms >= time_ms), None)
+        assert (None if found is None else found.offset) == next(
+            (record.offset for record in left if record.timestamp_ms >= time_ms), None
+        )
     largest = run(offset_of_max_timestamp(log))
-    assert largest is not None and largest.timestamp_ms == max(record.timestamp_ms for record in left)
+    assert largest is not None and largest.timestamp_ms == max(
+        record.timestamp_ms for record in left
+    )
     # Read everything again from the batches, without snapshots, epochs and indexes.
     run(log.flush())
     log.abandon()
@@ -158,7 +252,9 @@ def test_timestamps_epochs_and_producers_are_still_found() -> None:
     log = open_log(files, recovery_point=0)
     assert records(log) == left
     assert log.epochs.entries() == epochs
-    assert {producer: state.batches[-1].last_offset for producer, state in log.producers.all()} == producers
+    assert {
+        producer: state.batches[-1].last_offset for producer, state in log.producers.all()
+    } == producers
     assert {producer: log.producers.get(producer).last_sequence for producer in (0, 1)} == sequences  # type: ignore[union-attr]
 
 
@@ -168,9 +264,21 @@ def test_a_follower_copies_a_compacted_log() -> None:
     clean(log, files)
     follower = new_log(other, segment_bytes=SEGMENT_BYTES)
     while follower.log_end_offset < log.log_end_offset:
-        data = log.read(follower.log_end_offset, size_bytes_max=200, end_offset=log.log_end_offset, minimum_one_batch=True)
+        data = log.read(
+            follower.log_end_offset,
+            size_bytes_max=200,
+            end_offset=log.log_end_offset,
+            minimum_one_batch=True,
+        )
         if data is None:
-            data = run(log.read_cold(follower.log_end_offset, size_bytes_max=200, end_offset=log.log_end_offset, minimum_one_batch=True))
+            data = run(
+                log.read_cold(
+                    follower.log_end_offset,
+                    size_bytes_max=200,
+                    end_offset=log.log_end_offset,
+                    minimum_one_batch=True,
+                )
+            )
         assert len(data), f"stuck at {follower.log_end_offset}"
         follower.append_as_follower(data)
     assert records(follower) == records(log)
@@ -184,7 +292,9 @@ def test_a_follower_copies_a_compacted_log() -> None:
 
 @pytest.mark.parametrize("seed", seeds(12, short=1))
 def test_a_crash_at_any_operation_loses_nothing(seed: int) -> None:
-    """Crash or cut the power at each step of a round that replaces several segments, then restart and clean again."""
+    """Crash or cut the power at each step of a round that replaces several segments, then restart
+    and clean again.
+    """
     rng = random.Random(seed)
     struck = operations = 0
     while True:
@@ -217,7 +327,9 @@ def test_a_crash_at_any_operation_loses_nothing(seed: int) -> None:
         assert log.log_end_offset == end_offset
         left = records(log)
         assert [record for record in before if record in set(left)] == left
-        assert not [name for name in names(files) if name.endswith((".cleaned", ".swap", ".deleted"))]
+        assert not [
+            name for name in names(files) if name.endswith((".cleaned", ".swap", ".deleted"))
+        ]
         clean(log, files)
         assert table(log) == whole
         if completed and countdown > 0:
@@ -283,7 +395,15 @@ def test_a_truncation_ends_the_round() -> None:
 
         run(main(cleaning, log, files, cut))
         assert not [name for name in names(files) if name.endswith((".cleaned", ".swap"))], cut
-        assert log.log_end_offset == {"truncate": log.log_end_offset, "delete": end_offset, "restart": 1000, "roll": end_offset + 1}[cut]
+        assert (
+            log.log_end_offset
+            == {
+                "truncate": log.log_end_offset,
+                "delete": end_offset,
+                "restart": 1000,
+                "roll": end_offset + 1,
+            }[cut]
+        )
         if cut == "truncate":
             assert log.log_end_offset <= 5
 
@@ -302,7 +422,11 @@ def test_the_next_start_completes_an_interrupted_round() -> None:
             await asyncio.Event().wait()
 
         real, files.sync_directory_later = files.sync_directory_later, never  # type: ignore[method-assign]
-        work = asyncio.ensure_future(cleaning_of(log, files, dirt=await assess(log, cleaned_offset=0, stable_offset=10**6, now_ms=T0)).run())
+        work = asyncio.ensure_future(
+            cleaning_of(
+                log, files, dirt=await assess(log, cleaned_offset=0, stable_offset=10**6, now_ms=T0)
+            ).run()
+        )
         await swapped.wait()
         work.cancel()
         await asyncio.wait([work])
@@ -323,7 +447,11 @@ def test_swap_files_are_completed_or_removed() -> None:
     whole, before = table(log), names(files)
     run(log.close())
     base = log.segments.bases[2]
-    for name in (f"{base:020d}.log.swap", f"{log.segments.bases[1]:020d}.log.cleaned", f"{log.segments.bases[0]:020d}.index.swap"):
+    for name in (
+        f"{base:020d}.log.swap",
+        f"{log.segments.bases[1]:020d}.log.cleaned",
+        f"{log.segments.bases[0]:020d}.index.swap",
+    ):
         files.open(f"{DIRECTORY}/{name}", create=True)
     log = open_log(files, clean_shutdown=True, recovery_point=log.log_end_offset)
     assert table(log) == whole
@@ -346,14 +474,24 @@ def test_which_segments_a_round_takes() -> None:
     files, clock = MemoryFiles(), ManualClock()
     log = filled(files, clock=clock)
     bases = log.segments.bases.copy()
-    assert dirt_of(log, stable_offset=bases[3] + 1).end_offset == bases[3]  # The segment that holds it is not stable yet.
+    # The segment that holds it is not stable yet.
+    assert dirt_of(log, stable_offset=bases[3] + 1).end_offset == bases[3]
     assert dirt_of(log, cleaned_offset=bases[2]).first_dirty_offset == bases[2]
-    assert dirt_of(log, cleaned_offset=10**6).first_dirty_offset == 0  # Of a log that was there before.
+    # Of a log that was there before.
+    assert dirt_of(log, cleaned_offset=10**6).first_dirty_offset == 0
 
     newest = [segment.newest()[0] for segment in log.segments._segments]
-    log.reconfigure(config_of(cleanup_policy=("compact",), min_compaction_lag_ms=1000, segment_bytes=SEGMENT_BYTES))
+    log.reconfigure(
+        config_of(
+            cleanup_policy=("compact",), min_compaction_lag_ms=1000, segment_bytes=SEGMENT_BYTES
+        )
+    )
     assert dirt_of(log, now_ms=newest[2] + 1000).end_offset == bases[3]
-    log.reconfigure(config_of(cleanup_policy=("compact",), max_compaction_lag_ms=1000, segment_bytes=SEGMENT_BYTES))
+    log.reconfigure(
+        config_of(
+            cleanup_policy=("compact",), max_compaction_lag_ms=1000, segment_bytes=SEGMENT_BYTES
+        )
+    )
     assert dirt_of(log, now_ms=T0 + 1000).is_overdue is False
     assert dirt_of(log, now_ms=T0 + 1001).is_overdue is True
     assert dirt_of(log, cleaned_offset=bases[1], now_ms=T0 + 1001).is_overdue is False
@@ -375,10 +513,15 @@ def test_compact_and_delete_together() -> None:
     files = MemoryFiles()
     log = filled(files)
     clean(log, files)
-    assert log.delete_old_segments(T0 + 10**12, log.log_end_offset) == 0  # With "compact" alone nothing is deleted by age.
+    # With "compact" alone nothing is deleted by age.
+    assert log.delete_old_segments(T0 + 10**12, log.log_end_offset) == 0
     log.advance_log_start(log.segments.bases[1])
     assert log.delete_old_segments(T0, log.log_end_offset) == 1
-    log.reconfigure(config_of(cleanup_policy=("compact", "delete"), retention_ms=1000, segment_bytes=SEGMENT_BYTES))
+    log.reconfigure(
+        config_of(
+            cleanup_policy=("compact", "delete"), retention_ms=1000, segment_bytes=SEGMENT_BYTES
+        )
+    )
     assert log.delete_old_segments(T0 + 10**12, log.log_end_offset) > 0
     assert log.log_start_offset == log.log_end_offset
 
@@ -398,14 +541,23 @@ def test_small_segments_are_merged() -> None:
 def test_the_round_that_empties_segments_merges_them() -> None:
     for index_bytes, merges in ((1 << 20, True), (24, False)):
         files = MemoryFiles()
-        log = new_log(files, segment_bytes=SEGMENT_BYTES, cleanup_policy=("compact",), segment_index_bytes=index_bytes, index_interval_bytes=0)
+        log = new_log(
+            files,
+            segment_bytes=SEGMENT_BYTES,
+            cleanup_policy=("compact",),
+            segment_index_bytes=index_bytes,
+            index_interval_bytes=0,
+        )
         for number in range(400):
             log.append_as_leader(keyed(("k", f"v{number}")), leader_epoch=0, now_ms=T0)
         assert len(log.segments) > 40
         last = records(log)[-1]
         clean(log, files)
         assert (len(log.segments) < 10) is merges
-        assert all(len(segment.time_index) * 12 <= index_bytes and segment.size_bytes <= SEGMENT_BYTES for segment in log.segments._segments)
+        assert all(
+            len(segment.time_index) * 12 <= index_bytes and segment.size_bytes <= SEGMENT_BYTES
+            for segment in log.segments._segments
+        )
         assert (records(log)[-1], last_end_offset(read_all(log))) == (last, log.log_end_offset)
 
 
@@ -413,5 +565,7 @@ def test_max_compaction_lag_rolls_segments() -> None:
     files = MemoryFiles()
     log = new_log(files, cleanup_policy=("compact",), max_compaction_lag_ms=100)
     for step in (0, 50, 100, 101):
-        log.append_as_leader(keyed(("k", "v"), timestamp_ms=T0 + step), leader_epoch=0, now_ms=T0 + step)
+        log.append_as_leader(
+            keyed(("k", "v"), timestamp_ms=T0 + step), leader_epoch=0, now_ms=T0 + step
+        )
     assert log.segments.bases == [0, 3]

@@ -8,9 +8,22 @@ import random
 import pytest
 from storage_helpers import T0, batch, new_log, read_all, run
 
-from raftlog.protocol.batches import Record, decode_batch, decode_records, encode_batch, iterate_batches, iterate_headers, parse_header
+from raftlog.protocol.batches import (
+    Record,
+    decode_batch,
+    decode_records,
+    encode_batch,
+    iterate_batches,
+    iterate_headers,
+    parse_header,
+)
 from raftlog.protocol.compression import Compression
-from raftlog.protocol.partial_batches import content_of, place_records, with_records, without_records
+from raftlog.protocol.partial_batches import (
+    content_of,
+    place_records,
+    with_records,
+    without_records,
+)
 from raftlog.slices import at_once
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads import consumer_reads
@@ -23,20 +36,38 @@ def compacted(rng: random.Random, *, count: int) -> Log:
     """Return a log as compaction leaves it: most batches have lost some or all of their records."""
     log = new_log(MemoryFiles(), segment_bytes=600)
     for number in range(count):
-        values = [Record(0, T0, None, b"%d" % number * rng.choice((1, 30))) for _ in range(rng.randint(1, 6))]
-        whole = encode_batch(values, base_offset=log.log_end_offset, leader_epoch=number // 10, compression=rng.choice(list(Compression)))
+        values = [
+            Record(0, T0, None, b"%d" % number * rng.choice((1, 30)))
+            for _ in range(rng.randint(1, 6))
+        ]
+        whole = encode_batch(
+            values,
+            base_offset=log.log_end_offset,
+            leader_epoch=number // 10,
+            compression=rng.choice(list(Compression)),
+        )
         header = parse_header(whole)
         content = content_of(header, whole, size_bytes_max=1 << 20)
         kept = [record for record in place_records(header, content) if rng.random() < 0.2]
-        log.append_as_follower(with_records(header, content, kept) if kept else without_records(header))
+        log.append_as_follower(
+            with_records(header, content, kept) if kept else without_records(header)
+        )
     return log
 
 
 async def fetch(log: Log, offset: int, end_offset: int, *, size_bytes_max: int) -> bytes:
     """Fetch as a broker does."""
-    data = log.read(offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=True)
+    data = log.read(
+        offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=True
+    )
     if data is None or not len(data) or not has_record(data, offset):
-        data = await read_records(log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=True)
+        data = await read_records(
+            log,
+            offset,
+            size_bytes_max=size_bytes_max,
+            end_offset=end_offset,
+            minimum_one_batch=True,
+        )
     return bytes(data)
 
 
@@ -53,7 +84,11 @@ def test_every_read_below_the_end_has_a_record(seed: int) -> None:
         found: list[int] = []
         while offset < end_offset:
             data = await fetch(log, offset, end_offset, size_bytes_max=size_bytes_max)
-            read = [(record.offset, header.is_control) for header, batch in iterate_batches(data) for record in decode_batch(batch)]
+            read = [
+                (record.offset, header.is_control)
+                for header, batch in iterate_batches(data)
+                for record in decode_batch(batch)
+            ]
             read = [item for item in read if item[0] >= offset]
             assert read, f"no record at {offset}"
             found += [at for at, is_control in read if not is_control]
@@ -62,7 +97,11 @@ def test_every_read_below_the_end_has_a_record(seed: int) -> None:
 
     for _ in range(30):
         end_offset = rng.choice(ends)
-        run(read_by_records(rng.randrange(end_offset), end_offset, rng.choice((1, 100, 500, 1 << 20))))
+        run(
+            read_by_records(
+                rng.randrange(end_offset), end_offset, rng.choice((1, 100, 500, 1 << 20))
+            )
+        )
 
 
 def test_a_read_within_a_batch_does_not_skip_its_rest() -> None:
@@ -71,7 +110,9 @@ def test_a_read_within_a_batch_does_not_skip_its_rest() -> None:
     log.append_as_follower(without_records(parse_header(batch(b"a"))))
     log.append_as_follower(batch(b"b", b"c", b"d", base_offset=1))
     data = run(fetch(log, 0, 3, size_bytes_max=100))
-    assert [(header.last_offset, header.is_control) for _, header in iterate_headers(data)] == [(0, True)]
+    assert [(header.last_offset, header.is_control) for _, header in iterate_headers(data)] == [
+        (0, True)
+    ]
     assert run(fetch(log, 1, 3, size_bytes_max=100)) == b""
 
 
@@ -81,7 +122,9 @@ def test_a_consumer_reaches_a_high_watermark_in_a_gap(offset: int) -> None:
     log.append_as_follower(without_records(parse_header(batch(b"a"))))
     log.append_as_follower(batch(b"b", base_offset=9), verified_offset=10)
     data = run(fetch(log, offset, 5, size_bytes_max=100))
-    assert [(header.last_offset, header.is_control) for _, header in iterate_headers(data)] == [(4, True)]
+    assert [(header.last_offset, header.is_control) for _, header in iterate_headers(data)] == [
+        (4, True)
+    ]
 
 
 def test_other_tasks_run_while_many_batches_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:

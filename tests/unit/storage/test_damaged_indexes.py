@@ -26,7 +26,9 @@ Damage = Callable[[bytes], bytes]
 
 
 def entries(change: Callable[[int, int], tuple[int, int]], form: str = ">II") -> Damage:
-    return lambda content: b"".join(struct.pack(form, *change(*entry)) for entry in struct.iter_unpack(form, content))
+    return lambda content: b"".join(
+        struct.pack(form, *change(*entry)) for entry in struct.iter_unpack(form, content)
+    )
 
 
 ANY: dict[str, Damage] = {
@@ -42,7 +44,9 @@ OFFSETS = ANY | {
     "one bit": entries(lambda offset, position: (offset, position ^ 16 * (offset == 20))),
     "beyond the end": entries(lambda offset, position: (offset, position + 2**30 * (offset >= 20))),
     "stretched": entries(lambda offset, position: (offset, position * 3)),
-    "Kafka's follower": lambda _: b"".join(struct.pack(">II", first + 9, first * SIZE) for first in (10, 20, 30)),
+    "Kafka's follower": lambda _: b"".join(
+        struct.pack(">II", first + 9, first * SIZE) for first in (10, 20, 30)
+    ),
 }
 TIMES = ANY | {
     "earlier times": entries(lambda time_ms, offset: (time_ms - 15, offset), ">qi"),
@@ -65,7 +69,9 @@ def damaged(suffix: str, damage: Damage, *, is_rolled: bool = True) -> Log:
 
 @pytest.mark.parametrize("is_rolled", [True, False])
 @pytest.mark.parametrize("name", OFFSETS)
-def test_reads_find_their_batches(name: str, is_rolled: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_reads_find_their_batches(
+    name: str, is_rolled: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     monkeypatch.setattr(zero_copy, "ZERO_COPY_BYTES_MIN", 1)
     log = damaged(".index", OFFSETS[name], is_rolled=is_rolled)
     assert log.log_end_offset == COUNT + is_rolled
@@ -73,9 +79,13 @@ def test_reads_find_their_batches(name: str, is_rolled: bool, monkeypatch: pytes
     async def main() -> None:
         for offset in reversed(range(35)):
             data = await log.read_cold(offset, size_bytes_max=4 * SIZE + 20, end_offset=35)
-            assert [header.base_offset for _, header in iterate_headers(data)] == list(range(offset, min(offset + 4, 35)))
+            assert [header.base_offset for _, header in iterate_headers(data)] == list(
+                range(offset, min(offset + 4, 35))
+            )
             assert len(data) % SIZE == 0
-            assert zero_copy.read_range(log, offset, size_bytes_max=4 * SIZE + 20, end_offset=35, high_watermark=35) in (data, b"")
+            assert zero_copy.read_range(
+                log, offset, size_bytes_max=4 * SIZE + 20, end_offset=35, high_watermark=35
+            ) in (data, b"")
 
     run(main())
     if is_rolled:
@@ -94,9 +104,17 @@ def test_a_truncation_keeps_the_batches_before_it(name: str) -> None:
 def test_no_aborted_transaction_of_a_read_is_left_out(name: str) -> None:
     log = damaged(".index", OFFSETS[name])
     if name == "Kafka's follower":
-        log = damaged(".index", lambda _: b"".join(struct.pack(">II", last, first * SIZE) for first, last in ((1, 19), (20, 20), (21, 39))))
+        log = damaged(
+            ".index",
+            lambda _: b"".join(
+                struct.pack(">II", last, first * SIZE)
+                for first, last in ((1, 19), (20, 20), (21, 39))
+            ),
+        )
     for offset in range(COUNT):
-        log.segments.holding(0).aborted.append(AbortedTransaction(offset, offset, offset, offset + 1))
+        log.segments.holding(0).aborted.append(
+            AbortedTransaction(offset, offset, offset, offset + 1)
+        )
     for offset in range(30):
         data = run(log.read_cold(offset, size_bytes_max=10 * SIZE, end_offset=COUNT))
         assert {first for _, first in log.aborted_in(data)} >= set(range(offset, offset + 10))
@@ -110,7 +128,8 @@ def test_retention_deletes_no_young_records(name: str, is_rolled: bool, is_prepa
     for now_ms, count in ((T0 + 1000 + COUNT - 1, 0), (T0 + 1000 + COUNT, 1)):
         if is_prepared:
             run(log.segments.check_expired(now_ms))
-        assert log.delete_old_segments(now_ms, COUNT) == count or (name == "empty" and count)  # Then the time of the file counts.
+        # Then the time of the file counts.
+        assert log.delete_old_segments(now_ms, COUNT) == count or (name == "empty" and count)
 
 
 @pytest.mark.parametrize("name", ["zeros", "cut", "earlier times"])
@@ -127,7 +146,9 @@ def test_a_segment_whose_age_is_not_proven_expires_by_its_last_write(name, offse
 
 @pytest.mark.parametrize("is_rolled", [True, False])
 @pytest.mark.parametrize("name", TIMES)
-def test_a_search_by_time_skips_no_records(name: str, is_rolled: bool, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_search_by_time_skips_no_records(
+    name: str, is_rolled: bool, caplog: pytest.LogCaptureFixture
+) -> None:
     log = damaged(".timeindex", TIMES[name], is_rolled=is_rolled)
     for offset in range(COUNT):
         assert run(offset_for_timestamp(log, T0 + offset)) == (T0 + offset, offset, 0)
@@ -155,10 +176,15 @@ def test_a_long_search_is_left_to_a_cold_read() -> None:
     log.segments.holding(0).forget_indexes()  # It also forgets where its last batches are.
     run(log.segments.load_indexes(log.segments.holding(0)))
     assert log.read(90, size_bytes_max=len(one), end_offset=100) is None
-    assert run(log.read_cold(90, size_bytes_max=len(one), end_offset=100)) == files.read(f"{FIRST}.log")[90 * len(one) : 91 * len(one)]
+    assert (
+        run(log.read_cold(90, size_bytes_max=len(one), end_offset=100))
+        == files.read(f"{FIRST}.log")[90 * len(one) : 91 * len(one)]
+    )
 
 
-def test_entries_that_name_an_offset_inside_their_batch_are_no_damage(caplog: pytest.LogCaptureFixture) -> None:
+def test_entries_that_name_an_offset_inside_their_batch_are_no_damage(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     """Kafka's cleaner writes such entries."""
     files, config = MemoryFiles(), {"index_interval_bytes": 0}
     log = new_log(files, **config)
@@ -166,7 +192,10 @@ def test_entries_that_name_an_offset_inside_their_batch_are_no_damage(caplog: py
         append(log, batch(b"a", b"b", b"c"))
     log.roll()
     run(log.close())
-    files.replace(FIRST + ".index", entries(lambda offset, position: (offset - 1, position))(files.read(FIRST + ".index")))
+    files.replace(
+        FIRST + ".index",
+        entries(lambda offset, position: (offset - 1, position))(files.read(FIRST + ".index")),
+    )
     log = open_log(files, config=config_of(**config), clean_shutdown=True)
     for offset in reversed(range(30)):
         data = run(log.read_cold(offset, size_bytes_max=1000, end_offset=30))
@@ -174,7 +203,9 @@ def test_entries_that_name_an_offset_inside_their_batch_are_no_damage(caplog: py
     assert not caplog.records
 
 
-def test_retention_reads_no_segment_that_was_not_checked_before(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retention_reads_no_segment_that_was_not_checked_before(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     files = MemoryFiles()
     log = new_log(files, retention_ms=1000)
     for timestamp_ms in (T0, T0 - 5000, T0 - 5000):
@@ -184,7 +215,9 @@ def test_retention_reads_no_segment_that_was_not_checked_before(monkeypatch: pyt
     log = open_log(files, config=config_of(retention_ms=1000), clean_shutdown=True)
     log.advance_log_start(1)
     for module in (segment, segment_checks):
-        monkeypatch.setattr(module, "run_blocking", lambda *_: pytest.fail("a segment was read on the event loop"))
+        monkeypatch.setattr(
+            module, "run_blocking", lambda *_: pytest.fail("a segment was read on the event loop")
+        )
     for count in (1, 2):
         run(log.segments.check_expired(T0))
         assert log.delete_old_segments(T0, 3) == count

@@ -5,7 +5,16 @@ from __future__ import annotations
 from itertools import product
 
 import pytest
-from storage_helpers import TOPIC_ID, ManualClock, append, config_of, idempotent, new_log, open_log, run
+from storage_helpers import (
+    TOPIC_ID,
+    ManualClock,
+    append,
+    config_of,
+    idempotent,
+    new_log,
+    open_log,
+    run,
+)
 
 from raftlog.errors import RecordsDamaged
 from raftlog.ids import NO_LEADER_EPOCH
@@ -93,7 +102,9 @@ def test_two_batches_overrule_an_outdated_checkpoint() -> None:
 
 
 @pytest.mark.parametrize(("offset", "false_start", "true_epoch"), [(2, 2, 2), (3, 4, 3)])
-def test_an_epoch_that_was_not_flushed_can_be_corrected(offset: int, false_start: int, true_epoch: int) -> None:
+def test_an_epoch_that_was_not_flushed_can_be_corrected(
+    offset: int, false_start: int, true_epoch: int
+) -> None:
     files = MemoryFiles()
     written(files, flushed_count=1).abandon()
     flip_epoch(files, offset)
@@ -128,7 +139,9 @@ def test_a_log_does_not_keep_a_first_epoch_that_the_next_batch_contradicts() -> 
 
 
 @pytest.mark.parametrize("is_index_missing", [False, True])
-def test_a_start_that_reads_producers_from_a_cut_segment_asks_for_a_replay(is_index_missing: bool) -> None:
+def test_a_start_that_reads_producers_from_a_cut_segment_asks_for_a_replay(
+    is_index_missing: bool,
+) -> None:
     files = MemoryFiles()
     run(written(files).close())
     cut_after(files, 2)
@@ -141,7 +154,9 @@ def test_a_start_that_reads_producers_from_a_cut_segment_asks_for_a_replay(is_in
 
 
 @pytest.mark.parametrize(("next_segment", "end_offset"), [("empty", 5), ("missing", 4)])
-def test_a_false_offset_does_not_become_the_end_of_the_log(next_segment: str, end_offset: int) -> None:
+def test_a_false_offset_does_not_become_the_end_of_the_log(
+    next_segment: str, end_offset: int
+) -> None:
     files = MemoryFiles()
     written(files).abandon()
     flip(files, 4 * SIZE + OFFSET_END - 1, bit=7)
@@ -254,11 +269,15 @@ def test_neither_of_two_overlapping_batches_among_gaps_is_believed(bases, pieces
     records = idempotent(0, count=3)
     content = b"".join(base.to_bytes(OFFSET_END, "big") + records[OFFSET_END:] for base in bases)
     files.replace(f"{FIRST}.log", content)
-    expected = ExpectedSegment(base_offset=0, end_offset=33, size_bytes=len(content), epochs=log.epochs)
+    expected = ExpectedSegment(
+        base_offset=0, end_offset=33, size_bytes=len(content), epochs=log.epochs
+    )
 
     async def salvaged():
         found = salvage(SegmentReader.open(files, f"{FIRST}.log"), expected, ends_early=False)
-        return [each if isinstance(each, range) else each.header.base_offset async for each in found]
+        return [
+            each if isinstance(each, range) else each.header.base_offset async for each in found
+        ]
 
     assert run(salvaged()) == pieces
 

@@ -1,4 +1,5 @@
-"""A log directory compared with a simple model, through several lives that end with a kill, a power loss or a clean stop.
+"""A log directory compared with a simple model, through several lives that end with a kill, a power
+loss or a clean stop.
 
 Unlike in test_log_model.py, the next start only knows what is on disk, the checkpoints included.
 """
@@ -11,7 +12,17 @@ import random
 from typing import cast
 
 import pytest
-from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, batch, config_of, read_whole, run, settings_for
+from storage_helpers import (
+    NAME,
+    T0,
+    TOPIC_ID,
+    ManualClock,
+    batch,
+    config_of,
+    read_whole,
+    run,
+    settings_for,
+)
 
 from raftlog.environment import Environment, Network
 from raftlog.errors import StorageError
@@ -79,8 +90,20 @@ class DirectoryModel:
         log = manager.create(NAME, TOPIC_ID, CONFIG)
         await self.check(log)
         for _ in range(self.rng.randrange(40)):
-            await self.rng.choice((self.append, self.append, self.append, self.cut, self.flush, self.delete, self.wait))(log, manager)
-        end = self.rng.choice(("kill", "power loss", "stop", "stop, then power loss", "power loss during a stop"))
+            await self.rng.choice(
+                (
+                    self.append,
+                    self.append,
+                    self.append,
+                    self.cut,
+                    self.flush,
+                    self.delete,
+                    self.wait,
+                )
+            )(log, manager)
+        end = self.rng.choice(
+            ("kill", "power loss", "stop", "stop, then power loss", "power loss during a stop")
+        )
         if end == "power loss during a stop":
             self.files.fail_after(self.rng.randrange(30))
         if "stop" in end:
@@ -98,7 +121,9 @@ class DirectoryModel:
         for _ in range(self.rng.randrange(1, 10)):
             self.count += 1
             value = b"%d" % self.count
-            log.append_as_follower(batch(value, base_offset=len(self.records), leader_epoch=self.epoch))
+            log.append_as_follower(
+                batch(value, base_offset=len(self.records), leader_epoch=self.epoch)
+            )
             self.records.append((self.epoch, value))
 
     async def cut(self, log: Log, manager: LogManager) -> None:
@@ -130,7 +155,9 @@ class DirectoryModel:
         assert self.deleted_end <= start
         assert self.kept_end <= end <= len(self.records)
         batches = list(iterate_batches(await read_whole(log)))
-        assert [(header.leader_epoch, decode_batch(data)[0].value) for header, data in batches] == self.records[start:end]
+        assert [
+            (header.leader_epoch, decode_batch(data)[0].value) for header, data in batches
+        ] == self.records[start:end]
         epochs: dict[LeaderEpoch, Offset] = {}
         for header, _ in batches:
             epochs.setdefault(header.leader_epoch, header.base_offset)
@@ -140,7 +167,8 @@ class DirectoryModel:
 
 @pytest.mark.parametrize("seed", seeds(400, short=10))
 def test_a_log_directory_through_several_lives(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_systems, "LOGS_SYNCED_EACH_MAX", seed % 2)  # Half of them close the log as if there were thousands.
+    # Half of them close the log as if there were thousands.
+    monkeypatch.setattr(file_systems, "LOGS_SYNCED_EACH_MAX", seed % 2)
     model = DirectoryModel(seed)
     for _ in range(LIVES):
         run(model.live())

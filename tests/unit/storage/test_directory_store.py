@@ -1,4 +1,7 @@
-"""What only a store in a directory has to cope with. tests/conformance/archive/test_stores.py tests the contract of all stores."""
+"""What only a store in a directory has to cope with.
+
+tests/conformance/archive/test_stores.py tests the contract of all stores.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,9 @@ def names(root: Path) -> list[str]:
 
 
 def test_only_the_owner_can_read_and_empty_folders_go(tmp_path: Path) -> None:
-    using(tmp_path, lambda store: asyncio.gather(store.put("a/b/c", b"x"), store.create("a/d", b"x")))
+    using(
+        tmp_path, lambda store: asyncio.gather(store.put("a/b/c", b"x"), store.create("a/d", b"x"))
+    )
     modes = {name: (tmp_path / name).stat().st_mode & 0o777 for name in names(tmp_path)}
     assert modes == {DRAFTS: 0o700, "a": 0o700, "a/b": 0o700, "a/b/c": 0o600, "a/d": 0o600}
     using(tmp_path, lambda store: store.delete(["a/b/c"]))
@@ -96,7 +101,10 @@ def test_the_files_of_the_drive_are_not_objects(tmp_path: Path) -> None:
 
 
 def test_a_full_drive_is_named_and_leaves_no_object(tmp_path: Path) -> None:
-    with mock.patch.object(drafts, "sync_file", side_effect=OSError(errno.ENOSPC, "No space")), pytest.raises(StoreFull, match=r"is full: No space$"):
+    with (
+        mock.patch.object(drafts, "sync_file", side_effect=OSError(errno.ENOSPC, "No space")),
+        pytest.raises(StoreFull, match=r"is full: No space$"),
+    ):
         using(tmp_path, lambda store: store.put("a", b"x"))
     eventually(lambda: names(tmp_path) == [DRAFTS])
 
@@ -128,5 +136,10 @@ asyncio.run(main())
 
 
 def test_a_drive_that_hangs_does_not_keep_the_process(tmp_path: Path) -> None:
-    done = subprocess.run([sys.executable, "-c", HANGING, str(tmp_path)], capture_output=True, timeout=WAIT_S, check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", HANGING, str(tmp_path)],
+        capture_output=True,
+        timeout=WAIT_S,
+        check=False,
+    )
     assert (done.returncode, done.stderr) == (0, b"")

@@ -47,13 +47,17 @@ def test_reserved_room_does_not_change_the_file_size(tmp_path: Path) -> None:
     file.close()
 
 
-def test_writes_work_on_a_disk_that_can_not_reserve_room(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_writes_work_on_a_disk_that_can_not_reserve_room(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     file = OsFiles().open(str(tmp_path / "a"), create=True)
     for _ in range(2):
         file.reserve(1 << 62)
     file.write_at(0, (b"abc",))
     assert file.read_at(0, 10) == b"abc"
-    assert len([record for record in caplog.records if "preallocate" in record.getMessage()]) == 1, "said once"
+    assert (
+        len([record for record in caplog.records if "preallocate" in record.getMessage()]) == 1
+    ), "said once"
     file.close()
 
 
@@ -72,7 +76,11 @@ def test_a_read_continues_after_its_file_was_closed(tmp_path: Path) -> None:
 def test_failures_name_the_path(tmp_path: Path) -> None:
     files = OsFiles()
     missing = str(tmp_path / "missing")
-    for call in (lambda: files.open(missing), lambda: files.read(missing), lambda: files.rename(missing, missing + "2")):
+    for call in (
+        lambda: files.open(missing),
+        lambda: files.read(missing),
+        lambda: files.rename(missing, missing + "2"),
+    ):
         with pytest.raises(StorageError, match="missing"):
             call()
     with pytest.raises(StorageError, match=r"File too large|Invalid argument"):
@@ -100,7 +108,9 @@ def test_names(tmp_path: Path) -> None:
     assert files.list(directory) == []
 
 
-def test_a_cancelled_write_ends_before_the_next_begins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cancelled_write_ends_before_the_next_begins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     files, path = OsFiles(), str(tmp_path / "checkpoint")
     has_begun, may_go_on = threading.Event(), threading.Event()
     fsync = os.fsync
@@ -160,12 +170,30 @@ def test_offset_index() -> None:
     index = OffsetIndex(1000)
     for last_offset, position in ((1010, 500), (1020, 900), (1030, 1400)):
         index.append(last_offset, position)
-    assert [index.position_for(offset) for offset in (1000, 1009, 1010, 1025, 1030, 5000)] == [0, 0, 500, 900, 1400, 1400]
-    assert [index.boundary_before(position) for position in (0, 499, 500, 1399, 9999)] == [0, 0, 500, 900, 1400]
+    assert [index.position_for(offset) for offset in (1000, 1009, 1010, 1025, 1030, 5000)] == [
+        0,
+        0,
+        500,
+        900,
+        1400,
+        1400,
+    ]
+    assert [index.boundary_before(position) for position in (0, 499, 500, 1399, 9999)] == [
+        0,
+        0,
+        500,
+        900,
+        1400,
+    ]
     content = index.unwritten()
     assert content == struct.pack(">6i", 10, 500, 20, 900, 30, 1400)
     again = OffsetIndex.parse(1000, content + bytes(80))
-    assert (len(again), again.written_count, again.is_file_longer, again.last_position) == (3, 3, True, 1400)
+    assert (len(again), again.written_count, again.is_file_longer, again.last_position) == (
+        3,
+        3,
+        True,
+        1400,
+    )
     again.truncate(900)
     assert (len(again), again.written_count, again.last_position) == (1, 1, 500)
     assert again.unwritten() == b""
@@ -176,7 +204,13 @@ def test_time_index() -> None:
     for timestamp_ms, offset in ((50, 1001), (50, 1005), (40, 1006), (70, 1009)):
         index.append(timestamp_ms, offset)
     assert len(index) == 2
-    assert [index.entry_before(timestamp_ms)[1] for timestamp_ms in (0, 50, 51, 70, 71)] == [1000, 1000, 1001, 1001, 1009]
+    assert [index.entry_before(timestamp_ms)[1] for timestamp_ms in (0, 50, 51, 70, 71)] == [
+        1000,
+        1000,
+        1001,
+        1001,
+        1009,
+    ]
     assert index.unwritten() == struct.pack(">qiqi", 50, 1, 70, 9)
     again = TimeIndex.parse(1000, index.unwritten() + bytes(24))
     assert again.last_entry == (70, 1009)
@@ -185,7 +219,10 @@ def test_time_index() -> None:
 
 
 def test_any_number_of_buffers_is_written(tmp_path: Path) -> None:
-    """The system takes 1,024 at once. A voter that was down for some time gets more entries in one message."""
+    """The system takes 1,024 at once.
+
+    A voter that was down for some time gets more entries in one message.
+    """
     file = OsFiles().open(str(tmp_path / "f"), create=True)
     file.write_at(3, [b"%04d" % number for number in range(3000)])
     assert file.read_at(3, 12_000) == b"".join(b"%04d" % number for number in range(3000))

@@ -1,4 +1,6 @@
-"""A start after a crash finds the same log with a flush mark as without one, also if the mark is stale or torn."""
+"""A start after a crash finds the same log with a flush mark as without one, also if the mark is
+stale or torn.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,19 @@ import uuid
 from pathlib import Path
 
 import pytest
-from storage_helpers import NAME, TOPIC_ID, ManualClock, append, batch, config_of, idempotent, new_log, open_log, run, settings_for
+from storage_helpers import (
+    NAME,
+    TOPIC_ID,
+    ManualClock,
+    append,
+    batch,
+    config_of,
+    idempotent,
+    new_log,
+    open_log,
+    run,
+    settings_for,
+)
 
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
@@ -21,7 +35,15 @@ from raftlog.storage.segments.scanning import Scan
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.side_files import flush_marks
 from raftlog.testing.simulation.memory_files import MemoryFiles
-from tests.simulation.cluster.flush_mark_runs import DIRECTORY, INTERVAL_BYTES, MARK, compared, marked, reopened, run_marks
+from tests.simulation.cluster.flush_mark_runs import (
+    DIRECTORY,
+    INTERVAL_BYTES,
+    MARK,
+    compared,
+    marked,
+    reopened,
+    run_marks,
+)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -36,7 +58,10 @@ def test_a_mark_above_the_recovery_point_is_ignored() -> None:
     assert reopened(files, end_offset - 1).segments.active.marked_bytes == 0
 
 
-@pytest.mark.parametrize("fields", [{"size_bytes": 1}, {"end_offset": -(2**63)}, {"last_position": 2**31, "last_header_crc": 0}])
+@pytest.mark.parametrize(
+    "fields",
+    [{"size_bytes": 1}, {"end_offset": -(2**63)}, {"last_position": 2**31, "last_header_crc": 0}],
+)
 def test_a_mark_that_does_not_end_with_its_last_batch_is_ignored(fields: dict[str, int]) -> None:
     files = MemoryFiles()
     end_offset = marked(files).log_end_offset
@@ -96,7 +121,9 @@ def test_a_repeated_batch_below_the_mark_is_recognized(high_watermark: int | Non
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_clean_stop_after_a_power_loss_leaves_a_whole_snapshot(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_clean_stop_after_a_power_loss_leaves_a_whole_snapshot(
+    seed: int, caplog: pytest.LogCaptureFixture
+) -> None:
     files = MemoryFiles()
     log = new_log(files)
     log.append_as_follower(idempotent(0, count=2, leader_epoch=0))
@@ -105,11 +132,15 @@ def test_a_clean_stop_after_a_power_loss_leaves_a_whole_snapshot(seed: int, capl
     files.crash(random.Random(seed))
     run(reopened(files, 2).close())
     caplog.clear()
-    assert open_log(files, recovery_point=2, clean_shutdown=True).producers.get(5).last_sequence == 1
+    assert (
+        open_log(files, recovery_point=2, clean_shutdown=True).producers.get(5).last_sequence == 1
+    )
     assert not caplog.messages
 
 
-def test_a_clean_stop_replaces_a_damaged_snapshot_at_which_the_log_was_cut(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_clean_stop_replaces_a_damaged_snapshot_at_which_the_log_was_cut(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     files = MemoryFiles()
     log = new_log(files)
     for records in (idempotent(0), batch()):
@@ -120,7 +151,9 @@ def test_a_clean_stop_replaces_a_damaged_snapshot_at_which_the_log_was_cut(caplo
     log = reopened(files, 2)
     log.truncate_to(1)
     run(log.close())
-    assert open_log(files, recovery_point=1, clean_shutdown=True).producers.get(5).last_sequence == 0
+    assert (
+        open_log(files, recovery_point=1, clean_shutdown=True).producers.get(5).last_sequence == 0
+    )
     assert not caplog.messages
 
 
@@ -134,7 +167,9 @@ def test_repeated_batches_are_recognized_without_reading_below_the_mark(monkeypa
     log.abandon()
     read = []
     feed = Scan.feed
-    monkeypatch.setattr(Scan, "feed", lambda scan, data: read.extend(found := feed(scan, data)) or found)
+    monkeypatch.setattr(
+        Scan, "feed", lambda scan, data: read.extend(found := feed(scan, data)) or found
+    )
     log = open_log(files, recovery_point=11, high_watermark=11)
     assert not read
     assert append(log, idempotent(5)).first_offset == 5
@@ -151,7 +186,9 @@ def test_a_mark_does_not_replace_the_producer_snapshot_of_a_roll() -> None:
 
 
 @pytest.mark.parametrize(("cut", "read_from"), [(298, []), (250, [200])])
-def test_a_cut_below_the_mark_does_not_read_the_whole_segment(cut: int, read_from: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cut_below_the_mark_does_not_read_the_whole_segment(
+    cut: int, read_from: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     files, batches_from, starts = MemoryFiles(), Segment.batches_from, []
     log = new_log(files)
     for sequence in range(300):
@@ -160,18 +197,26 @@ def test_a_cut_below_the_mark_does_not_read_the_whole_segment(cut: int, read_fro
             run(log.flush_and_mark())
     log.abandon()
     log = reopened(files, 300)
-    monkeypatch.setattr(Segment, "batches_from", lambda segment, offset: starts.append(offset) or batches_from(segment, offset))
+    monkeypatch.setattr(
+        Segment,
+        "batches_from",
+        lambda segment, offset: starts.append(offset) or batches_from(segment, offset),
+    )
     log.truncate_to(cut)
     assert starts == read_from and log.producers.get(5).last_sequence == cut - 1
     assert sum(name.endswith(".snapshot") for name in files.list(DIRECTORY)) == 1
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "a cut", "a deletion"])
-def test_a_cut_below_the_mark_is_prepared_in_slices(meanwhile: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cut_below_the_mark_is_prepared_in_slices(
+    meanwhile: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     files = MemoryFiles()
     log = new_log(files)
     for sequence in range(0, 200, 2):
-        append(log, batch(bytes(5000), b"v", producer_id=5, producer_epoch=0, base_sequence=sequence))
+        append(
+            log, batch(bytes(5000), b"v", producer_id=5, producer_epoch=0, base_sequence=sequence)
+        )
         if sequence == 10:
             log.roll()
     run(log.flush_and_mark())
@@ -198,7 +243,9 @@ def test_a_cut_below_the_mark_is_prepared_in_slices(meanwhile: str, monkeypatch:
     if meanwhile != "a deletion":
         log.truncate_to(121)
         state = log.producers.get(5)
-        assert (log.log_end_offset, state.epoch, state.last_sequence) == ((120, 1, 117) if meanwhile == "a cut" else (120, 0, 119))
+        assert (log.log_end_offset, state.epoch, state.last_sequence) == (
+            (120, 1, 117) if meanwhile == "a cut" else (120, 0, 119)
+        )
 
 
 @pytest.mark.parametrize("fails", [False, True])
@@ -213,11 +260,16 @@ def test_many_recovered_logs_are_synced_together_or_else_one_by_one(fails: bool)
 
     async def crash_and_open() -> None:
         for is_first in (True, False):
-            logs = LogManager(Environment(ManualClock(), random.Random(1), files, None), settings_for("/data"))
+            logs = LogManager(
+                Environment(ManualClock(), random.Random(1), files, None), settings_for("/data")
+            )
             files.on_operation = None if is_first else note
             await logs.open(str(uuid.UUID(int=1)), 1)
             for partition in range(count if is_first else 0):
-                append(logs.create(TopicPartition(NAME.topic, partition), TOPIC_ID, config_of()), batch())
+                append(
+                    logs.create(TopicPartition(NAME.topic, partition), TOPIC_ID, config_of()),
+                    batch(),
+                )
             logs.abandon()
 
     asyncio.run(crash_and_open())

@@ -1,4 +1,7 @@
-"""When a disk counts as hung. tests/simulation/test_overloaded_machines.py shows what a cluster does then."""
+"""When a disk counts as hung.
+
+tests/simulation/test_overloaded_machines.py shows what a cluster does then.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,10 @@ from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.virtual_time import VirtualClock
 
-SETTINGS = load("node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1")
+SETTINGS = load(
+    "node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\n"
+    "listeners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
+)
 HEARTBEAT_S = SETTINGS.broker_heartbeat_interval_ms / 1000
 
 
@@ -79,7 +85,9 @@ def test_advancing_the_clock_of_the_test_kit_is_no_hang() -> None:
 
 
 @pytest.mark.parametrize("operation", ["sync", "replace", "sync directory"])
-def test_real_syncs_are_listed_until_they_end(operation: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_real_syncs_are_listed_until_they_end(
+    operation: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     works = threading.Event()
     for name in ("sync_data", "sync_file", "sync_directory"):
         monkeypatch.setattr(os_files, name, lambda _target: works.wait())

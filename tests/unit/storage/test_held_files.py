@@ -1,4 +1,7 @@
-"""A file that another program has open, as on Windows, delays work. It neither blocks the event loop nor fails the log directory."""
+"""A file that another program has open, as on Windows, delays work.
+
+It neither blocks the event loop nor fails the log directory.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,18 @@ from collections.abc import Awaitable, Callable
 from typing import cast
 
 import pytest
-from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, append, batch, config_of, new_log, read_whole, settings_for
+from storage_helpers import (
+    NAME,
+    T0,
+    TOPIC_ID,
+    ManualClock,
+    append,
+    batch,
+    config_of,
+    new_log,
+    read_whole,
+    settings_for,
+)
 
 from raftlog.environment import Environment, Network
 from raftlog.errors import FilesHeld, StorageError
@@ -36,7 +50,13 @@ def no_random_scans(monkeypatch: pytest.MonkeyPatch) -> None:
 def on_windows(test: Callable[[WindowsMounts], Awaitable[None]]) -> Callable[[], None]:
     async def main() -> None:
         waits: list[tuple[str, str]] = []
-        await test(WindowsMounts(rng=random.Random(1), now_s=asyncio.get_running_loop().time, on_wait=lambda *wait: waits.append(wait)))
+        await test(
+            WindowsMounts(
+                rng=random.Random(1),
+                now_s=asyncio.get_running_loop().time,
+                on_wait=lambda *wait: waits.append(wait),
+            )
+        )
         assert waits == []
 
     return lambda: virtual_time.run(main())
@@ -48,7 +68,10 @@ def hold(files: WindowsMounts, path: str, for_s: float = LONG_S) -> None:
 
 async def opened(files: WindowsMounts) -> LogManager:
     files.end_process()
-    manager = LogManager(Environment(ManualClock(), random.Random(5), files, cast(Network, None)), settings_for("/data"))
+    manager = LogManager(
+        Environment(ManualClock(), random.Random(5), files, cast(Network, None)),
+        settings_for("/data"),
+    )
     await manager.open("cluster", 1)
     return manager
 
@@ -62,14 +85,22 @@ def filled(log: Log) -> Log:
 
 def checkpointed(files: WindowsMounts) -> dict[str, int]:
     """Return the offset of NAME in each checkpoint file that has one."""
-    found = {name: checkpoints.OffsetCheckpoints(files, "/data").read(name) for name in files.list("/data") if name.endswith("-checkpoint")}
+    found = {
+        name: checkpoints.OffsetCheckpoints(files, "/data").read(name)
+        for name in files.list("/data")
+        if name.endswith("-checkpoint")
+    }
     return {name: offsets[NAME] for name, offsets in found.items() if NAME in offsets}
 
 
 @on_windows
 async def test_the_simulation_refuses_what_windows_refuses(files: WindowsMounts) -> None:
     file = files.open("/data/a-0/0.log", create=True)
-    for refused in (lambda: files.remove("/data/A-0/0.log"), lambda: files.rename("/data/a-0", "/data/b"), lambda: files.open("/data/a:b")):
+    for refused in (
+        lambda: files.remove("/data/A-0/0.log"),
+        lambda: files.rename("/data/a-0", "/data/b"),
+        lambda: files.open("/data/a:b"),
+    ):
         with pytest.raises(StorageError):
             refused()
     file.close()
@@ -77,7 +108,9 @@ async def test_the_simulation_refuses_what_windows_refuses(files: WindowsMounts)
 
 
 @on_windows
-async def test_a_held_log_keeps_new_ones_from_its_name_until_it_is_deleted(files: WindowsMounts) -> None:
+async def test_a_held_log_keeps_new_ones_from_its_name_until_it_is_deleted(
+    files: WindowsMounts,
+) -> None:
     manager = await opened(files)
     hold(files, filled(manager.create(NAME, TOPIC_ID, CONFIG)).segments.active.path())
     manager.delete(NAME)
@@ -87,7 +120,11 @@ async def test_a_held_log_keeps_new_ones_from_its_name_until_it_is_deleted(files
         with pytest.raises(FilesHeld):
             manager.create(name, uuid.UUID(int=7), CONFIG)
     await asyncio.sleep(3)
-    assert manager.is_vacant(NAME) and not manager.offline and not [name for name in files.list("/data") if NAME.topic in name]
+    assert (
+        manager.is_vacant(NAME)
+        and not manager.offline
+        and not [name for name in files.list("/data") if NAME.topic in name]
+    )
     assert manager.create(NAME, uuid.UUID(int=7), CONFIG).log_end_offset == 0
     await manager.close()
 
@@ -134,7 +171,9 @@ async def test_a_former_log_keeps_its_checkpoints_until_it_is_renamed(files: Win
 
 
 @on_windows
-async def test_a_log_with_a_hole_stays_whole_if_a_stop_comes_before_it_is_set_aside(files: WindowsMounts) -> None:
+async def test_a_log_with_a_hole_stays_whole_if_a_stop_comes_before_it_is_set_aside(
+    files: WindowsMounts,
+) -> None:
     manager = await opened(files)
     second = filled(manager.create(NAME, TOPIC_ID, CONFIG)).segments.from_offset(1)[0].path()
     await manager.close()
@@ -153,13 +192,19 @@ async def test_a_log_with_a_hole_stays_whole_if_a_stop_comes_before_it_is_set_as
 @on_windows
 async def test_a_held_deleted_segment_goes_later_and_delays_no_other(files: WindowsMounts) -> None:
     manager = await opened(files)
-    log = filled(manager.create(NAME, TOPIC_ID, config_of(segment_bytes=100, file_delete_delay_ms=0)))
+    log = filled(
+        manager.create(NAME, TOPIC_ID, config_of(segment_bytes=100, file_delete_delay_ms=0))
+    )
     first = log.segments.from_offset(0)[0]
     log.advance_log_start(3)
     log.delete_old_segments(T0, log.log_end_offset)
     hold(files, first.path())
     await asyncio.sleep(2)
-    assert [f"{log.directory}/{name}" for name in files.list(log.directory) if name.endswith(".log.deleted")] == [first.path()]
+    assert [
+        f"{log.directory}/{name}"
+        for name in files.list(log.directory)
+        if name.endswith(".log.deleted")
+    ] == [first.path()]
     await asyncio.sleep(LONG_S)
     assert not [name for name in files.list(log.directory) if name.endswith(".deleted")]
     await manager.close()
@@ -188,9 +233,13 @@ async def test_a_cut_is_refused_before_it_changes_anything(files: WindowsMounts)
 
 
 @on_windows
-async def test_compaction_gives_up_a_round_if_an_old_segment_stays_held(files: WindowsMounts) -> None:
+async def test_compaction_gives_up_a_round_if_an_old_segment_stays_held(
+    files: WindowsMounts,
+) -> None:
     log = filled(new_log(files, segment_bytes=100))
     records, old = await read_whole(log), log.segments.from_offset(0)[:2]
     hold(files, old[1].path())
     assert not await log.replace_segments(log.segments.begin_cleaned(0), old)
-    assert await read_whole(log) == records and not [name for name in files.list(log.directory) if name.endswith((".swap", ".cleaned"))]
+    assert await read_whole(log) == records and not [
+        name for name in files.list(log.directory) if name.endswith((".swap", ".cleaned"))
+    ]

@@ -29,12 +29,16 @@ def files() -> MemoryFiles:
 def test_no_flipped_bit_changes_the_identity(files: MemoryFiles) -> None:
     content = META.format()
     for bit in range(8 * len(content)):
-        files.replace("/d/meta.properties", (int.from_bytes(content) ^ 1 << bit).to_bytes(len(content)))
+        files.replace(
+            "/d/meta.properties", (int.from_bytes(content) ^ 1 << bit).to_bytes(len(content))
+        )
         heal_identity(files, "/d", node_id=1)
         assert MetaProperties.parse(files.read("/d/meta.properties").decode()) == META, bit
 
 
-@pytest.mark.parametrize("edited", [META._replace(cluster_id="c2ltdWxhdGVkLWNsdXN0ZQ"), META._replace(node_id=2)])
+@pytest.mark.parametrize(
+    "edited", [META._replace(cluster_id="c2ltdWxhdGVkLWNsdXN0ZQ"), META._replace(node_id=2)]
+)
 def test_what_the_operator_has_changed_stays(files: MemoryFiles, edited: MetaProperties) -> None:
     files.replace("/d/meta.properties", edited.format())
     assert heal_identity(files, "/d", node_id=edited.node_id) == []

@@ -36,7 +36,9 @@ class KeepsNames(random.Random):
 
 def compact(log: Log, files: MemoryFiles) -> None:
     dirt = run(assess(log, cleaned_offset=0, stable_offset=log.log_end_offset, now_ms=T0))
-    cleaning = CompactionRound(log, dirt, files=files, clock=ManualClock(), throttle=Unthrottled(), map_bytes_max=1 << 20)
+    cleaning = CompactionRound(
+        log, dirt, files=files, clock=ManualClock(), throttle=Unthrottled(), map_bytes_max=1 << 20
+    )
     run(cleaning.run())
 
 

@@ -1,4 +1,6 @@
-"""An acceptance counts only for the loss that the operator has seen, also if it lay hidden below a mount."""
+"""An acceptance counts only for the loss that the operator has seen, also if it lay hidden below a
+mount.
+"""
 
 import os
 import random
@@ -28,22 +30,52 @@ def test_an_acceptance_of_the_only_disk_expires(tmp_path, minutes_ago, cluster_i
     assert inventory.accepted_cluster_id(OsFiles(), disk, now_ms=NOW_MS) == cluster_id
 
 
-@pytest.mark.parametrize(("name", "minutes_ago", "counts"), [("x", 0, False), (inventory.ACCEPTANCE, 59, True), (inventory.ACCEPTANCE, 61, False)])
-def test_a_node_that_has_lost_all_disks_formats_only_those_that_were_just_accepted(tmp_path, name, minutes_ago, counts):
-    disks = [written(tmp_path / "a" / inventory.ACCEPTANCE, minutes_ago=0), written(tmp_path / "b" / name, minutes_ago=minutes_ago)]
-    assert inventory.unexpected_blanks(OsFiles(), disks, now_ms=NOW_MS) == ([] if counts else disks[1:])
+@pytest.mark.parametrize(
+    ("name", "minutes_ago", "counts"),
+    [("x", 0, False), (inventory.ACCEPTANCE, 59, True), (inventory.ACCEPTANCE, 61, False)],
+)
+def test_a_node_that_has_lost_all_disks_formats_only_those_that_were_just_accepted(
+    tmp_path, name, minutes_ago, counts
+):
+    disks = [
+        written(tmp_path / "a" / inventory.ACCEPTANCE, minutes_ago=0),
+        written(tmp_path / "b" / name, minutes_ago=minutes_ago),
+    ]
+    assert inventory.unexpected_blanks(OsFiles(), disks, now_ms=NOW_MS) == (
+        [] if counts else disks[1:]
+    )
 
 
-@pytest.mark.parametrize(("started", "accepted", "counts"), [(500, 400, True), (10, 20, False), (-500, 20, True), (-500, 400, False)])
-def test_an_acceptance_must_be_newer_than_the_last_start_unless_the_clock_was_set_back(tmp_path, started, accepted, counts):
-    disks = [written(tmp_path / "a" / inventory.INVENTORY, minutes_ago=started), written(tmp_path / "b" / inventory.ACCEPTANCE, minutes_ago=accepted)]
+@pytest.mark.parametrize(
+    ("started", "accepted", "counts"),
+    [(500, 400, True), (10, 20, False), (-500, 20, True), (-500, 400, False)],
+)
+def test_an_acceptance_must_be_newer_than_the_last_start_unless_the_clock_was_set_back(
+    tmp_path, started, accepted, counts
+):
+    disks = [
+        written(tmp_path / "a" / inventory.INVENTORY, minutes_ago=started),
+        written(tmp_path / "b" / inventory.ACCEPTANCE, minutes_ago=accepted),
+    ]
     assert inventory.may_format(OsFiles(), disks[1], disks, now_ms=NOW_MS) == counts
 
 
-@pytest.mark.parametrize(("other", "is_doubtful", "stays"), [((), False, False), (("t-0",), False, True), ((), True, True)])
-def test_the_acceptance_of_a_blocked_replica_needs_all_directories(other: tuple[str, ...], is_doubtful: bool, stays: bool) -> None:
-    inventories = [inventory.Inventory(accepted=("t-0",), doubtful=("t-0",) * is_doubtful), inventory.Inventory(accepted=other), None]
-    directories: Any = [mock.Mock(failure=None, inventory=found, logs={}, untrusted_logs=()) for found in inventories]
+@pytest.mark.parametrize(
+    ("other", "is_doubtful", "stays"),
+    [((), False, False), (("t-0",), False, True), ((), True, True)],
+)
+def test_the_acceptance_of_a_blocked_replica_needs_all_directories(
+    other: tuple[str, ...], is_doubtful: bool, stays: bool
+) -> None:
+    inventories = [
+        inventory.Inventory(accepted=("t-0",), doubtful=("t-0",) * is_doubtful),
+        inventory.Inventory(accepted=other),
+        None,
+    ]
+    directories: Any = [
+        mock.Mock(failure=None, inventory=found, logs={}, untrusted_logs=())
+        for found in inventories
+    ]
     log_trust = LogTrust(mock.Mock(random=random.Random(1)), directories)
     log_trust.begin(is_new=False)
     assert bool(log_trust.accepted) == stays

@@ -32,7 +32,10 @@ def test_each_flipped_bit_is_corrected() -> None:
     assert {verified(flipped(CONTENT, bit)) for bit in range(8 * len(CONTENT))} == {CONTENT}
 
 
-@pytest.mark.parametrize("content", [b"", bytes(len(CONTENT)), CONTENT[:-4], CONTENT.replace(b"17", b"98"), b"\xffsecret", b"[]"])
+@pytest.mark.parametrize(
+    "content",
+    [b"", bytes(len(CONTENT)), CONTENT[:-4], CONTENT.replace(b"17", b"98"), b"\xffsecret", b"[]"],
+)
 def test_other_damage_is_an_error_without_bytes_of_the_file(content: bytes) -> None:
     with pytest.raises(ValueError, match=r"^its? [a-zA-Z ]+$"):
         verified(content)

@@ -23,13 +23,24 @@ def test_a_range_begins_with_the_wanted_batch_if_an_index_entry_covers_several()
     run(log.close())
     entries = b"".join(struct.pack(">II", first + 1, first * len(one)) for first in (1, 3, 5, 7))
     files.replace("/data/flights-3/00000000000000000000.index", entries)
-    file_range = zero_copy.read_range(open_log(files, clean_shutdown=True), 2, size_bytes_max=500_000, end_offset=9, high_watermark=9)
-    assert file_range == files.read("/data/flights-3/00000000000000000000.log")[2 * len(one) : 4 * len(one)]
+    file_range = zero_copy.read_range(
+        open_log(files, clean_shutdown=True),
+        2,
+        size_bytes_max=500_000,
+        end_offset=9,
+        high_watermark=9,
+    )
+    assert (
+        file_range
+        == files.read("/data/flights-3/00000000000000000000.log")[2 * len(one) : 4 * len(one)]
+    )
 
 
 @pytest.mark.skipif(not page_cache.is_visible(), reason="only Linux shows its page cache")
 @pytest.mark.parametrize(("limit_bytes", "is_kept"), [(-1, True), (2**31, False)])
-def test_no_mapping_is_kept_if_addresses_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit_bytes: int, is_kept: bool) -> None:
+def test_no_mapping_is_kept_if_addresses_are_limited(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit_bytes: int, is_kept: bool
+) -> None:
     monkeypatch.setattr("resource.getrlimit", lambda _: (limit_bytes, -1))
     (path := tmp_path / "segment").write_bytes(bytes(100))
     with contextlib.closing(OsFiles().open(str(path))) as file:

@@ -10,7 +10,20 @@ import uuid
 from pathlib import Path
 
 import pytest
-from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, append, batch, config_of, idempotent, new_log, open_log, read_all, run
+from storage_helpers import (
+    NAME,
+    T0,
+    TOPIC_ID,
+    ManualClock,
+    append,
+    batch,
+    config_of,
+    idempotent,
+    new_log,
+    open_log,
+    read_all,
+    run,
+)
 
 from raftlog.errors import (
     CorruptMessage,
@@ -33,7 +46,7 @@ from raftlog.testing.simulation.memory_files import MemoryFiles
 EVER = 1 << 30
 
 
-# --- files ------------------------------------------------------------------------------------------------------------
+# --- files ----------------------------------------------------------------------------------------
 
 
 def test_files_of_a_closed_log(tmp_path: Path) -> None:
@@ -54,9 +67,14 @@ def test_files_of_a_closed_log(tmp_path: Path) -> None:
     ]
     size = len(one)
     assert len(files["00000000000000000000.log"]) == 4 * size
-    assert files["00000000000000000000.index"] == struct.pack(">iiiiii", 1, size, 2, 2 * size, 3, 3 * size)
-    assert files["00000000000000000000.timeindex"] == struct.pack(">qiqiqi", T0 + 1, 1, T0 + 2, 2, T0 + 3, 3)
-    assert re.fullmatch(rb"0\n1\n2 0[ \t]{160}\n", files["leader-epoch-checkpoint"])  # Kafka ignores the topic id and the checksum.
+    assert files["00000000000000000000.index"] == struct.pack(
+        ">iiiiii", 1, size, 2, 2 * size, 3, 3 * size
+    )
+    assert files["00000000000000000000.timeindex"] == struct.pack(
+        ">qiqiqi", T0 + 1, 1, T0 + 2, 2, T0 + 3, 3
+    )
+    # Kafka ignores the topic id and the checksum.
+    assert re.fullmatch(rb"0\n1\n2 0[ \t]{160}\n", files["leader-epoch-checkpoint"])
     assert files["partition.metadata"] == b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAPEWRw"
     header = parse_header(files["00000000000000000000.log"], 2 * size)
     assert (header.base_offset, header.leader_epoch) == (2, 2)
@@ -72,12 +90,16 @@ def test_a_damaged_leader_epoch_checkpoint_is_built_from_the_batches(tmp_path: P
     directory = tmp_path / "flights-3"
     log = new_log(OsFiles(), str(directory))
     for epoch in (2, 2, 5):
-        log.append_as_leader(encode_batch([Record(0, T0, None, b"v")]), leader_epoch=epoch, now_ms=T0)
+        log.append_as_leader(
+            encode_batch([Record(0, T0, None, b"v")]), leader_epoch=epoch, now_ms=T0
+        )
     run(log.close())
     (directory / "leader-epoch-checkpoint").write_text("nonsense\n")
     log = open_log(OsFiles(), str(directory), clean_shutdown=True, recovery_point=3)
     assert log.epochs.entries() == [(2, 0), (5, 2)]
-    assert [file.path for file in log.damage.rebuilt] == [str(directory / "leader-epoch-checkpoint")]
+    assert [file.path for file in log.damage.rebuilt] == [
+        str(directory / "leader-epoch-checkpoint")
+    ]
 
 
 def test_preallocated_zeros_in_indexes_are_ignored(tmp_path: Path) -> None:
@@ -90,7 +112,9 @@ def test_preallocated_zeros_in_indexes_are_ignored(tmp_path: Path) -> None:
     for name in ("00000000000000000000.index", "00000000000000000000.timeindex"):
         with (directory / name).open("ab") as file:
             file.write(bytes(960))
-    again = open_log(OsFiles(), str(directory), config=config_of(index_interval_bytes=0), clean_shutdown=True)
+    again = open_log(
+        OsFiles(), str(directory), config=config_of(index_interval_bytes=0), clean_shutdown=True
+    )
     assert again.log_end_offset == 5
     assert read_all(again) == expected
     append(again, batch())
@@ -121,7 +145,10 @@ def test_room_for_a_segment_is_kept_until_it_is_rolled(tmp_path: Path) -> None:
 
 
 def test_zeros_preallocated_by_a_crashed_kafka_are_cut(tmp_path: Path) -> None:
-    """Kafka preallocates segments by making the file longer. It truncates the file when the segment is full or closed cleanly."""
+    """Kafka preallocates segments by making the file longer.
+
+    It truncates the file when the segment is full or closed cleanly.
+    """
     directory = tmp_path / "flights-3"
     log = new_log(OsFiles(), str(directory))
     for _ in range(3):
@@ -132,7 +159,11 @@ def test_zeros_preallocated_by_a_crashed_kafka_are_cut(tmp_path: Path) -> None:
     with path.open("r+b") as file:
         file.truncate(1 << 24)
     again = open_log(OsFiles(), str(directory))
-    assert (again.log_end_offset, read_all(again), path.stat().st_size) == (3, expected, len(expected))
+    assert (again.log_end_offset, read_all(again), path.stat().st_size) == (
+        3,
+        expected,
+        len(expected),
+    )
     assert append(again, batch()).first_offset == 3
 
 
@@ -147,7 +178,9 @@ def test_a_missing_index_is_rebuilt(tmp_path: Path, suffix: str) -> None:
     lost = directory / f"00000000000000000000.{suffix}"
     content = lost.read_bytes()
     lost.unlink()
-    again = open_log(OsFiles(), str(directory), config=config_of(index_interval_bytes=0), clean_shutdown=True)
+    again = open_log(
+        OsFiles(), str(directory), config=config_of(index_interval_bytes=0), clean_shutdown=True
+    )
     assert read_all(again) == expected
     assert again.log_end_offset == 30
     assert lost.read_bytes() == content
@@ -185,7 +218,7 @@ def test_recovery_cuts_the_log_at_a_flipped_bit(tmp_path: Path) -> None:
     assert append(again, batch()).first_offset == 13
 
 
-# --- appending --------------------------------------------------------------------------------------------------------
+# --- appending ------------------------------------------------------------------------------------
 
 
 def test_refused_batches_are_not_written() -> None:
@@ -217,7 +250,11 @@ def test_duplicates_get_their_first_offset() -> None:
     first = append(log, idempotent(0, count=3))
     append(log, idempotent(3))
     again = append(log, idempotent(0, count=3))
-    assert (again.first_offset, again.last_offset, again.duplicate) == (first.first_offset, first.last_offset, True) == (1, 3, True)
+    assert (
+        (again.first_offset, again.last_offset, again.duplicate)
+        == (first.first_offset, first.last_offset, True)
+        == (1, 3, True)
+    )
     assert log.log_end_offset == 5
 
 
@@ -225,7 +262,8 @@ def test_an_append_returns_the_log_start_offset() -> None:
     log = new_log(MemoryFiles())
     assert append(log, idempotent(0, count=3)).log_start_offset == 0
     log.advance_log_start(2)
-    for records in (idempotent(0, count=3), batch(), batch() + batch()):  # The first is a duplicate.
+    # The first is a duplicate.
+    for records in (idempotent(0, count=3), batch(), batch() + batch()):
         assert append(log, records).log_start_offset == 2
 
 
@@ -257,16 +295,30 @@ def test_log_append_time() -> None:
     assert appended.log_append_time_ms == T0 + 9
     data = read_all(log)
     verify(data)
-    assert [(record.offset, record.timestamp_ms) for record in decode_records(data)] == [(0, T0 + 9), (1, T0 + 9)]
+    assert [(record.offset, record.timestamp_ms) for record in decode_records(data)] == [
+        (0, T0 + 9),
+        (1, T0 + 9),
+    ]
 
 
 def test_coordinators_may_write_control_batches() -> None:
     log = new_log(MemoryFiles())
     marker = encode_batch(
-        [Record(0, T0, b"\x00\x00\x00\x01", b"\x00\x00\x00\x00\x00\x07")], producer_id=5, producer_epoch=0, control=True, transactional=True
+        [Record(0, T0, b"\x00\x00\x00\x01", b"\x00\x00\x00\x00\x00\x07")],
+        producer_id=5,
+        producer_epoch=0,
+        control=True,
+        transactional=True,
     )
-    verification = log.producers.begin_verification(5, epoch=0, sequence=0, transaction_version=0, now_ms=0)
-    append(log, idempotent(0, transactional=True), origin=AppendOrigin.COORDINATOR, verification=verification)
+    verification = log.producers.begin_verification(
+        5, epoch=0, sequence=0, transaction_version=0, now_ms=0
+    )
+    append(
+        log,
+        idempotent(0, transactional=True),
+        origin=AppendOrigin.COORDINATOR,
+        verification=verification,
+    )
     assert log.producers.transactions.oldest_start == 0
     append(log, marker, origin=AppendOrigin.COORDINATOR)
     assert log.producers.transactions.oldest_start is None
@@ -275,7 +327,11 @@ def test_coordinators_may_write_control_batches() -> None:
 
 def test_followers_keep_offsets_and_epochs() -> None:
     log = new_log(MemoryFiles())
-    records = batch(b"a", b"b", base_offset=0, leader_epoch=3) + batch(b"c", base_offset=2, leader_epoch=5) + batch(base_offset=9, leader_epoch=5)
+    records = (
+        batch(b"a", b"b", base_offset=0, leader_epoch=3)
+        + batch(b"c", base_offset=2, leader_epoch=5)
+        + batch(base_offset=9, leader_epoch=5)
+    )
     log.append_as_follower(records + b"\x00" * 30)
     assert log.epochs.entries() == [(3, 0), (5, 2)]
     assert read_all(log) == records
@@ -342,7 +398,7 @@ def test_records_that_were_cut_during_a_sync_do_not_count_as_synced() -> None:
     assert (log.log_end_offset, log.settled_offset) == (2, 0)
 
 
-# --- reading ----------------------------------------------------------------------------------------------------------
+# --- reading --------------------------------------------------------------------------------------
 
 
 def test_reads_end_at_the_size_and_offset_asked_for() -> None:
@@ -376,7 +432,10 @@ def test_cold_reads(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_look_up_by_time() -> None:
     log = new_log(MemoryFiles(), segment_bytes=1024, index_interval_bytes=0)
     for count in range(30):
-        records = [Record(0, T0 + 10 * count, None, b"x" * 50), Record(0, T0 + 10 * count + 5, None, b"y" * 50)]
+        records = [
+            Record(0, T0 + 10 * count, None, b"x" * 50),
+            Record(0, T0 + 10 * count + 5, None, b"y" * 50),
+        ]
         append(log, encode_batch(records), epoch=4)
     found = run(offset_for_timestamp(log, T0 + 101))
     assert found == (T0 + 105, 21, 4)
@@ -387,7 +446,7 @@ def test_look_up_by_time() -> None:
     assert run(offset_for_timestamp(log, 0)) == (T0 + 150, 30, 4)
 
 
-# --- epochs and cutting -----------------------------------------------------------------------------------------------
+# --- epochs and cutting ---------------------------------------------------------------------------
 
 
 def test_epochs_end_where_the_next_begin() -> None:
@@ -461,7 +520,10 @@ def test_a_time_index_sealed_after_the_last_flush_is_not_trusted_after_a_power_l
 
 
 def test_after_a_failed_sync_a_restart_writes_the_tail_and_the_topic_id_again() -> None:
-    """What was written can still be read then, but no later sync would save it. A power loss must not take it back."""
+    """What was written can still be read then, but no later sync would save it.
+
+    A power loss must not take it back.
+    """
 
     def fail(operation: str, path: str) -> None:
         if operation == "sync" and path.endswith(name):
@@ -482,7 +544,9 @@ def test_after_a_failed_sync_a_restart_writes_the_tail_and_the_topic_id_again() 
             run(log.flush())
             files.crash(random.Random(seed))
             log = open_log(files, config=log.config, recovery_point=log.flusher.recovery_point)
-            assert [record.value for record in decode_records(read_all(log))] == [b"%d" % number for number in range(9)], (seed, name)
+            assert [record.value for record in decode_records(read_all(log))] == [
+                b"%d" % number for number in range(9)
+            ], (seed, name)
             assert log.topic_id == TOPIC_ID
 
 
@@ -507,11 +571,15 @@ def test_a_power_loss_does_not_bring_back_records_that_were_cut(end_offset: int,
         recovery_point = log.flusher.recovery_point
         files.crash(random.Random(seed))
         kept = decode_records(read_all(open_log(files, recovery_point=recovery_point)))
-        assert {record.value for record in kept if record.offset >= end_offset} <= {b"new"}, f"seed {seed}"
+        assert {record.value for record in kept if record.offset >= end_offset} <= {b"new"}, (
+            f"seed {seed}"
+        )
 
 
 class NamesLost(random.Random):
-    """The chance of a power loss that keeps all written data, but no change of a directory that was not synced."""
+    """The chance of a power loss that keeps all written data, but no change of a directory that was
+    not synced.
+    """
 
     def random(self) -> float:
         return 0.5
@@ -537,18 +605,26 @@ def test_a_power_loss_does_not_bring_back_segments_that_recovery_has_removed() -
 
 
 def test_a_truncation_removes_zeros_that_a_power_loss_has_left_behind_the_new_end() -> None:
-    """The first truncation had written zeros to the end of its last block, but the old size of the file came back."""
+    """The first truncation had written zeros to the end of its last block, but the old size of the
+    file came back.
+    """
     files = MemoryFiles()
     log = new_log(files, segment_bytes=600)
     size_bytes = append(log, batch(b"old")).size_bytes
     for _ in range(19):
         append(log, batch(b"old"))
     run(log.close())
-    files.open("/data/flights-3/00000000000000000000.log").write_at(2 * size_bytes, [bytes(2 * size_bytes)])
+    files.open("/data/flights-3/00000000000000000000.log").write_at(
+        2 * size_bytes, [bytes(2 * size_bytes)]
+    )
     log = open_log(files, config=log.config, recovery_point=20)
     log.truncate_to(3)
     append(log, batch(b"new"), epoch=1)
-    assert [(record.offset, record.value) for record in decode_records(read_all(log))] == [(0, b"old"), (1, b"old"), (2, b"new")]
+    assert [(record.offset, record.value) for record in decode_records(read_all(log))] == [
+        (0, b"old"),
+        (1, b"old"),
+        (2, b"new"),
+    ]
 
 
 def test_an_index_that_was_built_again_is_on_disk_before_the_log_is_used() -> None:
@@ -565,7 +641,9 @@ def test_an_index_that_was_built_again_is_on_disk_before_the_log_is_used() -> No
         files.crash(random.Random(seed))
         log = open_log(files, config=config, recovery_point=log.flusher.recovery_point)
         for count in range(30):
-            assert run(offset_for_timestamp(log, T0 + count)) == (T0 + count, count, 0), f"seed {seed}"
+            assert run(offset_for_timestamp(log, T0 + count)) == (T0 + count, count, 0), (
+                f"seed {seed}"
+            )
 
 
 def test_recovery_with_fewer_descriptors_than_logs(tmp_path: Path) -> None:
@@ -578,7 +656,12 @@ def test_recovery_with_fewer_descriptors_than_logs(tmp_path: Path) -> None:
         log.abandon()
 
     async def recover(directory: str, handles: OpenFiles) -> int:
-        log = await Log.open(PartitionDirectory(handles, directory), topic_partition=NAME, config=config_of(), clock=ManualClock())
+        log = await Log.open(
+            PartitionDirectory(handles, directory),
+            topic_partition=NAME,
+            config=config_of(),
+            clock=ManualClock(),
+        )
         return log.log_end_offset
 
     async def recover_all() -> list[int]:

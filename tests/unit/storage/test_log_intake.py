@@ -1,4 +1,6 @@
-"""Clients' batches in the log of a topic with its own compression, LogAppendTime or limits for timestamps."""
+"""Clients' batches in the log of a topic with its own compression, LogAppendTime or limits for
+timestamps.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +8,34 @@ import random
 
 import pytest
 
-from raftlog.core.log.intake import OPENED_INLINE_BYTES_MAX, OPENED_INLINE_CONTENT_BYTES_MAX, Intake, UnopenedBatch
+from raftlog.core.log.intake import (
+    OPENED_INLINE_BYTES_MAX,
+    OPENED_INLINE_CONTENT_BYTES_MAX,
+    Intake,
+    UnopenedBatch,
+)
 from raftlog.errors import InvalidRecord, InvalidTimestamp, MessageTooLarge
-from raftlog.protocol.batches import Compression, Record, decode_records, encode_batch, iterate_headers, verify
+from raftlog.protocol.batches import (
+    Compression,
+    Record,
+    decode_records,
+    encode_batch,
+    iterate_headers,
+    verify,
+)
 from raftlog.storage.log.appending import Appended
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads.timestamps import offset_for_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
-from tests.unit.storage.storage_helpers import T0, batch, config_of, new_log, open_log, read_all, run
+from tests.unit.storage.storage_helpers import (
+    T0,
+    batch,
+    config_of,
+    new_log,
+    open_log,
+    read_all,
+    run,
+)
 
 
 def append(log: Log, records: bytes, *, now_ms: int = T0) -> Appended:
@@ -36,9 +58,10 @@ def test_batches_are_stored_in_the_topics_codec() -> None:
     stored = read_all(log)
     headers = [verify(stored, position) for position, _ in iterate_headers(stored)]
     assert [header.compression for header in headers] == [Compression.LZ4] * 5
-    assert [(header.base_offset, header.leader_epoch, header.producer_id, header.base_sequence) for header in headers] == [
-        (2 * number, 3, 5, 2 * number) for number in range(5)
-    ]
+    assert [
+        (header.base_offset, header.leader_epoch, header.producer_id, header.base_sequence)
+        for header in headers
+    ] == [(2 * number, 3, 5, 2 * number) for number in range(5)]
     assert [record.value for record in decode_records(stored)] == [b"a" * 100, b"b"] * 5
 
 
@@ -63,7 +86,14 @@ def test_log_append_time_with_a_conversion() -> None:
         header = verify(stored, position)
         assert header.is_log_append_time
         assert (header.compression, header.max_timestamp_ms) == (Compression.GZIP, T0 + 1000 * step)
-    assert [record.timestamp_ms for record in decode_records(stored)] == [T0, T0, T0 + 1000, T0 + 1000, T0 + 2000, T0 + 2000]
+    assert [record.timestamp_ms for record in decode_records(stored)] == [
+        T0,
+        T0,
+        T0 + 1000,
+        T0 + 1000,
+        T0 + 2000,
+        T0 + 2000,
+    ]
     for opened in (log, _reopened(log, files)):
         found = run(offset_for_timestamp(opened, T0 + 1))
         assert found is not None
@@ -83,13 +113,22 @@ def test_new_configs_apply_from_the_next_append(count: int) -> None:
     append(log, batch(*[b"y"] * count))
     log.reconfigure(config_of(compression_type="uncompressed"))
     append(log, batch(*[b"z"] * count, compression=Compression.GZIP))
-    assert [header.compression for _, header in iterate_headers(read_all(log))] == [0, Compression.SNAPPY, 0]
-    assert [record.value for record in decode_records(read_all(log))] == [b"x"] * count + [b"y"] * count + [b"z"] * count
+    assert [header.compression for _, header in iterate_headers(read_all(log))] == [
+        0,
+        Compression.SNAPPY,
+        0,
+    ]
+    assert [record.value for record in decode_records(read_all(log))] == [b"x"] * count + [
+        b"y"
+    ] * count + [b"z"] * count
 
 
 def test_a_large_batch_is_left_to_a_thread() -> None:
     intake = Intake(config_of(compression_type="zstd"))
-    for large in (batch(noise(OPENED_INLINE_BYTES_MAX)), batch(bytes(OPENED_INLINE_CONTENT_BYTES_MAX), compression=Compression.GZIP)):
+    for large in (
+        batch(noise(OPENED_INLINE_BYTES_MAX)),
+        batch(bytes(OPENED_INLINE_CONTENT_BYTES_MAX), compression=Compression.GZIP),
+    ):
         receive_buffer = bytearray(large)
         batch_to_open = intake.admit(memoryview(receive_buffer), T0)
         assert isinstance(batch_to_open, UnopenedBatch)
@@ -106,13 +145,21 @@ def test_a_large_batch_without_conversion_needs_no_thread() -> None:
 
 
 def test_refused_batches_are_not_written() -> None:
-    log = new_log(MemoryFiles(), message_timestamp_before_max_ms=1000, compression_type="uncompressed", max_message_bytes=3000)
+    log = new_log(
+        MemoryFiles(),
+        message_timestamp_before_max_ms=1000,
+        compression_type="uncompressed",
+        max_message_bytes=3000,
+    )
     with pytest.raises(InvalidTimestamp):
         append(log, batch(timestamp_ms=T0 - 1001))
     with pytest.raises(InvalidTimestamp):
         append(log, batch(timestamp_ms=T0 + 3_600_001))
     with pytest.raises(InvalidRecord):
-        append(log, encode_batch([Record(0, T0, None, b"x")]) + encode_batch([Record(0, T0, None, b"x")]))
+        append(
+            log,
+            encode_batch([Record(0, T0, None, b"x")]) + encode_batch([Record(0, T0, None, b"x")]),
+        )
     compressed = Intake(log.config).admit(batch(bytes(4000), compression=Compression.LZ4), T0)
     assert isinstance(compressed, UnopenedBatch)
     with pytest.raises(MessageTooLarge):

@@ -1,7 +1,9 @@
-"""A log compared with a simple model: appends, truncations, restarts, crashes and power losses in random order.
+"""A log compared with a simple model: appends, truncations, restarts, crashes and power losses in
+random order.
 
-The model is the list of batches that must be readable. After a power loss everything below the recovery point must be there.
-Records above it may be lost, and the model continues with what was found.
+The model is the list of batches that must be readable. After a power loss everything below the
+recovery point must be there. Records above it may be lost, and the model continues with what was
+found.
 """
 
 from __future__ import annotations
@@ -15,7 +17,17 @@ from collections.abc import Iterator
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
-from storage_helpers import T0, ManualClock, batch, config_of, last_end_offset, new_log, open_log, read_all, run
+from storage_helpers import (
+    T0,
+    ManualClock,
+    batch,
+    config_of,
+    last_end_offset,
+    new_log,
+    open_log,
+    read_all,
+    run,
+)
 
 from raftlog.protocol.batches import BatchHeader, iterate_batches, verify
 from raftlog.storage.log.log import Log
@@ -31,8 +43,14 @@ class LogMachine(RuleBasedStateMachine):
     def begin(self, index_interval_bytes: int, preallocate: bool) -> None:
         self.files = MemoryFiles()
         self.clock = ManualClock()
-        self.config = config_of(segment_bytes=SEGMENT_BYTES, index_interval_bytes=index_interval_bytes, preallocate=preallocate)
-        self.log: Log = new_log(self.files, clock=self.clock, segment_bytes=SEGMENT_BYTES, preallocate=preallocate)
+        self.config = config_of(
+            segment_bytes=SEGMENT_BYTES,
+            index_interval_bytes=index_interval_bytes,
+            preallocate=preallocate,
+        )
+        self.log: Log = new_log(
+            self.files, clock=self.clock, segment_bytes=SEGMENT_BYTES, preallocate=preallocate
+        )
         self.log.reconfigure(self.config)
         self.batches: list[tuple[BatchHeader, bytes]] = []
         self.start = 0
@@ -41,20 +59,34 @@ class LogMachine(RuleBasedStateMachine):
         self.sequence = 0
         self.time_ms = T0
 
-    # --- what happens to it -------------------------------------------------------------------------------------------
+    # --- what happens to it -----------------------------------------------------------------------
 
-    @rule(sizes=st.lists(st.integers(1, 5), min_size=1, max_size=3), width=st.integers(0, 60), idempotent=st.booleans(), step=st.integers(-50, 200))
+    @rule(
+        sizes=st.lists(st.integers(1, 5), min_size=1, max_size=3),
+        width=st.integers(0, 60),
+        idempotent=st.booleans(),
+        step=st.integers(-50, 200),
+    )
     def append(self, sizes: list[int], width: int, idempotent: bool, step: int) -> None:
         records = b""
         for size in sizes:
             self.time_ms += step
             producer = {}
             if idempotent:
-                producer = {"producer_id": PRODUCER, "producer_epoch": 0, "base_sequence": self.sequence}
+                producer = {
+                    "producer_id": PRODUCER,
+                    "producer_epoch": 0,
+                    "base_sequence": self.sequence,
+                }
                 self.sequence += size
-            records += batch(*[bytes([width % 256]) * width] * size, timestamp_ms=self.time_ms, **producer)
+            records += batch(
+                *[bytes([width % 256]) * width] * size, timestamp_ms=self.time_ms, **producer
+            )
         appended = self.log.append_as_leader(records, leader_epoch=self.epoch, now_ms=T0)
-        assert (appended.first_offset, appended.last_offset) == (self.end, self.end + sum(sizes) - 1)
+        assert (appended.first_offset, appended.last_offset) == (
+            self.end,
+            self.end + sum(sizes) - 1,
+        )
         for header, data in iterate_batches(records):
             whole = struct.pack(">qii", self.end, header.length, self.epoch) + bytes(data[16:])
             self._remember(whole)
@@ -64,11 +96,19 @@ class LogMachine(RuleBasedStateMachine):
         chunk = b""
         offset = self.end
         for _ in range(count):
-            one = batch(b"x" * 150, b"y", timestamp_ms=self.time_ms, base_offset=offset, leader_epoch=self.epoch)
+            one = batch(
+                b"x" * 150,
+                b"y",
+                timestamp_ms=self.time_ms,
+                base_offset=offset,
+                leader_epoch=self.epoch,
+            )
             chunk += one
             offset += 2
             self._remember(one)
-        self.log.append_as_follower(chunk + batch(base_offset=offset, leader_epoch=self.epoch)[: -1 - cut])
+        self.log.append_as_follower(
+            chunk + batch(base_offset=offset, leader_epoch=self.epoch)[: -1 - cut]
+        )
 
     def _remember(self, whole: bytes) -> None:
         header = verify(whole)
@@ -104,7 +144,9 @@ class LogMachine(RuleBasedStateMachine):
             return
         self.log.truncate_to(offset)
         if offset < self.end:
-            self.batches = [(header, whole) for header, whole in self.batches if header.end_offset <= offset]
+            self.batches = [
+                (header, whole) for header, whole in self.batches if header.end_offset <= offset
+            ]
             self.end = self.log.log_end_offset
             assert self.end <= offset
             assert not self.batches or self.end == self.batches[-1][0].end_offset
@@ -128,7 +170,7 @@ class LogMachine(RuleBasedStateMachine):
     def retain(self) -> None:
         self.log.delete_old_segments(T0, self.end)
 
-    # --- how it ends and begins again ---------------------------------------------------------------------------------
+    # --- how it ends and begins again -------------------------------------------------------------
 
     @rule()
     def restart(self) -> None:
@@ -147,7 +189,11 @@ class LogMachine(RuleBasedStateMachine):
     @rule(seed=st.integers(0, 2**32))
     def lose_power(self, seed: int) -> None:
         recovery_point = self.log.flusher.recovery_point
-        durable = [whole for header, whole in self.batches if header.end_offset <= recovery_point and header.end_offset > self.start]
+        durable = [
+            whole
+            for header, whole in self.batches
+            if header.end_offset <= recovery_point and header.end_offset > self.start
+        ]
         self.log.abandon()
         self.files.crash(random.Random(seed))
         self._reopen(recovery_point=recovery_point, clean_shutdown=False)
@@ -190,27 +236,39 @@ class LogMachine(RuleBasedStateMachine):
         state = self.log.producers.get(PRODUCER)
         self.sequence = 0 if state is None else state.last_sequence + 1
 
-    # --- what must be true --------------------------------------------------------------------------------------------
+    # --- what must be true ------------------------------------------------------------------------
 
     @invariant()
     def reads_as_the_model(self) -> None:
         if not hasattr(self, "log"):
             return
         assert (self.log.log_start_offset, self.log.log_end_offset) == (self.start, self.end)
-        expected = b"".join(whole for header, whole in self.batches if header.end_offset > self.start)
+        expected = b"".join(
+            whole for header, whole in self.batches if header.end_offset > self.start
+        )
         assert read_all(self.log, size_bytes_max=700) == read_all(self.log) == expected
 
     @invariant()
     def only_the_active_segment_keeps_room(self) -> None:
         if hasattr(self, "log"):
-            kept = [self.files.reserved_bytes(segment.path()) > 0 for segment in self.log.segments._segments[:-1]]
-            assert not any(kept) and (self.config.preallocate or not self.files.reserved_bytes(self.log.segments.active.path()))
+            kept = [
+                self.files.reserved_bytes(segment.path()) > 0
+                for segment in self.log.segments._segments[:-1]
+            ]
+            assert not any(kept) and (
+                self.config.preallocate
+                or not self.files.reserved_bytes(self.log.segments.active.path())
+            )
 
     @invariant()
     def producer_as_the_model(self) -> None:
         if not hasattr(self, "log"):
             return
-        ours = [header for header, _ in self.batches if header.producer_id == PRODUCER and header.base_offset >= self.log.segments.bases[0]]
+        ours = [
+            header
+            for header, _ in self.batches
+            if header.producer_id == PRODUCER and header.base_offset >= self.log.segments.bases[0]
+        ]
         state = self.log.producers.get(PRODUCER)
         if ours:
             assert state is not None
@@ -223,7 +281,9 @@ class LogMachine(RuleBasedStateMachine):
             return
         entries: list[tuple[int, int]] = []
         for header, _ in self.batches:
-            if header.end_offset > self.start and (not entries or entries[-1][0] != header.leader_epoch):
+            if header.end_offset > self.start and (
+                not entries or entries[-1][0] != header.leader_epoch
+            ):
                 entries.append((header.leader_epoch, max(header.base_offset, self.start)))
         assert self.log.epochs.entries() == entries
 
@@ -234,8 +294,16 @@ class LogMachine(RuleBasedStateMachine):
         end = data.draw(st.integers(start, self.end))
         got = self.log.read(start, size_bytes_max=size, end_offset=end, minimum_one_batch=True)
         if got is None:
-            got = run(self.log.read_cold(start, size_bytes_max=size, end_offset=end, minimum_one_batch=True))
-        wanted = [(header, whole) for header, whole in self.batches if header.last_offset >= start and header.end_offset <= end]
+            got = run(
+                self.log.read_cold(
+                    start, size_bytes_max=size, end_offset=end, minimum_one_batch=True
+                )
+            )
+        wanted = [
+            (header, whole)
+            for header, whole in self.batches
+            if header.last_offset >= start and header.end_offset <= end
+        ]
         if not wanted:
             assert bytes(got) == b""
             return
@@ -244,8 +312,11 @@ class LogMachine(RuleBasedStateMachine):
         assert len(got) <= max(size, len(wanted[0][1]))
         last_end_offset(got)
         more = expected[len(got) :]
-        if more and len(got) + verify(more).size_bytes <= size:  # Stopped early: only at the end of a segment.
-            assert verify(more).base_offset in {segment.base_offset for segment in self.log.segments._segments}
+        # Stopped early: only at the end of a segment.
+        if more and len(got) + verify(more).size_bytes <= size:
+            assert verify(more).base_offset in {
+                segment.base_offset for segment in self.log.segments._segments
+            }
 
     @precondition(lambda self: self.end > self.start)
     @rule(ahead=st.integers(-500, 500))
@@ -261,7 +332,14 @@ class LogMachine(RuleBasedStateMachine):
         expected = next((offset for offset, timestamp_ms in times if timestamp_ms >= asked), None)
         assert (None if found is None else found.offset) == expected
         newest = run(offset_of_max_timestamp(self.log))
-        largest_ms = max((header.max_timestamp_ms for header, _ in self.batches if header.end_offset > self.start), default=-1)
+        largest_ms = max(
+            (
+                header.max_timestamp_ms
+                for header, _ in self.batches
+                if header.end_offset > self.start
+            ),
+            default=-1,
+        )
         if newest is not None:
             assert newest.timestamp_ms == largest_ms
 

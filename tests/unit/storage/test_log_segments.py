@@ -7,7 +7,19 @@ import os
 from pathlib import Path
 
 import pytest
-from storage_helpers import NAME, T0, ManualClock, append, batch, config_of, idempotent, new_log, open_log, read_all, run
+from storage_helpers import (
+    NAME,
+    T0,
+    ManualClock,
+    append,
+    batch,
+    config_of,
+    idempotent,
+    new_log,
+    open_log,
+    read_all,
+    run,
+)
 
 from raftlog.core.log.producers import PRODUCERS_PER_SLICE
 from raftlog.errors import (
@@ -25,7 +37,7 @@ from raftlog.testing.simulation.memory_files import MemoryFiles
 EVER = 1 << 30
 
 
-# --- rolling and retention --------------------------------------------------------------------------------------------
+# --- rolling and retention ------------------------------------------------------------------------
 
 
 def test_rolls_by_size_time_and_full_index() -> None:
@@ -66,7 +78,13 @@ def test_many_segments_are_opened_in_slices(monkeypatch: pytest.MonkeyPatch) -> 
         counting = asyncio.create_task(count_turns())
         await asyncio.sleep(0)
         where = PartitionDirectory(OpenFiles(files), log.directory)
-        opened = await Log.open(where, topic_partition=NAME, config=config_of(), clock=ManualClock(), clean_shutdown=True)
+        opened = await Log.open(
+            where,
+            topic_partition=NAME,
+            config=config_of(),
+            clock=ManualClock(),
+            clean_shutdown=True,
+        )
         counting.cancel()
         return opened
 
@@ -147,12 +165,18 @@ def test_records_without_timestamps_are_as_old_as_their_file(tmp_path: Path) -> 
     os.utime(directory / "00000000000000000000.log", (T0 / 1000, T0 / 1000))
     clock = ManualClock()
     clock.now_ms = T0 + 5000
-    log = open_log(OsFiles(), str(directory), config=config_of(retention_ms=1000), clock=clock, clean_shutdown=True)
+    log = open_log(
+        OsFiles(),
+        str(directory),
+        config=config_of(retention_ms=1000),
+        clock=clock,
+        clean_shutdown=True,
+    )
     assert log.delete_old_segments(T0 + 1000, 1) == 0
     assert log.delete_old_segments(T0 + 1001, 1) == 1
 
 
-# --- producer snapshots -----------------------------------------------------------------------------------------------
+# --- producer snapshots ---------------------------------------------------------------------------
 
 
 def snapshots_in(directory: Path) -> list[int]:
@@ -175,8 +199,12 @@ def test_clean_restarts_leave_one_snapshot_beside_those_of_the_segments(tmp_path
     assert append(log, idempotent(5)).first_offset == 5
 
 
-@pytest.mark.parametrize("high_watermark", [None, 1, 6], ids=["unknown", "uncommitted", "committed"])
-def test_a_restart_does_not_forget_the_batches_that_are_in_flight(tmp_path: Path, high_watermark: int | None) -> None:
+@pytest.mark.parametrize(
+    "high_watermark", [None, 1, 6], ids=["unknown", "uncommitted", "committed"]
+)
+def test_a_restart_does_not_forget_the_batches_that_are_in_flight(
+    tmp_path: Path, high_watermark: int | None
+) -> None:
     """The response to a committed batch can be lost, too."""
     directory = str(tmp_path / "flights-3")
     log = new_log(OsFiles(), directory)
@@ -190,7 +218,9 @@ def test_a_restart_does_not_forget_the_batches_that_are_in_flight(tmp_path: Path
     assert offsets == [1, 2, 3, 4, 5, 6]
 
 
-def test_a_restart_does_not_bring_back_later_sequences_of_a_forgotten_producer(tmp_path: Path) -> None:
+def test_a_restart_does_not_bring_back_later_sequences_of_a_forgotten_producer(
+    tmp_path: Path,
+) -> None:
     log = new_log(OsFiles(), str(tmp_path / "flights-3"))
     for sequence in range(4):
         append(log, idempotent(sequence))

@@ -13,7 +13,18 @@ from pathlib import Path
 from typing import cast
 
 import pytest
-from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, batch, config_of, new_log, read_whole, run, settings_for
+from storage_helpers import (
+    NAME,
+    T0,
+    TOPIC_ID,
+    ManualClock,
+    batch,
+    config_of,
+    new_log,
+    read_whole,
+    run,
+    settings_for,
+)
 
 from raftlog.environment import Environment, Network
 from raftlog.errors import KafkaStorageError, StorageError
@@ -35,7 +46,10 @@ CONFIG = config_of(segment_bytes=1024)
 
 def manager_in(directory: Path, **texts: str) -> LogManager:
     environment = Environment(ManualClock(), random.Random(5), OsFiles(), cast(Network, None))
-    return LogManager(environment, settings_for(str(directory), **{"log_flush_offset_checkpoint_interval_ms": "10", **texts}))
+    return LogManager(
+        environment,
+        settings_for(str(directory), **{"log_flush_offset_checkpoint_interval_ms": "10", **texts}),
+    )
 
 
 @asynccontextmanager
@@ -95,7 +109,9 @@ def test_a_recreated_topic_does_not_inherit_checkpoints(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("file", [checkpoints.RECOVERY_POINTS, checkpoints.LOG_STARTS])
-def test_a_checkpoint_that_waits_for_its_turn_leaves_out_a_recreated_topic(tmp_path: Path, file: str) -> None:
+def test_a_checkpoint_that_waits_for_its_turn_leaves_out_a_recreated_topic(
+    tmp_path: Path, file: str
+) -> None:
     """The old offsets would get the new topic's tag. After a crash they would hide its records."""
 
     async def main() -> None:
@@ -104,7 +120,11 @@ def test_a_checkpoint_that_waits_for_its_turn_leaves_out_a_recreated_topic(tmp_p
             await fill(manager)
             await manager.logs[NAME].flush()
             manager.logs[NAME].advance_log_start(20)
-            write = logs.checkpoint_log_starts if file == checkpoints.LOG_STARTS else logs.checkpoint_recovery_points
+            write = (
+                logs.checkpoint_log_starts
+                if file == checkpoints.LOG_STARTS
+                else logs.checkpoint_recovery_points
+            )
             written = []
             replace_later = logs._files.replace_later
 
@@ -142,15 +162,38 @@ def test_a_clean_restart(tmp_path: Path) -> None:
             assert manager.high_watermarks == {NAME: 17}
             log = manager.get(NAME)
             assert log is not None
-            assert (log.topic_id, log.log_start_offset, log.log_end_offset, log.flusher.recovery_point) == (TOPIC_ID, 3, 30, 30)
+            assert (
+                log.topic_id,
+                log.log_start_offset,
+                log.log_end_offset,
+                log.flusher.recovery_point,
+            ) == (TOPIC_ID, 3, 30, 30)
             assert expected.endswith(await read_whole(log))
             assert not (tmp_path / ".kafka_cleanshutdown").exists()
 
     expected, directory_id = run(first())
     assert (tmp_path / ".kafka_cleanshutdown").exists()
-    assert (tmp_path / "recovery-point-offset-checkpoint").read_text().split() == ["0", "1", "flights", "3", "30"]
-    assert (tmp_path / "replication-offset-checkpoint").read_text().split() == ["0", "1", "flights", "3", "17"]
-    assert (tmp_path / "log-start-offset-checkpoint").read_text().split() == ["0", "1", "flights", "3", "3"]
+    assert (tmp_path / "recovery-point-offset-checkpoint").read_text().split() == [
+        "0",
+        "1",
+        "flights",
+        "3",
+        "30",
+    ]
+    assert (tmp_path / "replication-offset-checkpoint").read_text().split() == [
+        "0",
+        "1",
+        "flights",
+        "3",
+        "17",
+    ]
+    assert (tmp_path / "log-start-offset-checkpoint").read_text().split() == [
+        "0",
+        "1",
+        "flights",
+        "3",
+        "3",
+    ]
     run(second(expected, directory_id))
 
 
@@ -234,10 +277,14 @@ def test_a_flush_takes_a_missing_segment_for_damage(tmp_path: Path, is_disk_gone
 
 @pytest.mark.parametrize("preallocate", [False, True])
 @pytest.mark.parametrize("lost_count", [0, 3])
-def test_an_append_takes_a_missing_active_segment_for_damage(tmp_path: Path, lost_count: int, preallocate: bool) -> None:
+def test_an_append_takes_a_missing_active_segment_for_damage(
+    tmp_path: Path, lost_count: int, preallocate: bool
+) -> None:
     async def main() -> None:
         files = OsFiles()
-        log = new_log(files, str(tmp_path / "flights-3"), segment_bytes=4096, preallocate=preallocate)
+        log = new_log(
+            files, str(tmp_path / "flights-3"), segment_bytes=4096, preallocate=preallocate
+        )
         for _ in range(lost_count):
             log.append_as_leader(batch(b"lost"), leader_epoch=1, now_ms=T0)
         log.segments.close()
@@ -249,7 +296,9 @@ def test_an_append_takes_a_missing_active_segment_for_damage(tmp_path: Path, los
 
         assert appended.first_offset == log.segments.active.base_offset == lost_count
         assert b"kept" in bytes(log.segments.active.file.read_at(0, appended.size_bytes))
-        assert [offset for found in log.damage.ranges for offset in found.offsets] == [*range(lost_count)]
+        assert [offset for found in log.damage.ranges for offset in found.offsets] == [
+            *range(lost_count)
+        ]
         assert not log.failed
         log.abandon()
 
@@ -282,7 +331,10 @@ def test_a_killed_process_loses_no_records(tmp_path: Path) -> None:
 
 
 def memory_manager(files: MemoryFiles) -> LogManager:
-    return LogManager(Environment(ManualClock(), random.Random(5), files, cast(Network, None)), settings_for("/data"))
+    return LogManager(
+        Environment(ManualClock(), random.Random(5), files, cast(Network, None)),
+        settings_for("/data"),
+    )
 
 
 def reopened(files: MemoryFiles) -> Log:
@@ -325,7 +377,9 @@ def test_a_cut_log_is_checked_from_the_cut_on_after_a_crash(lost: bool) -> None:
         assert found == list(range(8, log.log_end_offset)), f"seed {seed}"
         assert lost or log.log_end_offset == 28
         assert not found or log.epochs.entries() == [(2, 8)]
-        high_watermark = parse_offsets(files.read("/data/replication-offset-checkpoint").decode())[NAME]
+        high_watermark = parse_offsets(files.read("/data/replication-offset-checkpoint").decode())[
+            NAME
+        ]
         assert high_watermark == 8
 
 
@@ -347,8 +401,12 @@ def test_the_epochs_on_disk_fit_to_the_log_start_on_disk() -> None:
     assert log.epochs.entries() == [(epoch, epoch) for epoch in range(4, 30)]
 
 
-def test_deleted_records_stay_deleted_if_a_power_loss_brings_back_their_segments(tmp_path: Path) -> None:
-    """File systems such as btrfs may lose a rename in a partition's directory, but keep the checkpoints that were written after it."""
+def test_deleted_records_stay_deleted_if_a_power_loss_brings_back_their_segments(
+    tmp_path: Path,
+) -> None:
+    """File systems such as btrfs may lose a rename in a partition's directory, but keep the
+    checkpoints that were written after it.
+    """
 
     async def delete() -> int:
         manager = manager_in(tmp_path)
@@ -376,7 +434,12 @@ def test_rolled_segments_are_flushed_in_the_background(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with opened(tmp_path) as manager:
             await fill(manager)
-            await until(lambda: manager.logs[NAME].flusher.recovery_point == 30 and (tmp_path / checkpoints.RECOVERY_POINTS).exists())
+            await until(
+                lambda: (
+                    manager.logs[NAME].flusher.recovery_point == 30
+                    and (tmp_path / checkpoints.RECOVERY_POINTS).exists()
+                )
+            )
 
     run(scenario())
 
@@ -396,14 +459,22 @@ def test_flush_ms(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run(main())
 
 
-def test_producers_expire_on_a_node_that_is_always_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_producers_expire_on_a_node_that_is_always_busy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(directory, "PRODUCER_CHECK_INTERVAL_MS", 10)
 
     async def main() -> None:
-        manager = manager_in(tmp_path, log_flush_offset_checkpoint_interval_ms="1000", producer_id_expiration_ms="60000")
+        manager = manager_in(
+            tmp_path,
+            log_flush_offset_checkpoint_interval_ms="1000",
+            producer_id_expiration_ms="60000",
+        )
         await manager.open(CLUSTER, 1)
         log = manager.create(NAME, TOPIC_ID, CONFIG)
-        log.append_as_leader(batch(producer_id=5, producer_epoch=0, base_sequence=0), leader_epoch=1, now_ms=T0)
+        log.append_as_leader(
+            batch(producer_id=5, producer_epoch=0, base_sequence=0), leader_epoch=1, now_ms=T0
+        )
         cast(ManualClock, manager.directories[0]._environment.clock).now_ms += 60_000
 
         def is_expired() -> bool:
@@ -417,12 +488,18 @@ def test_producers_expire_on_a_node_that_is_always_busy(tmp_path: Path, monkeypa
     run(main())
 
 
-def test_files_of_deleted_segments_stay_for_a_while(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_of_deleted_segments_stay_for_a_while(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(directory, "FLUSH_CHECK_INTERVAL_MS", 10)
     config = config_of(segment_bytes=1024, retention_bytes=0, file_delete_delay_ms=500)
 
     def endings() -> list[str]:
-        return sorted(path.name[20:] for path in (tmp_path / str(NAME)).iterdir() if path.name.startswith("0" * 20))
+        return sorted(
+            path.name[20:]
+            for path in (tmp_path / str(NAME)).iterdir()
+            if path.name.startswith("0" * 20)
+        )
 
     async def main() -> None:
         async with opened(tmp_path) as manager:
@@ -440,7 +517,9 @@ def test_files_of_deleted_segments_stay_for_a_while(tmp_path: Path, monkeypatch:
             clock.now_ms += 1
             await until(lambda: not any(path.exists() for path in deleted))
             assert log.delete_old_segments(T0, 30) == 0
-            log.reconfigure(config_of(segment_bytes=1024, retention_bytes=0, file_delete_delay_ms=10**9))
+            log.reconfigure(
+                config_of(segment_bytes=1024, retention_bytes=0, file_delete_delay_ms=10**9)
+            )
             for _ in range(30):
                 log.append_as_leader(batch(b"x" * 100), leader_epoch=1, now_ms=T0)
             assert log.delete_old_segments(T0, 60) > 2
@@ -461,10 +540,14 @@ def test_a_failed_directory_does_not_affect_the_others(tmp_path: Path) -> None:
     async def main() -> None:
         files = MemoryFiles()
         environment = Environment(ManualClock(), random.Random(5), files, cast(Network, None))
-        settings = dataclasses.replace(settings_for("/a", log_flush_offset_checkpoint_interval_ms="10"), log_dirs=("/a", "/b"))
+        settings = dataclasses.replace(
+            settings_for("/a", log_flush_offset_checkpoint_interval_ms="10"), log_dirs=("/a", "/b")
+        )
         manager = LogManager(environment, settings)
         failures: list[tuple[str, int]] = []
-        manager.on_failure = lambda directory: failures.append((str(directory.failure), len(directory.logs)))
+        manager.on_failure = lambda directory: failures.append(
+            (str(directory.failure), len(directory.logs))
+        )
         await manager.open(CLUSTER, 1)
         bad, good = manager.directories
         for name in names:
@@ -480,7 +563,12 @@ def test_a_failed_directory_does_not_affect_the_others(tmp_path: Path) -> None:
         files.on_operation = fail
         for name in names:
             manager.logs[name].roll()
-        await until(lambda: bad.failure is not None and all(log.flusher.recovery_point == 1 for log in good.logs.values()))
+        await until(
+            lambda: (
+                bad.failure is not None
+                and all(log.flusher.recovery_point == 1 for log in good.logs.values())
+            )
+        )
         assert good.failure is None and not bad.logs
         assert [("/a/" in problem, count) for problem, count in failures] == [(True, 3)]
         for name in names:
@@ -489,14 +577,21 @@ def test_a_failed_directory_does_not_affect_the_others(tmp_path: Path) -> None:
             else:
                 with pytest.raises(KafkaStorageError):
                     logs[name].append_as_leader(batch(), leader_epoch=1, now_ms=T0)
-        assert TopicPartition("new", 0) == manager.create(TopicPartition("new", 0), TOPIC_ID, CONFIG).topic_partition
+        assert (
+            TopicPartition("new", 0)
+            == manager.create(TopicPartition("new", 0), TOPIC_ID, CONFIG).topic_partition
+        )
         assert TopicPartition("new", 0) in good.logs
         await manager.close()
-        assert files.exists("/b/.kafka_cleanshutdown") and not files.exists("/a/.kafka_cleanshutdown")
+        assert files.exists("/b/.kafka_cleanshutdown") and not files.exists(
+            "/a/.kafka_cleanshutdown"
+        )
         files.on_operation = None
         manager = LogManager(environment, settings)
         await manager.open(CLUSTER, 1)
-        assert [manager.logs[name].log_end_offset for name in names] == [2 if name in good.logs else 1 for name in names]
+        assert [manager.logs[name].log_end_offset for name in names] == [
+            2 if name in good.logs else 1 for name in names
+        ]
         assert len({directory.id for directory in manager.directories}) == 2
         manager.abandon()
 
@@ -510,7 +605,10 @@ def test_meta_properties(tmp_path: Path) -> None:
 
     directory_id = run(scenario())
     text = (tmp_path / "meta.properties").read_text()
-    assert text == f"cluster.id={CLUSTER}\ndirectory.id={format_uuid(directory_id)}\nnode.id=1\nversion=1\n"
+    assert (
+        text
+        == f"cluster.id={CLUSTER}\ndirectory.id={format_uuid(directory_id)}\nnode.id=1\nversion=1\n"
+    )
     assert MetaProperties.parse("#Sun Nov 22\n" + text) == (CLUSTER, 1, directory_id)
 
 
@@ -543,7 +641,12 @@ def test_checkpoints_of_0_bytes_are_empty(tmp_path: Path) -> None:
             return await read_whole(manager.logs[NAME])
 
     expected = run(write())
-    for name in (checkpoints.RECOVERY_POINTS, checkpoints.HIGH_WATERMARKS, checkpoints.LOG_STARTS, f"{NAME}/{checkpoints.LEADER_EPOCHS}"):
+    for name in (
+        checkpoints.RECOVERY_POINTS,
+        checkpoints.HIGH_WATERMARKS,
+        checkpoints.LOG_STARTS,
+        f"{NAME}/{checkpoints.LEADER_EPOCHS}",
+    ):
         (tmp_path / name).write_bytes(b"")
     assert run(read()) == expected
 
@@ -581,7 +684,8 @@ def test_deleting_and_creating_again(tmp_path: Path) -> None:
             assert (log.log_end_offset, log.topic_id) == (0, other_id)
             log.append_as_leader(batch(), leader_epoch=0, now_ms=T0)
             assert manager.create(NAME, other_id, CONFIG) is log
-            assert manager.create(NAME, TOPIC_ID, CONFIG).log_end_offset == 0  # Of another topic: the old one is gone.
+            # Of another topic: the old one is gone.
+            assert manager.create(NAME, TOPIC_ID, CONFIG).log_end_offset == 0
             await until(lambda: not list(tmp_path.glob("*-delete")))
 
     run(scenario())
@@ -644,7 +748,8 @@ def test_new_logs_are_known_after_a_power_loss_before_their_first_flush() -> Non
         environment = Environment(ManualClock(), random.Random(5), files, cast(Network, None))
         manager = LogManager(environment, settings_for("/data"))
         await manager.open(CLUSTER, 1)
-        names = [TopicPartition("t", index) for index in range(70)]  # More than have their turn at once.
+        # More than have their turn at once.
+        names = [TopicPartition("t", index) for index in range(70)]
         logs = [manager.create(name, TOPIC_ID, CONFIG) for name in names]
         gone = manager.create(TopicPartition("gone", 0), TOPIC_ID, CONFIG)
         manager.delete(gone.topic_partition)
@@ -653,17 +758,25 @@ def test_new_logs_are_known_after_a_power_loss_before_their_first_flush() -> Non
         files.crash(random.Random(1))
         manager = LogManager(environment, settings_for("/data"))
         await manager.open(CLUSTER, 1)
-        assert {name: log.topic_id for name, log in manager.logs.items()} == dict.fromkeys(names, TOPIC_ID)
+        assert {name: log.topic_id for name, log in manager.logs.items()} == dict.fromkeys(
+            names, TOPIC_ID
+        )
         manager.abandon()
 
     run(main())
 
 
-def test_a_directory_that_is_not_this_nodes_is_refused_before_anything_changes(tmp_path: Path) -> None:
+def test_a_directory_that_is_not_this_nodes_is_refused_before_anything_changes(
+    tmp_path: Path,
+) -> None:
     def refusal(*directories: str, node_id: int = 1) -> str:
         async def attempt() -> str:
-            environment = Environment(ManualClock(), random.Random(5), OsFiles(), cast(Network, None))
-            manager = LogManager(environment, dataclasses.replace(settings_for(directories[0]), log_dirs=directories))
+            environment = Environment(
+                ManualClock(), random.Random(5), OsFiles(), cast(Network, None)
+            )
+            manager = LogManager(
+                environment, dataclasses.replace(settings_for(directories[0]), log_dirs=directories)
+            )
             with pytest.raises(StorageError) as caught:
                 await manager.open(CLUSTER, node_id)
             return str(caught.value)
@@ -672,7 +785,9 @@ def test_a_directory_that_is_not_this_nodes_is_refused_before_anything_changes(t
 
     async def prepare() -> None:
         async with opened(tmp_path / "own"):
-            assert "another node uses this directory" in await asyncio.to_thread(refusal, f"{tmp_path}/new", f"{tmp_path}/own")
+            assert "another node uses this directory" in await asyncio.to_thread(
+                refusal, f"{tmp_path}/new", f"{tmp_path}/own"
+            )
 
     run(prepare())
     (tmp_path / "link").symlink_to(tmp_path / "own")
@@ -682,8 +797,12 @@ def test_a_directory_that_is_not_this_nodes_is_refused_before_anything_changes(t
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_a_failed_sync_of_many_logs_is_no_clean_stop(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    """Which of the logs has lost records is not known, so the next start must check and write again all that were not on disk before."""
+def test_a_failed_sync_of_many_logs_is_no_clean_stop(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Which of the logs has lost records is not known, so the next start must check and write again
+    all that were not on disk before.
+    """
     monkeypatch.setattr(file_systems, "LOGS_SYNCED_EACH_MAX", 1)
     names = [TopicPartition("t", index) for index in range(3)]
 
@@ -712,4 +831,6 @@ def test_a_failed_sync_of_many_logs_is_no_clean_stop(monkeypatch: pytest.MonkeyP
         assert files.exists("/data/.kafka_cleanshutdown") == is_clean
         assert ("input/output error" in caplog.text) == (not is_clean)
         caplog.clear()
-        assert set(parse_offsets(files.read("/data/recovery-point-offset-checkpoint").decode()).values()) == {4 if is_clean else 2}
+        assert set(
+            parse_offsets(files.read("/data/recovery-point-offset-checkpoint").decode()).values()
+        ) == {4 if is_clean else 2}

@@ -9,7 +9,15 @@ from storage_helpers import T0, append, batch, new_log, open_log, read_all, run
 
 from raftlog.core.log.compaction import CompactionFilter, KeyOffsets
 from raftlog.errors import InvalidRecord
-from raftlog.protocol.batches import HEADER_BYTES, Record, build_batch, decode_records, encode_batch, parse_header, sole_batch
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    Record,
+    build_batch,
+    decode_records,
+    encode_batch,
+    parse_header,
+    sole_batch,
+)
 from raftlog.protocol.compression import Compression
 from raftlog.slices import at_once
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
@@ -18,9 +26,15 @@ from raftlog.testing.simulation.memory_files import MemoryFiles
 MIB = 1024 * 1024
 
 
-def claiming(count: int, *, compression: Compression = Compression.NONE, base_offset: int = 0) -> bytes:
+def claiming(
+    count: int, *, compression: Compression = Compression.NONE, base_offset: int = 0
+) -> bytes:
     good = batch(compression=compression, base_offset=base_offset, leader_epoch=0)
-    return build_batch(parse_header(good)._replace(record_count=count, last_offset_delta=count - 1), good[HEADER_BYTES:], compression=compression)
+    return build_batch(
+        parse_header(good)._replace(record_count=count, last_offset_delta=count - 1),
+        good[HEADER_BYTES:],
+        compression=compression,
+    )
 
 
 @pytest.mark.parametrize("compression", Compression)
@@ -37,7 +51,9 @@ def test_more_records_than_a_batch_can_have_are_refused(compression: Compression
 def test_a_follower_begins_new_segments_for_offsets_that_are_far_apart(step: int) -> None:
     files = MemoryFiles()
     log = new_log(files, index_interval_bytes=1)
-    records = b"".join(claiming(2**31 - 1, base_offset=number * step) for number in range(3)) + batch(base_offset=3 * step, leader_epoch=0)
+    records = b"".join(
+        claiming(2**31 - 1, base_offset=number * step) for number in range(3)
+    ) + batch(base_offset=3 * step, leader_epoch=0)
     log.append_as_follower(records)
     run(log.close())
     opened = open_log(files, clean_shutdown=True, recovery_point=log.log_end_offset)
@@ -47,7 +63,13 @@ def test_a_follower_begins_new_segments_for_offsets_that_are_far_apart(step: int
 def test_a_search_by_time_does_not_unpack_a_huge_batch() -> None:
     log = new_log(MemoryFiles())
     append(log, batch(timestamp_ms=T0 - 5))
-    append(log, encode_batch([Record(0, T0, None, b""), Record(0, T0 + 9, None, bytes(100 * MIB))], compression=Compression.ZSTD))
+    append(
+        log,
+        encode_batch(
+            [Record(0, T0, None, b""), Record(0, T0 + 9, None, bytes(100 * MIB))],
+            compression=Compression.ZSTD,
+        ),
+    )
     tracemalloc.start()
     try:
         found = [run(offset_for_timestamp(log, T0 + 1)), run(offset_of_max_timestamp(log))]
@@ -59,7 +81,13 @@ def test_a_search_by_time_does_not_unpack_a_huge_batch() -> None:
 
 def test_a_search_by_time_in_a_large_batch_is_exact() -> None:
     log = new_log(MemoryFiles())
-    append(log, encode_batch([Record(0, T0 + number, None, bytes(1000)) for number in range(100)], compression=Compression.ZSTD))
+    append(
+        log,
+        encode_batch(
+            [Record(0, T0 + number, None, bytes(1000)) for number in range(100)],
+            compression=Compression.ZSTD,
+        ),
+    )
     assert run(offset_for_timestamp(log, T0 + 70)) == (T0 + 70, 70, 0)
 
 
@@ -70,6 +98,11 @@ def test_compaction_keeps_the_tombstones_after_a_batch_that_is_too_large() -> No
         keys = KeyOffsets(start_offset=0, size_bytes_max=MIB, content_bytes_max=1000)
         for one in batches:
             at_once(keys.learn(parse_header(one), one))
-        survival = CompactionFilter(keys, is_last_of_producer=lambda _: False, now_ms=now_ms, delete_retention_ms=1)
-        batches = [bytes(at_once(survival.filter(parse_header(one), one, is_last=False)) or b"") for one in batches]
+        survival = CompactionFilter(
+            keys, is_last_of_producer=lambda _: False, now_ms=now_ms, delete_retention_ms=1
+        )
+        batches = [
+            bytes(at_once(survival.filter(parse_header(one), one, is_last=False)) or b"")
+            for one in batches
+        ]
     assert batches[0] == large and [record.value for record in decode_records(batches[1])] == [None]

@@ -1,4 +1,6 @@
-"""What a restore reads of the copies and of the brokers' progress, also if objects are missing or damaged."""
+"""What a restore reads of the copies and of the brokers' progress, also if objects are missing or
+damaged.
+"""
 
 from __future__ import annotations
 
@@ -32,18 +34,41 @@ def store_with(*contents: bytes) -> MemoryStore:
         stamp = Stamp(1, 0, number)
         pieces.append(Piece(stamp, number, number + 1, len(content)))
         segment = RemoteSegment(bytes(16), number, number + 1, len(content), 0, 0, ((0, number),))
-        blocks = tuple(crc32c(content[start : start + BLOCK_BYTES]) for start in range(0, len(content), BLOCK_BYTES))
-        manifest = encode_objects(NAME, segment, Indexes(b"", b"", b"", b"", b""), blocks, broker_id=1)[1]
-        head = Head(stamp=stamp, start_offset=0, end_offset=number + 1, epochs=((0, 0),), pieces=tuple(pieces), complete_ms=0, cut_ms=0, renewed_ms=0)
-        store.objects |= {backup_key(NAME, stamp) + suffix: each for suffix, each in ((LOG, content), (MANIFEST, manifest), (HEAD, head.encode()))}
+        blocks = tuple(
+            crc32c(content[start : start + BLOCK_BYTES])
+            for start in range(0, len(content), BLOCK_BYTES)
+        )
+        manifest = encode_objects(
+            NAME, segment, Indexes(b"", b"", b"", b"", b""), blocks, broker_id=1
+        )[1]
+        head = Head(
+            stamp=stamp,
+            start_offset=0,
+            end_offset=number + 1,
+            epochs=((0, 0),),
+            pieces=tuple(pieces),
+            complete_ms=0,
+            cut_ms=0,
+            renewed_ms=0,
+        )
+        store.objects |= {
+            backup_key(NAME, stamp) + suffix: each
+            for suffix, each in ((LOG, content), (MANIFEST, manifest), (HEAD, head.encode()))
+        }
     return store
 
 
 def read(store: MemoryStore, notices: list[str]) -> list[bytes]:
     async def main() -> list[bytes]:
         client = store.client()
-        head = await read_head(client, NAME, (await list_backups(client))[NAME], notice=notices.append)
-        parts = [part for piece in head.pieces async for part in read_whole(client, backup_key(NAME, piece.stamp), piece.size_bytes)]
+        head = await read_head(
+            client, NAME, (await list_backups(client))[NAME], notice=notices.append
+        )
+        parts = [
+            part
+            for piece in head.pieces
+            async for part in read_whole(client, backup_key(NAME, piece.stamp), piece.size_bytes)
+        ]
         return [b"".join(batch.content for batch in part) for part in parts]
 
     return virtual_time.run(main())
@@ -80,7 +105,9 @@ def test_a_trickle_makes_few_pieces_and_is_uploaded_only_a_few_times() -> None:
     pieces, uploaded, most = list[Piece](), 0, 0
     for _ in range(5000):
         count = unmerged_count(pieces, size_bytes_max=2**26)
-        pieces[count:] = [Piece(Stamp(1, 0, 0), 0, 0, 1 + sum(piece.size_bytes for piece in pieces[count:]))]
+        pieces[count:] = [
+            Piece(Stamp(1, 0, 0), 0, 0, 1 + sum(piece.size_bytes for piece in pieces[count:]))
+        ]
         uploaded, most = uploaded + pieces[-1].size_bytes, max(most, len(pieces))
     assert most < 50 and uploaded < 5 * 5000
 
@@ -88,8 +115,17 @@ def test_a_trickle_makes_few_pieces_and_is_uploaded_only_a_few_times() -> None:
 def test_the_latest_leader_says_where_a_partition_begins() -> None:
     store, notices = MemoryStore(), list[str]()
     for node_id, written_ms, entry in [(1, 90, (4, 0, 20, 15, 70)), (2, 80, (5, 8, 30, 8, 0))]:
-        found = Progress(generation=1, node_id=node_id, written_ms=written_ms, entries=[Entry(NAME.topic_id, 3, *entry)])
-        store.objects[progress_key(generation=1, node_id=node_id, counter=1)] = pack(found, version=progress.VERSION)
+        found = Progress(
+            generation=1,
+            node_id=node_id,
+            written_ms=written_ms,
+            entries=[Entry(NAME.topic_id, 3, *entry)],
+        )
+        store.objects[progress_key(generation=1, node_id=node_id, counter=1)] = pack(
+            found, version=progress.VERSION
+        )
     store.objects[progress_key(generation=1, node_id=2, counter=2)] = b"damaged"
-    assert virtual_time.run(read_progress(store.client(), notice=notices.append)) == {(NAME.topic_id, 3): Position(80, 5, 8, 30, 15, 70)}
+    assert virtual_time.run(read_progress(store.client(), notice=notices.append)) == {
+        (NAME.topic_id, 3): Position(80, 5, 8, 30, 15, 70)
+    }
     assert len(notices) == 1

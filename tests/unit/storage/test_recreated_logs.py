@@ -12,7 +12,11 @@ from storage_helpers import NAME, TOPIC_ID, ManualClock, append, batch, config_o
 
 from raftlog.environment import Environment, Network
 from raftlog.storage.manager import LogManager
-from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, RECOVERY_POINTS, OffsetCheckpoints
+from raftlog.storage.side_files.checkpoints import (
+    HIGH_WATERMARKS,
+    RECOVERY_POINTS,
+    OffsetCheckpoints,
+)
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 NEW_ID = uuid.UUID(int=0xBEEF)

@@ -6,11 +6,18 @@ import pytest
 from storage_helpers import TOPIC_ID, append, batch, new_log, open_log, read_all, run
 
 from raftlog.core.log.transactions import AbortedTransaction
-from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, INDEX_SUFFIX, file_name
+from raftlog.storage.segments.segment_files import (
+    ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
+    INDEX_SUFFIX,
+    file_name,
+)
 from raftlog.storage.side_files.checkpoints import PARTITION_METADATA
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
-SEGMENT_FILES = [file_name(0, suffix) for suffix in (INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX)]
+SEGMENT_FILES = [
+    file_name(0, suffix) for suffix in (INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX)
+]
 
 
 @pytest.mark.parametrize("name", [*SEGMENT_FILES, PARTITION_METADATA])

@@ -73,7 +73,9 @@ def test_a_compacted_segment_that_counts_as_dense_keeps_the_batches_away_from_da
     files.make_directory("/data")
     files.replace("/data/segment", b"".join(batches))
     reader = SegmentReader.open(files, "/data/segment")
-    expected = ExpectedSegment(base_offset=0, end_offset=71, size_bytes=reader.size_bytes, epochs=EpochCache())
+    expected = ExpectedSegment(
+        base_offset=0, end_offset=71, size_bytes=reader.size_bytes, epochs=EpochCache()
+    )
 
     async def kept_offsets() -> list[int]:
         pieces = salvage(reader, expected, ends_early=False, is_dense=True)

@@ -30,7 +30,12 @@ def log_with(*bases, start=0, end=50):
     return SimpleNamespace(
         log_start_offset=start,
         log_end_offset=end,
-        segments=SimpleNamespace(bases=bases, size_bytes=1, count_below=lambda offset: bisect_left(bases, offset), rolled=list),
+        segments=SimpleNamespace(
+            bases=bases,
+            size_bytes=1,
+            count_below=lambda offset: bisect_left(bases, offset),
+            rolled=list,
+        ),
     )
 
 
@@ -48,16 +53,25 @@ def log_with(*bases, start=0, end=50):
 )
 def test_removed_segments_are_noticed(log, deleted, lacks):
     mark = mark_of(log_with(10, 20, 30, 40), 50)
-    names = [f"{base:020}.log.deleted" for base in deleted] + [f"{base:020}.log" for base in log.segments.bases]
+    names = [f"{base:020}.log.deleted" for base in deleted] + [
+        f"{base:020}.log" for base in log.segments.bases
+    ]
     assert lacks_segments(log, mark, recovery_point=50, names=names) == lacks
 
 
-@pytest.mark.parametrize(("log", "lacks"), [(log_with(10, 20, 30, end=40), False), (log_with(10, 30, end=40), True)])
+@pytest.mark.parametrize(
+    ("log", "lacks"), [(log_with(10, 20, 30, end=40), False), (log_with(10, 30, end=40), True)]
+)
 def test_after_a_clean_stop_a_lost_end_explains_only_one_segment(log, lacks):
-    assert lacks_segments(log, mark_of(log_with(10, 20, 30, 40), 50), recovery_point=50, names=None) == lacks
+    assert (
+        lacks_segments(log, mark_of(log_with(10, 20, 30, 40), 50), recovery_point=50, names=None)
+        == lacks
+    )
 
 
-@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["removed", "emptied"])
+@pytest.mark.parametrize(
+    "damage", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["removed", "emptied"]
+)
 def test_a_start_without_a_registration_does_not_forget_a_hole(tmp_path, damage):
     async def start_and_stop(broker_epoch):
         manager = manager_in(tmp_path)
@@ -88,12 +102,16 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
         if gap:
             segments[1].unlink()
         if gap == "compacted":
-            (tmp_path / CLEANED_OFFSETS).write_text(f"0\n1\n{NAME.topic} {NAME.partition} {int(segments[2].stem)}\n")
+            (tmp_path / CLEANED_OFFSETS).write_text(
+                f"0\n1\n{NAME.topic} {NAME.partition} {int(segments[2].stem)}\n"
+            )
         if not is_clean:
             (tmp_path / CLEAN_SHUTDOWN).unlink()
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
-        assert manager.directories[0].shortened == [NAME] and bool(manager.directories[0].logs_missing_segments) == (gap == "removed")
+        assert manager.directories[0].shortened == [NAME] and bool(
+            manager.directories[0].logs_missing_segments
+        ) == (gap == "removed")
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
 
     run(main())
@@ -236,7 +254,9 @@ def test_only_a_start_that_no_deletion_explains_is_suspicious(tmp_path, cause):
         (tmp_path / LOG_STARTS).write_text("0\n0\n")
         if cause.startswith("deleted"):
             log.on_start_moved = None  # The checkpoint in the background is late.
-            log.segments.on_deleted = lambda segment, _: directory._to_remove.append((0, 0, segment))
+            log.segments.on_deleted = lambda segment, _: directory._to_remove.append(
+                (0, 0, segment)
+            )
             log._delete_oldest(1)
         if cause == "deleted and removed":
             await directory._remove_due()
@@ -255,9 +275,16 @@ def test_only_a_start_that_no_deletion_explains_is_suspicious(tmp_path, cause):
     run(main())
 
 
-@pytest.mark.parametrize(("log", "lacks"), [(log_with(30, 40), False), (log_with(10, 20, 40), True)])
+@pytest.mark.parametrize(
+    ("log", "lacks"), [(log_with(30, 40), False), (log_with(10, 20, 40), True)]
+)
 def test_segments_with_only_deleted_records_may_be_removed(log, lacks):
-    assert lacks_segments(log, mark_of(log_with(10, 20, 30, 40, start=35), 50), recovery_point=50, names=None) == lacks
+    assert (
+        lacks_segments(
+            log, mark_of(log_with(10, 20, 30, 40, start=35), 50), recovery_point=50, names=None
+        )
+        == lacks
+    )
 
 
 def test_a_log_that_is_forgotten_during_the_pause_of_a_large_checkpoint_stays_forgotten(tmp_path):

@@ -52,6 +52,8 @@ asyncio.run(main(sys.argv[1]))
 def test_more_segments_than_spare_descriptors_are_written_synced_and_read(tmp_path: Path) -> None:
     directory = tmp_path / "orders-0"
     directory.mkdir()
-    done = subprocess.run([sys.executable, "-c", PROGRAM, str(directory)], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", PROGRAM, str(directory)], capture_output=True, text=True, check=False
+    )
     assert (done.returncode, done.stderr) == (0, "")
     assert not directory.exists()

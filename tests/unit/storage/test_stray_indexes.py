@@ -11,7 +11,14 @@ from test_manager import NAME, opened
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.log import Log
-from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, DERIVED_SUFFIXES, LOG_SUFFIX, SUFFIXES, file_name
+from raftlog.storage.segments.segment_files import (
+    ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
+    DERIVED_SUFFIXES,
+    LOG_SUFFIX,
+    SUFFIXES,
+    file_name,
+)
 from raftlog.storage.segments.stray_indexes import lost_bases_of
 
 
@@ -41,8 +48,14 @@ def files_beside(segment: Path) -> list[str]:
     return [suffix for suffix in DERIVED_SUFFIXES if segment.with_suffix(suffix).exists()]
 
 
-@pytest.mark.parametrize(("count", "base_offset"), [(3, 0), (3, 3), (3, 6), (1, 0)], ids=["first", "middle", "last", "only"])
-def test_a_start_removes_all_files_of_a_lost_segment(tmp_path: Path, count: int, base_offset: int) -> None:
+@pytest.mark.parametrize(
+    ("count", "base_offset"),
+    [(3, 0), (3, 3), (3, 6), (1, 0)],
+    ids=["first", "middle", "last", "only"],
+)
+def test_a_start_removes_all_files_of_a_lost_segment(
+    tmp_path: Path, count: int, base_offset: int
+) -> None:
     async def main() -> None:
         lost = await lose_segment(tmp_path, count=count, base_offset=base_offset)
         async with opened(tmp_path):

@@ -32,7 +32,9 @@ def log_with_segments(files: MemoryFiles) -> Log:
     return log
 
 
-def during_the_next_sync(files: MemoryFiles, suffix: str, action: Callable[[], None], *, fails: bool) -> None:
+def during_the_next_sync(
+    files: MemoryFiles, suffix: str, action: Callable[[], None], *, fails: bool
+) -> None:
     def once(operation: str, path: str) -> None:
         if operation == "sync" and path.endswith(suffix):
             files.on_operation = None
@@ -44,8 +46,12 @@ def during_the_next_sync(files: MemoryFiles, suffix: str, action: Callable[[], N
 
 
 @pytest.mark.parametrize("sync", [Log.settle, Log.flush])
-@pytest.mark.parametrize("change", [delete_a_segment, lambda log: log.truncate_to(2)], ids=["retention", "truncation"])
-def test_a_change_of_the_segments_does_not_hide_a_failed_sync(sync: Any, change: Callable[[Log], None]) -> None:
+@pytest.mark.parametrize(
+    "change", [delete_a_segment, lambda log: log.truncate_to(2)], ids=["retention", "truncation"]
+)
+def test_a_change_of_the_segments_does_not_hide_a_failed_sync(
+    sync: Any, change: Callable[[Log], None]
+) -> None:
     files = MemoryFiles()
     log = log_with_segments(files)
     during_the_next_sync(files, "1.log", lambda: change(log), fails=True)
@@ -65,7 +71,9 @@ def test_a_segment_may_be_deleted_while_its_indexes_are_synced() -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_all_syncs_of_a_file_learn_of_the_error_that_one_gets(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool) -> None:
+def test_all_syncs_of_a_file_learn_of_the_error_that_one_gets(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
+) -> None:
     begun, may_end = threading.Event(), threading.Event()
 
     def fail_once(_: int) -> None:
@@ -86,7 +94,10 @@ def test_all_syncs_of_a_file_learn_of_the_error_that_one_gets(tmp_path: pathlib.
         await asyncio.sleep(0)
         may_end.set()
         results = await asyncio.gather(first, second, return_exceptions=True)
-        assert [type(result) for result in results] == [asyncio.CancelledError if is_cancelled else StorageError, StorageError]
+        assert [type(result) for result in results] == [
+            asyncio.CancelledError if is_cancelled else StorageError,
+            StorageError,
+        ]
         with pytest.raises(StorageError, match="Input/output error"):
             file.sync()
         file.close()
@@ -96,7 +107,9 @@ def test_all_syncs_of_a_file_learn_of_the_error_that_one_gets(tmp_path: pathlib.
 
 def test_a_log_on_another_file_system_is_synced_by_itself() -> None:
     synced: list[str] = []
-    files = MemoryFiles(lambda operation, path: synced.append(path) if operation == "sync" else None)
+    files = MemoryFiles(
+        lambda operation, path: synced.append(path) if operation == "sync" else None
+    )
     logs = [new_log(files, "/data/flights-3"), new_log(files, "/linked/flights-3")]
     for log in logs:
         append(log, batch())
@@ -109,11 +122,17 @@ def test_a_link_to_another_file_system_is_noticed(tmp_path: pathlib.Path) -> Non
     (tmp_path / "here").mkdir()
     (tmp_path / "linked").symlink_to("/dev")
     file_system = os_files.OsFiles().file_system(str(tmp_path))
-    assert [file_system.holds(f"{tmp_path}/{name}") for name in ("here", "linked", "missing")] == [True, False, False]
+    assert [file_system.holds(f"{tmp_path}/{name}") for name in ("here", "linked", "missing")] == [
+        True,
+        False,
+        False,
+    ]
     file_system.close()
 
 
-def test_a_disk_that_fails_does_not_look_empty(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disk_that_fails_does_not_look_empty(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(_: str) -> None:
         raise OSError(errno.EIO, "Input/output error")
 

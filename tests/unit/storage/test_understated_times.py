@@ -1,4 +1,7 @@
-"""Earlier releases stored batches whose header has a largest timestamp of -1. Their records are found by time."""
+"""Earlier releases stored batches whose header has a largest timestamp of -1.
+
+Their records are found by time.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,14 @@ from collections.abc import Sequence
 import pytest
 from storage_helpers import T0, new_log, open_log, run
 
-from raftlog.protocol.batches import HEADER_BYTES, Compression, Record, build_batch, encode_batch, parse_header
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    Compression,
+    Record,
+    build_batch,
+    encode_batch,
+    parse_header,
+)
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads import timestamps
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
@@ -41,7 +51,9 @@ async def assert_found(log: Log, times_ms: Sequence[int]) -> None:
 @pytest.mark.parametrize("seed", seeds(20, short=3))
 @pytest.mark.parametrize("share", [0.1, 1])
 @pytest.mark.parametrize("start", ["none", "clean", "crash"])
-def test_searches_agree_with_the_records(monkeypatch: pytest.MonkeyPatch, seed: int, share: float, start: str) -> None:
+def test_searches_agree_with_the_records(
+    monkeypatch: pytest.MonkeyPatch, seed: int, share: float, start: str
+) -> None:
     monkeypatch.setattr(timestamps, "READ_BYTES", 300)
     monkeypatch.setattr(timestamps, "READS_PER_ENTRY", 2)
     rng = random.Random(seed)

@@ -40,7 +40,10 @@ def test_words_are_quoted() -> None:
 
 
 def test_a_quoted_program_gets_the_call_operator() -> None:
-    assert SHELL.command(r"C:\My Python\python.exe", "-m", "pip") == r"& 'C:\My Python\python.exe' -m pip"
+    assert (
+        SHELL.command(r"C:\My Python\python.exe", "-m", "pip")
+        == r"& 'C:\My Python\python.exe' -m pip"
+    )
     assert SHELL.command(r"C:\My data") == r"'C:\My data'"
 
 
@@ -50,7 +53,10 @@ def test_powershell_does_what_is_meant(tmp_path: Path) -> None:
     (place / "stray" / "inner").mkdir(parents=True)
     (place / "python").symlink_to(sys.executable)
     (place / "meta.properties").write_text("version=1\ncluster.id=old\n")
-    show = "import json, os, sys; print(json.dumps([os.environ.get('A'), os.environ.get('B'), *sys.argv[1:]]))"
+    show = (
+        "import json, os, sys; print(json.dumps([os.environ.get('A'), os.environ.get('B'), "
+        "*sys.argv[1:]]))"
+    )
     lines = [
         SHELL.set_variable("A", place),
         SHELL.set_variable("B", "b"),
@@ -61,7 +67,13 @@ def test_powershell_does_what_is_meant(tmp_path: Path) -> None:
         SHELL.set_property("cluster.id", "new", place / "meta.properties"),
     ]
     (tmp_path / "all.ps1").write_text("\n".join(lines), encoding="utf-8-sig")
-    done = subprocess.run(["pwsh", "-NoProfile", "-File", "all.ps1"], cwd=tmp_path, capture_output=True, check=True, timeout=WAIT_S)
+    done = subprocess.run(
+        ["pwsh", "-NoProfile", "-File", "all.ps1"],
+        cwd=tmp_path,
+        capture_output=True,
+        check=True,
+        timeout=WAIT_S,
+    )
     assert json.loads(done.stdout) == [str(place), None, *WORDS]
     assert {path.name: path.read_text() for path in place.iterdir()} == {
         "meta.properties": "version=1\ncluster.id=new\n",

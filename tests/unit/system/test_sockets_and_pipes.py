@@ -1,4 +1,7 @@
-"""What macOS and Windows do differently with ports, `localhost` and pipes. Their rules are imitated, so these tests run everywhere."""
+"""What macOS and Windows do differently with ports, `localhost` and pipes.
+
+Their rules are imitated, so these tests run everywhere.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,9 @@ def imitate(monkeypatch: pytest.MonkeyPatch, platform: str) -> MagicMock:
         ("127.0.0.1", "127.0.0.2", False),
     ],
 )
-def test_a_port_is_not_shared(monkeypatch: pytest.MonkeyPatch, platform: str, host: str, taken: str, overlaps: bool) -> None:
+def test_a_port_is_not_shared(
+    monkeypatch: pytest.MonkeyPatch, platform: str, host: str, taken: str, overlaps: bool
+) -> None:
     def bind(address: tuple[str, int]) -> None:
         if address == (taken, 9092):
             raise OSError(errno.EADDRINUSE, "in use")
@@ -53,14 +58,22 @@ def test_a_port_is_not_shared(monkeypatch: pytest.MonkeyPatch, platform: str, ho
 
 def test_windows_tries_ipv4_first(monkeypatch: pytest.MonkeyPatch) -> None:
     module = imitate(monkeypatch, "win32")
-    module.getaddrinfo.return_value = [(socket.AF_INET6, 0, 0, "", ("::1", 9092, 0, 0)), (socket.AF_INET, 0, 0, "", ("127.0.0.1", 9092))]
+    module.getaddrinfo.return_value = [
+        (socket.AF_INET6, 0, 0, "", ("::1", 9092, 0, 0)),
+        (socket.AF_INET, 0, 0, "", ("127.0.0.1", 9092)),
+    ]
     module.create_connection.side_effect = ConnectionRefusedError
     with pytest.raises(ConnectionRefusedError):
         sockets.connect("localhost", 9092, timeout_s=1)
-    assert [call.args[0][0] for call in module.create_connection.call_args_list] == ["127.0.0.1", "::1"]
+    assert [call.args[0][0] for call in module.create_connection.call_args_list] == [
+        "127.0.0.1",
+        "::1",
+    ]
 
 
-def test_a_pipe_is_not_seekable_whatever_windows_says(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_pipe_is_not_seekable_whatever_windows_says(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(files, "sys", SimpleNamespace(platform="win32"))
     reading, writing = os.pipe()
     with open(reading, "rb") as pipe, open(writing, "wb"), open(tmp_path / "file", "wb") as file:

@@ -1,4 +1,7 @@
-"""Files, locks and permissions of the system that runs the tests. They need no fixtures of the project, so they also run under Wine."""
+"""Files, locks and permissions of the system that runs the tests.
+
+They need no fixtures of the project, so they also run under Wine.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,9 @@ from raftlog.storage.disk.files import OsFiles, is_locked
 from raftlog.system import files, locks
 from raftlog.system.windows_paths import absolute_path, literal_path
 
-on_windows = pytest.mark.skipif(sys.platform != "win32", reason="only Windows holds files and has access lists")
+on_windows = pytest.mark.skipif(
+    sys.platform != "win32", reason="only Windows holds files and has access lists"
+)
 
 
 @pytest.mark.parametrize(
@@ -34,11 +39,19 @@ on_windows = pytest.mark.skipif(sys.platform != "win32", reason="only Windows ho
     ],
 )
 def test_a_path_is_spelled_literally_for_windows(path: str, literal: str) -> None:
-    assert literal_path(path) == literal_path(literal) == literal_path(absolute_path(path)) == literal
+    assert (
+        literal_path(path) == literal_path(literal) == literal_path(absolute_path(path)) == literal
+    )
 
 
-@pytest.mark.parametrize("name", ["aux.events-0", "NUL.x-0", "t" * 249 + "-0", "茶 ü, x"], ids=["device", "null", "long", "letters"])
-def test_every_name_of_a_log_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+@pytest.mark.parametrize(
+    "name",
+    ["aux.events-0", "NUL.x-0", "t" * 249 + "-0", "茶 ü, x"],
+    ids=["device", "null", "long", "letters"],
+)
+def test_every_name_of_a_log_works(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
     monkeypatch.chdir(tmp_path)
     disk, content = OsFiles(), b"a\r\nb\n\x1a\x00c"
     disk.make_directory(f"data/{name}")
@@ -47,12 +60,22 @@ def test_every_name_of_a_log_works(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     file.write_at(0, [content[:2]])
     file.truncate(len(content))
     asyncio.run(file.sync_later())
-    assert file.read_at(0, 99) == asyncio.run(file.read_at_cold(0, 99)) == content and file.read_at(99, 1) == b""
+    assert (
+        file.read_at(0, 99) == asyncio.run(file.read_at_cold(0, 99)) == content
+        and file.read_at(99, 1) == b""
+    )
     file.close()
     disk.replace(f"data/{name}/small", content)
     disk.set_modified_ms(f"data/{name}/small", 1_700_000_000_000)
-    assert disk.modified_ms(f"data/{name}/small") == 1_700_000_000_000 and disk.read(f"data/{name}/small") == content
-    assert disk.list(f"{tmp_path}/data") == [name] and disk.exists(f"data/{name}/") and not disk.exists(f"data/{name}/small/")
+    assert (
+        disk.modified_ms(f"data/{name}/small") == 1_700_000_000_000
+        and disk.read(f"data/{name}/small") == content
+    )
+    assert (
+        disk.list(f"{tmp_path}/data") == [name]
+        and disk.exists(f"data/{name}/")
+        and not disk.exists(f"data/{name}/small/")
+    )
     assert disk.space(f"data/{name}").usable_bytes > 0
     disk.rename(f"data/{name}", f"data/{name}x")
     disk.remove_tree(f"data/{name}x")
@@ -73,8 +96,13 @@ def test_a_lock_excludes_others_until_it_is_released(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fcntl")
-@pytest.mark.parametrize(("error_number", "calls"), [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full", "error"])])
-def test_macos_syncs_past_the_cache_and_hides_no_error(monkeypatch: pytest.MonkeyPatch, error_number: int, calls: list[str]) -> None:
+@pytest.mark.parametrize(
+    ("error_number", "calls"),
+    [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full", "error"])],
+)
+def test_macos_syncs_past_the_cache_and_hides_no_error(
+    monkeypatch: pytest.MonkeyPatch, error_number: int, calls: list[str]
+) -> None:
     seen = []
 
     def full_sync(fd: int, command: int) -> None:
@@ -111,7 +139,9 @@ def test_a_busy_file_is_tried_again_for_a_limited_time(monkeypatch: pytest.Monke
 
 
 @on_windows
-def test_a_file_that_another_program_reads_is_held(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_that_another_program_reads_is_held(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     disk, path = OsFiles(), f"{tmp_path}/0.log"
     own = disk.open(path, create=True)
     assert not disk.is_held(path) and not disk.is_held(f"{path}.missing")
@@ -129,7 +159,9 @@ def test_only_the_owner_can_read_a_secret(tmp_path: Path) -> None:
     if sys.platform != "win32":
         assert path.stat().st_mode & 0o777 == 0o600
         return
-    listed = subprocess.run(["icacls", str(path)], capture_output=True, text=True, errors="replace", check=False).stdout
+    listed = subprocess.run(
+        ["icacls", str(path)], capture_output=True, text=True, errors="replace", check=False
+    ).stdout
     if not listed:
         pytest.skip("Wine's icacls does nothing")
     assert listed.count(":(F)") == listed.count(":(") <= 3  # Nothing is inherited.

@@ -12,7 +12,8 @@ from raftlog.system.signals import ask_to_stop
 
 pytestmark = pytest.mark.skipif(sys.platform != "win32", reason="needs Windows")
 
-# The child first takes some names of its own event, as another program could. Those events are set, so a child that trusts them stops at once.
+# The child first takes some names of its own event, as another program could. Those events are set,
+# so a child that trusts them stops at once.
 CHILD = """
 import ctypes, os, signal, sys, time
 from raftlog.system.signals import listen_for_stop
@@ -29,7 +30,9 @@ while True:
 
 @pytest.mark.parametrize("taken", [[], ["Global"]])
 def test_a_child_stops_only_at_its_own_event(taken: list[str]) -> None:
-    with processes.start_detached([sys.executable, "-c", CHILD, *taken], stdout=subprocess.PIPE) as child:
+    with processes.start_detached(
+        [sys.executable, "-c", CHILD, *taken], stdout=subprocess.PIPE
+    ) as child:
         assert child.stdout is not None
         assert child.stdout.readline().strip() == b"listening"
         processes.terminate(child)

@@ -48,13 +48,17 @@ def test_closing_a_cluster_logs_no_warning(caplog: pytest.LogCaptureFixture) -> 
         cluster.create_topic("events")
         running = cluster.run(lambda: asyncio.create_task(complain()))
     assert running.cancelled()
-    assert "the other nodes are gone" not in caplog.text  # While the cluster ran, a busy machine may have caused other warnings.
+    # While the cluster ran, a busy machine may have caused other warnings.
+    assert "the other nodes are gone" not in caplog.text
     logger.warning("logged again after the end")
     assert "logged again" in caplog.text
 
 
 def test_a_later_cluster_gets_no_port_of_an_earlier_one() -> None:
-    """Clients that were left open would reach it. By chance alone, Linux would repeat about 17 of these ports."""
+    """Clients that were left open would reach it.
+
+    By chance alone, Linux would repeat about 17 of these ports.
+    """
     ports = []
     for _ in range(500):
         network = ReservedPorts()
@@ -64,14 +68,25 @@ def test_a_later_cluster_gets_no_port_of_an_earlier_one() -> None:
 
 
 def test_a_client_may_have_the_port_of_a_connection_between_nodes(raftlog_cluster: Cluster) -> None:
-    """Linux gives a port to several connections if they go to different places. The client's requests must still be recorded."""
-    links = raftlog_cluster.run(lambda: [link.ends for link in raftlog_cluster._faults._links._open if link.peer])
+    """Linux gives a port to several connections if they go to different places.
+
+    The client's requests must still be recorded.
+    """
+    links = raftlog_cluster.run(
+        lambda: [link.ends for link in raftlog_cluster._faults._links._open if link.peer]
+    )
     (_, port), listener = links[0]
-    place = next(place for place in raftlog_cluster.bootstrap_servers.split(",") if not place.endswith(f":{listener[1]}"))
+    place = next(
+        place
+        for place in raftlog_cluster.bootstrap_servers.split(",")
+        if not place.endswith(f":{listener[1]}")
+    )
     with socket.socket() as client:
         client.settimeout(TIMEOUT_S)
         try:
-            client.setsockopt(socket.IPPROTO_IP, IP_LOCAL_PORT_RANGE, struct.pack("=HH", port, port))
+            client.setsockopt(
+                socket.IPPROTO_IP, IP_LOCAL_PORT_RANGE, struct.pack("=HH", port, port)
+            )
         except OSError:
             pytest.skip("this version of Linux can't choose the port")
         client.connect(("127.0.0.1", int(place.rpartition(":")[2])))
@@ -88,7 +103,9 @@ def test_a_killed_leader_is_replaced_and_can_return(raftlog_cluster: Cluster) ->
     assert leader not in raftlog_cluster.running
     raftlog_cluster.wait_until(lambda: raftlog_cluster.leader_of("events") not in (-1, leader))
     raftlog_cluster.restart(leader)
-    raftlog_cluster.wait_until(lambda: len(raftlog_cluster.in_sync_replicas("events")) == 3, timeout_ms=120_000)
+    raftlog_cluster.wait_until(
+        lambda: len(raftlog_cluster.in_sync_replicas("events")) == 3, timeout_ms=120_000
+    )
 
 
 def test_a_clean_stop_moves_the_leadership_first(raftlog_cluster: Cluster) -> None:
@@ -100,7 +117,9 @@ def test_a_clean_stop_moves_the_leadership_first(raftlog_cluster: Cluster) -> No
 
 
 def test_settings_and_size_are_chosen(raftlog_cluster_factory: Callable[..., Cluster]) -> None:
-    cluster = raftlog_cluster_factory(nodes=1, settings={"num.partitions": 6, "auto.create.topics.enable": False})
+    cluster = raftlog_cluster_factory(
+        nodes=1, settings={"num.partitions": 6, "auto.create.topics.enable": False}
+    )
     settings = cluster.node(1).settings
     assert (settings.num_partitions, settings.auto_create_topics_enable) == (6, False)
 

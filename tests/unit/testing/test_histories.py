@@ -19,20 +19,45 @@ class Script:
     def _event(self, **event: Any) -> None:
         self.lines.append(json.dumps({"time_ns": len(self.lines), **event}))
 
-    def run(self, f: str, process: str, outcome: str = "ok", end: dict[str, Any] | None = None, **fields: Any) -> None:
+    def run(
+        self,
+        f: str,
+        process: str,
+        outcome: str = "ok",
+        end: dict[str, Any] | None = None,
+        **fields: Any,
+    ) -> None:
         identity = len(self.lines)
         self._event(id=identity, type="invoke", f=f, process=process, **fields)
         self._event(id=identity, type=outcome, **(end or {}))
 
-    def send(self, value: int, offset: int | None, process: str = "p", outcome: str = "ok", **fields: Any) -> None:
+    def send(
+        self, value: int, offset: int | None, process: str = "p", outcome: str = "ok", **fields: Any
+    ) -> None:
         end = {"offset": offset} if offset is not None else None
-        self.run("send", process, outcome, end, partition="t-0", value=value, ordered=True, **({"idempotent": True} | fields))
+        self.run(
+            "send",
+            process,
+            outcome,
+            end,
+            partition="t-0",
+            value=value,
+            ordered=True,
+            **({"idempotent": True} | fields),
+        )
 
     def poll(self, *records: tuple[int, int], process: str = "c") -> None:
-        self.run("poll", process, end={"records": [["t-0", offset, value] for offset, value in records]})
+        self.run(
+            "poll", process, end={"records": [["t-0", offset, value] for offset, value in records]}
+        )
 
     def final(self, *records: tuple[int, int]) -> None:
-        self.run("final_read", "f", end={"records": [["t-0", offset, value] for offset, value in records]}, partition="t-0")
+        self.run(
+            "final_read",
+            "f",
+            end={"records": [["t-0", offset, value] for offset, value in records]},
+            partition="t-0",
+        )
 
     def commit(self, offset: int, outcome: str = "ok") -> None:
         self.run("commit", "c", outcome, group="g", offsets={"t-0": offset})
@@ -158,7 +183,10 @@ def test_a_reposition_allows_gaps_and_repeats() -> None:
     assert script.anomalies() == []
 
 
-@pytest.mark.parametrize(("told", "anomaly"), [(-1, "group_offset_lost"), (3, "group_offset_moved_back"), (9, "group_offset_lost")])
+@pytest.mark.parametrize(
+    ("told", "anomaly"),
+    [(-1, "group_offset_lost"), (3, "group_offset_moved_back"), (9, "group_offset_lost")],
+)
 def test_group_offsets_are_kept(told: int, anomaly: str) -> None:
     script = Script()
     script.commit(3)
@@ -249,7 +277,9 @@ def test_each_anomaly_is_documented() -> None:
         ({"f": "steal"}, {}),
     ],
 )
-def test_errors_name_the_line_of_an_invalid_field(invoked: dict[str, Any], ended: dict[str, Any]) -> None:
+def test_errors_name_the_line_of_an_invalid_field(
+    invoked: dict[str, Any], ended: dict[str, Any]
+) -> None:
     begin = {"id": 1, "type": "invoke", "process": "c", "time_ns": 0, **invoked}
     end = {"id": 1, "type": "ok", "time_ns": 1, **ended}
     with pytest.raises(histories.MalformedHistory, match=r"line [12] "):
@@ -258,7 +288,9 @@ def test_errors_name_the_line_of_an_invalid_field(invoked: dict[str, Any], ended
 
 def test_errors_name_an_invalid_line() -> None:
     with pytest.raises(histories.MalformedHistory, match="line 2"):
-        histories.parse(['{"id": 1, "type": "invoke", "f": "poll", "process": "c", "time_ns": 0}', "nonsense"])
+        histories.parse(
+            ['{"id": 1, "type": "invoke", "f": "poll", "process": "c", "time_ns": 0}', "nonsense"]
+        )
 
 
 class Transaction:
@@ -271,7 +303,15 @@ class Transaction:
 
     def send(self, partition: str, value: int, offset: int, **fields: Any) -> Transaction:
         self.script.run(
-            "send", "p", end={"offset": offset}, partition=partition, value=value, ordered=True, idempotent=True, transaction=self.id, **fields
+            "send",
+            "p",
+            end={"offset": offset},
+            partition=partition,
+            value=value,
+            ordered=True,
+            idempotent=True,
+            transaction=self.id,
+            **fields,
         )
         return self
 
@@ -284,7 +324,12 @@ class Transaction:
 
 
 def final(script: Script, partition: str, *records: tuple[int, int]) -> None:
-    script.run("final_read", "f", end={"records": [[partition, offset, value] for offset, value in records]}, partition=partition)
+    script.run(
+        "final_read",
+        "f",
+        end={"records": [[partition, offset, value] for offset, value in records]},
+        partition=partition,
+    )
 
 
 def test_a_transaction_is_visible_as_a_whole_or_not_at_all() -> None:
@@ -303,7 +348,10 @@ def test_a_transaction_is_visible_as_a_whole_or_not_at_all() -> None:
         assert script.anomalies() == anomalies, (outcome, is_visible)
 
 
-@pytest.mark.parametrize(("outcome", "anomaly"), [("ok", "lost_write"), ("fail", "aborted_read"), ("info", "torn_transaction")])
+@pytest.mark.parametrize(
+    ("outcome", "anomaly"),
+    [("ok", "lost_write"), ("fail", "aborted_read"), ("info", "torn_transaction")],
+)
 def test_a_transaction_is_not_visible_in_one_of_two_partitions(outcome: str, anomaly: str) -> None:
     script = Script()
     Transaction(script).send("t-0", 1, 0).send("t-1", 2, 0).end(outcome)
@@ -331,9 +379,16 @@ def test_a_consumer_does_not_leave_out_a_committed_transaction() -> None:
 
 @pytest.mark.parametrize(
     ("outcome", "told", "anomalies"),
-    [("ok", 5, []), ("ok", 3, ["group_offset_moved_back"]), ("fail", 3, []), ("fail", 5, ["group_offset_lost"])],
+    [
+        ("ok", 5, []),
+        ("ok", 3, ["group_offset_moved_back"]),
+        ("fail", 3, []),
+        ("fail", 5, ["group_offset_lost"]),
+    ],
 )
-def test_offsets_take_effect_with_their_transaction(outcome: str, told: int, anomalies: list[str]) -> None:
+def test_offsets_take_effect_with_their_transaction(
+    outcome: str, told: int, anomalies: list[str]
+) -> None:
     script = Script()
     script.commit(3)
     Transaction(script).commit(5).end(outcome)
@@ -351,11 +406,17 @@ def test_offsets_and_records_of_a_transaction_of_unknown_outcome_agree() -> None
             script.committed(told)
             final(script, "t-0", *([(0, 1)] if is_visible else []))
             agree = is_visible == (told == 5)
-            assert script.anomalies() == ([] if agree else ["group_offset_moved_back" if is_visible else "group_offset_lost"]), (is_visible, told)
+            assert script.anomalies() == (
+                [] if agree else ["group_offset_moved_back" if is_visible else "group_offset_lost"]
+            ), (is_visible, told)
 
 
 def copying(*copies: tuple[int, int]) -> list[str]:
-    """Return the anomalies after copies of (original offset, value) were committed, each in a transaction. The original has two records."""
+    """Return the anomalies after copies of (original offset, value) were committed, each in a
+    transaction.
+
+    The original has two records.
+    """
     script = Script()
     for value in range(2):
         script.send(value, value, process="w")

@@ -1,4 +1,6 @@
-"""In-memory files: durable data survives a crash, other data may be lost, and errors can be injected."""
+"""In-memory files: durable data survives a crash, other data may be lost, and errors can be
+injected.
+"""
 
 from __future__ import annotations
 

@@ -12,7 +12,9 @@ from raftlog.testing.simulation.virtual_time import run
 def test_a_healthy_store_keeps_the_contract():
     async def main():
         client = MemoryStore().client()
-        assert sorted(await asyncio.gather(client.create("a/1", b"hello"), client.create("a/1", b"hello"))) == [False, True]
+        assert sorted(
+            await asyncio.gather(client.create("a/1", b"hello"), client.create("a/1", b"hello"))
+        ) == [False, True]
         await client.put("b/1", b"x")
         assert await client.get("a/1", start=3, end=9) == b"lo"
         assert [stored async for stored in client.list("a/")] == [("a/1", 5)]
@@ -63,7 +65,9 @@ def test_a_hanging_write_continues_unless_its_process_was_killed():
         store = MemoryStore()
         store.set_fault(StoreFault.HANGS)
         killed = store.client()
-        writes = asyncio.gather(killed.put("killed", b""), store.client().put("alive", b""), return_exceptions=True)
+        writes = asyncio.gather(
+            killed.put("killed", b""), store.client().put("alive", b""), return_exceptions=True
+        )
         await asyncio.sleep(1000)
         assert not store.objects
         killed.die()

@@ -10,7 +10,10 @@ from raftlog.core.metadata import records as r
 from raftlog.protocol.apis import ApiKey
 from raftlog.testing import Cluster
 
-SETTINGS = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"}
+SETTINGS = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS",
+}
 CHANGES: list[tuple[ApiKey, dict[str, Any]]] = [
     (
         ApiKey.CREATE_ACLS,
@@ -71,7 +74,8 @@ def test_nothing_is_left_of_what_clients_changed() -> None:
         cluster.create_topic("orders", partitions=3)
         for api, fields in CHANGES:
             cluster.call(cluster.node(1).broker.channel.request(api, fields, timeout_ms=30_000))  # type: ignore[union-attr]
-        assert len(metadata(cluster)) == len(before) + 9  # The topic and its partitions, an ACL, a quota, three configs.
+        # The topic and its partitions, an ACL, a quota, three configs.
+        assert len(metadata(cluster)) == len(before) + 9
         cluster.reset()
         assert metadata(cluster) == before
 
@@ -89,5 +93,7 @@ def test_faults_end_and_killed_nodes_return() -> None:
 
 def test_a_producer_that_never_began_a_transaction_does_not_hold_up_a_reset() -> None:
     with Cluster(1) as cluster:
-        Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": "shop"}).init_transactions(30)
+        Producer(
+            {"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": "shop"}
+        ).init_transactions(30)
         cluster.reset()

@@ -22,6 +22,8 @@ def test_delegation_tokens_expire(raftlog_cluster: Cluster) -> None:
         )
         for hours in (1, 3)
     ]
-    raftlog_cluster.call(change_metadata(raftlog_cluster.running_nodes, lambda image: Decision(records, None)))
+    raftlog_cluster.call(
+        change_metadata(raftlog_cluster.running_nodes, lambda image: Decision(records, None))
+    )
     raftlog_cluster.clock.advance(hours=2)
     assert all(list(node.image.tokens) == ["3 hours"] for node in raftlog_cluster.running_nodes)

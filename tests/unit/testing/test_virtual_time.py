@@ -109,7 +109,9 @@ def test_a_healed_partition_delivers_delayed_data() -> None:
         ("power loss", b"", TimeoutError),
     ],
 )
-def test_data_sent_into_a_partition_survives_its_connection_but_not_a_power_loss(how: str, arrives: bytes, end: type) -> None:
+def test_data_sent_into_a_partition_survives_its_connection_but_not_a_power_loss(
+    how: str, arrives: bytes, end: type
+) -> None:
     async def scenario() -> None:
         network = SimulatedNetwork(asyncio.get_running_loop(), random.Random(1))
         transport, _, far = await _connected(network)
@@ -161,7 +163,10 @@ def test_all_clients_can_be_disconnected_together(source: str) -> None:
             return accepted[-1]
 
         listening = await network.view(1).listen(accept, "127.0.0.1", 0)
-        peers = [await network.view(name).connect(Collector, "127.0.0.1", listening.port) for name in (source, 2)]
+        peers = [
+            await network.view(name).connect(Collector, "127.0.0.1", listening.port)
+            for name in (source, 2)
+        ]
         network.cut(CLIENTS, 1)
         for transport, _ in peers:
             transport.write(b"request")
@@ -196,7 +201,9 @@ def test_peers_notice_the_end_of_a_process() -> None:
 
 
 def test_tasks_of_a_dead_process_do_not_close_the_new_listener() -> None:
-    """Found by the cluster simulation, seed 2019: a node died during a clean stop and was started again."""
+    """Found by the cluster simulation, seed 2019: a node died during a clean stop and was started
+    again.
+    """
 
     async def scenario() -> None:
         network = SimulatedNetwork(asyncio.get_running_loop(), random.Random(1))
@@ -223,10 +230,19 @@ def test_a_paused_node_runs_nothing_until_it_is_resumed() -> None:
         contexts = {name: contextvars.copy_context() for name in ("a", "b")}
         for name, context in contexts.items():
             context.run(virtual_time.OWNER.set, name)
-        tasks = [loop.create_task(tick(name), context=context) for name, context in contexts.items()]
+        tasks = [
+            loop.create_task(tick(name), context=context) for name, context in contexts.items()
+        ]
         loop.call_at(1.5, loop.pause, "a")
         loop.call_at(10.0, loop.resume, "a")
         await asyncio.gather(*tasks)
         return seen
 
-    assert virtual_time.run(main()) == [("a", 1.0), ("b", 1.0), ("b", 2.0), ("b", 3.0), ("a", 10.0), ("a", 11.0)]
+    assert virtual_time.run(main()) == [
+        ("a", 1.0),
+        ("b", 1.0),
+        ("b", 2.0),
+        ("b", 3.0),
+        ("a", 10.0),
+        ("a", 11.0),
+    ]

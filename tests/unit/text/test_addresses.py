@@ -24,7 +24,9 @@ def test_addresses(text: str, servers: str) -> None:
 
 
 def test_the_protocol_of_an_address() -> None:
-    assert [server.protocol for server in parse_servers("a,PLAINTEXT://a,ssl://a,EXTERNAL://a")] == [None, "PLAINTEXT", "SSL", None]
+    assert [
+        server.protocol for server in parse_servers("a,PLAINTEXT://a,ssl://a,EXTERNAL://a")
+    ] == [None, "PLAINTEXT", "SSL", None]
 
 
 @pytest.mark.parametrize(

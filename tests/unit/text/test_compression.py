@@ -73,13 +73,17 @@ def test_a_pipe_may_be_compressed():
     ("data", "reason"),
     [
         (zipped("a", "b"), "orders is a ZIP archive with 2 files: unpack it, and give one file"),
-        (zipped("[Content_Types].xml", "xl/workbook.xml"), "orders is an Excel, Word or OpenDocument file: save the table as CSV"),
+        (
+            zipped("[Content_Types].xml", "xl/workbook.xml"),
+            "orders is an Excel, Word or OpenDocument file: save the table as CSV",
+        ),
         (b"PAR1\x15\0", "orders is a Parquet file, not text; `raftlog produce --file` reads it"),
         (tar(), "orders is a tar archive, not text"),
         (gzip.compress(tar()), "orders is compressed with gzip, and its content is a tar archive"),
         (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1\0\0", "orders is an old Excel or Word file, not text"),
     ],
-    ids=["files", "spreadsheet", "parquet", "tar", "compressed-tar", "old-spreadsheet"],  # The data has times in it.
+    # The data has times in it.
+    ids=["files", "spreadsheet", "parquet", "tar", "compressed-tar", "old-spreadsheet"],
 )
 def test_other_files_are_refused(data, reason):
     with pytest.raises(NotText) as caught:

@@ -22,7 +22,9 @@ def test_a_whole_file_is_decoded(encoding, end):
 def test_the_lines_of_a_stream_become_utf_8(encoding, end):
     data = TEXT.replace("\n", end).encode(encoding)
     for stream in (io.BytesIO(data), io.BufferedReader(io.BytesIO(data), 16)):
-        assert [line.replace(b"\r\n", b"\n") for line in lines_of(stream)] == TEXT.encode().splitlines(keepends=True)
+        assert [
+            line.replace(b"\r\n", b"\n") for line in lines_of(stream)
+        ] == TEXT.encode().splitlines(keepends=True)
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
@@ -35,14 +37,18 @@ def test_the_users_encoding_may_have_a_mark(encoding):
 def test_other_bytes_are_refused_with_the_line_and_the_fix(tmp_path):
     path = tmp_path / "a.csv"
     path.write_bytes("id\r\n1\r\n2\r\nKäse\r\n".encode("latin-1"))
-    with pytest.raises(NotText, match=r"a\.csv, line 4: the byte 0xe4 is not UTF-8; save the file as UTF-8$"):
+    with pytest.raises(
+        NotText, match=r"a\.csv, line 4: the byte 0xe4 is not UTF-8; save the file as UTF-8$"
+    ):
         read_text(path)
     assert read_text(path, fallback="latin-1") == "id\n1\n2\nKäse\n"
     with pytest.raises(NotText, match=r"^line 3: the byte 0xe4 is not UTF-8; use --encoding$"):
         decode_line("Käse".encode("latin-1"), "line 3", fix="use --encoding")
 
 
-@pytest.mark.parametrize("data", [b"a\nb\0c", "a\nb".encode("utf-16") + b"\0", b"\x1f\x8b\x08\0\0", b"PK\x03\x04abc"])
+@pytest.mark.parametrize(
+    "data", [b"a\nb\0c", "a\nb".encode("utf-16") + b"\0", b"\x1f\x8b\x08\0\0", b"PK\x03\x04abc"]
+)
 def test_files_that_are_not_text_are_refused_even_with_a_fallback(data):
     with pytest.raises(NotText, match=r"^file"):
         decode(data, "file", fallback="latin-1")
@@ -77,7 +83,9 @@ def test_lines_are_returned_as_they_come():
         lines = lines_of(source)
         assert next(lines) == b"k\0v\n"
         sink.write("\ufeffb\n".encode())
-        assert next(lines) == "\ufeffb\n".encode(), "only the first characters are a byte order mark"
+        assert next(lines) == "\ufeffb\n".encode(), (
+            "only the first characters are a byte order mark"
+        )
 
 
 def test_a_damaged_stream_names_the_line():

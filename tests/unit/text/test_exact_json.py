@@ -9,7 +9,9 @@ from hypothesis import strategies as st
 from raftlog.text import exact_json
 from raftlog.text.json_documents import documents_in
 
-NUMBERS = b'{"a": 10.00, "b": [12345678901234567.5, 1e400, -0.0], "c": 123456789012345678901234567890}'
+NUMBERS = (
+    b'{"a": 10.00, "b": [12345678901234567.5, 1e400, -0.0], "c": 123456789012345678901234567890}'
+)
 
 
 def test_numbers_are_written_as_they_were_read():
@@ -18,12 +20,19 @@ def test_numbers_are_written_as_they_were_read():
     assert exact_json.text_of(exact_json.loads(b"1.50")) == "1.50"
 
 
-@given(st.recursive(st.none() | st.booleans() | st.integers() | st.text(), lambda each: st.lists(each) | st.dictionaries(st.text(), each)))
+@given(
+    st.recursive(
+        st.none() | st.booleans() | st.integers() | st.text(),
+        lambda each: st.lists(each) | st.dictionaries(st.text(), each),
+    )
+)
 def test_other_json_is_the_same_as_with_the_standard_library(value):
     text = json.dumps(value)
     assert exact_json.loads(text) == value
     assert exact_json.dumps(value).decode() == json.dumps(value, ensure_ascii=False)
-    assert exact_json.indented(text.encode()).decode() == json.dumps(value, ensure_ascii=False, indent=2)
+    assert exact_json.indented(text.encode()).decode() == json.dumps(
+        value, ensure_ascii=False, indent=2
+    )
 
 
 def test_indented_json_has_all_that_the_record_has():
@@ -38,7 +47,17 @@ def test_indented_json_has_all_that_the_record_has():
 def test_equal_json_has_one_canonical_text():
     same = [b'{"b": 1.50, "a": 0.0}', b'{"a":0e7,"b":15e-1}', b'{"a":0.00, "b":0.15E+1}']
     assert len({exact_json.canonical(text) for text in same}) == 1
-    different = [b"12345678901234567.5", b"12345678901234568.0", b"-1.5", b"1.5", b"1", b"0.1", b"1e400", b"1e401", b'"1.5"']
+    different = [
+        b"12345678901234567.5",
+        b"12345678901234568.0",
+        b"-1.5",
+        b"1.5",
+        b"1",
+        b"0.1",
+        b"1e400",
+        b"1e401",
+        b'"1.5"',
+    ]
     assert len({exact_json.canonical(text) for text in different}) == len(different)
 
 
@@ -48,7 +67,10 @@ def test_equal_json_has_one_canonical_text():
         ('{"a":1}\n\n{"a":2}\n', [(1, '{"a":1}'), (3, '{"a":2}')]),
         ('[\n  {"a": 1.0},\n  {"a": 2}\n]\n', [(2, '{"a": 1.0}'), (3, '{"a": 2}')]),
         ('[{"a":1},{"a":2}]', [(1, '{"a":1}'), (1, '{"a":2}')]),
-        ('{\n  "a": 1.0,\n "b": [1,\n{}]}\n{\n"a": 2}\n', [(1, '{"a": 1.0, "b": [1, {}]}'), (5, '{"a": 2}')]),
+        (
+            '{\n  "a": 1.0,\n "b": [1,\n{}]}\n{\n"a": 2}\n',
+            [(1, '{"a": 1.0, "b": [1, {}]}'), (5, '{"a": 2}')],
+        ),
         ('[\n{"a":"],{\\"}"}\n,\n{\n"b":[]\n}]\n', [(2, '{"a":"],{\\"}"}'), (4, '{"b": []}')]),
         ("[1, 2]\n[3]\n", [(1, "[1, 2]"), (2, "[3]")]),
         ('{user}\n{"a":1}\n', [(1, "{user}"), (2, '{"a":1}')]),
@@ -58,4 +80,7 @@ def test_equal_json_has_one_canonical_text():
     ],
 )
 def test_the_documents_of_a_file(text, documents):
-    assert [(number, document.decode()) for number, document in documents_in(text.encode().splitlines(keepends=True))] == documents
+    assert [
+        (number, document.decode())
+        for number, document in documents_in(text.encode().splitlines(keepends=True))
+    ] == documents

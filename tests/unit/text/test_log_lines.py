@@ -14,7 +14,10 @@ EVENTS = f"""
 logging.getLogger("raftlog.authorizer").warning("denied %s", {NAME!a})
 logging.getLogger("raftlog.any").error("aborted %s", {NAME!a}, exc_info=ValueError({NAME!a}))
 """
-NODE = "from raftlog.server import run; run.set_up_logging(1); run.log_denials(pathlib.Path('denials'))"
+NODE = (
+    "from raftlog.server import run; run.set_up_logging(1); "
+    "run.log_denials(pathlib.Path('denials'))"
+)
 TOOL = "from raftlog.text import log_lines; log_lines.escape_default_output()"
 
 

@@ -8,7 +8,16 @@ from raftlog.text.numbers import config_value, parse_size, plain_number
 
 
 def test_numbers() -> None:
-    texts = {"5": "5", " -5\n": "-5", "1_000": "1000", "1,000,000": "1000000", "1.234": "1.234", "1e3": "1e3", "x,y": "x,y", "": ""}
+    texts = {
+        "5": "5",
+        " -5\n": "-5",
+        "1_000": "1000",
+        "1,000,000": "1000000",
+        "1.234": "1.234",
+        "1e3": "1e3",
+        "x,y": "x,y",
+        "": "",
+    }
     assert {text: plain_number(text) for text in texts} == texts
     for text, fix in (("1,000", "write 1000 or 1$"), ("1,5", "write 1.5$")):
         with pytest.raises(ValueError, match=fix):
@@ -18,7 +27,11 @@ def test_numbers() -> None:
 def test_sizes() -> None:
     sizes = {"4096": 4096, "10B": 10, "64KiB": 65536, "1.5 gib": 3 * 2**29, "1,000,000": 1_000_000}
     assert {text: parse_size(text) for text in sizes} == sizes
-    for text, reason in (("10MB", "10000000 or 10485760 bytes: write the number, or 10MiB"), ("1k", "1000 or 1024"), ("x", "not a number of bytes")):
+    for text, reason in (
+        ("10MB", "10000000 or 10485760 bytes: write the number, or 10MiB"),
+        ("1k", "1000 or 1024"),
+        ("x", "not a number of bytes"),
+    ):
         with pytest.raises(ValueError, match=reason):
             parse_size(text)
 

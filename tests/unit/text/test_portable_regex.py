@@ -63,18 +63,29 @@ def test_an_expression_is_refused_with_the_reason(source: str, reason: str) -> N
 
 
 @pytest.mark.parametrize(
-    "source", ["|".join(f"topic-{number}" for number in range(400)), r"[\w.-]{1,249}", ".{0,1000}", "(" * 40 + "topic-7" + ")*x?|y" * 40], ids=len
+    "source",
+    [
+        "|".join(f"topic-{number}" for number in range(400)),
+        r"[\w.-]{1,249}",
+        ".{0,1000}",
+        "(" * 40 + "topic-7" + ")*x?|y" * 40,
+    ],
+    ids=len,
 )
 def test_large_expressions_for_names_are_accepted(source: str) -> None:
     assert compile_portable(source, is_whole=True)("topic-7")
 
 
 @pytest.mark.parametrize("has_re2", [True, False])
-def test_a_search_finds_characters_beyond_ascii(has_re2: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_search_finds_characters_beyond_ascii(
+    has_re2: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if not has_re2:
         monkeypatch.setattr(linear_regex, "re2", None)
     for pattern in ("T.e", "T[éè]e", "(?i)tÉe", "Tée", r"(?<=T).e", r"\xc3\xa9", "茶$"):
-        assert [searcher(pattern.encode())(data) for data in ("Tée 茶\n".encode(), b"Te", b"\xffT")] == [True, False, False], pattern
+        assert [
+            searcher(pattern.encode())(data) for data in ("Tée 茶\n".encode(), b"Te", b"\xffT")
+        ] == [True, False, False], pattern
 
 
 def test_no_expression_backtracks_without_re2(monkeypatch: pytest.MonkeyPatch) -> None:

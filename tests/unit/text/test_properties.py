@@ -8,7 +8,13 @@ from pathlib import Path
 import pytest
 
 from raftlog.text.jaas import jaas_problem, parse_jaas, quoted
-from raftlog.text.properties import edit_properties, format_properties, parse_conf, parse_properties, read_properties
+from raftlog.text.properties import (
+    edit_properties,
+    format_properties,
+    parse_conf,
+    parse_properties,
+    read_properties,
+)
 
 
 def test_the_syntax_of_java() -> None:
@@ -63,7 +69,9 @@ def test_line_ends_and_blanks(text: str, pairs: dict[str, str]) -> None:
 
 
 def test_a_wrong_escape_is_refused_with_its_line() -> None:
-    with pytest.raises(ValueError, match=r"line 2: \\u needs four hexadecimal digits; write \\\\ for a backslash"):
+    with pytest.raises(
+        ValueError, match=r"line 2: \\u needs four hexadecimal digits; write \\\\ for a backslash"
+    ):
         parse_properties("a=1\ndir=C:\\users")
     with pytest.raises(ValueError, match=r"line 1: .* half of a character"):
         parse_properties("a=\\ud800")
@@ -100,13 +108,20 @@ def test_what_is_written_is_read_again() -> None:
     rng = random.Random(3)
     for _ in range(500):
         value = "".join(rng.choices("ab \\=:#!\t\n\r\fuü😀\"'", k=rng.randrange(12))).strip()
-        assert parse_properties(format_properties({"name": value, "last": "1"})) == {"name": value, "last": "1"}, repr(value)
+        assert parse_properties(format_properties({"name": value, "last": "1"})) == {
+            "name": value,
+            "last": "1",
+        }, repr(value)
         text = "Module required password=" + quoted(value) + ";"
         assert parse_jaas(text) == {"password": value}
 
 
 def test_jaas_values() -> None:
-    assert parse_jaas("M required a='b \"c' d=\"it's\" e=f'g;") == {"a": 'b "c', "d": "it's", "e": "f'g"}
+    assert parse_jaas("M required a='b \"c' d=\"it's\" e=f'g;") == {
+        "a": 'b "c',
+        "d": "it's",
+        "e": "f'g",
+    }
     assert parse_jaas(r'M required a="\101\n\"\\";') == {"a": 'A\n"\\'}
     assert jaas_problem("M required a=b;") is None
     assert jaas_problem("M required a=b") == "The semicolon at the end is missing"
@@ -125,6 +140,12 @@ def test_jaas_values() -> None:
         ("", {"a": ""}, "a=\n"),
     ],
 )
-def test_an_edit_changes_only_its_own_lines(text: str, changes: dict[str, str | None], edited: str) -> None:
+def test_an_edit_changes_only_its_own_lines(
+    text: str, changes: dict[str, str | None], edited: str
+) -> None:
     assert edit_properties(text, changes) == edited
-    assert parse_properties(edited) == {name: value for name, value in (parse_properties(text) | changes).items() if value is not None}
+    assert parse_properties(edited) == {
+        name: value
+        for name, value in (parse_properties(text) | changes).items()
+        if value is not None
+    }

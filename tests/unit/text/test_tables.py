@@ -40,11 +40,16 @@ def test_the_layout_is_recognised(text):
     assert read(text) == (TEA, [])
 
 
-@pytest.mark.parametrize("title", ["Orders\n", "Orders,\n", "Orders\n\n", "Orders\nJanuary 2024\n\n", '"Orders\n2024"\n'])
+@pytest.mark.parametrize(
+    "title", ["Orders\n", "Orders,\n", "Orders\n\n", "Orders\nJanuary 2024\n\n", '"Orders\n2024"\n']
+)
 def test_a_title_above_the_names_is_left_out(title):
     rows, (note,) = read(title + "id,name\n1,tea\n")
     assert rows == TEA
-    assert note == f"line {title.count(chr(10)) + 1} names the columns: id, name; the text above it is left out"
+    assert note == (
+        f"line {title.count(chr(10)) + 1} names the columns: id, name; "
+        "the text above it is left out"
+    )
 
 
 @pytest.mark.parametrize(
@@ -54,11 +59,17 @@ def test_a_title_above_the_names_is_left_out(title):
         ("id,name\n", []),
         ("name\ntea\n\ncup\n", [{"name": "tea"}, {"name": ""}, {"name": "cup"}]),
         (",id\n0,7\n", [{"": "0", "id": "7"}]),
-        ("city,\nBerlin,Germany\nParis,France\n", [{"city": "Berlin", "": "Germany"}, {"city": "Paris", "": "France"}]),
+        (
+            "city,\nBerlin,Germany\nParis,France\n",
+            [{"city": "Berlin", "": "Germany"}, {"city": "Paris", "": "France"}],
+        ),
         ("id,tag;label\n1,tea\n", [{"id": "1", "tag;label": "tea"}]),
         ('id;price\n1;"1,5"\n2;2,5\n', [{"id": "1", "price": "1,5"}, {"id": "2", "price": "2,5"}]),
         ('id,"na\nme"\n1,"green\r\n""tea"""\n', [{"id": "1", "na\nme": 'green\r\n"tea"'}]),
-        ('id,name\r1,"green\ntea"\r2,cup\r', [{"id": "1", "name": "green\ntea"}, {"id": "2", "name": "cup"}]),
+        (
+            'id,name\r1,"green\ntea"\r2,cup\r',
+            [{"id": "1", "name": "green\ntea"}, {"id": "2", "name": "cup"}],
+        ),
         (f"id,name\n1,{'a' * 200_000}\n", [{"id": "1", "name": "a" * 200_000}]),
     ],
 )
@@ -69,19 +80,34 @@ def test_rows(text, rows):
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("Date;Amount, EUR\n1;1,50\n", "line 1: commas or semicolons may separate the columns; choose with --delimiter"),
+        (
+            "Date;Amount, EUR\n1;1,50\n",
+            "line 1: commas or semicolons may separate the columns; choose with --delimiter",
+        ),
         (
             "text\nHello, world\nfoo\n",
-            "line 1 has one text, 'text', and line 2 has 2 fields: give the line that names the columns with --header-line",
+            (
+                "line 1 has one text, 'text', and line 2 has 2 fields: "
+                "give the line that names the columns with --header-line"
+            ),
         ),
-        ("id,name,id\n1,tea,2\n", "line 1: two columns are called 'id'; rename them, or add --header-line 1 --columns"),
+        (
+            "id,name,id\n1,tea,2\n",
+            "line 1: two columns are called 'id'; rename them, or add --header-line 1 --columns",
+        ),
         (
             "id,name\n1,tea\n2\n",
-            "line 3: it has 1 field, separated by commas, for 2 columns (id, name); if the last ones are empty, add --short-rows",
+            (
+                "line 3: it has 1 field, separated by commas, for 2 columns (id, name); "
+                "if the last ones are empty, add --short-rows"
+            ),
         ),
         ('id,name\n1,"a\nb",3\n', "lines 2 to 3: it has 3 fields"),
         ("id,name,,\n1,tea,a,b\n", "line 2: 'a' and 'b' are in columns without a name"),
-        ('id,name\n1,tea\n2,"cup\n3,pot\n', "lines 3 to 4: a quotation mark opens a field here, and none closes it"),
+        (
+            'id,name\n1,tea\n2,"cup\n3,pot\n',
+            "lines 3 to 4: a quotation mark opens a field here, and none closes it",
+        ),
         ('id,name\n1,"5" nail"\n', "line 2: text follows the closing quotation mark"),
         ("id\n1\r2\n", "line 2: a single carriage return is in a field without quotation marks"),
         ('{"id": 1, "b": 2}\n', "line 1 is JSON"),
@@ -96,16 +122,24 @@ def test_what_is_not_certain_is_refused_with_the_fix(text, reason):
 
 
 def test_the_first_row_may_be_a_record():
-    assert read("1,tea\n2,cup\n")[1] == ["line 1 names the columns: 1, tea; if it is a record, name them with --columns"]
+    assert read("1,tea\n2,cup\n")[1] == [
+        "line 1 names the columns: 1, tea; if it is a record, name them with --columns"
+    ]
 
 
 def test_options_decide():
     text = "id;name\n1;tea\n2\n"
     assert read(text, separator=",")[0][0] == {"id;name": "1;tea"}
-    assert read(text, names=["a", "b"], may_be_short=True)[0] == [{"a": "id", "b": "name"}, {"a": "1", "b": "tea"}, {"a": "2", "b": ""}]
+    assert read(text, names=["a", "b"], may_be_short=True)[0] == [
+        {"a": "id", "b": "name"},
+        {"a": "1", "b": "tea"},
+        {"a": "2", "b": ""},
+    ]
     assert read(text, names=["a", "b"], names_line=2, may_be_short=True)[0] == [{"a": "2", "b": ""}]
     assert read(text, names_line=2, may_be_short=True) == ([{"1": "2", "tea": ""}], [])
-    with pytest.raises(TableProblem, match="--header-line 9: this line is empty, or does not exist"):
+    with pytest.raises(
+        TableProblem, match="--header-line 9: this line is empty, or does not exist"
+    ):
         read(text, names_line=9)
 
 

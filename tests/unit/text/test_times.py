@@ -64,14 +64,19 @@ def test_times_without_a_zone_are_local() -> None:
         "2026-W05-6",
     ):
         assert parse_time(text) == midnight.timestamp() * 1000, text
-    assert datetime.fromtimestamp(parse_time("9:30") / 1000).replace(microsecond=0).time().isoformat() == "09:30:00"
+    assert (
+        datetime.fromtimestamp(parse_time("9:30") / 1000).replace(microsecond=0).time().isoformat()
+        == "09:30:00"
+    )
 
 
 def test_times_before_now() -> None:
     for text in ("-90m", "-1h30m", "now-90m", "90 minutes ago", "- 1.5 hours"):
         before_ms = time.time_ns() // 1_000_000
         assert before_ms <= parse_time(text) + 5_400_000 <= time.time_ns() // 1_000_000, text
-    assert parse_time("-100000d") == parse_time("1969-12-31T23:59:59.999Z") == 0, "Kafka gives negative numbers other meanings"
+    assert parse_time("-100000d") == parse_time("1969-12-31T23:59:59.999Z") == 0, (
+        "Kafka gives negative numbers other meanings"
+    )
 
 
 @pytest.mark.parametrize(
@@ -79,8 +84,14 @@ def test_times_before_now() -> None:
     [
         ("1769860800", r"in seconds \(2026-01-31T12:00:00Z\): give milliseconds, 1769860800000"),
         ("1769860800.5", "in seconds"),
-        ("1769860800000000", r"in microseconds \(2026-01-31T12:00:00Z\): give milliseconds, 1769860800000"),
-        ("1769860800000000000", r"in nanoseconds \(2026-01-31T12:00:00Z\): give milliseconds, 1769860800000"),
+        (
+            "1769860800000000",
+            r"in microseconds \(2026-01-31T12:00:00Z\): give milliseconds, 1769860800000",
+        ),
+        (
+            "1769860800000000000",
+            r"in nanoseconds \(2026-01-31T12:00:00Z\): give milliseconds, 1769860800000",
+        ),
         ("9" * 10_000, "after the year 9999"),
         ("20260131120000", "may be a date or a number: write 20260131T120000"),
         ("202601311200", "may be a date or a number: write 20260131T1200"),
@@ -107,19 +118,40 @@ def test_refused_times(text: str, reason: str) -> None:
 def test_every_time_of_this_century_is_read_in_milliseconds_only() -> None:
     rng = random.Random(7)
     for _ in range(300):
-        moment = datetime(2000, 1, 1, tzinfo=UTC) + timedelta(milliseconds=rng.randrange(100 * 365 * 86_400_000))
+        moment = datetime(2000, 1, 1, tzinfo=UTC) + timedelta(
+            milliseconds=rng.randrange(100 * 365 * 86_400_000)
+        )
         time_ms = round(moment.timestamp() * 1000)
         local = moment.astimezone(timezone(timedelta(minutes=rng.randrange(-700, 700))))
-        for text in (str(time_ms), moment.isoformat(), local.isoformat(" "), moment.strftime("%Y%m%dT%H%M%S.%fZ")):
+        for text in (
+            str(time_ms),
+            moment.isoformat(),
+            local.isoformat(" "),
+            moment.strftime("%Y%m%dT%H%M%S.%fZ"),
+        ):
             assert abs(parse_time(text) - time_ms) < 1, text
-        for text in (str(time_ms // 1000), f"{time_ms}123", f"{time_ms}123456", moment.strftime("%Y%m%d%H%M%S")):
+        for text in (
+            str(time_ms // 1000),
+            f"{time_ms}123",
+            f"{time_ms}123456",
+            moment.strftime("%Y%m%d%H%M%S"),
+        ):
             with pytest.raises(ValueError, match=r"give milliseconds|may be a date"):
                 parse_time(text)
 
 
 def test_timestamps_in_fields() -> None:
-    assert [timestamp_of(value) for value in (5, NOON_MS, "2026-01-31T12:00:00Z")] == [5, NOON_MS, NOON_MS]
-    for value, reason in ((NOON_MS // 1000, "in seconds"), (NOON_MS * 1000, "in microseconds"), (1.5, "not an integer"), (True, "not an integer")):
+    assert [timestamp_of(value) for value in (5, NOON_MS, "2026-01-31T12:00:00Z")] == [
+        5,
+        NOON_MS,
+        NOON_MS,
+    ]
+    for value, reason in (
+        (NOON_MS // 1000, "in seconds"),
+        (NOON_MS * 1000, "in microseconds"),
+        (1.5, "not an integer"),
+        (True, "not an integer"),
+    ):
         with pytest.raises(ValueError, match=reason):
             timestamp_of(value)
 
@@ -139,6 +171,20 @@ def test_durations() -> None:
         "P2W": 1_209_600_000,
     }.items():
         assert parse_duration(text) == duration_ms, text
-    for text in ("", "5", "s", "P", "PT", "1x", "-1s", "P1M", "1M", "1,5h", "5us", "10m5", f"{10**15}d"):
+    for text in (
+        "",
+        "5",
+        "s",
+        "P",
+        "PT",
+        "1x",
+        "-1s",
+        "P1M",
+        "1M",
+        "1,5h",
+        "5us",
+        "10m5",
+        f"{10**15}d",
+    ):
         with pytest.raises(ValueError, match=r"not like|no unit|8000 years"):
             parse_duration(text)

@@ -1,4 +1,7 @@
-"""Tells the controller in which log directory each replica of this broker is (AssignReplicasToDirs v0). Source: KIP-858.
+"""Tells the controller in which log directory each replica of this broker is (AssignReplicasToDirs
+v0).
+
+Source: KIP-858.
 
 The controller must know: when a directory fails, it moves the leaders that are in it.
 """
@@ -24,13 +27,23 @@ ASSIGNMENTS_PER_REQUEST_MAX: Final = 2250  # Kafka's limit.
 
 Replica = tuple[TopicId, int]
 
-logger = logging.getLogger("raftlog.broker.replication.directory_assignments")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.replication.directory_assignments")
 
 
 class DirectoryAssignments(OccasionalWork):
-    """The assignments that the controller does not have yet. A task exists only while there are any."""
+    """The assignments that the controller does not have yet.
 
-    def __init__(self, controller: ControllerRequests, node_id: NodeId, *, broker_epoch: Callable[[], BrokerEpoch]) -> None:
+    A task exists only while there are any.
+    """
+
+    def __init__(
+        self,
+        controller: ControllerRequests,
+        node_id: NodeId,
+        *,
+        broker_epoch: Callable[[], BrokerEpoch],
+    ) -> None:
         super().__init__(self._send_all, "telling the controller the directories of replicas")
         self._controller = controller
         self._node_id = node_id
@@ -46,11 +59,20 @@ class DirectoryAssignments(OccasionalWork):
         while self._pending:
             batch = dict(list(self._pending.items())[:ASSIGNMENTS_PER_REQUEST_MAX])
             try:
-                answer = await self._controller.request(ApiKey.ASSIGN_REPLICAS_TO_DIRS, self._request(batch), timeout_ms=REQUEST_TIMEOUT_MS)
+                answer = await self._controller.request(
+                    ApiKey.ASSIGN_REPLICAS_TO_DIRS,
+                    self._request(batch),
+                    timeout_ms=REQUEST_TIMEOUT_MS,
+                )
                 if answer.error_code != ErrorCode.none:
                     raise error_for(ErrorCode(answer.error_code))
-            except ApiError as error:  # Also during an upgrade, while the controller is too old for this.
-                logger.info("the controller did not take the directories of %d replicas: %s", len(batch), error)
+            except ApiError as error:
+                # Also during an upgrade, while the controller is too old for this.
+                logger.info(
+                    "the controller did not take the directories of %d replicas: %s",
+                    len(batch),
+                    error,
+                )
                 await asyncio.sleep(pause_ms / 1000)
                 pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
             else:
@@ -60,7 +82,9 @@ class DirectoryAssignments(OccasionalWork):
                         del self._pending[replica]
 
     def _request(self, batch: dict[Replica, DirectoryId]) -> dict[str, Any]:
-        directories: dict[DirectoryId, dict[TopicId, list[int]]] = defaultdict(lambda: defaultdict(list))
+        directories: dict[DirectoryId, dict[TopicId, list[int]]] = defaultdict(
+            lambda: defaultdict(list)
+        )
         for (topic_id, index), directory in batch.items():
             directories[directory][topic_id].append(index)
         return {
@@ -70,7 +94,11 @@ class DirectoryAssignments(OccasionalWork):
                 {
                     "id_": directory,
                     "topics": [
-                        {"topic_id": topic_id, "partitions": [{"partition_index": index} for index in found]} for topic_id, found in topics.items()
+                        {
+                            "topic_id": topic_id,
+                            "partitions": [{"partition_index": index} for index in found],
+                        }
+                        for topic_id, found in topics.items()
                     ],
                 }
                 for directory, topics in directories.items()

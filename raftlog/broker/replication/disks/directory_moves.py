@@ -1,9 +1,11 @@
 """Moves replicas between the log directories of this broker. Source: KIP-113, KIP-858.
 
-A copy of the log, in a directory with the suffix `-future`, follows the log like a replica. Once it has everything, the controller
-hears of the new directory, and the copy takes the log's place. After a restart, the copy continues where it was.
+A copy of the log, in a directory with the suffix `-future`, follows the log like a replica. Once it
+has everything, the controller hears of the new directory, and the copy takes the log's place. After
+a restart, the copy continues where it was.
 
-The copy also gets the producers whose records are gone already. A crash soon after the move forgets these; Kafka always does.
+The copy also gets the producers whose records are gone already. A crash soon after the move forgets
+these; Kafka always does.
 """
 
 from __future__ import annotations
@@ -41,11 +43,14 @@ from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 
 COPY_BYTES_MAX: Final = 1024 * 1024  # Copied in one turn of the event loop, 1 ms.
-FLUSH_BYTES: Final = 64 * 1024 * 1024  # Brought to disk while copying, so that little is left at the end.
-HELD_PAUSE_MS: Final = 500  # Each attempt closes the copy's files, and a virus scanner then needs some time for them.
+# Brought to disk while copying, so that little is left at the end.
+FLUSH_BYTES: Final = 64 * 1024 * 1024
+# Each attempt closes the copy's files, and a virus scanner then needs some time for them.
+HELD_PAUSE_MS: Final = 500
 PAUSE_MS: Final = 50  # Before the next look at a move that can't go on now.
 
-logger = logging.getLogger("raftlog.broker.replication.moves")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.replication.moves")
 
 
 @dataclass(eq=False)
@@ -70,7 +75,9 @@ class DirectoryMoves(OccasionalWork):
         clock: Clock,
         on_moved: Callable[[Partition], None],
     ) -> None:
-        """`on_moved` is called when a partition has another log, of which more may have to be brought to disk."""
+        """`on_moved` is called when a partition has another log, of which more may have to be
+        brought to disk.
+        """
         super().__init__(self._move_all, "moving replicas between log directories")
         self._logs = logs
         self._hosted = hosted
@@ -94,11 +101,14 @@ class DirectoryMoves(OccasionalWork):
         self.wake()
 
     def move(self, name: TopicPartition, path: str) -> None:
-        """Move a replica to the log directory with this absolute path. A move to where it is ends another one.
+        """Move a replica to the log directory with this absolute path.
 
-        Raises ApiError: LOG_DIR_NOT_FOUND, KAFKA_STORAGE_ERROR if one of the directories is offline, INVALID_TOPIC_EXCEPTION for the
-        metadata log, INVALID_REPLICA_ASSIGNMENT for a cordoned directory, REPLICA_NOT_AVAILABLE if this broker does not host it. It will
-        be created in that directory then.
+        A move to where it is ends another one.
+
+        Raises ApiError: LOG_DIR_NOT_FOUND, KAFKA_STORAGE_ERROR if one of the directories is
+        offline, INVALID_TOPIC_EXCEPTION for the metadata log, INVALID_REPLICA_ASSIGNMENT for a
+        cordoned directory, REPLICA_NOT_AVAILABLE if this broker does not host it. It will be
+        created in that directory then.
         """
         if name.topic == METADATA_TOPIC:
             raise error_for(ErrorCode.invalid_topic_exception, "the metadata log stays where it is")
@@ -121,9 +131,14 @@ class DirectoryMoves(OccasionalWork):
             self.wake()
 
     def _take_back(self, name: TopicPartition) -> None:
-        """End the move of a replica, if there is one. The running one removes its copy itself: it may be using the files."""
+        """End the move of a replica, if there is one.
+
+        The running one removes its copy itself: it may be using the files.
+        """
         move, running = self._moves.pop(name, None), self._running
-        if move is not None and (running is None or (running.name, running.target) != (name, move.target)):
+        if move is not None and (
+            running is None or (running.name, running.target) != (name, move.target)
+        ):
             self._drop_copy(move)
 
     def _drop_copy(self, move: _Move) -> None:
@@ -139,7 +154,9 @@ class DirectoryMoves(OccasionalWork):
                 await self._move(move)
             except (_Ended, CorruptMessage) as end:
                 level = logging.ERROR if isinstance(end, CorruptMessage) else logging.INFO
-                logger.log(level, "%s: the move to %s has ended: %s", move.name, move.target.path, end)
+                logger.log(
+                    level, "%s: the move to %s has ended: %s", move.name, move.target.path, end
+                )
                 self._drop_copy(move)
                 self._stays(move.name)
             except (StorageError, KafkaStorageError) as error:
@@ -157,7 +174,10 @@ class DirectoryMoves(OccasionalWork):
             self._assignments.submit((partition.topic_id, name.partition), source.id)
 
     async def _move(self, move: _Move) -> None:
-        """Raises _Ended, CorruptMessage, and StorageError or KafkaStorageError if the target fails. Errors of the source fail the source."""
+        """Raises _Ended, CorruptMessage, and StorageError or KafkaStorageError if the target fails.
+
+        Errors of the source fail the source.
+        """
         name, target = move.name, move.target
         partition, source = self._hosted.by_name.get(name), self._logs.directory_of(name)
         if partition is None or source is None or source is target:
@@ -169,13 +189,15 @@ class DirectoryMoves(OccasionalWork):
                 await self._clock.sleep_ms(PAUSE_MS)
             self._require(move, partition, log)
             copy = await target.open_future(name, partition.topic_id, log.config)
-            while not self._logs.is_vacant(name):  # Only the directory in the metadata tells a start that the held log is out of date.
+            # Only the directory in the metadata tells a start that the held log is out of date.
+            while not self._logs.is_vacant(name):
                 await self._clock.sleep_ms(HELD_PAUSE_MS)
                 self._require(move, partition, log)
             await self._copy(move, partition, log, copy)
             await copy.flush()
             self._require(move, partition, log)
-            # From now on, the controller moves the leader if `target` fails. See also `ReplicaManager._directory_failed`.
+            # From now on, the controller moves the leader if `target` fails. See also
+            # `ReplicaManager._directory_failed`.
             self._assignments.submit((partition.topic_id, name.partition), target.id)
             await self._assignments.settled()
             await self._complete(move, partition, log, copy, source)
@@ -191,11 +213,17 @@ class DirectoryMoves(OccasionalWork):
         except KafkaStorageError as error:
             source.fail(error)
 
-    async def _complete(self, move: _Move, partition: Partition, log: Log, copy: Log, source: LogDirectory) -> None:
-        """Copy the last records, and give the copy the log's name. While its files are held, the log stays in use."""
+    async def _complete(
+        self, move: _Move, partition: Partition, log: Log, copy: Log, source: LogDirectory
+    ) -> None:
+        """Copy the last records, and give the copy the log's name.
+
+        While its files are held, the log stays in use.
+        """
         while True:
             await self._copy(move, partition, log, copy)
-            while copy.settled_offset < log.settled_offset:  # With flush.messages, what was acknowledged must be on the new disk, too.
+            # With flush.messages, what was acknowledged must be on the new disk, too.
+            while copy.settled_offset < log.settled_offset:
                 await copy.settle()
                 await self._copy(move, partition, log, copy)
             copy.reconfigure(log.config)
@@ -214,7 +242,8 @@ class DirectoryMoves(OccasionalWork):
             self._require(move, partition, log)
             try:
                 if log.earliest_offset < log.log_start_offset and (
-                    copy.earliest_offset > log.earliest_offset or copy.log_start_offset != log.log_start_offset
+                    copy.earliest_offset > log.earliest_offset
+                    or copy.log_start_offset != log.log_start_offset
                 ):
                     await self._begin_after_tiered(log, copy)
                     continue
@@ -229,7 +258,8 @@ class DirectoryMoves(OccasionalWork):
             self._require(move, partition, log)
             if records is None:
                 continue
-            # The log may start within a batch. If it starts in a gap that compaction has left, the copy starts there as well.
+            # The log may start within a batch. If it starts in a gap that compaction has left, the
+            # copy starts there as well.
             first_offset = parse_header(records).base_offset
             if first_offset < copy.log_start_offset == copy.log_end_offset:
                 copy.truncate_fully_and_start_at(first_offset)
@@ -247,7 +277,11 @@ class DirectoryMoves(OccasionalWork):
             await asyncio.sleep(0)
 
     async def _begin_after_tiered(self, log: Log, copy: Log) -> None:
-        """Let the copy begin where the local records of a tiered log do, with the epochs and producers of the others. Raises FilesHeld, _Ended."""
+        """Let the copy begin where the local records of a tiered log do, with the epochs and
+        producers of the others.
+
+        Raises FilesHeld, _Ended.
+        """
         changes, offset = log.segments.changes, log.log_start_offset
         copy.require_free()
         copy.truncate_fully_and_start_at(log.earliest_offset)
@@ -256,15 +290,29 @@ class DirectoryMoves(OccasionalWork):
         except KafkaStorageError as error:
             self._logs.log_failed(log, error)
             raise _Ended(str(error)) from error
-        if snapshot is None or not await copy.continue_at(offset, log.epochs.entries(), snapshot, is_wanted=lambda: changes == log.segments.changes):
+        if snapshot is None or not await copy.continue_at(
+            offset,
+            log.epochs.entries(),
+            snapshot,
+            is_wanted=lambda: changes == log.segments.changes,
+        ):
             raise FilesHeld(f"{log.topic_partition} has changed")
 
     async def _read(self, log: Log, start_offset: Offset) -> Buffer | None:
-        """Return the next batches of the source, or None if it was cut meanwhile or is being repaired. Raises _Ended, CorruptMessage."""
+        """Return the next batches of the source, or None if it was cut meanwhile or is being
+        repaired.
+
+        Raises _Ended, CorruptMessage.
+        """
         changes = log.segments.changes
-        what: dict[str, Any] = {"size_bytes_max": COPY_BYTES_MAX, "end_offset": log.log_end_offset, "minimum_one_batch": True}
+        what: dict[str, Any] = {
+            "size_bytes_max": COPY_BYTES_MAX,
+            "end_offset": log.log_end_offset,
+            "minimum_one_batch": True,
+        }
         try:
-            # What was written just now is in memory. Without a pause, the copy catches up with any producer.
+            # What was written just now is in memory. Without a pause, the copy catches up with any
+            # producer.
             records = log.read(start_offset, **what)
             if records is None:
                 records = await log.read_cold(start_offset, **what)
@@ -318,14 +366,21 @@ def _align(log: Log, copy: Log) -> None:
     if (offset := _cut_offset(log, copy)) is not None:
         copy.require_free(offset)
         copy.truncate_to(offset)
-    elif _is_useless(log, copy) and not copy.log_start_offset == copy.log_end_offset == log.log_start_offset:
+    elif (
+        _is_useless(log, copy)
+        and not copy.log_start_offset == copy.log_end_offset == log.log_start_offset
+    ):
         copy.require_free()
         copy.truncate_fully_and_start_at(log.log_start_offset)
 
 
 def _is_useless(log: Log, copy: Log) -> bool:
     """True if the copy must begin again at the start of `log`."""
-    return log.log_start_offset == log.log_end_offset or copy.log_end_offset < log.log_start_offset or copy.log_start_offset > log.log_start_offset
+    return (
+        log.log_start_offset == log.log_end_offset
+        or copy.log_end_offset < log.log_start_offset
+        or copy.log_start_offset > log.log_start_offset
+    )
 
 
 def _cut_offset(log: Log, copy: Log) -> Offset | None:
@@ -339,5 +394,8 @@ def _cut_offset(log: Log, copy: Log) -> Offset | None:
     if epoch == last_epoch and end_offset >= copy.log_end_offset:
         return None
     return truncation_offset(
-        diverging_epoch=epoch, diverging_end_offset=end_offset, end_offset_for_epoch=copy.end_offset_for_epoch, log_end_offset=copy.log_end_offset
+        diverging_epoch=epoch,
+        diverging_end_offset=end_offset,
+        end_offset_for_epoch=copy.end_offset_for_epoch,
+        log_end_offset=copy.log_end_offset,
     )

@@ -1,4 +1,5 @@
-"""What a broker does while one of its disks hangs: it resigns wherever another replica can continue.
+"""What a broker does while one of its disks hangs: it resigns wherever another replica can
+continue.
 
 It asks the controller with `want_fence` in its heartbeats; see `decide_heartbeat`. It also stops
 fetching, or its replicas would be in sync again at once. Partitions that have no other replica in
@@ -42,7 +43,9 @@ def should_resign(image: MetadataImage, node_id: NodeId) -> bool:
     Controllers of Kafka and of earlier releases fence a broker that asks. It then stays fenced,
     unless a partition needs it as leader.
     """
-    partitions = (partition for topic in image.topics.values() for partition in topic.partitions.values())
+    partitions = (
+        partition for topic in image.topics.values() for partition in topic.partitions.values()
+    )
     broker = image.brokers.get(node_id)
     if broker is not None and broker.fenced:
         return not any(each.leader == NO_NODE and node_id in each.replicas for each in partitions)

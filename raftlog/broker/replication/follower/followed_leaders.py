@@ -50,7 +50,10 @@ class FollowedLeaders:
         self._closed = False
 
     def changed(self, partition: Partition) -> None:
-        """Note that the partition was removed or has a new leader or leader epoch. Takes effect with the next `apply`."""
+        """Note that the partition was removed or has a new leader or leader epoch.
+
+        Takes effect with the next `apply`.
+        """
         self._changed[partition] = None
 
     def apply(self, image: MetadataImage) -> None:
@@ -60,14 +63,29 @@ class FollowedLeaders:
         changed, self._changed = self._changed, {}
         changed.update(dict.fromkeys(self.first_loads.take_needed()))
         own = image.brokers.get(self._hosted.node_id)
-        is_stopping = own is not None and own.in_controlled_shutdown and own.epoch == self._hosted.own_broker_epoch
+        is_stopping = (
+            own is not None
+            and own.in_controlled_shutdown
+            and own.epoch == self._hosted.own_broker_epoch
+        )
         for partition in changed:
             self._leave(partition)
             self.first_loads.note(partition)
-            if is_stopping and (state := image.partition(partition.name)) is not None and self._hosted.node_id not in state.isr:
-                continue  # As in Kafka. The replica can't join the ISR before the restart, and the new leader has much to do.
+            if (
+                is_stopping
+                and (state := image.partition(partition.name)) is not None
+                and self._hosted.node_id not in state.isr
+            ):
+                # As in Kafka. The replica can't join the ISR before the restart, and the new leader
+                # has much to do.
+                continue
             following = partition.following
-            if following is not None and following.leader != NO_NODE and not partition.offline and partition not in self.first_loads:
+            if (
+                following is not None
+                and following.leader != NO_NODE
+                and not partition.offline
+                and partition not in self.first_loads
+            ):
                 self._follow(partition, following)
         for node_id, fetcher in list(self._fetchers.items()):
             if fetcher.is_idle and node_id not in image.brokers:
@@ -79,7 +97,11 @@ class FollowedLeaders:
     def unreachable(self) -> dict[NodeId, str]:
         """Return the leaders from which this broker can't fetch, each with the last error."""
         fetchers = self._fetchers.items()
-        return {leader: each.unreachable for leader, each in fetchers if each.unreachable and not each.is_idle}
+        return {
+            leader: each.unreachable
+            for leader, each in fetchers
+            if each.unreachable and not each.is_idle
+        }
 
     def _delay_ended(self, partition: Partition) -> None:
         self.changed(partition)

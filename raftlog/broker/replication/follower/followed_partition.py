@@ -1,4 +1,6 @@
-"""What a follower knows: the partitions that it fetches from a leader, and its fetch session there (KIP-227)."""
+"""What a follower knows: the partitions that it fetches from a leader, and its fetch session there
+(KIP-227).
+"""
 
 from __future__ import annotations
 
@@ -22,9 +24,21 @@ class StartsInBatch(Exception):
 
 
 class FollowedPartition:
-    """A partition that is fetched in one leader epoch. It encodes its part of the request, and changes the log as the leader says."""
+    """A partition that is fetched in one leader epoch.
 
-    __slots__ = ("_asked", "encoded", "failures", "is_repairing", "leader_epoch", "partition", "paused_until", "verified_offset")
+    It encodes its part of the request, and changes the log as the leader says.
+    """
+
+    __slots__ = (
+        "_asked",
+        "encoded",
+        "failures",
+        "is_repairing",
+        "leader_epoch",
+        "partition",
+        "paused_until",
+        "verified_offset",
+    )
 
     def __init__(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
         self.partition = partition
@@ -43,16 +57,23 @@ class FollowedPartition:
     # --- The log ---
 
     def require_epoch(self) -> None:
-        """Raises NotLeaderOrFollower or UnknownLeaderEpoch if the leader epoch is over, KafkaStorageError if the disk has failed."""
+        """Raises NotLeaderOrFollower or UnknownLeaderEpoch if the leader epoch is over,
+        KafkaStorageError if the disk has failed.
+        """
         partition, following = self.partition, self.partition.following
         if partition.offline:
             raise KafkaStorageError(f"the log directory of {partition.name} failed")
         if following is None:
             raise NotLeaderOrFollower(f"this broker leads {partition.name}")
         if following.leader_epoch != self.leader_epoch:
-            raise UnknownLeaderEpoch(f"{partition.name} is in leader epoch {following.leader_epoch}, not {self.leader_epoch}")
+            raise UnknownLeaderEpoch(
+                f"{partition.name} is in leader epoch {following.leader_epoch}, "
+                f"not {self.leader_epoch}"
+            )
 
-    def append(self, records: Buffer, *, leader_high_watermark: Offset, leader_start_offset: Offset) -> None:
+    def append(
+        self, records: Buffer, *, leader_high_watermark: Offset, leader_start_offset: Offset
+    ) -> None:
         """Append the leader's records, and take over its high watermark and log start.
 
         Raises CorruptMessage, KafkaStorageError, StartsInBatch, UnverifiedBatch.
@@ -65,29 +86,42 @@ class FollowedPartition:
             if start_offset == log.log_end_offset or log.log_end_offset <= leader_start_offset:
                 self._start_in_batch(records)
             try:
-                log.append_as_follower(records, verified_offset=self.verified_offset, leader_epoch=self.leader_epoch)
+                log.append_as_follower(
+                    records, verified_offset=self.verified_offset, leader_epoch=self.leader_epoch
+                )
             finally:
                 if log.log_start_offset < start_offset:
                     log.advance_log_start(start_offset)
-                    following.high_watermark = max(following.high_watermark, min(start_offset, log.log_end_offset))
+                    following.high_watermark = max(
+                        following.high_watermark, min(start_offset, log.log_end_offset)
+                    )
             partition.committed_bytes.appended(log.log_end_offset, len(records))
         before = following.high_watermark
         if following.learn_high_watermark(leader_high_watermark, log_end_offset=log.log_end_offset):
-            partition.committed(before, following.high_watermark, partition.committed_bytes.committed(following.high_watermark))
+            partition.committed(
+                before,
+                following.high_watermark,
+                partition.committed_bytes.committed(following.high_watermark),
+            )
         if log.earliest_offset < leader_start_offset <= following.high_watermark:
             log.advance_log_start(leader_start_offset)
 
     def _start_in_batch(self, records: Buffer) -> None:
-        """Start the log again at the leader's first batch, if this log ends in the middle of that batch.
+        """Start the log again at the leader's first batch, if this log ends in the middle of that
+        batch.
 
-        This happens after DeleteRecords, which can move the log start into a batch. This log is then empty, or its end diverged
-        from the leader's at an offset that the leader has deleted. Kafka's followers do this with an empty log only.
+        This happens after DeleteRecords, which can move the log start into a batch. This log is
+        then empty, or its end diverged from the leader's at an offset that the leader has deleted.
+        Kafka's followers do this with an empty log only.
         """
         first = parse_header(records)
         if first.base_offset < self.partition.log.log_end_offset < first.end_offset:
             verify(records)  # Before the log is deleted.
             if first.end_offset > self.verified_offset:  # A damaged base offset looks the same.
-                raise UnverifiedBatch(f"the batch at offset {first.base_offset} of {self.partition.name} begins before the log's end")
+                raise UnverifiedBatch(
+                    f"the batch at offset {first.base_offset} of {self.partition.name} begins "
+                    "before the log's end"
+                )
             if self.partition.log.log_start_offset < self.partition.log.log_end_offset:
                 raise StartsInBatch(first.base_offset)
             self.start_at(first.base_offset)
@@ -95,7 +129,11 @@ class FollowedPartition:
     def is_current(self) -> bool:
         """True if the replica still follows the leader of this epoch."""
         following = self.partition.following
-        return following is not None and following.leader_epoch == self.leader_epoch and following.leader != NO_NODE
+        return (
+            following is not None
+            and following.leader_epoch == self.leader_epoch
+            and following.leader != NO_NODE
+        )
 
     def truncate_to(self, offset: Offset) -> None:
         log, following = self.partition.log, self.partition.following
@@ -108,7 +146,9 @@ class FollowedPartition:
         following.truncated(log.log_end_offset)
 
     def start_at(self, offset: Offset) -> None:
-        """Delete the whole log and start it again at `offset`, because the leader has nothing below."""
+        """Delete the whole log and start it again at `offset`, because the leader has nothing
+        below.
+        """
         following = self.partition.following
         assert following is not None
         self.partition.log.require_free()
@@ -117,23 +157,36 @@ class FollowedPartition:
         following.high_watermark = offset
 
     async def continue_at(self, end: ArchivedLogEnd) -> None:
-        """Let an empty log end where a segment of the archive does. Raises KafkaStorageError, ValueError."""
+        """Let an empty log end where a segment of the archive does.
+
+        Raises KafkaStorageError, ValueError.
+        """
         following, log = self.partition.following, self.partition.log
         assert following is not None
-        if await log.continue_at(end.offset, end.epochs, end.producers, is_wanted=lambda: self.is_current() and self.partition.log is log):
+        if await log.continue_at(
+            end.offset,
+            end.epochs,
+            end.producers,
+            is_wanted=lambda: self.is_current() and self.partition.log is log,
+        ):
             self.partition.rewound()
             following.high_watermark = end.offset
 
     # --- The request ---
 
     def encode(self, size_bytes_max: int) -> bytes:
-        """Return the partition's part of the request. It is the same object until the log changes."""
+        """Return the partition's part of the request.
+
+        It is the same object until the log changes.
+        """
         log = self.partition.log
         asked = (log.log_end_offset, log.earliest_offset)
         if asked != self._asked:
             self._asked = asked
             # The epoch of the last record. The newest known epoch may have no records.
-            last_epoch = log.epochs.epoch_at(asked[0] - 1) if asked[0] > asked[1] else NO_LEADER_EPOCH
+            last_epoch = (
+                log.epochs.epoch_at(asked[0] - 1) if asked[0] > asked[1] else NO_LEADER_EPOCH
+            )
             self.encoded = encode_partition(
                 self.partition.name.partition,
                 leader_epoch=self.leader_epoch,
@@ -166,10 +219,12 @@ class Session:
     def __init__(self, peer: PeerConnection, *, closing: Session | None) -> None:
         """`closing` is the previous session, which the leader can forget."""
         self.peer = peer
-        self.id: int = closing.id if closing is not None and closing.peer is peer else NO_SESSION  # Until the leader has given one.
+        # Until the leader has given one.
+        self.id: int = closing.id if closing is not None and closing.peer is peer else NO_SESSION
         self.epoch = INITIAL_EPOCH  # The session epoch of the next request.
         self.reported: dict[FollowedPartition, tuple[bytes, int]] = {}
-        self.forgotten: dict[tuple[TopicId, int], None] = {}  # The next request removes them from the session.
+        # The next request removes them from the session.
+        self.forgotten: dict[tuple[TopicId, int], None] = {}
 
     def set_reported(self, followed: FollowedPartition, encoded: bytes) -> None:
         self.reported[followed] = (encoded, self.epoch)

@@ -1,9 +1,10 @@
 """Fetches all partitions that this broker follows and another broker leads, over one connection.
 
-A fetch waits at the leader until there is data. If partitions are added meanwhile, a second fetch is sent on the same
-connection. The leader then answers the first one at once, so the new partitions do not have to wait.
-Fetches are incremental (KIP-227): after the first one, each names only the partitions that changed on this side. If there are thousands,
-several fetches name them, so that neither side holds its event loop.
+A fetch waits at the leader until there is data. If partitions are added meanwhile, a second fetch
+is sent on the same connection. The leader then answers the first one at once, so the new partitions
+do not have to wait. Fetches are incremental (KIP-227): after the first one, each names only the
+partitions that changed on this side. If there are thousands, several fetches name them, so that
+neither side holds its event loop.
 """
 
 from __future__ import annotations
@@ -23,7 +24,14 @@ from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.set_aside.set_aside import SetAside
 from raftlog.config.node import Settings
-from raftlog.core.replication.fetch_sessions import EPOCH_MAX, FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION, PARTITIONS_PER_FETCH_MAX, next_epoch
+from raftlog.core.replication.fetch_sessions import (
+    EPOCH_MAX,
+    FINAL_EPOCH,
+    INITIAL_EPOCH,
+    NO_SESSION,
+    PARTITIONS_PER_FETCH_MAX,
+    next_epoch,
+)
 from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
 from raftlog.environment import Environment
@@ -36,16 +44,25 @@ from raftlog.protocol.fetch import FetchResponse, parse_fetch_response
 from raftlog.protocol.replica_fetch import FETCH_VERSION, encode_replica_fetch
 
 CONNECT_TIMEOUT_MS: Final = 5000
-FETCHES_IN_FLIGHT_MAX: Final = 4  # Per leader. There is more than one only while partitions are added.
+# Per leader. There is more than one only while partitions are added.
+FETCHES_IN_FLIGHT_MAX: Final = 4
 SIZE_BYTES_MIN: Final = 1
-THROTTLED_BYTES: Final = 2**19  # For all throttled partitions in one response. More would hold the event loops for milliseconds.
-GRACE_S: Final = 0.03  # When a pause is over, another fetch takes the partition along within this time. One more costs both brokers CPU time.
+# For all throttled partitions in one response. More would hold the event loops for milliseconds.
+THROTTLED_BYTES: Final = 2**19
+# When a pause is over, another fetch takes the partition along within this time. One more costs
+# both brokers CPU time.
+GRACE_S: Final = 0.03
 
 _SESSION_ERRORS: Final = frozenset(
-    {ErrorCode.fetch_session_id_not_found, ErrorCode.invalid_fetch_session_epoch, ErrorCode.fetch_session_topic_id_error}
+    {
+        ErrorCode.fetch_session_id_not_found,
+        ErrorCode.invalid_fetch_session_epoch,
+        ErrorCode.fetch_session_topic_id_error,
+    }
 )
 
-logger = logging.getLogger("raftlog.broker.replication.leader_fetcher")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.replication.leader_fetcher")
 
 
 class LeaderFetcher:
@@ -71,29 +88,41 @@ class LeaderFetcher:
         self._throttle = throttle
         self._on_storage_error = on_storage_error
         self._responses = LeaderResponses(
-            settings, self, aside, replica_reads, own_id=hosted.node_id, leader=leader, on_storage_error=on_storage_error
+            settings,
+            self,
+            aside,
+            replica_reads,
+            own_id=hosted.node_id,
+            leader=leader,
+            on_storage_error=on_storage_error,
         )
         self._followed: dict[TopicId, dict[int, FollowedPartition]] = {}
-        self._unreported: dict[FollowedPartition, None] = {}  # Their log end is not known to the leader's fetch session yet.
-        self._unsettled: dict[FollowedPartition, None] = {}  # They have records that must be on disk before the next fetch.
+        # Their log end is not known to the leader's fetch session yet.
+        self._unreported: dict[FollowedPartition, None] = {}
+        # They have records that must be on disk before the next fetch.
+        self._unsettled: dict[FollowedPartition, None] = {}
         self._settling = asyncio.Lock()
         self._session: Session | None = None
         self._ended: Session | None = None  # The next full fetch closes it at the leader.
-        self._opening: PeerConnection | None = None  # The connection on which a new session was asked for.
-        self._is_refused = False  # The leader has no room for a session, so that each fetch must name all partitions.
+        # The connection on which a new session was asked for.
+        self._opening: PeerConnection | None = None
+        # The leader has no room for a session, so that each fetch must name all partitions.
+        self._is_refused = False
         self._endpoint: tuple[str, int] | None = None
         self._peer: PeerConnection | None = None
         self._main: asyncio.Task[None] | None = None
         self._background = BackgroundTasks()
         self._due = asyncio.Event()
-        self._pause_timer: asyncio.Handle | None = None  # Not a TimerHandle: uvloop returns a plain one when the time is nearly there.
+        # Not a TimerHandle: uvloop returns a plain one when the time is nearly there.
+        self._pause_timer: asyncio.Handle | None = None
         self._pause_ends_s = 0.0
         self._throttled_bytes = 0  # As much data of each throttled partition may be in a response.
         self._in_flight = 0
         self._has_added = False
         self._is_overdue = False  # Another fetch must be sent, but too many are in flight.
         self._connect_failures = 0
-        self.unreachable: str | None = None  # Why the leader can't be reached, until it answers again.
+        # Why the leader can't be reached, until it answers again.
+        self.unreachable: str | None = None
         self._is_stopped = False
 
     @property
@@ -133,7 +162,9 @@ class LeaderFetcher:
         self.mark_unreported(followed)
 
     def mark_unreported(self, followed: FollowedPartition) -> None:
-        """Name the partition in the next fetch, with its log end, or to remove it from the session for a while."""
+        """Name the partition in the next fetch, with its log end, or to remove it from the session
+        for a while.
+        """
         if self._has(followed):
             self._unreported[followed] = None
 
@@ -153,9 +184,12 @@ class LeaderFetcher:
             if self._peer is not None:
                 self._peer.close()
         if not self._followed and self._peer is not None:
-            self._peer.close()  # The broker leads nothing any more. It may be dead, so do not wait for its response.
+            # The broker leads nothing any more. It may be dead, so do not wait for its response.
+            self._peer.close()
         if endpoint is not None and self._main is None:
-            self._main = asyncio.get_running_loop().create_task(lasting(self._loop, f"fetching from node {self._leader}"))
+            self._main = asyncio.get_running_loop().create_task(
+                lasting(self._loop, f"fetching from node {self._leader}")
+            )
         if self._has_added:
             self._has_added = False
             self._connect_failures = 0
@@ -216,13 +250,17 @@ class LeaderFetcher:
         return self._peer
 
     async def _pause(self, error: PeerUnreachable | None) -> None:
-        """Wait after a failed connection or request, or until there is a new address or a new partition."""
+        """Wait after a failed connection or request, or until there is a new address or a new
+        partition.
+        """
         self._connect_failures += 1
         if error is not None and self._connect_failures == 1 and self._followed:
             logger.info("can't fetch from node %d: %s", self._leader, error)
         self._due.clear()
         try:
-            pause_ms = backoff_ms(self._connect_failures, wait_ms_max=self._settings.replica_fetch_backoff_ms)
+            pause_ms = backoff_ms(
+                self._connect_failures, wait_ms_max=self._settings.replica_fetch_backoff_ms
+            )
             async with asyncio.timeout(pause_ms / 1000):
                 await self._due.wait()
         except TimeoutError:
@@ -292,11 +330,16 @@ class LeaderFetcher:
         self._handle_response(session, epoch, answer)
 
     async def _settle(self) -> None:
-        """Bring new records to disk where `flush.messages` demands it. The next fetch tells the leader that this replica has them."""
+        """Bring new records to disk where `flush.messages` demands it.
+
+        The next fetch tells the leader that this replica has them.
+        """
         async with self._settling:
             while self._unsettled:
                 unsettled, self._unsettled = self._unsettled, {}
-                await asyncio.gather(*(self._settle_one(followed.partition) for followed in unsettled))
+                await asyncio.gather(
+                    *(self._settle_one(followed.partition) for followed in unsettled)
+                )
 
     async def _settle_one(self, partition: Partition) -> None:
         try:
@@ -305,14 +348,21 @@ class LeaderFetcher:
             self._on_storage_error(partition, error)
 
     def _begin(self, session: Session) -> None:
-        """Continue with incremental fetches. Partitions that changed since the full fetch are named in the next one."""
+        """Continue with incremental fetches.
+
+        Partitions that changed since the full fetch are named in the next one.
+        """
         self._session = session
         now = asyncio.get_running_loop().time()
         for followed in list(session.reported):
             if not self._has(followed):
                 session.forget_partition(followed)
         for followed in self._all_followed():
-            if followed.is_due(now) and session.is_answer_to(followed, INITIAL_EPOCH) and not followed.is_outdated():
+            if (
+                followed.is_due(now)
+                and session.is_answer_to(followed, INITIAL_EPOCH)
+                and not followed.is_outdated()
+            ):
                 self._unreported.pop(followed, None)
             else:
                 self._unreported[followed] = None
@@ -324,7 +374,10 @@ class LeaderFetcher:
             self._ended = session
 
     def _encode_full(self, session: Session) -> bytes | None:
-        """Encode a full fetch, which opens a session unless another one does. None if nothing is due."""
+        """Encode a full fetch, which opens a session unless another one does.
+
+        None if nothing is due.
+        """
         if self._opening is session.peer:
             session.epoch = FINAL_EPOCH
         asked: dict[TopicId, list[bytes]] = {}
@@ -335,7 +388,9 @@ class LeaderFetcher:
             encoded = followed.encode(self._size_max(followed))
             session.set_reported(followed, encoded)
             asked.setdefault(followed.partition.topic_id, []).append(encoded)
-        return self._encode(session, asked, {}, is_complete=next(due, None) is None) if asked else None
+        return (
+            self._encode(session, asked, {}, is_complete=next(due, None) is None) if asked else None
+        )
 
     def _encode_changed(self, session: Session) -> bytes | None:
         """Encode the next fetch of a session. None if nothing is due."""
@@ -361,10 +416,23 @@ class LeaderFetcher:
         for topic_id, index in session.forgotten:
             forgotten.setdefault(topic_id, []).append(index)
         session.forgotten.clear()
-        return self._encode(session, asked, forgotten, is_complete=count <= PARTITIONS_PER_FETCH_MAX)
+        return self._encode(
+            session, asked, forgotten, is_complete=count <= PARTITIONS_PER_FETCH_MAX
+        )
 
-    def _encode(self, session: Session, asked: Mapping[TopicId, list[bytes]], forgotten: Mapping[TopicId, list[int]], *, is_complete: bool) -> bytes:
-        """Encode a fetch. The leader may wait for news only if the fetch is complete: otherwise the next one names more partitions."""
+    def _encode(
+        self,
+        session: Session,
+        asked: Mapping[TopicId, list[bytes]],
+        forgotten: Mapping[TopicId, list[int]],
+        *,
+        is_complete: bool,
+    ) -> bytes:
+        """Encode a fetch.
+
+        The leader may wait for news only if the fetch is complete: otherwise the next one names
+        more partitions.
+        """
         settings = self._settings
         return encode_replica_fetch(
             asked.items(),
@@ -382,7 +450,9 @@ class LeaderFetcher:
             self._opening = peer
         self._in_flight += 1
         try:
-            response = await peer.request_raw(ApiKey.FETCH, FETCH_VERSION, (body,), timeout_ms=REQUEST_TIMEOUT_MS)
+            response = await peer.request_raw(
+                ApiKey.FETCH, FETCH_VERSION, (body,), timeout_ms=REQUEST_TIMEOUT_MS
+            )
         finally:
             self._in_flight -= 1
             if opens and self._opening is peer:
@@ -398,10 +468,13 @@ class LeaderFetcher:
             siblings = self._followed.get(topic, {})
             for fetched in partitions:
                 followed = siblings.get(fetched.partition)
-                # Ignore the response if the partition was removed, has a new leader epoch, or its log has changed since the request.
+                # Ignore the response if the partition was removed, has a new leader epoch, or its
+                # log has changed since the request.
                 if followed is not None and session.is_answer_to(followed, epoch):
                     if self._is_throttled(followed):
-                        self._throttle.record(len(fetched.records), now_ms=self._environment.clock.monotonic_ms())
+                        self._throttle.record(
+                            len(fetched.records), now_ms=self._environment.clock.monotonic_ms()
+                        )
                     self._responses.take(session.peer, followed, fetched)
                     if not followed.partition.log.is_settled:
                         self._unsettled[followed] = None
@@ -409,14 +482,19 @@ class LeaderFetcher:
                         self._move_to_end(topic, fetched.partition, followed)
 
     def _move_to_end(self, topic_id: TopicId, index: int, followed: FollowedPartition) -> None:
-        """Name the partition last in the next fetch, so that one with much data does not fill every response."""
+        """Name the partition last in the next fetch, so that one with much data does not fill every
+        response.
+        """
         siblings = self._followed.get(topic_id)
         if siblings is not None and siblings.get(index) is followed:
             siblings[index] = siblings.pop(index)
             self._followed[topic_id] = self._followed.pop(topic_id)
 
     def _apply_throttle(self) -> None:
-        """Divide a small response among the throttled partitions, so that others do not wait. Pause them while the rate is exceeded."""
+        """Divide a small response among the throttled partitions, so that others do not wait.
+
+        Pause them while the rate is exceeded.
+        """
         if not self._throttle.is_on:
             return
         throttled = [followed for followed in self._all_followed() if self._is_throttled(followed)]
@@ -430,7 +508,11 @@ class LeaderFetcher:
     def _size_max(self, followed: FollowedPartition) -> int:
         """How much data of a partition a response may have."""
         size_max = self._settings.replica_fetch_max_bytes
-        return min(size_max, self._throttled_bytes) if self._throttle.is_on and self._is_throttled(followed) else size_max
+        return (
+            min(size_max, self._throttled_bytes)
+            if self._throttle.is_on and self._is_throttled(followed)
+            else size_max
+        )
 
     def _is_throttled(self, followed: FollowedPartition) -> bool:
         """False if the replica is in sync."""
@@ -442,13 +524,20 @@ class LeaderFetcher:
     def back_off(self, followed: FollowedPartition) -> None:
         """Pause the partition after an error, longer with each one."""
         followed.failures += 1
-        self._pause_partition(followed, backoff_ms(followed.failures, wait_ms_max=self._settings.replica_fetch_backoff_ms))
+        self._pause_partition(
+            followed,
+            backoff_ms(followed.failures, wait_ms_max=self._settings.replica_fetch_backoff_ms),
+        )
 
     def _pause_partition(self, followed: FollowedPartition, pause_ms: int) -> None:
         self.mark_unreported(followed)
         loop = asyncio.get_running_loop()
         followed.paused_until = loop.time() + pause_ms / 1000
-        if self._pause_timer is None or self._pause_timer.cancelled() or self._pause_ends_s > followed.paused_until:
+        if (
+            self._pause_timer is None
+            or self._pause_timer.cancelled()
+            or self._pause_ends_s > followed.paused_until
+        ):
             if self._pause_timer is not None:
                 self._pause_timer.cancel()
             self._set_pause_timer(followed.paused_until)
@@ -461,7 +550,10 @@ class LeaderFetcher:
         self._pause_timer = None
         loop = asyncio.get_running_loop()
         now = loop.time()
-        paused = [followed.paused_until for followed in self._unreported if followed.paused_until > now]  # All that are paused are unreported.
+        # All that are paused are unreported.
+        paused = [
+            followed.paused_until for followed in self._unreported if followed.paused_until > now
+        ]
         if paused:
             self._set_pause_timer(min(paused))
         if len(paused) < len(self._unreported):

@@ -1,4 +1,6 @@
-"""Handles a leader's response for one partition: append the records, truncate a diverging log, or find the leader's range again."""
+"""Handles a leader's response for one partition: append the records, truncate a diverging log, or
+find the leader's range again.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +10,16 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftlog.broker.replication.follower.followed_partition import FollowedPartition, StartsInBatch
-from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface, require_archive
+from raftlog.broker.replication.partitions.archive_interface import (
+    ArchiveInterface,
+    require_archive,
+)
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.partitions.reads import EARLIEST_LOCAL_TIMESTAMP_MS, EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
+from raftlog.broker.replication.partitions.reads import (
+    EARLIEST_LOCAL_TIMESTAMP_MS,
+    EARLIEST_TIMESTAMP_MS,
+    LATEST_TIMESTAMP_MS,
+)
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.set_aside.set_aside import SetAside
 from raftlog.config.node import Settings
@@ -35,9 +44,11 @@ from raftlog.protocol.fetch import FetchedPartition
 from raftlog.storage.log.appending import UnverifiedBatch
 from raftlog.storage.segments.log_segments import OFFSET_MAX
 
-REQUEST_TIMEOUT_MS: Final = 30_000  # Longer than a fetch may wait at the leader. Kafka's replica.socket.timeout.ms.
+# Longer than a fetch may wait at the leader. Kafka's replica.socket.timeout.ms.
+REQUEST_TIMEOUT_MS: Final = 30_000
 
-# Normal for a moment after each new topic or leader: the brokers do not learn of it at the same time.
+# Normal for a moment after each new topic or leader: the brokers do not learn of it at the same
+# time.
 _NOT_LEARNED_YET: Final = frozenset(
     {
         ErrorCode.unknown_leader_epoch,
@@ -48,7 +59,8 @@ _NOT_LEARNED_YET: Final = frozenset(
     }
 )
 
-logger = logging.getLogger("raftlog.broker.replication.leader_responses")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.replication.leader_responses")
 
 
 class Fetcher(Protocol):
@@ -85,23 +97,38 @@ class LeaderResponses:
         self._leader = leader
         self._on_storage_error = on_storage_error
 
-    def take(self, peer: PeerConnection, followed: FollowedPartition, fetched: FetchedPartition) -> None:
+    def take(
+        self, peer: PeerConnection, followed: FollowedPartition, fetched: FetchedPartition
+    ) -> None:
         partition = followed.partition
         try:
-            if fetched.error_code == ErrorCode.offset_moved_to_tiered_storage and partition.log.config.remote_storage_enable:
-                self._begin_repair(followed, partial(self._skip_tiered, peer, followed, fetched.log_start_offset))
+            if (
+                fetched.error_code == ErrorCode.offset_moved_to_tiered_storage
+                and partition.log.config.remote_storage_enable
+            ):
+                self._begin_repair(
+                    followed, partial(self._skip_tiered, peer, followed, fetched.log_start_offset)
+                )
                 return
             if fetched.error_code:
                 self._refused(peer, followed, ErrorCode(fetched.error_code))
                 return
             followed.require_epoch()
             if fetched.diverging is not None:
-                self._truncate(followed, *fetched.diverging, leader_start_offset=fetched.log_start_offset)
-            elif partition.agreed_epoch != followed.leader_epoch and self._is_unconfirmed(partition, fetched.log_start_offset):
-                self._begin_repair(followed, partial(self._start_at, followed, fetched.log_start_offset))
+                self._truncate(
+                    followed, *fetched.diverging, leader_start_offset=fetched.log_start_offset
+                )
+            elif partition.agreed_epoch != followed.leader_epoch and self._is_unconfirmed(
+                partition, fetched.log_start_offset
+            ):
+                self._begin_repair(
+                    followed, partial(self._start_at, followed, fetched.log_start_offset)
+                )
             else:
                 followed.append(
-                    in_memory(fetched.records), leader_high_watermark=fetched.high_watermark, leader_start_offset=fetched.log_start_offset
+                    in_memory(fetched.records),
+                    leader_high_watermark=fetched.high_watermark,
+                    leader_start_offset=fetched.log_start_offset,
                 )
                 followed.failures = 0
                 partition.agreed_epoch = followed.leader_epoch
@@ -116,31 +143,55 @@ class LeaderResponses:
         except UnverifiedBatch:
             self._begin_repair(followed, partial(self._verify, followed))
         except (CorruptMessage, InvalidRecord, UnsupportedForMessageFormat) as error:
-            logger.error("%s: node %d sent damaged records for offset %d: %s", partition.name, self._leader, partition.log.log_end_offset, error)
+            logger.error(
+                "%s: node %d sent damaged records for offset %d: %s",
+                partition.name,
+                self._leader,
+                partition.log.log_end_offset,
+                error,
+            )
             self._begin_repair(followed, partial(self._verify, followed, is_damaged=True))
         except (ApiError, FilesHeld) as error:
-            if followed.is_current():  # Otherwise the partition has a new leader epoch, which the fetcher learns in a moment.
+            # Otherwise the partition has a new leader epoch, which the fetcher learns in a moment.
+            if followed.is_current():
                 logger.info("%s: %s", partition.name, error)
             self._fetcher.back_off(followed)
 
     async def _verify(self, followed: FollowedPartition, *, is_damaged: bool = False) -> None:
-        """Let the leader check its next batches. If they are damaged, it repairs them, or hands the partition over."""
+        """Let the leader check its next batches.
+
+        If they are damaged, it repairs them, or hands the partition over.
+        """
         offset = followed.partition.log.log_end_offset
-        if is_damaged or offset < followed.verified_offset:  # The same request would get the same batches.
+        # The same request would get the same batches.
+        if is_damaged or offset < followed.verified_offset:
             self._fetcher.back_off(followed)
         if not self._replica_reads.can_ask(self._leader):
-            followed.verified_offset = OFFSET_MAX  # Apache Kafka and earlier releases can't check. Their gaps count as valid.
+            # Apache Kafka and earlier releases can't check. Their gaps count as valid.
+            followed.verified_offset = OFFSET_MAX
             return
-        found = await self._replica_reads.read(self._leader, followed.partition, range(offset, OFFSET_MAX), is_check_only=True)
+        found = await self._replica_reads.read(
+            self._leader, followed.partition, range(offset, OFFSET_MAX), is_check_only=True
+        )
         _check(found.error_code)
         followed.verified_offset = found.next_offset
 
     def _is_unconfirmed(self, partition: Partition, leader_start_offset: Offset) -> bool:
-        """True if the leader has nothing to compare this log with, and may never have had its records."""
-        return partition.log.log_end_offset <= leader_start_offset and self._aside.reason_to_keep_all(partition) is not None
+        """True if the leader has nothing to compare this log with, and may never have had its
+        records.
+        """
+        return (
+            partition.log.log_end_offset <= leader_start_offset
+            and self._aside.reason_to_keep_all(partition) is not None
+        )
 
     def _truncate(
-        self, followed: FollowedPartition, diverging_epoch: LeaderEpoch, diverging_end_offset: Offset, *, leader_start_offset: Offset
+        self,
+        followed: FollowedPartition,
+        diverging_epoch: LeaderEpoch,
+        diverging_end_offset: Offset,
+        *,
+        leader_start_offset: Offset,
     ) -> None:
         partition = followed.partition
         log = partition.log
@@ -151,8 +202,11 @@ class LeaderResponses:
             log_end_offset=log.log_end_offset,
         )
         if (reason := self._aside.reason_to_keep(partition, offset)) is not None:
-            if log.log_start_offset < offset <= leader_start_offset:  # The logs may diverge earlier, where the leader has deleted its own.
-                self._begin_repair(followed, partial(self._start_at, followed, leader_start_offset, reason))
+            # The logs may diverge earlier, where the leader has deleted its own.
+            if log.log_start_offset < offset <= leader_start_offset:
+                self._begin_repair(
+                    followed, partial(self._start_at, followed, leader_start_offset, reason)
+                )
             else:
                 self._begin_repair(followed, partial(self._cut, followed, offset))
             return
@@ -160,7 +214,8 @@ class LeaderResponses:
             self._begin_repair(followed, partial(self._cut, followed, offset))
             return
         logger.info(
-            "%s: truncating the log from offset %d to %d, where it diverges from the leader's (node %d, leader epoch %d)",
+            "%s: truncating the log from offset %d to %d, "
+            "where it diverges from the leader's (node %d, leader epoch %d)",
             partition.name,
             log.log_end_offset,
             offset,
@@ -174,13 +229,16 @@ class LeaderResponses:
         followed.truncate_to(offset)
         self._fetcher.changed(followed)
         if followed.encode(self._settings.replica_fetch_max_bytes) == asked:
-            self._fetcher.back_off(followed)  # Nothing was truncated. Sending the same request again at once would loop.
+            # Nothing was truncated. Sending the same request again at once would loop.
+            self._fetcher.back_off(followed)
         else:
             followed.is_repairing = True
             self._fetcher.spawn(self._bring_cut_to_disk(followed))
 
     async def _bring_cut_to_disk(self, followed: FollowedPartition) -> None:
-        """Fetch again when the truncation is on disk: otherwise a power loss could undo it below newer records."""
+        """Fetch again when the truncation is on disk: otherwise a power loss could undo it below
+        newer records.
+        """
         try:
             await followed.partition.log.flush()
         except KafkaStorageError as error:
@@ -194,36 +252,64 @@ class LeaderResponses:
             self._begin_repair(followed, partial(self._find_range, peer, followed))
             return
         if code not in _NOT_LEARNED_YET:
-            logger.info("%s: node %d refused the fetch: %s", followed.partition.name, self._leader, code.name)
+            logger.info(
+                "%s: node %d refused the fetch: %s",
+                followed.partition.name,
+                self._leader,
+                code.name,
+            )
         self._fetcher.back_off(followed)
 
-    def _begin_repair(self, followed: FollowedPartition, work: Callable[[], Awaitable[None]]) -> None:
+    def _begin_repair(
+        self, followed: FollowedPartition, work: Callable[[], Awaitable[None]]
+    ) -> None:
         """Leave the partition out of the fetches until `work` is done."""
         followed.is_repairing = True
-        self._fetcher.changed(followed)  # Responses that are on their way must not change the log meanwhile.
+        # Responses that are on their way must not change the log meanwhile.
+        self._fetcher.changed(followed)
         self._fetcher.spawn(self._repair(followed, work))
 
-    async def _repair(self, followed: FollowedPartition, work: Callable[[], Awaitable[None]]) -> None:
+    async def _repair(
+        self, followed: FollowedPartition, work: Callable[[], Awaitable[None]]
+    ) -> None:
         partition = followed.partition
         try:
             await work()
         except (KafkaStorageError, StorageError) as error:
             self._on_storage_error(partition, error)
         except RaftlogError as error:
-            logger.info("%s: could not align the log with that of node %d: %s", partition.name, self._leader, error)
+            logger.info(
+                "%s: could not align the log with that of node %d: %s",
+                partition.name,
+                self._leader,
+                error,
+            )
             self._fetcher.back_off(followed)
         finally:
             followed.is_repairing = False
             self._fetcher.fetch_now()
 
     async def _find_range(self, peer: PeerConnection, followed: FollowedPartition) -> None:
-        """The leader does not have the next offset. Ask it for its offsets, then truncate the log or start it again."""
+        """The leader does not have the next offset.
+
+        Ask it for its offsets, then truncate the log or start it again.
+        """
         partition = followed.partition
         end_offset = await self._leader_offset(peer, followed, LATEST_TIMESTAMP_MS)
         start_offset = await self._leader_offset(peer, followed, EARLIEST_TIMESTAMP_MS)
         followed.require_epoch()
-        repair = repair_out_of_range(log_end_offset=partition.log.log_end_offset, leader_start_offset=start_offset, leader_end_offset=end_offset)
-        logger.info("%s: node %d does not have the next offset: %s (offset %d)", partition.name, self._leader, repair.action.value, repair.offset)
+        repair = repair_out_of_range(
+            log_end_offset=partition.log.log_end_offset,
+            leader_start_offset=start_offset,
+            leader_end_offset=end_offset,
+        )
+        logger.info(
+            "%s: node %d does not have the next offset: %s (offset %d)",
+            partition.name,
+            self._leader,
+            repair.action.value,
+            repair.offset,
+        )
         if repair.action is OutOfRange.TRUNCATE:
             await self._cut(followed, repair.offset)
         elif repair.action is OutOfRange.START_AT:
@@ -231,25 +317,57 @@ class LeaderResponses:
         else:
             self._fetcher.back_off(followed)
 
-    async def _skip_tiered(self, peer: PeerConnection, followed: FollowedPartition, leader_start_offset: Offset) -> None:
-        """The leader's next records are only in the archive. Continue after them, with the epochs and producers that it has."""
+    async def _skip_tiered(
+        self, peer: PeerConnection, followed: FollowedPartition, leader_start_offset: Offset
+    ) -> None:
+        """The leader's next records are only in the archive.
+
+        Continue after them, with the epochs and producers that it has.
+        """
         partition = followed.partition
         offset = await self._leader_offset(peer, followed, EARLIEST_LOCAL_TIMESTAMP_MS)
-        end = await require_archive(self._fetcher.archive, partition).end_after(partition, offset, is_in_leader=partial(self._has, peer, followed))
+        end = await require_archive(self._fetcher.archive, partition).end_after(
+            partition, offset, is_in_leader=partial(self._has, peer, followed)
+        )
         followed.require_epoch()
-        logger.info("%s: continuing at offset %d, because the archive has the records before it", partition.name, end.offset)
+        logger.info(
+            "%s: continuing at offset %d, because the archive has the records before it",
+            partition.name,
+            end.offset,
+        )
         await self._start_at(followed, leader_start_offset)
         if followed.is_current():
             await followed.continue_at(end)
             self._fetcher.changed(followed)
             await partition.log.flush()
 
-    async def _has(self, peer: PeerConnection, followed: FollowedPartition, epoch: LeaderEpoch, end_offset: Offset) -> bool:
+    async def _has(
+        self,
+        peer: PeerConnection,
+        followed: FollowedPartition,
+        epoch: LeaderEpoch,
+        end_offset: Offset,
+    ) -> bool:
         """Return True if the leader's log has this epoch up to `end_offset`."""
         name = followed.partition.name
-        item = {"partition": name.partition, "current_leader_epoch": followed.leader_epoch, "leader_epoch": epoch}
-        fields = {"replica_id": self._own_id, "topics": ({"topic": name.topic, "partitions": (item,)},)}
-        found = (await peer.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, fields, timeout_ms=REQUEST_TIMEOUT_MS)).topics[0].partitions[0]
+        item = {
+            "partition": name.partition,
+            "current_leader_epoch": followed.leader_epoch,
+            "leader_epoch": epoch,
+        }
+        fields = {
+            "replica_id": self._own_id,
+            "topics": ({"topic": name.topic, "partitions": (item,)},),
+        }
+        found = (
+            (
+                await peer.request(
+                    ApiKey.OFFSET_FOR_LEADER_EPOCH, fields, timeout_ms=REQUEST_TIMEOUT_MS
+                )
+            )
+            .topics[0]
+            .partitions[0]
+        )
         _check(found.error_code)
         return bool(found.leader_epoch == epoch and found.end_offset >= end_offset)
 
@@ -264,15 +382,24 @@ class LeaderResponses:
         if not followed.is_current():
             self._fetcher.back_off(followed)
             return
-        is_only_zero_copy = _may_be_zero_copy(partition, offset) and self._aside.reason_to_keep(partition, offset) is None
-        if is_only_zero_copy and not await self._aside.take_back(partition, offset, is_wanted=followed.is_current):
+        is_only_zero_copy = (
+            _may_be_zero_copy(partition, offset)
+            and self._aside.reason_to_keep(partition, offset) is None
+        )
+        if is_only_zero_copy and not await self._aside.take_back(
+            partition, offset, is_wanted=followed.is_current
+        ):
             self._fetcher.back_off(followed)
-        elif await self._may_remove(followed, offset, self._aside.reason_to_keep(partition, offset), is_cut=True):
+        elif await self._may_remove(
+            followed, offset, self._aside.reason_to_keep(partition, offset), is_cut=True
+        ):
             followed.truncate_to(offset)
             self._fetcher.changed(followed)
             await partition.log.flush()
 
-    async def _start_at(self, followed: FollowedPartition, offset: Offset, reason_to_keep: str | None = None) -> None:
+    async def _start_at(
+        self, followed: FollowedPartition, offset: Offset, reason_to_keep: str | None = None
+    ) -> None:
         partition = followed.partition
         async with partition.log.announced_cut(offset):
             reason = reason_to_keep or self._aside.reason_to_keep_all(partition)
@@ -281,14 +408,28 @@ class LeaderResponses:
                 self._fetcher.changed(followed)
                 await partition.log.flush()
 
-    async def _may_remove(self, followed: FollowedPartition, offset: Offset, reason_to_keep: str | None, *, is_cut: bool = False) -> bool:
-        """Set the records from `offset` on aside if there is a reason. Return False if they must stay in the log for now."""
-        if reason_to_keep is None or await self._aside.copy(followed.partition, offset, reason_to_keep, is_wanted=followed.is_current, is_cut=is_cut):
+    async def _may_remove(
+        self,
+        followed: FollowedPartition,
+        offset: Offset,
+        reason_to_keep: str | None,
+        *,
+        is_cut: bool = False,
+    ) -> bool:
+        """Set the records from `offset` on aside if there is a reason.
+
+        Return False if they must stay in the log for now.
+        """
+        if reason_to_keep is None or await self._aside.copy(
+            followed.partition, offset, reason_to_keep, is_wanted=followed.is_current, is_cut=is_cut
+        ):
             return followed.is_current()
         self._fetcher.back_off(followed)
         return False
 
-    async def _leader_offset(self, peer: PeerConnection, followed: FollowedPartition, timestamp_ms: int) -> Offset:
+    async def _leader_offset(
+        self, peer: PeerConnection, followed: FollowedPartition, timestamp_ms: int
+    ) -> Offset:
         name = followed.partition.name
         item = {
             "partition_index": name.partition,
@@ -311,11 +452,15 @@ class LeaderResponses:
 
 
 def _check(code: int) -> None:
-    """Raise the leader's error, but never as a KafkaStorageError: that would take the log directory of this broker offline."""
+    """Raise the leader's error, but never as a KafkaStorageError: that would take the log directory
+    of this broker offline.
+    """
     if code:
         raise RaftlogError(f"it answered with {ErrorCode(code).name}")
 
 
 def _may_be_zero_copy(partition: Partition, offset: Offset) -> bool:
-    """Return True if this process or an earlier one may have sent the record at `offset` straight from its file."""
+    """Return True if this process or an earlier one may have sent the record at `offset` straight
+    from its file.
+    """
     return offset < max(partition.high_watermark, partition.log.zero_copy_end_offset)

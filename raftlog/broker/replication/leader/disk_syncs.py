@@ -1,7 +1,7 @@
 """Brings records to disk before they are acknowledged, for topics with `flush.messages`.
 
-On a leader, one fsync at a time serves all requests that wait for a partition. A follower calls `Log.settle` before it tells the
-leader what it has.
+On a leader, one fsync at a time serves all requests that wait for a partition. A follower calls
+`Log.settle` before it tells the leader what it has.
 """
 
 from __future__ import annotations
@@ -16,7 +16,11 @@ from raftlog.errors import KafkaStorageError
 class DiskSyncs:
     """The fsyncs of the partitions that this broker leads."""
 
-    def __init__(self, on_synced: Callable[[Partition], None], on_storage_error: Callable[[Partition, Exception], object]) -> None:
+    def __init__(
+        self,
+        on_synced: Callable[[Partition], None],
+        on_storage_error: Callable[[Partition, Exception], object],
+    ) -> None:
         """`on_synced` is called after each fsync: requests may have waited for it."""
         self._on_synced = on_synced
         self._on_storage_error = on_storage_error
@@ -24,7 +28,10 @@ class DiskSyncs:
         self._background = BackgroundTasks()
 
     def begin(self, partition: Partition) -> None:
-        """Sync a partition until all its records may be acknowledged. Does nothing if that has begun."""
+        """Sync a partition until all its records may be acknowledged.
+
+        Does nothing if that has begun.
+        """
         if partition not in self._partitions:
             self._partitions.add(partition)
             self._background.spawn(self._sync(partition))
@@ -32,7 +39,8 @@ class DiskSyncs:
     async def _sync(self, partition: Partition) -> None:
         try:
             while True:
-                log = partition.log  # A move to another disk replaces it. Another flush may have come first.
+                # A move to another disk replaces it. Another flush may have come first.
+                log = partition.log
                 if not log.is_settled and not await log.sync_later() and log is partition.log:
                     return
                 self._on_synced(partition)

@@ -1,8 +1,10 @@
-"""Serves Fetch requests: finds out which partitions to read, lets the `FetchService` read them, and selects what the response has.
+"""Serves Fetch requests: finds out which partitions to read, lets the `FetchService` read them, and
+selects what the response has.
 
-A full fetch names all its partitions. Within a session (KIP-227), a request names only those that changed for the client, and the
-response has only those with something new. `SessionWatch` notes the changed partitions, also between two fetches. If one of 333
-partitions changes, a follower's fetch takes 0.1 ms instead of 2 ms on each side.
+A full fetch names all its partitions. Within a session (KIP-227), a request names only those that
+changed for the client, and the response has only those with something new. `SessionWatch` notes the
+changed partitions, also between two fetches. If one of 333 partitions changes, a follower's fetch
+takes 0.1 ms instead of 2 ms on each side.
 """
 
 from __future__ import annotations
@@ -16,8 +18,22 @@ from msgspec.structs import replace
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.purgatory import NEVER, Waiter
-from raftlog.broker.replication.partitions.reads import Connection, Fetched, FetchLimits, FetchTarget, SessionRequest, SessionResponse
-from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION, FetchSession, FetchSessions, SessionPartition
+from raftlog.broker.replication.partitions.reads import (
+    Connection,
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    SessionRequest,
+    SessionResponse,
+)
+from raftlog.core.replication.fetch_sessions import (
+    FINAL_EPOCH,
+    INITIAL_EPOCH,
+    NO_SESSION,
+    FetchSession,
+    FetchSessions,
+    SessionPartition,
+)
 from raftlog.core.replication.leader import LeaderState
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode
@@ -31,7 +47,9 @@ class SessionWatch(Waiter):
 
     __slots__ = ("fetch", "fetched_ms", "is_watching", "replica_epoch", "session")
 
-    def __init__(self, session: FetchSession[FetchTarget], limits: FetchLimits, *, fetched_ms: int) -> None:
+    def __init__(
+        self, session: FetchSession[FetchTarget], limits: FetchLimits, *, fetched_ms: int
+    ) -> None:
         super().__init__(limits)
         self.session = session
         self.stale = session.stale
@@ -42,7 +60,9 @@ class SessionWatch(Waiter):
         self.is_watching = True  # Unless its connection is gone.
 
     def attach(self, connection: Connection) -> None:
-        """Watch the partitions until the connection closes: an unused session must not slow down produce requests."""
+        """Watch the partitions until the connection closes: an unused session must not slow down
+        produce requests.
+        """
         if self.connection is not connection:
             if self.connection is not None:
                 self.connection.remove_on_close(self.rest)
@@ -76,11 +96,20 @@ class SessionWatch(Waiter):
         if partition.leading is not None:
             self.log_grows(place, partition.leading, partition.log.log_end_offset)
 
-    def log_grows(self, place: SessionPartition[FetchTarget], leading: LeaderState, log_end_offset: Offset) -> None:
-        """Note that the follower had the whole log at its last fetch, although that fetch did not name the partition."""
+    def log_grows(
+        self, place: SessionPartition[FetchTarget], leading: LeaderState, log_end_offset: Offset
+    ) -> None:
+        """Note that the follower had the whole log at its last fetch, although that fetch did not
+        name the partition.
+        """
         if place.is_at_end:
             place.is_at_end = False
-            leading.still_caught_up(self.replica_id, broker_epoch=self.replica_epoch, fetched_ms=self.fetched_ms, leader_end_offset=log_end_offset)
+            leading.still_caught_up(
+                self.replica_id,
+                broker_epoch=self.replica_epoch,
+                fetched_ms=self.fetched_ms,
+                leader_end_offset=log_end_offset,
+            )
 
     def parked(self) -> None:
         assert self.fetch is not None
@@ -102,16 +131,27 @@ class SessionFetch(Fetch):
     __slots__ = ("_places", "_watch")
 
     def __init__(
-        self, watch: SessionWatch, limits: FetchLimits, places: list[SessionPartition[FetchTarget]], resume: Callable[[Fetch], None]
+        self,
+        watch: SessionWatch,
+        limits: FetchLimits,
+        places: list[SessionPartition[FetchTarget]],
+        resume: Callable[[Fetch], None],
     ) -> None:
         super().__init__(limits, [place.target for place in places], resume)
         self._watch = watch
         self._places = places
 
     def begun(self) -> None:
-        for index, (place, target, partition, result) in enumerate(zip(self._places, self.targets, self.partitions, self.results, strict=True)):
+        for index, (place, target, partition, result) in enumerate(
+            zip(self._places, self.targets, self.partitions, self.results, strict=True)
+        ):
             self._watch.watch(place, None if index in self.held_back else partition)
-            place.is_at_end = self.is_follower and _is_fine(result) and partition is not None and target.fetch_offset >= partition.log.log_end_offset
+            place.is_at_end = (
+                self.is_follower
+                and _is_fine(result)
+                and partition is not None
+                and target.fetch_offset >= partition.log.log_end_offset
+            )
 
     def origin(self) -> Connection | None:
         return self._watch.connection
@@ -136,22 +176,41 @@ class SessionFetch(Fetch):
         self.targets = targets
 
     def response(self) -> SessionResponse:
-        """Return the partitions with something new. Those that may have more are read again by the next fetch."""
+        """Return the partitions with something new.
+
+        Those that may have more are read again by the next fetch.
+        """
         session = self._watch.session
         items = []
         is_full = False
-        for index, (place, target, partition, result) in enumerate(zip(self._places, self.targets, self.partitions, self.results, strict=True)):
-            has_data = len(result.records) > 0 or result.diverging is not None or result.preferred_read_replica != NO_NODE
+        for index, (place, target, partition, result) in enumerate(
+            zip(self._places, self.targets, self.partitions, self.results, strict=True)
+        ):
+            has_data = (
+                len(result.records) > 0
+                or result.diverging is not None
+                or result.preferred_read_replica != NO_NODE
+            )
             is_error = result.error_code is not ErrorCode.none
-            if place.must_send(is_error=is_error, has_data=has_data, high_watermark=result.high_watermark, log_start_offset=result.log_start_offset):
+            if place.must_send(
+                is_error=is_error,
+                has_data=has_data,
+                high_watermark=result.high_watermark,
+                log_start_offset=result.log_start_offset,
+            ):
                 items.append((target, result))
             if has_data:
                 session.mark_stale(place)
             elif is_error or not self._has_all(partition, target):
-                is_skipped = not is_error and index not in self.held_back and self._is_behind(partition, target)
+                is_skipped = (
+                    not is_error
+                    and index not in self.held_back
+                    and self._is_behind(partition, target)
+                )
                 session.mark_stale(place, has_news=is_skipped)
                 is_full = is_full or is_skipped
-        if is_full:  # The partitions that got records go behind the skipped ones, so that all take turns.
+        # The partitions that got records go behind the skipped ones, so that all take turns.
+        if is_full:
             for place, result in zip(self._places, self.results, strict=True):
                 if len(result.records):
                     session.mark_stale(place)
@@ -167,10 +226,17 @@ class SessionFetch(Fetch):
             return False
         if not self.is_follower:
             return target.fetch_offset >= partition.readable_end(self.limits)
-        return partition.leading is not None and target.fetch_offset >= partition.log.log_end_offset and self.replica_id in partition.leading.isr
+        return (
+            partition.leading is not None
+            and target.fetch_offset >= partition.log.log_end_offset
+            and self.replica_id in partition.leading.isr
+        )
 
     def ended(self, *, is_abandoned: bool = False) -> None:
-        """Let the session forget the records. If the connection closed before the response was sent, they are read again next time."""
+        """Let the session forget the records.
+
+        If the connection closed before the response was sent, they are read again next time.
+        """
         watch = self._watch
         if watch.fetch is self:
             watch.fetch = watch.future = None
@@ -180,7 +246,10 @@ class SessionFetch(Fetch):
 
 
 class FullFetch(Fetch):
-    """A fetch that names all its partitions. `open_session` gets them when the fetch is answered, and returns the session's id."""
+    """A fetch that names all its partitions.
+
+    `open_session` gets them when the fetch is answered, and returns the session's id.
+    """
 
     __slots__ = ("_open_session",)
 
@@ -196,29 +265,42 @@ class FullFetch(Fetch):
 
     def response(self) -> SessionResponse:
         items = list(zip(self.targets, self.results, strict=True))
-        return SessionResponse(NO_SESSION if self._open_session is None else self._open_session(items), items)
+        return SessionResponse(
+            NO_SESSION if self._open_session is None else self._open_session(items), items
+        )
 
 
 class FetchRequests:
     """The Fetch requests of a broker, and their sessions."""
 
-    def __init__(self, environment: Environment, fetch_service: FetchService, *, slots_max: int) -> None:
+    def __init__(
+        self, environment: Environment, fetch_service: FetchService, *, slots_max: int
+    ) -> None:
         self._clock = environment.clock
         self._fetch_service = fetch_service
-        self._sessions: FetchSessions[FetchTarget] = FetchSessions(slots_max, choose_id=lambda: environment.random.getrandbits(SESSION_ID_BITS))
+        self._sessions: FetchSessions[FetchTarget] = FetchSessions(
+            slots_max, choose_id=lambda: environment.random.getrandbits(SESSION_ID_BITS)
+        )
         self._watches: dict[int, SessionWatch] = {}
 
-    def serve(self, limits: FetchLimits, request: SessionRequest) -> SessionResponse | Awaitable[SessionResponse]:
-        """Return the response, or a future of it. A fetch that is parked on the same connection is answered first.
+    def serve(
+        self, limits: FetchLimits, request: SessionRequest
+    ) -> SessionResponse | Awaitable[SessionResponse]:
+        """Return the response, or a future of it.
+
+        A fetch that is parked on the same connection is answered first.
 
         Raises FetchSessionIdNotFound, InvalidFetchSessionEpoch, FetchSessionTopicIdError.
         """
         self._fetch_service.purgatory.supersede(request.connection)
         if request.epoch in (INITIAL_EPOCH, FINAL_EPOCH):
             return self._serve_full(limits, request)
-        session = self._sessions.find(request.session_id, epoch=request.epoch, by_topic_id=request.by_topic_id)
+        session = self._sessions.find(
+            request.session_id, epoch=request.epoch, by_topic_id=request.by_topic_id
+        )
         watch = self._watches[session.id]
-        self._fetch_service.purgatory.release(watch)  # A fetch may still be parked on an older connection.
+        # A fetch may still be parked on an older connection.
+        self._fetch_service.purgatory.release(watch)
         for place in session.update(request.targets, request.forgotten):
             watch.unwatch(place)
         if not session.partitions:
@@ -230,7 +312,8 @@ class FetchRequests:
             watch.rest()
             watch.isolation = limits.isolation
         if not watch.is_watching or watch.replica_epoch != limits.replica_epoch:
-            session.mark_all_stale()  # Each replica must learn the new epoch of a broker that has registered again.
+            # Each replica must learn the new epoch of a broker that has registered again.
+            session.mark_all_stale()
         watch.is_watching = True
         watch.replica_epoch = limits.replica_epoch
         watch.fetched_ms = self._clock.monotonic_ms()
@@ -238,7 +321,9 @@ class FetchRequests:
         if session.stale:
             limits = replace(limits, wait_ms_max=0)  # The next fetch reads the others.
         watch.fetch = fetch = SessionFetch(watch, limits, places, self._fetch_service.resume)
-        response: SessionResponse | Awaitable[SessionResponse] = self._fetch_service.serve(fetch, waiter=watch)
+        response: SessionResponse | Awaitable[SessionResponse] = self._fetch_service.serve(
+            fetch, waiter=watch
+        )
         if fetch.future is None:
             fetch.ended()
         else:
@@ -246,9 +331,16 @@ class FetchRequests:
         return response
 
     def serve_range(
-        self, limits: FetchLimits, target: FetchTarget, partition: Partition, session_id: int, epoch: int, connection: Connection
+        self,
+        limits: FetchLimits,
+        target: FetchTarget,
+        partition: Partition,
+        session_id: int,
+        epoch: int,
+        connection: Connection,
     ) -> Fetched | None:
-        """Do what `serve` does for a consumer's fetch of one partition, if the whole response is one range of a file.
+        """Do what `serve` does for a consumer's fetch of one partition, if the whole response is
+        one range of a file.
 
         Otherwise return None, and leave the session as it is.
         """
@@ -256,31 +348,59 @@ class FetchRequests:
         if session_id == NO_SESSION:
             return self._fetch_service.read_range(partition, limits, target)
         watch = self._watches.get(session_id)
-        if watch is None or watch.connection is not connection or watch.fetch is not None or not watch.is_watching:
+        if (
+            watch is None
+            or watch.connection is not connection
+            or watch.fetch is not None
+            or not watch.is_watching
+        ):
             return None
         session = watch.session
         place = session.partitions.get((target.topic, target.partition))
-        if place is None or place.watched is not partition or session.epoch != epoch or session.privileged or watch.isolation is not limits.isolation:
+        if (
+            place is None
+            or place.watched is not partition
+            or session.epoch != epoch
+            or session.privileged
+            or watch.isolation is not limits.isolation
+        ):
             return None
-        if session.unsettled or len(session.stale) != 1 or place not in session.stale:  # A partition that has sent records stays stale.
+        # A partition that has sent records stays stale.
+        if session.unsettled or len(session.stale) != 1 or place not in session.stale:
             return None
         result = self._fetch_service.read_range(partition, limits, target)
         if result is not None:
-            place.target, place.high_watermark, place.log_start_offset = target, result.high_watermark, result.log_start_offset
+            place.target, place.high_watermark, place.log_start_offset = (
+                target,
+                result.high_watermark,
+                result.log_start_offset,
+            )
             self._sessions.used(session, now_ms=self._clock.monotonic_ms())
         return result
 
-    def _serve_full(self, limits: FetchLimits, request: SessionRequest) -> SessionResponse | Awaitable[SessionResponse]:
+    def _serve_full(
+        self, limits: FetchLimits, request: SessionRequest
+    ) -> SessionResponse | Awaitable[SessionResponse]:
         if request.session_id != NO_SESSION:
             self._close(request.session_id)
-        open_session = None if request.epoch == FINAL_EPOCH else partial(self._open, limits, request)
+        open_session = (
+            None if request.epoch == FINAL_EPOCH else partial(self._open, limits, request)
+        )
         fetch = FullFetch(limits, request.targets, self._fetch_service.resume, open_session)
         fetch.connection = request.connection
         response: SessionResponse | Awaitable[SessionResponse] = self._fetch_service.serve(fetch)
         return response
 
-    def _open(self, limits: FetchLimits, request: SessionRequest, items: Sequence[tuple[FetchTarget, Fetched]]) -> int:
-        """Open a session with the partitions of a full fetch. Return its id, or NO_SESSION if there are too many sessions."""
+    def _open(
+        self,
+        limits: FetchLimits,
+        request: SessionRequest,
+        items: Sequence[tuple[FetchTarget, Fetched]],
+    ) -> int:
+        """Open a session with the partitions of a full fetch.
+
+        Return its id, or NO_SESSION if there are too many sessions.
+        """
         now_ms = self._clock.monotonic_ms()
         places: list[SessionPartition[FetchTarget]] = [
             SessionPartition(
@@ -291,7 +411,9 @@ class FetchRequests:
             )
             for target, result in items
         ]
-        session, evicted = self._sessions.open(places, privileged=limits.is_follower, by_topic_id=request.by_topic_id, now_ms=now_ms)
+        session, evicted = self._sessions.open(
+            places, privileged=limits.is_follower, by_topic_id=request.by_topic_id, now_ms=now_ms
+        )
         if evicted is not None:
             self._watches.pop(evicted.id).close()
         if session is None:

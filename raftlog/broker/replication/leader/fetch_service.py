@@ -1,15 +1,19 @@
-"""Serves fetches: checks and reads their partitions, notes the progress of followers, and lets fetches wait for data.
+"""Serves fetches: checks and reads their partitions, notes the progress of followers, and lets
+fetches wait for data.
 
 `FetchService.serve` is the way of a fetch:
 
-- Nearly always the data is in the page cache, and the response is returned at once. Large ranges stay in their files: `_read_zero_copy`.
-- If there is too little data, the fetch is parked. This costs nothing until one of its partitions changes. `resume` then reads the
-  changed partitions again.
-- Cold data is read in a thread, and so is the way past many batches without records in a compacted log: `_read_cold`.
+- Nearly always the data is in the page cache, and the response is returned at once. Large ranges
+  stay in their files: `_read_zero_copy`.
+- If there is too little data, the fetch is parked. This costs nothing until one of its partitions
+  changes. `resume` then reads the changed partitions again.
+- Cold data is read in a thread, and so is the way past many batches without records in a compacted
+  log: `_read_cold`.
 - A `read_committed` fetch gets only checked batches: `_is_checked`. `_read_cold` checks those that
   are too many for one turn of the event loop, or that look wrong. So does a follower that has not
   reached the leader's epoch: `_may_change_epoch`.
-- Records that are only in the archive come last: `_read_archived`. A follower is told to continue after them.
+- Records that are only in the archive come last: `_read_archived`. A follower is told to continue
+  after them.
 """
 
 from __future__ import annotations
@@ -26,7 +30,14 @@ from raftlog.broker.replication.partitions.archive_interface import ArchiveInter
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.purgatory import FetchPurgatory, Waiter
-from raftlog.broker.replication.partitions.reads import ColdRead, Connection, Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.partitions.reads import (
+    ColdRead,
+    Connection,
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    Isolation,
+)
 from raftlog.config.node import RACK_AWARE_SELECTOR
 from raftlog.core.replication.leader import LeaderState
 from raftlog.core.replication.readers import nearest_replica
@@ -55,26 +66,35 @@ READ_UNCOMMITTED: Final = Isolation.READ_UNCOMMITTED
 # Responses with these errors name the new leader (KIP-951).
 _HINTED: Final = frozenset({ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch})
 _NOT_READ: Final = Fetched(OK)
-# A thread reads this much for a fetch of cold data, shared by its partitions. Near the end of what is cached, Linux reads ahead at
-# the cost of the thread that asks. If that happened in every fetch, the event loop would need twice the time for a MiB.
+# A thread reads this much for a fetch of cold data, shared by its partitions. Near the end of what
+# is cached, Linux reads ahead at the cost of the thread that asks. If that happened in every fetch,
+# the event loop would need twice the time for a MiB.
 READ_AHEAD_BYTES: Final = 8 * 1024 * 1024
-FILTERED_AT_ONCE_BYTES_MAX: Final = 16 * 1024  # Empty batches are removed from larger reads in slices.
+# Empty batches are removed from larger reads in slices.
+FILTERED_AT_ONCE_BYTES_MAX: Final = 16 * 1024
 CHECKED_AT_ONCE_MAX: Final = 2000  # So many batches of one fetch are checked in about 3 ms.
 
 
 class Fetch(Waiter):
-    """One fetch. `results` has one entry for each target. Targets whose index is in `stale` are read again before the response."""
+    """One fetch.
+
+    `results` has one entry for each target. Targets whose index is in `stale` are read again before
+    the response.
+    """
 
     __slots__ = ("_resume", "held_back", "limits", "partitions", "results", "targets")
 
-    def __init__(self, limits: FetchLimits, targets: Sequence[FetchTarget], resume: Callable[[Fetch], None]) -> None:
+    def __init__(
+        self, limits: FetchLimits, targets: Sequence[FetchTarget], resume: Callable[[Fetch], None]
+    ) -> None:
         """`resume` is called when a parked fetch has waited long enough."""
         super().__init__(limits)
         self.limits = limits
         self.targets = targets
         self.partitions: list[Partition | None] = [None] * len(targets)
         self.results: list[Fetched] = [_NOT_READ] * len(targets)
-        self.held_back: set[int] = set()  # Indexes of throttled targets. New data there does not end the wait.
+        # Indexes of throttled targets. New data there does not end the wait.
+        self.held_back: set[int] = set()
         self._resume = resume
 
     def begun(self) -> None:
@@ -89,7 +109,10 @@ class Fetch(Waiter):
         return cast("Connection | None", self.connection)
 
     def drop_ranges(self) -> None:
-        """Read the results that are ranges again after the wait. It may last for days, and a range keeps a deleted segment on the disk."""
+        """Read the results that are ranges again after the wait.
+
+        It may last for days, and a range keeps a deleted segment on the disk.
+        """
         for index, result in enumerate(self.results):
             if isinstance(result.records, FileRange):
                 self.results[index] = _NOT_READ
@@ -123,7 +146,10 @@ class FetchService:
         *,
         selector: str | None = None,
     ) -> None:
-        """`throttle` limits followers that are not in sync. `selector` is `replica.selector.class`."""
+        """`throttle` limits followers that are not in sync.
+
+        `selector` is `replica.selector.class`.
+        """
         self._hosted = hosted
         self._sends_away = selector == RACK_AWARE_SELECTOR
         self._clock = clock
@@ -134,7 +160,8 @@ class FetchService:
         self._archive_fetches: ArchiveFetches | None = None  # None without an archive.
         self._checks_left = 0  # So many more batches may be checked in this pass over a fetch.
         self.purgatory = FetchPurgatory()
-        self.is_cut_off: Callable[[], bool] = lambda: False  # True if other brokers may lead its partitions by now.
+        # True if other brokers may lead its partitions by now.
+        self.is_cut_off: Callable[[], bool] = lambda: False
 
     def use_archive(self, archive: ArchiveInterface) -> None:
         self._archive_fetches = ArchiveFetches(self._clock, archive)
@@ -149,12 +176,19 @@ class FetchService:
     # --- The way of a fetch ---
 
     def serve(self, fetch: Fetch, *, waiter: Waiter | None = None) -> Any:
-        """Return the response, or a future of it. If the fetch must wait, `waiter` is parked in its place, if given."""
+        """Return the response, or a future of it.
+
+        If the fetch must wait, `waiter` is parked in its place, if given.
+        """
         limits = fetch.limits
         now_ms = self._clock.monotonic_ms()
         must_respond, cold = self._read_all(fetch, range(len(fetch.targets)), now_ms=now_ms)
         fetch.begun()
-        if limits.wait_ms_max <= 0 or fetch.size_bytes >= limits.size_bytes_min or not (fetch.targets or waiter):
+        if (
+            limits.wait_ms_max <= 0
+            or fetch.size_bytes >= limits.size_bytes_min
+            or not (fetch.targets or waiter)
+        ):
             must_respond = True
         if must_respond and not cold:
             return fetch.response()
@@ -165,12 +199,21 @@ class FetchService:
         if fetch.size_bytes:
             fetch.drop_ranges()
         future = fetch.future = asyncio.get_running_loop().create_future()
-        wait_ms_max = min(limits.wait_ms_max, self._throttle.pause_ms(now_ms=now_ms)) if fetch.held_back else limits.wait_ms_max
+        wait_ms_max = (
+            min(limits.wait_ms_max, self._throttle.pause_ms(now_ms=now_ms))
+            if fetch.held_back
+            else limits.wait_ms_max
+        )
         self.purgatory.park(waiter or fetch, future, wait_ms_max=wait_ms_max)
         return future
 
-    def read_range(self, partition: Partition, limits: FetchLimits, target: FetchTarget) -> Fetched | None:
-        """Return a consumer's result if it is a range of a local file, and large enough. Otherwise return None: `serve` finds the reason."""
+    def read_range(
+        self, partition: Partition, limits: FetchLimits, target: FetchTarget
+    ) -> Fetched | None:
+        """Return a consumer's result if it is a range of a local file, and large enough.
+
+        Otherwise return None: `serve` finds the reason.
+        """
         if target.fetch_offset < partition.log.segments.bases[0] or _is_checked(partition, limits):
             return None
         try:
@@ -180,9 +223,15 @@ class FetchService:
             return None
         except ApiError:
             return None
-        if result is None or not isinstance(result.records, FileRange) or len(result.records) < limits.size_bytes_min:
+        if (
+            result is None
+            or not isinstance(result.records, FileRange)
+            or len(result.records) < limits.size_bytes_min
+        ):
             return None
-        asyncio.get_running_loop().call_soon(zero_copy.look_ahead, partition.log, target.fetch_offset, partition.high_watermark)
+        asyncio.get_running_loop().call_soon(
+            zero_copy.look_ahead, partition.log, target.fetch_offset, partition.high_watermark
+        )
         return result
 
     def resume(self, fetch: Fetch) -> None:
@@ -191,7 +240,9 @@ class FetchService:
         fetch.stale.clear()
         for index in stale:
             fetch.results[index] = _NOT_READ
-        _, cold = self._read_all(fetch, stale, size_bytes=sum(len(result.records) for result in fetch.results))
+        _, cold = self._read_all(
+            fetch, stale, size_bytes=sum(len(result.records) for result in fetch.results)
+        )
         if cold:
             self._background.spawn(self._read_cold(fetch, cold))
         else:
@@ -202,12 +253,27 @@ class FetchService:
         if fetch.future is not None and not fetch.future.done():
             fetch.future.set_result(fetch.response())
 
-    def _read_all(self, fetch: Fetch, indexes: Sequence[int], *, size_bytes: int = 0, now_ms: int | None = None) -> tuple[bool, list[int]]:
-        """Read these targets. Return True if the fetch can't wait, and the indexes of the targets with cold data.
+    def _read_all(
+        self,
+        fetch: Fetch,
+        indexes: Sequence[int],
+        *,
+        size_bytes: int = 0,
+        now_ms: int | None = None,
+    ) -> tuple[bool, list[int]]:
+        """Read these targets.
 
-        The response has `size_bytes` of other targets. `now_ms` is given if the fetch has just come.
+        Return True if the fetch can't wait, and the indexes of the targets with cold data.
+
+        The response has `size_bytes` of other targets. `now_ms` is given if the fetch has just
+        come.
         """
-        limits, targets, partitions, results = fetch.limits, fetch.targets, fetch.partitions, fetch.results
+        limits, targets, partitions, results = (
+            fetch.limits,
+            fetch.targets,
+            fetch.partitions,
+            fetch.results,
+        )
         cold: list[int] = []
         must_respond = False
         topic: TopicName | TopicId | None = None
@@ -216,7 +282,8 @@ class FetchService:
         self._checks_left = CHECKED_AT_ONCE_MAX
         for index in indexes:
             target = targets[index]
-            if target.topic is not topic:  # Looked up once per topic: hashing its id costs as much as all the rest of a look-up.
+            # Looked up once per topic: hashing its id costs as much as all the rest of a look-up.
+            if target.topic is not topic:
                 topic = target.topic
                 siblings = self._hosted.by_topic(topic)
                 is_denied = limits.may_read is not None and not limits.may_read(topic)
@@ -229,7 +296,9 @@ class FetchService:
                 if partition is None:
                     raise self._hosted.missing(topic, target.partition)
                 if partition is not partitions[index]:
-                    raise NotLeaderOrFollower(f"{partition.name} was moved away and back while a fetch waited")
+                    raise NotLeaderOrFollower(
+                        f"{partition.name} was moved away and back while a fetch waited"
+                    )
                 result = self._read(partition, limits, target, size_bytes, now_ms)
             except (ApiError, StorageError) as error:
                 result = self._failed(target, error)
@@ -237,12 +306,23 @@ class FetchService:
                 assert partition is not None
                 cold.append(index)
                 result = partition.fetched(b"")
-                if target.fetch_offset >= partition.log.log_start_offset:  # `ArchiveFetches` makes room for remote records when they are ready.
-                    size_bytes += max(min(target.size_bytes_max, limits.size_bytes_max - size_bytes), 0)  # Else the others could fill every response.
-            elif result.error_code is not OK or result.diverging is not None or result.preferred_read_replica != NO_NODE:
+                # `ArchiveFetches` makes room for remote records when they are ready.
+                if target.fetch_offset >= partition.log.log_start_offset:
+                    # Else the others could fill every response.
+                    size_bytes += max(
+                        min(target.size_bytes_max, limits.size_bytes_max - size_bytes), 0
+                    )
+            elif (
+                result.error_code is not OK
+                or result.diverging is not None
+                or result.preferred_read_replica != NO_NODE
+            ):
                 must_respond = True
             elif (
-                partition is not None and partition.is_throttled_leader and not len(result.records) and self._is_held_back(partition, limits, target)
+                partition is not None
+                and partition.is_throttled_leader
+                and not len(result.records)
+                and self._is_held_back(partition, limits, target)
             ):
                 fetch.held_back.add(index)
             size_bytes += len(result.records)
@@ -250,11 +330,26 @@ class FetchService:
         fetch.size_bytes = size_bytes
         return must_respond, cold
 
-    def _read(self, partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes: int, now_ms: int | None) -> Fetched | None:
-        """Check the target, note the follower's progress if the fetch has just come, and read. Return None if the data is cold."""
+    def _read(
+        self,
+        partition: Partition,
+        limits: FetchLimits,
+        target: FetchTarget,
+        size_bytes: int,
+        now_ms: int | None,
+    ) -> Fetched | None:
+        """Check the target, note the follower's progress if the fetch has just come, and read.
+
+        Return None if the data is cold.
+        """
         leading = partition.leading
         # Fast path: most fetches reach the leader, and `_require` would add 0.15 µs.
-        if leading is None or target.leader_epoch != NO_LEADER_EPOCH or partition.offline or not limits.reads_zstd:
+        if (
+            leading is None
+            or target.leader_epoch != NO_LEADER_EPOCH
+            or partition.offline
+            or not limits.reads_zstd
+        ):
             leading = self._require(partition, limits, target)
         if self._sends_away and leading is not None and limits.rack:
             nearest = self._nearest(leading, limits, target)
@@ -281,7 +376,8 @@ class FetchService:
             target,
             limits,
             size_bytes_max=size_bytes_max,
-            minimum_one_batch=size_bytes == 0,  # Otherwise a batch that is larger than the limits could never be read (KIP-74).
+            # Otherwise a batch that is larger than the limits could never be read (KIP-74).
+            minimum_one_batch=size_bytes == 0,
         )
         if records is None:
             return None
@@ -297,7 +393,9 @@ class FetchService:
             if _may_have_empty_batches(partition, target.fetch_offset):
                 if len(records) > FILTERED_AT_ONCE_BYTES_MAX:
                     return None
-                return self._fetched(partition, limits, records)._replace(records=at_once(without_empty_batches(records)))
+                return self._fetched(partition, limits, records)._replace(
+                    records=at_once(without_empty_batches(records))
+                )
         elif size_bytes == 0 and _may_end_in_gap(partition, limits, target):
             return None
         return self._fetched(partition, limits, records)
@@ -338,12 +436,19 @@ class FetchService:
             raise
         self._finish(fetch)
 
-    async def _read_local(self, fetch: Fetch, cold: Sequence[int]) -> dict[int, tuple[Partition, FetchTarget]]:
-        """Read one partition after the other. Return those that are only in the archive. A segment can also go there while it is read."""
+    async def _read_local(
+        self, fetch: Fetch, cold: Sequence[int]
+    ) -> dict[int, tuple[Partition, FetchTarget]]:
+        """Read one partition after the other.
+
+        Return those that are only in the archive. A segment can also go there while it is read.
+        """
         limits, results = fetch.limits, fetch.results
         archived: dict[int, tuple[Partition, FetchTarget]] = {}
         size_bytes = sum(len(result.records) for result in results)
-        first_index = next((index for index, result in enumerate(results) if len(result.records)), len(results))
+        first_index = next(
+            (index for index, result in enumerate(results) if len(result.records)), len(results)
+        )
         for index in cold:
             target, partition = fetch.targets[index], fetch.partitions[index]
             assert partition is not None
@@ -359,14 +464,28 @@ class FetchService:
                 partition.check_fetch(target)
                 if is_local:
                     results[index] = await self._load(
-                        partition, limits, target, size_bytes_max, ahead_bytes=READ_AHEAD_BYTES // len(cold), is_first=index < first_index
+                        partition,
+                        limits,
+                        target,
+                        size_bytes_max,
+                        ahead_bytes=READ_AHEAD_BYTES // len(cold),
+                        is_first=index < first_index,
                     )
                     if len(results[index].records):
-                        size_bytes, first_index = size_bytes + len(results[index].records), min(first_index, index)
+                        size_bytes, first_index = (
+                            size_bytes + len(results[index].records),
+                            min(first_index, index),
+                        )
                     continue
-            except (ApiError, StorageError) as error:  # No other variable may keep it: the cycle with this frame would keep the response.
-                if not (isinstance(error, OffsetOutOfRange) and log.earliest_offset <= target.fetch_offset < log.log_start_offset):
-                    results[index] = self._failed(target, self._gone(partition, log, target) or error)
+            except (ApiError, StorageError) as error:
+                # No other variable may keep it: the cycle with this frame would keep the response.
+                if not (
+                    isinstance(error, OffsetOutOfRange)
+                    and log.earliest_offset <= target.fetch_offset < log.log_start_offset
+                ):
+                    results[index] = self._failed(
+                        target, self._gone(partition, log, target) or error
+                    )
                     continue
             if limits.is_follower:
                 results[index] = _moved(partition)
@@ -375,16 +494,38 @@ class FetchService:
         return archived
 
     async def _load(
-        self, partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int, *, ahead_bytes: int, is_first: bool
+        self,
+        partition: Partition,
+        limits: FetchLimits,
+        target: FetchTarget,
+        size_bytes_max: int,
+        *,
+        ahead_bytes: int,
+        is_first: bool,
     ) -> Fetched:
-        """Read the cold data of one target in a thread. If it `is_first` in the response, it gets at least one batch."""
+        """Read the cold data of one target in a thread.
+
+        If it `is_first` in the response, it gets at least one batch.
+        """
         log, leading = partition.log, self._require(partition, limits, target)
         if limits.takes_ranges:
             mark = min(partition.high_watermark, partition.readable_end(limits))
-            await zero_copy.load(log, target.fetch_offset, size_bytes_max=size_bytes_max, ahead_bytes=ahead_bytes, end_offset=mark)
-            if self._require(partition, limits, target) is not leading or partition.log is not log or log.segments.is_abandoned:
+            await zero_copy.load(
+                log,
+                target.fetch_offset,
+                size_bytes_max=size_bytes_max,
+                ahead_bytes=ahead_bytes,
+                end_offset=mark,
+            )
+            if (
+                self._require(partition, limits, target) is not leading
+                or partition.log is not log
+                or log.segments.is_abandoned
+            ):
                 raise NotLeaderOrFollower(f"{partition.name} changed while it was read")
-            if partition.check_fetch(target) is None and (file_range := _read_zero_copy(partition, limits, target, size_bytes_max)):
+            if partition.check_fetch(target) is None and (
+                file_range := _read_zero_copy(partition, limits, target, size_bytes_max)
+            ):
                 return self._fetched(partition, limits, file_range)
         end_offset = partition.readable_end(limits)
         is_checked = _is_checked(partition, limits)
@@ -393,44 +534,77 @@ class FetchService:
             read = partial(read_records, log, is_checked=is_checked)
         elif _may_change_epoch(partition, target.fetch_offset):
             read = partial(log.read_checked, checks_gaps=False)
-        records = await read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=is_first)
+        records = await read(
+            target.fetch_offset,
+            size_bytes_max=size_bytes_max,
+            end_offset=end_offset,
+            minimum_one_batch=is_first,
+        )
         if limits.isolation is not READ_UNCOMMITTED:
             records = await decided_part(log, records)
         sent = records
         if not limits.is_follower and _may_have_empty_batches(partition, target.fetch_offset):
             sent = await in_slices(without_empty_batches(records))
-        if self._require(partition, limits, target) is not leading or (not limits.is_follower and end_offset > partition.high_watermark):
-            raise NotLeaderOrFollower(f"{partition.name} changed while it was read")  # What was read may have been truncated.
-        return self._fetched(partition, limits, records)._replace(records=sent)  # Aborted transactions are found by the size in the log.
+        if self._require(partition, limits, target) is not leading or (
+            not limits.is_follower and end_offset > partition.high_watermark
+        ):
+            # What was read may have been truncated.
+            raise NotLeaderOrFollower(f"{partition.name} changed while it was read")
+        # Aborted transactions are found by the size in the log.
+        return self._fetched(partition, limits, records)._replace(records=sent)
 
     def _gone(self, partition: Partition, log: Log, target: FetchTarget) -> ApiError | None:
-        """Return an error if the files of a log were deleted during a read. Then the disk has not failed."""
+        """Return an error if the files of a log were deleted during a read.
+
+        Then the disk has not failed.
+        """
         if self._hosted.by_name.get(partition.name) is not partition:
             return self._hosted.missing(target.topic, target.partition)
-        return None if partition.log is log else NotLeaderOrFollower(f"{partition.name} has moved to another log directory")
+        return (
+            None
+            if partition.log is log
+            else NotLeaderOrFollower(f"{partition.name} has moved to another log directory")
+        )
 
-    async def _read_archived(self, fetch: Fetch, wanted: Mapping[int, tuple[Partition, FetchTarget]]) -> None:
-        """An error of the archive is retriable for the client, unless an object is damaged. It never takes a log directory offline."""
+    async def _read_archived(
+        self, fetch: Fetch, wanted: Mapping[int, tuple[Partition, FetchTarget]]
+    ) -> None:
+        """An error of the archive is retriable for the client, unless an object is damaged.
+
+        It never takes a log directory offline.
+        """
         if self._archive_fetches is None:
             for index in wanted:
                 fetch.results[index] = Fetched(KafkaStorageError.code)
             return
-        for index, error in (await self._archive_fetches.fill(fetch.results, fetch.limits, wanted, fetch.origin())).items():
+        for index, error in (
+            await self._archive_fetches.fill(fetch.results, fetch.limits, wanted, fetch.origin())
+        ).items():
             if isinstance(error, ApiError):
                 fetch.results[index] = self._failed(wanted[index][1], error)
             else:
-                fetch.results[index] = Fetched(ErrorCode.corrupt_message if isinstance(error, ObjectDamaged) else KafkaStorageError.code)
+                fetch.results[index] = Fetched(
+                    ErrorCode.corrupt_message
+                    if isinstance(error, ObjectDamaged)
+                    else KafkaStorageError.code
+                )
 
     # --- One target ---
 
     @staticmethod
-    def _require(partition: Partition, limits: FetchLimits, target: FetchTarget) -> LeaderState | None:
+    def _require(
+        partition: Partition, limits: FetchLimits, target: FetchTarget
+    ) -> LeaderState | None:
         """Return the leader's state, or None if a consumer reads from a follower.
 
-        Raises what Partition.require_leader does; UnsupportedCompressionType if the client is too old for zstd.
+        Raises what Partition.require_leader does; UnsupportedCompressionType if the client is too
+        old for zstd.
         """
         if not limits.reads_zstd and partition.log.config.compression_type == "zstd":
-            raise UnsupportedCompressionType(f"{partition.name} is compressed with zstd, which this version of Fetch does not know")
+            raise UnsupportedCompressionType(
+                f"{partition.name} is compressed with zstd, "
+                "which this version of Fetch does not know"
+            )
         if limits.rack is None:
             return partition.require_leader(target.leader_epoch)
         return partition.require_reader(target.leader_epoch)
@@ -447,8 +621,18 @@ class FetchService:
             now_ms=self._clock.monotonic_ms(),
         )
 
-    def _note_progress(self, partition: Partition, leading: LeaderState, limits: FetchLimits, target: FetchTarget, now_ms: int) -> None:
-        """A follower has all records below its fetch offset. This may move the high watermark, and the follower may join the ISR."""
+    def _note_progress(
+        self,
+        partition: Partition,
+        leading: LeaderState,
+        limits: FetchLimits,
+        target: FetchTarget,
+        now_ms: int,
+    ) -> None:
+        """A follower has all records below its fetch offset.
+
+        This may move the high watermark, and the follower may join the ISR.
+        """
         brokers = self._hosted.image.brokers
         if leading.record_fetch(
             limits.replica_id,
@@ -472,19 +656,29 @@ class FetchService:
             return
         hosted = self._hosted
         change = leading.propose_expansion(
-            hosted.image.brokers, log_start_offset=partition.log.earliest_offset, own_broker_epoch=hosted.own_broker_epoch
+            hosted.image.brokers,
+            log_start_offset=partition.log.earliest_offset,
+            own_broker_epoch=hosted.own_broker_epoch,
         )
         if change is not None:
             self._isr_changes.submit(partition, change)
 
     def _is_held_back(self, partition: Partition, limits: FetchLimits, target: FetchTarget) -> bool:
-        """True if there is data, but the throttle stops this follower: it is not in sync, and the rate is exceeded."""
+        """True if there is data, but the throttle stops this follower: it is not in sync, and the
+        rate is exceeded.
+        """
         if not _is_copying(partition, limits):
             return False
-        return target.fetch_offset < partition.log.log_end_offset and self._throttle.pause_ms(now_ms=self._clock.monotonic_ms()) > 0
+        return (
+            target.fetch_offset < partition.log.log_end_offset
+            and self._throttle.pause_ms(now_ms=self._clock.monotonic_ms()) > 0
+        )
 
     def _fetched(self, partition: Partition, limits: FetchLimits, records: Records) -> Fetched:
-        """Return the result for `records`. With `read_committed` it names the aborted transactions among them."""
+        """Return the result for `records`.
+
+        With `read_committed` it names the aborted transactions among them.
+        """
         if partition.is_throttled_leader and _is_copying(partition, limits):
             self._throttle.record(len(records), now_ms=self._clock.monotonic_ms())
         fetched = partition.fetched(records)
@@ -510,7 +704,11 @@ class FetchService:
     def _may_exist_elsewhere(self, target: FetchTarget) -> bool:
         """True if a new leader, unknown to this broker because it is cut off, may have the offset."""
         partition = self._hosted.by_topic(target.topic).get(target.partition)
-        return partition is not None and target.fetch_offset > partition.log.log_end_offset and self.is_cut_off()
+        return (
+            partition is not None
+            and target.fetch_offset > partition.log.log_end_offset
+            and self.is_cut_off()
+        )
 
 
 def _is_checked(partition: Partition, limits: FetchLimits) -> bool:
@@ -533,15 +731,26 @@ def _may_change_epoch(partition: Partition, offset: Offset) -> bool:
     return leading.epoch_start_offset > 0  # Otherwise the log has no earlier epoch.
 
 
-def _read_zero_copy(partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int) -> Records | None:
-    """Return the records as a range of their file. Return nothing if they must be copied, and None if they are cold."""
+def _read_zero_copy(
+    partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int
+) -> Records | None:
+    """Return the records as a range of their file.
+
+    Return nothing if they must be copied, and None if they are cold.
+    """
     offset, end_offset = target.fetch_offset, partition.readable_end(limits)
-    if limits.replica_id < 0 and (_is_checked(partition, limits) or _may_have_empty_batches(partition, offset)):
+    if limits.replica_id < 0 and (
+        _is_checked(partition, limits) or _may_have_empty_batches(partition, offset)
+    ):
         return b""
     if limits.replica_id >= 0 and _may_change_epoch(partition, offset):
         return b""
     file_range = zero_copy.read_range(
-        partition.log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, high_watermark=partition.high_watermark
+        partition.log,
+        offset,
+        size_bytes_max=size_bytes_max,
+        end_offset=end_offset,
+        high_watermark=partition.high_watermark,
     )
     if file_range and limits.replica_id < 0 and not has_record(head_of(file_range), offset):
         return b""
@@ -561,7 +770,9 @@ def _may_have_empty_batches(partition: Partition, offset: Offset) -> bool:
         return True
     if "compact" not in log.config.cleanup_policy:
         return False
-    return leading is None or offset < max(leading.epoch_start_offset, log.segments.active.base_offset)
+    return leading is None or offset < max(
+        leading.epoch_start_offset, log.segments.active.base_offset
+    )
 
 
 def _may_end_in_gap(partition: Partition, limits: FetchLimits, target: FetchTarget) -> bool:
@@ -570,10 +781,17 @@ def _may_end_in_gap(partition: Partition, limits: FetchLimits, target: FetchTarg
 
 
 def _moved(partition: Partition) -> Fetched:
-    """Return the result for a follower whose next records are only in the archive. It needs the offsets, too."""
+    """Return the result for a follower whose next records are only in the archive.
+
+    It needs the offsets, too.
+    """
     return partition.fetched(b"")._replace(error_code=ErrorCode.offset_moved_to_tiered_storage)
 
 
 def _is_copying(partition: Partition, limits: FetchLimits) -> bool:
     """True if the fetch comes from a follower that is not in sync."""
-    return limits.is_follower and partition.leading is not None and limits.replica_id not in partition.leading.isr
+    return (
+        limits.is_follower
+        and partition.leading is not None
+        and limits.replica_id not in partition.leading.isr
+    )

@@ -1,4 +1,6 @@
-"""Sends ISR changes to the controller (AlterPartition v3): one request at a time, with all pending changes."""
+"""Sends ISR changes to the controller (AlterPartition v3): one request at a time, with all pending
+changes.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,8 @@ REQUEST_TIMEOUT_MS: Final = 10_000
 RETRY_PAUSE_MS: Final = 50
 CHANGES_PER_REQUEST_MAX: Final = 250  # They take 8 ms to encode on the event loop.
 
-logger = logging.getLogger("raftlog.broker.replication.isr")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.replication.isr")
 
 
 class IsrChanges(OccasionalWork):
@@ -34,13 +37,17 @@ class IsrChanges(OccasionalWork):
         broker_epoch: Callable[[], BrokerEpoch],
         on_settled: Callable[[Partition], None],
     ) -> None:
-        """`on_settled` is called after each change that was committed or refused. The high watermark may move then."""
+        """`on_settled` is called after each change that was committed or refused.
+
+        The high watermark may move then.
+        """
         super().__init__(self._send_all, "asking the controller to change ISRs")
         self._controller = controller
         self._node_id = node_id
         self._broker_epoch = broker_epoch
         self._on_settled = on_settled
-        self._pending: dict[Partition, IsrChange] = {}  # At most one per partition, by LeaderState's rule.
+        # At most one per partition, by LeaderState's rule.
+        self._pending: dict[Partition, IsrChange] = {}
 
     def submit(self, partition: Partition, change: IsrChange) -> None:
         self._pending[partition] = change
@@ -69,7 +76,9 @@ class IsrChanges(OccasionalWork):
     async def _ask(self, batch: dict[Partition, IsrChange]) -> dict[Partition, IsrChange]:
         """Send a request. Return the changes that must be sent again."""
         try:
-            answer = await self._controller.request(ApiKey.ALTER_PARTITION, self._request(batch), timeout_ms=REQUEST_TIMEOUT_MS)
+            answer = await self._controller.request(
+                ApiKey.ALTER_PARTITION, self._request(batch), timeout_ms=REQUEST_TIMEOUT_MS
+            )
         except RequestTimedOut:
             return batch
         except ApiError as error:
@@ -78,7 +87,11 @@ class IsrChanges(OccasionalWork):
         if answer.error_code != ErrorCode.none:
             logger.info("AlterPartition was refused: %s", ErrorCode(answer.error_code).name)
             return batch
-        answers = {(topic.topic_id, item.partition_index): item for topic in answer.topics for item in topic.partitions}
+        answers = {
+            (topic.topic_id, item.partition_index): item
+            for topic in answer.topics
+            for item in topic.partitions
+        }
         retry = {}
         for partition, change in batch.items():
             item = answers.get((partition.topic_id, partition.name.partition))
@@ -92,14 +105,24 @@ class IsrChanges(OccasionalWork):
             return None  # The metadata log was faster than the response.
         code = ErrorCode.request_timed_out if item is None else ErrorCode(item.error_code)
         if code == ErrorCode.none:
-            leading.change_committed(change, leader_epoch=item.leader_epoch, partition_epoch=item.partition_epoch, isr=item.isr)
+            leading.change_committed(
+                change,
+                leader_epoch=item.leader_epoch,
+                partition_epoch=item.partition_epoch,
+                isr=item.isr,
+            )
             self._on_settled(partition)
             return None
         next_step = leading.change_refused(change, code)
         if next_step is AfterRefusal.RESET:
             self._on_settled(partition)
         if next_step is not AfterRefusal.AWAIT_METADATA:
-            logger.info("%s: the controller refused to change the ISR to %s: %s", partition.name, [member for member, _ in change.isr], code.name)
+            logger.info(
+                "%s: the controller refused to change the ISR to %s: %s",
+                partition.name,
+                [member for member, _ in change.isr],
+                code.name,
+            )
         return next_step
 
     def _request(self, batch: dict[Partition, IsrChange]) -> dict[str, Any]:
@@ -110,7 +133,9 @@ class IsrChanges(OccasionalWork):
                     "partition_index": partition.name.partition,
                     "leader_epoch": change.leader_epoch,
                     "new_isr": tuple(member for member, _ in change.isr),
-                    "new_isr_with_epochs": tuple({"broker_id": member, "broker_epoch": epoch} for member, epoch in change.isr),
+                    "new_isr_with_epochs": tuple(
+                        {"broker_id": member, "broker_epoch": epoch} for member, epoch in change.isr
+                    ),
                     "leader_recovery_state": 0,  # Recovered.
                     "partition_epoch": change.partition_epoch,
                 }
@@ -118,5 +143,8 @@ class IsrChanges(OccasionalWork):
         return {
             "broker_id": self._node_id,
             "broker_epoch": self._broker_epoch(),
-            "topics": tuple({"topic_id": topic_id, "partitions": tuple(items)} for topic_id, items in topics.items()),
+            "topics": tuple(
+                {"topic_id": topic_id, "partitions": tuple(items)}
+                for topic_id, items in topics.items()
+            ),
         }

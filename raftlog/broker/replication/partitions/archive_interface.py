@@ -1,4 +1,7 @@
-"""What replication needs from tiered storage. `broker/archive` offers it on brokers that have an archive."""
+"""What replication needs from tiered storage.
+
+`broker/archive` offers it on brokers that have an archive.
+"""
 
 from __future__ import annotations
 
@@ -12,16 +15,20 @@ from raftlog.errors import StoreError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.storage.reads.timestamps import TimestampOffset
 
-READ_BYTES_MAX: Final = 4 * 2**20  # A fetch reads at most this much of one partition, unless a batch is larger.
+# A fetch reads at most this much of one partition, unless a batch is larger.
+READ_BYTES_MAX: Final = 4 * 2**20
 
 
 class ArchivedRecords(NamedTuple):
-    """Whole batches, and the aborted transactions among them if only committed records were asked for."""
+    """Whole batches, and the aborted transactions among them if only committed records were asked
+    for.
+    """
 
     batches: Buffer
     aborted: Sequence[tuple[ProducerId, Offset]] = ()
     needed_bytes: int = 0  # The size of the first batch, if it was too large to be read.
-    is_next_cached: bool = False  # The next read of this size needs only a block that this one has loaded.
+    # The next read of this size needs only a block that this one has loaded.
+    is_next_cached: bool = False
 
 
 class ArchivedLogEnd(NamedTuple):
@@ -44,30 +51,59 @@ class ArchiveInterface(Protocol):
         """The memory for the results of reads that no response has taken yet."""
 
     async def read(
-        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
+        self,
+        partition: Partition,
+        offset: Offset,
+        *,
+        size_bytes_max: int,
+        batch_bytes_max: int,
+        end_offset: Offset,
+        is_committed: bool,
     ) -> ArchivedRecords:
-        """Return batches from an offset below the local log. The first one may exceed `size_bytes_max`, but not `batch_bytes_max`."""
+        """Return batches from an offset below the local log.
 
-    async def find_time(self, partition: Partition, timestamp_ms: int | None) -> TimestampOffset | None:
-        """Return the first record of both tiers at or after a time, or with the largest one for None. Also raises RequestTimedOut."""
+        The first one may exceed `size_bytes_max`, but not `batch_bytes_max`.
+        """
+
+    async def find_time(
+        self, partition: Partition, timestamp_ms: int | None
+    ) -> TimestampOffset | None:
+        """Return the first record of both tiers at or after a time, or with the largest one for
+        None.
+
+        Also raises RequestTimedOut.
+        """
 
     async def copied_end(self, partition: Partition) -> Offset | None:
-        """Return the offset after the last record of the log that the archive has, or None if it has none."""
+        """Return the offset after the last record of the log that the archive has, or None if it
+        has none.
+        """
 
     async def backup_head(self, partition: Partition) -> Head | None:
         """Return the head of the copy of a partition that is not tiered, or None if it has none."""
 
-    async def read_backup(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
+    async def read_backup(
+        self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int
+    ) -> Buffer:
         """Return whole batches of a copy from an offset on. The first one may exceed the size."""
 
     async def end_after(
-        self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]
+        self,
+        partition: Partition,
+        offset: Offset,
+        *,
+        is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]],
     ) -> ArchivedLogEnd:
-        """Return the end of a segment that reaches `offset`. `is_in_leader` tells whether the leader has an epoch up to an end offset."""
+        """Return the end of a segment that reaches `offset`.
+
+        `is_in_leader` tells whether the leader has an epoch up to an end offset.
+        """
 
 
 def require_archive(archive: ArchiveInterface | None, partition: Partition) -> ArchiveInterface:
     """Raises StoreError if this broker has no archive."""
     if archive is None:
-        raise StoreError(f"{partition.name} is tiered, but this broker has no archive: set archive.url")
+        raise StoreError(
+            f"{partition.name} is tiered, but this broker has no archive: set archive.url"
+        )
     return archive

@@ -8,8 +8,25 @@ from collections.abc import Iterator, Mapping
 from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ApiError, InconsistentTopicId, KafkaStorageError, NotLeaderOrFollower, UnknownTopicId, UnknownTopicOrPartition
-from raftlog.ids import NO_BROKER_EPOCH, NO_LEADER_EPOCH, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, TopicId, TopicName, TopicPartition
+from raftlog.errors import (
+    ApiError,
+    InconsistentTopicId,
+    KafkaStorageError,
+    NotLeaderOrFollower,
+    UnknownTopicId,
+    UnknownTopicOrPartition,
+)
+from raftlog.ids import (
+    NO_BROKER_EPOCH,
+    NO_LEADER_EPOCH,
+    NO_NODE,
+    BrokerEpoch,
+    LeaderEpoch,
+    NodeId,
+    TopicId,
+    TopicName,
+    TopicPartition,
+)
 
 
 class HostedPartitions:
@@ -18,10 +35,13 @@ class HostedPartitions:
     def __init__(self, node_id: NodeId) -> None:
         self.node_id = node_id
         self.image = MetadataImage()
-        self.own_broker_epoch: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of this process's registration. The image may have a successor's.
+        # The epoch of this process's registration. The image may have a successor's.
+        self.own_broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
         self.by_name: dict[TopicPartition, Partition] = {}
-        self.offline: dict[TopicPartition, TopicId] = {}  # Partitions of this broker whose log directory is offline.
-        self.without_log: dict[TopicPartition, TopicId] = {}  # Partitions of this broker that must not get a new log: see missing_logs.py.
+        # Partitions of this broker whose log directory is offline.
+        self.offline: dict[TopicPartition, TopicId] = {}
+        # Partitions of this broker that must not get a new log: see missing_logs.py.
+        self.without_log: dict[TopicPartition, TopicId] = {}
         self.archive: ArchiveInterface | None = None  # None without an archive.
         self.may_fetch = asyncio.Event()  # Cleared while a disk hangs: see hung_disk.py.
         self.may_fetch.set()
@@ -51,7 +71,8 @@ class HostedPartitions:
         return list(self._by_id.get(topic_id, {}).values())
 
     def find(self, name: TopicPartition) -> Partition:
-        """Raises NotLeaderOrFollower if only other brokers host the partition, UnknownTopicOrPartition if it does not exist.
+        """Raises NotLeaderOrFollower if only other brokers host the partition,
+        UnknownTopicOrPartition if it does not exist.
 
         Raises KafkaStorageError if its log directory is offline.
         """
@@ -68,7 +89,9 @@ class HostedPartitions:
         return self._by_id.get(topic, {})
 
     def missing(self, topic: TopicName | TopicId, index: int) -> ApiError:
-        """Return the error for a partition that this broker does not host, named by topic or topic id."""
+        """Return the error for a partition that this broker does not host, named by topic or topic
+        id.
+        """
         if isinstance(topic, str):
             return self._missing(TopicPartition(topic, index))
         name = self.image.topic_names.get(topic)
@@ -76,7 +99,9 @@ class HostedPartitions:
             return UnknownTopicId(f"no topic has id {topic}")
         hosted = self.by_name.get(TopicPartition(name, index))
         if hosted is not None and hosted.topic_id != topic:
-            return InconsistentTopicId(f"{hosted.name} has topic id {hosted.topic_id} here, not {topic}")
+            return InconsistentTopicId(
+                f"{hosted.name} has topic id {hosted.topic_id} here, not {topic}"
+            )
         return self._missing(TopicPartition(name, index))
 
     def _missing(self, name: TopicPartition) -> ApiError:
@@ -95,4 +120,8 @@ class HostedPartitions:
 
     def leader_of_topic(self, topic: TopicName | TopicId, index: int) -> tuple[NodeId, LeaderEpoch]:
         name = topic if isinstance(topic, str) else self.image.topic_names.get(topic)
-        return (NO_NODE, NO_LEADER_EPOCH) if name is None else self.leader_of(TopicPartition(name, index))
+        return (
+            (NO_NODE, NO_LEADER_EPOCH)
+            if name is None
+            else self.leader_of(TopicPartition(name, index))
+        )

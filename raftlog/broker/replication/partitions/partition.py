@@ -1,7 +1,8 @@
-"""One hosted partition: its log, its role in the current leader epoch, and the requests that wait for it.
+"""One hosted partition: its log, its role in the current leader epoch, and the requests that wait
+for it.
 
-Only `become` changes the role. Waiting requests are answered by `FetchPurgatory` later, so no method here calls back into
-its caller.
+Only `become` changes the role. Waiting requests are answered by `FetchPurgatory` later, so no
+method here calls back into its caller.
 """
 
 from __future__ import annotations
@@ -10,7 +11,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftlog.broker.replication.partitions.purgatory import AckWaits, CommittedBytes, DeleteWaits, FetchPurgatory, Waiter, Waits
+from raftlog.broker.replication.partitions.purgatory import (
+    AckWaits,
+    CommittedBytes,
+    DeleteWaits,
+    FetchPurgatory,
+    Waiter,
+    Waits,
+)
 from raftlog.broker.replication.partitions.reads import (
     EARLIEST_LOCAL_TIMESTAMP_MS,
     EARLIEST_TIMESTAMP_MS,
@@ -44,7 +52,16 @@ from raftlog.errors import (
     OffsetOutOfRange,
     PolicyViolation,
 )
-from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
+from raftlog.ids import (
+    NO_LEADER_EPOCH,
+    NO_TIMESTAMP,
+    REMOTE_METADATA_TOPIC,
+    LeaderEpoch,
+    NodeId,
+    Offset,
+    TopicId,
+    TopicPartition,
+)
 from raftlog.protocol.batches import CheckedBatch
 from raftlog.storage.log.appending import Appended, AppendOrigin
 from raftlog.storage.log.log import Log
@@ -123,45 +140,63 @@ class Partition:
         purgatory: FetchPurgatory,
         on_unsettled: Callable[[Partition], None] = lambda _: None,
     ) -> None:
-        """`on_unsettled` is called while records must be brought to disk before they can be acknowledged."""
+        """`on_unsettled` is called while records must be brought to disk before they can be
+        acknowledged.
+        """
         self._on_unsettled = on_unsettled
         self.name = name
         self.topic_id = topic_id
         self.log = log
         self.intake = Intake(log.config)  # The topic's rules for what clients send.
-        self.is_read_checked = name.topic == REMOTE_METADATA_TOPIC  # Brokers act on it, and read it as consumers.
+        # Brokers act on it, and read it as consumers.
+        self.is_read_checked = name.topic == REMOTE_METADATA_TOPIC
         self.min_insync_replicas = 1
-        self.records_in = self.bytes_in = self.bytes_out = 0  # From producers and to consumers, since this replica was created or loaded.
+        # From producers and to consumers, since this replica was created or loaded.
+        self.records_in = self.bytes_in = self.bytes_out = 0
         self.is_throttled_leader = False
         self.is_throttled_follower = False
         self.offline = False
         self.purgatory = purgatory
         mark = min(max(high_watermark, log.log_start_offset), log.log_end_offset)
         self.leading: LeaderState | None = None
-        self.following: FollowerState | None = FollowerState(leader=-1, leader_epoch=NO_LEADER_EPOCH, partition_epoch=-1, high_watermark=mark)
+        self.following: FollowerState | None = FollowerState(
+            leader=-1, leader_epoch=NO_LEADER_EPOCH, partition_epoch=-1, high_watermark=mark
+        )
         self.elections = NO_ELECTIONS
         self.is_being_added = False
         self.has_successor = False  # A reassignment is adding other replicas.
-        self.agreed_epoch = NO_LEADER_EPOCH  # The last leader epoch whose leader is known to have had all records of this log.
-        self.divergence: tuple[LeaderEpoch, str] | None = None  # Since when, and why, records are still to be set aside.
+        # The last leader epoch whose leader is known to have had all records of this log.
+        self.agreed_epoch = NO_LEADER_EPOCH
+        # Since when, and why, records are still to be set aside.
+        self.divergence: tuple[LeaderEpoch, str] | None = None
         self.rewind_count = 0  # How often records below the high watermark were truncated.
-        self.on_change: Callable[[], None] | None = None  # See `ReplicaManager.committed_log`. It must not use the partition at once.
+        # See `ReplicaManager.committed_log`. It must not use the partition at once.
+        self.on_change: Callable[[], None] | None = None
         self._nothing = Fetched(OK)
-        self.gathered: PendingAppend | None = None  # Clients' batches that come before anything else.
+        # Clients' batches that come before anything else.
+        self.gathered: PendingAppend | None = None
         self.ack_waits = AckWaits()
         self.disk_waits = AckWaits()  # With acks=1, for topics with flush.messages.
         self.delete_waits = DeleteWaits()
         self.committed_bytes = CommittedBytes()
         self._consumer_waits: Waits = {}
-        self._stable_waits: Waits = {}  # Consumers that read committed records wait for the last stable offset.
+        # Consumers that read committed records wait for the last stable offset.
+        self._stable_waits: Waits = {}
         self._follower_waits: Waits = {}
 
     def configure(self, config: TopicConfig, *, node_id: NodeId) -> None:
-        """Apply the topic configs that concern clients' batches and replication. The log applies the others."""
+        """Apply the topic configs that concern clients' batches and replication.
+
+        The log applies the others.
+        """
         self.intake = Intake(config)
         self.min_insync_replicas = config.min_insync_replicas
-        self.is_throttled_leader = is_throttled(config.leader_replication_throttled_replicas, self.name.partition, node_id)
-        self.is_throttled_follower = is_throttled(config.follower_replication_throttled_replicas, self.name.partition, node_id)
+        self.is_throttled_leader = is_throttled(
+            config.leader_replication_throttled_replicas, self.name.partition, node_id
+        )
+        self.is_throttled_follower = is_throttled(
+            config.follower_replication_throttled_replicas, self.name.partition, node_id
+        )
 
     # --- State ---
 
@@ -177,8 +212,14 @@ class Partition:
 
     @property
     def last_stable_offset(self) -> Offset:
-        """The end of what `read_committed` consumers may read. Without open transactions this is the high watermark."""
-        return max(self.log.producers.transactions.stable_offset(self.role.high_watermark), self.log.earliest_offset)
+        """The end of what `read_committed` consumers may read.
+
+        Without open transactions this is the high watermark.
+        """
+        return max(
+            self.log.producers.transactions.stable_offset(self.role.high_watermark),
+            self.log.earliest_offset,
+        )
 
     @property
     def leader_epoch(self) -> LeaderEpoch:
@@ -187,10 +228,17 @@ class Partition:
     def fetch_waits(self, waiter: Waiter) -> Waits:
         if waiter.is_follower:
             return self._follower_waits
-        return self._stable_waits if waiter.isolation is Isolation.READ_COMMITTED else self._consumer_waits
+        return (
+            self._stable_waits
+            if waiter.isolation is Isolation.READ_COMMITTED
+            else self._consumer_waits
+        )
 
     def require_leader(self, requested_epoch: LeaderEpoch = NO_LEADER_EPOCH) -> LeaderState:
-        """Return the leader's state. Raises KafkaStorageError, FencedLeaderEpoch, UnknownLeaderEpoch, NotLeaderOrFollower."""
+        """Return the leader's state.
+
+        Raises KafkaStorageError, FencedLeaderEpoch, UnknownLeaderEpoch, NotLeaderOrFollower.
+        """
         leading = self.leading
         if requested_epoch != NO_LEADER_EPOCH or leading is None or self.offline:
             leading = self.require_reader(requested_epoch)
@@ -211,8 +259,13 @@ class Partition:
 
     # --- Roles ---
 
-    def become(self, image: PartitionImage, *, node_id: NodeId, lag_ms_max: int, now_ms: int) -> Change:
-        """Take the role that the image gives this replica. An image with an older leader epoch changes nothing."""
+    def become(
+        self, image: PartitionImage, *, node_id: NodeId, lag_ms_max: int, now_ms: int
+    ) -> Change:
+        """Take the role that the image gives this replica.
+
+        An image with an older leader epoch changes nothing.
+        """
         role = self.role
         if image.leader_epoch < role.leader_epoch:
             return Change.NOTHING
@@ -241,7 +294,9 @@ class Partition:
         self._follow(image)
         return Change.FOLLOWS
 
-    def _lead(self, image: PartitionImage, *, node_id: NodeId, lag_ms_max: int, now_ms: int) -> None:
+    def _lead(
+        self, image: PartitionImage, *, node_id: NodeId, lag_ms_max: int, now_ms: int
+    ) -> None:
         mark, end_offset = self.high_watermark, self.log.log_end_offset
         self.log.epochs.assign(image.leader_epoch, end_offset)
         self.leading = LeaderState(
@@ -263,9 +318,13 @@ class Partition:
 
     def _follow(self, image: PartitionImage) -> None:
         mark = self.high_watermark
-        self.log.truncate_to(self.log.log_end_offset)  # Removes no records, but a leader epoch without any.
+        # Removes no records, but a leader epoch without any.
+        self.log.truncate_to(self.log.log_end_offset)
         self.following = FollowerState(
-            leader=image.leader, leader_epoch=image.leader_epoch, partition_epoch=image.partition_epoch, high_watermark=mark
+            leader=image.leader,
+            leader_epoch=image.leader_epoch,
+            partition_epoch=image.partition_epoch,
+            high_watermark=mark,
         )
         self.leading = None
         self.committed_bytes.clear()
@@ -290,7 +349,9 @@ class Partition:
             self.on_change()
 
     def isr_changed(self) -> None:
-        """Read the partition again in the next fetches of followers and consumers: the ISR has changed."""
+        """Read the partition again in the next fetches of followers and consumers: the ISR has
+        changed.
+        """
         self.purgatory.mark_stale(self._follower_waits)
         self._mark_consumers_stale()  # They may have to read from another replica.
 
@@ -299,16 +360,26 @@ class Partition:
         self.purgatory.mark_stale(self._stable_waits)
 
     def retire(self, *, offline: bool = False) -> None:
-        """Stop serving the partition: it was deleted or moved, or its disk failed. Waiting requests get an error."""
+        """Stop serving the partition: it was deleted or moved, or its disk failed.
+
+        Waiting requests get an error.
+        """
         self.offline = offline
         if self.leading is not None:
             self.following = FollowerState(
-                leader=-1, leader_epoch=self.leader_epoch, partition_epoch=self.role.partition_epoch, high_watermark=self.high_watermark
+                leader=-1,
+                leader_epoch=self.leader_epoch,
+                partition_epoch=self.role.partition_epoch,
+                high_watermark=self.high_watermark,
             )
             self.leading = None
         elif self.following is not None:
             self.following.leader = -1
-        self.fail_waits(KafkaStorageError("disk failed") if offline else NotLeaderOrFollower(f"this broker no longer hosts {self.name}"))
+        self.fail_waits(
+            KafkaStorageError("disk failed")
+            if offline
+            else NotLeaderOrFollower(f"this broker no longer hosts {self.name}")
+        )
         self.wake_everybody()
 
     # --- As the leader ---
@@ -326,13 +397,17 @@ class Partition:
     ) -> Appended:
         """Append records and wake the waiting fetches. What clients have sent before comes first.
 
-        Raises as Log.append_as_leader, and NotEnoughReplicas if acks is -1 and the ISR is too small.
+        Raises as Log.append_as_leader, and NotEnoughReplicas if acks is -1 and the ISR is too
+        small.
         """
         if self.gathered is not None:
             self.gathered.append()
         leading = self.require_leader()
         if acks == -1 and not leading.has_enough_replicas(self.min_insync_replicas):
-            raise NotEnoughReplicas(f"the ISR {sorted(leading.isr)} of {self.name} has fewer than {self.min_insync_replicas} members")
+            raise NotEnoughReplicas(
+                f"the ISR {sorted(leading.isr)} of {self.name} has fewer than "
+                f"{self.min_insync_replicas} members"
+            )
         origin = AppendOrigin.COORDINATOR if internal else AppendOrigin.CLIENT
         appended = self.log.append_as_leader(
             records,
@@ -340,22 +415,37 @@ class Partition:
             now_ms=now_wall_ms,
             origin=origin,
             verification=verification,
-            unknown_producers=leading.unknown_producers if now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0 else None,
+            unknown_producers=leading.unknown_producers
+            if now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0
+            else None,
         )
         if not appended.duplicate:
             self._grown(leading, appended, now_ms, brokers)
         return appended
 
-    def append_gathered(self, batches: Sequence[CheckedBatch], now_ms: int, now_wall_ms: int, brokers: Brokers) -> Appended:
-        """Append the batches of several clients, and wake the waiting fetches. Raises as `require_leader` and `Log.append_gathered`."""
+    def append_gathered(
+        self, batches: Sequence[CheckedBatch], now_ms: int, now_wall_ms: int, brokers: Brokers
+    ) -> Appended:
+        """Append the batches of several clients, and wake the waiting fetches.
+
+        Raises as `require_leader` and `Log.append_gathered`.
+        """
         leading = self.require_leader()
         appended = self.log.append_gathered(batches, leading.leader_epoch, now_wall_ms)
         self._grown(leading, appended, now_ms, brokers)
         return appended
 
-    def _grown(self, leading: LeaderState, appended: Appended, now_ms: int, brokers: Brokers) -> None:
-        """Count what was appended, wake the fetches that wait for it, and advance the high watermark if possible."""
-        first_offset, end_offset, size_bytes = appended.first_offset, appended.last_offset + 1, appended.size_bytes
+    def _grown(
+        self, leading: LeaderState, appended: Appended, now_ms: int, brokers: Brokers
+    ) -> None:
+        """Count what was appended, wake the fetches that wait for it, and advance the high
+        watermark if possible.
+        """
+        first_offset, end_offset, size_bytes = (
+            appended.first_offset,
+            appended.last_offset + 1,
+            appended.size_bytes,
+        )
         self.records_in += end_offset - first_offset
         self.bytes_in += size_bytes
         self.committed_bytes.appended(end_offset, size_bytes)
@@ -363,18 +453,34 @@ class Partition:
             for waiter, place in self._follower_waits:
                 waiter.log_grows(place, leading, first_offset)
             self.purgatory.data_arrived(self._follower_waits, size_bytes)
-        if len(leading.maximal_isr) == 1:  # Otherwise a follower's fetch moves the high watermark, not the append.
+        # Otherwise a follower's fetch moves the high watermark, not the append.
+        if len(leading.maximal_isr) == 1:
             self.advance_high_watermark(now_ms=now_ms, brokers=brokers)
         elif not self.log.is_settled:
             self._on_unsettled(self)
 
     def wait_for_acks(self, appended: Appended, *, timeout_ms: int) -> asyncio.Future[Appended]:
-        """Return a future that is done when the high watermark passes `appended`. See AckWaits.add."""
-        return self.ack_waits.add(appended, end_offset=appended.end_offset, timeout_ms=timeout_ms, has_enough_replicas=self.has_enough_replicas)
+        """Return a future that is done when the high watermark passes `appended`.
+
+        See AckWaits.add.
+        """
+        return self.ack_waits.add(
+            appended,
+            end_offset=appended.end_offset,
+            timeout_ms=timeout_ms,
+            has_enough_replicas=self.has_enough_replicas,
+        )
 
     def wait_for_disk(self, appended: Appended, *, timeout_ms: int) -> asyncio.Future[Appended]:
-        """Return a future that is done when `appended` may be acknowledged by this replica alone (acks=1)."""
-        return self.disk_waits.add(appended, end_offset=appended.end_offset, timeout_ms=timeout_ms, has_enough_replicas=lambda: True)
+        """Return a future that is done when `appended` may be acknowledged by this replica alone
+        (acks=1).
+        """
+        return self.disk_waits.add(
+            appended,
+            end_offset=appended.end_offset,
+            timeout_ms=timeout_ms,
+            has_enough_replicas=lambda: True,
+        )
 
     def synced(self, *, now_ms: int, brokers: Brokers) -> None:
         """More records are on disk. Answer the requests that waited for that."""
@@ -385,7 +491,10 @@ class Partition:
         return self.leading is None or self.leading.has_enough_replicas(self.min_insync_replicas)
 
     def advance_high_watermark(self, *, now_ms: int, brokers: Brokers) -> bool:
-        """Advance the high watermark if possible, and answer the requests that wait for it. Return True if it moved."""
+        """Advance the high watermark if possible, and answer the requests that wait for it.
+
+        Return True if it moved.
+        """
         leading, log = self.leading, self.log
         if leading is None:
             return False
@@ -404,14 +513,22 @@ class Partition:
             return False
         self.ack_waits.release(leading.high_watermark)
         size_bytes = self.committed_bytes.committed(leading.high_watermark)
-        if self._consumer_waits or self._stable_waits or self.log.producers.changes or self.on_change is not None:
+        if (
+            self._consumer_waits
+            or self._stable_waits
+            or self.log.producers.changes
+            or self.on_change is not None
+        ):
             self.committed(before, leading.high_watermark, size_bytes)
         if self._follower_waits:
             self.purgatory.mark_stale(self._follower_waits)
         return True
 
     def committed(self, before: Offset, high_watermark: Offset, size_bytes: int) -> None:
-        """Answer the consumers that wait for records. `size_bytes` is what the high watermark has passed since `before`."""
+        """Answer the consumers that wait for records.
+
+        `size_bytes` is what the high watermark has passed since `before`.
+        """
         size_bytes = max(size_bytes, 1)  # Records from before the election are not counted.
         if self._consumer_waits:
             self.purgatory.data_arrived(self._consumer_waits, size_bytes)
@@ -430,26 +547,44 @@ class Partition:
             self.on_change()
 
     def rewound(self) -> None:
-        """Records below the high watermark were truncated or replaced, as after an unclean election."""
+        """Records below the high watermark were truncated or replaced, as after an unclean
+        election.
+        """
         self.rewind_count += 1
         if self.on_change is not None:
             self.on_change()
 
-    def delete_records(self, offset: Offset, *, timeout_ms: int, brokers: Brokers) -> Offset | asyncio.Future[Offset]:
-        """Delete all records below `offset` (-1: the high watermark). The followers do the same after their next fetch.
+    def delete_records(
+        self, offset: Offset, *, timeout_ms: int, brokers: Brokers
+    ) -> Offset | asyncio.Future[Offset]:
+        """Delete all records below `offset` (-1: the high watermark).
 
-        Return the low watermark if it has reached the offset, otherwise a future of it; see DeleteWaits.add.
-        Raises PolicyViolation, OffsetOutOfRange. Source: KIP-107.
+        The followers do the same after their next fetch.
+
+        Return the low watermark if it has reached the offset, otherwise a future of it; see
+        DeleteWaits.add. Raises PolicyViolation, OffsetOutOfRange. Source: KIP-107.
         """
         leading = self.require_leader()
         if not self.log.config.deletes:
-            raise PolicyViolation(f"records of {self.name} can't be deleted: its cleanup.policy is {self.log.config.cleanup_policy}")
+            raise PolicyViolation(
+                f"records of {self.name} can't be deleted: "
+                f"its cleanup.policy is {self.log.config.cleanup_policy}"
+            )
         offset = leading.high_watermark if offset == HIGH_WATERMARK else offset
         if not 0 <= offset <= leading.high_watermark:
-            raise OffsetOutOfRange(f"offset {offset} of {self.name} is not between 0 and the high watermark {leading.high_watermark}")
+            raise OffsetOutOfRange(
+                f"offset {offset} of {self.name} is not between 0 and the high watermark "
+                f"{leading.high_watermark}"
+            )
         self.advance_start(offset)
-        low_watermark = leading.low_watermark(log_start_offset=self.log.earliest_offset, brokers=brokers)
-        return low_watermark if low_watermark >= offset else self.delete_waits.add(offset, timeout_ms=timeout_ms)
+        low_watermark = leading.low_watermark(
+            log_start_offset=self.log.earliest_offset, brokers=brokers
+        )
+        return (
+            low_watermark
+            if low_watermark >= offset
+            else self.delete_waits.add(offset, timeout_ms=timeout_ms)
+        )
 
     def advance_start(self, offset: Offset) -> None:
         """Let the log begin at `offset`, unless it begins later, and tell those who fetch it."""
@@ -458,14 +593,23 @@ class Partition:
             self.purgatory.wake_all(self._follower_waits)
 
     def low_watermark_moved(self, brokers: Brokers) -> None:
-        """Answer DeleteRecords requests that wait for the low watermark: a follower's log start moved, or a broker was fenced."""
+        """Answer DeleteRecords requests that wait for the low watermark: a follower's log start
+        moved, or a broker was fenced.
+        """
         if self.leading is not None and len(self.delete_waits):
-            self.delete_waits.release(self.leading.low_watermark(log_start_offset=self.log.earliest_offset, brokers=brokers))
+            self.delete_waits.release(
+                self.leading.low_watermark(
+                    log_start_offset=self.log.earliest_offset, brokers=brokers
+                )
+            )
 
     # --- Reading ---
 
     def check_fetch(self, target: FetchTarget) -> EpochEnd | None:
-        """Return where the fetcher's log diverges from this one, or None. Raises OffsetOutOfRange. Source: KIP-595."""
+        """Return where the fetcher's log diverges from this one, or None.
+
+        Raises OffsetOutOfRange. Source: KIP-595.
+        """
         log, offset, last_epoch = self.log, target.fetch_offset, target.last_fetched_epoch
         if last_epoch != NO_LEADER_EPOCH:
             epoch, end_offset = log.end_offset_for_epoch(last_epoch)
@@ -474,42 +618,88 @@ class Partition:
             if offset >= log.earliest_offset and (epoch < last_epoch or end_offset < offset):
                 return EpochEnd(epoch, end_offset)
         if not log.earliest_offset <= offset <= log.log_end_offset:
-            raise OffsetOutOfRange(f"offset {offset} of {self.name} is not between {log.earliest_offset} and {log.log_end_offset}")
+            raise OffsetOutOfRange(
+                f"offset {offset} of {self.name} is not between {log.earliest_offset} and "
+                f"{log.log_end_offset}"
+            )
         return None
 
     def readable_end(self, limits: FetchLimits) -> Offset:
         """Return how far a fetch may read: for a follower to the log end."""
         if limits.replica_id >= 0:
             return self.log.log_end_offset
-        return self.last_stable_offset if limits.isolation is READ_COMMITTED else (self.leading or self.role).high_watermark
+        return (
+            self.last_stable_offset
+            if limits.isolation is READ_COMMITTED
+            else (self.leading or self.role).high_watermark
+        )
 
-    def read(self, target: FetchTarget, limits: FetchLimits, *, size_bytes_max: int, minimum_one_batch: bool) -> Buffer | None:
+    def read(
+        self,
+        target: FetchTarget,
+        limits: FetchLimits,
+        *,
+        size_bytes_max: int,
+        minimum_one_batch: bool,
+    ) -> Buffer | None:
         """Read as many batches as `limits` allow. Return None if they are not in memory."""
         end_offset = self.readable_end(limits)
         if target.fetch_offset >= end_offset or (size_bytes_max <= 0 and not minimum_one_batch):
             return b""
-        return self.log.read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
+        return self.log.read(
+            target.fetch_offset,
+            size_bytes_max=size_bytes_max,
+            end_offset=end_offset,
+            minimum_one_batch=minimum_one_batch,
+        )
 
     def fetched(self, records: Records, diverging: EpochEnd | None = None) -> Fetched:
         log, role = self.log, self.leading or self.following
         assert role is not None
-        mark, log_start_offset, transactions = role.high_watermark, log.earliest_offset, log.producers.transactions
-        stable_offset = self.last_stable_offset if transactions.starts or transactions.steps else mark
+        mark, log_start_offset, transactions = (
+            role.high_watermark,
+            log.earliest_offset,
+            log.producers.transactions,
+        )
+        stable_offset = (
+            self.last_stable_offset if transactions.starts or transactions.steps else mark
+        )
         if len(records) or diverging is not None:
             return Fetched(OK, mark, stable_offset, log_start_offset, records, diverging)
-        nothing = self._nothing  # Reused, since most partitions of a follower's fetch have nothing new.
-        if nothing.high_watermark != mark or nothing.log_start_offset != log_start_offset or nothing.last_stable_offset != stable_offset:
+        # Reused, since most partitions of a follower's fetch have nothing new.
+        nothing = self._nothing
+        if (
+            nothing.high_watermark != mark
+            or nothing.log_start_offset != log_start_offset
+            or nothing.last_stable_offset != stable_offset
+        ):
             nothing = self._nothing = Fetched(OK, mark, stable_offset, log_start_offset)
         return nothing
 
-    async def list_offset(self, timestamp_ms: int, *, isolation: Isolation, is_follower: bool, search: Search | None = None) -> TimestampedOffset:
-        """See ReplicaManager.list_offset. `search` finds a time in a tiered log. Raises OffsetNotAvailable, NotLeaderOrFollower."""
+    async def list_offset(
+        self,
+        timestamp_ms: int,
+        *,
+        isolation: Isolation,
+        is_follower: bool,
+        search: Search | None = None,
+    ) -> TimestampedOffset:
+        """See ReplicaManager.list_offset.
+
+        `search` finds a time in a tiered log. Raises OffsetNotAvailable, NotLeaderOrFollower.
+        """
         log, leading = self.log, self.require_leader()
         if timestamp_ms in (EARLIEST_TIMESTAMP_MS, EARLIEST_LOCAL_TIMESTAMP_MS):
-            offset = log.earliest_offset if timestamp_ms == EARLIEST_TIMESTAMP_MS else log.log_start_offset
+            offset = (
+                log.earliest_offset
+                if timestamp_ms == EARLIEST_TIMESTAMP_MS
+                else log.log_start_offset
+            )
             return TimestampedOffset(offset, NO_TIMESTAMP, log.epochs.epoch_at(offset))
         if timestamp_ms == LATEST_TIMESTAMP_MS:
-            end_offset = log.log_end_offset if is_follower else self._require_end_offset(leading, isolation)
+            end_offset = (
+                log.log_end_offset if is_follower else self._require_end_offset(leading, isolation)
+            )
             return TimestampedOffset(end_offset, NO_TIMESTAMP, leading.leader_epoch)
         if search is not None:
             found = await search(self, None if timestamp_ms == MAX_TIMESTAMP_MS else timestamp_ms)
@@ -527,12 +717,22 @@ class Partition:
         return TimestampedOffset(found.offset, found.timestamp_ms, found.leader_epoch)
 
     def _end_offset(self, isolation: Isolation) -> Offset:
-        return self.last_stable_offset if isolation is Isolation.READ_COMMITTED else self.high_watermark
+        return (
+            self.last_stable_offset
+            if isolation is Isolation.READ_COMMITTED
+            else self.high_watermark
+        )
 
     def _require_end_offset(self, leading: LeaderState, isolation: Isolation) -> Offset:
-        """Return the end offset for clients. A new leader does not know it at once: the previous one may have shown a higher one."""
+        """Return the end offset for clients.
+
+        A new leader does not know it at once: the previous one may have shown a higher one.
+        """
         if leading.high_watermark < leading.epoch_start_offset:
-            raise OffsetNotAvailable(f"the high watermark of {self.name} lags behind the start of leader epoch {leading.leader_epoch}")
+            raise OffsetNotAvailable(
+                f"the high watermark of {self.name} lags behind the start of leader epoch "
+                f"{leading.leader_epoch}"
+            )
         return self._end_offset(isolation)
 
     def end_offset_for_epoch(self, epoch: LeaderEpoch) -> EpochEnd:
@@ -540,7 +740,10 @@ class Partition:
         return found if found.epoch != NO_LEADER_EPOCH else UNKNOWN_EPOCH_END
 
     def delete_old_segments(self, now_wall_ms: int) -> bool:
-        """Delete segments by the topic's retention, but nothing above the high watermark. Return True if the log start moved."""
+        """Delete segments by the topic's retention, but nothing above the high watermark.
+
+        Return True if the log start moved.
+        """
         start_offset = self.log.earliest_offset
         self.log.delete_old_segments(now_wall_ms, self.high_watermark)
         if self.log.earliest_offset == start_offset:

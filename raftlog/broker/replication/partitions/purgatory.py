@@ -1,7 +1,8 @@
 """Requests that wait for a partition: producers for the high watermark, fetches for data.
 
-Each waiting request is registered with its partitions. A change of a partition concerns only the requests registered there.
-Fetches that are ready are answered in the next turn of the event loop, so several appends lead to one response.
+Each waiting request is registered with its partitions. A change of a partition concerns only the
+requests registered there. Fetches that are ready are answered in the next turn of the event loop,
+so several appends lead to one response.
 """
 
 from __future__ import annotations
@@ -34,16 +35,28 @@ class MarkWaits(Generic[Result]):
     __slots__ = ("_heap", "_serial")
 
     def __init__(self) -> None:
-        self._heap: list[tuple[Offset, int, asyncio.Future[Result], Result, asyncio.TimerHandle]] = []
+        self._heap: list[
+            tuple[Offset, int, asyncio.Future[Result], Result, asyncio.TimerHandle]
+        ] = []
         self._serial = 0
 
     def __len__(self) -> int:
         return len(self._heap)
 
-    def _wait(self, result: Result, offset: Offset, timeout_ms: int, on_timeout: Callable[[asyncio.Future[Result]], None]) -> asyncio.Future[Result]:
-        """Return a future that gets `result` when the watermark reaches `offset`. `on_timeout` is called after `timeout_ms`."""
+    def _wait(
+        self,
+        result: Result,
+        offset: Offset,
+        timeout_ms: int,
+        on_timeout: Callable[[asyncio.Future[Result]], None],
+    ) -> asyncio.Future[Result]:
+        """Return a future that gets `result` when the watermark reaches `offset`.
+
+        `on_timeout` is called after `timeout_ms`.
+        """
         heap = self._heap
-        while heap and heap[0][2].done():  # Timed out. If the watermark never moves, nothing else removes them.
+        # Timed out. If the watermark never moves, nothing else removes them.
+        while heap and heap[0][2].done():
             heapq.heappop(heap)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Result] = loop.create_future()
@@ -75,42 +88,65 @@ class AckWaits(MarkWaits["Appended"]):
 
     __slots__ = ()
 
-    def add(self, appended: Appended, *, end_offset: Offset, timeout_ms: int, has_enough_replicas: Callable[[], bool]) -> asyncio.Future[Appended]:
+    def add(
+        self,
+        appended: Appended,
+        *,
+        end_offset: Offset,
+        timeout_ms: int,
+        has_enough_replicas: Callable[[], bool],
+    ) -> asyncio.Future[Appended]:
         """Return a future that gets `appended` when the high watermark reaches `end_offset`.
 
-        After `timeout_ms` it fails with RequestTimedOut, or with NotEnoughReplicasAfterAppend if the ISR has become too small.
-        The records stay in the log and may still be committed.
+        After `timeout_ms` it fails with RequestTimedOut, or with NotEnoughReplicasAfterAppend if
+        the ISR has become too small. The records stay in the log and may still be committed.
         """
-        return self._wait(appended, end_offset, timeout_ms, partial(_time_out, timeout_ms, has_enough_replicas))
+        return self._wait(
+            appended, end_offset, timeout_ms, partial(_time_out, timeout_ms, has_enough_replicas)
+        )
 
 
 class DeleteWaits(MarkWaits[Offset]):
-    """DeleteRecords requests that wait for the low watermark, until all live replicas have deleted the records."""
+    """DeleteRecords requests that wait for the low watermark, until all live replicas have deleted
+    the records.
+    """
 
     __slots__ = ()
 
     def add(self, offset: Offset, *, timeout_ms: int) -> asyncio.Future[Offset]:
-        """Return a future that gets `offset` when the low watermark reaches it. It fails with RequestTimedOut after `timeout_ms`."""
+        """Return a future that gets `offset` when the low watermark reaches it.
+
+        It fails with RequestTimedOut after `timeout_ms`.
+        """
         return self._wait(offset, offset, timeout_ms, partial(_time_out, timeout_ms, lambda: True))
 
 
-def _time_out(timeout_ms: int, has_enough_replicas: Callable[[], bool], future: asyncio.Future[Any]) -> None:
+def _time_out(
+    timeout_ms: int, has_enough_replicas: Callable[[], bool], future: asyncio.Future[Any]
+) -> None:
     if future.done():
         return
     if has_enough_replicas():
         future.set_exception(RequestTimedOut(f"not replicated within {timeout_ms} ms"))
     else:
-        future.set_exception(NotEnoughReplicasAfterAppend("the ISR shrank below min.insync.replicas after the append"))
+        future.set_exception(
+            NotEnoughReplicasAfterAppend(
+                "the ISR shrank below min.insync.replicas after the append"
+            )
+        )
 
 
 class CommittedBytes:
-    """Counts the bytes below the high watermark, so that a fetch can wait for a minimum size without reading."""
+    """Counts the bytes below the high watermark, so that a fetch can wait for a minimum size
+    without reading.
+    """
 
     __slots__ = ("_sizes", "total")
 
     def __init__(self) -> None:
         self.total = 0
-        self._sizes: deque[tuple[Offset, int]] = deque()  # (end offset, bytes) of appends above the high watermark.
+        # (end offset, bytes) of appends above the high watermark.
+        self._sizes: deque[tuple[Offset, int]] = deque()
 
     def appended(self, end_offset: Offset, size_bytes: int) -> None:
         if len(self._sizes) >= UNCOMMITTED_SIZES_MAX:
@@ -134,10 +170,21 @@ class CommittedBytes:
 class Waiter:
     """Something that must know when partitions change: a parked fetch or a fetch session.
 
-    `stale` has the changed partitions, in order. A fetch uses their indexes as keys, a session its own objects.
+    `stale` has the changed partitions, in order. A fetch uses their indexes as keys, a session its
+    own objects.
     """
 
-    __slots__ = ("connection", "future", "is_follower", "isolation", "replica_id", "size_bytes", "size_bytes_awaited", "stale", "timer")
+    __slots__ = (
+        "connection",
+        "future",
+        "is_follower",
+        "isolation",
+        "replica_id",
+        "size_bytes",
+        "size_bytes_awaited",
+        "stale",
+        "timer",
+    )
 
     def __init__(self, limits: FetchLimits) -> None:
         self.is_follower = limits.is_follower
@@ -186,9 +233,13 @@ class FetchPurgatory:
         if waiter.connection is not None:
             self._by_connection.setdefault(waiter.connection, {})[waiter] = None
         waiter.future = future
-        waiter.timer = asyncio.get_running_loop().call_later(wait_ms_max / 1000, self.release, waiter)
+        waiter.timer = asyncio.get_running_loop().call_later(
+            wait_ms_max / 1000, self.release, waiter
+        )
         waiter.parked()
-        future.add_done_callback(lambda done: self._forget(waiter) if waiter.future is done else None)
+        future.add_done_callback(
+            lambda done: self._forget(waiter) if waiter.future is done else None
+        )
 
     def data_arrived(self, waits: Waits, size_bytes: int) -> None:
         """Note that `waits` can read `size_bytes` more from a partition."""
@@ -204,7 +255,9 @@ class FetchPurgatory:
             waiter.stale[place] = None
 
     def supersede(self, connection: Hashable) -> None:
-        """Answer the parked fetch of a follower: it has sent another one, whose response can't be sent before."""
+        """Answer the parked fetch of a follower: it has sent another one, whose response can't be
+        sent before.
+        """
         for waiter in list(self._by_connection.get(connection, ())):
             self.release(waiter)
 

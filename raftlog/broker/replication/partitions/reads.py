@@ -1,4 +1,6 @@
-"""What the handlers of Fetch, ListOffsets and OffsetForLeaderEpoch ask the replica manager for, and what it returns."""
+"""What the handlers of Fetch, ListOffsets and OffsetForLeaderEpoch ask the replica manager for, and
+what it returns.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,18 @@ from msgspec import Struct
 from raftlog.core.replication.fetch_sessions import Key
 from raftlog.environment import Records
 from raftlog.errors import ErrorCode
-from raftlog.ids import NO_BROKER_EPOCH, NO_LEADER_EPOCH, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, Offset, ProducerId, TopicId, TopicName
+from raftlog.ids import (
+    NO_BROKER_EPOCH,
+    NO_LEADER_EPOCH,
+    NO_NODE,
+    BrokerEpoch,
+    LeaderEpoch,
+    NodeId,
+    Offset,
+    ProducerId,
+    TopicId,
+    TopicName,
+)
 
 UNKNOWN_OFFSET: Final[Offset] = -1
 EARLIEST_TIMESTAMP_MS: Final = -2
@@ -31,10 +44,13 @@ class Isolation(IntEnum):
 
 
 class FetchLimits(Struct, frozen=True, kw_only=True):
-    """The limits of a whole Fetch request. `replica_id` is the follower's node id, -1 for a consumer.
+    """The limits of a whole Fetch request.
 
-    `rack` is the consumer's rack, "" if it has none. It is None before v11: such consumers read from leaders only.
-    With `takes_ranges`, the `records` of a result may be a FileRange. See storage/reads/zero_copy.py.
+    `replica_id` is the follower's node id, -1 for a consumer.
+
+    `rack` is the consumer's rack, "" if it has none. It is None before v11: such consumers read
+    from leaders only. With `takes_ranges`, the `records` of a result may be a FileRange. See
+    storage/reads/zero_copy.py.
     """
 
     wait_ms_max: int
@@ -55,7 +71,10 @@ class FetchLimits(Struct, frozen=True, kw_only=True):
 
 
 class FetchTarget(NamedTuple):
-    """One partition of a Fetch request. `topic` is the topic id from v13 on, the name before. -1 stands for "not given"."""
+    """One partition of a Fetch request.
+
+    `topic` is the topic id from v13 on, the name before. -1 stands for "not given".
+    """
 
     topic: TopicName | TopicId
     partition: int
@@ -67,7 +86,10 @@ class FetchTarget(NamedTuple):
 
 
 class EpochEnd(NamedTuple):
-    """A leader epoch and the offset after its last record. (-1, -1) if the log has no such epoch."""
+    """A leader epoch and the offset after its last record.
+
+    (-1, -1) if the log has no such epoch.
+    """
 
     epoch: LeaderEpoch
     end_offset: Offset
@@ -79,9 +101,10 @@ UNKNOWN_EPOCH_END: Final = EpochEnd(NO_LEADER_EPOCH, UNKNOWN_OFFSET)
 class Fetched(NamedTuple):
     """One partition of a Fetch response. After an error the offsets are -1 and `records` is empty.
 
-    `preferred_read_replica` tells a consumer to read from another replica (KIP-392); `records` is empty then, too.
-    `aborted` has the aborted transactions in `records` if only committed ones were asked for: producer id and first offset.
-    `leader_id` and `leader_epoch` are set with NOT_LEADER_OR_FOLLOWER and FENCED_LEADER_EPOCH only (KIP-951).
+    `preferred_read_replica` tells a consumer to read from another replica (KIP-392); `records` is
+    empty then, too. `aborted` has the aborted transactions in `records` if only committed ones were
+    asked for: producer id and first offset. `leader_id` and `leader_epoch` are set with
+    NOT_LEADER_OR_FOLLOWER and FENCED_LEADER_EPOCH only (KIP-951).
     """
 
     error_code: ErrorCode
@@ -104,7 +127,10 @@ class Connection(Hashable, Protocol):
 
 
 class SessionRequest(Struct, frozen=True, kw_only=True):
-    """The content of a Fetch request, within a session or not. The partitions in `forgotten` leave the session."""
+    """The content of a Fetch request, within a session or not.
+
+    The partitions in `forgotten` leave the session.
+    """
 
     session_id: int
     epoch: int

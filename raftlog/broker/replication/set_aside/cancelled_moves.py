@@ -30,7 +30,13 @@ class LogEnd(NamedTuple):
 class CancelledMoves:
     """The renamed logs that wait for the answer of their leader, by path."""
 
-    def __init__(self, network: Network, hosted: HostedPartitions, settings: Callable[[], Settings], login: PeerLogin) -> None:
+    def __init__(
+        self,
+        network: Network,
+        hosted: HostedPartitions,
+        settings: Callable[[], Settings],
+        login: PeerLogin,
+    ) -> None:
         self.waiting: dict[str, tuple[LogEnd, SetAsideInfo]] = {}
         self._network = network
         self._hosted = hosted
@@ -38,11 +44,22 @@ class CancelledMoves:
         self._login = login
 
     async def judge(self) -> tuple[list[str], dict[str, SetAsideInfo]]:
-        """Ask one leader, and remove its copies from `copies`. Return those that may be deleted, and those that must be kept."""
-        addresses = {path: self._leader_address(end.name) for path, (end, _) in self.waiting.items()}
+        """Ask one leader, and remove its copies from `copies`.
+
+        Return those that may be deleted, and those that must be kept.
+        """
+        addresses = {
+            path: self._leader_address(end.name) for path, (end, _) in self.waiting.items()
+        }
         address = next(iter(addresses.values()))
-        paths = list(islice((path for path in addresses if addresses[path] == address), LOGS_PER_REQUEST_MAX))
-        held = await self._held_by_leader(address, [self.waiting[path][0] for path in paths]) if address else set()
+        paths = list(
+            islice((path for path in addresses if addresses[path] == address), LOGS_PER_REQUEST_MAX)
+        )
+        held = (
+            await self._held_by_leader(address, [self.waiting[path][0] for path in paths])
+            if address
+            else set()
+        )
         needless, kept = [], {}
         for path in paths:
             end, found = self.waiting.pop(path)
@@ -54,29 +71,64 @@ class CancelledMoves:
 
     def _leader_address(self, name: TopicPartition) -> tuple[str, int] | None:
         state = self._hosted.image.partition(name)
-        return None if state is None else self._hosted.image.address_of(state.leader, self._settings().inter_broker_listener_name)
+        return (
+            None
+            if state is None
+            else self._hosted.image.address_of(
+                state.leader, self._settings().inter_broker_listener_name
+            )
+        )
 
-    async def _held_by_leader(self, address: tuple[str, int], ends: Sequence[LogEnd]) -> set[LogEnd]:
-        """Return the logs whose records the leader has. The result is empty if it does not answer."""
+    async def _held_by_leader(
+        self, address: tuple[str, int], ends: Sequence[LogEnd]
+    ) -> set[LogEnd]:
+        """Return the logs whose records the leader has.
+
+        The result is empty if it does not answer.
+        """
         own_id = self._hosted.node_id
         try:
-            peer = await PeerConnection.open(self._network, *address, client_id=f"broker-{own_id}", timeout_ms=TIMEOUT_MS, login=self._login)
+            peer = await PeerConnection.open(
+                self._network,
+                *address,
+                client_id=f"broker-{own_id}",
+                timeout_ms=TIMEOUT_MS,
+                login=self._login,
+            )
             with closing(peer):
                 return await _ask(peer, {end.name: end for end in ends}, own_id)
         except RaftlogError:
             return set()
 
 
-async def _ask(peer: PeerConnection, ends: dict[TopicPartition, LogEnd], own_id: NodeId) -> set[LogEnd]:
+async def _ask(
+    peer: PeerConnection, ends: dict[TopicPartition, LogEnd], own_id: NodeId
+) -> set[LogEnd]:
     asked: dict[str, list[dict[str, int]]] = {}
     for name, epoch, _ in ends.values():
-        asked.setdefault(name.topic, []).append({"partition": name.partition, "current_leader_epoch": NO_LEADER_EPOCH, "leader_epoch": epoch})
-    request = {"replica_id": own_id, "topics": [{"topic": topic, "partitions": partitions} for topic, partitions in asked.items()]}
+        asked.setdefault(name.topic, []).append(
+            {
+                "partition": name.partition,
+                "current_leader_epoch": NO_LEADER_EPOCH,
+                "leader_epoch": epoch,
+            }
+        )
+    request = {
+        "replica_id": own_id,
+        "topics": [
+            {"topic": topic, "partitions": partitions} for topic, partitions in asked.items()
+        ],
+    }
     response = await peer.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, request, timeout_ms=TIMEOUT_MS)
     held = set()
     for topic in response.topics:
         for answer in topic.partitions:
             end = ends.get(TopicPartition(topic.topic, answer.partition))
-            if end is not None and not answer.error_code and answer.leader_epoch == end.leader_epoch and answer.end_offset >= end.end_offset:
+            if (
+                end is not None
+                and not answer.error_code
+                and answer.leader_epoch == end.leader_epoch
+                and answer.end_offset >= end.end_offset
+            ):
                 held.add(end)
     return held

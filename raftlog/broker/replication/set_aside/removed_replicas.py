@@ -17,7 +17,9 @@ from raftlog.ids import NodeId
 from raftlog.storage.directories.set_aside_logs import SetAsideInfo
 
 TIMEOUT_S: Final = 5.0
-DROPPED_REASON: Final = "the replica was removed, and no remaining one has confirmed that it is intact"
+DROPPED_REASON: Final = (
+    "the replica was removed, and no remaining one has confirmed that it is intact"
+)
 
 
 class RemovedReplica(NamedTuple):
@@ -34,7 +36,9 @@ class RemovedReplicas:
         self._reads = reads
 
     def must_wait(self, partition: Partition) -> bool:
-        """True if the log of this removed replica must not be deleted before `is_needed` has answered."""
+        """True if the log of this removed replica must not be deleted before `is_needed` has
+        answered.
+        """
         has_records = partition.high_watermark > partition.log.log_start_offset
         return has_records and not partition.has_successor and bool(self._remaining(partition))
 
@@ -48,7 +52,8 @@ class RemovedReplicas:
                 async with asyncio.timeout(TIMEOUT_S):
                     found = await self._reads.read(node_id, partition, offsets, is_check_only=True)
             except (RaftlogError, TimeoutError):
-                continue  # `core/replication/set_aside_rules.py` has the rule for replicas that may be dead.
+                # `core/replication/set_aside_rules.py` has the rule for replicas that may be dead.
+                continue
             if found.is_whole and found.error_code == ErrorCode.none:
                 return False
             if not found.is_whole and found.error_code != ErrorCode.replica_not_available:

@@ -1,6 +1,8 @@
-"""Sets aside the records that replication would destroy although they may have been committed, and deletes them by retention.
+"""Sets aside the records that replication would destroy although they may have been committed, and
+deletes them by retention.
 
-`core/replication/set_aside_rules.py` decides which records these are, and `storage/directories/set_aside_logs.py` has their format.
+`core/replication/set_aside_rules.py` decides which records these are, and
+`storage/directories/set_aside_logs.py` has their format.
 """
 
 from __future__ import annotations
@@ -16,14 +18,32 @@ from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.set_aside.cancelled_moves import CancelledMoves, LogEnd
-from raftlog.broker.replication.set_aside.removed_replicas import DROPPED_REASON, RemovedReplica, RemovedReplicas
+from raftlog.broker.replication.set_aside.removed_replicas import (
+    DROPPED_REASON,
+    RemovedReplica,
+    RemovedReplicas,
+)
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.replication.set_aside_rules import reason_at_removal, reason_at_restart, reason_at_truncation
+from raftlog.core.replication.set_aside_rules import (
+    reason_at_removal,
+    reason_at_restart,
+    reason_at_truncation,
+)
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
-from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, DirectoryId, LeaderEpoch, Offset, TopicId, TopicPartition, format_uuid
+from raftlog.ids import (
+    NO_LEADER_EPOCH,
+    NO_NODE,
+    NO_UUID,
+    DirectoryId,
+    LeaderEpoch,
+    Offset,
+    TopicId,
+    TopicPartition,
+    format_uuid,
+)
 from raftlog.network.peer_login import PeerLogin
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
 from raftlog.storage.directories import set_aside_logs as aside
@@ -38,7 +58,8 @@ from raftlog.text.shell import shell_command
 ANY_ADDRESS: Final = "HOST:PORT"
 CLOSE_WAIT_S: Final = 3.0
 
-logger = logging.getLogger("raftlog.broker.replication.set_aside")  # Operators set its level by this name.
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.replication.set_aside")
 
 
 class Entry(NamedTuple):
@@ -48,7 +69,10 @@ class Entry(NamedTuple):
 
 
 class SetAside(OccasionalWork):
-    """The records that this broker has set aside. Its background work brings renamed logs to disk and describes them."""
+    """The records that this broker has set aside.
+
+    Its background work brings renamed logs to disk and describes them.
+    """
 
     def __init__(
         self,
@@ -72,7 +96,8 @@ class SetAside(OccasionalWork):
         self._unfinished_search = True
         self._first_image = MetadataImage()  # Until the replicas have one.
         self._waiting: dict[Partition, tuple[LeaderEpoch, str]] = {}
-        self._copying = asyncio.Lock()  # One copy at a time: each one counts on the free space that it has seen.
+        # One copy at a time: each one counts on the free space that it has seen.
+        self._copying = asyncio.Lock()
         for directory in logs.directories:
             directory.before_drop = self._keep_orphan
 
@@ -81,7 +106,10 @@ class SetAside(OccasionalWork):
         self.wake()
 
     async def close(self) -> None:
-        """Wait a moment for the copies of cancelled moves to be judged and deleted. Otherwise the next start reports them as set aside."""
+        """Wait a moment for the copies of cancelled moves to be judged and deleted.
+
+        Otherwise the next start reports them as set aside.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_WAIT_S):
                 await self.settled()
@@ -92,8 +120,12 @@ class SetAside(OccasionalWork):
         entries = []
         for path, found in list(self._known.items()):
             try:
-                if self._files.exists(path) or any(each.deferred_renames.is_expected(path) for each in self._logs.directories):
-                    entries.append(Entry(absolute_path(path), found, aside.is_restored(self._files, path)))
+                if self._files.exists(path) or any(
+                    each.deferred_renames.is_expected(path) for each in self._logs.directories
+                ):
+                    entries.append(
+                        Entry(absolute_path(path), found, aside.is_restored(self._files, path))
+                    )
                 else:
                     del self._known[path]
             except StorageError:  # A disk that fails does not end the alarm.
@@ -102,16 +134,25 @@ class SetAside(OccasionalWork):
 
     def report(self) -> AsideReport:
         """Return what needs the operator."""
-        kept = (Kept(path, found.topic, found.partition, found.size_bytes, found.reason) for path, found, is_done in self.entries() if not is_done)
-        return AsideReport(tuple(kept), tuple(Waiting(*name, error) for name, error in self.waiting.items()))
+        kept = (
+            Kept(path, found.topic, found.partition, found.size_bytes, found.reason)
+            for path, found, is_done in self.entries()
+            if not is_done
+        )
+        return AsideReport(
+            tuple(kept), tuple(Waiting(*name, error) for name, error in self.waiting.items())
+        )
 
     @property
     def waiting(self) -> dict[TopicPartition, str]:
-        """The replicas that do not follow their leader because their records can't be set aside, each with the error."""
+        """The replicas that do not follow their leader because their records can't be set aside,
+        each with the error.
+        """
         self._waiting = {
             partition: (epoch, error)
             for partition, (epoch, error) in self._waiting.items()
-            if self._hosted.by_name.get(partition.name) is partition and partition.leader_epoch == epoch
+            if self._hosted.by_name.get(partition.name) is partition
+            and partition.leader_epoch == epoch
         }
         return {partition.name: error for partition, (_, error) in self._waiting.items()}
 
@@ -133,28 +174,61 @@ class SetAside(OccasionalWork):
         )
 
     def reason_to_keep_all(self, partition: Partition) -> str | None:
-        """Return why the log must be set aside before it starts again at the leader's log start, or None."""
+        """Return why the log must be set aside before it starts again at the leader's log start, or
+        None.
+        """
         log = partition.log
-        return None if _is_empty(log) else reason_at_restart(partition.elections, agreed_epoch=max(partition.agreed_epoch, _last_epoch(log)))
+        return (
+            None
+            if _is_empty(log)
+            else reason_at_restart(
+                partition.elections, agreed_epoch=max(partition.agreed_epoch, _last_epoch(log))
+            )
+        )
 
-    async def copy(self, partition: Partition, offset: Offset, reason: str, *, is_wanted: Callable[[], bool], is_cut: bool = False) -> bool:
-        """Set the records from `offset` on aside. Return True if they are on disk, and the caller may truncate before it awaits anything.
+    async def copy(
+        self,
+        partition: Partition,
+        offset: Offset,
+        reason: str,
+        *,
+        is_wanted: Callable[[], bool],
+        is_cut: bool = False,
+    ) -> bool:
+        """Set the records from `offset` on aside.
 
-        `is_wanted` tells whether the partition still follows the same leader. `is_cut` is False if whole files will be removed.
-        Raises KafkaStorageError if the log can't be read, FilesHeld.
+        Return True if they are on disk, and the caller may truncate before it awaits anything.
+
+        `is_wanted` tells whether the partition still follows the same leader. `is_cut` is False if
+        whole files will be removed. Raises KafkaStorageError if the log can't be read, FilesHeld.
         """
         partition.divergence = (partition.leader_epoch, reason)
         async with self._copying:
-            log, epoch, end_offset = partition.log, partition.leader_epoch, partition.log.log_end_offset
+            log, epoch, end_offset = (
+                partition.log,
+                partition.leader_epoch,
+                partition.log.log_end_offset,
+            )
             if not is_wanted():
                 return False
             try:
                 with zero_copy.suspended(log):
                     if is_cut:
                         await zero_copy.take_back(self._files, log, offset)
-                    path, found = await aside.copy_tail(self._files, log, offset, reason=reason, now_ms=self._environment.clock.wall_ms())
+                    path, found = await aside.copy_tail(
+                        self._files,
+                        log,
+                        offset,
+                        reason=reason,
+                        now_ms=self._environment.clock.wall_ms(),
+                    )
             except StorageError as error:
-                self._wait_for_room(partition, epoch, f"offsets {offset} to {end_offset - 1} can't be set aside", error)
+                self._wait_for_room(
+                    partition,
+                    epoch,
+                    f"offsets {offset} to {end_offset - 1} can't be set aside",
+                    error,
+                )
                 return False
             except Exception:
                 if partition.log is log and is_wanted():
@@ -165,11 +239,14 @@ class SetAside(OccasionalWork):
                 partition.divergence = None
                 self._report(path, found)
                 return True
-            if path not in self._known:  # The records are still in the log, and the next leader may have them.
+            # The records are still in the log, and the next leader may have them.
+            if path not in self._known:
                 await aside.remove(self._files, path)
             return False
 
-    async def take_back(self, partition: Partition, offset: Offset, *, is_wanted: Callable[[], bool]) -> bool:
+    async def take_back(
+        self, partition: Partition, offset: Offset, *, is_wanted: Callable[[], bool]
+    ) -> bool:
         """As `copy`, for a truncation of records that may have been lent, but need not be kept."""
         async with self._copying:
             log, epoch = partition.log, partition.leader_epoch
@@ -179,14 +256,27 @@ class SetAside(OccasionalWork):
                 with zero_copy.suspended(log):
                     await zero_copy.take_back(self._files, log, offset)
             except StorageError as error:
-                self._wait_for_room(partition, epoch, f"the segment of offset {offset} can't be copied before it is cut", error)
+                self._wait_for_room(
+                    partition,
+                    epoch,
+                    f"the segment of offset {offset} can't be copied before it is cut",
+                    error,
+                )
                 return False
             self._waiting.pop(partition, None)
             return partition.log is log
 
-    def _wait_for_room(self, partition: Partition, epoch: LeaderEpoch, problem: str, error: StorageError) -> None:
+    def _wait_for_room(
+        self, partition: Partition, epoch: LeaderEpoch, problem: str, error: StorageError
+    ) -> None:
         if partition.name not in self.waiting:
-            logger.error("%s: the replica stays offline, because %s: %s. Make room on that disk; it then continues", partition.name, problem, error)
+            logger.error(
+                "%s: the replica stays offline, because %s: %s. Make room on that disk; "
+                "it then continues",
+                partition.name,
+                problem,
+                error,
+            )
         self._waiting[partition] = (epoch, str(error))
 
     # --- A whole log goes ---
@@ -194,15 +284,22 @@ class SetAside(OccasionalWork):
     def remove(self, partition: Partition) -> None:
         """Delete the log of a replica that this broker no longer hosts, or set it aside."""
         epoch, reason = partition.divergence or (NO_LEADER_EPOCH, None)
-        is_due = partition.agreed_epoch <= epoch and partition.topic_id not in self._hosted.image.deletions
+        is_due = (
+            partition.agreed_epoch <= epoch
+            and partition.topic_id not in self._hosted.image.deletions
+        )
         directory = self._logs.directory_of(partition.name)
-        if self._keep_unassigned(directory, partition.log, partition.agreed_epoch, reason if is_due else None):
+        if self._keep_unassigned(
+            directory, partition.log, partition.agreed_epoch, reason if is_due else None
+        ):
             return
         if not self._hold_cancelled(partition) and not self._hold_dropped(partition):
             self._logs.delete(partition.name)
 
     def _hold_dropped(self, partition: Partition) -> bool:
-        """Keep the log of a replica without a successor until the others have said whether they are damaged."""
+        """Keep the log of a replica without a successor until the others have said whether they are
+        damaged.
+        """
         directory = self._logs.directory_of(partition.name)
         if directory is None or not self._dropped.must_wait(partition):
             return False
@@ -213,13 +310,33 @@ class SetAside(OccasionalWork):
         return True
 
     def _hold_cancelled(self, partition: Partition) -> bool:
-        """Keep the copy of a cancelled move until the only replica shows that it has the records. It may be dead, and not fenced yet."""
-        log, image, directory = partition.log, self._hosted.image, self._logs.directory_of(partition.name)
+        """Keep the copy of a cancelled move until the only replica shows that it has the records.
+
+        It may be dead, and not fenced yet.
+        """
+        log, image, directory = (
+            partition.log,
+            self._hosted.image,
+            self._logs.directory_of(partition.name),
+        )
         state = None if partition.topic_id in image.deletions else image.partition(partition.name)
-        if not partition.is_being_added or state is None or len(state.isr) > 1 or directory is None or _is_empty(log):
+        if (
+            not partition.is_being_added
+            or state is None
+            or len(state.isr) > 1
+            or directory is None
+            or _is_empty(log)
+        ):
             return False
         end = LogEnd(partition.name, _last_epoch(log), log.log_end_offset)
-        if renamed := self._rename(directory, log, "the move of this replica was cancelled, and the only other one did not confirm that it has them"):
+        if renamed := self._rename(
+            directory,
+            log,
+            (
+                "the move of this replica was cancelled, "
+                "and the only other one did not confirm that it has them"
+            ),
+        ):
             path, found = renamed
             self._cancelled.waiting[path] = (end, found)
             if self._dropped.must_wait(partition):
@@ -228,7 +345,10 @@ class SetAside(OccasionalWork):
         return True
 
     def remove_stray(self, directory: LogDirectory, log: Log) -> None:
-        """Take a log out of use that the metadata does not assign to this broker at its start. Its files stay in any case."""
+        """Take a log out of use that the metadata does not assign to this broker at its start.
+
+        Its files stay in any case.
+        """
         if not self._keep_unassigned(directory, log, NO_LEADER_EPOCH):
             self._logs.set_aside(log.topic_partition, directory)
 
@@ -237,45 +357,96 @@ class SetAside(OccasionalWork):
 
         Without a leader, the most complete log remains: the election may need it.
         """
-        found = sorted((each for each in self._logs.online if name in each.logs), key=lambda each: each.id != directory_id)
+        found = sorted(
+            (each for each in self._logs.online if name in each.logs),
+            key=lambda each: each.id != directory_id,
+        )
         topic = self._hosted.image.topics[name.topic]
         if len(found) > 1 and topic.partitions[name.partition].leader == NO_NODE:
-            found.sort(key=lambda each: _completeness(each.logs[name], topic.topic_id), reverse=True)
+            found.sort(
+                key=lambda each: _completeness(each.logs[name], topic.topic_id), reverse=True
+            )
             directory_id = found[0].id
         for directory in found[1:]:
             if not _contains(found[0].logs[name], directory.logs[name]):
-                self.keep_whole(directory, directory.logs[name], f"the replica in {found[0].path} lacks records of this second copy")
+                self.keep_whole(
+                    directory,
+                    directory.logs[name],
+                    f"the replica in {found[0].path} lacks records of this second copy",
+                )
         self._logs.keep_one(name, directory_id)
 
     async def check_futures(self, image: MetadataImage) -> None:
-        """Set aside the copies of interrupted moves that have records which their log has lost. Call this before any log follows a leader."""
+        """Set aside the copies of interrupted moves that have records which their log has lost.
+
+        Call this before any log follows a leader.
+        """
         self._first_image, config = image, TopicConfig.resolve(self._settings(), {})
         for directory in self._logs.online:
             try:
                 for name in list(directory.futures):
                     future, log = await directory.find_future(name, config), self._logs.get(name)
-                    if future is None or _is_empty(future) or future.topic_id == NO_UUID or (log is not None and _contains(log, future)):
+                    if (
+                        future is None
+                        or _is_empty(future)
+                        or future.topic_id == NO_UUID
+                        or (log is not None and _contains(log, future))
+                    ):
                         continue
-                    if (log is not None and log.topic_id == future.topic_id) or not self._is_elsewhere(image, future):
-                        self.keep_whole(directory, future, "this copy of an interrupted move has records that the replica has lost")
+                    if (
+                        log is not None and log.topic_id == future.topic_id
+                    ) or not self._is_elsewhere(image, future):
+                        self.keep_whole(
+                            directory,
+                            future,
+                            (
+                                "this copy of an interrupted move has records that the "
+                                "replica has lost"
+                            ),
+                        )
             except StorageError as error:
                 directory.fail(error)
 
     def _keep_orphan(self, directory: LogDirectory, future: Log) -> None:
         """A move ends. If the disk of its source has failed, the copy may be all that is left."""
-        if future.topic_partition in self._hosted.offline and not _is_empty(future) and not self._is_elsewhere(self._hosted.image, future):
-            self.keep_whole(directory, future, "the disk of the replica failed during a move, and no other replica is in sync")
+        if (
+            future.topic_partition in self._hosted.offline
+            and not _is_empty(future)
+            and not self._is_elsewhere(self._hosted.image, future)
+        ):
+            self.keep_whole(
+                directory,
+                future,
+                "the disk of the replica failed during a move, and no other replica is in sync",
+            )
 
     def _is_elsewhere(self, image: MetadataImage, future: Log) -> bool:
-        """True if another broker certainly has the committed records of a future log, or if its topic was deleted."""
+        """True if another broker certainly has the committed records of a future log, or if its
+        topic was deleted.
+        """
         name, state = future.topic_partition, image.partition(future.topic_partition)
-        if reason_at_removal(image, name, future.topic_id, agreed_epoch=_last_epoch(future)) is not None:
+        if (
+            reason_at_removal(image, name, future.topic_id, agreed_epoch=_last_epoch(future))
+            is not None
+        ):
             return False
-        return state is None or future.topic_id in image.deletions or any(node_id != self._hosted.node_id for node_id in state.isr)
+        return (
+            state is None
+            or future.topic_id in image.deletions
+            or any(node_id != self._hosted.node_id for node_id in state.isr)
+        )
 
-    def _keep_unassigned(self, directory: LogDirectory | None, log: Log, agreed_epoch: LeaderEpoch, reason: str | None = None) -> bool:
+    def _keep_unassigned(
+        self,
+        directory: LogDirectory | None,
+        log: Log,
+        agreed_epoch: LeaderEpoch,
+        reason: str | None = None,
+    ) -> bool:
         name = log.topic_partition
-        reason = reason or reason_at_removal(self._hosted.image, name, log.topic_id, agreed_epoch=max(agreed_epoch, _last_epoch(log)))
+        reason = reason or reason_at_removal(
+            self._hosted.image, name, log.topic_id, agreed_epoch=max(agreed_epoch, _last_epoch(log))
+        )
         if reason is None or directory is None or _is_empty(log):
             return False
         self.keep_whole(directory, log, reason)
@@ -286,9 +457,17 @@ class SetAside(OccasionalWork):
         if renamed := self._rename(directory, log, reason):
             self._announce(*renamed)
 
-    def _rename(self, directory: LogDirectory, log: Log, reason: str) -> tuple[str, SetAsideInfo] | None:
+    def _rename(
+        self, directory: LogDirectory, log: Log, reason: str
+    ) -> tuple[str, SetAsideInfo] | None:
         now_ms = self._environment.clock.wall_ms()
-        found = aside.describe(log, start_offset=log.log_start_offset, size_bytes=log.segments.size_bytes, reason=reason, now_ms=now_ms)
+        found = aside.describe(
+            log,
+            start_offset=log.log_start_offset,
+            size_bytes=log.segments.size_bytes,
+            reason=reason,
+            now_ms=now_ms,
+        )
         path = aside.path_for(log, self._environment.random.randbytes(16))
         try:
             directory.keep_as(log, path)
@@ -307,15 +486,26 @@ class SetAside(OccasionalWork):
     def _report(self, path: str, found: SetAsideInfo) -> None:
         self._known[path] = found
         logger.error(
-            "%s: %s may have been committed and were set aside, because %s. To write them to the topic again, run: %s",
+            "%s: %s may have been committed and were set aside, because %s. "
+            "To write them to the topic again, run: %s",
             *(found.name, found.offsets, found.reason),
-            shell_command("raftlog", "log", "restore", absolute_path(path), "--bootstrap-server", self._address()),
+            shell_command(
+                "raftlog",
+                "log",
+                "restore",
+                absolute_path(path),
+                "--bootstrap-server",
+                self._address(),
+            ),
         )
 
     def _address(self) -> str:
         """Return an address of this broker, if possible not that of the listener for other brokers."""
         broker = (self._hosted.image.brokers or self._first_image.brokers).get(self._hosted.node_id)
-        endpoints = sorted(broker.endpoints.items() if broker else (), key=lambda item: item[0] == self._settings().inter_broker_listener_name)
+        endpoints = sorted(
+            broker.endpoints.items() if broker else (),
+            key=lambda item: item[0] == self._settings().inter_broker_listener_name,
+        )
         if not endpoints:
             return ANY_ADDRESS
         host, port, _ = endpoints[0][1]
@@ -327,14 +517,18 @@ class SetAside(OccasionalWork):
             self._unfinished_search = False
         while self._incomplete or self._cancelled.waiting or self._dropped.waiting:
             if not self._incomplete:
-                await (self._judge_cancelled() if self._cancelled.waiting else self._judge_dropped())
+                await (
+                    self._judge_cancelled() if self._cancelled.waiting else self._judge_dropped()
+                )
                 continue
             path, found = self._incomplete.popitem()
             try:
                 if await self._directory_with(path).record_removal(path):
                     await aside.complete(self._files, path, found)
             except StorageError as error:
-                logger.warning("the records in %s get their description at the next start: %s", path, error)
+                logger.warning(
+                    "the records in %s get their description at the next start: %s", path, error
+                )
 
     async def _judge_cancelled(self) -> None:
         needless, kept = await self._cancelled.judge()
@@ -342,7 +536,8 @@ class SetAside(OccasionalWork):
             self._dropped.waiting.pop(path, None)
             self._announce(path, found)
         needless = [path for path in needless if path not in self._dropped.waiting]
-        await asyncio.gather(*map(self._delete, needless))  # All are renamed at once, so that a stop leaves none that looks set aside.
+        # All are renamed at once, so that a stop leaves none that looks set aside.
+        await asyncio.gather(*map(self._delete, needless))
 
     async def _judge_dropped(self) -> None:
         needless = []
@@ -382,7 +577,9 @@ class SetAside(OccasionalWork):
 
     def _adopt(self, path: str) -> None:
         try:
-            found = self._known[path] = aside.read(self._files, path, now_ms=self._environment.clock.wall_ms())
+            found = self._known[path] = aside.read(
+                self._files, path, now_ms=self._environment.clock.wall_ms()
+            )
             if not self._files.exists(f"{path}/{aside.DESCRIPTION}"):
                 self._incomplete[path] = found
             if not aside.is_restored(self._files, path):
@@ -391,15 +588,27 @@ class SetAside(OccasionalWork):
             logger.error("records that were set aside are left alone: %s", error)
 
     async def expire(self, now_ms: int) -> None:
-        """Delete what was set aside more than its topic's `retention.ms` ago. Without such a topic or retention, only a command does."""
+        """Delete what was set aside more than its topic's `retention.ms` ago.
+
+        Without such a topic or retention, only a command does.
+        """
         for path, found in list(self._known.items()):
             image = self._hosted.image
             topic = image.topics.get(found.topic)
-            if topic is None or format_uuid(topic.topic_id) != found.topic_id or path in self._incomplete:
+            if (
+                topic is None
+                or format_uuid(topic.topic_id) != found.topic_id
+                or path in self._incomplete
+            ):
                 continue
             config = TopicConfig.resolve(self._settings(), image.topic_configs(found.topic))
             if config.deletes and 0 <= config.retention_ms < now_ms - found.time_ms:
-                logger.warning("%s: deleting %s, which were set aside in %s: retention.ms is over", found.name, found.offsets, path)
+                logger.warning(
+                    "%s: deleting %s, which were set aside in %s: retention.ms is over",
+                    found.name,
+                    found.offsets,
+                    path,
+                )
                 async with self._copying:
                     self._known.pop(path, None)
                     await self._delete(path)
@@ -420,7 +629,13 @@ def _completeness(log: Log, topic_id: TopicId) -> tuple[bool, LeaderEpoch, Offse
 
 def _contains(log: Log, other: Log) -> bool:
     """True if `log` has, or has deleted, all records of `other`."""
-    if _is_empty(other) or (log.topic_id == other.topic_id and other.log_end_offset <= log.log_start_offset):
+    if _is_empty(other) or (
+        log.topic_id == other.topic_id and other.log_end_offset <= log.log_start_offset
+    ):
         return True
     epoch, end_offset = log.end_offset_for_epoch(_last_epoch(other))
-    return log.topic_id == other.topic_id and epoch == _last_epoch(other) and end_offset >= other.log_end_offset
+    return (
+        log.topic_id == other.topic_id
+        and epoch == _last_epoch(other)
+        and end_offset >= other.log_end_offset
+    )

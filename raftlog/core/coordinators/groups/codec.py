@@ -1,7 +1,7 @@
 """Reads and writes the records of `__consumer_offsets`: committed offsets, and groups of all types.
 
-A key is an int16 that says its kind, and its fields. 0 and 1 are committed offsets. A value is an int16 version and its fields. A
-record without a value is a tombstone.
+A key is an int16 that says its kind, and its fields. 0 and 1 are committed offsets. A value is an
+int16 version and its fields. A record without a value is a tombstone.
 """
 
 from __future__ import annotations
@@ -26,14 +26,20 @@ from raftlog.errors import InvalidRecord
 from raftlog.protocol.declarations import Layout
 from raftlog.protocol.primitives import INT16, UNREADABLE
 
-_KINDS: Final = (*OFFSET_RECORDS, *(kind for group_type in GROUP_TYPES for kind in group_type.RECORDS))
+_KINDS: Final = (
+    *OFFSET_RECORDS,
+    *(kind for group_type in GROUP_TYPES for kind in group_type.RECORDS),
+)
 _BY_NUMBER: Final = {0: OFFSET_RECORDS[0]} | {kind.number: kind for kind in _KINDS}
 # The kind of record for the class of a key or a value.
-_BY_CLASS: Final = {cls: kind for kind in _KINDS for cls in (kind.key, kind.values[kind.written].cls)}
+_BY_CLASS: Final = {
+    cls: kind for kind in _KINDS for cls in (kind.key, kind.values[kind.written].cls)
+}
 _KEYS: Final = {kind.number: Layout(kind.key, 0, flexible=False) for kind in _KINDS}
 _KEY_START: Final = struct.Struct(">hH")  # The kind, and the length of the group id.
 _PLAIN_OFFSET: Final = struct.Struct(">hqihq")  # A value of version 3 with empty metadata.
-_EMPTY_GROUP_START: Final = b"\0\3\0\x08consumer"  # A value of version 3 begins like this if the group is one of consumers.
+# A value of version 3 begins like this if the group is one of consumers.
+_EMPTY_GROUP_START: Final = b"\0\3\0\x08consumer"
 _EMPTY_GROUP: Final = struct.Struct(f">{len(_EMPTY_GROUP_START)}sihhqi")
 
 
@@ -58,14 +64,23 @@ def encode_value(value: Struct) -> bytes:
 
 
 def decode(key: bytes, value: bytes | None) -> CoordinatorRecord | None:
-    """Return the record, or None for a kind that this release does not know, which is skipped as in Kafka.
+    """Return the record, or None for a kind that this release does not know, which is skipped as in
+    Kafka.
 
     Raises InvalidRecord for a damaged record and for an unknown value version.
     """
     try:
-        if value is not None and len(value) == _PLAIN_OFFSET.size and (record := _plain_offset(key, value)) is not None:
+        if (
+            value is not None
+            and len(value) == _PLAIN_OFFSET.size
+            and (record := _plain_offset(key, value)) is not None
+        ):
             return record
-        if value is not None and len(value) == _EMPTY_GROUP.size and (record := _empty_group(key, value)) is not None:
+        if (
+            value is not None
+            and len(value) == _EMPTY_GROUP.size
+            and (record := _empty_group(key, value)) is not None
+        ):
             return record
         kind = _BY_NUMBER.get(INT16.unpack_from(key)[0])
         if kind is None:
@@ -83,23 +98,45 @@ def decode(key: bytes, value: bytes | None) -> CoordinatorRecord | None:
 
 
 def _plain_offset(key: bytes, value: bytes) -> CoordinatorRecord | None:
-    """Return a committed offset without metadata, or None for any other record. Most records are such, and this takes a third of the time."""
+    """Return a committed offset without metadata, or None for any other record.
+
+    Most records are such, and this takes a third of the time.
+    """
     version, offset, leader_epoch, metadata_bytes, timestamp_ms = _PLAIN_OFFSET.unpack(value)
     if version != 3 or metadata_bytes or not _KEY_START.size < len(key) < 2**15:
         return None
     number, group_bytes = _KEY_START.unpack_from(key)
     topic_start = group_bytes + 6
-    if number != 1 or int.from_bytes(key[topic_start - 2 : topic_start]) != len(key) - topic_start - 4:
+    if (
+        number != 1
+        or int.from_bytes(key[topic_start - 2 : topic_start]) != len(key) - topic_start - 4
+    ):
         return None
-    place = OffsetKey(key[4 : topic_start - 2].decode(), key[topic_start:-4].decode(), int.from_bytes(key[-4:], signed=True))
+    place = OffsetKey(
+        key[4 : topic_start - 2].decode(),
+        key[topic_start:-4].decode(),
+        int.from_bytes(key[-4:], signed=True),
+    )
     return CoordinatorRecord(place, OffsetValue(offset, leader_epoch, "", timestamp_ms))
 
 
 def _empty_group(key: bytes, value: bytes) -> CoordinatorRecord | None:
-    """Return a classic group whose consumers have all left, or None for any other record. Most groups of an old cluster are such."""
-    start, generation, protocol_bytes, leader_bytes, timestamp_ms, member_count = _EMPTY_GROUP.unpack(value)
-    if start != _EMPTY_GROUP_START or (protocol_bytes, leader_bytes, member_count) != (-1, -1, 0) or not _KEY_START.size <= len(key) < 2**15:
+    """Return a classic group whose consumers have all left, or None for any other record.
+
+    Most groups of an old cluster are such.
+    """
+    start, generation, protocol_bytes, leader_bytes, timestamp_ms, member_count = (
+        _EMPTY_GROUP.unpack(value)
+    )
+    if (
+        start != _EMPTY_GROUP_START
+        or (protocol_bytes, leader_bytes, member_count) != (-1, -1, 0)
+        or not _KEY_START.size <= len(key) < 2**15
+    ):
         return None
     if _KEY_START.unpack_from(key) != (2, len(key) - _KEY_START.size):
         return None
-    return CoordinatorRecord(GroupKey(key[_KEY_START.size :].decode()), GroupValue("consumer", generation, None, None, timestamp_ms, ()))
+    return CoordinatorRecord(
+        GroupKey(key[_KEY_START.size :].decode()),
+        GroupValue("consumer", generation, None, None, timestamp_ms, ()),
+    )

@@ -1,8 +1,9 @@
 """What all types of groups offer. Start here to add a type.
 
-A type is a package beside `classic` and `consumer`, and an entry in `types.py`. The package has two classes: a `Group`, the state that
-its records keep, and its `Decisions`, which are taken about groups of every type. `members.py` has most of both for groups whose members
-have epochs. The requests of the type's own protocol are functions of the partition's `Groups`, such as
+A type is a package beside `classic` and `consumer`, and an entry in `types.py`. The package has two
+classes: a `Group`, the state that its records keep, and its `Decisions`, which are taken about
+groups of every type. `members.py` has most of both for groups whose members have epochs. The
+requests of the type's own protocol are functions of the partition's `Groups`, such as
 `consumer.heartbeat.consumer_heartbeat`. Only the conversion of a group knows two types.
 """
 
@@ -12,7 +13,13 @@ import enum
 from collections.abc import Mapping, Sequence, Set
 from typing import Any, ClassVar, Protocol, TypeVar
 
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, JoinRequest, MemberIdentity, SyncReply, SyncRequest
+from raftlog.core.coordinators.groups.classic.requests import (
+    JoinReply,
+    JoinRequest,
+    MemberIdentity,
+    SyncReply,
+    SyncRequest,
+)
 from raftlog.core.coordinators.groups.offsets import CommitRequest, OffsetsOwner
 from raftlog.core.coordinators.groups.records import CoordinatorRecord, RecordKind
 from raftlog.core.coordinators.shard import Outcome, TurnContext
@@ -21,7 +28,11 @@ from raftlog.ids import GroupId, Offset, TopicName
 
 
 class Group(OffsetsOwner, Protocol):
-    """The state of one group. It is made with the group id alone. What no record keeps, such as sessions, may change at any time."""
+    """The state of one group.
+
+    It is made with the group id alone. What no record keeps, such as sessions, may change at any
+    time.
+    """
 
     TYPE: ClassVar[str]  # As ListGroups shows it.
     RECORDS: ClassVar[Sequence[RecordKind]]  # A tombstone of the first kind deletes the group.
@@ -51,7 +62,10 @@ class Group(OffsetsOwner, Protocol):
         """Apply a committed record of this type, other than the tombstone that deletes the group."""
 
     def as_stored(self) -> Group | None:
-        """Return the group as its committed records alone describe it, or None if it has none. This object is not used afterwards."""
+        """Return the group as its committed records alone describe it, or None if it has none.
+
+        This object is not used afterwards.
+        """
 
     def tombstones(self) -> list[CoordinatorRecord]:
         """Return the records that delete the group."""
@@ -60,9 +74,14 @@ class Group(OffsetsOwner, Protocol):
         """When `Decisions.expire` has something to do, on the monotonic clock. None: never."""
 
     def topics_changed(self, names: Set[TopicName]) -> bool | None:
-        """These topics were created, changed or deleted. True: `Decisions.expire` has something to do now."""
+        """These topics were created, changed or deleted.
 
-    def validate_commit(self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False) -> None:
+        True: `Decisions.expire` has something to do now.
+        """
+
+    def validate_commit(
+        self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
+    ) -> None:
         """Check who commits offsets. Raises ApiError."""
 
     def validate_fetch(self, *, member_id: str | None, epoch: int) -> None:
@@ -70,7 +89,10 @@ class Group(OffsetsOwner, Protocol):
 
 
 class Decisions(Protocol):
-    """One decision about a group. Members that use the classic protocol may be in a group of any type."""
+    """One decision about a group.
+
+    Members that use the classic protocol may be in a group of any type.
+    """
 
     def begin(self) -> None:
         """Begin new sessions: the group was read from the log."""

@@ -1,6 +1,7 @@
 """What groups have in common whose members have an epoch each: consumer, streams and share groups.
 
-`MemberGroup` is the state of such a group. `MemberUpdate` has the steps of a decision that do not depend on the group's protocol.
+`MemberGroup` is the state of such a group. `MemberUpdate` has the steps of a decision that do not
+depend on the group's protocol.
 """
 
 from __future__ import annotations
@@ -43,7 +44,10 @@ class Deadline(enum.Enum):
 
 
 class Sessions(Struct):
-    """What no record keeps of a group; each coordinator begins it again. Times are in ms on the monotonic clock."""
+    """What no record keeps of a group; each coordinator begins it again.
+
+    Times are in ms on the monotonic clock.
+    """
 
     due_ms: dict[tuple[Deadline, str], int] = field(default_factory=dict)
 
@@ -75,11 +79,17 @@ class Member(Struct, frozen=True):
     def check_epoch(self, epoch: int) -> None:
         """Raises StaleMemberEpoch."""
         if epoch != self.current.epoch:
-            raise StaleMemberEpoch(f"The received member epoch {epoch} does not match the expected member epoch {self.current.epoch}.")
+            raise StaleMemberEpoch(
+                f"The received member epoch {epoch} does not match the expected member epoch "
+                f"{self.current.epoch}."
+            )
 
 
 class MemberKeys(NamedTuple):
-    """The keys of the records that all these groups have. The first and the third take the group id, the others a member id too."""
+    """The keys of the records that all these groups have.
+
+    The first and the third take the group id, the others a member id too.
+    """
 
     group: type[Any]
     metadata: type[Any]
@@ -100,7 +110,8 @@ class MemberGroup(Struct, Generic[M]):
 
     TYPE: ClassVar[str]
     KEYS: ClassVar[MemberKeys]
-    MEMBER: ClassVar[type[Any]]  # Made without arguments, it is a member that has not said anything.
+    # Made without arguments, it is a member that has not said anything.
+    MEMBER: ClassVar[type[Any]]
     group_id: str
     members: dict[str, M] = field(default_factory=dict)
     targets: dict[str, Any] = field(default_factory=dict)
@@ -109,7 +120,14 @@ class MemberGroup(Struct, Generic[M]):
 
     def copy(self) -> Self:
         """Return a copy that shares the memory only."""
-        return replace(self, **{name: value.copy() for name in self.__struct_fields__ if isinstance(value := getattr(self, name), dict)})
+        return replace(
+            self,
+            **{
+                name: value.copy()
+                for name in self.__struct_fields__
+                if isinstance(value := getattr(self, name), dict)
+            },
+        )
 
     # -- records
 
@@ -147,7 +165,10 @@ class MemberGroup(Struct, Generic[M]):
         keys += (kinds.target(group_id, member_id) for member_id in self.targets)
         keys.append(kinds.target_epoch(group_id))
         keys += (kinds.metadata(group_id, member_id) for member_id in self.members)
-        return [CoordinatorRecord(key, None) for key in (*keys, *self._other_keys(), kinds.group(group_id))]
+        return [
+            CoordinatorRecord(key, None)
+            for key in (*keys, *self._other_keys(), kinds.group(group_id))
+        ]
 
     def _other_keys(self) -> Iterable[Key]:
         """Return the keys of the records that only this type of group has."""
@@ -167,9 +188,14 @@ class MemberGroup(Struct, Generic[M]):
         return min(self.memory.due_ms.values(), default=None)
 
     def late_members(self, now_ms: int) -> dict[str, Deadline]:
-        """Return the members that have missed a deadline, and which. Deadlines that no longer apply are dropped."""
+        """Return the members that have missed a deadline, and which.
+
+        Deadlines that no longer apply are dropped.
+        """
         late: dict[str, Deadline] = {}
-        for kind, member_id in [key for key, due_ms in self.memory.due_ms.items() if due_ms <= now_ms]:
+        for kind, member_id in [
+            key for key, due_ms in self.memory.due_ms.items() if due_ms <= now_ms
+        ]:
             member = self.members.get(member_id)
             if member is None or not member.must_meet(kind):
                 self.memory.cancel(kind, member_id)
@@ -184,20 +210,29 @@ class MemberGroup(Struct, Generic[M]):
     # -- checks
 
     def member(self, member_id: str, instance_id: str | None = None) -> M:
-        """Return a member, which must have this instance id if one is given. Raises UnknownMemberId, FencedInstanceId."""
+        """Return a member, which must have this instance id if one is given.
+
+        Raises UnknownMemberId, FencedInstanceId.
+        """
         if instance_id is not None:
             current = self.static_members.get(instance_id)
             if current is None:
                 raise UnknownMemberId(f"Instance id {instance_id} is unknown.")
             if current != member_id:
-                raise FencedInstanceId(f"Static member {member_id} with instance id {instance_id} was fenced by member {current}.")
+                raise FencedInstanceId(
+                    f"Static member {member_id} with instance id {instance_id} was fenced by "
+                    f"member {current}."
+                )
         member = self.members.get(member_id)
         if member is None:
             raise UnknownMemberId(f"Member {member_id} is not a member of group {self.group_id}.")
         return member
 
     def validate_fetch(self, *, member_id: str | None, epoch: int) -> None:
-        """Check who asks for the group's offsets, if it says so. Raises UnknownMemberId, and what `Member.check_epoch` does."""
+        """Check who asks for the group's offsets, if it says so.
+
+        Raises UnknownMemberId, and what `Member.check_epoch` does.
+        """
         if member_id is not None or epoch >= 0:
             self.member(member_id or "").check_epoch(epoch)
 
@@ -213,7 +248,9 @@ G = TypeVar("G", bound=MemberGroup[Any])
 
 
 class MemberUpdate(Generic[G]):
-    """The steps of a decision gather records, and apply them to a copy of the group. `group` is the group with all `records` applied.
+    """The steps of a decision gather records, and apply them to a copy of the group.
+
+    `group` is the group with all `records` applied.
 
     Only the group's memory changes at once, since no record keeps it.
     """
@@ -236,10 +273,19 @@ class MemberUpdate(Generic[G]):
         self.group.apply(key, value)
 
     def check_room(self, size_max: int, member_id: str, instance_id: str | None = None) -> None:
-        """Raises GroupMaxSizeReached for a member that would be one too many. One that replaces a static member is not."""
+        """Raises GroupMaxSizeReached for a member that would be one too many.
+
+        One that replaces a static member is not.
+        """
         group = self.group
-        if len(group.members) >= size_max and member_id not in group.members and instance_id not in group.static_members:
-            raise GroupMaxSizeReached(f"The {group.TYPE} group has reached its maximum capacity of {size_max} members.")
+        if (
+            len(group.members) >= size_max
+            and member_id not in group.members
+            and instance_id not in group.static_members
+        ):
+            raise GroupMaxSizeReached(
+                f"The {group.TYPE} group has reached its maximum capacity of {size_max} members."
+            )
 
     def _drop(self, member_id: str) -> None:
         for key in self.group.KEYS.of_member(self.group.group_id, member_id):
@@ -252,7 +298,9 @@ class MemberUpdate(Generic[G]):
         """A member that must give up what it has gets its rebalance timeout for that."""
         member, memory = self.group.members[member_id], self.group.memory
         if member.is_revoking:
-            memory.set(Deadline.REBALANCE, member_id, self.due_ms(member.metadata.rebalance_timeout_ms))
+            memory.set(
+                Deadline.REBALANCE, member_id, self.due_ms(member.metadata.rebalance_timeout_ms)
+            )
         else:
             memory.cancel(Deadline.REBALANCE, member_id)
 
@@ -271,13 +319,17 @@ class MemberUpdate(Generic[G]):
         raise self._not_classic(members[0].member_id if members else "")
 
     def _not_classic(self, member_id: str) -> UnknownMemberId:
-        return UnknownMemberId(f"Group {self.group.group_id} is a {self.group.TYPE} group, and has no member {member_id} of the classic protocol.")
+        return UnknownMemberId(
+            f"Group {self.group.group_id} is a {self.group.TYPE} group, "
+            f"and has no member {member_id} of the classic protocol."
+        )
 
 
 def unreleased(instance_id: str, member_id: str, owner_id: str) -> UnreleasedInstanceId:
     """Return the error for a static member that joins while another member has its instance id."""
     return UnreleasedInstanceId(
-        f"Static member {member_id} with instance id {instance_id} cannot join the group because the instance id is owned by {owner_id} member."
+        f"Static member {member_id} with instance id {instance_id} cannot join the group because "
+        f"the instance id is owned by {owner_id} member."
     )
 
 
@@ -285,11 +337,14 @@ def fenced(group_type: str, epoch: int, known_epoch: int) -> FencedMemberEpoch:
     """Return the error for a member whose epoch is not the one that the coordinator knows."""
     word = "greater" if epoch > known_epoch else "smaller"
     return FencedMemberEpoch(
-        f"The {group_type} group member has a {word} member epoch ({epoch}) than the one known by the group coordinator ({known_epoch}). "
+        f"The {group_type} group member has a {word} member epoch ({epoch}) than the one known by "
+        f"the group coordinator ({known_epoch}). "
         "The member must abandon all its partitions and rejoin."
     )
 
 
 def removal_text(late: Mapping[str, Deadline]) -> str:
     """Return the line for the log about members that are removed because they missed a deadline."""
-    return "; ".join(f"member {member_id} is removed: {deadline.value}" for member_id, deadline in late.items())
+    return "; ".join(
+        f"member {member_id} is removed: {deadline.value}" for member_id, deadline in late.items()
+    )

@@ -10,11 +10,19 @@ from raftlog.ids import TopicName
 
 
 def metadata_hash(names: Iterable[TopicName], image: MetadataImage) -> int:
-    """Return a number that changes when one of the topics is created, deleted, or gets more partitions. 0: none of them exists.
+    """Return a number that changes when one of the topics is created, deleted, or gets more
+    partitions.
 
-    Kafka uses XXH3, and includes the racks of replicas. If a Kafka broker takes over the group, the topics look changed once.
+    0: none of them exists.
+
+    Kafka uses XXH3, and includes the racks of replicas. If a Kafka broker takes over the group, the
+    topics look changed once.
     """
-    found = sorted((topic.name, topic.topic_id.bytes, len(topic.partitions)) for name in names if (topic := image.topics.get(name)))
+    found = sorted(
+        (topic.name, topic.topic_id.bytes, len(topic.partitions))
+        for name in names
+        if (topic := image.topics.get(name))
+    )
     if not found:
         return 0
     digest = hashlib.blake2b(digest_size=8)

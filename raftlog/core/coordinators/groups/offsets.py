@@ -9,13 +9,19 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Struct
 
 from raftlog.core.coordinators.groups.pending import PendingOffsets
-from raftlog.core.coordinators.groups.records import NO_TIMESTAMP_MS, CoordinatorRecord, OffsetKey, OffsetValue
+from raftlog.core.coordinators.groups.records import (
+    NO_TIMESTAMP_MS,
+    CoordinatorRecord,
+    OffsetKey,
+    OffsetValue,
+)
 from raftlog.core.coordinators.shard import TurnContext
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ErrorCode
 from raftlog.ids import Offset, ProducerId, TopicId
 
-MEMBER_EPOCHS_FROM: Final = 9  # The version of OffsetCommit since which members of the consumer protocol can use it.
+# The version of OffsetCommit since which members of the consumer protocol can use it.
+MEMBER_EPOCHS_FROM: Final = 9
 DEFAULT_RETENTION_MS: Final = -1  # In OffsetCommit v2-4: as long as the broker's setting says.
 
 
@@ -38,7 +44,8 @@ class CommitRequest(Struct, frozen=True, kw_only=True):
     offsets: Sequence[TopicOffset]
     retention_ms: int = DEFAULT_RETENTION_MS
     version: int = 9  # The version of the OffsetCommit request.
-    knows_member_errors: bool = False  # True if the client of a transaction knows the errors of OffsetCommit.
+    # True if the client of a transaction knows the errors of OffsetCommit.
+    knows_member_errors: bool = False
 
     @property
     def names_no_member(self) -> bool:
@@ -46,12 +53,22 @@ class CommitRequest(Struct, frozen=True, kw_only=True):
 
     def places(self, image: MetadataImage) -> Iterator[tuple[TopicId, int]]:
         """Return the topic id and the partition of each offset, without unknown topics."""
-        return ((image.topics[item.topic].topic_id, item.partition) for item in self.offsets if item.topic in image.topics)
+        return (
+            (image.topics[item.topic].topic_id, item.partition)
+            for item in self.offsets
+            if item.topic in image.topics
+        )
 
-    def records(self, group_id: str, context: TurnContext) -> tuple[list[ErrorCode], list[CoordinatorRecord]]:
+    def records(
+        self, group_id: str, context: TurnContext
+    ) -> tuple[list[ErrorCode], list[CoordinatorRecord]]:
         """Return a code for each offset, in order, and the records to write."""
         now_ms = context.now.wall_ms
-        expire_ms = NO_TIMESTAMP_MS if self.retention_ms == DEFAULT_RETENTION_MS else now_ms + self.retention_ms
+        expire_ms = (
+            NO_TIMESTAMP_MS
+            if self.retention_ms == DEFAULT_RETENTION_MS
+            else now_ms + self.retention_ms
+        )
         records: list[CoordinatorRecord] = []
         codes: list[ErrorCode] = []
         for item in self.offsets:
@@ -59,7 +76,9 @@ class CommitRequest(Struct, frozen=True, kw_only=True):
                 codes.append(ErrorCode.offset_metadata_too_large)
                 continue
             value = OffsetValue(item.offset, item.leader_epoch, item.metadata, now_ms, expire_ms)
-            records.append(CoordinatorRecord(OffsetKey(group_id, item.topic, item.partition), value))
+            records.append(
+                CoordinatorRecord(OffsetKey(group_id, item.topic, item.partition), value)
+            )
             codes.append(ErrorCode.none)
         return codes, records
 
@@ -102,7 +121,8 @@ class Offsets:
         """Apply a committed record, which is at `log_offset`."""
         self.pending.replace(key, log_offset, deleted=value is None)
         if value is not None:
-            self._stored.setdefault(key.group_id, {})[sys.intern(key.topic), key.partition] = value  # Each record has its own copy of the name.
+            # Each record has its own copy of the name.
+            self._stored.setdefault(key.group_id, {})[sys.intern(key.topic), key.partition] = value
             return
         offsets = self._stored.get(key.group_id, {})
         offsets.pop((key.topic, key.partition), None)
@@ -112,7 +132,8 @@ class Offsets:
     def end_transaction(self, producer_id: ProducerId, *, committed: bool) -> set[str]:
         """Apply or forget the pending offsets of a producer. Returns their groups.
 
-        As in Kafka, an offset that was committed later, outside of the transaction or in another one, is kept.
+        As in Kafka, an offset that was committed later, outside of the transaction or in another
+        one, is kept.
         """
         ended = self.pending.end(producer_id)
         for key, (log_offset, value) in ended.items():
@@ -124,26 +145,50 @@ class Offsets:
         """Free the memory of a group's offsets."""
         self._stored.pop(group_id, None)
 
-    def tombstones(self, group_id: str, topics: frozenset[str] | None = None) -> list[CoordinatorRecord]:
+    def tombstones(
+        self, group_id: str, topics: frozenset[str] | None = None
+    ) -> list[CoordinatorRecord]:
         """Return tombstones for the group's offsets on `topics`; None: on all."""
-        return _tombstones(group_id, (place for place in self.places(group_id) if topics is None or place[0] in topics))
+        return _tombstones(
+            group_id,
+            (place for place in self.places(group_id) if topics is None or place[0] in topics),
+        )
 
-    def delete(self, group: OffsetsOwner, partitions: Sequence[tuple[str, int]]) -> tuple[list[ErrorCode], list[CoordinatorRecord]]:
-        """Return a code for each partition, in order, and the tombstones. Offsets on topics that the group consumes are kept."""
-        codes = [ErrorCode.group_subscribed_to_topic if group.is_subscribed(topic) else ErrorCode.none for topic, _ in partitions]
+    def delete(
+        self, group: OffsetsOwner, partitions: Sequence[tuple[str, int]]
+    ) -> tuple[list[ErrorCode], list[CoordinatorRecord]]:
+        """Return a code for each partition, in order, and the tombstones.
+
+        Offsets on topics that the group consumes are kept.
+        """
+        codes = [
+            ErrorCode.group_subscribed_to_topic if group.is_subscribed(topic) else ErrorCode.none
+            for topic, _ in partitions
+        ]
         stored = self.places(group.group_id)
-        deleted = {place for place, code in zip(partitions, codes, strict=True) if code is ErrorCode.none and place in stored}
+        deleted = {
+            place
+            for place, code in zip(partitions, codes, strict=True)
+            if code is ErrorCode.none and place in stored
+        }
         return codes, _tombstones(group.group_id, deleted)
 
     def expired(self, group: OffsetsOwner, context: TurnContext) -> list[CoordinatorRecord]:
-        """Return tombstones for the offsets that are past their retention and not pending. Source: KIP-211."""
+        """Return tombstones for the offsets that are past their retention and not pending.
+
+        Source: KIP-211.
+        """
         retention_ms = context.settings.offsets_retention_minutes * 60_000
         places, pending = [], self.pending.of_group(group.group_id)
         for place, value in self.of_group(group.group_id).items():
             since_ms = group.offset_expiry_base_ms(value.commit_timestamp_ms)
             if since_ms is None or place in pending or group.is_subscribed(place[0]):
                 continue
-            expire_ms = since_ms + retention_ms if value.expire_timestamp_ms == NO_TIMESTAMP_MS else value.expire_timestamp_ms
+            expire_ms = (
+                since_ms + retention_ms
+                if value.expire_timestamp_ms == NO_TIMESTAMP_MS
+                else value.expire_timestamp_ms
+            )
             if expire_ms <= context.now.trusted_wall_ms:
                 places.append(place)
         return _tombstones(group.group_id, places)

@@ -10,7 +10,10 @@ from raftlog.ids import Offset, ProducerId
 
 
 class PendingOffset(NamedTuple):
-    """`log_offset` is the position of the record. Without a value, a later commit has replaced it."""
+    """`log_offset` is the position of the record.
+
+    Without a value, a later commit has replaced it.
+    """
 
     log_offset: Offset
     value: OffsetValue | None
@@ -21,7 +24,8 @@ class PendingOffsets:
 
     def __init__(self) -> None:
         self._stored: dict[str, dict[tuple[str, int], dict[ProducerId, PendingOffset]]] = {}
-        self._keys: dict[ProducerId, set[OffsetKey]] = {}  # What a transaction has committed. Some may be deleted.
+        # What a transaction has committed. Some may be deleted.
+        self._keys: dict[ProducerId, set[OffsetKey]] = {}
 
     @property
     def group_ids(self) -> Collection[str]:
@@ -33,15 +37,24 @@ class PendingOffsets:
         return self._stored.get(group_id, {}).keys()
 
     def add(self, producer_id: ProducerId, key: OffsetKey, pending: PendingOffset) -> None:
-        self._stored.setdefault(key.group_id, {}).setdefault((key.topic, key.partition), {})[producer_id] = pending
+        self._stored.setdefault(key.group_id, {}).setdefault((key.topic, key.partition), {})[
+            producer_id
+        ] = pending
         self._keys.setdefault(producer_id, set()).add(key)
 
     def replace(self, key: OffsetKey, log_offset: Offset, *, deleted: bool) -> None:
-        """The record at `log_offset` replaces earlier pending ones. An offset that it deletes is no longer pending."""
+        """The record at `log_offset` replaces earlier pending ones.
+
+        An offset that it deletes is no longer pending.
+        """
         if key.group_id not in self._stored:
             return
         offsets = self._stored[key.group_id].get((key.topic, key.partition), {})
-        for producer_id in [producer_id for producer_id, pending in offsets.items() if pending.log_offset < log_offset]:
+        for producer_id in [
+            producer_id
+            for producer_id, pending in offsets.items()
+            if pending.log_offset < log_offset
+        ]:
             if deleted:
                 self._remove(key, producer_id)
             else:

@@ -1,6 +1,8 @@
-"""What a record of `__consumer_offsets` is, and the records of committed offsets, with Kafka's keys and values byte for byte.
+"""What a record of `__consumer_offsets` is, and the records of committed offsets, with Kafka's keys
+and values byte for byte.
 
-Offsets are written as value version 3 (1 if the client chose the retention), as Kafka 4 does. Versions 0 to 4 are read.
+Offsets are written as value version 3 (1 if the client chose the retention), as Kafka 4 does.
+Versions 0 to 4 are read.
 Source: group-coordinator/src/main/resources/common/message/OffsetCommit{Key,Value}.json
 """
 
@@ -44,7 +46,10 @@ class CoordinatorRecord(NamedTuple):
 
 
 class RecordKind(Struct, frozen=True):
-    """One kind of record: the number that its keys begin with, and its values' layouts by version. `written` is the version of new ones."""
+    """One kind of record: the number that its keys begin with, and its values' layouts by version.
+
+    `written` is the version of new ones.
+    """
 
     number: int
     key: type[Any]
@@ -66,7 +71,10 @@ class OffsetKey(NamedTuple):
 
 
 class OffsetValue(Struct, frozen=True, gc=False):
-    """A committed offset. `expire_timestamp_ms` is -1 unless the client chose a retention (OffsetCommit v2-4)."""
+    """A committed offset.
+
+    `expire_timestamp_ms` is -1 unless the client chose a retention (OffsetCommit v2-4).
+    """
 
     offset: Int64
     leader_epoch: Annotated[Int32, Versions(since=3, absent=-1)]

@@ -1,8 +1,8 @@
 """The groups and offsets of one partition of `__consumer_offsets`.
 
-A group id belongs to a group of one type, or has committed offsets only. What the types have in common is decided here, and what they
-decide differently by the type itself: see `group.py`. The requests of the newer protocols are in `consumer/heartbeat.py` and
-`streams/heartbeat.py`.
+A group id belongs to a group of one type, or has committed offsets only. What the types have in
+common is decided here, and what they decide differently by the type itself: see `group.py`. The
+requests of the newer protocols are in `consumer/heartbeat.py` and `streams/heartbeat.py`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,13 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from raftlog.core.coordinators.groups.classic.group import NO_MEMBER_ID, ClassicGroup
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, JoinRequest, MemberIdentity, SyncReply, SyncRequest
+from raftlog.core.coordinators.groups.classic.requests import (
+    JoinReply,
+    JoinRequest,
+    MemberIdentity,
+    SyncReply,
+    SyncRequest,
+)
 from raftlog.core.coordinators.groups.group import AnyGroup, Decisions, Group
 from raftlog.core.coordinators.groups.offsets import MEMBER_EPOCHS_FROM, CommitRequest, Offsets
 from raftlog.core.coordinators.groups.pending import PendingOffset
@@ -19,11 +25,20 @@ from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKe
 from raftlog.core.coordinators.groups.types import GROUP_TYPES
 from raftlog.core.coordinators.shard import Outcome, TurnContext
 from raftlog.core.metadata.image import MetadataDelta
-from raftlog.errors import ErrorCode, GroupIdNotFound, IllegalGeneration, NonEmptyGroup, StaleMemberEpoch, UnknownMemberId
+from raftlog.errors import (
+    ErrorCode,
+    GroupIdNotFound,
+    IllegalGeneration,
+    NonEmptyGroup,
+    StaleMemberEpoch,
+    UnknownMemberId,
+)
 from raftlog.ids import GroupId, Offset, ProducerId, TopicName
 from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE
 
-_TYPES_BY_KEY: Final = {kind.key: group_type for group_type in GROUP_TYPES for kind in group_type.RECORDS}
+_TYPES_BY_KEY: Final = {
+    kind.key: group_type for group_type in GROUP_TYPES for kind in group_type.RECORDS
+}
 
 
 def _decisions(group: Group, context: TurnContext) -> Decisions:
@@ -31,19 +46,28 @@ def _decisions(group: Group, context: TurnContext) -> Decisions:
 
 
 class GroupShard:
-    """A `core.coordinators.shard.Shard`. Every method that returns an `Outcome` is one decision about one group."""
+    """A `core.coordinators.shard.Shard`.
+
+    Every method that returns an `Outcome` is one decision about one group.
+    """
 
     def __init__(self) -> None:
         self.groups: dict[GroupId, Group] = {}
         self.offsets = Offsets()
-        self.retention_checks_ms: dict[GroupId, int] = {}  # When the group's offsets are looked at next.
-        self.topics_version: Offset = 0  # The metadata offset at which a topic was created or deleted last.
-        self._deleted_topics: dict[GroupId, frozenset[TopicName]] = {}  # The group still has offsets on these.
+        # When the group's offsets are looked at next.
+        self.retention_checks_ms: dict[GroupId, int] = {}
+        # The metadata offset at which a topic was created or deleted last.
+        self.topics_version: Offset = 0
+        # The group still has offsets on these.
+        self._deleted_topics: dict[GroupId, frozenset[TopicName]] = {}
         self._topics: Collection[TopicName] = ()  # All that exist.
 
     @property
     def group_ids(self) -> list[GroupId]:
-        return [*self.groups, *(group_id for group_id in self.offsets.group_ids if group_id not in self.groups)]
+        return [
+            *self.groups,
+            *(group_id for group_id in self.offsets.group_ids if group_id not in self.groups),
+        ]
 
     def find(self, group_id: GroupId) -> Group | None:
         """Return a group. One that has committed offsets only is an empty classic group."""
@@ -82,7 +106,9 @@ class GroupShard:
         else:
             group.apply(key, value)
 
-    def replay_pending(self, record: CoordinatorRecord, offset: Offset, producer_id: ProducerId) -> None:
+    def replay_pending(
+        self, record: CoordinatorRecord, offset: Offset, producer_id: ProducerId
+    ) -> None:
         """Only offsets are committed in transactions."""
         key, value = record
         if isinstance(key, OffsetKey):
@@ -109,10 +135,14 @@ class GroupShard:
             self.topics_version = context.image.offset
         self._topics = context.image.topics
         if changed:
-            yield from [group_id for group_id, group in self.groups.items() if group.topics_changed(changed)]
+            yield from [
+                group_id for group_id, group in self.groups.items() if group.topics_changed(changed)
+            ]
         for group_id in list(self.offsets.group_ids) if deleted else ():
             if any(topic in deleted for topic, _ in self.offsets.places(group_id)):
-                self._deleted_topics[group_id] = deleted.union(self._deleted_topics.get(group_id, ()))
+                self._deleted_topics[group_id] = deleted.union(
+                    self._deleted_topics.get(group_id, ())
+                )
             yield group_id
 
     def deleted_topics(self) -> set[TopicName]:
@@ -132,7 +162,9 @@ class GroupShard:
         return retention_check_ms if deadline_ms is None else min(retention_check_ms, deadline_ms)
 
     def expire(self, group_id: GroupId, context: TurnContext) -> Outcome[str]:
-        """Delete offsets on deleted topics, offsets and groups past their retention, and members that have missed a deadline."""
+        """Delete offsets on deleted topics, offsets and groups past their retention, and members
+        that have missed a deadline.
+        """
         topics = self._deleted_topics.get(group_id)
         if topics is not None:
             if records := self.offsets.tombstones(group_id, topics):
@@ -146,10 +178,14 @@ class GroupShard:
         return Outcome("") if group is None else _decisions(group, context).expire()
 
     def _plan_retention_check(self, group_id: GroupId, context: TurnContext) -> None:
-        self.retention_checks_ms[group_id] = context.now.monotonic_ms + context.settings.offsets_retention_check_interval_ms
+        self.retention_checks_ms[group_id] = (
+            context.now.monotonic_ms + context.settings.offsets_retention_check_interval_ms
+        )
 
     def _past_retention(self, group_id: GroupId, context: TurnContext) -> list[CoordinatorRecord]:
-        """Return tombstones for offsets past their retention, and for the group if it is empty and has no others."""
+        """Return tombstones for offsets past their retention, and for the group if it is empty and
+        has no others.
+        """
         group = self.find(group_id)
         if group is None:
             return []
@@ -179,8 +215,13 @@ class GroupShard:
 
     # -- the classic protocol
 
-    def join(self, group_id: GroupId, request: JoinRequest, context: TurnContext) -> Outcome[JoinReply]:
-        """Answer when the generation is complete. Raises UnknownMemberId, FencedInstanceId, InconsistentGroupProtocol."""
+    def join(
+        self, group_id: GroupId, request: JoinRequest, context: TurnContext
+    ) -> Outcome[JoinReply]:
+        """Answer when the generation is complete.
+
+        Raises UnknownMemberId, FencedInstanceId, InconsistentGroupProtocol.
+        """
         group = self.groups.get(group_id)
         if group is None:
             if request.member_id != NO_MEMBER_ID:
@@ -190,15 +231,21 @@ class GroupShard:
         self.groups[group_id] = group
         return outcome
 
-    def sync(self, group_id: GroupId, request: SyncRequest, context: TurnContext) -> Outcome[SyncReply]:
+    def sync(
+        self, group_id: GroupId, request: SyncRequest, context: TurnContext
+    ) -> Outcome[SyncReply]:
         """Answer when the assignment is committed. Raises what the `sync` of its type does."""
         return self._members(group_id, context).sync(request)
 
-    def heartbeat(self, group_id: GroupId, identity: MemberIdentity, generation: int, context: TurnContext) -> Outcome[None]:
+    def heartbeat(
+        self, group_id: GroupId, identity: MemberIdentity, generation: int, context: TurnContext
+    ) -> Outcome[None]:
         """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, RebalanceInProgress."""
         return self._members(group_id, context).heartbeat(identity, generation)
 
-    def leave(self, group_id: GroupId, members: Sequence[MemberIdentity], context: TurnContext) -> Outcome[list[ErrorCode]]:
+    def leave(
+        self, group_id: GroupId, members: Sequence[MemberIdentity], context: TurnContext
+    ) -> Outcome[list[ErrorCode]]:
         """Return a code for each member. Raises UnknownMemberId if there is no such group."""
         return self._members(group_id, context).leave(members)
 
@@ -211,11 +258,15 @@ class GroupShard:
 
     # -- offsets
 
-    def commit(self, group_id: GroupId, request: CommitRequest, context: TurnContext) -> Outcome[list[ErrorCode]]:
-        """Return a code for each offset. Commits of a group do not depend on each other, and may be written at the same time.
+    def commit(
+        self, group_id: GroupId, request: CommitRequest, context: TurnContext
+    ) -> Outcome[list[ErrorCode]]:
+        """Return a code for each offset.
 
-        Raises GroupIdNotFound, IllegalGeneration, UnknownMemberId, FencedInstanceId, RebalanceInProgress, StaleMemberEpoch,
-        UnsupportedVersion.
+        Commits of a group do not depend on each other, and may be written at the same time.
+
+        Raises GroupIdNotFound, IllegalGeneration, UnknownMemberId, FencedInstanceId,
+        RebalanceInProgress, StaleMemberEpoch, UnsupportedVersion.
         """
         group = self.find(group_id)
         if group is not None:
@@ -226,15 +277,22 @@ class GroupShard:
         codes, records = request.records(group_id, context)
         return Outcome(codes, records)
 
-    def commit_in_transaction(self, group_id: GroupId, request: CommitRequest, context: TurnContext) -> Outcome[list[ErrorCode]]:
-        """As `commit`, for TxnOffsetCommit. Members are fenced by their generation, but may commit during a rebalance (KIP-447).
+    def commit_in_transaction(
+        self, group_id: GroupId, request: CommitRequest, context: TurnContext
+    ) -> Outcome[list[ErrorCode]]:
+        """As `commit`, for TxnOffsetCommit.
 
-        Raises GroupIdNotFound, StaleMemberEpoch, IllegalGeneration, UnknownMemberId, FencedInstanceId.
+        Members are fenced by their generation, but may commit during a rebalance (KIP-447).
+
+        Raises GroupIdNotFound, StaleMemberEpoch, IllegalGeneration, UnknownMemberId,
+        FencedInstanceId.
         """
         group = self.find(group_id)
         if group is None:
             if request.generation >= 0:
-                raise (GroupIdNotFound if request.knows_member_errors else IllegalGeneration)(f"Group {group_id} not found.")
+                raise (GroupIdNotFound if request.knows_member_errors else IllegalGeneration)(
+                    f"Group {group_id} not found."
+                )
         else:
             try:
                 group.validate_commit(request, context, in_transaction=True)
@@ -245,18 +303,33 @@ class GroupShard:
         codes, records = request.records(group_id, context)
         return Outcome(codes, records)
 
-    def fetch(self, group_id: GroupId, *, member_id: str | None, epoch: int) -> Mapping[tuple[str, int], OffsetValue]:
-        """Return all offsets of a group by topic and partition. Raises UnknownMemberId, StaleMemberEpoch, IllegalGeneration."""
+    def fetch(
+        self, group_id: GroupId, *, member_id: str | None, epoch: int
+    ) -> Mapping[tuple[str, int], OffsetValue]:
+        """Return all offsets of a group by topic and partition.
+
+        Raises UnknownMemberId, StaleMemberEpoch, IllegalGeneration.
+        """
         group = self.groups.get(group_id)
         if group is not None:
             group.validate_fetch(member_id=member_id, epoch=epoch)
         return self.offsets.of_group(group_id)
 
-    def delete_offsets(self, group_id: GroupId, partitions: Sequence[tuple[str, int]]) -> Outcome[list[ErrorCode]]:
-        """Return a code for each partition. Raises GroupIdNotFound, also for a share group; NonEmptyGroup (members that are not consumers)."""
+    def delete_offsets(
+        self, group_id: GroupId, partitions: Sequence[tuple[str, int]]
+    ) -> Outcome[list[ErrorCode]]:
+        """Return a code for each partition.
+
+        Raises GroupIdNotFound, also for a share group; NonEmptyGroup (members that are not
+        consumers).
+        """
         group = self.require(group_id)
         group.validate_fetch(member_id=None, epoch=-1)
-        if isinstance(group, ClassicGroup) and not group.is_empty and group.protocol_type != CONSUMER_PROTOCOL_TYPE:
+        if (
+            isinstance(group, ClassicGroup)
+            and not group.is_empty
+            and group.protocol_type != CONSUMER_PROTOCOL_TYPE
+        ):
             raise NonEmptyGroup(f"The group {group_id} is not empty.")
         codes, records = self.offsets.delete(group, partitions)
         return Outcome(codes, records)
@@ -265,4 +338,6 @@ class GroupShard:
         """Delete an empty group and its offsets. Raises GroupIdNotFound, NonEmptyGroup."""
         if not self.require(group_id).is_empty:
             raise NonEmptyGroup(f"The group {group_id} is not empty.")
-        return Outcome(None, [*self.offsets.tombstones(group_id), *self._group_tombstones(group_id)])
+        return Outcome(
+            None, [*self.offsets.tombstones(group_id), *self._group_tombstones(group_id)]
+        )

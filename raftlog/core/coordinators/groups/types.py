@@ -1,4 +1,7 @@
-"""The types of groups: the class of a group's state, and that of the decisions about it. What they must offer is in `group.py`."""
+"""The types of groups: the class of a group's state, and that of the decisions about it.
+
+What they must offer is in `group.py`.
+"""
 
 from __future__ import annotations
 

@@ -29,18 +29,35 @@ class ListedGroup(TypedDict):
     group_type: str
 
 
-def list_groups(shard: GroupShard, *, states: frozenset[str], types: frozenset[str]) -> Iterator[ListedGroup | None]:
-    """Yield the groups in any of `states` and of any of `types`, both in lower case; empty: all. None in place of the others."""
+def list_groups(
+    shard: GroupShard, *, states: frozenset[str], types: frozenset[str]
+) -> Iterator[ListedGroup | None]:
+    """Yield the groups in any of `states` and of any of `types`, both in lower case; empty: all.
+
+    None in place of the others.
+    """
     for group_id in shard.group_ids:
         group = shard.find(group_id)
-        if group is None or (states and group.state.value.lower() not in states) or (types and group.TYPE not in types):
+        if (
+            group is None
+            or (states and group.state.value.lower() not in states)
+            or (types and group.TYPE not in types)
+        ):
             yield None
         else:
-            yield ListedGroup(group_id=group_id, protocol_type=group.protocol_type or "", group_state=group.state.value, group_type=group.TYPE)
+            yield ListedGroup(
+                group_id=group_id,
+                protocol_type=group.protocol_type or "",
+                group_state=group.state.value,
+                group_type=group.TYPE,
+            )
 
 
 def describe_classic(shard: GroupShard, group_id: GroupId) -> dict[str, Any]:
-    """The protocol and the members' metadata are shown of a stable group only. Raises GroupIdNotFound, also for a group of another type."""
+    """The protocol and the members' metadata are shown of a stable group only.
+
+    Raises GroupIdNotFound, also for a group of another type.
+    """
     group = shard.require_type(group_id, ClassicGroup)
     is_stable = group.state is State.STABLE
     members = [
@@ -55,10 +72,17 @@ def describe_classic(shard: GroupShard, group_id: GroupId) -> dict[str, Any]:
         for member in group.members.values()
     ]
     protocol = (group.protocol or "") if is_stable else ""
-    return {"group_state": group.state.value, "protocol_type": group.protocol_type or "", "protocol_data": protocol, "members": members}
+    return {
+        "group_state": group.state.value,
+        "protocol_type": group.protocol_type or "",
+        "protocol_data": protocol,
+        "members": members,
+    }
 
 
-def describe_consumers(shard: GroupShard, group_id: GroupId, image: MetadataImage, *, default_assignor: str) -> dict[str, Any]:
+def describe_consumers(
+    shard: GroupShard, group_id: GroupId, image: MetadataImage, *, default_assignor: str
+) -> dict[str, Any]:
     """Raises GroupIdNotFound, also for a group of another type."""
     group = shard.require_type(group_id, ConsumerGroup)
     members = [
@@ -67,13 +91,21 @@ def describe_consumers(shard: GroupShard, group_id: GroupId, image: MetadataImag
             "instance_id": member.metadata.instance_id,
             "subscribed_topic_names": member.metadata.topics,
             "subscribed_topic_regex": member.metadata.regex or None,
-            "assignment": {"topic_partitions": _named(partitions_of(member.current.assigned), image)},
-            "target_assignment": {"topic_partitions": _named(group.targets.get(member_id, {}), image)},
+            "assignment": {
+                "topic_partitions": _named(partitions_of(member.current.assigned), image)
+            },
+            "target_assignment": {
+                "topic_partitions": _named(group.targets.get(member_id, {}), image)
+            },
             "member_type": CLASSIC_MEMBER if member.is_classic else CONSUMER_MEMBER,
         }
         for member_id, member in group.members.items()
     ]
-    return {**_epochs(group), "assignor_name": group.preferred_assignor(default_assignor), "members": members}
+    return {
+        **_epochs(group),
+        "assignor_name": group.preferred_assignor(default_assignor),
+        "members": members,
+    }
 
 
 def describe_share(shard: GroupShard, group_id: GroupId, image: MetadataImage) -> dict[str, Any]:
@@ -91,7 +123,11 @@ def describe_share(shard: GroupShard, group_id: GroupId, image: MetadataImage) -
 
 
 def _epochs(group: ConsumerGroup | ShareGroup | StreamsGroup) -> dict[str, Any]:
-    return {"group_state": group.state.value, "group_epoch": group.epoch, "assignment_epoch": group.target_epoch}
+    return {
+        "group_state": group.state.value,
+        "group_epoch": group.epoch,
+        "assignment_epoch": group.target_epoch,
+    }
 
 
 def _member(member_id: str, member: Member) -> dict[str, Any]:
@@ -108,11 +144,18 @@ def _member(member_id: str, member: Member) -> dict[str, Any]:
 def _named(partitions: Partitions, image: MetadataImage) -> list[dict[str, Any]]:
     """Add the topics' names, and leave out topics that no longer exist."""
     names = image.topic_names
-    return [{**topic, "topic_name": name} for topic in by_topic_id(partitions) if (name := names.get(topic["topic_id"])) is not None]
+    return [
+        {**topic, "topic_name": name}
+        for topic in by_topic_id(partitions)
+        if (name := names.get(topic["topic_id"])) is not None
+    ]
 
 
 def by_topic_id(partitions: Partitions) -> list[dict[str, Any]]:
-    return [{"topic_id": topic_id, "partitions": sorted(numbers)} for topic_id, numbers in sorted(partitions.items(), key=lambda item: item[0].bytes)]
+    return [
+        {"topic_id": topic_id, "partitions": sorted(numbers)}
+        for topic_id, numbers in sorted(partitions.items(), key=lambda item: item[0].bytes)
+    ]
 
 
 def describe_streams(shard: GroupShard, group_id: GroupId) -> dict[str, Any]:
@@ -142,9 +185,14 @@ def describe_streams(shard: GroupShard, group_id: GroupId) -> dict[str, Any]:
 def tasks_by_role(tasks: TaskSets) -> dict[str, list[dict[str, Any]]]:
     return {
         f"{role}_tasks": [
-            {"subtopology_id": subtopology_id, "partitions": partitions} for subtopology_id, partitions in by_subtopology(chosen).items()
+            {"subtopology_id": subtopology_id, "partitions": partitions}
+            for subtopology_id, partitions in by_subtopology(chosen).items()
         ]
-        for role, chosen in (("active", tasks.active), ("standby", tasks.standby), ("warmup", tasks.warmup))
+        for role, chosen in (
+            ("active", tasks.active),
+            ("standby", tasks.standby),
+            ("warmup", tasks.warmup),
+        )
     }
 
 
@@ -157,7 +205,13 @@ def _topology(group: StreamsGroup) -> dict[str, Any] | None:
     if group.topology is None:
         return None
     configured = group.memory.configured
-    known = configured.internal if configured is not None and configured.problem is None and configured.topology is group.topology else {}
+    known = (
+        configured.internal
+        if configured is not None
+        and configured.problem is None
+        and configured.topology is group.topology
+        else {}
+    )
 
     def shown(topics: Sequence[TopicInfo]) -> list[dict[str, Any]]:
         infos = [known.get(topic.name, topic) for topic in sorted(topics)]

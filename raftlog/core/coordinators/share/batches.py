@@ -11,7 +11,10 @@ from raftlog.protocol.declarations import Int8, Int16, Int64
 
 
 class StateBatch(NamedTuple):
-    """The records from `first_offset` to `last_offset`. The delivery state is 0 (available), 2 (acknowledged) or 4 (archived)."""
+    """The records from `first_offset` to `last_offset`.
+
+    The delivery state is 0 (available), 2 (acknowledged) or 4 (archived).
+    """
 
     first_offset: Int64
     last_offset: Int64
@@ -20,10 +23,12 @@ class StateBatch(NamedTuple):
 
 
 def combined(batches: Iterable[StateBatch], *, start_offset: int) -> list[StateBatch]:
-    """Return the same state in the fewest batches, in order and without overlaps. Records below `start_offset` are left out.
+    """Return the same state in the fewest batches, in order and without overlaps.
 
-    A record that several batches have is in the state with the highest delivery count, and among equals with the highest state.
-    So the order in which batches were written does not matter.
+    Records below `start_offset` are left out.
+
+    A record that several batches have is in the state with the highest delivery count, and among
+    equals with the highest state. So the order in which batches were written does not matter.
     """
     cut = sorted(
         batch if batch.first_offset >= start_offset else batch._replace(first_offset=start_offset)
@@ -32,7 +37,8 @@ def combined(batches: Iterable[StateBatch], *, start_offset: int) -> list[StateB
     )
     bounds = sorted({first for first, *_ in cut} | {last + 1 for _, last, *_ in cut})
     found: list[tuple[int, int, int, int]] = []
-    open_batches: list[tuple[int, int, int]] = []  # A heap: what counts most is first. The third number is the last offset.
+    # A heap: what counts most is first. The third number is the last offset.
+    open_batches: list[tuple[int, int, int]] = []
     left = iter(cut)
     following = next(left, None)
     for start, end in pairwise(bounds):

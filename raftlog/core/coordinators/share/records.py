@@ -1,6 +1,7 @@
 """The records of `__share_group_state`, with Kafka's keys and values byte for byte.
 
-A snapshot has the whole state of a share partition, and an update what has changed since. A tombstone of the snapshot deletes it.
+A snapshot has the whole state of a share partition, and an update what has changed since. A
+tombstone of the snapshot deletes it.
 Source: share-coordinator/src/main/resources/common/message/Share{Snapshot,Update}{Key,Value}.json
 """
 
@@ -22,7 +23,10 @@ NO_COUNT: Final = -1
 
 
 class SharePartition(NamedTuple):
-    """A partition as one share group reads it: the key of its records. `str()` returns its key for FindCoordinator."""
+    """A partition as one share group reads it: the key of its records.
+
+    `str()` returns its key for FindCoordinator.
+    """
 
     group_id: String
     topic_id: Uuid
@@ -41,11 +45,15 @@ class SharePartition(NamedTuple):
                 return cls(group_id, parse_uuid(topic_id), int(rest))
         except ValueError:
             pass
-        raise InvalidRequest(f"the key of a share partition must be GROUP:TOPIC_ID:PARTITION, not {key!r}")
+        raise InvalidRequest(
+            f"the key of a share partition must be GROUP:TOPIC_ID:PARTITION, not {key!r}"
+        )
 
 
 class Snapshot(Struct, frozen=True, kw_only=True):
-    """`delivery_complete_count` is the number of finished records from `start_offset` on, or -1 if it is not known."""
+    """`delivery_complete_count` is the number of finished records from `start_offset` on, or -1 if
+    it is not known.
+    """
 
     snapshot_epoch: Int32
     state_epoch: Int32
@@ -80,7 +88,10 @@ class StateRecord(NamedTuple):
 _SNAPSHOT_KEY: Final = 0
 _UPDATE_KEY: Final = 1
 _KEY: Final = Layout(SharePartition, 0, flexible=False)
-_VALUES: Final[Mapping[int, Layout[Any]]] = {_SNAPSHOT_KEY: Layout(Snapshot, 0), _UPDATE_KEY: Layout(Update, 0)}
+_VALUES: Final[Mapping[int, Layout[Any]]] = {
+    _SNAPSHOT_KEY: Layout(Snapshot, 0),
+    _UPDATE_KEY: Layout(Update, 0),
+}
 _VERSION: Final = INT16.pack(0)
 
 
@@ -108,7 +119,9 @@ def decode(key: bytes, value: bytes | None) -> StateRecord | None:
         if value is None:
             return StateRecord(partition, None)
         if value[: INT16.size] != _VERSION:
-            raise InvalidRecord(f"value version {INT16.unpack_from(value)[0]} of {partition} is unknown")
+            raise InvalidRecord(
+                f"value version {INT16.unpack_from(value)[0]} of {partition} is unknown"
+            )
         return StateRecord(partition, _VALUES[number].read(value, INT16.size)[0])
     except UNREADABLE as error:
         raise InvalidRecord(f"a record of the share coordinator is damaged: {error}") from error

@@ -1,7 +1,8 @@
 """The records of `__transaction_state`, with Kafka's keys and values.
 
-A key is an int16 version, always 0, and the transactional id. A value is an int16 version and the fields of `Transaction`. Only
-version 1 has tagged fields. It is written when one of them is set. A record without a value is a tombstone.
+A key is an int16 version, always 0, and the transactional id. A value is an int16 version and the
+fields of `Transaction`. Only version 1 has tagged fields. It is written when one of them is set. A
+record without a value is a tombstone.
 Source: KIP-98, KIP-890; Kafka's TransactionLogKey.json and TransactionLogValue.json
 """
 
@@ -62,4 +63,6 @@ def decode(key: bytes, value: bytes | None) -> TransactionRecord | None:
             raise InvalidRecord(f"value version {version} of {transactional_id} is unknown")
         return TransactionRecord(transactional_id, layout.read(value, INT16.size)[0])
     except UNREADABLE as error:
-        raise InvalidRecord(f"a record of the transaction coordinator is damaged: {error}") from error
+        raise InvalidRecord(
+            f"a record of the transaction coordinator is damaged: {error}"
+        ) from error

@@ -1,10 +1,13 @@
-"""The transactional ids of one partition of `__transaction_state`: every request about transactions is decided here.
+"""The transactional ids of one partition of `__transaction_state`: every request about transactions
+is decided here.
 
-A transaction ends in three steps. First its outcome is committed here, which is the answer to the producer. Then all partitions
-get a marker. Then the transaction is complete, and the producer can start the next one.
+A transaction ends in three steps. First its outcome is committed here, which is the answer to the
+producer. Then all partitions get a marker. Then the transaction is complete, and the producer can
+start the next one.
 
-Timeouts are measured with the monotonic clock: a wall clock that is set must not end a healthy transaction. A new coordinator has
-only the stored wall time, by another node's clock, and takes it for as late as it may be.
+Timeouts are measured with the monotonic clock: a wall clock that is set must not end a healthy
+transaction. A new coordinator has only the stored wall time, by another node's clock, and takes it
+for as late as it may be.
 """
 
 from __future__ import annotations
@@ -16,7 +19,13 @@ from msgspec import Struct
 
 from raftlog.core.coordinators.shard import Instant, Outcome, TurnContext
 from raftlog.core.coordinators.transactions.records import TransactionRecord
-from raftlog.core.coordinators.transactions.transaction import BUMPING_VERSION, EPOCH_MAX, Producer, State, Transaction
+from raftlog.core.coordinators.transactions.transaction import (
+    BUMPING_VERSION,
+    EPOCH_MAX,
+    Producer,
+    State,
+    Transaction,
+)
 from raftlog.core.metadata.features import TRANSACTION_VERSION_FEATURE
 from raftlog.core.metadata.image import MetadataDelta
 from raftlog.errors import (
@@ -32,15 +41,18 @@ from raftlog.errors import (
 from raftlog.ids import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_EPOCH
 
-CLOCK_ERROR_MS_MAX: Final = 3_600_000  # The clock that a stored time is from may have been ahead by this, or the present one may be.
-NEW_ID_NEEDED: Final = None  # The reply of a decision that has to be repeated with a new producer id. Nothing has happened.
+# The clock that a stored time is from may have been ahead by this, or the present one may be.
+CLOCK_ERROR_MS_MAX: Final = 3_600_000
+# The reply of a decision that has to be repeated with a new producer id. Nothing has happened.
+NEW_ID_NEEDED: Final = None
 
 
 class WriteMarkers(Struct, frozen=True, kw_only=True):
-    """Work outside the shard: write a marker to all partitions of a prepared transaction, and go on with `TransactionShard.complete`.
+    """Work outside the shard: write a marker to all partitions of a prepared transaction, and go on
+    with `TransactionShard.complete`.
 
-    `transaction_version` is that of the client that has ended the transaction. From 2 on, `producer_epoch` is new with this marker.
-    `has_timed_out` is for the metrics.
+    `transaction_version` is that of the client that has ended the transaction. From 2 on,
+    `producer_epoch` is new with this marker. `has_timed_out` is for the metrics.
     """
 
     transactional_id: str
@@ -54,15 +66,20 @@ class WriteMarkers(Struct, frozen=True, kw_only=True):
 
 
 class TransactionShard:
-    """A `core.coordinators.shard.Shard`. Every method that returns an `Outcome` is one decision about one transactional id."""
+    """A `core.coordinators.shard.Shard`.
+
+    Every method that returns an `Outcome` is one decision about one transactional id.
+    """
 
     def __init__(self) -> None:
         self.transactions: dict[str, Transaction] = {}
         self.open_count = 0  # The number of transactions that have not ended.
         self.committing_count = 0  # The number of those that have committed, and may lack markers.
         self._unmarked: set[str] = set()  # Transactions that the last coordinator has prepared.
-        self._now: Instant | None = None  # The time of the last decision. None while the log is read.
-        self._since_ms: dict[str, int] = {}  # When each transaction began, or an id without one was last used, on the monotonic clock.
+        # The time of the last decision. None while the log is read.
+        self._now: Instant | None = None
+        # When each transaction began, or an id without one was last used, on the monotonic clock.
+        self._since_ms: dict[str, int] = {}
         self._expiration_ms = 0
 
     # -- the contract with the runtime
@@ -87,7 +104,9 @@ class TransactionShard:
                 self._unmarked.add(transactional_id)
             stored_ms = transaction.started_ms if _is_open(transaction) else transaction.updated_ms
             age_ms = context.now.trusted_wall_ms - stored_ms - CLOCK_ERROR_MS_MAX
-            self._since_ms[transactional_id] = context.now.monotonic_ms - min(max(age_ms, 0), self._lifetime_ms(transaction))
+            self._since_ms[transactional_id] = context.now.monotonic_ms - min(
+                max(age_ms, 0), self._lifetime_ms(transaction)
+            )
             yield transactional_id
 
     def metadata_changed(self, delta: MetadataDelta, context: TurnContext) -> Iterator[str]:
@@ -103,7 +122,9 @@ class TransactionShard:
         return self._since_ms[transactional_id] + self._lifetime_ms(transaction)
 
     def expire(self, transactional_id: str, context: TurnContext) -> Outcome[str]:
-        """Go on with a prepared transaction, abort one that has timed out, or forget an id that has not been used for long."""
+        """Go on with a prepared transaction, abort one that has timed out, or forget an id that has
+        not been used for long.
+        """
         self._note(context)
         transaction = self.transactions.get(transactional_id)
         if transaction is None:
@@ -113,7 +134,9 @@ class TransactionShard:
                 return Outcome("")
             self._unmarked.discard(transactional_id)
             return Outcome("", work=[_markers(transactional_id, transaction, context)])
-        if context.now.monotonic_ms < self._since_ms[transactional_id] + self._lifetime_ms(transaction):
+        if context.now.monotonic_ms < self._since_ms[transactional_id] + self._lifetime_ms(
+            transaction
+        ):
             return Outcome("")
         if transaction.state is State.ONGOING:
             reason = f"aborted, because it took more than {transaction.timeout_ms} ms"
@@ -145,24 +168,40 @@ class TransactionShard:
     # -- the producer
 
     def init_producer(
-        self, transactional_id: str, *, timeout_ms: int, current: Producer | None, new_id: ProducerId | None, context: TurnContext
+        self,
+        transactional_id: str,
+        *,
+        timeout_ms: int,
+        current: Producer | None,
+        new_id: ProducerId | None,
+        context: TurnContext,
     ) -> Outcome[Producer | None]:
-        """Give the producer a new epoch, which fences the one that used the id before. `current`: a producer goes on after an error.
+        """Give the producer a new epoch, which fences the one that used the id before.
 
-        Raises InvalidRequest, InvalidTransactionTimeout, ProducerFenced, and ConcurrentTransactions while the last transaction ends.
+        `current`: a producer goes on after an error.
+
+        Raises InvalidRequest, InvalidTransactionTimeout, ProducerFenced, and ConcurrentTransactions
+        while the last transaction ends.
         """
         self._note(context)
         _check(transactional_id)
         if not 0 < timeout_ms <= context.settings.transaction_max_timeout_ms:
-            raise InvalidTransactionTimeout(f"the timeout {timeout_ms} ms is not within 1 and {context.settings.transaction_max_timeout_ms}")
+            raise InvalidTransactionTimeout(
+                f"the timeout {timeout_ms} ms is not within 1 and "
+                f"{context.settings.transaction_max_timeout_ms}"
+            )
         now_ms = context.now.wall_ms
         transaction = self.transactions.get(transactional_id)
         if transaction is None:
             if new_id is None:
                 return Outcome(NEW_ID_NEEDED)
-            transaction = Transaction(producer_id=new_id, epoch=0, timeout_ms=timeout_ms, updated_ms=now_ms)
+            transaction = Transaction(
+                producer_id=new_id, epoch=0, timeout_ms=timeout_ms, updated_ms=now_ms
+            )
             return Outcome(transaction.producer, [TransactionRecord(transactional_id, transaction)])
-        is_repeated = current == transaction.last_producer and transaction.state is not State.ONGOING
+        is_repeated = (
+            current == transaction.last_producer and transaction.state is not State.ONGOING
+        )
         if current is not None and current != transaction.producer and not is_repeated:
             raise _fenced(current, transaction)
         if transaction.state.is_prepared:
@@ -184,11 +223,18 @@ class TransactionShard:
     # -- its transactions
 
     def add_partitions(
-        self, transactional_id: str, producer: Producer, partitions: frozenset[TopicPartition], *, client_version: int, context: TurnContext
+        self,
+        transactional_id: str,
+        producer: Producer,
+        partitions: frozenset[TopicPartition],
+        *,
+        client_version: int,
+        context: TurnContext,
     ) -> Outcome[None]:
         """Take partitions into the producer's transaction, and start it if there is none.
 
-        Raises InvalidProducerIdMapping, ProducerFenced, and ConcurrentTransactions while the last transaction ends.
+        Raises InvalidProducerIdMapping, ProducerFenced, and ConcurrentTransactions while the last
+        transaction ends.
         """
         self._note(context)
         transaction = self._of(transactional_id, producer)
@@ -196,42 +242,77 @@ class TransactionShard:
             raise _is_ending(transactional_id)
         if transaction.state is State.ONGOING and partitions <= transaction.partitions:
             return Outcome(None)
-        transaction = transaction.extended(partitions, client_version=client_version, now_ms=context.now.wall_ms)
+        transaction = transaction.extended(
+            partitions, client_version=client_version, now_ms=context.now.wall_ms
+        )
         return Outcome(None, [TransactionRecord(transactional_id, transaction)])
 
-    def verify_partitions(self, transactional_id: str, producer: Producer, partitions: Set[TopicPartition]) -> Mapping[TopicPartition, ErrorCode]:
-        """Say which partitions are in the producer's transaction. The others get TRANSACTION_ABORTABLE.
+    def verify_partitions(
+        self, transactional_id: str, producer: Producer, partitions: Set[TopicPartition]
+    ) -> Mapping[TopicPartition, ErrorCode]:
+        """Say which partitions are in the producer's transaction.
 
-        Raises InvalidProducerIdMapping, ProducerFenced, and ConcurrentTransactions while the last transaction ends.
+        The others get TRANSACTION_ABORTABLE.
+
+        Raises InvalidProducerIdMapping, ProducerFenced, and ConcurrentTransactions while the last
+        transaction ends.
         """
         transaction = self._of(transactional_id, producer)
         if transaction.state.is_prepared:
             raise _is_ending(transactional_id)
-        return {one: ErrorCode.none if one in transaction.partitions else ErrorCode.transaction_abortable for one in partitions}
+        return {
+            one: ErrorCode.none
+            if one in transaction.partitions
+            else ErrorCode.transaction_abortable
+            for one in partitions
+        }
 
     def end(
-        self, transactional_id: str, producer: Producer, *, committed: bool, client_version: int, new_id: ProducerId | None, context: TurnContext
+        self,
+        transactional_id: str,
+        producer: Producer,
+        *,
+        committed: bool,
+        client_version: int,
+        new_id: ProducerId | None,
+        context: TurnContext,
     ) -> Outcome[Producer | None]:
-        """Commit or abort the producer's transaction. The reply is the producer's identity in the next one.
+        """Commit or abort the producer's transaction.
 
-        From client version 2 on, this is a new epoch. Then a repeated request has the last one, and a producer may abort without a
-        transaction, so that its late writes are refused. Raises InvalidProducerIdMapping, ProducerFenced, InvalidTxnState, and
-        ConcurrentTransactions while the transaction ends.
+        The reply is the producer's identity in the next one.
+
+        From client version 2 on, this is a new epoch. Then a repeated request has the last one, and
+        a producer may abort without a transaction, so that its late writes are refused. Raises
+        InvalidProducerIdMapping, ProducerFenced, InvalidTxnState, and ConcurrentTransactions while
+        the transaction ends.
         """
         self._note(context)
         is_bumped = client_version >= BUMPING_VERSION
         transaction = self.transactions.get(transactional_id)
-        is_repeated = transaction is not None and is_bumped and producer == transaction.last_producer and transaction.state.is_ended
+        is_repeated = (
+            transaction is not None
+            and is_bumped
+            and producer == transaction.last_producer
+            and transaction.state.is_ended
+        )
         if not is_repeated:
             transaction = self._of(transactional_id, producer)
         assert transaction is not None
         state = transaction.state
         if state.is_prepared:
             raise _is_ending(transactional_id)
-        if state.is_complete and (is_repeated or not is_bumped) and committed == state.is_committed and transaction.epoch < EPOCH_MAX:
+        if (
+            state.is_complete
+            and (is_repeated or not is_bumped)
+            and committed == state.is_committed
+            and transaction.epoch < EPOCH_MAX
+        ):
             return Outcome(transaction.producer)
         if is_repeated or (state is not State.ONGOING and (committed or not is_bumped)):
-            raise InvalidTxnState(f"{transactional_id} has no transaction to {'commit' if committed else 'abort'}: its state is {state.label}")
+            raise InvalidTxnState(
+                f"{transactional_id} has no transaction to {'commit' if committed else 'abort'}: "
+                f"its state is {state.label}"
+            )
         if is_bumped and transaction.is_exhausted and new_id is None:
             return Outcome(NEW_ID_NEEDED)
         transaction = transaction.prepared(
@@ -247,9 +328,16 @@ class TransactionShard:
         """All partitions have the markers. The producer can start its next transaction."""
         self._note(context)
         transaction = self.transactions.get(work.transactional_id)
-        if transaction is None or not transaction.state.is_prepared or transaction.producer != (work.producer_id, work.producer_epoch):
+        if (
+            transaction is None
+            or not transaction.state.is_prepared
+            or transaction.producer != (work.producer_id, work.producer_epoch)
+        ):
             return Outcome(None)
-        return Outcome(None, [TransactionRecord(work.transactional_id, transaction.completed(context.now.wall_ms))])
+        return Outcome(
+            None,
+            [TransactionRecord(work.transactional_id, transaction.completed(context.now.wall_ms))],
+        )
 
     def require(self, transactional_id: str) -> Transaction:
         """Raises InvalidRequest, TransactionalIdNotFound."""
@@ -260,11 +348,16 @@ class TransactionShard:
         return transaction
 
     def _of(self, transactional_id: str, producer: Producer) -> Transaction:
-        """Return the state of an id that the producer owns. Raises InvalidRequest, InvalidProducerIdMapping, ProducerFenced."""
+        """Return the state of an id that the producer owns.
+
+        Raises InvalidRequest, InvalidProducerIdMapping, ProducerFenced.
+        """
         _check(transactional_id)
         transaction = self.transactions.get(transactional_id)
         if transaction is None or transaction.producer_id != producer.id:
-            raise InvalidProducerIdMapping(f"the transactional id {transactional_id} does not belong to producer {producer.id}")
+            raise InvalidProducerIdMapping(
+                f"the transactional id {transactional_id} does not belong to producer {producer.id}"
+            )
         if transaction.epoch != producer.epoch:
             raise _fenced(producer, transaction)
         return transaction
@@ -283,22 +376,50 @@ def _is_committing(transaction: Transaction | None) -> bool:
     return transaction is not None and transaction.state is State.PREPARE_COMMIT
 
 
-def _end(transactional_id: str, prepared: Transaction, reply: Any, context: TurnContext, *, has_timed_out: bool = False) -> Outcome[Any]:
+def _end(
+    transactional_id: str,
+    prepared: Transaction,
+    reply: Any,
+    context: TurnContext,
+    *,
+    has_timed_out: bool = False,
+) -> Outcome[Any]:
     """Commit the outcome of a transaction, then have the markers written."""
     if not prepared.partitions:
-        return Outcome(reply, [TransactionRecord(transactional_id, prepared.completed(context.now.wall_ms))])
+        return Outcome(
+            reply, [TransactionRecord(transactional_id, prepared.completed(context.now.wall_ms))]
+        )
     work = _markers(transactional_id, prepared, context, has_timed_out=has_timed_out)
     return Outcome(reply, [TransactionRecord(transactional_id, prepared)], work=[work])
 
 
-def _fence(transactional_id: str, ongoing: Transaction, reply: Any, context: TurnContext, *, has_timed_out: bool = False) -> Outcome[Any]:
+def _fence(
+    transactional_id: str,
+    ongoing: Transaction,
+    reply: Any,
+    context: TurnContext,
+    *,
+    has_timed_out: bool = False,
+) -> Outcome[Any]:
     """Abort a transaction without its producer, whose epoch is too old from now on."""
     version = context.image.features.get(TRANSACTION_VERSION_FEATURE, 0)
-    prepared = ongoing.prepared(committed=False, is_bumped=True, client_version=version, new_id=None, now_ms=context.now.wall_ms)
+    prepared = ongoing.prepared(
+        committed=False,
+        is_bumped=True,
+        client_version=version,
+        new_id=None,
+        now_ms=context.now.wall_ms,
+    )
     return _end(transactional_id, prepared, reply, context, has_timed_out=has_timed_out)
 
 
-def _markers(transactional_id: str, prepared: Transaction, context: TurnContext, *, has_timed_out: bool = False) -> WriteMarkers:
+def _markers(
+    transactional_id: str,
+    prepared: Transaction,
+    context: TurnContext,
+    *,
+    has_timed_out: bool = False,
+) -> WriteMarkers:
     return WriteMarkers(
         transactional_id=transactional_id,
         producer_id=prepared.producer_id,
@@ -316,4 +437,6 @@ def _is_ending(transactional_id: str) -> ConcurrentTransactions:
 
 
 def _fenced(producer: Producer, transaction: Transaction) -> ProducerFenced:
-    return ProducerFenced(f"epoch {producer.epoch} of producer {producer.id} is replaced by {transaction.producer}")
+    return ProducerFenced(
+        f"epoch {producer.epoch} of producer {producer.id} is replaced by {transaction.producer}"
+    )

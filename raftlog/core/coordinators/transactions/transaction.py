@@ -1,6 +1,7 @@
 """One transactional id: its producer, and the state of its last transaction.
 
-A `Transaction` never changes. Each step returns the next one, which takes effect when its record is committed.
+A `Transaction` never changes. Each step returns the next one, which takes effect when its record is
+committed.
 Source: KIP-98, KIP-360 (epochs), KIP-890 (a new epoch with every transaction).
 """
 
@@ -17,13 +18,19 @@ from raftlog.ids import NO_TIMESTAMP, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
 from raftlog.protocol.declarations import Int8, Int16, Int32, Int64, Stored, String, Versions
 
-EPOCH_MAX: Final = 2**15 - 1  # No client gets this epoch. So there is always a higher one to fence a producer with.
-NO_PARTITIONS: Final[frozenset[TopicPartition]] = frozenset()  # All idle ids share it: each set takes 216 bytes.
-BUMPING_VERSION: Final = 2  # The level of transaction.version since which each transaction has an epoch of its own (KIP-890).
+# No client gets this epoch. So there is always a higher one to fence a producer with.
+EPOCH_MAX: Final = 2**15 - 1
+# All idle ids share it: each set takes 216 bytes.
+NO_PARTITIONS: Final[frozenset[TopicPartition]] = frozenset()
+# The level of transaction.version since which each transaction has an epoch of its own (KIP-890).
+BUMPING_VERSION: Final = 2
 
 
 class State(enum.IntEnum):
-    """Kafka's states, with their numbers in the log. DEAD and PREPARE_EPOCH_FENCE are never written."""
+    """Kafka's states, with their numbers in the log.
+
+    DEAD and PREPARE_EPOCH_FENCE are never written.
+    """
 
     EMPTY = 0
     ONGOING = 1
@@ -84,7 +91,14 @@ class TopicPartitions(NamedTuple):
 
 
 def _load_partitions(topics: tuple[TopicPartitions, ...] | None) -> frozenset[TopicPartition]:
-    return frozenset(TopicPartition(topic, partition) for topic, partitions in topics or () for partition in partitions) or NO_PARTITIONS
+    return (
+        frozenset(
+            TopicPartition(topic, partition)
+            for topic, partitions in topics or ()
+            for partition in partitions
+        )
+        or NO_PARTITIONS
+    )
 
 
 def _dump_partitions(partitions: frozenset[TopicPartition]) -> tuple[TopicPartitions, ...]:
@@ -97,9 +111,10 @@ def _dump_partitions(partitions: frozenset[TopicPartition]) -> tuple[TopicPartit
 class Transaction(Struct, frozen=True, kw_only=True, gc=False):
     """The value of a record of `__transaction_state`, in Kafka's order of fields.
 
-    `previous_producer_id` is set while epoch 0 of `producer_id` is in use: its epochs had run out. `next_producer_id` replaces
-    `producer_id` when the present transaction is complete. `last_epoch` is the epoch that the producer itself had before the
-    present one. A request with it repeats one whose response got lost. Kafka's coordinator only remembers it, and skips the field.
+    `previous_producer_id` is set while epoch 0 of `producer_id` is in use: its epochs had run out.
+    `next_producer_id` replaces `producer_id` when the present transaction is complete. `last_epoch`
+    is the epoch that the producer itself had before the present one. A request with it repeats one
+    whose response got lost. Kafka's coordinator only remembers it, and skips the field.
     """
 
     producer_id: Int64
@@ -108,7 +123,10 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
     epoch: Int16
     timeout_ms: Int32
     state: Annotated[State, Stored(Int8, State, int)] = State.EMPTY
-    partitions: Annotated[frozenset[TopicPartition], Stored(tuple[TopicPartitions, ...] | None, _load_partitions, _dump_partitions)] = frozenset()
+    partitions: Annotated[
+        frozenset[TopicPartition],
+        Stored(tuple[TopicPartitions, ...] | None, _load_partitions, _dump_partitions),
+    ] = frozenset()
     updated_ms: Int64
     started_ms: Int64 = NO_TIMESTAMP
     client_version: Annotated[Int16, Versions(since=1, tag=2)] = 0
@@ -122,20 +140,34 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
     def last_producer(self) -> Producer:
         """The identity that the producer had before the present one, or no valid one."""
         last_epoch = self.last_epoch
-        if last_epoch == NO_PRODUCER_EPOCH and self.client_version >= BUMPING_VERSION and self.state.is_ended:
-            last_epoch = EPOCH_MAX - 1 if self.epoch == 0 else self.epoch - 1  # Kafka has written the record.
+        if (
+            last_epoch == NO_PRODUCER_EPOCH
+            and self.client_version >= BUMPING_VERSION
+            and self.state.is_ended
+        ):
+            # Kafka has written the record.
+            last_epoch = EPOCH_MAX - 1 if self.epoch == 0 else self.epoch - 1
         is_replaced = self.epoch == 0 and self.previous_producer_id != NO_PRODUCER_ID
         return Producer(self.previous_producer_id if is_replaced else self.producer_id, last_epoch)
 
     @property
     def next_producer(self) -> Producer:
         """The identity of the producer in its next transaction."""
-        return self.producer if self.next_producer_id == NO_PRODUCER_ID else Producer(self.next_producer_id, 0)
+        return (
+            self.producer
+            if self.next_producer_id == NO_PRODUCER_ID
+            else Producer(self.next_producer_id, 0)
+        )
 
     @property
     def has_tagged_fields(self) -> bool:
         """Only version 1 of the record can hold it."""
-        tagged = (self.previous_producer_id, self.next_producer_id, self.client_version, self.last_epoch)
+        tagged = (
+            self.previous_producer_id,
+            self.next_producer_id,
+            self.client_version,
+            self.last_epoch,
+        )
         return tagged != (NO_PRODUCER_ID, NO_PRODUCER_ID, 0, NO_PRODUCER_EPOCH)
 
     @property
@@ -143,7 +175,9 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
         """The next epoch needs a new producer id."""
         return self.epoch >= EPOCH_MAX - 1
 
-    def initialized(self, *, timeout_ms: int, last_epoch: ProducerEpoch, new_id: ProducerId | None, now_ms: int) -> Transaction:
+    def initialized(
+        self, *, timeout_ms: int, last_epoch: ProducerEpoch, new_id: ProducerId | None, now_ms: int
+    ) -> Transaction:
         """The producer has got a new epoch, or epoch 0 of a new producer id."""
         return self._next(
             State.EMPTY,
@@ -156,14 +190,33 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
             updated_ms=now_ms,
         )
 
-    def extended(self, partitions: frozenset[TopicPartition], *, client_version: int, now_ms: int) -> Transaction:
+    def extended(
+        self, partitions: frozenset[TopicPartition], *, client_version: int, now_ms: int
+    ) -> Transaction:
         """The transaction writes to more partitions. The first ones start it."""
         started_ms = self.started_ms if self.state is State.ONGOING else now_ms
         partitions |= self.partitions
-        return self._next(State.ONGOING, partitions=partitions, started_ms=started_ms, updated_ms=now_ms, client_version=client_version)
+        return self._next(
+            State.ONGOING,
+            partitions=partitions,
+            started_ms=started_ms,
+            updated_ms=now_ms,
+            client_version=client_version,
+        )
 
-    def prepared(self, *, committed: bool, is_bumped: bool, client_version: int, new_id: ProducerId | None, now_ms: int) -> Transaction:
-        """The transaction's outcome is decided. With a new epoch, late writes of the old one cannot get into the next transaction."""
+    def prepared(
+        self,
+        *,
+        committed: bool,
+        is_bumped: bool,
+        client_version: int,
+        new_id: ProducerId | None,
+        now_ms: int,
+    ) -> Transaction:
+        """The transaction's outcome is decided.
+
+        With a new epoch, late writes of the old one cannot get into the next transaction.
+        """
         return self._next(
             State.PREPARE_COMMIT if committed else State.PREPARE_ABORT,
             epoch=self.epoch + 1 if is_bumped else self.epoch,
@@ -185,7 +238,9 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
                 "previous_producer_id": self.producer_id,
                 "next_producer_id": NO_PRODUCER_ID,
             }
-        return self._next(State.COMPLETE_COMMIT if self.state.is_committed else State.COMPLETE_ABORT, **changes)
+        return self._next(
+            State.COMPLETE_COMMIT if self.state.is_committed else State.COMPLETE_ABORT, **changes
+        )
 
     def _next(self, state: State, **changes: Any) -> Transaction:
         assert state in NEXT[self.state], f"{self.state.name} -> {state.name}"

@@ -36,12 +36,19 @@ class TransactionFilter(NamedTuple):
         )
 
 
-def list_transactions(shard: TransactionShard, wanted: TransactionFilter) -> Iterator[ListedTransaction | None]:
+def list_transactions(
+    shard: TransactionShard, wanted: TransactionFilter
+) -> Iterator[ListedTransaction | None]:
     """Yield the transactions that are wanted, and None in place of the others."""
     for transactional_id in list(shard.transactions):
-        transaction = shard.transactions.get(transactional_id)  # It may have expired in the meantime.
+        # It may have expired in the meantime.
+        transaction = shard.transactions.get(transactional_id)
         if transaction is None or not wanted.allows(transactional_id, transaction):
             yield None
         else:
             state = transaction.state.label
-            yield ListedTransaction(transactional_id=transactional_id, producer_id=transaction.producer_id, transaction_state=state)
+            yield ListedTransaction(
+                transactional_id=transactional_id,
+                producer_id=transaction.producer_id,
+                transaction_state=state,
+            )

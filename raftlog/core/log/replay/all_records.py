@@ -1,4 +1,8 @@
-"""Every record of a log, in its order: for a state that exists already, or whose records add to earlier ones. See also `latest_per_key.py`."""
+"""Every record of a log, in its order: for a state that exists already, or whose records add to
+earlier ones.
+
+See also `latest_per_key.py`.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,9 @@ class TransactionEnd(NamedTuple):
     committed: bool
 
 
-def records_of(header: BatchHeader, batch: memoryview, *, content_bytes_max: int) -> Iterator[KeyedRecord | TransactionEnd]:
+def records_of(
+    header: BatchHeader, batch: memoryview, *, content_bytes_max: int
+) -> Iterator[KeyedRecord | TransactionEnd]:
     """Yield each record of a batch, or the end of a transaction. Raises as `iterate_records`."""
     producer_id = header.producer_id if header.is_transactional else NO_PRODUCER_ID
     for record in iterate_records(batch, size_bytes_max=content_bytes_max):
@@ -29,5 +35,8 @@ def records_of(header: BatchHeader, batch: memoryview, *, content_bytes_max: int
 
 
 def is_next(header: BatchHeader, offset: Offset) -> bool:
-    """True if the batch begins at `offset` and has all its records. Compaction leaves a gap for each record that it removes."""
+    """True if the batch begins at `offset` and has all its records.
+
+    Compaction leaves a gap for each record that it removes.
+    """
     return header.base_offset == offset and header.end_offset == offset + header.record_count

@@ -1,8 +1,9 @@
 """The newest record of each key of a log: what compaction would leave, without waiting for it.
 
-A coordinator's state follows from these records alone, and most of its log is superseded. So only the key of each record is
-found, and only what is left in the end is decoded: about 1 µs a record instead of 9 µs. A batch that repeats the keys of an earlier
-one costs less still; see `same_key_batches.py`.
+A coordinator's state follows from these records alone, and most of its log is superseded. So only
+the key of each record is found, and only what is left in the end is decoded: about 1 µs a record
+instead of 9 µs. A batch that repeats the keys of an earlier one costs less still; see
+`same_key_batches.py`.
 """
 
 from __future__ import annotations
@@ -33,11 +34,14 @@ from raftlog.protocol.compression import decompress_bounded
 from raftlog.protocol.control_records import ControlType, control_type_of
 
 RECORDS_PER_STEP: Final = 256  # This many records are read between two yields, in 0.3 ms at most.
-CONTENT_BYTES_MAX: Final = 1 << 30  # A batch when it is decompressed. This is ten times the largest request.
+# A batch when it is decompressed. This is ten times the largest request.
+CONTENT_BYTES_MAX: Final = 1 << 30
 
 
 class KeyedRecord(Struct, frozen=True, order=True, gc=False):
-    """The newest record of its key. `value` None is a tombstone. `producer_id` is set in an open transaction.
+    """The newest record of its key.
+
+    `value` None is a tombstone. `producer_id` is set in an open transaction.
 
     A record without a key has an empty one.
     """
@@ -48,28 +52,36 @@ class KeyedRecord(Struct, frozen=True, order=True, gc=False):
     producer_id: ProducerId = NO_PRODUCER_ID
 
 
-_Records: TypeAlias = dict[bytes, tuple[Offset, bytes]]  # By key: the offset, and the bytes of the record after its key.
+# By key: the offset, and the bytes of the record after its key.
+_Records: TypeAlias = dict[bytes, tuple[Offset, bytes]]
 
 
 class LatestPerKey:
-    """Reads a log from its start: `read` each part, then `finish`. The memory it takes grows with the number of keys, not with the log.
+    """Reads a log from its start: `read` each part, then `finish`.
 
-    The records of a transaction are kept apart until its end. If they are committed, a record of the same key that was written
-    after them, outside of the transaction, stays the newest.
+    The memory it takes grows with the number of keys, not with the log.
+
+    The records of a transaction are kept apart until its end. If they are committed, a record of
+    the same key that was written after them, outside of the transaction, stays the newest.
     """
 
     def __init__(self, start_offset: Offset = 0) -> None:
         self._records: _Records = {}  # In the order in which they took effect.
         self._pending: dict[ProducerId, _Records] = {}
         self._repeats = SameKeyBatches()
-        self._repeated: _Records = {}  # Set by `finish`: the newest records that are in repeats, in the order of the log.
+        # Set by `finish`: the newest records that are in repeats, in the order of the log.
+        self._repeated: _Records = {}
         self.end_offset = start_offset  # The next batch to read.
         self.seen_count = 0
 
-    def read(self, batches: bytes, *, content_bytes_max: int = CONTENT_BYTES_MAX) -> Generator[None]:
-        """Take the log's next whole batches, yielding after every RECORDS_PER_STEP records, and after each decompression.
+    def read(
+        self, batches: bytes, *, content_bytes_max: int = CONTENT_BYTES_MAX
+    ) -> Generator[None]:
+        """Take the log's next whole batches, yielding after every RECORDS_PER_STEP records, and
+        after each decompression.
 
-        Raises CorruptMessage, and MessageTooLarge at a batch that decompresses to more than the limit. The next read may begin with that batch.
+        Raises CorruptMessage, and MessageTooLarge at a batch that decompresses to more than the
+        limit. The next read may begin with that batch.
         """
         return self._read(batches, self._repeats, content_bytes_max)
 
@@ -85,11 +97,15 @@ class LatestPerKey:
             if number % RECORDS_PER_STEP == 0:
                 yield
 
-    def _read(self, batches: bytes, repeats: SameKeyBatches | None, content_bytes_max: int) -> Generator[None]:
+    def _read(
+        self, batches: bytes, repeats: SameKeyBatches | None, content_bytes_max: int
+    ) -> Generator[None]:
         position, size_bytes, left = 0, len(batches), RECORDS_PER_STEP
         unpack_header = READING_HEADER.unpack_from
         while size_bytes - position >= HEADER_BYTES:
-            base_offset, length, attributes, last_offset_delta, record_count = unpack_header(batches, position)
+            base_offset, length, attributes, last_offset_delta, record_count = unpack_header(
+                batches, position
+            )
             if repeats is not None and not attributes:
                 last, position, taken_count = repeats.take(batches, position, records_min=left)
                 if taken_count:
@@ -103,7 +119,9 @@ class LatestPerKey:
                     continue
             content, at, end = batches, position + HEADER_BYTES, position + PREFIX_BYTES + length
             if not at <= end <= size_bytes:
-                raise CorruptMessage(f"the record batch at offset {base_offset} has length {length}, which is wrong")
+                raise CorruptMessage(
+                    f"the record batch at offset {base_offset} has length {length}, which is wrong"
+                )
             start, position, records = position, end, self._records
             if attributes:
                 if attributes & CONTROL:
@@ -112,14 +130,21 @@ class LatestPerKey:
                 elif attributes & TRANSACTIONAL:
                     records = self._pending.setdefault(parse_header(batches, start).producer_id, {})
                 if attributes & COMPRESSION_MASK:
-                    content = bytes(decompress_bounded(memoryview(batches)[at:end], attributes & COMPRESSION_MASK, size_bytes_max=content_bytes_max))
+                    content = bytes(
+                        decompress_bounded(
+                            memoryview(batches)[at:end],
+                            attributes & COMPRESSION_MASK,
+                            size_bytes_max=content_bytes_max,
+                        )
+                    )
                     at, end = 0, len(content)
                     yield
             unread, former = record_count, None
             ends: list[int] = []
             try:
                 while unread > 0:
-                    # Nearly all of these numbers have one or two bytes. Reading those here, without a call, is much faster.
+                    # Nearly all of these numbers have one or two bytes. Reading those here, without
+                    # a call, is much faster.
                     if (byte := content[at]) < 0x80:
                         record_end, at = at + 1 + (byte >> 1), at + 3
                     elif (second := content[at + 1]) < 0x80:
@@ -156,8 +181,11 @@ class LatestPerKey:
                         left = RECORDS_PER_STEP
                         yield
             except IndexError:
-                raise CorruptMessage(f"a record of the batch at offset {base_offset} is malformed") from None
-            if former is not None and repeats is not None and not attributes and at == end:  # A key that came twice is likely to come again.
+                raise CorruptMessage(
+                    f"a record of the batch at offset {base_offset} is malformed"
+                ) from None
+            # A key that came twice is likely to come again.
+            if former is not None and repeats is not None and not attributes and at == end:
                 repeats.learn(batches, start, ends)
             self.seen_count += record_count
             self.end_offset = base_offset + last_offset_delta + 1
@@ -174,11 +202,22 @@ class LatestPerKey:
 
     def pending(self) -> Iterator[KeyedRecord]:
         """Return the newest record of each key in each open transaction. Raises CorruptMessage."""
-        return (record for producer_id, records in self._pending.items() for record in _opened(records, producer_id))
+        return (
+            record
+            for producer_id, records in self._pending.items()
+            for record in _opened(records, producer_id)
+        )
 
     def survivors(self) -> Iterator[KeyedRecord]:
-        """Return what is left outside of open transactions, in the order in which it took effect. Raises CorruptMessage."""
-        return heapq.merge(_opened(self._records, NO_PRODUCER_ID), _opened(self._repeated, NO_PRODUCER_ID), key=attrgetter("offset"))
+        """Return what is left outside of open transactions, in the order in which it took effect.
+
+        Raises CorruptMessage.
+        """
+        return heapq.merge(
+            _opened(self._records, NO_PRODUCER_ID),
+            _opened(self._repeated, NO_PRODUCER_ID),
+            key=attrgetter("offset"),
+        )
 
 
 def _opened(records: _Records, producer_id: ProducerId) -> Iterator[KeyedRecord]:
@@ -189,4 +228,6 @@ def _opened(records: _Records, producer_id: ProducerId) -> Iterator[KeyedRecord]
                 raise IndexError
         except IndexError:
             raise CorruptMessage(f"the record at offset {offset} is malformed") from None
-        yield KeyedRecord(offset, key, None if value_bytes < 0 else rest[at : at + value_bytes], producer_id)
+        yield KeyedRecord(
+            offset, key, None if value_bytes < 0 else rest[at : at + value_bytes], producer_id
+        )

@@ -1,7 +1,9 @@
-"""Recognizes a batch that has the same keys as an earlier one, without looking at each of its records.
+"""Recognizes a batch that has the same keys as an earlier one, without looking at each of its
+records.
 
-A consumer commits the same partitions again and again, so most batches of a coordinator's log differ from an earlier one only in their
-values. One call of `struct` takes everything else out of a batch, and one look into a dictionary compares it.
+A consumer commits the same partitions again and again, so most batches of a coordinator's log
+differ from an earlier one only in their values. One call of `struct` takes everything else out of a
+batch, and one look into a dictionary compares it.
 """
 
 from __future__ import annotations
@@ -13,23 +15,29 @@ from typing import Final, TypeAlias
 
 from raftlog.protocol.batches import HEADER_BYTES
 
-LEARNED_BYTES_MAX: Final = 1024 * 1024  # The size of all batches that are remembered. A log whose batches never repeat ends here.
+# The size of all batches that are remembered. A log whose batches never repeat ends here.
+LEARNED_BYTES_MAX: Final = 1024 * 1024
 RUN_BATCHES_MIN: Final = 4  # After this many batches of one shape, more are likely to follow.
-# The head of a batch is its length, its attributes, its number of records, and the sizes at the start of its first record.
-# It suggests where the keys are.
+# The head of a batch is its length, its attributes, its number of records, and the sizes at the
+# start of its first record. It suggests where the keys are.
 _HEAD: Final = struct.Struct(">8xi9xh34x10s")
 _LENGTH_AND_ATTRIBUTES: Final = (8, 9, 10, 11, 21, 22)  # The positions of their bytes.
-_OUTLINE_START: Final = HEADER_BYTES - 4  # The outline of a batch is its number of records, and its records without their values and headers.
+# The outline of a batch is its number of records, and its records without their values and headers.
+_OUTLINE_START: Final = HEADER_BYTES - 4
 
-# A shape says how to take a batch's outline. It also has the batch's size, its number of records, the positions that `learn` got,
-# counted from the batch's start, and the last repeat of each outline (or no bytes).
+# A shape says how to take a batch's outline. It also has the batch's size, its number of records,
+# the positions that `learn` got, counted from the batch's start, and the last repeat of each
+# outline (or no bytes).
 _Shape: TypeAlias = tuple[struct.Struct, int, int, list[int], dict[bytes, bytes]]
 
 
 class SameKeyBatches:
-    """Keeps the last repeat of each batch that it has learned. Earlier repeats are overwritten, key by key.
+    """Keeps the last repeat of each batch that it has learned.
 
-    An outline has the size of each record and of each key. So a batch with a known outline has its keys in the same places.
+    Earlier repeats are overwritten, key by key.
+
+    An outline has the size of each record and of each key. So a batch with a known outline has its
+    keys in the same places.
     """
 
     def __init__(self) -> None:
@@ -37,48 +45,76 @@ class SameKeyBatches:
         self._learned_bytes = 0
 
     def learn(self, batches: bytes, start: int, ends: Sequence[int]) -> None:
-        """Remember the uncompressed batch at `start`. `ends` has two positions for each record: the end of its key, and its own end."""
+        """Remember the uncompressed batch at `start`.
+
+        `ends` has two positions for each record: the end of its key, and its own end.
+        """
         if not _HEAD.size <= ends[-1] - start <= LEARNED_BYTES_MAX - self._learned_bytes:
             return
         self._learned_bytes += ends[-1] - start
         head, places = _HEAD.unpack_from(batches, start), [end - start for end in ends]
         if head not in self._shapes:
-            fields = "%ds%dx" * (len(ends) // 2) % tuple(end - begin for begin, end in pairwise((_OUTLINE_START, *places)))
-            self._shapes[head] = (struct.Struct(f"{_OUTLINE_START}x{fields}"), places[-1], len(ends) // 2, places, {})
+            fields = (
+                "%ds%dx"
+                * (len(ends) // 2)
+                % tuple(end - begin for begin, end in pairwise((_OUTLINE_START, *places)))
+            )
+            self._shapes[head] = (
+                struct.Struct(f"{_OUTLINE_START}x{fields}"),
+                places[-1],
+                len(ends) // 2,
+                places,
+                {},
+            )
         layout, _, _, known_places, repeats = self._shapes[head]
         if places == known_places:
             repeats.setdefault(b"".join(layout.unpack_from(batches, start)), b"")
 
     def take(self, batches: bytes, position: int, *, records_min: int) -> tuple[bytes, int, int]:
-        """Take repeats from `position` on, until they have `records_min` records or another batch comes.
+        """Take repeats from `position` on, until they have `records_min` records or another batch
+        comes.
 
         Return the last batch that was taken, the position after it, and the number of records.
         """
         shapes, batch, count = self._shapes, b"", 0
         previous, same_count = None, 0
         try:
-            while count < records_min and (shape := shapes.get(_HEAD.unpack_from(batches, position))) is not None:
+            while (
+                count < records_min
+                and (shape := shapes.get(_HEAD.unpack_from(batches, position))) is not None
+            ):
                 layout, size_bytes, record_count, _, repeats = shape
                 if (outline := b"".join(layout.unpack_from(batches, position))) not in repeats:
                     break
                 previous, same_count = shape, same_count + 1 if shape is previous else 1
                 if same_count == RUN_BATCHES_MIN and record_count == 1:
-                    batch, record_count = _take_run(batches, position, shape, count_max=records_min - count)
+                    batch, record_count = _take_run(
+                        batches, position, shape, count_max=records_min - count
+                    )
                     position += record_count * size_bytes
                 else:
-                    repeats[outline] = batch = batches[position : (position := position + size_bytes)]
+                    repeats[outline] = batch = batches[
+                        position : (position := position + size_bytes)
+                    ]
                 count += record_count
         except struct.error:
             pass  # No whole batch is left.
         return batch, position, count
 
     def last(self) -> bytes:
-        """Return the last repeats, in the order of the log. A batch begins with its offset, so its bytes have that order."""
-        return b"".join(sorted(batch for *_, repeats in self._shapes.values() for batch in repeats.values()))
+        """Return the last repeats, in the order of the log.
+
+        A batch begins with its offset, so its bytes have that order.
+        """
+        return b"".join(
+            sorted(batch for *_, repeats in self._shapes.values() for batch in repeats.values())
+        )
 
 
 def _take_run(batches: bytes, start: int, shape: _Shape, *, count_max: int) -> tuple[bytes, int]:
-    """Take the repeat of one record at `start`, and those of the same shape that follow it. Return the last one, and their number.
+    """Take the repeat of one record at `start`, and those of the same shape that follow it.
+
+    Return the last one, and their number.
 
     No Python code runs for a single batch, so each takes 0.1 µs instead of 0.4 µs.
     """

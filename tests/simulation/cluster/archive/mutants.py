@@ -23,7 +23,12 @@ from tests.simulation.cluster.planting import around, mutant
 
 @mutant("a local segment is deleted when its upload has started", needs_tiering=True)
 def deleted_before_the_copy_is_finished() -> Any:
-    def wrong(right: Any, self: RemotePartition, segment: Any, state: SegmentState = SegmentState.COPY_STARTED) -> None:
+    def wrong(
+        right: Any,
+        self: RemotePartition,
+        segment: Any,
+        state: SegmentState = SegmentState.COPY_STARTED,
+    ) -> None:
         right(self, segment, max(state, SegmentState.COPY_FINISHED))
 
     return around(RemotePartition, "add", wrong)
@@ -40,14 +45,18 @@ def acknowledged_write_trusted() -> Any:
 @mutant("records that are in both tiers count twice for retention.bytes", needs_tiering=True)
 def segments_counted_twice() -> Any:
     def wrong(right: Any, parts: Any, config: Any, *, local_bytes: int, now_ms: int) -> Any:
-        return right(parts, config, local_bytes=local_bytes + parts[-1].segment.size_bytes * 2, now_ms=now_ms)
+        return right(
+            parts, config, local_bytes=local_bytes + parts[-1].segment.size_bytes * 2, now_ms=now_ms
+        )
 
     return around(removals, "start_after_retention", wrong)
 
 
 @mutant("the records of a missing object count as deleted", needs_tiering=True)
 def missing_object_taken_for_deleted() -> Any:
-    async def wrong(right: Any, self: ArchivedLogs, partition: Any, offset: int, **limits: Any) -> Any:
+    async def wrong(
+        right: Any, self: ArchivedLogs, partition: Any, offset: int, **limits: Any
+    ) -> Any:
         try:
             return await right(self, partition, offset, **limits)
         except ObjectMissing:
@@ -64,17 +73,29 @@ def aborted_only_from_one_segment() -> Any:
     return mock.patch.object(SegmentObjects, "oldest_open", wrong)
 
 
-@mutant("a replica that continues after the archive's records does not know their producers", needs_tiering=True)
+@mutant(
+    "a replica that continues after the archive's records does not know their producers",
+    needs_tiering=True,
+)
 def follower_without_producers() -> Any:
-    def wrong(right: Any, self: TieredLog, offset: int, epochs: Any, snapshot: Any, *, is_wanted: Any) -> Any:
-        return right(self, offset, epochs, at_once(ProducerStates().to_snapshot()), is_wanted=is_wanted)
+    def wrong(
+        right: Any, self: TieredLog, offset: int, epochs: Any, snapshot: Any, *, is_wanted: Any
+    ) -> Any:
+        return right(
+            self, offset, epochs, at_once(ProducerStates().to_snapshot()), is_wanted=is_wanted
+        )
 
     return around(TieredLog, "continue_at", wrong)
 
 
-@mutant("a replica that continues after the archive's records does not know their leader epochs", needs_tiering=True)
+@mutant(
+    "a replica that continues after the archive's records does not know their leader epochs",
+    needs_tiering=True,
+)
 def follower_without_epochs() -> Any:
-    def wrong(right: Any, self: TieredLog, offset: int, epochs: Any, snapshot: Any, *, is_wanted: Any) -> Any:
+    def wrong(
+        right: Any, self: TieredLog, offset: int, epochs: Any, snapshot: Any, *, is_wanted: Any
+    ) -> Any:
         return right(self, offset, (), snapshot, is_wanted=is_wanted)
 
     return around(TieredLog, "continue_at", wrong)
@@ -83,14 +104,22 @@ def follower_without_epochs() -> Any:
 @mutant("the objects of unfinished uploads are never deleted", needs_tiering=True)
 def unfinished_uploads_stay() -> Any:
     def wrong(right: Any, self: Removals, tier: Any, remote: RemotePartition, *among: Any) -> Any:
-        return [segment for segment in right(self, tier, remote, *among) if remote.state_of(segment.id) is not SegmentState.COPY_STARTED]
+        return [
+            segment
+            for segment in right(self, tier, remote, *among)
+            if remote.state_of(segment.id) is not SegmentState.COPY_STARTED
+        ]
 
     return around(Removals, "needless", wrong)
 
 
-@mutant("a new leader continues a copy without the last piece of its predecessor", needs_tiering=True)
+@mutant(
+    "a new leader continues a copy without the last piece of its predecessor", needs_tiering=True
+)
 def copy_continued_with_a_gap() -> Any:
-    def wrong(right: Any, self: PartitionBackup, head: Any, listing: Any, *, is_foreign: bool) -> None:
+    def wrong(
+        right: Any, self: PartitionBackup, head: Any, listing: Any, *, is_foreign: bool
+    ) -> None:
         right(self, replace(head, pieces=head.pieces[:-1]), listing, is_foreign=is_foreign)
 
     return around(PartitionBackup, "_adopt", wrong)
@@ -98,4 +127,6 @@ def copy_continued_with_a_gap() -> Any:
 
 @mutant("brokers do not tell a restore which records were deleted", needs_tiering=True)
 def deletions_not_reported() -> Any:
-    return around(cuts, "Cut", lambda right, *args, **fields: replace(right(*args, **fields), start_offset=0))
+    return around(
+        cuts, "Cut", lambda right, *args, **fields: replace(right(*args, **fields), start_offset=0)
+    )

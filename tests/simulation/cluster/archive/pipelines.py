@@ -1,6 +1,9 @@
-"""Pipelines of two stages run on a cluster that is lost at a random time. They finish on the restored one: each input must have its output.
+"""Pipelines of two stages run on a cluster that is lost at a random time.
 
-Meanwhile a broker restarts, the clocks differ, and the uploads of some topics hang, so that the partitions of the archive have different ages.
+They finish on the restored one: each input must have its output.
+
+Meanwhile a broker restarts, the clocks differ, and the uploads of some topics hang, so that the
+partitions of the archive have different ages.
 """
 
 from __future__ import annotations
@@ -50,10 +53,17 @@ class Pipeline(NamedTuple):
     @property
     def stages(self) -> list[Stage]:
         first, middle, last = self.topics
-        return [Stage(first, middle, self.is_transactional, False), Stage(middle, last, self.is_transactional, self.purges)]
+        return [
+            Stage(first, middle, self.is_transactional, False),
+            Stage(middle, last, self.is_transactional, self.purges),
+        ]
 
 
-PIPELINES: Final = (Pipeline("plain", False, False), Pipeline("exact", True, False), Pipeline("purged", True, True))
+PIPELINES: Final = (
+    Pipeline("plain", False, False),
+    Pipeline("exact", True, False),
+    Pipeline("purged", True, True),
+)
 
 
 def simulate(seed: int) -> list[str]:
@@ -73,16 +83,23 @@ async def _run(seed: int) -> list[str]:
     async with asyncio.TaskGroup() as tasks:
         programs = [tasks.create_task(_feed(scene, pipeline)) for pipeline in PIPELINES]
         stages = (stage for pipeline in PIPELINES for stage in pipeline.stages)
-        programs += (tasks.create_task(_process(scene, stage, is_old=rng.random() < 0.5)) for stage in stages)
+        programs += (
+            tasks.create_task(_process(scene, stage, is_old=rng.random() < 0.5)) for stage in stages
+        )
         await _disturb(scene, rng)
         for program in programs:
             program.cancel()
-    epochs = {name: topic.partitions[0].leader_epoch for name, topic in cluster.newest.topics.items()}
+    epochs = {
+        name: topic.partitions[0].leader_epoch for name, topic in cluster.newest.topics.items()
+    }
     await asyncio.gather(*map(cluster.kill, cluster.running))
     problems = []
     for at in (None, "latest"):
         restored = await restore(cluster.store, Selection(at=at))
-        problems += [f"--at {at}: {problem}" async for problem in _check(restored, epochs, is_exact=at is not None)]
+        problems += [
+            f"--at {at}: {problem}"
+            async for problem in _check(restored, epochs, is_exact=at is not None)
+        ]
         await restored.scene.cluster.kill(1)
     return problems
 
@@ -109,8 +126,13 @@ async def _feed(scene: Scene, pipeline: Pipeline) -> None:
         await asyncio.sleep(FEED_S)
 
 
-async def _process(scene: Scene, stage: Stage, *, is_old: bool = False, finishes: bool = False) -> None:
-    """Copy records, commit, and then perhaps purge. With `finishes`, return at the end of the source."""
+async def _process(
+    scene: Scene, stage: Stage, *, is_old: bool = False, finishes: bool = False
+) -> None:
+    """Copy records, commit, and then perhaps purge.
+
+    With `finishes`, return at the end of the source.
+    """
     program, producer = Program(scene), scene.transactional(stage.group, is_old=is_old)
     position = None
     while True:
@@ -139,7 +161,9 @@ async def _process(scene: Scene, stage: Stage, *, is_old: bool = False, finishes
             await program.purge(stage.source, position)
 
 
-async def _check(restored: Restored, epochs: dict[str, int], *, is_exact: bool) -> AsyncIterator[str]:
+async def _check(
+    restored: Restored, epochs: dict[str, int], *, is_exact: bool
+) -> AsyncIterator[str]:
     scene, findings = restored
     program = Program(scene)
     for loss in findings.losses:
@@ -161,11 +185,16 @@ async def _check(restored: Restored, epochs: dict[str, int], *, is_exact: bool) 
         if is_exact and pipeline.is_transactional and outputs != inputs:
             yield f"{last} has {(outputs - inputs).total()} records too many"
         if (revealed := await _end_of_epoch(program, last, epochs[last])) != ends[last]:
-            yield f"the leader epoch of {last} ends at {revealed}, so its readers do not notice the cut at {ends[last]}"
+            yield (
+                f"the leader epoch of {last} ends at {revealed}, "
+                f"so its readers do not notice the cut at {ends[last]}"
+            )
 
 
 async def _end_of_epoch(program: Program, topic: str, epoch: int) -> int:
     partitions = [{"partition": 0, "current_leader_epoch": -1, "leader_epoch": epoch}]
     fields = {"replica_id": -1, "topics": [{"topic": topic, "partitions": partitions}]}
-    answer = await program.ask(await program.leader_port(topic, 0), ApiKey.OFFSET_FOR_LEADER_EPOCH, fields, version=4)
+    answer = await program.ask(
+        await program.leader_port(topic, 0), ApiKey.OFFSET_FOR_LEADER_EPOCH, fields, version=4
+    )
     return answer.topics[0].partitions[0].end_offset

@@ -22,15 +22,31 @@ AnyPlan = TypeVar("AnyPlan", bound=Plan)
 
 
 def tiered(drawn: AnyPlan) -> AnyPlan:
-    """Return the plan with tiered topics. The store works for at least half of the time, so that segments leave the disks."""
+    """Return the plan with tiered topics.
+
+    The store works for at least half of the time, so that segments leave the disks.
+    """
     rng = random.Random(f"{drawn.seed} tiering")
-    of_store = draw_faults(rng, [(kind, 1, every) for kind in STORE_FAULTS], [], until_s=drawn.until_s)
-    faults = [*drawn.faults, *(dataclasses.replace(fault, for_s=round(fault.for_s / 3, 3)) for fault in of_store)]
-    return dataclasses.replace(drawn, faults=tuple(sorted(faults, key=lambda fault: fault.at_s)), local_bytes=rng.choice((0, 0, 400, 1000)))
+    of_store = draw_faults(
+        rng, [(kind, 1, every) for kind in STORE_FAULTS], [], until_s=drawn.until_s
+    )
+    faults = [
+        *drawn.faults,
+        *(dataclasses.replace(fault, for_s=round(fault.for_s / 3, 3)) for fault in of_store),
+    ]
+    return dataclasses.replace(
+        drawn,
+        faults=tuple(sorted(faults, key=lambda fault: fault.at_s)),
+        local_bytes=rng.choice((0, 0, 400, 1000)),
+    )
 
 
 def configs_of(drawn: Plan) -> dict[str, str]:
     """Return the configs that tier a topic, if the plan says so."""
     if drawn.local_bytes is None:
         return {}
-    return {"remote.storage.enable": "true", "segment.bytes": "1024", "local.retention.bytes": str(drawn.local_bytes)}
+    return {
+        "remote.storage.enable": "true",
+        "segment.bytes": "1024",
+        "local.retention.bytes": str(drawn.local_bytes),
+    }

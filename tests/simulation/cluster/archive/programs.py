@@ -18,9 +18,18 @@ from tests.simulation.cluster.records import Seen, committed_in
 
 RETRY_S: Final = 0.1
 ATTEMPTS_MAX: Final = 600
-TIERED: Final = {"remote.storage.enable": "true", "segment.bytes": "1024", "local.retention.bytes": "0"}
+TIERED: Final = {
+    "remote.storage.enable": "true",
+    "segment.bytes": "1024",
+    "local.retention.bytes": "0",
+}
 COPIED: Final = {"segment.bytes": "1024"}
-COMPACTED: Final = {"cleanup.policy": "compact", "segment.bytes": "1024", "min.cleanable.dirty.ratio": "0.01", "delete.retention.ms": "500"}
+COMPACTED: Final = {
+    "cleanup.policy": "compact",
+    "segment.bytes": "1024",
+    "min.cleanable.dirty.ratio": "0.01",
+    "delete.retention.ms": "500",
+}
 
 
 class Program(Client):
@@ -31,18 +40,33 @@ class Program(Client):
     async def create(self, topic: str, configs: Mapping[str, str]) -> None:
         cluster = self.scene.cluster
         named = [{"name": name, "value": value} for name, value in configs.items()]
-        wanted = {"name": topic, "num_partitions": 1, "replication_factor": len(cluster.node_ids), "configs": named}
+        wanted = {
+            "name": topic,
+            "num_partitions": 1,
+            "replication_factor": len(cluster.node_ids),
+            "configs": named,
+        }
         answer = await self.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [wanted], "timeout": 5000})
         assert not answer.topics[0].error_code, answer
-        await self.scene.until(lambda: all(topic in node.image.topics for node in cluster.nodes.values()))
+        await self.scene.until(
+            lambda: all(topic in node.image.topics for node in cluster.nodes.values())
+        )
 
     async def delete(self, topic: str) -> None:
         await self.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": topic}], "timeout": 9000})
 
-    async def _insist(self, topic: str, api_key: ApiKey, fields: dict[str, Any], result_of: Callable[[Fields], Fields]) -> Fields:
+    async def _insist(
+        self,
+        topic: str,
+        api_key: ApiKey,
+        fields: dict[str, Any],
+        result_of: Callable[[Fields], Fields],
+    ) -> Fields:
         for _ in range(ATTEMPTS_MAX):
             with contextlib.suppress(Gone, PeerUnreachable):
-                result = result_of(await self.ask(await self.leader_port(topic, 0), api_key, fields))
+                result = result_of(
+                    await self.ask(await self.leader_port(topic, 0), api_key, fields)
+                )
                 if result.error_code in (ErrorCode.none, ErrorCode.offset_out_of_range):
                     return result
             self.forget_leader(topic, 0)
@@ -50,27 +74,62 @@ class Program(Client):
         raise AssertionError(f"{api_key.name} fails for {topic}")
 
     async def write(self, topic: str, pairs: Sequence[tuple[bytes | None, bytes | None]]) -> None:
-        batch = encode_batch([Record(index, T0, key, value) for index, (key, value) in enumerate(pairs)])
-        fields = {"acks": -1, "timeout": 4000, "topic_data": [{"name": topic, "partition_data": [{"index": 0, "records": batch}]}]}
-        await self._insist(topic, ApiKey.PRODUCE, fields, lambda answer: answer.responses[0].partition_responses[0])
+        batch = encode_batch(
+            [Record(index, T0, key, value) for index, (key, value) in enumerate(pairs)]
+        )
+        fields = {
+            "acks": -1,
+            "timeout": 4000,
+            "topic_data": [{"name": topic, "partition_data": [{"index": 0, "records": batch}]}],
+        }
+        await self._insist(
+            topic, ApiKey.PRODUCE, fields, lambda answer: answer.responses[0].partition_responses[0]
+        )
 
     async def purge(self, topic: str, offset: int) -> None:
-        fields = {"topics": [{"name": topic, "partitions": [{"partition_index": 0, "offset": offset}]}], "timeout": 4000}
-        await self._insist(topic, ApiKey.DELETE_RECORDS, fields, lambda answer: answer.topics[0].partitions[0])
+        fields = {
+            "topics": [{"name": topic, "partitions": [{"partition_index": 0, "offset": offset}]}],
+            "timeout": 4000,
+        }
+        await self._insist(
+            topic, ApiKey.DELETE_RECORDS, fields, lambda answer: answer.topics[0].partitions[0]
+        )
 
     async def offset(self, topic: str, timestamp: int) -> int:
-        fields = {"replica_id": -1, "topics": [{"name": topic, "partitions": [{"partition_index": 0, "timestamp": timestamp}]}]}
-        return (await self._insist(topic, ApiKey.LIST_OFFSETS, fields, lambda answer: answer.topics[0].partitions[0])).offset
+        fields = {
+            "replica_id": -1,
+            "topics": [
+                {"name": topic, "partitions": [{"partition_index": 0, "timestamp": timestamp}]}
+            ],
+        }
+        return (
+            await self._insist(
+                topic, ApiKey.LIST_OFFSETS, fields, lambda answer: answer.topics[0].partitions[0]
+            )
+        ).offset
 
     async def poll(self, topic: str, offset: int) -> tuple[list[Seen], int]:
-        """Return some committed records, and the next offset. Below the start, it continues there, as consumers do."""
+        """Return some committed records, and the next offset.
+
+        Below the start, it continues there, as consumers do.
+        """
         partitions = [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]
-        fields = {"replica_id": -1, "max_wait": 400, "min_bytes": 1, "max_bytes": 1 << 20, "isolation_level": 1}
+        fields = {
+            "replica_id": -1,
+            "max_wait": 400,
+            "min_bytes": 1,
+            "max_bytes": 1 << 20,
+            "isolation_level": 1,
+        }
         fields["topics"] = [{"topic": topic, "partitions": partitions}]
-        found = await self._insist(topic, ApiKey.FETCH, fields, lambda answer: answer.responses[0].partitions[0])
+        found = await self._insist(
+            topic, ApiKey.FETCH, fields, lambda answer: answer.responses[0].partitions[0]
+        )
         if found.error_code:
             return [], await self.offset(topic, EARLIEST)
-        aborted = [(each.producer_id, each.first_offset) for each in found.aborted_transactions or ()]
+        aborted = [
+            (each.producer_id, each.first_offset) for each in found.aborted_transactions or ()
+        ]
         return committed_in(bytes(found.records or b""), aborted, offset)
 
     async def read_all(self, topic: str) -> list[Seen]:
@@ -88,10 +147,15 @@ class Program(Client):
 
     async def committed(self, group: str, topic: str) -> int:
         """Return the group's offset, or -1."""
-        wanted = {"groups": [{"group_id": group, "topics": [{"name": topic, "partition_indexes": [0]}]}], "require_stable": True}
+        wanted = {
+            "groups": [{"group_id": group, "topics": [{"name": topic, "partition_indexes": [0]}]}],
+            "require_stable": True,
+        }
         while True:
             with contextlib.suppress(Gone, PeerUnreachable):
-                (found,) = (await self.ask(await coordinator_of(self, group), ApiKey.OFFSET_FETCH, wanted)).groups
+                (found,) = (
+                    await self.ask(await coordinator_of(self, group), ApiKey.OFFSET_FETCH, wanted)
+                ).groups
                 if not found.error_code and not found.topics[0].partitions[0].error_code:
                     return found.topics[0].partitions[0].committed_offset
             self.coordinators.pop(group, None)

@@ -1,4 +1,7 @@
-"""Simulates a cluster with tiered topics. The usual faults go on, the store has its own, and replicas move between brokers and disks."""
+"""Simulates a cluster with tiered topics.
+
+The usual faults go on, the store has its own, and replicas move between brokers and disks.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +31,15 @@ from tests.simulation.cluster.simulate import RECOVERY_S_MAX, Outcome, Run
 CAPPED: Final = "capped"
 CAPPED_BYTES: Final = 1500
 TRIMMED: Final = "trimmed"
-COPIED: Final = "copied"  # It is not tiered, and its first records are deleted like those of TRIMMED.
+# It is not tiered, and its first records are deleted like those of TRIMMED.
+COPIED: Final = "copied"
 SWITCHED: Final = "switched"  # It is tiered at times, and keeps all its records on the disks.
 RETENTION_BYTES: Final = {ORDERS: -1, CAPPED: CAPPED_BYTES, TRIMMED: -1, COPIED: -1, SWITCHED: -1}
-PLACES: Final = (*(TopicPartition(ORDERS, number) for number in range(PARTITIONS)), TopicPartition(CAPPED, 0), TopicPartition(TRIMMED, 0))
+PLACES: Final = (
+    *(TopicPartition(ORDERS, number) for number in range(PARTITIONS)),
+    TopicPartition(CAPPED, 0),
+    TopicPartition(TRIMMED, 0),
+)
 BACKED_UP: Final = (TopicPartition(COPIED, 0), TopicPartition(SWITCHED, 0))
 MODES: Final = (("true", "false"), ("true", "true"), ("false", "false"))
 PLAIN: Final = {"segment.bytes": "1024", "remote.log.delete.on.disable": "true"}
@@ -41,17 +49,31 @@ NO_OUTAGE: Final = ("names no segment", "the log on this broker is damaged")
 
 def run_plan(drawn: plans.Plan) -> Outcome:
     outcome = virtual_time.run(TieredRun(drawn).run())
-    return dataclasses.replace(outcome, problems=tuple(problem for problem in outcome.problems if not is_outage(problem)))
+    return dataclasses.replace(
+        outcome, problems=tuple(problem for problem in outcome.problems if not is_outage(problem))
+    )
 
 
-def simulate(seed: int, *, faults_until_s: float = plans.FAULTS_UNTIL_S, windows: bool = False, damage: bool | None = None) -> Outcome:
-    drawn = with_scrubs(tiered(plans.plan(seed, until_s=faults_until_s, windows=windows)), damage=damage)
+def simulate(
+    seed: int,
+    *,
+    faults_until_s: float = plans.FAULTS_UNTIL_S,
+    windows: bool = False,
+    damage: bool | None = None,
+) -> Outcome:
+    drawn = with_scrubs(
+        tiered(plans.plan(seed, until_s=faults_until_s, windows=windows)), damage=damage
+    )
     return run_plan(dataclasses.replace(drawn, permissions=False, sharing=False))
 
 
 def is_outage(problem: str) -> bool:
     """Nodes log an error while the store or `__remote_log_metadata` can't be used."""
-    return problem.startswith(logged.CHECKER) and OUTAGE in problem and not any(words in problem for words in NO_OUTAGE)
+    return (
+        problem.startswith(logged.CHECKER)
+        and OUTAGE in problem
+        and not any(words in problem for words in NO_OUTAGE)
+    )
 
 
 class Rereader(CommittedConsumer):
@@ -60,7 +82,8 @@ class Rereader(CommittedConsumer):
     def __init__(self, *args: Any, place: TopicPartition, tiers: TierWatch) -> None:
         super().__init__(*args, topic=place.topic, partition=place.partition)
         self._place, self._tiers = place, tiers
-        if place.topic != ORDERS:  # The checker of histories would take deleted records for lost ones.
+        # The checker of histories would take deleted records for lost ones.
+        if place.topic != ORDERS:
             self.recorder = Recorder(asyncio.get_running_loop())
 
     async def fetch_from(self, port: int, *, rack: str = "") -> Fields:
@@ -98,7 +121,9 @@ class Trimmer(Client):
         place = TopicPartition(topic, 0)
         while asyncio.get_running_loop().time() < until_s:
             await asyncio.sleep(self.rng.uniform(0, 6))
-            tiers.deleted[place] = self.rng.randint(tiers.deleted[place], max(tiers.deleted[place], tiers.end_of(place)))
+            tiers.deleted[place] = self.rng.randint(
+                tiers.deleted[place], max(tiers.deleted[place], tiers.end_of(place))
+            )
             await self._delete(place, tiers.deleted[place])
 
     async def _delete(self, place: TopicPartition, offset: int) -> bool:
@@ -106,12 +131,19 @@ class Trimmer(Client):
         topics = [{"name": place.topic, "partitions": [{"partition_index": 0, "offset": offset}]}]
         self.forget_leader(*place)
         with contextlib.suppress(Gone, PeerUnreachable):
-            answer = await self.ask(await self.leader_port(*place), ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 1000})
+            answer = await self.ask(
+                await self.leader_port(*place),
+                ApiKey.DELETE_RECORDS,
+                {"topics": topics, "timeout": 1000},
+            )
             return not answer.topics[0].partitions[0].error_code
         return False
 
     async def finish(self, tiers: TierWatch, topic: str) -> None:
-        """Delete one more record. Then all replicas have the same start, even if the last request has failed."""
+        """Delete one more record.
+
+        Then all replicas have the same start, even if the last request has failed.
+        """
         place = TopicPartition(topic, 0)
         tiers.deleted[place] += 1
         while not await self._delete(place, tiers.deleted[place]):
@@ -119,16 +151,29 @@ class Trimmer(Client):
 
 
 class Switcher(Client):
-    """Switches the tiering of SWITCHED on and off, so that its copy and its remote segments take over from each other."""
+    """Switches the tiering of SWITCHED on and off, so that its copy and its remote segments take
+    over from each other.
+    """
 
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
             await asyncio.sleep(self.rng.uniform(0, 6))
-            values = zip(("remote.storage.enable", "remote.log.copy.disable"), self.rng.choice(MODES), strict=True)
-            configs = [{"name": name, "value": value, "config_operation": 0} for name, value in values]
+            values = zip(
+                ("remote.storage.enable", "remote.log.copy.disable"),
+                self.rng.choice(MODES),
+                strict=True,
+            )
+            configs = [
+                {"name": name, "value": value, "config_operation": 0} for name, value in values
+            ]
             with contextlib.suppress(Gone, PeerUnreachable):
                 await self.ask_anyone(
-                    ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [{"resource_type": 2, "resource_name": SWITCHED, "configs": configs}]}
+                    ApiKey.INCREMENTAL_ALTER_CONFIGS,
+                    {
+                        "resources": [
+                            {"resource_type": 2, "resource_name": SWITCHED, "configs": configs}
+                        ]
+                    },
                 )
 
 
@@ -140,14 +185,21 @@ class TieredRun(Run):
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        admin, tiers = Admin(*self._client("admin")), TierWatch(cluster, RETENTION_BYTES, untiered=BACKED_UP)
+        admin, tiers = (
+            Admin(*self._client("admin")),
+            TierWatch(cluster, RETENTION_BYTES, untiered=BACKED_UP),
+        )
         for topic, size_bytes in RETENTION_BYTES.items():
             configs = (PLAIN if topic in (COPIED, SWITCHED) else configs_of(self._plan)) | {
                 "min.insync.replicas": "2",
                 "retention.bytes": str(size_bytes),
             }
-            await admin.create_topic(topic, partitions=PARTITIONS if topic == ORDERS else 1, replicas=3, configs=configs)
-        mover = Reassigner(cluster, watch.moves, self._client("mover"), partitions=[*PLACES, *BACKED_UP, METADATA])
+            await admin.create_topic(
+                topic, partitions=PARTITIONS if topic == ORDERS else 1, replicas=3, configs=configs
+            )
+        mover = Reassigner(
+            cluster, watch.moves, self._client("mover"), partitions=[*PLACES, *BACKED_UP, METADATA]
+        )
         mover.replicas_min = 3  # Otherwise the brokers add replicas to their own topic.
         tiers.intact_end_of = self._wounds.intact_end_of
         self._wounds.before_harm.append(tiers.look)
@@ -155,7 +207,11 @@ class TieredRun(Run):
         with tiers.watching():
             self._tempo.begin(loop.time())
             until_s = loop.time() + self._plan.until_s
-            await asyncio.gather(self._run_faults(), mover.run(until_s=until_s), *self._tiered_workload(tiers, until_s))
+            await asyncio.gather(
+                self._run_faults(),
+                mover.run(until_s=until_s),
+                *self._tiered_workload(tiers, until_s),
+            )
             async with asyncio.timeout(RECOVERY_S_MAX):
                 await mover.finish()
                 await cluster.wait_until_whole()
@@ -163,23 +219,51 @@ class TieredRun(Run):
                 await watch.wait_for_metadata()
                 await Inspector(*self._client("inspector"), groups={}).wait_until_stable(ORDERS)
                 await tiers.check_end()
-                await Trimmer(*self._client("trimmer")).finish(tiers, TRIMMED)  # No later segment tells a restore of this.
+                # No later segment tells a restore of this.
+                await Trimmer(*self._client("trimmer")).finish(tiers, TRIMMED)
                 await tiers.check_backup()
                 await Trimmer(*self._client("trimmer")).finish(tiers, COPIED)
-                finals = [Rereader(*self._client("final"), place=place, tiers=tiers) for place in PLACES]
-                await asyncio.gather(*(final.read_to_end() if final.topic == ORDERS else final.read_rest() for final in finals))
+                finals = [
+                    Rereader(*self._client("final"), place=place, tiers=tiers) for place in PLACES
+                ]
+                await asyncio.gather(
+                    *(
+                        final.read_to_end() if final.topic == ORDERS else final.read_rest()
+                        for final in finals
+                    )
+                )
         watching.cancel()
         tiers.check_acknowledged(self._recorder.operations)
         self._nemesis.kinds["segments that left a disk"] = tiers.dropped_count
         await watch.check_end()
 
     def _tiered_workload(self, tiers: TierWatch, until_s: float) -> list[Coroutine[Any, Any, None]]:
-        clients: list[Any] = [Writer(*self._client("writer"), transactional_id=f"writer {is_old}", is_old=is_old) for is_old in (True, False)]
+        clients: list[Any] = [
+            Writer(*self._client("writer"), transactional_id=f"writer {is_old}", is_old=is_old)
+            for is_old in (True, False)
+        ]
         for topic, partition in (*PLACES[PARTITIONS - 1 :], *BACKED_UP):
-            clients.append(Producer(*self._client("producer"), topic=topic, partition=partition, acks=-1, idempotent=True))
+            clients.append(
+                Producer(
+                    *self._client("producer"),
+                    topic=topic,
+                    partition=partition,
+                    acks=-1,
+                    idempotent=True,
+                )
+            )
         clients += (Rereader(*self._client("reader"), place=place, tiers=tiers) for place in PLACES)
         if self._plan.disks:
-            clients.append(DirectoryMover(self._cluster, random.Random(f"{self._plan.seed} directories")))
+            clients.append(
+                DirectoryMover(self._cluster, random.Random(f"{self._plan.seed} directories"))
+            )
         clients.append(Switcher(*self._client("switcher")))
-        trimming = (Trimmer(*self._client("trimmer")).run(tiers, topic, until_s=until_s) for topic in (TRIMMED, COPIED))
-        return [tiers.check_early_backups(until_s=until_s), *trimming, *(client.run(until_s=until_s) for client in clients)]
+        trimming = (
+            Trimmer(*self._client("trimmer")).run(tiers, topic, until_s=until_s)
+            for topic in (TRIMMED, COPIED)
+        )
+        return [
+            tiers.check_early_backups(until_s=until_s),
+            *trimming,
+            *(client.run(until_s=until_s) for client in clients),
+        ]

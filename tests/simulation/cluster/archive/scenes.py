@@ -32,7 +32,11 @@ TOPIC: Final = "events"
 T0: Final = virtual_time.SIMULATION_EPOCH_MS - 1000
 VALUE_BYTES: Final = 230
 BATCH_BYTES: Final = 300  # With one value. Three of them fill a segment.
-CONFIGS: Final = {"remote_storage_enable": "true", "segment_bytes": 1024, "local_retention_bytes": 0}
+CONFIGS: Final = {
+    "remote_storage_enable": "true",
+    "segment_bytes": 1024,
+    "local_retention_bytes": 0,
+}
 WAIT_S_MAX: Final = 40.0
 TOPIC_CONFIGS, BROKER_CONFIGS, GROUP_CONFIGS = 2, 4, 32
 
@@ -48,12 +52,18 @@ class Scene(Client):
     """`written` has the offset and the value of each record that `write` has sent to partition 0."""
 
     def __init__(self, cluster: FragileCluster) -> None:
-        self._args = (cluster.network.view("test"), cluster.bootstrap_ports, Recorder(cluster.loop), _Steady(0), None)
+        self._args = (
+            cluster.network.view("test"),
+            cluster.bootstrap_ports,
+            Recorder(cluster.loop),
+            _Steady(0),
+            None,
+        )
         super().__init__("test", *self._args)
         self.cluster, self.store = cluster, cluster.store
         self.written: list[tuple[int, bytes]] = []
 
-    # --- what is there ------------------------------------------------------------------------------------------------
+    # --- what is there ----------------------------------------------------------------------------
 
     def leader(self, partition: int = 0) -> int:
         return self.cluster.newest.topics[TOPIC].partitions[partition].leader
@@ -62,7 +72,9 @@ class Scene(Client):
         return set(self.cluster.newest.topics[TOPIC].partitions[0].isr)
 
     def log(self, node_id: int = 0, partition: int = 0) -> Log:
-        return self.cluster.nodes[node_id or self.leader(partition)].logs.get(TopicPartition(TOPIC, partition))
+        return self.cluster.nodes[node_id or self.leader(partition)].logs.get(
+            TopicPartition(TOPIC, partition)
+        )
 
     def archive_manager(self, node_id: int = 0) -> ArchiveManager:
         return self.cluster.nodes[node_id or self.leader()].broker.archive_manager
@@ -71,32 +83,64 @@ class Scene(Client):
         return segments_in(self.store.objects, TOPIC, 0)
 
     def keys(self, suffix: str) -> list[str]:
-        return sorted(key for key in self.store.objects if key.startswith(TOPIC) and key.endswith(suffix))
+        return sorted(
+            key for key in self.store.objects if key.startswith(TOPIC) and key.endswith(suffix)
+        )
 
     async def until(self, condition: Callable[[], object]) -> None:
         deadline_s = self.cluster.loop.time() + WAIT_S_MAX
         while not condition():
-            assert self.cluster.loop.time() < deadline_s, f"still false: {inspect.getsource(condition)}"
+            assert self.cluster.loop.time() < deadline_s, (
+                f"still false: {inspect.getsource(condition)}"
+            )
             await asyncio.sleep(0.05)
 
     async def until_remote(self, node_id: int = 0, partition: int = 0) -> None:
         """Wait until a replica has no local records."""
-        await self.until(lambda: self.log(node_id, partition).log_start_offset == self.log(0, partition).log_end_offset)
+        await self.until(
+            lambda: (
+                self.log(node_id, partition).log_start_offset
+                == self.log(0, partition).log_end_offset
+            )
+        )
 
     async def until_uploaded(self) -> None:
-        await self.until(lambda: [tier for tier in self.archive_manager().tiered_states if tier.copied_end == self.log().log_end_offset])
+        await self.until(
+            lambda: [
+                tier
+                for tier in self.archive_manager().tiered_states
+                if tier.copied_end == self.log().log_end_offset
+            ]
+        )
 
-    # --- commands -----------------------------------------------------------------------------------------------------
+    # --- commands ---------------------------------------------------------------------------------
 
     async def create(self, *replicas: int, partitions: int = 1, **configs: object) -> None:
-        assignments = [{"partition_index": number, "broker_ids": replicas or self.cluster.node_ids} for number in range(partitions)]
-        topic = {"name": TOPIC, "num_partitions": -1, "replication_factor": -1, "assignments": assignments, "configs": _named(CONFIGS | configs)}
+        assignments = [
+            {"partition_index": number, "broker_ids": replicas or self.cluster.node_ids}
+            for number in range(partitions)
+        ]
+        topic = {
+            "name": TOPIC,
+            "num_partitions": -1,
+            "replication_factor": -1,
+            "assignments": assignments,
+            "configs": _named(CONFIGS | configs),
+        }
         answer = await self.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 5000})
         assert not answer.topics[0].error_code, answer
-        await self.until(lambda: all(TOPIC in node.image.topics for node in self.cluster.nodes.values()))
+        await self.until(
+            lambda: all(TOPIC in node.image.topics for node in self.cluster.nodes.values())
+        )
 
-    async def configure(self, kind: int = TOPIC_CONFIGS, name: str = TOPIC, **configs: object) -> None:
-        resource = {"resource_type": kind, "resource_name": name, "configs": [config | {"config_operation": 0} for config in _named(configs)]}
+    async def configure(
+        self, kind: int = TOPIC_CONFIGS, name: str = TOPIC, **configs: object
+    ) -> None:
+        resource = {
+            "resource_type": kind,
+            "resource_name": name,
+            "configs": [config | {"config_operation": 0} for config in _named(configs)],
+        }
         answer = await self.ask_anyone(ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [resource]})
         assert not answer.responses[0].error_code, answer
         await asyncio.sleep(0.1)
@@ -104,23 +148,49 @@ class Scene(Client):
     async def move_to(self, *replicas: int) -> None:
         """Reassign partition 0, and let the first replica lead."""
         topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "replicas": replicas}]}]
-        await self.ask_anyone(ApiKey.ALTER_PARTITION_REASSIGNMENTS, {"topics": topics, "timeout": 5000})
-        await self.until(lambda: self.cluster.newest.topics[TOPIC].partitions[0].replicas == replicas and self.isr() == set(replicas))
-        await self.ask_anyone(ApiKey.ELECT_LEADERS, {"election_type": 0, "topic_partitions": [{"topic": TOPIC, "partitions": [0]}], "timeout": 5000})
+        await self.ask_anyone(
+            ApiKey.ALTER_PARTITION_REASSIGNMENTS, {"topics": topics, "timeout": 5000}
+        )
+        await self.until(
+            lambda: (
+                self.cluster.newest.topics[TOPIC].partitions[0].replicas == replicas
+                and self.isr() == set(replicas)
+            )
+        )
+        await self.ask_anyone(
+            ApiKey.ELECT_LEADERS,
+            {
+                "election_type": 0,
+                "topic_partitions": [{"topic": TOPIC, "partitions": [0]}],
+                "timeout": 5000,
+            },
+        )
         await self.until(lambda: self.leader() == replicas[0])
 
     async def delete_records(self, offset: int) -> None:
         topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "offset": offset}]}]
-        assert not (await self.ask_leader(ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 4000})).topics[0].partitions[0].error_code
+        assert (
+            not (await self.ask_leader(ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 4000}))
+            .topics[0]
+            .partitions[0]
+            .error_code
+        )
 
     async def start(self, *node_ids: int) -> None:
         for node_id in node_ids:
             self.cluster.start(node_id)
         await self.until(lambda: all(map(self.cluster.is_ready, node_ids)))
 
-    # --- records ------------------------------------------------------------------------------------------------------
+    # --- records ----------------------------------------------------------------------------------
 
-    async def ask_leader(self, api_key: ApiKey, fields: dict[str, Any], *, partition: int = 0, version: int | None = None) -> Fields:
+    async def ask_leader(
+        self,
+        api_key: ApiKey,
+        fields: dict[str, Any],
+        *,
+        partition: int = 0,
+        version: int | None = None,
+    ) -> Fields:
         """Wait for a leader that knows its role, and ask it."""
         for _ in range(int(WAIT_S_MAX * 10)):
             self.forget_leader(TOPIC, partition)
@@ -132,13 +202,27 @@ class Scene(Client):
             await asyncio.sleep(0.1)
         raise AssertionError("no leader answers")
 
-    async def write(self, count: int, *, partition: int = 0, records: int = 1, key: bytes | None = None) -> None:
+    async def write(
+        self, count: int, *, partition: int = 0, records: int = 1, key: bytes | None = None
+    ) -> None:
         """Write batches. The record at offset n of an undisturbed log has the time T0 + n."""
         for _ in range(count):
-            values = [str(self.recorder.next_value()).encode().ljust(VALUE_BYTES // records) for _ in range(records)]
-            batch = encode_batch([Record(index, T0 + len(self.written) + index, key, value) for index, value in enumerate(values)])
+            values = [
+                str(self.recorder.next_value()).encode().ljust(VALUE_BYTES // records)
+                for _ in range(records)
+            ]
+            batch = encode_batch(
+                [
+                    Record(index, T0 + len(self.written) + index, key, value)
+                    for index, value in enumerate(values)
+                ]
+            )
             topics = [{"name": TOPIC, "partition_data": [{"index": partition, "records": batch}]}]
-            answer = await self.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics}, partition=partition)
+            answer = await self.ask_leader(
+                ApiKey.PRODUCE,
+                {"acks": -1, "timeout": 4500, "topic_data": topics},
+                partition=partition,
+            )
             result = answer.responses[0].partition_responses[0]
             assert not result.error_code, result
             self.written += enumerate(values, result.base_offset) if partition == 0 else ()
@@ -148,18 +232,40 @@ class Scene(Client):
 
     async def fetch(self, offsets: Mapping[int, int], *, size_bytes: int = 1 << 20) -> list[Fields]:
         """Fetch committed records once, from an offset of each of these partitions."""
-        partitions = [{"partition": number, "fetch_offset": offset, "partition_max_bytes": size_bytes} for number, offset in offsets.items()]
-        fields = {"replica_id": -1, "max_wait": 100, "min_bytes": 1, "max_bytes": 1 << 22, "isolation_level": 1}
-        return list((await self.ask_leader(ApiKey.FETCH, fields | {"topics": [{"topic": TOPIC, "partitions": partitions}]})).responses[0].partitions)
+        partitions = [
+            {"partition": number, "fetch_offset": offset, "partition_max_bytes": size_bytes}
+            for number, offset in offsets.items()
+        ]
+        fields = {
+            "replica_id": -1,
+            "max_wait": 100,
+            "min_bytes": 1,
+            "max_bytes": 1 << 22,
+            "isolation_level": 1,
+        }
+        return list(
+            (
+                await self.ask_leader(
+                    ApiKey.FETCH, fields | {"topics": [{"topic": TOPIC, "partitions": partitions}]}
+                )
+            )
+            .responses[0]
+            .partitions
+        )
 
-    async def read(self, offset: int = 0, *, size_bytes: int = 1 << 20) -> list[tuple[int, bytes | None]]:
+    async def read(
+        self, offset: int = 0, *, size_bytes: int = 1 << 20
+    ) -> list[tuple[int, bytes | None]]:
         """Return the committed records of partition 0 from an offset on."""
         records: list[tuple[int, bytes | None]] = []
         async with asyncio.timeout(WAIT_S_MAX):
             while offset < self.log().log_end_offset:
                 (found,) = await self.fetch({0: offset}, size_bytes=size_bytes)
                 assert found.error_code in (ErrorCode.none, ErrorCode.not_leader_or_follower), found
-                aborted = [(each.producer_id, each.first_offset) for each in found.aborted_transactions or ()]
+                aborted = [
+                    (each.producer_id, each.first_offset)
+                    for each in found.aborted_transactions or ()
+                ]
                 seen, offset = committed_in(bytes(found.records or b""), aborted, offset)
                 records += ((record.offset, record.value) for record in seen)
         return records
@@ -167,22 +273,46 @@ class Scene(Client):
     async def offset(self, timestamp: int) -> int | ErrorCode:
         """Return the offset that ListOffsets names, or its error."""
         topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "timestamp": timestamp}]}]
-        found = (await self.ask_leader(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": topics}, version=11)).topics[0].partitions[0]
+        found = (
+            (
+                await self.ask_leader(
+                    ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": topics}, version=11
+                )
+            )
+            .topics[0]
+            .partitions[0]
+        )
         return found.error_code or found.offset
 
 
 def _named(configs: Mapping[str, object]) -> list[dict[str, Any]]:
-    return [{"name": name.replace("_", "."), "value": str(value)} for name, value in configs.items()]
+    return [
+        {"name": name.replace("_", "."), "value": str(value)} for name, value in configs.items()
+    ]
 
 
-def on_stage(nodes: int = 1, **settings: object) -> Callable[[Callable[..., Awaitable[None]]], Callable[..., None]]:
-    """Turn a coroutine function that takes a Scene into a test. Node 1 is the controller. No node may fail, or log an error besides outages."""
+def on_stage(
+    nodes: int = 1, **settings: object
+) -> Callable[[Callable[..., Awaitable[None]]], Callable[..., None]]:
+    """Turn a coroutine function that takes a Scene into a test.
+
+    Node 1 is the controller. No node may fail, or log an error besides outages.
+    """
 
     def decorate(play: Callable[..., Awaitable[None]]) -> Callable[..., None]:
         async def main(arguments: dict[str, Any]) -> None:
             own = {config["name"]: config["value"] for config in _named(settings)}
-            replicas = {f"{topic}.replication.factor": str(min(nodes, 3)) for topic in ("offsets.topic", "transaction.state.log")}
-            cluster = FragileCluster(nodes=nodes, voters=1, seed=1, settings=SETTINGS | replicas | own, has_second_disks=True)
+            replicas = {
+                f"{topic}.replication.factor": str(min(nodes, 3))
+                for topic in ("offsets.topic", "transaction.state.log")
+            }
+            cluster = FragileCluster(
+                nodes=nodes,
+                voters=1,
+                seed=1,
+                settings=SETTINGS | replicas | own,
+                has_second_disks=True,
+            )
             with logged.watching(cluster.failures.append):
                 scene = Scene(cluster)
                 await scene.start(*cluster.node_ids)

@@ -1,4 +1,7 @@
-"""Reads batches, the keys of objects, and the records of `__remote_log_metadata`. It knows Kafka's formats, and imports nothing of raftlog."""
+"""Reads batches, the keys of objects, and the records of `__remote_log_metadata`.
+
+It knows Kafka's formats, and imports nothing of raftlog.
+"""
 
 from __future__ import annotations
 
@@ -25,15 +28,23 @@ def batches_in(content: bytes) -> Iterator[Batch]:
     position = 0
     while position + HEADER.size <= len(content):
         start, length, epoch, _, _, _, last_delta, *_ = HEADER.unpack_from(content, position)
-        yield Batch(start, start + last_delta + 1, epoch, content[position : position + LENGTH_END + length])
+        yield Batch(
+            start, start + last_delta + 1, epoch, content[position : position + LENGTH_END + length]
+        )
         position += LENGTH_END + length
 
 
-def segments_in(objects: Mapping[str, bytes], topic: str, partition: int) -> dict[bytes, dict[str, bytes]]:
+def segments_in(
+    objects: Mapping[str, bytes], topic: str, partition: int
+) -> dict[bytes, dict[str, bytes]]:
     """Return the objects of a partition, by the id of their segment and by their suffix."""
     found: dict[bytes, dict[str, bytes]] = {}
     for key, content in objects.items():
-        if key.startswith(topic) and (parts := KEY.fullmatch(key)) and (parts[1], int(parts[2])) == (topic, partition):
+        if (
+            key.startswith(topic)
+            and (parts := KEY.fullmatch(key))
+            and (parts[1], int(parts[2])) == (topic, partition)
+        ):
             found.setdefault(base64.urlsafe_b64decode(parts[3] + "=="), {})[parts[4]] = content
     return found
 
@@ -43,7 +54,11 @@ def id_in_key(segment_id: bytes) -> str:
 
 
 def states_in(batch: Batch) -> Iterator[tuple[bytes, int]]:
-    """Yield the id and the new state of the segments in a batch of `__remote_log_metadata`. Topic names must be shorter than 127 bytes."""
+    """Yield the id and the new state of the segments in a batch of `__remote_log_metadata`.
+
+    Topic names must be shorter than 127 bytes.
+    """
     for _, value in records_in(batch.content):
-        position = 3 + value[3] + 16 + 4 + 1  # After the frame, and the name, id, index and tags of the partition.
+        # After the frame, and the name, id, index and tags of the partition.
+        position = 3 + value[3] + 16 + 4 + 1
         yield value[position : position + 16], STARTED if value[1] == 0 else value[-2]

@@ -1,6 +1,8 @@
-"""An operator switches the tiering of one topic at random, while leaders change and appends to `__remote_log_metadata` fail or are late.
+"""An operator switches the tiering of one topic at random, while leaders change and appends to
+`__remote_log_metadata` fail or are late.
 
-At each moment a replica begins no later than the operator has asked for, and a restore is whole, right, and ends no earlier than before.
+At each moment a replica begins no later than the operator has asked for, and a restore is whole,
+right, and ends no earlier than before.
 """
 
 from __future__ import annotations
@@ -35,7 +37,22 @@ MODES: Final = {
     "keep": {"remote_log_copy_disable": "true", "local_retention_bytes": -2},
     "off": {"remote_storage_enable": "false", "local_retention_bytes": -2},
 }
-STEPS: Final = ("on", "on", "trim", "keep", "off", "off", "flip", "flip", "delete", "elect", "elect", "move", "kill", "store")
+STEPS: Final = (
+    "on",
+    "on",
+    "trim",
+    "keep",
+    "off",
+    "off",
+    "flip",
+    "flip",
+    "delete",
+    "elect",
+    "elect",
+    "move",
+    "kill",
+    "store",
+)
 STORE_FAULTS: Final = (StoreFault.DOWN, StoreFault.SLOW, StoreFault.LATE, StoreFault.LOSES_REPLIES)
 
 
@@ -59,7 +76,12 @@ class Switching:
     async def run(self) -> None:
         scene = self._scene
         scene.store.delay_s = self._random.choice((0.01, 0.05))
-        await scene.create(*REPLICAS, local_retention_bytes=-2, retention_ms=-1, remote_log_delete_on_disable="true")
+        await scene.create(
+            *REPLICAS,
+            local_retention_bytes=-2,
+            retention_ms=-1,
+            remote_log_delete_on_disable="true",
+        )
         await scene.write(7)
         await scene.until_uploaded()
         await asyncio.sleep(1)
@@ -73,7 +95,9 @@ class Switching:
         start_offset, restored = scene.log().earliest_offset, await self._check_restore()
         assert await scene.read(start_offset) == scene.written[start_offset:]
         assert (restored.start, restored.end) == (start_offset, len(scene.written))
-        assert not self._is_off or scene.store.late_writes.issuperset(scene.keys("")), "remote segments are left"
+        assert not self._is_off or scene.store.late_writes.issuperset(scene.keys("")), (
+            "remote segments are left"
+        )
 
     # --- The operator and the faults ---
 
@@ -95,7 +119,9 @@ class Switching:
             if step == "off":
                 self._is_off, self._off_s = True, scene.cluster.loop.time()
             await scene.configure(**MODES[step])
-            await scene.until(lambda: all(scene.log(each).config == scene.log().config for each in REPLICAS))
+            await scene.until(
+                lambda: all(scene.log(each).config == scene.log().config for each in REPLICAS)
+            )
             self._check_starts()
             self._is_off = not scene.log().config.remote_storage_enable
         elif step == "flip":
@@ -115,24 +141,36 @@ class Switching:
             await scene.until(lambda: scene.isr() == set(REPLICAS) and scene.leader() in REPLICAS)
         else:
             prefix = self._random.choice((TOPIC, BACKUPS + TOPIC))
-            scene.store.set_fault(self._random.choice(STORE_FAULTS), probability=0.2, only=lambda _, key: key.startswith(prefix))
+            scene.store.set_fault(
+                self._random.choice(STORE_FAULTS),
+                probability=0.2,
+                only=lambda _, key: key.startswith(prefix),
+            )
 
     async def _flip(self) -> None:
-        """Switch tiering off, and on again when an append has just failed. Then the leader may change while no upload works."""
+        """Switch tiering off, and on again when an append has just failed.
+
+        Then the leader may change while no upload works.
+        """
         await self._step("off")
         self._failed.clear()
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._failed.wait(), self._random.uniform(0, 5))
         await self._step("trim")
         if self._random.random() < 0.5:
-            self._scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(TOPIC))
+            self._scene.store.set_fault(
+                StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(TOPIC)
+            )
             await asyncio.sleep(3)
             await self._step("elect")
             await asyncio.sleep(1)
             self._scene.store.set_fault(None)
 
     async def _append(self, right: Any, topic: MetadataTopic, *arguments: Any) -> Any:
-        """A request that fails is committed at once, later, or never. Node 1 sends the late ones, so that they outlive their broker."""
+        """A request that fails is committed at once, later, or never.
+
+        Node 1 sends the late ones, so that they outlive their broker.
+        """
 
         async def send(delay_s: float) -> None:
             await asyncio.sleep(delay_s)
@@ -142,26 +180,36 @@ class Switching:
         if self._random.random() >= self._failure_probability:
             return await right(topic, *arguments)
         if (delay_s := self._random.choice((None, 0, 2, 6))) is not None:
-            self._late.append(self._scene.cluster.loop.create_task(send(delay_s), context=self._context.copy()))
+            self._late.append(
+                self._scene.cluster.loop.create_task(send(delay_s), context=self._context.copy())
+            )
         self._failed.set()
         raise StoreError("the append has failed")
 
     # --- The checks ---
 
     async def _watch(self, playing: asyncio.Task[None]) -> None:
-        """Only a deletion, a head or a state can make a restore worse, so the survey is left out while they stay the same."""
+        """Only a deletion, a head or a state can make a restore worse, so the survey is left out
+        while they stay the same.
+        """
         before: set[str] = set()
         while not playing.done():
             self._check_starts()
             keys = {key for key in self._scene.store.objects if TOPIC in key or "/state/" in key}
-            if before - keys or any(key.endswith(".head") or "/state/" in key for key in keys - before):
+            if before - keys or any(
+                key.endswith(".head") or "/state/" in key for key in keys - before
+            ):
                 await self._check_restore()
             before = keys
             await asyncio.sleep(0.1)
 
     def _logs(self) -> dict[int, Log]:
         cluster = self._scene.cluster
-        found = {each: cluster.nodes[each].logs.get(TopicPartition(TOPIC, 0)) for each in REPLICAS if cluster.is_ready(each)}
+        found = {
+            each: cluster.nodes[each].logs.get(TopicPartition(TOPIC, 0))
+            for each in REPLICAS
+            if cluster.is_ready(each)
+        }
         return {node_id: log for node_id, log in found.items() if log is not None}
 
     def _check_starts(self) -> None:
@@ -170,19 +218,33 @@ class Switching:
         self._local_starts |= {node_id: log.log_start_offset for node_id, log in logs.items()}
         if self._is_off:
             self._start_max = max(self._start_max, *self._local_starts.values())
-        assert all(log.earliest_offset <= self._start_max for log in logs.values()), "a replica has lost records"
+        assert all(log.earliest_offset <= self._start_max for log in logs.values()), (
+            "a replica has lost records"
+        )
 
     async def _check_restore(self) -> RestoredLog:
         scene = self._scene
         backup = await read_backup(scene.store, scene.cluster.nodes[1].settings)
         self._check_starts()
         log, written = backup.logs[TOPIC, 0], dict(scene.written)
-        records = {record.offset: record.value for batch in log.batches for record in seen_in(batch.content)[0]}
-        is_unreported = scene.cluster.loop.time() < self._off_s + REPORTED_S  # A gap in the segments then counts, although the copy has all.
+        records = {
+            record.offset: record.value
+            for batch in log.batches
+            for record in seen_in(batch.content)[0]
+        }
+        # A gap in the segments then counts, although the copy has all.
+        is_unreported = scene.cluster.loop.time() < self._off_s + REPORTED_S
         assert not backup.losses or is_unreported, backup.losses
-        assert log.start <= self._start_max and self._restored_end <= max(log.end, self._start_max), f"a restore gives only {log[:2]}"
-        deleted = range(log.moment_end or 0, self._start_max)  # After the moment, and perhaps before their upload.
-        assert list(records) == [offset for offset in range(log.start, log.end) if offset in records or offset not in deleted]
+        assert log.start <= self._start_max and self._restored_end <= max(
+            log.end, self._start_max
+        ), f"a restore gives only {log[:2]}"
+        # After the moment, and perhaps before their upload.
+        deleted = range(log.moment_end or 0, self._start_max)
+        assert list(records) == [
+            offset
+            for offset in range(log.start, log.end)
+            if offset in records or offset not in deleted
+        ]
         assert all(written.get(offset, value) == value for offset, value in records.items())
         self._restored_end = max(self._restored_end, log.end)
         return log

@@ -1,4 +1,7 @@
-"""An operator works on a cluster, and makes mistakes. Restores to random earlier times are compared with what clients saw then."""
+"""An operator works on a cluster, and makes mistakes.
+
+Restores to random earlier times are compared with what clients saw then.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,11 @@ async def _run(seed: int) -> list[str]:
         restored, findings = await restore(cluster.store, selection, read_only=True)
         found = await _held(Program(restored))
         problems += findings.losses
-        problems += (f"at {time_ms}, {topic} had {held}, not {found[topic]}" for topic, held in history[time_ms].items() if held != found[topic])
+        problems += (
+            f"at {time_ms}, {topic} had {held}, not {found[topic]}"
+            for topic, held in history[time_ms].items()
+            if held != found[topic]
+        )
         await restored.cluster.kill(1)
     return problems
 
@@ -67,20 +74,33 @@ async def _run(seed: int) -> list[str]:
 async def _write(program: Program, topic: str, rng: random.Random) -> None:
     for _ in range(rng.randint(0, 6)):
         value = (b"%d" % program.recorder.next_value()).ljust(200)
-        await program.write(topic, [(b"%d" % rng.randrange(5), None if rng.random() < 0.2 else value)])
+        await program.write(
+            topic, [(b"%d" % rng.randrange(5), None if rng.random() < 0.2 else value)]
+        )
 
 
 async def _make_mistake(program: Program, topic: str, rng: random.Random) -> None:
-    scene, kind = program.scene, rng.choice(("purge", "purge", "retention", "delete", "tiering", "none"))
+    scene, kind = (
+        program.scene,
+        rng.choice(("purge", "purge", "retention", "delete", "tiering", "none")),
+    )
     if kind == "delete":
         await program.delete(topic)
         await program.create(topic, TOPICS[topic])
     elif kind == "purge" and topic != "table":
-        await program.purge(topic, rng.randint(await program.offset(topic, EARLIEST), await program.offset(topic, LATEST)))
+        await program.purge(
+            topic,
+            rng.randint(await program.offset(topic, EARLIEST), await program.offset(topic, LATEST)),
+        )
     elif kind == "retention" and topic != "table":
         await scene.configure(TOPIC_CONFIGS, topic, retention_bytes=rng.choice((-1, 1000)))
     elif kind == "tiering" and topic != "table":
-        await scene.configure(TOPIC_CONFIGS, topic, remote_storage_enable=rng.choice(("true", "false")), remote_log_delete_on_disable="true")
+        await scene.configure(
+            TOPIC_CONFIGS,
+            topic,
+            remote_storage_enable=rng.choice(("true", "false")),
+            remote_log_delete_on_disable="true",
+        )
     await program.commit(GROUP, topic, rng.randint(0, await program.offset(topic, LATEST)))
 
 
@@ -92,6 +112,12 @@ async def _held(program: Program) -> dict[str, Held]:
         if topic == "table":
             newest = {record.key: record.value for record in seen}
             records = {key: value for key, value in newest.items() if value is not None}
-        group_offset = max(await program.committed(GROUP, topic), await program.offset(topic, EARLIEST))
-        held[topic] = Held(records, group_offset, program.scene.cluster.newest.topic_configs(topic).get("retention.bytes"))
+        group_offset = max(
+            await program.committed(GROUP, topic), await program.offset(topic, EARLIEST)
+        )
+        held[topic] = Held(
+            records,
+            group_offset,
+            program.scene.cluster.newest.topic_configs(topic).get("retention.bytes"),
+        )
     return held

@@ -60,17 +60,32 @@ def _elect_among_all(
 
 
 async def _give_consent(cluster: FragileCluster, wounds: Wounds, admin: Admin) -> None:
-    """Ask for an election in each damaged partition that stays without a leader although all its replicas are back."""
+    """Ask for an election in each damaged partition that stays without a leader although all its
+    replicas are back.
+    """
     before: list[TopicPartition] = []
     while True:
         await asyncio.sleep(LOOK_EVERY_S)
-        damaged = sorted({wound.name for wound in wounds.all if wound.name is not None and wound.batches})
+        damaged = sorted(
+            {wound.name for wound in wounds.all if wound.name is not None and wound.batches}
+        )
         waiting = [name for name in damaged if _is_waiting(cluster, name)]
-        topics = [{"topic": name.topic, "partitions": [name.partition]} for name in waiting if name in before]
+        topics = [
+            {"topic": name.topic, "partitions": [name.partition]}
+            for name in waiting
+            if name in before
+        ]
         for topic in topics:
             cluster.note(f"the operator asks for an unclean election in {topic}")
             with contextlib.suppress(Gone):
-                await admin.ask_anyone(ApiKey.ELECT_LEADERS, {"election_type": UNCLEAN, "topic_partitions": [topic], "timeout": REQUEST_MS_MAX})
+                await admin.ask_anyone(
+                    ApiKey.ELECT_LEADERS,
+                    {
+                        "election_type": UNCLEAN,
+                        "topic_partitions": [topic],
+                        "timeout": REQUEST_MS_MAX,
+                    },
+                )
         before = waiting
 
 
@@ -78,4 +93,9 @@ def _is_waiting(cluster: FragileCluster, name: TopicPartition) -> bool:
     state = cluster.newest.partition(name)
     if state is None or state.leader != NO_NODE or state.isr or state.elr:
         return False
-    return all(cluster.is_ready(node_id) and cluster.is_current(node_id) and node_id not in cluster.failed_directories for node_id in state.replicas)
+    return all(
+        cluster.is_ready(node_id)
+        and cluster.is_current(node_id)
+        and node_id not in cluster.failed_directories
+        for node_id in state.replicas
+    )

@@ -1,4 +1,7 @@
-"""The ways in which a disk damages a file. A harm is drawn first, so that its victims are known before it is done."""
+"""The ways in which a disk damages a file.
+
+A harm is drawn first, so that its victims are known before it is done.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +77,10 @@ class Harm:
 
 
 def write_back(disk: MemoryFiles, directory: str, *, only_names: bool = False) -> None:
-    """Bring a directory to disk, as the system may do at any time. No fault of the node strikes here."""
+    """Bring a directory to disk, as the system may do at any time.
+
+    No fault of the node strikes here.
+    """
     hook, disk.on_operation = disk.on_operation, None
     if only_names:
         disk.sync_directory(directory)

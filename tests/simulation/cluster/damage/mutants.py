@@ -31,7 +31,9 @@ async def _nothing(*_args: Any, **_options: Any) -> None:
     return None
 
 
-@mutant("a follower takes a gap that its leader has not checked", own_run=scenes.FalseOffset.of_seed)
+@mutant(
+    "a follower takes a gap that its leader has not checked", own_run=scenes.FalseOffset.of_seed
+)
 def follower_takes_unverified_gaps() -> Any:
     return around(Log, "append_as_follower", lambda right, self, records, **_: right(self, records))
 
@@ -49,14 +51,24 @@ def scrub_skips_closed_segments() -> Any:
     return around(Scrubber, "_scrub_segment", wrong)
 
 
-@mutant("a damaged segment stays closed as a whole, so two replicas can't repair each other", own_run=scenes.TwoPlaces.of_seed)
+@mutant(
+    "a damaged segment stays closed as a whole, so two replicas can't repair each other",
+    own_run=scenes.TwoPlaces.of_seed,
+)
 def whole_segment_stays_closed() -> Any:
     return around(
-        LogDamage, "replace", lambda right, self, offsets, found: right(self, offsets, found) if not self.ranges or list(found) == [] else None
+        LogDamage,
+        "replace",
+        lambda right, self, offsets, found: (
+            right(self, offsets, found) if not self.ranges or list(found) == [] else None
+        ),
     )
 
 
-@mutant("the damage is not on disk before its segment is replaced", own_run=scenes.RestartWithoutCopy.of_seed)
+@mutant(
+    "the damage is not on disk before its segment is replaced",
+    own_run=scenes.RestartWithoutCopy.of_seed,
+)
 def damage_not_saved() -> Any:
     stack = contextlib.ExitStack()
     stack.enter_context(mock.patch.object(LogDamage, "save", _nothing))
@@ -64,7 +76,10 @@ def damage_not_saved() -> Any:
     return stack
 
 
-@mutant("a repair takes the batches of a replica with another leader epoch", own_run=scenes.DivergedSource.of_seed)
+@mutant(
+    "a repair takes the batches of a replica with another leader epoch",
+    own_run=scenes.DivergedSource.of_seed,
+)
 def source_with_another_epoch() -> Any:
     def wrong(right: Any, self: RepairSources, node_id: int, found: Any) -> Any:
         own_epoch = self._partition.log.epochs.epoch_at(found.next_offset - 1)
@@ -73,23 +88,35 @@ def source_with_another_epoch() -> Any:
     return around(RepairSources, "_batches_of", wrong)
 
 
-@mutant("records without a copy are given up without the operator", own_run=scenes.NoCopyLeft.of_seed)
+@mutant(
+    "records without a copy are given up without the operator", own_run=scenes.NoCopyLeft.of_seed
+)
 def loss_accepted_without_consent() -> Any:
     everything = {"accepted": (range(OFFSET_MAX),)}
-    return around(LogRepair, "__init__", lambda right, self, **fields: right(self, **fields | everything))
+    return around(
+        LogRepair, "__init__", lambda right, self, **fields: right(self, **fields | everything)
+    )
 
 
-@mutant("a start after a crash cuts the log at any damage", own_run=scenes.DamageBeforeACrash.of_seed)
+@mutant(
+    "a start after a crash cuts the log at any damage", own_run=scenes.DamageBeforeACrash.of_seed
+)
 def start_cuts_at_damage() -> Any:
     return mock.patch.object(Loader, "_torn_offset", 0)
 
 
-@mutant("a start after a crash believes the epoch of the last batch", own_run=scenes.FalseEpochAfterACrash.of_seed)
+@mutant(
+    "a start after a crash believes the epoch of the last batch",
+    own_run=scenes.FalseEpochAfterACrash.of_seed,
+)
 def false_epoch_trusted() -> Any:
     return mock.patch.object(lost_segments, "close_false_epoch", lambda log, *, leader_epoch: None)
 
 
-@mutant("a start after a crash believes where its batches begin an epoch", own_run=scenes.MovedEpochStart.of_seed)
+@mutant(
+    "a start after a crash believes where its batches begin an epoch",
+    own_run=scenes.MovedEpochStart.of_seed,
+)
 def epoch_starts_not_confirmed() -> Any:
     return mock.patch.object(EpochStarts, "_compare", _nothing)
 
@@ -99,7 +126,10 @@ def bad_block_stops_the_start() -> Any:
     return mock.patch.object(SegmentRepairer, "read_error_of", _nothing)
 
 
-@mutant("snapshots that a power loss has torn are reported as damage", own_run=scenes.TornSnapshots.of_seed)
+@mutant(
+    "snapshots that a power loss has torn are reported as damage",
+    own_run=scenes.TornSnapshots.of_seed,
+)
 def torn_snapshot_reported() -> Any:
     def wrong(right: Any, self: ProducerSnapshots) -> Any:
         self._unread.clear()
@@ -118,12 +148,17 @@ def coordinators_skip_the_check() -> Any:
     return mock.patch.object(Log, "check", _nothing)
 
 
-@mutant("a follower that has met damage no longer replays the log of a coordinator", own_run=scenes.DamagedOffsets.of_seed)
+@mutant(
+    "a follower that has met damage no longer replays the log of a coordinator",
+    own_run=scenes.DamagedOffsets.of_seed,
+)
 def standby_gives_up_at_damage() -> Any:
     return mock.patch.object(standby, "RecordsDamaged", ())
 
 
-@mutant("the checksum of an index of aborted transactions is ignored", own_run=scenes.LostAborts.of_seed)
+@mutant(
+    "the checksum of an index of aborted transactions is ignored", own_run=scenes.LostAborts.of_seed
+)
 def aborted_checksum_ignored() -> Any:
     def wrong(right: Any, self: Segment) -> None:
         self._written_checksums = NO_CHECKSUMS
@@ -142,6 +177,8 @@ def old_compacted_log_trusted() -> Any:
     return mock.patch.object(lost_segments.LostSegments, "doubt_old_copy", lambda self: None)
 
 
-@mutant("the cleaner compacts segments without a check", own_run=scenes.DamageBeforeACompaction.of_seed)
+@mutant(
+    "the cleaner compacts segments without a check", own_run=scenes.DamageBeforeACompaction.of_seed
+)
 def cleaner_skips_the_check() -> Any:
     return mock.patch.object(Log, "require_intact", _nothing)

@@ -31,7 +31,10 @@ AnyPlan = TypeVar("AnyPlan", bound=Plan)
 
 
 def with_scrubs(drawn: AnyPlan, *, damage: bool | None = None) -> AnyPlan:
-    """Return the plan with frequent scrubs or none, and with damage. If `damage` is None, the seed decides."""
+    """Return the plan with frequent scrubs or none, and with damage.
+
+    If `damage` is None, the seed decides.
+    """
     rng = random.Random(f"{drawn.seed} damage")
     drawn = dataclasses.replace(drawn, scrub_ms=rng.choice(SCRUB_INTERVALS_MS))
     is_drawn = rng.random() < DAMAGE_SHARE
@@ -44,9 +47,12 @@ def with_scrubs(drawn: AnyPlan, *, damage: bool | None = None) -> AnyPlan:
         [kind] = rng.choices(KINDS, WEIGHTS)
         nodes = rng.sample(range(1, drawn.nodes + 1), 2 if kind == OF_TWO else 1)
         for_s = rng.uniform(0, STOPPED_S_MAX)
-        faults.append(Fault(round(at_s, 3), kind, round(for_s, 3), tuple(nodes), round(rng.random(), 6)))
+        faults.append(
+            Fault(round(at_s, 3), kind, round(for_s, 3), tuple(nodes), round(rng.random(), 6))
+        )
     faults.sort(key=lambda fault: fault.at_s)
-    # A node can't tell damage among its newest records from a torn write. So two replicas must have each record.
+    # A node can't tell damage among its newest records from a torn write. So two replicas must have
+    # each record.
     return dataclasses.replace(drawn, faults=tuple(faults), damage=True, min_isr=2)
 
 

@@ -44,7 +44,11 @@ CHECKPOINT_S: Final = 6.0  # Longer than the interval of checkpoints.
 ATTEMPTS_S: Final = 4.0  # Time for some attempts of a repair.
 BATCHES: Final = 30  # They fill three segments.
 NO_CLEANER: Final = {"log_cleaner_backoff_ms": 3_600_000}
-COMPACTED: Final = {"cleanup.policy": "compact", "delete.retention.ms": "500", "min.cleanable.dirty.ratio": "0.01"}
+COMPACTED: Final = {
+    "cleanup.policy": "compact",
+    "delete.retention.ms": "500",
+    "min.cleanable.dirty.ratio": "0.01",
+}
 DELETED_KEY: Final = b"deleted"
 
 
@@ -57,7 +61,9 @@ class Scene(Run):
 
     @classmethod
     def of_seed(cls, seed: int) -> Outcome:
-        return virtual_time.run(cls(Plan(seed, 0.0, (), nodes=4, voters=1, drifts=(), damage=True, scrub_ms=0)).run())
+        return virtual_time.run(
+            cls(Plan(seed, 0.0, (), nodes=4, voters=1, drifts=(), damage=True, scrub_ms=0)).run()
+        )
 
     async def _play(self) -> None:
         raise NotImplementedError
@@ -90,10 +96,15 @@ class Scene(Run):
             "name": topic,
             "num_partitions": -1,
             "replication_factor": -1,
-            "assignments": [{"partition_index": number, "broker_ids": self.replicas} for number in range(partitions)],
+            "assignments": [
+                {"partition_index": number, "broker_ids": self.replicas}
+                for number in range(partitions)
+            ],
             "configs": [{"name": name, "value": value} for name, value in configs.items()],
         }
-        answer = await Admin(*self._client("admin")).ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [wanted], "timeout": REQUEST_MS_MAX})
+        answer = await Admin(*self._client("admin")).ask_anyone(
+            ApiKey.CREATE_TOPICS, {"topics": [wanted], "timeout": REQUEST_MS_MAX}
+        )
         assert not answer.topics[0].error_code
 
     async def _start(self, *node_ids: int) -> None:
@@ -108,10 +119,16 @@ class Scene(Run):
 
     async def _lead(self, node_id: int, name: TopicPartition = EVENTS) -> None:
         """Wait until the preferred leader is back."""
-        await self._until(lambda: self._cluster.newest.topics[name.topic].partitions[name.partition].leader == node_id)
+        await self._until(
+            lambda: (
+                self._cluster.newest.topics[name.topic].partitions[name.partition].leader == node_id
+            )
+        )
 
     async def _write(self, batch_count: int = BATCHES, *, may_be_lost: bool = False) -> None:
-        producer = Producer(*self._client("producer"), topic=TOPIC, partition=0, acks=-1, idempotent=True)
+        producer = Producer(
+            *self._client("producer"), topic=TOPIC, partition=0, acks=-1, idempotent=True
+        )
         if may_be_lost:
             producer.recorder = Recorder(self._cluster.loop)
             producer.recorder.first_value = 10**6
@@ -120,7 +137,9 @@ class Scene(Run):
             await producer.send_until_acknowledged()
 
     async def _put(self, key: bytes, value: bytes | None) -> None:
-        producer = Producer(*self._client("producer"), topic=TOPIC, partition=0, acks=-1, idempotent=False)
+        producer = Producer(
+            *self._client("producer"), topic=TOPIC, partition=0, acks=-1, idempotent=False
+        )
         batch = encode_batch([Record(0, 1_700_000_000_000, key, value, ())])
         while (await producer._settle(batch))[0] != "ok":
             await producer.pause()
@@ -147,15 +166,28 @@ class Scene(Run):
             self._repairs(node_id).scrubber.request(Selection())
         await asyncio.sleep(ATTEMPTS_S)
 
-    def _segments(self, node_id: int, name: TopicPartition = EVENTS) -> list[tuple[str, list[Batch]]]:
+    def _segments(
+        self, node_id: int, name: TopicPartition = EVENTS
+    ) -> list[tuple[str, list[Batch]]]:
         return list(self._wounds.whole_segments(node_id, name))
 
-    def _flip(self, node_id: int, field: str, *, segment: int = 0, batch: int = 1, bit: int = 6, name: TopicPartition = EVENTS) -> None:
+    def _flip(
+        self,
+        node_id: int,
+        field: str,
+        *,
+        segment: int = 0,
+        batch: int = 1,
+        bit: int = 6,
+        name: TopicPartition = EVENTS,
+    ) -> None:
         """Flip a bit in the last byte of a field."""
         path, batches = self._segments(node_id, name)[segment]
         struck = batches[batch]
         position = struck.position + harms.FIELDS.get(field, range(len(struck.content)))[-1]
-        self._wounds.harm(node_id, name, path, Harm(harms.FLIP, range(position, position + 1), bit, field))
+        self._wounds.harm(
+            node_id, name, path, Harm(harms.FLIP, range(position, position + 1), bit, field)
+        )
 
     def _require_starts(self, offset: int) -> None:
         logs = {node_id: self._repairs(node_id)._hosted.by_name[EVENTS].log for node_id in REPLICAS}
@@ -167,7 +199,7 @@ class Scene(Run):
         self._cluster.failures.append(f"{checker}: at {self._cluster.loop.time():.3f} s {problem}")
 
 
-# --- ranges -----------------------------------------------------------------------------------------------------------
+# --- ranges ---------------------------------------------------------------------------------------
 
 
 class FalseOffset(Scene):
@@ -187,13 +219,21 @@ class ShortenedSegment(Scene):
         await self._write()
         await self._cluster.stop(FIRST)
         path, batches = self._segments(FIRST)[0]
-        self._wounds.harm(FIRST, EVENTS, path, Harm(harms.CUT, range(batches[-2].position, stored.size_of(batches))))
+        self._wounds.harm(
+            FIRST,
+            EVENTS,
+            path,
+            Harm(harms.CUT, range(batches[-2].position, stored.size_of(batches))),
+        )
         await self._start(FIRST)
         await self._lead(FIRST)
 
 
 class TwoPlaces(Scene):
-    """The only two replicas are damaged in different batches of one segment. No reader meets that."""
+    """The only two replicas are damaged in different batches of one segment.
+
+    No reader meets that.
+    """
 
     replicas = (FIRST, SECOND)
 
@@ -204,7 +244,10 @@ class TwoPlaces(Scene):
 
 
 class TwoBadBlocks(Scene):
-    """The only two replicas can't read different blocks of one segment. Each loses only that block."""
+    """The only two replicas can't read different blocks of one segment.
+
+    Each loses only that block.
+    """
 
     replicas = (FIRST, SECOND)
 
@@ -217,7 +260,10 @@ class TwoBadBlocks(Scene):
 
 
 class RestartWithoutCopy(Scene):
-    """The leader finds damage while the other replicas are away, and restarts. Readers must still stop there."""
+    """The leader finds damage while the other replicas are away, and restarts.
+
+    Readers must still stop there.
+    """
 
     async def _play(self) -> None:
         await self._write()
@@ -227,13 +273,21 @@ class RestartWithoutCopy(Scene):
         await self._scrub(FIRST)
         await self._cluster.stop(FIRST)
         await self._start(FIRST)
-        await Consumer(*self._client("consumer"), topic=TOPIC, partition=0).run(until_s=self._cluster.loop.time() + 1)
+        await Consumer(*self._client("consumer"), topic=TOPIC, partition=0).run(
+            until_s=self._cluster.loop.time() + 1
+        )
 
 
 class DivergedSource(Scene):
-    """After an unclean election, a damaged replica reaches only one that still has the records of the old leader."""
+    """After an unclean election, a damaged replica reaches only one that still has the records of
+    the old leader.
+    """
 
-    settings = (("unclean.leader.election.enable", "true"), ("unclean.recovery.timeout.ms", "1000"), ("auto.leader.rebalance.enable", "false"))
+    settings = (
+        ("unclean.leader.election.enable", "true"),
+        ("unclean.recovery.timeout.ms", "1000"),
+        ("auto.leader.rebalance.enable", "false"),
+    )
 
     async def _play(self) -> None:
         cluster = self._cluster
@@ -263,7 +317,10 @@ class DivergedSource(Scene):
 
 
 class NoCopyLeft(Scene):
-    """All replicas lose one batch. Readers stop there until the operator gives it up, and then lack nothing else."""
+    """All replicas lose one batch.
+
+    Readers stop there until the operator gives it up, and then lack nothing else.
+    """
 
     async def _play(self) -> None:
         await self._write(1)
@@ -275,22 +332,33 @@ class NoCopyLeft(Scene):
         for node_id in REPLICAS:
             self._flip(node_id, harms.RECORDS)
         await self._scrub(*REPLICAS)
-        await self._until(lambda: all(found.has_no_copy for node_id in REPLICAS for found in self._repairs(node_id).open_damage()))
+        await self._until(
+            lambda: all(
+                found.has_no_copy
+                for node_id in REPLICAS
+                for found in self._repairs(node_id).open_damage()
+            )
+        )
         consumer = Consumer(*self._client("consumer"), topic=TOPIC, partition=0)
         await consumer.run(until_s=self._cluster.loop.time() + 1)
         if consumer.position != self._lost.start_offset:
-            self._report("wrong extent of a loss", f"a reader has come to offset {consumer.position}, not {self._lost.start_offset}")
+            self._report(
+                "wrong extent of a loss",
+                f"a reader has come to offset {consumer.position}, not {self._lost.start_offset}",
+            )
 
         self._wounds.given_up.add(EVENTS)
         for node_id in REPLICAS:
             await self._repairs(node_id).accept_loss(Selection(TOPIC))
 
 
-# --- starts -----------------------------------------------------------------------------------------------------------
+# --- starts ---------------------------------------------------------------------------------------
 
 
 class DamageBeforeACrash(Scene):
-    """The only replica has a wrong length, and a wrong epoch, among records that were on disk long before it crashed."""
+    """The only replica has a wrong length, and a wrong epoch, among records that were on disk long
+    before it crashed.
+    """
 
     replicas = (FIRST,)
 
@@ -344,25 +412,38 @@ class LostEpochStart(Scene):
         path, batches = self._segments(THIRD)[0]
         lost = range(batches[3].position, batches[3].end_position)
         self._wounds.harm(THIRD, EVENTS, path, Harm(harms.ZEROS, lost))
-        [path] = (path for path in stored.files_of(self._cluster.disks[THIRD], EVENTS) if "leader-epoch" in path)
+        [path] = (
+            path
+            for path in stored.files_of(self._cluster.disks[THIRD], EVENTS)
+            if "leader-epoch" in path
+        )
         self._wounds.harm(THIRD, EVENTS, path, Harm(harms.MISSING, range(1)))
 
 
 class BadBlocksAtAStart(Scene):
-    """After a crash, no segment of a follower can be read completely, and neither can its time indexes."""
+    """After a crash, no segment of a follower can be read completely, and neither can its time
+    indexes.
+    """
 
     async def _play(self) -> None:
         await self._write()
         await self._cluster.kill(THIRD)
         for path, inode in stored.files_of(self._cluster.disks[THIRD], EVENTS).items():
             if path.endswith((".log", ".timeindex")) and inode.content:
-                self._wounds.harm(THIRD, EVENTS, path, harms.of_file(len(inode.content), self._rng, kind=harms.UNREADABLE))
+                self._wounds.harm(
+                    THIRD,
+                    EVENTS,
+                    path,
+                    harms.of_file(len(inode.content), self._rng, kind=harms.UNREADABLE),
+                )
         await self._start(THIRD)
         await asyncio.sleep(CHECKPOINT_S)  # Retention looks at the time indexes.
 
 
 class LostStartBeforeACheckpoint(Scene):
-    """The preferred leader is killed, and loses a first segment that its checkpoints do not count yet."""
+    """The preferred leader is killed, and loses a first segment that its checkpoints do not count
+    yet.
+    """
 
     async def _play(self) -> None:
         await asyncio.sleep(1)  # The checkpoints now have the empty log.
@@ -396,7 +477,11 @@ class FalseLogStart(Scene):
         await self._write()
         admin = Admin(*self._client("admin"))
         topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "offset": 1}]}]
-        await admin.ask(await admin.leader_port(*EVENTS), ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": REQUEST_MS_MAX})
+        await admin.ask(
+            await admin.leader_port(*EVENTS),
+            ApiKey.DELETE_RECORDS,
+            {"topics": topics, "timeout": REQUEST_MS_MAX},
+        )
         await self._cluster.stop(FIRST)
         path = f"/node-{FIRST}/{LOG_STARTS}"
         position = self._cluster.disks[FIRST].read(path).index(b" 0 1") + 3
@@ -408,11 +493,14 @@ class FalseLogStart(Scene):
         self._require_starts(1)
 
 
-# --- coordinators and transactions ------------------------------------------------------------------------------------
+# --- coordinators and transactions ----------------------------------------------------------------
 
 
 class DamagedOffsets(Scene):
-    """A follower of `__consumer_offsets` starts with a wrong epoch in one of its first batches. No cleaner reads that segment."""
+    """A follower of `__consumer_offsets` starts with a wrong epoch in one of its first batches.
+
+    No cleaner reads that segment.
+    """
 
     settings = (("offsets.topic.num.partitions", "1"), ("offsets.topic.segment.bytes", "1000000"))
 
@@ -422,9 +510,17 @@ class DamagedOffsets(Scene):
         await cluster.nodes[1].broker.auto_topics.ensure(GROUP_METADATA_TOPIC)
         state = cluster.newest.topics[OFFSETS.topic].partitions[0]
         for number in range(2 * BATCHES):
-            request = CommitRequest(member_id="", group_instance_id=None, generation=-1, offsets=(TopicOffset("t", number, 1, -1, ""),))
+            request = CommitRequest(
+                member_id="",
+                group_instance_id=None,
+                generation=-1,
+                offsets=(TopicOffset("t", number, 1, -1, ""),),
+            )
             groups = cluster.nodes[state.leader].broker.coordinators
-            await groups.decide("group", lambda shard, context, request=request: shard.commit("group", request, context))
+            await groups.decide(
+                "group",
+                lambda shard, context, request=request: shard.commit("group", request, context),
+            )
         return max(set(state.replicas) - {state.leader})
 
     async def _play(self) -> None:
@@ -462,7 +558,9 @@ class LostAborts(Scene):
     async def _play(self) -> None:
         cluster = self._cluster
         await self._create(ORDERS, self.configs, partitions=PARTITIONS)
-        await Writer(*self._client("writer"), transactional_id="writer", is_old=False).run(until_s=cluster.loop.time() + 10)
+        await Writer(*self._client("writer"), transactional_id="writer", is_old=False).run(
+            until_s=cluster.loop.time() + 10
+        )
         await Inspector(*self._client("inspector"), groups={}).wait_until_stable(ORDERS)
         await cluster.stop(FIRST)
         names = [TopicPartition(ORDERS, number) for number in range(PARTITIONS)]
@@ -470,15 +568,22 @@ class LostAborts(Scene):
             for path, inode in stored.files_of(cluster.disks[FIRST], name).items():
                 if path.endswith(".txnindex"):
                     size_bytes = len(inode.content)
-                    self._wounds.harm(FIRST, name, path, Harm(harms.CUT, range(size_bytes - self.ENTRY_BYTES, size_bytes)))
+                    self._wounds.harm(
+                        FIRST,
+                        name,
+                        path,
+                        Harm(harms.CUT, range(size_bytes - self.ENTRY_BYTES, size_bytes)),
+                    )
         assert self._wounds.all, "no transaction was aborted"
         await self._start(FIRST)
         for name in names:
             await self._lead(FIRST, name)
-            await CommittedConsumer(*self._client("final"), topic=ORDERS, partition=name.partition).read_to_end()
+            await CommittedConsumer(
+                *self._client("final"), topic=ORDERS, partition=name.partition
+            ).read_to_end()
 
 
-# --- compaction -------------------------------------------------------------------------------------------------------
+# --- compaction -----------------------------------------------------------------------------------
 
 
 class DeletedKeyScene(Scene):
@@ -487,7 +592,9 @@ class DeletedKeyScene(Scene):
     is_compacted = True
 
     def _records_of_key(self, node_id: int) -> Sequence[bytes | None]:
-        content = b"".join(batch.content for _, batches in self._segments(node_id) for batch in batches)
+        content = b"".join(
+            batch.content for _, batches in self._segments(node_id) for batch in batches
+        )
         return [record.value for record in committed_of(content) if record.key == DELETED_KEY]
 
     async def _delete_key(self) -> None:
@@ -504,7 +611,9 @@ class DeletedKeyScene(Scene):
 
 
 class DamagedTombstone(DeletedKeyScene):
-    """A replica that has not compacted yet loses a tombstone, which the others have removed with the value."""
+    """A replica that has not compacted yet loses a tombstone, which the others have removed with
+    the value.
+    """
 
     async def _play(self) -> None:
         self._cluster.own_settings[THIRD] = NO_CLEANER
@@ -521,7 +630,9 @@ class DamagedTombstone(DeletedKeyScene):
 
 
 class OldCopy(DeletedKeyScene):
-    """A replica returns from a copy of its disk that is older than a tombstone, which the others have removed."""
+    """A replica returns from a copy of its disk that is older than a tombstone, which the others
+    have removed.
+    """
 
     async def _play(self) -> None:
         cluster, disk = self._cluster, self._cluster.disks[THIRD]

@@ -1,4 +1,7 @@
-"""Reads the files of a simulated disk, past its faults. It knows Kafka's format, and shares no code with the nodes."""
+"""Reads the files of a simulated disk, past its faults.
+
+It knows Kafka's format, and shares no code with the nodes.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,8 @@ from tests.simulation.cluster.operating.segments import CRC_END, HEADER, LENGTH_
 
 SEGMENT: Final = re.compile(r"\d{20}\.log")
 MAGIC: Final = 2
-PLACEHOLDER_TIMESTAMPS: Final = (-2, -3)  # In a batch without records: they are missing, or given up.
+# In a batch without records: they are missing, or given up.
+PLACEHOLDER_TIMESTAMPS: Final = (-2, -3)
 
 
 class Batch(NamedTuple):
@@ -33,14 +37,24 @@ def batches_in(content: bytes) -> list[Batch]:
     batches = []
     position = 0
     while position + HEADER.size <= len(content):
-        base_offset, length, _, magic, crc, _, delta, timestamp_ms, *_, count = HEADER.unpack_from(content, position)
+        base_offset, length, _, magic, crc, _, delta, timestamp_ms, *_, count = HEADER.unpack_from(
+            content, position
+        )
         end = position + LENGTH_END + length
         if magic != MAGIC or not position + HEADER.size <= end <= len(content):
             break
         if calc_crc32c(content[position + CRC_END : end]) != crc:
             break
         is_placeholder = count == 0 and timestamp_ms in PLACEHOLDER_TIMESTAMPS
-        batches.append(Batch(position, base_offset, base_offset + delta + 1, content[position:end], is_placeholder))
+        batches.append(
+            Batch(
+                position,
+                base_offset,
+                base_offset + delta + 1,
+                content[position:end],
+                is_placeholder,
+            )
+        )
         position = end
     return batches
 
@@ -59,11 +73,17 @@ def is_dense(batches: list[Batch], offset: int) -> bool:
 def files_of(disk: MemoryFiles, partition: object) -> dict[str, _Inode]:
     """Return the files of a partition in any log directory, in the order of their paths."""
     middle = f"/{partition}/"
-    return {path: disk._names[path] for path in sorted(path for path in disk._names if middle in path)}
+    return {
+        path: disk._names[path] for path in sorted(path for path in disk._names if middle in path)
+    }
 
 
 def segments_of(disk: MemoryFiles, partition: object) -> dict[str, _Inode]:
-    return {path: inode for path, inode in files_of(disk, partition).items() if SEGMENT.fullmatch(name_of(path))}
+    return {
+        path: inode
+        for path, inode in files_of(disk, partition).items()
+        if SEGMENT.fullmatch(name_of(path))
+    }
 
 
 def name_of(path: str) -> str:
@@ -80,6 +100,10 @@ def checkpointed(disk: MemoryFiles, path: str, topic: str, partition: int) -> in
     inode = disk._names.get(path)
     lines = bytes(inode.content).splitlines() if inode is not None else []
     for fields in map(bytes.split, lines):
-        if len(fields) == 3 and fields[:2] == [topic.encode(), b"%d" % partition] and fields[2].isdigit():
+        if (
+            len(fields) == 3
+            and fields[:2] == [topic.encode(), b"%d" % partition]
+            and fields[2].isdigit()
+        ):
             return int(fields[2])
     return 0

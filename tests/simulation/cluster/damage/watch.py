@@ -1,4 +1,6 @@
-"""Checks that damage does not spread, that it is healed in the end, and that no node reports damage that is not there."""
+"""Checks that damage does not spread, that it is healed in the end, and that no node reports damage
+that is not there.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +56,9 @@ class DamageWatch:
     def _report(self, checker: str, problem: str) -> None:
         if checker not in self._reported:
             self._reported.add(checker)
-            self._cluster.failures.append(f"{checker}: at {self._cluster.loop.time():.3f} s {problem}")
+            self._cluster.failures.append(
+                f"{checker}: at {self._cluster.loop.time():.3f} s {problem}"
+            )
 
     def report_error(self, problem: str) -> None:
         """Take an error that a node has logged. It may log the damage that it finds."""
@@ -62,7 +66,7 @@ class DamageWatch:
         if not self._wounds.all or not any(words in problem for words in expected):
             self._cluster.failures.append(problem)
 
-    # --- on the way ---------------------------------------------------------------------------------------------------
+    # --- on the way -------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -86,7 +90,9 @@ class DamageWatch:
                 self._check_replayed(batches, log._partition.log.directory)
             return batches
 
-        def note_repair(right: Any, history: ScrubHistory, directory: Any, outcome: str, **what: Any) -> None:
+        def note_repair(
+            right: Any, history: ScrubHistory, directory: Any, outcome: str, **what: Any
+        ) -> None:
             self._check_alarm(outcome, what["path"], what.get("name"), what["reason"])
             right(history, directory, outcome, **what)
 
@@ -117,28 +123,55 @@ class DamageWatch:
     def _check_replayed(self, content: bytes, directory: str) -> None:
         self._refuse_forgeries(content, REPLAYED, f"given to a coordinator of {directory}")
         batches = stored.batches_in(content)
-        if stored.size_of(batches) != len(content) or any(batch.is_placeholder for batch in batches):
-            self._report(REPLAYED, f"a coordinator of {directory} got bytes that are no intact batches")
+        if stored.size_of(batches) != len(content) or any(
+            batch.is_placeholder for batch in batches
+        ):
+            self._report(
+                REPLAYED, f"a coordinator of {directory} got bytes that are no intact batches"
+            )
 
-    def _check_alarm(self, outcome: str, path: str, name: TopicPartition | None, reason: str) -> None:
-        """Records are repaired only where some were damaged. A damaged file may make a node rebuild others."""
+    def _check_alarm(
+        self, outcome: str, path: str, name: TopicPartition | None, reason: str
+    ) -> None:
+        """Records are repaired only where some were damaged.
+
+        A damaged file may make a node rebuild others.
+        """
         if path.endswith(MARK_FILE):
-            return  # It is overwritten in place, and the simulated power loss tears even one sector.
+            # It is overwritten in place, and the simulated power loss tears even one sector.
+            return
         node_id = int(stored.directory_of(path).rpartition("-")[2])
-        causes = [wound for wound in self._wounds.all if wound.node_id == node_id and (name is None or wound.name in (None, name))]
+        causes = [
+            wound
+            for wound in self._wounds.all
+            if wound.node_id == node_id and (name is None or wound.name in (None, name))
+        ]
         if not causes and (node_id, name) not in self._wounds.outdated:
             self._report(FALSE_ALARM, f"{path} is reported as {outcome}: {reason}")
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- the end ----------------------------------------------------------------------------------
 
     async def scrub(self) -> None:
-        """Let all nodes of a whole cluster check their files, and check the files when the repairs are over."""
-        services = {node_id: node.broker.repairs for node_id, node in self._cluster.nodes.items() if node.broker is not None}
+        """Let all nodes of a whole cluster check their files, and check the files when the repairs
+        are over.
+        """
+        services = {
+            node_id: node.broker.repairs
+            for node_id, node in self._cluster.nodes.items()
+            if node.broker is not None
+        }
         numbers = {service: service.scrubber.request(Selection()) for service in services.values()}
         deadline_s = self._cluster.loop.time() + HEALED_S_MAX
-        while any(service.scrubber.finished_number < number or service.healer.healings for service, number in numbers.items()):
+        while any(
+            service.scrubber.finished_number < number or service.healer.healings
+            for service, number in numbers.items()
+        ):
             if self._cluster.loop.time() > deadline_s:
-                left = {node_id: service.open_damage() for node_id, service in services.items() if service.healer.healings}
+                left = {
+                    node_id: service.open_damage()
+                    for node_id, service in services.items()
+                    if service.healer.healings
+                }
                 self._report(NOT_HEALED, f"{HEALED_S_MAX:g} s after the start of a scrub: {left}")
                 return
             await asyncio.sleep(LOOK_EVERY_S)
@@ -163,7 +196,10 @@ class DamageWatch:
                 self._report(NOT_HEALED, f"{wound.path} still has its {wound.harm}")
 
     def _is_in_forgotten_epoch(self, wound: Wound) -> bool:
-        """True for the leader epoch of deleted records. Nobody reads them, and the log no longer knows their epoch."""
+        """True for the leader epoch of deleted records.
+
+        Nobody reads them, and the log no longer knows their epoch.
+        """
         if wound.harm.field != "leader epoch" or wound.name is None:
             return False
         node = self._cluster.nodes.get(wound.node_id)
@@ -189,7 +225,10 @@ class DamageWatch:
         return any(log.offsets_of(each).stop <= log.earliest_offset for each in filled)
 
     def _problems_of(self, node_id: int, name: TopicPartition) -> Iterator[str]:
-        """Yield what is wrong with the segments of a replica. `Watch.check_end` compares the replicas."""
+        """Yield what is wrong with the segments of a replica.
+
+        `Watch.check_end` compares the replicas.
+        """
         disk = self._cluster.disks[node_id]
         broker = self._cluster.nodes[node_id].broker if node_id in self._cluster.nodes else None
         hosted = None if broker is None else broker.replicas.partitions.by_name.get(name)
@@ -203,7 +242,10 @@ class DamageWatch:
             if stored.size_of(batches) != len(inode.content):
                 yield f"{path} has no intact batch at byte {stored.size_of(batches)}"
             # Nobody looks for records that were deleted.
-            if any(batch.is_placeholder and batch.end_offset > start_offset for batch in batches) and name not in self._wounds.given_up:
+            if (
+                any(batch.is_placeholder and batch.end_offset > start_offset for batch in batches)
+                and name not in self._wounds.given_up
+            ):
                 yield f"{path} has a placeholder"
             follows_gap = end_offset not in (None, base_offset) and base_offset > start_offset
             has_gap = follows_gap or not stored.is_dense(batches, base_offset)
@@ -212,7 +254,11 @@ class DamageWatch:
             end_offset = batches[-1].end_offset if batches else base_offset
 
             index = disk._names.get(path.removesuffix(".log") + ".index")
-            if index is not None and self._wounds.has_damaged(index) and not _fits(bytes(index.content), batches, base_offset):
+            if (
+                index is not None
+                and self._wounds.has_damaged(index)
+                and not _fits(bytes(index.content), batches, base_offset)
+            ):
                 yield f"the index of {path} does not fit its batches"
 
 
@@ -220,4 +266,7 @@ def _fits(index: bytes, batches: list[stored.Batch], base_offset: int) -> bool:
     """True if no entry of an offset index leads a reader past its offset, or into a batch."""
     starts = {batch.position: batch.start_offset for batch in batches}
     entries = INDEX_ENTRY.iter_unpack(index[: len(index) - len(index) % INDEX_ENTRY.size])
-    return all(position in starts and starts[position] <= base_offset + delta for delta, position in entries)
+    return all(
+        position in starts and starts[position] <= base_offset + delta
+        for delta, position in entries
+    )

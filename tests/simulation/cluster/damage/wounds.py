@@ -1,4 +1,6 @@
-"""Damages files, and remembers what it has done. It never takes the last copy of a committed record.
+"""Damages files, and remembers what it has done.
+
+It never takes the last copy of a committed record.
 
 - Only committed batches are damaged, and only if another replica has them on its disk.
 - No two replicas are damaged at the same offsets. Of a compacted log, only one replica is damaged.
@@ -32,7 +34,13 @@ CHECKPOINT_SHARE: Final = 0.3  # Share of faults that also damage a checkpoint o
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 LOG_STARTS: Final = "log-start-offset-checkpoint"
-CHECKPOINTS: Final = (RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, "cleaner-offset-checkpoint", "raftlog-segments-checkpoint")
+CHECKPOINTS: Final = (
+    RECOVERY_POINTS,
+    HIGH_WATERMARKS,
+    LOG_STARTS,
+    "cleaner-offset-checkpoint",
+    "raftlog-segments-checkpoint",
+)
 DAMAGE_FILE: Final = "raftlog-damage.json"
 PROOFS: Final = (".raftlog-checksums", "leader-epoch-checkpoint")
 SIDE_FILES: Final = (".index", ".timeindex", ".txnindex", ".snapshot", *PROOFS)
@@ -65,18 +73,23 @@ class Wounds:
     def __init__(self, cluster: FragileCluster, kinds: Counter[str]) -> None:
         self.all: list[Wound] = []
         self.forgeries: dict[bytes, Wound] = {}
-        self.outdated: set[tuple[int, TopicPartition]] = set()  # Replicas that a scene has taken from an old copy.
+        # Replicas that a scene has taken from an old copy.
+        self.outdated: set[tuple[int, TopicPartition]] = set()
         self.given_up: set[TopicPartition] = set()  # Partitions whose loss a scene has accepted.
         self.before_harm: list[Callable[[], object]] = []
         self.after_harm: list[Callable[[Wound], object]] = []
         self._cluster = cluster
         self._kinds = kinds
 
-    # --- what is damaged ----------------------------------------------------------------------------------------------
+    # --- what is damaged --------------------------------------------------------------------------
 
     def of(self, name: TopicPartition, node_id: int | None = None) -> list[Wound]:
         """Return the wounds in the segments of a partition, also those that are healed."""
-        return [wound for wound in self.all if wound.name == name and wound.batches and node_id in (None, wound.node_id)]
+        return [
+            wound
+            for wound in self.all
+            if wound.name == name and wound.batches and node_id in (None, wound.node_id)
+        ]
 
     def is_in_place(self, wound: Wound) -> bool:
         """True if the damaged file has not been replaced, written again or deleted."""
@@ -93,9 +106,15 @@ class Wounds:
         return any(wound.path == path and self.is_in_place(wound) for wound in self.all)
 
     def is_damaged(self, directory: str) -> bool:
-        """True if the directory of a partition has a damaged segment, or its node knows that records are missing."""
-        wounds = [wound for wound in self.all if wound.batches and wound.path.startswith(f"{directory}/")]
-        is_known = any(f"{directory}/{DAMAGE_FILE}" in disk._names for disk in self._cluster.disks.values())
+        """True if the directory of a partition has a damaged segment, or its node knows that
+        records are missing.
+        """
+        wounds = [
+            wound for wound in self.all if wound.batches and wound.path.startswith(f"{directory}/")
+        ]
+        is_known = any(
+            f"{directory}/{DAMAGE_FILE}" in disk._names for disk in self._cluster.disks.values()
+        )
         return is_known or any(map(self.is_in_place, wounds))
 
     def has_damaged(self, inode: _Inode) -> bool:
@@ -114,26 +133,43 @@ class Wounds:
         return "compact" in self._cluster.newest.topic_configs(name.topic).get("cleanup.policy", "")
 
     def can_mislead(self, name: TopicPartition, node_id: int) -> bool:
-        """True if a plain fetch from this replica may have wrong offsets or gaps that no client can notice."""
-        changed = [wound for wound in self.of(name, node_id) if wound.harm.kind in (harms.FLIP, harms.ZEROS) and self.is_in_place(wound)]
-        return any(self.is_compacted(name) or wound.harm.field in ("", "base offset") for wound in changed)
+        """True if a plain fetch from this replica may have wrong offsets or gaps that no client can
+        notice.
+        """
+        changed = [
+            wound
+            for wound in self.of(name, node_id)
+            if wound.harm.kind in (harms.FLIP, harms.ZEROS) and self.is_in_place(wound)
+        ]
+        return any(
+            self.is_compacted(name) or wound.harm.field in ("", "base offset") for wound in changed
+        )
 
     def _is_open(self, wound: Wound) -> bool:
-        """True unless the replica has the batches again. For a compacted log, that is never known."""
+        """True unless the replica has the batches again.
+
+        For a compacted log, that is never known.
+        """
         assert wound.name is not None
-        return not {batch.content for batch in wound.batches} <= self._intact(wound.node_id, wound.name) or self.is_compacted(wound.name)
+        return not {batch.content for batch in wound.batches} <= self._intact(
+            wound.node_id, wound.name
+        ) or self.is_compacted(wound.name)
 
     def _intact(self, node_id: int, name: TopicPartition) -> set[bytes]:
-        return {batch.content for _, batches in self.whole_segments(node_id, name) for batch in batches}
+        return {
+            batch.content for _, batches in self.whole_segments(node_id, name) for batch in batches
+        }
 
-    def whole_segments(self, node_id: int, name: TopicPartition) -> Iterator[tuple[str, list[Batch]]]:
+    def whole_segments(
+        self, node_id: int, name: TopicPartition
+    ) -> Iterator[tuple[str, list[Batch]]]:
         """Yield the path and the batches of each segment that has some, and was never damaged."""
         for path, inode in stored.segments_of(self._cluster.disks[node_id], name).items():
             batches = [] if self.has_damaged(inode) else stored.batches_in(bytes(inode.content))
             if batches and stored.size_of(batches) == len(inode.content):
                 yield path, batches
 
-    # --- faults -------------------------------------------------------------------------------------------------------
+    # --- faults -----------------------------------------------------------------------------------
 
     def strike(self, node_ids: Sequence[int], rng: random.Random) -> None:
         """Damage some files of these nodes. Several nodes get damage in the same partitions."""
@@ -162,7 +198,9 @@ class Wounds:
         if harm.field == "leader epoch" and self._moves_unflushed_epoch(node_id, name, path, harm):
             return
         offsets = self._offsets_at_risk(node_id, name, path, struck)
-        others = [wound for wound in self.of(name) if wound.node_id != node_id and self._is_open(wound)]
+        others = [
+            wound for wound in self.of(name) if wound.node_id != node_id and self._is_open(wound)
+        ]
         if any(self.is_compacted(name) or _overlap(wound.offsets, offsets) for wound in others):
             return
         if self._is_possible(node_id, path, harm) and self._secure_copy(node_id, name, struck):
@@ -195,15 +233,25 @@ class Wounds:
         highest = EPOCH_MAX if is_last else _epoch_of(batches[place + 1].content)
         return lowest <= _epoch_of(flipped) <= highest
 
-    def _offsets_at_risk(self, node_id: int, name: TopicPartition, path: str, struck: list[Batch]) -> range:
+    def _offsets_at_risk(
+        self, node_id: int, name: TopicPartition, path: str, struck: list[Batch]
+    ) -> range:
         """After a crash, a node cuts its log at damage that a torn write would explain."""
         disk, directory = self._cluster.disks[node_id], stored.directory_of(path)
-        flushed_offset = min(stored.checkpointed(disk, f"{directory}/{file}", *name) for file in (RECOVERY_POINTS, HIGH_WATERMARKS))
+        flushed_offset = min(
+            stored.checkpointed(disk, f"{directory}/{file}", *name)
+            for file in (RECOVERY_POINTS, HIGH_WATERMARKS)
+        )
         end_offset = struck[-1].end_offset
-        return range(struck[0].start_offset, end_offset if end_offset < flushed_offset else OFFSET_MAX)
+        return range(
+            struck[0].start_offset, end_offset if end_offset < flushed_offset else OFFSET_MAX
+        )
 
     def _secure_copy(self, node_id: int, name: TopicPartition, struck: list[Batch]) -> bool:
-        """Bring another replica to disk that has committed these batches. Return False if there is none."""
+        """Bring another replica to disk that has committed these batches.
+
+        Return False if there is none.
+        """
         cluster = self._cluster
         state = cluster.newest.partition(name)
         assert state is not None
@@ -212,15 +260,23 @@ class Wounds:
             hosted = None if broker is None else broker.replicas._hosted.by_name.get(name)
             if hosted is None or hosted.high_watermark < struck[-1].end_offset:
                 continue
-            if self.is_compacted(name) or {batch.content for batch in struck} <= self._intact(other_id, name):
+            if self.is_compacted(name) or {batch.content for batch in struck} <= self._intact(
+                other_id, name
+            ):
                 harms.write_back(cluster.disks[other_id], hosted.log.directory)
                 return True
         return False
 
-    def _strike_side_file(self, node_id: int, names: list[TopicPartition], rng: random.Random) -> None:
+    def _strike_side_file(
+        self, node_id: int, names: list[TopicPartition], rng: random.Random
+    ) -> None:
         suffix = rng.choice(SIDE_FILES)
         disk = self._cluster.disks[node_id]
-        spared = {name for name in names if suffix in PROOFS and any(map(self._is_open, self.of(name, node_id)))}
+        spared = {
+            name
+            for name in names
+            if suffix in PROOFS and any(map(self._is_open, self.of(name, node_id)))
+        }
         files = [
             (name, path)
             for name in names
@@ -235,11 +291,16 @@ class Wounds:
         path = f"{rng.choice((f'/node-{node_id}', second_disk(node_id)))}/{rng.choice(CHECKPOINTS)}"
         if path not in self._cluster.disks[node_id]._names:
             path = f"/node-{node_id}/{stored.name_of(path)}"
-        has_damage = any(wound.node_id == node_id and wound.batches and self.is_in_place(wound) for wound in self.all)
+        has_damage = any(
+            wound.node_id == node_id and wound.batches and self.is_in_place(wound)
+            for wound in self.all
+        )
         if not has_damage:
             self._strike_file(node_id, None, path, rng)
 
-    def _strike_file(self, node_id: int, name: TopicPartition | None, path: str, rng: random.Random) -> None:
+    def _strike_file(
+        self, node_id: int, name: TopicPartition | None, path: str, rng: random.Random
+    ) -> None:
         inode = self._cluster.disks[node_id]._names.get(path)
         if inode is None or not inode.content:
             return
@@ -259,16 +320,32 @@ class Wounds:
         return loses_checksum and self.is_file_damaged(f"{stem}.txnindex")
 
     def _lacks_proofs(self, node_id: int, name: TopicPartition) -> bool:
-        proofs = (wound for wound in self.all if wound.name is None or (wound.name == name and wound.path.endswith(PROOFS)))
+        proofs = (
+            wound
+            for wound in self.all
+            if wound.name is None or (wound.name == name and wound.path.endswith(PROOFS))
+        )
         return any(wound.node_id == node_id and self.is_in_place(wound) for wound in proofs)
 
     def _is_possible(self, node_id: int, path: str, harm: Harm) -> bool:
         """On Windows, nobody can remove a file that a running node has open."""
         disk = self._cluster.disks[node_id]
-        is_open = isinstance(disk, WindowsMounts) and node_id in self._cluster.running and disk.opened[disk._names[path]] > 0
+        is_open = (
+            isinstance(disk, WindowsMounts)
+            and node_id in self._cluster.running
+            and disk.opened[disk._names[path]] > 0
+        )
         return harm.kind != harms.MISSING or not is_open
 
-    def harm(self, node_id: int, name: TopicPartition | None, path: str, harm: Harm, *, offsets: range = range(0)) -> None:
+    def harm(
+        self,
+        node_id: int,
+        name: TopicPartition | None,
+        path: str,
+        harm: Harm,
+        *,
+        offsets: range = range(0),
+    ) -> None:
         """Do a harm, whatever it destroys."""
         disk = self._cluster.disks[node_id]
         inode = disk._names[path]
@@ -280,12 +357,29 @@ class Wounds:
             look()
 
         harm.do(disk, path)
-        batches = tuple(batch for batch in stored.batches_in(before) if harm.strikes(batch)) if is_segment else ()
-        wound = Wound(node_id=node_id, name=name, path=path, inode=inode, harm=harm, content=bytes(inode.content), batches=batches, offsets=offsets)
+        batches = (
+            tuple(batch for batch in stored.batches_in(before) if harm.strikes(batch))
+            if is_segment
+            else ()
+        )
+        wound = Wound(
+            node_id=node_id,
+            name=name,
+            path=path,
+            inode=inode,
+            harm=harm,
+            content=bytes(inode.content),
+            batches=batches,
+            offsets=offsets,
+        )
         self.all.append(wound)
         self.forgeries |= dict.fromkeys(wound.forgeries, wound)
         self._kinds[f"{harm.kind} in a segment" if is_segment else "damaged side file"] += 1
-        held = f", offsets {batches[0].start_offset} to {batches[-1].end_offset - 1}" if batches else ""
+        held = (
+            f", offsets {batches[0].start_offset} to {batches[-1].end_offset - 1}"
+            if batches
+            else ""
+        )
         self._cluster.note(f"damage on node {node_id}: {path}: {harm}{held}")
         for look_at in self.after_harm:
             look_at(wound)

@@ -1,7 +1,8 @@
-"""What operators and machines do to a cluster: disks that are missing, swapped or restored, machines that die, hang or exist twice.
+"""What operators and machines do to a cluster: disks that are missing, swapped or restored,
+machines that die, hang or exist twice.
 
-The operator may destroy any records, but not the metadata: at most one controller is without its log at a time, and no old copy of a
-controller's metadata log is put back, which the manual forbids.
+The operator may destroy any records, but not the metadata: at most one controller is without its
+log at a time, and no old copy of a controller's metadata log is put back, which the manual forbids.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ FENCED_S: Final = 3.0  # After this time the controller has fenced a silent brok
 CATCH_UP_S_MAX: Final = 6.0
 UNNOTICED_PAUSE_S: Final = 0.8  # Shorter than a broker's session.
 RETRY_S: Final = 0.5
-ACCEPT_OPERATIONS_MAX: Final = 10  # The power may fail at one of the first so many file operations. Accepting a disk twice takes fewer.
+# The power may fail at one of the first so many file operations. Accepting a disk twice takes
+# fewer.
+ACCEPT_OPERATIONS_MAX: Final = 10
 WHOLE_CLUSTER_SHARE: Final = 0.4  # Share of the work on disks for which all nodes are stopped.
 
 Event = Callable[[Fault, random.Random], Awaitable[None]]
@@ -47,7 +50,10 @@ async def until(condition: Callable[[], object], *, seconds_max: float) -> bool:
 
 
 class Operator(Nemesis):
-    """The faults of a plan name nodes. They strike the machine that is in service for the node at that time."""
+    """The faults of a plan name nodes.
+
+    They strike the machine that is in service for the node at that time.
+    """
 
     _cluster: Machines
     _plan: OperatorPlan
@@ -56,7 +62,8 @@ class Operator(Nemesis):
         super().__init__(cluster, plan)
         self.dead: int | None = None  # The machine that stays dead.
         self.woken: list[int] = []  # Replaced machines whose process has woken up.
-        self._held: set[int] = set()  # Machines that the operator works on. Nobody else starts them.
+        # Machines that the operator works on. Nobody else starts them.
+        self._held: set[int] = set()
         self._hanging: set[int] = set()
         self._is_metadata_at_risk = plan.voters < 3
         events: dict[str, Event] = {
@@ -77,10 +84,13 @@ class Operator(Nemesis):
         }
         events |= {kind: self._command for kind, _, _ in COMMANDS}
         self._acts |= {kind: partial(self._with_rng, event) for kind, event in events.items()}
-        self._acts["power loss"] = self._lose_all_power  # At any time: the checker knows what that destroys.
+        # At any time: the checker knows what that destroys.
+        self._acts["power loss"] = self._lose_all_power
 
     async def _with_rng(self, event: Event, fault: Fault) -> None:
-        """Each event has its own random source, so that it stays the same when a failing run is reduced."""
+        """Each event has its own random source, so that it stays the same when a failing run is
+        reduced.
+        """
         await event(fault, random.Random(f"{self._plan.seed} {fault.kind} {fault.at_s}"))
 
     async def _act(self, fault: Fault) -> None:
@@ -90,42 +100,66 @@ class Operator(Nemesis):
         return [machine for machine in super()._running(fault) if machine not in self._hanging]
 
     def _start(self, machines: Iterable[int]) -> None:
-        super()._start(machine for machine in machines if machine not in self._held and machine not in self._cluster.given_up)
+        super()._start(
+            machine
+            for machine in machines
+            if machine not in self._held and machine not in self._cluster.given_up
+        )
 
-    # --- the operator's hands -----------------------------------------------------------------------------------------
+    # --- the operator's hands ---------------------------------------------------------------------
 
     def _is_free(self, *machines: int) -> bool:
-        return not any(machine in self._held or machine in self._cluster.given_up for machine in machines)
+        return not any(
+            machine in self._held or machine in self._cluster.given_up for machine in machines
+        )
 
     def _may_lose_all(self, machine: int) -> bool:
-        return not self._cluster.is_voter(machine) or not (self._is_metadata_at_risk or self._cluster.with_stale_metadata - {machine})
+        return not self._cluster.is_voter(machine) or not (
+            self._is_metadata_at_risk or self._cluster.with_stale_metadata - {machine}
+        )
 
     def _choose_disk(self, machine: int, rng: random.Random) -> str:
         return rng.choice(MOUNTS if self._may_lose_all(machine) else MOUNTS[1:])
 
     @contextlib.asynccontextmanager
-    async def _working_on(self, fault: Fault, *machines: int, mount: str | None = None) -> AsyncIterator[None]:
-        """Keep others from starting the machines, and bring their nodes back afterwards. `mount` may lose its content meanwhile."""
+    async def _working_on(
+        self, fault: Fault, *machines: int, mount: str | None = None
+    ) -> AsyncIterator[None]:
+        """Keep others from starting the machines, and bring their nodes back afterwards.
+
+        `mount` may lose its content meanwhile.
+        """
         self._begin(replace(fault, nodes=machines))
         takes_risk = mount == MOUNTS[0] and any(map(self._cluster.is_voter, machines))
         self._is_metadata_at_risk |= takes_risk
         self._held.update(machines)
         yield
-        await asyncio.gather(*(self._bring_back(self._cluster.machine_of(node_of(machine))) for machine in machines))
+        await asyncio.gather(
+            *(self._bring_back(self._cluster.machine_of(node_of(machine))) for machine in machines)
+        )
         self._is_metadata_at_risk &= not takes_risk
 
     async def _bring_back(self, machine: int) -> None:
-        """Start a node until it is back with all its logs. If it has a reason to complain, follow its advice."""
+        """Start a node until it is back with all its logs.
+
+        If it has a reason to complain, follow its advice.
+        """
         cluster, has_accepted, was_stale = self._cluster, False, False
         self._held.add(machine)
-        while not (cluster.has_its_vote(machine) and cluster.is_current(machine)) or cluster.lacks_logs(machine):
+        while not (
+            cluster.has_its_vote(machine) and cluster.is_current(machine)
+        ) or cluster.lacks_logs(machine):
             if machine not in cluster.running:
                 if machine in cluster.may_end:
                     was_stale |= f"{METADATA_LOG} away" in cluster.last_words.get(machine, "")
                     self._follow_advice(machine, cluster.last_words.get(machine, ""))
                 cluster.start(machine)
                 has_accepted = False
-            elif machine in cluster.may_end | cluster.failed_to_create and cluster.lacks_logs(machine) and not has_accepted:
+            elif (
+                machine in cluster.may_end | cluster.failed_to_create
+                and cluster.lacks_logs(machine)
+                and not has_accepted
+            ):
                 has_accepted = self._try(cluster.accept_disk, machine, MOUNTS[0])
             await asyncio.sleep(RETRY_S)
         self._held.discard(machine)
@@ -159,8 +193,14 @@ class Operator(Nemesis):
         await self._cluster.kill(machine)
 
     async def _stop_for_work(self, machine: int, rng: random.Random) -> None:
-        """Stop a node. At times stop all others before it, so that it is the last leader. They start again a moment later."""
-        others = [other for other in self._cluster.node_ids if other != machine and self._is_free(other)]
+        """Stop a node.
+
+        At times stop all others before it, so that it is the last leader. They start again a moment
+        later.
+        """
+        others = [
+            other for other in self._cluster.node_ids if other != machine and self._is_free(other)
+        ]
         others = others if rng.random() < WHOLE_CLUSTER_SHARE else []
         self._held.update(others)
         for one in (*sorted(others, key=self._cluster.is_voter), machine):
@@ -170,7 +210,10 @@ class Operator(Nemesis):
             self._cluster.loop.call_later(rng.uniform(0, 2), self._start, [other])
 
     async def _try_wrongly(self, fault: Fault, rng: random.Random, *machines: int) -> None:
-        """Start nodes with something wrong, and stop them after a while if they run. The refusal needs no answer."""
+        """Start nodes with something wrong, and stop them after a while if they run.
+
+        The refusal needs no answer.
+        """
         for machine in machines:
             self._cluster.may_end.add(machine)
             self._cluster.start(machine)
@@ -181,12 +224,14 @@ class Operator(Nemesis):
 
     def _put_in(self, machine: int, mount: str, disk: Disk) -> Disk:
         """Replace a disk for good."""
-        self._cluster.note(f"{mount} of machine {machine} is replaced by a disk with {len(disk.files)} files")
+        self._cluster.note(
+            f"{mount} of machine {machine} is replaced by a disk with {len(disk.files)} files"
+        )
         self._cluster.may_end.add(machine)
         with self._cluster.losses.destroying():
             return self._cluster.disks[machine].exchange(mount, disk)
 
-    # --- disks --------------------------------------------------------------------------------------------------------
+    # --- disks ------------------------------------------------------------------------------------
 
     async def _miss_disk(self, fault: Fault, rng: random.Random) -> None:
         """A disk is not mounted for one start."""
@@ -216,7 +261,10 @@ class Operator(Nemesis):
             self._expect_stale_metadata(machine, is_moved=dropped == MOUNTS[0])
 
     async def _swap_disk(self, fault: Fault, rng: random.Random) -> None:
-        """An empty disk takes the place of one. It may be accepted before the first start, and that may be interrupted."""
+        """An empty disk takes the place of one.
+
+        It may be accepted before the first start, and that may be interrupted.
+        """
         machine = fault.nodes[0]
         if not self._is_free(machine):
             return
@@ -241,7 +289,10 @@ class Operator(Nemesis):
                 self._try(self._cluster.accept_disk, machine, mount)
 
     async def _bring_old_disk_back(self, fault: Fault, rng: random.Random) -> None:
-        """An empty disk is accepted and used for a while. Then the old one is mounted in its place."""
+        """An empty disk is accepted and used for a while.
+
+        Then the old one is mounted in its place.
+        """
         machine = fault.nodes[0]
         if not self._is_free(machine):
             return
@@ -259,16 +310,25 @@ class Operator(Nemesis):
         await asyncio.sleep(seconds)
 
     async def _restore_disk(self, fault: Fault, rng: random.Random) -> None:
-        """Copies of disks, taken from the stopped or the running node, are put back some seconds later."""
+        """Copies of disks, taken from the stopped or the running node, are put back some seconds
+        later.
+        """
         cluster, machine = self._cluster, fault.nodes[0]
         if not self._is_free(machine):
             return
-        mounts = MOUNTS[1:] if cluster.is_voter(machine) else rng.choice((MOUNTS, MOUNTS[:1], MOUNTS[1:]))
+        mounts = (
+            MOUNTS[1:]
+            if cluster.is_voter(machine)
+            else rng.choice((MOUNTS, MOUNTS[:1], MOUNTS[1:]))
+        )
         async with self._working_on(fault, machine):
             if rng.random() < 0.5:
                 await self._stop(machine, rng)
             is_running = machine in cluster.running
-            cluster.note(f"{' and '.join(mounts)} of machine {machine} copied{' while it runs' if is_running else ''}")
+            cluster.note(
+                f"{' and '.join(mounts)} of machine {machine} "
+                f"copied{' while it runs' if is_running else ''}"
+            )
             copies = {mount: cluster.disks[machine].copy(mount) for mount in mounts}
             await self._use_for(fault.for_s, machine)
             await self._stop_for_work(machine, rng)
@@ -277,18 +337,29 @@ class Operator(Nemesis):
             cluster.losses.deceived.update(self._hosted_by(machine) if is_running else ())
 
     async def _exchange_disks(self, fault: Fault, rng: random.Random) -> None:
-        """Two disks are at each other's mount points for one start: those of one machine, or of two."""
+        """Two disks are at each other's mount points for one start: those of one machine, or of
+        two.
+        """
         cluster, (machine, other) = self._cluster, fault.nodes
         is_own = rng.random() < 0.5 and self._may_lose_all(machine)
-        ends = [(machine, mount) for mount in MOUNTS] if is_own else [(machine, rng.choice(MOUNTS)), (other, rng.choice(MOUNTS))]
+        ends = (
+            [(machine, mount) for mount in MOUNTS]
+            if is_own
+            else [(machine, rng.choice(MOUNTS)), (other, rng.choice(MOUNTS))]
+        )
         machines = (machine,) if is_own else (machine, other)
         if not self._is_free(*machines):
             return
 
         def exchange() -> None:
             (left, left_mount), (right, right_mount) = ends
-            cluster.note(f"{left_mount} of machine {left} and {right_mount} of machine {right} are exchanged")
-            cluster.disks[left].exchange(left_mount, cluster.disks[right].exchange(right_mount, cluster.disks[left].copy(left_mount)))
+            cluster.note(
+                f"{left_mount} of machine {left} and {right_mount} of machine {right} are exchanged"
+            )
+            cluster.disks[left].exchange(
+                left_mount,
+                cluster.disks[right].exchange(right_mount, cluster.disks[left].copy(left_mount)),
+            )
 
         async with self._working_on(fault, *machines, mount=MOUNTS[0] if is_own else None):
             for one in machines:
@@ -302,17 +373,25 @@ class Operator(Nemesis):
             self._expect_stale_metadata(machine, is_moved=is_own)
 
     def _expect_stale_metadata(self, machine: int, *, is_moved: bool) -> None:
-        """A controller that has run with another first directory has copied the metadata log there. Its former one is refused then."""
+        """A controller that has run with another first directory has copied the metadata log there.
+
+        Its former one is refused then.
+        """
         if is_moved and self._cluster.is_voter(machine):
             self._cluster.may_end.add(machine)
             self._cluster.with_stale_metadata.add(machine)
 
-    # --- machines -----------------------------------------------------------------------------------------------------
+    # --- machines ---------------------------------------------------------------------------------
 
     async def _replace_hanging(self, fault: Fault, rng: random.Random) -> None:
-        """A machine hangs and is replaced. Then it wakes up, its successor pauses for a moment, and a leader dies."""
+        """A machine hangs and is replaced.
+
+        Then it wakes up, its successor pauses for a moment, and a leader dies.
+        """
         cluster, machine = self._cluster, fault.nodes[0]
-        if not (self._is_free(machine) and cluster.is_ready(machine) and self._may_lose_all(machine)):
+        if not (
+            self._is_free(machine) and cluster.is_ready(machine) and self._may_lose_all(machine)
+        ):
             return
         async with self._working_on(fault, machine, mount=MOUNTS[0]):
             self._hanging.add(machine)
@@ -320,24 +399,46 @@ class Operator(Nemesis):
             await asyncio.sleep(FENCED_S * rng.uniform(0.5, 1.5))
             cluster.give_up(machine)
             successor = cluster.replace(machine)
-        await until(lambda: all(node_of(machine) in state.isr for state in self._hosted_by(machine).values()), seconds_max=CATCH_UP_S_MAX)
+        await until(
+            lambda: all(
+                node_of(machine) in state.isr for state in self._hosted_by(machine).values()
+            ),
+            seconds_max=CATCH_UP_S_MAX,
+        )
         wake()
         self.woken.append(machine)
         await asyncio.sleep(fault.for_s / 2)
-        leaders = [state.leader for state in self._hosted_by(machine).values() if state.leader not in (-1, node_of(machine))]
+        leaders = [
+            state.leader
+            for state in self._hosted_by(machine).values()
+            if state.leader not in (-1, node_of(machine))
+        ]
         if successor in cluster.running and leaders:
             resume = cluster.pause(successor)
             await asyncio.sleep(UNNOTICED_PAUSE_S)
             cluster.loop.call_soon(resume)
-            await self._kill(replace(fault, kind="kill leader", nodes=(cluster.machine_of(rng.choice(leaders)),)))
+            await self._kill(
+                replace(fault, kind="kill leader", nodes=(cluster.machine_of(rng.choice(leaders)),))
+            )
 
     def _hosted_by(self, machine: int) -> dict[Place, Partition]:
-        return {place: state for place, state in self._cluster.places().items() if node_of(machine) in state.replicas}
+        return {
+            place: state
+            for place, state in self._cluster.places().items()
+            if node_of(machine) in state.replicas
+        }
 
     async def _start_twin(self, fault: Fault, rng: random.Random) -> None:
-        """A second broker starts with the id of one that runs, with empty disks or with clones. It may get in while the first one pauses."""
+        """A second broker starts with the id of one that runs, with empty disks or with clones.
+
+        It may get in while the first one pauses.
+        """
         cluster = self._cluster
-        brokers = [machine for machine in cluster.node_ids if not cluster.is_voter(machine) and self._is_free(machine)]
+        brokers = [
+            machine
+            for machine in cluster.node_ids
+            if not cluster.is_voter(machine) and self._is_free(machine)
+        ]
         if not brokers:
             return
         machine = rng.choice(brokers)
@@ -359,7 +460,10 @@ class Operator(Nemesis):
             cluster.losses.deceived.update(self._hosted_by(machine) if is_clone else ())
 
     async def _stay_dead(self, fault: Fault, rng: random.Random) -> None:
-        """One machine loses power, or all do, and one never comes back. It is replaced only after all faults."""
+        """One machine loses power, or all do, and one never comes back.
+
+        It is replaced only after all faults.
+        """
         cluster, machine = self._cluster, fault.nodes[0]
         if self.dead is not None or not self._is_free(machine) or not self._may_lose_all(machine):
             return
@@ -378,7 +482,11 @@ class Operator(Nemesis):
         """Follow the advice of nodes that have ended after the last fault, and start them again."""
         cluster = self._cluster
         for machine in cluster.node_ids:
-            if machine in cluster.may_end and machine in cluster.last_words and self._is_free(machine):
+            if (
+                machine in cluster.may_end
+                and machine in cluster.last_words
+                and self._is_free(machine)
+            ):
                 await self._bring_back(machine)
 
     async def replace_dead(self) -> None:
@@ -386,11 +494,25 @@ class Operator(Nemesis):
             await self._bring_back(self._cluster.replace(self.dead))
 
     async def _leave_stale_replica(self, fault: Fault, rng: random.Random) -> None:
-        """A follower misses some records. When it is back, the replicas that have them are down. An impatient operator elects it."""
+        """A follower misses some records.
+
+        When it is back, the replicas that have them are down. An impatient operator elects it.
+        """
         cluster = self._cluster
-        states = [state for place, state in cluster.places().items() if place.topic == PAIRS and len(state.isr) > 1]
+        states = [
+            state
+            for place, state in cluster.places().items()
+            if place.topic == PAIRS and len(state.isr) > 1
+        ]
         state = rng.choice(states) if states else None
-        machines = [] if state is None else [cluster.machine_of(node_id) for node_id in sorted(state.isr, key=lambda one: one == state.leader)]
+        machines = (
+            []
+            if state is None
+            else [
+                cluster.machine_of(node_id)
+                for node_id in sorted(state.isr, key=lambda one: one == state.leader)
+            ]
+        )
         if not machines or not self._is_free(*machines):
             return
         stale, *complete = machines
@@ -416,11 +538,18 @@ class Operator(Nemesis):
                     self._cluster.change_address(machine, of_controller=is_all)
 
     async def _break_disk(self, fault: Fault) -> None:
-        """All writes or syncs fail. The node may go on with a disk that it did not write to, so it is restarted in any case."""
+        """All writes or syncs fail.
+
+        The node may go on with a disk that it did not write to, so it is restarted in any case.
+        """
         machine = fault.nodes[0]
         if self._is_free(machine) and machine not in self._cluster.disk_faults:
             async with self._working_on(fault, machine):
-                self._cluster.disk_faults[machine] = DiskFault("write", FULL) if fault.kind == "disk full" else DiskFault("sync", BROKEN)
+                self._cluster.disk_faults[machine] = (
+                    DiskFault("write", FULL)
+                    if fault.kind == "disk full"
+                    else DiskFault("sync", BROKEN)
+                )
                 await asyncio.sleep(fault.for_s)
                 self._cluster.disk_faults.pop(machine, None)
                 await self._cluster.kill(machine)
@@ -435,15 +564,21 @@ class Operator(Nemesis):
                 await self._cluster.kill(machine)
                 del self._cluster.failed_directories[machine]
 
-    # --- commands -----------------------------------------------------------------------------------------------------
+    # --- commands ---------------------------------------------------------------------------------
 
     async def _command(self, fault: Fault, rng: random.Random) -> None:
         async def interrupt(machine: int | None) -> None:
             machine = machine or self._cluster.active_controller()
             if machine is not None:
-                await self._kill(replace(fault, kind="interrupted command", for_s=fault.for_s / 4, nodes=(machine,)))
+                await self._kill(
+                    replace(
+                        fault, kind="interrupted command", for_s=fault.for_s / 4, nodes=(machine,)
+                    )
+                )
 
-        command = Commands(self._cluster, self._plan, f"operator {fault.at_s}").draw(fault.kind, fault.nodes[0], rng)
+        command = Commands(self._cluster, self._plan, f"operator {fault.at_s}").draw(
+            fault.kind, fault.nodes[0], rng
+        )
         if command is not None:
             self._begin(fault)
             await carry_out(command, rng, interrupt)

@@ -1,7 +1,10 @@
-"""Checks where each acknowledged record is once the faults have ended. It imports nothing of raftlog.
+"""Checks where each acknowledged record is once the faults have ended.
 
-Each record has a value of its own, and is sent once. Before and after a fault that destroys data, the checker looks at all disks: only
-a record whose last copy went just then is excused. A record that raftlog removes is never excused.
+It imports nothing of raftlog.
+
+Each record has a value of its own, and is sent once. Before and after a fault that destroys data,
+the checker looks at all disks: only a record whose last copy went just then is excused. A record
+that raftlog removes is never excused.
 """
 
 from __future__ import annotations
@@ -33,21 +36,36 @@ class Place(NamedTuple):
 
 
 class Losses:
-    """`disks` returns each disk that still exists, with the id of its node. `replicas` returns the nodes that should host a partition now."""
+    """`disks` returns each disk that still exists, with the id of its node.
 
-    def __init__(self, disks: Callable[[], Iterable[tuple[int, Content]]], replicas: Callable[[str, int], Iterable[int]]) -> None:
+    `replicas` returns the nodes that should host a partition now.
+    """
+
+    def __init__(
+        self,
+        disks: Callable[[], Iterable[tuple[int, Content]]],
+        replicas: Callable[[str, int], Iterable[int]],
+    ) -> None:
         self._disks = disks
         self._replicas = replicas
         self._sent: dict[bytes, Place] = {}
         self.acknowledged: dict[bytes, int] = {}  # The offset of each value.
         self.destroyed: set[bytes] = set()  # A fault took the last copy.
-        self._gone_from_logs: set[bytes] = set()  # A fault took the last copy that a replica could have served.
-        self._harmed: set[bytes] = set()  # A fault took one of the copies that an acknowledgement may have counted.
-        self.consents: set[Place] = set()  # The operator has asked for an unclean election while replicas may have been away.
-        self.deceived: set[Place] = set()  # A copy of a running node's disk has stood in for it. No node can tell that from a crash.
-        self.displaced: set[int] = set()  # A twin has registered in the place of these nodes. Elections could not see their real disks then.
-        self.snapshot_epochs = Counter[str]()  # By partition: the last leader epoch in a loaded metadata snapshot that has no elections.
-        self.are_tiered = False  # Then a replica also stands for the records before its first segment.
+        # A fault took the last copy that a replica could have served.
+        self._gone_from_logs: set[bytes] = set()
+        # A fault took one of the copies that an acknowledgement may have counted.
+        self._harmed: set[bytes] = set()
+        # The operator has asked for an unclean election while replicas may have been away.
+        self.consents: set[Place] = set()
+        # A copy of a running node's disk has stood in for it. No node can tell that from a crash.
+        self.deceived: set[Place] = set()
+        # A twin has registered in the place of these nodes. Elections could not see their real
+        # disks then.
+        self.displaced: set[int] = set()
+        # By partition: the last leader epoch in a loaded metadata snapshot that has no elections.
+        self.snapshot_epochs = Counter[str]()
+        # Then a replica also stands for the records before its first segment.
+        self.are_tiered = False
         self.deleted_topics: set[uuid.UUID] = set()
         self.deleted_below: defaultdict[Place, int] = defaultdict(int)
 
@@ -60,7 +78,8 @@ class Losses:
     def destroying(self, *, only_unsynced: bool = False) -> Iterator[None]:
         """Excuse the records whose last copy the body destroys. It must not await.
 
-        `only_unsynced` is for a power loss in a durable cluster. That excuses no record whose synced copies were all left alone.
+        `only_unsynced` is for a power loss in a durable cluster. That excuses no record whose
+        synced copies were all left alone.
         """
         in_logs, aside = self._copies()
         yield
@@ -76,10 +95,18 @@ class Losses:
         self.destroyed |= gone
 
     def _copies(self) -> tuple[Counter[bytes], set[bytes]]:
-        """Return how many replicas have each record, and what is set aside. What is left on a former replica does not count."""
+        """Return how many replicas have each record, and what is set aside.
+
+        What is left on a former replica does not count.
+        """
         in_logs, aside = Counter[bytes](), set[bytes]()
         for node_id, content in self._disks():
-            in_logs.update(value for name, values in content.logs.items() if node_id in self._replicas(*name) for value in values)
+            in_logs.update(
+                value
+                for name, values in content.logs.items()
+                if node_id in self._replicas(*name)
+                for value in values
+            )
             aside.update(*content.aside.values())
             for value, offset in self.acknowledged.items() if self.are_tiered else ():
                 name = self._sent[value][:2]
@@ -87,12 +114,33 @@ class Losses:
                     in_logs[value] += 1
         return in_logs, aside
 
-    def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool, objects: Mapping[str, bytes] | None = None) -> list[str]:
-        """Return the problems. `read` is what a consumer got from each partition. Records in the archive's `objects` count as set aside."""
-        aside = [(node_id, path, values, content) for node_id, content in self._disks() for path, values in content.aside.items()]
+    def check(
+        self,
+        read: Mapping[Place, list[Stored]],
+        *,
+        are_elections_clean: bool,
+        objects: Mapping[str, bytes] | None = None,
+    ) -> list[str]:
+        """Return the problems.
+
+        `read` is what a consumer got from each partition. Records in the archive's `objects` count
+        as set aside.
+        """
+        aside = [
+            (node_id, path, values, content)
+            for node_id, content in self._disks()
+            for path, values in content.aside.items()
+        ]
         kept = set().union(*(values for _, _, values, _ in aside))
-        kept.update(record.value for key, content in (objects or {}).items() if key.endswith(".log") for record in records_in(content))
-        out_of_reach = self._gone_from_logs.union(*(values for node_id, _, values, _ in aside if node_id in self.displaced))
+        kept.update(
+            record.value
+            for key, content in (objects or {}).items()
+            if key.endswith(".log")
+            for record in records_in(content)
+        )
+        out_of_reach = self._gone_from_logs.union(
+            *(values for node_id, _, values, _ in aside if node_id in self.displaced)
+        )
         readable = {(place, record) for place, records in read.items() for record in records}
         wrong: defaultdict[tuple[str, Place], list[int]] = defaultdict(list)
         for place, records in read.items():
@@ -108,9 +156,14 @@ class Losses:
                 wrong[LOST, place].append(offset)
             elif place not in self.consents | self.deceived and value not in out_of_reach:
                 wrong[UNREADABLE, place].append(offset)
-        problems = [f"{kind}: {len(offsets)} of {place}, at offsets {min(offsets)} to {max(offsets)}" for (kind, place), offsets in wrong.items()]
+        problems = [
+            f"{kind}: {len(offsets)} of {place}, at offsets {min(offsets)} to {max(offsets)}"
+            for (kind, place), offsets in wrong.items()
+        ]
         for node_id, path, values, content in aside if are_elections_clean else ():
             name, epoch = content.blamed_on_snapshot.get(path, ("", 0))
             if epoch >= self.snapshot_epochs[name]:
-                problems.append(f"{NEEDLESSLY_ASIDE}: {len(values)} records in {path} of node {node_id}")
+                problems.append(
+                    f"{NEEDLESSLY_ASIDE}: {len(values)} records in {path} of node {node_id}"
+                )
         return problems

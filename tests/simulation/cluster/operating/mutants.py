@@ -45,15 +45,28 @@ def _lost_logs_created_again() -> Any:
         last = self.partition.last_known_elr[:1]
         return last[0] if last and last[0] in self.able else right(self)
 
-    return _together(mock.patch.object(MissingLogs, "holds_back", lambda *_: False), around(Candidates, "best", last_leader), _nothing_set_aside())
+    return _together(
+        mock.patch.object(MissingLogs, "holds_back", lambda *_: False),
+        around(Candidates, "best", last_leader),
+        _nothing_set_aside(),
+    )
 
 
-@mutant("a disk that is not mounted is formatted, and its empty logs lead", scene=partial(only, "disk missing", min_isr=1))
+@mutant(
+    "a disk that is not mounted is formatted, and its empty logs lead",
+    scene=partial(only, "disk missing", min_isr=1),
+)
 def unmounted_disk_formatted() -> Any:
-    return _together(mock.patch.object(inventory, "unexpected_blanks", lambda *_, **__: []), _lost_logs_created_again())
+    return _together(
+        mock.patch.object(inventory, "unexpected_blanks", lambda *_, **__: []),
+        _lost_logs_created_again(),
+    )
 
 
-@mutant("the logs of a directory that was dropped from log.dirs are created again, empty", scene=partial(only, "directory dropped", min_isr=1))
+@mutant(
+    "the logs of a directory that was dropped from log.dirs are created again, empty",
+    scene=partial(only, "directory dropped", min_isr=1),
+)
 def dropped_directory_forgotten() -> Any:
     return _lost_logs_created_again()
 
@@ -70,7 +83,12 @@ def replaced_process_takes_the_new_epoch() -> Any:
     return _together(
         mock.patch.object(BrokerLifecycle, "_replaced", lambda *_: None),
         mock.patch.object(BrokerLifecycle, "_lost_registration", lambda *_: HEARTBEAT_MS),
-        mock.patch.object(HostedPartitions, "own_broker_epoch", property(epoch_in_image, lambda *_: None), create=True),
+        mock.patch.object(
+            HostedPartitions,
+            "own_broker_epoch",
+            property(epoch_in_image, lambda *_: None),
+            create=True,
+        ),
         _nothing_set_aside(),
     )
 
@@ -81,7 +99,14 @@ def replaced_process_takes_the_new_epoch() -> Any:
 )
 def empty_successor_elected() -> Any:
     def empty(self: Candidates) -> int:
-        return next((node_id for node_id in self.able if node_id in self.reports and self.reports[node_id].is_doubtful), NO_NODE)
+        return next(
+            (
+                node_id
+                for node_id in self.able
+                if node_id in self.reports and self.reports[node_id].is_doubtful
+            ),
+            NO_NODE,
+        )
 
     def best(right: Any, self: Candidates) -> int:
         return right(self) if empty(self) == NO_NODE else empty(self)
@@ -89,17 +114,29 @@ def empty_successor_elected() -> Any:
     def is_proven(self: Candidates, winner: int) -> bool:
         return winner == empty(self) or self.are_all_known
 
-    return _together(around(Candidates, "best", best), mock.patch.object(Candidates, "is_proven", is_proven), _nothing_set_aside())
+    return _together(
+        around(Candidates, "best", best),
+        mock.patch.object(Candidates, "is_proven", is_proven),
+        _nothing_set_aside(),
+    )
 
 
-@mutant("`orders` and `Orders` share a directory on a disk that ignores case", scene=partial(only, "create a topic", ignores_case=True))
+@mutant(
+    "`orders` and `Orders` share a directory on a disk that ignores case",
+    scene=partial(only, "create a topic", ignores_case=True),
+)
 def case_of_topics_ignored() -> Any:
-    return _together(mock.patch.object(topics, "CASELESS_FEATURE", "unknown"), mock.patch.object(LogDirectory, "rival_of", lambda *_: None))
+    return _together(
+        mock.patch.object(topics, "CASELESS_FEATURE", "unknown"),
+        mock.patch.object(LogDirectory, "rival_of", lambda *_: None),
+    )
 
 
 @mutant(
     "a follower destroys what it truncates after an unclean election",
-    scene=partial(only, "only a stale replica is left", nodes=5, voters=3, min_isr=1, consents=True),
+    scene=partial(
+        only, "only a stale replica is left", nodes=5, voters=3, min_isr=1, consents=True
+    ),
 )
 def truncated_without_setting_aside() -> Any:
     return _nothing_set_aside()
@@ -107,17 +144,27 @@ def truncated_without_setting_aside() -> Any:
 
 @mutant(
     "the most complete log is elected without proof or consent",
-    scene=partial(only, "only a stale replica is left", nodes=5, voters=3, min_isr=1, consents=False),
+    scene=partial(
+        only, "only a stale replica is left", nodes=5, voters=3, min_isr=1, consents=False
+    ),
 )
 def elected_without_consent() -> Any:
     return mock.patch.object(Candidates, "is_proven", lambda *_: True)
 
 
-@mutant("a follower sets aside what it truncates after a clean election", scene=partial(only, "isolate leader", min_isr=2))
+@mutant(
+    "a follower sets aside what it truncates after a clean election",
+    scene=partial(only, "isolate leader", min_isr=2),
+)
 def set_aside_after_clean_elections() -> Any:
     return mock.patch.object(set_aside, "reason_at_truncation", lambda *_, **__: "planted")
 
 
-@mutant("a node forgets each election, as if it had loaded a snapshot", scene=partial(only, "isolate leader", min_isr=2))
+@mutant(
+    "a node forgets each election, as if it had loaded a snapshot",
+    scene=partial(only, "isolate leader", min_isr=2),
+)
 def elections_forgotten() -> Any:
-    return mock.patch.object(replay, "elections_after", lambda _before, after: Elections(known_since=after.leader_epoch))
+    return mock.patch.object(
+        replay, "elections_after", lambda _before, after: Elections(known_since=after.leader_epoch)
+    )

@@ -1,4 +1,6 @@
-"""The plan of a run with an operator: the operator's events, mixed with the faults of the other runs."""
+"""The plan of a run with an operator: the operator's events, mixed with the faults of the other
+runs.
+"""
 
 from __future__ import annotations
 
@@ -45,35 +47,63 @@ COMMANDS: Final[tuple[Kind, ...]] = (
     ("unregister", 2, one),
 )
 # Nothing is compacted in these runs.
-FAULTS: Final[tuple[Kind, ...]] = (*(kind for kind in plans.KINDS if not kind[0].endswith("at a swap")), ("one disk fails", 3, one))
+FAULTS: Final[tuple[Kind, ...]] = (
+    *(kind for kind in plans.KINDS if not kind[0].endswith("at a swap")),
+    ("one disk fails", 3, one),
+)
 
 
 @dataclass(frozen=True, slots=True)
 class OperatorPlan(plans.Plan):
-    consents: bool = False  # True if the operator asks for unclean elections without waiting for all replicas.
-    ignores_case: bool = False  # True if the disks ignore case, and the operator creates `Orders` beside `orders`.
+    # True if the operator asks for unclean elections without waiting for all replicas.
+    consents: bool = False
+    # True if the disks ignore case, and the operator creates `Orders` beside `orders`.
+    ignores_case: bool = False
 
 
-def plan(seed: int, *, until_s: float = plans.FAULTS_UNTIL_S, windows: bool = False) -> OperatorPlan:
+def plan(
+    seed: int, *, until_s: float = plans.FAULTS_UNTIL_S, windows: bool = False
+) -> OperatorPlan:
     """Return the plan for a seed."""
     rng = random.Random(f"{seed} operator")
     nodes, voters = rng.choice(SHAPES)
     durable, consents, ignores_case, has_faults = (
-        rng.random() < share for share in (DURABLE_SHARE, CONSENTS_SHARE, IGNORES_CASE_SHARE, FAULTS_SHARE)
+        rng.random() < share
+        for share in (DURABLE_SHARE, CONSENTS_SHARE, IGNORES_CASE_SHARE, FAULTS_SHARE)
     )
     drawn = OperatorPlan(
-        seed, until_s, (), nodes, voters, (), disks=True, durable=durable, min_isr=rng.choice((1, 2)), consents=consents, ignores_case=ignores_case
+        seed,
+        until_s,
+        (),
+        nodes,
+        voters,
+        (),
+        disks=True,
+        durable=durable,
+        min_isr=rng.choice((1, 2)),
+        consents=consents,
+        ignores_case=ignores_case,
     )
     names = list(range(1, nodes + 1))
-    faults = [fault for kinds in (EVENTS, COMMANDS, FAULTS)[: 2 + has_faults] for fault in draw_faults(rng, kinds, names, until_s=until_s)]
+    faults = [
+        fault
+        for kinds in (EVENTS, COMMANDS, FAULTS)[: 2 + has_faults]
+        for fault in draw_faults(rng, kinds, names, until_s=until_s)
+    ]
     drawn = replace(drawn, windows=windows, ignores_case=ignores_case or windows)
     return replace(drawn, faults=tuple(sorted(faults, key=lambda fault: fault.at_s)))
 
 
 def only(kind: str, seed: int, **fields: object) -> OperatorPlan:
-    """Return a short plan with one kind of event, and no other faults. `fields` override those of the seed's plan."""
+    """Return a short plan with one kind of event, and no other faults.
+
+    `fields` override those of the seed's plan.
+    """
     drawn = replace(plan(seed), **fields)
     rng = random.Random(f"{seed} {kind}")
     names = list(range(1, drawn.nodes + 1))
-    faults = tuple(Fault(at_s, kind, 7.0, tuple(rng.sample(names, 2)), round(rng.random(), 6)) for at_s in (1.0, 13.0))
+    faults = tuple(
+        Fault(at_s, kind, 7.0, tuple(rng.sample(names, 2)), round(rng.random(), 6))
+        for at_s in (1.0, 13.0)
+    )
     return replace(drawn, until_s=15.0, faults=faults)

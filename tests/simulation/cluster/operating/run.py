@@ -1,4 +1,6 @@
-"""Simulates one cluster with an operator: events and faults, then the repairs that a careful operator makes, then the checks."""
+"""Simulates one cluster with an operator: events and faults, then the repairs that a careful
+operator makes, then the checks.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,8 @@ from tests.simulation.cluster.operating.traffic import Reader, Writer
 from tests.simulation.cluster.plans import DURABLE, FAULTS_UNTIL_S
 from tests.simulation.cluster.simulate import RECOVERY_S_MAX, Outcome
 
-BY_ITSELF_S_MAX: Final = 30.0  # The cluster gets this long to elect leaders without consent, and a replaced process to stop.
+# The cluster gets this long to elect leaders without consent, and a replaced process to stop.
+BY_ITSELF_S_MAX: Final = 30.0
 CONSENT_EVERY_S: Final = 5.0
 REMOTE_ONLY: Final = "replicas with records only in the archive"
 # After these events the cluster may be unable to prove that a replica is complete.
@@ -47,7 +50,13 @@ DOUBTS: Final = frozenset(
 )
 
 
-def simulate(seed: int, *, faults_until_s: float = FAULTS_UNTIL_S, windows: bool = False, is_tiered: bool = False) -> Outcome:
+def simulate(
+    seed: int,
+    *,
+    faults_until_s: float = FAULTS_UNTIL_S,
+    windows: bool = False,
+    is_tiered: bool = False,
+) -> Outcome:
     drawn = plan(seed, until_s=faults_until_s, windows=windows)
     return run_plan(archive_plans.tiered(drawn) if is_tiered else drawn)
 
@@ -70,12 +79,16 @@ class Run:
         self._writers: dict[Place, asyncio.Task[None]] = {}
         self._read: dict[Place, list[Stored]] = {}
         self._are_elections_clean = True
-        self._unproven: set[tuple[Place, int]] = set()  # Replicas that restarted as members of the ISR. Their disk may be an old copy.
+        # Replicas that restarted as members of the ISR. Their disk may be an old copy.
+        self._unproven: set[tuple[Place, int]] = set()
         self._with_removed_replica: set[Place] = set()
-        self._on_consent: dict[Place, int] = {}  # The winners of the operator's unclean elections, until a follower has caught up.
+        # The winners of the operator's unclean elections, until a follower has caught up.
+        self._on_consent: dict[Place, int] = {}
 
     async def run(self) -> None:
-        settings = {"min.insync.replicas": str(self._plan.min_isr)} | (DURABLE if self._plan.durable else {})
+        settings = {"min.insync.replicas": str(self._plan.min_isr)} | (
+            DURABLE if self._plan.durable else {}
+        )
         settings |= {} if self._plan.local_bytes is None else archive_plans.SETTINGS
         cluster = self._cluster = Machines(self._plan, settings)
         cluster.on_image = self._image_seen
@@ -88,18 +101,37 @@ class Run:
                 for task in self._writers.values():
                     task.cancel()
                 await asyncio.gather(*map(self._write_and_read, cluster.places()))
-                logs = [log for node in cluster.nodes.values() if node.logs is not None for log in node.logs.logs.values()]
-                self._operator.kinds += Counter(REMOTE_ONLY for log in logs if log.earliest_offset < log.log_start_offset)
+                logs = [
+                    log
+                    for node in cluster.nodes.values()
+                    if node.logs is not None
+                    for log in node.logs.logs.values()
+                ]
+                self._operator.kinds += Counter(
+                    REMOTE_ONLY for log in logs if log.earliest_offset < log.log_start_offset
+                )
         finally:
             cluster.wake_all()
-        cluster.failures += cluster.losses.check(self._read, are_elections_clean=self._are_elections_clean, objects=cluster.store.objects)
+        cluster.failures += cluster.losses.check(
+            self._read, are_elections_clean=self._are_elections_clean, objects=cluster.store.objects
+        )
 
-    def replay(self, before: MetadataImage, records: Any, **options: Any) -> Generator[None, None, tuple[MetadataImage, Any]]:
-        """Replay metadata for a node. Partitions that are added to an empty image come from a snapshot, which may lack their elections."""
+    def replay(
+        self, before: MetadataImage, records: Any, **options: Any
+    ) -> Generator[None, None, tuple[MetadataImage, Any]]:
+        """Replay metadata for a node.
+
+        Partitions that are added to an empty image come from a snapshot, which may lack their
+        elections.
+        """
         records = records if before.offset else list(records)
         image, delta = yield from apply_in_slices(before, records, **options)
-        if not before.offset and any(getattr(record, "elections", ()) is None for record in records):
-            self._cluster.losses.snapshot_epochs |= Counter({str(place): one.leader_epoch for place, one in self._cluster.places(image).items()})
+        if not before.offset and any(
+            getattr(record, "elections", ()) is None for record in records
+        ):
+            self._cluster.losses.snapshot_epochs |= Counter(
+                {str(place): one.leader_epoch for place, one in self._cluster.places(image).items()}
+            )
         return image, delta
 
     def now_s(self) -> float:
@@ -110,9 +142,18 @@ class Run:
 
     def outcome(self) -> Outcome:
         cluster = self._cluster
-        verdict = Verdict((), 0, len(cluster.losses.acknowledged), sum(map(len, self._read.values())))
+        verdict = Verdict(
+            (), 0, len(cluster.losses.acknowledged), sum(map(len, self._read.values()))
+        )
         trace = tuple(f"{time_s:9.3f} {text}" for time_s, text in cluster.events)
-        return Outcome(self._plan, tuple(cluster.failures), verdict, trace, cluster.loop.time(), self._operator.kinds)
+        return Outcome(
+            self._plan,
+            tuple(cluster.failures),
+            verdict,
+            trace,
+            cluster.loop.time(),
+            self._operator.kinds,
+        )
 
     async def _run_cluster(self) -> None:
         cluster = self._cluster
@@ -139,25 +180,50 @@ class Run:
             async with asyncio.timeout(seconds):
                 yield
         except TimeoutError:
-            self._cluster.failures.append(f"{problem}: at {self._cluster.loop.time():.1f} s; {self._what_is_missing()}")
+            self._cluster.failures.append(
+                f"{problem}: at {self._cluster.loop.time():.1f} s; {self._what_is_missing()}"
+            )
 
     async def _check_what_needs_no_operator(self) -> None:
-        """A replaced process stops. A durable cluster gets its leaders back, also without one of its machines."""
+        """A replaced process stops.
+
+        A durable cluster gets its leaders back, also without one of its machines.
+        """
         cluster, operator = self._cluster, self._operator
-        has_stopped = await until(lambda: not set(operator.woken) & set(cluster.running), seconds_max=BY_ITSELF_S_MAX)
-        if not has_stopped and "all addresses change" not in operator.kinds:  # Otherwise it may reach nobody who could tell it.
-            cluster.failures.append(f"replaced process goes on: one of machines {operator.woken}, {BY_ITSELF_S_MAX:g} s after all faults")
+        has_stopped = await until(
+            lambda: not set(operator.woken) & set(cluster.running), seconds_max=BY_ITSELF_S_MAX
+        )
+        # Otherwise it may reach nobody who could tell it.
+        if not has_stopped and "all addresses change" not in operator.kinds:
+            cluster.failures.append(
+                f"replaced process goes on: one of machines {operator.woken}, "
+                f"{BY_ITSELF_S_MAX:g} s after all faults"
+            )
         for machine in operator.woken:
             await cluster.kill(machine)
-        is_proven = self._plan.durable and not DOUBTS & operator.kinds.keys() and (operator.dead is None or self._plan.min_isr > 1)
-        if is_proven and not await until(lambda: all(map(self._has_lost_only_copy, self._leaderless())), seconds_max=BY_ITSELF_S_MAX):
+        is_proven = (
+            self._plan.durable
+            and not DOUBTS & operator.kinds.keys()
+            and (operator.dead is None or self._plan.min_isr > 1)
+        )
+        if is_proven and not await until(
+            lambda: all(map(self._has_lost_only_copy, self._leaderless())),
+            seconds_max=BY_ITSELF_S_MAX,
+        ):
             cluster.failures.append(f"no leader in a durable cluster: {self._what_is_missing()}")
 
     def _has_lost_only_copy(self, place: Place) -> bool:
-        return place in self._on_consent and self._cluster.machine_of(self._on_consent[place]) == self._operator.dead
+        return (
+            place in self._on_consent
+            and self._cluster.machine_of(self._on_consent[place]) == self._operator.dead
+        )
 
     async def _repair(self) -> None:
-        """Replace the dead machine. Once all replicas are back, agree to unclean elections: they can lose nothing that still exists."""
+        """Replace the dead machine.
+
+        Once all replicas are back, agree to unclean elections: they can lose nothing that still
+        exists.
+        """
         cluster = self._cluster
         await self._operator.replace_dead()
         while not await until(cluster.is_whole, seconds_max=CONSENT_EVERY_S):
@@ -173,56 +239,106 @@ class Run:
 
     def _leaderless(self) -> list[Place]:
         cluster = self._cluster
-        return [place for place, state in cluster.places().items() if state.leader < 0 or not cluster.is_current(cluster.machine_of(state.leader))]
+        return [
+            place
+            for place, state in cluster.places().items()
+            if state.leader < 0 or not cluster.is_current(cluster.machine_of(state.leader))
+        ]
 
     def _what_is_missing(self) -> str:
         cluster = self._cluster
-        down = [f"machine {machine} is not up" for machine in cluster.node_ids if not (cluster.has_its_vote(machine) and cluster.is_current(machine))]
-        lacking = [f"{place} has {_state(state)}" for place, state in cluster.places().items() if len(state.isr) < len(state.replicas)]
+        down = [
+            f"machine {machine} is not up"
+            for machine in cluster.node_ids
+            if not (cluster.has_its_vote(machine) and cluster.is_current(machine))
+        ]
+        lacking = [
+            f"{place} has {_state(state)}"
+            for place, state in cluster.places().items()
+            if len(state.isr) < len(state.replicas)
+        ]
         return "; ".join(down + lacking)
 
     def _image_seen(self, machine: int, image: MetadataImage) -> None:
-        """Compare the images of the nodes, follow the elections, and start a writer for each new partition."""
+        """Compare the images of the nodes, follow the elections, and start a writer for each new
+        partition.
+        """
         cluster = self._cluster
         if not same_images(self._images.setdefault(image.offset, image), image):
-            cluster.failures.append(f"images differ: on machine {machine} at metadata offset {image.offset}")
+            cluster.failures.append(
+                f"images differ: on machine {machine} at metadata offset {image.offset}"
+            )
         if image.offset <= cluster.newest.offset:
             return
         before, known = cluster.places(), cluster.newest.brokers
-        restarted = {node_id for node_id, broker in image.brokers.items() if node_id in known and known[node_id].epoch != broker.epoch}
+        restarted = {
+            node_id
+            for node_id, broker in image.brokers.items()
+            if node_id in known and known[node_id].epoch != broker.epoch
+        }
         ports = {end.port for broker in image.brokers.values() for end in broker.endpoints.values()}
-        cluster.losses.displaced |= {node_of(twin) for twin in cluster.twins if cluster.port_of(twin) in ports}
+        cluster.losses.displaced |= {
+            node_of(twin) for twin in cluster.twins if cluster.port_of(twin) in ports
+        }
         for place, state in cluster.places(image).items():
             if place not in self._writers:
-                self._writers[place] = cluster.loop.create_task(Writer(cluster, place).run(), context=contextvars.Context())
+                self._writers[place] = cluster.loop.create_task(
+                    Writer(cluster, place).run(), context=contextvars.Context()
+                )
             if (former := before.get(place)) != state:
                 cluster.note(f"{place}: {_state(state)}")
             if former is not None:
                 self._follow_elections(place, former, state, restarted)
             for node_id in state.replicas:
-                is_new = former is None or node_id not in former.replicas or former.directory_of(node_id) == DIRECTORY_UNASSIGNED
-                if is_new and state.directory_of(node_id) == DIRECTORY_LOST and cluster.machine_of(node_id) in cluster.disk_faults:
+                is_new = (
+                    former is None
+                    or node_id not in former.replicas
+                    or former.directory_of(node_id) == DIRECTORY_UNASSIGNED
+                )
+                if (
+                    is_new
+                    and state.directory_of(node_id) == DIRECTORY_LOST
+                    and cluster.machine_of(node_id) in cluster.disk_faults
+                ):
                     cluster.failed_to_create.add(cluster.machine_of(node_id))
 
-    def _follow_elections(self, place: Place, former: Partition, state: Partition, restarted: set[int]) -> None:
-        self._unproven |= {(place, node_id) for node_id in former.isr if node_id in restarted and node_id in (*state.isr, *state.elr)}
+    def _follow_elections(
+        self, place: Place, former: Partition, state: Partition, restarted: set[int]
+    ) -> None:
+        self._unproven |= {
+            (place, node_id)
+            for node_id in former.isr
+            if node_id in restarted and node_id in (*state.isr, *state.elr)
+        }
         if state.leader_epoch != former.leader_epoch and state.leader > 0:
             is_eligible = state.leader in (*former.isr, *former.elr, *former.adding)
-            self._are_elections_clean &= is_eligible and not state.recovery_state and (place, state.leader) not in self._unproven
+            self._are_elections_clean &= (
+                is_eligible
+                and not state.recovery_state
+                and (place, state.leader) not in self._unproven
+            )
             if not is_eligible and place in self._cluster.losses.consents:
                 self._on_consent[place] = state.leader
         if len(state.isr) > 1:
             self._on_consent.pop(place, None)
-        self._unproven -= {(place, node_id) for node_id in state.isr if node_id not in former.isr}  # It has caught up with a leader.
+        # It has caught up with a leader.
+        self._unproven -= {(place, node_id) for node_id in state.isr if node_id not in former.isr}
         has_one_copy = len(state.isr) < min(2, len(state.replicas))
         if set(former.replicas) - set(state.replicas):
             self._with_removed_replica.add(place)
-            if has_one_copy:  # The operator has asked for it, so it is enough that the records are set aside.
+            # The operator has asked for it, so it is enough that the records are set aside.
+            if has_one_copy:
                 self._cluster.losses.consents.add(place)
         if place in self._with_removed_replica and has_one_copy:
             self._are_elections_clean = False  # The removed replica may have the last copy.
 
 
 def _state(state: Partition) -> str:
-    replicas = " ".join(f"{node_id}/{directory.hex[-4:]}" for node_id, directory in zip(state.replicas, state.directories, strict=True))
-    return f"leader {state.leader} in epoch {state.leader_epoch}, replicas {replicas}, ISR {state.isr}, ELR {state.elr}, last {state.last_known_elr}"
+    replicas = " ".join(
+        f"{node_id}/{directory.hex[-4:]}"
+        for node_id, directory in zip(state.replicas, state.directories, strict=True)
+    )
+    return (
+        f"leader {state.leader} in epoch {state.leader_epoch}, replicas {replicas}, "
+        f"ISR {state.isr}, ELR {state.elr}, last {state.last_known_elr}"
+    )

@@ -1,4 +1,7 @@
-"""Finds the records in the files of a disk. It knows Kafka's format, and imports nothing of raftlog."""
+"""Finds the records in the files of a disk.
+
+It knows Kafka's format, and imports nothing of raftlog.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,13 @@ from typing import Final, NamedTuple
 
 from aiokafka.record.util import calc_crc32c
 
-HEADER: Final = struct.Struct(">qiibIhiqqqhii")  # Of a batch: base offset, length, leader epoch, magic, CRC, attributes, …, number of records.
+# Of a batch: base offset, length, leader epoch, magic, CRC, attributes, …, number of records.
+HEADER: Final = struct.Struct(">qiibIhiqqqhii")
 LENGTH_END: Final = 12  # The length counts from here.
 CRC_END: Final = 21  # The CRC covers all from here.
 LOG: Final = re.compile(r"([\w.-]+)-(\d+)/\d{20}\.log")
-ASIDE: Final = re.compile(r"aside\+[^/]+-stray/\d{20}\.log")  # Other stray logs do not count: nobody is told of them.
+# Other stray logs do not count: nobody is told of them.
+ASIDE: Final = re.compile(r"aside\+[^/]+-stray/\d{20}\.log")
 
 
 class Stored(NamedTuple):
@@ -27,11 +32,15 @@ class Content(NamedTuple):
     logs: dict[tuple[str, int], set[bytes]]  # By topic and partition.
     starts: dict[tuple[str, int], int]  # Where their first segments begin.
     aside: dict[str, set[bytes]]  # What replicas have truncated, by file.
-    blamed_on_snapshot: dict[str, tuple[str, int]]  # Files of `aside` with that reason: their partition, and their first leader epoch.
+    # Files of `aside` with that reason: their partition, and their first leader epoch.
+    blamed_on_snapshot: dict[str, tuple[str, int]]
 
 
 def content_of(files: Mapping[str, bytes]) -> Content:
-    """Return what a disk holds. A log ends at its first damaged or missing batch. Internal topics are left out."""
+    """Return what a disk holds.
+
+    A log ends at its first damaged or missing batch. Internal topics are left out.
+    """
     content = Content({}, {}, {}, {})
     ends: dict[tuple[str, int], int] = {}
     for path in sorted(path for path in files if not path.startswith("__")):
@@ -45,8 +54,13 @@ def content_of(files: Mapping[str, bytes]) -> Content:
                     ends[name] += 1
         elif ASIDE.fullmatch(path):
             content.aside[path] = {record.value for record in records_in(files[path])}
-            if content.aside[path] and b"a metadata snapshot hides" in files.get(f"{path.partition('/')[0]}/aside.json", b""):
-                content.blamed_on_snapshot[path] = (path.removeprefix("aside+").partition(".")[0], HEADER.unpack_from(files[path])[2])
+            if content.aside[path] and b"a metadata snapshot hides" in files.get(
+                f"{path.partition('/')[0]}/aside.json", b""
+            ):
+                content.blamed_on_snapshot[path] = (
+                    path.removeprefix("aside+").partition(".")[0],
+                    HEADER.unpack_from(files[path])[2],
+                )
     return content
 
 
@@ -56,7 +70,11 @@ def records_in(batches: bytes) -> Iterator[Stored]:
     while start + HEADER.size <= len(batches):
         base_offset, length, _, magic, crc, *_, count = HEADER.unpack_from(batches, start)
         end = start + LENGTH_END + length
-        if magic != 2 or not start + HEADER.size <= end <= len(batches) or calc_crc32c(batches[start + CRC_END : end]) != crc:
+        if (
+            magic != 2
+            or not start + HEADER.size <= end <= len(batches)
+            or calc_crc32c(batches[start + CRC_END : end]) != crc
+        ):
             return
         position = start + HEADER.size
         for _ in range(count):

@@ -117,7 +117,9 @@ def test_a_year_of_slow_writes_to_100_partitions_needs_less_than_100_mib() -> No
         ({"retention_ms": -1, "segment_bytes": 3000}, 1),
     ],
 )
-def test_a_merged_segment_stays_within_the_limits_of_its_topic(configs: dict[str, int], count_max: int) -> None:
+def test_a_merged_segment_stays_within_the_limits_of_its_topic(
+    configs: dict[str, int], count_max: int
+) -> None:
     partition = Partition(limits_of(**configs))
     partition.upload(3 * PER_DAY)
     partition.merge_all()

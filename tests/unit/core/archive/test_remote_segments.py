@@ -1,4 +1,6 @@
-"""The remote segments of a partition, their retention and their catalog, compared with plain models."""
+"""The remote segments of a partition, their retention and their catalog, compared with plain
+models.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,11 @@ each_seed = pytest.mark.parametrize("seed", seeds(20, short=5))
 
 def starts_of(history: list[int], start: int, end: int) -> tuple[tuple[int, int], ...]:
     """A history has the leader epoch of each offset."""
-    return tuple((history[offset], offset) for offset in range(start, end) if offset == start or history[offset] != history[offset - 1])
+    return tuple(
+        (history[offset], offset)
+        for offset in range(start, end)
+        if offset == start or history[offset] != history[offset - 1]
+    )
 
 
 def epochs_of(history: list[int]) -> EpochCache:
@@ -39,7 +45,15 @@ def epochs_of(history: list[int]) -> EpochCache:
 
 def segment_of(history: list[int], start: int, end: int, number: int = 0) -> RemoteSegment:
     """The record at offset n has the time n."""
-    return RemoteSegment(bytes([number, start, end] + [0] * 13), start, end, (end - start) * RECORD_BYTES, end - 1, 0, starts_of(history, start, end))
+    return RemoteSegment(
+        bytes([number, start, end] + [0] * 13),
+        start,
+        end,
+        (end - start) * RECORD_BYTES,
+        end - 1,
+        0,
+        starts_of(history, start, end),
+    )
 
 
 def holding(*segments: RemoteSegment) -> RemotePartition:
@@ -50,7 +64,10 @@ def holding(*segments: RemoteSegment) -> RemotePartition:
 
 
 def random_segments(rng: random.Random) -> tuple[list[int], dict[RemoteSegment, list[int]]]:
-    """Return a log's history, and segments that overlap, each with its own history. Some are from a history that was lost."""
+    """Return a log's history, and segments that overlap, each with its own history.
+
+    Some are from a history that was lost.
+    """
     history = sorted(2 * rng.randrange(5) for _ in range(END))
     fork = rng.randrange(1, END)
     lost = history[:fork] + [history[fork - 1] + 1] * (END - fork)
@@ -66,12 +83,21 @@ def test_an_offset_is_found_exactly_if_a_segment_has_it_in_the_same_epoch(seed: 
     history, segments = random_segments(random.Random(seed))
     remote, epochs = holding(*segments), epochs_of(history)
     for offset in range(END):
-        holders = [one for one, own in segments.items() if one.start_offset <= offset < one.end_offset and own[offset] == history[offset]]
-        whole = [one for one in holders if segments[one][: one.end_offset] == history[: one.end_offset]]
+        holders = [
+            one
+            for one, own in segments.items()
+            if one.start_offset <= offset < one.end_offset and own[offset] == history[offset]
+        ]
+        whole = [
+            one for one in holders if segments[one][: one.end_offset] == history[: one.end_offset]
+        ]
         for is_whole, expected in ((False, holders), (True, whole)):
             part = remote.part_at(offset, epochs, end_offset=END, is_whole=is_whole)
             assert part.segment in expected if expected else part is None
-            assert part is None or segments[part.segment][: part.end_offset] == history[: part.end_offset]
+            assert (
+                part is None
+                or segments[part.segment][: part.end_offset] == history[: part.end_offset]
+            )
 
 
 @each_seed
@@ -81,8 +107,13 @@ def test_the_retention_never_takes_what_it_should_keep(seed: int) -> None:
     parts = list(holding(*segments).parts_from(0, epochs_of(history), end_offset=END))
     local_bytes = (END - parts[-1].end_offset) * RECORD_BYTES
     for kept in range(END + 1):
-        for config in (config_of(retention_bytes=kept * RECORD_BYTES, retention_ms=-1), config_of(retention_ms=kept)):
-            start = at_once(start_after_retention(parts, config, local_bytes=local_bytes, now_ms=END))
+        for config in (
+            config_of(retention_bytes=kept * RECORD_BYTES, retention_ms=-1),
+            config_of(retention_ms=kept),
+        ):
+            start = at_once(
+                start_after_retention(parts, config, local_bytes=local_bytes, now_ms=END)
+            )
             assert (start or 0) <= END - kept and (kept or start == parts[-1].end_offset)
 
 
@@ -91,7 +122,9 @@ def test_only_a_deletion_moves_the_start_over_a_gap() -> None:
     first, second = segment_of(history, 0, 10), segment_of(history, 10, 20)
 
     def start_with(remote: RemotePartition) -> int:
-        return start_after_deletions(remote, epochs_of(history), start_offset=0, local_start_offset=20)
+        return start_after_deletions(
+            remote, epochs_of(history), start_offset=0, local_start_offset=20
+        )
 
     assert start_with(holding()) == start_with(holding(second)) == 0
     for deleted, start in ((segment_of([1] * END, 0, 10), 0), (first, 10)):
@@ -121,7 +154,9 @@ def test_a_catalog_continues_from_any_snapshot_as_if_it_had_read_all(seed: int) 
             catalog.replay(records.decode(records.encode(record)))
             catalog.positions[0] = Position(number, 1)
         resumed = at_once(Catalog.from_snapshot(at_once(resumed.to_snapshot())))
-        assert [resumed.of(NAME).state_of(one.id) for one in segments] == [states.get(one.id) for one in segments]
+        assert [resumed.of(NAME).state_of(one.id) for one in segments] == [
+            states.get(one.id) for one in segments
+        ]
     assert at_once(resumed.to_snapshot()) == at_once(whole.to_snapshot())
 
 
@@ -130,13 +165,19 @@ def test_each_damaged_or_cut_snapshot_is_refused() -> None:
     catalog.partitions[NAME] = holding(segment_of([0] * END, 0, 10))
     content = at_once(catalog.to_snapshot())
     for place in range(len(content)):
-        for wrong in (content[:place], content[:place] + bytes([content[place] ^ 1]) + content[place + 1 :]):
+        for wrong in (
+            content[:place],
+            content[:place] + bytes([content[place] ^ 1]) + content[place + 1 :],
+        ):
             with pytest.raises(ValueError, match="damaged"):
                 at_once(Catalog.from_snapshot(wrong))
 
 
 def test_a_manifest_describes_its_segment_and_guards_its_indexes() -> None:
-    segment, indexes = segment_of([0] * 5 + [2] * 5, 3, 10), Indexes(b"o" * 8, b"t" * 12, b"producers", b"epochs", b"a" * 34)
+    segment, indexes = (
+        segment_of([0] * 5 + [2] * 5, 3, 10),
+        Indexes(b"o" * 8, b"t" * 12, b"producers", b"epochs", b"a" * 34),
+    )
     content, encoded = encode_objects(NAME, segment, indexes, (1,), broker_id=1)
     manifest = Manifest.parse(encoded)
     assert manifest.described() == (NAME, segment) and Indexes.parse(manifest, content) == indexes
@@ -147,7 +188,14 @@ def test_a_manifest_describes_its_segment_and_guards_its_indexes() -> None:
 
 
 def test_each_wrong_bit_of_a_manifest_is_noticed() -> None:
-    encoded = encode_objects(NAME, segment_of([0] * 10, 3, 10), Indexes(b"", b"", b"", b"", b""), (1,), broker_id=1, generation=1)[1]
+    encoded = encode_objects(
+        NAME,
+        segment_of([0] * 10, 3, 10),
+        Indexes(b"", b"", b"", b"", b""),
+        (1,),
+        broker_id=1,
+        generation=1,
+    )[1]
     for place in range(8 * len(encoded)):
         wrong = bytearray(encoded)
         wrong[place // 8] ^= 1 << place % 8
@@ -162,7 +210,9 @@ def test_records_never_seem_to_have_waited_less_than_they_have(seed: int) -> Non
         ends.append(ends[-1] + rng.randrange(3))
         waiting.note(ends[-1], now_ms=now_ms)
         archived = rng.randint(archived, ends[-1]) if rng.random() < 0.02 else archived
-        assert waiting.since_ms(archived) <= max(time_ms for time_ms, end in enumerate(ends) if end <= archived)
+        assert waiting.since_ms(archived) <= max(
+            time_ms for time_ms, end in enumerate(ends) if end <= archived
+        )
     assert waiting.since_ms(ends[-1]) == now_ms
 
 
@@ -170,19 +220,34 @@ def test_deletions_of_a_longer_history_move_the_start_after_an_unclean_election(
     deleted = segment_of([0] * END, 0, 30)
     remote = holding(deleted)
     remote.update(deleted.id, SegmentState.DELETE_STARTED)
-    assert start_after_deletions(remote, epochs_of([0] * 10 + [1] * 5), start_offset=0, local_start_offset=5) == 5
+    assert (
+        start_after_deletions(
+            remote, epochs_of([0] * 10 + [1] * 5), start_offset=0, local_start_offset=5
+        )
+        == 5
+    )
 
 
 @pytest.mark.parametrize(("own_border", "remote_border"), [(10, 12), (12, 10)])
-def test_a_segment_is_whole_although_compaction_has_moved_the_start_of_an_epoch(own_border: int, remote_border: int) -> None:
+def test_a_segment_is_whole_although_compaction_has_moved_the_start_of_an_epoch(
+    own_border: int, remote_border: int
+) -> None:
     remote = holding(segment_of([0] * remote_border + [1] * END, 0, 20))
     for offset in range(20):
-        assert remote.part_at(offset, epochs_of([0] * own_border + [1] * END), end_offset=END, is_whole=True).end_offset == 20
+        assert (
+            remote.part_at(
+                offset, epochs_of([0] * own_border + [1] * END), end_offset=END, is_whole=True
+            ).end_offset
+            == 20
+        )
 
 
 def test_the_end_of_the_archive_is_found_without_a_search(monkeypatch: pytest.MonkeyPatch) -> None:
     history = [0] * END
-    remote = holding(segment_of(history, 0, 20), *(segment_of(history, start, start + 1) for start in range(20, 30)))
+    remote = holding(
+        segment_of(history, 0, 20),
+        *(segment_of(history, start, start + 1) for start in range(20, 30)),
+    )
     monkeypatch.delattr(RemotePartition, "reaching")
     assert remote.part_at(30, epochs_of(history), end_offset=END, is_whole=True) is None
 

@@ -1,4 +1,6 @@
-"""CreateAcls and DeleteAcls: their records, errors of single ACLs and filters, and the search by filter."""
+"""CreateAcls and DeleteAcls: their records, errors of single ACLs and filters, and the search by
+filter.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,14 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.errors import ErrorCode, RecordListTooLarge
 from raftlog.protocol.acls import Operation, PatternType, Permission, ResourceType
-from raftlog.protocol.messages import ApiKey, Fields, decode_request, decode_response, encode_request_body, encode_response
+from raftlog.protocol.messages import (
+    ApiKey,
+    Fields,
+    decode_request,
+    decode_response,
+    encode_request_body,
+    encode_response,
+)
 
 ANY = 1
 
@@ -48,7 +57,11 @@ def wanted(**changes: Any) -> dict[str, Any]:
 def ask(image: MetadataImage, key: int, **fields: Any) -> tuple[Fields, MetadataImage]:
     """Return the response and the next image."""
     request = decode_request(key, 3, memoryview(encode_request_body(key, 3, fields)))
-    decision = decide_create_acls(image, request, rng=random.Random(1)) if key == ApiKey.CREATE_ACLS else decide_delete_acls(image, request)
+    decision = (
+        decide_create_acls(image, request, rng=random.Random(1))
+        if key == ApiKey.CREATE_ACLS
+        else decide_delete_acls(image, request)
+    )
     _, answer = decode_response(key, 3, encode_response(key, 3, 1, decision.reply))
     records = list(decision.records)
     after, delta = apply_batch(image, records, offset=image.offset + len(records), epoch=1)
@@ -58,14 +71,35 @@ def ask(image: MetadataImage, key: int, **fields: Any) -> tuple[Fields, Metadata
 
 def test_the_host_may_be_a_network() -> None:
     answer, image = ask(
-        MetadataImage(), ApiKey.CREATE_ACLS, creations=[creation(host=host) for host in ("10.1.2.3/8", "fd00::/8", "10.0.0.0/33", "")]
+        MetadataImage(),
+        ApiKey.CREATE_ACLS,
+        creations=[creation(host=host) for host in ("10.1.2.3/8", "fd00::/8", "10.0.0.0/33", "")],
     )
-    assert [result.error_code for result in answer.results] == [0, 0, ErrorCode.invalid_request, ErrorCode.invalid_request]
+    assert [result.error_code for result in answer.results] == [
+        0,
+        0,
+        ErrorCode.invalid_request,
+        ErrorCode.invalid_request,
+    ]
     first, second = sorted(image.acls.values(), key=lambda acl: acl.host)
-    assert [matches_host(first, host) for host in ("10.9.9.9", "11.0.0.0", "fd00::1", "")] == [True, False, False, False]
-    assert [matches_host(second, host) for host in ("fd12::1", "fe00::1", "10.0.0.1")] == [True, False, False]
+    assert [matches_host(first, host) for host in ("10.9.9.9", "11.0.0.0", "fd00::1", "")] == [
+        True,
+        False,
+        False,
+        False,
+    ]
+    assert [matches_host(second, host) for host in ("fd12::1", "fe00::1", "10.0.0.1")] == [
+        True,
+        False,
+        False,
+    ]
     older = MetadataImage(features={"metadata.version": 31})
-    assert ask(older, ApiKey.CREATE_ACLS, creations=[creation(host="10.0.0.0/8")])[0].results[0].error_code == ErrorCode.unsupported_version
+    assert (
+        ask(older, ApiKey.CREATE_ACLS, creations=[creation(host="10.0.0.0/8")])[0]
+        .results[0]
+        .error_code
+        == ErrorCode.unsupported_version
+    )
 
 
 def with_acls(*creations: dict[str, Any]) -> MetadataImage:
@@ -78,7 +112,11 @@ def test_an_acl_that_exists_is_not_created_again() -> None:
     image = with_acls(creation(), creation(), creation(operation=Operation.WRITE))
     answer, after = ask(image, ApiKey.CREATE_ACLS, creations=[creation(), creation("new")])
     assert [result.error_code for result in answer.results] == [ErrorCode.none] * 2
-    assert len(image.acls) == 2 and sorted(acl.resource_name for acl in after.acls.values()) == ["new", "orders", "orders"]
+    assert len(image.acls) == 2 and sorted(acl.resource_name for acl in after.acls.values()) == [
+        "new",
+        "orders",
+        "orders",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -90,12 +128,19 @@ def test_an_acl_that_exists_is_not_created_again() -> None:
         ({"operation": ANY}, "Invalid operation 1"),
         ({"permission_type": ANY}, "Invalid permissionType 1"),
         ({"resource_name": ""}, "Invalid empty resource name"),
-        ({"resource_type": ResourceType.CLUSTER}, "The only valid name for the CLUSTER resource is kafka-cluster"),
+        (
+            {"resource_type": ResourceType.CLUSTER},
+            "The only valid name for the CLUSTER resource is kafka-cluster",
+        ),
         ({"principal": "alice"}, "The principal 'alice' must have the form User:name"),
     ],
 )
-def test_an_invalid_acl_is_refused_and_the_others_are_created(changes: dict[str, Any], problem: str) -> None:
-    answer, image = ask(MetadataImage(), ApiKey.CREATE_ACLS, creations=[creation(**changes), creation()])
+def test_an_invalid_acl_is_refused_and_the_others_are_created(
+    changes: dict[str, Any], problem: str
+) -> None:
+    answer, image = ask(
+        MetadataImage(), ApiKey.CREATE_ACLS, creations=[creation(**changes), creation()]
+    )
     refused, created = answer.results
     assert (refused.error_code, refused.error_message) == (ErrorCode.invalid_request, problem)
     assert created.error_code is ErrorCode.none and len(image.acls) == 1
@@ -115,7 +160,14 @@ PRESENT = (
     [
         ({}, {0, 1, 2, 3, 4}),
         ({"resource_name_filter": "orders"}, {0, 1, 4}),
-        ({"resource_name_filter": "orders", "pattern_type_filter": PatternType.MATCH, "resource_type_filter": ResourceType.TOPIC}, {0, 1, 2, 3}),
+        (
+            {
+                "resource_name_filter": "orders",
+                "pattern_type_filter": PatternType.MATCH,
+                "resource_type_filter": ResourceType.TOPIC,
+            },
+            {0, 1, 2, 3},
+        ),
         ({"resource_name_filter": "or", "pattern_type_filter": PatternType.MATCH}, {3}),
         ({"pattern_type_filter": PatternType.PREFIXED}, {2}),
         ({"principal_filter": "User:bob"}, {1}),
@@ -140,26 +192,51 @@ def test_a_filter_deletes_what_it_matches(changes: dict[str, Any], found: set[in
     image = with_acls(*PRESENT)
     answer, after = ask(image, ApiKey.DELETE_ACLS, filters=[wanted(**changes)])
     (result,) = answer.filter_results
-    deleted = [(acl.resource_type, acl.resource_name, acl.pattern_type, acl.principal) for acl in result.matching_acls]
+    deleted = [
+        (acl.resource_type, acl.resource_name, acl.pattern_type, acl.principal)
+        for acl in result.matching_acls
+    ]
     assert sorted(deleted) == sorted(
-        (PRESENT[index]["resource_type"], PRESENT[index]["resource_name"], PRESENT[index]["resource_pattern_type"], PRESENT[index]["principal"])
+        (
+            PRESENT[index]["resource_type"],
+            PRESENT[index]["resource_name"],
+            PRESENT[index]["resource_pattern_type"],
+            PRESENT[index]["principal"],
+        )
         for index in found
     )
     assert len(after.acls) == len(after.acl_ids) == len(PRESENT) - len(found)
 
 
 def test_a_filter_with_an_unknown_type_is_refused_and_the_others_are_applied() -> None:
-    answer, after = ask(with_acls(*PRESENT), ApiKey.DELETE_ACLS, filters=[wanted(operation=99), wanted(principal_filter="User:bob")])
-    assert [result.error_code for result in answer.filter_results] == [ErrorCode.invalid_request, ErrorCode.none]
+    answer, after = ask(
+        with_acls(*PRESENT),
+        ApiKey.DELETE_ACLS,
+        filters=[wanted(operation=99), wanted(principal_filter="User:bob")],
+    )
+    assert [result.error_code for result in answer.filter_results] == [
+        ErrorCode.invalid_request,
+        ErrorCode.none,
+    ]
     assert len(after.acls) == 4
 
 
 def test_a_request_for_too_many_acls_is_refused() -> None:
     with pytest.raises(RecordListTooLarge, match="more than 10000 ACLs"):
-        ask(MetadataImage(), ApiKey.CREATE_ACLS, creations=[creation(str(number)) for number in range(10_001)])
+        ask(
+            MetadataImage(),
+            ApiKey.CREATE_ACLS,
+            creations=[creation(str(number)) for number in range(10_001)],
+        )
 
 
 def test_a_snapshot_keeps_the_acls() -> None:
     image = with_acls(*PRESENT)
-    copy, delta = apply_batch(MetadataImage(), image.snapshot_records(), offset=image.offset, epoch=1)
-    assert copy.acls == image.acls and copy.acl_ids == image.acl_ids and delta.changed_acls == set(image.acls)
+    copy, delta = apply_batch(
+        MetadataImage(), image.snapshot_records(), offset=image.offset, epoch=1
+    )
+    assert (
+        copy.acls == image.acls
+        and copy.acl_ids == image.acl_ids
+        and delta.changed_acls == set(image.acls)
+    )

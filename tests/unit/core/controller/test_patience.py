@@ -7,10 +7,16 @@ import pytest
 from raftlog.core.controller.patience import MEMORY_MS, Patience
 
 
-@pytest.mark.parametrize(("delay_ms", "allowed_ms"), [(1999, 2000), (2100, 4200), (6000, 9000), (9000, 2000)])
-def test_a_late_machine_gets_twice_its_delay_unless_that_was_an_outage(delay_ms: int, allowed_ms: int) -> None:
+@pytest.mark.parametrize(
+    ("delay_ms", "allowed_ms"), [(1999, 2000), (2100, 4200), (6000, 9000), (9000, 2000)]
+)
+def test_a_late_machine_gets_twice_its_delay_unless_that_was_an_outage(
+    delay_ms: int, allowed_ms: int
+) -> None:
     patience = Patience(limit_ms=9000)
-    assert patience.learn("north", delay_ms=delay_ms, usual_ms=2000, now_ms=0) == (allowed_ms > 2000)
+    assert patience.learn("north", delay_ms=delay_ms, usual_ms=2000, now_ms=0) == (
+        allowed_ms > 2000
+    )
     assert patience.allowed_ms("north", usual_ms=2000, now_ms=1) == allowed_ms
     assert patience.allowed_ms("south", usual_ms=2000, now_ms=1) == 2000
 

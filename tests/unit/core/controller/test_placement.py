@@ -24,7 +24,11 @@ from raftlog.slices import at_once
 
 
 def cluster(
-    racks: dict[int, str | None], *, fenced: tuple[int, ...] = (), leaving: tuple[int, ...] = (), machines: Mapping[int, str] = {}
+    racks: dict[int, str | None],
+    *,
+    fenced: tuple[int, ...] = (),
+    leaving: tuple[int, ...] = (),
+    machines: Mapping[int, str] = {},
 ) -> MetadataImage:
     records = [
         r.RegisterBrokerRecord(
@@ -33,7 +37,9 @@ def cluster(
             broker_epoch=node_id,
             end_points=(),
             features=tuple(
-                r.RecordFeature(name=f"raftlog.machine.{name}", min_supported_version=0, max_supported_version=1)
+                r.RecordFeature(
+                    name=f"raftlog.machine.{name}", min_supported_version=0, max_supported_version=1
+                )
                 for name in filter(None, [machines.get(node_id)])
             ),
             rack=rack,
@@ -67,26 +73,38 @@ def with_topic(image: MetadataImage, placements: list[tuple[int, ...]]) -> Metad
 
 
 @given(
-    st.dictionaries(st.integers(0, 30), st.sampled_from([None, "a", "b", "c"]), min_size=1, max_size=9),
+    st.dictionaries(
+        st.integers(0, 30), st.sampled_from([None, "a", "b", "c"]), min_size=1, max_size=9
+    ),
     st.integers(1, 9),
     st.integers(1, 40),
     st.integers(0, 2**32),
     st.data(),
 )
-def test_placements_are_valid(racks: dict[int, str | None], factor: int, partitions: int, seed: int, data: st.DataObject) -> None:
+def test_placements_are_valid(
+    racks: dict[int, str | None], factor: int, partitions: int, seed: int, data: st.DataObject
+) -> None:
     fenced = tuple(data.draw(st.sets(st.sampled_from(sorted(racks)))))
     image = cluster(racks, fenced=fenced)
     if factor > len(racks) or len(fenced) == len(racks):
         with pytest.raises(InvalidReplicationFactor):
-            at_once(place(image, partitions=partitions, replication_factor=factor, rng=random.Random(seed)))
+            at_once(
+                place(
+                    image, partitions=partitions, replication_factor=factor, rng=random.Random(seed)
+                )
+            )
         return
-    placements = at_once(place(image, partitions=partitions, replication_factor=factor, rng=random.Random(seed)))
+    placements = at_once(
+        place(image, partitions=partitions, replication_factor=factor, rng=random.Random(seed))
+    )
     assert len(placements) == partitions
     for replicas in placements:
         assert len(replicas) == len(set(replicas)) == factor
         assert replicas[0] not in fenced
         spread = {racks[node_id] for node_id in replicas}
-        assert len(spread) == min(factor, len(set(racks.values()))), "as many racks as possible must have a replica"
+        assert len(spread) == min(factor, len(set(racks.values()))), (
+            "as many racks as possible must have a replica"
+        )
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -111,7 +129,9 @@ def test_single_partitions_go_to_the_least_loaded_broker() -> None:
     image = cluster({1: "a", 2: "b", 3: "c"})
     rng = random.Random(3)
     for _ in range(9):
-        image = with_topic(image, at_once(place(image, partitions=1, replication_factor=2, rng=rng)))
+        image = with_topic(
+            image, at_once(place(image, partitions=1, replication_factor=2, rng=rng))
+        )
     assert {node_id: image.load(node_id).preferred for node_id in (1, 2, 3)} == {1: 3, 2: 3, 3: 3}
     replicas = [image.load(node_id).replicas for node_id in (1, 2, 3)]
     assert max(replicas) - min(replicas) <= 2, replicas
@@ -133,33 +153,63 @@ def test_brokers_in_controlled_shutdown_get_no_replicas() -> None:
 
 def test_all_fenced() -> None:
     with pytest.raises(InvalidReplicationFactor, match="All brokers are currently fenced"):
-        at_once(place(cluster({1: None}, fenced=(1,)), partitions=1, replication_factor=1, rng=random.Random(0)))
+        at_once(
+            place(
+                cluster({1: None}, fenced=(1,)),
+                partitions=1,
+                replication_factor=1,
+                rng=random.Random(0),
+            )
+        )
 
 
 def on_machines(*sizes: int, racks: int = 0, fenced: tuple[int, ...] = ()) -> MetadataImage:
-    """Return a cluster whose machine 1 has the brokers 10, 11 and so on. A single broker names no machine."""
-    nodes = [10 * machine + number for machine, size in enumerate(sizes, 1) for number in range(size)]
+    """Return a cluster whose machine 1 has the brokers 10, 11 and so on.
+
+    A single broker names no machine.
+    """
+    nodes = [
+        10 * machine + number for machine, size in enumerate(sizes, 1) for number in range(size)
+    ]
     machines = {node: f"m{node // 10}" for node in nodes if sizes[node // 10 - 1] > 1}
-    return cluster({node: f"r{node // 10 % racks}" if racks else None for node in nodes}, machines=machines, fenced=fenced)
+    return cluster(
+        {node: f"r{node // 10 % racks}" if racks else None for node in nodes},
+        machines=machines,
+        fenced=fenced,
+    )
 
 
-@given(st.lists(st.integers(1, 4), min_size=1, max_size=5), st.integers(0, 3), st.integers(1, 5), st.randoms(use_true_random=True))
-def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(sizes: list[int], racks: int, factor: int, rng: random.Random) -> None:
+@given(
+    st.lists(st.integers(1, 4), min_size=1, max_size=5),
+    st.integers(0, 3),
+    st.integers(1, 5),
+    st.randoms(use_true_random=True),
+)
+def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(
+    sizes: list[int], racks: int, factor: int, rng: random.Random
+) -> None:
     image, factor = on_machines(2, *sizes, racks=racks, fenced=(10,)), min(factor, len(sizes) + 1)
     placed = at_once(place(image, partitions=30, replication_factor=factor, rng=rng))
     for replicas in placed:
         assert len({node // 10 for node in replicas}) == len(replicas) == factor
-        assert len({image.brokers[node].rack for node in replicas}) == min(factor, len({broker.rack for broker in image.brokers.values()}))
+        assert len({image.brokers[node].rack for node in replicas}) == min(
+            factor, len({broker.rack for broker in image.brokers.values()})
+        )
         assert 10 not in replicas
     leaders = Counter(replicas[0] for replicas in placed)
-    assert len(leaders) == len(image.brokers) - 1 and max(leaders.values()) - min(leaders.values()) <= 1
+    assert (
+        len(leaders) == len(image.brokers) - 1
+        and max(leaders.values()) - min(leaders.values()) <= 1
+    )
 
 
 @pytest.mark.parametrize("sizes", [(4, 4, 4), (2, 2, 2, 2, 2), (3, 3, 2, 2, 1, 1)])
 def test_small_topics_together_are_even_on_machines(sizes: tuple[int, ...]) -> None:
     image, rng = on_machines(*sizes), random.Random(1)
     for _ in range(60):
-        image = with_topic(image, at_once(place(image, partitions=2, replication_factor=3, rng=rng)))
+        image = with_topic(
+            image, at_once(place(image, partitions=2, replication_factor=3, rng=rng))
+        )
     loads = [image.load(node) for node in image.brokers]
     assert {load.preferred for load in loads} == {120 // sum(sizes)}
     assert all(abs(load.replicas - 360 / sum(sizes)) <= 3 for load in loads)
@@ -168,7 +218,9 @@ def test_small_topics_together_are_even_on_machines(sizes: tuple[int, ...]) -> N
 def test_each_replica_needs_a_machine() -> None:
     with pytest.raises(InvalidReplicationFactor, match="on only 2 machine"):
         at_once(place(on_machines(4, 4), partitions=1, replication_factor=3, rng=random.Random(1)))
-    with pytest.raises(InvalidReplicaAssignment, match="brokers 10 and 11, which are both on the machine m1"):
+    with pytest.raises(
+        InvalidReplicaAssignment, match="brokers 10 and 11, which are both on the machine m1"
+    ):
         check_machines(on_machines(2, 2), (10, 20, 11))
 
 
@@ -177,14 +229,30 @@ def test_each_replica_needs_a_machine() -> None:
     [
         ((10, 20), [(11, 20)], True),
         ((10, 20), [(11, 10)], False),
-        ((10, 20), [(11, 20), (10, 11, 20)], False),  # Both have a replica during the move, but they may not keep them.
+        # Both have a replica during the move, but they may not keep them.
+        ((10, 20), [(11, 20), (10, 11, 20)], False),
         ((10, 11), [(11, 10, 20)], True),  # They had their replicas before the machine had a name.
     ],
 )
-def test_a_reassignment_brings_no_second_replica_to_a_machine(before: tuple[int, ...], targets: list[tuple[int, ...]], is_allowed: bool) -> None:
+def test_a_reassignment_brings_no_second_replica_to_a_machine(
+    before: tuple[int, ...], targets: list[tuple[int, ...]], is_allowed: bool
+) -> None:
     image = with_topic(on_machines(2, 2), [before])
-    topic = SimpleNamespace(name=next(iter(image.topics)), partitions=[SimpleNamespace(partition_index=0, replicas=to) for to in targets])
-    settings = load(overrides={"node.id": "1", "process.roles": "broker", "controller.quorum.voters": "2@host:1"})
+    topic = SimpleNamespace(
+        name=next(iter(image.topics)),
+        partitions=[SimpleNamespace(partition_index=0, replicas=to) for to in targets],
+    )
+    settings = load(
+        overrides={
+            "node.id": "1",
+            "process.roles": "broker",
+            "controller.quorum.voters": "2@host:1",
+        }
+    )
     request = SimpleNamespace(topics=[topic], allow_replication_factor_change=True)
-    (response,) = at_once(decide_alter_partition_reassignments(image, request, settings=settings)).reply["responses"]
-    assert response["partitions"][-1]["error_code"] == (ErrorCode.none if is_allowed else ErrorCode.invalid_replica_assignment)
+    (response,) = at_once(
+        decide_alter_partition_reassignments(image, request, settings=settings)
+    ).reply["responses"]
+    assert response["partitions"][-1]["error_code"] == (
+        ErrorCode.none if is_allowed else ErrorCode.invalid_replica_assignment
+    )

@@ -14,14 +14,22 @@ from raftlog.core.controller.brokers import decide_register
 from raftlog.core.controller.configs import decide_alter_configs, decide_incremental_alter_configs
 from raftlog.core.controller.topics import decide_create_topics, decide_delete_topics
 from raftlog.core.metadata import records as r
-from raftlog.core.metadata.features import ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE, bootstrap_records
+from raftlog.core.metadata.features import (
+    ARCHIVE_FEATURE,
+    TIERS_NEW_TOPICS_FEATURE,
+    bootstrap_records,
+)
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.errors import ErrorCode, InvalidRegistration
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.slices import at_once
 
-NODE = {"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAINTEXT://h:3,CONTROLLER://h:1"}
+NODE = {
+    "node.id": "1",
+    "controller.quorum.voters": "1@h:1",
+    "listeners": "PLAINTEXT://h:3,CONTROLLER://h:1",
+}
 SETTINGS = load(overrides={**NODE, "archive.exclude.topics": "tmp-*"})
 DELETING = {"remote.log.delete.on.disable": "true"}
 TIERED = {"remote.storage.enable": "true"}
@@ -36,23 +44,51 @@ def applied(image, records):
 def cluster(*features_of_brokers):
     records = bootstrap_records()
     for node_id, names in enumerate(features_of_brokers, 1):
-        features = tuple(r.RecordFeature(name=name, min_supported_version=0, max_supported_version=1) for name in names)
-        identity = {"broker_id": node_id, "incarnation_id": uuid.UUID(int=node_id), "broker_epoch": node_id}
-        records.append(r.RegisterBrokerRecord(**identity, end_points=(), features=features, rack=None, fenced=False))
+        features = tuple(
+            r.RecordFeature(name=name, min_supported_version=0, max_supported_version=1)
+            for name in names
+        )
+        identity = {
+            "broker_id": node_id,
+            "incarnation_id": uuid.UUID(int=node_id),
+            "broker_epoch": node_id,
+        }
+        records.append(
+            r.RegisterBrokerRecord(
+                **identity, end_points=(), features=features, rack=None, fenced=False
+            )
+        )
     return applied(MetadataImage(), records)
 
 
 def create(image, name, configs):
     listed = [Fields(name=key, value=value) for key, value in configs.items()]
-    topic = Fields(name=name, num_partitions=1, replication_factor=1, assignments=[], configs=listed)
-    decision = at_once(decide_create_topics(image, Fields(topics=[topic], validate_only=False), settings=SETTINGS, rng=random.Random(name)))
+    topic = Fields(
+        name=name, num_partitions=1, replication_factor=1, assignments=[], configs=listed
+    )
+    decision = at_once(
+        decide_create_topics(
+            image,
+            Fields(topics=[topic], validate_only=False),
+            settings=SETTINGS,
+            rng=random.Random(name),
+        )
+    )
     return applied(image, decision.records), decision.reply["topics"][0]["error_message"]
 
 
 def alter(image, name, configs):
-    listed = [Fields(name=key, value=value, config_operation=int(value is None)) for key, value in configs.items()]
-    request = Fields(resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name=name, configs=listed)], validate_only=False)
-    return decide_incremental_alter_configs(image, request, settings=SETTINGS).reply["responses"][0]["error_message"]
+    listed = [
+        Fields(name=key, value=value, config_operation=int(value is None))
+        for key, value in configs.items()
+    ]
+    request = Fields(
+        resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name=name, configs=listed)],
+        validate_only=False,
+    )
+    return decide_incremental_alter_configs(image, request, settings=SETTINGS).reply["responses"][
+        0
+    ]["error_message"]
 
 
 @pytest.mark.parametrize(
@@ -74,20 +110,42 @@ def test_tiering_waits_for_all_nodes() -> None:
     image, _ = create(cluster(BOTH, ()), "orders", {})
     assert not image.topic_configs("orders")
     assert "broker 2 has no archive.url" in alter(image, "orders", TIERED)
-    older = r.RegisterControllerRecord(controller_id=9, incarnation_id=uuid.UUID(int=9), zk_migration_ready=False, end_points=(), features=())
-    assert "controller 9 is of an older release" in create(applied(cluster(BOTH), [older]), "orders", TIERED)[1]
+    older = r.RegisterControllerRecord(
+        controller_id=9,
+        incarnation_id=uuid.UUID(int=9),
+        zk_migration_ready=False,
+        end_points=(),
+        features=(),
+    )
+    assert (
+        "controller 9 is of an older release"
+        in create(applied(cluster(BOTH), [older]), "orders", TIERED)[1]
+    )
 
 
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"cleanup.policy": "compact,delete"}, "compacted topics. To compact this one, also set remote.storage.enable=false"),
-        ({"cleanup.policy": "compact", "remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}, None),
+        (
+            {"cleanup.policy": "compact,delete"},
+            "compacted topics. To compact this one, also set remote.storage.enable=false",
+        ),
+        (
+            {
+                "cleanup.policy": "compact",
+                "remote.storage.enable": "false",
+                "remote.log.delete.on.disable": "true",
+            },
+            None,
+        ),
         ({"remote.storage.enable": "false"}, "remote.log.delete.on.disable=true"),
         ({"remote.storage.enable": None}, None),
         ({"retention.ms": "10", "local.retention.ms": "11"}, "within retention.ms"),
         ({"retention.bytes": "10", "local.retention.bytes": "-1"}, "within retention.bytes"),
-        ({"remote.log.copy.disable": "true", "local.retention.ms": "1"}, "the same as retention.ms"),
+        (
+            {"remote.log.copy.disable": "true", "local.retention.ms": "1"},
+            "the same as retention.ms",
+        ),
         ({"remote.log.copy.disable": "true"}, None),
         ({"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}, None),
         ({"retention.ms": "-1", "local.retention.ms": "1"}, None),
@@ -99,23 +157,48 @@ def test_changes_of_a_tiered_topic(changes, problem) -> None:
 
 
 @pytest.mark.parametrize(
-    ("configs", "kept"), [({"retention.ms": "5"}, BY_DEFAULT), (DELETING, BY_DEFAULT), (DELETING | {"remote.storage.enable": "false"}, {})]
+    ("configs", "kept"),
+    [
+        ({"retention.ms": "5"}, BY_DEFAULT),
+        (DELETING, BY_DEFAULT),
+        (DELETING | {"remote.storage.enable": "false"}, {}),
+    ],
 )
 def test_a_request_that_replaces_all_configs_ends_tiering_only_with_consent(configs, kept) -> None:
     image, _ = create(cluster(BOTH), "orders", {"segment.ms": "1000"})
     listed = [Fields(name=name, value=value) for name, value in configs.items()]
-    request = Fields(resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name="orders", configs=listed)], validate_only=False)
-    assert dict(applied(image, decide_alter_configs(image, request, settings=SETTINGS).records).topic_configs("orders")) == configs | kept
+    request = Fields(
+        resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name="orders", configs=listed)],
+        validate_only=False,
+    )
+    assert (
+        dict(
+            applied(
+                image, decide_alter_configs(image, request, settings=SETTINGS).records
+            ).topic_configs("orders")
+        )
+        == configs | kept
+    )
 
 
 @pytest.mark.parametrize(
     ("features", "stored", "after"),
-    [(BOTH, TIERED, BY_DEFAULT), (BOTH, BY_DEFAULT, BY_DEFAULT), (BOTH[:1], BY_DEFAULT, BY_DEFAULT), (BOTH[:1], TIERED, {})],
+    [
+        (BOTH, TIERED, BY_DEFAULT),
+        (BOTH, BY_DEFAULT, BY_DEFAULT),
+        (BOTH[:1], BY_DEFAULT, BY_DEFAULT),
+        (BOTH[:1], TIERED, {}),
+    ],
 )
 def test_removing_the_config_returns_to_a_default_that_was_ever_on(features, stored, after) -> None:
     image, _ = create(cluster(features), "orders", stored | DELETING)
     removal = Fields(name="remote.storage.enable", value=None, config_operation=1)
-    request = Fields(resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name="orders", configs=[removal])], validate_only=False)
+    request = Fields(
+        resources=[
+            Fields(resource_type=r.RESOURCE_TOPIC, resource_name="orders", configs=[removal])
+        ],
+        validate_only=False,
+    )
     records = decide_incremental_alter_configs(image, request, settings=SETTINGS).records
     assert dict(applied(image, records).topic_configs("orders")) == after | DELETING
 
@@ -135,18 +218,55 @@ def test_the_topic_of_remote_segments_keeps_its_records() -> None:
     image, _ = create(cluster(BOTH), REMOTE_METADATA_TOPIC, archive.METADATA_CONFIGS)
     for name, value in archive.METADATA_CONFIGS.items():
         assert f"needs {name}={value}." in alter(image, REMOTE_METADATA_TOPIC, {name: None})
-    assert "must keep all its records" in alter(image, REMOTE_METADATA_TOPIC, {"retention.bytes": "1"})
-    decision = at_once(decide_delete_topics(image, Fields(topic_names=[REMOTE_METADATA_TOPIC], topics=None), settings=SETTINGS))
-    assert (decision.records, decision.reply["responses"][0]["error_code"]) == ([], ErrorCode.policy_violation)
+    assert "must keep all its records" in alter(
+        image, REMOTE_METADATA_TOPIC, {"retention.bytes": "1"}
+    )
+    decision = at_once(
+        decide_delete_topics(
+            image, Fields(topic_names=[REMOTE_METADATA_TOPIC], topics=None), settings=SETTINGS
+        )
+    )
+    assert (decision.records, decision.reply["responses"][0]["error_code"]) == (
+        [],
+        ErrorCode.policy_violation,
+    )
 
 
 @pytest.mark.parametrize("has_archive", [True, False])
-def test_the_topic_that_kafka_has_made_is_protected_when_a_broker_with_the_archive_registers(has_archive) -> None:
+def test_the_topic_that_kafka_has_made_is_protected_when_a_broker_with_the_archive_registers(
+    has_archive,
+) -> None:
     own = {"cleanup.policy": "delete", "retention.ms": "-1"}
     image, _ = create(cluster(()), REMOTE_METADATA_TOPIC, own)
     levels = {**image.features, **({ARCHIVE_FEATURE: 0} if has_archive else {})}
-    features = [Fields(name=name, min_supported_version=0, max_supported_version=level) for name, level in levels.items()]
-    identity = {"cluster_id": "shop", "broker_id": 2, "incarnation_id": uuid.UUID(int=2), "log_dirs": [uuid.UUID(int=2000)]}
-    request = Fields(**identity, features=features, listeners=[], rack=None, is_migrating_zk_broker=False, previous_broker_epoch=-1)
-    decision = at_once(decide_register(image, request, settings=SETTINGS, cluster_id="shop", next_offset=1000, session_alive=False))
-    assert dict(applied(image, decision.records).topic_configs(REMOTE_METADATA_TOPIC)) == (archive.METADATA_CONFIGS if has_archive else own)
+    features = [
+        Fields(name=name, min_supported_version=0, max_supported_version=level)
+        for name, level in levels.items()
+    ]
+    identity = {
+        "cluster_id": "shop",
+        "broker_id": 2,
+        "incarnation_id": uuid.UUID(int=2),
+        "log_dirs": [uuid.UUID(int=2000)],
+    }
+    request = Fields(
+        **identity,
+        features=features,
+        listeners=[],
+        rack=None,
+        is_migrating_zk_broker=False,
+        previous_broker_epoch=-1,
+    )
+    decision = at_once(
+        decide_register(
+            image,
+            request,
+            settings=SETTINGS,
+            cluster_id="shop",
+            next_offset=1000,
+            session_alive=False,
+        )
+    )
+    assert dict(applied(image, decision.records).topic_configs(REMOTE_METADATA_TOPIC)) == (
+        archive.METADATA_CONFIGS if has_archive else own
+    )

@@ -43,11 +43,17 @@ def at(now_ms: int, principal: Principal = ALICE) -> tokens.TokenContext:
 
 def creation(*renewers: Principal, lifetime_ms: int = -1) -> Any:
     return SimpleNamespace(
-        renewers=[SimpleNamespace(principal_type=renewer.kind, principal_name=renewer.name) for renewer in renewers], max_lifetime=lifetime_ms
+        renewers=[
+            SimpleNamespace(principal_type=renewer.kind, principal_name=renewer.name)
+            for renewer in renewers
+        ],
+        max_lifetime=lifetime_ms,
     )
 
 
-def create(image: MetadataImage, asked: Any, context: tokens.TokenContext) -> tuple[MetadataImage, dict[str, Any]]:
+def create(
+    image: MetadataImage, asked: Any, context: tokens.TokenContext
+) -> tuple[MetadataImage, dict[str, Any]]:
     decision = tokens.decide_create_token(image, asked, context, rng=random.Random(1))
     return apply(image, decision.records), decision.reply
 
@@ -58,7 +64,11 @@ def apply(image: MetadataImage, records: Any) -> MetadataImage:
 
 def test_the_life_of_a_token() -> None:
     image, created = create(MetadataImage(), creation(BOB), at(5000))
-    assert (created["principal_name"], created["expiry_timestamp"], created["max_timestamp"]) == ("alice", 5100, 6000)
+    assert (created["principal_name"], created["expiry_timestamp"], created["max_timestamp"]) == (
+        "alice",
+        5100,
+        6000,
+    )
     renewal = SimpleNamespace(hmac=created["hmac"], renew_period=-1)
     for now_ms, principal, until_ms in ((5050, BOB, 5150), (5150, ALICE, 5250)):
         decision = tokens.decide_renew_token(image, renewal, at(now_ms, principal))
@@ -73,9 +83,13 @@ def test_the_life_of_a_token() -> None:
 def test_a_token_does_not_live_longer_than_was_asked_for() -> None:
     image, created = create(MetadataImage(), creation(lifetime_ms=30), at(5000))
     assert (created["expiry_timestamp"], created["max_timestamp"]) == (5030, 5030)
-    later = tokens.decide_expire_token(image, SimpleNamespace(hmac=created["hmac"], expiry_time_period=500), at(5010))
+    later = tokens.decide_expire_token(
+        image, SimpleNamespace(hmac=created["hmac"], expiry_time_period=500), at(5010)
+    )
     assert later.reply["expiry_timestamp"] == 5030
-    now = tokens.decide_expire_token(image, SimpleNamespace(hmac=created["hmac"], expiry_time_period=-1), at(5010))
+    now = tokens.decide_expire_token(
+        image, SimpleNamespace(hmac=created["hmac"], expiry_time_period=-1), at(5010)
+    )
     assert isinstance(now.records[0], r.RemoveDelegationTokenRecord)
 
 
@@ -86,7 +100,13 @@ def test_a_token_does_not_live_longer_than_was_asked_for() -> None:
         (at(0, Principal("User", "alice", is_token=True)), DelegationTokenRequestNotAllowed),
         (
             at(0)._replace(
-                settings=load(overrides={"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAINTEXT://h:2,CONTROLLER://h:1"})
+                settings=load(
+                    overrides={
+                        "node.id": "1",
+                        "controller.quorum.voters": "1@h:1",
+                        "listeners": "PLAINTEXT://h:2,CONTROLLER://h:1",
+                    }
+                )
             ),
             DelegationTokenAuthDisabled,
         ),
@@ -100,7 +120,9 @@ def test_who_may_not_have_a_token(context: tokens.TokenContext, error: type[ApiE
 def test_others_can_not_change_a_token() -> None:
     image, created = create(MetadataImage(), creation(BOB), at(0))
     with pytest.raises(DelegationTokenOwnerMismatch):
-        tokens.decide_renew_token(image, SimpleNamespace(hmac=created["hmac"], renew_period=-1), at(1, EVE))
+        tokens.decide_renew_token(
+            image, SimpleNamespace(hmac=created["hmac"], renew_period=-1), at(1, EVE)
+        )
     with pytest.raises(DelegationTokenNotFound):
         tokens.decide_renew_token(image, SimpleNamespace(hmac=b"x", renew_period=-1), at(1))
     with pytest.raises(InvalidPrincipalType):

@@ -1,7 +1,9 @@
-"""A streams group with instances that join, stall, crash and leave, a coordinator that fails over, and lost responses.
+"""A streams group with instances that join, stall, crash and leave, a coordinator that fails over,
+and lost responses.
 
-All decisions are taken by one shard, whose records pass through their stored form. The instances do what Kafka Streams does: they take the
-tasks of a response, close those that are not in it, and say what they have. `check` compares what they really run.
+All decisions are taken by one shard, whose records pass through their stored form. The instances do
+what Kafka Streams does: they take the tasks of a response, close those that are not in it, and say
+what they have. `check` compares what they really run.
 """
 
 from __future__ import annotations
@@ -59,25 +61,43 @@ def image_of(**partitions: int) -> MetadataImage:
     """Return metadata with topics of these numbers of partitions."""
     image = MetadataImage()
     topics = {
-        name: Topic(name=name, topic_id=uuid.uuid5(uuid.NAMESPACE_DNS, name), partitions=dict.fromkeys(range(number), PARTITION))
+        name: Topic(
+            name=name,
+            topic_id=uuid.uuid5(uuid.NAMESPACE_DNS, name),
+            partitions=dict.fromkeys(range(number), PARTITION),
+        )
         for name, number in partitions.items()
     }
     return replace(
-        image, topics=image.topics.changed(topics), topic_names=image.topic_names.changed({each.topic_id: name for name, each in topics.items()})
+        image,
+        topics=image.topics.changed(topics),
+        topic_names=image.topic_names.changed(
+            {each.topic_id: name for name, each in topics.items()}
+        ),
     )
 
 
 def subtopology(
-    name: str, *sources: str, changelog: str = "", sinks: tuple[str, ...] = (), internal: Mapping[str, int] | None = None, **fields: Any
+    name: str,
+    *sources: str,
+    changelog: str = "",
+    sinks: tuple[str, ...] = (),
+    internal: Mapping[str, int] | None = None,
+    **fields: Any,
 ) -> Subtopology:
-    """Return a subtopology. `internal` has the repartition topics that it reads, with their partitions."""
+    """Return a subtopology.
+
+    `internal` has the repartition topics that it reads, with their partitions.
+    """
     values: dict[str, Any] = {"source_topic_regex": (), "copartition_groups": (), **fields}
     return Subtopology(
         subtopology_id=name,
         source_topics=sources,
         changelogs=(TopicInfo(changelog, 0, 0, ()),) if changelog else (),
         repartition_sinks=sinks,
-        repartition_sources=tuple(TopicInfo(topic, number, 0, ()) for topic, number in (internal or {}).items()),
+        repartition_sources=tuple(
+            TopicInfo(topic, number, 0, ()) for topic, number in (internal or {}).items()
+        ),
         **values,
     )
 
@@ -97,7 +117,14 @@ class Bench:
     @property
     def context(self) -> TurnContext:
         wall_ms = START_MS + self.now_ms
-        return TurnContext(Instant(self.now_ms, wall_ms, wall_ms), self.image, self.settings, lambda: "new", None, self.leader_epoch)
+        return TurnContext(
+            Instant(self.now_ms, wall_ms, wall_ms),
+            self.image,
+            self.settings,
+            lambda: "new",
+            None,
+            self.leader_epoch,
+        )
 
     @property
     def group(self) -> StreamsGroup:
@@ -122,9 +149,18 @@ class Bench:
     def beat(self, **fields: Any) -> HeartbeatReply:
         """Send a heartbeat. One with epoch 0 joins with TOPOLOGY, unless another one is given."""
         if fields["member_epoch"] == 0:
-            joining = {"topology": TOPOLOGY, "rebalance_timeout_ms": 60_000, "owned": TaskSets(), "process_id": fields["member_id"]}
+            joining = {
+                "topology": TOPOLOGY,
+                "rebalance_timeout_ms": 60_000,
+                "owned": TaskSets(),
+                "process_id": fields["member_id"],
+            }
             fields = {**joining, **fields}
-        reply = self.decide(lambda shard, context: streams_heartbeat(shard, GROUP, HeartbeatRequest(**fields), context))
+        reply = self.decide(
+            lambda shard, context: streams_heartbeat(
+                shard, GROUP, HeartbeatRequest(**fields), context
+            )
+        )
         assert isinstance(reply, HeartbeatReply)
         return reply
 
@@ -149,11 +185,18 @@ class Bench:
 
     def change_topics(self, **partitions: int) -> None:
         self.image = image_of(**partitions)
-        list(self.shard.metadata_changed(MetadataDelta(changed_topics=frozenset(partitions)), self.context))
+        list(
+            self.shard.metadata_changed(
+                MetadataDelta(changed_topics=frozenset(partitions)), self.context
+            )
+        )
 
 
 class Instance:
-    """One member: a thread of an instance of the application. It closes and opens tasks between two heartbeats."""
+    """One member: a thread of an instance of the application.
+
+    It closes and opens tasks between two heartbeats.
+    """
 
     def __init__(self, member_id: str, process_id: str, topology: Topology) -> None:
         self.member_id, self.process_id, self.topology = member_id, process_id, topology
@@ -168,17 +211,25 @@ class Instance:
             self.has, self.must_tell = self.told, True
 
     def beat(self, bench: Bench, *, loses_reply: bool) -> None:
-        fields: dict[str, Any] = {"topology": self.topology, "process_id": self.process_id} if self.epoch == 0 else {}
+        fields: dict[str, Any] = (
+            {"topology": self.topology, "process_id": self.process_id} if self.epoch == 0 else {}
+        )
         owned = self.has if self.must_tell or self.epoch == 0 else None
         copies = self.has.standby | self.has.warmup
-        fields |= {"task_offsets": dict.fromkeys(copies, self.restored), "task_end_offsets": dict.fromkeys(copies, 100)}
+        fields |= {
+            "task_offsets": dict.fromkeys(copies, self.restored),
+            "task_end_offsets": dict.fromkeys(copies, 100),
+        }
         try:
-            reply = bench.beat(member_id=self.member_id, member_epoch=self.epoch, owned=owned, **fields)
+            reply = bench.beat(
+                member_id=self.member_id, member_epoch=self.epoch, owned=owned, **fields
+            )
         except (FencedMemberEpoch, UnknownMemberId):
             self.epoch, self.has, self.told, self.must_tell = 0, TaskSets(), TaskSets(), True
             return
-        # A member that loses a response while it opens tasks says that it lacks them. The protocol can't tell that from a member that has
-        # given them up. Kafka's brokers take it for that, too; the epochs of the tasks fence its commits.
+        # A member that loses a response while it opens tasks says that it lacks them. The protocol
+        # can't tell that from a member that has given them up. Kafka's brokers take it for that,
+        # too; the epochs of the tasks fence its commits.
         if loses_reply and self.has == self.told:
             self.must_tell = True
             return
@@ -193,7 +244,11 @@ class World:
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
         self.partitions = self.rng.randint(1, 6)
-        settings = dataclasses.replace(SETTINGS, group_streams_num_warmup_replicas=2 * (seed % 2), group_streams_acceptable_recovery_lag=0)
+        settings = dataclasses.replace(
+            SETTINGS,
+            group_streams_num_warmup_replicas=2 * (seed % 2),
+            group_streams_acceptable_recovery_lag=0,
+        )
         self.bench = Bench(image_of(**{"in": self.partitions, "log": self.partitions}), settings)
         self.instances: list[Instance] = []
         self.topology = TOPOLOGY
@@ -202,12 +257,17 @@ class World:
     def step(self) -> None:
         event = self.rng.random()
         if event < 0.08 or not self.instances:
-            process = self.rng.choice([one.process_id for one in self.instances] or ["p"]) if self.rng.random() < 0.4 else f"p{next(self.numbers)}"
+            process = (
+                self.rng.choice([one.process_id for one in self.instances] or ["p"])
+                if self.rng.random() < 0.4
+                else f"p{next(self.numbers)}"
+            )
             if len(self.instances) < 6:
                 self.instances.append(Instance(f"m{next(self.numbers)}", process, self.topology))
         elif event < 0.13:
             gone = self.instances.pop(self.rng.randrange(len(self.instances)))
-            if gone.epoch and self.rng.random() < 0.5:  # Else it has crashed, and its session must end.
+            # Else it has crashed, and its session must end.
+            if gone.epoch and self.rng.random() < 0.5:
                 with contextlib.suppress(ApiError):
                     self.bench.beat(member_id=gone.member_id, member_epoch=-1)
         elif event < 0.16:
@@ -229,9 +289,17 @@ class World:
     def check(self) -> None:
         """No task is active on two members, and no instance has a task twice."""
         active = Counter(task for one in self.instances for task in one.has.active)
-        assert not [task for task, number in active.items() if number > 1], f"active twice: {active}"
-        roles = Counter((one.process_id, task) for one in self.instances for task in one.has.active | one.has.standby | one.has.warmup)
-        assert not [place for place, number in roles.items() if number > 1], f"twice on one instance: {roles}"
+        assert not [task for task, number in active.items() if number > 1], (
+            f"active twice: {active}"
+        )
+        roles = Counter(
+            (one.process_id, task)
+            for one in self.instances
+            for task in one.has.active | one.has.standby | one.has.warmup
+        )
+        assert not [place for place, number in roles.items() if number > 1], (
+            f"twice on one instance: {roles}"
+        )
 
     def settle(self) -> None:
         """Without more events, each task is soon active on one member, and the numbers are even."""
@@ -246,10 +314,20 @@ class World:
             self.bench.pass_time(3000)
         if not self.instances:
             return
-        wanted = {Task(each.subtopology_id, number) for each in self.topology.subtopologies for number in range(self.partitions)}
+        wanted = {
+            Task(each.subtopology_id, number)
+            for each in self.topology.subtopologies
+            for number in range(self.partitions)
+        }
         running = [one.has.active for one in self.instances]
-        assert frozenset().union(*running) == wanted, f"forgotten: {wanted - frozenset().union(*running)}"
-        assert max(map(len, running)) - min(map(len, running)) <= 1, f"uneven: {[len(tasks) for tasks in running]}"
+        assert frozenset().union(*running) == wanted, (
+            f"forgotten: {wanted - frozenset().union(*running)}"
+        )
+        assert max(map(len, running)) - min(map(len, running)) <= 1, (
+            f"uneven: {[len(tasks) for tasks in running]}"
+        )
         if len({one.process_id for one in self.instances}) > 1:
             standbys = frozenset().union(*(one.has.standby for one in self.instances))
-            assert standbys == {task for task in wanted if task.subtopology_id == "1"}, "a task has no standby"
+            assert standbys == {task for task in wanted if task.subtopology_id == "1"}, (
+                "a task has no standby"
+            )

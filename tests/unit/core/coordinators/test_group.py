@@ -5,7 +5,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from raftlog.core.coordinators.groups.classic.group import NEXT, ClassicGroup, Member, MemberProtocol, State
+from raftlog.core.coordinators.groups.classic.group import (
+    NEXT,
+    ClassicGroup,
+    Member,
+    MemberProtocol,
+    State,
+)
 from raftlog.core.coordinators.groups.classic.records import GroupKey
 from raftlog.core.coordinators.shard import Instant
 from raftlog.protocol.consumer_protocol import read_subscription
@@ -15,8 +21,18 @@ KEY = GroupKey("g")
 SUBSCRIPTION = b"\0\x01\0\0\0\x02\0\x01t\0\x02uv\xff\xff\xff\xff\0\0\0\0"
 
 
-def member(member_id: str, *protocols: str, instance: str | None = None, metadata: bytes = SUBSCRIPTION) -> Member:
-    return Member(member_id, instance, "c", "/h", 60_000, 10_000, tuple(MemberProtocol(name, metadata) for name in protocols))
+def member(
+    member_id: str, *protocols: str, instance: str | None = None, metadata: bytes = SUBSCRIPTION
+) -> Member:
+    return Member(
+        member_id,
+        instance,
+        "c",
+        "/h",
+        60_000,
+        10_000,
+        tuple(MemberProtocol(name, metadata) for name in protocols),
+    )
 
 
 def group_of(*members: Member) -> ClassicGroup:
@@ -39,7 +55,11 @@ def test_only_the_listed_transitions_are_allowed():
 
 
 def test_every_member_votes_for_its_first_supported_protocol():
-    group = group_of(member("a", "x", "range", "sticky"), member("b", "sticky", "range"), member("c", "sticky", "y", "range"))
+    group = group_of(
+        member("a", "x", "range", "sticky"),
+        member("b", "sticky", "range"),
+        member("c", "sticky", "y", "range"),
+    )
     assert group.select_protocol() == "sticky"
     group.remove("b")
     group.remove("c")
@@ -89,11 +109,17 @@ def test_members_keep_fields_that_their_record_lacks():
         one.session_deadline_ms = 99
     group.apply(KEY, msgspec.structs.replace(value, members=(value.members[0], renamed)))
     assert group.static_members == {"i": "b2"}
-    assert [(one.member_id, one.session_deadline_ms, len(one.protocols)) for one in group.members.values()] == [("a", 99, 2), ("b2", 99, 2)]
+    assert [
+        (one.member_id, one.session_deadline_ms, len(one.protocols))
+        for one in group.members.values()
+    ] == [("a", 99, 2), ("b2", 99, 2)]
 
 
 def test_topics_are_known_if_a_subscription_lacks_the_fields_of_its_version():
-    """As platformatic/kafka writes it: version 1 without the partitions that the member owns. Later versions may have other fields."""
+    """As platformatic/kafka writes it: version 1 without the partitions that the member owns.
+
+    Later versions may have other fields.
+    """
     for version, rest in ((0, b""), (1, b""), (3, b"?"), (9, b"later")):
         metadata = bytes([0, version]) + b"\0\0\0\x01\0\x04used" + b"\xff\xff\xff\xff" + rest
         group = group_of(member("a", "range", metadata=metadata), member("b", "range"))
@@ -103,10 +129,16 @@ def test_topics_are_known_if_a_subscription_lacks_the_fields_of_its_version():
 
 def test_subscriptions():
     assert read_subscription(SUBSCRIPTION).topics == ("t", "uv")
-    for damaged in (SUBSCRIPTION[:9], b"\0\x01\x7f\xff\xff\xff\0\x01t", b"\0\0\0\0\0\x01\0\x01\xff"):
+    for damaged in (
+        SUBSCRIPTION[:9],
+        b"\0\x01\x7f\xff\xff\xff\0\x01t",
+        b"\0\0\0\0\0\x01\0\x01\xff",
+    ):
         with pytest.raises(ValueError, match=r"."):
             read_subscription(damaged)
     group = group_of(member("a", "range", metadata=b"?"))
     group.protocol = "range"
     assert group.compute_subscribed_topics() is None
-    assert group.is_subscribed("anything"), "with unknown subscriptions every topic counts as subscribed"
+    assert group.is_subscribed("anything"), (
+        "with unknown subscriptions every topic counts as subscribed"
+    )

@@ -1,4 +1,6 @@
-"""Share groups: the assignor, members, the states of their partitions, offsets set by administrators, and what is left after a reload."""
+"""Share groups: the assignor, members, the states of their partitions, offsets set by
+administrators, and what is left after a reload.
+"""
 
 from __future__ import annotations
 
@@ -21,15 +23,39 @@ from raftlog.core.coordinators.groups.consumer.requests import HeartbeatRequest
 from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.coordinators.groups.share.assignor import assign_simple
 from raftlog.core.coordinators.groups.share.group import ShareGroup
-from raftlog.core.coordinators.groups.share.heartbeat import ShareHeartbeat, ShareHeartbeatReply, check_share_heartbeat, share_heartbeat
-from raftlog.core.coordinators.groups.share.states import InitializeStates, begin_deletion, end_deletion, set_offsets, store_initialized
+from raftlog.core.coordinators.groups.share.heartbeat import (
+    ShareHeartbeat,
+    ShareHeartbeatReply,
+    check_share_heartbeat,
+    share_heartbeat,
+)
+from raftlog.core.coordinators.groups.share.states import (
+    InitializeStates,
+    begin_deletion,
+    end_deletion,
+    set_offsets,
+    store_initialized,
+)
 from raftlog.core.coordinators.groups.views import list_groups
 from raftlog.core.coordinators.shard import Instant, Outcome, TurnContext
-from raftlog.errors import ApiError, FencedMemberEpoch, GroupIdNotFound, GroupMaxSizeReached, InvalidRequest, NonEmptyGroup, UnknownMemberId
+from raftlog.errors import (
+    ApiError,
+    FencedMemberEpoch,
+    GroupIdNotFound,
+    GroupMaxSizeReached,
+    InvalidRequest,
+    NonEmptyGroup,
+    UnknownMemberId,
+)
 from raftlog.ids import TopicId
 
 TOPICS = [uuid.UUID(int=number) for number in range(1, 5)]
-SETTINGS = Settings(node_id=1, controller_quorum_voters=("1@127.0.0.1:1",), process_roles=("broker",), group_share_max_size=3)
+SETTINGS = Settings(
+    node_id=1,
+    controller_quorum_voters=("1@127.0.0.1:1",),
+    process_roles=("broker",),
+    group_share_max_size=3,
+)
 
 names = st.sampled_from([f"m{number}" for number in range(12)])
 subsets = st.frozensets(st.sampled_from(TOPICS))
@@ -41,30 +67,48 @@ partitions = st.dictionaries(st.sampled_from(TOPICS), st.frozensets(st.integers(
 
 def counted(assignment: Mapping[str, Partitions]) -> Counter[tuple[TopicId, int]]:
     """Return how many members each partition has."""
-    return Counter((topic_id, number) for share in assignment.values() for topic_id, numbers in share.items() for number in numbers)
+    return Counter(
+        (topic_id, number)
+        for share in assignment.values()
+        for topic_id, numbers in share.items()
+        for number in numbers
+    )
 
 
 @given(st.dictionaries(names, subsets, min_size=1), st.dictionaries(names, partitions), partitions)
 def test_every_partition_has_a_member_that_subscribes_to_it(
-    subscriptions: dict[str, frozenset[TopicId]], current: dict[str, Partitions], assignable: Partitions
+    subscriptions: dict[str, frozenset[TopicId]],
+    current: dict[str, Partitions],
+    assignable: Partitions,
 ) -> None:
     assignment = assign_simple(subscriptions, current, assignable)
     assert assignment.keys() == subscriptions.keys()
-    wanted = {(topic_id, number) for topics in subscriptions.values() for topic_id in topics & assignable.keys() for number in assignable[topic_id]}
+    wanted = {
+        (topic_id, number)
+        for topics in subscriptions.values()
+        for topic_id in topics & assignable.keys()
+        for number in assignable[topic_id]
+    }
     assert counted(assignment).keys() == wanted
     for member_id, share in assignment.items():
         assert share.keys() <= subscriptions[member_id]
-        assert bool(share) == bool(subscriptions[member_id] & assignable.keys()), "a member has nothing to read"
+        assert bool(share) == bool(subscriptions[member_id] & assignable.keys()), (
+            "a member has nothing to read"
+        )
 
 
 @given(st.sets(names, min_size=1), st.dictionaries(names, partitions), st.integers(1, 12))
-def test_members_with_one_subscription_are_balanced(members: set[str], current: dict[str, Partitions], count: int) -> None:
+def test_members_with_one_subscription_are_balanced(
+    members: set[str], current: dict[str, Partitions], count: int
+) -> None:
     subscriptions = dict.fromkeys(members, frozenset(TOPICS[:1]))
     assignment = assign_simple(subscriptions, current, {TOPICS[0]: frozenset(range(count))})
     sizes = [sum(map(len, share.values())) for share in assignment.values()]
     assert max(counted(assignment).values()) <= -(-len(members) // count)
     assert max(sizes) <= -(-max(count, len(members) + count) // len(members))
-    assert assign_simple(subscriptions, assignment, {TOPICS[0]: frozenset(range(count))}) == assignment, "a second run must change nothing"
+    assert (
+        assign_simple(subscriptions, assignment, {TOPICS[0]: frozenset(range(count))}) == assignment
+    ), "a second run must change nothing"
 
 
 def test_members_keep_what_they_have() -> None:
@@ -86,17 +130,22 @@ class World:
         self.shard = GroupShard()
         self.log: list[tuple[bytes, bytes | None]] = []
         self.now_ms = 1000
-        self.initialized: dict[tuple[TopicId, int], tuple[int, int]] = {}  # State epoch and start offset.
+        # State epoch and start offset.
+        self.initialized: dict[tuple[TopicId, int], tuple[int, int]] = {}
         self.refuses: Callable[[tuple[TopicId, int]], bool] = lambda _: False
         self.has_begun = True
 
     def create(self, name: str, number: int, count: int) -> None:
-        self.topics[name] = SimpleNamespace(name=name, topic_id=uuid.UUID(int=number), partitions=dict.fromkeys(range(count)))
+        self.topics[name] = SimpleNamespace(
+            name=name, topic_id=uuid.UUID(int=number), partitions=dict.fromkeys(range(count))
+        )
         self.changed(name)
 
     def changed(self, name: str, *, deleted: bool = False) -> None:
         gone = {self.topics.pop(name).topic_id: name} if deleted else {}
-        delta: Any = SimpleNamespace(deleted_topics=gone, changed_topics={name} - gone.keys() if not deleted else set())
+        delta: Any = SimpleNamespace(
+            deleted_topics=gone, changed_topics={name} - gone.keys() if not deleted else set()
+        )
         for group_id in list(self.shard.metadata_changed(delta, self.context)):
             self.expire(group_id)
 
@@ -104,7 +153,9 @@ class World:
     def context(self) -> TurnContext:
         names = {topic.topic_id: name for name, topic in self.topics.items()}
         image: Any = SimpleNamespace(topics=self.topics, topic_names=names, configs={}, offset=1)
-        return TurnContext(Instant(self.now_ms, self.now_ms, self.now_ms), image, SETTINGS, lambda: "id")
+        return TurnContext(
+            Instant(self.now_ms, self.now_ms, self.now_ms), image, SETTINGS, lambda: "id"
+        )
 
     def take(self, outcome: Outcome[Any]) -> Any:
         for record in outcome.records:
@@ -122,20 +173,29 @@ class World:
 
     def initialize(self, work: InitializeStates) -> None:
         done = [place for place in work.start_offsets if not self.refuses(place)]
-        self.initialized.update({place: (work.state_epoch, work.start_offsets[place]) for place in done})
+        self.initialized.update(
+            {place: (work.state_epoch, work.start_offsets[place]) for place in done}
+        )
         self.take(store_initialized(self.shard, work, done, self.context))
 
     def expire(self, group_id: str) -> None:
-        while self.shard.next_deadline_ms(group_id) is not None and (self.shard.next_deadline_ms(group_id) or 0) <= self.now_ms:
+        while (
+            self.shard.next_deadline_ms(group_id) is not None
+            and (self.shard.next_deadline_ms(group_id) or 0) <= self.now_ms
+        ):
             before = len(self.log)
             self.take(self.shard.expire(group_id, self.context))
             if len(self.log) == before:
                 return
 
     def beat(self, member_id: str, epoch: int, *topics: str) -> ShareHeartbeatReply:
-        request = ShareHeartbeat(member_id, epoch, topics=tuple(sorted(topics)) or None, client_id="c", client_host="/h")
+        request = ShareHeartbeat(
+            member_id, epoch, topics=tuple(sorted(topics)) or None, client_id="c", client_host="/h"
+        )
         check_share_heartbeat("g", request)
-        reply: ShareHeartbeatReply = self.take(share_heartbeat(self.shard, "g", request, self.context))
+        reply: ShareHeartbeatReply = self.take(
+            share_heartbeat(self.shard, "g", request, self.context)
+        )
         return reply
 
     def reload(self) -> None:
@@ -164,20 +224,29 @@ T = uuid.UUID(int=1)
 def test_a_member_gets_its_partitions_once_their_states_are_initialized(world: World) -> None:
     joined = world.beat("a", 0, "t")
     assert (joined.member_epoch, joined.assignment) == (1, {})
-    assert joined.heartbeat_interval_ms < SETTINGS.group_share_heartbeat_interval_ms, "it has to ask again soon"
+    assert joined.heartbeat_interval_ms < SETTINGS.group_share_heartbeat_interval_ms, (
+        "it has to ask again soon"
+    )
     assert world.initialized == {(T, 0): (1, -1), (T, 1): (1, -1)}
     second = world.beat("a", 1)
     assert (second.member_epoch, second.assignment) == (2, {T: {0, 1}})
     assert second.heartbeat_interval_ms == SETTINGS.group_share_heartbeat_interval_ms
     assert world.beat("a", 2).assignment is None
     assert world.beat("a", 1).member_epoch == 2, "the last reply may have been lost"
-    assert [group["group_state"] for group in list_groups(world.shard, states=frozenset(), types=frozenset({"share"})) if group] == ["Stable"]
+    assert [
+        group["group_state"]
+        for group in list_groups(world.shard, states=frozenset(), types=frozenset({"share"}))
+        if group
+    ] == ["Stable"]
 
 
 def test_partitions_are_shared(world: World) -> None:
     for member_id in "abc":
         world.beat(member_id, 0, "t")
-    found = [world.beat(member_id, world.group.members[member_id].current.epoch, "t").assignment or {} for member_id in "abc"]
+    found = [
+        world.beat(member_id, world.group.members[member_id].current.epoch, "t").assignment or {}
+        for member_id in "abc"
+    ]
     assert sorted(Counter(number for share in found for number in share[T]).values()) == [2, 2]
     with pytest.raises(GroupMaxSizeReached):
         world.beat("d", 0, "t")
@@ -214,7 +283,9 @@ def test_late_members_are_removed_and_the_rest_goes_to_others(world: World) -> N
     world.beat("a", -1)
     world.expire("g")
     assert world.group.state.value == "Empty"
-    assert world.shard.next_deadline_ms("g") is not None, "the retention of offsets is still checked"
+    assert world.shard.next_deadline_ms("g") is not None, (
+        "the retention of offsets is still checked"
+    )
 
 
 @pytest.mark.parametrize(
@@ -230,7 +301,9 @@ def test_late_members_are_removed_and_the_rest_goes_to_others(world: World) -> N
         (ShareHeartbeat("a", 9), FencedMemberEpoch),
     ],
 )
-def test_bad_heartbeats_change_nothing(world: World, request_: ShareHeartbeat, error: type[ApiError]) -> None:
+def test_bad_heartbeats_change_nothing(
+    world: World, request_: ShareHeartbeat, error: type[ApiError]
+) -> None:
     for epoch in (0, 1, 2):
         world.beat("a", epoch, "t")
     count = len(world.log)
@@ -248,7 +321,9 @@ def test_a_group_id_belongs_to_one_type(world: World) -> None:
     with pytest.raises(GroupIdNotFound):
         world.beat("a", 1)
     world.beat("a", 0, "t")
-    request = HeartbeatRequest(member_id="c", member_epoch=0, rebalance_timeout_ms=1000, topics=("t",), owned={})
+    request = HeartbeatRequest(
+        member_id="c", member_epoch=0, rebalance_timeout_ms=1000, topics=("t",), owned={}
+    )
     with pytest.raises(GroupIdNotFound):
         consumer_heartbeat(world.shard, "g", request, world.context)
     with pytest.raises(GroupIdNotFound):
@@ -275,7 +350,9 @@ def test_an_empty_group_can_be_set_to_other_offsets(world: World) -> None:
     former = world.initialized[T, 0]
     set_to(9)
     assert world.initialized[T, 0][1] == 9
-    assert world.initialized[T, 0][0] > former[0], "leaders must notice that the state is another one"
+    assert world.initialized[T, 0][0] > former[0], (
+        "leaders must notice that the state is another one"
+    )
 
 
 def test_a_group_is_deleted_with_its_states(world: World) -> None:
@@ -284,7 +361,9 @@ def test_a_group_is_deleted_with_its_states(world: World) -> None:
     with pytest.raises(NonEmptyGroup):
         begin_deletion(world.shard, "g", None, world.context)
     world.beat("a", -1)
-    assert world.take(begin_deletion(world.shard, "g", ["u"], world.context)) == [(uuid.UUID(int=2), 0)]
+    assert world.take(begin_deletion(world.shard, "g", ["u"], world.context)) == [
+        (uuid.UUID(int=2), 0)
+    ]
     world.reload()
     places = world.take(begin_deletion(world.shard, "g", None, world.context))
     assert places == [(T, 0), (T, 1), (uuid.UUID(int=2), 0)], "the first deletion was not finished"
@@ -319,7 +398,11 @@ def test_a_new_coordinator_goes_on_with_any_group(seed: int) -> None:
     for _ in range(80):
         member_id = rng.choice("abc")
         known = world.shard.groups.get("g")
-        epoch = known.members[member_id].current.epoch if isinstance(known, ShareGroup) and member_id in known.members else 0
+        epoch = (
+            known.members[member_id].current.epoch
+            if isinstance(known, ShareGroup) and member_id in known.members
+            else 0
+        )
         step = rng.random()
         if step < 0.1 and epoch:
             world.beat(member_id, -1)
@@ -327,9 +410,20 @@ def test_a_new_coordinator_goes_on_with_any_group(seed: int) -> None:
             world.now_ms += 20_000
             world.expire("g")
         elif step < 0.3:
-            before = {member: (one.current, one.metadata) for member, one in world.group.members.items()} if known else {}
+            before = (
+                {member: (one.current, one.metadata) for member, one in world.group.members.items()}
+                if known
+                else {}
+            )
             world.reload()
-            assert not known or {member: (one.current, one.metadata) for member, one in world.group.members.items()} == before
+            assert (
+                not known
+                or {
+                    member: (one.current, one.metadata)
+                    for member, one in world.group.members.items()
+                }
+                == before
+            )
         elif epoch and step < 0.7:
             world.beat(member_id, epoch)
         else:
@@ -339,5 +433,11 @@ def test_a_new_coordinator_goes_on_with_any_group(seed: int) -> None:
         for member_id, member in list(world.group.members.items()):
             world.beat(member_id, member.current.epoch)
     group = world.group
-    wanted = {(world.topics[name].topic_id, number) for name in group.subscribed_topics for number in world.topics[name].partitions}
-    assert {place for one in group.members.values() for place in counted({"": one.current.assigned})} == wanted
+    wanted = {
+        (world.topics[name].topic_id, number)
+        for name in group.subscribed_topics
+        for number in world.topics[name].partitions
+    }
+    assert {
+        place for one in group.members.values() for place in counted({"": one.current.assigned})
+    } == wanted

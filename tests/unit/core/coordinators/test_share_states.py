@@ -1,4 +1,6 @@
-"""The stored state of share partitions: ranges of records, Kafka's records, fencing, snapshots, and what is left after a reload."""
+"""The stored state of share partitions: ranges of records, Kafka's records, fencing, snapshots, and
+what is left after a reload.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +18,37 @@ from hypothesis import strategies as st
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.shard import Instant, Outcome, TurnContext
 from raftlog.core.coordinators.share.batches import StateBatch, combined
-from raftlog.core.coordinators.share.records import SharePartition, Snapshot, StateRecord, Update, decode, encode
-from raftlog.core.coordinators.share.shard import NO_STATE, ShareShard, SnapshotDue, StateWrite, StoredState
-from raftlog.errors import ApiError, FencedLeaderEpoch, FencedStateEpoch, InvalidRecord, InvalidRequest, UnknownTopicOrPartition
+from raftlog.core.coordinators.share.records import (
+    SharePartition,
+    Snapshot,
+    StateRecord,
+    Update,
+    decode,
+    encode,
+)
+from raftlog.core.coordinators.share.shard import (
+    NO_STATE,
+    ShareShard,
+    SnapshotDue,
+    StateWrite,
+    StoredState,
+)
+from raftlog.errors import (
+    ApiError,
+    FencedLeaderEpoch,
+    FencedStateEpoch,
+    InvalidRecord,
+    InvalidRequest,
+    UnknownTopicOrPartition,
+)
 
 TOPIC_ID = uuid.UUID(int=77)
 PARTITION = SharePartition("g:1", TOPIC_ID, 3)
 SETTINGS = Settings(
-    node_id=1, controller_quorum_voters=("1@127.0.0.1:1",), process_roles=("broker",), share_coordinator_snapshot_update_records_per_snapshot=5
+    node_id=1,
+    controller_quorum_voters=("1@127.0.0.1:1",),
+    process_roles=("broker",),
+    share_coordinator_snapshot_update_records_per_snapshot=5,
 )
 
 batches = st.builds(
@@ -40,17 +65,23 @@ def by_offset(found: list[StateBatch], start_offset: int) -> dict[int, tuple[int
     states: dict[int, tuple[int, int]] = {}
     for batch in found:
         for offset in range(max(batch.first_offset, start_offset), batch.last_offset + 1):
-            states[offset] = max(states.get(offset, (0, 0)), (batch.delivery_count, batch.delivery_state))
+            states[offset] = max(
+                states.get(offset, (0, 0)), (batch.delivery_count, batch.delivery_state)
+            )
     return states
 
 
 @given(st.lists(batches), st.integers(-1, 40))
-def test_batches_are_combined_without_a_change_of_the_state(several: list[StateBatch], start_offset: int) -> None:
+def test_batches_are_combined_without_a_change_of_the_state(
+    several: list[StateBatch], start_offset: int
+) -> None:
     found = combined(several, start_offset=start_offset)
     assert by_offset(found, start_offset) == by_offset(several, start_offset)
     for one, following in pairwise(found):
         assert one.last_offset < following.first_offset
-        assert one.last_offset + 1 < following.first_offset or one[2:] != following[2:], "these could be one batch"
+        assert one.last_offset + 1 < following.first_offset or one[2:] != following[2:], (
+            "these could be one batch"
+        )
     assert all(batch.first_offset >= start_offset for batch in found)
 
 
@@ -70,7 +101,13 @@ def test_records_are_written_as_kafka_4_4_does() -> None:
         b"\0\0" + key,
         b"\0\0" + struct.pack(">iiiqqq", 1, 2, 3, 10, 5, 6) + b"\x02" + batch + b"\0",
     )
-    update = Update(snapshot_epoch=1, leader_epoch=3, start_offset=11, delivery_complete_count=1, batches=(StateBatch(11, 12, 2, 1),))
+    update = Update(
+        snapshot_epoch=1,
+        leader_epoch=3,
+        start_offset=11,
+        delivery_complete_count=1,
+        batches=(StateBatch(11, 12, 2, 1),),
+    )
     assert encode(StateRecord(PARTITION, update)) == (
         b"\0\x01" + key,
         b"\0\0" + struct.pack(">iiq", 1, 3, 11) + b"\x02" + batch + b"\x01\0\x04\0\0\0\x01",
@@ -81,7 +118,11 @@ def test_records_are_written_as_kafka_4_4_does() -> None:
 
 
 def test_unknown_and_damaged_records() -> None:
-    key, value = encode(StateRecord(PARTITION, Update(snapshot_epoch=1, leader_epoch=3, start_offset=11, batches=())))
+    key, value = encode(
+        StateRecord(
+            PARTITION, Update(snapshot_epoch=1, leader_epoch=3, start_offset=11, batches=())
+        )
+    )
     assert value is not None
     assert decode(b"\0\x09" + key[2:], value) is None
     for damaged in ((key, b"\0\x07" + value[2:]), (key[:-1], value), (key, value[:5])):
@@ -89,7 +130,9 @@ def test_unknown_and_damaged_records() -> None:
             decode(*damaged)
 
 
-@pytest.mark.parametrize("key", ["", "g", "g:x:1", ":AAAAAAAAAAAAAAAAAAAATQ:1", "g:AAAAAAAAAAAAAAAAAAAATQ:x"])
+@pytest.mark.parametrize(
+    "key", ["", "g", "g:x:1", ":AAAAAAAAAAAAAAAAAAAATQ:1", "g:AAAAAAAAAAAAAAAAAAAATQ:x"]
+)
 def test_the_key_of_a_share_partition(key: str) -> None:
     assert str(PARTITION) == "g:1:AAAAAAAAAAAAAAAAAAAATQ:3"
     assert SharePartition.parse(str(PARTITION)) == PARTITION
@@ -124,10 +167,25 @@ class World:
         return outcome.reply
 
     def initialize(self, state_epoch: int = 1, start_offset: int = 0) -> None:
-        self.take(self.shard.initialize(PARTITION, state_epoch=state_epoch, start_offset=start_offset, context=self.context))
+        self.take(
+            self.shard.initialize(
+                PARTITION, state_epoch=state_epoch, start_offset=start_offset, context=self.context
+            )
+        )
 
-    def write(self, *written: StateBatch, start: int = -1, count: int = -1, leader: int = 0, epoch: int = 1) -> None:
-        self.take(self.shard.write(PARTITION, StateWrite(epoch, leader, start, count, written), self.context))
+    def write(
+        self,
+        *written: StateBatch,
+        start: int = -1,
+        count: int = -1,
+        leader: int = 0,
+        epoch: int = 1,
+    ) -> None:
+        self.take(
+            self.shard.write(
+                PARTITION, StateWrite(epoch, leader, start, count, written), self.context
+            )
+        )
 
     def read(self, leader: int = 0) -> StoredState:
         state: StoredState = self.take(self.shard.read(PARTITION, leader, self.context))
@@ -151,17 +209,25 @@ def test_a_leader_reads_what_the_last_one_has_written() -> None:
     assert world.read(leader=4) == expected
     world.reload()
     assert world.read(leader=4) == expected
-    assert world.take(world.shard.summarize(PARTITION, world.context)) == expected._replace(state_batches=())
+    assert world.take(world.shard.summarize(PARTITION, world.context)) == expected._replace(
+        state_batches=()
+    )
 
 
 def test_writes_under_way_at_the_same_time_are_all_kept() -> None:
     world = World()
     world.initialize()
-    first = world.shard.write(PARTITION, StateWrite(1, 0, 6, 2, (StateBatch(7, 8, 2, 1),)), world.context)
-    second = world.shard.write(PARTITION, StateWrite(1, 0, -1, -1, (StateBatch(10, 10, 4, 5),)), world.context)
+    first = world.shard.write(
+        PARTITION, StateWrite(1, 0, 6, 2, (StateBatch(7, 8, 2, 1),)), world.context
+    )
+    second = world.shard.write(
+        PARTITION, StateWrite(1, 0, -1, -1, (StateBatch(10, 10, 4, 5),)), world.context
+    )
     world.take(first)
     world.take(second)
-    assert world.read() == StoredState(1, 0, 6, 2, (StateBatch(7, 8, 2, 1), StateBatch(10, 10, 4, 5)))
+    assert world.read() == StoredState(
+        1, 0, 6, 2, (StateBatch(7, 8, 2, 1), StateBatch(10, 10, 4, 5))
+    )
 
 
 def test_a_repeated_initialization_changes_nothing() -> None:
@@ -226,7 +292,11 @@ def test_records_below_the_oldest_snapshot_are_not_needed(seed: int) -> None:
     for offset in range(60):
         first = rng.randint(start_offset, offset)
         start_offset = max(start_offset, rng.randint(0, offset) if rng.random() < 0.2 else 0)
-        world.write(StateBatch(first, offset, rng.choice((0, 2, 4)), rng.randint(1, 5)), start=start_offset, count=rng.randint(0, 3))
+        world.write(
+            StateBatch(first, offset, rng.choice((0, 2, 4)), rng.randint(1, 5)),
+            start=start_offset,
+            count=rng.randint(0, 3),
+        )
     expected, needed = world.read(), world.shard.first_needed_offset
     assert needed > 50, "after 5 updates there is a snapshot"
     world.reload(needed)
@@ -254,4 +324,6 @@ def test_a_reset_has_the_present_leader_epoch() -> None:
     world.initialize()
     world.image.topics["t"].partitions[3].leader_epoch = 1
     world.initialize(state_epoch=2, start_offset=50)
-    assert world.take(world.shard.summarize(PARTITION, world.context)).leader_epoch == 1, "or the leader takes offset 50 for a lost one"
+    assert world.take(world.shard.summarize(PARTITION, world.context)).leader_epoch == 1, (
+        "or the leader takes offset 50 for a lost one"
+    )

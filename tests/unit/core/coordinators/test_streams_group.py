@@ -1,4 +1,6 @@
-"""One streams group: who joins, what each member is told, and what the group refuses without losing what it had."""
+"""One streams group: who joins, what each member is told, and what the group refuses without losing
+what it had.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,11 @@ from streams_model import GROUP, SETTINGS, TOPOLOGY, Bench, image_of, subtopolog
 from raftlog.core.coordinators.groups.classic.group import MemberProtocol
 from raftlog.core.coordinators.groups.classic.requests import JoinRequest, MemberIdentity
 from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.core.coordinators.groups.streams.assignor import AssignedMember, WantedTasks, assign_sticky
+from raftlog.core.coordinators.groups.streams.assignor import (
+    AssignedMember,
+    WantedTasks,
+    assign_sticky,
+)
 from raftlog.core.coordinators.groups.streams.records import ClientTag, Endpoint, Task, TaskSets
 from raftlog.core.coordinators.groups.streams.requests import HeartbeatReply
 from raftlog.core.coordinators.groups.streams.topics import StatusCode
@@ -67,11 +73,22 @@ def test_tasks_move_to_a_new_member_without_stopping_the_others():
     second = bench.beat(member_id="b", member_epoch=0)
     assert second.tasks == TaskSets(), "the first member still has all tasks"
     told = bench.beat(member_id="a", member_epoch=first.member_epoch)
-    assert told.tasks is not None and len(told.tasks.active) == 2 and told.member_epoch == first.member_epoch
-    assert bench.beat(member_id="b", member_epoch=second.member_epoch).tasks is None, "they are not given up yet"
+    assert (
+        told.tasks is not None
+        and len(told.tasks.active) == 2
+        and told.member_epoch == first.member_epoch
+    )
+    assert bench.beat(member_id="b", member_epoch=second.member_epoch).tasks is None, (
+        "they are not given up yet"
+    )
     tasks = settle(bench, "a", "b")
-    assert tasks["a"].active | tasks["b"].active == ALL and not tasks["a"].active & tasks["b"].active
-    assert {task for each in tasks.values() for task in each.standby} == {Task("1", 0), Task("1", 1)}
+    assert (
+        tasks["a"].active | tasks["b"].active == ALL and not tasks["a"].active & tasks["b"].active
+    )
+    assert {task for each in tasks.values() for task in each.standby} == {
+        Task("1", 0),
+        Task("1", 1),
+    }
     bench.beat(member_id="a", member_epoch=-1)
     settle(bench, "b")
     assert bench.group.members["b"].current.active.keys() == ALL
@@ -83,20 +100,40 @@ def test_a_group_goes_on_after_bad_requests():
     other = Topology(0, (subtopology("0", "in"),))
     before = dict(bench.log)
     refusals: list[tuple[type[Exception], str, dict[str, Any]]] = [
-        (GroupMaxSizeReached, "The streams group has reached its maximum capacity of 1 members.", {"member_id": "b", "member_epoch": 0}),
-        (InvalidRequest, "Topology updates are not supported yet.", {"member_id": "a", "member_epoch": 0, "topology": other}),
-        (UnknownMemberId, "Member b is not a member of group app.", {"member_id": "b", "member_epoch": 1}),
+        (
+            GroupMaxSizeReached,
+            "The streams group has reached its maximum capacity of 1 members.",
+            {"member_id": "b", "member_epoch": 0},
+        ),
+        (
+            InvalidRequest,
+            "Topology updates are not supported yet.",
+            {"member_id": "a", "member_epoch": 0, "topology": other},
+        ),
+        (
+            UnknownMemberId,
+            "Member b is not a member of group app.",
+            {"member_id": "b", "member_epoch": 1},
+        ),
         (FencedMemberEpoch, "greater member epoch", {"member_id": "a", "member_epoch": epoch + 1}),
         (FencedMemberEpoch, "smaller member epoch", {"member_id": "a", "member_epoch": epoch - 1}),
         (
             InvalidRequest,
             "Subtopology 9 does not exist",
-            {"member_id": "a", "member_epoch": epoch, "owned": TaskSets(active=frozenset({Task("9", 0)}))},
+            {
+                "member_id": "a",
+                "member_epoch": epoch,
+                "owned": TaskSets(active=frozenset({Task("9", 0)})),
+            },
         ),
         (
             InvalidRequest,
             "Number of tasks for this subtopology: 2",
-            {"member_id": "a", "member_epoch": epoch, "owned": TaskSets(active=frozenset({Task("0", 2)}))},
+            {
+                "member_id": "a",
+                "member_epoch": epoch,
+                "owned": TaskSets(active=frozenset({Task("0", 2)})),
+            },
         ),
     ]
     for error, text, request in refusals:
@@ -125,7 +162,9 @@ def test_a_newer_topology_replaces_the_groups():
     new = bench.beat(member_id="new", member_epoch=0, topology=NEWER)
     assert codes(new) == []
     tasks = settle(bench, "old", "new")
-    assert (tasks["old"], len(tasks["new"].active)) == (TaskSets(), 6), "members with the old topology can't have its new tasks"
+    assert (tasks["old"], len(tasks["new"].active)) == (TaskSets(), 6), (
+        "members with the old topology can't have its new tasks"
+    )
     epoch = bench.group.members["old"].current.epoch
     assert codes(bench.beat(member_id="old", member_epoch=epoch)) == [StatusCode.STALE_TOPOLOGY]
     assert codes(bench.beat(member_id="late", member_epoch=0)) == [StatusCode.STALE_TOPOLOGY]
@@ -147,7 +186,11 @@ def test_static_members_keep_their_tasks():
     bench.beat(member_id="a", member_epoch=-2, instance_id="i")
     group_epoch = bench.group.epoch
     reply = bench.beat(member_id="b", member_epoch=0, instance_id="i", process_id="a")
-    assert (reply.tasks, reply.member_epoch, bench.group.epoch) == (TaskSets(active=frozenset(ALL)), epoch, group_epoch), "no rebalance"
+    assert (reply.tasks, reply.member_epoch, bench.group.epoch) == (
+        TaskSets(active=frozenset(ALL)),
+        epoch,
+        group_epoch,
+    ), "no rebalance"
     with pytest.raises(FencedInstanceId):
         bench.beat(member_id="a", member_epoch=epoch, instance_id="i")
     assert list(bench.group.members) == ["b"]
@@ -195,7 +238,10 @@ def test_one_member_can_stop_the_application():
     reply = bench.beat(member_id="b", member_epoch=bench.group.members["b"].current.epoch)
     assert reply.statuses[-1] == (
         StatusCode.SHUTDOWN_APPLICATION,
-        "Streams group member a encountered a fatal error and requested a shutdown for the entire application.",
+        (
+            "Streams group member a encountered a fatal error and requested a shutdown for the "
+            "entire application."
+        ),
     )
     for member_id in "ab":
         bench.beat(member_id=member_id, member_epoch=-1)
@@ -210,15 +256,26 @@ def test_members_without_the_wanted_tags_are_told():
 
 
 def test_tasks_move_when_their_state_is_restored():
-    bench = bench_with(group_streams_num_warmup_replicas=1, group_streams_num_standby_replicas=0, group_streams_acceptable_recovery_lag=10)
+    bench = bench_with(
+        group_streams_num_warmup_replicas=1,
+        group_streams_num_standby_replicas=0,
+        group_streams_acceptable_recovery_lag=10,
+    )
     bench.beat(member_id="a", member_epoch=0, task_offsets={}, task_end_offsets={})
     bench.beat(member_id="b", member_epoch=0, task_offsets={}, task_end_offsets={})
     tasks = settle(bench, "a", "b")
-    assert tasks["a"].active >= {Task("1", 0), Task("1", 1)}, "tasks with state go on where they are"
+    assert tasks["a"].active >= {Task("1", 0), Task("1", 1)}, (
+        "tasks with state go on where they are"
+    )
     (warm,) = tasks["b"].warmup
     for behind, is_there in ((11, False), (10, True)):
         epoch = bench.group.members["b"].current.epoch
-        bench.beat(member_id="b", member_epoch=epoch, task_offsets={warm: 100 - behind}, task_end_offsets={warm: 100})
+        bench.beat(
+            member_id="b",
+            member_epoch=epoch,
+            task_offsets={warm: 100 - behind},
+            task_end_offsets={warm: 100},
+        )
         tasks = settle(bench, "a", "b")
         assert (warm in tasks["b"].active, warm in tasks["a"].active) == (is_there, not is_there)
     assert tasks["b"].warmup == {Task("1", 1 - warm.partition)}, "the next one"
@@ -227,17 +284,29 @@ def test_tasks_move_when_their_state_is_restored():
 def test_interactive_queries_find_the_partitions():
     bench = bench_with()
     reply = bench.beat(member_id="a", member_epoch=0, endpoint=Endpoint("h", 1))
-    entry = {"user_endpoint": {"host": "h", "port": 1}, "active_partitions": [{"topic": "in", "partitions": [0, 1]}] * 2, "standby_partitions": []}
+    entry = {
+        "user_endpoint": {"host": "h", "port": 1},
+        "active_partitions": [{"topic": "in", "partitions": [0, 1]}] * 2,
+        "standby_partitions": [],
+    }
     assert reply.endpoints == [entry]
     known = {"member_epoch": reply.member_epoch, "endpoint_epoch": reply.endpoint_epoch}
     assert bench.beat(member_id="a", **known).endpoints is None
     bench.fail_over()
-    assert bench.beat(member_id="a", **known).endpoints == [entry], "another coordinator counts from another number"
+    assert bench.beat(member_id="a", **known).endpoints == [entry], (
+        "another coordinator counts from another number"
+    )
 
 
 def commit(member_id: str, epoch: int, partition: int = 0, version: int = 9) -> CommitRequest:
     offsets = (TopicOffset("in", partition, 5, -1, ""),)
-    return CommitRequest(member_id=member_id, group_instance_id=None, generation=epoch, offsets=offsets, version=version)
+    return CommitRequest(
+        member_id=member_id,
+        group_instance_id=None,
+        generation=epoch,
+        offsets=offsets,
+        version=version,
+    )
 
 
 def test_only_members_commit_offsets():
@@ -248,7 +317,11 @@ def test_only_members_commit_offsets():
     group, context = bench.group, bench.context
     newest = group.members["a"].current.epoch
     # The topic belongs to the subtopology that reads it last.
-    active = {task.partition for task in group.members["a"].current.active if task.subtopology_id == group.readers["in"]}
+    active = {
+        task.partition
+        for task in group.members["a"].current.active
+        if task.subtopology_id == group.readers["in"]
+    }
     kept, other = next(iter(active), 0), next(iter({0, 1} - active), 1)
     group.validate_commit(commit("a", newest, other), context)
     if active:
@@ -278,7 +351,12 @@ JOIN = JoinRequest(
 
 def test_an_application_moves_between_the_protocols_while_it_is_stopped():
     bench = bench_with()
-    member = next(iter(bench.decide(lambda shard, context: shard.join(GROUP, JOIN, context)) and bench.shard.groups[GROUP].members))
+    member = next(
+        iter(
+            bench.decide(lambda shard, context: shard.join(GROUP, JOIN, context))
+            and bench.shard.groups[GROUP].members
+        )
+    )
     with pytest.raises(GroupIdNotFound, match="Group app is not a streams group"):
         bench.beat(member_id="a", member_epoch=0)
     bench.decide(lambda shard, context: shard.leave(GROUP, [MemberIdentity(member, None)], context))
@@ -292,14 +370,18 @@ def test_an_application_moves_between_the_protocols_while_it_is_stopped():
     bench.decide(lambda shard, context: shard.join(GROUP, JOIN, context))
     assert bench.shard.groups[GROUP].TYPE == "classic"
     bench.fail_over()
-    assert GROUP not in bench.shard.groups, "the log has a classic group once its first generation is complete"
+    assert GROUP not in bench.shard.groups, (
+        "the log has a classic group once its first generation is complete"
+    )
 
 
 @pytest.mark.parametrize("seed", seeds(500, short=20))
 def test_standbys_even_out_the_load_while_members_come_and_go(seed: int) -> None:
     rng = random.Random(seed)
     standby_count = rng.randint(1, 2)
-    wanted = WantedTasks({"0": rng.randint(2, 8), "1": rng.randint(2, 8)}, frozenset("01"), standby_count)
+    wanted = WantedTasks(
+        {"0": rng.randint(2, 8), "1": rng.randint(2, 8)}, frozenset("01"), standby_count
+    )
     targets: dict[str, TaskSets] = {}
     for number in range(12):
         if len(targets) > standby_count + 1 and rng.random() < 0.3:
@@ -308,25 +390,37 @@ def test_standbys_even_out_the_load_while_members_come_and_go(seed: int) -> None
             targets[f"{rng.random()}-{number}"] = TaskSets()
         for _ in range(2):
             former = targets
-            known = {member_id: AssignedMember(member_id, target.active, target.standby, {}) for member_id, target in targets.items()}
+            known = {
+                member_id: AssignedMember(member_id, target.active, target.standby, {})
+                for member_id, target in targets.items()
+            }
             targets = at_once(assign_sticky(known, wanted))
         assert targets == former, "the second assignment changes nothing"
         for kind in ("active", "all"):
             loads = [len(getattr(target, kind)) for target in targets.values()]
             assert max(loads) - min(loads) <= 1
-        assert sum(len(target.standby) for target in targets.values()) == sum(wanted.counts.values()) * min(standby_count, len(targets) - 1)
+        assert sum(len(target.standby) for target in targets.values()) == sum(
+            wanted.counts.values()
+        ) * min(standby_count, len(targets) - 1)
 
 
 def test_large_groups_are_assigned_evenly_in_small_steps():
-    members = {f"m{number:04}": AssignedMember(f"p{number // 4}", (), (), {}) for number in range(1000)}
+    members = {
+        f"m{number:04}": AssignedMember(f"p{number // 4}", (), (), {}) for number in range(1000)
+    }
     wanted = WantedTasks({str(number): 1000 for number in range(10)}, frozenset({"0", "1", "2"}), 1)
     steps = assign_sticky(members, wanted)
     assert sum(1 for _ in assign_sticky(members, wanted)) > 100
     targets = at_once(steps)
     assert {len(target.active) for target in targets.values()} == {10}
     assert {len(target.all) for target in targets.values()} == {13}
-    again = {member_id: members[member_id]._replace(active=target.active, standby=target.standby) for member_id, target in targets.items()}
+    again = {
+        member_id: members[member_id]._replace(active=target.active, standby=target.standby)
+        for member_id, target in targets.items()
+    }
     assert at_once(assign_sticky(again, wanted)) == targets
     del again["m0000"]
     moved = at_once(assign_sticky(again, wanted))
-    assert sum(len(moved[member_id].active - targets[member_id].active) for member_id in again) == 10, "only the tasks of the lost member move"
+    assert (
+        sum(len(moved[member_id].active - targets[member_id].active) for member_id in again) == 10
+    ), "only the tasks of the lost member move"

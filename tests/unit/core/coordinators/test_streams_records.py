@@ -9,7 +9,13 @@ import pytest
 from raftlog.core.coordinators.groups.codec import decode, encode_key, encode_value
 from raftlog.core.coordinators.groups.streams import records as r
 from raftlog.core.coordinators.groups.streams.records import Task
-from raftlog.core.coordinators.groups.streams.topology import CopartitionGroup, Subtopology, TopicConfig, TopicInfo, Topology
+from raftlog.core.coordinators.groups.streams.topology import (
+    CopartitionGroup,
+    Subtopology,
+    TopicConfig,
+    TopicInfo,
+    Topology,
+)
 
 
 def s(text: str) -> bytes:
@@ -49,25 +55,97 @@ VALUES = [
         i(5) + bytes(8) + b"\x02\0\x04" + i(3) + b"\x01\x06\x02" + c("k") + c("v") + b"\0",
     ),
     (
-        r.MemberMetadata(client_id="c", client_host="/h", rebalance_timeout_ms=300, topology_epoch=1, process_id="p", endpoint=ENDPOINT),
-        b"\0\0" + c("c") + c("/h") + i(300, 1) + c("p") + b"\x01" + c("h") + struct.pack(">H", 60000) + b"\0" + b"\x01\0",
+        r.MemberMetadata(
+            client_id="c",
+            client_host="/h",
+            rebalance_timeout_ms=300,
+            topology_epoch=1,
+            process_id="p",
+            endpoint=ENDPOINT,
+        ),
+        b"\0\0"
+        + c("c")
+        + c("/h")
+        + i(300, 1)
+        + c("p")
+        + b"\x01"
+        + c("h")
+        + struct.pack(">H", 60000)
+        + b"\0"
+        + b"\x01\0",
     ),
     (r.TargetEpochValue(9, 1000), i(9) + b"\x01\0\x08" + struct.pack(">q", 1000)),
     (
-        r.TaskSets(active=frozenset({Task("1", 2), Task("1", 0), Task("0", 7)}), standby=frozenset({Task("0", 1)})),
-        b"\x03" + c("0") + b"\x02" + i(7) + b"\0" + c("1") + b"\x03" + i(0, 2) + b"\0" + b"\x02" + c("0") + b"\x02" + i(1) + b"\0" + b"\x01\0",
+        r.TaskSets(
+            active=frozenset({Task("1", 2), Task("1", 0), Task("0", 7)}),
+            standby=frozenset({Task("0", 1)}),
+        ),
+        b"\x03"
+        + c("0")
+        + b"\x02"
+        + i(7)
+        + b"\0"
+        + c("1")
+        + b"\x03"
+        + i(0, 2)
+        + b"\0"
+        + b"\x02"
+        + c("0")
+        + b"\x02"
+        + i(1)
+        + b"\0"
+        + b"\x01\0",
     ),
     (
         r.CurrentAssignment(
-            epoch=4, previous_epoch=3, state=r.MemberState.UNREVOKED, active={Task("0", 1): 4}, revoking_standby=frozenset({Task("0", 2)})
+            epoch=4,
+            previous_epoch=3,
+            state=r.MemberState.UNREVOKED,
+            active={Task("0", 1): 4},
+            revoking_standby=frozenset({Task("0", 2)}),
         ),
-        i(4, 3) + b"\x02\x02" + c("0") + b"\x02" + i(1) + b"\x01\0\x05\x02" + i(4) + b"\x01\x01\x01\x02" + c("0") + b"\x02" + i(2) + b"\0\x01\0",
+        i(4, 3)
+        + b"\x02\x02"
+        + c("0")
+        + b"\x02"
+        + i(1)
+        + b"\x01\0\x05\x02"
+        + i(4)
+        + b"\x01\x01\x01\x02"
+        + c("0")
+        + b"\x02"
+        + i(2)
+        + b"\0\x01\0",
     ),
     (
         Topology(
-            1, (Subtopology("0", ("in",), (), (TopicInfo("log", 0, 3, (TopicConfig("a", "b"),)),), ("out",), (), (CopartitionGroup((0,), (), ()),)),)
+            1,
+            (
+                Subtopology(
+                    "0",
+                    ("in",),
+                    (),
+                    (TopicInfo("log", 0, 3, (TopicConfig("a", "b"),)),),
+                    ("out",),
+                    (),
+                    (CopartitionGroup((0,), (), ()),),
+                ),
+            ),
         ),
-        (i(1) + b"\x02" + c("0") + b"\x02" + c("in") + b"\x01\x02" + c("log") + i(0) + b"\0\x03\x02" + c("a") + c("b") + b"\0\0")
+        (
+            i(1)
+            + b"\x02"
+            + c("0")
+            + b"\x02"
+            + c("in")
+            + b"\x01\x02"
+            + c("log")
+            + i(0)
+            + b"\0\x03\x02"
+            + c("a")
+            + c("b")
+            + b"\0\0"
+        )
         + (b"\x02" + c("out") + b"\x01\x02\x02\0\0\x01\x01\0\0\0"),
     ),
 ]

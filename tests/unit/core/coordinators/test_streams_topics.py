@@ -1,4 +1,6 @@
-"""The topics of a Kafka Streams topology: how many partitions they need, and what a member is told if they do not fit."""
+"""The topics of a Kafka Streams topology: how many partitions they need, and what a member is told
+if they do not fit.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,13 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from streams_model import image_of, subtopology
 
 from raftlog.core.coordinators.groups.streams.topics import StatusCode, configure
-from raftlog.core.coordinators.groups.streams.topology import CopartitionGroup, Subtopology, TopicInfo, Topology, topology_of
+from raftlog.core.coordinators.groups.streams.topology import (
+    CopartitionGroup,
+    Subtopology,
+    TopicInfo,
+    Topology,
+    topology_of,
+)
 from raftlog.errors import InvalidRequest, StreamsInvalidTopology
 
 
@@ -31,9 +39,17 @@ def test_internal_topics_get_their_partitions_from_the_sources():
     end = subtopology("2", "c", internal={"s": 0}, changelog="s-log")
     found = configure(topology(upstream, chain, end), image_of(a=3, b=5, c=8))
     assert found.task_counts == {"0": 5, "1": 5, "2": 8}
-    assert {name: info.partitions for name, info in found.internal.items()} == {"r": 5, "r-log": 5, "s": 5, "s-log": 8}
+    assert {name: info.partitions for name, info in found.internal.items()} == {
+        "r": 5,
+        "r-log": 5,
+        "s": 5,
+        "s-log": 8,
+    }
     assert found.stateful == {"1", "2"}
-    assert found.problem == (StatusCode.MISSING_INTERNAL_TOPICS, "Internal topics are missing: r, r-log, s and 1 additional topics")
+    assert found.problem == (
+        StatusCode.MISSING_INTERNAL_TOPICS,
+        "Internal topics are missing: r, r-log, s and 1 additional topics",
+    )
     assert [info.name for info in found.missing] == ["r", "r-log", "s", "s-log"]
     counts = {"a": 3, "b": 5, "c": 8, "r": 5, "r-log": 5, "s": 5, "s-log": 8}
     assert configure(topology(upstream, chain, end), image_of(**counts)).problem is None
@@ -41,7 +57,10 @@ def test_internal_topics_get_their_partitions_from_the_sources():
 
 def test_the_order_of_subtopologies_does_not_matter():
     """Each reads what the next one writes."""
-    chain = [subtopology(f"{place:03}", internal={f"t{place + 1}": 0}, sinks=(f"t{place}",)) for place in range(200)]
+    chain = [
+        subtopology(f"{place:03}", internal={f"t{place + 1}": 0}, sinks=(f"t{place}",))
+        for place in range(200)
+    ]
     found = configure(topology(*chain, subtopology("last", "a", sinks=("t200",))), image_of(a=4))
     assert set(found.task_counts.values()) == {4}
 
@@ -50,7 +69,10 @@ def test_joined_sources_need_equally_many_partitions():
     pair = topology(subtopology("0", "a", "b", copartition_groups=joined(0, 1)))
     found = configure(pair, image_of(a=2, b=3))
     text = "Following topics do not have the same number of partitions: [{a=2, b=3}]"
-    assert (found.problem, found.task_counts) == ((StatusCode.INCORRECTLY_PARTITIONED_TOPICS, text), {})
+    assert (found.problem, found.task_counts) == (
+        (StatusCode.INCORRECTLY_PARTITIONED_TOPICS, text),
+        {},
+    )
     assert configure(pair, image_of(a=3, b=3)).task_counts == {"0": 3}
 
 
@@ -60,7 +82,10 @@ def test_repartition_topics_follow_the_topics_with_which_they_are_joined():
     assert found.internal["r"].partitions == 6
     fixed = subtopology("1", "b", internal={"r": 4}, copartition_groups=joined(0, internal=(0,)))
     found = configure(topology(subtopology("0", "a", sinks=("r",)), fixed), image_of(a=2, b=6))
-    text = "Number of partitions [4] of repartition topic [r] doesn't match number of partitions [6] of the source topic."
+    text = (
+        "Number of partitions [4] of repartition topic [r] doesn't match number of partitions [6] "
+        "of the source topic."
+    )
     assert found.problem == (StatusCode.INCORRECTLY_PARTITIONED_TOPICS, text)
     both = subtopology("1", internal={"r": 0, "s": 7}, copartition_groups=joined(internal=(0, 1)))
     found = configure(topology(subtopology("0", "a", sinks=("r", "s")), both), image_of(a=2))
@@ -69,18 +94,30 @@ def test_repartition_topics_follow_the_topics_with_which_they_are_joined():
 
 def test_existing_topics_must_fit():
     stateful = topology(subtopology("0", "a", changelog="log"))
-    assert configure(stateful, image_of()).problem == (StatusCode.MISSING_SOURCE_TOPICS, "Source topics a are missing.")
+    assert configure(stateful, image_of()).problem == (
+        StatusCode.MISSING_SOURCE_TOPICS,
+        "Source topics a are missing.",
+    )
     text = "Existing topic log has different number of partitions: expected 3, found 2"
-    assert configure(stateful, image_of(a=3, log=2)).problem == (StatusCode.INCORRECTLY_PARTITIONED_TOPICS, text)
+    assert configure(stateful, image_of(a=3, log=2)).problem == (
+        StatusCode.INCORRECTLY_PARTITIONED_TOPICS,
+        text,
+    )
 
 
 def test_impossible_topologies_are_refused():
-    loop = topology(subtopology("0", internal={"r": 0}, sinks=("s",)), subtopology("1", internal={"s": 0}, sinks=("r",)))
+    loop = topology(
+        subtopology("0", internal={"r": 0}, sinks=("s",)),
+        subtopology("1", internal={"s": 0}, sinks=("r",)),
+    )
     with pytest.raises(StreamsInvalidTopology, match="There may be loops in the topology"):
         configure(loop, image_of())
     with pytest.raises(StreamsInvalidTopology, match="never used as a sink topic"):
         configure(topology(subtopology("0", "a", internal={"r": 0})), image_of(a=1))
-    entered = topology(subtopology("0", "a", internal={"r": 0}, sinks=("s",)), subtopology("1", internal={"s": 0}, sinks=("r",)))
+    entered = topology(
+        subtopology("0", "a", internal={"r": 0}, sinks=("s",)),
+        subtopology("1", internal={"s": 0}, sinks=("r",)),
+    )
     assert configure(entered, image_of(a=4)).task_counts == {"0": 4, "1": 4}
 
 
@@ -104,16 +141,31 @@ def info(name: str, partitions: int = 0) -> SimpleNamespace:
 @pytest.mark.parametrize(
     ("subtopologies", "error", "text"),
     [
-        ([fields(source_topics=("a",), source_topic_regex=("b.*",))], InvalidRequest, "Regular expressions for source topics are not supported yet."),
+        (
+            [fields(source_topics=("a",), source_topic_regex=("b.*",))],
+            InvalidRequest,
+            "Regular expressions for source topics are not supported yet.",
+        ),
         (
             [fields(source_topics=("a",), state_changelog_topics=(info("log", 3),))],
             StreamsInvalidTopology,
             "Changelog topic log must have an undefined",
         ),
         ([fields()], StreamsInvalidTopology, "No source topics found for subtopology 0"),
-        ([fields(source_topics=("a",))] * 2, StreamsInvalidTopology, "Subtopology 0 is given twice."),
         (
-            [fields(source_topics=("a",), copartition_groups=(SimpleNamespace(source_topics=(1,), repartition_source_topics=()),))],
+            [fields(source_topics=("a",))] * 2,
+            StreamsInvalidTopology,
+            "Subtopology 0 is given twice.",
+        ),
+        (
+            [
+                fields(
+                    source_topics=("a",),
+                    copartition_groups=(
+                        SimpleNamespace(source_topics=(1,), repartition_source_topics=()),
+                    ),
+                )
+            ],
             StreamsInvalidTopology,
             "a topic that the subtopology lacks",
         ),
@@ -129,4 +181,6 @@ def test_the_order_of_lists_does_not_make_another_topology():
     other = subtopology("0", "b", "a", sinks=("s", "r"), copartition_groups=joined(1, 0))
     assert topology(one).has_same_content(topology(other))
     assert not topology(one).has_same_content(topology(one._replace(repartition_sinks=("r",))))
-    assert not topology(one).has_same_content(topology(one._replace(changelogs=(TopicInfo("log", 0, 0, ()),))))
+    assert not topology(one).has_same_content(
+        topology(one._replace(changelogs=(TopicInfo("log", 0, 0, ()),)))
+    )

@@ -1,4 +1,7 @@
-"""Streams groups under random events: each task is active on exactly one member. Planted bugs show that the checks find what they must."""
+"""Streams groups under random events: each task is active on exactly one member.
+
+Planted bugs show that the checks find what they must.
+"""
 
 from __future__ import annotations
 
@@ -48,10 +51,18 @@ def hasty(self: Reconciliation, lost: Any, kept: Any) -> bool:
 
 
 BUGS: dict[str, Callable[[], Any]] = {
-    "a member gets a task that another one still runs": lambda: mock.patch.object(StreamsMember, "runs", lambda self, task: False),
-    "a member goes on before it has given up its tasks": lambda: mock.patch.object(Reconciliation, "_has_any", hasty),
-    "the tasks of one member are forgotten": lambda: mock.patch.object(update, "assign_sticky", forgetful),
-    "two threads of an instance get the same task": lambda: mock.patch.object(StreamsGroup, "holders", property(lambda _: {}, lambda *_: None)),
+    "a member gets a task that another one still runs": lambda: mock.patch.object(
+        StreamsMember, "runs", lambda self, task: False
+    ),
+    "a member goes on before it has given up its tasks": lambda: mock.patch.object(
+        Reconciliation, "_has_any", hasty
+    ),
+    "the tasks of one member are forgotten": lambda: mock.patch.object(
+        update, "assign_sticky", forgetful
+    ),
+    "two threads of an instance get the same task": lambda: mock.patch.object(
+        StreamsGroup, "holders", property(lambda _: {}, lambda *_: None)
+    ),
 }
 
 

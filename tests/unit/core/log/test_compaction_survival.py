@@ -11,7 +11,16 @@ from hypothesis import strategies as st
 
 from raftlog.core.log.compaction import ENTRY_BYTES, CompactionFilter, KeyOffsets
 from raftlog.core.log.transactions import AbortedTransaction
-from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, Record, build_batch, decode_batch, encode_batch, parse_header, verify
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    BatchHeader,
+    Record,
+    build_batch,
+    decode_batch,
+    encode_batch,
+    parse_header,
+    verify,
+)
 from raftlog.protocol.compression import Compression
 from raftlog.protocol.control_records import encode_end_marker
 
@@ -27,10 +36,20 @@ def run(slices: Generator[None, None, Any]) -> Any:
 
 
 def batch_of(base_offset: int, *pairs: tuple[bytes | None, bytes | None], **fields: Any) -> bytes:
-    return encode_batch([Record(0, 1000 + place, key, value) for place, (key, value) in enumerate(pairs)], base_offset=base_offset, **fields)
+    return encode_batch(
+        [Record(0, 1000 + place, key, value) for place, (key, value) in enumerate(pairs)],
+        base_offset=base_offset,
+        **fields,
+    )
 
 
-def learn(batches: Iterable[bytes], *, start_offset: int = 0, end_offset: int, size_bytes_max: int = 1 << 20) -> KeyOffsets:
+def learn(
+    batches: Iterable[bytes],
+    *,
+    start_offset: int = 0,
+    end_offset: int,
+    size_bytes_max: int = 1 << 20,
+) -> KeyOffsets:
     """Read the batches from `start_offset` to `end_offset`, as the cleaner does."""
     keys = KeyOffsets(start_offset=start_offset, size_bytes_max=size_bytes_max)
     for batch in batches:
@@ -43,9 +62,20 @@ def learn(batches: Iterable[bytes], *, start_offset: int = 0, end_offset: int, s
     return keys
 
 
-def clean(batches: list[bytes], keys: KeyOffsets, *, now_ms: int = 0, is_last: Callable[[BatchHeader], bool] = lambda _: False) -> list[bytes]:
-    survival = CompactionFilter(keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS)
-    left = [run(survival.filter(parse_header(batch), batch, is_last=batch is batches[-1])) for batch in batches]
+def clean(
+    batches: list[bytes],
+    keys: KeyOffsets,
+    *,
+    now_ms: int = 0,
+    is_last: Callable[[BatchHeader], bool] = lambda _: False,
+) -> list[bytes]:
+    survival = CompactionFilter(
+        keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS
+    )
+    left = [
+        run(survival.filter(parse_header(batch), batch, is_last=batch is batches[-1]))
+        for batch in batches
+    ]
     return [batch for batch in left if batch is not None]
 
 
@@ -65,7 +95,15 @@ def table_of(records: Iterable[Record]) -> dict[bytes | None, bytes]:
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"k" * 40, b"k" * 41])
 PAIRS = st.tuples(KEYS, st.one_of(st.none(), st.binary(max_size=5)))
-LOGS = st.lists(st.tuples(st.lists(PAIRS, min_size=1, max_size=5), st.sampled_from(list(Compression)), st.integers(0, 2)), min_size=1, max_size=15)
+LOGS = st.lists(
+    st.tuples(
+        st.lists(PAIRS, min_size=1, max_size=5),
+        st.sampled_from(list(Compression)),
+        st.integers(0, 2),
+    ),
+    min_size=1,
+    max_size=15,
+)
 
 
 @given(LOGS, st.data())
@@ -85,13 +123,21 @@ def test_rounds_of_compaction(log: Any, data: st.DataObject) -> None:
         now_ms += data.draw(st.sampled_from((1, RETENTION_MS)))
         end_offset = data.draw(st.sampled_from([end for end in ends if end >= start_offset]))
         keys_max = data.draw(st.sampled_from((1, 2, 100)))
-        keys = learn(batches, start_offset=start_offset, end_offset=end_offset, size_bytes_max=keys_max * ENTRY_BYTES)
+        keys = learn(
+            batches,
+            start_offset=start_offset,
+            end_offset=end_offset,
+            size_bytes_max=keys_max * ENTRY_BYTES,
+        )
         before = records_of(batches)
         batches = clean(batches, keys, now_ms=now_ms)
         left = records_of(batches)
         assert start_offset <= keys.end_offset <= end_offset
-        assert [record for record in left if record.offset >= keys.end_offset] == [record for record in original if record.offset >= keys.end_offset]
-        assert [record.offset for record in left] == sorted({record.offset for record in left})  # Order kept, nothing twice.
+        assert [record for record in left if record.offset >= keys.end_offset] == [
+            record for record in original if record.offset >= keys.end_offset
+        ]
+        # Order kept, nothing twice.
+        assert [record.offset for record in left] == sorted({record.offset for record in left})
         assert all(by_offset[record.offset] == record for record in left)
         below = [record for record in before if record.offset < keys.end_offset]
         last = {record.key: record.offset for record in below}
@@ -105,7 +151,10 @@ def test_rounds_of_compaction(log: Any, data: st.DataObject) -> None:
         assert parse_header(batches[-1]).end_offset == offset
         for batch in batches:
             verify(batch)
-        firsts = {parse_header(batch).leader_epoch: parse_header(batch).base_offset for batch in reversed(batches)}
+        firsts = {
+            parse_header(batch).leader_epoch: parse_header(batch).base_offset
+            for batch in reversed(batches)
+        }
         assert firsts == first_offsets(log)
         start_offset = keys.end_offset
 
@@ -121,7 +170,11 @@ def first_offsets(log: Any) -> dict[int, int]:
 
 
 def test_a_tombstone_is_removed_after_its_retention() -> None:
-    batches = [batch_of(0, (b"a", b"1"), (b"b", b"1")), batch_of(2, (b"a", None)), batch_of(3, (b"c", b"1"))]
+    batches = [
+        batch_of(0, (b"a", b"1"), (b"b", b"1")),
+        batch_of(2, (b"a", None)),
+        batch_of(3, (b"c", b"1")),
+    ]
     batches = clean(batches, learn(batches, end_offset=4), now_ms=5000)
     assert [record.offset for record in records_of(batches)] == [1, 2, 3]
     horizons = [parse_header(batch).delete_horizon_ms for batch in batches]
@@ -129,7 +182,8 @@ def test_a_tombstone_is_removed_after_its_retention() -> None:
     for now_ms, offsets in ((5000 + RETENTION_MS - 1, [1, 2, 3]), (5000 + RETENTION_MS, [1, 3])):
         again = clean(batches, learn(batches, start_offset=4, end_offset=4), now_ms=now_ms)
         assert [record.offset for record in records_of(again)] == offsets
-    # One that the map has not reached is not given a horizon: the value it deletes may be there still.
+    # One that the map has not reached is not given a horizon: the value it deletes may be there
+    # still.
     batches = [batch_of(0, (b"a", b"1")), batch_of(1, (b"b", b"1"), (b"a", None))]
     batches = clean(batches, learn(batches, end_offset=3, size_bytes_max=ENTRY_BYTES), now_ms=5000)
     assert [record.offset for record in records_of(batches)] == [0, 1, 2]
@@ -147,10 +201,19 @@ def test_the_last_batch_of_a_producer_and_of_a_segment_stays_as_an_empty_one() -
         batch_of(7, (b"z", b"7"), leader_epoch=1),
     ]
     keys = learn(batches, end_offset=8)
-    left = [parse_header(batch) for batch in clean(batches[:5], keys, is_last=lambda header: header.last_offset == 3)]
-    assert [(header.base_offset, header.end_offset, header.record_count) for header in left] == [(0, 1, 0), (2, 4, 0), (4, 5, 1), (5, 7, 0)]
+    left = [
+        parse_header(batch)
+        for batch in clean(batches[:5], keys, is_last=lambda header: header.last_offset == 3)
+    ]
+    assert [(header.base_offset, header.end_offset, header.record_count) for header in left] == [
+        (0, 1, 0),
+        (2, 4, 0),
+        (4, 5, 1),
+        (5, 7, 0),
+    ]
     assert (left[1].producer_id, left[1].last_sequence) == (5, 2)
-    # Once the producer is forgotten, its batch goes; an empty batch that must stay is left as it is.
+    # Once the producer is forgotten, its batch goes; an empty batch that must stay is left as it
+    # is.
     again = clean([*clean(batches[:5], keys, is_last=lambda header: header.last_offset == 3)], keys)
     assert [parse_header(batch).base_offset for batch in again] == [0, 4, 5]
 
@@ -169,8 +232,14 @@ def test_batches_that_are_not_changed() -> None:
 
 
 def marker(offset: int, *, producer: int = 5, committed: bool = True) -> bytes:
-    batch = encode_end_marker(producer, 0, committed=committed, coordinator_epoch=0, timestamp_ms=1000)
-    return build_batch(parse_header(batch)._replace(base_offset=offset), batch[HEADER_BYTES:], compression=Compression.NONE)
+    batch = encode_end_marker(
+        producer, 0, committed=committed, coordinator_epoch=0, timestamp_ms=1000
+    )
+    return build_batch(
+        parse_header(batch)._replace(base_offset=offset),
+        batch[HEADER_BYTES:],
+        compression=Compression.NONE,
+    )
 
 
 def test_a_marker_stays_until_its_transaction_is_gone_and_then_for_the_retention() -> None:
@@ -200,20 +269,30 @@ def test_a_marker_stays_until_its_transaction_is_gone_and_then_for_the_retention
         for batch in batches:
             run(keys.learn(parse_header(batch), batch))
         assert (keys.last_of(b"a"), keys.last_of(b"b"), keys.last_of(b"c")) == (4, -1, 7)
-        survival = CompactionFilter(keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS)
+        survival = CompactionFilter(
+            keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS
+        )
         survival.transactions.expect(aborted)
-        left = [run(survival.filter(parse_header(batch), batch, is_last=False)) for batch in batches]
+        left = [
+            run(survival.filter(parse_header(batch), batch, is_last=False)) for batch in batches
+        ]
         batches, aborted = [batch for batch in left if batch is not None], survival.aborted
         return [parse_header(batch).base_offset for batch in batches]
 
-    assert clean_again(0, is_offset_5) == [1, 3, 4, 5, 6, 7]  # The last batch of the producer is empty now.
+    # The last batch of the producer is empty now.
+    assert clean_again(0, is_offset_5) == [1, 3, 4, 5, 6, 7]
     assert [transaction.last_offset for transaction in aborted] == [1, 6]
-    assert clean_again(0, is_offset_5) == [1, 3, 4, 5, 6, 7]  # From now on, the retention of the first two markers counts.
+    # From now on, the retention of the first two markers counts.
+    assert clean_again(0, is_offset_5) == [1, 3, 4, 5, 6, 7]
     assert [transaction.last_offset for transaction in aborted] == [6]
     assert clean_again(RETENTION_MS - 1, is_offset_5) == [1, 3, 4, 5, 6, 7]
     assert clean_again(RETENTION_MS, is_offset_5) == [4, 5, 6, 7]
     assert clean_again(RETENTION_MS, is_marker) == [4, 6, 7]
-    assert clean_again(RETENTION_MS, is_marker) == clean_again(9 * RETENTION_MS, is_marker) == [4, 6, 7]
+    assert (
+        clean_again(RETENTION_MS, is_marker)
+        == clean_again(9 * RETENTION_MS, is_marker)
+        == [4, 6, 7]
+    )
     assert clean_again(9 * RETENTION_MS, lambda _: False) == [4, 7]
 
 
@@ -228,7 +307,9 @@ def test_slices_are_short() -> None:
     header: BatchHeader = parse_header(batch)
     keys = KeyOffsets(start_offset=0, size_bytes_max=1 << 20)
     assert len(list(keys.learn(header, batch))) == 3
-    survival = CompactionFilter(keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0)
+    survival = CompactionFilter(
+        keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0
+    )
     assert len(list(survival.filter(header, batch, is_last=True))) == 3
 
 

@@ -26,7 +26,8 @@ def test_an_empty_log_has_no_epochs() -> None:
 def test_end_of_epochs() -> None:
     cache = cache_of((2, 10), (4, 20), (7, 30))
     assert cache.end_offset_for(-1, 50) == UNKNOWN
-    assert cache.end_offset_for(1, 50) == (1, 10)  # Before the first: what comes after it begins there.
+    # Before the first: what comes after it begins there.
+    assert cache.end_offset_for(1, 50) == (1, 10)
     assert cache.end_offset_for(2, 50) == (2, 20)
     assert cache.end_offset_for(3, 50) == (2, 20)  # Never heard of: the one before it.
     assert cache.end_offset_for(6, 50) == (4, 30)
@@ -80,12 +81,20 @@ def test_damaged_text_is_refused(text: str) -> None:
         EpochCache.from_text(text)
 
 
-@given(st.lists(st.tuples(st.integers(0, 20), st.integers(0, 50)), max_size=30), st.integers(0, 20), st.integers(0, 60))
-def test_entries_grow_and_ends_follow_from_them(assignments: list[tuple[int, int]], asked: int, offset: int) -> None:
+@given(
+    st.lists(st.tuples(st.integers(0, 20), st.integers(0, 50)), max_size=30),
+    st.integers(0, 20),
+    st.integers(0, 60),
+)
+def test_entries_grow_and_ends_follow_from_them(
+    assignments: list[tuple[int, int]], asked: int, offset: int
+) -> None:
     cache = cache_of(*assignments)
     entries = cache.entries()
     assert entries == sorted(entries)
-    assert len({epoch for epoch, _ in entries}) == len({start for _, start in entries}) == len(entries)
+    assert (
+        len({epoch for epoch, _ in entries}) == len({start for _, start in entries}) == len(entries)
+    )
     assert EpochCache.from_text(cache.to_text()).entries() == entries
     epoch, end = cache.end_offset_for(asked, 100)
     later = [start for other, start in entries if other > asked]
@@ -96,4 +105,6 @@ def test_entries_grow_and_ends_follow_from_them(assignments: list[tuple[int, int
         assert (epoch, end) == (asked, 100)
     else:
         assert (epoch, end) == UNKNOWN
-    assert cache.epoch_at(offset) == next((epoch for epoch, start in reversed(entries) if start <= offset), -1)
+    assert cache.epoch_at(offset) == next(
+        (epoch for epoch, start in reversed(entries) if start <= offset), -1
+    )

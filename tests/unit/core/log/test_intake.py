@@ -1,6 +1,7 @@
 """Checks and conversion of produced batches: compression, timestamps, and keys on compacted topics.
 
-The results are read by the parsers of aiokafka and kafka-python, which share no code with raftlog's.
+The results are read by the parsers of aiokafka and kafka-python, which share no code with
+raftlog's.
 """
 
 from __future__ import annotations
@@ -26,7 +27,15 @@ from raftlog.core.log import intake
 from raftlog.core.log.intake import DECOMPRESSED_TO_MESSAGE_MAX, RECORD_ERRORS_MAX, Intake
 from raftlog.errors import ErrorCode, InvalidRecord, InvalidTimestamp, MessageTooLarge
 from raftlog.protocol import batches
-from raftlog.protocol.batches import HEADER_BYTES, Compression, Record, build_batch, encode_batch, parse_header, verify
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    Compression,
+    Record,
+    build_batch,
+    encode_batch,
+    parse_header,
+    verify,
+)
 from raftlog.protocol.checksum import portable_extend
 from raftlog.protocol.compression import compress
 from tests.compiling import needs_source
@@ -40,7 +49,13 @@ NAMES = {
     "zstd": Compression.ZSTD,
 }
 
-SETTINGS = load(overrides={"node.id": "1", "controller.quorum.voters": "1@x:2", "listeners": "PLAINTEXT://x:1,CONTROLLER://x:2"})
+SETTINGS = load(
+    overrides={
+        "node.id": "1",
+        "controller.quorum.voters": "1@x:2",
+        "listeners": "PLAINTEXT://x:1,CONTROLLER://x:2",
+    }
+)
 DEFAULTS = TopicConfig.resolve(SETTINGS, {})
 
 
@@ -61,7 +76,16 @@ def admitted(rules: Intake, batch: bytes, *, now_ms: int = T0) -> bytes:
 
 
 def as_tuples(records: Sequence[Any]) -> list[tuple[Any, ...]]:
-    return [(r.offset, r.timestamp, _bytes(r.key), _bytes(r.value), tuple((name, _bytes(value)) for name, value in r.headers)) for r in records]
+    return [
+        (
+            r.offset,
+            r.timestamp,
+            _bytes(r.key),
+            _bytes(r.value),
+            tuple((name, _bytes(value)) for name, value in r.headers),
+        )
+        for r in records
+    ]
 
 
 def _bytes(value: Any) -> bytes | None:
@@ -86,10 +110,15 @@ def by_kafka_python(batch: bytes) -> list[tuple[Any, ...]]:
 
 def kafka_python_reads(compression: Compression) -> bool:
     """True if kafka-python can read this compression. All except gzip need further packages."""
-    return compression in (Compression.NONE, Compression.GZIP) or getattr(kafka.codec, f"has_{compression.name.lower()}")()
+    return (
+        compression in (Compression.NONE, Compression.GZIP)
+        or getattr(kafka.codec, f"has_{compression.name.lower()}")()
+    )
 
 
-some_bytes = st.binary(max_size=200) | st.builds(lambda byte, count: bytes([byte]) * count, st.integers(0, 255), st.integers(0, 20_000))
+some_bytes = st.binary(max_size=200) | st.builds(
+    lambda byte, count: bytes([byte]) * count, st.integers(0, 255), st.integers(0, 20_000)
+)
 some_records = st.lists(
     st.builds(
         Record,
@@ -97,13 +126,19 @@ some_records = st.lists(
         timestamp_ms=st.integers(T0 - 10**9, T0),
         key=st.none() | some_bytes,
         value=st.none() | some_bytes,
-        headers=st.lists(st.tuples(st.text(max_size=20), st.none() | st.binary(max_size=30)), max_size=3).map(tuple),
+        headers=st.lists(
+            st.tuples(st.text(max_size=20), st.none() | st.binary(max_size=30)), max_size=3
+        ).map(tuple),
     ),
     min_size=1,
     max_size=8,
 )
 producers = st.just({}) | st.builds(
-    lambda number, epoch, sequence: {"producer_id": number, "producer_epoch": epoch, "base_sequence": sequence},
+    lambda number, epoch, sequence: {
+        "producer_id": number,
+        "producer_epoch": epoch,
+        "base_sequence": sequence,
+    },
     st.integers(0, 2**62),
     st.integers(0, 32767),
     st.integers(0, 2**31 - 1),
@@ -111,18 +146,24 @@ producers = st.just({}) | st.builds(
 
 
 @given(some_records, st.sampled_from(sorted(NAMES)), st.sampled_from(Compression), producers)
-def test_a_conversion_keeps_the_records(records: list[Record], target: str, source: Compression, producer: dict[str, int]) -> None:
+def test_a_conversion_keeps_the_records(
+    records: list[Record], target: str, source: Compression, producer: dict[str, int]
+) -> None:
     batch = encode_batch(records, compression=source, **producer)
     converted = admitted(intake_of(compression_type=target), batch)
     old, new = parse_header(batch), verify(converted)
     assert new._replace(crc=0, length=0) == old._replace(crc=0, length=0, attributes=NAMES[target])
     assert new.size_bytes == len(converted)
     assert new.crc == portable_extend(0, converted[21:])
-    expected = [(index, r.timestamp_ms, r.key, r.value, r.headers) for index, r in enumerate(records)]
+    expected = [
+        (index, r.timestamp_ms, r.key, r.value, r.headers) for index, r in enumerate(records)
+    ]
     assert by_aiokafka(converted) == expected
     if kafka_python_reads(NAMES[target]):
         assert by_kafka_python(converted) == expected
-    assert batches.decode_records(converted) == [record._replace(offset=index) for index, record in enumerate(records)]
+    assert batches.decode_records(converted) == [
+        record._replace(offset=index) for index, record in enumerate(records)
+    ]
 
 
 @pytest.mark.parametrize("target", sorted(NAMES))
@@ -145,18 +186,28 @@ def test_compression_levels() -> None:
         assert [record[3] for record in by_aiokafka(converted)] == [words]
         return len(converted)
 
-    for name, coarse, fine in (("gzip", 1, 9), ("zstd", -131072, 19), ("lz4", 9, 12)):  # lz4's 9, the default, is the fast one.
+    # lz4's 9, the default, is the fast one.
+    for name, coarse, fine in (("gzip", 1, 9), ("zstd", -131072, 19), ("lz4", 9, 12)):
         level = f"compression_{name}_level"
-        assert size_bytes(compression_type=name, **{level: coarse}) > size_bytes(compression_type=name, **{level: fine})
-    assert size_bytes(compression_type="gzip") == size_bytes(compression_type="gzip", compression_gzip_level=6)
+        assert size_bytes(compression_type=name, **{level: coarse}) > size_bytes(
+            compression_type=name, **{level: fine}
+        )
+    assert size_bytes(compression_type="gzip") == size_bytes(
+        compression_type="gzip", compression_gzip_level=6
+    )
 
 
-# --- bombs and damage -------------------------------------------------------------------------------------------------
+# --- bombs and damage -----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("source", [Compression.GZIP, Compression.LZ4, Compression.ZSTD, Compression.SNAPPY])
+@pytest.mark.parametrize(
+    "source", [Compression.GZIP, Compression.LZ4, Compression.ZSTD, Compression.SNAPPY]
+)
 def test_a_decompression_bomb_is_refused(source: Compression) -> None:
-    rules = intake_of(compression_type="zstd" if source is not Compression.ZSTD else "gzip", max_message_bytes=2000)
+    rules = intake_of(
+        compression_type="zstd" if source is not Compression.ZSTD else "gzip",
+        max_message_bytes=2000,
+    )
     bound = 2000 * DECOMPRESSED_TO_MESSAGE_MAX
     assert rules.content_bytes_max == bound
     header = parse_header(encode_batch([Record(0, T0, None, b"x")]))
@@ -171,7 +222,10 @@ def test_a_batch_that_is_too_large_after_the_conversion() -> None:
     batch = encode_batch([Record(0, T0, None, bytes(5000))], compression=Compression.ZSTD)
     with pytest.raises(MessageTooLarge, match="more than max"):
         admitted(intake_of(compression_type="uncompressed", max_message_bytes=4000), batch)
-    assert len(admitted(intake_of(compression_type="uncompressed", max_message_bytes=6000), batch)) > 5000
+    assert (
+        len(admitted(intake_of(compression_type="uncompressed", max_message_bytes=6000), batch))
+        > 5000
+    )
 
 
 def test_an_unreadable_batch_is_an_invalid_record() -> None:
@@ -189,21 +243,32 @@ def test_an_unreadable_batch_is_an_invalid_record() -> None:
         batch = build_batch(header, damaged, compression=Compression.GZIP)
         with pytest.raises(InvalidRecord):
             admitted(intake_of(compression_type="lz4"), batch)
-    assert verify(admitted(intake_of(compression_type="lz4"), build_batch(header, gzip.compress(content), compression=Compression.GZIP)))
+    assert verify(
+        admitted(
+            intake_of(compression_type="lz4"),
+            build_batch(header, gzip.compress(content), compression=Compression.GZIP),
+        )
+    )
 
 
 @given(st.sampled_from(Compression), st.binary(max_size=400), st.integers(1, 2**31 - 1))
-def test_random_content_is_refused_or_valid(source: Compression, content: bytes, count: int) -> None:
-    header = parse_header(encode_batch([Record(0, T0, None, b"x")]))._replace(record_count=count, last_offset_delta=count - 1)
+def test_random_content_is_refused_or_valid(
+    source: Compression, content: bytes, count: int
+) -> None:
+    header = parse_header(encode_batch([Record(0, T0, None, b"x")]))._replace(
+        record_count=count, last_offset_delta=count - 1
+    )
     batch = build_batch(header, content, compression=source)
     try:
-        converted = admitted(intake_of(compression_type="lz4" if source is not Compression.LZ4 else "zstd"), batch)
+        converted = admitted(
+            intake_of(compression_type="lz4" if source is not Compression.LZ4 else "zstd"), batch
+        )
     except (InvalidRecord, MessageTooLarge):
         return
     assert len(batches.decode_records(converted)) == count
 
 
-# --- timestamps -------------------------------------------------------------------------------------------------------
+# --- timestamps -----------------------------------------------------------------------------------
 
 
 def test_records_from_the_future_are_named() -> None:
@@ -217,7 +282,8 @@ def test_records_from_the_future_are_named() -> None:
     assert caught.value.code is ErrorCode.invalid_timestamp
     assert [index for index, _ in caught.value.record_errors] == [2, 4]
     assert caught.value.record_errors[0][1] == (
-        f"Timestamp {T0 + 1001} of message with offset 2 is out of range. The timestamp should be within [{T0 - 2**63 + 1}, {T0 + 1000}]"
+        f"Timestamp {T0 + 1001} of message with offset 2 is out of range. "
+        f"The timestamp should be within [{T0 - 2**63 + 1}, {T0 + 1000}]"
     )
 
 
@@ -237,8 +303,14 @@ def test_old_records_are_named() -> None:
 
 
 def test_timestamps_are_not_checked_with_log_append_time() -> None:
-    rules = intake_of(message_timestamp_type="LogAppendTime", message_timestamp_before_max_ms=0, message_timestamp_after_max_ms=0)
-    assert not is_opened(rules, encode_batch([Record(0, T0 + 10**12, None, b"x"), Record(0, 5, None, b"x")]))
+    rules = intake_of(
+        message_timestamp_type="LogAppendTime",
+        message_timestamp_before_max_ms=0,
+        message_timestamp_after_max_ms=0,
+    )
+    assert not is_opened(
+        rules, encode_batch([Record(0, T0 + 10**12, None, b"x"), Record(0, 5, None, b"x")])
+    )
 
 
 def test_clients_may_not_set_log_append_time() -> None:
@@ -258,7 +330,7 @@ def test_at_most_so_many_record_errors(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(caught.value.record_errors) == 3
 
 
-# --- keys -------------------------------------------------------------------------------------------------------------
+# --- keys -----------------------------------------------------------------------------------------
 
 
 def test_a_compacted_topic_needs_keys() -> None:
@@ -267,12 +339,19 @@ def test_a_compacted_topic_needs_keys() -> None:
     assert is_opened(rules, keyed)
     assert admitted(rules, keyed) == keyed
     with pytest.raises(InvalidRecord) as caught:
-        admitted(rules, encode_batch([Record(0, T0, b"k", b"x"), Record(0, T0, None, b"x")], compression=Compression.GZIP))
+        admitted(
+            rules,
+            encode_batch(
+                [Record(0, T0, b"k", b"x"), Record(0, T0, None, b"x")], compression=Compression.GZIP
+            ),
+        )
     assert caught.value.record_errors == [(1, "Compacted topic cannot accept message without key")]
 
 
 def test_the_libraries_to_compare_with_have_all_codecs() -> None:
-    assert all(getattr(aiokafka.codec, f"has_{name}")() for name in ("gzip", "snappy", "lz4", "zstd"))
+    assert all(
+        getattr(aiokafka.codec, f"has_{name}")() for name in ("gzip", "snappy", "lz4", "zstd")
+    )
 
 
 def with_claimed_time(batch: bytes, claimed_ms: int) -> bytes:
@@ -283,9 +362,13 @@ def with_claimed_time(batch: bytes, claimed_ms: int) -> bytes:
 @pytest.mark.parametrize("claimed_ms", [-1, T0 - 1])
 @pytest.mark.parametrize("compression", [Compression.NONE, Compression.ZSTD])
 @pytest.mark.parametrize("topic_compression", ["producer", "gzip"])
-def test_a_largest_timestamp_before_the_first_record_is_corrected(claimed_ms: int, compression: Compression, topic_compression: str) -> None:
+def test_a_largest_timestamp_before_the_first_record_is_corrected(
+    claimed_ms: int, compression: Compression, topic_compression: str
+) -> None:
     records = [Record(0, time_ms, None, b"v") for time_ms in (T0, T0 + 7, T0 - 1)]
-    right = encode_batch(records, compression=compression, producer_id=5, producer_epoch=1, base_sequence=3)
+    right = encode_batch(
+        records, compression=compression, producer_id=5, producer_epoch=1, base_sequence=3
+    )
     rules = intake_of(compression_type=topic_compression)
     assert rules.admit(with_claimed_time(right, claimed_ms), T0) == rules.admit(right, T0)
 

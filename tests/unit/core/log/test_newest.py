@@ -10,7 +10,13 @@ import pytest
 from raftlog.core.log.replay import same_key_batches
 from raftlog.core.log.replay.latest_per_key import RECORDS_PER_STEP, KeyedRecord, LatestPerKey
 from raftlog.errors import CorruptMessage
-from raftlog.protocol.batches import NO_PRODUCER_ID, Compression, Record, decode_records, encode_batch
+from raftlog.protocol.batches import (
+    NO_PRODUCER_ID,
+    Compression,
+    Record,
+    decode_records,
+    encode_batch,
+)
 from raftlog.protocol.control_records import ControlType, control_record_key
 from raftlog.slices import at_once
 from tests.seeds import seeds
@@ -29,10 +35,18 @@ def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> N
     committed: list[KeyedRecord] = []
     for _ in range(80):
         producer_id = rng.choice((NO_PRODUCER_ID, NO_PRODUCER_ID, 1, 2, 3))
-        identity: Any = {"base_offset": offset, "producer_id": producer_id, "transactional": producer_id != NO_PRODUCER_ID}
+        identity: Any = {
+            "base_offset": offset,
+            "producer_id": producer_id,
+            "transactional": producer_id != NO_PRODUCER_ID,
+        }
         if producer_id != NO_PRODUCER_ID and rng.random() < 0.4:
             kind = rng.choice((ControlType.COMMIT, ControlType.ABORT))
-            log.append(encode_batch([Record(0, 0, control_record_key(kind), b"")], control=True, **identity))
+            log.append(
+                encode_batch(
+                    [Record(0, 0, control_record_key(kind), b"")], control=True, **identity
+                )
+            )
             ended = open_transactions.pop(producer_id, [])
             committed += ended if kind is ControlType.COMMIT else []
             offset += 1
@@ -46,9 +60,22 @@ def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> N
             )
             for _ in range(rng.choice((1, 1, 1, 2, 100)))
         ]
-        log.append(encode_batch(records, compression=rng.choice((Compression.NONE, Compression.NONE, Compression.LZ4)), **identity))
-        written = committed if producer_id == NO_PRODUCER_ID else open_transactions.setdefault(producer_id, [])
-        written += [KeyedRecord(offset + index, record.key or b"", record.value, producer_id) for index, record in enumerate(records)]
+        log.append(
+            encode_batch(
+                records,
+                compression=rng.choice((Compression.NONE, Compression.NONE, Compression.LZ4)),
+                **identity,
+            )
+        )
+        written = (
+            committed
+            if producer_id == NO_PRODUCER_ID
+            else open_transactions.setdefault(producer_id, [])
+        )
+        written += [
+            KeyedRecord(offset + index, record.key or b"", record.value, producer_id)
+            for index, record in enumerate(records)
+        ]
         offset += len(records) + rng.choice((0, 0, 7))  # Compaction leaves gaps.
 
     newest = LatestPerKey()
@@ -59,26 +86,44 @@ def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> N
     def last(records: list[KeyedRecord]) -> list[KeyedRecord]:
         return list({record.key: record for record in sorted(records)}.values())
 
-    assert sorted(newest.survivors()) == sorted(KeyedRecord(record.offset, record.key, record.value) for record in last(committed))
-    assert sorted(newest.pending()) == sorted(record for records in open_transactions.values() for record in last(records))
+    assert sorted(newest.survivors()) == sorted(
+        KeyedRecord(record.offset, record.key, record.value) for record in last(committed)
+    )
+    assert sorted(newest.pending()) == sorted(
+        record for records in open_transactions.values() for record in last(records)
+    )
     assert newest.seen_count == len(decode_records(b"".join(log)))
     assert pauses >= newest.seen_count // RECORDS_PER_STEP - 1
 
 
 @pytest.mark.parametrize("seed", seeds(50, short=10))
-def test_batches_that_repeat_keys_leave_the_same_records_in_the_same_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keys and values have the same few sizes and bytes, so that batches of one length have their keys in different places."""
+def test_batches_that_repeat_keys_leave_the_same_records_in_the_same_order(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Keys and values have the same few sizes and bytes, so that batches of one length have their
+    keys in different places.
+    """
     rng = random.Random(seed)
     monkeypatch.setattr(same_key_batches, "LEARNED_BYTES_MAX", rng.choice((500, 2**20)))
     words = [b"a", b"b", b"aa", b"ab", b"\x02a"]
-    kinds = [[(rng.choice(words), rng.randrange(3)) for _ in range(rng.randrange(1, 4))] for _ in range(25)]
+    kinds = [
+        [(rng.choice(words), rng.randrange(3)) for _ in range(rng.randrange(1, 4))]
+        for _ in range(25)
+    ]
     newest, offset = LatestPerKey(), 0
     last: dict[bytes, KeyedRecord] = {}
     for _ in range(20):
         part = b""
         for kind in rng.choices(kinds, k=30):
-            records = [Record(0, 0, key, rng.randbytes(size) or rng.choice((None, b""))) for key, size in kind]
-            part += encode_batch(records, base_offset=offset, compression=Compression.LZ4 if rng.random() < 0.1 else Compression.NONE)
+            records = [
+                Record(0, 0, key, rng.randbytes(size) or rng.choice((None, b"")))
+                for key, size in kind
+            ]
+            part += encode_batch(
+                records,
+                base_offset=offset,
+                compression=Compression.LZ4 if rng.random() < 0.1 else Compression.NONE,
+            )
             for (key, _), record in zip(kind, records, strict=True):
                 last[key] = KeyedRecord(offset, key, record.value)
                 offset += 1
@@ -92,21 +137,37 @@ def test_batches_that_repeat_keys_leave_the_same_records_in_the_same_order(seed:
 @pytest.mark.parametrize("length", [*range(1, 12), RECORDS_PER_STEP + 2, 3 * RECORDS_PER_STEP])
 @pytest.mark.parametrize(
     ("key", "value", "options"),
-    [(b"new", b"other", {}), (b"k 0", b"longer", {}), (b"k 0", b"other", {"transactional": True, "producer_id": 1})],
+    [
+        (b"new", b"other", {}),
+        (b"k 0", b"longer", {}),
+        (b"k 0", b"other", {"transactional": True, "producer_id": 1}),
+    ],
     ids=["key", "size", "attributes"],
 )
-def test_a_run_of_repeats_ends_at_a_batch_that_differs(length: int, key: bytes, value: bytes, options: Any) -> None:
-    records = [KeyedRecord(offset, b"k %d" % (offset % 2), b"%05d" % offset) for offset in range(length + 8)]
+def test_a_run_of_repeats_ends_at_a_batch_that_differs(
+    length: int, key: bytes, value: bytes, options: Any
+) -> None:
+    records = [
+        KeyedRecord(offset, b"k %d" % (offset % 2), b"%05d" % offset)
+        for offset in range(length + 8)
+    ]
     records[length] = KeyedRecord(length, key, value, options.get("producer_id", NO_PRODUCER_ID))
     batches = [
-        encode_batch([Record(0, 0, one.key, one.value)], base_offset=one.offset, **(options if one.offset == length else {})) for one in records
+        encode_batch(
+            [Record(0, 0, one.key, one.value)],
+            base_offset=one.offset,
+            **(options if one.offset == length else {}),
+        )
+        for one in records
     ]
     for end in (length + 1, len(records)):
         newest = LatestPerKey()
         read(newest, b"".join(batches[:end]))
         at_once(newest.finish())
         assert newest.end_offset == newest.seen_count == end
-        assert sorted([*newest.survivors(), *newest.pending()]) == sorted({(one.key, one.producer_id): one for one in records[:end]}.values())
+        assert sorted([*newest.survivors(), *newest.pending()]) == sorted(
+            {(one.key, one.producer_id): one for one in records[:end]}.values()
+        )
 
 
 @pytest.mark.parametrize("count", [4, 5, 20])
@@ -118,7 +179,12 @@ def test_a_repeat_that_is_cut_short_is_refused(count: int) -> None:
 
 def test_a_damaged_batch_is_refused_and_what_was_read_before_stays() -> None:
     batch = encode_batch([Record(0, 0, b"key", b"value")])
-    for damaged in (batch[:-1], batch[:65] + b"\x7e" + batch[66:], batch[:61] + b"\x01" + batch[62:], batch[:8] + b"\xff" * 4 + batch[12:]):
+    for damaged in (
+        batch[:-1],
+        batch[:65] + b"\x7e" + batch[66:],
+        batch[:61] + b"\x01" + batch[62:],
+        batch[:8] + b"\xff" * 4 + batch[12:],
+    ):
         newest = LatestPerKey()
         with pytest.raises(CorruptMessage):
             read(newest, batch + damaged)
@@ -129,10 +195,16 @@ def test_a_damaged_batch_is_refused_and_what_was_read_before_stays() -> None:
 def test_sizes_and_offsets_of_any_length_are_read() -> None:
     sizes = (0, 1, 50, 63, 64, 65, 8150, 8191, 8192, 8193, 20_000)
     records = [Record(0, 0, b"%d" % number, None) for number in range(8200)]
-    records += [Record(0, 10 ** size.bit_length(), b"k" * size, b"v" * value_size) for size, value_size in zip(sizes, (0, *sizes), strict=False)]
+    records += [
+        Record(0, 10 ** size.bit_length(), b"k" * size, b"v" * value_size)
+        for size, value_size in zip(sizes, (0, *sizes), strict=False)
+    ]
     newest = LatestPerKey()
     read(newest, encode_batch(records))
-    assert list(newest.survivors()) == [KeyedRecord(offset, record.key or b"", record.value) for offset, record in enumerate(records)]
+    assert list(newest.survivors()) == [
+        KeyedRecord(offset, record.key or b"", record.value)
+        for offset, record in enumerate(records)
+    ]
 
 
 def test_a_record_with_too_long_a_value_or_a_key_of_negative_length_is_refused() -> None:

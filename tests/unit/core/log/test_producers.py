@@ -9,7 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftlog.core.log.producers import PRODUCERS_PER_SLICE, EndMarker, ProducerStates
-from raftlog.core.log.unknown_producers import PRODUCERS_MAX, REQUESTS_IN_FLIGHT_MAX, UnknownProducers
+from raftlog.core.log.unknown_producers import (
+    PRODUCERS_MAX,
+    REQUESTS_IN_FLIGHT_MAX,
+    UnknownProducers,
+)
 from raftlog.errors import InvalidProducerEpoch, NotEnoughReplicas, OutOfOrderSequenceNumber
 from raftlog.protocol.batches import BatchHeader, Record, encode_batch, parse_header
 from raftlog.protocol.checksum import portable_extend
@@ -21,7 +25,13 @@ SEQUENCE_MAX = 2**31 - 1
 
 
 def header(
-    sequence: int, *, count: int = 1, epoch: int = 0, producer: int = PRODUCER, transactional: bool = False, control: bool = False
+    sequence: int,
+    *,
+    count: int = 1,
+    epoch: int = 0,
+    producer: int = PRODUCER,
+    transactional: bool = False,
+    control: bool = False,
 ) -> BatchHeader:
     return parse_header(
         encode_batch(
@@ -48,11 +58,13 @@ def test_sequences_follow_each_other() -> None:
         states.check(header(5))
 
 
-def is_sent_back(states: ProducerStates, unknown_producers: UnknownProducers, *batches: BatchHeader) -> bool:
+def is_sent_back(
+    states: ProducerStates, unknown_producers: UnknownProducers, *batches: BatchHeader
+) -> bool:
     try:
-        states.check_all(batches, unknown_producers=unknown_producers) if len(batches) > 1 else states.check(
-            batches[0], unknown_producers=unknown_producers
-        )
+        states.check_all(batches, unknown_producers=unknown_producers) if len(
+            batches
+        ) > 1 else states.check(batches[0], unknown_producers=unknown_producers)
     except NotEnoughReplicas:
         return True
     return False
@@ -61,12 +73,16 @@ def is_sent_back(states: ProducerStates, unknown_producers: UnknownProducers, *b
 def test_a_forgotten_producer_goes_on_with_a_new_leader_after_it_has_repeated_its_batches() -> None:
     """It had five requests in flight. The leader does not know whether earlier ones will follow."""
     states, unknown_producers = ProducerStates(), UnknownProducers()
-    assert all(is_sent_back(states, unknown_producers, header(sequence)) for sequence in range(10, 15))
+    assert all(
+        is_sent_back(states, unknown_producers, header(sequence)) for sequence in range(10, 15)
+    )
     for sequence in range(10, 15):
         assert not is_sent_back(states, unknown_producers, header(sequence))
         states.update(header(sequence), base_offset=sequence, now_ms=0)
     assert is_sent_back(states, unknown_producers, header(5, producer=78), header(6, producer=78))
-    assert not is_sent_back(states, unknown_producers, header(5, producer=78), header(6, producer=78))
+    assert not is_sent_back(
+        states, unknown_producers, header(5, producer=78), header(6, producer=78)
+    )
 
 
 def test_batches_that_were_lost_with_the_old_leader_come_before_later_ones() -> None:
@@ -79,8 +95,12 @@ def test_batches_that_were_lost_with_the_old_leader_come_before_later_ones() -> 
 
 
 @pytest.mark.parametrize(("epoch", "missing"), [(0, 1), (1, 0)])
-def test_a_new_leader_refuses_a_gap_only_when_the_producer_has_repeated_its_batches(epoch: int, missing: int) -> None:
-    """After a refusal librdkafka raises its epoch, and the batches that the old leader has replicated exist twice."""
+def test_a_new_leader_refuses_a_gap_only_when_the_producer_has_repeated_its_batches(
+    epoch: int, missing: int
+) -> None:
+    """After a refusal librdkafka raises its epoch, and the batches that the old leader has
+    replicated exist twice.
+    """
     states, unknown_producers = ProducerStates(), UnknownProducers()
     appended(states, header(0), 0)
     assert is_sent_back(states, unknown_producers, header(2, epoch=epoch))
@@ -98,7 +118,9 @@ def test_a_closed_gap_does_not_count_against_the_next_one() -> None:
 
 def test_a_producer_that_gives_up_its_first_batches_is_not_refused_for_ever() -> None:
     states, unknown_producers = ProducerStates(), UnknownProducers()
-    assert [is_sent_back(states, unknown_producers, header(sequence)) for sequence in range(10, 16)] == [True] * REQUESTS_IN_FLIGHT_MAX + [False]
+    assert [
+        is_sent_back(states, unknown_producers, header(sequence)) for sequence in range(10, 16)
+    ] == [True] * REQUESTS_IN_FLIGHT_MAX + [False]
 
 
 def test_the_producers_that_a_new_leader_has_sent_back_are_bounded() -> None:
@@ -190,7 +212,9 @@ def test_open_transactions_limit_the_stable_offset() -> None:
     states.update(header(0, transactional=True, producer=78), base_offset=6, now_ms=0)
     assert states.transactions.oldest_start == 5
     marker = header(-1, transactional=True, control=True)
-    states.update(marker, base_offset=7, now_ms=0, marker=EndMarker(committed=True, coordinator_epoch=2))
+    states.update(
+        marker, base_offset=7, now_ms=0, marker=EndMarker(committed=True, coordinator_epoch=2)
+    )
     assert states.transactions.oldest_start == 6
     assert states.get(PRODUCER).coordinator_epoch == 2  # type: ignore[union-attr]
 
@@ -254,7 +278,15 @@ def test_the_last_entry_of_a_producer_is_the_one_that_kafka_needs() -> None:
     ]
 
 
-@pytest.mark.parametrize("damage", [lambda c: c[:-1], lambda c: b"", lambda c: b"\x00\x02" + c[2:], lambda c: c[:-1] + bytes([c[-1] ^ 1])])
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda c: c[:-1],
+        lambda c: b"",
+        lambda c: b"\x00\x02" + c[2:],
+        lambda c: c[:-1] + bytes([c[-1] ^ 1]),
+    ],
+)
 def test_damaged_snapshot_is_refused(damage: object) -> None:
     states = ProducerStates()
     appended(states, header(0), 0)
@@ -269,9 +301,12 @@ def test_producers_append_while_a_snapshot_is_made() -> None:
     expected = snapshot_of(states)
     making = states.to_snapshot()
     next(making)
-    appended(states, header(1, producer=count - 1), count)  # Its old state is not in the snapshot yet.
+    # Its old state is not in the snapshot yet.
+    appended(states, header(1, producer=count - 1), count)
     appended(states, header(0, producer=count), count + 1)
-    assert states.check(header(0, producer=5)) is not None, "a producer that is not appending is still known"
+    assert states.check(header(0, producer=5)) is not None, (
+        "a producer that is not appending is still known"
+    )
     assert at_once(making) == expected
     assert len(states) == count + 1
     assert states.get(count - 1).last_sequence == 1  # type: ignore[union-attr]

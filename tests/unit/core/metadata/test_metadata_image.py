@@ -1,4 +1,6 @@
-"""The metadata image: the effect of each record, the difference between images, and that older images never change."""
+"""The metadata image: the effect of each record, the difference between images, and that older
+images never change.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,13 @@ from hypothesis import strategies as st
 
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import bootstrap_records
-from raftlog.core.metadata.image import BrokerEndpoint, FeatureRange, MetadataDelta, MetadataImage, difference
+from raftlog.core.metadata.image import (
+    BrokerEndpoint,
+    FeatureRange,
+    MetadataDelta,
+    MetadataImage,
+    difference,
+)
 from raftlog.core.metadata.persistent import PersistentMap
 from raftlog.core.metadata.records import MetadataRecordError
 from raftlog.core.metadata.replay import STEPS_PER_SLICE, Replay, apply_batch, apply_in_slices
@@ -55,7 +63,14 @@ def broker(node_id: int = 1, **changes: Any) -> r.RegisterBrokerRecord:
 @pytest.fixture
 def image() -> MetadataImage:
     """A topic `t` with two partitions, and broker 1."""
-    full, _ = after(MetadataImage(), *bootstrap_records(), broker(), r.TopicRecord(name="t", topic_id=T), partition(), partition(partition_id=1))
+    full, _ = after(
+        MetadataImage(),
+        *bootstrap_records(),
+        broker(),
+        r.TopicRecord(name="t", topic_id=T),
+        partition(),
+        partition(partition_id=1),
+    )
     return full
 
 
@@ -64,16 +79,24 @@ def test_topics_and_partitions(image: MetadataImage) -> None:
     assert image.topic_by_id(T) is image.topics["t"] and image.topic_by_id(U) is None
     assert image.partition(("t", 1)).replicas == (1, 2, 3)
     assert image.partition(("t", 2)) is None and image.partition(("no", 0)) is None
-    assert tuple(image.load(1)) == (2, 2, 2) and tuple(image.load(3)) == (0, 0, 2) and tuple(image.load(9)) == (0, 0, 0)
+    assert (
+        tuple(image.load(1)) == (2, 2, 2)
+        and tuple(image.load(3)) == (0, 0, 2)
+        and tuple(image.load(9)) == (0, 0, 0)
+    )
 
 
-def test_a_change_adds_one_to_the_partition_epoch_and_a_leader_to_the_leader_epoch(image: MetadataImage) -> None:
+def test_a_change_adds_one_to_the_partition_epoch_and_a_leader_to_the_leader_epoch(
+    image: MetadataImage,
+) -> None:
     shrunk, delta = after(image, r.PartitionChangeRecord(partition_id=0, topic_id=T, isr=(1, 2)))
     now = shrunk.partition(("t", 0))
     assert (now.isr, now.leader_epoch, now.partition_epoch) == ((1, 2), 0, 1)
     assert delta.changed_topics == {"t"} and delta.changed_partitions == {"t": {0}}
     led, _ = after(
-        shrunk, r.PartitionChangeRecord(partition_id=0, topic_id=T, leader=2), r.PartitionChangeRecord(partition_id=0, topic_id=T, leader=2)
+        shrunk,
+        r.PartitionChangeRecord(partition_id=0, topic_id=T, leader=2),
+        r.PartitionChangeRecord(partition_id=0, topic_id=T, leader=2),
     )
     now = led.partition(("t", 0))
     assert (now.leader, now.leader_epoch, now.partition_epoch) == (2, 2, 3)
@@ -84,22 +107,42 @@ def test_a_change_adds_one_to_the_partition_epoch_and_a_leader_to_the_leader_epo
 
 
 def test_a_recreated_topic(image: MetadataImage) -> None:
-    image, _ = after(image, r.ConfigRecord(resource_type=2, resource_name="t", name="retention.ms", value="1"))
-    new, delta = after(image, r.RemoveTopicRecord(topic_id=T), r.TopicRecord(name="t", topic_id=U), partition(U))
+    image, _ = after(
+        image, r.ConfigRecord(resource_type=2, resource_name="t", name="retention.ms", value="1")
+    )
+    new, delta = after(
+        image, r.RemoveTopicRecord(topic_id=T), r.TopicRecord(name="t", topic_id=U), partition(U)
+    )
     assert new.topics["t"].topic_id == U and list(new.topics["t"].partitions) == [0]
     assert dict(new.topic_names) == {U: "t"} and not new.topic_configs("t")
-    assert delta.deleted_topics == {T: "t"} and delta.changed_topics == {"t"} and delta.changed_configs == {(2, "t")}
+    assert (
+        delta.deleted_topics == {T: "t"}
+        and delta.changed_topics == {"t"}
+        and delta.changed_configs == {(2, "t")}
+    )
     gone, delta = after(new, r.RemoveTopicRecord(topic_id=U))
-    assert not gone.topics and not gone.loads and delta.deleted_topics == {U: "t"} and not delta.changed_topics
+    assert (
+        not gone.topics
+        and not gone.loads
+        and delta.deleted_topics == {U: "t"}
+        and not delta.changed_topics
+    )
 
 
 def test_brokers(image: MetadataImage) -> None:
     one = image.brokers[1]
-    assert one.endpoints == {"P": BrokerEndpoint("h", 9, 0)} and one.features == {"f": FeatureRange(0, 2)}
+    assert one.endpoints == {"P": BrokerEndpoint("h", 9, 0)} and one.features == {
+        "f": FeatureRange(0, 2)
+    }
     assert one.fenced and not one.active and one.rack == "a" and one.directories == (DIRECTORY,)
-    unfenced, delta = after(image, r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=5, fenced=-1))
+    unfenced, delta = after(
+        image, r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=5, fenced=-1)
+    )
     assert unfenced.brokers[1].active and delta.changed_brokers == {1}
-    leaving, _ = after(unfenced, r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=5, in_controlled_shutdown=1))
+    leaving, _ = after(
+        unfenced,
+        r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=5, in_controlled_shutdown=1),
+    )
     assert not leaving.brokers[1].fenced and not leaving.brokers[1].active
     old_form, _ = after(leaving, r.FenceBrokerRecord(id=1, epoch=5))
     assert old_form.brokers[1].fenced
@@ -111,14 +154,25 @@ def test_configs_of_all_brokers_and_of_one() -> None:
     def config(name: str, value: str | None, resource: str) -> r.ConfigRecord:
         return r.ConfigRecord(resource_type=4, resource_name=resource, name=name, value=value)
 
-    image, _ = after(MetadataImage(), config("a", "1", ""), config("b", "1", ""), config("b", "2", "7"))
-    assert image.broker_configs(7) == {"a": "1", "b": "2"} and image.broker_configs(8) == {"a": "1", "b": "1"}
+    image, _ = after(
+        MetadataImage(), config("a", "1", ""), config("b", "1", ""), config("b", "2", "7")
+    )
+    assert image.broker_configs(7) == {"a": "1", "b": "2"} and image.broker_configs(8) == {
+        "a": "1",
+        "b": "1",
+    }
     image, _ = after(image, config("b", None, "7"))
     assert image.broker_configs(7) == {"a": "1", "b": "1"} and (4, "7") not in image.configs
 
 
 def test_features_and_producer_ids(image: MetadataImage) -> None:
-    levels = {"group.version": 1, "streams.version": 1, "transaction.version": 2, "eligible.leader.replicas.version": 1, "share.version": 2}
+    levels = {
+        "group.version": 1,
+        "streams.version": 1,
+        "transaction.version": 2,
+        "eligible.leader.replicas.version": 1,
+        "share.version": 2,
+    }
     bootstrapped = {"metadata.version": 33, **levels}
     assert image.features == bootstrapped and image.metadata_version == 33
     image, delta = after(image, r.FeatureLevelRecord(name="streams.version", feature_level=0))
@@ -134,7 +188,11 @@ def test_a_transaction_takes_effect_only_at_its_end(image: MetadataImage) -> Non
     begun, delta = after(image, r.BeginTransactionRecord(), r.TopicRecord(name="u", topic_id=U))
     assert "u" not in begun.topics and delta.empty and begun.offset == image.offset + 2
     ended, delta = after(begun, partition(U), r.EndTransactionRecord())
-    assert list(ended.topics["u"].partitions) == [0] and delta.changed_topics == {"u"} and ended.transaction is None
+    assert (
+        list(ended.topics["u"].partitions) == [0]
+        and delta.changed_topics == {"u"}
+        and ended.transaction is None
+    )
     aborted, delta = after(begun, partition(U), r.AbortTransactionRecord(reason="no"))
     assert "u" not in aborted.topics and aborted.transaction is None and delta.empty
     # A snapshot taken during the transaction contains its records.
@@ -162,17 +220,46 @@ def test_an_impossible_record_is_refused(image: MetadataImage) -> None:
 
 def test_records_of_unsupported_features_are_kept(image: MetadataImage) -> None:
     acl = r.AccessControlEntryRecord(
-        id=U, resource_type=2, resource_name="t", pattern_type=3, principal="User:a", host="*", operation=2, permission_type=3
+        id=U,
+        resource_type=2,
+        resource_name="t",
+        pattern_type=3,
+        principal="User:a",
+        host="*",
+        operation=2,
+        permission_type=3,
     )
-    scram = r.UserScramCredentialRecord(name="a", mechanism=1, salt=b"s", stored_key=b"k", server_key=b"v", iterations=4096)
+    scram = r.UserScramCredentialRecord(
+        name="a", mechanism=1, salt=b"s", stored_key=b"k", server_key=b"v", iterations=4096
+    )
     token = r.DelegationTokenRecord(
-        owner="o", requester="q", renewers=("n",), issue_timestamp=1, max_timestamp=2, expiration_timestamp=3, token_id="i"
+        owner="o",
+        requester="q",
+        renewers=("n",),
+        issue_timestamp=1,
+        max_timestamp=2,
+        expiration_timestamp=3,
+        token_id="i",
     )
     user = (r.QuotaEntity(entity_type="user", entity_name=None),)
-    controller = r.RegisterControllerRecord(controller_id=3, incarnation_id=U, end_points=(), features=())
+    controller = r.RegisterControllerRecord(
+        controller_id=3, incarnation_id=U, end_points=(), features=()
+    )
     rate = r.ClientQuotaRecord(entity=user, key="rate", value=1.5, remove=False)
-    full, _ = after(image, acl, scram, token, rate, controller, r.ZkMigrationStateRecord(zk_migration_state=0), r.NoOpRecord())
-    assert full.quotas == {(("user", None),): {"rate": 1.5}} and full.controllers[3].incarnation_id == U
+    full, _ = after(
+        image,
+        acl,
+        scram,
+        token,
+        rate,
+        controller,
+        r.ZkMigrationStateRecord(zk_migration_state=0),
+        r.NoOpRecord(),
+    )
+    assert (
+        full.quotas == {(("user", None),): {"rate": 1.5}}
+        and full.controllers[3].incarnation_id == U
+    )
     copy, _ = apply_batch(MetadataImage(), full.snapshot_records(), offset=full.offset, epoch=1)
     assert copy == full
     bare, _ = after(
@@ -187,23 +274,38 @@ def test_records_of_unsupported_features_are_kept(image: MetadataImage) -> None:
 
 
 def test_eligible_leader_replicas_can_be_cleared(image: MetadataImage) -> None:
-    image, _ = after(image, r.PartitionChangeRecord(partition_id=0, topic_id=T, eligible_leader_replicas=(3,), last_known_elr=(2,)))
+    image, _ = after(
+        image,
+        r.PartitionChangeRecord(
+            partition_id=0, topic_id=T, eligible_leader_replicas=(3,), last_known_elr=(2,)
+        ),
+    )
     assert image.partition(("t", 0)).elr == (3,)
     cleared, delta = after(image, r.ClearElrRecord(topic_name=""))
     assert cleared.partition(("t", 0)).elr == () and delta.changed_partitions == {"t": {0}}
 
 
 def test_difference_between_distant_images(image: MetadataImage) -> None:
-    other, _ = after(image, r.RemoveTopicRecord(topic_id=T), r.TopicRecord(name="u", topic_id=U), partition(U))
+    other, _ = after(
+        image, r.RemoveTopicRecord(topic_id=T), r.TopicRecord(name="u", topic_id=U), partition(U)
+    )
     delta = difference(image, other)
-    assert delta.changed_topics == {"u"} and delta.deleted_topics == {T: "t"} and not delta.changed_brokers
+    assert (
+        delta.changed_topics == {"u"}
+        and delta.deleted_topics == {T: "t"}
+        and not delta.changed_brokers
+    )
     assert difference(image, image).empty
     assert difference(MetadataImage(), image).changed_partitions == {"t": {0, 1}}
 
 
 def test_a_snapshot_starts_with_the_metadata_version(image: MetadataImage) -> None:
     image, _ = after(image, r.FeatureLevelRecord(name="share.version", feature_level=2))
-    names = [record.name for record in image.snapshot_records() if isinstance(record, r.FeatureLevelRecord)]
+    names = [
+        record.name
+        for record in image.snapshot_records()
+        if isinstance(record, r.FeatureLevelRecord)
+    ]
     assert names == [
         "metadata.version",
         "eligible.leader.replicas.version",
@@ -214,31 +316,63 @@ def test_a_snapshot_starts_with_the_metadata_version(image: MetadataImage) -> No
     ]
 
 
-@given(st.lists(st.tuples(st.dictionaries(st.text(max_size=3), st.integers(), max_size=9), st.sets(st.text(max_size=3), max_size=5)), max_size=9))
-def test_a_persistent_map_equals_a_dict_and_never_changes(steps: list[tuple[dict[str, int], set[str]]]) -> None:
+@given(
+    st.lists(
+        st.tuples(
+            st.dictionaries(st.text(max_size=3), st.integers(), max_size=9),
+            st.sets(st.text(max_size=3), max_size=5),
+        ),
+        max_size=9,
+    )
+)
+def test_a_persistent_map_equals_a_dict_and_never_changes(
+    steps: list[tuple[dict[str, int], set[str]]],
+) -> None:
     history: list[tuple[PersistentMap[str, int], dict[str, int]]] = [(PersistentMap(), {})]
     for updates, removals in steps:
         mapping, model = history[-1]
         model = {key: value for key, value in model.items() if key not in removals} | updates
         history.append((mapping.changed(updates, removals), model))
     for mapping, model in history:
-        assert dict(mapping) == model == mapping and len(mapping) == len(model) and set(mapping) == model.keys()
-        assert all(key in mapping and mapping[key] == mapping.get(key) == value for key, value in model.items())
+        assert (
+            dict(mapping) == model == mapping
+            and len(mapping) == len(model)
+            and set(mapping) == model.keys()
+        )
+        assert all(
+            key in mapping and mapping[key] == mapping.get(key) == value
+            for key, value in model.items()
+        )
         assert "long" not in mapping and mapping.get("long", 5) == 5
 
 
-def test_a_long_batch_is_applied_in_slices_with_the_same_result(image: MetadataImage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_batch_is_applied_in_slices_with_the_same_result(
+    image: MetadataImage, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ids = [uuid.UUID(int=10_000 + number) for number in range(300)]
-    created = [record for number, each in enumerate(ids) for record in (r.TopicRecord(name=f"n{number}", topic_id=each), partition(each))]
+    created = [
+        record
+        for number, each in enumerate(ids)
+        for record in (r.TopicRecord(name=f"n{number}", topic_id=each), partition(each))
+    ]
     removed = [r.RemoveTopicRecord(topic_id=each) for each in (*ids[::3], T)]
-    again = [r.TopicRecord(name="t", topic_id=U), partition(U), *(partition(U, number) for number in range(1, 250))]
+    again = [
+        r.TopicRecord(name="t", topic_id=U),
+        partition(U),
+        *(partition(U, number) for number in range(1, 250)),
+    ]
     changes = [r.PartitionChangeRecord(partition_id=0, topic_id=U, leader=2)] * 2
     records = [*created, *removed, *again, *changes]
     for batch in (records, [r.BeginTransactionRecord(), *records, r.EndTransactionRecord()]):
         applied = [0]
         right = Replay._apply
 
-        def count(replay: Replay, record: r.MetadataRecord, applied: list[int] = applied, right: Any = right) -> None:
+        def count(
+            replay: Replay,
+            record: r.MetadataRecord,
+            applied: list[int] = applied,
+            right: Any = right,
+        ) -> None:
             applied[-1] += 1
             right(replay, record)
 

@@ -1,4 +1,6 @@
-"""The encoding of metadata records: fixed examples, round trips of every type and version, and damaged bytes."""
+"""The encoding of metadata records: fixed examples, round trips of every type and version, and
+damaged bytes.
+"""
 
 from __future__ import annotations
 
@@ -21,34 +23,72 @@ ONE = "00000000000000000000000000000001"
 
 # Written by hand from Kafka's schemas: frame version, type, version, then the body.
 EXAMPLES = {
-    "01 0c 00  11 6d657461646174612e76657273696f6e 0019 00": r.FeatureLevelRecord(name="metadata.version", feature_level=25),
-    "01 17 00  01 00 12 12 426f6f747374726170207265636f726473": r.BeginTransactionRecord(name="Bootstrap records"),
+    "01 0c 00  11 6d657461646174612e76657273696f6e 0019 00": r.FeatureLevelRecord(
+        name="metadata.version", feature_level=25
+    ),
+    "01 17 00  01 00 12 12 426f6f747374726170207265636f726473": r.BeginTransactionRecord(
+        name="Bootstrap records"
+    ),
     "01 18 00  00": r.EndTransactionRecord(),
     "01 14 00  00": r.NoOpRecord(),
-    "01 02 00  02 74 00112233445566778899aabbccddeeff 00": r.TopicRecord(name="t", topic_id=TOPIC_ID),
+    "01 02 00  02 74 00112233445566778899aabbccddeeff 00": r.TopicRecord(
+        name="t", topic_id=TOPIC_ID
+    ),
     "01 09 00  00112233445566778899aabbccddeeff 00": r.RemoveTopicRecord(topic_id=TOPIC_ID),
-    "01 04 00  02 02 74 02 61 02 62 00": r.ConfigRecord(resource_type=2, resource_name="t", name="a", value="b"),
-    "01 04 00  02 02 74 02 61 00 00": r.ConfigRecord(resource_type=2, resource_name="t", name="a", value=None),
-    "01 0f 00  00000001 0000000000000007 00000000000003e8 00": r.ProducerIdsRecord(broker_id=1, broker_epoch=7, next_producer_id=1000),
-    "01 11 03  00000001 0000000000000007 01 00 01 01": r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=7, fenced=1),
-    "01 11 03  00000001 0000000000000007 01 00 01 ff": r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=7, fenced=-1),
-    f"01 03 02  00000000 00112233445566778899aabbccddeeff 02 00000001 02 00000001 01 01 00000001 00000000 00000000 02 {ONE} 00": r.PartitionRecord(
-        partition_id=0, topic_id=TOPIC_ID, replicas=(1,), isr=(1,), leader=1, leader_epoch=0, partition_epoch=0, directories=(uuid.UUID(int=1),)
+    "01 04 00  02 02 74 02 61 02 62 00": r.ConfigRecord(
+        resource_type=2, resource_name="t", name="a", value="b"
     ),
-    "01 05 02  00000003 00112233445566778899aabbccddeeff 02  00 05 02 00000002  01 04 00000002": r.PartitionChangeRecord(
-        partition_id=3, topic_id=TOPIC_ID, isr=(2,), leader=2
+    "01 04 00  02 02 74 02 61 00 00": r.ConfigRecord(
+        resource_type=2, resource_name="t", name="a", value=None
     ),
+    "01 0f 00  00000001 0000000000000007 00000000000003e8 00": r.ProducerIdsRecord(
+        broker_id=1, broker_epoch=7, next_producer_id=1000
+    ),
+    "01 11 03  00000001 0000000000000007 01 00 01 01": r.BrokerRegistrationChangeRecord(
+        broker_id=1, broker_epoch=7, fenced=1
+    ),
+    "01 11 03  00000001 0000000000000007 01 00 01 ff": r.BrokerRegistrationChangeRecord(
+        broker_id=1, broker_epoch=7, fenced=-1
+    ),
+    (
+        "01 03 02  00000000 00112233445566778899aabbccddeeff 02 00000001 02 00000001 01 01 "
+        f"00000001 00000000 00000000 02 {ONE} 00"
+    ): r.PartitionRecord(
+        partition_id=0,
+        topic_id=TOPIC_ID,
+        replicas=(1,),
+        isr=(1,),
+        leader=1,
+        leader_epoch=0,
+        partition_epoch=0,
+        directories=(uuid.UUID(int=1),),
+    ),
+    (
+        "01 05 02  00000003 00112233445566778899aabbccddeeff 02  00 05 02 00000002  01 04 00000002"
+    ): r.PartitionChangeRecord(partition_id=3, topic_id=TOPIC_ID, isr=(2,), leader=2),
     # Tagged fields are sorted by their tag: 5 is the recovery state, 6 the ELR, 8 the directories.
-    f"01 05 02  00000003 00112233445566778899aabbccddeeff 03  05 01 01  06 01 01  08 11 02 {ONE}": r.PartitionChangeRecord(
-        partition_id=3, topic_id=TOPIC_ID, leader_recovery_state=1, eligible_leader_replicas=(), directories=(uuid.UUID(int=1),)
+    (
+        "01 05 02  00000003 00112233445566778899aabbccddeeff 03  05 01 01  06 01 01 "
+        f" 08 11 02 {ONE}"
+    ): r.PartitionChangeRecord(
+        partition_id=3,
+        topic_id=TOPIC_ID,
+        leader_recovery_state=1,
+        eligible_leader_replicas=(),
+        directories=(uuid.UUID(int=1),),
     ),
-    f"01 00 04  00000001 00 {ONE} 0000000000000005 02 02 50 02 68 2384 0000 00  02 02 66 0001 0019 00  00 01 00 01  00 11 02 {ONE}": (
+    (
+        f"01 00 04  00000001 00 {ONE} 0000000000000005 02 02 50 02 68 2384 0000 00  02 02 66 0001 "
+        f"0019 00  00 01 00 01  00 11 02 {ONE}"
+    ): (
         r.RegisterBrokerRecord(
             broker_id=1,
             incarnation_id=uuid.UUID(int=1),
             broker_epoch=5,
             end_points=(r.RecordEndpoint(name="P", host="h", port=9092, security_protocol=0),),
-            features=(r.RecordFeature(name="f", min_supported_version=1, max_supported_version=25),),
+            features=(
+                r.RecordFeature(name="f", min_supported_version=1, max_supported_version=25),
+            ),
             rack=None,
             log_dirs=(uuid.UUID(int=1),),
         )
@@ -56,7 +96,11 @@ EXAMPLES = {
 }
 
 
-@pytest.mark.parametrize(("text", "record"), EXAMPLES.items(), ids=lambda value: value[:8] if isinstance(value, str) else "")
+@pytest.mark.parametrize(
+    ("text", "record"),
+    EXAMPLES.items(),
+    ids=lambda value: value[:8] if isinstance(value, str) else "",
+)
 def test_examples(text: str, record: r.MetadataRecord) -> None:
     value = bytes.fromhex(text)
     assert r.encode(record).hex() == value.hex()
@@ -76,7 +120,9 @@ def test_every_type_of_the_table_is_known() -> None:
         (r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=1, fenced=1), 30, 3),
     ],
 )
-def test_versions_of_records_follow_the_metadata_version(record: r.MetadataRecord, level: int, version: int) -> None:
+def test_versions_of_records_follow_the_metadata_version(
+    record: r.MetadataRecord, level: int, version: int
+) -> None:
     assert r.encode(record, metadata_version=level - 1)[2] == version - 1
     assert r.encode(record, metadata_version=level)[2] == version
 
@@ -108,7 +154,14 @@ def values_of(hint: typing.Any) -> st.SearchStrategy[typing.Any]:
 
 def structures(cls: type, version: int) -> st.SearchStrategy[typing.Any]:
     """Generate instances of `cls` that can be encoded in `version`."""
-    return st.builds(cls, **{name: values_of(hint) for name, hint, _, versions in declared_fields(cls) if versions.since <= version})
+    return st.builds(
+        cls,
+        **{
+            name: values_of(hint)
+            for name, hint, _, versions in declared_fields(cls)
+            if versions.since <= version
+        },
+    )
 
 
 RECORDS = st.one_of([structures(cls, cls.version_max) for cls in r.TYPES.values()])
@@ -125,7 +178,10 @@ def test_round_trip(record: r.MetadataRecord) -> None:
         r.decode(value + b"\0")
 
 
-@pytest.mark.parametrize(("cls", "version"), [(cls, version) for cls in r.TYPES.values() for version in range(cls.version_max + 1)])
+@pytest.mark.parametrize(
+    ("cls", "version"),
+    [(cls, version) for cls in r.TYPES.values() for version in range(cls.version_max + 1)],
+)
 def test_every_version_is_read(cls: type[r.MetadataRecord], version: int) -> None:
     @given(structures(cls, version))
     def check(record: r.MetadataRecord) -> None:
@@ -148,7 +204,9 @@ def test_arbitrary_bytes_are_read_or_refused(value: bytes) -> None:
 def test_varints_are_encoded_as_in_kafka(value: int) -> None:
     out = bytearray()
     write_uvarint(out, value)
-    assert read_unsigned_varint(memoryview(bytes(out)), 0) == (value, len(out)) and read_uvarint(bytes(out), 0) == (value, len(out))
+    assert read_unsigned_varint(memoryview(bytes(out)), 0) == (value, len(out)) and read_uvarint(
+        bytes(out), 0
+    ) == (value, len(out))
 
 
 @pytest.mark.parametrize(
@@ -171,6 +229,8 @@ def test_unknown_tagged_fields_are_skipped() -> None:
 
 
 def test_a_field_that_the_version_lacks_is_an_error() -> None:
-    record = r.PartitionChangeRecord(partition_id=0, topic_id=TOPIC_ID, eligible_leader_replicas=(1,))
+    record = r.PartitionChangeRecord(
+        partition_id=0, topic_id=TOPIC_ID, eligible_leader_replicas=(1,)
+    )
     with pytest.raises(ValueError, match="eligible_leader_replicas"):
         r.encode(record, metadata_version=22)

@@ -18,7 +18,11 @@ from raftlog.core.replication.fetch_sessions import (
     SessionPartition,
     next_epoch,
 )
-from raftlog.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch
+from raftlog.errors import (
+    FetchSessionIdNotFound,
+    FetchSessionTopicIdError,
+    InvalidFetchSessionEpoch,
+)
 
 TOPIC = uuid.UUID(int=7)
 
@@ -38,7 +42,9 @@ class Log:
         self.failed = False
 
     def outcome(self, target: Target) -> tuple[bool, int, int, int]:
-        """Return (is error, number of records from the offset on, high watermark, log start offset)."""
+        """Return (is error, number of records from the offset on, high watermark, log start
+        offset).
+        """
         if self.failed:
             return True, 0, -1, -1
         return False, max(self.mark - target.fetch_offset, 0), self.mark, self.start
@@ -57,13 +63,16 @@ def opened(
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_checking_only_changed_partitions_gives_the_same_response_as_checking_all(seed: int) -> None:
+def test_checking_only_changed_partitions_gives_the_same_response_as_checking_all(
+    seed: int,
+) -> None:
     rng = random.Random(seed)
     logs = [Log() for _ in range(8)]
     sessions = sessions_of(1)
     session, _ = opened(sessions, 5)
     assert session is not None
-    told = {index: (-1, -1) for index in range(5)}  # The model: the high watermark and log start offset in the last response.
+    # The model: the high watermark and log start offset in the last response.
+    told = {index: (-1, -1) for index in range(5)}
     asked = {index: Target(TOPIC, index) for index in range(5)}
     for step in range(200):
         for index in rng.sample(range(8), rng.randrange(4)):
@@ -78,7 +87,10 @@ def test_checking_only_changed_partitions_gives_the_same_response_as_checking_al
             place = session.partitions.get((TOPIC, index))
             if place is not None:
                 session.stale[place] = None
-        changed = [Target(TOPIC, index, rng.randrange(logs[index].mark + 1)) for index in rng.sample(range(8), rng.randrange(3))]
+        changed = [
+            Target(TOPIC, index, rng.randrange(logs[index].mark + 1))
+            for index in rng.sample(range(8), rng.randrange(3))
+        ]
         forgotten = [index for index in rng.sample(range(8), rng.randrange(2)) if len(asked) > 1]
         session.update(changed, [(TOPIC, index) for index in forgotten])
         sessions.used(session, now_ms=step)
@@ -97,7 +109,9 @@ def test_checking_only_changed_partitions_gives_the_same_response_as_checking_al
         answered = set()
         for place in session.take_stale():
             is_error, count, mark, start = logs[place.key[1]].outcome(place.target)
-            if place.must_send(is_error=is_error, has_data=count > 0, high_watermark=mark, log_start_offset=start):
+            if place.must_send(
+                is_error=is_error, has_data=count > 0, high_watermark=mark, log_start_offset=start
+            ):
                 answered.add(place.key[1])
             if is_error or count:
                 session.mark_stale(place)
@@ -178,7 +192,10 @@ def test_thousands_of_partitions_are_read_in_several_responses() -> None:
     assert first == places[:PARTITIONS_PER_FETCH_MAX] and session.stale
     session.mark_stale(first[0])  # It has more.
     session.mark_stale(first[1], has_news=False)
-    assert session.take_stale() == places[PARTITIONS_PER_FETCH_MAX : 2 * PARTITIONS_PER_FETCH_MAX] and session.stale
+    assert (
+        session.take_stale() == places[PARTITIONS_PER_FETCH_MAX : 2 * PARTITIONS_PER_FETCH_MAX]
+        and session.stale
+    )
     assert session.take_stale() == [places[-1], first[0], first[1]]
     session.mark_stale(first[1], has_news=False)
     assert not session.stale  # The response may wait for news.

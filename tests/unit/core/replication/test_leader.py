@@ -1,4 +1,7 @@
-"""The leader's view of its followers, one rule at a time. tests/scenarios/replication tests them together."""
+"""The leader's view of its followers, one rule at a time.
+
+tests/scenarios/replication tests them together.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,13 @@ class BrokerStatus:
 BROKERS: Brokers = {node_id: BrokerStatus(epoch=node_id * 10) for node_id in (1, 2, 3)}
 
 
-def leader(*, isr: tuple[int, ...] = (1, 2, 3), epoch_start_offset: int = 0, high_watermark: int = 0, now_ms: int = 0) -> LeaderState:
+def leader(
+    *,
+    isr: tuple[int, ...] = (1, 2, 3),
+    epoch_start_offset: int = 0,
+    high_watermark: int = 0,
+    now_ms: int = 0,
+) -> LeaderState:
     return LeaderState(
         node_id=1,
         replicas=(1, 2, 3),
@@ -58,8 +67,17 @@ def fetch(
     )
 
 
-def advance(state: LeaderState, end: int, *, min_insync: int = 1, now_ms: int = 0, brokers: Brokers = BROKERS) -> int:
-    state.advance(leader_end_offset=end, min_insync_replicas=min_insync, now_ms=now_ms, brokers=brokers)
+def advance(
+    state: LeaderState,
+    end: int,
+    *,
+    min_insync: int = 1,
+    now_ms: int = 0,
+    brokers: Brokers = BROKERS,
+) -> int:
+    state.advance(
+        leader_end_offset=end, min_insync_replicas=min_insync, now_ms=now_ms, brokers=brokers
+    )
     return state.high_watermark
 
 
@@ -83,7 +101,12 @@ def test_the_low_watermark_is_unknown_until_a_restarted_follower_fetches() -> No
     assert state.low_watermark(log_start_offset=6, brokers=BROKERS) == 5
     restarted = {**BROKERS, 3: BrokerStatus(epoch=31)}
     assert state.low_watermark(log_start_offset=6, brokers=restarted) == -1
-    assert state.low_watermark(log_start_offset=6, brokers={**BROKERS, 3: BrokerStatus(epoch=31, fenced=True)}) == 5
+    assert (
+        state.low_watermark(
+            log_start_offset=6, brokers={**BROKERS, 3: BrokerStatus(epoch=31, fenced=True)}
+        )
+        == 5
+    )
     fetch(state, 3, 9, end=9, log_start_offset=2, broker_epoch=31, brokers=restarted)
     assert state.low_watermark(log_start_offset=6, brokers=restarted) == 2
 
@@ -96,7 +119,15 @@ def test_the_high_watermark_needs_min_insync_replicas_up_to_the_replication_fact
     assert advance(leader(isr=(1,)), 9, min_insync=2) == 0
     assert not leader(isr=(1,)).has_enough_replicas(2)
     alone = LeaderState(
-        node_id=1, replicas=(1,), isr=(1,), leader_epoch=0, partition_epoch=0, epoch_start_offset=0, high_watermark=0, lag_ms_max=1, now_ms=0
+        node_id=1,
+        replicas=(1,),
+        isr=(1,),
+        leader_epoch=0,
+        partition_epoch=0,
+        epoch_start_offset=0,
+        high_watermark=0,
+        lag_ms_max=1,
+        now_ms=0,
     )
     assert advance(alone, 9, min_insync=3) == 9
     assert alone.has_enough_replicas(3)
@@ -115,7 +146,13 @@ def test_the_high_watermark_waits_for_replicas_that_may_join_the_isr() -> None:
 
 @pytest.mark.parametrize(
     "standing",
-    [None, BrokerStatus(20, fenced=True), BrokerStatus(20, in_controlled_shutdown=True), BrokerStatus(19), BrokerStatus(21)],
+    [
+        None,
+        BrokerStatus(20, fenced=True),
+        BrokerStatus(20, in_controlled_shutdown=True),
+        BrokerStatus(19),
+        BrokerStatus(21),
+    ],
     ids=["unknown", "fenced", "stopping", "another life", "a later life"],
 )
 def test_who_may_not_be_admitted(standing: BrokerStatus | None) -> None:
@@ -134,7 +171,12 @@ def test_a_pending_expansion_counts_and_blocks_other_changes() -> None:
     fetch(state, 2, 4, end=4)
     change = state.propose_expansion(BROKERS, log_start_offset=0, own_broker_epoch=10)
     assert change is not None
-    assert (change.isr, change.added, change.leader_epoch, change.partition_epoch) == (((1, 10), (2, 20)), {2}, 7, 20)
+    assert (change.isr, change.added, change.leader_epoch, change.partition_epoch) == (
+        ((1, 10), (2, 20)),
+        {2},
+        7,
+        20,
+    )
     assert (state.isr, state.maximal_isr) == ({1}, {1, 2})
     fetch(state, 3, 4, end=4)
     assert state.propose_expansion(BROKERS, log_start_offset=0, own_broker_epoch=10) is None
@@ -165,7 +207,8 @@ def test_a_lagging_replica_leaves_the_isr_and_a_caught_up_one_never_does() -> No
 
 def test_a_follower_that_is_one_fetch_behind_counts_as_caught_up() -> None:
     state = leader(isr=(1, 2))
-    for number in range(1, 50):  # With each fetch it has all records from the time of the previous one, while new ones arrive.
+    # With each fetch it has all records from the time of the previous one, while new ones arrive.
+    for number in range(1, 50):
         fetch(state, 2, (number - 1) * 10, end=number * 10, now_ms=number * 400)
         advance(state, number * 10)
         assert shrink(state, end=number * 10 + 5, now_ms=number * 400 + 100) is None
@@ -211,7 +254,8 @@ def test_fetches_that_do_not_count() -> None:
     with pytest.raises(NotLeaderOrFollower):
         fetch(state, 2, 5, end=9, broker_epoch=19)
     assert state.followers[2].log_end_offset == -1
-    assert fetch(state, 2, 5, end=9, broker_epoch=21)  # This broker's image may lag behind the registration.
+    # This broker's image may lag behind the registration.
+    assert fetch(state, 2, 5, end=9, broker_epoch=21)
     assert fetch(state, 3, 5, end=9, broker_epoch=-1)
     assert not fetch(state, 3, 5, end=9, broker_epoch=-1)
 

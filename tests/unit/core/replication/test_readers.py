@@ -22,8 +22,13 @@ class Broker:
 BROKERS = {1: Broker(10, "a"), 2: Broker(20, "b"), 3: Broker(30, "b"), 4: Broker(40, "c")}
 
 
-def leader(*, ends: dict[int, int], isr: tuple[int, ...] = (1, 2, 3, 4), start: int = 0) -> LeaderState:
-    """Return the state of leader node 1, whose log ends at 100. The others have fetched up to `ends`."""
+def leader(
+    *, ends: dict[int, int], isr: tuple[int, ...] = (1, 2, 3, 4), start: int = 0
+) -> LeaderState:
+    """Return the state of leader node 1, whose log ends at 100.
+
+    The others have fetched up to `ends`.
+    """
     state = LeaderState(
         node_id=1,
         replicas=(1, 2, 3, 4),
@@ -48,8 +53,22 @@ def leader(*, ends: dict[int, int], isr: tuple[int, ...] = (1, 2, 3, 4), start: 
     return state
 
 
-def nearest(state: LeaderState, rack: str, *, fetch_offset: int = 40, brokers: Any = BROKERS, listener: str = "PLAINTEXT") -> int:
-    return nearest_replica(state, fetch_offset=fetch_offset, client_rack=rack, listener=listener, brokers=brokers, now_ms=10)
+def nearest(
+    state: LeaderState,
+    rack: str,
+    *,
+    fetch_offset: int = 40,
+    brokers: Any = BROKERS,
+    listener: str = "PLAINTEXT",
+) -> int:
+    return nearest_replica(
+        state,
+        fetch_offset=fetch_offset,
+        client_rack=rack,
+        listener=listener,
+        brokers=brokers,
+        now_ms=10,
+    )
 
 
 def test_the_follower_in_the_consumers_rack_is_chosen() -> None:
@@ -70,7 +89,9 @@ def test_the_replica_must_have_the_offset() -> None:
     assert nearest(state, "b", fetch_offset=61) == NO_NODE
     assert nearest(state, "b", fetch_offset=60) == 2
     assert nearest(state, "b", fetch_offset=29) == NO_NODE
-    assert nearest(leader(ends={}), "b", fetch_offset=0) == NO_NODE, "no follower has fetched in this leader epoch"
+    assert nearest(leader(ends={}), "b", fetch_offset=0) == NO_NODE, (
+        "no follower has fetched in this leader epoch"
+    )
 
 
 def test_the_replica_must_be_in_the_isr() -> None:
@@ -80,7 +101,12 @@ def test_the_replica_must_be_in_the_isr() -> None:
 
 def test_the_replica_must_be_able_to_serve() -> None:
     state = leader(ends={2: 60, 3: 50, 4: 90})
-    for trouble in ({"fenced": True}, {"in_controlled_shutdown": True}, {"endpoints": {"OTHER": object()}}, {"rack": None}):
+    for trouble in (
+        {"fenced": True},
+        {"in_controlled_shutdown": True},
+        {"endpoints": {"OTHER": object()}},
+        {"rack": None},
+    ):
         assert nearest(state, "b", brokers={**BROKERS, 2: replace(BROKERS[2], **trouble)}) == 3
     assert nearest(state, "b", brokers={1: BROKERS[1], 3: BROKERS[3]}) == 3
     assert nearest(state, "b", listener="SSL") == NO_NODE

@@ -7,7 +7,13 @@ import random
 import pytest
 
 from raftlog.config.topic import check
-from raftlog.core.replication.throttle import BURST_MS, PAUSE_MS_MAX, UNBOUNDED_BYTES_PER_S, Throttle, is_throttled
+from raftlog.core.replication.throttle import (
+    BURST_MS,
+    PAUSE_MS_MAX,
+    UNBOUNDED_BYTES_PER_S,
+    Throttle,
+    is_throttled,
+)
 from raftlog.errors import InvalidConfig
 
 
@@ -33,7 +39,9 @@ def test_a_rate_of_zero_blocks_and_a_new_rate_starts_again() -> None:
     throttle.set_rate(10, now_ms=5)
     assert throttle.pause_ms(now_ms=5) == 0
     throttle.record(10**6, now_ms=5)
-    assert throttle.pause_ms(now_ms=5) == PAUSE_MS_MAX, "the pause must be short, because the rate may change"
+    assert throttle.pause_ms(now_ms=5) == PAUSE_MS_MAX, (
+        "the pause must be short, because the rate may change"
+    )
     throttle.set_rate(10, now_ms=6)
     assert throttle.pause_ms(now_ms=6) > 0, "setting the same rate must not reset the pause"
 

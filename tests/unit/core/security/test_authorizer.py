@@ -1,4 +1,6 @@
-"""What the ACLs allow: Kafka's rules, the same rules applied one by one to random ACLs, and the cost of a decision."""
+"""What the ACLs allow: Kafka's rules, the same rules applied one by one to random ACLs, and the
+cost of a decision.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +47,11 @@ def acl(
     )
 
 
-def with_acls(*acls: AccessControlEntryRecord, super_users: tuple[str, ...] = (), allow_without_acl: bool = False) -> Authorizer:
+def with_acls(
+    *acls: AccessControlEntryRecord,
+    super_users: tuple[str, ...] = (),
+    allow_without_acl: bool = False,
+) -> Authorizer:
     made = Authorizer(super_users=super_users, allow_without_acl=allow_without_acl)
     made.follow({each.id: each for each in acls}, [each.id for each in acls])
     return made
@@ -69,33 +75,51 @@ def with_acls(*acls: AccessControlEntryRecord, super_users: tuple[str, ...] = ()
         (acl("orders", kind=GROUP), "orders", False),
     ],
 )
-def test_an_acl_allows_what_it_matches(granted: AccessControlEntryRecord, name: str, allowed: bool) -> None:
+def test_an_acl_allows_what_it_matches(
+    granted: AccessControlEntryRecord, name: str, allowed: bool
+) -> None:
     assert with_acls(granted).allows(ALICE, HOST, READ, TOPIC, name) is allowed
 
 
 def test_an_acl_that_denies_wins_over_all_that_allow() -> None:
-    both = with_acls(acl("*", ALL), acl("secret-", pattern=PatternType.PREFIXED, permission=Permission.DENY))
+    both = with_acls(
+        acl("*", ALL), acl("secret-", pattern=PatternType.PREFIXED, permission=Permission.DENY)
+    )
     assert not both.allows(ALICE, HOST, READ, TOPIC, "secret-plan")
-    assert both.allows(ALICE, HOST, WRITE, TOPIC, "secret-plan") and both.allows(ALICE, HOST, READ, TOPIC, "plan")
+    assert both.allows(ALICE, HOST, WRITE, TOPIC, "secret-plan") and both.allows(
+        ALICE, HOST, READ, TOPIC, "plan"
+    )
 
 
 def test_reading_implies_describing_but_denied_reading_does_not_deny_it() -> None:
     assert with_acls(acl("t", READ)).allows(ALICE, HOST, DESCRIBE, TOPIC, "t")
-    assert with_acls(acl("t", Operation.ALTER_CONFIGS)).allows(ALICE, HOST, Operation.DESCRIBE_CONFIGS, TOPIC, "t")
-    assert not with_acls(acl("t", Operation.ALTER_CONFIGS)).allows(ALICE, HOST, DESCRIBE, TOPIC, "t")
+    assert with_acls(acl("t", Operation.ALTER_CONFIGS)).allows(
+        ALICE, HOST, Operation.DESCRIBE_CONFIGS, TOPIC, "t"
+    )
+    assert not with_acls(acl("t", Operation.ALTER_CONFIGS)).allows(
+        ALICE, HOST, DESCRIBE, TOPIC, "t"
+    )
     denied = with_acls(acl("t", DESCRIBE), acl("t", READ, permission=Permission.DENY))
-    assert denied.allows(ALICE, HOST, DESCRIBE, TOPIC, "t") and not denied.allows(ALICE, HOST, READ, TOPIC, "t")
+    assert denied.allows(ALICE, HOST, DESCRIBE, TOPIC, "t") and not denied.allows(
+        ALICE, HOST, READ, TOPIC, "t"
+    )
 
 
 def test_super_users_may_do_everything_also_before_the_acls_are_known() -> None:
     loading = Authorizer(super_users=["User:alice"], allow_without_acl=True)
-    assert loading.allows(ALICE, HOST, READ, TOPIC, "t") and not loading.allows(BOB, HOST, READ, TOPIC, "t")
-    assert with_acls(acl("*", ALL, permission=Permission.DENY), super_users=("User:alice",)).allows(ALICE, HOST, READ, TOPIC, "t")
+    assert loading.allows(ALICE, HOST, READ, TOPIC, "t") and not loading.allows(
+        BOB, HOST, READ, TOPIC, "t"
+    )
+    assert with_acls(acl("*", ALL, permission=Permission.DENY), super_users=("User:alice",)).allows(
+        ALICE, HOST, READ, TOPIC, "t"
+    )
 
 
 def test_resources_without_any_acl_can_be_open_to_everybody() -> None:
     lenient = with_acls(acl("t"), allow_without_acl=True)
-    assert lenient.allows(BOB, HOST, READ, TOPIC, "other") and not lenient.allows(BOB, HOST, READ, TOPIC, "t")
+    assert lenient.allows(BOB, HOST, READ, TOPIC, "other") and not lenient.allows(
+        BOB, HOST, READ, TOPIC, "t"
+    )
 
 
 @pytest.mark.parametrize(
@@ -107,13 +131,33 @@ def test_resources_without_any_acl_can_be_open_to_everybody() -> None:
         ([acl("t", WRITE, kind=GROUP)], False),
         ([acl("t", WRITE), acl("t", WRITE, permission=Permission.DENY)], False),
         ([acl("t", WRITE), acl("t", WRITE, permission=Permission.DENY, user="User:bob")], True),
-        ([acl("team-a", WRITE), acl("team", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED)], False),
-        ([acl("team", WRITE, pattern=PatternType.PREFIXED), acl("team-a", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED)], True),
-        ([acl("*", ALL), acl("team", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED)], True),
+        (
+            [
+                acl("team-a", WRITE),
+                acl("team", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED),
+            ],
+            False,
+        ),
+        (
+            [
+                acl("team", WRITE, pattern=PatternType.PREFIXED),
+                acl("team-a", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED),
+            ],
+            True,
+        ),
+        (
+            [
+                acl("*", ALL),
+                acl("team", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED),
+            ],
+            True,
+        ),
         ([acl("t", WRITE), acl("*", ALL, permission=Permission.DENY)], False),
     ],
 )
-def test_permission_for_any_resource_of_a_type(acls: list[AccessControlEntryRecord], allowed: bool) -> None:
+def test_permission_for_any_resource_of_a_type(
+    acls: list[AccessControlEntryRecord], allowed: bool
+) -> None:
     assert with_acls(*acls).allows(ALICE, HOST, WRITE, TOPIC, None) is allowed
 
 
@@ -125,16 +169,29 @@ def test_a_change_of_the_acls_counts_at_once() -> None:
     assert not changing.allows(ALICE, HOST, READ, TOPIC, "team-a")
 
 
-def allowed_by_search(acls: list[AccessControlEntryRecord], user: str, host: str, operation: int, kind: int, name: str) -> bool:
+def allowed_by_search(
+    acls: list[AccessControlEntryRecord], user: str, host: str, operation: int, kind: int, name: str
+) -> bool:
     """The rules, applied to every ACL."""
     found = set()
     for each in acls:
         literal = each.pattern_type == PatternType.LITERAL
-        named = each.resource_name in (name, "*") if literal else name.startswith(each.resource_name)
-        if each.resource_type != kind or not named or each.principal not in (user, "User:*") or each.host not in ("*", host):
+        named = (
+            each.resource_name in (name, "*") if literal else name.startswith(each.resource_name)
+        )
+        if (
+            each.resource_type != kind
+            or not named
+            or each.principal not in (user, "User:*")
+            or each.host not in ("*", host)
+        ):
             continue
-        implied = {int(DESCRIBE): (READ, WRITE, DESCRIBE, Operation.DELETE, Operation.ALTER)}.get(operation, (operation,))
-        if each.operation in (operation, ALL) or (each.permission_type == Permission.ALLOW and each.operation in implied):
+        implied = {int(DESCRIBE): (READ, WRITE, DESCRIBE, Operation.DELETE, Operation.ALTER)}.get(
+            operation, (operation,)
+        )
+        if each.operation in (operation, ALL) or (
+            each.permission_type == Permission.ALLOW and each.operation in implied
+        ):
             found.add(each.permission_type)
     return found == {Permission.ALLOW}
 
@@ -173,8 +230,15 @@ def test_random_acls_are_applied_as_if_each_was_looked_at() -> None:
                 rng.choice([TOPIC, GROUP]),
                 rng.choice(names),
             )
-            expected = allowed_by_search(list(present.values()), str(who), HOST, operation, kind, name)
-            assert tested.allows(who, HOST, operation, kind, name) is expected, (who, operation, kind, name)
+            expected = allowed_by_search(
+                list(present.values()), str(who), HOST, operation, kind, name
+            )
+            assert tested.allows(who, HOST, operation, kind, name) is expected, (
+                who,
+                operation,
+                kind,
+                name,
+            )
 
 
 def test_the_kept_decisions_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,4 +248,6 @@ def test_the_kept_decisions_are_limited(monkeypatch: pytest.MonkeyPatch) -> None
     for number in range(20):
         assert small.allows(ALICE, HOST, READ, TOPIC, f"t{number}")
         assert not small.allows(Principal("User", str(number)), HOST, READ, TOPIC, "t")
-    assert len(small._decisions) <= 3 and all(len(decisions) <= 5 for decisions in small._decisions.values())
+    assert len(small._decisions) <= 3 and all(
+        len(decisions) <= 5 for decisions in small._decisions.values()
+    )

@@ -35,7 +35,16 @@ def rate(found: ClientQuotas, user: str, client_id: str) -> float | None:
 
 
 def test_the_most_specific_quota_counts() -> None:
-    order: list[QuotaEntity] = [(APP, ALICE), (ANY_APP, ALICE), (ALICE,), (APP, ANYBODY), (ANY_APP, ANYBODY), (ANYBODY,), (APP,), (ANY_APP,)]
+    order: list[QuotaEntity] = [
+        (APP, ALICE),
+        (ANY_APP, ALICE),
+        (ALICE,),
+        (APP, ANYBODY),
+        (ANY_APP, ANYBODY),
+        (ANYBODY,),
+        (APP,),
+        (ANY_APP,),
+    ]
     values: dict[QuotaEntity, float] = {entity: index + 1.0 for index, entity in enumerate(order)}
     while values:
         first = next(iter(values))
@@ -45,10 +54,19 @@ def test_the_most_specific_quota_counts() -> None:
 
 def test_clients_of_one_user_share_the_users_quota() -> None:
     both = limited({(ALICE,): 10, (ANYBODY,): 5})
-    assert both.of_client("alice", "a", now_ms=0).produce is both.of_client("alice", "b", now_ms=0).produce
-    assert both.of_client("bob", "a", now_ms=0).produce is not both.of_client("eve", "a", now_ms=0).produce
+    assert (
+        both.of_client("alice", "a", now_ms=0).produce
+        is both.of_client("alice", "b", now_ms=0).produce
+    )
+    assert (
+        both.of_client("bob", "a", now_ms=0).produce
+        is not both.of_client("eve", "a", now_ms=0).produce
+    )
     each = limited({(ANY_APP, ALICE): 10})
-    assert each.of_client("alice", "a", now_ms=0).produce is not each.of_client("alice", "b", now_ms=0).produce
+    assert (
+        each.of_client("alice", "a", now_ms=0).produce
+        is not each.of_client("alice", "b", now_ms=0).produce
+    )
 
 
 def test_a_changed_quota_counts_at_once_and_others_keep_their_balance() -> None:
@@ -95,25 +113,44 @@ def test_the_balances_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def alter(
-    image: MetadataImage, entity: list[tuple[str, str | None]], *ops: tuple[str, float | None], validate_only: bool = False
+    image: MetadataImage,
+    entity: list[tuple[str, str | None]],
+    *ops: tuple[str, float | None],
+    validate_only: bool = False,
 ) -> tuple[Any, MetadataImage]:
     """Return the answer for the entity, and the next image. None removes a quota."""
     changes = [{"key": key, "value": value or 0.0, "remove": value is None} for key, value in ops]
     parts = [{"entity_type": kind, "entity_name": name} for kind, name in entity]
     fields = {"entries": [{"entity": parts, "ops": changes}], "validate_only": validate_only}
     key = ApiKey.ALTER_CLIENT_QUOTAS
-    decision = decide_alter_client_quotas(image, decode_request(key, 1, memoryview(encode_request_body(key, 1, fields))))
+    decision = decide_alter_client_quotas(
+        image, decode_request(key, 1, memoryview(encode_request_body(key, 1, fields)))
+    )
     assert encode_response(key, 1, 1, decision.reply)
     records = list(decision.records)
-    return decision.reply["entries"][0], apply_batch(image, records, offset=image.offset + len(records), epoch=1)[0]
+    return decision.reply["entries"][0], apply_batch(
+        image, records, offset=image.offset + len(records), epoch=1
+    )[0]
 
 
 def test_quotas_are_set_changed_and_removed() -> None:
-    answer, image = alter(MetadataImage(), [("user", "alice"), ("client-id", None)], (PRODUCE, 5.0), (QuotaKey.REQUEST, 1.5))
+    answer, image = alter(
+        MetadataImage(),
+        [("user", "alice"), ("client-id", None)],
+        (PRODUCE, 5.0),
+        (QuotaKey.REQUEST, 1.5),
+    )
     entity = (("client-id", None), ("user", "alice"))
-    assert answer["error_code"] is ErrorCode.none and image.quotas == {entity: {PRODUCE: 5.0, QuotaKey.REQUEST: 1.5}}
-    assert alter(image, list(reversed(entity)), (PRODUCE, 6.0), validate_only=True)[1].quotas == image.quotas
-    _, image = alter(image, list(entity), (PRODUCE, None), (QuotaKey.REQUEST, None), (QuotaKey.FETCH, None))
+    assert answer["error_code"] is ErrorCode.none and image.quotas == {
+        entity: {PRODUCE: 5.0, QuotaKey.REQUEST: 1.5}
+    }
+    assert (
+        alter(image, list(reversed(entity)), (PRODUCE, 6.0), validate_only=True)[1].quotas
+        == image.quotas
+    )
+    _, image = alter(
+        image, list(entity), (PRODUCE, None), (QuotaKey.REQUEST, None), (QuotaKey.FETCH, None)
+    )
     assert image.quotas == {}
 
 
@@ -133,6 +170,12 @@ def test_quotas_are_set_changed_and_removed() -> None:
         ([("user", "a")], (PRODUCE, 1.5), "fractional"),
     ],
 )
-def test_invalid_quotas_are_refused(entity: list[tuple[str, str | None]], op: tuple[str, float], problem: str) -> None:
+def test_invalid_quotas_are_refused(
+    entity: list[tuple[str, str | None]], op: tuple[str, float], problem: str
+) -> None:
     answer, image = alter(MetadataImage(), entity, op)
-    assert answer["error_code"] is ErrorCode.invalid_request and problem in answer["error_message"] and not image.quotas
+    assert (
+        answer["error_code"] is ErrorCode.invalid_request
+        and problem in answer["error_message"]
+        and not image.quotas
+    )

@@ -24,30 +24,59 @@ from raftlog.protocol.control_records import encode_end_marker
 from tests.seeds import seeds
 
 RULES = Rules(lock_ms=1000, deliveries_max=5, locks_max=2000)
-ACCEPT, RELEASE, REJECT, RENEW, GAP = (Acknowledgement[name] for name in ("ACCEPT", "RELEASE", "REJECT", "RENEW", "GAP"))
+ACCEPT, RELEASE, REJECT, RENEW, GAP = (
+    Acknowledgement[name] for name in ("ACCEPT", "RELEASE", "REJECT", "RENEW", "GAP")
+)
 
 
 def batch(first: int, count: int, *, producer_id: int = -1) -> bytes:
     """Return a batch as the log has it."""
     in_transaction = producer_id >= 0
     records = [Record(first + index, 0, None, b"value") for index in range(count)]
-    fields = {"producer_id": producer_id, "producer_epoch": 0, "base_sequence": 0, "transactional": True} if in_transaction else {}
+    fields = (
+        {"producer_id": producer_id, "producer_epoch": 0, "base_sequence": 0, "transactional": True}
+        if in_transaction
+        else {}
+    )
     return first.to_bytes(8, "big") + encode_batch(records, **fields)[8:]
 
 
 def marker(offset: int, producer_id: int, *, committed: bool = False) -> bytes:
-    return offset.to_bytes(8, "big") + encode_end_marker(producer_id, 0, committed=committed, coordinator_epoch=0, timestamp_ms=0)[8:]
+    return (
+        offset.to_bytes(8, "big")
+        + encode_end_marker(
+            producer_id, 0, committed=committed, coordinator_epoch=0, timestamp_ms=0
+        )[8:]
+    )
 
 
-def acquire(records: RecordsInFlight, log: bytes, member: str = "a", *, rules: Rules = RULES, now_ms: int = 0, **more: object) -> Acquired:
+def acquire(
+    records: RecordsInFlight,
+    log: bytes,
+    member: str = "a",
+    *,
+    rules: Rules = RULES,
+    now_ms: int = 0,
+    **more: object,
+) -> Acquired:
     offset = records.next_offset(rules)
     assert offset is not None
-    return records.acquire(log, member, rules, offset=offset, now_ms=now_ms, **{"count_max": 500, **more})  # type: ignore[arg-type]
+    return records.acquire(
+        log, member, rules, offset=offset, now_ms=now_ms, **{"count_max": 500, **more}
+    )  # type: ignore[arg-type]
 
 
-def settle(records: RecordsInFlight, member: str, *acknowledged: tuple[int, int, Acknowledgement], now_ms: int = 0, rules: Rules = RULES) -> Snapshot:
+def settle(
+    records: RecordsInFlight,
+    member: str,
+    *acknowledged: tuple[int, int, Acknowledgement],
+    now_ms: int = 0,
+    rules: Rules = RULES,
+) -> Snapshot:
     """Acknowledge, and store it. Ends are exclusive."""
-    changed = records.acknowledge(member, [Acknowledged(*one) for one in acknowledged], rules, now_ms=now_ms)
+    changed = records.acknowledge(
+        member, [Acknowledged(*one) for one in acknowledged], rules, now_ms=now_ms
+    )
     snapshot = records.snapshot(changed)
     records.stored(changed)
     return snapshot
@@ -73,7 +102,9 @@ def test_accepted_records_are_finished_and_only_the_start_is_stored() -> None:
 def test_records_are_finished_in_any_order() -> None:
     records = RecordsInFlight(0)
     acquire(records, batch(0, 10))
-    assert settle(records, "a", (4, 6, ACCEPT), (8, 9, REJECT)) == Snapshot(0, 3, [StoredBatch(4, 5, 2, 1), StoredBatch(8, 8, 4, 1)])
+    assert settle(records, "a", (4, 6, ACCEPT), (8, 9, REJECT)) == Snapshot(
+        0, 3, [StoredBatch(4, 5, 2, 1), StoredBatch(8, 8, 4, 1)]
+    )
     assert records.start == 0
     assert settle(records, "a", (0, 4, ACCEPT)) == Snapshot(6, 1, [])
     assert records.start == 6
@@ -131,7 +162,13 @@ def test_too_many_records_in_flight() -> None:
 
 def test_control_records_missing_offsets_and_aborted_transactions_are_finished_at_once() -> None:
     records = RecordsInFlight(0)
-    log = batch(2, 2) + batch(4, 3, producer_id=7) + marker(7, 7) + batch(8, 2, producer_id=7) + marker(10, 7, committed=True)
+    log = (
+        batch(2, 2)
+        + batch(4, 3, producer_id=7)
+        + marker(7, 7)
+        + batch(8, 2, producer_id=7)
+        + marker(10, 7, committed=True)
+    )
     acquired = acquire(records, log, aborted=[(7, 4)])
     assert acquired.ranges == [(2, 3, 1), (8, 9, 1)]
     assert settle(records, "a", (2, 4, ACCEPT), (8, 10, ACCEPT)).start == 11
@@ -164,7 +201,9 @@ def test_records_that_the_log_has_lost_are_new() -> None:
         ("a", 8, 12, InvalidRequest),  # They were never delivered.
     ],
 )
-def test_a_wrong_acknowledgement_changes_nothing(member: str, first: int, end: int, error: type[Exception]) -> None:
+def test_a_wrong_acknowledgement_changes_nothing(
+    member: str, first: int, end: int, error: type[Exception]
+) -> None:
     records = RecordsInFlight(0)
     acquire(records, batch(0, 10))
     settle(records, "a", (5, 6, ACCEPT))
@@ -175,7 +214,10 @@ def test_a_wrong_acknowledgement_changes_nothing(member: str, first: int, end: i
 
 
 def test_a_lock_can_not_be_renewed_if_the_group_forbids_it() -> None:
-    records, rules = RecordsInFlight(0), Rules(lock_ms=1000, deliveries_max=5, locks_max=100, may_renew=False)
+    records, rules = (
+        RecordsInFlight(0),
+        Rules(lock_ms=1000, deliveries_max=5, locks_max=100, may_renew=False),
+    )
     acquire(records, batch(0, 10))
     with pytest.raises(InvalidRecordState):
         settle(records, "a", (0, 1, RENEW), rules=rules)
@@ -197,7 +239,10 @@ def test_dead_letters() -> None:
     rules = Rules(lock_ms=1000, deliveries_max=2, locks_max=100, has_dead_letters=True)
     records, log = RecordsInFlight(0), batch(0, 4)
     acquire(records, log, rules=rules)
-    assert settle(records, "a", (0, 1, REJECT), (1, 4, RELEASE), rules=rules).batches == [StoredBatch(0, 0, 3, 1), StoredBatch(1, 3, 0, 1)]
+    assert settle(records, "a", (0, 1, REJECT), (1, 4, RELEASE), rules=rules).batches == [
+        StoredBatch(0, 0, 3, 1),
+        StoredBatch(1, 3, 0, 1),
+    ]
     assert records.take_dead_letters([(0, 4)]) == [(0, 1, 1, True)]
     acquire(records, log, rules=rules)
     released = records.release(rules, now_ms=5000)
@@ -217,7 +262,9 @@ def test_runs_of_acknowledgements() -> None:
 
 
 class Coordinator:
-    """Stores the state of a share partition like Kafka's share coordinator: the start never goes back, and more deliveries win."""
+    """Stores the state of a share partition like Kafka's share coordinator: the start never goes
+    back, and more deliveries win.
+    """
 
     def __init__(self) -> None:
         self.start = 0
@@ -230,14 +277,22 @@ class Coordinator:
                 self.states[offset] = max(self.states.get(offset, (0, 0)), (deliveries, state))
 
     def batches(self) -> Sequence[StoredBatch]:
-        return [StoredBatch(offset, offset, state, count) for offset, (count, state) in self.states.items() if offset >= self.start]
+        return [
+            StoredBatch(offset, offset, state, count)
+            for offset, (count, state) in self.states.items()
+            if offset >= self.start
+        ]
 
 
 @pytest.mark.parametrize("seed", seeds(300, short=60))
 def test_every_record_is_finished_once(seed: int) -> None:
-    """Random members, failing writes and new leaders: no record is with two members, and none comes again when it is finished."""
+    """Random members, failing writes and new leaders: no record is with two members, and none comes
+    again when it is finished.
+    """
     rng = random.Random(seed)
-    rules = Rules(lock_ms=100, deliveries_max=rng.choice((2, 3, 5, 10)), locks_max=rng.choice((5, 20, 60)))
+    rules = Rules(
+        lock_ms=100, deliveries_max=rng.choice((2, 3, 5, 10)), locks_max=rng.choice((5, 20, 60))
+    )
     log, end = [], 0
     while end < 120:
         first, count = end + (rng.random() < 0.2) * rng.randint(1, 5), rng.randint(1, 12)
@@ -260,11 +315,21 @@ def test_every_record_is_finished_once(seed: int) -> None:
             case 0 | 1 | 2 | 3:
                 if (offset := records.next_offset(rules)) is None:
                     continue
-                place = max((index for index, (first, _) in enumerate(log) if first <= offset), default=0)
+                place = max(
+                    (index for index, (first, _) in enumerate(log) if first <= offset), default=0
+                )
                 read = b"".join(content for _, content in log[place : place + 3])
                 count_max = rng.randint(1, 30)
                 is_strict = rng.random() < 0.5
-                acquired = records.acquire(read, member, rules, offset=offset, now_ms=now_ms, count_max=count_max, is_strict=is_strict)
+                acquired = records.acquire(
+                    read,
+                    member,
+                    rules,
+                    offset=offset,
+                    now_ms=now_ms,
+                    count_max=count_max,
+                    is_strict=is_strict,
+                )
                 assert not is_strict or acquired.record_count <= count_max
                 for first, last, count in acquired.ranges:
                     assert 1 <= count <= rules.deliveries_max
@@ -273,10 +338,22 @@ def test_every_record_is_finished_once(seed: int) -> None:
                         assert offset not in held or held[offset][1] <= now_ms
                         held[offset] = (member, now_ms + rules.lock_ms)
             case 4 | 5 | 6 | 7 | 8:
-                own = sorted(offset for offset, (owner, until_ms) in held.items() if owner == member and until_ms > now_ms)
+                own = sorted(
+                    offset
+                    for offset, (owner, until_ms) in held.items()
+                    if owner == member and until_ms > now_ms
+                )
                 own = [offset for offset in own if rng.random() < 0.8]
-                kinds = {offset: rng.choice((ACCEPT, ACCEPT, ACCEPT, RELEASE, REJECT, RENEW)) for offset in own}
-                changed = records.acknowledge(member, [Acknowledged(offset, offset + 1, kinds[offset]) for offset in own], rules, now_ms=now_ms)
+                kinds = {
+                    offset: rng.choice((ACCEPT, ACCEPT, ACCEPT, RELEASE, REJECT, RENEW))
+                    for offset in own
+                }
+                changed = records.acknowledge(
+                    member,
+                    [Acknowledged(offset, offset + 1, kinds[offset]) for offset in own],
+                    rules,
+                    now_ms=now_ms,
+                )
                 is_stored = store(changed)
                 records.stored(changed, has_failed=not is_stored)
                 for offset, kind in kinds.items():

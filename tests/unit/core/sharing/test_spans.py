@@ -18,7 +18,11 @@ def test_spans_are_like_one_value_for_each_offset(seed: int) -> None:
     model: dict[int, int] = {}
     end = start
     for _ in range(200):
-        first, stop, value = rng.randrange(start - 5, end + 8), rng.randrange(start - 5, end + 8), rng.randrange(3)
+        first, stop, value = (
+            rng.randrange(start - 5, end + 8),
+            rng.randrange(start - 5, end + 8),
+            rng.randrange(3),
+        )
         match rng.randrange(6):
             case 0 | 1:
                 spans.extend(stop, value)
@@ -29,7 +33,11 @@ def test_spans_are_like_one_value_for_each_offset(seed: int) -> None:
                 model |= {offset: value for offset in range(first, stop) if offset in model}
             case 3:
                 spans.change(first, stop, lambda old: (old + 1) % 3)
-                model |= {offset: (model[offset] + 1) % 3 for offset in range(first, stop) if offset in model}
+                model |= {
+                    offset: (model[offset] + 1) % 3
+                    for offset in range(first, stop)
+                    if offset in model
+                }
             case 4 if rng.random() < 0.3:
                 spans.forget_before(first)
                 start = max(start, first)
@@ -40,8 +48,14 @@ def test_spans_are_like_one_value_for_each_offset(seed: int) -> None:
         model = {offset: value for offset, value in model.items() if start <= offset < end}
         assert (spans.start, spans.end) == (start, end)
         entries = list(spans)
-        assert {offset: value for begin, stop, value in entries for offset in range(begin, stop)} == model
-        assert all(one[1] == two[0] and one[2] != two[2] for one, two in itertools.pairwise(entries))
+        assert {
+            offset: value for begin, stop, value in entries for offset in range(begin, stop)
+        } == model
+        assert all(
+            one[1] == two[0] and one[2] != two[2] for one, two in itertools.pairwise(entries)
+        )
         assert len(spans) == len(entries)
         middle = (start + end) // 2
-        assert [value for begin, stop, value in spans.between(middle, end) for _ in range(begin, stop)] == [model[o] for o in range(middle, end)]
+        assert [
+            value for begin, stop, value in spans.between(middle, end) for _ in range(begin, stop)
+        ] == [model[o] for o in range(middle, end)]

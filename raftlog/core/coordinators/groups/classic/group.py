@@ -1,8 +1,11 @@
-"""A classic group: its members, its state, and which requests wait. The rules of rebalancing are in `rebalance.py`.
+"""A classic group: its members, its state, and which requests wait.
 
-A record keeps the group as of its last assignment. What no record keeps, such as a rebalance in progress, is lost with the
-coordinator. Deadlines are in ms on the monotonic clock.
-Source: KIP-62 (rebalance timeout), KIP-134 (initial delay), KIP-345 (static members), KIP-394 (member id required).
+The rules of rebalancing are in `rebalance.py`.
+
+A record keeps the group as of its last assignment. What no record keeps, such as a rebalance in
+progress, is lost with the coordinator. Deadlines are in ms on the monotonic clock.
+Source: KIP-62 (rebalance timeout), KIP-134 (initial delay), KIP-345 (static members), KIP-394
+(member id required).
 """
 
 from __future__ import annotations
@@ -14,7 +17,12 @@ from typing import ClassVar, Final, NamedTuple
 
 from msgspec import Struct, field
 
-from raftlog.core.coordinators.groups.classic.records import CLASSIC_RECORDS, GroupKey, GroupValue, MemberValue
+from raftlog.core.coordinators.groups.classic.records import (
+    CLASSIC_RECORDS,
+    GroupKey,
+    GroupValue,
+    MemberValue,
+)
 from raftlog.core.coordinators.groups.offsets import CommitRequest
 from raftlog.core.coordinators.groups.records import NO_TIMESTAMP_MS, CoordinatorRecord, RecordKind
 from raftlog.core.coordinators.shard import Instant, Ticket, TurnContext
@@ -24,7 +32,8 @@ from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE, read_subs
 
 NO_MEMBER_ID: Final = ""
 NO_GENERATION: Final = -1
-NO_TOPICS: Final[frozenset[str]] = frozenset()  # All empty groups share it: each set takes 216 bytes.
+# All empty groups share it: each set takes 216 bytes.
+NO_TOPICS: Final[frozenset[str]] = frozenset()
 
 
 class State(enum.Enum):
@@ -36,7 +45,8 @@ class State(enum.Enum):
     STABLE = "Stable"
 
 
-NEXT: Final[Mapping[State, frozenset[State]]] = {  # A group becomes STABLE when its assignment is committed; see `ClassicGroup.apply`.
+# A group becomes STABLE when its assignment is committed; see `ClassicGroup.apply`.
+NEXT: Final[Mapping[State, frozenset[State]]] = {
     State.EMPTY: frozenset({State.PREPARING_REBALANCE}),
     State.PREPARING_REBALANCE: frozenset({State.COMPLETING_REBALANCE, State.EMPTY}),
     State.COMPLETING_REBALANCE: frozenset({State.PREPARING_REBALANCE}),
@@ -52,7 +62,10 @@ class MemberProtocol(NamedTuple):
 
 
 class Member(Struct):
-    """One member. `session_deadline_ms` None: it waits for a reply, and no heartbeat is expected before that."""
+    """One member.
+
+    `session_deadline_ms` None: it waits for a reply, and no heartbeat is expected before that.
+    """
 
     member_id: str
     group_instance_id: str | None
@@ -70,7 +83,10 @@ class Member(Struct):
 
     @property
     def is_waiting(self) -> bool:
-        """True if it waits for a reply and so sends no heartbeats. The first join of a new member has a time limit all the same."""
+        """True if it waits for a reply and so sends no heartbeats.
+
+        The first join of a new member has a time limit all the same.
+        """
         return not self.is_new and (self.join_ticket is not None or self.sync_ticket is not None)
 
     def expect_heartbeat(self, now: Instant) -> None:
@@ -79,7 +95,9 @@ class Member(Struct):
 
     def metadata(self, protocol: str | None) -> bytes:
         """Return its subscription for `protocol`, which it must support."""
-        return next(supported.metadata for supported in self.protocols if supported.name == protocol)
+        return next(
+            supported.metadata for supported in self.protocols if supported.name == protocol
+        )
 
     def vote(self, candidates: set[str]) -> str:
         """Return the first candidate in its own order of preference."""
@@ -87,14 +105,19 @@ class Member(Struct):
 
 
 class InitialDelay(Struct):
-    """Progress of `group.initial.rebalance.delay.ms`: the length of this step, and how much longer new members may extend it."""
+    """Progress of `group.initial.rebalance.delay.ms`: the length of this step, and how much longer
+    new members may extend it.
+    """
 
     step_ms: int
     remaining_ms: int
 
 
 class ClassicGroup(Struct):
-    """One group. `members` keeps the order of joining; `leader` is one of them, or None if there are none."""
+    """One group.
+
+    `members` keeps the order of joining; `leader` is one of them, or None if there are none.
+    """
 
     TYPE: ClassVar[str] = "classic"
     RECORDS: ClassVar[Sequence[RecordKind]] = CLASSIC_RECORDS
@@ -107,14 +130,17 @@ class ClassicGroup(Struct):
     leader: str | None = None
     members: dict[str, Member] = field(default_factory=dict)
     static_members: dict[str, str] = field(default_factory=dict)  # group.instance.id -> member id
-    pending_joins: dict[str, int] = field(default_factory=dict)  # Member ids that were assigned but have not joined yet, with their deadlines in ms.
-    supported: dict[str, int] = field(default_factory=dict)  # protocol -> number of members that support it
+    # Member ids that were assigned but have not joined yet, with their deadlines in ms.
+    pending_joins: dict[str, int] = field(default_factory=dict)
+    # protocol -> number of members that support it
+    supported: dict[str, int] = field(default_factory=dict)
     subscribed_topics: frozenset[str] | None = None  # None: not known.
     new_member_added: bool = False
     initial_delay: InitialDelay | None = None  # Set during the first rebalance of an empty group.
     join_deadline_ms: int | None = None
     sync_deadline_ms: int | None = None
-    stored: GroupValue | None = None  # The last committed record. Decisions change the other fields before they write one.
+    # The last committed record. Decisions change the other fields before they write one.
+    stored: GroupValue | None = None
 
     # -- state
 
@@ -133,7 +159,9 @@ class ClassicGroup(Struct):
 
     @property
     def all_joined(self) -> bool:
-        return not self.pending_joins and all(member.join_ticket is not None for member in self.members.values())
+        return not self.pending_joins and all(
+            member.join_ticket is not None for member in self.members.values()
+        )
 
     @property
     def rebalance_timeout_ms(self) -> int:
@@ -141,7 +169,8 @@ class ClassicGroup(Struct):
         return max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
 
     def next_deadline_ms(self) -> int | None:
-        if not self.members and not self.pending_joins and self.join_deadline_ms is None:  # An election asks each of the many empty groups.
+        # An election asks each of the many empty groups.
+        if not self.members and not self.pending_joins and self.join_deadline_ms is None:
             return self.sync_deadline_ms
         deadlines = [self.join_deadline_ms, self.sync_deadline_ms, *self.pending_joins.values()]
         deadlines += (member.session_deadline_ms for member in self.members.values())
@@ -150,7 +179,10 @@ class ClassicGroup(Struct):
     # -- members
 
     def add(self, member: Member, protocol_type: str) -> None:
-        """Add a member that supports a common protocol. The first one gives the group its type and leads it."""
+        """Add a member that supports a common protocol.
+
+        The first one gives the group its type and leads it.
+        """
         assert member.member_id not in self.members
         if not self.members:
             self.protocol_type = protocol_type
@@ -164,7 +196,10 @@ class ClassicGroup(Struct):
         self.pending_joins.pop(member.member_id, None)
 
     def remove(self, member_id: str) -> None:
-        """Remove a member, or a member id that has not joined yet. If it was the leader, choose another one."""
+        """Remove a member, or a member id that has not joined yet.
+
+        If it was the leader, choose another one.
+        """
         member = self.members.pop(member_id, None)
         if member is not None:
             self._count(member.protocols, -1)
@@ -197,7 +232,14 @@ class ClassicGroup(Struct):
         if self.leader is None:
             return False
         if self.members[self.leader].join_ticket is None:
-            joined = next((member.member_id for member in self.members.values() if member.join_ticket is not None), None)
+            joined = next(
+                (
+                    member.member_id
+                    for member in self.members.values()
+                    if member.join_ticket is not None
+                ),
+                None,
+            )
             if joined is None:
                 return False
             self.leader = joined
@@ -209,7 +251,9 @@ class ClassicGroup(Struct):
         """True if a member of this type with these protocols can join."""
         if self.state is State.EMPTY:
             return bool(protocol_type) and any(True for _ in protocols)
-        return self.protocol_type == protocol_type and any(self.supported.get(name, 0) == len(self.members) for name in protocols)
+        return self.protocol_type == protocol_type and any(
+            self.supported.get(name, 0) == len(self.members) for name in protocols
+        )
 
     def select_protocol(self) -> str:
         """Return the protocol that all members support and most prefer."""
@@ -218,7 +262,9 @@ class ClassicGroup(Struct):
         return votes.most_common(1)[0][0]
 
     def compute_subscribed_topics(self) -> frozenset[str] | None:
-        """Return the topics that the members subscribe to, or None if their subscriptions can't be read."""
+        """Return the topics that the members subscribe to, or None if their subscriptions can't be
+        read.
+        """
         if self.protocol_type != CONSUMER_PROTOCOL_TYPE:
             return None
         if not self.members:
@@ -226,8 +272,13 @@ class ClassicGroup(Struct):
         if self.protocol is None:
             return None
         try:
-            subscriptions = {member.metadata(self.protocol) for member in self.members.values()}  # Most members have the same one.
-            return frozenset(topic for subscription in subscriptions for topic in read_subscribed_topics(subscription))
+            # Most members have the same one.
+            subscriptions = {member.metadata(self.protocol) for member in self.members.values()}
+            return frozenset(
+                topic
+                for subscription in subscriptions
+                for topic in read_subscribed_topics(subscription)
+            )
         except ValueError:
             return None
 
@@ -242,14 +293,23 @@ class ClassicGroup(Struct):
     def offset_expiry_base_ms(self, commit_timestamp_ms: int) -> int | None:
         """Return when the retention of an offset began, or None if it has not.
 
-        It begins when the group becomes empty. It begins with the commit if the group has no type, so its consumers are not
-        members, or if it is known not to consume that topic any more. Source: KIP-211.
+        It begins when the group becomes empty. It begins with the commit if the group has no type,
+        so its consumers are not members, or if it is known not to consume that topic any more.
+        Source: KIP-211.
         """
         if self.protocol_type is None:
             return commit_timestamp_ms
         if self.state is State.EMPTY:
-            return commit_timestamp_ms if self.state_timestamp_ms == NO_TIMESTAMP_MS else self.state_timestamp_ms
-        knows_topics = self.state is State.STABLE and self.protocol_type == CONSUMER_PROTOCOL_TYPE and self.subscribed_topics is not None
+            return (
+                commit_timestamp_ms
+                if self.state_timestamp_ms == NO_TIMESTAMP_MS
+                else self.state_timestamp_ms
+            )
+        knows_topics = (
+            self.state is State.STABLE
+            and self.protocol_type == CONSUMER_PROTOCOL_TYPE
+            and self.subscribed_topics is not None
+        )
         return commit_timestamp_ms if knows_topics else None
 
     # -- checks
@@ -261,7 +321,9 @@ class ClassicGroup(Struct):
             if current is None:
                 raise UnknownMemberId(f"no member has the instance id {group_instance_id}")
             if current != member_id:
-                raise FencedInstanceId(f"the instance id {group_instance_id} now belongs to member {current}")
+                raise FencedInstanceId(
+                    f"the instance id {group_instance_id} now belongs to member {current}"
+                )
         if member_id not in self.members:
             raise UnknownMemberId(f"{member_id} is not a member of group {self.group_id}")
         return self.members[member_id]
@@ -269,13 +331,20 @@ class ClassicGroup(Struct):
     def validate_generation(self, generation: int) -> None:
         """Raises IllegalGeneration."""
         if generation != self.generation:
-            raise IllegalGeneration(f"generation {generation} is not the current one, {self.generation}")
+            raise IllegalGeneration(
+                f"generation {generation} is not the current one, {self.generation}"
+            )
 
-    def validate_commit(self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False) -> None:
-        """Check who commits offsets. A generation below 0 comes from a consumer that is not a member.
+    def validate_commit(
+        self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
+    ) -> None:
+        """Check who commits offsets.
 
-        In a transaction, it also comes from a producer that was not told which member it works for. Otherwise a member's commit counts
-        as a heartbeat. Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, RebalanceInProgress.
+        A generation below 0 comes from a consumer that is not a member.
+
+        In a transaction, it also comes from a producer that was not told which member it works for.
+        Otherwise a member's commit counts as a heartbeat. Raises UnknownMemberId, FencedInstanceId,
+        IllegalGeneration, RebalanceInProgress.
         """
         generation = request.generation
         if generation < 0 and self.state is State.EMPTY:
@@ -320,20 +389,41 @@ class ClassicGroup(Struct):
             )
             for member in self.members.values()
         )
-        return GroupValue(self.protocol_type or "", self.generation, self.protocol, self.leader, self.state_timestamp_ms, members)
+        return GroupValue(
+            self.protocol_type or "",
+            self.generation,
+            self.protocol,
+            self.leader,
+            self.state_timestamp_ms,
+            members,
+        )
 
     def apply(self, key: GroupKey, value: GroupValue) -> None:
         """The group is stable with these members, or empty.
 
-        Members that are known already keep what no record has: their session, and the protocols that are not in use.
+        Members that are known already keep what no record has: their session, and the protocols
+        that are not in use.
         """
-        known = {member.group_instance_id or member.member_id: member for member in self.members.values()} if self.members else {}
+        known = (
+            {
+                member.group_instance_id or member.member_id: member
+                for member in self.members.values()
+            }
+            if self.members
+            else {}
+        )
         self.members, self.static_members, self.supported = {}, {}, {}
         self.state = State.STABLE if value.members else State.EMPTY
         self.state_timestamp_ms = value.state_timestamp_ms
-        self.generation, self.protocol, self.protocol_type = value.generation, value.protocol, value.protocol_type or None
+        self.generation, self.protocol, self.protocol_type = (
+            value.generation,
+            value.protocol,
+            value.protocol_type or None,
+        )
         for stored in value.members:
-            member = known.get(stored.group_instance_id or stored.member_id) or Member(stored.member_id, stored.group_instance_id)
+            member = known.get(stored.group_instance_id or stored.member_id) or Member(
+                stored.member_id, stored.group_instance_id
+            )
             member.member_id, member.assignment = stored.member_id, stored.assignment
             member.client_id, member.client_host = stored.client_id, stored.client_host
             member.session_timeout_ms = member.rebalance_timeout_ms = stored.session_timeout_ms

@@ -1,7 +1,8 @@
 """Decisions about a classic group: members join, sync, send heartbeats, leave, or miss a deadline.
 
-A rebalance has two steps. Members join until all have, or the time is over; all replies leave together and begin a generation.
-Then the leader sends everybody's assignment; once that is committed, all get theirs.
+A rebalance has two steps. Members join until all have, or the time is over; all replies leave
+together and begin a generation. Then the leader sends everybody's assignment; once that is
+committed, all get theirs.
 Source: KIP-62, KIP-134, KIP-345, KIP-394, KIP-814 (a static leader skips the assignment).
 """
 
@@ -13,25 +14,50 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftlog.config.node import Settings
-from raftlog.core.coordinators.groups.classic.group import NO_MEMBER_ID, ClassicGroup, InitialDelay, Member, State
+from raftlog.core.coordinators.groups.classic.group import (
+    NO_MEMBER_ID,
+    ClassicGroup,
+    InitialDelay,
+    Member,
+    State,
+)
 from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue
-from raftlog.core.coordinators.groups.classic.requests import JoinedMember, JoinReply, JoinRequest, MemberIdentity, SyncReply, SyncRequest
+from raftlog.core.coordinators.groups.classic.requests import (
+    JoinedMember,
+    JoinReply,
+    JoinRequest,
+    MemberIdentity,
+    SyncReply,
+    SyncRequest,
+)
 from raftlog.core.coordinators.groups.records import CoordinatorRecord
 from raftlog.core.coordinators.shard import LATER, Answer, Later, Outcome, Reply, TurnContext
-from raftlog.errors import ApiError, ErrorCode, InconsistentGroupProtocol, InvalidSessionTimeout, RebalanceInProgress
+from raftlog.errors import (
+    ApiError,
+    ErrorCode,
+    InconsistentGroupProtocol,
+    InvalidSessionTimeout,
+    RebalanceInProgress,
+)
 
-NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 300_000  # A new member sends no heartbeats while its join waits, and may have gone.
+# A new member sends no heartbeats while its join waits, and may have gone.
+NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 300_000
 
 
 def check_join(request: JoinRequest, settings: Settings) -> None:
     """Raises InvalidSessionTimeout."""
     low, high = settings.group_min_session_timeout_ms, settings.group_max_session_timeout_ms
     if not low <= request.session_timeout_ms <= high:
-        raise InvalidSessionTimeout(f"session timeout {request.session_timeout_ms} ms is not within {low} to {high} ms")
+        raise InvalidSessionTimeout(
+            f"session timeout {request.session_timeout_ms} ms is not within {low} to {high} ms"
+        )
 
 
 class Rebalance:
-    """One decision about a group, as `groups.group.Decisions`. It changes the group at once, apart from what its record keeps."""
+    """One decision about a group, as `groups.group.Decisions`.
+
+    It changes the group at once, apart from what its record keeps.
+    """
 
     def __init__(self, group: ClassicGroup, context: TurnContext) -> None:
         self.group = group
@@ -41,7 +67,11 @@ class Rebalance:
         self.answers: list[Answer] = []
 
     def outcome(self, reply: Reply | Later = LATER) -> Outcome[Reply]:
-        records = () if self.value is None else (CoordinatorRecord(GroupKey(self.group.group_id), self.value),)
+        records = (
+            ()
+            if self.value is None
+            else (CoordinatorRecord(GroupKey(self.group.group_id), self.value),)
+        )
         return Outcome(reply, records, self.answers)
 
     # -- join
@@ -56,32 +86,45 @@ class Rebalance:
             group.remove(request.member_id)
             self._reply(JoinReply(error=ErrorCode.group_max_size_reached))
             self._complete_join_if_ready()
-        elif not group.supports(request.protocol_type, (protocol.name for protocol in request.protocols)):
-            raise InconsistentGroupProtocol(f"group {group.group_id} has no protocol in common with this member")
+        elif not group.supports(
+            request.protocol_type, (protocol.name for protocol in request.protocols)
+        ):
+            raise InconsistentGroupProtocol(
+                f"group {group.group_id} has no protocol in common with this member"
+            )
         elif request.member_id == NO_MEMBER_ID:
             self._join_new(request)
         elif request.member_id in group.pending_joins and request.group_instance_id is None:
             self._add_member(request, request.member_id)
         else:
-            self._rejoin(request, group.validate_member(request.member_id, request.group_instance_id))
+            self._rejoin(
+                request, group.validate_member(request.member_id, request.group_instance_id)
+            )
         return self.outcome()
 
     def _has_room(self, member_id: str) -> bool:
-        """While members join, only those that wait count. So the last ones to rejoin a group that is too large are refused."""
+        """While members join, only those that wait count.
+
+        So the last ones to rejoin a group that is too large are refused.
+        """
         group, size_max = self.group, self.context.settings.group_max_size
         if group.state is State.EMPTY or len(group.members) < size_max:
             return True
         member = group.members.get(member_id)
         if group.state is State.PREPARING_REBALANCE:
             joined_count = sum(member.join_ticket is not None for member in group.members.values())
-            return (member is not None and member.join_ticket is not None) or joined_count < size_max
+            return (
+                member is not None and member.join_ticket is not None
+            ) or joined_count < size_max
         return member is not None
 
     def _join_new(self, request: JoinRequest) -> None:
         group, instance_id = self.group, request.group_instance_id
         member_id = request.new_member_id(self.context)
         if instance_id is not None and instance_id in group.static_members:
-            self._replace_static_member(request, group.members[group.static_members[instance_id]], member_id)
+            self._replace_static_member(
+                request, group.members[group.static_members[instance_id]], member_id
+            )
         elif instance_id is None and request.member_id_required:
             group.pending_joins[member_id] = self.now_ms + request.session_timeout_ms
             self._reply(JoinReply(error=ErrorCode.member_id_required, member_id=member_id))
@@ -92,13 +135,22 @@ class Rebalance:
         group = self.group
         is_changed = member.protocols != request.protocols
         is_leader = group.leader == member.member_id
-        # The leader of a stable group rejoins to force a rebalance: it saw a change that no subscription shows.
-        if group.state is State.PREPARING_REBALANCE or is_changed or (group.state is State.STABLE and is_leader):
+        # The leader of a stable group rejoins to force a rebalance: it saw a change that no
+        # subscription shows.
+        if (
+            group.state is State.PREPARING_REBALANCE
+            or is_changed
+            or (group.state is State.STABLE and is_leader)
+        ):
             self._update_member(member, request)
             self._rebalance_or_complete_join()
         else:
             # The reply may have been lost: send the current generation again.
-            self._reply(self._joined(member, with_members=is_leader and group.state is State.COMPLETING_REBALANCE))
+            self._reply(
+                self._joined(
+                    member, with_members=is_leader and group.state is State.COMPLETING_REBALANCE
+                )
+            )
 
     def _add_member(self, request: JoinRequest, member_id: str) -> None:
         group = self.group
@@ -121,7 +173,9 @@ class Rebalance:
     def _update_member(self, member: Member, request: JoinRequest) -> None:
         self._set_preferences(member, request)
         # An earlier join of the same member may still wait: its client has given up.
-        self._answer_join(member, JoinReply(error=ErrorCode.rebalance_in_progress, member_id=member.member_id))
+        self._answer_join(
+            member, JoinReply(error=ErrorCode.rebalance_in_progress, member_id=member.member_id)
+        )
         member.join_ticket = self.context.ticket
 
     def _set_preferences(self, member: Member, request: JoinRequest) -> None:
@@ -130,9 +184,14 @@ class Rebalance:
         member.session_timeout_ms = request.session_timeout_ms
 
     def _replace_static_member(self, request: JoinRequest, member: Member, member_id: str) -> None:
-        """A static member has started again. The new process takes the place and the assignment of the former one."""
+        """A static member has started again.
+
+        The new process takes the place and the assignment of the former one.
+        """
         group = self.group
-        self._answer_join(member, JoinReply(error=ErrorCode.fenced_instance_id, member_id=member.member_id))
+        self._answer_join(
+            member, JoinReply(error=ErrorCode.fenced_instance_id, member_id=member.member_id)
+        )
         self._answer_sync(member, SyncReply(error=ErrorCode.fenced_instance_id))
         self._set_preferences(member, request)
         member.expect_heartbeat(self.context.now)
@@ -141,18 +200,32 @@ class Rebalance:
             return
         group.rename(member, member_id)
         member.join_ticket = self.context.ticket
-        self._rebalance_or_complete_join()  # While a rebalance completes, the leader may assign to the former member id.
+        # While a rebalance completes, the leader may assign to the former member id.
+        self._rebalance_or_complete_join()
 
     def _write_static_member(self, request: JoinRequest, member: Member, member_id: str) -> None:
-        """Go on without a rebalance. The former process is a member until the record is committed."""
+        """Go on without a rebalance.
+
+        The former process is a member until the record is committed.
+        """
         group = self.group
-        value = group.to_value({other.member_id: other.assignment for other in group.members.values()})
-        members = tuple(replace(stored, member_id=member_id) if stored.member_id == member.member_id else stored for stored in value.members)
+        value = group.to_value(
+            {other.member_id: other.assignment for other in group.members.values()}
+        )
+        members = tuple(
+            replace(stored, member_id=member_id) if stored.member_id == member.member_id else stored
+            for stored in value.members
+        )
         is_leader = group.leader == member.member_id
-        self.value = replace(value, members=members, leader=member_id if is_leader else group.leader)
+        self.value = replace(
+            value, members=members, leader=member_id if is_leader else group.leader
+        )
         reply = replace(self._joined(member, with_members=False), member_id=member_id)
         if is_leader and request.can_skip_assignment:
-            joined = tuple(JoinedMember(stored.member_id, stored.group_instance_id, stored.subscription) for stored in members)
+            joined = tuple(
+                JoinedMember(stored.member_id, stored.group_instance_id, stored.subscription)
+                for stored in members
+            )
             reply = replace(reply, leader=member_id, skip_assignment=True, members=joined)
         # An older client would assign if it were told that it leads: it is given the former leader.
         self._reply(reply)
@@ -176,7 +249,9 @@ class Rebalance:
         group.transition(State.PREPARING_REBALANCE, self.context.now)
         if is_initial:
             delay_ms = self.context.settings.group_initial_rebalance_delay_ms
-            group.initial_delay = InitialDelay(delay_ms, max(group.rebalance_timeout_ms - delay_ms, 0))
+            group.initial_delay = InitialDelay(
+                delay_ms, max(group.rebalance_timeout_ms - delay_ms, 0)
+            )
             group.join_deadline_ms = self.now_ms + delay_ms
         elif group.all_joined:
             self._complete_join()
@@ -184,9 +259,15 @@ class Rebalance:
             group.join_deadline_ms = self.now_ms + group.rebalance_timeout_ms
 
     def _complete_join_if_ready(self) -> None:
-        """Complete the join when all members have joined, unless the group still waits for its first ones."""
+        """Complete the join when all members have joined, unless the group still waits for its
+        first ones.
+        """
         group = self.group
-        if group.state is State.PREPARING_REBALANCE and group.initial_delay is None and group.all_joined:
+        if (
+            group.state is State.PREPARING_REBALANCE
+            and group.initial_delay is None
+            and group.all_joined
+        ):
             self._complete_join()
 
     def _end_initial_delay(self, delay: InitialDelay) -> None:
@@ -201,10 +282,17 @@ class Rebalance:
         group.join_deadline_ms = self.now_ms + step_ms
 
     def _complete_join(self) -> None:
-        """Begin the next generation with the members that have joined. Static members stay: they may still come back to it."""
+        """Begin the next generation with the members that have joined.
+
+        Static members stay: they may still come back to it.
+        """
         group = self.group
         group.join_deadline_ms = group.initial_delay = None
-        for member in [member for member in group.members.values() if member.join_ticket is None and member.group_instance_id is None]:
+        for member in [
+            member
+            for member in group.members.values()
+            if member.join_ticket is None and member.group_instance_id is None
+        ]:
             group.remove(member.member_id)
         if not group.elect_joined_leader() and group.members:
             group.join_deadline_ms = self.now_ms + group.rebalance_timeout_ms
@@ -216,7 +304,9 @@ class Rebalance:
             group.sync_deadline_ms = self.now_ms + group.rebalance_timeout_ms
             for member in group.members.values():
                 member.must_sync, member.is_new = True, False
-                self._answer_join(member, self._joined(member, with_members=member.member_id == group.leader))
+                self._answer_join(
+                    member, self._joined(member, with_members=member.member_id == group.leader)
+                )
                 member.expect_heartbeat(self.context.now)
         else:
             group.protocol = None
@@ -233,20 +323,31 @@ class Rebalance:
             protocol_type=group.protocol_type,
             protocol=group.protocol,
             leader=group.leader or NO_MEMBER_ID,
-            members=tuple(JoinedMember(other.member_id, other.group_instance_id, other.metadata(group.protocol)) for other in others),
+            members=tuple(
+                JoinedMember(
+                    other.member_id, other.group_instance_id, other.metadata(group.protocol)
+                )
+                for other in others
+            ),
         )
 
     # -- sync
 
     def sync(self, request: SyncRequest) -> Outcome[SyncReply]:
-        """A member asks for its assignment; the leader sends all of them. The replies leave when these are committed.
+        """A member asks for its assignment; the leader sends all of them.
 
-        Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol, RebalanceInProgress.
+        The replies leave when these are committed.
+
+        Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol,
+        RebalanceInProgress.
         """
         group = self.group
         member = group.validate_member(request.member_id, request.group_instance_id)
         group.validate_generation(request.generation)
-        for asked, actual in ((request.protocol_type, group.protocol_type), (request.protocol, group.protocol)):
+        for asked, actual in (
+            (request.protocol_type, group.protocol_type),
+            (request.protocol, group.protocol),
+        ):
             if asked is not None and actual is not None and asked != actual:
                 raise InconsistentGroupProtocol(f"protocol {asked} is not the group's, {actual}")
         if group.state is State.PREPARING_REBALANCE:
@@ -255,21 +356,30 @@ class Rebalance:
         if group.state is State.STABLE:
             self._reply(self._synced(member.assignment))
             return self.outcome()
-        self._answer_sync(member, SyncReply(error=ErrorCode.rebalance_in_progress))  # An earlier request: its client has given up.
+        # An earlier request: its client has given up.
+        self._answer_sync(member, SyncReply(error=ErrorCode.rebalance_in_progress))
         member.sync_ticket = self.context.ticket
         if member.member_id == group.leader:
             self.value = group.to_value(request.assignments)
             for other in group.members.values():
-                self._answer_sync(other, self._synced(request.assignments.get(other.member_id, b"")))
+                self._answer_sync(
+                    other, self._synced(request.assignments.get(other.member_id, b""))
+                )
         return self.outcome()
 
     def _synced(self, assignment: bytes) -> SyncReply:
-        return SyncReply(protocol_type=self.group.protocol_type, protocol=self.group.protocol, assignment=assignment)
+        return SyncReply(
+            protocol_type=self.group.protocol_type,
+            protocol=self.group.protocol,
+            assignment=assignment,
+        )
 
     # -- heartbeat and leave
 
     def heartbeat(self, identity: MemberIdentity, generation: int) -> Outcome[None]:
-        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration; RebalanceInProgress, which extends the session as well."""
+        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration; RebalanceInProgress, which
+        extends the session as well.
+        """
         member = self.group.validate_member(*identity)
         self.group.validate_generation(generation)
         member.expect_heartbeat(self.context.now)
@@ -314,11 +424,19 @@ class Rebalance:
 
     def expire(self) -> Outcome[str]:
         group = self.group
-        for member_id in [member_id for member_id, deadline_ms in group.pending_joins.items() if deadline_ms <= self.now_ms]:
+        for member_id in [
+            member_id
+            for member_id, deadline_ms in group.pending_joins.items()
+            if deadline_ms <= self.now_ms
+        ]:
             group.remove(member_id)
             self._complete_join_if_ready()
-        for member in [member for member in group.members.values() if self._is_due(member.session_deadline_ms)]:
-            if member.member_id not in group.members or not self._is_due(member.session_deadline_ms):
+        for member in [
+            member for member in group.members.values() if self._is_due(member.session_deadline_ms)
+        ]:
+            if member.member_id not in group.members or not self._is_due(
+                member.session_deadline_ms
+            ):
                 continue  # An earlier one has completed the join.
             if member.is_waiting:
                 member.session_deadline_ms = None  # The reply begins a new session.
@@ -353,13 +471,19 @@ class Rebalance:
         group = self.group
         for member in group.members.values():
             member.expect_heartbeat(self.context.now)
-        if group.members and (must_rebalance or len(group.members) > self.context.settings.group_max_size):
+        if group.members and (
+            must_rebalance or len(group.members) > self.context.settings.group_max_size
+        ):
             self.prepare_rebalance()
 
     def interrupt(self) -> list[Answer]:
-        """Return the replies that make all waiting members join again: the group becomes a consumer group."""
+        """Return the replies that make all waiting members join again: the group becomes a consumer
+        group.
+        """
         for member in self.group.members.values():
-            self._answer_join(member, JoinReply(error=ErrorCode.rebalance_in_progress, member_id=member.member_id))
+            self._answer_join(
+                member, JoinReply(error=ErrorCode.rebalance_in_progress, member_id=member.member_id)
+            )
             self._answer_sync(member, SyncReply(error=ErrorCode.rebalance_in_progress))
         return self.answers
 

@@ -7,11 +7,16 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from raftlog.core.coordinators.groups.classic.group import NO_GENERATION, NO_MEMBER_ID, MemberProtocol
+from raftlog.core.coordinators.groups.classic.group import (
+    NO_GENERATION,
+    NO_MEMBER_ID,
+    MemberProtocol,
+)
 from raftlog.core.coordinators.shard import TurnContext
 from raftlog.errors import ErrorCode
 
-NAME_IN_ID_MAX: Final = 8000  # Characters of up to 4 bytes each. With more, the id could be longer than Kafka's strings can be.
+# Characters of up to 4 bytes each. With more, the id could be longer than Kafka's strings can be.
+NAME_IN_ID_MAX: Final = 8000
 
 
 class JoinRequest(Struct, frozen=True, kw_only=True):
@@ -45,7 +50,10 @@ class SyncRequest(Struct, frozen=True, kw_only=True):
 
 
 class MemberIdentity(NamedTuple):
-    """A member as Heartbeat and LeaveGroup name it. An administrator removes a member by its instance id alone."""
+    """A member as Heartbeat and LeaveGroup name it.
+
+    An administrator removes a member by its instance id alone.
+    """
 
     member_id: str
     group_instance_id: str | None

@@ -1,12 +1,15 @@
-"""The server-side assignors of the consumer protocol (KIP-848): they divide partitions among the members of a group.
+"""The server-side assignors of the consumer protocol (KIP-848): they divide partitions among the
+members of a group.
 
-An assignment depends only on the members, their subscriptions and their last targets, so every coordinator computes the same one.
-Every partition of a subscribed topic goes to exactly one subscriber.
+An assignment depends only on the members, their subscriptions and their last targets, so every
+coordinator computes the same one. Every partition of a subscribed topic goes to exactly one
+subscriber.
 
-`uniform` assigns evenly and moves few partitions. If all members have the same subscription, their numbers of partitions differ by at
-most one. Otherwise no owner of a topic has two partitions more than another subscriber of it. `range` gives each member a contiguous
-range of each topic, in the order of instance ids and member ids. So topics with equally many partitions and the same subscribers are
-divided in the same way.
+`uniform` assigns evenly and moves few partitions. If all members have the same subscription, their
+numbers of partitions differ by at most one. Otherwise no owner of a topic has two partitions more
+than another subscriber of it. `range` gives each member a contiguous range of each topic, in the
+order of instance ids and member ids. So topics with equally many partitions and the same
+subscribers are divided in the same way.
 """
 
 from __future__ import annotations
@@ -26,18 +29,28 @@ PartitionCounts: TypeAlias = Mapping[TopicId, int]
 
 
 class AssignedMember(NamedTuple):
-    """What an assignor knows of a member. All of `topics` exist; `current` is its last target, in which some may be deleted."""
+    """What an assignor knows of a member.
+
+    All of `topics` exist; `current` is its last target, in which some may be deleted.
+    """
 
     instance_id: str | None
     topics: frozenset[TopicId]
     current: Partitions
 
 
-Assignor: TypeAlias = Callable[[Mapping[str, AssignedMember], PartitionCounts], dict[str, Partitions]]
+Assignor: TypeAlias = Callable[
+    [Mapping[str, AssignedMember], PartitionCounts], dict[str, Partitions]
+]
 
 
-def assign_uniform(members: Mapping[str, AssignedMember], counts: PartitionCounts) -> dict[str, Partitions]:
-    """Assign evenly, and move few partitions. `counts` has every topic that any member subscribes to."""
+def assign_uniform(
+    members: Mapping[str, AssignedMember], counts: PartitionCounts
+) -> dict[str, Partitions]:
+    """Assign evenly, and move few partitions.
+
+    `counts` has every topic that any member subscribes to.
+    """
     subscriptions = {member.topics for member in members.values()}
     span = _Span.of(_topics(subscriptions), counts)
     owned = _kept(members, span)
@@ -49,16 +62,28 @@ def assign_uniform(members: Mapping[str, AssignedMember], counts: PartitionCount
     shares = {}
     for member_id, places in owned.items():
         current = members[member_id].current
-        # Most members keep all that they have. To group that again would cost as much as all the rest.
-        is_as_before = tuple(places) == kept[member_id] and all(current.values()) and len(places) == sum(map(len, current.values()))
+        # Most members keep all that they have. To group that again would cost as much as all the
+        # rest.
+        is_as_before = (
+            tuple(places) == kept[member_id]
+            and all(current.values())
+            and len(places) == sum(map(len, current.values()))
+        )
         shares[member_id] = current if is_as_before else span.grouped(places)
     return shares
 
 
-def assign_range(members: Mapping[str, AssignedMember], counts: PartitionCounts) -> dict[str, Partitions]:
-    """Assign a contiguous range of each topic to each member. The first members get one partition more if there is a remainder."""
+def assign_range(
+    members: Mapping[str, AssignedMember], counts: PartitionCounts
+) -> dict[str, Partitions]:
+    """Assign a contiguous range of each topic to each member.
+
+    The first members get one partition more if there is a remainder.
+    """
     shares: dict[str, dict[TopicId, frozenset[int]]] = {member_id: {} for member_id in members}
-    order = sorted(members, key=lambda member_id: _range_order(member_id, members[member_id].instance_id))
+    order = sorted(
+        members, key=lambda member_id: _range_order(member_id, members[member_id].instance_id)
+    )
     for topic_id in _topics({member.topics for member in members.values()}):
         subscribers = [member_id for member_id in order if topic_id in members[member_id].topics]
         quota, extra = divmod(counts[topic_id], len(subscribers))
@@ -83,7 +108,9 @@ def _topics(subscriptions: Iterable[frozenset[TopicId]]) -> list[TopicId]:
 
 
 class _Span(NamedTuple):
-    """All partitions of some topics as one range of numbers, because hashing topic ids would take most of the time."""
+    """All partitions of some topics as one range of numbers, because hashing topic ids would take
+    most of the time.
+    """
 
     topics: tuple[TopicId, ...]  # Ascending.
     ranges: Mapping[TopicId, range]
@@ -104,7 +131,9 @@ class _Span(NamedTuple):
         start = end = 0
         for place in sorted(places):
             if place >= end:
-                topic_id = next(topic_id for topic_id in self.topics if place in self.ranges[topic_id])
+                topic_id = next(
+                    topic_id for topic_id in self.topics if place in self.ranges[topic_id]
+                )
                 start, end = self.ranges[topic_id].start, self.ranges[topic_id].stop
                 found = numbers[topic_id] = set()
             found.add(place - start)
@@ -112,7 +141,9 @@ class _Span(NamedTuple):
 
 
 def _kept(members: Mapping[str, AssignedMember], span: _Span) -> dict[str, list[int]]:
-    """Return what each member keeps: partitions of its last target that exist, in topics that it still subscribes to."""
+    """Return what each member keeps: partitions of its last target that exist, in topics that it
+    still subscribes to.
+    """
     taken = bytearray(span.size)
     kept: dict[str, list[int]] = {}
     for member_id in sorted(members):
@@ -130,7 +161,9 @@ def _kept(members: Mapping[str, AssignedMember], span: _Span) -> dict[str, list[
 
 
 def _balance_alike(owned: dict[str, list[int]], size: int) -> None:
-    """All members have the same subscription: each keeps up to its share, and the others get the rest."""
+    """All members have the same subscription: each keeps up to its share, and the others get the
+    rest.
+    """
     if not owned:
         return
     quota, extra = divmod(size, len(owned))
@@ -146,7 +179,8 @@ def _balance_alike(owned: dict[str, list[int]], size: int) -> None:
             extra -= 1
     hungry = [member_id for member_id in owned if len(owned[member_id]) < shares[member_id]]
     turn = 0
-    for place in _free(owned, range(size)):  # In the order of topics, so that each topic is spread over the members.
+    # In the order of topics, so that each topic is spread over the members.
+    for place in _free(owned, range(size)):
         turn %= len(hungry)
         member_id = hungry[turn]
         owned[member_id].append(place)
@@ -161,10 +195,19 @@ def _free(owned: Mapping[str, list[int]], places: Iterable[int]) -> list[int]:
     return [place for place in places if place not in taken]
 
 
-def _balance_mixed(members: Mapping[str, AssignedMember], owned: dict[str, list[int]], span: _Span) -> None:
-    """Subscriptions differ: give free partitions to the least loaded members, then level topic by topic until nothing moves."""
-    subscribers = {topic_id: [member_id for member_id in owned if topic_id in members[member_id].topics] for topic_id in span.topics}
-    for topic_id in sorted(span.topics, key=lambda topic_id: (len(subscribers[topic_id]), topic_id)):
+def _balance_mixed(
+    members: Mapping[str, AssignedMember], owned: dict[str, list[int]], span: _Span
+) -> None:
+    """Subscriptions differ: give free partitions to the least loaded members, then level topic by
+    topic until nothing moves.
+    """
+    subscribers = {
+        topic_id: [member_id for member_id in owned if topic_id in members[member_id].topics]
+        for topic_id in span.topics
+    }
+    for topic_id in sorted(
+        span.topics, key=lambda topic_id: (len(subscribers[topic_id]), topic_id)
+    ):
         loads = [(len(owned[member_id]), member_id) for member_id in subscribers[topic_id]]
         heapify(loads)
         for place in _free(owned, span.ranges[topic_id]):
@@ -172,14 +215,23 @@ def _balance_mixed(members: Mapping[str, AssignedMember], owned: dict[str, list[
             owned[least].append(place)
             heapreplace(loads, (load + 1, least))
     # Each move makes the sum of the squares of the loads smaller, so this ends.
-    while any([_level(span.ranges[topic_id], subscribers[topic_id], owned) for topic_id in span.topics]):
+    while any(
+        [_level(span.ranges[topic_id], subscribers[topic_id], owned) for topic_id in span.topics]
+    ):
         pass
 
 
 def _level(topic: range, subscribers: list[str], owned: dict[str, list[int]]) -> bool:
-    """Move partitions of a topic from the most to the least loaded member while they differ by two or more. True if any moved."""
+    """Move partitions of a topic from the most to the least loaded member while they differ by two
+    or more.
+
+    True if any moved.
+    """
     has_moved = False
-    places = {member_id: [place for place in owned[member_id] if place in topic] for member_id in subscribers}
+    places = {
+        member_id: [place for place in owned[member_id] if place in topic]
+        for member_id in subscribers
+    }
     while True:
         owners = [member_id for member_id in subscribers if places[member_id]]
         if not owners:

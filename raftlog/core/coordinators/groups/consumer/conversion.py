@@ -1,8 +1,9 @@
 """The conversion of groups between the two protocols while they work.
 
-A classic group becomes a consumer group when the first member of the new protocol joins it, and is classic again when the last one
-has left. The epoch continues from the generation. Members keep their partitions, and the group keeps its committed offsets. The
-records of a conversion are committed together.
+A classic group becomes a consumer group when the first member of the new protocol joins it, and is
+classic again when the last one has left. The epoch continues from the generation. Members keep
+their partitions, and the group keeps its committed offsets. The records of a conversion are
+committed together.
 Source: KIP-848, "Online migration"; Kafka's GroupMetadataManager.convertTo{Consumer,Classic}Group.
 """
 
@@ -12,19 +13,34 @@ from collections.abc import Collection, Mapping
 from typing import TypeVar
 
 from raftlog.config.node import Settings
-from raftlog.core.coordinators.groups.classic.group import ClassicGroup, Member, MemberProtocol, State
+from raftlog.core.coordinators.groups.classic.group import (
+    ClassicGroup,
+    Member,
+    MemberProtocol,
+    State,
+)
 from raftlog.core.coordinators.groups.classic.rebalance import Rebalance
 from raftlog.core.coordinators.groups.classic.records import GroupKey
 from raftlog.core.coordinators.groups.consumer import records as r
 from raftlog.core.coordinators.groups.consumer.assignors import Place
-from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup, ConsumerMember, grouped, places_of
+from raftlog.core.coordinators.groups.consumer.group import (
+    ConsumerGroup,
+    ConsumerMember,
+    grouped,
+    places_of,
+)
 from raftlog.core.coordinators.groups.consumer.update import GroupUpdate
 from raftlog.core.coordinators.groups.group import Groups
 from raftlog.core.coordinators.groups.records import CoordinatorRecord
 from raftlog.core.coordinators.shard import Outcome, TurnContext
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import GroupIdNotFound
-from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE, encode_assignment, read_assignment, read_subscription
+from raftlog.protocol.consumer_protocol import (
+    CONSUMER_PROTOCOL_TYPE,
+    encode_assignment,
+    read_assignment,
+    read_subscription,
+)
 
 T = TypeVar("T")
 
@@ -33,14 +49,20 @@ T = TypeVar("T")
 
 
 def can_upgrade(group: ClassicGroup, settings: Settings) -> bool:
-    """An empty group always can. With members, that depends on `group.consumer.migration.policy`."""
+    """An empty group always can.
+
+    With members, that depends on `group.consumer.migration.policy`.
+    """
     is_enabled = settings.group_consumer_migration_policy in ("bidirectional", "upgrade")
     is_consumers = group.protocol_type == CONSUMER_PROTOCOL_TYPE
-    return group.is_empty or (is_enabled and is_consumers and len(group.members) <= settings.group_consumer_max_size)
+    return group.is_empty or (
+        is_enabled and is_consumers and len(group.members) <= settings.group_consumer_max_size
+    )
 
 
 def upgrade(group: ClassicGroup, update: GroupUpdate) -> None:
-    """Write the members of `group` to the consumer group that replaces it, on an `update` of an empty one.
+    """Write the members of `group` to the consumer group that replaces it, on an `update` of an
+    empty one.
 
     Raises GroupIdNotFound if the members' subscriptions or assignments can't be read.
     """
@@ -57,7 +79,10 @@ def upgrade(group: ClassicGroup, update: GroupUpdate) -> None:
             subscription = read_subscription(member.metadata(protocol))
             named = by_id(read_assignment(member.assignment), update.context.image)
         except ValueError as error:
-            text = f"Cannot upgrade the classic group {group_id} to consumer group because the embedded consumer protocol is malformed."
+            text = (
+                f"Cannot upgrade the classic group {group_id} to consumer group because the "
+                "embedded consumer protocol is malformed."
+            )
             raise GroupIdNotFound(text) from error
         # The leader may have assigned a partition twice: the first member keeps it.
         places = [place for place in places_of(named) if place not in taken]
@@ -69,37 +94,67 @@ def upgrade(group: ClassicGroup, update: GroupUpdate) -> None:
             client_host=member.client_host,
             topics=tuple(sorted(set(subscription.topics))),
             rebalance_timeout_ms=member.rebalance_timeout_ms,
-            classic=r.ClassicMetadata(member.session_timeout_ms, tuple(r.ClassicProtocol(*one) for one in member.protocols)),
+            classic=r.ClassicMetadata(
+                member.session_timeout_ms,
+                tuple(r.ClassicProtocol(*one) for one in member.protocols),
+            ),
         )
         owned = grouped(places)
         update.write(r.MemberMetadataKey(group_id, member.member_id), metadata)
         update.write(r.TargetMemberKey(group_id, member.member_id), r.TargetMemberValue(owned))
         assigned = {topic_id: dict.fromkeys(numbers, epoch) for topic_id, numbers in owned.items()}
-        update.write(r.CurrentAssignmentKey(group_id, member.member_id), r.CurrentAssignment(epoch=epoch, previous_epoch=epoch, assigned=assigned))
+        update.write(
+            r.CurrentAssignmentKey(group_id, member.member_id),
+            r.CurrentAssignment(epoch=epoch, previous_epoch=epoch, assigned=assigned),
+        )
         update.expect_heartbeat(member.member_id, metadata)
 
 
 def by_id(partitions: Mapping[str, frozenset[int]], image: MetadataImage) -> r.Partitions:
     """Return the partitions by topic id, without topics that do not exist."""
-    return {topic.topic_id: numbers for name, numbers in partitions.items() if (topic := image.topics.get(name)) is not None}
+    return {
+        topic.topic_id: numbers
+        for name, numbers in partitions.items()
+        if (topic := image.topics.get(name)) is not None
+    }
 
 
 # -- from consumer to classic
 
 
-def can_downgrade(group: ConsumerGroup, settings: Settings, *, without: Collection[str] = ()) -> bool:
-    """True if only members of the classic protocol are left once `without` are gone, and they have a protocol in common."""
+def can_downgrade(
+    group: ConsumerGroup, settings: Settings, *, without: Collection[str] = ()
+) -> bool:
+    """True if only members of the classic protocol are left once `without` are gone, and they have
+    a protocol in common.
+    """
     left = [member for member_id, member in group.members.items() if member_id not in without]
     if not left or not all(member.is_classic for member in left):
         return False
-    common = set.intersection(*({protocol.name for protocol in member.metadata.classic.protocols} for member in left if member.metadata.classic))
+    common = set.intersection(
+        *(
+            {protocol.name for protocol in member.metadata.classic.protocols}
+            for member in left
+            if member.metadata.classic
+        )
+    )
     is_enabled = settings.group_consumer_migration_policy in ("bidirectional", "downgrade")
     return is_enabled and len(left) <= settings.group_max_size and bool(common)
 
 
-def downgrade(group: ConsumerGroup, context: TurnContext, *, without: Collection[str] = ()) -> ClassicGroup:
-    """Return the classic group of the members that are left. It is stable, and each has what it owned."""
-    classic = ClassicGroup(group.group_id, state=State.STABLE, state_timestamp_ms=context.now.wall_ms, generation=group.epoch)
+def downgrade(
+    group: ConsumerGroup, context: TurnContext, *, without: Collection[str] = ()
+) -> ClassicGroup:
+    """Return the classic group of the members that are left.
+
+    It is stable, and each has what it owned.
+    """
+    classic = ClassicGroup(
+        group.group_id,
+        state=State.STABLE,
+        state_timestamp_ms=context.now.wall_ms,
+        generation=group.epoch,
+    )
     for member_id, member in group.members.items():
         if member_id in without:
             continue
@@ -123,16 +178,25 @@ def downgrade(group: ConsumerGroup, context: TurnContext, *, without: Collection
     return classic
 
 
-def remove_members(group: ConsumerGroup, member_ids: Collection[str], reply: T, context: TurnContext) -> Outcome[T]:
-    """Remove members. If only members of the classic protocol are left, the group becomes classic again."""
+def remove_members(
+    group: ConsumerGroup, member_ids: Collection[str], reply: T, context: TurnContext
+) -> Outcome[T]:
+    """Remove members.
+
+    If only members of the classic protocol are left, the group becomes classic again.
+    """
     if can_downgrade(group, context.settings, without=member_ids):
-        return replace_by_classic(group, downgrade(group, context, without=member_ids), reply, must_rebalance=True)
+        return replace_by_classic(
+            group, downgrade(group, context, without=member_ids), reply, must_rebalance=True
+        )
     update = GroupUpdate(group, context)
     update.remove(member_ids)
     return Outcome(reply, update.records)
 
 
-def replace_by_classic(group: ConsumerGroup, classic: ClassicGroup, reply: T, *, must_rebalance: bool) -> Outcome[T]:
+def replace_by_classic(
+    group: ConsumerGroup, classic: ClassicGroup, reply: T, *, must_rebalance: bool
+) -> Outcome[T]:
     assignments = {member.member_id: member.assignment for member in classic.members.values()}
     classic.stored = classic.to_value(assignments)
     records = [*group.tombstones(), CoordinatorRecord(GroupKey(group.group_id), classic.stored)]
@@ -148,9 +212,15 @@ def replace_by_classic(group: ConsumerGroup, classic: ClassicGroup, reply: T, *,
 
 
 def assignment_of(member: ConsumerMember, image: MetadataImage) -> bytes:
-    """Return what a member owns in the classic protocol's form, without topics that no longer exist."""
+    """Return what a member owns in the classic protocol's form, without topics that no longer
+    exist.
+    """
     assert member.metadata.classic is not None
     names = image.topic_names
-    partitions = {name: sorted(numbers) for topic_id, numbers in member.current.assigned.items() if (name := names.get(topic_id)) is not None}
+    partitions = {
+        name: sorted(numbers)
+        for topic_id, numbers in member.current.assigned.items()
+        if (name := names.get(topic_id)) is not None
+    }
     version = int.from_bytes(member.metadata.classic.protocols[0].metadata[:2], "big", signed=True)
     return encode_assignment(partitions, version=max(0, version))

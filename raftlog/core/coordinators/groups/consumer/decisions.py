@@ -1,7 +1,9 @@
-"""Decisions that all types of groups have, for a consumer group: above all the requests of members that use the classic protocol.
+"""Decisions that all types of groups have, for a consumer group: above all the requests of members
+that use the classic protocol.
 
-Such a member sees its epoch as the generation. The reply to a heartbeat makes it rejoin when it must give up partitions or can get
-some. The reply to a join comes at once: no other member is waited for, and there is no leader. The sync returns what it owns.
+Such a member sees its epoch as the generation. The reply to a heartbeat makes it rejoin when it
+must give up partitions or can get some. The reply to a join comes at once: no other member is
+waited for, and there is no leader. The sync returns what it owns.
 Source: KIP-848, "Online migration".
 """
 
@@ -12,15 +14,39 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from raftlog.core.coordinators.groups.classic.group import NO_MEMBER_ID
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, JoinRequest, MemberIdentity, SyncReply, SyncRequest
+from raftlog.core.coordinators.groups.classic.requests import (
+    JoinReply,
+    JoinRequest,
+    MemberIdentity,
+    SyncReply,
+    SyncRequest,
+)
 from raftlog.core.coordinators.groups.consumer import records as r
-from raftlog.core.coordinators.groups.consumer.conversion import assignment_of, by_id, can_downgrade, downgrade, remove_members, replace_by_classic
+from raftlog.core.coordinators.groups.consumer.conversion import (
+    assignment_of,
+    by_id,
+    can_downgrade,
+    downgrade,
+    remove_members,
+    replace_by_classic,
+)
 from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup, ConsumerMember
 from raftlog.core.coordinators.groups.consumer.update import GroupUpdate
 from raftlog.core.coordinators.groups.members import Deadline, removal_text
 from raftlog.core.coordinators.shard import Outcome
-from raftlog.errors import ApiError, ErrorCode, IllegalGeneration, InconsistentGroupProtocol, RebalanceInProgress, UnknownMemberId
-from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE, ConsumerSubscription, read_subscription
+from raftlog.errors import (
+    ApiError,
+    ErrorCode,
+    IllegalGeneration,
+    InconsistentGroupProtocol,
+    RebalanceInProgress,
+    UnknownMemberId,
+)
+from raftlog.protocol.consumer_protocol import (
+    CONSUMER_PROTOCOL_TYPE,
+    ConsumerSubscription,
+    read_subscription,
+)
 
 
 class ConsumerDecisions(GroupUpdate):
@@ -28,27 +54,42 @@ class ConsumerDecisions(GroupUpdate):
 
     def expire(self) -> Outcome[str]:
         late = self.group.late_members(self.context.now.monotonic_ms)
-        return remove_members(self.group, late, removal_text(late), self.context) if late else Outcome("")
+        return (
+            remove_members(self.group, late, removal_text(late), self.context)
+            if late
+            else Outcome("")
+        )
 
     def join(self, request: JoinRequest) -> Outcome[JoinReply]:
-        """An empty group is replaced by a classic one. So is one whose last member of the consumer protocol this member replaces.
+        """An empty group is replaced by a classic one.
+
+        So is one whose last member of the consumer protocol this member replaces.
 
         Raises GroupMaxSizeReached, InconsistentGroupProtocol, UnknownMemberId, FencedInstanceId.
         """
         former = self.group
         if former.is_empty:
-            return Outcome(records=former.tombstones(), then=lambda shard, context: shard.join(former.group_id, request, context))
+            return Outcome(
+                records=former.tombstones(),
+                then=lambda shard, context: shard.join(former.group_id, request, context),
+            )
         reply = self._join(request)
         was_mixed = any(not member.is_classic for member in former.members.values())
         if not (was_mixed and can_downgrade(self.group, self.context.settings)):
             return Outcome(reply, self.records)
-        is_reconciled = all(member.is_reconciled(self.group.epoch) for member in self.group.members.values())
-        return replace_by_classic(former, downgrade(self.group, self.context), reply, must_rebalance=not is_reconciled)
+        is_reconciled = all(
+            member.is_reconciled(self.group.epoch) for member in self.group.members.values()
+        )
+        return replace_by_classic(
+            former, downgrade(self.group, self.context), reply, must_rebalance=not is_reconciled
+        )
 
     def _join(self, request: JoinRequest) -> JoinReply:
         is_unknown = request.member_id == NO_MEMBER_ID
         member_id = request.new_member_id(self.context) if is_unknown else request.member_id
-        self.check_room(self.context.settings.group_consumer_max_size, member_id, request.group_instance_id)
+        self.check_room(
+            self.context.settings.group_consumer_max_size, member_id, request.group_instance_id
+        )
         subscription = _supported(self.group, request)
         if is_unknown and request.group_instance_id is None and request.member_id_required:
             return JoinReply(error=ErrorCode.member_id_required, member_id=member_id)
@@ -60,37 +101,65 @@ class ConsumerDecisions(GroupUpdate):
             has_changed = True
         self.follow_subscriptions(has_changed=has_changed)
         self.follow_epoch()
-        current = self.reconcile(member_id, owned=by_id(subscription.owned, self.context.image), has_changed=has_changed)
+        current = self.reconcile(
+            member_id, owned=by_id(subscription.owned, self.context.image), has_changed=has_changed
+        )
         self.group.memory.cancel(Deadline.JOIN, member_id)
         self.group.memory.set(Deadline.SYNC, member_id, self.due_ms(request.rebalance_timeout_ms))
         self.expect_heartbeat(member_id, metadata)
-        return JoinReply(member_id=member_id, generation=current.epoch, protocol_type=CONSUMER_PROTOCOL_TYPE, protocol=request.protocols[0].name)
+        return JoinReply(
+            member_id=member_id,
+            generation=current.epoch,
+            protocol_type=CONSUMER_PROTOCOL_TYPE,
+            protocol=request.protocols[0].name,
+        )
 
     def sync(self, request: SyncRequest) -> Outcome[SyncReply]:
-        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol, RebalanceInProgress."""
+        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol,
+        RebalanceInProgress.
+        """
         group = self.group
         member, classic = _classic_member(group, request.member_id, request.group_instance_id)
         _check_generation(member.current, request.generation)
-        for asked, actual in ((request.protocol_type, CONSUMER_PROTOCOL_TYPE), (request.protocol, classic.protocols[0].name)):
+        for asked, actual in (
+            (request.protocol_type, CONSUMER_PROTOCOL_TYPE),
+            (request.protocol, classic.protocols[0].name),
+        ):
             if asked is not None and asked != actual:
-                raise InconsistentGroupProtocol(f"protocol {asked} is not the one of member {request.member_id}, {actual}")
-        # A member that must give up partitions has rejoined already. It needs the assignment to know what it keeps.
-        if group.epoch > member.current.epoch and member.current.state is not r.MemberState.UNREVOKED:
+                raise InconsistentGroupProtocol(
+                    f"protocol {asked} is not the one of member {request.member_id}, {actual}"
+                )
+        # A member that must give up partitions has rejoined already. It needs the assignment to
+        # know what it keeps.
+        if (
+            group.epoch > member.current.epoch
+            and member.current.state is not r.MemberState.UNREVOKED
+        ):
             self._expect_join(request.member_id, member.metadata)
             raise RebalanceInProgress(f"group {group.group_id} is rebalancing")
         group.memory.cancel(Deadline.SYNC, request.member_id)
         self.expect_heartbeat(request.member_id, member.metadata)
         assignment = assignment_of(member, self.context.image)
-        return Outcome(SyncReply(protocol_type=request.protocol_type, protocol=request.protocol, assignment=assignment))
+        return Outcome(
+            SyncReply(
+                protocol_type=request.protocol_type,
+                protocol=request.protocol,
+                assignment=assignment,
+            )
+        )
 
     def heartbeat(self, identity: MemberIdentity, generation: int) -> Outcome[None]:
-        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration; RebalanceInProgress, which extends the session as well."""
+        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration; RebalanceInProgress, which
+        extends the session as well.
+        """
         group, member_id = self.group, identity.member_id
         member, _ = _classic_member(group, *identity)
         current = member.current
         _check_generation(current, generation)
         self.expect_heartbeat(member_id, member.metadata)
-        is_free = current.state is r.MemberState.UNRELEASED and not _waits_for_others(group, member_id, current)
+        is_free = current.state is r.MemberState.UNRELEASED and not _waits_for_others(
+            group, member_id, current
+        )
         if current.epoch < group.epoch or current.state is r.MemberState.UNREVOKED or is_free:
             self._expect_join(member_id, member.metadata)
             raise RebalanceInProgress(f"group {group.group_id} is rebalancing")
@@ -102,7 +171,9 @@ class ConsumerDecisions(GroupUpdate):
         codes = []
         for one in members:
             try:
-                member_id = one.member_id or group.static_members.get(one.group_instance_id or "", NO_MEMBER_ID)
+                member_id = one.member_id or group.static_members.get(
+                    one.group_instance_id or "", NO_MEMBER_ID
+                )
                 group.member(member_id, one.group_instance_id)
             except ApiError as error:
                 codes.append(error.code)
@@ -113,16 +184,33 @@ class ConsumerDecisions(GroupUpdate):
         return remove_members(group, leaving, codes, self.context) if leaving else Outcome(codes)
 
     def _expect_join(self, member_id: str, metadata: r.MemberMetadata) -> None:
-        self.group.memory.set_if_absent(Deadline.JOIN, member_id, self.due_ms(metadata.rebalance_timeout_ms))
+        self.group.memory.set_if_absent(
+            Deadline.JOIN, member_id, self.due_ms(metadata.rebalance_timeout_ms)
+        )
 
 
 def _supported(group: ConsumerGroup, request: JoinRequest) -> ConsumerSubscription:
-    """Return the member's subscription. It needs a protocol in common with all other classic members."""
-    classic = [member.metadata.classic for member in group.members.values() if member.metadata.classic is not None]
-    common = set.intersection(*({protocol.name for protocol in metadata.protocols} for metadata in classic)) if classic else None
+    """Return the member's subscription.
+
+    It needs a protocol in common with all other classic members.
+    """
+    classic = [
+        member.metadata.classic
+        for member in group.members.values()
+        if member.metadata.classic is not None
+    ]
+    common = (
+        set.intersection(
+            *({protocol.name for protocol in metadata.protocols} for metadata in classic)
+        )
+        if classic
+        else None
+    )
     is_supported = any(common is None or protocol.name in common for protocol in request.protocols)
     if request.protocol_type != CONSUMER_PROTOCOL_TYPE or not is_supported:
-        raise InconsistentGroupProtocol(f"Member {request.member_id}'s protocols are not supported.")
+        raise InconsistentGroupProtocol(
+            f"Member {request.member_id}'s protocols are not supported."
+        )
     try:
         return read_subscription(request.protocols[0].metadata)
     except ValueError as error:
@@ -130,7 +218,10 @@ def _supported(group: ConsumerGroup, request: JoinRequest) -> ConsumerSubscripti
 
 
 def _enter(update: GroupUpdate, request: JoinRequest, member_id: str) -> ConsumerMember:
-    """Return the member as it was. A static member that has started again replaces the former one."""
+    """Return the member as it was.
+
+    A static member that has started again replaces the former one.
+    """
     group, instance_id = update.group, request.group_instance_id
     if instance_id is None:
         return group.members.get(member_id, ConsumerMember())
@@ -142,11 +233,17 @@ def _enter(update: GroupUpdate, request: JoinRequest, member_id: str) -> Consume
     return update.group.members[member_id]
 
 
-def _with_news(known: r.MemberMetadata, request: JoinRequest, subscription: ConsumerSubscription) -> r.MemberMetadata:
-    protocols = tuple(r.ClassicProtocol(protocol.name, protocol.metadata) for protocol in request.protocols)
+def _with_news(
+    known: r.MemberMetadata, request: JoinRequest, subscription: ConsumerSubscription
+) -> r.MemberMetadata:
+    protocols = tuple(
+        r.ClassicProtocol(protocol.name, protocol.metadata) for protocol in request.protocols
+    )
     return replace(
         known,
-        instance_id=known.instance_id if request.group_instance_id is None else request.group_instance_id,
+        instance_id=known.instance_id
+        if request.group_instance_id is None
+        else request.group_instance_id,
         rack_id=known.rack_id if subscription.rack_id is None else subscription.rack_id,
         client_id=request.client_id,
         client_host=request.client_host,
@@ -166,7 +263,9 @@ def _waits_for_others(group: ConsumerGroup, member_id: str, current: r.CurrentAs
     )
 
 
-def _classic_member(group: ConsumerGroup, member_id: str, instance_id: str | None) -> tuple[ConsumerMember, r.ClassicMetadata]:
+def _classic_member(
+    group: ConsumerGroup, member_id: str, instance_id: str | None
+) -> tuple[ConsumerMember, r.ClassicMetadata]:
     """Raises UnknownMemberId, also for a member of the consumer protocol; FencedInstanceId."""
     member = group.member(member_id, instance_id)
     if member.metadata.classic is None:

@@ -1,9 +1,9 @@
 """A group of the consumer protocol (KIP-848).
 
-Only `apply` changes it, record by record, apart from the sessions, which no record keeps. A change passes through three epochs.
-The group's epoch rises when members or their topics change. The target assignment gets that epoch when it is computed. Each
-member gets it when it has given up what is no longer its own. A member owns a partition until it says that it has given it up,
-or is removed.
+Only `apply` changes it, record by record, apart from the sessions, which no record keeps. A change
+passes through three epochs. The group's epoch rises when members or their topics change. The target
+assignment gets that epoch when it is computed. Each member gets it when it has given up what is no
+longer its own. A member owns a partition until it says that it has given it up, or is removed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,14 @@ from msgspec.structs import replace
 
 from raftlog.core.coordinators.groups.consumer import records as r
 from raftlog.core.coordinators.groups.consumer.assignors import Place
-from raftlog.core.coordinators.groups.members import Deadline, Member, MemberGroup, MemberKeys, Sessions, set_or_delete
+from raftlog.core.coordinators.groups.members import (
+    Deadline,
+    Member,
+    MemberGroup,
+    MemberKeys,
+    Sessions,
+    set_or_delete,
+)
 from raftlog.core.coordinators.groups.metadata_hash import metadata_hash
 from raftlog.core.coordinators.groups.offsets import MEMBER_EPOCHS_FROM, CommitRequest
 from raftlog.core.coordinators.groups.records import Key, RecordKind
@@ -39,12 +46,17 @@ class ConsumerState(enum.Enum):
 
 
 class Memory(Sessions):
-    """What no record keeps of a group; each coordinator begins it again. Times are in ms on the monotonic clock."""
+    """What no record keeps of a group; each coordinator begins it again.
 
-    # Members that have not said yet that they have their assignment. Each response repeats it, because librdkafka does not ask
-    # again after a response that came too late, and would keep what it must give up.
+    Times are in ms on the monotonic clock.
+    """
+
+    # Members that have not said yet that they have their assignment. Each response repeats it,
+    # because librdkafka does not ask again after a response that came too late, and would keep what
+    # it must give up.
     unconfirmed: set[str] = field(default_factory=set)
-    resolving_until_ms: int = 0  # The group's regular expressions are being resolved, or that has failed.
+    # The group's regular expressions are being resolved, or that has failed.
+    resolving_until_ms: int = 0
 
 
 class ConsumerMember(Member, frozen=True):
@@ -58,7 +70,10 @@ class ConsumerMember(Member, frozen=True):
     def has_since(self, epoch: int, place: Place) -> bool:
         """True if the member has had this partition since `epoch` or before."""
         topic_id, number = place
-        return any(owned.get(topic_id, {}).get(number, r.EPOCH_MAX) <= epoch for owned in (self.current.assigned, self.current.revoking))
+        return any(
+            owned.get(topic_id, {}).get(number, r.EPOCH_MAX) <= epoch
+            for owned in (self.current.assigned, self.current.revoking)
+        )
 
     def is_reconciled(self, target_epoch: int) -> bool:
         return self.current.state is r.MemberState.STABLE and self.current.epoch == target_epoch
@@ -68,12 +83,17 @@ class ConsumerMember(Member, frozen=True):
         return self.current.state is r.MemberState.UNREVOKED
 
     def must_meet(self, deadline: Deadline) -> bool:
-        return super().must_meet(deadline) or (self.is_classic and deadline is not Deadline.REBALANCE)
+        return super().must_meet(deadline) or (
+            self.is_classic and deadline is not Deadline.REBALANCE
+        )
 
     def check_epoch(self, epoch: int) -> None:
         """Raises StaleMemberEpoch, IllegalGeneration."""
         if self.is_classic and epoch != self.current.epoch:
-            raise IllegalGeneration(f"The received generation id {epoch} does not match the expected member epoch {self.current.epoch}.")
+            raise IllegalGeneration(
+                f"The received generation id {epoch} does not match the expected member epoch "
+                f"{self.current.epoch}."
+            )
         super().check_epoch(epoch)
 
 
@@ -82,7 +102,13 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
 
     TYPE: ClassVar[str] = "consumer"
     RECORDS: ClassVar[Sequence[RecordKind]] = r.CONSUMER_RECORDS
-    KEYS = MemberKeys(r.ConsumerGroupKey, r.MemberMetadataKey, r.TargetEpochKey, r.TargetMemberKey, r.CurrentAssignmentKey)
+    KEYS = MemberKeys(
+        r.ConsumerGroupKey,
+        r.MemberMetadataKey,
+        r.TargetEpochKey,
+        r.TargetMemberKey,
+        r.CurrentAssignmentKey,
+    )
     MEMBER = ConsumerMember
     epoch: int = 0
     metadata_hash: int = 0
@@ -93,7 +119,8 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
     memory: Memory = field(default_factory=Memory)
     has_partition_metadata: bool = False
     metadata_checked: bool = False  # The topics have not changed since their hash was compared.
-    _topics: frozenset[str] | None = None  # The subscribed topics, unless members or regexes have changed since.
+    # The subscribed topics, unless members or regexes have changed since.
+    _topics: frozenset[str] | None = None
 
     # -- records
 
@@ -111,19 +138,28 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
         elif isinstance(key, r.TargetEpochKey):
             self.target_epoch = value.epoch if isinstance(value, r.TargetEpochValue) else r.NO_EPOCH
         elif isinstance(key, r.TargetMemberKey):
-            set_or_delete(self.targets, key.member_id, value.partitions if isinstance(value, r.TargetMemberValue) else None)
+            set_or_delete(
+                self.targets,
+                key.member_id,
+                value.partitions if isinstance(value, r.TargetMemberValue) else None,
+            )
         elif isinstance(key, r.CurrentAssignmentKey):
             self._apply_current(key.member_id, value)
         else:
             self._topics = None
-            set_or_delete(self.regexes, key.regex, value if isinstance(value, r.ResolvedRegex) else None)
+            set_or_delete(
+                self.regexes, key.regex, value if isinstance(value, r.ResolvedRegex) else None
+            )
 
-    def _hold(self, member_id: str, former: r.CurrentAssignment, current: r.CurrentAssignment) -> None:
+    def _hold(
+        self, member_id: str, former: r.CurrentAssignment, current: r.CurrentAssignment
+    ) -> None:
         for place in places_of(former.assigned, former.revoking):
             if self.owners.get(place) == member_id:
                 del self.owners[place]
         for place in places_of(current.assigned, current.revoking):
-            self.owners[place] = member_id  # Compaction may have removed the record in which another member gave it up.
+            # Compaction may have removed the record in which another member gave it up.
+            self.owners[place] = member_id
 
     def as_stored(self) -> Self:
         return replace(self, memory=Memory(), metadata_checked=False, _topics=None)
@@ -150,7 +186,11 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
 
     def preferred_assignor(self, default: str) -> str:
         """Return the assignor that most members ask for, or the first by name of several."""
-        votes = Counter(member.metadata.server_assignor for member in self.members.values() if member.metadata.server_assignor is not None)
+        votes = Counter(
+            member.metadata.server_assignor
+            for member in self.members.values()
+            if member.metadata.server_assignor is not None
+        )
         return min(votes, key=lambda name: (-votes[name], name), default=default)
 
     # -- subscriptions
@@ -158,12 +198,18 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
     def topics_of(self, metadata: r.MemberMetadata) -> frozenset[str]:
         """Return the topics that a member subscribes to, whether they exist or not."""
         resolved = self.regexes.get(metadata.regex) if metadata.regex else None
-        return frozenset(metadata.topics) if resolved is None else resolved.topics.union(metadata.topics)
+        return (
+            frozenset(metadata.topics)
+            if resolved is None
+            else resolved.topics.union(metadata.topics)
+        )
 
     @property
     def subscribed_topics(self) -> frozenset[str]:
         if self._topics is None:
-            self._topics = frozenset[str]().union(*(self.topics_of(member.metadata) for member in self.members.values()))
+            self._topics = frozenset[str]().union(
+                *(self.topics_of(member.metadata) for member in self.members.values())
+            )
         return self._topics
 
     def is_subscribed(self, topic: str) -> bool:
@@ -177,7 +223,9 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
     @property
     def subscribed_regexes(self) -> Counter[str]:
         """The regular expressions in use, with the number of members that use each."""
-        return Counter(member.metadata.regex for member in self.members.values() if member.metadata.regex)
+        return Counter(
+            member.metadata.regex for member in self.members.values() if member.metadata.regex
+        )
 
     def compute_metadata_hash(self, image: MetadataImage) -> int:
         """Return a number that changes when the subscribed topics do. 0: none of them exists."""
@@ -185,25 +233,39 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
 
     # -- checks
 
-    def validate_commit(self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False) -> None:
+    def validate_commit(
+        self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
+    ) -> None:
         """Check who commits offsets. An epoch below 0 comes from a consumer that is not a member.
 
-        In a transaction, it also comes from a producer that was not told which member it works for. The member may not know its
-        newest epoch yet: an older one will do if it has had the partitions since then (KIP-1251).
-        Raises UnknownMemberId, StaleMemberEpoch, IllegalGeneration, UnsupportedVersion.
+        In a transaction, it also comes from a producer that was not told which member it works for.
+        The member may not know its newest epoch yet: an older one will do if it has had the
+        partitions since then (KIP-1251). Raises UnknownMemberId, StaleMemberEpoch,
+        IllegalGeneration, UnsupportedVersion.
         """
         epoch = request.generation
         if epoch < 0 and (self.is_empty or (in_transaction and request.names_no_member)):
             return
         member = self.member(request.member_id)
         if not in_transaction and not member.is_classic and request.version < MEMBER_EPOCHS_FROM:
-            raise UnsupportedVersion(f"OffsetCommit version {MEMBER_EPOCHS_FROM} or above must be used by members of the consumer protocol")
-        if not (0 <= epoch < member.current.epoch and all(member.has_since(epoch, place) for place in request.places(context.image))):
+            raise UnsupportedVersion(
+                f"OffsetCommit version {MEMBER_EPOCHS_FROM} or above must be used by members of "
+                "the consumer protocol"
+            )
+        if not (
+            0 <= epoch < member.current.epoch
+            and all(member.has_since(epoch, place) for place in request.places(context.image))
+        ):
             member.check_epoch(epoch)
 
 
 def places_of(*several: r.Partitions | r.Owned) -> Iterator[Place]:
-    return ((topic_id, number) for partitions in several for topic_id, numbers in partitions.items() for number in numbers)
+    return (
+        (topic_id, number)
+        for partitions in several
+        for topic_id, numbers in partitions.items()
+        for number in numbers
+    )
 
 
 def grouped(places: Iterable[Place]) -> r.Partitions:

@@ -1,4 +1,6 @@
-"""ConsumerGroupHeartbeat (KIP-848): the one request with which a member joins, stays in and leaves a consumer group."""
+"""ConsumerGroupHeartbeat (KIP-848): the one request with which a member joins, stays in and leaves
+a consumer group.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +10,23 @@ from raftlog.config.node import Settings
 from raftlog.core.coordinators.groups.classic.group import ClassicGroup
 from raftlog.core.coordinators.groups.classic.rebalance import Rebalance
 from raftlog.core.coordinators.groups.consumer import records as r
-from raftlog.core.coordinators.groups.consumer.conversion import can_upgrade, remove_members, upgrade
+from raftlog.core.coordinators.groups.consumer.conversion import (
+    can_upgrade,
+    remove_members,
+    upgrade,
+)
 from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup, ConsumerMember
 from raftlog.core.coordinators.groups.consumer.requests import HeartbeatReply, HeartbeatRequest
 from raftlog.core.coordinators.groups.consumer.resolving import regex_work
 from raftlog.core.coordinators.groups.consumer.update import GroupUpdate
 from raftlog.core.coordinators.groups.group import Group, Groups
-from raftlog.core.coordinators.groups.members import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH, fenced, unreleased
+from raftlog.core.coordinators.groups.members import (
+    JOIN_EPOCH,
+    LEAVE_EPOCH,
+    STATIC_LEAVE_EPOCH,
+    fenced,
+    unreleased,
+)
 from raftlog.core.coordinators.shard import Answer, Outcome, TurnContext
 from raftlog.errors import GroupIdNotFound, InvalidRequest, UnsupportedAssignor
 from raftlog.ids import GroupId
@@ -22,10 +34,16 @@ from raftlog.ids import GroupId
 
 def check_heartbeat(group_id: str, request: HeartbeatRequest, settings: Settings) -> None:
     """Raises InvalidRequest, UnsupportedAssignor, with Kafka's messages."""
-    for name, text in (("GroupId", group_id), ("InstanceId", request.instance_id), ("RackId", request.rack_id)):
+    for name, text in (
+        ("GroupId", group_id),
+        ("InstanceId", request.instance_id),
+        ("RackId", request.rack_id),
+    ):
         if text is not None and not text.strip():
             raise InvalidRequest(f"{name} can't be empty.")
-    if (request.version >= 1 or request.member_epoch != JOIN_EPOCH) and not request.member_id.strip():
+    if (
+        request.version >= 1 or request.member_epoch != JOIN_EPOCH
+    ) and not request.member_id.strip():
         raise InvalidRequest("MemberId can't be empty.")
     if request.member_epoch == JOIN_EPOCH:
         if request.rebalance_timeout_ms == -1:
@@ -33,19 +51,32 @@ def check_heartbeat(group_id: str, request: HeartbeatRequest, settings: Settings
         if request.owned is None or request.owned:
             raise InvalidRequest("TopicPartitions must be empty when (re-)joining.")
         if request.topics is None and request.regex is None:
-            raise InvalidRequest("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.")
+            raise InvalidRequest(
+                "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null "
+                "when (re-)joining."
+            )
     elif request.member_epoch == STATIC_LEAVE_EPOCH:
         if request.instance_id is None:
             raise InvalidRequest("InstanceId can't be null.")
     elif request.member_epoch < LEAVE_EPOCH:
         raise InvalidRequest(f"MemberEpoch is invalid: {request.member_epoch}.")
-    if request.server_assignor is not None and request.server_assignor not in settings.group_consumer_assignors:
+    if (
+        request.server_assignor is not None
+        and request.server_assignor not in settings.group_consumer_assignors
+    ):
         supported = ", ".join(settings.group_consumer_assignors)
-        raise UnsupportedAssignor(f"ServerAssignor {request.server_assignor} is not supported. Supported assignors: {supported}.")
+        raise UnsupportedAssignor(
+            f"ServerAssignor {request.server_assignor} is not supported. Supported assignors: "
+            f"{supported}."
+        )
 
 
-def consumer_heartbeat(shard: Groups, group_id: GroupId, request: HeartbeatRequest, context: TurnContext) -> Outcome[HeartbeatReply]:
-    """A member joins, stays or leaves. A classic group becomes a consumer group when the first such member joins.
+def consumer_heartbeat(
+    shard: Groups, group_id: GroupId, request: HeartbeatRequest, context: TurnContext
+) -> Outcome[HeartbeatReply]:
+    """A member joins, stays or leaves.
+
+    A classic group becomes a consumer group when the first such member joins.
 
     Raises GroupIdNotFound, and what `heartbeat` does.
     """
@@ -60,10 +91,18 @@ def consumer_heartbeat(shard: Groups, group_id: GroupId, request: HeartbeatReque
         return _leave(group, request, context)
     update = GroupUpdate(group, context)
     reply = heartbeat(update, request)
-    return Outcome(reply, update.records, work=regex_work(update.group, request, shard.topics_version, context))
+    return Outcome(
+        reply, update.records, work=regex_work(update.group, request, shard.topics_version, context)
+    )
 
 
-def _create(shard: Groups, group_id: GroupId, former: Group | None, request: HeartbeatRequest, context: TurnContext) -> Outcome[HeartbeatReply]:
+def _create(
+    shard: Groups,
+    group_id: GroupId,
+    former: Group | None,
+    request: HeartbeatRequest,
+    context: TurnContext,
+) -> Outcome[HeartbeatReply]:
     """Create a group with its first member, in place of a classic group if there is one."""
     update, waiting = GroupUpdate(ConsumerGroup(group_id), context), list[Answer]()
     if former is not None:
@@ -80,10 +119,18 @@ def _create(shard: Groups, group_id: GroupId, former: Group | None, request: Hea
         shard.require_type(group_id, ConsumerGroup).memory = created.memory
         return Outcome(None)
 
-    return Outcome(reply, update.records, waiting, begin, regex_work(created, request, shard.topics_version, context))
+    return Outcome(
+        reply,
+        update.records,
+        waiting,
+        begin,
+        regex_work(created, request, shard.topics_version, context),
+    )
 
 
-def _leave(group: ConsumerGroup, request: HeartbeatRequest, context: TurnContext) -> Outcome[HeartbeatReply]:
+def _leave(
+    group: ConsumerGroup, request: HeartbeatRequest, context: TurnContext
+) -> Outcome[HeartbeatReply]:
     """Raises UnknownMemberId, FencedInstanceId."""
     member_id = request.member_id
     group.member(member_id, request.instance_id)
@@ -100,11 +147,13 @@ def _leave(group: ConsumerGroup, request: HeartbeatRequest, context: TurnContext
 def heartbeat(update: GroupUpdate, request: HeartbeatRequest) -> HeartbeatReply:
     """A member joins, or begins a new session and says what has changed.
 
-    Raises GroupMaxSizeReached, UnknownMemberId, FencedMemberEpoch, FencedInstanceId, UnreleasedInstanceId,
-    InvalidRegularExpression.
+    Raises GroupMaxSizeReached, UnknownMemberId, FencedMemberEpoch, FencedInstanceId,
+    UnreleasedInstanceId, InvalidRegularExpression.
     """
     member_id = request.member_id
-    update.check_room(update.context.settings.group_consumer_max_size, member_id, request.instance_id)
+    update.check_room(
+        update.context.settings.group_consumer_max_size, member_id, request.instance_id
+    )
     former = _enter(update, request)
     metadata = _with_news(former.metadata, request)
     names_changed = update.set_metadata(member_id, metadata)
@@ -113,9 +162,15 @@ def heartbeat(update: GroupUpdate, request: HeartbeatRequest) -> HeartbeatReply:
     # An expression that is not resolved yet raises the epoch when it is.
     update.follow_subscriptions(has_changed=names_changed or is_resolved)
     update.follow_epoch()
-    current = update.reconcile(member_id, owned=request.owned, has_changed=names_changed or regex_changed)
+    current = update.reconcile(
+        member_id, owned=request.owned, has_changed=names_changed or regex_changed
+    )
     update.expect_heartbeat(member_id, metadata)
-    is_news = request.member_epoch == JOIN_EPOCH or request.is_full or current.assigned != former.current.assigned
+    is_news = (
+        request.member_epoch == JOIN_EPOCH
+        or request.is_full
+        or current.assigned != former.current.assigned
+    )
     unconfirmed = update.group.memory.unconfirmed
     assigned = r.partitions_of(current.assigned)
     if request.owned == assigned:
@@ -123,16 +178,23 @@ def heartbeat(update: GroupUpdate, request: HeartbeatRequest) -> HeartbeatReply:
     elif is_news:
         unconfirmed.add(member_id)
     is_told = is_news or member_id in unconfirmed
-    return HeartbeatReply(member_id, current.epoch, update.config.heartbeat_interval_ms, assigned if is_told else None)
+    return HeartbeatReply(
+        member_id, current.epoch, update.config.heartbeat_interval_ms, assigned if is_told else None
+    )
 
 
 def _enter(update: GroupUpdate, request: HeartbeatRequest) -> ConsumerMember:
-    """Return the member as it was. A new one is empty; one that replaces a static member has the assignment of that one."""
+    """Return the member as it was.
+
+    A new one is empty; one that replaces a static member has the assignment of that one.
+    """
     group, member_id, instance_id = update.group, request.member_id, request.instance_id
     is_joining = request.member_epoch == JOIN_EPOCH
     if instance_id is None or not is_joining:
         is_new = is_joining and member_id not in group.members
-        return ConsumerMember() if is_new else _checked(group.member(member_id, instance_id), request)
+        return (
+            ConsumerMember() if is_new else _checked(group.member(member_id, instance_id), request)
+        )
     owner_id = group.static_members.get(instance_id)
     if owner_id is None:
         return group.members.get(member_id, ConsumerMember())
@@ -146,18 +208,26 @@ def _enter(update: GroupUpdate, request: HeartbeatRequest) -> ConsumerMember:
 
 
 def _checked(member: ConsumerMember, request: HeartbeatRequest) -> ConsumerMember:
-    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last reply was lost."""
+    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last
+    reply was lost.
+    """
     epoch, current = request.member_epoch, member.current
     if epoch == current.epoch:
         return member
-    is_retry = epoch < current.epoch and epoch == current.previous_epoch and _is_subset(request.owned, current.assigned)
+    is_retry = (
+        epoch < current.epoch
+        and epoch == current.previous_epoch
+        and _is_subset(request.owned, current.assigned)
+    )
     if is_retry:
         return member
     raise fenced(ConsumerGroup.TYPE, epoch, current.epoch)
 
 
 def _is_subset(owned: r.Partitions | None, assigned: r.Owned) -> bool:
-    return owned is not None and all(numbers <= assigned.get(topic_id, {}).keys() for topic_id, numbers in owned.items())
+    return owned is not None and all(
+        numbers <= assigned.get(topic_id, {}).keys() for topic_id, numbers in owned.items()
+    )
 
 
 def _with_news(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMetadata:
@@ -170,7 +240,11 @@ def _with_news(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMe
         client_host=request.client_host,
         topics=known.topics if request.topics is None else request.topics,
         regex=known.regex if request.regex is None else request.regex,
-        rebalance_timeout_ms=known.rebalance_timeout_ms if request.rebalance_timeout_ms == -1 else request.rebalance_timeout_ms,
-        server_assignor=known.server_assignor if request.server_assignor is None else request.server_assignor,
+        rebalance_timeout_ms=known.rebalance_timeout_ms
+        if request.rebalance_timeout_ms == -1
+        else request.rebalance_timeout_ms,
+        server_assignor=known.server_assignor
+        if request.server_assignor is None
+        else request.server_assignor,
         classic=None,
     )

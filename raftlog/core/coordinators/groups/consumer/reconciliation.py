@@ -1,7 +1,8 @@
 """How a member of a consumer group gets from its current assignment to its target.
 
-First it gives up the partitions that are not in its target, at its old epoch. Then it gets the new epoch and the free partitions of
-its target. Then it waits for those that other members still own. So no partition is ever assigned while another member owns it.
+First it gives up the partitions that are not in its target, at its old epoch. Then it gets the new
+epoch and the free partitions of its target. Then it waits for those that other members still own.
+So no partition is ever assigned while another member owns it.
 Source: KIP-848, "Reconciliation of the group".
 """
 
@@ -13,7 +14,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from raftlog.core.coordinators.groups.consumer.assignors import Place
-from raftlog.core.coordinators.groups.consumer.records import CurrentAssignment, MemberState, Owned, Partitions
+from raftlog.core.coordinators.groups.consumer.records import (
+    CurrentAssignment,
+    MemberState,
+    Owned,
+    Partitions,
+)
 from raftlog.errors import FencedMemberEpoch
 from raftlog.ids import TopicId
 
@@ -21,8 +27,9 @@ from raftlog.ids import TopicId
 class Reconciliation(Struct, frozen=True, kw_only=True):
     """The next step of one member.
 
-    `owned` is what the member says it owns (None: it did not say). `subscribed` is set if its subscription has just changed: then
-    it must give up other topics at once, even before a new target is computed.
+    `owned` is what the member says it owns (None: it did not say). `subscribed` is set if its
+    subscription has just changed: then it must give up other topics at once, even before a new
+    target is computed.
     """
 
     member_id: str
@@ -34,7 +41,10 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
     subscribed: frozenset[TopicId] | None = None
 
     def next(self) -> CurrentAssignment:
-        """Return the member's next assignment, or the current object if nothing changes. Raises FencedMemberEpoch."""
+        """Return the member's next assignment, or the current object if nothing changes.
+
+        Raises FencedMemberEpoch.
+        """
         current = self.current
         if current.state is MemberState.STABLE:
             if current.epoch != self.target_epoch:
@@ -48,14 +58,20 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
         if current.state is MemberState.UNRELEASED:
             return self._towards_target(current.epoch)
         if self.owned is None or self.owned:
-            raise FencedMemberEpoch("The consumer group member is in an unknown state. The member must abandon all its partitions and rejoin.")
+            raise FencedMemberEpoch(
+                "The consumer group member is in an unknown state. "
+                "The member must abandon all its partitions and rejoin."
+            )
         return self._towards_target(self.target_epoch)
 
     def _holds(self, partitions: Owned) -> bool:
         """True if the member may still own any of them."""
         if self.owned is None:
             return True
-        return any(not self.owned.get(topic_id, frozenset()).isdisjoint(numbers) for topic_id, numbers in partitions.items())
+        return any(
+            not self.owned.get(topic_id, frozenset()).isdisjoint(numbers)
+            for topic_id, numbers in partitions.items()
+        )
 
     def _towards_target(self, epoch: int) -> CurrentAssignment:
         """Go towards the target. The member stays at `epoch` while it has partitions to give up."""
@@ -69,7 +85,11 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
                 target = frozenset()
             assigned = self.current.assigned.get(topic_id, {})
             missing = target - assigned.keys()
-            released = {number: self.target_epoch for number in missing if self.owners.get((topic_id, number)) in (None, self.member_id)}
+            released = {
+                number: self.target_epoch
+                for number in missing
+                if self.owners.get((topic_id, number)) in (None, self.member_id)
+            }
             is_unreleased = is_unreleased or len(released) < len(missing)
             retained = {number: epoch for number, epoch in assigned.items() if number in target}
             lost = {number: epoch for number, epoch in assigned.items() if number not in target}
@@ -85,8 +105,16 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
         """Stay at the same epoch, without topics that the member no longer subscribes to."""
         if self.subscribed is None:
             return self.current
-        kept = {topic_id: numbers for topic_id, numbers in self.current.assigned.items() if topic_id in self.subscribed}
-        dropped = {topic_id: numbers for topic_id, numbers in self.current.assigned.items() if topic_id not in self.subscribed}
+        kept = {
+            topic_id: numbers
+            for topic_id, numbers in self.current.assigned.items()
+            if topic_id in self.subscribed
+        }
+        dropped = {
+            topic_id: numbers
+            for topic_id, numbers in self.current.assigned.items()
+            if topic_id not in self.subscribed
+        }
         revoking = _united(self.current.revoking, dropped)
         if not dropped:
             return self.current
@@ -94,12 +122,24 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
             return self._moved(self.current.epoch, MemberState.UNREVOKED, kept, revoking)
         return self._moved(self.current.epoch, self.current.state, kept, {})
 
-    def _moved(self, epoch: int, state: MemberState, assigned: Owned, revoking: Owned) -> CurrentAssignment:
+    def _moved(
+        self, epoch: int, state: MemberState, assigned: Owned, revoking: Owned
+    ) -> CurrentAssignment:
         current = self.current
         previous_epoch = current.previous_epoch if epoch == current.epoch else current.epoch
-        moved = replace(current, epoch=epoch, previous_epoch=previous_epoch, state=state, assigned=assigned, revoking=revoking)
+        moved = replace(
+            current,
+            epoch=epoch,
+            previous_epoch=previous_epoch,
+            state=state,
+            assigned=assigned,
+            revoking=revoking,
+        )
         return current if moved == current else moved
 
 
 def _united(first: Owned, second: Owned) -> Owned:
-    return {topic_id: {**first.get(topic_id, {}), **second.get(topic_id, {})} for topic_id in first.keys() | second.keys()}
+    return {
+        topic_id: {**first.get(topic_id, {}), **second.get(topic_id, {})}
+        for topic_id in first.keys() | second.keys()
+    }

@@ -1,6 +1,8 @@
-"""The records of consumer groups (KIP-848) in `__consumer_offsets`, with Kafka's keys and values byte for byte.
+"""The records of consumer groups (KIP-848) in `__consumer_offsets`, with Kafka's keys and values
+byte for byte.
 
-A coordinator keeps the values themselves as the state of the group. All values are version 0 and flexible.
+A coordinator keeps the values themselves as the state of the group. All values are version 0 and
+flexible.
 Source: group-coordinator/src/main/resources/common/message/ConsumerGroup*{Key,Value}.json
 """
 
@@ -14,7 +16,17 @@ from msgspec import Struct, field
 
 from raftlog.core.coordinators.groups.records import ByGroup, ByMember, RecordKind
 from raftlog.ids import TopicId
-from raftlog.protocol.declarations import Bytes, Int8, Int32, Int64, Layout, Stored, String, Uuid, Versions
+from raftlog.protocol.declarations import (
+    Bytes,
+    Int8,
+    Int32,
+    Int64,
+    Layout,
+    Stored,
+    String,
+    Uuid,
+    Versions,
+)
 
 NO_EPOCH: Final = -1
 EPOCH_MAX: Final = 2**31 - 1
@@ -31,11 +43,16 @@ def _by_topic(topics: Iterable[TopicPartitions]) -> Mapping[TopicId, frozenset[i
 
 def _in_order(partitions: Mapping[TopicId, frozenset[int]]) -> list[TopicPartitions]:
     """Equal values give equal bytes."""
-    return [TopicPartitions(topic_id, tuple(sorted(partitions[topic_id]))) for topic_id in sorted(partitions, key=lambda topic_id: topic_id.bytes)]
+    return [
+        TopicPartitions(topic_id, tuple(sorted(partitions[topic_id])))
+        for topic_id in sorted(partitions, key=lambda topic_id: topic_id.bytes)
+    ]
 
 
 # The partitions of each topic. No topic has an empty set.
-Partitions: TypeAlias = Annotated[Mapping[TopicId, frozenset[int]], Stored(tuple[TopicPartitions, ...], _by_topic, _in_order)]
+Partitions: TypeAlias = Annotated[
+    Mapping[TopicId, frozenset[int]], Stored(tuple[TopicPartitions, ...], _by_topic, _in_order)
+]
 
 
 class OwnedPartitions(Struct, frozen=True):
@@ -49,7 +66,11 @@ class OwnedPartitions(Struct, frozen=True):
 def _owned_by_topic(topics: Iterable[OwnedPartitions]) -> Mapping[TopicId, Mapping[int, int]]:
     owned = {}
     for topic in topics:
-        epochs = topic.epochs if topic.epochs and len(topic.epochs) == len(topic.partitions) else [EPOCH_MAX] * len(topic.partitions)
+        epochs = (
+            topic.epochs
+            if topic.epochs and len(topic.epochs) == len(topic.partitions)
+            else [EPOCH_MAX] * len(topic.partitions)
+        )
         if topic.partitions:
             owned[topic.topic_id] = dict(zip(topic.partitions, epochs, strict=True))
     return owned
@@ -57,11 +78,20 @@ def _owned_by_topic(topics: Iterable[OwnedPartitions]) -> Mapping[TopicId, Mappi
 
 def _owned_in_order(owned: Mapping[TopicId, Mapping[int, int]]) -> list[OwnedPartitions]:
     topics = sorted(owned.items(), key=lambda item: item[0].bytes)
-    return [OwnedPartitions(topic_id, tuple(sorted(epochs)), tuple(epochs[number] for number in sorted(epochs))) for topic_id, epochs in topics]
+    return [
+        OwnedPartitions(
+            topic_id, tuple(sorted(epochs)), tuple(epochs[number] for number in sorted(epochs))
+        )
+        for topic_id, epochs in topics
+    ]
 
 
-# For each topic, the epoch in which the member got each of its partitions; EPOCH_MAX if that is not known. No topic has an empty map.
-Owned: TypeAlias = Annotated[Mapping[TopicId, Mapping[int, int]], Stored(tuple[OwnedPartitions, ...], _owned_by_topic, _owned_in_order)]
+# For each topic, the epoch in which the member got each of its partitions; EPOCH_MAX if that is not
+# known. No topic has an empty map.
+Owned: TypeAlias = Annotated[
+    Mapping[TopicId, Mapping[int, int]],
+    Stored(tuple[OwnedPartitions, ...], _owned_by_topic, _owned_in_order),
+]
 
 
 def partitions_of(owned: Owned) -> Partitions:
@@ -104,7 +134,10 @@ class RegexKey(NamedTuple):
 
 
 class ConsumerGroupValue(Struct, frozen=True):
-    """`metadata_hash` changes when the topics do that the group is subscribed to. 0: it has none, or the hash is not known."""
+    """`metadata_hash` changes when the topics do that the group is subscribed to.
+
+    0: it has none, or the hash is not known.
+    """
 
     epoch: Int32
     metadata_hash: Annotated[Int64, Versions(tag=0)] = 0
@@ -120,14 +153,20 @@ class ClassicProtocol(NamedTuple):
 
 
 class ClassicMetadata(Struct, frozen=True):
-    """What a member of the classic protocol in a consumer group has joined with. Its protocols are in its own order."""
+    """What a member of the classic protocol in a consumer group has joined with.
+
+    Its protocols are in its own order.
+    """
 
     session_timeout_ms: Int32
     protocols: tuple[ClassicProtocol, ...]
 
 
 class MemberMetadata(Struct, frozen=True, kw_only=True):
-    """The subscription and the properties of a member. `topics` are sorted. `regex` is empty if the member has given it up."""
+    """The subscription and the properties of a member.
+
+    `topics` are sorted. `regex` is empty if the member has given it up.
+    """
 
     instance_id: String | None = None
     rack_id: String | None = None
@@ -167,10 +206,22 @@ class ResolvedRegex(Struct, frozen=True):
 
 
 ConsumerKey: TypeAlias = (
-    ConsumerGroupKey | PartitionMetadataKey | MemberMetadataKey | TargetEpochKey | TargetMemberKey | CurrentAssignmentKey | RegexKey
+    ConsumerGroupKey
+    | PartitionMetadataKey
+    | MemberMetadataKey
+    | TargetEpochKey
+    | TargetMemberKey
+    | CurrentAssignmentKey
+    | RegexKey
 )
 ConsumerValue: TypeAlias = (
-    ConsumerGroupValue | PartitionMetadataValue | MemberMetadata | TargetEpochValue | TargetMemberValue | CurrentAssignment | ResolvedRegex
+    ConsumerGroupValue
+    | PartitionMetadataValue
+    | MemberMetadata
+    | TargetEpochValue
+    | TargetMemberValue
+    | CurrentAssignment
+    | ResolvedRegex
 )
 
 CONSUMER_RECORDS: Final = (

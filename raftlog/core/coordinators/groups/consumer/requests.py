@@ -12,9 +12,12 @@ from raftlog.ids import TopicName
 
 
 class HeartbeatRequest(Struct, frozen=True, kw_only=True):
-    """ConsumerGroupHeartbeat. None, and -1 as a timeout: not changed since the last one. `topics` are sorted.
+    """ConsumerGroupHeartbeat.
 
-    `may_see` says whether the member may see a topic. Its regular expression finds only such topics. None: it may see all.
+    None, and -1 as a timeout: not changed since the last one. `topics` are sorted.
+
+    `may_see` says whether the member may see a topic. Its regular expression finds only such
+    topics. None: it may see all.
     """
 
     member_id: str
@@ -33,8 +36,15 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
 
     @property
     def is_full(self) -> bool:
-        """True if it has all fields. Members send such a request when they join, or when a reply was lost."""
-        return self.rebalance_timeout_ms != -1 and (self.topics is not None or self.regex is not None) and self.owned is not None
+        """True if it has all fields.
+
+        Members send such a request when they join, or when a reply was lost.
+        """
+        return (
+            self.rebalance_timeout_ms != -1
+            and (self.topics is not None or self.regex is not None)
+            and self.owned is not None
+        )
 
 
 class HeartbeatReply(NamedTuple):

@@ -1,4 +1,7 @@
-"""Which topics match the regular expressions that a consumer group subscribes to. Finding them takes long, so it is done outside the shard."""
+"""Which topics match the regular expressions that a consumer group subscribes to.
+
+Finding them takes long, so it is done outside the shard.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +16,26 @@ from raftlog.core.coordinators.groups.group import Groups
 from raftlog.core.coordinators.shard import Outcome, TurnContext
 from raftlog.ids import GroupId, Offset, TopicName
 
-RESOLVE_PAUSE_MS: Final = 10_000  # A group's regular expressions are resolved no more often than this, as in Kafka.
+# A group's regular expressions are resolved no more often than this, as in Kafka.
+RESOLVE_PAUSE_MS: Final = 10_000
 
 
 class ResolveRegexes(NamedTuple):
-    """Work outside the shard: find the topics that match and that the member may see, and go on with `store_resolved`."""
+    """Work outside the shard: find the topics that match and that the member may see, and go on
+    with `store_resolved`.
+    """
 
     group_id: GroupId
     regexes: Sequence[str]
     may_see: Callable[[TopicName], bool] | None = None
 
 
-def regex_work(group: ConsumerGroup, request: HeartbeatRequest, topics_version: Offset, context: TurnContext) -> Sequence[ResolveRegexes]:
-    """Have all of a group's expressions resolved if one is new, topics were created or deleted, or it was long ago."""
+def regex_work(
+    group: ConsumerGroup, request: HeartbeatRequest, topics_version: Offset, context: TurnContext
+) -> Sequence[ResolveRegexes]:
+    """Have all of a group's expressions resolved if one is new, topics were created or deleted, or
+    it was long ago.
+    """
     regexes = sorted(group.subscribed_regexes)
     if not regexes or context.now.monotonic_ms < group.memory.resolving_until_ms:
         return ()
@@ -35,14 +45,17 @@ def regex_work(group: ConsumerGroup, request: HeartbeatRequest, topics_version: 
         newest_ms = max(regex.timestamp_ms for regex in resolved)
         is_old = now_ms > newest_ms + context.settings.group_consumer_regex_refresh_interval_ms
         has_new_topics = any(regex.version < topics_version for regex in resolved)
-        is_new = newest_ms <= now_ms <= newest_ms + RESOLVE_PAUSE_MS  # Not if the clock was set back since then.
+        # Not if the clock was set back since then.
+        is_new = newest_ms <= now_ms <= newest_ms + RESOLVE_PAUSE_MS
         if is_new or not (is_old or has_new_topics):
             return ()
     group.memory.resolving_until_ms = context.now.monotonic_ms + RESOLVE_PAUSE_MS
     return (ResolveRegexes(group.group_id, regexes, request.may_see),)
 
 
-def store_resolved(shard: Groups, group_id: GroupId, resolved: Mapping[str, ResolvedRegex], context: TurnContext) -> Outcome[None]:
+def store_resolved(
+    shard: Groups, group_id: GroupId, resolved: Mapping[str, ResolvedRegex], context: TurnContext
+) -> Outcome[None]:
     """Store which topics match a group's regular expressions."""
     group = shard.groups.get(group_id)
     if not isinstance(group, ConsumerGroup):

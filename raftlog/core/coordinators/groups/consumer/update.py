@@ -1,8 +1,10 @@
-"""The steps of a decision about a consumer group. They gather records, and apply them to a copy of the group.
+"""The steps of a decision about a consumer group.
 
-The requests of both protocols are made of these steps: members come, change and go; a change raises the group's epoch; a new
-epoch needs a new target assignment; and a member is brought nearer to its target. Only sessions change at once, since no
-record keeps them.
+They gather records, and apply them to a copy of the group.
+
+The requests of both protocols are made of these steps: members come, change and go; a change raises
+the group's epoch; a new epoch needs a new target assignment; and a member is brought nearer to its
+target. Only sessions change at once, since no record keeps them.
 Source: KIP-848; Kafka's GroupMetadataManager.
 """
 
@@ -27,7 +29,10 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
     def config(self) -> GroupConfig:
         """The group's configuration at this moment. The broker's settings are its defaults."""
         settings = self.context.settings
-        return GroupConfig(settings.group_consumer_session_timeout_ms, settings.group_consumer_heartbeat_interval_ms).overridden(self.overrides)
+        return GroupConfig(
+            settings.group_consumer_session_timeout_ms,
+            settings.group_consumer_heartbeat_interval_ms,
+        ).overridden(self.overrides)
 
     # -- members
 
@@ -40,7 +45,9 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
         return metadata.topics != (() if known is None else known.metadata.topics)
 
     def set_regex(self, former: str | None, regex: str | None) -> bool:
-        """Follow a member that changed its regular expression, after `set_metadata`. True if the topics of the new one are known.
+        """Follow a member that changed its regular expression, after `set_metadata`.
+
+        True if the topics of the new one are known.
 
         Raises InvalidRegularExpression.
         """
@@ -60,7 +67,9 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
                 self.write(r.RegexKey(group.group_id, regex), None)
 
     def replace_static(self, former_id: str, member_id: str) -> None:
-        """A static member has started again: its new member id takes the partitions of the former one, from epoch 0."""
+        """A static member has started again: its new member id takes the partitions of the former
+        one, from epoch 0.
+        """
         group_id = self.group.group_id
         former, target = self.group.members[former_id], self.group.targets.get(former_id, {})
         self._drop(former_id)
@@ -81,10 +90,16 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
     # -- epochs
 
     def raise_epoch(self, metadata_hash: int) -> None:
-        self.write(r.ConsumerGroupKey(self.group.group_id), r.ConsumerGroupValue(self.group.epoch + 1, metadata_hash))
+        self.write(
+            r.ConsumerGroupKey(self.group.group_id),
+            r.ConsumerGroupValue(self.group.epoch + 1, metadata_hash),
+        )
 
     def follow_subscriptions(self, *, has_changed: bool) -> None:
-        """Raise the epoch if the subscriptions have changed, or the topics in them. A new group always gets its first epoch."""
+        """Raise the epoch if the subscriptions have changed, or the topics in them.
+
+        A new group always gets its first epoch.
+        """
         has_changed = has_changed or self.group.epoch == 0
         if not has_changed and self._committed.metadata_checked:
             return
@@ -105,28 +120,47 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
         name = group.preferred_assignor(assignors[0])
         # A former coordinator may have accepted an assignor that this one does not have.
         assign = ASSIGNORS[name if name in assignors else assignors[0]]
-        subscribed: dict[tuple[tuple[str, ...], str | None], frozenset[TopicId]] = {}  # Most members have the same subscription.
+        # Most members have the same subscription.
+        subscribed: dict[tuple[tuple[str, ...], str | None], frozenset[TopicId]] = {}
         members = {}
         for member_id, member in group.members.items():
             subscription = member.metadata.topics, member.metadata.regex
             if subscription not in subscribed:
                 subscribed[subscription] = self._topic_ids(member.metadata)
-            members[member_id] = AssignedMember(member.metadata.instance_id, subscribed[subscription], group.targets.get(member_id, {}))
+            members[member_id] = AssignedMember(
+                member.metadata.instance_id,
+                subscribed[subscription],
+                group.targets.get(member_id, {}),
+            )
         topics = frozenset[TopicId]().union(*subscribed.values())
-        counts = {topic_id: len(image.topics[image.topic_names[topic_id]].partitions) for topic_id in topics}
+        counts = {
+            topic_id: len(image.topics[image.topic_names[topic_id]].partitions)
+            for topic_id in topics
+        }
         for member_id, partitions in assign(members, counts).items():
             target = group.targets.get(member_id)
             if target is not partitions and target != partitions:
-                self.write(r.TargetMemberKey(group.group_id, member_id), r.TargetMemberValue(partitions))
+                self.write(
+                    r.TargetMemberKey(group.group_id, member_id), r.TargetMemberValue(partitions)
+                )
         self.write(r.TargetEpochKey(group.group_id), r.TargetEpochValue(group.epoch))
 
     def _topic_ids(self, metadata: r.MemberMetadata) -> frozenset[TopicId]:
         """Return the existing topics that a member subscribes to."""
         topics = self.context.image.topics
-        return frozenset(topic.topic_id for name in self.group.topics_of(metadata) if (topic := topics.get(name)) is not None)
+        return frozenset(
+            topic.topic_id
+            for name in self.group.topics_of(metadata)
+            if (topic := topics.get(name)) is not None
+        )
 
-    def reconcile(self, member_id: str, *, owned: r.Partitions | None, has_changed: bool) -> r.CurrentAssignment:
-        """Bring a member nearer to its target. `has_changed`: its subscription just has. Raises FencedMemberEpoch."""
+    def reconcile(
+        self, member_id: str, *, owned: r.Partitions | None, has_changed: bool
+    ) -> r.CurrentAssignment:
+        """Bring a member nearer to its target.
+
+        `has_changed`: its subscription just has. Raises FencedMemberEpoch.
+        """
         group = self.group
         member = group.members[member_id]
         if not has_changed and member.is_reconciled(group.target_epoch):
@@ -164,7 +198,9 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
     # -- time
 
     def begin(self) -> None:
-        """Give all members a new session, and the whole time again to give up partitions: the group was read from the log."""
+        """Give all members a new session, and the whole time again to give up partitions: the group
+        was read from the log.
+        """
         for member_id, member in self.group.members.items():
             self.expect_heartbeat(member_id, member.metadata)
             if not member.is_classic:
@@ -172,5 +208,9 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
 
     def expect_heartbeat(self, member_id: str, metadata: r.MemberMetadata) -> None:
         """Begin a new session, as long as is configured now."""
-        timeout_ms = self.config.session_timeout_ms if metadata.classic is None else metadata.classic.session_timeout_ms
+        timeout_ms = (
+            self.config.session_timeout_ms
+            if metadata.classic is None
+            else metadata.classic.session_timeout_ms
+        )
         self.group.memory.set(Deadline.SESSION, member_id, self.due_ms(timeout_ms))

@@ -1,7 +1,8 @@
-"""The assignor of share groups, Kafka's `simple`: partitions are shared, so that every member has something to read.
+"""The assignor of share groups, Kafka's `simple`: partitions are shared, so that every member has
+something to read.
 
-With more members than partitions, each partition has about equally many members. Otherwise each partition has one. Members keep what
-they have where that is even enough.
+With more members than partitions, each partition has about equally many members. Otherwise each
+partition has one. Members keep what they have where that is even enough.
 """
 
 from __future__ import annotations
@@ -20,9 +21,13 @@ SIMPLE: Final = "simple"
 
 
 def assign_simple(
-    subscriptions: Mapping[str, frozenset[TopicId]], current: Mapping[str, Partitions], assignable: Partitions
+    subscriptions: Mapping[str, frozenset[TopicId]],
+    current: Mapping[str, Partitions],
+    assignable: Partitions,
 ) -> dict[str, Partitions]:
-    """Return the partitions of each member. `assignable` has the partitions that can be read; `current` is the last assignment.
+    """Return the partitions of each member.
+
+    `assignable` has the partitions that can be read; `current` is the last assignment.
 
     If members have different subscriptions, each topic is shared among its subscribers for itself.
     """
@@ -31,21 +36,41 @@ def assign_simple(
         pools = [(sorted(subscriptions), sorted(topics & assignable.keys()))]
     else:
         topics = frozenset().union(*subscriptions.values()) & assignable.keys()
-        pools = [(sorted(member_id for member_id, of in subscriptions.items() if topic in of), [topic]) for topic in sorted(topics)]
-    shares: dict[str, dict[TopicId, frozenset[int]]] = {member_id: {} for member_id in subscriptions}
+        pools = [
+            (sorted(member_id for member_id, of in subscriptions.items() if topic in of), [topic])
+            for topic in sorted(topics)
+        ]
+    shares: dict[str, dict[TopicId, frozenset[int]]] = {
+        member_id: {} for member_id in subscriptions
+    }
     for member_ids, pool in pools:
-        # The partitions of all topics as one range of numbers, because hashing topic ids would take most of the time.
+        # The partitions of all topics as one range of numbers, because hashing topic ids would take
+        # most of the time.
         sizes = [max(assignable[topic_id], default=-1) + 1 for topic_id in pool]
         starts = list(accumulate(sizes, initial=0))
         start_of = dict(zip(pool, starts, strict=False))
-        places = [start + number for topic_id, start in start_of.items() for number in sorted(assignable[topic_id])]
+        places = [
+            start + number
+            for topic_id, start in start_of.items()
+            for number in sorted(assignable[topic_id])
+        ]
         owned = {}
         for member_id in member_ids:
-            known = [(topic_id, numbers) for topic_id, numbers in current.get(member_id, {}).items() if topic_id in start_of]
-            owned[member_id] = sorted(start_of[topic_id] + number for topic_id, numbers in known for number in numbers & assignable[topic_id])
+            known = [
+                (topic_id, numbers)
+                for topic_id, numbers in current.get(member_id, {}).items()
+                if topic_id in start_of
+            ]
+            owned[member_id] = sorted(
+                start_of[topic_id] + number
+                for topic_id, numbers in known
+                for number in numbers & assignable[topic_id]
+            )
         for member_id, chosen in _share(places, owned).items():
             for index, numbers in groupby(sorted(chosen), partial(_index_of, starts)):
-                shares[member_id][pool[index]] = frozenset(place - starts[index] for place in numbers)
+                shares[member_id][pool[index]] = frozenset(
+                    place - starts[index] for place in numbers
+                )
     return dict(shares)
 
 
@@ -70,7 +95,10 @@ def _share(places: Sequence[int], current: Mapping[str, Sequence[int]]) -> dict[
         for place in shares[member_id]:
             missing[place] -= 1
         room.append((len(shares[member_id]) - size, member_id))
-    room = [(left - 1, member_id) if index < extra else (left, member_id) for index, (left, member_id) in enumerate(sorted(room))]
+    room = [
+        (left - 1, member_id) if index < extra else (left, member_id)
+        for index, (left, member_id) in enumerate(sorted(room))
+    ]
     if members_per_place == 1:
         free = iter([place for place in places if missing[place]])
         for left, member_id in room:

@@ -1,6 +1,7 @@
 """The steps of a decision about a share group, and the decisions that all types of groups have.
 
-A step gathers records and applies them to a copy of the group. Only the group's memory changes at once.
+A step gathers records and applies them to a copy of the group. Only the group's memory changes at
+once.
 """
 
 from __future__ import annotations
@@ -39,10 +40,16 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
             self.write(r.ShareTargetEpochKey(group_id), r.ShareTargetEpoch(self.group.epoch))
 
     def _raise_epoch(self, topics_hash: int) -> None:
-        self.write(r.ShareGroupKey(self.group.group_id), r.ShareGroupValue(self.group.epoch + 1, topics_hash))
+        self.write(
+            r.ShareGroupKey(self.group.group_id),
+            r.ShareGroupValue(self.group.epoch + 1, topics_hash),
+        )
 
     def follow_topics(self, *, has_changed: bool) -> None:
-        """Raise the epoch if the subscriptions have changed, or the topics in them. A new group always gets its first epoch."""
+        """Raise the epoch if the subscriptions have changed, or the topics in them.
+
+        A new group always gets its first epoch.
+        """
         has_changed = has_changed or self.group.epoch == 0
         if not has_changed and self._committed.metadata_checked:
             return
@@ -53,25 +60,41 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
             self._committed.metadata_checked = True
 
     def follow_epoch(self) -> None:
-        """Compute a new target assignment if the group's epoch is newer than the last one. Only partitions with a state are assigned."""
+        """Compute a new target assignment if the group's epoch is newer than the last one.
+
+        Only partitions with a state are assigned.
+        """
         group, topics = self.group, self.context.image.topics
         if group.epoch <= group.target_epoch:
             return
         subscriptions = {
-            member_id: frozenset(topics[name].topic_id for name in member.metadata.topics if name in topics)
+            member_id: frozenset(
+                topics[name].topic_id for name in member.metadata.topics if name in topics
+            )
             for member_id, member in group.members.items()
         }
-        assignable = {topic_id: topic.partitions for topic_id, topic in group.states.initialized.items()}
-        for member_id, partitions in assign_simple(subscriptions, group.targets, assignable).items():
+        assignable = {
+            topic_id: topic.partitions for topic_id, topic in group.states.initialized.items()
+        }
+        for member_id, partitions in assign_simple(
+            subscriptions, group.targets, assignable
+        ).items():
             if group.targets.get(member_id) != partitions:
                 self.write(r.ShareTargetKey(group.group_id, member_id), r.ShareTarget(partitions))
-        self.write(r.ShareTargetEpochKey(group.group_id), r.ShareTargetEpoch(group.epoch, self.context.now.wall_ms))
+        self.write(
+            r.ShareTargetEpochKey(group.group_id),
+            r.ShareTargetEpoch(group.epoch, self.context.now.wall_ms),
+        )
 
     def assign(self, member_id: str) -> r.ShareAssignment:
         """Give a member its target."""
         group, current = self.group, self.group.members[member_id].current
         if current.epoch != group.target_epoch:
-            current = r.ShareAssignment(epoch=group.target_epoch, previous_epoch=current.epoch, assigned=group.targets.get(member_id, {}))
+            current = r.ShareAssignment(
+                epoch=group.target_epoch,
+                previous_epoch=current.epoch,
+                assigned=group.targets.get(member_id, {}),
+            )
             self.write(r.ShareAssignmentKey(group.group_id, member_id), current)
         return current
 
@@ -85,7 +108,9 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
 
     def expect_heartbeat(self, member_id: str) -> None:
         """Begin a new session, as long as is configured now."""
-        self.group.memory.set(Deadline.SESSION, member_id, self.due_ms(self.config.session_timeout_ms))
+        self.group.memory.set(
+            Deadline.SESSION, member_id, self.due_ms(self.config.session_timeout_ms)
+        )
 
     def expire(self) -> Outcome[str]:
         """Forget deleted topics, and remove the members whose sessions have ended."""

@@ -1,8 +1,9 @@
 """A share group (KIP-932).
 
-Only `apply` changes it, record by record, apart from what no record keeps. The group's epoch rises when members or their topics change,
-and when partitions can be read for the first time. Each member gets the newest assignment with its next heartbeat. It need not wait for
-others, because partitions are shared.
+Only `apply` changes it, record by record, apart from what no record keeps. The group's epoch rises
+when members or their topics change, and when partitions can be read for the first time. Each member
+gets the newest assignment with its next heartbeat. It need not wait for others, because partitions
+are shared.
 """
 
 from __future__ import annotations
@@ -16,7 +17,13 @@ from msgspec.structs import replace
 
 from raftlog.core.coordinators.groups.consumer.assignors import Place
 from raftlog.core.coordinators.groups.consumer.records import NO_EPOCH, Partitions
-from raftlog.core.coordinators.groups.members import Member, MemberGroup, MemberKeys, Sessions, set_or_delete
+from raftlog.core.coordinators.groups.members import (
+    Member,
+    MemberGroup,
+    MemberKeys,
+    Sessions,
+    set_or_delete,
+)
 from raftlog.core.coordinators.groups.offsets import CommitRequest
 from raftlog.core.coordinators.groups.records import Key, RecordKind
 from raftlog.core.coordinators.groups.share import records as r
@@ -38,17 +45,28 @@ class ShareMember(Member, frozen=True):
 
 
 class Memory(Sessions):
-    """What no record keeps of a group; each coordinator begins it again. Times are in ms on the monotonic clock."""
+    """What no record keeps of a group; each coordinator begins it again.
 
-    initializing_since_ms: dict[Place, int] = field(default_factory=dict)  # The states of these partitions are being initialized.
-    has_all_states: bool = False  # Nothing has changed since it was found that all subscribed partitions have a state.
+    Times are in ms on the monotonic clock.
+    """
+
+    # The states of these partitions are being initialized.
+    initializing_since_ms: dict[Place, int] = field(default_factory=dict)
+    # Nothing has changed since it was found that all subscribed partitions have a state.
+    has_all_states: bool = False
     may_lack_topics: bool = False  # The group may have states of topics that were deleted.
 
 
 class ShareGroup(MemberGroup[ShareMember]):
     TYPE: ClassVar[str] = "share"
     RECORDS: ClassVar[Sequence[RecordKind]] = r.SHARE_RECORDS
-    KEYS = MemberKeys(r.ShareGroupKey, r.ShareMemberKey, r.ShareTargetEpochKey, r.ShareTargetKey, r.ShareAssignmentKey)
+    KEYS = MemberKeys(
+        r.ShareGroupKey,
+        r.ShareMemberKey,
+        r.ShareTargetEpochKey,
+        r.ShareTargetKey,
+        r.ShareAssignmentKey,
+    )
     MEMBER = ShareMember
     epoch: int = 0
     metadata_hash: int = 0
@@ -71,7 +89,11 @@ class ShareGroup(MemberGroup[ShareMember]):
         elif isinstance(key, r.ShareTargetEpochKey):
             self.target_epoch = value.epoch if isinstance(value, r.ShareTargetEpoch) else NO_EPOCH
         elif isinstance(key, r.ShareTargetKey):
-            set_or_delete(self.targets, key.member_id, value.partitions if isinstance(value, r.ShareTarget) else None)
+            set_or_delete(
+                self.targets,
+                key.member_id,
+                value.partitions if isinstance(value, r.ShareTarget) else None,
+            )
         elif isinstance(key, r.ShareAssignmentKey):
             self._apply_current(key.member_id, value)
         else:
@@ -109,17 +131,28 @@ class ShareGroup(MemberGroup[ShareMember]):
         return any(topic in member.metadata.topics for member in self.members.values())
 
     def topics_changed(self, names: Set[TopicName]) -> bool:
-        """If the group reads one of them, the next heartbeat computes a new assignment. True if one of them may be deleted."""
-        if (self.metadata_checked or self.memory.has_all_states) and not self.subscribed_topics.isdisjoint(names):
+        """If the group reads one of them, the next heartbeat computes a new assignment.
+
+        True if one of them may be deleted.
+        """
+        if (
+            self.metadata_checked or self.memory.has_all_states
+        ) and not self.subscribed_topics.isdisjoint(names):
             self.metadata_checked = self.memory.has_all_states = False
-        stored = {topic.name for topics in (self.states.initialized, self.states.initializing) for topic in topics.values()}
+        stored = {
+            topic.name
+            for topics in (self.states.initialized, self.states.initializing)
+            for topic in topics.values()
+        }
         if not names.isdisjoint(stored.union(self.states.deleting.values())):
             self.memory.may_lack_topics = True
         return self.memory.may_lack_topics
 
     # -- checks
 
-    def validate_commit(self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False) -> NoReturn:
+    def validate_commit(
+        self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
+    ) -> NoReturn:
         """Raises GroupIdNotFound: a share group has no committed offsets."""
         raise GroupIdNotFound(f"Group {self.group_id} is not a consumer group.")
 

@@ -1,4 +1,6 @@
-"""ShareGroupHeartbeat (KIP-932): the one request with which a member joins, stays in and leaves a share group."""
+"""ShareGroupHeartbeat (KIP-932): the one request with which a member joins, stays in and leaves a
+share group.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,8 @@ from raftlog.core.coordinators.shard import Outcome, TurnContext
 from raftlog.errors import FencedMemberEpoch, GroupIdNotFound, InvalidRequest
 from raftlog.ids import GroupId
 
-PENDING_INTERVAL_MS: Final = 200  # Between heartbeats while new partitions are prepared, so that their first records come soon.
+# Between heartbeats while new partitions are prepared, so that their first records come soon.
+PENDING_INTERVAL_MS: Final = 200
 PENDING_MS_MAX: Final = 3000  # Then it takes longer for a reason that heartbeats do not help.
 
 
@@ -43,7 +46,11 @@ class ShareHeartbeatReply(NamedTuple):
 
 def check_share_heartbeat(group_id: GroupId, request: ShareHeartbeat) -> None:
     """Raises InvalidRequest, with Kafka's messages."""
-    for name, text in (("MemberId", request.member_id), ("GroupId", group_id), ("RackId", request.rack_id)):
+    for name, text in (
+        ("MemberId", request.member_id),
+        ("GroupId", group_id),
+        ("RackId", request.rack_id),
+    ):
         if text is not None and not text.strip():
             raise InvalidRequest(f"{name} can't be empty.")
     if request.member_epoch == JOIN_EPOCH and not request.topics:
@@ -52,10 +59,13 @@ def check_share_heartbeat(group_id: GroupId, request: ShareHeartbeat) -> None:
         raise InvalidRequest("MemberEpoch is invalid.")
 
 
-def share_heartbeat(shard: Groups, group_id: GroupId, request: ShareHeartbeat, context: TurnContext) -> Outcome[ShareHeartbeatReply]:
+def share_heartbeat(
+    shard: Groups, group_id: GroupId, request: ShareHeartbeat, context: TurnContext
+) -> Outcome[ShareHeartbeatReply]:
     """A member joins, stays or leaves.
 
-    Raises GroupIdNotFound, also for a group of another type; GroupMaxSizeReached, UnknownMemberId, FencedMemberEpoch.
+    Raises GroupIdNotFound, also for a group of another type; GroupMaxSizeReached, UnknownMemberId,
+    FencedMemberEpoch.
     """
     former = shard.find(group_id)
     if former is None and request.member_epoch == JOIN_EPOCH:
@@ -63,7 +73,11 @@ def share_heartbeat(shard: Groups, group_id: GroupId, request: ShareHeartbeat, c
     elif isinstance(former, ShareGroup):
         group = former
     else:
-        raise GroupIdNotFound(f"Share group {group_id} not found." if former is None else f"Group {group_id} is not a share group.")
+        raise GroupIdNotFound(
+            f"Share group {group_id} not found."
+            if former is None
+            else f"Group {group_id} is not a share group."
+        )
     update = ShareDecisions(group, context)
     if request.member_epoch == LEAVE_EPOCH:
         group.member(request.member_id)
@@ -75,8 +89,14 @@ def share_heartbeat(shard: Groups, group_id: GroupId, request: ShareHeartbeat, c
         states, initializing = initialize(update.group, start_offsets, context)
         update.write(r.ShareStatesKey(group_id), states)
         work.append(initializing)
-    if context.now.monotonic_ms - max(group.memory.initializing_since_ms.values(), default=-PENDING_MS_MAX) < PENDING_MS_MAX:
-        reply = reply._replace(heartbeat_interval_ms=min(reply.heartbeat_interval_ms, PENDING_INTERVAL_MS))
+    if (
+        context.now.monotonic_ms
+        - max(group.memory.initializing_since_ms.values(), default=-PENDING_MS_MAX)
+        < PENDING_MS_MAX
+    ):
+        reply = reply._replace(
+            heartbeat_interval_ms=min(reply.heartbeat_interval_ms, PENDING_INTERVAL_MS)
+        )
 
     def begin(shard: Groups, context: TurnContext) -> Outcome[None]:
         """Keep the memory of a new group: its records have none."""
@@ -107,17 +127,37 @@ def _stay(update: ShareDecisions, request: ShareHeartbeat) -> ShareHeartbeatRepl
     update.follow_epoch()
     assigned = update.assign(member_id)
     update.expect_heartbeat(member_id)
-    is_told = is_joining or request.topics is not None or assigned.assigned != former.current.assigned
-    return ShareHeartbeatReply(member_id, assigned.epoch, update.config.heartbeat_interval_ms, assigned.assigned if is_told else None)
+    is_told = (
+        is_joining or request.topics is not None or assigned.assigned != former.current.assigned
+    )
+    return ShareHeartbeatReply(
+        member_id,
+        assigned.epoch,
+        update.config.heartbeat_interval_ms,
+        assigned.assigned if is_told else None,
+    )
 
 
 def _check_epoch(current: r.ShareAssignment, epoch: int) -> None:
-    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last reply was lost."""
+    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last
+    reply was lost.
+    """
     if epoch in (current.epoch, current.previous_epoch):
         return
     if epoch > current.epoch:
-        problem = f"greater member epoch ({epoch}) than the one known by the group coordinator ({current.epoch})."
+        problem = (
+            f"greater member epoch ({epoch}) than the one known by the group coordinator "
+            f"({current.epoch})."
+        )
     else:
-        known = f"({current.epoch}), and it does not match the previous member epoch ({current.previous_epoch})."
-        problem = f"smaller member epoch ({epoch}) than the one known by the group coordinator {known}"
-    raise FencedMemberEpoch(f"The share group member has a {problem} The member must abandon all its partitions and rejoin.")
+        known = (
+            f"({current.epoch}), and it does not match the previous member epoch "
+            f"({current.previous_epoch})."
+        )
+        problem = (
+            f"smaller member epoch ({epoch}) than the one known by the group coordinator {known}"
+        )
+    raise FencedMemberEpoch(
+        f"The share group member has a {problem} The member must abandon all its "
+        "partitions and rejoin."
+    )

@@ -1,6 +1,8 @@
-"""The records of share groups (KIP-932) in `__consumer_offsets`, with Kafka's keys and values byte for byte.
+"""The records of share groups (KIP-932) in `__consumer_offsets`, with Kafka's keys and values byte
+for byte.
 
-A coordinator keeps the values themselves as the state of the group. All values are version 0 and flexible.
+A coordinator keeps the values themselves as the state of the group. All values are version 0 and
+flexible.
 Source: group-coordinator/src/main/resources/common/message/ShareGroup*{Key,Value}.json
 """
 
@@ -46,7 +48,10 @@ class ShareMember(Struct, frozen=True, kw_only=True):
 
 
 class ShareGroupValue(Struct, frozen=True):
-    """`metadata_hash` changes when the topics do that the group is subscribed to. 0: it has none."""
+    """`metadata_hash` changes when the topics do that the group is subscribed to.
+
+    0: it has none.
+    """
 
     epoch: Int32
     metadata_hash: Int64 = 0
@@ -62,7 +67,10 @@ class ShareTarget(Struct, frozen=True):
 
 
 class ShareAssignment(Struct, frozen=True, kw_only=True):
-    """What a member reads, and the epoch that its heartbeats must have. `state` is always stable: nobody has to give anything up first."""
+    """What a member reads, and the epoch that its heartbeats must have.
+
+    `state` is always stable: nobody has to give anything up first.
+    """
 
     epoch: Int32 = 0
     previous_epoch: Int32 = NO_EPOCH
@@ -89,11 +97,16 @@ class _StoredName(NamedTuple):
 
 
 def _states_by_topic(topics: Iterable[_StoredStates]) -> Mapping[TopicId, TopicStates]:
-    return {topic.topic_id: TopicStates(topic.name, frozenset(topic.partitions)) for topic in topics}
+    return {
+        topic.topic_id: TopicStates(topic.name, frozenset(topic.partitions)) for topic in topics
+    }
 
 
 def _states_in_order(states: Mapping[TopicId, TopicStates]) -> list[_StoredStates]:
-    return [_StoredStates(topic_id, states[topic_id].name, tuple(sorted(states[topic_id].partitions))) for topic_id in sorted(states)]
+    return [
+        _StoredStates(topic_id, states[topic_id].name, tuple(sorted(states[topic_id].partitions)))
+        for topic_id in sorted(states)
+    ]
 
 
 def _names_by_topic(topics: Iterable[_StoredName]) -> Mapping[TopicId, str]:
@@ -104,20 +117,37 @@ def _names_in_order(names: Mapping[TopicId, str]) -> list[_StoredName]:
     return [_StoredName(topic_id, names[topic_id]) for topic_id in sorted(names)]
 
 
-_States: TypeAlias = Annotated[Mapping[TopicId, TopicStates], Stored(tuple[_StoredStates, ...], _states_by_topic, _states_in_order)]
-_Names: TypeAlias = Annotated[Mapping[TopicId, str], Stored(tuple[_StoredName, ...], _names_by_topic, _names_in_order)]
+_States: TypeAlias = Annotated[
+    Mapping[TopicId, TopicStates],
+    Stored(tuple[_StoredStates, ...], _states_by_topic, _states_in_order),
+]
+_Names: TypeAlias = Annotated[
+    Mapping[TopicId, str], Stored(tuple[_StoredName, ...], _names_by_topic, _names_in_order)
+]
 
 
 class ShareStates(Struct, frozen=True):
-    """Which partitions have a state in `__share_group_state`. `deleting` has the names of topics whose states are being deleted."""
+    """Which partitions have a state in `__share_group_state`.
+
+    `deleting` has the names of topics whose states are being deleted.
+    """
 
     initializing: _States = field(default_factory=dict)
     initialized: _States = field(default_factory=dict)
     deleting: _Names = field(default_factory=dict)
 
 
-ShareKey: TypeAlias = ShareGroupKey | ShareMemberKey | ShareTargetEpochKey | ShareTargetKey | ShareAssignmentKey | ShareStatesKey
-ShareValue: TypeAlias = ShareGroupValue | ShareMember | ShareTargetEpoch | ShareTarget | ShareAssignment | ShareStates
+ShareKey: TypeAlias = (
+    ShareGroupKey
+    | ShareMemberKey
+    | ShareTargetEpochKey
+    | ShareTargetKey
+    | ShareAssignmentKey
+    | ShareStatesKey
+)
+ShareValue: TypeAlias = (
+    ShareGroupValue | ShareMember | ShareTargetEpoch | ShareTarget | ShareAssignment | ShareStates
+)
 
 SHARE_RECORDS: Final = (
     RecordKind(11, ShareGroupKey, {0: Layout(ShareGroupValue, 0)}),

@@ -1,7 +1,8 @@
 """Which partitions of a share group have a stored state.
 
-A partition can be assigned once its state is initialized by the share coordinators. Their part is outside the group: a decision here says
-what to ask them, and a second one stores what came of it. The records say what is under way, so that a new coordinator can go on.
+A partition can be assigned once its state is initialized by the share coordinators. Their part is
+outside the group: a decision here says what to ask them, and a second one stores what came of it.
+The records say what is under way, so that a new coordinator can go on.
 """
 
 from __future__ import annotations
@@ -19,14 +20,17 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import GroupIdNotFound, NonEmptyGroup
 from raftlog.ids import GroupId, Offset, TopicId, TopicName
 
-FOUND_BY_LEADER: Offset = -1  # The partition's leader finds the offset, by the group's share.auto.offset.reset.
+# The partition's leader finds the offset, by the group's share.auto.offset.reset.
+FOUND_BY_LEADER: Offset = -1
 
 _Value = TypeVar("_Value")
 _States: TypeAlias = Mapping[TopicId, r.TopicStates]
 
 
 class InitializeStates(NamedTuple):
-    """Work outside the shard: initialize the states of partitions at these offsets, and go on with `store_initialized`."""
+    """Work outside the shard: initialize the states of partitions at these offsets, and go on with
+    `store_initialized`.
+    """
 
     group_id: GroupId
     state_epoch: int
@@ -37,7 +41,8 @@ class InitializeStates(NamedTuple):
 
 
 def new_partitions(group: ShareGroup, context: TurnContext) -> Mapping[Place, Offset]:
-    """Return where the group begins to read the partitions that it subscribes to and has no state of.
+    """Return where the group begins to read the partitions that it subscribes to and has no state
+    of.
 
     Partitions that were added to a topic which the group reads already are read from the start.
     """
@@ -57,17 +62,29 @@ def new_partitions(group: ShareGroup, context: TurnContext) -> Mapping[Place, Of
     return found
 
 
-def initialize(group: ShareGroup, start_offsets: Mapping[Place, Offset], context: TurnContext) -> tuple[r.ShareStates, InitializeStates]:
+def initialize(
+    group: ShareGroup, start_offsets: Mapping[Place, Offset], context: TurnContext
+) -> tuple[r.ShareStates, InitializeStates]:
     """Return the record that says so, and the work."""
-    group.memory.initializing_since_ms.update(dict.fromkeys(start_offsets, context.now.monotonic_ms))
+    group.memory.initializing_since_ms.update(
+        dict.fromkeys(start_offsets, context.now.monotonic_ms)
+    )
     states = group.states
     initializing = _with(states.initializing, start_offsets, context.image)
-    deleting = {topic_id: name for topic_id, name in states.deleting.items() if topic_id not in initializing}
-    return r.ShareStates(initializing, states.initialized, deleting), InitializeStates(group.group_id, group.epoch, start_offsets)
+    deleting = {
+        topic_id: name for topic_id, name in states.deleting.items() if topic_id not in initializing
+    }
+    return r.ShareStates(initializing, states.initialized, deleting), InitializeStates(
+        group.group_id, group.epoch, start_offsets
+    )
 
 
-def store_initialized(shard: Groups, work: InitializeStates, done: Collection[Place], context: TurnContext) -> Outcome[None]:
-    """The states of `done` are initialized, the others are tried again. The group gets a new epoch, so that its members get the partitions.
+def store_initialized(
+    shard: Groups, work: InitializeStates, done: Collection[Place], context: TurnContext
+) -> Outcome[None]:
+    """The states of `done` are initialized, the others are tried again.
+
+    The group gets a new epoch, so that its members get the partitions.
 
     A new topic counts only as a whole. Otherwise the rest of it would be read from the start.
     """
@@ -77,23 +94,41 @@ def store_initialized(shard: Groups, work: InitializeStates, done: Collection[Pl
     for place in work.start_offsets:
         group.memory.initializing_since_ms.pop(place, None)
     states = group.states
-    partial = {topic_id for topic_id, _ in work.start_offsets.keys() - set(done) if topic_id not in states.initialized}
-    stored = [place for place in done if place[0] not in partial and place[0] in context.image.topic_names]
+    partial = {
+        topic_id
+        for topic_id, _ in work.start_offsets.keys() - set(done)
+        if topic_id not in states.initialized
+    }
+    stored = [
+        place for place in done if place[0] not in partial and place[0] in context.image.topic_names
+    ]
     initialized = _with(states.initialized, stored, context.image)
-    after = r.ShareStates(_without(states.initializing, work.start_offsets), initialized, states.deleting)
+    after = r.ShareStates(
+        _without(states.initializing, work.start_offsets), initialized, states.deleting
+    )
     records = [CoordinatorRecord(r.ShareStatesKey(group.group_id), after)]
     if stored:
-        records.append(CoordinatorRecord(r.ShareGroupKey(group.group_id), r.ShareGroupValue(group.epoch + 1, group.metadata_hash)))
+        records.append(
+            CoordinatorRecord(
+                r.ShareGroupKey(group.group_id),
+                r.ShareGroupValue(group.epoch + 1, group.metadata_hash),
+            )
+        )
     return Outcome(None, records)
 
 
 # -- setting offsets
 
 
-def set_offsets(shard: Groups, group_id: GroupId, offsets: Mapping[Place, Offset], context: TurnContext) -> Outcome[InitializeStates]:
-    """Let an empty group, or a new one, read partitions from other offsets. The reply says what to ask the share coordinators.
+def set_offsets(
+    shard: Groups, group_id: GroupId, offsets: Mapping[Place, Offset], context: TurnContext
+) -> Outcome[InitializeStates]:
+    """Let an empty group, or a new one, read partitions from other offsets.
 
-    The group gets a new epoch, so that leaders do not go on with the former state. Raises GroupIdNotFound, NonEmptyGroup.
+    The reply says what to ask the share coordinators.
+
+    The group gets a new epoch, so that leaders do not go on with the former state. Raises
+    GroupIdNotFound, NonEmptyGroup.
     """
     group = shard.groups.get(group_id)
     if group is None:
@@ -103,22 +138,33 @@ def set_offsets(shard: Groups, group_id: GroupId, offsets: Mapping[Place, Offset
     _check_empty(group)
     states, work = initialize(group, offsets, context)
     epoch = r.ShareGroupValue(group.epoch + 1, group.metadata_hash)
-    records = [CoordinatorRecord(r.ShareGroupKey(group_id), epoch), CoordinatorRecord(r.ShareStatesKey(group_id), states)]
+    records = [
+        CoordinatorRecord(r.ShareGroupKey(group_id), epoch),
+        CoordinatorRecord(r.ShareStatesKey(group_id), states),
+    ]
     return Outcome(work._replace(state_epoch=epoch.epoch), records)
 
 
 # -- deleting
 
 
-def begin_deletion(shard: Groups, group_id: GroupId, names: Collection[TopicName] | None, context: TurnContext) -> Outcome[Sequence[Place]]:
-    """Return the partitions whose states are to be deleted: of these topics, or of all. `end_deletion` follows.
+def begin_deletion(
+    shard: Groups, group_id: GroupId, names: Collection[TopicName] | None, context: TurnContext
+) -> Outcome[Sequence[Place]]:
+    """Return the partitions whose states are to be deleted: of these topics, or of all.
+
+    `end_deletion` follows.
 
     Raises GroupIdNotFound, NonEmptyGroup.
     """
     group = shard.require_type(group_id, ShareGroup)
     _check_empty(group)
     states, image = group.states, context.image
-    wanted = image.topic_names.keys() if names is None else {image.topics[name].topic_id for name in names if name in image.topics}
+    wanted = (
+        image.topic_names.keys()
+        if names is None
+        else {image.topics[name].topic_id for name in names if name in image.topics}
+    )
     places = {
         (topic_id, number)
         for topics in (states.initialized, states.initializing)
@@ -127,13 +173,20 @@ def begin_deletion(shard: Groups, group_id: GroupId, names: Collection[TopicName
     }
     # Their deletion has failed before.
     places.update(
-        (topic_id, number) for topic_id in states.deleting.keys() & wanted for number in image.topics[image.topic_names[topic_id]].partitions
+        (topic_id, number)
+        for topic_id in states.deleting.keys() & wanted
+        for number in image.topics[image.topic_names[topic_id]].partitions
     )
     chosen = sorted(place for place in places if place[0] in wanted)
     if not chosen:
         return Outcome(())
-    deleting = {**states.deleting, **{topic_id: image.topic_names[topic_id] for topic_id, _ in chosen}}
-    after = r.ShareStates(_without(states.initializing, chosen), _without(states.initialized, chosen), deleting)
+    deleting = {
+        **states.deleting,
+        **{topic_id: image.topic_names[topic_id] for topic_id, _ in chosen},
+    }
+    after = r.ShareStates(
+        _without(states.initializing, chosen), _without(states.initialized, chosen), deleting
+    )
     return Outcome(chosen, [CoordinatorRecord(r.ShareStatesKey(group_id), after)])
 
 
@@ -142,16 +195,25 @@ def end_deletion(shard: Groups, group_id: GroupId, deleted: Collection[TopicId])
     group = shard.groups.get(group_id)
     if not isinstance(group, ShareGroup) or group.states.deleting.keys().isdisjoint(deleted):
         return Outcome(None)
-    deleting = {topic_id: name for topic_id, name in group.states.deleting.items() if topic_id not in deleted}
+    deleting = {
+        topic_id: name
+        for topic_id, name in group.states.deleting.items()
+        if topic_id not in deleted
+    }
     after = r.ShareStates(group.states.initializing, group.states.initialized, deleting)
     return Outcome(None, [CoordinatorRecord(r.ShareStatesKey(group_id), after)])
 
 
 def without_deleted_topics(states: r.ShareStates, image: MetadataImage) -> r.ShareStates:
-    """Return the states of topics that exist. The share coordinators delete the others themselves."""
+    """Return the states of topics that exist.
+
+    The share coordinators delete the others themselves.
+    """
 
     def kept(topics: Mapping[TopicId, _Value]) -> Mapping[TopicId, _Value]:
-        return {topic_id: value for topic_id, value in topics.items() if topic_id in image.topic_names}
+        return {
+            topic_id: value for topic_id, value in topics.items() if topic_id in image.topic_names
+        }
 
     return r.ShareStates(kept(states.initializing), kept(states.initialized), kept(states.deleting))
 
@@ -172,7 +234,11 @@ def _with(states: _States, places: Collection[Place], image: MetadataImage) -> _
 def _without(states: _States, places: Collection[Place]) -> _States:
     gone = set(places)
     left = {
-        topic_id: topic._replace(partitions=frozenset(number for number in topic.partitions if (topic_id, number) not in gone))
+        topic_id: topic._replace(
+            partitions=frozenset(
+                number for number in topic.partitions if (topic_id, number) not in gone
+            )
+        )
         for topic_id, topic in states.items()
     }
     return {topic_id: topic for topic_id, topic in left.items() if topic.partitions}

@@ -1,4 +1,5 @@
-"""Groups of Kafka Streams (KIP-1071): the coordinator divides the tasks of an application among its members.
+"""Groups of Kafka Streams (KIP-1071): the coordinator divides the tasks of an application among its
+members.
 
 group.py           one group and its members: start here     heartbeat.py         the protocol's own request
 update.py          the steps that decisions are made of      reconciliation.py    moves a member to its target step by step

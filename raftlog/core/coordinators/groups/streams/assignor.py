@@ -1,9 +1,10 @@
 """The assignor `sticky`: it divides the tasks of an application among its members.
 
-Each task is active on exactly one member, and no member has two active tasks more than another one. Standbys even out the load as far as
-they can. A member keeps what it had, up to its share. A task that must move goes where its state is: to a member with a standby of it, or
-with most of its changelog on disk. The standbys of a task are on different instances, because the members of one instance share their state
-directory. So there may be fewer than asked for.
+Each task is active on exactly one member, and no member has two active tasks more than another one.
+Standbys even out the load as far as they can. A member keeps what it had, up to its share. A task
+that must move goes where its state is: to a member with a standby of it, or with most of its
+changelog on disk. The standbys of a task are on different instances, because the members of one
+instance share their state directory. So there may be fewer than asked for.
 """
 
 from __future__ import annotations
@@ -18,11 +19,16 @@ STICKY: Final = "sticky"
 TASKS_PER_STEP: Final = 100  # A step takes less than a millisecond.
 MEMBERS_PER_STEP: Final = 50
 PAIRS_PER_STEP: Final = 10  # Pairs of members. The first may give a standby to the second.
-GIVERS_MAX: Final = 20  # Per member. Where a few instances have hundreds of threads, no other one may have a suitable standby.
+# Per member. Where a few instances have hundreds of threads, no other one may have a suitable
+# standby.
+GIVERS_MAX: Final = 20
 
 
 class AssignedMember(NamedTuple):
-    """What the assignor knows of a member. `offsets` are those that it has of each task's state, in all changelogs together."""
+    """What the assignor knows of a member.
+
+    `offsets` are those that it has of each task's state, in all changelogs together.
+    """
 
     process_id: str
     active: Iterable[Task]
@@ -31,14 +37,18 @@ class AssignedMember(NamedTuple):
 
 
 class WantedTasks(NamedTuple):
-    """The number of tasks of each subtopology, those that have state, and the number of standbys of each task with state."""
+    """The number of tasks of each subtopology, those that have state, and the number of standbys of
+    each task with state.
+    """
 
     counts: Mapping[str, int]
     stateful: frozenset[str]
     standby_count: int
 
 
-def assign_sticky(members: Mapping[str, AssignedMember], wanted: WantedTasks) -> Generator[None, None, dict[str, TaskSets]]:
+def assign_sticky(
+    members: Mapping[str, AssignedMember], wanted: WantedTasks
+) -> Generator[None, None, dict[str, TaskSets]]:
     """Return the tasks of each member. Yields after each small step."""
     if not members:
         return {}
@@ -53,12 +63,16 @@ def assign_sticky(members: Mapping[str, AssignedMember], wanted: WantedTasks) ->
         tasks += [Task(subtopology_id, number) for number in range(count)]
     yield from division.assign_active(tasks)
     if wanted.standby_count:
-        yield from division.assign_standbys([task for task in tasks if task.subtopology_id in wanted.stateful], wanted.standby_count)
+        yield from division.assign_standbys(
+            [task for task in tasks if task.subtopology_id in wanted.stateful], wanted.standby_count
+        )
     assigned = {}
     for place, member in enumerate(division.members):
         if place % MEMBERS_PER_STEP == 0:
             yield
-        assigned[member.member_id] = TaskSets(active=frozenset(member.active), standby=frozenset(member.standby))
+        assigned[member.member_id] = TaskSets(
+            active=frozenset(member.active), standby=frozenset(member.standby)
+        )
     return assigned
 
 
@@ -71,7 +85,9 @@ class _Process:
         self.members: list[tuple[int, str, _Member]] = []  # A heap by load.
 
     def rank(self) -> tuple[int, float, str, _Process]:
-        """The lowest gets the next task: by the load of its least loaded member, then by its load as a whole."""
+        """The lowest gets the next task: by the load of its least loaded member, then by its load
+        as a whole.
+        """
         return self.members[0][0], len(self.tasks) / len(self.members), self.process_id, self
 
 
@@ -91,7 +107,10 @@ class _Member:
         self.process.tasks.add(task)
 
     def give_standby(self, taker: _Member) -> bool:
-        """Give a standby to a member whose instance lacks the task, if there is one. The last that was assigned is the first to move."""
+        """Give a standby to a member whose instance lacks the task, if there is one.
+
+        The last that was assigned is the first to move.
+        """
         for place in range(len(self.standby) - 1, -1, -1):
             task = self.standby[place]
             if self.process is taker.process or task not in taker.process.tasks:
@@ -130,17 +149,26 @@ class _Division:
         self._active.update(dict.fromkeys(known.active, member))
         standby = frozenset(known.standby)
         for task in standby.union(known.offsets):
-            self._states.setdefault(task, []).append((task not in standby, -known.offsets.get(task, 0), member))
+            self._states.setdefault(task, []).append(
+                (task not in standby, -known.offsets.get(task, 0), member)
+            )
 
     def assign_active(self, tasks: list[Task]) -> Generator[None, None, None]:
         share = _Share(len(tasks), len(self.members))
-        moving = yield from self._keep(tasks, lambda task: [self._active[task]] if task in self._active else (), share)
+        moving = yield from self._keep(
+            tasks, lambda task: [self._active[task]] if task in self._active else (), share
+        )
         left = yield from self._keep(moving, self._with_state, share)
         yield from self._spread(left, active=True)
 
     def assign_standbys(self, tasks: list[Task], count: int) -> Generator[None, None, None]:
-        """Assign `count` standbys of each task. The member that had it active comes first: it has all its state."""
-        share = _Share(sum(member.load for member in self.members) + count * len(tasks), len(self.members))
+        """Assign `count` standbys of each task.
+
+        The member that had it active comes first: it has all its state.
+        """
+        share = _Share(
+            sum(member.load for member in self.members) + count * len(tasks), len(self.members)
+        )
         missing: list[Task] = []
         for place, task in enumerate(tasks):
             if place % TASKS_PER_STEP == 0:
@@ -148,7 +176,11 @@ class _Division:
             assigned_count = 0
             former = self._active.get(task)
             for member in (*([former] if former is not None else ()), *self._with_state(task)):
-                if assigned_count < count and task not in member.process.tasks and share.has_room(member.load):
+                if (
+                    assigned_count < count
+                    and task not in member.process.tasks
+                    and share.has_room(member.load)
+                ):
                     member.take(task, active=False)
                     assigned_count += 1
             missing += [task] * (count - assigned_count)
@@ -156,10 +188,20 @@ class _Division:
         yield from self._level()
 
     def _with_state(self, task: Task) -> list[_Member]:
-        """Return the members that have some of a task's state: standbys first, then by how much they have."""
-        return [member for _, _, member in sorted(self._states.get(task, ()), key=lambda state: (*state[:2], state[2].load, state[2].member_id))]
+        """Return the members that have some of a task's state: standbys first, then by how much
+        they have.
+        """
+        return [
+            member
+            for _, _, member in sorted(
+                self._states.get(task, ()),
+                key=lambda state: (*state[:2], state[2].load, state[2].member_id),
+            )
+        ]
 
-    def _keep(self, tasks: list[Task], owners: Callable[[Task], Iterable[_Member]], share: _Share) -> Generator[None, None, list[Task]]:
+    def _keep(
+        self, tasks: list[Task], owners: Callable[[Task], Iterable[_Member]], share: _Share
+    ) -> Generator[None, None, list[Task]]:
         """Give tasks to the first of their `owners` that has room, and return the others."""
         left = []
         for place, task in enumerate(tasks):
@@ -173,7 +215,10 @@ class _Division:
         return left
 
     def _spread(self, tasks: list[Task], *, active: bool) -> Generator[None, None, None]:
-        """Give each task to the least loaded member. A standby goes to an instance that does not have the task."""
+        """Give each task to the least loaded member.
+
+        A standby goes to an instance that does not have the task.
+        """
         if not tasks:
             return
         for process in self._processes.values():
@@ -199,7 +244,10 @@ class _Division:
                 heappush(ranks, rank)
 
     def _level(self) -> Generator[None, None, None]:
-        """Move standbys to members with at least two tasks less. There are some if the last tasks already were on their instances."""
+        """Move standbys to members with at least two tasks less.
+
+        There are some if the last tasks already were on their instances.
+        """
         low = [(member.load, member.member_id, member) for member in self.members]
         high = [(-load, member_id, member) for load, member_id, member in low]
         heapify(low)
@@ -209,7 +257,12 @@ class _Division:
         while low:
             load, _, taker = heappop(low)
             skipped: list[tuple[int, str, _Member]] = []
-            while load == taker.load and len(skipped) < GIVERS_MAX and high and -high[0][0] - load >= 2:
+            while (
+                load == taker.load
+                and len(skipped) < GIVERS_MAX
+                and high
+                and -high[0][0] - load >= 2
+            ):
                 pair_count += 1
                 if pair_count % PAIRS_PER_STEP == 0:
                     yield

@@ -1,7 +1,8 @@
 """Decisions that all types of groups have, for a streams group.
 
-Members of the classic protocol can't join while the group has members. An application moves from one protocol to the other by a stop of
-all its instances. It keeps its committed offsets, and the classic members its internal topics.
+Members of the classic protocol can't join while the group has members. An application moves from
+one protocol to the other by a stop of all its instances. It keeps its committed offsets, and the
+classic members its internal topics.
 """
 
 from __future__ import annotations
@@ -32,5 +33,10 @@ class StreamsDecisions(StreamsUpdate):
         """An empty group is replaced by a classic one. Raises InconsistentGroupProtocol."""
         group = self.group
         if not group.is_empty:
-            raise InconsistentGroupProtocol(f"Group {group.group_id} has members that use the streams protocol.")
-        return Outcome(records=group.tombstones(), then=lambda shard, context: shard.join(group.group_id, request, context))
+            raise InconsistentGroupProtocol(
+                f"Group {group.group_id} has members that use the streams protocol."
+            )
+        return Outcome(
+            records=group.tombstones(),
+            then=lambda shard, context: shard.join(group.group_id, request, context),
+        )

@@ -1,6 +1,8 @@
-"""Descriptions of topologies for people, as `Topology.describe()` of Kafka Streams prints them (KIP-1331).
+"""Descriptions of topologies for people, as `Topology.describe()` of Kafka Streams prints them
+(KIP-1331).
 
-A member sends one when the response to its heartbeat asks for it. The coordinator keeps it in memory, and asks again if it lacks it.
+A member sends one when the response to its heartbeat asks for it. The coordinator keeps it in
+memory, and asks again if it lacks it.
 """
 
 from __future__ import annotations
@@ -25,28 +27,50 @@ NODES_MAX: Final = 10_000  # The description of a larger topology is not kept.
 def needs_description(group: StreamsGroup, now: Instant) -> bool:
     """True if a member should describe the topology. The next one is asked after a pause."""
     memory: Memory = group.memory
-    if group.topology is None or memory.description_epoch == group.topology.epoch or now.monotonic_ms < memory.description_due_ms:
+    if (
+        group.topology is None
+        or memory.description_epoch == group.topology.epoch
+        or now.monotonic_ms < memory.description_due_ms
+    ):
         return False
     memory.description_due_ms = now.monotonic_ms + REQUEST_PAUSE_MS
     return True
 
 
-def store_description(shard: Groups, group_id: GroupId, member_id: str, *, topology_epoch: int, description: Any) -> Outcome[None]:
-    """Keep the description that a member has sent. Raises GroupIdNotFound, UnknownMemberId, InvalidRequest."""
+def store_description(
+    shard: Groups, group_id: GroupId, member_id: str, *, topology_epoch: int, description: Any
+) -> Outcome[None]:
+    """Keep the description that a member has sent.
+
+    Raises GroupIdNotFound, UnknownMemberId, InvalidRequest.
+    """
     group = shard.require_type(group_id, StreamsGroup)
     group.member(member_id)
     epoch = -1 if group.topology is None else group.topology.epoch
     if topology_epoch != epoch:
-        raise InvalidRequest(f"Topology epoch {topology_epoch} does not match the group's current topology epoch {epoch}.")
-    is_small = sum(len(each.nodes) for each in description.subtopologies) + len(description.global_stores) <= NODES_MAX
+        raise InvalidRequest(
+            f"Topology epoch {topology_epoch} does not match the group's current "
+            f"topology epoch {epoch}."
+        )
+    is_small = (
+        sum(len(each.nodes) for each in description.subtopologies) + len(description.global_stores)
+        <= NODES_MAX
+    )
     group.memory.description_epoch = epoch
     group.memory.description = description if is_small else None
     return Outcome(None)
 
 
 def describe_topology(shard: Groups, group_id: GroupId) -> tuple[int, Any]:
-    """Return the status and the description, None if there is none for the present topology. Raises GroupIdNotFound."""
+    """Return the status and the description, None if there is none for the present topology.
+
+    Raises GroupIdNotFound.
+    """
     group = shard.require_type(group_id, StreamsGroup)
     memory = group.memory
-    is_stored = group.topology is not None and memory.description_epoch == group.topology.epoch and memory.description is not None
+    is_stored = (
+        group.topology is not None
+        and memory.description_epoch == group.topology.epoch
+        and memory.description is not None
+    )
     return (AVAILABLE, memory.description) if is_stored else (NOT_STORED, None)

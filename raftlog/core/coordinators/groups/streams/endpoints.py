@@ -1,4 +1,6 @@
-"""Where interactive queries find the data of a partition: the endpoints of the members, with the partitions that each processes or copies."""
+"""Where interactive queries find the data of a partition: the endpoints of the members, with the
+partitions that each processes or copies.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,10 @@ from raftlog.core.metadata.image import MetadataImage
 
 
 def endpoints_of(group: StreamsGroup, image: MetadataImage) -> list[Mapping[str, Any]]:
-    """Return an entry for each member that has an endpoint, in the form of the response. Entries are kept until their member changes."""
+    """Return an entry for each member that has an endpoint, in the form of the response.
+
+    Entries are kept until their member changes.
+    """
     topology, kept, found = group.topology, group.memory.endpoints, list[Mapping[str, Any]]()
     if topology is None:
         return found
@@ -34,13 +39,22 @@ def _entry(member: StreamsMember, topology: Topology, image: MetadataImage) -> M
     }
 
 
-def _partitions(tasks: Iterable[Task], topology: Topology, image: MetadataImage) -> list[Mapping[str, Any]]:
-    """Return the partitions that tasks read. A topic may have fewer partitions than its subtopology has tasks."""
+def _partitions(
+    tasks: Iterable[Task], topology: Topology, image: MetadataImage
+) -> list[Mapping[str, Any]]:
+    """Return the partitions that tasks read.
+
+    A topic may have fewer partitions than its subtopology has tasks.
+    """
     numbers, found = by_subtopology(tasks), list[Mapping[str, Any]]()
     for subtopology in topology.subtopologies if numbers else ():
-        for name in sorted(set(subtopology.sources())) if subtopology.subtopology_id in numbers else ():
+        for name in (
+            sorted(set(subtopology.sources())) if subtopology.subtopology_id in numbers else ()
+        ):
             count = len(image.topics[name].partitions) if name in image.topics else 0
-            partitions = [number for number in numbers[subtopology.subtopology_id] if number < count]
+            partitions = [
+                number for number in numbers[subtopology.subtopology_id] if number < count
+            ]
             if partitions:
                 found.append({"topic": name, "partitions": partitions})
     return found

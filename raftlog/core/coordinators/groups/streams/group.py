@@ -1,9 +1,10 @@
 """A group of Kafka Streams (KIP-1071).
 
-Only `apply` changes it, record by record, apart from `memory`, which no record keeps. A change passes through three epochs, as in a
-consumer group. The group's epoch rises when members, topics or configs change. The target assignment gets that epoch when it is computed.
-Each member gets it when it has given up what is no longer its own. A member has a task until it says that it has given it up, or is
-removed.
+Only `apply` changes it, record by record, apart from `memory`, which no record keeps. A change
+passes through three epochs, as in a consumer group. The group's epoch rises when members, topics or
+configs change. The target assignment gets that epoch when it is computed. Each member gets it when
+it has given up what is no longer its own. A member has a task until it says that it has given it
+up, or is removed.
 """
 
 from __future__ import annotations
@@ -15,7 +16,13 @@ from typing import Any, ClassVar, Final, NamedTuple, Self
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from raftlog.core.coordinators.groups.members import Member, MemberGroup, MemberKeys, Sessions, set_or_delete
+from raftlog.core.coordinators.groups.members import (
+    Member,
+    MemberGroup,
+    MemberKeys,
+    Sessions,
+    set_or_delete,
+)
 from raftlog.core.coordinators.groups.offsets import MEMBER_EPOCHS_FROM, CommitRequest
 from raftlog.core.coordinators.groups.records import Key, RecordKind
 from raftlog.core.coordinators.groups.streams import records as r
@@ -27,7 +34,8 @@ from raftlog.errors import UnsupportedVersion
 from raftlog.ids import TopicName
 
 PROTOCOL_TYPE: Final = "streams"
-FIRST_EPOCH: Final = 1  # A group without tasks has this epoch, because a member with epoch 0 would join again.
+# A group without tasks has this epoch, because a member with epoch 0 would join again.
+FIRST_EPOCH: Final = 1
 
 
 class StreamsState(enum.Enum):
@@ -41,7 +49,9 @@ class StreamsState(enum.Enum):
 
 
 class TaskOffsets(Struct, frozen=True):
-    """How much of each task's state a member has, in records of all its changelogs together, and how much there is."""
+    """How much of each task's state a member has, in records of all its changelogs together, and
+    how much there is.
+    """
 
     offsets: Mapping[Task, int] = {}
     end_offsets: Mapping[Task, int] = {}
@@ -55,17 +65,24 @@ class Move(NamedTuple):
 
 
 class Memory(Sessions):
-    """What no record keeps of a group; each coordinator begins it again. Times are in ms on the monotonic clock."""
+    """What no record keeps of a group; each coordinator begins it again.
+
+    Times are in ms on the monotonic clock.
+    """
 
     configured: ConfiguredTopology | None = None
     metadata_checked: bool = False  # The topics have not changed since their hash was compared.
-    first_assignment_ms: int | None = None  # The group was empty: its first tasks are assigned then.
+    # The group was empty: its first tasks are assigned then.
+    first_assignment_ms: int | None = None
     task_offsets: dict[str, TaskOffsets] = field(default_factory=dict)
-    moves: Mapping[Task, Move] = {}  # Tasks that stay where they are until their state is restored elsewhere.
-    endpoints: dict[str, tuple[StreamsMember, Any]] = field(default_factory=dict)  # The last entry of each member, and for which state.
+    # Tasks that stay where they are until their state is restored elsewhere.
+    moves: Mapping[Task, Move] = {}
+    # The last entry of each member, and for which state.
+    endpoints: dict[str, tuple[StreamsMember, Any]] = field(default_factory=dict)
     endpoint_epoch: int = 0  # Rises when the tasks of a member with an endpoint change.
     shutdown_by: str | None = None  # The member that wants all to stop.
-    description: Any = None  # The topology's description, as a member sent it. None if there is none, or if it is too long.
+    # The topology's description, as a member sent it. None if there is none, or if it is too long.
+    description: Any = None
     description_epoch: int = r.NO_EPOCH
     description_due_ms: int = 0  # A member is asked for it then.
 
@@ -77,14 +94,25 @@ class StreamsMember(Member, frozen=True):
     def has(self, task: Task) -> bool:
         """True if it has the task in any role, or has not given it up yet."""
         current = self.current
-        return self.runs(task) or any(task in tasks for tasks in (current.standby, current.warmup, current.revoking_standby, current.revoking_warmup))
+        return self.runs(task) or any(
+            task in tasks
+            for tasks in (
+                current.standby,
+                current.warmup,
+                current.revoking_standby,
+                current.revoking_warmup,
+            )
+        )
 
     def runs(self, task: Task) -> bool:
         return task in self.current.active or task in self.current.revoking_active
 
     def has_since(self, epoch: int, task: Task) -> bool:
         """True if the member has had this active task since `epoch` or before."""
-        return any(task in tasks and tasks[task] <= epoch for tasks in (self.current.active, self.current.revoking_active))
+        return any(
+            task in tasks and tasks[task] <= epoch
+            for tasks in (self.current.active, self.current.revoking_active)
+        )
 
     def is_reconciled(self, target_epoch: int) -> bool:
         return self.current.state is r.MemberState.STABLE and self.current.epoch == target_epoch
@@ -99,7 +127,13 @@ class StreamsGroup(MemberGroup[StreamsMember]):
 
     TYPE: ClassVar[str] = "streams"
     RECORDS: ClassVar[Sequence[RecordKind]] = r.STREAMS_RECORDS
-    KEYS = MemberKeys(r.StreamsGroupKey, r.MemberMetadataKey, r.TargetEpochKey, r.TargetMemberKey, r.CurrentAssignmentKey)
+    KEYS = MemberKeys(
+        r.StreamsGroupKey,
+        r.MemberMetadataKey,
+        r.TargetEpochKey,
+        r.TargetMemberKey,
+        r.CurrentAssignmentKey,
+    )
     MEMBER = StreamsMember
     value: r.StreamsGroupValue = r.StreamsGroupValue(epoch=FIRST_EPOCH)
     target_epoch: int = FIRST_EPOCH
@@ -119,10 +153,14 @@ class StreamsGroup(MemberGroup[StreamsMember]):
         elif isinstance(key, r.MemberMetadataKey):
             self._apply_metadata(key.member_id, value)
         elif isinstance(key, r.TargetEpochKey):
-            target = value if isinstance(value, r.TargetEpochValue) else r.TargetEpochValue(r.NO_EPOCH)
+            target = (
+                value if isinstance(value, r.TargetEpochValue) else r.TargetEpochValue(r.NO_EPOCH)
+            )
             self.target_epoch, self.target_timestamp_ms = target.epoch, target.timestamp_ms
         elif isinstance(key, r.TargetMemberKey):
-            set_or_delete(self.targets, key.member_id, value if isinstance(value, TaskSets) else None)
+            set_or_delete(
+                self.targets, key.member_id, value if isinstance(value, TaskSets) else None
+            )
         elif isinstance(key, r.CurrentAssignmentKey):
             self._apply_current(key.member_id, value)
         else:
@@ -132,7 +170,9 @@ class StreamsGroup(MemberGroup[StreamsMember]):
     def as_stored(self) -> Self:
         return replace(self, memory=Memory(), _readers=None)
 
-    def _hold(self, member_id: str, former: r.CurrentAssignment, current: r.CurrentAssignment) -> None:
+    def _hold(
+        self, member_id: str, former: r.CurrentAssignment, current: r.CurrentAssignment
+    ) -> None:
         before, after = _tasks_of(former), _tasks_of(current)
         for task in before - after:
             left = tuple(holder for holder in self.holders.get(task, ()) if holder != member_id)
@@ -169,7 +209,9 @@ class StreamsGroup(MemberGroup[StreamsMember]):
 
     def next_deadline_ms(self) -> int | None:
         first_ms = self.memory.first_assignment_ms
-        return min((*self.memory.due_ms.values(), *(() if first_ms is None else (first_ms,))), default=None)
+        return min(
+            (*self.memory.due_ms.values(), *(() if first_ms is None else (first_ms,))), default=None
+        )
 
     # -- topics
 
@@ -184,26 +226,38 @@ class StreamsGroup(MemberGroup[StreamsMember]):
 
     def topics_changed(self, names: Set[TopicName]) -> None:
         """If the group needs one of them, the next heartbeat looks at its topics again."""
-        if self.memory.metadata_checked and self.topology is not None and not self.topology.required_topics().isdisjoint(names):
+        if (
+            self.memory.metadata_checked
+            and self.topology is not None
+            and not self.topology.required_topics().isdisjoint(names)
+        ):
             self.memory.metadata_checked = False
 
     # -- checks
 
-    def validate_commit(self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False) -> None:
+    def validate_commit(
+        self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
+    ) -> None:
         """Check who commits offsets. An epoch below 0 comes from a client that is not a member.
 
-        The member may not know its newest epoch yet: an older one will do if it has had the tasks since then (KIP-1251).
-        Raises UnknownMemberId, StaleMemberEpoch, UnsupportedVersion.
+        The member may not know its newest epoch yet: an older one will do if it has had the tasks
+        since then (KIP-1251). Raises UnknownMemberId, StaleMemberEpoch, UnsupportedVersion.
         """
         epoch = request.generation
         if epoch < 0 and (self.is_empty or (in_transaction and request.names_no_member)):
             return
         member = self.member(request.member_id)
         if not in_transaction and request.version < MEMBER_EPOCHS_FROM:
-            text = f"OffsetCommit version {MEMBER_EPOCHS_FROM} or above must be used by members using the streams group protocol"
+            text = (
+                f"OffsetCommit version {MEMBER_EPOCHS_FROM} or above must be used by members "
+                "using the streams group protocol"
+            )
             raise UnsupportedVersion(text)
         tasks = (Task(self.readers.get(item.topic, ""), item.partition) for item in request.offsets)
-        if not (0 <= epoch < member.current.epoch and all(member.has_since(epoch, task) for task in tasks)):
+        if not (
+            0 <= epoch < member.current.epoch
+            and all(member.has_since(epoch, task) for task in tasks)
+        ):
             member.check_epoch(epoch)
 
 

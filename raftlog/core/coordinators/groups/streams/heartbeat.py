@@ -1,4 +1,6 @@
-"""StreamsGroupHeartbeat (KIP-1071): the one request with which a member joins, stays in and leaves a streams group."""
+"""StreamsGroupHeartbeat (KIP-1071): the one request with which a member joins, stays in and leaves
+a streams group.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,12 @@ from msgspec.structs import replace
 
 from raftlog.core.coordinators.groups.classic.group import ClassicGroup
 from raftlog.core.coordinators.groups.group import Groups
-from raftlog.core.coordinators.groups.members import JOIN_EPOCH, STATIC_LEAVE_EPOCH, fenced, unreleased
+from raftlog.core.coordinators.groups.members import (
+    JOIN_EPOCH,
+    STATIC_LEAVE_EPOCH,
+    fenced,
+    unreleased,
+)
 from raftlog.core.coordinators.groups.records import CoordinatorRecord
 from raftlog.core.coordinators.groups.streams import records as r
 from raftlog.core.coordinators.groups.streams.descriptions import needs_description
@@ -29,7 +36,12 @@ DESCRIPTIONS_FROM: Final = 1
 
 def check_heartbeat(group_id: str, request: HeartbeatRequest) -> None:
     """Raises InvalidRequest, with Kafka's messages."""
-    for name, text in (("MemberId", request.member_id), ("GroupId", group_id), ("InstanceId", request.instance_id), ("RackId", request.rack_id)):
+    for name, text in (
+        ("MemberId", request.member_id),
+        ("GroupId", group_id),
+        ("InstanceId", request.instance_id),
+        ("RackId", request.rack_id),
+    ):
         if text is not None and not text.strip():
             raise InvalidRequest(f"{name} can't be empty.")
     if request.member_epoch == JOIN_EPOCH:
@@ -43,18 +55,26 @@ def check_heartbeat(group_id: str, request: HeartbeatRequest) -> None:
     elif request.member_epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
         raise InvalidRequest("InstanceId can't be null.")
     elif request.member_epoch < STATIC_LEAVE_EPOCH:
-        raise InvalidRequest(f"MemberEpoch is {request.member_epoch}, but must be greater than or equal to -2.")
+        raise InvalidRequest(
+            f"MemberEpoch is {request.member_epoch}, but must be greater than or equal to -2."
+        )
     if request.member_epoch != JOIN_EPOCH and request.topology is not None:
         raise InvalidRequest("Topology can only be provided when (re-)joining.")
 
 
-def streams_heartbeat(shard: Groups, group_id: GroupId, request: HeartbeatRequest, context: TurnContext) -> Outcome[HeartbeatReply]:
-    """A member joins, stays or leaves. An empty classic group becomes a streams group when the first such member joins.
+def streams_heartbeat(
+    shard: Groups, group_id: GroupId, request: HeartbeatRequest, context: TurnContext
+) -> Outcome[HeartbeatReply]:
+    """A member joins, stays or leaves.
+
+    An empty classic group becomes a streams group when the first such member joins.
 
     Raises GroupIdNotFound, and what `heartbeat` does.
     """
     group, tombstones = shard.groups.get(group_id), list[CoordinatorRecord]()
-    if request.member_epoch == JOIN_EPOCH and (group is None or (isinstance(group, ClassicGroup) and group.is_empty)):
+    if request.member_epoch == JOIN_EPOCH and (
+        group is None or (isinstance(group, ClassicGroup) and group.is_empty)
+    ):
         tombstones = [] if group is None else group.tombstones()
         group = StreamsGroup(group_id)
     elif group is None:
@@ -66,8 +86,14 @@ def streams_heartbeat(shard: Groups, group_id: GroupId, request: HeartbeatReques
     update = StreamsUpdate(group, context)
     update.records += tombstones
     former = _follow_member(update, request)
-    if group.epoch < update.group.epoch and group.is_empty and update.config.initial_rebalance_delay_ms:
-        group.memory.first_assignment_ms = context.now.monotonic_ms + update.config.initial_rebalance_delay_ms
+    if (
+        group.epoch < update.group.epoch
+        and group.is_empty
+        and update.config.initial_rebalance_delay_ms
+    ):
+        group.memory.first_assignment_ms = (
+            context.now.monotonic_ms + update.config.initial_rebalance_delay_ms
+        )
     if update.group.epoch > update.group.target_epoch and update.assignment_delay() is None:
         return with_new_target(update, lambda later: _reply(later, request, former))
     reply, memory = _reply(update, request, former), group.memory
@@ -80,7 +106,9 @@ def streams_heartbeat(shard: Groups, group_id: GroupId, request: HeartbeatReques
     return Outcome(reply, update.records, then=keep_memory)
 
 
-def _leave(group: StreamsGroup, request: HeartbeatRequest, context: TurnContext) -> Outcome[HeartbeatReply]:
+def _leave(
+    group: StreamsGroup, request: HeartbeatRequest, context: TurnContext
+) -> Outcome[HeartbeatReply]:
     """Raises UnknownMemberId, FencedInstanceId."""
     member_id = request.member_id
     group.member(member_id, request.instance_id)
@@ -107,12 +135,14 @@ def _leave(group: StreamsGroup, request: HeartbeatRequest, context: TurnContext)
 def _follow_member(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
     """A member joins, or begins a new session and says what has changed. Returns it as it was.
 
-    Raises GroupMaxSizeReached, UnknownMemberId, FencedMemberEpoch, FencedInstanceId, UnreleasedInstanceId, InvalidRequest,
-    StreamsInvalidTopology.
+    Raises GroupMaxSizeReached, UnknownMemberId, FencedMemberEpoch, FencedInstanceId,
+    UnreleasedInstanceId, InvalidRequest, StreamsInvalidTopology.
     """
     member_id, memory = request.member_id, update.group.memory
     if request.member_epoch == JOIN_EPOCH:
-        update.check_room(update.context.settings.group_streams_max_size, member_id, request.instance_id)
+        update.check_room(
+            update.context.settings.group_streams_max_size, member_id, request.instance_id
+        )
     has_new_topology = _follow_topology(update, request)
     former = _enter(update, request)
     metadata = _with_news(former.metadata, request)
@@ -135,10 +165,12 @@ def _follow_member(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsM
 
 
 def _follow_topology(update: StreamsUpdate, request: HeartbeatRequest) -> bool:
-    """Take the topology of a member that joins, if it is newer than the group's. Returns True if it was taken.
+    """Take the topology of a member that joins, if it is newer than the group's.
 
-    A group without members takes any topology, so that an application can be stopped, changed and started. (Kafka refuses both.)
-    Raises InvalidRequest for another topology at the same epoch.
+    Returns True if it was taken.
+
+    A group without members takes any topology, so that an application can be stopped, changed and
+    started. (Kafka refuses both.) Raises InvalidRequest for another topology at the same epoch.
     """
     group, topology = update.group, request.topology
     if topology is None:
@@ -147,14 +179,21 @@ def _follow_topology(update: StreamsUpdate, request: HeartbeatRequest) -> bool:
         if topology.epoch == group.topology.epoch and not topology.has_same_content(group.topology):
             raise InvalidRequest("Topology updates are not supported yet.")
         return False
-    if group.topology is not None and topology.epoch == group.topology.epoch and topology.has_same_content(group.topology):
+    if (
+        group.topology is not None
+        and topology.epoch == group.topology.epoch
+        and topology.has_same_content(group.topology)
+    ):
         return False
     update.write(r.TopologyKey(group.group_id), topology)
     return True
 
 
 def _enter(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
-    """Return the member as it was. A new one is empty; one that replaces a static member has the tasks of that one."""
+    """Return the member as it was.
+
+    A new one is empty; one that replaces a static member has the tasks of that one.
+    """
     group, member_id, instance_id = update.group, request.member_id, request.instance_id
     if request.member_epoch != JOIN_EPOCH:
         return _checked(group.member(member_id, instance_id), request)
@@ -168,12 +207,21 @@ def _enter(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
 
 
 def _checked(member: StreamsMember, request: HeartbeatRequest) -> StreamsMember:
-    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last reply was lost."""
+    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last
+    reply was lost.
+    """
     epoch, current, owned = request.member_epoch, member.current, request.owned
     is_retry = (
         epoch == current.previous_epoch
         and epoch < current.epoch
-        and (owned is None or (owned.active <= current.active.keys() and owned.standby <= current.standby and owned.warmup <= current.warmup))
+        and (
+            owned is None
+            or (
+                owned.active <= current.active.keys()
+                and owned.standby <= current.standby
+                and owned.warmup <= current.warmup
+            )
+        )
     )
     if epoch == current.epoch or is_retry:
         return member
@@ -181,7 +229,10 @@ def _checked(member: StreamsMember, request: HeartbeatRequest) -> StreamsMember:
 
 
 def _with_news(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMetadata:
-    """Return what is known of the member, with what it has just said. A member that joins without an endpoint has none."""
+    """Return what is known of the member, with what it has just said.
+
+    A member that joins without an endpoint has none.
+    """
     is_joining = request.member_epoch == JOIN_EPOCH
     return replace(
         known,
@@ -189,10 +240,14 @@ def _with_news(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMe
         rack_id=known.rack_id if request.rack_id is None else request.rack_id,
         client_id=request.client_id,
         client_host=request.client_host,
-        rebalance_timeout_ms=known.rebalance_timeout_ms if request.rebalance_timeout_ms == -1 else request.rebalance_timeout_ms,
+        rebalance_timeout_ms=known.rebalance_timeout_ms
+        if request.rebalance_timeout_ms == -1
+        else request.rebalance_timeout_ms,
         topology_epoch=known.topology_epoch if request.topology is None else request.topology.epoch,
         process_id=known.process_id if request.process_id is None else request.process_id,
-        endpoint=known.endpoint if request.endpoint is None and not is_joining else request.endpoint,
+        endpoint=known.endpoint
+        if request.endpoint is None and not is_joining
+        else request.endpoint,
         client_tags=known.client_tags if request.client_tags is None else request.client_tags,
     )
 
@@ -203,27 +258,45 @@ def _matters(metadata: r.MemberMetadata) -> tuple[object, ...]:
 
 
 def _check_tasks(update: StreamsUpdate, metadata: r.MemberMetadata, owned: TaskSets | None) -> None:
-    """Raises InvalidRequest for tasks that do not exist. A member with an older topology may still have such tasks."""
+    """Raises InvalidRequest for tasks that do not exist.
+
+    A member with an older topology may still have such tasks.
+    """
     configured = update.configured
-    if not owned or configured.problem is not None or metadata.topology_epoch < configured.topology.epoch:
+    if (
+        not owned
+        or configured.problem is not None
+        or metadata.topology_epoch < configured.topology.epoch
+    ):
         return
     for subtopology_id, partition in sorted(owned.all):
         count = configured.task_counts.get(subtopology_id)
         if count is None:
             raise InvalidRequest(f"Subtopology {subtopology_id} does not exist in the topology.")
         if not 0 <= partition < count:
-            raise InvalidRequest(f"Task {partition} for subtopology {subtopology_id} is invalid. Number of tasks for this subtopology: {count}")
+            raise InvalidRequest(
+                f"Task {partition} for subtopology {subtopology_id} is invalid. "
+                f"Number of tasks for this subtopology: {count}"
+            )
 
 
-def _reply(update: StreamsUpdate, request: HeartbeatRequest, former: StreamsMember) -> HeartbeatReply:
-    """Bring the member nearer to its target, and tell it all that has changed. Raises FencedMemberEpoch."""
+def _reply(
+    update: StreamsUpdate, request: HeartbeatRequest, former: StreamsMember
+) -> HeartbeatReply:
+    """Bring the member nearer to its target, and tell it all that has changed.
+
+    Raises FencedMemberEpoch.
+    """
     member_id, config, memory = request.member_id, update.config, update.group.memory
     current = update.reconcile(member_id, owned=request.owned)
     metadata, assigned = update.group.members[member_id].metadata, current.assigned
     has_changed = assigned != former.current.assigned
-    # After a lost response, a member says what it has. It may not have opened all tasks yet that it was told before, so it is told again.
+    # After a lost response, a member says what it has. It may not have opened all tasks yet that it
+    # was told before, so it is told again.
     is_told = request.member_epoch == JOIN_EPOCH or request.owned is not None or has_changed
-    if metadata.endpoint != former.metadata.endpoint or (has_changed and metadata.endpoint is not None):
+    if metadata.endpoint != former.metadata.endpoint or (
+        has_changed and metadata.endpoint is not None
+    ):
         memory.endpoint_epoch += 1
     has_endpoints = memory.endpoint_epoch != request.endpoint_epoch
     return HeartbeatReply(
@@ -247,18 +320,35 @@ def _statuses(update: StreamsUpdate, metadata: r.MemberMetadata, *, version: int
     configured, memory, found = update.configured, update.group.memory, list[Status]()
     epoch = configured.topology.epoch
     if metadata.topology_epoch < epoch:
-        text = f"The member's topology epoch {metadata.topology_epoch} is behind the group's topology epoch {epoch}."
+        text = (
+            f"The member's topology epoch {metadata.topology_epoch} is behind the group's "
+            f"topology epoch {epoch}."
+        )
         found.append(Status(StatusCode.STALE_TOPOLOGY, text))
-    if update.group.epoch > update.group.target_epoch and (delay := update.assignment_delay()) is not None:
+    if (
+        update.group.epoch > update.group.target_epoch
+        and (delay := update.assignment_delay()) is not None
+    ):
         found.append(delay)
     if configured.problem is not None:
         found.append(configured.problem)
     if memory.shutdown_by is not None:
-        text = f"Streams group member {memory.shutdown_by} encountered a fatal error and requested a shutdown for the entire application."
+        text = (
+            f"Streams group member {memory.shutdown_by} encountered a fatal error and requested a "
+            "shutdown for the entire application."
+        )
         found.append(Status(StatusCode.SHUTDOWN_APPLICATION, text))
     tags = {tag.key for tag in metadata.client_tags}
     missing = [tag for tag in update.config.rack_aware_assignment_tags if tag not in tags]
     if missing and version >= TAGS_STATUS_FROM:
-        text = f"Missing required client tags for rack-aware standby assignment: [{', '.join(missing)}]."
-        found.append(Status(StatusCode.MISSING_CLIENT_TAGS, f"{text} Configure them via 'client.tag.<tagKey>' in your Streams config."))
+        text = (
+            "Missing required client tags for rack-aware standby assignment: "
+            f"[{', '.join(missing)}]."
+        )
+        found.append(
+            Status(
+                StatusCode.MISSING_CLIENT_TAGS,
+                f"{text} Configure them via 'client.tag.<tagKey>' in your Streams config.",
+            )
+        )
     return found

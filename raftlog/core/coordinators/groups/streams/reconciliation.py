@@ -1,10 +1,12 @@
 """How a member of a streams group gets from its current tasks to its target.
 
-First it gives up the tasks that are not in its target, at its old epoch. Then it gets the new epoch and the free tasks of its target.
-Then it waits for those that others still have. An active task is free when no member has it. A task in any role is free only when no
-other member of the same instance has it, because they share the directory with its state.
+First it gives up the tasks that are not in its target, at its old epoch. Then it gets the new epoch
+and the free tasks of its target. Then it waits for those that others still have. An active task is
+free when no member has it. A task in any role is free only when no other member of the same
+instance has it, because they share the directory with its state.
 
-A change of role within one member needs no waiting: the state stays where it is. A standby that becomes active stays a standby until then.
+A change of role within one member needs no waiting: the state stays where it is. A standby that
+becomes active stays a standby until then.
 Source: KIP-1071; Kafka's streams.CurrentAssignmentBuilder.
 """
 
@@ -15,15 +17,21 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from raftlog.core.coordinators.groups.streams.records import CurrentAssignment, MemberState, Task, TaskSets
+from raftlog.core.coordinators.groups.streams.records import (
+    CurrentAssignment,
+    MemberState,
+    Task,
+    TaskSets,
+)
 from raftlog.errors import FencedMemberEpoch
 
 
 class Reconciliation(Struct, frozen=True, kw_only=True):
     """The next step of one member.
 
-    `is_active_elsewhere` tells if another member has a task active, and `is_on_instance` if another member of the same instance has it in
-    any role. `owned` is what the member says it has (None: it did not say).
+    `is_active_elsewhere` tells if another member has a task active, and `is_on_instance` if another
+    member of the same instance has it in any role. `owned` is what the member says it has (None: it
+    did not say).
     """
 
     current: CurrentAssignment
@@ -34,33 +42,52 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
     owned: TaskSets | None
 
     def next(self) -> CurrentAssignment:
-        """Return the member's next assignment, or the current object if nothing changes. Raises FencedMemberEpoch."""
+        """Return the member's next assignment, or the current object if nothing changes.
+
+        Raises FencedMemberEpoch.
+        """
         current = self.current
         if current.state is MemberState.STABLE:
-            return current if current.epoch == self.target_epoch else self._towards_target(current.epoch)
+            return (
+                current
+                if current.epoch == self.target_epoch
+                else self._towards_target(current.epoch)
+            )
         if current.state is MemberState.UNREVOKED:
-            return current if self._has_any(current.revoking, current.assigned) else self._towards_target(min(current.epoch + 1, self.target_epoch))
+            return (
+                current
+                if self._has_any(current.revoking, current.assigned)
+                else self._towards_target(min(current.epoch + 1, self.target_epoch))
+            )
         if current.state is MemberState.UNRELEASED:
             return self._towards_target(current.epoch)
         if self.owned is None or self.owned:
-            raise FencedMemberEpoch("The streams group member is in a unknown state. The member must abandon all its tasks and rejoin.")
+            raise FencedMemberEpoch(
+                "The streams group member is in a unknown state. "
+                "The member must abandon all its tasks and rejoin."
+            )
         return self._towards_target(self.target_epoch)
 
     def _has_any(self, lost: TaskSets, kept: TaskSets) -> bool:
-        """True if the member may still have any of the tasks that it must give up. What it keeps in another role does not count.
+        """True if the member may still have any of the tasks that it must give up.
+
+        What it keeps in another role does not count.
 
         A member that was told to change the role of a task may not have done so yet.
         """
         if self.owned is None:
             return bool(lost)
         owned = self.owned
-        same_role = owned.active & lost.active or owned.standby & lost.standby or owned.warmup & lost.warmup
+        same_role = (
+            owned.active & lost.active or owned.standby & lost.standby or owned.warmup & lost.warmup
+        )
         return bool(same_role or owned.all & (lost.all - kept.all))
 
     def _towards_target(self, epoch: int) -> CurrentAssignment:
         """Go towards the target. The member stays at `epoch` while it has tasks to give up."""
         current, target = self.current, self.target
-        replicas = current.standby | current.warmup  # It has their state, and does not process them.
+        # It has their state, and does not process them.
+        replicas = current.standby | current.warmup
         wanted_replicas = target.standby | target.warmup
         lost = TaskSets(
             active=frozenset(current.active) - target.active,
@@ -68,11 +95,22 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
             warmup=current.warmup - target.active - wanted_replicas,
         )
         must_wait = self._has_any(lost, target)
-        free_active = {task for task in target.active - current.active.keys() if not self.is_active_elsewhere(task) and not self.is_on_instance(task)}
+        free_active = {
+            task
+            for task in target.active - current.active.keys()
+            if not self.is_active_elsewhere(task) and not self.is_on_instance(task)
+        }
         got = set() if must_wait else free_active
-        active = {task: since for task, since in current.active.items() if task in target.active} | dict.fromkeys(got, self.target_epoch)
-        # It may keep the state of a task that it had in any role, also while it waits for becoming active.
-        kept = replicas.union(current.active) if must_wait else replicas.union(current.active, self._free_replicas())
+        active = {
+            task: since for task, since in current.active.items() if task in target.active
+        } | dict.fromkeys(got, self.target_epoch)
+        # It may keep the state of a task that it had in any role, also while it waits for becoming
+        # active.
+        kept = (
+            replicas.union(current.active)
+            if must_wait
+            else replicas.union(current.active, self._free_replicas())
+        )
         waiting = (replicas & target.active) - active.keys()
         standby = (target.standby & kept) | (waiting & current.standby)
         warmup = (target.warmup & kept) | (waiting & current.warmup)
@@ -91,16 +129,32 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
                     revoking_warmup=lost.warmup,
                 ),
             )
-        is_complete = active.keys() == target.active and standby == target.standby and warmup == target.warmup
+        is_complete = (
+            active.keys() == target.active and standby == target.standby and warmup == target.warmup
+        )
         state = MemberState.STABLE if is_complete else MemberState.UNRELEASED
         none = frozenset[Task]()
-        moved = replace(current, active=active, standby=standby, warmup=warmup, revoking_active={}, revoking_standby=none, revoking_warmup=none)
+        moved = replace(
+            current,
+            active=active,
+            standby=standby,
+            warmup=warmup,
+            revoking_active={},
+            revoking_standby=none,
+            revoking_warmup=none,
+        )
         return self._moved(self.target_epoch, state, moved)
 
     def _free_replicas(self) -> set[Task]:
-        return {task for task in self.target.standby | self.target.warmup if not self.is_on_instance(task)}
+        return {
+            task
+            for task in self.target.standby | self.target.warmup
+            if not self.is_on_instance(task)
+        }
 
     def _moved(self, epoch: int, state: MemberState, moved: CurrentAssignment) -> CurrentAssignment:
-        previous_epoch = self.current.previous_epoch if epoch == self.current.epoch else self.current.epoch
+        previous_epoch = (
+            self.current.previous_epoch if epoch == self.current.epoch else self.current.epoch
+        )
         moved = replace(moved, epoch=epoch, previous_epoch=previous_epoch, state=state)
         return self.current if moved == self.current else moved

@@ -1,6 +1,8 @@
-"""The records of streams groups (KIP-1071) in `__consumer_offsets`, with Kafka's keys and values byte for byte.
+"""The records of streams groups (KIP-1071) in `__consumer_offsets`, with Kafka's keys and values
+byte for byte.
 
-A coordinator keeps the values themselves as the state of the group. All values are version 0 and flexible.
+A coordinator keeps the values themselves as the state of the group. All values are version 0 and
+flexible.
 Source: group-coordinator/src/main/resources/common/message/StreamsGroup*{Key,Value}.json
 """
 
@@ -14,7 +16,16 @@ from msgspec import Struct, field
 
 from raftlog.core.coordinators.groups.records import ByGroup, ByMember, RecordKind
 from raftlog.core.coordinators.groups.streams.topology import Topology
-from raftlog.protocol.declarations import Int8, Int32, Int64, Layout, Stored, String, Uint16, Versions
+from raftlog.protocol.declarations import (
+    Int8,
+    Int32,
+    Int64,
+    Layout,
+    Stored,
+    String,
+    Uint16,
+    Versions,
+)
 
 NO_EPOCH: Final = -1
 
@@ -27,7 +38,10 @@ class Task(NamedTuple):
 
 
 class TaskIds(Struct, frozen=True):
-    """The tasks of one subtopology. `epochs`, in which the member got them, are stored for active tasks only."""
+    """The tasks of one subtopology.
+
+    `epochs`, in which the member got them, are stored for active tasks only.
+    """
 
     subtopology_id: String
     partitions: tuple[Int32, ...]
@@ -43,30 +57,51 @@ def by_subtopology(tasks: Iterable[Task]) -> dict[str, list[int]]:
 
 
 def _load_tasks(ids: Iterable[TaskIds]) -> frozenset[Task]:
-    return frozenset(Task(each.subtopology_id, partition) for each in ids for partition in each.partitions)
+    return frozenset(
+        Task(each.subtopology_id, partition) for each in ids for partition in each.partitions
+    )
 
 
 def _dump_tasks(tasks: Set[Task]) -> list[TaskIds]:
-    return [TaskIds(subtopology_id, tuple(partitions)) for subtopology_id, partitions in by_subtopology(tasks).items()]
+    return [
+        TaskIds(subtopology_id, tuple(partitions))
+        for subtopology_id, partitions in by_subtopology(tasks).items()
+    ]
 
 
 def _load_epochs(ids: Iterable[TaskIds]) -> Mapping[Task, int]:
     found = {}
     for each in ids:
-        epochs = each.epochs if each.epochs is not None and len(each.epochs) == len(each.partitions) else (0,) * len(each.partitions)
-        found.update({Task(each.subtopology_id, partition): epoch for partition, epoch in zip(each.partitions, epochs, strict=True)})
+        epochs = (
+            each.epochs
+            if each.epochs is not None and len(each.epochs) == len(each.partitions)
+            else (0,) * len(each.partitions)
+        )
+        found.update(
+            {
+                Task(each.subtopology_id, partition): epoch
+                for partition, epoch in zip(each.partitions, epochs, strict=True)
+            }
+        )
     return found
 
 
 def _dump_epochs(tasks: Mapping[Task, int]) -> list[TaskIds]:
     return [
-        TaskIds(subtopology_id, tuple(partitions), tuple(tasks[Task(subtopology_id, partition)] for partition in partitions))
+        TaskIds(
+            subtopology_id,
+            tuple(partitions),
+            tuple(tasks[Task(subtopology_id, partition)] for partition in partitions),
+        )
         for subtopology_id, partitions in by_subtopology(tasks).items()
     ]
 
 
 Tasks: TypeAlias = Annotated[frozenset[Task], Stored(tuple[TaskIds, ...], _load_tasks, _dump_tasks)]
-ActiveTasks: TypeAlias = Annotated[Mapping[Task, int], Stored(tuple[TaskIds, ...], _load_epochs, _dump_epochs)]  # With the epoch of each.
+# With the epoch of each.
+ActiveTasks: TypeAlias = Annotated[
+    Mapping[Task, int], Stored(tuple[TaskIds, ...], _load_epochs, _dump_epochs)
+]
 
 
 class MemberState(enum.IntEnum):
@@ -104,7 +139,8 @@ class AssignmentConfig(NamedTuple):
 
 
 class StreamsGroupValue(Struct, frozen=True, kw_only=True):
-    """`validated_epoch` is that of the topology whose topics all exist, with the right numbers of partitions; -1: they do not.
+    """`validated_epoch` is that of the topology whose topics all exist, with the right numbers of
+    partitions; -1: they do not.
 
     The two `description` epochs belong to a plugin of Kafka's brokers, and are only kept.
     """
@@ -112,7 +148,8 @@ class StreamsGroupValue(Struct, frozen=True, kw_only=True):
     epoch: Int32 = 0
     metadata_hash: Int64 = 0
     validated_epoch: Annotated[Int32, Versions(tag=0)] = NO_EPOCH
-    configs: Annotated[tuple[AssignmentConfig, ...] | None, Versions(tag=1)] = None  # The configs of the last assignment.
+    # The configs of the last assignment.
+    configs: Annotated[tuple[AssignmentConfig, ...] | None, Versions(tag=1)] = None
     stored_description_epoch: Annotated[Int32, Versions(tag=2)] = NO_EPOCH
     failed_description_epoch: Annotated[Int32, Versions(tag=3)] = NO_EPOCH
 
@@ -128,7 +165,10 @@ class ClientTag(NamedTuple):
 
 
 class MemberMetadata(Struct, frozen=True, kw_only=True):
-    """What a member has said of itself. Members with one `process_id` are threads of one instance, and share its state directory."""
+    """What a member has said of itself.
+
+    Members with one `process_id` are threads of one instance, and share its state directory.
+    """
 
     instance_id: String | None = None
     rack_id: String | None = None
@@ -147,7 +187,10 @@ class TargetEpochValue(Struct, frozen=True):
 
 
 class TaskSets(Struct, frozen=True, kw_only=True):
-    """The tasks of a member in its three roles. The value of a TargetMemberKey. Warm-up tasks are never a part of stored targets."""
+    """The tasks of a member in its three roles.
+
+    The value of a TargetMemberKey. Warm-up tasks are never a part of stored targets.
+    """
 
     active: Tasks = frozenset()
     standby: Tasks = frozenset()
@@ -162,7 +205,9 @@ class TaskSets(Struct, frozen=True, kw_only=True):
 
 
 class CurrentAssignment(Struct, frozen=True, kw_only=True):
-    """What a member has, and what it must give up: that is its own until it says that it has done so."""
+    """What a member has, and what it must give up: that is its own until it says that it has done
+    so.
+    """
 
     epoch: Int32 = 0
     previous_epoch: Int32 = NO_EPOCH
@@ -180,11 +225,24 @@ class CurrentAssignment(Struct, frozen=True, kw_only=True):
 
     @property
     def revoking(self) -> TaskSets:
-        return TaskSets(active=frozenset(self.revoking_active), standby=self.revoking_standby, warmup=self.revoking_warmup)
+        return TaskSets(
+            active=frozenset(self.revoking_active),
+            standby=self.revoking_standby,
+            warmup=self.revoking_warmup,
+        )
 
 
-StreamsKey: TypeAlias = StreamsGroupKey | MemberMetadataKey | TargetEpochKey | TargetMemberKey | CurrentAssignmentKey | TopologyKey
-StreamsValue: TypeAlias = StreamsGroupValue | MemberMetadata | TargetEpochValue | TaskSets | CurrentAssignment | Topology
+StreamsKey: TypeAlias = (
+    StreamsGroupKey
+    | MemberMetadataKey
+    | TargetEpochKey
+    | TargetMemberKey
+    | CurrentAssignmentKey
+    | TopologyKey
+)
+StreamsValue: TypeAlias = (
+    StreamsGroupValue | MemberMetadata | TargetEpochValue | TaskSets | CurrentAssignment | Topology
+)
 
 STREAMS_RECORDS: Final = (
     RecordKind(17, StreamsGroupKey, {0: Layout(StreamsGroupValue, 0)}),

@@ -35,7 +35,10 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
 
 
 class HeartbeatReply(NamedTuple):
-    """`tasks` None: not changed since the last one. So with `endpoints`: the partitions of each member that answers interactive queries."""
+    """`tasks` None: not changed since the last one.
+
+    So with `endpoints`: the partitions of each member that answers interactive queries.
+    """
 
     member_id: str
     member_epoch: int

@@ -1,7 +1,9 @@
-"""The topics of a topology as the cluster has them: how many tasks each subtopology has, and which internal topics are missing.
+"""The topics of a topology as the cluster has them: how many tasks each subtopology has, and which
+internal topics are missing.
 
-The number of partitions of a repartition topic follows from the subtopologies that write it, that of a changelog from the sources of
-its subtopology. Sources that are joined must have equally many. The messages are Kafka's.
+The number of partitions of a repartition topic follows from the subtopologies that write it, that
+of a changelog from the sources of its subtopology. Sources that are joined must have equally many.
+The messages are Kafka's.
 """
 
 from __future__ import annotations
@@ -40,8 +42,9 @@ class Status(NamedTuple):
 class ConfiguredTopology(Struct, frozen=True, kw_only=True):
     """A topology whose tasks can be assigned, unless it has a `problem`.
 
-    `task_counts` has the subtopologies in order, and `internal` the internal topics with their numbers of partitions. Both are empty
-    if these are not known. `missing` are the internal topics to create.
+    `task_counts` has the subtopologies in order, and `internal` the internal topics with their
+    numbers of partitions. Both are empty if these are not known. `missing` are the internal topics
+    to create.
     """
 
     topology: Topology
@@ -58,9 +61,20 @@ class _Misfit(Exception):
 
 def configure(topology: Topology, image: MetadataImage) -> ConfiguredTopology:
     """Raises StreamsInvalidTopology if no topics could fit."""
-    absent = sorted({name for each in topology.subtopologies for name in each.source_topics if name not in image.topics})
+    absent = sorted(
+        {
+            name
+            for each in topology.subtopologies
+            for name in each.source_topics
+            if name not in image.topics
+        }
+    )
     if absent:
-        return _unfit(topology, StatusCode.MISSING_SOURCE_TOPICS, f"Source topics {_summary(absent)} are missing.")
+        return _unfit(
+            topology,
+            StatusCode.MISSING_SOURCE_TOPICS,
+            f"Source topics {_summary(absent)} are missing.",
+        )
     counts = _Counts(topology, image)
     try:
         counts.enforce_copartitioning()
@@ -80,7 +94,9 @@ def configure(topology: Topology, image: MetadataImage) -> ConfiguredTopology:
     return ConfiguredTopology(
         topology=topology,
         task_counts={each.subtopology_id: counts.tasks_of(each) for each in topology.subtopologies},
-        stateful=frozenset(each.subtopology_id for each in topology.subtopologies if each.changelogs),
+        stateful=frozenset(
+            each.subtopology_id for each in topology.subtopologies if each.changelogs
+        ),
         internal=internal,
         missing=missing,
         problem=problem,
@@ -88,7 +104,9 @@ def configure(topology: Topology, image: MetadataImage) -> ConfiguredTopology:
 
 
 def _unfit(topology: Topology, code: StatusCode, detail: str) -> ConfiguredTopology:
-    return ConfiguredTopology(topology=topology, task_counts={}, internal={}, problem=Status(code, detail))
+    return ConfiguredTopology(
+        topology=topology, task_counts={}, internal={}, problem=Status(code, detail)
+    )
 
 
 def _summary(names: list[str]) -> str:
@@ -107,7 +125,9 @@ class _Counts:
         self._decided = dict(_derived(topology.subtopologies, self._fixed, image))
         if any(info.name not in self._decided for info in infos):
             reason = "because a repartition source topic is never used as a sink topic."
-            raise StreamsInvalidTopology(f"Failed to compute number of partitions for all repartition topics, {reason}")
+            raise StreamsInvalidTopology(
+                f"Failed to compute number of partitions for all repartition topics, {reason}"
+            )
 
     def of(self, name: str) -> int:
         topic = self._image.topics.get(name)
@@ -117,36 +137,65 @@ class _Counts:
         return max(map(self.of, subtopology.sources()))
 
     def enforce_copartitioning(self) -> None:
-        """Give repartition topics as many partitions as the topics with which they are joined. Raises _Misfit."""
-        repartition = {info.name for each in self._topology.subtopologies for info in each.repartition_sources}
-        for names in (names for each in self._topology.subtopologies for names in each.copartitioned() if names):
+        """Give repartition topics as many partitions as the topics with which they are joined.
+
+        Raises _Misfit.
+        """
+        repartition = {
+            info.name for each in self._topology.subtopologies for info in each.repartition_sources
+        }
+        for names in (
+            names
+            for each in self._topology.subtopologies
+            for names in each.copartitioned()
+            if names
+        ):
             internal = names & repartition
-            # Topics that the application does not create decide, then those whose number it has set.
+            # Topics that the application does not create decide, then those whose number it has
+            # set.
             deciding = (names - internal) or (names & self._fixed.keys())
             counts = {name: self.of(name) for name in sorted(deciding)}
             if len(set(counts.values())) > 1:
                 shown = ", ".join(f"{name}={count}" for name, count in counts.items())
-                raise _Misfit(f"Following topics do not have the same number of partitions: [{{{shown}}}]")
+                raise _Misfit(
+                    f"Following topics do not have the same number of partitions: [{{{shown}}}]"
+                )
             wanted = next(iter(counts.values())) if counts else max(map(self.of, internal))
             for name in sorted(internal & self._fixed.keys()):
                 if self.of(name) != wanted:
                     text = f"Number of partitions [{self.of(name)}] of repartition topic [{name}]"
-                    raise _Misfit(f"{text} doesn't match number of partitions [{wanted}] of the source topic.")
+                    raise _Misfit(
+                        f"{text} doesn't match number of partitions [{wanted}] of the source topic."
+                    )
             self._decided.update(dict.fromkeys(internal, wanted))
 
     def internal_topics(self) -> Mapping[str, TopicInfo]:
         """Return all internal topics, with their numbers of partitions."""
         found = {}
         for each in self._topology.subtopologies:
-            found.update({info.name: info._replace(partitions=info.partitions or self._decided[info.name]) for info in each.repartition_sources})
-            found.update({info.name: info._replace(partitions=self.tasks_of(each)) for info in each.changelogs})
+            found.update(
+                {
+                    info.name: info._replace(partitions=info.partitions or self._decided[info.name])
+                    for info in each.repartition_sources
+                }
+            )
+            found.update(
+                {
+                    info.name: info._replace(partitions=self.tasks_of(each))
+                    for info in each.changelogs
+                }
+            )
         return found
 
 
-def _derived(subtopologies: Iterable[Subtopology], fixed: Mapping[str, int], image: MetadataImage) -> Mapping[str, int]:
-    """Return the numbers of partitions of the repartition topics that have none: as many as the subtopology that writes them has tasks.
+def _derived(
+    subtopologies: Iterable[Subtopology], fixed: Mapping[str, int], image: MetadataImage
+) -> Mapping[str, int]:
+    """Return the numbers of partitions of the repartition topics that have none: as many as the
+    subtopology that writes them has tasks.
 
-    A subtopology waits for all topics that it reads. If all that are left wait for each other, one goes by the topics that are known.
+    A subtopology waits for all topics that it reads. If all that are left wait for each other, one
+    goes by the topics that are known.
     """
     decided = dict(fixed)
     readers: dict[str, list[Subtopology]] = {}
@@ -157,7 +206,11 @@ def _derived(subtopologies: Iterable[Subtopology], fixed: Mapping[str, int], ima
         for name in names:
             readers.setdefault(name, []).append(each)
     ready = deque(each for each in subtopologies if not unknown[each.subtopology_id])
-    partly = deque(each for each in subtopologies if 0 < unknown[each.subtopology_id] < len(set(each.sources())))
+    partly = deque(
+        each
+        for each in subtopologies
+        if 0 < unknown[each.subtopology_id] < len(set(each.sources()))
+    )
     settled: set[str] = set()
     while ready or partly:
         each = ready.popleft() if ready else partly.popleft()
@@ -175,5 +228,7 @@ def _derived(subtopologies: Iterable[Subtopology], fixed: Mapping[str, int], ima
                 (partly if unknown[reader.subtopology_id] else ready).append(reader)
     if any(name not in decided for each in subtopologies for name in each.repartition_sinks):
         reason = "There may be loops in the topology that cannot be resolved."
-        raise StreamsInvalidTopology(f"Failed to compute number of partitions for all repartition topics. {reason}")
+        raise StreamsInvalidTopology(
+            f"Failed to compute number of partitions for all repartition topics. {reason}"
+        )
     return decided

@@ -1,6 +1,8 @@
-"""The topology of an application: its subtopologies, and the topics that each reads, writes and keeps its state in.
+"""The topology of an application: its subtopologies, and the topics that each reads, writes and
+keeps its state in.
 
-A subtopology has one task for each partition of its sources. The classes are also the layout in `__consumer_offsets`.
+A subtopology has one task for each partition of its sources. The classes are also the layout in
+`__consumer_offsets`.
 Source: group-coordinator/src/main/resources/common/message/StreamsGroupTopologyValue.json
 """
 
@@ -22,7 +24,11 @@ class TopicConfig(NamedTuple):
 
 
 class TopicInfo(NamedTuple):
-    """An internal topic. Without partitions (0), the coordinator derives their number from the sources. 0 replicas: the default."""
+    """An internal topic.
+
+    Without partitions (0), the coordinator derives their number from the sources. 0 replicas: the
+    default.
+    """
 
     name: String
     partitions: Int32
@@ -56,7 +62,9 @@ class Subtopology(NamedTuple):
         """Return the sets of sources that must have equally many partitions."""
         for group in self.copartition_groups:
             names = [self.source_topics[index] for index in group.source_topics]
-            names += [self.repartition_sources[index].name for index in group.repartition_source_topics]
+            names += [
+                self.repartition_sources[index].name for index in group.repartition_source_topics
+            ]
             yield frozenset(names)
 
 
@@ -75,21 +83,34 @@ class Topology(Struct, frozen=True):
         return {name: each.subtopology_id for each in self.subtopologies for name in each.sources()}
 
     def has_same_content(self, other: Topology) -> bool:
-        """True if only the epoch and the order of lists differ. The order depends on the client's hash tables."""
-        return frozenset(map(_content, self.subtopologies)) == frozenset(map(_content, other.subtopologies))
+        """True if only the epoch and the order of lists differ.
+
+        The order depends on the client's hash tables.
+        """
+        return frozenset(map(_content, self.subtopologies)) == frozenset(
+            map(_content, other.subtopologies)
+        )
 
 
 def _content(subtopology: Subtopology) -> tuple[object, ...]:
     topics = (
-        frozenset((topic[:3], frozenset(topic.configs)) for topic in each) for each in (subtopology.changelogs, subtopology.repartition_sources)
+        frozenset((topic[:3], frozenset(topic.configs)) for topic in each)
+        for each in (subtopology.changelogs, subtopology.repartition_sources)
     )
-    names = (subtopology.source_topics, subtopology.source_topic_regex, subtopology.repartition_sinks, subtopology.copartitioned())
+    names = (
+        subtopology.source_topics,
+        subtopology.source_topic_regex,
+        subtopology.repartition_sinks,
+        subtopology.copartitioned(),
+    )
     return subtopology.subtopology_id, *topics, *map(frozenset, names)
 
 
 def topology_of(fields: Any) -> Topology:
     """Return the topology of a heartbeat. Raises InvalidRequest, StreamsInvalidTopology."""
-    subtopologies = sorted(map(_subtopology, fields.subtopologies), key=lambda each: each.subtopology_id)
+    subtopologies = sorted(
+        map(_subtopology, fields.subtopologies), key=lambda each: each.subtopology_id
+    )
     for former, each in itertools.pairwise(subtopologies):
         if former.subtopology_id == each.subtopology_id:
             raise StreamsInvalidTopology(f"Subtopology {each.subtopology_id} is given twice.")
@@ -109,25 +130,38 @@ def _subtopology(fields: Any) -> Subtopology:
         repartition_sinks=tuple(fields.repartition_sink_topics),
         repartition_sources=tuple(map(_topic_info, fields.repartition_source_topics)),
         copartition_groups=tuple(
-            CopartitionGroup(tuple(group.source_topics), (), tuple(group.repartition_source_topics)) for group in fields.copartition_groups
+            CopartitionGroup(tuple(group.source_topics), (), tuple(group.repartition_source_topics))
+            for group in fields.copartition_groups
         ),
     )
     for topic in subtopology.changelogs:
         if topic.partitions != 0:
-            text = f"Changelog topic {topic.name} must have an undefined partition count, but it is set to {topic.partitions}."
+            text = (
+                f"Changelog topic {topic.name} must have an undefined partition count, "
+                f"but it is set to {topic.partitions}."
+            )
             raise StreamsInvalidTopology(text)
     if not any(subtopology.sources()):
-        raise StreamsInvalidTopology(f"No source topics found for subtopology {subtopology.subtopology_id}")
+        raise StreamsInvalidTopology(
+            f"No source topics found for subtopology {subtopology.subtopology_id}"
+        )
     for group in subtopology.copartition_groups:
-        for indexes, topics in ((group.source_topics, subtopology.source_topics), (group.repartition_source_topics, subtopology.repartition_sources)):
+        for indexes, topics in (
+            (group.source_topics, subtopology.source_topics),
+            (group.repartition_source_topics, subtopology.repartition_sources),
+        ):
             if any(not 0 <= index < len(topics) for index in indexes):
                 raise StreamsInvalidTopology(
-                    f"A copartition group of subtopology {subtopology.subtopology_id} has a topic that the subtopology lacks."
+                    f"A copartition group of subtopology {subtopology.subtopology_id} has a topic "
+                    "that the subtopology lacks."
                 )
     return subtopology
 
 
 def _topic_info(topic: Any) -> TopicInfo:
     return TopicInfo(
-        topic.name, topic.partitions, topic.replication_factor, tuple(TopicConfig(config.key, config.value) for config in topic.topic_configs)
+        topic.name,
+        topic.partitions,
+        topic.replication_factor,
+        tuple(TopicConfig(config.key, config.value) for config in topic.topic_configs),
     )

@@ -1,7 +1,10 @@
-"""The steps of a decision about a streams group. They gather records, and apply them to a copy of the group.
+"""The steps of a decision about a streams group.
 
-Members come, change and go; a change raises the group's epoch; a new epoch needs a new target assignment; and a member is brought nearer
-to its target. Only the group's memory changes at once, since no record keeps it.
+They gather records, and apply them to a copy of the group.
+
+Members come, change and go; a change raises the group's epoch; a new epoch needs a new target
+assignment; and a member is brought nearer to its target. Only the group's memory changes at once,
+since no record keeps it.
 """
 
 from __future__ import annotations
@@ -18,11 +21,20 @@ from raftlog.core.coordinators.groups.members import Deadline, MemberUpdate
 from raftlog.core.coordinators.groups.metadata_hash import metadata_hash
 from raftlog.core.coordinators.groups.records import CoordinatorRecord
 from raftlog.core.coordinators.groups.streams import records as r
-from raftlog.core.coordinators.groups.streams.assignor import AssignedMember, WantedTasks, assign_sticky
+from raftlog.core.coordinators.groups.streams.assignor import (
+    AssignedMember,
+    WantedTasks,
+    assign_sticky,
+)
 from raftlog.core.coordinators.groups.streams.group import StreamsGroup
 from raftlog.core.coordinators.groups.streams.reconciliation import Reconciliation
 from raftlog.core.coordinators.groups.streams.records import Task, TaskSets
-from raftlog.core.coordinators.groups.streams.topics import ConfiguredTopology, Status, StatusCode, configure
+from raftlog.core.coordinators.groups.streams.topics import (
+    ConfiguredTopology,
+    Status,
+    StatusCode,
+    configure,
+)
 from raftlog.core.coordinators.groups.streams.warmups import cold_moves, target_of
 from raftlog.core.coordinators.shard import LATER, Later, Outcome, TurnContext
 
@@ -30,7 +42,8 @@ TARGETS_PER_WRITE: Final = 100  # Their records take a few milliseconds.
 STANDBYS_CONFIG: Final = "num.standby.replicas"
 TAGS_CONFIG: Final = "rack.aware.assignment.tags"
 
-Finish: TypeAlias = Callable[["StreamsUpdate"], Any]  # Takes the last steps of a decision, and returns the reply.
+# Takes the last steps of a decision, and returns the reply.
+Finish: TypeAlias = Callable[["StreamsUpdate"], Any]
 
 
 class StreamsUpdate(MemberUpdate[StreamsGroup]):
@@ -42,13 +55,21 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
     # -- members
 
     def replace_static(self, former_id: str, member_id: str) -> None:
-        """A static member has started again: its new member id takes the tasks of the former one, from epoch 0."""
+        """A static member has started again: its new member id takes the tasks of the former one,
+        from epoch 0.
+        """
         group_id = self.group.group_id
-        former, target = self.group.members[former_id], self.group.targets.get(former_id, TaskSets())
+        former, target = (
+            self.group.members[former_id],
+            self.group.targets.get(former_id, TaskSets()),
+        )
         self._drop(former_id)
         self.write(r.MemberMetadataKey(group_id, member_id), former.metadata)
         self.write(r.TargetMemberKey(group_id, member_id), target)
-        self.write(r.CurrentAssignmentKey(group_id, member_id), replace(former.current, epoch=0, previous_epoch=0))
+        self.write(
+            r.CurrentAssignmentKey(group_id, member_id),
+            replace(former.current, epoch=0, previous_epoch=0),
+        )
 
     def remove(self, member_ids: Iterable[str]) -> None:
         """Remove members, and free the tasks that they had."""
@@ -56,7 +77,10 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
         for member_id in member_ids:
             memory.endpoint_epoch += self.group.members[member_id].metadata.endpoint is not None
             self._drop(member_id)
-        self.write(r.StreamsGroupKey(self.group.group_id), replace(self.group.value, epoch=self.group.epoch + 1))
+        self.write(
+            r.StreamsGroupKey(self.group.group_id),
+            replace(self.group.value, epoch=self.group.epoch + 1),
+        )
         if self.group.is_empty:
             memory.shutdown_by = memory.first_assignment_ms = None
             self.write(r.TargetEpochKey(self.group.group_id), r.TargetEpochValue(self.group.epoch))
@@ -77,14 +101,19 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
         return configured
 
     def follow(self, *, has_changed: bool) -> None:
-        """Raise the epoch if the members have changed, or the topics, or the configs that matter for the assignment.
+        """Raise the epoch if the members have changed, or the topics, or the configs that matter
+        for the assignment.
 
         Raises StreamsInvalidTopology.
         """
         value, topology, memory = self.group.value, self.group.topology, self.group.memory
         assert topology is not None
         topics_hash = value.metadata_hash
-        if memory.configured is None or memory.configured.topology is not topology or not memory.metadata_checked:
+        if (
+            memory.configured is None
+            or memory.configured.topology is not topology
+            or not memory.metadata_checked
+        ):
             memory.configured = configure(topology, self.context.image)
             memory.endpoints.clear()
             topics_hash = metadata_hash(topology.required_topics(), self.context.image)
@@ -96,27 +125,45 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
             configs=_assignment_configs(self.config),
         )
         if has_changed or followed != value:
-            self.write(r.StreamsGroupKey(self.group.group_id), replace(followed, epoch=value.epoch + 1))
+            self.write(
+                r.StreamsGroupKey(self.group.group_id), replace(followed, epoch=value.epoch + 1)
+            )
 
     def assignment_delay(self) -> Status | None:
         """Return why the tasks can't be assigned yet, or None."""
         if self.group.memory.first_assignment_ms is not None:
-            return Status(StatusCode.ASSIGNMENT_DELAYED, "Assignment delayed due to the configured initial rebalance delay.")
+            return Status(
+                StatusCode.ASSIGNMENT_DELAYED,
+                "Assignment delayed due to the configured initial rebalance delay.",
+            )
         past_ms = self.context.now.wall_ms - self.group.target_timestamp_ms
-        if self.group.epoch > self.group.target_epoch and 0 <= past_ms < self.config.assignment_interval_ms:
-            return Status(StatusCode.ASSIGNMENT_DELAYED, "Assignment delayed due to the configured assignment interval.")
+        if (
+            self.group.epoch > self.group.target_epoch
+            and 0 <= past_ms < self.config.assignment_interval_ms
+        ):
+            return Status(
+                StatusCode.ASSIGNMENT_DELAYED,
+                "Assignment delayed due to the configured assignment interval.",
+            )
         return None
 
     # -- tasks
 
     def follow_moves(self, member_id: str) -> None:
-        """Begin a new epoch with the same target if a member that has its target should have others now: a task's state is restored."""
+        """Begin a new epoch with the same target if a member that has its target should have others
+        now: a task's state is restored.
+        """
         group = self.group
         member = group.members[member_id]
         has_target = group.epoch == group.target_epoch and member.is_reconciled(group.epoch)
         if has_target and member.current.assigned != target_of(group, member_id, self.config):
-            self.write(r.StreamsGroupKey(group.group_id), replace(group.value, epoch=group.epoch + 1))
-            self.write(r.TargetEpochKey(group.group_id), r.TargetEpochValue(self.group.epoch, group.target_timestamp_ms))
+            self.write(
+                r.StreamsGroupKey(group.group_id), replace(group.value, epoch=group.epoch + 1)
+            )
+            self.write(
+                r.TargetEpochKey(group.group_id),
+                r.TargetEpochValue(self.group.epoch, group.target_timestamp_ms),
+            )
 
     def reconcile(self, member_id: str, *, owned: TaskSets | None) -> r.CurrentAssignment:
         """Bring a member nearer to its target. Raises FencedMemberEpoch."""
@@ -134,8 +181,12 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
             current=member.current,
             target_epoch=group.target_epoch,
             target=target,
-            is_active_elsewhere=lambda task: any(group.members[holder].runs(task) for holder in others(task)),
-            is_on_instance=lambda task: any(group.members[holder].metadata.process_id == process_id for holder in others(task)),
+            is_active_elsewhere=lambda task: any(
+                group.members[holder].runs(task) for holder in others(task)
+            ),
+            is_on_instance=lambda task: any(
+                group.members[holder].metadata.process_id == process_id for holder in others(task)
+            ),
             owned=owned,
         ).next()
         if current is not member.current:
@@ -146,7 +197,9 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
     # -- time
 
     def begin(self) -> None:
-        """Give all members a new session, and the whole time again to give up tasks: the group was read from the log."""
+        """Give all members a new session, and the whole time again to give up tasks: the group was
+        read from the log.
+        """
         # Members must not take the endpoints of another coordinator for those of this one.
         self.group.memory.endpoint_epoch = (self.context.leader_epoch & 0x7FFF) << 16
         for member_id in self.group.members:
@@ -155,7 +208,9 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
 
     def expect_heartbeat(self, member_id: str) -> None:
         """Begin a new session, as long as is configured now."""
-        self.group.memory.set(Deadline.SESSION, member_id, self.due_ms(self.config.session_timeout_ms))
+        self.group.memory.set(
+            Deadline.SESSION, member_id, self.due_ms(self.config.session_timeout_ms)
+        )
 
 
 def _assignment_configs(config: StreamsGroupConfig) -> tuple[r.AssignmentConfig, ...]:
@@ -171,8 +226,9 @@ def _assignment_configs(config: StreamsGroupConfig) -> tuple[r.AssignmentConfig,
 def with_new_target(update: StreamsUpdate, finish: Finish, *, reply: Any = LATER) -> Outcome[Any]:
     """Commit the update, assign all tasks, and let `finish` take the last steps, all in one turn.
 
-    Large groups have thousands of tasks. So they are divided in slices, and the result is written in parts. Its epoch comes last: until
-    then, the group's epoch is ahead, and another coordinator would assign the tasks again.
+    Large groups have thousands of tasks. So they are divided in slices, and the result is written
+    in parts. Its epoch comes last: until then, the group's epoch is ahead, and another coordinator
+    would assign the tasks again.
     """
     group, config, found = update.group, update.config, list[tuple[str, TaskSets]]()
     configured = update.configured
@@ -182,10 +238,17 @@ def with_new_target(update: StreamsUpdate, finish: Finish, *, reply: Any = LATER
         stored.memory = group.memory  # The records of a new group do not have its memory.
         return _store_targets(stored, found, finish, reply, context)
 
-    return Outcome(reply, update.records, steps=_assign(group, configured, config, found), then=store)
+    return Outcome(
+        reply, update.records, steps=_assign(group, configured, config, found), then=store
+    )
 
 
-def _assign(group: StreamsGroup, configured: ConfiguredTopology, config: StreamsGroupConfig, found: list[tuple[str, TaskSets]]) -> Generator[None]:
+def _assign(
+    group: StreamsGroup,
+    configured: ConfiguredTopology,
+    config: StreamsGroupConfig,
+    found: list[tuple[str, TaskSets]],
+) -> Generator[None]:
     """Find the members whose target changes. Only those with the group's topology get tasks."""
     members: dict[str, AssignedMember] = {}
     for place, (member_id, member) in enumerate(group.members.items()):
@@ -194,12 +257,24 @@ def _assign(group: StreamsGroup, configured: ConfiguredTopology, config: Streams
         target, current = group.targets.get(member_id, TaskSets()), member.current
         if member.metadata.topology_epoch >= configured.topology.epoch:
             offsets = group.memory.task_offsets.get(member_id)
-            with_state = (target.standby | current.standby | current.warmup).union(current.active) - target.active
+            with_state = (target.standby | current.standby | current.warmup).union(
+                current.active
+            ) - target.active
             process_id = member.metadata.process_id or member_id
-            members[member_id] = AssignedMember(process_id, target.active, with_state, {} if offsets is None else offsets.offsets)
-    wanted = WantedTasks(configured.task_counts if configured.problem is None else {}, configured.stateful, config.num_standby_replicas)
+            members[member_id] = AssignedMember(
+                process_id, target.active, with_state, {} if offsets is None else offsets.offsets
+            )
+    wanted = WantedTasks(
+        configured.task_counts if configured.problem is None else {},
+        configured.stateful,
+        config.num_standby_replicas,
+    )
     targets: Mapping[str, TaskSets] = yield from assign_sticky(members, wanted)
-    group.memory.moves = (yield from cold_moves(group, targets, configured, config)) if config.num_warmup_replicas else {}
+    group.memory.moves = (
+        (yield from cold_moves(group, targets, configured, config))
+        if config.num_warmup_replicas
+        else {}
+    )
     for place, member_id in enumerate(group.members):
         if place % TARGETS_PER_WRITE == 0:
             yield
@@ -209,16 +284,30 @@ def _assign(group: StreamsGroup, configured: ConfiguredTopology, config: Streams
 
 
 def _store_targets(
-    group: StreamsGroup, targets: Sequence[tuple[str, TaskSets]], finish: Finish, reply: Any | Later, context: TurnContext
+    group: StreamsGroup,
+    targets: Sequence[tuple[str, TaskSets]],
+    finish: Finish,
+    reply: Any | Later,
+    context: TurnContext,
 ) -> Outcome[Any]:
-    records = [CoordinatorRecord(r.TargetMemberKey(group.group_id, member_id), target) for member_id, target in targets[:TARGETS_PER_WRITE]]
+    records = [
+        CoordinatorRecord(r.TargetMemberKey(group.group_id, member_id), target)
+        for member_id, target in targets[:TARGETS_PER_WRITE]
+    ]
     rest = targets[TARGETS_PER_WRITE:]
     if rest:
-        return Outcome(reply, records, then=lambda _, context: _store_targets(group, rest, finish, reply, context))
+        return Outcome(
+            reply,
+            records,
+            then=lambda _, context: _store_targets(group, rest, finish, reply, context),
+        )
     update = StreamsUpdate(group, context)
     for key, target in records:
         update.write(key, target)
     has_tasks = update.configured.problem is None  # If not, the next assignment need not wait.
-    update.write(r.TargetEpochKey(group.group_id), r.TargetEpochValue(group.epoch, context.now.wall_ms if has_tasks else 0))
+    update.write(
+        r.TargetEpochKey(group.group_id),
+        r.TargetEpochValue(group.epoch, context.now.wall_ms if has_tasks else 0),
+    )
     last = finish(update)
     return Outcome(last, update.records)
